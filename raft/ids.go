@@ -55,7 +55,7 @@ const (
 	KindClock Kind = 4
 	// KindSession opens or closes a client session.
 	KindSession Kind = 5
-	// KindRollback is a step of replacing the state by that of a backup. See Node.CheckKindSupported.
+	// KindRollback is one step of rolling the state back to a backup. See Node.CheckKindSupported.
 	KindRollback Kind = 6
 )
 

@@ -71,8 +71,8 @@ type Handler interface {
 	ServeChunk(from raft.Member, request ChunkRequest) (Chunk, error)
 }
 
-// TroubleHandler is an optional interface that a Handler implements to be notified of persistent network problems.
-type TroubleHandler interface {
+// ProblemHandler is an optional interface that a Handler implements to be notified of persistent network problems.
+type ProblemHandler interface {
 	// PeerTrouble is called when a persistent problem with the connections to or from a peer begins, changes or is
 	// resolved. The trouble argument describes the problem and what to check, or is nil once the problem is resolved.
 	// The same text appears in PeerStatus.Trouble. PeerTrouble does not block.
@@ -110,8 +110,8 @@ type ClientAddresser interface {
 	ClientAddress(server raft.ServerID) string
 }
 
-// VisitTeller is an optional interface of a Transport that knows which servers have connected to it.
-type VisitTeller interface {
+// InboundTracker is an optional interface of a Transport that knows which servers have connected to it.
+type InboundTracker interface {
 	// VisitedBy reports whether there is an incoming connection from the server with this id and store, even if that
 	// server is not a peer. VisitedBy may be called from any goroutine, and does not block.
 	VisitedBy(server raft.ServerID, store raft.StoreID) bool
@@ -158,7 +158,7 @@ type PeerStatus struct {
 	Trouble   string       // description of a persistent network problem and what to check; empty if none
 }
 
-// Errors returned by FetchChunk and by a closed Transport.
+// FetchChunk and a closed Transport return these errors.
 var (
 	// ErrUnreachable means that there is no connection to the peer now.
 	ErrUnreachable = errors.New("transport: peer is unreachable")
@@ -167,3 +167,9 @@ var (
 	// ErrClosed means that the Transport was closed.
 	ErrClosed = errors.New("transport: closed")
 )
+
+// TroubleHandler is the name that earlier releases use for [ProblemHandler].
+type TroubleHandler = ProblemHandler
+
+// VisitTeller is the name that earlier releases use for [InboundTracker].
+type VisitTeller = InboundTracker

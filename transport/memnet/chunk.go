@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// chunkTimeout is how long a request for a chunk, or its answer, that was lost goes unnoticed.
+// chunkTimeout is how long FetchChunk waits before it reports a lost request or response.
 const chunkTimeout = time.Second
 
 // FetchChunk implements transport.Transport. Simulated faults apply to both the request and the response. If either is
@@ -33,16 +33,16 @@ func (e *Endpoint) FetchChunk(ctx context.Context, from raft.Member, request tra
 		n.mu.Unlock()
 		return transport.Chunk{}, transport.ErrClosed
 	}
-	to, err := n.reach(e, who{from.ID, from.Store})
+	to, err := n.resolve(e, peerKey{from.ID, from.Store})
 	if err != nil {
 		n.mu.Unlock()
 		return transport.Chunk{}, err
 	}
-	l := e.link(to, wire.LaneChunks)
-	there, back := l.draw(n.faultsOn(l.way)), l.draw(n.faultsOn(way{from.ID, e.local.Server}))
+	l := e.linkTo(to, wire.LaneChunks)
+	there, back := l.drawFaults(n.faultsOn(l.direction)), l.drawFaults(n.faultsOn(direction{from.ID, e.local.Server}))
 	n.mu.Unlock()
 
-	if err := e.travel(ctx, to, l.way, there); err != nil {
+	if err := e.simulateTransit(ctx, to, l.direction, there); err != nil {
 		return transport.Chunk{}, err
 	}
 	select {
@@ -55,21 +55,21 @@ func (e *Endpoint) FetchChunk(ctx context.Context, from raft.Member, request tra
 		case <-e.done:
 			return transport.Chunk{}, transport.ErrClosed
 		case <-to.done:
-			return transport.Chunk{}, closedUnder(from.ID)
+			return transport.Chunk{}, serverClosedError(from.ID)
 		}
 	}
-	answer, err := e.ask(ctx, to, l, request)
+	answer, err := e.requestChunk(ctx, to, l, request)
 	if err != nil {
 		return transport.Chunk{}, err
 	}
-	if err := e.travel(ctx, to, way{from.ID, e.local.Server}, back); err != nil {
+	if err := e.simulateTransit(ctx, to, direction{from.ID, e.local.Server}, back); err != nil {
 		return transport.Chunk{}, err
 	}
 	return answer, nil
 }
 
-// travel is the way of a request or of an answer.
-func (e *Endpoint) travel(ctx context.Context, to *Endpoint, w way, f fate) error {
+// simulateTransit waits for the delay of a request or response, and returns an error if it is lost.
+func (e *Endpoint) simulateTransit(ctx context.Context, to *Endpoint, w direction, f faultDecision) error {
 	wait := f.delays[0]
 	e.network.mu.Lock()
 	lost := f.lost || e.network.cuts[w]
@@ -87,7 +87,7 @@ func (e *Endpoint) travel(ctx context.Context, to *Endpoint, w way, f fate) erro
 		case <-e.done:
 			return transport.ErrClosed
 		case <-to.done:
-			return closedUnder(to.local.Server)
+			return serverClosedError(to.local.Server)
 		}
 	}
 	if lost {
@@ -96,32 +96,32 @@ func (e *Endpoint) travel(ctx context.Context, to *Endpoint, w way, f fate) erro
 	return nil
 }
 
-func closedUnder(id raft.ServerID) error {
+func serverClosedError(id raft.ServerID) error {
 	return fmt.Errorf("%w: server %d was closed", transport.ErrUnreachable, id)
 }
 
-type served struct {
+type chunkResult struct {
 	chunk transport.Chunk
 	err   error
 }
 
-// ask has the other side serve a chunk. It holds the link's serving token, which goes back when the handler has
-// returned, even if nobody waits for it any more.
-func (e *Endpoint) ask(ctx context.Context, to *Endpoint, l *link, request transport.ChunkRequest) (transport.Chunk, error) {
+// requestChunk calls the other side's handler. The caller has taken the link's serving token. The token is released
+// when the handler returns, even if the caller has stopped waiting.
+func (e *Endpoint) requestChunk(ctx context.Context, to *Endpoint, l *link, request transport.ChunkRequest) (transport.Chunk, error) {
 	n := e.network
 	n.mu.Lock()
-	entered := to.enter()
+	entered := to.beginHandlerCall()
 	n.mu.Unlock()
 	if !entered {
 		<-l.serving
-		return transport.Chunk{}, closedUnder(to.local.Server)
+		return transport.Chunk{}, serverClosedError(to.local.Server)
 	}
-	answer := make(chan served, 1)
+	answer := make(chan chunkResult, 1)
 	go func() {
-		defer to.leave()
-		chunk, err := to.serve(raft.Member{ID: e.local.Server, Store: e.local.Store}, request)
+		defer to.endHandlerCall()
+		chunk, err := to.serveChunk(raft.Member{ID: e.local.Server, Store: e.local.Store}, request)
 		<-l.serving
-		answer <- served{chunk, err}
+		answer <- chunkResult{chunk, err}
 	}()
 	select {
 	case got := <-answer:
@@ -136,9 +136,9 @@ func (e *Endpoint) ask(ctx context.Context, to *Endpoint, l *link, request trans
 	}
 }
 
-// serve calls Handler.ServeChunk. The error goes back as text, as it would over a wire.
-func (e *Endpoint) serve(from raft.Member, request transport.ChunkRequest) (chunk transport.Chunk, err error) {
-	defer e.recovered("ServeChunk", &err)
+// serveChunk calls Handler.ServeChunk. Only the text of an error is returned, as on a real network.
+func (e *Endpoint) serveChunk(from raft.Member, request transport.ChunkRequest) (chunk transport.Chunk, err error) {
+	defer e.recoverHandlerPanic("ServeChunk", &err)
 	chunk, err = e.handler.ServeChunk(from, request)
 	if err == nil && (chunk.Offset != request.Offset || len(chunk.Bytes) > request.BytesMax) {
 		err = fmt.Errorf("received %d bytes at offset %d, but requested up to %d bytes at offset %d",

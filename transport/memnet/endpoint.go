@@ -17,16 +17,16 @@ type Endpoint struct {
 	network *Network
 	local   transport.Local
 	handler transport.Handler
-	done    chan struct{}  // closed by Close
-	wg      sync.WaitGroup // calls of the handler
+	done    chan struct{}  // Close closes done.
+	wg      sync.WaitGroup // wg counts the running calls of the handler.
 
-	// Guarded by network.mu.
-	started, closed bool
-	peers           map[who][]string  // with their addresses
-	links           map[linkKey]*link // the ways out
-	lost            map[who]struct{}
-	telling         bool
-	status          transport.Status // counters only
+	// network.mu guards the fields below.
+	started, closed  bool
+	peers            map[peerKey][]string // peers maps each peer to its addresses.
+	links            map[linkKey]*link    // links holds the outbound links.
+	unreachablePeers map[peerKey]struct{}
+	reporting        bool
+	status           transport.Status // status holds only the counters.
 }
 
 var _ transport.Transport = (*Endpoint)(nil)
@@ -36,7 +36,7 @@ type linkKey struct {
 	lane wire.Lane
 }
 
-// The bounds of the send queues are those of transport/tcp.
+// The send queues have the same limits as the defaults of transport/tcp.
 const (
 	controlBytesMax = 8 << 20
 	entriesBytesMax = 64 << 20
@@ -54,7 +54,7 @@ func (e *Endpoint) Start(handler transport.Handler) error {
 	n := e.network
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	id := e.who()
+	id := e.key()
 	switch {
 	case e.closed:
 		return transport.ErrClosed
@@ -74,32 +74,32 @@ func (e *Endpoint) Start(handler transport.Handler) error {
 func (e *Endpoint) Send(messages []raft.Message) {
 	n := e.network
 	n.mu.Lock()
-	shared, usable := n.shared, e.started && !e.closed
+	shared, usable := n.skipEncoding, e.started && !e.closed
 	n.mu.Unlock()
 	if !usable {
 		return
 	}
 	for i := range messages {
 		m := &messages[i]
-		got, size, err := n.pass(m, shared)
+		got, size, err := n.encodeAndDecode(m, shared)
 		if err == nil && m.From != e.local.Server {
 			err = fmt.Errorf("memnet: the message's From field is server %d, which is not the sender", m.From)
 		}
 		if err != nil {
-			n.fail(fmt.Errorf("server %d cannot send %s to server %d: %w", e.local.Server, m.Type, m.To, err))
+			n.recordError(fmt.Errorf("server %d cannot send %s to server %d: %w", e.local.Server, m.Type, m.To, err))
 		}
 		n.mu.Lock()
 		if err != nil || !e.sendOne(m, got, size) {
 			e.status.DroppedMessages++
-			e.unreachable(who{m.To, m.ToStore})
+			e.reportUnreachable(peerKey{m.To, m.ToStore})
 		}
 		n.mu.Unlock()
 	}
 }
 
-// sendOne is called with network.mu held.
+// sendOne queues the decoded message got, and returns false if it must be dropped. The caller holds network.mu.
 func (e *Endpoint) sendOne(m *raft.Message, got raft.Message, size int) bool {
-	to, err := e.network.reach(e, who{m.To, m.ToStore})
+	to, err := e.network.resolve(e, peerKey{m.To, m.ToStore})
 	if err != nil || size > to.local.FrameBytesMax {
 		return false
 	}
@@ -108,8 +108,8 @@ func (e *Endpoint) sendOne(m *raft.Message, got raft.Message, size int) bool {
 	if m.Type == raft.MessageAppendRequest {
 		lane, bytesMax = wire.LaneEntries, entriesBytesMax
 	}
-	l := e.link(to, lane)
-	if l.bytes > 0 && l.bytes+size > bytesMax {
+	l := e.linkTo(to, lane)
+	if l.queuedBytes > 0 && l.queuedBytes+size > bytesMax {
 		return false
 	}
 	e.status.SentMessages++
@@ -118,8 +118,8 @@ func (e *Endpoint) sendOne(m *raft.Message, got raft.Message, size int) bool {
 	return true
 }
 
-// link is called with network.mu held.
-func (e *Endpoint) link(to *Endpoint, lane wire.Lane) *link {
+// linkTo returns the link to another endpoint, and creates it if necessary. The caller holds network.mu.
+func (e *Endpoint) linkTo(to *Endpoint, lane wire.Lane) *link {
 	key := linkKey{to, lane}
 	l := e.links[key]
 	if l == nil {
@@ -137,7 +137,7 @@ func (e *Endpoint) SetPeers(members []raft.Member) {
 	clear(e.peers)
 	for _, m := range members {
 		own := m.ID == e.local.Server && (m.Store.IsZero() || m.Store == e.local.Store)
-		if w := (who{m.ID, m.Store}); m.ID != 0 && !own && !slices.Contains(e.peers[w], m.Address) {
+		if w := (peerKey{m.ID, m.Store}); m.ID != 0 && !own && !slices.Contains(e.peers[w], m.Address) {
 			e.peers[w] = append(e.peers[w], m.Address)
 		}
 	}
@@ -151,11 +151,11 @@ func (e *Endpoint) Status() transport.Status {
 	s := e.status
 	s.QueuedBytesMax = int64(len(e.peers)) * (controlBytesMax + entriesBytesMax)
 	for _, l := range e.links {
-		s.QueuedBytes += int64(l.bytes)
+		s.QueuedBytes += int64(l.queuedBytes)
 	}
-	for _, w := range slices.SortedFunc(maps.Keys(e.peers), compareWho) {
+	for _, w := range slices.SortedFunc(maps.Keys(e.peers), comparePeerKeys) {
 		p := transport.PeerStatus{ID: w.id, Store: w.store, Address: e.peers[w][0]}
-		if to, err := n.reach(e, w); err != nil {
+		if to, err := n.resolve(e, w); err != nil {
 			p.Error = err.Error()
 		} else {
 			p.Connected, p.Store = true, to.local.Store
@@ -176,8 +176,8 @@ func (e *Endpoint) Close() error {
 	if !e.closed {
 		e.closed = true
 		close(e.done)
-		if n.endpoints[e.who()] == e {
-			delete(n.endpoints, e.who())
+		if n.endpoints[e.key()] == e {
+			delete(n.endpoints, e.key())
 		}
 		for _, other := range n.endpoints {
 			for key := range other.links {
@@ -192,8 +192,9 @@ func (e *Endpoint) Close() error {
 	return nil
 }
 
-// enter makes room for a call of the handler, which leave ends. It is called with network.mu held.
-func (e *Endpoint) enter() bool {
+// beginHandlerCall registers a call of the handler, so that Close waits for it. It returns false if the endpoint is not
+// running. The caller holds network.mu, and must call endHandlerCall afterwards.
+func (e *Endpoint) beginHandlerCall() bool {
 	if e.closed || !e.started {
 		return false
 	}
@@ -201,56 +202,57 @@ func (e *Endpoint) enter() bool {
 	return true
 }
 
-func (e *Endpoint) leave() { e.wg.Done() }
+func (e *Endpoint) endHandlerCall() { e.wg.Done() }
 
-// unreachable has the handler told, on a goroutine that holds no lock of its caller's. It is called with network.mu held.
-func (e *Endpoint) unreachable(w who) {
-	e.lost[w] = struct{}{}
-	if !e.telling && e.enter() {
-		e.telling = true
-		go e.tellLost()
+// reportUnreachable schedules a call of Handler.Unreachable on another goroutine, so that none of the caller's locks is
+// held. The caller holds network.mu.
+func (e *Endpoint) reportUnreachable(w peerKey) {
+	e.unreachablePeers[w] = struct{}{}
+	if !e.reporting && e.beginHandlerCall() {
+		e.reporting = true
+		go e.unreachableLoop()
 	}
 }
 
-func (e *Endpoint) tellLost() {
-	defer e.leave()
+func (e *Endpoint) unreachableLoop() {
+	defer e.endHandlerCall()
 	n := e.network
 	for {
 		n.mu.Lock()
-		lost := slices.SortedFunc(maps.Keys(e.lost), compareWho)
-		clear(e.lost)
+		lost := slices.SortedFunc(maps.Keys(e.unreachablePeers), comparePeerKeys)
+		clear(e.unreachablePeers)
 		if len(lost) == 0 || e.closed {
-			e.telling = false
+			e.reporting = false
 			n.mu.Unlock()
 			return
 		}
 		n.mu.Unlock()
 		for _, w := range lost {
-			e.tell(w)
+			e.callUnreachable(w)
 		}
 	}
 }
 
-func (e *Endpoint) tell(w who) {
-	defer e.recovered("Unreachable", nil)
+func (e *Endpoint) callUnreachable(w peerKey) {
+	defer e.recoverHandlerPanic("Unreachable", nil)
 	e.handler.Unreachable(w.id, w.store)
 }
 
-// receive calls Handler.Receive, and reports whether it returned.
+// receive calls Handler.Receive, and returns an error if it panics.
 func (e *Endpoint) receive(messages []raft.Message) (err error) {
-	defer e.recovered("Receive", &err)
+	defer e.recoverHandlerPanic("Receive", &err)
 	e.handler.Receive(messages)
 	return nil
 }
 
-// recovered is deferred around every call of the handler.
-func (e *Endpoint) recovered(method string, err *error) {
+// recoverHandlerPanic is deferred around every call of the handler. It records a panic as the network's error.
+func (e *Endpoint) recoverHandlerPanic(method string, err *error) {
 	cause := recover()
 	if cause == nil {
 		return
 	}
 	failed := fmt.Errorf("memnet: Handler.%s of server %d panicked: %v", method, e.local.Server, cause)
-	e.network.fail(fmt.Errorf("%w\n%s", failed, debug.Stack()))
+	e.network.recordError(fmt.Errorf("%w\n%s", failed, debug.Stack()))
 	if err != nil {
 		*err = failed
 	}

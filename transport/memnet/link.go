@@ -9,71 +9,71 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// link is one lane from one server to another. It has a goroutine while something is under way.
+// link carries one lane from one server to another. It has a goroutine only while messages are in flight.
 type link struct {
-	from, to *Endpoint
-	way      way
-	random   *rand.Rand
-	wake     chan struct{}
-	serving  chan struct{} // holds a token while a chunk is served
+	from, to  *Endpoint
+	direction direction
+	random    *rand.Rand
+	wake      chan struct{}
+	serving   chan struct{} // serving holds a token while a chunk is being served.
 
-	// Guarded by the network's mu.
-	flights flights
-	bytes   int
-	last    time.Time // when the newest message that keeps its place arrives
-	sent    uint64
-	running bool
+	// The network's mu guards the fields below.
+	packets     packetHeap
+	queuedBytes int
+	lastArrival time.Time // lastArrival is the arrival time of the latest message that was not reordered.
+	packetSeq   uint64
+	running     bool
 }
 
-// flight is one message under way.
-type flight struct {
-	arrives time.Time
-	number  uint64
-	message raft.Message
-	size    int
+// packet is one message in flight.
+type packet struct {
+	arrivesAt time.Time
+	seq       uint64
+	message   raft.Message
+	size      int
 }
 
-// flights is a heap by time of arrival, and by number where that is the same.
-type flights []flight
+// packetHeap orders packets by arrival time, and then by sequence number.
+type packetHeap []packet
 
-func (f flights) Len() int { return len(f) }
-func (f flights) Less(i, k int) bool {
-	if f[i].arrives.Equal(f[k].arrives) {
-		return f[i].number < f[k].number
+func (f packetHeap) Len() int { return len(f) }
+func (f packetHeap) Less(i, k int) bool {
+	if f[i].arrivesAt.Equal(f[k].arrivesAt) {
+		return f[i].seq < f[k].seq
 	}
-	return f[i].arrives.Before(f[k].arrives)
+	return f[i].arrivesAt.Before(f[k].arrivesAt)
 }
-func (f flights) Swap(i, k int) { f[i], f[k] = f[k], f[i] }
+func (f packetHeap) Swap(i, k int) { f[i], f[k] = f[k], f[i] }
 
 // Push implements heap.Interface.
-func (f *flights) Push(x any) { *f = append(*f, x.(flight)) }
+func (f *packetHeap) Push(x any) { *f = append(*f, x.(packet)) }
 
 // Pop implements heap.Interface.
-func (f *flights) Pop() any {
+func (f *packetHeap) Pop() any {
 	end := len(*f) - 1
 	last := (*f)[end]
-	(*f)[end] = flight{}
+	(*f)[end] = packet{}
 	*f = (*f)[:end]
 	return last
 }
 
 func newLink(from, to *Endpoint, lane wire.Lane) *link {
-	w := way{from.local.Server, to.local.Server}
+	w := direction{from.local.Server, to.local.Server}
 	return &link{
-		from: from, to: to, way: w, wake: make(chan struct{}, 1), serving: make(chan struct{}, 1),
+		from: from, to: to, direction: w, wake: make(chan struct{}, 1), serving: make(chan struct{}, 1),
 		random: rand.New(rand.NewPCG(from.network.seed^uint64(w.from)*0x9e3779b97f4a7c15, uint64(w.to)<<8|uint64(lane))),
 	}
 }
 
-// fate is what the seed decided about one message. Every message draws the same number of times, so that a change of
-// one fault leaves the others as they were.
-type fate struct {
-	lost, twice, passed bool
-	delays              [2]time.Duration
-	behind              time.Duration
+// faultDecision holds the random faults chosen for one message. Every message consumes the same amount of randomness,
+// so changing one fault's probability does not affect the other faults.
+type faultDecision struct {
+	lost, duplicated, reordered bool
+	delays                      [2]time.Duration
+	reorderDelay                time.Duration
 }
 
-func (l *link) draw(f Faults) fate {
+func (l *link) drawFaults(f Faults) faultDecision {
 	between := func(low, high time.Duration) time.Duration {
 		return low + time.Duration(l.random.Float64()*float64(high-low))
 	}
@@ -81,24 +81,24 @@ func (l *link) draw(f Faults) fate {
 	if late == 0 {
 		late = 10 * time.Millisecond
 	}
-	return fate{
-		lost: l.random.Float64() < f.Loss, twice: l.random.Float64() < f.Duplicate, passed: l.random.Float64() < f.Reorder,
-		delays: [2]time.Duration{between(f.DelayMin, f.DelayMax), between(f.DelayMin, f.DelayMax)},
-		behind: between(0, late),
+	return faultDecision{
+		lost: l.random.Float64() < f.Loss, duplicated: l.random.Float64() < f.Duplicate, reordered: l.random.Float64() < f.Reorder,
+		delays:       [2]time.Duration{between(f.DelayMin, f.DelayMax), between(f.DelayMin, f.DelayMax)},
+		reorderDelay: between(0, late),
 	}
 }
 
-// send puts a message under way. It is called with the network's mu held.
+// send applies the faults to a message and schedules its arrival. The caller holds the network's mu.
 func (l *link) send(m raft.Message, size int) {
 	n := l.from.network
-	fate := l.draw(n.faultsOn(l.way))
-	if fate.lost || n.cuts[l.way] {
+	fate := l.drawFaults(n.faultsOn(l.direction))
+	if fate.lost || n.cuts[l.direction] {
 		return
 	}
-	l.launch(m, size, fate.delays[0], fate.passed, fate.behind)
-	if fate.twice {
-		again := clone(&m)
-		l.launch(again, size, fate.delays[1], false, 0)
+	l.scheduleArrival(m, size, fate.delays[0], fate.reordered, fate.reorderDelay)
+	if fate.duplicated {
+		again := cloneMessage(&m)
+		l.scheduleArrival(again, size, fate.delays[1], false, 0)
 	}
 	if !l.running {
 		l.running = true
@@ -111,42 +111,42 @@ func (l *link) send(m raft.Message, size int) {
 	}
 }
 
-func (l *link) launch(m raft.Message, size int, delay time.Duration, passed bool, behind time.Duration) {
+func (l *link) scheduleArrival(m raft.Message, size int, delay time.Duration, passed bool, behind time.Duration) {
 	arrives := time.Now().Add(delay)
 	if passed {
 		arrives = arrives.Add(behind)
 	} else {
-		if arrives.Before(l.last) {
-			arrives = l.last
+		if arrives.Before(l.lastArrival) {
+			arrives = l.lastArrival
 		}
-		l.last = arrives
+		l.lastArrival = arrives
 	}
-	l.sent++
-	l.bytes += size
-	heap.Push(&l.flights, flight{arrives, l.sent, m, size})
+	l.packetSeq++
+	l.queuedBytes += size
+	heap.Push(&l.packets, packet{arrives, l.packetSeq, m, size})
 }
 
-// run delivers what arrives until nothing is under way.
+// run delivers packets at their arrival times until none is left.
 func (l *link) run() {
 	n := l.from.network
 	for {
 		n.mu.Lock()
 		if l.to.closed {
-			l.flights, l.bytes = nil, 0
+			l.packets, l.queuedBytes = nil, 0
 		}
-		if len(l.flights) == 0 {
+		if len(l.packets) == 0 {
 			l.running = false
 			n.mu.Unlock()
 			return
 		}
-		wait := time.Until(l.flights[0].arrives)
+		wait := time.Until(l.packets[0].arrivesAt)
 		if wait > 0 {
 			n.mu.Unlock()
 			l.sleep(wait)
 			continue
 		}
-		messages := l.land()
-		entered := len(messages) > 0 && l.to.enter()
+		messages := l.takeArrived()
+		entered := len(messages) > 0 && l.to.beginHandlerCall()
 		n.mu.Unlock()
 		if entered {
 			l.deliver(messages)
@@ -164,14 +164,15 @@ func (l *link) sleep(wait time.Duration) {
 	}
 }
 
-// land takes what has arrived off the heap. It is called with the network's mu held.
-func (l *link) land() (messages []raft.Message) {
+// takeArrived removes the packets that are due from the heap, and returns their messages. The caller holds the
+// network's mu.
+func (l *link) takeArrived() (messages []raft.Message) {
 	const messagesMax = 256
 	n, now := l.from.network, time.Now()
-	for len(l.flights) > 0 && !l.flights[0].arrives.After(now) && len(messages) < messagesMax {
-		f := heap.Pop(&l.flights).(flight)
-		l.bytes -= f.size
-		if n.cuts[l.way] {
+	for len(l.packets) > 0 && !l.packets[0].arrivesAt.After(now) && len(messages) < messagesMax {
+		f := heap.Pop(&l.packets).(packet)
+		l.queuedBytes -= f.size
+		if n.cuts[l.direction] {
 			continue
 		}
 		l.to.status.Received++
@@ -182,12 +183,12 @@ func (l *link) land() (messages []raft.Message) {
 }
 
 func (l *link) deliver(messages []raft.Message) {
-	defer l.to.leave()
+	defer l.to.endHandlerCall()
 	if err := l.to.receive(messages); err != nil {
-		// A real transport closes the connection, and the other side notices.
+		// A real transport would close the connection, and the sender would notice.
 		n := l.from.network
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		l.from.unreachable(l.to.who())
+		l.from.reportUnreachable(l.to.key())
 	}
 }

@@ -11,13 +11,13 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// address is a place on the network.
+// address implements net.Addr for this network.
 type address string
 
 func (address) Network() string  { return "memnet" }
 func (a address) String() string { return string(a) }
 
-// listener is where the clients of one server come in.
+// listener accepts the client connections of one server.
 type listener struct {
 	network *Network
 	id      raft.ServerID
@@ -26,7 +26,7 @@ type listener struct {
 	once    sync.Once
 }
 
-// backlogMax is how many connections wait to be accepted before Dial waits too.
+// backlogMax is the number of unaccepted connections at which Dial starts to block.
 const backlogMax = 128
 
 // Listen returns a listener for client connections to a server. The listener is independent of the server's transport.
@@ -60,8 +60,8 @@ func (n *Network) Dial(ctx context.Context, id raft.ServerID) (net.Conn, error) 
 	select {
 	case l.backlog <- server:
 		select {
-		case <-l.done: // it may have been emptied just before
-			server.Close() //nolint:errcheck // it never fails
+		case <-l.done: // Close may have drained the backlog just before this connection was added.
+			server.Close() //nolint:errcheck // Close never fails
 		default:
 		}
 		return client, nil
@@ -74,15 +74,15 @@ func (n *Network) Dial(ctx context.Context, id raft.ServerID) (net.Conn, error) 
 
 // DialAddress is like Dial, but takes an address returned by Address. Use it as client.Options.Dial.
 func (n *Network) DialAddress(ctx context.Context, text string) (net.Conn, error) {
-	id, err := serverAt(text)
+	id, err := parseAddress(text)
 	if err != nil {
 		return nil, err
 	}
 	return n.Dial(ctx, id)
 }
 
-// serverAt reads what Address wrote.
-func serverAt(address string) (raft.ServerID, error) {
+// parseAddress returns the server id in an address that Address created.
+func parseAddress(address string) (raft.ServerID, error) {
 	number, ok := strings.CutPrefix(address, "memnet:")
 	id, err := strconv.ParseUint(number, 10, 64)
 	if !ok || err != nil || id == 0 {
@@ -93,7 +93,7 @@ func serverAt(address string) (raft.ServerID, error) {
 
 // CheckAddress implements transport.AddressChecker. It accepts only addresses returned by Address.
 func (*Endpoint) CheckAddress(address string) error {
-	_, err := serverAt(address)
+	_, err := parseAddress(address)
 	return err
 }
 
@@ -112,7 +112,7 @@ func (l *listener) Accept() (net.Conn, error) {
 	}
 }
 
-// Close implements net.Listener. Connections that were accepted stay; those that were not are closed.
+// Close implements net.Listener. Accepted connections stay open, and waiting ones are closed.
 func (l *listener) Close() error {
 	l.once.Do(func() {
 		l.network.mu.Lock()
@@ -124,7 +124,7 @@ func (l *listener) Close() error {
 		for {
 			select {
 			case c := <-l.backlog:
-				c.Close() //nolint:errcheck // it never fails
+				c.Close() //nolint:errcheck // Close never fails
 				continue
 			default:
 			}

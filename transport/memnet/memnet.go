@@ -41,8 +41,8 @@ func (f Faults) validate() error {
 	return nil
 }
 
-// way leads from one server to another.
-type way struct{ from, to raft.ServerID }
+// direction is the one-way path from one server to another.
+type direction struct{ from, to raft.ServerID }
 
 // Network connects servers and clients. It is safe for concurrent use. The faults applied to a message depend only on
 // the seed, the sender, the receiver and the number of earlier messages between the two. The timing of other servers
@@ -50,20 +50,20 @@ type way struct{ from, to raft.ServerID }
 type Network struct {
 	seed uint64
 
-	mu        sync.Mutex
-	shared    bool // messages are not encoded
-	endpoints map[who]*Endpoint
-	faults    Faults
-	perWay    map[way]Faults
-	cuts      map[way]bool
-	listeners map[raft.ServerID]*listener
-	err       error
+	mu                sync.Mutex
+	skipEncoding      bool // skipEncoding is true after SetEncode(false).
+	endpoints         map[peerKey]*Endpoint
+	faults            Faults
+	faultsByDirection map[direction]Faults
+	cuts              map[direction]bool
+	listeners         map[raft.ServerID]*listener
+	err               error
 }
 
 // New returns a network without faults.
 func New(seed uint64) *Network {
 	return &Network{
-		seed: seed, endpoints: make(map[who]*Endpoint), perWay: make(map[way]Faults), cuts: make(map[way]bool),
+		seed: seed, endpoints: make(map[peerKey]*Endpoint), faultsByDirection: make(map[direction]Faults), cuts: make(map[direction]bool),
 		listeners: make(map[raft.ServerID]*listener),
 	}
 }
@@ -73,7 +73,7 @@ func New(seed uint64) *Network {
 func (n *Network) SetEncode(encode bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.shared = !encode
+	n.skipEncoding = !encode
 }
 
 // SetFaults sets the faults for all links except those configured with SetFaultsBetween.
@@ -94,25 +94,28 @@ func (n *Network) SetFaultsBetween(from, to raft.ServerID, f Faults) error {
 	if err := f.validate(); err != nil {
 		return err
 	}
-	n.perWay[way{from, to}] = f
+	n.faultsByDirection[direction{from, to}] = f
 	return nil
 }
 
-// Cut drops all messages from one server to another, including messages in flight, until Mend or Heal is called. The
+// Cut drops all messages from one server to another, including messages in flight, until Reconnect or Heal is called. The
 // opposite direction is not affected.
 func (n *Network) Cut(from, to raft.ServerID) { n.setCut(from, to, true) }
 
-// Mend undoes a Cut.
-func (n *Network) Mend(from, to raft.ServerID) { n.setCut(from, to, false) }
+// Reconnect undoes a Cut.
+func (n *Network) Reconnect(from, to raft.ServerID) { n.setCut(from, to, false) }
+
+// Mend is the name that earlier releases use for [Network.Reconnect].
+func (n *Network) Mend(from, to raft.ServerID) { n.Reconnect(from, to) }
 
 func (n *Network) setCut(from, to raft.ServerID, cut bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if cut {
-		n.cuts[way{from, to}] = true
+		n.cuts[direction{from, to}] = true
 		return
 	}
-	delete(n.cuts, way{from, to})
+	delete(n.cuts, direction{from, to})
 }
 
 // Partition splits the network into the given sides. It cuts the links between different sides in both directions and
@@ -125,9 +128,9 @@ func (n *Network) Partition(sides ...[]raft.ServerID) {
 			for k, other := range sides {
 				for _, to := range other {
 					if i == k {
-						delete(n.cuts, way{from, to})
+						delete(n.cuts, direction{from, to})
 					} else {
-						n.cuts[way{from, to}] = true
+						n.cuts[direction{from, to}] = true
 					}
 				}
 			}
@@ -150,7 +153,7 @@ func (n *Network) Err() error {
 	return n.err
 }
 
-func (n *Network) fail(err error) {
+func (n *Network) recordError(err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.err == nil {
@@ -171,24 +174,24 @@ func (n *Network) Transport(local transport.Local) *Endpoint {
 		local.BlockBytesMax = 4 << 20
 	}
 	return &Endpoint{
-		network: n, local: local, peers: make(map[who][]string), links: make(map[linkKey]*link),
-		lost: make(map[who]struct{}), done: make(chan struct{}),
+		network: n, local: local, peers: make(map[peerKey][]string), links: make(map[linkKey]*link),
+		unreachablePeers: make(map[peerKey]struct{}), done: make(chan struct{}),
 	}
 }
 
 // Address returns the address of a server in this network. DialAddress accepts it.
 func Address(id raft.ServerID) string { return fmt.Sprintf("memnet:%d", id) }
 
-// faultsOn is called with mu held.
-func (n *Network) faultsOn(w way) Faults {
-	if f, ok := n.perWay[w]; ok {
+// faultsOn returns the faults for one direction. The caller holds mu.
+func (n *Network) faultsOn(w direction) Faults {
+	if f, ok := n.faultsByDirection[w]; ok {
 		return f
 	}
 	return n.faults
 }
 
-// pass makes of a message what arrives at the other side, and says how many bytes it took.
-func (n *Network) pass(m *raft.Message, shared bool) (raft.Message, int, error) {
+// encodeAndDecode returns a message as the receiver would see it, and its encoded size.
+func (n *Network) encodeAndDecode(m *raft.Message, shared bool) (raft.Message, int, error) {
 	head := wire.AppendMessage(nil, m, wire.PeerVersionMax)
 	size := len(head)
 	for i := range m.Blocks {
@@ -198,7 +201,7 @@ func (n *Network) pass(m *raft.Message, shared bool) (raft.Message, int, error) 
 		size += m.Blocks[i].Size()
 	}
 	if shared {
-		got := clone(m)
+		got := cloneMessage(m)
 		memberships, err := wire.DecodeMemberships(got.Blocks)
 		got.Memberships = memberships
 		return got, size, err
@@ -212,8 +215,9 @@ func (n *Network) pass(m *raft.Message, shared bool) (raft.Message, int, error) 
 	return got, size, err
 }
 
-// clone copies a message but for the bytes of its blocks, as far as it travels.
-func clone(m *raft.Message) raft.Message {
+// cloneMessage returns a deep copy of m that shares only the bytes of its blocks. It clears ToStore, which is not
+// transmitted.
+func cloneMessage(m *raft.Message) raft.Message {
 	c := *m
 	c.ToStore = raft.StoreID{}
 	c.Blocks = append([]raft.Block(nil), m.Blocks...)

@@ -24,7 +24,7 @@ func (n network) Open(local transport.Local) (transport.Transport, string, error
 
 func (n network) Close() error { return nil }
 
-func TestMemnetKeepsThePromisesOfATransport(t *testing.T) {
+func TestMemnetPassesTheConformanceSuite(t *testing.T) {
 	for _, encode := range []bool{true, false} {
 		factory := func() (transporttest.Network, error) {
 			n := memnet.New(1)
@@ -39,7 +39,7 @@ func TestMemnetKeepsThePromisesOfATransport(t *testing.T) {
 	}
 }
 
-func TestAddressIsWhatClientsCanDial(t *testing.T) {
+func TestCheckAddressAcceptsOnlyMemnetAddresses(t *testing.T) {
 	e := memnet.New(1).Transport(transport.Local{Server: 1})
 	require.NoError(t, e.CheckAddress(memnet.Address(7)))
 	for _, address := range []string{"", "7", "memnet:", "memnet:0", "memnet:seven", "127.0.0.1:7101"} {

@@ -11,26 +11,26 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// who is a server by id and store. Among peers a store of zero is not known yet.
-type who struct {
+// peerKey identifies a server by id and store. In a peer list, a zero store is not known yet.
+type peerKey struct {
 	id    raft.ServerID
 	store raft.StoreID
 }
 
-func compareWho(a, b who) int {
+func comparePeerKeys(a, b peerKey) int {
 	return cmp.Or(cmp.Compare(a.id, b.id), bytes.Compare(a.store[:], b.store[:]))
 }
 
-// reach returns the running transport to which messages for w go, if it is a peer's, or a visitor's: of a server that has e
-// among its own peers, as whoever has dials. It is called with mu held.
-func (n *Network) reach(e *Endpoint, w who) (*Endpoint, error) {
-	peer, count := e.peer(w)
+// resolve returns the running endpoint that receives e's messages for w. The receiver must be one of e's peers, or have
+// e in its own peer list, because it would then have connected to e on a real network. The caller holds mu.
+func (n *Network) resolve(e *Endpoint, w peerKey) (*Endpoint, error) {
+	peer, count := e.matchPeer(w)
 	if count > 1 {
 		return nil, fmt.Errorf("%w: more than one peer has the id %d", transport.ErrUnreachable, w.id)
 	}
 	failed := fmt.Errorf("%w: server %d, store %s is not among the peers", transport.ErrUnreachable, w.id, w.store)
 	if count == 1 {
-		to, err := n.behind(e, peer)
+		to, err := n.dialPeer(e, peer)
 		if err == nil && (w.store.IsZero() || w.store == to.local.Store) {
 			return to, nil
 		}
@@ -39,14 +39,14 @@ func (n *Network) reach(e *Endpoint, w who) (*Endpoint, error) {
 		}
 		failed = err
 	}
-	if to := n.visitor(e, w); to != nil {
-		return to, nil // it is no peer, or it is one that has moved
+	if to := n.findInbound(e, w); to != nil {
+		return to, nil // The server is not in e's peer list, or is listed with an old address.
 	}
 	return nil, failed
 }
 
-// peer returns which of the peers a message for w is for, and how many it might be for.
-func (e *Endpoint) peer(w who) (found who, count int) {
+// matchPeer returns the entry of the peer list that matches w, and the number of entries that match.
+func (e *Endpoint) matchPeer(w peerKey) (found peerKey, count int) {
 	if _, ok := e.peers[w]; ok {
 		return w, 1
 	}
@@ -59,14 +59,14 @@ func (e *Endpoint) peer(w who) (found who, count int) {
 	return found, count
 }
 
-// behind returns the running transport that a peer stands for. It is called with mu held.
-func (n *Network) behind(e *Endpoint, peer who) (*Endpoint, error) {
+// dialPeer returns the running endpoint that e would reach by dialling peer. The caller holds mu.
+func (n *Network) dialPeer(e *Endpoint, peer peerKey) (*Endpoint, error) {
 	failed := fmt.Errorf("%w: server %d is not running", transport.ErrUnreachable, peer.id)
-	for _, to := range n.running(peer) {
+	for _, to := range n.runningEndpoints(peer) {
 		if a := to.local.Address; to == e || a != "" && !slices.Contains(e.peers[peer], a) {
 			continue
 		}
-		err := shakeHands(e, to, peer.store)
+		err := checkHandshake(e, to, peer.store)
 		if err == nil {
 			return to, nil
 		}
@@ -75,11 +75,11 @@ func (n *Network) behind(e *Endpoint, peer who) (*Endpoint, error) {
 	return nil, failed
 }
 
-// visitor returns the running transport of w, if that has e among its peers; nil where there is none, or more than one. It is
-// called with mu held.
-func (n *Network) visitor(e *Endpoint, w who) (found *Endpoint) {
-	for _, from := range n.running(w) {
-		if from == e || !n.visits(from, e) {
+// findInbound returns the running endpoint of w if it is connected to e. It returns nil if there is none, or more than
+// one. The caller holds mu.
+func (n *Network) findInbound(e *Endpoint, w peerKey) (found *Endpoint) {
+	for _, from := range n.runningEndpoints(w) {
+		if from == e || !n.isConnectedTo(from, e) {
 			continue
 		}
 		if found != nil {
@@ -90,31 +90,31 @@ func (n *Network) visitor(e *Endpoint, w who) (found *Endpoint) {
 	return found
 }
 
-// visits reports whether from is connected with e of its own accord. It is called with mu held.
-func (n *Network) visits(from, e *Endpoint) bool {
+// isConnectedTo reports whether from lists e as a peer and can reach it. The caller holds mu.
+func (n *Network) isConnectedTo(from, e *Endpoint) bool {
 	for peer := range from.peers {
 		if peer.id != e.local.Server {
 			continue
 		}
-		if to, err := n.behind(from, peer); err == nil && to == e {
+		if to, err := n.dialPeer(from, peer); err == nil && to == e {
 			return true
 		}
 	}
 	return false
 }
 
-// VisitedBy implements transport.VisitTeller.
+// VisitedBy implements transport.InboundTracker.
 func (e *Endpoint) VisitedBy(server raft.ServerID, store raft.StoreID) bool {
 	n := e.network
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	from := n.endpoints[who{server, store}]
-	return from != nil && from != e && n.visits(from, e)
+	from := n.endpoints[peerKey{server, store}]
+	return from != nil && from != e && n.isConnectedTo(from, e)
 }
 
-// running returns the transports with the id and, where that is not zero, the store of w that are started and not closed, by
-// store. It is called with mu held.
-func (n *Network) running(w who) (list []*Endpoint) {
+// runningEndpoints returns the running endpoints that match w, sorted by store. A zero store in w matches any store.
+// The caller holds mu.
+func (n *Network) runningEndpoints(w peerKey) (list []*Endpoint) {
 	if !w.store.IsZero() {
 		if e := n.endpoints[w]; e != nil {
 			list = append(list, e)
@@ -126,14 +126,14 @@ func (n *Network) running(w who) (list []*Endpoint) {
 			list = append(list, e)
 		}
 	}
-	slices.SortFunc(list, func(a, b *Endpoint) int { return compareWho(a.who(), b.who()) })
+	slices.SortFunc(list, func(a, b *Endpoint) int { return comparePeerKeys(a.key(), b.key()) })
 	return list
 }
 
-func (e *Endpoint) who() who { return who{e.local.Server, e.local.Store} }
+func (e *Endpoint) key() peerKey { return peerKey{e.local.Server, e.local.Store} }
 
-// shakeHands takes the decision that a listener on a real network takes in its handshake.
-func shakeHands(from, to *Endpoint, store raft.StoreID) error {
+// checkHandshake returns the error with which a real listener would refuse the handshake, or nil.
+func checkHandshake(from, to *Endpoint, store raft.StoreID) error {
 	_, err := wire.Accept(to.identity(), wire.Hello{
 		VersionMin: wire.PeerVersionMin, VersionMax: wire.PeerVersionMax, Lane: wire.LaneControl, From: from.identity(),
 		To: to.local.Server, ToStore: store, Address: from.local.Address,

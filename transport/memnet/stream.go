@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// streamBytesMax is how much a stream holds that was written and not read, as the buffers of a socket would.
+// streamBytesMax limits the unread bytes in a stream, like the buffers of a socket.
 const streamBytesMax = 256 << 10
 
 // stream is one direction of a connection.
@@ -35,7 +35,7 @@ func (s *stream) read(p []byte) (int, error) {
 		switch {
 		case s.readerClosed:
 			return 0, net.ErrClosed
-		case s.readDeadline.passed:
+		case s.readDeadline.expired:
 			return 0, os.ErrDeadlineExceeded
 		case len(p) == 0:
 			return 0, nil
@@ -62,7 +62,7 @@ func (s *stream) write(p []byte) (written int, err error) {
 			return written, net.ErrClosed
 		case s.readerClosed:
 			return written, io.ErrClosedPipe
-		case s.writeDeadline.passed:
+		case s.writeDeadline.expired:
 			return written, os.ErrDeadlineExceeded
 		case written == len(p):
 			return written, nil
@@ -77,7 +77,7 @@ func (s *stream) write(p []byte) (written int, err error) {
 	}
 }
 
-// close ends the stream for one side. What was written can still be read after the writer has closed.
+// close closes the reading or the writing end. Data that was written before the writer closed can still be read.
 func (s *stream) close(reader bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -91,11 +91,11 @@ func (s *stream) close(reader bool) {
 	s.changed.Broadcast()
 }
 
-// deadline is a moment after which waiting is over. It is guarded by its stream's mu.
+// deadline is a read or write deadline. The stream's mu guards it.
 type deadline struct {
-	timer  *time.Timer
-	passed bool
-	set    uint64 // counts settings, so that a timer of an earlier one changes nothing
+	timer      *time.Timer
+	expired    bool
+	generation uint64 // generation changes with each new deadline, so that the timer of an old one has no effect.
 }
 
 func (d *deadline) stop() {
@@ -108,15 +108,15 @@ func (s *stream) setDeadline(d *deadline, t time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	d.stop()
-	d.set++
-	d.passed = !t.IsZero() && !t.After(time.Now())
-	if !t.IsZero() && !d.passed {
-		set := d.set
+	d.generation++
+	d.expired = !t.IsZero() && !t.After(time.Now())
+	if !t.IsZero() && !d.expired {
+		set := d.generation
 		d.timer = time.AfterFunc(time.Until(t), func() {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			if d.set == set {
-				d.passed = true
+			if d.generation == set {
+				d.expired = true
 				s.changed.Broadcast()
 			}
 		})
@@ -132,7 +132,7 @@ type conn struct {
 
 var _ net.Conn = (*conn)(nil)
 
-// newConns makes both sides of a connection.
+// newConns returns the client's and the server's end of a new connection.
 func newConns(client, server net.Addr) (*conn, *conn) {
 	there, back := newStream(), newStream()
 	return &conn{in: back, out: there, local: client, remote: server}, &conn{in: there, out: back, local: server, remote: client}

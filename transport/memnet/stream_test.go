@@ -16,8 +16,8 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// dialled returns both ends of a connection to server 1.
-func dialled(t require.TestingT, n *memnet.Network) (client, server net.Conn, l net.Listener) {
+// newConnPair returns both ends of a connection to server 1, and the server's listener.
+func newConnPair(t require.TestingT, n *memnet.Network) (client, server net.Conn, l net.Listener) {
 	l, err := n.Listen(1)
 	require.NoError(t, err)
 	client, err = n.DialAddress(context.Background(), memnet.Address(1))
@@ -27,18 +27,18 @@ func dialled(t require.TestingT, n *memnet.Network) (client, server net.Conn, l 
 	return client, server, l
 }
 
-func TestConnectionKeepsThePromisesOfNetConn(t *testing.T) {
+func TestConnectionPassesTheNetConnSuite(t *testing.T) {
 	nettest.TestConn(t, func() (c1, c2 net.Conn, stop func(), err error) {
-		c1, c2, l := dialled(t, memnet.New(1))
+		c1, c2, l := newConnPair(t, memnet.New(1))
 		return c1, c2, func() {
 			require.NoError(t, errors.Join(c1.Close(), c2.Close(), l.Close()))
 		}, nil
 	})
 }
 
-func TestConnectionHoldsBackAWriterThatNobodyReads(t *testing.T) {
+func TestWriteBlocksWhenTheBufferIsFull(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		client, server, l := dialled(t, memnet.New(1))
+		client, server, l := newConnPair(t, memnet.New(1))
 		require.NoError(t, client.SetWriteDeadline(time.Now().Add(time.Minute)))
 		since := time.Now()
 		n, err := client.Write(make([]byte, 1<<20))
@@ -53,7 +53,7 @@ func TestConnectionHoldsBackAWriterThatNobodyReads(t *testing.T) {
 	})
 }
 
-func TestDialIsRefusedWhereNobodyListens(t *testing.T) {
+func TestDialIsRefusedWithoutAListener(t *testing.T) {
 	n := memnet.New(1)
 	_, err := n.Dial(t.Context(), 1)
 	require.ErrorContains(t, err, "server 1 is not listening")

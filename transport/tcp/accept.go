@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// accept takes connections until the listener is closed.
-func (t *Transport) accept() {
+// acceptLoop accepts connections until the listener is closed.
+func (t *Transport) acceptLoop() {
 	const pauseMin, pauseMax = 5 * time.Millisecond, time.Second
 	pause := pauseMin
 	for {
@@ -25,106 +25,109 @@ func (t *Transport) accept() {
 		if t.ctx.Err() != nil || errors.Is(err, net.ErrClosed) {
 			return
 		}
-		// Most likely the process is out of file descriptors. Connections that are open go on meanwhile.
+		// The process has probably run out of file descriptors. Open connections keep working while the loop waits.
 		t.logRefusal("cannot accept connections", "", err)
 		sleep(t.ctx, pause)
 		pause = min(2*pause, pauseMax)
 	}
 }
 
-// lateMax bounds the connections that have not said what they are, and have one of the file descriptors that are
-// reserved for other servers among others. Who is a server says so at once, and keeps it.
-const lateMax = 16
+// pendingReservedMax limits the unidentified connections that hold a reserved file descriptor. Such descriptors are
+// kept for other servers, among other uses. A server identifies itself immediately, and then no longer counts toward
+// the limit.
+const pendingReservedMax = 16
 
-// admit starts to find out what a connection is, unless too many are at that already.
+// admit starts a goroutine that identifies a new connection. It closes the connection instead if too many are still
+// unidentified.
 func (t *Transport) admit(conn net.Conn) {
-	from := source(conn)
-	late := descriptors.Reserved(conn, descriptors.Default)
+	from := sourceHost(conn)
+	reserved := descriptors.Reserved(conn, descriptors.Default)
 	t.mu.Lock()
-	full := t.pendings >= t.options.PendingMax || t.pending[from] >= t.options.PendingPerSourceMax || late && t.late >= lateMax
+	full := t.pendingCount >= t.options.PendingMax || t.pendingBySource[from] >= t.options.PendingPerSourceMax || reserved && t.pendingReserved >= pendingReservedMax
 	if full || t.closed {
 		t.mu.Unlock()
-		conn.Close() //nolint:errcheck // refused
+		conn.Close() //nolint:errcheck // the connection is being refused
 		if full {
-			t.refuse(from, fmt.Errorf("tcp: too many connections have not sent anything yet"))
+			t.recordRefusal(from, fmt.Errorf("tcp: too many connections have not sent anything yet"))
 		}
 		return
 	}
 	t.accepted[conn] = struct{}{}
-	t.pendings++
-	t.pending[from]++
-	if late {
-		t.late++
+	t.pendingCount++
+	t.pendingBySource[from]++
+	if reserved {
+		t.pendingReserved++
 	}
 	t.mu.Unlock()
-	// Clients may keep the goroutine, and Close does not wait for clients; so it is counted here and not by wg.Go.
+	// The goroutine may end up serving a client, and Close must not wait for clients. It therefore calls wg.Done
+	// itself, which wg.Go would not allow.
 	t.wg.Add(1)
-	go t.welcome(conn, from, late)
+	go t.serveConn(conn, from, reserved)
 }
 
-// settled says that a connection is no longer pending.
-func (t *Transport) settled(from string, late bool) {
+// releasePending records that a connection no longer counts as unidentified.
+func (t *Transport) releasePending(from string, reserved bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.pendings--
-	if late {
-		t.late--
+	t.pendingCount--
+	if reserved {
+		t.pendingReserved--
 	}
-	if t.pending[from]--; t.pending[from] == 0 {
-		delete(t.pending, from)
+	if t.pendingBySource[from]--; t.pendingBySource[from] == 0 {
+		delete(t.pendingBySource, from)
 	}
 }
 
-// forget says that a connection is no longer the transport's to close. It reports whether it still was.
-func (t *Transport) forget(conn net.Conn) bool {
+// untrack removes a connection from the set that Close closes. It reports whether the transport is still open.
+func (t *Transport) untrack(conn net.Conn) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	delete(t.accepted, conn)
 	return !t.closed
 }
 
-// welcome finds out what a connection is, by its first byte, and serves it.
-func (t *Transport) welcome(conn net.Conn, from string, late bool) {
+// serveConn reads the first byte to tell a server from a client, and then serves the connection.
+func (t *Transport) serveConn(conn net.Conn, from string, reserved bool) {
 	err := conn.SetDeadline(time.Now().Add(t.options.HandshakeTimeout))
 	first := make([]byte, 1)
 	if err == nil {
 		_, err = io.ReadFull(conn, first)
 	}
 	if err == nil && first[0] != wire.PeerMagic[0] && t.options.Clients != nil {
-		t.settled(from, late)
-		open := t.forget(conn)
+		t.releasePending(from, reserved)
+		open := t.untrack(conn)
 		t.wg.Done()
-		t.handOver(conn, first, open)
+		t.passToClients(conn, first, open)
 		return
 	}
 	defer t.wg.Done()
-	var s *session
+	var s *inboundConn
 	if err == nil {
-		s, err = t.greet(conn, first)
+		s, err = t.acceptHandshake(conn, first)
 	}
-	t.settled(from, late)
+	t.releasePending(from, reserved)
 	if err != nil {
-		t.refuse(from, err)
+		t.recordRefusal(from, err)
 	} else {
 		began := time.Now()
-		t.left(s.peer, s.lane, began, s.serve())
+		t.removeInbound(s.peer, s.lane, began, s.serve())
 	}
-	t.forget(conn)
-	conn.Close() //nolint:errcheck // nothing is expected of it any more
+	t.untrack(conn)
+	conn.Close() //nolint:errcheck // the connection is no longer needed
 }
 
-// handOver gives a connection to Clients, as if nothing had been read of it.
-func (t *Transport) handOver(conn net.Conn, first []byte, open bool) {
+// passToClients gives a connection to Options.Clients, with its first byte restored.
+func (t *Transport) passToClients(conn net.Conn, first []byte, open bool) {
 	if err := errors.Join(conn.SetDeadline(time.Time{}), setNoDelay(conn)); err != nil || !open {
-		conn.Close() //nolint:errcheck // it is broken, or the transport was closed
+		conn.Close() //nolint:errcheck // the connection is broken, or the transport is closed
 		return
 	}
-	defer t.recovered("Clients", 0, nil)
+	defer t.recoverHandlerPanic("Clients", 0, nil)
 	t.options.Clients(&unreadConn{Conn: conn, first: first})
 }
 
-// greet reads a Hello and answers it. The connection's deadline is set.
-func (t *Transport) greet(conn net.Conn, first []byte) (*session, error) {
+// acceptHandshake reads a Hello and sends the response. The caller has set the connection's deadline.
+func (t *Transport) acceptHandshake(conn net.Conn, first []byte) (*inboundConn, error) {
 	magic := append(first, make([]byte, len(wire.PeerMagic)-1)...)
 	if _, err := io.ReadFull(conn, magic[1:]); err != nil {
 		return nil, err
@@ -140,22 +143,22 @@ func (t *Transport) greet(conn net.Conn, first []byte) (*session, error) {
 	}
 	hello, err := wire.DecodeHello(f)
 	if err != nil {
-		return nil, decline(conn, &wire.Refused{Code: wire.RefusedMalformed, Reason: err.Error()})
+		return nil, sendRefusal(conn, &wire.Refused{Code: wire.RefusedMalformed, Reason: err.Error()})
 	}
 	version, err := wire.Accept(t.localIdentity(), hello)
 	if err == nil {
-		err = t.reserve(hello)
+		err = t.reserveSession(hello)
 	}
 	if err != nil {
-		return nil, decline(conn, err)
+		return nil, sendRefusal(conn, err)
 	}
-	s := &session{t: t, conn: conn, frames: frames, peer: hello.From, lane: hello.Lane}
+	s := &inboundConn{transport: t, conn: conn, frames: frames, peer: hello.From, lane: hello.Lane}
 	answer := wire.AppendWelcome(nil, wire.Welcome{Version: version, From: t.localIdentity()})
 	if _, err = conn.Write(answer); err == nil {
 		err = errors.Join(conn.SetDeadline(time.Time{}), setNoDelay(conn))
 	}
 	if err != nil {
-		t.left(hello.From, hello.Lane, time.Now(), nil)
+		t.removeInbound(hello.From, hello.Lane, time.Now(), nil)
 		return nil, err
 	}
 	reader.r = idleReader{conn, t.options.IdleTimeout}
@@ -163,21 +166,22 @@ func (t *Transport) greet(conn net.Conn, first []byte) (*session, error) {
 	return s, nil
 }
 
-// reserve makes room for one more connection of a peer, and notes who it is.
-func (t *Transport) reserve(hello wire.Hello) error {
+// reserveSession counts a new connection from a server and records the server's identity. It fails if
+// PeerConnectionsMax is reached.
+func (t *Transport) reserveSession(hello wire.Hello) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.serving >= t.options.PeerConnectionsMax {
+	if t.inboundCount >= t.options.PeerConnectionsMax {
 		return &wire.Refused{Code: wire.RefusedBusy, Reason: fmt.Sprintf(
-			"server %d already has %d connections from other servers, the maximum", hello.To, t.serving)}
+			"server %d already has %d connections from other servers, the maximum", hello.To, t.inboundCount)}
 	}
-	t.serving++
-	t.visits(hello)
+	t.inboundCount++
+	t.addInbound(hello)
 	return nil
 }
 
-// decline tells the peer why, as far as that goes.
-func decline(conn net.Conn, err error) error {
+// sendRefusal tries to tell the peer why its handshake was refused, and returns err.
+func sendRefusal(conn net.Conn, err error) error {
 	var refused *wire.Refused
 	if errors.As(err, &refused) {
 		if _, failed := conn.Write(wire.AppendRefused(nil, refused)); failed != nil {
@@ -187,20 +191,20 @@ func decline(conn net.Conn, err error) error {
 	return err
 }
 
-// refuse counts a connection that came to nothing.
-func (t *Transport) refuse(from string, err error) {
+// recordRefusal counts and logs a connection that was refused or failed its handshake.
+func (t *Transport) recordRefusal(from string, err error) {
 	if t.ctx.Err() != nil {
 		return
 	}
-	t.refused.Add(1)
+	t.refusedConns.Add(1)
 	t.logRefusal("connection refused", from, err)
 }
 
 func (t *Transport) logRefusal(what, from string, err error) {
 	t.mu.Lock()
-	tell := t.refusals.allow(from + err.Error())
+	allowed := t.refusalLog.allow(from + err.Error())
 	t.mu.Unlock()
-	if tell {
-		t.log.Warn(what, "from", from, "error", err, "refused", t.refused.Load())
+	if allowed {
+		t.log.Warn(what, "from", from, "error", err, "refused", t.refusedConns.Load())
 	}
 }

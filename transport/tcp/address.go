@@ -15,14 +15,14 @@ func CheckAddress(address string) error {
 	switch {
 	case err != nil:
 		return err
-	case nowhere(host):
+	case isWildcardHost(host):
 		return fmt.Errorf("other servers cannot reach %q; specify a host that they can connect to, like \"10.0.0.7:7101\"", address)
 	}
 	return checkLength(address)
 }
 
-// nowhere reports whether a host can be listened on, and not dialled from elsewhere.
-func nowhere(host string) bool {
+// isWildcardHost reports whether host is valid for listening, but cannot be dialled from another machine.
+func isWildcardHost(host string) bool {
 	ip := net.ParseIP(host)
 	return host == "" || ip != nil && ip.IsUnspecified()
 }
@@ -38,7 +38,7 @@ func checkLength(address string) error {
 // too long.
 func (t *Transport) CheckAddress(address string) error {
 	switch {
-	case !t.foreign:
+	case !t.customDial:
 		return CheckAddress(address)
 	case address == "":
 		return errors.New("the address is empty")

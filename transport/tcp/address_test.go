@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-func TestAddressIsWhereOthersCanReachAServer(t *testing.T) {
+func TestCheckAddressRejectsAddressesThatCannotBeDialled(t *testing.T) {
 	plain, _ := start(t, 1, nil)
 	for address, says := range map[string]string{
 		"":                    "missing port in address; write host:port",
@@ -37,7 +37,7 @@ func TestAddressIsWhereOthersCanReachAServer(t *testing.T) {
 	}
 }
 
-func TestAddressIsWhateverADialOfItsOwnTakes(t *testing.T) {
+func TestCustomDialAllowsAnyAddressSyntax(t *testing.T) {
 	own, _ := start(t, 1, func(o *tcp.Options) {
 		o.Dial = func(context.Context, string) (net.Conn, error) { return nil, net.ErrClosed }
 	})

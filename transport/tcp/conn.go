@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// idleReader reads a connection and gives up when nothing came for timeout. Each read moves the deadline, so that a
-// large frame on a slow link may take its time.
+// idleReader fails a read if no data arrives within timeout. Each read extends the deadline, so a large frame on a slow
+// link does not time out.
 type idleReader struct {
 	conn    net.Conn
 	timeout time.Duration
@@ -23,7 +23,7 @@ func (r idleReader) Read(p []byte) (int, error) {
 	return r.conn.Read(p)
 }
 
-// unreadConn is a connection whose first byte was looked at and is read again.
+// unreadConn is a connection that returns an already consumed first byte again.
 type unreadConn struct {
 	net.Conn
 	first []byte
@@ -38,11 +38,10 @@ func (c *unreadConn) Read(p []byte) (int, error) {
 	return c.Conn.Read(p)
 }
 
-// NetConn returns the connection below, as tls.Conn does, for whoever wants to set an option of its socket.
+// NetConn returns the underlying connection, like tls.Conn.NetConn, so that callers can set socket options.
 func (c *unreadConn) NetConn() net.Conn { return c.Conn }
 
-// setNoDelay switches Nagle's algorithm off, below any layers that can be looked through. The writers collect what
-// there is to send themselves.
+// setNoDelay disables Nagle's algorithm, unwrapping the connection if necessary. The writers do their own batching.
 func setNoDelay(conn net.Conn) error {
 	for {
 		switch c := conn.(type) {
@@ -56,8 +55,8 @@ func setNoDelay(conn net.Conn) error {
 	}
 }
 
-// source is the part of a remote address that is counted: the IP address without the port.
-func source(conn net.Conn) string {
+// sourceHost returns the remote IP address without the port. Connection limits are counted per host.
+func sourceHost(conn net.Conn) string {
 	address := conn.RemoteAddr()
 	if address == nil {
 		return ""
@@ -68,7 +67,7 @@ func source(conn net.Conn) string {
 	return address.String()
 }
 
-// frameBytesMax is the largest frame that a lane reads.
+// frameBytesMax returns the size of the largest frame that a stream of this kind accepts.
 func frameBytesMax(lane wire.Lane, local transport.Local) int {
 	if lane == wire.LaneChunks {
 		return max(local.FrameBytesMax, transport.ChunkBytesMax+64<<10)
@@ -76,7 +75,8 @@ func frameBytesMax(lane wire.Lane, local transport.Local) int {
 	return local.FrameBytesMax
 }
 
-// switchReader reads from r, which is exchanged once the handshake is over. Reading and exchanging are one goroutine's.
+// switchReader lets the underlying reader be replaced after the handshake. The goroutine that reads must also be the
+// one that replaces it.
 type switchReader struct{ r io.Reader }
 
 func (s *switchReader) Read(p []byte) (int, error) { return s.r.Read(p) }

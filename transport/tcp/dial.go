@@ -14,26 +14,26 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// connection is one that this side dialled, after the handshake.
-type connection struct {
+// outboundConn is a connection that this server dialled and that has completed the handshake.
+type outboundConn struct {
 	net.Conn
 	frames  *wire.FrameReader
-	to      wire.PeerIdentity
-	version uint32 // of the protocol
+	remote  wire.PeerIdentity
+	version uint32 // version is the negotiated protocol version.
 	address string
 }
 
-// outcome is how an attempt at the address with that number ended.
-type outcome struct {
-	address int
-	c       *connection
-	err     error
+// dialResult is the result of one attempt to dial one of a peer's addresses.
+type dialResult struct {
+	addressIndex int
+	conn         *outboundConn
+	err          error
 }
 
-// connect dials all addresses at once and takes the first connection that comes of it. It fails when every address
-// has failed. Until then each is dialled again and again: a server may have moved to one that nobody answers at yet,
-// from one where an attempt takes long.
-func (l *lane) connect(ctx context.Context, store raft.StoreID, addresses []string) (*connection, error) {
+// connect dials all addresses in parallel and returns the first connection that succeeds. It fails once every address
+// has failed at least once. Until then it keeps retrying each address, because a server may have moved: its new address
+// may refuse connections for a while, and an attempt at the old one may hang.
+func (l *stream) connect(ctx context.Context, store raft.StoreID, addresses []string) (*outboundConn, error) {
 	if len(addresses) == 1 {
 		return l.dial(ctx, store, addresses[0])
 	}
@@ -41,18 +41,18 @@ func (l *lane) connect(ctx context.Context, store raft.StoreID, addresses []stri
 	defer diallers.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	outcomes := make(chan outcome)
+	outcomes := make(chan dialResult)
 	for k, address := range addresses {
-		diallers.Go(func() { l.redial(ctx, store, k, address, outcomes) })
+		diallers.Go(func() { l.dialRepeatedly(ctx, store, k, address, outcomes) })
 	}
 	failed := make([]error, len(addresses))
 	for slices.Contains(failed, nil) {
 		select {
 		case o := <-outcomes:
-			if o.c != nil {
-				return o.c, nil
+			if o.conn != nil {
+				return o.conn, nil
 			}
-			failed[o.address] = o.err
+			failed[o.addressIndex] = o.err
 		case <-ctx.Done():
 			return nil, context.Cause(ctx)
 		}
@@ -60,46 +60,46 @@ func (l *lane) connect(ctx context.Context, store raft.StoreID, addresses []stri
 	return nil, errors.Join(failed...)
 }
 
-// redial dials an address until it has handed a connection over or ctx ends.
-func (l *lane) redial(ctx context.Context, store raft.StoreID, number int, address string, outcomes chan<- outcome) {
-	o := l.peer.t.options
+// dialRepeatedly dials an address, with backoff, until it succeeds or ctx ends.
+func (l *stream) dialRepeatedly(ctx context.Context, store raft.StoreID, number int, address string, outcomes chan<- dialResult) {
+	o := l.peer.transport.options
 	for pause := o.BackoffMin; ctx.Err() == nil; pause = min(2*pause, o.BackoffMax) {
 		c, err := l.dial(ctx, store, address)
 		select {
-		case outcomes <- outcome{number, c, err}:
+		case outcomes <- dialResult{number, c, err}:
 			if c != nil {
 				return
 			}
 		case <-ctx.Done():
 			if c != nil {
-				c.Close() //nolint:errcheck // it is one too many
+				c.Close() //nolint:errcheck // another address has already connected
 			}
 		}
 		sleep(ctx, pause/2+rand.N(pause/2+1))
 	}
 }
 
-// dial dials one address and shakes hands. Nothing of it takes longer than two HandshakeTimeouts.
-func (l *lane) dial(ctx context.Context, store raft.StoreID, address string) (*connection, error) {
-	t := l.peer.t
+// dial connects to one address and performs the handshake. Each of the two steps is limited by HandshakeTimeout.
+func (l *stream) dial(ctx context.Context, store raft.StoreID, address string) (*outboundConn, error) {
+	t := l.peer.transport
 	dialling, cancel := context.WithTimeout(ctx, t.options.HandshakeTimeout)
 	defer cancel()
 	conn, err := t.options.Dial(dialling, address)
 	if err != nil {
 		return nil, fmt.Errorf("tcp: dialling server %d: %w", l.peer.id, err)
 	}
-	stop := context.AfterFunc(ctx, func() { conn.Close() }) //nolint:errcheck // the handshake sees it
+	stop := context.AfterFunc(ctx, func() { conn.Close() }) //nolint:errcheck // the handshake reports the error
 	defer stop()
-	frames, welcome, err := l.shakeHands(conn, store)
+	frames, welcome, err := l.performHandshake(conn, store)
 	if err != nil {
-		conn.Close() //nolint:errcheck // the handshake's error says more
+		conn.Close() //nolint:errcheck // the handshake error is more useful
 		return nil, fmt.Errorf("tcp: handshake with server %d at %s: %w", l.peer.id, address, err)
 	}
-	return &connection{conn, frames, welcome.From, welcome.Version, address}, nil
+	return &outboundConn{conn, frames, welcome.From, welcome.Version, address}, nil
 }
 
-func (l *lane) shakeHands(conn net.Conn, store raft.StoreID) (*wire.FrameReader, wire.Welcome, error) {
-	t := l.peer.t
+func (l *stream) performHandshake(conn net.Conn, store raft.StoreID) (*wire.FrameReader, wire.Welcome, error) {
+	t := l.peer.transport
 	if err := errors.Join(setNoDelay(conn), conn.SetDeadline(time.Now().Add(t.options.HandshakeTimeout))); err != nil {
 		return nil, wire.Welcome{}, err
 	}
@@ -129,52 +129,52 @@ func (l *lane) shakeHands(conn net.Conn, store raft.StoreID) (*wire.FrameReader,
 	return frames, welcome, conn.SetDeadline(time.Time{})
 }
 
-// use writes what is queued until the connection ends, and returns why it did.
-func (l *lane) use(ctx context.Context, c *connection) error {
+// runConnection writes queued frames to c until the connection ends, and returns the cause.
+func (l *stream) runConnection(ctx context.Context, c *outboundConn) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	stop := context.AfterFunc(ctx, func() { c.Close() }) //nolint:errcheck // reader and writer see it
+	stop := context.AfterFunc(ctx, func() { c.Close() }) //nolint:errcheck // the reader and the writer report the error
 	defer stop()
-	if !l.up(c, cancel) {
-		c.Close() //nolint:errcheck // nobody has used it
-		return fmt.Errorf("tcp: server %d with store %s at %s is not a peer any more", l.peer.id, c.to.Store, c.address)
+	if !l.markUp(c, cancel) {
+		c.Close() //nolint:errcheck // the connection was never used
+		return fmt.Errorf("tcp: server %d with store %s at %s is not a peer any more", l.peer.id, c.remote.Store, c.address)
 	}
-	l.peer.t.log.Info("connected to peer", "peer", l.peer.id, "address", c.address, "lane", l.kind.String(),
-		"store", c.to.Store.String())
+	l.peer.transport.log.Info("connected to peer", "peer", l.peer.id, "address", c.address, "lane", l.kind.String(),
+		"store", c.remote.Store.String())
 
 	ended := make(chan error, 1)
 	go func() {
-		err := l.listen(c.frames)
-		c.Close() //nolint:errcheck // err says why
+		err := l.readLoop(c.frames)
+		c.Close() //nolint:errcheck // the original error is returned
 		ended <- err
 	}()
-	err := l.write(ended)
-	c.Close() //nolint:errcheck // err says why
+	err := l.writeLoop(ended)
+	c.Close() //nolint:errcheck // the original error is returned
 	if first := <-ended; err == nil || errors.Is(err, net.ErrClosed) {
-		err = first // the reader closed the connection; its reason is the true one
+		err = first // The reader closed the connection, so its error is the real cause.
 	}
 	return fmt.Errorf("tcp: connection to server %d lost: %w", l.peer.id, err)
 }
 
-// up takes a connection into use, unless it leads where the peer is not looked for any more.
-func (l *lane) up(c *connection, stop func()) bool {
-	l.pen.Lock()
-	defer l.pen.Unlock()
+// markUp makes c the stream's connection. It returns false if c's address or store no longer belongs to the peer.
+func (l *stream) markUp(c *outboundConn, stop func()) bool {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.peer.leads(c.to.Store, c.address) {
+	if !l.peer.matchesRoute(c.remote.Store, c.address) {
 		return false
 	}
-	l.conn, l.direct, l.rest = c.Conn, newDirectWriter(c.Conn), nil
-	l.state, l.err, l.to, l.via, l.version, l.stop = laneUp, nil, c.to, c.address, c.version, stop
+	l.conn, l.direct, l.unwritten = c.Conn, newDirectWriter(c.Conn), nil
+	l.state, l.err, l.remote, l.address, l.version, l.stop = streamUp, nil, c.remote, c.address, c.version, stop
 	return true
 }
 
-// recheck ends the connection if it leads where the peer is not looked for any more.
-func (l *lane) recheck() {
+// closeIfObsolete closes the connection if its address or store no longer belongs to the peer.
+func (l *stream) closeIfObsolete() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.state == laneUp && !l.peer.leads(l.to.Store, l.via) {
+	if l.state == streamUp && !l.peer.matchesRoute(l.remote.Store, l.address) {
 		l.stop()
 	}
 }

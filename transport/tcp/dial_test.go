@@ -12,9 +12,9 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// A server has moved. Its old address answers nothing at all, and at the new one it starts only later.
-func TestAddressThatHangsDoesNotHoldUpTheOther(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, n *network) {
+// A server has moved. Dialling its old address hangs, and the server starts at its new address only later.
+func TestHangingAddressDoesNotDelayTheOtherAddress(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *virtualNetwork) {
 		const gone = "gone"
 		a, _ := n.start(t, 1, func(o *tcp.Options) {
 			dial := o.Dial
@@ -26,7 +26,7 @@ func TestAddressThatHangsDoesNotHoldUpTheOther(t *testing.T) {
 				return dial(ctx, address)
 			}
 		})
-		a.SetPeers([]raft.Member{{ID: 2, Address: gone}, at(2)})
+		a.SetPeers([]raft.Member{{ID: 2, Address: gone}, virtualMember(2)})
 		time.Sleep(10 * time.Minute)
 		require.Less(t, n.dials.Load(), int64(3*600*3), "a lane dials three times a second at most, in the long run")
 		for range 10 {
@@ -34,7 +34,7 @@ func TestAddressThatHangsDoesNotHoldUpTheOther(t *testing.T) {
 			time.Sleep(2200 * time.Millisecond)
 			peer := a.Status().Peers[0]
 			require.True(t, peer.Connected)
-			require.Equal(t, at(2).Address, peer.Address)
+			require.Equal(t, virtualMember(2).Address, peer.Address)
 			require.NoError(t, b.Close())
 			time.Sleep(700 * time.Millisecond)
 		}

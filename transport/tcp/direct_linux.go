@@ -8,19 +8,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// directWriter writes to a TCP connection what its buffer takes at once. It belongs to one goroutine at a time.
+// directWriter writes as much as fits into a TCP socket's buffer, without blocking. Only one goroutine may use it at a
+// time.
 type directWriter struct {
-	raw syscall.RawConn
-	vec net.Buffers
-	n   int
-	err error
-	try func(fd uintptr) bool // made once, so that a write allocates nothing
+	raw       syscall.RawConn
+	buffers   net.Buffers
+	written   int
+	err       error
+	writeOnce func(fd uintptr) bool // writeOnce is created once, so that a write does not allocate.
 }
 
-// vectorMax is how many pieces one writev takes (IOV_MAX).
+// vectorMax is the maximum number of buffers in one writev call (IOV_MAX).
 const vectorMax = 1024
 
-// newDirectWriter returns nil where the connection is not plain TCP: TLS, for instance, has to encrypt first.
+// newDirectWriter returns nil unless conn is plain TCP. A TLS connection, for example, must encrypt the data first.
 func newDirectWriter(conn net.Conn) *directWriter {
 	c, ok := conn.(*net.TCPConn)
 	if !ok {
@@ -31,23 +32,23 @@ func newDirectWriter(conn net.Conn) *directWriter {
 		return nil
 	}
 	d := &directWriter{raw: raw}
-	d.try = func(fd uintptr) bool {
-		d.n, d.err = unix.Writev(int(fd), d.vec)
-		return true // done, whatever came of it: nobody waits for the socket here
+	d.writeOnce = func(fd uintptr) bool {
+		d.written, d.err = unix.Writev(int(fd), d.buffers)
+		return true // Returning true tells the runtime not to wait for the socket, whatever the result.
 	}
 	return d
 }
 
-// write returns how many bytes the connection took. Fewer than there are, and no error, means that its buffer is full.
+// write returns the number of bytes written. A short count without an error means that the socket's buffer is full.
 func (d *directWriter) write(vec net.Buffers) (int, error) {
-	d.vec, d.n, d.err = vec[:min(len(vec), vectorMax)], 0, nil
-	err := d.raw.Write(d.try)
-	d.vec = nil
+	d.buffers, d.written, d.err = vec[:min(len(vec), vectorMax)], 0, nil
+	err := d.raw.Write(d.writeOnce)
+	d.buffers = nil
 	if err == nil {
 		err = d.err
 	}
 	if errors.Is(err, unix.EAGAIN) || errors.Is(err, unix.EINTR) {
 		return 0, nil
 	}
-	return max(d.n, 0), err
+	return max(d.written, 0), err
 }

@@ -4,7 +4,7 @@ package tcp
 
 import "net"
 
-// directWriter is not there on this platform: the lanes' writers write everything.
+// directWriter is not available on this platform, so each stream's writer goroutine writes everything.
 type directWriter struct{}
 
 func newDirectWriter(net.Conn) *directWriter { return nil }

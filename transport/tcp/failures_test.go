@@ -27,39 +27,39 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-func TestPeerThatVanishesIsGivenUp(t *testing.T) {
-	// It answers the handshake and then says nothing and reads nothing, as a machine does that lost its power.
+func TestUnresponsivePeerTimesOutAndIsRedialled(t *testing.T) {
+	// The peer completes the handshake and then neither reads nor writes, like a machine that has lost power.
 	release := make(chan struct{})
-	address, handshakes := impostor(t, 2, func(net.Conn, *wire.FrameReader, wire.Lane) { <-release })
+	address, handshakes := startFakePeer(t, 2, func(net.Conn, *wire.FrameReader, wire.Lane) { <-release })
 	defer close(release)
 	a, r := start(t, 1, func(o *tcp.Options) { o.IdleTimeout = 100 * time.Millisecond })
 	a.SetPeers([]raft.Member{member(2, address)})
 	eventually(t, "the handshakes", func() bool { return handshakes() >= 3 })
-	// More than the sockets' buffers hold, so that the writer is stuck when the peer is given up.
+	// Send more than the socket buffers hold, so that the writer is blocked when the connection times out.
 	m := appendOf(1, 2, 5, 1<<19)
 	for range 100 {
 		a.Send([]raft.Message{m})
 	}
-	eventually(t, "the loss is reported and another attempt made", func() bool { return r.lost(2) > 0 && handshakes() >= 6 })
+	eventually(t, "the loss is reported and another attempt made", func() bool { return r.unreachableCount(2) > 0 && handshakes() >= 6 })
 	eventually(t, "what was queued is let go", func() bool { return a.Status().QueuedBytes == 0 })
 	require.Positive(t, a.Status().DroppedMessages)
 }
 
-func TestSilentDiallerIsGivenUp(t *testing.T) {
+func TestIdleInboundConnectionIsClosed(t *testing.T) {
 	b, _ := start(t, 2, func(o *tcp.Options) { o.IdleTimeout = 100 * time.Millisecond })
-	conn, _, _, err := greet(t, b.Address(), hello(1, 2, wire.LaneControl))
+	conn, _, _, err := dialAsServer(t, b.Address(), hello(1, 2, wire.LaneControl))
 	require.NoError(t, err)
 	requireClosed(t, conn, "a dialler that is silent")
 }
 
-// troubledListener fails to accept for a while.
-type troubledListener struct {
+// failingListener fails a given number of Accept calls before it works.
+type failingListener struct {
 	net.Listener
 	failures atomic.Int64
 	calls    atomic.Int64
 }
 
-func (l *troubledListener) Accept() (net.Conn, error) {
+func (l *failingListener) Accept() (net.Conn, error) {
 	l.calls.Add(1)
 	if l.failures.Add(-1) >= 0 {
 		return nil, &net.OpError{Op: "accept", Err: syscall.EMFILE}
@@ -68,7 +68,7 @@ func (l *troubledListener) Accept() (net.Conn, error) {
 }
 
 func TestListenerWithoutFileDescriptorsRecovers(t *testing.T) {
-	l := &troubledListener{}
+	l := &failingListener{}
 	l.failures.Store(4)
 	b, received := start(t, 2, func(o *tcp.Options) {
 		l.Listener = o.Listener
@@ -77,11 +77,11 @@ func TestListenerWithoutFileDescriptorsRecovers(t *testing.T) {
 	since := time.Now()
 	a, _ := start(t, 1, nil)
 	a.SetPeers([]raft.Member{member(2, b.Address())})
-	requireWorks(t, a, 1, received, 2)
+	requireDelivery(t, a, 1, received, 2)
 	require.GreaterOrEqual(t, time.Since(since), 60*time.Millisecond, "it pauses between the attempts")
 }
 
-func TestLanesComeBackAfterTheirConnectionsBreak(t *testing.T) {
+func TestStreamsReconnectAfterTheirConnectionsBreak(t *testing.T) {
 	b, received := start(t, 2, nil)
 	var mu sync.Mutex
 	var conns []net.Conn
@@ -96,41 +96,41 @@ func TestLanesComeBackAfterTheirConnectionsBreak(t *testing.T) {
 	})
 	a.SetPeers([]raft.Member{member(2, b.Address())})
 	for range 5 {
-		requireWorks(t, a, 1, received, 2)
+		requireDelivery(t, a, 1, received, 2)
 		mu.Lock()
 		for _, conn := range conns {
 			if conn != nil {
-				conn.Close() //nolint:errcheck // some are closed already
+				conn.Close() //nolint:errcheck // some connections are closed already
 			}
 		}
 		conns = nil
 		mu.Unlock()
 	}
-	requireWorks(t, a, 1, received, 2)
+	requireDelivery(t, a, 1, received, 2)
 }
 
-// fragile is a connection that breaks after some bytes were read from it.
-type fragile struct {
+// breakingConn is a connection that breaks after a given number of bytes were read from it.
+type breakingConn struct {
 	net.Conn
-	left atomic.Int64
+	bytesLeft atomic.Int64
 }
 
-func (f *fragile) Read(p []byte) (int, error) {
+func (f *breakingConn) Read(p []byte) (int, error) {
 	n, err := f.Conn.Read(p)
-	if f.left.Add(int64(-n)) < 0 {
-		f.Conn.Close() //nolint:errcheck // the error is what is wanted
+	if f.bytesLeft.Add(int64(-n)) < 0 {
+		f.Conn.Close() //nolint:errcheck // the test wants the connection to fail
 		return 0, errors.New("the connection breaks")
 	}
 	return n, err
 }
 
-func TestTransferGoesOnWhereTheConnectionBroke(t *testing.T) {
+func TestSnapshotDownloadResumesAfterABrokenConnection(t *testing.T) {
 	snapshot := make([]byte, 3<<20)
 	_, err := rand.Read(snapshot)
 	require.NoError(t, err)
 	b, served := start(t, 2, nil)
 	var answered atomic.Int64
-	served.chunk = func(q transport.ChunkRequest) (transport.Chunk, error) {
+	served.serveChunk = func(q transport.ChunkRequest) (transport.Chunk, error) {
 		end := min(len(snapshot), int(q.Offset)+q.BytesMax)
 		answered.Add(int64(end) - q.Offset)
 		return transport.Chunk{Offset: q.Offset, Bytes: snapshot[q.Offset:end], Last: end == len(snapshot)}, nil
@@ -141,8 +141,8 @@ func TestTransferGoesOnWhereTheConnectionBroke(t *testing.T) {
 			if err != nil {
 				return nil, err
 			}
-			f := &fragile{Conn: conn}
-			f.left.Store(700_000)
+			f := &breakingConn{Conn: conn}
+			f.bytesLeft.Store(700_000)
 			return f, nil
 		}
 	})
@@ -164,10 +164,10 @@ func TestTransferGoesOnWhereTheConnectionBroke(t *testing.T) {
 	require.Less(t, answered.Load(), int64(len(snapshot)+(broken+1)*100_000), "nothing but the broken chunk came again")
 }
 
-func TestManyFetchesAtOnceGetTheirOwnChunks(t *testing.T) {
+func TestConcurrentFetchesEachGetTheirOwnChunk(t *testing.T) {
 	b, served := start(t, 2, nil)
 	var at atomic.Int64
-	served.chunk = func(q transport.ChunkRequest) (transport.Chunk, error) {
+	served.serveChunk = func(q transport.ChunkRequest) (transport.Chunk, error) {
 		if at.Add(1) > 1 {
 			return transport.Chunk{}, errors.New("two chunks are served at once on one lane")
 		}
@@ -188,8 +188,8 @@ func TestManyFetchesAtOnceGetTheirOwnChunks(t *testing.T) {
 	wg.Wait()
 }
 
-// selfMade is a certificate that signs itself, for both sides.
-func selfMade(t *testing.T) *tls.Config {
+// selfSignedConfig returns a TLS configuration with one self-signed certificate for both sides.
+func selfSignedConfig(t *testing.T) *tls.Config {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)
 	template := &x509.Certificate{
@@ -209,8 +209,8 @@ func selfMade(t *testing.T) *tls.Config {
 	}
 }
 
-func TestLanesRunOverTLS(t *testing.T) {
-	config := selfMade(t)
+func TestAllStreamsWorkOverTLS(t *testing.T) {
+	config := selfSignedConfig(t)
 	clients := make(chan string, 1)
 	secured := func(o *tcp.Options) {
 		o.Listener = tls.NewListener(o.Listener, config)
@@ -218,7 +218,7 @@ func TestLanesRunOverTLS(t *testing.T) {
 			return (&tls.Dialer{Config: config}).DialContext(ctx, "tcp", address)
 		}
 		o.Clients = func(conn net.Conn) {
-			defer conn.Close() //nolint:errcheck // a test's
+			defer conn.Close() //nolint:errcheck // test cleanup
 			text, err := io.ReadAll(conn)
 			clients <- string(text)
 			if err != nil {
@@ -227,12 +227,12 @@ func TestLanesRunOverTLS(t *testing.T) {
 		}
 	}
 	b, received := start(t, 2, secured)
-	received.chunk = func(q transport.ChunkRequest) (transport.Chunk, error) {
+	received.serveChunk = func(q transport.ChunkRequest) (transport.Chunk, error) {
 		return transport.Chunk{Offset: q.Offset, Bytes: make([]byte, q.BytesMax), Last: true}, nil
 	}
 	a, _ := start(t, 1, secured)
 	a.SetPeers([]raft.Member{member(2, b.Address())})
-	requireWorks(t, a, 1, received, 2)
+	requireDelivery(t, a, 1, received, 2)
 	before := received.count()
 	m := appendOf(1, 2, 5, 1<<20-200)
 	eventually(t, "a large append", func() bool {
@@ -256,11 +256,11 @@ func TestLanesRunOverTLS(t *testing.T) {
 	requireClosed(t, plain, "a peer without TLS")
 }
 
-func TestSettingsThatClashAreNamed(t *testing.T) {
+func TestOptionsErrorNamesTheInvalidSetting(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	defer listener.Close() //nolint:errcheck // a test's
-	good := tcp.Options{Local: local(1), Listener: listener}
+	defer listener.Close() //nolint:errcheck // test cleanup
+	good := tcp.Options{Local: localOf(1), Listener: listener}
 	require.NoError(t, good.Validate())
 	for text, spoil := range map[string]func(*tcp.Options){
 		"Listener":                           func(o *tcp.Options) { o.Listener = nil },

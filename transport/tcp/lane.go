@@ -13,86 +13,93 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-type laneState uint8
+type streamState uint8
 
 const (
-	laneConnecting laneState = iota // what is sent waits for the attempt's outcome
-	laneUp
-	laneDown // between two attempts: what is sent is dropped
+	streamConnecting streamState = iota // Messages are queued until the connection attempt ends.
+	streamUp
+	streamDown // The stream waits for the next attempt, and drops messages.
 )
 
-// lane is one kind of traffic to one peer, over one connection after the other.
-type lane struct {
+// stream carries one class of traffic (a wire.Lane) to one peer. It has at most one connection, and reconnects when
+// that fails.
+type stream struct {
 	peer     *peer
 	kind     wire.Lane
 	bytesMax int
-	wake     chan struct{} // something was queued
+	wake     chan struct{} // wake signals the writer that something was queued.
 
-	mu       sync.Mutex
-	state    laneState
-	err      error             // why it is not up
-	to       wire.PeerIdentity // who answered last,
-	via      string            // and at which address
-	version  uint32            // of the protocol, what that one speaks; while none is up, what all speak
-	stop     func()            // ends the connection that is up
-	since    time.Time         // when it was made
-	broke    int               // connections in a row that have ended early although the peer was there (watch.go),
-	why      error             // and what the latest said
-	next     batch             // queued; the writer swaps it for an empty one
-	queued   int               // bytes in next and in what is being written
-	fetches  map[uint64]*fetch // chunks asked for, by request id; only on the chunks lane
-	fetchSeq uint64
+	mu      sync.Mutex
+	state   streamState
+	err     error             // err is the reason why the stream is not connected.
+	remote  wire.PeerIdentity // remote is the identity from the latest successful handshake.
+	address string            // address is the address of that connection.
+	// version is the protocol version of the current connection. Without a connection, it is the oldest version, which
+	// every peer understands.
+	version     uint32
+	stop        func()    // stop closes the current connection.
+	connectedAt time.Time // connectedAt is when the current connection was established.
+	// earlyFailures counts consecutive connections that failed early although the peer's control stream stayed up
+	// (problems.go).
+	earlyFailures int
+	lastFailure   error                    // lastFailure is the error of the latest of those connections.
+	queue         batch                    // queue holds the frames to send. The writer swaps it for an empty batch.
+	queuedBytes   int                      // queuedBytes is the size of queue plus that of the batch being written.
+	fetches       map[uint64]*pendingFetch // fetches holds the pending chunk requests by id. Only the chunks stream uses it.
+	fetchSeq      uint64
 
-	// pen belongs to whoever writes to the connection: the writer, or for a moment a caller of Send (flushHere). It guards
-	// what follows and is taken before mu.
-	pen     sync.Mutex
-	conn    net.Conn
-	direct  *directWriter // nil where the connection cannot be written to without waiting
-	writing batch
-	sending uint64 // messages in rest
-	vec     net.Buffers
-	rest    net.Buffers // of writing, not yet taken by the connection
+	// writeMu is held while writing to the connection, either by the writer goroutine or briefly by a caller of Send
+	// (tryFlush). It guards the fields below, and must be locked before mu.
+	writeMu         sync.Mutex
+	conn            net.Conn
+	direct          *directWriter // direct is nil if the connection does not support non-blocking writes.
+	writing         batch
+	writingMessages uint64 // writingMessages is the number of messages in unwritten.
+	buffers         net.Buffers
+	unwritten       net.Buffers // unwritten is the part of writing that the connection has not accepted yet.
 }
 
-func newLane(p *peer, kind wire.Lane, bytesMax int) *lane {
-	return &lane{peer: p, kind: kind, bytesMax: bytesMax, version: wire.PeerVersionMin, wake: make(chan struct{}, 1), fetches: make(map[uint64]*fetch)}
+func newStream(p *peer, kind wire.Lane, bytesMax int) *stream {
+	return &stream{peer: p, kind: kind, bytesMax: bytesMax, version: wire.PeerVersionMin, wake: make(chan struct{}, 1), fetches: make(map[uint64]*pendingFetch)}
 }
 
-// enqueue takes a message, or reports that it cannot. Somebody has to flush or to signal afterwards.
-func (l *lane) enqueue(m *raft.Message) bool {
+// enqueue queues a message, and returns false if the message was dropped. The caller must then call tryFlush or
+// wakeWriter.
+func (l *stream) enqueue(m *raft.Message) bool {
 	l.mu.Lock()
-	// A message that alone is over the bound goes when nothing else waits: the bound holds back, it does not forbid.
+	// A message that is larger than the whole limit is accepted if the queue is empty. Otherwise it could never be
+	// sent.
 	size := blockBytes(m) + wire.FrameOverheadMax
-	if l.state == laneDown || l.queued > 0 && l.queued+size > l.bytesMax {
+	if l.state == streamDown || l.queuedBytes > 0 && l.queuedBytes+size > l.bytesMax {
 		l.mu.Unlock()
 		return false
 	}
-	before := l.next.bytes
-	l.next.addMessage(m, l.version)
-	l.grown(l.next.bytes - before)
+	before := l.queue.bytes
+	l.queue.addMessage(m, l.version)
+	l.addQueuedBytes(l.queue.bytes - before)
 	l.mu.Unlock()
 	return true
 }
 
-func (l *lane) grown(bytes int) {
-	l.queued += bytes
-	l.peer.t.queued.Add(int64(bytes))
+func (l *stream) addQueuedBytes(bytes int) {
+	l.queuedBytes += bytes
+	l.peer.transport.queuedBytes.Add(int64(bytes))
 }
 
-func (l *lane) signal() {
+func (l *stream) wakeWriter() {
 	select {
 	case l.wake <- struct{}{}:
 	default:
 	}
 }
 
-// run keeps the lane connected until the peer is gone.
-func (l *lane) run() {
-	ctx, o := l.peer.ctx, l.peer.t.options
+// run keeps the stream connected until the peer is removed or the transport closes.
+func (l *stream) run() {
+	ctx, o := l.peer.ctx, l.peer.transport.options
 	pause := o.BackoffMin
 	for ctx.Err() == nil {
 		l.mu.Lock()
-		l.state = laneConnecting
+		l.state = streamConnecting
 		l.mu.Unlock()
 		attempt, store, addresses := l.peer.route()
 		began, lasted := time.Now(), time.Duration(0)
@@ -100,26 +107,26 @@ func (l *lane) run() {
 		if err == nil {
 			since := time.Now()
 			l.mu.Lock()
-			l.since = since
+			l.connectedAt = since
 			l.mu.Unlock()
-			err = l.use(ctx, c)
+			err = l.runConnection(ctx, c)
 			if lasted = time.Since(since); lasted >= o.BackoffMax {
 				pause = o.BackoffMin
 			}
 		} else if attempt.Err() != nil {
-			continue // it is to be looked for elsewhere now
+			continue // The peer's addresses have changed, so try the new ones immediately.
 		}
 		if ctx.Err() != nil {
 			break
 		}
-		l.ended(began, lasted, err)
-		l.down(err)
-		l.peer.report(l.kind, err)
-		l.peer.leaveIdle()
+		l.recordFailure(began, lasted, err)
+		l.markDown(err)
+		l.peer.logDisconnect(l.kind, err)
+		l.peer.closeIfIdle()
 		sleep(attempt, pause/2+rand.N(pause/2+1))
 		pause = min(2*pause, o.BackoffMax)
 	}
-	l.down(transport.ErrClosed)
+	l.markDown(transport.ErrClosed)
 }
 
 func sleep(ctx context.Context, d time.Duration) {
@@ -131,10 +138,11 @@ func sleep(ctx context.Context, d time.Duration) {
 	}
 }
 
-// write is the writer: all that is queued in one call. It returns when the connection has ended, with the reason put
-// back into ended for the caller, or with an error of its own.
-func (l *lane) write(ended chan error) error {
-	ticker := time.NewTicker(l.peer.t.options.KeepaliveInterval)
+// writeLoop writes queued frames in batches, and sends keepalives while the stream is idle. It returns a write error,
+// or nil if the reader has ended the connection. In that case it puts the reader's error back into ended for the
+// caller.
+func (l *stream) writeLoop(ended chan error) error {
+	ticker := time.NewTicker(l.peer.transport.options.KeepaliveInterval)
 	defer ticker.Stop()
 	keepalive, silent := wire.AppendKeepalive(nil), false
 	for {
@@ -143,7 +151,7 @@ func (l *lane) write(ended chan error) error {
 			ended <- err
 			return nil
 		case <-ticker.C:
-			l.peer.leaveIdle()
+			l.peer.closeIfIdle()
 			if silent {
 				if err := l.flush(keepalive); err != nil {
 					return err
@@ -160,24 +168,24 @@ func (l *lane) write(ended chan error) error {
 	}
 }
 
-// down drops what is queued, ends what waits for chunks, and has the handler told.
-func (l *lane) down(err error) {
-	l.pen.Lock()
-	defer l.pen.Unlock()
+// markDown drops the queued messages, fails the pending fetches and reports the peer as unreachable.
+func (l *stream) markDown(err error) {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
 	l.conn, l.direct = nil, nil
-	if len(l.rest) > 0 {
-		l.wrote(err)
+	if len(l.unwritten) > 0 {
+		l.finishBatch(err)
 	}
 	l.mu.Lock()
-	l.state, l.err, l.version = laneDown, err, wire.PeerVersionMin
-	lost := l.next.messages()
-	l.grown(-l.next.bytes)
-	l.next.reset()
+	l.state, l.err, l.version = streamDown, err, wire.PeerVersionMin
+	lost := l.queue.messageCount()
+	l.addQueuedBytes(-l.queue.bytes)
+	l.queue.reset()
 	fetches := l.fetches
-	l.fetches = make(map[uint64]*fetch)
+	l.fetches = make(map[uint64]*pendingFetch)
 	l.mu.Unlock()
 	for _, f := range fetches {
-		f.end(transport.Chunk{}, fmt.Errorf("%w: %w", transport.ErrUnreachable, err))
+		f.complete(transport.Chunk{}, fmt.Errorf("%w: %w", transport.ErrUnreachable, err))
 	}
-	l.peer.t.drop(l.peer.who(), lost)
+	l.peer.transport.dropMessages(l.peer.key(), lost)
 }

@@ -64,7 +64,7 @@ type Options struct {
 	Logger *slog.Logger
 }
 
-// withDefaults returns o with every zero setting replaced.
+// withDefaults returns o with a default for every setting that is zero.
 func (o Options) withDefaults() Options {
 	setInt := func(p *int, v int) {
 		if *p == 0 {
@@ -155,7 +155,7 @@ func (o Options) Validate() error {
 	return nil
 }
 
-// identity is what the handshake says of this server.
+// identity returns this server's identity for handshakes.
 func (o Options) identity() wire.PeerIdentity {
 	return wire.PeerIdentity{
 		Cluster: o.Local.Cluster, Server: o.Local.Server, Store: o.Local.Store, Run: o.Local.Run,

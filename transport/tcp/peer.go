@@ -16,105 +16,108 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// peer is another server, by id and store, and the lanes to it.
+// peer is another server, identified by id and store, with the three outbound streams to it.
 type peer struct {
-	t      *Transport
-	id     raft.ServerID
-	ctx    context.Context // ends when it is no peer any more or the transport closes
-	cancel context.CancelFunc
+	transport *Transport
+	id        raft.ServerID
+	ctx       context.Context // ctx ends when the peer is removed or the transport closes.
+	cancel    context.CancelFunc
 
-	control, entries, chunks *lane
+	control, entries, chunks *stream
 
-	visitor atomic.Bool  // it was given to no SetPeers: it is answered, while it visits
-	used    atomic.Int64 // when a visitor was last sent to, since the transport's start
+	// unlisted is true if the server is not in the peer list. Such a peer exists only while the server has an inbound
+	// connection.
+	unlisted atomic.Bool
+	// lastSentAt is when a message was last sent to an unlisted peer, relative to Transport.createdAt.
+	lastSentAt atomic.Int64
 
-	mu        sync.Mutex // taken after a lane's
-	store     raft.StoreID
-	addresses []string // where it is looked for; whichever answers is used
-	claimed   string   // another one, which it claims itself; empty: none
-	attempt   context.Context
-	retry     context.CancelFunc // ends attempt, when the addresses change
-	reported  rateLimit
+	mu         sync.Mutex // mu must be locked after a stream's mu.
+	store      raft.StoreID
+	addresses  []string // addresses are the configured addresses. The first one that responds is used.
+	advertised string   // advertised is the address from the peer's own handshake, or empty.
+	dialCtx    context.Context
+	cancelDial context.CancelFunc // cancelDial ends dialCtx when the addresses change.
+	logLimiter logLimiter
 }
 
-func newPeer(t *Transport, w who, addresses []string, claimed string) *peer {
-	p := &peer{t: t, id: w.id, store: w.store, addresses: addresses, claimed: claimed}
+func newPeer(t *Transport, w peerKey, addresses []string, claimed string) *peer {
+	p := &peer{transport: t, id: w.id, store: w.store, addresses: addresses, advertised: claimed}
 	p.ctx, p.cancel = context.WithCancel(t.ctx)
-	p.attempt, p.retry = context.WithCancel(p.ctx)
+	p.dialCtx, p.cancelDial = context.WithCancel(p.ctx)
 	o := t.options
-	p.control = newLane(p, wire.LaneControl, o.ControlBytesMax)
-	p.entries = newLane(p, wire.LaneEntries, o.EntriesBytesMax)
-	p.chunks = newLane(p, wire.LaneChunks, o.ChunksBytesMax)
+	p.control = newStream(p, wire.LaneControl, o.ControlBytesMax)
+	p.entries = newStream(p, wire.LaneEntries, o.EntriesBytesMax)
+	p.chunks = newStream(p, wire.LaneChunks, o.ChunksBytesMax)
 	return p
 }
 
-func (p *peer) lanes() [3]*lane { return [3]*lane{p.control, p.entries, p.chunks} }
+func (p *peer) streams() [3]*stream { return [3]*stream{p.control, p.entries, p.chunks} }
 
 func (p *peer) start() {
-	for _, l := range p.lanes() {
-		p.t.wg.Go(l.run)
+	for _, l := range p.streams() {
+		p.transport.wg.Go(l.run)
 	}
 }
 
-// lookAt changes which store is wanted and where it is looked for. A connection that leads there already stays, others
-// are closed, and attempts that are under way begin anew.
-func (p *peer) lookAt(store raft.StoreID, addresses []string, claimed string) {
+// setRoute changes the expected store and the addresses of the peer. Connections that still match stay open, and others
+// are closed. Dial attempts restart if the addresses have changed.
+func (p *peer) setRoute(store raft.StoreID, addresses []string, claimed string) {
 	p.mu.Lock()
-	before := p.everywhere()
-	p.store, p.addresses, p.claimed = store, addresses, claimed
-	if !slices.Equal(before, p.everywhere()) {
-		p.retry()
-		p.attempt, p.retry = context.WithCancel(p.ctx)
+	before := p.allAddresses()
+	p.store, p.addresses, p.advertised = store, addresses, claimed
+	if !slices.Equal(before, p.allAddresses()) {
+		p.cancelDial()
+		p.dialCtx, p.cancelDial = context.WithCancel(p.ctx)
 	}
 	p.mu.Unlock()
-	for _, l := range p.lanes() {
-		l.recheck()
+	for _, l := range p.streams() {
+		l.closeIfObsolete()
 	}
 }
 
-// claim notes where the peer says that it is.
-func (p *peer) claim(address string) {
+// setAdvertised records the address that the peer gave in its handshake.
+func (p *peer) setAdvertised(address string) {
 	p.mu.Lock()
 	store, addresses := p.store, p.addresses
 	p.mu.Unlock()
-	p.lookAt(store, addresses, address)
+	p.setRoute(store, addresses, address)
 }
 
-// everywhere is called with mu held.
-func (p *peer) everywhere() []string {
-	if p.claimed == "" || slices.Contains(p.addresses, p.claimed) {
+// allAddresses returns the configured addresses and the advertised one. The caller holds mu.
+func (p *peer) allAddresses() []string {
+	if p.advertised == "" || slices.Contains(p.addresses, p.advertised) {
 		return p.addresses
 	}
-	return append(slices.Clip(p.addresses), p.claimed)
+	return append(slices.Clip(p.addresses), p.advertised)
 }
 
-// route returns what the next attempt to connect is to know. The context ends when that has changed.
+// route returns the store and the addresses for the next dial attempt. The context ends when the addresses change.
 func (p *peer) route() (attempt context.Context, store raft.StoreID, addresses []string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.attempt, p.store, p.everywhere()
+	return p.dialCtx, p.store, p.allAddresses()
 }
 
-// leads reports whether a connection to store by way of address is one to this peer.
-func (p *peer) leads(store raft.StoreID, address string) bool {
+// matchesRoute reports whether a connection to store at address belongs to this peer.
+func (p *peer) matchesRoute(store raft.StoreID, address string) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return (p.store.IsZero() || p.store == store) && slices.Contains(p.everywhere(), address)
+	return (p.store.IsZero() || p.store == store) && slices.Contains(p.allAddresses(), address)
 }
 
-// leadsElsewhere reports whether the peer is connected, and with another store.
-func (p *peer) leadsElsewhere(store raft.StoreID) bool {
+// isConnectedToOtherStore reports whether the peer's control stream is connected to a store other than store.
+func (p *peer) isConnectedToOtherStore(store raft.StoreID) bool {
 	l := p.control
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.state == laneUp && l.to.Store != store
+	return l.state == streamUp && l.remote.Store != store
 }
 
-// who names the peer as it was given.
-func (p *peer) who() who {
+// key returns the id and the store that were configured for the peer.
+func (p *peer) key() peerKey {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return who{p.id, p.store}
+	return peerKey{p.id, p.store}
 }
 
 func (p *peer) status() transport.PeerStatus {
@@ -122,56 +125,56 @@ func (p *peer) status() transport.PeerStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	_, store, addresses := p.route()
-	s := transport.PeerStatus{ID: p.id, Store: store, Address: addresses[0], Connected: l.state == laneUp, Visitor: p.visitor.Load()}
+	s := transport.PeerStatus{ID: p.id, Store: store, Address: addresses[0], Connected: l.state == streamUp, Visitor: p.unlisted.Load()}
 	if store.IsZero() {
-		s.Store = l.to.Store
+		s.Store = l.remote.Store
 	}
-	if slices.Contains(addresses, l.via) {
-		s.Address = l.via
+	if slices.Contains(addresses, l.address) {
+		s.Address = l.address
 	}
-	if l.state != laneUp && l.err != nil {
+	if l.state != streamUp && l.err != nil {
 		s.Error = l.err.Error()
 	}
 	return s
 }
 
-// report logs why there is no connection. Three lanes fail for the same reason, again and again: it is told once, and
-// then each half minute.
-func (p *peer) report(lane wire.Lane, err error) {
+// logDisconnect logs why there is no connection. All three streams tend to fail repeatedly for the same reason, so the
+// same error is logged at most every 30 seconds.
+func (p *peer) logDisconnect(lane wire.Lane, err error) {
 	p.mu.Lock()
-	tell := p.reported.allow(err.Error())
-	addresses := p.everywhere()
+	allowed := p.logLimiter.allow(err.Error())
+	addresses := p.allAddresses()
 	p.mu.Unlock()
-	if tell {
-		p.t.log.Warn("no connection to peer", "peer", p.id, "address", strings.Join(addresses, " "), "lane", lane.String(), "error", err)
+	if allowed {
+		p.transport.log.Warn("no connection to peer", "peer", p.id, "address", strings.Join(addresses, " "), "lane", lane.String(), "error", err)
 	}
 }
 
-// rateLimit lets a text through when it is none of the last few, but not more than one a second, and one that stays the
-// same each half minute. Whoever has one guards it with a lock.
-type rateLimit struct {
+// logLimiter limits log lines to one per second, and repeats of a recent text to one every 30 seconds. Its owner must
+// guard it with a lock.
+type logLimiter struct {
 	recent [8]struct {
 		text string
 		at   time.Time
 	}
-	next int // the place of the oldest
+	next int // next is the position of the oldest element of recent.
 	at   time.Time
 }
 
-func (r *rateLimit) allow(text string) bool {
+func (r *logLimiter) allow(text string) bool {
 	now := time.Now()
 	if !r.at.IsZero() && now.Sub(r.at) < time.Second {
 		return false
 	}
 	for i := range r.recent {
-		told := &r.recent[i]
-		if told.at.IsZero() || told.text != text {
+		logged := &r.recent[i]
+		if logged.at.IsZero() || logged.text != text {
 			continue
 		}
-		if now.Sub(told.at) < 30*time.Second {
+		if now.Sub(logged.at) < 30*time.Second {
 			return false
 		}
-		told.at, r.at = now, now
+		logged.at, r.at = now, now
 		return true
 	}
 	r.recent[r.next].text, r.recent[r.next].at = text, now
@@ -180,9 +183,10 @@ func (r *rateLimit) allow(text string) bool {
 	return true
 }
 
-// recovered is deferred around every call of the handler. A panic of it is a bug of the server above; it must not take
-// the process down, which may hold other things of value. The connection it came from is given up (*err).
-func (t *Transport) recovered(method string, peer raft.ServerID, err *error) {
+// recoverHandlerPanic is deferred around every call of the handler. A panic there is a bug in the server, but must not
+// crash the host process, which may be doing other important work. The panic is stored in *err, so that the caller
+// closes the connection.
+func (t *Transport) recoverHandlerPanic(method string, peer raft.ServerID, err *error) {
 	cause := recover()
 	if cause == nil {
 		return

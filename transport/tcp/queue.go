@@ -7,82 +7,82 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// batch is what waits to be written to one connection: the frames' heads one after the other in one buffer, and the
-// blocks that go between them, which are never copied. Two batches take turns on a lane, so that in a steady state
-// nothing is allocated.
+// batch holds frames that wait to be written to one connection. The frame headers are concatenated in one buffer. The
+// blocks that belong between them are only referenced, never copied. Each stream alternates between two batches, so it
+// does not allocate in a steady state.
 type batch struct {
 	heads  []byte
 	blocks []raft.Block
-	items  []item
+	frames []batchFrame
 	bytes  int
 }
 
-// item is one frame of a batch. Its head and its blocks begin where those of the item before it end.
-type item struct {
+// batchFrame is one frame of a batch. Its header and its blocks start where those of the previous frame end.
+type batchFrame struct {
 	headsEnd  int
 	blocksEnd int
 	bytes     int
-	message   bool // counts as a message; false for frames of the transport's own
+	isMessage bool // isMessage is false for the transport's own frames, such as chunk requests.
 	store     raft.StoreID
 }
 
-// headsKeepBytes is the largest heads buffer that an emptied batch keeps.
+// headsKeepBytes is the largest header buffer that a batch keeps for reuse after a reset.
 const headsKeepBytes = 1 << 20
 
-// addMessage encodes a message for a connection that speaks version of the protocol.
+// addMessage encodes a message in the given protocol version.
 func (b *batch) addMessage(m *raft.Message, version uint32) {
 	at := len(b.heads)
 	b.heads = wire.AppendMessage(b.heads, m, version)
 	b.blocks = append(b.blocks, m.Blocks...)
-	b.close(item{bytes: len(b.heads) - at + blockBytes(m), message: true, store: m.ToStore})
+	b.appendFrame(batchFrame{bytes: len(b.heads) - at + blockBytes(m), isMessage: true, store: m.ToStore})
 }
 
-// addFrame adds a whole frame without blocks.
+// addFrame adds an encoded frame that has no blocks.
 func (b *batch) addFrame(frame []byte) {
 	b.heads = append(b.heads, frame...)
-	b.close(item{bytes: len(frame)})
+	b.appendFrame(batchFrame{bytes: len(frame)})
 }
 
-func (b *batch) close(i item) {
+func (b *batch) appendFrame(i batchFrame) {
 	i.headsEnd, i.blocksEnd = len(b.heads), len(b.blocks)
-	b.items = append(b.items, i)
+	b.frames = append(b.frames, i)
 	b.bytes += i.bytes
 }
 
-func (b *batch) messages() (n uint64) {
-	for _, i := range b.items {
-		if i.message {
+func (b *batch) messageCount() (n uint64) {
+	for _, i := range b.frames {
+		if i.isMessage {
 			n++
 		}
 	}
 	return n
 }
 
-// reset empties the batch and lets go of its blocks.
+// reset empties the batch and releases its blocks for garbage collection.
 func (b *batch) reset() {
 	clear(b.blocks)
-	b.blocks, b.items, b.heads, b.bytes = b.blocks[:0], b.items[:0], b.heads[:0], 0
+	b.blocks, b.frames, b.heads, b.bytes = b.blocks[:0], b.frames[:0], b.heads[:0], 0
 	if cap(b.heads) > headsKeepBytes {
 		b.heads = nil
 	}
 }
 
-// vector lists the batch's bytes in order, in vec, leaving out the messages that are meant for another store than the
-// one that the connection leads to, and frames that the peer would not read. It returns how many messages are in it,
-// and how many were left out for each reason.
-func (b *batch) vector(vec net.Buffers, store raft.StoreID, frameBytesMax int) (_ net.Buffers, sent, strangers, tooLarge uint64) {
+// appendBuffers appends the batch's bytes to vec in order. It omits messages that are addressed to a store other than
+// store, and frames that exceed the peer's size limit. It also returns the number of included messages, and the number
+// omitted for each reason.
+func (b *batch) appendBuffers(vec net.Buffers, store raft.StoreID, frameBytesMax int) (_ net.Buffers, sent, wrongStore, tooLarge uint64) {
 	run, headsAt, blocksAt := 0, 0, 0
 	flush := func(end int) {
 		if end > run {
 			vec = append(vec, b.heads[run:end])
 		}
 	}
-	for _, i := range b.items {
-		stranger := !i.store.IsZero() && i.store != store
+	for _, i := range b.frames {
+		isForOtherStore := !i.store.IsZero() && i.store != store
 		switch {
-		case stranger || i.bytes > frameBytesMax:
-			if stranger {
-				strangers++
+		case isForOtherStore || i.bytes > frameBytesMax:
+			if isForOtherStore {
+				wrongStore++
 			} else {
 				tooLarge++
 			}
@@ -95,13 +95,13 @@ func (b *batch) vector(vec net.Buffers, store raft.StoreID, frameBytesMax int) (
 				vec = append(vec, b.blocks[k].Bytes())
 			}
 			sent++
-		case i.message:
+		case i.isMessage:
 			sent++
 		}
 		headsAt, blocksAt = i.headsEnd, i.blocksEnd
 	}
 	flush(len(b.heads))
-	return vec, sent, strangers, tooLarge
+	return vec, sent, wrongStore, tooLarge
 }
 
 func blockBytes(m *raft.Message) (n int) {

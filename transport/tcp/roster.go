@@ -9,26 +9,26 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// who is a server by id and store. A store of zero is not known yet, or stands for all stores of the id.
-type who struct {
+// peerKey identifies a server by id and store. A zero store is not known yet, or stands for all stores with that id.
+type peerKey struct {
 	id    raft.ServerID
 	store raft.StoreID
 }
 
-func compareWho(a, b who) int {
+func comparePeerKeys(a, b peerKey) int {
 	return cmp.Or(cmp.Compare(a.id, b.id), bytes.Compare(a.store[:], b.store[:]))
 }
 
-// roster is the peers at one time. It is replaced as a whole and never changed.
-type roster map[raft.ServerID][]entry // by store, a store that is not known before the others
+// peerTable is an immutable snapshot of the peer list. SetPeers replaces it as a whole.
+type peerTable map[raft.ServerID][]peerEntry // Each list is sorted by store, so a zero store comes first.
 
-type entry struct {
+type peerEntry struct {
 	store raft.StoreID
 	peer  *peer
 }
 
-// exact returns the peer of that id and that store, as they were given to SetPeers.
-func (r roster) exact(w who) *peer {
+// findExact returns the peer that was passed to SetPeers with exactly this id and store, or nil.
+func (r peerTable) findExact(w peerKey) *peer {
 	for _, e := range r[w.id] {
 		if e.store == w.store {
 			return e.peer
@@ -37,16 +37,16 @@ func (r roster) exact(w who) *peer {
 	return nil
 }
 
-// find returns whom messages to w go through; nil: nobody.
-func (t *Transport) find(w who) *peer {
+// findPeer returns the peer that carries messages for w, or nil if there is none.
+func (t *Transport) findPeer(w peerKey) *peer {
 	entries := (*t.peers.Load())[w.id]
 	if w.store.IsZero() && len(entries) > 0 {
 		if len(entries) > 1 && !entries[0].store.IsZero() {
-			return nil // it would be a guess
+			return nil // Several stores have this id, so the receiver is ambiguous.
 		}
 		return entries[0].peer
 	}
-	var open *peer // of any store
+	var open *peer // open is the peer whose store is unknown, and which therefore matches any store.
 	for _, e := range entries {
 		if e.store == w.store {
 			return e.peer
@@ -55,10 +55,10 @@ func (t *Transport) find(w who) *peer {
 			open = e.peer
 		}
 	}
-	if open != nil && !open.leadsElsewhere(w.store) {
+	if open != nil && !open.isConnectedToOtherStore(w.store) {
 		return open
 	}
-	if p := t.answer(w); p != nil {
+	if p := t.findReplyPeer(w); p != nil {
 		return p
 	}
 	return open
@@ -71,30 +71,30 @@ func (t *Transport) SetPeers(members []raft.Member) {
 	if t.closed || !t.started {
 		return
 	}
-	wanted := make(map[who][]string, len(members))
+	wanted := make(map[peerKey][]string, len(members))
 	for _, m := range members {
 		own := m.ID == t.options.Local.Server && (m.Store.IsZero() || m.Store == t.options.Local.Store)
-		if w := (who{m.ID, m.Store}); m.ID != 0 && !own && !slices.Contains(wanted[w], m.Address) {
+		if w := (peerKey{m.ID, m.Store}); m.ID != 0 && !own && !slices.Contains(wanted[w], m.Address) {
 			wanted[w] = append(wanted[w], m.Address)
 		}
 	}
-	old, peers := *t.peers.Load(), make(roster, len(wanted))
+	old, peers := *t.peers.Load(), make(peerTable, len(wanted))
 	kept := make(map[*peer]bool, len(wanted))
 	var fresh []*peer
-	for _, w := range slices.SortedFunc(maps.Keys(wanted), compareWho) {
-		p := old.exact(w)
+	for _, w := range slices.SortedFunc(maps.Keys(wanted), comparePeerKeys) {
+		p := old.findExact(w)
 		if p == nil {
-			p = t.successor(old, w, wanted, kept)
+			p = t.findReusablePeer(old, w, wanted, kept)
 		}
-		claimed := t.claimed(w)
+		claimed := t.advertisedAddress(w)
 		if p == nil {
 			p = newPeer(t, w, wanted[w], claimed)
 			fresh = append(fresh, p)
 		} else {
-			p.lookAt(w.store, wanted[w], claimed)
+			p.setRoute(w.store, wanted[w], claimed)
 		}
 		kept[p] = true
-		peers[w.id] = append(peers[w.id], entry{w.store, p})
+		peers[w.id] = append(peers[w.id], peerEntry{w.store, p})
 	}
 	t.peers.Store(&peers)
 	for _, entries := range old {
@@ -109,36 +109,36 @@ func (t *Transport) SetPeers(members []raft.Member) {
 	}
 }
 
-// successor returns the peer that goes on as w, with its connections: the one of that id whose store was not known, or
-// the visitor. It is called with mu held.
-func (t *Transport) successor(old roster, w who, wanted map[who][]string, kept map[*peer]bool) *peer {
-	nameless := who{id: w.id}
-	if p := old.exact(nameless); p != nil && !kept[p] && wanted[nameless] == nil && !p.leadsElsewhere(w.store) {
+// findReusablePeer returns an existing peer that can become w and keep its connections, or nil. That is either the peer
+// with the same id and an unknown store, or the unlisted peer for w. The caller holds mu.
+func (t *Transport) findReusablePeer(old peerTable, w peerKey, wanted map[peerKey][]string, kept map[*peer]bool) *peer {
+	anyStore := peerKey{id: w.id}
+	if p := old.findExact(anyStore); p != nil && !kept[p] && wanted[anyStore] == nil && !p.isConnectedToOtherStore(w.store) {
 		return p
 	}
-	if v := t.visitors[w]; v != nil && v.peer != nil {
-		p := v.peer
-		v.peer = nil
-		t.answered--
-		p.visitor.Store(false)
+	if v := t.inboundPeers[w]; v != nil && v.replyPeer != nil {
+		p := v.replyPeer
+		v.replyPeer = nil
+		t.unlistedCount--
+		p.unlisted.Store(false)
 		return p
 	}
 	return nil
 }
 
-// all returns the peers and the visitors that are answered, by id and store.
-func (t *Transport) all() map[who]*peer {
-	list := make(map[who]*peer)
+// allPeers returns the listed and the unlisted peers, by id and store.
+func (t *Transport) allPeers() map[peerKey]*peer {
+	list := make(map[peerKey]*peer)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for id, entries := range *t.peers.Load() {
 		for _, e := range entries {
-			list[who{id, e.store}] = e.peer
+			list[peerKey{id, e.store}] = e.peer
 		}
 	}
-	for w, v := range t.visitors {
-		if v.peer != nil {
-			list[w] = v.peer
+	for w, v := range t.inboundPeers {
+		if v.replyPeer != nil {
+			list[w] = v.replyPeer
 		}
 	}
 	return list

@@ -14,46 +14,46 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// session is an accepted connection of a peer: one lane's receiving end.
-type session struct {
-	t      *Transport
-	conn   net.Conn
-	frames *wire.FrameReader
-	peer   wire.PeerIdentity
-	lane   wire.Lane
+// inboundConn is an accepted connection from another server: the receiving end of one of its streams.
+type inboundConn struct {
+	transport *Transport
+	conn      net.Conn
+	frames    *wire.FrameReader
+	peer      wire.PeerIdentity
+	lane      wire.Lane
 
-	writing sync.Mutex // held while writing to conn: keepalives and chunks
+	writeMu sync.Mutex // writeMu serializes the writing of keepalives and chunks.
 }
 
-// One call of Receive gets at most this much, so that what came first does not wait for all that follows.
+// These limits bound one call of Receive, so that early messages do not wait for a long run of later ones.
 const (
 	receiveMessagesMax = 256
 	receiveBytesMax    = 1 << 20
 )
 
-// serve reads the connection until it ends, and returns why it did.
-func (s *session) serve() error {
-	// Keepalives go out beside the reading, so that a peer can tell a server that is full from one that is gone.
-	ctx, cancel := context.WithCancel(s.t.ctx)
+// serve reads the connection until it ends, and returns the cause.
+func (s *inboundConn) serve() error {
+	// Keepalives are sent even while Receive blocks, so that the peer can tell an overloaded server from a dead one.
+	ctx, cancel := context.WithCancel(s.transport.ctx)
 	var wg sync.WaitGroup
-	wg.Go(func() { s.keepAlive(ctx) })
-	err := s.read()
+	wg.Go(func() { s.keepaliveLoop(ctx) })
+	err := s.readLoop()
 	cancel()
-	s.conn.Close() //nolint:errcheck // err says why it ends
+	s.conn.Close() //nolint:errcheck // the read error is returned
 	wg.Wait()
-	if s.t.ctx.Err() != nil || errors.Is(err, io.EOF) {
+	if s.transport.ctx.Err() != nil || errors.Is(err, io.EOF) {
 		return err
 	}
 	if errors.Is(err, wire.ErrMalformed) {
-		s.t.refuse(source(s.conn), err)
+		s.transport.recordRefusal(sourceHost(s.conn), err)
 		return err
 	}
-	s.t.logRefusal("connection from peer ended", source(s.conn), fmt.Errorf("server %d, connection for %s: %w", s.peer.Server, s.lane, err))
+	s.transport.logRefusal("connection from peer ended", sourceHost(s.conn), fmt.Errorf("server %d, connection for %s: %w", s.peer.Server, s.lane, err))
 	return err
 }
 
-func (s *session) keepAlive(ctx context.Context) {
-	ticker := time.NewTicker(s.t.options.KeepaliveInterval)
+func (s *inboundConn) keepaliveLoop(ctx context.Context) {
+	ticker := time.NewTicker(s.transport.options.KeepaliveInterval)
 	defer ticker.Stop()
 	frame := wire.AppendKeepalive(nil)
 	for {
@@ -62,28 +62,28 @@ func (s *session) keepAlive(ctx context.Context) {
 			return
 		case <-ticker.C:
 			if err := s.send(frame); err != nil {
-				s.conn.Close() //nolint:errcheck // the reader sees it and says so
+				s.conn.Close() //nolint:errcheck // the reader reports the error
 				return
 			}
 		}
 	}
 }
 
-// send writes to the connection; the dialling side always reads, so it takes no longer than a network that works.
-func (s *session) send(parts ...[]byte) error {
-	s.writing.Lock()
-	defer s.writing.Unlock()
-	if err := s.conn.SetWriteDeadline(time.Now().Add(s.t.options.IdleTimeout)); err != nil {
+// send writes to the connection. The dialling side always reads, so the write blocks only if the network has failed.
+func (s *inboundConn) send(parts ...[]byte) error {
+	s.writeMu.Lock()
+	defer s.writeMu.Unlock()
+	if err := s.conn.SetWriteDeadline(time.Now().Add(s.transport.options.IdleTimeout)); err != nil {
 		return err
 	}
 	vec := net.Buffers(parts)
 	n, err := vec.WriteTo(s.conn)
-	s.t.sentBytes.Add(uint64(n))
+	s.transport.sentBytes.Add(uint64(n))
 	return err
 }
 
-// read takes frames until there are no more, and hands over together what has arrived together.
-func (s *session) read() error {
+// readLoop reads frames until the connection ends. Messages that arrive together are delivered in one call.
+func (s *inboundConn) readLoop() error {
 	var messages []raft.Message
 	for {
 		messages = messages[:0]
@@ -93,8 +93,8 @@ func (s *session) read() error {
 				return errors.Join(s.deliver(messages), err)
 			}
 			bytes += f.Size()
-			s.t.receivedBytes.Add(uint64(f.Size()))
-			if messages, err = s.take(messages, f); err != nil {
+			s.transport.receivedBytes.Add(uint64(f.Size()))
+			if messages, err = s.handleFrame(messages, f); err != nil {
 				return errors.Join(s.deliver(messages), err)
 			}
 			if !s.frames.Ready() || len(messages) >= receiveMessagesMax || bytes >= receiveBytesMax {
@@ -108,31 +108,31 @@ func (s *session) read() error {
 	}
 }
 
-// take handles one frame; a message is added to messages.
-func (s *session) take(messages []raft.Message, f wire.Frame) ([]raft.Message, error) {
+// handleFrame handles one frame. If the frame is a message, it is appended to messages.
+func (s *inboundConn) handleFrame(messages []raft.Message, f wire.Frame) ([]raft.Message, error) {
 	switch {
 	case f.Type == wire.FrameKeepalive:
 		return messages, nil
 	case f.Type == wire.FrameMessage && s.lane != wire.LaneChunks:
 		messages = append(messages, raft.Message{})
 		m := &messages[len(messages)-1]
-		if err := s.message(f, m); err != nil {
+		if err := s.decodeMessage(f, m); err != nil {
 			return messages[:len(messages)-1], err
 		}
 		return messages, nil
 	case f.Type == wire.FrameChunkRequest && s.lane == wire.LaneChunks:
-		return messages, s.chunk(f)
+		return messages, s.handleChunkRequest(f)
 	}
 	return messages, fmt.Errorf("%w: unexpected frame of type %d on the connection for %s", wire.ErrMalformed, f.Type, s.lane)
 }
 
-func (s *session) message(f wire.Frame, m *raft.Message) error {
+func (s *inboundConn) decodeMessage(f wire.Frame, m *raft.Message) error {
 	if err := wire.DecodeMessage(f.Head, f.Body, m); err != nil {
 		return err
 	}
-	if m.From != s.peer.Server || m.To != s.t.options.Local.Server {
+	if m.From != s.peer.Server || m.To != s.transport.options.Local.Server {
 		return fmt.Errorf("%w: message from server %d to server %d arrived on the connection from server %d to server %d",
-			wire.ErrMalformed, m.From, m.To, s.peer.Server, s.t.options.Local.Server)
+			wire.ErrMalformed, m.From, m.To, s.peer.Server, s.transport.options.Local.Server)
 	}
 	if (m.Type == raft.MessageAppendRequest) != (s.lane == wire.LaneEntries) {
 		return fmt.Errorf("%w: unexpected %s on the connection for %s", wire.ErrMalformed, m.Type, s.lane)
@@ -141,19 +141,19 @@ func (s *session) message(f wire.Frame, m *raft.Message) error {
 	return nil
 }
 
-// deliver calls Handler.Receive, unless the transport was closed meanwhile.
-func (s *session) deliver(messages []raft.Message) (err error) {
-	if len(messages) == 0 || s.t.ctx.Err() != nil {
+// deliver calls Handler.Receive, unless the transport has been closed.
+func (s *inboundConn) deliver(messages []raft.Message) (err error) {
+	if len(messages) == 0 || s.transport.ctx.Err() != nil {
 		return nil
 	}
-	s.t.received.Add(uint64(len(messages)))
-	defer s.t.recovered("Receive", s.peer.Server, &err)
-	s.t.handler.Receive(messages)
+	s.transport.receivedMessages.Add(uint64(len(messages)))
+	defer s.transport.recoverHandlerPanic("Receive", s.peer.Server, &err)
+	s.transport.handler.Receive(messages)
 	return nil
 }
 
-// chunk answers a request for part of a snapshot.
-func (s *session) chunk(f wire.Frame) error {
+// handleChunkRequest responds to a request for part of a snapshot.
+func (s *inboundConn) handleChunkRequest(f wire.Frame) error {
 	r, err := wire.DecodeChunkRequest(f)
 	if err != nil {
 		return err
@@ -173,10 +173,10 @@ func (s *session) chunk(f wire.Frame) error {
 	return s.send(wire.AppendChunk(nil, answer), chunk.Bytes)
 }
 
-func (s *session) serveChunk(request transport.ChunkRequest) (chunk transport.Chunk, err error) {
-	if err := s.t.ctx.Err(); err != nil {
+func (s *inboundConn) serveChunk(request transport.ChunkRequest) (chunk transport.Chunk, err error) {
+	if err := s.transport.ctx.Err(); err != nil {
 		return chunk, transport.ErrClosed
 	}
-	defer s.t.recovered("ServeChunk", s.peer.Server, &err)
-	return s.t.handler.ServeChunk(raft.Member{ID: s.peer.Server, Store: s.peer.Store}, request)
+	defer s.transport.recoverHandlerPanic("ServeChunk", s.peer.Server, &err)
+	return s.transport.handler.ServeChunk(raft.Member{ID: s.peer.Server, Store: s.peer.Store}, request)
 }

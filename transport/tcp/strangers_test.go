@@ -18,11 +18,11 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-func TestWhatIsNoPeerIsClosedAndHarmsNobody(t *testing.T) {
+func TestConnectionWithGarbageIsClosedWithoutAffectingPeers(t *testing.T) {
 	b, received := start(t, 2, nil)
 	a, _ := start(t, 1, nil)
 	a.SetPeers([]raft.Member{member(2, b.Address())})
-	requireWorks(t, a, 1, received, 2)
+	requireDelivery(t, a, 1, received, 2)
 
 	giant := append([]byte(wire.PeerMagic), wire.AppendKeepalive(nil)...)
 	binary.BigEndian.PutUint32(giant[len(wire.PeerMagic)+8:], 0xffffffff)
@@ -49,10 +49,10 @@ func TestWhatIsNoPeerIsClosedAndHarmsNobody(t *testing.T) {
 	eventually(t, "every one is counted", func() bool {
 		return b.Status().RefusedConns == before+uint64(len(garbage))
 	})
-	requireWorks(t, a, 1, received, 2)
+	requireDelivery(t, a, 1, received, 2)
 }
 
-func TestHalfAHandshakeIsCutOff(t *testing.T) {
+func TestIncompleteHandshakeTimesOut(t *testing.T) {
 	b, _ := start(t, 2, func(o *tcp.Options) { o.HandshakeTimeout = 50 * time.Millisecond })
 	whole := wire.AppendHello(nil, hello(1, 2, wire.LaneControl))
 	for _, half := range []int{0, 1, len(wire.PeerMagic), len(wire.PeerMagic) + 3, len(whole) - 1} {
@@ -63,7 +63,7 @@ func TestHalfAHandshakeIsCutOff(t *testing.T) {
 	}
 }
 
-func TestConnectionsThatSayNothingAreBounded(t *testing.T) {
+func TestUnidentifiedConnectionsAreLimited(t *testing.T) {
 	cases := map[string]func(*tcp.Options){
 		"in all":       func(o *tcp.Options) { o.PendingMax = 4 },
 		"of a source":  func(o *tcp.Options) { o.PendingPerSourceMax = 4 },
@@ -83,23 +83,23 @@ func TestConnectionsThatSayNothingAreBounded(t *testing.T) {
 			}
 			a, _ := start(t, 1, nil)
 			a.SetPeers([]raft.Member{member(2, b.Address())})
-			requireWorks(t, a, 1, received, 2)
+			requireDelivery(t, a, 1, received, 2)
 		})
 	}
 }
 
-func TestClientIsHandedOverWithItsFirstByte(t *testing.T) {
+func TestClientHandlerCanReadTheFirstByte(t *testing.T) {
 	got := make(chan string, 1)
 	b, _ := start(t, 2, func(o *tcp.Options) {
 		o.Clients = func(conn net.Conn) {
-			defer conn.Close() //nolint:errcheck // a test's
+			defer conn.Close() //nolint:errcheck // test cleanup
 			text := make([]byte, 5)
 			if _, err := io.ReadFull(conn, text); err != nil {
 				got <- err.Error()
 				return
 			}
 			got <- string(text)
-			conn.Write([]byte("answer")) //nolint:errcheck // the other side notices
+			conn.Write([]byte("answer")) //nolint:errcheck // the client checks the answer
 		}
 	})
 	conn := dial(t, b.Address())
@@ -128,16 +128,16 @@ func TestClientKeepsItsConnectionWhenTheTransportCloses(t *testing.T) {
 	require.Equal(t, "still here", string(text))
 }
 
-func TestPeerThatDoesNotBelongIsToldWhy(t *testing.T) {
+func TestRefusedPeerReceivesTheReason(t *testing.T) {
 	cases := []struct {
-		name  string
-		adapt func(*tcp.Options) // of the one that dials
-		as    raft.ServerID      // whom it believes to dial
-		text  string
+		name      string
+		adapt     func(*tcp.Options) // adapt changes the dialling server's options.
+		dialledID raft.ServerID      // dialledID is the id that the dialling server expects.
+		text      string
 	}{
 		{"another cluster", func(o *tcp.Options) { o.Local.Cluster = raft.ClusterID{7} }, 2, "belongs to cluster cc000000-"},
 		{"another server", nil, 3, "this is server 2, not server 3"},
-		{"the same id", func(o *tcp.Options) { o.Local = local(2); o.Local.Store = raft.StoreID{1} }, 3, "this is server 2, not server 3"},
+		{"the same id", func(o *tcp.Options) { o.Local = localOf(2); o.Local.Store = raft.StoreID{1} }, 3, "this is server 2, not server 3"},
 		{"frames too small", func(o *tcp.Options) {
 			o.Local.FrameBytesMax, o.Local.BlockBytesMax = 1<<20-1, 1<<19
 		}, 2, "give both the same limits"},
@@ -149,29 +149,29 @@ func TestPeerThatDoesNotBelongIsToldWhy(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			b, received := start(t, 2, nil)
 			a, lost := start(t, 1, c.adapt)
-			a.SetPeers([]raft.Member{member(c.as, b.Address())})
+			a.SetPeers([]raft.Member{member(c.dialledID, b.Address())})
 			eventually(t, "the reason stands in the status", func() bool {
 				s := a.Status()
 				return len(s.Peers) == 1 && !s.Peers[0].Connected && strings.Contains(s.Peers[0].Error, c.text)
 			})
-			m := heartbeat(1, c.as)
+			m := heartbeat(1, c.dialledID)
 			a.Send([]raft.Message{m})
-			eventually(t, "the peer is unreachable", func() bool { return lost.lost(c.as) > 0 })
+			eventually(t, "the peer is unreachable", func() bool { return lost.unreachableCount(c.dialledID) > 0 })
 			eventually(t, "the refusal is counted", func() bool { return b.Status().RefusedConns > 0 })
 			require.Zero(t, received.count())
 		})
 	}
 }
 
-func TestTooManyConnectionsOfPeersAreRefusedWithThatReason(t *testing.T) {
+func TestPeerConnectionsAboveTheLimitAreRefusedAsBusy(t *testing.T) {
 	b, _ := start(t, 2, func(o *tcp.Options) { o.PeerConnectionsMax = 1 })
-	first, _, _, err := greet(t, b.Address(), hello(1, 2, wire.LaneControl))
+	first, _, _, err := dialAsServer(t, b.Address(), hello(1, 2, wire.LaneControl))
 	require.NoError(t, err)
-	_, _, _, err = greet(t, b.Address(), hello(1, 2, wire.LaneEntries))
+	_, _, _, err = dialAsServer(t, b.Address(), hello(1, 2, wire.LaneEntries))
 	require.ErrorIs(t, err, &wire.Refused{Code: wire.RefusedBusy})
 	require.NoError(t, first.Close())
 	eventually(t, "there is room again", func() bool {
-		conn, _, _, err := greet(t, b.Address(), hello(1, 2, wire.LaneEntries))
+		conn, _, _, err := dialAsServer(t, b.Address(), hello(1, 2, wire.LaneEntries))
 		require.NoError(t, conn.Close())
 		return err == nil
 	})
@@ -208,7 +208,7 @@ func TestPeerThatBreaksTheProtocolLosesItsConnection(t *testing.T) {
 	b, received := start(t, 2, nil)
 	for _, c := range cases {
 		before := b.Status().RefusedConns
-		conn, _, _, err := greet(t, b.Address(), hello(1, 2, c.lane))
+		conn, _, _, err := dialAsServer(t, b.Address(), hello(1, 2, c.lane))
 		require.NoError(t, err, c.name)
 		_, err = conn.Write(c.text)
 		require.NoError(t, err, c.name)
@@ -221,7 +221,7 @@ func TestPeerThatBreaksTheProtocolLosesItsConnection(t *testing.T) {
 func TestMessageCarriesTheIdentityOfItsConnection(t *testing.T) {
 	b, received := start(t, 2, nil)
 	h := hello(9, 2, wire.LaneControl)
-	conn, _, welcome, err := greet(t, b.Address(), h)
+	conn, _, welcome, err := dialAsServer(t, b.Address(), h)
 	require.NoError(t, err)
 	require.Equal(t, wire.Welcome{Version: 1, From: identity(2)}, welcome)
 	m := heartbeat(9, 2)
@@ -232,7 +232,7 @@ func TestMessageCarriesTheIdentityOfItsConnection(t *testing.T) {
 	require.Equal(t, h.From.Run, received.messages[0].FromRun)
 }
 
-func TestMistakesOfTheCallerCostNoConnection(t *testing.T) {
+func TestInvalidMessagesAreDroppedWithoutClosingTheConnection(t *testing.T) {
 	b, received := start(t, 2, nil)
 	var log strings.Builder
 	var mu sync.Mutex
@@ -240,7 +240,7 @@ func TestMistakesOfTheCallerCostNoConnection(t *testing.T) {
 		o.Logger = slog.New(slog.NewTextHandler(lockedWriter{&mu, &log}, nil))
 	})
 	a.SetPeers([]raft.Member{member(2, b.Address())})
-	requireWorks(t, a, 1, received, 2)
+	requireDelivery(t, a, 1, received, 2)
 	blank := appendOf(1, 2, 5, 10)
 	blank.Blocks = []raft.Block{raft.Blank(raft.BlockMeta{Group: 1, First: 5, Count: 1, Term: 3, Kind: raft.KindCommand})}
 	misplaced := appendOf(1, 2, 5, 10)
@@ -250,9 +250,9 @@ func TestMistakesOfTheCallerCostNoConnection(t *testing.T) {
 		a.Send([]raft.Message{blank, misplaced, heartbeat(7, 2), tooLarge})
 	}
 	eventually(t, "they are reported as dropped", func() bool {
-		return a.Status().DroppedMessages >= 4000 && lost.lost(2) > 0
+		return a.Status().DroppedMessages >= 4000 && lost.unreachableCount(2) > 0
 	})
-	requireWorks(t, a, 1, received, 2)
+	requireDelivery(t, a, 1, received, 2)
 	require.Zero(t, b.Status().RefusedConns)
 	mu.Lock()
 	defer mu.Unlock()
@@ -260,7 +260,7 @@ func TestMistakesOfTheCallerCostNoConnection(t *testing.T) {
 	require.Less(t, strings.Count(log.String(), "message not sent"), 20, "the log is flooded")
 }
 
-// lockedWriter is a log's sink that a test can look at.
+// lockedWriter lets a test read log output while the transport is still writing it.
 type lockedWriter struct {
 	mu *sync.Mutex
 	w  io.Writer

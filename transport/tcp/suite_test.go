@@ -30,6 +30,6 @@ func (loopback) Open(local transport.Local) (transport.Transport, string, error)
 
 func (loopback) Close() error { return nil }
 
-func TestTCPKeepsThePromisesOfATransport(t *testing.T) {
+func TestTCPPassesTheConformanceSuite(t *testing.T) {
 	transporttest.Subtests(t, func() (transporttest.Network, error) { return loopback{}, nil })
 }

@@ -18,30 +18,30 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-const patience = 2 * time.Minute
+const waitTimeout = 2 * time.Minute
 
-var cluster = raft.ClusterID{0: 0xcc, 15: 1}
+var clusterID = raft.ClusterID{0: 0xcc, 15: 1}
 
-func local(id raft.ServerID) transport.Local {
+func localOf(id raft.ServerID) transport.Local {
 	return transport.Local{
-		Cluster: cluster, Server: id, Store: raft.StoreID{0: 0x50, 15: byte(id)}, Run: raft.RunID(id) << 8,
+		Cluster: clusterID, Server: id, Store: raft.StoreID{0: 0x50, 15: byte(id)}, Run: raft.RunID(id) << 8,
 		FrameBytesMax: 2 << 20, BlockBytesMax: 1 << 20,
 	}
 }
 
 func identity(id raft.ServerID) wire.PeerIdentity {
-	l := local(id)
+	l := localOf(id)
 	return wire.PeerIdentity{
 		Cluster: l.Cluster, Server: l.Server, Store: l.Store, Run: l.Run, FrameBytesMax: l.FrameBytesMax, BlockBytesMax: l.BlockBytesMax,
 	}
 }
 
-// recorder is a handler that keeps what comes.
+// recorder is a handler that records everything it receives.
 type recorder struct {
 	mu          sync.Mutex
 	messages    []raft.Message
 	unreachable map[raft.ServerID]int
-	chunk       func(transport.ChunkRequest) (transport.Chunk, error)
+	serveChunk  func(transport.ChunkRequest) (transport.Chunk, error)
 }
 
 func (r *recorder) Receive(messages []raft.Message) {
@@ -60,10 +60,10 @@ func (r *recorder) Unreachable(id raft.ServerID, _ raft.StoreID) {
 }
 
 func (r *recorder) ServeChunk(_ raft.Member, q transport.ChunkRequest) (transport.Chunk, error) {
-	if r.chunk == nil {
+	if r.serveChunk == nil {
 		return transport.Chunk{}, fmt.Errorf("no chunks here")
 	}
-	return r.chunk(q)
+	return r.serveChunk(q)
 }
 
 func (r *recorder) count() int {
@@ -72,13 +72,13 @@ func (r *recorder) count() int {
 	return len(r.messages)
 }
 
-func (r *recorder) lost(id raft.ServerID) int {
+func (r *recorder) unreachableCount(id raft.ServerID) int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.unreachable[id]
 }
 
-// start runs a transport for a server that tries again quickly; adapt may change its options.
+// start starts a transport with short retry delays. adapt, if not nil, changes its options.
 func start(t testing.TB, id raft.ServerID, adapt func(*tcp.Options)) (*tcp.Transport, *recorder) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
@@ -89,7 +89,7 @@ func start(t testing.TB, id raft.ServerID, adapt func(*tcp.Options)) (*tcp.Trans
 func startOn(t testing.TB, listener net.Listener, id raft.ServerID, adapt func(*tcp.Options)) (*tcp.Transport, *recorder) {
 	t.Helper()
 	o := tcp.Options{
-		Local: local(id), Listener: listener, KeepaliveInterval: 50 * time.Millisecond,
+		Local: localOf(id), Listener: listener, KeepaliveInterval: 50 * time.Millisecond,
 		BackoffMin: time.Millisecond, BackoffMax: 20 * time.Millisecond,
 	}
 	if adapt != nil {
@@ -110,7 +110,7 @@ func member(id raft.ServerID, address net.Addr) raft.Member {
 // eventually calls done until it reports true.
 func eventually(t testing.TB, what string, done func() bool) {
 	t.Helper()
-	require.Eventually(t, done, patience, 2*time.Millisecond, what)
+	require.Eventually(t, done, waitTimeout, 2*time.Millisecond, what)
 }
 
 func heartbeat(from, to raft.ServerID) raft.Message {
@@ -126,8 +126,8 @@ func appendOf(from, to raft.ServerID, index raft.Index, size int) raft.Message {
 	}
 }
 
-// requireWorks sends from a to b until something arrives.
-func requireWorks(t testing.TB, a *tcp.Transport, from raft.ServerID, b *recorder, to raft.ServerID) {
+// requireDelivery sends heartbeats from a to b until one arrives.
+func requireDelivery(t testing.TB, a *tcp.Transport, from raft.ServerID, b *recorder, to raft.ServerID) {
 	t.Helper()
 	before := b.count()
 	eventually(t, "a heartbeat arrives", func() bool {
@@ -136,19 +136,19 @@ func requireWorks(t testing.TB, a *tcp.Transport, from raft.ServerID, b *recorde
 	})
 }
 
-// dial opens a bare connection.
+// dial opens a plain connection without a handshake.
 func dial(t testing.TB, address net.Addr) net.Conn {
 	t.Helper()
 	var d net.Dialer
 	conn, err := d.DialContext(context.Background(), "tcp", address.String())
 	require.NoError(t, err)
-	require.NoError(t, conn.SetDeadline(time.Now().Add(patience)))
-	t.Cleanup(func() { conn.Close() }) //nolint:errcheck // closed before, in most tests
+	require.NoError(t, conn.SetDeadline(time.Now().Add(waitTimeout)))
+	t.Cleanup(func() { conn.Close() }) //nolint:errcheck // most tests have closed it already
 	return conn
 }
 
-// greet opens a connection and says hello as another server would, and returns the answer.
-func greet(t testing.TB, address net.Addr, h wire.Hello) (net.Conn, *wire.FrameReader, wire.Welcome, error) {
+// dialAsServer opens a connection, sends the given Hello and returns the response.
+func dialAsServer(t testing.TB, address net.Addr, h wire.Hello) (net.Conn, *wire.FrameReader, wire.Welcome, error) {
 	t.Helper()
 	conn := dial(t, address)
 	_, err := conn.Write(wire.AppendHello(nil, h))
@@ -179,16 +179,16 @@ func requireClosed(t testing.TB, conn net.Conn, what string) {
 	}
 }
 
-// impostor accepts connections as server id, answers the handshake, and leaves the rest to serve. It returns its address
-// and a count of the handshakes.
-func impostor(t testing.TB, id raft.ServerID, serve func(conn net.Conn, frames *wire.FrameReader, lane wire.Lane)) (net.Addr, func() int) {
+// startFakePeer accepts connections as server id, completes the handshake, and then calls serve. It returns its address
+// and a function that counts the handshakes.
+func startFakePeer(t testing.TB, id raft.ServerID, serve func(conn net.Conn, frames *wire.FrameReader, lane wire.Lane)) (net.Addr, func() int) {
 	t.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	return impostorOn(t, listener, id, serve)
+	return startFakePeerOn(t, listener, id, serve)
 }
 
-func impostorOn(
+func startFakePeerOn(
 	t testing.TB, listener net.Listener, id raft.ServerID, serve func(conn net.Conn, frames *wire.FrameReader, lane wire.Lane),
 ) (net.Addr, func() int) {
 	t.Helper()
@@ -196,7 +196,7 @@ func impostorOn(
 	var mu sync.Mutex
 	count := 0
 	handle := func(conn net.Conn) {
-		defer conn.Close() //nolint:errcheck // a test's
+		defer conn.Close() //nolint:errcheck // test cleanup
 		magic := make([]byte, len(wire.PeerMagic))
 		if _, err := io.ReadFull(conn, magic); err != nil {
 			return

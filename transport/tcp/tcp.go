@@ -32,45 +32,46 @@ import (
 
 // Transport implements transport.Transport. Make one with New.
 type Transport struct {
-	options Options
-	foreign bool // Options.Dial was set
-	log     *slog.Logger
-	lines   *logqueue.Queue   // of log; nil if it is the caller's
-	handler transport.Handler // set by Start, before any goroutine
+	options    Options
+	customDial bool // customDial is true if Options.Dial was set.
+	log        *slog.Logger
+	logQueue   *logqueue.Queue   // logQueue buffers the output of log. It is nil if the caller's logger has its own queue.
+	handler    transport.Handler // Start sets handler before it starts any goroutine.
 
-	ctx    context.Context // ends with Close
+	ctx    context.Context // ctx ends when Close is called.
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 
-	peers atomic.Pointer[roster] // replaced as a whole, under mu
-	since time.Time
+	peers     atomic.Pointer[peerTable] // peers is replaced as a whole, with mu held.
+	createdAt time.Time
 
-	mu         sync.Mutex
-	started    bool
-	closed     bool
-	accepted   map[net.Conn]struct{} // every connection that came in and is not a client's
-	pending    map[string]int        // those of them that have not finished the handshake, by source
-	pendings   int
-	late       int // those of them that have a reserved file descriptor
-	serving    int // those that have
-	lost       map[who]struct{}
-	visitors   map[who]*visitor
-	handshakes uint64 // that came in so far
-	answered   int    // those of them that have a peer
-	troubles   map[*peer]error
+	mu       sync.Mutex
+	started  bool
+	closed   bool
+	accepted map[net.Conn]struct{} // accepted holds every inbound connection that was not passed to Options.Clients.
+	// pendingBySource counts the connections that have not finished the handshake, by remote host.
+	pendingBySource  map[string]int
+	pendingCount     int
+	pendingReserved  int // pendingReserved counts the pending connections that hold a reserved file descriptor.
+	inboundCount     int // inboundCount counts the connections from servers that have finished the handshake.
+	unreachablePeers map[peerKey]struct{}
+	inboundPeers     map[peerKey]*inboundPeer
+	handshakeSeq     uint64 // handshakeSeq counts all inbound handshakes.
+	unlistedCount    int    // unlistedCount counts the inbound peers to which this server has opened streams for replies.
+	problems         map[*peer]error
 
-	lostWake chan struct{}
-	refusals rateLimit
-	mistakes rateLimit
+	unreachableWake chan struct{}
+	refusalLog      logLimiter
+	misuseLog       logLimiter
 
-	sent, sentBytes, received, receivedBytes, dropped, refused atomic.Uint64
-	queued                                                     atomic.Int64
+	sentMessages, sentBytes, receivedMessages, receivedBytes, droppedMessages, refusedConns atomic.Uint64
+	queuedBytes                                                                             atomic.Int64
 }
 
 var (
 	_ transport.Transport      = (*Transport)(nil)
 	_ transport.AddressChecker = (*Transport)(nil)
-	_ transport.VisitTeller    = (*Transport)(nil)
+	_ transport.InboundTracker = (*Transport)(nil)
 )
 
 // New returns a Transport that is inactive until Start is called. On success, the Transport takes ownership of
@@ -80,19 +81,19 @@ func New(options Options) (*Transport, error) {
 		return nil, err
 	}
 	t := &Transport{
-		options:  options.withDefaults(),
-		foreign:  options.Dial != nil,
-		accepted: make(map[net.Conn]struct{}),
-		pending:  make(map[string]int),
-		lost:     make(map[who]struct{}),
-		visitors: make(map[who]*visitor),
-		troubles: make(map[*peer]error),
-		since:    time.Now(),
-		lostWake: make(chan struct{}, 1),
+		options:          options.withDefaults(),
+		customDial:       options.Dial != nil,
+		accepted:         make(map[net.Conn]struct{}),
+		pendingBySource:  make(map[string]int),
+		unreachablePeers: make(map[peerKey]struct{}),
+		inboundPeers:     make(map[peerKey]*inboundPeer),
+		problems:         make(map[*peer]error),
+		createdAt:        time.Now(),
+		unreachableWake:  make(chan struct{}, 1),
 	}
-	t.log, t.lines = logqueue.Wrap(t.options.Logger)
+	t.log, t.logQueue = logqueue.Wrap(t.options.Logger)
 	t.ctx, t.cancel = context.WithCancel(context.Background())
-	t.peers.Store(&roster{})
+	t.peers.Store(&peerTable{})
 	return t, nil
 }
 
@@ -110,48 +111,49 @@ func (t *Transport) Start(handler transport.Handler) error {
 		return fmt.Errorf("tcp: Start was called twice")
 	}
 	t.started, t.handler = true, handler
-	t.wg.Go(t.accept)
-	t.wg.Go(t.tellLost)
-	t.wg.Go(t.watch)
+	t.wg.Go(t.acceptLoop)
+	t.wg.Go(t.unreachableLoop)
+	t.wg.Go(t.problemLoop)
 	return nil
 }
 
 // Send implements transport.Transport.
 func (t *Transport) Send(messages []raft.Message) {
-	var room [8]*lane // as many as two followers have, and some
-	grown := room[:0]
+	var buffer [8]*stream // This covers the streams of a few followers without an allocation.
+	toFlush := buffer[:0]
 	for i := range messages {
 		m := &messages[i]
-		to := who{m.To, m.ToStore}
-		p := t.find(to)
+		to := peerKey{m.To, m.ToStore}
+		p := t.findPeer(to)
 		if p == nil {
-			t.drop(to, 1)
+			t.dropMessages(to, 1)
 			continue
 		}
-		if why := t.unsendable(m); why != "" {
-			t.complain("message not sent", m.To, m.Type.String()+": "+why)
-			t.drop(to, 1)
+		if why := t.describeInvalid(m); why != "" {
+			t.logMisuse("message not sent", m.To, m.Type.String()+": "+why)
+			t.dropMessages(to, 1)
 			continue
 		}
-		lane := p.control
+		out := p.control
 		if m.Type == raft.MessageAppendRequest {
-			lane = p.entries
+			out = p.entries
 		}
-		if !lane.enqueue(m) {
-			t.drop(to, 1)
+		if !out.enqueue(m) {
+			t.dropMessages(to, 1)
 			continue
 		}
-		if !slices.Contains(grown, lane) {
-			grown = append(grown, lane)
+		if !slices.Contains(toFlush, out) {
+			toFlush = append(toFlush, out)
 		}
 	}
-	for _, lane := range grown {
-		lane.flushHere()
+	for _, out := range toFlush {
+		out.tryFlush()
 	}
 }
 
-// unsendable says why a message would make the peer close the connection: a mistake of the caller.
-func (t *Transport) unsendable(m *raft.Message) string {
+// describeInvalid returns why the peer would reject m and close the connection, or "" if m is valid. An invalid message
+// is a bug in the caller.
+func (t *Transport) describeInvalid(m *raft.Message) string {
 	if m.From != t.options.Local.Server {
 		return "the From field is not this server's id"
 	}
@@ -168,20 +170,20 @@ func (t *Transport) unsendable(m *raft.Message) string {
 
 // Status implements transport.Transport.
 func (t *Transport) Status() transport.Status {
-	peers := t.all()
+	peers := t.allPeers()
 	o := t.options
 	s := transport.Status{
-		SentMessages: t.sent.Load(), SentBytes: t.sentBytes.Load(),
-		Received: t.received.Load(), ReceivedBytes: t.receivedBytes.Load(),
-		DroppedMessages: t.dropped.Load(), RefusedConns: t.refused.Load(),
-		QueuedBytes:    t.queued.Load(),
+		SentMessages: t.sentMessages.Load(), SentBytes: t.sentBytes.Load(),
+		Received: t.receivedMessages.Load(), ReceivedBytes: t.receivedBytes.Load(),
+		DroppedMessages: t.droppedMessages.Load(), RefusedConns: t.refusedConns.Load(),
+		QueuedBytes:    t.queuedBytes.Load(),
 		QueuedBytesMax: int64(len(peers)) * int64(o.ControlBytesMax+o.EntriesBytesMax+o.ChunksBytesMax),
 	}
-	for _, w := range slices.SortedFunc(maps.Keys(peers), compareWho) {
+	for _, w := range slices.SortedFunc(maps.Keys(peers), comparePeerKeys) {
 		s.Peers = append(s.Peers, peers[w].status())
 		t.mu.Lock()
-		if trouble := t.troubles[peers[w]]; trouble != nil {
-			s.Peers[len(s.Peers)-1].Trouble = trouble.Error()
+		if problem := t.problems[peers[w]]; problem != nil {
+			s.Peers[len(s.Peers)-1].Trouble = problem.Error()
 		}
 		t.mu.Unlock()
 	}
@@ -204,67 +206,67 @@ func (t *Transport) Close() error {
 	t.cancel()
 	err := t.options.Listener.Close()
 	for _, conn := range conns {
-		conn.Close() //nolint:errcheck // it is given up; its reader sees the error
+		conn.Close() //nolint:errcheck // the connection's reader reports the error
 	}
 	t.wg.Wait()
-	t.lines.Close(time.Second)
+	t.logQueue.Close(time.Second)
 	return err
 }
 
-// drop counts messages that will not arrive, and has the handler told.
-func (t *Transport) drop(to who, messages uint64) {
-	t.dropped.Add(messages)
-	t.unreachable(to)
+// dropMessages counts lost messages and reports their receiver as unreachable.
+func (t *Transport) dropMessages(to peerKey, messages uint64) {
+	t.droppedMessages.Add(messages)
+	t.reportUnreachable(to)
 }
 
-// unreachable has the handler told, on a goroutine that holds no lock of ours or of the caller's. What comes before it
-// is told is told once.
-func (t *Transport) unreachable(w who) {
+// reportUnreachable schedules a call of Handler.Unreachable. The call runs on another goroutine, so that no lock of the
+// transport or of the caller is held. Reports for the same peer are merged until then.
+func (t *Transport) reportUnreachable(w peerKey) {
 	t.mu.Lock()
-	t.lost[w] = struct{}{}
+	t.unreachablePeers[w] = struct{}{}
 	t.mu.Unlock()
 	select {
-	case t.lostWake <- struct{}{}:
+	case t.unreachableWake <- struct{}{}:
 	default:
 	}
 }
 
-// tellLost calls Handler.Unreachable until the transport closes.
-func (t *Transport) tellLost() {
+// unreachableLoop calls Handler.Unreachable for the scheduled reports until the transport closes.
+func (t *Transport) unreachableLoop() {
 	for {
 		select {
 		case <-t.ctx.Done():
 			return
-		case <-t.lostWake:
+		case <-t.unreachableWake:
 		}
 		t.mu.Lock()
-		lost := slices.SortedFunc(maps.Keys(t.lost), compareWho)
-		clear(t.lost)
+		lost := slices.SortedFunc(maps.Keys(t.unreachablePeers), comparePeerKeys)
+		clear(t.unreachablePeers)
 		t.mu.Unlock()
 		for _, w := range lost {
 			if t.ctx.Err() != nil {
 				return
 			}
-			t.tell(w)
+			t.callUnreachable(w)
 		}
 	}
 }
 
-func (t *Transport) tell(w who) {
-	defer t.recovered("Unreachable", w.id, nil)
+func (t *Transport) callUnreachable(w peerKey) {
+	defer t.recoverHandlerPanic("Unreachable", w.id, nil)
 	t.handler.Unreachable(w.id, w.store)
 }
 
-// complain logs a mistake of whoever uses the transport, at a bounded rate: what is wrong once is often wrong each
-// time.
-func (t *Transport) complain(what string, peer raft.ServerID, reason string) {
+// logMisuse logs a mistake by the caller. The log is rate-limited, because such a mistake usually repeats with every
+// message.
+func (t *Transport) logMisuse(what string, peer raft.ServerID, reason string) {
 	t.mu.Lock()
-	tell := t.mistakes.allow(reason)
+	allowed := t.misuseLog.allow(reason)
 	t.mu.Unlock()
-	if tell {
+	if allowed {
 		t.log.Error(what, "peer", peer, "reason", reason)
 	}
 }
 
-// localIdentity is what the handshake says of this server.
+// localIdentity returns this server's identity for handshakes.
 func (t *Transport) localIdentity() wire.PeerIdentity { return t.options.identity() }

@@ -12,22 +12,22 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// counter hands on how many messages came.
-type counter struct {
+// countingHandler reports the number of messages in each call of Receive.
+type countingHandler struct {
 	recorder
-	came chan int
+	counts chan int
 }
 
-func (c *counter) Receive(messages []raft.Message) { c.came <- len(messages) }
+func (c *countingHandler) Receive(messages []raft.Message) { c.counts <- len(messages) }
 
-// answerer answers heartbeats as a follower does.
-type answerer struct {
+// heartbeatResponder responds to heartbeats like a follower.
+type heartbeatResponder struct {
 	recorder
 	transport *tcp.Transport
 	answers   []raft.Message
 }
 
-func (a *answerer) Receive(messages []raft.Message) {
+func (a *heartbeatResponder) Receive(messages []raft.Message) {
 	a.answers = a.answers[:0]
 	for _, m := range messages {
 		a.answers = append(a.answers, raft.Message{
@@ -37,17 +37,17 @@ func (a *answerer) Receive(messages []raft.Message) {
 	a.transport.Send(a.answers)
 }
 
-func open(b *testing.B, id raft.ServerID) *tcp.Transport {
+func newBenchTransport(b *testing.B, id raft.ServerID) *tcp.Transport {
 	b.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(b, err)
-	t, err := tcp.New(tcp.Options{Local: local(id), Listener: listener})
+	t, err := tcp.New(tcp.Options{Local: localOf(id), Listener: listener})
 	require.NoError(b, err)
 	b.Cleanup(func() { require.NoError(b, t.Close()) })
 	return t
 }
 
-func connected(b *testing.B, near, far *tcp.Transport, nearHandler, farHandler transport.Handler) {
+func connectPair(b *testing.B, near, far *tcp.Transport, nearHandler, farHandler transport.Handler) {
 	b.Helper()
 	require.NoError(b, near.Start(nearHandler))
 	require.NoError(b, far.Start(farHandler))
@@ -58,30 +58,32 @@ func connected(b *testing.B, near, far *tcp.Transport, nearHandler, farHandler t
 	}
 }
 
-// BenchmarkHeartbeatRoundTrip is a heartbeat and its response over loopback, four connections' ends and all.
+// BenchmarkHeartbeatRoundTrip measures a heartbeat and its response over loopback, including the work of both
+// transports.
 func BenchmarkHeartbeatRoundTrip(b *testing.B) {
-	near, far := open(b, 1), open(b, 2)
-	c := &counter{came: make(chan int, 100)}
-	connected(b, near, far, c, &answerer{transport: far})
+	near, far := newBenchTransport(b, 1), newBenchTransport(b, 2)
+	c := &countingHandler{counts: make(chan int, 100)}
+	connectPair(b, near, far, c, &heartbeatResponder{transport: far})
 	messages := []raft.Message{heartbeat(1, 2)}
 	b.ReportAllocs()
 	for b.Loop() {
 		near.Send(messages)
-		<-c.came
+		<-c.counts
 	}
 }
 
-// BenchmarkAppends keeps up to 64 appends under way, each with a block of 64 entries of 128 bytes, or one of 1 MiB.
+// BenchmarkAppends keeps up to 64 appends in flight. Each has one block, the size of 64 entries of 128 bytes or of 1
+// MiB.
 func BenchmarkAppends(b *testing.B) {
 	for _, size := range []int{64 * 130, 1 << 20} {
 		b.Run(fmt.Sprintf("bytes=%d", size), func(b *testing.B) {
-			near, far := open(b, 1), open(b, 2)
-			c := &counter{came: make(chan int, 1000)}
-			connected(b, near, far, &recorder{}, c)
+			near, far := newBenchTransport(b, 1), newBenchTransport(b, 2)
+			c := &countingHandler{counts: make(chan int, 1000)}
+			connectPair(b, near, far, &recorder{}, c)
 			messages := []raft.Message{appendOf(1, 2, 5, size-raft.BlockHeaderSize-5)}
 			eventually(b, "the entries lane", func() bool {
 				near.Send(messages)
-				return len(c.came) > 0
+				return len(c.counts) > 0
 			})
 			b.SetBytes(int64(size))
 			b.ReportAllocs()
@@ -90,7 +92,7 @@ func BenchmarkAppends(b *testing.B) {
 			for range b.N {
 				near.Send(messages)
 				for underWay++; underWay >= 64; {
-					underWay -= <-c.came
+					underWay -= <-c.counts
 				}
 			}
 		})

@@ -10,10 +10,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A server of version 1 ends a connection on which it reads a field that it does not know.
-func TestPeerOfVersion1ReadsWhatVersion2Sends(t *testing.T) {
+// A server that uses protocol version 1 closes the connection if it reads an unknown field.
+func TestNewFieldsAreNotSentToAVersion1Peer(t *testing.T) {
 	heard := make(chan raft.Message, 100)
-	address, _ := impostor(t, 2, func(_ net.Conn, frames *wire.FrameReader, _ wire.Lane) {
+	address, _ := startFakePeer(t, 2, func(_ net.Conn, frames *wire.FrameReader, _ wire.Lane) {
 		for {
 			f, err := frames.Next()
 			if err != nil {
@@ -32,7 +32,7 @@ func TestPeerOfVersion1ReadsWhatVersion2Sends(t *testing.T) {
 	a.SetPeers([]raft.Member{member(2, address)})
 	m := heartbeat(1, 2)
 	m.Type, m.Applied, m.Full = raft.MessageHeartbeatResponse, 6, true
-	for range 3 { // before, while and after the connection is made
+	for range 3 { // The sends happen before, during and after the handshake.
 		a.Send([]raft.Message{m})
 		got := <-heard
 		require.Equal(t, raft.Round(7), got.Round)
@@ -41,11 +41,11 @@ func TestPeerOfVersion1ReadsWhatVersion2Sends(t *testing.T) {
 	}
 }
 
-func TestServersOfThisVersionTellAllFields(t *testing.T) {
+func TestCurrentServersExchangeAllFields(t *testing.T) {
 	a, _ := start(t, 1, nil)
 	b, r := start(t, 2, nil)
 	a.SetPeers([]raft.Member{member(2, b.Address())})
-	requireWorks(t, a, 1, r, 2) // what is sent while a connection is made has the fields of version 1
+	requireDelivery(t, a, 1, r, 2) // Messages that are queued during the handshake have only the fields of version 1.
 	m := heartbeat(1, 2)
 	m.Type, m.Applied, m.Full = raft.MessageHeartbeatResponse, 6, true
 	eventually(t, "a message with the new fields", func() bool {

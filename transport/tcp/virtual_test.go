@@ -17,29 +17,29 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// Stories about time run in virtual time, over connections in memory.
+// Tests that depend on timing run in virtual time, over in-memory connections.
 
-// network is where the servers of such a story are.
-type network struct {
+// virtualNetwork is an in-memory network that counts dial attempts.
+type virtualNetwork struct {
 	*memnet.Network
 	dials atomic.Int64
 }
 
-// inVirtualTime runs a story, and waits for the end of all that it has started.
-func inVirtualTime(t *testing.T, story func(*testing.T, *network)) {
+// inVirtualTime runs a test in virtual time, and waits for all its goroutines to end.
+func inVirtualTime(t *testing.T, story func(*testing.T, *virtualNetwork)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { story(t, &network{Network: memnet.New(1)}) })
+	synctest.Test(t, func(t *testing.T) { story(t, &virtualNetwork{Network: memnet.New(1)}) })
 }
 
-func (n *network) listen(t *testing.T, id raft.ServerID) net.Listener {
+func (n *virtualNetwork) listen(t *testing.T, id raft.ServerID) net.Listener {
 	t.Helper()
 	listener, err := n.Listen(id)
 	require.NoError(t, err)
 	return listener
 }
 
-// start runs a transport whose options are the usual ones; adapt may change them.
-func (n *network) start(t *testing.T, id raft.ServerID, adapt func(*tcp.Options)) (*tcp.Transport, *recorder) {
+// start starts a transport with the default timeouts. adapt, if not nil, changes its options.
+func (n *virtualNetwork) start(t *testing.T, id raft.ServerID, adapt func(*tcp.Options)) (*tcp.Transport, *recorder) {
 	t.Helper()
 	return startOn(t, n.listen(t, id), id, func(o *tcp.Options) {
 		o.KeepaliveInterval, o.BackoffMin, o.BackoffMax = 0, 0, 0
@@ -53,40 +53,42 @@ func (n *network) start(t *testing.T, id raft.ServerID, adapt func(*tcp.Options)
 	})
 }
 
-func at(id raft.ServerID) raft.Member { return raft.Member{ID: id, Address: memnet.Address(id)} }
+func virtualMember(id raft.ServerID) raft.Member {
+	return raft.Member{ID: id, Address: memnet.Address(id)}
+}
 
-func TestKeepalivesHoldAnIdleConnection(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, n *network) {
+func TestKeepalivesKeepAnIdleConnectionOpen(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *virtualNetwork) {
 		n.start(t, 2, nil)
 		a, lost := n.start(t, 1, nil)
-		a.SetPeers([]raft.Member{at(2)})
+		a.SetPeers([]raft.Member{virtualMember(2)})
 		time.Sleep(time.Hour)
 		require.EqualValues(t, 3, n.dials.Load(), "one dial for each lane")
-		require.Zero(t, lost.lost(2))
+		require.Zero(t, lost.unreachableCount(2))
 		require.True(t, a.Status().Peers[0].Connected)
 	})
 }
 
-// Who closes in good order is known to be gone in that moment, also where there is nothing to send to it.
+// A peer that closes its connections is reported immediately, even if there is nothing to send to it.
 func TestPeerThatClosesIsReportedAtOnce(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, n *network) {
+	inVirtualTime(t, func(t *testing.T, n *virtualNetwork) {
 		b, _ := n.start(t, 2, nil)
 		a, lost := n.start(t, 1, func(o *tcp.Options) { o.BackoffMin, o.BackoffMax = time.Hour, time.Hour })
-		a.SetPeers([]raft.Member{at(2)})
+		a.SetPeers([]raft.Member{virtualMember(2)})
 		time.Sleep(time.Second)
 		require.True(t, a.Status().Peers[0].Connected)
-		require.Zero(t, lost.lost(2))
+		require.Zero(t, lost.unreachableCount(2))
 		require.NoError(t, b.Close())
 		synctest.Wait()
-		require.Positive(t, lost.lost(2))
+		require.Positive(t, lost.unreachableCount(2))
 	})
 }
 
-func TestSlowReaderIsNotTakenForDead(t *testing.T) {
-	inVirtualTime(t, func(t *testing.T, n *network) {
-		// It reads nothing and still sends keepalives.
+func TestSlowReaderIsNotDisconnected(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, n *virtualNetwork) {
+		// The peer reads nothing, but still sends keepalives.
 		release := make(chan struct{})
-		_, handshakes := impostorOn(t, n.listen(t, 2), 2, func(conn net.Conn, _ *wire.FrameReader, _ wire.Lane) {
+		_, handshakes := startFakePeerOn(t, n.listen(t, 2), 2, func(conn net.Conn, _ *wire.FrameReader, _ wire.Lane) {
 			ticker := time.NewTicker(time.Second)
 			defer ticker.Stop()
 			for {
@@ -102,11 +104,11 @@ func TestSlowReaderIsNotTakenForDead(t *testing.T) {
 		})
 		defer close(release)
 		a, r := n.start(t, 1, func(o *tcp.Options) { o.EntriesBytesMax = 8 << 20 })
-		a.SetPeers([]raft.Member{at(2)})
+		a.SetPeers([]raft.Member{virtualMember(2)})
 		synctest.Wait()
 		require.Equal(t, 3, handshakes())
 		m := appendOf(1, 2, 5, 1<<19)
-		for r.lost(2) == 0 { // until the queue is full
+		for r.unreachableCount(2) == 0 { // Send until the queue is full.
 			a.Send([]raft.Message{m})
 			synctest.Wait()
 		}
@@ -122,9 +124,9 @@ func TestDiallingNeverBecomesABusyLoop(t *testing.T) {
 	const pause = 20 * time.Millisecond
 	for name, serve := range map[string]bool{"refused": false, "closed after the handshake": true} {
 		t.Run(name, func(t *testing.T) {
-			inVirtualTime(t, func(t *testing.T, n *network) {
+			inVirtualTime(t, func(t *testing.T, n *virtualNetwork) {
 				if serve {
-					impostorOn(t, n.listen(t, 2), 2, func(net.Conn, *wire.FrameReader, wire.Lane) {})
+					startFakePeerOn(t, n.listen(t, 2), 2, func(net.Conn, *wire.FrameReader, wire.Lane) {})
 				}
 				a, _ := n.start(t, 1, func(o *tcp.Options) {
 					o.BackoffMin, o.BackoffMax = pause, 2*pause
@@ -137,7 +139,7 @@ func TestDiallingNeverBecomesABusyLoop(t *testing.T) {
 						return conn, err
 					}
 				})
-				a.SetPeers([]raft.Member{at(2)})
+				a.SetPeers([]raft.Member{virtualMember(2)})
 				time.Sleep(20 * pause)
 				require.GreaterOrEqual(t, n.dials.Load(), int64(3*20/2), "three lanes, no pause longer than the longest")
 				require.LessOrEqual(t, n.dials.Load(), int64(3*20*2), "no pause shorter than half of the shortest")

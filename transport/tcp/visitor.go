@@ -9,61 +9,65 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// visitor is a server that has connections to this one: a peer, or somebody who may have to be answered. It is known
-// for as long as they last.
-type visitor struct {
-	address  string // which its latest handshake claims; empty: none
-	clients  string // the same, for clients
-	latest   uint64 // of all handshakes, which one was its latest
-	sessions int
-	control  int   // those of them that carry heartbeats,
-	entries  int   // and entries,
-	muted    int   // of which so many in a row fell silent while heartbeats came (watch.go)
-	peer     *peer // through which it is answered; nil before that and after a while, and where it is a peer proper
+// inboundPeer is a server that has connections to this one, whether or not it is in the peer list. The record exists
+// for as long as those connections do.
+type inboundPeer struct {
+	address       string // address is the address from the server's latest handshake, or empty.
+	clientAddress string // clientAddress is the client address from that handshake.
+	handshakeSeq  uint64 // handshakeSeq is the number of that handshake.
+	conns         int
+	controlConns  int // controlConns counts the connections that carry heartbeats.
+	entriesConns  int // entriesConns counts the connections that carry entries.
+	// entriesTimeouts counts consecutive entries connections that timed out while heartbeats kept arriving
+	// (problems.go).
+	entriesTimeouts int
+	// replyPeer carries replies to a server that is not in the peer list. It is nil before the first reply, after
+	// VisitorTimeout without replies, and for a listed server.
+	replyPeer *peer
 
 	controlSince, entriesSince time.Time
 }
 
-// visits notes a connection that came in. It is called with mu held.
-func (t *Transport) visits(h wire.Hello) {
-	w := who{h.From.Server, h.From.Store}
-	v := t.visitors[w]
+// addInbound records a new inbound connection. The caller holds mu.
+func (t *Transport) addInbound(h wire.Hello) {
+	w := peerKey{h.From.Server, h.From.Store}
+	v := t.inboundPeers[w]
 	if v == nil {
-		v = &visitor{}
-		t.visitors[w] = v
+		v = &inboundPeer{}
+		t.inboundPeers[w] = v
 	}
-	v.sessions++
-	v.begins(h.Lane)
-	t.handshakes++
-	v.clients, v.latest = h.ClientAddress, t.handshakes
+	v.conns++
+	v.addConn(h.Lane)
+	t.handshakeSeq++
+	v.clientAddress, v.handshakeSeq = h.ClientAddress, t.handshakeSeq
 	if h.Address == "" || h.Address == v.address {
 		return
 	}
 	v.address = h.Address
-	t.passClaims(w)
-	if v.peer != nil {
-		v.peer.lookAt(w.store, []string{v.address}, "")
+	t.updateAdvertised(w)
+	if v.replyPeer != nil {
+		v.replyPeer.setRoute(w.store, []string{v.address}, "")
 	}
 }
 
-// claimed returns where a server that is connected says that it is reached; of several stores, where w names none, the
-// one that came last. It is called with mu held.
-func (t *Transport) claimed(w who) (address string) {
+// advertisedAddress returns the address that a connected server gave in its handshake. If w has no store and several
+// stores are connected, the latest handshake wins. The caller holds mu.
+func (t *Transport) advertisedAddress(w peerKey) (address string) {
 	latest := uint64(0)
-	for other, v := range t.visitors {
-		if other.id == w.id && (w.store.IsZero() || other.store == w.store) && v.latest > latest {
-			address, latest = v.address, v.latest
+	for other, v := range t.inboundPeers {
+		if other.id == w.id && (w.store.IsZero() || other.store == w.store) && v.handshakeSeq > latest {
+			address, latest = v.address, v.handshakeSeq
 		}
 	}
 	return address
 }
 
-// passClaims tells the peers that w may be where it says that it is reached. A server that has moved and was removed
-// then is known by the address in a configuration alone, which may be the old one. It is called with mu held.
-func (t *Transport) passClaims(w who) {
+// updateAdvertised passes the address that w advertises to the matching peers. A server that has moved and was then
+// removed appears only in the configuration file, which may still have its old address. The caller holds mu.
+func (t *Transport) updateAdvertised(w peerKey) {
 	for _, e := range (*t.peers.Load())[w.id] {
 		if e.store.IsZero() || e.store == w.store {
-			e.peer.claim(t.claimed(who{w.id, e.store}))
+			e.peer.setAdvertised(t.advertisedAddress(peerKey{w.id, e.store}))
 		}
 	}
 }
@@ -74,9 +78,9 @@ func (t *Transport) ClientAddress(server raft.ServerID) (address string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	latest := uint64(0)
-	for w, v := range t.visitors {
-		if w.id == server && v.latest > latest {
-			address, latest = v.clients, v.latest
+	for w, v := range t.inboundPeers {
+		if w.id == server && v.handshakeSeq > latest {
+			address, latest = v.clientAddress, v.handshakeSeq
 		}
 	}
 	if latest == 0 && server == t.options.Local.Server {
@@ -85,39 +89,40 @@ func (t *Transport) ClientAddress(server raft.ServerID) (address string) {
 	return address
 }
 
-// VisitedBy implements transport.VisitTeller.
+// VisitedBy implements transport.InboundTracker.
 func (t *Transport) VisitedBy(server raft.ServerID, store raft.StoreID) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.visitors[who{server, store}] != nil
+	return t.inboundPeers[peerKey{server, store}] != nil
 }
 
-// begins notes a session.
-func (v *visitor) begins(lane wire.Lane) {
+// addConn records a new connection on the given lane.
+func (v *inboundPeer) addConn(lane wire.Lane) {
 	switch lane {
 	case wire.LaneControl:
-		if v.control == 0 {
+		if v.controlConns == 0 {
 			v.controlSince = time.Now()
 		}
-		v.control++
+		v.controlConns++
 	case wire.LaneEntries:
-		v.entries++
+		v.entriesConns++
 		v.entriesSince = time.Now()
 	}
 }
 
-// ends notes the end of a session that began at a time. Who dials sends keepalives; so one that falls silent, while
-// another goes on, has lost what was sent on it.
-func (v *visitor) ends(lane wire.Lane, began time.Time, why error) {
+// removeConn records the end of a connection that started at began. The dialling side sends keepalives on every
+// connection. So if the entries connection times out while the control connection keeps working, the network has lost
+// its data.
+func (v *inboundPeer) removeConn(lane wire.Lane, began time.Time, why error) {
 	switch lane {
 	case wire.LaneControl:
-		v.control--
+		v.controlConns--
 	case wire.LaneEntries:
-		v.entries--
-		if isTimeout(why) && v.control > 0 && !v.controlSince.After(began) {
-			v.muted++
+		v.entriesConns--
+		if isTimeout(why) && v.controlConns > 0 && !v.controlSince.After(began) {
+			v.entriesTimeouts++
 		} else if why != nil {
-			v.muted = 0
+			v.entriesTimeouts = 0
 		}
 	}
 }
@@ -127,44 +132,45 @@ func isTimeout(err error) bool {
 	return errors.As(err, &t) && t.Timeout()
 }
 
-// left notes that such a connection has ended, why, and makes room for another.
-func (t *Transport) left(from wire.PeerIdentity, lane wire.Lane, began time.Time, why error) {
+// removeInbound records that an inbound connection has ended with the error why, and frees its slot.
+func (t *Transport) removeInbound(from wire.PeerIdentity, lane wire.Lane, began time.Time, why error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.serving--
-	w := who{from.Server, from.Store}
-	v := t.visitors[w]
-	v.ends(lane, began, why)
-	if v.sessions--; v.sessions > 0 {
+	t.inboundCount--
+	w := peerKey{from.Server, from.Store}
+	v := t.inboundPeers[w]
+	v.removeConn(lane, began, why)
+	if v.conns--; v.conns > 0 {
 		return
 	}
-	delete(t.visitors, w)
-	t.passClaims(w)
-	t.endAnswers(v)
+	delete(t.inboundPeers, w)
+	t.updateAdvertised(w)
+	t.closeReplyPeer(v)
 }
 
-// endAnswers closes the connections through which a visitor was answered. It is called with mu held.
-func (t *Transport) endAnswers(v *visitor) {
-	if v.peer != nil {
-		v.peer.cancel()
-		v.peer = nil
-		t.answered--
+// closeReplyPeer closes the streams that carried replies to an unlisted server. The caller holds mu.
+func (t *Transport) closeReplyPeer(v *inboundPeer) {
+	if v.replyPeer != nil {
+		v.replyPeer.cancel()
+		v.replyPeer = nil
+		t.unlistedCount--
 	}
 }
 
-// answer returns through whom w, which is no peer, is sent to, if it has connected to this server and said where it is.
-func (t *Transport) answer(w who) *peer {
+// findReplyPeer returns the peer that carries replies to the unlisted server w, and creates it if necessary. It returns
+// nil unless w is connected to this server and has advertised an address.
+func (t *Transport) findReplyPeer(w peerKey) *peer {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed || !t.started {
 		return nil
 	}
-	if p := t.peers.Load().exact(w); p != nil {
-		return p // SetPeers came between
+	if p := t.peers.Load().findExact(w); p != nil {
+		return p // SetPeers has added the server meanwhile.
 	}
 	if w.store.IsZero() {
 		count := 0
-		for other := range t.visitors {
+		for other := range t.inboundPeers {
 			if other.id == w.id {
 				w.store = other.store
 				count++
@@ -174,42 +180,42 @@ func (t *Transport) answer(w who) *peer {
 			return nil
 		}
 	}
-	v := t.visitors[w]
+	v := t.inboundPeers[w]
 	if v == nil || v.address == "" {
 		return nil
 	}
-	if v.peer == nil {
-		if t.answered >= t.options.VisitorsMax {
+	if v.replyPeer == nil {
+		if t.unlistedCount >= t.options.VisitorsMax {
 			return nil
 		}
-		t.answered++
-		v.peer = newPeer(t, w, []string{v.address}, "")
-		v.peer.visitor.Store(true)
-		v.peer.use()
-		v.peer.start()
+		t.unlistedCount++
+		v.replyPeer = newPeer(t, w, []string{v.address}, "")
+		v.replyPeer.unlisted.Store(true)
+		v.replyPeer.markUsed()
+		v.replyPeer.start()
 	}
-	v.peer.use()
-	return v.peer
+	v.replyPeer.markUsed()
+	return v.replyPeer
 }
 
-// use notes that something is sent.
-func (p *peer) use() { p.used.Store(int64(time.Since(p.t.since))) }
+// markUsed records the time of a send.
+func (p *peer) markUsed() { p.lastSentAt.Store(int64(time.Since(p.transport.createdAt))) }
 
-// leaveIdle gives up a visitor to which nothing was sent for long.
-func (p *peer) leaveIdle() {
-	if !p.visitor.Load() {
+// closeIfIdle closes an unlisted peer if nothing was sent to it for VisitorTimeout.
+func (p *peer) closeIfIdle() {
+	if !p.unlisted.Load() {
 		return
 	}
-	t := p.t
+	t := p.transport
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if !p.visitor.Load() || time.Since(t.since)-time.Duration(p.used.Load()) < t.options.VisitorTimeout {
+	if !p.unlisted.Load() || time.Since(t.createdAt)-time.Duration(p.lastSentAt.Load()) < t.options.VisitorTimeout {
 		return
 	}
 	p.mu.Lock()
-	w := who{p.id, p.store}
+	w := peerKey{p.id, p.store}
 	p.mu.Unlock()
-	if v := t.visitors[w]; v != nil && v.peer == p {
-		t.endAnswers(v)
+	if v := t.inboundPeers[w]; v != nil && v.replyPeer == p {
+		t.closeReplyPeer(v)
 	}
 }

@@ -18,29 +18,29 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// claiming has a server say where it is, which is where the test's listener is.
-func claiming(o *tcp.Options) { o.Local.Address = o.Listener.Addr().String() }
+// advertiseListener makes a server advertise its listener's address in handshakes.
+func advertiseListener(o *tcp.Options) { o.Local.Address = o.Listener.Addr().String() }
 
-func named(id raft.ServerID, address net.Addr) raft.Member {
-	return raft.Member{ID: id, Store: local(id).Store, Address: address.String()}
+func memberWithStore(id raft.ServerID, address net.Addr) raft.Member {
+	return raft.Member{ID: id, Store: localOf(id).Store, Address: address.String()}
 }
 
-func answer(from, to raft.ServerID) raft.Message {
+func heartbeatToStore(from, to raft.ServerID) raft.Message {
 	m := heartbeat(from, to)
-	m.ToStore = local(to).Store
+	m.ToStore = localOf(to).Store
 	return m
 }
 
-func TestVisitorIsNotSentToForLongerThanItIsAnswered(t *testing.T) {
-	a, got := start(t, 1, claiming)
+func TestIdleReplyConnectionsToAnUnlistedServerAreClosed(t *testing.T) {
+	a, got := start(t, 1, advertiseListener)
 	b, received := start(t, 2, func(o *tcp.Options) { o.VisitorTimeout = 2 * time.Second })
-	a.SetPeers([]raft.Member{named(2, b.Address())})
-	requireWorks(t, a, 1, received, 2)
+	a.SetPeers([]raft.Member{memberWithStore(2, b.Address())})
+	requireDelivery(t, a, 1, received, 2)
 	require.Empty(t, b.Status().Peers, "nobody is dialled before there is something to say")
 	for range 2 {
 		before := got.count()
 		eventually(t, "the answer arrives", func() bool {
-			b.Send([]raft.Message{answer(2, 1)})
+			b.Send([]raft.Message{heartbeatToStore(2, 1)})
 			return got.count() > before
 		})
 		peers := b.Status().Peers
@@ -51,52 +51,52 @@ func TestVisitorIsNotSentToForLongerThanItIsAnswered(t *testing.T) {
 	}
 }
 
-func TestVisitorsThatAreAnsweredAreBounded(t *testing.T) {
+func TestRepliesGoToALimitedNumberOfUnlistedServers(t *testing.T) {
 	b, lost := start(t, 2, func(o *tcp.Options) { o.VisitorsMax = 2 })
 	var all []*recorder
 	for id := raft.ServerID(3); id <= 5; id++ {
-		a, got := start(t, id, claiming)
-		a.SetPeers([]raft.Member{named(2, b.Address())})
-		requireWorks(t, a, id, lost, 2)
+		a, got := start(t, id, advertiseListener)
+		a.SetPeers([]raft.Member{memberWithStore(2, b.Address())})
+		requireDelivery(t, a, id, lost, 2)
 		all = append(all, got)
 	}
 	for k, id := range []raft.ServerID{3, 4} {
 		eventually(t, "there is room for an answer", func() bool {
-			b.Send([]raft.Message{answer(2, id)})
+			b.Send([]raft.Message{heartbeatToStore(2, id)})
 			return all[k].count() > 0
 		})
 	}
-	b.Send([]raft.Message{answer(2, 5)})
-	eventually(t, "the third one is not answered", func() bool { return lost.lost(5) > 0 })
+	b.Send([]raft.Message{heartbeatToStore(2, 5)})
+	eventually(t, "the third one is not answered", func() bool { return lost.unreachableCount(5) > 0 })
 	require.Len(t, b.Status().Peers, 2)
 	require.Zero(t, all[2].count())
 }
 
-func TestWhoClaimsNoAddressOrIsRefusedIsNoVisitor(t *testing.T) {
+func TestUnlistedServerGetsNoReplyIfItHasNoAddressOrWasRefused(t *testing.T) {
 	for name, adapt := range map[string]func(*tcp.Options){
 		"no address":      nil,
-		"another cluster": func(o *tcp.Options) { claiming(o); o.Local.Cluster = raft.ClusterID{7} },
+		"another cluster": func(o *tcp.Options) { advertiseListener(o); o.Local.Cluster = raft.ClusterID{7} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			a, got := start(t, 1, adapt)
 			b, lost := start(t, 2, nil)
-			a.SetPeers([]raft.Member{named(2, b.Address())})
+			a.SetPeers([]raft.Member{memberWithStore(2, b.Address())})
 			eventually(t, "it has tried", func() bool {
 				p := a.Status().Peers
 				return len(p) == 1 && (p[0].Connected || p[0].Error != "")
 			})
-			b.Send([]raft.Message{answer(2, 1)})
-			eventually(t, "nobody is there to be answered", func() bool { return lost.lost(1) > 0 })
+			b.Send([]raft.Message{heartbeatToStore(2, 1)})
+			eventually(t, "nobody is there to be answered", func() bool { return lost.unreachableCount(1) > 0 })
 			require.Empty(t, b.Status().Peers)
 			require.Zero(t, got.count())
 		})
 	}
 }
 
-func TestAnotherStoreThanTheOneThatIsWantedRefuses(t *testing.T) {
+func TestServerRefusesAHandshakeMeantForAnotherStore(t *testing.T) {
 	a, lost := start(t, 1, nil)
 	b, received := start(t, 2, nil)
-	wanted := named(2, b.Address())
+	wanted := memberWithStore(2, b.Address())
 	wanted.Store = raft.StoreID{9}
 	a.SetPeers([]raft.Member{wanted})
 	eventually(t, "the reason stands in the status", func() bool {
@@ -104,7 +104,7 @@ func TestAnotherStoreThanTheOneThatIsWantedRefuses(t *testing.T) {
 		return len(p) == 1 && p[0].Store == wanted.Store && !p[0].Connected && p[0].Error != ""
 	})
 	require.Contains(t, a.Status().Peers[0].Error, "but store "+wanted.Store.String()+" was expected")
-	_, _, _, err := greet(t, b.Address(), wire.Hello{
+	_, _, _, err := dialAsServer(t, b.Address(), wire.Hello{
 		VersionMin: 1, VersionMax: 1, Lane: wire.LaneControl, From: identity(1), To: 2, ToStore: wanted.Store,
 	})
 	require.ErrorIs(t, err, &wire.Refused{Code: wire.RefusedStore})
@@ -112,14 +112,14 @@ func TestAnotherStoreThanTheOneThatIsWantedRefuses(t *testing.T) {
 	m.ToStore = wanted.Store
 	eventually(t, "it is unreachable", func() bool {
 		a.Send([]raft.Message{m})
-		return lost.lost(2) > 0
+		return lost.unreachableCount(2) > 0
 	})
 	require.Zero(t, received.count())
 }
 
-// What becomes known of a peer, its store or a further address, costs no connection that leads there already; that the address
-// in use is not its own any more does.
-func TestConnectionsStayWhileTheyLeadToThePeer(t *testing.T) {
+// Learning a peer's store or an additional address keeps the existing connections. Removing the address in use closes
+// them.
+func TestSetPeersKeepsConnectionsThatAreStillValid(t *testing.T) {
 	var mu sync.Mutex
 	dials := make(map[string]int)
 	a, _ := start(t, 1, func(o *tcp.Options) {
@@ -134,16 +134,16 @@ func TestConnectionsStayWhileTheyLeadToThePeer(t *testing.T) {
 		}
 	})
 	b, received := start(t, 2, nil)
-	at := func(door string, store raft.StoreID) raft.Member {
-		return raft.Member{ID: 2, Store: store, Address: "by:" + door + ":" + b.Address().String()}
+	at := func(route string, store raft.StoreID) raft.Member {
+		return raft.Member{ID: 2, Store: store, Address: "by:" + route + ":" + b.Address().String()}
 	}
-	count := func(door string) int {
+	count := func(route string) int {
 		mu.Lock()
 		defer mu.Unlock()
-		return dials[at(door, raft.StoreID{}).Address]
+		return dials[at(route, raft.StoreID{}).Address]
 	}
 	up := func() {
-		requireWorks(t, a, 1, received, 2)
+		requireDelivery(t, a, 1, received, 2)
 		eventually(t, "an append arrives", func() bool {
 			a.Send([]raft.Message{appendOf(1, 2, 5, 10)})
 			received.mu.Lock()
@@ -157,49 +157,50 @@ func TestConnectionsStayWhileTheyLeadToThePeer(t *testing.T) {
 	}
 	a.SetPeers([]raft.Member{at("x", raft.StoreID{})})
 	up()
-	eventually(t, "the status has the store", func() bool { return a.Status().Peers[0].Store == local(2).Store })
+	eventually(t, "the status has the store", func() bool { return a.Status().Peers[0].Store == localOf(2).Store })
 	for _, peers := range [][]raft.Member{
-		{at("x", local(2).Store)},
-		{at("x", local(2).Store), {ID: 2, Store: local(2).Store, Address: "nowhere"}},
-		{{ID: 2, Store: local(2).Store, Address: "nowhere"}, at("x", local(2).Store)},
+		{at("x", localOf(2).Store)},
+		{at("x", localOf(2).Store), {ID: 2, Store: localOf(2).Store, Address: "nowhere"}},
+		{{ID: 2, Store: localOf(2).Store, Address: "nowhere"}, at("x", localOf(2).Store)},
 	} {
 		a.SetPeers(peers)
-		requireWorks(t, a, 1, received, 2)
+		requireDelivery(t, a, 1, received, 2)
 		require.Equal(t, at("x", raft.StoreID{}).Address, a.Status().Peers[0].Address)
 		require.Equal(t, 3, count("x"), "a connection was made anew")
 	}
-	a.SetPeers([]raft.Member{at("y", local(2).Store)})
+	a.SetPeers([]raft.Member{at("y", localOf(2).Store)})
 	eventually(t, "the other address is used", func() bool {
 		p := a.Status().Peers[0]
 		return p.Connected && p.Address == at("y", raft.StoreID{}).Address
 	})
-	requireWorks(t, a, 1, received, 2)
+	requireDelivery(t, a, 1, received, 2)
 }
 
-// A server that has moved, and was removed then, has to be told so. Who tells it knows it from a configuration alone.
-func TestServerThatHasMovedIsAnsweredWhereItSaysThatItIs(t *testing.T) {
+// A server that has moved and was then removed must still receive its removal notice. The sender knows only the old
+// address, from its configuration file.
+func TestMovedServerIsReachedAtItsAdvertisedAddress(t *testing.T) {
 	gone, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	require.NoError(t, gone.Close())
 	a, _ := start(t, 1, nil)
-	a.SetPeers([]raft.Member{member(2, gone.Addr())}) // of no store that is known
+	a.SetPeers([]raft.Member{member(2, gone.Addr())}) // The peer's store is unknown.
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	b, received := startOn(t, listener, 2, func(o *tcp.Options) { o.Local.Address = listener.Addr().String() })
 	b.SetPeers([]raft.Member{member(1, a.Address())})
 	eventually(t, "an answer arrives", func() bool {
 		m := heartbeat(1, 2)
-		m.ToStore = local(2).Store
+		m.ToStore = localOf(2).Store
 		a.Send([]raft.Message{m})
 		return received.count() > 0
 	})
 }
 
-func TestServersTellWhereClientsReachThem(t *testing.T) {
+func TestHandshakeCarriesTheClientAddress(t *testing.T) {
 	a, _ := start(t, 1, nil)
 	b, _ := start(t, 2, func(o *tcp.Options) { o.Local.ClientAddress = "two.example:7500" })
 	require.Empty(t, a.ClientAddress(2), "it has not connected")
-	b.SetPeers([]raft.Member{named(1, a.Address())})
+	b.SetPeers([]raft.Member{memberWithStore(1, a.Address())})
 	eventually(t, "it has connected", func() bool { return a.ClientAddress(2) == "two.example:7500" })
 	require.Empty(t, b.ClientAddress(1))
 	require.Equal(t, "two.example:7500", b.ClientAddress(2), "clients are told its own address, too")

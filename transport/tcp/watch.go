@@ -13,228 +13,230 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// Some faults of a network leave half of it working: packets pass in one direction only, or small ones pass and large
-// ones do not. Consensus gets round them, or hangs, without an error that names the cause. What the lanes live
-// through does name it.
+// Some network faults are partial: packets pass in only one direction, or only small packets pass. Raft then either
+// works around the fault or stalls, and no error names the cause. This file diagnoses such faults from the pattern of
+// connection failures.
 
 const (
-	// troubleAfter is how long a peer has to be cut off until that is a trouble.
-	troubleAfter = 10 * time.Second
-	// brokenMin is how many connections in a row have to break early, while the one for heartbeats stays, until that is
-	// a trouble.
-	brokenMin = 3
-	// mutedMin is the same for connections of a peer that fall silent: it sends keepalives on each, so that one says a
-	// lot.
-	mutedMin = 2
+	// problemDelay is how long a peer must be disconnected before a problem is reported.
+	problemDelay = 10 * time.Second
+	// earlyFailuresMin is the number of consecutive outbound connections that must fail early, while the control stream
+	// stays up, before a problem is reported.
+	earlyFailuresMin = 3
+	// entriesTimeoutsMin is the same threshold for inbound connections that time out. It is lower, because the peer
+	// sends keepalives, so each timeout is strong evidence.
+	entriesTimeoutsMin = 2
 )
 
-type troubleKind uint8
+type problemKind uint8
 
 const (
-	troubleNone        troubleKind = iota
-	troubleCut                     // no connection either way
-	troubleCannotReach             // the peer connects to this server, not the other way round
-	troubleNotReached              // this server connects to the peer, not the other way round
-	troubleLargeTo                 // only small packets to the peer arrive
-	troubleLargeFrom               // only small packets of the peer arrive
+	problemNone              problemKind = iota
+	problemDisconnected                  // There is no connection in either direction.
+	problemNoOutbound                    // The peer can connect to this server, but not the reverse.
+	problemNoInbound                     // This server can connect to the peer, but not the reverse.
+	problemLargeOutboundLost             // Only small packets reach the peer.
+	problemLargeInboundLost              // Only small packets arrive from the peer.
 )
 
-// watched is what is known of a peer over time. It belongs to watch.
-type watched struct {
-	cut    time.Time // since when this server has no connection to it; zero: it has one
-	alone  time.Time // since when it has none to this server; zero: it has one, or never had
-	seen   bool      // it had one
-	kind   troubleKind
-	looked bool
+// peerHistory tracks a peer's connectivity over time. Only the goroutine of problemLoop uses it.
+type peerHistory struct {
+	outboundDownSince time.Time // outboundDownSince is zero while this server is connected to the peer.
+	inboundDownSince  time.Time // inboundDownSince is zero while the peer is connected to this server, or if it never was.
+	hadInbound        bool      // hadInbound is true if the peer has ever connected to this server.
+	problem           problemKind
+	stillListed       bool
 }
 
-// view is a peer at one moment.
-type view struct {
-	id       raft.ServerID
-	store    raft.StoreID
-	address  string
-	up       bool  // the lane for heartbeats
-	err      error // why it is not
-	broken   error // not nil: why the latest of many connections for entries or chunks has ended
-	visiting bool  // the peer has its lane for heartbeats to this server
-	muted    bool  // its lanes for entries fall silent
+// peerObservation is the state of a peer's connections at one moment.
+type peerObservation struct {
+	id         raft.ServerID
+	store      raft.StoreID
+	address    string
+	outboundUp bool  // outboundUp is true if the control stream is connected.
+	err        error // err is the reason why the control stream is not connected.
+	// bulkErr is set if connections for entries or chunks keep failing early. It is the latest of their errors.
+	bulkErr               error
+	inboundUp             bool // inboundUp is true if the peer has a control connection to this server.
+	inboundEntriesStalled bool // inboundEntriesStalled is true if the peer's entries connections keep timing out.
 }
 
-// watch looks for lasting trouble with peers until the transport closes.
-func (t *Transport) watch() {
+// problemLoop checks the peers for persistent network problems until the transport closes.
+func (t *Transport) problemLoop() {
 	ticker := time.NewTicker(t.options.KeepaliveInterval)
 	defer ticker.Stop()
-	known := make(map[*peer]*watched)
+	known := make(map[*peer]*peerHistory)
 	for {
 		select {
 		case <-t.ctx.Done():
 			return
 		case now := <-ticker.C:
-			t.look(known, now)
+			t.checkPeers(known, now)
 		}
 	}
 }
 
-func (t *Transport) look(known map[*peer]*watched, now time.Time) {
+func (t *Transport) checkPeers(known map[*peer]*peerHistory, now time.Time) {
 	for _, w := range known {
-		w.looked = false
+		w.stillListed = false
 	}
 	for _, entries := range *t.peers.Load() {
 		for _, e := range entries {
 			w := known[e.peer]
 			if w == nil {
-				w = &watched{}
+				w = &peerHistory{}
 				known[e.peer] = w
 			}
-			w.looked = true
-			v := t.view(e.peer)
-			if kind := w.judge(&v, now); kind != w.kind {
-				w.kind = kind
-				t.tellTrouble(e.peer, &v, kind)
+			w.stillListed = true
+			v := t.observePeer(e.peer)
+			if kind := w.diagnose(&v, now); kind != w.problem {
+				w.problem = kind
+				t.reportProblem(e.peer, &v, kind)
 			}
 		}
 	}
 	for p, w := range known {
-		if !w.looked { // it is no peer any more
+		if !w.stillListed { // The server has been removed from the peer list.
 			delete(known, p)
-			if w.kind != troubleNone {
-				t.tellTrouble(p, &view{id: p.id}, troubleNone)
+			if w.problem != problemNone {
+				t.reportProblem(p, &peerObservation{id: p.id}, problemNone)
 			}
 		}
 	}
 }
 
-func (t *Transport) view(p *peer) view {
+func (t *Transport) observePeer(p *peer) peerObservation {
 	s := p.status()
-	v := view{id: p.id, store: s.Store, address: s.Address, up: s.Connected}
+	v := peerObservation{id: p.id, store: s.Store, address: s.Address, outboundUp: s.Connected}
 	long := 2 * t.options.IdleTimeout
-	for _, l := range p.lanes() {
+	for _, l := range p.streams() {
 		l.mu.Lock()
-		if l.state == laneUp && time.Since(l.since) >= long {
-			l.broke = 0
+		if l.state == streamUp && time.Since(l.connectedAt) >= long {
+			l.earlyFailures = 0
 		}
 		if l == p.control {
 			v.err = l.err
-		} else if l.broke >= brokenMin && v.broken == nil {
-			v.broken = l.why
+		} else if l.earlyFailures >= earlyFailuresMin && v.bulkErr == nil {
+			v.bulkErr = l.lastFailure
 		}
 		l.mu.Unlock()
 	}
-	store := p.who().store
+	store := p.key().store
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	for w, visitor := range t.visitors {
+	for w, inbound := range t.inboundPeers {
 		if w.id != p.id || !store.IsZero() && w.store != store {
 			continue
 		}
-		if visitor.entries > 0 && time.Since(visitor.entriesSince) >= long {
-			visitor.muted = 0
+		if inbound.entriesConns > 0 && time.Since(inbound.entriesSince) >= long {
+			inbound.entriesTimeouts = 0
 		}
-		v.visiting = v.visiting || visitor.control > 0
-		v.muted = v.muted || visitor.muted >= mutedMin
+		v.inboundUp = v.inboundUp || inbound.controlConns > 0
+		v.inboundEntriesStalled = v.inboundEntriesStalled || inbound.entriesTimeouts >= entriesTimeoutsMin
 	}
 	return v
 }
 
-// judge says which trouble there is with a peer now.
-func (w *watched) judge(v *view, now time.Time) troubleKind {
+// diagnose updates the history with an observation, and returns the peer's current problem.
+func (w *peerHistory) diagnose(v *peerObservation, now time.Time) problemKind {
 	mark := func(since *time.Time, is bool) bool {
 		if !is {
 			*since = time.Time{}
 		} else if since.IsZero() {
 			*since = now
 		}
-		return is && now.Sub(*since) >= troubleAfter
+		return is && now.Sub(*since) >= problemDelay
 	}
-	w.seen = w.seen || v.visiting
-	cut, alone := mark(&w.cut, !v.up), mark(&w.alone, w.seen && !v.visiting)
+	w.hadInbound = w.hadInbound || v.inboundUp
+	cut, alone := mark(&w.outboundDownSince, !v.outboundUp), mark(&w.inboundDownSince, w.hadInbound && !v.inboundUp)
 	var refused *wire.Refused
 	switch {
 	case cut && (errors.Is(v.err, syscall.ECONNREFUSED) || errors.As(v.err, &refused)):
-		return troubleNone // its machine answers: it does not run, or says itself what is wrong
-	case cut && v.visiting:
-		return troubleCannotReach
+		// The network works. The server is either not running, or has refused the handshake with its own explanation.
+		return problemNone
+	case cut && v.inboundUp:
+		return problemNoOutbound
 	case cut:
-		return troubleCut
-	case !v.up:
-		return w.kind // it may be on its way back, or not
-	case v.broken != nil:
-		return troubleLargeTo
-	case v.muted:
-		return troubleLargeFrom
+		return problemDisconnected
+	case !v.outboundUp:
+		return w.problem // The stream may be about to reconnect, so keep the previous diagnosis.
+	case v.bulkErr != nil:
+		return problemLargeOutboundLost
+	case v.inboundEntriesStalled:
+		return problemLargeInboundLost
 	case alone:
-		return troubleNotReached
+		return problemNoInbound
 	}
-	return troubleNone
+	return problemNone
 }
 
-// trouble says what is seen and what to check.
-func (v *view) trouble(kind troubleKind) error {
+// describeProblem returns an error that gives the symptom and says what to check, or nil for problemNone.
+func (v *peerObservation) describeProblem(kind problemKind) error {
 	host, _, err := net.SplitHostPort(v.address)
 	if err != nil {
 		host = v.address
 	}
 	mtu := fmt.Sprintf("check that large packets pass between the two machines, in both directions (`ping -M do -s 1472 %s`)", host)
 	switch kind {
-	case troubleCut:
+	case problemDisconnected:
 		return fmt.Errorf("no connection with server %d at %s: %s: check that the server is running, and check the network "+
-			"between the two servers", v.id, v.address, oneLine(v.err))
-	case troubleCannotReach:
+			"between the two servers", v.id, v.address, errorOnOneLine(v.err))
+	case problemNoOutbound:
 		return fmt.Errorf("server %d reaches this server, but this server does not reach it at %s: %s: "+
-			"check firewalls and routes in this direction, and the address of server %d", v.id, v.address, oneLine(v.err), v.id)
-	case troubleNotReached:
+			"check firewalls and routes in this direction, and the address of server %d", v.id, v.address, errorOnOneLine(v.err), v.id)
+	case problemNoInbound:
 		return fmt.Errorf("this server reaches server %d, but server %d does not reach this server: "+
 			"check firewalls and routes in that direction, and the address of this server", v.id, v.id)
-	case troubleLargeTo:
-		return fmt.Errorf("heartbeats to server %d arrive, but connections that carry entries or snapshots break: %s: %s", v.id, oneLine(v.broken), mtu)
-	case troubleLargeFrom:
+	case problemLargeOutboundLost:
+		return fmt.Errorf("heartbeats to server %d arrive, but connections that carry entries or snapshots break: %s: %s", v.id, errorOnOneLine(v.bulkErr), mtu)
+	case problemLargeInboundLost:
 		return fmt.Errorf("heartbeats from server %d arrive, but its entries do not: %s", v.id, mtu)
 	}
 	return nil
 }
 
-func oneLine(err error) string {
+func errorOnOneLine(err error) string {
 	if err == nil {
 		return "it does not answer"
 	}
 	return strings.ReplaceAll(err.Error(), "\n", "; ")
 }
 
-// tellTrouble makes it known that a trouble has begun, is another one, or is over.
-func (t *Transport) tellTrouble(p *peer, v *view, kind troubleKind) {
-	trouble := v.trouble(kind)
+// reportProblem reports that a problem has started, changed or ended.
+func (t *Transport) reportProblem(p *peer, v *peerObservation, kind problemKind) {
+	problem := v.describeProblem(kind)
 	t.mu.Lock()
-	if trouble == nil {
-		delete(t.troubles, p)
+	if problem == nil {
+		delete(t.problems, p)
 	} else {
-		t.troubles[p] = trouble
+		t.problems[p] = problem
 	}
 	t.mu.Unlock()
-	if trouble == nil {
+	if problem == nil {
 		t.log.Info("network problem with peer resolved", "peer", v.id)
 	}
-	if h, ok := t.handler.(transport.TroubleHandler); ok {
-		defer t.recovered("PeerTrouble", v.id, nil)
-		h.PeerTrouble(v.id, v.store, trouble)
-	} else if trouble != nil {
-		t.log.Warn("network problem with peer", "peer", v.id, "error", trouble)
+	if h, ok := t.handler.(transport.ProblemHandler); ok {
+		defer t.recoverHandlerPanic("PeerTrouble", v.id, nil)
+		h.PeerTrouble(v.id, v.store, problem)
+	} else if problem != nil {
+		t.log.Warn("network problem with peer", "peer", v.id, "error", problem)
 	}
 }
 
-// ended notes how a connection, or an attempt, has ended that began at a time and was of use for so long. One that
-// ends early says nothing if the peer has gone; if the lane for heartbeats has stood all the while, something is
-// wrong with what this lane carries.
-func (l *lane) ended(began time.Time, lasted time.Duration, why error) {
+// recordFailure records the end of a connection or dial attempt that started at began and was usable for lasted. An
+// early failure means nothing if the whole peer is down. If the control stream stayed up throughout, the failure points
+// to the kind of traffic that this stream carries.
+func (l *stream) recordFailure(began time.Time, lasted time.Duration, why error) {
 	c := l.peer.control
 	c.mu.Lock()
-	steady := l != c && c.state == laneUp && !c.since.After(began)
+	steady := l != c && c.state == streamUp && !c.connectedAt.After(began)
 	c.mu.Unlock()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !steady || lasted >= 2*l.peer.t.options.IdleTimeout {
-		l.broke = 0
+	if !steady || lasted >= 2*l.peer.transport.options.IdleTimeout {
+		l.earlyFailures = 0
 		return
 	}
-	l.broke++
-	l.why = why
+	l.earlyFailures++
+	l.lastFailure = why
 }

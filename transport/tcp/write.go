@@ -5,22 +5,22 @@ import (
 	"net"
 )
 
-// directBytesMax is how much a caller of Send writes by itself; more is the writer's, so that a turn of a server never
-// pays for copying a large append into a socket.
+// directBytesMax is the most that a caller of Send writes itself. Larger batches go to the writer goroutine, so that
+// the server's event loop never copies a large append into a socket.
 const directBytesMax = 64 << 10
 
-// flush writes what is queued now, and before that what flushHere could not; extra, a frame or nil, comes last. It may
-// wait for the connection. Only the writer calls it.
-func (l *lane) flush(extra []byte) error {
-	l.pen.Lock()
-	defer l.pen.Unlock()
-	if len(l.rest) > 0 {
-		if err := l.finish(); err != nil {
+// flush writes the remainder that tryFlush left, then the queue, and then extra if that is not nil. It may block. Only
+// the writer goroutine calls it.
+func (l *stream) flush(extra []byte) error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if len(l.unwritten) > 0 {
+		if err := l.writeRemainder(); err != nil {
 			return err
 		}
 	}
-	if l.load() {
-		if err := l.finish(); err != nil {
+	if l.takeBatch() {
+		if err := l.writeRemainder(); err != nil {
 			return err
 		}
 	}
@@ -31,92 +31,92 @@ func (l *lane) flush(extra []byte) error {
 	return err
 }
 
-// flushHere writes what is queued as far as the connection takes it at once, on the goroutine that queued it: that
-// spares a goroutine's wake-up for each message. It never waits; what is left, and what cannot be written this way,
-// goes to the writer.
-func (l *lane) flushHere() {
-	if !l.pen.TryLock() {
-		l.signal() // whoever holds the pen may have taken its batch before ours was queued
+// tryFlush writes as much of the queue as the socket accepts immediately, on the caller's goroutine. That saves waking
+// the writer for every message. tryFlush never blocks: it leaves the rest to the writer goroutine.
+func (l *stream) tryFlush() {
+	if !l.writeMu.TryLock() {
+		l.wakeWriter() // The holder of writeMu may have taken its batch before this message was queued.
 		return
 	}
-	defer l.pen.Unlock()
+	defer l.writeMu.Unlock()
 	l.mu.Lock()
-	bytes := l.next.bytes
+	bytes := l.queue.bytes
 	l.mu.Unlock()
-	if l.direct == nil || len(l.rest) > 0 || bytes > directBytesMax {
-		l.signal()
+	if l.direct == nil || len(l.unwritten) > 0 || bytes > directBytesMax {
+		l.wakeWriter()
 		return
 	}
-	if !l.load() {
+	if !l.takeBatch() {
 		return
 	}
-	n, err := l.direct.write(l.rest)
-	l.peer.t.sentBytes.Add(uint64(n))
-	l.rest = skip(l.rest, n)
+	n, err := l.direct.write(l.unwritten)
+	l.peer.transport.sentBytes.Add(uint64(n))
+	l.unwritten = skipBytes(l.unwritten, n)
 	switch {
 	case err != nil:
-		l.wrote(err)
-		l.conn.Close() //nolint:errcheck // the reader sees it, and the lane begins anew
-	case len(l.rest) == 0:
-		l.wrote(nil)
+		l.finishBatch(err)
+		l.conn.Close() //nolint:errcheck // the reader fails, and the stream reconnects
+	case len(l.unwritten) == 0:
+		l.finishBatch(nil)
 	default:
-		l.signal()
+		l.wakeWriter()
 	}
 }
 
-// load takes what is queued as the next batch to write, and reports whether there is any. The caller has the pen, and
-// the batch before was written.
-func (l *lane) load() bool {
-	t := l.peer.t
+// takeBatch makes the queue the batch to write, and reports whether there is anything to write. The caller holds
+// writeMu, and the previous batch must be finished.
+func (l *stream) takeBatch() bool {
+	t := l.peer.transport
 	l.mu.Lock()
-	if len(l.next.items) == 0 || l.conn == nil {
+	if len(l.queue.frames) == 0 || l.conn == nil {
 		l.mu.Unlock()
 		return false
 	}
-	l.writing, l.next = l.next, l.writing
-	to := l.to
+	l.writing, l.queue = l.queue, l.writing
+	to := l.remote
 	l.mu.Unlock()
-	vec, sent, strangers, tooLarge := l.writing.vector(l.vec[:0], to.Store, to.FrameBytesMax)
-	if strangers+tooLarge > 0 {
-		t.drop(l.peer.who(), strangers+tooLarge)
+	vec, sent, wrongStore, tooLarge := l.writing.appendBuffers(l.buffers[:0], to.Store, to.FrameBytesMax)
+	if wrongStore+tooLarge > 0 {
+		t.dropMessages(l.peer.key(), wrongStore+tooLarge)
 	}
 	if tooLarge > 0 {
-		t.complain("message not sent", l.peer.id, fmt.Sprintf("the peer accepts frames of at most %d bytes", to.FrameBytesMax))
+		t.logMisuse("message not sent", l.peer.id, fmt.Sprintf("the peer accepts frames of at most %d bytes", to.FrameBytesMax))
 	}
-	l.vec, l.rest, l.sending = vec, vec, sent
+	l.buffers, l.unwritten, l.writingMessages = vec, vec, sent
 	if len(vec) == 0 {
-		l.wrote(nil)
+		l.finishBatch(nil)
 		return false
 	}
 	return true
 }
 
-// finish writes the rest of a batch, waiting for the connection.
-func (l *lane) finish() error {
-	n, err := l.rest.WriteTo(l.conn)
-	l.peer.t.sentBytes.Add(uint64(n))
-	l.wrote(err)
+// writeRemainder writes the rest of the current batch, blocking if necessary.
+func (l *stream) writeRemainder() error {
+	n, err := l.unwritten.WriteTo(l.conn)
+	l.peer.transport.sentBytes.Add(uint64(n))
+	l.finishBatch(err)
 	return err
 }
 
-// wrote ends a batch: its messages were handed to the connection, or are lost.
-func (l *lane) wrote(err error) {
+// finishBatch counts the messages of the current batch as sent or, if err is set, as dropped. It then releases the
+// batch.
+func (l *stream) finishBatch(err error) {
 	if err != nil {
-		l.peer.t.drop(l.peer.who(), l.sending)
+		l.peer.transport.dropMessages(l.peer.key(), l.writingMessages)
 	} else {
-		l.peer.t.sent.Add(l.sending)
+		l.peer.transport.sentMessages.Add(l.writingMessages)
 	}
-	clear(l.vec)
-	l.rest, l.sending = nil, 0
+	clear(l.buffers)
+	l.unwritten, l.writingMessages = nil, 0
 	bytes := l.writing.bytes
 	l.writing.reset()
 	l.mu.Lock()
-	l.grown(-bytes)
+	l.addQueuedBytes(-bytes)
 	l.mu.Unlock()
 }
 
-// skip drops the first n bytes.
-func skip(vec net.Buffers, n int) net.Buffers {
+// skipBytes returns vec without its first n bytes.
+func skipBytes(vec net.Buffers, n int) net.Buffers {
 	for len(vec) > 0 && n >= len(vec[0]) {
 		n -= len(vec[0])
 		vec = vec[1:]

@@ -11,10 +11,11 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// patience is how long the suite waits for what must happen; a transport that works takes a small part of it.
-const patience = time.Minute
+// waitTimeout is how long the suite waits for an expected event. A working transport needs only a fraction of it.
+const waitTimeout = time.Minute
 
-// retryPause is how long it waits before it says again what a network may lose.
+// retryPause is the interval at which the suite polls. It resends messages after every third poll, because a transport
+// may drop them.
 const retryPause = 10 * time.Millisecond
 
 const (
@@ -22,15 +23,15 @@ const (
 	blockBytesMax = 1 << 20
 )
 
-// script is one story's network and the servers on it.
-type script struct {
+// fixture holds the network and the servers of one check.
+type fixture struct {
 	network Network
 	members []raft.Member
 	servers []*server
-	runs    raft.RunID
+	lastRun raft.RunID
 }
 
-// server is a transport and the handler that it delivers to.
+// server is a transport together with its handler.
 type server struct {
 	transport.Transport
 	*handler
@@ -38,14 +39,14 @@ type server struct {
 	member raft.Member
 }
 
-// open starts a server and tells no one of it.
-func (c *script) open(id raft.ServerID) (*server, error) { return c.openStore(id, storeOf(id)) }
+// open starts a server without adding it to any peer list.
+func (c *fixture) open(id raft.ServerID) (*server, error) { return c.openStore(id, storeOf(id)) }
 
-// openStore is open for a server with another store than the one that its id has by itself.
-func (c *script) openStore(id raft.ServerID, store raft.StoreID) (*server, error) {
-	c.runs++
+// openStore is like open, but uses the given store instead of the default one for the id.
+func (c *fixture) openStore(id raft.ServerID, store raft.StoreID) (*server, error) {
+	c.lastRun++
 	local := transport.Local{
-		Cluster: raft.ClusterID{1: 0xcc}, Server: id, Store: store, Run: c.runs,
+		Cluster: raft.ClusterID{1: 0xcc}, Server: id, Store: store, Run: c.lastRun,
 		FrameBytesMax: frameBytesMax, BlockBytesMax: blockBytesMax,
 	}
 	t, address, err := c.network.Open(local)
@@ -59,27 +60,27 @@ func (c *script) openStore(id raft.ServerID, store raft.StoreID) (*server, error
 	return s, t.Start(s.handler)
 }
 
-// pair starts two servers, 1 and 2, that know each other.
-func (c *script) pair() (a, b *server, err error) {
+// openPair starts servers 1 and 2 as peers of each other.
+func (c *fixture) openPair() (a, b *server, err error) {
 	if a, err = c.open(1); err != nil {
 		return nil, nil, err
 	}
 	if b, err = c.open(2); err != nil {
 		return nil, nil, err
 	}
-	c.introduce()
+	c.setAllPeers()
 	return a, b, nil
 }
 
-// introduce tells every open server of all members.
-func (c *script) introduce() {
+// setAllPeers gives every server the list of all members.
+func (c *fixture) setAllPeers() {
 	for _, s := range c.servers {
 		s.SetPeers(c.members)
 	}
 }
 
-// end closes what is open. Handlers that block are released first, as a server would do.
-func (c *script) end() (err error) {
+// close closes all transports and the network. It first unblocks the handlers, as a real server would.
+func (c *fixture) close() (err error) {
 	for _, s := range c.servers {
 		s.release()
 	}
@@ -89,7 +90,7 @@ func (c *script) end() (err error) {
 		select {
 		case failed := <-closed:
 			err = errors.Join(err, failed)
-		case <-time.After(patience):
+		case <-time.After(waitTimeout):
 			return errors.Join(err, fmt.Errorf("Close of server %d did not return", s.local.Server))
 		}
 	}
@@ -98,40 +99,39 @@ func (c *script) end() (err error) {
 
 func storeOf(id raft.ServerID) raft.StoreID { return raft.StoreID{0: 0x50, 15: byte(id)} }
 
-// until calls again, at first and then after each pause, until done reports true.
-func until(what string, again func(), done func() bool) error {
-	deadline := time.NewTimer(patience)
+// retryUntil calls again repeatedly, with pauses, until done reports true. It returns an error after waitTimeout.
+func retryUntil(what string, again func(), done func() bool) error {
+	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()
 	ticker := time.NewTicker(retryPause)
 	defer ticker.Stop()
 	for {
 		again()
-		for range 3 { // most of what is waited for takes less than one pause
+		for range 3 { // Poll a few times before repeating, because most events happen within one pause.
 			if done() {
 				return nil
 			}
 			select {
 			case <-deadline.C:
-				return fmt.Errorf("timed out after %s waiting for %s", patience, what)
+				return fmt.Errorf("timed out after %s waiting for %s", waitTimeout, what)
 			case <-ticker.C:
 			}
 		}
 	}
 }
 
-func nothing() {}
+func doNothing() {}
 
-// connect sends heartbeats from a to b until one arrives, so that what follows is not lost to a connection that is
-// still being made.
+// connect sends heartbeats from a to b until one arrives, so that later messages are not dropped during the handshake.
 func connect(a, b *server) error {
-	return until(fmt.Sprintf("a heartbeat from server %d to reach server %d", a.local.Server, b.local.Server),
+	return retryUntil(fmt.Sprintf("a heartbeat from server %d to reach server %d", a.local.Server, b.local.Server),
 		func() { a.Send([]raft.Message{heartbeat(a, b, 1)}) },
 		func() bool { return b.count(raft.MessageHeartbeatRequest) > 0 })
 }
 
-// connectEntries is connect for the lane of append requests.
+// connectEntries is like connect, but for the lane that carries append requests.
 func connectEntries(a, b *server) error {
-	return until(fmt.Sprintf("an append from server %d to reach server %d", a.local.Server, b.local.Server),
+	return retryUntil(fmt.Sprintf("an append from server %d to reach server %d", a.local.Server, b.local.Server),
 		func() { a.Send([]raft.Message{emptyAppend(a, b)}) },
 		func() bool { return b.count(raft.MessageAppendRequest) > 0 })
 }
@@ -149,7 +149,7 @@ func emptyAppend(a, b *server) raft.Message {
 	}
 }
 
-// appendOf is an append request with one block of one entry.
+// appendOf returns an append request with one entry of the given size.
 func appendOf(a, b *server, index raft.Index, size int) raft.Message {
 	m := emptyAppend(a, b)
 	m.PrevIndex, m.First, m.Next = index-1, index, index+1
@@ -168,16 +168,16 @@ func blockOf(index raft.Index, size int) raft.Block {
 
 // handler records what a transport delivers.
 type handler struct {
-	mu          sync.Mutex
-	messages    []raft.Message
-	unreachable map[raft.Member]int // by id and store
-	closed      bool                // what comes from now on is a fault
-	late        int
+	mu              sync.Mutex
+	messages        []raft.Message
+	unreachable     map[raft.Member]int // unreachable counts the reports by id and store.
+	closed          bool                // After closed is set, any call of the handler is an error.
+	callsAfterClose int
 
-	receiving func([]raft.Message) // called before a message is recorded, if set
-	serving   func(raft.Member, transport.ChunkRequest) (transport.Chunk, error)
+	receiveHook func([]raft.Message) // receiveHook, if set, is called before messages are recorded.
+	chunkHook   func(raft.Member, transport.ChunkRequest) (transport.Chunk, error)
 
-	released    chan struct{} // closed when nothing may block any more
+	released    chan struct{} // released is closed when hooks must stop blocking.
 	releaseOnce sync.Once
 }
 
@@ -189,7 +189,7 @@ func (h *handler) release() { h.releaseOnce.Do(func() { close(h.released) }) }
 
 func (h *handler) Receive(messages []raft.Message) {
 	h.mu.Lock()
-	receiving := h.receiving
+	receiving := h.receiveHook
 	h.mu.Unlock()
 	if receiving != nil {
 		receiving(messages)
@@ -197,7 +197,7 @@ func (h *handler) Receive(messages []raft.Message) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
-		h.late++
+		h.callsAfterClose++
 	}
 	h.messages = append(h.messages, messages...)
 }
@@ -206,16 +206,16 @@ func (h *handler) Unreachable(peer raft.ServerID, store raft.StoreID) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
-		h.late++
+		h.callsAfterClose++
 	}
 	h.unreachable[raft.Member{ID: peer, Store: store}]++
 }
 
 func (h *handler) ServeChunk(from raft.Member, request transport.ChunkRequest) (transport.Chunk, error) {
 	h.mu.Lock()
-	serving := h.serving
+	serving := h.chunkHook
 	if h.closed {
-		h.late++
+		h.callsAfterClose++
 	}
 	h.mu.Unlock()
 	if serving == nil {
@@ -224,17 +224,17 @@ func (h *handler) ServeChunk(from raft.Member, request transport.ChunkRequest) (
 	return serving(from, request)
 }
 
-// onReceive sets what Receive does before it records.
+// onReceive sets a function that Receive calls before it records the messages.
 func (h *handler) onReceive(f func([]raft.Message)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.receiving = f
+	h.receiveHook = f
 }
 
 func (h *handler) onChunk(f func(raft.Member, transport.ChunkRequest) (transport.Chunk, error)) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.serving = f
+	h.chunkHook = f
 }
 
 // received returns the recorded messages of one type.
@@ -251,15 +251,15 @@ func (h *handler) received(typ raft.MessageType) (list []raft.Message) {
 
 func (h *handler) count(typ raft.MessageType) int { return len(h.received(typ)) }
 
-func (h *handler) forget() {
+func (h *handler) clearRecords() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.messages = nil
 	clear(h.unreachable)
 }
 
-// unreached returns how often a server was reported, under whatever store.
-func (h *handler) unreached(peer raft.ServerID) (count int) {
+// unreachableCount returns how often a server id was reported as unreachable, with any store.
+func (h *handler) unreachableCount(peer raft.ServerID) (count int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for who, n := range h.unreachable {
@@ -270,8 +270,8 @@ func (h *handler) unreached(peer raft.ServerID) (count int) {
 	return count
 }
 
-// unreachedStore returns how often a server with a store was reported.
-func (h *handler) unreachedStore(s *server) int {
+// unreachableStoreCount returns how often the id and store of s were reported as unreachable.
+func (h *handler) unreachableStoreCount(s *server) int {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.unreachable[raft.Member{ID: s.local.Server, Store: s.local.Store}]

@@ -11,14 +11,15 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// oneOfEach returns a message of every type, with different values in all fields that the type has.
-func oneOfEach(a, b *server) []raft.Message {
+// sampleMessages returns messages of the various types, with distinct values in their fields.
+func sampleMessages(a, b *server) []raft.Message {
 	members := raft.Membership{Voters: []raft.Member{
 		{ID: 1, Store: storeOf(1), Address: "one:1"}, {ID: 2, Store: storeOf(2), Address: "two:2"},
 	}}
 	limits := raft.GroupLimits{SessionsMax: 10, SessionResultsMax: 20, SessionResultBytes: 30, SessionExpiryNanos: 40, ResultBytesMax: 50}
 	list := []raft.Message{
-		{Type: raft.MessageBirthRequest}, // not next to the other one, for which a late repetition would be taken
+		// This is kept apart from the second BootstrapRequest, so that a late duplicate is not mistaken for that one.
+		{Type: raft.MessageBootstrapRequest},
 		{Type: raft.MessagePreVoteRequest, Term: 4, LastIndex: 300, LastTerm: 3},
 		{Type: raft.MessagePreVoteResponse, Term: 4, Reject: true},
 		{Type: raft.MessageVoteRequest, Term: 4, LastIndex: 70_000, LastTerm: 3, Forced: true},
@@ -34,9 +35,9 @@ func oneOfEach(a, b *server) []raft.Message {
 			Group: 1, Index: 70_000, Term: 9, Time: 12, Chain: 1 << 63, Membership: members, MembershipIndex: 5,
 			Limits: limits, Size: 1 << 33, Checksum: 0xdeadbeef,
 		}},
-		{Type: raft.MessageBirthRequest, Birth: raft.Birth{Membership: members, Limits: limits}},
-		{Type: raft.MessageBirthResponse, Birth: raft.Birth{Membership: members, Limits: limits, Complete: true}},
-		{Type: raft.MessageRefusal, Term: 4, Refusal: raft.RefusalStranger},
+		{Type: raft.MessageBootstrapRequest, Birth: raft.Birth{Membership: members, Limits: limits}},
+		{Type: raft.MessageBootstrapResponse, Birth: raft.Birth{Membership: members, Limits: limits, Complete: true}},
+		{Type: raft.MessageRefusal, Term: 4, Refusal: raft.RefusalUnrecognizedStore},
 		{Type: raft.MessageTransferRequest, Term: 4, LastIndex: 20, LastTerm: 4},
 	}
 	for i := range list {
@@ -45,16 +46,16 @@ func oneOfEach(a, b *server) []raft.Message {
 	return list
 }
 
-func arriveAsSent(c *script) error {
-	a, b, err := c.pair()
+func checkMessagesUnchanged(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
 	for _, way := range [][2]*server{{a, b}, {b, a}} {
 		from, to := way[0], way[1]
-		for _, m := range oneOfEach(from, to) {
-			to.forget()
-			err := until(fmt.Sprintf("arrival of %s", m.Type), func() { from.Send([]raft.Message{m}) },
+		for _, m := range sampleMessages(from, to) {
+			to.clearRecords()
+			err := retryUntil(fmt.Sprintf("arrival of %s", m.Type), func() { from.Send([]raft.Message{m}) },
 				func() bool { return to.count(m.Type) > 0 })
 			if err != nil {
 				return err
@@ -69,8 +70,8 @@ func arriveAsSent(c *script) error {
 	return nil
 }
 
-func stayInOrder(c *script) error {
-	a, b, err := c.pair()
+func checkOrderWithinLane(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
@@ -80,7 +81,7 @@ func stayInOrder(c *script) error {
 	if err := connectEntries(a, b); err != nil {
 		return err
 	}
-	b.forget()
+	b.clearRecords()
 	const total = 2000
 	for i := 2; i < total; i += 2 {
 		a.Send([]raft.Message{
@@ -88,8 +89,8 @@ func stayInOrder(c *script) error {
 			heartbeat(a, b, raft.Round(i+1)), appendOf(a, b, raft.Index(i+1), 10),
 		})
 	}
-	// The last ones are sent until they arrive; what came before may be lost, and may not come after what followed it.
-	return until("the last messages", func() {
+	// The last messages are repeated until they arrive. Earlier messages may be lost, but must not arrive out of order.
+	return retryUntil("the last messages", func() {
 		a.Send([]raft.Message{heartbeat(a, b, total), appendOf(a, b, total, 10)})
 	}, func() bool {
 		beats, appends := b.received(raft.MessageHeartbeatRequest), b.received(raft.MessageAppendRequest)
@@ -99,7 +100,8 @@ func stayInOrder(c *script) error {
 			}
 		}
 		for i := 1; i < len(appends); i++ {
-			if appends[i].First < appends[i-1].First && len(appends[i-1].Blocks) > 0 { // empty: one of connectEntries
+			// An empty append is left over from connectEntries.
+			if appends[i].First < appends[i-1].First && len(appends[i-1].Blocks) > 0 {
 				panic(fmt.Sprintf("the append from index %d arrived after the one from index %d", appends[i].First, appends[i-1].First))
 			}
 		}
@@ -107,23 +109,23 @@ func stayInOrder(c *script) error {
 	})
 }
 
-func copiedBeforeReturn(c *script) error {
-	a, b, err := c.pair()
+func checkSendCopiesMessages(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
 	if err := connectEntries(a, b); err != nil {
 		return err
 	}
-	b.forget()
+	b.clearRecords()
 	for i := raft.Index(1); i <= 500; i++ {
 		m := appendOf(a, b, i, 50)
 		messages, blocks := []raft.Message{m}, m.Blocks
 		a.Send(messages)
-		messages[0], blocks[0] = raft.Message{}, raft.Block{} // ours again
+		messages[0], blocks[0] = raft.Message{}, raft.Block{} // The caller may reuse the slices after Send returns.
 	}
 	last := appendOf(a, b, 501, 50)
-	err = until("the last append", func() { a.Send([]raft.Message{last}) }, func() bool {
+	err = retryUntil("the last append", func() { a.Send([]raft.Message{last}) }, func() bool {
 		got := b.received(raft.MessageAppendRequest)
 		return len(got) > 0 && got[len(got)-1].First == 501
 	})
@@ -136,7 +138,7 @@ func copiedBeforeReturn(c *script) error {
 	}
 	for _, m := range got {
 		if m.Next == m.First {
-			continue // one of connectEntries that was still on its way
+			continue // This is a delayed message from connectEntries.
 		}
 		if len(m.Blocks) != 1 || m.Blocks[0].First() != m.First || !bytes.Equal(m.Blocks[0].Bytes(), blockOf(m.First, 50).Bytes()) {
 			return fmt.Errorf("the append from index %d arrived with different blocks: %+v", m.First, m.Blocks)
@@ -145,17 +147,17 @@ func copiedBeforeReturn(c *script) error {
 	return nil
 }
 
-func largestBlocks(c *script) error {
-	a, b, err := c.pair()
+func checkLargestBlocks(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
-	room := blockBytesMax - raft.BlockHeaderSize - 5
-	m := appendOf(a, b, 10, room)
+	bodySize := blockBytesMax - raft.BlockHeaderSize - 5
+	m := appendOf(a, b, 10, bodySize)
 	if m.Blocks[0].Size() != blockBytesMax {
 		return fmt.Errorf("the suite made a block of the wrong size, %d bytes", m.Blocks[0].Size())
 	}
-	err = until("a block of the largest size", func() { a.Send([]raft.Message{m}) },
+	err = retryUntil("a block of the largest size", func() { a.Send([]raft.Message{m}) },
 		func() bool { return b.count(raft.MessageAppendRequest) > 0 })
 	if err != nil {
 		return err
@@ -166,18 +168,18 @@ func largestBlocks(c *script) error {
 	return nil
 }
 
-func otherStore(c *script) error {
-	a, b, err := c.pair()
+func checkWrongStoreIsDropped(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
 	if err := connect(a, b); err != nil {
 		return err
 	}
-	b.forget()
+	b.clearRecords()
 	wrong, right := heartbeat(a, b, 10), heartbeat(a, b, 11)
 	wrong.ToStore, right.ToStore = raft.StoreID{9}, b.local.Store
-	err = until("a heartbeat addressed to the correct store", func() { a.Send([]raft.Message{wrong, right}) },
+	err = retryUntil("a heartbeat addressed to the correct store", func() { a.Send([]raft.Message{wrong, right}) },
 		func() bool { return b.count(raft.MessageHeartbeatRequest) > 2 })
 	if err != nil {
 		return err
@@ -193,8 +195,8 @@ func otherStore(c *script) error {
 	return nil
 }
 
-func fullReceiver(c *script) error {
-	a, b, err := c.pair()
+func checkBlockedReceiver(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
@@ -207,7 +209,7 @@ func fullReceiver(c *script) error {
 			}
 		}
 	})
-	err = until("an append that blocks the receiver", func() { a.Send([]raft.Message{appendOf(a, b, 9, 1000)}) },
+	err = retryUntil("an append that blocks the receiver", func() { a.Send([]raft.Message{appendOf(a, b, 9, 1000)}) },
 		func() bool { return blocked.Load() > 0 })
 	if err != nil {
 		return err
@@ -215,8 +217,8 @@ func fullReceiver(c *script) error {
 	for i := raft.Index(10); i < 60; i++ {
 		a.Send([]raft.Message{appendOf(a, b, i, 100_000)})
 	}
-	b.forget()
-	err = until("heartbeats while appends are blocked", func() { a.Send([]raft.Message{heartbeat(a, b, 2)}) },
+	b.clearRecords()
+	err = retryUntil("heartbeats while appends are blocked", func() { a.Send([]raft.Message{heartbeat(a, b, 2)}) },
 		func() bool { return b.count(raft.MessageHeartbeatRequest) > 20 })
 	if err != nil {
 		return err
@@ -225,12 +227,12 @@ func fullReceiver(c *script) error {
 		return fmt.Errorf("%d appends were delivered while the handler was blocked in an earlier append", n-1)
 	}
 	b.release()
-	return until("appends after the receiver was unblocked", func() { a.Send([]raft.Message{appendOf(a, b, 60, 100)}) },
+	return retryUntil("appends after the receiver was unblocked", func() { a.Send([]raft.Message{appendOf(a, b, 60, 100)}) },
 		func() bool { return b.count(raft.MessageAppendRequest) > 0 })
 }
 
-func sendNeverBlocks(c *script) error {
-	a, b, err := c.pair()
+func checkSendNeverBlocks(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
@@ -246,19 +248,19 @@ func sendNeverBlocks(c *script) error {
 	sent := make(chan struct{})
 	go func() {
 		defer close(sent)
-		for range 2000 { // a gigabyte, of which no queue holds more than a part
+		for range 2000 { // This is a gigabyte in total, which is more than any queue holds.
 			a.Send([]raft.Message{m})
 		}
 	}()
 	select {
 	case <-sent:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		return fmt.Errorf("Send blocked")
 	}
 	if s := a.Status(); s.QueuedBytes > s.QueuedBytesMax || s.QueuedBytesMax > 1<<30 {
 		return fmt.Errorf("%d bytes are queued, although the limit is %d", s.QueuedBytes, s.QueuedBytesMax)
 	}
-	err = until("the report that messages were dropped", nothing, func() bool { return a.unreached(b.local.Server) > 0 })
+	err = retryUntil("the report that messages were dropped", doNothing, func() bool { return a.unreachableCount(b.local.Server) > 0 })
 	if err != nil {
 		return err
 	}
@@ -266,13 +268,13 @@ func sendNeverBlocks(c *script) error {
 		return fmt.Errorf("dropped messages were not counted")
 	}
 	b.release()
-	return until("an append after the queue was full", func() { a.Send([]raft.Message{appendOf(a, b, 77, 10)}) }, func() bool {
+	return retryUntil("an append after the queue was full", func() { a.Send([]raft.Message{appendOf(a, b, 77, 10)}) }, func() bool {
 		got := b.received(raft.MessageAppendRequest)
 		return len(got) > 0 && got[len(got)-1].First == 77
 	})
 }
 
-func unreachablePeer(c *script) error {
+func checkUnreachableIsReported(c *fixture) error {
 	a, err := c.open(1)
 	if err != nil {
 		return err
@@ -284,13 +286,13 @@ func unreachablePeer(c *script) error {
 	if err := gone.Close(); err != nil {
 		return err
 	}
-	c.introduce()
-	err = until("the report that a closed peer is unreachable", func() { a.Send([]raft.Message{heartbeat(a, gone, 1)}) },
-		func() bool { return a.unreached(2) > 0 })
+	c.setAllPeers()
+	err = retryUntil("the report that a closed peer is unreachable", func() { a.Send([]raft.Message{heartbeat(a, gone, 1)}) },
+		func() bool { return a.unreachableCount(2) > 0 })
 	if err != nil {
 		return err
 	}
-	err = until("the peer's status", nothing, func() bool {
+	err = retryUntil("the peer's status", doNothing, func() bool {
 		s := a.Status()
 		return len(s.Peers) == 1 && s.Peers[0].ID == 2 && !s.Peers[0].Connected && s.Peers[0].Error != ""
 	})
@@ -299,8 +301,8 @@ func unreachablePeer(c *script) error {
 	}
 	m := heartbeat(a, gone, 1)
 	m.To = 77
-	return until("the report that an unknown peer is unreachable", func() { a.Send([]raft.Message{m}) },
-		func() bool { return a.unreached(77) > 0 })
+	return retryUntil("the report that an unknown peer is unreachable", func() { a.Send([]raft.Message{m}) },
+		func() bool { return a.unreachableCount(77) > 0 })
 }
 
 var _ transport.Handler = (*handler)(nil)

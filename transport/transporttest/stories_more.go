@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-func onlyPeers(c *script) error {
+func checkRemovedPeerGetsNothing(c *fixture) error {
 	a, err := c.open(1)
 	if err != nil {
 		return err
@@ -26,19 +26,20 @@ func onlyPeers(c *script) error {
 	if err != nil {
 		return err
 	}
-	a.SetPeers(c.members) // and nobody else: who has it among its peers would be answered
+	// Only a gets a peer list. If the others connected to a, it could reply to them although they are not its peers.
+	a.SetPeers(c.members)
 	if err := errors.Join(connect(a, b), connect(a, third)); err != nil {
 		return err
 	}
 	a.SetPeers([]raft.Member{third.member})
-	err = until("the report that a former peer is unreachable", func() { a.Send([]raft.Message{heartbeat(a, b, 50)}) },
-		func() bool { return a.unreached(2) > 0 })
+	err = retryUntil("the report that a former peer is unreachable", func() { a.Send([]raft.Message{heartbeat(a, b, 50)}) },
+		func() bool { return a.unreachableCount(2) > 0 })
 	if err != nil {
 		return err
 	}
-	b.forget()
-	third.forget()
-	err = until("messages to the remaining peer", func() {
+	b.clearRecords()
+	third.clearRecords()
+	err = retryUntil("messages to the remaining peer", func() {
 		a.Send([]raft.Message{heartbeat(a, b, 99), heartbeat(a, third, 99)})
 	}, func() bool { return third.count(raft.MessageHeartbeatRequest) > 5 })
 	if err != nil {
@@ -52,13 +53,13 @@ func onlyPeers(c *script) error {
 	if peers := a.Status().Peers; len(peers) != 1 || peers[0].ID != 3 || peers[0].Store != third.local.Store {
 		return fmt.Errorf("status lists the wrong peers: %+v", peers)
 	}
-	c.introduce()
-	b.forget()
+	c.setAllPeers()
+	b.clearRecords()
 	return connect(a, b)
 }
 
-func startedAgain(c *script) error {
-	a, b, err := c.pair()
+func checkRestartedPeer(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
@@ -72,8 +73,8 @@ func startedAgain(c *script) error {
 	if err != nil {
 		return err
 	}
-	c.introduce()
-	a.forget()
+	c.setAllPeers()
+	a.clearRecords()
 	if err := errors.Join(connect(a, again), connect(again, a)); err != nil {
 		return err
 	}
@@ -86,8 +87,8 @@ func startedAgain(c *script) error {
 	return nil
 }
 
-func panickingHandler(c *script) error {
-	a, b, err := c.pair()
+func checkPanickingHandler(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
@@ -101,32 +102,32 @@ func panickingHandler(c *script) error {
 	if err := connect(a, b); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), waitTimeout)
 	defer cancel()
-	_, err = fetch(ctx, a, b, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
+	_, err = fetch(ctx, a, b, transport.ChunkRequest{Snapshot: sampleSnapshot(), BytesMax: 10})
 	if err == nil || ctx.Err() != nil {
-		return fmt.Errorf("if the handler panics, a chunk fetch must fail with an error other than a timeout, got %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("if the handler panics, a chunk fetch must fail with an error other than a timeout, got %v", err) //nolint:errorlint // err is the observed value, not a cause
 	}
 	return connect(a, b)
 }
 
-func snapshot() raft.SnapshotMeta {
+func sampleSnapshot() raft.SnapshotMeta {
 	return raft.SnapshotMeta{Group: 1, Index: 100, Term: 3, Size: 5000, Checksum: 77}
 }
 
-// fetch asks for a chunk until the connection stands.
+// fetch requests a chunk, and retries until the connection is established.
 func fetch(ctx context.Context, a, b *server, request transport.ChunkRequest) (chunk transport.Chunk, err error) {
-	waited := until("a connection for chunks", func() {
+	waited := retryUntil("a connection for chunks", func() {
 		chunk, err = a.FetchChunk(ctx, b.member, request)
 	}, func() bool { return !errors.Is(err, transport.ErrUnreachable) })
 	return chunk, errors.Join(err, waited)
 }
 
-// shelf serves the bytes of one snapshot.
-type shelf []byte
+// snapshotBytes serves chunks of one snapshot from memory.
+type snapshotBytes []byte
 
-func (s shelf) serve(_ raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
-	if !r.Snapshot.Same(snapshot()) {
+func (s snapshotBytes) serve(_ raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+	if !r.Snapshot.Same(sampleSnapshot()) {
 		return transport.Chunk{}, fmt.Errorf("no snapshot at index %d", r.Snapshot.Index)
 	}
 	if r.Offset > int64(len(s)) {
@@ -136,12 +137,12 @@ func (s shelf) serve(_ raft.Member, r transport.ChunkRequest) (transport.Chunk, 
 	return transport.Chunk{Offset: r.Offset, Bytes: s[r.Offset:end], Last: end == int64(len(s))}, nil
 }
 
-func chunksArrive(c *script) error {
-	a, b, err := c.pair()
+func checkChunkContent(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
-	bytesOf := make(shelf, 3<<20)
+	bytesOf := make(snapshotBytes, 3<<20)
 	for i := range bytesOf {
 		bytesOf[i] = byte(i * 31 >> 3)
 	}
@@ -153,7 +154,7 @@ func chunksArrive(c *script) error {
 	var got []byte
 	for {
 		most := 1 + len(got)%transport.ChunkBytesMax*3
-		chunk, err := fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: snapshot(), Offset: int64(len(got)), BytesMax: most})
+		chunk, err := fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: sampleSnapshot(), Offset: int64(len(got)), BytesMax: most})
 		if err != nil {
 			return err
 		}
@@ -175,36 +176,36 @@ func chunksArrive(c *script) error {
 	return nil
 }
 
-func chunkRefused(c *script) error {
-	a, b, err := c.pair()
+func checkChunkRefusal(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
-	b.onChunk(shelf("bytes").serve)
-	other := snapshot()
+	b.onChunk(snapshotBytes("bytes").serve)
+	other := sampleSnapshot()
 	other.Index = 4711
 	_, err = fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: other, BytesMax: 10})
 	if !errors.Is(err, transport.ErrChunkRefused) || !strings.Contains(err.Error(), "no snapshot at index 4711") {
-		return fmt.Errorf("a refused chunk request returned the wrong error: %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("a refused chunk request returned the wrong error: %v", err) //nolint:errorlint // err is the observed value, not a cause
 	}
-	_, err = a.FetchChunk(context.Background(), raft.Member{ID: 77}, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
+	_, err = a.FetchChunk(context.Background(), raft.Member{ID: 77}, transport.ChunkRequest{Snapshot: sampleSnapshot(), BytesMax: 10})
 	if !errors.Is(err, transport.ErrUnreachable) {
-		return fmt.Errorf("fetching a chunk from an unknown peer returned the wrong error: %v", err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("fetching a chunk from an unknown peer returned the wrong error: %v", err) //nolint:errorlint // err is the observed value, not a cause
 	}
-	chunk, err := fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
+	chunk, err := fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: sampleSnapshot(), BytesMax: 10})
 	if err != nil || string(chunk.Bytes) != "bytes" || !chunk.Last {
-		return fmt.Errorf("after a refused request, the next one returned %q, %v", chunk.Bytes, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("after a refused request, the next one returned %q, %v", chunk.Bytes, err) //nolint:errorlint // err is the observed value, not a cause
 	}
 	return nil
 }
 
-func fetchCancelled(c *script) error {
-	a, b, err := c.pair()
+func checkFetchCancellation(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
-	b.onChunk(shelf("bytes").serve)
-	request := transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10}
+	b.onChunk(snapshotBytes("bytes").serve)
+	request := transport.ChunkRequest{Snapshot: sampleSnapshot(), BytesMax: 10}
 	if _, err := fetch(context.Background(), a, b, request); err != nil {
 		return err
 	}
@@ -215,7 +216,7 @@ func fetchCancelled(c *script) error {
 		case <-done:
 		case <-b.released:
 		}
-		return shelf("late").serve(from, r)
+		return snapshotBytes("late").serve(from, r)
 	})
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
@@ -226,29 +227,29 @@ func fetchCancelled(c *script) error {
 	}()
 	select {
 	case <-asked:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		return fmt.Errorf("the chunk request did not reach the handler")
 	}
 	cancel()
 	select {
 	case err := <-ended:
 		if !errors.Is(err, context.Canceled) {
-			return fmt.Errorf("a cancelled fetch returned %v, want context.Canceled", err) //nolint:errorlint // a report of what came, not a cause
+			return fmt.Errorf("a cancelled fetch returned %v, want context.Canceled", err) //nolint:errorlint // err is the observed value, not a cause
 		}
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		return fmt.Errorf("a cancelled fetch did not return")
 	}
-	b.onChunk(shelf("fresh").serve)
+	b.onChunk(snapshotBytes("fresh").serve)
 	close(done)
 	chunk, err := fetch(context.Background(), a, b, request)
 	if err != nil || string(chunk.Bytes) != "fresh" {
-		return fmt.Errorf("after a cancelled fetch, the next one returned %q, %v", chunk.Bytes, err) //nolint:errorlint // a report of what came, not a cause
+		return fmt.Errorf("after a cancelled fetch, the next one returned %q, %v", chunk.Bytes, err) //nolint:errorlint // err is the observed value, not a cause
 	}
 	return nil
 }
 
-func chunksHoldUpNothing(c *script) error {
-	a, b, err := c.pair()
+func checkChunksDoNotBlockMessages(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
@@ -256,16 +257,16 @@ func chunksHoldUpNothing(c *script) error {
 	b.onChunk(func(from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 		asked <- struct{}{}
 		<-b.released
-		return shelf("bytes").serve(from, r)
+		return snapshotBytes("bytes").serve(from, r)
 	})
 	ended := make(chan error, 1)
 	go func() {
-		_, err := fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 10})
+		_, err := fetch(context.Background(), a, b, transport.ChunkRequest{Snapshot: sampleSnapshot(), BytesMax: 10})
 		ended <- err
 	}()
 	select {
 	case <-asked:
-	case <-time.After(patience):
+	case <-time.After(waitTimeout):
 		return fmt.Errorf("the chunk request did not reach the handler")
 	}
 	if err := errors.Join(connect(a, b), connectEntries(a, b), connect(b, a)); err != nil {
@@ -275,8 +276,8 @@ func chunksHoldUpNothing(c *script) error {
 	return <-ended
 }
 
-func closeWithTraffic(c *script) error {
-	a, b, err := c.pair()
+func checkCloseUnderTraffic(c *fixture) error {
+	a, b, err := c.openPair()
 	if err != nil {
 		return err
 	}
@@ -298,7 +299,7 @@ func closeWithTraffic(c *script) error {
 			}
 		})
 	}
-	closing := until("traffic", nothing, func() bool {
+	closing := retryUntil("traffic", doNothing, func() bool {
 		return b.count(raft.MessageAppendRequest) > 20 && a.count(raft.MessageAppendRequest) > 20
 	})
 	if closing == nil {
@@ -307,20 +308,20 @@ func closeWithTraffic(c *script) error {
 	b.mu.Lock()
 	b.closed = true
 	b.mu.Unlock()
-	closing = errors.Join(closing, until("the report that the closed peer is unreachable", nothing, func() bool {
-		return a.unreached(b.local.Server) > 3
+	closing = errors.Join(closing, retryUntil("the report that the closed peer is unreachable", doNothing, func() bool {
+		return a.unreachableCount(b.local.Server) > 3
 	}))
 	close(stop)
 	wg.Wait()
 	b.Send([]raft.Message{heartbeat(b, a, 3)})
 	b.SetPeers(nil)
-	if _, err := b.FetchChunk(context.Background(), raft.Member{ID: 1}, transport.ChunkRequest{Snapshot: snapshot(), BytesMax: 1}); !errors.Is(err, transport.ErrClosed) {
-		closing = errors.Join(closing, fmt.Errorf("FetchChunk after Close returned %v, want ErrClosed", err)) //nolint:errorlint // a report of what came, not a cause
+	if _, err := b.FetchChunk(context.Background(), raft.Member{ID: 1}, transport.ChunkRequest{Snapshot: sampleSnapshot(), BytesMax: 1}); !errors.Is(err, transport.ErrClosed) {
+		closing = errors.Join(closing, fmt.Errorf("FetchChunk after Close returned %v, want ErrClosed", err)) //nolint:errorlint // err is the observed value, not a cause
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.late > 0 {
-		closing = errors.Join(closing, fmt.Errorf("the handler was called %d times after Close", b.late))
+	if b.callsAfterClose > 0 {
+		closing = errors.Join(closing, fmt.Errorf("the handler was called %d times after Close", b.callsAfterClose))
 	}
 	return closing
 }

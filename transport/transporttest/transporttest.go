@@ -39,45 +39,45 @@ type Factory func() (Network, error)
 
 // Story is one check in the suite. Its name states the property of the transport that it verifies.
 type Story struct {
-	Name string
-	tell func(*script) error
+	Name  string
+	check func(*fixture) error
 }
 
 // Stories returns all checks of the suite. Use it to run them one by one.
 func Stories() []Story {
 	return []Story{
-		{"MessagesArriveAsTheyWereSent", arriveAsSent},
-		{"MessagesOfOneSenderStayInOrderWithinALane", stayInOrder},
-		{"WhatIsSentIsCopiedBeforeSendReturns", copiedBeforeReturn},
-		{"TheLargestBlocksArrive", largestBlocks},
-		{"AMessageForAnotherStoreIsDropped", otherStore},
-		{"AReceiverThatIsFullHoldsUpAppendsAndNotHeartbeats", fullReceiver},
-		{"SendNeverBlocksAndItsQueueIsBounded", sendNeverBlocks},
-		{"APeerThatCannotBeReachedIsReported", unreachablePeer},
-		{"OnlyPeersAreSentTo", onlyPeers},
-		{"TwoPeersMayShareAnID", sharedID},
-		{"AServerThatIsNoPeerIsAnswered", visitorIsAnswered},
-		{"AServerThatMovedIsReachedAtItsOtherAddress", movedPeer},
-		{"AServerThatStartedAgainIsReachedWithItsNewRun", startedAgain},
-		{"AHandlerThatPanicsHarmsNobodyElse", panickingHandler},
-		{"ChunksArriveWithTheirBytes", chunksArrive},
-		{"ARefusedChunkSaysWhy", chunkRefused},
-		{"AFetchEndsWithItsContext", fetchCancelled},
-		{"ChunksHoldUpNoMessages", chunksHoldUpNothing},
-		{"NothingIsDeliveredAfterClose", closeWithTraffic},
+		{"MessagesArriveAsTheyWereSent", checkMessagesUnchanged},
+		{"MessagesOfOneSenderStayInOrderWithinALane", checkOrderWithinLane},
+		{"WhatIsSentIsCopiedBeforeSendReturns", checkSendCopiesMessages},
+		{"TheLargestBlocksArrive", checkLargestBlocks},
+		{"AMessageForAnotherStoreIsDropped", checkWrongStoreIsDropped},
+		{"AReceiverThatIsFullHoldsUpAppendsAndNotHeartbeats", checkBlockedReceiver},
+		{"SendNeverBlocksAndItsQueueIsBounded", checkSendNeverBlocks},
+		{"APeerThatCannotBeReachedIsReported", checkUnreachableIsReported},
+		{"OnlyPeersAreSentTo", checkRemovedPeerGetsNothing},
+		{"TwoPeersMayShareAnID", checkSharedID},
+		{"AServerThatIsNoPeerIsAnswered", checkReplyToUnlistedServer},
+		{"AServerThatMovedIsReachedAtItsOtherAddress", checkMovedPeer},
+		{"AServerThatStartedAgainIsReachedWithItsNewRun", checkRestartedPeer},
+		{"AHandlerThatPanicsHarmsNobodyElse", checkPanickingHandler},
+		{"ChunksArriveWithTheirBytes", checkChunkContent},
+		{"ARefusedChunkSaysWhy", checkChunkRefusal},
+		{"AFetchEndsWithItsContext", checkFetchCancellation},
+		{"ChunksHoldUpNoMessages", checkChunksDoNotBlockMessages},
+		{"NothingIsDeliveredAfterClose", checkCloseUnderTraffic},
 	}
 }
 
 // Check runs the check with a new network, and reports failures to t.
 func (s Story) Check(t T, factory Factory) {
 	t.Helper()
-	if err := s.guarded(factory); err != nil {
+	if err := s.runRecovering(factory); err != nil {
 		t.Errorf("%s: %v", s.Name, err)
 	}
 }
 
-// guarded makes an error of a panic, so that the other stories are told too.
-func (s Story) guarded(factory Factory) (err error) {
+// runRecovering runs the check and turns a panic into an error, so that the remaining checks still run.
+func (s Story) runRecovering(factory Factory) (err error) {
 	defer func() {
 		if r := recover(); r != nil {
 			err = fmt.Errorf("panic: %v\n%s", r, debug.Stack())
@@ -87,9 +87,9 @@ func (s Story) guarded(factory Factory) (err error) {
 	if err != nil {
 		return fmt.Errorf("creating a network: %w", err)
 	}
-	c := &script{network: network}
-	defer func() { err = errors.Join(err, c.end()) }()
-	return s.tell(c)
+	c := &fixture{network: network}
+	defer func() { err = errors.Join(err, c.close()) }()
+	return s.check(c)
 }
 
 // Run runs all checks in order.

@@ -17,27 +17,28 @@ import (
 	"github.com/oarlock/oarlock/transport/transporttest"
 )
 
-// wrong is a transport that breaks one promise: what is set replaces what the sound one below does.
-type wrong struct {
+// faultyTransport wraps a correct transport. Each function that is set replaces the corresponding method, to violate
+// one requirement.
+type faultyTransport struct {
 	transport.Transport
 	send    func(below func([]raft.Message), messages []raft.Message)
 	peers   func(below func([]raft.Member), members []raft.Member)
-	fetch   func(below fetcher, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error)
+	fetch   func(below fetchFunc, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error)
 	close   func(below func() error) error
 	status  func(transport.Status) transport.Status
 	handler func(transport.Handler) transport.Handler
 }
 
-type fetcher func(context.Context, raft.Member, transport.ChunkRequest) (transport.Chunk, error)
+type fetchFunc func(context.Context, raft.Member, transport.ChunkRequest) (transport.Chunk, error)
 
-func (w *wrong) Start(h transport.Handler) error {
+func (w *faultyTransport) Start(h transport.Handler) error {
 	if w.handler != nil {
 		h = w.handler(h)
 	}
 	return w.Transport.Start(h)
 }
 
-func (w *wrong) Send(messages []raft.Message) {
+func (w *faultyTransport) Send(messages []raft.Message) {
 	if w.send == nil {
 		w.Transport.Send(messages)
 		return
@@ -45,7 +46,7 @@ func (w *wrong) Send(messages []raft.Message) {
 	w.send(w.Transport.Send, messages)
 }
 
-func (w *wrong) SetPeers(members []raft.Member) {
+func (w *faultyTransport) SetPeers(members []raft.Member) {
 	if w.peers == nil {
 		w.Transport.SetPeers(members)
 		return
@@ -53,35 +54,35 @@ func (w *wrong) SetPeers(members []raft.Member) {
 	w.peers(w.Transport.SetPeers, members)
 }
 
-func (w *wrong) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+func (w *faultyTransport) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 	if w.fetch == nil {
 		return w.Transport.FetchChunk(ctx, from, r)
 	}
 	return w.fetch(w.Transport.FetchChunk, ctx, from, r)
 }
 
-func (w *wrong) Close() error {
+func (w *faultyTransport) Close() error {
 	if w.close == nil {
 		return w.Transport.Close()
 	}
 	return w.close(w.Transport.Close)
 }
 
-func (w *wrong) Status() transport.Status {
+func (w *faultyTransport) Status() transport.Status {
 	if w.status == nil {
 		return w.Transport.Status()
 	}
 	return w.status(w.Transport.Status())
 }
 
-// listening is a handler that sees everything before the real one does.
-type listening struct {
+// interceptingHandler sees each call before the real handler does.
+type interceptingHandler struct {
 	transport.Handler
 	receive     func(below func([]raft.Message), messages []raft.Message)
 	unreachable func(below func(raft.ServerID, raft.StoreID), id raft.ServerID, store raft.StoreID)
 }
 
-func (l *listening) Receive(messages []raft.Message) {
+func (l *interceptingHandler) Receive(messages []raft.Message) {
 	if l.receive == nil {
 		l.Handler.Receive(messages)
 		return
@@ -89,7 +90,7 @@ func (l *listening) Receive(messages []raft.Message) {
 	l.receive(l.Handler.Receive, messages)
 }
 
-func (l *listening) Unreachable(id raft.ServerID, store raft.StoreID) {
+func (l *interceptingHandler) Unreachable(id raft.ServerID, store raft.StoreID) {
 	if l.unreachable == nil {
 		l.Handler.Unreachable(id, store)
 		return
@@ -97,15 +98,15 @@ func (l *listening) Unreachable(id raft.ServerID, store raft.StoreID) {
 	l.unreachable(l.Handler.Unreachable, id, store)
 }
 
-// receiving makes a transport wrong in what it delivers.
-func receiving(f func(below func([]raft.Message), messages []raft.Message)) func(*wrong) {
-	return func(w *wrong) {
-		w.handler = func(h transport.Handler) transport.Handler { return &listening{Handler: h, receive: f} }
+// interceptReceive returns a fault that changes how messages are delivered.
+func interceptReceive(f func(below func([]raft.Message), messages []raft.Message)) func(*faultyTransport) {
+	return func(w *faultyTransport) {
+		w.handler = func(h transport.Handler) transport.Handler { return &interceptingHandler{Handler: h, receive: f} }
 	}
 }
 
-func sending(f func(m *raft.Message)) func(*wrong) {
-	return func(w *wrong) {
+func modifySent(f func(m *raft.Message)) func(*faultyTransport) {
+	return func(w *faultyTransport) {
 		w.send = func(below func([]raft.Message), messages []raft.Message) {
 			messages = slices.Clone(messages)
 			for i := range messages {
@@ -116,65 +117,65 @@ func sending(f func(m *raft.Message)) func(*wrong) {
 	}
 }
 
-// network makes sound transports, or wrong ones.
+// network creates correct transports, or faulty ones if injectFault is set.
 type network struct {
 	*memnet.Network
-	spoil func(*wrong)
+	injectFault func(*faultyTransport)
 }
 
 func (n network) Open(local transport.Local) (transport.Transport, string, error) {
 	local.Address = fmt.Sprintf("memnet:%d, run %d", local.Server, local.Run)
 	sound := n.Transport(local)
-	w := &wrong{Transport: sound}
-	if n.spoil != nil {
-		n.spoil(w)
+	w := &faultyTransport{Transport: sound}
+	if n.injectFault != nil {
+		n.injectFault(w)
 	}
 	return w, local.Address, nil
 }
 
 func (n network) Close() error { return nil }
 
-// verdict is a T that keeps what it is told.
-type verdict struct {
-	mu     sync.Mutex
-	faults []string
+// failureRecorder is a T that records failures instead of failing the test.
+type failureRecorder struct {
+	mu       sync.Mutex
+	failures []string
 }
 
-func (v *verdict) Helper() {}
+func (v *failureRecorder) Helper() {}
 
-func (v *verdict) Errorf(format string, args ...any) {
+func (v *failureRecorder) Errorf(format string, args ...any) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.faults = append(v.faults, fmt.Sprintf(format, args...))
+	v.failures = append(v.failures, fmt.Sprintf(format, args...))
 }
 
-func judge(t *testing.T, story transporttest.Story, spoil func(*wrong)) []string {
-	v := &verdict{}
+func runCheck(t *testing.T, story transporttest.Story, spoil func(*faultyTransport)) []string {
+	v := &failureRecorder{}
 	synctest.Test(t, func(*testing.T) {
 		story.Check(v, func() (transporttest.Network, error) { return network{memnet.New(1), spoil}, nil })
 	})
-	return v.faults
+	return v.failures
 }
 
-// wrongs maps a story to the transports that it must find wrong, each described by what is the matter with it.
-var wrongs = map[string]map[string]func(*wrong){
+// faultsByCheck lists, for each check, the faulty transports that it must detect. Each key describes the fault.
+var faultsByCheck = map[string]map[string]func(*faultyTransport){
 	"MessagesArriveAsTheyWereSent": {
-		"says nothing of the sender's run": receiving(func(below func([]raft.Message), messages []raft.Message) {
+		"says nothing of the sender's run": interceptReceive(func(below func([]raft.Message), messages []raft.Message) {
 			for i := range messages {
 				messages[i].FromRun = 0
 			}
 			below(messages)
 		}),
-		"leaves out a field": sending(func(m *raft.Message) { m.HintTerm = 0 }),
-		"loses what one type carries": sending(func(m *raft.Message) {
-			if m.Type == raft.MessageBirthResponse {
+		"leaves out a field": modifySent(func(m *raft.Message) { m.HintTerm = 0 }),
+		"loses what one type carries": modifySent(func(m *raft.Message) {
+			if m.Type == raft.MessageBootstrapResponse {
 				m.Birth.Complete = false
 			}
 		}),
-		"delivers nothing": func(w *wrong) { w.send = func(func([]raft.Message), []raft.Message) {} },
+		"delivers nothing": func(w *faultyTransport) { w.send = func(func([]raft.Message), []raft.Message) {} },
 	},
 	"MessagesOfOneSenderStayInOrderWithinALane": {
-		"turns batches round": func(w *wrong) {
+		"turns batches round": func(w *faultyTransport) {
 			w.send = func(below func([]raft.Message), messages []raft.Message) {
 				messages = slices.Clone(messages)
 				slices.Reverse(messages)
@@ -190,7 +191,7 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"WhatIsSentIsCopiedBeforeSendReturns": {
-		"looks at the messages later": func(w *wrong) {
+		"looks at the messages later": func(w *faultyTransport) {
 			var before []raft.Message
 			w.send = func(below func([]raft.Message), messages []raft.Message) {
 				if len(before) > 0 && before[0].To != 0 {
@@ -201,7 +202,7 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"TheLargestBlocksArrive": {
-		"has no room for them": func(w *wrong) {
+		"has no room for them": func(w *faultyTransport) {
 			w.send = func(below func([]raft.Message), messages []raft.Message) {
 				below(slices.DeleteFunc(slices.Clone(messages), func(m raft.Message) bool {
 					return len(m.Blocks) > 0 && m.Blocks[0].Size() > 1<<19
@@ -210,23 +211,23 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"AMessageForAnotherStoreIsDropped": {
-		"does not ask": sending(func(m *raft.Message) { m.ToStore = raft.StoreID{} }),
+		"does not ask": modifySent(func(m *raft.Message) { m.ToStore = raft.StoreID{} }),
 	},
 	"AReceiverThatIsFullHoldsUpAppendsAndNotHeartbeats": {
-		"has one lane for all": func(w *wrong) {
+		"has one lane for all": func(w *faultyTransport) {
 			turn := make(chan struct{}, 1)
-			receiving(func(below func([]raft.Message), messages []raft.Message) {
+			interceptReceive(func(below func([]raft.Message), messages []raft.Message) {
 				turn <- struct{}{}
 				defer func() { <-turn }()
 				below(messages)
 			})(w)
 		},
-		"does not wait for the receiver": receiving(func(below func([]raft.Message), messages []raft.Message) {
+		"does not wait for the receiver": interceptReceive(func(below func([]raft.Message), messages []raft.Message) {
 			go below(slices.Clone(messages))
 		}),
 	},
 	"SendNeverBlocksAndItsQueueIsBounded": {
-		"waits for the receiver": func(w *wrong) {
+		"waits for the receiver": func(w *faultyTransport) {
 			room, closed := make(chan struct{}, 100), make(chan struct{})
 			w.send = func(below func([]raft.Message), messages []raft.Message) {
 				if len(messages[0].Blocks) > 0 {
@@ -242,13 +243,13 @@ var wrongs = map[string]map[string]func(*wrong){
 				return below()
 			}
 		},
-		"has no bound": func(w *wrong) {
+		"has no bound": func(w *faultyTransport) {
 			w.status = func(s transport.Status) transport.Status {
 				s.QueuedBytesMax = 1 << 50
 				return s
 			}
 		},
-		"counts no loss": func(w *wrong) {
+		"counts no loss": func(w *faultyTransport) {
 			w.status = func(s transport.Status) transport.Status {
 				s.DroppedMessages = 0
 				return s
@@ -256,12 +257,12 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"APeerThatCannotBeReachedIsReported": {
-		"keeps it to itself": func(w *wrong) {
+		"keeps it to itself": func(w *faultyTransport) {
 			w.handler = func(h transport.Handler) transport.Handler {
-				return &listening{Handler: h, unreachable: func(func(raft.ServerID, raft.StoreID), raft.ServerID, raft.StoreID) {}}
+				return &interceptingHandler{Handler: h, unreachable: func(func(raft.ServerID, raft.StoreID), raft.ServerID, raft.StoreID) {}}
 			}
 		},
-		"has no reason in its status": func(w *wrong) {
+		"has no reason in its status": func(w *faultyTransport) {
 			w.status = func(s transport.Status) transport.Status {
 				for i := range s.Peers {
 					s.Peers[i].Error = ""
@@ -271,7 +272,7 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"OnlyPeersAreSentTo": {
-		"keeps its peers for ever": func(w *wrong) {
+		"keeps its peers for ever": func(w *faultyTransport) {
 			var all []raft.Member
 			w.peers = func(below func([]raft.Member), members []raft.Member) {
 				all = append(all, members...)
@@ -280,28 +281,28 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"TwoPeersMayShareAnID": {
-		"knows one of them": func(w *wrong) {
+		"knows one of them": func(w *faultyTransport) {
 			w.peers = func(below func([]raft.Member), members []raft.Member) {
 				below(slices.CompactFunc(slices.Clone(members), func(a, b raft.Member) bool { return a.ID == b.ID }))
 			}
 		},
-		"asks for no store": sending(func(m *raft.Message) { m.ToStore = raft.StoreID{} }),
-		"fetches from any store": func(w *wrong) {
-			w.fetch = func(below fetcher, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+		"asks for no store": modifySent(func(m *raft.Message) { m.ToStore = raft.StoreID{} }),
+		"fetches from any store": func(w *faultyTransport) {
+			w.fetch = func(below fetchFunc, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 				from.Store = raft.StoreID{}
 				return below(ctx, from, r)
 			}
 		},
-		"reports no store": func(w *wrong) {
+		"reports no store": func(w *faultyTransport) {
 			w.handler = func(h transport.Handler) transport.Handler {
-				return &listening{Handler: h, unreachable: func(below func(raft.ServerID, raft.StoreID), id raft.ServerID, _ raft.StoreID) {
+				return &interceptingHandler{Handler: h, unreachable: func(below func(raft.ServerID, raft.StoreID), id raft.ServerID, _ raft.StoreID) {
 					below(id, raft.StoreID{})
 				}}
 			}
 		},
 	},
 	"AServerThatIsNoPeerIsAnswered": {
-		"writes to peers alone": func(w *wrong) {
+		"writes to peers alone": func(w *faultyTransport) {
 			var known []raft.Member
 			w.peers = func(below func([]raft.Member), members []raft.Member) {
 				known = members
@@ -313,7 +314,7 @@ var wrongs = map[string]map[string]func(*wrong){
 				}))
 			}
 		},
-		"never forgets a visitor": func(w *wrong) {
+		"never forgets a visitor": func(w *faultyTransport) {
 			var all []raft.Member
 			w.peers = func(below func([]raft.Member), members []raft.Member) {
 				all = append(all, members...)
@@ -322,14 +323,14 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"AServerThatMovedIsReachedAtItsOtherAddress": {
-		"takes the first address alone": func(w *wrong) {
+		"takes the first address alone": func(w *faultyTransport) {
 			w.peers = func(below func([]raft.Member), members []raft.Member) {
 				below(slices.CompactFunc(slices.Clone(members), func(a, b raft.Member) bool { return a.ID == b.ID && a.Store == b.Store }))
 			}
 		},
 	},
 	"AServerThatStartedAgainIsReachedWithItsNewRun": {
-		"remembers the first run": receiving(func(below func([]raft.Message), messages []raft.Message) {
+		"remembers the first run": interceptReceive(func(below func([]raft.Message), messages []raft.Message) {
 			for i := range messages {
 				messages[i].FromRun = raft.RunID(messages[i].From)
 			}
@@ -337,9 +338,9 @@ var wrongs = map[string]map[string]func(*wrong){
 		}),
 	},
 	"AHandlerThatPanicsHarmsNobodyElse": {
-		"stops after it": func(w *wrong) {
+		"stops after it": func(w *faultyTransport) {
 			var dead bool
-			receiving(func(below func([]raft.Message), messages []raft.Message) {
+			interceptReceive(func(below func([]raft.Message), messages []raft.Message) {
 				if dead {
 					return
 				}
@@ -350,8 +351,8 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"ChunksArriveWithTheirBytes": {
-		"changes a byte": func(w *wrong) {
-			w.fetch = func(below fetcher, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+		"changes a byte": func(w *faultyTransport) {
+			w.fetch = func(below fetchFunc, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 				c, err := below(ctx, from, r)
 				if len(c.Bytes) > 0 {
 					c.Bytes[len(c.Bytes)/2] ^= 1
@@ -359,8 +360,8 @@ var wrongs = map[string]map[string]func(*wrong){
 				return c, err
 			}
 		},
-		"forgets where it is": func(w *wrong) {
-			w.fetch = func(below fetcher, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+		"forgets where it is": func(w *faultyTransport) {
+			w.fetch = func(below fetchFunc, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 				c, err := below(ctx, from, r)
 				c.Offset = 0
 				return c, err
@@ -368,8 +369,8 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"ARefusedChunkSaysWhy": {
-		"does not": func(w *wrong) {
-			w.fetch = func(below fetcher, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+		"does not": func(w *faultyTransport) {
+			w.fetch = func(below fetchFunc, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 				c, err := below(ctx, from, r)
 				if errors.Is(err, transport.ErrChunkRefused) {
 					err = transport.ErrChunkRefused
@@ -379,16 +380,16 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"AFetchEndsWithItsContext": {
-		"does not": func(w *wrong) {
-			w.fetch = func(below fetcher, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+		"does not": func(w *faultyTransport) {
+			w.fetch = func(below fetchFunc, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 				return below(context.WithoutCancel(ctx), from, r)
 			}
 		},
 	},
 	"ChunksHoldUpNoMessages": {
-		"has one lane for both": func(w *wrong) {
+		"has one lane for both": func(w *faultyTransport) {
 			turn := make(chan struct{}, 1)
-			w.fetch = func(below fetcher, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+			w.fetch = func(below fetchFunc, ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 				turn <- struct{}{}
 				defer func() { <-turn }()
 				return below(ctx, from, r)
@@ -404,7 +405,7 @@ var wrongs = map[string]map[string]func(*wrong){
 		},
 	},
 	"NothingIsDeliveredAfterClose": {
-		"stays open until it is closed twice": func(w *wrong) {
+		"stays open until it is closed twice": func(w *faultyTransport) {
 			closed := false
 			w.close = func(below func() error) error {
 				if !closed {
@@ -414,24 +415,24 @@ var wrongs = map[string]map[string]func(*wrong){
 				return below()
 			}
 		},
-		"fetches on": func(w *wrong) {
-			w.fetch = func(fetcher, context.Context, raft.Member, transport.ChunkRequest) (transport.Chunk, error) {
+		"fetches on": func(w *faultyTransport) {
+			w.fetch = func(fetchFunc, context.Context, raft.Member, transport.ChunkRequest) (transport.Chunk, error) {
 				return transport.Chunk{}, transport.ErrUnreachable
 			}
 		},
 	},
 }
 
-func TestEachStoryFindsTheTransportsThatBreakItsPromise(t *testing.T) {
+func TestEachCheckDetectsItsFaultyTransports(t *testing.T) {
 	if testing.Short() {
 		t.Skip("slow under the race detector, where the real transports run the same suite")
 	}
 	for _, story := range transporttest.Stories() {
 		t.Run(story.Name, func(t *testing.T) {
-			require.NotEmpty(t, wrongs[story.Name], "no transport is wrong in this respect: can the story fail?")
-			require.Empty(t, judge(t, story, nil), "a sound transport")
-			for what, spoil := range wrongs[story.Name] {
-				require.NotEmpty(t, judge(t, story, spoil), "a transport that %s", what)
+			require.NotEmpty(t, faultsByCheck[story.Name], "no transport is wrong in this respect: can the story fail?")
+			require.Empty(t, runCheck(t, story, nil), "a sound transport")
+			for what, spoil := range faultsByCheck[story.Name] {
+				require.NotEmpty(t, runCheck(t, story, spoil), "a transport that %s", what)
 			}
 		})
 	}
