@@ -206,7 +206,7 @@ func TestFullDiskLeavesNoPartialBackupOrRestore(t *testing.T) {
 
 func TestBackupFromAnOldServerAsksForAnUpgrade(t *testing.T) {
 	t.Parallel()
-	old := promisedBinary(t)
+	old := releasedBinary(t, release010)
 	c := newTestCluster(t, 1)
 	runToEnd(t, nil, old, "init", c.path).succeeds(t)
 	c.startBy(1, exec.Command(old, "node", c.path, "1"))

@@ -15,40 +15,49 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// promisedCommit is the version whose servers every later one works with.
-const promisedCommit = "8894f79"
+// These are the commits of the releases. Every later version must work with their servers and their stores.
+const (
+	release010 = "8894f79"
+	release020 = "f1dac12"
+)
 
-// promisedBinary returns the command of that version. A test in a copy without that history is skipped.
-func promisedBinary(t *testing.T) string {
+// releaseBuilds builds the command of each release at most once for all tests.
+var releaseBuilds = map[string]func() (string, error){
+	release010: sync.OnceValues(func() (string, error) { return buildRelease(release010) }),
+	release020: sync.OnceValues(func() (string, error) { return buildRelease(release020) }),
+}
+
+// releasedBinary returns the path of a release's command. It skips the test if the commit is not in the Git history.
+func releasedBinary(t *testing.T, commit string) string {
 	t.Helper()
 	git, err := exec.LookPath("git")
 	if err != nil {
 		t.Skipf("the old version is taken from the history, and git is not here: %v", err)
 	}
-	if out, err := exec.Command(git, "cat-file", "-e", promisedCommit+"^{commit}").CombinedOutput(); err != nil {
+	if out, err := exec.Command(git, "cat-file", "-e", commit+"^{commit}").CombinedOutput(); err != nil {
 		t.Skipf("the old version, commit %s, is not in this history (shallow? `git fetch --unshallow`): %s",
-			promisedCommit, bytes.TrimSpace(out))
+			commit, bytes.TrimSpace(out))
 	}
-	path, err := buildPromised()
-	require.NoError(t, err, "building commit %s", promisedCommit)
+	path, err := releaseBuilds[commit]()
+	require.NoError(t, err, "building commit %s", commit)
 	return path
 }
 
-// buildPromised builds that command once for all tests, outside the repository.
-var buildPromised = sync.OnceValues(func() (path string, err error) {
-	source := filepath.Join(filepath.Dir(binary), promisedCommit)
+// buildRelease builds the command of a release outside the repository, and returns its path.
+func buildRelease(commit string) (path string, err error) {
+	source := filepath.Join(filepath.Dir(binary), commit)
 	if err := os.Mkdir(source, 0o700); err != nil {
 		return "", err
 	}
-	path = filepath.Join(source, "oarlock-"+promisedCommit)
+	path = filepath.Join(source, "oarlock-"+commit)
 	for _, step := range []struct {
 		dir  string
 		args []string
 	}{
-		{filepath.Join("..", ".."), []string{"git", "archive", "--format=tar", "--output", filepath.Join(source, "source.tar"), promisedCommit}},
+		{filepath.Join("..", ".."), []string{"git", "archive", "--format=tar", "--output", filepath.Join(source, "source.tar"), commit}},
 		{source, []string{"tar", "-xf", "source.tar"}},
-		// With today's versions of the dependencies, Go does not compile them a second time. Those that define formats
-		// keep the versions that were released.
+		// The current versions of the dependencies are already in the build cache. Only the dependencies that define
+		// data formats are pinned to the versions of the releases.
 		{filepath.Join("..", ".."), []string{"cp", "go.mod", "go.sum", source}},
 		{source, []string{
 			"go", "mod", "edit",
@@ -63,26 +72,26 @@ var buildPromised = sync.OnceValues(func() (path string, err error) {
 		}
 	}
 	return path, nil
-})
+}
 
-// mixedCluster has servers of two versions, under load that notices any call that fails.
+// mixedCluster runs servers of two versions, under a load that detects any failed call.
 type mixedCluster struct {
 	*testCluster
 	old  string
 	load *demoLoad
 }
 
-// startAs runs a server by the command of a version.
+// startAs starts a server with the given binary.
 func (m *mixedCluster) startAs(id raft.ServerID, version string) {
 	m.t.Helper()
 	m.startBy(id, exec.Command(version, "node", m.path, word(id)))
 	m.answers(id)
 }
 
-// becomes restarts a server as another version, in good order, and waits until it has caught up.
-func (m *mixedCluster) becomes(id raft.ServerID, version string) {
+// restartAs stops a server cleanly, restarts it with another binary, and waits until it has caught up.
+func (m *mixedCluster) restartAs(id raft.ServerID, version string) {
 	m.t.Helper()
-	m.t.Logf("server %d becomes %s", id, filepath.Base(version))
+	m.t.Logf("restarting server %d as %s", id, filepath.Base(version))
 	code := m.nodes[id].terminate()
 	require.Zero(m.t, code, "%s", m.nodes[id].log)
 	m.startAs(id, version)
@@ -90,8 +99,8 @@ func (m *mixedCluster) becomes(id raft.ServerID, version string) {
 	m.goOn(m.load)
 }
 
-// everyoneLeads has each server lead for a while, and the commands of both versions used under it.
-func (m *mixedCluster) everyoneLeads() {
+// rotateLeadership makes each server the leader in turn, and runs the commands of both versions against it.
+func (m *mixedCluster) rotateLeadership() {
 	m.t.Helper()
 	for _, member := range m.conf.Members {
 		oarlock(m.t, "leader", "transfer", m.path, word(member.ID)).succeeds(m.t)
@@ -108,11 +117,11 @@ func (m *mixedCluster) everyoneLeads() {
 	}
 }
 
-// grows adds a server of one version by the commands of the other, has it lead, and takes it out again. It gets a
-// snapshot first, because the log does not reach back.
-func (m *mixedCluster) grows(id raft.ServerID, version, command string) {
+// addAndRemoveServer adds a server that runs the binary version, makes it the leader, and removes it again. The admin
+// commands use the binary command. The new server must install a snapshot, because the log is already compacted.
+func (m *mixedCluster) addAndRemoveServer(id raft.ServerID, version, command string) {
 	m.t.Helper()
-	m.t.Logf("server %d comes as %s and goes", id, filepath.Base(version))
+	m.t.Logf("adding and removing server %d as %s", id, filepath.Base(version))
 	before, err := os.ReadFile(m.path)
 	require.NoError(m.t, err)
 	by := func(args ...string) { m.t.Helper(); runToEnd(m.t, nil, command, args...).succeeds(m.t) }
@@ -122,7 +131,7 @@ func (m *mixedCluster) grows(id raft.ServerID, version, command string) {
 	m.startAs(id, version)
 	by("member", "add", m.path, word(id))
 	m.caughtUp(id, leader)
-	require.NotEmpty(m.t, m.snapshots(id), "it came without a snapshot")
+	require.NotEmpty(m.t, m.snapshots(id), "the new server installed no snapshot")
 	by("leader", "transfer", m.path, word(id))
 	m.goOn(m.load)
 	by("leader", "transfer", m.path, word(leader))
@@ -134,12 +143,20 @@ func (m *mixedCluster) grows(id raft.ServerID, version, command string) {
 	m.reload()
 }
 
-// Each server in turn is replaced by the new version, while clients write. In every mixture servers of both versions
-// lead, a server of either version joins by a snapshot, and the commands of both versions work. The first server goes
-// back once, as it does where an operator has doubts.
-func TestServersOfTheOldVersionAreUpgradedOneByOneUnderLoad(t *testing.T) {
+// The servers of a cluster that a release created are upgraded one at a time while clients write. At each stage,
+// servers of both versions lead, a new server joins through a snapshot, and the commands of both versions work. The
+// first server is also downgraded once, as an operator might do.
+func TestServersOfEachReleaseAreUpgradedOneByOneUnderLoad(t *testing.T) {
 	t.Parallel()
-	old := promisedBinary(t)
+	for _, commit := range []string{release010, release020} {
+		t.Run(commit, func(t *testing.T) {
+			t.Parallel()
+			upgradeOneByOne(t, releasedBinary(t, commit))
+		})
+	}
+}
+
+func upgradeOneByOne(t *testing.T, old string) {
 	c := newTestCluster(t, 3)
 	port := c.member(1).Address[len("127.0.0.1:"):]
 	require.NoError(t, os.Remove(c.path))
@@ -162,16 +179,16 @@ func TestServersOfTheOldVersionAreUpgradedOneByOneUnderLoad(t *testing.T) {
 	var kept func()
 	m.load, kept = m.testCluster.load(m.connect())
 
-	m.becomes(1, binary)
-	m.everyoneLeads()
-	m.grows(4, binary, old)
-	m.becomes(1, old)
-	m.becomes(1, binary)
-	m.becomes(2, binary)
-	m.everyoneLeads()
-	m.grows(5, old, binary)
-	m.becomes(3, binary)
-	m.everyoneLeads()
+	m.restartAs(1, binary)
+	m.rotateLeadership()
+	m.addAndRemoveServer(4, binary, old)
+	m.restartAs(1, old)
+	m.restartAs(1, binary)
+	m.restartAs(2, binary)
+	m.rotateLeadership()
+	m.addAndRemoveServer(5, old, binary)
+	m.restartAs(3, binary)
+	m.rotateLeadership()
 	kept()
 	m.sameStates()
 }
