@@ -1,29 +1,41 @@
 #!/bin/sh
-# Programs that were written against the released version must compile against this one. Prints what they would miss, and
-# fails if there is any. The released version is taken from the history of this repository.
+# Checks that programs written for any release still compile. Prints each incompatible change of the Go API, and fails
+# if there is one. The releases come from the history of this repository.
 set -eu
-released=8894f79
+releases="8894f79 f1dac12"
 apidiff="${GO:-go} run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 module=github.com/oarlock/oarlock
-kept=$PWD/build/released-$released.api
+build=$PWD/build
+mkdir -p "$build"
+work=$(mktemp -d)
+trap 'rm -rf "$work"' EXIT
 
-if [ ! -s "$kept" ]; then
-	git cat-file -e "$released^{commit}" 2>/dev/null || {
-		echo "this copy of the repository lacks commit $released: fetch the whole history (git fetch --unshallow)"
-		exit 1
+# run_apidiff shows the tool's messages only if it fails, because it lists every internal package that it ignores.
+run_apidiff() {
+	$apidiff "$@" 2>"$work/log" && return
+	cat "$work/log" >&2
+	return 1
+}
+
+# The current API is loaded once for all releases.
+run_apidiff -m -w "$work/current.api" "$module"
+failed=0
+for release in $releases; do
+	cached=$build/released-$release.api
+	if [ ! -s "$cached" ]; then
+		git cat-file -e "$release^{commit}" 2>/dev/null || {
+			echo "this copy of the repository lacks commit $release: fetch the whole history (git fetch --unshallow)"
+			exit 1
+		}
+		mkdir "$work/$release"
+		git archive "$release" | tar -x -C "$work/$release"
+		(cd "$work/$release" && run_apidiff -m -w "$cached.new" "$module")
+		mv "$cached.new" "$cached"
+	fi
+	changes=$(run_apidiff -m -incompatible "$cached" "$work/current.api")
+	[ -z "$changes" ] || {
+		printf 'programs written against %s would not compile:\n%s\n' "$release" "$changes"
+		failed=1
 	}
-	tree=$(mktemp -d)
-	trap 'rm -rf "$tree"' EXIT
-	mkdir -p build
-	git archive "$released" | tar -x -C "$tree"
-	(cd "$tree" && $apidiff -m -w "$kept.new" "$module") 2>&1 | grep -v '^Ignoring internal package' || true
-	mv "$kept.new" "$kept"
-fi
-missing=$($apidiff -m -incompatible "$kept" "$module" 2>build/apidiff.log) || {
-	cat build/apidiff.log
-	exit 1
-}
-[ -z "$missing" ] || {
-	printf 'programs written against %s would not compile:\n%s\n' "$released" "$missing"
-	exit 1
-}
+done
+exit "$failed"

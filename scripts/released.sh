@@ -1,0 +1,73 @@
+#!/bin/sh
+# Runs the Go, C and Python examples of each release, unchanged, against the current code. The examples come from the
+# history of this repository, together with their own tests and the pages that those tests read. Needs `make lib`.
+# Arguments select languages: `sh scripts/released.sh go c`. GO is the go command.
+cd "$(dirname "$0")/.." || exit 1
+root=$PWD
+releases="8894f79 f1dac12"
+languages=${*:-go c python}
+for language in $languages; do
+	case $language in
+	go) ;;
+	c | python) [ -f build/lib/liboarlock.so.1 ] || { echo "missing: build/lib/liboarlock.so.1. Run make lib"; exit 1; } ;;
+	*) echo "unknown language $language: use go, c or python"; exit 1 ;;
+	esac
+done
+for release in $releases; do
+	git cat-file -e "$release^{commit}" 2>/dev/null && continue
+	echo "skipped: the examples of the releases: commit $release is not in this history (git fetch --unshallow)"
+	exit 0
+done
+work=$(mktemp -d) || exit 1
+trap 'rm -rf "$work"' EXIT
+
+# assemble RELEASE builds a tree with the current code, and with the examples and documents of the release.
+assemble() {
+	tree=$work/$1
+	mkdir "$tree" && ln -s "$root/build" "$tree/build" || return 1
+	for entry in *; do
+		case $entry in
+		build | examples | docs | README.md) ;;
+		*) cp -R "$entry" "$tree" || return 1 ;;
+		esac
+	done
+	git archive --output "$tree.tar" "$1" examples docs README.md && tar -xf "$tree.tar" -C "$tree"
+}
+
+# With -trimpath, the copied packages come from the build cache.
+test_go() { GOFLAGS="$("${GO:-go}" env GOFLAGS) -trimpath" "${GO:-go}" test -vet=off ./examples/...; }
+
+test_c() {
+	for script in examples/*/run.sh; do
+		PORT=${PORT:-4641} sh "$script" || { echo "$script failed"; return 1; }
+	done
+}
+
+test_python() {
+	sh "$root/scripts/python.sh" venv || return 1
+	OARLOCK_LIBRARY=$root/build/lib/liboarlock.so.1 PYTHONPATH=$root/bindings/python \
+		PYTHONPYCACHEPREFIX=$root/build/venv/bytecode PYTHONDONTWRITEBYTECODE= \
+		"$root/build/venv/bin/python" -m pytest -q -p no:cacheprovider examples/python-*
+}
+
+for release in $releases; do assemble "$release" || exit 1; done
+
+# The examples mostly wait for elections, so the languages run in parallel. The releases take turns, because their
+# examples use the same ports.
+jobs=
+for language in $languages; do
+	for release in $releases; do
+		log=$work/$language-$release.log
+		if (cd "$work/$release" && "test_$language") >"$log" 2>&1; then
+			echo "ok     $language examples of $release $(grep 'skipped' "$log" | paste -sd ';' -)"
+		else
+			tail -n 100 "$log"
+			echo "FAILED $language examples of $release"
+			exit 1
+		fi
+	done &
+	jobs="$jobs $!"
+done
+failed=0
+for job in $jobs; do wait "$job" || failed=1; done
+exit "$failed"
