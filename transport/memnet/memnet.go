@@ -98,8 +98,8 @@ func (n *Network) SetFaultsBetween(from, to raft.ServerID, f Faults) error {
 	return nil
 }
 
-// Cut drops all messages from one server to another, including messages in flight, until Reconnect or Heal is called. The
-// opposite direction is not affected.
+// Cut drops all messages from one server to another, including messages in flight, until Reconnect or Heal is called.
+// The opposite direction is not affected.
 func (n *Network) Cut(from, to raft.ServerID) { n.setCut(from, to, true) }
 
 // Reconnect undoes a Cut.
