@@ -1,84 +1,72 @@
 package main
 
 import (
-	"math/rand/v2"
-	"net"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/examples/internal/exampletest"
 )
 
-func TestPageShowsThisProgram(t *testing.T) {
-	page, err := os.ReadFile("../../docs/first-application.md")
-	require.NoError(t, err)
-	program, err := os.ReadFile("main.go")
-	require.NoError(t, err)
-	require.Contains(t, string(page), "```go\n"+string(program)+"```\n", "the page and examples/tally/main.go differ")
-	suite, err := os.ReadFile("smtest_test.go")
-	require.NoError(t, err)
-	_, test, _ := strings.Cut(string(suite), "func Test")
-	require.Contains(t, string(page), "```go\nfunc Test"+test+"```\n", "the page and examples/tally/smtest_test.go differ")
+func TestPageShowsThisCode(t *testing.T) {
+	exampletest.RequirePageShows(t, "../../docs/first-application.md", "model.go", "main.go", "model_test.go")
 }
 
-// TestWordsAreCountedOnThreeServersAlsoAfterOneDied runs the page's commands, with the servers as processes.
-func TestWordsAreCountedOnThreeServersAlsoAfterOneDied(t *testing.T) {
+// The test follows the page's commands, with the servers as processes.
+func TestBookingSurvivesTheLossOfAServer(t *testing.T) {
 	dir := t.TempDir()
-	binary := filepath.Join(dir, "tally")
+	binary := filepath.Join(dir, "seats")
 	out, err := exec.Command("go", "build", "-o", binary, ".").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 
-	conf, err := config.Generate(3, filepath.Join(dir, "data"), freePorts(t))
+	port := exampletest.FreePorts(t, 6)
+	conf, err := config.Generate(3, filepath.Join(dir, "data"), port)
 	require.NoError(t, err)
-	path := filepath.Join(dir, "cluster.toml")
-	require.NoError(t, conf.Write(path))
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "data"), 0o700))
+	require.NoError(t, conf.Write(filepath.Join(dir, "cluster.toml")))
+	address := func(id int) string { return fmt.Sprint("127.0.0.1:", port+2+id) }
 	var servers []*exec.Cmd
-	for _, id := range []string{"1", "2", "3"} {
-		member := conf.Members[len(servers)]
-		require.NoError(t, os.MkdirAll(filepath.Dir(conf.DataDir(member)), 0o700))
+	for i, member := range conf.Members {
 		require.NoError(t, conf.Format(member.ID))
-		server := exec.Command(binary, path, id)
-		server.Stderr = os.Stderr
+		server := exec.Command(binary, "-id", strconv.Itoa(i+1), "-http", address(i+1))
+		server.Dir, server.Stderr = dir, os.Stderr
 		require.NoError(t, server.Start())
 		t.Cleanup(func() {
-			_ = server.Process.Kill() // it may be dead already
+			_ = server.Process.Kill() // The test may have killed the process already.
 			_ = server.Wait()
 		})
 		servers = append(servers, server)
 	}
-	say := func(word string) string {
-		out, err := exec.Command(binary, path, "say", word).CombinedOutput()
-		require.NoError(t, err, "%s", out)
-		return strings.TrimSpace(string(out))
-	}
-	require.Equal(t, `"hello" was said 1 times`, say("hello"))
-	require.Equal(t, `"hello" was said 2 times`, say("hello"))
+	require.Equal(t, "200 booked seats: 1", call(t, http.MethodPut, address(1)+"/A7/Ada"))
+	require.Equal(t, "409 seat A7 is taken", call(t, http.MethodPut, address(2)+"/A7/Bob"))
 	require.NoError(t, servers[0].Process.Kill())
-	require.Equal(t, `"hello" was said 3 times`, say("hello"))
-	require.Equal(t, `"bye" was said 1 times`, say("bye"))
+	require.Equal(t, "200 Ada", call(t, http.MethodGet, address(3)+"/A7"))
+	require.Equal(t, "200 booked seats: 1", call(t, http.MethodPut, address(3)+"/A7/Ada"), "a booking can be repeated")
 }
 
-// freePorts returns the first of three ports in a row that nobody listens on, below those that systems give to outgoing connections.
-func freePorts(t *testing.T) int {
-	for range 1000 {
-		first := 10_000 + rand.IntN(20_000)
-		if !taken(first) && !taken(first+1) && !taken(first+2) {
-			return first
-		}
-	}
-	t.Fatal("no three free ports in a row")
-	return 0
-}
-
-func taken(port int) bool {
-	l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: port})
-	if err != nil {
-		return true
-	}
-	return l.Close() != nil
+// call returns the status code and the body of a response. It retries while the service is starting or times out.
+func call(t *testing.T, method, target string) (answer string) {
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
+		request, err := http.NewRequestWithContext(t.Context(), method, "http://"+target, nil)
+		require.NoError(c, err)
+		response, err := http.DefaultClient.Do(request)
+		require.NoError(c, err)
+		body, err := io.ReadAll(response.Body)
+		require.NoError(c, errors.Join(err, response.Body.Close()))
+		require.Less(c, response.StatusCode, http.StatusInternalServerError, "%s", body)
+		answer = fmt.Sprint(response.StatusCode, " ", strings.TrimSpace(string(body)))
+	}, 2*time.Minute, 20*time.Millisecond)
+	return answer
 }

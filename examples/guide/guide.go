@@ -1,0 +1,62 @@
+// Package guide contains the code that docs/go.md shows.
+package guide
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"strconv"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+)
+
+type counter struct{ value int64 }
+
+func (c *counter) Apply(e oarlock.Entry) []byte {
+	n, err := strconv.ParseInt(string(e.Command), 10, 64)
+	if err != nil {
+		return []byte("not a number") // Reject a bad command with a result, never with a panic.
+	}
+	c.value += n
+	return strconv.AppendInt(nil, c.value, 10)
+}
+
+func (c *counter) Query([]byte) ([]byte, error) {
+	return strconv.AppendInt(nil, c.value, 10), nil
+}
+
+func (c *counter) Snapshot() (oarlock.Snapshot, error) {
+	state, err := binary.Append(nil, binary.BigEndian, c.value)
+	return oarlock.Encoded(state), err
+}
+
+func (c *counter) Restore(snapshot io.Reader) error {
+	return binary.Read(snapshot, binary.BigEndian, &c.value)
+}
+
+func start(ctx context.Context, id oarlock.ServerID, dir, address string, peers ...string) (*oarlock.Node, error) {
+	o := oarlock.Options{Cluster: "counters", ID: id, Dir: dir, Address: address, Machine: &counter{}}
+	if len(peers) == 0 {
+		return oarlock.Create(o) // Only once, on the first server. Later, call Start or Join.
+	}
+	return oarlock.Join(ctx, o, peers...)
+}
+
+func addRemotely(ctx context.Context, servers ...string) ([]byte, error) {
+	c, err := client.New(client.Options{Servers: servers})
+	if err != nil {
+		return nil, err
+	}
+	value, err := c.Propose(ctx, []byte("1"))
+	return value, errors.Join(err, c.Close())
+}
+
+func backUp(ctx context.Context, node *oarlock.Node, path string) error {
+	return backup.CreateFile(path, func(to io.Writer) error {
+		_, err := node.Backup(ctx, to)
+		return err
+	})
+}
