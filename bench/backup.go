@@ -19,12 +19,6 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// What a backup or a restore is meant to cost at most.
-const (
-	backupMemoryAim = 200 << 20
-	backupLossAim   = 0.1 // of the writes a second
-)
-
 // backups measures backups under load, and a restore.
 func backups(f *flag.FlagSet) func(*environment) (report, error) {
 	state := f.Int64("state", 2048, "size of the state, in MiB")
@@ -52,8 +46,8 @@ func backups(f *flag.FlagSet) func(*environment) (report, error) {
 		if err := t.restore(); err != nil {
 			return report{}, err
 		}
-		columns := []string{"state of " + wholeMebibytes(float64(t.state)), "time", "extra memory", "writes/s before", "during", "after"}
-		return report{text: textTable(columns, t.rows, 1), markdown: markdownTable(columns, t.rows, 1), aims: t.aims}, nil
+		columns := []string{"state of " + wholeMebibytes(float64(t.state)), "time", "extra memory", "writes/s before", "during", "after", "during ÷ without"}
+		return report{text: textTable(columns, t.rows, 1), markdown: markdownTable(columns, t.rows, 1)}, nil
 	}
 }
 
@@ -63,7 +57,6 @@ type backupTrial struct {
 	around   time.Duration
 	executed uint64 // commands before the latest backup began
 	rows     [][]string
-	aims     []aim
 }
 
 func (t *backupTrial) file() string { return filepath.Join(t.dir, "backup") }
@@ -98,12 +91,7 @@ func (t *backupTrial) backUp(rate int) (err error) {
 	if rate > 0 {
 		name = fmt.Sprintf("backup with --max-rate %d", rate)
 	}
-	t.note(name, spent, count(before), count(during), count(after))
-	part := 2 * during / (before + after)
-	t.aims = append(t.aims, aim{
-		what: name + ": write throughput ÷ throughput with no backup", got: fmt.Sprintf("%.2f", part),
-		want: fmt.Sprint("above ", 1-backupLossAim), met: part > 1-backupLossAim,
-	})
+	t.note(name, spent, count(before), count(during), count(after), fmt.Sprintf("%.2f", 2*during/(before+after)))
 	return nil
 }
 
@@ -148,16 +136,13 @@ func (t *backupTrial) restore() error {
 	if machine.Count() < t.executed {
 		return fmt.Errorf("only %d commands were restored, but %d were executed before the backup", machine.Count(), t.executed)
 	}
-	t.note("restore", spent, "", "", "")
+	t.note("restore", spent, "", "", "", "")
 	return nil
 }
 
 func (t *backupTrial) note(name string, spent cost, writes ...string) {
 	memory := wholeMebibytes(float64(spent.memory))
 	t.rows = append(t.rows, append([]string{name, fmt.Sprintf("%.1f s", spent.took.Seconds()), memory}, writes...))
-	t.aims = append(t.aims, aim{
-		what: name + ": extra memory", got: memory, want: "under " + wholeMebibytes(backupMemoryAim), met: spent.memory < backupMemoryAim,
-	})
 }
 
 // writesDuring has clients write until do returns, and returns the writes a second.

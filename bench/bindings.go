@@ -251,7 +251,11 @@ func (b *bindingsTrial) report() report {
 	}
 	what := fmt.Sprintf("Each run lasts %g s. Figures are medians of %d runs; *slowest* and *fastest* are individual runs. Commands and results are 8 bytes each.\n\n", b.seconds, b.rounds)
 	what += fmt.Sprintf("The ratios in the second table are measured separately. Each is the median of %d pairs of back-to-back runs, with %g s per run.\n\n", b.rounds*pairsEachRound, pairSeconds)
-	return report{text: textTable(columns, rows, 3), markdown: what + markdownTable(columns, rows, 3), aims: b.aims()}
+	summaryColumns, summary := []string{"metric", "measured"}, b.summary()
+	return report{
+		text:     textTable(columns, rows, 3) + "\n" + textTable(summaryColumns, summary, 1),
+		markdown: what + markdownTable(columns, rows, 3) + "\n" + markdownTable(summaryColumns, summary, 1),
+	}
 }
 
 func (b *bindingsTrial) row(clients int, way, language string, rates []float64, base float64) []string {
@@ -261,42 +265,25 @@ func (b *bindingsTrial) row(clients int, way, language string, rates []float64, 
 	}
 }
 
-// pythonClients is the number of clients at which the aims of Python hold.
+// pythonClients is the number of clients for which the summary gives the rate of Python's state machines.
 const pythonClients = 256
 
-// aims compares what was measured with the aims. Languages and numbers of clients that were left out have none.
-func (b *bindingsTrial) aims() (aims []aim) {
-	note := ""
-	if b.rounds < roundsForVerdict {
-		note = fmt.Sprintf("inconclusive: %d rounds only, at least %d are needed", b.rounds, roundsForVerdict)
-	}
-	share := func(language, of string, least float64) {
+// summary returns the rows of the second table. It omits the languages and client counts that were not measured.
+func (b *bindingsTrial) summary() (rows [][]string) {
+	for _, pair := range [][2]string{{"C", "Go"}, {"C++", "C"}} {
 		for _, n := range b.clients {
-			rates, others := b.rates[rateKey(language, n, paired)], b.rates[rateKey(of, n, paired)]
-			if len(rates) == 0 || len(others) == 0 {
-				continue
+			rates, others := b.rates[rateKey(pair[0], n, paired)], b.rates[rateKey(pair[1], n, paired)]
+			if len(rates) > 0 && len(others) > 0 {
+				name := fmt.Sprintf("%s / %s, clients: %d, async", pair[0], pair[1], n)
+				rows = append(rows, []string{name, fmt.Sprintf("%.3f", medianRatio(rates, others))})
 			}
-			ratio := medianRatio(rates, others)
-			aims = append(aims, aim{
-				what: fmt.Sprintf("%s / %s, clients: %d, async", language, of, n), got: fmt.Sprintf("%.3f", ratio),
-				want: fmt.Sprintf("at least %.2f", least), met: ratio >= least, note: note,
-			})
 		}
 	}
-	python := func(what, way string, perProposal, least float64) {
-		if rates := b.rates[rateKey("Python", pythonClients, way)]; len(rates) > 0 {
-			rate := perProposal * median(rates)
-			aims = append(aims, aim{
-				what: fmt.Sprintf("Python, %s, clients: %d, %s", what, pythonClients, way), got: count(rate),
-				want: "at least " + count(least), met: rate >= least, note: note,
-			})
-		}
+	if rates := b.rates[rateKey("Python", pythonClients, outside)]; len(rates) > 0 {
+		name := fmt.Sprintf("Python, commands executed/s in one process (3 state machines), clients: %d, %s", pythonClients, outside)
+		rows = append(rows, []string{name, count(3 * median(rates))})
 	}
-	share("C", "Go", 0.9)
-	share("C++", "C", 0.95)
-	python("commands executed/s in one process (3 state machines)", outside, 3, 100_000)
-	python("proposals/s", asyncio, 1, 50_000)
-	return aims
+	return rows
 }
 
 func (b *bindingsTrial) end() (err error) {

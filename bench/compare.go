@@ -7,14 +7,10 @@ import (
 	"strings"
 )
 
-// row is what each system reached in one respect, and what is aimed at: the value of oarlock divided by another one. A
-// missing aim is zero.
+// row holds one metric for each system.
 type row struct {
-	Name     string
-	Values   map[string]float64
-	PeerAim  float64 // with the default log, to the best peer
-	RulerAim float64 // with the default log, to the limit
-	OtherAim float64 // with the other log, to the best peer
+	Name   string
+	Values map[string]float64
 }
 
 // comparison is a table with a column for each system.
@@ -38,8 +34,8 @@ func (c comparison) best(r row) (best float64) {
 	return best
 }
 
-// lay returns the cells of the table, and the aims that are judged in it.
-func (c comparison) lay() (columns []string, cells [][]string, aims []aim) {
+// lay returns the header and the cells of the table.
+func (c comparison) lay() (columns []string, cells [][]string) {
 	columns = []string{c.what}
 	for _, k := range c.systems {
 		columns = append(columns, k.title)
@@ -58,13 +54,11 @@ func (c comparison) lay() (columns []string, cells [][]string, aims []aim) {
 			line = append(line, cell)
 		}
 		for _, t := range ratios {
-			cell, judged := t.cell(c, r)
-			line = append(line, cell)
-			aims = append(aims, judged...)
+			line = append(line, t.cell(r))
 		}
 		cells = append(cells, line)
 	}
-	return columns, cells, aims
+	return columns, cells
 }
 
 // against is a column with a ratio: a system of ours to something.
@@ -72,68 +66,46 @@ type against struct {
 	title  string
 	system string
 	of     func(row) float64
-	aim    func(row) float64
 }
 
 func (c comparison) has(f func(kind) bool) bool { return slices.ContainsFunc(c.systems, f) }
 
 func (c comparison) ratios() (all []against) {
-	toPeer, other := func(r row) float64 { return r.PeerAim }, func(r row) float64 { return r.OtherAim }
 	named := func(name string) func(kind) bool { return func(k kind) bool { return k.name == name } }
 	peers := c.has(func(k kind) bool { return k.role == peer })
 	if peers && c.has(named(defaultLog)) {
-		all = append(all, against{kindOf(defaultLog).log() + " ÷ best peer", defaultLog, c.best, toPeer})
+		all = append(all, against{kindOf(defaultLog).log() + " ÷ best peer", defaultLog, c.best})
 	}
 	if peers && c.has(named(otherLog)) {
-		all = append(all, against{kindOf(otherLog).log() + " ÷ best peer", otherLog, c.best, other})
+		all = append(all, against{kindOf(otherLog).log() + " ÷ best peer", otherLog, c.best})
 	}
 	if c.ruled && c.has(named("limit")) && c.has(named(defaultLog)) {
 		all = append(all, against{
 			kindOf(defaultLog).log() + " ÷ limit", defaultLog,
-			func(r row) float64 { return r.Values["limit"] }, func(r row) float64 { return r.RulerAim },
+			func(r row) float64 { return r.Values["limit"] },
 		})
 	}
 	return all
 }
 
-// cell is the ratio with its aim, and says when that is missed.
-func (t against) cell(c comparison, r row) (string, []aim) {
-	mine, other, want := r.Values[t.system], t.of(r), t.aim(r)
-	if mine == 0 || other == 0 {
-		return "–", nil
+// cell formats the ratio, or a dash if either value was not measured.
+func (t against) cell(r row) string {
+	value, reference := r.Values[t.system], t.of(r)
+	if value == 0 || reference == 0 {
+		return "–"
 	}
-	ratio := mine / other
-	got := fmt.Sprintf("%.2f", ratio)
-	if want == 0 {
-		return got, nil
-	}
-	a := aim{what: c.what + ", " + r.Name + ": " + t.title, got: got}
-	a.want, a.met = fmt.Sprintf("at least %.2g", want), ratio >= want
-	if c.less {
-		a.want, a.met = fmt.Sprintf("at most %.2g", want), ratio <= want
-	}
-	cell := fmt.Sprintf("%s (%s %.2g)", got, c.aimSign(), want)
-	if !a.met {
-		cell = fmt.Sprintf("**%s missed** (%s %.2g)", got, c.aimSign(), want)
-	}
-	return cell, []aim{a}
+	return fmt.Sprintf("%.2f", value/reference)
 }
 
 // compared writes comparisons for a terminal and for a page.
 func compared(all ...comparison) (r report) {
-	r.aimsInTables = true
+
 	for _, c := range all {
-		columns, cells, aims := c.lay()
-		r.text += strings.ReplaceAll(textTable(columns, cells, 1), "**", "") + "\n"
+		columns, cells := c.lay()
+		r.text += textTable(columns, cells, 1) + "\n"
 		r.markdown += markdownTable(columns, cells, 1) + "\n"
-		r.aims = append(r.aims, aims...)
 	}
 	return r
-}
-
-// howToRead explains the ratios of a page.
-func howToRead() string {
-	return fmt.Sprintf("The aim for each ratio is in parentheses. `%s` is the default log for new stores.", strings.TrimPrefix(defaultLog, "oarlock-"))
 }
 
 func (k kind) log() string { return strings.TrimPrefix(k.name, "oarlock-") }
@@ -156,12 +128,4 @@ func versions(systems []kind) string {
 		return ""
 	}
 	return "Versions: " + strings.Join(all, ", ") + "."
-}
-
-// aimSign says whether an aim is a minimum or a maximum.
-func (c comparison) aimSign() string {
-	if c.less {
-		return "aim ≤"
-	}
-	return "aim ≥"
 }

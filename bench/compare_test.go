@@ -8,34 +8,30 @@ import (
 	"testing"
 )
 
-// judged compares ours with two peers, of which the second has twice as much.
-func judged(t *testing.T, less bool, ours, limit float64) (string, []aim) {
+// comparisonTable returns the table that compares oarlock with a baseline of 1000 and with peers of 100 and 200.
+func comparisonTable(t *testing.T, lowerIsBetter bool, value float64) string {
 	t.Helper()
 	systems, err := chosenKinds([]string{"limit", defaultLog, "etcd-raft", "dragonboat"})
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := comparison{what: "x", systems: systems, less: less, ruled: true, show: count, rows: []row{{
-		Name: "y", Values: map[string]float64{"limit": limit, defaultLog: ours, "etcd-raft": 100, "dragonboat": 200}, PeerAim: 1.5, RulerAim: 0.5,
-	}}}
-	r := compared(c)
-	return r.markdown, r.aims
+	values := map[string]float64{"limit": 1000, defaultLog: value, "etcd-raft": 100, "dragonboat": 200}
+	return compared(comparison{
+		what: "x", systems: systems, less: lowerIsBetter, ruled: true, show: count, rows: []row{{Name: "y", Values: values}},
+	}).markdown
 }
 
-func TestOursIsJudgedBesideTheBestPeerAndTheLimit(t *testing.T) {
-	page, aims := judged(t, false, 300, 1000)
-	if len(aims) != 2 || !aims[0].met || aims[1].met || !strings.Contains(page, "| 1.50 (aim ≥ 1.5) | **0.30 missed** (aim ≥ 0.5) |") {
-		t.Errorf("%+v\n%s", aims, page)
-	}
-	page, aims = judged(t, true, 300, 1000) // of times the shortest is the best
-	if len(aims) != 2 || aims[0].met || !aims[1].met || !strings.Contains(page, "| **3.00 missed** (aim ≤ 1.5) | 0.30 (aim ≤ 0.5) |") {
-		t.Errorf("%+v\n%s", aims, page)
+func TestRatiosCompareWithTheBestPeerAndTheBaseline(t *testing.T) {
+	for lowerIsBetter, want := range map[bool]string{false: "| 1.50 | 0.30 |\n", true: "| 3.00 | 0.30 |\n"} {
+		if table := comparisonTable(t, lowerIsBetter, 300); !strings.Contains(table, want) {
+			t.Errorf("want %q in\n%s", want, table)
+		}
 	}
 }
 
-func TestMissingSystemLeavesNoRatio(t *testing.T) {
-	if page, aims := judged(t, false, 0, 1000); len(aims) != 0 || !strings.Contains(page, "| – | – |") {
-		t.Errorf("%+v\n%s", aims, page)
+func TestUnmeasuredSystemHasNoRatio(t *testing.T) {
+	if table := comparisonTable(t, false, 0); !strings.Contains(table, "| – | – |") {
+		t.Error(table)
 	}
 }
 

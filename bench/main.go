@@ -121,7 +121,6 @@ func run(args []string) error {
 }
 
 func (e *environment) run(chosen []part, runs []func(*environment) (report, error)) error {
-	var aims []aim
 	for i, p := range chosen {
 		start := time.Now()
 		e.say("\n%s: %s\n", p.name, p.about)
@@ -137,19 +136,14 @@ func (e *environment) run(chosen []part, runs []func(*environment) (report, erro
 		}
 		e.say("  took %s\n\n", time.Since(start).Round(time.Second))
 		fmt.Println(r.text)
-		writeAims(os.Stdout, r.aims)
-		fmt.Println()
-		aims = append(aims, r.aims...)
+
 		if e.markdown != "" {
 			if err := e.writePage(p.name, before, r); err != nil {
 				return err
 			}
 		}
 	}
-	if len(chosen) > 1 {
-		fmt.Println("all aims")
-		writeAims(os.Stdout, aims)
-	}
+
 	return nil
 }
 
@@ -163,9 +157,5 @@ func (e *environment) writePage(part string, on machine, r report) error {
 		}
 		text += fmt.Sprintf("![%s](%s)\n\n", c.title, file)
 	}
-	text += r.markdown
-	if !r.aimsInTables {
-		text += aimsMarkdown(r.aims)
-	}
-	return rewrite(e.markdown, part, text)
+	return rewrite(e.markdown, part, text+r.markdown)
 }

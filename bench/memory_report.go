@@ -32,18 +32,13 @@ func (t *trial) bounds() []term {
 // memtables is how many the log may have at once (pebblelog.Options).
 const memtables = 2
 
-// memoryFactor is what a garbage-collected process may take above its bounds.
-const memoryFactor = 1.5
-
 func (t *trial) report(s seen) report {
 	columns := []string{"leader's queue", "limit", "sampled peak", "peak recorded by the queue", "refusals", "peak versus limit"}
 	var rows [][]string
-	over := 0
 	for _, q := range s.Queues {
 		verdict := "within"
 		if max(q.Sampled, q.Counted) > q.Max {
 			verdict = "ABOVE"
-			over++
 		}
 		rows = append(rows, []string{q.Name, mebibytes(q.Max), mebibytes(q.Sampled), mebibytes(q.Counted), count(float64(q.Refused)), verdict})
 	}
@@ -53,33 +48,22 @@ func (t *trial) report(s seen) report {
 		sum += b.bytes
 		rest = append(rest, []string{"limit: " + b.name, mebibytes(b.bytes)})
 	}
-	allowed := int64(memoryFactor * float64(sum))
 	rest = append(rest, []string{"sum of these limits", mebibytes(sum)})
 	if t.config.Log.Kind == config.LogPebble {
 		log := int64(memtables*t.config.Log.MemtableBytes + t.config.Log.CacheBytes)
-		allowed += log
 		rest = append(rest, []string{"the log's memtables and cache", mebibytes(log)})
 	}
 	rest = append(rest,
-		[]string{"**allowed above idle**", "**" + mebibytes(allowed) + "**"},
 		[]string{"resident when idle", mebibytes(s.Idle)},
 		[]string{"peak resident", mebibytes(s.Peak)},
 		[]string{"peak live heap after a garbage collection", mebibytes(s.Live)},
 		[]string{"peak outside the Go runtime", mebibytes(s.Outside)},
 		[]string{"**used above idle**", "**" + mebibytes(s.Peak-s.Idle) + "**"})
-	used := s.Peak - s.Idle
-	note := ""
-	if s.Led < s.Samples {
-		note = fmt.Sprintf("the server was leader only %.0f %% of the time", 100*float64(s.Led)/float64(max(s.Samples, 1)))
-	}
 	var r report
-	r.aims = []aim{
-		{what: "leader's queues stay within their limits", got: fmt.Sprintf("%d of %d exceeded", over, len(s.Queues)), want: "none exceeded", met: over == 0, note: note},
-		{what: "leader's memory above its idle level", got: mebibytes(used), want: "at most " + mebibytes(allowed), met: used <= allowed, note: note},
-	}
-	story := fmt.Sprintf("The leader's status was sampled %s times. Of the 64 KiB commands, %s were answered, %s had an unknown outcome, and %s were still rejected as busy after retries.\n"+
+	story := fmt.Sprintf("The leader's status was sampled %s times; the server was leader %.0f %% of the time. Of the 64 KiB commands, %s were answered, %s had an unknown outcome, and %s were still rejected as busy after retries.\n"+
 		"The client that never reads its results sent %s queries for a 1 MiB value (disconnections: %s).",
-		count(float64(s.Samples)), count(float64(t.storm.answered.Load())), count(float64(t.storm.unknown.Load())), count(float64(t.storm.refused.Load())),
+		count(float64(s.Samples)), 100*float64(s.Led)/float64(max(s.Samples, 1)),
+		count(float64(t.storm.answered.Load())), count(float64(t.storm.unknown.Load())), count(float64(t.storm.refused.Load())),
 		count(float64(t.mute.sent.Load())), count(float64(t.mute.dropped.Load())))
 	what := []string{"the leader's memory", ""}
 	r.text = textTable(columns, rows, 1) + "\n" + textTable(what, plain(rest), 1) + "\n" + story + "\n"

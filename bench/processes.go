@@ -13,12 +13,6 @@ import (
 	"time"
 )
 
-// processesAim is the target ratio of oarlock node's throughput to etcd's, with one client and with several.
-const (
-	processesAimOne  = 2
-	processesAimMany = 4
-)
-
 // Puts and gets are of values of this size; the keys have 8 bytes, as in
 // https://etcd.io/docs/v3.6/op-guide/performance/.
 const (
@@ -233,14 +227,11 @@ func (t *processTrial) turnOf(c cluster, l load) (sample, error) {
 
 // note adds the rows of a number of clients to the tables.
 func (t *processTrial) note(n int, samples map[string][]sample, all map[string]cluster) error {
-	aim := float64(processesAimMany)
-	if n == 1 {
-		aim = processesAimOne
-	}
+
 	for _, reads := range []bool{false, true} {
 		name := what(reads) + ", " + clients(n)
-		rates := row{Name: name, Values: map[string]float64{}, PeerAim: aim, OtherAim: otherAim}
-		slow := row{Name: name, Values: map[string]float64{}, PeerAim: latencyAim}
+		rates := row{Name: name, Values: map[string]float64{}}
+		slow := row{Name: name, Values: map[string]float64{}}
 		for _, k := range servers {
 			o := outcome{Samples: map[string][]sample{k.name: samples[k.name+what(reads)]}}
 			rates.Values[k.name], slow.Values[k.name] = o.rate(k.name), o.latency(k.name).Seconds()
@@ -248,7 +239,7 @@ func (t *processTrial) note(n int, samples map[string][]sample, all map[string]c
 		t.add(ratesTable, rates)
 		t.add(latencyTable, slow)
 	}
-	memory := row{Name: clients(n), Values: map[string]float64{}, PeerAim: memoryAim}
+	memory := row{Name: clients(n), Values: map[string]float64{}}
 	for name, c := range all {
 		for _, id := range c.processes() {
 			peak, err := memoryOf(strconv.Itoa(id), "VmHWM:")
@@ -267,7 +258,7 @@ func (t *processTrial) report() report {
 	r := compared(rates,
 		comparison{what: latencyTable, systems: servers, less: true, show: milli, rows: t.table(latencyTable)},
 		comparison{what: memoryTable, systems: servers, less: true, show: wholeMebibytes, rows: t.table(memoryTable)})
-	r.markdown = fmt.Sprintf("Medians of %d runs of %s. %s %s\n\n", t.rounds, seconds(t.turn), versions(servers), howToRead()) + r.markdown
+	r.markdown = fmt.Sprintf("Medians of %d runs of %s. %s\n\n", t.rounds, seconds(t.turn), versions(servers)) + r.markdown
 	c := chart{name: "servers", title: "Server throughput relative to etcd (etcd = 1)", unit: 1, unitIs: "etcd"}
 	for _, k := range servers {
 		c.series = append(c.series, k.title)

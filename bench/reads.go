@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -19,9 +18,6 @@ import (
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
-
-// spreadAim is how many times what the leader answers alone three servers should answer, each on a core of its own.
-const spreadAim = 1.5
 
 // readsAge is the age of bounded reads.
 const readsAge = 100 * time.Millisecond
@@ -209,7 +205,6 @@ func readOnce(ctx context.Context, c *client.Client, query []byte, consistency c
 func (t *readTrial) report() report {
 	columns := []string{"callers", "reads from", "reads/s", "÷ leader, linearizable", "slowest", "fastest"}
 	var rows [][]string
-	var aims []aim
 	for _, n := range t.callers {
 		base := median(t.rates[readRateKey(readWays[0], n)])
 		for _, way := range readWays {
@@ -217,27 +212,11 @@ func (t *readTrial) report() report {
 			rate := median(rates)
 			rows = append(rows, []string{fmt.Sprint(n), way.name, count(rate), fmt.Sprintf("%.2f", rate/base), count(slices.Min(rates)), count(slices.Max(rates))})
 		}
-		if n >= 64 { // fewer callers do not load three servers
-			aims = append(aims, t.aim(n, median(t.rates[readRateKey(readWays[1], n)])/base))
-		}
+
 	}
 	what := fmt.Sprintf("Each run lasts %s. Figures are medians of %d runs; *slowest* and *fastest* are individual runs. A caller is a goroutine that sends one read at a time. The callers share %d clients.\n\n",
 		t.turn, t.rounds, readClients)
-	return report{text: textTable(columns, rows, 2), markdown: what + markdownTable(columns, rows, 2), aims: aims}
-}
-
-func (t *readTrial) aim(callers int, ratio float64) aim {
-	a := aim{
-		what: fmt.Sprintf("linearizable reads, %d callers: three servers / the leader alone", callers), got: fmt.Sprintf("%.2f", ratio),
-		want: fmt.Sprintf("at least %.1f if each server has its own core", spreadAim), met: ratio >= spreadAim,
-	}
-	if cores := runtime.NumCPU(); cores < 4 {
-		a.note = fmt.Sprintf("three servers and the clients share %d cores", cores)
-	}
-	if t.rounds < roundsForVerdict {
-		a.note = fmt.Sprintf("inconclusive: %d rounds only, at least %d are needed", t.rounds, roundsForVerdict)
-	}
-	return a
+	return report{text: textTable(columns, rows, 2), markdown: what + markdownTable(columns, rows, 2)}
 }
 
 func (t *readTrial) end() (err error) {

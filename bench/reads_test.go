@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestReadsAreJudgedByWhatThreeServersAnswerBesideTheLeader(t *testing.T) {
+func TestReadRatesAreRelativeToLinearizableReadsFromTheLeader(t *testing.T) {
 	trial := &readTrial{rounds: roundsForVerdict, callers: []int{1, 256}, rates: map[string][]float64{}}
 	for _, n := range trial.callers {
 		for i, way := range readWays {
@@ -13,15 +13,11 @@ func TestReadsAreJudgedByWhatThreeServersAnswerBesideTheLeader(t *testing.T) {
 		}
 	}
 	r := trial.report()
-	if len(r.aims) != 1 || !r.aims[0].met || r.aims[0].got != "1.60" {
-		t.Fatalf("%+v", r.aims)
+	if want := "| 256 | " + readWays[1].name + " | 160 | 1.60 | 100 | 1,000 |"; !strings.Contains(r.markdown, want) {
+		t.Fatalf("want %q in\n%s", want, r.markdown)
 	}
 	if rows := strings.Count(r.text, "\n"); rows != 1+2*len(readWays) {
 		t.Fatalf("%d lines: %s", rows, r.text)
 	}
-	trial.rates[readRateKey(readWays[1], 256)] = []float64{149}
-	trial.rounds = 2
-	if a := trial.report().aims[0]; a.met || !strings.Contains(a.note, "2 rounds only") {
-		t.Fatalf("%+v", a)
-	}
+
 }

@@ -72,12 +72,6 @@ func recovery(s recoverable, o order) (answer, error) {
 // patience.
 const sameElection = 300 * time.Millisecond
 
-// What oarlock is meant to need at most of the best peer's time.
-const (
-	reopenAim   = 0.2
-	snapshotAim = 0.6
-)
-
 // recoveries is this part: how long a cluster takes to start again, and a new member to get the state.
 func recoveries(f *flag.FlagSet) func(*environment) (report, error) {
 	entries := f.Int("entries", 1_000_000, "number of 128-byte commands to replay at the restart (0 skips this measurement)")
@@ -152,7 +146,7 @@ func (t *recoveryTrial) run() (_ report, err error) {
 // reopen fills a log, which is kept whole, and starts the members on it again and again, until one has applied all of
 // it and another command.
 func (t *recoveryTrial) reopen() (row, error) {
-	r := row{Name: fmt.Sprintf("restart with %s entries of 128 bytes", count(float64(t.entries))), PeerAim: reopenAim}
+	r := row{Name: fmt.Sprintf("restart with %s entries of 128 bytes", count(float64(t.entries)))}
 	r.Values = make(map[string]float64)
 	options := rivals.Options{KeepLog: true, Election: sameElection}
 	took := map[string][]time.Duration{}
@@ -200,7 +194,7 @@ func (t *recoveryTrial) with(k kind, a assignment, do func(*worker, answer) erro
 
 // send measures how long a new member takes to get a snapshot, from its start on.
 func (t *recoveryTrial) send() (row, error) {
-	r := row{Name: fmt.Sprintf("a new member gets a snapshot of %d MiB", t.state>>20), PeerAim: snapshotAim}
+	r := row{Name: fmt.Sprintf("a new member gets a snapshot of %d MiB", t.state>>20)}
 	r.Values = make(map[string]float64)
 	took := map[string][]time.Duration{}
 	for round := range t.rounds {
@@ -235,6 +229,6 @@ func (t *recoveryTrial) report(rows []row) report {
 	show := func(v float64) string { return milliseconds(time.Duration(v * 1e9)) }
 	c := comparison{what: "time", systems: t.systems, less: true, show: show, rows: rows}
 	r := compared(c)
-	r.markdown = fmt.Sprintf("Medians of %d runs. %s %s\n\n", t.rounds, versions(t.systems), howToRead()) + r.markdown
+	r.markdown = fmt.Sprintf("Medians of %d runs. %s\n\n", t.rounds, versions(t.systems)) + r.markdown
 	return r
 }

@@ -2,11 +2,9 @@ package main
 
 import (
 	"fmt"
-	"io"
 	"os"
 	"runtime"
 	"strings"
-	"text/tabwriter"
 	"time"
 	"unicode/utf8"
 
@@ -17,51 +15,9 @@ import (
 type report struct {
 	text     string // for a terminal
 	markdown string // for a page
-	aims     []aim
-	// aimsInTables says that the tables hold the aims already, so that the page needs no list of them.
-	aimsInTables bool
-	charts       []chart
-	on           string // where and when it was measured, if that was not in this run
-}
 
-// aim is a number that oarlock is meant to reach, and the one that was measured. A missed one is no failure of the
-// command: machines differ and noise is large. It is a line that nobody overlooks.
-type aim struct {
-	what string
-	got  string
-	want string
-	met  bool
-	note string // what speaks against believing it
-}
-
-func (a aim) verdict() string {
-	if a.met {
-		return "PASS"
-	}
-	return "SHORT OF THE AIM"
-}
-
-func writeAims(w io.Writer, aims []aim) {
-	t := tabwriter.NewWriter(w, 0, 0, 2, ' ', 0)
-	for _, a := range aims {
-		fmt.Fprintf(t, "  %s\t%s\t%s\taim: %s\t%s\n", a.verdict(), a.what, a.got, a.want, a.note)
-	}
-	t.Flush() //nolint:errcheck // a terminal that is gone
-}
-
-func aimsMarkdown(aims []aim) string {
-	if len(aims) == 0 {
-		return ""
-	}
-	var rows [][]string
-	for _, a := range aims {
-		verdict := "**" + strings.ToLower(a.verdict()) + "**"
-		if a.note != "" {
-			verdict += ", " + a.note
-		}
-		rows = append(rows, []string{a.what, a.got, a.want, verdict})
-	}
-	return "\n" + markdownTable([]string{"metric", "measured", "aim", ""}, rows, 1)
+	charts []chart
+	on     string // where and when it was measured, if that was not in this run
 }
 
 // textTable lays out a table for a terminal: the first left columns are words, the others numbers.

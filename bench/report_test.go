@@ -24,32 +24,18 @@ func TestOnlyWhatStandsBetweenTheMarksIsReplaced(t *testing.T) {
 	}
 }
 
-func TestMissedAimIsALineThatSaysSo(t *testing.T) {
-	var b strings.Builder
-	writeAims(&b, []aim{{what: "speed", got: "3", want: "4"}, {what: "size", got: "3", want: "2", met: true}})
-	lines := strings.Split(b.String(), "\n")
-	if !strings.Contains(lines[0], "SHORT OF THE AIM") || !strings.Contains(lines[1], "PASS") || strings.Contains(lines[1], "SHORT") {
-		t.Fatal(b.String())
-	}
-}
-
-func TestQueueAboveItsBoundAndMemoryAboveTheSumAreFound(t *testing.T) {
-	judged := func(change func(*seen)) []aim {
+func TestMemoryReportShowsExceededLimitsAndLostLeadership(t *testing.T) {
+	for want, change := range map[string]func(*seen){
+		"| within |":                             func(*seen) {},
+		"| ABOVE |":                              func(s *seen) { s.Queues[0].Counted = 101 },
+		"| **used above idle** | **50.0 MiB** |": func(s *seen) { s.Peak = 100 << 20 },
+		"was leader 33 % of the time":            func(s *seen) { s.Led = 3 },
+	} {
 		s := seen{Led: 9, Samples: 9, Idle: 50 << 20, Peak: 60 << 20, Queues: []queueSeen{{Name: "inbox", Max: 100, Sampled: 90, Counted: 100}}}
 		change(&s)
 		tr := trial{config: config.Default(), storm: &storm{}, mute: &mute{}}
-		return tr.report(s).aims
-	}
-	if a := judged(func(*seen) {}); !a[0].met || !a[1].met {
-		t.Errorf("%+v", a)
-	}
-	if a := judged(func(s *seen) { s.Queues[0].Counted = 101 }); a[0].met || !a[1].met {
-		t.Errorf("%+v", a)
-	}
-	if a := judged(func(s *seen) { s.Peak = 4 << 30 }); !a[0].met || a[1].met {
-		t.Errorf("%+v", a)
-	}
-	if a := judged(func(s *seen) { s.Led = 1 }); a[0].note == "" {
-		t.Errorf("%+v", a)
+		if page := tr.report(s).markdown; !strings.Contains(page, want) {
+			t.Errorf("want %q in\n%s", want, page)
+		}
 	}
 }

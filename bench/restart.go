@@ -13,9 +13,6 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// restartAim is how soon a cluster must answer after its processes were started.
-const restartAim = 2 * time.Second
-
 // replayRounds is how often at most a full replay is timed.
 const replayRounds = 3
 
@@ -75,7 +72,7 @@ func (e *environment) restartAll(all []history, rounds int, oarlock string) (_ r
 	for i, h := range all {
 		starts := rounds
 		if h.behind < 0 {
-			starts = min(rounds, replayRounds) // it is reported; nothing is aimed at
+			starts = min(rounds, replayRounds) // A full replay is slow.
 		}
 		r, err := e.restartOne(h, starts, oarlock, filepath.Join(dir, fmt.Sprint(i)))
 		if err != nil {
@@ -153,12 +150,7 @@ func restartReport(all []restarted) report {
 			fmt.Sprintf("%s entries of %d bytes in %s", count(float64(one.h.entries)), one.h.bytes, one.h), milliseconds(median(one.took)),
 			milliseconds(slices.Min(one.took)), milliseconds(slices.Max(one.took)), mebibytes(one.found.bytesRead), mebibytes(median(one.read)),
 		})
-		if one.h.behind < 0 {
-			continue
-		}
-		r.aims = append(r.aims, aim{
-			what: "restart, " + one.h.String(), got: milliseconds(median(one.took)), want: "under " + milliseconds(restartAim), met: median(one.took) < restartAim,
-		})
+
 	}
 	r.text = textTable(columns, rows, 1)
 	r.markdown = fmt.Sprintf("Medians of %d starts (%d for a full replay), each from a fresh copy of the same stores; %s keys. *Log blocks read* comes from\n"+

@@ -72,12 +72,10 @@ func clients(n int) string {
 // throughputReport makes three tables of all loads: operations a second, 99th percentiles of writes, and memory.
 func throughputReport(outcomes []outcome) report {
 	place := func(o outcome) int {
-		for i, r := range throughputRows {
-			if r.load == o.Load {
-				return i
-			}
+		if i := slices.Index(defaultLoads, o.Load); i >= 0 {
+			return i
 		}
-		return len(throughputRows)
+		return len(defaultLoads)
 	}
 	slices.SortStableFunc(outcomes, func(a, b outcome) int { return cmp.Compare(place(a), place(b)) })
 	systems, fewest, most := measured(outcomes)
@@ -86,22 +84,20 @@ func throughputReport(outcomes []outcome) report {
 	memory := comparison{what: "peak process memory", systems: systems, less: true, show: wholeMebibytes}
 	var fsyncs []time.Duration
 	for i, o := range outcomes {
-		speed := row{Name: o.Load.words(), Values: o.of(o.rate), OtherAim: otherAim}
-		if at := place(o); at < len(throughputRows) {
-			speed.PeerAim, speed.RulerAim = throughputRows[at].peer, throughputRows[at].rule
-		}
+		speed := row{Name: o.Load.words(), Values: o.of(o.rate)}
+
 		rates.rows = append(rates.rows, speed)
 		if !o.Load.Reads {
 			slow := o.of(func(name string) float64 { return o.latency(name).Seconds() })
-			latency.rows = append(latency.rows, row{Name: o.Load.words(), Values: slow, PeerAim: latencyAim})
+			latency.rows = append(latency.rows, row{Name: o.Load.words(), Values: slow})
 		}
-		memory.rows = append(memory.rows, row{Name: o.Load.words(), Values: o.of(o.memory), PeerAim: memoryAim})
+		memory.rows = append(memory.rows, row{Name: o.Load.words(), Values: o.of(o.memory)})
 		fsyncs = append(fsyncs, outcomes[i].Fsync)
 	}
 	r := compared(rates, latency, memory)
 	r.text = textTable(columns, details(outcomes), 2) + "\n" + r.text
-	r.markdown = fmt.Sprintf("Medians of %s runs of %s; fdatasync took %s during the measurement. %s %s\n\n", span(fewest, most),
-		seconds(outcomes[0].Turn), micros(median(fsyncs)), versions(systems), howToRead()) + r.markdown
+	r.markdown = fmt.Sprintf("Medians of %s runs of %s; fdatasync took %s during the measurement. %s\n\n", span(fewest, most),
+		seconds(outcomes[0].Turn), micros(median(fsyncs)), versions(systems)) + r.markdown
 	r.charts = []chart{throughputChart(systems, rates)}
 	return r
 }

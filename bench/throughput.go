@@ -12,28 +12,17 @@ import (
 	"time"
 )
 
-// throughputRows are the loads that are measured, with what oarlock is meant to reach of the best peer and of the
-// limit.
-var throughputRows = []struct {
-	load       load
-	peer, rule float64
-}{
-	{load{Bytes: 128, Clients: 1}, 1, 0.85},
-	{load{Bytes: 128, Clients: 16}, 1.2, 0.85},
-	{load{Bytes: 128, Clients: 256}, 1.8, 0.75},
-	{load{Bytes: 128, Clients: 2048}, 1.8, 0.75},
-	{load{Bytes: 1024, Clients: 256}, 1.6, 0.85},
-	{load{Bytes: 16384, Clients: 256}, 1.3, 0.7},
-	{load{Reads: true, Clients: 1}, 1, 0.85},
-	{load{Reads: true, Clients: 256}, 2, 0.85},
+// defaultLoads are the loads that are measured unless flags select others, in the order of the tables.
+var defaultLoads = []load{
+	{Bytes: 128, Clients: 1},
+	{Bytes: 128, Clients: 16},
+	{Bytes: 128, Clients: 256},
+	{Bytes: 128, Clients: 2048},
+	{Bytes: 1024, Clients: 256},
+	{Bytes: 16384, Clients: 256},
+	{Reads: true, Clients: 1},
+	{Reads: true, Clients: 256},
 }
-
-// What oarlock is meant to need at most of the best peer's, in every row.
-const (
-	latencyAim = 1.0
-	memoryAim  = 1.5
-	otherAim   = 1.0 // of the other log, in operations a second
-)
 
 // roundsForVerdict is how many rounds make a median that says something on a machine with noise.
 const roundsForVerdict = 5
@@ -41,11 +30,11 @@ const roundsForVerdict = 5
 // throughput measures operations a second of all systems, in turns.
 func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 	var allWrites, allReads []string
-	for _, r := range throughputRows {
-		if r.load.Reads {
-			allReads = append(allReads, fmt.Sprint(r.load.Clients))
+	for _, l := range defaultLoads {
+		if l.Reads {
+			allReads = append(allReads, fmt.Sprint(l.Clients))
 		} else {
-			allWrites = append(allWrites, fmt.Sprintf("%dx%d", r.load.Bytes, r.load.Clients))
+			allWrites = append(allWrites, fmt.Sprintf("%dx%d", l.Bytes, l.Clients))
 		}
 	}
 	rounds := f.Int("rounds", roundsForVerdict, "number of runs per system")
