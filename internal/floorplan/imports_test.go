@@ -83,7 +83,7 @@ var plan = []room{
 	{path: "capi/...", floor: 6, may: []string{"..."}},
 	{path: "cmd/...", floor: 6, may: []string{"..."}},
 	{path: "examples/...", floor: 6, may: []string{
-		".",
+		".", "backup", "examples/internal/...",
 		"raft", "statemachine/...", "persistentlog/...", "transport/...", "server", "server/servertest", "client", "sim", "config",
 	}},
 	{path: "internal/compat", floor: 6},
