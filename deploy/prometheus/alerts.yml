@@ -53,7 +53,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "The leader has not heard from server {{ $labels.follower }}."
+          summary: "The leader has had no response from server {{ $labels.follower }}."
       - alert: OarlockFollowerBehind
         expr: min_over_time(oarlock_follower_lag_entries[5m]) > 10000
         for: 5m

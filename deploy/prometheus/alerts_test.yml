@@ -94,7 +94,7 @@ tests:
         alertname: OarlockFollowerSilent
         exp_alerts:
           - exp_labels: {follower: "3", server: "1", severity: "warning"}
-            exp_annotations: {summary: "The leader has not heard from server 3."}
+            exp_annotations: {summary: "The leader has had no response from server 3."}
   - name: OarlockFollowerBehind
     interval: 1m
     input_series:
