@@ -11,25 +11,29 @@ import (
 )
 
 // parityPackages are what an application in Go is written against.
-var parityPackages = []string{"server", "client", "config", "statemachine", "server/servertest", "statemachine/smtest"}
+var parityPackages = []string{".", "server", "client", "config", "statemachine", "server/servertest", "statemachine/smtest"}
 
 // exportedNames returns what a file offers: "server.Open", "server.Server.Propose".
 func exportedNames(s *source) []string {
 	var names []string
+	pkg := s.pkg
+	if pkg == "." {
+		pkg = "oarlock"
+	}
 	for _, decl := range s.file.Decls {
 		switch d := decl.(type) {
 		case *ast.FuncDecl:
 			if !d.Name.IsExported() || d.Recv != nil && !receiverExported(d.Recv) {
 				continue
 			}
-			name := s.pkg + "."
+			name := pkg + "."
 			if d.Recv != nil {
 				name += receiverName(d.Recv) + "."
 			}
 			names = append(names, name+d.Name.Name)
 		case *ast.GenDecl:
 			for _, spec := range d.Specs {
-				names = append(names, specNames(s.pkg, spec)...)
+				names = append(names, specNames(pkg, spec)...)
 			}
 		}
 	}
@@ -40,6 +44,9 @@ func receiverName(recv *ast.FieldList) string {
 	t := recv.List[0].Type
 	if star, ok := t.(*ast.StarExpr); ok {
 		t = star.X
+	}
+	if generic, ok := t.(*ast.IndexListExpr); ok {
+		t = generic.X
 	}
 	if name, ok := t.(*ast.Ident); ok {
 		return name.Name

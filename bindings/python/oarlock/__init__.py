@@ -1,4 +1,4 @@
-"""A replicated log for applications. Write a StateMachine, then run it in a Server on each host."""
+"""A replicated log for applications. Write a StateMachine, then run it in a Node on each host."""
 
 import logging
 
@@ -6,7 +6,7 @@ from . import collections
 from ._backup import BackupInfo, restore
 from ._calls import CallFuture, OrderFuture
 from ._client import Client
-from ._config import Config, format, format_joining
+from ._config import TLS, Config, NodeOptions, format, format_joining
 from ._consistency import Consistency
 from ._debug import Counts, debug_counts, runtime_configure, version
 from ._errors import (
@@ -37,6 +37,7 @@ from ._errors import (
     Interrupted,
     InUse,
     IOFailure,
+    MemberExists,
     NoGroup,
     NoLeader,
     NotFormatted,
@@ -69,9 +70,10 @@ from ._errors import (
 from ._events import Event, Events
 from ._machine import CommandError, Durable, Entry, StateMachine
 from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember
+from ._node import Node
+from ._proxy import connect, node_of, serve
 from ._replicated import Replica, cluster_time, command, query, replicated
-from ._server import GroupInfo, Server
-from ._proxy import connect, serve
+from ._server import GroupInfo, Leadership, Server
 from ._session import Session
 from ._status import EventKind, Level, ReadFrom, Role, Status
 from ._version import VERSION as __version__
@@ -80,16 +82,17 @@ from ._version import VERSION as __version__
 logging.getLogger("oarlock").addHandler(logging.NullHandler())
 
 __all__ = [
-    "AbiError", "AddressError", "AlreadyFormatted", "AnswerTooLarge", "BackupInfo", "Behind", "Busy", "CallFuture", "Cancelled", "Change",
-    "ChangeError", "ChangeGivenUp", "ChangeImpossible", "ChangeKind", "ChangeMoved", "ChangeOpen", "ChangeUnsafe", "Client",
-    "Closed", "CommandError", "Config", "ConfigError", "Consistency", "Counts", "Damaged", "Denied",
-    "DiskFull", "Durable", "Entry", "Error",
-    "Event", "EventKind", "Events", "Exists", "Fenced", "ForkedError", "GroupInfo", "IOFailure", "InUse", "Incompatible",
-    "InternalError", "Interrupted", "Level", "Member", "Membership", "MembershipPlan", "NoGroup", "NoLeader", "NotFormatted",
-    "NotFound", "NotLeader", "NotReady", "NotSent", "NotSentTimeout", "OrderFuture", "OutOfMemory", "Pending", "PlanMember",
-    "ProposalTimeout", "QueryError", "ReadFrom", "Refused", "Replica", "ResultTooLarge", "Role", "Server", "Session", "SessionError",
-    "SnapshotError", "StateMachine", "StateMachineError", "Status", "StorageError", "TimeoutError", "TooLarge", "TransferError",
-    "TransferFailed", "TransferOpen", "TransferTarget", "UnknownOutcome", "Unsupported", "UsageError", "WouldDeadlock",
-    "__version__", "cluster_time", "command", "connect", "debug_counts", "format", "format_joining", "query", "replicated", "restore",
+    "AbiError", "AddressError", "AlreadyFormatted", "AnswerTooLarge", "BackupInfo", "Behind", "Busy", "CallFuture",
+    "Cancelled", "Change", "ChangeError", "ChangeGivenUp", "ChangeImpossible", "ChangeKind", "ChangeMoved",
+    "ChangeOpen", "ChangeUnsafe", "Client", "Closed", "CommandError", "Config", "ConfigError", "Consistency", "Counts",
+    "Damaged", "Denied", "DiskFull", "Durable", "Entry", "Error", "Event", "EventKind", "Events", "Exists", "Fenced",
+    "ForkedError", "GroupInfo", "IOFailure", "InUse", "Incompatible", "InternalError", "Interrupted", "Leadership",
+    "Level", "Member", "MemberExists", "Membership", "MembershipPlan", "NoGroup", "NoLeader", "Node", "NodeOptions",
+    "NotFormatted", "NotFound", "NotLeader", "NotReady", "NotSent", "NotSentTimeout", "OrderFuture", "OutOfMemory",
+    "Pending", "PlanMember", "ProposalTimeout", "QueryError", "ReadFrom", "Refused", "Replica", "ResultTooLarge",
+    "Role", "Server", "Session", "SessionError", "SnapshotError", "StateMachine", "StateMachineError", "Status",
+    "StorageError", "TLS", "TimeoutError", "TooLarge", "TransferError", "TransferFailed", "TransferOpen",
+    "TransferTarget", "UnknownOutcome", "Unsupported", "UsageError", "WouldDeadlock", "__version__", "cluster_time",
+    "command", "connect", "debug_counts", "format", "format_joining", "node_of", "query", "replicated", "restore",
     "runtime_configure", "serve", "version",
 ]  # fmt: skip

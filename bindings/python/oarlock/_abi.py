@@ -12,18 +12,19 @@ from ctypes import byref as byref
 from ctypes import string_at as string_at
 from typing import Any, Optional
 
-from . import _abi_backup, _abi_admin, _abi_testing
-from ._abi_types import BYTES_OUT, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, HANDLE, SizedStruct, struct_fields
+from . import _abi_admin, _abi_backup, _abi_node, _abi_testing
+from ._abi_types import BYTES_OUT, HANDLE, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, SizedStruct, struct_fields
 from ._abi_types import RECORD as RECORD
 from ._abi_types import ClientOptions as ClientOptions
 from ._abi_types import RecordStruct as RecordStruct
+from ._abi_types import ServerOptions as ServerOptions
 from ._abi_types import checked_text as checked_text
 from ._abi_types import checked_int as checked_int
 from ._errors import AbiError, Error, Failure, error_from_failure
 from ._status import Status
 
 ABI_MAJOR = 1
-ABI_MINOR = 2
+ABI_MINOR = 3
 FOREVER = -1
 SERVER_PULL = 1
 CLIENT_SESSIONLESS = 1
@@ -85,14 +86,6 @@ class EntryStruct(ctypes.Structure):
 
 # ENTRY has the layout of EntryStruct. Its iter_unpack reads an array of entries much faster than ctypes does.
 ENTRY = struct.Struct("=QQqQQQ")
-
-
-class ServerOptions(SizedStruct):
-    _fields_ = struct_fields(
-        "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
-        "log pointer, log_user_data pointer, log_destroy pointer, log_levels text, program u64, "
-        "result_bytes_max u64, application text, application_version text"
-    )
 
 
 class GroupInfoStruct(SizedStruct):
@@ -226,6 +219,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_events_free": (c_int32, (HANDLE,)),
     **_abi_backup.FUNCTIONS,
     **_abi_admin.FUNCTIONS,
+    **_abi_node.FUNCTIONS,
     **_abi_testing.FUNCTIONS,
 }
 
@@ -351,6 +345,11 @@ def take_text(pointer: Any) -> str:
         return _decode_text(string_at(pointer.value)) if pointer.value else ""
     finally:
         library().free(pointer)
+
+
+def new_uint64() -> Any:
+    """Returns a uint64_t for use as an output argument."""
+    return c_uint64()
 
 
 def call_for_number(function: Any, *arguments: Any) -> int:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from ctypes import POINTER, byref, c_char_p, c_int32, c_int64, c_size_t, c_ubyte, c_uint32, c_uint64, c_void_p, cast
 from typing import Any, Optional
 
-from ._abi_types import BYTES_OUT, HANDLE_OUT, LENGTH_OUT, HANDLE, SizedStruct, struct_fields
+from ._abi_types import BYTES_OUT, HANDLE, HANDLE_OUT, LENGTH_OUT, SizedStruct, struct_fields
 
 ORDER_CHANGE = 1
 ORDER_PLAN = 2
@@ -15,7 +15,7 @@ ORDER_TRANSFER = 4
 ORDER_STEP_DOWN = 5
 ORDER_FORCED = 1
 ORDER_CANCEL = 2
-FROM_BIRTH = 1
+FROM_BOOTSTRAP = 1
 MEMBERSHIP_CHANGING = 1
 MEMBERSHIP_JOINT = 2
 MEMBER_VOTER = 1
@@ -27,7 +27,7 @@ PLAN_VOTES = 1
 PLAN_LEARNS = 2
 PLAN_WILL_VOTE = 4
 PLAN_WILL_LEARN = 8
-PLAN_HEARD = 16
+PLAN_REACHABLE = 16
 
 ID = c_ubyte * 16
 

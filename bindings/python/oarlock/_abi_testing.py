@@ -6,7 +6,7 @@ from collections.abc import Callable
 from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p, cast
 from typing import Any
 
-from ._abi_types import HANDLE_OUT, TEXT_OUT, ClientOptions, HANDLE, SizedStruct, struct_fields
+from ._abi_types import HANDLE, HANDLE_OUT, TEXT_OUT, ClientOptions, SizedStruct, struct_fields
 
 CLUSTER_PULL = 1
 CHECK_SNAPSHOTS_VARY = 1
@@ -87,11 +87,6 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_state_machine_check": (c_int32, (POINTER(CheckOptions), TEXT_OUT)),
     "oar_sim_run": (c_int32, (POINTER(CheckOptions), TEXT_OUT)),
 }
-
-
-def new_uint64() -> Any:
-    """Returns a uint64_t for use as an output argument."""
-    return c_uint64()
 
 
 def uint64_array(values: list[int]) -> Any:

@@ -64,6 +64,14 @@ class ClientOptions(SizedStruct):
     )
 
 
+class ServerOptions(SizedStruct):
+    _fields_ = struct_fields(
+        "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
+        "log pointer, log_user_data pointer, log_destroy pointer, log_levels text, program u64, "
+        "result_bytes_max u64, application text, application_version text"
+    )
+
+
 class RecordStruct(ctypes.Structure):
     _fields_ = struct_fields("key pointer, key_len size, value pointer, value_len size, reserved u64")
 

@@ -6,11 +6,20 @@ from collections.abc import Callable, Iterable
 from typing import Optional, TypeVar
 
 from . import _abi, _abi_admin
+from ._blocking import INTERVAL_NANOS, forbid_on_machine_thread, to_nanoseconds
 from ._calls import Caller, OrderFuture, completer
 from ._errors import Error, Failure, error_from_failure
-from ._members import Change, Member, Membership, MembershipPlan, AdminRequest, decode_membership, admin_request, decode_plan
+from ._members import (
+    AdminRequest,
+    Change,
+    Member,
+    Membership,
+    MembershipPlan,
+    admin_request,
+    decode_membership,
+    decode_plan,
+)
 from ._status import CLASS_RETRYABLE, Status
-from ._blocking import INTERVAL_NANOS, to_nanoseconds, forbid_on_machine_thread
 
 T = TypeVar("T")
 

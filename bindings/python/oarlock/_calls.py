@@ -12,10 +12,10 @@ from typing import Any, NamedTuple, Optional
 
 from . import _abi, _lifecycle
 from ._abi_queue import CompletionReader
+from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, forbid_on_machine_thread, to_nanoseconds
 from ._consistency import Consistency
 from ._errors import Closed, Error, UsageError, WouldDeadlock
 from ._status import Level
-from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, to_nanoseconds, forbid_on_machine_thread
 
 log = logging.getLogger("oarlock")
 

@@ -12,9 +12,9 @@ from contextlib import contextmanager, suppress
 from typing import Any, NamedTuple, Optional
 
 from . import _abi
+from ._blocking import machine_threads
 from ._machine import Entry, StateMachine, _SnapshotBuffer, make_machine, pull_flags
 from ._report import CheckFailed, Finding, Report
-from ._blocking import machine_threads
 from ._worker import as_result, format_traceback
 
 RULE = "a state machine works on the threads of a server"

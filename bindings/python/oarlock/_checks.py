@@ -13,13 +13,21 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, BinaryIO, Optional, Union, cast
 
 from . import _abi, _abi_testing, _lifecycle
+from ._blocking import as_bytes, forbid_on_machine_thread, machine_threads
 from ._check_threads import MACHINE_FAILURES, Generate, check_threads
 from ._errors import Error, StateMachineError
 from ._machine import Entry, StateMachine, make_machine, pull_flags
-from ._report import CheckFailed, Report, translate_option_names, decode_report
+from ._report import CheckFailed, Report, decode_report, translate_option_names
 from ._status import Status
-from ._blocking import as_bytes, machine_threads, forbid_on_machine_thread
-from ._worker import SnapshotWriter, as_result, call_next_due, call_state_hash, format_error_line, restore_from, format_traceback
+from ._worker import (
+    SnapshotWriter,
+    as_result,
+    call_next_due,
+    call_state_hash,
+    format_error_line,
+    format_traceback,
+    restore_from,
+)
 
 Examples = Union[Callable[[random.Random], bytes], Sequence[bytes]]
 
@@ -66,9 +74,9 @@ class _CheckRun:
     # ---- Converting exceptions to statuses ----
 
     def _run_guarded(self, call: Callable[[], object], test_code: bool = False, is_query: bool = False) -> int:
-        """Runs state machine code, or test code if ``test_code`` is set, and returns a status. The check is aborted by any
-        exception from test code, and by exceptions that are not state machine failures, such as KeyboardInterrupt.
-        ``is_query`` marks a query, for which an exception is a valid answer."""
+        """Runs state machine code, or test code if ``test_code`` is set, and returns a status. Any exception from test
+        code aborts the check, and so does an exception that is not a state machine failure, such as KeyboardInterrupt.
+        For a query (``is_query``), an exception is a valid answer."""
         if self.abort_error is not None or self.interrupted:
             return Status.ERR_CANCELLED
         try:

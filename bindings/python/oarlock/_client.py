@@ -10,13 +10,13 @@ from typing import Any, Optional, TypeVar, Union
 
 from . import _abi, _lifecycle
 from ._abi_backup import BACKUP_HISTORY, BackupOptions
+from ._admin import AdminCaller
 from ._backup import BackupInfo, call_for_backup_info
+from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, to_nanoseconds
 from ._calls import CallFuture, call_functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
-from ._admin import AdminCaller
 from ._status import ReadFrom
-from ._blocking import BytesLike, run_interruptibly, to_nanoseconds, forbid_on_machine_thread
 
 T = TypeVar("T")
 
@@ -75,6 +75,9 @@ class Client(AdminCaller):
     these files, the client uses the new ones for its next connection.
 
     ``read_from`` selects which servers answer queries. Durations are in seconds; None selects the default.
+
+    The client calls group 1 unless you set ``group``. In a cluster with several groups, backups and membership changes
+    raise UsageError unless ``group`` is set, because they cover only one group.
     """
 
     def __init__(
@@ -93,6 +96,7 @@ class Client(AdminCaller):
         backoff_max: Optional[float] = None,
         close_timeout: Optional[float] = None,
         waiting_bytes_max: int = 0,
+        group: int = 0,
     ) -> None:
         def duration(seconds: Optional[float]) -> int:
             return 0 if seconds is None else to_nanoseconds(seconds)
@@ -111,6 +115,7 @@ class Client(AdminCaller):
             backoff_max=duration(backoff_max),
             close_timeout=duration(close_timeout),
             waiting_bytes_max=waiting_bytes_max,
+            group=group,
         )
         loaded = None if config is None else as_config(config)
         number = _abi.call_for_handle(_abi.library().client_open, None if loaded is None else loaded.handle, _abi.byref(options))
@@ -193,7 +198,7 @@ class Client(AdminCaller):
     def __del__(self) -> None:
         core = getattr(self, "_core", None)
         if core is not None and not core.handle.closed and not _lifecycle.is_forked_child():
-            warnings.warn("unclosed oarlock.Client", ResourceWarning, source=self, stacklevel=2)
+            warnings.warn(f"unclosed oarlock.{type(self).__name__}", ResourceWarning, source=self, stacklevel=2)
             core.close_in_background()
 
     def __reduce__(self) -> Any:

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any, Generic, Optional, Union, cast
 
 from . import _abi, _abi_admin, _abi_testing, _lifecycle
+from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, wait_in_intervals
 from ._calls import CallFuture
 from ._client import Client, client_flags
 from ._config import Config
@@ -18,8 +19,7 @@ from ._machine import Machine, StateMachine, make_machine, pull_flags
 from ._members import Member
 from ._server import Server
 from ._status import ReadFrom, Status
-from ._blocking import BytesLike, run_interruptibly, wait_in_intervals, forbid_on_machine_thread
-from ._worker import SNAPSHOT_WORK, MAIN_WORK, Worker
+from ._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
 
 log = logging.getLogger("oarlock")
 ServerOrId = Union[Server, int]
@@ -83,7 +83,8 @@ class _ServerRun:
             self.stop_error = _abi.last_failure(status, _abi.library())
 
     def join_workers(self, join_timeout: Optional[float]) -> None:
-        """Joins the threads of a closed server. Waits at most ``join_timeout`` seconds for each, in case one is stuck."""
+        """Joins the threads of a closed server. One may be stuck, so each join waits at most ``join_timeout``
+        seconds."""
         self.handle.closed = True
         for thread in self._threads:
             if thread.ident is not None:
@@ -286,7 +287,7 @@ class Cluster(Generic[Machine]):
     def leader(self, timeout: Optional[float] = DEFAULT_TIMEOUT) -> Server:
         """Waits until a majority agrees on a leader, and returns that Server. The leader may change at any time."""
         forbid_on_machine_thread("waiting for a leader")
-        number, function = _abi_testing.new_uint64(), _abi.library().cluster_leader
+        number, function = _abi.new_uint64(), _abi.library().cluster_leader
         self._wait(lambda interval: int(function(self._core.handle.number, interval, _abi.byref(number))), timeout)
         return self.server(number.value)
 

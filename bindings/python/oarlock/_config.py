@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
-from typing import Any, Optional, Union
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple, Optional, Union
 
-from . import _abi
+from . import _abi, _abi_node
 from ._errors import Error, UsageError
 from ._lifecycle import Handle, pickling_error
 
@@ -18,6 +20,10 @@ def path_bytes(path: Path) -> bytes:
     if b"\0" in raw:
         raise UsageError(f"a path must not contain a zero byte: {raw!r}")
     return raw
+
+
+def _setting_text(value: Union[str, int, bool]) -> str:
+    return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 class Config:
@@ -68,7 +74,7 @@ class Config:
         return _abi.call_for_text(_abi.library().config_value, self._handle.number, _abi.checked_text(key, "a key"))
 
     def __setitem__(self, key: str, value: Union[str, int, bool]) -> None:
-        text = str(value).lower() if isinstance(value, bool) else str(value)
+        text = _setting_text(value)
         raw = _abi.checked_text(key, "a key"), _abi.checked_text(text, f"the value of {key}")
         _abi.check(_abi.library().config_set(self._handle.number, *raw))
 
@@ -120,6 +126,59 @@ class Config:
 def as_config(config: Union[Config, Path]) -> Config:
     """Returns the argument if it is a Config, and otherwise loads the file at that path."""
     return config if isinstance(config, Config) else Config.load(config)
+
+
+class TLS(NamedTuple):
+    """The paths of three PEM files. docs/operations.md lists the names that a certificate must contain."""
+
+    certificate: Path
+    key: Path
+    authorities: Path
+    """The CA certificates that verify all servers and clients."""
+
+
+@dataclass(frozen=True)
+class NodeOptions:
+    """Describes one server without a configuration file. Pass it wherever ``Node`` or ``Server`` takes a Config.
+
+    ``Node.create``, ``join`` and ``create_from_backup`` need ``cluster`` and ``address``, and record the options in the
+    data directory. ``start`` needs only ``data_dir``.
+    """
+
+    data_dir: Path
+    """Never share this directory between processes, or start a server from a copy of it."""
+    cluster: str = ""
+    """A unique name for the cluster (or the id from a cluster file). It must be the same on all servers."""
+    address: str = ""
+    """The host:port at which the other servers reach this one."""
+    listen: str = ""
+    """The address to listen on, if different from ``address``."""
+    client_address: str = ""
+    """The host:port at which clients connect instead of ``address``. Required with TLS."""
+    tls: Optional[TLS] = None
+    insecure: bool = False
+    """Whether to accept connections from other machines without TLS."""
+    settings: Mapping[str, Union[str, int, bool]] = field(default_factory=dict)
+    """Values for other keys of the cluster file, such as ``{"log.repair": True}``."""
+
+
+def open_server(config: Union[Config, NodeOptions, Path], server_id: int, options: _abi.ServerOptions) -> int:
+    """Returns the C handle of a new server, which has not been started."""
+    if not isinstance(config, NodeOptions):
+        loaded = as_config(config)
+        return _abi.call_for_handle(_abi.library().server_open, loaded.handle, server_id, _abi.byref(options))
+    texts = {
+        name: _abi.checked_text(getattr(config, name), name) or None
+        for name in ("cluster", "address", "listen", "client_address")
+    }
+    if config.tls is not None:
+        texts.update({f"tls_{name}": path_bytes(path) for name, path in config.tls._asdict().items()})
+    settings = [_abi.checked_text(f"{key}={_setting_text(value)}", key) for key, value in config.settings.items()]
+    node = _abi_node.NodeOptionsStruct(
+        flags=_abi_node.NODE_INSECURE if config.insecure else 0, id=server_id, data_dir=path_bytes(config.data_dir),
+        settings=_abi_node.string_array(settings), setting_count=len(settings), **texts,
+    )  # fmt: skip
+    return _abi.call_for_handle(_abi.library().server_open_node, _abi.byref(node), _abi.byref(options))
 
 
 def format_joining(config: Union[Config, Path], server_id: int) -> None:

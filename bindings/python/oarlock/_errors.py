@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import builtins
+import re
 from typing import Any, ClassVar, NamedTuple, Optional
 
 from ._status import (
@@ -300,6 +301,12 @@ class Denied(Error):
     status = Status.ERR_DENIED
 
 
+class MemberExists(Error):
+    """``Node.join`` found a member with this id but a different store. Check that the disk is mounted."""
+
+    status = Status.ERR_MEMBER_EXISTS
+
+
 class ChangeError(Error):
     """A membership change was not made. The subclass indicates the reason."""
 
@@ -450,7 +457,7 @@ BY_STATUS: dict[int, type[Error]] = {
             NotLeader, NoLeader, NotReady, NoGroup, SessionError, Incompatible, Refused, AddressError, IOFailure, StorageError,
             NotFormatted, AlreadyFormatted, InUse, Damaged, Fenced, StateMachineError, QueryError,
             SnapshotError, InternalError, Behind, ChangeImpossible, ChangeOpen, ChangeMoved, ChangeUnsafe, ChangeGivenUp,
-            TransferTarget, TransferOpen, TransferFailed, DiskFull, Denied,
+            TransferTarget, TransferOpen, TransferFailed, DiskFull, Denied, MemberExists,
         )
     },
 }  # fmt: skip
@@ -463,7 +470,11 @@ BY_CAUSE: dict[tuple[int, int], type[Error]] = {
 }
 
 
+# The library's advice on naming a group is written for C, and is replaced with advice for Python.
+_GROUP_ADVICE = re.compile(r"and name the group( \(oar_[^)]*\))?")
+
+
 def error_from_failure(failure: Failure) -> Error:
     """Returns the exception for a failure reported by the library."""
     kind = BY_CAUSE.get((failure.status, failure.cause)) or BY_STATUS.get(failure.status, Error)
-    return kind(failure.text, failure)
+    return kind(_GROUP_ADVICE.sub("and open a client with group=N to name the group", failure.text), failure)

@@ -155,7 +155,7 @@ def admin_request(
     array = _abi_admin.change_array(encoded)
     flags = forced * _abi_admin.ORDER_FORCED | cancel * _abi_admin.ORDER_CANCEL
     # In C, 0 means that any membership is accepted, so the initial membership has a special value.
-    start = 0 if expected is None else _abi.checked_int(expected, "expected") or _abi_admin.FROM_BIRTH
+    start = 0 if expected is None else _abi.checked_int(expected, "expected") or _abi_admin.FROM_BOOTSTRAP
     struct = _abi_admin.RequestStruct(kind=kind, change_count=len(encoded), flags=flags, to=to, **{"from": start})
     if encoded:
         struct.changes = array
@@ -195,7 +195,7 @@ def decode_plan(data: bytes) -> MembershipPlan:
             bool(item.flags & _abi_admin.PLAN_LEARNS),
             bool(item.flags & _abi_admin.PLAN_WILL_VOTE),
             bool(item.flags & _abi_admin.PLAN_WILL_LEARN),
-            bool(item.flags & _abi_admin.PLAN_HEARD),
+            bool(item.flags & _abi_admin.PLAN_REACHABLE),
             None if item.silent < 0 else item.silent / 1e9,
             item.behind,
         )

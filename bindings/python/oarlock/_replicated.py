@@ -11,9 +11,9 @@ import typing
 from collections.abc import Callable
 from typing import Any, BinaryIO, NamedTuple, Optional, TypeVar, Union, overload
 
+from ._codecs import Codec, codec_for, go_name
 from ._machine import CommandError, Entry, StateMachine
 from ._msgpack import pack, unpack
-from ._codecs import Codec, go_name, codec_for
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])

@@ -7,22 +7,32 @@ import logging
 import threading
 import warnings
 from collections.abc import Callable
+from concurrent.futures import Future
 from typing import Any, NamedTuple, Optional, Protocol, TypeVar, Union
 
 from . import _abi, _abi_admin, _lifecycle
-from ._calls import CallFuture, call_functions, query_options
-from ._config import Config, Path, as_config
-from ._consistency import Consistency
-from ._errors import Closed, Error, WouldDeadlock
-from ._events import Events, LogThread
 from ._admin import AdminCaller
+from ._blocking import (
+    BytesLike,
+    forbid_on_machine_thread,
+    on_machine_thread,
+    run_interruptibly,
+    start_thread,
+    to_nanoseconds,
+    wait_in_intervals,
+)
+from ._calls import CallFuture, call_functions, query_options
+from ._client import Client, client_flags
+from ._config import Config, NodeOptions, Path, open_server
+from ._consistency import Consistency
+from ._errors import Closed, Error, TimeoutError, WouldDeadlock
+from ._events import Events, LogThread
+from ._fingerprint import program_fingerprint
 from ._machine import StateMachine, pull_flags
 from ._members import Member
-from ._fingerprint import program_fingerprint
 from ._session import Session
-from ._status import Role, Status
-from ._blocking import BytesLike, run_interruptibly, on_machine_thread, wait_in_intervals, to_nanoseconds, forbid_on_machine_thread
-from ._worker import SNAPSHOT_WORK, MAIN_WORK, Worker
+from ._status import ReadFrom, Role, Status
+from ._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
@@ -77,7 +87,12 @@ class _ServerCore:
     """State shared with server threads, kept separate so that the Server can be garbage-collected while they run."""
 
     def __init__(
-        self, config: Config, server_id: int, machine: StateMachine, log_levels: Optional[str], application: tuple[bytes, bytes]
+        self,
+        config: Union[Config, NodeOptions, Path],
+        server_id: int,
+        machine: StateMachine,
+        log_levels: Optional[str],
+        application: tuple[bytes, bytes],
     ) -> None:
         flags, version = pull_flags(machine), program_fingerprint()
         if version is None:
@@ -86,7 +101,7 @@ class _ServerCore:
         options.application, options.application_version = application
         if machine.result_bytes_max is not None:
             options.result_bytes_max = max(1, machine.result_bytes_max)
-        number = _abi.call_for_handle(_abi.library().server_open, config.handle, server_id, _abi.byref(options))
+        number = open_server(config, server_id, options)
         self.handle = _lifecycle.Handle(number, "server")
         self.name = f"oarlock server {server_id}"
         # The failure that stopped the server is kept, so that wait_stopped can raise it after close.
@@ -108,6 +123,10 @@ class _ServerCore:
         _lifecycle.register(self)
 
     def start(self) -> None:
+        _abi.check(_abi.library().server_start(self.start_threads()))
+
+    def start_threads(self) -> int:
+        """Starts the threads that run the state machine and forward log messages. Returns the server's C handle."""
         forbid_on_machine_thread("starting a server")
         _lifecycle.forbid_after_fork()
         with self._lock:
@@ -115,7 +134,7 @@ class _ServerCore:
             for thread in self._threads:
                 if thread.ident is None:  # An earlier call may have started some threads before it was interrupted.
                     thread.start()
-        _abi.check(_abi.library().server_start(number))
+        return number
 
     def close(self, join_timeout: Optional[float] = None) -> None:
         """Transfers leadership, closes the server and frees it. May be called again if it fails.
@@ -192,12 +211,56 @@ class ServerLifecycle(Protocol):
     def close_in_background(self) -> None: ...
 
 
+def _wait(handle: _lifecycle.Handle, wait: Callable[[int, int], int], timeout: Optional[float]) -> None:
+    """Calls a C function that takes a server and a timeout, in short intervals. Raises its error."""
+    forbid_on_machine_thread("waiting for a server")
+    try:
+        _abi.check(wait_in_intervals(lambda interval: wait(handle.number, interval), timeout))
+    except Error as error:
+        raise handle.translate_error(error)
+
+
+def _wait_stopped(core: ServerLifecycle, timeout: Optional[float]) -> None:
+    try:
+        _wait(core.handle, _abi.library().server_wait_stopped, timeout)
+    except Closed:
+        if core.stop_error is not None:
+            raise core.stop_error from None
+
+
+class Leadership:
+    """One period in which a server is leader. See ``Server.while_leader``."""
+
+    def __init__(self, handle: _lifecycle.Handle, term: int) -> None:
+        self._handle = handle
+        self.term = term
+        """The Raft term. Use it as a fencing token: every later leader has a higher one."""
+
+    @property
+    def ended(self) -> bool:
+        """Whether the server has lost this leadership or has stopped."""
+        return self.wait_ended(0)
+
+    def wait_ended(self, timeout: Optional[float] = None) -> bool:
+        """Waits until the leadership has ended, and returns True. Returns False if the timeout expires first."""
+        function = _abi.library().server_wait_deposed
+        try:
+            _wait(self._handle, lambda server, interval: int(function(server, self.term, interval)), timeout)
+        except TimeoutError:
+            return False
+        except Closed:
+            pass  # A closed server does not lead.
+        return True
+
+
 class Server(AdminCaller):
     """One server in a cluster. Start it by calling ``start`` or entering a ``with`` block::
 
         with oarlock.Server("cluster.toml", 1, Counter()) as server:
             server.wait_ready(timeout=10)
             server.propose(b"1", timeout=2)
+
+    A Server accepts commands only while it is leader. To propose on any member, use a ``Node``.
 
     The server logs to the "oarlock" logger. ``log`` sets the log levels, such as "raft=debug,tcp=off,info"; None
     disables logging. Methods may be called from any thread.
@@ -209,7 +272,7 @@ class Server(AdminCaller):
 
     def __init__(
         self,
-        config: Union[Config, Path],
+        config: Union[Config, NodeOptions, Path],
         server_id: int,
         machine: StateMachine,
         *,
@@ -218,7 +281,7 @@ class Server(AdminCaller):
         application_version: str = "",
     ) -> None:
         names = _abi.checked_text(application, "application"), _abi.checked_text(application_version, "application_version")
-        self._attach(_ServerCore(as_config(config), _abi.checked_int(server_id, "server_id"), machine, log, names), server_id)
+        self._attach(_ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names), server_id)
 
     def _attach(self, core: ServerLifecycle, server_id: int) -> None:
         self._functions = call_functions("")
@@ -245,24 +308,69 @@ class Server(AdminCaller):
     def wait_ready(self, timeout: Optional[float] = None) -> None:
         """Waits until the server has learned which server is leader and has executed all entries committed up to that
         point."""
-        forbid_on_machine_thread("waiting for a server")
-        self._wait(_abi.library().server_wait_ready, timeout)
+        _wait(self._handle, _abi.library().server_wait_ready, timeout)
 
     def wait_stopped(self, timeout: Optional[float] = None) -> None:
-        """Waits until the server has stopped. Returns normally if it was closed, or raises the error that stopped
-        it."""
-        forbid_on_machine_thread("waiting for a server")
-        try:
-            self._wait(_abi.library().server_wait_stopped, timeout)
-        except Closed:
-            if self._core.stop_error is not None:
-                raise self._core.stop_error from None
+        """Waits until the server has stopped. Returns normally if it was closed, or raises the error that stopped it.
+        A repair of the store does not count as a stop."""
+        _wait_stopped(self._core, timeout)
 
-    def _wait(self, function: Any, timeout: Optional[float]) -> None:
-        try:
-            _abi.check(wait_in_intervals(lambda interval: int(function(self._handle.number, interval)), timeout))
-        except Error as error:
-            raise self._handle.translate_error(error)
+    def stopped_future(self) -> Future[None]:
+        """Returns a future for the outcome of ``wait_stopped``. Add a callback to it to learn that the server has
+        stopped. The callback runs on a thread of its own, and may close the server."""
+        _lifecycle.forbid_after_fork()
+        core = self._core  # The thread must not refer to the Server, which could then never be garbage-collected.
+        return start_thread(lambda: _wait_stopped(core, None))
+
+    def problems(self) -> list[str]:
+        """Returns this server's problems that need an operator, with advice. The list is empty for a healthy server."""
+        text = self._translate_errors(lambda: _abi.call_for_text(_abi.library().server_problems, self._handle.number))
+        return text.split("\n")[:-1]
+
+    def wait_leading(self, timeout: Optional[float] = None) -> Leadership:
+        """Waits until this server is leader and has executed all earlier writes. Raises Closed if the server is closed,
+        or the error that stopped it."""
+        term, function = _abi.new_uint64(), _abi.library().server_wait_leading
+        _wait(self._handle, lambda server, interval: int(function(server, interval, _abi.byref(term))), timeout)
+        return Leadership(self._handle, term.value)
+
+    def while_leader(self, work: Callable[[Leadership], object]) -> None:
+        """Calls ``work`` on this thread each time this server becomes leader and has executed all earlier writes.
+        ``work`` must return soon after the leadership has ended::
+
+            def send_reports(leadership):
+                while not leadership.wait_ended(60):
+                    send_report(leadership.term)
+
+            server.while_leader(send_reports)
+
+        Returns when the server is closed. Raises the error that stopped the server, or an exception from ``work``,
+        except that an ``oarlock.Error`` is ignored if the leadership has ended.
+
+        A server learns with a delay that it is no longer leader, so ``work`` may briefly run on two servers. Send
+        ``leadership.term`` with each request to an external system, and have that system reject older terms.
+        """
+        while True:
+            try:
+                leadership = self.wait_leading()
+            except Closed:
+                return self.wait_stopped()
+            try:
+                work(leadership)
+            except Error as error:
+                if not leadership.ended:
+                    raise
+                log.debug("the work of term %d ended with its leadership: %s", leadership.term, error)
+            leadership.wait_ended()
+
+    def client(self, *, sessionless: bool = False, read_from: ReadFrom = ReadFrom.LEADER, group: int = 0) -> Client:
+        """Opens a client for the cluster of this server, which must have been started. The client reaches this server
+        within the process, and the other servers with this server's certificate. Close it when you are done."""
+        return Client._from_handle(self._open_client(client_flags(sessionless, read_from), group))
+
+    def _open_client(self, flags: int = 0, group: int = 0) -> int:
+        function, options = _abi.library().server_client, _abi.ClientOptions(flags=flags, group=group)
+        return self._translate_errors(lambda: _abi.call_for_handle(function, self._handle.number, _abi.byref(options)))
 
     def propose(
         self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0

@@ -6,9 +6,9 @@ import threading
 import time
 from typing import TYPE_CHECKING, Any, Optional
 
+from ._blocking import BytesLike, to_nanoseconds
 from ._errors import Error, ResultTooLarge, TimeoutError, UnknownOutcome
 from ._lifecycle import pickling_error
-from ._blocking import BytesLike, to_nanoseconds
 
 if TYPE_CHECKING:
     from ._server import Server

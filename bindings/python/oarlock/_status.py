@@ -53,6 +53,7 @@ class Status(enum.IntEnum):
     ERR_TRANSFER_FAILED = 218
     ERR_DISK_FULL = 219
     ERR_DENIED = 220
+    ERR_MEMBER_EXISTS = 221
     ERR_STORAGE = 300
     ERR_NOT_FORMATTED = 301
     ERR_FORMATTED = 302
@@ -132,6 +133,10 @@ class EventKind(enum.IntEnum):
     TRANSFER_ENDED = 16
     REMOVED = 17
     SET_BACK = 18
+    ROLLBACK = 18
+    """The state was rolled back to a backup. SET_BACK is the older name, which ``name`` still returns."""
+    PROBLEM = 10
+    """The server has a problem. TROUBLE is the older name, which ``name`` still returns."""
 
 
 class Role(enum.IntEnum):

@@ -15,10 +15,10 @@ from itertools import repeat
 from typing import Any, BinaryIO, Optional, cast
 
 from . import _abi
+from ._blocking import machine_threads
 from ._errors import Error, QueryError
 from ._machine import Durable, Entry, StateMachine
 from ._status import Status
-from ._blocking import machine_threads
 
 log = logging.getLogger("oarlock.machine")
 

@@ -5,36 +5,53 @@
     async with oarlock.aio.Client("cluster.toml") as client:
         await client.propose(b"1", timeout=10)
 
-It provides the methods of ``oarlock.Client`` as coroutines.
+It provides the methods of ``oarlock.Client`` as coroutines. ``oarlock.aio.Node`` does the same for ``oarlock.Node``.
 """
 
 from __future__ import annotations
 
 import asyncio
 import copy
+import time
 import weakref
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Any, Optional, TypeVar
+from typing import Any, Optional, TypeVar, Union
 
-from . import _abi, _client, _lifecycle
+from . import _abi, _client, _lifecycle, _node
 from ._abi_queue import Completion, CompletionReader, length_array
 from ._backup import BackupInfo
+from ._blocking import BytesLike, as_bytes, start_thread, to_nanoseconds
 from ._calls import query_options
 from ._config import Path
 from ._consistency import Consistency
-from ._errors import Closed, Error, Failure, UnknownOutcome, UsageError, error_from_failure
+from ._errors import Closed, Error, TimeoutError, UnknownOutcome, UsageError
 from ._members import Change, Member, Membership, MembershipPlan
-from ._status import Status
-from ._blocking import BytesLike, as_bytes, start_thread, to_nanoseconds
+from ._server import Leadership, Server
 
 T = TypeVar("T")
+
+# A thread that waits for a node returns after this time, so a cancelled coroutine does not leave it waiting forever.
+_WAIT_SECONDS = 1.0
 
 
 async def _run_in_thread(function: Callable[..., T], *arguments: Any) -> T:
     """Runs a blocking function on a thread of its own. In the loop's executor, calls without a timeout could occupy all
     threads, and then neither ``close`` nor a call with a timeout would ever start."""
     return await asyncio.wrap_future(start_thread(partial(function, *arguments)))
+
+
+async def _wait_in_thread(wait: Callable[[float], T], timeout: Optional[float]) -> T:
+    """Repeats a wait with short timeouts until it succeeds, fails, or ``timeout`` expires."""
+    to_nanoseconds(timeout)  # This raises UsageError for an invalid timeout.
+    deadline = None if timeout is None else time.monotonic() + timeout
+    while True:
+        remaining = float("inf") if deadline is None else max(0.0, deadline - time.monotonic())
+        try:
+            return await _run_in_thread(wait, min(remaining, _WAIT_SECONDS))
+        except TimeoutError:
+            if remaining <= _WAIT_SECONDS:
+                raise
 
 
 class _LoopQueue:
@@ -140,10 +157,17 @@ class Client:
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
         self._client = _client.Client(*arguments, **options)
-        self._handle = self._client._handle
+        self._reset()
+
+    def _reset(self) -> None:
+        """Sets the state of a client that has not made a call yet."""
         self._queue: Optional[_LoopQueue] = None
         self._proposals: dict[Any, _Batch] = {}  # The keys are timeouts.
         self._queries: dict[Any, _Batch] = {}  # The keys are pairs of timeout and consistency.
+
+    @property
+    def _handle(self) -> _lifecycle.Handle:
+        return self._client._handle
 
     async def propose(self, command: BytesLike, timeout: Optional[float] = None) -> bytes:
         """Executes a command at most once, and returns its result."""
@@ -268,9 +292,108 @@ class Client:
         if queue is not None and queue.loop is loop:
             return queue
         _lifecycle.forbid_after_fork()
-        if self._handle.closed:
-            raise error_from_failure(Failure(Status.ERR_CLOSED, Status.ERR_CLOSED, 0, "the client is closed"))
+        self._handle.number  # This raises if the client is closed, or is a node that has not been started.
         if queue is not None:
             raise UsageError("this client belongs to another event loop: create a separate client for each loop")
         self._queue = _LoopQueue(loop)
         return self._queue
+
+
+class Node(Client):
+    """A cluster member for asyncio programs. It takes the same arguments as ``oarlock.Node``::
+
+        async with await oarlock.aio.Node(options, 2, Counter()).join(["10.0.0.1:7101"]) as node:
+            await node.propose(b"1", timeout=10)
+
+    The state machine still runs on a thread of its own. Cancelling a start closes the node.
+    """
+
+    _client: _node.Node
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        self._client = _node.Node(*arguments, **options)
+        self._reset()
+
+    @property
+    def server(self) -> Server:
+        """The node's server. Its methods are not coroutines."""
+        return self._client.server
+
+    async def start(self) -> Node:
+        """Starts the server from its existing store."""
+        return await self._start(self._client.start)
+
+    async def create(self, members: Iterable[Member] = ()) -> Node:
+        """Starts an initial member of a new cluster. See ``oarlock.Node.create``."""
+        return await self._start(partial(self._client.create, members))
+
+    async def create_from_backup(self, backup: Path) -> Node:
+        """Starts the first server of a new cluster from a backup. See ``oarlock.Node.create_from_backup``."""
+        return await self._start(partial(self._client.create_from_backup, backup))
+
+    async def join(
+        self, servers: Union[str, Iterable[str]], timeout: Optional[float] = None, *, replace_disk: bool = False
+    ) -> Node:
+        """Adds the server to a running cluster, and returns when it is a voter. See ``oarlock.Node.join``."""
+        return await self._start(partial(self._client.join, servers, timeout, replace_disk=replace_disk))
+
+    async def _start(self, function: Callable[[], object]) -> Node:
+        try:
+            await _run_in_thread(function)
+        except asyncio.CancelledError:
+            await self.close()
+            raise
+        return self
+
+    async def leave(self, timeout: Optional[float] = None) -> None:
+        """Removes this server from the cluster and closes the node. Its data directory cannot be used again."""
+        await _run_in_thread(self._client.leave, timeout)
+        await self.close()
+
+    async def wait_ready(self, timeout: Optional[float] = None) -> None:
+        """Waits until the server knows the leader and has caught up."""
+        await _wait_in_thread(self._client.wait_ready, timeout)
+
+    async def wait_stopped(self, timeout: Optional[float] = None) -> None:
+        """Waits until the server has stopped. Returns if it was closed, or raises the error that stopped it."""
+        await _wait_in_thread(self._client.wait_stopped, timeout)
+
+    async def problems(self) -> list[str]:
+        """Returns this server's problems that need an operator, with advice."""
+        return await _run_in_thread(self._client.problems)
+
+    async def while_leader(self, work: Callable[[int], Awaitable[object]]) -> None:
+        """Runs ``work(term)`` as a task each time this node becomes leader and has executed all earlier writes. Cancels
+        the task when the leadership ends, and waits for it. Otherwise like ``oarlock.Server.while_leader``."""
+        while True:
+            try:
+                leadership = await _wait_in_thread(self.server.wait_leading, None)
+            except Closed:
+                return await self.wait_stopped()
+            await _work_until_ended(work, leadership)
+
+    async def __aenter__(self) -> Node:
+        return self if self._client._start_called else await self.start()
+
+
+async def _work_until_ended(work: Callable[[int], Awaitable[object]], leadership: Leadership) -> None:
+    """Runs the work of one leadership, and returns when that leadership has ended."""
+
+    async def wait_ended() -> None:
+        while not await _run_in_thread(leadership.wait_ended, _WAIT_SECONDS):
+            pass
+
+    working, watching = asyncio.ensure_future(work(leadership.term)), asyncio.ensure_future(wait_ended())
+    tasks: list[asyncio.Future[Any]] = [working, watching]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        if working.done() and not working.cancelled() and working.exception() is not None:
+            if not isinstance(working.exception(), Error) or not leadership.ended:
+                working.result()
+        await watching
+    finally:
+        for task in tasks:
+            task.cancel()
+        outcome, _ = await asyncio.gather(*tasks, return_exceptions=True)
+    if isinstance(outcome, Exception) and not isinstance(outcome, Error):
+        raise outcome  # The work failed while it handled its cancellation.

@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 import oarlock.testing
-from oarlock import _abi, _abi_backup, _abi_admin, _abi_testing, _errors, _status
+from oarlock import _abi, _abi_admin, _abi_backup, _abi_node, _abi_testing, _errors, _status
 
 # These parts of the header are not bound in Python. The values give the reasons.
 BUILT_IN_PARTS = "a server in Python has one group, a built-in log and TCP"
@@ -44,6 +44,7 @@ STRUCTS_LEFT_OUT = {
 NUMBERS_LEFT_OUT = {
     **dict.fromkeys(("OAR_OPEN_NEW_GROUP", "OAR_DATABASE_CREATE"), BUILT_IN_PARTS),
     "OAR_GROUP_DEFAULT": "this package passes 0, which is the same",
+    **dict.fromkeys(("OAR_FROM_BIRTH", "OAR_PLAN_HEARD"), "an older name of a constant that is bound"),
     "OAR_SECOND": "Python counts in seconds",
     "OAR_MILLISECOND": "Python counts in seconds",
     "OAR_MACHINE_CONCURRENT_QUERIES": "only for state machines that the library calls back",
@@ -72,6 +73,7 @@ STRUCTS = {
     "oar_backup_options": _abi_backup.BackupOptions,
     "oar_restore_options": _abi_backup.RestoreOptions,
     "oar_backup_info": _abi_backup.InfoStruct,
+    "oar_node_options": _abi_node.NodeOptionsStruct,
     "oar_identity": _abi_admin.IdentityStruct,
     "oar_change": _abi_admin.ChangeStruct,
     "oar_order": _abi_admin.RequestStruct,
@@ -173,18 +175,14 @@ def test_status_names_and_class_bits_match_the_library():
         assert lib.status_class(status) == _status.CLASS_BITS.get(status, 0)
 
 
-def test_event_kinds_match_the_header():
-    listed = header.macro_list("OAR_EVENT_LIST")
-    assert {name: int(number) for name, number, _ in listed} == {f"OAR_EVENT_{e.name}": e.value for e in oarlock.EventKind}
-
-
 def test_constants_match_the_header():
-    constants = [item for module in (_abi, _abi_backup, _abi_admin, _abi_testing) for item in vars(module).items()]
+    constants = [item for module in (_abi, _abi_admin, _abi_backup, _abi_node, _abi_testing) for item in vars(module).items()]
     in_python = {f"OAR_{name}": value for name, value in constants if name.isupper() and isinstance(value, int)}
     in_python.update({f"OAR_{name}": value for name, value in vars(_status).items() if name.startswith("CLASS_") and name != "CLASS_BITS"})
     in_python.update({f"OAR_ROLE_{role.name}": role.value for role in oarlock.Role})
     in_python.update({f"OAR_{level.name}": level.value for level in oarlock.Level})
     in_python.update({f"OAR_CHANGE_{kind.name}": kind.value for kind in oarlock.ChangeKind})
+    in_python.update({f"OAR_EVENT_{name}": kind.value for name, kind in oarlock.EventKind.__members__.items()})
     del in_python["OAR_FOREVER"]
     in_c = header.numbers()
     assert in_c.pop("OAR_FOREVER") == _abi.FOREVER

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import ctypes
 from datetime import datetime, timedelta, timezone
 
 import pytest
 from conftest import TIMEOUT, Counter, free_ports, wait_until
 
 import oarlock
+from oarlock import _abi
+from oarlock._abi_types import SizedStruct, struct_fields
 
 
 def test_a_new_cluster_is_restored_from_a_backup(make_config, tmp_path):
@@ -97,3 +100,39 @@ def test_a_restored_server_refuses_another_application_or_version(history):
         with pytest.raises(oarlock.Error, match=text):
             value_at_start(config, application=name, application_version=version)
     assert value_at_start(config, application="sums", application_version="1") == b"42"
+
+
+def open_second_group(server: oarlock.Server) -> None:
+    """Opens group 2 through the C library, because the package itself runs only one group per server."""
+
+    class GroupOptions(SizedStruct):
+        _fields_ = struct_fields(
+            "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
+            "members pointer, member_count size, result_bytes_max u64"
+        )
+
+    member = ctypes.c_uint64(server.server_id)
+    options = GroupOptions(members=ctypes.addressof(member), member_count=1)
+    open_group = ctypes.CDLL(next(_abi.library_paths())).oar_server_open_group
+    _abi.check(open_group(ctypes.c_void_p(server._handle.number), ctypes.c_uint64(2), ctypes.byref(options)))
+
+
+def test_with_several_groups_backups_and_membership_changes_must_name_a_group(make_config, tmp_path):
+    config, path = make_config(kind="segments"), tmp_path / "backup"
+    changes = [oarlock.Change.address(1, config["member.1.address"])]
+    with oarlock.Node(config, 1, Counter()) as node, oarlock.Client(config) as client:
+        node.propose(b"1", TIMEOUT)
+        open_second_group(node.server)
+        for call in (
+            lambda: client.backup(path, TIMEOUT),
+            lambda: node.backup(path, TIMEOUT),
+            lambda: client.change_membership(changes, TIMEOUT),
+            lambda: client.change_membership_future(changes, TIMEOUT).result(TIMEOUT),
+            lambda: node.server.change_membership(changes, TIMEOUT),
+            lambda: node.leave(TIMEOUT),
+        ):
+            with pytest.raises(oarlock.UsageError, match=r"miss groups \[2\].*open a client with group=N"):
+                call()
+        assert not path.exists()
+        with oarlock.Client(config, group=1) as remote, node.server.client(group=1) as local:
+            assert remote.backup(path, TIMEOUT).last_index > 0 and local.change_membership(changes, TIMEOUT)

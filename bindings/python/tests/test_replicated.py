@@ -11,7 +11,7 @@ import pytest
 from conftest import TIMEOUT, new_config
 
 import oarlock
-from oarlock import _msgpack, _proxy
+from oarlock import _msgpack
 from oarlock import collections
 from oarlock.testing import Cluster, simulate
 
@@ -172,12 +172,12 @@ def test_a_new_version_becomes_active_when_every_member_has_it(tmp_path):
             with pytest.raises(AttributeError, match="clear is not active"):
                 second.clear()
             # serve does this in the background. The direct call ensures that it has happened.
-            _proxy.sync_versions(second, 2)
+            second.__oarlock__.sync_versions(2)
             assert first.add("bolt") == 10
             # Next, server 1 also restarts with the new program.
     with oarlock.serve(new, config, 1, timeout=TIMEOUT) as first, oarlock.serve(new, config, 2, timeout=TIMEOUT) as second:
         for server, calls in ((1, first), (2, second)):
-            _proxy.sync_versions(calls, server)
+            calls.__oarlock__.sync_versions(server)
         assert first.add("bolt") == 5 and second.add_limited("bolt", limit=3) == 3
         second.clear()
         assert first.count("bolt") == 0
@@ -190,7 +190,7 @@ def test_serve_activates_new_method_versions_automatically(tmp_path):
     with oarlock.serve(Stock, config, 1, timeout=TIMEOUT) as stock:
         assert stock.add("bolt", 9) == 9
     with oarlock.serve(new, config, 1, timeout=TIMEOUT) as stock:
-        while stock._query_versions()[0].get("add") != 2:
+        while stock.__oarlock__.query_versions()[0].get("add") != 2:
             pass
         assert stock.add("bolt") == 5
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import shutil
 import subprocess
 from pathlib import Path
@@ -62,3 +63,17 @@ def test_a_client_reconnects_with_renewed_certificates_and_a_new_authority(tmp_p
         with oarlock.Server(config, 1, Counter()) as restarted:
             restarted.wait_ready(timeout=TIMEOUT)
             assert client.query(b"", timeout=TIMEOUT) == b"0"
+
+
+def test_serve_uses_the_certificate_of_each_member(tmp_path: Path) -> None:
+    config = new_config(tmp_path, 2)
+    create_authority(tmp_path, "ca")
+    for member in config.members:
+        names = f"subjectAltName=IP:127.0.0.1,URI:oarlock://{config['cluster.id']}/server"
+        sign(tmp_path, "ca", f"server-{member}", names)
+        config[f"member.{member}.client_address"] = f"127.0.0.1:{free_ports(1)}"
+    config["tls.certificate"], config["tls.key"] = str(tmp_path / "server-{id}.crt"), str(tmp_path / "server-{id}.key")
+    config["tls.authorities"] = str(tmp_path / "ca.crt")
+    with contextlib.ExitStack() as stack:
+        members = (oarlock.serve(oarlock.collections.Counter, config, i, timeout=TIMEOUT) for i in config.members)
+        assert [counter.add() for counter in [stack.enter_context(member) for member in members]] == [1, 2]
