@@ -1,8 +1,9 @@
 #!/bin/sh
-# Type-checks and tests bindings/python with the library in build/lib. The script keeps a virtual environment in build/venv,
-# and rebuilds it when the interpreter or the tool versions change. PYTHON selects the interpreter (3.9 or later).
-# Arguments are passed to pytest, except that `sh scripts/python.sh venv` only creates the environment. Most tests wait for
-# processes or elections, so TEST_JOBS workers (default 4, at most 8) run them in parallel; 0 runs them in one process.
+# Type-checks and tests bindings/python with the library in build/lib. The script keeps a virtual environment in
+# build/venv, and rebuilds it when the interpreter or the tool versions change. PYTHON selects the interpreter (3.9 or
+# later). Arguments are passed to pytest, except that `sh scripts/python.sh venv` only creates the environment. Most
+# tests wait for processes or elections, so TEST_JOBS workers (default 4, at most 8) run them in parallel; 0 runs them
+# in one process.
 cd "$(dirname "$0")/.." || exit 1
 python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1

@@ -72,6 +72,7 @@ await deploy "deploy: alerts and units, checked by their own tools" # it also ma
 await library "library: liboarlock, shared and static"
 begin python sh scripts/python.sh # its ports are not those of the C tests
 phase "C: header, every function, address sanitizer, install" sh scripts/c.sh
+phase "parity: the same scenarios in Go, C and Python" env GO="$GO" sh scripts/parity.sh
 await python "Python: types, tests, the wheel (begun with C)"
 # A phase that passes is silent, but what it left out has to be known.
 grep '^skipped: ' "$logs/deploy.log" | sed 's/^/    /'

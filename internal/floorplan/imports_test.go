@@ -87,6 +87,7 @@ var plan = []room{
 		"raft", "statemachine/...", "persistentlog/...", "transport/...", "server", "server/servertest", "client", "sim", "config",
 	}},
 	{path: "internal/compat", floor: 6},
+	{path: "bindings/parity", floor: 6},
 	{path: "internal/floorplan", floor: 6},
 }
 

@@ -1,0 +1,218 @@
+package parity
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock"
+)
+
+// counter is the state machine of the Go member program.
+type counter struct {
+	server oarlock.ServerID
+	value  uint64
+}
+
+func (c *counter) Apply(entry oarlock.Entry) []byte {
+	if string(entry.Command) == fmt.Sprintf("break %d", c.server) {
+		panic("broken on request")
+	}
+	if number, err := strconv.ParseUint(string(entry.Command), 10, 64); err == nil {
+		c.value += number
+	}
+	return strconv.AppendUint(nil, c.value, 10)
+}
+
+func (c *counter) Query([]byte) ([]byte, error) { return strconv.AppendUint(nil, c.value, 10), nil }
+
+func (c *counter) Snapshot() (oarlock.Snapshot, error) {
+	return oarlock.Encoded(fmt.Appendf(nil, "%d.", c.value)), nil
+}
+
+func (c *counter) Restore(snapshot io.Reader) error {
+	text, err := io.ReadAll(snapshot)
+	if err != nil {
+		return err
+	}
+	c.value, err = strconv.ParseUint(strings.TrimSuffix(string(text), "."), 10, 64)
+	return err
+}
+
+// goMember is the Go member program. The test binary runs it when it starts itself as a member.
+type goMember struct {
+	options  oarlock.Options
+	node     *oarlock.Node
+	workTerm atomic.Uint64 // the term of the running work, or 0
+	workRuns atomic.Uint64
+}
+
+// runGoMember answers the requests on standard input. README.md describes the arguments and the protocol.
+func runGoMember(args []string) error {
+	m := &goMember{options: oarlock.Options{
+		Cluster: args[0], ID: parseID(args[1]), Dir: args[2], Address: args[3], ClientAddress: args[4],
+		Settings: map[string]string{},
+	}}
+	tlsFiles := map[string]*string{
+		"tls.certificate": &m.options.TLS.Certificate, "tls.key": &m.options.TLS.Key,
+		"tls.authorities": &m.options.TLS.Authorities,
+	}
+	for _, pair := range args[5:] {
+		key, value, _ := strings.Cut(pair, "=")
+		if file, ok := tlsFiles[key]; ok {
+			*file = value
+		} else {
+			m.options.Settings[key] = value
+		}
+	}
+	requests := bufio.NewScanner(os.Stdin)
+	for requests.Scan() {
+		words := strings.Fields(requests.Text())
+		answer, err := m.handle(words[0], words[1:])
+		answer = "ok " + answer
+		if err != nil {
+			answer = fmt.Sprintf("error %s %v", errorKind(words[0], err), err)
+		}
+		fmt.Fprintln(os.Stdout, strings.Join(strings.Fields(answer), " "))
+	}
+	if m.node == nil {
+		return requests.Err()
+	}
+	return errors.Join(requests.Err(), m.node.Close())
+}
+
+// parseNumber panics on invalid input, which only a bug in the test can produce.
+func parseNumber(word string) uint64 {
+	number, err := strconv.ParseUint(word, 10, 64)
+	if err != nil {
+		panic(err)
+	}
+	return number
+}
+
+func parseID(word string) oarlock.ServerID { return oarlock.ServerID(parseNumber(word)) }
+
+func errorKind(request string, err error) string {
+	switch {
+	case (request == "add" || request == "break") && !oarlock.NotApplied(err):
+		return "unknown"
+	case errors.Is(err, oarlock.ErrStoreExists):
+		return "exists"
+	case errors.Is(err, oarlock.ErrNoStore):
+		return "nostore"
+	case errors.Is(err, context.DeadlineExceeded):
+		return "timeout"
+	}
+	return "failed"
+}
+
+func (m *goMember) optionsWithNewMachine() oarlock.Options {
+	options := m.options
+	options.Machine = &counter{server: options.ID}
+	return options
+}
+
+// handle executes one request and returns the words of the answer.
+func (m *goMember) handle(request string, args []string) (answer string, err error) {
+	switch request {
+	case "create":
+		var members []oarlock.Member
+		for _, pair := range args {
+			id, address, _ := strings.Cut(pair, "=")
+			members = append(members, oarlock.Member{ID: parseID(id), Address: address})
+		}
+		m.node, err = oarlock.Create(m.optionsWithNewMachine(), members...)
+	case "start":
+		m.node, err = oarlock.Start(m.optionsWithNewMachine())
+	case "role":
+		status := m.node.Status()
+		if status.Role != "leader" {
+			status.Role = "other"
+		}
+		answer = fmt.Sprint(status.Role, " ", status.Term)
+	case "problems":
+		problems := m.node.Status().Problems
+		answer = fmt.Sprint(len(problems), " ", strings.Join(problems, "; "))
+	case "work":
+		// WhileLeader returns only when the node stops, and the request `stopped` reports the reason.
+		go func() { _ = m.node.WhileLeader(context.Background(), m.work) }()
+	case "working":
+		answer = fmt.Sprint(m.workTerm.Load(), m.workRuns.Load())
+	case "close":
+		err = m.node.Close()
+	default:
+		ctx, cancel := context.WithTimeout(context.Background(), time.Duration(parseNumber(args[0]))*time.Millisecond)
+		defer cancel()
+		return m.handleWithTimeout(ctx, request, args[1:])
+	}
+	return answer, err
+}
+
+// handleWithTimeout executes one of the requests whose first argument is a timeout.
+func (m *goMember) handleWithTimeout(ctx context.Context, request string, args []string) (string, error) {
+	var result []byte
+	var err error
+	switch request {
+	case "join":
+		m.node, err = oarlock.Join(ctx, m.optionsWithNewMachine(), args...)
+	case "ready":
+		err = m.node.WaitReady(ctx)
+	case "stopped":
+		return m.waitStopped(ctx)
+	case "add":
+		result, err = m.node.Propose(ctx, []byte(args[0]))
+	case "break":
+		result, err = m.node.Propose(ctx, []byte("break "+args[0]))
+	case "get":
+		result, err = m.node.Query(ctx, nil)
+	case "voters":
+		return m.voters(ctx)
+	case "transfer":
+		err = m.node.TransferLeadership(ctx, parseID(args[0]))
+	case "remove":
+		err = m.node.Remove(ctx, parseID(args[0]))
+	case "leave":
+		err = m.node.Leave(ctx)
+	default:
+		err = fmt.Errorf("unknown request %q", request)
+	}
+	return string(result), err
+}
+
+func (m *goMember) waitStopped(ctx context.Context) (string, error) {
+	select {
+	case <-m.node.Done():
+	case <-ctx.Done():
+		return "", ctx.Err()
+	}
+	if err := m.node.Err(); !errors.Is(err, oarlock.ErrClosed) {
+		return fmt.Sprint("failed ", err), nil
+	}
+	return "closed", nil
+}
+
+func (m *goMember) voters(ctx context.Context) (string, error) {
+	committed, err := m.node.Client().Members(ctx)
+	var ids []int
+	for _, voter := range committed.Membership.Voters {
+		ids = append(ids, int(voter.ID))
+	}
+	slices.Sort(ids)
+	return joinIDs(ids), err
+}
+
+func (m *goMember) work(ctx context.Context, term uint64) error {
+	m.workRuns.Add(1)
+	m.workTerm.Store(term)
+	<-ctx.Done()
+	m.workTerm.Store(0)
+	return nil
+}

@@ -1,0 +1,152 @@
+"""The Python member program of the parity test. ../README.md describes the protocol."""
+
+from __future__ import annotations
+
+import contextlib
+import logging
+import sys
+import threading
+from typing import BinaryIO
+
+import oarlock
+
+
+class Counter(oarlock.StateMachine):
+    def __init__(self, server_id: int) -> None:
+        self.server_id, self.value = server_id, 0
+
+    def apply(self, entry: oarlock.Entry) -> bytes:
+        if entry.command == b"break %d" % self.server_id:
+            raise RuntimeError("broken on request")
+        if entry.command.isdigit():
+            self.value += int(entry.command)
+        return b"%d" % self.value
+
+    def query(self, request: bytes) -> bytes:
+        return b"%d" % self.value
+
+    def snapshot(self, writer: BinaryIO) -> None:
+        writer.write(b"%d." % self.value)
+
+    def restore(self, reader: BinaryIO) -> None:
+        self.value = int(reader.read().removesuffix(b"."))
+
+
+def seconds(milliseconds: str) -> float:
+    return int(milliseconds) / 1000
+
+
+class Program:
+    """Each do_ method handles the request of that name, and returns the words of the answer."""
+
+    node: oarlock.Node
+
+    def __init__(self, cluster: str, server_id: str, data_dir: str, address: str, client_address: str, *pairs: str):
+        settings = dict(pair.split("=", 1) for pair in pairs)
+        files = [settings.pop(f"tls.{key}") for key in oarlock.TLS._fields if f"tls.{key}" in settings]
+        self.options = oarlock.NodeOptions(
+            data_dir, cluster=cluster, address=address, client_address=client_address,
+            tls=oarlock.TLS(*files) if files else None, settings=settings,
+        )  # fmt: skip
+        self.id = int(server_id)
+        self.work_state = 0, 0  # The pair holds the term of the running work and the number of starts.
+
+    def new_node(self) -> oarlock.Node:
+        self.node = oarlock.Node(self.options, self.id, Counter(self.id))
+        return self.node
+
+    def do_create(self, *members: str) -> None:
+        pairs = (member.split("=") for member in members)
+        self.new_node().create([oarlock.Member(int(server_id), address) for server_id, address in pairs])
+
+    def do_join(self, timeout: str, *addresses: str) -> None:
+        self.new_node().join(addresses, seconds(timeout))
+
+    def do_start(self) -> None:
+        self.new_node().start()
+
+    def do_ready(self, timeout: str) -> None:
+        self.node.wait_ready(seconds(timeout))
+
+    def do_stopped(self, timeout: str) -> str:
+        try:
+            self.node.wait_stopped(seconds(timeout))
+        except oarlock.TimeoutError:
+            raise
+        except oarlock.Error as error:
+            return f"failed {error}"
+        return "closed"
+
+    def do_add(self, timeout: str, number: str) -> str:
+        return self.node.propose(number.encode(), seconds(timeout)).decode()
+
+    def do_break(self, timeout: str, server_id: str) -> str:
+        return self.node.propose(f"break {server_id}".encode(), seconds(timeout)).decode()
+
+    def do_get(self, timeout: str) -> str:
+        return self.node.server.query(b"", seconds(timeout)).decode()
+
+    def do_role(self) -> str:
+        info = self.node.server.group_info()
+        return f"{'leader' if info.role == oarlock.Role.LEADER else 'other'} {info.term}"
+
+    def do_voters(self, timeout: str) -> str:
+        return " ".join(map(str, sorted(member.id for member in self.node.members(seconds(timeout)).voters)))
+
+    def do_problems(self) -> str:
+        problems = self.node.problems()
+        return f"{len(problems)} {'; '.join(problems)}"
+
+    def do_transfer(self, timeout: str, server_id: str) -> None:
+        self.node.transfer_leadership(int(server_id), seconds(timeout))
+
+    def do_remove(self, timeout: str, server_id: str) -> None:
+        self.node.remove(int(server_id), seconds(timeout))
+
+    def do_leave(self, timeout: str) -> None:
+        self.node.leave(seconds(timeout))
+
+    def do_work(self) -> None:
+        def work(leadership: oarlock.Leadership) -> None:
+            self.work_state = leadership.term, self.work_state[1] + 1
+            leadership.wait_ended()
+            self.work_state = 0, self.work_state[1]
+
+        def run() -> None:
+            with contextlib.suppress(oarlock.Fenced):  # The request `stopped` reports this failure.
+                self.node.while_leader(work)
+
+        threading.Thread(target=run).start()
+
+    def do_working(self) -> str:
+        return "%d %d" % self.work_state
+
+    def do_close(self) -> None:
+        if hasattr(self, "node"):
+            self.node.close()
+
+
+def error_kind(request: str, error: oarlock.Error) -> str:
+    if request in ("add", "break") and error.maybe_committed:
+        return "unknown"
+    kinds = {oarlock.AlreadyFormatted: "exists", oarlock.NotFormatted: "nostore", oarlock.TimeoutError: "timeout"}
+    return next((kind for exception, kind in kinds.items() if isinstance(error, exception)), "failed")
+
+
+def main() -> None:
+    logging.basicConfig(level=logging.INFO, format="%(asctime)s %(levelname)s %(message)s")
+    program = Program(*sys.argv[1:])
+    try:
+        for line in sys.stdin:
+            request, *arguments = line.split()
+            try:
+                answer = f"ok {getattr(program, f'do_{request}')(*arguments) or ''}"
+            except oarlock.Error as error:
+                answer = f"error {error_kind(request, error)} {error}"
+            print(" ".join(answer.split()), flush=True)
+    finally:
+        program.do_close()
+
+
+if __name__ == "__main__":
+    main()
