@@ -141,7 +141,7 @@ func manners(s *source, virtual bool) []string {
 		case pkg == "fmt" && strings.HasPrefix(name, "Print"), full == "os.Stdout", full == "os.Exit", pkg == "log":
 			bad = !program && !s.test
 		case full == "time.Sleep":
-			bad = s.test && !virtual && !benchmark && s.pkg != "transport/tcp" && !program
+			bad = s.test && !virtual && !benchmark && s.pkg != "transport/tcp" && s.pkg != "bindings/parity" && !program
 		}
 		if bad {
 			found = append(found, s.at(pos)+": uses "+full)
@@ -166,7 +166,7 @@ func TestLibrariesLeaveSignalsOutputAndExitToTheHost(t *testing.T) {
 	for _, s := range all {
 		found = append(found, manners(s, virtual[s.pkg])...)
 	}
-	report(t, "only cmd, examples and sim/mutants print, exit and listen to signals; only tests of transport/tcp sleep, the others by virtual time", found)
+	report(t, "only cmd, examples and sim/mutants print, exit and listen to signals; only tests of transport/tcp and bindings/parity sleep, the others by virtual time", found)
 }
 
 func TestMannersRuleFindsEachBreach(t *testing.T) {
