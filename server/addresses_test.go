@@ -14,8 +14,9 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// refusedBoth asks for a change, and for its plan, and returns the one text with which both are refused as impossible.
-func refusedBoth(t *testing.T, leader *member, change raft.MembershipChange) string {
+// requireImpossibleChange checks that a change and its dry run both fail with ErrChangeImpossible and the same message.
+// It returns that message.
+func requireImpossibleChange(t *testing.T, leader *member, change raft.MembershipChange) string {
 	t.Helper()
 	_, err := leader.server.ChangeMembership(t.Context(), group, change)
 	require.ErrorIs(t, err, server.ErrChangeImpossible)
@@ -26,30 +27,30 @@ func refusedBoth(t *testing.T, leader *member, change raft.MembershipChange) str
 	return err.Error()
 }
 
-func TestChangeIsRefusedForAnAddressThatNobodyCanUse(t *testing.T) {
+func TestChangeWithAnUnusableAddressIsRefused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
 		own := leader.asMember()
-		newcomer := func(address string) raft.Member {
+		newMember := func(address string) raft.Member {
 			return raft.Member{ID: 9, Store: raft.StoreID{9}, Address: address}
 		}
-		for _, story := range []struct {
+		for _, scenario := range []struct {
 			kind   raft.ChangeKind
 			member raft.Member
 			says   string
 		}{
-			{raft.ChangeAddVoter, newcomer(""), `add voter server 9 at "": memnet: "" is not an address of this network`},
-			{raft.ChangeAddLearner, newcomer(""), `add learner server 9 at "": memnet`},
-			{raft.ChangeAddVoter, newcomer("elsewhere"), `add voter server 9 at "elsewhere": memnet`},
-			{raft.ChangeAddVoter, newcomer(own.Address), fmt.Sprintf(`add voter server 9 at %q: this is the address of server %d`, own.Address, own.ID)},
+			{raft.ChangeAddVoter, newMember(""), `add voter server 9 at "": memnet: "" is not an address of this network`},
+			{raft.ChangeAddLearner, newMember(""), `add learner server 9 at "": memnet`},
+			{raft.ChangeAddVoter, newMember("elsewhere"), `add voter server 9 at "elsewhere": memnet`},
+			{raft.ChangeAddVoter, newMember(own.Address), fmt.Sprintf(`add voter server 9 at %q: this is the address of server %d`, own.Address, own.ID)},
 			{raft.ChangeAddress, raft.Member{ID: own.ID}, fmt.Sprintf(`change the address of server %d at ""`, own.ID)},
 			{raft.ChangeAddress, raft.Member{ID: own.ID%3 + 1, Address: own.Address}, fmt.Sprintf("this is the address of server %d", own.ID)},
 			{raft.ChangeReplace, raft.Member{ID: own.ID%3 + 1, Store: raft.StoreID{9}, Address: own.Address}, fmt.Sprintf("this is the address of server %d", own.ID)},
 		} {
 			for _, forced := range []bool{false, true} {
-				text := refusedBoth(t, leader, raft.MembershipChange{Changes: []raft.Change{{Kind: story.kind, Member: story.member}}, Forced: forced})
-				require.Contains(t, text, story.says)
+				text := requireImpossibleChange(t, leader, raft.MembershipChange{Changes: []raft.Change{{Kind: scenario.kind, Member: scenario.member}}, Forced: forced})
+				require.Contains(t, text, scenario.says)
 				require.Contains(t, text, "use the ", "the way out")
 			}
 		}
@@ -57,10 +58,10 @@ func TestChangeIsRefusedForAnAddressThatNobodyCanUse(t *testing.T) {
 		require.NoError(t, err)
 		require.Zero(t, at.Index)
 
-		// Who does not lead has nothing to say about it, and two servers may change places.
+		// A follower redirects the request without checking it. Two servers may swap their addresses.
 		_, err = c.others(leader)[0].server.ChangeMembership(t.Context(), group, raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeAddress, Member: raft.Member{ID: 1}}}})
 		require.ErrorIs(t, err, server.ErrNotLeader)
-		changed := c.changed(
+		changed := c.mustChange(
 			raft.Change{Kind: raft.ChangeAddress, Member: raft.Member{ID: 1, Address: memnet.Address(2)}},
 			raft.Change{Kind: raft.ChangeAddress, Member: raft.Member{ID: 2, Address: memnet.Address(1)}},
 		)
@@ -68,28 +69,28 @@ func TestChangeIsRefusedForAnAddressThatNobodyCanUse(t *testing.T) {
 	})
 }
 
-// unchecked is a transport that takes any address, as every one did once.
-type unchecked struct{ transport.Transport }
+// uncheckedTransport hides the AddressChecker of a transport, so that every address is accepted.
+type uncheckedTransport struct{ transport.Transport }
 
-// TestServersReachMembersWithoutAnAddressByTheirOwnConfiguration: a group of old may have such members. They find each other all the
-// same, clients are sent on, and what a change does not touch does not stand in its way.
-func TestServersReachMembersWithoutAnAddressByTheirOwnConfiguration(t *testing.T) {
+// A group created by an older version may have members without addresses. The servers must still find each other and
+// redirect clients, and such members must not block changes to other members.
+func TestMembersWithoutAddressesAreReachedThroughTheConfiguration(t *testing.T) {
 	for _, by := range []string{"founders", "addresses"} {
-		t.Run(by, func(t *testing.T) { inBubble(t, func(t *testing.T) { withoutAddresses(t, by) }) })
+		t.Run(by, func(t *testing.T) { inBubble(t, func(t *testing.T) { checkMembersWithoutAddresses(t, by) }) })
 	}
 }
 
-func withoutAddresses(t *testing.T, by string) {
+func checkMembersWithoutAddresses(t *testing.T, by string) {
 	c := newCluster(t, 3, func(c *cluster) {
-		c.options = func(o *server.Options) { o.Transport = unchecked{o.Transport} }
+		c.options = func(o *server.Options) { o.Transport = uncheckedTransport{o.Transport} }
 	}).start()
 	var none []raft.Change
 	for _, m := range c.members {
 		none = append(none, raft.Change{Kind: raft.ChangeAddress, Member: raft.Member{ID: m.id}})
 	}
-	c.changed(none...)
+	c.mustChange(none...)
 	c.propose("before")
-	c.agree()
+	c.awaitSameState()
 	for k, m := range c.members {
 		m.crash(uint64(k))
 	}
@@ -98,10 +99,10 @@ func withoutAddresses(t *testing.T, by string) {
 		addresses[m.id] = memnet.Address(m.id)
 	}
 	c.options = func(o *server.Options) {
-		who, err := o.Log.Identity()
+		identity, err := o.Log.Identity()
 		require.NoError(t, err)
-		local := transport.Local{Cluster: who.Cluster, Server: who.Server, Store: who.Store, Run: raft.RunID(who.Server) << 40}
-		local.Address = memnet.Address(who.Server) // it is found there alone
+		local := transport.Local{Cluster: identity.Cluster, Server: identity.Server, Store: identity.Store, Run: raft.RunID(identity.Server) << 40}
+		local.Address = memnet.Address(identity.Server) // the server is reachable only at this address
 		o.Transport = c.net.Transport(local)
 		if by == "addresses" {
 			o.Group.Founders, o.Addresses = nil, addresses
@@ -109,7 +110,7 @@ func withoutAddresses(t *testing.T, by string) {
 	}
 	c.start()
 	c.propose("after")
-	c.agree()
+	c.awaitSameState()
 	leader := c.leader()
 	var hint *server.NotLeaderError
 	require.Eventually(t, func() bool {
@@ -118,7 +119,7 @@ func withoutAddresses(t *testing.T, by string) {
 	}, time.Minute, time.Millisecond)
 	require.Equal(t, server.NotLeaderError{Leader: leader.id, Address: memnet.Address(leader.id)}, *hint)
 
-	four := c.format(4, raft.StoreID{4})
+	four := c.addEmptyMember(4, raft.StoreID{4})
 	four.joins = true
 	book := c.options
 	c.options = func(o *server.Options) {
@@ -127,7 +128,7 @@ func withoutAddresses(t *testing.T, by string) {
 		o.Group.Founders = nil
 	}
 	four.start()
-	require.Equal(t, []raft.ServerID{1, 2, 3, 4}, ids(c.changed(voter(four)).Voters))
-	mended := c.changed(raft.Change{Kind: raft.ChangeAddress, Member: c.members[0].asMember()})
-	require.Equal(t, memnet.Address(1), mended.Voters[0].Address)
+	require.Equal(t, []raft.ServerID{1, 2, 3, 4}, memberIDs(c.mustChange(addVoter(four)).Voters))
+	fixed := c.mustChange(raft.Change{Kind: raft.ChangeAddress, Member: c.members[0].asMember()})
+	require.Equal(t, memnet.Address(1), fixed.Voters[0].Address)
 }

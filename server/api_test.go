@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-func TestContextThatHadEndedBeforeTheCallLeavesNothingUnknown(t *testing.T) {
+func TestCallWithACancelledContextIsNotSent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		s := c.leader().server
@@ -22,7 +22,7 @@ func TestContextThatHadEndedBeforeTheCallLeavesNothingUnknown(t *testing.T) {
 		cancel(why)
 		for name, call := range map[string]func() error{
 			"Propose":      func() error { _, err := s.Propose(ctx, group, nil); return err },
-			"ProposeIn":    func() error { _, err := s.ProposeIn(ctx, in(1, 1, 1, "x")); return err },
+			"ProposeIn":    func() error { _, err := s.ProposeIn(ctx, sessionProposal(1, 1, 1, "x")); return err },
 			"Query":        func() error { _, err := s.Query(ctx, group, nil); return err },
 			"QueryLocal":   func() error { _, err := s.QueryLocal(ctx, group, nil); return err },
 			"Barrier":      func() error { return s.Barrier(ctx, group) },
@@ -37,11 +37,11 @@ func TestContextThatHadEndedBeforeTheCallLeavesNothingUnknown(t *testing.T) {
 			require.NotErrorIs(t, err, server.ErrUnknown, name)
 			require.Equal(t, wire.ClassRefused, wire.ClassOf(err), name)
 		}
-		require.Empty(t, machineOf(c.members[0].machine).commands())
+		require.Empty(t, ledgerOf(c.members[0].machine).commands())
 	})
 }
 
-func TestProposalThatIsGivenUpOnTheWayIsUnknownAndAReadIsNot(t *testing.T) {
+func TestTimeoutMakesAProposalUnknownButNotARead(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
@@ -60,7 +60,7 @@ func TestProposalThatIsGivenUpOnTheWayIsUnknownAndAReadIsNot(t *testing.T) {
 	})
 }
 
-func TestLocalReadNeedsNoLeaderAndShowsWhatThisServerHas(t *testing.T) {
+func TestLocalReadWorksWithoutALeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		c.members[0].start()
@@ -70,7 +70,7 @@ func TestLocalReadNeedsNoLeaderAndShowsWhatThisServerHas(t *testing.T) {
 			m.start()
 		}
 		c.propose("a")
-		c.agree()
+		c.awaitSameState()
 		for _, m := range c.members[1:] {
 			m.stop()
 		}
@@ -79,18 +79,18 @@ func TestLocalReadNeedsNoLeaderAndShowsWhatThisServerHas(t *testing.T) {
 		require.ErrorIs(t, err, server.ErrNoLeader)
 		got, err := c.members[0].server.QueryLocal(t.Context(), group, nil)
 		require.NoError(t, err)
-		require.Equal(t, machineOf(c.members[0].machine).all(), string(got))
+		require.Equal(t, ledgerOf(c.members[0].machine).dump(), string(got))
 		_, err = c.members[0].server.QueryLocal(t.Context(), 9, nil)
 		require.ErrorIs(t, err, server.ErrNoGroup)
 	})
 }
 
-// askUntilBusy asks queries of 900 bytes while the machine stands still: most are refused as busy, none for another reason,
-// and all that were taken are answered once the machine goes on.
-func askUntilBusy(t *testing.T, ask func(s *server.Server, q []byte, done server.Completion)) {
-	c := newCluster(t, 1, bounded).start()
+// checkQueriesAreBounded submits queries of 900 bytes while the machine is blocked. Most must be refused with ErrBusy,
+// and all accepted ones must succeed once the machine continues.
+func checkQueriesAreBounded(t *testing.T, ask func(s *server.Server, q []byte, done server.Completion)) {
+	c := newCluster(t, 1, withSmallLimits).start()
 	s := c.leader().server
-	l := machineOf(c.members[0].machine)
+	l := ledgerOf(c.members[0].machine)
 	l.hold, l.holding = make(chan struct{}), make(chan struct{}, 1)
 	s.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("hold")}, completion(func([]byte, error) {}))
 	<-l.holding
@@ -98,7 +98,7 @@ func askUntilBusy(t *testing.T, ask func(s *server.Server, q []byte, done server
 	answers := make(chan error, n)
 	for range n {
 		ask(s, make([]byte, 900), completion(func(_ []byte, err error) { answers <- err }))
-		time.Sleep(time.Millisecond) // each is taken up by itself
+		time.Sleep(time.Millisecond) // each query gets a turn of its own
 	}
 	st := s.Status()
 	require.Less(t, st.Inbox.Bytes+st.Unapplied.Bytes, int64(100_000))
@@ -121,21 +121,21 @@ func askUntilBusy(t *testing.T, ask func(s *server.Server, q []byte, done server
 	require.NoError(t, <-answered)
 }
 
-func TestLocalReadsThatWaitAreBounded(t *testing.T) {
+func TestQueuedLocalReadsAreBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		askUntilBusy(t, func(s *server.Server, q []byte, done server.Completion) { s.SubmitLocal(group, q, done) })
+		checkQueriesAreBounded(t, func(s *server.Server, q []byte, done server.Completion) { s.SubmitLocal(group, q, done) })
 	})
 }
 
-func TestReadsThatWaitForTheMachineAreBounded(t *testing.T) {
+func TestQueuedLinearizableReadsAreBounded(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		askUntilBusy(t, func(s *server.Server, q []byte, done server.Completion) { s.SubmitQuery(group, q, done) })
+		checkQueriesAreBounded(t, func(s *server.Server, q []byte, done server.Completion) { s.SubmitQuery(group, q, done) })
 	})
 }
 
-func TestSessionThatIsKeptDoesNotExpire(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
-		c := newCluster(t, 3, kind, limits(raft.GroupLimits{SessionExpiryNanos: int64(6 * time.Second)})).start()
+func TestKeepSessionPreventsExpiry(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
+		c := newCluster(t, 3, kind, withGroupLimits(raft.GroupLimits{SessionExpiryNanos: int64(6 * time.Second)})).start()
 		s := c.leader().server
 		kept, err := s.OpenSession(t.Context(), group)
 		require.NoError(t, err)
@@ -147,8 +147,8 @@ func TestSessionThatIsKeptDoesNotExpire(t *testing.T) {
 		}
 		require.ErrorIs(t, s.KeepSession(t.Context(), group, unused), server.ErrSessionExpired)
 		require.ErrorIs(t, s.KeepSession(t.Context(), group, 0), server.ErrMalformed)
-		_, err = s.ProposeIn(t.Context(), in(kept, 1, 1, "a"))
+		_, err = s.ProposeIn(t.Context(), sessionProposal(kept, 1, 1, "a"))
 		require.NoError(t, err)
-		require.Equal(t, []string{"a"}, machineOf(c.leader().machine).commands(), "to keep a session executes nothing")
+		require.Equal(t, []string{"a"}, ledgerOf(c.leader().machine).commands(), "to keep a session executes nothing")
 	})
 }

@@ -17,26 +17,26 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// outcomeOf waits for the answer of a call that does not.
-func outcomeOf(submit func(done server.Completion)) ([]byte, error) {
-	done := make(answered, 1)
+// awaitOutcome starts an asynchronous call and waits for its outcome.
+func awaitOutcome(submit func(done server.Completion)) ([]byte, error) {
+	done := make(resultChannel, 1)
 	submit(done)
 	a := <-done
 	return a.result, a.err
 }
 
-type answered chan callResult
+type resultChannel chan callResult
 
 type callResult struct {
 	result []byte
 	err    error
 }
 
-func (a answered) Complete(result []byte, err error) { a <- callResult{result, err} }
+func (a resultChannel) Complete(result []byte, err error) { a <- callResult{result, err} }
 
 // beginBackup returns the number of a new backup.
 func (m *member) beginBackup(history bool) (uint64, error) {
-	raw, err := outcomeOf(func(done server.Completion) { m.server.SubmitBackup(group, history, done) })
+	raw, err := awaitOutcome(func(done server.Completion) { m.server.SubmitBackup(group, history, done) })
 	var opened wire.ClientBackup
 	if err == nil {
 		err = wire.DecodeClientValue(raw, &opened)
@@ -45,12 +45,12 @@ func (m *member) beginBackup(history bool) (uint64, error) {
 }
 
 func (m *member) readBackup(number uint64, offset int) ([]byte, error) {
-	return outcomeOf(func(done server.Completion) { m.server.SubmitBackupRead(group, number, uint64(offset), done) })
+	return awaitOutcome(func(done server.Completion) { m.server.SubmitBackupRead(group, number, uint64(offset), done) })
 }
 
-// backup takes a whole one.
-func (m *member) backup(history bool) []byte {
-	t := m.c.t
+// takeBackup takes a backup and reads all of it.
+func (m *member) takeBackup(history bool) []byte {
+	t := m.cluster.t
 	t.Helper()
 	number, err := m.beginBackup(history)
 	require.NoError(t, err)
@@ -65,8 +65,8 @@ func (m *member) backup(history bool) []byte {
 	}
 }
 
-// restored starts a cluster of one server from a backup.
-func restored(t *testing.T, taken []byte, until raft.Index, change ...func(*cluster)) *cluster {
+// restoreCluster starts a one-server cluster from a backup.
+func restoreCluster(t *testing.T, taken []byte, until raft.Index, change ...func(*cluster)) *cluster {
 	t.Helper()
 	c := newCluster(t, 1, change...)
 	require.NoError(t, c.members[0].restore(taken, until))
@@ -76,66 +76,66 @@ func restored(t *testing.T, taken []byte, until raft.Index, change ...func(*clus
 
 func (m *member) restore(taken []byte, until raft.Index) error {
 	r, err := backup.NewReader(bytes.NewReader(taken))
-	require.NoError(m.c.t, err)
+	require.NoError(m.cluster.t, err)
 	files, err := persistentlog.OpenFiles(m.dir, persistentlog.FilesOptions{})
-	require.NoError(m.c.t, err)
-	defer func() { require.NoError(m.c.t, files.Close()) }()
+	require.NoError(m.cluster.t, err)
+	defer func() { require.NoError(m.cluster.t, files.Close()) }()
 	return server.Restore(m.log, files, memnet.Address(m.id), r, until)
 }
 
 func TestBackupOfAnyServerHasEveryAcknowledgedWrite(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		c := newCluster(t, 3, kind).start()
 		for k := range 30 {
 			c.propose(fmt.Sprint("before ", k))
 			m := c.members[k%3]
-			want := machineOf(c.leader().machine).all()
-			taken := m.backup(false)
+			want := ledgerOf(c.leader().machine).dump()
+			taken := m.takeBackup(false)
 			info, err := backup.Check(bytes.NewReader(taken))
 			require.NoError(t, err)
 			require.Equal(t, m.id, info.Server)
 			require.Equal(t, int64(len(taken)), info.Bytes)
 			if k%10 == 9 {
-				require.Equal(t, want, restored(t, taken, 0, kind).agree())
+				require.Equal(t, want, restoreCluster(t, taken, 0, kind).awaitSameState())
 			}
 		}
 	})
 }
 
-func TestServersJoinTheOneThatWasRestored(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+func TestServersCanJoinARestoredCluster(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		old := newCluster(t, 3, kind).start()
 		id, err := old.leader().server.OpenSession(t.Context(), group)
 		require.NoError(t, err)
-		_, err = old.leader().server.ProposeIn(t.Context(), in(id, 1, 1, "in a session"))
+		_, err = old.leader().server.ProposeIn(t.Context(), sessionProposal(id, 1, 1, "in a session"))
 		require.NoError(t, err)
 		old.propose("last")
 		last := old.leader().status()
-		c := restored(t, old.members[1].backup(false), 0, kind)
+		c := restoreCluster(t, old.members[1].takeBackup(false), 0, kind)
 		require.ErrorIs(t, func() error {
-			_, err := c.leader().server.ProposeIn(t.Context(), in(id, 1, 1, "in a session"))
+			_, err := c.leader().server.ProposeIn(t.Context(), sessionProposal(id, 1, 1, "in a session"))
 			return err
 		}(), server.ErrSessionExpired, "sessions do not survive a restore")
 		two, three := c.join(2, raft.StoreID{2}), c.join(3, raft.StoreID{3})
-		require.Equal(t, []raft.ServerID{1, 2, 3}, ids(c.changed(voter(two), voter(three)).Voters))
+		require.Equal(t, []raft.ServerID{1, 2, 3}, memberIDs(c.mustChange(addVoter(two), addVoter(three)).Voters))
 		c.propose("new")
 		st := c.leader().status()
 		require.Greater(t, st.Commit, last.Commit)
 		require.Greater(t, st.Term, last.Term)
 		require.Greater(t, st.ClusterTime, last.ClusterTime)
-		require.True(t, strings.HasPrefix(c.agree(), machineOf(old.leader().machine).all()+"\n"))
+		require.True(t, strings.HasPrefix(c.awaitSameState(), ledgerOf(old.leader().machine).dump()+"\n"))
 		c.members[0].crash(0)
 		c.propose("without the first")
 		c.members[0].start()
-		c.agree()
+		c.awaitSameState()
 		want := []string{"in a session", "last", "new", "without the first"}
-		require.Equal(t, want, machineOf(c.members[0].machine).commands())
+		require.Equal(t, want, ledgerOf(c.members[0].machine).commands())
 	})
 }
 
-func TestBackupWithHistoryRestoresEveryStateInBetween(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
-		old := newCluster(t, 1, kind, snapshots(1<<30, 1)).start()
+func TestBackupWithHistoryRestoresToAnyEntry(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
+		old := newCluster(t, 1, kind, withSnapshotLimits(1<<30, 1)).start()
 		old.propose("first")
 		require.NoError(t, old.members[0].server.TakeSnapshot(t.Context(), group))
 		begin := old.members[0].status().Applied
@@ -144,18 +144,18 @@ func TestBackupWithHistoryRestoresEveryStateInBetween(t *testing.T) {
 		require.NoError(t, err)
 		closed, err := s.OpenSession(t.Context(), group)
 		require.NoError(t, err)
-		_, err = s.ProposeIn(t.Context(), in(kept, 1, 1, "in a session"))
+		_, err = s.ProposeIn(t.Context(), sessionProposal(kept, 1, 1, "in a session"))
 		require.NoError(t, err)
-		_, err = s.ProposeIn(t.Context(), in(kept, 1, 1, "in a session"))
+		_, err = s.ProposeIn(t.Context(), sessionProposal(kept, 1, 1, "in a session"))
 		require.NoError(t, err)
 		require.NoError(t, s.CloseSession(t.Context(), group, closed))
 		two := old.join(2, raft.StoreID{2})
-		old.changed(voter(two))
+		old.mustChange(addVoter(two))
 		old.propose("with two")
 		require.NoError(t, old.members[0].server.TakeSnapshot(t.Context(), group))
 		old.propose("last")
-		all := strings.Split(old.agree(), "\n")
-		taken := old.members[0].backup(true)
+		all := strings.Split(old.awaitSameState(), "\n")
+		taken := old.members[0].takeBackup(true)
 		info, err := backup.Check(bytes.NewReader(taken))
 		require.NoError(t, err)
 		require.Equal(t, begin, info.Snapshot.Index, "the older snapshot")
@@ -170,9 +170,9 @@ func TestBackupWithHistoryRestoresEveryStateInBetween(t *testing.T) {
 					want = append(want, e)
 				}
 			}
-			c := restored(t, taken, until, kind)
-			require.Equal(t, strings.Join(want, "\n"), c.agree(), "until %d", until)
-			_, err := c.leader().server.ProposeIn(t.Context(), in(kept, 2, 1, "more"))
+			c := restoreCluster(t, taken, until, kind)
+			require.Equal(t, strings.Join(want, "\n"), c.awaitSameState(), "until %d", until)
+			_, err := c.leader().server.ProposeIn(t.Context(), sessionProposal(kept, 2, 1, "more"))
 			require.ErrorIs(t, err, server.ErrSessionExpired)
 			c.propose("new")
 			for _, m := range c.members {
@@ -198,7 +198,7 @@ func TestBackupNeedsALeader(t *testing.T) {
 	})
 }
 
-func TestBackupIsReadPartByPartAndTheLatestOneAgain(t *testing.T) {
+func TestBackupIsReadInOrderAndTheLatestPartCanBeRepeated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		for k := range 5 {
@@ -216,7 +216,7 @@ func TestBackupIsReadPartByPartAndTheLatestOneAgain(t *testing.T) {
 		second, err := m.readBackup(number, len(first))
 		require.NoError(t, err)
 		require.NotEmpty(t, second)
-		for range 3 { // others are taken meanwhile, and older files removed
+		for range 3 { // newer snapshots cause the backup's file to be removed
 			c.propose("more")
 			require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
 		}
@@ -231,7 +231,7 @@ func TestBackupIsReadPartByPartAndTheLatestOneAgain(t *testing.T) {
 	})
 }
 
-func TestBackupThatNobodyReadsEnds(t *testing.T) {
+func TestIdleBackupExpires(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		c.propose("a")
@@ -248,7 +248,7 @@ func TestBackupThatNobodyReadsEnds(t *testing.T) {
 		time.Sleep(time.Minute + time.Second)
 		_, err = m.readBackup(number, 0)
 		require.ErrorIs(t, err, server.ErrBackup)
-		_, err = m.beginBackup(false) // it is closed with the server
+		_, err = m.beginBackup(false) // Close must release this backup
 		require.NoError(t, err)
 	})
 }
@@ -257,7 +257,7 @@ func TestRestoreRefusesAStoreInUseAndADamagedBackup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		c.propose("a")
-		taken := c.members[0].backup(false)
+		taken := c.members[0].takeBackup(false)
 		c.members[0].stop()
 		require.ErrorContains(t, c.members[0].restore(taken, 0), "is not empty")
 		for at := len(taken) - 1; at > 0; at -= 7 {
@@ -277,44 +277,45 @@ func TestRestoreRefusesAStoreInUseAndADamagedBackup(t *testing.T) {
 	})
 }
 
-func TestBackupWithHistoryBeginsWithTheFirstEntryIfTheLogDoes(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+func TestBackupWithHistoryOfAnUncompactedLogNeedsNoSnapshot(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		old := newCluster(t, 2, kind).start()
 		for _, command := range []string{"a", "b", "c"} {
 			old.propose(command)
 		}
-		want := old.agree()
+		want := old.awaitSameState()
 		for _, m := range old.members {
-			taken := m.backup(true)
+			taken := m.takeBackup(true)
 			info, err := backup.Check(bytes.NewReader(taken))
 			require.NoError(t, err)
 			require.Zero(t, info.Snapshot.Index)
-			require.Equal(t, want, restored(t, taken, 0, kind).agree())
-			c := restored(t, taken, 2, kind)
-			require.Equal(t, []string{"a"}, machineOf(c.leader().machine).commands())
+			require.Equal(t, want, restoreCluster(t, taken, 0, kind).awaitSameState())
+			c := restoreCluster(t, taken, 2, kind)
+			require.Equal(t, []string{"a"}, ledgerOf(c.leader().machine).commands())
 			c.join(2, raft.StoreID{2})
-			c.changed(voter(c.members[1]))
+			c.mustChange(addVoter(c.members[1]))
 			c.propose("d")
-			c.agree()
+			c.awaitSameState()
 		}
 	})
 }
 
-// A state machine may have executed what the leader had committed before its server's status says so.
-func TestBackupWithHistoryEndsNoEarlierThanWhatWasAcknowledged(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+// The state machine can execute a committed entry before the server's status shows it. The backup must include that
+// entry.
+func TestBackupWithHistoryHasEveryAcknowledgedWrite(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		c := newCluster(t, 3, kind).start()
 		for k := range 40 {
 			c.propose(fmt.Sprint(k))
 			acknowledged := c.leader().status().Commit
-			info, err := backup.Check(bytes.NewReader(c.members[k%3].backup(true)))
+			info, err := backup.Check(bytes.NewReader(c.members[k%3].takeBackup(true)))
 			require.NoError(t, err)
 			require.GreaterOrEqual(t, info.Last, acknowledged, "from server %d", k%3+1)
 		}
 	})
 }
 
-// limitedLog refuses saves above the size that the interface promises.
+// limitedLog refuses saves that exceed persistentlog.SaveBytesMax.
 type limitedLog struct{ persistentlog.PersistentLog }
 
 func (l limitedLog) Save(updates []persistentlog.Update) error {
@@ -328,13 +329,13 @@ func (l limitedLog) Save(updates []persistentlog.Update) error {
 	return l.PersistentLog.Save(updates)
 }
 
-func TestRestoreKeepsToTheLimitOfASave(t *testing.T) {
+func TestRestoreRespectsSaveBytesMax(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		old := newCluster(t, 1).start()
 		for range 7 {
 			old.propose(string(make([]byte, persistentlog.SaveBytesMax/6)))
 		}
-		r, err := backup.NewReader(bytes.NewReader(old.members[0].backup(true)))
+		r, err := backup.NewReader(bytes.NewReader(old.members[0].takeBackup(true)))
 		require.NoError(t, err)
 		require.Zero(t, r.Info().Snapshot.Index, "the commands are in the backup's log")
 		c := newCluster(t, 1)

@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-func TestBatchIsAnsweredInOrderEachOnceWithItsOwnRefusals(t *testing.T) {
+func TestSubmitBatchCompletesEachProposalOnceAndInOrder(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		s := c.leader().server
@@ -23,7 +23,7 @@ func TestBatchIsAnsweredInOrderEachOnceWithItsOwnRefusals(t *testing.T) {
 		for i := range n {
 			p := server.Proposal{Group: group, Kind: raft.KindCommand, Command: fmt.Appendf(nil, "command %d", i)}
 			if i%10 == 3 {
-				p.Group = 77 // there is none
+				p.Group = 77 // this group does not exist
 			}
 			batch = append(batch, server.Submission{Proposal: p, Done: completion(func(result []byte, err error) {
 				if err != nil {
@@ -34,7 +34,7 @@ func TestBatchIsAnsweredInOrderEachOnceWithItsOwnRefusals(t *testing.T) {
 			})})
 		}
 		s.SubmitBatch(batch)
-		clear(batch) // it is the caller's again
+		clear(batch) // the caller may reuse the slice
 		for i := range n * 9 / 10 {
 			require.Equal(t, fmt.Sprint(i+1), <-answers, "the ledger counts commands in order")
 		}
@@ -42,7 +42,7 @@ func TestBatchIsAnsweredInOrderEachOnceWithItsOwnRefusals(t *testing.T) {
 	})
 }
 
-func TestSubscriptionOfTheOptionsHearsTheFirstEvent(t *testing.T) {
+func TestOptionsSubscriptionReceivesTheFirstEvent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		heard := server.NewSubscription(100)
 		c := newCluster(t, 1, func(c *cluster) {
@@ -55,21 +55,21 @@ func TestSubscriptionOfTheOptionsHearsTheFirstEvent(t *testing.T) {
 			}
 		}
 		c.members[0].stop()
-		for range heard.Events() { // it is closed with the server
+		for range heard.Events() { // the loop ends because Close closes the subscription
 		}
 		require.Zero(t, heard.Dropped())
 	})
 }
 
-func TestAnsweringSurroundsTheAnswersOfAStepAlsoOfOneThatPanics(t *testing.T) {
+func TestAnsweringBracketsEachBatchEvenAfterAPanic(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		var told []string // on the applying goroutine, as the completions are
+		var reported []string // written only on the apply goroutine, so it needs no lock
 		var between atomic.Bool
 		c := newCluster(t, 1, func(c *cluster) {
 			c.options = func(o *server.Options) {
 				o.Answering = func(g raft.GroupID, begins bool) {
 					between.Store(begins)
-					told = append(told, fmt.Sprint(g, begins))
+					reported = append(reported, fmt.Sprint(g, begins))
 				}
 			}
 		}).start()
@@ -93,8 +93,8 @@ func TestAnsweringSurroundsTheAnswersOfAStepAlsoOfOneThatPanics(t *testing.T) {
 		<-answered
 		synctest.Wait()
 		require.False(t, between.Load())
-		require.NotEmpty(t, told)
-		for i, line := range told {
+		require.NotEmpty(t, reported)
+		for i, line := range reported {
 			require.Equal(t, fmt.Sprint(group, i%2 == 0), line)
 		}
 	})

@@ -14,24 +14,24 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// steadyLog takes a millisecond of virtual time for each save.
-type steadyLog struct{ persistentlog.PersistentLog }
+// fixedDelayLog takes a millisecond of virtual time for each save.
+type fixedDelayLog struct{ persistentlog.PersistentLog }
 
-func (l steadyLog) Save(updates []persistentlog.Update) error {
+func (l fixedDelayLog) Save(updates []persistentlog.Update) error {
 	time.Sleep(time.Millisecond)
 	return l.PersistentLog.Save(updates)
 }
 
-// successes counts the calls that got a result.
-type successes struct{ atomic.Int32 }
+// successCounter counts the calls that succeed.
+type successCounter struct{ atomic.Int32 }
 
-func (s *successes) Complete(_ []byte, err error) {
+func (s *successCounter) Complete(_ []byte, err error) {
 	if err == nil {
 		s.Add(1)
 	}
 }
 
-func TestCommandWaitsForTheBatchBeforeItOnlyIfTheDiskIsWhatCosts(t *testing.T) {
+func TestCommandWaitsForThePreviousBatchOnlyIfTheDiskIsTheBottleneck(t *testing.T) {
 	for name, trial := range map[string]struct {
 		delay time.Duration
 		bytes int
@@ -44,7 +44,7 @@ func TestCommandWaitsForTheBatchBeforeItOnlyIfTheDiskIsWhatCosts(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, func(c *cluster) {
-					c.options = func(o *server.Options) { o.Log = steadyLog{o.Log} }
+					c.options = func(o *server.Options) { o.Log = fixedDelayLog{o.Log} }
 				}).start()
 				require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: trial.delay, DelayMax: trial.delay}))
 				leader := c.leader()
@@ -60,10 +60,10 @@ func TestCommandWaitsForTheBatchBeforeItOnlyIfTheDiskIsWhatCosts(t *testing.T) {
 				}
 				before := last()
 
-				var done successes
-				c.apart(leader)
+				var done successCounter
+				c.isolate(leader)
 				leader.server.Submit(p, &done)
-				time.Sleep(1500 * time.Microsecond) // the leader has saved it, and nobody else
+				time.Sleep(1500 * time.Microsecond) // only the leader has saved the first command
 				leader.server.Submit(p, &done)
 				require.Equal(t, trial.waits, last() == before+1)
 

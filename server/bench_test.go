@@ -21,7 +21,7 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// counter is a state machine that costs nothing, so that a benchmark measures the way and not its end.
+// counter is a state machine that does almost no work, so that a benchmark measures only the server.
 type counter struct {
 	ledger
 	n atomic.Uint64
@@ -31,13 +31,13 @@ func (c *counter) Apply(statemachine.Entry) []byte { c.n.Add(1); return nil }
 func (c *counter) Query([]byte) ([]byte, error)    { return nil, nil }
 func (c *counter) NextDue() (int64, bool)          { return 0, false }
 
-// openCounter answers queries on their callers' goroutines.
-type openCounter struct{ counter }
+// concurrentCounter is a counter whose queries run on their callers' goroutines.
+type concurrentCounter struct{ counter }
 
-func (c *openCounter) ConcurrentQuery() {}
+func (c *concurrentCounter) ConcurrentQuery() {}
 
-// benchServers starts three servers in this process: real files, a sync for every save, TCP on loopback.
-func benchServers(b *testing.B, machine func() statemachine.StateMachine) (leader *server.Server, all []*server.Server) {
+// startBenchServers starts three servers in this process: real files, a sync for every save, TCP on loopback.
+func startBenchServers(b *testing.B, machine func() statemachine.StateMachine) (leader *server.Server, all []*server.Server) {
 	b.Helper()
 	cluster := raft.ClusterID{1}
 	var founders []raft.Member
@@ -85,8 +85,8 @@ func benchServers(b *testing.B, machine func() statemachine.StateMachine) (leade
 	}
 }
 
-// clients has n of them do something b.N times in all.
-func clients(b *testing.B, n int, do func() error) {
+// runClients calls do b.N times in total, from n goroutines.
+func runClients(b *testing.B, n int, do func() error) {
 	b.Helper()
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -111,10 +111,10 @@ func clients(b *testing.B, n int, do func() error) {
 func BenchmarkPropose(b *testing.B) {
 	for _, n := range []int{1, 16, 256, 2048} {
 		b.Run(fmt.Sprintf("clients=%d", n), func(b *testing.B) {
-			s, _ := benchServers(b, func() statemachine.StateMachine { return new(counter) })
+			s, _ := startBenchServers(b, func() statemachine.StateMachine { return new(counter) })
 			command := make([]byte, 128)
 			before := s.Status()
-			clients(b, n, func() error {
+			runClients(b, n, func() error {
 				_, err := s.Propose(context.Background(), group, command)
 				return err
 			})
@@ -127,12 +127,12 @@ func BenchmarkPropose(b *testing.B) {
 func BenchmarkQuery(b *testing.B) {
 	for name, machine := range map[string]func() statemachine.StateMachine{
 		"lane":   func() statemachine.StateMachine { return new(counter) },
-		"caller": func() statemachine.StateMachine { return new(openCounter) },
+		"caller": func() statemachine.StateMachine { return new(concurrentCounter) },
 	} {
 		for _, n := range []int{1, 256} {
 			b.Run(fmt.Sprintf("%s/clients=%d", name, n), func(b *testing.B) {
-				s, _ := benchServers(b, machine)
-				clients(b, n, func() error {
+				s, _ := startBenchServers(b, machine)
+				runClients(b, n, func() error {
 					_, err := s.Query(context.Background(), group, nil)
 					return err
 				})

@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-func bounded(c *cluster) {
+func withSmallLimits(c *cluster) {
 	c.options = func(o *server.Options) {
 		o.CommandBytesMax, o.BlockBytesMax, o.FrameBytesMax, o.InflightBytesMax = 1000, 10_000, 20_000, 30_000
 		o.InboxBytesMax, o.UncommittedBytesMax, o.UnappliedBytesMax = 40_000, 40_000, 40_000
@@ -21,30 +21,29 @@ func bounded(c *cluster) {
 	}
 }
 
-// flood submits n proposals of 1,000 bytes and returns how many were refused as busy. The others go on.
-func flood(s *server.Server, n int) (busy int, rest chan error) {
+// submitMany submits n proposals of 1,000 bytes. It returns the number that were refused with ErrBusy, and a channel
+// for the outcomes of the others.
+func submitMany(s *server.Server, n int) (busy int, rest chan error) {
 	rest = make(chan error, n)
 	refused := make(chan error, n)
 	for range n {
-		door := true
 		s.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: make([]byte, 1000)}, completion(func(_ []byte, err error) {
-			if door && errors.Is(err, server.ErrBusy) {
+			if errors.Is(err, server.ErrBusy) {
 				refused <- err
 				return
 			}
 			rest <- err
 		}))
-		_ = door
 	}
 	time.Sleep(100 * time.Millisecond)
 	return len(refused), rest
 }
 
-func TestMachineThatIsSlowMakesTheDoorRefuseAndForgetsNothing(t *testing.T) {
+func TestSlowMachineCausesErrBusyAndLosesNoAcceptedCommand(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, bounded).start()
+		c := newCluster(t, 1, withSmallLimits).start()
 		s := c.leader().server
-		l := machineOf(c.members[0].machine)
+		l := ledgerOf(c.members[0].machine)
 		l.hold, l.holding = make(chan struct{}), make(chan struct{}, 1)
 		held := make(chan error, 1)
 		s.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("hold")}, completion(func(_ []byte, err error) { held <- err }))
@@ -52,7 +51,7 @@ func TestMachineThatIsSlowMakesTheDoorRefuseAndForgetsNothing(t *testing.T) {
 		busy, taken := 0, 0
 		var rests []chan error
 		for range 20 {
-			b, rest := flood(s, 20)
+			b, rest := submitMany(s, 20)
 			busy += b
 			taken += 20 - b
 			rests = append(rests, rest)
@@ -84,14 +83,14 @@ func TestMachineThatIsSlowMakesTheDoorRefuseAndForgetsNothing(t *testing.T) {
 	})
 }
 
-func TestLeaderWithoutAQuorumTakesNoMoreThanItsBound(t *testing.T) {
+func TestLeaderWithoutAQuorumRespectsTheUncommittedLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, bounded).start()
+		c := newCluster(t, 3, withSmallLimits).start()
 		leader := c.leader()
 		for _, m := range c.others(leader) {
 			m.stop()
 		}
-		busy, rest := flood(leader.server, 200)
+		busy, rest := submitMany(leader.server, 200)
 		require.Positive(t, busy)
 		require.LessOrEqual(t, leader.server.Status().Uncommitted.Bytes, int64(40_000))
 		time.Sleep(5 * time.Second)
@@ -105,7 +104,7 @@ func TestLeaderWithoutAQuorumTakesNoMoreThanItsBound(t *testing.T) {
 	})
 }
 
-func TestProposalGivenUpByItsCallerIsUnknown(t *testing.T) {
+func TestTimedOutProposalIsUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
@@ -120,7 +119,7 @@ func TestProposalGivenUpByItsCallerIsUnknown(t *testing.T) {
 	})
 }
 
-func TestOptionsThatClashAreNamedBoth(t *testing.T) {
+func TestErrorNamesBothConflictingOptions(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(c *cluster) {
 			c.options = func(o *server.Options) { o.BlockBytesMax, o.FrameBytesMax = 9<<20, 8<<20 }

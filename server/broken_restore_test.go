@@ -14,22 +14,22 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// halved is a machine whose Restore fails when half of the state is in it.
-type halved struct {
+// failingRestore is a machine whose Restore fails after it has replaced part of the state.
+type failingRestore struct {
 	ledger
-	asked, hold chan struct{} // Query: that it was called, and until when it takes
-	panics      bool
+	queryStarted, releaseQuery chan struct{} // a slow Query closes the first channel and waits for the second
+	panics                     bool
 }
 
-func (h *halved) Query(q []byte) ([]byte, error) {
+func (h *failingRestore) Query(q []byte) ([]byte, error) {
 	if string(q) == "slow" {
-		close(h.asked)
-		<-h.hold
+		close(h.queryStarted)
+		<-h.releaseQuery
 	}
 	return h.ledger.Query(nil)
 }
 
-func (h *halved) Restore(r io.Reader) error {
+func (h *failingRestore) Restore(r io.Reader) error {
 	if _, err := io.ReadAll(r); err != nil {
 		return err
 	}
@@ -42,13 +42,14 @@ func (h *halved) Restore(r io.Reader) error {
 	return errors.New("its disk is full")
 }
 
-// What stands behind a restore in the lane would otherwise be given the half, before the turn that stops the replica.
-func TestNobodyReadsWhatAFailedRestoreHasLeft(t *testing.T) {
+// Queries that are queued behind a failing restore run before the turn that stops the replica. They must not see the
+// partial state.
+func TestQueriesNeverSeeTheStateOfAFailedRestore(t *testing.T) {
 	for _, panics := range []bool{false, true} {
 		t.Run(fmt.Sprintf("panics=%t", panics), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				h := &halved{asked: make(chan struct{}), hold: make(chan struct{}), panics: panics}
-				c := newCluster(t, 3, snapshots(10_000, 1), func(c *cluster) {
+				h := &failingRestore{queryStarted: make(chan struct{}), releaseQuery: make(chan struct{}), panics: panics}
+				c := newCluster(t, 3, withSnapshotLimits(10_000, 1), func(c *cluster) {
 					c.machine = func(m *member) statemachine.StateMachine {
 						if m.id == 3 {
 							return h
@@ -58,14 +59,14 @@ func TestNobodyReadsWhatAFailedRestoreHasLeft(t *testing.T) {
 				}).start()
 				c.propose("first")
 				far := c.members[2]
-				c.lead(c.members[0])
-				c.apart(far)
+				c.makeLeader(c.members[0])
+				c.isolate(far)
 				for k := range 60 {
 					c.propose(fmt.Sprintf("%d %s", k, strings.Repeat("x", 1000)))
 				}
 				time.Sleep(time.Second)
 				far.server.SubmitLocal(group, []byte("slow"), completion(func(_ []byte, err error) { require.NoError(t, err) }))
-				<-h.asked // the lane is busy, and what comes now stands behind that together
+				<-h.queryStarted // the apply queue is now blocked, so the next jobs run as one batch
 				first := far.status().First
 				c.net.Heal()
 				for far.status().First == first { // the snapshot is not installed yet
@@ -81,7 +82,7 @@ func TestNobodyReadsWhatAFailedRestoreHasLeft(t *testing.T) {
 						answers <- err
 					}))
 				}
-				close(h.hold)
+				close(h.releaseQuery)
 				for range cap(answers) {
 					require.ErrorIs(t, <-answers, server.ErrFenced)
 				}
@@ -90,8 +91,9 @@ func TestNobodyReadsWhatAFailedRestoreHasLeft(t *testing.T) {
 	}
 }
 
-// A query of a server's own state wakes nobody, and in a group that waits for nothing no turn may ever come that would let go of it.
-func TestReadsOfAServersOwnStateLeaveNothingBehind(t *testing.T) {
+// A stale read causes no turn, and an idle group may never have another one. So finished reads must not wait in the
+// inbox.
+func TestLocalReadsDoNotAccumulateInTheInbox(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		c.propose("a")

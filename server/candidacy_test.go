@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestStatusSaysWhatAServerDoesWithoutALeader(t *testing.T) {
+func TestStatusDescribesTheElectionWithoutALeader(t *testing.T) {
 	votes := []raft.VoteStatus{{ID: 2, Answered: true}, {ID: 3}, {ID: 4, Answered: true, Granted: true}}
 	for want, st := range map[string]GroupStatus{
 		"": {Status: raft.Status{Leader: 2, Candidacy: raft.CandidacyNoVoter}},

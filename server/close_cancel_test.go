@@ -109,15 +109,15 @@ func (f slowFile) Read(p []byte) (int, error) {
 
 // Each job would take 30 s or more, and Close fails with ErrStuck after 10 s.
 func TestCloseCancelsLongJobsAndTheServerStartsAgain(t *testing.T) {
-	snapshot := func(m *member, _ []byte) { m.server.SubmitSnapshot(group, make(answered, 1)) }
+	snapshot := func(m *member, _ []byte) { m.server.SubmitSnapshot(group, make(resultChannel, 1)) }
 	restart := func(m *member, _ []byte) { m.stop(); m.start() }
 	rollBack := func(m *member, taken []byte) {
-		info, state := stateOf(m.c.t, taken)
-		operator, ended := m.c.operator(), make(chan struct{})
-		m.c.t.Cleanup(func() { <-ended })
+		info, state := openBackupState(m.cluster.t, taken)
+		operator, ended := m.cluster.newClient(), make(chan struct{})
+		m.cluster.t.Cleanup(func() { <-ended })
 		go func() {
 			defer close(ended)
-			_, _ = operator.SetBack(m.c.t.Context(), info, state, client.SetBackOptions{})
+			_, _ = operator.Rollback(m.cluster.t.Context(), info, state, client.RollbackOptions{})
 		}()
 	}
 	for _, job := range []struct {
@@ -129,14 +129,14 @@ func TestCloseCancelsLongJobsAndTheServerStartsAgain(t *testing.T) {
 		{name: "writing a snapshot", method: "write", begin: snapshot},
 		{name: "verifying a snapshot for compaction", method: "read", begin: snapshot},
 		{name: "beginning a backup", method: "write", begin: func(m *member, _ []byte) {
-			m.server.SubmitBackup(group, false, make(answered, 1))
+			m.server.SubmitBackup(group, false, make(resultChannel, 1))
 		}},
 		{name: "verifying a snapshot at the start", method: "read", begin: restart},
 		{name: "restoring at the start", method: "restore", begin: restart},
 		{name: "replaying the log", method: "apply", begin: restart},
 		{name: "answering queries", method: "query", begin: func(m *member, _ []byte) {
 			for range 100 {
-				m.server.SubmitQuery(group, nil, make(answered, 1))
+				m.server.SubmitQuery(group, nil, make(resultChannel, 1))
 			}
 		}},
 		{name: "trial restore of a rollback", method: "restore", begin: rollBack},
@@ -152,12 +152,12 @@ func TestCloseCancelsLongJobsAndTheServerStartsAgain(t *testing.T) {
 				}).start()
 				m := c.members[0]
 				c.propose("in the backup")
-				taken, want := m.backup(false), c.agree()
+				taken, want := m.takeBackup(false), c.awaitSameState()
 				for range 30 {
 					c.propose("after the backup")
 				}
 				if !job.rolledBack {
-					want = c.agree()
+					want = c.awaitSameState()
 				}
 				synctest.Wait()
 				control.skip.Store(job.skip)
@@ -169,7 +169,7 @@ func TestCloseCancelsLongJobsAndTheServerStartsAgain(t *testing.T) {
 				m.stop()
 				require.ErrorIs(t, closed.Err(), server.ErrClosed, "a cancelled job is not a failure")
 				for e := range events.Events() {
-					require.NotEqual(t, server.EventTrouble, e.Kind, "%v", e.Err)
+					require.NotEqual(t, server.EventProblem, e.Kind, "%v", e.Err)
 				}
 				files, err := filepath.Glob(filepath.Join(m.dir, "*", "*"))
 				require.NoError(t, err)
@@ -179,7 +179,7 @@ func TestCloseCancelsLongJobsAndTheServerStartsAgain(t *testing.T) {
 				require.NoError(t, err)
 				require.Len(t, files, len(complete), "a cancelled job must leave no partial file")
 				c.leader()
-				require.Equal(t, want, c.agree())
+				require.Equal(t, want, c.awaitSameState())
 				require.Empty(t, m.server.Status().Troubles)
 			})
 		})

@@ -25,7 +25,7 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
 const group = raft.DefaultGroup
 
-// cluster is a few servers in one bubble of virtual time.
+// cluster is a set of servers that run in virtual time, in one synctest bubble.
 type cluster struct {
 	t       *testing.T
 	net     *memnet.Network
@@ -36,9 +36,9 @@ type cluster struct {
 	blockBytesMax, frameBytesMax int // the limits of the transports; 0 selects the default
 }
 
-// member is a server that can crash and come back on what its disk kept.
+// member is a server that can crash and restart with the data on its disk.
 type member struct {
-	c       *cluster
+	cluster *cluster
 	id      raft.ServerID
 	runs    uint64
 	log     *memlog.Log
@@ -46,13 +46,13 @@ type member struct {
 	files   *persistentlog.Files
 	machine statemachine.StateMachine
 	server  *server.Server
-	disk    vaultDisk
-	joins   bool // it is no founder
+	disk    ledgerStorage
+	joins   bool // the server is not an initial member
 }
 
 var clusterID = raft.ClusterID{1}
 
-// inBubble runs a story in virtual time.
+// inBubble runs a test in virtual time.
 func inBubble(t *testing.T, f func(*testing.T)) { synctest.Test(t, f) }
 
 func newCluster(t *testing.T, n int, change ...func(*cluster)) *cluster {
@@ -63,7 +63,7 @@ func newCluster(t *testing.T, n int, change ...func(*cluster)) *cluster {
 	}
 	for k := range n {
 		id := raft.ServerID(k + 1)
-		c.format(id, raft.StoreID{byte(id)})
+		c.addEmptyMember(id, raft.StoreID{byte(id)})
 	}
 	t.Cleanup(func() {
 		for _, m := range c.members {
@@ -74,17 +74,17 @@ func newCluster(t *testing.T, n int, change ...func(*cluster)) *cluster {
 	return c
 }
 
-// format adds a member with an empty store.
-func (c *cluster) format(id raft.ServerID, store raft.StoreID) *member {
-	m := &member{c: c, id: id, dir: c.t.TempDir()}
+// addEmptyMember adds a member with an empty store.
+func (c *cluster) addEmptyMember(id raft.ServerID, store raft.StoreID) *member {
+	m := &member{cluster: c, id: id, dir: c.t.TempDir()}
 	m.log = memlog.New(persistentlog.Identity{Cluster: clusterID, Server: id, Store: store})
 	c.members = append(c.members, m)
 	return m
 }
 
-// join adds a member that is to join the group, and starts it.
+// join starts a new server with an empty store, which can then be added to the group.
 func (c *cluster) join(id raft.ServerID, store raft.StoreID) *member {
-	m := c.format(id, store)
+	m := c.addEmptyMember(id, store)
 	m.joins = true
 	m.start()
 	return m
@@ -97,7 +97,7 @@ func (c *cluster) start() *cluster {
 	return c
 }
 
-func (c *cluster) founders() []raft.Member {
+func (c *cluster) initialMembers() []raft.Member {
 	var all []raft.Member
 	for _, m := range c.members {
 		if !m.joins {
@@ -108,7 +108,7 @@ func (c *cluster) founders() []raft.Member {
 }
 
 func (m *member) start() {
-	t := m.c.t
+	t := m.cluster.t
 	t.Helper()
 	require.NoError(t, m.open())
 }
@@ -123,28 +123,29 @@ func (m *member) open() error {
 		return err
 	}
 	m.runs++
-	m.machine = m.c.machine(m)
+	m.machine = m.cluster.machine(m)
 	o := server.Options{
 		Log: m.log, Snapshots: m.files, Seed: uint64(m.id)*1000 + m.runs, Workers: 2,
-		Transport: m.c.net.Transport(transport.Local{
+		Transport: m.cluster.net.Transport(transport.Local{
 			Cluster: identity.Cluster, Server: identity.Server, Store: identity.Store, Run: raft.RunID(uint64(m.id)<<32 + m.runs),
-			BlockBytesMax: m.c.blockBytesMax, FrameBytesMax: m.c.frameBytesMax,
+			BlockBytesMax: m.cluster.blockBytesMax, FrameBytesMax: m.cluster.frameBytesMax,
 		}),
 		Group: server.GroupOptions{
-			ID: group, StateMachine: m.machine, Founders: m.c.founders(), SnapshotKeepBytes: 1, // the default is longer than any test's log
+			// the default would retain the whole log of a test
+			ID: group, StateMachine: m.machine, Founders: m.cluster.initialMembers(), SnapshotKeepBytes: 1,
 		},
 	}
 	if m.joins {
 		o.Group.Founders = nil
-		o.Transport = &addressBook{o.Transport, m.c.founders()}
+		o.Transport = &addressBook{o.Transport, m.cluster.initialMembers()}
 	}
-	m.c.options(&o)
+	m.cluster.options(&o)
 	m.server, err = server.Open(o)
 	return err
 }
 
-// addressBook is a transport that knows some servers beside those that its server names: a server that joins has to answer its
-// leader before it holds a membership.
+// addressBook is a transport with additional peers. A joining server needs them, because it must respond to the leader
+// before it has received a membership.
 type addressBook struct {
 	transport.Transport
 	known []raft.Member
@@ -169,7 +170,7 @@ func (a *addressBook) SetPeers(peers []raft.Member) {
 	a.Transport.SetPeers(peers)
 }
 
-// stop closes the server in good order.
+// stop closes the server normally.
 func (m *member) stop() { m.stopBy((*server.Server).Close) }
 
 func (m *member) stopBy(end func(*server.Server) error) {
@@ -179,28 +180,28 @@ func (m *member) stopBy(end func(*server.Server) error) {
 	s := m.server
 	m.server = nil
 	if err := end(s); err != nil {
-		m.c.t.Errorf("server %d: %v", m.id, err)
+		m.cluster.t.Errorf("server %d: %v", m.id, err)
 	}
 	if err := m.files.Close(); err != nil {
-		m.c.t.Errorf("server %d: %v", m.id, err)
+		m.cluster.t.Errorf("server %d: %v", m.id, err)
 	}
-	m.log = reopened(m.c.t, m.log)
+	m.log = reopenLog(m.cluster.t, m.log)
 }
 
-func reopened(t *testing.T, l *memlog.Log) *memlog.Log {
+func reopenLog(t *testing.T, l *memlog.Log) *memlog.Log {
 	again, err := l.Reopen()
 	require.NoError(t, err)
 	return again
 }
 
-// crash stops the server and goes back to what its disk held at that moment.
+// crash stops the server, and discards what its log had not synced at that moment.
 func (m *member) crash(seed uint64) {
 	kept := m.log.CrashCopy(seed)
 	m.stopBy((*server.Server).CloseNow)
 	m.log = kept
 }
 
-// leader waits for one.
+// leader waits for a leader and returns it.
 func (c *cluster) leader() *member {
 	c.t.Helper()
 	for range 400 {
@@ -209,11 +210,12 @@ func (c *cluster) leader() *member {
 				continue
 			}
 			if st, ok := m.server.GroupStatus(group); ok && st.Role == raft.RoleLeader {
-				// Only one that can still reach a quorum answers.
+				// The barrier succeeds only if the server can still reach a quorum.
 				ctx, cancel := context.WithTimeout(c.t.Context(), 300*time.Millisecond)
 				err := m.server.Barrier(ctx, group)
 				cancel()
-				if st, _ = m.server.GroupStatus(group); err == nil && st.Role == raft.RoleLeader { // and does not follow another one since
+				// it may have become a follower meanwhile
+				if st, _ = m.server.GroupStatus(group); err == nil && st.Role == raft.RoleLeader {
 					return m
 				}
 			}
@@ -234,8 +236,8 @@ func (c *cluster) others(but *member) []*member {
 	return all
 }
 
-// propose has whoever leads execute a command, and tries again as a client without a session would when it is certain
-// that nothing was done.
+// propose executes a command on the current leader. Like a client without a session, it retries only if the command was
+// certainly not executed.
 func (c *cluster) propose(command string) string {
 	c.t.Helper()
 	for range 100 {
@@ -252,22 +254,22 @@ func (c *cluster) propose(command string) string {
 	return ""
 }
 
-// agree waits until every server that runs has executed the same, and returns it.
-func (c *cluster) agree() string {
+// awaitSameState waits until all running servers have executed the same commands, and returns their state.
+func (c *cluster) awaitSameState() string {
 	c.t.Helper()
 	var all []string
 	for range 200 {
 		all = all[:0]
 		for _, m := range c.members {
 			if m.server != nil {
-				all = append(all, machineOf(m.machine).all())
+				all = append(all, ledgerOf(m.machine).dump())
 			}
 		}
 		same := true
 		for _, s := range all {
 			same = same && s == all[0]
 		}
-		if same && c.applied() {
+		if same && c.allApplied() {
 			return all[0]
 		}
 		time.Sleep(20 * time.Millisecond)
@@ -286,7 +288,7 @@ func (c *cluster) agree() string {
 	return ""
 }
 
-func (c *cluster) applied() bool {
+func (c *cluster) allApplied() bool {
 	var commit raft.Index
 	for _, m := range c.members {
 		if m.server != nil {
@@ -304,27 +306,27 @@ func (c *cluster) applied() bool {
 	return true
 }
 
-func machineOf(m statemachine.StateMachine) *ledger {
+func ledgerOf(m statemachine.StateMachine) *ledger {
 	switch m := m.(type) {
-	case *watchedRestore:
+	case *hookedRestore:
 		return &m.ledger
 	case *ledger:
 		return m
 	case *batchLedger:
 		return &m.ledger
-	case *openLedger:
+	case *concurrentLedger:
 		return &m.ledger
-	case *vault:
+	case *durableLedger:
 		return &m.ledger
-	case *slowWriter:
+	case *pausingLedger:
 		return &m.ledger
-	case *paced:
+	case *delayedLedger:
 		return &m.ledger
 	case *slowIO:
 		return &m.ledger
 	case *reentrant:
 		return &m.ledger
-	case *plodder:
+	case *timedLedger:
 		return &m.ledger
 	}
 	panic(fmt.Sprintf("%T", m))

@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// depose cuts a leader off until another one leads.
-func (c *cluster) depose(leader *member) {
+// deposeLeader isolates a leader until another server is elected.
+func (c *cluster) deposeLeader(leader *member) {
 	c.t.Helper()
 	var rest []raft.ServerID
 	for _, m := range c.others(leader) {
@@ -23,23 +23,23 @@ func (c *cluster) depose(leader *member) {
 		time.Sleep(50 * time.Millisecond)
 	}
 	c.net.Heal()
-	c.agree()
+	c.awaitSameState()
 }
 
-// lead deposes leaders until m leads.
-func (c *cluster) lead(m *member) {
+// makeLeader deposes leaders until m is elected.
+func (c *cluster) makeLeader(m *member) {
 	c.t.Helper()
 	for range 50 {
 		leader := c.leader()
 		if leader == m {
 			return
 		}
-		c.depose(leader)
+		c.deposeLeader(leader)
 	}
 	c.t.Fatalf("server %d never leads", m.id)
 }
 
-func TestLeaderWhoseOldEntriesWereCutTakesProposalsWhenItLeadsAgain(t *testing.T) {
+func TestReelectedLeaderAcceptsProposalsAfterItsLogWasTruncated(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
@@ -50,7 +50,7 @@ func TestLeaderWhoseOldEntriesWereCutTakesProposalsWhenItLeadsAgain(t *testing.T
 		}
 		c.net.Partition([]raft.ServerID{old.id}, rest)
 		answers := make(chan error, 100)
-		for range 100 { // far more than leaders will append afterwards; no quorum will ever have them
+		for range 100 { // these entries never commit, and are far more than later leaders append
 			old.server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("cut")}, completion(func(_ []byte, err error) { answers <- err }))
 			time.Sleep(time.Millisecond)
 		}
@@ -59,13 +59,13 @@ func TestLeaderWhoseOldEntriesWereCutTakesProposalsWhenItLeadsAgain(t *testing.T
 		}
 		require.NotSame(t, old, c.leader())
 		c.net.Heal()
-		c.agree()
-		c.lead(old)
+		c.awaitSameState()
+		c.makeLeader(old)
 		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 		defer cancel()
 		_, err := old.server.Propose(ctx, group, []byte("after"))
 		require.NoError(t, err)
-		require.Equal(t, []string{"before", "after"}, machineOf(old.machine).commands())
+		require.Equal(t, []string{"before", "after"}, ledgerOf(old.machine).commands())
 		st := old.status()
 		require.Zero(t, st.Uncommitted.Bytes)
 	})

@@ -16,43 +16,43 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// room is a disk of which the test says how full it is.
-type room struct {
-	mu    sync.Mutex
-	state persistentlog.RoomState
-	spend error
-	alarm chan struct{}
+// fakeDisk is a persistentlog.Room whose free space the test controls.
+type fakeDisk struct {
+	mu       sync.Mutex
+	state    persistentlog.RoomState
+	spendErr error
+	alarm    chan struct{}
 }
 
 // Alarm implements persistentlog.RoomAlarm.
-func (r *room) Alarm() <-chan struct{} { return r.alarm }
+func (r *fakeDisk) Alarm() <-chan struct{} { return r.alarm }
 
-func (r *room) Look(int64) (persistentlog.RoomState, error) {
+func (r *fakeDisk) Look(int64) (persistentlog.RoomState, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.state, nil
 }
 
-func (r *room) Spend(int64) error {
+func (r *fakeDisk) Spend(int64) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.spend
+	return r.spendErr
 }
 
-// refuse has the disk say that what is left is the log's.
-func (r *room) refuse(why error) {
+// failSpend makes Spend return the error, as it does when only the log's reserve is left. A nil error ends that.
+func (r *fakeDisk) failSpend(why error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.spend = why
+	r.spendErr = why
 }
 
-// set fills the disk, or empties it, and waits until everybody knows.
-func (r *room) set(state persistentlog.RoomState) {
-	r.become(state)
+// setAndWait changes the free space, and waits until the servers have noticed.
+func (r *fakeDisk) setAndWait(state persistentlog.RoomState) {
+	r.setState(state)
 	time.Sleep(2 * time.Second)
 }
 
-func (r *room) become(state persistentlog.RoomState) {
+func (r *fakeDisk) setState(state persistentlog.RoomState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	state.Path, state.ReserveMax = "/data", 8<<20
@@ -64,15 +64,15 @@ var (
 	emptyDisk = persistentlog.RoomState{Free: 1 << 40, Reserve: 8 << 20}
 )
 
-type roomyLog struct {
+type fakeDiskLog struct {
 	*memlog.Log
-	room *room
+	disk *fakeDisk
 }
 
-func (l roomyLog) Room() persistentlog.Room { return l.room }
+func (l fakeDiskLog) Room() persistentlog.Room { return l.disk }
 
-// onDisks gives each server's log a disk that can become full.
-func onDisks(disks map[raft.ServerID]*room) func(*cluster) {
+// withFakeDisks gives each server's log a fakeDisk.
+func withFakeDisks(disks map[raft.ServerID]*fakeDisk) func(*cluster) {
 	return func(c *cluster) {
 		before := c.options
 		c.options = func(o *server.Options) {
@@ -81,45 +81,45 @@ func onDisks(disks map[raft.ServerID]*room) func(*cluster) {
 			id, err := log.Identity()
 			require.NoError(c.t, err)
 			if disks[id.Server] == nil {
-				disks[id.Server] = &room{state: emptyDisk}
+				disks[id.Server] = &fakeDisk{state: emptyDisk}
 			}
-			o.Log = roomyLog{log, disks[id.Server]}
+			o.Log = fakeDiskLog{log, disks[id.Server]}
 		}
 	}
 }
 
-func problemSet(m *member) string { return strings.Join(m.server.Status().Troubles, "\n") }
+func problemsText(m *member) string { return strings.Join(m.server.Status().Troubles, "\n") }
 
-// A log may find its disk full between two looks. The server does not wait for the next one then.
-func TestServerIsToldAtOnceThatAWriteFoundNoRoom(t *testing.T) {
+// A log can find its disk full between two measurements. The server must react at once, not at the next measurement.
+func TestServerReactsAtOnceWhenAWriteFindsTheDiskFull(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disk := &room{state: emptyDisk, alarm: make(chan struct{}, 1)}
-		c := newCluster(t, 1, onDisks(map[raft.ServerID]*room{1: disk})).start()
+		disk := &fakeDisk{state: emptyDisk, alarm: make(chan struct{}, 1)}
+		c := newCluster(t, 1, withFakeDisks(map[raft.ServerID]*fakeDisk{1: disk})).start()
 		leader := c.leader()
 		c.propose("a")
-		disk.become(fullDisk)
+		disk.setState(fullDisk)
 		synctest.Wait()
-		require.Empty(t, problemSet(leader), "between two looks")
+		require.Empty(t, problemsText(leader), "between two looks")
 		disk.alarm <- struct{}{}
 		synctest.Wait()
-		require.Contains(t, problemSet(leader), "disk full")
+		require.Contains(t, problemsText(leader), "disk full")
 		_, err := leader.server.Propose(t.Context(), group, []byte("refused"))
 		require.ErrorIs(t, err, server.ErrDiskFull)
 	})
 }
 
-// Equal servers fill up together. New commands are refused then, and nothing else; and they are taken again as soon
-// as there is room.
-func TestGroupWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
+// Identical servers fill their disks at the same time. The group then refuses new commands and nothing else, and
+// accepts them again as soon as there is space.
+func TestGroupWithFullDisksIsReadOnlyUntilSpaceIsFreed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disks := map[raft.ServerID]*room{}
-		c := newCluster(t, 3, onDisks(disks)).start()
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 3, withFakeDisks(disks)).start()
 		leader := c.leader()
 		session, err := leader.server.OpenSession(t.Context(), group)
 		require.NoError(t, err)
 		c.propose("a")
 		for _, d := range disks {
-			d.set(fullDisk)
+			d.setAndWait(fullDisk)
 		}
 		leader = c.leader()
 		_, err = leader.server.Propose(t.Context(), group, []byte("refused"))
@@ -128,10 +128,10 @@ func TestGroupWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 		require.ErrorContains(t, err, "free up 5.1 MiB on the file system of /data")
 		_, err = leader.server.OpenSession(t.Context(), group)
 		require.ErrorIs(t, err, server.ErrDiskFull)
-		require.Contains(t, problemSet(leader), "group 1 accepts no new commands")
-		require.Contains(t, problemSet(c.others(leader)[0]), "free up 5.1 MiB on the file system of /data")
+		require.Contains(t, problemsText(leader), "group 1 accepts no new commands")
+		require.Contains(t, problemsText(c.others(leader)[0]), "free up 5.1 MiB on the file system of /data")
 
-		// All that keeps the group alive goes on, over an election, too.
+		// Everything that keeps the group running still works, even after an election.
 		leader.crash(0)
 		leader.start()
 		leader = c.leader()
@@ -146,148 +146,148 @@ func TestGroupWithFullDisksIsReadOnlyUntilThereIsRoom(t *testing.T) {
 		require.ErrorIs(t, err, server.ErrDiskFull)
 
 		for _, d := range disks {
-			d.set(emptyDisk)
+			d.setAndWait(emptyDisk)
 		}
-		require.Equal(t, "b", lastOf(c.propose("b")+" b"))
-		require.NotContains(t, c.agree(), "refused")
+		c.propose("b")
+		require.NotContains(t, c.awaitSameState(), "refused")
 		for _, m := range c.members {
-			require.Empty(t, problemSet(m))
+			require.Empty(t, problemsText(m))
 		}
 	})
 }
 
-func lastOf(s string) string { return s[len(s)-1:] }
-
-// Where one disk is full and others are not nothing is refused: who has room leads.
-func TestFullLeaderHandsOverAndWritesGoOn(t *testing.T) {
+// If only the leader's disk is full, a server with free space takes over, and no command is refused.
+func TestLeaderWithAFullDiskTransfersLeadership(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disks := map[raft.ServerID]*room{}
-		c := newCluster(t, 3, onDisks(disks)).start()
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 3, withFakeDisks(disks)).start()
 		old := c.leader()
-		time.Sleep(time.Second) // it has heard how far the others are
-		disks[old.id].set(fullDisk)
+		time.Sleep(time.Second) // the leader learns the followers' progress
+		disks[old.id].setAndWait(fullDisk)
 		require.NotEqual(t, old.id, c.leader().id)
 		_, err := c.leader().server.Propose(t.Context(), group, []byte("a"))
 		require.NoError(t, err)
-		disks[old.id].set(emptyDisk)
-		c.agree()
+		disks[old.id].setAndWait(emptyDisk)
+		c.awaitSameState()
 	})
 }
 
-// The log can be cut behind a snapshot alone, and when the disk is full it is too late for that.
-func TestSnapshotIsTakenWhileThereIsRoomForIt(t *testing.T) {
+// Compacting the log requires a snapshot, and on a full disk it is too late to write one.
+func TestLowDiskSpaceTriggersASnapshot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disks := map[raft.ServerID]*room{}
-		c := newCluster(t, 1, onDisks(disks)).start()
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 1, withFakeDisks(disks)).start()
 		c.propose("a")
 		m := c.members[0]
-		require.Empty(t, m.list())
-		disks[1].set(persistentlog.RoomState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
-		require.Len(t, m.list(), 1)
-		require.Contains(t, problemSet(m), "disk almost full: 9.0 MiB are left on the file system of /data; free up 3.0 MiB")
+		require.Empty(t, m.snapshotIndexes())
+		disks[1].setAndWait(persistentlog.RoomState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
+		require.Len(t, m.snapshotIndexes(), 1)
+		require.Contains(t, problemsText(m), "disk almost full: 9.0 MiB are left on the file system of /data; free up 3.0 MiB")
 		_, err := m.server.Propose(t.Context(), group, []byte("b"))
 		require.NoError(t, err)
 	})
 }
 
-// A disk may become full soon after a snapshot was taken because there was little room. What was written in between is
-// cut from the log by another snapshot, and nobody else asks for one while commands are refused.
-func TestSnapshotIsTakenAlsoWhereTheDiskIsFullSoonAfterTheLastOne(t *testing.T) {
+// A disk can become full soon after low space has triggered a snapshot. Only another snapshot allows the entries
+// written in between to be compacted, and nothing else triggers one while commands are refused.
+func TestFullDiskTriggersASnapshotSoonAfterTheLastOne(t *testing.T) {
 	for _, size := range []int{1, 3} {
 		inBubble(t, func(t *testing.T) {
-			disks := map[raft.ServerID]*room{}
-			c := newCluster(t, size, onDisks(disks)).start()
+			disks := map[raft.ServerID]*fakeDisk{}
+			c := newCluster(t, size, withFakeDisks(disks)).start()
 			c.propose("a")
 			for _, d := range disks {
-				d.set(persistentlog.RoomState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
+				d.setAndWait(persistentlog.RoomState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
 			}
 			c.propose("b")
 			at := c.leader().status().Applied
 			for _, d := range disks {
-				d.set(fullDisk)
+				d.setAndWait(fullDisk)
 			}
 			time.Sleep(2 * time.Minute)
 			for _, m := range c.members {
-				require.GreaterOrEqual(t, m.list()[0], at)
+				require.GreaterOrEqual(t, m.snapshotIndexes()[0], at)
 			}
 		})
 	}
 }
 
-// Without room for a third snapshot the cluster would stay read-only: its log is not cut before there is another one.
-func TestOlderSnapshotGivesWayWhereThereIsNoRoomForAThird(t *testing.T) {
+// The log is not compacted until there is a new snapshot. Without space for a third snapshot, the cluster would
+// therefore stay read-only.
+func TestOlderSnapshotIsRemovedIfAThirdDoesNotFit(t *testing.T) {
 	for _, tight := range []bool{true, false} {
 		inBubble(t, func(t *testing.T) {
-			disks := map[raft.ServerID]*room{}
-			c := newCluster(t, 1, onDisks(disks)).start()
+			disks := map[raft.ServerID]*fakeDisk{}
+			c := newCluster(t, 1, withFakeDisks(disks)).start()
 			m := c.members[0]
 			for _, command := range []string{"a", "b"} {
 				c.propose(command)
 				require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
 			}
-			before := m.list()
+			before := m.snapshotIndexes()
 			require.Len(t, before, 2)
 			state := emptyDisk
 			if tight {
 				state = persistentlog.RoomState{Low: true, Free: 10, Reserve: 10}
 			}
-			disks[1].set(state)
-			disks[1].refuse(persistentlog.ErrNoRoom) // first: with little room, the next command starts a snapshot
+			disks[1].setAndWait(state)
+			// must come first, because with low space the next command starts a snapshot
+			disks[1].failSpend(persistentlog.ErrNoRoom)
 			c.propose("c")
 			require.Error(t, m.server.TakeSnapshot(t.Context(), group))
 			if tight {
-				require.Equal(t, before[:1], m.list(), "the older one went before the new one was begun")
+				require.Equal(t, before[:1], m.snapshotIndexes(), "the older one went before the new one was begun")
 			} else {
-				require.Equal(t, before, m.list())
+				require.Equal(t, before, m.snapshotIndexes())
 			}
-			disks[1].refuse(nil)
+			disks[1].failSpend(nil)
 			require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
-			time.Sleep(time.Second) // what is not needed any more goes beside
-			require.Len(t, m.list(), 2)
-			require.Equal(t, before[0], m.list()[1])
+			time.Sleep(time.Second) // compaction runs in the background
+			require.Len(t, m.snapshotIndexes(), 2)
+			require.Equal(t, before[0], m.snapshotIndexes()[1])
 			require.Equal(t, before[0]+1, m.status().First, "and the log is cut")
 		})
 	}
 }
 
-// A snapshot must not take what the log needs, and that there is none is named until there is one.
-func TestSnapshotWithoutRoomIsNamedUntilOneIsTaken(t *testing.T) {
+// A snapshot must not use the log's reserve. The status lists the failure until a snapshot succeeds.
+func TestFailedSnapshotIsListedUntilOneSucceeds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disks := map[raft.ServerID]*room{}
-		c := newCluster(t, 1, onDisks(disks)).start()
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 1, withFakeDisks(disks)).start()
 		c.propose("a")
 		m := c.members[0]
-		disks[1].refuse(persistentlog.ErrNoRoom)
+		disks[1].failSpend(persistentlog.ErrNoRoom)
 		err := m.server.TakeSnapshot(t.Context(), group)
 		require.ErrorIs(t, err, persistentlog.ErrNoRoom)
-		require.Contains(t, problemSet(m), "group 1 has no new snapshot, so its log grows")
+		require.Contains(t, problemsText(m), "group 1 has no new snapshot, so its log grows")
 		c.propose("b")
-		disks[1].refuse(nil)
+		disks[1].failSpend(nil)
 		require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
-		require.Empty(t, problemSet(m))
+		require.Empty(t, problemsText(m))
 	})
 }
 
-// What a log's own code does wrong is no reason to stop.
-func TestRoomThatCannotBeLookedAtStopsNothing(t *testing.T) {
+// A log that cannot measure its free space must not stop the server.
+func TestFailedSpaceMeasurementDoesNotStopTheServer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(c *cluster) {
-			c.options = func(o *server.Options) { o.Log = blindLog{o.Log.(*memlog.Log)} }
+			c.options = func(o *server.Options) { o.Log = unmeasurableLog{o.Log.(*memlog.Log)} }
 		}).start()
 		c.propose("a")
 		time.Sleep(2 * time.Second)
-		require.Contains(t, problemSet(c.members[0]), "no such device")
+		require.Contains(t, problemsText(c.members[0]), "no such device")
 		c.propose("b")
 	})
 }
 
-type blindLog struct{ *memlog.Log }
+type unmeasurableLog struct{ *memlog.Log }
 
-func (l blindLog) Room() persistentlog.Room { return blindRoom{} }
+func (l unmeasurableLog) Room() persistentlog.Room { return unmeasurableDisk{} }
 
-type blindRoom struct{}
+type unmeasurableDisk struct{}
 
-func (blindRoom) Look(int64) (persistentlog.RoomState, error) {
+func (unmeasurableDisk) Look(int64) (persistentlog.RoomState, error) {
 	return persistentlog.RoomState{}, errors.New("no such device")
 }
-func (blindRoom) Spend(int64) error { return nil }
+func (unmeasurableDisk) Spend(int64) error { return nil }

@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// durableStory opens a session, has commands executed in it, and returns what they were answered.
-func durableStory(t *testing.T, c *cluster, snapshot bool) (session uint64, results []string) {
+// proposeInSession opens a session, executes commands in it, and returns their results.
+func proposeInSession(t *testing.T, c *cluster, snapshot bool) (session uint64, results []string) {
 	s := c.leader().server
 	session, err := s.OpenSession(t.Context(), group)
 	require.NoError(t, err)
@@ -22,69 +22,70 @@ func durableStory(t *testing.T, c *cluster, snapshot bool) (session uint64, resu
 		if snapshot && k == 2 {
 			require.NoError(t, s.TakeSnapshot(t.Context(), group))
 		}
-		result, err := s.ProposeIn(t.Context(), in(session, uint64(k+1), 1, fmt.Sprint("command ", k)))
+		result, err := s.ProposeIn(t.Context(), sessionProposal(session, uint64(k+1), 1, fmt.Sprint("command ", k)))
 		require.NoError(t, err)
 		results = append(results, string(result))
 	}
 	return session, results
 }
 
-func TestDurableMachineGoesOnFromWhatItKeptAndExecutesNothingTwice(t *testing.T) {
+func TestDurableMachineResumesWithoutExecutingACommandTwice(t *testing.T) {
 	for _, snapshot := range []bool{false, true} {
 		for lost := range 14 {
 			t.Run(fmt.Sprintf("snapshot %t, transactions lost %d", snapshot, lost), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
-					c := newCluster(t, 1, durable).start()
+					c := newCluster(t, 1, withDurableLedgers).start()
 					m := c.members[0]
-					id, results := durableStory(t, c, snapshot)
-					before := c.agree()
+					id, results := proposeInSession(t, c, snapshot)
+					before := c.awaitSameState()
 					m.crash(0)
-					m.disk.lose(lost) // what a machine made durable may end before what it had returned
+					m.disk.dropLatest(lost) // a crash can lose transactions that ApplyDurable had finished
 					m.start()
 					c.leader()
-					require.Equal(t, before, c.agree())
-					// The last one first: nothing that comes later may be what brought its result back.
+					require.Equal(t, before, c.awaitSameState())
+					// The newest command is retried first, so that no other retry can be what restores its result.
 					for k := len(results) - 1; k >= 0; k-- {
-						got, err := c.leader().server.ProposeIn(t.Context(), in(id, uint64(k+1), 1, "again"))
+						got, err := c.leader().server.ProposeIn(t.Context(), sessionProposal(id, uint64(k+1), 1, "again"))
 						require.NoError(t, err)
 						require.Equal(t, results[k], string(got))
 					}
-					require.Equal(t, before, c.agree())
+					require.Equal(t, before, c.awaitSameState())
 				})
 			})
 		}
 	}
 }
 
-func TestDurableMachineKeepsTheFloorThatACommandRaised(t *testing.T) {
+func TestDurableMachineStoresTheSessionFloor(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, durable).start()
+		c := newCluster(t, 1, withDurableLedgers).start()
 		m := c.members[0]
 		s := c.leader().server
 		id, err := s.OpenSession(t.Context(), group)
 		require.NoError(t, err)
 		for sequence := range uint64(2) {
-			_, err = s.ProposeIn(t.Context(), in(id, sequence+1, sequence+1, fmt.Sprint("command ", sequence)))
+			_, err = s.ProposeIn(t.Context(), sessionProposal(id, sequence+1, sequence+1, fmt.Sprint("command ", sequence)))
 			require.NoError(t, err)
 		}
-		before := c.agree()
+		before := c.awaitSameState()
 		m.crash(0)
 		m.start()
-		// Its result has gone with the second command's floor, so only the floor tells that it was executed.
-		_, err = c.leader().server.ProposeIn(t.Context(), in(id, 1, 1, "command 0"))
+		// The second command's floor has released the first result, so only the stored floor prevents a second
+		// execution.
+		_, err = c.leader().server.ProposeIn(t.Context(), sessionProposal(id, 1, 1, "command 0"))
 		require.ErrorIs(t, err, server.ErrSequence)
-		require.Equal(t, before, c.agree())
+		require.Equal(t, before, c.awaitSameState())
 	})
 }
 
-func TestDurableMachineThatBreaksInAnyTransactionGoesOnAfterARestart(t *testing.T) {
+func TestDurableMachineRecoversFromAFailureInAnyTransaction(t *testing.T) {
 	for _, after := range []bool{false, true} {
 		for at := 1; at <= 8; at++ {
 			t.Run(fmt.Sprintf("transaction %d, committed %t", at, after), func(t *testing.T) {
 				inBubble(t, func(t *testing.T) {
-					c := newCluster(t, 1, durable)
+					c := newCluster(t, 1, withDurableLedgers)
 					m := c.members[0]
-					m.disk.breakAt, m.disk.breakAfter = at, after
+					m.disk.failAt, m.disk.failAfterCommit = at, after
 					c.start()
 					var session uint64
 					var want []string
@@ -94,12 +95,12 @@ func TestDurableMachineThatBreaksInAnyTransactionGoesOnAfterARestart(t *testing.
 						var err error
 						if session == 0 {
 							session, err = s.OpenSession(t.Context(), group)
-						} else if result, err = s.ProposeIn(t.Context(), in(session, uint64(k+1), 1, fmt.Sprint("command ", k))); err == nil {
+						} else if result, err = s.ProposeIn(t.Context(), sessionProposal(session, uint64(k+1), 1, fmt.Sprint("command ", k))); err == nil {
 							want, k = append(want, string(result)), k+1
 						}
 						if errors.Is(err, server.ErrUnknown) || errors.Is(err, server.ErrFenced) {
 							<-s.Done()
-							require.ErrorIs(t, s.Err(), errVaultBroke)
+							require.ErrorIs(t, s.Err(), errTransactionFailed)
 							m.crash(0)
 							m.start()
 						} else if err != nil {
@@ -107,18 +108,18 @@ func TestDurableMachineThatBreaksInAnyTransactionGoesOnAfterARestart(t *testing.
 						}
 					}
 					require.Equal(t, []string{"1", "2", "3", "4", "5", "6"}, want, "each was executed once, and answered as if for the first time")
-					require.Zero(t, m.disk.breakAt, "the machine was to break on the way")
+					require.Zero(t, m.disk.failAt, "the machine was to break on the way")
 				})
 			})
 		}
 	}
 }
 
-func TestDurableMachineThatIsAheadOfWhatTheLogKnowsToBeCommittedMayTakeASnapshot(t *testing.T) {
+func TestDurableMachineAheadOfTheCommitIndexCanTakeASnapshot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, durable).start()
+		c := newCluster(t, 1, withDurableLedgers).start()
 		m := c.members[0]
-		c.propose("a") // the log hears that it is committed with the next save, which does not come
+		c.propose("a") // the commit index is stored only with the next save, and there is none
 		m.crash(0)
 		m.start()
 		require.NoError(t, m.server.TakeSnapshot(t.Context(), group), "asked for before there is a leader")
@@ -126,43 +127,43 @@ func TestDurableMachineThatIsAheadOfWhatTheLogKnowsToBeCommittedMayTakeASnapshot
 	})
 }
 
-func TestDurableMachineBehindADamagedSnapshotGoesOnByTheLog(t *testing.T) {
-	for _, lost := range []int{4, 100} { // the machine is behind the snapshot, or as good as new
+func TestDurableMachineCatchesUpFromTheLogIfTheSnapshotIsDamaged(t *testing.T) {
+	for _, lost := range []int{4, 100} { // the machine is behind the snapshot, or empty
 		inBubble(t, func(t *testing.T) {
-			c := newCluster(t, 1, durable).start()
+			c := newCluster(t, 1, withDurableLedgers).start()
 			m := c.members[0]
 			for k := range 5 {
 				c.propose(fmt.Sprint(k))
 			}
 			require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
 			c.propose("behind the snapshot")
-			want := c.agree()
+			want := c.awaitSameState()
 			list, err := m.files.List(group)
 			require.NoError(t, err)
 			m.crash(0)
-			damage(t, m.dir, list[0].Index)
-			m.disk.lose(lost)
+			damageSnapshot(t, m.dir, list[0].Index)
+			m.disk.dropLatest(lost)
 			m.start()
 			c.leader()
-			require.Equal(t, want, c.agree())
+			require.Equal(t, want, c.awaitSameState())
 		})
 	}
 }
 
-// silent is a vault that keeps its state and never asks for the records.
-type silent struct{ vault }
+// ledgerWithoutRecords is a durable machine that never calls the changes callback.
+type ledgerWithoutRecords struct{ durableLedger }
 
-func (s *silent) ApplyDurable(entries []statemachine.Entry, results [][]byte, _ uint64, _ func() []statemachine.Record) error {
+func (s *ledgerWithoutRecords) ApplyDurable(entries []statemachine.Entry, results [][]byte, _ uint64, _ func() []statemachine.Record) error {
 	for i, e := range entries {
 		results[i] = s.Apply(e)
 	}
 	return nil
 }
 
-func TestDurableMachineThatDoesNotAskForTheRecordsIsStopped(t *testing.T) {
+func TestDurableMachineThatIgnoresTheRecordsIsStopped(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(c *cluster) {
-			c.machine = func(m *member) statemachine.StateMachine { return &silent{vault{disk: &m.disk}} }
+			c.machine = func(m *member) statemachine.StateMachine { return &ledgerWithoutRecords{durableLedger{disk: &m.disk}} }
 		}).start()
 		s := c.members[0].server
 		<-s.Done()
@@ -170,9 +171,9 @@ func TestDurableMachineThatDoesNotAskForTheRecordsIsStopped(t *testing.T) {
 	})
 }
 
-func TestDurableMachineThatClaimsMoreThanTheLogKnowsIsRefused(t *testing.T) {
+func TestDurableMachineAheadOfTheLogIsRefused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, durable).start()
+		c := newCluster(t, 1, withDurableLedgers).start()
 		m := c.members[0]
 		for k := range 5 {
 			c.propose(fmt.Sprint(k))
@@ -181,7 +182,7 @@ func TestDurableMachineThatClaimsMoreThanTheLogKnowsIsRefused(t *testing.T) {
 		c.propose("behind the copy")
 		time.Sleep(time.Second)
 		m.stop()
-		m.log = old // an operator puts an old copy back
+		m.log = old // an operator replaces the log with an old copy
 		m.start()
 		<-m.server.Done()
 		require.ErrorContains(t, m.server.Err(), "older copy")
@@ -190,24 +191,24 @@ func TestDurableMachineThatClaimsMoreThanTheLogKnowsIsRefused(t *testing.T) {
 	})
 }
 
-// An older copy may be as long as the log was, and hold at its end what was replaced later.
-func TestDurableMachineBesideALogWithAnotherHistoryIsRefused(t *testing.T) {
+// An old copy of the log can be long enough, but end with entries that were replaced later.
+func TestDurableMachineWithADivergedLogIsRefused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, durable).start()
+		c := newCluster(t, 1, withDurableLedgers).start()
 		m := c.members[0]
 		c.propose("in both")
 		old := m.log.CrashCopy(0)
 		c.propose("here")
 		time.Sleep(time.Second)
 		m.stop()
-		kept := m.disk.steps
-		m.log, m.disk.steps = old, nil
+		kept := m.disk.transactions
+		m.log, m.disk.transactions = old, nil
 		m.start()
 		c.propose("there")
 		c.propose("there, and more")
 		time.Sleep(time.Second)
 		m.stop()
-		m.disk.steps = kept
+		m.disk.transactions = kept
 		m.start()
 		<-m.server.Done()
 		require.ErrorContains(t, m.server.Err(), "a different log")

@@ -12,21 +12,21 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// stuckLog is a handler that does not return until it is let go.
-type stuckLog struct{ free chan struct{} }
+// blockedHandler is a log handler that blocks until its channel is closed.
+type blockedHandler struct{ release chan struct{} }
 
-func (stuckLog) Enabled(context.Context, slog.Level) bool { return true }
-func (h stuckLog) WithAttrs([]slog.Attr) slog.Handler     { return h }
-func (h stuckLog) WithGroup(string) slog.Handler          { return h }
-func (h stuckLog) Handle(context.Context, slog.Record) error {
-	<-h.free
+func (blockedHandler) Enabled(context.Context, slog.Level) bool { return true }
+func (h blockedHandler) WithAttrs([]slog.Attr) slog.Handler     { return h }
+func (h blockedHandler) WithGroup(string) slog.Handler          { return h }
+func (h blockedHandler) Handle(context.Context, slog.Record) error {
+	<-h.release
 	return nil
 }
 
-func TestLoggerThatHangsHoldsUpNeitherTheServersNorTheirEnd(t *testing.T) {
+func TestBlockedLoggerDelaysNeitherCommandsNorClose(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		log := stuckLog{make(chan struct{})}
-		defer close(log.free)
+		log := blockedHandler{make(chan struct{})}
+		defer close(log.release)
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Logger = slog.New(log) }
 		}).start()
@@ -38,36 +38,36 @@ func TestLoggerThatHangsHoldsUpNeitherTheServersNorTheirEnd(t *testing.T) {
 				continue
 			}
 			before := time.Now()
-			m.stop() // reports an error, and opens the log again, which fails if the server has not closed it
+			m.stop() // fails the test if Close fails or leaves the Raft log open
 			require.Less(t, time.Since(before), 3*time.Second)
 		}
 	})
 }
 
-// fullLog is a handler that fails until there is room.
-type fullLog struct {
+// fullDiskHandler is a log handler that fails while full returns true.
+type fullDiskHandler struct {
 	slog.Handler
 	full func() bool
 }
 
-func (h fullLog) Enabled(context.Context, slog.Level) bool { return true }
+func (h fullDiskHandler) Enabled(context.Context, slog.Level) bool { return true }
 
-func (h fullLog) Handle(ctx context.Context, r slog.Record) error {
+func (h fullDiskHandler) Handle(ctx context.Context, r slog.Record) error {
 	if h.full() {
 		return errors.New("no space left on device")
 	}
 	return h.Handler.Handle(ctx, r)
 }
 
-func (h fullLog) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return fullLog{h.Handler.WithAttrs(attrs), h.full}
+func (h fullDiskHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return fullDiskHandler{h.Handler.WithAttrs(attrs), h.full}
 }
 
-func TestStatusCountsTheLinesThatTheLogDidNotTake(t *testing.T) {
+func TestStatusCountsLostLogLines(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(c *cluster) {
 			c.options = func(o *server.Options) {
-				o.Logger = slog.New(fullLog{slog.DiscardHandler, func() bool { return true }})
+				o.Logger = slog.New(fullDiskHandler{slog.DiscardHandler, func() bool { return true }})
 			}
 		}).start()
 		c.leader()

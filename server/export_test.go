@@ -2,7 +2,7 @@ package server
 
 import "github.com/oarlock/oarlock/raft"
 
-// FinishedJobs is how many jobs wait for a group's next turn.
+// FinishedJobs returns the number of finished jobs that wait for a group's next turn.
 func FinishedJobs(s *Server, id raft.GroupID) int {
 	g := s.group(id)
 	g.inbox.mu.Lock()

@@ -10,11 +10,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A snapshot that is fetched must not take what the log needs, like one that is written.
-func TestFetchedSnapshotLeavesTheLogItsRoom(t *testing.T) {
+// A fetched snapshot must not use the log's reserve, just like a locally written one.
+func TestFetchedSnapshotDoesNotUseTheLogReserve(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disks := map[raft.ServerID]*room{}
-		c := newCluster(t, 3, onDisks(disks)).start()
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 3, withFakeDisks(disks)).start()
 		c.propose("a")
 		l := c.leader()
 		f := c.others(l)[0]
@@ -25,12 +25,12 @@ func TestFetchedSnapshotLeavesTheLogItsRoom(t *testing.T) {
 			require.NoError(t, l.server.TakeSnapshot(t.Context(), group))
 			time.Sleep(time.Second)
 		}
-		disks[f.id].refuse(persistentlog.ErrNoRoom)
+		disks[f.id].failSpend(persistentlog.ErrNoRoom)
 		f.start()
 		time.Sleep(10 * time.Second)
-		require.Empty(t, f.list())
-		disks[f.id].refuse(nil)
-		c.agree()
-		require.NotEmpty(t, f.list())
+		require.Empty(t, f.snapshotIndexes())
+		disks[f.id].failSpend(nil)
+		c.awaitSameState()
+		require.NotEmpty(t, f.snapshotIndexes())
 	})
 }

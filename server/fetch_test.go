@@ -15,32 +15,32 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// lateNetwork is a transport whose requests for chunks come back some time after they were given up.
-type lateNetwork struct {
+// lateCancelTransport is a transport whose chunk requests return only some time after they were cancelled.
+type lateCancelTransport struct {
 	transport.Transport
-	back chan struct{}
+	release chan struct{}
 }
 
-func (n lateNetwork) FetchChunk(ctx context.Context, from raft.Member, _ transport.ChunkRequest) (transport.Chunk, error) {
+func (n lateCancelTransport) FetchChunk(ctx context.Context, from raft.Member, _ transport.ChunkRequest) (transport.Chunk, error) {
 	if from.ID == 2 {
 		return transport.Chunk{}, transport.ErrChunkRefused
 	}
 	<-ctx.Done()
-	<-n.back
+	<-n.release
 	return transport.Chunk{}, ctx.Err()
 }
 
-func TestFetchComesAfterTheOneThatItReplaces(t *testing.T) {
+func TestFetchWaitsForTheCancelledFetchBeforeIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 		require.NoError(t, err)
-		network := lateNetwork{back: make(chan struct{})}
+		network := lateCancelTransport{release: make(chan struct{})}
 		s := &Server{clock: systemClock{}, options: Options{Transport: network, Snapshots: files}}
 		g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
-		g.state.Store(groupRunning) // so that no turn follows
+		g.state.Store(groupRunning) // prevents turns
 		meta := raft.SnapshotMeta{Group: 1, Index: 9, Term: 1, Size: 4 * transport.ChunkBytesMax}
 		var jobs []*fetchJob
-		for from := range raft.ServerID(2) { // the same bytes from two leaders, one after the other
+		for from := range raft.ServerID(2) { // two leaders offer the same snapshot, one after the other
 			j := newFetchJob(network, files, raft.Install{From: from + 1, Snapshot: meta})
 			if from > 0 {
 				jobs[0].Cancel()
@@ -49,7 +49,7 @@ func TestFetchComesAfterTheOneThatItReplaces(t *testing.T) {
 			synctest.Wait()
 			jobs = append(jobs, j)
 		}
-		close(network.back)
+		close(network.release)
 		synctest.Wait()
 		s.pool.close()
 		s.pool.done.Wait()
@@ -59,52 +59,52 @@ func TestFetchComesAfterTheOneThatItReplaces(t *testing.T) {
 	})
 }
 
-// slowDisk has snapshots whose bytes are written when the disk is let go on.
-type slowDisk struct {
+// blockedSnapshots is a snapshot store whose writes block until the test releases them.
+type blockedSnapshots struct {
 	persistentlog.Snapshots
 	writes chan struct{}
 }
 
-func (d slowDisk) Create(meta raft.SnapshotMeta) (persistentlog.SnapshotWriter, error) {
+func (d blockedSnapshots) Create(meta raft.SnapshotMeta) (persistentlog.SnapshotWriter, error) {
 	w, err := d.Snapshots.Create(meta)
-	return slowWriter{w, d.writes}, err
+	return blockedWriter{w, d.writes}, err
 }
 
-type slowWriter struct {
+type blockedWriter struct {
 	persistentlog.SnapshotWriter
 	writes chan struct{}
 }
 
-func (w slowWriter) Write(p []byte) (int, error) {
+func (w blockedWriter) Write(p []byte) (int, error) {
 	<-w.writes
 	return w.SnapshotWriter.Write(p)
 }
 
-// quickNetwork is a transport that has every chunk at once.
-type quickNetwork struct {
+// instantTransport is a transport that returns every chunk immediately.
+type instantTransport struct {
 	transport.Transport
 	stream  []byte
 	fetched *atomic.Int64
 }
 
-func (n quickNetwork) FetchChunk(_ context.Context, _ raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+func (n instantTransport) FetchChunk(_ context.Context, _ raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 	b := n.stream[r.Offset : r.Offset+int64(r.BytesMax)]
 	n.fetched.Add(int64(len(b)))
 	return transport.Chunk{Offset: r.Offset, Bytes: b}, nil
 }
 
-// A disk that is busy must not keep the network idle, nor may everything wait in memory for it.
-func TestFetchGoesOnWhileTheDiskIsBusyUpToALimit(t *testing.T) {
+// A fetch must keep downloading while the disk is busy, but must not hold the whole snapshot in memory.
+func TestFetchBuffersUpToALimitWhileTheDiskIsBusy(t *testing.T) {
 	for _, cancelled := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 			require.NoError(t, err)
 			stream := bytes.Repeat([]byte("oarlock "), 3*fetchAheadBytesMax/8)
-			network := quickNetwork{stream: stream, fetched: new(atomic.Int64)}
-			disk := slowDisk{files, make(chan struct{})}
+			network := instantTransport{stream: stream, fetched: new(atomic.Int64)}
+			disk := blockedSnapshots{files, make(chan struct{})}
 			s := &Server{clock: systemClock{}, options: Options{Transport: network}}
 			g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
-			g.state.Store(groupRunning) // so that no turn follows
+			g.state.Store(groupRunning) // prevents turns
 			meta := raft.SnapshotMeta{
 				Group: 1, Index: 9, Term: 1, Size: int64(len(stream)), Checksum: crc32.Checksum(stream, crc32.MakeTable(crc32.Castagnoli)),
 			}
@@ -133,29 +133,29 @@ func TestFetchGoesOnWhileTheDiskIsBusyUpToALimit(t *testing.T) {
 	}
 }
 
-// stuckNetwork is a transport that does not answer the first request. It has every other chunk at once.
-type stuckNetwork struct {
-	quickNetwork
+// firstChunkLostTransport never answers the first request, and returns all other chunks immediately.
+type firstChunkLostTransport struct {
+	instantTransport
 	stuck *atomic.Bool
 }
 
-func (n stuckNetwork) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+func (n firstChunkLostTransport) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
 	if r.Offset == 0 && n.stuck.CompareAndSwap(false, true) {
 		<-ctx.Done()
 		return transport.Chunk{}, ctx.Err()
 	}
-	return n.quickNetwork.FetchChunk(ctx, from, r)
+	return n.instantTransport.FetchChunk(ctx, from, r)
 }
 
-func TestFetchKeepsLittleInMemoryWhileAChunkIsMissing(t *testing.T) {
+func TestFetchBuffersUpToALimitWhileAChunkIsMissing(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
 		require.NoError(t, err)
 		stream := bytes.Repeat([]byte("oarlock "), 3*fetchAheadBytesMax/8)
-		network := stuckNetwork{quickNetwork{stream: stream, fetched: new(atomic.Int64)}, new(atomic.Bool)}
+		network := firstChunkLostTransport{instantTransport{stream: stream, fetched: new(atomic.Int64)}, new(atomic.Bool)}
 		s := &Server{clock: systemClock{}, options: Options{Transport: network}}
 		g := &group{s: s, inbox: newInbox(new(queueLimits), new(queueLimits))}
-		g.state.Store(groupRunning) // so that no turn follows
+		g.state.Store(groupRunning) // prevents turns
 		meta := raft.SnapshotMeta{
 			Group: 1, Index: 9, Term: 1, Size: int64(len(stream)), Checksum: crc32.Checksum(stream, crc32.MakeTable(crc32.Castagnoli)),
 		}
@@ -163,7 +163,7 @@ func TestFetchKeepsLittleInMemoryWhileAChunkIsMissing(t *testing.T) {
 		s.startFetch(g, j)
 		synctest.Wait()
 		require.EqualValues(t, fetchAheadBytesMax-transport.ChunkBytesMax, network.fetched.Load(), "all but the first chunk")
-		<-j.ctx.Done() // after the first request has timed out and was repeated
+		<-j.ctx.Done() // the job ends after the first request has timed out and been retried
 		s.pool.close()
 		s.pool.done.Wait()
 		require.NoError(t, j.err)

@@ -18,7 +18,7 @@ func TestManyGroupsOfOneServerShareTheirSyncs(t *testing.T) {
 		const groups, each = 20, 20
 		for id := raft.GroupID(2); id <= groups; id++ {
 			for _, m := range c.members {
-				require.NoError(t, m.server.OpenGroup(server.GroupOptions{ID: id, StateMachine: new(ledger), Founders: c.founders()}))
+				require.NoError(t, m.server.OpenGroup(server.GroupOptions{ID: id, StateMachine: new(ledger), Founders: c.initialMembers()}))
 			}
 		}
 		time.Sleep(10 * time.Second)
@@ -54,7 +54,7 @@ func TestManyGroupsOfOneServerShareTheirSyncs(t *testing.T) {
 	})
 }
 
-func TestGroupIsOpenedOnce(t *testing.T) {
+func TestGroupCannotBeOpenedTwice(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		require.ErrorContains(t, c.members[0].server.OpenGroup(server.GroupOptions{ID: group, StateMachine: new(ledger)}), "is already open")
@@ -62,7 +62,7 @@ func TestGroupIsOpenedOnce(t *testing.T) {
 	})
 }
 
-func TestSlowSubscriberIsToldHowMuchItMissed(t *testing.T) {
+func TestSlowSubscriberLearnsHowManyEventsItMissed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.leader()
@@ -86,14 +86,14 @@ func TestSlowSubscriberIsToldHowMuchItMissed(t *testing.T) {
 		require.Zero(t, fast.Dropped())
 		<-slow.Events()
 		<-slow.Events()
-		m.stop() // tells more, and closes both
-		var told uint64
+		m.stop() // emits further events, and closes both subscriptions
+		var reported uint64
 		for e := range slow.Events() {
 			if e.Kind == server.EventDroppedEvents {
-				told += e.Dropped
+				reported += e.Dropped
 			}
 		}
-		require.GreaterOrEqual(t, told, missed)
+		require.GreaterOrEqual(t, reported, missed)
 		kinds := make(map[server.EventKind]int)
 		for e := range fast.Events() {
 			kinds[e.Kind]++

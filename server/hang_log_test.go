@@ -16,19 +16,19 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// hungLog is a log whose Save does not come back while it hangs.
+// hungLog is a log whose Save can be made to block.
 type hungLog struct {
 	persistentlog.PersistentLog
-	mu     sync.Mutex
-	letGo  chan struct{} // nil: it does not hang
-	inside int           // calls that wait
+	mu      sync.Mutex
+	release chan struct{} // nil unless Save blocks
+	blocked int           // the number of blocked calls
 }
 
 func (l *hungLog) Save(updates []persistentlog.Update) error {
 	l.mu.Lock()
-	gate := l.letGo
+	gate := l.release
 	if gate != nil {
-		l.inside++
+		l.blocked++
 	}
 	l.mu.Unlock()
 	if gate != nil {
@@ -37,28 +37,28 @@ func (l *hungLog) Save(updates []persistentlog.Update) error {
 	return l.PersistentLog.Save(updates)
 }
 
-// hang has every Save from now on wait, and returns what lets them go on.
-func (l *hungLog) hang() (letGo func()) {
+// hang makes all later calls to Save block, and returns a function that releases them.
+func (l *hungLog) hang() (release func()) {
 	gate := make(chan struct{})
 	l.mu.Lock()
-	l.letGo = gate
+	l.release = gate
 	l.mu.Unlock()
 	return func() {
 		l.mu.Lock()
-		l.letGo = nil
+		l.release = nil
 		l.mu.Unlock()
 		close(gate)
 	}
 }
 
-func (l *hungLog) waiting() int {
+func (l *hungLog) blockedCalls() int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.inside
+	return l.blocked
 }
 
-// hangable gives every server a log that can hang.
-func hangable(c *cluster) map[raft.ServerID]*hungLog {
+// useHungLogs gives every server a hungLog.
+func useHungLogs(c *cluster) map[raft.ServerID]*hungLog {
 	logs := make(map[raft.ServerID]*hungLog)
 	c.options = func(o *server.Options) {
 		identity, err := o.Log.Identity()
@@ -69,30 +69,30 @@ func hangable(c *cluster) map[raft.ServerID]*hungLog {
 	return logs
 }
 
-// TestLeaderWhoseLogHangsHandsLeadershipOverAndDoesNotLeadAgain: neither waits for the disk, which never moves.
-func TestLeaderWhoseLogHangsHandsLeadershipOverAndDoesNotLeadAgain(t *testing.T) {
+// The leadership transfer must not need the old leader's disk, which stays blocked.
+func TestLeaderWithAHungLogTransfersLeadershipAndIsNotReelected(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var logs map[raft.ServerID]*hungLog
-		c := newCluster(t, 3, func(c *cluster) { logs = hangable(c) }).start()
+		c := newCluster(t, 3, func(c *cluster) { logs = useHungLogs(c) }).start()
 		c.propose("before")
 		old := c.leader()
 		term := old.status().Term
-		letGo := logs[old.id].hang()
+		release := logs[old.id].hang()
 		began := time.Now()
 		during := make(chan error, 1)
 		go func() {
 			_, err := old.server.Propose(t.Context(), group, []byte("during"))
 			during <- err
 		}()
-		told := false
+		reported := false
 		for old.status().Role == raft.RoleLeader {
 			time.Sleep(10 * time.Millisecond)
-			synctest.Wait() // for a turn at this very moment
-			told = told || old.status().StorageHung
+			synctest.Wait() // a turn may be running at this same virtual time
+			reported = reported || old.status().StorageHung
 			require.Less(t, time.Since(began), 3*electionTimeoutMax)
 		}
-		require.True(t, told, "its status says why")
-		require.Positive(t, logs[old.id].waiting())
+		require.True(t, reported, "its status says why")
+		require.Positive(t, logs[old.id].blockedCalls())
 		next := c.leader()
 		require.NotSame(t, old, next)
 		require.Less(t, time.Since(began), 3*electionTimeoutMax)
@@ -100,7 +100,8 @@ func TestLeaderWhoseLogHangsHandsLeadershipOverAndDoesNotLeadAgain(t *testing.T)
 		c.propose("after")
 		require.NoError(t, <-during, "the others have it, so it is committed, and applied here too")
 
-		// With another one gone nobody can lead: the old leader does not, and votes for nobody.
+		// After another server crashes, no leader can be elected: the server with the hung log neither starts an
+		// election nor votes.
 		next.crash(1)
 		for end := time.Now().Add(20 * electionTimeoutMax); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
 			for _, m := range c.others(next) {
@@ -111,69 +112,69 @@ func TestLeaderWhoseLogHangsHandsLeadershipOverAndDoesNotLeadAgain(t *testing.T)
 		next.start()
 		require.NotSame(t, old, c.leader())
 		c.propose("without it")
-		letGo()
+		release()
 		c.propose("with it")
-		c.agree()
+		c.awaitSameState()
 	})
 }
 
-// TestCloseOfAServerWhoseLogHangsEnds: leadership is handed over, what is stuck is named, and Close comes to its end when that has.
-func TestCloseOfAServerWhoseLogHangsEnds(t *testing.T) {
+// Close transfers leadership and names the blocked write. A second Close succeeds once the write has returned.
+func TestCloseTimesOutAndNamesAHungLog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var logs map[raft.ServerID]*hungLog
 		c := newCluster(t, 3, func(c *cluster) {
-			logs = hangable(c)
+			logs = useHungLogs(c)
 			plain := c.options
 			c.options = func(o *server.Options) { plain(o); o.CloseTimeout = 5 * time.Second }
 		}).start()
 		c.propose("before")
 		old := c.leader()
-		letGo := logs[old.id].hang()
+		release := logs[old.id].hang()
 		begun := time.Now()
 		err := old.server.Close()
 		require.ErrorIs(t, err, server.ErrStuck)
 		require.ErrorContains(t, err, "a write to the Raft log has not returned")
 		require.Equal(t, 5*time.Second, time.Since(begun))
 		closing := old.server
-		old.server = nil // the others look for a leader without it
+		old.server = nil // keeps c.leader from asking the closing server
 		c.leader()
-		letGo()
+		release()
 		require.NoError(t, closing.Close())
 		require.NoError(t, old.files.Close())
 		c.propose("after")
 	})
 }
 
-// counting is a transport that counts what it is given to send.
-type counting struct {
+// countingTransport counts the messages that it sends.
+type countingTransport struct {
 	transport.Transport
 	sent *atomic.Int64
 }
 
-func (c counting) Send(messages []raft.Message) {
+func (c countingTransport) Send(messages []raft.Message) {
 	c.sent.Add(int64(len(messages)))
 	c.Transport.Send(messages)
 }
 
-// TestAnswersDoNotPileUpBehindALogThatHangs: a leader that has handed over is told of the next term, and all that it answers to heartbeats,
-// candidates and its own readers waits for the save of that.
-func TestAnswersDoNotPileUpBehindALogThatHangs(t *testing.T) {
+// After the transfer, the old leader must save the new term. Its responses to heartbeats and candidates, and its read
+// index requests, all wait for that save.
+func TestResponsesDoNotAccumulateBehindAHungLog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var logs map[raft.ServerID]*hungLog
 		var sent [4]atomic.Int64
 		c := newCluster(t, 3, func(c *cluster) {
-			logs = hangable(c)
+			logs = useHungLogs(c)
 			plain := c.options
 			c.options = func(o *server.Options) {
 				plain(o)
 				identity, err := o.Log.Identity()
 				require.NoError(t, err)
-				o.Transport = counting{o.Transport, &sent[identity.Server]}
+				o.Transport = countingTransport{o.Transport, &sent[identity.Server]}
 			}
 		}).start()
 		c.propose("before")
 		old := c.leader()
-		letGo := logs[old.id].hang()
+		release := logs[old.id].hang()
 		during := make(chan error, 1)
 		go func() {
 			_, err := old.server.Propose(t.Context(), group, []byte("during"))
@@ -189,11 +190,11 @@ func TestAnswersDoNotPileUpBehindALogThatHangs(t *testing.T) {
 		}
 		require.NoError(t, <-during)
 		before := sent[old.id].Load()
-		letGo()
+		release()
 		synctest.Wait()
 		require.Less(t, sent[old.id].Load()-before, int64(20), "a minute's answers")
 		c.propose("after")
 		require.NoError(t, old.server.Barrier(t.Context(), group))
-		c.agree()
+		c.awaitSameState()
 	})
 }

@@ -13,35 +13,35 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// paced is a ledger that takes its time for each command, and hangs at "hang" until it is let go.
-type paced struct {
+// delayedLedger is a ledger that sleeps for each command. It blocks at the command "hang" until it is released.
+type delayedLedger struct {
 	ledger
-	each  atomic.Int64
-	hangs chan struct{} // nil: it does not
+	delay   atomic.Int64
+	release chan struct{} // nil if the machine never blocks
 }
 
-func (p *paced) Apply(e statemachine.Entry) []byte {
-	if string(e.Command) == "hang" && p.hangs != nil {
-		<-p.hangs
+func (p *delayedLedger) Apply(e statemachine.Entry) []byte {
+	if string(e.Command) == "hang" && p.release != nil {
+		<-p.release
 	}
-	if d := time.Duration(p.each.Load()); d > 0 {
+	if d := time.Duration(p.delay.Load()); d > 0 {
 		time.Sleep(d)
 	}
 	return p.ledger.Apply(e)
 }
 
-// replaying is three servers, of which restart has much to execute: each command a millisecond.
-type replaying struct {
+// replayCluster has three servers and a long log, so that a restarted server needs time to replay it.
+type replayCluster struct {
 	*cluster
-	slow map[raft.ServerID]time.Duration
+	delays map[raft.ServerID]time.Duration
 }
 
-func newReplaying(t *testing.T, commands int) *replaying {
-	r := &replaying{slow: make(map[raft.ServerID]time.Duration)}
+func newReplayCluster(t *testing.T, commands int) *replayCluster {
+	r := &replayCluster{delays: make(map[raft.ServerID]time.Duration)}
 	r.cluster = newCluster(t, 3, func(c *cluster) {
 		c.machine = func(m *member) statemachine.StateMachine {
-			p := new(paced)
-			p.each.Store(int64(r.slow[m.id]))
+			p := new(delayedLedger)
+			p.delay.Store(int64(r.delays[m.id]))
 			return p
 		}
 	}).start()
@@ -54,16 +54,17 @@ func newReplaying(t *testing.T, commands int) *replaying {
 	for range commands {
 		require.NoError(t, <-answers)
 	}
-	time.Sleep(2 * electionTimeoutMax) // a virtual cluster takes no time for them, and what is new nobody needs to have executed
+	// the commands took no virtual time, and only older entries count towards readiness
+	time.Sleep(2 * electionTimeoutMax)
 	return r
 }
 
-// restart ends a server and starts it again, and waits until it has the log.
-func (r *replaying) restart(m, leader *member, each time.Duration) {
-	r.slow[m.id] = each
+// restart restarts a server with the given delay per command, and waits until it has the whole log.
+func (r *replayCluster) restart(m, leader *member, each time.Duration) {
+	r.delays[m.id] = each
 	m.stop()
 	m.start()
-	time.Sleep(withoutAnElection) // what the leader knows of the last run of it is over then
+	time.Sleep(lessThanAnElection) // lets the leader's view of the previous process run expire
 	for {
 		for _, p := range leader.status().Progress {
 			if p.ID == m.id && p.State == raft.ProgressStream && p.Match+1 == leader.status().Next && p.Silent < time.Second {
@@ -74,24 +75,24 @@ func (r *replaying) restart(m, leader *member, each time.Duration) {
 	}
 }
 
-// hurry has every server execute the rest at once, so that it can be closed.
-func (r *replaying) hurry() {
+// finishReplay removes all delays and waits for the replays, so that the servers can close.
+func (r *replayCluster) finishReplay() {
 	for _, m := range r.members {
-		m.machine.(*paced).each.Store(0)
+		m.machine.(*delayedLedger).delay.Store(0)
 	}
-	r.agree()
+	r.awaitSameState()
 }
 
-// write says how long the next write takes, wherever it has to go.
-func (r *replaying) write() time.Duration {
+// timeWrite returns how long one command takes, including the search for the leader.
+func (r *replayCluster) timeWrite() time.Duration {
 	began := time.Now()
 	r.propose("y")
 	return time.Since(began)
 }
 
-func TestCloseHandsOverToAServerThatHasExecutedItsLog(t *testing.T) {
+func TestCloseTransfersToAServerThatHasReplayedItsLog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		r := newReplaying(t, 5000)
+		r := newReplayCluster(t, 5000)
 		leader := r.leader()
 		for k, m := range r.others(leader) {
 			if k == 0 {
@@ -100,25 +101,25 @@ func TestCloseHandsOverToAServerThatHasExecutedItsLog(t *testing.T) {
 		}
 		ready := r.others(leader)[1]
 		leader.stop()
-		require.Less(t, r.write(), withoutAnElection)
+		require.Less(t, r.timeWrite(), lessThanAnElection)
 		require.Same(t, ready, r.leader())
 	})
 }
 
-// Every successor still executes its log: the leader serves on until one is ready.
-func TestLeaderThatIsToCloseServesOnUntilASuccessorIsReady(t *testing.T) {
+// While every successor is still replaying its log, the closing leader keeps serving.
+func TestClosingLeaderServesUntilASuccessorIsReady(t *testing.T) {
 	for name, c := range map[string]struct {
 		commands int
-		closes   time.Duration // at least, and not much longer
-		paused   time.Duration // writes, at most
+		closes   time.Duration // the minimum duration of Close, which must not take much longer
+		paused   time.Duration // the maximum interruption of writes
 	}{
-		"within its time":             {3000, 2 * time.Second, withoutAnElection},
+		"within its time":             {3000, 2 * time.Second, lessThanAnElection},
 		"longer than it may take":     {20000, 6 * time.Second, 20 * time.Second},
-		"nobody has to be waited for": {0, 0, withoutAnElection},
+		"nobody has to be waited for": {0, 0, lessThanAnElection},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				r := newReplaying(t, c.commands)
+				r := newReplayCluster(t, c.commands)
 				leader := r.leader()
 				for _, m := range r.others(leader) {
 					r.restart(m, leader, time.Millisecond)
@@ -134,23 +135,23 @@ func TestLeaderThatIsToCloseServesOnUntilASuccessorIsReady(t *testing.T) {
 					before := time.Now()
 					_, err := s.Propose(t.Context(), group, []byte("meanwhile"))
 					require.NoError(t, err)
-					require.Less(t, time.Since(before), withoutAnElection)
+					require.Less(t, time.Since(before), lessThanAnElection)
 					served++
 					time.Sleep(10 * time.Millisecond)
 				}
 				<-closed
 				require.Less(t, time.Since(began), c.closes+2*time.Second)
 				require.Equal(t, c.closes > 0, served > 0)
-				require.Less(t, r.write(), c.paused)
-				r.hurry()
+				require.Less(t, r.timeWrite(), c.paused)
+				r.finishReplay()
 			})
 		})
 	}
 }
 
-func TestTransferToAServerThatStillExecutesItsLogIsRefused(t *testing.T) {
+func TestTransferToAReplayingServerIsRefused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		r := newReplaying(t, 5000)
+		r := newReplayCluster(t, 5000)
 		leader := r.leader()
 		to := r.others(leader)[0]
 		r.restart(to, leader, time.Millisecond)
@@ -159,29 +160,29 @@ func TestTransferToAServerThatStillExecutesItsLogIsRefused(t *testing.T) {
 		require.ErrorIs(t, err, server.ErrTransferFailed)
 		require.ErrorContains(t, err, "still executing")
 		require.Less(t, time.Since(began), time.Second)
-		require.Less(t, r.write(), withoutAnElection)
+		require.Less(t, r.timeWrite(), lessThanAnElection)
 		require.Same(t, leader, r.leader())
 		require.NoError(t, leader.server.TransferLeadership(t.Context(), group, 0), "the other one is ready")
 		require.Same(t, r.others(leader)[1], r.leader())
-		r.hurry()
+		r.finishReplay()
 		require.NoError(t, r.leader().server.TransferLeadership(t.Context(), group, to.id))
 		require.Same(t, to, r.leader())
 	})
 }
 
-// hanging is three servers; the machines of some of them hang at a command, which is proposed.
-func hanging(
-	t *testing.T, answers chan error, who func(m, leader *member) bool,
-) (c *cluster, leader *member, events *server.Subscription, letGo func()) {
+// startHungCluster starts three servers, and proposes a command on which the selected servers' machines block.
+func startHungCluster(
+	t *testing.T, answers chan error, hangs func(m, leader *member) bool,
+) (c *cluster, leader *member, events *server.Subscription, release func()) {
 	c = newCluster(t, 3, func(c *cluster) {
-		c.machine = func(*member) statemachine.StateMachine { return new(paced) }
+		c.machine = func(*member) statemachine.StateMachine { return new(delayedLedger) }
 	}).start()
 	c.propose("before")
 	leader = c.leader()
 	gate := make(chan struct{})
 	for _, m := range c.members {
-		if who(m, leader) {
-			m.machine.(*paced).hangs = gate
+		if hangs(m, leader) {
+			m.machine.(*delayedLedger).release = gate
 		}
 	}
 	events = leader.server.Events(10_000)
@@ -192,8 +193,8 @@ func hanging(
 	return c, leader, events, func() { close(gate) }
 }
 
-// told returns what was said of a machine that hangs.
-func told(events *server.Subscription) (slow []server.Event) {
+// hangEvents returns the queued events that report a hung state machine.
+func hangEvents(events *server.Subscription) (slow []server.Event) {
 	for len(events.Events()) > 0 {
 		if e := <-events.Events(); e.Kind == server.EventSlowApply && e.Err != nil {
 			slow = append(slow, e)
@@ -202,10 +203,10 @@ func told(events *server.Subscription) (slow []server.Event) {
 	return slow
 }
 
-func TestLeaderWhoseStateMachineHangsHandsOverAndSaysSo(t *testing.T) {
+func TestLeaderWithAHungMachineTransfersLeadershipAndReportsIt(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		answers := make(chan error, 10)
-		c, old, events, letGo := hanging(t, answers, func(m, leader *member) bool { return m == leader })
+		c, old, events, release := startHungCluster(t, answers, func(m, leader *member) bool { return m == leader })
 		began, term := time.Now(), old.status().Term
 		time.Sleep(10 * time.Millisecond)
 		old.server.SubmitQuery(group, nil, completion(func(_ []byte, err error) { answers <- err }), server.Consistency{})
@@ -221,7 +222,7 @@ func TestLeaderWhoseStateMachineHangsHandsOverAndSaysSo(t *testing.T) {
 		require.ErrorIs(t, <-answers, server.ErrBehind)
 		require.Len(t, old.server.Status().Troubles, 1)
 		require.Error(t, old.server.Barrier(t.Context(), group))
-		slow := told(events)
+		slow := hangEvents(events)
 		require.NotEmpty(t, slow)
 		require.ErrorContains(t, slow[0].Err, "leadership is being transferred")
 		require.EqualValues(t, old.status().Applied+1, slow[0].Index)
@@ -231,8 +232,8 @@ func TestLeaderWhoseStateMachineHangsHandsOverAndSaysSo(t *testing.T) {
 		require.GreaterOrEqual(t, st.ApplyHung, 10*time.Second)
 		require.Equal(t, slow[0].Index, st.ApplyNext)
 		require.Zero(t, next.status().ApplyHung)
-		letGo()
-		c.agree()
+		release()
+		c.awaitSameState()
 		require.Zero(t, old.status().ApplyHung)
 		require.Empty(t, old.server.Status().Troubles)
 		require.Empty(t, answers, "each of them once")
@@ -240,28 +241,28 @@ func TestLeaderWhoseStateMachineHangsHandsOverAndSaysSo(t *testing.T) {
 	})
 }
 
-func TestLeaderStaysWhereAnEntryHangsEverywhere(t *testing.T) {
+func TestLeaderStaysIfAnEntryHangsOnAllServers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		answers := make(chan error, 10)
-		c, old, events, letGo := hanging(t, answers, func(*member, *member) bool { return true })
+		c, old, events, release := startHungCluster(t, answers, func(*member, *member) bool { return true })
 		term := old.status().Term
 		time.Sleep(time.Minute)
 		require.Equal(t, raft.RoleLeader, old.status().Role)
 		require.Equal(t, term, old.status().Term)
-		slow := told(events)
+		slow := hangEvents(events)
 		require.Greater(t, len(slow), 3)
 		require.Less(t, len(slow), 12)
 		for _, e := range slow {
 			require.True(t, strings.Contains(e.Err.Error(), "stays leader"), e.Err)
 		}
 		require.Empty(t, answers)
-		letGo()
+		release()
 		require.Equal(t, "4", c.propose("after"))
 		for range 2 {
-			if err := <-answers; err != nil { // another server may have been let go a moment before
+			if err := <-answers; err != nil { // another server may have been released first and taken over
 				require.ErrorIs(t, err, server.ErrUnknown)
 			}
 		}
-		c.agree()
+		c.awaitSameState()
 	})
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-func TestInboxLetsGoOfTheBytesThatItDoesNotCountAnyMore(t *testing.T) {
+func TestInboxDropsReferencesToHandledRequests(t *testing.T) {
 	all := func() *queueLimits {
 		b := new(queueLimits)
 		b.inbox.Max, b.uncommitted.Max, b.unapplied.Max = 1000, 1000, 1000
@@ -22,7 +22,7 @@ func TestInboxLetsGoOfTheBytesThatItDoesNotCountAnyMore(t *testing.T) {
 	_, refused := b.addQuery(query{query: make([]byte, 10)})
 	require.NoError(t, refused)
 	in := b.drain()
-	in.proposalsHandled, in.queriesHandled = 1, true // the turn leaves two for the next
+	in.proposalsHandled, in.queriesHandled = 1, true // the turn leaves two proposals for the next one
 	b.finishTurn(false, in)
 	require.Equal(t, 2*proposalSize(10), b.groupLimits.inbox.bytes.Load())
 	for _, p := range in.proposals[:3] {

@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// blocksOf makes n blocks of one entry of size bytes each, which follow one another from index first on.
-func blocksOf(first raft.Index, n, size int) (blocks []raft.Block, bytes int) {
+// makeBlocks returns n consecutive blocks, starting at the index first. Each has one entry of the given size.
+func makeBlocks(first raft.Index, n, size int) (blocks []raft.Block, bytes int) {
 	var chain uint64
 	for k := range n {
 		buf := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), make([]byte, size))
@@ -21,8 +21,8 @@ func blocksOf(first raft.Index, n, size int) (blocks []raft.Block, bytes int) {
 	return blocks, bytes
 }
 
-// parts takes a save apart and saves it, each part alone.
-func parts(t *testing.T, log persistentlog.PersistentLog, u persistentlog.Update, bytes int) (all []persistentlog.Update) {
+// saveInParts splits an update as the log writer does, and saves each part separately.
+func saveInParts(t *testing.T, log persistentlog.PersistentLog, u persistentlog.Update, bytes int) (all []persistentlog.Update) {
 	t.Helper()
 	j := &saveJob{update: u, bytes: bytes}
 	for last := false; !last; {
@@ -36,17 +36,17 @@ func parts(t *testing.T, log persistentlog.PersistentLog, u persistentlog.Update
 	return all
 }
 
-func TestSaveInPartsIsAtEveryPartALogThatMightHaveBeenSentLikeThat(t *testing.T) {
+func TestEveryPartOfASplitSaveLeavesAValidLog(t *testing.T) {
 	newLog := func() *memlog.Log {
 		return memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}})
 	}
 	hard := &raft.HardState{Term: 3, Vote: 2}
-	blocks, bytes := blocksOf(1, 10, 1_000_000)
+	blocks, bytes := makeBlocks(1, 10, 1_000_000)
 	whole := persistentlog.Update{
 		Group: 1, Hard: hard, Blocks: blocks, Commit: 9, Snapshot: &raft.SnapshotMeta{Group: 1, Index: 9, Term: 3, Size: 1, Chain: blocks[8].ChainAfter()},
 	}
 	inParts, atOnce := newLog(), newLog()
-	all := parts(t, inParts, whole, bytes)
+	all := saveInParts(t, inParts, whole, bytes)
 	require.Len(t, all, 3)
 	require.Equal(t, hard, all[0].Hard)
 	for _, part := range all[:2] {
@@ -60,9 +60,9 @@ func TestSaveInPartsIsAtEveryPartALogThatMightHaveBeenSentLikeThat(t *testing.T)
 	require.NoError(t, err)
 	require.Equal(t, want, got)
 
-	// What an installed snapshot brings stands on it, so it comes first.
-	installed, bytes := blocksOf(101, 10, 1_000_000)
-	all = parts(t, inParts, persistentlog.Update{
+	// The blocks depend on the installed snapshot, so the snapshot must be in the first part.
+	installed, bytes := makeBlocks(101, 10, 1_000_000)
+	all = saveInParts(t, inParts, persistentlog.Update{
 		Group: 1, Installed: true, Snapshot: &raft.SnapshotMeta{Group: 1, Index: 100, Term: 3, Size: 1}, Blocks: installed, Commit: 110,
 	}, bytes)
 	require.True(t, all[0].Installed)
@@ -73,8 +73,8 @@ func TestSaveInPartsIsAtEveryPartALogThatMightHaveBeenSentLikeThat(t *testing.T)
 	require.Equal(t, raft.Index(110), got.Commit)
 }
 
-func TestBlockThatIsLargerThanACallIsACallOfItsOwn(t *testing.T) {
-	blocks, bytes := blocksOf(1, 3, persistentlog.SaveBytesMax)
+func TestBlockAboveSaveBytesMaxIsSavedAlone(t *testing.T) {
+	blocks, bytes := makeBlocks(1, 3, persistentlog.SaveBytesMax)
 	j := &saveJob{update: persistentlog.Update{Group: 1, Blocks: blocks}, bytes: bytes}
 	for k := range 3 {
 		part, _, last := j.takePart()

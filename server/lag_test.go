@@ -14,13 +14,13 @@ import (
 // clusterWithSlowFollower starts three servers. One follower needs delay for each command.
 func clusterWithSlowFollower(t *testing.T, delay time.Duration, change func(*cluster)) (c *cluster, slow *member) {
 	c = newCluster(t, 3, func(c *cluster) {
-		c.machine = func(*member) statemachine.StateMachine { return new(paced) }
+		c.machine = func(*member) statemachine.StateMachine { return new(delayedLedger) }
 		change(c)
 	}).start()
 	c.propose("first")
-	c.agree()
+	c.awaitSameState()
 	slow = c.others(c.leader())[0]
-	slow.machine.(*paced).each.Store(int64(delay))
+	slow.machine.(*delayedLedger).delay.Store(int64(delay))
 	return c, slow
 }
 
@@ -51,7 +51,7 @@ func TestFollowerThatIsFarBehindRefusesWaitingAndNewReads(t *testing.T) {
 		require.ErrorIs(t, slow.server.Barrier(t.Context(), group), server.ErrBehind)
 		require.Zero(t, time.Since(began), "new reads do not wait")
 
-		slow.machine.(*paced).each.Store(0)
+		slow.machine.(*delayedLedger).delay.Store(0)
 		time.Sleep(electionTimeoutMax)
 		for _, level := range readLevels {
 			_, err := slow.server.Query(t.Context(), group, nil, level)
@@ -94,7 +94,7 @@ func TestFollowerWithAFullApplyQueueNamesTheLeader(t *testing.T) {
 		err = slow.server.Barrier(ctx, group)
 		require.ErrorIs(t, err, server.ErrBehind)
 		require.ErrorContains(t, err, "sizes.unapplied_bytes_max")
-		slow.machine.(*paced).each.Store(0)
-		c.agree()
+		slow.machine.(*delayedLedger).delay.Store(0)
+		c.awaitSameState()
 	})
 }

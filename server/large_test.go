@@ -12,24 +12,24 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// scales weighs what is saved.
-type scales struct {
+// sizeRecordingLog records the largest save and the largest block.
+type sizeRecordingLog struct {
 	persistentlog.PersistentLog
-	mu          sync.Mutex
-	call, block int // the heaviest
-	gate        chan struct{}
+	mu                        sync.Mutex
+	largestSave, largestBlock int // the largest sizes so far
+	gate                      chan struct{}
 }
 
-func (s *scales) Save(updates []persistentlog.Update) error {
+func (s *sizeRecordingLog) Save(updates []persistentlog.Update) error {
 	call := 0
 	s.mu.Lock()
 	for _, u := range updates {
 		for _, b := range u.Blocks {
 			call += b.Size()
-			s.block = max(s.block, b.Size())
+			s.largestBlock = max(s.largestBlock, b.Size())
 		}
 	}
-	s.call = max(s.call, call)
+	s.largestSave = max(s.largestSave, call)
 	gate := s.gate
 	s.mu.Unlock()
 	if gate != nil && call > 0 {
@@ -38,15 +38,15 @@ func (s *scales) Save(updates []persistentlog.Update) error {
 	return s.PersistentLog.Save(updates)
 }
 
-// A log takes memory in proportion to its largest block and its largest save. What piles up behind a disk that stands
-// still, on the leader as on a follower, must still come in pieces.
-func TestBlocksAndSavesStaySmallHoweverMuchHasPiledUp(t *testing.T) {
+// A log's memory use grows with its largest block and its largest save. So a backlog behind a blocked disk must still
+// be saved in small pieces, on the leader and on followers.
+func TestBlocksAndSavesStaySmallUnderABacklog(t *testing.T) {
 	const size, n, blockBytesMax = 64 << 10, 300, 256<<10 + 64<<10
 	inBubble(t, func(t *testing.T) {
-		var all []*scales
+		var all []*sizeRecordingLog
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) {
-				s := &scales{PersistentLog: o.Log}
+				s := &sizeRecordingLog{PersistentLog: o.Log}
 				o.Log, all = s, append(all, s)
 			}
 		}).start()
@@ -67,12 +67,12 @@ func TestBlocksAndSavesStaySmallHoweverMuchHasPiledUp(t *testing.T) {
 		for range n {
 			require.NoError(t, <-answers)
 		}
-		c.agree()
+		c.awaitSameState()
 		for k, s := range all {
 			s.mu.Lock()
-			require.LessOrEqual(t, s.call, persistentlog.SaveBytesMax, "server %d", k+1)
-			require.LessOrEqual(t, s.block, blockBytesMax, "server %d", k+1)
-			require.Greater(t, s.call, persistentlog.SaveBytesMax/2, "server %d: nothing has piled up", k+1)
+			require.LessOrEqual(t, s.largestSave, persistentlog.SaveBytesMax, "server %d", k+1)
+			require.LessOrEqual(t, s.largestBlock, blockBytesMax, "server %d", k+1)
+			require.Greater(t, s.largestSave, persistentlog.SaveBytesMax/2, "server %d: nothing has piled up", k+1)
 			s.mu.Unlock()
 		}
 	})

@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-func TestEachDurationIsInTheFirstBucketThatHasRoomForIt(t *testing.T) {
+func TestDurationIsCountedInTheSmallestFittingBucket(t *testing.T) {
 	t.Parallel()
 	rapid.Check(t, func(t *rapid.T) {
 		d := time.Duration(rapid.Int64Range(-1, int64(time.Minute)).Draw(t, "duration"))
@@ -43,7 +43,7 @@ func TestCountingADurationAllocatesNothing(t *testing.T) {
 	require.Zero(t, testing.AllocsPerRun(100, func() { h.add(time.Millisecond) }))
 }
 
-func TestVersionIsThatOfTheModule(t *testing.T) {
+func TestVersionComesFromTheBuildInfo(t *testing.T) {
 	t.Parallel()
 	of := func(main debug.Module, deps ...*debug.Module) string {
 		return versionOf(&debug.BuildInfo{Main: main, Deps: deps, Settings: []debug.BuildSetting{{Key: "vcs.revision", Value: "0123456789abcdef"}}})
@@ -58,7 +58,7 @@ func TestVersionIsThatOfTheModule(t *testing.T) {
 	require.Equal(t, release, of(app, &replaced), "the commit is the application's")
 }
 
-func TestLibraryAndServersHaveOneVersion(t *testing.T) {
+func TestCLibraryAndServerHaveTheSameVersion(t *testing.T) {
 	t.Parallel()
 	header, err := os.ReadFile("../capi/internal.h")
 	require.NoError(t, err)

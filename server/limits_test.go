@@ -44,12 +44,12 @@ func TestRaisedSizeLimitsReachBackupsRestoresAndRollbacks(t *testing.T) {
 		source := old.leader()
 		session, err := source.server.OpenSession(t.Context(), group)
 		require.NoError(t, err)
-		_, err = source.server.ProposeIn(t.Context(), in(session, 1, 1, fmt.Sprint("large ", size)))
+		_, err = source.server.ProposeIn(t.Context(), sessionProposal(session, 1, 1, fmt.Sprint("large ", size)))
 		require.NoError(t, err)
 		old.propose(strings.Repeat("x", size))
-		want, history := old.agree(), source.backup(true)
+		want, history := old.awaitSameState(), source.takeBackup(true)
 
-		info, _ := stateOf(t, history)
+		info, _ := openBackupState(t, history)
 		var replayed, salvaged bytes.Buffer
 		info, err = server.Replay(bytes.NewReader(history), info.Last, new(ledger), &replayed)
 		require.NoError(t, err)
@@ -58,15 +58,15 @@ func TestRaisedSizeLimitsReachBackupsRestoresAndRollbacks(t *testing.T) {
 		require.NoError(t, err)
 
 		for _, taken := range [][]byte{history, salvaged.Bytes()} {
-			c := restored(t, taken, 0, raised)
+			c := restoreCluster(t, taken, 0, raised)
 			c.addLearner()
-			require.True(t, want == c.agree())
+			require.True(t, want == c.awaitSameState())
 			require.Len(t, c.propose(fmt.Sprint("large ", size)), size)
 		}
 		old.propose("mistake")
-		_, err = old.operator().SetBack(t.Context(), info, &replayed, client.SetBackOptions{})
+		_, err = old.newClient().Rollback(t.Context(), info, &replayed, client.RollbackOptions{})
 		require.NoError(t, err)
-		require.True(t, want == old.agree())
+		require.True(t, want == old.awaitSameState())
 	})
 }
 
@@ -74,11 +74,11 @@ func TestEntryAboveThePeersLimitIsReportedAndSentInASnapshot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		old := newCluster(t, 1).start()
 		old.propose(strings.Repeat("x", 200<<10))
-		c := restored(t, old.leader().backup(true), 0, withSizeLimits(64<<10))
+		c := restoreCluster(t, old.leader().takeBackup(true), 0, withSizeLimits(64<<10))
 		leader := c.leader().server
 		events := leader.Events(1000)
 		c.addLearner()
-		require.True(t, old.agree() == c.agree())
+		require.True(t, old.awaitSameState() == c.awaitSameState())
 		time.Sleep(time.Second)
 		require.Empty(t, leader.Status().Troubles)
 		events.Close()

@@ -15,17 +15,17 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A follower whose machine stands still is a healthy follower: it takes the log, and the others go on without it. What it has not
-// executed yet it reads again from its log and does not keep in memory.
-func TestFollowerWithASlowMachineHoldsNoMoreThanItsBounds(t *testing.T) {
+// A follower with a blocked state machine keeps replicating the log, and the other servers continue. The follower later
+// reads the entries from its log, instead of keeping them in memory.
+func TestFollowerWithASlowMachineRespectsItsMemoryLimits(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, bounded).start()
+		c := newCluster(t, 3, withSmallLimits).start()
 		leader := c.leader()
 		slow := c.others(leader)[0]
-		l := machineOf(slow.machine)
+		l := ledgerOf(slow.machine)
 		hold := make(chan struct{})
 		for _, m := range c.members {
-			other := machineOf(m.machine)
+			other := ledgerOf(m.machine)
 			other.hold, other.holding = make(chan struct{}), make(chan struct{}, 1)
 			if m != slow {
 				close(other.hold)
@@ -36,7 +36,7 @@ func TestFollowerWithASlowMachineHoldsNoMoreThanItsBounds(t *testing.T) {
 		<-l.holding
 		commands := 0
 		for commands < 400 {
-			busy, rest := flood(leader.server, 20)
+			busy, rest := submitMany(leader.server, 20)
 			require.Less(t, busy, 20, "what was answered before may still count as on its way, but makes room")
 			for range 20 - busy {
 				require.NoError(t, <-rest)
@@ -51,21 +51,21 @@ func TestFollowerWithASlowMachineHoldsNoMoreThanItsBounds(t *testing.T) {
 		require.Greater(t, slow.status().Commit, raft.Index(200), "it follows all the same")
 		require.Same(t, leader, c.leader())
 		close(hold)
-		c.agree()
+		c.awaitSameState()
 		require.Len(t, l.commands(), commands+1)
-		synctest.Wait() // what is applied is counted off by the turn that follows
+		synctest.Wait() // the next turn releases the bytes of the executed entries
 		require.Zero(t, slow.server.Status().Unapplied.Bytes)
 	})
 }
 
-// slowImage is an image whose writing stops in the middle until its gate opens.
-type slowImage struct {
+// pausingImage is a snapshot whose WriteTo pauses halfway until its gate is closed.
+type pausingImage struct {
 	ledgerImage
 	writing chan struct{}
 	gate    chan struct{}
 }
 
-func (i slowImage) WriteTo(w io.Writer) (int64, error) {
+func (i pausingImage) WriteTo(w io.Writer) (int64, error) {
 	half := len(i.data) / 2
 	n, err := w.Write(i.data[:half])
 	if err != nil {
@@ -77,22 +77,22 @@ func (i slowImage) WriteTo(w io.Writer) (int64, error) {
 	return int64(n + more), err
 }
 
-// slowWriter is a ledger that takes its time to write a snapshot, and to restore one.
-type slowWriter struct {
+// pausingLedger is a ledger that pauses while it writes or restores a snapshot.
+type pausingLedger struct {
 	ledger
 	writing, gate     chan struct{}
-	restoring, resume chan struct{} // resume is nil: Restore does not wait
+	restoring, resume chan struct{} // Restore does not pause if resume is nil
 }
 
-func (l *slowWriter) Snapshot() (statemachine.Snapshot, error) {
+func (l *pausingLedger) Snapshot() (statemachine.Snapshot, error) {
 	image, err := l.ledger.Snapshot()
 	if err != nil {
 		return nil, err
 	}
-	return slowImage{image.(ledgerImage), l.writing, l.gate}, nil
+	return pausingImage{image.(ledgerImage), l.writing, l.gate}, nil
 }
 
-func (l *slowWriter) Restore(r io.Reader) error {
+func (l *pausingLedger) Restore(r io.Reader) error {
 	if l.resume != nil {
 		l.restoring <- struct{}{}
 		<-l.resume
@@ -100,21 +100,21 @@ func (l *slowWriter) Restore(r io.Reader) error {
 	return l.ledger.Restore(r)
 }
 
-func newSlowWriter(*member) statemachine.StateMachine {
+func newPausingLedger(*member) statemachine.StateMachine {
 	gate := make(chan struct{})
-	return &slowWriter{writing: make(chan struct{}, 1), gate: gate, restoring: make(chan struct{}, 1)}
+	return &pausingLedger{writing: make(chan struct{}, 1), gate: gate, restoring: make(chan struct{}, 1)}
 }
 
-// A server that is closed in the middle of a snapshot waits for whoever writes it, answers whoever asked for it, and leaves
-// nothing behind that could be taken for a snapshot (hashicorp/raft#268).
-func TestCloseInTheMiddleOfASnapshotReturnsAndLeavesNoHalfOfIt(t *testing.T) {
+// If a server closes during a snapshot, it waits for WriteTo to return and completes the TakeSnapshot call. It leaves
+// no partial file that could be mistaken for a snapshot (hashicorp/raft#268).
+func TestCloseDuringASnapshotLeavesNoPartialFile(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, func(c *cluster) { c.machine = newSlowWriter }).start()
+		c := newCluster(t, 1, func(c *cluster) { c.machine = newPausingLedger }).start()
 		m := c.members[0]
 		for k := range 20 {
 			c.propose(fmt.Sprintf("%d", k))
 		}
-		l := m.machine.(*slowWriter)
+		l := m.machine.(*pausingLedger)
 		asked := make(chan error, 1)
 		s := m.server
 		go func() { asked <- s.TakeSnapshot(t.Context(), group) }()
@@ -129,11 +129,11 @@ func TestCloseInTheMiddleOfASnapshotReturnsAndLeavesNoHalfOfIt(t *testing.T) {
 		}
 		m.server = nil
 		require.NoError(t, m.files.Close())
-		m.log = reopened(t, m.log)
+		m.log = reopenLog(t, m.log)
 		c.machine = func(*member) statemachine.StateMachine { return new(ledger) }
 		m.start()
 		c.leader()
-		require.Len(t, machineOf(m.machine).commands(), 20)
+		require.Len(t, ledgerOf(m.machine).commands(), 20)
 		metas, err := m.files.List(group)
 		require.NoError(t, err)
 		for _, meta := range metas {
@@ -146,8 +146,8 @@ func TestCloseInTheMiddleOfASnapshotReturnsAndLeavesNoHalfOfIt(t *testing.T) {
 	})
 }
 
-// The same in the middle of a restore, which the start of a server does beside everything else.
-func TestCloseInTheMiddleOfARestoreReturns(t *testing.T) {
+// Close must also return during the restore that runs in the background when a server starts.
+func TestCloseDuringARestoreReturns(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		m := c.members[0]
@@ -157,12 +157,12 @@ func TestCloseInTheMiddleOfARestoreReturns(t *testing.T) {
 		require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
 		m.stop()
 		c.machine = func(m *member) statemachine.StateMachine {
-			l := newSlowWriter(m).(*slowWriter)
+			l := newPausingLedger(m).(*pausingLedger)
 			l.resume = make(chan struct{})
 			return l
 		}
 		m.start()
-		l := m.machine.(*slowWriter)
+		l := m.machine.(*pausingLedger)
 		<-l.restoring
 		closed := make(chan error, 1)
 		s := m.server
@@ -181,6 +181,6 @@ func TestCloseInTheMiddleOfARestoreReturns(t *testing.T) {
 		}
 		m.server = nil
 		require.NoError(t, m.files.Close())
-		m.log = reopened(t, m.log)
+		m.log = reopenLog(t, m.log)
 	})
 }

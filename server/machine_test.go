@@ -13,18 +13,19 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// ledger is a state machine that remembers every command with its index, so that a test sees what was executed, in
-// which order, and how often. Its result is the number of commands so far. A few commands do something special.
+// ledger is a state machine that records every command with its index, so that a test can see what was executed, in
+// which order and how often. The result of a command is the number of commands so far. A few commands have special
+// effects.
 type ledger struct {
-	mu      sync.Mutex
-	entries []string
-	expired []string
-	due     int64 // 0: nothing
-	stuck   bool  // Expire does nothing: NextDue stays due
+	mu            sync.Mutex
+	entries       []string
+	expired       []string
+	due           int64 // the time of the timer; 0 if there is none
+	ignoresExpire bool  // Expire does nothing, so the timer stays due
 
-	hold    chan struct{} // if not nil, "hold" waits for it
-	holding chan struct{} // receives when "hold" waits
-	failing error         // Snapshot's
+	hold        chan struct{} // the command "hold" blocks on this channel
+	holding     chan struct{} // signalled when the command "hold" starts to block
+	snapshotErr error         // the error that Snapshot returns
 }
 
 func (l *ledger) Apply(e statemachine.Entry) []byte {
@@ -59,10 +60,10 @@ func (l *ledger) Query(q []byte) ([]byte, error) {
 	if string(q) == "error" {
 		return nil, errors.New("the ledger has no answer")
 	}
-	return []byte(l.all()), nil
+	return []byte(l.dump()), nil
 }
 
-// commands returns what was executed, without indexes.
+// commands returns the executed commands, without their indexes.
 func (l *ledger) commands() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -74,14 +75,14 @@ func (l *ledger) commands() []string {
 	return all
 }
 
-// all returns the entries with their indexes.
-func (l *ledger) all() string {
+// dump returns the executed commands with their indexes.
+func (l *ledger) dump() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return strings.Join(l.entries, "\n")
 }
 
-// expiries returns the entries at which something expired.
+// expiries returns the indexes at which the timer fired.
 func (l *ledger) expiries() []string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -97,7 +98,7 @@ func (l *ledger) NextDue() (int64, bool) {
 func (l *ledger) Expire(index uint64, nanos int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.due != 0 && l.due <= nanos && !l.stuck {
+	if l.due != 0 && l.due <= nanos && !l.ignoresExpire {
 		l.expired = append(l.expired, fmt.Sprint(index))
 		l.due = 0
 	}
@@ -115,8 +116,8 @@ func (i ledgerImage) Close() error { return nil }
 func (l *ledger) Snapshot() (statemachine.Snapshot, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.failing != nil {
-		return nil, l.failing
+	if l.snapshotErr != nil {
+		return nil, l.snapshotErr
 	}
 	b := binary.BigEndian.AppendUint64(nil, uint64(l.due))
 	for _, e := range l.entries {
@@ -152,50 +153,50 @@ func (l *batchLedger) ApplyBatch(entries []statemachine.Entry, results [][]byte)
 	}
 }
 
-// openLedger is a ledger that answers queries beside applies.
-type openLedger struct{ ledger }
+// concurrentLedger is a ledger whose queries may run concurrently with Apply.
+type concurrentLedger struct{ ledger }
 
-func (l *openLedger) ConcurrentQuery() {}
+func (l *concurrentLedger) ConcurrentQuery() {}
 
-// vault is a ledger with storage of its own, which outlives the vault itself. It keeps each transaction apart, so that a
-// test can lose the latest ones as a crash would.
-type vault struct {
+// durableLedger is a ledger whose storage survives a restart. The storage keeps each transaction separately, so that a
+// test can drop the latest ones as a crash would.
+type durableLedger struct {
 	ledger
-	disk *vaultDisk
+	disk *ledgerStorage
 }
 
-type vaultDisk struct {
-	mu    sync.Mutex
-	steps []vaultStep
+type ledgerStorage struct {
+	mu           sync.Mutex
+	transactions []ledgerTransaction
 
-	breakAt    int  // the transaction with which the machine breaks, counted from 1; 0: none
-	breakAfter bool // and whether that is after its commit
+	failAt          int  // the transaction that fails, counted from 1; 0 if none does
+	failAfterCommit bool // that transaction fails after its commit instead of before
 }
 
-var errVaultBroke = errors.New("the vault broke")
+var errTransactionFailed = errors.New("the vault broke")
 
-type vaultStep struct {
+type ledgerTransaction struct {
 	index   uint64
 	state   []byte
 	records map[string][]byte
 }
 
-func (d *vaultDisk) last() vaultStep {
+func (d *ledgerStorage) last() ledgerTransaction {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if len(d.steps) == 0 {
-		return vaultStep{}
+	if len(d.transactions) == 0 {
+		return ledgerTransaction{}
 	}
-	return d.steps[len(d.steps)-1]
+	return d.transactions[len(d.transactions)-1]
 }
 
-func (d *vaultDisk) lose(n int) {
+func (d *ledgerStorage) dropLatest(n int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.steps = d.steps[:max(0, len(d.steps)-n)]
+	d.transactions = d.transactions[:max(0, len(d.transactions)-n)]
 }
 
-func (v *vault) Load() (uint64, []statemachine.Record, error) {
+func (v *durableLedger) Load() (uint64, []statemachine.Record, error) {
 	last := v.disk.last()
 	if last.state != nil {
 		if err := v.Restore(bytes.NewReader(last.state)); err != nil {
@@ -209,32 +210,32 @@ func (v *vault) Load() (uint64, []statemachine.Record, error) {
 	return last.index, records, nil
 }
 
-func (v *vault) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
+func (v *durableLedger) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
 	for i, e := range entries {
 		results[i] = v.Apply(e)
 	}
 	v.disk.mu.Lock()
-	broke, after := len(v.disk.steps)+1 == v.disk.breakAt, v.disk.breakAfter
+	broke, after := len(v.disk.transactions)+1 == v.disk.failAt, v.disk.failAfterCommit
 	if broke {
-		v.disk.breakAt = 0
+		v.disk.failAt = 0
 	}
 	v.disk.mu.Unlock()
 	records := changes()
 	if broke && !after {
-		return errVaultBroke
+		return errTransactionFailed
 	}
-	if err := v.keep(through, records, false); err != nil || !broke {
+	if err := v.commit(through, records, false); err != nil || !broke {
 		return err
 	}
-	return errVaultBroke
+	return errTransactionFailed
 }
 
-func (v *vault) keep(through uint64, changes []statemachine.Record, anew bool) error {
+func (v *durableLedger) commit(through uint64, changes []statemachine.Record, anew bool) error {
 	image, err := v.Snapshot()
 	if err != nil {
 		return err
 	}
-	step := vaultStep{index: through, state: image.(ledgerImage).data, records: make(map[string][]byte)}
+	step := ledgerTransaction{index: through, state: image.(ledgerImage).data, records: make(map[string][]byte)}
 	if !anew {
 		for k, value := range v.disk.last().records {
 			step.records[k] = value
@@ -249,13 +250,13 @@ func (v *vault) keep(through uint64, changes []statemachine.Record, anew bool) e
 	}
 	v.disk.mu.Lock()
 	defer v.disk.mu.Unlock()
-	v.disk.steps = append(v.disk.steps, step)
+	v.disk.transactions = append(v.disk.transactions, step)
 	return nil
 }
 
-func (v *vault) RestoreDurable(r io.Reader, index uint64, records []statemachine.Record) error {
+func (v *durableLedger) RestoreDurable(r io.Reader, index uint64, records []statemachine.Record) error {
 	if err := v.Restore(r); err != nil {
 		return err
 	}
-	return v.keep(index, records, true)
+	return v.commit(index, records, true)
 }

@@ -17,16 +17,16 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// overTCP has a cluster's servers talk as they do on a real network, handshakes and all, over connections in memory.
+// overTCP makes a cluster use the TCP transport, including its handshakes, over in-memory connections.
 func overTCP(c *cluster) {
 	c.options = func(o *server.Options) {
-		who, err := o.Log.Identity()
+		identity, err := o.Log.Identity()
 		require.NoError(c.t, err)
-		listener, err := c.net.Listen(who.Server)
+		listener, err := c.net.Listen(identity.Server)
 		require.NoError(c.t, err)
 		through, err := tcp.New(tcp.Options{
 			Local: transport.Local{
-				Cluster: who.Cluster, Server: who.Server, Store: who.Store, Run: raft.RunID(o.Seed), Address: memnet.Address(who.Server),
+				Cluster: identity.Cluster, Server: identity.Server, Store: identity.Store, Run: raft.RunID(o.Seed), Address: memnet.Address(identity.Server),
 			},
 			Listener: listener, Dial: c.net.DialAddress,
 		})
@@ -40,54 +40,54 @@ func overTCP(c *cluster) {
 	}
 }
 
-// Whoever asked for the change has made one of four mistakes, and is told which.
-func TestChangeThatIsGivenUpSaysWhyTheNewcomerIsNotHeardOf(t *testing.T) {
+// The operator makes one of four mistakes, and the error must say which.
+func TestAbortedChangeExplainsWhyTheNewMemberIsUnreachable(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, overTCP).start()
 		c.propose("a")
 		leader := c.leader()
 		fresh := c.others(leader)[0]
-		join := c.format(4, raft.StoreID{4})
+		join := c.addEmptyMember(4, raft.StoreID{4})
 		join.joins = true
 		join.start()
-		givenUp := func(change raft.Change) string {
+		abortReason := func(change raft.Change) string {
 			t.Helper()
-			_, err := c.change(change)
-			require.ErrorIs(t, err, server.ErrChangeGivenUp)
+			_, err := c.tryChange(change)
+			require.ErrorIs(t, err, server.ErrChangeAborted)
 			require.ErrorContains(t, err, "it is unreachable")
 			return err.Error()
 		}
 		add := func(id raft.ServerID, store raft.StoreID, at raft.ServerID) string {
 			t.Helper()
-			return givenUp(raft.Change{Kind: raft.ChangeAddVoter, Member: raft.Member{ID: id, Store: store, Address: memnet.Address(at)}})
+			return abortReason(raft.Change{Kind: raft.ChangeAddVoter, Member: raft.Member{ID: id, Store: store, Address: memnet.Address(at)}})
 		}
 		require.Contains(t, add(4, raft.StoreID{9}, 4), fmt.Sprintf("this is server 4 with store %s, but store %s was expected", raft.StoreID{4}, raft.StoreID{9}))
 		require.Contains(t, add(9, raft.StoreID{4}, 4), "this is server 4, not server 9")
 		require.Contains(t, add(7, raft.StoreID{7}, 7), "connection refused: server 7 is not listening")
 
-		// A founder that was formatted as one, and not as one that joins.
+		// The replacement store is formatted as an initial member instead of a joining server.
 		fresh.crash(1)
 		fresh.log = memlog.New(persistentlog.Identity{Cluster: clusterID, Server: fresh.id, Store: raft.StoreID{33}})
 		fresh.dir = t.TempDir()
-		time.Sleep(2 * time.Second) // the lost store is not heard of
+		time.Sleep(2 * time.Second) // the old store becomes unreachable
 		fresh.start()
-		text := givenUp(raft.Change{Kind: raft.ChangeReplace, Member: fresh.asMember()})
+		text := abortReason(raft.Change{Kind: raft.ChangeReplace, Member: fresh.asMember()})
 		require.Contains(t, text, "its store was formatted by `oarlock init`")
 		require.Contains(t, text, "run `oarlock join`")
 		fresh.stop()
 
-		require.Equal(t, []raft.ServerID{1, 2, 3, 4}, ids(c.changed(voter(join)).Voters))
+		require.Equal(t, []raft.ServerID{1, 2, 3, 4}, memberIDs(c.mustChange(addVoter(join)).Voters))
 	})
 }
 
-// A plan says whether the server that is to come is there, as the store that it is named with.
-func TestPlanSaysWhetherANewcomerIsThere(t *testing.T) {
+// A plan reports a new server as reachable only if both its id and its store match.
+func TestPlanReportsWhetherANewMemberIsReachable(t *testing.T) {
 	for name, over := range map[string]func(*cluster){"memnet": func(*cluster) {}, "tcp": overTCP} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, over).start()
 				leader, join := c.leader(), c.join(4, raft.StoreID{4})
-				time.Sleep(time.Second) // it connects
+				time.Sleep(time.Second) // the new server connects
 				heard := func(m raft.Member) bool {
 					plan, err := leader.server.PlanMembership(t.Context(), group, raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeAddVoter, Member: m}}})
 					require.NoError(t, err)

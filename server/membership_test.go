@@ -20,20 +20,20 @@ import (
 
 func (m *member) asMember() raft.Member {
 	identity, err := m.log.Identity()
-	require.NoError(m.c.t, err)
+	require.NoError(m.cluster.t, err)
 	return raft.Member{ID: m.id, Store: identity.Store, Address: memnet.Address(m.id)}
 }
 
-func voter(m *member) raft.Change {
+func addVoter(m *member) raft.Change {
 	return raft.Change{Kind: raft.ChangeAddVoter, Member: m.asMember()}
 }
 
-func remove(m *member) raft.Change {
+func removeMember(m *member) raft.Change {
 	return raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: m.id}}
 }
 
-// change asks whoever leads until it has an answer that is final, as a client does.
-func (c *cluster) change(changes ...raft.Change) (raft.MembershipAt, error) {
+// tryChange sends a change to the current leader. Like a client, it retries until the outcome is final.
+func (c *cluster) tryChange(changes ...raft.Change) (raft.MembershipAt, error) {
 	c.t.Helper()
 	for range 100 {
 		at, err := c.leader().server.ChangeMembership(c.t.Context(), group, raft.MembershipChange{Changes: changes})
@@ -47,48 +47,48 @@ func (c *cluster) change(changes ...raft.Change) (raft.MembershipAt, error) {
 	return raft.MembershipAt{}, nil
 }
 
-func (c *cluster) changed(changes ...raft.Change) raft.Membership {
+func (c *cluster) mustChange(changes ...raft.Change) raft.Membership {
 	c.t.Helper()
-	at, err := c.change(changes...)
+	at, err := c.tryChange(changes...)
 	require.NoError(c.t, err)
 	require.False(c.t, at.Membership.Changing())
 	return at.Membership
 }
 
-func ids(list []raft.Member) (all []raft.ServerID) {
+func memberIDs(list []raft.Member) (all []raft.ServerID) {
 	for _, m := range list {
 		all = append(all, m.ID)
 	}
 	return all
 }
 
-func TestGroupGrowsFromOneToThreeAndShrinksToAnother(t *testing.T) {
+func TestGroupGrowsToThreeServersAndShrinksToADifferentOne(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		c.propose("alone")
 		two, three := c.join(2, raft.StoreID{2}), c.join(3, raft.StoreID{3})
-		require.Equal(t, []raft.ServerID{1, 2, 3}, ids(c.changed(voter(two), voter(three)).Voters))
+		require.Equal(t, []raft.ServerID{1, 2, 3}, memberIDs(c.mustChange(addVoter(two), addVoter(three)).Voters))
 		c.propose("three")
-		c.agree()
-		require.Equal(t, []string{"alone", "three"}, machineOf(three.machine).commands())
+		c.awaitSameState()
+		require.Equal(t, []string{"alone", "three"}, ledgerOf(three.machine).commands())
 		at, err := c.leader().server.Members(t.Context(), group)
 		require.NoError(t, err)
-		require.Equal(t, []raft.ServerID{1, 2, 3}, ids(at.Membership.Voters))
+		require.Equal(t, []raft.ServerID{1, 2, 3}, memberIDs(at.Membership.Voters))
 		require.Equal(t, raft.StoreID{3}, at.Membership.Voters[2].Store)
 
 		one := c.members[0]
 		sub := one.server.Events(1000)
-		require.Equal(t, []raft.ServerID{3}, ids(c.changed(remove(one), remove(two)).Voters))
+		require.Equal(t, []raft.ServerID{3}, memberIDs(c.mustChange(removeMember(one), removeMember(two)).Voters))
 		require.Same(t, three, c.leader())
 		c.propose("only the third")
-		require.Equal(t, []string{"alone", "three", "only the third"}, machineOf(three.machine).commands())
+		require.Equal(t, []string{"alone", "three", "only the third"}, ledgerOf(three.machine).commands())
 		require.Eventually(t, func() bool { st, _ := one.server.GroupStatus(group); return st.Removed }, time.Minute, time.Millisecond)
 		st, _ := one.server.GroupStatus(group)
 		require.Contains(t, st.Refusal, "server 1 was removed from the group")
-		require.Contains(t, kinds(sub), server.EventRemoved)
+		require.Contains(t, drainEventKinds(sub), server.EventRemoved)
 		require.NoError(t, one.server.Err())
 
-		// A client that knows no other server is sent on.
+		// The removed server redirects clients, which may know no other server.
 		_, err = one.server.Propose(t.Context(), group, []byte("sent on"))
 		var hint *server.NotLeaderError
 		require.ErrorAs(t, err, &hint)
@@ -97,8 +97,8 @@ func TestGroupGrowsFromOneToThreeAndShrinksToAnother(t *testing.T) {
 	})
 }
 
-// kinds empties a subscription.
-func kinds(sub *server.Subscription) (all []server.EventKind) {
+// drainEventKinds returns the kinds of all queued events.
+func drainEventKinds(sub *server.Subscription) (all []server.EventKind) {
 	for {
 		select {
 		case e := <-sub.Events():
@@ -109,8 +109,8 @@ func kinds(sub *server.Subscription) (all []server.EventKind) {
 	}
 }
 
-// What a joiner is fed begins with memberships in which it is not: it was never one of them.
-func TestServerThatJoinsDoesNotSayThatItWasRemoved(t *testing.T) {
+// A new server first receives old memberships that do not include it. It must not conclude that it was removed.
+func TestJoiningServerDoesNotReportARemoval(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		for n := range 50 {
@@ -118,42 +118,43 @@ func TestServerThatJoinsDoesNotSayThatItWasRemoved(t *testing.T) {
 		}
 		two, three := c.join(2, raft.StoreID{2}), c.join(3, raft.StoreID{3})
 		second, third := two.server.Events(10_000), three.server.Events(10_000)
-		c.changed(voter(two))
-		c.changed(voter(three))
-		c.agree()
+		c.mustChange(addVoter(two))
+		c.mustChange(addVoter(three))
+		c.awaitSameState()
 		for _, m := range []*member{two, three} {
 			require.False(t, m.status().Removed)
 			require.Empty(t, m.status().Refusal)
 		}
-		require.NotContains(t, kinds(second), server.EventRemoved)
-		require.NotContains(t, kinds(third), server.EventRemoved)
-		c.changed(remove(two))
+		require.NotContains(t, drainEventKinds(second), server.EventRemoved)
+		require.NotContains(t, drainEventKinds(third), server.EventRemoved)
+		c.mustChange(removeMember(two))
 		require.Eventually(t, func() bool { return two.status().Removed }, time.Minute, time.Millisecond)
-		require.Contains(t, kinds(second), server.EventRemoved)
+		require.Contains(t, drainEventKinds(second), server.EventRemoved)
 	})
 }
 
-// A server that was removed says what is to be done with it, and goes on running: added again, as it is, it counts again.
-func TestServerThatWasRemovedSaysWhatToDoAndIsAddedAgainWithoutARestart(t *testing.T) {
+// A removed server tells the operator what to do and keeps running. If it is added again, it counts towards the
+// majority.
+func TestRemovedServerGivesAdviceAndCanRejoinWithoutARestart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		gone := c.others(c.leader())[0]
 		sub := gone.server.Events(1000)
-		c.changed(remove(gone))
+		c.mustChange(removeMember(gone))
 		require.Eventually(t, func() bool { return gone.status().Removed }, time.Minute, time.Millisecond)
-		var told error
-		for told == nil {
+		var reported error
+		for reported == nil {
 			if e := <-sub.Events(); e.Kind == server.EventRemoved {
-				told = e.Err
+				reported = e.Err
 			}
 		}
-		require.ErrorContains(t, told, fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory", gone.id))
-		require.Equal(t, gone.status().Refusal, told.Error())
+		require.ErrorContains(t, reported, fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory", gone.id))
+		require.Equal(t, gone.status().Refusal, reported.Error())
 		c.propose("without it")
 		require.Equal(t, raft.RoleFollower, gone.status().Role)
-		c.changed(voter(gone))
-		c.agree()
-		require.Equal(t, []string{"without it"}, machineOf(gone.machine).commands())
+		c.mustChange(addVoter(gone))
+		c.awaitSameState()
+		require.Equal(t, []string{"without it"}, ledgerOf(gone.machine).commands())
 		require.False(t, gone.status().Removed)
 		require.Empty(t, gone.status().Refusal)
 		for _, m := range c.others(gone) {
@@ -166,16 +167,17 @@ func TestServerThatWasRemovedSaysWhatToDoAndIsAddedAgainWithoutARestart(t *testi
 	})
 }
 
-// A server that was down when it was removed has a log in which it is a member. It is told, and sends clients to the others all the same.
-func TestServerThatWasRemovedWhileItWasDownSendsClientsToTheOthers(t *testing.T) {
+// A server that was down during its removal is still a member according to its own log. Its peers notify it of the
+// removal, and it then redirects clients.
+func TestServerRemovedWhileDownRedirectsClients(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Group.JoinTimeout = 5 * time.Second }
 		}).start()
 		gone := c.others(c.leader())[0]
 		gone.crash(1)
-		c.changed(remove(gone))
-		require.Eventually(t, func() bool { // it is fed no more, and so does not hear of it by its log
+		c.mustChange(removeMember(gone))
+		require.Eventually(t, func() bool { // the leader stops replicating, so the removal never reaches that log
 			return !slices.ContainsFunc(c.leader().status().Progress, func(p raft.ProgressStatus) bool { return p.ID == gone.id })
 		}, time.Minute, time.Millisecond)
 		gone.start()
@@ -194,15 +196,15 @@ func TestServerThatWasRemovedWhileItWasDownSendsClientsToTheOthers(t *testing.T)
 	})
 }
 
-func TestServersOpenAgainWithTheMembershipOfTheirLogsAndSnapshots(t *testing.T) {
+func TestMembershipSurvivesARestart(t *testing.T) {
 	for _, snapshot := range []bool{false, true} {
 		t.Run(fmt.Sprint("snapshot ", snapshot), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 1).start()
 				two, three := c.join(2, raft.StoreID{2}), c.join(3, raft.StoreID{3})
-				want := c.changed(voter(two), voter(three))
+				want := c.mustChange(addVoter(two), addVoter(three))
 				c.propose("a")
-				c.agree()
+				c.awaitSameState()
 				for k, m := range c.members {
 					if snapshot {
 						require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
@@ -215,18 +217,18 @@ func TestServersOpenAgainWithTheMembershipOfTheirLogsAndSnapshots(t *testing.T) 
 					require.Equal(t, want, st.Membership)
 				}
 				c.propose("b")
-				c.agree()
+				c.awaitSameState()
 				at, err := c.leader().server.Members(t.Context(), group)
 				require.NoError(t, err)
 				require.Equal(t, want, at.Membership)
 				require.NotZero(t, at.Index)
-				require.Equal(t, []string{"a", "b"}, machineOf(three.machine).commands())
+				require.Equal(t, []string{"a", "b"}, ledgerOf(three.machine).commands())
 			})
 		})
 	}
 }
 
-func TestJoinerInstallsTheLeadersSnapshotWhereTheLogIsGone(t *testing.T) {
+func TestJoiningServerFetchesASnapshotIfTheLogIsCompacted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Group.SnapshotLogBytes, o.Group.SnapshotKeepBytes = 512, 1 }
@@ -236,14 +238,14 @@ func TestJoinerInstallsTheLeadersSnapshotWhereTheLogIsGone(t *testing.T) {
 		}
 		require.Eventually(t, func() bool { st, _ := c.members[0].server.GroupStatus(group); return st.First > 1 }, time.Minute, time.Millisecond)
 		two := c.join(2, raft.StoreID{2})
-		c.changed(voter(two))
+		c.mustChange(addVoter(two))
 		c.propose("both")
-		c.agree()
-		require.Len(t, machineOf(two.machine).commands(), 201)
+		c.awaitSameState()
+		require.Len(t, ledgerOf(two.machine).commands(), 201)
 	})
 }
 
-func TestChangesAreRefusedWithAReasonAndAWayOut(t *testing.T) {
+func TestRefusedChangesGiveAReasonAndAdvice(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Group.JoinTimeout = 5 * time.Second }
@@ -270,7 +272,7 @@ func TestChangesAreRefusedWithAReasonAndAWayOut(t *testing.T) {
 		never := one(raft.ChangeAddVoter, raft.Member{ID: 7, Store: raft.StoreID{7}, Address: memnet.Address(7)})
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			if err := ask(never); !errors.Is(err, server.ErrChangeGivenUp) {
+			if err := ask(never); !errors.Is(err, server.ErrChangeAborted) {
 				t.Errorf("a newcomer that never came: %v", err)
 			}
 		})
@@ -290,18 +292,19 @@ func TestChangesAreRefusedWithAReasonAndAWayOut(t *testing.T) {
 	})
 }
 
-// A leader that has had no time to hear of the others cannot say that a change is safe. That is no queue that is full, and it says so.
-func TestChangeThatComesTooEarlyIsBusyAndSaysWhatItWaitsFor(t *testing.T) {
+// A new leader that has no response from a server yet cannot decide whether a change is safe. The ErrBusy must give
+// that reason, so that it is not mistaken for a full queue.
+func TestChangeRightAfterAnElectionIsBusyAndSaysWhy(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		old := c.leader()
 		down, next := c.others(old)[0], c.others(old)[1]
 		down.crash(1)
-		require.Eventually(t, func() bool { // a leader that is new itself has not heard of it yet
+		require.Eventually(t, func() bool { // a newly elected leader may not know yet that the target is reachable
 			return old.server.TransferLeadership(t.Context(), group, next.id) == nil
 		}, time.Minute, time.Millisecond)
 		require.Eventually(t, func() bool { return c.leader() == next }, time.Minute, time.Millisecond)
-		ask := raft.MembershipChange{Changes: []raft.Change{remove(old)}}
+		ask := raft.MembershipChange{Changes: []raft.Change{removeMember(old)}}
 		_, err := next.server.ChangeMembership(t.Context(), group, ask)
 		require.ErrorIs(t, err, server.ErrBusy)
 		require.ErrorIs(t, err, raft.ErrChangeEarly)
@@ -320,7 +323,7 @@ func TestChangeThatComesTooEarlyIsBusyAndSaysWhatItWaitsFor(t *testing.T) {
 	})
 }
 
-func TestPlanSaysWhatWouldHappenAndDoesNothing(t *testing.T) {
+func TestPlanPredictsAChangeWithoutApplyingIt(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
@@ -330,7 +333,7 @@ func TestPlanSaysWhatWouldHappenAndDoesNothing(t *testing.T) {
 		gone.crash(1)
 		time.Sleep(5 * time.Second)
 		leader = c.leader()
-		plan, err := leader.server.PlanMembership(t.Context(), group, raft.MembershipChange{Changes: []raft.Change{remove(gone)}})
+		plan, err := leader.server.PlanMembership(t.Context(), group, raft.MembershipChange{Changes: []raft.Change{removeMember(gone)}})
 		require.NoError(t, err)
 		require.NoError(t, plan.Refused)
 		require.Equal(t, 0, plan.Before, "one of three is gone")
@@ -346,7 +349,7 @@ func TestPlanSaysWhatWouldHappenAndDoesNothing(t *testing.T) {
 		if other == gone {
 			other = c.others(leader)[1]
 		}
-		plan, err = leader.server.PlanMembership(t.Context(), group, raft.MembershipChange{Changes: []raft.Change{remove(other)}})
+		plan, err = leader.server.PlanMembership(t.Context(), group, raft.MembershipChange{Changes: []raft.Change{removeMember(other)}})
 		require.NoError(t, err)
 		require.ErrorIs(t, plan.Refused, server.ErrChangeUnsafe)
 		require.Equal(t, -1, plan.After)
@@ -356,13 +359,13 @@ func TestPlanSaysWhatWouldHappenAndDoesNothing(t *testing.T) {
 	})
 }
 
-func TestLeaderThatGoesDuringAChangeLeavesItToTheNext(t *testing.T) {
+func TestNextLeaderFinishesAMembershipChange(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		old := c.leader()
-		four := c.format(4, raft.StoreID{4})
+		four := c.addEmptyMember(4, raft.StoreID{4})
 		four.joins = true
-		change := raft.MembershipChange{Changes: []raft.Change{voter(four)}}
+		change := raft.MembershipChange{Changes: []raft.Change{addVoter(four)}}
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			_, err := old.server.ChangeMembership(context.Background(), group, change)
@@ -375,47 +378,47 @@ func TestLeaderThatGoesDuringAChangeLeavesItToTheNext(t *testing.T) {
 		require.NoError(t, old.server.TransferLeadership(t.Context(), group, 0))
 		wg.Wait()
 		four.start()
-		require.Equal(t, []raft.ServerID{1, 2, 3, 4}, ids(c.changed(voter(four)).Voters))
+		require.Equal(t, []raft.ServerID{1, 2, 3, 4}, memberIDs(c.mustChange(addVoter(four)).Voters))
 		c.propose("four")
-		c.agree()
+		c.awaitSameState()
 	})
 }
 
-// slowFetch is a transport by which a snapshot comes in many small parts, each after a while.
-type slowFetch struct {
+// slowFetchTransport delivers a snapshot in many small chunks, each after a delay.
+type slowFetchTransport struct {
 	transport.Transport
 	parts int64
-	each  time.Duration
+	delay time.Duration
 }
 
-func (s slowFetch) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
-	time.Sleep(s.each)
+func (s slowFetchTransport) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+	time.Sleep(s.delay)
 	r.BytesMax = min(r.BytesMax, int(r.Snapshot.Size/s.parts)+1)
 	return s.Transport.FetchChunk(ctx, from, r)
 }
 
-// TestNewcomerIsNotGivenUpWhileItFetchesASnapshot: its log stands still for longer than any patience with one that gets no further.
-func TestNewcomerIsNotGivenUpWhileItFetchesASnapshot(t *testing.T) {
+// The new member's log does not grow during the fetch, which takes longer than the timeout for a stalled member.
+func TestChangeIsNotAbortedWhileTheNewMemberFetchesASnapshot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		const patience = 10 * time.Second // ten JoinTimeouts
-		c := newCluster(t, 1, snapshots(10_000, 1)).start()
+		const timeout = 10 * time.Second // ten times JoinTimeout
+		c := newCluster(t, 1, withSnapshotLimits(10_000, 1)).start()
 		for k := range 50 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 		}
 		time.Sleep(time.Second)
-		require.NotEmpty(t, c.members[0].list())
+		require.NotEmpty(t, c.members[0].snapshotIndexes())
 		plain := c.options
 		c.options = func(o *server.Options) {
 			plain(o)
-			o.Group.JoinTimeout = patience / 10
-			o.Transport = slowFetch{o.Transport, 20, patience / 5}
+			o.Group.JoinTimeout = timeout / 10
+			o.Transport = slowFetchTransport{o.Transport, 20, timeout / 5}
 		}
 		c.members[0].stop()
 		c.members[0].start()
-		newcomer := c.join(2, raft.StoreID{2})
+		newMember := c.join(2, raft.StoreID{2})
 		began := time.Now()
-		require.Len(t, c.changed(voter(newcomer)).Voters, 2)
-		require.Greater(t, time.Since(began), 2*patience)
-		c.agree()
+		require.Len(t, c.mustChange(addVoter(newMember)).Voters, 2)
+		require.Greater(t, time.Since(began), 2*timeout)
+		c.awaitSameState()
 	})
 }

@@ -13,29 +13,30 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// All servers start again at new addresses, which their configuration has. The membership in the log has those of before.
+// All servers restart at new addresses. Their configuration has the new addresses, but the membership still has the old
+// ones.
 func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
-		c.agree()
+		c.awaitSameState()
 		addresses := make(map[raft.ServerID]string)
 		for k, m := range c.members {
 			m.crash(uint64(k))
 			addresses[m.id] = memnet.Address(m.id + 10)
 		}
 		c.options = func(o *server.Options) {
-			who, err := o.Log.Identity()
+			identity, err := o.Log.Identity()
 			require.NoError(t, err)
 			o.Transport = c.net.Transport(transport.Local{
-				Cluster: who.Cluster, Server: who.Server, Store: who.Store, Run: raft.RunID(who.Server) << 40,
-				Address: addresses[who.Server], // it is found there alone
+				Cluster: identity.Cluster, Server: identity.Server, Store: identity.Store, Run: raft.RunID(identity.Server) << 40,
+				Address: addresses[identity.Server], // the server is reachable only at this address
 			})
 			o.Group.Founders, o.Addresses = nil, addresses
 		}
 		c.start()
 		c.propose("after")
-		c.agree()
+		c.awaitSameState()
 		leader := c.leader()
 		require.Equal(t, memnet.Address(leader.id), leader.status().Membership.Voters[leader.id-1].Address, "nobody has written it down")
 		var hint *server.NotLeaderError

@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// touchy is a Completion that panics whenever it is called, and counts that.
-func touchy(called *int) completion {
+// panickingCompletion returns a Completion that counts its calls and panics in each one.
+func panickingCompletion(called *int) completion {
 	return func([]byte, error) {
 		*called++
 		panic("a completion that panics")
@@ -20,7 +20,7 @@ func touchy(called *int) completion {
 }
 
 func TestCompletionThatPanicsStopsTheReplicaAndNotTheProcess(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		c := newCluster(t, 1, kind).start()
 		s := c.leader().server
 		var called [6]int
@@ -29,17 +29,18 @@ func TestCompletionThatPanicsStopsTheReplicaAndNotTheProcess(t *testing.T) {
 		propose := func(done server.Completion) {
 			s.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("x")}, done)
 		}
-		// The replica may have stopped before the last of them arrive: then they are answered here, and panic here.
+		// The replica may stop before the last calls are submitted. Those are completed on this goroutine, and panic
+		// here.
 		try := func(f func()) {
 			defer func() { _ = recover() }()
 			f()
 		}
 		for k := range 3 {
-			try(func() { propose(touchy(&called[k])) })
+			try(func() { propose(panickingCompletion(&called[k])) })
 			propose(good)
 		}
-		try(func() { s.SubmitQuery(group, nil, touchy(&called[3])) })
-		try(func() { s.SubmitQuery(group, nil, touchy(&called[4])) })
+		try(func() { s.SubmitQuery(group, nil, panickingCompletion(&called[3])) })
+		try(func() { s.SubmitQuery(group, nil, panickingCompletion(&called[4])) })
 		time.Sleep(time.Second)
 		synctest.Wait() // unlike Sleep, it orders the writes to called before the reads below
 		require.ErrorContains(t, s.Err(), "a completion that panics")
@@ -49,11 +50,11 @@ func TestCompletionThatPanicsStopsTheReplicaAndNotTheProcess(t *testing.T) {
 			}
 		}
 		require.Equal(t, []int{1, 1, 1, 1, 1}, called[:5], "each is answered once")
-		require.Panics(t, func() { propose(touchy(&called[5])) }, "on the caller's own goroutine it is the caller's")
+		require.Panics(t, func() { propose(panickingCompletion(&called[5])) }, "on the caller's own goroutine it is the caller's")
 	})
 }
 
-func TestCompletionsThatPanicWhenTheServerIsClosedDoNotEndTheProcess(t *testing.T) {
+func TestPanickingCompletionsDuringCloseDoNotEndTheProcess(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
@@ -62,8 +63,8 @@ func TestCompletionsThatPanicWhenTheServerIsClosedDoNotEndTheProcess(t *testing.
 		}
 		var called [4]int
 		for k := range 2 {
-			leader.server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("x")}, touchy(&called[k]))
-			leader.server.SubmitQuery(group, nil, touchy(&called[2+k]))
+			leader.server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("x")}, panickingCompletion(&called[k]))
+			leader.server.SubmitQuery(group, nil, panickingCompletion(&called[2+k]))
 		}
 		time.Sleep(10 * time.Millisecond)
 		leader.stop()

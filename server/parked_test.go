@@ -11,14 +11,14 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// outcomes counts answers.
-type outcomes struct {
+// outcomeCounter counts successful and failed calls.
+type outcomeCounter struct {
 	mu           sync.Mutex
 	done, failed int
-	err          error // the last one
+	err          error // the latest error
 }
 
-func (o *outcomes) Complete(_ []byte, err error) {
+func (o *outcomeCounter) Complete(_ []byte, err error) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if err == nil {
@@ -29,11 +29,11 @@ func (o *outcomes) Complete(_ []byte, err error) {
 	o.err = err
 }
 
-// All that waits for the end of a transfer may arrive in one turn, when nothing was uncommitted yet.
-func TestCommandsThatWaitForATransferStayWithinTheBound(t *testing.T) {
+// All proposals can arrive in a single turn during a transfer, while the uncommitted bytes are still zero.
+func TestParkedProposalsRespectTheUncommittedLimit(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		const most = 40_000
-		c := newCluster(t, 3, bounded, func(c *cluster) {
+		c := newCluster(t, 3, withSmallLimits, func(c *cluster) {
 			limits := c.options
 			c.options = func(o *server.Options) {
 				limits(o)
@@ -51,7 +51,7 @@ func TestCommandsThatWaitForATransferStayWithinTheBound(t *testing.T) {
 			}
 		})
 		time.Sleep(time.Millisecond)
-		var got outcomes
+		var got outcomeCounter
 		batch := make([]server.Submission, 200)
 		for i := range batch {
 			batch[i] = server.Submission{Proposal: server.Proposal{Group: group, Kind: raft.KindCommand, Command: make([]byte, 900)}, Done: &got}

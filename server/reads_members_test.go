@@ -14,8 +14,9 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// TestALeaseEndsBeforeLeadershipIsHandedOver: the successor's votes are asked for in spite of the promises that the lease rests on.
-func TestALeaseEndsBeforeLeadershipIsHandedOver(t *testing.T) {
+// In a transfer, followers vote for the successor despite the promises on which the lease rests. So the lease must end
+// first.
+func TestLeaseEndsBeforeALeadershipTransfer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Group.ClockDriftPPM = 1000 }
@@ -36,7 +37,7 @@ func TestALeaseEndsBeforeLeadershipIsHandedOver(t *testing.T) {
 				written.Lock()
 				want := answered
 				written.Unlock()
-				if got, err := old.query(lease); err == nil && !contains(got, want) {
+				if got, err := old.query(lease); err == nil && !containsCommand(got, want) {
 					t.Errorf("by lease, after %q was answered elsewhere: %q", want, got)
 				}
 				time.Sleep(time.Millisecond)
@@ -62,8 +63,8 @@ func TestALeaseEndsBeforeLeadershipIsHandedOver(t *testing.T) {
 	})
 }
 
-// contains looks for a command in what a ledger answers.
-func contains(answer, command string) bool {
+// containsCommand reports whether the result of a ledger query includes a command.
+func containsCommand(answer, command string) bool {
 	for line := range strings.Lines(answer) {
 		if _, c, _ := strings.Cut(strings.TrimSpace(line), " "); c == command {
 			return true
@@ -72,18 +73,18 @@ func contains(answer, command string) bool {
 	return false
 }
 
-func TestRemovedServerAnswersNoReadThatNeedsTheGroup(t *testing.T) {
+func TestRemovedServerServesOnlyStaleReads(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("a")
-		c.agree()
+		c.awaitSameState()
 		gone := c.others(c.leader())[0]
-		c.changed(remove(gone))
+		c.mustChange(removeMember(gone))
 		c.propose("b")
 		time.Sleep(10 * time.Second)
 		for _, bad := range []server.Consistency{{}, {Level: server.Lease}, {Level: server.Bounded, MaxAge: time.Second}} {
 			_, err := gone.query(bad)
-			refusedRead(t, err)
+			requireReadRefused(t, err)
 		}
 		got, err := gone.query(server.Consistency{Level: server.Stale})
 		require.NoError(t, err)
@@ -91,33 +92,33 @@ func TestRemovedServerAnswersNoReadThatNeedsTheGroup(t *testing.T) {
 	})
 }
 
-// TestLearnerAnswersLinearizably: it has no vote, and as much to say as anybody.
-func TestLearnerAnswersLinearizably(t *testing.T) {
+// A learner has no vote, but serves linearizable reads like any other member.
+func TestLearnerServesLinearizableReads(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("a")
 		learner := c.others(c.leader())[0]
-		c.changed(raft.Change{Kind: raft.ChangeDemote, Member: raft.Member{ID: learner.id}})
+		c.mustChange(raft.Change{Kind: raft.ChangeDemote, Member: raft.Member{ID: learner.id}})
 		for _, command := range []string{"b", "c", "d"} {
 			c.propose(command)
 			got, err := learner.query(server.Consistency{})
 			require.NoError(t, err)
-			require.True(t, contains(got, command), "%q in %q", command, got)
+			require.True(t, containsCommand(got, command), "%q in %q", command, got)
 		}
 	})
 }
 
-// TestReadsAtAServerThatRestoresASnapshotWaitOrAreRefused: nothing that it answers meanwhile lacks what was answered before.
-func TestReadsAtAServerThatRestoresASnapshotWaitOrAreRefused(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
-		c := newCluster(t, 3, snapshots(10_000, 1), kind).start()
+// During the restore, no linearizable read may miss an acknowledged write.
+func TestReadsDuringARestoreWaitOrAreRefused(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
+		c := newCluster(t, 3, withSnapshotLimits(10_000, 1), kind).start()
 		c.propose("first")
 		away := c.others(c.leader())[0]
 		away.stop()
 		for k := range 100 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 			if k%30 == 29 {
-				time.Sleep(time.Second) // the files are real, and time stands still while they are written
+				time.Sleep(time.Second) // virtual time stands still during file I/O, so let the snapshots finish
 			}
 		}
 		c.propose("last")
@@ -126,13 +127,13 @@ func TestReadsAtAServerThatRestoresASnapshotWaitOrAreRefused(t *testing.T) {
 		for {
 			got, err := away.query(server.Consistency{})
 			if err == nil {
-				require.True(t, contains(got, "last"))
+				require.True(t, containsCommand(got, "last"))
 				require.Len(t, strings.Split(got, "\n"), 102)
 				break
 			}
-			refusedRead(t, err)
+			requireReadRefused(t, err)
 			if got, err := away.query(server.Consistency{Level: server.Stale}); err == nil {
-				require.True(t, contains(got, "first"), "what it had, or all")
+				require.True(t, containsCommand(got, "first"), "what it had, or all")
 			}
 		}
 		require.Greater(t, away.status().First, raft.Index(10), "it was a snapshot")

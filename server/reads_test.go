@@ -16,11 +16,11 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// electionTimeoutMax is that of the groups of these tests.
+// electionTimeoutMax is the default ElectionTimeoutMax, which these tests use.
 const electionTimeoutMax = 600 * time.Millisecond
 
-// apart cuts a member off from all others.
-func (c *cluster) apart(m *member) {
+// isolate cuts the connections between a member and all others.
+func (c *cluster) isolate(m *member) {
 	var rest []raft.ServerID
 	for _, o := range c.others(m) {
 		rest = append(rest, o.id)
@@ -28,21 +28,21 @@ func (c *cluster) apart(m *member) {
 	c.net.Partition([]raft.ServerID{m.id}, rest)
 }
 
-// query reads at one member.
+// query runs a query on this member.
 func (m *member) query(c server.Consistency) (string, error) {
-	got, err := m.server.Query(m.c.t.Context(), group, nil, c)
+	got, err := m.server.Query(m.cluster.t.Context(), group, nil, c)
 	return string(got), err
 }
 
-// refusedRead requires the errors with which a server sends a read elsewhere.
-func refusedRead(t *testing.T, err error) {
+// requireReadRefused checks that err is one of the errors that send a read to another server.
+func requireReadRefused(t *testing.T, err error) {
 	t.Helper()
 	if !errors.Is(err, server.ErrNotLeader) && !errors.Is(err, server.ErrNoLeader) && !errors.Is(err, server.ErrBehind) {
 		t.Fatalf("a read that cannot be served here: %v", err)
 	}
 }
 
-func TestEveryServerAnswersWithAllThatWasAnsweredBefore(t *testing.T) {
+func TestReadOnAnyServerSeesAllAcknowledgedWrites(t *testing.T) {
 	for _, level := range []raft.Level{server.Linearizable, server.Lease} {
 		t.Run(level.String(), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -57,7 +57,7 @@ func TestEveryServerAnswersWithAllThatWasAnsweredBefore(t *testing.T) {
 					require.NoError(t, err)
 					require.Contains(t, got, fmt.Sprint("c", k), "server %d", m.id)
 					require.NoError(t, m.server.Barrier(t.Context(), group))
-					require.Len(t, machineOf(m.machine).commands(), k+1, "the machine itself, after a barrier")
+					require.Len(t, ledgerOf(m.machine).commands(), k+1, "the machine itself, after a barrier")
 				}
 				for _, m := range c.members {
 					require.Zero(t, m.status().Reads.Leased, "no bound on the clocks is stated")
@@ -71,7 +71,7 @@ func TestReadWaitsForTheNextLeaderAndIsRefusedIfThereIsNone(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("a")
-		c.agree()
+		c.awaitSameState()
 		leader := c.leader()
 		asked := c.others(leader)
 		var wg sync.WaitGroup
@@ -79,7 +79,7 @@ func TestReadWaitsForTheNextLeaderAndIsRefusedIfThereIsNone(t *testing.T) {
 		for _, m := range asked {
 			wg.Go(func() {
 				got, err := m.query(server.Consistency{})
-				if err != nil || got != machineOf(m.machine).all() {
+				if err != nil || got != ledgerOf(m.machine).dump() {
 					t.Errorf("server %d, while another leader is elected: %q, %v", m.id, got, err)
 				}
 			})
@@ -88,7 +88,7 @@ func TestReadWaitsForTheNextLeaderAndIsRefusedIfThereIsNone(t *testing.T) {
 		asked[1].stop()
 		began := time.Now()
 		_, err := asked[0].query(server.Consistency{})
-		refusedRead(t, err)
+		requireReadRefused(t, err)
 		require.LessOrEqual(t, time.Since(began), 3*electionTimeoutMax, "a read does not wait for ever")
 		got, err := asked[0].query(server.Consistency{Level: server.Stale})
 		require.NoError(t, err)
@@ -96,7 +96,7 @@ func TestReadWaitsForTheNextLeaderAndIsRefusedIfThereIsNone(t *testing.T) {
 	})
 }
 
-func TestBoundedReadNeedsNobodyAsLongAsItsAgeAllows(t *testing.T) {
+func TestBoundedReadWithinMaxAgeNeedsNoLeader(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("a")
@@ -109,8 +109,8 @@ func TestBoundedReadNeedsNobodyAsLongAsItsAgeAllows(t *testing.T) {
 		_, err := far.query(of(time.Hour))
 		require.NoError(t, err)
 		require.EqualValues(t, 1, far.status().Reads.Confirmed, "a server that has confirmed nothing asks, whatever the age")
-		confirmed := time.Now() // what the server has confirmed was asked between the two
-		c.apart(far)
+		confirmed := time.Now() // the read index was requested between began and now
+		c.isolate(far)
 		time.Sleep(10 * time.Second)
 		c.propose("b")
 		got, err := far.query(of(time.Since(began)))
@@ -119,9 +119,9 @@ func TestBoundedReadNeedsNobodyAsLongAsItsAgeAllows(t *testing.T) {
 		require.EqualValues(t, 1, far.status().Reads.Confirmed)
 
 		_, err = far.query(of(time.Since(confirmed) - 1))
-		refusedRead(t, err)
+		requireReadRefused(t, err)
 		c.net.Heal()
-		c.agree()
+		c.awaitSameState()
 		got, err = far.query(of(1))
 		require.NoError(t, err)
 		require.Contains(t, got, "b")
@@ -131,8 +131,8 @@ func TestBoundedReadNeedsNobodyAsLongAsItsAgeAllows(t *testing.T) {
 	})
 }
 
-// TestBoundedReadsOfAnAgeShareWhatWasConfirmed: however many read, the leader is asked about once in the age.
-func TestBoundedReadsOfAnAgeShareWhatWasConfirmed(t *testing.T) {
+// However many reads there are, the follower asks the leader only about once per MaxAge.
+func TestBoundedReadsShareOneConfirmation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		m := c.others(c.leader())[0]
@@ -145,16 +145,16 @@ func TestBoundedReadsOfAnAgeShareWhatWasConfirmed(t *testing.T) {
 	})
 }
 
-func TestMinIndexIsWaitedForAndHoldsNobodyElseUp(t *testing.T) {
+func TestReadWaitsForMinIndexWithoutDelayingOtherReads(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("a")
-		c.agree()
+		c.awaitSameState()
 		far := c.others(c.leader())[0]
 		next := far.status().Applied + 1
 		of := func(i raft.Index) server.Consistency { return server.Consistency{Level: server.Bounded, MinIndex: i} }
 
-		c.apart(far)
+		c.isolate(far)
 		got, err := far.query(of(next - 1))
 		require.NoError(t, err)
 		require.Contains(t, got, "a")
@@ -170,7 +170,7 @@ func TestMinIndexIsWaitedForAndHoldsNobodyElseUp(t *testing.T) {
 				t.Errorf("what is to come comes in time: %q, %v", got, err)
 			}
 		})
-		time.Sleep(time.Millisecond) // it waits
+		time.Sleep(time.Millisecond) // the first query is now waiting
 		_, err = far.query(of(next - 1))
 		require.NoError(t, err)
 		require.Equal(t, began.Add(2*electionTimeoutMax+time.Millisecond), time.Now(), "another one does not wait with it")
@@ -180,14 +180,14 @@ func TestMinIndexIsWaitedForAndHoldsNobodyElseUp(t *testing.T) {
 	})
 }
 
-func TestLeaseSparesTheRoundAndEndsBeforeAnotherLeads(t *testing.T) {
+func TestLeaseAvoidsHeartbeatRoundsAndEndsBeforeTheNextElection(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Group.ClockDriftPPM = 1000 }
 		}).start()
 		c.propose("a")
 		old := c.leader()
-		time.Sleep(time.Second) // heartbeats carry the promises
+		time.Sleep(time.Second) // the lease is established by heartbeats
 		before := old.status().Reads
 		for range 100 {
 			got, err := old.query(server.Consistency{Level: server.Lease})
@@ -201,8 +201,8 @@ func TestLeaseSparesTheRoundAndEndsBeforeAnotherLeads(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, before.Confirmed, old.status().Reads.Confirmed, "a lease is worth a round for bounded reads, too")
 
-		// Cut off, it answers from its lease, and from the moment at which another one can lead it does not.
-		c.apart(old)
+		// The isolated leader serves reads from its lease, but must stop before another server can be elected.
+		c.isolate(old)
 		answered, refused := 0, 0
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -212,7 +212,7 @@ func TestLeaseSparesTheRoundAndEndsBeforeAnotherLeads(t *testing.T) {
 				cancel()
 				if err != nil {
 					refused++
-				} else if answered++; len(machineOf(c.others(old)[0].machine).commands()) > 1 {
+				} else if answered++; len(ledgerOf(c.others(old)[0].machine).commands()) > 1 {
 					t.Errorf("answered by a lease when another server had led: %q", got)
 				}
 				time.Sleep(10 * time.Millisecond)
@@ -225,32 +225,32 @@ func TestLeaseSparesTheRoundAndEndsBeforeAnotherLeads(t *testing.T) {
 	})
 }
 
-// indexed keeps the index that an answer came with.
-type indexed struct {
+// indexRecorder is an IndexCompletion that records the index of each outcome.
+type indexRecorder struct {
 	completion
 	at chan raft.Index
 }
 
-func (i indexed) CompleteAt(index raft.Index, result []byte, err error) {
+func (i indexRecorder) CompleteAt(index raft.Index, result []byte, err error) {
 	i.at <- index
 	i.Complete(result, err)
 }
 
-func TestAnswersSayWhatTheyReflect(t *testing.T) {
+func TestIndexCompletionReceivesTheLogIndex(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
-		done := indexed{at: make(chan raft.Index, 1), completion: func(_ []byte, err error) { require.NoError(t, err) }}
+		done := indexRecorder{at: make(chan raft.Index, 1), completion: func(_ []byte, err error) { require.NoError(t, err) }}
 		session, err := leader.server.OpenSession(t.Context(), group)
 		require.NoError(t, err)
 		p := server.Proposal{Group: group, Kind: raft.KindCommand, Session: session, Sequence: 1, Floor: 1, Command: []byte("a")}
 		leader.server.Submit(p, done)
 		first := <-done.at
-		require.Contains(t, machineOf(leader.machine).all(), fmt.Sprintf("%d a", first))
+		require.Contains(t, ledgerOf(leader.machine).dump(), fmt.Sprintf("%d a", first))
 		leader.server.Submit(p, done)
 		again := <-done.at
 		require.Greater(t, again, first, "a repetition is an entry of its own")
-		require.Len(t, machineOf(leader.machine).commands(), 1)
+		require.Len(t, ledgerOf(leader.machine).commands(), 1)
 		for _, m := range c.others(leader) {
 			m.server.SubmitQuery(group, nil, done, server.Consistency{Level: server.Bounded, MinIndex: again})
 			require.GreaterOrEqual(t, <-done.at, again)
@@ -260,7 +260,7 @@ func TestAnswersSayWhatTheyReflect(t *testing.T) {
 	})
 }
 
-func TestConsistencyThatSaysNothingIsRefused(t *testing.T) {
+func TestInvalidConsistencyIsRefused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		s := newCluster(t, 1).start().leader().server
 		for _, bad := range [][]server.Consistency{{{Level: 9}}, {{Level: server.Bounded}}, {{}, {}}, {{MaxAge: 1}}} {
@@ -279,14 +279,14 @@ func TestConsistencyThatSaysNothingIsRefused(t *testing.T) {
 	})
 }
 
-func TestReadThatArrivesDuringARoundGetsTheNextOne(t *testing.T) {
+func TestReadDuringAHeartbeatRoundWaitsForTheNextRound(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("first")
 		leader := c.leader()
 		require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: time.Millisecond, DelayMax: time.Millisecond}))
 		before, began := leader.status().Reads.Confirmed, time.Now()
-		answers := make(answered, 10)
+		answers := make(resultChannel, 10)
 		for range cap(answers) {
 			leader.server.SubmitQuery(group, nil, answers)
 			synctest.Wait()

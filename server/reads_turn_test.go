@@ -9,23 +9,23 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// heard keeps the errors of answers, and how many came.
-type heard struct {
-	n    int
-	last error
+// callRecorder counts outcomes, and keeps the latest error.
+type callRecorder struct {
+	count   int
+	lastErr error
 }
 
-func (h *heard) Complete(_ []byte, err error) { h.n, h.last = h.n+1, err }
+func (h *callRecorder) Complete(_ []byte, err error) { h.count, h.lastErr = h.count+1, err }
 
-func TestReadsOfOneTurnAreOneQuestion(t *testing.T) {
+func TestReadsOfOneTurnShareOneReadIndexRequest(t *testing.T) {
 	r := newTestReplica(t)
-	var h heard
+	var h callRecorder
 	for k := range 100 {
 		r.handleReads(time.Hour, []query{{done: &h, query: []byte{byte(k)}}, {done: &h, barrierOnly: true}, {done: &h, consistency: Consistency{Level: Lease}}})
 	}
 	require.Len(t, r.unconfirmedReads, 100, "each turn asks once")
 	require.EqualValues(t, 100, r.Status().Reads.Confirmed)
-	// A bounded read asks nothing if one that is under way was asked late enough.
+	// A bounded read joins a pending request if that request is recent enough.
 	bounded := func(age time.Duration) []query {
 		return []query{{done: &h, consistency: Consistency{Level: Bounded, MaxAge: age}}}
 	}
@@ -34,7 +34,7 @@ func TestReadsOfOneTurnAreOneQuestion(t *testing.T) {
 	require.Len(t, r.unconfirmedReads[99].queries, 4)
 	r.handleReads(time.Hour+10, bounded(9))
 	require.Len(t, r.unconfirmedReads, 101)
-	require.Zero(t, h.n)
+	require.Zero(t, h.count)
 
 	r.now = time.Hour + 20
 	var decided []raft.Read
@@ -44,25 +44,25 @@ func TestReadsOfOneTurnAreOneQuestion(t *testing.T) {
 	r.resolveReads(decided)
 	require.Equal(t, confirmedIndex{known: true, at: time.Hour, index: 106}, r.lastConfirmed)
 	r.resolveReads([]raft.Read{{ID: r.unconfirmedReads[0].id, Err: raft.ErrNotLeader}})
-	require.Equal(t, 1, h.n)
+	require.Equal(t, 1, h.count)
 	require.Equal(t, confirmedIndex{known: true, at: time.Hour, index: 106}, r.lastConfirmed, "a refusal confirms nothing")
 
-	// Who does not lead gives up on what does not come.
+	// A follower refuses the reads whose entries do not arrive in time.
 	deadline := time.Hour + 20 + readTimeoutFactor*r.group.ElectionTimeoutMax
 	require.Equal(t, deadline, r.readsDeadline())
 	r.expireReads(deadline - 1)
-	require.Equal(t, 1, h.n)
+	require.Equal(t, 1, h.count)
 	r.expireReads(deadline)
-	require.Equal(t, 302, h.n)
-	require.ErrorIs(t, h.last, ErrBehind)
+	require.Equal(t, 302, h.count)
+	require.ErrorIs(t, h.lastErr, ErrBehind)
 	require.Equal(t, raft.Never, r.readsDeadline())
 	require.EqualValues(t, 0, r.bounds.unapplied.Status().Bytes, "what was counted is given back")
 }
 
-// TestEachReadIsDecidedOnceAndTheOthersWaitOn, in whatever order a turn decides.
-func TestEachReadIsDecidedOnceAndTheOthersWaitOn(t *testing.T) {
+// A turn may report read index results in any order, and may repeat them.
+func TestEachReadIsResolvedOnceInAnyOrder(t *testing.T) {
 	r := newTestReplica(t)
-	hs := make([]heard, 6)
+	hs := make([]callRecorder, 6)
 	for k := range hs {
 		r.handleReads(time.Hour, []query{{done: &hs[k]}})
 	}
@@ -88,47 +88,46 @@ func TestEachReadIsDecidedOnceAndTheOthersWaitOn(t *testing.T) {
 	r.resolveReads(refused(7, 4, 3))
 	require.Empty(t, waiting())
 	for k, n := range []int{2, 1, 1, 1, 1, 1} {
-		require.Equal(t, n, hs[k].n, "read %d", k+1)
-		require.Error(t, hs[k].last)
+		require.Equal(t, n, hs[k].count, "read %d", k+1)
+		require.Error(t, hs[k].lastErr)
 	}
 	require.EqualValues(t, 0, r.bounds.unapplied.Status().Bytes)
 }
 
-// TestReadAtALeaderIsRefusedUnlessItsIndexIsCommitted: a leader may have learned the index before it was elected, and needs the others
-// to commit it.
-func TestReadAtALeaderIsRefusedUnlessItsIndexIsCommitted(t *testing.T) {
+// A leader may have obtained the read index before its election, and then needs a quorum to commit it.
+func TestReadAtALeaderExpiresUnlessItsIndexIsCommitted(t *testing.T) {
 	r := newTestReplica(t)
-	patience := readTimeoutFactor * r.group.ElectionTimeoutMax
-	var h heard
+	timeout := readTimeoutFactor * r.group.ElectionTimeoutMax
+	var h callRecorder
 	r.role, r.commit, r.nextToApply, r.applied = raft.RoleLeader, 90, 50, 49
 	bounded := []query{{done: &h, consistency: Consistency{Level: Bounded, MaxAge: time.Minute}}}
 	r.recordConfirmation(time.Hour, 100)
 	r.handleReads(time.Hour, bounded)
-	require.Equal(t, time.Hour+patience, r.readsDeadline())
-	r.expireReads(time.Hour + patience)
-	require.Equal(t, 1, h.n)
-	require.ErrorIs(t, h.last, ErrBehind)
+	require.Equal(t, time.Hour+timeout, r.readsDeadline())
+	r.expireReads(time.Hour + timeout)
+	require.Equal(t, 1, h.count)
+	require.ErrorIs(t, h.lastErr, ErrBehind)
 	require.EqualValues(t, 0, r.bounds.unapplied.Status().Bytes)
 
-	// What is committed only waits for the machine, for as long as this server leads.
+	// A read of committed entries waits for the machine for as long as this server leads.
 	r.commit = 100
 	r.handleReads(time.Hour, bounded)
 	for k := range time.Duration(10) {
-		require.Equal(t, time.Hour+(k+1)*patience, r.readsDeadline())
-		r.expireReads(time.Hour + (k+1)*patience)
+		require.Equal(t, time.Hour+(k+1)*timeout, r.readsDeadline())
+		r.expireReads(time.Hour + (k+1)*timeout)
 	}
-	require.Equal(t, 1, h.n)
+	require.Equal(t, 1, h.count)
 	r.role = raft.RoleFollower
-	r.expireReads(time.Hour + 11*patience)
-	require.Equal(t, 2, h.n)
-	require.ErrorIs(t, h.last, ErrBehind)
+	r.expireReads(time.Hour + 11*timeout)
+	require.Equal(t, 2, h.count)
+	require.ErrorIs(t, h.lastErr, ErrBehind)
 	require.Equal(t, raft.Never, r.readsDeadline())
 }
 
-// TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed: what was asked first may be answered last.
-func TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed(t *testing.T) {
+// The result of an earlier request may arrive after that of a later one.
+func TestLateConfirmationDoesNotReplaceANewerOne(t *testing.T) {
 	r := newTestReplica(t)
-	var h heard
+	var h callRecorder
 	r.handleReads(time.Hour, []query{{done: &h}})
 	r.handleReads(2*time.Hour, []query{{done: &h}})
 	first, second := r.unconfirmedReads[0].id, r.unconfirmedReads[1].id
@@ -136,28 +135,27 @@ func TestAnAnswerThatComesLateDoesNotMakeOlderWhatIsConfirmed(t *testing.T) {
 	require.Equal(t, confirmedIndex{known: true, at: 2 * time.Hour, index: 9}, r.lastConfirmed)
 }
 
-// TestAQueryWhoseEntriesWereTakenAwayIsRefused: a snapshot has taken the place of entries that the apply lane was given, and its
-// restore stands behind the query.
-func TestAQueryWhoseEntriesWereTakenAwayIsRefused(t *testing.T) {
+// A snapshot has replaced entries that were in the apply queue, and its restore is queued behind the query.
+func TestQueryIsRefusedIfASnapshotReplacedItsEntries(t *testing.T) {
 	r := newTestReplica(t)
-	var h heard
+	var h callRecorder
 	j := &queryJob{ctx: r.ctx, applier: r.applier, readIndex: 5, limits: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied}, queries: []query{{done: &h, query: []byte("x")}, {done: &h, barrierOnly: true}}}
 	require.True(t, j.Step())
 	require.NoError(t, j.err)
-	require.Equal(t, 2, h.n)
-	require.ErrorIs(t, h.last, ErrBehind)
+	require.Equal(t, 2, h.count)
+	require.ErrorIs(t, h.lastErr, ErrBehind)
 }
 
 func TestFollowerWithAFullDiskRefusesOnlyReadsOfEntriesThatItLacks(t *testing.T) {
 	r := newTestReplica(t)
 	r.space.Full, r.tail.next = true, 10
-	var has, lacks heard
+	var has, lacks callRecorder
 	r.handleReads(time.Hour, []query{
 		{done: &has, consistency: Consistency{Level: Bounded, MinIndex: 9}},
 		{done: &lacks, consistency: Consistency{Level: Bounded, MinIndex: 10}},
 	})
 	r.expireReads(time.Hour)
-	require.Zero(t, has.n)
-	require.ErrorIs(t, lacks.last, ErrBehind)
-	require.ErrorContains(t, lacks.last, "disk is full")
+	require.Zero(t, has.count)
+	require.ErrorIs(t, lacks.lastErr, ErrBehind)
+	require.ErrorContains(t, lacks.lastErr, "disk is full")
 }

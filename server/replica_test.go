@@ -19,8 +19,8 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// nothing is a state machine without a state, and a transport and a snapshot store without anything behind them.
-type nothing struct {
+// stub satisfies the state machine, transport and snapshot interfaces, for tests that call none of their methods.
+type stub struct {
 	statemachine.StateMachine
 	transport.Transport
 	persistentlog.Snapshots
@@ -28,15 +28,15 @@ type nothing struct {
 
 func newTestReplica(t *testing.T) *replica {
 	log := memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}})
-	shared, err := newShared(Options{Log: log, Snapshots: nothing{}, Transport: nothing{}})
+	shared, err := newShared(Options{Log: log, Snapshots: stub{}, Transport: stub{}})
 	require.NoError(t, err)
-	r, err := newReplica(shared, GroupOptions{ID: 1, StateMachine: nothing{}, Founders: []raft.Member{{ID: 1, Address: "one"}}}, time.Hour)
+	r, err := newReplica(shared, GroupOptions{ID: 1, StateMachine: stub{}, Founders: []raft.Member{{ID: 1, Address: "one"}}}, time.Hour)
 	require.NoError(t, err)
 	return r
 }
 
-// received makes a block of count entries that continues a log whose chain hash is chain.
-func received(first raft.Index, count uint32, term raft.Term, chain uint64) raft.Block {
+// makeBlock returns a block of count entries that continues a log with the given chain hash.
+func makeBlock(first raft.Index, count uint32, term raft.Term, chain uint64) raft.Block {
 	buf := make([]byte, raft.BlockHeaderSize)
 	for range count {
 		buf = raft.AppendEntry(buf, []byte("x"))
@@ -44,24 +44,24 @@ func received(first raft.Index, count uint32, term raft.Term, chain uint64) raft
 	return raft.NewBlock(raft.BlockMeta{Group: 1, First: first, Count: count, Term: term, Kind: raft.KindCommand, Chain: chain}, buf)
 }
 
-// save has the replica ask for a save of blocks and returns its job, which nobody has run.
-func (r *replica) save(t *testing.T, seq raft.SaveSeq, blocks ...raft.Block) *saveJob {
+// startSave makes the replica start a save of blocks, and returns the job without running it.
+func (r *replica) startSave(t *testing.T, seq raft.SaveSeq, blocks ...raft.Block) *saveJob {
 	r.startSaveJob(&raft.Actions{Save: raft.Save{Seq: seq, Blocks: blocks}})
 	require.NoError(t, r.Err())
 	return r.work.Jobs[len(r.work.Jobs)-1].(*saveJob)
 }
 
-func TestWhatWasCutOffAndReplacedIsNotTakenForSaved(t *testing.T) {
+func TestReplacedEntriesDoNotCountAsSaved(t *testing.T) {
 	for _, when := range []string{"before the cut", "after the cut"} {
 		r := newTestReplica(t)
-		old := received(1, 9, 1, 0)
-		one := r.save(t, 1, old)
+		old := makeBlock(1, 9, 1, 0)
+		one := r.startSave(t, 1, old)
 		require.EqualValues(t, 1, r.tail.savedEnd, "it is on its way")
 		if when == "before the cut" {
 			r.finishSave(time.Hour, one)
 			require.EqualValues(t, 10, r.tail.savedEnd)
 		}
-		two := r.save(t, 2, received(5, 3, 2, old.Clip(1, 5).ChainAfter()))
+		two := r.startSave(t, 2, makeBlock(5, 3, 2, old.Clip(1, 5).ChainAfter()))
 		if when == "after the cut" {
 			r.finishSave(time.Hour, one)
 		}
@@ -71,18 +71,18 @@ func TestWhatWasCutOffAndReplacedIsNotTakenForSaved(t *testing.T) {
 	}
 }
 
-func TestReadWaitsUntilAllThatItHasToSeeIsOnItsWayToTheMachine(t *testing.T) {
+func TestReadIsDispatchedOnlyAfterItsEntries(t *testing.T) {
 	r := newTestReplica(t)
 	r.work.reset()
 	answered := 0
-	done := completed(func() { answered++ })
+	done := callbackCompletion(func() { answered++ })
 	r.confirmedReads = []readBatch{{index: 5, queries: []query{{barrierOnly: true, done: done}}}}
 	r.nextToApply, r.applied = 5, 4
 	r.dispatchReads()
 	require.Len(t, r.confirmedReads, 1)
 	require.Empty(t, r.work.Jobs)
 	require.Zero(t, answered)
-	r.nextToApply = 6 // given to the machine, which has not said that it was done
+	r.nextToApply = 6 // the entry is dispatched but not yet executed
 	r.dispatchReads()
 	require.Empty(t, r.confirmedReads)
 	require.Zero(t, answered)
@@ -93,50 +93,45 @@ func TestReadWaitsUntilAllThatItHasToSeeIsOnItsWayToTheMachine(t *testing.T) {
 	require.Equal(t, 1, answered)
 }
 
-type completed func()
+type callbackCompletion func()
 
 // Complete implements Completion.
-func (f completed) Complete([]byte, error) { f() }
+func (f callbackCompletion) Complete([]byte, error) { f() }
 
-type answerKept struct{ err error }
-
-// Complete implements Completion.
-func (a *answerKept) Complete(_ []byte, err error) { a.err = err }
-
-// shelf is a snapshot store that only lists, and notes what is removed.
-type shelf struct {
+// fakeSnapshots is a snapshot store with a fixed list. It records which snapshots are removed.
+type fakeSnapshots struct {
 	persistentlog.Snapshots
 	list    []raft.SnapshotMeta
 	damaged []raft.Index
 	removed []raft.Index
 }
 
-func (s *shelf) Open(meta raft.SnapshotMeta, _ int64) (io.ReadCloser, error) {
+func (s *fakeSnapshots) Open(meta raft.SnapshotMeta, _ int64) (io.ReadCloser, error) {
 	if slices.Contains(s.damaged, meta.Index) {
 		return io.NopCloser(iotest.ErrReader(fmt.Errorf("%w: snapshot at %d", persistentlog.ErrDamaged, meta.Index))), nil
 	}
 	return io.NopCloser(strings.NewReader("state")), nil
 }
 
-func (s *shelf) List(raft.GroupID) ([]raft.SnapshotMeta, error) { return s.list, nil }
+func (s *fakeSnapshots) List(raft.GroupID) ([]raft.SnapshotMeta, error) { return s.list, nil }
 
-func (s *shelf) Remove(meta raft.SnapshotMeta) error {
+func (s *fakeSnapshots) Remove(meta raft.SnapshotMeta) error {
 	s.removed = append(s.removed, meta.Index)
 	return nil
 }
 
-// cutter is a log that notes how far it was compacted.
-type cutter struct {
+// compactionRecorder is a log that records the argument of Compact.
+type compactionRecorder struct {
 	persistentlog.PersistentLog
 	through raft.Index
 }
 
-func (c *cutter) Compact(_ raft.GroupID, through raft.Index) error {
+func (c *compactionRecorder) Compact(_ raft.GroupID, through raft.Index) error {
 	c.through = through
 	return nil
 }
 
-func TestLogIsCutBehindTheOlderOfTwoSnapshotsThatAPointerNamed(t *testing.T) {
+func TestCompactionStopsAtTheOlderOfTwoSnapshots(t *testing.T) {
 	for _, c := range []struct {
 		name             string
 		list             []raft.Index
@@ -158,7 +153,7 @@ func TestLogIsCutBehindTheOlderOfTwoSnapshotsThatAPointerNamed(t *testing.T) {
 		{"a follower fetches 20", []raft.Index{60, 40, 20, 10}, nil, 20, 20, []raft.Index{10}, []raft.Index{20, 60}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s, l := &shelf{damaged: c.damaged}, new(cutter)
+			s, l := &fakeSnapshots{damaged: c.damaged}, new(compactionRecorder)
 			for _, index := range c.list {
 				s.list = append(s.list, raft.SnapshotMeta{Group: 1, Index: index})
 			}

@@ -31,13 +31,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	r.updateRollback(now)
 	r.updateSpace(now, in.space)
 	r.offerWrittenSnapshot(now)
-	for _, peer := range in.Unreachable {
-		r.node.Unreachable(now, peer.ID, peer.Store)
-	}
-	for i := range in.Fetched {
-		f := &in.Fetched[i]
-		r.node.Fetched(now, f.By.ID, f.By.Store, f.Snapshot, f.Offset)
-	}
+	r.reportPeerUpdates(now, in)
 	if now >= r.node.Deadline() {
 		r.node.Tick(now)
 	}
@@ -78,6 +72,17 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.work.Deadline = now
 	}
 	return &r.work
+}
+
+// reportPeerUpdates passes unreachable peers and the progress of their snapshot fetches to the Node.
+func (r *replica) reportPeerUpdates(now time.Duration, in *inputs) {
+	for _, peer := range in.Unreachable {
+		r.node.Unreachable(now, peer.ID, peer.Store)
+	}
+	for i := range in.Fetched {
+		f := &in.Fetched[i]
+		r.node.Fetched(now, f.By.ID, f.By.Store, f.Snapshot, f.Offset)
+	}
 }
 
 // needsImmediateTurn reports whether parked proposals or step-downs are waiting only for the next turn.

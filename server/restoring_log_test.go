@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Two snapshots that were installed in the meantime must not take the file from under a restore that has not begun (sim seed 3300, with slow
-// restores).
-func TestNoSnapshotGoesBeforeTheMachineIsRestored(t *testing.T) {
+// If two snapshots are installed before the initial restore has begun, compaction must not remove the file that the
+// restore needs (sim seed 3300, with slow restores).
+func TestNoCompactionRunsBeforeTheInitialRestore(t *testing.T) {
 	r := newTestReplica(t)
 	compacts := func() (count int) {
 		for _, j := range r.work.Jobs {

@@ -16,34 +16,34 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// heldFiles are snapshots that take long to be read.
-type heldFiles struct {
+// blockedOpenSnapshots is a snapshot store whose Open blocks until a channel is closed.
+type blockedOpenSnapshots struct {
 	persistentlog.Snapshots
-	until <-chan struct{}
+	release <-chan struct{}
 }
 
-func (s heldFiles) Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error) {
-	<-s.until
+func (s blockedOpenSnapshots) Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error) {
+	<-s.release
 	return s.Snapshots.Open(meta, offset)
 }
 
-// A server whose machine is long in coming back answers nobody, so that others lead until it is there; and where there are no others
-// nothing is committed that would have to be kept for it.
-func TestServerThatIsLongInRestoringLeadsNobodyMeanwhile(t *testing.T) {
+// A server that is still restoring cannot serve clients, so it leaves leadership to the others. A single server also
+// waits, so that it commits nothing that it would have to keep for its machine.
+func TestRestoringServerDoesNotBecomeLeader(t *testing.T) {
 	for _, servers := range []int{3, 1} {
 		inBubble(t, func(t *testing.T) {
 			until, held := make(chan struct{}), raft.ServerID(0)
 			c := newCluster(t, servers, func(c *cluster) {
 				c.options = func(o *server.Options) {
 					if id, err := o.Log.Identity(); err == nil && id.Server == held {
-						o.Snapshots = heldFiles{o.Snapshots, until}
+						o.Snapshots = blockedOpenSnapshots{o.Snapshots, until}
 					}
 				}
 			}).start()
 			m := c.members[0]
-			c.lead(m)
+			c.makeLeader(m)
 			c.propose("before")
-			c.agree()
+			c.awaitSameState()
 			for _, each := range c.members {
 				require.NoError(t, each.server.TakeSnapshot(t.Context(), group))
 			}
@@ -64,29 +64,29 @@ func TestServerThatIsLongInRestoringLeadsNobodyMeanwhile(t *testing.T) {
 				require.NotEqual(t, raft.RoleLeader, m.status().Role)
 			}
 			close(until)
-			c.lead(m)
+			c.makeLeader(m)
 			c.propose("after")
-			c.agree()
+			c.awaitSameState()
 		})
 	}
 }
 
-// slowQueries takes a while for each query.
-type slowQueries struct{ ledger }
+// slowQueryLedger needs a millisecond for each query.
+type slowQueryLedger struct{ ledger }
 
-func (s *slowQueries) Query([]byte) ([]byte, error) {
+func (s *slowQueryLedger) Query([]byte) ([]byte, error) {
 	time.Sleep(time.Millisecond)
 	return nil, nil
 }
 
-// Reads of a follower's own state that fill its inbox must not keep the leader's entries out.
-func TestStaleReadsDoNotKeepEntriesOut(t *testing.T) {
+// Stale reads that fill a follower's inbox must not block the leader's entries.
+func TestStaleReadsDoNotBlockReplication(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) {
 				o.CommandBytesMax, o.BlockBytesMax, o.InboxBytesMax = 4<<10, 16<<10, 64<<10
 			}
-			c.machine = func(*member) statemachine.StateMachine { return new(slowQueries) }
+			c.machine = func(*member) statemachine.StateMachine { return new(slowQueryLedger) }
 		}).start()
 		c.propose("before")
 		lead := c.leader()
@@ -98,7 +98,7 @@ func TestStaleReadsDoNotKeepEntriesOut(t *testing.T) {
 					q := []byte(strings.Repeat("q", 200))
 					for ctx.Err() == nil {
 						if _, err := m.server.QueryLocal(ctx, group, q); err != nil {
-							time.Sleep(500 * time.Microsecond) // busy: again soon
+							time.Sleep(500 * time.Microsecond) // the server is busy, so retry soon
 						}
 					}
 				})

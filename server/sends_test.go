@@ -8,37 +8,38 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// after gives the replica messages that wait for a save.
-func (r *replica) after(wait raft.SaveSeq, messages ...raft.Message) {
+// sendAfterSave passes messages to the replica that must wait for a save.
+func (r *replica) sendAfterSave(wait raft.SaveSeq, messages ...raft.Message) {
 	for _, m := range messages {
 		r.sendOrHold(&raft.Send{Message: m, Wait: wait})
 	}
 }
 
-// saved has saves up to seq done, and returns what leaves.
-func (r *replica) saved(seq raft.SaveSeq) []raft.Message {
+// finishSaves marks the saves up to seq as durable, and returns the messages that are released.
+func (r *replica) finishSaves(seq raft.SaveSeq) []raft.Message {
 	r.work.Sends = nil
 	r.saves.done = seq
 	r.releaseHeldSends()
 	return r.work.Sends
 }
 
-// What was acknowledged to one leader may have been cut by the next one's entries in the very save that lets the answer go.
-func TestNothingIsAcknowledgedToALeaderOfATermThatIsOver(t *testing.T) {
+// The save that releases an acknowledgement may also have replaced the acknowledged entries with a newer leader's.
+func TestAcknowledgementsOfAnEarlierTermAreDropped(t *testing.T) {
 	r := newTestReplica(t)
 	r.term = 9
-	r.after(1,
+	r.sendAfterSave(1,
 		raft.Message{Type: raft.MessageAppendResponse, To: 2, Term: 8, Match: 57}, raft.Message{Type: raft.MessageHeartbeatResponse, To: 2, Term: 8, Match: 57},
 		raft.Message{Type: raft.MessageVoteResponse, To: 2, Term: 8}, raft.Message{Type: raft.MessageHeartbeatResponse, To: 3, Term: 9, Match: 54},
 	)
-	sent := r.saved(1)
+	sent := r.finishSaves(1)
 	require.Len(t, sent, 2)
 	require.Equal(t, raft.MessageVoteResponse, sent[0].Type)
 	require.EqualValues(t, 9, sent[1].Term)
 }
 
-// A server whose place another store has taken is not alone: it can have the leader's snapshot, or hears that it was replaced.
-func TestWhoWasReplacedIsNotAlone(t *testing.T) {
+// A server whose store was replaced in the membership is not the only voter. It can fetch a snapshot from the leader,
+// or learns that it was replaced.
+func TestReplacedServerIsNotTheOnlyVoter(t *testing.T) {
 	r := newTestReplica(t)
 	me := r.shared.identity
 	r.membership = raft.Membership{Voters: []raft.Member{{ID: me.Server, Store: me.Store}}}
@@ -47,8 +48,8 @@ func TestWhoWasReplacedIsNotAlone(t *testing.T) {
 	require.False(t, r.isOnlyVoter())
 }
 
-// TestAnswerThatWaitsForASaveTakesThePlaceOfTheOneBefore, and says what that one said, if it says less.
-func TestAnswerThatWaitsForASaveTakesThePlaceOfTheOneBefore(t *testing.T) {
+// The newer response must also carry any progress that only the older one reported.
+func TestHeldResponseReplacesTheOlderOne(t *testing.T) {
 	type m = raft.Message
 	const (
 		appended, beat, vote  = raft.MessageAppendResponse, raft.MessageHeartbeatResponse, raft.MessageVoteResponse
@@ -110,16 +111,16 @@ func TestAnswerThatWaitsForASaveTakesThePlaceOfTheOneBefore(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newTestReplica(t)
-			r.after(7, c.in...)
-			require.Empty(t, r.saved(6), "the save is not done")
-			require.Equal(t, c.out, r.saved(7))
+			r.sendAfterSave(7, c.in...)
+			require.Empty(t, r.finishSaves(6), "the save is not done")
+			require.Equal(t, c.out, r.finishSaves(7))
 			require.Empty(t, r.heldSends)
 		})
 	}
 }
 
-// TestWhatIsHeldLeavesWithItsSave: what waits for an earlier save says what is true earlier, and is not kept until a later one is done.
-func TestWhatIsHeldLeavesWithItsSave(t *testing.T) {
+// A message that waits for an earlier save is true earlier, so it must not be delayed until a later save.
+func TestHeldMessageIsReleasedByItsOwnSave(t *testing.T) {
 	ack := func(match raft.Index) raft.Message {
 		return raft.Message{Type: raft.MessageAppendResponse, Term: 5, To: 2, Match: match, LastIndex: match}
 	}
@@ -128,26 +129,26 @@ func TestWhatIsHeldLeavesWithItsSave(t *testing.T) {
 	}
 	r := newTestReplica(t)
 	r.term = 5
-	r.after(3, ack(10))
-	r.after(4, ack(20))
-	r.after(2, beat(1))
-	r.after(6, ack(30))
-	r.after(3, ack(11))
-	r.after(2, beat(2))
-	r.after(0, beat(3))
+	r.sendAfterSave(3, ack(10))
+	r.sendAfterSave(4, ack(20))
+	r.sendAfterSave(2, beat(1))
+	r.sendAfterSave(6, ack(30))
+	r.sendAfterSave(3, ack(11))
+	r.sendAfterSave(2, beat(2))
+	r.sendAfterSave(0, beat(3))
 	require.Equal(t, []raft.Message{beat(3)}, r.work.Sends)
 	require.Len(t, r.heldSends, 4)
-	require.Empty(t, r.saved(1))
-	require.Equal(t, []raft.Message{beat(2)}, r.saved(2))
-	require.Equal(t, []raft.Message{ack(11), ack(20)}, r.saved(5))
+	require.Empty(t, r.finishSaves(1))
+	require.Equal(t, []raft.Message{beat(2)}, r.finishSaves(2))
+	require.Equal(t, []raft.Message{ack(11), ack(20)}, r.finishSaves(5))
 	require.Len(t, r.heldSends, 1)
 	r.term = 6
-	require.Empty(t, r.saved(6), "the entries may have been cut")
+	require.Empty(t, r.finishSaves(6), "the entries may have been cut")
 	require.Empty(t, r.heldSends)
 }
 
-// TestWhatIsHeldStaysBoundedWhileADiskHangs: neither time nor terms make it longer.
-func TestWhatIsHeldStaysBoundedWhileADiskHangs(t *testing.T) {
+// The number of held messages must grow neither with time nor with terms.
+func TestHeldMessagesStayBoundedWhileTheDiskHangs(t *testing.T) {
 	r := newTestReplica(t)
 	longest := 0
 	for term := raft.Term(1); term <= 200; term++ {
@@ -155,7 +156,7 @@ func TestWhatIsHeldStaysBoundedWhileADiskHangs(t *testing.T) {
 		r.updateRole(&raft.Actions{Term: term})
 		for k := range raft.Round(100) {
 			for to := raft.ServerID(2); to <= 3; to++ {
-				r.after(
+				r.sendAfterSave(
 					save, raft.Message{Type: raft.MessageHeartbeatResponse, To: to, Term: term, Round: k},
 					raft.Message{Type: raft.MessageAppendResponse, To: to, Term: term, Reject: true, PrevIndex: raft.Index(k), Round: k},
 					raft.Message{Type: raft.MessageVoteResponse, To: to, Term: term, Reject: true},
@@ -167,10 +168,10 @@ func TestWhatIsHeldStaysBoundedWhileADiskHangs(t *testing.T) {
 		longest = max(longest, len(r.heldSends))
 	}
 	require.LessOrEqual(t, longest, heldSendsMax+10)
-	require.GreaterOrEqual(t, len(r.saved(200)), 10, "what is of the present term leaves")
+	require.GreaterOrEqual(t, len(r.finishSaves(200)), 10, "what is of the present term leaves")
 }
 
-// BenchmarkHold measures what a follower does whose disk is hundreds of saves behind.
+// BenchmarkHold measures a follower whose disk is hundreds of saves behind.
 func BenchmarkHold(b *testing.B) {
 	r := &replica{term: 5}
 	for seq := raft.SaveSeq(1); b.Loop(); seq++ {

@@ -25,8 +25,8 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// operator returns a client of the servers that run now. wrap may change its connections.
-func (c *cluster) operator(wrap ...func(net.Conn) net.Conn) *client.Client {
+// newClient returns a client for the servers that are running now. The functions in wrap may wrap its connections.
+func (c *cluster) newClient(wrap ...func(net.Conn) net.Conn) *client.Client {
 	servers := make(map[string]*server.Server)
 	var o client.Options
 	for _, m := range c.members {
@@ -49,20 +49,20 @@ func (c *cluster) operator(wrap ...func(net.Conn) net.Conn) *client.Client {
 	return cl
 }
 
-func stateOf(t *testing.T, taken []byte) (backup.Info, io.Reader) {
+func openBackupState(t *testing.T, taken []byte) (backup.Info, io.Reader) {
 	r, err := backup.NewReader(bytes.NewReader(taken))
 	require.NoError(t, err)
 	return r.Info(), r
 }
 
-// setBack calls during after each part.
-func (c *cluster) setBack(taken []byte, during func()) (raft.Index, error) {
-	info, state := stateOf(c.t, taken)
-	return c.operator().SetBack(c.t.Context(), info, state, client.SetBackOptions{Progress: func(_, _ int64) { during() }})
+// rollBack rolls the cluster back to a backup, and calls during after each uploaded part.
+func (c *cluster) rollBack(taken []byte, during func()) (raft.Index, error) {
+	info, state := openBackupState(c.t, taken)
+	return c.newClient().Rollback(c.t.Context(), info, state, client.RollbackOptions{Progress: func(_, _ int64) { during() }})
 }
 
-func (m *member) step(s wire.SetBack) (result uint64, err error) {
-	raw, err := outcomeOf(func(done server.Completion) {
+func (m *member) submitRollbackStep(s wire.SetBack) (result uint64, err error) {
+	raw, err := awaitOutcome(func(done server.Completion) {
 		m.server.Submit(server.Proposal{Group: group, Kind: raft.KindSetBack, Command: wire.AppendSetBack(nil, s)}, done)
 	})
 	if err == nil {
@@ -71,83 +71,85 @@ func (m *member) step(s wire.SetBack) (result uint64, err error) {
 	return result, err
 }
 
-func smallParts(c *cluster) { c.options = func(o *server.Options) { o.CommandBytesMax = 256 } }
+func withSmallUploadParts(c *cluster) {
+	c.options = func(o *server.Options) { o.CommandBytesMax = 256 }
+}
 
-// mistaken returns a backup of several parts, and its state. One more command follows it.
-func (c *cluster) mistaken() (taken []byte, want string) {
+// backupBeforeMistake returns a backup of several parts and the state in it. It then executes the command "mistake".
+func (c *cluster) backupBeforeMistake() (taken []byte, want string) {
 	for range 3 {
 		c.propose(strings.Repeat("k", 200))
 	}
-	taken, want = c.leader().backup(false), c.agree()
+	taken, want = c.leader().takeBackup(false), c.awaitSameState()
 	c.propose("mistake")
 	return taken, want
 }
 
-func TestSetBackReplacesTheStateEverywhereAndEndsSessions(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
-		c := newCluster(t, 3, kind, smallParts).start()
+func TestRollbackReplacesTheStateEverywhereAndClosesSessions(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
+		c := newCluster(t, 3, kind, withSmallUploadParts).start()
 		session, err := c.leader().server.OpenSession(t.Context(), group)
 		require.NoError(t, err)
-		taken, want := c.mistaken()
-		index, err := c.setBack(taken, func() {
+		taken, want := c.backupBeforeMistake()
+		index, err := c.rollBack(taken, func() {
 			c.propose("during the upload")
 			require.ErrorContains(t, c.leader().server.TakeSnapshot(t.Context(), group), "being rolled back")
 			require.NoError(t, c.leader().server.TransferLeadership(t.Context(), group, 0))
 		})
 		require.NoError(t, err)
-		require.Equal(t, want, c.agree())
+		require.Equal(t, want, c.awaitSameState())
 		require.Equal(t, "4", c.propose("after"))
 		want += fmt.Sprintf("\n%d after", index+1)
-		require.Equal(t, want, c.agree())
+		require.Equal(t, want, c.awaitSameState())
 		for _, m := range c.members {
 			m.crash(1)
 			m.start()
 		}
-		_, err = c.leader().server.ProposeIn(t.Context(), in(session, 1, 1, "in the old session"))
+		_, err = c.leader().server.ProposeIn(t.Context(), sessionProposal(session, 1, 1, "in the old session"))
 		require.ErrorIs(t, err, server.ErrSessionExpired)
 		joined := c.join(4, raft.StoreID{4})
-		_, err = c.operator().ChangeMembership(t.Context(), raft.MembershipChange{Changes: []raft.Change{
+		_, err = c.newClient().ChangeMembership(t.Context(), raft.MembershipChange{Changes: []raft.Change{
 			{Kind: raft.ChangeAddVoter, Member: raft.Member{ID: joined.id, Store: raft.StoreID{4}, Address: memnet.Address(4)}},
 		}})
 		require.NoError(t, err)
-		require.Equal(t, want, c.agree())
+		require.Equal(t, want, c.awaitSameState())
 	})
 }
 
-func TestTimersOfABackupExpireAfterTheSetBack(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+func TestTimersOfABackupFireAfterTheRollback(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		c := newCluster(t, 1, kind).start()
 		c.propose(fmt.Sprint("due ", int64(time.Minute)))
-		taken, _ := c.mistaken()
+		taken, _ := c.backupBeforeMistake()
 		time.Sleep(2 * time.Minute)
-		index, err := c.setBack(taken, func() {})
+		index, err := c.rollBack(taken, func() {})
 		require.NoError(t, err)
 		time.Sleep(time.Second)
-		require.Contains(t, machineOf(c.leader().machine).expiries(), fmt.Sprint(index+1))
+		require.Contains(t, ledgerOf(c.leader().machine).expiries(), fmt.Sprint(index+1))
 	})
 }
 
-// cutAtFinish loses the connection after it has sent the step finish.
-type cutAtFinish struct {
+// closeAtFinishConn closes the connection after it has sent the final step of a rollback.
+type closeAtFinishConn struct {
 	net.Conn
-	then func() bool
+	shouldClose func() bool
 }
 
-func (c cutAtFinish) Write(p []byte) (int, error) {
+func (c closeAtFinishConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
 	if r, _, _ := wire.ParseClientRequest(p); r.Method == wire.MethodSetBack {
-		if s, _ := wire.DecodeSetBack(r.Body); s.Op == wire.SetBackFinish && c.then() {
+		if s, _ := wire.DecodeSetBack(r.Body); s.Op == wire.SetBackFinish && c.shouldClose() {
 			return n, c.Close()
 		}
 	}
 	return n, err
 }
 
-func TestSetBackWhoseAnswerIsLostHappensOnce(t *testing.T) {
+func TestRollbackWithALostResponseHappensOnce(t *testing.T) {
 	for _, givesUp := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {
 			c := newCluster(t, 3).start()
-			taken, _ := c.mistaken()
+			taken, _ := c.backupBeforeMistake()
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			var cut atomic.Bool
@@ -162,9 +164,9 @@ func TestSetBackWhoseAnswerIsLostHappensOnce(t *testing.T) {
 				}
 				return true
 			}
-			info, state := stateOf(t, taken)
-			cl := c.operator(func(k net.Conn) net.Conn { return cutAtFinish{k, once} })
-			if _, err := cl.SetBack(ctx, info, state, client.SetBackOptions{}); givesUp {
+			info, state := openBackupState(t, taken)
+			cl := c.newClient(func(k net.Conn) net.Conn { return closeAtFinishConn{k, once} })
+			if _, err := cl.Rollback(ctx, info, state, client.RollbackOptions{}); givesUp {
 				require.ErrorIs(t, err, client.ErrUnknown)
 			} else {
 				require.NoError(t, err)
@@ -174,24 +176,24 @@ func TestSetBackWhoseAnswerIsLostHappensOnce(t *testing.T) {
 	}
 }
 
-// alien writes snapshots on which a ledger panics, after it has dropped its state.
-type alien struct{ ledger }
+// incompatibleLedger writes snapshots that make a ledger's Restore panic after it has dropped its state.
+type incompatibleLedger struct{ ledger }
 
-func (*alien) Snapshot() (statemachine.Snapshot, error) {
+func (*incompatibleLedger) Snapshot() (statemachine.Snapshot, error) {
 	return statemachine.Encoded([]byte("not a ledger's state")), nil
 }
 
-func TestBackupThatCannotBeRestoredStopsOneFollowerUntilItsRestart(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+func TestUnrestorableBackupStopsOnlyOneFollower(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		c := newCluster(t, 3, kind).start()
-		taken, _ := c.mistaken()
-		want := c.agree()
-		info, _ := stateOf(t, taken)
+		taken, _ := c.backupBeforeMistake()
+		want := c.awaitSameState()
+		info, _ := openBackupState(t, taken)
 		var state bytes.Buffer
-		info, err := server.Replay(bytes.NewReader(taken), info.Last, new(alien), &state)
+		info, err := server.Replay(bytes.NewReader(taken), info.Last, new(incompatibleLedger), &state)
 		require.NoError(t, err)
 		for _, text := range []string{"the trial restore on server", "is unreachable"} {
-			_, err = c.operator().SetBack(t.Context(), info, bytes.NewReader(state.Bytes()), client.SetBackOptions{})
+			_, err = c.newClient().Rollback(t.Context(), info, bytes.NewReader(state.Bytes()), client.RollbackOptions{})
 			require.ErrorContains(t, err, text)
 			require.NotErrorIs(t, err, client.ErrUnknown)
 		}
@@ -205,16 +207,16 @@ func TestBackupThatCannotBeRestoredStopsOneFollowerUntilItsRestart(t *testing.T)
 			}
 		}
 		require.Equal(t, 1, stopped)
-		require.Equal(t, want, c.agree())
+		require.Equal(t, want, c.awaitSameState())
 		require.NoError(t, c.leader().server.TakeSnapshot(t.Context(), group), "the upload was cancelled")
 	})
 }
 
-func TestSetBackRefusesWhatDoesNotFit(t *testing.T) {
+func TestRollbackRefusesAMismatchedBackup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, smallParts).start()
-		taken, _ := c.mistaken()
-		want := c.agree()
+		c := newCluster(t, 3, withSmallUploadParts).start()
+		taken, _ := c.backupBeforeMistake()
+		want := c.awaitSameState()
 		for text, change := range map[string]func(*backup.Info){
 			`application "other"`: func(i *backup.Info) { i.Application = "other" },
 			"--other-cluster":     func(i *backup.Info) { i.Cluster[3]++ },
@@ -227,114 +229,114 @@ func TestSetBackRefusesWhatDoesNotFit(t *testing.T) {
 			"with checksum":       func(i *backup.Info) { i.Snapshot.Checksum++ },
 			"reading the state":   func(i *backup.Info) { i.Snapshot.Size++ },
 		} {
-			info, state := stateOf(t, taken)
+			info, state := openBackupState(t, taken)
 			change(&info)
-			_, err := c.operator().SetBack(t.Context(), info, state, client.SetBackOptions{})
-			require.ErrorIs(t, err, client.ErrSetBack)
+			_, err := c.newClient().Rollback(t.Context(), info, state, client.RollbackOptions{})
+			require.ErrorIs(t, err, client.ErrRollback)
 			require.ErrorContains(t, err, text)
-			require.Equal(t, want, c.agree())
+			require.Equal(t, want, c.awaitSameState())
 		}
 	})
 }
 
-// olderVersion does not report which entries it executes.
-type olderVersion struct{ transport.Transport }
+// olderVersionTransport imitates an older version, which does not report the entry kinds that it supports.
+type olderVersionTransport struct{ transport.Transport }
 
-func (o olderVersion) Send(messages []raft.Message) {
+func (o olderVersionTransport) Send(messages []raft.Message) {
 	for i := range messages {
 		messages[i].KindMax = 0
 	}
 	o.Transport.Send(messages)
 }
 
-func TestNoStepIsAppendedWhileALearnerRunsAnOlderVersion(t *testing.T) {
+func TestRollbackIsRefusedWhileALearnerRunsAnOlderVersion(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
-		taken, _ := c.mistaken()
-		c.options = func(o *server.Options) { o.Transport = olderVersion{o.Transport} }
+		taken, _ := c.backupBeforeMistake()
+		c.options = func(o *server.Options) { o.Transport = olderVersionTransport{o.Transport} }
 		c.join(2, raft.StoreID{2})
-		at, err := c.operator().ChangeMembership(t.Context(), raft.MembershipChange{Changes: []raft.Change{
+		at, err := c.newClient().ChangeMembership(t.Context(), raft.MembershipChange{Changes: []raft.Change{
 			{Kind: raft.ChangeAddLearner, Member: raft.Member{ID: 2, Store: raft.StoreID{2}, Address: memnet.Address(2)}},
 		}})
 		require.NoError(t, err)
-		_, err = c.setBack(taken, func() {})
+		_, err = c.rollBack(taken, func() {})
 		require.ErrorContains(t, err, "server 2 has not reported that it supports set-back entries")
 		for op := range wire.SetBackTry + 2 {
 			for upload := range uint64(2) {
-				_, err = c.leader().step(wire.SetBack{Op: op, Upload: upload, Data: []byte{0x80}})
+				_, err = c.leader().submitRollbackStep(wire.SetBack{Op: op, Upload: upload, Data: []byte{0x80}})
 				require.Error(t, err, op)
 			}
 		}
 		c.propose("next")
-		require.Contains(t, c.agree(), fmt.Sprintf("\n%d next", at.Index+1))
+		require.Contains(t, c.awaitSameState(), fmt.Sprintf("\n%d next", at.Index+1))
 	})
 }
 
-func TestUploadNeedsATrialAndEndsWithoutItsClient(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+func TestUploadNeedsATrialAndExpiresWithoutItsClient(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		c := newCluster(t, 1, kind).start()
-		taken, want := c.mistaken()
+		taken, want := c.backupBeforeMistake()
 		m := c.leader()
-		id, err := m.step(wire.SetBack{Op: wire.SetBackBegin, Hash: 7, Data: []byte{0x80}})
+		id, err := m.submitRollbackStep(wire.SetBack{Op: wire.SetBackBegin, Hash: 7, Data: []byte{0x80}})
 		require.NoError(t, err)
-		_, err = m.step(wire.SetBack{Op: wire.SetBackPart, Upload: id, Data: []byte("junk")})
+		_, err = m.submitRollbackStep(wire.SetBack{Op: wire.SetBackPart, Upload: id, Data: []byte("junk")})
 		require.NoError(t, err)
-		_, err = m.step(wire.SetBack{Op: wire.SetBackFinish, Upload: id})
+		_, err = m.submitRollbackStep(wire.SetBack{Op: wire.SetBackFinish, Upload: id})
 		require.ErrorContains(t, err, "no server has verified it with a trial restore")
 		m.crash(0)
 		m.start()
-		_, err = c.leader().step(wire.SetBack{Op: wire.SetBackBegin, Hash: 8, Data: []byte{0x80}})
+		_, err = c.leader().submitRollbackStep(wire.SetBack{Op: wire.SetBackBegin, Hash: 8, Data: []byte{0x80}})
 		require.ErrorContains(t, err, "another rollback is in progress")
 		time.Sleep(wire.UploadIdle + time.Second)
-		_, err = c.setBack(taken, func() { time.Sleep(2 * wire.UploadIdle) })
+		_, err = c.rollBack(taken, func() { time.Sleep(2 * wire.UploadIdle) })
 		require.NoError(t, err, "a client that is only slow keeps its upload")
-		require.Equal(t, want, c.agree())
+		require.Equal(t, want, c.awaitSameState())
 	})
 }
 
-func TestHistoryAndRecoveryReachAcrossASetBack(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
-		disks := map[raft.ServerID]*room{}
-		c := newCluster(t, 1, kind, smallParts, onDisks(disks)).start()
-		taken, want := c.mistaken()
-		before, m := c.agree(), c.leader()
-		index, err := c.setBack(taken, func() { disks[1].refuse(errors.New("no snapshot, so that a recovery needs the log")) })
+func TestBackupWithHistoryAndSalvageCanSpanARollback(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 1, kind, withSmallUploadParts, withFakeDisks(disks)).start()
+		taken, want := c.backupBeforeMistake()
+		before, m := c.awaitSameState(), c.leader()
+		index, err := c.rollBack(taken, func() { disks[1].failSpend(errors.New("no snapshot, so that a recovery needs the log")) })
 		require.NoError(t, err)
 		var salvaged bytes.Buffer
 		_, err = server.Salvage(m.log, m.files, group, &salvaged)
 		require.NoError(t, err)
-		for _, history := range [][]byte{m.backup(true), salvaged.Bytes()} {
+		for _, history := range [][]byte{m.takeBackup(true), salvaged.Bytes()} {
 			for until, want := range map[raft.Index]string{index - 2: before, index: want} {
-				again := restored(t, history, until, kind)
-				require.Equal(t, want, again.agree())
+				again := restoreCluster(t, history, until, kind)
+				require.Equal(t, want, again.awaitSameState())
 				require.NoError(t, again.leader().server.TakeSnapshot(t.Context(), group), "no upload stays open")
 				spare := c.machine(new(member))
 				_, err = server.Replay(bytes.NewReader(history), until, spare, io.Discard)
 				require.NoError(t, err)
-				require.Equal(t, want, machineOf(spare).all())
+				require.Equal(t, want, ledgerOf(spare).dump())
 			}
 		}
 	})
 }
 
-func TestFullDiskRefusesPartsAndTakesTheCancel(t *testing.T) {
+func TestFullDiskRefusesUploadPartsButAcceptsTheCancel(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disks := map[raft.ServerID]*room{}
-		c := newCluster(t, 1, smallParts, onDisks(disks)).start()
-		taken, _ := c.mistaken()
-		_, err := c.setBack(taken, func() { disks[1].set(fullDisk) })
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 1, withSmallUploadParts, withFakeDisks(disks)).start()
+		taken, _ := c.backupBeforeMistake()
+		_, err := c.rollBack(taken, func() { disks[1].setAndWait(fullDisk) })
 		require.ErrorIs(t, err, client.ErrDiskFull)
 		require.NoError(t, c.leader().server.TakeSnapshot(t.Context(), group), "the upload was cancelled")
 	})
 }
 
-func TestSetBackDoesNotBeginWithoutDiskSpaceForIt(t *testing.T) {
+func TestRollbackDoesNotStartWithoutEnoughDiskSpace(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		disks := map[raft.ServerID]*room{}
-		c := newCluster(t, 1, onDisks(disks)).start()
-		taken, _ := c.mistaken()
-		disks[1].set(persistentlog.RoomState{Path: "/data", Free: 100})
-		_, err := c.setBack(taken, func() { t.Error("a part was sent") })
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 1, withFakeDisks(disks)).start()
+		taken, _ := c.backupBeforeMistake()
+		disks[1].setAndWait(persistentlog.RoomState{Path: "/data", Free: 100})
+		_, err := c.rollBack(taken, func() { t.Error("a part was sent") })
 		require.ErrorContains(t, err, "/data has only 100 bytes available: free disk space first")
 	})
 }

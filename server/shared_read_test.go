@@ -13,17 +13,17 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// sharedReads returns a cluster whose queries run on their callers' goroutines, and whose messages take 5 ms.
-func sharedReads(t *testing.T) (*cluster, *member) {
+// newSharedReadCluster returns a cluster whose queries run on their callers' goroutines, and whose messages take 5 ms.
+func newSharedReadCluster(t *testing.T) (*cluster, *member) {
 	c := newCluster(t, 3, func(c *cluster) {
-		c.machine = func(*member) statemachine.StateMachine { return new(openLedger) }
+		c.machine = func(*member) statemachine.StateMachine { return new(concurrentLedger) }
 	}).start()
 	require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: 5 * time.Millisecond, DelayMax: 5 * time.Millisecond}))
 	c.propose("a")
 	return c, c.leader()
 }
 
-// beginQuery returns when the query waits.
+// beginQuery starts a query, and returns once the query is blocked.
 func (m *member) beginQuery(ctx context.Context) <-chan error {
 	ended := make(chan error, 1)
 	go func() {
@@ -34,24 +34,24 @@ func (m *member) beginQuery(ctx context.Context) <-chan error {
 	return ended
 }
 
-func TestQueryNeverSharesAConfirmationThatBeganBeforeIt(t *testing.T) {
+func TestQueryNeverJoinsAnEarlierConfirmation(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c, leader := sharedReads(t)
+		c, leader := newSharedReadCluster(t)
 		early := leader.beginQuery(t.Context())
-		time.Sleep(7 * time.Millisecond) // the confirmations are on their way back
+		time.Sleep(7 * time.Millisecond) // the heartbeat responses are now in flight
 		for _, follower := range c.others(leader) {
 			c.net.Cut(leader.id, follower.id)
 		}
 		late, later := leader.beginQuery(t.Context()), leader.beginQuery(t.Context())
 		require.NoError(t, <-early)
-		refusedRead(t, <-late)
-		refusedRead(t, <-later)
+		requireReadRefused(t, <-late)
+		requireReadRefused(t, <-later)
 	})
 }
 
-func TestCancelledQueryLeavesTheOthersTheirAnswer(t *testing.T) {
+func TestCancellingOneQueryDoesNotAffectTheOthers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		_, leader := sharedReads(t)
+		_, leader := newSharedReadCluster(t)
 		before, _ := leader.server.GroupStatus(group)
 		ctx, cancel := context.WithCancel(t.Context())
 		first, cancelled, last := leader.beginQuery(t.Context()), leader.beginQuery(ctx), leader.beginQuery(context.Background())

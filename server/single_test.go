@@ -17,30 +17,30 @@ func TestSingleServerExecutesAndAnswers(t *testing.T) {
 		require.Equal(t, "2", c.propose("b"))
 		got, err := c.members[0].server.Query(t.Context(), group, nil)
 		require.NoError(t, err)
-		require.Equal(t, c.agree(), string(got))
-		require.Equal(t, []string{"a", "b"}, machineOf(c.members[0].machine).commands())
+		require.Equal(t, c.awaitSameState(), string(got))
+		require.Equal(t, []string{"a", "b"}, ledgerOf(c.members[0].machine).commands())
 	})
 }
 
-func TestSingleServerHasEverythingAgainAfterACrash(t *testing.T) {
+func TestSingleServerRecoversItsStateAfterACrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		for _, command := range []string{"a", "b", "c"} {
 			c.propose(command)
 		}
-		before := c.agree()
+		before := c.awaitSameState()
 		c.members[0].crash(0)
 		c.members[0].start()
 		c.leader()
-		require.Equal(t, before, c.agree())
+		require.Equal(t, before, c.awaitSameState())
 		require.Equal(t, "4", c.propose("d"))
 	})
 }
 
-func TestQueryErrorGoesBackAndHasNoOtherEffect(t *testing.T) {
+func TestQueryErrorIsReturnedAndHasNoOtherEffect(t *testing.T) {
 	for name, machine := range map[string]func(*member) statemachine.StateMachine{
 		"on the apply lane":      func(*member) statemachine.StateMachine { return new(ledger) },
-		"on the caller's behalf": func(*member) statemachine.StateMachine { return new(openLedger) },
+		"on the caller's behalf": func(*member) statemachine.StateMachine { return new(concurrentLedger) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -51,13 +51,13 @@ func TestQueryErrorGoesBackAndHasNoOtherEffect(t *testing.T) {
 				require.ErrorContains(t, err, "the ledger has no answer")
 				got, err := c.leader().server.Query(t.Context(), group, nil)
 				require.NoError(t, err)
-				require.Equal(t, c.agree(), string(got))
+				require.Equal(t, c.awaitSameState(), string(got))
 			})
 		})
 	}
 }
 
-func TestCommandThatIsTooLargeIsRefusedAtTheDoor(t *testing.T) {
+func TestOversizedCommandIsRefused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		s := c.leader().server

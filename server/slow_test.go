@@ -10,14 +10,14 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// An application that takes its time is an event of its own: from outside it would look like a slow cluster.
-func TestSlowApplyIsTold(t *testing.T) {
+// A slow state machine needs its own event, because from outside it looks like a slow cluster.
+func TestSlowApplyEmitsEvents(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		s := c.leader().server
 		events := s.Events(256)
 		defer events.Close()
-		l := machineOf(c.members[0].machine)
+		l := ledgerOf(c.members[0].machine)
 		l.hold, l.holding = make(chan struct{}), make(chan struct{}, 1)
 		held := make(chan error, 1)
 		s.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("hold")}, completion(func(_ []byte, err error) { held <- err }))

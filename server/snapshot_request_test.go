@@ -17,7 +17,7 @@ import (
 
 // requestSnapshot asks for a snapshot as a client does, and returns its index.
 func (m *member) requestSnapshot() (raft.Index, error) {
-	raw, err := outcomeOf(func(done server.Completion) { m.server.SubmitSnapshot(group, done) })
+	raw, err := awaitOutcome(func(done server.Completion) { m.server.SubmitSnapshot(group, done) })
 	if err != nil {
 		return 0, err
 	}
@@ -25,16 +25,16 @@ func (m *member) requestSnapshot() (raft.Index, error) {
 	return raft.Index(taken.Index), wire.DecodeClientValue(raw, &taken)
 }
 
-func TestRequestedSnapshotIsNamedOrItsFailureIs(t *testing.T) {
+func TestSubmitSnapshotReturnsTheIndexOrTheFailure(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		c.propose("a")
 		m := c.members[0]
-		l := machineOf(m.machine)
+		l := ledgerOf(m.machine)
 		fail := func(why error) {
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			l.failing = why
+			l.snapshotErr = why
 		}
 		fail(errors.New("not now"))
 		_, err := m.requestSnapshot()
@@ -43,7 +43,7 @@ func TestRequestedSnapshotIsNamedOrItsFailureIs(t *testing.T) {
 		fail(nil)
 		index, err := m.requestSnapshot()
 		require.NoError(t, err)
-		require.Equal(t, m.list()[0], index)
+		require.Equal(t, m.snapshotIndexes()[0], index)
 		require.NoError(t, filepath.WalkDir(m.dir, func(path string, entry fs.DirEntry, err error) error {
 			if err != nil || !entry.Type().IsRegular() {
 				return err

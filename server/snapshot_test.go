@@ -15,8 +15,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// snapshots makes servers take one after so many bytes of log and keep little of it.
-func snapshots(logBytes, keepBytes int64) func(*cluster) {
+// withSnapshotLimits sets how many bytes of log trigger a snapshot, and how many are retained.
+func withSnapshotLimits(logBytes, keepBytes int64) func(*cluster) {
 	return func(c *cluster) {
 		c.options = func(o *server.Options) {
 			o.TailBytesMax = 1000
@@ -30,10 +30,10 @@ func (m *member) status() server.GroupStatus {
 	return st
 }
 
-// list returns the indexes of a member's snapshots, newest first.
-func (m *member) list() []raft.Index {
+// snapshotIndexes returns the indexes of a member's snapshots, newest first.
+func (m *member) snapshotIndexes() []raft.Index {
 	metas, err := m.files.List(group)
-	require.NoError(m.c.t, err)
+	require.NoError(m.cluster.t, err)
 	var all []raft.Index
 	for _, meta := range metas {
 		all = append(all, meta.Index)
@@ -41,23 +41,23 @@ func (m *member) list() []raft.Index {
 	return all
 }
 
-func TestSnapshotsAreTakenByTheSizeOfTheLogAndTwoAreKept(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
-		c := newCluster(t, 1, snapshots(10_000, 1), kind).start()
+func TestLogSizeTriggersSnapshotsAndTwoAreKept(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
+		c := newCluster(t, 1, withSnapshotLimits(10_000, 1), kind).start()
 		for k := range 100 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 		}
 		m := c.members[0]
 		time.Sleep(time.Second)
-		list := m.list()
+		list := m.snapshotIndexes()
 		require.Len(t, list, 2)
 		require.Equal(t, list[0], m.status().Snapshot)
 		require.Equal(t, list[1]+1, m.status().First, "the log is compacted through the older of the two")
-		before := c.agree()
+		before := c.awaitSameState()
 		m.crash(0)
 		m.start()
 		c.leader()
-		require.Equal(t, before, c.agree())
+		require.Equal(t, before, c.awaitSameState())
 	})
 }
 
@@ -66,14 +66,14 @@ func TestTakeSnapshotReturnsWhenItIsDurable(t *testing.T) {
 		c := newCluster(t, 3).start()
 		id, err := c.leader().server.OpenSession(t.Context(), group)
 		require.NoError(t, err)
-		result, err := c.leader().server.ProposeIn(t.Context(), in(id, 1, 1, "a"))
+		result, err := c.leader().server.ProposeIn(t.Context(), sessionProposal(id, 1, 1, "a"))
 		require.NoError(t, err)
-		c.agree()
+		c.awaitSameState()
 		for _, m := range c.members {
 			require.NoError(t, m.server.TakeSnapshot(t.Context(), group))
-			require.Equal(t, []raft.Index{m.status().Snapshot}, m.list())
+			require.Equal(t, []raft.Index{m.status().Snapshot}, m.snapshotIndexes())
 			require.NoError(t, m.server.TakeSnapshot(t.Context(), group), "nothing new")
-			require.Len(t, m.list(), 1)
+			require.Len(t, m.snapshotIndexes(), 1)
 		}
 		for _, m := range c.members {
 			m.crash(0)
@@ -81,77 +81,77 @@ func TestTakeSnapshotReturnsWhenItIsDurable(t *testing.T) {
 		for _, m := range c.members {
 			m.start()
 		}
-		again, err := c.leader().server.ProposeIn(t.Context(), in(id, 1, 1, "a"))
+		again, err := c.leader().server.ProposeIn(t.Context(), sessionProposal(id, 1, 1, "a"))
 		require.NoError(t, err, "sessions travel in snapshots")
 		require.Equal(t, result, again)
-		c.agree()
-		require.Equal(t, []string{"a"}, machineOf(c.members[0].machine).commands())
+		c.awaitSameState()
+		require.Equal(t, []string{"a"}, ledgerOf(c.members[0].machine).commands())
 	})
 }
 
-func TestFollowerThatWasAwayTooLongGetsASnapshot(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
-		c := newCluster(t, 3, snapshots(10_000, 1), kind).start()
+func TestFollowerBehindTheCompactedLogGetsASnapshot(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
+		c := newCluster(t, 3, withSnapshotLimits(10_000, 1), kind).start()
 		c.propose("first")
 		away := c.others(c.leader())[0]
 		away.stop()
 		for k := range 100 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 			if k%30 == 29 {
-				time.Sleep(time.Second) // the files are real, and time stands still while they are written
+				time.Sleep(time.Second) // virtual time stands still during file I/O, so let the snapshots finish
 			}
 		}
 		require.Greater(t, c.leader().status().First, raft.Index(10))
 		away.start()
-		c.agree()
-		require.Len(t, machineOf(away.machine).commands(), 101)
+		c.awaitSameState()
+		require.Len(t, ledgerOf(away.machine).commands(), 101)
 		require.Greater(t, away.status().First, raft.Index(10), "its log begins behind the snapshot")
 		c.propose("last")
-		before := c.agree()
+		before := c.awaitSameState()
 		away.crash(0)
 		away.start()
-		require.Equal(t, before, c.agree())
+		require.Equal(t, before, c.awaitSameState())
 	})
 }
 
 func TestDamagedSnapshotFallsBackToTheOlderOneAndTheLog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, snapshots(10_000, 1)).start()
+		c := newCluster(t, 1, withSnapshotLimits(10_000, 1)).start()
 		for k := range 100 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 		}
 		time.Sleep(time.Second)
-		before := c.agree()
+		before := c.awaitSameState()
 		m := c.members[0]
-		newest := m.list()[0]
+		newest := m.snapshotIndexes()[0]
 		m.stop()
-		damage(t, m.dir, newest)
+		damageSnapshot(t, m.dir, newest)
 		m.start()
 		c.leader()
-		require.Equal(t, before, c.agree())
+		require.Equal(t, before, c.awaitSameState())
 		time.Sleep(time.Second)
-		require.Greater(t, m.list()[0], newest, "a sound one takes its place")
+		require.Greater(t, m.snapshotIndexes()[0], newest, "a sound one takes its place")
 	})
 }
 
-func TestDamagedSnapshotDoesNotTakeThePlaceOfTheSoundOneBehindIt(t *testing.T) {
+func TestCompactionKeepsTheIntactSnapshotInsteadOfADamagedOne(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, snapshots(10_000, 1)).start()
+		c := newCluster(t, 1, withSnapshotLimits(10_000, 1)).start()
 		for k := range 100 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 		}
 		time.Sleep(time.Second)
-		before := c.agree()
+		before := c.awaitSameState()
 		m := c.members[0]
-		for range 3 { // each time the newest is damaged, the older one serves, and a new one is taken
-			newest := m.list()[0]
+		for range 3 { // each round damages the newest snapshot, and the restart falls back and takes a new one
+			newest := m.snapshotIndexes()[0]
 			m.stop()
-			damage(t, m.dir, newest)
+			damageSnapshot(t, m.dir, newest)
 			m.start()
 			c.leader()
-			require.Equal(t, before, c.agree())
+			require.Equal(t, before, c.awaitSameState())
 			time.Sleep(time.Second)
-			list := m.list()
+			list := m.snapshotIndexes()
 			require.Len(t, list, 2)
 			require.Greater(t, list[0], newest)
 			require.NotContains(t, list, newest)
@@ -159,8 +159,8 @@ func TestDamagedSnapshotDoesNotTakeThePlaceOfTheSoundOneBehindIt(t *testing.T) {
 	})
 }
 
-// damage flips a bit in the middle of a snapshot's file.
-func damage(t *testing.T, dir string, index raft.Index) {
+// damageSnapshot flips a bit in the middle of a snapshot's file.
+func damageSnapshot(t *testing.T, dir string, index raft.Index) {
 	t.Helper()
 	found := 0
 	require.NoError(t, filepath.WalkDir(dir, func(path string, d os.DirEntry, err error) error {
@@ -178,18 +178,18 @@ func damage(t *testing.T, dir string, index raft.Index) {
 	require.Equal(t, 1, found)
 }
 
-func TestLoneServerWithoutASoundSnapshotStops(t *testing.T) {
+func TestSingleServerWithoutAnIntactSnapshotStops(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, snapshots(10_000, 1)).start()
+		c := newCluster(t, 1, withSnapshotLimits(10_000, 1)).start()
 		for k := range 100 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 		}
 		time.Sleep(time.Second)
 		m := c.members[0]
-		list := m.list()
+		list := m.snapshotIndexes()
 		m.stop()
 		for _, index := range list {
-			damage(t, m.dir, index)
+			damageSnapshot(t, m.dir, index)
 		}
 		m.start()
 		<-m.server.Done()
@@ -199,61 +199,61 @@ func TestLoneServerWithoutASoundSnapshotStops(t *testing.T) {
 	})
 }
 
-func TestServerWithoutASoundSnapshotGetsTheLeadersAndLeadsNotBefore(t *testing.T) {
+func TestFollowerWithoutAnIntactSnapshotFetchesTheLeaders(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, snapshots(10_000, 1)).start()
+		c := newCluster(t, 3, withSnapshotLimits(10_000, 1)).start()
 		for k := range 100 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 		}
-		before := c.agree()
+		before := c.awaitSameState()
 		time.Sleep(time.Second)
 		m := c.others(c.leader())[0]
-		list := m.list()
+		list := m.snapshotIndexes()
 		require.NotEmpty(t, list)
 		m.stop()
 		for _, index := range list {
-			damage(t, m.dir, index)
+			damageSnapshot(t, m.dir, index)
 		}
 		m.start()
-		require.Equal(t, before, c.agree())
+		require.Equal(t, before, c.awaitSameState())
 		require.NoError(t, m.status().NoSnapshot)
 	})
 }
 
-// A leader reads its own snapshot when it restores it and when another one takes its place, and not between: whoever is to get it
-// finds out that it decays.
-func TestLeaderWhoseNewestSnapshotIsDamagedTakesAnotherOneForWhoNeedsIt(t *testing.T) {
+// A leader reads its own snapshot only to restore it or to compact. So a follower that fetches the snapshot may be the
+// first to find damage.
+func TestLeaderReplacesADamagedSnapshotThatAFollowerNeeds(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 3, snapshots(10_000, 1)).start()
+		c := newCluster(t, 3, withSnapshotLimits(10_000, 1)).start()
 		c.propose("first")
 		away := c.others(c.leader())[0]
 		away.stop()
 		for k := range 100 {
 			c.propose(fmt.Sprintf("%d %01000d", k, 0))
 			if k%30 == 29 {
-				time.Sleep(time.Second) // the files are real, and time stands still while they are written
+				time.Sleep(time.Second) // virtual time stands still during file I/O, so let the snapshots finish
 			}
 		}
 		leader := c.leader()
-		c.propose("last") // behind the snapshot
-		damage(t, leader.dir, leader.status().Snapshot)
+		c.propose("last") // an entry after the snapshot
+		damageSnapshot(t, leader.dir, leader.status().Snapshot)
 		away.start()
-		c.agree()
-		require.Len(t, machineOf(away.machine).commands(), 102)
+		c.awaitSameState()
+		require.Len(t, ledgerOf(away.machine).commands(), 102)
 	})
 }
 
-func TestSnapshotThatTheMachineCannotTakeIsAnErrorAndNotTheEnd(t *testing.T) {
+func TestSnapshotErrorDoesNotStopTheReplica(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		c.propose("a")
-		l := machineOf(c.members[0].machine)
+		l := ledgerOf(c.members[0].machine)
 		l.mu.Lock()
-		l.failing = errors.New("not now")
+		l.snapshotErr = errors.New("not now")
 		l.mu.Unlock()
 		require.ErrorContains(t, c.members[0].server.TakeSnapshot(t.Context(), group), "not now")
 		l.mu.Lock()
-		l.failing = nil
+		l.snapshotErr = nil
 		l.mu.Unlock()
 		require.Equal(t, "2", c.propose("b"))
 		require.NoError(t, c.members[0].server.TakeSnapshot(t.Context(), group))

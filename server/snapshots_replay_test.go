@@ -15,66 +15,66 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// plodder is a ledger whose commands and snapshots take their time, which is virtual.
-type plodder struct {
+// timedLedger is a ledger whose commands and snapshots take a fixed amount of virtual time.
+type timedLedger struct {
 	ledger
 	apply, write time.Duration
-	taken        *captures
+	taken        *captureTimes
 }
 
-// captures are the times at which snapshots were captured.
-type captures struct {
+// captureTimes records when snapshots were captured.
+type captureTimes struct {
 	mu sync.Mutex
 	at []time.Time
 }
 
-func (c *captures) add() {
+func (c *captureTimes) add() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.at = append(c.at, time.Now())
 }
 
-func (c *captures) times() []time.Time {
+func (c *captureTimes) times() []time.Time {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return slices.Clone(c.at)
 }
 
-func (p *plodder) Apply(e statemachine.Entry) []byte {
+func (p *timedLedger) Apply(e statemachine.Entry) []byte {
 	time.Sleep(p.apply)
 	return p.ledger.Apply(e)
 }
 
-func (p *plodder) Snapshot() (statemachine.Snapshot, error) {
+func (p *timedLedger) Snapshot() (statemachine.Snapshot, error) {
 	p.taken.add()
 	image, err := p.ledger.Snapshot()
-	return plodderImage{image, p.write}, err
+	return timedImage{image, p.write}, err
 }
 
-type plodderImage struct {
+type timedImage struct {
 	statemachine.Snapshot
 	write time.Duration
 }
 
-func (i plodderImage) WriteTo(w io.Writer) (int64, error) {
+func (i timedImage) WriteTo(w io.Writer) (int64, error) {
 	time.Sleep(i.write)
 	return i.Snapshot.WriteTo(w)
 }
 
-// plodding makes machines whose commands take apply and whose snapshots take write.
-func plodding(apply, write time.Duration) (taken *captures, kind func(*cluster)) {
-	taken = new(captures)
+// withTimedLedgers selects machines that need the time apply for a command, and the time write for a snapshot.
+func withTimedLedgers(apply, write time.Duration) (taken *captureTimes, kind func(*cluster)) {
+	taken = new(captureTimes)
 	return taken, func(c *cluster) {
-		c.machine = func(*member) statemachine.StateMachine { return &plodder{apply: apply, write: write, taken: taken} }
-		c.options = func(o *server.Options) { o.Group.SnapshotKeepBytes = 0 } // the default
+		c.machine = func(*member) statemachine.StateMachine { return &timedLedger{apply: apply, write: write, taken: taken} }
+		c.options = func(o *server.Options) { o.Group.SnapshotKeepBytes = 0 } // selects the default
 	}
 }
 
-func TestRestartExecutesNoMoreAgainThanTheStateMachineNeedsASecondFor(t *testing.T) {
+func TestSnapshotsLimitTheReplayTimeAfterARestart(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		_, slow := plodding(10*time.Millisecond, 10*time.Millisecond)
+		_, slow := withTimedLedgers(10*time.Millisecond, 10*time.Millisecond)
 		c := newCluster(t, 1, slow).start()
-		for k := range 1000 { // 10 s of work, and far less than a MiB of log
+		for k := range 1000 { // 10 s of work, but far less than a MiB of log
 			c.propose(fmt.Sprint(k))
 		}
 		m := c.members[0]
@@ -83,18 +83,18 @@ func TestRestartExecutesNoMoreAgainThanTheStateMachineNeedsASecondFor(t *testing
 		began := time.Now()
 		c.leader()
 		require.Less(t, time.Since(began), 2*time.Second)
-		require.Len(t, machineOf(m.machine).commands(), 1000)
+		require.Len(t, ledgerOf(m.machine).commands(), 1000)
 		require.EqualValues(t, 1, m.status().First, "the log stays")
 	})
 }
 
-func TestSnapshotsTakeATenthOfTheTimeAtMost(t *testing.T) {
+func TestSnapshotsTakeAtMostATenthOfTheTime(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		taken, slow := plodding(10*time.Millisecond, time.Second)
+		taken, slow := withTimedLedgers(10*time.Millisecond, time.Second)
 		c := newCluster(t, 1, slow, func(c *cluster) {
 			c.options = func(o *server.Options) { o.Group.SnapshotLogBytes, o.Group.SnapshotKeepBytes = 5000, 1<<20 }
 		}).start()
-		for k := range 5000 { // both the time and the size of the log ask for one more often
+		for k := range 5000 { // both the replay time and the log size would trigger snapshots more often
 			c.propose(fmt.Sprint(k))
 		}
 		times := taken.times()
@@ -105,9 +105,9 @@ func TestSnapshotsTakeATenthOfTheTimeAtMost(t *testing.T) {
 	})
 }
 
-func TestSnapshotThatWasPutOffIsTakenWithoutMoreCommands(t *testing.T) {
+func TestPostponedSnapshotIsTakenWithoutMoreCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		taken, slow := plodding(10*time.Millisecond, time.Second)
+		taken, slow := withTimedLedgers(10*time.Millisecond, time.Second)
 		c := newCluster(t, 1, slow).start()
 		for k := range 350 {
 			c.propose(fmt.Sprint(k))
@@ -121,9 +121,9 @@ func TestSnapshotThatWasPutOffIsTakenWithoutMoreCommands(t *testing.T) {
 	})
 }
 
-func TestServerThatWasDownForAMomentGetsTheLogAndNotTheState(t *testing.T) {
+func TestBrieflyStoppedServerCatchesUpFromTheLog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		_, slow := plodding(10*time.Millisecond, time.Millisecond)
+		_, slow := withTimedLedgers(10*time.Millisecond, time.Millisecond)
 		c := newCluster(t, 3, slow).start()
 		c.propose("first")
 		away := c.others(c.leader())[0]
@@ -135,8 +135,8 @@ func TestServerThatWasDownForAMomentGetsTheLogAndNotTheState(t *testing.T) {
 		away.start()
 		events := away.server.Events(1000)
 		defer events.Close()
-		time.Sleep(20 * time.Second) // it executes what it has missed
-		c.agree()
+		time.Sleep(20 * time.Second) // the server executes the entries that it missed
+		c.awaitSameState()
 		for len(events.Events()) > 0 {
 			require.NotEqual(t, server.EventInstalled, (<-events.Events()).Kind)
 		}
@@ -144,15 +144,15 @@ func TestServerThatWasDownForAMomentGetsTheLogAndNotTheState(t *testing.T) {
 	})
 }
 
-func TestLogIsCutToWhatIsKeptAlsoWhereEarlierRunsHaveWrittenIt(t *testing.T) {
+func TestRetentionCountsEntriesOfEarlierProcessRuns(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		c := newCluster(t, 1, snapshots(20_000, 100_000)).start()
+		c := newCluster(t, 1, withSnapshotLimits(20_000, 100_000)).start()
 		m := c.members[0]
-		for run := range 6 { // each too short to write what is kept
+		for run := range 6 { // each run writes less than SnapshotKeepBytes
 			for k := range 50 {
 				c.propose(fmt.Sprintf("%d %d %01000d", run, k, 0))
 			}
-			time.Sleep(time.Second) // the files are real, and time stands still while they are written
+			time.Sleep(time.Second) // virtual time stands still during file I/O, so let the snapshots finish
 			st := m.status()
 			if run == 0 {
 				require.EqualValues(t, 1, st.First)

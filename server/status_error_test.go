@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestErrorsOfAStatusAreTextInJSON(t *testing.T) {
+func TestStatusErrorsAreStringsInJSON(t *testing.T) {
 	st := Status{Err: newStatusError(io.ErrUnexpectedEOF), Groups: []GroupStatus{{Fenced: newStatusError(errors.New("my own words")), NoSnapshot: newStatusError(nil)}}}
 	text, err := json.Marshal(st)
 	require.NoError(t, err)

@@ -20,23 +20,23 @@ import (
 
 var errDisk = errors.New("the disk is on fire")
 
-// stuckLoad is a log whose Load of one group does not come back before it is let go.
-type stuckLoad struct {
+// blockedLoadLog is a log whose Load of group 7 blocks until it is released.
+type blockedLoadLog struct {
 	persistentlog.PersistentLog
-	loading, letGo chan struct{}
+	loading, release chan struct{}
 }
 
-func (l *stuckLoad) Load(id raft.GroupID) (persistentlog.State, error) {
+func (l *blockedLoadLog) Load(id raft.GroupID) (persistentlog.State, error) {
 	if id == 7 {
 		close(l.loading)
-		<-l.letGo
+		<-l.release
 	}
 	return l.PersistentLog.Load(id)
 }
 
-func TestGroupWhoseLoadIsStuckHoldsUpNeitherStatusNorClose(t *testing.T) {
+func TestBlockedOpenGroupBlocksNeitherStatusNorClose(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		log := &stuckLoad{loading: make(chan struct{}), letGo: make(chan struct{})}
+		log := &blockedLoadLog{loading: make(chan struct{}), release: make(chan struct{})}
 		c := newCluster(t, 1, func(c *cluster) {
 			c.options = func(o *server.Options) {
 				log.PersistentLog = o.Log
@@ -47,7 +47,7 @@ func TestGroupWhoseLoadIsStuckHoldsUpNeitherStatusNorClose(t *testing.T) {
 		c.leader()
 		opened := make(chan error, 1)
 		go func() {
-			opened <- m.server.OpenGroup(server.GroupOptions{ID: 7, StateMachine: new(ledger), Founders: c.founders()})
+			opened <- m.server.OpenGroup(server.GroupOptions{ID: 7, StateMachine: new(ledger), Founders: c.initialMembers()})
 		}()
 		<-log.loading
 		begin := time.Now()
@@ -61,20 +61,20 @@ func TestGroupWhoseLoadIsStuckHoldsUpNeitherStatusNorClose(t *testing.T) {
 		case <-time.After(time.Minute):
 		}
 		require.ErrorContains(t, err, "a group that is being opened")
-		close(log.letGo)
+		close(log.release)
 		require.ErrorIs(t, <-opened, server.ErrClosed)
-		m.server = nil // it has said what was stuck; the log stays open
+		m.server = nil // Close has timed out, so the log stays open
 	})
 }
 
-func TestFailedSaveStopsTheReplicaAndTheOthersGoOn(t *testing.T) {
+func TestFailedSaveStopsOnlyThatServer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("a")
 		leader := c.leader()
 		leader.log.Fail(memlog.CallSave, 1, errDisk)
 		_, err := leader.server.Propose(t.Context(), group, []byte("b"))
-		if err != nil { // the followers' disks may have made a quorum before this one was found out
+		if err != nil { // the followers may have committed the command before the failure was noticed
 			require.ErrorIs(t, err, server.ErrUnknown)
 		}
 		<-leader.server.Done()
@@ -94,7 +94,7 @@ func TestFailedSaveStopsEveryGroupOfTheStore(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		s := c.leader().server
-		require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: c.founders()}))
+		require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: c.initialMembers()}))
 		require.Eventually(t, func() bool { return s.Barrier(t.Context(), 2) == nil }, 10*time.Second, 50*time.Millisecond)
 		c.members[0].log.Fail(memlog.CallSave, 1, errDisk)
 		_, err := s.Propose(t.Context(), 2, []byte("x"))
@@ -105,7 +105,7 @@ func TestFailedSaveStopsEveryGroupOfTheStore(t *testing.T) {
 	})
 }
 
-func TestBrokenStateMachineGivesItsReasonToEverybodyAndNoStack(t *testing.T) {
+func TestBrokenMachineReportsItsReasonWithoutAStack(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		s := c.leader().server
@@ -122,7 +122,7 @@ func TestBrokenStateMachineGivesItsReasonToEverybodyAndNoStack(t *testing.T) {
 	})
 }
 
-func TestWhatStandsBehindABrokenApplyHearsWhy(t *testing.T) {
+func TestQueuedCallsFailWithTheApplyError(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		machine := &ledger{hold: make(chan struct{}), holding: make(chan struct{}, 1)}
 		c := newCluster(t, 1, func(c *cluster) { c.machine = func(*member) statemachine.StateMachine { return machine } }).start()
@@ -149,17 +149,17 @@ func TestWhatStandsBehindABrokenApplyHearsWhy(t *testing.T) {
 	})
 }
 
-func TestPanicOfTheStateMachineStopsItsReplicaAlone(t *testing.T) {
+func TestPanicInApplyStopsOnlyItsReplica(t *testing.T) {
 	for name, machine := range map[string]func(*member) statemachine.StateMachine{
 		"plain":   func(*member) statemachine.StateMachine { return new(ledger) },
 		"batches": func(*member) statemachine.StateMachine { return new(batchLedger) },
-		"durable": func(m *member) statemachine.StateMachine { return &vault{disk: &m.disk} },
+		"durable": func(m *member) statemachine.StateMachine { return &durableLedger{disk: &m.disk} },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 1, func(c *cluster) { c.machine = machine }).start()
 				s := c.leader().server
-				require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: c.founders()}))
+				require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: c.initialMembers()}))
 				require.Eventually(t, func() bool { return s.Barrier(t.Context(), 2) == nil }, 10*time.Second, 50*time.Millisecond)
 				var wg sync.WaitGroup
 				for _, command := range []string{"a", "panic", "b"} {
@@ -191,7 +191,7 @@ func TestPanicOfTheStateMachineStopsItsReplicaAlone(t *testing.T) {
 func TestPanicOfAQueryStopsTheReplica(t *testing.T) {
 	for name, machine := range map[string]func(*member) statemachine.StateMachine{
 		"on the apply lane":      func(*member) statemachine.StateMachine { return new(ledger) },
-		"on the caller's behalf": func(*member) statemachine.StateMachine { return new(openLedger) },
+		"on the caller's behalf": func(*member) statemachine.StateMachine { return new(concurrentLedger) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -209,9 +209,9 @@ func TestPanicOfAQueryStopsTheReplica(t *testing.T) {
 func TestMachineThatIsStillDueAfterExpireIsStopped(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
-		l := machineOf(c.members[0].machine)
+		l := ledgerOf(c.members[0].machine)
 		l.mu.Lock()
-		l.stuck = true
+		l.ignoresExpire = true
 		l.mu.Unlock()
 		c.propose("due 1000000000")
 		<-c.members[0].server.Done()
@@ -220,22 +220,22 @@ func TestMachineThatIsStillDueAfterExpireIsStopped(t *testing.T) {
 }
 
 func TestIdleGroupExpiresAtTheSameEntryEverywhere(t *testing.T) {
-	everyKind(t, func(t *testing.T, kind func(*cluster)) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
 		c := newCluster(t, 3, kind).start()
 		c.propose("due 5000000000")
 		time.Sleep(4 * time.Second)
-		require.Empty(t, machineOf(c.members[0].machine).expiries())
+		require.Empty(t, ledgerOf(c.members[0].machine).expiries())
 		time.Sleep(2 * time.Second)
-		c.agree()
-		want := machineOf(c.members[0].machine).expiries()
+		c.awaitSameState()
+		want := ledgerOf(c.members[0].machine).expiries()
 		require.Len(t, want, 1)
 		for _, m := range c.members {
-			require.Equal(t, want, machineOf(m.machine).expiries())
+			require.Equal(t, want, ledgerOf(m.machine).expiries())
 		}
 	})
 }
 
-func TestCloseAnswersEverybody(t *testing.T) {
+func TestCloseCompletesAllPendingCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
@@ -253,7 +253,8 @@ func TestCloseAnswersEverybody(t *testing.T) {
 			})
 			wg.Go(func() {
 				_, err := s.Query(context.Background(), group, nil)
-				if !errors.Is(err, server.ErrClosed) && !errors.Is(err, server.ErrNoLeader) { // it looks for a successor first
+				// Close first tries to transfer leadership
+				if !errors.Is(err, server.ErrClosed) && !errors.Is(err, server.ErrNoLeader) {
 					t.Errorf("query: %v", err)
 				}
 			})
@@ -268,7 +269,7 @@ func TestCloseNamesAStateMachineThatDoesNotReturn(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		m := c.members[0]
-		l := machineOf(m.machine)
+		l := ledgerOf(m.machine)
 		l.hold, l.holding = make(chan struct{}), make(chan struct{}, 1)
 		s := c.leader().server
 		answer := make(chan error, 1)
@@ -291,7 +292,7 @@ func TestCloseNamesAStateMachineThatDoesNotReturn(t *testing.T) {
 	})
 }
 
-func TestClosedServerRefuses(t *testing.T) {
+func TestClosedServerRefusesCalls(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		s := c.leader().server

@@ -12,10 +12,10 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// gatedLog is a log whose saves wait while its gate is shut.
+// gatedLog is a log whose saves block while its gate is shut.
 type gatedLog struct {
 	persistentlog.PersistentLog
-	gate chan struct{} // holds a token while it is open
+	gate chan struct{} // holds a token while the gate is open
 }
 
 func newGatedLog() *gatedLog {
@@ -33,16 +33,17 @@ func (l *gatedLog) Save(updates []persistentlog.Update) error {
 	return l.PersistentLog.Save(updates)
 }
 
-// countingClock counts how often it is asked, which every turn does once, and stops a replica that asks for ever.
+// countingClock counts the calls to Now, of which every turn makes one. It panics to stop a replica that never becomes
+// idle.
 type countingClock struct {
 	start time.Time
-	asked atomic.Int64
+	calls atomic.Int64
 }
 
-const askedTooOften = 100_000
+const clockCallsMax = 100_000
 
 func (c *countingClock) Now() time.Duration {
-	if c.asked.Add(1) > askedTooOften {
+	if c.calls.Add(1) > clockCallsMax {
 		panic("the replicas turn and turn and do nothing")
 	}
 	return time.Hour + time.Since(c.start)
@@ -53,8 +54,8 @@ func (c *countingClock) NewTimer(d time.Duration) (<-chan time.Time, func() bool
 	return t.C, t.Stop
 }
 
-// tailsCluster is one server with two groups whose tails have room for a command and a half between them.
-func tailsCluster(t *testing.T) (m *member, log *gatedLog, clock *countingClock) {
+// newSmallTailCluster starts one server with two groups. Their shared tail budget holds one and a half commands.
+func newSmallTailCluster(t *testing.T) (m *member, log *gatedLog, clock *countingClock) {
 	log, clock = newGatedLog(), &countingClock{start: time.Now()}
 	c := newCluster(t, 1, func(c *cluster) {
 		c.options = func(o *server.Options) {
@@ -63,7 +64,7 @@ func tailsCluster(t *testing.T) (m *member, log *gatedLog, clock *countingClock)
 		}
 	}).start()
 	m = c.members[0]
-	require.NoError(t, m.server.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: c.founders()}))
+	require.NoError(t, m.server.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: c.initialMembers()}))
 	for id := range raft.GroupID(2) {
 		for m.server.Barrier(t.Context(), id+1) != nil {
 			time.Sleep(10 * time.Millisecond)
@@ -72,9 +73,9 @@ func tailsCluster(t *testing.T) (m *member, log *gatedLog, clock *countingClock)
 	return m, log, clock
 }
 
-func TestGroupsWithUnsavedBlocksDoNotAskEachOtherForRoomWithoutEnd(t *testing.T) {
+func TestGroupsWithUnsavedTailsDoNotWakeEachOtherForever(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		m, log, clock := tailsCluster(t)
+		m, log, clock := newSmallTailCluster(t)
 		log.shut()
 		answers := make(chan error, 2)
 		for id := range raft.GroupID(2) {
@@ -82,21 +83,21 @@ func TestGroupsWithUnsavedBlocksDoNotAskEachOtherForRoomWithoutEnd(t *testing.T)
 		}
 		time.Sleep(10 * time.Millisecond)
 		require.Greater(t, m.server.Status().TailBytes, int64(40_000), "what is not saved stays, whatever it costs")
-		require.Less(t, clock.asked.Load(), int64(1000))
+		require.Less(t, clock.calls.Load(), int64(1000))
 		log.open()
 		require.NoError(t, <-answers)
 		require.NoError(t, <-answers)
 	})
 }
 
-func TestGroupGivesUpRoomThatAnotherOneNeeds(t *testing.T) {
+func TestGroupEvictsItsTailForAnotherGroup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		m, _, _ := tailsCluster(t)
+		m, _, _ := newSmallTailCluster(t)
 		_, err := m.server.Propose(t.Context(), 1, make([]byte, 28_000))
 		require.NoError(t, err)
 		st, _ := m.server.GroupStatus(1)
 		require.Greater(t, st.TailBytes, int64(28_000), "nobody needed the room")
-		// Each of group 2's blocks is below its own share, so that it is group 1 that has to give way.
+		// Group 2 stays below its share of the budget, so group 1 must evict its block.
 		for range 3 {
 			_, err = m.server.Propose(t.Context(), 2, make([]byte, 4000))
 			require.NoError(t, err)

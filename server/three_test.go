@@ -15,14 +15,14 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-func TestThreeServersExecuteTheSame(t *testing.T) {
+func TestThreeServersExecuteTheSameCommands(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		for k := range 20 {
 			require.Equal(t, fmt.Sprint(k+1), c.propose(fmt.Sprint("command ", k)))
 		}
-		c.agree()
-		require.Len(t, machineOf(c.members[2].machine).commands(), 20)
+		c.awaitSameState()
+		require.Len(t, ledgerOf(c.members[2].machine).commands(), 20)
 	})
 }
 
@@ -38,11 +38,11 @@ func TestFollowerRefusesAndNamesTheLeader(t *testing.T) {
 			require.Equal(t, leader.id, hint.Leader)
 			require.Equal(t, memnet.Address(leader.id), hint.Address)
 		}
-		require.Empty(t, machineOf(leader.machine).commands())
+		require.Empty(t, ledgerOf(leader.machine).commands())
 	})
 }
 
-func TestWhatWasAnsweredSurvivesTheLeadersCrash(t *testing.T) {
+func TestAcknowledgedCommandsSurviveALeaderCrash(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		var want []string
@@ -55,12 +55,12 @@ func TestWhatWasAnsweredSurvivesTheLeadersCrash(t *testing.T) {
 			require.NotSame(t, leader, c.leader())
 			leader.start()
 		}
-		c.agree()
-		require.Equal(t, want, machineOf(c.leader().machine).commands())
+		c.awaitSameState()
+		require.Equal(t, want, ledgerOf(c.leader().machine).commands())
 	})
 }
 
-func TestLeaderCutOffAnswersUnknownAndServesNoRead(t *testing.T) {
+func TestIsolatedLeaderReturnsUnknownAndServesNoRead(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("a")
@@ -87,12 +87,12 @@ func TestLeaderCutOffAnswersUnknownAndServesNoRead(t *testing.T) {
 		require.NotSame(t, old, c.leader())
 		c.propose("b")
 		c.net.Heal()
-		c.agree()
-		require.Equal(t, []string{"a", "b"}, machineOf(old.machine).commands())
+		c.awaitSameState()
+		require.Equal(t, []string{"a", "b"}, ledgerOf(old.machine).commands())
 	})
 }
 
-func TestMinorityTakesNothing(t *testing.T) {
+func TestMinorityCommitsNothing(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
@@ -109,14 +109,15 @@ func TestMinorityTakesNothing(t *testing.T) {
 			m.start()
 		}
 		c.propose("together")
-		c.agree()
+		c.awaitSameState()
 	})
 }
 
-func TestFollowerThatWasAwayCatchesUpFromTheLog(t *testing.T) {
+func TestRestartedFollowerCatchesUpFromTheLog(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3, func(c *cluster) {
-			c.options = func(o *server.Options) { o.TailBytesMax = 10_000 } // so that most of it is read from the log
+			// most entries must then be read from the log
+			c.options = func(o *server.Options) { o.TailBytesMax = 10_000 }
 		}).start()
 		away := c.others(c.leader())[0]
 		away.stop()
@@ -125,12 +126,12 @@ func TestFollowerThatWasAwayCatchesUpFromTheLog(t *testing.T) {
 		}
 		require.Less(t, c.leader().server.Status().TailBytes, int64(20_000))
 		away.start()
-		c.agree()
-		require.Len(t, machineOf(away.machine).commands(), 50)
+		c.awaitSameState()
+		require.Len(t, ledgerOf(away.machine).commands(), 50)
 	})
 }
 
-func TestProposalsSurviveABadNetworkOnce(t *testing.T) {
+func TestProposalsAreExecutedOnceOnALossyNetwork(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.leader()
@@ -146,9 +147,9 @@ func TestProposalsSurviveABadNetworkOnce(t *testing.T) {
 			}
 		}
 		require.NoError(t, c.net.SetFaults(memnet.Faults{}))
-		c.agree()
+		c.awaitSameState()
 		seen := make(map[string]int)
-		for _, command := range machineOf(c.leader().machine).commands() {
+		for _, command := range ledgerOf(c.leader().machine).commands() {
 			seen[command]++
 		}
 		for command := range answered {
@@ -158,13 +159,13 @@ func TestProposalsSurviveABadNetworkOnce(t *testing.T) {
 	})
 }
 
-func TestWholeClusterComesBackAfterAPowerCut(t *testing.T) {
+func TestWholeClusterRecoversFromAPowerFailure(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		for k := range 10 {
 			c.propose(fmt.Sprint(k))
 		}
-		before := c.agree()
+		before := c.awaitSameState()
 		for k, m := range c.members {
 			m.crash(uint64(k))
 		}
@@ -172,11 +173,11 @@ func TestWholeClusterComesBackAfterAPowerCut(t *testing.T) {
 			m.start()
 		}
 		c.leader()
-		require.Equal(t, before, c.agree())
+		require.Equal(t, before, c.awaitSameState())
 	})
 }
 
-func TestUnbornGroupNamesWhoIsMissing(t *testing.T) {
+func TestGroupBeforeBootstrapNamesTheMissingMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3)
 		c.members[0].start()

@@ -12,32 +12,24 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// Half of the shortest election timeout: what nobody who has to wait for one can keep.
-const withoutAnElection = 150 * time.Millisecond
+// lessThanAnElection is half of the minimum election timeout. An operation that is faster cannot have waited for an
+// election timeout.
+const lessThanAnElection = 150 * time.Millisecond
 
-// cutOff separates a server from all others, who hear of it by their silence alone.
-func (c *cluster) cutOff(m *member) {
-	var rest []raft.ServerID
-	for _, o := range c.others(m) {
-		rest = append(rest, o.id)
-	}
-	c.net.Partition([]raft.ServerID{m.id}, rest)
-}
-
-// transferEnd returns how the one transfer ended of which a server that has closed told.
-func transferEnd(t *testing.T, events *server.Subscription) (err error) {
-	told := 0
+// transferOutcome returns the error of the only EventTransferEnded that a closed server has emitted.
+func transferOutcome(t *testing.T, events *server.Subscription) (err error) {
+	reported := 0
 	for e := range events.Events() {
 		if e.Kind == server.EventTransferEnded {
-			told++
+			reported++
 			err = e.Err
 		}
 	}
-	require.Equal(t, 1, told)
+	require.Equal(t, 1, reported)
 	return err
 }
 
-func TestCloseHandsLeadershipOverFirst(t *testing.T) {
+func TestCloseTransfersLeadershipFirst(t *testing.T) {
 	for _, members := range []int{2, 3, 5} {
 		t.Run(fmt.Sprint(members), func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -48,7 +40,7 @@ func TestCloseHandsLeadershipOverFirst(t *testing.T) {
 				others := c.others(old)
 				begun := time.Now()
 				old.stop()
-				require.Less(t, time.Since(begun), withoutAnElection)
+				require.Less(t, time.Since(begun), lessThanAnElection)
 				leads := 0
 				for _, m := range others {
 					st := m.status()
@@ -56,19 +48,20 @@ func TestCloseHandsLeadershipOverFirst(t *testing.T) {
 						leads++
 						require.Equal(t, term+1, st.Term)
 					}
-					require.LessOrEqual(t, st.Term, term+1) // who was not needed for the election may not have heard of it yet
+					// a server whose vote was not needed may not know the new term yet
+					require.LessOrEqual(t, st.Term, term+1)
 				}
 				require.Equal(t, 1, leads, "when Close has returned another server leads")
-				if members > 2 { // two of two are needed, and one of them is gone
+				if members > 2 { // a two-server group has no majority after one has closed
 					require.Equal(t, "2", c.propose("after"))
-					require.Less(t, time.Since(begun), withoutAnElection)
+					require.Less(t, time.Since(begun), lessThanAnElection)
 				}
 			})
 		})
 	}
 }
 
-func TestCloseByALeaderWhoseFollowersAreGoneWaitsForNobody(t *testing.T) {
+func TestCloseDoesNotWaitIfAllFollowersHaveCrashed(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
@@ -76,15 +69,15 @@ func TestCloseByALeaderWhoseFollowersAreGoneWaitsForNobody(t *testing.T) {
 		for _, m := range c.others(leader) {
 			m.crash(1)
 		}
-		time.Sleep(100 * time.Millisecond) // the network tells that they are gone, before their silence does
+		time.Sleep(100 * time.Millisecond) // the transport reports the crashes before any timeout expires
 		begun := time.Now()
 		leader.stop()
 		require.Zero(t, time.Since(begun))
 	})
 }
 
-// They may end in the moment in which it begins to look for a successor.
-func TestCloseEndsItsHandoverWhenTheFollowersAreGone(t *testing.T) {
+// The followers may stop at the same moment at which the leader starts to look for a successor.
+func TestCloseAbortsTheTransferWhenTheFollowersStop(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
@@ -95,41 +88,41 @@ func TestCloseEndsItsHandoverWhenTheFollowersAreGone(t *testing.T) {
 		events := leader.server.Events(10_000)
 		begun := time.Now()
 		leader.stop()
-		require.Less(t, time.Since(begun), withoutAnElection, "the network tells that they are gone")
-		require.ErrorIs(t, transferEnd(t, events), server.ErrTransferFailed)
+		require.Less(t, time.Since(begun), lessThanAnElection, "the network tells that they are gone")
+		require.ErrorIs(t, transferOutcome(t, events), server.ErrTransferFailed)
 	})
 }
 
-// A leader that no quorum answers is deposed by nobody, and has nobody to wait for.
-func TestCloseEndsItsHandoverWhenLeadershipIsLost(t *testing.T) {
+// An isolated leader steps down by itself, and then has no successor to wait for.
+func TestCloseAbortsTheTransferWhenLeadershipIsLost(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
 		leader := c.leader()
-		c.cutOff(leader)
+		c.isolate(leader)
 		events := leader.server.Events(10_000)
 		begun := time.Now()
 		leader.stop()
 		require.LessOrEqual(t, time.Since(begun), 600*time.Millisecond, "an election timeout of silence and no longer")
-		require.ErrorIs(t, transferEnd(t, events), server.ErrUnknown)
+		require.ErrorIs(t, transferOutcome(t, events), server.ErrUnknown)
 		c.net.Heal()
 		c.propose("after")
 	})
 }
 
-func TestTransferOfALeaderThatIsCutOffIsUnknown(t *testing.T) {
+func TestTransferByAnIsolatedLeaderIsUnknown(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
 		leader := c.leader()
-		c.cutOff(leader)
+		c.isolate(leader)
 		require.ErrorIs(t, leader.server.TransferLeadership(t.Context(), group, c.others(leader)[0].id), server.ErrUnknown)
 		require.NotEqual(t, raft.RoleLeader, leader.status().Role)
 	})
 }
 
-// The whole cluster is stopped, one server after the other: the last successor cannot win, and nobody will ever lead.
-func TestCloseWaitsNoLongerThanTwoElectionTimeoutsWhereNobodyCanWin(t *testing.T) {
+// The whole cluster is stopped, one server after another. The last successor cannot win its election.
+func TestCloseWaitsAtMostTwoElectionTimeoutsIfNoServerCanWin(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 5).start()
 		c.propose("before")
@@ -143,12 +136,12 @@ func TestCloseWaitsNoLongerThanTwoElectionTimeoutsWhereNobodyCanWin(t *testing.T
 	})
 }
 
-func TestCloseWaitsNoLongerThanTwoElectionTimeoutsForASuccessor(t *testing.T) {
+func TestCloseWaitsAtMostTwoElectionTimeoutsForASuccessor(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
 		leader := c.leader()
-		c.cutOff(leader)
+		c.isolate(leader)
 		answers := make(chan error, 1)
 		leader.server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("no quorum")},
 			completion(func(_ []byte, err error) { answers <- err }))
@@ -161,8 +154,8 @@ func TestCloseWaitsNoLongerThanTwoElectionTimeoutsForASuccessor(t *testing.T) {
 	})
 }
 
-// A process that has no time left, and a crash in a test, leave it to the others to find out.
-func TestCloseNowHandsNothingOver(t *testing.T) {
+// CloseNow leaves it to the other servers to notice that the leader is gone, as after a crash.
+func TestCloseNowDoesNotTransferLeadership(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
@@ -177,8 +170,8 @@ func TestCloseNowHandsNothingOver(t *testing.T) {
 	})
 }
 
-// While Close looks for a successor, what is proposed is refused and never half done.
-func TestProposalsDuringTheHandoverAreAnswered(t *testing.T) {
+// While Close transfers leadership, each proposal is either executed or refused.
+func TestProposalsDuringCloseAreCompleted(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
@@ -197,8 +190,8 @@ func TestProposalsDuringTheHandoverAreAnswered(t *testing.T) {
 				executed++
 			case errors.Is(err, server.ErrClosed):
 				<-closed
-				c.agree()
-				commands := machineOf(c.leader().machine).commands()
+				c.awaitSameState()
+				commands := ledgerOf(c.leader().machine).commands()
 				require.GreaterOrEqual(t, len(commands), 1+executed)
 				require.Less(t, len(commands), 1+executed+refused+1)
 				return

@@ -43,14 +43,14 @@ func TestProposalsDuringATransferAreHeldAndNotLost(t *testing.T) {
 		wg.Wait()
 		require.Same(t, to, c.leader())
 		require.NoError(t, to.server.TransferLeadership(t.Context(), group, to.id), "it leads already")
-		c.agree()
-		require.Len(t, machineOf(to.machine).commands(), 1+done, "%d were refused", refused)
+		c.awaitSameState()
+		require.Len(t, ledgerOf(to.machine).commands(), 1+done, "%d were refused", refused)
 		require.Positive(t, done)
 		require.Positive(t, refused)
 	})
 }
 
-func TestTransferToWhoCannotLeadIsRefused(t *testing.T) {
+func TestTransferToAnInvalidTargetIsRefused(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
@@ -64,13 +64,13 @@ func TestTransferToWhoCannotLeadIsRefused(t *testing.T) {
 	})
 }
 
-func TestTransferInVainEndsAndWhatWasHeldIsProposed(t *testing.T) {
+func TestParkedProposalsAreExecutedAfterAFailedTransfer(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		leader := c.leader()
 		c.propose("first")
 		to := c.others(leader)[0]
-		// It answers, but nothing that would catch it up arrives.
+		// The target is cut off, so it cannot catch up.
 		c.net.Partition([]raft.ServerID{to.id}, []raft.ServerID{leader.id, c.others(leader)[1].id})
 		var wg sync.WaitGroup
 		wg.Go(func() {
@@ -89,7 +89,7 @@ func TestTransferInVainEndsAndWhatWasHeldIsProposed(t *testing.T) {
 	})
 }
 
-func TestLeaderStepsDownAlsoWhereNobodyTakesOver(t *testing.T) {
+func TestLeaderStepsDownEvenWithoutASuccessor(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		old := c.leader()
@@ -100,7 +100,7 @@ func TestLeaderStepsDownAlsoWhereNobodyTakesOver(t *testing.T) {
 			m.crash(uint64(k))
 		}
 		time.Sleep(200 * time.Millisecond)
-		// It may have noticed by itself that it leads nobody.
+		// The leader may already have stepped down because it lost its quorum.
 		if err := next.server.StepDown(t.Context(), group); err != nil {
 			require.ErrorIs(t, err, server.ErrNoLeader)
 		}

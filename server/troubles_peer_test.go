@@ -14,19 +14,19 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-// troubledNetwork is a transport that finds something wrong with some servers.
-type troubledNetwork struct {
+// problemTransport is a transport that reports a problem with some peers.
+type problemTransport struct {
 	transport.Transport
 	handler transport.Handler
 	peers   []raft.ServerID
 }
 
-func (n *troubledNetwork) Start(h transport.Handler) error {
+func (n *problemTransport) Start(h transport.Handler) error {
 	n.handler = h
 	return n.Transport.Start(h)
 }
 
-func (n *troubledNetwork) Status() transport.Status {
+func (n *problemTransport) Status() transport.Status {
 	s := n.Transport.Status()
 	s.Peers = nil
 	for _, id := range n.peers {
@@ -35,9 +35,9 @@ func (n *troubledNetwork) Status() transport.Status {
 	return s
 }
 
-func TestTroubleWithTheNetworkIsNamedWhereItConcernsTheGroup(t *testing.T) {
+func TestNetworkProblemsAreReportedOnlyForMembers(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		net := &troubledNetwork{peers: []raft.ServerID{2, 9}} // 9 is no member
+		net := &problemTransport{peers: []raft.ServerID{2, 9}} // server 9 is not a member
 		events := server.NewSubscription(1000)
 		c := newCluster(t, 3, func(c *cluster) {
 			c.options = func(o *server.Options) {
@@ -54,25 +54,25 @@ func TestTroubleWithTheNetworkIsNamedWhereItConcernsTheGroup(t *testing.T) {
 			h.PeerTrouble(id, raft.StoreID{}, errors.New("large packets are lost"))
 			h.PeerTrouble(id, raft.StoreID{}, nil)
 		}
-		var told []raft.ServerID
+		var reported []raft.ServerID
 		for len(events.Events()) > 0 {
-			if e := <-events.Events(); e.Kind == server.EventTrouble && e.Err.Error() == "large packets are lost" {
-				told = append(told, e.Server)
+			if e := <-events.Events(); e.Kind == server.EventProblem && e.Err.Error() == "large packets are lost" {
+				reported = append(reported, e.Server)
 			}
 		}
-		require.Equal(t, []raft.ServerID{2}, told)
+		require.Equal(t, []raft.ServerID{2}, reported)
 		net.peers = nil
 		require.Empty(t, s.Status().Troubles)
 	})
 }
 
-func TestStatusSaysThatTheLogIsNotWritten(t *testing.T) {
+func TestStatusReportsAFailingLogger(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		var full atomic.Bool
 		full.Store(true)
 		c := newCluster(t, 1, func(c *cluster) {
 			c.options = func(o *server.Options) {
-				o.Logger = slog.New(fullLog{slog.DiscardHandler, full.Load})
+				o.Logger = slog.New(fullDiskHandler{slog.DiscardHandler, full.Load})
 			}
 		}).start()
 		c.leader()

@@ -60,15 +60,15 @@ func TestStateMachineThatWaitsForItselfIsReported(t *testing.T) {
 				c := newCluster(t, 1, func(c *cluster) {
 					c.machine = func(*member) statemachine.StateMachine { return machine }
 				}).start()
-				s, operator := c.leader().server, c.operator()
+				s, operator := c.leader().server, c.newClient()
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				machine.call = func() { test.call(ctx, s, operator) }
 				otherGroup := &reentrant{call: func() { <-ctx.Done() }}
-				require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: otherGroup, Founders: c.founders()}))
+				require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: otherGroup, Founders: c.initialMembers()}))
 				require.Eventually(t, func() bool { return s.Barrier(ctx, 2) == nil }, 10*time.Second, 50*time.Millisecond)
-				s.SubmitQuery(2, []byte("call"), make(answered, 1))
-				done := make(answered, 1)
+				s.SubmitQuery(2, []byte("call"), make(resultChannel, 1))
+				done := make(resultChannel, 1)
 				if test.inQuery {
 					s.SubmitQuery(group, []byte("call"), done)
 				} else {
@@ -99,7 +99,7 @@ func TestCloseFromInsideApplyNamesTheCall(t *testing.T) {
 		}).start()
 		s := c.leader().server
 		machine.call = func() { closed <- s.Close() }
-		s.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("call")}, make(answered, 1))
+		s.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("call")}, make(resultChannel, 1))
 		err := <-closed
 		require.ErrorIs(t, err, server.ErrStuck)
 		require.ErrorContains(t, err, "is blocked in server.Server.Close")

@@ -12,11 +12,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A state machine that was slow has several jobs before it when the leader's snapshot takes the place of the log. The
-// first of them finds its entries gone, and those behind it held theirs in memory.
-func TestEntriesBehindThoseThatASnapshotCoversWaitForItsRestore(t *testing.T) {
+// A slow state machine can have several batches queued when the leader's snapshot replaces the log. The first batch
+// finds its entries gone. The later ones hold their entries in memory, and must not execute them across the gap.
+func TestBatchAfterAGapWaitsForTheRestore(t *testing.T) {
 	for _, gap := range []bool{false, true} {
-		a := New(t.Context(), Config{Group: 1, Machine: new(sizer)})
+		a := New(t.Context(), Config{Group: 1, Machine: new(sizedResults)})
 		a.awaitsRestore = gap
 		block := raft.NewBlock(raft.BlockMeta{Group: 1, First: 7, Count: 1, Term: 3, Kind: raft.KindNoOp},
 			raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil))
@@ -28,16 +28,16 @@ func TestEntriesBehindThoseThatASnapshotCoversWaitForItsRestore(t *testing.T) {
 	}
 }
 
-// replacedLog has given way to a snapshot.
+// replacedLog is a log whose entries were all replaced by a snapshot.
 type replacedLog struct{ persistentlog.PersistentLog }
 
 func (replacedLog) Blocks(_ raft.GroupID, from, _ raft.Index, _ int) ([]raft.Block, error) {
 	return nil, fmt.Errorf("%w: index %d", persistentlog.ErrCompacted, from)
 }
 
-// While a durable machine is being opened, which may take long, the log that it was to be compared with may go: a snapshot is installed,
-// and the machine restored from it next (sim seed 15, with slow restores).
-func TestDurableMachineThatIsOpenedSlowlySurvivesTheInstallOfASnapshot(t *testing.T) {
+// Loading a durable machine can take long. Meanwhile a fetched snapshot may replace the log against which the machine
+// is checked. That is not an error, because a restore follows (sim seed 15, with slow restores).
+func TestSlowDurableLoadSurvivesASnapshotInstall(t *testing.T) {
 	j := &startup{a: New(t.Context(), Config{Group: 1, Log: replacedLog{}}), Stored: Stored{First: 1, Next: 50}}
 	require.NoError(t, j.checkMatchesLog(14, wire.Applied{Index: 14, Term: 1}))
 }

@@ -13,9 +13,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// TestSnapshotStreamKeepsItsBytes holds the stream in front of a machine's bytes against testdata/snapshot.golden. A
-// difference is a change of what is on disk and needs a new version, not a new file.
-func TestSnapshotStreamKeepsItsBytes(t *testing.T) {
+// The test compares a snapshot header with testdata/snapshot.golden. A difference means that the disk format has
+// changed, which needs a new format version rather than a new golden file.
+func TestSnapshotHeaderMatchesTheGoldenFile(t *testing.T) {
 	membership := raft.Membership{Voters: []raft.Member{{ID: 1, Store: raft.StoreID{7}, Address: "one:1"}}}
 	at := wire.Applied{
 		Index: 300, Term: 2, Time: 77, Chain: 1 << 63, MembershipIndex: 3, Membership: wire.AppendMembership(nil, membership),
@@ -53,7 +53,7 @@ func TestSnapshotStreamKeepsItsBytes(t *testing.T) {
 	require.Equal(t, "machine", stream.String())
 }
 
-func TestSnapshotStreamThatEndsAnywhereIsAnError(t *testing.T) {
+func TestTruncatedSnapshotHeaderIsAnError(t *testing.T) {
 	var stream bytes.Buffer
 	images := []SessionImage{{Session: wire.Session{ID: 5, Floor: 6, Results: 1}, results: []wire.Result{{Sequence: 6, Result: make([]byte, 300)}}}}
 	require.NoError(t, WriteHeader(&stream, wire.Applied{Index: 1, Term: 1}, images))

@@ -16,9 +16,9 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Servers of different versions execute one log side by side, and a new version executes what an old one has answered.
-// So the answer to an entry never changes. releasedSessions is how commit 8894f79 answers, in its simplest form: one
-// entry after the other, no batches. Do not change it, unless a log entry says from where on the new rules count.
+// releasedSessions is a reference model of the session rules of release 0.1.0. It handles one entry at a time, without
+// batches. Servers of different versions execute the same log, and a new version replays the log of an old one, so the
+// outcome of an entry must never change. Do not change this model unless a log entry marks where the new rules begin.
 type releasedSessions struct {
 	limits raft.GroupLimits
 	open   []*releasedSession // least recently used first
@@ -52,7 +52,7 @@ func (t *releasedSessions) expire(time int64) {
 	t.open = slices.DeleteFunc(t.open, func(s *releasedSession) bool { return s.UsedTime+t.limits.SessionExpiryNanos <= time })
 }
 
-// command answers a command in a session; execute has the state machine execute it.
+// command returns the outcome of a command in a session. It calls execute if the command must run.
 func (t *releasedSessions) command(c wire.Command, index raft.Index, time int64, execute func() []byte) ([]byte, error) {
 	s := t.find(c.Session)
 	if s == nil {
@@ -103,7 +103,7 @@ func (t *releasedSessions) session(e wire.SessionEntry, index raft.Index, time i
 	return nil, nil
 }
 
-// image is the table as a snapshot holds it.
+// image encodes the table as a snapshot header.
 func (t *releasedSessions) image(t0 *testing.T, at wire.Applied) []byte {
 	var images []SessionImage
 	for _, s := range t.open {
@@ -111,24 +111,24 @@ func (t *releasedSessions) image(t0 *testing.T, at wire.Applied) []byte {
 		image.Results = uint32(len(s.results))
 		images = append(images, image)
 	}
-	return encodedState(t0, at, images)
+	return encodeHeader(t0, at, images)
 }
 
-func encodedState(t *testing.T, at wire.Applied, images []SessionImage) []byte {
+func encodeHeader(t *testing.T, at wire.Applied, images []SessionImage) []byte {
 	var b bytes.Buffer
 	require.NoError(t, WriteHeader(&b, at, images))
 	return b.Bytes()
 }
 
-// sizer is a state machine that notes what it executes. A command's first byte is the size of its result, whose bytes
-// depend on all that came before.
-type sizer struct {
+// sizedResults is a state machine that records the indexes it executes. The first byte of a command is the size of its
+// result, and the content of the result depends on the number of earlier commands.
+type sizedResults struct {
 	executed []uint64
-	calls    int // of ApplyBatch or ApplyDurable, with entries
-	bound    int // no result is longer; 0: any length
+	calls    int // the number of non-empty calls to ApplyBatch or ApplyDurable
+	bound    int // the maximum size of a result; 0 means no limit
 }
 
-func (m *sizer) Apply(e statemachine.Entry) []byte {
+func (m *sizedResults) Apply(e statemachine.Entry) []byte {
 	m.executed = append(m.executed, e.Index)
 	size := int(e.Command[0])
 	if m.bound > 0 {
@@ -137,35 +137,37 @@ func (m *sizer) Apply(e statemachine.Entry) []byte {
 	return bytes.Repeat([]byte{byte(len(m.executed))}, size)
 }
 
-func (m *sizer) Query([]byte) ([]byte, error) { return nil, nil }
+func (m *sizedResults) Query([]byte) ([]byte, error) { return nil, nil }
 
-func (m *sizer) Snapshot() (statemachine.Snapshot, error) { return statemachine.Encoded(nil), nil }
+func (m *sizedResults) Snapshot() (statemachine.Snapshot, error) {
+	return statemachine.Encoded(nil), nil
+}
 
-func (m *sizer) Restore(io.Reader) error { return nil }
+func (m *sizedResults) Restore(io.Reader) error { return nil }
 
-type batchSizer struct{ sizer }
+type batchSizedResults struct{ sizedResults }
 
-func (m *batchSizer) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
+func (m *batchSizedResults) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	m.calls++
 	for i, e := range entries {
 		results[i] = m.Apply(e)
 	}
 }
 
-// boundedSizer says how long its results can be.
-type boundedSizer struct{ batchSizer }
+// boundedSizedResults declares the maximum size of its results.
+type boundedSizedResults struct{ batchSizedResults }
 
-func (m *boundedSizer) ResultBytesMax() int { return m.bound }
+func (m *boundedSizedResults) ResultBytesMax() int { return m.bound }
 
-// durableSizer keeps the server's records as a machine with storage of its own does.
-type durableSizer struct {
-	batchSizer
+// durableSizedResults stores the server's records, as a durable machine must.
+type durableSizedResults struct {
+	batchSizedResults
 	records map[string][]byte
 }
 
-func (m *durableSizer) Load() (uint64, []statemachine.Record, error) { return 0, nil, nil }
+func (m *durableSizedResults) Load() (uint64, []statemachine.Record, error) { return 0, nil, nil }
 
-func (m *durableSizer) ApplyDurable(entries []statemachine.Entry, results [][]byte, _ uint64, changes func() []statemachine.Record) error {
+func (m *durableSizedResults) ApplyDurable(entries []statemachine.Entry, results [][]byte, _ uint64, changes func() []statemachine.Record) error {
 	if len(entries) > 0 {
 		m.ApplyBatch(entries, results)
 	}
@@ -179,10 +181,12 @@ func (m *durableSizer) ApplyDurable(entries []statemachine.Entry, results [][]by
 	return nil
 }
 
-func (m *durableSizer) RestoreDurable(io.Reader, uint64, []statemachine.Record) error { return nil }
+func (m *durableSizedResults) RestoreDurable(io.Reader, uint64, []statemachine.Record) error {
+	return nil
+}
 
-// kept returns the table that the records hold.
-func (m *durableSizer) kept(t *testing.T) []SessionImage {
+// storedSessions decodes the session table from the stored records.
+func (m *durableSizedResults) storedSessions(t *testing.T) []SessionImage {
 	var records []statemachine.Record
 	for k, v := range m.records {
 		records = append(records, statemachine.Record{Key: []byte(k), Value: v})
@@ -194,44 +198,44 @@ func (m *durableSizer) kept(t *testing.T) []SessionImage {
 	return restored.capture()
 }
 
-// history makes a random log, block by block.
-type history struct {
-	r        *rand.Rand
+// logGenerator generates a random log, block by block.
+type logGenerator struct {
+	random   *rand.Rand
 	limits   raft.GroupLimits
 	next     raft.Index
 	time     int64
 	chain    uint64
-	sessions []uint64 // opened once, perhaps gone
-	clients  map[uint64]*historyClient
+	sessions []uint64 // every session that was opened, including closed ones
+	clients  map[uint64]*generatedClient
 }
 
-// historyClient numbers its commands as a client does that has up to window commands under way.
-type historyClient struct{ next, floor, window uint64 }
+// generatedClient numbers commands like a client that keeps up to window commands in flight.
+type generatedClient struct{ next, floor, window uint64 }
 
-func newHistory(seed uint64) *history {
+func newLogGenerator(seed uint64) *logGenerator {
 	r := rand.New(rand.NewPCG(seed, 0))
 	pick := func(of ...uint32) uint32 { return of[r.IntN(len(of))] }
-	return &history{r: r, next: 1, clients: map[uint64]*historyClient{}, limits: raft.GroupLimits{
+	return &logGenerator{random: r, next: 1, clients: map[uint64]*generatedClient{}, limits: raft.GroupLimits{
 		SessionsMax: pick(1, 3, 10), SessionResultsMax: pick(1, 4, 20), SessionResultBytes: pick(1, 30, 200, 2000),
 		SessionExpiryNanos: int64(pick(20, 500)), ResultBytesMax: pick(5, 30, 200),
 	}}
 }
 
-// command is mostly what an orderly client sends, sometimes an earlier command again, and sometimes anything.
-func (h *history) command() wire.Command {
-	c := wire.Command{Command: []byte{byte(h.r.IntN(1 + h.r.IntN(1+int(h.limits.ResultBytesMax)+3)))}}
-	if len(h.sessions) == 0 || h.r.IntN(10) == 0 {
+// command usually returns the next command of a correct client. Sometimes it returns a retry, or random numbers.
+func (h *logGenerator) command() wire.Command {
+	c := wire.Command{Command: []byte{byte(h.random.IntN(1 + h.random.IntN(1+int(h.limits.ResultBytesMax)+3)))}}
+	if len(h.sessions) == 0 || h.random.IntN(10) == 0 {
 		return c
 	}
-	c.Session = h.sessions[max(0, len(h.sessions)-1-h.r.IntN(4))]
+	c.Session = h.sessions[max(0, len(h.sessions)-1-h.random.IntN(4))]
 	client := h.clients[c.Session]
-	switch h.r.IntN(12) {
+	switch h.random.IntN(12) {
 	case 0:
-		c.Sequence, c.Floor = 1+uint64(h.r.IntN(int(client.next)+3)), uint64(h.r.IntN(int(client.next)+3))
+		c.Sequence, c.Floor = 1+uint64(h.random.IntN(int(client.next)+3)), uint64(h.random.IntN(int(client.next)+3))
 	case 1, 2:
-		c.Sequence, c.Floor = client.floor+uint64(h.r.IntN(int(client.next-client.floor)+1)), client.floor
+		c.Sequence, c.Floor = client.floor+uint64(h.random.IntN(int(client.next-client.floor)+1)), client.floor
 	default:
-		for client.next-client.floor >= client.window || client.next > client.floor && h.r.IntN(3) == 0 {
+		for client.next-client.floor >= client.window || client.next > client.floor && h.random.IntN(3) == 0 {
 			client.floor++
 		}
 		c.Sequence, c.Floor = client.next, client.floor
@@ -240,13 +244,13 @@ func (h *history) command() wire.Command {
 	return c
 }
 
-// block appends the next block and has the plain rules answer each entry.
-func (h *history) block(each func(kind raft.Kind, index raft.Index, body []byte)) raft.Block {
-	if h.r.IntN(3) == 0 {
-		h.time += int64(h.r.IntN(1 + h.r.IntN(30)))
+// block generates the next block, and calls each for every entry in it.
+func (h *logGenerator) block(each func(kind raft.Kind, index raft.Index, body []byte)) raft.Block {
+	if h.random.IntN(3) == 0 {
+		h.time += int64(h.random.IntN(1 + h.random.IntN(30)))
 	}
-	kind, count := raft.KindCommand, 1+h.r.IntN(1+h.r.IntN(30))
-	switch n := h.r.IntN(30); {
+	kind, count := raft.KindCommand, 1+h.random.IntN(1+h.random.IntN(30))
+	switch n := h.random.IntN(30); {
 	case n < 3 || len(h.sessions) == 0:
 		kind, count = raft.KindSession, 1
 	case n == 3:
@@ -260,11 +264,11 @@ func (h *history) block(each func(kind raft.Kind, index raft.Index, body []byte)
 			body = wire.AppendCommand(nil, h.command())
 		case raft.KindSession:
 			e := wire.SessionEntry{Op: wire.SessionOpen}
-			if len(h.sessions) > 0 && h.r.IntN(2) == 0 {
-				e = wire.SessionEntry{Op: wire.SessionOp(2 + h.r.IntN(2)), Session: h.sessions[h.r.IntN(len(h.sessions))]}
+			if len(h.sessions) > 0 && h.random.IntN(2) == 0 {
+				e = wire.SessionEntry{Op: wire.SessionOp(2 + h.random.IntN(2)), Session: h.sessions[h.random.IntN(len(h.sessions))]}
 			} else {
 				h.sessions = append(h.sessions, uint64(index))
-				h.clients[uint64(index)] = &historyClient{next: 1, floor: 1, window: 1 + uint64(h.r.IntN(int(h.limits.SessionResultsMax)))}
+				h.clients[uint64(index)] = &generatedClient{next: 1, floor: 1, window: 1 + uint64(h.random.IntN(int(h.limits.SessionResultsMax)))}
 			}
 			body = wire.AppendSessionEntry(nil, e)
 		}
@@ -278,20 +282,20 @@ func (h *history) block(each func(kind raft.Kind, index raft.Index, body []byte)
 	return b
 }
 
-// said is an answer as the client gets it: the result, and the number of the error.
-func said(result []byte, err error) string {
+// formatOutcome formats an outcome as a client sees it: the result, or the error code.
+func formatOutcome(result []byte, err error) string {
 	if err != nil {
 		return fmt.Sprintf("error %d", wire.CodeOf(err))
 	}
 	return fmt.Sprintf("%x", result)
 }
 
-type saidTo struct{ answer *string }
+type outcomeRecorder struct{ answer *string }
 
 // Complete implements Completion.
-func (s saidTo) Complete(result []byte, err error) { *s.answer += said(result, err) }
+func (s outcomeRecorder) Complete(result []byte, err error) { *s.answer += formatOutcome(result, err) }
 
-func TestEveryEntryIsAnsweredAsByTheReleasedVersionWhateverTheBatches(t *testing.T) {
+func TestOutcomesMatchTheReleasedVersionForAnyBatching(t *testing.T) {
 	for seed := range uint64(100) {
 		for _, kind := range []string{"plain", "batches", "bounded", "durable"} {
 			compareWithReleased(t, seed, kind)
@@ -300,53 +304,53 @@ func TestEveryEntryIsAnsweredAsByTheReleasedVersionWhateverTheBatches(t *testing
 }
 
 func compareWithReleased(t *testing.T, seed uint64, kind string) {
-	h := newHistory(seed)
-	released, alone := &releasedSessions{limits: h.limits}, new(sizer)
-	durable := &durableSizer{records: map[string][]byte{}}
+	h := newLogGenerator(seed)
+	released, alone := &releasedSessions{limits: h.limits}, new(sizedResults)
+	durable := &durableSizedResults{records: map[string][]byte{}}
 	var machine statemachine.StateMachine
-	var own *sizer
+	var own *sizedResults
 	switch kind {
 	case "plain":
-		own = new(sizer)
+		own = new(sizedResults)
 		machine = own
 	case "batches":
-		m := new(batchSizer)
-		machine, own = m, &m.sizer
+		m := new(batchSizedResults)
+		machine, own = m, &m.sizedResults
 	case "bounded":
-		alone.bound = 1 + h.r.IntN(12)
-		m := &boundedSizer{batchSizer{sizer{bound: alone.bound}}}
-		machine, own = m, &m.sizer
+		alone.bound = 1 + h.random.IntN(12)
+		m := &boundedSizedResults{batchSizedResults{sizedResults{bound: alone.bound}}}
+		machine, own = m, &m.sizedResults
 	case "durable":
-		machine, own = durable, &durable.sizer
+		machine, own = durable, &durable.sizedResults
 	}
 	a := New(t.Context(), Config{Group: 1, Machine: machine})
 	birth := &raft.Birth{Limits: h.limits}
 	for step := range 40 {
 		var want []string
-		got := make([]string, 0, 1000) // waiters point into it
+		got := make([]string, 0, 1000) // the waiters point into this slice, so it must not be reallocated
 		batch := &Batch{Bootstrap: birth, From: h.next}
-		for range 1 + h.r.IntN(6) {
+		for range 1 + h.random.IntN(6) {
 			b := h.block(func(kind raft.Kind, index raft.Index, body []byte) {
 				released.expire(h.time)
 				want, got = append(want, ""), append(got, "")
-				batch.Waiters = append(batch.Waiters, Waiter{Index: index, Term: 1, Done: saidTo{&got[len(got)-1]}})
+				batch.Waiters = append(batch.Waiters, Waiter{Index: index, Term: 1, Done: outcomeRecorder{&got[len(got)-1]}})
 				switch kind {
 				case raft.KindCommand:
 					c, err := wire.DecodeCommand(body)
 					require.NoError(t, err)
 					execute := func() []byte { return alone.Apply(statemachine.Entry{Index: uint64(index), Command: c.Command}) }
 					if c.Session != 0 {
-						want[len(want)-1] = said(released.command(c, index, h.time, execute))
+						want[len(want)-1] = formatOutcome(released.command(c, index, h.time, execute))
 					} else if result := execute(); len(result) > int(h.limits.ResultBytesMax) {
-						want[len(want)-1] = said(nil, wire.ErrResultTooLarge)
+						want[len(want)-1] = formatOutcome(nil, wire.ErrResultTooLarge)
 					} else {
-						want[len(want)-1] = said(result, nil)
+						want[len(want)-1] = formatOutcome(result, nil)
 					}
 				case raft.KindSession:
 					e, err := wire.DecodeSessionEntry(body)
 					require.NoError(t, err)
-					want[len(want)-1] = said(released.session(e, index, h.time))
-				default: // nobody waits for it
+					want[len(want)-1] = formatOutcome(released.session(e, index, h.time))
+				default: // clock entries have no waiter
 					batch.Waiters = batch.Waiters[:len(batch.Waiters)-1]
 				}
 			})
@@ -364,9 +368,9 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 			require.Equal(t, alone.executed, own.executed, "executed: "+where)
 		}
 		state := released.image(t, a.appliedRecord())
-		require.Equal(t, state, encodedState(t, a.appliedRecord(), a.sessions.capture()), "state: "+where)
+		require.Equal(t, state, encodeHeader(t, a.appliedRecord(), a.sessions.capture()), "state: "+where)
 		if kind == "durable" {
-			require.Equal(t, state, encodedState(t, a.appliedRecord(), durable.kept(t)), "records: "+where)
+			require.Equal(t, state, encodeHeader(t, a.appliedRecord(), durable.storedSessions(t)), "records: "+where)
 		}
 	}
 }

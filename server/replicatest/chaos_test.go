@@ -28,74 +28,74 @@ const (
 
 var errDisk = errors.New("the disk failed")
 
-// chaos is a run in which everything that may go wrong does: servers crash between any two steps, disks fail, messages
-// are lost and repeated, machines and disks are slow; and clients watch what they are told.
+// chaos is a run with all kinds of faults. Servers crash between any two steps, disks fail, messages are lost or
+// duplicated, and machines and disks are slow. An oracle checks every response that the clients receive.
 type chaos struct {
-	t      testing.TB
-	seed   uint64
-	random *rand.Rand
-	world  *replicatest.World
-	calm   bool
-	kind   int // of state machine
+	t           testing.TB
+	seed        uint64
+	random      *rand.Rand
+	world       *replicatest.World
+	faultsOff   bool
+	machineKind int // selects the kind of state machine
 
-	unappliedBytesMax int // zero: the default
+	unappliedBytesMax int // zero selects the default
 
-	servers [members]*chaosServer
-	watch   *watch
-	seen    map[string]int // what happened, so that a test can ask whether anything did
+	servers  [members]*chaosServer
+	oracle   *oracle
+	coverage map[string]int // counts events by name, so that the test can check its coverage
 }
 
 type chaosServer struct {
-	c       *chaos
-	id      raft.ServerID
-	log     *memlog.Log
-	disk    *vfs.MemFS
-	files   *persistentlog.Files
-	box     *box
-	machine *tape
-	member  *replicatest.Member // nil: it is down
-	upAt    time.Duration       // when it comes back
-	life    int
-	slow    map[replicacore.Lane]bool
+	c          *chaos
+	id         raft.ServerID
+	log        *memlog.Log
+	disk       *vfs.MemFS
+	files      *persistentlog.Files
+	storage    *machineStorage
+	machine    *historyMachine
+	member     *replicatest.Member // nil while the server is down
+	restartAt  time.Duration       // when the server restarts
+	runs       int
+	slowQueues map[replicacore.Lane]bool
 }
 
 func newChaos(t testing.TB, seed uint64) *chaos {
 	c := &chaos{
-		t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 2)), world: replicatest.New(seed), kind: int(seed % 3),
-		seen: make(map[string]int),
+		t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 2)), world: replicatest.New(seed), machineKind: int(seed % 3),
+		coverage: make(map[string]int),
 	}
-	c.watch = &watch{c: c}
+	c.oracle = &oracle{c: c}
 	for k := range members {
 		id := raft.ServerID(k + 1)
 		c.servers[k] = &chaosServer{
-			c: c, id: id, disk: vfs.NewCrashableMem(), box: new(box), slow: make(map[replicacore.Lane]bool),
+			c: c, id: id, disk: vfs.NewCrashableMem(), storage: new(machineStorage), slowQueues: make(map[replicacore.Lane]bool),
 			log: memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}),
 		}
 	}
 	w := c.world
 	w.Loss, w.Repeat = 0.2*c.random.Float64()*c.random.Float64(), 0.1*c.random.Float64()
-	w.Sent = c.sent
-	w.Done = c.done
+	w.Sent = c.onSend
+	w.Done = c.onJobDone
 	w.StepDelay = c.stepDelay
 	return c
 }
 
-func (c *chaos) chance(p float64) bool { return !c.calm && c.random.Float64() < p }
+func (c *chaos) chance(p float64) bool { return !c.faultsOff && c.random.Float64() < p }
 
-func (c *chaos) sent(m *raft.Message) {
-	c.claims(m)
+func (c *chaos) onSend(m *raft.Message) {
+	c.checkAgainstDisk(m)
 	size := 0
 	for _, b := range m.Blocks {
 		size += b.Size()
 	}
-	// What the tail feeds is weighed to within a few KiB (raft's weights).
+	// Package raft estimates the size of an append from the tail only to within a few KiB.
 	if len(m.Blocks) > 1 && size > blockBytesMax+8<<10 {
 		c.t.Errorf("an append of %d bytes in %d blocks, where a message may have %d", size, len(m.Blocks), blockBytesMax)
 	}
 }
 
-// claims holds what a message says of its sender's disk against that disk.
-func (c *chaos) claims(m *raft.Message) {
+// checkAgainstDisk verifies that the state which a message reports is on the sender's disk.
+func (c *chaos) checkAgainstDisk(m *raft.Message) {
 	switch {
 	case m.Type == raft.MessageVoteRequest, m.Type == raft.MessageVoteResponse && !m.Reject, m.Type == raft.MessageAppendResponse:
 	default:
@@ -112,25 +112,25 @@ func (c *chaos) claims(m *raft.Message) {
 }
 
 func (c *chaos) stepDelay(id raft.ServerID, j replicacore.Job) time.Duration {
-	if c.calm {
+	if c.faultsOff {
 		return 0
 	}
 	s := c.servers[id-1]
 	if s.member != nil && s.member.Replica().Err() != nil {
-		return 0 // what is queued is dropped
+		return 0 // the jobs of a stopped replica are dropped at once
 	}
 	if c.chance(0.02) {
-		s.slow[j.Lane()] = !s.slow[j.Lane()]
+		s.slowQueues[j.Lane()] = !s.slowQueues[j.Lane()]
 	}
-	if s.slow[j.Lane()] {
+	if s.slowQueues[j.Lane()] {
 		return time.Duration(c.random.Int64N(int64(150 * time.Millisecond)))
 	}
 	return 0
 }
 
-// done crashes servers at the moments at which something has happened on disk and nobody knows it yet.
-func (c *chaos) done(id raft.ServerID, j replicacore.Job) {
-	c.seen[fmt.Sprintf("%T", j)]++
+// onJobDone sometimes crashes a server after a job has changed the disk, but before the replica has seen the result.
+func (c *chaos) onJobDone(id raft.ServerID, j replicacore.Job) {
+	c.coverage[fmt.Sprintf("%T", j)]++
 	p := 0.001
 	switch j.(type) {
 	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.CaptureJob:
@@ -139,7 +139,7 @@ func (c *chaos) done(id raft.ServerID, j replicacore.Job) {
 		p = 0.1
 	}
 	if c.chance(p) {
-		c.seen[fmt.Sprintf("crash after %T", j)]++
+		c.coverage[fmt.Sprintf("crash after %T", j)]++
 		c.servers[id-1].crash()
 	}
 }
@@ -151,24 +151,24 @@ func (s *chaosServer) start() {
 	s.files, err = persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: fs})
 	require.NoError(c.t, err)
 	var machine statemachine.StateMachine
-	switch c.kind {
+	switch c.machineKind {
 	case 0:
-		s.machine = new(tape)
+		s.machine = new(historyMachine)
 		machine = s.machine
 	case 1:
-		m := new(batchTape)
-		s.machine, machine = &m.tape, m
+		m := new(batchHistoryMachine)
+		s.machine, machine = &m.historyMachine, m
 	case 2:
-		m := &boxTape{box: s.box}
-		s.machine, machine = &m.tape, m
+		m := &durableHistoryMachine{storage: s.storage}
+		s.machine, machine = &m.historyMachine, m
 	}
 	var founders []raft.Member
 	for k := range members {
 		founders = append(founders, raft.Member{ID: raft.ServerID(k + 1), Address: fmt.Sprint(k + 1)})
 	}
-	s.life++
+	s.runs++
 	s.member, err = c.world.Start(server.Options{
-		Log: s.log, Snapshots: s.files, Seed: c.seed*100 + uint64(s.id)*10 + uint64(s.life), TailBytesMax: 3000,
+		Log: s.log, Snapshots: s.files, Seed: c.seed*100 + uint64(s.id)*10 + uint64(s.runs), TailBytesMax: 3000,
 		CommandBytesMax: 10_000, BlockBytesMax: blockBytesMax, FrameBytesMax: 40_000, UnappliedBytesMax: c.unappliedBytesMax,
 		Group: server.GroupOptions{
 			ID: 1, StateMachine: machine, Founders: founders, SnapshotLogBytes: 1500, SnapshotKeepBytes: 600,
@@ -178,53 +178,53 @@ func (s *chaosServer) start() {
 			},
 		},
 	})
-	require.NoError(c.t, err, "server %d starts for the %dth time", s.id, s.life)
+	require.NoError(c.t, err, "server %d starts for the %dth time", s.id, s.runs)
 }
 
-// crash loses what a power cut would lose.
+// crash simulates a power failure.
 func (s *chaosServer) crash() {
 	if s.member == nil {
 		return
 	}
 	c := s.c
-	c.watch.gone(s)
+	c.oracle.forgetAttempts(s)
 	c.world.Stop(s.id)
 	s.member = nil
 	s.log = s.log.CrashCopy(c.random.Uint64())
 	s.disk = s.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: c.random.IntN(101), RNG: c.random})
-	s.box.crash(c.random.IntN(4) * c.random.IntN(4))
-	clear(s.slow)
-	s.upAt = c.world.Now() + time.Duration(c.random.Int64N(int64(time.Second)))
+	s.storage.crash(c.random.IntN(4) * c.random.IntN(4))
+	clear(s.slowQueues)
+	s.restartAt = c.world.Now() + time.Duration(c.random.Int64N(int64(time.Second)))
 	alone := true
 	for _, other := range c.servers {
 		alone = alone && (other == s || other.member != nil)
 	}
 	if alone && c.random.IntN(3) > 0 {
-		s.upAt += 2 * time.Second // long enough that the log goes on without it
+		s.restartAt += 2 * time.Second // long enough for the server to fall behind the log
 	}
 }
 
-// tick is one moment of trouble.
+// tick injects random faults and restarts servers.
 func (c *chaos) tick() {
 	for _, s := range c.servers {
 		switch {
 		case s.member == nil:
-			if c.calm || c.world.Now() >= s.upAt {
+			if c.faultsOff || c.world.Now() >= s.restartAt {
 				s.start()
 			}
 		case s.member.Replica().Err() != nil:
-			// It has stopped because its disk failed, and for no other reason; and has told everybody.
+			// A replica may stop only because its disk failed, and must then complete all its calls.
 			require.ErrorIs(c.t, s.member.Replica().Err(), errDisk)
-			c.seen["disk failed"]++
+			c.coverage["disk failed"]++
 			c.world.Run(2 * time.Second)
-			c.watch.told(s)
+			c.oracle.checkAllCompleted(s)
 			s.crash()
 		case c.chance(0.004):
 			s.crash()
 		case c.chance(0.003):
 			s.log.Fail(memlog.CallSave, 1+c.random.IntN(5), errDisk)
 		case c.chance(0.01):
-			s.member.TakeSnapshot(answer(func([]byte, error) {}))
+			s.member.TakeSnapshot(completionFunc(func([]byte, error) {}))
 		}
 	}
 	if c.chance(0.01) {
@@ -239,23 +239,23 @@ func (c *chaos) run(d time.Duration) {
 	for end := c.world.Now() + d; c.world.Now() < end; {
 		c.world.Run(10 * time.Millisecond)
 		c.tick()
-		c.watch.tick()
+		c.oracle.tick()
 	}
 }
 
-// heal ends all trouble and waits until nothing more happens.
+// heal ends all faults, and runs until the cluster is idle.
 func (c *chaos) heal() {
-	c.calm = true
+	c.faultsOff = true
 	c.world.Loss, c.world.Repeat, c.world.Cut = 0, 0, nil
 	for _, s := range c.servers {
 		s.log.Fail(memlog.CallSave, 0, nil)
 	}
 	c.run(8 * time.Second)
-	c.watch.closed = true
+	c.oracle.closed = true
 	c.run(8 * time.Second)
 }
 
-func playChaos(t testing.TB, seed uint64) *chaos {
+func runChaos(t testing.TB, seed uint64) *chaos {
 	c := newChaos(t, seed)
 	defer func() {
 		if t.Failed() {
@@ -264,14 +264,14 @@ func playChaos(t testing.TB, seed uint64) *chaos {
 	}()
 	c.run(12 * time.Second)
 	c.heal()
-	c.compare()
-	c.watch.verify()
+	c.compareServers()
+	c.oracle.verify()
 	return c
 }
 
-// compare holds the servers against each other once all is quiet: machines, sessions, membership, time and chain hash
-// are one stream of bytes, which has to be the same on each.
-func (c *chaos) compare() {
+// compareServers checks that all servers have the same state. A snapshot covers the machine, the sessions, the
+// membership, the time and the chain hash, so the snapshots must be identical.
+func (c *chaos) compareServers() {
 	t := c.t
 	for k, s := range c.servers {
 		require.NoError(t, s.member.Replica().Err())
@@ -281,7 +281,7 @@ func (c *chaos) compare() {
 		require.NoError(t, st.NoSnapshot)
 		require.Equal(t, c.servers[0].machine, s.machine, "server %d", k+1)
 		require.Equal(t, c.servers[0].member.Replica().Status().Applied, st.Applied)
-		s.member.TakeSnapshot(answer(func(_ []byte, err error) { require.NoError(t, err) }))
+		s.member.TakeSnapshot(completionFunc(func(_ []byte, err error) { require.NoError(t, err) }))
 	}
 	c.world.Run(time.Second)
 	streams := make(map[raft.Index]raft.SnapshotMeta)
@@ -302,7 +302,7 @@ func (c *chaos) compare() {
 	}
 }
 
-func TestNothingThatGoesWrongLosesOrRepeatsACommandOrShowsAnOldState(t *testing.T) {
+func TestRandomFaultsCauseNoLostOrRepeatedCommandAndNoStaleRead(t *testing.T) {
 	seeds := 15
 	if testing.Short() {
 		seeds = 6
@@ -312,8 +312,8 @@ func TestNothingThatGoesWrongLosesOrRepeatsACommandOrShowsAnOldState(t *testing.
 	}
 	seen := make(map[string]int)
 	for seed := range seeds {
-		c := playChaos(t, *chaosFrom+uint64(seed))
-		for what, n := range c.seen {
+		c := runChaos(t, *chaosFrom+uint64(seed))
+		for what, n := range c.coverage {
 			seen[what] += n
 		}
 		if t.Failed() {

@@ -15,16 +15,15 @@ import (
 	"github.com/oarlock/oarlock/server/replicatest"
 )
 
-// TestBoundedReadAtALeaderThatCannotCommitIsRefused: as a follower it learned an index that it has to commit as a leader, and nobody
-// is left to do it with.
+// As a follower, the server learned a read index. As leader it must commit that index, but can reach no other server.
 func TestBoundedReadAtALeaderThatCannotCommitIsRefused(t *testing.T) {
-	for seed := uint64(1); !readAtANewLeader(t, seed); seed++ {
+	for seed := uint64(1); !tryReadAtNewLeader(t, seed); seed++ {
 		require.Less(t, seed, uint64(50), "the one with the slow disk is never elected")
 	}
 }
 
-// readAtANewLeader reports whether the story came about: the server with the slow disk is the one that is elected.
-func readAtANewLeader(t *testing.T, seed uint64) bool {
+// tryReadAtNewLeader runs the scenario. It returns false if the server with the slow disk was not the one elected.
+func tryReadAtNewLeader(t *testing.T, seed uint64) bool {
 	w := replicatest.New(seed)
 	members := make([]*replicatest.Member, 4)
 	var founders []raft.Member
@@ -37,7 +36,7 @@ func readAtANewLeader(t *testing.T, seed uint64) bool {
 		defer func() { require.NoError(t, files.Close()) }()
 		members[id], err = w.Start(server.Options{
 			Log:       memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}),
-			Snapshots: files, Seed: seed + uint64(id), Group: server.GroupOptions{ID: 1, StateMachine: new(list), Founders: founders},
+			Snapshots: files, Seed: seed + uint64(id), Group: server.GroupOptions{ID: 1, StateMachine: new(listMachine), Founders: founders},
 		})
 		require.NoError(t, err)
 	}
@@ -61,8 +60,8 @@ func readAtANewLeader(t *testing.T, seed uint64) bool {
 	next, other := old%3+1, (old+1)%3+1
 	w.Run(time.Second)
 
-	// One follower's disk is slow: it has entries that the others commit, and is not told so.
-	slow, told, cut := true, false, false
+	// One follower has a slow disk. The others commit entries that it has received, but its commit index stays behind.
+	slow, reported, cut := true, false, false
 	w.StepDelay = func(id raft.ServerID, j replicacore.Job) time.Duration {
 		if _, saves := j.(*replicacore.SaveJob); saves && id == next && slow {
 			return 200 * time.Millisecond
@@ -70,21 +69,22 @@ func readAtANewLeader(t *testing.T, seed uint64) bool {
 		return 0
 	}
 	w.Sent = func(m *raft.Message) {
-		told = told || m.To == next && m.Type == raft.MessageReadIndexResponse
-		cut = cut || m.From != old && m.Type == raft.MessageAppendRequest // the moment at which another one leads
+		reported = reported || m.To == next && m.Type == raft.MessageReadIndexResponse
+		// cut the network as soon as a new leader sends entries
+		cut = cut || m.From != old && m.Type == raft.MessageAppendRequest
 	}
 	w.Cut = func(raft.ServerID, raft.ServerID) bool { return cut }
 	before := state(next).Commit
 	for k := range 5 {
-		members[old].Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: fmt.Append(nil, k)}, answer(func([]byte, error) {}))
+		members[old].Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: fmt.Append(nil, k)}, completionFunc(func([]byte, error) {}))
 	}
 	until("it is committed without the slow one", func() bool { return state(old).Applied >= before+5 })
-	members[next].Query(nil, server.Consistency{}, answer(func([]byte, error) {}))
-	until("the slow one asks how far the leader is", func() bool { return told })
+	members[next].Query(nil, server.Consistency{}, completionFunc(func([]byte, error) {}))
+	until("the slow one asks how far the leader is", func() bool { return reported })
 	w.Run(5 * time.Millisecond)
 	require.Equal(t, before, state(next).Commit)
 
-	// The leader dies, and who leads next is cut off from the last other one before it commits anything.
+	// The leader crashes. Its successor is cut off from the remaining server before it can commit anything.
 	w.Stop(old)
 	slow = false
 	until("there is another leader", func() bool { return cut })
@@ -97,7 +97,7 @@ func readAtANewLeader(t *testing.T, seed uint64) bool {
 	answers := 0
 	var last error
 	members[next].Query(nil, server.Consistency{Level: server.Bounded, MaxAge: time.Minute},
-		answer(func(_ []byte, err error) { answers, last = answers+1, err }))
+		completionFunc(func(_ []byte, err error) { answers, last = answers+1, err }))
 	w.Run(time.Minute)
 	require.Equal(t, 1, answers, "nothing heals, and the read hangs")
 	require.ErrorIs(t, last, server.ErrBehind)

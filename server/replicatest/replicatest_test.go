@@ -20,30 +20,32 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// list is a state machine that remembers every command.
-type list struct{ commands []string }
+// listMachine is a state machine that records every command.
+type listMachine struct{ commands []string }
 
-func (l *list) Apply(e statemachine.Entry) []byte {
+func (l *listMachine) Apply(e statemachine.Entry) []byte {
 	l.commands = append(l.commands, string(e.Command))
 	return fmt.Append(nil, len(l.commands))
 }
 
-func (l *list) Query([]byte) ([]byte, error) { return []byte(strings.Join(l.commands, " ")), nil }
+func (l *listMachine) Query([]byte) ([]byte, error) {
+	return []byte(strings.Join(l.commands, " ")), nil
+}
 
-type image string
+type stringImage string
 
-func (i image) WriteTo(w io.Writer) (int64, error) {
+func (i stringImage) WriteTo(w io.Writer) (int64, error) {
 	n, err := io.WriteString(w, string(i))
 	return int64(n), err
 }
 
-func (i image) Close() error { return nil }
+func (i stringImage) Close() error { return nil }
 
-func (l *list) Snapshot() (statemachine.Snapshot, error) {
-	return image(strings.Join(l.commands, "\n")), nil
+func (l *listMachine) Snapshot() (statemachine.Snapshot, error) {
+	return stringImage(strings.Join(l.commands, "\n")), nil
 }
 
-func (l *list) Restore(r io.Reader) error {
+func (l *listMachine) Restore(r io.Reader) error {
 	b, err := io.ReadAll(r)
 	l.commands = nil
 	if len(b) > 0 {
@@ -52,19 +54,19 @@ func (l *list) Restore(r io.Reader) error {
 	return err
 }
 
-type answer func([]byte, error)
+type completionFunc func([]byte, error)
 
 // Complete implements server.Completion.
-func (f answer) Complete(result []byte, err error) { f(result, err) }
+func (f completionFunc) Complete(result []byte, err error) { f(result, err) }
 
-// play runs one story: a bad network, servers that crash and come back on what their disks kept, snapshots so small that
-// they are taken and fetched all the time. Then everything heals and everything that was answered must be there.
-func play(t *testing.T, seed uint64) (trace []string, executed []string) {
+// runScenario runs a cluster with a lossy network, crashes and restarts, and such a small snapshot threshold that
+// snapshots are constantly taken and fetched. After the faults end, every acknowledged command must be present.
+func runScenario(t *testing.T, seed uint64) (trace []string, executed []string) {
 	t.Helper()
 	w := replicatest.New(seed)
 	w.Loss = 0.05
 	logs, files := make([]*memlog.Log, 3), make([]*persistentlog.Files, 3)
-	machines, members := make([]*list, 3), make([]*replicatest.Member, 3)
+	machines, members := make([]*listMachine, 3), make([]*replicatest.Member, 3)
 	var founders []raft.Member
 	for k := range 3 {
 		id := raft.ServerID(k + 1)
@@ -77,7 +79,7 @@ func play(t *testing.T, seed uint64) (trace []string, executed []string) {
 	}
 	start := func(k int) {
 		var err error
-		machines[k] = new(list)
+		machines[k] = new(listMachine)
 		members[k], err = w.Start(server.Options{
 			Log: logs[k], Snapshots: files[k], Seed: seed + uint64(k), TailBytesMax: 3000,
 			Group: server.GroupOptions{
@@ -94,7 +96,7 @@ func play(t *testing.T, seed uint64) (trace []string, executed []string) {
 	for k := range 360 {
 		w.Run(20 * time.Millisecond)
 		command := fmt.Sprintf("%d%0100d", k, 0)
-		members[k%3].Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: []byte(command)}, answer(func(_ []byte, err error) {
+		members[k%3].Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: []byte(command)}, completionFunc(func(_ []byte, err error) {
 			switch {
 			case err == nil:
 				answered[command] = true
@@ -118,7 +120,7 @@ func play(t *testing.T, seed uint64) (trace []string, executed []string) {
 	}
 	require.Greater(t, len(answered), 20)
 	for command := range answered {
-		require.Equal(t, 1, count(machines[0].commands, command), command)
+		require.Equal(t, 1, countOccurrences(machines[0].commands, command), command)
 	}
 	for command := range refused {
 		require.NotContains(t, machines[0].commands, command)
@@ -126,7 +128,7 @@ func play(t *testing.T, seed uint64) (trace []string, executed []string) {
 	return w.Trace(), machines[0].commands
 }
 
-func count(all []string, one string) (n int) {
+func countOccurrences(all []string, one string) (n int) {
 	for _, s := range all {
 		if s == one {
 			n++
@@ -135,26 +137,26 @@ func count(all []string, one string) (n int) {
 	return n
 }
 
-func TestSameSeedTwiceIsTheSameRunToTheLastMessage(t *testing.T) {
-	first, executed := play(t, 7)
-	again, executedAgain := play(t, 7)
+func TestSameSeedReproducesTheRun(t *testing.T) {
+	first, executed := runScenario(t, 7)
+	again, executedAgain := runScenario(t, 7)
 	require.Equal(t, executed, executedAgain)
 	for k := range min(len(first), len(again)) {
 		require.Equal(t, first[k], again[k], "line %d", k)
 	}
 	require.Len(t, again, len(first))
-	other, _ := play(t, 8)
+	other, _ := runScenario(t, 8)
 	require.False(t, slices.Equal(first, other), "another seed is another run")
 }
 
-func TestWhatWasAnsweredIsThereInEveryOrderOfJobs(t *testing.T) {
+func TestAcknowledgedCommandsSurviveAnyOrderOfJobs(t *testing.T) {
 	seeds := 12
 	if testing.Short() {
 		seeds = 3
 	}
 	fetched := false
 	for seed := range seeds {
-		trace, _ := play(t, uint64(100+seed))
+		trace, _ := runScenario(t, uint64(100+seed))
 		fetched = fetched || slices.ContainsFunc(trace, func(line string) bool { return bytes.Contains([]byte(line), []byte("fetchJob")) })
 	}
 	require.True(t, fetched, "no run ever fetched a snapshot")

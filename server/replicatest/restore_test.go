@@ -12,10 +12,10 @@ import (
 	"github.com/oarlock/oarlock/server/replicacore"
 )
 
-// calm is a world in which nothing goes wrong by itself.
-func calm(t *testing.T, kind, unappliedBytesMax int) *chaos {
+// newCalmChaos returns a running cluster without random faults.
+func newCalmChaos(t *testing.T, kind, unappliedBytesMax int) *chaos {
 	c := newChaos(t, 3)
-	c.calm, c.kind, c.unappliedBytesMax = true, kind, unappliedBytesMax
+	c.faultsOff, c.machineKind, c.unappliedBytesMax = true, kind, unappliedBytesMax
 	c.world.Loss, c.world.Repeat = 0, 0
 	for _, s := range c.servers {
 		s.start()
@@ -37,11 +37,11 @@ func (c *chaos) leader() *chaosServer {
 	return nil
 }
 
-// fill has n commands executed.
-func (c *chaos) fill(n int) {
+// executeCommands executes n commands.
+func (c *chaos) executeCommands(n int) {
 	for range n {
 		answered := false
-		c.leader().member.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: fmt.Appendf(nil, "%0300d", 0)}, answer(func(_ []byte, err error) {
+		c.leader().member.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: fmt.Appendf(nil, "%0300d", 0)}, completionFunc(func(_ []byte, err error) {
 			answered = err == nil
 		}))
 		c.world.Run(20 * time.Millisecond)
@@ -49,10 +49,10 @@ func (c *chaos) fill(n int) {
 	}
 }
 
-func TestReplicaWhoseRestoreIsOvertakenByNewerSnapshotsRestoresTheNewest(t *testing.T) {
+func TestDelayedRestoreSkipsToTheNewestSnapshot(t *testing.T) {
 	for kind := range 3 {
-		c := calm(t, kind, 0)
-		c.fill(5)
+		c := newCalmChaos(t, kind, 0)
+		c.executeCommands(5)
 		slow := c.servers[0]
 		if slow == c.leader() {
 			slow = c.servers[1]
@@ -74,7 +74,7 @@ func TestReplicaWhoseRestoreIsOvertakenByNewerSnapshotsRestoresTheNewest(t *test
 		}
 		for round := range 3 {
 			c.world.Cut = func(from, to raft.ServerID) bool { return from == slow.id || to == slow.id }
-			c.fill(40)
+			c.executeCommands(40)
 			c.world.Cut = nil
 			for k := 0; fetched <= round; k++ {
 				require.Less(t, k, 300, "no snapshot is fetched")
@@ -83,16 +83,16 @@ func TestReplicaWhoseRestoreIsOvertakenByNewerSnapshotsRestoresTheNewest(t *test
 		}
 		c.world.Run(30 * time.Second)
 		require.NoError(t, slow.member.Replica().Err())
-		c.fill(1)
+		c.executeCommands(1)
 		c.world.Run(time.Second)
 		require.Equal(t, c.leader().machine, slow.machine)
 	}
 }
 
-func TestThoseWhoWaitForWhatASnapshotCoversAreAnswered(t *testing.T) {
+func TestCallsCoveredByAnInstalledSnapshotAreCompleted(t *testing.T) {
 	for kind := range 3 {
-		c := calm(t, kind, blockBytesMax)
-		c.fill(5)
+		c := newCalmChaos(t, kind, blockBytesMax)
+		c.executeCommands(5)
 		old := c.leader()
 		slow := true
 		c.world.StepDelay = func(id raft.ServerID, j replicacore.Job) time.Duration {
@@ -103,8 +103,8 @@ func TestThoseWhoWaitForWhatASnapshotCoversAreAnswered(t *testing.T) {
 		}
 		const asked = 20
 		answers := 0
-		for range asked { // more than may be on the way to the machine at a time
-			old.member.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: make([]byte, 9000)}, answer(func(_ []byte, err error) {
+		for range asked { // more than the apply queue can hold
+			old.member.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: make([]byte, 9000)}, completionFunc(func(_ []byte, err error) {
 				if answers++; err != nil {
 					require.ErrorIs(t, err, server.ErrUnknown)
 				}
@@ -117,9 +117,9 @@ func TestThoseWhoWaitForWhatASnapshotCoversAreAnswered(t *testing.T) {
 		for c.leader() == old {
 			c.world.Run(100 * time.Millisecond)
 		}
-		for range 3 { // the newest of them ends where the log ends
-			c.fill(10)
-			c.leader().member.TakeSnapshot(answer(func(_ []byte, err error) { require.NoError(t, err) }))
+		for range 3 { // the newest snapshot covers the whole log
+			c.executeCommands(10)
+			c.leader().member.TakeSnapshot(completionFunc(func(_ []byte, err error) { require.NoError(t, err) }))
 			c.world.Run(time.Second)
 		}
 		slow, c.world.Cut = false, nil

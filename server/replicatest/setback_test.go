@@ -22,10 +22,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-var setBackSeeds = flag.Uint64("setback.seeds", 6, "how many random runs set a group back")
+var rollbackSeeds = flag.Uint64("rollback.seeds", 6, "the number of random rollback runs")
 
-// storm runs three replicas under load, with lost messages, slow jobs, crashes and frequent snapshots.
-type storm struct {
+// rollbackRun runs three replicas under load, with lost messages, slow jobs, crashes and frequent snapshots.
+type rollbackRun struct {
 	t       *testing.T
 	w       *replicatest.World
 	random  *rand.Rand
@@ -33,22 +33,22 @@ type storm struct {
 	servers [3]struct {
 		log    *memlog.Log
 		files  *persistentlog.Files
-		disk   box
-		tape   *tape
-		member *replicatest.Member // nil: it is down
+		disk   machineStorage
+		tape   *historyMachine
+		member *replicatest.Member // nil while the server is down
 	}
-	written map[raft.Index]string   // acknowledged commands
-	seen    map[raft.Index][]string // the states that queries have read
+	acknowledged map[raft.Index]string   // acknowledged commands
+	statesRead   map[raft.Index][]string // the states that queries have read
 }
 
-type atIndex func(raft.Index, []byte, error)
+type indexCompletionFunc func(raft.Index, []byte, error)
 
-func (f atIndex) Complete(result []byte, err error)                 { f(0, result, err) }
-func (f atIndex) CompleteAt(i raft.Index, result []byte, err error) { f(i, result, err) }
+func (f indexCompletionFunc) Complete(result []byte, err error)                 { f(0, result, err) }
+func (f indexCompletionFunc) CompleteAt(i raft.Index, result []byte, err error) { f(i, result, err) }
 
-func newStorm(t *testing.T, seed uint64) *storm {
-	s := &storm{t: t, w: replicatest.New(seed), random: rand.New(rand.NewPCG(seed, 2)), durable: seed%2 == 0}
-	s.written, s.seen = map[raft.Index]string{}, map[raft.Index][]string{}
+func newRollbackRun(t *testing.T, seed uint64) *rollbackRun {
+	s := &rollbackRun{t: t, w: replicatest.New(seed), random: rand.New(rand.NewPCG(seed, 2)), durable: seed%2 == 0}
+	s.acknowledged, s.statesRead = map[raft.Index]string{}, map[raft.Index][]string{}
 	s.w.Loss, s.w.Repeat = 0.03, 0.03
 	s.w.StepDelay = func(raft.ServerID, replicacore.Job) time.Duration {
 		if s.random.IntN(40) > 0 {
@@ -68,14 +68,14 @@ func newStorm(t *testing.T, seed uint64) *storm {
 	return s
 }
 
-func (s *storm) start(k int) {
+func (s *rollbackRun) start(k int) {
 	m := &s.servers[k]
-	batches := new(batchTape)
+	batches := new(batchHistoryMachine)
 	var machine statemachine.StateMachine = batches
-	m.tape = &batches.tape
+	m.tape = &batches.historyMachine
 	if s.durable {
-		durable := &boxTape{box: &m.disk}
-		machine, m.tape = durable, &durable.tape
+		durable := &durableHistoryMachine{storage: &m.disk}
+		machine, m.tape = durable, &durable.historyMachine
 	}
 	member, err := s.w.Start(server.Options{
 		Log: m.log, Snapshots: m.files, Seed: s.random.Uint64(), TailBytesMax: 2000,
@@ -88,14 +88,14 @@ func (s *storm) start(k int) {
 	m.member = member
 }
 
-func (s *storm) crash(k int) {
+func (s *rollbackRun) crash(k int) {
 	m := &s.servers[k]
 	s.w.Stop(raft.ServerID(k + 1))
 	m.member, m.log = nil, m.log.CrashCopy(s.random.Uint64())
 	m.disk.crash(s.random.IntN(4))
 }
 
-func (s *storm) tick() {
+func (s *rollbackRun) tick() {
 	s.w.Run(20 * time.Millisecond)
 	k := s.random.IntN(3)
 	m := s.servers[k].member
@@ -107,36 +107,36 @@ func (s *storm) tick() {
 	}
 	require.NoError(s.t, m.Replica().Err())
 	command := fmt.Append(nil, s.w.Now()-time.Hour)
-	m.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: command}, atIndex(func(i raft.Index, _ []byte, err error) {
+	m.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: command}, indexCompletionFunc(func(i raft.Index, _ []byte, err error) {
 		if err == nil {
-			s.written[i] = string(command)
+			s.acknowledged[i] = string(command)
 		}
 	}))
-	m.Query(nil, server.Consistency{}, atIndex(func(i raft.Index, _ []byte, err error) {
+	m.Query(nil, server.Consistency{}, indexCompletionFunc(func(i raft.Index, _ []byte, err error) {
 		if err != nil {
 			return
 		}
 		state := slices.Clone(s.servers[k].tape.Commands)
-		if other, ok := s.seen[i]; ok && !slices.Equal(other, state) {
+		if other, ok := s.statesRead[i]; ok && !slices.Equal(other, state) {
 			s.t.Errorf("two states after entry %d:\n%q\n%q", i, other, state)
 		}
-		s.seen[i] = state
+		s.statesRead[i] = state
 	}))
 	if s.random.IntN(80) == 0 {
 		s.crash(k)
 	}
 }
 
-// step sends a step to random servers until one has executed it, and often crashes that one. Earlier attempts may
-// arrive later.
-func (s *storm) step(step wire.SetBack) (result uint64) {
+// sendStep sends a rollback step to random servers until one executes it, and often crashes that server. Earlier
+// attempts may still arrive later.
+func (s *rollbackRun) sendStep(step wire.SetBack) (result uint64) {
 	var last error
 	by := -1
 	for n := 0; by < 0; n++ {
 		require.Less(s.t, n, 3000, "%s: %v", step.Op, last)
 		if k := s.random.IntN(3); s.servers[k].member != nil {
 			p := server.Proposal{Group: 1, Kind: raft.KindSetBack, Command: wire.AppendSetBack(nil, step)}
-			s.servers[k].member.Propose(p, atIndex(func(_ raft.Index, raw []byte, err error) {
+			s.servers[k].member.Propose(p, indexCompletionFunc(func(_ raft.Index, raw []byte, err error) {
 				if last = err; err == nil && by < 0 {
 					by, last = k, wire.DecodeClientValue(raw, &result)
 					if step.Op != wire.SetBackPart && s.random.IntN(2) == 0 {
@@ -150,16 +150,16 @@ func (s *storm) step(step wire.SetBack) (result uint64) {
 	return result
 }
 
-// snapshot returns the newest snapshot of server 1, after every server has had the time to take one.
-func (s *storm) snapshot() (description, stream []byte, index raft.Index) {
-	for until := len(s.written) + 40; len(s.written) < until; {
+// awaitSnapshot returns the newest snapshot of server 1, after every server has had the time to take one.
+func (s *rollbackRun) awaitSnapshot() (description, stream []byte, index raft.Index) {
+	for until := len(s.acknowledged) + 40; len(s.acknowledged) < until; {
 		s.tick()
 	}
 	files := s.servers[0].files
 	list, err := files.List(1)
 	require.NoError(s.t, err)
 	if len(list) == 0 {
-		return s.snapshot()
+		return s.awaitSnapshot()
 	}
 	meta := list[0]
 	file, err := files.Open(meta, 0)
@@ -173,22 +173,22 @@ func (s *storm) snapshot() (description, stream []byte, index raft.Index) {
 	return description, stream, meta.Index
 }
 
-func TestSetBackTakesEffectAtOneEntryWhateverCrashes(t *testing.T) {
-	for seed := range *setBackSeeds {
+func TestRollbackTakesEffectAtOneEntryDespiteCrashes(t *testing.T) {
+	for seed := range *rollbackSeeds {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
-			s := newStorm(t, seed)
-			description, stream, taken := s.snapshot()
-			id := s.step(wire.SetBack{Op: wire.SetBackBegin, Hash: seed, Data: description})
+			s := newRollbackRun(t, seed)
+			description, stream, taken := s.awaitSnapshot()
+			id := s.sendStep(wire.SetBack{Op: wire.SetBackBegin, Hash: seed, Data: description})
 			for at := uint64(0); at < uint64(len(stream)); {
-				at = s.step(wire.SetBack{Op: wire.SetBackPart, Upload: id, Offset: at, Data: stream[at:min(int(at)+100, len(stream))]})
+				at = s.sendStep(wire.SetBack{Op: wire.SetBackPart, Upload: id, Offset: at, Data: stream[at:min(int(at)+100, len(stream))]})
 			}
 			finish := wire.SetBack{Op: wire.SetBackFinish, Upload: id}
 			for range 4 {
-				finish.Hash = s.step(wire.SetBack{Op: wire.SetBackTry, Upload: id, Data: description})
+				finish.Hash = s.sendStep(wire.SetBack{Op: wire.SetBackTry, Upload: id, Data: description})
 			}
-			finished := raft.Index(s.step(finish))
-			s.snapshot()
-			require.EqualValues(t, finished, s.step(finish))
+			finished := raft.Index(s.sendStep(finish))
+			s.awaitSnapshot()
+			require.EqualValues(t, finished, s.sendStep(finish))
 			s.w.Loss, s.w.StepDelay, s.w.Done = 0, nil, nil
 			for k := range s.servers {
 				if s.servers[k].member == nil {
@@ -200,9 +200,9 @@ func TestSetBackTakesEffectAtOneEntryWhateverCrashes(t *testing.T) {
 				require.NoError(t, s.servers[k].member.Replica().Err())
 				require.Equal(t, s.servers[0].tape.Commands, s.servers[k].tape.Commands)
 			}
-			s.seen[1<<62] = s.servers[0].tape.Commands
-			for at, state := range s.seen {
-				for i, command := range s.written {
+			s.statesRead[1<<62] = s.servers[0].tape.Commands
+			for at, state := range s.statesRead {
+				for i, command := range s.acknowledged {
 					want := i <= at && (at < finished || i <= taken || i > finished)
 					if slices.Contains(state, command) != want {
 						t.Fatalf("entry %d set back to %d: the state after %d is wrong about command %d", finished, taken, at, i)

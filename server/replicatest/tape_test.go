@@ -11,18 +11,19 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// tape is a state machine that remembers every command, with a sum of all up to each, so that a few bytes say which
-// commands somebody has seen and in which order. Its result is how many there are. "due ..." asks for a clock entry.
-type tape struct {
+// historyMachine is a state machine that records every command with a running hash. The hash identifies which commands
+// a reader has seen, and in which order. A command's result is the number of commands so far. The command "due ..."
+// sets a timer.
+type historyMachine struct {
 	Commands []string
 	Sums     []uint64
 	Due      int64
 	Expired  []string
 }
 
-const dueAfter = int64(150e6)
+const timerDelay = int64(150e6)
 
-func (t *tape) sum() uint64 {
+func (t *historyMachine) sum() uint64 {
 	if len(t.Sums) == 0 {
 		return 0
 	}
@@ -30,7 +31,7 @@ func (t *tape) sum() uint64 {
 }
 
 // Apply implements statemachine.StateMachine.
-func (t *tape) Apply(e statemachine.Entry) []byte {
+func (t *historyMachine) Apply(e statemachine.Entry) []byte {
 	h := fnv.New64a()
 	_, _ = h.Write(binary.BigEndian.AppendUint64(nil, t.sum()))
 	_, _ = h.Write(e.Command)
@@ -38,7 +39,7 @@ func (t *tape) Apply(e statemachine.Entry) []byte {
 	t.Commands = append(t.Commands, string(e.Command))
 	t.Sums = append(t.Sums, h.Sum64())
 	if strings.HasPrefix(string(e.Command), "due ") {
-		t.Due = e.Time + dueAfter
+		t.Due = e.Time + timerDelay
 	}
 	if strings.HasPrefix(string(e.Command), "large ") {
 		return make([]byte, resultBytesMax+1)
@@ -47,15 +48,15 @@ func (t *tape) Apply(e statemachine.Entry) []byte {
 }
 
 // Query implements statemachine.StateMachine.
-func (t *tape) Query([]byte) ([]byte, error) {
+func (t *historyMachine) Query([]byte) ([]byte, error) {
 	return fmt.Appendf(nil, "%d %d", len(t.Commands), t.sum()), nil
 }
 
 // NextDue implements statemachine.Scheduled.
-func (t *tape) NextDue() (int64, bool) { return t.Due, t.Due != 0 }
+func (t *historyMachine) NextDue() (int64, bool) { return t.Due, t.Due != 0 }
 
 // Expire implements statemachine.Scheduled.
-func (t *tape) Expire(index uint64, nanos int64) {
+func (t *historyMachine) Expire(index uint64, nanos int64) {
 	if t.Due != 0 && t.Due <= nanos {
 		t.Expired = append(t.Expired, fmt.Sprint(index, " ", nanos))
 		t.Due = 0
@@ -63,88 +64,88 @@ func (t *tape) Expire(index uint64, nanos int64) {
 }
 
 // Snapshot implements statemachine.StateMachine.
-func (t *tape) Snapshot() (statemachine.Snapshot, error) {
+func (t *historyMachine) Snapshot() (statemachine.Snapshot, error) {
 	b, err := json.Marshal(t)
 	return statemachine.Encoded(b), err
 }
 
 // Restore implements statemachine.StateMachine.
-func (t *tape) Restore(r io.Reader) error {
-	*t = tape{}
+func (t *historyMachine) Restore(r io.Reader) error {
+	*t = historyMachine{}
 	return json.NewDecoder(r).Decode(t)
 }
 
-// batchTape takes commands in batches.
-type batchTape struct{ tape }
+// batchHistoryMachine executes commands in batches.
+type batchHistoryMachine struct{ historyMachine }
 
 // ApplyBatch implements statemachine.BatchApplier.
-func (t *batchTape) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
+func (t *batchHistoryMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	for i, e := range entries {
 		results[i] = t.Apply(e)
 	}
 }
 
-// boxTape has storage of its own, of which a crash may lose the latest transactions.
-type boxTape struct {
-	tape
-	box *box
+// durableHistoryMachine has its own storage, whose latest transactions a crash may lose.
+type durableHistoryMachine struct {
+	historyMachine
+	storage *machineStorage
 }
 
-type box struct {
-	kept  []boxed
-	floor int // so many are known to be durable
+type machineStorage struct {
+	transactions []storedTransaction
+	durableCount int // the number of transactions that are known to be durable
 }
 
-type boxed struct {
+type storedTransaction struct {
 	index   uint64
 	state   []byte
 	records map[string]string
 }
 
-// crash loses the latest n transactions, those excepted that an earlier start has found.
-func (b *box) crash(n int) {
-	b.kept = b.kept[:max(min(b.floor, len(b.kept)), len(b.kept)-n)]
+// crash drops the latest n transactions, except those that an earlier Load has returned.
+func (b *machineStorage) crash(n int) {
+	b.transactions = b.transactions[:max(min(b.durableCount, len(b.transactions)), len(b.transactions)-n)]
 }
 
 // Load implements statemachine.Durable.
-func (t *boxTape) Load() (uint64, []statemachine.Record, error) {
-	n := len(t.box.kept)
-	t.box.floor = n
+func (t *durableHistoryMachine) Load() (uint64, []statemachine.Record, error) {
+	n := len(t.storage.transactions)
+	t.storage.durableCount = n
 	if n == 0 {
 		return 0, nil, nil
 	}
-	last := t.box.kept[n-1]
+	last := t.storage.transactions[n-1]
 	var records []statemachine.Record
 	for k, v := range last.records {
 		records = append(records, statemachine.Record{Key: []byte(k), Value: []byte(v)})
 	}
-	return last.index, records, json.Unmarshal(last.state, &t.tape)
+	return last.index, records, json.Unmarshal(last.state, &t.historyMachine)
 }
 
 // ApplyDurable implements statemachine.Durable.
-func (t *boxTape) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
+func (t *durableHistoryMachine) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
 	for i, e := range entries {
 		results[i] = t.Apply(e)
 	}
-	return t.keep(through, changes(), false)
+	return t.commit(through, changes(), false)
 }
 
 // RestoreDurable implements statemachine.Durable.
-func (t *boxTape) RestoreDurable(r io.Reader, index uint64, records []statemachine.Record) error {
+func (t *durableHistoryMachine) RestoreDurable(r io.Reader, index uint64, records []statemachine.Record) error {
 	if err := t.Restore(r); err != nil {
 		return err
 	}
-	return t.keep(index, records, true)
+	return t.commit(index, records, true)
 }
 
-func (t *boxTape) keep(index uint64, changes []statemachine.Record, anew bool) error {
-	state, err := json.Marshal(&t.tape)
+func (t *durableHistoryMachine) commit(index uint64, changes []statemachine.Record, anew bool) error {
+	state, err := json.Marshal(&t.historyMachine)
 	if err != nil {
 		return err
 	}
-	next := boxed{index: index, state: state, records: make(map[string]string)}
-	if n := len(t.box.kept); n > 0 && !anew {
-		for k, v := range t.box.kept[n-1].records {
+	next := storedTransaction{index: index, state: state, records: make(map[string]string)}
+	if n := len(t.storage.transactions); n > 0 && !anew {
+		for k, v := range t.storage.transactions[n-1].records {
 			next.records[k] = v
 		}
 	}
@@ -155,6 +156,6 @@ func (t *boxTape) keep(index uint64, changes []statemachine.Record, anew bool) e
 			next.records[string(c.Key)] = string(c.Value)
 		}
 	}
-	t.box.kept = append(t.box.kept, next)
+	t.storage.transactions = append(t.storage.transactions, next)
 	return nil
 }

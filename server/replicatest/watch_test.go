@@ -18,58 +18,58 @@ var (
 	chaosFrom  = flag.Uint64("chaos.from", 1000, "the first run's seed")
 )
 
-// watch is the clients of a run and the oracle: what they were told must fit one history.
-type watch struct {
-	c       *chaos
-	number  int
-	closed  bool // nobody asks for anything new
-	ops     []*op
-	reads   []*read
-	clients [3]*sessionClient
-	told0   int // the largest number of commands that anybody has been told of
-	tries   []*try
+// oracle runs the clients of a chaos run, and checks that all their responses fit one history.
+type oracle struct {
+	c            *chaos
+	number       int
+	closed       bool // the clients start no new operations
+	ops          []*operation
+	reads        []*readResult
+	clients      [3]*sessionClient
+	highestCount int // the highest command count in any response so far
+	attempts     []*attempt
 }
 
-// op is one command, however often it is tried.
-type op struct {
-	command  string
-	session  uint64
-	sequence uint64
-	after    int // commands that were there for sure before it was first asked for
-	tries    int
-	result   string // the first answer
-	err      error  // the first certain refusal, of a command that is tried once
-	answered bool
-	over     bool // nobody tries it again
-	asked    time.Duration
+// operation is one command, with all its attempts.
+type operation struct {
+	command       string
+	session       uint64
+	sequence      uint64
+	countBefore   int // the number of commands known to be executed before the first attempt
+	attempts      int
+	result        string // the first result
+	err           error  // the refusal of a command without a session, which is tried only once
+	answered      bool
+	finished      bool // there will be no further attempt
+	lastAttemptAt time.Duration
 }
 
-// try is one attempt, which is answered once, unless its server is gone.
-type try struct {
-	life    int
-	server  *chaosServer
-	answers int
-	gone    bool
+// attempt is one call to a server. It must be completed exactly once, unless the server crashes.
+type attempt struct {
+	run       int
+	server    *chaosServer
+	answers   int
+	abandoned bool
 }
 
-type read struct {
-	after    int
-	n        int
-	sum      uint64
-	answered bool
+type readResult struct {
+	countBefore int
+	n           int
+	sum         uint64
+	answered    bool
 }
 
-// sessionClient keeps a few commands under way in a session.
+// sessionClient keeps a few commands in flight in a session.
 type sessionClient struct {
 	opening  bool
 	openedAt time.Duration
 	session  uint64
 	next     uint64
-	open     []*op
+	open     []*operation
 }
 
-// somebody is a server that is up, more often than not the leader, or nil.
-func (w *watch) somebody() *chaosServer {
+// pickServer returns a random server, preferably the leader. It returns nil if the chosen server is down.
+func (w *oracle) pickServer() *chaosServer {
 	if w.c.random.IntN(2) == 0 {
 		for _, s := range w.c.servers {
 			if s.member != nil && s.member.Replica().Status().Role == raft.RoleLeader {
@@ -84,9 +84,9 @@ func (w *watch) somebody() *chaosServer {
 	return s
 }
 
-func (w *watch) try(s *chaosServer) (*try, func()) {
-	t := &try{life: s.life, server: s}
-	w.tries = append(w.tries, t)
+func (w *oracle) beginAttempt(s *chaosServer) (*attempt, func()) {
+	t := &attempt{run: s.runs, server: s}
+	w.attempts = append(w.attempts, t)
 	return t, func() {
 		if t.answers++; t.answers > 1 {
 			w.c.t.Errorf("one attempt was answered %d times", t.answers)
@@ -94,31 +94,31 @@ func (w *watch) try(s *chaosServer) (*try, func()) {
 	}
 }
 
-// gone forgets attempts on a server that crashes.
-func (w *watch) gone(s *chaosServer) {
-	kept := w.tries[:0]
-	for _, t := range w.tries {
-		if t.server == s && t.life == s.life {
-			t.gone = true
+// forgetAttempts drops the attempts on a server that crashes.
+func (w *oracle) forgetAttempts(s *chaosServer) {
+	kept := w.attempts[:0]
+	for _, t := range w.attempts {
+		if t.server == s && t.run == s.runs {
+			t.abandoned = true
 			continue
 		}
 		if t.answers == 0 {
 			kept = append(kept, t)
 		}
 	}
-	w.tries = kept
+	w.attempts = kept
 }
 
-// told checks that a server that has stopped, or has nothing to do, has answered everybody.
-func (w *watch) told(s *chaosServer) {
-	for _, t := range w.tries {
-		if t.server == s && t.life == s.life && t.answers == 0 {
+// checkAllCompleted verifies that a stopped or idle server has completed every attempt.
+func (w *oracle) checkAllCompleted(s *chaosServer) {
+	for _, t := range w.attempts {
+		if t.server == s && t.run == s.runs && t.answers == 0 {
 			w.c.t.Errorf("server %d never answered an attempt", s.id)
 		}
 	}
 }
 
-func (w *watch) command() string {
+func (w *oracle) nextCommand() string {
 	w.number++
 	switch n := w.c.random.IntN(40); {
 	case n == 0:
@@ -131,88 +131,89 @@ func (w *watch) command() string {
 	return fmt.Sprintf("%d %0*d", w.number, 1+w.c.random.IntN(100), 0)
 }
 
-// tick is one moment of the clients.
-func (w *watch) tick() {
+// tick lets each client act once.
+func (w *oracle) tick() {
 	for k := range w.clients {
 		if w.clients[k] == nil {
 			w.clients[k] = new(sessionClient)
 		}
-		w.step(w.clients[k])
+		w.stepSessionClient(w.clients[k])
 	}
 	if w.closed {
 		return
 	}
-	if s := w.somebody(); s != nil && w.c.random.IntN(3) == 0 {
+	if s := w.pickServer(); s != nil && w.c.random.IntN(3) == 0 {
 		for range 1 + w.c.random.IntN(3) {
-			o := &op{command: w.command(), after: w.told0, over: true}
+			o := &operation{command: w.nextCommand(), countBefore: w.highestCount, finished: true}
 			w.ops = append(w.ops, o)
 			w.propose(s, o, 0)
 		}
 	}
-	if s := w.somebody(); s != nil && w.c.random.IntN(3) == 0 {
-		w.read(s)
+	if s := w.pickServer(); s != nil && w.c.random.IntN(3) == 0 {
+		w.startRead(s)
 	}
 }
 
-func (w *watch) read(s *chaosServer) {
-	r := &read{after: w.told0}
-	_, once := w.try(s)
-	s.member.Query(nil, server.Consistency{}, answer(func(result []byte, err error) {
+func (w *oracle) startRead(s *chaosServer) {
+	r := &readResult{countBefore: w.highestCount}
+	_, once := w.beginAttempt(s)
+	s.member.Query(nil, server.Consistency{}, completionFunc(func(result []byte, err error) {
 		once()
 		if err != nil {
 			return
 		}
-		w.c.seen["read"]++
+		w.c.coverage["read"]++
 		r.answered = true
 		_, err = fmt.Sscanf(string(result), "%d %d", &r.n, &r.sum)
 		require.NoError(w.c.t, err)
-		if r.n < r.after {
-			w.c.t.Errorf("a read saw %d commands, and %d were there before it was asked", r.n, r.after)
+		if r.n < r.countBefore {
+			w.c.t.Errorf("a read saw %d commands, and %d were there before it was asked", r.n, r.countBefore)
 		}
-		w.told0 = max(w.told0, r.n)
+		w.highestCount = max(w.highestCount, r.n)
 		w.reads = append(w.reads, r)
 	}))
 }
 
-func (w *watch) propose(s *chaosServer, o *op, floor uint64) {
-	o.tries++
-	o.asked = w.c.world.Now()
-	_, once := w.try(s)
-	first := o.tries == 1
+func (w *oracle) propose(s *chaosServer, o *operation, floor uint64) {
+	o.attempts++
+	o.lastAttemptAt = w.c.world.Now()
+	_, once := w.beginAttempt(s)
+	first := o.attempts == 1
 	s.member.Propose(server.Proposal{
 		Group: 1, Kind: raft.KindCommand, Session: o.session, Sequence: o.sequence, Floor: floor, Command: []byte(o.command),
-	}, answer(func(result []byte, err error) {
+	}, completionFunc(func(result []byte, err error) {
 		once()
 		if errors.Is(err, server.ErrResultTooLarge) {
-			w.c.seen["too large"]++
+			w.c.coverage["too large"]++
 			result, err = []byte("too large"), nil
 		}
 		if err == nil {
-			w.answer(o, string(result), first)
+			w.checkResult(o, string(result), first)
 			return
 		}
 		switch {
 		case errors.Is(err, server.ErrUnknown):
-			w.c.seen["unknown"]++
+			w.c.coverage["unknown"]++
 			return
 		case errors.Is(err, server.ErrSessionExpired):
-			w.c.seen["session expired"]++
-			w.expired(o.session)
-		case errors.Is(err, server.ErrSequence) && !o.answered && !o.over:
-			// The window and the bytes of a session may be full, but below the floor it never is before it is answered.
+			w.c.coverage["session expired"]++
+			w.abandonSession(o.session)
+		case errors.Is(err, server.ErrSequence) && !o.answered && !o.finished:
+			// The session's window or result cache may be full. But a command without a result is never below the
+			// floor.
 			if strings.Contains(err.Error(), "below its floor") {
 				w.c.t.Errorf("command %d of session %d was refused unanswered: %v", o.sequence, o.session, err)
 			}
 		}
 		if o.session == 0 {
-			w.c.seen["refused"]++
+			w.c.coverage["refused"]++
 			o.err = err
 		}
 	}))
 }
 
-func (w *watch) answer(o *op, result string, first bool) {
-	w.c.seen["answered"]++
+func (w *oracle) checkResult(o *operation, result string, first bool) {
+	w.c.coverage["answered"]++
 	if o.answered {
 		if o.result != result {
 			w.c.t.Errorf("%s was answered %q and then %q", o.command, o.result, result)
@@ -220,34 +221,34 @@ func (w *watch) answer(o *op, result string, first bool) {
 		return
 	}
 	if !first {
-		w.c.seen["retry answered"]++
+		w.c.coverage["retry answered"]++
 	}
 	o.answered, o.result = true, result
 	var n int
 	if _, err := fmt.Sscan(result, &n); err != nil {
-		return // too large
+		return // the result was too large to return
 	}
-	if n <= o.after {
-		w.c.t.Errorf("%s became command %d, and %d were there before it was asked for", o.command, n, o.after)
+	if n <= o.countBefore {
+		w.c.t.Errorf("%s became command %d, and %d were there before it was asked for", o.command, n, o.countBefore)
 	}
-	w.told0 = max(w.told0, n)
+	w.highestCount = max(w.highestCount, n)
 }
 
-// expired ends the clients' use of a session: what was not answered may or may not have been executed.
-func (w *watch) expired(session uint64) {
+// abandonSession stops using an expired session. Its commands without a result may or may not have been executed.
+func (w *oracle) abandonSession(session uint64) {
 	for _, c := range w.clients {
 		if c != nil && c.session == session {
 			for _, o := range c.open {
-				o.over = true
+				o.finished = true
 			}
 			*c = sessionClient{}
 		}
 	}
 }
 
-func (w *watch) step(c *sessionClient) {
+func (w *oracle) stepSessionClient(c *sessionClient) {
 	now := w.c.world.Now()
-	s := w.somebody()
+	s := w.pickServer()
 	if s == nil {
 		return
 	}
@@ -256,9 +257,9 @@ func (w *watch) step(c *sessionClient) {
 			return
 		}
 		c.opening, c.openedAt = true, now
-		_, once := w.try(s)
+		_, once := w.beginAttempt(s)
 		at := c.openedAt
-		s.member.Propose(server.Proposal{Group: 1, Kind: raft.KindSession}, answer(func(result []byte, err error) {
+		s.member.Propose(server.Proposal{Group: 1, Kind: raft.KindSession}, completionFunc(func(result []byte, err error) {
 			once()
 			if c.openedAt != at || c.session != 0 {
 				return
@@ -272,11 +273,11 @@ func (w *watch) step(c *sessionClient) {
 		return
 	}
 	for len(c.open) > 0 && c.open[0].answered {
-		c.open[0].over = true
+		c.open[0].finished = true
 		c.open = c.open[1:]
 	}
 	if len(c.open) < 4 && !w.closed && w.c.random.IntN(6) == 0 {
-		o := &op{command: w.command(), session: c.session, sequence: c.next, after: w.told0}
+		o := &operation{command: w.nextCommand(), session: c.session, sequence: c.next, countBefore: w.highestCount}
 		c.next++
 		c.open = append(c.open, o)
 		w.ops = append(w.ops, o)
@@ -286,18 +287,18 @@ func (w *watch) step(c *sessionClient) {
 	if len(c.open) == 0 {
 		return
 	}
-	// Retries also of what was answered, and several under way at once.
+	// The client also retries completed commands, and may have several attempts in flight.
 	o := c.open[w.c.random.IntN(len(c.open))]
-	if now-o.asked > time.Duration(w.c.random.Int64N(int64(600*time.Millisecond))) {
+	if now-o.lastAttemptAt > time.Duration(w.c.random.Int64N(int64(600*time.Millisecond))) {
 		w.propose(s, o, c.open[0].sequence)
 	}
 }
 
-// verify holds what everybody was told against what was executed.
-func (w *watch) verify() {
+// verify compares all responses with the commands that were executed.
+func (w *oracle) verify() {
 	t := w.c.t
 	for _, s := range w.c.servers {
-		w.told(s)
+		w.checkAllCompleted(s)
 	}
 	machine := w.c.servers[0].machine
 	at := make(map[string]int)
@@ -318,8 +319,8 @@ func (w *watch) verify() {
 			t.Errorf("%.40s was answered %s", o.command, o.result)
 		case o.err != nil && n != 0:
 			t.Errorf("%.40s was refused (%v) and is command %d", o.command, o.err, n)
-		case !o.answered && !o.over:
-			t.Errorf("%.40s was tried %d times and is never answered", o.command, o.tries)
+		case !o.answered && !o.finished:
+			t.Errorf("%.40s was tried %d times and is never answered", o.command, o.attempts)
 		}
 	}
 	for _, r := range w.reads {
@@ -328,6 +329,6 @@ func (w *watch) verify() {
 		}
 	}
 	if len(machine.Commands) < 50 {
-		w.c.seen["hardly anything executed"]++
+		w.c.coverage["hardly anything executed"]++
 	}
 }

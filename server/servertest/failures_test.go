@@ -20,67 +20,67 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// heard is a T that keeps what it is told.
-type heard struct {
+// recordingT is a servertest.T that records the errors reported to it.
+type recordingT struct {
 	mu       sync.Mutex
 	errors   []string
 	cleanups []func()
 }
 
-func (*heard) Helper()                           {}
-func (h *heard) Cleanup(f func())                { h.cleanups = append(h.cleanups, f) }
-func (h *heard) Fatalf(format string, of ...any) { h.Errorf(format, of...) }
-func (h *heard) Errorf(format string, of ...any) {
+func (*recordingT) Helper()                           {}
+func (h *recordingT) Cleanup(f func())                { h.cleanups = append(h.cleanups, f) }
+func (h *recordingT) Fatalf(format string, of ...any) { h.Errorf(format, of...) }
+func (h *recordingT) Errorf(format string, of ...any) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.errors = append(h.errors, fmt.Sprintf(format, of...))
 }
 
-func (h *heard) end() []string {
+func (h *recordingT) runCleanups() []string {
 	for _, f := range h.cleanups {
 		f()
 	}
 	return h.errors
 }
 
-// fragile panics when it is told to, unless it is mended.
-type fragile struct {
+// fragileMachine panics at the command "boom", unless fixed is set.
+type fragileMachine struct {
 	*kv.Machine
-	mended *atomic.Bool
+	fixed *atomic.Bool
 }
 
-func (f fragile) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
+func (f fragileMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	for _, e := range entries {
-		if string(e.Command) == "boom" && !f.mended.Load() {
-			f.fall(len(e.Command))
+		if string(e.Command) == "boom" && !f.fixed.Load() {
+			f.indexOutOfRange(len(e.Command))
 		}
 	}
 	f.Machine.ApplyBatch(entries, results)
 }
 
-func (fragile) fall(n int) int { return []int{1, 2}[n] }
+func (fragileMachine) indexOutOfRange(n int) int { return []int{1, 2}[n] }
 
-// fragileStory runs a cluster whose machines panic at the command "boom", on those servers that are named or on all, and returns what
-// the test was told.
-func fragileStory(t *testing.T, o servertest.Options, tell func(t *testing.T, c *servertest.Cluster, mended *atomic.Bool), on ...raft.ServerID) (told []string) {
+// runFragileCluster runs a test on a cluster of fragileMachines, and returns the errors reported to the test. Only the
+// listed servers panic, or all of them if none is listed.
+func runFragileCluster(t *testing.T, o servertest.Options, test func(t *testing.T, c *servertest.Cluster, fixed *atomic.Bool), on ...raft.ServerID) (reported []string) {
 	synctest.Test(t, func(t *testing.T) {
-		var mended, sound atomic.Bool
-		sound.Store(true)
+		var fixed, alwaysFixed atomic.Bool
+		alwaysFixed.Store(true)
 		o.Machine = func(id raft.ServerID) statemachine.StateMachine {
 			if len(on) > 0 && !slices.Contains(on, id) {
-				return fragile{kv.New(), &sound}
+				return fragileMachine{kv.New(), &alwaysFixed}
 			}
-			return fragile{kv.New(), &mended}
+			return fragileMachine{kv.New(), &fixed}
 		}
-		h := new(heard)
-		tell(t, servertest.Start(h, o), &mended)
-		told = h.end()
+		h := new(recordingT)
+		test(t, servertest.Start(h, o), &fixed)
+		reported = h.runCleanups()
 	})
-	return told
+	return reported
 }
 
-func TestMachinesThatPanicFailTheTestAndEndItsCalls(t *testing.T) {
-	told := fragileStory(t, servertest.Options{}, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
+func TestPanicOnAllServersFailsTheTestAndCancelsItsCalls(t *testing.T) {
+	reported := runFragileCluster(t, servertest.Options{}, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
 		mine := make(chan error, 1)
 		put(t.Context(), t, c, "a", "b")
 		for _, call := range []func() error{
@@ -99,28 +99,28 @@ func TestMachinesThatPanicFailTheTestAndEndItsCalls(t *testing.T) {
 		}()
 		require.ErrorIs(t, <-mine, client.ErrClosed, "a client would go on trying")
 	})
-	require.GreaterOrEqual(t, len(told), 2)
-	for _, each := range told {
+	require.GreaterOrEqual(t, len(reported), 2)
+	for _, each := range reported {
 		require.Regexp(t, `^servertest: server \d has stopped after a failure: apply entries \d+ to \d+: panic: runtime error: index out of range`, each)
-		require.Regexp(t, `(?m)^ +\S+fragile\S*fall at \S+failures_test\.go:\d+$`, each)
+		require.Regexp(t, `(?m)^ +\S+fragile\S*indexOutOfRange at \S+failures_test\.go:\d+$`, each)
 		require.Regexp(t, `(?m)^ +\S+fragile\S*ApplyBatch at \S+failures_test\.go:\d+$`, each)
 		require.NotContains(t, each, "internal/apply", "the frames of oarlock are of no use to the author of the machine")
 	}
 }
 
-func TestOneMachineThatPanicsFailsTheTestAndTheOthersGoOn(t *testing.T) {
-	told := fragileStory(t, servertest.Options{}, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
+func TestPanicOnOneServerFailsTheTestButNotTheCluster(t *testing.T) {
+	reported := runFragileCluster(t, servertest.Options{}, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
 		_, err := c.Propose(t.Context(), []byte("boom"))
 		require.NotErrorIs(t, err, servertest.ErrStopped)
 		put(t.Context(), t, c, "a", "b")
 		require.ErrorContains(t, c.Settle(t.Context()), "server 2 has stopped")
 	}, 2)
-	require.Len(t, told, 1)
-	require.True(t, strings.HasPrefix(told[0], "servertest: server 2 has stopped after a failure: apply entries "), told[0])
+	require.Len(t, reported, 1)
+	require.True(t, strings.HasPrefix(reported[0], "servertest: server 2 has stopped after a failure: apply entries "), reported[0])
 }
 
-func TestMachinesThatBreakOnPurposeAreNoFailureOfTheTest(t *testing.T) {
-	told := fragileStory(t, servertest.Options{FailuresExpected: true}, func(t *testing.T, c *servertest.Cluster, mended *atomic.Bool) {
+func TestExpectedFailuresDoNotFailTheTest(t *testing.T) {
+	reported := runFragileCluster(t, servertest.Options{FailuresExpected: true}, func(t *testing.T, c *servertest.Cluster, fixed *atomic.Bool) {
 		require.Empty(t, c.Failures())
 		_, err := c.Propose(t.Context(), []byte("boom"))
 		require.ErrorIs(t, err, servertest.ErrStopped)
@@ -128,7 +128,7 @@ func TestMachinesThatBreakOnPurposeAreNoFailureOfTheTest(t *testing.T) {
 		require.GreaterOrEqual(t, len(c.Failures()), 2)
 		require.ErrorContains(t, c.Failures()[0], "has stopped after a failure: apply entries ")
 
-		mended.Store(true)
+		fixed.Store(true)
 		for _, id := range c.IDs() {
 			if err := c.Stop(id); !errors.Is(err, servertest.ErrDown) {
 				require.NoError(t, err)
@@ -138,11 +138,11 @@ func TestMachinesThatBreakOnPurposeAreNoFailureOfTheTest(t *testing.T) {
 		put(t.Context(), t, c, "a", "b")
 		require.NoError(t, c.Settle(t.Context()))
 	})
-	require.Empty(t, told)
+	require.Empty(t, reported)
 }
 
-func TestServersThatAreCrashedAndStoppedAreNoFailures(t *testing.T) {
-	told := fragileStory(t, servertest.Options{}, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
+func TestCrashAndStopAreNotFailures(t *testing.T) {
+	reported := runFragileCluster(t, servertest.Options{}, func(t *testing.T, c *servertest.Cluster, _ *atomic.Bool) {
 		put(t.Context(), t, c, "a", "b")
 		for _, id := range c.IDs() {
 			require.NoError(t, c.Crash(id))
@@ -158,5 +158,5 @@ func TestServersThatAreCrashedAndStoppedAreNoFailures(t *testing.T) {
 		require.NoError(t, c.Stop(1))
 		require.Empty(t, c.Failures())
 	})
-	require.Empty(t, told)
+	require.Empty(t, reported)
 }

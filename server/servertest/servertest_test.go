@@ -24,17 +24,17 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-func machines(raft.ServerID) statemachine.StateMachine { return kv.New() }
+func newKVMachine(raft.ServerID) statemachine.StateMachine { return kv.New() }
 
-// story runs a cluster in the bubble of synctest.
-func story(t *testing.T, o servertest.Options, tell func(t *testing.T, ctx context.Context, c *servertest.Cluster)) {
+// runCluster runs a test on a new cluster in virtual time.
+func runCluster(t *testing.T, o servertest.Options, test func(t *testing.T, ctx context.Context, c *servertest.Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		if o.Machine == nil {
-			o.Machine = machines
+			o.Machine = newKVMachine
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		tell(t, ctx, servertest.Start(t, o))
+		test(t, ctx, servertest.Start(t, o))
 	})
 }
 
@@ -53,8 +53,8 @@ func get(ctx context.Context, t *testing.T, c *servertest.Cluster, key string) s
 	return string(value)
 }
 
-func TestWhatWasAcknowledgedOutlivesTheLeadersCrash(t *testing.T) {
-	story(t, servertest.Options{}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
+func TestAcknowledgedWritesSurviveALeaderCrash(t *testing.T) {
+	runCluster(t, servertest.Options{}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
 		for round := range 4 {
 			value := fmt.Sprint(round)
 			put(ctx, t, c, "a", value)
@@ -75,12 +75,12 @@ func TestWhatWasAcknowledgedOutlivesTheLeadersCrash(t *testing.T) {
 	})
 }
 
-// TestEveryServerCrashesAtAnyMomentAndNothingAcknowledgedIsLost keeps proposing while servers crash and start.
-func TestEveryServerCrashesAtAnyMomentAndNothingAcknowledgedIsLost(t *testing.T) {
-	story(t, servertest.Options{Configure: func(_ raft.ServerID, o *server.Options) {
+// The test keeps proposing commands while servers crash and restart.
+func TestRandomCrashesLoseNoAcknowledgedWrite(t *testing.T) {
+	runCluster(t, servertest.Options{Configure: func(_ raft.ServerID, o *server.Options) {
 		o.Group.SnapshotLogBytes, o.Group.SnapshotKeepBytes = 2000, 1
 	}}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
-		// Time in a bubble goes on only while everybody waits.
+		// Virtual time advances only while all goroutines wait, so messages need a delay.
 		require.NoError(t, c.Network().SetFaults(memnet.Faults{DelayMin: time.Millisecond, DelayMax: 5 * time.Millisecond}))
 		r := rand.New(rand.NewPCG(1, 1))
 		acked := make(chan int, 1)
@@ -124,8 +124,8 @@ func TestEveryServerCrashesAtAnyMomentAndNothingAcknowledgedIsLost(t *testing.T)
 	})
 }
 
-func TestALoneServerKeepsWhatItHasAcknowledged(t *testing.T) {
-	story(t, servertest.Options{Servers: 1}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
+func TestSingleServerKeepsAcknowledgedWrites(t *testing.T) {
+	runCluster(t, servertest.Options{Servers: 1}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
 		for k := range 20 {
 			key := fmt.Sprint(k)
 			put(ctx, t, c, key, key)
@@ -140,8 +140,8 @@ func TestALoneServerKeepsWhatItHasAcknowledged(t *testing.T) {
 	})
 }
 
-func TestALeaderThatIsCutOffLeadsNobody(t *testing.T) {
-	story(t, servertest.Options{Servers: 5}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
+func TestIsolatedLeaderIsReplaced(t *testing.T) {
+	runCluster(t, servertest.Options{Servers: 5}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
 		old, err := c.Leader(ctx)
 		require.NoError(t, err)
 		c.Isolate(old)
@@ -159,8 +159,8 @@ func TestALeaderThatIsCutOffLeadsNobody(t *testing.T) {
 	})
 }
 
-func TestWithoutAMajorityThereIsNoLeaderUntilTheContextEnds(t *testing.T) {
-	story(t, servertest.Options{}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
+func TestLeaderTimesOutWithoutAMajority(t *testing.T) {
+	runCluster(t, servertest.Options{}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
 		_, err := c.Leader(ctx)
 		require.NoError(t, err)
 		c.Isolate(1)
@@ -178,22 +178,22 @@ func TestWithoutAMajorityThereIsNoLeaderUntilTheContextEnds(t *testing.T) {
 	})
 }
 
-// broken panics on its first command.
-type broken struct{ *kv.Machine }
+// panickingMachine panics on its first command.
+type panickingMachine struct{ *kv.Machine }
 
-func (broken) Apply(statemachine.Entry) []byte { panic("broken") }
-func (b broken) ApplyBatch(_ []statemachine.Entry, _ [][]byte) {
+func (panickingMachine) Apply(statemachine.Entry) []byte { panic("broken") }
+func (b panickingMachine) ApplyBatch(_ []statemachine.Entry, _ [][]byte) {
 	panic("broken")
 }
 
 func TestSettleSaysWhichServerHasStopped(t *testing.T) {
 	o := servertest.Options{FailuresExpected: true, Machine: func(id raft.ServerID) statemachine.StateMachine {
 		if id == 2 {
-			return broken{kv.New()}
+			return panickingMachine{kv.New()}
 		}
 		return kv.New()
 	}}
-	story(t, o, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
+	runCluster(t, o, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
 		put(ctx, t, c, "a", "b")
 		short, cancel := context.WithTimeout(ctx, 10*time.Second)
 		defer cancel()
@@ -202,8 +202,8 @@ func TestSettleSaysWhichServerHasStopped(t *testing.T) {
 	})
 }
 
-func TestClientsOfOnesOwnAreClosedWithTheCluster(t *testing.T) {
-	story(t, servertest.Options{}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
+func TestClientsFromNewClientAreClosedWithTheCluster(t *testing.T) {
+	runCluster(t, servertest.Options{}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
 		mine, err := c.NewClient(client.Options{Sessionless: true})
 		require.NoError(t, err)
 		_, err = mine.Propose(ctx, kv.Put([]byte("a"), nil))
@@ -220,15 +220,15 @@ func TestClientsOfOnesOwnAreClosedWithTheCluster(t *testing.T) {
 	})
 }
 
-func TestOptionsThatCannotBeAreNamed(t *testing.T) {
-	for _, o := range []servertest.Options{{}, {Machine: machines, Servers: -1}, {Machine: machines, Servers: 65}} {
+func TestInvalidOptionsAreNamedInTheError(t *testing.T) {
+	for _, o := range []servertest.Options{{}, {Machine: newKVMachine, Servers: -1}, {Machine: newKVMachine, Servers: 65}} {
 		_, err := servertest.Open(o)
 		require.ErrorContains(t, err, "servertest: Options.")
 	}
-	o := servertest.Options{Machine: machines, Configure: func(_ raft.ServerID, o *server.Options) { o.BlockBytesMax = 1 }}
+	o := servertest.Options{Machine: newKVMachine, Configure: func(_ raft.ServerID, o *server.Options) { o.BlockBytesMax = 1 }}
 	_, err := servertest.Open(o)
 	require.ErrorContains(t, err, "server 1 failed to start")
-	c := servertest.Start(t, servertest.Options{Machine: machines})
+	c := servertest.Start(t, servertest.Options{Machine: newKVMachine})
 	for _, do := range []func(raft.ServerID) error{c.Start, c.Stop, c.Crash} {
 		require.ErrorIs(t, do(4), servertest.ErrNoServer)
 	}
@@ -236,18 +236,20 @@ func TestOptionsThatCannotBeAreNamed(t *testing.T) {
 	require.Nil(t, c.Machine(4))
 }
 
-// held is a value, of which every server has one of its own.
-type held struct{ statemachine.StateMachine }
+// valueMachine is not a pointer, so each server gets its own copy.
+type valueMachine struct{ statemachine.StateMachine }
 
-// nothing takes no room, so that two of them may have one address.
-type nothing struct{}
+// emptyMachine has size zero, so two instances may have the same address.
+type emptyMachine struct{}
 
-func (*nothing) Apply(statemachine.Entry) []byte          { return nil }
-func (*nothing) Query([]byte) ([]byte, error)             { return nil, nil }
-func (*nothing) Snapshot() (statemachine.Snapshot, error) { return nil, errors.New("not this one") }
-func (*nothing) Restore(io.Reader) error                  { return nil }
+func (*emptyMachine) Apply(statemachine.Entry) []byte { return nil }
+func (*emptyMachine) Query([]byte) ([]byte, error)    { return nil, nil }
+func (*emptyMachine) Snapshot() (statemachine.Snapshot, error) {
+	return nil, errors.New("not this one")
+}
+func (*emptyMachine) Restore(io.Reader) error { return nil }
 
-func TestAFactoryThatGivesOneMachineToSeveralServersIsRefused(t *testing.T) {
+func TestSharingOneMachineBetweenServersIsRefused(t *testing.T) {
 	shared := kv.New()
 	o := servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return shared }}
 	_, err := servertest.Open(o)
@@ -261,16 +263,16 @@ func TestAFactoryThatGivesOneMachineToSeveralServersIsRefused(t *testing.T) {
 	require.NoError(t, c.Start(3), "the other server does not run any more")
 	require.NoError(t, c.Close())
 
-	for _, machine := range []statemachine.StateMachine{new(nothing), held{kv.New()}} {
+	for _, machine := range []statemachine.StateMachine{new(emptyMachine), valueMachine{kv.New()}} {
 		c, err := servertest.Open(servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return machine }})
 		require.NoError(t, err, "%T: nobody can tell", machine)
 		require.NoError(t, c.Close())
 	}
 }
 
-func TestInANewClusterNothingRunsUntilItIsStarted(t *testing.T) {
+func TestNewStartsNoServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c, err := servertest.New(servertest.Options{Machine: machines})
+		c, err := servertest.New(servertest.Options{Machine: newKVMachine})
 		require.NoError(t, err)
 		for _, id := range c.IDs() {
 			require.Nil(t, c.Server(id))
@@ -285,7 +287,7 @@ func TestInANewClusterNothingRunsUntilItIsStarted(t *testing.T) {
 
 func TestServersAreAddedReplacedAndRemoved(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := servertest.Start(t, servertest.Options{Machine: machines, Servers: 1})
+		c := servertest.Start(t, servertest.Options{Machine: newKVMachine, Servers: 1})
 		put(t.Context(), t, c, "a", "1")
 		change := func(kind raft.ChangeKind, m raft.Member) {
 			t.Helper()
@@ -311,7 +313,7 @@ func TestServersAreAddedReplacedAndRemoved(t *testing.T) {
 		again, err := c.Replace(2)
 		require.NoError(t, err)
 		require.NoError(t, c.Start(2))
-		time.Sleep(time.Second) // until the others do not hear the old one any more
+		time.Sleep(time.Second) // wait until the old store counts as unreachable
 		change(raft.ChangeReplace, again)
 		require.NoError(t, c.Settle(t.Context()))
 		result, err := c.Server(2).QueryLocal(t.Context(), raft.DefaultGroup, kv.Get([]byte("b")))
