@@ -158,7 +158,7 @@ func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
 		c.propose("after")
 		c.awaitSameState()
 		leader := c.leader()
-		require.Equal(t, memnet.Address(leader.id), leader.status().Membership.Voters[leader.id-1].Address, "nobody has written it down")
+		require.Equal(t, memnet.Address(leader.id), leader.status().Membership.Voters[leader.id-1].Address, "the membership still has the old address")
 		var hint *server.NotLeaderError
 		require.Eventually(t, func() bool {
 			_, err := c.others(leader)[0].server.Propose(t.Context(), group, nil)

@@ -187,20 +187,20 @@ func TestSubmitBatchCompletesEachProposalOnceAndInOrder(t *testing.T) {
 
 func TestOptionsSubscriptionReceivesTheFirstEvent(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		heard := server.NewSubscription(100)
+		subscription := server.NewSubscription(100)
 		c := newCluster(t, 1, func(c *cluster) {
-			c.options = func(o *server.Options) { o.Subscription = heard }
+			c.options = func(o *server.Options) { o.Subscription = subscription }
 		}).start()
 		c.leader()
-		for e := range heard.Events() {
+		for e := range subscription.Events() {
 			if e.Kind == server.EventRole && e.Role == raft.RoleLeader {
 				break
 			}
 		}
 		c.members[0].stop()
-		for range heard.Events() { // the loop ends because Close closes the subscription
+		for range subscription.Events() { // the loop ends because Close closes the subscription
 		}
-		require.Zero(t, heard.Dropped())
+		require.Zero(t, subscription.Dropped())
 	})
 }
 

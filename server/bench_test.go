@@ -40,13 +40,13 @@ func (c *concurrentCounter) ConcurrentQuery() {}
 func startBenchServers(b *testing.B, machine func() statemachine.StateMachine) (leader *server.Server, all []*server.Server) {
 	b.Helper()
 	cluster := raft.ClusterID{1}
-	var founders []raft.Member
+	var initialMembers []raft.Member
 	var listeners []net.Listener
 	for k := range 3 {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		require.NoError(b, err)
 		listeners = append(listeners, l)
-		founders = append(founders, raft.Member{ID: raft.ServerID(k + 1), Address: l.Addr().String()})
+		initialMembers = append(initialMembers, raft.Member{ID: raft.ServerID(k + 1), Address: l.Addr().String()})
 	}
 	for k := range 3 {
 		dir := b.TempDir()
@@ -65,7 +65,7 @@ func startBenchServers(b *testing.B, machine func() statemachine.StateMachine) (
 		require.NoError(b, err)
 		s, err := server.Open(server.Options{
 			Log: log, Snapshots: files, Transport: tr,
-			Group: server.GroupOptions{ID: group, StateMachine: machine(), Founders: founders},
+			Group: server.GroupOptions{ID: group, StateMachine: machine(), Founders: initialMembers},
 		})
 		require.NoError(b, err)
 		all = append(all, s)
@@ -126,7 +126,7 @@ func BenchmarkPropose(b *testing.B) {
 
 func BenchmarkQuery(b *testing.B) {
 	for name, machine := range map[string]func() statemachine.StateMachine{
-		"lane":   func() statemachine.StateMachine { return new(counter) },
+		"queue":  func() statemachine.StateMachine { return new(counter) },
 		"caller": func() statemachine.StateMachine { return new(concurrentCounter) },
 	} {
 		for _, n := range []int{1, 256} {

@@ -113,9 +113,9 @@ func TestClosingLeaderServesUntilASuccessorIsReady(t *testing.T) {
 		closes   time.Duration // the minimum duration of Close, which must not take much longer
 		paused   time.Duration // the maximum interruption of writes
 	}{
-		"within its time":             {3000, 2 * time.Second, lessThanAnElection},
-		"longer than it may take":     {20000, 6 * time.Second, 20 * time.Second},
-		"nobody has to be waited for": {0, 0, lessThanAnElection},
+		"within its time":         {3000, 2 * time.Second, lessThanAnElection},
+		"longer than it may take": {20000, 6 * time.Second, 20 * time.Second},
+		"no wait is needed":       {0, 0, lessThanAnElection},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
@@ -216,7 +216,7 @@ func TestLeaderWithAHungMachineTransfersLeadershipAndReportsIt(t *testing.T) {
 		require.Equal(t, term+1, next.status().Term, "it was handed over")
 		require.Equal(t, "4", c.propose("after"))
 		require.Less(t, time.Since(began), 3*electionTimeoutMax)
-		require.Len(t, answers, 3, "nobody waits for a state machine that hangs while another server answers")
+		require.Len(t, answers, 3, "no call may wait for the hung machine")
 		require.ErrorIs(t, <-answers, server.ErrUnknown)
 		require.ErrorIs(t, <-answers, server.ErrUnknown)
 		require.ErrorIs(t, <-answers, server.ErrBehind)

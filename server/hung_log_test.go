@@ -96,7 +96,7 @@ func TestLeaderWithAHungLogTransfersLeadershipAndIsNotReelected(t *testing.T) {
 		next := c.leader()
 		require.NotSame(t, old, next)
 		require.Less(t, time.Since(began), 3*electionTimeoutMax)
-		require.Equal(t, term+1, next.status().Term, "it was handed over: nobody waited for an election timeout")
+		require.Equal(t, term+1, next.status().Term, "a transfer needs only one new term")
 		c.propose("after")
 		require.NoError(t, <-during, "the others have it, so it is committed, and applied here too")
 

@@ -60,7 +60,7 @@ type inbox struct {
 
 	follower   bool        // the replica was not the leader after its last turn
 	lag        error       // why the replica refuses reads; nil while it serves them
-	localReads []localRead // stale reads that may still be queued in the apply lane, oldest first
+	localReads []localRead // stale reads that may still be queued in the apply queue, oldest first
 
 	now func() time.Duration // the server's clock; may be nil
 }

@@ -88,7 +88,7 @@ func TestPlanReportsWhetherANewMemberIsReachable(t *testing.T) {
 				c := newCluster(t, 3, over).start()
 				leader, join := c.leader(), c.join(4, raft.StoreID{4})
 				time.Sleep(time.Second) // the new server connects
-				heard := func(m raft.Member) bool {
+				reachable := func(m raft.Member) bool {
 					plan, err := leader.server.PlanMembership(t.Context(), group, raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeAddVoter, Member: m}}})
 					require.NoError(t, err)
 					require.NoError(t, plan.Refused)
@@ -97,16 +97,16 @@ func TestPlanReportsWhetherANewMemberIsReachable(t *testing.T) {
 					return plan.Members[k].Heard
 				}
 				named := join.asMember()
-				require.True(t, heard(named))
+				require.True(t, reachable(named))
 				other := named
 				other.Store = raft.StoreID{9}
-				require.False(t, heard(other), "another store")
+				require.False(t, reachable(other), "another store")
 				other = named
 				other.ID = 9
-				require.False(t, heard(other), "another server")
+				require.False(t, reachable(other), "another server")
 				join.stop()
 				time.Sleep(time.Second)
-				require.False(t, heard(named), "it is down")
+				require.False(t, reachable(named), "it is down")
 			})
 		})
 	}

@@ -273,7 +273,7 @@ func TestRefusedChangesGiveAReasonAndAdvice(t *testing.T) {
 		var wg sync.WaitGroup
 		wg.Go(func() {
 			if err := ask(never); !errors.Is(err, server.ErrChangeAborted) {
-				t.Errorf("a newcomer that never came: %v", err)
+				t.Errorf("a new member that never started: %v", err)
 			}
 		})
 		synctest.Wait()

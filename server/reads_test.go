@@ -197,7 +197,7 @@ func TestLeaseAvoidsHeartbeatRoundsAndEndsBeforeTheNextElection(t *testing.T) {
 		}
 		after := old.status().Reads
 		require.EqualValues(t, 100, after.Leased-before.Leased)
-		require.Equal(t, before.Confirmed, after.Confirmed, "nobody was asked")
+		require.Equal(t, before.Confirmed, after.Confirmed, "no heartbeat round was needed")
 		_, err := old.query(server.Consistency{Level: server.Bounded, MaxAge: 1})
 		require.NoError(t, err)
 		require.Equal(t, before.Confirmed, old.status().Reads.Confirmed, "a lease is worth a round for bounded reads, too")

@@ -22,8 +22,8 @@ func votersOf(ids ...byte) (all []raft.Member) {
 // newFollower returns server 1 of a bootstrapped three-server group, with an empty log.
 func newFollower(t *testing.T) *replica {
 	log := memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: 1, Store: raft.StoreID{1}})
-	birth := raft.Birth{Membership: raft.Membership{Voters: votersOf(1, 2, 3)}, Complete: true}
-	require.NoError(t, log.Save([]persistentlog.Update{{Group: 1, Birth: &birth, Hard: &raft.HardState{Term: 1}}}))
+	bootstrap := raft.Birth{Membership: raft.Membership{Voters: votersOf(1, 2, 3)}, Complete: true}
+	require.NoError(t, log.Save([]persistentlog.Update{{Group: 1, Birth: &bootstrap, Hard: &raft.HardState{Term: 1}}}))
 	shared, err := newShared(Options{Log: log, Snapshots: stub{}, Transport: stub{}})
 	require.NoError(t, err)
 	r, err := newReplica(shared, GroupOptions{ID: 1, StateMachine: stub{}, Founders: votersOf(1, 2, 3)}, time.Hour)

@@ -86,7 +86,7 @@ func TestReadIsDispatchedOnlyAfterItsEntries(t *testing.T) {
 	r.dispatchReads()
 	require.Empty(t, r.confirmedReads)
 	require.Zero(t, answered)
-	require.Len(t, r.work.Jobs, 1, "it stands behind the entry, in the same lane")
+	require.Len(t, r.work.Jobs, 1, "the read is queued behind the entry")
 	r.confirmedReads = []readBatch{{index: 5, queries: []query{{barrierOnly: true, done: done}}}}
 	r.applied = 5
 	r.dispatchReads()
@@ -163,7 +163,7 @@ func TestCompactionStopsAtTheOlderOfTwoSnapshots(t *testing.T) {
 			require.Equal(t, c.through, l.through)
 			require.Equal(t, c.through, j.compactedThrough)
 			require.Equal(t, c.removed, s.removed)
-			require.Equal(t, len(c.damaged) > 0, errors.Is(j.retryableErr, persistentlog.ErrDamaged), "and the damage is told")
+			require.Equal(t, len(c.damaged) > 0, errors.Is(j.retryableErr, persistentlog.ErrDamaged), "the damage is reported")
 		})
 	}
 }

@@ -52,8 +52,8 @@ func TestReplacedServerIsNotTheOnlyVoter(t *testing.T) {
 func TestHeldResponseReplacesTheOlderOne(t *testing.T) {
 	type m = raft.Message
 	const (
-		appended, beat, vote  = raft.MessageAppendResponse, raft.MessageHeartbeatResponse, raft.MessageVoteResponse
-		preVote, birth, asked = raft.MessagePreVoteResponse, raft.MessageBirthResponse, raft.MessageReadIndexRequest
+		appended, beat, vote      = raft.MessageAppendResponse, raft.MessageHeartbeatResponse, raft.MessageVoteResponse
+		preVote, bootstrap, asked = raft.MessagePreVoteResponse, raft.MessageBirthResponse, raft.MessageReadIndexRequest
 	)
 	other := raft.StoreID{9}
 	for name, c := range map[string]struct{ in, out []m }{
@@ -98,7 +98,7 @@ func TestHeldResponseReplacesTheOlderOne(t *testing.T) {
 			in:  []m{{Type: preVote, Term: 4, Reject: true}, {Type: vote, Term: 5, Reject: true}, {Type: preVote, Term: 5, Reject: true}},
 			out: []m{{Type: vote, Term: 5, Reject: true}, {Type: preVote, Term: 5, Reject: true}},
 		},
-		"births":    {in: []m{{Type: birth}, {Type: birth, Birth: raft.Birth{Complete: true}}}, out: []m{{Type: birth, Birth: raft.Birth{Complete: true}}}},
+		"births":    {in: []m{{Type: bootstrap}, {Type: bootstrap, Birth: raft.Birth{Complete: true}}}, out: []m{{Type: bootstrap, Birth: raft.Birth{Complete: true}}}},
 		"questions": {in: []m{{Type: asked, Term: 5, Round: 3}, {Type: asked, Term: 5, Round: 4}}, out: []m{{Type: asked, Term: 5, Round: 4}}},
 		"to others": {
 			in:  []m{{Type: beat, Term: 5, To: 2}, {Type: beat, Term: 5, To: 3}, {Type: beat, Term: 5, To: 2, ToStore: other}},

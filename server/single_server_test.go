@@ -39,7 +39,7 @@ func TestSingleServerRecoversItsStateAfterACrash(t *testing.T) {
 
 func TestQueryErrorIsReturnedAndHasNoOtherEffect(t *testing.T) {
 	for name, machine := range map[string]func(*member) statemachine.StateMachine{
-		"on the apply lane":      func(*member) statemachine.StateMachine { return new(ledger) },
+		"on the apply queue":     func(*member) statemachine.StateMachine { return new(ledger) },
 		"on the caller's behalf": func(*member) statemachine.StateMachine { return new(concurrentLedger) },
 	} {
 		t.Run(name, func(t *testing.T) {

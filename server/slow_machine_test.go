@@ -37,7 +37,7 @@ func TestFollowerWithASlowMachineRespectsItsMemoryLimits(t *testing.T) {
 		commands := 0
 		for commands < 400 {
 			busy, rest := submitMany(leader.server, 20)
-			require.Less(t, busy, 20, "what was answered before may still count as on its way, but makes room")
+			require.Less(t, busy, 20, "completed commands must free space in the queue")
 			for range 20 - busy {
 				require.NoError(t, <-rest)
 			}
@@ -207,12 +207,12 @@ func TestSlowApplyEmitsEvents(t *testing.T) {
 				slow = append(slow, e)
 			}
 		}
-		require.Greater(t, len(slow), 2, "it is told while it lasts")
+		require.Greater(t, len(slow), 2, "the hang is reported while it lasts")
 		last := len(slow) - 1
 		for k, e := range slow {
 			require.Equal(t, group, e.Group)
 			require.Equal(t, slow[last].Index, e.Index)
-			require.Equal(t, k == last, e.Err == nil, "what it means as long as it lasts")
+			require.Equal(t, k == last, e.Err == nil, "only the reports during the hang have an error")
 		}
 		require.GreaterOrEqual(t, slow[last].Elapsed, 3*time.Second)
 	})

@@ -143,7 +143,7 @@ func TestQueuedCallsFailWithTheApplyError(t *testing.T) {
 		asked.Wait()
 		require.NoError(t, outcomes[0])
 		require.ErrorIs(t, outcomes[1], server.ErrUnknown)
-		require.ErrorIs(t, outcomes[2], server.ErrFenced, "a query is not told that this server is behind: it stops")
+		require.ErrorIs(t, outcomes[2], server.ErrFenced, "the query gets the failure, not ErrBehind")
 		require.ErrorIs(t, outcomes[3], server.ErrUnknown)
 		require.NotContains(t, strings.Join(machine.entries, ","), "late", "no entry is skipped")
 	})
@@ -190,7 +190,7 @@ func TestPanicInApplyStopsOnlyItsReplica(t *testing.T) {
 
 func TestPanicOfAQueryStopsTheReplica(t *testing.T) {
 	for name, machine := range map[string]func(*member) statemachine.StateMachine{
-		"on the apply lane":      func(*member) statemachine.StateMachine { return new(ledger) },
+		"on the apply queue":     func(*member) statemachine.StateMachine { return new(ledger) },
 		"on the caller's behalf": func(*member) statemachine.StateMachine { return new(concurrentLedger) },
 	} {
 		t.Run(name, func(t *testing.T) {

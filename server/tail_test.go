@@ -118,7 +118,7 @@ func TestGroupEvictsItsTailForAnotherGroup(t *testing.T) {
 		_, err := m.server.Propose(t.Context(), 1, make([]byte, 28_000))
 		require.NoError(t, err)
 		st, _ := m.server.GroupStatus(1)
-		require.Greater(t, st.TailBytes, int64(28_000), "nobody needed the room")
+		require.Greater(t, st.TailBytes, int64(28_000), "no other group needed the memory")
 		// Group 2 stays below its share of the budget, so group 1 must evict its block.
 		for range 3 {
 			_, err = m.server.Propose(t.Context(), 2, make([]byte, 4000))

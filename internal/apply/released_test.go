@@ -324,11 +324,11 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 		machine, own = durable, &durable.sizedResults
 	}
 	a := New(t.Context(), Config{Group: 1, Machine: machine})
-	birth := &raft.Birth{Limits: h.limits}
+	bootstrap := &raft.Birth{Limits: h.limits}
 	for step := range 40 {
 		var want []string
 		got := make([]string, 0, 1000) // the waiters point into this slice, so it must not be reallocated
-		batch := &Batch{Bootstrap: birth, From: h.next}
+		batch := &Batch{Bootstrap: bootstrap, From: h.next}
 		for range 1 + h.random.IntN(6) {
 			b := h.block(func(kind raft.Kind, index raft.Index, body []byte) {
 				released.expire(h.time)

@@ -162,16 +162,16 @@ func (s *chaosServer) start() {
 		m := &durableHistoryMachine{storage: s.storage}
 		s.machine, machine = &m.historyMachine, m
 	}
-	var founders []raft.Member
+	var initialMembers []raft.Member
 	for k := range members {
-		founders = append(founders, raft.Member{ID: raft.ServerID(k + 1), Address: fmt.Sprint(k + 1)})
+		initialMembers = append(initialMembers, raft.Member{ID: raft.ServerID(k + 1), Address: fmt.Sprint(k + 1)})
 	}
 	s.runs++
 	s.member, err = c.world.Start(server.Options{
 		Log: s.log, Snapshots: s.files, Seed: c.seed*100 + uint64(s.id)*10 + uint64(s.runs), TailBytesMax: 3000,
 		CommandBytesMax: 10_000, BlockBytesMax: blockBytesMax, FrameBytesMax: 40_000, UnappliedBytesMax: c.unappliedBytesMax,
 		Group: server.GroupOptions{
-			ID: 1, StateMachine: machine, Founders: founders, SnapshotLogBytes: 1500, SnapshotKeepBytes: 600,
+			ID: 1, StateMachine: machine, Founders: initialMembers, SnapshotLogBytes: 1500, SnapshotKeepBytes: 600,
 			Limits: raft.GroupLimits{
 				SessionsMax: 3, SessionResultsMax: 8, SessionResultBytes: 20, SessionExpiryNanos: int64(2 * time.Second),
 				ResultBytesMax: resultBytesMax,

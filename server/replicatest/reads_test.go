@@ -26,9 +26,9 @@ func TestBoundedReadAtALeaderThatCannotCommitIsRefused(t *testing.T) {
 func tryReadAtNewLeader(t *testing.T, seed uint64) bool {
 	w := replicatest.New(seed)
 	members := make([]*replicatest.Member, 4)
-	var founders []raft.Member
+	var initialMembers []raft.Member
 	for id := range raft.ServerID(3) {
-		founders = append(founders, raft.Member{ID: id + 1, Address: fmt.Sprint(id + 1)})
+		initialMembers = append(initialMembers, raft.Member{ID: id + 1, Address: fmt.Sprint(id + 1)})
 	}
 	for id := raft.ServerID(1); id <= 3; id++ {
 		files, err := persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
@@ -36,7 +36,7 @@ func tryReadAtNewLeader(t *testing.T, seed uint64) bool {
 		defer func() { require.NoError(t, files.Close()) }()
 		members[id], err = w.Start(server.Options{
 			Log:       memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}),
-			Snapshots: files, Seed: seed + uint64(id), Group: server.GroupOptions{ID: 1, StateMachine: new(listMachine), Founders: founders},
+			Snapshots: files, Seed: seed + uint64(id), Group: server.GroupOptions{ID: 1, StateMachine: new(listMachine), Founders: initialMembers},
 		})
 		require.NoError(t, err)
 	}

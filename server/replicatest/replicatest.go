@@ -225,12 +225,12 @@ func (m *Member) startJob(j replicacore.Job) {
 	}
 }
 
-func (m *Member) runQueue(lane replicacore.Lane) {
-	m.world.after(m.stepDelay(m.queues[lane][0]), func() {
-		m.stepJob(m.queues[lane][0], func() {
-			m.queues[lane] = m.queues[lane][1:]
-			if len(m.queues[lane]) > 0 {
-				m.runQueue(lane)
+func (m *Member) runQueue(queue replicacore.Lane) {
+	m.world.after(m.stepDelay(m.queues[queue][0]), func() {
+		m.stepJob(m.queues[queue][0], func() {
+			m.queues[queue] = m.queues[queue][1:]
+			if len(m.queues[queue]) > 0 {
+				m.runQueue(queue)
 			}
 		})
 	})

@@ -67,10 +67,10 @@ func runScenario(t *testing.T, seed uint64) (trace []string, executed []string) 
 	w.Loss = 0.05
 	logs, files := make([]*memlog.Log, 3), make([]*persistentlog.Files, 3)
 	machines, members := make([]*listMachine, 3), make([]*replicatest.Member, 3)
-	var founders []raft.Member
+	var initialMembers []raft.Member
 	for k := range 3 {
 		id := raft.ServerID(k + 1)
-		founders = append(founders, raft.Member{ID: id, Address: fmt.Sprint(id)})
+		initialMembers = append(initialMembers, raft.Member{ID: id, Address: fmt.Sprint(id)})
 		logs[k] = memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}})
 		var err error
 		files[k], err = persistentlog.OpenFiles(t.TempDir(), persistentlog.FilesOptions{})
@@ -83,7 +83,7 @@ func runScenario(t *testing.T, seed uint64) (trace []string, executed []string) 
 		members[k], err = w.Start(server.Options{
 			Log: logs[k], Snapshots: files[k], Seed: seed + uint64(k), TailBytesMax: 3000,
 			Group: server.GroupOptions{
-				ID: 1, StateMachine: machines[k], Founders: founders, SnapshotLogBytes: 2000, SnapshotKeepBytes: 500,
+				ID: 1, StateMachine: machines[k], Founders: initialMembers, SnapshotLogBytes: 2000, SnapshotKeepBytes: 500,
 			},
 		})
 		require.NoError(t, err)

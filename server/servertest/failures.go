@@ -50,7 +50,7 @@ type failureReporter struct {
 	test T // nil if failures are expected or the test has ended
 }
 
-func (t *failureReporter) report(err error) (told bool) {
+func (t *failureReporter) report(err error) (reported bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.test != nil {
@@ -92,7 +92,7 @@ func (m *member) watchFailure(s *server.Server) {
 	c.mu.Lock()
 	c.failures = append(c.failures, stopped)
 	c.mu.Unlock()
-	if told := c.reporter.report(stopped); c.checkFailure() && told {
+	if reported := c.reporter.report(stopped); c.checkFailure() && reported {
 		// The test has failed. Closing the clients keeps their calls from retrying until go test times out.
 		for _, each := range c.allClients() {
 			_ = each.Close()

@@ -253,13 +253,13 @@ func machineAddress(machine statemachine.StateMachine) uintptr {
 
 // buildOptions returns the options for the server's next start, including the changes made by Options.Configure.
 func (m *member) buildOptions(machine statemachine.StateMachine) server.Options {
-	var founders []raft.Member
+	var initialMembers []raft.Member
 	for k := range m.cluster.options.Servers {
 		id := raft.ServerID(k + 1)
-		founders = append(founders, raft.Member{ID: id, Address: memnet.Address(id)})
+		initialMembers = append(initialMembers, raft.Member{ID: id, Address: memnet.Address(id)})
 	}
 	if m.joins {
-		founders = nil
+		initialMembers = nil
 	}
 	o := server.Options{Seed: m.cluster.options.Seed<<16 + uint64(m.id)<<8 + m.runs}
 	if m.cluster.options.Configure != nil {
@@ -270,7 +270,7 @@ func (m *member) buildOptions(machine statemachine.StateMachine) server.Options 
 		Cluster: m.identity.Cluster, Server: m.id, Store: m.identity.Store, Run: raft.RunID(uint64(m.id)<<32 + m.runs),
 		FrameBytesMax: o.FrameBytesMax, BlockBytesMax: o.BlockBytesMax,
 	})
-	o.Group.ID, o.Group.StateMachine, o.Group.Founders = raft.DefaultGroup, machine, founders
+	o.Group.ID, o.Group.StateMachine, o.Group.Founders = raft.DefaultGroup, machine, initialMembers
 	return o
 }
 

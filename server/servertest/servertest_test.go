@@ -265,7 +265,7 @@ func TestSharingOneMachineBetweenServersIsRefused(t *testing.T) {
 
 	for _, machine := range []statemachine.StateMachine{new(emptyMachine), valueMachine{kv.New()}} {
 		c, err := servertest.Open(servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return machine }})
-		require.NoError(t, err, "%T: nobody can tell", machine)
+		require.NoError(t, err, "%T: sharing cannot be detected", machine)
 		require.NoError(t, c.Close())
 	}
 }
@@ -324,7 +324,7 @@ func TestServersAreAddedReplacedAndRemoved(t *testing.T) {
 		require.NoError(t, err)
 		change(raft.ChangeRemove, raft.Member{ID: leader%3 + 1})
 		put(t.Context(), t, c, "c", "3")
-		require.NoError(t, c.Settle(t.Context()), "who was removed is not waited for")
+		require.NoError(t, c.Settle(t.Context()), "Settle ignores a removed server")
 		members, err := c.Client().Members(t.Context())
 		require.NoError(t, err)
 		require.Len(t, members.Membership.Voters, 2)
