@@ -163,7 +163,7 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
     std::vector<Member> members(Timeout timeout = forever) { return parse_members(run_admin_request(OAR_ORDER_MEMBERS, {}, timeout)); }
     /* Applies the changes atomically, waits until they are committed, and returns the new membership. */
     std::vector<Member> change_membership(const std::vector<Change> &changes, Timeout timeout = forever, AdminRequest order = {}) {
-        const std::vector<oar_change> list(changes.submit(), changes.end());
+        const std::vector<oar_change> list(changes.begin(), changes.end());
         order.changes = list.data(), order.change_count = list.size();
         return parse_members(run_admin_request(OAR_ORDER_CHANGE, order, timeout));
     }
