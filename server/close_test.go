@@ -1,9 +1,11 @@
 package server_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"path/filepath"
 	"sync/atomic"
 	"testing"
@@ -17,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/transport"
 )
 
 // lessThanAnElection is half of the minimum election timeout. An operation that is faster cannot have waited for an
@@ -219,7 +222,7 @@ type slowIO struct {
 
 // slowIOControl makes one call of a slowIO slow, and reports when that call begins.
 type slowIOControl struct {
-	method atomic.Value // "write", "restore", "apply" or "query"
+	method atomic.Value // "write", "restore", "apply", "query", "read" or "fetch"
 	skip   atomic.Int32 // the number of calls of that method that stay fast
 	began  chan struct{}
 }
@@ -253,15 +256,41 @@ func (m *slowIO) Snapshot() (statemachine.Snapshot, error) {
 	return slowIOImage{state, m.control}, err
 }
 
-func (m *slowIO) Restore(r io.Reader) error {
-	delay := m.control.delay("restore")
+// skipPadding reads the bytes that slowIOImage writes in front of the ledger's state.
+func (c *slowIOControl) skipPadding(r io.Reader) error {
+	delay := c.delay("restore")
 	for range slowIOPieces {
 		if _, err := io.CopyN(io.Discard, r, slowIOPieceBytes); err != nil {
 			return err
 		}
 		time.Sleep(delay)
 	}
+	return nil
+}
+
+func (m *slowIO) Restore(r io.Reader) error {
+	if err := m.control.skipPadding(r); err != nil {
+		return err
+	}
 	return m.ledger.Restore(r)
+}
+
+// durableSlowIO is the durable counterpart of slowIO.
+type durableSlowIO struct {
+	durableLedger
+	control *slowIOControl
+}
+
+func (m *durableSlowIO) Snapshot() (statemachine.Snapshot, error) {
+	state, err := m.ledger.Snapshot()
+	return slowIOImage{state, m.control}, err
+}
+
+func (m *durableSlowIO) RestoreDurable(r io.Reader, index uint64, records []statemachine.Record) error {
+	if err := m.control.skipPadding(r); err != nil {
+		return err
+	}
+	return m.durableLedger.RestoreDurable(r, index, records)
 }
 
 type slowIOImage struct {
@@ -377,5 +406,70 @@ func TestCloseCancelsLongJobsAndTheServerStartsAgain(t *testing.T) {
 				require.Empty(t, m.server.Status().Troubles)
 			})
 		})
+	}
+}
+
+// A follower is closed again and again at random moments while it catches up, with one kind of job slowed down. Each
+// Close must succeed, and the follower must end up with exactly the acknowledged commands.
+func TestCloseAtRandomMomentsOfACatchUpLosesNothing(t *testing.T) {
+	for seed := range uint64(4) {
+		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
+			inBubble(t, func(t *testing.T) {
+				random, slow, fast := rand.New(rand.NewPCG(seed, 0)), new(slowIOControl), new(slowIOControl)
+				var slowID raft.ServerID
+				c := newCluster(t, 3, func(c *cluster) {
+					var control *slowIOControl
+					c.machine = func(m *member) statemachine.StateMachine {
+						if control = fast; m.id == slowID {
+							control = slow
+						}
+						if seed%2 == 0 {
+							return &slowIO{control: control}
+						}
+						return &durableSlowIO{durableLedger{disk: &m.disk}, control}
+					}
+					c.options = func(o *server.Options) {
+						o.Snapshots, o.Transport = slowSnapshotReads{o.Snapshots, control}, slowChunks{o.Transport, control}
+					}
+				}).start()
+				follower := c.others(c.leader())[0]
+				follower.stop()
+				slowID = follower.id
+				var acknowledged []string
+				for round := range 6 {
+					for range 1 + random.IntN(2) { // two snapshots compact the log, so the follower must fetch one
+						acknowledged = append(acknowledged, fmt.Sprint("command ", len(acknowledged)))
+						c.propose(acknowledged[len(acknowledged)-1])
+						require.NoError(t, c.leader().server.TakeSnapshot(t.Context(), group))
+					}
+					slow.method.Store([]string{"fetch", "read", "restore", "write"}[random.IntN(4)])
+					follower.start()
+					s := follower.server
+					s.SubmitSnapshot(group, make(resultChannel, 1))
+					time.Sleep(time.Duration(random.IntN(8000)) * time.Millisecond)
+					follower.stop()
+					require.ErrorIs(t, s.Err(), server.ErrClosed, "round %d", round)
+				}
+				slow.method.Store("")
+				follower.start()
+				c.awaitSameState()
+				require.Equal(t, acknowledged, ledgerOf(follower.machine).commands())
+			})
+		})
+	}
+}
+
+// slowChunks is a transport whose chunk requests take 20 s if the control selects the method "fetch".
+type slowChunks struct {
+	transport.Transport
+	control *slowIOControl
+}
+
+func (s slowChunks) FetchChunk(ctx context.Context, from raft.Member, r transport.ChunkRequest) (transport.Chunk, error) {
+	select {
+	case <-time.After(20 * s.control.delay("fetch")):
+		return s.Transport.FetchChunk(ctx, from, r)
+	case <-ctx.Done():
+		return transport.Chunk{}, ctx.Err()
 	}
 }

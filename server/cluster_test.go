@@ -322,6 +322,8 @@ func ledgerOf(m statemachine.StateMachine) *ledger {
 		return &m.ledger
 	case *delayedLedger:
 		return &m.ledger
+	case *durableSlowIO:
+		return &m.ledger
 	case *slowIO:
 		return &m.ledger
 	case *reentrant:
