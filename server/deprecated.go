@@ -3,6 +3,7 @@ package server
 import "time"
 
 // Replica and Job are not aliases: package replicatest uses them, and apidiff compares types across packages by name.
+// For the same reason, the unexported types behind the aliases, such as laneID and fetched, must keep their names.
 
 // Replica is one server's copy of a Raft group.
 //
@@ -22,7 +23,7 @@ type Inputs = inputs
 // Fetched reports how much of a snapshot another server has fetched.
 //
 // Deprecated: Use replicacore.Fetched.
-type Fetched = fetchProgress
+type Fetched = fetched
 
 // Work lists the actions that the caller of Replica.Turn must perform.
 //
@@ -37,7 +38,7 @@ type Job jobMethods
 // Lane identifies one of a replica's job queues.
 //
 // Deprecated: Use replicacore.Lane.
-type Lane = queueID
+type Lane = laneID
 
 // Bound limits the bytes in a queue.
 //

@@ -291,7 +291,7 @@ func (b *inbox) addUnreachable(peer raft.Member) {
 
 // addFetchProgress records how much of a snapshot a peer has fetched. Only the latest value for each peer is kept, and
 // no turn is started for it.
-func (b *inbox) addFetchProgress(f fetchProgress) {
+func (b *inbox) addFetchProgress(f fetched) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for k := range b.pending.Fetched {
@@ -342,7 +342,7 @@ type inputs struct {
 	Messages      []raft.Message
 	Finished      []job
 	Unreachable   []raft.Member // unreachable peers, by ID and Store; a zero Store matches any store with that ID
-	Fetched       []fetchProgress
+	Fetched       []fetched
 	proposals     []proposal
 	queries       []query
 	snapshots     []Completion // calls of TakeSnapshot
@@ -362,8 +362,8 @@ type inputs struct {
 	firstProposalAt time.Duration // when the first proposal arrived; zero if unknown
 }
 
-// fetchProgress reports how much of a snapshot another server has fetched from this one.
-type fetchProgress struct {
+// fetched reports how much of a snapshot another server has fetched from this one.
+type fetched struct {
 	By       raft.Member // ID and Store of the server that is fetching the snapshot
 	Snapshot raft.SnapshotMeta
 	Offset   int64 // the bytes before this offset were fetched

@@ -25,7 +25,7 @@ type applyJob struct {
 }
 
 // Lane implements job.
-func (j *applyJob) Lane() queueID { return queueApply }
+func (j *applyJob) Lane() laneID { return queueApply }
 
 // Step implements job. A step executes the entries that are in memory, or about 1 MiB of entries from the log.
 func (j *applyJob) Step() (done bool) {

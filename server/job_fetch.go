@@ -60,7 +60,7 @@ func newFetchJob(t transport.Transport, s persistentlog.Snapshots, install raft.
 }
 
 // Lane implements job.
-func (j *fetchJob) Lane() queueID { return queueFetch }
+func (j *fetchJob) Lane() laneID { return queueFetch }
 
 // From returns the ID and Store of the server from which the snapshot is fetched.
 func (j *fetchJob) From() raft.Member {

@@ -24,7 +24,7 @@ type fillJob struct {
 }
 
 // Lane implements job.
-func (j *fillJob) Lane() queueID { return queueFill }
+func (j *fillJob) Lane() laneID { return queueFill }
 
 // Step implements job.
 func (j *fillJob) Step() (done bool) {

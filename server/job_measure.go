@@ -28,7 +28,7 @@ const (
 )
 
 // Lane implements job.
-func (j *measureJob) Lane() queueID { return queueSnapshot }
+func (j *measureJob) Lane() laneID { return queueSnapshot }
 
 // Step implements job.
 func (j *measureJob) Step() (done bool) {

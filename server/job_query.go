@@ -27,7 +27,7 @@ type queryJob struct {
 }
 
 // Lane implements job.
-func (j *queryJob) Lane() queueID { return queueApply }
+func (j *queryJob) Lane() laneID { return queueApply }
 
 // Step implements job.
 func (j *queryJob) Step() (done bool) {

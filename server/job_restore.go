@@ -27,7 +27,7 @@ type restoreJob struct {
 }
 
 // Lane implements job.
-func (j *restoreJob) Lane() queueID { return queueApply }
+func (j *restoreJob) Lane() laneID { return queueApply }
 
 // Step implements job.
 func (j *restoreJob) Step() (done bool) {

@@ -63,7 +63,7 @@ func (j *saveJob) takePart() (u persistentlog.Update, bytes int, last bool) {
 }
 
 // Lane implements job.
-func (j *saveJob) Lane() queueID { return queueSave }
+func (j *saveJob) Lane() laneID { return queueSave }
 
 // Update returns the change to save.
 func (j *saveJob) Update() persistentlog.Update { return j.update }

@@ -23,7 +23,7 @@ type captureJob struct {
 }
 
 // Lane implements job.
-func (j *captureJob) Lane() queueID { return queueApply }
+func (j *captureJob) Lane() laneID { return queueApply }
 
 // Step implements job.
 func (j *captureJob) Step() (done bool) {
@@ -52,7 +52,7 @@ type writeJob struct {
 }
 
 // Lane implements job.
-func (j *writeJob) Lane() queueID { return queueSnapshot }
+func (j *writeJob) Lane() laneID { return queueSnapshot }
 
 // Step implements job.
 func (j *writeJob) Step() (done bool) {
@@ -117,7 +117,7 @@ type compactJob struct {
 const snapshotsKept = 2
 
 // Lane implements job.
-func (j *compactJob) Lane() queueID { return queueSnapshot }
+func (j *compactJob) Lane() laneID { return queueSnapshot }
 
 // Step implements job. It verifies the older of the two retained snapshots and compacts the log no further than that
 // snapshot. If the newer snapshot turns out to be damaged, the state can therefore still be rebuilt from the older

@@ -9,7 +9,7 @@ type job = Job
 // jobMethods are the methods of a job.
 type jobMethods interface {
 	// Lane returns the queue in which the job must run.
-	Lane() queueID
+	Lane() laneID
 	// Step performs the next unit of work and reports whether the job is finished. It never panics: if the state
 	// machine or another component panics, the job fails with an error, which stops the replica.
 	Step() (done bool)
@@ -18,23 +18,23 @@ type jobMethods interface {
 	Drop(why error)
 }
 
-// queueID identifies one of a replica's job queues. Jobs in the same queue must run one at a time and in order, except
+// laneID identifies one of a replica's job queues. Jobs in the same queue must run one at a time and in order, except
 // that jobs in queueFill may run concurrently and in any order. The queues are independent of each other.
-type queueID uint8
+type laneID uint8
 
 // The job queues of a replica.
 const (
 	// queueSave is for saveJob. Several jobs, even from different replicas, may share one PersistentLog.Save call.
-	queueSave queueID = 0
+	queueSave laneID = 0
 	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob, captureJob and
 	// rollbackJob.
-	queueApply queueID = 1
+	queueApply laneID = 1
 	// queueFill is for fillJob.
-	queueFill queueID = 2
+	queueFill laneID = 2
 	// queueSnapshot is for writeJob, compactJob and measureJob.
-	queueSnapshot queueID = 3
+	queueSnapshot laneID = 3
 	// queueFetch is for fetchJob. A new fetchJob cancels the running job and starts once that job has stopped.
-	queueFetch queueID = 4
+	queueFetch laneID = 4
 )
 
 // jobResult is embedded in every job, and holds the job's error.

@@ -133,7 +133,7 @@ type rollbackJob struct {
 }
 
 // Lane implements job.
-func (j *rollbackJob) Lane() queueID { return queueApply }
+func (j *rollbackJob) Lane() laneID { return queueApply }
 
 // Step implements job.
 func (j *rollbackJob) Step() (done bool) {

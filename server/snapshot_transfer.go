@@ -182,6 +182,6 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 	} else {
 		_ = o.file.Close()
 	}
-	g.inbox.addFetchProgress(fetchProgress{By: key.peer, Snapshot: meta, Offset: request.Offset + size})
+	g.inbox.addFetchProgress(fetched{By: key.peer, Snapshot: meta, Offset: request.Offset + size})
 	return transport.Chunk{Offset: request.Offset, Bytes: bytes, Last: request.Offset+size == meta.Size}, nil
 }
