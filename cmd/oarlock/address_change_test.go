@@ -17,7 +17,7 @@ import (
 )
 
 // changeAddresses gives servers new ports in the configuration file, as if they had moved to another network.
-func (c *testCluster) move(ids ...raft.ServerID) {
+func (c *testCluster) changeAddresses(ids ...raft.ServerID) {
 	c.t.Helper()
 	content, err := os.ReadFile(c.path)
 	require.NoError(c.t, err)
@@ -26,7 +26,7 @@ func (c *testCluster) move(ids ...raft.ServerID) {
 		text = strings.ReplaceAll(text, c.member(id).Address, fmt.Sprintf("127.0.0.1:%d", first+k))
 	}
 	require.NoError(c.t, os.WriteFile(c.path, []byte(text), 0o600))
-	c.reload()
+	c.reloadConfig()
 }
 
 // The membership in the log still has the old addresses. Only the configuration file of servers and clients has the new
@@ -34,31 +34,31 @@ func (c *testCluster) move(ids ...raft.ServerID) {
 func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	p := promise{}
+	p := ackedWrites{}
 	c.write(c.connect(), p, "before", 3, 10)
 	for round := range 2 {
 		for _, m := range c.conf.Members {
 			c.nodes[m.ID].kill()
 		}
-		c.move(1, 2, 3)
+		c.changeAddresses(1, 2, 3)
 		for _, m := range c.conf.Members {
 			c.start(m.ID)
 		}
 		c.leader()
 		c.write(c.connect(), p, fmt.Sprint("after ", round), 3, 10)
-		c.kept(c.connect(), p)
+		c.requireKept(c.connect(), p)
 
 		// A client that knows any one server finds the others.
 		for _, m := range c.conf.Members {
 			cl := c.connect(func(o *client.Options) { o.Addresses, o.Servers = nil, []string{m.Address} })
-			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 			_, err := cl.Propose(ctx, kv.Put([]byte("through"), []byte(m.Address)))
 			cancel()
 			require.NoError(t, err)
 		}
 	}
 	for _, m := range c.conf.Members { // record the new addresses in the membership
-		oarlock(t, "member", "address", c.path, word(m.ID), m.Address).succeeds(t)
+		oarlock(t, "member", "address", c.path, formatID(m.ID), m.Address).succeeds(t)
 	}
 	require.Equal(t, addressesOf(c.conf), c.addressesInTheLog())
 }
@@ -68,33 +68,33 @@ func TestServersThatHaveAllMovedFindEachOther(t *testing.T) {
 func TestClientFollowsServersThatMoveOneAfterTheOther(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	cl, p := c.connect(), promise{}
+	cl, p := c.connect(), ackedWrites{}
 	for _, id := range []raft.ServerID{1, 2, 3} {
 		c.nodes[id].kill()
-		c.move(id)
+		c.changeAddresses(id)
 		c.start(id)
-		c.answers(id)
-		oarlock(t, "member", "address", c.path, word(id), c.member(id).Address).succeeds(t)
+		c.awaitAnswer(id)
+		oarlock(t, "member", "address", c.path, formatID(id), c.member(id).Address).succeeds(t)
 		for n := range 20 {
 			c.write(cl, p, fmt.Sprint(id, "/", n), 1, 10)
-			pause(t.Context(), 100*time.Millisecond)
+			sleep(t.Context(), 100*time.Millisecond)
 		}
 	}
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 // The moved server tells its peers its new address when it connects, and the peers pass that address on to clients.
 func TestClientsReachALeaderAtAnUnrecordedAddress(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	old, p := c.conf.Clone(), promise{}
+	old, p := c.conf.Clone(), ackedWrites{}
 	c.nodes[1].kill()
-	c.move(1)
+	c.changeAddresses(1)
 	c.start(1)
-	c.answers(1)
+	c.awaitAnswer(1)
 	eventually(t, "server 1 leads", func() error {
 		if e := oarlock(t, "leader", "transfer", c.path, "1"); e.code != 0 {
-			return fmt.Errorf("%s", e.errors)
+			return fmt.Errorf("%s", e.stderr)
 		}
 		return nil
 	})
@@ -110,7 +110,7 @@ func addressesOf(conf *config.Config) map[raft.ServerID]string {
 }
 
 func (c *testCluster) addressesInTheLog() map[raft.ServerID]string {
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
 	defer cancel()
 	at, err := c.connect().Members(ctx)
 	require.NoError(c.t, err)

@@ -29,7 +29,7 @@ func describeConfig(c *cobra.Command) {
 }
 
 // withConfigArg makes a command accept an optional CONFIG, followed by the arguments that its Use line names.
-func onConfig(c *cobra.Command, run func(c *cobra.Command, path string, rest []string) error) *cobra.Command {
+func withConfigArg(c *cobra.Command, run func(c *cobra.Command, path string, rest []string) error) *cobra.Command {
 	c.Args = cobra.ArbitraryArgs
 	c.RunE = func(c *cobra.Command, given []string) error {
 		path, rest, err := splitConfig(c, given)
@@ -44,9 +44,9 @@ func onConfig(c *cobra.Command, run func(c *cobra.Command, path string, rest []s
 // configAndFileArgs checks the arguments [CONFIG] FILE.
 func configAndFileArgs(c *cobra.Command, given []string) error {
 	if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
-		return args("FILE")(c, nil)
+		return exactArgs("FILE")(c, nil)
 	}
-	return args([]string{"CONFIG", "FILE"}[:min(len(given), 2)]...)(c, given)
+	return exactArgs([]string{"CONFIG", "FILE"}[:min(len(given), 2)]...)(c, given)
 }
 
 // configAndFile returns the arguments that configAndFileArgs has checked.

@@ -44,7 +44,7 @@ func newBackup() *cobra.Command {
 			"`oarlock init CONFIG --from-backup FILE` creates the first server of a new cluster from the backup.",
 		Args: func(c *cobra.Command, given []string) error {
 			if (f.check || f.info) && len(given) > 1 {
-				return args("FILE")(c, given)
+				return exactArgs("FILE")(c, given)
 			}
 			return configAndFileArgs(c, given)
 		},

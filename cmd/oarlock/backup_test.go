@@ -31,15 +31,15 @@ func restoredCluster(t *testing.T, file string, flags ...string) *testCluster {
 func TestClusterIsRestoredFromABackupAfterAllDisksAreLost(t *testing.T) {
 	t.Parallel()
 	old := startedCluster(t, 3)
-	cl, p := old.connect(), promise{}
+	cl, p := old.connect(), ackedWrites{}
 	old.write(cl, p, "acknowledged", 100, 10<<10)
-	load, kept := old.load(old.connect())
+	load, kept := old.startWriters(old.connect())
 	file := filepath.Join(t.TempDir(), "daily.backup")
 	e := oarlock(t, "backup", old.path, file)
 	e.succeeds(t)
-	require.Contains(t, e.errors, "backed up everything up to entry ")
-	require.Empty(t, e.out)
-	old.goOn(load)
+	require.Contains(t, e.stderr, "backed up everything up to entry ")
+	require.Empty(t, e.stdout)
+	old.awaitMoreWrites(load)
 	kept()
 	for _, m := range old.conf.Members {
 		old.nodes[m.ID].kill()
@@ -48,7 +48,7 @@ func TestClusterIsRestoredFromABackupAfterAllDisksAreLost(t *testing.T) {
 
 	require.Contains(t, oarlock(t, "backup", "--check", file).succeeds(t), "all checksums match")
 	c := restoredCluster(t, file)
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 	elsewhere := c.conf.Clone()
 	elsewhere.Members = append(elsewhere.Members, config.Member{
 		ID: 2, Address: fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1)), Data: "data/2", Founder: true,
@@ -59,29 +59,29 @@ func TestClusterIsRestoredFromABackupAfterAllDisksAreLost(t *testing.T) {
 		"nothing was changed", "oarlock join")
 	c.join(2)
 	c.join(3)
-	require.NoError(t, c.change(c.connect(),
+	require.NoError(t, c.changeMembership(c.connect(),
 		raft.Change{Kind: raft.ChangeAddVoter, Member: c.asMember(2)},
 		raft.Change{Kind: raft.ChangeAddVoter, Member: c.asMember(3)}))
 	c.nodes[1].kill()
 	cl = c.connect()
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 	c.write(cl, p, "new", 10, 0)
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 func TestBackupToStdoutUsesTheChosenServer(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	p := promise{}
+	p := ackedWrites{}
 	c.write(c.connect(), p, "k", 20, 100<<10)
 	for _, m := range c.conf.Members {
-		e := oarlock(t, "backup", c.path, "-", "--server", word(m.ID), "--max-rate", "50")
+		e := oarlock(t, "backup", c.path, "-", "--server", formatID(m.ID), "--max-rate", "50")
 		e.succeeds(t)
 		check := exec.Command(binary, "backup", "--check", "-")
-		check.Stdin = strings.NewReader(e.out)
+		check.Stdin = strings.NewReader(e.stdout)
 		out, err := check.CombinedOutput()
 		require.NoError(t, err, "%s", out)
-		require.Contains(t, string(out), "from server "+word(m.ID))
+		require.Contains(t, string(out), "from server "+formatID(m.ID))
 		require.Contains(t, string(out), c.conf.Cluster.String())
 	}
 	oarlock(t, "backup", c.path, "-", "--server", "7").fails(t, exitFailed, "server 7 cannot be reached for a backup")
@@ -133,8 +133,8 @@ func TestBackupWithHistoryRestoresAnEarlierEntry(t *testing.T) {
 	} {
 		e := oarlock(t, "init", c.path, "--from-backup", file, "--until", until)
 		require.NotZero(t, e.code)
-		require.Contains(t, e.errors, words)
-		require.Contains(t, e.errors, "nothing was changed")
+		require.Contains(t, e.stderr, words)
+		require.Contains(t, e.stderr, "nothing was changed")
 	}
 }
 
@@ -180,27 +180,27 @@ func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {
 func TestFullDiskLeavesNoPartialBackupOrRestore(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
-	p := promise{}
+	p := ackedWrites{}
 	c.write(c.connect(), p, "k", 30, 100<<10)
 	dir := t.TempDir()
 	small := filepath.Join(dir, "small")
 	// The script lists the files that are left on the small disk, and exits with the status of the command.
 	script := inNamespace(t, `mkdir "$0" && mount -t tmpfs -o size=1m tmpfs "$0" || exit 9
 		"$@"; status=$?; echo "left: $(find "$0" -type f)"; exit $status`)
-	run := func(args ...string) ended {
+	run := func(args ...string) commandResult {
 		e := runToEnd(t, nil, script[0], append(append(script[1:], small, binary), args...)...)
 		require.NoError(t, os.RemoveAll(small))
 		return e
 	}
 	e := run("backup", c.path, filepath.Join(small, "x.backup"))
 	e.fails(t, exitFailed, "no space left on device", "Free some space on its disk", "x.backup was not changed")
-	require.Contains(t, e.out, "left: \n")
+	require.Contains(t, e.stdout, "left: \n")
 
 	file := filepath.Join(dir, "x.backup")
 	oarlock(t, "backup", c.path, file).succeeds(t)
 	e = run("init", filepath.Join(dir, "new.toml"), "--from-backup", file, "--data", "small")
 	e.fails(t, exitFailed, "no space left on device", "nothing was changed")
-	require.Contains(t, e.out, "left: \n")
+	require.Contains(t, e.stdout, "left: \n")
 	require.NoFileExists(t, filepath.Join(dir, "new.toml"))
 }
 
@@ -209,7 +209,7 @@ func TestBackupFromAnOldServerAsksForAnUpgrade(t *testing.T) {
 	old := releasedBinary(t, release010)
 	c := newTestCluster(t, 1)
 	runToEnd(t, nil, old, "init", c.path).succeeds(t)
-	c.startBy(1, exec.Command(old, "node", c.path, "1"))
+	c.startWith(1, exec.Command(old, "node", c.path, "1"))
 	c.leader()
 	file := filepath.Join(t.TempDir(), "x.backup")
 	oarlock(t, "backup", c.path, file).fails(t, exitFailed, "the server's version does not support backups; update it")
@@ -247,10 +247,10 @@ func TestRecoverUsesTheServerWithTheNewestLog(t *testing.T) {
 	for _, kind := range []string{config.LogPebble, config.LogSegments} {
 		t.Run(kind, func(t *testing.T) {
 			t.Parallel()
-			old := startedCluster(t, 3, calm, func(conf *config.Config) {
+			old := startedCluster(t, 3, slowElections, func(conf *config.Config) {
 				conf.Log.Kind, conf.Log.SegmentBytes = kind, 1<<20
 			})
-			cl, p := old.connect(), promise{}
+			cl, p := old.connect(), ackedWrites{}
 			old.write(cl, p, "all", 20, 10<<10)
 			followers, lost := old.followers(), old.leader()
 			old.nodes[followers[0]].kill()
@@ -261,9 +261,9 @@ func TestRecoverUsesTheServerWithTheNewestLog(t *testing.T) {
 			)
 			early := filepath.Join(t.TempDir(), "early.backup")
 			tooEarly := []string{"recover", old.dataDir(followers[0]), "--to", early, "--confirm", old.conf.Cluster.String()}
-			oarlock(t, tooEarly...).fails(t, exitFailed, "still running", "server "+word(last)+" at", "server "+word(lost)+" at")
+			oarlock(t, tooEarly...).fails(t, exitFailed, "still running", "server "+formatID(last)+" at", "server "+formatID(lost)+" at")
 			old.nodes[lost].kill()
-			oarlock(t, tooEarly...).fails(t, exitFailed, "still running: server "+word(last)+" at")
+			oarlock(t, tooEarly...).fails(t, exitFailed, "still running: server "+formatID(last)+" at")
 			require.NoFileExists(t, early)
 			old.nodes[last].kill()
 			require.NoError(t, os.RemoveAll(old.dataDir(lost)))
@@ -273,10 +273,10 @@ func TestRecoverUsesTheServerWithTheNewestLog(t *testing.T) {
 			before := readFiles(t, filepath.Dir(old.dataDir(last)))
 			left := []string{old.dataDir(followers[0]), old.dataDir(last)}
 			out := oarlock(t, append([]string{"recover"}, left...)...).succeeds(t)
-			require.Regexp(t, "(?m)^"+word(last)+" .* selected for recovery$", out)
+			require.Regexp(t, "(?m)^"+formatID(last)+" .* selected for recovery$", out)
 			confirmed := []string{"recover", "--to", file, "--confirm", old.conf.Cluster.String()}
 			oarlock(t, append(confirmed, left[0], filepath.Join(dir, "unmounted"))...).fails(t, exitFailed,
-				"nothing was written: 1 of the directories cannot be read", "--use "+word(followers[0]))
+				"nothing was written: 1 of the directories cannot be read", "--use "+formatID(followers[0]))
 			wrong := oarlock(t, append([]string{"recover", "--to", file, "--confirm", "yes"}, left...)...)
 			wrong.fails(t, exitUsage, `"yes" is not the id of the old cluster`, "nothing was written")
 			out = oarlock(t, append(confirmed, left...)...).succeeds(t)
@@ -292,7 +292,7 @@ func TestRecoverUsesTheServerWithTheNewestLog(t *testing.T) {
 			oarlock(t, "init", c.path, "--from-backup", file).succeeds(t)
 			c.start(1)
 			c.leader()
-			c.kept(c.connect(), p)
+			c.requireKept(c.connect(), p)
 		})
 	}
 }

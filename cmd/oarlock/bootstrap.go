@@ -79,7 +79,7 @@ func refuseSecondBootstrap(conf *config.Config, members []config.Member, force b
 		return err
 	}
 	// With TLS, the probe uses the client certificate of the flags, or else the member's own.
-	dial, _ := dialer(conf)
+	dial, _ := newDialer(conf)
 	if err := node.RefuseRunningCluster(context.Background(), spec, dial); errors.Is(err, node.ErrClusterExists) {
 		return fmt.Errorf("%w; %s", err, advice)
 	}

@@ -19,13 +19,13 @@ func TestInitIsRefusedWhileTheClusterRuns(t *testing.T) {
 	c.nodes[lost].kill()
 	require.NoError(t, os.RemoveAll(c.dataDir(lost)))
 	advice := []string{
-		"the cluster already exists: server ", " answers at ", "and its membership lists server " + word(lost) + " with store " + store.String(), "nothing was changed",
+		"the cluster already exists: server ", " answers at ", "and its membership lists server " + formatID(lost) + " with store " + store.String(), "nothing was changed",
 		fmt.Sprintf("`oarlock join %s %d`", c.path, lost), fmt.Sprintf("`oarlock member replace %s %d`", c.path, lost),
 	}
 	for _, args := range [][]string{
-		{"init", c.path, "--member", word(lost)},
-		{"init", c.path, "--member", word(lost), "--force"},
-		{"node", c.path, word(lost), "--init"},
+		{"init", c.path, "--member", formatID(lost)},
+		{"init", c.path, "--member", formatID(lost), "--force"},
+		{"node", c.path, formatID(lost), "--init"},
 		{"cluster", c.path, "3", "--init"},
 	} {
 		oarlock(t, args...).fails(t, exitFailed, advice...)
@@ -36,24 +36,24 @@ func TestInitIsRefusedWhileTheClusterRuns(t *testing.T) {
 	for _, n := range c.nodes {
 		n.kill()
 	}
-	oarlock(t, "init", c.path, "--member", word(lost)).succeeds(t)
+	oarlock(t, "init", c.path, "--member", formatID(lost)).succeeds(t)
 }
 
 func TestInitIsRefusedIfTheConfigListsAddedMembers(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
-	oarlock(t, "join", c.path, "2", "--address", anAddress(t)).succeeds(t)
-	c.reload()
+	oarlock(t, "join", c.path, "2", "--address", unusedAddress(t)).succeeds(t)
+	c.reloadConfig()
 	for _, id := range []raft.ServerID{1, 2} {
 		require.NoError(t, os.RemoveAll(c.dataDir(id)))
 		join := fmt.Sprintf("`oarlock join %s %d`", c.path, id)
-		oarlock(t, "init", c.path, "--member", word(id)).fails(t, exitFailed, "founder = false", join, "nothing was changed")
-		oarlock(t, "node", c.path, word(id), "--init").fails(t, exitFailed, "founder = false", join)
+		oarlock(t, "init", c.path, "--member", formatID(id)).fails(t, exitFailed, "founder = false", join, "nothing was changed")
+		oarlock(t, "node", c.path, formatID(id), "--init").fails(t, exitFailed, "founder = false", join)
 		require.NoDirExists(t, c.dataDir(id))
-		e := oarlock(t, "node", c.path, word(id))
+		e := oarlock(t, "node", c.path, formatID(id))
 		e.fails(t, exitServerConfig, "not formatted: "+c.dataDir(id), join, fmt.Sprintf("`oarlock member replace %s %d`", c.path, id))
-		require.NotContains(t, e.errors, "init")
+		require.NotContains(t, e.stderr, "init")
 	}
 	oarlock(t, "init", c.path, "--member", "1", "--force").succeeds(t)
 }
@@ -65,16 +65,16 @@ func TestNodeAdvisesRepeatingAnInterruptedJoin(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(c.dataDir(2), "joined"), nil, 0o600))
 	e := oarlock(t, "node", c.path, "2")
 	e.fails(t, exitServerConfig, "not formatted: "+c.dataDir(2), "an earlier `oarlock join` did not finish formatting the directory: repeat `oarlock join "+c.path+" 2`")
-	require.NotContains(t, e.errors, "init")
+	require.NotContains(t, e.stderr, "init")
 }
 
 func TestInitialMembersCanBeFormattedOneByOne(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
 	for _, m := range c.conf.Members {
-		oarlock(t, "init", c.path, "--member", word(m.ID)).succeeds(t)
+		oarlock(t, "init", c.path, "--member", formatID(m.ID)).succeeds(t)
 		c.start(m.ID)
-		c.answers(m.ID)
+		c.awaitAnswer(m.ID)
 	}
 	c.leader()
 }

@@ -24,11 +24,11 @@ import (
 )
 
 // testTimeout is how long a test waits for something that should happen soon. Only a failing test waits that long.
-const patience = 4 * time.Minute
+const testTimeout = 4 * time.Minute
 
 // slowElections sets long election timeouts, so that a short stall of the machine causes no election. Tests that depend
 // on the leader or the term use it.
-func calm(c *config.Config) {
+func slowElections(c *config.Config) {
 	c.Timing.ElectionTimeoutMin, c.Timing.ElectionTimeoutMax = 3*time.Second, 4*time.Second
 }
 
@@ -97,7 +97,7 @@ func testPorts(t *testing.T, n int) int {
 // server.
 func newTestCluster(t *testing.T, n int, edits ...func(*config.Config)) *testCluster {
 	t.Helper()
-	notShort(t)
+	skipIfShort(t)
 	conf, err := config.Generate(n, "data", testPorts(t, n))
 	require.NoError(t, err)
 	conf.Log.MemtableBytes = 1 << 20 // This also limits how much write-ahead log Pebble preallocates.
@@ -113,7 +113,7 @@ func newTestCluster(t *testing.T, n int, edits ...func(*config.Config)) *testClu
 }
 
 // skipIfShort skips a test that starts server processes when the tests run with -short.
-func notShort(t *testing.T) {
+func skipIfShort(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("it runs servers")
@@ -146,11 +146,11 @@ func (c *testCluster) stop() {
 // start runs a member as a process.
 func (c *testCluster) start(id raft.ServerID) *testNode {
 	c.t.Helper()
-	return c.startBy(id, exec.Command(binary, "node", c.path, strconv.FormatUint(uint64(id), 10)))
+	return c.startWith(id, exec.Command(binary, "node", c.path, strconv.FormatUint(uint64(id), 10)))
 }
 
 // startWith starts a member with the given command, which must exec `oarlock node`.
-func (c *testCluster) startBy(id raft.ServerID, cmd *exec.Cmd) *testNode {
+func (c *testCluster) startWith(id raft.ServerID, cmd *exec.Cmd) *testNode {
 	c.t.Helper()
 	if old := c.nodes[id]; old != nil {
 		old.kill()
@@ -176,22 +176,22 @@ func (n *testNode) kill() {
 func (n *testNode) terminate() int {
 	n.t.Helper()
 	require.NoError(n.t, n.cmd.Process.Signal(syscall.SIGTERM))
-	return n.exitCode()
+	return n.awaitExit()
 }
 
 // awaitExit waits for the process to exit, and returns its exit status.
-func (n *testNode) exitCode() int {
+func (n *testNode) awaitExit() int {
 	n.t.Helper()
 	select {
 	case <-n.exited:
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		require.Fail(n.t, "the node still runs", "%s", n.log)
 	}
 	return n.cmd.ProcessState.ExitCode()
 }
 
 // awaitLog waits until the process has written the given text.
-func (n *testNode) says(words string) {
+func (n *testNode) awaitLog(words string) {
 	n.t.Helper()
 	eventually(n.t, "the server's log says: "+words, func() error {
 		if !strings.Contains(n.log.String(), words) {
@@ -204,7 +204,7 @@ func (n *testNode) says(words string) {
 // eventually waits until ok returns no error.
 func eventually(t *testing.T, what string, ok func() error) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	var last error
 	if err := poll(ctx, func() bool { last = ok(); return last == nil }); err != nil {
@@ -224,7 +224,7 @@ func (c *testCluster) dataDir(id raft.ServerID) string { return c.conf.DataDir(c
 
 // status returns the status of one server.
 func (c *testCluster) status(id raft.ServerID) (client.Status, error) {
-	return askAddress(c.conf, c.conf.ClientAddresses()[id], patience/4)
+	return askAddress(c.conf, c.conf.ClientAddresses()[id], testTimeout/4)
 }
 
 // group returns one server's status of the default group.
@@ -271,7 +271,7 @@ func (c *testCluster) followers() (all []raft.ServerID) {
 }
 
 // awaitCaughtUp waits until server id has applied the entries that the server like has committed.
-func (c *testCluster) caughtUp(id, like raft.ServerID) {
+func (c *testCluster) awaitCaughtUp(id, like raft.ServerID) {
 	c.t.Helper()
 	want, err := c.group(like)
 	require.NoError(c.t, err)
@@ -305,12 +305,12 @@ func onlyServer(m config.Member) func(*client.Options) {
 }
 
 // ackedWrites holds the keys and values of acknowledged writes.
-type promise map[string]string
+type ackedWrites map[string]string
 
 // write puts keys with values of at least size bytes, and records them in p.
-func (c *testCluster) write(cl *client.Client, p promise, prefix string, keys, size int) {
+func (c *testCluster) write(cl *client.Client, p ackedWrites, prefix string, keys, size int) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
 	defer cancel()
 	for i := range keys {
 		key := fmt.Sprintf("%s/%d", prefix, i)
@@ -323,10 +323,10 @@ func (c *testCluster) write(cl *client.Client, p promise, prefix string, keys, s
 }
 
 // requireKept checks that every acknowledged write can be read.
-func (c *testCluster) kept(cl *client.Client, p promise) {
+func (c *testCluster) requireKept(cl *client.Client, p ackedWrites) {
 	c.t.Helper()
 	require.NotEmpty(c.t, p)
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
 	defer cancel()
 	for key, want := range p {
 		result, err := cl.Query(ctx, kv.Get([]byte(key)))
@@ -339,14 +339,14 @@ func (c *testCluster) kept(cl *client.Client, p promise) {
 }
 
 // statusNotes runs `oarlock status`, and returns each server's NOTE column and the exit status.
-func (c *testCluster) notes() (notes map[string]string, code int) {
+func (c *testCluster) statusNotes() (notes map[string]string, code int) {
 	c.t.Helper()
 	e := oarlock(c.t, "status", c.path, "--timeout", "30s")
-	servers, _, _ := strings.Cut(e.out, "\n\n") // without a leader, a table of elections follows
+	servers, _, _ := strings.Cut(e.stdout, "\n\n") // without a leader, a table of elections follows
 	lines := strings.Split(strings.TrimSpace(servers), "\n")
-	require.Len(c.t, lines, 1+len(c.conf.Members), "%s%s", e.out, e.errors)
+	require.Len(c.t, lines, 1+len(c.conf.Members), "%s%s", e.stdout, e.stderr)
 	column := strings.Index(lines[0], "NOTE")
-	require.Positive(c.t, column, e.out)
+	require.Positive(c.t, column, e.stdout)
 	notes = make(map[string]string)
 	for _, l := range lines[1:] {
 		id, _, _ := strings.Cut(l, " ")
@@ -357,7 +357,7 @@ func (c *testCluster) notes() (notes map[string]string, code int) {
 
 // reformat deletes a member's data and formats it as an initial member again. `oarlock init` refuses this mistake, but
 // a program can make it.
-func (c *testCluster) wipe(id raft.ServerID) {
+func (c *testCluster) reformat(id raft.ServerID) {
 	c.t.Helper()
 	require.NoError(c.t, os.RemoveAll(c.dataDir(id)))
 	require.NoError(c.t, c.conf.Format(id))

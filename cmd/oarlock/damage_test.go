@@ -22,8 +22,8 @@ func frequentSnapshots(c *config.Config) {
 	c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 128<<10, 128<<10
 }
 
-// snapshots returns a member's snapshot files, oldest first.
-func (c *testCluster) snapshots(id raft.ServerID) []string {
+// snapshotFiles returns a member's snapshot files, oldest first.
+func (c *testCluster) snapshotFiles(id raft.ServerID) []string {
 	c.t.Helper()
 	files, err := filepath.Glob(filepath.Join(c.dataDir(id), "snapshots", "*", "*.snapshot"))
 	require.NoError(c.t, err)
@@ -33,10 +33,10 @@ func (c *testCluster) snapshots(id raft.ServerID) []string {
 
 // writeSnapshots writes keys until a member has two snapshots and has compacted its log. It then writes a few more
 // entries after the newest snapshot.
-func (c *testCluster) writeSnapshots(p promise, id raft.ServerID) {
+func (c *testCluster) writeSnapshots(p ackedWrites, id raft.ServerID) {
 	c.t.Helper()
 	cl := c.connect()
-	for i := 0; len(c.snapshots(id)) < 2; i++ {
+	for i := 0; len(c.snapshotFiles(id)) < 2; i++ {
 		require.Less(c.t, i, 100, "no snapshot is taken")
 		c.write(cl, p, fmt.Sprintf("snapshots/%d", i), 5, 20<<10)
 	}
@@ -49,9 +49,9 @@ func (c *testCluster) writeSnapshots(p promise, id raft.ServerID) {
 	})
 	// The log removes compacted entries from the disk only with its next save, so write some more.
 	c.write(cl, p, "tail", 2, 100)
-	c.caughtUp(id, c.leader())
+	c.awaitCaughtUp(id, c.leader())
 	c.write(cl, p, "end", 2, 100)
-	c.caughtUp(id, c.leader())
+	c.awaitCaughtUp(id, c.leader())
 }
 
 // flipMiddleBit changes one bit in the middle of a file.
@@ -65,61 +65,61 @@ func flipMiddleBit(t *testing.T, path string) {
 func TestDamagedSnapshotFallsBackToTheOlderSnapshot(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1, frequentSnapshots)
-	p := promise{}
+	p := ackedWrites{}
 	c.writeSnapshots(p, 1)
 	c.nodes[1].kill()
-	kept := c.snapshots(1)
+	kept := c.snapshotFiles(1)
 	flipMiddleBit(t, kept[len(kept)-1])
 	n := c.start(1)
-	c.kept(c.connect(), p)
-	n.says("a snapshot is damaged, so the older one at entry ")
-	n.says("was restored: snapshot cannot be used")
+	c.requireKept(c.connect(), p)
+	n.awaitLog("a snapshot is damaged, so the older one at entry ")
+	n.awaitLog("was restored: snapshot cannot be used")
 	require.Contains(t, n.log.String(), filepath.Base(kept[len(kept)-1]))
 }
 
 func TestSingleServerStopsIfAllSnapshotsAreDamaged(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1, frequentSnapshots)
-	p := promise{}
+	p := ackedWrites{}
 	c.writeSnapshots(p, 1)
 	c.nodes[1].kill()
-	kept := c.snapshots(1)
+	kept := c.snapshotFiles(1)
 	intact, err := os.ReadFile(kept[len(kept)-1])
 	require.NoError(t, err)
 	for _, path := range kept {
 		flipMiddleBit(t, path)
 	}
 	e := oarlock(t, "node", c.path, "1")
-	require.Equal(t, exitStorage, e.code, "%s", e.errors)
+	require.Equal(t, exitStorage, e.code, "%s", e.stderr)
 	for _, words := range []string{
 		"oarlock: server 1 stopped itself", "cannot be read, and the state cannot be rebuilt from a log that begins at", filepath.Base(kept[len(kept)-1]),
 		"persistentlog: damaged", "the group's only voter, so it cannot fetch a snapshot from a leader: restore the snapshot file from a copy",
 	} {
-		require.Contains(t, e.errors, words)
+		require.Contains(t, e.stderr, words)
 	}
 	// The advice in the error works: the server starts again once the snapshot file is restored.
 	require.NoError(t, os.WriteFile(kept[len(kept)-1], intact, 0o600))
 	c.start(1)
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 }
 
 func TestServerWithDamagedSnapshotsFetchesOneFromTheLeader(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, frequentSnapshots)
-	p := promise{}
+	p := ackedWrites{}
 	victim := c.followers()[0]
 	c.writeSnapshots(p, victim)
 	for _, m := range c.conf.Members {
 		c.nodes[m.ID].kill()
 	}
-	for _, path := range c.snapshots(victim) {
+	for _, path := range c.snapshotFiles(victim) {
 		flipMiddleBit(t, path)
 	}
 	n := c.start(victim)
-	n.says("cannot be read, and the state cannot be rebuilt from a log that begins at")
+	n.awaitLog("cannot be read, and the state cannot be rebuilt from a log that begins at")
 	eventually(t, "the status says so too", func() error {
-		if e := oarlock(t, "status", c.path); !strings.Contains(e.out, "waits for the leader's snapshot: snapshot at ") {
-			return errors.New(e.out)
+		if e := oarlock(t, "status", c.path); !strings.Contains(e.stdout, "waits for the leader's snapshot: snapshot at ") {
+			return errors.New(e.stdout)
 		}
 		return nil
 	})
@@ -128,16 +128,16 @@ func TestServerWithDamagedSnapshotsFetchesOneFromTheLeader(t *testing.T) {
 			c.start(m.ID)
 		}
 	}
-	n.says("msg=installed")
-	c.caughtUp(victim, c.leader())
-	c.sameStates()
+	n.awaitLog("msg=installed")
+	c.awaitCaughtUp(victim, c.leader())
+	c.requireEqualStates()
 	cl := c.connect()
 	c.write(cl, p, "after", 5, 100)
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 // requireEqualStates waits until all servers have applied the same entries, and checks that their states are equal.
-func (c *testCluster) sameStates() {
+func (c *testCluster) requireEqualStates() {
 	c.t.Helper()
 	d := demoCluster{}
 	for _, m := range c.conf.Members {
@@ -174,7 +174,7 @@ func TestDamagedLogStopsOnlyItsOwnServer(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, onPebble)
 	cl := c.connect()
-	p := promise{}
+	p := ackedWrites{}
 	c.write(cl, p, "before", 100, 500)
 	victim := c.leader()
 	c.nodes[victim].kill()
@@ -186,14 +186,14 @@ func TestDamagedLogStopsOnlyItsOwnServer(t *testing.T) {
 		"keep the directory for inspection", "replace the member's store")
 	require.Equal(t, before, readTree(t, c.dataDir(victim)), "a refusal changes nothing")
 	c.write(cl, p, "after", 20, 100)
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 func TestServerStartsAfterATornWrite(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, onPebble)
 	cl := c.connect()
-	p := promise{}
+	p := ackedWrites{}
 	c.write(cl, p, "before", 50, 500)
 	victim := c.followers()[0]
 	c.nodes[victim].kill()
@@ -205,9 +205,9 @@ func TestServerStartsAfterATornWrite(t *testing.T) {
 	require.NoError(t, f.Close())
 	c.write(cl, p, "without", 20, 100)
 	c.start(victim)
-	c.caughtUp(victim, c.leader())
-	c.sameStates()
-	c.kept(cl, p)
+	c.awaitCaughtUp(victim, c.leader())
+	c.requireEqualStates()
+	c.requireKept(cl, p)
 }
 
 // A file size limit makes every write beyond the limit fail, like a full or broken disk. Setting the limit needs no
@@ -218,42 +218,42 @@ func TestFailingDiskStopsOneServerAndLosesNothing(t *testing.T) {
 	oarlock(t, "init", c.path).succeeds(t)
 	c.start(2)
 	c.start(3)
-	c.failing(exec.Command("sh", "-c", `ulimit -f 800 && exec "$0" node "$1" 1`, binary, c.path), "file too large")
+	c.checkDiskFailure(exec.Command("sh", "-c", `ulimit -f 800 && exec "$0" node "$1" 1`, binary, c.path), "file too large")
 }
 
 // checkDiskFailure starts server 1 with a command that makes its disk fail later. It writes until the server stops, and
 // checks the server's error message and that no write is lost.
-func (c *testCluster) failing(cmd *exec.Cmd, says string) {
+func (c *testCluster) checkDiskFailure(cmd *exec.Cmd, says string) {
 	t := c.t
-	n := c.startBy(1, cmd)
+	n := c.startWith(1, cmd)
 	c.leader()
-	c.caughtUp(1, c.leader())
+	c.awaitCaughtUp(1, c.leader())
 	cl := c.connect()
-	p := promise{}
+	p := ackedWrites{}
 	began := time.Now()
 	for i := 0; ; i++ {
 		c.write(cl, p, fmt.Sprintf("filling/%d", i), 5, 20<<10)
 		select {
 		case <-n.exited:
 		default:
-			require.Less(t, time.Since(began), patience, "the disk does not fail")
+			require.Less(t, time.Since(began), testTimeout, "the disk does not fail")
 			continue
 		}
 		break
 	}
-	require.Equal(t, exitStorage, n.exitCode(), "%s", n.log)
+	require.Equal(t, exitStorage, n.awaitExit(), "%s", n.log)
 	log := n.log.String()
 	for _, words := range []string{"oarlock: server 1 stopped itself", "stopped after a failed write", says, c.dataDir(1), ", then start the server again"} {
 		require.Contains(t, log, words)
 	}
 	c.write(cl, p, "after", 20, 100)
-	c.kept(cl, p)
-	notes, code := c.notes()
+	c.requireKept(cl, p)
+	notes, code := c.statusNotes()
 	require.Zero(t, code)
 	require.Contains(t, notes["1"], "connection refused")
 	// The server restarts without the limit. Its store is intact, and it catches up.
 	c.start(1)
-	c.caughtUp(1, c.leader())
-	c.sameStates()
-	c.kept(cl, p)
+	c.awaitCaughtUp(1, c.leader())
+	c.requireEqualStates()
+	c.requireKept(cl, p)
 }

@@ -38,7 +38,7 @@ func TestSecondInitFailsAndChangesNothing(t *testing.T) {
 	oarlock(t, "init", c.path).fails(t, exitFailed, "already formatted", c.dataDir(1), "nothing was changed")
 	again := oarlock(t, "init", c.path, "--member", "2")
 	again.fails(t, exitFailed, "already formatted", c.dataDir(2), "nothing was changed")
-	require.NotContains(t, again.errors, "--member")
+	require.NotContains(t, again.stderr, "--member")
 	oarlock(t, "node", "--init", c.path, "2").fails(t, exitFailed, "already formatted", c.dataDir(2), "leave out --init")
 	require.Equal(t, before, readTree(t, filepath.Dir(c.path)))
 
@@ -53,7 +53,7 @@ func TestNodeRefusesAForeignOrUnformattedDirectory(t *testing.T) {
 	c, other := newTestCluster(t, 3), newTestCluster(t, 3)
 	oarlock(t, "init", c.path).succeeds(t)
 	oarlock(t, "init", other.path).succeeds(t)
-	node := func() ended { return oarlock(t, "node", c.path, "1") }
+	node := func() commandResult { return oarlock(t, "node", c.path, "1") }
 	put := func(from string) {
 		require.NoError(t, os.RemoveAll(c.dataDir(1)))
 		require.NoError(t, os.CopyFS(c.dataDir(1), os.DirFS(from)))
@@ -72,7 +72,7 @@ func TestNodeRefusesAForeignOrUnformattedDirectory(t *testing.T) {
 		e.fails(t, exitServerConfig, "not formatted: "+c.dataDir(1), "check that its disk is mounted",
 			"run `oarlock join "+c.path+" 1`", "then run `oarlock member replace "+c.path+" 1`; ",
 			"only if the cluster has never run: `oarlock init "+c.path+" --member 1` creates a new, empty store")
-		require.Less(t, strings.Index(e.errors, "oarlock join"), strings.Index(e.errors, "oarlock init"), "what loses nothing comes first")
+		require.Less(t, strings.Index(e.stderr, "oarlock join"), strings.Index(e.stderr, "oarlock init"), "what loses nothing comes first")
 		require.NoDirExists(t, filepath.Join(c.dataDir(1), "log", "segments"), "a refusal makes nothing")
 		require.NoError(t, os.MkdirAll(c.dataDir(1), 0o700))
 	}
@@ -100,9 +100,9 @@ func TestLockedDirectoryErrorNamesTheOwningProcess(t *testing.T) {
 	c := startedCluster(t, 1)
 	second := oarlock(t, "node", c.path, "1")
 	second.fails(t, exitFailed, "in use", c.dataDir(1), "process "+strconv.Itoa(c.nodes[1].cmd.Process.Pid)+" has ", "stop the other server first")
-	p := promise{}
+	p := ackedWrites{}
 	c.write(c.connect(), p, "after", 3, 0)
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 }
 
 func TestDirectoryThatCannotBeWrittenIsRefused(t *testing.T) {
@@ -132,7 +132,7 @@ func inNamespace(t *testing.T, script string) []string {
 func TestNodeShutsDownCleanlyOnSIGTERM(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	p := promise{}
+	p := ackedWrites{}
 	cl := c.connect()
 	c.write(cl, p, "before", 20, 0)
 	leader := c.leader()
@@ -141,8 +141,8 @@ func TestNodeShutsDownCleanlyOnSIGTERM(t *testing.T) {
 	require.NotContains(t, c.nodes[leader].log.String(), "level=ERROR", "to be ended is no fault")
 	c.write(cl, p, "without", 20, 0)
 	c.start(leader)
-	c.caughtUp(leader, c.leader())
-	c.kept(cl, p)
+	c.awaitCaughtUp(leader, c.leader())
+	c.requireKept(cl, p)
 	for _, n := range c.nodes {
 		code := n.terminate()
 		require.Zero(t, code, "%s", n.log)
@@ -151,23 +151,23 @@ func TestNodeShutsDownCleanlyOnSIGTERM(t *testing.T) {
 	for _, m := range c.conf.Members {
 		c.start(m.ID)
 	}
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 func TestClusterCommandRunsAllMembersInOneProcess(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)
-	all := c.startBy(1, exec.Command(binary, "cluster", "--init", c.path, "3"))
-	p := promise{}
+	all := c.startWith(1, exec.Command(binary, "cluster", "--init", c.path, "3"))
+	p := ackedWrites{}
 	c.write(c.connect(), p, "k", 10, 0)
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 	eventually(t, "nothing is to be said of a server", func() error {
-		if notes, code := c.notes(); code != 0 || notes["1"]+notes["2"]+notes["3"] != "" {
+		if notes, code := c.statusNotes(); code != 0 || notes["1"]+notes["2"]+notes["3"] != "" {
 			return fmt.Errorf("exit code %d, notes %q", code, notes)
 		}
 		return nil
 	})
 	require.Zero(t, all.terminate(), "%s", all.log)
-	c.startBy(1, exec.Command(binary, "cluster", c.path, "3"))
-	c.kept(c.connect(), p)
+	c.startWith(1, exec.Command(binary, "cluster", c.path, "3"))
+	c.requireKept(c.connect(), p)
 }

@@ -30,7 +30,7 @@ func newDemo() *cobra.Command {
 			"the demo kills the leader three times and a follower once with SIGKILL, restarting the server each time.\n" +
 			"Then it reads back every acknowledged key and compares the states of all servers.\n\n" +
 			"Exit status 4: an acknowledged write was lost, or the servers ended up with different data.",
-		Args: args(),
+		Args: exactArgs(),
 		RunE: o.commandFunc((*demo).killServers),
 	}
 	c.PersistentFlags().IntVar(&o.keys, "keys", 12_000, "write at least this many keys")

@@ -217,7 +217,7 @@ func (c *demoCluster) awaitCaughtUp(ctx context.Context, p *demoProcess) error {
 			if err == nil && g.Applied >= at.Commit {
 				return true
 			}
-			if !pause(ctx, 20*time.Millisecond) {
+			if !sleep(ctx, 20*time.Millisecond) {
 				return false
 			}
 		}
@@ -267,7 +267,7 @@ func (c *demoCluster) collectStates(ctx context.Context) ([]serverState, error) 
 // poll calls ok repeatedly until it returns true or ctx is done.
 func poll(ctx context.Context, ok func() bool) error {
 	for !ok() {
-		if !pause(ctx, 10*time.Millisecond) {
+		if !sleep(ctx, 10*time.Millisecond) {
 			return context.Cause(ctx)
 		}
 	}
@@ -275,7 +275,7 @@ func poll(ctx context.Context, ok func() bool) error {
 }
 
 // sleep waits for the given time. It returns false if ctx is done first.
-func pause(ctx context.Context, d time.Duration) bool {
+func sleep(ctx context.Context, d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

@@ -25,7 +25,7 @@ func newDemoGrow(o *demoOptions) *cobra.Command {
 			"servers with `oarlock join` and `oarlock member add`, and then removes the first server and three of the\n" +
 			"new ones. It checks that no call fails and that the remaining server has every acknowledged write, and\n" +
 			"prints how long writes paused.",
-		Args: args(),
+		Args: exactArgs(),
 		RunE: o.commandFunc((*demo).growAndShrink),
 	})
 }
@@ -62,14 +62,14 @@ func (d *demo) growAndShrink(ctx context.Context) error {
 // addServersStep returns a step that formats and starts new servers, and adds them in one membership change.
 func (d *demo) addServersStep(ids ...raft.ServerID) func(context.Context) error {
 	return func(ctx context.Context) error {
-		d.pauses.beginStep("add " + servers(ids))
+		d.pauses.beginStep("add " + formatServers(ids))
 		began := time.Now()
 		words := []string{"member", "add", d.cluster.conf.Path()}
 		for _, id := range ids {
 			if err := d.joinServer(ctx, id); err != nil {
 				return err
 			}
-			words = append(words, word(id))
+			words = append(words, formatID(id))
 		}
 		if err := d.runCommand(ctx, words...); err != nil {
 			return err
@@ -82,7 +82,7 @@ func (d *demo) addServersStep(ids ...raft.ServerID) func(context.Context) error 
 // joinServer formats a new server with `oarlock join`, and starts it.
 func (d *demo) joinServer(ctx context.Context, id raft.ServerID) error {
 	c := &d.cluster
-	if err := d.runCommand(ctx, "join", c.conf.Path(), word(id), "--address", c.address(id)); err != nil {
+	if err := d.runCommand(ctx, "join", c.conf.Path(), formatID(id), "--address", c.address(id)); err != nil {
 		return err
 	}
 	conf, err := config.Load(c.conf.Path())
@@ -118,7 +118,7 @@ func (d *demo) runCommand(ctx context.Context, words ...string) error {
 	return nil
 }
 
-func word(id raft.ServerID) string { return strconv.FormatUint(uint64(id), 10) }
+func formatID(id raft.ServerID) string { return strconv.FormatUint(uint64(id), 10) }
 
 // shortenPaths removes the demo's directory from the arguments, for display.
 func shortenPaths(words []string, dir string) []string {
@@ -145,7 +145,7 @@ func (d *demo) removeServersStep(ids ...raft.ServerID) func(context.Context) err
 		if err != nil {
 			return err
 		}
-		what := "remove " + servers(ids)
+		what := "remove " + formatServers(ids)
 		if slices.Contains(ids, leader.server) {
 			what += fmt.Sprintf(" (%d is leader)", leader.server)
 		}
@@ -153,7 +153,7 @@ func (d *demo) removeServersStep(ids ...raft.ServerID) func(context.Context) err
 		began := time.Now()
 		words := []string{"member", "remove", d.cluster.conf.Path()}
 		for _, id := range ids {
-			words = append(words, word(id))
+			words = append(words, formatID(id))
 		}
 		if err := d.runCommand(ctx, words...); err != nil {
 			return err
@@ -186,7 +186,7 @@ func (d *demo) stopRemovedServer(ctx context.Context, p *demoProcess) error {
 
 // compareStates suspends the writers and checks that all servers have the same state.
 func (d *demo) compareStates(ctx context.Context) error {
-	resume := d.load.rest()
+	resume := d.load.suspend()
 	defer resume()
 	states, err := d.cluster.collectStates(ctx)
 	if err != nil {
@@ -205,10 +205,10 @@ func (d *demo) compareStates(ctx context.Context) error {
 }
 
 // formatServers returns a phrase such as "servers 4 and 5".
-func servers(ids []raft.ServerID) string {
+func formatServers(ids []raft.ServerID) string {
 	words := make([]string, len(ids))
 	for k, id := range ids {
-		words[k] = word(id)
+		words[k] = formatID(id)
 	}
 	if len(ids) == 1 {
 		return "server " + words[0]

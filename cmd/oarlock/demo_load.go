@@ -15,20 +15,20 @@ import (
 
 // demoLoad runs writers that put unique keys, and records which writes were acknowledged.
 type demoLoad struct {
-	client *client.Client // used by probe and readBack
-	view   *demoView
-	pauses *pauseTracker // nil if pauses are not measured
-	gate   sync.RWMutex  // each write holds the read lock; suspend takes the write lock
-	next   atomic.Int64
-	acked  atomic.Int64
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
+	client      *client.Client // used by probe and readBack
+	view        *demoView
+	pauses      *pauseTracker // nil if pauses are not measured
+	suspendLock sync.RWMutex  // each write holds the read lock; suspend takes the write lock
+	lastKey     atomic.Int64
+	acked       atomic.Int64
+	cancel      context.CancelFunc
+	wg          sync.WaitGroup
 
-	mu      sync.Mutex
-	keys    []int64 // the numbers of the acknowledged keys
-	unknown int     // the number of writes with an unknown outcome
-	failed  error   // the first definite failure
-	moved   chan struct{}
+	mu              sync.Mutex
+	keys            []int64 // the numbers of the acknowledged keys
+	unknownOutcomes int     // the number of writes with an unknown outcome
+	firstFailure    error   // the first definite failure
+	progressed      chan struct{}
 }
 
 func demoKey(n int64) []byte { return fmt.Appendf(nil, "demo/%08d", n) }
@@ -43,13 +43,13 @@ func startLoad(ctx context.Context, c *client.Client, writers int, v *demoView) 
 // startLoadWith starts the writers, and distributes them evenly over the clients.
 func startLoadWith(ctx context.Context, clients []*client.Client, writers int, v *demoView, p *pauseTracker) *demoLoad {
 	ctx, cancel := context.WithCancel(ctx)
-	l := &demoLoad{client: clients[0], view: v, pauses: p, cancel: cancel, moved: make(chan struct{}, 1)}
+	l := &demoLoad{client: clients[0], view: v, pauses: p, cancel: cancel, progressed: make(chan struct{}, 1)}
 	for k := range writers {
 		l.wg.Go(func() {
 			for ctx.Err() == nil {
-				l.gate.RLock()
+				l.suspendLock.RLock()
 				l.write(ctx, clients[k%len(clients)])
-				l.gate.RUnlock()
+				l.suspendLock.RUnlock()
 			}
 		})
 	}
@@ -57,15 +57,15 @@ func startLoadWith(ctx context.Context, clients []*client.Client, writers int, v
 }
 
 // suspend waits for the writes in flight, and blocks new ones until the returned function is called.
-func (l *demoLoad) rest() (resume func()) {
-	l.gate.Lock()
+func (l *demoLoad) suspend() (resume func()) {
+	l.suspendLock.Lock()
 	l.pauses.suspend()
-	return l.gate.Unlock
+	return l.suspendLock.Unlock
 }
 
 // write puts one new key, and records whether the write was acknowledged.
 func (l *demoLoad) write(ctx context.Context, c *client.Client) {
-	n := l.next.Add(1)
+	n := l.lastKey.Add(1)
 	result, err := c.Propose(ctx, kv.Put(demoKey(n), demoValue(n)))
 	existed := false
 	if err == nil {
@@ -81,19 +81,19 @@ func (l *demoLoad) write(ctx context.Context, c *client.Client) {
 		l.keys = append(l.keys, n)
 		l.view.showProgress(int(l.acked.Add(1)))
 	case errors.Is(err, client.ErrUnknown):
-		l.unknown++
+		l.unknownOutcomes++
 	case ctx.Err() == nil:
 		l.fail(err)
 	}
 	select {
-	case l.moved <- struct{}{}:
+	case l.progressed <- struct{}{}:
 	default:
 	}
 }
 
 func (l *demoLoad) fail(err error) {
-	if l.failed == nil {
-		l.failed = err
+	if l.firstFailure == nil {
+		l.firstFailure = err
 	}
 	l.cancel()
 }
@@ -102,7 +102,7 @@ func (l *demoLoad) fail(err error) {
 func (l *demoLoad) waitFor(ctx context.Context, keys int) error {
 	for {
 		l.mu.Lock()
-		failed := l.failed
+		failed := l.firstFailure
 		l.mu.Unlock()
 		if failed != nil {
 			return fmt.Errorf("a write failed: %w", failed)
@@ -111,7 +111,7 @@ func (l *demoLoad) waitFor(ctx context.Context, keys int) error {
 			return nil
 		}
 		select {
-		case <-l.moved:
+		case <-l.progressed:
 		case <-ctx.Done():
 			return fmt.Errorf("%d of %d keys written: %w", l.written(), keys, context.Cause(ctx))
 		}
@@ -122,7 +122,7 @@ func (l *demoLoad) written() int { return int(l.acked.Load()) }
 
 // probe writes one key, and returns the time from since to its acknowledgement.
 func (l *demoLoad) probe(ctx context.Context, since time.Time) (time.Duration, error) {
-	n := l.next.Add(1)
+	n := l.lastKey.Add(1)
 	if _, err := l.client.Propose(ctx, kv.Put(demoKey(n), demoValue(n))); err != nil {
 		return 0, err
 	}
@@ -136,13 +136,13 @@ func (l *demoLoad) probe(ctx context.Context, since time.Time) (time.Duration, e
 
 // finish stops the load after every write in flight has completed, and returns the first failure.
 func (l *demoLoad) finish() error {
-	resume := l.rest()
+	resume := l.suspend()
 	l.cancel()
 	resume()
 	l.wg.Wait()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.failed
+	return l.firstFailure
 }
 
 func (l *demoLoad) stop() {
@@ -153,7 +153,7 @@ func (l *demoLoad) stop() {
 func (l *demoLoad) results() (acked, unknown int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.keys), l.unknown
+	return len(l.keys), l.unknownOutcomes
 }
 
 // readBackWorkers is the number of concurrent reads in readBack.

@@ -28,7 +28,7 @@ func newDemoRecover(o *demoOptions) *cobra.Command {
 			"from the backup, and checks that no acknowledged write is missing. Finally it simulates an accidental\n" +
 			"deletion of keys, and restores the state from before the deletion.\n\n" +
 			"Exit status 4: an acknowledged write was lost.",
-		Args: args(),
+		Args: exactArgs(),
 		RunE: o.commandFunc((*demo).recoverCluster),
 	}
 }

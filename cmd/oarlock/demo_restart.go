@@ -18,7 +18,7 @@ func newDemoRestart(o *demoOptions) *cobra.Command {
 		Short: "Restart all servers of a cluster one by one, under load",
 		Long: "Starts three `oarlock node` processes, and restarts each with SIGTERM while clients write. A leader transfers\n" +
 			"leadership before it exits. The demo checks that no call fails, and prints how long writes paused.",
-		Args: args(),
+		Args: exactArgs(),
 		RunE: o.commandFunc((*demo).restartServers),
 	})
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // skipWithoutSIGTERM skips the test on systems that have no SIGTERM.
-func toldToEnd(t *testing.T) {
+func skipWithoutSIGTERM(t *testing.T) {
 	t.Helper()
 	if runtime.GOOS == "windows" {
 		t.Skip("there is no SIGTERM")
@@ -26,8 +26,8 @@ func toldToEnd(t *testing.T) {
 
 func TestDemoRestartsEveryServerAndNoCallFails(t *testing.T) {
 	t.Parallel()
-	notShort(t)
-	toldToEnd(t)
+	skipIfShort(t)
+	skipWithoutSIGTERM(t)
 	e := oarlock(t, "demo", "restart", "--keys", "500", "--writers", "8", "--dir", t.TempDir())
 	e.succeeds(t)
 	for _, line := range []string{
@@ -39,10 +39,10 @@ func TestDemoRestartsEveryServerAndNoCallFails(t *testing.T) {
 		`state +equal on all three servers`,
 		`\n  nothing was lost\n`,
 	} {
-		require.Regexp(t, regexp.MustCompile(line), e.out)
+		require.Regexp(t, regexp.MustCompile(line), e.stdout)
 	}
-	require.NotContains(t, e.out, "\x1b[")
-	require.Empty(t, e.errors)
+	require.NotContains(t, e.stdout, "\x1b[")
+	require.Empty(t, e.stderr)
 }
 
 func TestPauseBelongsToTheStepInWhichItEnds(t *testing.T) {
@@ -153,10 +153,10 @@ func TestFinishingTheLoadWaitsForAllCalls(t *testing.T) {
 	s := startInProcessServer(t)
 	l := startLoad(t.Context(), s.client, 4, &demoView{w: io.Discard})
 	require.NoError(t, l.waitFor(t.Context(), 20))
-	resume := l.rest()
+	resume := l.suspend()
 	acked, unknown := l.results()
 	require.Zero(t, unknown)
-	require.Equal(t, int(l.next.Load()), acked, "every key that was begun is acknowledged while the writers rest")
+	require.Equal(t, int(l.lastKey.Load()), acked, "every key that was begun is acknowledged while the writers rest")
 	resume()
 	require.NoError(t, l.waitFor(t.Context(), acked+20))
 	require.NoError(t, l.finish())
@@ -165,7 +165,7 @@ func TestFinishingTheLoadWaitsForAllCalls(t *testing.T) {
 }
 
 func TestLeaderTransfersLeadershipOnSIGTERM(t *testing.T) {
-	toldToEnd(t)
+	skipWithoutSIGTERM(t)
 	t.Parallel()
 	c := startedCluster(t, 3)
 	// If the machine stalls for an election timeout, the transfer fails and an ordinary election follows. The test

@@ -19,7 +19,7 @@ import (
 
 func TestDemoKillsLeadersAndLosesNothing(t *testing.T) {
 	t.Parallel()
-	notShort(t)
+	skipIfShort(t)
 	dir := t.TempDir()
 	e := oarlock(t, "demo", "--keys", "500", "--dir", dir)
 	e.succeeds(t)
@@ -38,10 +38,10 @@ func TestDemoKillsLeadersAndLosesNothing(t *testing.T) {
 		`killed servers +caught up after (\d+ ms(, )?){4}\n`,
 		`\n  nothing was lost\n`,
 	} {
-		require.Regexp(t, regexp.MustCompile(line), e.out)
+		require.Regexp(t, regexp.MustCompile(line), e.stdout)
 	}
-	require.NotContains(t, e.out, "\x1b[", "colours are for terminals")
-	require.Empty(t, e.errors)
+	require.NotContains(t, e.stdout, "\x1b[", "colours are for terminals")
+	require.Empty(t, e.stderr)
 }
 
 // startInProcessServer starts a single-server cluster inside the test's process, and wraps it as a demoProcess.
@@ -129,7 +129,7 @@ func TestDemoDetectsDivergedServers(t *testing.T) {
 	d := finishedDemo(t, &out, 20, first, first, other)
 	propose(t, first, kv.Put([]byte("same"), []byte("length of log")))
 	propose(t, other, kv.Put([]byte("same"), []byte("and another value")))
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	requireLost(t, d.verify(ctx), "the states of the three servers differ")
 	require.Contains(t, out.String(), "DIFFERENT")

@@ -55,7 +55,7 @@ func (p *pod) checkReady() error {
 
 func TestPodsBootstrapAClusterOnlyWithTheMarkerFile(t *testing.T) {
 	t.Parallel()
-	notShort(t)
+	skipIfShort(t)
 	first := testPorts(t, 4)
 	address := func(n int) string { return fmt.Sprint("127.0.0.1:", first+n) }
 	pods := []*pod{{volume: t.TempDir(), address: address(0), metrics: address(1)}, {volume: t.TempDir(), address: address(2), metrics: address(3)}}

@@ -18,13 +18,13 @@ import (
 )
 
 // startWithFileLimit starts a member with the given limit on open file descriptors.
-func (c *testCluster) startWithFiles(id raft.ServerID, files int) {
+func (c *testCluster) startWithFileLimit(id raft.ServerID, files int) {
 	c.t.Helper()
 	if runtime.GOOS == "windows" {
 		c.t.Skip("a process cannot be given a limit of files here")
 	}
 	script := `ulimit -n "$0" && exec "$1" node "$2" "$3"`
-	c.startBy(id, exec.Command("sh", "-c", script, fmt.Sprint(files), binary, c.path, fmt.Sprint(id)))
+	c.startWith(id, exec.Command("sh", "-c", script, fmt.Sprint(files), binary, c.path, fmt.Sprint(id)))
 }
 
 // openIdleClient connects to a server, sends one hello request and keeps the connection open. It returns the server's
@@ -36,7 +36,7 @@ func openIdleClient(t *testing.T, address string) (response wire.ClientResponse,
 	}
 	disconnect = func() { conn.Close() }
 	t.Cleanup(disconnect)
-	if err := conn.SetDeadline(time.Now().Add(patience)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(testTimeout)); err != nil {
 		return response, disconnect, err
 	}
 	hello := wire.ClientRequest{ID: 1, Method: wire.MethodHello, Version: wire.ClientVersion}
@@ -65,10 +65,10 @@ func TestClientsCannotExhaustFileDescriptors(t *testing.T) {
 	c := newTestCluster(t, 3)
 	oarlock(t, "init", c.path).succeeds(t)
 	for _, m := range c.conf.Members {
-		c.startWithFiles(m.ID, files)
+		c.startWithFileLimit(m.ID, files)
 	}
 	restarted := c.followers()[0]
-	writer, kept := c.connect(), make(promise)
+	writer, kept := c.connect(), make(ackedWrites)
 	c.write(writer, kept, "before", 1, 0)
 	var clients []func()
 	for _, m := range c.conf.Members {
@@ -93,7 +93,7 @@ func TestClientsCannotExhaustFileDescriptors(t *testing.T) {
 	c.write(writer, kept, "large", 60, 100<<10) // these writes force the log to open new files
 
 	// A restarted server can still connect to peers whose client connections are all in use.
-	c.startWithFiles(restarted, files)
+	c.startWithFileLimit(restarted, files)
 	eventually(t, "the server that has started again hears a leader", func() error {
 		g, err := c.group(restarted)
 		if err == nil && g.Leader == 0 {
@@ -104,8 +104,8 @@ func TestClientsCannotExhaustFileDescriptors(t *testing.T) {
 	for _, disconnect := range clients {
 		disconnect()
 	}
-	c.caughtUp(restarted, c.leader())
-	c.kept(writer, kept)
+	c.awaitCaughtUp(restarted, c.leader())
+	c.requireKept(writer, kept)
 	for id, n := range c.nodes {
 		require.NotContains(t, n.log.String(), "too many open files", "server %d", id)
 	}

@@ -72,7 +72,7 @@ func needsOperator(err error) bool {
 
 // checkDurationFlags rejects a negative duration and a zero timeout. With such a value, the command would fail with a
 // misleading error that no server has answered.
-func checkTimes(c *cobra.Command) error {
+func checkDurationFlags(c *cobra.Command) error {
 	for _, name := range []string{"timeout", "ttl"} {
 		d, err := c.Flags().GetDuration(name)
 		switch {

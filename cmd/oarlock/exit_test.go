@@ -60,7 +60,7 @@ func TestCrashAndBadConfigHaveDifferentExitStatuses(t *testing.T) {
 	c := startedCluster(t, 1)
 	n := c.nodes[1]
 	require.NoError(t, n.cmd.Process.Signal(syscall.SIGQUIT))
-	crashed := n.exitCode()
+	crashed := n.awaitExit()
 	require.NotContains(t, []int{0, exitFailed, exitStorage, exitServerUsage, exitServerConfig}, crashed)
 	for _, wrong := range []struct {
 		code int

@@ -36,7 +36,7 @@ func TestFirstWriteAfterALeaderKillIsFast(t *testing.T) {
 		victim := c.leader()
 		// Let some writes succeed between two kills, so that all three servers are replicating again.
 		require.NoError(t, l.waitFor(t.Context(), l.written()+50))
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		killed := time.Now()
 		c.nodes[victim].kill()
 		took, err := l.probe(ctx, killed)
@@ -45,7 +45,7 @@ func TestFirstWriteAfterALeaderKillIsFast(t *testing.T) {
 		t.Logf("server %d killed: first write after %s", victim, formatMillis(took))
 		all = append(all, took)
 		c.start(victim)
-		c.caughtUp(victim, c.leader())
+		c.awaitCaughtUp(victim, c.leader())
 	}
 	l.stop()
 	slices.Sort(all)
@@ -68,7 +68,7 @@ func TestClientsLeaveASuspendedLeader(t *testing.T) {
 		t.Skip("this system has no signal that stops a process for a while")
 	}
 	c := startedCluster(t, 3)
-	cl, p := c.connect(withoutTimeouts), promise{}
+	cl, p := c.connect(withoutTimeouts), ackedWrites{}
 	c.write(cl, p, "before", 3, 10)
 	silent := c.leader()
 	require.NoError(t, c.nodes[silent].cmd.Process.Signal(stopSignal))
@@ -77,11 +77,11 @@ func TestClientsLeaveASuspendedLeader(t *testing.T) {
 	// New clients find the new leader, whichever server they try first.
 	for n := range 10 {
 		one := c.connect(withoutTimeouts, func(o *client.Options) { o.Seed = uint64(n + 1) })
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
+		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		_, err := one.Propose(ctx, kv.Put(fmt.Append(nil, "new ", n), []byte("x")))
 		cancel()
 		require.NoError(t, err)
 	}
 	require.NoError(t, c.nodes[silent].cmd.Process.Signal(resumeSignal))
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }

@@ -27,7 +27,7 @@ func (c *testCluster) startOnSmallDisk(id raft.ServerID) (free string) {
 		(until [ -e "$0.free" ] || ! kill -0 $$; do sleep 0.1; done; rm "$0.disk/ballast") >/dev/null 2>&1 &
 		exec "$1" node --init "$2" "$3"`)
 	require.NoError(t, os.RemoveAll(dir))
-	c.startBy(id, exec.Command(script[0], append(script[1:], dir, binary, c.path, strconv.FormatUint(uint64(id), 10))...))
+	c.startWith(id, exec.Command(script[0], append(script[1:], dir, binary, c.path, strconv.FormatUint(uint64(id), 10))...))
 	return dir + ".free"
 }
 
@@ -42,8 +42,8 @@ func TestClusterWithFullDisksIsReadOnlyUntilSpaceIsFreed(t *testing.T) {
 		free = append(free, c.startOnSmallDisk(m.ID))
 	}
 	c.leader()
-	cl, p := c.connect(), promise{}
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	cl, p := c.connect(), ackedWrites{}
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	var refused error
 	// An aborted snapshot frees its space, so writes may succeed again after the first refusal. Keep writing until a
@@ -56,12 +56,12 @@ func TestClusterWithFullDisksIsReadOnlyUntilSpaceIsFreed(t *testing.T) {
 		}
 		require.ErrorIs(t, refused, client.ErrDiskFull)
 		require.NotErrorIs(t, refused, client.ErrUnknown)
-		notes, _ := c.notes()
+		notes, _ := c.statusNotes()
 		for _, note := range notes {
 			full = full || strings.Contains(note, "disk full: free ") && strings.Contains(note, " on the file system of ")
 		}
 	}
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 
 	for _, path := range free {
 		require.NoError(t, os.WriteFile(path, nil, 0o600))
@@ -71,10 +71,10 @@ func TestClusterWithFullDisksIsReadOnlyUntilSpaceIsFreed(t *testing.T) {
 			break
 		}
 		require.ErrorIs(t, refused, client.ErrDiskFull)
-		require.Less(t, time.Since(began), patience)
+		require.Less(t, time.Since(began), testTimeout)
 	}
 	p["after"] = "room"
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 // A server with a full disk keeps running while the others accept writes, and it catches up once space is freed.
@@ -86,17 +86,17 @@ func TestOneFullDiskStopsNoServerAndLosesNoWrite(t *testing.T) {
 	c.start(2)
 	c.start(3)
 	c.leader()
-	cl, p := c.connect(), promise{}
+	cl, p := c.connect(), ackedWrites{}
 	for i, began := 0, time.Now(); ; i++ {
 		c.write(cl, p, fmt.Sprintf("filling/%d", i), 5, 20<<10)
-		if notes, _ := c.notes(); strings.Contains(notes["1"], "disk full: free ") {
+		if notes, _ := c.statusNotes(); strings.Contains(notes["1"], "disk full: free ") {
 			break
 		}
-		require.Less(t, time.Since(began), patience, "the disk does not become full")
+		require.Less(t, time.Since(began), testTimeout, "the disk does not become full")
 	}
 	c.write(cl, p, "full", 20, 20<<10)
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 	require.NoError(t, os.WriteFile(free, nil, 0o600))
-	c.caughtUp(1, c.leader())
-	c.kept(cl, p)
+	c.awaitCaughtUp(1, c.leader())
+	c.requireKept(cl, p)
 }

@@ -26,7 +26,7 @@ import (
 type groupCluster struct {
 	*testCluster
 	servers map[raft.ServerID]*config.Server
-	written map[raft.GroupID]promise
+	written map[raft.GroupID]ackedWrites
 }
 
 // groupMembers lists the members of the additional groups. Server 1 does not host group 3.
@@ -35,15 +35,15 @@ var groupMembers = map[raft.GroupID][]raft.ServerID{2: {1, 2, 3}, 3: {2, 3}}
 // startGroupCluster starts the servers and writes some keys to each of the three groups.
 func startGroupCluster(t *testing.T) *groupCluster {
 	t.Helper()
-	c := &groupCluster{newTestCluster(t, 3), make(map[raft.ServerID]*config.Server), make(map[raft.GroupID]promise)}
+	c := &groupCluster{newTestCluster(t, 3), make(map[raft.ServerID]*config.Server), make(map[raft.GroupID]ackedWrites)}
 	oarlock(t, "init", c.path).succeeds(t)
 	t.Cleanup(c.closeAll)
 	c.open(1, 2)
 	c.open(2, 2, 3)
 	c.open(3, 2, 3)
 	for group := raft.GroupID(1); group <= 3; group++ {
-		c.written[group] = promise{}
-		c.write(c.connectTo(group), c.written[group], "group"+word(raft.ServerID(group)), 3, 10)
+		c.written[group] = ackedWrites{}
+		c.write(c.connectTo(group), c.written[group], "group"+formatID(raft.ServerID(group)), 3, 10)
 	}
 	return c
 }
@@ -102,13 +102,13 @@ func TestSingleGroupCommandsRefuseSeveralGroupsUnlessOneIsChosen(t *testing.T) {
 	}
 	require.NoFileExists(t, file+".all")
 	oarlock(t, "backup", c.path, file, "--group", "0").fails(t, exitUsage, "positive")
-	require.Contains(t, oarlock(t, "member", "list", c.path).errors, "also has groups [2 3]")
+	require.Contains(t, oarlock(t, "member", "list", c.path).stderr, "also has groups [2 3]")
 
 	group3 := c.connectTo(3)
-	c.write(group3, promise{}, "later", 1, 10)
+	c.write(group3, ackedWrites{}, "later", 1, 10)
 	oarlock(t, "rollback", c.path, file, confirm, "--group", "2").fails(t, exitFailed, "belongs to group 3")
 	require.Contains(t, oarlock(t, "rollback", c.path, file, confirm, "--group", "3").succeeds(t), "group 3 was rolled back")
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	result, err := group3.Query(ctx, kv.Get([]byte("later/0")))
 	require.NoError(t, err)
@@ -116,7 +116,7 @@ func TestSingleGroupCommandsRefuseSeveralGroupsUnlessOneIsChosen(t *testing.T) {
 	require.NoError(t, err)
 	require.False(t, found)
 	for group, written := range c.written {
-		c.kept(c.connectTo(group), written)
+		c.requireKept(c.connectTo(group), written)
 	}
 
 	require.Contains(t, oarlock(t, "leader", "transfer", c.path, "2", "--group", "3").succeeds(t), "server 2 is leader")
@@ -165,8 +165,8 @@ func TestStatusWaitAndSnapshotCoverEveryGroup(t *testing.T) {
 	oarlock(t, "snapshot", c.path, "3").fails(t, exitFailed, "no snapshot was taken of groups [3]")
 	e := oarlock(t, "status", c.path)
 	e.fails(t, exitFailed, "a leader of groups [3]")
-	require.Contains(t, e.out, "not open: ")
-	require.Contains(t, e.out, "group 3 has no leader:\nSERVER")
+	require.Contains(t, e.stdout, "not open: ")
+	require.Contains(t, e.stdout, "group 3 has no leader:\nSERVER")
 	oarlock(t, "status", c.path, "--group", "2").succeeds(t)
 
 	c.openGroup(3, config.Group{ID: 3, Founders: groupMembers[3]})
@@ -203,7 +203,7 @@ func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
 	old := startGroupCluster(t)
 	old.closeAll()
 	dirs, files := []string{old.dataDir(1), old.dataDir(2), old.dataDir(3)}, t.TempDir()
-	recoverTo := func(file string, flags ...string) ended {
+	recoverTo := func(file string, flags ...string) commandResult {
 		to := []string{"recover", "--to", filepath.Join(files, file), "--confirm", old.conf.Cluster.String()}
 		return oarlock(t, slices.Concat(to, dirs, flags)...)
 	}
@@ -226,7 +226,7 @@ func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
 	c := newTestCluster(t, 1)
 	oarlock(t, "init", c.path, "--from-backup", filepath.Join(files, "1")).succeeds(t)
 	c.start(1)
-	c.kept(c.connect(), old.written[1])
+	c.requireKept(c.connect(), old.written[1])
 
 	file, err := os.ReadFile(filepath.Join(files, "3"))
 	require.NoError(t, err)
@@ -262,7 +262,7 @@ func TestCommandsFindAllGroupsInAClusterWithAnOldServer(t *testing.T) {
 	c.open(3, 2)
 	oarlock(t, "member", "wait", c.path).succeeds(t)
 	c.close(1)
-	c.startBy(1, exec.Command(old, "node", oldConfig, "1"))
+	c.startWith(1, exec.Command(old, "node", oldConfig, "1"))
 
 	oarlock(t, "member", "wait", c.path, "1", "--group", "1").succeeds(t)
 	oarlock(t, "member", "wait", c.path, "2", "--group", "2").succeeds(t)

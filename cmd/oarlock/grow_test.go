@@ -29,8 +29,8 @@ func (c *testCluster) asMember(id raft.ServerID) raft.Member {
 }
 
 // changeMembership requests a membership change and waits until it is committed.
-func (c *testCluster) change(cl *client.Client, changes ...raft.Change) error {
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+func (c *testCluster) changeMembership(cl *client.Client, changes ...raft.Change) error {
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
 	defer cancel()
 	at, err := cl.ChangeMembership(ctx, raft.MembershipChange{Changes: changes})
 	if err == nil && at.Membership.Changing() {
@@ -41,12 +41,12 @@ func (c *testCluster) change(cl *client.Client, changes ...raft.Change) error {
 
 // startWriters starts writers that put keys. The returned function stops them, and checks that no call has failed and
 // that every acknowledged key can be read.
-func (c *testCluster) load(cl *client.Client) (l *demoLoad, kept func()) {
+func (c *testCluster) startWriters(cl *client.Client) (l *demoLoad, kept func()) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), 3*patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), 3*testTimeout)
 	l = startLoad(ctx, cl, 4, &demoView{w: io.Discard})
 	c.t.Cleanup(func() { cancel(); l.stop() })
-	c.goOn(l)
+	c.awaitMoreWrites(l)
 	return l, func() {
 		c.t.Helper()
 		require.NoError(c.t, l.finish())
@@ -59,17 +59,17 @@ func (c *testCluster) load(cl *client.Client) (l *demoLoad, kept func()) {
 }
 
 // awaitMoreWrites waits until 20 more keys have been written.
-func (c *testCluster) goOn(l *demoLoad) {
+func (c *testCluster) awaitMoreWrites(l *demoLoad) {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(c.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
 	defer cancel()
 	require.NoError(c.t, l.waitFor(ctx, l.written()+20))
 }
 
 func TestDemoGrowsToFiveServersAndShrinksToOne(t *testing.T) {
 	t.Parallel()
-	notShort(t)
-	toldToEnd(t)
+	skipIfShort(t)
+	skipWithoutSIGTERM(t)
 	e := oarlock(t, "demo", "grow", "--keys", "700", "--writers", "8", "--dir", t.TempDir())
 	e.succeeds(t)
 	for _, line := range []string{
@@ -84,36 +84,36 @@ func TestDemoGrowsToFiveServersAndShrinksToOne(t *testing.T) {
 		`state +on the last server`,
 		`\n  nothing was lost\n`,
 	} {
-		require.Regexp(t, regexp.MustCompile(line), e.out)
+		require.Regexp(t, regexp.MustCompile(line), e.stdout)
 	}
-	require.NotContains(t, e.out, "\x1b[")
-	require.Empty(t, e.errors)
+	require.NotContains(t, e.stdout, "\x1b[")
+	require.Empty(t, e.stderr)
 }
 
 func TestServerWithoutItsDiskIsReplacedWhileClientsWrite(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	l, kept := c.load(c.connect())
+	l, kept := c.startWriters(c.connect())
 	victim := c.leader()
 	old := c.asMember(victim)
 	c.nodes[victim].kill()
 	require.NoError(t, os.RemoveAll(c.dataDir(victim)))
-	c.goOn(l)
-	oarlock(t, "join", c.path, word(victim)).succeeds(t)
+	c.awaitMoreWrites(l)
+	oarlock(t, "join", c.path, formatID(victim)).succeeds(t)
 	c.start(victim)
 	require.NotEqual(t, old.Store, c.asMember(victim).Store)
-	oarlock(t, "member", "replace", c.path, word(victim)).succeeds(t)
-	c.caughtUp(victim, c.leader())
-	c.goOn(l)
+	oarlock(t, "member", "replace", c.path, formatID(victim)).succeeds(t)
+	c.awaitCaughtUp(victim, c.leader())
+	c.awaitMoreWrites(l)
 	// The replaced server counts towards the majority: writes continue when another server is killed.
 	other := c.followers()[0]
 	if other == victim {
 		other = c.followers()[1]
 	}
 	c.nodes[other].kill()
-	c.goOn(l)
+	c.awaitMoreWrites(l)
 	c.start(other)
-	c.caughtUp(other, c.leader())
+	c.awaitCaughtUp(other, c.leader())
 	require.Equal(t, voters(1, 2, 3), c.roles())
 	kept()
 }
@@ -122,14 +122,14 @@ func TestAddingAnUnreachableServerIsAbortedUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, func(conf *config.Config) { conf.Timing.JoinTimeout = 2 * conf.Timing.ElectionTimeoutMax })
 	cl := c.connect()
-	l, kept := c.load(cl)
-	err := c.change(cl, raft.Change{Kind: raft.ChangeAddVoter, Member: raft.Member{
+	l, kept := c.startWriters(cl)
+	err := c.changeMembership(cl, raft.Change{Kind: raft.ChangeAddVoter, Member: raft.Member{
 		ID: 4, Store: raft.StoreID{4}, Address: fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1)),
 	}})
 	require.ErrorIs(t, err, client.ErrChangeGivenUp)
 	require.ErrorContains(t, err, "server 4")
 	require.Equal(t, voters(1, 2, 3), c.roles())
-	c.goOn(l)
+	c.awaitMoreWrites(l)
 	kept()
 }
 
@@ -137,12 +137,12 @@ func TestMembershipChangeSurvivesALeaderKillUnderLoad(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect()
-	l, kept := c.load(cl)
+	l, kept := c.startWriters(cl)
 	c.join(4)
 	add := raft.Change{Kind: raft.ChangeAddVoter, Member: c.asMember(4)}
 	c.nodes[4].kill() // the change cannot complete without the new server
 	changed := make(chan error, 1)
-	go func() { changed <- c.change(cl, add) }()
+	go func() { changed <- c.changeMembership(cl, add) }()
 	var victim raft.ServerID
 	eventually(t, "the change has begun", func() error {
 		victim = c.leader()
@@ -153,12 +153,12 @@ func TestMembershipChangeSurvivesALeaderKillUnderLoad(t *testing.T) {
 		return err
 	})
 	c.nodes[victim].kill()
-	c.goOn(l)
+	c.awaitMoreWrites(l)
 	c.start(4)
 	require.NoError(t, <-changed, "the client asks the next leader")
 	require.Equal(t, voters(1, 2, 3, 4), c.roles())
 	c.start(victim)
-	c.caughtUp(victim, c.leader())
-	c.caughtUp(4, c.leader())
+	c.awaitCaughtUp(victim, c.leader())
+	c.awaitCaughtUp(4, c.leader())
 	kept()
 }

@@ -22,7 +22,7 @@ func newInit() *cobra.Command {
 	var data string
 	var force bool
 	var backup restoreFlags
-	c := onConfig(&cobra.Command{
+	c := withConfigArg(&cobra.Command{
 		Use:   "init [CONFIG]",
 		Short: "Create a configuration file and format data directories",
 		Long: "Formats the data directory of each member in CONFIG. If CONFIG does not exist, the command first creates\n" +
@@ -72,7 +72,7 @@ func newInit() *cobra.Command {
 		fmt.Printf("to serve the key-value store: oarlock node %s %d\n", path, chosen[0].ID)
 		return nil
 	})
-	backup.add(c)
+	backup.addFlags(c)
 	c.Flags().IntVar(&members, "members", 3, "number of servers (only for a new CONFIG)")
 	c.Flags().IntVar(&port, "port", 4501, "port of the first server (only for a new CONFIG)")
 	c.Flags().StringVar(&data, "data", "data", "parent of the data directories, relative to CONFIG (only for a new CONFIG)")

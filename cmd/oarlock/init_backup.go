@@ -21,14 +21,14 @@ type restoreFlags struct {
 	until string
 }
 
-func (f *restoreFlags) add(c *cobra.Command) {
+func (f *restoreFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file")
 	c.Flags().StringVar(&f.until, "until", "",
 		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
 }
 
 // parseUntil parses --until, which is a log index or a time.
-func (f *restoreFlags) options() (o config.RestoreOptions, err error) {
+func (f *restoreFlags) parseUntil() (o config.RestoreOptions, err error) {
 	if f.until == "" {
 		return o, nil
 	}
@@ -64,7 +64,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	}
 	parent := filepath.Dir(conf.DataDir(m))
 	hadParent := pathExists(parent)
-	o, err := f.options()
+	o, err := f.parseUntil()
 	if err == nil {
 		err = os.MkdirAll(parent, 0o700)
 	}

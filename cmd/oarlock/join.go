@@ -25,7 +25,7 @@ type joinFlags struct {
 
 func newJoin() *cobra.Command {
 	var f joinFlags
-	c := onConfig(&cobra.Command{
+	c := withConfigArg(&cobra.Command{
 		Use:   "join [CONFIG] ID",
 		Short: "Format a data directory for a server that joins a running cluster",
 		Long: "Formats the data directory of server ID. Then start the server with `oarlock node`, and run one of these\n" +
@@ -38,7 +38,7 @@ func newJoin() *cobra.Command {
 			"With TLS, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
 			"--server-authorities specify the new server's TLS files. The command also uses these files to connect to\n" +
 			"the running server, unless you pass --tls-certificate, --tls-key and --tls-authorities.",
-	}, func(_ *cobra.Command, path string, rest []string) error { return join(path, rest[0], f) })
+	}, func(_ *cobra.Command, path string, rest []string) error { return runJoin(path, rest[0], f) })
 	c.Flags().StringVar(&f.from, "from", "", "HOST:PORT of a running server to query when creating CONFIG")
 	c.Flags().StringVar(&f.address, "address", "", "address where other servers will reach the new one (HOST:PORT)")
 	c.Flags().StringVar(&f.listen, "listen", "", "address to listen on, if it differs from --address")
@@ -49,7 +49,7 @@ func newJoin() *cobra.Command {
 	return c
 }
 
-func join(path, word string, f joinFlags) error {
+func runJoin(path, word string, f joinFlags) error {
 	id, err := strconv.ParseUint(word, 10, 64)
 	if err != nil || id == 0 {
 		return withCode(exitUsage, fmt.Errorf("ID %q is not a positive whole number", word))

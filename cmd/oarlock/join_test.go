@@ -12,7 +12,7 @@ import (
 )
 
 // unusedAddress returns a local address on which no process listens.
-func anAddress(t *testing.T) string {
+func unusedAddress(t *testing.T) string {
 	t.Helper()
 	return fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
 }
@@ -22,7 +22,7 @@ func TestJoinRefusesTheIDOfARunningServer(t *testing.T) {
 	c := startedCluster(t, 1)
 	dir := t.TempDir()
 	path, serverAddress := filepath.Join(dir, "two.toml"), c.member(1).Address
-	wrong := []string{"join", path, "1", "--from", serverAddress, "--address", anAddress(t)}
+	wrong := []string{"join", path, "1", "--from", serverAddress, "--address", unusedAddress(t)}
 	for range 2 { // the first attempt must leave nothing behind that changes the second
 		oarlock(t, wrong...).fails(t, exitFailed, "server 1 is running at "+serverAddress, "an id that has never been used", "to replace the store of server 1, stop that server first")
 	}
@@ -51,16 +51,16 @@ func TestJoinFromARunningServerReusesALostMembersID(t *testing.T) {
 		from = c.member(c.leader()).Address
 	}
 	path := filepath.Join(t.TempDir(), "new.toml")
-	out := oarlock(t, "join", path, word(lost), "--from", from).succeeds(t)
+	out := oarlock(t, "join", path, formatID(lost), "--from", from).succeeds(t)
 	require.Contains(t, out, fmt.Sprintf("oarlock member replace %s %d", path, lost))
 	conf, err := config.Load(path)
 	require.NoError(t, err)
 	m, err := conf.Member(lost)
 	require.NoError(t, err)
 	require.Equal(t, c.member(lost).Address, m.Address, "it is where it was, unless --address says something else")
-	moved := anAddress(t)
+	moved := unusedAddress(t)
 	other := filepath.Join(t.TempDir(), "moved.toml")
-	oarlock(t, "join", other, word(lost), "--from", from, "--address", moved).succeeds(t)
+	oarlock(t, "join", other, formatID(lost), "--from", from, "--address", moved).succeeds(t)
 	conf, err = config.Load(other)
 	require.NoError(t, err)
 	require.Equal(t, moved, conf.ClientAddresses()[lost])
@@ -70,15 +70,15 @@ func TestFailedJoinLeavesTheConfigUnchanged(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	dir := filepath.Dir(c.path)
-	oarlock(t, "join", c.path, "4", "--address", anAddress(t)).succeeds(t)
+	oarlock(t, "join", c.path, "4", "--address", unusedAddress(t)).succeeds(t)
 	before, err := os.ReadFile(c.path)
 	require.NoError(t, err)
 
 	// The first join names another server's data directory, and the second names a path that cannot be created.
-	address := anAddress(t)
+	address := unusedAddress(t)
 	e := oarlock(t, "join", c.path, "5", "--address", address, "--data", filepath.Join("data", "4"))
 	e.fails(t, exitFailed, "server 5", "already formatted", "nothing was changed", "choose a different data directory")
-	require.Empty(t, e.out)
+	require.Empty(t, e.stdout)
 	inTheWay := filepath.Join(dir, "file")
 	require.NoError(t, os.WriteFile(inTheWay, nil, 0o600))
 	oarlock(t, "join", c.path, "5", "--address", address, "--data", filepath.Join("file", "5")).fails(t, exitFailed, "not a directory")
@@ -100,7 +100,7 @@ func TestInterruptedJoinCanBeRepeated(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	other := startedCluster(t, 1)
-	address := anAddress(t)
+	address := unusedAddress(t)
 	path := filepath.Join(t.TempDir(), "two.toml")
 	from := []string{"join", path, "2", "--from", c.member(1).Address, "--address", address}
 	for _, line := range [][]string{{"join", c.path, "2", "--address", address}, from} {

@@ -159,7 +159,7 @@ const helloBytesMax = 1 << 20
 
 // fetchClientAddresses asks the server at address for the client addresses of all members. An old server reports none.
 func fetchClientAddresses(conf *config.Config, address string, timeout time.Duration) (map[raft.ServerID]string, error) {
-	dial, err := dialer(conf)
+	dial, err := newDialer(conf)
 	if err != nil {
 		return nil, err
 	}

@@ -26,6 +26,6 @@ func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
 	oarlock(t, append(join, "--server-certificate", client.Certificate)...).
 		fails(t, exitUsage, "exists and specifies", "not the file given with --server-certificate")
 	oarlock(t, join...).succeeds(t)
-	c.reload()
+	c.reloadConfig()
 	require.Equal(t, files.servers, c.conf.TLS)
 }

@@ -22,7 +22,7 @@ func TestJSONForScriptsKeepsItsNames(t *testing.T) {
 		`[{"id":1,"role":"follower","applied":7}]`: []readyMember{{ID: 1, Role: "follower", Applied: 7}},
 		`{"leader":1,"term":2,"address":"a:1"}`:    leaderView{Leader: 1, Term: 2, Address: "a:1"},
 		`{"servers":[]}`:                           newStatusView(nil, nil),
-		`{"servers":[{"id":1,"address":"a:1","error":"refused","store":"","version":"","stopping":false,"groups":[]}]}`: newStatusView([]askedMember{{id: 1, address: "a:1", err: errRefused{}}}, nil),
+		`{"servers":[{"id":1,"address":"a:1","error":"refused","store":"","version":"","stopping":false,"groups":[]}]}`: newStatusView([]memberAnswer{{id: 1, address: "a:1", err: errRefused{}}}, nil),
 	} {
 		got, err := json.Marshal(value)
 		require.NoError(t, err)

@@ -35,7 +35,7 @@ func newKV() *cobra.Command {
 	}
 	c.PersistentFlags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
 	c.PersistentFlags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
-	put := &cobra.Command{Use: "put KEY VALUE", Short: "Set the value of a key", Args: args("KEY", "VALUE")}
+	put := &cobra.Command{Use: "put KEY VALUE", Short: "Set the value of a key", Args: exactArgs("KEY", "VALUE")}
 	put.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the key after this long (0: never); the timer pauses while there is no leader")
 	put.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
 		result, err := c.Propose(ctx, kv.PutExpiring([]byte(a[0]), []byte(a[1]), int64(f.ttl)))
@@ -45,7 +45,7 @@ func newKV() *cobra.Command {
 		_, err = kv.DecodePut(result)
 		return err
 	})
-	app := &cobra.Command{Use: "append KEY VALUE", Short: "Append to a value and print the new length", Args: args("KEY", "VALUE")}
+	app := &cobra.Command{Use: "append KEY VALUE", Short: "Append to a value and print the new length", Args: exactArgs("KEY", "VALUE")}
 	app.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
 		result, err := c.Propose(ctx, kv.Append([]byte(a[0]), []byte(a[1])))
 		if err != nil {
@@ -62,7 +62,7 @@ func newKV() *cobra.Command {
 }
 
 func newDelete(f *kvFlags) *cobra.Command {
-	c := &cobra.Command{Use: "delete KEY", Short: "Remove a key; fails if it does not exist", Args: args("KEY")}
+	c := &cobra.Command{Use: "delete KEY", Short: "Remove a key; fails if it does not exist", Args: exactArgs("KEY")}
 	c.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
 		result, err := c.Propose(ctx, kv.Delete([]byte(a[0])))
 		if err != nil {
@@ -86,9 +86,9 @@ func newCompareAndSet(f *kvFlags) *cobra.Command {
 	}
 	c.Args = func(cmd *cobra.Command, given []string) error {
 		if absent {
-			return args("KEY", "VALUE")(cmd, given)
+			return exactArgs("KEY", "VALUE")(cmd, given)
 		}
-		return args("KEY", "EXPECTED", "VALUE")(cmd, given)
+		return exactArgs("KEY", "EXPECTED", "VALUE")(cmd, given)
 	}
 	c.Flags().BoolVar(&absent, "absent", false, "set the key only if it does not exist: cas --absent KEY VALUE")
 	c.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
@@ -130,7 +130,7 @@ func (f *kvFlags) runWithTimeout(call func(context.Context, *client.Client, []st
 // requests. An error that has no exit status of its own gets exitNoResult.
 func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, a []string) (err error) {
-		if err := checkTimes(cmd); err != nil {
+		if err := checkDurationFlags(cmd); err != nil {
 			return err
 		}
 		conf, err := loadConfig(f.config)
@@ -159,7 +159,7 @@ func newClient(conf *config.Config, from client.ReadFrom) (*client.Client, error
 
 // newClientWith completes the options with the cluster's id and the TLS files of the command line.
 func newClientWith(conf *config.Config, o client.Options) (c *client.Client, err error) {
-	if o.Dial, err = dialer(conf); err != nil {
+	if o.Dial, err = newDialer(conf); err != nil {
 		return nil, err
 	}
 	o.Cluster = conf.Cluster

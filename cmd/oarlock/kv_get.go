@@ -26,7 +26,7 @@ type getFlags struct {
 func newGet(f *kvFlags) *cobra.Command {
 	g := &getFlags{}
 	get := &cobra.Command{
-		Use: "get KEY", Short: "Print the value of a key", Args: args("KEY"),
+		Use: "get KEY", Short: "Print the value of a key", Args: exactArgs("KEY"),
 		Long: "Prints the value of KEY. --consistency sets how recent the value must be:\n\n" +
 			"  linearizable  includes every write that was acknowledged before the command began\n" +
 			"  lease         like linearizable, but a leader with a lease answers without asking the other servers;\n" +

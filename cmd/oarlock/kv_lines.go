@@ -111,7 +111,7 @@ func parseLine(line []byte) (pair kv.Pair, err error) {
 
 func newImport(f *kvFlags) *cobra.Command {
 	c := &cobra.Command{
-		Use: "import FILE", Short: "Set keys from JSON Lines", Args: args("FILE"),
+		Use: "import FILE", Short: "Set keys from JSON Lines", Args: exactArgs("FILE"),
 		Long: "Imports keys from FILE, or from standard input if FILE is -. Other keys are not changed.\n\n" + linesHelp + "\n\n" +
 			"The command first checks all lines. If a line is invalid, nothing is written. If a write fails, the\n" +
 			"error reports which lines were written. You can then import the same file again.",

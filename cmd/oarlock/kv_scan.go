@@ -56,7 +56,7 @@ func optionalArgs(names ...string) cobra.PositionalArgs {
 		if len(given) <= len(names) {
 			return nil
 		}
-		return args(names...)(c, given)
+		return exactArgs(names...)(c, given)
 	}
 }
 

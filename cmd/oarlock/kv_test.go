@@ -11,7 +11,9 @@ import (
 func TestKeyValueCommandsReadAndWriteKeys(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	kv := func(args ...string) ended { return oarlock(t, append([]string{"kv", "-c", c.path}, args...)...) }
+	kv := func(args ...string) commandResult {
+		return oarlock(t, append([]string{"kv", "-c", c.path}, args...)...)
+	}
 
 	require.Empty(t, kv("put", "k", "one").succeeds(t))
 	require.Equal(t, "one\n", kv("get", "k").succeeds(t))
@@ -33,8 +35,8 @@ func TestKeyValueCommandsReadAndWriteKeys(t *testing.T) {
 	kv("put", "brief", "v", "--ttl", "1ms").succeeds(t)
 	kv("put", "long", "v", "--ttl", "1h").succeeds(t)
 	eventually(t, "a key's time is over", func() error {
-		if e := kv("get", "brief"); e.code != exitFailed || !strings.Contains(e.errors, "there is no key") {
-			return fmt.Errorf("%s%s", e.out, e.errors)
+		if e := kv("get", "brief"); e.code != exitFailed || !strings.Contains(e.stderr, "there is no key") {
+			return fmt.Errorf("%s%s", e.stdout, e.stderr)
 		}
 		return nil
 	})
@@ -72,20 +74,20 @@ func TestKeyValueCommandReportsRefusedConnections(t *testing.T) {
 	}
 	e := oarlock(t, "status", c.path)
 	e.fails(t, exitFailed, "no server of "+c.path+" answers")
-	require.Equal(t, 3, strings.Count(e.out, "connection refused"))
+	require.Equal(t, 3, strings.Count(e.stdout, "connection refused"))
 }
 
 func TestStatusShowsEachServersReplica(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
+	c := startedCluster(t, 3, slowElections)
 	cl := c.connect()
-	c.write(cl, promise{}, "k", 20, 100)
+	c.write(cl, ackedWrites{}, "k", 20, 100)
 	leader := c.leader()
 	dead := leader%3 + 1
 	c.nodes[dead].kill()
 	e := oarlock(t, "status", c.path, "--timeout", "30s")
 	lines := strings.Split(strings.TrimSpace(e.succeeds(t)), "\n")
-	require.Len(t, lines, 4, e.out)
+	require.Len(t, lines, 4, e.stdout)
 	require.Equal(t, []string{"SERVER", "ADDRESS", "GROUP", "ROLE", "TERM", "LEADER", "FIRST", "NEXT", "COMMIT", "APPLIED", "VERSION", "NOTE"}, strings.Fields(lines[0]))
 	for i, m := range c.conf.Members {
 		f := strings.Fields(lines[i+1])

@@ -18,21 +18,21 @@ import (
 const statusTimeout = 2 * time.Second
 
 // memberAnswer is one member's response to a status request, or the error of that request.
-type askedMember struct {
+type memberAnswer struct {
 	id      raft.ServerID
 	address string
 	status  client.Status
 	err     error
 }
 
-func (a *askedMember) group(id raft.GroupID) (client.GroupStatus, bool) {
+func (a *memberAnswer) group(id raft.GroupID) (client.GroupStatus, bool) {
 	if a.err != nil {
 		return client.GroupStatus{}, false
 	}
 	return findGroup(a.status, id)
 }
 
-func (a *askedMember) leads(group raft.GroupID) bool {
+func (a *memberAnswer) isLeader(group raft.GroupID) bool {
 	g, ok := a.group(group)
 	return ok && g.Role == raft.RoleLeader.String()
 }
@@ -48,12 +48,12 @@ func findGroup(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
 }
 
 // askMembers requests the status of the servers concurrently, and sends each answer as soon as it arrives.
-func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) <-chan askedMember {
+func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) <-chan memberAnswer {
 	// The buffer holds all answers, so the goroutines end even if the caller stops reading.
-	answers := make(chan askedMember, len(addresses))
+	answers := make(chan memberAnswer, len(addresses))
 	for id, address := range addresses {
 		go func() {
-			a := askedMember{id: id, address: address}
+			a := memberAnswer{id: id, address: address}
 			a.status, a.err = askServer(conf, address, group, timeout)
 			answers <- a
 		}()
@@ -64,8 +64,8 @@ func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group r
 // leaderSearch collects the members' answers until one of them reports itself as the group's leader.
 type leaderSearch struct {
 	group   raft.GroupID
-	answers []askedMember
-	leader  *askedMember
+	answers []memberAnswer
+	leader  *memberAnswer
 }
 
 func (o *leaderSearch) collectAnswers(conf *config.Config, addresses map[raft.ServerID]string) {
@@ -73,7 +73,7 @@ func (o *leaderSearch) collectAnswers(conf *config.Config, addresses map[raft.Se
 	for range addresses {
 		a := <-answers
 		o.answers = append(o.answers, a)
-		if a.leads(o.group) {
+		if a.isLeader(o.group) {
 			o.leader = &a
 			return
 		}
@@ -104,7 +104,7 @@ func searchLeader(conf *config.Config, group raft.GroupID) *leaderSearch {
 
 // mostCurrent returns the answer of the member with the highest commit index, or nil if no member has bootstrapped the
 // group. It also returns the leader that any member reports, or 0.
-func (o *leaderSearch) mostCurrent() (current *askedMember, reportedLeader raft.ServerID) {
+func (o *leaderSearch) mostCurrent() (current *memberAnswer, reportedLeader raft.ServerID) {
 	var best client.GroupStatus
 	for i := range o.answers {
 		g, ok := o.answers[i].group(o.group)
@@ -168,7 +168,7 @@ func (o *leaderSearch) explainNoLeader(path string) error {
 
 // availableVoters returns the voters that can take part in an election, and the total number of voters. It uses the
 // membership in the answer current.
-func (o *leaderSearch) availableVoters(current *askedMember) (alive []raft.ServerID, voters int) {
+func (o *leaderSearch) availableVoters(current *memberAnswer) (alive []raft.ServerID, voters int) {
 	g, _ := current.group(o.group)
 	for _, v := range g.Membership.Membership.Voters {
 		for i := range o.answers {
@@ -197,7 +197,7 @@ func (g *adminCall) findLeader(waitMax time.Duration) (*leaderSearch, error) {
 		if time.Since(began) >= waitMax || g.ctx.Err() != nil {
 			return o, o.explainNoLeader(g.conf.Path())
 		}
-		pause(g.ctx, retryPause)
+		sleep(g.ctx, retryPause)
 	}
 }
 
@@ -261,7 +261,7 @@ func (g *adminCall) askLeader(waitMax time.Duration, since time.Time) (at leader
 		if time.Since(began) >= waitMax || g.ctx.Err() != nil {
 			return at, o, fmt.Errorf("server %d reports itself as leader but did not confirm it: %w", o.leader.id, err)
 		}
-		pause(g.ctx, retryPause)
+		sleep(g.ctx, retryPause)
 	}
 }
 
@@ -273,7 +273,7 @@ func (g *adminCall) queryLeader(address string, since time.Time) (at leaderRepor
 	defer cl.Close() //nolint:errcheck // The client has no session to close.
 	ctx, cancel := context.WithTimeout(g.ctx, g.conf.Timing.ElectionTimeoutMax+statusTimeout)
 	defer cancel()
-	for began := time.Now(); ; pause(ctx, g.conf.Timing.HeartbeatInterval/2) {
+	for began := time.Now(); ; sleep(ctx, g.conf.Timing.HeartbeatInterval/2) {
 		// The status reflects the leader's last turn. The Members request forces a new turn, so the status that follows
 		// is newer than asked.
 		asked := time.Now()

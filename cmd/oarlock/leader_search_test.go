@@ -15,21 +15,21 @@ import (
 // the leader every time.
 func TestMemberListShowsTheLeadersView(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
-	c.write(c.connect(), promise{}, "k", 5, 100)
+	c := startedCluster(t, 3, slowElections)
+	c.write(c.connect(), ackedWrites{}, "k", 5, 100)
 	leader := c.leader()
 	eventually(t, "the leader has heard of all", func() error {
-		return c.lists(leader)
+		return c.checkLeaderView(leader)
 	})
 	for range 10 {
-		require.NoError(t, c.lists(leader))
+		require.NoError(t, c.checkLeaderView(leader))
 	}
 }
 
 // checkLeaderView returns an error unless `member list` shows the given leader and all other members as following.
-func (c *testCluster) lists(leader raft.ServerID) error {
+func (c *testCluster) checkLeaderView(leader raft.ServerID) error {
 	c.t.Helper()
-	table := c.table()
+	table := c.listMembers()
 	if table.Leader != leader {
 		return fmt.Errorf("server %d leads, not server %d", table.Leader, leader)
 	}
@@ -49,7 +49,7 @@ func (c *testCluster) lists(leader raft.ServerID) error {
 // instead, because that is the real problem.
 func TestCommandsReportALostMajorityAndTheMissingServers(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
+	c := startedCluster(t, 3, slowElections)
 	c.join(4)
 	up := c.followers()[0]
 	var down []raft.ServerID
@@ -75,8 +75,8 @@ func TestCommandsReportALostMajorityAndTheMissingServers(t *testing.T) {
 		{"leader", "show", c.path}, // gives up long before its default timeout
 		{"leader", "transfer", c.path, "--timeout", "3s"},
 		{"leader", "step-down", c.path, "--timeout", "3s"},
-		{"member", "remove", c.path, word(down[0]), "--timeout", "3s"},
-		{"member", "plan", c.path, "remove", word(down[0]), "--timeout", "3s"},
+		{"member", "remove", c.path, formatID(down[0]), "--timeout", "3s"},
+		{"member", "plan", c.path, "remove", formatID(down[0]), "--timeout", "3s"},
 	}
 	t.Run("commands", func(t *testing.T) { // in parallel, because each command waits for a leader
 		for _, args := range commands {
@@ -85,16 +85,16 @@ func TestCommandsReportALostMajorityAndTheMissingServers(t *testing.T) {
 				began := time.Now()
 				e := oarlock(t, args...)
 				e.fails(t, exitFailed, words...)
-				require.NotContains(t, e.errors, "bootstrapped", args)
+				require.NotContains(t, e.stderr, "bootstrapped", args)
 				require.Less(t, time.Since(began), time.Minute, args)
 			})
 		}
 	})
 	e := oarlock(t, "member", "list", c.path)
 	e.fails(t, exitFailed, append(words, fmt.Sprintf("membership as last seen by server %d", up))...)
-	require.Contains(t, e.out, "membership of entry 0, settled\n")
-	require.Contains(t, e.out, "does not answer")
+	require.Contains(t, e.stdout, "membership of entry 0, settled\n")
+	require.Contains(t, e.stdout, "does not answer")
 	e = oarlock(t, "kv", "-c", c.path, "--timeout", "5s", "put", "a", "b")
 	e.fails(t, exitNoResult, "not sent")
-	require.NotContains(t, e.errors, "bootstrapped")
+	require.NotContains(t, e.stderr, "bootstrapped")
 }

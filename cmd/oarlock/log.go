@@ -30,7 +30,7 @@ func newLog() *cobra.Command {
 	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "directory for copies of the logs (default: the system's temporary directory)")
 	f.group.addTo(c, groupRequiredHelp)
 	dump := &cobra.Command{
-		Use: "dump DATA_DIR", Short: "Print the entries of a log", Args: args("DATA_DIR"),
+		Use: "dump DATA_DIR", Short: "Print the entries of a log", Args: exactArgs("DATA_DIR"),
 		Long: "Prints a server's snapshots, and each entry of its log with term, kind, size and content.\n\n" + stoppedHelp +
 			"\n\n--json prints one object per entry, one per line. Every object has the fields index, term, kind, time\n" +
 			"(cluster time in nanoseconds) and chain (a hash of the log up to the entry). The other fields depend on\n" +
@@ -48,7 +48,7 @@ func newLog() *cobra.Command {
 	dump.Flags().Uint64Var(&f.to, "to", 0, "last entry to print (default: the last in the log)")
 	dump.Flags().BoolVar(&f.asJSON, "json", false, "print one JSON object for each entry")
 	verify := &cobra.Command{
-		Use: "verify DATA_DIR", Short: "Verify all checksums of a log and its snapshots", Args: args("DATA_DIR"),
+		Use: "verify DATA_DIR", Short: "Verify all checksums of a log and its snapshots", Args: exactArgs("DATA_DIR"),
 		Long: "Reads the whole log and all snapshots of a server, and verifies their checksums.\n\n" + stoppedHelp +
 			"\n\nExit status 1: data is damaged or missing. The output shows which data.",
 		RunE: func(_ *cobra.Command, a []string) error {
@@ -56,7 +56,7 @@ func newLog() *cobra.Command {
 		},
 	}
 	diff := &cobra.Command{
-		Use: "diff DATA_DIR DATA_DIR", Short: "Show the first entry at which two logs differ", Args: args("DATA_DIR", "DATA_DIR"),
+		Use: "diff DATA_DIR DATA_DIR", Short: "Show the first entry at which two logs differ", Args: exactArgs("DATA_DIR", "DATA_DIR"),
 		Long: "Compares the logs of two servers of a cluster, and prints the first entry at which they differ. It is\n" +
 			"normal for uncommitted entries to differ. Committed entries must never differ.\n\n" + stoppedHelp + "\n\nExit status 1: the logs differ.",
 		RunE: func(_ *cobra.Command, a []string) error {

@@ -22,18 +22,18 @@ func unrecognizedStoreNote(id raft.ServerID) string {
 
 func TestReformattedServerIsRejectedAndTheClusterKeepsWorking(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
+	c := startedCluster(t, 3, slowElections)
 	cl := c.connect()
-	p := promise{}
+	p := ackedWrites{}
 	c.write(cl, p, "before", 50, 100)
 	victim := c.leader()
 	c.nodes[victim].kill()
 	c.write(cl, p, "without", 20, 100)
-	c.wipe(victim)
+	c.reformat(victim)
 	n := c.start(victim)
-	n.says(unrecognizedStoreNote(victim))
+	n.awaitLog(unrecognizedStoreNote(victim))
 	eventually(t, "status says so too", func() error {
-		notes, code := c.notes()
+		notes, code := c.statusNotes()
 		require.Zero(t, code, "the others have a leader")
 		if note := notes[fmt.Sprint(victim)]; !containsAll(note, "not bootstrapped yet: start servers", unrecognizedStoreNote(victim)) {
 			return fmt.Errorf("it says %q", note)
@@ -41,7 +41,7 @@ func TestReformattedServerIsRejectedAndTheClusterKeepsWorking(t *testing.T) {
 		return nil
 	})
 	c.write(cl, p, "beside", 50, 100)
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 	// The reformatted server stays outside the group: it gets no term and no entries, and its bootstrap requests cause
 	// no election.
 	before, err := c.group(c.leader())
@@ -56,7 +56,7 @@ func TestReformattedServerIsRejectedAndTheClusterKeepsWorking(t *testing.T) {
 	after, err := c.group(c.leader())
 	require.NoError(t, err)
 	require.Equal(t, before.Term, after.Term, "the stranger has caused an election")
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 func containsAll(text string, words ...string) bool {
@@ -71,13 +71,13 @@ func containsAll(text string, words ...string) bool {
 func TestReformattedMajorityElectsNoLeader(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	p := promise{}
+	p := ackedWrites{}
 	c.write(c.connect(), p, "k", 50, 100)
 	// A server saves its commit index only with later entries. Write some more, because the survivor alone could not
 	// learn which entries are committed.
-	c.write(c.connect(), promise{}, "more", 5, 100)
+	c.write(c.connect(), ackedWrites{}, "more", 5, 100)
 	survivor := c.followers()[0]
-	c.caughtUp(survivor, c.leader())
+	c.awaitCaughtUp(survivor, c.leader())
 	before, err := c.group(survivor)
 	require.NoError(t, err)
 	lost := make([]raft.ServerID, 0, 2)
@@ -89,20 +89,20 @@ func TestReformattedMajorityElectsNoLeader(t *testing.T) {
 	}
 	files := readTree(t, c.dataDir(survivor))
 	for _, id := range lost {
-		c.wipe(id)
+		c.reformat(id)
 		c.start(id)
 	}
 
 	// While the survivor is down, the two reformatted servers wait for it to complete their bootstrap.
 	waiting := fmt.Sprintf("not bootstrapped yet: start servers [%d], and check that all servers reach each other", survivor)
 	eventually(t, "both wait for the third", func() error {
-		notes, code := c.notes()
+		notes, code := c.statusNotes()
 		if code != exitFailed || notes[fmt.Sprint(lost[0])] != waiting || notes[fmt.Sprint(lost[1])] != waiting {
 			return fmt.Errorf("exit code %d, notes %q", code, notes)
 		}
 		return nil
 	})
-	c.neverLed(4 * c.conf.Timing.ElectionTimeoutMax)
+	c.requireNoLeader(4 * c.conf.Timing.ElectionTimeoutMax)
 	oarlock(t, "kv", "-c", c.path, "--timeout", "5s", "put", "second", "history").fails(t, exitNoResult, "not sent",
 		fmt.Sprintf("not bootstrapped yet: group 1 is waiting for its initial members [%d]", survivor))
 	require.Equal(t, files, readTree(t, c.dataDir(survivor)), "the third's data")
@@ -110,10 +110,10 @@ func TestReformattedMajorityElectsNoLeader(t *testing.T) {
 	// When the survivor returns, it rejects the two new stores, so no majority can form.
 	c.start(survivor)
 	for _, id := range lost {
-		c.nodes[id].says(unrecognizedStoreNote(id))
+		c.nodes[id].awaitLog(unrecognizedStoreNote(id))
 	}
-	c.neverLed(4 * c.conf.Timing.ElectionTimeoutMax)
-	notes, code := c.notes()
+	c.requireNoLeader(4 * c.conf.Timing.ElectionTimeoutMax)
+	notes, code := c.statusNotes()
 	require.Equal(t, exitFailed, code)
 	require.Equal(t, "knows no leader", notes[fmt.Sprint(survivor)])
 	for _, id := range lost {
@@ -129,7 +129,7 @@ func TestReformattedMajorityElectsNoLeader(t *testing.T) {
 	require.Equal(t, before.First, after.First)
 	require.GreaterOrEqual(t, after.Next, before.Next) // a leader elected during the kills may have added an entry
 	alone := c.connect(onlyServer(c.member(survivor)))
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	for key, want := range p {
 		result, err := alone.QueryLocal(ctx, kv.Get([]byte(key)))
@@ -141,7 +141,7 @@ func TestReformattedMajorityElectsNoLeader(t *testing.T) {
 }
 
 // requireNoLeader checks, for the given time, that no server is leader or reports one.
-func (c *testCluster) neverLed(d time.Duration) {
+func (c *testCluster) requireNoLeader(d time.Duration) {
 	c.t.Helper()
 	requireNever(c.t, d, func() string {
 		for _, m := range c.conf.Members {
@@ -159,7 +159,7 @@ func requireNever(t *testing.T, d time.Duration, happened func() string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
-	for pause(ctx, 20*time.Millisecond) {
+	for sleep(ctx, 20*time.Millisecond) {
 		require.Empty(t, happened())
 	}
 }
@@ -170,21 +170,21 @@ func TestOldCopyOfADataDirectoryIsRefused(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect()
-	p := promise{}
+	p := ackedWrites{}
 	c.write(cl, p, "old", 20, 100)
 	victim := c.followers()[0]
-	c.caughtUp(victim, c.leader())
+	c.awaitCaughtUp(victim, c.leader())
 	code := c.nodes[victim].terminate()
 	require.Zero(t, code)
 	copied := filepath.Join(t.TempDir(), "copy")
 	require.NoError(t, os.CopyFS(copied, os.DirFS(c.dataDir(victim))))
 	c.start(victim)
 	c.write(cl, p, "new", 20, 100)
-	c.caughtUp(victim, c.leader())
+	c.awaitCaughtUp(victim, c.leader())
 	// The leader may not have received the acknowledgement of the last entries yet. After one more round of writes, it
 	// has.
 	c.write(cl, p, "newer", 20, 100)
-	c.caughtUp(victim, c.leader())
+	c.awaitCaughtUp(victim, c.leader())
 	c.nodes[victim].kill()
 	require.NoError(t, os.RemoveAll(c.dataDir(victim)))
 	require.NoError(t, os.CopyFS(c.dataDir(victim), os.DirFS(copied)))
@@ -192,9 +192,9 @@ func TestOldCopyOfADataDirectoryIsRefused(t *testing.T) {
 	n := c.start(victim)
 	// The leader learns where the server's log ends only when it appends entries.
 	c.write(cl, p, "after", 20, 100)
-	n.says(fmt.Sprintf("the log of server %d is missing entries that the server had acknowledged: this store has lost data; stop the server, move its data directory away", victim))
+	n.awaitLog(fmt.Sprintf("the log of server %d is missing entries that the server had acknowledged: this store has lost data; stop the server, move its data directory away", victim))
 	c.write(cl, p, "beside", 20, 100)
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 	g, err := c.group(victim)
 	require.NoError(t, err)
 	require.Less(t, g.Next, raft.Index(len(p)), "it was given what it had lost, as if nothing had been")
@@ -202,7 +202,7 @@ func TestOldCopyOfADataDirectoryIsRefused(t *testing.T) {
 	// The store remembers the loss, even after both this server and the leader that detected the loss have been killed.
 	c.nodes[victim].kill()
 	n = c.start(victim)
-	n.says("is missing entries that the server had acknowledged: this store has lost data")
+	n.awaitLog("is missing entries that the server had acknowledged: this store has lost data")
 	leader := c.leader()
 	c.nodes[leader].kill()
 	requireNever(t, 4*c.conf.Timing.ElectionTimeoutMax, func() string {
@@ -215,58 +215,58 @@ func TestOldCopyOfADataDirectoryIsRefused(t *testing.T) {
 	})
 	c.start(leader)
 	require.NotEqual(t, victim, c.leader())
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 // loseLogTail restarts a follower on an old copy of its data directory, and waits until the follower reports that it
 // has lost data.
-func (c *testCluster) losesItsEnd(id raft.ServerID) {
+func (c *testCluster) loseLogTail(id raft.ServerID) {
 	c.t.Helper()
 	cl := c.connect()
-	c.caughtUp(id, c.leader())
+	c.awaitCaughtUp(id, c.leader())
 	code := c.nodes[id].terminate()
 	require.Zero(c.t, code)
 	copied := filepath.Join(c.t.TempDir(), "copy")
 	require.NoError(c.t, os.CopyFS(copied, os.DirFS(c.dataDir(id))))
 	c.start(id)
 	for range 2 { // the second round ensures that the leader has received the acknowledgements of the first
-		c.write(cl, promise{}, "later", 20, 100)
-		c.caughtUp(id, c.leader())
+		c.write(cl, ackedWrites{}, "later", 20, 100)
+		c.awaitCaughtUp(id, c.leader())
 	}
 	c.nodes[id].kill()
 	require.NoError(c.t, os.RemoveAll(c.dataDir(id)))
 	require.NoError(c.t, os.CopyFS(c.dataDir(id), os.DirFS(copied)))
 	require.NoError(c.t, os.Chmod(c.dataDir(id), 0o700))
 	n := c.start(id)
-	c.write(cl, promise{}, "last", 20, 100)
-	n.says("this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run `oarlock member replace`")
+	c.write(cl, ackedWrites{}, "last", 20, 100)
+	n.awaitLog("this store has lost data; stop the server, move its data directory away, run `oarlock join`, start the server, and run `oarlock member replace`")
 }
 
 func TestAddAndReplaceRefuseAStoreThatHasLostData(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
+	c := startedCluster(t, 3, slowElections)
 	lost := c.followers()[0]
-	c.losesItsEnd(lost)
+	c.loseLogTail(lost)
 	eventually(t, "its status says so", func() error {
-		if notes, _ := c.notes(); !containsAll(notes[word(lost)], "this store has lost data; stop the server") {
+		if notes, _ := c.statusNotes(); !containsAll(notes[formatID(lost)], "this store has lost data; stop the server") {
 			return fmt.Errorf("notes: %v", notes)
 		}
 		return nil
 	})
-	before := c.table()
+	before := c.listMembers()
 	words := []string{fmt.Sprintf("server %d runs on the store that is to be replaced", lost), "has lost data", "nothing was changed", "move its data directory away", "oarlock join"}
-	oarlock(t, "member", "replace", c.path, word(lost)).fails(t, exitFailed, words...)
-	oarlock(t, "member", "plan", c.path, "replace", word(lost)).fails(t, exitFailed, words...)
-	require.Equal(t, before.Members[lost-1].Store, c.table().Members[lost-1].Store)
-	oarlock(t, "member", "remove", c.path, word(lost)).succeeds(t)
-	oarlock(t, "member", "add", c.path, word(lost)).fails(t, exitFailed, "a store that has lost data", "oarlock join")
+	oarlock(t, "member", "replace", c.path, formatID(lost)).fails(t, exitFailed, words...)
+	oarlock(t, "member", "plan", c.path, "replace", formatID(lost)).fails(t, exitFailed, words...)
+	require.Equal(t, before.Members[lost-1].Store, c.listMembers().Members[lost-1].Store)
+	oarlock(t, "member", "remove", c.path, formatID(lost)).succeeds(t)
+	oarlock(t, "member", "add", c.path, formatID(lost)).fails(t, exitFailed, "a store that has lost data", "oarlock join")
 
 	// Following the advice in the errors repairs the cluster.
 	c.nodes[lost].kill()
 	require.NoError(t, os.Rename(c.dataDir(lost), filepath.Join(t.TempDir(), "away")))
-	oarlock(t, "join", c.path, word(lost)).succeeds(t)
+	oarlock(t, "join", c.path, formatID(lost)).succeeds(t)
 	c.start(lost)
-	c.answers(lost)
-	oarlock(t, "member", "add", c.path, word(lost)).succeeds(t)
+	c.awaitAnswer(lost)
+	oarlock(t, "member", "add", c.path, formatID(lost)).succeeds(t)
 	require.Equal(t, voters(1, 2, 3), c.roles())
 }

@@ -19,7 +19,7 @@ func main() {
 	root := newRoot()
 	if c, err := root.ExecuteC(); err != nil {
 		// Errors of the root package already have this prefix, which must not appear twice.
-		say(os.Stderr, exitMessageWait, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
+		printWithin(os.Stderr, exitMessageWait, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
 		os.Exit(exitStatus(c.CommandPath(), err))
 	}
 }
@@ -43,7 +43,7 @@ func newRoot() *cobra.Command {
 }
 
 // exactArgs checks the number of arguments. The error names the missing or unexpected argument.
-func args(names ...string) cobra.PositionalArgs {
+func exactArgs(names ...string) cobra.PositionalArgs {
 	return func(c *cobra.Command, given []string) error {
 		switch {
 		case len(given) < len(names):

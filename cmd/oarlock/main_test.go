@@ -64,24 +64,24 @@ func TestMain(m *testing.M) {
 const commandTimeout = 4 * time.Minute
 
 // commandResult holds the exit status and the output of a command.
-type ended struct {
-	code        int
-	out, errors string
+type commandResult struct {
+	code           int
+	stdout, stderr string
 }
 
 // oarlock runs the command and waits for it to exit.
-func oarlock(t *testing.T, args ...string) ended {
+func oarlock(t *testing.T, args ...string) commandResult {
 	t.Helper()
 	return oarlockWith(t, nil, args...)
 }
 
 // oarlockWith runs the command with additional environment variables.
-func oarlockWith(t *testing.T, env []string, args ...string) ended {
+func oarlockWith(t *testing.T, env []string, args ...string) commandResult {
 	t.Helper()
 	return runToEnd(t, env, binary, args...)
 }
 
-func runToEnd(t *testing.T, env []string, name string, args ...string) ended {
+func runToEnd(t *testing.T, env []string, name string, args ...string) commandResult {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), commandTimeout)
 	defer cancel()
@@ -96,8 +96,8 @@ func runToEnd(t *testing.T, env []string, name string, args ...string) ended {
 	if err != nil && !errors.As(err, &exit) {
 		t.Fatalf("%s %q: %v", name, args, err)
 	}
-	e := ended{code: c.ProcessState.ExitCode(), out: out.String(), errors: problems.String()}
-	require.NoError(t, ctx.Err(), "%s %q did not end: %s", name, args, e.errors)
+	e := commandResult{code: c.ProcessState.ExitCode(), stdout: out.String(), stderr: problems.String()}
+	require.NoError(t, ctx.Err(), "%s %q did not end: %s", name, args, e.stderr)
 	return e
 }
 
@@ -113,22 +113,22 @@ func cleanEnvironment() []string {
 }
 
 // succeeds checks that the command exited with status 0, and returns its standard output.
-func (e ended) succeeds(t *testing.T) string {
+func (e commandResult) succeeds(t *testing.T) string {
 	t.Helper()
-	require.Zero(t, e.code, "%s%s", e.out, e.errors)
-	return e.out
+	require.Zero(t, e.code, "%s%s", e.stdout, e.stderr)
+	return e.stdout
 }
 
 // fails checks the command's exit status, and that it printed exactly one error, which contains all the given texts.
-func (e ended) fails(t *testing.T, code int, words ...string) {
+func (e commandResult) fails(t *testing.T, code int, words ...string) {
 	t.Helper()
-	require.Equal(t, code, e.code, "%s%s", e.out, e.errors)
+	require.Equal(t, code, e.code, "%s%s", e.stdout, e.stderr)
 	for _, w := range words {
-		require.Contains(t, e.errors, w)
+		require.Contains(t, e.stderr, w)
 	}
-	require.Equal(t, 1, strings.Count("\n"+e.errors, "\noarlock: "), "the error is said once: %s", e.errors)
-	require.NotContains(t, e.errors, "oarlock: oarlock: ")
-	require.NotContains(t, e.errors, "goroutine ")
+	require.Equal(t, 1, strings.Count("\n"+e.stderr, "\noarlock: "), "the error is said once: %s", e.stderr)
+	require.NotContains(t, e.stderr, "oarlock: oarlock: ")
+	require.NotContains(t, e.stderr, "goroutine ")
 }
 
 func TestHelpListsTheCommandsAndTheLogVariable(t *testing.T) {

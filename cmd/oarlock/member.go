@@ -33,8 +33,8 @@ type memberFlags struct {
 // newAdminCommand returns a subcommand of `member` or `leader`. The subcommand connects to the cluster and then calls
 // run.
 func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *adminCall, words []string) error) *cobra.Command {
-	c := onConfig(&cobra.Command{Use: use, Short: short}, func(c *cobra.Command, path string, words []string) error {
-		if err := checkTimes(c); err != nil {
+	c := withConfigArg(&cobra.Command{Use: use, Short: short}, func(c *cobra.Command, path string, words []string) error {
+		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
 		conf, err := loadConfig(path)

@@ -23,14 +23,14 @@ import (
 // join formats a new member with an unused port, and starts it.
 func (c *testCluster) join(id raft.ServerID) {
 	c.t.Helper()
-	oarlock(c.t, "join", c.path, word(id), "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(c.t, 1))).succeeds(c.t)
-	c.reload()
+	oarlock(c.t, "join", c.path, formatID(id), "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(c.t, 1))).succeeds(c.t)
+	c.reloadConfig()
 	c.start(id)
-	c.answers(id)
+	c.awaitAnswer(id)
 }
 
 // reloadConfig reads the configuration file again, after a command has changed it.
-func (c *testCluster) reload() {
+func (c *testCluster) reloadConfig() {
 	c.t.Helper()
 	conf, err := config.Load(c.path)
 	require.NoError(c.t, err)
@@ -38,13 +38,13 @@ func (c *testCluster) reload() {
 }
 
 // awaitAnswer waits until a server answers a status request.
-func (c *testCluster) answers(id raft.ServerID) {
+func (c *testCluster) awaitAnswer(id raft.ServerID) {
 	c.t.Helper()
 	eventually(c.t, fmt.Sprintf("server %d answers", id), func() error { _, err := c.group(id); return err })
 }
 
 // listMembers returns the output of `member list --json`.
-func (c *testCluster) table() (table memberTable) {
+func (c *testCluster) listMembers() (table memberTable) {
 	c.t.Helper()
 	out := oarlock(c.t, "member", "list", c.path, "--json").succeeds(c.t)
 	require.NoError(c.t, json.Unmarshal([]byte(out), &table))
@@ -54,7 +54,7 @@ func (c *testCluster) table() (table memberTable) {
 // roles returns the role of each member. It fails the test if a membership change is in progress.
 func (c *testCluster) roles() map[raft.ServerID]string {
 	c.t.Helper()
-	table := c.table()
+	table := c.listMembers()
 	require.Equal(c.t, "settled", table.Stage)
 	roles := make(map[raft.ServerID]string)
 	for _, m := range table.Members {
@@ -74,7 +74,7 @@ func voters(ids ...raft.ServerID) map[raft.ServerID]string {
 func TestClusterGrowsFromOneServerToThree(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
-	p := promise{}
+	p := ackedWrites{}
 	c.write(c.connect(), p, "alone", 20, 100)
 	c.join(2)
 	require.Contains(t, oarlock(t, "status", c.path).succeeds(t), "not a member yet: run `oarlock member add` if its id is new, or `oarlock member replace` if")
@@ -93,44 +93,44 @@ func TestClusterGrowsFromOneServerToThree(t *testing.T) {
 	require.Equal(t, voters(1, 2, 3), c.roles())
 	c.nodes[1].kill()
 	c.write(c.connect(), p, "without the first", 20, 100)
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 	c.start(1)
-	c.caughtUp(1, c.leader())
+	c.awaitCaughtUp(1, c.leader())
 	for _, id := range []raft.ServerID{1, 2, 3} {
 		c.nodes[id].kill()
 	}
 	for _, id := range []raft.ServerID{1, 2, 3} {
 		c.start(id)
 	}
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 	require.Equal(t, voters(1, 2, 3), c.roles())
 }
 
 func TestServerWithALostDiskIsReplacedWithTheSameID(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
-	p := promise{}
+	c := startedCluster(t, 3, slowElections)
+	p := ackedWrites{}
 	c.write(c.connect(), p, "before", 20, 100)
 	lost := c.followers()[0]
 	c.nodes[lost].kill()
 	require.NoError(t, os.RemoveAll(c.dataDir(lost)))
-	before := c.table()
-	out := oarlock(t, "join", c.path, word(lost)).succeeds(t)
+	before := c.listMembers()
+	out := oarlock(t, "join", c.path, formatID(lost)).succeeds(t)
 	require.Contains(t, out, fmt.Sprintf("oarlock member replace %s %d", c.path, lost))
 	c.start(lost)
-	c.answers(lost)
-	taken := oarlock(t, "member", "add", c.path, word(lost))
+	c.awaitAnswer(lost)
+	taken := oarlock(t, "member", "add", c.path, formatID(lost))
 	taken.fails(t, exitFailed, fmt.Sprintf("if the change is accepted, server %d receives the log", lost), "a member with this id already exists with a different store; if that store is lost, replace the member")
-	oarlock(t, "member", "replace", c.path, word(lost)).succeeds(t)
-	c.caughtUp(lost, c.leader())
+	oarlock(t, "member", "replace", c.path, formatID(lost)).succeeds(t)
+	c.awaitCaughtUp(lost, c.leader())
 	require.Equal(t, voters(1, 2, 3), c.roles())
-	require.NotEqual(t, before.Members[lost-1].Store, c.table().Members[lost-1].Store)
-	oarlock(t, "leader", "transfer", c.path, word(lost)).succeeds(t)
+	require.NotEqual(t, before.Members[lost-1].Store, c.listMembers().Members[lost-1].Store)
+	oarlock(t, "leader", "transfer", c.path, formatID(lost)).succeeds(t)
 	require.Equal(t, lost, c.leader())
 	other := c.followers()[0]
 	c.nodes[other].kill()
 	c.write(c.connect(), p, "the new store counts", 20, 100)
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 }
 
 func TestReformattedInitialMemberCannotRejoinByItself(t *testing.T) {
@@ -138,16 +138,16 @@ func TestReformattedInitialMemberCannotRejoinByItself(t *testing.T) {
 	c := startedCluster(t, 3)
 	lost := c.followers()[0]
 	c.nodes[lost].kill()
-	c.wipe(lost)
+	c.reformat(lost)
 	c.start(lost)
-	c.nodes[lost].says("unrecognized store")
-	oarlock(t, "join", c.path, word(lost)).fails(t, exitFailed, "already formatted", "nothing was changed", "move the directory away")
+	c.nodes[lost].awaitLog("unrecognized store")
+	oarlock(t, "join", c.path, formatID(lost)).fails(t, exitFailed, "already formatted", "nothing was changed", "move the directory away")
 }
 
 func TestAllMembersCanBeReplacedByNewServers(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
-	p := promise{}
+	p := ackedWrites{}
 	c.write(c.connect(), p, "at home", 20, 100)
 	for _, id := range []raft.ServerID{4, 5, 6} {
 		c.join(id)
@@ -158,26 +158,26 @@ func TestAllMembersCanBeReplacedByNewServers(t *testing.T) {
 	require.Equal(t, voters(4, 5, 6), c.roles())
 	for _, id := range []raft.ServerID{1, 2, 3} {
 		eventually(t, fmt.Sprintf("server %d knows that it was removed", id), func() error {
-			if notes, _ := c.notes(); notes[word(id)] != fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory until the data is no longer needed", id) {
+			if notes, _ := c.statusNotes(); notes[formatID(id)] != fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory until the data is no longer needed", id) {
 				return fmt.Errorf("notes: %v", notes)
 			}
 			return nil
 		})
 	}
 	for _, id := range []raft.ServerID{1, 2, 3} {
-		c.nodes[id].says(fmt.Sprintf("msg=removed component=server server=%d", id))
-		c.nodes[id].says(fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory", id))
+		c.nodes[id].awaitLog(fmt.Sprintf("msg=removed component=server server=%d", id))
+		c.nodes[id].awaitLog(fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory", id))
 		code := c.nodes[id].terminate()
 		require.Zero(t, code)
 	}
 	c.write(c.connect(), p, "elsewhere", 20, 100)
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 }
 
 func TestServerMovesToAnotherAddress(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
-	p := promise{}
+	c := startedCluster(t, 3, slowElections)
+	p := ackedWrites{}
 	c.write(c.connect(), p, "before", 10, 100)
 	moved := c.followers()[0]
 	code := c.nodes[moved].terminate()
@@ -192,13 +192,13 @@ func TestServerMovesToAnotherAddress(t *testing.T) {
 	c.path = filepath.Join(filepath.Dir(old), "moved.toml")
 	require.NoError(t, c.conf.Write(c.path))
 	c.start(moved)
-	c.answers(moved)
-	oarlock(t, "member", "address", c.path, word(moved), address).succeeds(t)
-	require.Equal(t, address, c.table().Members[moved-1].Address)
-	c.caughtUp(moved, c.leader())
-	oarlock(t, "leader", "transfer", c.path, word(moved)).succeeds(t)
+	c.awaitAnswer(moved)
+	oarlock(t, "member", "address", c.path, formatID(moved), address).succeeds(t)
+	require.Equal(t, address, c.listMembers().Members[moved-1].Address)
+	c.awaitCaughtUp(moved, c.leader())
+	oarlock(t, "leader", "transfer", c.path, formatID(moved)).succeeds(t)
 	c.write(c.connect(), p, "after", 10, 100)
-	c.kept(c.connect(), p)
+	c.requireKept(c.connect(), p)
 }
 
 func TestAddingAnUnreachableServerKeepsTheOldMembers(t *testing.T) {
@@ -211,13 +211,13 @@ func TestAddingAnUnreachableServerKeepsTheOldMembers(t *testing.T) {
 	oarlock(t, "member", "add", c.path, "2", "--store", store).fails(t, exitFailed,
 		"given up because of server 2", address, store, "it is unreachable", "the cluster keeps its old members")
 	require.Equal(t, voters(1), c.roles())
-	c.write(c.connect(), promise{}, "as before", 5, 100)
+	c.write(c.connect(), ackedWrites{}, "as before", 5, 100)
 }
 
 func TestInvalidMembershipChangesAreRefusedWithAReason(t *testing.T) {
 	t.Parallel()
 	store := "00000000-0000-0000-0000-0000000000ff"
-	c := startedCluster(t, 3, calm)
+	c := startedCluster(t, 3, slowElections)
 	free := fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
 	for _, r := range []struct {
 		code  int
@@ -262,17 +262,17 @@ func TestInvalidMembershipChangesAreRefusedWithAReason(t *testing.T) {
 		up = c.followers()[1]
 	}
 	eventually(t, "the plan sees who is down", func() error {
-		e := oarlock(t, "member", "plan", c.path, "remove", word(up), "--json")
+		e := oarlock(t, "member", "plan", c.path, "remove", formatID(up), "--json")
 		var plan planView
-		if err := json.Unmarshal([]byte(e.out), &plan); err != nil {
+		if err := json.Unmarshal([]byte(e.stdout), &plan); err != nil {
 			return err
 		}
 		if e.code != exitFailed || plan.After != -1 || plan.Refused == "" {
-			return fmt.Errorf("exit status %d: %s", e.code, e.out)
+			return fmt.Errorf("exit status %d: %s", e.code, e.stdout)
 		}
 		return nil
 	})
-	oarlock(t, "member", "remove", c.path, word(up)).fails(t, exitFailed, "could cost the group its majority", "2 of the 2 new voters must follow the leader", fmt.Sprintf("server %d is unreachable (start it)", down), "force the change only if")
+	oarlock(t, "member", "remove", c.path, formatID(up)).fails(t, exitFailed, "could cost the group its majority", "2 of the 2 new voters must follow the leader", fmt.Sprintf("server %d is unreachable (start it)", down), "force the change only if")
 	require.Equal(t, voters(1, 2, 3), c.roles())
 }
 
@@ -280,27 +280,27 @@ func TestInvalidMembershipChangesAreRefusedWithAReason(t *testing.T) {
 // change is refused.
 func TestFromZeroIsRefusedAfterTheMembershipHasChanged(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
-	require.Zero(t, c.table().Index)
+	c := startedCluster(t, 3, slowElections)
+	require.Zero(t, c.listMembers().Index)
 	require.Contains(t, oarlock(t, "member", "list", c.path).succeeds(t), "membership of entry 0, settled\n")
 	oarlock(t, "member", "plan", c.path, "demote", "2", "--from", "0").succeeds(t)
 	removed := c.followers()[0]
-	oarlock(t, "member", "remove", c.path, word(removed), "--from", "0").succeeds(t)
+	oarlock(t, "member", "remove", c.path, formatID(removed), "--from", "0").succeeds(t)
 	other := 6 - removed - c.leader()
-	words := []string{"the membership has changed", fmt.Sprintf("that of entry %d", c.table().Index), "not the initial one (entry 0)"}
-	oarlock(t, "member", "plan", c.path, "demote", word(other), "--from", "0").fails(t, exitFailed, words...)
-	oarlock(t, "member", "demote", c.path, word(other), "--from", "0").fails(t, exitFailed, words...)
-	require.Len(t, c.table().Members, 2)
-	oarlock(t, "member", "demote", c.path, word(other)).succeeds(t)
+	words := []string{"the membership has changed", fmt.Sprintf("that of entry %d", c.listMembers().Index), "not the initial one (entry 0)"}
+	oarlock(t, "member", "plan", c.path, "demote", formatID(other), "--from", "0").fails(t, exitFailed, words...)
+	oarlock(t, "member", "demote", c.path, formatID(other), "--from", "0").fails(t, exitFailed, words...)
+	require.Len(t, c.listMembers().Members, 2)
+	oarlock(t, "member", "demote", c.path, formatID(other)).succeeds(t)
 	require.Equal(t, "learner", c.roles()[other])
 }
 
 func TestLeaderCommandsTransferLeadership(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
+	c := startedCluster(t, 3, slowElections)
 	to := c.followers()[1]
-	require.Contains(t, oarlock(t, "leader", "transfer", c.path, word(to)).succeeds(t), fmt.Sprintf("now server %d is leader in term ", to))
-	oarlock(t, "leader", "transfer", c.path, word(to)).succeeds(t) // a transfer to the current leader succeeds
+	require.Contains(t, oarlock(t, "leader", "transfer", c.path, formatID(to)).succeeds(t), fmt.Sprintf("now server %d is leader in term ", to))
+	oarlock(t, "leader", "transfer", c.path, formatID(to)).succeeds(t) // a transfer to the current leader succeeds
 	var l leaderView
 	require.NoError(t, json.Unmarshal([]byte(oarlock(t, "leader", "show", c.path, "--json").succeeds(t)), &l))
 	require.Equal(t, leaderView{Leader: to, Term: l.Term, Address: c.member(to).Address}, l)
@@ -319,9 +319,9 @@ func TestNewMachineWritesItsConfigFromARunningServer(t *testing.T) {
 	delete(c.nodes, 1)
 	t.Cleanup(first.kill)
 	c.path = path
-	c.reload()
+	c.reloadConfig()
 	c.start(2)
-	c.answers(2)
+	c.awaitAnswer(2)
 	oarlock(t, "member", "add", path, "2").succeeds(t)
 	require.Equal(t, voters(1, 2), c.roles())
 }
@@ -335,12 +335,12 @@ func TestServersMissingFromTheConfigAreAddedByAddress(t *testing.T) {
 	for _, id := range []raft.ServerID{2, 3} {
 		address := fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
 		elsewhere := &testCluster{t: t, path: filepath.Join(t.TempDir(), "new.toml"), nodes: make(map[raft.ServerID]*testNode)}
-		out := oarlock(t, "join", elsewhere.path, word(id), "--from", c.conf.Members[0].Address, "--address", address).succeeds(t)
+		out := oarlock(t, "join", elsewhere.path, formatID(id), "--from", c.conf.Members[0].Address, "--address", address).succeeds(t)
 		named := fmt.Sprintf("%d@%s", id, address)
 		require.Contains(t, out, "write "+named+" instead of ")
-		elsewhere.reload()
+		elsewhere.reloadConfig()
 		t.Cleanup(elsewhere.start(id).kill)
-		elsewhere.answers(id)
+		elsewhere.awaitAnswer(id)
 		added = append(added, named)
 	}
 	oarlock(t, "member", "add", c.path, "2", "3").fails(t, exitUsage, "no member 2", "2@HOST:PORT")
@@ -365,8 +365,8 @@ func TestAddingAServerOfAnotherClusterIsRefused(t *testing.T) {
 	} {
 		e := oarlock(t, args...)
 		e.fails(t, exitFailed, "the server at "+other.member(1).Address+" belongs to a different cluster", "correct the address", other.conf.Cluster.String())
-		require.NotContains(t, e.errors, "start it")
-		require.NotContains(t, e.errors, "--store")
+		require.NotContains(t, e.stderr, "start it")
+		require.NotContains(t, e.stderr, "--store")
 	}
 	oarlock(t, "member", "add", c.path, "9@"+c.member(1).Address, "--store", "00000000-0000-0000-0000-000000000009").fails(t, exitFailed,
 		"server 1 answers at "+c.member(1).Address+", not server 9")
@@ -378,7 +378,7 @@ func TestEveryChangeCanBePlanned(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
 	oarlock(t, "member", "add", c.path, "2@a:1", "--store", "00000000-0000-0000-0000-000000000002", "--learner").succeeds(t)
-	before := c.table()
+	before := c.listMembers()
 	for _, p := range []struct {
 		words string
 		then  string // the expected plan row for the first server in words
@@ -395,21 +395,21 @@ func TestEveryChangeCanBePlanned(t *testing.T) {
 		require.Contains(t, strings.Join(strings.Fields(out), " "), " "+p.then+" ", p.words)
 	}
 	oarlock(t, "member", "plan", c.path, "demote", "1").fails(t, exitFailed, "no voter")
-	require.Equal(t, before, c.table(), "a plan does nothing")
+	require.Equal(t, before, c.listMembers(), "a plan does nothing")
 }
 
 // A new leader does not know yet which members are reachable, and answers "busy". Like a real change, a plan retries
 // until the leader knows.
 func TestPlanRetriesWhileANewLeaderIsBusy(t *testing.T) {
 	t.Parallel()
-	c := startedCluster(t, 3, calm)
+	c := startedCluster(t, 3, slowElections)
 	down, next := c.followers()[0], c.followers()[1]
 	c.nodes[down].kill()
 	old := c.leader()
-	oarlock(t, "leader", "transfer", c.path, word(next)).succeeds(t)
-	e := oarlock(t, "member", "plan", c.path, "remove", word(old))
+	oarlock(t, "leader", "transfer", c.path, formatID(next)).succeeds(t)
+	e := oarlock(t, "member", "plan", c.path, "remove", formatID(old))
 	e.fails(t, exitFailed, "the change would be refused", "could cost the group its majority", fmt.Sprintf("server %d is unreachable (start it)", down))
-	require.NotContains(t, e.errors, "busy")
+	require.NotContains(t, e.stderr, "busy")
 }
 
 // A client that was configured before server 2 joined must be redirected to that server's client address, not to its
@@ -421,9 +421,9 @@ func TestClientsAreRedirectedToANewServersClientAddress(t *testing.T) {
 	old := c.conf.Clone()
 	serverAddress := fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))
 	oarlock(t, "join", c.path, "2", "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1)), "--client-address", serverAddress).succeeds(t)
-	c.reload()
+	c.reloadConfig()
 	c.start(2)
-	c.answers(2)
+	c.awaitAnswer(2)
 	oarlock(t, "member", "add", c.path, "2").succeeds(t)
 	oarlock(t, "leader", "transfer", c.path, "2").succeeds(t)
 	eventually(t, "server 1 knows who leads", func() error {
@@ -433,7 +433,7 @@ func TestClientsAreRedirectedToANewServersClientAddress(t *testing.T) {
 		}
 		return err
 	})
-	p := promise{}
+	p := ackedWrites{}
 	var mu sync.Mutex
 	var dialled []string
 	cl := c.connect(func(o *client.Options) {

@@ -72,7 +72,7 @@ func (g *adminCall) waitReady(ids []raft.ServerID) error {
 	for confirmed := false; ; {
 		ready, why := g.checkAllGroups(ids)
 		if why == nil {
-			if confirmed || !pause(g.ctx, g.conf.Timing.ElectionTimeoutMax) && errors.Is(g.ctx.Err(), context.DeadlineExceeded) {
+			if confirmed || !sleep(g.ctx, g.conf.Timing.ElectionTimeoutMax) && errors.Is(g.ctx.Err(), context.DeadlineExceeded) {
 				return g.printReady(ready)
 			}
 			confirmed = true
@@ -91,7 +91,7 @@ func (g *adminCall) waitReady(ids []raft.ServerID) error {
 			printed = *why
 		}
 		last = why
-		pause(g.ctx, retryPause)
+		sleep(g.ctx, retryPause)
 	}
 }
 
@@ -237,7 +237,7 @@ func (g *adminCall) checkMember(at *leaderReport, m raft.Member) (one readyMembe
 		why.permanent = true
 		return one, why
 	}
-	for began := time.Now(); ; pause(g.ctx, g.conf.Timing.HeartbeatInterval) {
+	for began := time.Now(); ; sleep(g.ctx, g.conf.Timing.HeartbeatInterval) {
 		status, err := askServer(g.conf, address, g.group, statusTimeout)
 		if errors.Is(err, client.ErrCluster) || err == nil && status.Server != m.ID {
 			return notReady("is not running", ": %v", checkServerIdentity(m.ID, address, status, err))

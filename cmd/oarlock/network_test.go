@@ -87,8 +87,8 @@ func TestStatusReportsNetworkFaults(t *testing.T) {
 			oarlock(t, "init", c.path).succeeds(t)
 			env := []string{"OARLOCK=" + binary, "CONFIG=" + c.path, "STATUS=" + t.TempDir() + "/status"}
 			e := runToEnd(t, env, script[0], script[1:]...)
-			require.Zero(t, e.code, "%s%s", e.out, e.errors)
-			require.Contains(t, e.out, "seen and gone")
+			require.Zero(t, e.code, "%s%s", e.stdout, e.stderr)
+			require.Contains(t, e.stdout, "seen and gone")
 		})
 	}
 }

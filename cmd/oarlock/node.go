@@ -26,7 +26,7 @@ const leaveOutInitAdvice = "nothing was changed; leave out --init to start the s
 
 func newNode() *cobra.Command {
 	var format bool
-	c := onConfig(&cobra.Command{
+	c := withConfigArg(&cobra.Command{
 		Use:   "node [CONFIG] ID",
 		Short: "Run one server of the key-value store",
 		Long: "Runs server ID of the key-value store until SIGINT or SIGTERM. To replicate your own state machine, run\n" +
@@ -38,7 +38,7 @@ func newNode() *cobra.Command {
 			"Exit status 64: the command line is wrong.\n" +
 			"Exit status 78: the configuration, a certificate or the data directory cannot be used.",
 	}, func(c *cobra.Command, path string, rest []string) error {
-		outliveReaders()
+		survivePipeErrors()
 		conf, err := loadServerConfig(path)
 		if err != nil {
 			return err
@@ -62,13 +62,13 @@ func newNode() *cobra.Command {
 
 func newCluster() *cobra.Command {
 	var format bool
-	c := onConfig(&cobra.Command{
+	c := withConfigArg(&cobra.Command{
 		Use:   "cluster [CONFIG] N",
 		Short: "Run the first N servers in one process, for experiments",
 		Long: "Runs the first N servers of CONFIG in this process, each with its own data directory and address. Use it only for\n" +
 			"experiments: if the process fails, all its servers fail.",
 	}, func(c *cobra.Command, path string, rest []string) error {
-		outliveReaders()
+		survivePipeErrors()
 		conf, err := loadServerConfig(path)
 		if err != nil {
 			return err
@@ -123,14 +123,14 @@ func startMember(conf *config.Config, m config.Member, logger *slog.Logger) (*no
 		Machine: kv.New(), Logger: logger,
 		Renew: func() (statemachine.StateMachine, error) { return kv.New(), nil },
 		Started: func(*server.Server) {
-			say(os.Stdout, startedWordsMax, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, conf.Cluster, m.Address, conf.DataDir(m)))
+			printWithin(os.Stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, conf.Cluster, m.Address, conf.DataDir(m)))
 		},
 	})
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
 		err = notFormattedError(conf, m)
 	}
 	if err != nil {
-		return nil, withCode(openCode(err), fmt.Errorf("server %d: %w", m.ID, err))
+		return nil, withCode(exitCodeForOpen(err), fmt.Errorf("server %d: %w", m.ID, err))
 	}
 	return n, nil
 }
@@ -140,7 +140,7 @@ func stopError(n *node.Node) error {
 	err := n.Err()
 	var reopen *node.ReopenError
 	if errors.As(err, &reopen) {
-		return withCode(openCode(reopen.Err), fmt.Errorf("server %d: %w", n.ID(), reopen.Err))
+		return withCode(exitCodeForOpen(reopen.Err), fmt.Errorf("server %d: %w", n.ID(), reopen.Err))
 	}
 	return withCode(exitStorage, fmt.Errorf("server %d stopped itself: %w", n.ID(), err))
 }

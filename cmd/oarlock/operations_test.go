@@ -27,7 +27,7 @@ const threeServersLink = "[three local servers](operations.md#start-three-server
 // Each page runs alone in an empty directory, so a page cannot depend on the commands of another.
 func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	t.Parallel()
-	notShort(t)
+	skipIfShort(t)
 	port := testPorts(t, 12)
 	for _, name := range []string{"operations", "membership", "lost-disk", "backup", "recovery", "tls", "scripting", "logging"} {
 		t.Run(name, func(t *testing.T) {
@@ -72,16 +72,16 @@ func runBlocks(t *testing.T, blocks [][]string) {
 	path := filepath.Join(dir, "page.sh")
 	require.NoError(t, os.WriteFile(path, []byte(script), 0o600))
 	e := runToEnd(t, []string{"PATH=" + filepath.Dir(binary) + ":" + os.Getenv("PATH")}, shell, path)
-	require.Contains(t, e.out, "=== end\n", "%s%s", e.out, e.errors)
+	require.Contains(t, e.stdout, "=== end\n", "%s%s", e.stdout, e.stderr)
 	for i, b := range blocks {
-		_, printed, found := strings.Cut(e.out, fmt.Sprintf("=== %d\n", i))
+		_, printed, found := strings.Cut(e.stdout, fmt.Sprintf("=== %d\n", i))
 		require.True(t, found)
 		printed, _, _ = strings.Cut(printed, "=== ")
 		for line := range strings.Lines(b[2]) {
 			// The other ports have five digits, so that columns are wider than the page's.
 			pattern := strings.ReplaceAll(strings.Join(strings.Fields(regexp.QuoteMeta(line)), " +"), "…", ".*")
 			at := regexp.MustCompile("(?m)^" + pattern + " *$").FindStringIndex(printed)
-			require.NotNil(t, at, "block %d does not print %q but\n%s%s", i, line, printed, e.errors)
+			require.NotNil(t, at, "block %d does not print %q but\n%s%s", i, line, printed, e.stderr)
 			printed = printed[at[1]:]
 		}
 	}

@@ -13,11 +13,11 @@ import (
 const exitMessageWait = 2 * time.Second
 
 // startMessageWait is how long a server waits for its start message to be written.
-const startedWordsMax = 100 * time.Millisecond
+const startMessageWait = 100 * time.Millisecond
 
 // survivePipeErrors keeps the process running when the reader of its output exits. Only servers call it: any other
 // command should end when its output is cut short, as by `| head`.
-func outliveReaders() {
+func survivePipeErrors() {
 	// The Go runtime ends the process on a broken pipe at descriptor 1 or 2, unless SIGPIPE is subscribed. The channel
 	// is never read, because the failed write reports the same thing. signal.Ignore would also work, but child
 	// processes would inherit it.
@@ -26,7 +26,7 @@ func outliveReaders() {
 
 // printWithin prints a line, and waits at most the given time for the write. A full pipe must block neither a server
 // nor the exit of the process.
-func say(to io.Writer, wait time.Duration, line string) {
+func printWithin(to io.Writer, wait time.Duration, line string) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -25,7 +25,7 @@ func (c *testCluster) startWithOutput(id raft.ServerID, levels string, write *os
 	script := `OARLOCK_LOG=$3 exec "$0" node "$1" "$2" >&3 2>&3 3>&-`
 	cmd := exec.Command("sh", "-c", script, binary, c.path, fmt.Sprint(id), levels)
 	cmd.ExtraFiles = []*os.File{write}
-	c.startBy(id, cmd)
+	c.startWith(id, cmd)
 }
 
 func TestServersSurviveAClosedLogPipe(t *testing.T) {
@@ -55,10 +55,10 @@ func TestBlockedLogPipeBlocksNeitherWritesNorShutdown(t *testing.T) {
 	read, write := fullPipe(t)
 	c.startWithOutput(1, "debug", write)
 	c.leader()
-	kept := make(promise)
+	kept := make(ackedWrites)
 	c.write(c.connect(), kept, "key", 10, 0)
 	eventually(t, "the status says so", func() error {
-		notes, _ := c.notes()
+		notes, _ := c.statusNotes()
 		if !strings.Contains(notes["1"], "log output has been blocked since") {
 			return fmt.Errorf("it says %q", notes["1"])
 		}
@@ -105,7 +105,7 @@ func TestCommandExitsAlthoughStderrIsBlocked(t *testing.T) {
 		var exit *exec.ExitError
 		require.ErrorAs(t, err, &exit)
 		require.Equal(t, 78, exit.ExitCode())
-	case <-time.After(patience):
+	case <-time.After(testTimeout):
 		require.NoError(t, cmd.Process.Kill())
 		require.Fail(t, "the command waits for a reader")
 	}

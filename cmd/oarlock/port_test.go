@@ -66,7 +66,7 @@ var garbageInputs = []struct {
 
 // garbageWaitMax is how long the test waits for the server to close a connection. The server's own timeout is ten
 // seconds.
-const garbageWaitMax = patience
+const garbageWaitMax = testTimeout
 
 // sendAndDrain sends bytes to an address and reads until the server closes the connection.
 func sendAndDrain(address string, words []byte) (answer []byte, took time.Duration, err error) {
@@ -94,7 +94,7 @@ func TestGarbageInputClosesOnlyItsOwnConnection(t *testing.T) {
 	c := startedCluster(t, 1)
 	n, address := c.nodes[1], c.member(1).Address
 	cl := c.connect()
-	p := promise{}
+	p := ackedWrites{}
 	c.write(cl, p, "before", 20, 100)
 	resident := n.residentBytes()
 	var senders sync.WaitGroup
@@ -117,11 +117,11 @@ func TestGarbageInputClosesOnlyItsOwnConnection(t *testing.T) {
 	senders.Wait()
 	require.Less(t, n.residentBytes(), resident+256<<20, "200 strangers claimed some 400 GiB")
 	c.write(cl, p, "after", 20, 100)
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 	require.NotContains(t, n.log.String(), "goroutine ")
 	// The log reports the rejected connections, but does not write one line for each.
-	n.says("client dropped")
-	n.says("connection refused")
+	n.awaitLog("client dropped")
+	n.awaitLog("connection refused")
 	require.Less(t, strings.Count(n.log.String(), "\n"), 100)
 }
 
@@ -137,16 +137,16 @@ func TestOversizedCommandIsRefusedAndNotApplied(t *testing.T) {
 	_, err := cl.Propose(t.Context(), kv.Put([]byte("long"), []byte(long)))
 	require.ErrorIs(t, err, client.ErrTooLarge)
 	require.NotErrorIs(t, err, client.ErrUnknown)
-	p := promise{}
+	p := ackedWrites{}
 	c.write(cl, p, "short", 3, 15<<10)
-	c.kept(cl, p)
+	c.requireKept(cl, p)
 }
 
 func TestUnknownGroupFailsWithErrNoGroup(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3)
 	cl := c.connect(func(o *client.Options) { o.Group = 7 })
-	ctx, cancel := context.WithTimeout(t.Context(), patience)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
 	_, err := cl.Propose(ctx, kv.Put([]byte("k"), []byte("v")))
 	require.ErrorIs(t, err, client.ErrNoGroup)
@@ -167,7 +167,7 @@ func TestClientOfAnotherClusterIsRefused(t *testing.T) {
 	oarlock(t, "kv", "-c", path, "put", "k", "v").fails(t, exitNoResult, "belongs to a different cluster", c.conf.Cluster.String())
 	e := oarlock(t, "status", path)
 	e.fails(t, exitFailed)
-	require.Contains(t, e.out, "belongs to a different cluster")
+	require.Contains(t, e.stdout, "belongs to a different cluster")
 	oarlock(t, "kv", "-c", c.path, "get", "k").fails(t, exitFailed, `there is no key "k"`)
 }
 

@@ -48,7 +48,7 @@ func newRecover() *cobra.Command {
 			"the system's temporary directory.",
 		Args: func(c *cobra.Command, given []string) error {
 			if len(given) == 0 {
-				return args("DATA_DIR")(c, given)
+				return exactArgs("DATA_DIR")(c, given)
 			}
 			return nil
 		},

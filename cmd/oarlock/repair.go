@@ -10,7 +10,7 @@ import (
 
 func newRepair() *cobra.Command {
 	var timeout time.Duration
-	c := onConfig(&cobra.Command{
+	c := withConfigArg(&cobra.Command{
 		Use:   "repair [CONFIG] ID",
 		Short: "Replace the damaged store of a stopped server",
 		Long: "Replaces the store of server ID if that store is damaged or has lost acknowledged data. Start the server\n" +
@@ -21,7 +21,7 @@ func newRepair() *cobra.Command {
 			"repair deletes nothing: it moves the old store to the `damaged` subdirectory of the data directory.\n\n" +
 			"With log.repair = true in CONFIG, servers repair their stores automatically.",
 	}, func(c *cobra.Command, path string, rest []string) error {
-		if err := checkTimes(c); err != nil {
+		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
 		conf, err := loadConfig(path)

@@ -64,7 +64,7 @@ func newRollback() *cobra.Command {
 }
 
 func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) (err error) {
-	until, err := (&restoreFlags{until: f.until}).options()
+	until, err := (&restoreFlags{until: f.until}).parseUntil()
 	if err != nil {
 		return err
 	}

@@ -23,7 +23,7 @@ func onSegments(c *config.Config) {
 
 // newestSegment returns the path of a member's newest segment and the length of its data. The rest of the file is
 // zeros.
-func (c *testCluster) segment(id raft.ServerID) (path string, used int64) {
+func (c *testCluster) newestSegment(id raft.ServerID) (path string, used int64) {
 	c.t.Helper()
 	files, err := filepath.Glob(filepath.Join(c.dataDir(id), "log", "segments", "*.segment"))
 	require.NoError(c.t, err)
@@ -37,35 +37,35 @@ func (c *testCluster) segment(id raft.ServerID) (path string, used int64) {
 func TestSegmentsSurviveKillsAndSnapshots(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, onSegments, frequentSnapshots)
-	p := promise{}
+	p := ackedWrites{}
 	victim := c.leader()
 	c.writeSnapshots(p, victim)
 	for range 3 {
 		c.nodes[victim].kill()
 		c.write(c.connect(), p, fmt.Sprintf("without %d", victim), 20, 20<<10)
 		c.start(victim)
-		c.caughtUp(victim, c.leader())
+		c.awaitCaughtUp(victim, c.leader())
 		victim = victim%3 + 1
 	}
-	c.sameStates()
-	c.kept(c.connect(), p)
+	c.requireEqualStates()
+	c.requireKept(c.connect(), p)
 }
 
 func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 3, onSegments)
 	cl := c.connect()
-	p := promise{}
+	p := ackedWrites{}
 	c.write(cl, p, "before", 100, 500)
 	victim := c.followers()[0]
-	c.caughtUp(victim, c.leader())
+	c.awaitCaughtUp(victim, c.leader())
 	// separate batches: a busy follower may have saved all earlier keys in one
 	for _, key := range []string{"one", "two", "three", "four"} {
 		c.write(cl, p, key, 1, 500)
-		c.caughtUp(victim, c.leader())
+		c.awaitCaughtUp(victim, c.leader())
 	}
 	c.nodes[victim].kill()
-	path, used := c.segment(victim)
+	path, used := c.newestSegment(victim)
 	intact, err := os.ReadFile(path)
 	require.NoError(t, err)
 
@@ -85,10 +85,10 @@ func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
 	require.NoError(t, os.WriteFile(path, lost, 0o600))
 	for range 2 { // the server reports the loss at every start
 		n := c.start(victim)
-		n.says("acknowledged saves are missing at the log's end")
-		n.says("does not vote or acknowledge entries any more")
+		n.awaitLog("acknowledged saves are missing at the log's end")
+		n.awaitLog("does not vote or acknowledge entries any more")
 		eventually(t, "the status says so too", func() error {
-			if notes, code := c.notes(); code != 0 || !strings.Contains(notes[fmt.Sprint(victim)], "this store has lost data; stop the server, move its data directory away") {
+			if notes, code := c.statusNotes(); code != 0 || !strings.Contains(notes[fmt.Sprint(victim)], "this store has lost data; stop the server, move its data directory away") {
 				return fmt.Errorf("exit code %d, notes %q", code, notes)
 			}
 			return nil
@@ -102,10 +102,10 @@ func TestSegmentLogRefusesDamageButAcceptsATornWrite(t *testing.T) {
 	copy(torn[(used+64)/8*8:], randomBytes(5, 300)) // garbage such as an interrupted write may leave
 	require.NoError(t, os.WriteFile(path, torn, 0o600))
 	c.start(victim)
-	c.caughtUp(victim, c.leader())
+	c.awaitCaughtUp(victim, c.leader())
 	c.write(cl, p, "after", 20, 100)
-	c.sameStates()
-	c.kept(cl, p)
+	c.requireEqualStates()
+	c.requireKept(cl, p)
 }
 
 func TestSegmentWriteFailureStopsOneServerAndLosesNoWrite(t *testing.T) {
@@ -114,5 +114,5 @@ func TestSegmentWriteFailureStopsOneServerAndLosesNoWrite(t *testing.T) {
 	oarlock(t, "init", c.path).succeeds(t)
 	c.start(2)
 	c.start(3)
-	c.failing(exec.Command("sh", "-c", `ulimit -f 800 && exec "$0" node "$1" 1`, binary, c.path), "file too large")
+	c.checkDiskFailure(exec.Command("sh", "-c", `ulimit -f 800 && exec "$0" node "$1" 1`, binary, c.path), "file too large")
 }

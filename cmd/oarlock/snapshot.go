@@ -18,13 +18,13 @@ import (
 func newSnapshot() *cobra.Command {
 	var timeout time.Duration
 	var group groupFlag
-	c := onConfig(&cobra.Command{
+	c := withConfigArg(&cobra.Command{
 		Use: "snapshot [CONFIG] [ID...]", Short: "Take a snapshot now",
 		Long: "Makes the servers take a snapshot of each of their groups now. This is useful before a planned restart,\n" +
 			"because it shortens the log replay. If no ID is given, every server in CONFIG takes snapshots. A server\n" +
 			"does nothing if its latest snapshot is already up to date. No leader is needed.",
 	}, func(c *cobra.Command, path string, rest []string) error {
-		if err := checkTimes(c); err != nil {
+		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
 		conf, err := loadConfig(path)
@@ -69,7 +69,7 @@ func chosenServers(conf *config.Config, words []string) (ids []raft.ServerID, er
 // takeSnapshots makes the servers take a snapshot of one group, or of all their groups if group is 0. A server that does
 // not host the chosen group is skipped, unless the user has named that server.
 func takeSnapshots(ctx context.Context, conf *config.Config, ids []raft.ServerID, group raft.GroupID, named bool) error {
-	if _, err := dialer(conf); err != nil { // Report missing TLS files once, and not for each server.
+	if _, err := newDialer(conf); err != nil { // Report missing TLS files once, and not for each server.
 		return err
 	}
 	taken, failed := make([][]takenSnapshot, len(ids)), make([]error, len(ids))

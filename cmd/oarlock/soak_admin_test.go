@@ -85,7 +85,7 @@ func (s *soak) requireEqualStates() {
 		defer s.closeClient(direct)
 		d.processes = append(d.processes, &demoProcess{member: m, client: direct})
 	}
-	ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+	ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 	defer cancel()
 	states, err := d.collectStates(ctx)
 	require.NoError(s.t, err)
@@ -97,20 +97,20 @@ func (s *soak) requireEqualStates() {
 // start runs a member as a process.
 func (s *soak) start(id raft.ServerID) {
 	s.t.Helper()
-	s.startWith(id, exec.Command(binary, "node", s.path, word(id)))
+	s.startWith(id, exec.Command(binary, "node", s.path, formatID(id)))
 }
 
 // startWith starts a member with the given command, which must exec `oarlock node`.
 func (s *soak) startWith(id raft.ServerID, cmd *exec.Cmd) {
 	s.t.Helper()
-	s.testCluster.startBy(id, cmd)
+	s.testCluster.startWith(id, cmd)
 	s.net.owners.register(id, cmd.Process.Pid)
 }
 
 // join formats a server that the configuration already lists.
 func (s *soak) join(id raft.ServerID) {
 	s.t.Helper()
-	args := []string{"join", s.path, word(id)}
+	args := []string{"join", s.path, formatID(id)}
 	if s.certificates != nil {
 		files := s.certificates.clients
 		args = append(args, "--tls-certificate", files.Certificate, "--tls-key", files.Key,

@@ -37,7 +37,7 @@ var soakCertificateKinds = []soakKind{
 			serial := s.certificates.issue(s.t, 2*time.Second)
 			s.net.resetConnections()
 			s.awaitCertificate(serial)
-			pause(s.t.Context(), 2*time.Second)
+			sleep(s.t.Context(), 2*time.Second)
 			s.net.resetConnections() // every new connection now fails, because the certificates have expired
 			return func() { s.certificates.issue(s.t, time.Hour) }
 		},

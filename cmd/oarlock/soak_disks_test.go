@@ -130,7 +130,7 @@ func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
 		d, err := newSmallDisk(s.dataDir(id))
 		require.NoError(s.t, err)
 		disks[id] = d
-		s.startWith(id, d.command(binary, "node", s.path, word(id)))
+		s.startWith(id, d.command(binary, "node", s.path, formatID(id)))
 		s.awaitMember(id)
 	}
 	s.load.refusalsExpected.Store(true)
@@ -150,7 +150,7 @@ func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
 			case <-s.nodes[id].exited:
 				s.addNote("server %d had ended with status %d", id, s.nodes[id].cmd.ProcessState.ExitCode())
 				s.t.Errorf("a full disk ended server %d, whose log is:\n%s", id, s.nodes[id].log)
-				s.startWith(id, disks[id].command(binary, "node", s.path, word(id)))
+				s.startWith(id, disks[id].command(binary, "node", s.path, formatID(id)))
 			default:
 			}
 		}
@@ -190,13 +190,13 @@ func (s *soak) keepDisksFull(fill func() error) (stop func()) {
 		value := make([]byte, 128<<10)
 		for ctx.Err() == nil {
 			if _, err := cl.Propose(ctx, kv.Put([]byte("glut"), value)); err != nil {
-				pause(ctx, 10*time.Millisecond)
+				sleep(ctx, 10*time.Millisecond)
 			}
 		}
 	})
 	var failed error
 	all.Go(func() {
-		for failed == nil && pause(ctx, 20*time.Millisecond) {
+		for failed == nil && sleep(ctx, 20*time.Millisecond) {
 			failed = fill()
 		}
 	})

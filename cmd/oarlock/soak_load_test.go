@@ -62,7 +62,7 @@ func (l *soakLoad) runWorker(number int) {
 			})
 		}
 		l.call(cl, number, n, r)
-		pause(l.ctx, time.Duration(r.Int64N(int64(20*time.Millisecond))))
+		sleep(l.ctx, time.Duration(r.Int64N(int64(20*time.Millisecond))))
 	}
 }
 
@@ -108,7 +108,7 @@ func (l *soakLoad) verify() (unchecked int) {
 	t.Helper()
 	cl := l.s.newClient()
 	defer l.s.closeClient(cl)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*patience)
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testTimeout)
 	defer cancel()
 	next := make(chan *soakKey)
 	var all sync.WaitGroup

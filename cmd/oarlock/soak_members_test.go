@@ -78,7 +78,7 @@ var soakMembers = []soakKind{
 	{name: "move leadership", inject: func(s *soak, f soakFault) func() {
 		_, to := s.chooseServers(soakFault{hitsLeader: true, other: f.other})
 		s.addNote("to server %d", to)
-		ctx, cancel := context.WithTimeout(s.t.Context(), patience)
+		ctx, cancel := context.WithTimeout(s.t.Context(), testTimeout)
 		defer cancel()
 		// A transfer may time out. The old leader then stays leader, which is fine.
 		err := s.withAdminClient(func(cl *client.Client) error { return cl.TransferLeadership(ctx, to) })
@@ -96,7 +96,7 @@ func (s *soak) placeServer(id raft.ServerID) config.Member {
 	port := testPorts(s.t, 3)
 	at := func(n int) string { return fmt.Sprintf("127.0.0.1:%d", port+n) }
 	s.net.openProxy(s.t, id, at(0), at(1), at(2))
-	data := filepath.Join("data", word(id))
+	data := filepath.Join("data", formatID(id))
 	return config.Member{ID: id, Address: at(0), Listen: at(1), ClientAddress: at(2), Data: data}
 }
 
@@ -165,7 +165,7 @@ func (s *soak) discardServer(id raft.ServerID) {
 
 // requestChange makes one attempt at a membership change.
 func (s *soak) requestChange(changes ...raft.Change) error {
-	return s.withAdminClient(func(cl *client.Client) error { return s.change(cl, changes...) })
+	return s.withAdminClient(func(cl *client.Client) error { return s.changeMembership(cl, changes...) })
 }
 
 // retryChange repeats a membership change until it succeeds. The leader may refuse at first, because a server that has
@@ -189,7 +189,7 @@ func (s *soak) killLeaderDuringChange(f soakFault) func() {
 	s.addNote("server %d, in: %s server %d", victim, c.Kind, c.Member.ID)
 	done := make(chan error, 1)
 	go func() { done <- s.requestChange(c) }()
-	pause(s.t.Context(), time.Duration(f.random*float64(300*time.Millisecond)))
+	sleep(s.t.Context(), time.Duration(f.random*float64(300*time.Millisecond)))
 	s.nodes[victim].kill()
 	s.start(victim)
 	// Whatever the first attempt returned, repeating the request must complete the change.

@@ -242,7 +242,7 @@ func (n *soakNet) awaitDelivery(ctx context.Context, l soakLink, size int) bool 
 			return false
 		}
 	}
-	return wait == 0 && ctx.Err() == nil || pause(ctx, wait)
+	return wait == 0 && ctx.Err() == nil || sleep(ctx, wait)
 }
 
 // injectFault applies a fault to the links until the returned function is called.

@@ -46,7 +46,7 @@ func TestSoak(t *testing.T) {
 // not run in parallel, because its servers use the default election timeouts, which other tests on a small machine
 // would exceed.
 func TestHistoryIsLinearizableUnderEveryKindOfFault(t *testing.T) {
-	s := newSoak(t, patience)
+	s := newSoak(t, testTimeout)
 	plan := newSoakPlan(s.seed, slices.DeleteFunc(soakKinds(), func(k soakKind) bool { return k.heavy }))
 	for range plan.kinds {
 		f := plan.next()
@@ -146,7 +146,7 @@ func (s *soak) runFault(f soakFault) {
 	s.notes = nil
 	s.pauses.beginStep(f.String())
 	if heal := f.kind.inject(s, f); heal != nil {
-		pause(s.t.Context(), f.duration)
+		sleep(s.t.Context(), f.duration)
 		heal()
 	}
 	during := s.pauses.endFaultStep()

@@ -20,7 +20,7 @@ func newStatus() *cobra.Command {
 	var timeout time.Duration
 	var asJSON bool
 	var group groupFlag
-	c := onConfig(&cobra.Command{
+	c := withConfigArg(&cobra.Command{
 		Use:   "status [CONFIG]",
 		Short: "Show the state of every server",
 		Long: "Asks every server in CONFIG for the state of all its groups. The NOTE column is empty for a healthy server;\n" +
@@ -30,7 +30,7 @@ func newStatus() *cobra.Command {
 			"The exit status is 1 if any of these is true: a group has no leader; two servers report themselves as\n" +
 			"leader of a group; a server runs on a store that the others do not recognize.\n\n" + statusJSONHelp,
 	}, func(c *cobra.Command, path string, _ []string) error {
-		if err := checkTimes(c); err != nil {
+		if err := checkDurationFlags(c); err != nil {
 			return err
 		}
 		conf, err := loadConfig(path)
@@ -47,13 +47,13 @@ func newStatus() *cobra.Command {
 
 // askAllMembers asks all members in the configuration file for one group, or for all groups if group is 0. The answers
 // are sorted by server id.
-func askAllMembers(conf *config.Config, group raft.GroupID, timeout time.Duration) []askedMember {
+func askAllMembers(conf *config.Config, group raft.GroupID, timeout time.Duration) []memberAnswer {
 	pending := askMembers(conf, conf.ClientAddresses(), group, timeout)
-	var answers []askedMember
+	var answers []memberAnswer
 	for range conf.Members {
 		answers = append(answers, <-pending)
 	}
-	slices.SortFunc(answers, func(a, b askedMember) int { return cmp.Compare(a.id, b.id) })
+	slices.SortFunc(answers, func(a, b memberAnswer) int { return cmp.Compare(a.id, b.id) })
 	return answers
 }
 
@@ -85,11 +85,11 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	if err := show(); err != nil {
 		return err
 	}
-	if denied := slices.IndexFunc(answers, func(a askedMember) bool { return errors.Is(a.err, client.ErrDenied) }); denied >= 0 {
+	if denied := slices.IndexFunc(answers, func(a memberAnswer) bool { return errors.Is(a.err, client.ErrDenied) }); denied >= 0 {
 		return answers[denied].err
 	}
 	switch {
-	case !slices.ContainsFunc(answers, func(a askedMember) bool { return a.err == nil }):
+	case !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.err == nil }):
 		return fmt.Errorf("no server of %s answers; start them: `oarlock node %s ID`", conf.Path(), conf.Path())
 	case len(groups) == 0:
 		return fmt.Errorf("no server of %s that answers has group %d", conf.Path(), cmp.Or(group, raft.DefaultGroup))

@@ -23,7 +23,7 @@ type replicaAnswer struct {
 
 // findConflicts looks for signs that a group has diverged into two histories, and returns notes for the affected
 // replicas. It ignores replicas that are not bootstrapped or were removed, because they take no part in the group.
-func findConflicts(answers []askedMember) map[replicaKey][]string {
+func findConflicts(answers []memberAnswer) map[replicaKey][]string {
 	groups := make(map[raft.GroupID][]replicaAnswer)
 	for _, a := range answers {
 		for _, g := range a.status.Groups {

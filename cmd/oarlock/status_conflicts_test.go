@@ -25,9 +25,9 @@ func TestStatusDetectsTwoClustersWithTheSameID(t *testing.T) {
 	oarlock(t, "member", "add", c.path, "2", "3").succeeds(t)
 	store := c.asMember(1).Store
 	c.nodes[1].kill()
-	c.wipe(1)
+	c.reformat(1)
 	eventually(t, "one of the others leads", func() error {
-		_, code := c.notes()
+		_, code := c.statusNotes()
 		if code != 0 {
 			return fmt.Errorf("exit status %d", code)
 		}
@@ -38,7 +38,7 @@ func TestStatusDetectsTwoClustersWithTheSameID(t *testing.T) {
 	c.start(1)
 	c.path = full
 	eventually(t, "status says so", func() error {
-		notes, code := c.notes()
+		notes, code := c.statusNotes()
 		other := notes["2"] + notes["3"]
 		if code != exitFailed || !containsAll(notes["1"], "report themselves as leader", "server 1 in term", "unrecognized store", "to have store "+store.String(), "keep its data directory") ||
 			!containsAll(other, "report themselves as leader", "server 1 in term") || strings.Contains(other, "unrecognized store") {
@@ -48,16 +48,16 @@ func TestStatusDetectsTwoClustersWithTheSameID(t *testing.T) {
 	})
 	oarlock(t, "status", c.path).fails(t, exitFailed, "the servers of "+c.path+" may have diverged into two histories", "NOTE")
 	c.nodes[1].kill()
-	notes, code := c.notes()
+	notes, code := c.statusNotes()
 	require.Zero(t, code)
 	require.NotContains(t, notes["2"]+notes["3"], "lead")
 }
 
 // newAnswer returns the status of a server on the given store, whose membership at index at has the given voters.
-func newAnswer(id raft.ServerID, store byte, role raft.Role, term raft.Term, at raft.Index, voters ...raft.Member) askedMember {
+func newAnswer(id raft.ServerID, store byte, role raft.Role, term raft.Term, at raft.Index, voters ...raft.Member) memberAnswer {
 	g := client.GroupStatus{Group: raft.DefaultGroup, Role: role.String(), Term: term, Born: true}
 	g.Membership = raft.MembershipAt{Index: at, Membership: raft.Membership{Voters: voters}}
-	return askedMember{id: id, status: client.Status{Server: id, Store: raft.StoreID{store}, Groups: []client.GroupStatus{g}}}
+	return memberAnswer{id: id, status: client.Status{Server: id, Store: raft.StoreID{store}, Groups: []client.GroupStatus{g}}}
 }
 
 func TestConflictsAreNotedOnTheAffectedServers(t *testing.T) {
@@ -69,18 +69,18 @@ func TestConflictsAreNotedOnTheAffectedServers(t *testing.T) {
 	removed.status.Groups[0].Removed = true
 	silent.err = errors.New("silent")
 	for name, c := range map[string]struct {
-		answers []askedMember
+		answers []memberAnswer
 		notes   map[raft.ServerID]string
 	}{
-		"all is well":                {[]askedMember{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, follows, 4, 0, one, two)}, nil},
-		"two lead in one term":       {[]askedMember{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, leads, 4, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 4 report themselves as leader", 2: "server 1 in term 4 and server 2 in term 4"}},
-		"two lead in two terms":      {[]askedMember{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, leads, 5, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 5", 2: "report themselves as leader"}},
-		"another store serves":       {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two), newAnswer(2, 3, follows, 4, 0, three)}, map[raft.ServerID]string{2: "unrecognized store: server 1 expects server 2 to have store 02000000-"}},
-		"the newest membership says": {[]askedMember{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 3, follows, 4, 9, one, three)}, nil},
-		"a store is being replaced":  {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two, three), newAnswer(2, 3, follows, 4, 9, one, two, three)}, nil},
-		"another store waits":        {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two), unborn}, nil},
-		"a removed one":              {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two), removed}, nil},
-		"one does not answer":        {[]askedMember{newAnswer(1, 1, leads, 4, 9, one, two), silent}, nil},
+		"all is well":                {[]memberAnswer{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, follows, 4, 0, one, two)}, nil},
+		"two lead in one term":       {[]memberAnswer{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, leads, 4, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 4 report themselves as leader", 2: "server 1 in term 4 and server 2 in term 4"}},
+		"two lead in two terms":      {[]memberAnswer{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 2, leads, 5, 0, one, two)}, map[raft.ServerID]string{1: "server 1 in term 4 and server 2 in term 5", 2: "report themselves as leader"}},
+		"another store serves":       {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), newAnswer(2, 3, follows, 4, 0, three)}, map[raft.ServerID]string{2: "unrecognized store: server 1 expects server 2 to have store 02000000-"}},
+		"the newest membership says": {[]memberAnswer{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 3, follows, 4, 9, one, three)}, nil},
+		"a store is being replaced":  {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two, three), newAnswer(2, 3, follows, 4, 9, one, two, three)}, nil},
+		"another store waits":        {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), unborn}, nil},
+		"a removed one":              {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), removed}, nil},
+		"one does not answer":        {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), silent}, nil},
 	} {
 		notes := findConflicts(c.answers)
 		require.Len(t, notes, len(c.notes), "%s: %v", name, notes)

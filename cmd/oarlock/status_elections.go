@@ -13,8 +13,8 @@ import (
 )
 
 // printElections prints, for a group without a leader, where each server's log ends and why the server is not elected.
-func printElections(answers []askedMember, group raft.GroupID) error {
-	if !slices.ContainsFunc(answers, func(a askedMember) bool { return a.err == nil }) {
+func printElections(answers []memberAnswer, group raft.GroupID) error {
+	if !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.err == nil }) {
 		return nil // The status table already shows that no server answers.
 	}
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
@@ -45,7 +45,7 @@ func printElections(answers []askedMember, group raft.GroupID) error {
 
 // electionNote returns a server's election state. It adds the voters that will refuse their vote because their log is
 // newer, which only a comparison of the answers shows.
-func electionNote(a *askedMember, g client.GroupStatus, answers []askedMember) string {
+func electionNote(a *memberAnswer, g client.GroupStatus, answers []memberAnswer) string {
 	text := cmp.Or(g.Election, "not reported by this version")
 	var ahead []string
 	for i := range answers {
@@ -60,7 +60,7 @@ func electionNote(a *askedMember, g client.GroupStatus, answers []askedMember) s
 	return text
 }
 
-func canVote(g client.GroupStatus, a *askedMember) bool {
+func canVote(g client.GroupStatus, a *memberAnswer) bool {
 	return !g.LostData && g.Membership.Membership.IsVoter(a.status.Server, a.status.Store)
 }
 

@@ -16,12 +16,12 @@ func TestElectionTableNamesVotersWithANewerLog(t *testing.T) {
 	for id := raft.ServerID(1); id <= 4; id++ {
 		members.Voters = append(members.Voters, raft.Member{ID: id, Store: raft.StoreID{byte(id)}})
 	}
-	says := func(id raft.ServerID, term raft.Term, next raft.Index, election string) askedMember {
-		return askedMember{id: id, status: client.Status{Server: id, Store: raft.StoreID{byte(id)}, Groups: []client.GroupStatus{{
+	says := func(id raft.ServerID, term raft.Term, next raft.Index, election string) memberAnswer {
+		return memberAnswer{id: id, status: client.Status{Server: id, Store: raft.StoreID{byte(id)}, Groups: []client.GroupStatus{{
 			Group: raft.DefaultGroup, Born: true, LastTerm: term, Next: next, Election: election, Membership: raft.MembershipAt{Membership: members},
 		}}}}
 	}
-	answers := []askedMember{
+	answers := []memberAnswer{
 		says(1, 3, 9, "asks for votes: server 2 refused"), says(2, 4, 7, "starts an election if no leader appears"),
 		{id: 3, err: errors.New("refused")},
 		says(4, 0, 9, ""), // an old version

@@ -74,7 +74,7 @@ type groupView struct {
 	Election string    `json:"election,omitempty"`
 }
 
-func newStatusView(answers []askedMember, conflicts map[replicaKey][]string) statusView {
+func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) statusView {
 	view := statusView{Servers: []serverView{}}
 	memberOf := groupsByMember(answers)
 	for _, a := range answers {
@@ -109,7 +109,7 @@ func newStatusView(answers []askedMember, conflicts map[replicaKey][]string) sta
 }
 
 // groupsByMember returns, for each server, the groups whose leader lists it as a member.
-func groupsByMember(answers []askedMember) map[raft.ServerID][]raft.GroupID {
+func groupsByMember(answers []memberAnswer) map[raft.ServerID][]raft.GroupID {
 	groups := make(map[raft.ServerID][]raft.GroupID)
 	for _, a := range answers {
 		for _, g := range a.status.Groups {

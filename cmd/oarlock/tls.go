@@ -24,7 +24,7 @@ func addTLSFlags(c *cobra.Command) {
 }
 
 // newDialer returns the function with which clients connect to the servers of conf: plain TCP, or TLS with clientTLS.
-func dialer(conf *config.Config) (func(context.Context, string) (net.Conn, error), error) {
+func newDialer(conf *config.Config) (func(context.Context, string) (net.Conn, error), error) {
 	dial, err := config.ClientDial(clientTLS)
 	switch {
 	case err != nil:
@@ -42,7 +42,7 @@ func dialer(conf *config.Config) (func(context.Context, string) (net.Conn, error
 
 // exitCodeForOpen returns the exit status for a server that could not be opened. The status tells a supervisor whether
 // the store is damaged, the configuration is wrong, or another start may succeed.
-func openCode(err error) int {
+func exitCodeForOpen(err error) int {
 	if errors.Is(err, config.ErrNotRepaired) {
 		return exitFailed // Another start succeeds once more servers are running.
 	}

@@ -167,7 +167,7 @@ func TestSIGHUPReloadsCertificates(t *testing.T) {
 	s.sign("one", uri)
 	oarlock(t, "init", c.path).succeeds(t)
 	n := c.start(1)
-	note := func() string { return oarlock(t, append(client, "status", c.path)...).out }
+	note := func() string { return oarlock(t, append(client, "status", c.path)...).stdout }
 	require.Eventually(t, func() bool { return strings.Contains(note(), "lacks the extended key usage clientAuth") }, time.Minute, 10*time.Millisecond)
 	require.Contains(t, n.log.String(), "lacks the extended key usage clientAuth")
 

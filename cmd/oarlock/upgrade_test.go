@@ -84,8 +84,8 @@ type mixedCluster struct {
 // startAs starts a server with the given binary.
 func (m *mixedCluster) startAs(id raft.ServerID, version string) {
 	m.t.Helper()
-	m.startBy(id, exec.Command(version, "node", m.path, word(id)))
-	m.answers(id)
+	m.startWith(id, exec.Command(version, "node", m.path, formatID(id)))
+	m.awaitAnswer(id)
 }
 
 // restartAs stops a server cleanly, restarts it with another binary, and waits until it has caught up.
@@ -95,16 +95,16 @@ func (m *mixedCluster) restartAs(id raft.ServerID, version string) {
 	code := m.nodes[id].terminate()
 	require.Zero(m.t, code, "%s", m.nodes[id].log)
 	m.startAs(id, version)
-	m.caughtUp(id, m.leader())
-	m.goOn(m.load)
+	m.awaitCaughtUp(id, m.leader())
+	m.awaitMoreWrites(m.load)
 }
 
 // rotateLeadership makes each server the leader in turn, and runs the commands of both versions against it.
 func (m *mixedCluster) rotateLeadership() {
 	m.t.Helper()
 	for _, member := range m.conf.Members {
-		oarlock(m.t, "leader", "transfer", m.path, word(member.ID)).succeeds(m.t)
-		m.goOn(m.load)
+		oarlock(m.t, "leader", "transfer", m.path, formatID(member.ID)).succeeds(m.t)
+		m.awaitMoreWrites(m.load)
 		for _, version := range []string{m.old, binary} {
 			runToEnd(m.t, nil, version, "kv", "put", "upgrade", version, "--config", m.path).succeeds(m.t)
 			got := runToEnd(m.t, nil, version, "kv", "get", "upgrade", "--config", m.path).succeeds(m.t)
@@ -126,21 +126,21 @@ func (m *mixedCluster) addAndRemoveServer(id raft.ServerID, version, command str
 	require.NoError(m.t, err)
 	by := func(args ...string) { m.t.Helper(); runToEnd(m.t, nil, command, args...).succeeds(m.t) }
 	leader := m.leader()
-	by("join", m.path, word(id), "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(m.t, 1)))
-	m.reload()
+	by("join", m.path, formatID(id), "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(m.t, 1)))
+	m.reloadConfig()
 	m.startAs(id, version)
-	by("member", "add", m.path, word(id))
-	m.caughtUp(id, leader)
-	require.NotEmpty(m.t, m.snapshots(id), "the new server installed no snapshot")
-	by("leader", "transfer", m.path, word(id))
-	m.goOn(m.load)
-	by("leader", "transfer", m.path, word(leader))
-	by("member", "remove", m.path, word(id))
-	m.goOn(m.load)
+	by("member", "add", m.path, formatID(id))
+	m.awaitCaughtUp(id, leader)
+	require.NotEmpty(m.t, m.snapshotFiles(id), "the new server installed no snapshot")
+	by("leader", "transfer", m.path, formatID(id))
+	m.awaitMoreWrites(m.load)
+	by("leader", "transfer", m.path, formatID(leader))
+	by("member", "remove", m.path, formatID(id))
+	m.awaitMoreWrites(m.load)
 	m.nodes[id].kill()
 	delete(m.nodes, id)
 	require.NoError(m.t, os.WriteFile(m.path, before, 0o600))
-	m.reload()
+	m.reloadConfig()
 }
 
 // The servers of a cluster that a release created are upgraded one at a time while clients write. At each stage,
@@ -170,14 +170,14 @@ func upgradeOneByOne(t *testing.T, old string) {
 		`# memtable_bytes = "64 MiB"`, `memtable_bytes = "1 MiB"`,
 	)
 	require.NoError(t, os.WriteFile(c.path, []byte(set.Replace(string(text))), 0o600))
-	c.reload()
+	c.reloadConfig()
 	m := &mixedCluster{testCluster: c, old: old}
 	for id := raft.ServerID(1); id <= 3; id++ {
 		m.startAs(id, old)
 	}
 	m.leader()
 	var kept func()
-	m.load, kept = m.testCluster.load(m.connect())
+	m.load, kept = m.testCluster.startWriters(m.connect())
 
 	m.restartAs(1, binary)
 	m.rotateLeadership()
@@ -190,5 +190,5 @@ func upgradeOneByOne(t *testing.T, old string) {
 	m.restartAs(3, binary)
 	m.rotateLeadership()
 	kept()
-	m.sameStates()
+	m.requireEqualStates()
 }
