@@ -15,11 +15,11 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-func TestApplicationComesBackFromItsBackup(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func TestApplicationIsRestoredFromItsBackup(t *testing.T) {
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	dir, m := t.TempDir(), words()
-	node, err := oarlock.Create(options(t, dir, 1, freeAddress(t), m.New()))
+	dir, m := t.TempDir(), wordsModel()
+	node, err := oarlock.Create(testOptions(t, dir, 1, freeAddress(t), m.New()))
 	require.NoError(t, err)
 	for range 3 {
 		_, err = m.Propose(ctx, node, "hello")
@@ -36,7 +36,7 @@ func TestApplicationComesBackFromItsBackup(t *testing.T) {
 		require.Equal(t, 4, count)
 		require.NoError(t, node.SetBack(ctx, file, oarlock.SetBackOptions{}))
 	}
-	o := options(t, filepath.Join(dir, "new"), 1, freeAddress(t), m.New())
+	o := testOptions(t, filepath.Join(dir, "new"), 1, freeAddress(t), m.New())
 	_, err = oarlock.Restore(o, file)
 	require.ErrorContains(t, err, "whose servers may still be running", "the name is the old one")
 	o.Cluster += " restored"
@@ -46,11 +46,11 @@ func TestApplicationComesBackFromItsBackup(t *testing.T) {
 
 	restored, err := oarlock.Restore(o, file)
 	require.NoError(t, err)
-	second := options(t, filepath.Join(dir, "new"), 2, freeAddress(t), m.New())
+	second := testOptions(t, filepath.Join(dir, "new"), 2, freeAddress(t), m.New())
 	second.Cluster = o.Cluster
 	joined, err := oarlock.Join(ctx, second, o.Address)
 	require.NoError(t, err)
-	closeLater(t, joined)
+	closeAtCleanup(t, joined)
 	count, err := m.Propose(ctx, joined, "hello")
 	require.NoError(t, err)
 	require.Equal(t, 4, count)
@@ -60,32 +60,32 @@ func TestApplicationComesBackFromItsBackup(t *testing.T) {
 	o.Machine = m.New()
 	again, err := oarlock.Start(o)
 	require.NoError(t, err)
-	closeLater(t, again)
+	closeAtCleanup(t, again)
 	count, err = m.Propose(ctx, again, "hello")
 	require.NoError(t, err)
 	require.Equal(t, 5, count)
 }
 
-// noise is a state machine whose snapshot has noiseBytes, and takes no memory.
-type noise struct{ statemachine.StateMachine }
+// randomStateMachine generates a snapshot of randomStateBytes without holding it in memory.
+type randomStateMachine struct{ statemachine.StateMachine }
 
-const noiseBytes = 64 << 20
+const randomStateBytes = 64 << 20
 
-func (n noise) Snapshot() (statemachine.Snapshot, error) { return n, nil }
-func (noise) Close() error                               { return nil }
-func (noise) WriteTo(w io.Writer) (int64, error) {
-	return io.CopyN(w, rand.NewChaCha8([32]byte{}), noiseBytes)
+func (n randomStateMachine) Snapshot() (statemachine.Snapshot, error) { return n, nil }
+func (randomStateMachine) Close() error                               { return nil }
+func (randomStateMachine) WriteTo(w io.Writer) (int64, error) {
+	return io.CopyN(w, rand.NewChaCha8([32]byte{}), randomStateBytes)
 }
 
-func TestBackupAllocatesLessThanTheStateHas(t *testing.T) {
-	node, err := oarlock.Create(options(t, t.TempDir(), 1, freeAddress(t), noise{words().New()}))
+func TestBackupAllocatesLessThanTheStateSize(t *testing.T) {
+	node, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), randomStateMachine{wordsModel().New()}))
 	require.NoError(t, err)
-	closeLater(t, node)
+	closeAtCleanup(t, node)
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	info, err := node.Backup(t.Context(), io.Discard) // it verifies every byte
+	info, err := node.Backup(t.Context(), io.Discard) // Backup verifies every byte, even if the output is discarded.
 	require.NoError(t, err)
 	runtime.ReadMemStats(&after)
-	require.Greater(t, info.Bytes, int64(noiseBytes))
-	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(noiseBytes))
+	require.Greater(t, info.Bytes, int64(randomStateBytes))
+	require.Less(t, after.TotalAlloc-before.TotalAlloc, uint64(randomStateBytes))
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// A server that is alone is a cluster, too. Others Join it later.
+// A single server is already a cluster. Other servers can Join it later.
 func Example() {
 	dir, err := os.MkdirTemp("", "oarlock-example-")
 	if err != nil {
@@ -50,7 +50,7 @@ func Example() {
 	// <nil> <nil>
 }
 
-// The file is the one that `oarlock init` writes. Here it describes one server.
+// `oarlock init` normally writes the cluster file. In this example, the file describes one server.
 func ExampleOpen() {
 	dir, err := os.MkdirTemp("", "oarlock-example-")
 	if err != nil {

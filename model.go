@@ -20,14 +20,15 @@ type Model[S, C, R any] struct {
 	// Node can call Model.Read instead.
 	Query func(state S, query []byte) ([]byte, error)
 
-	empty []byte
-	apply func(S, Entry, C) (R, error)
+	encodedEmpty []byte
+	apply        func(S, Entry, C) (R, error)
 
-	// reads are calls of Read that wait for their turn. Their queries begin with word, which nobody outside can know.
-	word    [16]byte
-	mu      sync.Mutex
-	reads   map[uint64]func(S)
-	readSeq uint64
+	// reads holds the functions of pending Read calls. Each call sends a query that begins with the random readToken,
+	// which a remote client cannot guess.
+	readToken [16]byte
+	mu        sync.Mutex
+	reads     map[uint64]func(S)
+	readSeq   uint64
 }
 
 // NewModel returns a model. S must be a pointer or a map; each node starts with a copy of the first argument as its
@@ -49,10 +50,10 @@ func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) 
 		panic(fmt.Sprintf("oarlock: NewModel: the empty state is a nil %s; pass a non-nil value that apply can modify", state))
 	}
 	var err error
-	if m.empty, err = msgpack.Marshal(empty); err != nil {
+	if m.encodedEmpty, err = msgpack.Marshal(empty); err != nil {
 		panic("oarlock: NewModel: cannot encode the empty state: " + err.Error())
 	}
-	if _, err := rand.Read(m.word[:]); err != nil {
+	if _, err := rand.Read(m.readToken[:]); err != nil {
 		panic("oarlock: NewModel: cannot read random bytes: " + err.Error())
 	}
 	return m
@@ -62,8 +63,9 @@ func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) 
 // sim.Check: smtest.Run(t, m.New, …).
 func (m *Model[S, C, R]) New() StateMachine {
 	machine := &modelMachine[S, C, R]{model: m}
-	if err := msgpack.Unmarshal(m.empty, &machine.state); err != nil {
-		panic("oarlock: Model.New: cannot decode the empty state: " + err.Error()) // NewModel has encoded it
+	if err := msgpack.Unmarshal(m.encodedEmpty, &machine.state); err != nil {
+		// NewModel has encoded this value itself.
+		panic("oarlock: Model.New: cannot decode the empty state: " + err.Error())
 	}
 	return machine
 }
@@ -105,19 +107,19 @@ func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S
 		delete(m.reads, id)
 		m.mu.Unlock()
 	}()
-	_, err := node.Query(ctx, binary.BigEndian.AppendUint64(m.word[:len(m.word):len(m.word)], id), consistency...)
+	_, err := node.Query(ctx, binary.BigEndian.AppendUint64(m.readToken[:len(m.readToken):len(m.readToken)], id), consistency...)
 	return err
 }
 
-// asked returns the call of Read that a query stands for.
-func (m *Model[S, C, R]) asked(query []byte) (read func(S), ok bool) {
-	if len(query) != len(m.word)+8 || [16]byte(query) != m.word {
+// takeRead reports whether a query comes from Read. It removes and returns the function of that call.
+func (m *Model[S, C, R]) takeRead(query []byte) (read func(S), ok bool) {
+	if len(query) != len(m.readToken)+8 || [16]byte(query) != m.readToken {
 		return nil, false
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	read = m.reads[binary.BigEndian.Uint64(query[len(m.word):])]
-	delete(m.reads, binary.BigEndian.Uint64(query[len(m.word):]))
+	read = m.reads[binary.BigEndian.Uint64(query[len(m.readToken):])]
+	delete(m.reads, binary.BigEndian.Uint64(query[len(m.readToken):]))
 	return read, true
 }
 
@@ -127,7 +129,7 @@ type Refused struct{ Reason string }
 // Error returns the reason why the command was refused.
 func (r *Refused) Error() string { return r.Reason }
 
-// modelAnswer is the result of a command. Refused is empty where the command was not refused.
+// modelAnswer is the encoded result of a command. Refused is empty unless the apply function returned an error.
 type modelAnswer[R any] struct {
 	_msgpack struct{} `msgpack:",as_array"` //nolint:unused // an option of the encoder
 	Refused  string
@@ -166,8 +168,8 @@ func (m *modelMachine[S, C, R]) Apply(entry Entry) []byte {
 
 // Query implements StateMachine.
 func (m *modelMachine[S, C, R]) Query(query []byte) ([]byte, error) {
-	if read, ok := m.model.asked(query); ok {
-		if read != nil { // nil: whoever asked has given up
+	if read, ok := m.model.takeRead(query); ok {
+		if read != nil { // The function is nil if its Read call has already returned.
 			read(m.state)
 		}
 		return nil, nil

@@ -43,13 +43,13 @@ func (b *bank) apply(_ oarlock.Entry, t transfer) (int64, error) {
 	return b.Balance[t.From], nil
 }
 
-// accounts has no pointer in its state, and commands with one.
-func accounts() *oarlock.Model[*bank, transfer, int64] {
+// accountsModel returns a model whose commands contain a pointer, but whose state does not.
+func accountsModel() *oarlock.Model[*bank, transfer, int64] {
 	return oarlock.NewModel(&bank{Balance: map[string]int64{"bank": 1000}, ByDay: map[int]map[string]bool{}}, (*bank).apply)
 }
 
-func TestModelKeepsTheRulesOfAStateMachine(t *testing.T) {
-	smtest.Run(t, accounts().New, smtest.Options{
+func TestModelPassesTheConformanceSuite(t *testing.T) {
+	smtest.Run(t, accountsModel().New, smtest.Options{
 		Command: func(r *rand.Rand) []byte {
 			note := "n"
 			c := transfer{From: "bank", To: string(rune('a' + r.IntN(5))), Amount: int64(r.IntN(30))}
@@ -64,8 +64,8 @@ func TestModelKeepsTheRulesOfAStateMachine(t *testing.T) {
 	})
 }
 
-// What is empty and not nil must come back so: apply writes into it.
-func TestRestoredModelGoesOnAsTheOneThatWasCaptured(t *testing.T) {
+// An empty map must not be restored as nil, because the apply function writes into it.
+func TestRestoredModelBehavesLikeTheOriginal(t *testing.T) {
 	type state struct {
 		Map   map[string]int
 		Maps  map[string]map[string]int
@@ -94,7 +94,7 @@ func TestRestoredModelGoesOnAsTheOneThatWasCaptured(t *testing.T) {
 	require.Equal(t, one.Apply(oarlock.Entry{Command: command}), other.Apply(oarlock.Entry{Command: command}))
 }
 
-func TestModelRefusesWhatASnapshotWouldLose(t *testing.T) {
+func TestModelRejectsTypesThatASnapshotWouldLose(t *testing.T) {
 	type hidden struct{ count int } //nolint:unused // that is what it is for
 	type shared struct{ Next *bank }
 	type tagged struct {

@@ -14,35 +14,37 @@ import (
 	"github.com/oarlock/oarlock"
 )
 
-// patience is for a machine that is busy with other things, too.
-const patience = time.Minute
+// testTimeout is long enough for a heavily loaded test machine.
+const testTimeout = time.Minute
 
-func words() *oarlock.Model[map[string]int, string, int] {
+func wordsModel() *oarlock.Model[map[string]int, string, int] {
 	return oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
 		counts[word]++
 		return counts[word], nil
 	})
 }
 
-// freeAddress returns an address on the loopback that nobody listens on.
+// freeAddress returns an unused loopback address.
 func freeAddress(t testing.TB) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	defer l.Close() //nolint:errcheck // it only found a port
+	defer l.Close() //nolint:errcheck // The listener only served to find a free port.
 	return l.Addr().String()
 }
 
-func options(t testing.TB, dir string, id oarlock.ServerID, address string, machine oarlock.StateMachine) oarlock.Options {
+func testOptions(t testing.TB, dir string, id oarlock.ServerID, address string, machine oarlock.StateMachine) oarlock.Options {
 	return oarlock.Options{
 		Cluster: t.Name(), ID: id, Dir: filepath.Join(dir, strconv.Itoa(int(id))), Address: address, Machine: machine,
 		Logger: slog.New(slog.DiscardHandler), Settings: map[string]string{"log.memtable_bytes": "1 MiB"},
 	}
 }
 
-func closeLater(t *testing.T, n *oarlock.Node) { t.Cleanup(func() { require.NoError(t, n.Close()) }) }
+func closeAtCleanup(t *testing.T, n *oarlock.Node) {
+	t.Cleanup(func() { require.NoError(t, n.Close()) })
+}
 
-// leaderOf waits until a node knows who leads.
-func leaderOf(ctx context.Context, t *testing.T, n *oarlock.Node, but oarlock.ServerID) oarlock.ServerID {
+// awaitLeader waits until a node knows a leader other than the given server, and returns its id.
+func awaitLeader(ctx context.Context, t *testing.T, n *oarlock.Node, but oarlock.ServerID) oarlock.ServerID {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	for s := range n.Watch(ctx) {
@@ -54,19 +56,19 @@ func leaderOf(ctx context.Context, t *testing.T, n *oarlock.Node, but oarlock.Se
 	return 0
 }
 
-func TestEveryNodeTakesCommandsAlsoAfterTheLeaderHasGone(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func TestEveryNodeAcceptsCommandsAfterTheLeaderStops(t *testing.T) {
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	dir, m := t.TempDir(), words()
+	dir, m := t.TempDir(), wordsModel()
 	var members []oarlock.Member
 	for id := range oarlock.ServerID(3) {
 		members = append(members, oarlock.Member{ID: id + 1, Address: freeAddress(t)})
 	}
 	nodes := map[oarlock.ServerID]*oarlock.Node{}
 	for _, member := range members {
-		n, err := oarlock.Create(options(t, dir, member.ID, member.Address, m.New()), members...)
+		n, err := oarlock.Create(testOptions(t, dir, member.ID, member.Address, m.New()), members...)
 		require.NoError(t, err)
-		closeLater(t, n)
+		closeAtCleanup(t, n)
 		nodes[member.ID] = n
 	}
 	count := 0
@@ -76,7 +78,7 @@ func TestEveryNodeTakesCommandsAlsoAfterTheLeaderHasGone(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, count, got)
 	}
-	leader := leaderOf(ctx, t, nodes[1], 0)
+	leader := awaitLeader(ctx, t, nodes[1], 0)
 	require.NoError(t, nodes[leader].Close())
 	require.ErrorIs(t, nodes[leader].Err(), oarlock.ErrClosed)
 	_, err := m.Propose(ctx, nodes[leader], "hello")
@@ -93,22 +95,22 @@ func TestEveryNodeTakesCommandsAlsoAfterTheLeaderHasGone(t *testing.T) {
 		ID: leader, Dir: filepath.Join(dir, strconv.Itoa(int(leader))), Machine: m.New(), Logger: slog.New(slog.DiscardHandler),
 	})
 	require.NoError(t, err)
-	closeLater(t, again)
+	closeAtCleanup(t, again)
 	require.NoError(t, m.Read(ctx, again, func(counts map[string]int) { require.Equal(t, count, counts["hello"]) }))
 }
 
 func TestServersJoinAndLeaveInCode(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	dir, m := t.TempDir(), words()
-	first := options(t, dir, 1, freeAddress(t), m.New())
+	dir, m := t.TempDir(), wordsModel()
+	first := testOptions(t, dir, 1, freeAddress(t), m.New())
 	one, err := oarlock.Create(first)
 	require.NoError(t, err)
-	closeLater(t, one)
+	closeAtCleanup(t, one)
 	_, err = m.Propose(ctx, one, "hello")
 	require.NoError(t, err)
 
-	second := options(t, dir, 2, freeAddress(t), m.New())
+	second := testOptions(t, dir, 2, freeAddress(t), m.New())
 	two, err := oarlock.Join(ctx, second, first.Address)
 	require.NoError(t, err)
 	require.Len(t, one.Status().Members, 2)
@@ -118,12 +120,12 @@ func TestServersJoinAndLeaveInCode(t *testing.T) {
 	require.NoError(t, two.Close())
 
 	second.Machine = m.New()
-	two, err = oarlock.Join(ctx, second, first.Address) // as at every start
+	two, err = oarlock.Join(ctx, second, first.Address) // A program may call Join at every start.
 	require.NoError(t, err)
-	closeLater(t, two)
+	closeAtCleanup(t, two)
 	require.NoError(t, m.Read(ctx, two, func(counts map[string]int) { require.Equal(t, 2, counts["hello"]) }))
 
-	newDisk := options(t, t.TempDir(), 2, freeAddress(t), m.New())
+	newDisk := testOptions(t, t.TempDir(), 2, freeAddress(t), m.New())
 	_, err = oarlock.Join(ctx, newDisk, first.Address)
 	require.ErrorIs(t, err, oarlock.ErrMemberExists)
 	require.ErrorContains(t, err, "ReplaceDisk")
@@ -133,9 +135,9 @@ func TestServersJoinAndLeaveInCode(t *testing.T) {
 	require.Len(t, one.Status().Members, 1)
 }
 
-func TestNoRestartBeginsASecondCluster(t *testing.T) {
-	m := words()
-	o := options(t, t.TempDir(), 1, freeAddress(t), m.New())
+func TestRestartNeverCreatesASecondCluster(t *testing.T) {
+	m := wordsModel()
+	o := testOptions(t, t.TempDir(), 1, freeAddress(t), m.New())
 	_, err := oarlock.Start(o)
 	require.ErrorIs(t, err, oarlock.ErrNoStore)
 	n, err := oarlock.Create(o)
@@ -149,14 +151,14 @@ func TestNoRestartBeginsASecondCluster(t *testing.T) {
 	require.ErrorContains(t, err, "belongs to cluster")
 }
 
-func TestWhileLeaderRunsWhereTheLeaderIs(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), patience)
+func TestWhileLeaderRunsOnceInEachTerm(t *testing.T) {
+	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
 	defer cancel()
-	m := words()
-	o := options(t, t.TempDir(), 1, freeAddress(t), m.New())
+	m := wordsModel()
+	o := testOptions(t, t.TempDir(), 1, freeAddress(t), m.New())
 	n, err := oarlock.Create(o)
 	require.NoError(t, err)
-	closeLater(t, n)
+	closeAtCleanup(t, n)
 	began, ended := make(chan uint64), make(chan error, 1)
 	go func() {
 		ended <- n.WhileLeader(ctx, func(ctx context.Context, term uint64) error {

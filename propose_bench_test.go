@@ -11,18 +11,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-type echo struct{}
+type echoMachine struct{}
 
-func (echo) Apply(oarlock.Entry) []byte          { return []byte("ok") }
-func (echo) Query(query []byte) ([]byte, error)  { return query, nil }
-func (echo) Snapshot() (oarlock.Snapshot, error) { return oarlock.Encoded(nil), nil }
-func (echo) Restore(snapshot io.Reader) error {
+func (echoMachine) Apply(oarlock.Entry) []byte          { return []byte("ok") }
+func (echoMachine) Query(query []byte) ([]byte, error)  { return query, nil }
+func (echoMachine) Snapshot() (oarlock.Snapshot, error) { return oarlock.Encoded(nil), nil }
+func (echoMachine) Restore(snapshot io.Reader) error {
 	_, err := io.Copy(io.Discard, snapshot)
 	return err
 }
 
-// BenchmarkPropose compares a node's Propose, which executes a command at most once from anywhere, with one attempt at the
-// server below it. The log is in memory, so that the disk hides nothing.
+// BenchmarkPropose compares Node.Propose, which works on any server and deduplicates retries, with a single attempt
+// through Server.Propose. The log is in memory, so that disk latency does not hide the difference.
 func BenchmarkPropose(b *testing.B) {
 	ctx, command := context.Background(), make([]byte, 128)
 	for _, way := range []struct {
@@ -33,7 +33,7 @@ func BenchmarkPropose(b *testing.B) {
 		{"server", func(n *oarlock.Node) error { _, err := n.Server().Propose(ctx, raft.DefaultGroup, command); return err }},
 	} {
 		b.Run(way.name, func(b *testing.B) {
-			o := options(b, b.TempDir(), 1, freeAddress(b), echo{})
+			o := testOptions(b, b.TempDir(), 1, freeAddress(b), echoMachine{})
 			o.Settings = map[string]string{"log.kind": "memory"}
 			n, err := oarlock.Create(o)
 			require.NoError(b, err)

@@ -36,11 +36,11 @@ type Config struct {
 	TLS       TLS
 	Rights    Rights
 
-	path  string         // the file that this came from, or empty
-	lines map[string]int // where each key was set in it; 0: by Set
+	path  string         // The path of the file; empty if the Config did not come from one.
+	lines map[string]int // The line on which each key is set; 0 if it was set with Set.
 
-	database   dblog.Opener // nil: log.kind decides
-	ownNetwork Network      // nil: TCP
+	database dblog.Opener // If nil, log.kind selects the log.
+	network  Network      // If nil, connections use TCP.
 }
 
 // Member is one server of the cluster.
@@ -224,7 +224,7 @@ func (c *Config) ClientAddresses() map[raft.ServerID]string {
 }
 
 // DataDir returns the path of the member's data directory.
-func (c *Config) DataDir(m Member) string { return c.resolve(m.Data) }
+func (c *Config) DataDir(m Member) string { return c.resolvePath(m.Data) }
 
 // TLSFor returns the paths of the member's TLS files.
 func (c *Config) TLSFor(m Member) TLS {
@@ -232,7 +232,7 @@ func (c *Config) TLSFor(m Member) TLS {
 		if pattern == "" {
 			return ""
 		}
-		return c.resolve(strings.ReplaceAll(pattern, "{id}", strconv.FormatUint(uint64(m.ID), 10)))
+		return c.resolvePath(strings.ReplaceAll(pattern, "{id}", strconv.FormatUint(uint64(m.ID), 10)))
 	}
 	return TLS{Certificate: name(c.TLS.Certificate), Key: name(c.TLS.Key), Authorities: name(c.TLS.Authorities)}
 }
@@ -252,7 +252,7 @@ func (c *Config) Founders(m Member) []raft.Member {
 	return sortedByID(founders)
 }
 
-func (c *Config) resolve(name string) string {
+func (c *Config) resolvePath(name string) string {
 	if filepath.IsAbs(name) || c.path == "" {
 		return filepath.Clean(name)
 	}

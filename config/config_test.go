@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-const three = `
+const threeMemberFile = `
 [cluster]
 id = "0102030405060708090a0b0c0d0e0f10"
 
@@ -43,8 +43,8 @@ data = "three"
 founder = false
 `
 
-func TestFileBecomesConfig(t *testing.T) {
-	c, err := Parse("/etc/oarlock/cluster.toml", []byte(three))
+func TestParseReadsEveryTable(t *testing.T) {
+	c, err := Parse("/etc/oarlock/cluster.toml", []byte(threeMemberFile))
 	require.NoError(t, err)
 	require.Equal(t, "01020304-0506-0708-090a-0b0c0d0e0f10", c.Cluster.String())
 	require.Equal(t, 50*time.Millisecond, c.Timing.HeartbeatInterval)
@@ -68,8 +68,8 @@ func TestFileBecomesConfig(t *testing.T) {
 	require.ErrorContains(t, err, "there is no member 4; the members are: 1, 2, 3")
 }
 
-// TestEachMistakeIsNamedWithItsLineAndTheWayOut changes one thing in a good file.
-func TestEachMistakeIsNamedWithItsLineAndTheWayOut(t *testing.T) {
+// Each case changes one thing in a valid file.
+func TestEachErrorHasItsLineAndAdvice(t *testing.T) {
 	for _, c := range []struct{ name, old, new, want string }{
 		{"unknown key", `heartbeat_interval`, `heartbeat_intervall`, `c.toml:6: timing.heartbeat_intervall: unknown key; did you mean "timing.heartbeat_interval"?`},
 		{"unknown table", `[timing]`, `[timings]`, `did you mean "timing.heartbeat_interval"?`},
@@ -113,8 +113,8 @@ func TestEachMistakeIsNamedWithItsLineAndTheWayOut(t *testing.T) {
 		{"no cluster id", `id = "0102030405060708090a0b0c0d0e0f10"`, ``, `cluster.id: is missing`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			require.Equal(t, 1, strings.Count(three, c.old), "the file must have it once")
-			_, err := Parse("c.toml", []byte(strings.Replace(three, c.old, c.new, 1)))
+			require.Equal(t, 1, strings.Count(threeMemberFile, c.old), "the file must have it once")
+			_, err := Parse("c.toml", []byte(strings.Replace(threeMemberFile, c.old, c.new, 1)))
 			require.Error(t, err)
 			require.Contains(t, err.Error(), c.want)
 			var one *Error
@@ -123,7 +123,7 @@ func TestEachMistakeIsNamedWithItsLineAndTheWayOut(t *testing.T) {
 	}
 }
 
-func TestMembersComeInDoubleBrackets(t *testing.T) {
+func TestMemberTableNeedsDoubleBrackets(t *testing.T) {
 	for _, file := range []string{
 		"[member]\nid = 1\n", "[member.1]\naddress = \"127.0.0.1:1\"\n", "member.1.address = \"127.0.0.1:1\"\n", "member = [1]\n",
 	} {
@@ -139,8 +139,8 @@ func TestAllMistakesOfAFileAreReportedTogether(t *testing.T) {
 	require.Len(t, joined.Unwrap(), 3, "%v", err)
 }
 
-func TestInsecureOrTLSOpensTheNetwork(t *testing.T) {
-	open := strings.ReplaceAll(three, "127.0.0.1", "10.0.0.9")
+func TestPublicAddressesNeedTLSOrInsecure(t *testing.T) {
+	open := strings.ReplaceAll(threeMemberFile, "127.0.0.1", "10.0.0.9")
 	_, err := Parse("c.toml", []byte(open))
 	require.ErrorContains(t, err, "there is no TLS")
 
@@ -183,7 +183,7 @@ func TestEveryKeyCanBeSetReadAndWritten(t *testing.T) {
 	require.Equal(t, c, again, "what was written is what is read:\n%s", file.String())
 }
 
-func TestSetRefusesWhatAFileRefuses(t *testing.T) {
+func TestSetRejectsTheSameValuesAsAFile(t *testing.T) {
 	c := Default()
 	for key, value := range map[string]string{
 		"timing.heartbeat": "1s", "member.address": "x:1", "member.0.address": "x:1", "member.1.colour": "red",
@@ -229,12 +229,12 @@ func TestGeneratedFileIsReadBackAndNeverOverwritten(t *testing.T) {
 	}
 }
 
-func TestMissingFileIsAnErrorOfTheFile(t *testing.T) {
+func TestMissingFileMatchesErrNotExist(t *testing.T) {
 	_, err := Load(filepath.Join(t.TempDir(), "none.toml"))
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
-func TestSizesAndDurationsSurviveBeingWritten(t *testing.T) {
+func TestSizesAndDurationsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.Int64Min(0).Draw(t, "bytes")
 		got, err := parseSize(formatSize(n))
@@ -254,7 +254,7 @@ func TestSizesAndDurationsSurviveBeingWritten(t *testing.T) {
 }
 
 func FuzzParseNeverPanicsAndNamesTheFile(f *testing.F) {
-	f.Add([]byte(three))
+	f.Add([]byte(threeMemberFile))
 	f.Add([]byte("[[member]]\nid=1\n[member.x]\ny=1\n"))
 	f.Add([]byte("member = [{id = 1}]\ncluster = {id = 3}\n"))
 	f.Add([]byte("[timing]\n\"heartbeat_interval\" = '''\n50ms'''\n"))
@@ -270,7 +270,7 @@ func FuzzParseNeverPanicsAndNamesTheFile(f *testing.F) {
 	})
 }
 
-func TestWhatWasSetIsNotCalledTheDefaultOrTheFiles(t *testing.T) {
+func TestErrorsDoNotAttributeSetValuesToTheFile(t *testing.T) {
 	c, err := Generate(1, "data", 7101)
 	require.NoError(t, err)
 	path := filepath.Join(t.TempDir(), "c.toml")

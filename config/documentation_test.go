@@ -12,7 +12,7 @@ import (
 
 var update = flag.Bool("update", false, "write docs/configuration.md anew")
 
-const documentation = "../docs/configuration.md"
+const documentationPath = "../docs/configuration.md"
 
 var tableDocs = map[string]string{
 	"cluster": "",
@@ -48,8 +48,8 @@ var tableDocs = map[string]string{
 	"member": "Add one `[[member]]` table for each server.",
 }
 
-// document writes docs/configuration.md from the table of keys.
-func document() string {
+// renderDocumentation writes docs/configuration.md from the table of keys.
+func renderDocumentation() string {
 	var b strings.Builder
 	b.WriteString(`# Configuration
 
@@ -84,7 +84,7 @@ This page is generated from the table of keys in package ` + "`config`" + `: ` +
 		}
 		value := ""
 		if key.Default != "" {
-			value = "`" + literal(key.Kind, key.Default) + "`"
+			value = "`" + tomlLiteral(key.Kind, key.Default) + "`"
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s | %s |\n", bare, key.Kind, value, key.Doc)
 	}
@@ -93,11 +93,11 @@ This page is generated from the table of keys in package ` + "`config`" + `: ` +
 
 func TestDocumentationListsEveryKeyWithItsDefault(t *testing.T) {
 	if *update {
-		require.NoError(t, os.WriteFile(documentation, []byte(document()), 0o644))
+		require.NoError(t, os.WriteFile(documentationPath, []byte(renderDocumentation()), 0o644))
 	}
-	content, err := os.ReadFile(documentation)
+	content, err := os.ReadFile(documentationPath)
 	require.NoError(t, err)
-	require.Equal(t, document(), string(content), "go test ./config -run Documentation -update")
+	require.Equal(t, renderDocumentation(), string(content), "go test ./config -run Documentation -update")
 	for _, key := range Keys() {
 		require.NotEmpty(t, key.Doc, key.Name)
 	}

@@ -8,8 +8,8 @@ import (
 	"unicode/utf8"
 )
 
-// asUTF8 returns a file's text without a byte-order mark, which Windows' editors write. TOML is UTF-8: a file in
-// another encoding is an error that names it, because the parser would only show a strange character.
+// asUTF8 returns a file's text without the byte-order mark that some editors write. TOML must be UTF-8. For another
+// encoding, the error names the encoding, because the parser would only report a strange character.
 func asUTF8(content []byte) ([]byte, *Error) {
 	const way = "; save it as UTF-8"
 	content = bytes.TrimPrefix(content, []byte("\xef\xbb\xbf"))
@@ -30,7 +30,8 @@ func asUTF8(content []byte) ([]byte, *Error) {
 	return content, nil
 }
 
-// everyOtherByteIsZero recognizes UTF-16 without a byte-order mark: a file begins with ASCII.
+// everyOtherByteIsZero recognizes UTF-16 without a byte-order mark. It relies on the file beginning with ASCII
+// characters.
 func everyOtherByteIsZero(content []byte) bool {
 	if len(content) < 4 {
 		return false
@@ -39,9 +40,9 @@ func everyOtherByteIsZero(content []byte) bool {
 	return low != high
 }
 
-// syntaxText is what is wrong at a place of the file, counted from 1 in lines and bytes. The parser names single bytes,
-// which is no help where a word processor or a web page has made typographic quotes or spaces of plain ones.
-func syntaxText(text string, content []byte, line, column int) string {
+// describeSyntaxError improves the parser's message for a position, whose line and column count from 1. The parser
+// reports single bytes, which does not help if a word processor has inserted typographic quotes or spaces.
+func describeSyntaxError(text string, content []byte, line, column int) string {
 	lines := bytes.Split(content, []byte("\n"))
 	if line < 1 || line > len(lines) {
 		return text

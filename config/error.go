@@ -24,7 +24,7 @@ func (e *Error) Unwrap() error { return e.Err }
 func (e *Error) Error() string {
 	var b strings.Builder
 	b.WriteString("config: ")
-	b.WriteString(place(e.File, e.Line))
+	b.WriteString(formatPosition(e.File, e.Line))
 	if e.Key != "" {
 		b.WriteString(e.Key)
 		b.WriteString(": ")
@@ -33,20 +33,20 @@ func (e *Error) Error() string {
 	return b.String()
 }
 
-func place(file string, line int) string {
+func formatPosition(file string, line int) string {
 	switch {
 	case file == "" && line == 0:
 		return ""
 	case line == 0:
 		return file + ": "
 	case file == "":
-		return "line " + decimal(line) + ": "
+		return "line " + formatInt(line) + ": "
 	}
-	return file + ":" + decimal(line) + ": "
+	return file + ":" + formatInt(line) + ": "
 }
 
-// nearest returns the known word that is meant by a mistyped one, or an empty string if none is near.
-func nearest(word string, known []string) string {
+// closestWord returns the known word that is most similar to a mistyped one, or "" if none is similar enough.
+func closestWord(word string, known []string) string {
 	best, distance := "", len(word)/3+2
 	for _, k := range known {
 		if d := levenshtein.ComputeDistance(strings.ToLower(word), k); d < distance {
@@ -56,9 +56,9 @@ func nearest(word string, known []string) string {
 	return best
 }
 
-// didYouMean is the end of a sentence about an unknown word.
+// didYouMean returns a suggestion to append to an error about an unknown word, or "" if there is none.
 func didYouMean(word string, known []string) string {
-	if k := nearest(word, known); k != "" {
+	if k := closestWord(word, known); k != "" {
 		return "; did you mean \"" + k + "\"?"
 	}
 	return ""

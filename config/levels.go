@@ -22,9 +22,9 @@ const LevelOff = slog.Level(1 << 20)
 // Levels holds a log level for each component of a server. The zero value logs info and above. It is safe for
 // concurrent use.
 type Levels struct {
-	otherwise slog.Level
-	parts     map[string]slog.Level
-	least     slog.Level // the smallest of all
+	defaultLevel slog.Level
+	byComponent  map[string]slog.Level
+	lowest       slog.Level // The lowest of all configured levels.
 }
 
 var levelNames = []string{"debug", "info", "warn", "error", "off"}
@@ -42,7 +42,7 @@ func LevelsFromEnvironment() (Levels, error) {
 // ParseLevels reads a list of levels: "raft=debug,tcp=off,info" sets debug for the component raft, off for tcp, and
 // info for all others. The levels are debug, info, warn, error and off.
 func ParseLevels(list string) (Levels, error) {
-	levels := Levels{parts: make(map[string]slog.Level)}
+	levels := Levels{byComponent: make(map[string]slog.Level)}
 	if strings.TrimSpace(list) == "" {
 		return levels, nil
 	}
@@ -55,7 +55,7 @@ func ParseLevels(list string) (Levels, error) {
 			part, name = "", part
 		}
 		level, ok := parseLevel(name)
-		_, twice := levels.parts[part]
+		_, twice := levels.byComponent[part]
 		switch {
 		case item == "":
 			return Levels{}, fmt.Errorf("%q has an empty item", list)
@@ -67,14 +67,14 @@ func ParseLevels(list string) (Levels, error) {
 		case named && twice, !named && general != "":
 			return Levels{}, fmt.Errorf("%q: the level is already set by an earlier item in the list", item)
 		case named:
-			levels.parts[part] = level
+			levels.byComponent[part] = level
 		default:
-			levels.otherwise, general = level, item
+			levels.defaultLevel, general = level, item
 		}
 	}
-	levels.least = levels.otherwise
-	for _, level := range levels.parts {
-		levels.least = min(levels.least, level)
+	levels.lowest = levels.defaultLevel
+	for _, level := range levels.byComponent {
+		levels.lowest = min(levels.lowest, level)
 	}
 	return levels, nil
 }
@@ -83,7 +83,7 @@ func ParseLevels(list string) (Levels, error) {
 // components. Use Check to catch misspelled names: ParseLevels accepts any name, because applications may define their
 // own components.
 func (l Levels) Check(parts ...string) error {
-	named := slices.Sorted(maps.Keys(l.parts))
+	named := slices.Sorted(maps.Keys(l.byComponent))
 	for _, part := range named {
 		if !slices.Contains(parts, part) {
 			unknown := fmt.Errorf("unknown component %q (%s)%s", part, strings.Join(parts, ", "), didYouMean(part, parts))
@@ -103,10 +103,10 @@ func parseLevel(name string) (slog.Level, bool) {
 
 // Of returns the level of a component.
 func (l Levels) Of(part string) slog.Level {
-	if level, ok := l.parts[part]; ok {
+	if level, ok := l.byComponent[part]; ok {
 		return level
 	}
-	return l.otherwise
+	return l.defaultLevel
 }
 
 // Handler returns a handler that passes a log line to next if the line's level is enabled for its component. The
@@ -117,24 +117,24 @@ func (l Levels) Handler(next slog.Handler) slog.Handler {
 }
 
 type levelHandler struct {
-	levels  Levels
-	next    slog.Handler
-	part    string
-	known   bool // part was given to the logger
-	grouped bool // attributes from here on belong to a group and name no part
+	levels       Levels
+	next         slog.Handler
+	component    string
+	hasComponent bool // Whether an attribute of the logger has set the component.
+	inGroup      bool // Whether later attributes belong to a group, and so cannot name the component.
 }
 
 func (h *levelHandler) Enabled(ctx context.Context, level slog.Level) bool {
-	from := h.levels.Of(h.part)
-	if !h.known && !h.grouped {
-		from = h.levels.least // the record may yet name its part
+	from := h.levels.Of(h.component)
+	if !h.hasComponent && !h.inGroup {
+		from = h.levels.lowest // The record itself may still name a component with a lower level.
 	}
 	return level >= from && h.next.Enabled(ctx, level)
 }
 
 func (h *levelHandler) Handle(ctx context.Context, record slog.Record) error {
-	part := h.part
-	if !h.known && !h.grouped {
+	part := h.component
+	if !h.hasComponent && !h.inGroup {
 		record.Attrs(func(a slog.Attr) bool {
 			if a.Key == ComponentKey {
 				part = a.Value.String()
@@ -152,8 +152,8 @@ func (h *levelHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	n := *h
 	n.next = h.next.WithAttrs(attrs)
 	for _, a := range attrs {
-		if a.Key == ComponentKey && !h.grouped {
-			n.part, n.known = a.Value.String(), true
+		if a.Key == ComponentKey && !h.inGroup {
+			n.component, n.hasComponent = a.Value.String(), true
 		}
 	}
 	return &n
@@ -162,6 +162,6 @@ func (h *levelHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 func (h *levelHandler) WithGroup(name string) slog.Handler {
 	n := *h
 	n.next = h.next.WithGroup(name)
-	n.grouped = n.grouped || name != ""
+	n.inGroup = n.inGroup || name != ""
 	return &n
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// logged returns the messages that pass a list of levels.
-func logged(t *testing.T, list string, say func(*slog.Logger)) string {
+// captureLog returns the messages that are logged with the given list of levels.
+func captureLog(t *testing.T, list string, say func(*slog.Logger)) string {
 	t.Helper()
 	levels, err := ParseLevels(list)
 	require.NoError(t, err)
@@ -26,25 +26,25 @@ func logged(t *testing.T, list string, say func(*slog.Logger)) string {
 	return strings.Join(messages, " ")
 }
 
-func everyLevel(l *slog.Logger) {
+func logAtEveryLevel(l *slog.Logger) {
 	l.Debug("d")
 	l.Info("i")
 	l.Warn("w")
 	l.Error("e")
 }
 
-func TestEachPartOfAServerHasItsOwnLevel(t *testing.T) {
+func TestEachComponentHasItsOwnLevel(t *testing.T) {
 	part := func(name string) func(*slog.Logger) {
-		return func(l *slog.Logger) { everyLevel(l.With(ComponentKey, name)) }
+		return func(l *slog.Logger) { logAtEveryLevel(l.With(ComponentKey, name)) }
 	}
 	for _, c := range []struct {
 		list string
 		say  func(*slog.Logger)
 		want string
 	}{
-		{"", everyLevel, "i w e"},
-		{"debug", everyLevel, "d i w e"},
-		{"off", everyLevel, ""},
+		{"", logAtEveryLevel, "i w e"},
+		{"debug", logAtEveryLevel, "d i w e"},
+		{"off", logAtEveryLevel, ""},
 		{"raft=debug,info", part("raft"), "d i w e"},
 		{"raft=debug,info", part("tcp"), "i w e"},
 		{" raft = Debug , WARN ", part("tcp"), "w e"},
@@ -52,11 +52,11 @@ func TestEachPartOfAServerHasItsOwnLevel(t *testing.T) {
 		{"raft=error", part("raft"), "e"},
 		{"raft=error", part("tcp"), "i w e"},
 	} {
-		require.Equal(t, c.want, logged(t, c.list, c.say), c.list)
+		require.Equal(t, c.want, captureLog(t, c.list, c.say), c.list)
 	}
 }
 
-func TestComponentMayStandInTheRecord(t *testing.T) {
+func TestRecordAttributeCanNameTheComponent(t *testing.T) {
 	say := func(l *slog.Logger) {
 		l.Debug("raft", ComponentKey, "raft")
 		l.Debug("tcp", ComponentKey, "tcp")
@@ -64,10 +64,10 @@ func TestComponentMayStandInTheRecord(t *testing.T) {
 		l.WithGroup("g").Debug("grouped", ComponentKey, "raft")
 		l.With(ComponentKey, "tcp").Debug("logger-decides", ComponentKey, "raft")
 	}
-	require.Equal(t, "raft raft-too", logged(t, "raft=debug,info", say))
+	require.Equal(t, "raft raft-too", captureLog(t, "raft=debug,info", say))
 }
 
-func TestDisabledLevelsCostNoRecord(t *testing.T) {
+func TestDisabledLevelsCreateNoRecord(t *testing.T) {
 	levels, err := ParseLevels("raft=warn,info")
 	require.NoError(t, err)
 	h := levels.Handler(slog.DiscardHandler)
@@ -79,7 +79,7 @@ func TestDisabledLevelsCostNoRecord(t *testing.T) {
 	require.False(t, h.WithAttrs([]slog.Attr{slog.String(ComponentKey, "raft")}).Enabled(context.Background(), slog.LevelInfo))
 }
 
-func TestBadLevelListNamesTheBadPart(t *testing.T) {
+func TestInvalidLevelListNamesTheInvalidItem(t *testing.T) {
 	for list, want := range map[string]string{
 		"raft=debgu,info": `"raft=debgu": "debgu" is not a level (debug, info, warn, error, off); did you mean "debug"?`,
 		"raft=debug,,":    `has an empty item`,

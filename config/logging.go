@@ -19,8 +19,8 @@ const (
 	LogJSON = "json"
 )
 
-// logging finds what is wrong with the settings of the log.
-func (c *Config) logging() error {
+// checkLogging validates the [logging] table.
+func (c *Config) checkLogging() error {
 	var format, levels error
 	if formats := []string{LogText, LogJSON}; !slices.Contains(formats, c.Logging.Format) {
 		format = c.invalid("logging.format", "unknown format %q%s", c.Logging.Format, didYouMean(c.Logging.Format, formats))

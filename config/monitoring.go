@@ -16,7 +16,7 @@ type Metrics struct {
 	Profiles bool
 }
 
-// metricsAddress returns the address of a member's monitoring port; empty: it has none.
+// metricsAddress returns the address of a member's monitoring port, or "" if the port is disabled.
 func (c *Config) metricsAddress(m Member) (string, error) {
 	if c.Metrics.Listen == "" {
 		return "", nil
@@ -24,8 +24,8 @@ func (c *Config) metricsAddress(m Member) (string, error) {
 	return monitor.Address(strings.ReplaceAll(c.Metrics.Listen, "{id}", strconv.FormatUint(uint64(m.ID), 10)))
 }
 
-// monitoring finds what is wrong with the settings of metrics.
-func (c *Config) monitoring() error {
+// checkMetrics validates the [metrics] table.
+func (c *Config) checkMetrics() error {
 	for _, m := range c.Members {
 		address, err := c.metricsAddress(m)
 		if err != nil {
@@ -35,7 +35,7 @@ func (c *Config) monitoring() error {
 			for _, name := range []string{"address", "listen", "client_address"} {
 				key := memberKey(other.ID, name)
 				if taken, err := c.Value(key); err == nil && address != "" && taken == address {
-					return c.invalid("metrics.listen", "%q is already used by %s", address, c.shown(key))
+					return c.invalid("metrics.listen", "%q is already used by %s", address, c.describeKey(key))
 				}
 			}
 		}

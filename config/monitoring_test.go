@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// fetched returns what a web page says.
-func fetched(t *testing.T, address string) string {
+// httpGet returns the body of a web page.
+func httpGet(t *testing.T, address string) string {
 	response, err := http.Get(address)
 	require.NoError(t, err)
 	defer response.Body.Close() //nolint:errcheck // it was read
@@ -21,9 +21,9 @@ func fetched(t *testing.T, address string) string {
 	return string(body)
 }
 
-func TestServersShowTheirMetricsWhereTheFileSays(t *testing.T) {
+func TestServersServeMetricsOnTheConfiguredPort(t *testing.T) {
 	t.Parallel()
-	c := clusterOf(t, 1)
+	c := newTestConfig(t, 1)
 	c.Log.Kind = LogMemory
 	ca := newAuthority(t, "ca")
 	c.TLS = ca.sign(t, "one", ServerURI(c.Cluster))
@@ -34,10 +34,10 @@ func TestServersShowTheirMetricsWhereTheFileSays(t *testing.T) {
 	require.NoError(t, err)
 	web := "http://" + c.Metrics.Listen
 	s.LookAtCertificates()
-	text := fetched(t, web+"/metrics")
+	text := httpGet(t, web+"/metrics")
 	require.Contains(t, text, "\noarlock_info{")
 	require.Contains(t, text, `oarlock_expiry_timestamp_seconds{name="tls.certificate",server="1"}`)
-	require.Contains(t, fetched(t, web+"/debug/pprof/heap"), "metrics.profiles = true")
+	require.Contains(t, httpGet(t, web+"/debug/pprof/heap"), "metrics.profiles = true")
 	require.NoError(t, s.Close())
 	_, err = http.Get(web)
 	require.ErrorContains(t, err, "refused", "the port is free again")
@@ -45,16 +45,16 @@ func TestServersShowTheirMetricsWhereTheFileSays(t *testing.T) {
 
 func TestTakenMonitoringPortDoesNotStopAServer(t *testing.T) {
 	t.Parallel()
-	c := clusterOf(t, 2)
+	c := newTestConfig(t, 2)
 	c.Log.Kind = LogMemory
-	c.Metrics.Listen = freeAddresses(t, 1)[0] // of both
-	all, _ := start(t, c)
+	c.Metrics.Listen = freeAddresses(t, 1)[0] // Both servers get the same port.
+	all, _ := startCluster(t, c)
 	require.Empty(t, all[0].Status().Troubles)
 	troubles := strings.Join(all[1].Status().Troubles, "\n")
 	require.Contains(t, troubles, "metrics are not served: listen tcp "+c.Metrics.Listen)
 }
 
-func TestMistakesInSettingsOfMonitoringAreNamed(t *testing.T) {
+func TestInvalidMetricsSettingsAreReported(t *testing.T) {
 	t.Parallel()
 	for _, m := range []struct{ key, value, says string }{
 		{"metrics.listen", "everywhere", `metrics.listen: for member 1: "everywhere" is not a port`},

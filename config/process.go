@@ -5,9 +5,9 @@ import (
 	"runtime/debug"
 )
 
-// garbagePercent is how much garbage, in percent of what is live, a member's process collects before it is cleared
-// away. Go's own choice is 100; at half of that a storm takes a third less memory, and the collector's work, which is
-// small because commands are few large pieces without pointers, doubles.
+// garbagePercent is the GOGC value for a process that mainly runs a server. Compared with Go's default of 100, it
+// lowers memory use under heavy load by a third. It doubles the collector's work, but that work is small, because
+// commands are stored in a few large buffers without pointers.
 const garbagePercent = 50
 
 // OwnProcess tunes the garbage collector for a process that mainly runs a server, like `oarlock node`. It reduces

@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestOwnProcessLeavesAloneWhatTheEnvironmentSays(t *testing.T) {
+func TestOwnProcessRespectsTheEnvironment(t *testing.T) {
 	before := debug.SetGCPercent(77)
 	t.Cleanup(func() { debug.SetGCPercent(before) })
 	percent := func() int { return debug.SetGCPercent(77) }

@@ -13,27 +13,27 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// pair is a key and its value as the file has them.
-type pair struct {
-	key   string // with its table
+// keyValue is one assignment in the file.
+type keyValue struct {
+	key   string // The key, including its table.
 	kind  unstable.Kind
 	value string
 	line  int
 }
 
-// decimal is the value, of a whole number without what TOML allows beside the digits: +1, 0x10, 1_000.
-func (p pair) decimal() string {
+// plainValue returns the value. It converts TOML's other integer forms, such as +1, 0x10 and 1_000, to plain decimal.
+func (p keyValue) plainValue() string {
 	if p.kind != unstable.Integer {
 		return p.value
 	}
 	n, err := strconv.ParseInt(p.value, 0, 64)
 	if err != nil {
-		return p.value // the strict parser lets none pass that has no value
+		return p.value // This cannot happen: the strict parser has already rejected invalid integers.
 	}
 	return strconv.FormatInt(n, 10)
 }
 
-// read fills c in from a file's content and returns everything that is wrong with it.
+// read fills in c from the contents of a file. The error lists every problem that it found.
 func (c *Config) read(content []byte) error {
 	content, mistake := asUTF8(content)
 	if mistake != nil {
@@ -46,11 +46,11 @@ func (c *Config) read(content []byte) error {
 		var syntax *toml.DecodeError
 		if errors.As(err, &syntax) {
 			line, column := syntax.Position()
-			return &Error{File: c.path, Line: line, Text: syntaxText(strings.TrimPrefix(syntax.Error(), "toml: "), content, line, column)}
+			return &Error{File: c.path, Line: line, Text: describeSyntaxError(strings.TrimPrefix(syntax.Error(), "toml: "), content, line, column)}
 		}
 		return &Error{File: c.path, Text: strings.TrimPrefix(err.Error(), "toml: ")}
 	}
-	top, members, err := c.pairs(content)
+	top, members, err := c.collectPairs(content)
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func (c *Config) read(content []byte) error {
 	for _, p := range top {
 		text := "write each member as [[member]], in double brackets"
 		if p.key != "member" && !strings.HasPrefix(p.key, "member.") {
-			text = c.take(p.key, p)
+			text = c.setFromFile(p.key, p)
 		}
 		if text != "" {
 			wrong = append(wrong, &Error{File: c.path, Line: p.line, Key: p.key, Text: text})
@@ -73,18 +73,18 @@ func (c *Config) read(content []byte) error {
 // memberTable is one [[member]] of the file.
 type memberTable struct {
 	line  int
-	pairs []pair
+	pairs []keyValue
 }
 
-// pairs walks the syntax tree, which is what knows the lines.
-func (c *Config) pairs(content []byte) (top []pair, members []memberTable, err error) {
+// collectPairs returns the assignments in the file. It walks the syntax tree, because only the tree has line numbers.
+func (c *Config) collectPairs(content []byte) (top []keyValue, members []memberTable, err error) {
 	var parser unstable.Parser
 	parser.Reset(content)
 	lineOf := func(offset int) int { return 1 + bytes.Count(content[:offset], []byte("\n")) }
 	table, inMember := "", false
 	for parser.NextExpression() {
 		node := parser.Expression()
-		key, offset := dotted(node.Key())
+		key, offset := joinKey(node.Key())
 		switch node.Kind {
 		case unstable.Table:
 			table, inMember = key+".", false
@@ -99,7 +99,7 @@ func (c *Config) pairs(content []byte) (top []pair, members []memberTable, err e
 				members = append(members, inline...)
 				continue
 			}
-			found := flat(nil, table, node, lineOf)
+			found := appendPairs(nil, table, node, lineOf)
 			if inMember {
 				last := &members[len(members)-1]
 				last.pairs = append(last.pairs, found...)
@@ -114,25 +114,27 @@ func (c *Config) pairs(content []byte) (top []pair, members []memberTable, err e
 	return top, members, nil
 }
 
-// flat appends a key with its value to pairs, and each key of an inline table: timing = {close_timeout = "5s"}.
-func flat(pairs []pair, table string, node *unstable.Node, lineOf func(int) int) []pair {
-	key, offset := dotted(node.Key())
+// appendPairs appends one assignment. For an inline table, such as timing = {close_timeout = "5s"}, it appends each
+// key.
+func appendPairs(pairs []keyValue, table string, node *unstable.Node, lineOf func(int) int) []keyValue {
+	key, offset := joinKey(node.Key())
 	value := node.Value()
 	if value.Kind == unstable.Array {
-		kind, list := listOf(value)
-		return append(pairs, pair{key: table + key, kind: kind, value: list, line: lineOf(offset)})
+		kind, list := joinStrings(value)
+		return append(pairs, keyValue{key: table + key, kind: kind, value: list, line: lineOf(offset)})
 	}
 	if value.Kind != unstable.InlineTable {
-		return append(pairs, pair{key: table + key, kind: value.Kind, value: string(value.Data), line: lineOf(offset)})
+		return append(pairs, keyValue{key: table + key, kind: value.Kind, value: string(value.Data), line: lineOf(offset)})
 	}
 	for inner := value.Children(); inner.Next(); {
-		pairs = flat(pairs, table+key+".", inner.Node(), lineOf)
+		pairs = appendPairs(pairs, table+key+".", inner.Node(), lineOf)
 	}
 	return pairs
 }
 
-// listOf returns the strings of an array as Set takes them. The kind is Array only if there is nothing else in it.
-func listOf(value *unstable.Node) (unstable.Kind, string) {
+// joinStrings returns an array's strings in the format of Set. The returned kind is Array only if all elements are
+// strings.
+func joinStrings(value *unstable.Node) (unstable.Kind, string) {
 	var names []string
 	for element := value.Children(); element.Next(); {
 		name := string(element.Node().Data)
@@ -144,7 +146,8 @@ func listOf(value *unstable.Node) (unstable.Kind, string) {
 	return unstable.Array, strings.Join(names, ", ")
 }
 
-// inlineMembers reads what some TOML libraries write for [[member]]: member = [{id = 1, …}, {id = 2, …}].
+// inlineMembers reads the form that some TOML libraries write instead of [[member]]: member = [{id = 1, …}, {id = 2,
+// …}].
 func inlineMembers(key string, value *unstable.Node, lineOf func(int) int) (members []memberTable, ok bool) {
 	if key != "member" || value.Kind != unstable.Array {
 		return nil, false
@@ -155,7 +158,7 @@ func inlineMembers(key string, value *unstable.Node, lineOf func(int) int) (memb
 		}
 		m := memberTable{}
 		for inner := element.Node().Children(); inner.Next(); {
-			m.pairs = flat(m.pairs, "member.", inner.Node(), lineOf)
+			m.pairs = appendPairs(m.pairs, "member.", inner.Node(), lineOf)
 		}
 		if len(m.pairs) > 0 {
 			m.line = m.pairs[0].line
@@ -165,8 +168,8 @@ func inlineMembers(key string, value *unstable.Node, lineOf func(int) int) (memb
 	return members, true
 }
 
-// dotted joins the parts of a key and returns where the first one stands.
-func dotted(parts unstable.Iterator) (key string, offset int) {
+// joinKey joins the parts of a dotted key, and returns the offset of the first part.
+func joinKey(parts unstable.Iterator) (key string, offset int) {
 	var names []string
 	for parts.Next() {
 		node := parts.Node()
@@ -178,7 +181,7 @@ func dotted(parts unstable.Iterator) (key string, offset int) {
 	return strings.Join(names, "."), offset
 }
 
-// readMember takes one [[member]], whose id may stand anywhere in it.
+// readMember reads one [[member]] table. The id does not have to be its first key.
 func (c *Config) readMember(m memberTable) []error {
 	var wrong []error
 	fail := func(line int, key, text string) {
@@ -189,7 +192,7 @@ func (c *Config) readMember(m memberTable) []error {
 		if p.key != "member.id" {
 			continue
 		}
-		n, err := strconv.ParseUint(p.decimal(), 10, 64)
+		n, err := strconv.ParseUint(p.plainValue(), 10, 64)
 		if p.kind != unstable.Integer || err != nil || n == 0 {
 			fail(p.line, p.key, "an id must be a positive whole number")
 			return wrong
@@ -210,7 +213,7 @@ func (c *Config) readMember(m memberTable) []error {
 		if p.key == "member.id" {
 			continue
 		}
-		if text := c.take(memberKey(raft.ServerID(id), strings.TrimPrefix(p.key, "member.")), p); text != "" {
+		if text := c.setFromFile(memberKey(raft.ServerID(id), strings.TrimPrefix(p.key, "member.")), p); text != "" {
 			fail(p.line, p.key, text)
 		}
 	}
@@ -221,9 +224,9 @@ func memberKey(id raft.ServerID, name string) string {
 	return "member." + strconv.FormatUint(uint64(id), 10) + "." + name
 }
 
-// take sets one key of the file, after checking that its value is of the right type.
-func (c *Config) take(key string, p pair) (wrong string) {
-	s, _, wrong := c.target(key, true)
+// setFromFile checks the type of a value and then sets the key. It returns an error message, or "" on success.
+func (c *Config) setFromFile(key string, p keyValue) (wrong string) {
+	s, _, wrong := c.findField(key, true)
 	if wrong != "" {
 		return wrong
 	}
@@ -239,19 +242,20 @@ func (c *Config) take(key string, p pair) (wrong string) {
 		ok = p.kind == unstable.Array
 	}
 	if !ok {
-		return fmt.Sprintf("must be written as %s", examples[s.kind])
+		return fmt.Sprintf("must be written as %s", exampleValues[s.kind])
 	}
-	if line := c.lines[key]; line > 0 { // "timing.close_timeout" in quotes is another key to TOML, and the same one here
+	// TOML treats the quoted key "timing.close_timeout" as a different key, so its parser misses this duplicate.
+	if line := c.lines[key]; line > 0 {
 		return fmt.Sprintf("is already set on line %d", line)
 	}
-	if wrong := c.set(key, p.decimal()); wrong != "" {
+	if wrong := c.set(key, p.plainValue()); wrong != "" {
 		return wrong
 	}
 	c.lines[key] = p.line
 	return ""
 }
 
-var examples = map[Kind]string{
+var exampleValues = map[Kind]string{
 	Text:     `a string, like "pebble"`,
 	Size:     `a size, like "64 MiB"`,
 	Duration: `a duration, like "300ms"`,

@@ -19,12 +19,12 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// backupOf runs a server, puts a key, and returns a backup of it and its configuration.
-func backupOf(t *testing.T, history bool) ([]byte, *Config) {
+// makeBackup runs a server and writes one key. It returns a backup and the server's configuration.
+func makeBackup(t *testing.T, history bool) ([]byte, *Config) {
 	t.Helper()
-	c := clusterOf(t, 1)
+	c := newTestConfig(t, 1)
 	require.NoError(t, c.Format(1))
-	_, leader := start(t, c)
+	_, leader := startCluster(t, c)
 	_, err := leader.Propose(t.Context(), raft.DefaultGroup, kv.Put([]byte("oar"), []byte("lock")))
 	require.NoError(t, err)
 	if history {
@@ -42,8 +42,8 @@ func backupOf(t *testing.T, history bool) ([]byte, *Config) {
 	return taken.Bytes(), c
 }
 
-// files lists a directory with everything below it.
-func files(t *testing.T, dir string) (all []string) {
+// listFiles returns the paths of all files below a directory.
+func listFiles(t *testing.T, dir string) (all []string) {
 	t.Helper()
 	require.NoError(t, filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
 		all = append(all, path)
@@ -53,10 +53,10 @@ func files(t *testing.T, dir string) (all []string) {
 }
 
 func TestRestoredServerHasTheStateUnderANewIdentity(t *testing.T) {
-	taken, old := backupOf(t, true)
+	taken, old := makeBackup(t, true)
 	for _, kind := range []string{LogPebble, LogSegments} {
 		for until, want := range map[raft.Index]string{0: "new", 2: "lock"} {
-			c := clusterOf(t, 1)
+			c := newTestConfig(t, 1)
 			c.Log.Kind, c.Log.SegmentBytes = kind, 1<<20
 			info, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{Until: until})
 			require.NoError(t, err)
@@ -64,8 +64,8 @@ func TestRestoredServerHasTheStateUnderANewIdentity(t *testing.T) {
 			_, err = c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 			require.ErrorIs(t, err, persistentlog.ErrFormatted)
 			require.ErrorIs(t, c.Format(1), persistentlog.ErrFormatted)
-			for range 2 { // the second start has no mark to look at
-				_, leader := start(t, c)
+			for range 2 { // The first start removes the restore marker, so the second start runs without it.
+				_, leader := startCluster(t, c)
 				answer, err := leader.Query(t.Context(), raft.DefaultGroup, kv.Get([]byte("oar")))
 				require.NoError(t, err)
 				require.Contains(t, string(answer), want)
@@ -76,12 +76,12 @@ func TestRestoredServerHasTheStateUnderANewIdentity(t *testing.T) {
 	}
 }
 
-func TestRestoreThatFailsLeavesNothingAndSaysWhy(t *testing.T) {
-	taken, old := backupOf(t, false)
-	c := clusterOf(t, 1)
+func TestFailedRestoreLeavesNoFilesAndGivesTheCause(t *testing.T) {
+	taken, old := makeBackup(t, false)
+	c := newTestConfig(t, 1)
 	dir := c.DataDir(c.Members[0])
 	require.NoError(t, os.MkdirAll(dir, 0o700))
-	before := files(t, dir)
+	before := listFiles(t, dir)
 	damaged := bytes.Clone(taken)
 	damaged[len(damaged)-30] ^= 1
 	for _, one := range []struct {
@@ -100,11 +100,11 @@ func TestRestoreThatFailsLeavesNothingAndSaysWhy(t *testing.T) {
 		if one.want != nil {
 			require.ErrorIs(t, err, one.want)
 		}
-		require.NotContains(t, files(t, dir), filepath.Join(dir, datadir.LogName, "identity"))
+		require.NotContains(t, listFiles(t, dir), filepath.Join(dir, datadir.LogName, "identity"))
 		require.NoFileExists(t, filepath.Join(dir, datadir.RestoringName))
 		require.NoFileExists(t, filepath.Join(dir, datadir.JoinedName))
 	}
-	require.Subset(t, files(t, dir), before)
+	require.Subset(t, listFiles(t, dir), before)
 	_, err := old.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 	require.ErrorContains(t, err, "is the id of the cluster that was backed up, whose servers may still be running")
 	c.Log.Kind = LogMemory
@@ -115,79 +115,80 @@ func TestRestoreThatFailsLeavesNothingAndSaysWhy(t *testing.T) {
 	require.NoError(t, err, "after all that it can be restored")
 }
 
-// died is a backup whose reader does not come back.
-type died struct{}
+// panickingReader simulates a process that is killed while it reads a backup.
+type panickingReader struct{}
 
-func (died) Read([]byte) (int, error) { panic("killed") }
+func (panickingReader) Read([]byte) (int, error) { panic("killed") }
 
-func TestRestoreThatWasInterruptedStartsNoServerAndCanBeRepeated(t *testing.T) {
-	taken, _ := backupOf(t, false)
+func TestInterruptedRestoreBlocksStartAndCanBeRepeated(t *testing.T) {
+	taken, _ := makeBackup(t, false)
 	for _, at := range []int{len(taken) - 40, len(taken) - 1, len(taken)} {
-		c := clusterOf(t, 1)
+		c := newTestConfig(t, 1)
 		func() {
 			defer func() { require.Equal(t, "killed", recover()) }()
-			_, err := c.Restore(1, io.MultiReader(bytes.NewReader(taken[:at]), died{}), RestoreOptions{})
+			_, err := c.Restore(1, io.MultiReader(bytes.NewReader(taken[:at]), panickingReader{}), RestoreOptions{})
 			require.NoError(t, err)
 		}()
 		_, err := c.OpenServer(1, kv.New(), nil)
 		require.ErrorContains(t, err, "from a backup did not finish: repeat it")
 		_, err = c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 		require.NoError(t, err)
-		_, leader := start(t, c)
+		_, leader := startCluster(t, c)
 		answer, err := leader.Query(t.Context(), raft.DefaultGroup, kv.Get([]byte("oar")))
 		require.NoError(t, err)
 		require.Contains(t, string(answer), "lock")
 	}
 }
 
-// otherStore is the store under another name, or of another version.
-type otherStore struct {
+// otherApplication is the key-value store with a different application name or version.
+type otherApplication struct {
 	*kv.Machine
 	name, version string
 }
 
-func (o otherStore) Application() (name, version string) { return o.name, o.version }
+func (o otherApplication) Application() (name, version string) { return o.name, o.version }
 
 func TestRestoredStateStartsOnlyWithItsApplication(t *testing.T) {
-	taken, _ := backupOf(t, true)
-	c := clusterOf(t, 1)
+	taken, _ := makeBackup(t, true)
+	c := newTestConfig(t, 1)
 	_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 	require.NoError(t, err)
-	_, err = c.OpenServer(1, otherStore{kv.New(), "billing", "1"}, nil)
+	_, err = c.OpenServer(1, otherApplication{kv.New(), "billing", "1"}, nil)
 	require.ErrorContains(t, err, `restored from a backup of the application "oarlock kv", but this application is "billing"`)
-	_, err = c.OpenServer(1, otherStore{kv.New(), "oarlock kv", "2"}, nil)
+	_, err = c.OpenServer(1, otherApplication{kv.New(), "oarlock kv", "2"}, nil)
 	require.ErrorContains(t, err, `start version "1" first`)
 	for _, version := range []string{"1", "2"} {
-		s, err := c.OpenServer(1, otherStore{kv.New(), "oarlock kv", version}, nil)
+		s, err := c.OpenServer(1, otherApplication{kv.New(), "oarlock kv", version}, nil)
 		require.NoError(t, err)
 		require.NoError(t, s.Close())
 	}
 }
 
-func TestRestoreRemovesNothingThatItHasNotMade(t *testing.T) {
-	taken, _ := backupOf(t, false)
+func TestRestoreNeverDeletesExistingFiles(t *testing.T) {
+	taken, _ := makeBackup(t, false)
 	for _, one := range []struct{ name, words string }{
-		{filepath.Join(datadir.LogName, "segments", "1.log"), "is not empty (it contains segments"}, // the identity file was lost
+		// A store that has lost only its identity file looks like this.
+		{filepath.Join(datadir.LogName, "segments", "1.log"), "is not empty (it contains segments"},
 		{filepath.Join(datadir.SnapshotsName, "1", "1.partial"), "is not empty (it contains 1"},
 		{datadir.JoinedName, "was interrupted"},
 	} {
-		c := clusterOf(t, 1)
+		c := newTestConfig(t, 1)
 		dir := c.DataDir(c.Members[0])
 		path := filepath.Join(dir, one.name)
 		require.NoError(t, os.MkdirAll(filepath.Dir(path), 0o700))
 		require.NoError(t, os.WriteFile(path, []byte("data"), 0o600))
-		before := files(t, dir)
+		before := listFiles(t, dir)
 		for _, content := range [][]byte{taken, taken[:len(taken)-1]} {
 			_, err := c.Restore(1, bytes.NewReader(content), RestoreOptions{})
 			require.ErrorContains(t, err, one.words)
-			require.Equal(t, before, files(t, dir))
+			require.Equal(t, before, listFiles(t, dir))
 		}
 	}
 }
 
 func TestOnlyOneServerOfAClusterIsRestored(t *testing.T) {
-	taken, _ := backupOf(t, false)
-	c := clusterOf(t, 2)
+	taken, _ := makeBackup(t, false)
+	c := newTestConfig(t, 2)
 	_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 	require.NoError(t, err)
 	_, err = c.Restore(2, bytes.NewReader(taken), RestoreOptions{})
@@ -195,9 +196,9 @@ func TestOnlyOneServerOfAClusterIsRestored(t *testing.T) {
 	require.NoError(t, c.FormatJoining(2))
 }
 
-func TestApplicationIsComparedUntilTheServerHasStarted(t *testing.T) {
-	taken, _ := backupOf(t, false)
-	c := clusterOf(t, 1)
+func TestFailedStartKeepsTheApplicationCheck(t *testing.T) {
+	taken, _ := makeBackup(t, false)
+	c := newTestConfig(t, 1)
 	_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 	require.NoError(t, err)
 	taker, err := net.Listen("tcp", c.Members[0].Address)
@@ -205,13 +206,13 @@ func TestApplicationIsComparedUntilTheServerHasStarted(t *testing.T) {
 	_, err = c.OpenServer(1, kv.New(), nil)
 	require.ErrorContains(t, err, "address already in use")
 	require.NoError(t, taker.Close())
-	_, err = c.OpenServer(1, otherStore{kv.New(), "billing", "1"}, nil)
+	_, err = c.OpenServer(1, otherApplication{kv.New(), "billing", "1"}, nil)
 	require.ErrorContains(t, err, `this application is "billing"`)
 }
 
 func TestRestoredServerReportsThatTheOldClusterRuns(t *testing.T) {
-	taken, old := backupOf(t, false)
-	c := clusterOf(t, 1)
+	taken, old := makeBackup(t, false)
+	c := newTestConfig(t, 1)
 	_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
 	require.NoError(t, err)
 	back, err := old.OpenServer(1, kv.New(), nil)

@@ -30,8 +30,8 @@ func (c *Config) authorizer() server.Authorizer {
 	}
 }
 
-// rights finds what is wrong with the names of clients.
-func (c *Config) rights() []error {
+// checkRights validates the [rights] table.
+func (c *Config) checkRights() []error {
 	var found []error
 	owners := make(map[string]string)
 	for _, list := range []struct {

@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-func TestClientMayDoWhatItsCertificateIsNamedFor(t *testing.T) {
-	c := clusterOf(t, 1)
+func TestClientRightsFollowItsCertificate(t *testing.T) {
+	c := newTestConfig(t, 1)
 	c.Log.Kind = LogMemory
 	c.Members[0].ClientAddress = freeAddresses(t, 1)[0]
 	ca := newAuthority(t, "ca")
@@ -22,7 +22,7 @@ func TestClientMayDoWhatItsCertificateIsNamedFor(t *testing.T) {
 	require.NoError(t, c.Set("rights.write", "app:writer, app:other"))
 	require.NoError(t, c.Set("rights.admin", "app:ops"))
 	require.NoError(t, c.Validate())
-	start(t, c)
+	startCluster(t, c)
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	for _, who := range []struct {
@@ -59,8 +59,8 @@ func TestClientMayDoWhatItsCertificateIsNamedFor(t *testing.T) {
 	}
 }
 
-func TestNamesOfClientsAreReadFromAListAndWrittenBack(t *testing.T) {
-	text := three + "\n[tls]\ncertificate = \"c\"\nkey = \"k\"\nauthorities = \"a\"\n[rights]\nread = [\n  \"one\", # a comment\n  \"CN two\",\n]\nadmin = []\n"
+func TestRightsListsRoundTrip(t *testing.T) {
+	text := threeMemberFile + "\n[tls]\ncertificate = \"c\"\nkey = \"k\"\nauthorities = \"a\"\n[rights]\nread = [\n  \"one\", # a comment\n  \"CN two\",\n]\nadmin = []\n"
 	c, err := Parse("c.toml", []byte(text))
 	require.NoError(t, err)
 	require.Equal(t, Rights{Read: []string{"one", "CN two"}}, c.Rights)
@@ -80,6 +80,6 @@ func TestNamesOfClientsAreReadFromAListAndWrittenBack(t *testing.T) {
 		_, err := Parse("c.toml", []byte(strings.Split(text, "read = [")[0]+wrong))
 		require.ErrorContains(t, err, message, wrong)
 	}
-	_, err = Parse("c.toml", []byte(three+"\n[rights]\nwrite = [\"one\"]\n"))
+	_, err = Parse("c.toml", []byte(threeMemberFile+"\n[rights]\nwrite = [\"one\"]\n"))
 	require.ErrorContains(t, err, "rights.write: needs TLS")
 }

@@ -33,7 +33,7 @@ type Network interface {
 }
 
 // UseNetwork makes servers and clients connect through n. The monitoring page still uses TCP.
-func (c *Config) UseNetwork(n Network) { c.ownNetwork = n }
+func (c *Config) UseNetwork(n Network) { c.network = n }
 
 // ServerOptions returns the configured options for member m's server. It leaves the fields Log, Snapshots and Transport
 // and the loggers unset. Use ServerOptions if you supply these components yourself, for example in tests. Otherwise use
@@ -87,8 +87,8 @@ func (c *Config) spec(m Member) *node.Spec {
 		return node.Member{ID: m.ID, Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress, Dir: datadir.Dir(c.DataDir(m))}
 	}
 	s := &node.Spec{
-		Cluster: c.Cluster, Self: describe(m), Server: c.ServerOptions(m, nil), Log: c.logSpec(), Network: c.ownNetwork,
-		File: c.path, UsualDir: datadir.Dir(c.resolve(filepath.Join("data", strconv.FormatUint(uint64(m.ID), 10)))), Invalid: c.invalid,
+		Cluster: c.Cluster, Self: describe(m), Server: c.ServerOptions(m, nil), Log: c.logSpec(), Network: c.network,
+		File: c.path, UsualDir: datadir.Dir(c.resolvePath(filepath.Join("data", strconv.FormatUint(uint64(m.ID), 10)))), Invalid: c.invalid,
 	}
 	for _, other := range c.Members {
 		s.Members = append(s.Members, describe(other))

@@ -14,10 +14,11 @@ import (
 )
 
 func TestStoppedServerIsReadBlockByBlockAndItsDamageIsNamed(t *testing.T) {
-	c := clusterOf(t, 1)
+	c := newTestConfig(t, 1)
 	require.NoError(t, c.Format(1))
-	_, s := start(t, c)
-	for _, size := range []int{100_000, 1} { // damage in the last save would only be a torn write
+	_, s := startCluster(t, c)
+	// The second write is needed because damage in the last save would count as a harmless torn write.
+	for _, size := range []int{100_000, 1} {
 		_, err := s.Propose(t.Context(), raft.DefaultGroup, kv.Put([]byte("k"), []byte(strings.Repeat("v", size))))
 		require.NoError(t, err)
 	}
@@ -43,7 +44,7 @@ func TestStoppedServerIsReadBlockByBlockAndItsDamageIsNamed(t *testing.T) {
 	require.NoError(t, err)
 	content, err := os.ReadFile(segments[0])
 	require.NoError(t, err)
-	content[50_000]++ // in the long value
+	content[50_000]++ // This byte is inside the long value.
 	require.NoError(t, os.WriteFile(segments[0], content, 0o600))
 	_, err = OpenStopped(dir, t.TempDir())
 	require.ErrorIs(t, err, persistentlog.ErrDamaged)

@@ -91,8 +91,8 @@ func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (n
 	switch {
 	case err != nil:
 		return nil, err
-	case c.ownNetwork != nil:
-		return files.Over(c.ownNetwork.Dial), nil
+	case c.network != nil:
+		return files.Over(c.network.Dial), nil
 	case files != nil:
 		return files.Over(node.TCP{}.Dial), nil
 	}

@@ -23,7 +23,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// authority signs certificates into files of a folder.
+// authority is a certificate authority that writes the certificates it signs into a directory.
 type authority struct {
 	dir  string
 	cert *x509.Certificate
@@ -39,7 +39,7 @@ func newAuthority(t *testing.T, name string) *authority {
 	return a
 }
 
-// sign writes name.crt and name.key; the first one becomes the authority.
+// sign writes name.crt and name.key. The first certificate becomes the authority's own.
 func (a *authority) sign(t *testing.T, name, uri string) TLS {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
@@ -117,7 +117,7 @@ func handshake(accepting, calling *tls.Config) (accepted, called error) {
 	return <-done, called
 }
 
-func TestOnlyServersOfTheClusterOpenTheServersDoor(t *testing.T) {
+func TestPeerPortAcceptsOnlyServersOfTheCluster(t *testing.T) {
 	c, err := Generate(3, "data", 7101)
 	require.NoError(t, err)
 	uri := ServerURI(c.Cluster)
@@ -169,7 +169,7 @@ func TestOnlyServersOfTheClusterOpenTheServersDoor(t *testing.T) {
 	require.Error(t, accepted, "a client without a certificate")
 }
 
-func TestTLSFilesThatCannotServeAreNamed(t *testing.T) {
+func TestErrorNamesTheUnusableTLSFile(t *testing.T) {
 	c, err := Generate(1, "data", 7101)
 	require.NoError(t, err)
 	accept, dial, clients, err := c.ServerTLS(c.Members[0])
@@ -206,7 +206,7 @@ func TestCertificateMustCoverEveryHostThatOthersDial(t *testing.T) {
 }
 
 func TestServerStartsWithAnExpiredCertificateAndUsesTheRenewedOne(t *testing.T) {
-	c, a := clusterOf(t, 1), newAuthority(t, "authority")
+	c, a := newTestConfig(t, 1), newAuthority(t, "authority")
 	a.expired = true
 	c.TLS, c.Log.Kind = a.sign(t, "server", ServerURI(c.Cluster)), LogMemory
 	c.Members[0].ClientAddress = freeAddresses(t, 1)[0]
@@ -233,7 +233,7 @@ func TestServerStartsWithAnExpiredCertificateAndUsesTheRenewedOne(t *testing.T) 
 }
 
 func TestUnreadableTLSFileIsAConfigurationError(t *testing.T) {
-	c := clusterOf(t, 1)
+	c := newTestConfig(t, 1)
 	c.TLS = newAuthority(t, "authority").sign(t, "server", ServerURI(c.Cluster))
 	require.NoError(t, os.Remove(c.TLS.Key))
 	_, _, _, err := c.ServerTLS(c.Members[0])

@@ -9,15 +9,15 @@ import (
 	"time"
 )
 
-func decimal(n int) string { return strconv.Itoa(n) }
+func formatInt(n int) string { return strconv.Itoa(n) }
 
 var sizeUnits = []struct {
 	name  string
 	bytes int64
 }{{"TiB", 1 << 40}, {"GiB", 1 << 30}, {"MiB", 1 << 20}, {"KiB", 1 << 10}, {"B", 1}}
 
-// parseSize reads "64 MiB", "512B" or a bare number of bytes. Decimal units (MB) are refused, because half of the world
-// means the binary ones by them.
+// ParseSize parses "64 MiB", "512B" or a plain number of bytes. It rejects decimal units such as MB, because many
+// people use them to mean binary units.
 func parseSize(text string) (int64, error) {
 	digits := strings.TrimSpace(text)
 	end := strings.IndexFunc(digits, func(r rune) bool { return (r < '0' || r > '9') && r != '_' })
@@ -45,7 +45,7 @@ func parseSize(text string) (int64, error) {
 	return n * unit, nil
 }
 
-// formatSize writes a size with the largest unit that divides it.
+// FormatSize formats a size with the largest unit that divides it evenly.
 func formatSize(n int64) string {
 	for _, u := range sizeUnits {
 		if n != 0 && n%u.bytes == 0 {
@@ -57,8 +57,8 @@ func formatSize(n int64) string {
 
 var errDuration = errors.New("write a number followed by ns, us, ms, s, m or h, like \"300ms\"")
 
-// unspaced leaves out the spaces of "300 ms" and "1 h 30 m": those between a number and letters.
-func unspaced(text string) string {
+// removeUnitSpaces removes the spaces between numbers and units, as in "300 ms" and "1 h 30 m".
+func removeUnitSpaces(text string) string {
 	ofNumber := func(r byte) bool { return '0' <= r && r <= '9' || r == '.' }
 	whole := ""
 	for _, part := range strings.Fields(text) {
@@ -70,14 +70,13 @@ func unspaced(text string) string {
 	return whole
 }
 
-// parseDuration reads what time.ParseDuration reads, also with spaces, as in sizes, except a bare number, whose unit
-// nobody can see.
+// ParseDuration is like time.ParseDuration, but also accepts spaces, as ParseSize does. A number must have a unit.
 func parseDuration(text string) (time.Duration, error) {
 	text = strings.TrimSpace(text)
 	if _, err := strconv.ParseFloat(text, 64); err == nil {
 		return 0, fmt.Errorf("%q has no unit: %w", text, errDuration)
 	}
-	d, err := time.ParseDuration(unspaced(text))
+	d, err := time.ParseDuration(removeUnitSpaces(text))
 	if err != nil {
 		return 0, fmt.Errorf("%q is not a duration: %w", text, errDuration)
 	}
@@ -87,7 +86,7 @@ func parseDuration(text string) (time.Duration, error) {
 	return d, nil
 }
 
-// formatDuration writes a duration without the zero parts that time.Duration.String leaves ("1h0m0s").
+// FormatDuration formats a duration without the trailing zero units of time.Duration.String: "1h", not "1h0m0s".
 func formatDuration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {

@@ -13,17 +13,17 @@ import (
 )
 
 const (
-	// entryOverhead is the most that a command's envelope and its place in a block add to it.
+	// entryOverhead is the maximum number of bytes that encoding a command as a log entry adds.
 	entryOverhead = 48
-	// frameOverhead is room for what a frame carries beside a block.
+	// frameOverhead is the space that a frame needs in addition to its block.
 	frameOverhead = 4 << 10
 )
 
 // Validate returns an error that lists every problem in the configuration, or nil if it is valid. Load and Parse call
 // Validate automatically; call it yourself after Set.
 func (c *Config) Validate() error {
-	return errors.Join(errors.Join(c.ranges()...), errors.Join(c.clashes()...), errors.Join(c.members()...), errors.Join(c.security()...), errors.Join(c.rights()...),
-		c.monitoring(), c.logging())
+	return errors.Join(errors.Join(c.checkRanges()...), errors.Join(c.checkConflicts()...), errors.Join(c.checkMembers()...), errors.Join(c.checkSecurity()...), errors.Join(c.checkRights()...),
+		c.checkMetrics(), c.checkLogging())
 }
 
 // invalid returns an *Error that blames a key of this configuration.
@@ -31,8 +31,8 @@ func (c *Config) invalid(key, format string, args ...any) error {
 	return &Error{File: c.path, Line: c.lines[key], Key: key, Text: fmt.Sprintf(format, args...)}
 }
 
-// shown is a key with its value and where that comes from: one of two that clash.
-func (c *Config) shown(key string) string {
+// describeKey returns a key with its value and the origin of that value, for an error about conflicting settings.
+func (c *Config) describeKey(key string) string {
 	value, err := c.Value(key)
 	if err != nil {
 		value = "?"
@@ -46,19 +46,19 @@ func (c *Config) shown(key string) string {
 	return fmt.Sprintf("%s (%s)", key, value)
 }
 
-// bound says that what is needed for one key must fit into another.
-type bound struct {
-	small  string
-	need   int64
-	reason string // what need adds to small, if it adds something
-	large  string
-	room   int64
+// sizeConstraint requires that the size needed for one key fits within the value of another key.
+type sizeConstraint struct {
+	smallKey       string
+	neededBytes    int64
+	overhead       string // Describes the overhead that need includes, if any.
+	largeKey       string
+	availableBytes int64
 }
 
-func (c *Config) bounds() []bound {
+func (c *Config) sizeConstraints() []sizeConstraint {
 	s, l := c.Sizes, c.Limits
 	const block, header = "sizes.block_bytes_max", raft.BlockHeaderSize
-	return []bound{
+	return []sizeConstraint{
 		{"sizes.command_bytes_max", int64(s.CommandBytesMax) + entryOverhead + header, " with its headers", block, int64(s.BlockBytesMax)},
 		{block, int64(s.BlockBytesMax) + frameOverhead, " plus frame overhead", "sizes.frame_bytes_max", int64(s.FrameBytesMax)},
 		{"limits.result_bytes_max", int64(l.ResultBytesMax) + frameOverhead, " plus frame overhead", "sizes.frame_bytes_max", int64(s.FrameBytesMax)},
@@ -72,8 +72,8 @@ func (c *Config) bounds() []bound {
 	}
 }
 
-// ranges are the settings that a part bounds by itself.
-func (c *Config) ranges() []error {
+// checkRanges validates the settings that have a fixed minimum and maximum.
+func (c *Config) checkRanges() []error {
 	var found []error
 	for _, r := range []struct {
 		key              string
@@ -89,29 +89,29 @@ func (c *Config) ranges() []error {
 	} {
 		if r.value < r.low || r.value > r.high {
 			kind := settingsByName[r.key].kind
-			found = append(found, c.invalid(r.key, "%s must be from %s to %s", c.shown(r.key), format(kind, &r.low), format(kind, &r.high)))
+			found = append(found, c.invalid(r.key, "%s must be from %s to %s", c.describeKey(r.key), formatValue(kind, &r.low), formatValue(kind, &r.high)))
 		}
 	}
 	return found
 }
 
-// clashes finds pairs of settings that cannot both hold.
-func (c *Config) clashes() []error {
+// checkConflicts finds settings that contradict each other.
+func (c *Config) checkConflicts() []error {
 	var found []error
-	for _, b := range c.bounds() {
-		if b.need > b.room {
-			found = append(found, c.invalid(b.small, "%s%s must fit into %s: raise the second value or lower the first", c.shown(b.small), b.reason, c.shown(b.large)))
+	for _, b := range c.sizeConstraints() {
+		if b.neededBytes > b.availableBytes {
+			found = append(found, c.invalid(b.smallKey, "%s%s must fit into %s: raise the second value or lower the first", c.describeKey(b.smallKey), b.overhead, c.describeKey(b.largeKey)))
 		}
 	}
 	low, high, beat := "timing.election_timeout_min", "timing.election_timeout_max", "timing.heartbeat_interval"
 	if c.Timing.ElectionTimeoutMax <= c.Timing.ElectionTimeoutMin {
-		found = append(found, c.invalid(high, "%s must be longer than %s, so that servers do not start elections at the same time; twice as long is usual", c.shown(high), c.shown(low)))
+		found = append(found, c.invalid(high, "%s must be longer than %s, so that servers do not start elections at the same time; twice as long is usual", c.describeKey(high), c.describeKey(low)))
 	}
 	if 3*c.Timing.HeartbeatInterval > c.Timing.ElectionTimeoutMin {
-		found = append(found, c.invalid(beat, "%s must be at most a third of %s, so that one lost heartbeat does not start an election", c.shown(beat), c.shown(low)))
+		found = append(found, c.invalid(beat, "%s must be at most a third of %s, so that one lost heartbeat does not start an election", c.describeKey(beat), c.describeKey(low)))
 	}
 	if join := "timing.join_timeout"; c.Timing.JoinTimeout < c.Timing.ElectionTimeoutMax {
-		found = append(found, c.invalid(join, "%s must be at least %s, so that a short delay does not abort a membership change", c.shown(join), c.shown(high)))
+		found = append(found, c.invalid(join, "%s must be at least %s, so that a short delay does not abort a membership change", c.describeKey(join), c.describeKey(high)))
 	}
 	if c.database != nil && c.Log.Kind == LogMemory {
 		found = append(found, c.invalid("log.kind", "the application keeps the log in its database, not in memory: remove this key"))
@@ -122,8 +122,8 @@ func (c *Config) clashes() []error {
 	return found
 }
 
-// members finds what is wrong with the list of members.
-func (c *Config) members() []error {
+// checkMembers validates the cluster id and the list of members.
+func (c *Config) checkMembers() []error {
 	var found []error
 	if c.Cluster.IsZero() {
 		found = append(found, c.invalid("cluster.id", "is missing; `oarlock init` writes a file with a new id"))
@@ -132,14 +132,14 @@ func (c *Config) members() []error {
 		found = append(found, c.invalid("member", "the file has no [[member]]"))
 	}
 	ids := make(map[raft.ServerID]bool)
-	owners := make(map[string]string) // address: the key that has it
+	owners := make(map[string]string) // For each address, the key that uses it.
 	for _, m := range c.Members {
 		if m.ID == 0 || ids[m.ID] {
 			found = append(found, c.invalid("member", "id %d is invalid or used twice: give each server a "+
 				"unique id of at least 1", m.ID))
 		}
 		ids[m.ID] = true
-		found = append(found, c.addresses(m, owners)...)
+		found = append(found, c.checkAddresses(m, owners)...)
 		if m.Data == "" {
 			found = append(found, c.invalid(memberKey(m.ID, "data"), "member %d has no data directory", m.ID))
 		}
@@ -147,8 +147,8 @@ func (c *Config) members() []error {
 	return found
 }
 
-// addresses checks one member's. owners has those of the members before it.
-func (c *Config) addresses(m Member, owners map[string]string) []error {
+// checkAddresses validates one member's addresses. The map owners holds the addresses of the preceding members.
+func (c *Config) checkAddresses(m Member, owners map[string]string) []error {
 	var found []error
 	for _, a := range []struct {
 		name, value              string
@@ -175,7 +175,7 @@ func (c *Config) addresses(m Member, owners map[string]string) []error {
 			found = append(found, c.invalid(key, "%q is already used by %s", a.value, owners[a.value]))
 		}
 		if a.mine {
-			owners[a.value] = c.shown(key)
+			owners[a.value] = c.describeKey(key)
 		}
 	}
 	return found
@@ -185,18 +185,18 @@ func (c *Config) addresses(m Member, owners map[string]string) []error {
 // port. It does not try to connect.
 func CheckAddress(address string) error { return tcp.CheckAddress(address) }
 
-// loopback reports whether only this machine can reach a listener.
-func loopback(address string) bool {
+// isLoopback reports whether only this machine can reach a listener.
+func isLoopback(address string) bool {
 	host, err := transport.HostOf(address)
 	if err != nil {
-		return true // named by addresses already
+		return true // checkAddresses reports the invalid address.
 	}
 	ip := net.ParseIP(host)
 	return host == "localhost" || ip != nil && ip.IsLoopback()
 }
 
-// security finds listeners that would be open to a network without TLS, and TLS that is half configured.
-func (c *Config) security() []error {
+// checkSecurity finds incomplete TLS settings, and listeners that other machines could reach without TLS.
+func (c *Config) checkSecurity() []error {
 	t := c.TLS
 	if t.Enabled() {
 		return nil
@@ -221,7 +221,7 @@ func (c *Config) security() []error {
 		}
 		for _, name := range []string{listen, "client_address"} {
 			value, err := c.Value(memberKey(m.ID, name))
-			if err == nil && value != "" && !loopback(value) {
+			if err == nil && value != "" && !isLoopback(value) {
 				found = append(found, c.invalid(memberKey(m.ID, name), "other machines can reach %q, but there is no "+
 					"TLS: configure [tls], or set cluster.insecure = true if everyone on that network is allowed to "+
 					"read and write all data", value))

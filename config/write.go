@@ -55,7 +55,7 @@ func (c *Config) Write(path string) error {
 	named := c.encodesLogKind()
 	c.path = path
 	if named {
-		return c.Set("log.kind", c.Log.Kind) // as the file does
+		return c.Set("log.kind", c.Log.Kind) // The file now names the kind, so c must do so too.
 	}
 	return nil
 }
@@ -67,7 +67,7 @@ func (c *Config) Encode(w io.Writer) error {
 	defaults := Default()
 	table := ""
 	for _, s := range settings {
-		if s.at == nil {
+		if s.field == nil {
 			continue
 		}
 		name, key, _ := strings.Cut(s.name, ".")
@@ -75,11 +75,11 @@ func (c *Config) Encode(w io.Writer) error {
 			table = name
 			fmt.Fprintf(&b, "\n[%s]\n", table)
 		}
-		value, mark := format(s.kind, s.at(c)), ""
-		if value == format(s.kind, s.at(defaults)) && !(s.name == "log.kind" && c.encodesLogKind()) {
+		value, mark := formatValue(s.kind, s.field(c)), ""
+		if value == formatValue(s.kind, s.field(defaults)) && !(s.name == "log.kind" && c.encodesLogKind()) {
 			mark = "# "
 		}
-		fmt.Fprintf(&b, "%s%s = %s\n", mark, key, literal(s.kind, value))
+		fmt.Fprintf(&b, "%s%s = %s\n", mark, key, tomlLiteral(s.kind, value))
 	}
 	for i := range c.Members {
 		c.encodeMember(&b, i)
@@ -139,18 +139,18 @@ func (c *Config) checkAppend(addition string) error {
 func (c *Config) encodeMember(b *strings.Builder, i int) {
 	fmt.Fprintf(b, "\n[[member]]\nid = %d\n", c.Members[i].ID)
 	for _, s := range settings {
-		if s.memberAt == nil {
+		if s.memberField == nil {
 			continue
 		}
-		value := format(s.kind, s.memberAt(&c.Members[i]))
-		if value != format(s.kind, s.memberAt(&Member{Founder: true})) {
-			fmt.Fprintf(b, "%s = %s\n", strings.TrimPrefix(s.name, "member."), literal(s.kind, value))
+		value := formatValue(s.kind, s.memberField(&c.Members[i]))
+		if value != formatValue(s.kind, s.memberField(&Member{Founder: true})) {
+			fmt.Fprintf(b, "%s = %s\n", strings.TrimPrefix(s.name, "member."), tomlLiteral(s.kind, value))
 		}
 	}
 }
 
-// literal writes a value as TOML.
-func literal(kind Kind, value string) string {
+// tomlLiteral formats a value as TOML.
+func tomlLiteral(kind Kind, value string) string {
 	switch kind {
 	case Count, Flag:
 		return value
@@ -158,7 +158,7 @@ func literal(kind Kind, value string) string {
 		var names []string
 		for _, one := range strings.Split(value, ", ") {
 			if one != "" {
-				names = append(names, literal(Text, one))
+				names = append(names, tomlLiteral(Text, one))
 			}
 		}
 		return "[" + strings.Join(names, ", ") + "]"

@@ -19,10 +19,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-var cluster = raft.ClusterID{1}
+var testCluster = raft.ClusterID{1}
 
-// run starts all members at their addresses and returns a client of theirs.
-func run(t *testing.T, dir string, members []raft.Member) (servers []*Server, c *client.Client) {
+// startCluster starts all members, and returns them with a client of the cluster.
+func startCluster(t *testing.T, dir string, members []raft.Member) (servers []*Server, c *client.Client) {
 	t.Helper()
 	var addresses []string
 	for _, m := range members {
@@ -34,12 +34,12 @@ func run(t *testing.T, dir string, members []raft.Member) (servers []*Server, c 
 		require.NoError(t, err)
 		servers, addresses = append(servers, s), append(addresses, m.Address)
 	}
-	c, err := client.New(client.Options{Servers: addresses, Cluster: cluster})
+	c, err := client.New(client.Options{Servers: addresses, Cluster: testCluster})
 	require.NoError(t, err)
 	return servers, c
 }
 
-func TestServersReplicateAndRemember(t *testing.T) {
+func TestServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
 	dir := t.TempDir()
 	var members []raft.Member
 	for id := raft.ServerID(1); id <= 3; id++ {
@@ -47,13 +47,13 @@ func TestServersReplicateAndRemember(t *testing.T) {
 		require.NoError(t, err)
 		members = append(members, raft.Member{ID: id, Address: listener.Addr().String()})
 		require.NoError(t, listener.Close())
-		require.NoError(t, Format(filepath.Join(dir, fmt.Sprint(id)), cluster, id))
-		require.ErrorIs(t, Format(filepath.Join(dir, fmt.Sprint(id)), cluster, id), persistentlog.ErrFormatted)
+		require.NoError(t, Format(filepath.Join(dir, fmt.Sprint(id)), testCluster, id))
+		require.ErrorIs(t, Format(filepath.Join(dir, fmt.Sprint(id)), testCluster, id), persistentlog.ErrFormatted)
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	for life := range 2 {
-		servers, c := run(t, dir, members)
+		servers, c := startCluster(t, dir, members)
 		if life == 0 {
 			_, err := c.Propose(ctx, kv.Put([]byte("oar"), []byte("lock")))
 			require.NoError(t, err)
@@ -79,8 +79,8 @@ func TestDirectoryWithoutAStoreIsRefusedAndTheListenerClosed(t *testing.T) {
 	require.ErrorContains(t, err, "Options.Listener")
 }
 
-// What the package is for.
-func TestNeitherPebblesDatabaseNorTheClusterFileIsLinked(t *testing.T) {
+// A small set of dependencies is the purpose of this package.
+func TestSlimLinksNeitherPebbleNorTheConfigParser(t *testing.T) {
 	out, err := exec.Command("go", "list", "-deps", ".").CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	for _, heavy := range []string{"github.com/cockroachdb/pebble/v2", "github.com/oarlock/oarlock/config", "github.com/pelletier/go-toml/v2"} {

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// inUTF16 is a file as Windows' editors save it as "Unicode".
-func inUTF16(text string, order binary.AppendByteOrder) []byte {
+// encodeUTF16 encodes a file in the form that Windows editors call "Unicode".
+func encodeUTF16(text string, order binary.AppendByteOrder) []byte {
 	var b []byte
 	for _, unit := range utf16.Encode([]rune(text)) {
 		b = order.AppendUint16(b, unit)
@@ -21,33 +21,33 @@ func inUTF16(text string, order binary.AppendByteOrder) []byte {
 	return b
 }
 
-func TestFileIsReadAsEditorsSaveIt(t *testing.T) {
-	want, err := Parse("c.toml", []byte(three))
+func TestFileWithBOMOrCRLFIsRead(t *testing.T) {
+	want, err := Parse("c.toml", []byte(threeMemberFile))
 	require.NoError(t, err)
 	for name, text := range map[string]string{
-		"byte-order mark":     "\ufeff" + three,
-		"Windows' line ends":  strings.ReplaceAll(three, "\n", "\r\n"),
-		"both":                "\ufeff" + strings.ReplaceAll(three, "\n", "\r\n"),
-		"no end of last line": strings.TrimSpace(three),
+		"byte-order mark":     "\ufeff" + threeMemberFile,
+		"Windows' line ends":  strings.ReplaceAll(threeMemberFile, "\n", "\r\n"),
+		"both":                "\ufeff" + strings.ReplaceAll(threeMemberFile, "\n", "\r\n"),
+		"no end of last line": strings.TrimSpace(threeMemberFile),
 	} {
 		got, err := Parse("c.toml", []byte(text))
 		require.NoError(t, err, name)
 		require.Equal(t, want.Members, got.Members, name)
 		require.Equal(t, want.Timing, got.Timing, name)
 	}
-	_, err = Parse("c.toml", []byte("\ufeff"+strings.Replace(three, "heartbeat_interval", "heartbeat", 1)))
+	_, err = Parse("c.toml", []byte("\ufeff"+strings.Replace(threeMemberFile, "heartbeat_interval", "heartbeat", 1)))
 	require.ErrorContains(t, err, "c.toml:6: timing.heartbeat: ", "the mark moves no line")
 }
 
-func TestFileInAnotherEncodingIsNamedWithTheWayOut(t *testing.T) {
+func TestErrorNamesTheWrongEncoding(t *testing.T) {
 	for name, c := range map[string]struct {
 		content []byte
 		want    string
 	}{
-		"UTF-16, little end first":  {inUTF16("\ufeff"+three, binary.LittleEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
-		"UTF-16, big end first":     {inUTF16("\ufeff"+three, binary.BigEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
-		"UTF-16 without its mark":   {inUTF16(three, binary.LittleEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
-		"UTF-16 BE without a mark":  {inUTF16(three, binary.BigEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
+		"UTF-16, little end first":  {encodeUTF16("\ufeff"+threeMemberFile, binary.LittleEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
+		"UTF-16, big end first":     {encodeUTF16("\ufeff"+threeMemberFile, binary.BigEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
+		"UTF-16 without its mark":   {encodeUTF16(threeMemberFile, binary.LittleEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
+		"UTF-16 BE without a mark":  {encodeUTF16(threeMemberFile, binary.BigEndian), "c.toml: the file is in UTF-16; save it as UTF-8"},
 		"UTF-32":                    {[]byte("\xff\xfe\x00\x00[\x00\x00\x00"), "c.toml: the file is in UTF-32; save it as UTF-8"},
 		"a code page, in a comment": {[]byte("[cluster]\n# f\xfcr M\xfcnchen\n"), `c.toml:2: "# f\xfcr M\xfcnchen" is not UTF-8: the file uses a different encoding, such as Windows-1252 or Latin-1; save it as UTF-8`},
 	} {
@@ -58,7 +58,7 @@ func TestFileInAnotherEncodingIsNamedWithTheWayOut(t *testing.T) {
 	}
 }
 
-// The forms of TOML 1.0 in which libraries of other languages write the same configuration.
+// TOML libraries of other languages write the same configuration in these forms.
 func TestEveryFormOfTOMLIsRead(t *testing.T) {
 	const form = `
 cluster = {id = "0102030405060708090a0b0c0d0e0f10", insecure = false}
@@ -76,7 +76,7 @@ member = [
 `
 	c, err := Parse("c.toml", []byte(form))
 	require.NoError(t, err)
-	plain, err := Parse("c.toml", []byte(three))
+	plain, err := Parse("c.toml", []byte(threeMemberFile))
 	require.NoError(t, err)
 	plain.Members[1].Priority = 7
 	require.Equal(t, plain.Members, c.Members)
@@ -103,7 +103,7 @@ member = [
 	}
 }
 
-func TestDurationMayHaveSpacesAsSizesMay(t *testing.T) {
+func TestDurationsMayContainSpaces(t *testing.T) {
 	for text, want := range map[string]time.Duration{
 		"300 ms": 300 * time.Millisecond, " 1.5  s ": 1500 * time.Millisecond, "1 h 30 m": 90 * time.Minute, "1h 30m": 90 * time.Minute,
 		"300\u00a0ms": 300 * time.Millisecond, "2 µs": 2 * time.Microsecond,
@@ -130,7 +130,7 @@ func TestTypographicCharactersAreNamed(t *testing.T) {
 	}
 }
 
-func TestMemberIsAddedToAFileOnlyWhereItIsReadAfterwards(t *testing.T) {
+func TestAddMemberNeverMakesTheFileInvalid(t *testing.T) {
 	added := Member{ID: 4, Address: "127.0.0.1:7104", Data: "four"}
 	const inline = `cluster = {id = "0102030405060708090a0b0c0d0e0f10"}
 member = [{id = 1, address = "127.0.0.1:7101", data = "one"}]`
@@ -138,8 +138,8 @@ member = [{id = 1, address = "127.0.0.1:7101", data = "one"}]`
 		text  string
 		taken bool
 	}{
-		"as init writes it":          {three, true},
-		"as Windows' Notepad does":   {"\ufeff" + strings.ReplaceAll(strings.TrimSpace(three), "\n", "\r\n"), true},
+		"as init writes it":          {threeMemberFile, true},
+		"as Windows' Notepad does":   {"\ufeff" + strings.ReplaceAll(strings.TrimSpace(threeMemberFile), "\n", "\r\n"), true},
 		"with its members in a list": {inline, false},
 	} {
 		path := filepath.Join(t.TempDir(), "c.toml")

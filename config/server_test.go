@@ -26,21 +26,21 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// freeAddresses returns loopback addresses that nobody listens on, with ports below those that systems give to outgoing connections.
+// freeAddresses returns unused loopback addresses. Their ports are below the range for outgoing connections.
 func freeAddresses(t *testing.T, n int) []string {
 	t.Helper()
 	var addresses []string
 	for tries := 0; len(addresses) < n; tries++ {
 		require.Less(t, tries, 1000, "no free ports")
 		if l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(10_000+rand.IntN(20_000))); err == nil {
-			defer l.Close() // none is found twice
+			defer l.Close() // The listener stays open until the end, so that no port is returned twice.
 			addresses = append(addresses, l.Addr().String())
 		}
 	}
 	return addresses
 }
 
-func clusterOf(t *testing.T, n int) *Config {
+func newTestConfig(t *testing.T, n int) *Config {
 	t.Helper()
 	c, err := Generate(n, t.TempDir(), 7101)
 	require.NoError(t, err)
@@ -48,14 +48,14 @@ func clusterOf(t *testing.T, n int) *Config {
 		c.Members[i].Address = address
 	}
 	c.Log.MemtableBytes = 1 << 20
-	// Who leads goes on leading while a small machine stands still for a moment.
+	// Long election timeouts keep the leader in place if a busy test machine stalls briefly.
 	c.Timing.ElectionTimeoutMin, c.Timing.ElectionTimeoutMax = 2*time.Second, 3*time.Second
 	require.NoError(t, c.Validate())
 	return c
 }
 
-// start opens every member and returns them with the one that became leader.
-func start(t *testing.T, c *Config) (all []*Server, leader *Server) {
+// startCluster opens every member, and returns all servers and the leader.
+func startCluster(t *testing.T, c *Config) (all []*Server, leader *Server) {
 	t.Helper()
 	leaders := make(chan *Server, 64)
 	for _, m := range c.Members {
@@ -71,7 +71,7 @@ func start(t *testing.T, c *Config) (all []*Server, leader *Server) {
 			}
 		}()
 		if st, ok := s.GroupStatus(raft.DefaultGroup); ok && st.Role == raft.RoleLeader {
-			leaders <- s // before anybody listened
+			leaders <- s // The server was elected before the subscription began.
 		}
 		all = append(all, s)
 	}
@@ -83,14 +83,14 @@ func start(t *testing.T, c *Config) (all []*Server, leader *Server) {
 	return all, leader
 }
 
-func TestServersMadeOfTheFileReplicateAndRemember(t *testing.T) {
+func TestConfiguredServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
 	for _, kind := range []string{LogPebble, LogSegments} {
-		t.Run(kind, func(t *testing.T) { replicateAndRemember(t, kind) })
+		t.Run(kind, func(t *testing.T) { replicateAndRestart(t, kind) })
 	}
 }
 
-func replicateAndRemember(t *testing.T, kind string) {
-	c := clusterOf(t, 3)
+func replicateAndRestart(t *testing.T, kind string) {
+	c := newTestConfig(t, 3)
 	c.Log.Kind, c.Log.SegmentBytes = kind, 1<<20
 	require.NoError(t, c.Validate())
 	for _, m := range c.Members {
@@ -100,7 +100,7 @@ func replicateAndRemember(t *testing.T, kind string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 
-	all, leader := start(t, c)
+	all, leader := startCluster(t, c)
 	_, err := leader.Propose(ctx, raft.DefaultGroup, kv.Put([]byte("oar"), []byte("lock")))
 	require.NoError(t, err)
 	for _, s := range all {
@@ -108,14 +108,14 @@ func replicateAndRemember(t *testing.T, kind string) {
 		require.NoError(t, s.Close(), "closing twice is closing once")
 	}
 
-	_, leader = start(t, c)
+	_, leader = startCluster(t, c)
 	answer, err := leader.Query(ctx, raft.DefaultGroup, kv.Get([]byte("oar")))
 	require.NoError(t, err)
 	require.True(t, bytes.Contains(answer, []byte("lock")), "%q", answer)
 }
 
-func TestALogOfAnotherKindThanWasFormattedIsRefusedByName(t *testing.T) {
-	c := clusterOf(t, 1)
+func TestWrongLogKindErrorNamesBothKinds(t *testing.T) {
+	c := newTestConfig(t, 1)
 	require.NoError(t, c.Format(1))
 	c.Log.Kind = LogPebble
 	_, err := c.OpenServer(1, kv.New(), nil)
@@ -123,8 +123,8 @@ func TestALogOfAnotherKindThanWasFormattedIsRefusedByName(t *testing.T) {
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged)
 }
 
-func TestServersSpeakTLSAmongThemselves(t *testing.T) {
-	c := clusterOf(t, 3)
+func TestServersReplicateOverTLS(t *testing.T) {
+	c := newTestConfig(t, 3)
 	c.Log.Kind = LogMemory
 	ca := newAuthority(t, "ca")
 	for _, m := range c.Members {
@@ -132,19 +132,19 @@ func TestServersSpeakTLSAmongThemselves(t *testing.T) {
 	}
 	c.TLS = TLS{Certificate: filepath.Join(ca.dir, "{id}.crt"), Key: filepath.Join(ca.dir, "{id}.key"), Authorities: filepath.Join(ca.dir, "ca.crt")}
 	require.NoError(t, c.Validate())
-	_, leader := start(t, c)
+	_, leader := startCluster(t, c)
 	_, err := leader.Propose(t.Context(), raft.DefaultGroup, kv.Put([]byte("k"), []byte("v")))
 	require.NoError(t, err)
 }
 
-func TestClientsComeInByTheDoorThatTheFileNames(t *testing.T) {
+func TestClientsConnectToTheConfiguredClientAddress(t *testing.T) {
 	ca := newAuthority(t, "ca")
 	for _, c := range []struct {
 		name     string
 		own, tls bool
 	}{{"the servers' listener", false, false}, {"their own listener", true, false}, {"their own listener with TLS", true, true}} {
 		t.Run(c.name, func(t *testing.T) {
-			f := clusterOf(t, 1)
+			f := newTestConfig(t, 1)
 			f.Log.Kind = LogMemory
 			door := f.Members[0].Address
 			if c.own {
@@ -160,7 +160,7 @@ func TestClientsComeInByTheDoorThatTheFileNames(t *testing.T) {
 					return (&tls.Dialer{Config: as}).DialContext(ctx, "tcp", address)
 				}
 			}
-			start(t, f)
+			startCluster(t, f)
 			cl, err := client.New(options)
 			require.NoError(t, err)
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
@@ -172,8 +172,8 @@ func TestClientsComeInByTheDoorThatTheFileNames(t *testing.T) {
 	}
 }
 
-func TestServerThatCannotBeOpenedLeavesNothingBehind(t *testing.T) {
-	c := clusterOf(t, 2)
+func TestFailedOpenReleasesEverything(t *testing.T) {
+	c := newTestConfig(t, 2)
 	_, err := c.OpenServer(1, kv.New(), nil)
 	require.ErrorIs(t, err, persistentlog.ErrNotFormatted)
 	_, err = c.OpenServer(7, kv.New(), nil)
@@ -205,7 +205,7 @@ func TestServerThatCannotBeOpenedLeavesNothingBehind(t *testing.T) {
 	require.NoError(t, s.Close())
 }
 
-func TestPartsAcceptWhatTheFileAccepts(t *testing.T) {
+func TestComponentsAcceptEveryValidConfiguration(t *testing.T) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer listener.Close()
@@ -215,15 +215,15 @@ func TestPartsAcceptWhatTheFileAccepts(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, s := range rapid.SliceOfN(rapid.SampledFrom(settings), 0, 2).Draw(t, "changed") {
-			if s.at == nil || s.kind == Text || s.kind == Flag || s.kind == List {
+			if s.field == nil || s.kind == Text || s.kind == Flag || s.kind == List {
 				continue
 			}
-			n := numberAt(s.at(c)) * rapid.Int64Range(1, 9).Draw(t, "up") / rapid.Int64Range(1, 9).Draw(t, "down")
-			if wrong := s.assignNumber(s.at(c), n); wrong != "" {
+			n := numberIn(s.field(c)) * rapid.Int64Range(1, 9).Draw(t, "up") / rapid.Int64Range(1, 9).Draw(t, "down")
+			if wrong := s.assignNumber(s.field(c), n); wrong != "" {
 				t.Fatal(wrong)
 			}
 		}
-		// The borders are where two sides may disagree by a byte.
+		// The values lie at the limits, because there the configuration and a component could disagree by one byte.
 		tooLow := rapid.IntRange(0, 9).Draw(t, "which border is crossed, if one is")
 		around := func(name string, n int) int {
 			tooLow--
@@ -240,7 +240,7 @@ func TestPartsAcceptWhatTheFileAccepts(t *testing.T) {
 		if c.Validate() != nil {
 			t.Skip("the file refuses it")
 		}
-		// The parts that are missing here are refused first; all that is left after them is about sizes.
+		// Validate rejects missing components before it checks sizes, so the test supplies placeholders.
 		o := c.ServerOptions(c.Members[0], kv.New())
 		o.Log, o.Snapshots, o.Transport = anyLog{}, anySnapshots{}, anyTransport{}
 		if err := o.Validate(); err != nil {
@@ -257,7 +257,7 @@ func TestPartsAcceptWhatTheFileAccepts(t *testing.T) {
 	})
 }
 
-func numberAt(at any) int64 {
+func numberIn(at any) int64 {
 	switch p := at.(type) {
 	case *int:
 		return int64(*p)
@@ -271,11 +271,10 @@ func numberAt(at any) int64 {
 	panic("a setting of another type")
 }
 
-// TestServerMadeOfTheFileTakesNoAddressThatTheFileWouldNotTake, by whatever way a change comes in.
-func TestServerMadeOfTheFileTakesNoAddressThatTheFileWouldNotTake(t *testing.T) {
-	c := clusterOf(t, 1)
+func TestMembershipChangeRejectsInvalidAddresses(t *testing.T) {
+	c := newTestConfig(t, 1)
 	require.NoError(t, c.Format(1))
-	_, leader := start(t, c)
+	_, leader := startCluster(t, c)
 	for _, address := range []string{"", "127.0.0.2", "127.0.0.1:99999", ":7101", c.Members[0].Address} {
 		_, err := leader.ChangeMembership(t.Context(), raft.DefaultGroup, raft.MembershipChange{Forced: true, Changes: []raft.Change{
 			{Kind: raft.ChangeAddLearner, Member: raft.Member{ID: 2, Store: raft.StoreID{2}, Address: address}},
@@ -286,14 +285,14 @@ func TestServerMadeOfTheFileTakesNoAddressThatTheFileWouldNotTake(t *testing.T) 
 	require.Equal(t, map[raft.ServerID]string{1: c.Members[0].Address}, c.ServerOptions(c.Members[0], kv.New()).Addresses)
 }
 
-// Parts that are there and are never called.
+// These placeholder components are never called.
 type (
 	anyLog       struct{ persistentlog.PersistentLog }
 	anySnapshots struct{ persistentlog.Snapshots }
 	anyTransport struct{ transport.Transport }
 )
 
-// These are what OpenServer makes of the file's names.
+// OpenServer relies on these types implementing the interfaces.
 var (
 	_ persistentlog.PersistentLog = (*pebblelog.Log)(nil)
 	_ transport.Transport         = (*tcp.Transport)(nil)

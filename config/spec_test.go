@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/internal/datadir"
 )
 
-// unixSockets is a Network of the sockets in a directory.
+// unixSockets is a Network that uses Unix sockets in a directory.
 type unixSockets string
 
 func (dir unixSockets) Listen(address string) (net.Listener, error) {
@@ -25,13 +25,13 @@ func (dir unixSockets) Dial(ctx context.Context, address string) (net.Conn, erro
 	return new(net.Dialer).DialContext(ctx, "unix", filepath.Join(string(dir), address))
 }
 
-func TestTLSCoversAnyNetwork(t *testing.T) {
+func TestTLSWorksOverACustomNetwork(t *testing.T) {
 	t.Parallel()
-	c, a, dir := clusterOf(t, 2), newAuthority(t, "authority"), t.TempDir()
+	c, a, dir := newTestConfig(t, 2), newAuthority(t, "authority"), t.TempDir()
 	c.UseNetwork(unixSockets(dir))
 	c.Log.Kind, c.TLS = LogMemory, a.sign(t, "server", ServerURI(c.Cluster))
 	c.Members[0].ClientAddress, c.Members[1].ClientAddress = "127.0.0.1:1", "127.0.0.1:2"
-	all, _ := start(t, c)
+	all, _ := startCluster(t, c)
 	for _, s := range all {
 		defer s.Close()
 	}
@@ -49,8 +49,8 @@ func TestTLSCoversAnyNetwork(t *testing.T) {
 	require.ErrorContains(t, err, "certificate")
 }
 
-func TestToolsWithoutTheDatabaseLeaveItsStoreAlone(t *testing.T) {
-	c := clusterOf(t, 1)
+func TestToolsRefuseAStoreInTheApplicationsDatabase(t *testing.T) {
+	c := newTestConfig(t, 1)
 	log := datadir.Dir(c.DataDir(c.Members[0])).Log()
 	require.NoError(t, os.MkdirAll(log, 0o700))
 	require.NoError(t, os.WriteFile(filepath.Join(log, "identity"), []byte("oarlock database\n"), 0o600))
