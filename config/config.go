@@ -249,7 +249,8 @@ func (c *Config) Founders(m Member) []raft.Member {
 			founders = append(founders, raft.Member{ID: other.ID, Address: other.Address})
 		}
 	}
-	return sortedByID(founders)
+	slices.SortFunc(founders, func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
+	return founders
 }
 
 func (c *Config) resolvePath(name string) string {

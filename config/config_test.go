@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/oarlock/oarlock/internal/units"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -237,20 +238,20 @@ func TestMissingFileMatchesErrNotExist(t *testing.T) {
 func TestSizesAndDurationsRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.Int64Min(0).Draw(t, "bytes")
-		got, err := parseSize(formatSize(n))
+		got, err := units.ParseSize(units.FormatSize(n))
 		if err != nil || got != n {
-			t.Fatalf("%d became %q, %d, %v", n, formatSize(n), got, err)
+			t.Fatalf("%d became %q, %d, %v", n, units.FormatSize(n), got, err)
 		}
 		d := time.Duration(rapid.Int64Min(0).Draw(t, "nanoseconds"))
-		back, err := parseDuration(formatDuration(d))
+		back, err := units.ParseDuration(units.FormatDuration(d))
 		if d != 0 && (err != nil || back != d) {
-			t.Fatalf("%v became %q, %v, %v", d, formatDuration(d), back, err)
+			t.Fatalf("%v became %q, %v, %v", d, units.FormatDuration(d), back, err)
 		}
 	})
-	require.Equal(t, "1h", formatDuration(time.Hour))
-	require.Equal(t, "10s", formatDuration(10*time.Second))
-	require.Equal(t, "20m", formatDuration(20*time.Minute))
-	require.Equal(t, "10h", formatDuration(10*time.Hour))
+	require.Equal(t, "1h", units.FormatDuration(time.Hour))
+	require.Equal(t, "10s", units.FormatDuration(10*time.Second))
+	require.Equal(t, "20m", units.FormatDuration(20*time.Minute))
+	require.Equal(t, "10h", units.FormatDuration(10*time.Hour))
 }
 
 func FuzzParseNeverPanicsAndNamesTheFile(f *testing.F) {

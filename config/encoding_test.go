@@ -10,6 +10,8 @@ import (
 	"unicode/utf16"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/units"
 )
 
 // encodeUTF16 encodes a file in the form that Windows editors call "Unicode".
@@ -108,12 +110,12 @@ func TestDurationsMayContainSpaces(t *testing.T) {
 		"300 ms": 300 * time.Millisecond, " 1.5  s ": 1500 * time.Millisecond, "1 h 30 m": 90 * time.Minute, "1h 30m": 90 * time.Minute,
 		"300\u00a0ms": 300 * time.Millisecond, "2 µs": 2 * time.Microsecond,
 	} {
-		got, err := parseDuration(text)
+		got, err := units.ParseDuration(text)
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)
 	}
 	for _, text := range []string{"3 00ms", "5 m s", "1 .5s", "300", "3 0", "", " ", "ms", "300 ms ms"} {
-		_, err := parseDuration(text)
+		_, err := units.ParseDuration(text)
 		require.ErrorContains(t, err, `like "300ms"`, text)
 	}
 }

@@ -1,11 +1,8 @@
 package config
 
 import (
-	"slices"
+	"strconv"
 	"strings"
-
-	"github.com/agnivade/levenshtein"
-	"github.com/oarlock/oarlock/raft"
 )
 
 // Error describes one problem in a configuration.
@@ -40,39 +37,7 @@ func formatPosition(file string, line int) string {
 	case line == 0:
 		return file + ": "
 	case file == "":
-		return "line " + formatInt(line) + ": "
+		return "line " + strconv.Itoa(line) + ": "
 	}
-	return file + ":" + formatInt(line) + ": "
-}
-
-// closestWord returns the known word that is most similar to a mistyped one, or "" if none is similar enough.
-func closestWord(word string, known []string) string {
-	best, distance := "", len(word)/3+2
-	for _, k := range known {
-		if d := levenshtein.ComputeDistance(strings.ToLower(word), k); d < distance {
-			best, distance = k, d
-		}
-	}
-	return best
-}
-
-// didYouMean returns a suggestion to append to an error about an unknown word, or "" if there is none.
-func didYouMean(word string, known []string) string {
-	if k := closestWord(word, known); k != "" {
-		return "; did you mean \"" + k + "\"?"
-	}
-	return ""
-}
-
-func sortedByID(members []raft.Member) []raft.Member {
-	slices.SortFunc(members, func(a, b raft.Member) int {
-		switch {
-		case a.ID < b.ID:
-			return -1
-		case a.ID > b.ID:
-			return 1
-		}
-		return 0
-	})
-	return members
+	return file + ":" + strconv.Itoa(line) + ": "
 }

@@ -7,6 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/spelling"
+	"github.com/oarlock/oarlock/internal/units"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -183,7 +185,7 @@ func (c *Config) findField(key string, add bool) (s setting, at any, wrong strin
 	if !ofMember {
 		s, ok := settingsByName[key]
 		if !ok {
-			return s, nil, "unknown key" + didYouMean(key, keyNames())
+			return s, nil, "unknown key" + spelling.DidYouMean(key, keyNames())
 		}
 		return s, s.field(c), ""
 	}
@@ -194,7 +196,7 @@ func (c *Config) findField(key string, add bool) (s setting, at any, wrong strin
 	}
 	s, ok := settingsByName["member."+name]
 	if !ok || s.memberField == nil {
-		return s, nil, "unknown key" + didYouMean("member."+name, keyNames())
+		return s, nil, "unknown key" + spelling.DidYouMean("member."+name, keyNames())
 	}
 	for i := range c.Members {
 		if c.Members[i].ID == raft.ServerID(id) {
@@ -232,9 +234,9 @@ func formatValue(kind Kind, at any) string {
 	}
 	switch kind {
 	case Size:
-		return formatSize(n)
+		return units.FormatSize(n)
 	case Duration:
-		return formatDuration(time.Duration(n))
+		return units.FormatDuration(time.Duration(n))
 	}
 	return strconv.FormatInt(n, 10)
 }
@@ -255,10 +257,10 @@ func (s *setting) assign(at any, value string) (wrong string) {
 		}
 		return ""
 	case Size:
-		n, err = parseSize(value)
+		n, err = units.ParseSize(value)
 	case Duration:
 		var d time.Duration
-		d, err = parseDuration(value)
+		d, err = units.ParseDuration(value)
 		n = int64(d)
 	case Count:
 		if n, err = strconv.ParseInt(value, 10, 64); err != nil {

@@ -7,6 +7,7 @@ import (
 	"net"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/spelling"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/tcp"
@@ -117,7 +118,7 @@ func (c *Config) checkConflicts() []error {
 		found = append(found, c.invalid("log.kind", "the application keeps the log in its database, not in memory: remove this key"))
 	}
 	if kinds := []string{LogPebble, LogSegments, LogMemory}; !slices.Contains(kinds, c.Log.Kind) {
-		found = append(found, c.invalid("log.kind", "unknown kind %q%s", c.Log.Kind, didYouMean(c.Log.Kind, kinds)))
+		found = append(found, c.invalid("log.kind", "unknown kind %q%s", c.Log.Kind, spelling.DidYouMean(c.Log.Kind, kinds)))
 	}
 	return found
 }

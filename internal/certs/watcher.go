@@ -7,9 +7,10 @@ import (
 	"fmt"
 	"log/slog"
 	"strconv"
-	"strings"
 	"sync"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/units"
 )
 
 const (
@@ -139,10 +140,8 @@ func formatPeriod(d time.Duration) string {
 		return strconv.Itoa(int((d+day/2)/day)) + " days"
 	case d == day:
 		return "1 day"
-	case d >= time.Hour && d.Round(time.Minute)%time.Hour == 0:
-		return strings.TrimSuffix(d.Round(time.Minute).String(), "0m0s")
 	case d >= time.Minute:
-		return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
+		return units.FormatDuration(d.Round(time.Minute))
 	}
-	return d.Round(time.Second).String()
+	return units.FormatDuration(d.Round(time.Second))
 }

@@ -24,6 +24,9 @@ var plan = []room{
 	{path: "internal/wire", floor: 2, may: []string{"raft"}},
 	{path: "internal/logqueue", floor: 2},
 	{path: "internal/descriptors", floor: 2},
+	{path: "internal/units", floor: 1},
+	{path: "internal/spelling", floor: 1},
+	{path: "internal/loglevels", floor: 2, may: []string{"internal/spelling"}},
 	{path: "internal/storefile", floor: 2, may: []string{"raft"}},
 	{path: "internal/apply", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics"}},
 	{path: "internal/panics", floor: 2, may: []string{"statemachine"}},
@@ -62,10 +65,10 @@ var plan = []room{
 	{path: "internal/health", floor: 5, may: []string{"server", "raft"}},
 	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health"}},
 	{path: "internal/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/storefile"}},
-	{path: "internal/certs", floor: 5, may: []string{"raft", "server"}},
+	{path: "internal/certs", floor: 5, may: []string{"raft", "server", "internal/units"}},
 	{path: "internal/node", floor: 5, may: []string{
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
-		"transport", "transport/tcp", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health",
+		"transport", "transport/tcp", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health", "internal/loglevels",
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{
@@ -73,7 +76,7 @@ var plan = []room{
 	}},
 	{path: "config", floor: 5, may: []string{
 		"monitor", "backup", "server", "client", "raft", "statemachine", "persistentlog/seglog", "persistentlog/dblog", "transport", "transport/tcp",
-		"internal/node/...", "internal/datadir", "internal/certs", "internal/offline",
+		"internal/node/...", "internal/datadir", "internal/certs", "internal/offline", "internal/units", "internal/spelling", "internal/loglevels",
 	}},
 	{path: "internal/launch", floor: 5, may: []string{"config", "raft", "persistentlog", "internal/node", "internal/datadir"}},
 	{path: "slim", floor: 5, may: []string{"server", "raft", "persistentlog/seglog", "internal/node", "internal/datadir"}},

@@ -88,7 +88,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if o.Logger == nil {
 		o.Logger = discardLogger
 	}
-	logger, lines := logqueue.Wrap(o.Logger, slog.String(ComponentKey, "server"), slog.Uint64(serverKey, uint64(spec.Self.ID)))
+	logger, lines := logqueue.Wrap(o.Logger, slog.String(componentKey, "server"), slog.Uint64(serverKey, uint64(spec.Self.ID)))
 	s := &Server{spec: spec, logger: spec.componentLogger(logger, "server"), opened: make(chan struct{}), damageInterval: damageCheckInterval}
 	// The queue is released last, because the other resources log while they close.
 	s.resources = append(s.resources, func() error { lines.Close(logFlushTimeout); return nil })
@@ -131,7 +131,7 @@ func (s *Spec) serverOptions(o Options, logger *slog.Logger) (server.Options, er
 	}
 	options.AdmitGroup = func(group raft.GroupID) error { return AdmitGroup(s, group) }
 	// The server adds its id to these loggers.
-	options.Logger, options.TraceLogger = logger.With(ComponentKey, "server"), logger.With(ComponentKey, "raft")
+	options.Logger, options.TraceLogger = logger.With(componentKey, "server"), logger.With(componentKey, "raft")
 	if o.Tune != nil {
 		o.Tune(&options)
 	}

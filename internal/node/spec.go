@@ -16,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/certs"
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/loglevels"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -117,12 +118,12 @@ func (s *Spec) fileName() string { return cmp.Or(s.File, "CONFIG") }
 
 // componentLogger returns the logger for one component of the member's server.
 func (s *Spec) componentLogger(logger *slog.Logger, component string) *slog.Logger {
-	return logger.With(ComponentKey, component, serverKey, uint64(s.Self.ID))
+	return logger.With(componentKey, component, serverKey, uint64(s.Self.ID))
 }
 
 // The log attributes that identify the source of a line.
 const (
-	ComponentKey = "component"
+	componentKey = loglevels.ComponentKey
 	serverKey    = "server"
 )
 

@@ -1,4 +1,5 @@
-package config
+// Package units parses and formats sizes and durations as people write them.
+package units
 
 import (
 	"errors"
@@ -9,8 +10,6 @@ import (
 	"time"
 )
 
-func formatInt(n int) string { return strconv.Itoa(n) }
-
 var sizeUnits = []struct {
 	name  string
 	bytes int64
@@ -18,7 +17,7 @@ var sizeUnits = []struct {
 
 // ParseSize parses "64 MiB", "512B" or a plain number of bytes. It rejects decimal units such as MB, because many
 // people use them to mean binary units.
-func parseSize(text string) (int64, error) {
+func ParseSize(text string) (int64, error) {
 	digits := strings.TrimSpace(text)
 	end := strings.IndexFunc(digits, func(r rune) bool { return (r < '0' || r > '9') && r != '_' })
 	unit := int64(1)
@@ -46,7 +45,7 @@ func parseSize(text string) (int64, error) {
 }
 
 // FormatSize formats a size with the largest unit that divides it evenly.
-func formatSize(n int64) string {
+func FormatSize(n int64) string {
 	for _, u := range sizeUnits {
 		if n != 0 && n%u.bytes == 0 {
 			return strconv.FormatInt(n/u.bytes, 10) + " " + u.name
@@ -71,7 +70,7 @@ func removeUnitSpaces(text string) string {
 }
 
 // ParseDuration is like time.ParseDuration, but also accepts spaces, as ParseSize does. A number must have a unit.
-func parseDuration(text string) (time.Duration, error) {
+func ParseDuration(text string) (time.Duration, error) {
 	text = strings.TrimSpace(text)
 	if _, err := strconv.ParseFloat(text, 64); err == nil {
 		return 0, fmt.Errorf("%q has no unit: %w", text, errDuration)
@@ -87,7 +86,7 @@ func parseDuration(text string) (time.Duration, error) {
 }
 
 // FormatDuration formats a duration without the trailing zero units of time.Duration.String: "1h", not "1h0m0s".
-func formatDuration(d time.Duration) string {
+func FormatDuration(d time.Duration) string {
 	text := d.String()
 	if strings.HasSuffix(text, "m0s") {
 		text = strings.TrimSuffix(text, "0s")

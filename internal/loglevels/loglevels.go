@@ -1,4 +1,5 @@
-package config
+// Package loglevels filters log lines by a separate level for each component of a server.
+package loglevels
 
 import (
 	"context"
@@ -8,6 +9,8 @@ import (
 	"os"
 	"slices"
 	"strings"
+
+	"github.com/oarlock/oarlock/internal/spelling"
 )
 
 // LevelsVariable names the environment variable that LevelsFromEnvironment reads.
@@ -63,7 +66,7 @@ func ParseLevels(list string) (Levels, error) {
 			return Levels{}, fmt.Errorf("%q has no component before \"=\"; to set the level of all components, "+
 				"write only the level, like \"info\"", item)
 		case !ok:
-			return Levels{}, fmt.Errorf("%q: %q is not a level (%s)%s", item, name, strings.Join(levelNames, ", "), didYouMean(name, levelNames))
+			return Levels{}, fmt.Errorf("%q: %q is not a level (%s)%s", item, name, strings.Join(levelNames, ", "), spelling.DidYouMean(name, levelNames))
 		case named && twice, !named && general != "":
 			return Levels{}, fmt.Errorf("%q: the level is already set by an earlier item in the list", item)
 		case named:
@@ -86,7 +89,7 @@ func (l Levels) Check(parts ...string) error {
 	named := slices.Sorted(maps.Keys(l.byComponent))
 	for _, part := range named {
 		if !slices.Contains(parts, part) {
-			unknown := fmt.Errorf("unknown component %q (%s)%s", part, strings.Join(parts, ", "), didYouMean(part, parts))
+			unknown := fmt.Errorf("unknown component %q (%s)%s", part, strings.Join(parts, ", "), spelling.DidYouMean(part, parts))
 			return fmt.Errorf("%s: %w", LevelsVariable, unknown)
 		}
 	}
