@@ -52,9 +52,9 @@ func TestServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
-	for life := range 2 {
+	for run, closeServer := range []func(*Server) error{(*Server).Close, (*Server).CloseNow, (*Server).Close} {
 		servers, c := startCluster(t, dir, members)
-		if life == 0 {
+		if run == 0 {
 			_, err := c.Propose(ctx, kv.Put([]byte("oar"), []byte("lock")))
 			require.NoError(t, err)
 		}
@@ -63,8 +63,8 @@ func TestServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
 		require.Contains(t, string(answer), "lock")
 		require.NoError(t, c.Close())
 		for _, s := range servers {
-			require.NoError(t, s.Close())
-			require.NoError(t, s.Close(), "closing twice is closing once")
+			require.NoError(t, closeServer(s))
+			require.NoError(t, closeServer(s), "a second call must have no effect")
 		}
 	}
 }

@@ -1,0 +1,383 @@
+package oarlock_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// counter counts the commands that it executes.
+type counter struct {
+	value atomic.Int64
+	// addOnRestore is a bug: Restore adds the snapshot to the state instead of replacing the state.
+	addOnRestore bool
+	gate         chan struct{} // if not nil, the command "block" waits until it is closed
+}
+
+func (c *counter) Apply(e oarlock.Entry) []byte {
+	if string(e.Command) == "block" && c.gate != nil {
+		<-c.gate
+	}
+	return strconv.AppendInt(nil, c.value.Add(1), 10)
+}
+
+func (c *counter) Query([]byte) ([]byte, error) {
+	return strconv.AppendInt(nil, c.value.Load(), 10), nil
+}
+
+func (c *counter) Snapshot() (oarlock.Snapshot, error) {
+	return oarlock.Encoded(strconv.AppendInt(nil, c.value.Load(), 10)), nil
+}
+
+func (c *counter) Restore(r io.Reader) error {
+	text, readErr := io.ReadAll(r)
+	value, err := strconv.ParseInt(string(text), 10, 64)
+	if c.addOnRestore {
+		value += c.value.Load()
+	}
+	c.value.Store(value)
+	return errors.Join(readErr, err)
+}
+
+// codeCluster is a cluster whose servers are created, joined and removed in code. Its fields are the oracle: every node
+// must report count, and the voters must be the keys of nodes.
+type codeCluster struct {
+	t         *testing.T
+	ctx       context.Context
+	dir       string
+	repair    bool
+	nodes     map[oarlock.ServerID]*oarlock.Node
+	addresses map[oarlock.ServerID]string
+	lastID    oarlock.ServerID
+	count     int
+}
+
+// newCodeCluster creates server 1 alone and lets two more join, so no configuration file lists all members.
+func newCodeCluster(t *testing.T, repair bool) *codeCluster {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*testTimeout)
+	c := &codeCluster{
+		t: t, ctx: ctx, dir: t.TempDir(), repair: repair, lastID: 1,
+		nodes: map[oarlock.ServerID]*oarlock.Node{}, addresses: map[oarlock.ServerID]string{1: freeAddress(t)},
+	}
+	t.Cleanup(func() {
+		cancel()
+		for _, n := range c.nodes {
+			require.NoError(t, n.Close())
+		}
+	})
+	first, err := oarlock.Create(c.options(1, &counter{}))
+	require.NoError(t, err)
+	c.nodes[1] = first
+	c.addServer()
+	c.addServer()
+	return c
+}
+
+func (c *codeCluster) options(id oarlock.ServerID, machine oarlock.StateMachine) oarlock.Options {
+	o := testOptions(c.t, c.dir, id, c.addresses[id], machine)
+	o.Settings = map[string]string{"log.repair": strconv.FormatBool(c.repair), "log.segment_bytes": "64 KiB"}
+	return o
+}
+
+func (c *codeCluster) ids() []oarlock.ServerID { return slices.Sorted(maps.Keys(c.nodes)) }
+
+func (c *codeCluster) join(id oarlock.ServerID, machine oarlock.StateMachine) (*oarlock.Node, error) {
+	var addresses []string
+	for other := range c.nodes {
+		addresses = append(addresses, c.addresses[other])
+	}
+	return oarlock.Join(c.ctx, c.options(id, machine), addresses...)
+}
+
+func (c *codeCluster) start(id oarlock.ServerID, machine oarlock.StateMachine) *oarlock.Node {
+	n, err := c.join(id, machine)
+	require.NoError(c.t, err)
+	c.nodes[id] = n
+	return n
+}
+
+func (c *codeCluster) stop(id oarlock.ServerID) {
+	require.NoError(c.t, c.nodes[id].Close())
+	delete(c.nodes, id)
+}
+
+func (c *codeCluster) addServer() {
+	c.lastID++
+	c.addresses[c.lastID] = freeAddress(c.t)
+	c.start(c.lastID, &counter{})
+}
+
+func (c *codeCluster) write(id oarlock.ServerID) {
+	result, err := c.nodes[id].Propose(c.ctx, []byte("add"))
+	require.NoError(c.t, err)
+	c.count++
+	require.Equal(c.t, strconv.Itoa(c.count), string(result))
+}
+
+func (c *codeCluster) eventually(what string, condition func() bool) {
+	c.t.Helper()
+	require.Eventually(c.t, condition, testTimeout, 10*time.Millisecond, what)
+}
+
+// verify compares every node and the membership with the oracle. It also waits until each node has saved the addresses
+// that its configuration file lacks, because a repair needs them.
+func (c *codeCluster) verify() {
+	for id, n := range c.nodes {
+		value, err := n.Query(c.ctx, nil)
+		require.NoError(c.t, err, "server %d", id)
+		require.Equal(c.t, strconv.Itoa(c.count), string(value), "server %d", id)
+		at, err := n.Client().Members(c.ctx)
+		require.NoError(c.t, err)
+		var voters []oarlock.ServerID
+		for _, m := range at.Membership.Voters {
+			voters = append(voters, m.ID)
+		}
+		require.ElementsMatch(c.t, c.ids(), voters)
+		c.eventually("the node lists no problem", func() bool { return len(n.Status().Problems) == 0 })
+		if id != c.lastID {
+			c.eventually("the newest member's address is saved", func() bool {
+				saved, _ := os.ReadFile(filepath.Join(c.options(id, nil).Dir, "peers"))
+				return strings.Contains(string(saved), c.addresses[c.lastID])
+			})
+		}
+	}
+}
+
+// loseWrites puts an old copy of a follower's data directory in place, as a disk that ignores syncs would.
+func (c *codeCluster) loseWrites(id oarlock.ServerID) {
+	other := c.ids()[(slices.Index(c.ids(), id)+1)%len(c.nodes)]
+	dir, image := c.options(id, nil).Dir, filepath.Join(c.t.TempDir(), "image")
+	c.stop(id)
+	require.NoError(c.t, os.CopyFS(image, os.DirFS(dir)))
+	c.start(id, &counter{})
+	c.write(other)
+	c.verify()
+	// Only a leader that has received the acknowledgement can notice the loss.
+	leader := awaitLeader(c.ctx, c.t, c.nodes[other], id)
+	c.eventually("the leader has the acknowledgement", func() bool {
+		status, _ := c.nodes[leader].Server().GroupStatus(raft.DefaultGroup)
+		return slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool { return p.ID == id && p.Match == status.Next-1 })
+	})
+	c.stop(id)
+	require.NoError(c.t, os.RemoveAll(dir))
+	require.NoError(c.t, os.Rename(image, dir))
+	require.NoError(c.t, filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
+		return errors.Join(err, os.Chmod(path, 0o700))
+	}))
+}
+
+// awaitRepair waits until a node is a voter with a new store, and deletes the damaged store as an operator would.
+func (c *codeCluster) awaitRepair(id oarlock.ServerID) {
+	dir := c.options(id, nil).Dir
+	c.eventually("the store was replaced", func() bool {
+		_, kept := os.Stat(filepath.Join(dir, "damaged", "log"))
+		_, pending := os.Stat(filepath.Join(dir, "repair"))
+		return kept == nil && pending != nil || c.nodes[id].Err() != nil
+	})
+	require.NoError(c.t, c.nodes[id].Err())
+	require.NoError(c.t, c.nodes[id].WaitReady(c.ctx))
+	require.NoError(c.t, os.RemoveAll(filepath.Join(dir, "damaged")))
+}
+
+// retire removes a server, which then stays removed although its program calls Join again.
+func (c *codeCluster) retire(id oarlock.ServerID, by oarlock.ServerID) {
+	c.eventually("the removal succeeds", func() bool {
+		err := c.nodes[by].Remove(c.ctx, id)
+		require.True(c.t, err == nil || errors.Is(err, server.ErrChangeUnsafe), "%v", err)
+		return err == nil
+	})
+	c.stop(id)
+	n, err := c.join(id, &counter{})
+	if err != nil {
+		require.ErrorIs(c.t, err, oarlock.ErrRemoved)
+		return
+	}
+	// The server was closed before it learned of its removal.
+	c.eventually("the server learns of its removal", func() bool { return n.Status().Role == "removed" })
+	require.NoError(c.t, n.Close())
+}
+
+func TestRandomLifecycleKeepsTheCountAndTheMembers(t *testing.T) {
+	t.Parallel()
+	seed, err := strconv.ParseUint(os.Getenv("OARLOCK_SEED"), 10, 64)
+	if err != nil {
+		seed = rand.Uint64()
+	}
+	t.Logf("OARLOCK_SEED=%d", seed)
+	random := rand.New(rand.NewPCG(seed, 0))
+	c := newCodeCluster(t, true)
+	pick := func() oarlock.ServerID { return c.ids()[random.IntN(len(c.nodes))] }
+	steps := []func(id oarlock.ServerID){
+		func(id oarlock.ServerID) { c.stop(id); c.start(id, &counter{}) },
+		func(id oarlock.ServerID) {
+			require.NoError(t, c.nodes[id].Server().TakeSnapshot(c.ctx, raft.DefaultGroup))
+		},
+		func(id oarlock.ServerID) { c.addServer(); c.retire(id, pick()) },
+		func(id oarlock.ServerID) { c.loseWrites(id); c.start(id, &counter{}); c.awaitRepair(id) },
+		func(id oarlock.ServerID) {
+			c.stop(id)
+			require.NoError(t, os.WriteFile(filepath.Join(c.options(id, nil).Dir, "log", "identity"), []byte("damaged\n"), 0o600))
+			c.start(id, &counter{})
+			c.awaitRepair(id)
+		},
+	}
+	for _, step := range random.Perm(2 * len(steps)) {
+		c.write(pick())
+		c.verify()
+		id := pick()
+		t.Logf("step %d on server %d", step%len(steps), id)
+		steps[step%len(steps)](id)
+	}
+	c.write(pick())
+	c.verify()
+}
+
+func TestNodeStopsForARepairIfRestoreDoesNotEmptyTheMachine(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, true)
+	c.write(1)
+	c.loseWrites(3)
+	n, err := c.join(3, &counter{addOnRestore: true})
+	require.NoError(t, err)
+	<-n.Done()
+	require.ErrorIs(t, n.Err(), oarlock.ErrStopped)
+	require.ErrorContains(t, n.Err(), "start the server again")
+	require.Equal(t, []string{n.Err().Error()}, n.Status().Problems)
+	require.NoError(t, n.Close())
+	c.start(3, &counter{addOnRestore: true})
+	c.awaitRepair(3)
+	c.verify()
+}
+
+func TestJoinDoesNotPromoteADemotedServer(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, false)
+	_, err := c.nodes[1].Client().ChangeMembership(c.ctx, raft.MembershipChange{
+		Forced: true, Changes: []raft.Change{{Kind: raft.ChangeDemote, Member: oarlock.Member{ID: 3}}},
+	})
+	require.NoError(t, err)
+	c.eventually("server 3 learns of its demotion", func() bool { return c.nodes[3].Status().Role == "learner" })
+	c.stop(3)
+	require.NoError(t, c.start(3, &counter{}).WaitReady(c.ctx))
+	at, err := c.nodes[1].Client().Members(c.ctx)
+	require.NoError(t, err)
+	require.Len(t, at.Membership.Learners, 1)
+}
+
+func TestCreateRefusesToReplaceALostDisk(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, false)
+	c.stop(3)
+	o := c.options(3, &counter{})
+	require.NoError(t, os.RemoveAll(o.Dir))
+	_, err := oarlock.Create(o, oarlock.Member{ID: 1, Address: c.addresses[1]}, oarlock.Member{ID: 3, Address: c.addresses[3]})
+	require.ErrorIs(t, err, oarlock.ErrClusterExists)
+	require.NoDirExists(t, o.Dir)
+}
+
+func TestFailedCreateAndJoinLeaveNoStore(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, false)
+	for id, open := range map[oarlock.ServerID]func(oarlock.Options) (*oarlock.Node, error){
+		8: func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Join(c.ctx, o, c.addresses[1]) },
+		9: func(o oarlock.Options) (*oarlock.Node, error) { o.Cluster += " alone"; return oarlock.Create(o) },
+	} {
+		c.addresses[id] = freeAddress(t)
+		o := c.options(id, &counter{})
+		file := filepath.Join(o.Dir, "cluster.toml")
+		require.NoError(t, os.MkdirAll(filepath.Join(file, "obstacle"), 0o700))
+		_, err := open(o)
+		require.ErrorContains(t, err, file)
+		require.NoError(t, os.RemoveAll(file))
+		n, err := open(o)
+		require.NoError(t, err)
+		require.NoError(t, n.Close())
+	}
+}
+
+func TestLaggingNodeRefusesReadsAndForwardsWrites(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, false)
+	c.stop(3)
+	slow := &counter{gate: make(chan struct{})}
+	defer close(slow.gate)
+	n := c.start(3, slow)
+	c.verify()
+	_, err := c.nodes[1].Propose(c.ctx, []byte("block"))
+	require.NoError(t, err)
+	c.count++
+	_, err = n.Query(c.ctx, nil)
+	require.ErrorIs(t, err, oarlock.ErrBehind)
+	require.NoError(t, c.ctx.Err())
+	c.write(3)
+	value, err := n.Client().Query(c.ctx, nil)
+	require.NoError(t, err)
+	require.Equal(t, strconv.Itoa(c.count), string(value))
+}
+
+func TestWatchReportsTheStartAndEndOfAProblem(t *testing.T) {
+	t.Parallel()
+	n, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), &counter{}))
+	require.NoError(t, err)
+	closeAtCleanup(t, n)
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	statuses := n.Watch(ctx)
+	awaitProblems := func(want ...string) {
+		for status := range statuses {
+			if slices.Equal(status.Problems, want) {
+				return
+			}
+		}
+		t.Fatalf("no status had the problems %q", want)
+	}
+	n.Server().SetTrouble("test", errors.New("the fan is broken"))
+	awaitProblems("the fan is broken")
+	n.Server().SetTrouble("test", nil)
+	awaitProblems()
+}
+
+func TestCallsThatCoverOneGroupFailUnlessAllowed(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	dir := t.TempDir()
+	o := testOptions(t, dir, 1, freeAddress(t), &counter{})
+	n, err := oarlock.Create(o)
+	require.NoError(t, err)
+	require.NoError(t, n.Server().OpenGroup(server.GroupOptions{
+		ID: 7, StateMachine: &counter{}, Founders: []oarlock.Member{{ID: 1, Address: o.Address}},
+	}))
+	require.NoError(t, n.WaitReady(ctx))
+	_, backupErr := n.Backup(ctx, io.Discard)
+	_, joinErr := oarlock.Join(ctx, testOptions(t, dir, 2, freeAddress(t), &counter{}), o.Address)
+	for _, err := range []error{backupErr, joinErr, n.Rollback(ctx, "unread", oarlock.RollbackOptions{}), n.Remove(ctx, 2), n.Leave(ctx)} {
+		require.ErrorIs(t, err, oarlock.ErrSeveralGroups)
+		require.ErrorContains(t, err, "[7]")
+		require.ErrorContains(t, err, "DefaultGroupOnly")
+	}
+	require.NoError(t, n.Close())
+
+	o.Machine, o.DefaultGroupOnly = &counter{}, true
+	n, err = oarlock.Start(o)
+	require.NoError(t, err)
+	closeAtCleanup(t, n)
+	_, err = n.Backup(ctx, io.Discard)
+	require.NoError(t, err)
+}
