@@ -92,6 +92,9 @@ func newCodeCluster(t *testing.T, repair bool) *codeCluster {
 func (c *codeCluster) options(id oarlock.ServerID, machine oarlock.StateMachine) oarlock.Options {
 	o := testOptions(c.t, c.dir, id, c.addresses[id], machine)
 	o.Settings = map[string]string{"log.repair": strconv.FormatBool(c.repair), "log.segment_bytes": "64 KiB"}
+	if c.repair { // A new leader would not know what a server had acknowledged, so a stalled machine must not cause an election.
+		o.Settings["timing.election_timeout_min"], o.Settings["timing.election_timeout_max"] = "3s", "4s"
+	}
 	return o
 }
 
@@ -253,14 +256,17 @@ func TestNodeStopsForARepairIfRestoreDoesNotEmptyTheMachine(t *testing.T) {
 	c := newCodeCluster(t, true)
 	c.write(1)
 	c.loseWrites(3)
-	n, err := c.join(3, &counter{addOnRestore: true})
+	broken := &counter{addOnRestore: true}
+	broken.value.Store(100) // With an initial state of 0, the bug would show only if the server executes a command first.
+	n, err := c.join(3, broken)
 	require.NoError(t, err)
+	c.eventually("the node stops", func() bool { return n.Err() != nil })
 	<-n.Done()
 	require.ErrorIs(t, n.Err(), oarlock.ErrStopped)
 	require.ErrorContains(t, n.Err(), "start the server again")
 	require.Equal(t, []string{n.Err().Error()}, n.Status().Problems)
 	require.NoError(t, n.Close())
-	c.start(3, &counter{addOnRestore: true})
+	c.start(3, &counter{})
 	c.awaitRepair(3)
 	c.verify()
 }
