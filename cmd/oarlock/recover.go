@@ -166,8 +166,8 @@ func refuseLiveCluster(ctx context.Context, survivors []*config.Stopped) error {
 		strings.Join(slices.Compact(running), ", "))
 }
 
-// chooseRecoverySource returns the server given by --use, or else the server with the newest log that has not lost data.
-// That log has every acknowledged write that any of the servers still has.
+// chooseRecoverySource returns the server given by --use, or else the server with the newest log that has not lost
+// data. That log has every acknowledged write that any of the servers still has.
 func chooseRecoverySource(survivors []*config.Stopped, use raft.ServerID) (best *config.Stopped, err error) {
 	for _, s := range survivors {
 		if use != 0 && s.Server == use {

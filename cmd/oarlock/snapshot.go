@@ -66,8 +66,8 @@ func chosenServers(conf *config.Config, words []string) (ids []raft.ServerID, er
 	return slices.Compact(ids), nil
 }
 
-// takeSnapshots makes the servers take a snapshot of one group, or of all their groups if group is 0. A server that does
-// not host the chosen group is skipped, unless the user has named that server.
+// takeSnapshots makes the servers take a snapshot of one group, or of all their groups if group is 0. A server that
+// does not host the chosen group is skipped, unless the user has named that server.
 func takeSnapshots(ctx context.Context, conf *config.Config, ids []raft.ServerID, group raft.GroupID, named bool) error {
 	if _, err := newDialer(conf); err != nil { // Report missing TLS files once, and not for each server.
 		return err
