@@ -21,14 +21,8 @@ func (s *GroupMetadata) Trail() []raft.TermRun { return s.TermRuns() }
 // Roomy is another name for SpaceManaged.
 type Roomy = SpaceManaged
 
-// Room is another name for SpaceManager.
-type Room = SpaceManager
-
 // RoomAlarm is another name for SpaceAlarm.
 type RoomAlarm = SpaceAlarm
-
-// RoomState is another name for SpaceState.
-type RoomState = SpaceState
 
 // ErrNoRoom is another name for ErrNoSpace.
 var ErrNoRoom = ErrNoSpace
