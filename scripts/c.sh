@@ -1,9 +1,10 @@
 #!/bin/sh
-# Everything about the C interface, with the library that scripts/lib.sh has built: the header in every dialect and what is
-# exported, each function's tests, the same with the tests and the library's C code under AddressSanitizer, C++, the programs
-# of the documents, members in Rust and Node.js, installing. A name (or its beginning) runs the phases of bindings/c/tests of
-# that name only: `sh scripts/c.sh pull`. `sh scripts/c.sh cpp` runs what is C++. GO is the go command, TEST_JOBS how many
-# phases run at once.
+# Runs all tests of the C and C++ interfaces against the library that scripts/lib.sh has built: the header, the exported
+# symbols, the tests in bindings/c/tests with and without AddressSanitizer, the programs in the docs, the examples, and
+# the installation.
+#
+# `sh scripts/c.sh pull` runs only the C tests whose names begin with "pull", and `sh scripts/c.sh cpp` only the C++
+# tests. GO is the go command. TEST_JOBS is the number of tests that run at once.
 cd "$(dirname "$0")/.." || exit 1
 logs=build/test
 jobs=${TEST_JOBS:-6}
@@ -35,8 +36,9 @@ step() { # step NAME COMMAND...: its output is shown if it fails
 	exit 1
 }
 
-# The tests are not optimised: that would take longer than it saves. They become one object, to be linked twice.
-compile() { # compile FOLDER LIBRARY FLAGS: the tests into a folder, linked with the library of another
+# The tests are compiled without optimisation, which would cost more time than it saves. They become one object file,
+# which is linked twice.
+compile() { # compile FOLDER LIBRARY-FOLDER FLAGS
 	mkdir -p "$1" || exit 1
 	# shellcheck disable=SC2086
 	gcc -std=c99 -Wall -Wextra -Wpedantic -Werror -g $3 "-DSOURCE_DIR=\"$PWD\"" -Ibindings/c/include bindings/c/tests/*.c -r -o "$1/tests.o" &&
@@ -47,18 +49,18 @@ plain() { # plain [NAME...]
 	compile build/c build/lib "" && TEST_JOBS=$jobs build/c/tests "$@"
 }
 
-# Whose signals are whose depends on the order in which the library's parts are linked.
+# The signal masks depend on the link order of the library's objects, so the signal tests also run with the archive.
 static() {
 	gcc build/c/tests.o build/lib/liboarlock.a -lpthread -lm -ldl -lresolv -o build/c/static && TEST_JOBS=$jobs build/c/static signals
 }
 
-# The tests look for ASAN_OPTIONS, too: what counts by the thousand counts by the hundred there.
+# The tests also read ASAN_OPTIONS, and run fewer iterations if it is set.
 sanitized() {
 	compile build/c-asan build/lib-asan -fsanitize=address &&
 		TEST_JOBS=$jobs ASAN_OPTIONS=detect_leaks=1:abort_on_error=0 build/c-asan/tests "$@"
 }
 
-# What the headers for C++ do with memory is tested as well as what they answer.
+# The C++ tests always run with AddressSanitizer, because the wrapper manages memory.
 cpp() {
 	command -v g++ >/dev/null 2>&1 || { echo "C++ is skipped: there is no g++ (Debian: apt install g++)"; return; }
 	mkdir -p build/cpp || return 1

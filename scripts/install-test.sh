@@ -1,12 +1,12 @@
 #!/bin/sh
-# Installs into folders of its own, without Go, and builds a program against it in the three ways that people do:
-# pkg-config, CMake, the archive. Tries the command, and what is said of the loader. What is not on the machine is
-# skipped, and said.
+# Installs into temporary folders without Go, and builds a program against the installation with pkg-config, with CMake
+# and with the archive. Also checks the command and the advice about the loader. If a tool is missing, its check is
+# skipped with a note.
 cd "$(dirname "$0")/.." || exit 1
 work=$(mktemp -d) || exit 1
 trap 'rm -rf "$work"' EXIT
 
-# The go command of this path notes that it was called.
+# This fake go command records that it was called.
 mkdir "$work/tools" || exit 1
 printf '#!/bin/sh\necho "$@" >>"%s/go-was-called"\nexit 1\n' "$work" >"$work/tools/go"
 chmod +x "$work/tools/go"
@@ -39,7 +39,7 @@ touch "$clone/build/lib/complete" || exit 1
 [ -z "$(warns)" ] || { echo "a build of now is called old: $(warns)"; exit 1; }
 echo "newer sources: ok"
 
-# Another LIBDIR, in a folder that the loader does not search, and in one that this ldconfig says it does.
+# Install with a different LIBDIR: first one that the loader does not search, then one that a fake ldconfig lists.
 elsewhere() { make_install PREFIX="$work/usr" LIBDIR="$work/usr/lib/some-linux"; }
 said=$(elsewhere) || { echo "$said"; exit 1; }
 has "$said" "-Wl,-rpath,$work/usr/lib/some-linux"
@@ -104,7 +104,7 @@ END
 	runs cmake "$work/build/by-cmake"
 	runs "cmake, static" "$work/build/by-cmake-static"
 
-	# find_package with a version: what is installed, what CMake is asked for, and what it answers.
+	# Check which requested versions find_package accepts.
 	finds() { # finds yes|no PREFIX VERSION...
 		expected=$1 where=$2
 		shift 2

@@ -1,9 +1,9 @@
 #!/bin/sh
-# Installs what scripts/lib.sh has built below PREFIX (/usr/local), in the tree that DESTDIR names: the command, the
-# headers, the licences and, into LIBDIR (PREFIX/lib), the shared library, the archive, the pkg-config file and the
-# CMake package. It needs no Go. The last lines say what the loader still needs. LDCONFIG is the ldconfig command.
+# Installs what scripts/lib.sh has built below DESTDIR and PREFIX (default /usr/local): the command, the headers and the
+# licences. LIBDIR (default PREFIX/lib) gets the shared library, the archive, the pkg-config file and the CMake package.
+# The script needs no Go. It ends by printing any steps that the loader still needs. LDCONFIG is the ldconfig command.
 cd "$(dirname "$0")/.." || exit 1
-umask 022 # what root installs is for everybody
+umask 022 # every user must be able to read the installed files
 version=$(sed -n 's/^#define OAR_VERSION "\(.*\)"/\1/p' capi/internal.h)
 
 for built in build/lib/liboarlock.so.1 build/lib/liboarlock.a build/lib/LICENSES build/bin/oarlock build/lib/complete; do
@@ -13,7 +13,7 @@ newer=$(find . -path ./build -prune -o -type f \( -name '*.go' ! -name '*_test.g
 	-newer build/lib/complete -print | head -n 1)
 [ -z "$newer" ] || echo "warning: $newer changed after the build. To install it, run make lib and make install" >&2
 
-absolute() { # absolute NAME VALUE: the value without a slash at its end
+absolute() { # absolute NAME VALUE: prints the value without a trailing slash
 	case $2 in
 	/*) printf '%s' "${2%/}" ;;
 	*) echo "$1 is $2; it must begin with /" >&2; exit 1 ;;
@@ -33,7 +33,7 @@ install -m 755 build/lib/liboarlock.so.1 "$lib/" || exit 1
 ln -sf liboarlock.so.1 "$lib/liboarlock.so" || exit 1
 install -m 644 build/lib/liboarlock.a "$lib/" || exit 1
 
-# Where LIBDIR is below PREFIX, both are found from where the files stand, so that the tree may be moved.
+# If LIBDIR is below PREFIX, the pkg-config and CMake files use relative paths, so that the tree can be moved.
 case $libdir in
 "$prefix"/*)
 	inside=${libdir#"$prefix"}
@@ -85,8 +85,8 @@ unset(_oarlock_prefix)
 unset(_oarlock_libdir)
 END
 
-# A later version runs programs that were made for an earlier one. CMake asks for EXACT and for ranges by these
-# variables.
+# A later version can run programs that were built for an earlier one. CMake passes EXACT and version ranges in the
+# variables below.
 cat >"$lib/cmake/oarlock/oarlockConfigVersion.cmake" <<END || exit 1
 set(PACKAGE_VERSION "$version")
 END
@@ -110,7 +110,7 @@ endif()
 END
 printf 'installed oarlock %s: %s, %s\n' "$version" "$to/bin/oarlock" "$lib/liboarlock.so.1"
 
-# What the loader needs. ldconfig prints each folder that the loader searches, with a colon after it.
+# Find out whether the loader searches LIBDIR. ldconfig prints each searched folder, followed by a colon.
 PATH=$PATH:/usr/sbin:/sbin
 ldconfig=${LDCONFIG:-ldconfig}
 real() { (cd "$1" 2>/dev/null && pwd -P); }

@@ -1,8 +1,7 @@
 #!/bin/sh
-# Builds all that `make install` installs: liboarlock into build/lib, as a shared library with its link and as an
-# archive, both with nothing visible but the functions of oarlock.h; the licences of what is linked, beside them; the
-# command, into build/bin. GO is the go command. Go's cache makes the build quick when nothing has changed. An argument
-# selects a part:
+# Builds everything that `make install` installs. build/lib gets liboarlock as a shared library and as an archive, and
+# the licences of all linked code. Both libraries export only the functions of oarlock.h. build/bin gets the command. GO
+# is the go command. Go's cache makes the build quick when nothing has changed. An argument selects a part:
 #   shared  the shared library and the licences
 #   wheel   the same, and the command
 #   arm64   like wheel, into build/lib-arm64 and build/bin-arm64, with a cross compiler (CC_ARM64)
@@ -90,12 +89,12 @@ END
 shared() { # shared FOLDER LDFLAGS
 	mkdir -p "$1" || exit 1
 	build -buildmode=c-shared -ldflags "$2 $table -extldflags '$linker $old_glibc'" -o "$1/liboarlock.so.1" ./capi || exit 1
-	rm -f "$1/liboarlock.so.h" # Go's own header, which shows Go's types; oarlock.h is the one
+	rm -f "$1/liboarlock.so.h" # Go's generated header exposes Go types; use oarlock.h
 	ln -sf liboarlock.so.1 "$1/liboarlock.so"
 }
 
-# The archive is one object in which only the same names can be linked against: two archives made by Go would clash
-# otherwise. -d: what C calls common has to have a place before it can be hidden.
+# The archive contains one object in which only the public functions are global. Otherwise it would clash with any other
+# archive built by Go. `ld -d` allocates the common symbols, because objcopy cannot hide them before that.
 archive() {
 	need objcopy "hides what is private in the archive" "Debian: apt install binutils"
 	work=build/lib/archive
@@ -151,5 +150,6 @@ command_ build/bin
 [ "$1" = wheel ] && exit 0
 echo "archive"
 archive
-mv build/lib/begun build/lib/complete || exit 1 # its time is that of the start: scripts/install.sh looks for newer sources
+# it has the start time, with which scripts/install.sh compares the sources
+mv build/lib/begun build/lib/complete || exit 1
 printf 'built: %s\n' "$(ls -x build/lib/liboarlock.* build/bin/oarlock)"

@@ -14,16 +14,17 @@ enum mistake { RIGHT, CLOCK, DICE, ADDRESS, SHARED, LIVE_SNAPSHOT, FORGETFUL, KE
 static const char *const names[MISTAKES] = {
     "right", "clock", "dice", "address", "shared", "live-snapshot", "forgetful", "kept-bytes", "writing-query",
 };
-static enum mistake now; /* the one that is made */
+static enum mistake now; /* the bug that the state machine has in this run */
 
 /* ---- The machine: votes for eight choices ---- */
 
-/* Commands are two bytes: a choice and how many votes for it. The result is that choice's votes, as text. A query is a choice. */
+/* A command has two bytes: a choice and a number of votes. The result is that choice's total, as text. A query is a
+ * choice. */
 struct ballots {
     uint64_t votes[CHOICES];
-    uint64_t count;      /* of commands */
-    int64_t latest;      /* cluster time of the last one */
-    const char *command; /* KEPT_BYTES: of the last one, which is not ours to keep */
+    uint64_t count;      /* the number of commands */
+    int64_t latest;      /* the cluster time of the last command */
+    const char *command; /* KEPT_BYTES: points to the last command, which the library owns */
 };
 
 static oar_status ballots_new(void *user_data, uint64_t number, void **machine) {
@@ -32,7 +33,7 @@ static oar_status ballots_new(void *user_data, uint64_t number, void **machine) 
     return *machine == NULL ? oar_fail("out of memory") : OAR_OK;
 }
 
-static uint64_t all_votes; /* SHARED: two machines in one process count together; two servers would not */
+static uint64_t all_votes; /* SHARED: state machines in one process share it, but servers would not */
 
 static void vote(struct ballots *b, const oar_entry *e) {
     const unsigned char *command = e->command;
@@ -43,7 +44,7 @@ static void vote(struct ballots *b, const oar_entry *e) {
     switch (now) {
     case CLOCK: b->latest = (int64_t)time(NULL) + clock(); break;
     case DICE: b->votes[choice] += (uint64_t)rand() % 3; break;
-    case ADDRESS: b->votes[(uintptr_t)b / sizeof *b % CHOICES]++; break; /* as by the order of a table of pointers */
+    case ADDRESS: b->votes[(uintptr_t)b / sizeof *b % CHOICES]++; break; /* like iterating over a table of pointers */
     case SHARED: b->votes[choice] += ++all_votes; break;
     case KEPT_BYTES: b->command = e->command; break;
     default: break;
@@ -53,7 +54,7 @@ static void vote(struct ballots *b, const oar_entry *e) {
 static oar_status apply(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
     struct ballots *b = machine;
     for (size_t i = 0; i < count; i++) {
-        char text[32] = "no"; /* what is no command is refused; a refusal is a result too */
+        char text[32] = "no"; /* an invalid command is rejected through its result */
         if (entries[i].command_len == 2) {
             vote(b, &entries[i]);
             (void)snprintf(text, sizeof text, "%llu", (unsigned long long)b->votes[*(const unsigned char *)entries[i].command % CHOICES]);
@@ -66,7 +67,7 @@ static oar_status apply(void *machine, const oar_entry *entries, size_t count, o
 static oar_status query(void *machine, const void *question, size_t len, oar_buf *answer) {
     struct ballots *b = machine;
     unsigned choice = len == 0 ? 0 : *(const unsigned char *)question % CHOICES;
-    if (now == WRITING_QUERY) b->votes[choice]++; /* "so that we see how often somebody asks" */
+    if (now == WRITING_QUERY) b->votes[choice]++; /* a query must not change the state */
     return oar_buf_append(answer, &b->votes[choice], sizeof b->votes[choice]);
 }
 
@@ -74,7 +75,7 @@ static oar_status query(void *machine, const void *question, size_t len, oar_buf
 
 static oar_status snapshot_prepare(void *machine, void **snapshot) {
     struct ballots *copy;
-    if (now == LIVE_SNAPSHOT) { /* quick, and of no point in time: later commands change what is written */
+    if (now == LIVE_SNAPSHOT) { /* nothing is copied, so later commands change what is written */
         *snapshot = machine;
         return OAR_OK;
     }
@@ -98,7 +99,7 @@ static oar_status snapshot_write(void *machine, void *snapshot, oar_writer *writ
     return status == OAR_OK ? oar_writer_write(writer, &kept, 1) : status;
 }
 
-/* Reads exactly so many bytes. */
+/* Reads exactly `len` bytes. */
 static oar_status read_all(oar_reader *reader, void *to, size_t len) {
     size_t got;
     oar_status status = oar_reader_read(reader, to, len, &got);
@@ -118,7 +119,7 @@ static oar_status restore(void *machine, oar_reader *reader) {
     if (status == OAR_OK) status = oar_reader_read(reader, &more, 1, &got);
     if (status != OAR_OK) return status;
     if (got > 0) return oar_fail("unexpected data at the end of the snapshot");
-    if (now == FORGETFUL) fresh.count = 0; /* a field that was added later, and not here */
+    if (now == FORGETFUL) fresh.count = 0; /* a field that was added later, and forgotten here */
     *(struct ballots *)machine = fresh;
     return OAR_OK;
 }
@@ -131,7 +132,7 @@ static const oar_state_machine machine = {
 
 /* ---- The check ---- */
 
-/* A command, of the random number and nothing else. */
+/* Generates a command that depends only on the random number. */
 static oar_status command(void *user_data, uint64_t random, oar_buf *made) {
     unsigned char bytes[2];
     (void)user_data;
@@ -143,7 +144,7 @@ static oar_status command(void *user_data, uint64_t random, oar_buf *made) {
 static oar_status check(enum mistake mistake) {
     oar_check_options options;
     OAR_INIT(&options);
-    options.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED; /* they carry no sum of their own; a server's file does */
+    options.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED; /* these snapshots have no checksum; a server's files do */
     options.flags |= OAR_CHECK_SERVER_THREADS;
     options.machine = &machine;
     options.machine_new = ballots_new;
@@ -152,7 +153,7 @@ static oar_status check(enum mistake mistake) {
     return oar_sim_run(&options, NULL);
 }
 
-/* What is said of each. */
+/* The text that the check must report for each bug. */
 static const char *const said[MISTAKES] = {
     "",
     "first difference",

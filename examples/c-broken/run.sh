@@ -1,5 +1,6 @@
 #!/bin/sh
-# Builds the program and has it check every one of its machines: it ends with 0 if each mistake is found and the right machine passes.
+# Builds the program and checks all its state machines. Exits with 0 if each bug is found and the correct machine
+# passes.
 cd "$(dirname "$0")/../.." || exit 1
 lib=$PWD/build/lib
 work=$(mktemp -d) || exit 1

@@ -23,7 +23,7 @@ struct counters {
     size_t count, room;
 };
 
-/* Where a name stands, or would stand. */
+/* Returns the position of a name, or the position at which it would be inserted. */
 static size_t place(const struct counters *c, const char *name) {
     size_t low = 0, high = c->count;
     while (low < high) {
@@ -42,7 +42,7 @@ static struct counter *find(const struct counters *c, const char *name) {
     return at < c->count && strcmp(c->list[at].name, name) == 0 ? &c->list[at] : NULL;
 }
 
-/* The counter of that name, made if there is none; NULL: out of memory. */
+/* Returns the counter with that name, and creates it if necessary. Returns NULL if memory runs out. */
 static struct counter *take(struct counters *c, const char *name) {
     struct counter *there = find(c, name);
     size_t at = place(c, name);
@@ -56,26 +56,26 @@ static struct counter *take(struct counters *c, const char *name) {
     }
     memmove(&c->list[at + 1], &c->list[at], (c->count - at) * sizeof *c->list);
     c->count++;
-    memset(&c->list[at], 0, sizeof c->list[at]); /* also what follows the name, which goes into snapshots */
+    memset(&c->list[at], 0, sizeof c->list[at]); /* the bytes after the name also go into snapshots */
     strcpy(c->list[at].name, name);
     return &c->list[at];
 }
 
 /* ---- The state machine ---- */
 
-/* A command is a counter in the form that it has in memory: its name, and what to add. */
+/* A command is a struct counter: the name, and the amount to add. */
 static oar_status apply(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
     for (size_t i = 0; i < count; i++) {
         static const char refusal[] = "invalid command";
         struct counter add, *counter;
         oar_status status;
-        if (entries[i].command_len != sizeof add) { /* a refusal is a result, the same on every server */
+        if (entries[i].command_len != sizeof add) { /* an invalid command gets the same result on every server */
             status = oar_results_add(results, refusal, sizeof refusal - 1);
         } else {
             memcpy(&add, entries[i].command, sizeof add);
             add.name[NAME_MAX_BYTES] = '\0';
             if ((counter = take(user_data, add.name)) == NULL) return oar_fail("cannot allocate a counter: out of memory");
-            /* Numbers that run over wrap, the same on every server. */
+            /* An overflow wraps around in the same way on every server. */
             counter->value = (int64_t)((uint64_t)counter->value + (uint64_t)add.value);
             status = oar_results_add(results, &counter->value, sizeof counter->value);
         }
@@ -93,7 +93,7 @@ static oar_status query(void *user_data, const void *name, size_t name_len, oar_
     return oar_buf_append(answer, &counter->value, sizeof counter->value);
 }
 
-/* Captures the state by a copy, while commands wait; it is written while they go on. */
+/* Copies the state while commands wait. The copy is written while they continue. */
 static oar_status snapshot_prepare(void *user_data, void **snapshot) {
     const struct counters *c = user_data;
     struct counters *copy = calloc(1, sizeof *copy);
@@ -154,7 +154,7 @@ static void check(oar_status status) {
 static void make_cluster(const char *file, uint16_t port) {
     oar_config *config;
     check(oar_config_generate(3, "data", port, &config));
-    check(oar_config_set(config, "snapshots.log_bytes", "64 KiB")); /* small, so that one sees them */
+    check(oar_config_set(config, "snapshots.log_bytes", "64 KiB")); /* small, so that snapshots occur soon */
     check(oar_config_write_file(config, file));
     for (uint64_t id = 1; id <= 3; id++) check(oar_server_format(config, id));
     check(oar_config_free(config));
@@ -183,7 +183,7 @@ static void run_server(oar_config *config, uint64_t id) {
     check(oar_server_group_info(server, 0, &info));
     printf("ready, at snapshot %llu\n", (unsigned long long)info.snapshot_index);
     fflush(stdout);
-    check(oar_server_wait_stopped(server, OAR_FOREVER)); /* until it is killed, or stops itself and says why */
+    check(oar_server_wait_stopped(server, OAR_FOREVER)); /* runs until it is killed or fails */
 }
 
 static void ask(oar_config *config, const char *name, const char *add) {
@@ -207,7 +207,7 @@ static void ask(oar_config *config, const char *name, const char *add) {
     check(oar_client_free(client));
 }
 
-/* Hands leadership to a server, and prints who belongs to the group. */
+/* Transfers leadership to a server, and prints the members. */
 static void members(oar_config *config, uint64_t to) {
     oar_client *client;
     oar_membership all;

@@ -1,12 +1,12 @@
 #!/bin/sh
-# Runs what the README says, with more commands, and checks it. PORT is the first of three ports.
+# Runs the README's commands and some more, and checks their output. PORT is the first of three ports.
 cd "$(dirname "$0")/../.." || exit 1
 lib=$PWD/build/lib
 work=$(mktemp -d) || exit 1
 port=${PORT:-4601}
 trap 'kill $(cat "$work"/pid.* 2>/dev/null) 2>/dev/null; wait 2>/dev/null; rm -rf "$work"' EXIT
 
-# People wait for ten seconds, and a test longer.
+# The example's timeout of ten seconds is too short for a busy test machine.
 sed 's/\([^0-9]\)10 [*] OAR_SECOND/\160 * OAR_SECOND/' examples/c-counter/counters.c >"$work/counters.c"
 gcc -std=c99 -Wall -Wextra -Werror -Ibindings/c/include "$work/counters.c" -L"$lib" -loarlock "-Wl,-rpath,$lib" -o "$work/counters" || exit 1
 cd "$work" || exit 1
@@ -19,7 +19,7 @@ start() { # start ID
 	echo $! >"pid.$1"
 }
 
-ready() { # ready ID: within three minutes
+ready() { # ready ID: waits up to three minutes
 	tries=1800
 	until grep -q '^ready' "out.$1"; do
 		kill -0 "$(cat "pid.$1")" 2>/dev/null || fail "server $1 has stopped"
@@ -43,7 +43,7 @@ kill -9 "$(cat pid.1)"
 add apples 2 7
 say "the cluster keeps working after a server is killed"
 
-# Enough for snapshots: 64 KiB of log.
+# These commands fill more than 64 KiB of log, which triggers a snapshot.
 sum=0
 for i in $(seq 1 1000); do
 	sum=$((sum + i))

@@ -1,5 +1,6 @@
 #!/bin/sh
-# Checks both parts. Then kills all servers twice while clients take tickets: none may be missing or be given twice.
+# Checks the database and the network. Then kills all servers twice while clients take tickets. No ticket may be lost or
+# issued twice.
 cd "$(dirname "$0")/../.." || exit 1
 echo '#include <sqlite3.h>' | gcc -E - >/dev/null 2>&1 || { echo "SQLite: skipped, there is no sqlite3.h (Debian: apt install libsqlite3-dev)"; exit 0; }
 lib=$PWD/build/lib

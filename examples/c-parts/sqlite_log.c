@@ -9,7 +9,7 @@ static oar_status failed(sqlite3 *db) {
 
 static oar_status execute(sqlite3 *db, const char *sql) { return sqlite3_exec(db, sql, NULL, NULL, NULL) == SQLITE_OK ? OAR_OK : failed(db); }
 
-/* Runs a statement with two parameters. Its rows are added to records until they have bytes_wanted bytes. */
+/* Runs a statement with two parameters. Adds its rows to `records` until their size reaches bytes_wanted. */
 static oar_status run(sqlite3 *db, const char *sql, const void *a, size_t a_len, const void *b, size_t b_len, size_t bytes_wanted,
                       oar_records *records) {
     sqlite3_stmt *s;
@@ -26,7 +26,7 @@ static oar_status run(sqlite3 *db, const char *sql, const void *a, size_t a_len,
         status = oar_records_add(records, sqlite3_column_blob(s, 0), (size_t)sqlite3_column_bytes(s, 0), sqlite3_column_blob(s, 1),
                                  (size_t)sqlite3_column_bytes(s, 1));
     }
-    sqlite3_finalize(s); /* it only repeats the result of the last step */
+    sqlite3_finalize(s); /* its return value only repeats that of the last step */
     return status;
 }
 

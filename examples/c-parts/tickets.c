@@ -1,4 +1,4 @@
-/* Four counters of tickets, each in its own group, with the log in SQLite and connections by Unix sockets. */
+/* Four ticket counters, each in its own group. The log is in SQLite, and the servers connect through Unix sockets. */
 #include <oarlock.h>
 #include <stdio.h>
 #include <stdlib.h>

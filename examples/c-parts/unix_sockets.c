@@ -1,4 +1,4 @@
-/* Connections by Unix sockets. Each address is the name of a socket in the working directory. */
+/* Connections through Unix sockets. Each address is the name of a socket in the working directory. */
 #include <errno.h>
 #include <oarlock.h>
 #include <stdio.h>
@@ -11,7 +11,7 @@ static oar_status open_socket(const char *address, int listens, int *fd) {
     const struct sockaddr *name = (const struct sockaddr *)&at;
     if (snprintf(at.sun_path, sizeof at.sun_path, "%s.socket", address) >= (int)sizeof at.sun_path) return oar_fail("the address is too long");
     if ((*fd = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0)) < 0) return oar_fail(strerror(errno));
-    if (listens) unlink(at.sun_path); /* of the last run: the server already has the lock of its data directory */
+    if (listens) unlink(at.sun_path); /* a leftover: this server already holds its data directory's lock */
     if (listens ? bind(*fd, name, sizeof at) == 0 && listen(*fd, SOMAXCONN) == 0 : connect(*fd, name, sizeof at) == 0) return OAR_OK;
     oar_status status = oar_fail(strerror(errno));
     close(*fd);

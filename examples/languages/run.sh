@@ -1,5 +1,6 @@
 #!/bin/sh
-# Plays script.txt with the programs in C, C++ and Python: each must print transcript.txt. `go test` does the same in Go.
+# Runs script.txt through the programs in C, C++ and Python. Each must print transcript.txt. `go test` does the same for
+# Go.
 cd "$(dirname "$0")/../.." || exit 1
 here=examples/languages
 lib=$PWD/build/lib

@@ -1,9 +1,10 @@
-/* The stock of this folder in C: it reads a script from its input and prints the transcript. */
+/* The stock example in C. It reads a script from stdin and prints the transcript. */
 #include <oarlock.h>
 #include <stdio.h>
 #include <stdlib.h>
 
-/* Counts things by their names. A command is a name and a number, which is added. Names are in one line, as in the snapshot. */
+/* Counts items by name. A command is a name and a number to add. A name contains no newline, because the snapshot has
+ * one item a line. */
 enum { NAME_BYTES_MAX = 255 };
 struct thing {
     char *name;
@@ -14,7 +15,7 @@ struct stock {
     size_t count;
 };
 
-/* Where a thing is, or would be. */
+/* Returns the position of an item, or the position at which it would be inserted. */
 static size_t place(const struct stock *s, const char *name) {
     size_t at = 0;
     while (at < s->count && strcmp(s->things[at].name, name) < 0) at++;
@@ -27,7 +28,7 @@ static struct thing *find(const struct stock *s, const char *name) {
 
 /* Executes a command, and sets *sum to the new number. Returns 0 if the command is invalid, and -1 without memory. */
 static int add(struct stock *s, const char *bytes, size_t len, size_t digits_max, long *sum) {
-    char *name = malloc(len + 1); /* and the number behind it */
+    char *name = malloc(len + 1); /* also holds the number after the name */
     if (name == NULL) return -1;
     if (len > 0) memcpy(name, bytes, len);
     name[len] = 0;
@@ -57,7 +58,7 @@ static void clear(struct stock *s) {
     s->things = NULL;
 }
 
-/* Everything as a text, which the caller frees. */
+/* Returns the whole stock as text, which the caller frees. */
 static char *text(const struct stock *s, char end) {
     size_t size = 2, at = 0;
     for (size_t i = 0; i < s->count; i++) size += strlen(s->things[i].name) + 24;
@@ -112,7 +113,7 @@ static oar_status restore(void *stock, oar_reader *reader) {
     size_t len = 0, got = 1;
     long sum;
     clear(stock);
-    while (len < sizeof line) { /* byte by byte: a line ends anywhere */
+    while (len < sizeof line) { /* read single bytes, because the line's length is unknown */
         oar_status status = oar_reader_read(reader, line + len, 1, &got);
         if (status != OAR_OK) return status;
         if (got == 0) return len == 1 && line[0] == '.' ? OAR_OK : oar_fail("the snapshot is truncated");
@@ -140,7 +141,7 @@ static void check(oar_status status, const char *line) {
     exit(1);
 }
 
-/* Stops the leader or cuts it off. */
+/* Stops the leader or partitions it from the others. */
 static oar_status disturb(oar_cluster *cluster, const char *what) {
     uint64_t leader;
     oar_status status = oar_cluster_leader(cluster, OAR_FOREVER, &leader);
@@ -150,7 +151,7 @@ static oar_status disturb(oar_cluster *cluster, const char *what) {
     return oar_cluster_split(cluster, &leader, 1);
 }
 
-/* Executes one line. */
+/* Executes one line of the script. */
 static void play(oar_cluster *cluster, oar_client *client, const char *line) {
     const char *space = strchr(line, ' '), *rest = space == NULL ? "" : space + 1;
     void *result = NULL;

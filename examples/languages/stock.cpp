@@ -1,4 +1,4 @@
-/* The stock of this folder in C++: it reads a script from its input and prints the transcript. */
+/* The stock example in C++. It reads a script from stdin and prints the transcript. */
 #include <oarlock.hpp>
 #include <oarlock/testing.hpp>
 
@@ -6,7 +6,8 @@
 #include <map>
 #include <sstream>
 
-/* Counts things by their names. A command is a name and a number, which is added. Names are in one line, as in the snapshot. */
+/* Counts items by name. A command is a name and a number to add. A name contains no newline, because the snapshot has
+ * one item a line. */
 class Stock : public oarlock::StateMachine {
   public:
     std::string apply(const oarlock::Entry &entry) override { return add(std::string(entry.command)); }
@@ -40,7 +41,7 @@ class Stock : public oarlock::StateMachine {
         return std::to_string(things[command.substr(0, space)] += std::stol(number));
     }
 
-    /* Everything by name, so that all servers write the same snapshot. */
+    /* Returns the stock sorted by name, so that all servers write the same snapshot. */
     std::string text(char end) const {
         std::string all;
         for (const auto &[name, n] : things) all += name + " " + std::to_string(n) + end;

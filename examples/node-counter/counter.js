@@ -10,7 +10,7 @@ const oarlock = require(process.env.OARLOCK_NODE ?? './oarlock.node');
 const APPLY = 1, QUERY = 2, SNAPSHOT_PREPARE = 4, SNAPSHOT_WRITE = 8, SNAPSHOT_RELEASE = 16, RESTORE = 32;
 const CLOSED = 0x80000000;
 
-// Does all work of some kinds until the server is closed. An exception is the work's failure.
+// Performs work items of the given kinds until the server is closed. An exception fails the item.
 function work(server, kinds, execute) {
   for (;;) {
     const w = oarlock.next(server, kinds);
@@ -25,7 +25,7 @@ function work(server, kinds, execute) {
   }
 }
 
-// The first worker: the state machine.
+// The first worker runs the state machine.
 function machine({ server, port }) {
   let value = 0n;
   const execute = {
@@ -53,7 +53,7 @@ function machine({ server, port }) {
   work(server, APPLY | QUERY | SNAPSHOT_PREPARE | RESTORE, (w) => execute[w.kind](w));
 }
 
-// The second worker: writes snapshots while commands are executed.
+// The second worker writes snapshots while commands are executed.
 function snapshots({ server, port }) {
   const captured = new Map();
   work(server, SNAPSHOT_WRITE | SNAPSHOT_RELEASE, (w) => {

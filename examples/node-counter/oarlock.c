@@ -1,4 +1,5 @@
-/* The part of oarlock.h that counter.js uses, for Node.js. Servers are BigInts: every thread may use them. */
+/* Node.js bindings for the part of oarlock.h that counter.js uses. A server is passed as a BigInt, so that every thread
+ * can use it. */
 #define NAPI_VERSION 8
 #include <node_api.h>
 #include <oarlock.h>
@@ -11,7 +12,7 @@ static napi_value failed(napi_env env, oar_status status) {
     return NULL;
 }
 
-/* The arguments of a call. Missing ones are undefined, and are refused where they are read. */
+/* Reads the arguments of a call. A missing argument is undefined, and the function that converts it rejects it. */
 static void take(napi_env env, napi_callback_info info, napi_value *arguments, size_t count) {
     napi_get_cb_info(env, info, &count, arguments, NULL, NULL);
 }
@@ -36,7 +37,7 @@ static void set(napi_env env, napi_value object, const char *name, napi_value va
 
 /* ---- A server ------------------------------------------------------------------------------------------------------ */
 
-/* open(file, id): a server that is not started yet. */
+/* open(file, id) returns a server that has not started yet. */
 static napi_value open_server(napi_env env, napi_callback_info info) {
     napi_value a[2];
     char file[4096];
@@ -49,7 +50,7 @@ static napi_value open_server(napi_env env, napi_callback_info info) {
     uint64_t id = number(env, a[1]);
     OAR_INIT(&options);
     options.flags = OAR_SERVER_PULL, options.pull_flags = OAR_PULL_RESULTS_REPEAT;
-    options.program = 1; /* scripts are not part of the process: change it when a command gets another result */
+    options.program = 1; /* the library cannot see script changes: raise this if results change */
     oar_status status = oar_config_load_file(file, &config);
     if (status != OAR_OK) return failed(env, status);
     status = oar_server_open(config, id, &options, &server);
@@ -72,7 +73,7 @@ static napi_value close_server(napi_env env, napi_callback_info info) {
     return status == OAR_OK ? NULL : failed(env, status);
 }
 
-/* reason(server): why it has stopped; empty if it was closed. */
+/* reason(server) returns why the server has stopped, or an empty string if it was closed. */
 static napi_value reason(napi_env env, napi_callback_info info) {
     napi_value server, text;
     take(env, info, &server, 1);
@@ -81,7 +82,7 @@ static napi_value reason(napi_env env, napi_callback_info info) {
     return text;
 }
 
-/* next(server, kinds): waits for work, and blocks this thread. Buffers are copies. */
+/* next(server, kinds) blocks this thread until there is a work item. The item's buffers are copies. */
 static napi_value next(napi_env env, napi_callback_info info) {
     napi_value a[2], made, commands;
     uint32_t kinds = 0;
@@ -106,7 +107,8 @@ static napi_value next(napi_env env, napi_callback_info info) {
     return made;
 }
 
-/* done(server, id, answer), or done(server, id, failure, true): reports work, on the thread that has fetched it. */
+/* done(server, id, answer) completes a work item, and done(server, id, failure, true) fails it. Call it on the thread
+ * that fetched the item. */
 static napi_value done(napi_env env, napi_callback_info info) {
     napi_value a[4];
     void *bytes = NULL;
@@ -130,7 +132,7 @@ static napi_value write_snapshot(napi_env env, napi_callback_info info) {
     return status == OAR_OK ? NULL : failed(env, status);
 }
 
-/* read(work.reader): the next bytes of a snapshot, up to 64 KiB; none at its end. */
+/* read(work.reader) returns up to 64 KiB of a snapshot, or an empty buffer at its end. */
 static napi_value read_snapshot(napi_env env, napi_callback_info info) {
     static _Thread_local char bytes[1 << 16];
     napi_value reader;
@@ -179,7 +181,7 @@ static void on_the_main_thread(napi_env env, napi_status ended, void *data) {
     oar_free(p->result), free(p->text), free(p);
 }
 
-/* propose(file, command): a Promise of the result. */
+/* propose(file, command) returns a Promise of the result. */
 static napi_value propose(napi_env env, napi_callback_info info) {
     napi_value a[2], promise, name;
     size_t len;
@@ -197,7 +199,7 @@ static napi_value propose(napi_env env, napi_callback_info info) {
     return promise;
 }
 
-NAPI_MODULE_INIT() { /* env, exports: once for each thread */
+NAPI_MODULE_INIT() { /* runs once in each thread, with env and exports */
     const struct {
         const char *name;
         napi_callback call;

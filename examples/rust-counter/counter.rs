@@ -14,7 +14,7 @@ use std::{env, process, ptr, slice, str, thread};
 
 type Outcome<T> = Result<T, String>;
 
-/// The failure of a function of the library, with its text.
+/// Converts a status into a Result that carries the library's error message.
 fn check(status: i32) -> Outcome<()> {
     if status == 0 {
         return Ok(());
@@ -33,8 +33,8 @@ unsafe impl Send for Server {}
 unsafe impl Sync for Server {}
 
 impl Server {
-    /// Does all work of some kinds until the server is closed. A panic is a failure, too: the server would wait forever
-    /// for work that is not reported.
+    /// Performs work items of the given kinds until the server is closed. A panic fails the item, because the server
+    /// would otherwise wait for it forever.
     fn work(&self, kinds: u32, mut execute: impl FnMut(&Work) -> Outcome<Vec<u8>>) -> Outcome<()> {
         loop {
             let mut work: Work = init();

@@ -17,7 +17,7 @@ pub const SNAPSHOT_RELEASE: u32 = 16;
 pub const RESTORE: u32 = 32;
 pub const CLOSED: u32 = 0x8000_0000;
 
-/// A handle or another pointer that only the library looks into. Handles may be used on every thread.
+/// A handle, or another pointer that only the library dereferences. Handles may be used on every thread.
 pub type Opaque = *mut c_void;
 
 #[repr(C)]
@@ -66,7 +66,7 @@ pub struct ServerOptions {
     pub program: u64,
 }
 
-/// A struct with its size and otherwise zeros, like `OAR_INIT`. All structs above begin with their size.
+/// Returns a zeroed struct with its size set, like `OAR_INIT`. All structs above begin with their size.
 pub fn init<T>() -> T {
     unsafe {
         let mut made = std::mem::MaybeUninit::<T>::zeroed();

@@ -1,4 +1,4 @@
-/* Handles that are none, pointers that are NULL, timeouts and flags that cannot be: an error each, and nothing happens. */
+/* Invalid handles, NULL pointers and invalid timeouts. Each must produce an error and have no effect. */
 #include "harness.h"
 
 static struct machine machine;
@@ -11,7 +11,7 @@ static void never_called(void *user_data, const oar_completion *completion) {
 
 typedef oar_status (*with_handle)(void *handle);
 
-/* Where answers go: filled with what must be gone after a failure. */
+/* The output parameters. They are filled with a pattern, which a failed call must either leave alone or clear. */
 static struct {
     void *result;
     size_t len;
@@ -199,7 +199,7 @@ static void refuses(int type, void *handle) {
         if (status != want) fail_at(__FILE__, __LINE__, "type %d, function %d, handle %p: %s", type, i, handle, oar_status_name(status));
         if (status == OAR_OK) continue;
         const unsigned char *at = (const unsigned char *)&out;
-        for (size_t b = 0; b < sizeof out; b += 8) { /* untouched, or empty */
+        for (size_t b = 0; b < sizeof out; b += 8) { /* each word is either untouched or cleared */
             bool same = at[b] == 0xa5, empty = at[b] == 0;
             if (!same && !empty) fail_at(__FILE__, __LINE__, "type %d, function %d: an out parameter holds something", type, i);
         }
@@ -242,19 +242,19 @@ static void handles(void) {
         for (int other = 0; other < TYPES; other++)
             if (other != type) refuses(type, live[other]);
         for (size_t i = 0; i < sizeof made_up / sizeof made_up[0]; i++) refuses(type, BOGUS(void, made_up[i]));
-        refuses(type, BOGUS(void, (uintptr_t)live[type] + (1ull << 32))); /* a later generation */
-        refuses(type, BOGUS(void, (uintptr_t)live[type] + 16));           /* the next place */
-        refuses(type, &live[type]);                                       /* an address */
+        refuses(type, BOGUS(void, (uintptr_t)live[type] + (1ull << 32))); /* a later generation of the same slot */
+        refuses(type, BOGUS(void, (uintptr_t)live[type] + 16));           /* the next slot */
+        refuses(type, &live[type]);                                       /* a real address */
     }
     CHECK(access("never", F_OK) != 0);
-    queue = freed[4]; /* the second handle of a function */
+    queue = freed[4]; /* a stale handle as the second handle of a function */
     IS(s_pqueued(live[1]), OAR_ERR_HANDLE);
     IS(s_qqueued(live[1]), OAR_ERR_HANDLE);
     IS(k_pqueued(live[2]), OAR_ERR_HANDLE);
     IS(k_qqueued(live[2]), OAR_ERR_HANDLE);
     IS(oar_client_open(freed[0], NULL, (oar_client **)&out.result), OAR_ERR_HANDLE);
     CHECK(out.result == NULL);
-    add(live[1], 1, sum + 1); /* all that was refused has done nothing */
+    add(live[1], 1, sum + 1); /* the rejected calls have changed nothing */
     free_all(live);
 }
 
@@ -340,7 +340,7 @@ static void nulls(void) {
     size_t n = 9;
     machine_init(&machine);
     open_all(live);
-    OK(oar_call_wait(live[3], OAR_FOREVER, NULL, NULL)); /* an answer that nobody wants is dropped */
+    OK(oar_call_wait(live[3], OAR_FOREVER, NULL, NULL)); /* NULL outputs discard the result */
     nulls_of_configs();
     nulls_of_servers();
     IS(oar_queue_new(NULL), OAR_ERR_ARGUMENT);
@@ -399,7 +399,7 @@ static void timeouts(void) {
         IS(oar_client_members_json(live[2], t, &out.text), OAR_ERR_ARGUMENT);
         IS(oar_events_next(live[5], t, &e), OAR_ERR_ARGUMENT);
     }
-    OK(oar_propose(live[1], NULL, "+1", 2, INT64_MAX, NULL, NULL)); /* 292 years are no overflow */
+    OK(oar_propose(live[1], NULL, "+1", 2, INT64_MAX, NULL, NULL)); /* a timeout of 292 years does not overflow */
     OK(oar_query(live[1], NULL, NULL, 0, INT64_MAX, NULL, NULL));
     OK(oar_client_propose(live[2], NULL, "+1", 2, INT64_MAX, NULL, NULL));
     OK(oar_server_wait_ready(live[1], INT64_MAX));

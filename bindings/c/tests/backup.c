@@ -1,4 +1,4 @@
-/* Backups of a running cluster, and clusters that are made from them. */
+/* Backups of a running cluster, and new clusters that are restored from them. */
 #include "harness.h"
 
 #include <unistd.h>
@@ -25,7 +25,7 @@ static void restores(void) {
     tell(client, "+1");
     OK(oar_client_free(client));
     OK(oar_server_free(server));
-    IS(oar_server_restore(config, 1, "one.backup"), OAR_ERR_CONFIG); /* the cluster that was backed up */
+    IS(oar_server_restore(config, 1, "one.backup"), OAR_ERR_CONFIG); /* the cluster id must differ from the backup's */
 
     set(config, "cluster.id", "c1000000-0000-0000-0000-000000000001");
     IS(oar_server_restore(config, 1, "one.backup"), OAR_ERR_FORMATTED);
@@ -57,7 +57,7 @@ static oar_server *named(oar_config *config, struct machine *machine, const char
     return server;
 }
 
-/* Writes a backup of the sums 41 and 42, and returns the index of the first. */
+/* Writes a backup that contains the sums 41 and 42, and returns the log index of the sum 41. */
 static uint64_t backed_up_with_history(oar_config *config) {
     struct machine machine;
     oar_client *client;
@@ -70,7 +70,8 @@ static uint64_t backed_up_with_history(oar_config *config) {
     tell(client, "+41");
     OK(oar_client_seen(client, &index));
     tell(client, "+1");
-    CHECK(oar_client_backup_with(client, NULL, "history.backup", PATIENCE, &info) != OAR_OK); /* no struct_size */
+    /* info has no struct_size */
+    CHECK(oar_client_backup_with(client, NULL, "history.backup", PATIENCE, &info) != OAR_OK);
     CHECK(access("history.backup", F_OK) != 0);
     OAR_INIT(&info);
     OAR_INIT(&options);

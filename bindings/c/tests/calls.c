@@ -1,4 +1,4 @@
-/* Calls as handles, waited for in pieces. */
+/* Call handles: waiting repeatedly, interrupting and cancelling. */
 #include "harness.h"
 
 static struct machine machine;
@@ -16,7 +16,7 @@ static void end(void) {
     OK(oar_server_free(server));
 }
 
-/* A command that waits at the gate, of the server or the client. */
+/* Starts a command that blocks at the gate, through either the client or the server. */
 static oar_call *gated(bool of_client) {
     oar_call *call;
     OK(of_client ? oar_client_propose_start(client, NULL, "gate", 4, &call) : oar_propose_start(server, NULL, "gate", 4, &call));
@@ -36,9 +36,9 @@ static void waits(bool of_client) {
     gate_open(&machine.gate);
     OK(oar_call_wait(call, OAR_FOREVER, &result, &len));
     CHECK(len == 1 && memcmp(result, "0", 1) == 0);
-    IS(oar_call_wait(call, OAR_FOREVER, NULL, NULL), OAR_ERR_ORDER); /* handed out once */
+    IS(oar_call_wait(call, OAR_FOREVER, NULL, NULL), OAR_ERR_ORDER); /* the result is returned only once */
     oar_free(result);
-    OK(oar_call_cancel(call)); /* too late, and no error */
+    OK(oar_call_cancel(call)); /* cancelling a completed call is not an error */
     OK(oar_call_free(call));
     IS(oar_call_free(call), OAR_ERR_HANDLE);
     OK(of_client ? oar_client_query_start(client, NULL, "", 0, &call) : oar_query_start(server, NULL, "", 0, &call));
@@ -85,7 +85,7 @@ static void interrupted(void) {
     struct waiter w = {call, OAR_FOREVER, 0, 0, 0};
     handle(0);
     pthread_t thread = spawn(wait_for, &w);
-    while (GET(w.ended) == 0) { /* until one came while it waited */
+    while (GET(w.ended) == 0) { /* repeat until a signal arrives during the wait */
         CHECK(pthread_kill(thread, SIGUSR1) == 0);
         pause_a_little();
     }
@@ -109,7 +109,7 @@ static void *proposing(void *at) {
     return NULL;
 }
 
-/* Functions that are not said to be interruptible go on. */
+/* A signal does not end a blocking function unless oarlock.h says so. */
 static void not_interrupted(void) {
     begin();
     struct proposer p = {"gate", 0, 0};
@@ -127,7 +127,7 @@ static void not_interrupted(void) {
     end();
 }
 
-/* ---- Giving up ---- */
+/* ---- Cancelling ---- */
 
 static void cancels(bool client_too) {
     begin();
@@ -158,7 +158,7 @@ static void freed_while_waiting(void) {
             w[i] = (struct waiter){call, OAR_FOREVER, 0, 0, 0};
             threads[i] = spawn(wait_for, &w[i]);
         }
-        for (int i = 0; i < 10; i++) pause_a_little(); /* so that they are probably inside */
+        for (int i = 0; i < 10; i++) pause_a_little(); /* give the threads a chance to start waiting */
         OK(oar_call_free(call));
         for (int i = 0; i < 3; i++) {
             join(threads[i]);
@@ -169,7 +169,7 @@ static void freed_while_waiting(void) {
     }
 }
 
-/* One answer for two who wait. */
+/* If two threads wait for one call, exactly one of them gets the result. */
 static void two_wait(void) {
     begin();
     oar_call *call = gated(false);
@@ -207,7 +207,7 @@ static void timeouts(void) {
     end();
 }
 
-/* Freed without ever having been waited for; the server goes first, or the call does. */
+/* Frees calls that were never waited for: half before their server is freed, and half afterwards. */
 static void unwaited(void) {
     oar_call *calls[50];
     begin();

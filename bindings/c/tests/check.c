@@ -1,16 +1,16 @@
-/* Checks of state machines: on which thread they call back, what they find, how they end. What they find in what kind of machine
- * is shown by examples/c-broken. */
+/* State machine checks: on which thread they call the callbacks, what they find, and how they end. examples/c-broken
+ * shows the findings for typical bugs. */
 #include "harness.h"
 
-/* A sum with one mistake, or none. */
+/* The bugs that the test's state machine, a sum, can have. */
 enum mistake { NONE, RANDOM, FAILING, CANCELLING, STUCK_CLOCK, FORGETS, STOPS, HALF };
 
 static struct state {
     pthread_t caller;
     enum mistake mistake;
     int made, destroyed, captured, released, applied, generated, hashes, queries, inside;
-    int fails_at;                  /* of machine_new: the number */
-    uint64_t last;                 /* hash of the first machine, which executes the commands once */
+    int fails_at;                  /* the number of the machine_new call that fails */
+    uint64_t last;                 /* the hash of the first machine, which executes each command once */
     bool generator_fails, factory_cancels, tries;
     bool ended;
 } the;
@@ -22,7 +22,8 @@ struct tally {
 
 static void try_everything(void);
 
-/* Every callback is on the caller's thread, alone, and before the end. */
+/* Checks that the callback runs on the caller's thread, overlaps no other callback, and runs before the check has
+ * returned. */
 static void enter(void) {
     CHECK(pthread_equal(pthread_self(), the.caller) && the.inside == 0 && !the.ended);
     the.inside++;
@@ -66,7 +67,7 @@ static oar_status tally_query(void *machine, const void *question, size_t len, o
     (void)question, (void)len;
     enter();
     the.queries++;
-    if (len == 3) return leave(oar_fail("no such question")); /* an answer like any other */
+    if (len == 3) return leave(oar_fail("no such question")); /* rejecting a query is allowed */
     return leave(oar_buf_append(answer, &((struct tally *)machine)->sum, 8));
 }
 
@@ -97,8 +98,8 @@ static oar_status tally_restore(void *machine, oar_reader *reader) {
     struct tally t;
     size_t got;
     enter();
-    /* Checks give a few bytes at a time: one call is enough all the same. */
-    size_t want = the.mistake == STOPS ? sizeof t - 1 : sizeof t; /* the last byte of the time is nearly always 0 */
+    /* The check supplies a few bytes at a time, but one call of oar_reader_read must still fill the buffer. */
+    size_t want = the.mistake == STOPS ? sizeof t - 1 : sizeof t; /* the last byte of the due time is nearly always 0 */
     memset(&t, 0, sizeof t);
     if (the.mistake == HALF) ((struct tally *)machine)->sum++;
     oar_status status = oar_reader_read(reader, &t, want, &got);
@@ -165,7 +166,7 @@ static oar_check_options options(void) {
 
 typedef oar_status (*check)(const oar_check_options *options, char **report);
 
-/* Runs one, and looks at what it leaves behind: nothing. */
+/* Runs a check, and verifies that it has released every state machine, snapshot and byte. */
 static oar_status run(check check, const oar_check_options *o, enum mistake mistake, char **report) {
     the.caller = pthread_self();
     the.mistake = mistake;
@@ -193,12 +194,12 @@ static void passes(void) {
     OK(run(oar_sim_run, &o, NONE, NULL));
     o.command = NULL;
     o.query = command;
-    OK(run(oar_state_machine_check, &o, NONE, &report)); /* of random bytes, which it says */
+    OK(run(oar_state_machine_check, &o, NONE, &report)); /* the report notes that the commands were random bytes */
     HAS(report, "random bytes; provide commands");
     oar_free(report);
 }
 
-/* A report has the hash of the state after the last command, where there is one. */
+/* The report contains the hash of the state after the last command, if that state was reached. */
 static void has_final_hash(void) {
     char want[40], *report;
     oar_state_machine unhashed = tally;
@@ -207,7 +208,7 @@ static void has_final_hash(void) {
     OK(run(oar_state_machine_check, &o, NONE, &report));
     snprintf(want, sizeof want, "\"final\":\"%016llx\"", (unsigned long long)the.last);
     HAS(report, want);
-    HAS(report, "\"final\":\"5456db2e909ccf81\""); /* as in every process */
+    HAS(report, "\"final\":\"5456db2e909ccf81\""); /* the hash is the same in every process */
     oar_free(report);
     OK(run(oar_sim_run, &o, NONE, &report));
     HAS(report, want);
@@ -216,11 +217,12 @@ static void has_final_hash(void) {
     OK(run(oar_state_machine_check, &o, NONE, &report));
     CHECK(strstr(report, want) == NULL);
     oar_free(report);
-    IS(run(oar_state_machine_check, &o, FAILING, &report), OAR_ERR_CHECK_FAILED); /* before its last command */
+    /* the machine fails before its last command */
+    IS(run(oar_state_machine_check, &o, FAILING, &report), OAR_ERR_CHECK_FAILED);
     HAS(report, "\"final\":\"\"");
     oar_free(report);
     o.machine = &unhashed;
-    OK(run(oar_state_machine_check, &o, NONE, &report)); /* of a snapshot */
+    OK(run(oar_state_machine_check, &o, NONE, &report)); /* without state_hash, the snapshot is hashed */
     CHECK(strspn(strstr(report, "\"final\":\"") + 9, "0123456789abcdef") == 16);
     oar_free(report);
     o.flags |= OAR_CHECK_SNAPSHOTS_VARY;
@@ -229,7 +231,7 @@ static void has_final_hash(void) {
     oar_free(report);
 }
 
-/* The same seed finds the same, and says how it is found again. */
+/* The same seed gives the same finding, and the message says how to reproduce it. */
 static void finds(void) {
     static char first[1 << 16];
     char *report;
@@ -244,7 +246,7 @@ static void finds(void) {
     HAS(report, "\"seed\":5");
     HAS(report, "\"clustered\":false");
     oar_free(report);
-    IS(run(oar_sim_run, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED); /* alone is enough */
+    IS(run(oar_sim_run, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED); /* the standalone check already fails */
     CHECK(report != NULL);
     HAS(report, "clusters, because the state machine already failed the standalone check");
     oar_free(report);
@@ -254,16 +256,16 @@ static void finds(void) {
     SAYS(run(oar_state_machine_check, &o, RANDOM, NULL), OAR_ERR_CHECK_FAILED, "at command");
     SAYS(run(oar_state_machine_check, &o, STOPS, NULL), OAR_ERR_CHECK_FAILED, "left 1 bytes of the snapshot unread");
     SAYS(run(oar_state_machine_check, &o, STUCK_CLOCK, NULL), OAR_ERR_CHECK_FAILED, "next_due reports a timer that expire should have cleared");
-    /* In words of this header; the machine's own stay. */
+    /* The message uses the names of oarlock.h, but the state machine's own message is not changed. */
     SAYS(run(oar_state_machine_check, &o, HALF, NULL), OAR_ERR_CHECK_FAILED, "return an error when capturing a snapshot from then on");
     HAS(oar_last_error(), "\"Restore: too short\"");
     o.flags = 0;
     SAYS(run(oar_state_machine_check, &o, NONE, NULL), OAR_ERR_CHECK_FAILED, "set OAR_CHECK_SNAPSHOTS_UNCHECKED");
-    /* A machine that fails is a finding, with its own words. */
+    /* A failing callback is a finding that quotes the callback's message. */
     SAYS(run(oar_state_machine_check, &o, FAILING, NULL), OAR_ERR_CHECK_FAILED, "the ink is dry");
 }
 
-/* A query that fails has answered. One that returns no status, or what the library says of a wrong argument, has not. */
+/* A query may fail. But it is a bug if the callback returns a number that is not a status, or OAR_ERR_ARGUMENT. */
 static oar_status query_status;
 static oar_status failing_query(void *machine, const void *question, size_t len, oar_buf *answer) {
     (void)machine, (void)question, (void)len;
@@ -286,8 +288,8 @@ static void finds_queries_without_an_answer(void) {
     }
 }
 
-/* What is found only in a cluster has the cluster's seed and its story. */
-static uint64_t age, sound_until = UINT64_MAX; /* restores of all machines: later ones differ in what they restored */
+/* A bug that appears only in a simulated cluster is reported with that cluster's seed and trace. */
+static uint64_t age, sound_until = UINT64_MAX; /* restores are correct only until their count passes the limit */
 static oar_status aging_restore(void *machine, oar_reader *reader) {
     oar_status status = tally_restore(machine, reader);
     if (status != OAR_OK) return status;
@@ -302,7 +304,7 @@ static void finds_in_clusters(void) {
     m.restore = aging_restore;
     o.machine = &m;
     OK(run(oar_state_machine_check, &o, NONE, NULL));
-    sound_until = 2 * age; /* so often is restored in the checks of one machine alone, which come first below */
+    sound_until = 2 * age; /* the standalone check, which runs first, needs this many restores */
     o.clusters = 50, o.clusters_from = 3;
     SAYS(run(oar_sim_run, &o, NONE, &report), OAR_ERR_CHECK_FAILED, "again with clusters_from=");
     HAS(report, "\"clustered\":true");
@@ -310,7 +312,7 @@ static void finds_in_clusters(void) {
     oar_free(report);
 }
 
-/* ---- Ends ---- */
+/* ---- Aborted checks ---- */
 
 static void ends(void) {
     char *report = (char *)1;
@@ -319,7 +321,7 @@ static void ends(void) {
     for (int i = 0; i < 2; i++) {
         report = (char *)1;
         SAYS(run(both[i], &o, CANCELLING, &report), OAR_ERR_CANCELLED, "");
-        CHECK(report == NULL && the.applied == 100); /* nothing is called after that */
+        CHECK(report == NULL && the.applied == 100); /* no callback runs after the cancellation */
         the.fails_at = 4;
         SAYS(run(both[i], &o, NONE, &report), OAR_ERR_STATE_MACHINE, "no more paper");
         CHECK(report == NULL && the.made == 3);
@@ -388,7 +390,7 @@ static void misuse(void) {
     CHECK(waitpid(pid, &status, 0) == pid && status == 0);
 }
 
-/* Two threads may check at the same time: each has its callbacks on itself. */
+/* Several threads may run checks at once. Each thread receives the callbacks of its own check. */
 static oar_status other_new(void *user_data, uint64_t number, void **machine) {
     CHECK(pthread_equal(pthread_self(), *(pthread_t *)user_data));
     return (void)number, (*machine = calloc(1, sizeof(long))) == NULL ? oar_fail("no memory") : OAR_OK;
@@ -435,7 +437,7 @@ static void side_by_side(void) {
     for (int i = 0; i < 3; i++) join(threads[i]);
 }
 
-/* Machines that depend on something that only the creating thread has. */
+/* These state machines depend on thread-local data that only the creating thread has. */
 static __thread long at_home;
 static oar_status apply_at_home(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
     return at_home ? other_apply(machine, entries, count, results) : oar_fail("no connection on this thread");

@@ -1,4 +1,4 @@
-/* Closing and freeing while many threads are inside. */
+/* Closing and freeing handles while many threads are using them. */
 #include "harness.h"
 
 enum { EACH = 10, WAYS = 6 };
@@ -52,7 +52,7 @@ static oar_server *pull(oar_config *config) {
     return s;
 }
 
-/* 62 threads wait for a machine that does not answer; then everything is closed, in one of two ways. */
+/* 62 threads wait on a server whose state machine is blocked. Then everything is either freed or shut down. */
 static void waiters(bool shutdown) {
     pthread_t threads[WAYS * EACH + 2];
     oar_event e;
@@ -101,7 +101,7 @@ static void waiters(bool shutdown) {
 static void by_free(void) { waiters(false); }
 static void by_shutdown(void) { waiters(true); }
 
-/* Freeing what one thread waits in, for each kind of handle that can be waited in. */
+/* Freeing a queue or a subscription wakes the thread that waits on it. */
 static void *in_queue(void *at) {
     oar_completion c;
     size_t n;
@@ -201,7 +201,7 @@ static void load(void) {
         taker = spawn(taking, NULL);
         for (int i = 0; i < THREADS; i++) threads[i] = spawn(calling, (void *)(intptr_t)(round * 100 + i));
         EVENTUALLY(GET(machine.applied) > 2000);
-        if (round % 2 == 0) { /* with everybody inside */
+        if (round % 2 == 0) { /* free while all threads are still calling */
             OK(oar_server_free(server));
             OK(oar_client_free(client));
         }
@@ -214,7 +214,7 @@ static void load(void) {
         OK(oar_queue_close(queue));
         join(taker);
         OK(oar_queue_free(queue));
-        CHECK(GET(called_back) == GET(submitted)); /* exactly once each, and none later */
+        CHECK(GET(called_back) == GET(submitted)); /* each callback has run exactly once by now */
     }
 }
 

@@ -1,8 +1,8 @@
-/* Clusters in memory. */
+/* In-memory clusters. */
 #include "harness.h"
 
 enum { N = 3 };
-static struct machine machines[N + 1][8]; /* of each server, one for each time that it starts */
+static struct machine machines[N + 1][8]; /* indexed by server id, and then by the number of the start */
 static int made[N + 1];
 static const char *factory_fails;
 
@@ -72,7 +72,7 @@ static oar_client *client_of(oar_cluster *c) {
 
 static long newest_sum(uint64_t id) { return GET(machines[id][made[id] - 1].sum); }
 
-/* Every machine was destroyed once, and every capture released. */
+/* Checks that every state machine was destroyed once, and that every snapshot was released. */
 static void all_destroyed(void) {
     for (int id = 1; id <= N; id++)
         for (int i = 0; i < made[id]; i++)
@@ -83,18 +83,19 @@ static void lives(void) {
     oar_cluster *c = calm_cluster();
     oar_client *client = client_of(c);
     client_add(client, 1, 1);
-    add(server_of(c, leader(c)), 2, 3); /* at the leader itself; it has just proved that it leads */
+    add(server_of(c, leader(c)), 2, 3); /* propose directly on the confirmed leader */
     OK(oar_cluster_settle(c, PATIENCE));
     for (uint64_t id = 1; id <= N; id++) CHECK(newest_sum(id) == 3);
     CHECK(counts().servers == N && counts().clusters == 1 && counts().clients == 1);
     OK(oar_cluster_free(c));
     all_destroyed();
-    CHECK(oar_client_propose(client, NULL, "+1", 2, 50 * OAR_MILLISECOND, NULL, NULL) != OAR_OK); /* nobody is left */
+    /* no server is left */
+    CHECK(oar_client_propose(client, NULL, "+1", 2, 50 * OAR_MILLISECOND, NULL, NULL) != OAR_OK);
     OK(oar_client_free(client));
     CHECK(made[1] == 1 && made[2] == 1 && made[3] == 1);
 }
 
-/* The leader crashes, another one leads; a server that comes back has only its disk. */
+/* After the leader crashes, another server takes over. A restarted server has only the data on its disk. */
 static void survives_crashes(void) {
     oar_cluster *c = cluster_with(NULL);
     oar_client *client = client_of(c);
@@ -117,10 +118,10 @@ static void survives_crashes(void) {
     CHECK(made[1] + made[2] + made[3] == N + 6);
 }
 
-/* ---- While others propose ---- */
+/* ---- Failures during proposals ---- */
 
 static int over;
-static long told; /* the sum of what was answered, which is executed once */
+static long told; /* the number of acknowledged commands */
 static void *proposing(void *client) {
     while (!GET(over)) {
         char text[32] = "";
@@ -135,7 +136,7 @@ static void *proposing(void *client) {
     return NULL;
 }
 
-/* Power cuts in the middle of it lose nothing that was answered and repeat nothing. */
+/* Power failures during proposals lose no acknowledged command and repeat none. */
 static void power_cuts(void) {
     oar_cluster *c = cluster_with(NULL);
     oar_client *client = client_of(c);
@@ -146,7 +147,7 @@ static void power_cuts(void) {
         EVENTUALLY(GET(told) > before + 20);
         uint64_t id = leader(c);
         if (round % 3 == 2) {
-            OK(oar_cluster_crash(c, 0)); /* all of them */
+            OK(oar_cluster_crash(c, 0)); /* all servers */
         } else {
             OK(oar_cluster_crash(c, id));
         }
@@ -190,7 +191,7 @@ static void split(void) {
     while (now_leads == old);
     add(server_of(c, now_leads), 1, 2);
     OK(stale_sum(server_of(c, old), &sum));
-    CHECK(sum == 1); /* it has not heard of it */
+    CHECK(sum == 1); /* the old leader has not received the second command */
     CHECK(oar_propose(server_of(c, old), NULL, "+1", 2, PATIENCE, NULL, NULL) != OAR_OK);
     SAYS(oar_cluster_settle(c, 300 * OAR_MILLISECOND), OAR_ERR_TIMEOUT, "has applied");
     OK(oar_cluster_heal(c));
@@ -198,10 +199,10 @@ static void split(void) {
     OK(stale_sum(server_of(c, old), &sum));
     CHECK(sum >= 2 && sum == newest_sum(now_leads));
     uint64_t all[N] = {1, 2, 3}, none = 0;
-    OK(oar_cluster_split(c, all, N)); /* all on one side */
+    OK(oar_cluster_split(c, all, N)); /* all servers are on the same side */
     OK(oar_cluster_split(c, NULL, 0));
     OK(oar_cluster_settle(c, PATIENCE));
-    for (uint64_t from = 1; from <= N; from++) /* one way is enough to keep everybody apart */
+    for (uint64_t from = 1; from <= N; from++) /* cutting one direction is enough to prevent an election */
         for (uint64_t to = 1; to < from; to++) OK(oar_cluster_cut(c, from, to));
     oar_status status;
     EVENTUALLY((status = oar_cluster_leader(c, 0, &none)) == OAR_ERR_TIMEOUT);
@@ -220,9 +221,9 @@ static void settings(void) {
     oar_cluster *c;
     config = calm();
     set(config, "limits.result_bytes_max", "1KiB");
-    set(config, "snapshots.log_bytes", "4KiB"); /* so that snapshots come by themselves */
+    set(config, "snapshots.log_bytes", "4KiB"); /* small enough to trigger automatic snapshots */
     c = cluster_with(config);
-    set(config, "timing.election_timeout_min", "1h"); /* it was copied */
+    set(config, "timing.election_timeout_min", "1h"); /* no effect, because the cluster has a copy */
     OK(oar_config_free(config));
     oar_server *s = server_of(c, leader(c));
     IS(propose(s, "big 2000", NULL, 0), OAR_ERR_RESULT_TOO_LARGE);
@@ -237,7 +238,7 @@ static void settings(void) {
     }
     OK(oar_cluster_free(c));
     OK(oar_config_new(&config));
-    set(config, "timing.heartbeat_interval", "10s"); /* cannot work */
+    set(config, "timing.heartbeat_interval", "10s"); /* longer than the election timeout */
     oar_cluster_options o = defaults();
     o.config = config;
     SAYS(oar_cluster_new(&o, &c), OAR_ERR_CONFIG, "heartbeat");
@@ -261,12 +262,12 @@ static void misuse(void) {
     OK(oar_cluster_new(&o, &c));
     SAYS(oar_cluster_server(c, 1, &s), OAR_ERR_ORDER, "oar_cluster_start");
     CHECK(s == NULL);
-    OK(oar_cluster_stop(c, 1)); /* what does not run */
+    OK(oar_cluster_stop(c, 1)); /* stopping a server that is not running does nothing */
     OK(oar_cluster_crash(c, 0));
     SAYS(oar_cluster_leader(c, 0, &id), OAR_ERR_TIMEOUT, "0 of 3 servers are running");
     CHECK(id == 0);
     OK(oar_cluster_start(c, 2));
-    OK(oar_cluster_start(c, 0)); /* the others */
+    OK(oar_cluster_start(c, 0)); /* starts the other two */
     SAYS(oar_cluster_start(c, 2), OAR_ERR_ORDER, "server 2 is already running");
     OK(oar_cluster_start(c, 0));
     SAYS(oar_cluster_start(c, 4), OAR_ERR_NOT_FOUND, "1 to 3");
@@ -286,17 +287,17 @@ static void misuse(void) {
     SAYS(oar_cluster_client(c, &k, &client), OAR_ERR_ARGUMENT, "servers");
     CHECK(client == NULL);
     IS(oar_cluster_client(c, NULL, NULL), OAR_ERR_ARGUMENT);
-    first = server_of(c, 1); /* it is the cluster's */
+    first = server_of(c, 1); /* the cluster owns this server */
     SAYS(oar_server_start(first), OAR_ERR_ORDER, "oar_cluster_start");
     SAYS(oar_server_close(first), OAR_ERR_ORDER, "oar_cluster_stop");
     SAYS(oar_server_free(first), OAR_ERR_ORDER, "oar_cluster_stop");
     OK(oar_cluster_stop(c, 1));
-    CHECK(server_of(c, 1) == first); /* closed, and still there */
+    CHECK(server_of(c, 1) == first); /* the handle of a stopped server stays valid */
     IS(oar_server_wait_ready(first, PATIENCE), OAR_ERR_CLOSED);
     OK(oar_cluster_start(c, 1));
     IS(oar_server_wait_ready(first, PATIENCE), OAR_ERR_HANDLE);
     CHECK(server_of(c, 1) != first);
-    OK(oar_shutdown(PATIENCE)); /* everything is closed by it, and can go on */
+    OK(oar_shutdown(PATIENCE)); /* closes all servers, which can then be restarted */
     IS(oar_server_wait_ready(server_of(c, 2), PATIENCE), OAR_ERR_CLOSED);
     OK(oar_cluster_stop(c, 0));
     OK(oar_cluster_start(c, 0));
@@ -344,7 +345,7 @@ static void wrong_options(void) {
     CHECK(counts().clusters == 0 && counts().bytes == 0);
 }
 
-/* A factory that fails is heard, and nothing is left of the server that did not start. */
+/* The factory's error reaches the caller, and the server that did not start leaves nothing behind. */
 static void factory_failure(void) {
     oar_cluster *c;
     oar_cluster_options o = defaults();
@@ -356,7 +357,7 @@ static void factory_failure(void) {
     CHECK(counts().servers == 0);
     OK(oar_cluster_start(c, 0));
     OK(oar_cluster_settle(c, PATIENCE));
-    /* A machine that breaks stops its replica. Nobody is to wait for it. */
+    /* A failed state machine stops its replica, and oar_cluster_settle must not wait for that replica. */
     uint64_t id = leader(c);
     IS(propose(server_of(c, id), "fail out of ink", NULL, 0), OAR_ERR_UNKNOWN);
     SAYS(oar_server_wait_stopped(server_of(c, id), PATIENCE), OAR_ERR_FENCED, "out of ink");
@@ -425,13 +426,14 @@ static void callbacks(void) {
     all_destroyed();
 }
 
-/* ---- Freeing while others wait, and what is stuck ---- */
+/* ---- Freeing while threads wait, and hung shutdowns ---- */
 
 static int came_out;
 static void *waits_for_leader(void *c) {
     uint64_t id;
     oar_status status = oar_cluster_leader(c, OAR_FOREVER, &id);
-    CHECK((status == OAR_ERR_CLOSED || status == OAR_ERR_HANDLE) && id == 0); /* the thread may come too late */
+    /* OAR_ERR_HANDLE if this thread was late */
+    CHECK((status == OAR_ERR_CLOSED || status == OAR_ERR_HANDLE) && id == 0);
     ADD(came_out);
     return NULL;
 }
@@ -453,11 +455,11 @@ static void freed_while_waiting(void) {
     pthread_t threads[3];
     OK(oar_cluster_settle(c, PATIENCE));
     OK(oar_cluster_stop(c, 1));
-    OK(oar_cluster_stop(c, 2)); /* nobody leads from now on */
+    OK(oar_cluster_stop(c, 2)); /* without a majority there is no leader */
     threads[0] = spawn(waits_for_leader, c);
     threads[1] = spawn(waits_to_settle, c);
     threads[2] = spawn(waits_for_end, server_of(c, 3));
-    pause_a_little(); /* that they wait is not needed, only likely */
+    pause_a_little(); /* makes it likely that the threads are waiting */
     oar_status status = oar_cluster_free(c);
     OK(status);
     for (int i = 0; i < 3; i++) join(threads[i]);
@@ -465,7 +467,7 @@ static void freed_while_waiting(void) {
 }
 
 static void *stuck_proposal(void *server) {
-    (void)oar_propose(server, NULL, "gate", 4, PATIENCE, NULL, NULL); /* how it ends is a matter of when */
+    (void)oar_propose(server, NULL, "gate", 4, PATIENCE, NULL, NULL); /* the status depends on timing */
     return NULL;
 }
 
@@ -481,7 +483,7 @@ static void stuck(void) {
     EVENTUALLY(gate_inside(&m->gate) == 1);
     IS(oar_cluster_stop(c, id), OAR_ERR_TIMEOUT);
     SAYS(oar_cluster_start(c, id), OAR_ERR_ORDER, "already running");
-    IS(oar_cluster_free(c), OAR_ERR_TIMEOUT); /* the others may be stuck in it, too */
+    IS(oar_cluster_free(c), OAR_ERR_TIMEOUT); /* the other servers may be blocked in the same command */
     CHECK(counts().clusters == 1 && m->destroyed == 0);
     for (int k = 1; k <= N; k++) gate_open(&machines[k][0].gate);
     join(t);
@@ -512,10 +514,10 @@ static void forked(void) {
     CHECK(waitpid(pid, &status, 0) == pid && status == 0);
     OK(propose(server_of(c, leader(c)), "+1", NULL, 0));
     OK(oar_cluster_free(c));
-    all_destroyed(); /* by the parent alone */
+    all_destroyed(); /* only the parent has destroyed them */
 }
 
-/* ---- Pulled machines ---- */
+/* ---- Pull mode ---- */
 
 static long pulled_sums[N + 1];
 static int pulled_restored;
@@ -555,7 +557,7 @@ static void *pulling(void *argument) {
     for (;;) {
         OAR_INIT(&w);
         oar_status status = oar_work_next(p->server, OAR_WORK_ALL, OAR_FOREVER, &w);
-        if (status != OAR_OK) { /* the handle went between two calls */
+        if (status != OAR_OK) { /* the handle was freed between two calls */
             IS(status, OAR_ERR_HANDLE);
             return NULL;
         }

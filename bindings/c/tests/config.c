@@ -1,4 +1,4 @@
-/* Configurations: made, set, written, read again. */
+/* Configurations: generating, changing, writing and loading them. */
 #include "harness.h"
 
 static char *value(oar_config *config, const char *key) {
@@ -57,7 +57,7 @@ static void round_trips(void) {
     OK(oar_config_generate(1, "data", 7100, &made));
     OK(oar_config_generate(1, "data", 7100, &read));
     char *one = value(made, "cluster.id"), *other = value(read, "cluster.id");
-    CHECK(strcmp(one, other) != 0); /* random */
+    CHECK(strcmp(one, other) != 0); /* the cluster id is random */
     oar_free(one);
     oar_free(other);
     OK(oar_config_free(made));
@@ -108,14 +108,14 @@ static void keys(void) {
     IS(oar_config_set(c, "", ""), OAR_ERR_CONFIG);
     SAYS(oar_config_set(c, "timing.heartbeat_interval", "soon"), OAR_ERR_CONFIG, "soon");
     SAYS(oar_config_set(c, "sizes.command_bytes_max", "many"), OAR_ERR_CONFIG, "many");
-    is_set(c, "timing.heartbeat_interval", "60ms"); /* as before */
-    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "cluster.id"); /* none, and no members */
+    is_set(c, "timing.heartbeat_interval", "60ms"); /* the failed calls have changed nothing */
+    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "cluster.id"); /* there is no cluster id and no member yet */
     uint64_t ids[2];
     size_t count;
     SAYS(oar_config_set(c, "member.4.adress", "127.0.0.1:1"), OAR_ERR_CONFIG, "address");
     IS(oar_config_set(c, "member.0.address", "127.0.0.1:1"), OAR_ERR_CONFIG);
     IS(oar_config_set(c, "member.x.address", "127.0.0.1:1"), OAR_ERR_CONFIG);
-    OK(oar_config_set(c, "member.4.address", "127.0.0.1:1")); /* a member comes to be by its first key */
+    OK(oar_config_set(c, "member.4.address", "127.0.0.1:1")); /* the first key of a member creates that member */
     OK(oar_config_members(c, ids, 2, &count));
     CHECK(count == 1 && ids[0] == 4);
     OK(oar_config_free(c));
@@ -133,7 +133,7 @@ static void clashes(void) {
     SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "timing.election_timeout_max");
     HAS(oar_last_error(), "timing.election_timeout_min");
     set(c, "sizes.command_bytes_max", "100 MiB");
-    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "sizes.command_bytes_max"); /* all of it together */
+    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "sizes.command_bytes_max"); /* the message lists all problems */
     HAS(oar_last_error(), "sizes.block_bytes_max");
     HAS(oar_last_error(), "timing.election_timeout_min");
     IS(oar_server_open(c, 1, &o, &server), OAR_ERR_CONFIG);
@@ -144,7 +144,7 @@ static void clashes(void) {
     OK(oar_config_free(c));
 }
 
-/* What was set is not called the default, also of a file in which nothing stands about it. */
+/* An error must not describe a value from oar_config_set as the default, even if the file does not mention the key. */
 static void clash_of_what_was_set(void) {
     oar_config *c;
     const char *text = "[timing]\nelection_timeout_max = \"2s\"\n[cluster]\nid = \"5f2a4c5e-3f0b-4c44-9a1d-7b0c6a1e2d3f\"\n"
@@ -171,7 +171,7 @@ static void no_member(void) {
     OK(oar_config_free(c));
 }
 
-/* A client has files of its own. */
+/* A client needs its own certificate and key; it cannot use the per-server paths. */
 static void clients_files(void) {
     oar_config *c;
     oar_client *client;
@@ -199,9 +199,9 @@ static void parsing(void) {
     HAS(oar_last_error(), "heartbeat_interval");
     IS(oar_config_parse("= = =", 5, NULL, &c), OAR_ERR_CONFIG);
     IS(oar_config_parse("\0\0\xff", 3, NULL, &c), OAR_ERR_CONFIG);
-    IS(oar_config_parse(NULL, 0, NULL, &c), OAR_ERR_CONFIG); /* a text with nothing in it */
+    IS(oar_config_parse(NULL, 0, NULL, &c), OAR_ERR_CONFIG); /* an empty text */
     IS(oar_config_load_file("none.toml", &c), OAR_ERR_NOT_FOUND);
-    oar_status status = oar_config_load_file("/", &c); /* a folder */
+    oar_status status = oar_config_load_file("/", &c); /* a directory */
     CHECK(status != OAR_OK && status != OAR_ERR_INTERNAL && c == NULL);
 }
 

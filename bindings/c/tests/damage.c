@@ -1,4 +1,5 @@
-/* A store of which a file is damaged, cut or gone: the server starts with all that was acknowledged, or says what is wrong. */
+/* A store in which one file is corrupt, truncated or missing. The server either starts with all acknowledged commands,
+ * or reports the damage. */
 #include "harness.h"
 
 #include <ftw.h>
@@ -17,7 +18,7 @@ static int list(const char *path, const struct stat *st, int kind, struct FTW *a
     return 0;
 }
 
-/* A store with a snapshot and commands after it. */
+/* Creates a store that contains a snapshot and later commands. */
 static oar_config *filled(void) {
     machine_init(&machine);
     oar_config *config = cluster(1, false);
@@ -28,7 +29,7 @@ static oar_config *filled(void) {
         if (i == SUM / 2) OK(oar_server_snapshot(server, 0, PATIENCE));
     }
     OK(oar_server_free(server));
-    CHECK(system("rm data/1/log/reserve.?") == 0); /* large, without content, and made anew */
+    CHECK(system("rm data/1/log/reserve.?") == 0); /* these files are large, hold no data, and are recreated */
     CHECK(nftw("data", list, 16, FTW_PHYS) == 0 && count >= 4);
     CHECK(system("cp -r data kept") == 0);
     return config;
@@ -54,7 +55,7 @@ static void harm(const char *path, enum harm how) {
     if (how == CUT) CHECK(truncate(path, at) == 0);
 }
 
-/* Starts on what is there and returns what was said: OAR_OK with the sum that there is. */
+/* Starts a server on the current files and returns the status. On success, sets *sum. */
 static oar_status tried(oar_config *config, long *sum) {
     machine.sum = 0;
     oar_server *server = opened(config, 1, &machine_full, &machine);
@@ -73,7 +74,8 @@ static void damaged(void) {
             long sum = 0;
             harm(files[i], how);
             oar_status status = tried(config, &sum);
-            /* What was cut off or is gone may look as if it had never been; what reads otherwise than it was written may not. */
+            /* A truncated or missing file may look as if it had never been written. Changed bytes must always be
+             * detected. */
             if (status == OAR_ERR_INTERNAL || (how == FLIPPED && status != OAR_ERR_DAMAGED && (status != OAR_OK || sum != SUM)))
                 fail_at(__FILE__, __LINE__, "%s, harmed in way %u: %s, sum %ld", files[i], how, oar_status_name(status), sum);
             if (status == OAR_ERR_DAMAGED) CHECK(oar_status_class(status) == OAR_CLASS_FATAL);

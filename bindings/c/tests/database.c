@@ -1,4 +1,4 @@
-/* The log in a database of the host: one in memory, with faults on demand. */
+/* The log in an application's database. The test's database is in memory and can inject faults. */
 #include "harness.h"
 
 enum fault { SOUND, SIGNED_KEYS, READS_END, KEEPS_DELETED, DELETES_LAST, KEEPS_OLD, SHARED, NO_SYNC, TORN, HIDES_FAILURE, CUTS_VALUES,
@@ -13,7 +13,7 @@ static struct table {
     char name[33];
     struct row **rows;
     size_t count;
-    int inside, fails_at; /* 1 + the number of records that the next write stores */
+    int inside, fails_at; /* fails_at is 1 + the number of records that the next write stores */
 } tables[400];
 static int table_count, open_count, destroyed, fault;
 static struct gate writing = GATE_INIT;
@@ -237,7 +237,7 @@ static void hangs(void) {
     OK(oar_call_free(call));
 }
 
-/* An emptied database is not taken for a new server, and log.repair replaces it. */
+/* A server whose database was emptied reports damage instead of starting as new, and log.repair replaces the store. */
 static void repair(void) {
     oar_client *client;
     oar_config *config = formatted(3);

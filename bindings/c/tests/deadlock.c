@@ -1,4 +1,4 @@
-/* What a callback must not call, in each callback; and what it may. */
+/* The functions that a callback may and may not call, tested in each kind of callback. */
 #include "harness.h"
 
 static struct machine machine;
@@ -17,14 +17,14 @@ static void answer(void *user_data, const oar_completion *c) {
     ADD(answered);
 }
 
-/* What is allowed is done, or refused because the server that calls back is being closed meanwhile, or logs before its start. */
+/* An allowed call succeeds, unless the server is being closed or is logging before it has started. */
 #define ALLOWED(expression)                                                                                            \
     do {                                                                                                               \
         oar_status status_ = (expression);                                                                             \
         if (status_ != OAR_ERR_CLOSED && status_ != OAR_ERR_ORDER) OK(status_);                                        \
     } while (0)
 
-/* IS would compare with the last failure of this thread, which is what it is for. */
+/* The call must be rejected because it would wait inside a callback. */
 #define REFUSED(expression) IS(expression, OAR_ERR_WOULD_DEADLOCK)
 
 static void waiting_is_refused(oar_server *s) {
@@ -105,9 +105,9 @@ static void try_all(const char *callback) {
     while (strcmp(callbacks[i], callback) != 0) i++;
     if (call == NULL || ADD(tried[i]) > 1) return;
     waiting_is_refused(server);
-    waiting_is_refused(other); /* whichever server it is about */
+    waiting_is_refused(other); /* calls to a different server are rejected too */
     oar_call *more;
-    REFUSED(oar_propose_start(server, NULL, "+1", 2, &more)); /* it could not be waited for */
+    REFUSED(oar_propose_start(server, NULL, "+1", 2, &more)); /* the callback could not wait for the call */
     REFUSED(oar_query_start(server, NULL, NULL, 0, &more));
     REFUSED(oar_client_propose_start(client, NULL, "+1", 2, &more));
     REFUSED(oar_client_query_start(client, NULL, NULL, 0, &more));
@@ -176,8 +176,8 @@ static void callbacks_refuse(void) {
     open_server();
     oar_call *begun;
     OK(oar_query_start(server, NULL, NULL, 0, &begun));
-    PUT(call, begun); /* from now on callbacks try */
-    OK(propose(server, "+1", NULL, 0)); /* its result depends on what callbacks have added before */
+    PUT(call, begun); /* from now on, the callbacks make their calls */
+    OK(propose(server, "+1", NULL, 0)); /* the result depends on the callbacks' own proposals */
     (void)sum_of(server);
     OK(oar_propose_async(server, NULL, "+1", 2, in_completion, NULL));
     EVENTUALLY(GET(tried[6]) > 0);
@@ -185,7 +185,7 @@ static void callbacks_refuse(void) {
     EVENTUALLY(GET(tried[0]) && GET(tried[1]) && GET(tried[2]) && GET(tried[3]) && GET(tried[4]));
     OK(oar_events_free(events));
     OK(oar_server_free(server));
-    open_server(); /* restores */
+    open_server(); /* the restart calls restore */
     EVENTUALLY(GET(tried[5]) && GET(tried[7]) && GET(tried[8]));
     OK(oar_call_free(call));
     OK(oar_events_free(events));
@@ -197,7 +197,7 @@ static void callbacks_refuse(void) {
     CHECK(GET(answered) > 0);
 }
 
-/* Destructors are no callbacks in this sense: what was freed is a handle no more, and all else may be called. */
+/* The restrictions do not apply to destroy. The freed handle is already invalid there, and all other calls work. */
 static void destroying(void *unused) {
     (void)unused;
     IS(oar_server_close(server), OAR_ERR_HANDLE);

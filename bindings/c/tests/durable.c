@@ -1,7 +1,8 @@
-/* State machines with storage of their own go on where it stopped; one that has some without saying so is stopped. */
+/* A durable state machine resumes from its stored state. A state machine that keeps state without declaring it is
+ * stopped. */
 #include "harness.h"
 
-/* A sum that is kept in a file, with the library's records: written anew at each commit. */
+/* A sum that is stored in a file together with the library's records. Each commit rewrites the file. */
 struct ledger {
     const char *path;
     long sum;
@@ -71,7 +72,7 @@ static oar_status ledger_commit(void *at, uint64_t index, uint32_t flags, const 
 static oar_status ledger_load(void *at, uint64_t *index, oar_records *records) {
     struct ledger *l = at, stored;
     FILE *f = fopen(l->path, "r");
-    if (f == NULL) return OAR_OK; /* it is new */
+    if (f == NULL) return OAR_OK; /* the storage is new */
     CHECK(fread(&stored, sizeof stored, 1, f) == 1 && fclose(f) == 0);
     stored.path = l->path, stored.fails = l->fails, stored.applied = stored.commits = stored.restored = 0;
     *l = stored;
@@ -92,7 +93,7 @@ static oar_state_machine vtable(bool durable) {
 
 static struct ledger ledger;
 
-static uint64_t program; /* the version that servers are told */
+static uint64_t program; /* the value for oar_server_options.program */
 
 static oar_server *begin(oar_config *config, uint64_t id, const oar_state_machine *v, struct ledger *l) {
     oar_server_options options;
@@ -137,14 +138,15 @@ static void goes_on(void) {
     CHECK(system("cp ledger earlier") == 0);
     server = begun(config, &v);
     OK(oar_server_wait_ready(server, PATIENCE));
-    CHECK(ledger.applied == 0 && ledger.sum == 10); /* nothing is executed again */
+    CHECK(ledger.applied == 0 && ledger.sum == 10); /* no command is executed again */
     in.sequence = in.floor = 10;
-    CHECK(proposed(server, &in, "x") == 10 && ledger.sum == 10); /* tried again: the result that it had before the restart */
+    /* a retry returns the result from before the restart */
+    CHECK(proposed(server, &in, "x") == 10 && ledger.sum == 10);
     in.sequence = in.floor = 11;
     CHECK(proposed(server, &in, "xy") == 12);
     OK(oar_server_free(server));
 
-    CHECK(rename("earlier", "ledger") == 0); /* a crash after which the storage is of an earlier commit */
+    CHECK(rename("earlier", "ledger") == 0); /* simulates a crash that loses the last commits */
     server = begun(config, &v);
     OK(oar_server_wait_ready(server, PATIENCE));
     CHECK(ledger.applied == 1 && ledger.sum == 12);
@@ -157,7 +159,7 @@ static void goes_on(void) {
     OK(oar_config_free(config));
 }
 
-/* A server that was away gets what it lacks, and then starts without the others where it stopped. */
+/* A server that was down catches up. It then restarts alone, and resumes from its stored state. */
 static void caught_up(void) {
     static struct ledger ledgers[3];
     static char paths[3][16];
@@ -177,7 +179,7 @@ static void caught_up(void) {
         if (i % 10 == 0) OK(oar_server_snapshot(servers[0], 0, PATIENCE)), OK(oar_server_snapshot(servers[1], 0, PATIENCE));
     }
     servers[2] = begin(config, 3, &v, &ledgers[2]);
-    EVENTUALLY(ledgers[2].sum == 30); /* ready: with what it knows of */
+    EVENTUALLY(ledgers[2].sum == 30); /* the server has caught up */
     for (int i = 0; i < 3; i++) OK(oar_server_free(servers[i]));
     memset(&ledgers[2], 0, sizeof ledgers[2]), ledgers[2].path = paths[2];
     oar_server *alone = begin(config, 3, &v, &ledgers[2]);
@@ -187,7 +189,8 @@ static void caught_up(void) {
     OK(oar_config_free(config));
 }
 
-/* A machine that keeps its sum between the runs, as one does that writes to a file or a database. */
+/* This state machine keeps its sum across restarts without being durable, like one that writes to a file or a
+ * database. */
 static void kept_in_secret(void) {
     oar_state_machine v = vtable(false);
     oar_config *config = cluster(1, false);
@@ -195,11 +198,11 @@ static void kept_in_secret(void) {
     OK(oar_server_wait_ready(server, PATIENCE));
     for (long i = 1; i <= 3; i++) CHECK(proposed(server, NULL, "x") == i);
     OK(oar_server_free(server));
-    server = begun(config, &v); /* it starts empty: all is executed again */
+    server = begun(config, &v); /* it starts empty, so the whole log is replayed */
     OK(oar_server_wait_ready(server, PATIENCE));
     CHECK(proposed(server, NULL, "x") == 4);
     OK(oar_server_free(server));
-    for (int i = 0; i < 2; i++) { /* it does not, and is stopped at each start */
+    for (int i = 0; i < 2; i++) { /* it does not start empty, so each start fails */
         ledger.sum = 4;
         server = begin(config, 1, &v, &ledger);
         SAYS(oar_server_wait_stopped(server, PATIENCE), OAR_ERR_FENCED, "did not start empty");
@@ -211,7 +214,8 @@ static void kept_in_secret(void) {
     OK(oar_server_wait_ready(server, PATIENCE));
     CHECK(proposed(server, NULL, "x") == 105);
     OK(oar_server_free(server));
-    ledger.sum = 200, v.flags = 0, v.struct_size = offsetof(oar_state_machine, load); /* a program that was compiled before */
+    /* a program compiled for ABI 1.1 */
+    ledger.sum = 200, v.flags = 0, v.struct_size = offsetof(oar_state_machine, load);
     server = begin(config, 1, &v, &ledger);
     OK(oar_server_wait_ready(server, PATIENCE));
     CHECK(proposed(server, NULL, "x") == 206);
@@ -219,7 +223,7 @@ static void kept_in_secret(void) {
     OK(oar_config_free(config));
 }
 
-/* A run with a machine in which commands have larger results, by `more`. */
+/* Runs a server whose results are all larger by `more`. `stops` says whether the server must detect that. */
 static void run_with(oar_config *config, long more, bool stops) {
     oar_state_machine v = vtable(false);
     memset(&ledger, 0, sizeof ledger), ledger.sum = more;
@@ -233,7 +237,7 @@ static void run_with(oar_config *config, long more, bool stops) {
     OK(oar_server_free(server));
 }
 
-/* A new version of a program may have other results than the one before, and is held to its own from then on. */
+/* A new program version may return different results. Later restarts are compared with the new results. */
 static void new_version(void) {
     oar_config *config = cluster(1, false);
     for (program = 1; program <= 3; program++) {
@@ -245,10 +249,10 @@ static void new_version(void) {
     OK(oar_config_free(config));
 }
 
-/* The same if the program does not name its version: a copy of this executable is another one. */
+/* If the program declares no version, a copy of the executable counts as a new version. */
 static void new_executable(void) {
     oar_config *config;
-    if (access("cluster.toml", F_OK) == 0) { /* it is the copy */
+    if (access("cluster.toml", F_OK) == 0) { /* this process is the copy */
         OK(oar_config_load_file("cluster.toml", &config));
         run_with(config, 100, false);
         run_with(config, 200, true);

@@ -1,4 +1,4 @@
-/* Statuses and their classes, and what is kept of the last failure. */
+/* Status codes, their classes, and the last failure of a thread. */
 #include "harness.h"
 
 static void statuses(void) {
@@ -14,11 +14,12 @@ static void statuses(void) {
     for (size_t i = 0; i < sizeof unknown / sizeof unknown[0]; i++) {
         CHECK(strcmp(oar_status_name(unknown[i]), "unknown status") == 0);
         CHECK(strcmp(oar_status_text(unknown[i]), "unknown status") == 0);
-        CHECK(oar_status_class(unknown[i]) == OAR_CLASS_MAYBE_COMMITTED); /* who does not know must not say "not applied" */
+        /* an unknown status must not claim that nothing happened */
+        CHECK(oar_status_class(unknown[i]) == OAR_CLASS_MAYBE_COMMITTED);
     }
 }
 
-/* What a caller may do after each status follows from its class alone. */
+/* The class bits alone tell a caller what to do, so they must not contradict each other. */
 static void classes(void) {
 #define CONSISTENT(name, number, c, text)                                                                              \
     CHECK(((c) & ~31u) == 0);                                                                                          \
@@ -46,7 +47,7 @@ static void versions(void) {
 static void *another(void *unused) {
     oar_error_detail d;
     (void)unused;
-    CHECK(oar_last_error()[0] == '\0'); /* what failed on the other thread is not ours */
+    CHECK(oar_last_error()[0] == '\0'); /* the other thread's failure is not visible here */
     OAR_INIT(&d);
     OK(oar_last_error_detail(&d));
     CHECK(d.status == OAR_OK && d.cause == OAR_OK && d.class_bits == 0 && d.leader == 0 && d.system_error == 0);
@@ -65,7 +66,7 @@ static void last_error(void) {
     HAS(text, "0x123456");
     char kept[200];
     (void)snprintf(kept, sizeof kept, "%s", text);
-    OK(oar_config_new(&config)); /* successes keep it, and so do functions that never fail */
+    OK(oar_config_new(&config)); /* successful calls keep the last failure */
     OK(oar_config_free(NULL));
     (void)counts();
     (void)oar_status_text(77);
@@ -86,10 +87,11 @@ static void last_error(void) {
     IS(oar_config_free(config), OAR_ERR_HANDLE);
     OAR_INIT(&d);
     OK(oar_last_error_detail(&d));
-    CHECK(d.system_error == 0 && d.leader == 0 && d.leader_address[0] == '\0'); /* nothing is left of the one before */
+    /* no detail of the previous failure remains */
+    CHECK(d.system_error == 0 && d.leader == 0 && d.leader_address[0] == '\0');
 }
 
-/* Threads that end give back what the library kept of them. */
+/* The library frees a thread's state when the thread exits. LeakSanitizer checks this. */
 static void threads(void) {
     for (int i = 0; i < 200; i++) join(spawn(another, NULL));
 }

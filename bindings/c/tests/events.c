@@ -1,4 +1,4 @@
-/* Events, and what a server logs. */
+/* Events and log lines of a server. */
 #include "harness.h"
 
 static struct machine machine;
@@ -40,7 +40,7 @@ static void roles(void) {
     OK(oar_server_close(server));
     oar_status status;
     do OAR_INIT(&e);
-    while ((status = oar_events_next(events, PATIENCE, &e)) == OAR_OK); /* what came before is still there */
+    while ((status = oar_events_next(events, PATIENCE, &e)) == OAR_OK); /* earlier events are still delivered */
     IS(status, OAR_ERR_CLOSED);
     OK(oar_server_free(server));
     OAR_INIT(&e);
@@ -59,7 +59,7 @@ static void log_events(void) {
     OAR_INIT(&o);
     o.log_levels = "debug", o.room = 4096;
     OK(oar_events_open(server, &o, &events));
-    o.log_levels = "error", o.room = 2; /* nothing of the log, and hardly any room */
+    o.log_levels = "error", o.room = 2; /* no log lines, and the smallest possible queue */
     OK(oar_events_open(server, &o, &few));
     OK(oar_server_start(server));
     OK(oar_server_wait_ready(server, PATIENCE));
@@ -74,7 +74,7 @@ static void log_events(void) {
     OK(oar_server_close(server));
     uint64_t dropped = 0, got = 0;
     oar_status status;
-    for (;;) { /* of the slow one */
+    for (;;) { /* drain the small queue */
         OAR_INIT(&e);
         if ((status = oar_events_next(few, 0, &e)) != OAR_OK) break;
         CHECK(e.kind != OAR_EVENT_LOG);
@@ -89,7 +89,7 @@ static void log_events(void) {
     OK(oar_config_free(config));
 }
 
-/* A reader that is slow is told how much it has missed. */
+/* A slow subscriber learns how many events were dropped. */
 static void dropped_are_counted(void) {
     oar_events_options o;
     oar_events *events, *all;
@@ -110,7 +110,7 @@ static void dropped_are_counted(void) {
         add(server, 1, sum + 1), sum++;
         OK(oar_server_snapshot(server, 0, PATIENCE));
     }
-    for (int i = 0; i < 4; i++) (void)next(events), seen++; /* now there is room */
+    for (int i = 0; i < 4; i++) (void)next(events), seen++; /* make space in the queue */
     while (dropped == 0) {
         add(server, 1, sum + 1), sum++;
         OK(oar_server_snapshot(server, 0, PATIENCE));
@@ -121,7 +121,7 @@ static void dropped_are_counted(void) {
     OK(oar_server_close(server));
     OAR_INIT(&e);
     while (oar_events_next(all, 0, &e) == OAR_OK) whole += e.kind != OAR_EVENT_DROPPED_EVENTS;
-    CHECK(whole >= dropped + seen); /* nothing is counted that was not there */
+    CHECK(whole >= dropped + seen); /* the count includes only events that really occurred */
     OK(oar_events_free(events));
     OK(oar_events_free(all));
     OK(oar_server_free(server));
@@ -159,7 +159,7 @@ static void logs(void) {
     o.log_levels = "raft=debug,nothing";
     IS(oar_server_open(config, 1, &o, &server), OAR_ERR_CONFIG);
     IS(oar_server_open(config, 7, &o, &server), OAR_ERR_NOT_FOUND);
-    CHECK(order == 0); /* no destructor where nothing was opened */
+    CHECK(order == 0); /* a failed open calls no destructor */
     o.log_levels = "debug";
     OK(oar_server_open(config, 1, &o, &server));
     OK(oar_server_start(server));
@@ -167,7 +167,7 @@ static void logs(void) {
     OK(oar_server_close(server));
     CHECK(lines > 0 && order == 0);
     OK(oar_server_free(server));
-    CHECK(machine_at == 1 && log_at == 2 && order == 2); /* once each, in this order */
+    CHECK(machine_at == 1 && log_at == 2 && order == 2); /* each destructor runs once, in this order */
     lines = raft_lines = others = order = machine_at = log_at = 0;
     o.log_levels = "off";
     OK(oar_server_open(config, 1, &o, &server));

@@ -1,4 +1,4 @@
-/* State machines that fail, and what is too large. */
+/* Failing state machines, and commands, results and answers that are too large. */
 #include "harness.h"
 
 static struct machine machine;
@@ -11,7 +11,7 @@ static void begin(void) {
 
 static void end(void) { OK(oar_server_free(server)); }
 
-/* What everybody hears of a machine that broke with a text. */
+/* Checks that every function reports the failure of the state machine, with the message `text`. */
 static void is_broken(oar_server *s, const char *text) {
     oar_call *call;
     SAYS(oar_server_wait_stopped(s, PATIENCE), OAR_ERR_FENCED, text);
@@ -37,20 +37,20 @@ static void apply_fails(void) {
     CHECK(class_bits() == (OAR_CLASS_MAYBE_COMMITTED | OAR_CLASS_FATAL));
     is_broken(server, "out of luck");
     int applied = GET(machine.applied);
-    struct machine other; /* the process lives */
+    struct machine other; /* other servers in the process still work */
     machine_init(&other);
     oar_server *second = single(&machine_plain, &other);
     add(second, 1, 1);
     OK(oar_server_free(second));
     OK(oar_server_close(server));
-    SAYS(oar_server_wait_stopped(server, OAR_FOREVER), OAR_ERR_FENCED, "out of luck"); /* still why */
+    SAYS(oar_server_wait_stopped(server, OAR_FOREVER), OAR_ERR_FENCED, "out of luck"); /* closing keeps the cause */
     end();
     CHECK(machine.applied == applied && machine.destroyed == 1);
 }
 
 static oar_status applies_badly(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
     (void)user_data, (void)entries, (void)count, (void)results;
-    return OAR_ERR_BUSY; /* any status is a failure, and it has no text */
+    return OAR_ERR_BUSY; /* any status other than OAR_OK is a failure */
 }
 
 static void apply_without_text(void) {
@@ -77,11 +77,11 @@ static void results(void) {
     machine_init(&machine);
     server = single(&m, &machine);
     memset(result, 'z', sizeof result);
-    OK(propose(server, "+1", result, sizeof result)); /* what is missing is empty */
+    OK(propose(server, "+1", result, sizeof result)); /* a missing result is empty */
     CHECK(result[0] == '\0' && machine.applied == 1);
     end();
     begin();
-    OK(propose(server, "many", result, sizeof result)); /* the ones too many are refused, in apply */
+    OK(propose(server, "many", result, sizeof result)); /* apply cannot add more results than entries */
     CHECK(strcmp(result, "r") == 0);
     add(server, 1, 1);
     end();
@@ -124,13 +124,13 @@ static void query_fails(void) {
     OAR_INIT(&stale);
     stale.consistency = OAR_STALE;
     SAYS(oar_query(server, &stale, "fail ask another", 16, PATIENCE, NULL, NULL), OAR_ERR_QUERY, "ask another");
-    add(server, 1, 1); /* no other effect */
+    add(server, 1, 1); /* the server still works */
     end();
 }
 
 /* ---- Snapshots ---- */
 
-/* The next event of a kind. */
+/* Waits for the next event of the given kind, and checks that its text contains `part`. */
 static void event_of(oar_events *events, uint32_t kind, const char *part) {
     oar_event e;
     do {
@@ -158,7 +158,7 @@ static void snapshot_fails(void) {
     SAYS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_SNAPSHOT, "no ink");
     event_of(events, OAR_EVENT_TROUBLE, "no ink");
     EVENTUALLY(GET(machine.released) == GET(machine.prepared));
-    add(server, 1, 2); /* the server goes on */
+    add(server, 1, 2); /* the server keeps running */
     machine.write_fails = NULL;
     OK(oar_server_snapshot(server, 0, PATIENCE));
     CHECK(GET(machine.written) == 1);
@@ -177,7 +177,7 @@ static void no_snapshots(void) {
     end();
 }
 
-/* A server whose machine has a snapshot to restore when it is started again. */
+/* Creates a store with a snapshot, so that the next start calls restore. */
 static oar_config *has_snapshot(void) {
     machine_init(&machine);
     oar_config *config = cluster(1, false);
@@ -205,7 +205,7 @@ static void restore_fails(void) {
     OK(oar_config_free(config));
 }
 
-/* Whoever does not come to the end of a snapshot has not restored it, whatever it says. */
+/* A restore that leaves bytes unread has failed, even if it returns OAR_OK. */
 static void restore_stops(void) {
     oar_config *config = has_snapshot();
     machine.restore_stops = true;
@@ -215,7 +215,7 @@ static void restore_stops(void) {
     OK(oar_config_free(config));
 }
 
-/* ---- What falls due, and hashes ---- */
+/* ---- Timers and hashes ---- */
 
 static int next_due(void *user_data, int64_t *time) {
     struct machine *m = user_data;
@@ -247,7 +247,7 @@ static void due(void) {
     machine_init(&machine);
     server = single(&m, &machine);
     PUT(machine.due, 1);
-    add(server, 1, 1); /* after it next_due is asked */
+    add(server, 1, 1); /* the server calls next_due after each batch */
     EVENTUALLY(GET(machine.expired) == 1);
     OK(oar_server_snapshot(server, 0, PATIENCE));
     machine.expire_fails = true;

@@ -1,4 +1,4 @@
-/* A forked child: every function says so at once, and the parent goes on. */
+/* In a forked child, every function fails at once. The parent is not affected. */
 #include "harness.h"
 
 #include <spawn.h>
@@ -154,7 +154,7 @@ static void of_others(void) {
     FORKED(oar_events_free(events));
 }
 
-/* What is said to work there works, and the rest is refused; then the child ends. */
+/* Runs in the child. The functions that oarlock.h allows there must work, and all others must fail. */
 static void child(void) {
     oar_error_detail d;
     of_configs();
@@ -168,7 +168,7 @@ static void child(void) {
     CHECK(oar_last_error_detail(&d) == OAR_OK && d.status == OAR_ERR_FORKED);
     oar_free(malloc(7));
     fflush(stdout);
-    if (getenv("ASAN_OPTIONS") != NULL) _exit(wrong); /* what the parent owns looks leaked in the child */
+    if (getenv("ASAN_OPTIONS") != NULL) _exit(wrong); /* LeakSanitizer would report the parent's memory */
     exit(wrong);
 }
 
@@ -203,7 +203,7 @@ static void with_everything_open(void) {
     open_everything();
     add(server, 1, 1);
     OK(oar_client_barrier(client, PATIENCE));
-    pthread_t thread = spawn(waiting, NULL); /* inside, while we fork */
+    pthread_t thread = spawn(waiting, NULL); /* this thread is inside the library during the fork */
     EVENTUALLY(gate_inside(&machine.gate) == 1);
     OK(oar_query_start(server, NULL, NULL, 0, &call));
     for (int i = 0; i < 5; i++) forks();
@@ -211,12 +211,12 @@ static void with_everything_open(void) {
     join(thread);
     OK(oar_call_wait(call, OAR_FOREVER, NULL, NULL));
     OK(oar_call_free(call));
-    add(server, 1, 2); /* the parent goes on */
+    add(server, 1, 2); /* the parent still works */
     OK(oar_events_free(events));
     OK(oar_queue_free(queue));
     OK(oar_client_free(client));
     OK(oar_server_free(server));
-    CHECK(machine.destroyed == 1); /* by the parent alone */
+    CHECK(machine.destroyed == 1); /* only the parent has called destroy */
     OK(oar_config_free(config));
 }
 
@@ -243,7 +243,7 @@ static void under_load(void) {
     OK(oar_config_free(config));
 }
 
-/* In a callback, on a thread of the library. */
+/* Forks inside a callback, on a library thread. */
 static int forked;
 static void in_callback(struct machine *m, const char *callback) {
     (void)m;
@@ -260,7 +260,7 @@ static void in_apply(void) {
     OK(oar_server_free(server));
 }
 
-/* Another program may be started at any time, and may use the library. */
+/* The process may start another program at any time, and that program may use the library. */
 static void programs(void) {
     char self[4096] = "", *of_self[] = {self, "--here", "errors.versions", NULL}, *environment[] = {NULL};
     pid_t pid;
@@ -276,11 +276,11 @@ static void programs(void) {
     if (pid == 0) (void)execve(self, of_self, environment), _exit(126);
     CHECK(waitpid(pid, &status, 0) == pid && status == 0);
     CHECK(system("true") == 0);
-    forks(); /* with a store on disk */
+    forks(); /* fork while a store on disk is open */
     add(server, 1, 1);
     OK(oar_server_free(server));
-    machine.sum = 0; /* it starts empty */
-    server = started(config, 1, &machine_full, &machine); /* no child holds the store */
+    machine.sum = 0; /* the state machine must start empty */
+    server = started(config, 1, &machine_full, &machine); /* no child holds the store's lock */
     OK(oar_server_wait_ready(server, PATIENCE));
     OK(oar_server_free(server));
     OK(oar_config_free(config));

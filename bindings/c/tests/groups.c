@@ -12,7 +12,7 @@ static oar_group_options options_of(struct machine *m, size_t members) {
     return o;
 }
 
-/* A server with groups 1 to 3. */
+/* Starts a server with the groups 1 to 3. */
 static oar_server *with_groups(oar_config *config, uint64_t id, size_t members) {
     machine_init(&machines[id - 1][1]);
     oar_server *server = started(config, id, &machine_full, &machines[id - 1][1]);
@@ -44,7 +44,7 @@ static void restart(void) {
         CHECK(m[1].sum == run && m[2].sum == 20 * run && m[3].sum == 300 * run && m[3].restored == run - 1);
         CHECK(m[1].destroyed == 1 && m[2].destroyed == 1 && m[3].destroyed == 1);
     }
-    /* A machine that does not start empty stops its own group only. */
+    /* A state machine that does not start empty stops only its own group. */
     machine_init(&m[1]);
     oar_server *server = started(config, 1, &machine_full, &m[1]);
     oar_group_options o = options_of(&m[2], 1);
@@ -57,7 +57,7 @@ static void restart(void) {
     OK(oar_config_free(config));
 }
 
-/* Two of three servers begin a group, and add the third. */
+/* Two of three servers bootstrap a group, and then add the third. */
 static void members(void) {
     oar_client_options o;
     oar_client *client;
@@ -88,7 +88,7 @@ static void members(void) {
     OK(oar_config_free(config));
 }
 
-/* The same program on a replaced disk must not begin its groups again. */
+/* A server on a replaced disk must not bootstrap its groups again. */
 static void replaced(void) {
     oar_group_info info;
     OAR_INIT(&info);
@@ -195,7 +195,8 @@ static void while_freed(void) {
     CHECK(succeeded == 0);
 }
 
-/* Answers of many calls are delivered when a batch ends. A refusal must not wait for the batch of another group. */
+/* If many calls are pending, their results are delivered when a batch ends. A rejected call must not wait for the batch
+ * of another group. */
 static void refused_beside_a_hang(void) {
     enum { STUCK = 8 };
     oar_call *stuck[STUCK];

@@ -1,4 +1,4 @@
-/* Checks, threads and the running of phases. */
+/* Assertions, thread helpers and the test runner. */
 #include "harness.h"
 
 #include <dirent.h>
@@ -6,7 +6,7 @@
 #include <stdarg.h>
 #include <sys/resource.h>
 
-/* ---- Checks ---- */
+/* ---- Assertions ---- */
 
 static const char *phase_name = "?";
 
@@ -102,7 +102,7 @@ int gate_inside(struct gate *gate) {
     return inside;
 }
 
-/* ---- Phases ---- */
+/* ---- Running tests ---- */
 
 static const struct phase *const areas[] = {
     arguments_phases, structs_phases, errors_phases, config_phases, one_phases, sessions_phases, three_phases, ways_phases, loops_phases, calls_phases,
@@ -113,10 +113,10 @@ static const struct phase *const areas[] = {
 
 enum { AREAS = sizeof areas / sizeof areas[0], PHASE_SECONDS = 300 };
 
-/* In the child: the phase, and that it left nothing behind. */
+/* Runs in the child process. Runs one test, and checks that it has leaked no handle, memory or goroutine. */
 static int run(const struct phase *p) {
     phase_name = p->name;
-    (void)alarm(PHASE_SECONDS); /* a phase that hangs dies */
+    (void)alarm(PHASE_SECONDS); /* SIGALRM ends a test that hangs */
     oar_counts before = counts();
     p->run();
     int64_t until = now() + PATIENCE;
@@ -180,10 +180,10 @@ static bool reap(struct child *children, int count) {
         fflush(stdout);
         return ok;
     }
-    return true; /* a grandchild */
+    return true; /* the process was not one of the tests */
 }
 
-/* Whether a phase is asked for: by its name or the beginning of it. */
+/* Reports whether a test's name begins with one of the given names. */
 static bool wanted(const struct phase *p, char **names) {
     if (*names == NULL) return true;
     for (; *names != NULL; names++)
@@ -191,7 +191,8 @@ static bool wanted(const struct phase *p, char **names) {
     return false;
 }
 
-/* tests [NAME...]: the phases whose names begin so; all of them. tests --list: their names. TEST_JOBS of them at once: 2. */
+/* `tests [NAME...]` runs the tests whose names begin with a NAME, or all tests. `tests --list` prints their names.
+ * TEST_JOBS tests run at once; the default is 2. */
 int main(int argc, char **argv) {
     char self[4096];
     struct child children[16];

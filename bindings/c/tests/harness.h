@@ -1,5 +1,5 @@
-/* What the tests of the C interface share: phases that run by name in a process of their own, checks that say where, and
- * a state machine whose commands say what goes wrong. */
+/* Shared by all tests of the C interface: the test runner, assertions, and a state machine whose commands can provoke
+ * failures. */
 #ifndef HARNESS_H
 #define HARNESS_H
 
@@ -15,9 +15,9 @@
 #include <time.h>
 #include <unistd.h>
 
-/* ---- Phases ---- */
+/* ---- Tests ---- */
 
-/* Each runs in a process and an empty working directory of its own. */
+/* Each test runs in its own process, in an empty working directory. */
 struct phase {
     const char *name;
     void (*run)(void);
@@ -55,9 +55,9 @@ AREA(database);
 AREA(network);
 AREA(node);
 
-/* ---- Checks ---- */
+/* ---- Assertions ---- */
 
-/* Ends the process; where and what, with the last failure of the calling thread. */
+/* Prints the location, the message and the thread's last failure, and ends the process. */
 void fail_at(const char *file, int line, const char *format, ...) __attribute__((format(printf, 3, 4), noreturn));
 void check_status(oar_status got, oar_status want, const char *what, const char *file, int line);
 void check_text(const char *text, const char *part, const char *file, int line);
@@ -68,14 +68,14 @@ void check_text(const char *text, const char *part, const char *file, int line);
     } while (0)
 #define IS(expression, status) check_status((expression), (status), #expression, __FILE__, __LINE__)
 #define OK(expression) IS(expression, OAR_OK)
-/* The status, and that the last failure's text has a part. */
+/* Checks the status, and that the error message contains `part`. */
 #define SAYS(expression, status, part)                                                                                 \
     do {                                                                                                               \
         IS(expression, status);                                                                                        \
         check_text(oar_last_error(), part, __FILE__, __LINE__);                                                        \
     } while (0)
 #define HAS(text, part) check_text(text, part, __FILE__, __LINE__)
-/* How long is waited for what should happen soon; it is spent only by a test that fails. */
+/* The timeout for something that should happen soon. Only a failing test waits this long. */
 #define PATIENCE (120 * OAR_SECOND)
 /* Waits until a condition holds. */
 #define EVENTUALLY(condition)                                                                                          \
@@ -89,9 +89,9 @@ void check_text(const char *text, const char *part, const char *file, int line);
 
 int64_t now(void); /* monotonic nanoseconds */
 void pause_a_little(void);
-int entries_of(const char *folder); /* counts threads or open files, with a folder of /proc */
-oar_status cause(void);    /* of the last failure */
-uint32_t class_bits(void); /* the same */
+int entries_of(const char *folder); /* counts threads or open files, given a directory in /proc */
+oar_status cause(void);    /* the cause of the last failure */
+uint32_t class_bits(void); /* the class bits of the last failure */
 
 /* Atomic counters in C99. */
 #define ADD(at) __atomic_add_fetch(&(at), 1, __ATOMIC_SEQ_CST)
@@ -107,51 +107,54 @@ struct gate {
     pthread_mutex_t mutex;
     pthread_cond_t changed;
     bool open;
-    int inside; /* threads that wait */
+    int inside; /* the number of threads that wait at the gate */
 };
 #define GATE_INIT {PTHREAD_MUTEX_INITIALIZER, PTHREAD_COND_INITIALIZER, false, 0}
-void gate_pass(struct gate *gate); /* waits until it is open */
+void gate_pass(struct gate *gate); /* waits until the gate is open */
 void gate_open(struct gate *gate);
 void gate_shut(struct gate *gate);
 int gate_inside(struct gate *gate);
 
 /* ---- Servers ---- */
 
-/* A sum. Commands: "+N" adds N, and the result is the sum as text; "fail TEXT", "empty", "many" (too many results), "big N"
- * (N bytes), "pieces", "gate" (waits), "sleep MS". Queries: "" is the sum; "fail TEXT", "big N", "gate". */
+/* A state machine that holds a sum. The command "+N" adds N and returns the sum as text. The other commands are "fail
+ * TEXT", "empty", "many" (adds too many results), "big N" (returns N bytes), "pieces", "gate" (waits at the gate) and
+ * "sleep MS". The empty query returns the sum; the other queries are "fail TEXT", "big N" and "gate". */
 struct machine {
     long sum;
     int applied, queried, prepared, written, released, restored, destroyed;
-    const char *prepare_fails, *write_fails, *restore_fails; /* with this text */
-    bool restore_stops;                                      /* before the end */
-    int64_t due;                                             /* 0: nothing */
+    const char *prepare_fails, *write_fails, *restore_fails; /* if set, the callback fails with this message */
+    bool restore_stops;                                      /* restore leaves bytes unread */
+    int64_t due;                                             /* the due time of the timer, or 0 */
     int expired;
     bool expire_fails;
     struct gate gate;
     void (*hook)(struct machine *m, const char *callback); /* called in each callback */
 };
-extern const oar_state_machine machine_plain; /* apply, query, destroy */
-extern const oar_state_machine machine_full;  /* and snapshots */
+extern const oar_state_machine machine_plain; /* has apply, query and destroy */
+extern const oar_state_machine machine_full;  /* also has snapshots */
 void machine_init(struct machine *m);
 
-int free_ports(int count); /* the first of so many that can be listened on */
-int silent_server(char *address, size_t size); /* a socket that takes connections and never answers */
-/* A cluster with short timeouts; its log is in memory, or in "data" of the working directory, formatted. */
+int free_ports(int count); /* reserves consecutive ports, and returns the first */
+int silent_server(char *address, size_t size); /* accepts connections and never answers */
+/* Returns the configuration of a new cluster with short timeouts. The logs are either in memory, or formatted below
+ * "data" in the working directory. */
 oar_config *cluster(unsigned members, bool memory);
-/* Settings alone, with long timeouts: who leads goes on leading although the machine stands still for a moment. */
+/* Returns a configuration without members. Its timeouts are so long that a pause of the test machine causes no
+ * election. */
 oar_config *calm(void);
 void set(oar_config *config, const char *key, const char *value);
 oar_server *opened(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m);
 oar_server *started(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m);
-/* One server in memory, ready; the configuration is freed. */
+/* Starts a one-server cluster with its log in memory, and waits until it is ready. */
 oar_server *single(const oar_state_machine *vtable, struct machine *m);
 oar_server *single_with_client(const oar_state_machine *vtable, struct machine *m, oar_client **client);
-/* Which of `count` servers leads: waits for one that answers. */
+/* Waits until one of the servers confirms that it is the leader, and returns its position in the array. */
 int leader_of(oar_server **servers, int count);
 
 oar_status propose(oar_server *server, const char *command, char *result, size_t room);
-long sum_of(oar_server *server);                  /* by a query that must succeed */
-void add(oar_server *server, long n, long sum);   /* "+n", with its result */
+long sum_of(oar_server *server);                  /* queries the sum */
+void add(oar_server *server, long n, long sum);   /* proposes "+n" and checks that the result is `sum` */
 oar_group_info info_of(oar_server *server);
 oar_counts counts(void);
 

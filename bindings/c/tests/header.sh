@@ -1,6 +1,6 @@
 #!/bin/sh
-# The header in every dialect, what the library exports against it, a program that loads the library by itself, and one that
-# forks before it uses it.
+# Compiles the header in every dialect, compares it with the exported symbols, and runs two programs: one that loads the
+# library with dlopen, and one that forks before its first call.
 cd "$(dirname "$0")/../../.." || exit 1
 source=bindings/c/tests/programs/header.c
 lib=$PWD/build/lib
@@ -26,7 +26,7 @@ dialects clang c c89 c99 c11 c17 c2x
 dialects g++ c++ c++98 c++11 c++14 c++17 c++20
 dialects clang++ c++ c++98 c++11 c++14 c++17 c++20
 
-# Exactly the functions of the header, in the library, in the archive, and in the linker's table.
+# The library, the archive and the linker's version script must list exactly the functions of the header.
 tr '\n' ' ' <bindings/c/include/oarlock.h | sed 's/;/;\n/g' | sed -n 's/.*OAR_API \([^(]*[ *]\)\(oar_[a-z_]*\)(.*/\2/p' | sort >"$work/declared"
 [ "$(wc -l <"$work/declared")" -gt 70 ] || fail "the functions of the header were not found"
 same() { # same WHERE FILE
@@ -43,7 +43,8 @@ same liboarlock.a "$work/archived"
 readelf -d "$lib/liboarlock.so.1" | grep -q 'soname: \[liboarlock.so.1\]' || fail "the library's soname is not liboarlock.so.1"
 printf 'exports: %s functions\n' "$(wc -l <"$work/declared")"
 
-# A handler of the host must not run on a goroutine's stack, so its threads enter Go only through the two macros of internal.h.
+# An application's signal handler must not run on a goroutine's stack, so C may call Go only through two macros of
+# internal.h.
 grep -n 'oargo_[a-z_]*(' capi/*.c | grep -v 'OAR_GO(oargo_\|OAR_IN_BACKGROUND(oargo_' && fail "these lines call Go without OAR_GO or OAR_IN_BACKGROUND"
 echo "calls into Go: ok"
 

@@ -1,11 +1,11 @@
-/* Many servers, one after the other: nothing is left of them. */
+/* Starts and frees many servers in a row, and checks that nothing leaks. */
 #include "harness.h"
 
 #include <sys/time.h>
 
 static struct machine machine;
 
-static long resident(void) { /* bytes */
+static long resident(void) { /* in bytes */
     long pages = 0, size;
     FILE *f = fopen("/proc/self/statm", "r");
     CHECK(f != NULL && fscanf(f, "%ld %ld", &size, &pages) == 2);
@@ -14,7 +14,7 @@ static long resident(void) { /* bytes */
 }
 
 static void one_life(oar_config *config, bool everything) {
-    machine.sum = 0; /* before the server restores it */
+    machine.sum = 0; /* the state machine must start empty */
     oar_server *server = started(config, 1, &machine_full, &machine);
     oar_client *client = NULL;
     oar_events *events = NULL;
@@ -53,7 +53,7 @@ static void at_base(oar_counts base) {
 static int signals;
 static void count_signal(int signal) { (void)signal, ADD(signals); }
 
-/* A signal for each millisecond of processor time, to a handler without SA_ONSTACK and SA_RESTART. */
+/* Sends a signal for each millisecond of processor time, to a handler without SA_ONSTACK and SA_RESTART. */
 static void begin_signals(void) {
     const struct sigaction action = {.sa_handler = count_signal};
     const struct itimerval often = {{0, 1000}, {0, 1000}};
@@ -74,8 +74,8 @@ static void servers(int count, int every) {
     }
     long late = resident();
     EVENTUALLY(entries_of("/proc/self/fd") <= files);
-    CHECK(entries_of("/proc/self/task") < threads + 64); /* Go keeps threads for later use, a few */
-    /* The Go runtime keeps a heap of about its size; what grows with each server would be some 100 KiB for each. */
+    CHECK(entries_of("/proc/self/task") < threads + 64); /* Go keeps a few idle threads for reuse */
+    /* The Go runtime's heap stays at about the same size. A leak would add some 100 KiB for each server. */
     if (late > early + (48 << 20)) fail_at(__FILE__, __LINE__, "%ld KiB after %d servers, %ld KiB after %d", early >> 10, count / 5, late >> 10, count);
     CHECK(machine.destroyed == count && machine.released == machine.prepared);
     OK(oar_config_free(config));
@@ -97,7 +97,7 @@ static void on_disk(void) {
     OK(oar_config_free(config));
 }
 
-/* The same with what fails on the way. */
+/* Failed calls must not leak either. */
 static void failures(void) {
     oar_server_options o;
     oar_server *server;

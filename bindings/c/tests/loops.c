@@ -1,4 +1,4 @@
-/* What a host with an event loop uses: a queue that shows by a file when there is something to take, and many calls at once. */
+/* The features for event loops: the file descriptor of a queue, and submitting many calls at once. */
 #include "harness.h"
 
 #include <poll.h>
@@ -22,7 +22,7 @@ static void end(void) {
     OK(oar_server_free(server));
 }
 
-/* Waits at most so many milliseconds. */
+/* Reports whether the descriptor becomes readable within `timeout` milliseconds. */
 static bool readable(int timeout) {
     struct pollfd p = {fd, POLLIN, 0};
     int n = poll(&p, 1, timeout);
@@ -32,7 +32,7 @@ static bool readable(int timeout) {
 
 static const int patience = (int)(PATIENCE / OAR_MILLISECOND);
 
-/* The file says exactly when oar_queue_next returns at once. */
+/* The descriptor is readable exactly when oar_queue_next would return at once. */
 static void file(void) {
     oar_completion c[2];
     size_t n;
@@ -51,7 +51,7 @@ static void file(void) {
     OK(oar_propose_queued(server, NULL, "gate", 4, queue, 3));
     EVENTUALLY(gate_inside(&machine.gate) == 1);
     OK(oar_queue_close(queue));
-    CHECK(!readable(0)); /* one is under way */
+    CHECK(!readable(0)); /* one call is still pending */
     gate_open(&machine.gate);
     CHECK(readable(patience));
     OK(oar_queue_next(queue, 0, c, sizeof c[0], 2, &n));
@@ -64,7 +64,7 @@ static void file(void) {
     CHECK(fd == -1);
 }
 
-/* Takes `count` completions, and notes how often each tag has come with each status. */
+/* Takes `count` completions, and counts for each tag how often it was completed or rejected as busy. */
 static void take(size_t count, int *done, int *busy) {
     oar_completion c[64];
     size_t n;
@@ -108,7 +108,7 @@ static void batch(void) {
     CHECK(machine.sum == MANY && counts().calls == 0 && counts().queues == 0);
 }
 
-/* Each command that the client has no room for is refused alone. */
+/* If a batch exceeds the client's limit, only the commands above the limit are rejected. */
 static void refused(void) {
     enum { MANY = 20 };
     static char commands[MANY * 1000];
@@ -136,7 +136,7 @@ static void refused(void) {
     CHECK(close(silent) == 0);
 }
 
-/* Callbacks may hand in batches, too. */
+/* Completion callbacks may submit batches too. */
 static int called;
 static void again(void *user_data, const oar_completion *c) {
     const size_t lengths[2] = {2, 2};

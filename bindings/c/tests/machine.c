@@ -1,4 +1,4 @@
-/* The state machine of the tests, and servers with it. */
+/* The state machine of the tests, and helpers that start servers with it. */
 #include "harness.h"
 
 #include <arpa/inet.h>
@@ -9,7 +9,7 @@ static void hook(struct machine *m, const char *callback) {
     if (m->hook != NULL) m->hook(m, callback);
 }
 
-/* The text after `word` in a command, or NULL if it begins otherwise. */
+/* Returns the rest of a command that begins with `word`, or NULL if it does not begin with it. */
 static const char *after(const char *command, const char *word) {
     size_t len = strlen(word);
     return strncmp(command, word, len) == 0 ? command + len : NULL;
@@ -120,7 +120,7 @@ static oar_status restore(void *user_data, oar_reader *reader) {
     hook(m, "restore");
     if (m->restore_fails != NULL) return oar_fail(m->restore_fails);
     do {
-        oar_status status = oar_reader_read(reader, bytes + len, 3, &got); /* in small pieces */
+        oar_status status = oar_reader_read(reader, bytes + len, 3, &got); /* read in small pieces */
         if (status != OAR_OK) return status;
         len += got;
         CHECK(len + 3 <= sizeof bytes);
@@ -157,14 +157,14 @@ static bool reserve(int port) {
     (void)setsockopt(s, SOL_SOCKET, SO_REUSEADDR, &one, sizeof one);
     bool ok = bind(s, (struct sockaddr *)&at, sizeof at) == 0;
     (void)close(s);
-    /* The UDP port of the same number stays bound, so no other phase takes the port while a server is stopped. */
+    /* The UDP port of the same number stays bound, so that no other test takes the port while a server is stopped. */
     CHECK((s = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0)) >= 0);
     ok = ok && bind(s, (struct sockaddr *)&at, sizeof at) == 0;
     if (!ok) (void)close(s);
     return ok;
 }
 
-/* Below the ports that the system gives to connections, and another range for each process. */
+/* The ports lie below the system's ephemeral range, and each process starts at a different one. */
 int free_ports(int count) {
     static int next;
     if (next == 0) next = 10000 + (int)(getpid() * 37 % 22000);
@@ -194,7 +194,8 @@ void set(oar_config *config, const char *key, const char *value) { OK(oar_config
 oar_config *cluster(unsigned members, bool memory) {
     oar_config *config;
     OK(oar_config_generate(members, "data", (uint16_t)free_ports((int)members), &config));
-    /* Nobody is there whom a single server could miss; where there are several, a machine that stands still is no silence. */
+    /* A single server can use very short timeouts. Several servers need longer ones, so that a pause of the test
+     * machine does not look like a failure. */
     set(config, "timing.election_timeout_min", members == 1 ? "50ms" : "500ms");
     set(config, "timing.election_timeout_max", members == 1 ? "100ms" : "1s");
     set(config, "timing.heartbeat_interval", members == 1 ? "10ms" : "50ms");

@@ -1,4 +1,4 @@
-/* Members and leadership: of clusters in memory, and of configured servers on disk. */
+/* Membership changes and leadership transfers, in in-memory clusters and on configured servers with disks. */
 #include "harness.h"
 
 enum { MOST = 6 };
@@ -63,7 +63,7 @@ static oar_change changed(uint32_t kind, uint64_t id) {
     return c;
 }
 
-/* Changes it, and gives the membership then. */
+/* Makes a membership change and returns the new membership. */
 static oar_membership change(oar_client *client, const oar_change *changes, size_t count) {
     oar_order o = ordered(changes, count);
     oar_membership m;
@@ -71,7 +71,7 @@ static oar_membership change(oar_client *client, const oar_change *changes, size
     size_t len;
     OAR_INIT(&m);
     oar_status status;
-    /* A server that has just come may not have been heard of yet. */
+    /* The leader considers the change unsafe until a newly started server has become reachable. */
     EVENTUALLY((status = oar_client_change_membership(client, &o, PATIENCE, &result, &len)) != OAR_ERR_CHANGE_UNSAFE);
     OK(status);
     OK(oar_membership_read(result, len, &m));
@@ -80,7 +80,8 @@ static oar_membership change(oar_client *client, const oar_change *changes, size
     return m;
 }
 
-/* The roles of a server, 0 if it is no member; its store and address are the change's, if there is one. */
+/* Returns the roles of a server, or 0 if it is not a member. If `named` is set, also checks that the member has that
+ * store and address. */
 static uint32_t roles_of(oar_client *client, uint64_t id, const oar_change *named) {
     oar_membership m;
     oar_member one;
@@ -115,7 +116,8 @@ static void propose_some(oar_client *client, int count) {
     for (int i = 0; i < count; i++) OK(oar_client_propose(client, NULL, "+1", 2, PATIENCE, NULL, NULL));
 }
 
-/* From one server to four, by learners that are promoted and by voters at once; then one is replaced, one demoted, one removed. */
+/* Grows a cluster from one server to four, with a promoted learner and two voters at once. Then replaces, demotes and
+ * removes one server each. */
 static void grows(void) {
     oar_cluster *c = cluster_of(1, NULL);
     oar_client *client = client_of(c);
@@ -132,13 +134,13 @@ static void grows(void) {
     oar_membership m = change(client, added, 1);
     CHECK(m.voters == 1 && m.learners == 1 && m.members == 2 && m.index > OAR_FROM_BIRTH);
     oar_order late = ordered(&added[1], 1);
-    late.from = OAR_FROM_BIRTH; /* of two who start from there, the second */
+    late.from = OAR_FROM_BIRTH; /* a second request that expects the initial membership */
     SAYS(refused(client, &late), OAR_ERR_CHANGE_MOVED, "the initial one");
     CHECK(roles_of(client, 2, &added[0]) == OAR_MEMBER_LEARNER);
     oar_change promote = changed(OAR_CHANGE_PROMOTE, 2);
     m = change(client, &promote, 1);
     CHECK(m.voters == 2 && roles_of(client, 2, &added[0]) == OAR_MEMBER_VOTER);
-    CHECK(change(client, &promote, 1).index == m.index); /* asked again */
+    CHECK(change(client, &promote, 1).index == m.index); /* repeating a change does nothing */
     m = change(client, &added[1], 2);
     CHECK(m.voters == 4 && m.learners == 0);
     OK(oar_cluster_settle(c, PATIENCE));
@@ -151,7 +153,7 @@ static void grows(void) {
     CHECK(again.kind == OAR_CHANGE_REPLACE && again.id == lost);
     OK(oar_cluster_start(c, lost));
     oar_order forced = ordered(&again, 1);
-    forced.flags = OAR_ORDER_FORCED; /* the others may have heard of it a moment ago */
+    forced.flags = OAR_ORDER_FORCED; /* the crashed server may still count as reachable */
     OK(oar_client_change_membership(client, &forced, PATIENCE, NULL, NULL));
     CHECK(roles_of(client, lost, &again) == OAR_MEMBER_VOTER);
     propose_some(client, 5);
@@ -166,7 +168,7 @@ static void grows(void) {
     oar_server *gone = server_of(c, less[1].id);
     EVENTUALLY(info_of(gone).flags & OAR_GROUP_REMOVED);
     propose_some(client, 5);
-    OK(oar_cluster_settle(c, PATIENCE)); /* who was removed is not waited for */
+    OK(oar_cluster_settle(c, PATIENCE)); /* settle does not wait for the removed server */
     OK(oar_client_free(client));
     OK(oar_cluster_free(c));
 }
@@ -218,9 +220,9 @@ static void plans(void) {
     IS(oar_plan_stage(result, len, p.stages + 1, &stage, &stage_len), OAR_ERR_NOT_FOUND);
     CHECK(stage == NULL && stage_len == 0);
     oar_free(result);
-    CHECK(roles_of(client, 4, NULL) == 0); /* nothing was done */
+    CHECK(roles_of(client, 4, NULL) == 0); /* the plan has changed nothing */
 
-    o.from = OAR_FROM_BIRTH; /* as in the beginning */
+    o.from = OAR_FROM_BIRTH; /* the group still has its initial membership */
     CHECK(planned(client, &o, &result, &len).refused == OAR_OK);
     oar_free(result);
     o.from = 999999;
@@ -234,7 +236,8 @@ static void plans(void) {
     CHECK(class_bits() == 0);
 
     uint64_t down = leader(c) % 3 + 1, other = 6 - down - leader(c);
-    OK(oar_cluster_stop(c, down)); /* two are left; without one of these, no majority of what is wanted is heard of */
+    /* Two servers are left. Removing one of them would leave no reachable majority. */
+    OK(oar_cluster_stop(c, down));
     oar_change one_less = changed(OAR_CHANGE_REMOVE, other);
     o = ordered(&one_less, 1);
     void *unsafe;
@@ -251,7 +254,8 @@ static void plans(void) {
     OK(oar_cluster_free(c));
 }
 
-/* A newcomer that does not run: the change is open, another one is refused, and it is cancelled; or given up by itself. */
+/* While a new server is not running, its change stays in progress and blocks other changes. The change ends when it is
+ * cancelled or times out. */
 static void given_up(void) {
     oar_config *config = calm();
     set(config, "timing.join_timeout", "2m");
@@ -327,7 +331,8 @@ static void transfers(void) {
         } else {
             OK(oar_client_transfer_leadership(client, to, PATIENCE));
             EVENTUALLY(leader(c) == to);
-            OK(oar_client_transfer_leadership(client, to, PATIENCE)); /* it leads */
+            /* a transfer to the current leader does nothing */
+            OK(oar_client_transfer_leadership(client, to, PATIENCE));
         }
         propose_some(client, 1);
     }
@@ -347,7 +352,7 @@ static void transfers(void) {
     propose_some(client, 1);
     OK(oar_client_free(client));
     OK(oar_cluster_free(c));
-    /* Alone it gives leadership up to nobody, and takes it again. */
+    /* A single server has no successor. After stepping down, it is elected again. */
     memset(made, 0, sizeof made);
     c = cluster_of(1, NULL);
     CHECK(leader(c) == 1);
@@ -362,7 +367,7 @@ static void transfers(void) {
     OK(oar_cluster_free(c));
 }
 
-/* A preferred server takes over by itself. */
+/* A server with a higher priority becomes leader without a request. */
 static void priorities(void) {
     oar_config *config;
     OK(oar_config_new(&config));
@@ -377,7 +382,7 @@ static void priorities(void) {
     OK(oar_cluster_free(c));
 }
 
-/* ---- Bytes that are no answers ---- */
+/* ---- Malformed buffers ---- */
 
 static void malformed(void) {
     oar_cluster *c = cluster_of(3, NULL);
@@ -398,13 +403,13 @@ static void malformed(void) {
     o.flags = OAR_ORDER_CANCEL;
     OK(oar_client_members(client, PATIENCE, &bytes[0], &len[0]));
     OK(oar_client_plan_membership(client, &o, PATIENCE, &bytes[1], &len[1]));
-    IS(oar_membership_read(bytes[1], len[1], &m), OAR_ERR_MALFORMED); /* the other kind */
+    IS(oar_membership_read(bytes[1], len[1], &m), OAR_ERR_MALFORMED); /* a plan is not a membership */
     IS(oar_plan_read(bytes[0], len[0], &p), OAR_ERR_MALFORMED);
     IS(oar_plan_stage(bytes[0], len[0], 0, &stage, &stage_len), OAR_ERR_MALFORMED);
     IS(oar_membership_read(NULL, 0, &m), OAR_ERR_MALFORMED);
     IS(oar_plan_read("plan", 4, &p), OAR_ERR_MALFORMED);
     for (int k = 0; k < 2; k++) {
-        for (size_t cut = 0; cut < len[k]; cut++) { /* cut short, in memory of that length */
+        for (size_t cut = 0; cut < len[k]; cut++) { /* every truncation, in an allocation of that size */
             unsigned char *shorter = malloc(cut + 1);
             CHECK(shorter != NULL);
             memcpy(shorter, bytes[k], cut);
@@ -414,7 +419,7 @@ static void malformed(void) {
         }
         unsigned char *copy = malloc(len[k]);
         CHECK(copy != NULL);
-        for (size_t at = 0; at < len[k]; at++) { /* any byte another one: whatever is said, nothing outside is read */
+        for (size_t at = 0; at < len[k]; at++) { /* corrupt each byte; no read may leave the buffer */
             memcpy(copy, bytes[k], len[k]);
             copy[at] ^= 0xff;
             (void)oar_membership_read(copy, len[k], &m);
@@ -462,8 +467,8 @@ static void joins(void) {
     add_it.address = address;
     CHECK(change(client, &add_it, 1).voters == 3);
     OK(oar_server_wait_ready(servers[2], PATIENCE));
-    CHECK(sum_of(servers[2]) == 7); /* also where it does not lead */
-    OK(oar_server_free(servers[0])); /* two are a majority of three */
+    CHECK(sum_of(servers[2]) == 7); /* a follower answers queries too */
+    OK(oar_server_free(servers[0])); /* the other two are still a majority */
     propose_some(client, 1);
     CHECK(sum_of(servers[2]) == 8);
     OK(oar_client_free(client));

@@ -1,4 +1,4 @@
-/* Connections of the host: Unix sockets in the working directory, with faults on demand. */
+/* An application's network. The test's network uses Unix sockets in the working directory and can inject faults. */
 #include "harness.h"
 
 #include <poll.h>

@@ -1,4 +1,4 @@
-/* One server, from its store to its end. */
+/* A single server, from formatting its store to freeing it. */
 #include "harness.h"
 
 #include <arpa/inet.h>
@@ -30,7 +30,7 @@ static void before_start(void) {
     IS(oar_server_start(server), OAR_ERR_ORDER);
     OK(oar_server_free(server));
     CHECK(machine.destroyed == 1);
-    server = opened(config, 1, &machine_plain, &machine); /* opened and freed, and never started */
+    server = opened(config, 1, &machine_plain, &machine); /* free a server that was never started */
     OK(oar_server_free(server));
     CHECK(machine.destroyed == 2);
     server = opened(config, 1, &machine_plain, &machine);
@@ -42,7 +42,7 @@ static void before_start(void) {
     IS(oar_server_free(server), OAR_ERR_HANDLE);
 }
 
-/* A copy of a configuration, at another port. */
+/* Returns a copy of a configuration with a different port. */
 static oar_config *moved(oar_config *config) {
     char *text, address[32];
     oar_config *copy;
@@ -64,7 +64,7 @@ static void stores(void) {
     SAYS(oar_server_start(server), OAR_ERR_NOT_FORMATTED, "data");
     OK(oar_server_format(config, 1));
     SAYS(oar_server_format(config, 1), OAR_ERR_FORMATTED, "data");
-    OK(oar_server_start(server)); /* the same handle, after a failure */
+    OK(oar_server_start(server)); /* the same handle can be started after a failure */
     OK(oar_server_wait_ready(server, PATIENCE));
     add(server, 1, 1);
     OK(oar_server_metrics(server, &metrics));
@@ -98,7 +98,7 @@ static void address_taken(void) {
     OAR_INIT(&d);
     OK(oar_last_error_detail(&d));
     CHECK(d.system_error == EADDRINUSE && d.class_bits == OAR_CLASS_RETRYABLE);
-    IS(oar_barrier(second, 0, PATIENCE), OAR_ERR_ORDER); /* not started */
+    IS(oar_barrier(second, 0, PATIENCE), OAR_ERR_ORDER); /* the server has not started */
     OK(oar_server_free(first));
     OK(oar_server_start(second));
     OK(oar_server_wait_ready(second, PATIENCE));
@@ -118,7 +118,7 @@ static void answers(void) {
     OK(propose(server, "empty", result, sizeof result));
     CHECK(result[0] == '\0');
     OK(oar_propose(server, NULL, "empty", 5, OAR_FOREVER, &bytes, &len));
-    CHECK(len == 0); /* and bytes may be NULL */
+    CHECK(len == 0); /* bytes may be NULL */
     oar_free(bytes);
     OK(propose(server, "pieces", result, sizeof result));
     CHECK(strcmp(result, "pieces") == 0);
@@ -147,7 +147,8 @@ static void looks(void) {
     CHECK(before.group == 1 && before.role == OAR_ROLE_LEADER && before.leader == 1 && before.voters == 1 && before.fenced == 0);
     add(server, 1, 1);
     add(server, 1, 2);
-    EVENTUALLY(info_of(server).applied_index >= before.applied_index + 2); /* a result may come before it is counted */
+    /* the result may arrive before the status is updated */
+    EVENTUALLY(info_of(server).applied_index >= before.applied_index + 2);
     EVENTUALLY(info_of(server).commands == before.commands + 2);
     info = info_of(server);
     CHECK(info.term == before.term);
@@ -163,7 +164,7 @@ static void looks(void) {
     IS(oar_server_wait_stopped(server, 0), OAR_ERR_TIMEOUT);
     IS(oar_server_wait_stopped(server, 30 * OAR_MILLISECOND), OAR_ERR_TIMEOUT);
     OK(oar_server_wait_ready(server, 0));
-    IS(oar_work_abandon(server), OAR_ERR_ORDER); /* its machine is pushed */
+    IS(oar_work_abandon(server), OAR_ERR_ORDER); /* the server is in push mode */
     OK(oar_server_free(server));
 }
 
@@ -176,7 +177,7 @@ static void snapshot_and_reopen(void) {
     OK(oar_server_snapshot(server, 0, OAR_FOREVER));
     CHECK(info_of(server).snapshot_index > 0 && GET(machine.written) == 1);
     EVENTUALLY(GET(machine.released) == 1);
-    OK(oar_server_snapshot(server, 0, OAR_FOREVER)); /* nothing new */
+    OK(oar_server_snapshot(server, 0, OAR_FOREVER)); /* the state has not changed */
     CHECK(GET(machine.written) == 1);
     for (long i = 11; i <= 13; i++) add(server, 1, i);
     int applied = GET(machine.applied);
@@ -208,7 +209,7 @@ static void ends(void) {
     IS(oar_server_wait_stopped(server, 0), OAR_ERR_CLOSED);
     IS(oar_server_wait_ready(server, OAR_FOREVER), OAR_ERR_CLOSED);
     IS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_CLOSED);
-    OAR_INIT(&info); /* looks are still allowed, or say that it is closed */
+    OAR_INIT(&info); /* status calls either work or report that the server is closed */
     oar_status status = oar_server_group_info(server, 0, &info);
     CHECK(status == OAR_OK || status == OAR_ERR_CLOSED);
     status = oar_server_status_json(server, &json);
@@ -225,7 +226,7 @@ static void shutdown_all(void) {
     oar_client *client;
     machine_init(&machine);
     machine_init(&other);
-    OK(oar_shutdown(OAR_FOREVER)); /* of nothing */
+    OK(oar_shutdown(OAR_FOREVER)); /* nothing is open yet */
     oar_server *a = single(&machine_plain, &machine), *b = single(&machine_plain, &other);
     oar_config *config = cluster(1, true);
     OK(oar_client_open(config, NULL, &client));

@@ -1,11 +1,11 @@
-/* State machines whose work the host's own threads fetch. */
+/* Pull mode, in which the application's threads fetch the state machine's work. */
 #include "harness.h"
 
 static oar_server *server;
 static long sum;
 static int seen[512 + 1], released;
 
-/* Does a piece of work and reports it. */
+/* Performs a work item and completes it. */
 static void work(const oar_work *w) {
     char text[32];
     int n;
@@ -77,7 +77,7 @@ static void open_pull(oar_config *config, uint32_t flags) {
     OK(oar_server_open(config, 1, &o, &server));
 }
 
-/* With `threads` threads; a snapshot, and a restart from it. */
+/* Runs a server with `threads` worker threads, takes a snapshot, and restarts from it. */
 static void lives(int threads, uint32_t flags) {
     pthread_t t[4];
     oar_config *config = cluster(1, false);
@@ -86,7 +86,8 @@ static void lives(int threads, uint32_t flags) {
     if (threads > 1) kinds[0] = OAR_WORK_ALL & ~beside, kinds[1] = beside;
     for (int life = 0; life < 2; life++) {
         open_pull(config, flags);
-        for (int i = 0; i < threads; i++) t[i] = spawn(worker, (void *)(uintptr_t)kinds[i]); /* before the start */
+        /* workers may start before the server */
+        for (int i = 0; i < threads; i++) t[i] = spawn(worker, (void *)(uintptr_t)kinds[i]);
         OK(oar_server_start(server));
         OK(oar_server_wait_ready(server, PATIENCE));
         if (life == 1) CHECK(sum_of(server) == 12 && seen[OAR_WORK_RESTORE] == 1);
@@ -109,7 +110,7 @@ static void one_thread(void) { lives(1, 0); }
 static void two_threads(void) { lives(2, OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED); CHECK(seen[OAR_WORK_NEXT_DUE] > 0); }
 static void concurrent(void) { lives(4, OAR_PULL_CONCURRENT_QUERIES); }
 
-/* ---- By hand ---- */
+/* ---- Fetching single work items ---- */
 
 static pthread_t proposer;
 static oar_status proposed, proposed_cause;
@@ -131,7 +132,7 @@ static void begin(uint32_t flags) {
     oar_work w;
     open_pull(config, flags);
     OAR_INIT(&w);
-    IS(oar_work_next(server, OAR_WORK_ALL, 0, &w), OAR_ERR_TIMEOUT); /* before the start */
+    IS(oar_work_next(server, OAR_WORK_ALL, 0, &w), OAR_ERR_TIMEOUT); /* the server has not started yet */
     IS(oar_work_next(server, OAR_WORK_ALL, 20 * OAR_MILLISECOND, &w), OAR_ERR_TIMEOUT);
     OK(oar_server_start(server));
     OK(oar_config_free(config));
@@ -156,14 +157,15 @@ static void frames(void) {
     IS(oar_work_done(server, w.id, OAR_OK, long_one, 8), OAR_ERR_ARGUMENT);
     IS(oar_work_done(server, w.id, OAR_OK, huge, 8), OAR_ERR_ARGUMENT);
     IS(oar_work_done(server, w.id + 1, OAR_OK, short_one, 5), OAR_ERR_ORDER);
-    join(spawn(other_thread, &w.id)); /* whoever fetched it reports it */
-    IS(oar_propose(server, NULL, "+1", 2, PATIENCE, NULL, NULL), OAR_ERR_WOULD_DEADLOCK); /* in a callback, as it were */
+    join(spawn(other_thread, &w.id)); /* only the fetching thread may complete the item */
+    /* An unfinished work item counts as a callback. */
+    IS(oar_propose(server, NULL, "+1", 2, PATIENCE, NULL, NULL), OAR_ERR_WOULD_DEADLOCK);
     IS(oar_server_close(server), OAR_ERR_WOULD_DEADLOCK);
     IS(oar_work_next(server, OAR_WORK_ALL, 0, &w), OAR_ERR_WOULD_DEADLOCK);
     CHECK(w.id == 0);
     uint64_t id = 1;
     while (oar_work_done(server, id, OAR_OK, short_one, 5) == OAR_ERR_ORDER && id < 1000) id++;
-    IS(oar_work_done(server, id, OAR_OK, short_one, 5), OAR_ERR_ORDER); /* twice */
+    IS(oar_work_done(server, id, OAR_OK, short_one, 5), OAR_ERR_ORDER); /* an item can be completed only once */
     join(proposer);
     IS(proposed, OAR_OK);
     oar_status status = oar_server_snapshot(server, 0, PATIENCE);
@@ -182,7 +184,7 @@ static void fails(void) {
     OK(oar_server_free(server));
 }
 
-/* Restored is what was read to its end. */
+/* A RESTORE item that leaves bytes unread has failed. */
 static void restore_stops(void) {
     oar_config *config = cluster(1, false);
     char some[3];
@@ -207,7 +209,7 @@ static void restore_stops(void) {
     OK(oar_server_free(server));
 }
 
-/* Closing drops what nobody has fetched, and waits for what somebody has. */
+/* Closing a server discards the items that were not fetched, and waits for those that were. */
 static void close_unfetched(void) {
     begin(0);
     pause_a_little();
@@ -216,7 +218,8 @@ static void close_unfetched(void) {
     CHECK(proposed == OAR_ERR_UNKNOWN || proposed == OAR_ERR_CLOSED);
     oar_work w = fetched(OAR_WORK_ALL);
     CHECK(w.kind == OAR_WORK_CLOSED);
-    OK(oar_barrier(server, 0, 0) == OAR_ERR_CLOSED ? OAR_OK : OAR_OK); /* no work is owed */
+    /* OAR_WORK_CLOSED does not count as an unfinished item */
+    OK(oar_barrier(server, 0, 0) == OAR_ERR_CLOSED ? OAR_OK : OAR_OK);
     OK(oar_server_free(server));
 }
 
@@ -242,22 +245,23 @@ static void close_fetched(void) {
     OK(oar_server_free(server));
 }
 
-/* The threads of the host are gone. */
+/* Simulates a program whose worker threads have ended. */
 static void abandon(void) {
     begin(0);
     oar_work w = fetched(OAR_WORK_APPLY);
     OK(oar_work_abandon(server));
     OK(oar_work_abandon(server));
-    IS(oar_work_done(server, w.id, OAR_OK, NULL, 0), OAR_ERR_ORDER); /* it is owed no more */
+    IS(oar_work_done(server, w.id, OAR_OK, NULL, 0), OAR_ERR_ORDER); /* the item no longer exists */
     join(proposer);
     CHECK(proposed != OAR_OK);
     w = fetched(OAR_WORK_ALL);
     CHECK(w.kind == OAR_WORK_CLOSED);
-    OK(oar_server_close(server)); /* this thread is in no callback any more */
+    OK(oar_server_close(server)); /* this thread no longer counts as being in a callback */
     OK(oar_server_free(server));
 }
 
-/* A release that is fetched while the server is freed: who reports it is in no callback afterwards. */
+/* The server is freed while this thread holds a SNAPSHOT_RELEASE item. Completing the item must still end the thread's
+ * callback state. */
 static void *last_release(void *done) {
     oar_work w = fetched(OAR_WORK_SNAPSHOT_RELEASE);
     PUT(*(int *)done, 1);
@@ -268,7 +272,7 @@ static void *last_release(void *done) {
     oar_completion c;
     size_t n;
     OK(oar_queue_new(&queue));
-    IS(oar_queue_next(queue, 0, &c, sizeof c, 1, &n), OAR_ERR_TIMEOUT); /* and not WOULD_DEADLOCK */
+    IS(oar_queue_next(queue, 0, &c, sizeof c, 1, &n), OAR_ERR_TIMEOUT); /* not OAR_ERR_WOULD_DEADLOCK */
     OK(oar_queue_free(queue));
     return NULL;
 }

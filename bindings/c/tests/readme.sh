@@ -1,7 +1,7 @@
 #!/bin/sh
-# The counters of the documents do what is said there: three processes, one is killed, the counter goes on, and the dead one
-# catches up; a backup becomes a new cluster. `readme.sh c` and `readme.sh cpp` take the program out of the README, `readme.sh
-# rust` and `readme.sh node` run an example. PORT is the first of three ports.
+# Runs the counters from the docs on three processes. One process is killed, the counter keeps working, the restarted
+# process catches up, and a backup becomes a new cluster. `readme.sh c` and `readme.sh cpp` extract the program from the
+# README. `readme.sh rust` and `readme.sh node` run an example. PORT is the first of three ports.
 cd "$(dirname "$0")/../../.." || exit 1
 lib=$PWD/build/lib
 work=$(mktemp -d) || exit 1
@@ -15,9 +15,9 @@ need() { # need WHAT WHERE-FROM COMMAND...: without it, the test is skipped
 	"$@" >/dev/null 2>&1 || { printf '%s: skipped, there is no %s (%s)\n' "$language" "$what" "$from"; exit 0; }
 }
 
-# People wait for ten seconds, and a test longer.
+# The examples' timeout of ten seconds is too short for a busy test machine.
 patient() { sed 's/10 [*] OAR_SECOND/60 * OAR_SECOND/; s/10 [*] SECOND/60 * SECOND/; s/10s/60s/' "$@"; }
-printed() { # the program in a README
+printed() { # prints the program in a README
 	awk -v "fence=\`\`\`$language" '$0 == fence { on = 1; next } /^```$/ && on { exit } on' "bindings/$language/README.md" | patient >"$1"
 	lines=$(wc -l <"$1")
 	[ "$lines" -ge 30 ] && [ "$lines" -le 65 ] || fail "the program has $lines lines, not 30 to 65"
@@ -61,7 +61,7 @@ add() { # add N EXPECTED: the client may have to wait for a leader
 	[ "$got" = "$2" ] || fail "add $1 gave $got, not $2"
 }
 
-leader() { # the id of the server that leads, else 1
+leader() { # prints the leader's id, or 1 if there is none
 	id=$(./oarlock status cluster.toml 2>/dev/null | awk '$4 == "leader" { print $1; exit }')
 	echo "${id:-1}"
 }
@@ -77,7 +77,7 @@ echo "$language: server $first is killed, and the counter goes on"
 start "$first"
 other=$((first % 3 + 1))
 add 1 15
-# With the third one gone, nothing is done without the one that came back: so it has caught up.
+# With the third server stopped, a command needs the restarted server. Its success shows that this server has caught up.
 kill -9 "$(cat pid.$other)"
 add 5 20
 add 0 20

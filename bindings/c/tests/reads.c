@@ -1,4 +1,4 @@
-/* What the answers of queries reflect, at which servers. */
+/* Consistency levels of queries, on leaders and on followers. */
 #include "harness.h"
 
 enum { N = 3 };
@@ -62,7 +62,7 @@ static oar_status sum_at(oar_server *server, oar_query_options o, long *sum) {
     return status;
 }
 
-/* Each level at each server, after each command. */
+/* After each command, queries every server at every level. */
 static void levels(void) {
     oar_cluster *c = three("200");
     oar_client *client;
@@ -83,7 +83,7 @@ static void levels(void) {
             CHECK(sum == n);
             OK(sum_at(s, wanting(OAR_BOUNDED, 60 * OAR_SECOND, 0), &sum));
             OK(sum_at(s, wanting(OAR_STALE, 0, 0), &sum));
-            CHECK(sum == n); /* it was linearizable before */
+            CHECK(sum == n); /* the linearizable query has already made the server catch up */
             oar_query_options o = wanting(OAR_BOUNDED, 0, seen);
             OK(oar_barrier_at(s, &o, PATIENCE));
             OK(oar_barrier(s, 0, PATIENCE));
@@ -94,7 +94,7 @@ static void levels(void) {
     OK(oar_cluster_free(c));
 }
 
-/* A server that is cut off answers what it may. */
+/* A partitioned server answers only the queries whose level it can still guarantee. */
 static void cut_off(void) {
     oar_cluster *c = three("0");
     uint64_t alone = leader(c) % N + 1;
@@ -137,7 +137,7 @@ static void note(void *user_data, const oar_completion *completion) {
     ADD(a->called);
 }
 
-/* Clients that read anywhere see their own commands, and never less than before. */
+/* A client that reads from any server sees its own commands, and never an older state than before. */
 static void anywhere(void) {
     oar_cluster *c = three("0");
     oar_client *client, *reader;
@@ -161,7 +161,7 @@ static void anywhere(void) {
         OK(oar_client_seen(client, &seen));
         CHECK(seen > before);
         before = seen;
-        q = wanting(OAR_BOUNDED, 0, seen); /* what one has seen, told to another */
+        q = wanting(OAR_BOUNDED, 0, seen); /* pass one client's index to another client */
         OK(oar_client_query(reader, &q, NULL, 0, PATIENCE, &got, &len));
         CHECK(number(got, len) == n);
     }

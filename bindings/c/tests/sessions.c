@@ -1,4 +1,4 @@
-/* Sessions: a command with a sequence is executed once, however often it is sent. */
+/* Sessions: a command with a sequence number is executed once, however often it is proposed. */
 #include "harness.h"
 
 static struct machine machine;
@@ -30,16 +30,16 @@ static void once(void) {
     }
     OK(in(server, session, 2, 1, result));
     CHECK(strcmp(result, "2") == 0);
-    OK(in(server, another, 1, 0, result)); /* its own sequences */
+    OK(in(server, another, 1, 0, result)); /* each session has its own sequence numbers */
     CHECK(strcmp(result, "3") == 0);
-    OK(in(server, session, 9, 5, result)); /* gaps are fine; what is below 5 nobody waits for any more */
+    OK(in(server, session, 9, 5, result)); /* gaps are allowed; the floor rises to 5 */
     SAYS(in(server, session, 2, 0, result), OAR_ERR_SEQUENCE, "");
     CHECK(class_bits() == 0);
-    IS(in(server, session, 1u << 30, 0, result), OAR_ERR_SEQUENCE); /* too far above */
+    IS(in(server, session, 1u << 30, 0, result), OAR_ERR_SEQUENCE); /* too far above the floor */
     CHECK(sum_of(server) == 4);
     OK(oar_session_keep(server, 0, session, PATIENCE));
     OK(oar_session_close(server, 0, session, PATIENCE));
-    OK(oar_session_close(server, 0, session, PATIENCE)); /* no error */
+    OK(oar_session_close(server, 0, session, PATIENCE)); /* closing twice is not an error */
     IS(in(server, session, 10, 5, result), OAR_ERR_SESSION_EXPIRED);
     IS(oar_session_keep(server, 0, session, PATIENCE), OAR_ERR_SESSION_EXPIRED);
     IS(in(server, 987654321, 1, 0, result), OAR_ERR_SESSION_EXPIRED);
@@ -62,7 +62,7 @@ static void expires(void) {
     OK(oar_server_wait_ready(server, PATIENCE));
     OK(oar_session_open(server, 0, PATIENCE, &session));
     OK(in(server, session, 1, 0, result));
-    EVENTUALLY(info_of(server).sessions == 0); /* by cluster time */
+    EVENTUALLY(info_of(server).sessions == 0); /* the session expires in cluster time */
     status = in(server, session, 2, 0, result);
     IS(status, OAR_ERR_SESSION_EXPIRED);
     CHECK(sum_of(server) == 1);
@@ -88,7 +88,7 @@ static void survives(void) {
     OK(oar_server_wait_ready(server, PATIENCE));
     OK(in(server, session, 2, 1, result));
     CHECK(strcmp(result, "2") == 0);
-    OK(in(server, session, 1, 1, result)); /* out of the snapshot */
+    OK(in(server, session, 1, 1, result)); /* this result comes from the snapshot */
     CHECK(strcmp(result, "1") == 0 && sum_of(server) == 2);
     OK(oar_server_free(server));
     OK(oar_config_free(config));

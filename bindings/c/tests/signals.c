@@ -1,11 +1,12 @@
-/* Signals are the host's: what it waits for arrives there, and what it handles runs on its own stacks. */
+/* Signals belong to the application. The signals that it waits for reach it, and its handlers run on its own stacks. */
 #include "harness.h"
 
 #include <dirent.h>
 
 static struct machine machine;
 
-/* What a host can wait for: all but the two that nobody can, those of faults, glibc's own, and the one by which Go interrupts a loop. */
+/* Reports whether an application can wait for a signal. That excludes SIGKILL and SIGSTOP, the signals of faults,
+ * glibc's internal signals, and SIGURG, with which Go preempts goroutines. */
 static bool waitable(int signal) {
     switch (signal) {
     case SIGKILL: case SIGSTOP: case SIGSEGV: case SIGBUS: case SIGFPE: case SIGILL: case SIGTRAP: case SIGURG: case 32: case 33:
@@ -14,13 +15,13 @@ static bool waitable(int signal) {
     }
 }
 
-/* The mask of a thread of this process, as the kernel shows it. */
+/* Returns the signal mask of one of this process's threads, as the kernel reports it. */
 static unsigned long long blocked(const char *thread) {
     char path[64], line[256];
     unsigned long long mask = 0;
     (void)snprintf(path, sizeof path, "/proc/self/task/%.20s/status", thread);
     FILE *f = fopen(path, "r");
-    if (f == NULL) return ~0ULL; /* it has ended */
+    if (f == NULL) return ~0ULL; /* the thread has exited */
     while (fgets(line, sizeof line, f) != NULL)
         if (sscanf(line, "SigBlk: %llx", &mask) == 1) break;
     (void)fclose(f);
@@ -54,13 +55,14 @@ static void threads(void) {
     OK(oar_server_free(server));
 }
 
-/* The usual way to end a service: its signals are blocked before the first thread is made, and waited for. */
+/* A service usually blocks its signals before it creates threads, and then waits for them. */
 static void waited_for(void) {
     sigset_t all, before, after, one;
     machine_init(&machine);
     (void)sigemptyset(&all);
     for (int s = 1; s <= 64; s++)
-        if (waitable(s) && s != SIGALRM && s != SIGABRT) (void)sigaddset(&all, s); /* an alarm ends a phase that hangs */
+        /* SIGALRM must still end a test that hangs */
+        if (waitable(s) && s != SIGALRM && s != SIGABRT) (void)sigaddset(&all, s);
     CHECK(pthread_sigmask(SIG_BLOCK, &all, &before) == 0);
     oar_server *server = busy();
     for (int s = 1; s <= 64; s++) {
@@ -83,13 +85,13 @@ static void waited_for(void) {
 static __thread char *stack_from, *stack_to;
 static int handled, elsewhere;
 
-/* A handler as many are: without SA_ONSTACK, and with more on its stack than a goroutine has. */
+/* A typical handler: it is installed without SA_ONSTACK, and needs more stack than a goroutine has. */
 static void handle(int signal) {
     volatile char room[100000];
     char *here = (char *)(uintptr_t)room;
     (void)signal;
     if (here < stack_from || here >= stack_to) {
-        ADD(elsewhere); /* and nothing is written there */
+        ADD(elsewhere); /* on a foreign stack, writing the array would corrupt memory */
         return;
     }
     for (size_t i = 0; i < sizeof room; i += 512) room[i] = 1;
@@ -120,7 +122,7 @@ static void *calls(void *unused) {
     ADD(calling);
     for (int i = 0; GET(handled) < 3000 && GET(elsewhere) == 0; i++) {
         OK(oar_propose(shared, NULL, "+1", 2, OAR_FOREVER, NULL, NULL));
-        for (int k = 0; k < 20; k++) (void)counts(); /* into Go and out again */
+        for (int k = 0; k < 20; k++) (void)counts(); /* each call enters and leaves Go */
     }
     return unused;
 }
@@ -131,7 +133,7 @@ static void handlers(void) {
     machine_init(&machine);
     know_stack();
     shared = single(&machine_full, &machine);
-    install(); /* after the library's own */
+    install(); /* installed after the library's handlers */
     for (int i = 0; i < 3; i++) callers[i] = spawn(calls, NULL);
     EVENTUALLY(GET(calling) == 3);
     while (GET(handled) < 3000 && GET(elsewhere) == 0)
@@ -145,7 +147,7 @@ static void handlers(void) {
 
 static pthread_t waiting;
 
-/* Has the thread that waits handle a signal; what it waits for has not happened. */
+/* Sends a signal to the waiting thread, and waits until its handler has run. */
 static void *interrupts(void *unused) {
     int before = GET(handled);
     CHECK(pthread_kill(waiting, SIGUSR1) == 0);
@@ -159,7 +161,7 @@ static void *interrupts_and_closes(void *unused) {
     return unused;
 }
 
-/* Whoever waits for the end of a server can be told to end by a signal, and a handler that returns does not end the wait. */
+/* A thread in oar_server_wait_stopped runs signal handlers, and continues to wait after a handler has returned. */
 static void in_waits(void) {
     machine_init(&machine);
     know_stack();
@@ -173,9 +175,9 @@ static void in_waits(void) {
     OK(oar_server_free(shared));
 }
 
-/* ---- Callbacks on the thread that calls ---- */
+/* ---- Callbacks on the calling thread ---- */
 
-/* A count of commands, which looks at its thread's signals. */
+/* A state machine that counts commands, and checks that its thread has the application's signal mask. */
 static oar_status looks(void *count, const oar_entry *entries, size_t entry_count, oar_results *results) {
     sigset_t mask;
     CHECK(pthread_sigmask(SIG_SETMASK, NULL, &mask) == 0);

@@ -1,4 +1,4 @@
-/* The sizes of structs, in both directions, their flags and what is reserved. */
+/* Struct sizes of older and newer headers, unknown flags and reserved fields. */
 #include "harness.h"
 
 static struct machine machine;
@@ -34,7 +34,7 @@ static oar_status take_cluster(const void *s) {
 static oar_status no_check(void *user_data, uint64_t number, void **m) { return (void)user_data, (void)number, (void)m, OAR_ERR_CANCELLED; }
 static oar_status take_check(const void *s) {
     oar_status status = oar_state_machine_check(s, NULL);
-    return status == OAR_ERR_CANCELLED ? OAR_OK : status; /* it was begun */
+    return status == OAR_ERR_CANCELLED ? OAR_OK : status; /* the options were accepted, and the factory was called */
 }
 static oar_status take_machine(const void *s) {
     oar_server_options o;
@@ -43,7 +43,7 @@ static oar_status take_machine(const void *s) {
     return take_server(&o);
 }
 
-/* first is the size of the struct's first version: programs that were compiled with it go on. */
+/* Tests an input struct with many sizes. `first` is the size of the struct's first version, which must still work. */
 static void taken(oar_status (*take)(const void *), const void *good, size_t first, size_t size) {
     uint32_t buffer[4096];
     const uint32_t wrong[] = {0, 1, 4, (uint32_t)first - 8, (uint32_t)first - 4, (uint32_t)size + 2, (uint32_t)size + 8192, UINT32_MAX};
@@ -54,11 +54,11 @@ static void taken(oar_status (*take)(const void *), const void *good, size_t fir
         IS(take(buffer), OAR_ERR_STRUCT_SIZE);
     }
     for (buffer[0] = (uint32_t)first; buffer[0] <= (uint32_t)size; buffer[0] += 4) OK(take(buffer));
-    buffer[0] = (uint32_t)size + 64; /* of a later version that is not used */
+    buffer[0] = (uint32_t)size + 64; /* a newer struct whose extra fields are zero */
     OK(take(buffer));
     buffer[size / 4 + 15] = 1;
     IS(take(buffer), OAR_ERR_STRUCT_SIZE);
-    buffer[0] = (uint32_t)size + 60; /* beyond its end */
+    buffer[0] = (uint32_t)size + 60; /* the nonzero byte now lies after the struct's end */
     OK(take(buffer));
 }
 
@@ -100,7 +100,7 @@ static void inputs(void) {
     struct machine another;
     machine_init(&another);
     oar_state_machine m = machine_full;
-    m.destroy = NULL; /* there is no user_data */
+    m.destroy = NULL; /* the callback would get no user_data */
     TAKEN_FROM(take_machine, m, load);
     OK(oar_server_free(server));
     OK(oar_config_free(config));
@@ -123,9 +123,10 @@ static oar_status give_plan(void *s) { return oar_plan_read(bytes, bytes_len, s)
 static oar_status give_plan_member(void *s) { return oar_plan_member_read(bytes, bytes_len, 0, s); }
 
 static oar_server *pulled;
-static oar_status give_work(void *s) { return oar_work_next(pulled, OAR_WORK_ALL, OAR_FOREVER, s); } /* it is closed */
+/* the server is closed */
+static oar_status give_work(void *s) { return oar_work_next(pulled, OAR_WORK_ALL, OAR_FOREVER, s); }
 
-/* first as above. */
+/* Tests an output struct with many sizes. `first` is the size of the struct's first version. */
 static void given(oar_status (*give)(void *), size_t first, size_t size) {
     unsigned char buffer[2048];
     const uint32_t wrong[] = {0, 4, (uint32_t)first - 4, (uint32_t)size + 2, UINT32_MAX};
@@ -139,10 +140,10 @@ static void given(oar_status (*give)(void *), size_t first, size_t size) {
         uint32_t said;
         memset(buffer, 0xa5, sizeof buffer);
         memcpy(buffer, &theirs, 4);
-        if (theirs > size) { /* OAR_INIT was forgotten, and the number is what the stack held */
+        if (theirs > size) { /* without OAR_INIT, struct_size is garbage from the stack */
             IS(give(buffer), OAR_ERR_STRUCT_SIZE);
             for (size_t b = 4; b < sizeof buffer; b++) CHECK(buffer[b] == 0xa5);
-            memset(buffer + size, 0, theirs - size); /* of a later version */
+            memset(buffer + size, 0, theirs - size); /* a newer struct that OAR_INIT has zeroed */
         }
         OK(give(buffer));
         memcpy(&said, buffer, 4);
@@ -170,7 +171,8 @@ static void completions(void) {
     for (size_t b = COUNT * STRIDE; b < sizeof buffer; b++) CHECK(buffer[b] == 0xa5);
     IS(oar_queue_next(queue, 0, (oar_completion *)(void *)buffer, STRIDE + 4, 1, &n), OAR_ERR_STRUCT_SIZE);
     IS(oar_queue_next(queue, 0, (oar_completion *)(void *)buffer, FIRST - 8, 1, &n), OAR_ERR_STRUCT_SIZE);
-    OK(oar_propose_queued(server, NULL, "+1", 2, queue, 9)); /* for a program of the version before */
+    /* read by a program with the first version of the struct */
+    OK(oar_propose_queued(server, NULL, "+1", 2, queue, 9));
     memset(buffer, 0xa5, sizeof buffer);
     OK(oar_queue_next(queue, OAR_FOREVER, (oar_completion *)(void *)buffer, FIRST, 1, &n));
     for (size_t b = FIRST; b < sizeof buffer; b++) CHECK(buffer[b] == 0xa5);
@@ -183,7 +185,7 @@ static void outputs(void) {
     server = opened(config, 1, &machine_plain, &machine);
     oar_events_options levels;
     OAR_INIT(&levels);
-    levels.log_levels = "debug"; /* enough of them */
+    levels.log_levels = "debug"; /* produces enough events */
     OK(oar_events_open(server, &levels, &events));
     OK(oar_server_start(server));
     OK(oar_server_wait_ready(server, PATIENCE));
@@ -217,7 +219,7 @@ static void outputs(void) {
     OK(oar_config_free(config));
 }
 
-/* ---- Flags and what is reserved ---- */
+/* ---- Flags and reserved fields ---- */
 
 static oar_status take_order(const void *s) {
     oar_status status = oar_change_membership(server, s, OAR_FOREVER, NULL, NULL);
@@ -243,11 +245,11 @@ static void flags_of_orders(void) {
     SAYS(take_order(&o), OAR_ERR_UNSUPPORTED, "kind");
     changes[0].kind = OAR_CHANGE_ADDRESS + 1;
     IS(take_order(&o), OAR_ERR_UNSUPPORTED);
-    changes[0].kind = OAR_CHANGE_PROMOTE, changes[0].id = 1; /* it is a voter */
+    changes[0].kind = OAR_CHANGE_PROMOTE, changes[0].id = 1; /* server 1 is already a voter */
     OK(take_order(&o));
     TAKEN(take_change, changes[0]);
     TAKEN(take_order, o);
-    o.change_count = 2; /* the second one has no size */
+    o.change_count = 2; /* the second change has no struct_size */
     SAYS(take_order(&o), OAR_ERR_STRUCT_SIZE, "changes[1]");
     changes[1] = changes[0], changes[1].id = 9;
     OK(take_order(&o));
@@ -354,7 +356,8 @@ static void flags(void) {
     OAR_INIT(&k);
     k.dial_timeout = -1;
     IS(take_client(&k), OAR_ERR_ARGUMENT);
-    k.dial_timeout = 0, k.outstanding_bytes_max = UINT64_MAX, k.response_bytes_max = UINT64_MAX; /* anything but a crash */
+    /* any status is fine, but no crash */
+    k.dial_timeout = 0, k.outstanding_bytes_max = UINT64_MAX, k.response_bytes_max = UINT64_MAX;
     oar_status status = take_client(&k);
     CHECK(status == OAR_OK || status == OAR_ERR_CONFIG || status == OAR_ERR_ARGUMENT);
     oar_state_machine m = machine_full;

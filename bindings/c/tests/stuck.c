@@ -1,4 +1,4 @@
-/* Closing while something of the host does not come back: bounded, and with its name. */
+/* Closing while one of the application's callbacks does not return. The close must time out and name the cause. */
 #include "harness.h"
 
 static struct machine machine;
@@ -17,14 +17,14 @@ static void ready(oar_config *config) {
     OK(oar_server_wait_ready(server, PATIENCE));
 }
 
-/* Closing fails when its time is over, twice, and so does freeing; once the gate is open it succeeds. */
+/* Checks that closing and freeing time out while the gate is shut, and succeed once it is open. */
 static void closes_late(struct gate *gate, const char *part) {
     oar_status status = oar_server_close(server);
     SAYS(status, OAR_ERR_TIMEOUT, part);
     CHECK(class_bits() == OAR_CLASS_RETRYABLE);
     IS(oar_server_close(server), OAR_ERR_TIMEOUT);
     SAYS(oar_server_free(server), OAR_ERR_TIMEOUT, part);
-    CHECK(machine.destroyed == 0 && counts().servers == 1); /* the handle remains */
+    CHECK(machine.destroyed == 0 && counts().servers == 1); /* the handle stays valid */
     IS(oar_propose(server, NULL, "+1", 2, OAR_SECOND, NULL, NULL), OAR_ERR_CLOSED);
     gate_open(gate);
     OK(oar_server_close(server));
@@ -41,7 +41,7 @@ static void *proposing(void *command) {
 static void *querying(void *unused) {
     (void)unused;
     oar_status status = oar_query(server, NULL, "gate", 4, OAR_FOREVER, NULL, NULL);
-    CHECK(status == OAR_OK || status == OAR_ERR_CLOSED); /* it was answered, late */
+    CHECK(status == OAR_OK || status == OAR_ERR_CLOSED); /* the query may still be answered */
     return NULL;
 }
 
@@ -65,7 +65,7 @@ static void query(void) {
     OK(oar_config_free(config));
 }
 
-/* An apply that takes longer than closing may, and comes back by itself. */
+/* An apply that outlasts the close timeout, but then returns. */
 static void slow_apply(void) {
     oar_config *config = hasty();
     ready(config);
@@ -91,7 +91,7 @@ static void completions(int how_many, bool timed) {
     oar_propose_options o;
     OAR_INIT(&o);
     ready(config);
-    if (timed) { /* called back by the clock, while apply is held up */
+    if (timed) { /* this callback comes from the timeout, while apply is blocked */
         o.timeout = 50 * OAR_MILLISECOND;
         OK(oar_propose_async(server, &o, "gate", 4, completion, NULL));
     }
@@ -99,7 +99,7 @@ static void completions(int how_many, bool timed) {
     EVENTUALLY(gate_inside(&stuck) >= 1);
     gate_open(&machine.gate);
     closes_late(&stuck, "");
-    CHECK(GET(completed) == how_many + timed); /* no callback runs any more */
+    CHECK(GET(completed) == how_many + timed); /* all callbacks have run by now */
     OK(oar_config_free(config));
 }
 
@@ -120,7 +120,7 @@ static void log_callback(void) {
     o.log = log_line, o.log_levels = "debug";
     OK(oar_server_open(config, 1, &o, &server));
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE)); /* it delays only itself */
+    OK(oar_server_wait_ready(server, PATIENCE)); /* a blocked log callback does not delay the server */
     add(server, 1, 1);
     EVENTUALLY(gate_inside(&stuck) == 1);
     closes_late(&stuck, "log");
@@ -137,16 +137,17 @@ static void snapshot(void) {
     machine.hook = snapshot_hook;
     ready(config);
     add(server, 1, 1);
-    IS(oar_server_snapshot(server, 0, 100 * OAR_MILLISECOND), OAR_ERR_PENDING); /* it goes on */
+    /* the snapshot continues in the background */
+    IS(oar_server_snapshot(server, 0, 100 * OAR_MILLISECOND), OAR_ERR_PENDING);
     CHECK(cause() == OAR_ERR_TIMEOUT);
     EVENTUALLY(gate_inside(&stuck) == 1);
-    add(server, 1, 2); /* beside later applies */
+    add(server, 1, 2); /* commands are executed during the snapshot */
     closes_late(&stuck, "");
     CHECK(machine.released == machine.prepared);
     OK(oar_config_free(config));
 }
 
-/* The same of a client: its callback does not come back. */
+/* Closing a client also times out while a completion callback is blocked. */
 static void client(void) {
     oar_config *config = hasty();
     oar_client_options o;

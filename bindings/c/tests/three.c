@@ -1,4 +1,4 @@
-/* Three servers in one process, on disk, and clients. */
+/* Three servers in one process, and their clients. */
 #include "harness.h"
 
 enum { N = 3 };
@@ -41,7 +41,7 @@ static void client_add(oar_client *client, long sum) {
     if (atol(text) != sum) fail_at(__FILE__, __LINE__, "the sum is %s, not %ld: executed twice, or not at all", text, sum);
 }
 
-/* Somebody who does not lead says who does. */
+/* A follower's error identifies the leader. */
 static void not_leader(void) {
     begin(true);
     for (int tries = 0;; tries++) {
@@ -51,18 +51,19 @@ static void not_leader(void) {
         oar_status status = propose(servers[other], "+1", result, sizeof result);
         OAR_INIT(&d);
         OK(oar_last_error_detail(&d));
-        if ((status != OAR_ERR_NOT_LEADER || d.leader != (uint64_t)leader + 1) && tries < 50) continue; /* it has changed */
+        /* the leader has changed */
+        if ((status != OAR_ERR_NOT_LEADER || d.leader != (uint64_t)leader + 1) && tries < 50) continue;
         IS(status, OAR_ERR_NOT_LEADER);
         CHECK(d.class_bits == (OAR_CLASS_RETRYABLE | OAR_CLASS_REDIRECT) && d.cause == OAR_ERR_NOT_LEADER);
         (void)snprintf(key, sizeof key, "member.%d.address", leader + 1);
         OK(oar_config_value(config, key, &address));
         CHECK(strcmp(address, d.leader_address) == 0);
         oar_free(address);
-        oar_query_options stale; /* any server answers these */
+        oar_query_options stale; /* any server answers stale queries */
         OAR_INIT(&stale);
         stale.consistency = OAR_STALE;
         OK(oar_query(servers[other], &stale, NULL, 0, PATIENCE, NULL, NULL));
-        CHECK(sum_of(servers[other]) >= 0); /* and these, too: it asks the leader */
+        CHECK(sum_of(servers[other]) >= 0); /* a follower also answers linearizable queries */
         oar_group_info info = info_of(servers[other]);
         CHECK(info.voters == N && info.group == 1);
         break;
@@ -84,7 +85,7 @@ static void note(void *user_data, const oar_completion *c) {
     ADD(d->called);
 }
 
-/* The same in a completion. */
+/* The completion of an asynchronous call identifies the leader too. */
 static void not_leader_completion(void) {
     begin(true);
     for (int tries = 0;; tries++) {
@@ -100,7 +101,7 @@ static void not_leader_completion(void) {
     end();
 }
 
-/* The leader is freed, and later started again; a client goes on over both changes. */
+/* The leader is freed and later restarted. A client keeps working through both changes. */
 static void leader_goes(void) {
     oar_client *client;
     long sum = 0;
@@ -117,7 +118,7 @@ static void leader_goes(void) {
     machines[leader].sum = 0;
     servers[leader] = started(config, (uint64_t)leader + 1, &machine_full, &machines[leader]);
     OK(oar_server_wait_ready(servers[leader], PATIENCE));
-    EVENTUALLY(GET(machines[leader].sum) == sum); /* it catches up */
+    EVENTUALLY(GET(machines[leader].sum) == sum); /* the restarted server catches up */
     client_add(client, ++sum);
     OK(oar_client_barrier(client, PATIENCE));
     OK(oar_client_free(client));
@@ -162,7 +163,7 @@ static void addresses(char *list, size_t room) {
     }
 }
 
-/* A client that knows addresses only, one of another cluster, and one without a session. */
+/* Tests three clients: one with addresses only, one for a different cluster, and one without a session. */
 static void clients(void) {
     oar_client_options o;
     oar_client *client;
@@ -175,7 +176,7 @@ static void clients(void) {
     OK(oar_client_open(NULL, &o, &client));
     client_add(client, 1);
     OK(oar_client_free(client));
-    OK(oar_config_generate(1, "x", 7000, &other)); /* another cluster id */
+    OK(oar_config_generate(1, "x", 7000, &other)); /* has a different cluster id */
     OK(oar_client_open(other, &o, &client));
     oar_status status = oar_client_propose(client, NULL, "+1", 2, 20 * OAR_SECOND, NULL, NULL);
     CHECK(status == OAR_ERR_CLUSTER || status == OAR_ERR_NOT_SENT);
@@ -199,7 +200,7 @@ static void clients(void) {
     end();
 }
 
-/* Nobody is there: the time that was given is what ends it. */
+/* If no server is running, a client's call ends at its timeout. */
 static void nobody(void) {
     oar_client *client;
     config = cluster(1, true);
@@ -214,14 +215,14 @@ static void nobody(void) {
     OK(oar_config_free(config));
 }
 
-/* Without a majority nothing is done, and it is said so. */
+/* Without a majority, no command is executed, and calls report that. */
 static void no_majority(void) {
     begin(true);
     int leader = leader_of(servers, N);
     for (int i = 0; i < N; i++)
         if (i != leader) OK(oar_server_close(servers[i]));
     oar_status status = oar_propose(servers[leader], NULL, "+1", 2, PATIENCE, NULL, NULL);
-    CHECK(oar_status_class(status) & (OAR_CLASS_MAYBE_COMMITTED | OAR_CLASS_RETRYABLE)); /* it steps down */
+    CHECK(oar_status_class(status) & (OAR_CLASS_MAYBE_COMMITTED | OAR_CLASS_RETRYABLE)); /* the leader steps down */
     EVENTUALLY(oar_propose(servers[leader], NULL, "+1", 2, OAR_SECOND, NULL, NULL) == OAR_ERR_NO_LEADER);
     status = oar_query(servers[leader], NULL, NULL, 0, OAR_SECOND, NULL, NULL);
     CHECK(status == OAR_ERR_NO_LEADER || status == OAR_ERR_TIMEOUT);

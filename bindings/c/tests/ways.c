@@ -1,9 +1,9 @@
-/* Proposals and queries that are called back or queued. */
+/* Asynchronous proposals and queries, with callbacks and with queues. */
 #include "harness.h"
 
 static struct machine machine;
 static oar_server *server;
-static oar_client *client; /* of the same server */
+static oar_client *client; /* a client of `server` */
 
 static void begin(void) {
     machine_init(&machine);
@@ -50,12 +50,13 @@ static void async(void) {
     end();
     for (int i = 0; i < 4 * EACH; i++) {
         CHECK(notes[i].called == 1 && notes[i].status == OAR_OK && notes[i].text[0] == '\0');
-        if (i > 0 && i < EACH) CHECK(atol(notes[i].result) > atol(notes[i - 1].result)); /* in the order of the calls */
+        /* results arrive in the order of the calls */
+        if (i > 0 && i < EACH) CHECK(atol(notes[i].result) > atol(notes[i - 1].result));
     }
     CHECK(machine.sum == 2 * EACH);
 }
 
-/* A chain: each completion proposes the next command. */
+/* Each completion callback proposes the next command. */
 static int left;
 static bool chain_of_client;
 static void next(void *user_data, const oar_completion *c) {
@@ -77,7 +78,7 @@ static void again(void) {
     end();
 }
 
-/* Two servers that refuse at once, each with a completion that tries the other one: nobody waits for itself. */
+/* Two servers reject calls at once, and each completion callback calls the other server. That must not deadlock. */
 static oar_server *pair[2];
 static int refusals;
 static void other_one(void *user_data, const oar_completion *c) {
@@ -102,7 +103,7 @@ static void refused_at_once(void) {
     OK(oar_server_free(pair[1]));
 }
 
-/* options.timeout: what is late ends by itself, once, and what comes later is dropped. */
+/* A call with options.timeout completes once when the timeout expires, and its late result is dropped. */
 static void timeouts(void) {
     static struct note p, q, c, f;
     oar_propose_options po;
@@ -111,7 +112,7 @@ static void timeouts(void) {
     OAR_INIT(&po);
     OAR_INIT(&qo);
     po.timeout = qo.timeout = 500 * OAR_MILLISECOND;
-    OK(oar_propose_async(server, NULL, "gate", 4, note, &f)); /* holds everything up */
+    OK(oar_propose_async(server, NULL, "gate", 4, note, &f)); /* blocks all later calls */
     EVENTUALLY(gate_inside(&machine.gate) == 1);
     OK(oar_propose_async(server, &po, "+1", 2, note, &p));
     OK(oar_query_async(server, &qo, NULL, 0, note, &q));
@@ -130,7 +131,7 @@ static void timeouts(void) {
     CHECK(GET(f.called) == 0);
     gate_open(&machine.gate);
     EVENTUALLY(GET(f.called) == 1);
-    po.timeout = qo.timeout = PATIENCE; /* in time */
+    po.timeout = qo.timeout = PATIENCE; /* these calls complete in time */
     OK(oar_propose_async(server, &po, "+1", 2, note, &p));
     OK(oar_query_async(server, &qo, NULL, 0, note, &q));
     EVENTUALLY(GET(p.called) + GET(q.called) == 4);
@@ -147,7 +148,7 @@ static void failures(void) {
     CHECK(n.status == OAR_ERR_QUERY);
     HAS(n.text, "not today");
     OK(oar_server_close(server));
-    IS(oar_propose_async(server, NULL, "+1", 2, note, &n), OAR_ERR_CLOSED); /* then it never comes */
+    IS(oar_propose_async(server, NULL, "+1", 2, note, &n), OAR_ERR_CLOSED); /* so the callback is never called */
     OK(oar_client_close(client));
     oar_status status = oar_client_propose_async(client, NULL, "+1", 2, note, &n);
     CHECK(status == OAR_OK || status == OAR_ERR_CLOSED);
@@ -179,7 +180,7 @@ static void queues(void) {
     OK(oar_queue_close(queue));
     SAYS(oar_propose_queued(server, NULL, "+1", 2, queue, 0), OAR_ERR_CLOSED, "queue");
     IS(oar_client_query_queued(client, NULL, NULL, 0, queue, 0), OAR_ERR_CLOSED);
-    for (;;) { /* what is under way still comes */
+    for (;;) { /* pending calls still complete */
         oar_status status = oar_queue_next(queue, PATIENCE, c, sizeof c[0], MOST, &n);
         if (status == OAR_ERR_CLOSED) break;
         OK(status);
@@ -206,7 +207,7 @@ static void *take(void *at) {
     return NULL;
 }
 
-/* A queue that is freed with calls under way and a thread inside. */
+/* Frees a queue that has pending calls and a waiting thread. */
 static void freed_queue(void) {
     oar_queue *queue;
     oar_propose_options o;
@@ -228,7 +229,7 @@ static void freed_queue(void) {
     end();
 }
 
-/* A batch stays valid until the next one is taken. */
+/* Completions stay valid until the next call of oar_queue_next. */
 static void batches(void) {
     oar_completion first, second;
     oar_queue *queue;
@@ -246,11 +247,12 @@ static void batches(void) {
     HAS(second.text, "with this");
     OK(oar_propose_queued(server, NULL, "+1", 2, queue, 3));
     add(server, 1, 3);
-    OK(oar_queue_free(queue)); /* with one that was not taken */
+    OK(oar_queue_free(queue)); /* one completion was never taken */
     end();
 }
 
-/* A host that is faster than its cluster, here one whose only server never says a word, is told so before the memory is used up. */
+/* An application that submits faster than the cluster executes gets OAR_ERR_BUSY before memory runs out. Here the only
+ * server never answers. */
 static void bounded(void) {
     static char large[100000], small[1000];
     char address[32];
@@ -266,7 +268,8 @@ static void bounded(void) {
     options.servers = address, options.waiting_bytes_max = 50000;
     OK(oar_client_open(NULL, &options, &client));
     OK(oar_queue_new(&queue));
-    OK(oar_client_propose_async(client, NULL, large, sizeof large, note, &notes[0])); /* larger than the bound: alone */
+    /* a call above the limit is accepted if it is the only one */
+    OK(oar_client_propose_async(client, NULL, large, sizeof large, note, &notes[0]));
     SAYS(oar_client_propose_queued(client, NULL, small, 1, queue, 1), OAR_ERR_BUSY, "waiting_bytes_max");
     OK(oar_client_free(client));
     CHECK(notes[0].called == 1 && notes[0].status != OAR_OK);
@@ -277,7 +280,8 @@ static void bounded(void) {
     CHECK(begun > 30 && class_bits() == OAR_CLASS_RETRYABLE);
     IS(oar_client_query_async(client, NULL, small, sizeof small, note, &notes[1]), OAR_ERR_BUSY);
     IS(oar_client_propose_start(client, NULL, small, sizeof small, &call), OAR_ERR_BUSY);
-    CHECK(oar_client_propose(client, NULL, small, sizeof small, OAR_MILLISECOND, NULL, NULL) != OAR_ERR_BUSY); /* it waits */
+    /* a blocking call is not subject to the limit */
+    CHECK(oar_client_propose(client, NULL, small, sizeof small, OAR_MILLISECOND, NULL, NULL) != OAR_ERR_BUSY);
     OK(oar_client_free(client));
     for (uint64_t i = 0; i < begun; i += n) {
         oar_completion c[8];

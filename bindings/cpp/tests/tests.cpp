@@ -1,4 +1,4 @@
-/* The C++ interface, against the library with AddressSanitizer. `tests [NAME]` runs the tests whose names begin so. */
+/* Tests of the C++ interface, run with AddressSanitizer. `tests [NAME]` runs the tests whose names begin with NAME. */
 #include <oarlock.hpp>
 #include <oarlock/testing.hpp>
 
@@ -20,14 +20,14 @@
 using namespace std::chrono_literals;
 using oarlock::Bytes;
 
-static constexpr auto patience = 120s; /* spent only by a test that fails */
+static constexpr auto patience = 120s; /* only a failing test waits this long */
 
 #define CHECK(condition)                                                                                               \
     do {                                                                                                               \
         if (!(condition)) throw std::logic_error(std::string(__FILE__) + ":" + std::to_string(__LINE__) + ": " #condition); \
     } while (0)
 
-/* Runs something that must fail, and returns the failure. */
+/* Runs a function that must throw an Error with the given status, and returns that Error. */
 template <class F> static oarlock::Error failure(F &&run, oar_status status) {
     try {
         run();
@@ -39,7 +39,7 @@ template <class F> static oarlock::Error failure(F &&run, oar_status status) {
 }
 static bool has(const std::string &text, const std::string &part) { return text.find(part) != std::string::npos; }
 
-/* Words with how often they were said. Commands: a word; "throw" and "odd" throw. */
+/* Counts words. A command is a word, except that "throw" and "odd" throw an exception. */
 class Words : public oarlock::StateMachine {
   public:
     Words() { alive++; }
@@ -60,7 +60,7 @@ class Words : public oarlock::StateMachine {
     oarlock::Snapshot snapshot() override {
         return [copy = said](oarlock::Writer &to) {
             for (const auto &[word, count] : copy) to.write(word + "=" + std::to_string(count) + "\n");
-            to.write("."); /* so that a missing end is noticed */
+            to.write("."); /* lets restore detect a truncated snapshot */
         };
     }
     void restore(oarlock::Reader &from) override {
@@ -184,7 +184,7 @@ static std::uint16_t free_port() {
     return ntohs(at.sin_port);
 }
 
-/* A new cluster of one server, in the current folder. */
+/* Returns the configuration of a new one-server cluster, formatted in the current directory. */
 static oarlock::Config one() {
     oarlock::Config config = oarlock::Config::generate(1, "data", free_port());
     config.format(1);
@@ -210,7 +210,7 @@ static void restarts() {
         if (run == 2) server.snapshot(patience);
         oarlock::Server moved = std::move(server);
         CHECK(moved.query("a", patience) == std::to_string(run) && machine->said["a"] == run);
-        if (run == 1) continue; /* the end of the scope closes it */
+        if (run == 1) continue; /* the destructor closes the server */
         moved.close();
         moved.wait_stopped(patience);
         failure([&] { (void)moved.propose("a", patience); }, OAR_ERR_CLOSED);
@@ -276,7 +276,7 @@ class Ledger : public oarlock::StateMachine, public oarlock::Durable, public oar
 
   private:
     static std::string hex(Bytes bytes) {
-        std::string text = "x"; /* also for no bytes */
+        std::string text = "x"; /* keeps the pointer valid even for an empty value */
         for (const char c : bytes) text += "0123456789abcdef"[(c >> 4) & 15], text += "0123456789abcdef"[c & 15];
         return text;
     }
@@ -297,13 +297,14 @@ static void optional_parts() {
         oarlock::Server server(config, 1, std::make_unique<Ledger>());
         server.wait_ready(patience);
         CHECK(server.propose("5", patience) == std::to_string(run == 0 ? 5 : 1000 + 5 * (run + 1)));
-        while (server.query("", patience) != std::to_string(1000 + 5 * (run + 1))) std::this_thread::yield(); /* the timer */
+        /* wait for the timer */
+        while (server.query("", patience) != std::to_string(1000 + 5 * (run + 1))) std::this_thread::yield();
     }
 }
 
 /* ---- Checking a state machine -------------------------------------------------------------------------------------- */
 
-class Forgets : public Words { /* a snapshot without the last word */
+class Forgets : public Words { /* its snapshots omit the last word */
     oarlock::Snapshot snapshot() override {
         if (!said.empty()) said.erase(std::prev(said.end()));
         return Words::snapshot();
@@ -374,7 +375,7 @@ static void own_parts() {
     }
     tables.begin()->second["damage"] = "yes";
     CHECK(has(failure([&] { oarlock::Server(config, 1, words()); }, OAR_ERR_DAMAGED).what(), "page 7") && Words::alive == 0);
-    /* A Table keeps all rules before the one about failed writes. */
+    /* A Table passes every check that comes before the check of failed writes. */
     CHECK(has(failure([&] { oarlock::testing::check_database(open, true); }, OAR_ERR_CHECK_FAILED).what(), "reported success"));
     Sockets sockets;
     sockets.unplugged = true;

@@ -1,4 +1,5 @@
-/* Forks before anything of the library was called: the parent uses it, the child must not, and both end. */
+/* Forks before the first call of the library. The library must work in the parent and fail in the child, and both must
+ * exit. */
 #define _POSIX_C_SOURCE 200809L
 #include <oarlock.h>
 #include <stdio.h>
@@ -10,7 +11,7 @@ int main(void) {
     int status = 0;
     pid_t child = fork();
     if (child < 0) return 1;
-    (void)alarm(20); /* whoever hangs dies */
+    (void)alarm(20); /* SIGALRM ends a process that hangs */
     if (child == 0) {
         if (OAR_CHECK_ABI() != OAR_ERR_FORKED || oar_config_new(&config) != OAR_ERR_FORKED || config != NULL) return 2;
         return oar_version()[0] == '\0' || oar_last_error()[0] == '\0';

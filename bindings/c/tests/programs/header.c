@@ -1,6 +1,6 @@
-/* Uses what the header offers beside functions, in what C89 and C++98 have in common: compiled in every dialect. */
+/* Uses the header's macros and types in the common subset of C89 and C++98. header.sh compiles it in every dialect. */
 #include <oarlock.h>
-#include <oarlock.h> /* twice is fine */
+#include <oarlock.h> /* the header may be included twice */
 
 static oar_status apply(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
     size_t i;

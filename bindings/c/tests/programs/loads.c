@@ -1,11 +1,12 @@
-/* A program that was not linked with the library loads it, uses it, and lets it go: loads FILE. */
+/* `loads FILE` loads the library with dlopen, uses it, and calls dlclose. The program is not linked with the
+ * library. */
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <oarlock.h>
 #include <pthread.h>
 #include <stdio.h>
 
-/* Everything is looked up by name; the header gives the types. */
+/* The functions are looked up by name. The header supplies only their types. */
 #define LOOK_UP(name) (*(void **)&f.name = dlsym(library, #name)) == NULL
 static struct {
     __typeof__(oar_check_abi) *oar_check_abi;
@@ -60,7 +61,7 @@ static int used(void) {
     return f.oar_server_free(server) == OAR_OK ? 0 : 9;
 }
 
-/* A thread that used the library and ends after the program let it go. */
+/* This thread uses the library and exits after dlclose, so its thread-local state is freed after that call. */
 static void *thread(void *library) {
     int said = used();
     if (dlclose(library) != 0) return "dlclose";
@@ -77,5 +78,5 @@ int main(int argc, char **argv) {
     if (LOOK_UP(oar_server_free) || LOOK_UP(oar_free) || LOOK_UP(oar_last_error) || LOOK_UP(oar_buf_append) || LOOK_UP(oar_results_add)) return 1;
     if (pthread_create(&t, NULL, thread, library) != 0 || pthread_join(t, &said) != 0) return 1;
     if (said != NULL) return fprintf(stderr, "%s\n", (char *)said), 1;
-    return dlopen(argv[1], RTLD_NOW | RTLD_LOCAL) == NULL; /* and again */
+    return dlopen(argv[1], RTLD_NOW | RTLD_LOCAL) == NULL; /* the library can be loaded again */
 }
