@@ -14,7 +14,7 @@ enum mistake { RIGHT, CLOCK, DICE, ADDRESS, SHARED, LIVE_SNAPSHOT, FORGETFUL, KE
 static const char *const names[MISTAKES] = {
     "right", "clock", "dice", "address", "shared", "live-snapshot", "forgetful", "kept-bytes", "writing-query",
 };
-static enum mistake now; /* the bug that the state machine has in this run */
+static enum mistake current_mistake; /* the bug that the state machine has in this run */
 
 /* ---- The machine: votes for eight choices ---- */
 
@@ -41,7 +41,7 @@ static void vote(struct ballots *b, const oar_entry *e) {
     b->votes[choice] += command[1];
     b->count++;
     b->latest = e->time;
-    switch (now) {
+    switch (current_mistake) {
     case CLOCK: b->latest = (int64_t)time(NULL) + clock(); break;
     case DICE: b->votes[choice] += (uint64_t)rand() % 3; break;
     case ADDRESS: b->votes[(uintptr_t)b / sizeof *b % CHOICES]++; break; /* like iterating over a table of pointers */
@@ -67,7 +67,7 @@ static oar_status apply(void *machine, const oar_entry *entries, size_t count, o
 static oar_status query(void *machine, const void *question, size_t len, oar_buf *answer) {
     struct ballots *b = machine;
     unsigned choice = len == 0 ? 0 : *(const unsigned char *)question % CHOICES;
-    if (now == WRITING_QUERY) b->votes[choice]++; /* a query must not change the state */
+    if (current_mistake == WRITING_QUERY) b->votes[choice]++; /* a query must not change the state */
     return oar_buf_append(answer, &b->votes[choice], sizeof b->votes[choice]);
 }
 
@@ -75,7 +75,7 @@ static oar_status query(void *machine, const void *question, size_t len, oar_buf
 
 static oar_status snapshot_prepare(void *machine, void **snapshot) {
     struct ballots *copy;
-    if (now == LIVE_SNAPSHOT) { /* nothing is copied, so later commands change what is written */
+    if (current_mistake == LIVE_SNAPSHOT) { /* nothing is copied, so later commands change what is written */
         *snapshot = machine;
         return OAR_OK;
     }
@@ -91,7 +91,7 @@ static void snapshot_release(void *machine, void *snapshot) {
 
 static oar_status snapshot_write(void *machine, void *snapshot, oar_writer *writer) {
     const struct ballots *b = snapshot;
-    char kept = now == KEPT_BYTES && b->command != NULL ? b->command[1] : 0;
+    char kept = current_mistake == KEPT_BYTES && b->command != NULL ? b->command[1] : 0;
     oar_status status = oar_writer_write(writer, b->votes, sizeof b->votes);
     (void)machine;
     if (status == OAR_OK) status = oar_writer_write(writer, &b->count, sizeof b->count);
@@ -119,7 +119,7 @@ static oar_status restore(void *machine, oar_reader *reader) {
     if (status == OAR_OK) status = oar_reader_read(reader, &more, 1, &got);
     if (status != OAR_OK) return status;
     if (got > 0) return oar_fail("unexpected data at the end of the snapshot");
-    if (now == FORGETFUL) fresh.count = 0; /* a field that was added later, and forgotten here */
+    if (current_mistake == FORGETFUL) fresh.count = 0; /* a field that was added later, and forgotten here */
     *(struct ballots *)machine = fresh;
     return OAR_OK;
 }
@@ -149,12 +149,12 @@ static oar_status check(enum mistake mistake) {
     options.machine = &machine;
     options.machine_new = ballots_new;
     options.command = command;
-    now = mistake;
+    current_mistake = mistake;
     return oar_sim_run(&options, NULL);
 }
 
 /* The text that the check must report for each bug. */
-static const char *const said[MISTAKES] = {
+static const char *const expected_findings[MISTAKES] = {
     "",
     "first difference",
     "first difference",
@@ -174,7 +174,7 @@ int main(int argc, char **argv) {
         oar_status status = check((enum mistake)m);
         const char *text = status == OAR_OK ? "" : oar_last_error();
         if (argc > 1) return printf("%s\n%s\n", oar_status_name(status), text) < 0;
-        int found = status == (m == RIGHT ? OAR_OK : OAR_ERR_CHECK_FAILED) && strstr(text, said[m]) != NULL;
+        int found = status == (m == RIGHT ? OAR_OK : OAR_ERR_CHECK_FAILED) && strstr(text, expected_findings[m]) != NULL;
         printf("%-14s %s\n", names[m], found ? (m == RIGHT ? "passes" : "is found") : "IS NOT FOUND");
         if (!found) wrong++, printf("  %s: %s\n", oar_status_name(status), text);
     }

@@ -24,7 +24,7 @@ struct counters {
 };
 
 /* Returns the position of a name, or the position at which it would be inserted. */
-static size_t place(const struct counters *c, const char *name) {
+static size_t position_of(const struct counters *c, const char *name) {
     size_t low = 0, high = c->count;
     while (low < high) {
         size_t middle = low + (high - low) / 2;
@@ -38,14 +38,14 @@ static size_t place(const struct counters *c, const char *name) {
 }
 
 static struct counter *find(const struct counters *c, const char *name) {
-    size_t at = place(c, name);
+    size_t at = position_of(c, name);
     return at < c->count && strcmp(c->list[at].name, name) == 0 ? &c->list[at] : NULL;
 }
 
 /* Returns the counter with that name, and creates it if necessary. Returns NULL if memory runs out. */
-static struct counter *take(struct counters *c, const char *name) {
+static struct counter *find_or_create(struct counters *c, const char *name) {
     struct counter *there = find(c, name);
-    size_t at = place(c, name);
+    size_t at = position_of(c, name);
     if (there != NULL) return there;
     if (c->count == c->room) {
         size_t room = c->room == 0 ? 16 : 2 * c->room;
@@ -74,7 +74,7 @@ static oar_status apply(void *user_data, const oar_entry *entries, size_t count,
         } else {
             memcpy(&add, entries[i].command, sizeof add);
             add.name[NAME_MAX_BYTES] = '\0';
-            if ((counter = take(user_data, add.name)) == NULL) return oar_fail("cannot allocate a counter: out of memory");
+            if ((counter = find_or_create(user_data, add.name)) == NULL) return oar_fail("cannot allocate a counter: out of memory");
             /* An overflow wraps around in the same way on every server. */
             counter->value = (int64_t)((uint64_t)counter->value + (uint64_t)add.value);
             status = oar_results_add(results, &counter->value, sizeof counter->value);
@@ -131,7 +131,7 @@ static oar_status restore(void *user_data, oar_reader *reader) {
         if (status != OAR_OK) return status;
         if (got == 0) return OAR_OK;
         if (got < sizeof one) return oar_fail("the snapshot is truncated in the middle of a counter");
-        struct counter *there = take(c, one.name);
+        struct counter *there = find_or_create(c, one.name);
         if (there == NULL) return oar_fail("cannot allocate a counter: out of memory");
         *there = one;
     }
@@ -186,7 +186,7 @@ static void run_server(oar_config *config, uint64_t id) {
     check(oar_server_wait_stopped(server, OAR_FOREVER)); /* runs until it is killed or fails */
 }
 
-static void ask(oar_config *config, const char *name, const char *add) {
+static void send_request(oar_config *config, const char *name, const char *add) {
     oar_client *client;
     void *answer;
     size_t answer_len;
@@ -208,7 +208,7 @@ static void ask(oar_config *config, const char *name, const char *add) {
 }
 
 /* Transfers leadership to a server, and prints the members. */
-static void members(oar_config *config, uint64_t to) {
+static void transfer_and_list_members(oar_config *config, uint64_t to) {
     oar_client *client;
     oar_membership all;
     oar_member one;
@@ -241,11 +241,11 @@ int main(int argc, char **argv) {
     }
     check(oar_config_load_file(argv[1], &config));
     if (argc == 4 && strcmp(argv[2], "lead") == 0) {
-        members(config, strtoull(argv[3], NULL, 10));
+        transfer_and_list_members(config, strtoull(argv[3], NULL, 10));
     } else if (argc == 3) {
         run_server(config, strtoull(argv[2], NULL, 10));
     } else {
-        ask(config, argv[3], argc > 4 ? argv[4] : NULL);
+        send_request(config, argv[3], argc > 4 ? argv[4] : NULL);
     }
     check(oar_config_free(config));
     return 0;

@@ -16,13 +16,13 @@ struct stock {
 };
 
 /* Returns the position of an item, or the position at which it would be inserted. */
-static size_t place(const struct stock *s, const char *name) {
+static size_t position_of(const struct stock *s, const char *name) {
     size_t at = 0;
     while (at < s->count && strcmp(s->things[at].name, name) < 0) at++;
     return at;
 }
 static struct thing *find(const struct stock *s, const char *name) {
-    size_t at = place(s, name);
+    size_t at = position_of(s, name);
     return at < s->count && strcmp(s->things[at].name, name) == 0 ? &s->things[at] : NULL;
 }
 
@@ -40,7 +40,7 @@ static int add(struct stock *s, const char *bytes, size_t len, size_t digits_max
     *number = 0;
     struct thing *thing = find(s, name);
     if (thing == NULL) {
-        size_t at = place(s, name);
+        size_t at = position_of(s, name);
         struct thing *larger = realloc(s->things, (s->count + 1) * sizeof *larger);
         if (larger == NULL) return free(name), -1;
         s->things = larger, thing = &larger[at];
@@ -59,7 +59,7 @@ static void clear(struct stock *s) {
 }
 
 /* Returns the whole stock as text, which the caller frees. */
-static char *text(const struct stock *s, char end) {
+static char *stock_text(const struct stock *s, char end) {
     size_t size = 2, at = 0;
     for (size_t i = 0; i < s->count; i++) size += strlen(s->things[i].name) + 24;
     char *all = malloc(size);
@@ -86,7 +86,7 @@ static oar_status apply(void *stock, const oar_entry *entries, size_t count, oar
 static oar_status query(void *stock, const void *bytes, size_t len, oar_buf *answer) {
     char name[NAME_BYTES_MAX + 1], number[24], *all;
     if (len == 0) {
-        all = text(stock, ' ');
+        all = stock_text(stock, ' ');
         oar_status status = all == NULL ? oar_fail("out of memory") : oar_buf_append(answer, all, strlen(all));
         return free(all), status;
     }
@@ -97,10 +97,10 @@ static oar_status query(void *stock, const void *bytes, size_t len, oar_buf *ans
     return oar_buf_append(answer, number, strlen(number));
 }
 static oar_status prepare(void *stock, void **snapshot) {
-    *snapshot = text(stock, '\n');
+    *snapshot = stock_text(stock, '\n');
     return *snapshot == NULL ? oar_fail("out of memory") : OAR_OK;
 }
-static oar_status write_it(void *stock, void *snapshot, oar_writer *writer) {
+static oar_status write_snapshot(void *stock, void *snapshot, oar_writer *writer) {
     (void)stock;
     return oar_writer_write(writer, snapshot, strlen(snapshot));
 }
@@ -142,7 +142,7 @@ static void check(oar_status status, const char *line) {
 }
 
 /* Stops the leader or partitions it from the others. */
-static oar_status disturb(oar_cluster *cluster, const char *what) {
+static oar_status inject_fault(oar_cluster *cluster, const char *what) {
     uint64_t leader;
     oar_status status = oar_cluster_leader(cluster, OAR_FOREVER, &leader);
     if (status != OAR_OK) return status;
@@ -152,7 +152,7 @@ static oar_status disturb(oar_cluster *cluster, const char *what) {
 }
 
 /* Executes one line of the script. */
-static void play(oar_cluster *cluster, oar_client *client, const char *line) {
+static void run_line(oar_cluster *cluster, oar_client *client, const char *line) {
     const char *space = strchr(line, ' '), *rest = space == NULL ? "" : space + 1;
     void *result = NULL;
     size_t len = 0;
@@ -176,7 +176,7 @@ static void play(oar_cluster *cluster, oar_client *client, const char *line) {
             check(oar_server_snapshot(server, 0, OAR_FOREVER), line);
         }
     } else if (strcmp(line, "crash leader") == 0 || strcmp(line, "stop leader") == 0 || strcmp(line, "split leader") == 0) {
-        check(disturb(cluster, line), line);
+        check(inject_fault(cluster, line), line);
     } else {
         printf("%s: unknown\n", line);
         return;
@@ -197,14 +197,14 @@ int main(void) {
     oar_cluster_options options;
     OAR_INIT(&machine), OAR_INIT(&options);
     machine.apply = apply, machine.query = query, machine.restore = restore, machine.destroy = destroy;
-    machine.snapshot_prepare = prepare, machine.snapshot_write = write_it, machine.snapshot_release = release;
+    machine.snapshot_prepare = prepare, machine.snapshot_write = write_snapshot, machine.snapshot_release = release;
     options.machine = &machine, options.machine_new = create;
     check(oar_cluster_new(&options, &cluster), "create cluster");
     check(oar_cluster_start(cluster, 0), "start");
     check(oar_cluster_client(cluster, NULL, &client), "open client");
     while (fgets(line, sizeof line, stdin) != NULL) {
         line[strcspn(line, "\n")] = 0;
-        if (line[0] != 0 && line[0] != '#') play(cluster, client, line);
+        if (line[0] != 0 && line[0] != '#') run_line(cluster, client, line);
     }
     check(oar_client_free(client), "close client");
     check(oar_cluster_free(cluster), "close cluster");

@@ -52,7 +52,7 @@ class Stock : public oarlock::StateMachine {
 };
 
 /* Executes one line of a script. */
-static std::string play(oarlock::testing::Cluster &cluster, oarlock::Client &client, const std::string &line) {
+static std::string run_line(oarlock::testing::Cluster &cluster, oarlock::Client &client, const std::string &line) {
     const std::string what = line.substr(0, line.find(' ')), rest = line.substr(std::min(line.size(), what.size() + 1));
     if (what == "add") return client.propose(rest);
     if (what == "show") try {
@@ -85,7 +85,7 @@ int main() try {
     oarlock::testing::Cluster cluster([] { return std::make_unique<Stock>(); });
     oarlock::Client client = cluster.client();
     for (std::string line; std::getline(std::cin, line);)
-        if (!line.empty() && line[0] != '#') std::cout << line << ": " << play(cluster, client, line) << "\n";
+        if (!line.empty() && line[0] != '#') std::cout << line << ": " << run_line(cluster, client, line) << "\n";
 } catch (const std::exception &e) {
     std::cerr << e.what() << "\n";
     return 1;

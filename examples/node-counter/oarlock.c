@@ -13,7 +13,7 @@ static napi_value failed(napi_env env, oar_status status) {
 }
 
 /* Reads the arguments of a call. A missing argument is undefined, and the function that converts it rejects it. */
-static void take(napi_env env, napi_callback_info info, napi_value *arguments, size_t count) {
+static void read_arguments(napi_env env, napi_callback_info info, napi_value *arguments, size_t count) {
     napi_get_cb_info(env, info, &count, arguments, NULL, NULL);
 }
 static uint64_t number(napi_env env, napi_value value) {
@@ -23,7 +23,7 @@ static uint64_t number(napi_env env, napi_value value) {
     return n;
 }
 static void *handle(napi_env env, napi_value value) { return (void *)(uintptr_t)number(env, value); }
-static napi_value big(napi_env env, uint64_t n) {
+static napi_value new_bigint(napi_env env, uint64_t n) {
     napi_value value = NULL;
     napi_create_bigint_uint64(env, n, &value);
     return value;
@@ -45,7 +45,7 @@ static napi_value open_server(napi_env env, napi_callback_info info) {
     oar_config *config;
     oar_server *server;
     oar_server_options options;
-    take(env, info, a, 2);
+    read_arguments(env, info, a, 2);
     if (napi_get_value_string_utf8(env, a[0], file, sizeof file, &len) != napi_ok) return napi_throw_type_error(env, NULL, "expected a file name"), NULL;
     uint64_t id = number(env, a[1]);
     OAR_INIT(&options);
@@ -54,7 +54,7 @@ static napi_value open_server(napi_env env, napi_callback_info info) {
     oar_status status = oar_config_load_file(file, &config);
     if (status != OAR_OK) return failed(env, status);
     status = oar_server_open(config, id, &options, &server);
-    napi_value made = status == OAR_OK ? big(env, (uintptr_t)server) : failed(env, status);
+    napi_value made = status == OAR_OK ? new_bigint(env, (uintptr_t)server) : failed(env, status);
     (void)oar_config_free(config);
     return made;
 }
@@ -62,13 +62,13 @@ static napi_value open_server(napi_env env, napi_callback_info info) {
 /* start(server), close(server) */
 static napi_value start(napi_env env, napi_callback_info info) {
     napi_value server;
-    take(env, info, &server, 1);
+    read_arguments(env, info, &server, 1);
     oar_status status = oar_server_start(handle(env, server));
     return status == OAR_OK ? NULL : failed(env, status);
 }
 static napi_value close_server(napi_env env, napi_callback_info info) {
     napi_value server;
-    take(env, info, &server, 1);
+    read_arguments(env, info, &server, 1);
     oar_status status = oar_server_close(handle(env, server));
     return status == OAR_OK ? NULL : failed(env, status);
 }
@@ -76,7 +76,7 @@ static napi_value close_server(napi_env env, napi_callback_info info) {
 /* reason(server) returns why the server has stopped, or an empty string if it was closed. */
 static napi_value reason(napi_env env, napi_callback_info info) {
     napi_value server, text;
-    take(env, info, &server, 1);
+    read_arguments(env, info, &server, 1);
     oar_status status = oar_server_wait_stopped(handle(env, server), OAR_FOREVER);
     napi_create_string_utf8(env, status == OAR_ERR_CLOSED ? "" : oar_last_error(), NAPI_AUTO_LENGTH, &text);
     return text;
@@ -87,7 +87,7 @@ static napi_value next(napi_env env, napi_callback_info info) {
     napi_value a[2], made, commands;
     uint32_t kinds = 0;
     oar_work work;
-    take(env, info, a, 2);
+    read_arguments(env, info, a, 2);
     napi_get_value_uint32(env, a[1], &kinds);
     OAR_INIT(&work);
     oar_status status = oar_work_next(handle(env, a[0]), kinds, OAR_FOREVER, &work);
@@ -95,10 +95,10 @@ static napi_value next(napi_env env, napi_callback_info info) {
     napi_create_object(env, &made);
     napi_create_uint32(env, work.kind, &commands);
     set(env, made, "kind", commands);
-    set(env, made, "id", big(env, work.id));
-    set(env, made, "snapshot", big(env, work.snapshot));
-    set(env, made, "writer", big(env, (uintptr_t)work.writer));
-    set(env, made, "reader", big(env, (uintptr_t)work.reader));
+    set(env, made, "id", new_bigint(env, work.id));
+    set(env, made, "snapshot", new_bigint(env, work.snapshot));
+    set(env, made, "writer", new_bigint(env, (uintptr_t)work.writer));
+    set(env, made, "reader", new_bigint(env, (uintptr_t)work.reader));
     if (work.kind == OAR_WORK_QUERY) set(env, made, "query", buffer(env, work.data, work.data_len));
     napi_create_array_with_length(env, work.entry_count, &commands);
     for (size_t i = 0; i < work.entry_count; i++)
@@ -114,7 +114,7 @@ static napi_value done(napi_env env, napi_callback_info info) {
     void *bytes = NULL;
     size_t len = 0;
     bool bad = false;
-    take(env, info, a, 4);
+    read_arguments(env, info, a, 4);
     if (napi_get_buffer_info(env, a[2], &bytes, &len) != napi_ok) return napi_throw_type_error(env, NULL, "expected a Buffer"), NULL;
     napi_get_value_bool(env, a[3], &bad);
     oar_status status = oar_work_done(handle(env, a[0]), number(env, a[1]), bad ? OAR_ERR_STATE_MACHINE : OAR_OK, bytes, len);
@@ -126,7 +126,7 @@ static napi_value write_snapshot(napi_env env, napi_callback_info info) {
     napi_value a[2];
     void *bytes = NULL;
     size_t len = 0;
-    take(env, info, a, 2);
+    read_arguments(env, info, a, 2);
     if (napi_get_buffer_info(env, a[1], &bytes, &len) != napi_ok) return napi_throw_type_error(env, NULL, "expected a Buffer"), NULL;
     oar_status status = oar_writer_write(handle(env, a[0]), bytes, len);
     return status == OAR_OK ? NULL : failed(env, status);
@@ -137,7 +137,7 @@ static napi_value read_snapshot(napi_env env, napi_callback_info info) {
     static _Thread_local char bytes[1 << 16];
     napi_value reader;
     size_t got;
-    take(env, info, &reader, 1);
+    read_arguments(env, info, &reader, 1);
     oar_status status = oar_reader_read(handle(env, reader), bytes, sizeof bytes, &got);
     return status == OAR_OK ? buffer(env, bytes, got) : failed(env, status);
 }
@@ -153,7 +153,7 @@ struct proposal {
     oar_status status;
 };
 
-static void on_a_thread_of_node(napi_env env, void *data) {
+static void run_on_worker_thread(napi_env env, void *data) {
     struct proposal *p = data;
     oar_config *config = NULL;
     oar_client *client = NULL;
@@ -165,7 +165,7 @@ static void on_a_thread_of_node(napi_env env, void *data) {
     (void)oar_client_free(client), (void)oar_config_free(config);
 }
 
-static void on_the_main_thread(napi_env env, napi_status ended, void *data) {
+static void finish_on_main_thread(napi_env env, napi_status ended, void *data) {
     struct proposal *p = data;
     napi_value code, text, error;
     (void)ended;
@@ -186,7 +186,7 @@ static napi_value propose(napi_env env, napi_callback_info info) {
     napi_value a[2], promise, name;
     size_t len;
     struct proposal *p = calloc(1, sizeof *p);
-    take(env, info, a, 2);
+    read_arguments(env, info, a, 2);
     if (p == NULL || napi_get_value_string_utf8(env, a[0], p->file, sizeof p->file, &len) != napi_ok ||
         napi_get_value_string_utf8(env, a[1], p->command, sizeof p->command, &p->command_len) != napi_ok) {
         free(p);
@@ -194,7 +194,7 @@ static napi_value propose(napi_env env, napi_callback_info info) {
     }
     napi_create_promise(env, &p->deferred, &promise);
     napi_create_string_utf8(env, "oarlock", NAPI_AUTO_LENGTH, &name);
-    napi_create_async_work(env, NULL, name, on_a_thread_of_node, on_the_main_thread, p, &p->work);
+    napi_create_async_work(env, NULL, name, run_on_worker_thread, finish_on_main_thread, p, &p->work);
     napi_queue_async_work(env, p->work);
     return promise;
 }

@@ -9,7 +9,7 @@ static void never_called(void *user_data, const oar_completion *completion) {
 
 /* ---- Every function that takes a handle ---- */
 
-typedef oar_status (*with_handle)(void *handle);
+typedef oar_status (*handle_function)(void *handle);
 
 /* The output parameters. They are filled with a pattern, which a failed call must either leave alone or clear. */
 static struct {
@@ -21,181 +21,197 @@ static struct {
 } out;
 #define ANSWER &out.result, &out.len
 
-static oar_status c_set(void *h) { return oar_config_set(h, "log.kind", "memory"); }
-static oar_status c_value(void *h) { return oar_config_value(h, "log.kind", &out.text); }
-static oar_status c_validate(void *h) { return oar_config_validate(h); }
-static oar_status c_members(void *h) { return oar_config_members(h, NULL, 0, &out.len); }
-static oar_status c_dump(void *h) { return oar_config_dump(h, &out.text); }
-static oar_status c_write(void *h) { return oar_config_write_file(h, "never"); }
-static oar_status c_format(void *h) { return oar_server_format(h, 1); }
-static oar_status c_open(void *h) {
+static oar_status config_set(void *h) { return oar_config_set(h, "log.kind", "memory"); }
+static oar_status config_value(void *h) { return oar_config_value(h, "log.kind", &out.text); }
+static oar_status config_validate(void *h) { return oar_config_validate(h); }
+static oar_status config_members(void *h) { return oar_config_members(h, NULL, 0, &out.len); }
+static oar_status config_dump(void *h) { return oar_config_dump(h, &out.text); }
+static oar_status config_write(void *h) { return oar_config_write_file(h, "never"); }
+static oar_status config_format(void *h) { return oar_server_format(h, 1); }
+static oar_status config_open(void *h) {
     oar_server_options o;
     OAR_INIT(&o);
     o.machine = &machine_plain;
     return oar_server_open(h, 1, &o, (oar_server **)&out.result);
 }
-static oar_status c_free(void *h) { return oar_config_free(h); }
-static oar_status c_joining(void *h) { return oar_server_format_joining(h, 1); }
-static oar_status c_restore(void *h) { return oar_server_restore(h, 1, "none"); }
-static const with_handle of_config[] = {c_set, c_value, c_validate, c_members, c_dump, c_write, c_format, c_joining, c_restore, c_open, c_free, NULL};
+static oar_status config_free(void *h) { return oar_config_free(h); }
+static oar_status config_joining(void *h) { return oar_server_format_joining(h, 1); }
+static oar_status config_restore(void *h) { return oar_server_restore(h, 1, "none"); }
+static const handle_function config_functions[] = {
+    config_set, config_value, config_validate, config_members, config_dump, config_write, config_format, config_joining,
+    config_restore, config_open, config_free, NULL,
+};
 
-static oar_status s_start(void *h) { return oar_server_start(h); }
-static oar_status s_ready(void *h) { return oar_server_wait_ready(h, 0); }
-static oar_status s_stopped(void *h) { return oar_server_wait_stopped(h, 0); }
-static oar_status s_close(void *h) { return oar_server_close(h); }
-static oar_status s_free(void *h) { return oar_server_free(h); }
-static oar_status s_info(void *h) {
+static oar_status server_start(void *h) { return oar_server_start(h); }
+static oar_status server_ready(void *h) { return oar_server_wait_ready(h, 0); }
+static oar_status server_stopped(void *h) { return oar_server_wait_stopped(h, 0); }
+static oar_status server_close(void *h) { return oar_server_close(h); }
+static oar_status server_free(void *h) { return oar_server_free(h); }
+static oar_status server_info(void *h) {
     oar_group_info info;
     OAR_INIT(&info);
     return oar_server_group_info(h, 0, &info);
 }
-static oar_status s_json(void *h) { return oar_server_status_json(h, &out.text); }
-static oar_status s_snapshot(void *h) { return oar_server_snapshot(h, 0, 0); }
-static oar_status s_propose(void *h) { return oar_propose(h, NULL, "+1", 2, OAR_SECOND, ANSWER); }
-static oar_status s_query(void *h) { return oar_query(h, NULL, NULL, 0, OAR_SECOND, ANSWER); }
-static oar_status s_barrier(void *h) { return oar_barrier(h, 0, OAR_SECOND); }
-static oar_status s_open(void *h) { return oar_session_open(h, 0, OAR_SECOND, &out.session); }
-static oar_status s_keep(void *h) { return oar_session_keep(h, 0, 1, OAR_SECOND); }
-static oar_status s_end(void *h) { return oar_session_close(h, 0, 1, OAR_SECOND); }
-static oar_status s_pasync(void *h) { return oar_propose_async(h, NULL, "+1", 2, never_called, NULL); }
-static oar_status s_qasync(void *h) { return oar_query_async(h, NULL, NULL, 0, never_called, NULL); }
+static oar_status server_json(void *h) { return oar_server_status_json(h, &out.text); }
+static oar_status server_snapshot(void *h) { return oar_server_snapshot(h, 0, 0); }
+static oar_status server_propose(void *h) { return oar_propose(h, NULL, "+1", 2, OAR_SECOND, ANSWER); }
+static oar_status server_query(void *h) { return oar_query(h, NULL, NULL, 0, OAR_SECOND, ANSWER); }
+static oar_status server_barrier(void *h) { return oar_barrier(h, 0, OAR_SECOND); }
+static oar_status server_open(void *h) { return oar_session_open(h, 0, OAR_SECOND, &out.session); }
+static oar_status server_keep(void *h) { return oar_session_keep(h, 0, 1, OAR_SECOND); }
+static oar_status server_end(void *h) { return oar_session_close(h, 0, 1, OAR_SECOND); }
+static oar_status server_propose_async(void *h) { return oar_propose_async(h, NULL, "+1", 2, never_called, NULL); }
+static oar_status server_query_async(void *h) { return oar_query_async(h, NULL, NULL, 0, never_called, NULL); }
 static oar_queue *queue;
-static oar_status s_pqueued(void *h) { return oar_propose_queued(h, NULL, "+1", 2, queue, 0); }
-static oar_status s_qqueued(void *h) { return oar_query_queued(h, NULL, NULL, 0, queue, 0); }
-static oar_status s_pstart(void *h) { return oar_propose_start(h, NULL, "+1", 2, &out.call); }
-static oar_status s_qstart(void *h) { return oar_query_start(h, NULL, NULL, 0, &out.call); }
-static oar_status s_work(void *h) {
+static oar_status server_propose_queued(void *h) { return oar_propose_queued(h, NULL, "+1", 2, queue, 0); }
+static oar_status server_query_queued(void *h) { return oar_query_queued(h, NULL, NULL, 0, queue, 0); }
+static oar_status server_propose_start(void *h) { return oar_propose_start(h, NULL, "+1", 2, &out.call); }
+static oar_status server_query_start(void *h) { return oar_query_start(h, NULL, NULL, 0, &out.call); }
+static oar_status server_work(void *h) {
     oar_work work;
     OAR_INIT(&work);
     return oar_work_next(h, OAR_WORK_ALL, 0, &work);
 }
-static oar_status s_done(void *h) { return oar_work_done(h, 1, OAR_OK, NULL, 0); }
-static oar_status s_abandon(void *h) { return oar_work_abandon(h); }
-static oar_status s_events(void *h) { return oar_events_open(h, NULL, (oar_events **)&out.result); }
-static oar_status s_identity(void *h) {
+static oar_status server_done(void *h) { return oar_work_done(h, 1, OAR_OK, NULL, 0); }
+static oar_status server_abandon(void *h) { return oar_work_abandon(h); }
+static oar_status server_events(void *h) { return oar_events_open(h, NULL, (oar_events **)&out.result); }
+static oar_status server_identity(void *h) {
     oar_identity identity;
     OAR_INIT(&identity);
     return oar_server_identity(h, &identity);
 }
-static oar_status s_barrier_at(void *h) { return oar_barrier_at(h, NULL, OAR_SECOND); }
-static const oar_change nobody = {sizeof nobody, OAR_CHANGE_PROMOTE, 7, {0}, NULL};
-static oar_order order(uint32_t kind) {
+static oar_status server_barrier_at(void *h) { return oar_barrier_at(h, NULL, OAR_SECOND); }
+static const oar_change unknown_server = {sizeof unknown_server, OAR_CHANGE_PROMOTE, 7, {0}, NULL};
+static oar_order admin_request(uint32_t kind) {
     oar_order o;
     OAR_INIT(&o);
-    o.kind = kind, o.changes = &nobody, o.change_count = 1;
+    o.kind = kind, o.changes = &unknown_server, o.change_count = 1;
     return o;
 }
-static oar_status s_change(void *h) {
-    oar_order o = order(0);
+static oar_status server_change(void *h) {
+    oar_order o = admin_request(0);
     return oar_change_membership(h, &o, OAR_SECOND, ANSWER);
 }
-static oar_status s_plan(void *h) {
-    oar_order o = order(0);
+static oar_status server_plan(void *h) {
+    oar_order o = admin_request(0);
     return oar_plan_membership(h, &o, OAR_SECOND, ANSWER);
 }
-static oar_status s_members(void *h) { return oar_members(h, 0, OAR_SECOND, ANSWER); }
-static oar_status s_transfer(void *h) { return oar_transfer_leadership(h, 0, 1, OAR_SECOND); }
-static oar_status s_step(void *h) { return oar_step_down(h, 0, OAR_SECOND); }
-static oar_status s_oasync(void *h) {
-    oar_order o = order(OAR_ORDER_PLAN);
+static oar_status server_members(void *h) { return oar_members(h, 0, OAR_SECOND, ANSWER); }
+static oar_status server_transfer(void *h) { return oar_transfer_leadership(h, 0, 1, OAR_SECOND); }
+static oar_status server_step(void *h) { return oar_step_down(h, 0, OAR_SECOND); }
+static oar_status server_admin_async(void *h) {
+    oar_order o = admin_request(OAR_ORDER_PLAN);
     return oar_order_async(h, &o, never_called, NULL);
 }
-static oar_status s_oqueued(void *h) {
-    oar_order o = order(OAR_ORDER_PLAN);
+static oar_status server_admin_queued(void *h) {
+    oar_order o = admin_request(OAR_ORDER_PLAN);
     return oar_order_queued(h, &o, queue, 0);
 }
-static oar_status s_ostart(void *h) {
-    oar_order o = order(OAR_ORDER_PLAN);
+static oar_status server_admin_start(void *h) {
+    oar_order o = admin_request(OAR_ORDER_PLAN);
     return oar_order_start(h, &o, &out.call);
 }
-static oar_status s_create(void *h) { return oar_server_create(h, NULL, 0); }
-static oar_status s_from_backup(void *h) { return oar_server_create_from_backup(h, "none"); }
-static oar_status s_join(void *h) { return oar_server_join(h, "127.0.0.1:1", 0, 0); }
-static oar_status s_leave(void *h) { return oar_server_leave(h, 0); }
-static oar_status s_client(void *h) { return oar_server_client(h, NULL, (oar_client **)&out.result); }
-static oar_status s_problems(void *h) { return oar_server_problems(h, &out.text); }
-static oar_status s_leading(void *h) { return oar_server_wait_leading(h, 0, &out.session); }
-static oar_status s_deposed(void *h) { return oar_server_wait_deposed(h, 1, 0); }
-static const with_handle of_server[] = {s_create, s_from_backup, s_join, s_leave, s_client, s_problems, s_leading, s_deposed,
-                                        s_identity, s_barrier_at, s_change, s_plan, s_members, s_transfer, s_step, s_oasync, s_oqueued, s_ostart,
-                                        s_start,   s_ready,  s_stopped, s_close,  s_info,   s_json,    s_snapshot, s_propose,
-                                        s_query,   s_barrier, s_open,   s_keep,   s_end,    s_pasync,  s_qasync,   s_pqueued,
-                                        s_qqueued, s_pstart, s_qstart,  s_work,   s_done,   s_abandon, s_events,   s_free, NULL};
+static oar_status server_create(void *h) { return oar_server_create(h, NULL, 0); }
+static oar_status server_from_backup(void *h) { return oar_server_create_from_backup(h, "none"); }
+static oar_status server_join(void *h) { return oar_server_join(h, "127.0.0.1:1", 0, 0); }
+static oar_status server_leave(void *h) { return oar_server_leave(h, 0); }
+static oar_status server_client(void *h) { return oar_server_client(h, NULL, (oar_client **)&out.result); }
+static oar_status server_problems(void *h) { return oar_server_problems(h, &out.text); }
+static oar_status server_leading(void *h) { return oar_server_wait_leading(h, 0, &out.session); }
+static oar_status server_deposed(void *h) { return oar_server_wait_deposed(h, 1, 0); }
+static const handle_function server_functions[] = {
+    server_create, server_from_backup, server_join, server_leave, server_client, server_problems, server_leading,
+    server_deposed, server_identity, server_barrier_at, server_change, server_plan, server_members, server_transfer,
+    server_step, server_admin_async, server_admin_queued, server_admin_start, server_start, server_ready,
+    server_stopped, server_close, server_info, server_json, server_snapshot, server_propose, server_query,
+    server_barrier, server_open, server_keep, server_end, server_propose_async, server_query_async,
+    server_propose_queued, server_query_queued, server_propose_start, server_query_start, server_work, server_done,
+    server_abandon, server_events, server_free, NULL,
+};
 
-static oar_status k_propose(void *h) { return oar_client_propose(h, NULL, "+1", 2, OAR_SECOND, ANSWER); }
-static oar_status k_query(void *h) { return oar_client_query(h, NULL, NULL, 0, OAR_SECOND, ANSWER); }
-static oar_status k_barrier(void *h) { return oar_client_barrier(h, OAR_SECOND); }
-static oar_status k_pasync(void *h) { return oar_client_propose_async(h, NULL, "+1", 2, never_called, NULL); }
-static oar_status k_qasync(void *h) { return oar_client_query_async(h, NULL, NULL, 0, never_called, NULL); }
-static oar_status k_pqueued(void *h) { return oar_client_propose_queued(h, NULL, "+1", 2, queue, 0); }
-static oar_status k_qqueued(void *h) { return oar_client_query_queued(h, NULL, NULL, 0, queue, 0); }
-static oar_status k_pstart(void *h) { return oar_client_propose_start(h, NULL, "+1", 2, &out.call); }
-static oar_status k_qstart(void *h) { return oar_client_query_start(h, NULL, NULL, 0, &out.call); }
-static oar_status k_status(void *h) { return oar_client_status_json(h, OAR_SECOND, &out.text); }
-static oar_status k_members(void *h) { return oar_client_members_json(h, OAR_SECOND, &out.text); }
-static oar_status k_backup(void *h) { return oar_client_backup(h, "none/none", OAR_SECOND); }
-static oar_status k_close(void *h) { return oar_client_close(h); }
-static oar_status k_free(void *h) { return oar_client_free(h); }
-static oar_status k_seen(void *h) { return oar_client_seen(h, &out.session); }
-static oar_status k_change(void *h) {
-    oar_order o = order(0);
+static oar_status client_propose(void *h) { return oar_client_propose(h, NULL, "+1", 2, OAR_SECOND, ANSWER); }
+static oar_status client_query(void *h) { return oar_client_query(h, NULL, NULL, 0, OAR_SECOND, ANSWER); }
+static oar_status client_barrier(void *h) { return oar_client_barrier(h, OAR_SECOND); }
+static oar_status client_propose_async(void *h) { return oar_client_propose_async(h, NULL, "+1", 2, never_called, NULL); }
+static oar_status client_query_async(void *h) { return oar_client_query_async(h, NULL, NULL, 0, never_called, NULL); }
+static oar_status client_propose_queued(void *h) { return oar_client_propose_queued(h, NULL, "+1", 2, queue, 0); }
+static oar_status client_query_queued(void *h) { return oar_client_query_queued(h, NULL, NULL, 0, queue, 0); }
+static oar_status client_propose_start(void *h) { return oar_client_propose_start(h, NULL, "+1", 2, &out.call); }
+static oar_status client_query_start(void *h) { return oar_client_query_start(h, NULL, NULL, 0, &out.call); }
+static oar_status client_status(void *h) { return oar_client_status_json(h, OAR_SECOND, &out.text); }
+static oar_status client_members(void *h) { return oar_client_members_json(h, OAR_SECOND, &out.text); }
+static oar_status client_backup(void *h) { return oar_client_backup(h, "none/none", OAR_SECOND); }
+static oar_status client_close(void *h) { return oar_client_close(h); }
+static oar_status client_free(void *h) { return oar_client_free(h); }
+static oar_status client_seen(void *h) { return oar_client_seen(h, &out.session); }
+static oar_status client_change(void *h) {
+    oar_order o = admin_request(0);
     return oar_client_change_membership(h, &o, OAR_SECOND, ANSWER);
 }
-static oar_status k_plan(void *h) {
-    oar_order o = order(0);
+static oar_status client_plan(void *h) {
+    oar_order o = admin_request(0);
     return oar_client_plan_membership(h, &o, OAR_SECOND, ANSWER);
 }
-static oar_status k_who(void *h) { return oar_client_members(h, OAR_SECOND, ANSWER); }
-static oar_status k_transfer(void *h) { return oar_client_transfer_leadership(h, 1, OAR_SECOND); }
-static oar_status k_step(void *h) { return oar_client_step_down(h, OAR_SECOND); }
-static oar_status k_oasync(void *h) {
-    oar_order o = order(OAR_ORDER_PLAN);
+static oar_status client_membership(void *h) { return oar_client_members(h, OAR_SECOND, ANSWER); }
+static oar_status client_transfer(void *h) { return oar_client_transfer_leadership(h, 1, OAR_SECOND); }
+static oar_status client_step(void *h) { return oar_client_step_down(h, OAR_SECOND); }
+static oar_status client_admin_async(void *h) {
+    oar_order o = admin_request(OAR_ORDER_PLAN);
     return oar_client_order_async(h, &o, never_called, NULL);
 }
-static oar_status k_oqueued(void *h) {
-    oar_order o = order(OAR_ORDER_PLAN);
+static oar_status client_admin_queued(void *h) {
+    oar_order o = admin_request(OAR_ORDER_PLAN);
     return oar_client_order_queued(h, &o, queue, 0);
 }
-static oar_status k_ostart(void *h) {
-    oar_order o = order(OAR_ORDER_PLAN);
+static oar_status client_admin_start(void *h) {
+    oar_order o = admin_request(OAR_ORDER_PLAN);
     return oar_client_order_start(h, &o, &out.call);
 }
-static const with_handle of_client[] = {k_seen, k_change, k_plan, k_who, k_transfer, k_step, k_oasync, k_oqueued, k_ostart,
-                                        k_propose, k_query, k_barrier, k_pasync, k_qasync, k_pqueued, k_qqueued,
-                                        k_pstart,  k_qstart, k_status, k_members, k_backup, k_close, k_free, NULL};
+static const handle_function client_functions[] = {
+    client_seen, client_change, client_plan, client_membership, client_transfer, client_step, client_admin_async,
+    client_admin_queued, client_admin_start, client_propose, client_query, client_barrier, client_propose_async,
+    client_query_async, client_propose_queued, client_query_queued, client_propose_start, client_query_start,
+    client_status, client_members, client_backup, client_close, client_free, NULL,
+};
 
-static oar_status a_wait(void *h) { return oar_call_wait(h, 0, ANSWER); }
-static oar_status a_cancel(void *h) { return oar_call_cancel(h); }
-static oar_status a_free(void *h) { return oar_call_free(h); }
-static const with_handle of_call[] = {a_wait, a_cancel, a_free, NULL};
+static oar_status call_wait(void *h) { return oar_call_wait(h, 0, ANSWER); }
+static oar_status call_cancel(void *h) { return oar_call_cancel(h); }
+static oar_status call_free(void *h) { return oar_call_free(h); }
+static const handle_function call_functions[] = {
+    call_wait, call_cancel, call_free, NULL,
+};
 
-static oar_status q_next(void *h) {
+static oar_status queue_next(void *h) {
     oar_completion c[2];
     return oar_queue_next(h, 0, c, sizeof c[0], 2, &out.len);
 }
-static oar_status q_close(void *h) { return oar_queue_close(h); }
-static oar_status q_free(void *h) { return oar_queue_free(h); }
-static const with_handle of_queue[] = {q_next, q_close, q_free, NULL};
+static oar_status queue_close(void *h) { return oar_queue_close(h); }
+static oar_status queue_free(void *h) { return oar_queue_free(h); }
+static const handle_function queue_functions[] = {
+    queue_next, queue_close, queue_free, NULL,
+};
 
-static oar_status e_next(void *h) {
+static oar_status events_next(void *h) {
     oar_event e;
     OAR_INIT(&e);
     return oar_events_next(h, 0, &e);
 }
-static oar_status e_free(void *h) { return oar_events_free(h); }
-static const with_handle of_events[] = {e_next, e_free, NULL};
+static oar_status events_free(void *h) { return oar_events_free(h); }
+static const handle_function events_functions[] = {
+    events_next, events_free, NULL,
+};
 
 enum { TYPES = 6 };
-static const with_handle *const functions[TYPES] = {of_config, of_server, of_client, of_call, of_queue, of_events};
+static const handle_function *const functions[TYPES] = {config_functions, server_functions, client_functions, call_functions, queue_functions, events_functions};
 static void *live[TYPES], *freed[TYPES];
 
-static bool frees(with_handle f) { return f == c_free || f == s_free || f == k_free || f == a_free || f == q_free || f == e_free; }
+static bool is_free_function(handle_function f) { return f == config_free || f == server_free || f == client_free || f == call_free || f == queue_free || f == events_free; }
 
-static void refuses(int type, void *handle) {
+static void check_all_reject(int type, void *handle) {
     for (int i = 0; functions[type][i] != NULL; i++) {
-        with_handle f = functions[type][i];
+        handle_function f = functions[type][i];
         memset(&out, 0xa5, sizeof out);
-        oar_status status = f(handle), want = handle == NULL && frees(f) ? OAR_OK : OAR_ERR_HANDLE;
+        oar_status status = f(handle), want = handle == NULL && is_free_function(f) ? OAR_OK : OAR_ERR_HANDLE;
         if (status != want) fail_at(__FILE__, __LINE__, "type %d, function %d, handle %p: %s", type, i, handle, oar_status_name(status));
         if (status == OAR_OK) continue;
         const unsigned char *at = (const unsigned char *)&out;
@@ -207,10 +223,10 @@ static void refuses(int type, void *handle) {
 }
 
 static void open_all(void **handles) {
-    oar_config *config = cluster(1, true);
-    oar_server *server = opened(config, 1, &machine_plain, &machine);
+    oar_config *config = cluster_config(1, true);
+    oar_server *server = open_server(config, 1, &machine_plain, &machine);
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     handles[0] = config;
     handles[1] = server;
     OK(oar_client_open(config, NULL, (oar_client **)&handles[2]));
@@ -228,7 +244,7 @@ static void free_all(void **handles) {
     OK(oar_config_free(handles[0]));
 }
 
-static void handles(void) {
+static void invalid_handles_are_rejected(void) {
     machine_init(&machine);
     open_all(freed);
     free_all(freed);
@@ -237,21 +253,21 @@ static void handles(void) {
     long sum = sum_of(live[1]);
     static const uint64_t made_up[] = {1, 2, 16, 0x123456789, 0x100000003, 0xffffffff, 0xfffffffffffffff0, UINT64_MAX, 1ull << 63};
     for (int type = 0; type < TYPES; type++) {
-        refuses(type, NULL);
-        refuses(type, freed[type]);
+        check_all_reject(type, NULL);
+        check_all_reject(type, freed[type]);
         for (int other = 0; other < TYPES; other++)
-            if (other != type) refuses(type, live[other]);
-        for (size_t i = 0; i < sizeof made_up / sizeof made_up[0]; i++) refuses(type, BOGUS(void, made_up[i]));
-        refuses(type, BOGUS(void, (uintptr_t)live[type] + (1ull << 32))); /* a later generation of the same slot */
-        refuses(type, BOGUS(void, (uintptr_t)live[type] + 16));           /* the next slot */
-        refuses(type, &live[type]);                                       /* a real address */
+            if (other != type) check_all_reject(type, live[other]);
+        for (size_t i = 0; i < sizeof made_up / sizeof made_up[0]; i++) check_all_reject(type, BOGUS(void, made_up[i]));
+        check_all_reject(type, BOGUS(void, (uintptr_t)live[type] + (1ull << 32))); /* a later generation of the same slot */
+        check_all_reject(type, BOGUS(void, (uintptr_t)live[type] + 16));           /* the next slot */
+        check_all_reject(type, &live[type]);                                       /* a real address */
     }
     CHECK(access("never", F_OK) != 0);
     queue = freed[4]; /* a stale handle as the second handle of a function */
-    IS(s_pqueued(live[1]), OAR_ERR_HANDLE);
-    IS(s_qqueued(live[1]), OAR_ERR_HANDLE);
-    IS(k_pqueued(live[2]), OAR_ERR_HANDLE);
-    IS(k_qqueued(live[2]), OAR_ERR_HANDLE);
+    IS(server_propose_queued(live[1]), OAR_ERR_HANDLE);
+    IS(server_query_queued(live[1]), OAR_ERR_HANDLE);
+    IS(client_propose_queued(live[2]), OAR_ERR_HANDLE);
+    IS(client_query_queued(live[2]), OAR_ERR_HANDLE);
     IS(oar_client_open(freed[0], NULL, (oar_client **)&out.result), OAR_ERR_HANDLE);
     CHECK(out.result == NULL);
     add(live[1], 1, sum + 1); /* the rejected calls have changed nothing */
@@ -260,7 +276,7 @@ static void handles(void) {
 
 /* ---- NULL for every pointer ---- */
 
-static void nulls_of_configs(void) {
+static void check_config_nulls(void) {
     oar_config *c = live[0];
     size_t n = 7;
     char *text = (char *)&n;
@@ -288,7 +304,7 @@ static void nulls_of_configs(void) {
     oar_free(NULL);
 }
 
-static void nulls_of_servers(void) {
+static void check_server_nulls(void) {
     oar_server *s = live[1];
     oar_client *k = live[2];
     void *result = &s;
@@ -335,14 +351,14 @@ static void nulls_of_servers(void) {
     IS(oar_work_done(s, 1, OAR_OK, NULL, 4), OAR_ERR_ARGUMENT);
 }
 
-static void nulls(void) {
+static void null_pointers_are_rejected(void) {
     oar_completion c[2];
     size_t n = 9;
     machine_init(&machine);
     open_all(live);
     OK(oar_call_wait(live[3], OAR_FOREVER, NULL, NULL)); /* NULL outputs discard the result */
-    nulls_of_configs();
-    nulls_of_servers();
+    check_config_nulls();
+    check_server_nulls();
     IS(oar_queue_new(NULL), OAR_ERR_ARGUMENT);
     IS(oar_queue_next(live[4], 0, NULL, sizeof c[0], 2, &n), OAR_ERR_ARGUMENT);
     CHECK(n == 0);
@@ -363,7 +379,7 @@ static void nulls(void) {
 
 /* ---- Timeouts ---- */
 
-static void timeouts(void) {
+static void negative_timeouts_are_rejected(void) {
     machine_init(&machine);
     open_all(live);
     oar_propose_options p;
@@ -412,9 +428,9 @@ static void timeouts(void) {
     free_all(live);
 }
 
-const struct phase arguments_phases[] = {
-    {"arguments.handles", handles},
-    {"arguments.nulls", nulls},
-    {"arguments.timeouts", timeouts},
+const struct test arguments_tests[] = {
+    TEST(arguments, invalid_handles_are_rejected),
+    TEST(arguments, null_pointers_are_rejected),
+    TEST(arguments, negative_timeouts_are_rejected),
     {NULL, NULL},
 };

@@ -3,26 +3,26 @@
 
 #include <unistd.h>
 
-static void tell(oar_client *client, const char *command) {
+static void propose_through(oar_client *client, const char *command) {
     void *got;
     size_t len;
-    OK(oar_client_propose(client, NULL, command, strlen(command), PATIENCE, &got, &len));
+    OK(oar_client_propose(client, NULL, command, strlen(command), WAIT_MAX, &got, &len));
     oar_free(got);
 }
 
-static void restores(void) {
+static void backup_restores_into_a_new_cluster(void) {
     struct machine machine;
     oar_client *client;
     char address[32];
-    oar_config *config = cluster(1, false);
+    oar_config *config = cluster_config(1, false);
     machine_init(&machine);
-    oar_server *server = started(config, 1, &machine_full, &machine);
+    oar_server *server = start_server(config, 1, &machine_full, &machine);
     OK(oar_client_open(config, NULL, &client));
-    tell(client, "+41");
-    OK(oar_client_backup(client, "one.backup", PATIENCE));
-    IS(oar_client_backup(client, NULL, PATIENCE), OAR_ERR_ARGUMENT);
-    CHECK(oar_client_backup(client, "none/one.backup", PATIENCE) != OAR_OK);
-    tell(client, "+1");
+    propose_through(client, "+41");
+    OK(oar_client_backup(client, "one.backup", WAIT_MAX));
+    IS(oar_client_backup(client, NULL, WAIT_MAX), OAR_ERR_ARGUMENT);
+    CHECK(oar_client_backup(client, "none/one.backup", WAIT_MAX) != OAR_OK);
+    propose_through(client, "+1");
     OK(oar_client_free(client));
     OK(oar_server_free(server));
     IS(oar_server_restore(config, 1, "one.backup"), OAR_ERR_CONFIG); /* the cluster id must differ from the backup's */
@@ -37,14 +37,14 @@ static void restores(void) {
     IS(oar_server_restore(config, 1, "two.backup"), OAR_ERR_NOT_FOUND);
     OK(oar_server_restore(config, 1, "one.backup"));
     machine_init(&machine);
-    server = started(config, 1, &machine_full, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    server = start_server(config, 1, &machine_full, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(sum_of(server) == 41);
     OK(oar_server_free(server));
     OK(oar_config_free(config));
 }
 
-static oar_server *named(oar_config *config, struct machine *machine, const char *name, const char *version) {
+static oar_server *open_as_application(oar_config *config, struct machine *machine, const char *name, const char *version) {
     oar_server_options options;
     oar_server *server;
     machine_init(machine);
@@ -58,40 +58,40 @@ static oar_server *named(oar_config *config, struct machine *machine, const char
 }
 
 /* Writes a backup that contains the sums 41 and 42, and returns the log index of the sum 41. */
-static uint64_t backed_up_with_history(oar_config *config) {
+static uint64_t write_history_backup(oar_config *config) {
     struct machine machine;
     oar_client *client;
     oar_backup_options options;
     oar_backup_info info = {0};
     uint64_t index;
-    oar_server *server = named(config, &machine, "sums", "1");
+    oar_server *server = open_as_application(config, &machine, "sums", "1");
     OK(oar_server_start(server));
     OK(oar_client_open(config, NULL, &client));
-    tell(client, "+41");
+    propose_through(client, "+41");
     OK(oar_client_seen(client, &index));
-    tell(client, "+1");
+    propose_through(client, "+1");
     /* info has no struct_size */
-    CHECK(oar_client_backup_with(client, NULL, "history.backup", PATIENCE, &info) != OAR_OK);
+    CHECK(oar_client_backup_with(client, NULL, "history.backup", WAIT_MAX, &info) != OAR_OK);
     CHECK(access("history.backup", F_OK) != 0);
     OAR_INIT(&info);
     OAR_INIT(&options);
     options.flags = 2;
-    IS(oar_client_backup_with(client, &options, "history.backup", PATIENCE, &info), OAR_ERR_FLAGS);
+    IS(oar_client_backup_with(client, &options, "history.backup", WAIT_MAX, &info), OAR_ERR_FLAGS);
     options.flags = OAR_BACKUP_HISTORY;
-    OK(oar_client_backup_with(client, &options, "history.backup", PATIENCE, &info));
+    OK(oar_client_backup_with(client, &options, "history.backup", WAIT_MAX, &info));
     CHECK(info.server == 1 && info.first_index < index && index < info.last_index && info.taken > 0);
     OK(oar_client_free(client));
     OK(oar_server_free(server));
     return index;
 }
 
-static void restores_earlier(void) {
+static void history_backup_restores_to_an_earlier_index(void) {
     struct machine machine;
     oar_restore_options options;
     oar_backup_info info;
     char address[32];
-    oar_config *config = cluster(1, false);
-    const uint64_t index = backed_up_with_history(config);
+    oar_config *config = cluster_config(1, false);
+    const uint64_t index = write_history_backup(config);
     set(config, "cluster.id", "c1000000-0000-0000-0000-000000000001");
     set(config, "member.1.data", "restored/1");
     (void)snprintf(address, sizeof address, "127.0.0.1:%d", free_ports(1));
@@ -111,19 +111,19 @@ static void restores_earlier(void) {
     OK(oar_server_restore_with(config, 1, &options, "history.backup", &info));
     CHECK(info.last_index == index);
 
-    oar_server *server = named(config, &machine, "other", "1");
+    oar_server *server = open_as_application(config, &machine, "other", "1");
     CHECK(oar_server_start(server) != OAR_OK && strstr(oar_last_error(), "\"sums\"") != NULL);
     OK(oar_server_free(server));
-    server = named(config, &machine, "sums", "1");
+    server = open_as_application(config, &machine, "sums", "1");
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(sum_of(server) == 41);
     OK(oar_server_free(server));
     OK(oar_config_free(config));
 }
 
-const struct phase backup_phases[] = {
-    {"backup.restore", restores},
-    {"backup.history", restores_earlier},
+const struct test backup_tests[] = {
+    TEST(backup, backup_restores_into_a_new_cluster),
+    TEST(backup, history_backup_restores_to_an_earlier_index),
     {NULL, NULL},
 };

@@ -13,132 +13,132 @@ static struct state {
     uint64_t last;                 /* the hash of the first machine, which executes each command once */
     bool generator_fails, factory_cancels, tries;
     bool ended;
-} the;
+} probe;
 
 struct tally {
     uint64_t sum, count;
     int64_t due;
 };
 
-static void try_everything(void);
+static void try_forbidden_calls(void);
 
 /* Checks that the callback runs on the caller's thread, overlaps no other callback, and runs before the check has
  * returned. */
-static void enter(void) {
-    CHECK(pthread_equal(pthread_self(), the.caller) && the.inside == 0 && !the.ended);
-    the.inside++;
-    if (the.tries) the.tries = false, try_everything();
+static void enter_callback(void) {
+    CHECK(pthread_equal(pthread_self(), probe.caller) && probe.inside == 0 && !probe.ended);
+    probe.inside++;
+    if (probe.tries) probe.tries = false, try_forbidden_calls();
 }
-static oar_status leave(oar_status status) {
-    the.inside--;
+static oar_status leave_callback(oar_status status) {
+    probe.inside--;
     return status;
 }
 
 static oar_status tally_new(void *user_data, uint64_t number, void **machine) {
-    CHECK(user_data == &the && number == (uint64_t)the.made + 1);
-    enter();
-    if (the.factory_cancels) return leave(OAR_ERR_CANCELLED);
-    if (the.fails_at == (int)number) return leave(oar_fail("no more paper"));
-    the.made++;
+    CHECK(user_data == &probe && number == (uint64_t)probe.made + 1);
+    enter_callback();
+    if (probe.factory_cancels) return leave_callback(OAR_ERR_CANCELLED);
+    if (probe.fails_at == (int)number) return leave_callback(oar_fail("no more paper"));
+    probe.made++;
     *machine = calloc(1, sizeof(struct tally));
     CHECK(*machine != NULL);
-    return leave(OAR_OK);
+    return leave_callback(OAR_OK);
 }
 
 static oar_status tally_apply(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
     struct tally *t = machine;
-    enter();
+    enter_callback();
     for (size_t i = 0; i < count; i++) {
         uint64_t add = 0;
         if (entries[i].command_len >= 8) memcpy(&add, entries[i].command, 8);
-        the.applied++;
-        if (the.mistake == FAILING && t->count == 5) return leave(oar_fail("the ink is dry"));
-        if (the.mistake == CANCELLING && the.applied == 100) return leave(OAR_ERR_CANCELLED);
-        if (the.mistake == RANDOM && t->count == 7) add += (uint64_t)the.applied;
+        probe.applied++;
+        if (probe.mistake == FAILING && t->count == 5) return leave_callback(oar_fail("the ink is dry"));
+        if (probe.mistake == CANCELLING && probe.applied == 100) return leave_callback(OAR_ERR_CANCELLED);
+        if (probe.mistake == RANDOM && t->count == 7) add += (uint64_t)probe.applied;
         t->sum += add;
         t->count++;
         if (add % 5 == 0) t->due = entries[i].time + 1000;
         OK(oar_results_add(results, &t->sum, sizeof t->sum));
     }
-    return leave(OAR_OK);
+    return leave_callback(OAR_OK);
 }
 
 static oar_status tally_query(void *machine, const void *question, size_t len, oar_buf *answer) {
     (void)question, (void)len;
-    enter();
-    the.queries++;
-    if (len == 3) return leave(oar_fail("no such question")); /* rejecting a query is allowed */
-    return leave(oar_buf_append(answer, &((struct tally *)machine)->sum, 8));
+    enter_callback();
+    probe.queries++;
+    if (len == 3) return leave_callback(oar_fail("no such question")); /* rejecting a query is allowed */
+    return leave_callback(oar_buf_append(answer, &((struct tally *)machine)->sum, 8));
 }
 
 static oar_status tally_prepare(void *machine, void **snapshot) {
-    enter();
-    the.captured++;
+    enter_callback();
+    probe.captured++;
     *snapshot = malloc(sizeof(struct tally));
     CHECK(*snapshot != NULL);
     memcpy(*snapshot, machine, sizeof(struct tally));
-    return leave(OAR_OK);
+    return leave_callback(OAR_OK);
 }
 
 static oar_status tally_write(void *machine, void *snapshot, oar_writer *writer) {
     (void)machine;
-    enter();
-    return leave(oar_writer_write(writer, snapshot, sizeof(struct tally)));
+    enter_callback();
+    return leave_callback(oar_writer_write(writer, snapshot, sizeof(struct tally)));
 }
 
 static void tally_release(void *machine, void *snapshot) {
     (void)machine;
-    enter();
-    the.released++;
+    enter_callback();
+    probe.released++;
     free(snapshot);
-    leave(OAR_OK);
+    leave_callback(OAR_OK);
 }
 
 static oar_status tally_restore(void *machine, oar_reader *reader) {
     struct tally t;
     size_t got;
-    enter();
+    enter_callback();
     /* The check supplies a few bytes at a time, but one call of oar_reader_read must still fill the buffer. */
-    size_t want = the.mistake == STOPS ? sizeof t - 1 : sizeof t; /* the last byte of the due time is nearly always 0 */
+    size_t want = probe.mistake == STOPS ? sizeof t - 1 : sizeof t; /* the last byte of the due time is nearly always 0 */
     memset(&t, 0, sizeof t);
-    if (the.mistake == HALF) ((struct tally *)machine)->sum++;
+    if (probe.mistake == HALF) ((struct tally *)machine)->sum++;
     oar_status status = oar_reader_read(reader, &t, want, &got);
-    if (status != OAR_OK) return leave(status);
-    if (got < want) return leave(oar_fail("Restore: too short"));
-    if (the.mistake == FORGETS) t.count = 0;
+    if (status != OAR_OK) return leave_callback(status);
+    if (got < want) return leave_callback(oar_fail("Restore: too short"));
+    if (probe.mistake == FORGETS) t.count = 0;
     memcpy(machine, &t, sizeof t);
-    return leave(OAR_OK);
+    return leave_callback(OAR_OK);
 }
 
 static int tally_next_due(void *machine, int64_t *time) {
-    enter();
+    enter_callback();
     *time = ((struct tally *)machine)->due;
-    return leave(*time != 0);
+    return leave_callback(*time != 0);
 }
 
 static oar_status tally_expire(void *machine, uint64_t index, int64_t time) {
     struct tally *t = machine;
-    enter();
+    enter_callback();
     CHECK(index > 0);
-    if (t->due <= time && the.mistake != STUCK_CLOCK) t->due = 0, t->sum++;
-    return leave(OAR_OK);
+    if (t->due <= time && probe.mistake != STUCK_CLOCK) t->due = 0, t->sum++;
+    return leave_callback(OAR_OK);
 }
 
 static uint64_t tally_hash(void *machine) {
     struct tally *t = machine;
-    enter();
-    the.hashes++;
+    enter_callback();
+    probe.hashes++;
     uint64_t hash = t->sum * 31 + t->count * 7 + (uint64_t)t->due;
-    if (the.made == 1) the.last = hash;
-    leave(OAR_OK);
+    if (probe.made == 1) probe.last = hash;
+    leave_callback(OAR_OK);
     return hash;
 }
 
 static void tally_destroy(void *machine) {
-    enter();
-    the.destroyed++;
+    enter_callback();
+    probe.destroyed++;
     free(machine);
-    leave(OAR_OK);
+    leave_callback(OAR_OK);
 }
 
 static const oar_state_machine tally = {
@@ -148,17 +148,17 @@ static const oar_state_machine tally = {
 };
 
 static oar_status command(void *user_data, uint64_t random, oar_buf *made) {
-    CHECK(user_data == &the);
-    enter();
-    the.generated++;
-    if (the.generator_fails && the.generated == 50) return leave(oar_fail("out of numbers"));
-    return leave(oar_buf_append(made, &random, sizeof random));
+    CHECK(user_data == &probe);
+    enter_callback();
+    probe.generated++;
+    if (probe.generator_fails && probe.generated == 50) return leave_callback(oar_fail("out of numbers"));
+    return leave_callback(oar_buf_append(made, &random, sizeof random));
 }
 
-static oar_check_options options(void) {
+static oar_check_options default_options(void) {
     oar_check_options o;
     OAR_INIT(&o);
-    o.machine = &tally, o.machine_new = tally_new, o.command = command, o.user_data = &the;
+    o.machine = &tally, o.machine_new = tally_new, o.command = command, o.user_data = &probe;
     o.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED;
     o.clusters = 3;
     return o;
@@ -167,102 +167,102 @@ static oar_check_options options(void) {
 typedef oar_status (*check)(const oar_check_options *options, char **report);
 
 /* Runs a check, and verifies that it has released every state machine, snapshot and byte. */
-static oar_status run(check check, const oar_check_options *o, enum mistake mistake, char **report) {
-    the.caller = pthread_self();
-    the.mistake = mistake;
-    the.made = the.destroyed = the.captured = the.released = the.applied = the.generated = the.hashes = the.queries = 0;
-    the.ended = false;
+static oar_status run_check(check check, const oar_check_options *o, enum mistake mistake, char **report) {
+    probe.caller = pthread_self();
+    probe.mistake = mistake;
+    probe.made = probe.destroyed = probe.captured = probe.released = probe.applied = probe.generated = probe.hashes = probe.queries = 0;
+    probe.ended = false;
     oar_status status = check(o, report);
-    the.ended = true;
-    CHECK(the.destroyed == the.made && the.released == the.captured && the.inside == 0);
+    probe.ended = true;
+    CHECK(probe.destroyed == probe.made && probe.released == probe.captured && probe.inside == 0);
     CHECK(counts().bytes == 0);
     return status;
 }
 
-static void passes(void) {
+static void correct_machine_passes(void) {
     char *report;
-    oar_check_options o = options();
-    OK(run(oar_state_machine_check, &o, NONE, &report));
+    oar_check_options o = default_options();
+    OK(run_check(oar_state_machine_check, &o, NONE, &report));
     HAS(report, "\"findings\":[]");
     HAS(report, "\"clusters\":0");
-    CHECK(the.made > 10 && the.applied > 3000 && the.captured > 5 && the.hashes > 1000 && the.queries > 100);
+    CHECK(probe.made > 10 && probe.applied > 3000 && probe.captured > 5 && probe.hashes > 1000 && probe.queries > 100);
     oar_free(report);
-    OK(run(oar_sim_run, &o, NONE, &report));
+    OK(run_check(oar_sim_run, &o, NONE, &report));
     HAS(report, "\"findings\":[]");
     HAS(report, "\"clusters\":3");
     oar_free(report);
-    OK(run(oar_sim_run, &o, NONE, NULL));
+    OK(run_check(oar_sim_run, &o, NONE, NULL));
     o.command = NULL;
     o.query = command;
-    OK(run(oar_state_machine_check, &o, NONE, &report)); /* the report notes that the commands were random bytes */
+    OK(run_check(oar_state_machine_check, &o, NONE, &report)); /* the report notes that the commands were random bytes */
     HAS(report, "random bytes; provide commands");
     oar_free(report);
 }
 
 /* The report contains the hash of the state after the last command, if that state was reached. */
-static void has_final_hash(void) {
+static void report_has_the_final_hash(void) {
     char want[40], *report;
     oar_state_machine unhashed = tally;
-    oar_check_options o = options();
+    oar_check_options o = default_options();
     unhashed.state_hash = NULL;
-    OK(run(oar_state_machine_check, &o, NONE, &report));
-    snprintf(want, sizeof want, "\"final\":\"%016llx\"", (unsigned long long)the.last);
+    OK(run_check(oar_state_machine_check, &o, NONE, &report));
+    snprintf(want, sizeof want, "\"final\":\"%016llx\"", (unsigned long long)probe.last);
     HAS(report, want);
     HAS(report, "\"final\":\"5456db2e909ccf81\""); /* the hash is the same in every process */
     oar_free(report);
-    OK(run(oar_sim_run, &o, NONE, &report));
+    OK(run_check(oar_sim_run, &o, NONE, &report));
     HAS(report, want);
     oar_free(report);
     o.seed = 2;
-    OK(run(oar_state_machine_check, &o, NONE, &report));
+    OK(run_check(oar_state_machine_check, &o, NONE, &report));
     CHECK(strstr(report, want) == NULL);
     oar_free(report);
     /* the machine fails before its last command */
-    IS(run(oar_state_machine_check, &o, FAILING, &report), OAR_ERR_CHECK_FAILED);
+    IS(run_check(oar_state_machine_check, &o, FAILING, &report), OAR_ERR_CHECK_FAILED);
     HAS(report, "\"final\":\"\"");
     oar_free(report);
     o.machine = &unhashed;
-    OK(run(oar_state_machine_check, &o, NONE, &report)); /* without state_hash, the snapshot is hashed */
+    OK(run_check(oar_state_machine_check, &o, NONE, &report)); /* without state_hash, the snapshot is hashed */
     CHECK(strspn(strstr(report, "\"final\":\"") + 9, "0123456789abcdef") == 16);
     oar_free(report);
     o.flags |= OAR_CHECK_SNAPSHOTS_VARY;
-    OK(run(oar_state_machine_check, &o, NONE, &report));
+    OK(run_check(oar_state_machine_check, &o, NONE, &report));
     HAS(report, "\"final\":\"\"");
     oar_free(report);
 }
 
 /* The same seed gives the same finding, and the message says how to reproduce it. */
-static void finds(void) {
+static void bugs_are_found_reproducibly(void) {
     static char first[1 << 16];
     char *report;
-    oar_check_options o = options();
+    oar_check_options o = default_options();
     o.seed = 5;
-    SAYS(run(oar_state_machine_check, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED, "a restored snapshot equals replay");
+    FAILS_WITH(run_check(oar_state_machine_check, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED, "a restored snapshot equals replay");
     HAS(oar_last_error(), "hash ");
     HAS(oar_last_error(), "again with seed=5");
-    CHECK(class_bits() == 0 && cause() == OAR_ERR_CHECK_FAILED && strlen(report) < sizeof first);
+    CHECK(last_class_bits() == 0 && last_cause() == OAR_ERR_CHECK_FAILED && strlen(report) < sizeof first);
     strcpy(first, report);
     HAS(report, "\"hashes\":[\"");
     HAS(report, "\"seed\":5");
     HAS(report, "\"clustered\":false");
     oar_free(report);
-    IS(run(oar_sim_run, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED); /* the standalone check already fails */
+    IS(run_check(oar_sim_run, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED); /* the standalone check already fails */
     CHECK(report != NULL);
     HAS(report, "clusters, because the state machine already failed the standalone check");
     oar_free(report);
-    IS(run(oar_state_machine_check, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED);
+    IS(run_check(oar_state_machine_check, &o, FORGETS, &report), OAR_ERR_CHECK_FAILED);
     CHECK(strcmp(first, report) == 0);
     oar_free(report);
-    SAYS(run(oar_state_machine_check, &o, RANDOM, NULL), OAR_ERR_CHECK_FAILED, "at command");
-    SAYS(run(oar_state_machine_check, &o, STOPS, NULL), OAR_ERR_CHECK_FAILED, "left 1 bytes of the snapshot unread");
-    SAYS(run(oar_state_machine_check, &o, STUCK_CLOCK, NULL), OAR_ERR_CHECK_FAILED, "next_due reports a timer that expire should have cleared");
+    FAILS_WITH(run_check(oar_state_machine_check, &o, RANDOM, NULL), OAR_ERR_CHECK_FAILED, "at command");
+    FAILS_WITH(run_check(oar_state_machine_check, &o, STOPS, NULL), OAR_ERR_CHECK_FAILED, "left 1 bytes of the snapshot unread");
+    FAILS_WITH(run_check(oar_state_machine_check, &o, STUCK_CLOCK, NULL), OAR_ERR_CHECK_FAILED, "next_due reports a timer that expire should have cleared");
     /* The message uses the names of oarlock.h, but the state machine's own message is not changed. */
-    SAYS(run(oar_state_machine_check, &o, HALF, NULL), OAR_ERR_CHECK_FAILED, "return an error when capturing a snapshot from then on");
+    FAILS_WITH(run_check(oar_state_machine_check, &o, HALF, NULL), OAR_ERR_CHECK_FAILED, "return an error when capturing a snapshot from then on");
     HAS(oar_last_error(), "\"Restore: too short\"");
     o.flags = 0;
-    SAYS(run(oar_state_machine_check, &o, NONE, NULL), OAR_ERR_CHECK_FAILED, "set OAR_CHECK_SNAPSHOTS_UNCHECKED");
+    FAILS_WITH(run_check(oar_state_machine_check, &o, NONE, NULL), OAR_ERR_CHECK_FAILED, "set OAR_CHECK_SNAPSHOTS_UNCHECKED");
     /* A failing callback is a finding that quotes the callback's message. */
-    SAYS(run(oar_state_machine_check, &o, FAILING, NULL), OAR_ERR_CHECK_FAILED, "the ink is dry");
+    FAILS_WITH(run_check(oar_state_machine_check, &o, FAILING, NULL), OAR_ERR_CHECK_FAILED, "the ink is dry");
 }
 
 /* A query may fail. But it is a bug if the callback returns a number that is not a status, or OAR_ERR_ARGUMENT. */
@@ -271,42 +271,42 @@ static oar_status failing_query(void *machine, const void *question, size_t len,
     (void)machine, (void)question, (void)len;
     return query_status == OAR_OK ? oar_buf_append(answer, NULL, 4) : query_status;
 }
-static void finds_queries_without_an_answer(void) {
+static void query_with_invalid_status_is_a_bug(void) {
     oar_state_machine m = tally;
-    oar_check_options o = options();
+    oar_check_options o = default_options();
     oar_status wrong[] = {OAR_OK, OAR_ERR_ARGUMENT, -3, 42}, right[] = {OAR_ERR_STATE_MACHINE, OAR_ERR_NOT_FOUND, OAR_ERR_NO_MEMORY};
     m.query = failing_query;
     o.machine = &m, o.clusters = 1;
     for (size_t i = 0; i < sizeof wrong / sizeof *wrong; i++) {
         query_status = wrong[i];
-        SAYS(run(oar_state_machine_check, &o, NONE, NULL), OAR_ERR_CHECK_FAILED, "got no answer: query returned ");
+        FAILS_WITH(run_check(oar_state_machine_check, &o, NONE, NULL), OAR_ERR_CHECK_FAILED, "got no answer: query returned ");
         CHECK(strstr(oar_last_error(), "stop") == NULL);
     }
     for (size_t i = 0; i < sizeof right / sizeof *right; i++) {
         query_status = right[i];
-        OK(run(oar_sim_run, &o, NONE, NULL));
+        OK(run_check(oar_sim_run, &o, NONE, NULL));
     }
 }
 
 /* A bug that appears only in a simulated cluster is reported with that cluster's seed and trace. */
-static uint64_t age, sound_until = UINT64_MAX; /* restores are correct only until their count passes the limit */
-static oar_status aging_restore(void *machine, oar_reader *reader) {
+static uint64_t restore_count, correct_restores = UINT64_MAX; /* restores are correct only until their count passes the limit */
+static oar_status restore_that_fails_later(void *machine, oar_reader *reader) {
     oar_status status = tally_restore(machine, reader);
     if (status != OAR_OK) return status;
-    if (++age > sound_until) ((struct tally *)machine)->sum++;
+    if (++restore_count > correct_restores) ((struct tally *)machine)->sum++;
     return OAR_OK;
 }
 
-static void finds_in_clusters(void) {
+static void cluster_finding_has_seed_and_trace(void) {
     char *report;
     oar_state_machine m = tally;
-    oar_check_options o = options();
-    m.restore = aging_restore;
+    oar_check_options o = default_options();
+    m.restore = restore_that_fails_later;
     o.machine = &m;
-    OK(run(oar_state_machine_check, &o, NONE, NULL));
-    sound_until = 2 * age; /* the standalone check, which runs first, needs this many restores */
+    OK(run_check(oar_state_machine_check, &o, NONE, NULL));
+    correct_restores = 2 * restore_count; /* the standalone check, which runs first, needs this many restores */
     o.clusters = 50, o.clusters_from = 3;
-    SAYS(run(oar_sim_run, &o, NONE, &report), OAR_ERR_CHECK_FAILED, "again with clusters_from=");
+    FAILS_WITH(run_check(oar_sim_run, &o, NONE, &report), OAR_ERR_CHECK_FAILED, "again with clusters_from=");
     HAS(report, "\"clustered\":true");
     HAS(report, "\"story\":\"");
     oar_free(report);
@@ -314,23 +314,23 @@ static void finds_in_clusters(void) {
 
 /* ---- Aborted checks ---- */
 
-static void ends(void) {
+static void callback_can_abort_the_check(void) {
     char *report = (char *)1;
-    oar_check_options o = options();
+    oar_check_options o = default_options();
     check both[] = {oar_state_machine_check, oar_sim_run};
     for (int i = 0; i < 2; i++) {
         report = (char *)1;
-        SAYS(run(both[i], &o, CANCELLING, &report), OAR_ERR_CANCELLED, "");
-        CHECK(report == NULL && the.applied == 100); /* no callback runs after the cancellation */
-        the.fails_at = 4;
-        SAYS(run(both[i], &o, NONE, &report), OAR_ERR_STATE_MACHINE, "no more paper");
-        CHECK(report == NULL && the.made == 3);
-        the.fails_at = 0, the.factory_cancels = true;
-        IS(run(both[i], &o, NONE, &report), OAR_ERR_CANCELLED);
-        the.factory_cancels = false, the.generator_fails = true;
-        SAYS(run(both[i], &o, NONE, &report), OAR_ERR_STATE_MACHINE, "out of numbers");
-        the.generator_fails = false;
-        OK(run(both[i], &o, NONE, NULL));
+        FAILS_WITH(run_check(both[i], &o, CANCELLING, &report), OAR_ERR_CANCELLED, "");
+        CHECK(report == NULL && probe.applied == 100); /* no callback runs after the cancellation */
+        probe.fails_at = 4;
+        FAILS_WITH(run_check(both[i], &o, NONE, &report), OAR_ERR_STATE_MACHINE, "no more paper");
+        CHECK(report == NULL && probe.made == 3);
+        probe.fails_at = 0, probe.factory_cancels = true;
+        IS(run_check(both[i], &o, NONE, &report), OAR_ERR_CANCELLED);
+        probe.factory_cancels = false, probe.generator_fails = true;
+        FAILS_WITH(run_check(both[i], &o, NONE, &report), OAR_ERR_STATE_MACHINE, "out of numbers");
+        probe.generator_fails = false;
+        OK(run_check(both[i], &o, NONE, NULL));
     }
 }
 
@@ -340,8 +340,8 @@ static void ends(void) {
 static oar_server *server;
 static int answers;
 static void answered(void *user_data, const oar_completion *c) { (void)user_data, (void)c, ADD(answers); }
-static void try_everything(void) {
-    oar_check_options o = options();
+static void try_forbidden_calls(void) {
+    oar_check_options o = default_options();
     char *report;
     REFUSED(oar_state_machine_check(&o, &report));
     REFUSED(oar_sim_run(&o, &report));
@@ -350,21 +350,21 @@ static void try_everything(void) {
     EVENTUALLY(GET(answers) > 0);
 }
 
-static void misuse(void) {
+static void misuse_is_rejected(void) {
     struct machine m;
     char *report = (char *)1;
     oar_state_machine vtable = tally;
-    oar_check_options o = options();
-    the.caller = pthread_self();
+    oar_check_options o = default_options();
+    probe.caller = pthread_self();
     IS(oar_state_machine_check(NULL, &report), OAR_ERR_ARGUMENT);
     CHECK(report == NULL);
 #define WRONG(change, status, part)                                                                                    \
-    o = options();                                                                                                     \
+    o = default_options();                                                                                                     \
     change;                                                                                                            \
     report = (char *)1;                                                                                                \
-    SAYS(oar_state_machine_check(&o, &report), status, part);                                                          \
+    FAILS_WITH(oar_state_machine_check(&o, &report), status, part);                                                          \
     CHECK(report == NULL);                                                                                             \
-    SAYS(oar_sim_run(&o, &report), status, part)
+    FAILS_WITH(oar_sim_run(&o, &report), status, part)
     WRONG(o.flags = 1u << 31, OAR_ERR_FLAGS, "flags");
     WRONG(o.machine = NULL, OAR_ERR_ARGUMENT, ".machine is");
     WRONG(o.machine_new = NULL, OAR_ERR_ARGUMENT, "machine_new");
@@ -378,11 +378,11 @@ static void misuse(void) {
     vtable = tally, vtable.flags = 8;
     WRONG(o.machine = &vtable, OAR_ERR_FLAGS, "oar_state_machine.flags");
     machine_init(&m);
-    server = single(&machine_plain, &m);
-    o = options(), the.tries = true;
-    the.caller = pthread_self(), the.ended = false;
+    server = start_single(&machine_plain, &m);
+    o = default_options(), probe.tries = true;
+    probe.caller = pthread_self(), probe.ended = false;
     OK(oar_state_machine_check(&o, NULL));
-    CHECK(!the.tries);
+    CHECK(!probe.tries);
     OK(oar_server_free(server));
     int status;
     pid_t pid = fork();
@@ -420,7 +420,7 @@ static oar_status other_restore(void *machine, oar_reader *reader) {
     memcpy(machine, bytes, sizeof(long));
     return OAR_OK;
 }
-static void *checking(void *unused) {
+static void *check_thread(void *unused) {
     pthread_t self = pthread_self();
     oar_state_machine m = {sizeof m, 0, other_apply, other_query, other_prepare, other_write, NULL, other_restore, NULL, NULL, NULL, free, NULL, NULL};
     oar_check_options o;
@@ -431,53 +431,58 @@ static void *checking(void *unused) {
     return NULL;
 }
 
-static void side_by_side(void) {
+static void checks_can_run_concurrently(void) {
     pthread_t threads[3];
-    for (int i = 0; i < 3; i++) threads[i] = spawn(checking, NULL);
+    for (int i = 0; i < 3; i++) threads[i] = spawn(check_thread, NULL);
     for (int i = 0; i < 3; i++) join(threads[i]);
 }
 
 /* These state machines depend on thread-local data that only the creating thread has. */
-static __thread long at_home;
-static oar_status apply_at_home(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
-    return at_home ? other_apply(machine, entries, count, results) : oar_fail("no connection on this thread");
+static __thread long on_creating_thread;
+static oar_status thread_bound_apply(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
+    return on_creating_thread ? other_apply(machine, entries, count, results) : oar_fail("no connection on this thread");
 }
-static oar_status write_at_home(void *machine, void *snapshot, oar_writer *writer) {
-    return at_home ? other_write(machine, snapshot, writer) : oar_fail("no file on this thread");
+static oar_status thread_bound_write(void *machine, void *snapshot, oar_writer *writer) {
+    return on_creating_thread ? other_write(machine, snapshot, writer) : oar_fail("no file on this thread");
 }
 static oar_status apply_differently(void *machine, const oar_entry *entries, size_t count, oar_results *results) {
     for (size_t i = 0; i < count; i++) {
-        *(long *)machine += at_home;
+        *(long *)machine += on_creating_thread;
         OK(other_apply(machine, &entries[i], 1, results));
     }
     return OAR_OK;
 }
 
-static void server_threads(void) {
+static void thread_bound_state_is_detected(void) {
     pthread_t self = pthread_self();
     const oar_state_machine good = {sizeof good, 0, other_apply, other_query, other_prepare, other_write, NULL, other_restore, NULL, NULL, NULL, free, NULL, NULL};
     oar_state_machine bound[] = {good, good, good};
     const char *const says[] = {"no connection on this thread", "no file on this thread", "on the calling thread"};
     oar_check_options o;
     OAR_INIT(&o);
-    at_home = 1;
-    bound[0].apply = apply_at_home, bound[1].snapshot_write = write_at_home, bound[2].apply = apply_differently;
+    on_creating_thread = 1;
+    bound[0].apply = thread_bound_apply, bound[1].snapshot_write = thread_bound_write, bound[2].apply = apply_differently;
     o.machine_new = other_new, o.user_data = &self, o.commands = 40, o.clusters = 1;
     for (int i = 0; i < 3; i++) {
         o.machine = &bound[i], o.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED;
         OK(oar_state_machine_check(&o, NULL));
         o.flags |= OAR_CHECK_SERVER_THREADS;
-        SAYS(oar_state_machine_check(&o, NULL), OAR_ERR_CHECK_FAILED, says[i]);
-        SAYS(oar_sim_run(&o, NULL), OAR_ERR_CHECK_FAILED, "works on the threads of a server");
+        FAILS_WITH(oar_state_machine_check(&o, NULL), OAR_ERR_CHECK_FAILED, says[i]);
+        FAILS_WITH(oar_sim_run(&o, NULL), OAR_ERR_CHECK_FAILED, "works on the threads of a server");
     }
     o.machine = &good;
     OK(oar_sim_run(&o, NULL));
 }
 
-const struct phase check_phases[] = {
-    {"check.server-threads", server_threads},
-    {"check.passes", passes}, {"check.has-final-hash", has_final_hash}, {"check.finds", finds},
-    {"check.finds-no-answer", finds_queries_without_an_answer},
-    {"check.finds-in-clusters", finds_in_clusters}, {"check.ends", ends},
-    {"check.misuse", misuse}, {"check.side-by-side", side_by_side}, {NULL, NULL},
+const struct test check_tests[] = {
+    TEST(check, thread_bound_state_is_detected),
+    TEST(check, correct_machine_passes),
+    TEST(check, report_has_the_final_hash),
+    TEST(check, bugs_are_found_reproducibly),
+    TEST(check, query_with_invalid_status_is_a_bug),
+    TEST(check, cluster_finding_has_seed_and_trace),
+    TEST(check, callback_can_abort_the_check),
+    TEST(check, misuse_is_rejected),
+    TEST(check, checks_can_run_concurrently),
+    {NULL, NULL},
 };

@@ -3,7 +3,7 @@
 
 enum { EACH = 10, WAYS = 6 };
 static struct machine machine;
-static oar_server *server, *pulled;
+static oar_server *server, *pull_server;
 static oar_client *client;
 static oar_queue *queue;
 static oar_events *events;
@@ -27,7 +27,7 @@ static oar_status wait_one(int way) {
     case 1: return oar_query(server, NULL, NULL, 0, OAR_FOREVER, NULL, NULL);
     case 2: return oar_call_wait(call, OAR_FOREVER, NULL, NULL);
     case 3: return oar_client_propose(client, NULL, "+1", 2, OAR_FOREVER, NULL, NULL);
-    case 4: return oar_work_next(pulled, OAR_WORK_APPLY, OAR_FOREVER, &w) == OAR_OK && w.kind == OAR_WORK_CLOSED ? OAR_ERR_CLOSED : OAR_OK;
+    case 4: return oar_work_next(pull_server, OAR_WORK_APPLY, OAR_FOREVER, &w) == OAR_OK && w.kind == OAR_WORK_CLOSED ? OAR_ERR_CLOSED : OAR_OK;
     default: break;
     }
     if (way == 5) return oar_server_wait_stopped(server, OAR_FOREVER);
@@ -35,14 +35,14 @@ static oar_status wait_one(int way) {
 }
 
 static struct end ends[WAYS * EACH + 2];
-static void *waiting(void *at) {
+static void *wait_thread(void *at) {
     int i = (int)(intptr_t)at;
     ends[i].status = wait_one(i < WAYS * EACH ? i / EACH : 6 + i - WAYS * EACH);
-    if (ends[i].status != OAR_OK) ends[i].cause = cause();
+    if (ends[i].status != OAR_OK) ends[i].cause = last_cause();
     return NULL;
 }
 
-static oar_server *pull(oar_config *config) {
+static oar_server *start_pull_server(oar_config *config) {
     oar_server_options o;
     oar_server *s;
     OAR_INIT(&o);
@@ -53,29 +53,29 @@ static oar_server *pull(oar_config *config) {
 }
 
 /* 62 threads wait on a server whose state machine is blocked. Then everything is either freed or shut down. */
-static void waiters(bool shutdown) {
+static void check_waiters_return(bool shutdown) {
     pthread_t threads[WAYS * EACH + 2];
     oar_event e;
     machine_init(&machine);
-    oar_config *config = cluster(1, true), *second = cluster(1, true);
-    server = started(config, 1, &machine_plain, &machine);
+    oar_config *config = cluster_config(1, true), *second = cluster_config(1, true);
+    server = start_server(config, 1, &machine_plain, &machine);
     OK(oar_events_open(server, NULL, &events));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     OK(oar_client_open(config, NULL, &client));
     OK(oar_queue_new(&queue));
-    pulled = pull(second);
+    pull_server = start_pull_server(second);
     OK(oar_propose_start(server, NULL, "gate", 4, &call));
     EVENTUALLY(gate_inside(&machine.gate) == 1);
     OAR_INIT(&e);
     while (oar_events_next(events, 100 * OAR_MILLISECOND, &e) == OAR_OK) OAR_INIT(&e);
-    for (int i = 0; i < WAYS * EACH + 2; i++) threads[i] = spawn(waiting, (void *)(intptr_t)i);
+    for (int i = 0; i < WAYS * EACH + 2; i++) threads[i] = spawn(wait_thread, (void *)(intptr_t)i);
     EVENTUALLY(GET(inside) == WAYS * EACH + 2);
     gate_open(&machine.gate);
     if (shutdown) {
-        OK(oar_shutdown(PATIENCE));
+        OK(oar_shutdown(WAIT_MAX));
     } else {
         OK(oar_client_free(client));
-        OK(oar_server_free(pulled));
+        OK(oar_server_free(pull_server));
         OK(oar_server_free(server));
         OK(oar_call_free(call));
     }
@@ -88,7 +88,7 @@ static void waiters(bool shutdown) {
     }
     if (shutdown) {
         OK(oar_client_free(client));
-        OK(oar_server_free(pulled));
+        OK(oar_server_free(pull_server));
         OK(oar_server_free(server));
         OK(oar_call_free(call));
     }
@@ -98,11 +98,11 @@ static void waiters(bool shutdown) {
     OK(oar_config_free(second));
 }
 
-static void by_free(void) { waiters(false); }
-static void by_shutdown(void) { waiters(true); }
+static void freeing_ends_all_waits(void) { check_waiters_return(false); }
+static void shutdown_ends_all_waits(void) { check_waiters_return(true); }
 
 /* Freeing a queue or a subscription wakes the thread that waits on it. */
-static void *in_queue(void *at) {
+static void *wait_on_queue(void *at) {
     oar_completion c;
     size_t n;
     ADD(inside);
@@ -110,7 +110,7 @@ static void *in_queue(void *at) {
     CHECK(status == OAR_ERR_CLOSED || status == OAR_ERR_HANDLE);
     return NULL;
 }
-static void *in_events(void *at) {
+static void *wait_on_events(void *at) {
     oar_event e;
     OAR_INIT(&e);
     ADD(inside);
@@ -119,14 +119,14 @@ static void *in_events(void *at) {
     CHECK(status == OAR_ERR_CLOSED || status == OAR_ERR_HANDLE);
     return NULL;
 }
-static void freed(void) {
+static void freeing_a_queue_or_subscription_wakes_its_waiter(void) {
     machine_init(&machine);
-    server = single(&machine_plain, &machine);
+    server = start_single(&machine_plain, &machine);
     for (int i = 0; i < 20; i++) {
         PUT(inside, 0);
         OK(oar_queue_new(&queue));
         OK(oar_events_open(server, NULL, &events));
-        pthread_t a = spawn(in_queue, queue), b = spawn(in_events, events);
+        pthread_t a = spawn(wait_on_queue, queue), b = spawn(wait_on_events, events);
         EVENTUALLY(GET(inside) == 2);
         if (i % 2) pause_a_little();
         OK(oar_queue_free(queue));
@@ -142,12 +142,12 @@ static void freed(void) {
 enum { THREADS = 24, ROUNDS = 4 };
 static int stop, called_back, submitted;
 
-static void done(void *user_data, const oar_completion *c) {
+static void count_completion(void *user_data, const oar_completion *c) {
     (void)user_data, (void)c;
     ADD(called_back);
 }
 
-static void one_call(unsigned *seed) {
+static void make_random_call(unsigned *seed) {
     void *r = NULL;
     size_t n;
     oar_call *c;
@@ -155,7 +155,7 @@ static void one_call(unsigned *seed) {
     OAR_INIT(&o);
     switch (rand_r(seed) % 9) {
     case 0: (void)oar_propose(server, NULL, "+1", 2, OAR_SECOND, &r, &n); break;
-    case 1: if (oar_propose_async(server, NULL, "+1", 2, done, NULL) == OAR_OK) ADD(submitted); break;
+    case 1: if (oar_propose_async(server, NULL, "+1", 2, count_completion, NULL) == OAR_OK) ADD(submitted); break;
     case 2: (void)oar_propose_queued(server, NULL, "+1", 2, queue, 7); break;
     case 3:
         if (oar_propose_start(server, NULL, "+1", 2, &c) != OAR_OK) break;
@@ -168,7 +168,7 @@ static void one_call(unsigned *seed) {
     case 6: (void)oar_client_propose(client, NULL, "+1", 2, rand_r(seed) % 3000000, &r, &n); break;
     case 7:
         o.timeout = 1 + rand_r(seed) % 500000;
-        if (oar_propose_async(server, &o, "+1", 2, done, NULL) == OAR_OK) ADD(submitted);
+        if (oar_propose_async(server, &o, "+1", 2, count_completion, NULL) == OAR_OK) ADD(submitted);
         break;
     default:
         o.timeout = 1 + rand_r(seed) % 900000;
@@ -177,13 +177,13 @@ static void one_call(unsigned *seed) {
     oar_free(r);
 }
 
-static void *calling(void *at) {
+static void *call_thread(void *at) {
     unsigned seed = (unsigned)(uintptr_t)at;
-    while (!GET(stop)) one_call(&seed);
+    while (!GET(stop)) make_random_call(&seed);
     return NULL;
 }
 
-static void *taking(void *unused) {
+static void *drain_thread(void *unused) {
     oar_completion c[64];
     size_t n;
     (void)unused;
@@ -191,15 +191,15 @@ static void *taking(void *unused) {
     return NULL;
 }
 
-static void load(void) {
+static void freeing_under_load_completes_each_call_once(void) {
     for (int round = 0; round < ROUNDS; round++) {
         pthread_t threads[THREADS], taker;
         machine_init(&machine);
-        server = single_with_client(&machine_plain, &machine, &client);
+        server = start_single_with_client(&machine_plain, &machine, &client);
         OK(oar_queue_new(&queue));
         PUT(stop, 0);
-        taker = spawn(taking, NULL);
-        for (int i = 0; i < THREADS; i++) threads[i] = spawn(calling, (void *)(intptr_t)(round * 100 + i));
+        taker = spawn(drain_thread, NULL);
+        for (int i = 0; i < THREADS; i++) threads[i] = spawn(call_thread, (void *)(intptr_t)(round * 100 + i));
         EVENTUALLY(GET(machine.applied) > 2000);
         if (round % 2 == 0) { /* free while all threads are still calling */
             OK(oar_server_free(server));
@@ -218,6 +218,10 @@ static void load(void) {
     }
 }
 
-const struct phase closing_phases[] = {
-    {"closing.free", by_free}, {"closing.shutdown", by_shutdown}, {"closing.freed", freed}, {"closing.load", load}, {NULL, NULL},
+const struct test closing_tests[] = {
+    TEST(closing, freeing_ends_all_waits),
+    TEST(closing, shutdown_ends_all_waits),
+    TEST(closing, freeing_a_queue_or_subscription_wakes_its_waiter),
+    TEST(closing, freeing_under_load_completes_each_call_once),
+    {NULL, NULL},
 };

@@ -1,15 +1,15 @@
 /* Configurations: generating, changing, writing and loading them. */
 #include "harness.h"
 
-static char *value(oar_config *config, const char *key) {
+static char *get_value(oar_config *config, const char *key) {
     char *text = NULL;
     OK(oar_config_value(config, key, &text));
     CHECK(text != NULL);
     return text;
 }
 
-static void is_set(oar_config *config, const char *key, const char *want) {
-    char *text = value(config, key);
+static void check_value(oar_config *config, const char *key, const char *want) {
+    char *text = get_value(config, key);
     if (strcmp(text, want) != 0) fail_at(__FILE__, __LINE__, "%s is %s, not %s", key, text, want);
     oar_free(text);
 }
@@ -20,33 +20,33 @@ static char *dump(oar_config *config) {
     return text;
 }
 
-static void same(oar_config *a, oar_config *b) {
+static void check_same_values(oar_config *a, oar_config *b) {
     static const char *const keys[] = {"cluster.id",         "timing.heartbeat_interval", "log.kind",         "sizes.command_bytes_max",
                                        "member.1.address",   "member.3.address",          "snapshots.log_bytes", "limits.session_expiry"};
     for (size_t i = 0; i < sizeof keys / sizeof keys[0]; i++) {
-        char *text = value(a, keys[i]);
-        is_set(b, keys[i], text);
+        char *text = get_value(a, keys[i]);
+        check_value(b, keys[i], text);
         oar_free(text);
     }
 }
 
-static void round_trips(void) {
+static void written_config_loads_unchanged(void) {
     oar_config *made, *read, *parsed;
     OK(oar_config_generate(3, "data", 7100, &made));
-    is_set(made, "member.1.address", "127.0.0.1:7100");
-    is_set(made, "member.3.address", "127.0.0.1:7102");
+    check_value(made, "member.1.address", "127.0.0.1:7100");
+    check_value(made, "member.3.address", "127.0.0.1:7102");
     set(made, "timing.heartbeat_interval", "20ms");
     set(made, "log.kind", "memory");
     set(made, "snapshots.log_bytes", "3 MiB");
     OK(oar_config_validate(made));
     OK(oar_config_write_file(made, "cluster.toml"));
-    SAYS(oar_config_write_file(made, "cluster.toml"), OAR_ERR_EXISTS, "cluster.toml");
-    SAYS(oar_config_write_file(made, "no/such/folder.toml"), OAR_ERR_NOT_FOUND, "folder.toml");
+    FAILS_WITH(oar_config_write_file(made, "cluster.toml"), OAR_ERR_EXISTS, "cluster.toml");
+    FAILS_WITH(oar_config_write_file(made, "no/such/folder.toml"), OAR_ERR_NOT_FOUND, "folder.toml");
     OK(oar_config_load_file("cluster.toml", &read));
-    same(made, read);
+    check_same_values(made, read);
     char *text = dump(read), *again;
     OK(oar_config_parse(text, strlen(text), "elsewhere/other.toml", &parsed));
-    same(made, parsed);
+    check_same_values(made, parsed);
     again = dump(parsed);
     CHECK(strcmp(text, again) == 0);
     oar_free(again);
@@ -56,7 +56,7 @@ static void round_trips(void) {
     OK(oar_config_free(made));
     OK(oar_config_generate(1, "data", 7100, &made));
     OK(oar_config_generate(1, "data", 7100, &read));
-    char *one = value(made, "cluster.id"), *other = value(read, "cluster.id");
+    char *one = get_value(made, "cluster.id"), *other = get_value(read, "cluster.id");
     CHECK(strcmp(one, other) != 0); /* the cluster id is random */
     oar_free(one);
     oar_free(other);
@@ -65,11 +65,11 @@ static void round_trips(void) {
 }
 
 /* Every key in docs/configuration.md, which is generated from the table of keys, can be set and read. */
-static void all_settings(void) {
+static void every_documented_key_can_be_set(void) {
     static const char *const values[][2] = {{"duration", "7s"}, {"size", "7 MiB"}, {"count", "7"}, {"flag", "true"}, {"list", "a"}, {"text", "a"}};
     char line[2048], table[32] = "", name[64], kind[16], key[128];
     int count = 0;
-    oar_config *config = cluster(1, true);
+    oar_config *config = cluster_config(1, true);
     FILE *page = fopen(SOURCE_DIR "/docs/configuration.md", "r");
     CHECK(page != NULL);
     while (fgets(line, sizeof line, page) != NULL) {
@@ -79,40 +79,40 @@ static void all_settings(void) {
         (void)snprintf(key, sizeof key, "%s.%s", strcmp(table, "member") == 0 ? "member.1" : table, name);
         while (i < 5 && strcmp(values[i][0], kind) != 0) i++;
         set(config, key, values[i][1]);
-        is_set(config, key, values[i][1]);
+        check_value(config, key, values[i][1]);
         count++;
     }
     CHECK(fclose(page) == 0 && count > 45);
     OK(oar_config_free(config));
 }
 
-static void generate(void) {
+static void generate_rejects_invalid_sizes_and_ports(void) {
     oar_config *c = BOGUS(oar_config, 5);
-    SAYS(oar_config_generate(0, "d", 7000, &c), OAR_ERR_CONFIG, "0 members");
+    FAILS_WITH(oar_config_generate(0, "d", 7000, &c), OAR_ERR_CONFIG, "0 members");
     CHECK(c == NULL);
     IS(oar_config_generate(100, "d", 7000, &c), OAR_ERR_CONFIG);
     IS(oar_config_generate(UINT32_MAX, "d", 7000, &c), OAR_ERR_CONFIG);
-    SAYS(oar_config_generate(3, "d", 65534, &c), OAR_ERR_CONFIG, "65536");
+    FAILS_WITH(oar_config_generate(3, "d", 65534, &c), OAR_ERR_CONFIG, "65536");
     IS(oar_config_generate(1, "d", 0, &c), OAR_ERR_CONFIG);
     OK(oar_config_generate(99, "d", 65437, &c));
     OK(oar_config_free(c));
 }
 
-static void keys(void) {
+static void unknown_keys_and_bad_values_are_rejected(void) {
     oar_config *c;
     char *text = BOGUS(char, 3);
     OK(oar_config_new(&c));
-    SAYS(oar_config_set(c, "timing.heartbeat_intervall", "60ms"), OAR_ERR_CONFIG, "heartbeat_interval");
-    SAYS(oar_config_value(c, "log.knd", &text), OAR_ERR_CONFIG, "log.kind");
+    FAILS_WITH(oar_config_set(c, "timing.heartbeat_intervall", "60ms"), OAR_ERR_CONFIG, "heartbeat_interval");
+    FAILS_WITH(oar_config_value(c, "log.knd", &text), OAR_ERR_CONFIG, "log.kind");
     CHECK(text == NULL);
     IS(oar_config_set(c, "", ""), OAR_ERR_CONFIG);
-    SAYS(oar_config_set(c, "timing.heartbeat_interval", "soon"), OAR_ERR_CONFIG, "soon");
-    SAYS(oar_config_set(c, "sizes.command_bytes_max", "many"), OAR_ERR_CONFIG, "many");
-    is_set(c, "timing.heartbeat_interval", "60ms"); /* the failed calls have changed nothing */
-    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "cluster.id"); /* there is no cluster id and no member yet */
+    FAILS_WITH(oar_config_set(c, "timing.heartbeat_interval", "soon"), OAR_ERR_CONFIG, "soon");
+    FAILS_WITH(oar_config_set(c, "sizes.command_bytes_max", "many"), OAR_ERR_CONFIG, "many");
+    check_value(c, "timing.heartbeat_interval", "60ms"); /* the failed calls have changed nothing */
+    FAILS_WITH(oar_config_validate(c), OAR_ERR_CONFIG, "cluster.id"); /* there is no cluster id and no member yet */
     uint64_t ids[2];
     size_t count;
-    SAYS(oar_config_set(c, "member.4.adress", "127.0.0.1:1"), OAR_ERR_CONFIG, "address");
+    FAILS_WITH(oar_config_set(c, "member.4.adress", "127.0.0.1:1"), OAR_ERR_CONFIG, "address");
     IS(oar_config_set(c, "member.0.address", "127.0.0.1:1"), OAR_ERR_CONFIG);
     IS(oar_config_set(c, "member.x.address", "127.0.0.1:1"), OAR_ERR_CONFIG);
     OK(oar_config_set(c, "member.4.address", "127.0.0.1:1")); /* the first key of a member creates that member */
@@ -121,7 +121,7 @@ static void keys(void) {
     OK(oar_config_free(c));
 }
 
-static void clashes(void) {
+static void conflicting_settings_are_all_reported(void) {
     oar_config *c;
     oar_server *server = BOGUS(oar_server, 1);
     oar_client *client = BOGUS(oar_client, 1);
@@ -130,10 +130,10 @@ static void clashes(void) {
     o.flags = OAR_SERVER_PULL;
     OK(oar_config_generate(1, "data", 7100, &c));
     set(c, "timing.election_timeout_max", "100ms");
-    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "timing.election_timeout_max");
+    FAILS_WITH(oar_config_validate(c), OAR_ERR_CONFIG, "timing.election_timeout_max");
     HAS(oar_last_error(), "timing.election_timeout_min");
     set(c, "sizes.command_bytes_max", "100 MiB");
-    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "sizes.command_bytes_max"); /* the message lists all problems */
+    FAILS_WITH(oar_config_validate(c), OAR_ERR_CONFIG, "sizes.command_bytes_max"); /* the message lists all problems */
     HAS(oar_last_error(), "sizes.block_bytes_max");
     HAS(oar_last_error(), "timing.election_timeout_min");
     IS(oar_server_open(c, 1, &o, &server), OAR_ERR_CONFIG);
@@ -145,34 +145,34 @@ static void clashes(void) {
 }
 
 /* An error must not describe a value from oar_config_set as the default, even if the file does not mention the key. */
-static void clash_of_what_was_set(void) {
+static void errors_show_the_values_that_were_set(void) {
     oar_config *c;
     const char *text = "[timing]\nelection_timeout_max = \"2s\"\n[cluster]\nid = \"5f2a4c5e-3f0b-4c44-9a1d-7b0c6a1e2d3f\"\n"
                        "[[member]]\nid = 1\naddress = \"127.0.0.1:7100\"\ndata = \"data\"\n";
     OK(oar_config_parse(text, strlen(text), "some.toml", &c));
     set(c, "timing.election_timeout_min", "3s");
-    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "timing.election_timeout_max (2s, line 2) must be longer than timing.election_timeout_min (3s)");
+    FAILS_WITH(oar_config_validate(c), OAR_ERR_CONFIG, "timing.election_timeout_max (2s, line 2) must be longer than timing.election_timeout_min (3s)");
     set(c, "timing.election_timeout_max", "1s");
-    SAYS(oar_config_validate(c), OAR_ERR_CONFIG, "timing.election_timeout_max (1s) must be longer than timing.election_timeout_min (3s)");
+    FAILS_WITH(oar_config_validate(c), OAR_ERR_CONFIG, "timing.election_timeout_max (1s) must be longer than timing.election_timeout_min (3s)");
     OK(oar_config_free(c));
 }
 
-static void no_member(void) {
+static void unknown_member_is_not_found(void) {
     oar_config *c;
     oar_server *server;
     oar_server_options o;
     OAR_INIT(&o);
     o.flags = OAR_SERVER_PULL;
     OK(oar_config_generate(1, "data", 7100, &c));
-    SAYS(oar_server_open(c, 7, &o, &server), OAR_ERR_NOT_FOUND, "there is no member 7");
+    FAILS_WITH(oar_server_open(c, 7, &o, &server), OAR_ERR_NOT_FOUND, "there is no member 7");
     CHECK(strstr(oar_last_error(), "file does not exist") == NULL);
-    SAYS(oar_server_format(c, 7), OAR_ERR_NOT_FOUND, "there is no member 7");
+    FAILS_WITH(oar_server_format(c, 7), OAR_ERR_NOT_FOUND, "there is no member 7");
     CHECK(strstr(oar_last_error(), "file does not exist") == NULL);
     OK(oar_config_free(c));
 }
 
 /* A client needs its own certificate and key; it cannot use the per-server paths. */
-static void clients_files(void) {
+static void client_needs_its_own_certificate(void) {
     oar_config *c;
     oar_client *client;
     OK(oar_config_generate(1, "data", 7100, &c));
@@ -180,21 +180,21 @@ static void clients_files(void) {
     set(c, "tls.certificate", "cert-{id}.pem");
     set(c, "tls.key", "key-{id}.pem");
     set(c, "tls.authorities", "ca.pem");
-    SAYS(oar_client_open(c, NULL, &client), OAR_ERR_CONFIG, "a client needs its own signed client certificate");
+    FAILS_WITH(oar_client_open(c, NULL, &client), OAR_ERR_CONFIG, "a client needs its own signed client certificate");
     set(c, "tls.certificate", "mine.pem");
     set(c, "tls.key", "mine.key");
-    SAYS(oar_client_open(c, NULL, &client), OAR_ERR_NOT_FOUND, "mine.pem");
+    FAILS_WITH(oar_client_open(c, NULL, &client), OAR_ERR_NOT_FOUND, "mine.pem");
     oar_client_options o;
     OAR_INIT(&o);
     o.servers = "127.0.0.1:7200,nowhere";
-    SAYS(oar_client_open(c, &o, &client), OAR_ERR_CONFIG, "nowhere");
+    FAILS_WITH(oar_client_open(c, &o, &client), OAR_ERR_CONFIG, "nowhere");
     OK(oar_config_free(c));
 }
 
-static void parsing(void) {
+static void parse_errors_name_the_line(void) {
     oar_config *c = BOGUS(oar_config, 1);
     const char *bad = "[timing]\nheartbeat_intervall = \"60ms\"\n[log]\nkind = \"pebbel\"\n";
-    SAYS(oar_config_parse(bad, strlen(bad), "some.toml", &c), OAR_ERR_CONFIG, "some.toml:2");
+    FAILS_WITH(oar_config_parse(bad, strlen(bad), "some.toml", &c), OAR_ERR_CONFIG, "some.toml:2");
     CHECK(c == NULL);
     HAS(oar_last_error(), "heartbeat_interval");
     IS(oar_config_parse("= = =", 5, NULL, &c), OAR_ERR_CONFIG);
@@ -205,7 +205,7 @@ static void parsing(void) {
     CHECK(status != OAR_OK && status != OAR_ERR_INTERNAL && c == NULL);
 }
 
-static void members(void) {
+static void member_ids_are_listed(void) {
     oar_config *c;
     uint64_t ids[4] = {9, 9, 9, 9};
     size_t count = 7;
@@ -244,7 +244,7 @@ static void *setter(void *at) {
     return NULL;
 }
 
-static void threads(void) {
+static void config_is_thread_safe(void) {
     pthread_t t[4];
     OK(oar_config_generate(1, "data", 7100, &shared));
     for (uintptr_t i = 0; i < 4; i++) t[i] = spawn(setter, (void *)i);
@@ -252,10 +252,17 @@ static void threads(void) {
     OK(oar_config_free(shared));
 }
 
-const struct phase config_phases[] = {
-    {"config.round-trips", round_trips}, {"config.generate", generate}, {"config.keys", keys},
-    {"config.clashes", clashes},         {"config.clash-of-what-was-set", clash_of_what_was_set},
-    {"config.no-member", no_member},     {"config.clients-files", clients_files},
-    {"config.parsing", parsing},         {"config.members", members},
-    {"config.threads", threads},         {"config.all-settings", all_settings}, {NULL, NULL},
+const struct test config_tests[] = {
+    TEST(config, written_config_loads_unchanged),
+    TEST(config, generate_rejects_invalid_sizes_and_ports),
+    TEST(config, unknown_keys_and_bad_values_are_rejected),
+    TEST(config, conflicting_settings_are_all_reported),
+    TEST(config, errors_show_the_values_that_were_set),
+    TEST(config, unknown_member_is_not_found),
+    TEST(config, client_needs_its_own_certificate),
+    TEST(config, parse_errors_name_the_line),
+    TEST(config, member_ids_are_listed),
+    TEST(config, config_is_thread_safe),
+    TEST(config, every_documented_key_can_be_set),
+    {NULL, NULL},
 };

@@ -10,7 +10,7 @@ static struct machine machine;
 static char files[FILES_MAX][200];
 static int count;
 
-static int list(const char *path, const struct stat *st, int kind, struct FTW *at) {
+static int collect_file(const char *path, const struct stat *st, int kind, struct FTW *at) {
     (void)at;
     if (kind != FTW_F || st->st_size == 0) return 0;
     CHECK(count < FILES_MAX && strlen(path) < sizeof files[0]);
@@ -19,24 +19,24 @@ static int list(const char *path, const struct stat *st, int kind, struct FTW *a
 }
 
 /* Creates a store that contains a snapshot and later commands. */
-static oar_config *filled(void) {
+static oar_config *create_store(void) {
     machine_init(&machine);
-    oar_config *config = cluster(1, false);
-    oar_server *server = started(config, 1, &machine_full, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    oar_config *config = cluster_config(1, false);
+    oar_server *server = start_server(config, 1, &machine_full, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     for (long i = 1; i <= SUM; i++) {
         add(server, 1, i);
-        if (i == SUM / 2) OK(oar_server_snapshot(server, 0, PATIENCE));
+        if (i == SUM / 2) OK(oar_server_snapshot(server, 0, WAIT_MAX));
     }
     OK(oar_server_free(server));
     CHECK(system("rm data/1/log/reserve.?") == 0); /* these files are large, hold no data, and are recreated */
-    CHECK(nftw("data", list, 16, FTW_PHYS) == 0 && count >= 4);
+    CHECK(nftw("data", collect_file, 16, FTW_PHYS) == 0 && count >= 4);
     CHECK(system("cp -r data kept") == 0);
     return config;
 }
 
-enum harm { FLIPPED, CUT, GONE, HARMS };
-static void harm(const char *path, enum harm how) {
+enum damage { FLIPPED, CUT, GONE, DAMAGES };
+static void damage_file(const char *path, enum damage how) {
     unsigned char bytes[16];
     if (how == GONE) {
         CHECK(remove(path) == 0);
@@ -56,34 +56,37 @@ static void harm(const char *path, enum harm how) {
 }
 
 /* Starts a server on the current files and returns the status. On success, sets *sum. */
-static oar_status tried(oar_config *config, long *sum) {
+static oar_status try_start(oar_config *config, long *sum) {
     machine.sum = 0;
-    oar_server *server = opened(config, 1, &machine_full, &machine);
+    oar_server *server = open_server(config, 1, &machine_full, &machine);
     oar_status status = oar_server_start(server);
-    if (status == OAR_OK) status = oar_server_wait_ready(server, PATIENCE);
+    if (status == OAR_OK) status = oar_server_wait_ready(server, WAIT_MAX);
     if (status == OAR_OK) *sum = sum_of(server);
     OK(oar_server_free(server));
     return status;
 }
 
-static void damaged(void) {
-    int said[HARMS] = {0};
-    oar_config *config = filled();
+static void damaged_file_is_reported_or_harmless(void) {
+    int reported[DAMAGES] = {0};
+    oar_config *config = create_store();
     for (int i = 0; i < count; i++)
-        for (enum harm how = FLIPPED; how < HARMS; how++) {
+        for (enum damage how = FLIPPED; how < DAMAGES; how++) {
             long sum = 0;
-            harm(files[i], how);
-            oar_status status = tried(config, &sum);
+            damage_file(files[i], how);
+            oar_status status = try_start(config, &sum);
             /* A truncated or missing file may look as if it had never been written. Changed bytes must always be
              * detected. */
             if (status == OAR_ERR_INTERNAL || (how == FLIPPED && status != OAR_ERR_DAMAGED && (status != OAR_OK || sum != SUM)))
                 fail_at(__FILE__, __LINE__, "%s, harmed in way %u: %s, sum %ld", files[i], how, oar_status_name(status), sum);
             if (status == OAR_ERR_DAMAGED) CHECK(oar_status_class(status) == OAR_CLASS_FATAL);
-            said[how] += status == OAR_ERR_DAMAGED;
+            reported[how] += status == OAR_ERR_DAMAGED;
             CHECK(system("rm -rf data && cp -r kept data") == 0);
         }
-    for (int how = FLIPPED; how < HARMS; how++) CHECK(said[how] > 0);
+    for (int how = FLIPPED; how < DAMAGES; how++) CHECK(reported[how] > 0);
     OK(oar_config_free(config));
 }
 
-const struct phase damage_phases[] = {{"damage.files", damaged}, {NULL, NULL}};
+const struct test damage_tests[] = {
+    TEST(damage, damaged_file_is_reported_or_harmless),
+    {NULL, NULL},
+};

@@ -1,7 +1,7 @@
 /* The log in an application's database. The test's database is in memory and can inject faults. */
 #include "harness.h"
 
-enum fault { SOUND, SIGNED_KEYS, READS_END, KEEPS_DELETED, DELETES_LAST, KEEPS_OLD, SHARED, NO_SYNC, TORN, HIDES_FAILURE, CUTS_VALUES,
+enum fault { NO_FAULT, SIGNED_KEYS, READS_END, KEEPS_DELETED, DELETES_LAST, KEEPS_OLD, SHARED, NO_SYNC, TORN, HIDES_FAILURE, CUTS_VALUES,
              NO_OPEN, NO_WRITE, NO_READ, BAD_READ, CORRUPT, NO_CLOSE };
 
 struct row {
@@ -119,39 +119,39 @@ static void crash(void *db) {
 
 static const oar_database database = {sizeof database, 0, open_table, write_table, read_table, close_table, destroy, crash, fail_next_write};
 
-static oar_config *unformatted(unsigned members) {
-    oar_config *config = cluster(members, true);
+static oar_config *database_config(unsigned members) {
+    oar_config *config = cluster_config(members, true);
     set(config, "log.kind", "segments");
     gate_open(&writing);
     OK(oar_config_use_database(config, &database, tables));
     return config;
 }
 
-static oar_config *formatted(unsigned members) {
-    oar_config *config = unformatted(members);
+static oar_config *formatted_database_config(unsigned members) {
+    oar_config *config = database_config(members);
     for (unsigned id = 1; id <= members; id++) OK(oar_server_format(config, id));
     return config;
 }
 
-static oar_server *fresh(oar_config *config, int id) {
+static oar_server *start_empty(oar_config *config, int id) {
     machine_init(&machines[id - 1]);
-    return started(config, (uint64_t)id, &machine_full, &machines[id - 1]);
+    return start_server(config, (uint64_t)id, &machine_full, &machines[id - 1]);
 }
 
-static oar_server *ready(oar_config *config) {
-    oar_server *server = fresh(config, 1);
-    OK(oar_server_wait_ready(server, PATIENCE));
+static oar_server *start_ready(oar_config *config) {
+    oar_server *server = start_empty(config, 1);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     return server;
 }
 
-static void sound(void) {
+static void correct_database_passes_the_check(void) {
     gate_open(&writing);
     OK(oar_database_check(&database, tables, "."));
     CHECK(table_count > 50 && open_count == 0 && destroyed == 0);
 }
 
-static void broken(void) {
-    static const char *const says[] = {
+static void check_finds_each_fault(void) {
+    static const char *const messages[] = {
         [SIGNED_KEYS] = "in order", [READS_END] = "of its range", [KEEPS_DELETED] = "delete exactly", [DELETES_LAST] = "delete before",
         [KEEPS_OLD] = "replace the value", [SHARED] = "its own records", [NO_SYNC] = "survive a crash", [TORN] = "or not at all",
         [HIDES_FAILURE] = "reported success", [CUTS_VALUES] = "BlocksOfAnySize", [NO_OPEN] = "no licence", [NO_WRITE] = "the disk is gone",
@@ -159,19 +159,19 @@ static void broken(void) {
     };
     gate_open(&writing);
     for (fault = SIGNED_KEYS; fault <= NO_CLOSE; fault++) {
-        SAYS(oar_database_check(&database, tables, "."), OAR_ERR_CHECK_FAILED, says[fault]);
+        FAILS_WITH(oar_database_check(&database, tables, "."), OAR_ERR_CHECK_FAILED, messages[fault]);
         CHECK(open_count == 0);
     }
 }
 
-static void arguments(void) {
+static void invalid_arguments_are_rejected(void) {
     oar_database d = database;
-    oar_config *config = cluster(1, false);
+    oar_config *config = cluster_config(1, false);
     IS(oar_config_use_database(NULL, &d, tables), OAR_ERR_HANDLE);
     IS(oar_config_use_database(config, NULL, tables), OAR_ERR_ARGUMENT);
-    SAYS(oar_database_check(&d, tables, "nowhere"), OAR_ERR_NOT_FOUND, "nowhere");
+    FAILS_WITH(oar_database_check(&d, tables, "nowhere"), OAR_ERR_NOT_FOUND, "nowhere");
     d.read = NULL;
-    SAYS(oar_config_use_database(config, &d, tables), OAR_ERR_ARGUMENT, "oar_database.read");
+    FAILS_WITH(oar_config_use_database(config, &d, tables), OAR_ERR_ARGUMENT, "oar_database.read");
     d.flags = 1;
     IS(oar_database_check(&d, tables, NULL), OAR_ERR_FLAGS);
     d.struct_size = 8;
@@ -179,52 +179,52 @@ static void arguments(void) {
     OK(oar_config_use_database(config, &database, tables));
     IS(oar_config_use_database(config, &database, tables), OAR_ERR_ORDER);
     IS(oar_server_format(config, 1), OAR_ERR_FORMATTED);
-    oar_server *server = opened(config, 1, &machine_full, machines);
-    SAYS(oar_server_start(server), OAR_ERR_CONFIG, "of the kind \"segments\"");
+    oar_server *server = open_server(config, 1, &machine_full, machines);
+    FAILS_WITH(oar_server_start(server), OAR_ERR_CONFIG, "of the kind \"segments\"");
     set(config, "log.kind", "memory");
-    SAYS(oar_config_validate(config), OAR_ERR_CONFIG, "not in memory");
+    FAILS_WITH(oar_config_validate(config), OAR_ERR_CONFIG, "not in memory");
     OK(oar_config_free(config));
     CHECK(destroyed == 0);
     OK(oar_server_free(server));
     CHECK(destroyed == 1);
 }
 
-static void failures(void) {
-    oar_config *config = unformatted(1), *without;
-    oar_server *server = opened(config, 1, &machine_full, machines);
+static void database_errors_reach_the_caller(void) {
+    oar_config *config = database_config(1), *without;
+    oar_server *server = open_server(config, 1, &machine_full, machines);
     fault = NO_WRITE;
-    SAYS(oar_server_format(config, 1), OAR_ERR_STORAGE, "the disk is gone");
+    FAILS_WITH(oar_server_format(config, 1), OAR_ERR_STORAGE, "the disk is gone");
     IS(oar_server_start(server), OAR_ERR_NOT_FORMATTED);
-    fault = SOUND;
+    fault = NO_FAULT;
     OK(oar_server_format(config, 1));
     for (fault = NO_OPEN; fault <= CORRUPT; fault++) IS(oar_server_start(server), fault == CORRUPT ? OAR_ERR_DAMAGED : OAR_ERR_STORAGE);
-    fault = SOUND;
+    fault = NO_FAULT;
     OK(oar_server_free(server));
-    add(server = ready(config), 5, 5);
+    add(server = start_ready(config), 5, 5);
     PUT(fault, NO_WRITE);
-    CHECK(propose(server, "+1", NULL, 0) != OAR_OK && cause() == OAR_ERR_STORAGE);
-    SAYS(oar_server_wait_stopped(server, PATIENCE), OAR_ERR_FENCED, "the disk is gone");
-    PUT(fault, SOUND);
+    CHECK(propose(server, "+1", NULL, 0) != OAR_OK && last_cause() == OAR_ERR_STORAGE);
+    FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "the disk is gone");
+    PUT(fault, NO_FAULT);
     IS(propose(server, "+1", NULL, 0), OAR_ERR_FENCED);
     OK(oar_server_free(server));
-    add(server = ready(config), 2, 7);
+    add(server = start_ready(config), 2, 7);
     PUT(fault, NO_CLOSE);
-    SAYS(oar_server_close(server), OAR_ERR_STORAGE, "still busy");
+    FAILS_WITH(oar_server_close(server), OAR_ERR_STORAGE, "still busy");
     OK(oar_server_free(server));
     OK(oar_config_write_file(config, "cluster.toml"));
     OK(oar_config_load_file("cluster.toml", &without));
-    server = opened(without, 1, &machine_full, machines);
-    SAYS(oar_server_start(server), OAR_ERR_CONFIG, "oar_config_use_database");
+    server = open_server(without, 1, &machine_full, machines);
+    FAILS_WITH(oar_server_start(server), OAR_ERR_CONFIG, "oar_config_use_database");
     OK(oar_server_free(server));
     OK(oar_config_free(without));
     OK(oar_config_free(config));
 }
 
-static void hangs(void) {
+static void hung_write_makes_free_time_out(void) {
     oar_call *call;
-    oar_config *config = formatted(1);
+    oar_config *config = formatted_database_config(1);
     set(config, "timing.close_timeout", "200ms");
-    oar_server *server = ready(config);
+    oar_server *server = start_ready(config);
     OK(oar_config_free(config));
     gate_shut(&writing);
     OK(oar_propose_start(server, NULL, "+1", 2, &call));
@@ -238,20 +238,20 @@ static void hangs(void) {
 }
 
 /* A server whose database was emptied reports damage instead of starting as new, and log.repair replaces the store. */
-static void repair(void) {
+static void emptied_database_is_repaired(void) {
     oar_client *client;
-    oar_config *config = formatted(3);
-    oar_server *s[3] = {fresh(config, 1), fresh(config, 2), fresh(config, 3)};
+    oar_config *config = formatted_database_config(3);
+    oar_server *s[3] = {start_empty(config, 1), start_empty(config, 2), start_empty(config, 3)};
     OK(oar_client_open(config, NULL, &client));
-    OK(oar_client_propose(client, NULL, "+5", 2, PATIENCE, NULL, NULL));
+    OK(oar_client_propose(client, NULL, "+5", 2, WAIT_MAX, NULL, NULL));
     EVENTUALLY(GET(machines[0].sum) + GET(machines[1].sum) + GET(machines[2].sum) == 15);
     OK(oar_server_free(s[0]));
     erase(&tables[0], 0, tables[0].count);
-    s[0] = opened(config, 1, &machine_full, machines);
-    SAYS(oar_server_start(s[0]), OAR_ERR_DAMAGED, "set log.repair");
+    s[0] = open_server(config, 1, &machine_full, machines);
+    FAILS_WITH(oar_server_start(s[0]), OAR_ERR_DAMAGED, "set log.repair");
     OK(oar_server_free(s[0]));
     set(config, "log.repair", "true");
-    s[0] = fresh(config, 1);
+    s[0] = start_empty(config, 1);
     EVENTUALLY(GET(machines[0].sum) == 5);
     CHECK(table_count == 4);
     OK(oar_client_free(client));
@@ -260,26 +260,32 @@ static void repair(void) {
 }
 
 /* A backup moves the data from a built-in log into a database. */
-static void restore(void) {
+static void backup_restores_into_a_database(void) {
     oar_client *client;
     machine_init(machines);
-    oar_server *server = single_with_client(&machine_full, machines, &client);
+    oar_server *server = start_single_with_client(&machine_full, machines, &client);
     add(server, 5, 5);
-    OK(oar_client_backup(client, "saved", PATIENCE));
+    OK(oar_client_backup(client, "saved", WAIT_MAX));
     OK(oar_client_free(client));
     OK(oar_server_free(server));
-    oar_config *config = unformatted(1);
+    oar_config *config = database_config(1);
     OK(oar_server_restore(config, 1, "saved"));
     for (long sum = 6; sum <= 8; sum++) {
-        add(server = ready(config), 1, sum);
-        if (sum == 7) OK(oar_server_snapshot(server, 0, PATIENCE));
+        add(server = start_ready(config), 1, sum);
+        if (sum == 7) OK(oar_server_snapshot(server, 0, WAIT_MAX));
         OK(oar_server_free(server));
     }
     CHECK(tables[0].count > 0);
     OK(oar_config_free(config));
 }
 
-const struct phase database_phases[] = {
-    {"database.sound", sound}, {"database.broken", broken}, {"database.arguments", arguments}, {"database.failures", failures},
-    {"database.hangs", hangs}, {"database.repair", repair}, {"database.restore", restore},     {NULL, NULL},
+const struct test database_tests[] = {
+    TEST(database, correct_database_passes_the_check),
+    TEST(database, check_finds_each_fault),
+    TEST(database, invalid_arguments_are_rejected),
+    TEST(database, database_errors_reach_the_caller),
+    TEST(database, hung_write_makes_free_time_out),
+    TEST(database, emptied_database_is_repaired),
+    TEST(database, backup_restores_into_a_database),
+    {NULL, NULL},
 };

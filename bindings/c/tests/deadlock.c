@@ -12,7 +12,7 @@ static int tried[10], answered;
 static const char *const callbacks[] = {"apply",   "query", "snapshot_prepare", "snapshot_write", "snapshot_release",
                                         "restore", "completion", "log", "next_due", "state_hash"};
 
-static void answer(void *user_data, const oar_completion *c) {
+static void count_completion(void *user_data, const oar_completion *c) {
     (void)user_data, (void)c;
     ADD(answered);
 }
@@ -27,7 +27,7 @@ static void answer(void *user_data, const oar_completion *c) {
 /* The call must be rejected because it would wait inside a callback. */
 #define REFUSED(expression) IS(expression, OAR_ERR_WOULD_DEADLOCK)
 
-static void waiting_is_refused(oar_server *s) {
+static void check_blocking_calls_fail(oar_server *s) {
     oar_completion c;
     oar_event e;
     oar_work w;
@@ -100,12 +100,12 @@ static void waiting_is_refused(oar_server *s) {
     REFUSED(oar_client_free(client));
 }
 
-static void try_all(const char *callback) {
+static void try_all_calls(const char *callback) {
     size_t i = 0;
     while (strcmp(callbacks[i], callback) != 0) i++;
     if (call == NULL || ADD(tried[i]) > 1) return;
-    waiting_is_refused(server);
-    waiting_is_refused(other); /* calls to a different server are rejected too */
+    check_blocking_calls_fail(server);
+    check_blocking_calls_fail(other); /* calls to a different server are rejected too */
     oar_call *more;
     REFUSED(oar_propose_start(server, NULL, "+1", 2, &more)); /* the callback could not wait for the call */
     REFUSED(oar_query_start(server, NULL, NULL, 0, &more));
@@ -117,14 +117,14 @@ static void try_all(const char *callback) {
     order.kind = OAR_ORDER_MEMBERS;
     REFUSED(oar_order_start(server, &order, &more));
     REFUSED(oar_client_order_start(client, &order, &more));
-    ALLOWED(oar_order_async(server, &order, answer, NULL));
+    ALLOWED(oar_order_async(server, &order, count_completion, NULL));
     OK(oar_client_order_queued(client, &order, queue, 4));
     uint64_t seen;
     OK(oar_client_seen(client, &seen));
-    ALLOWED(oar_propose_async(server, NULL, "+1", 2, answer, NULL));
-    OK(oar_propose_async(other, NULL, "+1", 2, answer, NULL));
-    ALLOWED(oar_query_async(server, NULL, NULL, 0, answer, NULL));
-    OK(oar_client_propose_async(client, NULL, "+1", 2, answer, NULL));
+    ALLOWED(oar_propose_async(server, NULL, "+1", 2, count_completion, NULL));
+    OK(oar_propose_async(other, NULL, "+1", 2, count_completion, NULL));
+    ALLOWED(oar_query_async(server, NULL, NULL, 0, count_completion, NULL));
+    OK(oar_client_propose_async(client, NULL, "+1", 2, count_completion, NULL));
     ALLOWED(oar_propose_queued(server, NULL, "+1", 2, queue, 1));
     ALLOWED(oar_query_queued(server, NULL, NULL, 0, queue, 2));
     OK(oar_client_query_queued(client, NULL, NULL, 0, queue, 3));
@@ -132,27 +132,27 @@ static void try_all(const char *callback) {
 }
 
 static void in_machine(struct machine *m, const char *callback) {
-    if (m == &machine) try_all(callback);
+    if (m == &machine) try_all_calls(callback);
 }
 static void in_completion(void *user_data, const oar_completion *c) {
     (void)user_data, (void)c;
-    try_all("completion");
+    try_all_calls("completion");
     ADD(answered);
 }
 static void in_log(void *user_data, const oar_log_record *record) {
     (void)user_data;
     CHECK(record->struct_size >= sizeof *record && record->text != NULL);
-    try_all("log");
+    try_all_calls("log");
 }
 static int in_next_due(void *user_data, int64_t *time) {
     (void)user_data, (void)time;
-    try_all("next_due");
+    try_all_calls("next_due");
     return 0;
 }
 static oar_status in_expire(void *user_data, uint64_t index, int64_t time) { return (void)user_data, (void)index, (void)time, OAR_OK; }
-static uint64_t in_hash(void *user_data) { return (void)user_data, try_all("state_hash"), 7; }
+static uint64_t in_hash(void *user_data) { return (void)user_data, try_all_calls("state_hash"), 7; }
 
-static void open_server(void) {
+static void start_with_all_callbacks(void) {
     oar_state_machine m = machine_full;
     oar_server_options o;
     m.next_due = in_next_due, m.expire = in_expire, m.state_hash = in_hash;
@@ -161,19 +161,19 @@ static void open_server(void) {
     OK(oar_server_open(config, 1, &o, &server));
     OK(oar_events_open(server, NULL, &events));
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
 }
 
-static void callbacks_refuse(void) {
+static void blocking_calls_fail_in_every_callback(void) {
     struct machine second;
     machine_init(&machine);
     machine_init(&second);
     machine.hook = in_machine;
-    other = single(&machine_plain, &second);
-    config = cluster(1, false);
+    other = start_single(&machine_plain, &second);
+    config = cluster_config(1, false);
     OK(oar_client_open(config, NULL, &client));
     OK(oar_queue_new(&queue));
-    open_server();
+    start_with_all_callbacks();
     oar_call *begun;
     OK(oar_query_start(server, NULL, NULL, 0, &begun));
     PUT(call, begun); /* from now on, the callbacks make their calls */
@@ -181,11 +181,11 @@ static void callbacks_refuse(void) {
     (void)sum_of(server);
     OK(oar_propose_async(server, NULL, "+1", 2, in_completion, NULL));
     EVENTUALLY(GET(tried[6]) > 0);
-    OK(oar_server_snapshot(server, 0, PATIENCE));
+    OK(oar_server_snapshot(server, 0, WAIT_MAX));
     EVENTUALLY(GET(tried[0]) && GET(tried[1]) && GET(tried[2]) && GET(tried[3]) && GET(tried[4]));
     OK(oar_events_free(events));
     OK(oar_server_free(server));
-    open_server(); /* the restart calls restore */
+    start_with_all_callbacks(); /* the restart calls restore */
     EVENTUALLY(GET(tried[5]) && GET(tried[7]) && GET(tried[8]));
     OK(oar_call_free(call));
     OK(oar_events_free(events));
@@ -198,24 +198,28 @@ static void callbacks_refuse(void) {
 }
 
 /* The restrictions do not apply to destroy. The freed handle is already invalid there, and all other calls work. */
-static void destroying(void *unused) {
+static void destroy_with_calls(void *unused) {
     (void)unused;
     IS(oar_server_close(server), OAR_ERR_HANDLE);
-    OK(oar_barrier(other, 0, PATIENCE));
+    OK(oar_barrier(other, 0, WAIT_MAX));
     ADD(answered);
 }
 
-static void destructors(void) {
+static void destroy_may_call_the_library(void) {
     struct machine second;
     oar_state_machine m = machine_plain;
-    m.destroy = destroying;
+    m.destroy = destroy_with_calls;
     machine_init(&machine);
     machine_init(&second);
-    other = single(&machine_plain, &second);
-    server = single(&m, &machine);
+    other = start_single(&machine_plain, &second);
+    server = start_single(&m, &machine);
     OK(oar_server_free(server));
     CHECK(answered == 1);
     OK(oar_server_free(other));
 }
 
-const struct phase deadlock_phases[] = {{"deadlock.callbacks", callbacks_refuse}, {"deadlock.destructors", destructors}, {NULL, NULL}};
+const struct test deadlock_tests[] = {
+    TEST(deadlock, blocking_calls_fail_in_every_callback),
+    TEST(deadlock, destroy_may_call_the_library),
+    {NULL, NULL},
+};

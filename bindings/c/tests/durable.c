@@ -41,7 +41,7 @@ static oar_status ledger_restore(void *at, oar_reader *reader) {
     return got == sizeof l->sum ? OAR_OK : oar_fail("the snapshot ends too early");
 }
 
-static void keep(struct ledger *l, const oar_record *r) {
+static void store_record(struct ledger *l, const oar_record *r) {
     size_t i = 0;
     while (i < l->count && (l->kept[i].key_len != r->key_len || memcmp(l->kept[i].key, r->key, r->key_len) != 0)) i++;
     if (r->value == NULL) {
@@ -61,7 +61,7 @@ static oar_status ledger_commit(void *at, uint64_t index, uint32_t flags, const 
     if (l->fails) return oar_fail("the ledger is full");
     CHECK(index >= l->index || (flags & OAR_COMMIT_ALL) != 0);
     if (flags & OAR_COMMIT_ALL) l->count = 0;
-    for (size_t i = 0; i < count; i++) keep(l, &records[i]);
+    for (size_t i = 0; i < count; i++) store_record(l, &records[i]);
     l->index = index;
     l->commits++;
     (void)snprintf(path, sizeof path, "%s.new", l->path);
@@ -82,7 +82,7 @@ static oar_status ledger_load(void *at, uint64_t *index, oar_records *records) {
     return OAR_OK;
 }
 
-static oar_state_machine vtable(bool durable) {
+static oar_state_machine ledger_callbacks(bool durable) {
     oar_state_machine v;
     OAR_INIT(&v);
     v.apply = ledger_apply, v.query = ledger_query;
@@ -95,7 +95,7 @@ static struct ledger ledger;
 
 static uint64_t program; /* the value for oar_server_options.program */
 
-static oar_server *begin(oar_config *config, uint64_t id, const oar_state_machine *v, struct ledger *l) {
+static oar_server *start_with_ledger(oar_config *config, uint64_t id, const oar_state_machine *v, struct ledger *l) {
     oar_server_options options;
     oar_server *server;
     OAR_INIT(&options);
@@ -106,83 +106,83 @@ static oar_server *begin(oar_config *config, uint64_t id, const oar_state_machin
     return server;
 }
 
-static oar_server *begun(oar_config *config, const oar_state_machine *v) {
+static oar_server *start_with_new_ledger(oar_config *config, const oar_state_machine *v) {
     memset(&ledger, 0, sizeof ledger);
     ledger.path = "ledger";
-    return begin(config, 1, v, &ledger);
+    return start_with_ledger(config, 1, v, &ledger);
 }
 
-static long proposed(oar_server *server, const oar_propose_options *options, const char *command) {
+static long propose_for_sum(oar_server *server, const oar_propose_options *options, const char *command) {
     void *result;
     size_t len;
     long sum;
-    OK(oar_propose(server, options, command, strlen(command), PATIENCE, &result, &len));
+    OK(oar_propose(server, options, command, strlen(command), WAIT_MAX, &result, &len));
     CHECK(len == sizeof sum);
     memcpy(&sum, result, sizeof sum);
     oar_free(result);
     return sum;
 }
 
-static void goes_on(void) {
-    oar_state_machine v = vtable(true);
-    oar_config *config = cluster(1, false);
+static void durable_machine_resumes_after_restart(void) {
+    oar_state_machine v = ledger_callbacks(true);
+    oar_config *config = cluster_config(1, false);
     oar_propose_options in;
     OAR_INIT(&in);
-    oar_server *server = begun(config, &v);
-    OK(oar_server_wait_ready(server, PATIENCE));
-    OK(oar_session_open(server, 0, PATIENCE, &in.session));
-    for (in.sequence = in.floor = 1; in.sequence <= 10; in.sequence++, in.floor++) CHECK(proposed(server, &in, "x") == (long)in.sequence);
+    oar_server *server = start_with_new_ledger(config, &v);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    OK(oar_session_open(server, 0, WAIT_MAX, &in.session));
+    for (in.sequence = in.floor = 1; in.sequence <= 10; in.sequence++, in.floor++) CHECK(propose_for_sum(server, &in, "x") == (long)in.sequence);
     OK(oar_server_free(server));
     CHECK(ledger.applied == 10 && ledger.commits > 1 && ledger.count > 0);
 
     CHECK(system("cp ledger earlier") == 0);
-    server = begun(config, &v);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    server = start_with_new_ledger(config, &v);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(ledger.applied == 0 && ledger.sum == 10); /* no command is executed again */
     in.sequence = in.floor = 10;
     /* a retry returns the result from before the restart */
-    CHECK(proposed(server, &in, "x") == 10 && ledger.sum == 10);
+    CHECK(propose_for_sum(server, &in, "x") == 10 && ledger.sum == 10);
     in.sequence = in.floor = 11;
-    CHECK(proposed(server, &in, "xy") == 12);
+    CHECK(propose_for_sum(server, &in, "xy") == 12);
     OK(oar_server_free(server));
 
     CHECK(rename("earlier", "ledger") == 0); /* simulates a crash that loses the last commits */
-    server = begun(config, &v);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    server = start_with_new_ledger(config, &v);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(ledger.applied == 1 && ledger.sum == 12);
-    CHECK(proposed(server, &in, "xy") == 12 && ledger.applied == 1);
+    CHECK(propose_for_sum(server, &in, "xy") == 12 && ledger.applied == 1);
     ledger.fails = true;
-    CHECK(oar_propose(server, NULL, "x", 1, PATIENCE, NULL, NULL) != OAR_OK);
-    SAYS(oar_server_wait_stopped(server, PATIENCE), OAR_ERR_FENCED, "the ledger is full");
-    CHECK(cause() == OAR_ERR_STATE_MACHINE);
+    CHECK(oar_propose(server, NULL, "x", 1, WAIT_MAX, NULL, NULL) != OAR_OK);
+    FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "the ledger is full");
+    CHECK(last_cause() == OAR_ERR_STATE_MACHINE);
     OK(oar_server_free(server));
     OK(oar_config_free(config));
 }
 
 /* A server that was down catches up. It then restarts alone, and resumes from its stored state. */
-static void caught_up(void) {
+static void durable_machine_stores_what_it_caught_up(void) {
     static struct ledger ledgers[3];
     static char paths[3][16];
-    oar_state_machine v = vtable(true);
-    oar_config *config = cluster(3, false);
+    oar_state_machine v = ledger_callbacks(true);
+    oar_config *config = cluster_config(3, false);
     oar_server *servers[3] = {NULL, NULL, NULL};
     for (int i = 0; i < 3; i++) {
         (void)snprintf(paths[i], sizeof paths[i], "ledger%d", i);
         ledgers[i].path = paths[i];
-        servers[i] = begin(config, (uint64_t)i + 1, &v, &ledgers[i]);
+        servers[i] = start_with_ledger(config, (uint64_t)i + 1, &v, &ledgers[i]);
     }
-    for (int i = 0; i < 3; i++) OK(oar_server_wait_ready(servers[i], PATIENCE));
+    for (int i = 0; i < 3; i++) OK(oar_server_wait_ready(servers[i], WAIT_MAX));
     OK(oar_server_free(servers[2]));
     int leader = leader_of(servers, 2);
     for (int i = 1; i <= 30; i++) {
-        (void)proposed(servers[leader], NULL, "x");
-        if (i % 10 == 0) OK(oar_server_snapshot(servers[0], 0, PATIENCE)), OK(oar_server_snapshot(servers[1], 0, PATIENCE));
+        (void)propose_for_sum(servers[leader], NULL, "x");
+        if (i % 10 == 0) OK(oar_server_snapshot(servers[0], 0, WAIT_MAX)), OK(oar_server_snapshot(servers[1], 0, WAIT_MAX));
     }
-    servers[2] = begin(config, 3, &v, &ledgers[2]);
+    servers[2] = start_with_ledger(config, 3, &v, &ledgers[2]);
     EVENTUALLY(ledgers[2].sum == 30); /* the server has caught up */
     for (int i = 0; i < 3; i++) OK(oar_server_free(servers[i]));
     memset(&ledgers[2], 0, sizeof ledgers[2]), ledgers[2].path = paths[2];
-    oar_server *alone = begin(config, 3, &v, &ledgers[2]);
+    oar_server *alone = start_with_ledger(config, 3, &v, &ledgers[2]);
     EVENTUALLY(ledgers[2].sum == 30);
     OK(oar_server_free(alone));
     CHECK(ledgers[2].applied == 0);
@@ -191,55 +191,55 @@ static void caught_up(void) {
 
 /* This state machine keeps its sum across restarts without being durable, like one that writes to a file or a
  * database. */
-static void kept_in_secret(void) {
-    oar_state_machine v = vtable(false);
-    oar_config *config = cluster(1, false);
-    oar_server *server = begun(config, &v);
-    OK(oar_server_wait_ready(server, PATIENCE));
-    for (long i = 1; i <= 3; i++) CHECK(proposed(server, NULL, "x") == i);
+static void undeclared_persistence_stops_the_server(void) {
+    oar_state_machine v = ledger_callbacks(false);
+    oar_config *config = cluster_config(1, false);
+    oar_server *server = start_with_new_ledger(config, &v);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    for (long i = 1; i <= 3; i++) CHECK(propose_for_sum(server, NULL, "x") == i);
     OK(oar_server_free(server));
-    server = begun(config, &v); /* it starts empty, so the whole log is replayed */
-    OK(oar_server_wait_ready(server, PATIENCE));
-    CHECK(proposed(server, NULL, "x") == 4);
+    server = start_with_new_ledger(config, &v); /* it starts empty, so the whole log is replayed */
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    CHECK(propose_for_sum(server, NULL, "x") == 4);
     OK(oar_server_free(server));
     for (int i = 0; i < 2; i++) { /* it does not start empty, so each start fails */
         ledger.sum = 4;
-        server = begin(config, 1, &v, &ledger);
-        SAYS(oar_server_wait_stopped(server, PATIENCE), OAR_ERR_FENCED, "did not start empty");
-        CHECK(cause() == OAR_ERR_STATE_MACHINE && strstr(oar_last_error(), "results.json") != NULL);
+        server = start_with_ledger(config, 1, &v, &ledger);
+        FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "did not start empty");
+        CHECK(last_cause() == OAR_ERR_STATE_MACHINE && strstr(oar_last_error(), "results.json") != NULL);
         OK(oar_server_free(server));
     }
     ledger.sum = 100, v.flags = OAR_MACHINE_RESULTS_VARY;
-    server = begin(config, 1, &v, &ledger);
-    OK(oar_server_wait_ready(server, PATIENCE));
-    CHECK(proposed(server, NULL, "x") == 105);
+    server = start_with_ledger(config, 1, &v, &ledger);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    CHECK(propose_for_sum(server, NULL, "x") == 105);
     OK(oar_server_free(server));
     /* a program compiled for ABI 1.1 */
     ledger.sum = 200, v.flags = 0, v.struct_size = offsetof(oar_state_machine, load);
-    server = begin(config, 1, &v, &ledger);
-    OK(oar_server_wait_ready(server, PATIENCE));
-    CHECK(proposed(server, NULL, "x") == 206);
+    server = start_with_ledger(config, 1, &v, &ledger);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    CHECK(propose_for_sum(server, NULL, "x") == 206);
     OK(oar_server_free(server));
     OK(oar_config_free(config));
 }
 
 /* Runs a server whose results are all larger by `more`. `stops` says whether the server must detect that. */
 static void run_with(oar_config *config, long more, bool stops) {
-    oar_state_machine v = vtable(false);
+    oar_state_machine v = ledger_callbacks(false);
     memset(&ledger, 0, sizeof ledger), ledger.sum = more;
-    oar_server *server = begin(config, 1, &v, &ledger);
+    oar_server *server = start_with_ledger(config, 1, &v, &ledger);
     if (stops) {
-        SAYS(oar_server_wait_stopped(server, PATIENCE), OAR_ERR_FENCED, "did not start empty");
+        FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "did not start empty");
     } else {
-        OK(oar_server_wait_ready(server, PATIENCE));
-        CHECK(proposed(server, NULL, "x") > more);
+        OK(oar_server_wait_ready(server, WAIT_MAX));
+        CHECK(propose_for_sum(server, NULL, "x") > more);
     }
     OK(oar_server_free(server));
 }
 
 /* A new program version may return different results. Later restarts are compared with the new results. */
-static void new_version(void) {
-    oar_config *config = cluster(1, false);
+static void new_program_version_may_change_results(void) {
+    oar_config *config = cluster_config(1, false);
     for (program = 1; program <= 3; program++) {
         run_with(config, (long)program * 100, false);
         run_with(config, (long)program * 100, false);
@@ -250,7 +250,7 @@ static void new_version(void) {
 }
 
 /* If the program declares no version, a copy of the executable counts as a new version. */
-static void new_executable(void) {
+static void new_executable_may_change_results(void) {
     oar_config *config;
     if (access("cluster.toml", F_OK) == 0) { /* this process is the copy */
         OK(oar_config_load_file("cluster.toml", &config));
@@ -259,15 +259,19 @@ static void new_executable(void) {
     } else {
         char copied[64];
         (void)snprintf(copied, sizeof copied, "cp /proc/%d/exe copy", (int)getpid());
-        config = cluster(1, false);
+        config = cluster_config(1, false);
         OK(oar_config_write_file(config, "cluster.toml"));
         run_with(config, 0, false);
-        CHECK(system(copied) == 0 && system("./copy --here durable.new-executable") == 0);
+        CHECK(system(copied) == 0 && system("./copy --here durable.new_executable_may_change_results") == 0);
     }
     OK(oar_config_free(config));
 }
 
-const struct phase durable_phases[] = {
-    {"durable.goes-on", goes_on}, {"durable.caught-up", caught_up}, {"durable.kept-in-secret", kept_in_secret},
-    {"durable.new-version", new_version}, {"durable.new-executable", new_executable}, {NULL, NULL},
+const struct test durable_tests[] = {
+    TEST(durable, durable_machine_resumes_after_restart),
+    TEST(durable, durable_machine_stores_what_it_caught_up),
+    TEST(durable, undeclared_persistence_stops_the_server),
+    TEST(durable, new_program_version_may_change_results),
+    TEST(durable, new_executable_may_change_results),
+    {NULL, NULL},
 };

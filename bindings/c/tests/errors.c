@@ -1,7 +1,7 @@
 /* Status codes, their classes, and the last failure of a thread. */
 #include "harness.h"
 
-static void statuses(void) {
+static void every_status_has_name_text_and_class(void) {
     int names = 0;
 #define ONE(name, number, class_bits, text)                                                                            \
     CHECK(name == number && names++ >= 0);                                                                             \
@@ -20,7 +20,7 @@ static void statuses(void) {
 }
 
 /* The class bits alone tell a caller what to do, so they must not contradict each other. */
-static void classes(void) {
+static void status_classes_are_consistent(void) {
 #define CONSISTENT(name, number, c, text)                                                                              \
     CHECK(((c) & ~31u) == 0);                                                                                          \
     CHECK(!((c) & OAR_CLASS_MAYBE_COMMITTED) || !((c) & (OAR_CLASS_RETRYABLE | OAR_CLASS_APPLIED)));                   \
@@ -33,18 +33,18 @@ static void classes(void) {
     CHECK(oar_status_class(OAR_ERR_RESULT_TOO_LARGE) == OAR_CLASS_APPLIED);
 }
 
-static void versions(void) {
+static void abi_check_accepts_only_compatible_versions(void) {
     int major = 0, minor = -1, patch = -1;
     CHECK(sscanf(oar_version(), "%d.%d.%d", &major, &minor, &patch) == 3);
     OK(OAR_CHECK_ABI());
     OK(oar_check_abi(OAR_ABI_MAJOR, 0));
-    SAYS(oar_check_abi(OAR_ABI_MAJOR, OAR_ABI_MINOR + 1), OAR_ERR_ABI, "ABI");
+    FAILS_WITH(oar_check_abi(OAR_ABI_MAJOR, OAR_ABI_MINOR + 1), OAR_ERR_ABI, "ABI");
     IS(oar_check_abi(OAR_ABI_MAJOR + 1, 0), OAR_ERR_ABI);
     IS(oar_check_abi(OAR_ABI_MAJOR - 1, 0), OAR_ERR_ABI);
     IS(oar_check_abi(UINT32_MAX, UINT32_MAX), OAR_ERR_ABI);
 }
 
-static void *another(void *unused) {
+static void *fail_on_other_thread(void *unused) {
     oar_error_detail d;
     (void)unused;
     CHECK(oar_last_error()[0] == '\0'); /* the other thread's failure is not visible here */
@@ -57,7 +57,7 @@ static void *another(void *unused) {
     return NULL;
 }
 
-static void last_error(void) {
+static void last_error_is_kept_per_thread(void) {
     oar_config *config;
     oar_error_detail d;
     CHECK(oar_last_error()[0] == '\0');
@@ -70,7 +70,7 @@ static void last_error(void) {
     OK(oar_config_free(NULL));
     (void)counts();
     (void)oar_status_text(77);
-    join(spawn(another, NULL));
+    join(spawn(fail_on_other_thread, NULL));
     CHECK(strcmp(kept, oar_last_error()) == 0);
     OAR_INIT(&d);
     OK(oar_last_error_detail(&d));
@@ -92,11 +92,15 @@ static void last_error(void) {
 }
 
 /* The library frees a thread's state when the thread exits. LeakSanitizer checks this. */
-static void threads(void) {
-    for (int i = 0; i < 200; i++) join(spawn(another, NULL));
+static void thread_state_is_freed_at_exit(void) {
+    for (int i = 0; i < 200; i++) join(spawn(fail_on_other_thread, NULL));
 }
 
-const struct phase errors_phases[] = {
-    {"errors.statuses", statuses}, {"errors.classes", classes}, {"errors.versions", versions},
-    {"errors.last", last_error},   {"errors.threads", threads}, {NULL, NULL},
+const struct test errors_tests[] = {
+    TEST(errors, every_status_has_name_text_and_class),
+    TEST(errors, status_classes_are_consistent),
+    TEST(errors, abi_check_accepts_only_compatible_versions),
+    TEST(errors, last_error_is_kept_per_thread),
+    TEST(errors, thread_state_is_freed_at_exit),
+    {NULL, NULL},
 };

@@ -5,42 +5,42 @@ static struct machine machine;
 static oar_config *config;
 static oar_server *server;
 
-static oar_event next(oar_events *events) {
+static oar_event next_event(oar_events *events) {
     oar_event e;
     OAR_INIT(&e);
-    OK(oar_events_next(events, PATIENCE, &e));
+    OK(oar_events_next(events, WAIT_MAX, &e));
     CHECK(e.text != NULL && e.component != NULL && e.kind != 0);
     return e;
 }
 
-static void roles(void) {
+static void events_report_roles_and_snapshots(void) {
     oar_events *events;
     oar_event e;
     bool leads = false, knows = false;
     machine_init(&machine);
-    config = cluster(1, true);
-    server = opened(config, 1, &machine_full, &machine);
+    config = cluster_config(1, true);
+    server = open_server(config, 1, &machine_full, &machine);
     OK(oar_events_open(server, NULL, &events));
     OAR_INIT(&e);
     IS(oar_events_next(events, 0, &e), OAR_ERR_TIMEOUT);
     IS(oar_events_next(events, 20 * OAR_MILLISECOND, &e), OAR_ERR_TIMEOUT);
     OK(oar_server_start(server));
     while (!leads || !knows) {
-        e = next(events);
+        e = next_event(events);
         CHECK(e.kind != OAR_EVENT_LOG && e.group == 1);
         if (e.kind == OAR_EVENT_ROLE && e.role == OAR_ROLE_LEADER) leads = e.term > 0;
         if (e.kind == OAR_EVENT_LEADER && e.server == 1) knows = true;
         if (e.kind == OAR_EVENT_ROLE && e.server == 1) knows = true;
     }
     add(server, 1, 1);
-    OK(oar_server_snapshot(server, 0, PATIENCE));
-    do e = next(events);
+    OK(oar_server_snapshot(server, 0, WAIT_MAX));
+    do e = next_event(events);
     while (e.kind != OAR_EVENT_SNAPSHOT);
     CHECK(e.index > 0);
     OK(oar_server_close(server));
     oar_status status;
     do OAR_INIT(&e);
-    while ((status = oar_events_next(events, PATIENCE, &e)) == OAR_OK); /* earlier events are still delivered */
+    while ((status = oar_events_next(events, WAIT_MAX, &e)) == OAR_OK); /* earlier events are still delivered */
     IS(status, OAR_ERR_CLOSED);
     OK(oar_server_free(server));
     OAR_INIT(&e);
@@ -50,26 +50,26 @@ static void roles(void) {
     OK(oar_config_free(config));
 }
 
-static void log_events(void) {
+static void log_lines_arrive_as_events(void) {
     oar_events_options o;
     oar_events *events, *few;
     machine_init(&machine);
-    config = cluster(1, true);
-    server = opened(config, 1, &machine_full, &machine);
+    config = cluster_config(1, true);
+    server = open_server(config, 1, &machine_full, &machine);
     OAR_INIT(&o);
     o.log_levels = "debug", o.room = 4096;
     OK(oar_events_open(server, &o, &events));
     o.log_levels = "error", o.room = 2; /* no log lines, and the smallest possible queue */
     OK(oar_events_open(server, &o, &few));
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     oar_event e;
-    do e = next(events);
+    do e = next_event(events);
     while (e.kind != OAR_EVENT_LOG);
     CHECK(e.text[0] != '\0' && e.component[0] != '\0' && e.level >= -4 && e.level <= 8 && strchr(e.text, '\n') == NULL);
     for (long i = 1; i <= 20; i++) {
         add(server, 1, i);
-        OK(oar_server_snapshot(server, 0, PATIENCE));
+        OK(oar_server_snapshot(server, 0, WAIT_MAX));
     }
     OK(oar_server_close(server));
     uint64_t dropped = 0, got = 0;
@@ -90,31 +90,31 @@ static void log_events(void) {
 }
 
 /* A slow subscriber learns how many events were dropped. */
-static void dropped_are_counted(void) {
+static void dropped_events_are_counted(void) {
     oar_events_options o;
     oar_events *events, *all;
     uint64_t dropped = 0, seen = 0, whole = 0;
     oar_event e;
     machine_init(&machine);
-    config = cluster(1, true);
-    server = opened(config, 1, &machine_full, &machine);
+    config = cluster_config(1, true);
+    server = open_server(config, 1, &machine_full, &machine);
     OAR_INIT(&o);
     o.room = 4;
     OK(oar_events_open(server, &o, &events));
     o.room = 1 << 16;
     OK(oar_events_open(server, &o, &all));
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     long sum = 0;
     for (; sum < 20;) {
         add(server, 1, sum + 1), sum++;
-        OK(oar_server_snapshot(server, 0, PATIENCE));
+        OK(oar_server_snapshot(server, 0, WAIT_MAX));
     }
-    for (int i = 0; i < 4; i++) (void)next(events), seen++; /* make space in the queue */
+    for (int i = 0; i < 4; i++) (void)next_event(events), seen++; /* make space in the queue */
     while (dropped == 0) {
         add(server, 1, sum + 1), sum++;
-        OK(oar_server_snapshot(server, 0, PATIENCE));
-        e = next(events);
+        OK(oar_server_snapshot(server, 0, WAIT_MAX));
+        e = next_event(events);
         if (e.kind == OAR_EVENT_DROPPED_EVENTS) dropped = e.dropped;
     }
     CHECK(dropped > 0);
@@ -147,12 +147,12 @@ static void machine_destroy(void *user_data) {
     machine_at = ++order;
 }
 
-static void logs(void) {
+static void log_callback_receives_lines_until_destroyed(void) {
     oar_server_options o;
     oar_state_machine m = machine_full;
     m.destroy = machine_destroy;
     machine_init(&machine);
-    config = cluster(1, true);
+    config = cluster_config(1, true);
     OAR_INIT(&o);
     o.machine = &m, o.machine_user_data = &machine;
     o.log = log_line, o.log_user_data = &lines, o.log_destroy = log_destroy;
@@ -163,7 +163,7 @@ static void logs(void) {
     o.log_levels = "debug";
     OK(oar_server_open(config, 1, &o, &server));
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     OK(oar_server_close(server));
     CHECK(lines > 0 && order == 0);
     OK(oar_server_free(server));
@@ -172,12 +172,16 @@ static void logs(void) {
     o.log_levels = "off";
     OK(oar_server_open(config, 1, &o, &server));
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     OK(oar_server_free(server));
     CHECK(lines == 0 && order == 2);
     OK(oar_config_free(config));
 }
 
-const struct phase events_phases[] = {
-    {"events.roles", roles}, {"events.log", log_events}, {"events.dropped", dropped_are_counted}, {"events.log-callback", logs}, {NULL, NULL},
+const struct test events_tests[] = {
+    TEST(events, events_report_roles_and_snapshots),
+    TEST(events, log_lines_arrive_as_events),
+    TEST(events, dropped_events_are_counted),
+    TEST(events, log_callback_receives_lines_until_destroyed),
+    {NULL, NULL},
 };

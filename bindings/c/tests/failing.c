@@ -4,214 +4,214 @@
 static struct machine machine;
 static oar_server *server;
 
-static void begin(void) {
+static void set_up(void) {
     machine_init(&machine);
-    server = single(&machine_plain, &machine);
+    server = start_single(&machine_plain, &machine);
 }
 
-static void end(void) { OK(oar_server_free(server)); }
+static void tear_down(void) { OK(oar_server_free(server)); }
 
 /* Checks that every function reports the failure of the state machine, with the message `text`. */
-static void is_broken(oar_server *s, const char *text) {
+static void check_stopped_with(oar_server *s, const char *text) {
     oar_call *call;
-    SAYS(oar_server_wait_stopped(s, PATIENCE), OAR_ERR_FENCED, text);
-    CHECK(cause() == OAR_ERR_STATE_MACHINE && (class_bits() & OAR_CLASS_FATAL));
-    SAYS(oar_propose(s, NULL, "+1", 2, PATIENCE, NULL, NULL), OAR_ERR_FENCED, text);
-    CHECK(class_bits() & OAR_CLASS_FATAL);
-    CHECK(!(class_bits() & OAR_CLASS_MAYBE_COMMITTED));
-    SAYS(oar_query(s, NULL, NULL, 0, PATIENCE, NULL, NULL), OAR_ERR_FENCED, text);
-    SAYS(oar_server_wait_ready(s, PATIENCE), OAR_ERR_FENCED, text);
-    IS(oar_barrier(s, 0, PATIENCE), OAR_ERR_FENCED);
+    FAILS_WITH(oar_server_wait_stopped(s, WAIT_MAX), OAR_ERR_FENCED, text);
+    CHECK(last_cause() == OAR_ERR_STATE_MACHINE && (last_class_bits() & OAR_CLASS_FATAL));
+    FAILS_WITH(oar_propose(s, NULL, "+1", 2, WAIT_MAX, NULL, NULL), OAR_ERR_FENCED, text);
+    CHECK(last_class_bits() & OAR_CLASS_FATAL);
+    CHECK(!(last_class_bits() & OAR_CLASS_MAYBE_COMMITTED));
+    FAILS_WITH(oar_query(s, NULL, NULL, 0, WAIT_MAX, NULL, NULL), OAR_ERR_FENCED, text);
+    FAILS_WITH(oar_server_wait_ready(s, WAIT_MAX), OAR_ERR_FENCED, text);
+    IS(oar_barrier(s, 0, WAIT_MAX), OAR_ERR_FENCED);
     OK(oar_propose_start(s, NULL, "+1", 2, &call));
-    IS(oar_call_wait(call, PATIENCE, NULL, NULL), OAR_ERR_FENCED);
+    IS(oar_call_wait(call, WAIT_MAX, NULL, NULL), OAR_ERR_FENCED);
     OK(oar_call_free(call));
     CHECK(info_of(s).fenced == 1);
-    IS(oar_server_snapshot(s, 0, PATIENCE), OAR_ERR_FENCED);
+    IS(oar_server_snapshot(s, 0, WAIT_MAX), OAR_ERR_FENCED);
 }
 
-static void apply_fails(void) {
-    begin();
+static void failed_apply_stops_the_replica(void) {
+    set_up();
     add(server, 1, 1);
-    SAYS(propose(server, "fail out of luck", NULL, 0), OAR_ERR_UNKNOWN, "out of luck");
-    CHECK(cause() == OAR_ERR_STATE_MACHINE);
-    CHECK(class_bits() == (OAR_CLASS_MAYBE_COMMITTED | OAR_CLASS_FATAL));
-    is_broken(server, "out of luck");
+    FAILS_WITH(propose(server, "fail out of luck", NULL, 0), OAR_ERR_UNKNOWN, "out of luck");
+    CHECK(last_cause() == OAR_ERR_STATE_MACHINE);
+    CHECK(last_class_bits() == (OAR_CLASS_MAYBE_COMMITTED | OAR_CLASS_FATAL));
+    check_stopped_with(server, "out of luck");
     int applied = GET(machine.applied);
     struct machine other; /* other servers in the process still work */
     machine_init(&other);
-    oar_server *second = single(&machine_plain, &other);
+    oar_server *second = start_single(&machine_plain, &other);
     add(second, 1, 1);
     OK(oar_server_free(second));
     OK(oar_server_close(server));
-    SAYS(oar_server_wait_stopped(server, OAR_FOREVER), OAR_ERR_FENCED, "out of luck"); /* closing keeps the cause */
-    end();
+    FAILS_WITH(oar_server_wait_stopped(server, OAR_FOREVER), OAR_ERR_FENCED, "out of luck"); /* closing keeps the cause */
+    tear_down();
     CHECK(machine.applied == applied && machine.destroyed == 1);
 }
 
-static oar_status applies_badly(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
+static oar_status apply_returning_busy(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
     (void)user_data, (void)entries, (void)count, (void)results;
     return OAR_ERR_BUSY; /* any status other than OAR_OK is a failure */
 }
 
-static void apply_without_text(void) {
+static void failure_without_message_names_the_status(void) {
     oar_state_machine m = machine_plain;
-    m.apply = applies_badly;
+    m.apply = apply_returning_busy;
     machine_init(&machine);
-    server = single(&m, &machine);
-    SAYS(propose(server, "+1", NULL, 0), OAR_ERR_UNKNOWN, "apply");
-    CHECK(cause() == OAR_ERR_STATE_MACHINE);
-    is_broken(server, "OAR_ERR_BUSY");
-    end();
+    server = start_single(&m, &machine);
+    FAILS_WITH(propose(server, "+1", NULL, 0), OAR_ERR_UNKNOWN, "apply");
+    CHECK(last_cause() == OAR_ERR_STATE_MACHINE);
+    check_stopped_with(server, "OAR_ERR_BUSY");
+    tear_down();
 }
 
-static oar_status applies_nothing(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
+static oar_status apply_without_results(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
     (void)user_data, (void)entries, (void)results;
     machine.applied += (int)count;
     return OAR_OK;
 }
 
-static void results(void) {
+static void missing_results_are_empty_and_extra_ones_fail(void) {
     char result[64];
     oar_state_machine m = machine_plain;
-    m.apply = applies_nothing;
+    m.apply = apply_without_results;
     machine_init(&machine);
-    server = single(&m, &machine);
+    server = start_single(&m, &machine);
     memset(result, 'z', sizeof result);
     OK(propose(server, "+1", result, sizeof result)); /* a missing result is empty */
     CHECK(result[0] == '\0' && machine.applied == 1);
-    end();
-    begin();
+    tear_down();
+    set_up();
     OK(propose(server, "many", result, sizeof result)); /* apply cannot add more results than entries */
     CHECK(strcmp(result, "r") == 0);
     add(server, 1, 1);
-    end();
+    tear_down();
 }
 
-static void too_large(void) {
+static void size_limits_are_enforced(void) {
     char result[8];
     void *bytes;
     size_t len;
     static char command[(2 << 20) + 1];
-    begin();
-    SAYS(propose(server, "big 2097153", result, sizeof result), OAR_ERR_RESULT_TOO_LARGE, "");
-    CHECK(class_bits() == OAR_CLASS_APPLIED);
+    set_up();
+    FAILS_WITH(propose(server, "big 2097153", result, sizeof result), OAR_ERR_RESULT_TOO_LARGE, "");
+    CHECK(last_class_bits() == OAR_CLASS_APPLIED);
     CHECK(GET(machine.applied) == 1);
-    SAYS(propose(server, "big 67108864", result, sizeof result), OAR_ERR_RESULT_TOO_LARGE, "");
+    FAILS_WITH(propose(server, "big 67108864", result, sizeof result), OAR_ERR_RESULT_TOO_LARGE, "");
     CHECK(GET(machine.applied) == 2);
-    OK(oar_propose(server, NULL, "big 2097152", 11, PATIENCE, &bytes, &len));
+    OK(oar_propose(server, NULL, "big 2097152", 11, WAIT_MAX, &bytes, &len));
     CHECK(len == 2097152);
     oar_free(bytes);
-    SAYS(oar_query(server, NULL, "big 67108865", 12, PATIENCE, &bytes, &len), OAR_ERR_ANSWER_TOO_LARGE, "the query's answer is too large: it has 67108865 bytes");
+    FAILS_WITH(oar_query(server, NULL, "big 67108865", 12, WAIT_MAX, &bytes, &len), OAR_ERR_ANSWER_TOO_LARGE, "the query's answer is too large: it has 67108865 bytes");
     CHECK(strstr(oar_last_error(), "applied") == NULL);
-    CHECK(class_bits() == 0 && bytes == NULL && len == 0);
-    IS(oar_query(server, NULL, "big 2097153", 11, PATIENCE, &bytes, &len), OAR_ERR_ANSWER_TOO_LARGE);
-    OK(oar_query(server, NULL, "big 2097152", 11, PATIENCE, &bytes, &len));
+    CHECK(last_class_bits() == 0 && bytes == NULL && len == 0);
+    IS(oar_query(server, NULL, "big 2097153", 11, WAIT_MAX, &bytes, &len), OAR_ERR_ANSWER_TOO_LARGE);
+    OK(oar_query(server, NULL, "big 2097152", 11, WAIT_MAX, &bytes, &len));
     CHECK(len == 2097152);
     oar_free(bytes);
-    SAYS(oar_propose(server, NULL, command, sizeof command, PATIENCE, NULL, NULL), OAR_ERR_TOO_LARGE, "2097153");
-    CHECK(class_bits() == 0);
-    IS(oar_query(server, NULL, command, sizeof command, PATIENCE, NULL, NULL), OAR_ERR_TOO_LARGE);
-    OK(oar_propose(server, NULL, command, sizeof command - 1, PATIENCE, NULL, NULL));
+    FAILS_WITH(oar_propose(server, NULL, command, sizeof command, WAIT_MAX, NULL, NULL), OAR_ERR_TOO_LARGE, "2097153");
+    CHECK(last_class_bits() == 0);
+    IS(oar_query(server, NULL, command, sizeof command, WAIT_MAX, NULL, NULL), OAR_ERR_TOO_LARGE);
+    OK(oar_propose(server, NULL, command, sizeof command - 1, WAIT_MAX, NULL, NULL));
     add(server, 1, 1);
-    end();
+    tear_down();
 }
 
-static void query_fails(void) {
-    begin();
-    SAYS(oar_query(server, NULL, "fail ask another", 16, PATIENCE, NULL, NULL), OAR_ERR_QUERY, "ask another");
-    CHECK(class_bits() == 0 && cause() == OAR_ERR_QUERY);
+static void failed_query_affects_only_its_caller(void) {
+    set_up();
+    FAILS_WITH(oar_query(server, NULL, "fail ask another", 16, WAIT_MAX, NULL, NULL), OAR_ERR_QUERY, "ask another");
+    CHECK(last_class_bits() == 0 && last_cause() == OAR_ERR_QUERY);
     oar_query_options stale;
     OAR_INIT(&stale);
     stale.consistency = OAR_STALE;
-    SAYS(oar_query(server, &stale, "fail ask another", 16, PATIENCE, NULL, NULL), OAR_ERR_QUERY, "ask another");
+    FAILS_WITH(oar_query(server, &stale, "fail ask another", 16, WAIT_MAX, NULL, NULL), OAR_ERR_QUERY, "ask another");
     add(server, 1, 1); /* the server still works */
-    end();
+    tear_down();
 }
 
 /* ---- Snapshots ---- */
 
 /* Waits for the next event of the given kind, and checks that its text contains `part`. */
-static void event_of(oar_events *events, uint32_t kind, const char *part) {
+static void expect_event(oar_events *events, uint32_t kind, const char *part) {
     oar_event e;
     do {
         OAR_INIT(&e);
-        OK(oar_events_next(events, PATIENCE, &e));
+        OK(oar_events_next(events, WAIT_MAX, &e));
     } while (e.kind != kind);
     HAS(e.text, part);
 }
 
-static void snapshot_fails(void) {
+static void failed_snapshot_keeps_the_server_running(void) {
     oar_events *events;
     machine_init(&machine);
-    oar_config *config = cluster(1, true);
-    server = opened(config, 1, &machine_full, &machine);
+    oar_config *config = cluster_config(1, true);
+    server = open_server(config, 1, &machine_full, &machine);
     OK(oar_events_open(server, NULL, &events));
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     add(server, 1, 1);
     machine.prepare_fails = "no paper";
-    SAYS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_SNAPSHOT, "no paper");
-    event_of(events, OAR_EVENT_TROUBLE, "no paper");
+    FAILS_WITH(oar_server_snapshot(server, 0, WAIT_MAX), OAR_ERR_SNAPSHOT, "no paper");
+    expect_event(events, OAR_EVENT_TROUBLE, "no paper");
     CHECK(GET(machine.prepared) == 0 && GET(machine.released) == 0);
     machine.prepare_fails = NULL;
     machine.write_fails = "no ink";
-    SAYS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_SNAPSHOT, "no ink");
-    event_of(events, OAR_EVENT_TROUBLE, "no ink");
+    FAILS_WITH(oar_server_snapshot(server, 0, WAIT_MAX), OAR_ERR_SNAPSHOT, "no ink");
+    expect_event(events, OAR_EVENT_TROUBLE, "no ink");
     EVENTUALLY(GET(machine.released) == GET(machine.prepared));
     add(server, 1, 2); /* the server keeps running */
     machine.write_fails = NULL;
-    OK(oar_server_snapshot(server, 0, PATIENCE));
+    OK(oar_server_snapshot(server, 0, WAIT_MAX));
     CHECK(GET(machine.written) == 1);
     OK(oar_events_free(events));
-    end();
+    tear_down();
     CHECK(machine.released == machine.prepared);
     OK(oar_config_free(config));
 }
 
-static void no_snapshots(void) {
-    begin();
+static void snapshot_is_unsupported_without_callbacks(void) {
+    set_up();
     add(server, 1, 1);
-    SAYS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_UNSUPPORTED, "does not support snapshots");
+    FAILS_WITH(oar_server_snapshot(server, 0, WAIT_MAX), OAR_ERR_UNSUPPORTED, "does not support snapshots");
     add(server, 1, 2);
     IS(oar_server_snapshot(server, 3, OAR_SECOND), OAR_ERR_NO_GROUP);
-    end();
+    tear_down();
 }
 
 /* Creates a store with a snapshot, so that the next start calls restore. */
-static oar_config *has_snapshot(void) {
+static oar_config *store_with_snapshot(void) {
     machine_init(&machine);
-    oar_config *config = cluster(1, false);
-    server = started(config, 1, &machine_full, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    oar_config *config = cluster_config(1, false);
+    server = start_server(config, 1, &machine_full, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     add(server, 1, 1);
     OK(oar_server_snapshot(server, 0, OAR_FOREVER));
     OK(oar_server_free(server));
     return config;
 }
 
-static void restore_fails(void) {
-    oar_config *config = has_snapshot();
+static void failed_restore_stops_the_replica(void) {
+    oar_config *config = store_with_snapshot();
     machine.restore_fails = "cannot read my own hand";
-    server = opened(config, 1, &machine_full, &machine);
+    server = open_server(config, 1, &machine_full, &machine);
     oar_status status = oar_server_start(server);
     CHECK(status == OAR_OK);
-    is_broken(server, "cannot read my own hand");
-    end();
+    check_stopped_with(server, "cannot read my own hand");
+    tear_down();
     machine.restore_fails = NULL;
-    server = started(config, 1, &machine_full, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    server = start_server(config, 1, &machine_full, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(sum_of(server) == 1);
-    end();
+    tear_down();
     OK(oar_config_free(config));
 }
 
 /* A restore that leaves bytes unread has failed, even if it returns OAR_OK. */
-static void restore_stops(void) {
-    oar_config *config = has_snapshot();
+static void incomplete_restore_stops_the_replica(void) {
+    oar_config *config = store_with_snapshot();
     machine.restore_stops = true;
-    server = started(config, 1, &machine_full, &machine);
-    is_broken(server, "left 5 bytes of the snapshot unread");
-    end();
+    server = start_server(config, 1, &machine_full, &machine);
+    check_stopped_with(server, "left 5 bytes of the snapshot unread");
+    tear_down();
     OK(oar_config_free(config));
 }
 
@@ -238,31 +238,36 @@ static uint64_t hash(void *user_data) {
     return (uint64_t)((struct machine *)user_data)->sum;
 }
 
-static void due(void) {
+static void timers_expire_and_their_failure_stops_the_replica(void) {
     oar_state_machine m = machine_full;
     m.next_due = next_due;
     m.expire = expire;
     m.state_hash = hash;
     m.flags = OAR_MACHINE_CONCURRENT_QUERIES;
     machine_init(&machine);
-    server = single(&m, &machine);
+    server = start_single(&m, &machine);
     PUT(machine.due, 1);
     add(server, 1, 1); /* the server calls next_due after each batch */
     EVENTUALLY(GET(machine.expired) == 1);
-    OK(oar_server_snapshot(server, 0, PATIENCE));
+    OK(oar_server_snapshot(server, 0, WAIT_MAX));
     machine.expire_fails = true;
     PUT(machine.due, 1);
     oar_status status = propose(server, "+1", NULL, 0);
-    CHECK(status == OAR_OK || (status == OAR_ERR_UNKNOWN && cause() == OAR_ERR_STATE_MACHINE));
-    is_broken(server, "past its date");
-    end();
+    CHECK(status == OAR_OK || (status == OAR_ERR_UNKNOWN && last_cause() == OAR_ERR_STATE_MACHINE));
+    check_stopped_with(server, "past its date");
+    tear_down();
 }
 
-const struct phase machine_phases[] = {
-    {"machine.apply-fails", apply_fails}, {"machine.apply-without-text", apply_without_text},
-    {"machine.results", results},         {"machine.too-large", too_large},
-    {"machine.query-fails", query_fails}, {"machine.snapshot-fails", snapshot_fails},
-    {"machine.no-snapshots", no_snapshots}, {"machine.restore-fails", restore_fails},
-    {"machine.restore-stops", restore_stops}, {"machine.due", due},
+const struct test machine_tests[] = {
+    TEST(machine, failed_apply_stops_the_replica),
+    TEST(machine, failure_without_message_names_the_status),
+    TEST(machine, missing_results_are_empty_and_extra_ones_fail),
+    TEST(machine, size_limits_are_enforced),
+    TEST(machine, failed_query_affects_only_its_caller),
+    TEST(machine, failed_snapshot_keeps_the_server_running),
+    TEST(machine, snapshot_is_unsupported_without_callbacks),
+    TEST(machine, failed_restore_stops_the_replica),
+    TEST(machine, incomplete_restore_stops_the_replica),
+    TEST(machine, timers_expire_and_their_failure_stops_the_replica),
     {NULL, NULL},
 };

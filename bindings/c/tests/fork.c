@@ -11,21 +11,21 @@ static oar_queue *queue;
 static oar_events *events;
 static oar_call *call;
 
-static void never(void *user_data, const oar_completion *c) { (void)user_data, (void)c, _exit(9); }
+static void never_called(void *user_data, const oar_completion *c) { (void)user_data, (void)c, _exit(9); }
 
 #define FORKED(expression)                                                                                             \
     do {                                                                                                               \
         oar_status got_ = (expression);                                                                                \
-        if (got_ != OAR_ERR_FORKED) printf("%s is %s in a child\n", #expression, oar_status_name(got_)), wrong++;      \
+        if (got_ != OAR_ERR_FORKED) printf("%s is %s in a child\n", #expression, oar_status_name(got_)), failures++;      \
     } while (0)
 
-static int wrong;
+static int failures;
 static void *result;
 static size_t len;
 static char *text;
 static uint64_t session;
 
-static void of_configs(void) {
+static void call_config_functions(void) {
     oar_config *c = NULL;
     oar_runtime_options runtime;
     oar_counts n;
@@ -47,7 +47,7 @@ static void of_configs(void) {
     FORKED(oar_config_free(config));
 }
 
-static void of_servers(void) {
+static void call_server_functions(void) {
     oar_server_options o;
     oar_server *s;
     oar_group_info info;
@@ -70,8 +70,8 @@ static void of_servers(void) {
     FORKED(oar_session_open(server, 0, OAR_FOREVER, &session));
     FORKED(oar_session_keep(server, 0, 1, OAR_FOREVER));
     FORKED(oar_session_close(server, 0, 1, OAR_FOREVER));
-    FORKED(oar_propose_async(server, NULL, "+1", 2, never, NULL));
-    FORKED(oar_query_async(server, NULL, NULL, 0, never, NULL));
+    FORKED(oar_propose_async(server, NULL, "+1", 2, never_called, NULL));
+    FORKED(oar_query_async(server, NULL, NULL, 0, never_called, NULL));
     FORKED(oar_propose_queued(server, NULL, "+1", 2, queue, 0));
     FORKED(oar_query_queued(server, NULL, NULL, 0, queue, 0));
     FORKED(oar_propose_start(server, NULL, "+1", 2, &call));
@@ -92,7 +92,7 @@ static void of_servers(void) {
     FORKED(oar_members(server, 0, OAR_FOREVER, &result, &len));
     FORKED(oar_transfer_leadership(server, 0, 0, OAR_FOREVER));
     FORKED(oar_step_down(server, 0, OAR_FOREVER));
-    FORKED(oar_order_async(server, &order, never, NULL));
+    FORKED(oar_order_async(server, &order, never_called, NULL));
     FORKED(oar_order_queued(server, &order, queue, 0));
     FORKED(oar_order_start(server, &order, &call));
     oar_client *new_client;
@@ -109,7 +109,7 @@ static void of_servers(void) {
     FORKED(oar_server_free(server));
 }
 
-static void of_others(void) {
+static void call_other_functions(void) {
     uint64_t session_id;
     oar_completion c;
     oar_event e;
@@ -128,8 +128,8 @@ static void of_others(void) {
     FORKED(oar_client_propose(client, NULL, "+1", 2, OAR_FOREVER, &result, &len));
     FORKED(oar_client_query(client, NULL, NULL, 0, OAR_FOREVER, &result, &len));
     FORKED(oar_client_barrier(client, OAR_FOREVER));
-    FORKED(oar_client_propose_async(client, NULL, "+1", 2, never, NULL));
-    FORKED(oar_client_query_async(client, NULL, NULL, 0, never, NULL));
+    FORKED(oar_client_propose_async(client, NULL, "+1", 2, never_called, NULL));
+    FORKED(oar_client_query_async(client, NULL, NULL, 0, never_called, NULL));
     FORKED(oar_client_propose_queued(client, NULL, "+1", 2, queue, 0));
     FORKED(oar_client_query_queued(client, NULL, NULL, 0, queue, 0));
     FORKED(oar_client_propose_start(client, NULL, "+1", 2, &call));
@@ -144,7 +144,7 @@ static void of_others(void) {
     FORKED(oar_client_members(client, OAR_FOREVER, &result, &len));
     FORKED(oar_client_transfer_leadership(client, 0, OAR_FOREVER));
     FORKED(oar_client_step_down(client, OAR_FOREVER));
-    FORKED(oar_client_order_async(client, &order, never, NULL));
+    FORKED(oar_client_order_async(client, &order, never_called, NULL));
     FORKED(oar_client_order_queued(client, &order, queue, 0));
     FORKED(oar_client_order_start(client, &order, &call));
     FORKED(oar_client_close(client));
@@ -155,11 +155,11 @@ static void of_others(void) {
 }
 
 /* Runs in the child. The functions that oarlock.h allows there must work, and all others must fail. */
-static void child(void) {
+static void run_child(void) {
     oar_error_detail d;
-    of_configs();
-    of_servers();
-    of_others();
+    call_config_functions();
+    call_server_functions();
+    call_other_functions();
     FORKED(oar_check_abi(OAR_ABI_MAJOR, OAR_ABI_MINOR));
     CHECK(oar_version()[0] != '\0' && strcmp(oar_status_name(OAR_ERR_FORKED), "OAR_ERR_FORKED") == 0);
     CHECK(oar_status_class(OAR_ERR_FORKED) == OAR_CLASS_FATAL);
@@ -168,22 +168,22 @@ static void child(void) {
     CHECK(oar_last_error_detail(&d) == OAR_OK && d.status == OAR_ERR_FORKED);
     oar_free(malloc(7));
     fflush(stdout);
-    if (getenv("ASAN_OPTIONS") != NULL) _exit(wrong); /* LeakSanitizer would report the parent's memory */
-    exit(wrong);
+    if (getenv("ASAN_OPTIONS") != NULL) _exit(failures); /* LeakSanitizer would report the parent's memory */
+    exit(failures);
 }
 
-static void forks(void) {
+static void fork_and_check(void) {
     int status = 0;
     pid_t pid = fork();
     CHECK(pid >= 0);
-    if (pid == 0) child();
+    if (pid == 0) run_child();
     CHECK(waitpid(pid, &status, 0) == pid);
     if (!WIFEXITED(status) || WEXITSTATUS(status) != 0) fail_at(__FILE__, __LINE__, "the child ends with %#x", status);
 }
 
-static void before_use(void) { forks(); }
+static void child_fails_even_before_first_use(void) { fork_and_check(); }
 
-static void *waiting(void *unused) {
+static void *propose_at_gate(void *unused) {
     (void)unused;
     OK(oar_propose(server, NULL, "gate", 4, OAR_FOREVER, NULL, NULL));
     return NULL;
@@ -191,22 +191,22 @@ static void *waiting(void *unused) {
 
 static void open_everything(void) {
     machine_init(&machine);
-    config = cluster(1, true);
-    server = started(config, 1, &machine_plain, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    config = cluster_config(1, true);
+    server = start_server(config, 1, &machine_plain, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     OK(oar_client_open(config, NULL, &client));
     OK(oar_queue_new(&queue));
     OK(oar_events_open(server, NULL, &events));
 }
 
-static void with_everything_open(void) {
+static void child_fails_with_all_handles_open(void) {
     open_everything();
     add(server, 1, 1);
-    OK(oar_client_barrier(client, PATIENCE));
-    pthread_t thread = spawn(waiting, NULL); /* this thread is inside the library during the fork */
+    OK(oar_client_barrier(client, WAIT_MAX));
+    pthread_t thread = spawn(propose_at_gate, NULL); /* this thread is inside the library during the fork */
     EVENTUALLY(gate_inside(&machine.gate) == 1);
     OK(oar_query_start(server, NULL, NULL, 0, &call));
-    for (int i = 0; i < 5; i++) forks();
+    for (int i = 0; i < 5; i++) fork_and_check();
     gate_open(&machine.gate);
     join(thread);
     OK(oar_call_wait(call, OAR_FOREVER, NULL, NULL));
@@ -221,18 +221,18 @@ static void with_everything_open(void) {
 }
 
 static int stop;
-static void *busy(void *unused) {
+static void *propose_until_stopped(void *unused) {
     (void)unused;
     while (!GET(stop)) OK(oar_propose(server, NULL, "+1", 2, OAR_FOREVER, NULL, NULL));
     return NULL;
 }
 
-static void under_load(void) {
+static void child_fails_while_parent_is_busy(void) {
     pthread_t threads[8];
     open_everything();
-    for (int i = 0; i < 8; i++) threads[i] = spawn(busy, NULL);
+    for (int i = 0; i < 8; i++) threads[i] = spawn(propose_until_stopped, NULL);
     OK(oar_query_start(server, NULL, NULL, 0, &call));
-    for (int i = 0; i < 20; i++) forks();
+    for (int i = 0; i < 20; i++) fork_and_check();
     PUT(stop, 1);
     for (int i = 0; i < 8; i++) join(threads[i]);
     OK(oar_call_free(call));
@@ -247,12 +247,12 @@ static void under_load(void) {
 static int forked;
 static void in_callback(struct machine *m, const char *callback) {
     (void)m;
-    if (strcmp(callback, "apply") == 0 && ADD(forked) == 1) forks();
+    if (strcmp(callback, "apply") == 0 && ADD(forked) == 1) fork_and_check();
 }
 
-static void in_apply(void) {
+static void child_of_a_callback_fails(void) {
     machine_init(&machine);
-    server = single(&machine_plain, &machine);
+    server = start_single(&machine_plain, &machine);
     machine.hook = in_callback;
     add(server, 1, 1);
     add(server, 1, 2);
@@ -261,32 +261,36 @@ static void in_apply(void) {
 }
 
 /* The process may start another program at any time, and that program may use the library. */
-static void programs(void) {
-    char self[4096] = "", *of_self[] = {self, "--here", "errors.versions", NULL}, *environment[] = {NULL};
+static void exec_and_spawn_work(void) {
+    char self[4096] = "", *of_self[] = {self, "--here", "errors.abi_check_accepts_only_compatible_versions", NULL}, *environment[] = {NULL};
     pid_t pid;
     int status = 1;
     CHECK(readlink("/proc/self/exe", self, sizeof self - 1) > 0);
     machine_init(&machine);
-    config = cluster(1, false);
-    server = started(config, 1, &machine_full, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    config = cluster_config(1, false);
+    server = start_server(config, 1, &machine_full, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(posix_spawn(&pid, self, NULL, NULL, of_self, environment) == 0);
     CHECK(waitpid(pid, &status, 0) == pid && status == 0);
     pid = fork();
     if (pid == 0) (void)execve(self, of_self, environment), _exit(126);
     CHECK(waitpid(pid, &status, 0) == pid && status == 0);
     CHECK(system("true") == 0);
-    forks(); /* fork while a store on disk is open */
+    fork_and_check(); /* fork while a store on disk is open */
     add(server, 1, 1);
     OK(oar_server_free(server));
     machine.sum = 0; /* the state machine must start empty */
-    server = started(config, 1, &machine_full, &machine); /* no child holds the store's lock */
-    OK(oar_server_wait_ready(server, PATIENCE));
+    server = start_server(config, 1, &machine_full, &machine); /* no child holds the store's lock */
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     OK(oar_server_free(server));
     OK(oar_config_free(config));
 }
 
-const struct phase fork_phases[] = {
-    {"fork.before-use", before_use}, {"fork.with-everything-open", with_everything_open}, {"fork.under-load", under_load},
-    {"fork.in-apply", in_apply},     {"fork.programs", programs},                         {NULL, NULL},
+const struct test fork_tests[] = {
+    TEST(fork, child_fails_even_before_first_use),
+    TEST(fork, child_fails_with_all_handles_open),
+    TEST(fork, child_fails_while_parent_is_busy),
+    TEST(fork, child_of_a_callback_fails),
+    TEST(fork, exec_and_spawn_work),
+    {NULL, NULL},
 };

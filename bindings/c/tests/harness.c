@@ -8,14 +8,14 @@
 
 /* ---- Assertions ---- */
 
-static const char *phase_name = "?";
+static const char *test_name = "?";
 
 void fail_at(const char *file, int line, const char *format, ...) {
     char last[2048];
     va_list args;
     (void)snprintf(last, sizeof last, "%s", oar_last_error());
     flockfile(stdout);
-    printf("%s:%d: in %s: ", file, line, phase_name);
+    printf("%s:%d: in %s: ", file, line, test_name);
     va_start(args, format);
     vprintf(format, args);
     va_end(args);
@@ -48,17 +48,17 @@ void pause_a_little(void) {
     (void)nanosleep(&t, NULL);
 }
 
-static oar_error_detail detail(void) {
+static oar_error_detail last_detail(void) {
     oar_error_detail d;
     OAR_INIT(&d);
     OK(oar_last_error_detail(&d));
     return d;
 }
 
-oar_status cause(void) { return detail().cause; }
-uint32_t class_bits(void) { return detail().class_bits; }
+oar_status last_cause(void) { return last_detail().cause; }
+uint32_t last_class_bits(void) { return last_detail().class_bits; }
 
-int entries_of(const char *folder) {
+int count_entries(const char *folder) {
     int count = 0;
     DIR *dir = opendir(folder);
     CHECK(dir != NULL);
@@ -104,22 +104,22 @@ int gate_inside(struct gate *gate) {
 
 /* ---- Running tests ---- */
 
-static const struct phase *const areas[] = {
-    arguments_phases, structs_phases, errors_phases, config_phases, one_phases, sessions_phases, three_phases, ways_phases, loops_phases, calls_phases,
-    machine_phases, stuck_phases, deadlock_phases, signals_phases, durable_phases, events_phases, pull_phases, closing_phases,
-    fork_phases, damage_phases, cluster_phases, members_phases, reads_phases, check_phases, leaks_phases, backup_phases,
-    groups_phases, database_phases, network_phases, node_phases,
+static const struct test *const areas[] = {
+    arguments_tests, structs_tests, errors_tests, config_tests, single_tests, sessions_tests, three_servers_tests, async_tests, event_loops_tests, calls_tests,
+    machine_tests, hung_tests, deadlock_tests, signals_tests, durable_tests, events_tests, pull_tests, closing_tests,
+    fork_tests, damage_tests, cluster_tests, members_tests, reads_tests, check_tests, leaks_tests, backup_tests,
+    groups_tests, database_tests, network_tests, node_tests,
 };
 
-enum { AREAS = sizeof areas / sizeof areas[0], PHASE_SECONDS = 300 };
+enum { AREAS = sizeof areas / sizeof areas[0], TEST_SECONDS = 300 };
 
 /* Runs in the child process. Runs one test, and checks that it has leaked no handle, memory or goroutine. */
-static int run(const struct phase *p) {
-    phase_name = p->name;
-    (void)alarm(PHASE_SECONDS); /* SIGALRM ends a test that hangs */
+static int run_test(const struct test *p) {
+    test_name = p->name;
+    (void)alarm(TEST_SECONDS); /* SIGALRM ends a test that hangs */
     oar_counts before = counts();
     p->run();
-    int64_t until = now() + PATIENCE;
+    int64_t until = now() + WAIT_MAX;
     for (;;) {
         oar_counts c = counts();
         if (c.configs + c.servers + c.clients + c.calls + c.queues + c.events + c.clusters == 0 && c.bytes == 0 && c.goroutines <= before.goroutines) break;
@@ -131,9 +131,9 @@ static int run(const struct phase *p) {
     return 0;
 }
 
-static const struct phase *named(const char *name) {
+static const struct test *find_test(const char *name) {
     for (size_t i = 0; i < AREAS; i++)
-        for (const struct phase *p = areas[i]; p->name != NULL; p++)
+        for (const struct test *p = areas[i]; p->name != NULL; p++)
             if (strcmp(p->name, name) == 0) return p;
     return NULL;
 }
@@ -145,15 +145,15 @@ static int unlink_one(const char *path, const struct stat *st, int kind, struct 
 
 struct child {
     pid_t pid;
-    const struct phase *phase;
+    const struct test *test;
     int64_t since;
     char dir[32];
 };
 
-static void launch(struct child *c, const char *self, const struct phase *p) {
+static void start_test(struct child *c, const char *self, const struct test *p) {
     strcpy(c->dir, "/tmp/oar-c-XXXXXX");
     CHECK(mkdtemp(c->dir) != NULL);
-    c->phase = p;
+    c->test = p;
     c->since = now();
     c->pid = fork();
     CHECK(c->pid >= 0);
@@ -163,7 +163,7 @@ static void launch(struct child *c, const char *self, const struct phase *p) {
 }
 
 /* Waits for one of the children and reports it. Returns whether it passed. */
-static bool reap(struct child *children, int count) {
+static bool wait_for_test(struct child *children, int count) {
     int status = 0;
     struct rusage used;
     pid_t pid = wait4(-1, &status, 0, &used);
@@ -173,7 +173,7 @@ static bool reap(struct child *children, int count) {
         c->pid = 0;
         (void)nftw(c->dir, unlink_one, 16, FTW_DEPTH | FTW_PHYS);
         bool ok = WIFEXITED(status) && WEXITSTATUS(status) == 0;
-        printf("%s %s (%.1fs, %.1fs of a processor)", ok ? "ok    " : "FAILED", c->phase->name, (double)(now() - c->since) / 1e9,
+        printf("%s %s (%.1fs, %.1fs of a processor)", ok ? "ok    " : "FAILED", c->test->name, (double)(now() - c->since) / 1e9,
                (double)(used.ru_utime.tv_sec + used.ru_stime.tv_sec) + (double)(used.ru_utime.tv_usec + used.ru_stime.tv_usec) / 1e6);
         if (WIFSIGNALED(status)) printf(" by signal %d%s", WTERMSIG(status), WTERMSIG(status) == SIGALRM ? ": it hangs" : "");
         printf("\n");
@@ -184,7 +184,7 @@ static bool reap(struct child *children, int count) {
 }
 
 /* Reports whether a test's name begins with one of the given names. */
-static bool wanted(const struct phase *p, char **names) {
+static bool is_selected(const struct test *p, char **names) {
     if (*names == NULL) return true;
     for (; *names != NULL; names++)
         if (strncmp(p->name, *names, strlen(*names)) == 0) return true;
@@ -199,24 +199,24 @@ int main(int argc, char **argv) {
     const char *jobs = getenv("TEST_JOBS");
     int most = jobs == NULL ? 2 : atoi(jobs), running = 0, ran = 0, failed = 0;
     if (argc == 3 && strcmp(argv[1], "--here") == 0) {
-        const struct phase *p = named(argv[2]);
-        return p == NULL ? 2 : run(p);
+        const struct test *p = find_test(argv[2]);
+        return p == NULL ? 2 : run_test(p);
     }
     if (realpath("/proc/self/exe", self) == NULL || most < 1 || most > 16) return 2;
     memset(children, 0, sizeof children);
     for (size_t i = 0; i < AREAS; i++)
-        for (const struct phase *p = areas[i]; p->name != NULL; p++) {
+        for (const struct test *p = areas[i]; p->name != NULL; p++) {
             if (argc == 2 && strcmp(argv[1], "--list") == 0) {
                 puts(p->name);
                 continue;
             }
-            if (!wanted(p, argv + 1)) continue;
-            if (running == most) failed += !reap(children, most), running--;
+            if (!is_selected(p, argv + 1)) continue;
+            if (running == most) failed += !wait_for_test(children, most), running--;
             struct child *c = children;
             while (c->pid != 0) c++;
-            launch(c, self, p), running++, ran++;
+            start_test(c, self, p), running++, ran++;
         }
-    for (; running > 0; running--) failed += !reap(children, most);
-    if (ran == 0 && argc > 1 && strcmp(argv[1], "--list") != 0) return printf("no such phase\n"), 2;
+    for (; running > 0; running--) failed += !wait_for_test(children, most);
+    if (ran == 0 && argc > 1 && strcmp(argv[1], "--list") != 0) return printf("no such test\n"), 2;
     return failed == 0 ? 0 : 1;
 }

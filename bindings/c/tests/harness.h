@@ -18,42 +18,44 @@
 /* ---- Tests ---- */
 
 /* Each test runs in its own process, in an empty working directory. */
-struct phase {
+struct test {
     const char *name;
     void (*run)(void);
 };
 
-#define AREA(name) extern const struct phase name##_phases[]
+#define TEST(area, run) {#area "." #run, run}
+
+#define AREA(name) extern const struct test name##_tests[]
 AREA(arguments);
-AREA(structs);
-AREA(errors);
-AREA(config);
-AREA(one);
-AREA(sessions);
-AREA(three);
-AREA(ways);
-AREA(loops);
-AREA(calls);
-AREA(machine);
-AREA(stuck);
-AREA(deadlock);
-AREA(signals);
-AREA(durable);
-AREA(pull);
-AREA(closing);
-AREA(fork);
-AREA(events);
-AREA(damage);
-AREA(cluster);
-AREA(members);
-AREA(reads);
-AREA(check);
-AREA(leaks);
+AREA(async);
 AREA(backup);
-AREA(groups);
+AREA(calls);
+AREA(check);
+AREA(closing);
+AREA(cluster);
+AREA(config);
+AREA(damage);
 AREA(database);
+AREA(deadlock);
+AREA(durable);
+AREA(errors);
+AREA(event_loops);
+AREA(events);
+AREA(fork);
+AREA(groups);
+AREA(hung);
+AREA(leaks);
+AREA(machine);
+AREA(members);
 AREA(network);
 AREA(node);
+AREA(pull);
+AREA(reads);
+AREA(sessions);
+AREA(signals);
+AREA(single);
+AREA(structs);
+AREA(three_servers);
 
 /* ---- Assertions ---- */
 
@@ -69,18 +71,18 @@ void check_text(const char *text, const char *part, const char *file, int line);
 #define IS(expression, status) check_status((expression), (status), #expression, __FILE__, __LINE__)
 #define OK(expression) IS(expression, OAR_OK)
 /* Checks the status, and that the error message contains `part`. */
-#define SAYS(expression, status, part)                                                                                 \
+#define FAILS_WITH(expression, status, part)                                                                                 \
     do {                                                                                                               \
         IS(expression, status);                                                                                        \
         check_text(oar_last_error(), part, __FILE__, __LINE__);                                                        \
     } while (0)
 #define HAS(text, part) check_text(text, part, __FILE__, __LINE__)
 /* The timeout for something that should happen soon. Only a failing test waits this long. */
-#define PATIENCE (120 * OAR_SECOND)
+#define WAIT_MAX (120 * OAR_SECOND)
 /* Waits until a condition holds. */
 #define EVENTUALLY(condition)                                                                                          \
     do {                                                                                                               \
-        int64_t until_ = now() + PATIENCE;                                                                             \
+        int64_t until_ = now() + WAIT_MAX;                                                                             \
         while (!(condition)) {                                                                                         \
             if (now() > until_) fail_at(__FILE__, __LINE__, "never: %s", #condition);                                  \
             pause_a_little();                                                                                          \
@@ -89,9 +91,9 @@ void check_text(const char *text, const char *part, const char *file, int line);
 
 int64_t now(void); /* monotonic nanoseconds */
 void pause_a_little(void);
-int entries_of(const char *folder); /* counts threads or open files, given a directory in /proc */
-oar_status cause(void);    /* the cause of the last failure */
-uint32_t class_bits(void); /* the class bits of the last failure */
+int count_entries(const char *folder); /* counts threads or open files, given a directory in /proc */
+oar_status last_cause(void);    /* the cause of the last failure */
+uint32_t last_class_bits(void); /* the class bits of the last failure */
 
 /* Atomic counters in C99. */
 #define ADD(at) __atomic_add_fetch(&(at), 1, __ATOMIC_SEQ_CST)
@@ -139,16 +141,16 @@ int free_ports(int count); /* reserves consecutive ports, and returns the first 
 int silent_server(char *address, size_t size); /* accepts connections and never answers */
 /* Returns the configuration of a new cluster with short timeouts. The logs are either in memory, or formatted below
  * "data" in the working directory. */
-oar_config *cluster(unsigned members, bool memory);
+oar_config *cluster_config(unsigned members, bool memory);
 /* Returns a configuration without members. Its timeouts are so long that a pause of the test machine causes no
  * election. */
-oar_config *calm(void);
+oar_config *long_timeout_config(void);
 void set(oar_config *config, const char *key, const char *value);
-oar_server *opened(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m);
-oar_server *started(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m);
+oar_server *open_server(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m);
+oar_server *start_server(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m);
 /* Starts a one-server cluster with its log in memory, and waits until it is ready. */
-oar_server *single(const oar_state_machine *vtable, struct machine *m);
-oar_server *single_with_client(const oar_state_machine *vtable, struct machine *m, oar_client **client);
+oar_server *start_single(const oar_state_machine *vtable, struct machine *m);
+oar_server *start_single_with_client(const oar_state_machine *vtable, struct machine *m, oar_client **client);
 /* Waits until one of the servers confirms that it is the leader, and returns its position in the array. */
 int leader_of(oar_server **servers, int count);
 

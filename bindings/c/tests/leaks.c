@@ -5,7 +5,7 @@
 
 static struct machine machine;
 
-static long resident(void) { /* in bytes */
+static long resident_bytes(void) { /* in bytes */
     long pages = 0, size;
     FILE *f = fopen("/proc/self/statm", "r");
     CHECK(f != NULL && fscanf(f, "%ld %ld", &size, &pages) == 2);
@@ -13,9 +13,9 @@ static long resident(void) { /* in bytes */
     return pages * sysconf(_SC_PAGESIZE);
 }
 
-static void one_life(oar_config *config, bool everything) {
+static void start_and_free(oar_config *config, bool everything) {
     machine.sum = 0; /* the state machine must start empty */
-    oar_server *server = started(config, 1, &machine_full, &machine);
+    oar_server *server = start_server(config, 1, &machine_full, &machine);
     oar_client *client = NULL;
     oar_events *events = NULL;
     oar_queue *queue = NULL;
@@ -24,17 +24,17 @@ static void one_life(oar_config *config, bool everything) {
         oar_completion c;
         size_t n;
         int fd;
-        OK(oar_server_wait_ready(server, PATIENCE));
+        OK(oar_server_wait_ready(server, WAIT_MAX));
         OK(oar_client_open(config, NULL, &client));
         OK(oar_events_open(server, NULL, &events));
         OK(oar_queue_new(&queue));
         OK(oar_queue_fd(queue, &fd));
-        OK(oar_client_propose(client, NULL, "+1", 2, PATIENCE, NULL, NULL));
+        OK(oar_client_propose(client, NULL, "+1", 2, WAIT_MAX, NULL, NULL));
         OK(oar_propose_queued(server, NULL, "+1", 2, queue, 1));
-        OK(oar_queue_next(queue, PATIENCE, &c, sizeof c, 1, &n));
+        OK(oar_queue_next(queue, WAIT_MAX, &c, sizeof c, 1, &n));
         OK(oar_propose_start(server, NULL, "+1", 2, &call));
         IS(oar_propose(server, NULL, "+1", 2, 0, NULL, NULL), OAR_ERR_NOT_SENT);
-        OK(oar_server_snapshot(server, 0, PATIENCE));
+        OK(oar_server_snapshot(server, 0, WAIT_MAX));
     }
     OK(oar_server_close(server));
     OK(oar_call_free(call));
@@ -44,7 +44,7 @@ static void one_life(oar_config *config, bool everything) {
     OK(oar_server_free(server));
 }
 
-static void at_base(oar_counts base) {
+static void check_back_to(oar_counts base) {
     EVENTUALLY(counts().bytes == base.bytes && counts().goroutines <= base.goroutines);
     oar_counts c = counts();
     CHECK(c.configs == base.configs && c.servers == 0 && c.clients == 0 && c.calls == 0 && c.queues == 0 && c.events == 0);
@@ -60,49 +60,49 @@ static void begin_signals(void) {
     CHECK(sigaction(SIGPROF, &action, NULL) == 0 && setitimer(ITIMER_PROF, &often, NULL) == 0);
 }
 
-static void servers(int count, int every) {
+static void run_many_servers(int count, int every) {
     long early = 0;
     machine_init(&machine);
-    oar_config *config = cluster(1, true);
+    oar_config *config = cluster_config(1, true);
     oar_counts base = counts();
     int files = 0, threads = 0;
     for (int i = 1; i <= count; i++) {
-        one_life(config, i % every == 0);
-        if (i == every) files = entries_of("/proc/self/fd"), threads = entries_of("/proc/self/task");
-        if (i % 100 == 0) at_base(base);
-        if (i == count / 5) early = resident();
+        start_and_free(config, i % every == 0);
+        if (i == every) files = count_entries("/proc/self/fd"), threads = count_entries("/proc/self/task");
+        if (i % 100 == 0) check_back_to(base);
+        if (i == count / 5) early = resident_bytes();
     }
-    long late = resident();
-    EVENTUALLY(entries_of("/proc/self/fd") <= files);
-    CHECK(entries_of("/proc/self/task") < threads + 64); /* Go keeps a few idle threads for reuse */
+    long late = resident_bytes();
+    EVENTUALLY(count_entries("/proc/self/fd") <= files);
+    CHECK(count_entries("/proc/self/task") < threads + 64); /* Go keeps a few idle threads for reuse */
     /* The Go runtime's heap stays at about the same size. A leak would add some 100 KiB for each server. */
     if (late > early + (48 << 20)) fail_at(__FILE__, __LINE__, "%ld KiB after %d servers, %ld KiB after %d", early >> 10, count / 5, late >> 10, count);
     CHECK(machine.destroyed == count && machine.released == machine.prepared);
     OK(oar_config_free(config));
 }
 
-static void in_memory(void) {
+static void servers_in_memory_leak_nothing(void) {
     const struct itimerval never = {{0, 0}, {0, 0}};
     begin_signals();
-    servers(getenv("ASAN_OPTIONS") == NULL ? 1000 : 200, 5);
+    run_many_servers(getenv("ASAN_OPTIONS") == NULL ? 1000 : 200, 5);
     CHECK(setitimer(ITIMER_PROF, &never, NULL) == 0 && GET(signals) > 0);
 }
 
-static void on_disk(void) {
+static void servers_on_disk_leak_nothing(void) {
     machine_init(&machine);
-    oar_config *config = cluster(1, false);
+    oar_config *config = cluster_config(1, false);
     oar_counts base = counts();
-    for (int i = 1; i <= (getenv("ASAN_OPTIONS") == NULL ? 50 : 15); i++) one_life(config, i % 5 == 0);
-    at_base(base);
+    for (int i = 1; i <= (getenv("ASAN_OPTIONS") == NULL ? 50 : 15); i++) start_and_free(config, i % 5 == 0);
+    check_back_to(base);
     OK(oar_config_free(config));
 }
 
 /* Failed calls must not leak either. */
-static void failures(void) {
+static void failed_calls_leak_nothing(void) {
     oar_server_options o;
     oar_server *server;
     oar_client *client;
-    oar_config *bad, *config = cluster(1, true);
+    oar_config *bad, *config = cluster_config(1, true);
     machine_init(&machine);
     OAR_INIT(&o);
     oar_counts base = counts();
@@ -119,10 +119,13 @@ static void failures(void) {
         IS(oar_client_propose(client, NULL, "+1", 2, 0, NULL, NULL), OAR_ERR_NOT_SENT);
         OK(oar_client_free(client));
     }
-    at_base(base);
+    check_back_to(base);
     OK(oar_config_free(config));
 }
 
-const struct phase leaks_phases[] = {
-    {"leaks.in-memory", in_memory}, {"leaks.on-disk", on_disk}, {"leaks.failures", failures}, {NULL, NULL},
+const struct test leaks_tests[] = {
+    TEST(leaks, servers_in_memory_leak_nothing),
+    TEST(leaks, servers_on_disk_leak_nothing),
+    TEST(leaks, failed_calls_leak_nothing),
+    {NULL, NULL},
 };

@@ -5,17 +5,17 @@
 #include <netinet/in.h>
 #include <sys/socket.h>
 
-static void hook(struct machine *m, const char *callback) {
+static void call_hook(struct machine *m, const char *callback) {
     if (m->hook != NULL) m->hook(m, callback);
 }
 
 /* Returns the rest of a command that begins with `word`, or NULL if it does not begin with it. */
-static const char *after(const char *command, const char *word) {
+static const char *skip_prefix(const char *command, const char *word) {
     size_t len = strlen(word);
     return strncmp(command, word, len) == 0 ? command + len : NULL;
 }
 
-static oar_status big(oar_results *results, oar_buf *answer, size_t size) {
+static oar_status add_large_output(oar_results *results, oar_buf *answer, size_t size) {
     char *bytes = malloc(size + 1);
     CHECK(bytes != NULL);
     memset(bytes, 'x', size);
@@ -24,7 +24,7 @@ static oar_status big(oar_results *results, oar_buf *answer, size_t size) {
     return status;
 }
 
-static oar_status too_many(oar_results *results, size_t left) {
+static oar_status add_too_many_results(oar_results *results, size_t left) {
     for (size_t i = 0; i < left; i++) OK(oar_results_add(results, "r", 1));
     IS(oar_results_add(results, "r", 1), OAR_ERR_ARGUMENT);
     IS(oar_results_append(results, "r", 1), OAR_ERR_ARGUMENT);
@@ -35,22 +35,22 @@ static oar_status too_many(oar_results *results, size_t left) {
 static oar_status execute(struct machine *m, const char *command, size_t left, oar_results *results) {
     const char *rest;
     char sum[32];
-    if ((rest = after(command, "fail ")) != NULL) return oar_fail(rest);
-    if (after(command, "empty") != NULL) return oar_results_end(results);
-    if (after(command, "many") != NULL) return too_many(results, left);
-    if ((rest = after(command, "big ")) != NULL) return big(results, NULL, strtoul(rest, NULL, 10));
-    if (after(command, "pieces") != NULL) {
+    if ((rest = skip_prefix(command, "fail ")) != NULL) return oar_fail(rest);
+    if (skip_prefix(command, "empty") != NULL) return oar_results_end(results);
+    if (skip_prefix(command, "many") != NULL) return add_too_many_results(results, left);
+    if ((rest = skip_prefix(command, "big ")) != NULL) return add_large_output(results, NULL, strtoul(rest, NULL, 10));
+    if (skip_prefix(command, "pieces") != NULL) {
         OK(oar_results_append(results, "pie", 3));
         OK(oar_results_append(results, NULL, 0));
         OK(oar_results_append(results, "ces", 3));
         return oar_results_end(results);
     }
-    if (after(command, "gate") != NULL) gate_pass(&m->gate);
-    if ((rest = after(command, "sleep ")) != NULL) {
+    if (skip_prefix(command, "gate") != NULL) gate_pass(&m->gate);
+    if ((rest = skip_prefix(command, "sleep ")) != NULL) {
         int64_t until = now() + atol(rest) * OAR_MILLISECOND;
         while (now() < until) pause_a_little();
     }
-    if ((rest = after(command, "+")) != NULL) PUT(m->sum, m->sum + atol(rest));
+    if ((rest = skip_prefix(command, "+")) != NULL) PUT(m->sum, m->sum + atol(rest));
     int n = snprintf(sum, sizeof sum, "%ld", m->sum);
     return oar_results_add(results, sum, (size_t)n);
 }
@@ -58,7 +58,7 @@ static oar_status execute(struct machine *m, const char *command, size_t left, o
 static oar_status apply(void *user_data, const oar_entry *entries, size_t count, oar_results *results) {
     struct machine *m = user_data;
     char command[256];
-    hook(m, "apply");
+    call_hook(m, "apply");
     for (size_t i = 0; i < count; i++) {
         size_t len = entries[i].command_len < sizeof command - 1 ? entries[i].command_len : sizeof command - 1;
         CHECK(entries[i].reserved == 0 && (i == 0 || entries[i].index > entries[i - 1].index));
@@ -67,7 +67,7 @@ static oar_status apply(void *user_data, const oar_entry *entries, size_t count,
         oar_status status = execute(m, command, count - i, results);
         if (status != OAR_OK) return status;
         ADD(m->applied);
-        if (after(command, "many") != NULL) return OAR_OK;
+        if (skip_prefix(command, "many") != NULL) return OAR_OK;
     }
     return OAR_OK;
 }
@@ -75,19 +75,19 @@ static oar_status apply(void *user_data, const oar_entry *entries, size_t count,
 static oar_status query(void *user_data, const void *question, size_t len, oar_buf *answer) {
     struct machine *m = user_data;
     char text[256] = "", *rest;
-    hook(m, "query");
+    call_hook(m, "query");
     if (len > 0) memcpy(text, question, len < sizeof text - 1 ? len : sizeof text - 1);
     ADD(m->queried);
-    if ((rest = strchr(text, ' ')) != NULL && after(text, "fail ") != NULL) return oar_fail(rest + 1);
-    if (rest != NULL && after(text, "big ") != NULL) return big(NULL, answer, strtoul(rest + 1, NULL, 10));
-    if (after(text, "gate") != NULL) gate_pass(&m->gate);
+    if ((rest = strchr(text, ' ')) != NULL && skip_prefix(text, "fail ") != NULL) return oar_fail(rest + 1);
+    if (rest != NULL && skip_prefix(text, "big ") != NULL) return add_large_output(NULL, answer, strtoul(rest + 1, NULL, 10));
+    if (skip_prefix(text, "gate") != NULL) gate_pass(&m->gate);
     int n = snprintf(text, sizeof text, "%ld", GET(m->sum));
     return oar_buf_append(answer, text, (size_t)n);
 }
 
 static oar_status prepare(void *user_data, void **snapshot) {
     struct machine *m = user_data;
-    hook(m, "snapshot_prepare");
+    call_hook(m, "snapshot_prepare");
     if (m->prepare_fails != NULL) return oar_fail(m->prepare_fails);
     ADD(m->prepared);
     *snapshot = malloc(sizeof(long));
@@ -98,7 +98,7 @@ static oar_status prepare(void *user_data, void **snapshot) {
 
 static oar_status write_snapshot(void *user_data, void *snapshot, oar_writer *writer) {
     struct machine *m = user_data;
-    hook(m, "snapshot_write");
+    call_hook(m, "snapshot_write");
     OK(oar_writer_write(writer, NULL, 0));
     if (m->write_fails != NULL) return oar_fail(m->write_fails);
     oar_status status = oar_writer_write(writer, snapshot, sizeof(long));
@@ -108,7 +108,7 @@ static oar_status write_snapshot(void *user_data, void *snapshot, oar_writer *wr
 
 static void release(void *user_data, void *snapshot) {
     struct machine *m = user_data;
-    hook(m, "snapshot_release");
+    call_hook(m, "snapshot_release");
     ADD(m->released);
     free(snapshot);
 }
@@ -117,7 +117,7 @@ static oar_status restore(void *user_data, oar_reader *reader) {
     struct machine *m = user_data;
     char bytes[64];
     size_t got = 0, len = 0;
-    hook(m, "restore");
+    call_hook(m, "restore");
     if (m->restore_fails != NULL) return oar_fail(m->restore_fails);
     do {
         oar_status status = oar_reader_read(reader, bytes + len, 3, &got); /* read in small pieces */
@@ -146,7 +146,7 @@ void machine_init(struct machine *m) {
 
 /* ---- Clusters ---- */
 
-static bool reserve(int port) {
+static bool reserve_port(int port) {
     int one = 1, s = socket(AF_INET, SOCK_STREAM, 0);
     struct sockaddr_in at;
     memset(&at, 0, sizeof at);
@@ -170,7 +170,7 @@ int free_ports(int count) {
     if (next == 0) next = 10000 + (int)(getpid() * 37 % 22000);
     for (int found = 0, tries = 0; tries < 5000; tries++) {
         if (next > 32700) next = 10000, found = 0;
-        found = reserve(next++) ? found + 1 : 0;
+        found = reserve_port(next++) ? found + 1 : 0;
         if (found == count) return next - count;
     }
     fail_at(__FILE__, __LINE__, "no %d free ports", count);
@@ -191,7 +191,7 @@ int silent_server(char *address, size_t size) {
 
 void set(oar_config *config, const char *key, const char *value) { OK(oar_config_set(config, key, value)); }
 
-oar_config *cluster(unsigned members, bool memory) {
+oar_config *cluster_config(unsigned members, bool memory) {
     oar_config *config;
     OK(oar_config_generate(members, "data", (uint16_t)free_ports((int)members), &config));
     /* A single server can use very short timeouts. Several servers need longer ones, so that a pause of the test
@@ -204,7 +204,7 @@ oar_config *cluster(unsigned members, bool memory) {
     return config;
 }
 
-oar_config *calm(void) {
+oar_config *long_timeout_config(void) {
     oar_config *config;
     OK(oar_config_new(&config));
     set(config, "timing.election_timeout_min", "1500ms");
@@ -213,7 +213,7 @@ oar_config *calm(void) {
     return config;
 }
 
-oar_server *opened(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m) {
+oar_server *open_server(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m) {
     oar_server_options o;
     oar_server *server;
     OAR_INIT(&o);
@@ -223,25 +223,25 @@ oar_server *opened(oar_config *config, uint64_t id, const oar_state_machine *vta
     return server;
 }
 
-oar_server *started(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m) {
-    oar_server *server = opened(config, id, vtable, m);
+oar_server *start_server(oar_config *config, uint64_t id, const oar_state_machine *vtable, struct machine *m) {
+    oar_server *server = open_server(config, id, vtable, m);
     OK(oar_server_start(server));
     return server;
 }
 
-oar_server *single_with_client(const oar_state_machine *vtable, struct machine *m, oar_client **client) {
-    oar_config *config = cluster(1, true);
-    oar_server *server = started(config, 1, vtable, m);
+oar_server *start_single_with_client(const oar_state_machine *vtable, struct machine *m, oar_client **client) {
+    oar_config *config = cluster_config(1, true);
+    oar_server *server = start_server(config, 1, vtable, m);
     if (client != NULL) OK(oar_client_open(config, NULL, client));
     OK(oar_config_free(config));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     return server;
 }
 
-oar_server *single(const oar_state_machine *vtable, struct machine *m) { return single_with_client(vtable, m, NULL); }
+oar_server *start_single(const oar_state_machine *vtable, struct machine *m) { return start_single_with_client(vtable, m, NULL); }
 
 int leader_of(oar_server **servers, int count) {
-    int64_t until = now() + PATIENCE;
+    int64_t until = now() + WAIT_MAX;
     for (;; pause_a_little()) {
         for (int i = 0; i < count; i++)
             if (servers[i] != NULL && info_of(servers[i]).role == OAR_ROLE_LEADER && oar_barrier(servers[i], 0, OAR_SECOND) == OAR_OK) return i;
@@ -252,7 +252,7 @@ int leader_of(oar_server **servers, int count) {
 oar_status propose(oar_server *server, const char *command, char *result, size_t room) {
     void *got = NULL;
     size_t len = 0;
-    oar_status status = oar_propose(server, NULL, command, strlen(command), PATIENCE, &got, &len);
+    oar_status status = oar_propose(server, NULL, command, strlen(command), WAIT_MAX, &got, &len);
     if (status != OAR_OK) CHECK(got == NULL && len == 0);
     if (result != NULL && status == OAR_OK) {
         CHECK(len < room);
@@ -267,7 +267,7 @@ long sum_of(oar_server *server) {
     char text[32] = "";
     void *got = NULL;
     size_t len = 0;
-    OK(oar_query(server, NULL, NULL, 0, PATIENCE, &got, &len));
+    OK(oar_query(server, NULL, NULL, 0, WAIT_MAX, &got, &len));
     CHECK(len > 0 && len < sizeof text);
     memcpy(text, got, len);
     oar_free(got);

@@ -3,18 +3,18 @@
 
 enum { MOST = 6 };
 static struct machine machines[MOST + 1][4];
-static int made[MOST + 1];
+static int start_count[MOST + 1];
 
 static oar_status factory(void *user_data, uint64_t id, void **machine) {
     (void)user_data;
-    CHECK(id >= 1 && id <= MOST && made[id] < 4);
-    struct machine *m = &machines[id][made[id]++];
+    CHECK(id >= 1 && id <= MOST && start_count[id] < 4);
+    struct machine *m = &machines[id][start_count[id]++];
     machine_init(m);
     *machine = m;
     return OAR_OK;
 }
 
-static oar_cluster *cluster_of(uint32_t servers, oar_config *config) {
+static oar_cluster *start_cluster(uint32_t servers, oar_config *config) {
     oar_cluster *c;
     oar_cluster_options o;
     OAR_INIT(&o);
@@ -24,9 +24,9 @@ static oar_cluster *cluster_of(uint32_t servers, oar_config *config) {
     return c;
 }
 
-static oar_cluster *calm_three(void) {
-    oar_config *config = calm();
-    oar_cluster *c = cluster_of(3, config);
+static oar_cluster *stable_cluster(void) {
+    oar_config *config = long_timeout_config();
+    oar_cluster *c = start_cluster(3, config);
     OK(oar_config_free(config));
     return c;
 }
@@ -37,9 +37,9 @@ static oar_server *server_of(oar_cluster *c, uint64_t id) {
     return s;
 }
 
-static uint64_t leader(oar_cluster *c) {
+static uint64_t wait_for_leader(oar_cluster *c) {
     uint64_t id;
-    OK(oar_cluster_leader(c, PATIENCE, &id));
+    OK(oar_cluster_leader(c, WAIT_MAX, &id));
     return id;
 }
 
@@ -49,14 +49,14 @@ static oar_client *client_of(oar_cluster *c) {
     return client;
 }
 
-static oar_order ordered(const oar_change *changes, size_t count) {
+static oar_order request_for(const oar_change *changes, size_t count) {
     oar_order o;
     OAR_INIT(&o);
     o.changes = changes, o.change_count = count;
     return o;
 }
 
-static oar_change changed(uint32_t kind, uint64_t id) {
+static oar_change change_of(uint32_t kind, uint64_t id) {
     oar_change c;
     OAR_INIT(&c);
     c.kind = kind, c.id = id;
@@ -64,15 +64,15 @@ static oar_change changed(uint32_t kind, uint64_t id) {
 }
 
 /* Makes a membership change and returns the new membership. */
-static oar_membership change(oar_client *client, const oar_change *changes, size_t count) {
-    oar_order o = ordered(changes, count);
+static oar_membership make_change(oar_client *client, const oar_change *changes, size_t count) {
+    oar_order o = request_for(changes, count);
     oar_membership m;
     void *result;
     size_t len;
     OAR_INIT(&m);
     oar_status status;
     /* The leader considers the change unsafe until a newly started server has become reachable. */
-    EVENTUALLY((status = oar_client_change_membership(client, &o, PATIENCE, &result, &len)) != OAR_ERR_CHANGE_UNSAFE);
+    EVENTUALLY((status = oar_client_change_membership(client, &o, WAIT_MAX, &result, &len)) != OAR_ERR_CHANGE_UNSAFE);
     OK(status);
     OK(oar_membership_read(result, len, &m));
     oar_free(result);
@@ -90,7 +90,7 @@ static uint32_t roles_of(oar_client *client, uint64_t id, const oar_change *name
     uint32_t roles = 0;
     OAR_INIT(&m);
     OAR_INIT(&one);
-    OK(oar_client_members(client, PATIENCE, &result, &len));
+    OK(oar_client_members(client, WAIT_MAX, &result, &len));
     OK(oar_membership_read(result, len, &m));
     for (uint32_t i = 0; i < m.members; i++) {
         OK(oar_member_read(result, len, i, &one));
@@ -104,22 +104,22 @@ static uint32_t roles_of(oar_client *client, uint64_t id, const oar_change *name
     return roles;
 }
 
-static oar_status refused(oar_client *client, const oar_order *o) {
+static oar_status expect_rejection(oar_client *client, const oar_order *o) {
     void *result = &result;
     size_t len = 1;
-    oar_status status = oar_client_change_membership(client, o, PATIENCE, &result, &len);
+    oar_status status = oar_client_change_membership(client, o, WAIT_MAX, &result, &len);
     CHECK(status != OAR_OK && result == NULL && len == 0);
     return status;
 }
 
 static void propose_some(oar_client *client, int count) {
-    for (int i = 0; i < count; i++) OK(oar_client_propose(client, NULL, "+1", 2, PATIENCE, NULL, NULL));
+    for (int i = 0; i < count; i++) OK(oar_client_propose(client, NULL, "+1", 2, WAIT_MAX, NULL, NULL));
 }
 
 /* Grows a cluster from one server to four, with a promoted learner and two voters at once. Then replaces, demotes and
  * removes one server each. */
-static void grows(void) {
-    oar_cluster *c = cluster_of(1, NULL);
+static void cluster_grows_and_shrinks(void) {
+    oar_cluster *c = start_cluster(1, NULL);
     oar_client *client = client_of(c);
     oar_change added[3], again;
     OAR_INIT(&again);
@@ -131,71 +131,71 @@ static void grows(void) {
         OK(oar_cluster_start(c, added[i].id));
     }
     added[0].kind = OAR_CHANGE_ADD_LEARNER;
-    oar_membership m = change(client, added, 1);
+    oar_membership m = make_change(client, added, 1);
     CHECK(m.voters == 1 && m.learners == 1 && m.members == 2 && m.index > OAR_FROM_BIRTH);
-    oar_order late = ordered(&added[1], 1);
+    oar_order late = request_for(&added[1], 1);
     late.from = OAR_FROM_BIRTH; /* a second request that expects the initial membership */
-    SAYS(refused(client, &late), OAR_ERR_CHANGE_MOVED, "the initial one");
+    FAILS_WITH(expect_rejection(client, &late), OAR_ERR_CHANGE_MOVED, "the initial one");
     CHECK(roles_of(client, 2, &added[0]) == OAR_MEMBER_LEARNER);
-    oar_change promote = changed(OAR_CHANGE_PROMOTE, 2);
-    m = change(client, &promote, 1);
+    oar_change promote = change_of(OAR_CHANGE_PROMOTE, 2);
+    m = make_change(client, &promote, 1);
     CHECK(m.voters == 2 && roles_of(client, 2, &added[0]) == OAR_MEMBER_VOTER);
-    CHECK(change(client, &promote, 1).index == m.index); /* repeating a change does nothing */
-    m = change(client, &added[1], 2);
+    CHECK(make_change(client, &promote, 1).index == m.index); /* repeating a change does nothing */
+    m = make_change(client, &added[1], 2);
     CHECK(m.voters == 4 && m.learners == 0);
-    OK(oar_cluster_settle(c, PATIENCE));
+    OK(oar_cluster_settle(c, WAIT_MAX));
     for (uint64_t id = 1; id <= 4; id++) CHECK(GET(machines[id][0].sum) == 10);
 
-    uint64_t lost = leader(c) % 4 + 1;
-    SAYS(oar_cluster_replace(c, lost, &again), OAR_ERR_ORDER, "still running");
+    uint64_t lost = wait_for_leader(c) % 4 + 1;
+    FAILS_WITH(oar_cluster_replace(c, lost, &again), OAR_ERR_ORDER, "still running");
     OK(oar_cluster_crash(c, lost));
     OK(oar_cluster_replace(c, lost, &again));
     CHECK(again.kind == OAR_CHANGE_REPLACE && again.id == lost);
     OK(oar_cluster_start(c, lost));
-    oar_order forced = ordered(&again, 1);
+    oar_order forced = request_for(&again, 1);
     forced.flags = OAR_ORDER_FORCED; /* the crashed server may still count as reachable */
-    OK(oar_client_change_membership(client, &forced, PATIENCE, NULL, NULL));
+    OK(oar_client_change_membership(client, &forced, WAIT_MAX, NULL, NULL));
     CHECK(roles_of(client, lost, &again) == OAR_MEMBER_VOTER);
     propose_some(client, 5);
-    OK(oar_cluster_settle(c, PATIENCE));
-    CHECK(GET(machines[lost][made[lost] - 1].sum) == 15);
+    OK(oar_cluster_settle(c, WAIT_MAX));
+    CHECK(GET(machines[lost][start_count[lost] - 1].sum) == 15);
 
-    oar_change less[2] = {changed(OAR_CHANGE_DEMOTE, lost), changed(OAR_CHANGE_REMOVE, lost % 4 + 1)};
-    if (less[1].id == leader(c)) less[1].id = less[1].id % 4 + 1;
+    oar_change less[2] = {change_of(OAR_CHANGE_DEMOTE, lost), change_of(OAR_CHANGE_REMOVE, lost % 4 + 1)};
+    if (less[1].id == wait_for_leader(c)) less[1].id = less[1].id % 4 + 1;
     if (less[1].id == lost) less[1].id = lost % 4 + 1;
-    m = change(client, less, 2);
+    m = make_change(client, less, 2);
     CHECK(m.voters == 2 && m.learners == 1 && roles_of(client, less[1].id, NULL) == 0);
     oar_server *gone = server_of(c, less[1].id);
     EVENTUALLY(info_of(gone).flags & OAR_GROUP_REMOVED);
     propose_some(client, 5);
-    OK(oar_cluster_settle(c, PATIENCE)); /* settle does not wait for the removed server */
+    OK(oar_cluster_settle(c, WAIT_MAX)); /* settle does not wait for the removed server */
     OK(oar_client_free(client));
     OK(oar_cluster_free(c));
 }
 
 /* ---- Refusals and plans ---- */
 
-static oar_plan planned(oar_client *client, const oar_order *o, void **result, size_t *len) {
+static oar_plan get_plan(oar_client *client, const oar_order *o, void **result, size_t *len) {
     oar_plan p;
     OAR_INIT(&p);
-    OK(oar_client_plan_membership(client, o, PATIENCE, result, len));
+    OK(oar_client_plan_membership(client, o, WAIT_MAX, result, len));
     OK(oar_plan_read(*result, *len, &p));
     return p;
 }
 
-static void plans(void) {
-    oar_cluster *c = calm_three();
+static void plan_predicts_the_change(void) {
+    oar_cluster *c = stable_cluster();
     oar_client *client = client_of(c);
     oar_change added;
     OAR_INIT(&added);
     propose_some(client, 1);
-    OK(oar_cluster_settle(c, PATIENCE));
+    OK(oar_cluster_settle(c, WAIT_MAX));
     OK(oar_cluster_add(c, &added));
-    oar_order o = ordered(&added, 1);
+    oar_order o = request_for(&added, 1);
     void *result;
     size_t len, stage_len;
     const void *stage;
-    oar_plan p = planned(client, &o, &result, &len);
+    oar_plan p = get_plan(client, &o, &result, &len);
     CHECK(p.refused == OAR_OK && p.refused_text[0] == '\0' && p.committed == 1 && p.stages == 3 && p.members == 4);
     CHECK(p.before == 1 && p.during == 1 && p.after == 1);
     oar_plan_member one;
@@ -223,32 +223,32 @@ static void plans(void) {
     CHECK(roles_of(client, 4, NULL) == 0); /* the plan has changed nothing */
 
     o.from = OAR_FROM_BIRTH; /* the group still has its initial membership */
-    CHECK(planned(client, &o, &result, &len).refused == OAR_OK);
+    CHECK(get_plan(client, &o, &result, &len).refused == OAR_OK);
     oar_free(result);
     o.from = 999999;
-    p = planned(client, &o, &result, &len);
+    p = get_plan(client, &o, &result, &len);
     CHECK(p.refused == OAR_ERR_CHANGE_MOVED && p.refused_text[0] != '\0');
     oar_free(result);
-    IS(refused(client, &o), OAR_ERR_CHANGE_MOVED);
-    oar_change none[3] = {changed(OAR_CHANGE_REMOVE, 1), changed(OAR_CHANGE_REMOVE, 2), changed(OAR_CHANGE_REMOVE, 3)};
-    o = ordered(none, 3);
-    SAYS(refused(client, &o), OAR_ERR_CHANGE_IMPOSSIBLE, "voter");
-    CHECK(class_bits() == 0);
+    IS(expect_rejection(client, &o), OAR_ERR_CHANGE_MOVED);
+    oar_change none[3] = {change_of(OAR_CHANGE_REMOVE, 1), change_of(OAR_CHANGE_REMOVE, 2), change_of(OAR_CHANGE_REMOVE, 3)};
+    o = request_for(none, 3);
+    FAILS_WITH(expect_rejection(client, &o), OAR_ERR_CHANGE_IMPOSSIBLE, "voter");
+    CHECK(last_class_bits() == 0);
 
-    uint64_t down = leader(c) % 3 + 1, other = 6 - down - leader(c);
+    uint64_t down = wait_for_leader(c) % 3 + 1, other = 6 - down - wait_for_leader(c);
     /* Two servers are left. Removing one of them would leave no reachable majority. */
     OK(oar_cluster_stop(c, down));
-    oar_change one_less = changed(OAR_CHANGE_REMOVE, other);
-    o = ordered(&one_less, 1);
+    oar_change one_less = change_of(OAR_CHANGE_REMOVE, other);
+    o = request_for(&one_less, 1);
     void *unsafe;
     size_t unsafe_len;
-    EVENTUALLY(planned(client, &o, &unsafe, &unsafe_len).refused == OAR_ERR_CHANGE_UNSAFE || (oar_free(unsafe), false));
+    EVENTUALLY(get_plan(client, &o, &unsafe, &unsafe_len).refused == OAR_ERR_CHANGE_UNSAFE || (oar_free(unsafe), false));
     p = (oar_plan){sizeof p, 0, NULL, 0, 0, 0, 0, 0, 0};
     OK(oar_plan_read(unsafe, unsafe_len, &p));
     CHECK(p.before == 0 && p.after < 0);
     oar_free(unsafe);
-    IS(refused(client, &o), OAR_ERR_CHANGE_UNSAFE);
-    CHECK(class_bits() == OAR_CLASS_RETRYABLE);
+    IS(expect_rejection(client, &o), OAR_ERR_CHANGE_UNSAFE);
+    CHECK(last_class_bits() == OAR_CLASS_RETRYABLE);
     OK(oar_cluster_start(c, down));
     OK(oar_client_free(client));
     OK(oar_cluster_free(c));
@@ -256,33 +256,33 @@ static void plans(void) {
 
 /* While a new server is not running, its change stays in progress and blocks other changes. The change ends when it is
  * cancelled or times out. */
-static void given_up(void) {
-    oar_config *config = calm();
+static void change_ends_if_new_server_never_starts(void) {
+    oar_config *config = long_timeout_config();
     set(config, "timing.join_timeout", "2m");
-    oar_cluster *c = cluster_of(3, config);
+    oar_cluster *c = start_cluster(3, config);
     oar_client *client = client_of(c);
     oar_queue *queue;
     oar_completion done;
-    oar_change added, remove = changed(OAR_CHANGE_REMOVE, 3);
+    oar_change added, remove = change_of(OAR_CHANGE_REMOVE, 3);
     size_t n;
     oar_order o;
     OAR_INIT(&added);
     OK(oar_queue_new(&queue));
     propose_some(client, 1);
     OK(oar_cluster_add(c, &added));
-    o = ordered(&added, 1);
-    SAYS(oar_client_order_queued(client, &o, queue, 7), OAR_ERR_ARGUMENT, "kind");
+    o = request_for(&added, 1);
+    FAILS_WITH(oar_client_order_queued(client, &o, queue, 7), OAR_ERR_ARGUMENT, "kind");
     o.kind = OAR_ORDER_CHANGE;
     OK(oar_client_order_queued(client, &o, queue, 7));
-    EVENTUALLY(info_of(server_of(c, leader(c))).flags & OAR_GROUP_CHANGING);
+    EVENTUALLY(info_of(server_of(c, wait_for_leader(c))).flags & OAR_GROUP_CHANGING);
     EVENTUALLY(roles_of(client, 4, &added) == OAR_MEMBER_WANTED_VOTER);
-    o = ordered(&remove, 1);
-    IS(refused(client, &o), OAR_ERR_CHANGE_OPEN);
+    o = request_for(&remove, 1);
+    IS(expect_rejection(client, &o), OAR_ERR_CHANGE_OPEN);
     oar_order cancel;
     OAR_INIT(&cancel);
     cancel.flags = OAR_ORDER_CANCEL;
-    OK(oar_client_change_membership(client, &cancel, PATIENCE, NULL, NULL));
-    OK(oar_queue_next(queue, PATIENCE, &done, sizeof done, 1, &n));
+    OK(oar_client_change_membership(client, &cancel, WAIT_MAX, NULL, NULL));
+    OK(oar_queue_next(queue, WAIT_MAX, &done, sizeof done, 1, &n));
     CHECK(n == 1 && done.tag == 7 && done.status == OAR_ERR_CHANGE_GIVEN_UP && done.result == NULL);
     HAS(done.text, "given up");
     CHECK(roles_of(client, 4, NULL) == 0);
@@ -291,8 +291,8 @@ static void given_up(void) {
     OK(oar_cluster_free(c));
 
     set(config, "timing.join_timeout", "2s");
-    memset(made, 0, sizeof made);
-    c = cluster_of(1, config);
+    memset(start_count, 0, sizeof start_count);
+    c = start_cluster(1, config);
     oar_events *events;
     oar_event e;
     OAR_INIT(&e);
@@ -300,9 +300,9 @@ static void given_up(void) {
     client = client_of(c);
     propose_some(client, 1);
     OK(oar_cluster_add(c, &added));
-    o = ordered(&added, 1);
-    SAYS(refused(client, &o), OAR_ERR_CHANGE_GIVEN_UP, "server 2");
-    do OK(oar_events_next(events, PATIENCE, &e));
+    o = request_for(&added, 1);
+    FAILS_WITH(expect_rejection(client, &o), OAR_ERR_CHANGE_GIVEN_UP, "server 2");
+    do OK(oar_events_next(events, WAIT_MAX, &e));
     while (e.kind != OAR_EVENT_CHANGE_GIVEN_UP);
     CHECK(e.server == 2 && e.index > 0 && e.text[0] != '\0');
     OK(oar_events_free(events));
@@ -313,79 +313,79 @@ static void given_up(void) {
 
 /* ---- Leadership ---- */
 
-static void ended(void *user_data, const oar_completion *c) {
+static void count_completion(void *user_data, const oar_completion *c) {
     CHECK(c->status == OAR_OK && c->result_len == 0);
     ADD(*(int *)user_data);
 }
 
-static void transfers(void) {
-    oar_cluster *c = calm_three();
+static void leadership_can_be_transferred(void) {
+    oar_cluster *c = stable_cluster();
     oar_client *client = client_of(c);
     propose_some(client, 3);
-    OK(oar_cluster_settle(c, PATIENCE));
+    OK(oar_cluster_settle(c, WAIT_MAX));
     for (int round = 0; round < 4; round++) {
-        uint64_t old = leader(c), to = old % 3 + 1;
+        uint64_t old = wait_for_leader(c), to = old % 3 + 1;
         if (round % 2) {
-            oar_status status = oar_transfer_leadership(server_of(c, old), 0, to, PATIENCE);
+            oar_status status = oar_transfer_leadership(server_of(c, old), 0, to, WAIT_MAX);
             CHECK(status == OAR_OK || status == OAR_ERR_NOT_LEADER || status == OAR_ERR_TRANSFER_FAILED);
         } else {
-            OK(oar_client_transfer_leadership(client, to, PATIENCE));
-            EVENTUALLY(leader(c) == to);
+            OK(oar_client_transfer_leadership(client, to, WAIT_MAX));
+            EVENTUALLY(wait_for_leader(c) == to);
             /* a transfer to the current leader does nothing */
-            OK(oar_client_transfer_leadership(client, to, PATIENCE));
+            OK(oar_client_transfer_leadership(client, to, WAIT_MAX));
         }
         propose_some(client, 1);
     }
-    SAYS(oar_client_transfer_leadership(client, 9, PATIENCE), OAR_ERR_TRANSFER_TARGET, "9");
-    uint64_t old = leader(c);
+    FAILS_WITH(oar_client_transfer_leadership(client, 9, WAIT_MAX), OAR_ERR_TRANSFER_TARGET, "9");
+    uint64_t old = wait_for_leader(c);
     oar_order o;
     int called = 0;
     OAR_INIT(&o);
     o.kind = OAR_ORDER_STEP_DOWN;
-    oar_status status = oar_order_async(server_of(c, old), &o, ended, &called);
+    oar_status status = oar_order_async(server_of(c, old), &o, count_completion, &called);
     OK(status);
     EVENTUALLY(GET(called) == 1);
-    status = oar_step_down(server_of(c, old), 0, PATIENCE);
+    status = oar_step_down(server_of(c, old), 0, WAIT_MAX);
     CHECK(status == OAR_ERR_NOT_LEADER || status == OAR_ERR_NO_LEADER);
-    CHECK(leader(c) != old);
-    OK(oar_client_step_down(client, PATIENCE));
+    CHECK(wait_for_leader(c) != old);
+    OK(oar_client_step_down(client, WAIT_MAX));
     propose_some(client, 1);
     OK(oar_client_free(client));
     OK(oar_cluster_free(c));
     /* A single server has no successor. After stepping down, it is elected again. */
-    memset(made, 0, sizeof made);
-    c = cluster_of(1, NULL);
-    CHECK(leader(c) == 1);
+    memset(start_count, 0, sizeof start_count);
+    c = start_cluster(1, NULL);
+    CHECK(wait_for_leader(c) == 1);
     oar_call *call;
     o.kind = OAR_ORDER_TRANSFER;
     OK(oar_order_start(server_of(c, 1), &o, &call));
-    IS(oar_call_wait(call, PATIENCE, NULL, NULL), OAR_ERR_TRANSFER_TARGET);
+    IS(oar_call_wait(call, WAIT_MAX, NULL, NULL), OAR_ERR_TRANSFER_TARGET);
     OK(oar_call_free(call));
-    OK(oar_step_down(server_of(c, 1), 0, PATIENCE));
-    CHECK(leader(c) == 1);
+    OK(oar_step_down(server_of(c, 1), 0, WAIT_MAX));
+    CHECK(wait_for_leader(c) == 1);
     IS(oar_step_down(server_of(c, 1), 0, 0), OAR_ERR_NOT_SENT);
     OK(oar_cluster_free(c));
 }
 
 /* A server with a higher priority becomes leader without a request. */
-static void priorities(void) {
+static void higher_priority_takes_over(void) {
     oar_config *config;
     OK(oar_config_new(&config));
     set(config, "timing.election_timeout_min", "100ms");
     set(config, "timing.election_timeout_max", "200ms");
     set(config, "timing.heartbeat_interval", "20ms");
     set(config, "member.2.priority", "9");
-    oar_cluster *c = cluster_of(3, config);
+    oar_cluster *c = start_cluster(3, config);
     OK(oar_config_free(config));
-    EVENTUALLY(leader(c) == 2);
+    EVENTUALLY(wait_for_leader(c) == 2);
     CHECK(info_of(server_of(c, 2)).priority == 9 && info_of(server_of(c, 1)).priority == 0);
     OK(oar_cluster_free(c));
 }
 
 /* ---- Malformed buffers ---- */
 
-static void malformed(void) {
-    oar_cluster *c = cluster_of(3, NULL);
+static void malformed_buffers_are_rejected(void) {
+    oar_cluster *c = start_cluster(3, NULL);
     oar_client *client = client_of(c);
     oar_membership m;
     oar_member one;
@@ -401,8 +401,8 @@ static void malformed(void) {
     OAR_INIT(&q);
     OAR_INIT(&o);
     o.flags = OAR_ORDER_CANCEL;
-    OK(oar_client_members(client, PATIENCE, &bytes[0], &len[0]));
-    OK(oar_client_plan_membership(client, &o, PATIENCE, &bytes[1], &len[1]));
+    OK(oar_client_members(client, WAIT_MAX, &bytes[0], &len[0]));
+    OK(oar_client_plan_membership(client, &o, WAIT_MAX, &bytes[1], &len[1]));
     IS(oar_membership_read(bytes[1], len[1], &m), OAR_ERR_MALFORMED); /* a plan is not a membership */
     IS(oar_plan_read(bytes[0], len[0], &p), OAR_ERR_MALFORMED);
     IS(oar_plan_stage(bytes[0], len[0], 0, &stage, &stage_len), OAR_ERR_MALFORMED);
@@ -439,11 +439,11 @@ static void malformed(void) {
 
 /* ---- Configured servers, on disk ---- */
 
-static void joins(void) {
+static void configured_server_can_be_added(void) {
     struct machine disk[3];
     oar_server *servers[3] = {NULL, NULL, NULL};
     oar_client *client;
-    oar_config *config = cluster(2, false);
+    oar_config *config = cluster_config(2, false);
     char address[32];
     for (int i = 0; i < 3; i++) machine_init(&disk[i]);
     (void)snprintf(address, sizeof address, "127.0.0.1:%d", free_ports(1));
@@ -453,7 +453,7 @@ static void joins(void) {
     OK(oar_server_format_joining(config, 3));
     IS(oar_server_format_joining(config, 3), OAR_ERR_FORMATTED);
     IS(oar_server_format_joining(config, 4), OAR_ERR_NOT_FOUND);
-    for (int i = 0; i < 3; i++) servers[i] = started(config, (uint64_t)i + 1, &machine_full, &disk[i]);
+    for (int i = 0; i < 3; i++) servers[i] = start_server(config, (uint64_t)i + 1, &machine_full, &disk[i]);
     OK(oar_client_open(config, NULL, &client));
     propose_some(client, 7);
     oar_identity who, other;
@@ -462,11 +462,11 @@ static void joins(void) {
     OK(oar_server_identity(servers[2], &who));
     OK(oar_server_identity(servers[0], &other));
     CHECK(who.server == 3 && memcmp(who.cluster, other.cluster, 16) == 0 && memcmp(who.store, other.store, 16) != 0);
-    oar_change add_it = changed(OAR_CHANGE_ADD_VOTER, 3);
+    oar_change add_it = change_of(OAR_CHANGE_ADD_VOTER, 3);
     memcpy(add_it.store, who.store, 16);
     add_it.address = address;
-    CHECK(change(client, &add_it, 1).voters == 3);
-    OK(oar_server_wait_ready(servers[2], PATIENCE));
+    CHECK(make_change(client, &add_it, 1).voters == 3);
+    OK(oar_server_wait_ready(servers[2], WAIT_MAX));
     CHECK(sum_of(servers[2]) == 7); /* a follower answers queries too */
     OK(oar_server_free(servers[0])); /* the other two are still a majority */
     propose_some(client, 1);
@@ -477,7 +477,13 @@ static void joins(void) {
     OK(oar_config_free(config));
 }
 
-const struct phase members_phases[] = {
-    {"members.grow", grows},     {"members.plan", plans},         {"members.given-up", given_up}, {"members.transfer", transfers},
-    {"members.priority", priorities}, {"members.malformed", malformed}, {"members.join", joins},        {NULL, NULL},
+const struct test members_tests[] = {
+    TEST(members, cluster_grows_and_shrinks),
+    TEST(members, plan_predicts_the_change),
+    TEST(members, change_ends_if_new_server_never_starts),
+    TEST(members, leadership_can_be_transferred),
+    TEST(members, higher_priority_takes_over),
+    TEST(members, malformed_buffers_are_rejected),
+    TEST(members, configured_server_can_be_added),
+    {NULL, NULL},
 };

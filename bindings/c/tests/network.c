@@ -5,7 +5,7 @@
 #include <sys/socket.h>
 #include <sys/un.h>
 
-enum fault { SOUND, NO_SOCKET, DATAGRAMS, NOT_LISTENING, NOT_CONNECTED, ONE_PATH, KEEPS_FILE, REFUSES, WAITS };
+enum fault { NO_FAULT, NO_SOCKET, DATAGRAMS, NOT_LISTENING, NOT_CONNECTED, ONE_PATH, KEEPS_FILE, REFUSES, WAITS };
 static int fault, connects, cancelled, destroyed;
 static struct machine machines[3];
 
@@ -44,35 +44,35 @@ static void destroy(void *user_data) { CHECK(user_data == &fault && ADD(destroye
 
 static const oar_network network = {sizeof network, 0, listen_on, connect_to, destroy};
 
-static void sound(void) {
+static void correct_network_passes_the_check(void) {
     OK(oar_network_check(&network, &fault));
     CHECK(connects > 50 && destroyed == 0);
 }
 
-static void broken(void) {
-    static const char *const says[] = {
+static void check_finds_each_fault(void) {
+    static const char *const messages[] = {
         [NO_SOCKET] = "not a socket", [DATAGRAMS] = "SOCK_STREAM", [NOT_LISTENING] = "without calling listen", [NOT_CONNECTED] = "not connected",
         [ONE_PATH] = "listener for the requested address", [KEEPS_FILE] = "same address again", [REFUSES] = "the proxy refuses",
     };
     int files = 0;
     for (fault = NO_SOCKET; fault <= REFUSES; fault++) {
-        SAYS(oar_network_check(&network, &fault), OAR_ERR_CHECK_FAILED, says[fault]);
-        if (files == 0) files = entries_of("/proc/self/fd");
-        CHECK(entries_of("/proc/self/fd") == files);
+        FAILS_WITH(oar_network_check(&network, &fault), OAR_ERR_CHECK_FAILED, messages[fault]);
+        if (files == 0) files = count_entries("/proc/self/fd");
+        CHECK(count_entries("/proc/self/fd") == files);
     }
 }
 
-static void arguments(void) {
+static void invalid_arguments_are_rejected(void) {
     oar_network n = network;
-    oar_config *config = cluster(1, true);
+    oar_config *config = cluster_config(1, true);
     IS(oar_config_use_network(NULL, &n, &fault), OAR_ERR_HANDLE);
     n.listen = NULL;
     OK(oar_config_use_network(config, &n, &fault));
     IS(oar_config_use_network(config, &n, &fault), OAR_ERR_ORDER);
-    oar_server *server = opened(config, 1, &machine_full, machines);
-    SAYS(oar_server_start(server), OAR_ERR_ADDRESS, "oar_network.listen is NULL");
+    oar_server *server = open_server(config, 1, &machine_full, machines);
+    FAILS_WITH(oar_server_start(server), OAR_ERR_ADDRESS, "oar_network.listen is NULL");
     n.connect = NULL;
-    SAYS(oar_config_use_network(config, &n, &fault), OAR_ERR_ARGUMENT, "oar_network.connect");
+    FAILS_WITH(oar_config_use_network(config, &n, &fault), OAR_ERR_ARGUMENT, "oar_network.connect");
     n.flags = 1;
     IS(oar_network_check(&n, &fault), OAR_ERR_FLAGS);
     IS(oar_network_check(NULL, &fault), OAR_ERR_ARGUMENT);
@@ -80,22 +80,22 @@ static void arguments(void) {
     OK(oar_config_free(config));
 }
 
-static void three(void) {
+static void cluster_runs_over_unix_sockets(void) {
     oar_server *s[3];
     oar_client *client;
-    oar_config *config = cluster(3, false);
+    oar_config *config = cluster_config(3, false);
     OK(oar_config_use_network(config, &network, &fault));
     fault = REFUSES;
-    for (int i = 0; i < 3; i++) machine_init(&machines[i]), s[i] = started(config, (uint64_t)i + 1, &machine_full, &machines[i]);
+    for (int i = 0; i < 3; i++) machine_init(&machines[i]), s[i] = start_server(config, (uint64_t)i + 1, &machine_full, &machines[i]);
     OK(oar_client_open(config, NULL, &client));
     EVENTUALLY(GET(connects) > 20);
-    PUT(fault, SOUND);
-    OK(oar_client_propose(client, NULL, "+5", 2, PATIENCE, NULL, NULL));
+    PUT(fault, NO_FAULT);
+    OK(oar_client_propose(client, NULL, "+5", 2, WAIT_MAX, NULL, NULL));
     int old = leader_of(s, 3);
     OK(oar_server_free(s[old]));
-    OK(oar_client_propose(client, NULL, "+2", 2, PATIENCE, NULL, NULL));
+    OK(oar_client_propose(client, NULL, "+2", 2, WAIT_MAX, NULL, NULL));
     machine_init(&machines[old]);
-    s[old] = started(config, (uint64_t)old + 1, &machine_full, &machines[old]);
+    s[old] = start_server(config, (uint64_t)old + 1, &machine_full, &machines[old]);
     EVENTUALLY(GET(machines[old].sum) == 7);
     OK(oar_config_free(config));
     for (int i = 0; i < 3; i++) OK(oar_server_free(s[i]));
@@ -104,10 +104,10 @@ static void three(void) {
     CHECK(destroyed == 1);
 }
 
-static void cancel(void) {
+static void closing_cancels_a_blocked_connect(void) {
     oar_client *client;
     oar_call *call;
-    oar_config *config = cluster(3, true);
+    oar_config *config = cluster_config(3, true);
     OK(oar_config_use_network(config, &network, &fault));
     fault = WAITS;
     OK(oar_client_open(config, NULL, &client));
@@ -116,14 +116,18 @@ static void cancel(void) {
     OK(oar_call_free(call));
     EVENTUALLY(oar_client_free(client) == OAR_OK);
     CHECK(cancelled == connects);
-    oar_server *server = started(config, 1, &machine_full, machines);
+    oar_server *server = start_server(config, 1, &machine_full, machines);
     EVENTUALLY(GET(connects) > GET(cancelled));
     OK(oar_server_free(server));
     CHECK(cancelled == connects);
     OK(oar_config_free(config));
 }
 
-const struct phase network_phases[] = {
-    {"network.sound", sound}, {"network.broken", broken}, {"network.arguments", arguments}, {"network.three", three},
-    {"network.cancel", cancel}, {NULL, NULL},
+const struct test network_tests[] = {
+    TEST(network, correct_network_passes_the_check),
+    TEST(network, check_finds_each_fault),
+    TEST(network, invalid_arguments_are_rejected),
+    TEST(network, cluster_runs_over_unix_sockets),
+    TEST(network, closing_cancels_a_blocked_connect),
+    {NULL, NULL},
 };

@@ -98,7 +98,7 @@ static void create_cluster(void) {
         OK(oar_server_create(open_member(i), initial, N));
         attach(i);
     }
-    for (int i = 0; i < N; i++) OK(oar_server_wait_ready(members[i].server, PATIENCE));
+    for (int i = 0; i < N; i++) OK(oar_server_wait_ready(members[i].server, WAIT_MAX));
 }
 
 static long take_number(void *bytes, size_t len) {
@@ -112,19 +112,19 @@ static long take_number(void *bytes, size_t len) {
 static long increment_through(int i) {
     void *result;
     size_t len;
-    OK(oar_client_propose(members[i].client, NULL, "+1", 2, PATIENCE, &result, &len));
+    OK(oar_client_propose(members[i].client, NULL, "+1", 2, WAIT_MAX, &result, &len));
     return take_number(result, len);
 }
 
 static long read_through(int i) {
     void *answer;
     size_t len;
-    OK(oar_client_query(members[i].client, NULL, NULL, 0, PATIENCE, &answer, &len));
+    OK(oar_client_query(members[i].client, NULL, NULL, 0, WAIT_MAX, &answer, &len));
     return take_number(answer, len);
 }
 
 /* Retries, because a transfer fails while its target is still catching up. */
-static void make_leader(int i) { EVENTUALLY(oar_client_transfer_leadership(members[i].client, (uint64_t)i + 1, PATIENCE) == OAR_OK); }
+static void make_leader(int i) { EVENTUALLY(oar_client_transfer_leadership(members[i].client, (uint64_t)i + 1, WAIT_MAX) == OAR_OK); }
 
 static bool has_problem(int i, const char *part) {
     char *text;
@@ -141,13 +141,13 @@ static void cluster_grows_and_shrinks(void) {
     attach(0);
     CHECK(increment_through(0) == 1);
     for (int i = 1; i < N; i++) {
-        OK(oar_server_join(open_member(i), members[i - 1].address, 0, PATIENCE));
+        OK(oar_server_join(open_member(i), members[i - 1].address, 0, WAIT_MAX));
         attach(i);
         CHECK(increment_through(i) == i + 1);
     }
     EVENTUALLY(info_of(members[0].server).voters == N);
     make_leader(0);
-    EVENTUALLY(oar_propose(members[1].server, NULL, "+0", 2, PATIENCE, NULL, NULL) == OAR_ERR_NOT_LEADER);
+    EVENTUALLY(oar_propose(members[1].server, NULL, "+0", 2, WAIT_MAX, NULL, NULL) == OAR_ERR_NOT_LEADER);
 
     free_member(1); /* A restart needs only the id and the directory. */
     oar_node_options least;
@@ -157,7 +157,7 @@ static void cluster_grows_and_shrinks(void) {
     attach(1);
     CHECK(read_through(1) == N);
 
-    EVENTUALLY(oar_server_leave(members[2].server, PATIENCE) == OAR_OK);
+    EVENTUALLY(oar_server_leave(members[2].server, WAIT_MAX) == OAR_OK);
     IS(oar_server_wait_stopped(members[2].server, 0), OAR_ERR_CLOSED);
     EVENTUALLY(info_of(members[0].server).voters == N - 1);
     CHECK(increment_through(2) == N + 1); /* The client outlives its server. */
@@ -170,10 +170,10 @@ static void removed_server_cannot_join_again(void) {
     create_cluster();
     OAR_INIT(&change), OAR_INIT(&request);
     change.kind = OAR_CHANGE_REMOVE, change.id = 3, request.changes = &change, request.change_count = 1;
-    EVENTUALLY(oar_client_change_membership(members[1].client, &request, PATIENCE, NULL, NULL) == OAR_OK);
+    EVENTUALLY(oar_client_change_membership(members[1].client, &request, WAIT_MAX, NULL, NULL) == OAR_OK);
     EVENTUALLY(info_of(members[2].server).flags & OAR_GROUP_REMOVED);
     free_member(2);
-    SAYS(oar_server_join(open_member(2), members[0].address, 0, PATIENCE), OAR_ERR_REFUSED, "removed");
+    FAILS_WITH(oar_server_join(open_member(2), members[0].address, 0, WAIT_MAX), OAR_ERR_REFUSED, "removed");
     free_members();
 }
 
@@ -185,11 +185,11 @@ static void failed_create_can_be_continued(void) {
     oar_node_options same_port = node_options(1);
     same_port.address = members[0].address;
     same_port.cluster = "other sums";
-    SAYS(oar_server_create(open_with(1, same_port, &machine_full), NULL, 0), OAR_ERR_ADDRESS, "call oar_server_start");
+    FAILS_WITH(oar_server_create(open_with(1, same_port, &machine_full), NULL, 0), OAR_ERR_ADDRESS, "call oar_server_start");
     free_member(0);
     OK(oar_server_start(members[1].server));
-    OK(oar_server_wait_ready(members[1].server, PATIENCE));
-    SAYS(oar_server_create(open_member(0), NULL, 0), OAR_ERR_FORMATTED, "data/1");
+    OK(oar_server_wait_ready(members[1].server, WAIT_MAX));
+    FAILS_WITH(oar_server_create(open_member(0), NULL, 0), OAR_ERR_FORMATTED, "data/1");
     free_members();
 }
 
@@ -198,10 +198,10 @@ static void lost_disk_is_replaced_only_on_request(void) {
     CHECK(increment_through(0) == 1);
     free_member(2);
     CHECK(system("rm -r data/3") == 0);
-    SAYS(oar_server_join(open_member(2), members[0].address, 0, PATIENCE), OAR_ERR_MEMBER_EXISTS, "OAR_JOIN_REPLACE_DISK");
+    FAILS_WITH(oar_server_join(open_member(2), members[0].address, 0, WAIT_MAX), OAR_ERR_MEMBER_EXISTS, "OAR_JOIN_REPLACE_DISK");
     IS(oar_server_start(members[2].server), OAR_ERR_CLOSED);
     free_member(2);
-    OK(oar_server_join(open_member(2), members[0].address, OAR_JOIN_REPLACE_DISK, PATIENCE));
+    OK(oar_server_join(open_member(2), members[0].address, OAR_JOIN_REPLACE_DISK, WAIT_MAX));
     EVENTUALLY(GET(members[2].machine.sum) == 1);
     free_members();
 }
@@ -232,7 +232,7 @@ static void backup_creates_a_new_cluster(void) {
     OK(oar_server_create(open_member(0), NULL, 0));
     attach(0);
     CHECK(increment_through(0) == 1);
-    OK(oar_client_backup(members[0].client, "one.backup", PATIENCE));
+    OK(oar_client_backup(members[0].client, "one.backup", WAIT_MAX));
     oar_node_options other = node_options(1);
     other.cluster = "restored sums";
     IS(oar_server_create_from_backup(open_with(1, other, &machine_full), "missing.backup"), OAR_ERR_NOT_FOUND);
@@ -282,14 +282,14 @@ static void running_server_repairs_itself(void) {
         CHECK(oar_barrier(members[2].server, 0, 10 * OAR_MILLISECOND) != OAR_ERR_CLOSED);
         IS(oar_server_wait_stopped(members[2].server, OAR_MILLISECOND), OAR_ERR_TIMEOUT);
     }
-    OK(oar_server_wait_ready(members[2].server, PATIENCE));
+    OK(oar_server_wait_ready(members[2].server, WAIT_MAX));
     CHECK(increment_through(2) == ++sum);
-    EVENTUALLY(oar_barrier(members[2].server, 0, PATIENCE) == OAR_OK);
+    EVENTUALLY(oar_barrier(members[2].server, 0, WAIT_MAX) == OAR_OK);
     CHECK(GET(members[2].machine.sum) == sum); /* No command was executed twice. */
     make_leader(2);
     do { /* The subscription follows the new server. */
         OAR_INIT(&event);
-        OK(oar_events_next(events, PATIENCE, &event));
+        OK(oar_events_next(events, WAIT_MAX, &event));
     } while (event.kind != OAR_EVENT_ROLE || event.role != OAR_ROLE_LEADER);
     OK(oar_events_free(events));
     free_members();
@@ -303,9 +303,9 @@ static void running_server_repairs_itself_in_pull_mode(void) {
 static void server_without_snapshots_is_repaired_at_restart(void) {
     oar_identity before;
     long sum = lose_writes(&machine_plain, &before);
-    SAYS(oar_server_wait_stopped(members[2].server, PATIENCE), OAR_ERR_FENCED, "start the server again");
-    CHECK(cause() == OAR_ERR_DAMAGED && has_problem(2, "start the server again"));
-    IS(oar_barrier(members[2].server, 0, PATIENCE), OAR_ERR_FENCED);
+    FAILS_WITH(oar_server_wait_stopped(members[2].server, WAIT_MAX), OAR_ERR_FENCED, "start the server again");
+    CHECK(last_cause() == OAR_ERR_DAMAGED && has_problem(2, "start the server again"));
+    IS(oar_barrier(members[2].server, 0, WAIT_MAX), OAR_ERR_FENCED);
     free_member(2);
     OK(oar_server_start(open_with(2, node_options(2), &machine_plain)));
     CHECK(has_new_store(&before));
@@ -317,17 +317,17 @@ static void leadership_and_problems_are_reported(void) {
     uint64_t first, second;
     create_cluster();
     make_leader(0);
-    OK(oar_server_wait_leading(members[0].server, PATIENCE, &first));
+    OK(oar_server_wait_leading(members[0].server, WAIT_MAX, &first));
     IS(oar_server_wait_deposed(members[0].server, first, 0), OAR_ERR_TIMEOUT);
     IS(oar_server_wait_leading(members[1].server, 20 * OAR_MILLISECOND, &second), OAR_ERR_TIMEOUT);
     CHECK(second == 0 && increment_through(2) == 1);
     make_leader(1);
-    OK(oar_server_wait_deposed(members[0].server, first, PATIENCE));
-    OK(oar_server_wait_leading(members[1].server, PATIENCE, &second));
+    OK(oar_server_wait_deposed(members[0].server, first, WAIT_MAX));
+    OK(oar_server_wait_leading(members[1].server, WAIT_MAX, &second));
     CHECK(second > first && GET(members[1].machine.sum) == 1 && !has_problem(1, NULL));
-    IS(oar_propose(members[1].server, NULL, "fail two\nlines", 14, PATIENCE, NULL, NULL), OAR_ERR_UNKNOWN);
-    OK(oar_server_wait_deposed(members[1].server, second, PATIENCE));
-    SAYS(oar_server_wait_leading(members[1].server, PATIENCE, &second), OAR_ERR_FENCED, "two\nlines");
+    IS(oar_propose(members[1].server, NULL, "fail two\nlines", 14, WAIT_MAX, NULL, NULL), OAR_ERR_UNKNOWN);
+    OK(oar_server_wait_deposed(members[1].server, second, WAIT_MAX));
+    FAILS_WITH(oar_server_wait_leading(members[1].server, WAIT_MAX, &second), OAR_ERR_FENCED, "two\nlines");
     CHECK(has_problem(1, "two lines"));
     free_members();
 }
@@ -336,7 +336,7 @@ static void leadership_and_problems_are_reported(void) {
 static void random_members_execute_each_command_once(void) {
     unsigned seed = getenv("SEED") != NULL ? (unsigned)atol(getenv("SEED")) : (unsigned)now();
     long sum = 0;
-    printf("ok     node.random: SEED=%u\n", seed), fflush(stdout);
+    printf("node.random_members_execute_each_command_once uses SEED=%u\n", seed), fflush(stdout);
     create_cluster();
     for (int step = 0; step < 120; step++) {
         int i = rand_r(&seed) % N, action = rand_r(&seed) % 16;
@@ -369,21 +369,21 @@ static void invalid_arguments_change_nothing(void) {
     n = good, n.flags = 2;
     IS(oar_server_open_node(&n, &o, &server), OAR_ERR_FLAGS);
     n = good, n.id = 0;
-    SAYS(oar_server_open_node(&n, &o, &server), OAR_ERR_ARGUMENT, ".id");
+    FAILS_WITH(oar_server_open_node(&n, &o, &server), OAR_ERR_ARGUMENT, ".id");
     n = good, n.data_dir = NULL;
-    SAYS(oar_server_open_node(&n, &o, &server), OAR_ERR_ARGUMENT, ".data_dir");
+    FAILS_WITH(oar_server_open_node(&n, &o, &server), OAR_ERR_ARGUMENT, ".data_dir");
     n = good, n.settings = no_value, n.setting_count = 1;
-    SAYS(oar_server_open_node(&n, &o, &server), OAR_ERR_ARGUMENT, "key=value");
+    FAILS_WITH(oar_server_open_node(&n, &o, &server), OAR_ERR_ARGUMENT, "key=value");
     n.settings = unknown_key;
-    SAYS(oar_server_create(open_with(0, n, &machine_plain), NULL, 0), OAR_ERR_CONFIG, "log.mend");
+    FAILS_WITH(oar_server_create(open_with(0, n, &machine_plain), NULL, 0), OAR_ERR_CONFIG, "log.mend");
     n = good, n.cluster = NULL;
-    SAYS(oar_server_create(open_with(1, n, &machine_plain), NULL, 0), OAR_ERR_ARGUMENT, "oar_node_options.cluster");
-    SAYS(oar_server_join(members[1].server, "127.0.0.1:1", 0, 0), OAR_ERR_ARGUMENT, "oar_node_options.cluster");
+    FAILS_WITH(oar_server_create(open_with(1, n, &machine_plain), NULL, 0), OAR_ERR_ARGUMENT, "oar_node_options.cluster");
+    FAILS_WITH(oar_server_join(members[1].server, "127.0.0.1:1", 0, 0), OAR_ERR_ARGUMENT, "oar_node_options.cluster");
     server = open_member(2);
     IS(oar_server_create(server, NULL, 1), OAR_ERR_ARGUMENT);
     IS(oar_server_create(server, &initial, 1), OAR_ERR_ARGUMENT);
     initial.id = 1, initial.address = members[0].address;
-    SAYS(oar_server_create(server, &initial, 1), OAR_ERR_CONFIG, "does not include server 3");
+    FAILS_WITH(oar_server_create(server, &initial, 1), OAR_ERR_CONFIG, "does not include server 3");
     IS(oar_server_create_from_backup(server, NULL), OAR_ERR_ARGUMENT);
     IS(oar_server_join(server, NULL, 0, 0), OAR_ERR_ARGUMENT);
     IS(oar_server_join(server, members[0].address, 2, 0), OAR_ERR_FLAGS);
@@ -401,17 +401,17 @@ static void invalid_arguments_change_nothing(void) {
 
 static void configured_server_can_join_but_not_create(void) {
     char *first_address;
-    oar_config *config = cluster(2, true);
+    oar_config *config = cluster_config(2, true);
     set(config, "log.kind", "segments"), set(config, "member.2.founder", "false");
     OK(oar_server_format(config, 1));
     for (int i = 0; i < 2; i++) {
         machine_init(&members[i].machine);
-        members[i].server = opened(config, (uint64_t)i + 1, &machine_full, &members[i].machine);
+        members[i].server = open_server(config, (uint64_t)i + 1, &machine_full, &members[i].machine);
     }
-    SAYS(oar_server_create(members[1].server, NULL, 0), OAR_ERR_ORDER, "oar_server_format");
+    FAILS_WITH(oar_server_create(members[1].server, NULL, 0), OAR_ERR_ORDER, "oar_server_format");
     OK(oar_server_start(members[0].server));
     OK(oar_config_value(config, "member.1.address", &first_address));
-    OK(oar_server_join(members[1].server, first_address, 0, PATIENCE));
+    OK(oar_server_join(members[1].server, first_address, 0, WAIT_MAX));
     attach(1);
     CHECK(increment_through(1) == 1);
     oar_free(first_address);
@@ -419,19 +419,19 @@ static void configured_server_can_join_but_not_create(void) {
     free_members();
 }
 
-const struct phase node_phases[] = {
-    {"node.cluster-grows-and-shrinks", cluster_grows_and_shrinks},
-    {"node.removed-server-cannot-join-again", removed_server_cannot_join_again},
-    {"node.failed-create-can-be-continued", failed_create_can_be_continued},
-    {"node.lost-disk-is-replaced-only-on-request", lost_disk_is_replaced_only_on_request},
-    {"node.join-ends-at-timeout-or-close", join_ends_at_timeout_or_close},
-    {"node.backup-creates-a-new-cluster", backup_creates_a_new_cluster},
-    {"node.running-server-repairs-itself", running_server_repairs_itself},
-    {"node.running-server-repairs-itself-in-pull-mode", running_server_repairs_itself_in_pull_mode},
-    {"node.server-without-snapshots-is-repaired-at-restart", server_without_snapshots_is_repaired_at_restart},
-    {"node.leadership-and-problems-are-reported", leadership_and_problems_are_reported},
-    {"node.random-members-execute-each-command-once", random_members_execute_each_command_once},
-    {"node.invalid-arguments-change-nothing", invalid_arguments_change_nothing},
-    {"node.configured-server-can-join-but-not-create", configured_server_can_join_but_not_create},
+const struct test node_tests[] = {
+    TEST(node, cluster_grows_and_shrinks),
+    TEST(node, removed_server_cannot_join_again),
+    TEST(node, failed_create_can_be_continued),
+    TEST(node, lost_disk_is_replaced_only_on_request),
+    TEST(node, join_ends_at_timeout_or_close),
+    TEST(node, backup_creates_a_new_cluster),
+    TEST(node, running_server_repairs_itself),
+    TEST(node, running_server_repairs_itself_in_pull_mode),
+    TEST(node, server_without_snapshots_is_repaired_at_restart),
+    TEST(node, leadership_and_problems_are_reported),
+    TEST(node, random_members_execute_each_command_once),
+    TEST(node, invalid_arguments_change_nothing),
+    TEST(node, configured_server_can_join_but_not_create),
     {NULL, NULL},
 };

@@ -7,33 +7,33 @@
 
 static struct machine machine;
 
-static void before_start(void) {
+static void calls_fail_before_start(void) {
     char *json = BOGUS(char, 1), result[8];
     oar_group_info info;
     uint64_t session = 4;
     machine_init(&machine);
-    oar_config *config = cluster(1, true);
-    oar_server *server = opened(config, 1, &machine_plain, &machine);
+    oar_config *config = cluster_config(1, true);
+    oar_server *server = open_server(config, 1, &machine_plain, &machine);
     OAR_INIT(&info);
-    SAYS(propose(server, "+1", result, sizeof result), OAR_ERR_ORDER, "oar_server_start");
-    IS(oar_query(server, NULL, NULL, 0, PATIENCE, NULL, NULL), OAR_ERR_ORDER);
-    IS(oar_barrier(server, 0, PATIENCE), OAR_ERR_ORDER);
-    IS(oar_session_open(server, 0, PATIENCE, &session), OAR_ERR_ORDER);
+    FAILS_WITH(propose(server, "+1", result, sizeof result), OAR_ERR_ORDER, "oar_server_start");
+    IS(oar_query(server, NULL, NULL, 0, WAIT_MAX, NULL, NULL), OAR_ERR_ORDER);
+    IS(oar_barrier(server, 0, WAIT_MAX), OAR_ERR_ORDER);
+    IS(oar_session_open(server, 0, WAIT_MAX, &session), OAR_ERR_ORDER);
     CHECK(session == 0);
     IS(oar_server_wait_ready(server, OAR_FOREVER), OAR_ERR_ORDER);
     IS(oar_server_wait_stopped(server, OAR_FOREVER), OAR_ERR_ORDER);
     IS(oar_server_group_info(server, 0, &info), OAR_ERR_ORDER);
     IS(oar_server_status_json(server, &json), OAR_ERR_ORDER);
     CHECK(json == NULL);
-    IS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_ORDER);
+    IS(oar_server_snapshot(server, 0, WAIT_MAX), OAR_ERR_ORDER);
     OK(oar_server_start(server));
     IS(oar_server_start(server), OAR_ERR_ORDER);
     OK(oar_server_free(server));
     CHECK(machine.destroyed == 1);
-    server = opened(config, 1, &machine_plain, &machine); /* free a server that was never started */
+    server = open_server(config, 1, &machine_plain, &machine); /* free a server that was never started */
     OK(oar_server_free(server));
     CHECK(machine.destroyed == 2);
-    server = opened(config, 1, &machine_plain, &machine);
+    server = open_server(config, 1, &machine_plain, &machine);
     OK(oar_server_close(server));
     IS(oar_server_start(server), OAR_ERR_CLOSED);
     IS(oar_server_wait_stopped(server, OAR_FOREVER), OAR_ERR_CLOSED);
@@ -43,7 +43,7 @@ static void before_start(void) {
 }
 
 /* Returns a copy of a configuration with a different port. */
-static oar_config *moved(oar_config *config) {
+static oar_config *copy_with_new_port(oar_config *config) {
     char *text, address[32];
     oar_config *copy;
     OK(oar_config_dump(config, &text));
@@ -54,64 +54,64 @@ static oar_config *moved(oar_config *config) {
     return copy;
 }
 
-static void stores(void) {
+static void store_must_be_formatted_and_unlocked(void) {
     oar_config *config;
     char *metrics;
     machine_init(&machine);
     OK(oar_config_generate(1, "data", (uint16_t)free_ports(1), &config));
-    oar_server *server = opened(config, 1, &machine_plain, &machine);
+    oar_server *server = open_server(config, 1, &machine_plain, &machine);
     IS(oar_server_metrics(server, &metrics), OAR_ERR_ORDER);
-    SAYS(oar_server_start(server), OAR_ERR_NOT_FORMATTED, "data");
+    FAILS_WITH(oar_server_start(server), OAR_ERR_NOT_FORMATTED, "data");
     OK(oar_server_format(config, 1));
-    SAYS(oar_server_format(config, 1), OAR_ERR_FORMATTED, "data");
+    FAILS_WITH(oar_server_format(config, 1), OAR_ERR_FORMATTED, "data");
     OK(oar_server_start(server)); /* the same handle can be started after a failure */
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     add(server, 1, 1);
     OK(oar_server_metrics(server, &metrics));
     CHECK(strstr(metrics, "\noarlock_commands_total{") != NULL);
     oar_free(metrics);
-    oar_config *other = moved(config);
-    oar_server *second = opened(other, 1, &machine_plain, &machine);
-    SAYS(oar_server_start(second), OAR_ERR_IN_USE, "data");
-    CHECK(class_bits() & OAR_CLASS_RETRYABLE);
+    oar_config *other = copy_with_new_port(config);
+    oar_server *second = open_server(other, 1, &machine_plain, &machine);
+    FAILS_WITH(oar_server_start(second), OAR_ERR_IN_USE, "data");
+    CHECK(last_class_bits() & OAR_CLASS_RETRYABLE);
     add(server, 1, 2);
     OK(oar_server_free(server));
     machine.sum = 0;
     OK(oar_server_start(second));
-    OK(oar_server_wait_ready(second, PATIENCE));
+    OK(oar_server_wait_ready(second, WAIT_MAX));
     CHECK(sum_of(second) == 2);
     OK(oar_server_free(second));
     OK(oar_config_free(other));
     OK(oar_config_free(config));
 }
 
-static void address_taken(void) {
+static void start_can_be_retried_if_address_is_in_use(void) {
     machine_init(&machine);
-    oar_config *config = cluster(1, true);
-    oar_server *first = started(config, 1, &machine_plain, &machine);
-    oar_server *second = opened(config, 1, &machine_plain, &machine);
+    oar_config *config = cluster_config(1, true);
+    oar_server *first = start_server(config, 1, &machine_plain, &machine);
+    oar_server *second = open_server(config, 1, &machine_plain, &machine);
     char *address;
     OK(oar_config_value(config, "member.1.address", &address));
-    SAYS(oar_server_start(second), OAR_ERR_ADDRESS, address);
+    FAILS_WITH(oar_server_start(second), OAR_ERR_ADDRESS, address);
     oar_free(address);
     oar_error_detail d;
     OAR_INIT(&d);
     OK(oar_last_error_detail(&d));
     CHECK(d.system_error == EADDRINUSE && d.class_bits == OAR_CLASS_RETRYABLE);
-    IS(oar_barrier(second, 0, PATIENCE), OAR_ERR_ORDER); /* the server has not started */
+    IS(oar_barrier(second, 0, WAIT_MAX), OAR_ERR_ORDER); /* the server has not started */
     OK(oar_server_free(first));
     OK(oar_server_start(second));
-    OK(oar_server_wait_ready(second, PATIENCE));
+    OK(oar_server_wait_ready(second, WAIT_MAX));
     OK(oar_server_free(second));
     OK(oar_config_free(config));
 }
 
-static void answers(void) {
+static void proposals_and_queries_return_their_bytes(void) {
     char result[64];
     void *bytes = NULL;
     size_t len = 9;
     machine_init(&machine);
-    oar_server *server = single(&machine_plain, &machine);
+    oar_server *server = start_single(&machine_plain, &machine);
     add(server, 5, 5);
     add(server, -7, -2);
     CHECK(sum_of(server) == -2);
@@ -129,20 +129,20 @@ static void answers(void) {
     oar_query_options stale;
     OAR_INIT(&stale);
     stale.consistency = OAR_STALE, stale.group = OAR_GROUP_DEFAULT;
-    OK(oar_query(server, &stale, "", 0, PATIENCE, &bytes, &len));
+    OK(oar_query(server, &stale, "", 0, WAIT_MAX, &bytes, &len));
     CHECK(len == 2 && memcmp(bytes, "-2", 2) == 0);
     oar_free(bytes);
-    SAYS(oar_propose(server, NULL, "+1", 2, 0, &bytes, &len), OAR_ERR_NOT_SENT, "0");
-    CHECK(cause() == OAR_ERR_TIMEOUT && bytes == NULL && len == 0);
-    IS(oar_barrier(server, 7, PATIENCE), OAR_ERR_NO_GROUP);
+    FAILS_WITH(oar_propose(server, NULL, "+1", 2, 0, &bytes, &len), OAR_ERR_NOT_SENT, "0");
+    CHECK(last_cause() == OAR_ERR_TIMEOUT && bytes == NULL && len == 0);
+    IS(oar_barrier(server, 7, WAIT_MAX), OAR_ERR_NO_GROUP);
     CHECK(sum_of(server) == -2);
     OK(oar_server_free(server));
 }
 
-static void looks(void) {
+static void status_reflects_the_server(void) {
     char *json;
     machine_init(&machine);
-    oar_server *server = single(&machine_plain, &machine);
+    oar_server *server = start_single(&machine_plain, &machine);
     oar_group_info before = info_of(server), info;
     CHECK(before.group == 1 && before.role == OAR_ROLE_LEADER && before.leader == 1 && before.voters == 1 && before.fenced == 0);
     add(server, 1, 1);
@@ -168,11 +168,11 @@ static void looks(void) {
     OK(oar_server_free(server));
 }
 
-static void snapshot_and_reopen(void) {
+static void restart_restores_the_snapshot(void) {
     machine_init(&machine);
-    oar_config *config = cluster(1, false);
-    oar_server *server = started(config, 1, &machine_full, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    oar_config *config = cluster_config(1, false);
+    oar_server *server = start_server(config, 1, &machine_full, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     for (long i = 1; i <= 10; i++) add(server, 1, i);
     OK(oar_server_snapshot(server, 0, OAR_FOREVER));
     CHECK(info_of(server).snapshot_index > 0 && GET(machine.written) == 1);
@@ -186,29 +186,29 @@ static void snapshot_and_reopen(void) {
     OK(oar_server_free(server));
     CHECK(machine.destroyed == 1 && machine.released == machine.prepared);
     machine.sum = 0;
-    server = started(config, 1, &machine_full, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    server = start_server(config, 1, &machine_full, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(sum_of(server) == 13 && GET(machine.restored) == 1 && GET(machine.applied) == applied + 3);
     OK(oar_server_free(server));
     OK(oar_config_free(config));
 }
 
-static void ends(void) {
+static void calls_fail_after_close(void) {
     char *json, result[8];
     oar_group_info info;
     machine_init(&machine);
-    oar_server *server = single(&machine_plain, &machine);
+    oar_server *server = start_single(&machine_plain, &machine);
     OK(oar_server_close(server));
     OK(oar_server_close(server));
     IS(propose(server, "+1", result, sizeof result), OAR_ERR_CLOSED);
-    IS(oar_query(server, NULL, NULL, 0, PATIENCE, NULL, NULL), OAR_ERR_CLOSED);
-    IS(oar_barrier(server, 0, PATIENCE), OAR_ERR_CLOSED);
-    IS(oar_session_keep(server, 0, 1, PATIENCE), OAR_ERR_CLOSED);
+    IS(oar_query(server, NULL, NULL, 0, WAIT_MAX, NULL, NULL), OAR_ERR_CLOSED);
+    IS(oar_barrier(server, 0, WAIT_MAX), OAR_ERR_CLOSED);
+    IS(oar_session_keep(server, 0, 1, WAIT_MAX), OAR_ERR_CLOSED);
     IS(oar_server_start(server), OAR_ERR_CLOSED);
     IS(oar_server_wait_stopped(server, OAR_FOREVER), OAR_ERR_CLOSED);
     IS(oar_server_wait_stopped(server, 0), OAR_ERR_CLOSED);
     IS(oar_server_wait_ready(server, OAR_FOREVER), OAR_ERR_CLOSED);
-    IS(oar_server_snapshot(server, 0, PATIENCE), OAR_ERR_CLOSED);
+    IS(oar_server_snapshot(server, 0, WAIT_MAX), OAR_ERR_CLOSED);
     OAR_INIT(&info); /* status calls either work or report that the server is closed */
     oar_status status = oar_server_group_info(server, 0, &info);
     CHECK(status == OAR_OK || status == OAR_ERR_CLOSED);
@@ -221,31 +221,37 @@ static void ends(void) {
     CHECK(machine.destroyed == 1 && machine.applied == 0);
 }
 
-static void shutdown_all(void) {
+static void shutdown_closes_all_servers_and_clients(void) {
     struct machine other;
     oar_client *client;
     machine_init(&machine);
     machine_init(&other);
     OK(oar_shutdown(OAR_FOREVER)); /* nothing is open yet */
-    oar_server *a = single(&machine_plain, &machine), *b = single(&machine_plain, &other);
-    oar_config *config = cluster(1, true);
+    oar_server *a = start_single(&machine_plain, &machine), *b = start_single(&machine_plain, &other);
+    oar_config *config = cluster_config(1, true);
     OK(oar_client_open(config, NULL, &client));
-    OK(oar_shutdown(PATIENCE));
-    IS(oar_barrier(a, 0, PATIENCE), OAR_ERR_CLOSED);
-    IS(oar_barrier(b, 0, PATIENCE), OAR_ERR_CLOSED);
-    IS(oar_client_barrier(client, PATIENCE), OAR_ERR_CLOSED);
+    OK(oar_shutdown(WAIT_MAX));
+    IS(oar_barrier(a, 0, WAIT_MAX), OAR_ERR_CLOSED);
+    IS(oar_barrier(b, 0, WAIT_MAX), OAR_ERR_CLOSED);
+    IS(oar_client_barrier(client, WAIT_MAX), OAR_ERR_CLOSED);
     CHECK(counts().servers == 2);
     OK(oar_server_free(a));
     OK(oar_server_free(b));
     OK(oar_client_free(client));
     OK(oar_config_free(config));
-    a = single(&machine_plain, &machine); /* the library can be used again */
-    OK(oar_barrier(a, 0, PATIENCE));
+    a = start_single(&machine_plain, &machine); /* the library can be used again */
+    OK(oar_barrier(a, 0, WAIT_MAX));
     OK(oar_server_free(a));
 }
 
-const struct phase one_phases[] = {
-    {"one.before-start", before_start}, {"one.stores", stores}, {"one.address-taken", address_taken},
-    {"one.answers", answers},           {"one.looks", looks},   {"one.snapshot-and-reopen", snapshot_and_reopen},
-    {"one.ends", ends},                 {"one.shutdown", shutdown_all}, {NULL, NULL},
+const struct test single_tests[] = {
+    TEST(single, calls_fail_before_start),
+    TEST(single, store_must_be_formatted_and_unlocked),
+    TEST(single, start_can_be_retried_if_address_is_in_use),
+    TEST(single, proposals_and_queries_return_their_bytes),
+    TEST(single, status_reflects_the_server),
+    TEST(single, restart_restores_the_snapshot),
+    TEST(single, calls_fail_after_close),
+    TEST(single, shutdown_closes_all_servers_and_clients),
+    {NULL, NULL},
 };

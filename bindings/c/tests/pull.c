@@ -6,7 +6,7 @@ static long sum;
 static int seen[512 + 1], released;
 
 /* Performs a work item and completes it. */
-static void work(const oar_work *w) {
+static void perform_work(const oar_work *w) {
     char text[32];
     int n;
     size_t got;
@@ -66,7 +66,7 @@ static void *worker(void *kinds) {
         OK(oar_work_next(server, (uint32_t)(uintptr_t)kinds, OAR_FOREVER, &w));
         if (w.kind == OAR_WORK_CLOSED) return NULL;
         CHECK((w.kind & (uint32_t)(uintptr_t)kinds) != 0);
-        work(&w);
+        perform_work(&w);
     }
 }
 
@@ -78,57 +78,57 @@ static void open_pull(oar_config *config, uint32_t flags) {
 }
 
 /* Runs a server with `threads` worker threads, takes a snapshot, and restarts from it. */
-static void lives(int threads, uint32_t flags) {
+static void run_and_restart(int threads, uint32_t flags) {
     pthread_t t[4];
-    oar_config *config = cluster(1, false);
-    const uint32_t beside = OAR_WORK_SNAPSHOT_WRITE | OAR_WORK_SNAPSHOT_RELEASE;
+    oar_config *config = cluster_config(1, false);
+    const uint32_t snapshot_kinds = OAR_WORK_SNAPSHOT_WRITE | OAR_WORK_SNAPSHOT_RELEASE;
     uint32_t kinds[4] = {OAR_WORK_ALL, OAR_WORK_ALL, OAR_WORK_QUERY, OAR_WORK_QUERY};
-    if (threads > 1) kinds[0] = OAR_WORK_ALL & ~beside, kinds[1] = beside;
-    for (int life = 0; life < 2; life++) {
+    if (threads > 1) kinds[0] = OAR_WORK_ALL & ~snapshot_kinds, kinds[1] = snapshot_kinds;
+    for (int run = 0; run < 2; run++) {
         open_pull(config, flags);
         /* workers may start before the server */
         for (int i = 0; i < threads; i++) t[i] = spawn(worker, (void *)(uintptr_t)kinds[i]);
         OK(oar_server_start(server));
-        OK(oar_server_wait_ready(server, PATIENCE));
-        if (life == 1) CHECK(sum_of(server) == 12 && seen[OAR_WORK_RESTORE] == 1);
-        for (long i = 1; i <= 10; i++) add(server, 1, i + 12 * life);
-        CHECK(sum_of(server) == 10 + 12 * life);
-        OK(oar_server_snapshot(server, 0, PATIENCE));
-        SAYS(oar_query(server, NULL, "fail", 4, PATIENCE, NULL, NULL), OAR_ERR_QUERY, "never heard");
-        add(server, 1, 11 + 12 * life);
-        add(server, 1, 12 + 12 * life);
+        OK(oar_server_wait_ready(server, WAIT_MAX));
+        if (run == 1) CHECK(sum_of(server) == 12 && seen[OAR_WORK_RESTORE] == 1);
+        for (long i = 1; i <= 10; i++) add(server, 1, i + 12 * run);
+        CHECK(sum_of(server) == 10 + 12 * run);
+        OK(oar_server_snapshot(server, 0, WAIT_MAX));
+        FAILS_WITH(oar_query(server, NULL, "fail", 4, WAIT_MAX, NULL, NULL), OAR_ERR_QUERY, "never heard");
+        add(server, 1, 11 + 12 * run);
+        add(server, 1, 12 + 12 * run);
         OK(oar_server_close(server));
         for (int i = 0; i < threads; i++) join(t[i]);
         CHECK(released == seen[OAR_WORK_SNAPSHOT_PREPARE]);
         OK(oar_server_free(server));
-        if (life == 0) sum = 0;
+        if (run == 0) sum = 0;
     }
     OK(oar_config_free(config));
 }
 
-static void one_thread(void) { lives(1, 0); }
-static void two_threads(void) { lives(2, OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED); CHECK(seen[OAR_WORK_NEXT_DUE] > 0); }
-static void concurrent(void) { lives(4, OAR_PULL_CONCURRENT_QUERIES); }
+static void one_worker_does_all_work(void) { run_and_restart(1, 0); }
+static void second_worker_writes_snapshots(void) { run_and_restart(2, OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED); CHECK(seen[OAR_WORK_NEXT_DUE] > 0); }
+static void queries_run_on_several_workers(void) { run_and_restart(4, OAR_PULL_CONCURRENT_QUERIES); }
 
 /* ---- Fetching single work items ---- */
 
 static pthread_t proposer;
 static oar_status proposed, proposed_cause;
-static void *proposing(void *command) {
+static void *propose_thread(void *command) {
     proposed = oar_propose(server, NULL, command, strlen(command), OAR_FOREVER, NULL, NULL);
-    proposed_cause = proposed == OAR_OK ? OAR_OK : cause();
+    proposed_cause = proposed == OAR_OK ? OAR_OK : last_cause();
     return NULL;
 }
 
-static oar_work fetched(uint32_t kinds) {
+static oar_work fetch_item(uint32_t kinds) {
     oar_work w;
     OAR_INIT(&w);
-    OK(oar_work_next(server, kinds, PATIENCE, &w));
+    OK(oar_work_next(server, kinds, WAIT_MAX, &w));
     return w;
 }
 
-static void begin(uint32_t flags) {
-    oar_config *config = cluster(1, true);
+static void set_up(uint32_t flags) {
+    oar_config *config = cluster_config(1, true);
     oar_work w;
     open_pull(config, flags);
     OAR_INIT(&w);
@@ -137,17 +137,17 @@ static void begin(uint32_t flags) {
     OK(oar_server_start(server));
     OK(oar_config_free(config));
     while (info_of(server).role != OAR_ROLE_LEADER) pause_a_little();
-    proposer = spawn(proposing, "+1");
+    proposer = spawn(propose_thread, "+1");
 }
 
-static void *other_thread(void *id) {
+static void *complete_from_other_thread(void *id) {
     IS(oar_work_done(server, *(uint64_t *)id, OAR_OK, NULL, 0), OAR_ERR_ORDER);
     return NULL;
 }
 
-static void frames(void) {
-    begin(OAR_PULL_NO_SNAPSHOTS);
-    oar_work w = fetched(OAR_WORK_APPLY);
+static void invalid_output_is_rejected(void) {
+    set_up(OAR_PULL_NO_SNAPSHOTS);
+    oar_work w = fetch_item(OAR_WORK_APPLY);
     uint32_t short_one[2] = {1, 0}, long_one[2] = {9, 0}, huge[2] = {UINT32_MAX, 0};
     CHECK(w.entry_count == 1 && w.entries[0].command_len == 2 && memcmp(w.entries[0].command, "+1", 2) == 0);
     IS(oar_work_done(server, w.id, OAR_OK, NULL, 0), OAR_ERR_ARGUMENT);
@@ -157,9 +157,9 @@ static void frames(void) {
     IS(oar_work_done(server, w.id, OAR_OK, long_one, 8), OAR_ERR_ARGUMENT);
     IS(oar_work_done(server, w.id, OAR_OK, huge, 8), OAR_ERR_ARGUMENT);
     IS(oar_work_done(server, w.id + 1, OAR_OK, short_one, 5), OAR_ERR_ORDER);
-    join(spawn(other_thread, &w.id)); /* only the fetching thread may complete the item */
+    join(spawn(complete_from_other_thread, &w.id)); /* only the fetching thread may complete the item */
     /* An unfinished work item counts as a callback. */
-    IS(oar_propose(server, NULL, "+1", 2, PATIENCE, NULL, NULL), OAR_ERR_WOULD_DEADLOCK);
+    IS(oar_propose(server, NULL, "+1", 2, WAIT_MAX, NULL, NULL), OAR_ERR_WOULD_DEADLOCK);
     IS(oar_server_close(server), OAR_ERR_WOULD_DEADLOCK);
     IS(oar_work_next(server, OAR_WORK_ALL, 0, &w), OAR_ERR_WOULD_DEADLOCK);
     CHECK(w.id == 0);
@@ -168,74 +168,74 @@ static void frames(void) {
     IS(oar_work_done(server, id, OAR_OK, short_one, 5), OAR_ERR_ORDER); /* an item can be completed only once */
     join(proposer);
     IS(proposed, OAR_OK);
-    oar_status status = oar_server_snapshot(server, 0, PATIENCE);
+    oar_status status = oar_server_snapshot(server, 0, WAIT_MAX);
     IS(status, OAR_ERR_UNSUPPORTED);
     OK(oar_server_free(server));
 }
 
-static void fails(void) {
-    begin(0);
-    oar_work w = fetched(OAR_WORK_ALL);
+static void failed_item_stops_the_replica(void) {
+    set_up(0);
+    oar_work w = fetch_item(OAR_WORK_ALL);
     OK(oar_work_done(server, w.id, OAR_ERR_STATE_MACHINE, "torn", 4));
     join(proposer);
     CHECK(proposed == OAR_ERR_UNKNOWN && proposed_cause == OAR_ERR_STATE_MACHINE);
-    SAYS(oar_server_wait_stopped(server, PATIENCE), OAR_ERR_FENCED, "torn");
-    SAYS(oar_propose(server, NULL, "+1", 2, PATIENCE, NULL, NULL), OAR_ERR_FENCED, "torn");
+    FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "torn");
+    FAILS_WITH(oar_propose(server, NULL, "+1", 2, WAIT_MAX, NULL, NULL), OAR_ERR_FENCED, "torn");
     OK(oar_server_free(server));
 }
 
 /* A RESTORE item that leaves bytes unread has failed. */
-static void restore_stops(void) {
-    oar_config *config = cluster(1, false);
+static void incomplete_restore_stops_the_replica(void) {
+    oar_config *config = cluster_config(1, false);
     char some[3];
     size_t got;
     open_pull(config, 0);
     pthread_t t = spawn(worker, (void *)(uintptr_t)OAR_WORK_ALL);
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     add(server, 1, 1);
-    OK(oar_server_snapshot(server, 0, PATIENCE));
+    OK(oar_server_snapshot(server, 0, WAIT_MAX));
     OK(oar_server_close(server));
     join(t);
     OK(oar_server_free(server));
     open_pull(config, 0);
     OK(oar_config_free(config));
     OK(oar_server_start(server));
-    oar_work w = fetched(OAR_WORK_RESTORE);
+    oar_work w = fetch_item(OAR_WORK_RESTORE);
     OK(oar_reader_read(w.reader, some, sizeof some, &got));
     CHECK(got == sizeof some);
     OK(oar_work_done(server, w.id, OAR_OK, NULL, 0));
-    SAYS(oar_server_wait_stopped(server, PATIENCE), OAR_ERR_FENCED, "left 5 bytes of the snapshot unread");
+    FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "left 5 bytes of the snapshot unread");
     OK(oar_server_free(server));
 }
 
 /* Closing a server discards the items that were not fetched, and waits for those that were. */
-static void close_unfetched(void) {
-    begin(0);
+static void close_discards_unfetched_items(void) {
+    set_up(0);
     pause_a_little();
     OK(oar_server_close(server));
     join(proposer);
     CHECK(proposed == OAR_ERR_UNKNOWN || proposed == OAR_ERR_CLOSED);
-    oar_work w = fetched(OAR_WORK_ALL);
+    oar_work w = fetch_item(OAR_WORK_ALL);
     CHECK(w.kind == OAR_WORK_CLOSED);
     /* OAR_WORK_CLOSED does not count as an unfinished item */
-    OK(oar_barrier(server, 0, 0) == OAR_ERR_CLOSED ? OAR_OK : OAR_OK);
+    IS(oar_barrier(server, 0, WAIT_MAX), OAR_ERR_CLOSED);
     OK(oar_server_free(server));
 }
 
 static int closed;
-static void *closing(void *unused) {
+static void *close_thread(void *unused) {
     (void)unused;
     OK(oar_server_close(server));
     ADD(closed);
     return NULL;
 }
 
-static void close_fetched(void) {
+static void close_waits_for_fetched_items(void) {
     uint32_t frame[1] = {0};
-    begin(0);
-    oar_work w = fetched(OAR_WORK_APPLY);
-    pthread_t closer = spawn(closing, NULL);
+    set_up(0);
+    oar_work w = fetch_item(OAR_WORK_APPLY);
+    pthread_t closer = spawn(close_thread, NULL);
     for (int i = 0; i < 25; i++) pause_a_little();
     CHECK(GET(closed) == 0);
     OK(oar_work_done(server, w.id, OAR_OK, frame, sizeof frame));
@@ -246,15 +246,15 @@ static void close_fetched(void) {
 }
 
 /* Simulates a program whose worker threads have ended. */
-static void abandon(void) {
-    begin(0);
-    oar_work w = fetched(OAR_WORK_APPLY);
+static void abandon_fails_fetched_items(void) {
+    set_up(0);
+    oar_work w = fetch_item(OAR_WORK_APPLY);
     OK(oar_work_abandon(server));
     OK(oar_work_abandon(server));
     IS(oar_work_done(server, w.id, OAR_OK, NULL, 0), OAR_ERR_ORDER); /* the item no longer exists */
     join(proposer);
     CHECK(proposed != OAR_OK);
-    w = fetched(OAR_WORK_ALL);
+    w = fetch_item(OAR_WORK_ALL);
     CHECK(w.kind == OAR_WORK_CLOSED);
     OK(oar_server_close(server)); /* this thread no longer counts as being in a callback */
     OK(oar_server_free(server));
@@ -262,8 +262,8 @@ static void abandon(void) {
 
 /* The server is freed while this thread holds a SNAPSHOT_RELEASE item. Completing the item must still end the thread's
  * callback state. */
-static void *last_release(void *done) {
-    oar_work w = fetched(OAR_WORK_SNAPSHOT_RELEASE);
+static void *hold_release_item(void *done) {
+    oar_work w = fetch_item(OAR_WORK_SNAPSHOT_RELEASE);
     PUT(*(int *)done, 1);
     while (GET(*(int *)done) != 2) pause_a_little();
     oar_status status = oar_work_done(server, w.id, OAR_OK, NULL, 0);
@@ -277,16 +277,16 @@ static void *last_release(void *done) {
     return NULL;
 }
 
-static void release_and_free(void) {
+static void release_can_be_completed_after_free(void) {
     int state = 0;
-    oar_config *config = cluster(1, true);
+    oar_config *config = cluster_config(1, true);
     open_pull(config, 0);
     OK(oar_config_free(config));
-    pthread_t t = spawn(worker, (void *)(uintptr_t)(OAR_WORK_ALL & ~OAR_WORK_SNAPSHOT_RELEASE)), last = spawn(last_release, &state);
+    pthread_t t = spawn(worker, (void *)(uintptr_t)(OAR_WORK_ALL & ~OAR_WORK_SNAPSHOT_RELEASE)), last = spawn(hold_release_item, &state);
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     add(server, 1, 1);
-    OK(oar_server_snapshot(server, 0, PATIENCE));
+    OK(oar_server_snapshot(server, 0, WAIT_MAX));
     EVENTUALLY(GET(state) == 1);
     OK(oar_server_close(server));
     join(t);
@@ -295,9 +295,16 @@ static void release_and_free(void) {
     join(last);
 }
 
-const struct phase pull_phases[] = {
-    {"pull.one-thread", one_thread}, {"pull.two-threads", two_threads}, {"pull.concurrent", concurrent},
-    {"pull.frames", frames},         {"pull.fails", fails},             {"pull.close-unfetched", close_unfetched},
-    {"pull.close-fetched", close_fetched}, {"pull.abandon", abandon},   {"pull.release-and-free", release_and_free},
-    {"pull.restore-stops", restore_stops}, {NULL, NULL},
+const struct test pull_tests[] = {
+    TEST(pull, one_worker_does_all_work),
+    TEST(pull, second_worker_writes_snapshots),
+    TEST(pull, queries_run_on_several_workers),
+    TEST(pull, invalid_output_is_rejected),
+    TEST(pull, failed_item_stops_the_replica),
+    TEST(pull, close_discards_unfetched_items),
+    TEST(pull, close_waits_for_fetched_items),
+    TEST(pull, abandon_fails_fetched_items),
+    TEST(pull, release_can_be_completed_after_free),
+    TEST(pull, incomplete_restore_stops_the_replica),
+    {NULL, NULL},
 };

@@ -44,7 +44,7 @@ static oar_status take_machine(const void *s) {
 }
 
 /* Tests an input struct with many sizes. `first` is the size of the struct's first version, which must still work. */
-static void taken(oar_status (*take)(const void *), const void *good, size_t first, size_t size) {
+static void check_input_sizes(oar_status (*take)(const void *), const void *good, size_t first, size_t size) {
     uint32_t buffer[4096];
     const uint32_t wrong[] = {0, 1, 4, (uint32_t)first - 8, (uint32_t)first - 4, (uint32_t)size + 2, (uint32_t)size + 8192, UINT32_MAX};
     memset(buffer, 0, sizeof buffer);
@@ -62,10 +62,10 @@ static void taken(oar_status (*take)(const void *), const void *good, size_t fir
     OK(take(buffer));
 }
 
-#define TAKEN(take, good) taken((take), &(good), sizeof(good), sizeof(good))
-#define TAKEN_FROM(take, good, member) taken((take), &(good), (size_t)((char *)&(good).member - (char *)&(good)), sizeof(good))
+#define CHECK_INPUT(take, good) check_input_sizes((take), &(good), sizeof(good), sizeof(good))
+#define CHECK_GROWN_INPUT(take, good, member) check_input_sizes((take), &(good), (size_t)((char *)&(good).member - (char *)&(good)), sizeof(good))
 
-static void inputs(void) {
+static void input_structs_accept_older_and_newer_sizes(void) {
     oar_runtime_options runtime;
     oar_propose_options propose;
     oar_query_options query;
@@ -75,9 +75,9 @@ static void inputs(void) {
     oar_cluster_options in_memory;
     oar_check_options checked;
     machine_init(&machine);
-    config = cluster(1, true);
-    server = started(config, 1, &machine_plain, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    config = cluster_config(1, true);
+    server = start_server(config, 1, &machine_plain, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     OAR_INIT(&runtime);
     OAR_INIT(&propose);
     OAR_INIT(&query);
@@ -85,23 +85,23 @@ static void inputs(void) {
     OAR_INIT(&events);
     OAR_INIT(&options);
     options.flags = OAR_SERVER_PULL;
-    TAKEN(take_runtime, runtime);
-    TAKEN(take_propose, propose);
-    TAKEN_FROM(take_query, query, max_age);
-    TAKEN_FROM(take_client, client, waiting_bytes_max);
-    TAKEN(take_events, events);
-    TAKEN_FROM(take_server, options, program);
+    CHECK_INPUT(take_runtime, runtime);
+    CHECK_INPUT(take_propose, propose);
+    CHECK_GROWN_INPUT(take_query, query, max_age);
+    CHECK_GROWN_INPUT(take_client, client, waiting_bytes_max);
+    CHECK_INPUT(take_events, events);
+    CHECK_GROWN_INPUT(take_server, options, program);
     OAR_INIT(&in_memory);
     in_memory.machine = &machine_full, in_memory.machine_new = no_machine;
-    TAKEN(take_cluster, in_memory);
+    CHECK_INPUT(take_cluster, in_memory);
     OAR_INIT(&checked);
     checked.machine = &machine_full, checked.machine_new = no_check;
-    TAKEN(take_check, checked);
+    CHECK_INPUT(take_check, checked);
     struct machine another;
     machine_init(&another);
     oar_state_machine m = machine_full;
     m.destroy = NULL; /* the callback would get no user_data */
-    TAKEN_FROM(take_machine, m, load);
+    CHECK_GROWN_INPUT(take_machine, m, load);
     OK(oar_server_free(server));
     OK(oar_config_free(config));
 }
@@ -112,7 +112,7 @@ static oar_events *events;
 static oar_status give_detail(void *s) { return oar_last_error_detail(s); }
 static oar_status give_counts(void *s) { return oar_debug_counts(s); }
 static oar_status give_info(void *s) { return oar_server_group_info(server, 0, s); }
-static oar_status give_event(void *s) { return oar_events_next(events, PATIENCE, s); }
+static oar_status give_event(void *s) { return oar_events_next(events, WAIT_MAX, s); }
 
 static oar_status give_identity(void *s) { return oar_server_identity(server, s); }
 static void *bytes;
@@ -127,7 +127,7 @@ static oar_server *pulled;
 static oar_status give_work(void *s) { return oar_work_next(pulled, OAR_WORK_ALL, OAR_FOREVER, s); }
 
 /* Tests an output struct with many sizes. `first` is the size of the struct's first version. */
-static void given(oar_status (*give)(void *), size_t first, size_t size) {
+static void check_output_sizes(oar_status (*give)(void *), size_t first, size_t size) {
     unsigned char buffer[2048];
     const uint32_t wrong[] = {0, 4, (uint32_t)first - 4, (uint32_t)size + 2, UINT32_MAX};
     for (size_t i = 0; i < sizeof wrong / sizeof wrong[0]; i++) {
@@ -136,24 +136,24 @@ static void given(oar_status (*give)(void *), size_t first, size_t size) {
         IS(give(buffer), OAR_ERR_STRUCT_SIZE);
         for (size_t b = 4; b < sizeof buffer; b++) CHECK(buffer[b] == 0xa5);
     }
-    for (uint32_t theirs = (uint32_t)first; theirs <= size + 64; theirs += 8) {
-        uint32_t said;
+    for (uint32_t caller_size = (uint32_t)first; caller_size <= size + 64; caller_size += 8) {
+        uint32_t size_after;
         memset(buffer, 0xa5, sizeof buffer);
-        memcpy(buffer, &theirs, 4);
-        if (theirs > size) { /* without OAR_INIT, struct_size is garbage from the stack */
+        memcpy(buffer, &caller_size, 4);
+        if (caller_size > size) { /* without OAR_INIT, struct_size is garbage from the stack */
             IS(give(buffer), OAR_ERR_STRUCT_SIZE);
             for (size_t b = 4; b < sizeof buffer; b++) CHECK(buffer[b] == 0xa5);
-            memset(buffer + size, 0, theirs - size); /* a newer struct that OAR_INIT has zeroed */
+            memset(buffer + size, 0, caller_size - size); /* a newer struct that OAR_INIT has zeroed */
         }
         OK(give(buffer));
-        memcpy(&said, buffer, 4);
-        CHECK(said == theirs);
-        for (size_t b = size; b < theirs; b++) CHECK(buffer[b] == 0);
-        for (size_t b = theirs; b < sizeof buffer; b++) CHECK(buffer[b] == 0xa5);
+        memcpy(&size_after, buffer, 4);
+        CHECK(size_after == caller_size);
+        for (size_t b = size; b < caller_size; b++) CHECK(buffer[b] == 0);
+        for (size_t b = caller_size; b < sizeof buffer; b++) CHECK(buffer[b] == 0xa5);
     }
 }
 
-static void completions(void) {
+static void check_completion_sizes(void) {
     enum { STRIDE = sizeof(oar_completion) + 16, FIRST = offsetof(oar_completion, index), COUNT = 3 };
     unsigned char buffer[STRIDE * (COUNT + 1)];
     oar_queue *queue;
@@ -179,40 +179,40 @@ static void completions(void) {
     OK(oar_queue_free(queue));
 }
 
-static void outputs(void) {
+static void output_structs_accept_older_and_newer_sizes(void) {
     machine_init(&machine);
-    config = cluster(1, true);
-    server = opened(config, 1, &machine_plain, &machine);
+    config = cluster_config(1, true);
+    server = open_server(config, 1, &machine_plain, &machine);
     oar_events_options levels;
     OAR_INIT(&levels);
     levels.log_levels = "debug"; /* produces enough events */
     OK(oar_events_open(server, &levels, &events));
     OK(oar_server_start(server));
-    OK(oar_server_wait_ready(server, PATIENCE));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
     oar_server_options pull;
     OAR_INIT(&pull);
     pull.flags = OAR_SERVER_PULL;
     OK(oar_server_open(config, 1, &pull, &pulled));
     OK(oar_server_close(pulled));
-#define GIVEN(give, type) given((give), sizeof(type), sizeof(type))
-    GIVEN(give_detail, oar_error_detail);
-    GIVEN(give_counts, oar_counts);
-    given(give_info, offsetof(oar_group_info, membership_index), sizeof(oar_group_info));
-    GIVEN(give_identity, oar_identity);
-    GIVEN(give_event, oar_event);
-    given(give_work, offsetof(oar_work, records), sizeof(oar_work));
+#define CHECK_OUTPUT(give, type) check_output_sizes((give), sizeof(type), sizeof(type))
+    CHECK_OUTPUT(give_detail, oar_error_detail);
+    CHECK_OUTPUT(give_counts, oar_counts);
+    check_output_sizes(give_info, offsetof(oar_group_info, membership_index), sizeof(oar_group_info));
+    CHECK_OUTPUT(give_identity, oar_identity);
+    CHECK_OUTPUT(give_event, oar_event);
+    check_output_sizes(give_work, offsetof(oar_work, records), sizeof(oar_work));
     OK(oar_members(server, 0, OAR_FOREVER, &bytes, &bytes_len));
-    GIVEN(give_membership, oar_membership);
-    GIVEN(give_member, oar_member);
+    CHECK_OUTPUT(give_membership, oar_membership);
+    CHECK_OUTPUT(give_member, oar_member);
     oar_free(bytes);
     oar_order order;
     OAR_INIT(&order);
     order.flags = OAR_ORDER_CANCEL;
     OK(oar_plan_membership(server, &order, OAR_FOREVER, &bytes, &bytes_len));
-    GIVEN(give_plan, oar_plan);
-    GIVEN(give_plan_member, oar_plan_member);
+    CHECK_OUTPUT(give_plan, oar_plan);
+    CHECK_OUTPUT(give_plan_member, oar_plan_member);
     oar_free(bytes);
-    completions();
+    check_completion_sizes();
     OK(oar_events_free(events));
     OK(oar_server_free(pulled));
     OK(oar_server_free(server));
@@ -233,50 +233,50 @@ static oar_status take_change(const void *s) {
     return take_order(&o);
 }
 
-static void flags_of_orders(void) {
+static void check_admin_request_fields(void) {
     oar_order o;
     OAR_INIT(&o);
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "at least one change");
+    FAILS_WITH(take_order(&o), OAR_ERR_ARGUMENT, "at least one change");
     o.change_count = 1;
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "NULL");
+    FAILS_WITH(take_order(&o), OAR_ERR_ARGUMENT, "NULL");
     o.changes = changes;
     IS(take_order(&o), OAR_ERR_STRUCT_SIZE);
     OAR_INIT(&changes[0]);
-    SAYS(take_order(&o), OAR_ERR_UNSUPPORTED, "kind");
+    FAILS_WITH(take_order(&o), OAR_ERR_UNSUPPORTED, "kind");
     changes[0].kind = OAR_CHANGE_ADDRESS + 1;
     IS(take_order(&o), OAR_ERR_UNSUPPORTED);
     changes[0].kind = OAR_CHANGE_PROMOTE, changes[0].id = 1; /* server 1 is already a voter */
     OK(take_order(&o));
-    TAKEN(take_change, changes[0]);
-    TAKEN(take_order, o);
+    CHECK_INPUT(take_change, changes[0]);
+    CHECK_INPUT(take_order, o);
     o.change_count = 2; /* the second change has no struct_size */
-    SAYS(take_order(&o), OAR_ERR_STRUCT_SIZE, "changes[1]");
+    FAILS_WITH(take_order(&o), OAR_ERR_STRUCT_SIZE, "changes[1]");
     changes[1] = changes[0], changes[1].id = 9;
     OK(take_order(&o));
     o.flags = 4;
     IS(take_order(&o), OAR_ERR_FLAGS);
     o.flags = OAR_ORDER_CANCEL;
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "CANCEL");
+    FAILS_WITH(take_order(&o), OAR_ERR_ARGUMENT, "CANCEL");
     o.flags = 0, o.reserved = 1;
     IS(take_order(&o), OAR_ERR_FLAGS);
     o.reserved = 0, o.to = 1;
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "oar_order.to must not");
+    FAILS_WITH(take_order(&o), OAR_ERR_ARGUMENT, "oar_order.to must not");
     o.to = 0, o.kind = OAR_ORDER_PLAN;
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "OAR_ORDER_PLAN");
+    FAILS_WITH(take_order(&o), OAR_ERR_ARGUMENT, "OAR_ORDER_PLAN");
     o.kind = 6;
     IS(take_order(&o), OAR_ERR_ARGUMENT);
     o.kind = 0, o.change_count = 257;
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "257");
+    FAILS_WITH(take_order(&o), OAR_ERR_ARGUMENT, "257");
     o.change_count = 1, o.group = 7;
     IS(take_order(&o), OAR_ERR_NO_GROUP);
     char far_away[300];
     memset(far_away, 'x', sizeof far_away - 1);
     far_away[sizeof far_away - 1] = '\0';
     o.group = 0, changes[0].address = far_away;
-    SAYS(take_order(&o), OAR_ERR_ARGUMENT, "255");
+    FAILS_WITH(take_order(&o), OAR_ERR_ARGUMENT, "255");
 }
 
-static void flags_of_servers(void) {
+static void check_server_option_fields(void) {
     oar_server_options o;
     oar_state_machine m = machine_full;
     m.destroy = NULL;
@@ -293,36 +293,36 @@ static void flags_of_servers(void) {
     o.flags = OAR_SERVER_PULL, o.pull_flags = 64, o.machine = NULL;
     IS(take_server(&o), OAR_ERR_FLAGS);
     o.pull_flags = 0, o.machine = &m;
-    SAYS(take_server(&o), OAR_ERR_ARGUMENT, "must be NULL with");
+    FAILS_WITH(take_server(&o), OAR_ERR_ARGUMENT, "must be NULL with");
     o.flags = 0, o.machine = NULL;
-    SAYS(take_server(&o), OAR_ERR_ARGUMENT, "machine");
+    FAILS_WITH(take_server(&o), OAR_ERR_ARGUMENT, "machine");
     m.flags = 4;
     IS(take_machine(&m), OAR_ERR_FLAGS);
     m.flags = OAR_MACHINE_CONCURRENT_QUERIES;
     OK(take_machine(&m));
 #define WITHOUT(member, part)                                                                                          \
     m = machine_full, m.destroy = NULL, m.member = NULL;                                                               \
-    SAYS(take_machine(&m), OAR_ERR_ARGUMENT, part)
+    FAILS_WITH(take_machine(&m), OAR_ERR_ARGUMENT, part)
     WITHOUT(apply, "apply");
     WITHOUT(query, "query");
     WITHOUT(snapshot_write, "snapshot_write");
     WITHOUT(restore, "restore");
     m = machine_plain, m.destroy = NULL, m.snapshot_prepare = machine_full.snapshot_prepare;
-    SAYS(take_machine(&m), OAR_ERR_ARGUMENT, "snapshot_prepare");
+    FAILS_WITH(take_machine(&m), OAR_ERR_ARGUMENT, "snapshot_prepare");
 }
 
 static int never_due(void *user_data, int64_t *time) { return (void)user_data, (void)time, 0; }
 
-static void flags(void) {
+static void unknown_flags_and_bad_fields_are_rejected(void) {
     oar_runtime_options runtime;
     oar_propose_options p;
     oar_query_options q;
     oar_client_options k;
     oar_events_options e;
     machine_init(&machine);
-    config = cluster(1, true);
-    server = started(config, 1, &machine_plain, &machine);
-    OK(oar_server_wait_ready(server, PATIENCE));
+    config = cluster_config(1, true);
+    server = start_server(config, 1, &machine_plain, &machine);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
 #define REFUSED(take, s, member, status)                                                                               \
     OAR_INIT(&s);                                                                                                      \
     s.member = 64;                                                                                                     \
@@ -342,7 +342,7 @@ static void flags(void) {
     REFUSED(take_propose, p, group, OAR_ERR_NO_GROUP);
     REFUSED(take_query, q, group, OAR_ERR_NO_GROUP);
     p.group = 0, p.session = 1, p.sequence = 2, p.floor = 3;
-    SAYS(take_propose(&p), OAR_ERR_ARGUMENT, "floor");
+    FAILS_WITH(take_propose(&p), OAR_ERR_ARGUMENT, "floor");
     OAR_INIT(&e);
     e.room = 1;
     IS(take_events(&e), OAR_ERR_ARGUMENT);
@@ -362,18 +362,18 @@ static void flags(void) {
     CHECK(status == OAR_OK || status == OAR_ERR_CONFIG || status == OAR_ERR_ARGUMENT);
     oar_state_machine m = machine_full;
     m.destroy = NULL, m.next_due = never_due;
-    SAYS(take_machine(&m), OAR_ERR_ARGUMENT, "next_due");
-    flags_of_servers();
-    flags_of_orders();
+    FAILS_WITH(take_machine(&m), OAR_ERR_ARGUMENT, "next_due");
+    check_server_option_fields();
+    check_admin_request_fields();
     OAR_INIT(&q);
     q.max_age = 1;
-    SAYS(take_query(&q), OAR_ERR_ARGUMENT, "OAR_BOUNDED");
+    FAILS_WITH(take_query(&q), OAR_ERR_ARGUMENT, "OAR_BOUNDED");
     q.consistency = OAR_BOUNDED;
     OK(take_query(&q));
     q.max_age = -1;
     IS(take_query(&q), OAR_ERR_ARGUMENT);
     q.max_age = 0;
-    SAYS(take_query(&q), OAR_ERR_ARGUMENT, "neither");
+    FAILS_WITH(take_query(&q), OAR_ERR_ARGUMENT, "neither");
     oar_work w;
     OAR_INIT(&w);
     IS(oar_work_next(server, 0, 0, &w), OAR_ERR_FLAGS);
@@ -383,9 +383,9 @@ static void flags(void) {
     OK(oar_config_free(config));
 }
 
-const struct phase structs_phases[] = {
-    {"structs.inputs", inputs},
-    {"structs.outputs", outputs},
-    {"structs.flags", flags},
+const struct test structs_tests[] = {
+    TEST(structs, input_structs_accept_older_and_newer_sizes),
+    TEST(structs, output_structs_accept_older_and_newer_sizes),
+    TEST(structs, unknown_flags_and_bad_fields_are_rejected),
     {NULL, NULL},
 };

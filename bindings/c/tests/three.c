@@ -6,16 +6,16 @@ static struct machine machines[N];
 static oar_config *config;
 static oar_server *servers[N];
 
-static void begin(bool memory) {
-    config = cluster(N, memory);
+static void set_up(bool memory) {
+    config = cluster_config(N, memory);
     for (int i = 0; i < N; i++) {
         machine_init(&machines[i]);
-        servers[i] = started(config, (uint64_t)i + 1, &machine_full, &machines[i]);
+        servers[i] = start_server(config, (uint64_t)i + 1, &machine_full, &machines[i]);
     }
-    for (int i = 0; i < N; i++) OK(oar_server_wait_ready(servers[i], PATIENCE));
+    for (int i = 0; i < N; i++) OK(oar_server_wait_ready(servers[i], WAIT_MAX));
 }
 
-static void end(void) {
+static void tear_down(void) {
     for (int i = 0; i < N; i++) OK(oar_server_free(servers[i]));
     OK(oar_config_free(config));
     for (int i = 0; i < N; i++) CHECK(machines[i].destroyed >= 1);
@@ -25,7 +25,7 @@ static long client_sum(oar_client *client) {
     char text[32] = "";
     void *got;
     size_t len;
-    OK(oar_client_query(client, NULL, NULL, 0, PATIENCE, &got, &len));
+    OK(oar_client_query(client, NULL, NULL, 0, WAIT_MAX, &got, &len));
     memcpy(text, got, len);
     oar_free(got);
     return atol(text);
@@ -35,15 +35,15 @@ static void client_add(oar_client *client, long sum) {
     char text[32] = "";
     void *got;
     size_t len;
-    OK(oar_client_propose(client, NULL, "+1", 2, PATIENCE, &got, &len));
+    OK(oar_client_propose(client, NULL, "+1", 2, WAIT_MAX, &got, &len));
     memcpy(text, got, len);
     oar_free(got);
     if (atol(text) != sum) fail_at(__FILE__, __LINE__, "the sum is %s, not %ld: executed twice, or not at all", text, sum);
 }
 
 /* A follower's error identifies the leader. */
-static void not_leader(void) {
-    begin(true);
+static void follower_error_names_the_leader(void) {
+    set_up(true);
     for (int tries = 0;; tries++) {
         int leader = leader_of(servers, N), other = (leader + 1) % N;
         oar_error_detail d;
@@ -62,13 +62,13 @@ static void not_leader(void) {
         oar_query_options stale; /* any server answers stale queries */
         OAR_INIT(&stale);
         stale.consistency = OAR_STALE;
-        OK(oar_query(servers[other], &stale, NULL, 0, PATIENCE, NULL, NULL));
+        OK(oar_query(servers[other], &stale, NULL, 0, WAIT_MAX, NULL, NULL));
         CHECK(sum_of(servers[other]) >= 0); /* a follower also answers linearizable queries */
         oar_group_info info = info_of(servers[other]);
         CHECK(info.voters == N && info.group == 1);
         break;
     }
-    end();
+    tear_down();
 }
 
 struct done {
@@ -77,7 +77,7 @@ struct done {
     uint64_t leader;
     char address[64];
 };
-static void note(void *user_data, const oar_completion *c) {
+static void record_completion(void *user_data, const oar_completion *c) {
     struct done *d = user_data;
     d->status = c->status;
     d->leader = c->leader;
@@ -86,26 +86,26 @@ static void note(void *user_data, const oar_completion *c) {
 }
 
 /* The completion of an asynchronous call identifies the leader too. */
-static void not_leader_completion(void) {
-    begin(true);
+static void follower_completion_names_the_leader(void) {
+    set_up(true);
     for (int tries = 0;; tries++) {
         struct done d;
         int leader = leader_of(servers, N);
         memset(&d, 0, sizeof d);
-        OK(oar_propose_async(servers[(leader + 1) % N], NULL, "+1", 2, note, &d));
+        OK(oar_propose_async(servers[(leader + 1) % N], NULL, "+1", 2, record_completion, &d));
         EVENTUALLY(GET(d.called) == 1);
         if ((d.status != OAR_ERR_NOT_LEADER || d.leader != (uint64_t)leader + 1) && tries < 50) continue;
         CHECK(d.status == OAR_ERR_NOT_LEADER && d.leader == (uint64_t)leader + 1 && strncmp(d.address, "127.0.0.1:", 10) == 0);
         break;
     }
-    end();
+    tear_down();
 }
 
 /* The leader is freed and later restarted. A client keeps working through both changes. */
-static void leader_goes(void) {
+static void client_survives_a_leader_restart(void) {
     oar_client *client;
     long sum = 0;
-    begin(false);
+    set_up(false);
     OK(oar_client_open(config, NULL, &client));
     for (int i = 0; i < 20; i++) client_add(client, ++sum);
     int leader = leader_of(servers, N);
@@ -116,25 +116,25 @@ static void leader_goes(void) {
     int next = leader_of(servers, N);
     CHECK(next != leader && sum_of(servers[next]) == sum);
     machines[leader].sum = 0;
-    servers[leader] = started(config, (uint64_t)leader + 1, &machine_full, &machines[leader]);
-    OK(oar_server_wait_ready(servers[leader], PATIENCE));
+    servers[leader] = start_server(config, (uint64_t)leader + 1, &machine_full, &machines[leader]);
+    OK(oar_server_wait_ready(servers[leader], WAIT_MAX));
     EVENTUALLY(GET(machines[leader].sum) == sum); /* the restarted server catches up */
     client_add(client, ++sum);
-    OK(oar_client_barrier(client, PATIENCE));
+    OK(oar_client_barrier(client, WAIT_MAX));
     OK(oar_client_free(client));
     for (int i = 0; i < N; i++) EVENTUALLY(GET(machines[i].sum) == sum);
-    end();
+    tear_down();
 }
 
-static void looks(void) {
+static void client_reports_status_and_members(void) {
     oar_client *client;
     char *json;
-    begin(true);
+    set_up(true);
     OK(oar_client_open(config, NULL, &client));
-    OK(oar_client_status_json(client, PATIENCE, &json));
+    OK(oar_client_status_json(client, WAIT_MAX, &json));
     CHECK(json[0] == '{');
     oar_free(json);
-    OK(oar_client_members_json(client, PATIENCE, &json));
+    OK(oar_client_members_json(client, WAIT_MAX, &json));
     for (int i = 0; i < N; i++) {
         char *address, key[32];
         (void)snprintf(key, sizeof key, "member.%d.address", i + 1);
@@ -145,14 +145,14 @@ static void looks(void) {
     oar_free(json);
     OK(oar_client_close(client));
     OK(oar_client_close(client));
-    IS(oar_client_status_json(client, PATIENCE, &json), OAR_ERR_CLOSED);
+    IS(oar_client_status_json(client, WAIT_MAX, &json), OAR_ERR_CLOSED);
     CHECK(json == NULL);
-    IS(oar_client_propose(client, NULL, "+1", 2, PATIENCE, NULL, NULL), OAR_ERR_CLOSED);
+    IS(oar_client_propose(client, NULL, "+1", 2, WAIT_MAX, NULL, NULL), OAR_ERR_CLOSED);
     OK(oar_client_free(client));
-    end();
+    tear_down();
 }
 
-static void addresses(char *list, size_t room) {
+static void list_addresses(char *list, size_t room) {
     list[0] = '\0';
     for (int i = 0; i < N; i++) {
         char *address, key[32];
@@ -164,13 +164,13 @@ static void addresses(char *list, size_t room) {
 }
 
 /* Tests three clients: one with addresses only, one for a different cluster, and one without a session. */
-static void clients(void) {
+static void client_options_select_cluster_and_session(void) {
     oar_client_options o;
     oar_client *client;
     oar_config *other;
     char list[200];
-    begin(true);
-    addresses(list, sizeof list);
+    set_up(true);
+    list_addresses(list, sizeof list);
     OAR_INIT(&o);
     o.servers = list;
     OK(oar_client_open(NULL, &o, &client));
@@ -192,47 +192,51 @@ static void clients(void) {
     p.group = 1;
     IS(oar_client_propose(client, &p, "+1", 2, OAR_SECOND, NULL, NULL), OAR_ERR_ARGUMENT);
     p.group = 0, p.session = 1, p.sequence = 1;
-    SAYS(oar_client_propose(client, &p, "+1", 2, OAR_SECOND, NULL, NULL), OAR_ERR_ARGUMENT, "session");
+    FAILS_WITH(oar_client_propose(client, &p, "+1", 2, OAR_SECOND, NULL, NULL), OAR_ERR_ARGUMENT, "session");
     OK(oar_client_free(client));
     o.servers = "";
     status = oar_client_open(NULL, &o, &client);
     CHECK(status != OAR_OK && client == NULL);
-    end();
+    tear_down();
 }
 
 /* If no server is running, a client's call ends at its timeout. */
-static void nobody(void) {
+static void client_times_out_without_servers(void) {
     oar_client *client;
-    config = cluster(1, true);
+    config = cluster_config(1, true);
     OK(oar_client_open(config, NULL, &client));
-    SAYS(oar_client_propose(client, NULL, "+1", 2, 200 * OAR_MILLISECOND, NULL, NULL), OAR_ERR_NOT_SENT, "");
-    CHECK(cause() == OAR_ERR_TIMEOUT);
+    FAILS_WITH(oar_client_propose(client, NULL, "+1", 2, 200 * OAR_MILLISECOND, NULL, NULL), OAR_ERR_NOT_SENT, "");
+    CHECK(last_cause() == OAR_ERR_TIMEOUT);
     oar_status status = oar_client_query(client, NULL, NULL, 0, 200 * OAR_MILLISECOND, NULL, NULL);
     CHECK(status == OAR_ERR_NOT_SENT || status == OAR_ERR_TIMEOUT);
-    CHECK(cause() == OAR_ERR_TIMEOUT);
+    CHECK(last_cause() == OAR_ERR_TIMEOUT);
     IS(oar_client_propose(client, NULL, "+1", 2, 0, NULL, NULL), OAR_ERR_NOT_SENT);
     OK(oar_client_free(client));
     OK(oar_config_free(config));
 }
 
 /* Without a majority, no command is executed, and calls report that. */
-static void no_majority(void) {
-    begin(true);
+static void nothing_is_executed_without_a_majority(void) {
+    set_up(true);
     int leader = leader_of(servers, N);
     for (int i = 0; i < N; i++)
         if (i != leader) OK(oar_server_close(servers[i]));
-    oar_status status = oar_propose(servers[leader], NULL, "+1", 2, PATIENCE, NULL, NULL);
+    oar_status status = oar_propose(servers[leader], NULL, "+1", 2, WAIT_MAX, NULL, NULL);
     CHECK(oar_status_class(status) & (OAR_CLASS_MAYBE_COMMITTED | OAR_CLASS_RETRYABLE)); /* the leader steps down */
     EVENTUALLY(oar_propose(servers[leader], NULL, "+1", 2, OAR_SECOND, NULL, NULL) == OAR_ERR_NO_LEADER);
     status = oar_query(servers[leader], NULL, NULL, 0, OAR_SECOND, NULL, NULL);
     CHECK(status == OAR_ERR_NO_LEADER || status == OAR_ERR_TIMEOUT);
     CHECK(GET(machines[leader].sum) == 0);
-    end();
+    tear_down();
 }
 
-const struct phase three_phases[] = {
-    {"three.not-leader", not_leader},   {"three.not-leader-completion", not_leader_completion},
-    {"three.leader-goes", leader_goes}, {"three.looks", looks},
-    {"three.clients", clients},         {"three.nobody", nobody},
-    {"three.no-majority", no_majority}, {NULL, NULL},
+const struct test three_servers_tests[] = {
+    TEST(three_servers, follower_error_names_the_leader),
+    TEST(three_servers, follower_completion_names_the_leader),
+    TEST(three_servers, client_survives_a_leader_restart),
+    TEST(three_servers, client_reports_status_and_members),
+    TEST(three_servers, client_options_select_cluster_and_session),
+    TEST(three_servers, client_times_out_without_servers),
+    TEST(three_servers, nothing_is_executed_without_a_majority),
+    {NULL, NULL},
 };

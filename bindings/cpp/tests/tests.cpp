@@ -20,7 +20,7 @@
 using namespace std::chrono_literals;
 using oarlock::Bytes;
 
-static constexpr auto patience = 120s; /* only a failing test waits this long */
+static constexpr auto wait_max = 120s; /* only a failing test waits this long */
 
 #define CHECK(condition)                                                                                               \
     do {                                                                                                               \
@@ -28,7 +28,7 @@ static constexpr auto patience = 120s; /* only a failing test waits this long */
     } while (0)
 
 /* Runs a function that must throw an Error with the given status, and returns that Error. */
-template <class F> static oarlock::Error failure(F &&run, oar_status status) {
+template <class F> static oarlock::Error expect_error(F &&run, oar_status status) {
     try {
         run();
     } catch (const oarlock::Error &e) {
@@ -50,15 +50,15 @@ class Words : public oarlock::StateMachine {
     std::string apply(const oarlock::Entry &entry) override {
         if (entry.command == "throw") throw std::runtime_error("the word is throw");
         if (entry.command == "odd") throw 7;
-        return std::to_string(++said[std::string(entry.command)]);
+        return std::to_string(++counts[std::string(entry.command)]);
     }
     std::string query(Bytes word) override {
         if (word.empty()) throw std::runtime_error("which word?");
-        const auto found = said.find(std::string(word));
-        return found == said.end() ? "0" : std::to_string(found->second);
+        const auto found = counts.find(std::string(word));
+        return found == counts.end() ? "0" : std::to_string(found->second);
     }
     oarlock::Snapshot snapshot() override {
-        return [copy = said](oarlock::Writer &to) {
+        return [copy = counts](oarlock::Writer &to) {
             for (const auto &[word, count] : copy) to.write(word + "=" + std::to_string(count) + "\n");
             to.write("."); /* lets restore detect a truncated snapshot */
         };
@@ -72,11 +72,11 @@ class Words : public oarlock::StateMachine {
             read[line.substr(0, equals)] = std::stoi(line.substr(equals + 1));
         }
         if (line != ".") throw std::runtime_error("the snapshot ends too early");
-        said = std::move(read);
+        counts = std::move(read);
         restored++;
     }
 
-    std::map<std::string, int> said;
+    std::map<std::string, int> counts;
     static std::atomic<int> alive, restored;
 };
 std::atomic<int> Words::alive, Words::restored;
@@ -85,49 +85,49 @@ static oarlock::Machine words() { return std::make_unique<Words>(); }
 
 /* ---- Without a server ---------------------------------------------------------------------------------------------- */
 
-static std::string seen(Bytes bytes) { return std::string(bytes); }
+static std::string copy_of(Bytes bytes) { return std::string(bytes); }
 
-static void bytes() {
+static void bytes_accepts_any_byte_container() {
     const std::vector<unsigned char> numbers{1, 0, 2};
     const std::array<std::byte, 2> two{std::byte{3}, std::byte{4}};
-    CHECK(seen("text") == "text" && seen(std::string("a\0b", 3)).size() == 3 && seen(std::string_view("view")) == "view");
-    CHECK(seen(numbers) == std::string("\1\0\2", 3) && seen(two) == "\3\4" && seen({}).empty() && seen(std::vector<char>()).empty());
+    CHECK(copy_of("text") == "text" && copy_of(std::string("a\0b", 3)).size() == 3 && copy_of(std::string_view("view")) == "view");
+    CHECK(copy_of(numbers) == std::string("\1\0\2", 3) && copy_of(two) == "\3\4" && copy_of({}).empty() && copy_of(std::vector<char>()).empty());
     CHECK(Bytes("text") == "text" && Bytes(numbers).data() == static_cast<const void *>(numbers.data()));
     static_assert(!std::is_constructible_v<Bytes, std::vector<int>>);
 }
 
-static void errors() {
-    const auto missing = failure([] { (void)oarlock::Config::load("/nowhere/cluster.toml"); }, OAR_ERR_NOT_FOUND);
+static void errors_carry_status_and_message() {
+    const auto missing = expect_error([] { (void)oarlock::Config::load("/nowhere/cluster.toml"); }, OAR_ERR_NOT_FOUND);
     CHECK(has(missing.what(), "/nowhere/cluster.toml") && !missing.retryable() && !missing.maybe_committed() && !missing.fatal());
-    CHECK(failure([] { oarlock::check(OAR_ERR_UNKNOWN); }, OAR_ERR_UNKNOWN).maybe_committed());
-    CHECK(has(failure([] { oarlock::Config().set("timing.heartbeat", "1s"); }, OAR_ERR_CONFIG).what(), "timing.heartbeat"));
-    CHECK(failure([] { oarlock::check(OAR_ERR_DAMAGED); }, OAR_ERR_DAMAGED).what() == std::string(oar_status_text(OAR_ERR_DAMAGED)));
+    CHECK(expect_error([] { oarlock::check(OAR_ERR_UNKNOWN); }, OAR_ERR_UNKNOWN).maybe_committed());
+    CHECK(has(expect_error([] { oarlock::Config().set("timing.heartbeat", "1s"); }, OAR_ERR_CONFIG).what(), "timing.heartbeat"));
+    CHECK(expect_error([] { oarlock::check(OAR_ERR_DAMAGED); }, OAR_ERR_DAMAGED).what() == std::string(oar_status_text(OAR_ERR_DAMAGED)));
 }
 
-static void configurations() {
+static void config_can_be_changed_and_moved() {
     oarlock::Config config;
     config.set("timing.heartbeat_interval", "70ms").set("member.1.address", "127.0.0.1:21001");
     CHECK(config.value("timing.heartbeat_interval") == "70ms" && has(config.toml(), "127.0.0.1:21001"));
     oarlock::Config moved = std::move(config);
     CHECK(moved.value("timing.heartbeat_interval") == "70ms");
-    failure([&] { (void)config.value("timing.heartbeat_interval"); }, OAR_ERR_HANDLE);
+    expect_error([&] { (void)config.value("timing.heartbeat_interval"); }, OAR_ERR_HANDLE);
 }
 
 /* ---- A cluster in memory ------------------------------------------------------------------------------------------- */
 
-static void calls() {
+static void calls_return_results_in_every_form() {
     oarlock::testing::Cluster cluster(words);
     oarlock::Client client = cluster.client();
-    CHECK(client.propose("a", patience) == "1" && client.propose(std::vector<char>{'a'}, patience) == "2");
-    CHECK(client.query("a", patience) == "2" && client.query("b", patience) == "0");
-    CHECK(has(failure([&] { (void)client.query("", patience); }, OAR_ERR_QUERY).what(), "which word?"));
+    CHECK(client.propose("a", wait_max) == "1" && client.propose(std::vector<char>{'a'}, wait_max) == "2");
+    CHECK(client.query("a", wait_max) == "2" && client.query("b", wait_max) == "0");
+    CHECK(has(expect_error([&] { (void)client.query("", wait_max); }, OAR_ERR_QUERY).what(), "which word?"));
 
     std::vector<std::future<std::string>> results;
     for (int i = 0; i < 100; i++) results.push_back(client.propose_future("b"));
     for (int i = 0; i < 100; i++) CHECK(results[static_cast<std::size_t>(i)].get() == std::to_string(i + 1));
     CHECK(client.query_future("b").get() == "100");
     auto refused = client.query_future("");
-    CHECK(has(failure([&] { (void)refused.get(); }, OAR_ERR_QUERY).what(), "which word?"));
+    CHECK(has(expect_error([&] { (void)refused.get(); }, OAR_ERR_QUERY).what(), "which word?"));
 
     std::promise<std::string> answered;
     client.propose_async("c", [&, owned = std::make_shared<int>(7)](const oarlock::Completion &c) {
@@ -135,39 +135,39 @@ static void calls() {
     });
     CHECK(answered.get_future().get() == "1");
 
-    cluster.crash(cluster.leader(patience));
-    CHECK(client.propose("a", patience) == "3");
+    cluster.crash(cluster.leader(wait_max));
+    CHECK(client.propose("a", wait_max) == "3");
     cluster.start();
-    cluster.settle(patience);
+    cluster.settle(wait_max);
     client.close();
-    failure([&] { (void)client.propose_future("a").get(); }, OAR_ERR_CLOSED);
+    expect_error([&] { (void)client.propose_future("a").get(); }, OAR_ERR_CLOSED);
     oarlock::ProposeOptions unknown;
     unknown.flags = 1;
-    failure([&] { client.propose_async("a", [](const oarlock::Completion &) { std::abort(); }, unknown); }, OAR_ERR_FLAGS);
+    expect_error([&] { client.propose_async("a", [](const oarlock::Completion &) { std::abort(); }, unknown); }, OAR_ERR_FLAGS);
 }
 
-static void members() {
+static void members_can_be_changed() {
     oarlock::testing::Cluster cluster(words);
     oarlock::Client client = cluster.client();
-    const std::uint64_t old = cluster.leader(patience);
-    client.transfer_leadership(old % 3 + 1, patience);
+    const std::uint64_t old = cluster.leader(wait_max);
+    client.transfer_leadership(old % 3 + 1, wait_max);
     oarlock::Change change;
     change.kind = OAR_CHANGE_REMOVE, change.id = old;
-    const auto left = client.change_membership({change}, patience);
+    const auto left = client.change_membership({change}, wait_max);
     CHECK(left.size() == 2 && left[0].id != old && left[1].id != old && left[0].roles == OAR_MEMBER_VOTER);
-    CHECK(client.members(patience).size() == 2);
-    failure([&] { (void)client.members(0s); }, OAR_ERR_NOT_SENT);
+    CHECK(client.members(wait_max).size() == 2);
+    expect_error([&] { (void)client.members(0s); }, OAR_ERR_NOT_SENT);
 }
 
-static void exceptions_in_apply() {
-    for (const auto &[command, said] : std::map<std::string, std::string>{{"throw", "the word is throw"}, {"odd", "not a std::exception"}}) {
+static void exception_in_apply_stops_the_replica() {
+    for (const auto &[command, counts] : std::map<std::string, std::string>{{"throw", "the word is throw"}, {"odd", "not a std::exception"}}) {
         oarlock::testing::Cluster cluster(words, 1);
         oarlock::ClientOptions once;
         once.flags = OAR_CLIENT_SESSIONLESS;
         oarlock::Client client = cluster.client(once);
-        CHECK(client.propose("a", patience) == "1");
-        const auto stopped = failure([&, c = command] { (void)client.propose(c, patience); }, OAR_ERR_UNKNOWN);
-        CHECK(has(stopped.what(), said) && stopped.maybe_committed());
+        CHECK(client.propose("a", wait_max) == "1");
+        const auto stopped = expect_error([&, c = command] { (void)client.propose(c, wait_max); }, OAR_ERR_UNKNOWN);
+        CHECK(has(stopped.what(), counts) && stopped.maybe_committed());
     }
     CHECK(Words::alive == 0);
 }
@@ -185,14 +185,14 @@ static std::uint16_t free_port() {
 }
 
 /* Returns the configuration of a new one-server cluster, formatted in the current directory. */
-static oarlock::Config one() {
+static oarlock::Config single_server_config() {
     oarlock::Config config = oarlock::Config::generate(1, "data", free_port());
     config.format(1);
     return config;
 }
 
-static void restarts() {
-    const oarlock::Config config = one();
+static void server_restarts_from_its_snapshot() {
+    const oarlock::Config config = single_server_config();
     std::mutex mutex;
     std::string lines;
     oarlock::ServerOptions options;
@@ -205,24 +205,24 @@ static void restarts() {
     for (int run = 1; run <= 3; run++) {
         const auto machine = std::make_shared<Words>();
         oarlock::Server server(config, 1, machine, options);
-        server.wait_ready(patience);
-        CHECK(server.propose("a", patience) == std::to_string(run) && server.group_info().role == OAR_ROLE_LEADER);
-        if (run == 2) server.snapshot(patience);
+        server.wait_ready(wait_max);
+        CHECK(server.propose("a", wait_max) == std::to_string(run) && server.group_info().role == OAR_ROLE_LEADER);
+        if (run == 2) server.snapshot(wait_max);
         oarlock::Server moved = std::move(server);
-        CHECK(moved.query("a", patience) == std::to_string(run) && machine->said["a"] == run);
+        CHECK(moved.query("a", wait_max) == std::to_string(run) && machine->counts["a"] == run);
         if (run == 1) continue; /* the destructor closes the server */
         moved.close();
-        moved.wait_stopped(patience);
-        failure([&] { (void)moved.propose("a", patience); }, OAR_ERR_CLOSED);
+        moved.wait_stopped(wait_max);
+        expect_error([&] { (void)moved.propose("a", wait_max); }, OAR_ERR_CLOSED);
     }
     CHECK(Words::restored == 1 && Words::alive == 0 && !lines.empty());
 }
 
-static void what_cannot_start() {
-    const oarlock::Config config = one();
-    failure([&] { oarlock::Server(config, 2, words()); }, OAR_ERR_NOT_FOUND);
+static void failed_start_destroys_the_machine() {
+    const oarlock::Config config = single_server_config();
+    expect_error([&] { oarlock::Server(config, 2, words()); }, OAR_ERR_NOT_FOUND);
     const oarlock::Server first(config, 1, words());
-    failure([&] { oarlock::Server(config, 1, words()); }, OAR_ERR_IN_USE);
+    expect_error([&] { oarlock::Server(config, 1, words()); }, OAR_ERR_IN_USE);
     CHECK(Words::alive == 1);
     bool refused = false;
     try {
@@ -291,36 +291,36 @@ class Ledger : public oarlock::StateMachine, public oarlock::Durable, public oar
     std::map<std::string, std::string> records;
 };
 
-static void optional_parts() {
-    const oarlock::Config config = one();
+static void optional_base_classes_are_used() {
+    const oarlock::Config config = single_server_config();
     for (long run = 0; run < 3; run++) {
         oarlock::Server server(config, 1, std::make_unique<Ledger>());
-        server.wait_ready(patience);
-        CHECK(server.propose("5", patience) == std::to_string(run == 0 ? 5 : 1000 + 5 * (run + 1)));
+        server.wait_ready(wait_max);
+        CHECK(server.propose("5", wait_max) == std::to_string(run == 0 ? 5 : 1000 + 5 * (run + 1)));
         /* wait for the timer */
-        while (server.query("", patience) != std::to_string(1000 + 5 * (run + 1))) std::this_thread::yield();
+        while (server.query("", wait_max) != std::to_string(1000 + 5 * (run + 1))) std::this_thread::yield();
     }
 }
 
 /* ---- Checking a state machine -------------------------------------------------------------------------------------- */
 
-class Forgets : public Words { /* its snapshots omit the last word */
+class ForgetfulWords : public Words { /* its snapshots omit the last word */
     oarlock::Snapshot snapshot() override {
-        if (!said.empty()) said.erase(std::prev(said.end()));
+        if (!counts.empty()) counts.erase(std::prev(counts.end()));
         return Words::snapshot();
     }
 };
 
-static void checks() {
+static void checks_find_a_broken_machine() {
     const auto word = [](std::uint64_t random) { return std::string(1, static_cast<char>('a' + random % 5)); };
     oarlock::testing::CheckOptions options;
     options.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED | OAR_CHECK_SERVER_THREADS, options.clusters = 2;
     CHECK(has(oarlock::testing::check_state_machine(words, word, word, options), "\"final\""));
     CHECK(has(oarlock::testing::simulate(words, word, word, options), "\"final\""));
-    const auto forgets = [] { return oarlock::Machine(std::make_unique<Forgets>()); };
-    failure([&] { (void)oarlock::testing::check_state_machine(forgets, word, word, options); }, OAR_ERR_CHECK_FAILED);
+    const auto forgets = [] { return oarlock::Machine(std::make_unique<ForgetfulWords>()); };
+    expect_error([&] { (void)oarlock::testing::check_state_machine(forgets, word, word, options); }, OAR_ERR_CHECK_FAILED);
     const auto throws = [](std::uint64_t) -> std::string { throw std::runtime_error("no word today"); };
-    CHECK(has(failure([&] { (void)oarlock::testing::check_state_machine(words, throws); }, OAR_ERR_STATE_MACHINE).what(), "no word today"));
+    CHECK(has(expect_error([&] { (void)oarlock::testing::check_state_machine(words, throws); }, OAR_ERR_STATE_MACHINE).what(), "no word today"));
     CHECK(Words::alive == 0);
 }
 
@@ -358,7 +358,7 @@ struct Sockets : oarlock::Network {
     bool unplugged = false;
 };
 
-static void own_parts() {
+static void custom_database_and_network_work() {
     std::map<std::string, Rows> tables;
     const auto open = [&](const std::string &, const std::string &name, bool) { return std::make_unique<Table>(tables[name]); };
     auto config = oarlock::Config::generate(1, "data", 7101);
@@ -366,20 +366,20 @@ static void own_parts() {
     for (const char *count : {"1", "2"}) {
         oarlock::Server server(config, 1, words());
         server.open_group(2, words(), {1});
-        failure([&] { server.open_group(2, words(), {1}); }, OAR_ERR_ORDER);
-        server.wait_ready(patience), server.wait_ready(patience, 2);
+        expect_error([&] { server.open_group(2, words(), {1}); }, OAR_ERR_ORDER);
+        server.wait_ready(wait_max), server.wait_ready(wait_max, 2);
         oarlock::ClientOptions options;
         options.group = 2;
-        CHECK(oarlock::Client(config, options).propose("a", patience) == count);
-        CHECK(server.query("a", patience) == "0" && server.group_info(2).group == 2);
+        CHECK(oarlock::Client(config, options).propose("a", wait_max) == count);
+        CHECK(server.query("a", wait_max) == "0" && server.group_info(2).group == 2);
     }
     tables.begin()->second["damage"] = "yes";
-    CHECK(has(failure([&] { oarlock::Server(config, 1, words()); }, OAR_ERR_DAMAGED).what(), "page 7") && Words::alive == 0);
+    CHECK(has(expect_error([&] { oarlock::Server(config, 1, words()); }, OAR_ERR_DAMAGED).what(), "page 7") && Words::alive == 0);
     /* A Table passes every check that comes before the check of failed writes. */
-    CHECK(has(failure([&] { oarlock::testing::check_database(open, true); }, OAR_ERR_CHECK_FAILED).what(), "reported success"));
+    CHECK(has(expect_error([&] { oarlock::testing::check_database(open, true); }, OAR_ERR_CHECK_FAILED).what(), "reported success"));
     Sockets sockets;
     sockets.unplugged = true;
-    CHECK(has(failure([&] { oarlock::testing::check_network(sockets); }, OAR_ERR_CHECK_FAILED).what(), "unplugged"));
+    CHECK(has(expect_error([&] { oarlock::testing::check_network(sockets); }, OAR_ERR_CHECK_FAILED).what(), "unplugged"));
 }
 
 /* ---- Servers that are created in code ------------------------------------------------------------------------------ */
@@ -393,22 +393,22 @@ static void cluster_grows_and_shrinks() {
     const std::map<std::uint64_t, std::string> initial{{1, one.address}, {2, two.address}};
     auto first = oarlock::Server::create(one, words(), initial);
     (void)oarlock::Server::create(two, words(), initial);
-    failure([&] { (void)oarlock::Server::create(two, words(), initial); }, OAR_ERR_FORMATTED);
+    expect_error([&] { (void)oarlock::Server::create(two, words(), initial); }, OAR_ERR_FORMATTED);
     oarlock::Server second(two, words());
-    auto third = oarlock::Server::join(three, words(), one.address + "," + two.address, patience);
+    auto third = oarlock::Server::join(three, words(), one.address + "," + two.address, wait_max);
     int count = 0;
-    for (const auto *server : {&first, &second, &third}) CHECK(server->client().propose("a", patience) == std::to_string(++count));
+    for (const auto *server : {&first, &second, &third}) CHECK(server->client().propose("a", wait_max) == std::to_string(++count));
     CHECK(third.problems().empty());
-    first.client().backup("one.backup", patience);
-    third.leave(patience);
+    first.client().backup("one.backup", wait_max);
+    third.leave(wait_max);
     third.wait_stopped(0s);
-    CHECK(first.client().members(patience).size() == 2);
+    CHECK(first.client().members(wait_max).size() == 2);
 
     auto restored = node_options(4);
     restored.cluster = "restored words", restored.settings = {{"limits.nonsense", "1"}};
-    failure([&] { (void)oarlock::Server::create_from_backup(restored, words(), "one.backup"); }, OAR_ERR_CONFIG);
+    expect_error([&] { (void)oarlock::Server::create_from_backup(restored, words(), "one.backup"); }, OAR_ERR_CONFIG);
     restored.settings.clear();
-    CHECK(oarlock::Server::create_from_backup(restored, words(), "one.backup").client().query("a", patience) == "3");
+    CHECK(oarlock::Server::create_from_backup(restored, words(), "one.backup").client().query("a", wait_max) == "3");
 }
 
 static void work_runs_once_in_each_term() {
@@ -418,22 +418,33 @@ static void work_runs_once_in_each_term() {
         terms.push_back(leadership.term);
         CHECK(!leadership.ended());
         oarlock::check(terms.size() < 3 ? oar_step_down(server.handle(), 0, OAR_FOREVER) : oar_server_close(server.handle()));
-        CHECK(leadership.ended(patience));
+        CHECK(leadership.ended(wait_max));
     });
     CHECK(terms.size() == 3 && terms[0] < terms[1] && terms[1] < terms[2]);
 
     auto failing = oarlock::Server::create(node_options(2), words());
-    const auto fail_in_apply = [&](const oarlock::Leadership &) { failure([&] { (void)failing.propose("throw"); }, OAR_ERR_UNKNOWN); };
-    CHECK(has(failure([&] { failing.while_leader(fail_in_apply); }, OAR_ERR_FENCED).what(), "the word is throw"));
+    const auto fail_in_apply = [&](const oarlock::Leadership &) { expect_error([&] { (void)failing.propose("throw"); }, OAR_ERR_UNKNOWN); };
+    CHECK(has(expect_error([&] { failing.while_leader(fail_in_apply); }, OAR_ERR_FENCED).what(), "the word is throw"));
     CHECK(has(failing.problems().at(0), "the word is throw"));
 }
 
+#define TEST(run) {#run, run}
+
 int main(int argc, char **argv) {
     const std::pair<const char *, void (*)()> tests[] = {
-        {"bytes", bytes}, {"errors", errors}, {"configurations", configurations}, {"calls", calls}, {"members", members},
-        {"exceptions-in-apply", exceptions_in_apply}, {"restarts", restarts}, {"what-cannot-start", what_cannot_start},
-        {"optional-parts", optional_parts}, {"checks", checks}, {"own-parts", own_parts},
-        {"cluster-grows-and-shrinks", cluster_grows_and_shrinks}, {"work-runs-once-in-each-term", work_runs_once_in_each_term},
+        TEST(bytes_accepts_any_byte_container),
+        TEST(errors_carry_status_and_message),
+        TEST(config_can_be_changed_and_moved),
+        TEST(calls_return_results_in_every_form),
+        TEST(members_can_be_changed),
+        TEST(exception_in_apply_stops_the_replica),
+        TEST(server_restarts_from_its_snapshot),
+        TEST(failed_start_destroys_the_machine),
+        TEST(optional_base_classes_are_used),
+        TEST(checks_find_a_broken_machine),
+        TEST(custom_database_and_network_work),
+        TEST(cluster_grows_and_shrinks),
+        TEST(work_runs_once_in_each_term),
     };
     int failed = 0;
     std::setbuf(stdout, nullptr);

@@ -84,7 +84,7 @@ using Generator = std::function<std::string(std::uint64_t random)>;
 using CheckOptions = Defaults<oar_check_options>;
 
 /* Shared implementation of check_state_machine and simulate. */
-template <class F> std::string checked(F run, const Factory &factory, const Generator &command, const Generator &query, CheckOptions options) {
+template <class F> std::string run_check(F run, const Factory &factory, const Generator &command, const Generator &query, CheckOptions options) {
     struct Made {
         const Factory &factory;
         const Generator &command, &query;
@@ -117,12 +117,12 @@ template <class F> std::string checked(F run, const Factory &factory, const Gene
  * state. Returns the report as JSON. If the check fails, throws an Error with status OAR_ERR_CHECK_FAILED, whose
  * message identifies the violated rule and the commands involved. */
 inline std::string check_state_machine(const Factory &factory, const Generator &command = {}, const Generator &query = {}, const CheckOptions &options = {}) {
-    return checked(oar_state_machine_check, factory, command, query, options);
+    return run_check(oar_state_machine_check, factory, command, query, options);
 }
 
 /* Runs check_state_machine, and then runs the state machine in simulated clusters whose servers crash and restart. */
 inline std::string simulate(const Factory &factory, const Generator &command = {}, const Generator &query = {}, const CheckOptions &options = {}) {
-    return checked(oar_sim_run, factory, command, query, options);
+    return run_check(oar_sim_run, factory, command, query, options);
 }
 
 /* Runs oar_database_check. Set can_fail if the database overrides fail_next_write. */
