@@ -118,12 +118,12 @@ END
 		rm -f "$work/find/build/CMakeCache.txt"
 	}
 	mkdir "$work/find"
-	finds yes "$root" "$version" EXACT
+	finds yes "$root" "${version%%-*}" EXACT
 	finds no "$root" 0.0.1 EXACT
 	finds no "$root" 99
 	finds yes "$root" "0.0.1...99"
 	finds no "$root" "0.0.1...0.0.2"
-	finds no "$root" "0.0.1...<$version"
+	finds no "$root" "0.0.1...<${version%%-*}"
 	echo "cmake, versions: ok"
 else
 	echo "cmake: skipped, it is not on this machine (Debian: apt install cmake)"

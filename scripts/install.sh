@@ -87,8 +87,9 @@ END
 
 # A later version can run programs that were built for an earlier one. CMake passes EXACT and version ranges in the
 # variables below.
+# CMake knows only numeric versions, so a suffix such as -dev is dropped.
 cat >"$lib/cmake/oarlock/oarlockConfigVersion.cmake" <<END || exit 1
-set(PACKAGE_VERSION "$version")
+set(PACKAGE_VERSION "${version%%-*}")
 END
 cat >>"$lib/cmake/oarlock/oarlockConfigVersion.cmake" <<'END' || exit 1
 set(PACKAGE_VERSION_COMPATIBLE TRUE)
