@@ -72,9 +72,9 @@ static oar_status check_admin_request(const oar_order *o) {
 
 /* Validates an admin request and converts it into *r, whose body is stored in b. `kind` is the only kind that the
  * calling function accepts, or 0 if it accepts all kinds. */
-static oar_status build_request(struct oar_request *r, struct oar_bytes *b, const oar_order *order, uint32_t kind, enum oar_type type) {
+static oar_status build_request(struct oar_request *r, struct oar_bytes *b, const oar_order *admin, uint32_t kind, enum oar_type type) {
     oar_order o;
-    OAR_TRY(oar_struct_copy_in(&o, sizeof o, order, "oar_order", sizeof o));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, admin, "oar_order", sizeof o));
     OAR_TRY(check_kind(&o, kind));
     OAR_TRY(check_admin_request(&o));
     if (type == OAR_CLIENT && o.group != 0) return oar_failed(OAR_ERR_ARGUMENT, "group must be 0: a client's group is set by oar_client_open");
@@ -87,41 +87,41 @@ static oar_status build_request(struct oar_request *r, struct oar_bytes *b, cons
     return OAR_OK;
 }
 
-static oar_status request_and_wait(const void *handle, enum oar_type type, const oar_order *order, uint32_t kind, int64_t timeout, void **result,
+static oar_status request_and_wait(const void *handle, enum oar_type type, const oar_order *admin, uint32_t kind, int64_t timeout, void **result,
                        size_t *result_len) {
     struct oar_request r;
     struct oar_bytes b = {0};
     OAR_TRY(oar_clear_result(result, result_len));
-    oar_status status = build_request(&r, &b, order, kind, type);
+    oar_status status = build_request(&r, &b, admin, kind, type);
     if (status == OAR_OK) status = oar_request_wait(handle, type, &r, timeout, result, result_len);
     oar_bytes_free(&b);
     return status;
 }
 
-static oar_status request_async(const void *handle, enum oar_type type, const oar_order *order, oar_completion_callback callback,
+static oar_status request_async(const void *handle, enum oar_type type, const oar_order *admin, oar_completion_callback callback,
                               void *user_data) {
     struct oar_request r;
     struct oar_bytes b = {0};
-    oar_status status = build_request(&r, &b, order, 0, type);
+    oar_status status = build_request(&r, &b, admin, 0, type);
     if (status == OAR_OK) status = oar_request_async(handle, type, &r, callback, user_data);
     oar_bytes_free(&b);
     return status;
 }
 
-static oar_status request_queued(const void *handle, enum oar_type type, const oar_order *order, oar_queue *queue, uint64_t tag) {
+static oar_status request_queued(const void *handle, enum oar_type type, const oar_order *admin, oar_queue *queue, uint64_t tag) {
     struct oar_request r;
     struct oar_bytes b = {0};
-    oar_status status = build_request(&r, &b, order, 0, type);
+    oar_status status = build_request(&r, &b, admin, 0, type);
     if (status == OAR_OK) status = oar_request_queued(handle, type, &r, queue, tag);
     oar_bytes_free(&b);
     return status;
 }
 
-static oar_status request_start(const void *handle, enum oar_type type, const oar_order *order, oar_call **call) {
+static oar_status request_start(const void *handle, enum oar_type type, const oar_order *admin, oar_call **call) {
     struct oar_request r;
     struct oar_bytes b = {0};
     if (call != NULL) *call = NULL;
-    oar_status status = build_request(&r, &b, order, 0, type);
+    oar_status status = build_request(&r, &b, admin, 0, type);
     if (status == OAR_OK) status = oar_request_start(handle, type, &r, call);
     oar_bytes_free(&b);
     return status;
@@ -141,14 +141,14 @@ static oar_status request_without_body(const void *handle, enum oar_type type, e
 
 /* ---- Servers ---- */
 
-oar_status oar_change_membership(oar_server *server, const oar_order *order, int64_t timeout, void **result, size_t *result_len) {
+oar_status oar_change_membership(oar_server *server, const oar_order *admin, int64_t timeout, void **result, size_t *result_len) {
     OAR_ENTER();
-    return request_and_wait(server, OAR_SERVER, order, OAR_ORDER_CHANGE, timeout, result, result_len);
+    return request_and_wait(server, OAR_SERVER, admin, OAR_ORDER_CHANGE, timeout, result, result_len);
 }
 
-oar_status oar_plan_membership(oar_server *server, const oar_order *order, int64_t timeout, void **result, size_t *result_len) {
+oar_status oar_plan_membership(oar_server *server, const oar_order *admin, int64_t timeout, void **result, size_t *result_len) {
     OAR_ENTER();
-    return request_and_wait(server, OAR_SERVER, order, OAR_ORDER_PLAN, timeout, result, result_len);
+    return request_and_wait(server, OAR_SERVER, admin, OAR_ORDER_PLAN, timeout, result, result_len);
 }
 
 oar_status oar_members(oar_server *server, uint64_t group, int64_t timeout, void **result, size_t *result_len) {
@@ -166,32 +166,32 @@ oar_status oar_step_down(oar_server *server, uint64_t group, int64_t timeout) {
     return request_without_body(server, OAR_SERVER, OAR_OP_STEP_DOWN, group, timeout, NULL, NULL);
 }
 
-oar_status oar_order_async(oar_server *server, const oar_order *order, oar_completion_callback callback, void *user_data) {
+oar_status oar_order_async(oar_server *server, const oar_order *admin, oar_completion_callback callback, void *user_data) {
     OAR_ENTER();
-    return request_async(server, OAR_SERVER, order, callback, user_data);
+    return request_async(server, OAR_SERVER, admin, callback, user_data);
 }
 
-oar_status oar_order_queued(oar_server *server, const oar_order *order, oar_queue *queue, uint64_t tag) {
+oar_status oar_order_queued(oar_server *server, const oar_order *admin, oar_queue *queue, uint64_t tag) {
     OAR_ENTER();
-    return request_queued(server, OAR_SERVER, order, queue, tag);
+    return request_queued(server, OAR_SERVER, admin, queue, tag);
 }
 
-oar_status oar_order_start(oar_server *server, const oar_order *order, oar_call **call) {
+oar_status oar_order_start(oar_server *server, const oar_order *admin, oar_call **call) {
     OAR_ENTER();
-    return request_start(server, OAR_SERVER, order, call);
+    return request_start(server, OAR_SERVER, admin, call);
 }
 
 /* ---- Clients ---- */
 
-oar_status oar_client_change_membership(oar_client *client, const oar_order *order, int64_t timeout, void **result,
+oar_status oar_client_change_membership(oar_client *client, const oar_order *admin, int64_t timeout, void **result,
                                         size_t *result_len) {
     OAR_ENTER();
-    return request_and_wait(client, OAR_CLIENT, order, OAR_ORDER_CHANGE, timeout, result, result_len);
+    return request_and_wait(client, OAR_CLIENT, admin, OAR_ORDER_CHANGE, timeout, result, result_len);
 }
 
-oar_status oar_client_plan_membership(oar_client *client, const oar_order *order, int64_t timeout, void **result, size_t *result_len) {
+oar_status oar_client_plan_membership(oar_client *client, const oar_order *admin, int64_t timeout, void **result, size_t *result_len) {
     OAR_ENTER();
-    return request_and_wait(client, OAR_CLIENT, order, OAR_ORDER_PLAN, timeout, result, result_len);
+    return request_and_wait(client, OAR_CLIENT, admin, OAR_ORDER_PLAN, timeout, result, result_len);
 }
 
 oar_status oar_client_members(oar_client *client, int64_t timeout, void **result, size_t *result_len) {
@@ -209,17 +209,17 @@ oar_status oar_client_step_down(oar_client *client, int64_t timeout) {
     return request_without_body(client, OAR_CLIENT, OAR_OP_STEP_DOWN, 0, timeout, NULL, NULL);
 }
 
-oar_status oar_client_order_async(oar_client *client, const oar_order *order, oar_completion_callback callback, void *user_data) {
+oar_status oar_client_order_async(oar_client *client, const oar_order *admin, oar_completion_callback callback, void *user_data) {
     OAR_ENTER();
-    return request_async(client, OAR_CLIENT, order, callback, user_data);
+    return request_async(client, OAR_CLIENT, admin, callback, user_data);
 }
 
-oar_status oar_client_order_queued(oar_client *client, const oar_order *order, oar_queue *queue, uint64_t tag) {
+oar_status oar_client_order_queued(oar_client *client, const oar_order *admin, oar_queue *queue, uint64_t tag) {
     OAR_ENTER();
-    return request_queued(client, OAR_CLIENT, order, queue, tag);
+    return request_queued(client, OAR_CLIENT, admin, queue, tag);
 }
 
-oar_status oar_client_order_start(oar_client *client, const oar_order *order, oar_call **call) {
+oar_status oar_client_order_start(oar_client *client, const oar_order *admin, oar_call **call) {
     OAR_ENTER();
-    return request_start(client, OAR_CLIENT, order, call);
+    return request_start(client, OAR_CLIENT, admin, call);
 }

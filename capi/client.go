@@ -249,13 +249,13 @@ func openClient(
 	if err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
-	box := &clientBinding{
+	binding := &clientBinding{
 		client: c, closeTimeout: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall),
 		results: newDeliverer(&object.inbox, C.OAR_CLIENT), groupChecks: newTaskGroup(),
 	}
-	registerOpen(box)
-	*out = C.uintptr_t(cgo.NewHandle(box))
-	box.results.owner = *out
+	registerOpen(binding)
+	*out = C.uintptr_t(cgo.NewHandle(binding))
+	binding.results.owner = *out
 	return C.OAR_OK
 }
 

@@ -21,8 +21,8 @@ need readelf "lists the symbols of glibc" "Debian: apt install binutils"
 
 # The linker gets the list of exported symbols, and the name that programs ask the loader for.
 linker="-Wl,--version-script=$PWD/capi/liboarlock.map -Wl,-soname,liboarlock.so.1"
-# Go's cache does not look into the files that the linker reads. Their checksum, as the value of a variable that does not
-# exist, makes the go command link again when they change.
+# Go's cache does not look into the files that the linker reads. Their checksum, as the value of a variable that does
+# not exist, makes the go command link again when they change.
 table="-X main.table=$(cat capi/liboarlock.map scripts/lib.sh | cksum | tr ' ' -)"
 
 . scripts/overlay.sh

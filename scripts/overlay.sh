@@ -2,8 +2,8 @@
 # Writes the file for `go build -overlay` that the library is built with. Read this script with `.` in the root of the
 # module. It sets `overlay` to the path of that file, and GO to the go command that must be used with it.
 #
-# Go's runtime unblocks SIGCHLD, SIGPROF, SIGRTMIN and SIGSTKFLT in all its threads, even if the host has blocked them. A
-# host that waits for one of them would lose it to a thread of the library. The overlay replaces the runtime's signal
+# Go's runtime unblocks SIGCHLD, SIGPROF, SIGRTMIN and SIGSTKFLT in all its threads, even if the host has blocked them.
+# A host that waits for one of them would lose it to a thread of the library. The overlay replaces the runtime's signal
 # table with a copy that treats these four like other signals (docs/decisions/0016).
 GO=${GO:-go}
 goroot=$("$GO" env GOROOT) && module_cache=$("$GO" env GOMODCACHE) || exit 1

@@ -242,13 +242,15 @@ static void backup_creates_a_new_cluster(void) {
     free_members();
 }
 
-/* Restarts server 3 from an older copy of its directory, as if its disk had lost acknowledged writes. Returns the sum. */
+/* Restarts server 3 from an older copy of its directory, as if its disk had lost writes. Returns the cluster's sum. */
 static long lose_writes(const oar_state_machine *vtable, oar_identity *before) {
     settings[3] = "log.repair=true";
     create_cluster();
     make_leader(0);
     CHECK(increment_through(0) == 1);
     EVENTUALLY(GET(members[2].machine.sum) == 1);
+    /* Restoring this snapshot makes the state machine non-empty before the repair begins. */
+    if (vtable->restore != NULL) OK(oar_server_snapshot(members[2].server, 0, WAIT_MAX));
     OAR_INIT(before);
     OK(oar_server_identity(members[2].server, before));
     free_member(2);
@@ -286,6 +288,7 @@ static void running_server_repairs_itself(void) {
     CHECK(increment_through(2) == ++sum);
     EVENTUALLY(oar_barrier(members[2].server, 0, WAIT_MAX) == OAR_OK);
     CHECK(GET(members[2].machine.sum) == sum); /* No command was executed twice. */
+    CHECK(GET(members[2].machine.restored) == 2); /* The stored snapshot, and then the empty state. */
     make_leader(2);
     do { /* The subscription follows the new server. */
         OAR_INIT(&event);

@@ -338,8 +338,8 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
         check(oar_server_create_from_backup(server.handle(), path.c_str()));
         return server;
     }
-    /* Starts a server, adds it to a running cluster, and returns when it is a voter. `servers` is a comma-separated list
-     * of addresses. It is safe to call at every start; see oar_server_join. */
+    /* Starts a server, adds it to a running cluster, and returns when it is a voter. `servers` is a comma-separated
+     * list of addresses. It is safe to call at every start; see oar_server_join. */
     static Server join(const NodeOptions &node, Machine machine, const std::string &servers, Timeout timeout = forever,
                        ServerOptions options = {}) {
         Server server;
