@@ -142,13 +142,13 @@ func (s *serverBinding) join(ctx context.Context, addresses []string, replaceDis
 		if err == nil {
 			return n, nil
 		}
-		closedByHost := s.closing.Err() != nil
+		closedByHost, timedOut := s.closing.Err() != nil, ctx.Err() != nil // Read these first: beginClose ends both.
 		s.beginClose() // This happens under the lock, so that no other thread can start the server in between.
 		switch {
 		case errors.Is(err, server.ErrStuck):
 		case closedByHost:
 			err = server.ErrClosed
-		case ctx.Err() != nil: // The cause is not wrapped, because its status would take precedence over the timeout.
+		case timedOut: // The cause is not wrapped, because its status would take precedence over the timeout.
 			err = fmt.Errorf("%w: the server is not a voter yet; join again: %s", errTimeout, err.Error())
 		}
 		return nil, err
