@@ -17,6 +17,30 @@ run_apidiff() {
 	return 1
 }
 
+# drop_renames removes apidiff's false reports about a type that was renamed or moved, and whose old name is now an
+# alias: apidiff does not follow aliases across packages. A report is dropped if its two types differ only in that way.
+drop_renames() {
+	{
+		git grep -hE '^(type |	)[A-Z][A-Za-z0-9]* += ([a-z]+\.)?[A-Z][A-Za-z0-9]*$' -- '*.go' ':!*_test.go' |
+			sed 's/^type //; s/= \([a-z]*\.\)\{0,1\}//'
+		# Package replicacore exports these unexported types of package server through aliases.
+		printf '%s\n' 'fetched fetchProgress' 'laneID queueID'
+	} >"$work/aliases"
+	awk '
+		function resolve(name) { while (name in target) name = target[name]; return name }
+		function normalize(text, out) {
+			gsub(/github\.com\/oarlock\/oarlock[a-z\/]*\./, "", text)
+			while (match(text, /[A-Za-z][A-Za-z0-9]*/)) {
+				out = out substr(text, 1, RSTART - 1) resolve(substr(text, RSTART, RLENGTH))
+				text = substr(text, RSTART + RLENGTH)
+			}
+			return out text
+		}
+		NR == FNR { if (resolve($1) != resolve($2)) target[resolve($1)] = resolve($2); next }
+		split($0, part, /: changed from | to /) != 3 || normalize(part[2]) != normalize(part[3])
+	' "$work/aliases" "$1"
+}
+
 # The current API is loaded once for all releases.
 run_apidiff -m -w "$work/current.api" "$module"
 failed=0
@@ -32,7 +56,8 @@ for release in $releases; do
 		(cd "$work/$release" && run_apidiff -m -w "$cached.new" "$module")
 		mv "$cached.new" "$cached"
 	fi
-	changes=$(run_apidiff -m -incompatible "$cached" "$work/current.api")
+	run_apidiff -m -incompatible "$cached" "$work/current.api" >"$work/changes"
+	changes=$(drop_renames "$work/changes")
 	[ -z "$changes" ] || {
 		printf 'programs written against %s would not compile:\n%s\n' "$release" "$changes"
 		failed=1

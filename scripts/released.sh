@@ -1,10 +1,13 @@
 #!/bin/sh
 # Runs the Go, C and Python examples of each release, unchanged, against the current code. The examples come from the
 # history of this repository, together with their own tests and the pages that those tests read. Needs `make lib`.
-# Arguments select languages: `sh scripts/released.sh go c`. GO is the go command.
+# Usage: sh scripts/released.sh [--quick] [go] [c] [python]. --quick does not run the "broken" examples. GO is the go
+# command.
 cd "$(dirname "$0")/.." || exit 1
 root=$PWD
 releases="8894f79 f1dac12"
+quick=
+[ "$1" != --quick ] || { quick=1 && shift; }
 languages=${*:-go c python}
 for language in $languages; do
 	case $language in
@@ -21,9 +24,9 @@ done
 work=$(mktemp -d) || exit 1
 trap 'rm -rf "$work"' EXIT
 
-# assemble RELEASE builds a tree with the current code, and with the examples and documents of the release.
+# assemble RELEASE LANGUAGE builds a tree with the current code, and with the examples and documents of the release.
 assemble() {
-	tree=$work/$1
+	tree=$work/$1-$2
 	mkdir "$tree" && ln -s "$root/build" "$tree/build" || return 1
 	for entry in *; do
 		case $entry in
@@ -34,23 +37,34 @@ assemble() {
 	git archive --output "$tree.tar" "$1" examples docs README.md && tar -xf "$tree.tar" -C "$tree"
 }
 
+# skip_broken RELEASE EXAMPLE removes one of the "broken" examples, which only run the state machine checker and need
+# most of the processor time. Those of 0.1.0 are never run, because they compare the wording of the checker's reports.
+skip_broken() { [ "$1" != 8894f79 ] && [ -z "$quick" ] || rm -r "examples/$2"; }
+
 # With -trimpath, the copied packages come from the build cache.
-test_go() { GOFLAGS="$("${GO:-go}" env GOFLAGS) -trimpath" "${GO:-go}" test -vet=off ./examples/...; }
+test_go() {
+	go=${GO:-go}
+	GOFLAGS="$("$go" env GOFLAGS) -trimpath"
+	export GOFLAGS
+	"$go" list -export ./examples/... >/dev/null && skip_broken "$1" broken && "$go" test -vet=off ./examples/...
+}
 
 test_c() {
+	# Structs may gain members at the end, so an initializer that omits them is not an error.
+	gcc -fsyntax-only -Wall -Wextra -Werror -Wno-missing-field-initializers -Ibindings/c/include examples/c-broken/*.c ||
+		return 1
+	skip_broken "$1" c-broken || return 1
 	for script in examples/*/run.sh; do
 		PORT=${PORT:-4641} sh "$script" || { echo "$script failed"; return 1; }
 	done
 }
 
 test_python() {
-	sh "$root/scripts/python.sh" venv || return 1
+	sh "$root/scripts/python.sh" venv && skip_broken "$1" python-broken || return 1
 	OARLOCK_LIBRARY=$root/build/lib/liboarlock.so.1 PYTHONPATH=$root/bindings/python \
 		PYTHONPYCACHEPREFIX=$root/build/venv/bytecode PYTHONDONTWRITEBYTECODE= \
 		"$root/build/venv/bin/python" -m pytest -q -p no:cacheprovider examples/python-*
 }
-
-for release in $releases; do assemble "$release" || exit 1; done
 
 # The examples mostly wait for elections, so the languages run in parallel. The releases take turns, because their
 # examples use the same ports.
@@ -58,7 +72,7 @@ jobs=
 for language in $languages; do
 	for release in $releases; do
 		log=$work/$language-$release.log
-		if (cd "$work/$release" && "test_$language") >"$log" 2>&1; then
+		if (assemble "$release" "$language" && cd "$tree" && "test_$language" "$release") >"$log" 2>&1; then
 			echo "ok     $language examples of $release $(grep 'skipped' "$log" | paste -sd ';' -)"
 		else
 			tail -n 100 "$log"

@@ -74,6 +74,8 @@ begin python sh scripts/python.sh # its ports are not those of the C tests
 phase "C: header, every function, address sanitizer, install" sh scripts/c.sh
 phase "parity: the same scenarios in Go, C and Python" env GO="$GO" sh scripts/parity.sh
 await python "Python: types, tests, the wheel (begun with C)"
+phase "releases: their examples, unchanged, with this code" sh scripts/released.sh --quick
+grep '^skipped: ' "$log" | sed 's/^/    /'
 # A phase that passes is silent, but what it left out has to be known.
 grep '^skipped: ' "$logs/deploy.log" | sed 's/^/    /'
 command -v chromium >/dev/null 2>&1 || echo "    skipped: the page in a browser: no chromium (Debian: apt install chromium)"
