@@ -1,5 +1,5 @@
-# golangci-lint v2, run by `make check`. What these linters hold is also held by the tests in internal/floorplan where that
-# can be done with the Go toolchain alone; here it reaches people while they type.
+# Configuration of golangci-lint v2, which `make check` runs. The tests in internal/floorplan enforce those rules that
+# need only the Go toolchain. The rules are repeated here so that editors show violations immediately.
 version: "2"
 
 run:
@@ -23,24 +23,24 @@ linters:
   settings:
     funlen:
       lines: 70      # a function fits on a screen
-      statements: -1 # lines say it already
+      statements: -1 # the limit on lines is enough
       ignore-comments: true
     gocognit:
       min-complexity: 30
     errcheck:
-      check-type-assertions: false # an assertion on what heap.Pop or a type switch just gave panics where it should
+      check-type-assertions: false # a failed assertion on the result of heap.Pop is a bug, and should panic
       exclude-functions:
         - (*bytes.Buffer).Write
         - (*strings.Builder).WriteString
         - (hash.Hash).Write # documented never to fail
-        - fmt.Fprint # to a terminal or a table writer, whose Flush says it
+        - fmt.Fprint # these write to a terminal, or to a table writer whose Flush reports errors
         - fmt.Fprintf
         - fmt.Fprintln
     staticcheck:
       checks:
         - all
         - -QF* # matters of taste, offered as quick fixes
-        - -ST1000 # revive's package-comments says it
+        - -ST1000 # revive's package-comments checks the same
         - -ST1022 # comments on errors tell when they occur
         - -ST1005 # errors may begin with the name of a method or a parameter
     revive:
@@ -140,24 +140,24 @@ linters:
   exclusions:
     generated: strict
     rules:
-      # The clock rule is the consensus module's; the outer shells have clocks.
+      # Only the consensus module is forbidden to read a clock.
       - path-except: ^raft/
         linters: [forbidigo]
         text: the consensus module is told the time
-      # A test of the consensus module may time itself; it gives the module its time all the same.
+      # A test of the consensus module may measure its own duration. It still passes the time to the module.
       - path: _test\.go$
         linters: [forbidigo]
       # These two packages are the replacement of the deprecated names, and are defined by them.
       - path: ^(server/replicacore|client/clientcore)/
         linters: [staticcheck]
         text: SA1019
-      # Commands and examples talk to people and end their own process.
+      # Commands and examples print to the terminal and exit their own process.
       - path: ^(cmd|examples|sim/mutants)/
         linters: [forbidigo]
       # In a list of constants the name stands in front of a colon: "ClassRefused: this attempt ..." reads better than a sentence.
       - linters: [revive]
         text: comment on exported (const|var) \S+ should be of the form
-      # Stories and tables are read from top to bottom; cutting them up makes them harder to follow.
+      # Scenarios and tables are read from top to bottom; splitting them makes them harder to follow.
       - path: _test\.go$
         linters: [funlen, gocognit]
       # In tests a dropped error of Close or Remove in a cleanup hides nothing that an assertion does not see.

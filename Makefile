@@ -1,4 +1,4 @@
-# Bare `make` lists what there is. CI calls the same targets that people do.
+# `make` without a target lists the targets. CI uses the same targets as developers.
 
 GO   ?= go
 LINT := $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
@@ -19,14 +19,14 @@ SEED ?= 0
 # With QUIET=1, `make sim SEED=n` prints only the result.
 QUIET ?=
 
-# How long `make soak` runs. With ONLY, a part of their names, it has some kinds of faults alone.
+# LONG is the duration of `make soak`. ONLY restricts the soak to the faults whose names contain its value.
 LONG ?= 5m
 
-# Which known bugs `make mutants` runs, as shell patterns with commas between; and the page whose table it rewrites.
+# ONLY selects the known bugs for `make mutants`, as comma-separated shell patterns. PAGE is the page to rewrite.
 ONLY ?=
 PAGE ?=
 
-# given is a setting that was given to make, as NAME=value, and nothing where it is as it stands above.
+# given expands to NAME=value if the user has set the variable, and to nothing if the variable has its default.
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
@@ -105,7 +105,7 @@ torture: tools ## test each log with disk errors, power loss and corruption: RUN
 	@echo "To repeat these runs: make torture RUNS=$(RUNS) FROM=$(FROM)"
 	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestRandomFaultsCauseNoSilentDataLoss -v -tortures=$(RUNS) -seed=$(FROM)
 
-bench: tools ## compare speed and memory with etcd, other libraries and our goals (25 min); rewrites docs/performance.md
+bench: tools ## compare speed and memory with etcd and other libraries (25 min); rewrites docs/performance.md
 	cd bench && $(GO) run . -markdown ../docs/performance.md
 
 bench-bindings: lib ## benchmark the same counter in Go, C, C++ and Python; rewrites that part of docs/performance.md
@@ -129,7 +129,7 @@ wheel-arm64: tools ## cross-compile the Python wheel for arm64 in dist/
 	@GO="$(GO)" sh scripts/lib.sh arm64
 	@sh scripts/wheel.sh build/lib-arm64 build/bin-arm64 dist
 
-# Root often has no Go: what `make lib` has built is installed as it is.
+# The root user often has no Go, so `make install` uses the files that `make lib` has already built.
 built   := build/lib/liboarlock.so.1 build/lib/liboarlock.a build/lib/LICENSES build/lib/complete build/bin/oarlock
 unbuilt := $(filter-out $(wildcard $(built)),$(built))
 

@@ -19,7 +19,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// backups measures backups under load, and a restore.
+// backupBenchmark measures backups under load, and a restore.
 func backups(f *flag.FlagSet) func(*environment) (report, error) {
 	state := f.Int64("state", 2048, "size of the state, in MiB")
 	limits := f.String("rates", "0,8", "comma-separated backup rate limits, in MiB per second (0 means no limit)")
@@ -55,13 +55,13 @@ type backupTrial struct {
 	dir      string
 	state    int64
 	around   time.Duration
-	executed uint64 // commands before the latest backup began
+	executed uint64 // number of commands that were executed before the latest backup began
 	rows     [][]string
 }
 
 func (t *backupTrial) file() string { return filepath.Join(t.dir, "backup") }
 
-// backUp takes one backup of a fresh cluster, with a limit in MiB a second.
+// backUp takes one backup of a new cluster. The rate limit is in MiB per second.
 func (t *backupTrial) backUp(rate int) (err error) {
 	dir := filepath.Join(t.dir, "cluster")
 	started, err := startOarlock(config.LogSegments, dir, rivals.Options{StateBytes: t.state, KeepLog: true})
@@ -95,7 +95,7 @@ func (t *backupTrial) backUp(rate int) (err error) {
 	return nil
 }
 
-// write does what `oarlock backup` does.
+// writeBackup writes a backup file in the same way as `oarlock backup`.
 func (t *backupTrial) write(of *config.Config, rate int) error {
 	c, err := client.New(client.Options{Addresses: of.ClientAddresses(), Cluster: of.Cluster})
 	if err != nil {
@@ -145,7 +145,7 @@ func (t *backupTrial) note(name string, spent cost, writes ...string) {
 	t.rows = append(t.rows, append([]string{name, fmt.Sprintf("%.1f s", spent.took.Seconds()), memory}, writes...))
 }
 
-// writesDuring has clients write until do returns, and returns the writes a second.
+// writesDuring runs writing clients until do returns, and returns the writes per second.
 func writesDuring(s System, do func() error) (float64, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
@@ -168,7 +168,7 @@ func writesDuring(s System, do func() error) (float64, error) {
 	return rate, err
 }
 
-// cost is how long something took, and how far the resident memory of this process rose meanwhile.
+// cost is the duration of an operation, and the peak growth of this process's resident memory during it.
 type cost struct {
 	took   time.Duration
 	memory int64
@@ -176,7 +176,8 @@ type cost struct {
 
 func costOf(do func() error) (cost, error) {
 	debug.FreeOSMemory()
-	if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil { // resets VmHWM
+	// Writing 5 resets VmHWM, the peak resident memory.
+	if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil {
 		return cost{}, err
 	}
 	before, err := memoryField("VmRSS:")

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// TestMain lets the test binary be a worker, as the program is.
+// TestMain runs the test binary as a worker when a benchmark starts it with the worker subcommand.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 2 && os.Args[1] == workerCommand {
 		if err := runWorker(os.Args[2:]); err != nil {
@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// TestEverySystemIsMeasured runs the harness for a moment, so that a change of an API is found by a test.
+// The test runs each system briefly, so that a test notices when an API change breaks the benchmarks.
 func TestEverySystemIsMeasured(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds")

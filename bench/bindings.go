@@ -16,7 +16,8 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// bindings measures one counter in Go, C, C++ and Python: three servers in a process of each language, which take turns.
+// bindingsBenchmark measures the same counter in Go, C, C++ and Python. Each language has one process with three
+// servers, and the processes are measured in turn.
 func bindings(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", 7, "number of runs per language")
 	seconds := f.Float64("seconds", 0.75, "duration of each run, in seconds")
@@ -41,7 +42,7 @@ func bindings(f *flag.FlagSet) func(*environment) (report, error) {
 	}
 }
 
-// bindingsTrial is one run of this part.
+// bindingsTrial is one run of the bindings benchmark.
 type bindingsTrial struct {
 	e         *environment
 	rounds    int
@@ -49,10 +50,10 @@ type bindingsTrial struct {
 	clients   []int
 	dir       string
 	languages []*counterProcess
-	rates     map[string][]float64 // by language, clients and way
+	rates     map[string][]float64 // proposals per second, keyed by rateKey
 }
 
-// counterProcess is the counter in one language.
+// counterProcess is the process that runs the counter in one language.
 type counterProcess struct {
 	name    string
 	config  *config.Config
@@ -61,7 +62,7 @@ type counterProcess struct {
 	answers *bufio.Reader
 }
 
-// ways are how a client proposes: it waits for each result, or is told of it and goes on from there.
+// proposeModes lists how a client can propose: it blocks for each result, or proposes again from a callback.
 var ways = []string{"wait", "async"}
 
 func (b *bindingsTrial) begin(names []string, library, python string) (err error) {
@@ -118,7 +119,7 @@ func (b *bindingsTrial) command(name, conf, library, python string) (*exec.Cmd, 
 	return nil, fmt.Errorf("-languages: unknown language %q; choose from Go, C, C++ and Python", name)
 }
 
-// compiled returns the command of a program that it compiles.
+// compile compiles a counter program and returns the command that runs it.
 func (b *bindingsTrial) compiled(source, conf, library, compiler string, flags ...string) (*exec.Cmd, error) {
 	program := filepath.Join(b.dir, source+".program")
 	compile := exec.Command(compiler, append(flags, "-O2", "-pthread", "-I../bindings/c/include", filepath.Join("bindings", source), "-L"+library,
@@ -150,7 +151,7 @@ func (p *counterProcess) start() (err error) {
 	return err
 }
 
-// turn returns proposals a second.
+// measure runs the clients once and returns the proposals per second.
 func (p *counterProcess) turn(seconds float64, clients int, way string) (float64, error) {
 	if way == outside {
 		return proposeFromOutside(p.config, time.Duration(seconds*float64(time.Second)), clients)
@@ -191,16 +192,16 @@ func (b *bindingsTrial) measure() error {
 	return nil
 }
 
-// bare is what the kernel needs for threads that wait: as many sleep and are woken as with wait, and nothing else is done.
+// modeBare measures the kernel's cost of blocking. As many threads sleep and wake as in mode wait, but propose nothing.
 const bare = "bare"
 
-// asyncio is a coroutine for each client, which share one asyncio client. It reaches the servers over TCP.
+// modeAsyncio runs one coroutine per client. The coroutines share one asyncio client, which calls the servers over TCP.
 const asyncio = "asyncio"
 
-// outside is clients in this process, so that the measured one only executes commands.
+// modeOutside runs the clients in this process, so that the measured process only executes commands.
 const outside = "outside"
 
-// besides is what a language is also measured with.
+// extraModes returns the modes that are measured for a language in addition to the given mode.
 func besides(language, way string) []string {
 	switch {
 	case language == "C" && way == "wait":
@@ -211,7 +212,8 @@ func besides(language, way string) []string {
 	return nil
 }
 
-// turn lets one process work; count is false for a turn that warms up.
+// measureProcess measures one process in a mode and its extra modes. During the warm-up, count is false and the results
+// are discarded.
 func (b *bindingsTrial) turn(p *counterProcess, clients int, way string, count bool) error {
 	for _, kind := range append([]string{way}, besides(p.name, way)...) {
 		rate, err := p.turn(b.seconds, clients, kind)

@@ -18,10 +18,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// counterCommand makes a process of this program the counter of the part bindings in Go, as bindings/counter.c is it in C.
+// counterCommand is the subcommand that runs the Go counter of the bindings benchmark. It matches bindings/counter.c.
 const counterCommand = "counter"
 
-// counting is the state machine.
+// counterMachine is a state machine that adds up its commands.
 type counting struct{ value uint64 }
 
 func (c *counting) Apply(e statemachine.Entry) []byte {
@@ -45,7 +45,7 @@ func (c *counting) Snapshot() (statemachine.Snapshot, error) {
 
 func (c *counting) Restore(r io.Reader) error { return binary.Read(r, binary.LittleEndian, &c.value) }
 
-// counters are three servers and what is asked of them.
+// counterCluster holds the three servers of the Go counter and the state of their clients.
 type counters struct {
 	servers  []*config.Server
 	leader   atomic.Pointer[config.Server]

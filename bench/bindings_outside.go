@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// proposeFromOutside loads the counter of another process over TCP, and returns proposals a second.
+// proposeFromOutside sends commands over TCP to the counter of another process, and returns the proposals per second.
 func proposeFromOutside(c *config.Config, turn time.Duration, clients int) (_ float64, err error) {
 	shared, err := client.New(client.Options{Addresses: c.ClientAddresses(), Cluster: c.Cluster})
 	if err != nil {
@@ -20,7 +20,7 @@ func proposeFromOutside(c *config.Config, turn time.Duration, clients int) (_ fl
 	defer func() { err = errors.Join(err, shared.Close()) }()
 	ctx, cancel := context.WithTimeout(context.Background(), turn+30*time.Second)
 	defer cancel()
-	if _, err := shared.Propose(ctx, one); err != nil { // connects
+	if _, err := shared.Propose(ctx, one); err != nil { // The first call opens the connection.
 		return 0, err
 	}
 	load := &outsideLoad{client: shared}
@@ -45,7 +45,7 @@ func proposeFromOutside(c *config.Config, turn time.Duration, clients int) (_ fl
 	}
 }
 
-// outsideLoad is clients that each propose again when they get a result.
+// outsideLoad is a set of asynchronous clients. Each client proposes again when it receives a result.
 type outsideLoad struct {
 	client   *client.Client
 	stopping atomic.Bool

@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// Go, C and C++ differ by less than the machine's speed varies between two runs. So they are also compared in many short
-// runs that follow each other directly.
+// The differences between Go, C and C++ are smaller than the machine's variation between two long runs. These languages
+// are therefore also compared in many short, back-to-back runs.
 const (
-	paired         = "paired" // in the place of a way, in the keys of rates
+	paired         = "paired" // replaces the mode in the rateKey of these runs
 	pairsEachRound = 10
 	pairSeconds    = 0.1
 )
 
-// measurePairs adds the short runs of one round.
+// measurePairs measures the short runs of one round.
 func (b *bindingsTrial) measurePairs(clients int) error {
 	compiled := slices.DeleteFunc(slices.Clone(b.languages), func(p *counterProcess) bool { return p.name == "Python" })
 	for range pairsEachRound {
@@ -30,7 +30,7 @@ func (b *bindingsTrial) measurePairs(clients int) error {
 	return nil
 }
 
-// medianRatio divides each rate by the one that was measured next to it.
+// medianRatio divides each rate by the other rate of the same pair, and returns the median.
 func medianRatio(rates, others []float64) float64 {
 	ratios := make([]float64, len(rates))
 	for i := range rates {

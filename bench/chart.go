@@ -6,36 +6,36 @@ import (
 	"strings"
 )
 
-// chart is a picture of horizontal bars in groups, for a page. It can be read on a light and on a dark background.
+// chart is a grouped horizontal bar chart. It is legible on both light and dark backgrounds.
 type chart struct {
-	name   string // of the file
+	name   string // part of the file name
 	title  string
-	series []string // what the bars of a group are
+	series []string // legend label of each bar in a group
 	groups []chartGroup
-	unit   float64 // where a line is drawn, with unitIs beside it
+	unit   float64 // value at which a reference line is drawn
 	unitIs string
 }
 
 type chartGroup struct {
 	label string
-	bars  []chartBar // one for each of the series
+	bars  []chartBar // one bar per series
 }
 
 type chartBar struct {
 	length float64
-	text   string // at its end; a bar without a text is left out
+	text   string // label at the end of the bar; a bar without a label is omitted
 }
 
 const (
 	chartWidth     = 760
-	chartLabels    = 150 // left of the bars
-	chartNumbers   = 80  // right of the longest bar
+	chartLabels    = 150 // width of the labels to the left of the bars
+	chartNumbers   = 80  // width of the number to the right of the longest bar
 	chartBarHeight = 13
-	chartGap       = 12 // between groups
+	chartGap       = 12 // space between groups
 	chartTop       = 62
 )
 
-// Colours that are told apart by those who see no red or no green: our logs are blue, the others are not.
+// chartColours can be distinguished with red-green colour blindness. Only oarlock's two logs are blue.
 var chartColours = []struct{ light, dark string }{
 	{"#1f5fbf", "#6ea8fe"}, {"#8db4e8", "#3f6db5"}, {"#d9822b", "#f0a35e"}, {"#8a8f98", "#9aa0a9"}, {"#5b4b8a", "#a794d6"},
 }

@@ -19,13 +19,13 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// startTimeout is ample for three handshakes, a birth, an election and a replay.
+// startTimeout leaves ample time for three handshakes, the bootstrap, an election and a log replay.
 const startTimeout = 60 * time.Second
 
-// member is one server of its parts.
+// member is a server that this process assembles from a log, snapshot files and a transport.
 type member struct {
 	log       persistentlog.PersistentLog
-	counters  func() (syncs, bytesRead uint64) // of the log
+	counters  func() (syncs, bytesRead uint64) // returns the log's counters
 	files     *persistentlog.Files
 	transport *tcp.Transport
 	server    *server.Server
@@ -42,13 +42,14 @@ func (m *member) openPebble(dir string) error {
 	return nil
 }
 
-// findings are what three servers in this process said of the stores that they were started on.
+// checkResult describes prepared stores, as seen by three servers that were started on them in this process.
 type findings struct {
-	bytesRead uint64 // of log, from Open to the first linearizable read, the most that one server needed
+	bytesRead uint64 // most log bytes that one server read between Open and the first linearizable read
 	keys      int
 }
 
-// check starts servers on the stores and reads through them. It leaves traces: a term, a no-op.
+// check starts servers on the stores and verifies their data with reads. It changes the stores, because the election
+// adds a term and a no-op entry.
 func (h history) check(c *config.Config) (found findings, err error) {
 	var members []*member
 	defer func() {
@@ -91,7 +92,7 @@ func (h history) check(c *config.Config) (found findings, err error) {
 	return found, err
 }
 
-// readAnywhere asks the members in turn until one leads and answers.
+// readAnywhere queries the members in turn until one of them answers.
 func readAnywhere(members []*member, query []byte) (*member, []byte, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
@@ -116,7 +117,7 @@ func readAnywhere(members []*member, query []byte) (*member, []byte, error) {
 	}
 }
 
-// reopen starts a server on what is there.
+// reopen starts a server on its existing store.
 func (m *member) reopen(c *config.Config, of config.Member) (err error) {
 	if err = m.openPebble(logDir(c, of)); err != nil {
 		return err
@@ -134,7 +135,7 @@ func (m *member) reopen(c *config.Config, of config.Member) (err error) {
 	})
 }
 
-// serve makes a server of a log, files and a listener.
+// serve opens a server with the member's log and snapshot files, and the given listener.
 func (m *member) serve(l net.Listener, group server.GroupOptions) error {
 	identity, err := m.log.Identity()
 	if err != nil {
@@ -148,12 +149,12 @@ func (m *member) serve(l net.Listener, group server.GroupOptions) error {
 	return err
 }
 
-// close ends a member that may be half open. An error is a reason to distrust what was measured.
+// close closes a member, even a partly opened one. If it fails, the measurements may be invalid.
 func (m *member) close() error {
 	if m.server != nil {
 		return errors.Join(m.server.Err(), m.server.Close(), m.files.Close())
 	}
-	// Parts that never came to belong to a server.
+	// The server was never opened, so its components must be closed individually.
 	var errs []error
 	if m.transport != nil {
 		errs = append(errs, m.transport.Close())

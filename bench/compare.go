@@ -15,15 +15,15 @@ type row struct {
 
 // comparison is a table with a column for each system.
 type comparison struct {
-	what    string // "writes and reads a second"
+	what    string // metric name, such as "operations a second"
 	systems []kind
-	less    bool // the lowest value is the best
-	ruled   bool // has a column for the ratio to the limit
+	less    bool
+	ruled   bool // adds a column with the ratio to the baseline
 	show    func(float64) string
 	rows    []row
 }
 
-// best returns the best value of the peers, 0 without one.
+// best returns the best value among the peers, or 0 if no peer was measured.
 func (c comparison) best(r row) (best float64) {
 	for _, k := range c.systems {
 		v := r.Values[k.name]
@@ -34,7 +34,7 @@ func (c comparison) best(r row) (best float64) {
 	return best
 }
 
-// lay returns the header and the cells of the table.
+// tabulate returns the header and the cells of the table.
 func (c comparison) lay() (columns []string, cells [][]string) {
 	columns = []string{c.what}
 	for _, k := range c.systems {
@@ -61,7 +61,7 @@ func (c comparison) lay() (columns []string, cells [][]string) {
 	return columns, cells
 }
 
-// against is a column with a ratio: a system of ours to something.
+// ratioColumn is a column that divides the value of one oarlock system by a reference value.
 type against struct {
 	title  string
 	system string
@@ -97,7 +97,7 @@ func (t against) cell(r row) string {
 	return fmt.Sprintf("%.2f", value/reference)
 }
 
-// compared writes comparisons for a terminal and for a page.
+// comparisonReport formats comparisons as plain text and as Markdown.
 func compared(all ...comparison) (r report) {
 
 	for _, c := range all {
@@ -110,7 +110,7 @@ func compared(all ...comparison) (r report) {
 
 func (k kind) log() string { return strings.TrimPrefix(k.name, "oarlock-") }
 
-// versions names the modules that were measured.
+// describeVersions returns a sentence that lists the versions of the measured modules.
 func versions(systems []kind) string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {

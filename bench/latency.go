@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// latencies counts how long operations took, in classes that are a 32nd of their value wide. All methods may be called
-// from any goroutine.
+// latencyHistogram counts durations in buckets. The width of a bucket is at most 1/32 of its value. All methods are
+// safe for concurrent use.
 type latencies struct {
 	classes [60 * 32]atomic.Uint64
 }
@@ -20,7 +20,8 @@ func (l *latencies) add(took time.Duration) {
 	l.classes[uint64(shift)*32+value>>shift].Add(1)
 }
 
-// quantile returns the longest time of the fastest part of all operations: 0.99 for the 99th percentile.
+// quantile returns the duration that the given fraction of operations did not exceed. Pass 0.99 for the 99th
+// percentile.
 func (l *latencies) quantile(part float64) time.Duration {
 	total := uint64(0)
 	for i := range l.classes {

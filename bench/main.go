@@ -24,7 +24,7 @@ import (
 	"time"
 )
 
-// part is one thing that is measured. flags are registered before run is called.
+// benchmark is one subcommand. Its setUp function registers the flags and returns the function that runs the benchmark.
 type part struct {
 	name  string
 	about string
@@ -50,15 +50,15 @@ func partNames() string {
 	return strings.Join(names, ", ")
 }
 
-// environment is what all parts have in common.
+// environment holds the settings that all benchmarks share.
 type environment struct {
-	dir      string // where files go; empty: the directory for temporary files
+	dir      string // directory for data files; empty selects the temporary directory
 	markdown string
 	quiet    bool
-	on       string // where the part that runs is measured, and when
+	on       string // date and machine of the current benchmark
 }
 
-// say tells how the measuring goes.
+// logf prints progress to standard error, unless -quiet is set.
 func (e *environment) say(format string, args ...any) {
 	if !e.quiet {
 		fmt.Fprintf(os.Stderr, format, args...)
@@ -93,7 +93,8 @@ func run(args []string) error {
 	}
 	var chosen []part
 	for _, p := range parts {
-		if name == p.name || name == "" && p.name != "bindings" { // which needs the library and has a target of its own
+		// The bindings benchmark needs the C library, so it runs only if it is named.
+		if name == p.name || name == "" && p.name != "bindings" {
 			chosen = append(chosen, p)
 		}
 	}
@@ -106,7 +107,8 @@ func run(args []string) error {
 	var runs []func(*environment) (report, error)
 	for _, p := range chosen {
 		own := f
-		if name == "" { // parts have flags of the same name; all of them together run as they are
+		// The benchmarks have flags with equal names, so a run of all benchmarks uses their defaults.
+		if name == "" {
 			own = flag.NewFlagSet(p.name, flag.ContinueOnError)
 		}
 		runs = append(runs, p.make(own))
@@ -147,7 +149,7 @@ func (e *environment) run(chosen []part, runs []func(*environment) (report, erro
 	return nil
 }
 
-// writePage puts a report into the page, and its charts beside it.
+// writePage writes a report into the Markdown page, and writes the report's charts into the page's directory.
 func (e *environment) writePage(part string, on machine, r report) error {
 	text := cmp.Or(r.on, on.line()) + "\n\n"
 	for _, c := range r.charts {

@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/bench/rivals"
 )
 
-// load is what the clients do.
+// load describes the requests that the clients send.
 type load struct {
 	Reads   bool
 	Bytes   int
@@ -28,28 +28,28 @@ func (l load) String() string {
 	return fmt.Sprintf("%d x %d", l.Bytes, l.Clients)
 }
 
-// sample is what one turn of one system gave.
+// sample is the result of one run of one system.
 type sample struct {
 	PerSecond float64
 	P99       time.Duration
-	Syncs     float64 // per operation; 0 if the system does not count them
-	CPU       float64 // microseconds per operation, user and system, all members and clients
-	Allocs    float64 // per operation
+	Syncs     float64 // syncs per operation; 0 if the system does not count them
+	CPU       float64 // microseconds of user and system time per operation, for all members and clients
+	Allocs    float64 // allocations per operation
 	Retries   uint64
-	Memory    int64 // highest resident memory of the process so far
+	Memory    int64 // peak resident memory of the process so far
 }
 
-// outcome is all rounds of a load.
+// loadResult holds the samples of all systems for one load.
 type outcome struct {
 	Load    load
 	Systems []string
 	Samples map[string][]sample
-	Fsync   time.Duration // median of the machine's own fdatasync in the same minutes
-	Trip    time.Duration // median of a round trip on loopback
+	Fsync   time.Duration // median duration of a plain fdatasync, measured between the rounds
+	Trip    time.Duration // median duration of a loopback round trip
 	Turn    time.Duration
 }
 
-// rounds is how many turns each system had.
+// rounds returns the number of runs per system.
 func (o outcome) rounds() int { return len(o.Samples[o.Systems[0]]) }
 
 type plan struct {
@@ -61,8 +61,8 @@ type plan struct {
 	say        func(format string, args ...any)
 }
 
-// run measures one load. Every system has a fresh process, which is idle except in its turns; the order rotates, so
-// that none is always first after a pause.
+// run measures one load. Each system gets a new process, which is idle while another system is measured. The order
+// rotates, so that no system always runs first after a pause.
 func (p plan) run(l load) (_ outcome, err error) {
 	dir, err := os.MkdirTemp(p.dir, "oarlock-bench-")
 	if err != nil {
@@ -105,7 +105,7 @@ func (p plan) run(l load) (_ outcome, err error) {
 	return out, nil
 }
 
-// atOnce does the same to all, side by side.
+// forEachParallel calls do concurrently for all elements, and joins the errors.
 func atOnce[T any](all []T, do func(T) error) error {
 	errs := make([]error, len(all))
 	var group sync.WaitGroup
@@ -116,14 +116,14 @@ func atOnce[T any](all []T, do func(T) error) error {
 	return errors.Join(errs...)
 }
 
-// driven is what clients have done.
+// clientStats summarizes the requests that clients have completed.
 type driven struct {
 	answered  uint64
 	took      time.Duration
 	latencies *latencies
 }
 
-// drive runs the clients of a load, each of which waits for its answer before it asks again.
+// runClients runs the clients of a load. Each client waits for a response before it sends its next request.
 func drive(l load, during time.Duration, ask func(command []byte) error) (driven, error) {
 	return driveEach(l.Clients, during, func(client int) func() error {
 		command := make([]byte, l.Bytes)
@@ -134,7 +134,7 @@ func drive(l load, during time.Duration, ask func(command []byte) error) (driven
 	})
 }
 
-// driveEach is drive for clients that differ: each gets its own way to ask.
+// runCustomClients is like runClients, but calls client to get a separate request function for each client.
 func driveEach(clients int, during time.Duration, client func(int) func() error) (driven, error) {
 	var stop atomic.Bool
 	var total atomic.Uint64
@@ -174,7 +174,7 @@ func driveEach(clients int, during time.Duration, client func(int) func() error)
 func cpuTime() time.Duration {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
-		return 0 // It cannot fail with these arguments.
+		return 0 // Getrusage cannot fail with these arguments.
 	}
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
@@ -191,7 +191,7 @@ func median[T ordered](values []T) T {
 	return sorted[len(sorted)/2]
 }
 
-// of returns one number of each sample.
+// sampleValues returns one field of each sample.
 func of(samples []sample, field func(sample) float64) []float64 {
 	values := make([]float64, len(samples))
 	for i, s := range samples {

@@ -17,8 +17,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// memory asks a leader for more than it can do, with a follower down, a client that never reads its answers, and then a
-// state machine that is slow as well, and looks at its queues and its memory all the time.
+// memoryBenchmark overloads a leader and samples its queues and its memory. One follower is down, and one client never
+// reads its results. In the second phase, the state machine is also slow.
 func memory(f *flag.FlagSet) func(*environment) (report, error) {
 	seconds := f.Float64("seconds", 10, "duration of each phase (normal, then slow state machine), in seconds")
 	bound := f.Int("bound", 16, "size limit of each per-group queue, in MiB; server-wide limits are four times as large")
@@ -44,10 +44,10 @@ func memory(f *flag.FlagSet) func(*environment) (report, error) {
 	}
 }
 
-// slowPause is what a command takes in the second phase.
+// slowPause is the execution time of a command in the second phase.
 const slowPause = 2 * time.Millisecond
 
-// trial is one run of this part.
+// memoryTrial is one run of the memory benchmark.
 type trial struct {
 	e     *environment
 	phase time.Duration
@@ -60,7 +60,7 @@ type trial struct {
 	mute    *mute
 }
 
-// memberProcess is this program again, as one member.
+// memberProcess is a child process of this program that runs one member.
 type memberProcess struct {
 	id      raft.ServerID
 	process *exec.Cmd
@@ -89,7 +89,7 @@ func startMember(path string, id raft.ServerID, heap string) (*memberProcess, er
 	return m, m.process.Start()
 }
 
-// tell sends a line and returns what the member says.
+// request sends one line to the member and returns its response.
 func (m *memberProcess) tell(line string) (s seen, err error) {
 	if _, err := fmt.Fprintln(m.ask, line); err != nil {
 		return s, fmt.Errorf("member %d: %w", m.id, err)
@@ -104,7 +104,7 @@ func (m *memberProcess) tell(line string) (s seen, err error) {
 	return s, err
 }
 
-// end closes the member in good order; its exit says whether it was.
+// close shuts the member down cleanly, and returns an error if the process fails.
 func (m *memberProcess) end() error {
 	if err := m.ask.Close(); err != nil {
 		return err
@@ -156,7 +156,7 @@ func (t *trial) run(bounds func(*config.Config)) (_ report, err error) {
 	return t.report(s), nil
 }
 
-// takeFollowerDown ends one process the hard way and returns the leader.
+// killFollower kills one follower and returns the leader.
 func (t *trial) takeFollowerDown() (leader *memberProcess, err error) {
 	follower := -1
 	for i, m := range t.members {
@@ -178,11 +178,11 @@ func (t *trial) takeFollowerDown() (leader *memberProcess, err error) {
 	if err := down.process.Process.Kill(); err != nil {
 		return nil, err
 	}
-	_ = down.process.Wait() // it was killed, and says so
+	_ = down.process.Wait() // Wait only reports the kill.
 	return leader, nil
 }
 
-// load lets both phases pass and returns what the leader has seen of them.
+// runPhases runs both phases and returns the leader's statistics.
 func (t *trial) load(leader *memberProcess) (s seen, err error) {
 	if _, err := leader.tell(askWatch); err != nil {
 		return s, err

@@ -18,7 +18,7 @@ import (
 
 const (
 	stormBytes   = 64 << 10
-	stormKeys    = 64 // few, so that the state stays small
+	stormKeys    = 64 // few keys keep the state small
 	stormClients = 32
 	bigValues    = 8
 	bigBytes     = kv.ValueBytesMax
@@ -34,7 +34,7 @@ func newClient(c *config.Config, outstanding int) (*client.Client, error) {
 	})
 }
 
-// preload writes every key of the storm once, and what the mute clients ask for.
+// preload writes each key of the overload once, and the large values that the stalled reader requests.
 func preload(c *config.Config) (err error) {
 	one, err := newClient(c, 32)
 	if err != nil {
@@ -56,7 +56,7 @@ func preload(c *config.Config) (err error) {
 	return nil
 }
 
-// storm is clients that propose without pause, each from many goroutines.
+// overload is a set of clients that propose continuously, each from many goroutines.
 type storm struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -64,7 +64,7 @@ type storm struct {
 
 	answered, unknown, refused atomic.Uint64
 	mu                         sync.Mutex
-	strange                    error // an answer that is none of these
+	strange                    error // any outcome that the three counters do not cover
 }
 
 func startStorm(c *config.Config, proposers int) (*storm, error) {
@@ -119,7 +119,8 @@ func (s *storm) end() error {
 	return s.strange
 }
 
-// mute is a client that asks for a lot and never reads an answer. It comes back when the server has dropped it.
+// stalledReader is a client that requests large values and never reads a response. It reconnects when the server
+// disconnects it.
 type mute struct {
 	cancel   context.CancelFunc
 	running  sync.WaitGroup
@@ -135,14 +136,14 @@ func startMute(address string, cluster raft.ClusterID) *mute {
 		for ctx.Err() == nil {
 			m.attempts.Add(1)
 			if err := m.ask(ctx, address, cluster); err != nil && ctx.Err() == nil {
-				m.dropped.Add(1) // that is what a server does to such a client
+				m.dropped.Add(1) // The server is expected to disconnect this client.
 			}
 		}
 	})
 	return m
 }
 
-// ask sends queries until the server takes no more of them and then ends the connection.
+// sendQueries sends queries until a write to the connection fails.
 func (m *mute) ask(ctx context.Context, address string, cluster raft.ClusterID) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -171,7 +172,7 @@ func (m *mute) end() {
 	m.running.Wait()
 }
 
-// pass lets time go by and tells how the storm goes.
+// runFor lets the overload run for the given time, and prints its progress.
 func (s *storm) pass(e *environment, what string, d time.Duration) {
 	const step = 2 * time.Second
 	for begin := time.Now(); time.Since(begin) < d; {

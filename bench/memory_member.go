@@ -22,19 +22,20 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// memberCommand makes a process of this program one member of a cluster that is told by lines on its input what to do and
-// answers each with a line of JSON: each member has a process of its own, so that its memory is its own.
+// memberCommand is the subcommand that runs one member. The member reads one request per line, and responds with a line
+// of JSON. Each member has its own process, so that its memory can be measured separately.
 const memberCommand = "member"
 
-// The lines that a member understands.
+// These are the requests that a member process accepts.
 const (
-	askRole    = "role"    // who leads, as it sees it
-	askWatch   = "watch"   // give back what is free, note the idle memory, begin to look
-	askSlow    = "slow"    // commands take longer from now on
-	askWatched = "watched" // what was seen
+	askRole    = "role"    // report the current role
+	askWatch   = "watch"   // release free memory, record the idle memory, and start sampling
+	askSlow    = "slow"    // set the execution time of a command
+	askWatched = "watched" // stop sampling and report the statistics
 )
 
-// queueSeen is one bounded queue of a server. Sampled was seen by looking, Counted by the queue itself at every change.
+// queueStats describes one bounded queue. Sampled is the peak among the samples. Counted is the exact peak, which the
+// queue records itself.
 type queueSeen struct {
 	Name             string
 	Max              int64
@@ -42,23 +43,23 @@ type queueSeen struct {
 	Refused          uint64
 }
 
-// seen is what a member tells of itself.
+// memberStats is the response of a member process.
 type seen struct {
 	Role       string
-	Led        int // samples in which it led
+	Led        int // number of samples in which the member was leader
 	Samples    int
 	Queues     []queueSeen
 	Idle, Peak int64 // resident memory
-	Live       int64 // highest that a garbage collection left on the heap
-	Outside    int64 // highest resident at a time outside of the Go runtime's memory: Pebble's memtables and cache
+	Live       int64 // largest live heap after a garbage collection
+	Outside    int64 // peak resident memory outside the Go runtime, such as Pebble's memtables and cache
 	Commands   uint64
-	HeapPeak   int64 // resident at the moment of the heap profile, if one was asked for
+	HeapPeak   int64 // resident memory when the last heap profile was written
 }
 
-// slowMachine is the key-value store on a machine that is not as fast as this one.
+// slowMachine is the key-value store with an adjustable delay.
 type slowMachine struct {
 	*kv.Machine
-	pause atomic.Int64 // nanoseconds a command
+	pause atomic.Int64 // delay per command, in nanoseconds
 }
 
 func (s *slowMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
@@ -68,16 +69,16 @@ func (s *slowMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte)
 	}
 }
 
-// watcher looks at a server all the time.
+// sampler periodically records the status of a server.
 type watcher struct {
 	server  *config.Server
-	heap    string // where a profile of the heap at its highest goes; empty: none
+	heap    string // path for a profile of the heap at its peak; empty disables the profile
 	stop    chan struct{}
 	stopped chan error
 	seen    seen
 }
 
-// watchEvery is how often a server is looked at. Its bounds count their own peaks beside.
+// sampleInterval is the time between two samples. The queues also record their own peaks, which sampling could miss.
 const watchEvery = 2 * time.Millisecond
 
 func runMember(args []string) error {
@@ -92,7 +93,7 @@ func runMember(args []string) error {
 	if err != nil {
 		return err
 	}
-	config.OwnProcess() // as oarlock node does
+	config.OwnProcess() // `oarlock node` uses the same runtime settings.
 	machine := &slowMachine{Machine: kv.New()}
 	s, err := c.OpenServer(raft.ServerID(id), machine, nil)
 	if err != nil {
@@ -121,7 +122,7 @@ func (w *watcher) answer(line string, machine *slowMachine) error {
 		return err
 	case askWatch:
 		debug.FreeOSMemory()
-		// The kernel's mark of the highest resident memory begins anew (proc(5), clear_refs).
+		// Writing 5 resets the kernel's record of the peak resident memory (proc(5), clear_refs).
 		if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil {
 			return err
 		}
@@ -172,7 +173,7 @@ func writeHeap(path string) error {
 	return errors.Join(pprof.WriteHeapProfile(file), file.Close())
 }
 
-// look takes one sample.
+// addSample adds one status to the statistics.
 func (w *watcher) look(st server.Status) {
 	now := func(name string, b server.BoundStatus) queueSeen {
 		return queueSeen{Name: name, Max: b.BytesMax, Sampled: b.Bytes, Counted: b.BytesPeak, Refused: b.Refused}
@@ -202,7 +203,7 @@ func (w *watcher) look(st server.Status) {
 	}
 }
 
-// goMemory returns what the last garbage collection left, and what the process has in memory beside the Go runtime's.
+// goMemory returns the live heap after the last garbage collection, and the resident memory outside the Go runtime.
 func goMemory() (live, outside int64) {
 	s := []metrics.Sample{{Name: "/gc/heap/live:bytes"}, {Name: "/memory/classes/total:bytes"}, {Name: "/memory/classes/heap/released:bytes"}}
 	metrics.Read(s)
@@ -213,10 +214,10 @@ func goMemory() (live, outside int64) {
 	return int64(s[0].Value.Uint64()), rss - int64(s[1].Value.Uint64()-s[2].Value.Uint64())
 }
 
-// memoryField reads a number of this process's memory in bytes.
+// memoryField returns a field of /proc/self/status, in bytes.
 func memoryField(name string) (int64, error) { return memoryOf("self", name) }
 
-// memoryOf reads a number of a process's memory in bytes.
+// processMemoryField returns a field of a process's status file in /proc, in bytes.
 func memoryOf(process, name string) (int64, error) {
 	text, err := os.ReadFile(filepath.Join("/proc", process, "status"))
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// term is one summand of the memory that a configuration allows.
+// memoryLimit is one configured limit on a server's memory.
 type term struct {
 	name  string
 	bytes int64
@@ -15,8 +15,8 @@ type term struct {
 // unreadBytesMax is the default of server.ClientOptions.UnreadBytesMax.
 const unreadBytesMax = 16 << 20
 
-// bounds are those in use with one group, one live follower and one client that does not read, each counted once although
-// queues share their bytes.
+// limits returns the limits that apply with one group, one live follower and one stalled reader. Each limit counts in
+// full, although the queues share some of their bytes.
 func (t *trial) bounds() []term {
 	z := t.config.Sizes
 	all := []term{
@@ -29,7 +29,7 @@ func (t *trial) bounds() []term {
 	return all
 }
 
-// memtables is how many the log may have at once (pebblelog.Options).
+// memtables is the number of memtables that the Pebble log may hold at once (see pebblelog.Options).
 const memtables = 2
 
 func (t *trial) report(s seen) report {
@@ -60,18 +60,18 @@ func (t *trial) report(s seen) report {
 		[]string{"peak outside the Go runtime", mebibytes(s.Outside)},
 		[]string{"**used above idle**", "**" + mebibytes(s.Peak-s.Idle) + "**"})
 	var r report
-	story := fmt.Sprintf("The leader's status was sampled %s times; the server was leader %.0f %% of the time. Of the 64 KiB commands, %s were answered, %s had an unknown outcome, and %s were still rejected as busy after retries.\n"+
+	summary := fmt.Sprintf("The leader's status was sampled %s times; the server was leader %.0f %% of the time. Of the 64 KiB commands, %s were answered, %s had an unknown outcome, and %s were still rejected as busy after retries.\n"+
 		"The client that never reads its results sent %s queries for a 1 MiB value (disconnections: %s).",
 		count(float64(s.Samples)), 100*float64(s.Led)/float64(max(s.Samples, 1)),
 		count(float64(t.storm.answered.Load())), count(float64(t.storm.unknown.Load())), count(float64(t.storm.refused.Load())),
 		count(float64(t.mute.sent.Load())), count(float64(t.mute.dropped.Load())))
 	what := []string{"the leader's memory", ""}
-	r.text = textTable(columns, rows, 1) + "\n" + textTable(what, plain(rest), 1) + "\n" + story + "\n"
-	r.markdown = story + "\n\n" + markdownTable(columns, rows, 1) + "\n" + markdownTable(what, rest, 1)
+	r.text = textTable(columns, rows, 1) + "\n" + textTable(what, plain(rest), 1) + "\n" + summary + "\n"
+	r.markdown = summary + "\n\n" + markdownTable(columns, rows, 1) + "\n" + markdownTable(what, rest, 1)
 	return r
 }
 
-// plain takes the stars off, for a terminal.
+// stripBold removes Markdown's bold markers from the cells, for output on a terminal.
 func plain(rows [][]string) [][]string {
 	var all [][]string
 	for _, row := range rows {

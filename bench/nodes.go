@@ -36,7 +36,7 @@ func buildOarlock(dir string) (string, error) {
 	return path, nil
 }
 
-// freeAddresses finds ports on loopback that nobody listens on now.
+// freeAddresses returns loopback addresses whose ports are currently free.
 func freeAddresses(n int) (addresses []string, err error) {
 	for range n {
 		l, err := net.Listen("tcp", rivals.OwnLoopback()+":0")
@@ -49,7 +49,7 @@ func freeAddresses(n int) (addresses []string, err error) {
 	return addresses, nil
 }
 
-// newConfig makes a cluster of three in dir and writes its file.
+// newConfig writes the configuration file of a three-server cluster in dir.
 func newConfig(dir string, change func(*config.Config)) (*config.Config, error) {
 	c, err := config.Generate(3, "data", 4501)
 	if err != nil {
@@ -69,7 +69,7 @@ func newConfig(dir string, change func(*config.Config)) (*config.Config, error) 
 	return c, c.Validate()
 }
 
-// fork copies a prepared cluster. Tables and snapshots are linked: nobody ever writes to one again.
+// copyCluster copies a prepared cluster. Table files and snapshots are hard-linked, because they are never modified.
 func fork(from, to string) error {
 	return filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -106,7 +106,7 @@ func startNode(oarlock, configPath string, id int) (*node, error) {
 	return n, n.process.Start()
 }
 
-// stop ends the process as an operator would and says what it had to complain about.
+// stop shuts the process down with SIGTERM, and returns an error if the process reported a failure.
 func (n *node) stop() error {
 	if err := n.process.Process.Signal(syscall.SIGTERM); err != nil {
 		return err
@@ -117,7 +117,7 @@ func (n *node) stop() error {
 	return nil
 }
 
-// bytesRead is what the process has asked the kernel for so far: files, and what came over its sockets.
+// bytesRead returns the number of bytes that the process has read from files and sockets.
 func (n *node) bytesRead() (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", n.process.Process.Pid))
 	if err != nil {
@@ -131,13 +131,13 @@ func (n *node) bytesRead() (int64, error) {
 	return 0, errors.New("/proc/.../io has no rchar")
 }
 
-// started is one start of three processes.
+// startResult is the measurement of one start of three processes.
 type started struct {
-	took time.Duration // to the first linearizable read
-	read int64         // bytes read by the process that read most
+	took time.Duration // time until the first linearizable read
+	read int64         // most bytes that one process read
 }
 
-// start starts the cluster in dir, reads once, and ends it.
+// start starts the cluster in dir, performs one read, and stops the cluster.
 func (h history) start(oarlock, dir string) (s started, err error) {
 	path := filepath.Join(dir, "cluster.toml")
 	c, err := config.Load(path)

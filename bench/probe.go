@@ -14,8 +14,8 @@ import (
 
 const probes = 200
 
-// probe measures what the machine itself needs at this moment: an fdatasync of 128 bytes in a file that does not grow,
-// and a round trip of one byte on loopback; medians.
+// probe measures the machine's current median latencies: a 128-byte write with fdatasync to a file that does not grow,
+// and a one-byte loopback round trip.
 func probe(dir string) (fsync, trip time.Duration, err error) {
 	if fsync, err = probeFsync(filepath.Join(dir, "probe")); err != nil {
 		return 0, 0, fmt.Errorf("probing fdatasync: %w", err)

@@ -13,23 +13,23 @@ import (
 	"time"
 )
 
-// Puts and gets are of values of this size; the keys have 8 bytes, as in
-// https://etcd.io/docs/v3.6/op-guide/performance/.
+// The values have this size and the keys have 8 bytes, as in https://etcd.io/docs/v3.6/op-guide/performance/.
 const (
 	processValueBytes = 128
 	processKeys       = 1000
 )
 
-// cluster is three server processes, and clients of them in this one.
+// cluster is three server processes, together with their clients in this process.
 type cluster interface {
-	// put and get return when they were answered; a get is linearizable. client says who asks, from 0 on.
+	// put and get block until the response arrives. A get is linearizable. The client argument is the caller's index,
+	// starting at 0.
 	put(ctx context.Context, client int, key string, value []byte) error
 	get(ctx context.Context, client int, key string) error
-	processes() []int // their ids
+	processes() []int // returns the process ids of the servers
 	end() error
 }
 
-// processes measures puts and gets of whole servers, with the client library of each.
+// processesBenchmark measures puts and gets against server processes, using each system's client library.
 func processes(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", roundsForVerdict, "number of runs per system")
 	seconds := f.Float64("seconds", 1, "duration of each run, in seconds")
@@ -78,7 +78,7 @@ type processTrial struct {
 	dir     string
 	rounds  int
 	turn    time.Duration
-	oarlock string // the programs
+	oarlock string // paths of the server binaries
 	etcd    string
 
 	rows []processRow
@@ -90,14 +90,14 @@ type processRow struct {
 	Row   row
 }
 
-// The tables, by what stands above them.
+// These titles identify the tables.
 const (
 	ratesTable   = "operations a second"
 	latencyTable = "99th percentile"
 	memoryTable  = "memory of three servers"
 )
 
-// add puts a row into a table, in the place of an older one.
+// setRow adds a row to a table. It replaces an earlier row with the same name.
 func (t *processTrial) add(table string, r row) {
 	t.rows = slices.DeleteFunc(t.rows, func(old processRow) bool { return old.Table == table && old.Row.Name == r.Name })
 	t.rows = append(t.rows, processRow{table, r})
@@ -120,7 +120,7 @@ func (t *processTrial) build() (err error) {
 	return err
 }
 
-// servers are the systems of this part, in the order of its tables.
+// serverSystems lists the systems of this benchmark, in the order of the table columns.
 var servers = []kind{
 	{name: "oarlock-segments", title: "oarlock node, segments", role: ours},
 	{name: "oarlock-pebble", title: "oarlock node, pebble", role: ours},
@@ -134,10 +134,11 @@ func (t *processTrial) start(k kind, dir string, clients int) (cluster, error) {
 	return startNodes(t.oarlock, k.log(), dir, connections(clients))
 }
 
-// connections is how many a number of clients share, as https://etcd.io/docs/v3.6/op-guide/performance/ does it.
+// connectionCount returns the number of connections that the clients share. The ratio follows
+// https://etcd.io/docs/v3.6/op-guide/performance/.
 func connections(clients int) int { return (clients + 9) / 10 }
 
-// measure has fresh servers of all systems take turns with so many clients.
+// measure starts new servers for every system, and measures the systems in turn with the given number of clients.
 func (t *processTrial) measure(clients int) (err error) {
 	all := make(map[string]cluster)
 	defer func() { err = errors.Join(err, atOnce(slices.Collect(maps.Values(all)), cluster.end)) }()
@@ -225,7 +226,7 @@ func (t *processTrial) turnOf(c cluster, l load) (sample, error) {
 	return sample{PerSecond: float64(d.answered) / d.took.Seconds(), P99: d.latencies.quantile(0.99)}, nil
 }
 
-// note adds the rows of a number of clients to the tables.
+// addRows adds the results for one client count to the tables.
 func (t *processTrial) note(n int, samples map[string][]sample, all map[string]cluster) error {
 
 	for _, reads := range []bool{false, true} {

@@ -112,8 +112,8 @@ type etcdServers struct {
 	clients []*clientv3.Client
 }
 
-// startEtcdServers starts three with the settings that an etcd server has by default, as
-// https://etcd.io/docs/v3.6/op-guide/clustering/#static describes.
+// startEtcdServers starts three etcd servers with default settings, as described in
+// https://etcd.io/docs/v3.6/op-guide/clustering/#static.
 func startEtcdServers(etcd, dir string, connections int) (_ *etcdServers, err error) {
 	addresses, err := freeAddresses(6)
 	if err != nil {
@@ -151,7 +151,7 @@ func startEtcdServers(etcd, dir string, connections int) (_ *etcdServers, err er
 	return s, s.connect(urls[3:], connections)
 }
 
-// connect makes the clients, which talk to the leader alone, as the page on performance has it.
+// connect creates the clients. They connect only to the leader, as in etcd's own benchmarks.
 func (s *etcdServers) connect(urls []string, connections int) error {
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
@@ -212,7 +212,8 @@ func (s *etcdServers) end() (err error) {
 			err = errors.Join(err, failed)
 		}
 		var left *exec.ExitError
-		if ended := p.Wait(); ended != nil && !errors.As(ended, &left) { // etcd ends by the signal that it got
+		// An ExitError is normal, because etcd terminates with the signal that it received.
+		if ended := p.Wait(); ended != nil && !errors.As(ended, &left) {
 			err = errors.Join(err, fmt.Errorf("etcd: %w\n%s", ended, s.output[i]))
 		}
 	}

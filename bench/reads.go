@@ -19,13 +19,13 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// readsAge is the age of bounded reads.
+// boundedReadAge is the maximum staleness of bounded reads.
 const readsAge = 100 * time.Millisecond
 
-// readWay is one way to read.
+// readMode is a consistency level together with a choice of servers.
 type readWay struct {
 	name        string
-	any         bool // from all three servers, in equal parts
+	any         bool // spreads the reads evenly over the three servers
 	consistency client.Consistency
 }
 
@@ -37,8 +37,8 @@ var readWays = []readWay{
 	{name: "three servers, stale", any: true, consistency: client.Consistency{Level: client.Stale}},
 }
 
-// reads measures reads a second by their consistency, from the leader and from all servers: three `oarlock node` processes, and the
-// clients in this one.
+// readsBenchmark measures reads per second at each consistency level, from the leader and from all servers. The servers
+// are three `oarlock node` processes, and the clients run in this process.
 func reads(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", roundsForVerdict, "number of runs per kind of read")
 	turn := f.Duration("turn", 2*time.Second, "duration of each run")
@@ -61,7 +61,7 @@ func reads(f *flag.FlagSet) func(*environment) (report, error) {
 	}
 }
 
-// readTrial is one run of this part.
+// readTrial is one run of the reads benchmark.
 type readTrial struct {
 	e       *environment
 	rounds  int
@@ -70,12 +70,12 @@ type readTrial struct {
 
 	dir    string
 	nodes  []*node
-	leader []*client.Client // all of them read from the leader
-	any    []*client.Client // each from one server, a third of them from each
+	leader []*client.Client // clients that read from the leader
+	any    []*client.Client // clients that each read from one server; each server has a third of them
 	rates  map[string][]float64
 }
 
-// readClients is how many connections read: one for each server, a few times.
+// readClients is the number of connections. It is a multiple of three, so that the servers get equal shares.
 const readClients = 6
 
 var readKey, readValue = []byte("key"), []byte("a value of some bytes")
@@ -106,7 +106,7 @@ func (t *readTrial) begin(oarlock string) (err error) {
 	return t.connect(c)
 }
 
-// connect makes the clients. One that knows a single server, and reads from any, reads from that one.
+// connect creates the clients. To pin a client to one server, it gives the client only that address and sets ReadAny.
 func (t *readTrial) connect(c *config.Config) error {
 	all := c.ClientAddresses()
 	for i := range readClients {
@@ -129,7 +129,7 @@ func (t *readTrial) connect(c *config.Config) error {
 }
 
 func (t *readTrial) measure() error {
-	for round := range t.rounds + 1 { // the first one warms up
+	for round := range t.rounds + 1 { // The first round is a warm-up.
 		for _, n := range t.callers {
 			for i := range readWays {
 				way := readWays[(i+round)%len(readWays)]
@@ -150,7 +150,7 @@ func (t *readTrial) measure() error {
 
 func readRateKey(w readWay, callers int) string { return fmt.Sprint(w.name, callers) }
 
-// turnOf has callers read for a turn and returns how many reads were answered in a second.
+// measureMode runs the callers once and returns the reads per second.
 func (t *readTrial) turnOf(w readWay, callers int) (float64, error) {
 	clients := t.leader
 	if w.any {

@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/bench/rivals"
 )
 
-// recoverable is a System that starts again on what it has stored, and gives new members the state.
+// recoverable is a System that can restart from its stored data, and can send its state to a new member.
 type recoverable interface {
 	System
 	Applied() []uint64
@@ -22,7 +22,7 @@ type recoverable interface {
 	Join() error
 }
 
-// applied is how many commands the member that is ahead has applied.
+// maxApplied returns the highest number of commands that any member has applied.
 func applied(s System) uint64 {
 	if r, ok := s.(recoverable); ok {
 		return slices.Max(r.Applied())
@@ -30,7 +30,7 @@ func applied(s System) uint64 {
 	return 0
 }
 
-// recovery carries out an order in a worker.
+// handleRecoveryRequest executes a fill, snapshot or join request in a worker process.
 func recovery(s recoverable, o order) (answer, error) {
 	began := time.Now()
 	switch o.Do {
@@ -68,11 +68,11 @@ func recovery(s recoverable, o order) (answer, error) {
 	return answer{Took: time.Since(began), Count: applied(s)}, nil
 }
 
-// sameElection is the shortest election timeout of all systems here, so that their logs are compared and not their
-// patience.
+// commonElectionTimeout is the minimum election timeout of every system, so that the benchmark compares their logs and
+// not their default timeouts.
 const sameElection = 300 * time.Millisecond
 
-// recoveries is this part: how long a cluster takes to start again, and a new member to get the state.
+// recoveryBenchmark measures how long a cluster takes to restart, and how long a new member takes to receive the state.
 func recoveries(f *flag.FlagSet) func(*environment) (report, error) {
 	entries := f.Int("entries", 1_000_000, "number of 128-byte commands to replay at the restart (0 skips this measurement)")
 	state := f.Int64("state", 256, "size of the snapshot sent to the new member, in MiB (0 skips this measurement)")
@@ -143,8 +143,8 @@ func (t *recoveryTrial) run() (_ report, err error) {
 	return r, nil
 }
 
-// reopen fills a log, which is kept whole, and starts the members on it again and again, until one has applied all of
-// it and another command.
+// measureRestart fills a log without taking snapshots, and then restarts the cluster repeatedly. A restart is complete
+// when one member has applied the whole log and one new command.
 func (t *recoveryTrial) reopen() (row, error) {
 	r := row{Name: fmt.Sprintf("restart with %s entries of 128 bytes", count(float64(t.entries)))}
 	r.Values = make(map[string]float64)
@@ -179,7 +179,7 @@ func (t *recoveryTrial) reopen() (row, error) {
 	return r, nil
 }
 
-// with has a worker for as long as do runs, and returns how long it took to start.
+// withWorker starts a worker, calls do, and stops the worker. It returns the worker's startup time.
 func (t *recoveryTrial) with(k kind, a assignment, do func(*worker, answer) error) (took time.Duration, err error) {
 	w, err := startWorker(k, a)
 	if err != nil {
@@ -192,7 +192,7 @@ func (t *recoveryTrial) with(k kind, a assignment, do func(*worker, answer) erro
 	return up.Took, errors.Join(do(w, up), w.end())
 }
 
-// send measures how long a new member takes to get a snapshot, from its start on.
+// measureJoin measures the time from the start of a new member until it has installed a snapshot.
 func (t *recoveryTrial) send() (row, error) {
 	r := row{Name: fmt.Sprintf("a new member gets a snapshot of %d MiB", t.state>>20)}
 	r.Values = make(map[string]float64)

@@ -11,16 +11,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// report is what a part has found.
+// report holds the results of one benchmark.
 type report struct {
-	text     string // for a terminal
-	markdown string // for a page
+	text     string // output for a terminal
+	markdown string // output for the Markdown page
 
 	charts []chart
-	on     string // where and when it was measured, if that was not in this run
+	on     string // date and machine, if the results come from an earlier invocation
 }
 
-// textTable lays out a table for a terminal: the first left columns are words, the others numbers.
+// textTable formats a table for a terminal. The first `left` columns are left-aligned, and the rest are right-aligned.
 func textTable(columns []string, rows [][]string, left int) string {
 	all := append([][]string{columns}, rows...)
 	widths := make([]int, len(columns))
@@ -45,7 +45,7 @@ func textTable(columns []string, rows [][]string, left int) string {
 	return b.String()
 }
 
-// markdownTable lays out a table for a page; the first left columns are words, the others numbers.
+// markdownTable formats a Markdown table. The first `left` columns are left-aligned, and the rest are right-aligned.
 func markdownTable(columns []string, rows [][]string, left int) string {
 	var b strings.Builder
 	b.WriteString("| " + strings.Join(columns, " | ") + " |\n|" + strings.Repeat("---|", left) + strings.Repeat("---:|", len(columns)-left) + "\n")
@@ -55,7 +55,7 @@ func markdownTable(columns []string, rows [][]string, left int) string {
 	return b.String()
 }
 
-// rewrite replaces what stands between the two marks of a part in a page.
+// rewriteSection replaces the text between a benchmark's two markers in a Markdown file.
 func rewrite(path, name, content string) error {
 	page, err := os.ReadFile(path)
 	if err != nil {
@@ -78,7 +78,7 @@ func between(page, name, content string) (string, error) {
 	return before + begin + "\n\n" + strings.TrimSpace(content) + "\n\n" + end + after, nil
 }
 
-// machine is where something was measured, and how fast its disk and its loopback were in that minute.
+// machine describes the benchmark machine, including its current disk and loopback latencies.
 type machine struct {
 	cores       int
 	model       string
@@ -101,7 +101,7 @@ func thisMachine(dir string) (m machine, err error) {
 	return m, err
 }
 
-// model is what the kernel calls the processor.
+// cpuModel returns the processor name from /proc/cpuinfo.
 func model() string {
 	info, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
@@ -120,7 +120,7 @@ func (m machine) String() string {
 		m.cores, m.model, m.kernel, runtime.Version(), micros(m.fsync), micros(m.trip))
 }
 
-// line stands above a part's tables in a page.
+// caption returns the line that precedes a benchmark's tables on the page.
 func (m machine) line() string {
 	return "Measured on " + time.Now().UTC().Format(time.DateOnly) + ": " + m.String() + "."
 }

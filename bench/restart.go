@@ -13,10 +13,10 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// replayRounds is how often at most a full replay is timed.
+// replayRounds is the maximum number of runs that replay the whole log.
 const replayRounds = 3
 
-// restarted is what one prepared history gave.
+// restartResult holds the measurements for one prepared history.
 type restarted struct {
 	h     history
 	took  []time.Duration
@@ -24,7 +24,7 @@ type restarted struct {
 	found findings
 }
 
-// restart measures the time from the start of three `oarlock node` processes to the first linearizable read.
+// restartBenchmark measures the time from the start of three `oarlock node` processes to the first linearizable read.
 func restart(f *flag.FlagSet) func(*environment) (report, error) {
 	entries := f.Int("entries", 1_000_000, "how many commands are in the log")
 	size := f.Int("bytes", 128, "size of each command, in bytes")
@@ -97,8 +97,8 @@ func (e *environment) restartOne(h history, rounds int, oarlock, dir string) (r 
 	begin := time.Now()
 	master := filepath.Join(dir, "master")
 	c, err := newConfig(master, func(c *config.Config) {
-		c.Log.Kind = config.LogPebble // which the prepared stores are written with
-		// The whole log stays.
+		c.Log.Kind = config.LogPebble // history.write creates Pebble stores.
+		// These limits prevent snapshots and compaction, so the servers keep the whole log.
 		c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 16<<30, 16<<30
 	})
 	if err != nil {
@@ -113,7 +113,7 @@ func (e *environment) restartOne(h history, rounds int, oarlock, dir string) (r 
 		if err := fork(master, at); err != nil {
 			return r, err
 		}
-		syscall.Sync() // so that no start waits for what the copy has left to write
+		syscall.Sync() // Flush the copy now, so that its writeback does not slow down the start.
 		if round == 0 {
 			c, err := config.Load(filepath.Join(at, "cluster.toml"))
 			if err == nil {

@@ -19,7 +19,7 @@ func prepared(t *testing.T, h history) *config.Config {
 	return c
 }
 
-// TestServersTakePreparedStoresForTheirOwn: with a snapshot in the middle of a block, at the end of one and without any.
+// The cases put the snapshot in the middle of a block, put it at the end of a block, and have no snapshot.
 func TestServersTakePreparedStoresForTheirOwn(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds")
@@ -63,7 +63,8 @@ func TestCopyOfAClusterIsAClusterAndLeavesTheFirstAsItWas(t *testing.T) {
 	}
 	h := history{entries: 300, bytes: 128, keys: 50, block: 10, behind: 20}
 	first := prepared(t, h)
-	for range 2 { // what the first run leaves behind would be a second term
+	// The second copy would contain any changes that running the first copy made to the original.
+	for range 2 {
 		to := filepath.Join(t.TempDir(), "copy")
 		if err := fork(filepath.Dir(first.Path()), to); err != nil {
 			t.Fatal(err)

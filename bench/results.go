@@ -8,12 +8,13 @@ import (
 	"os"
 )
 
-// resultsUsage is the help of the flag that names a file of results.
+// resultsUsage is the help text of the -results flag.
 const resultsUsage = "collect results from several invocations in this file, and report them together"
 
-// results are what this run and earlier ones have measured. Without a path they are kept in memory alone.
+// results holds the measurements of this invocation and of earlier ones. If path is empty, they are not written to a
+// file.
 type results[T any] struct {
-	On  string // where and when the newest was measured
+	On  string // date and machine of the newest measurement
 	All []T
 
 	path string
@@ -37,7 +38,7 @@ func openResults[T any](path string) (*results[T], error) {
 	return r, nil
 }
 
-// keep replaces all results.
+// save replaces all results, and writes them to the file.
 func (r *results[T]) keep(on string, all []T) error {
 	r.On, r.All = on, all
 	if r.path == "" {

@@ -12,7 +12,7 @@ func TestResultsOfEarlierRunsAreFoundAgain(t *testing.T) {
 	if err != nil || len(first.All) != 0 {
 		t.Fatal(first, err)
 	}
-	if err := first.keep("a machine", []row{{Name: "x", Values: map[string]float64{"limit": 2}, PeerAim: 1.5}}); err != nil {
+	if err := first.keep("a machine", []row{{Name: "x", Values: map[string]float64{"limit": 2}}}); err != nil {
 		t.Fatal(err)
 	}
 	again, err := openResults[row](path)

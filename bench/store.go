@@ -15,20 +15,21 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// history is what three servers are to have done before they start again: one term with its no-op, then commands. It is
-// written straight into their stores, as a cluster would have left it; check.go has servers say what they make of it.
+// history describes the log that three servers hold before a restart: one term, with a no-op entry followed by
+// commands. The benchmark writes it directly into the stores, and history.check verifies that servers accept the
+// result.
 type history struct {
-	entries int // commands
-	bytes   int // of each
-	keys    int // that they write in turn
-	block   int // commands in a block
-	behind  int // commands after the snapshot; negative: there is no snapshot
+	entries int // number of commands
+	bytes   int // size of each command
+	keys    int // number of keys, which the commands write in turn
+	block   int // number of commands per block
+	behind  int // number of commands after the snapshot; negative means no snapshot
 }
 
-// The no-op stands first.
+// next returns the index after the last entry. The no-op entry has index 1.
 func (h history) next() raft.Index { return raft.Index(h.entries) + 2 }
 
-// snapshotAt is where the snapshot stands; 0 if there is none.
+// snapshotIndex returns the last index in the snapshot, or 0 if there is no snapshot.
 func (h history) snapshotAt() raft.Index {
 	if h.behind < 0 {
 		return 0
@@ -36,12 +37,12 @@ func (h history) snapshotAt() raft.Index {
 	return h.next() - 1 - raft.Index(h.behind)
 }
 
-// key is what command i writes to. The keys come in another order than that of the machine's tree.
+// key returns the key that command i writes. The multiplier scrambles the order, so that keys are not inserted sorted.
 func (h history) key(i int) []byte {
 	return fmt.Appendf(nil, "key-%08d", i*1_000_003%h.keys)
 }
 
-// command is a put of exactly h.bytes bytes.
+// command returns a put command of exactly h.commandBytes bytes.
 func (h history) command(i int) []byte {
 	key := h.key(i)
 	return kv.Put(key, h.value(i, len(kv.Put(key, nil))))
@@ -55,7 +56,7 @@ func (h history) value(i, overhead int) []byte {
 	return value
 }
 
-// last is the key of the last command and the value that must be read from it.
+// lastWrite returns the key and the value of the last command.
 func (h history) last() (key, value []byte) {
 	i := h.entries - 1
 	key = h.key(i)
@@ -68,7 +69,7 @@ type store struct {
 	files *persistentlog.Files
 }
 
-// Where config keeps a member's parts.
+// logDir and snapshotDir follow the layout of a data directory.
 func logDir(c *config.Config, m config.Member) string { return filepath.Join(c.DataDir(m), "log") }
 func snapshotDir(c *config.Config, m config.Member) string {
 	return filepath.Join(c.DataDir(m), "snapshots")
@@ -108,7 +109,7 @@ func (h history) write(c *config.Config) (err error) {
 	return w.write()
 }
 
-// writer lays the history into all stores at once: they share the blocks.
+// historyWriter writes a history into all stores at once, so that each block is encoded only once.
 type writer struct {
 	h       history
 	stores  []store
@@ -121,12 +122,12 @@ type writer struct {
 	blocks []raft.Block
 	bytes  int
 	commit raft.Index
-	meta   *raft.SnapshotMeta // made and not yet pointed to
+	meta   *raft.SnapshotMeta // snapshot that is written but not yet recorded in the logs
 }
 
 const (
 	historyTerm = 1
-	blockNanos  = 1_000_000 // of cluster time between two blocks
+	blockNanos  = 1_000_000 // cluster time between two blocks
 	saveBytes   = 4 << 20
 )
 
@@ -152,7 +153,7 @@ func (w *writer) write() error {
 	return w.flush()
 }
 
-// block encodes entries in front of which the writer stands, and moves behind them.
+// encodeBlock encodes the bodies as the next entries, and advances the writer past them.
 func (w *writer) block(kind raft.Kind, bodies [][]byte) raft.Block {
 	buf := make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+len(bodies)*(w.h.bytes+16))
 	for _, body := range bodies {
@@ -185,7 +186,7 @@ func (w *writer) add(bodies [][]byte) error {
 	return nil
 }
 
-// apply has the machine execute a block's entries below to.
+// apply executes the block's entries whose index is less than `to`.
 func (w *writer) apply(b raft.Block, to raft.Index) error {
 	i := b.First()
 	for body := range b.Entries() {
@@ -202,7 +203,8 @@ func (w *writer) apply(b raft.Block, to raft.Index) error {
 	return nil
 }
 
-// snapshot writes the machine's state, which stands after the last entry of b, as a server would.
+// writeSnapshot writes a snapshot in the server's format. The state machine must have executed exactly the entries up
+// to the end of b.
 func (w *writer) snapshot(b raft.Block) error {
 	meta := raft.SnapshotMeta{
 		Group: raft.DefaultGroup, Index: b.Next() - 1, Term: historyTerm, Time: b.Time(), Chain: b.ChainAfter(),
@@ -236,8 +238,8 @@ func (w *writer) snapshot(b raft.Block) error {
 	return nil
 }
 
-// flush saves what has gathered and then the pointer to a snapshot that was made meanwhile. The commit index lags a save
-// behind, as a leader's does.
+// flush saves the buffered blocks, and then records any new snapshot in the logs. The saved commit index lags one save
+// behind, as it does on a real leader.
 func (w *writer) flush() error {
 	if len(w.blocks) > 0 {
 		u := persistentlog.Update{Group: raft.DefaultGroup, Blocks: w.blocks, Commit: w.commit}
@@ -254,7 +256,7 @@ func (w *writer) flush() error {
 	return w.save(u)
 }
 
-// save writes into all stores beside one another.
+// save writes an update to all stores concurrently.
 func (w *writer) save(u persistentlog.Update) error {
 	errs := make(chan error, len(w.stores))
 	for _, s := range w.stores {

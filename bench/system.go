@@ -16,31 +16,31 @@ type System interface {
 	Propose(command []byte) error
 	// Query returns when a linearizable read was answered.
 	Query() error
-	// Retries is how many operations were tried again, because the leader had changed.
+	// Retries returns the number of operations that were retried after a leader change.
 	Retries() uint64
 	// Close stops the members. If it returns an error, the measurements may be invalid.
 	Close() error
 }
 
-// kind is a system that can be measured.
+// systemSpec describes a system that can be measured.
 type kind struct {
-	name  string // in flags
-	title string // in tables
+	name  string // name in flags
+	title string // name in tables
 	role  role
 	start func(dir string, options rivals.Options) (System, error)
-	parts []string // modules whose versions a page has to say
+	parts []string // modules whose versions the page lists
 }
 
 type role int
 
 const (
-	ruler role = iota // the limit of the machine
+	ruler role = iota // shows the minimum cost of replication
 	ours
 	peer
-	extra // measured only if it is named
+	extra // measured only if -systems names it
 )
 
-// kinds are in the order of the tables.
+// systemSpecs lists all systems in the order of the table columns.
 var kinds = []kind{
 	{name: "limit", title: "baseline (limit)", role: ruler, start: func(dir string, o rivals.Options) (System, error) {
 		return startLimit(false, dir, o)
@@ -73,13 +73,13 @@ func rival(start func(string, rivals.Options) (rivals.Cluster, error)) func(stri
 	return func(dir string, o rivals.Options) (System, error) { return start(dir, o) }
 }
 
-// defaultLog is the system with the log that a new store has by default, and otherLog the other one.
+// defaultLog names the oarlock system that uses the default log. otherLog names the system that uses the other log.
 var (
 	defaultLog = "oarlock-" + config.Default().Log.Kind
 	otherLog   = map[string]string{"oarlock-segments": "oarlock-pebble", "oarlock-pebble": "oarlock-segments"}[defaultLog]
 )
 
-// systemNames are the systems that are measured without being named.
+// defaultSystemNames returns the systems that are measured if -systems is not set.
 func systemNames() (names []string) {
 	for _, k := range kinds {
 		if k.role != extra {
@@ -89,7 +89,7 @@ func systemNames() (names []string) {
 	return names
 }
 
-// chosenKinds returns the named systems, in the order of kinds.
+// selectSystems returns the named systems, in the order of systemSpecs.
 func chosenKinds(names []string) (chosen []kind, err error) {
 	var all []string
 	for _, k := range kinds {

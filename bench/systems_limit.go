@@ -5,12 +5,12 @@ import (
 	"github.com/oarlock/oarlock/bench/rivals"
 )
 
-// limitSystem is the limit of replication on this machine.
+// limitSystem adapts the baseline to the System interface.
 type limitSystem struct{ *limit.Cluster }
 
 func (limitSystem) Retries() uint64 { return 0 }
 
-// startLimit starts it with logs in a file, or in Pebble. It has no restart.
+// startLimit starts the baseline with logs in plain files or in Pebble. The baseline cannot restart.
 func startLimit(pebble bool, dir string, _ rivals.Options) (System, error) {
 	c, err := limit.Start(dir, limit.Options{Pebble: pebble})
 	if err != nil {

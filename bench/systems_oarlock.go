@@ -19,14 +19,14 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// oarlockSystem is three servers with the settings that everybody gets, but for the kind of log.
+// oarlockSystem is three oarlock servers with default settings, except for the kind of log.
 type oarlockSystem struct {
 	config   *config.Config
 	options  rivals.Options
 	servers  []*config.Server
 	machines []*oarlockMachine
 	leader   atomic.Pointer[config.Server]
-	seeking  sync.Mutex // held to look for a new leader
+	seeking  sync.Mutex // held while a client searches for a new leader
 	retries  atomic.Uint64
 }
 
@@ -62,10 +62,11 @@ func startOarlock(log, dir string, options rivals.Options) (System, error) {
 func (s *oarlockSystem) open(id raft.ServerID) error {
 	machine := &oarlockMachine{Tally: rivals.Tally{Padding: s.options.StateBytes}}
 	opened, err := s.config.OpenServerWith(id, machine, nil, func(o *server.Options) {
-		if s.options.KeepLog { // no snapshot, however long a restart would take
+		if s.options.KeepLog { // Disable automatic snapshots.
 			o.Group.SnapshotReplayTime, o.Group.SnapshotLogBytes, o.Group.SnapshotKeepBytes = time.Hour, 16<<30, 16<<30
 		}
-		if s.options.StateBytes > 0 { // a new member is to get the snapshot, and not the log before it
+		// Compact the log, so that a new member needs the snapshot.
+		if s.options.StateBytes > 0 {
 			o.Group.SnapshotKeepBytes = 1
 		}
 	})
@@ -76,7 +77,7 @@ func (s *oarlockSystem) open(id raft.ServerID) error {
 	return nil
 }
 
-// findLeader proposes at every server until one has the command applied.
+// findLeader waits until a server reports itself as leader and has applied a command.
 func (s *oarlockSystem) findLeader() error {
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
@@ -111,8 +112,8 @@ func (s *oarlockSystem) Query() error {
 	})
 }
 
-// atLeader tries again at another leader when there is a new one, as often as it takes; the table shows how often it
-// did.
+// callLeader calls do on the leader, and retries after each leader change. The results table shows the number of
+// retries.
 func (s *oarlockSystem) atLeader(do func(*config.Server) error) error {
 	for {
 		leader := s.leader.Load()
@@ -144,7 +145,7 @@ func (s *oarlockSystem) Applied() (all []uint64) {
 	return all
 }
 
-// Snapshot takes two: the log is kept back to the older one.
+// Snapshot takes two snapshots, because a server keeps the log entries after the older one.
 func (s *oarlockSystem) Snapshot() error {
 	for range 2 {
 		if err := s.Propose([]byte("snapshot")); err != nil {
@@ -201,7 +202,7 @@ func (s *oarlockSystem) Close() error {
 	return errors.Join(errs...)
 }
 
-// oarlockMachine is a rivals.Tally with the interfaces of this module.
+// oarlockMachine adapts rivals.Tally to oarlock's state machine interfaces.
 type oarlockMachine struct{ rivals.Tally }
 
 func (m *oarlockMachine) Apply(e statemachine.Entry) []byte {
@@ -215,7 +216,7 @@ func (m *oarlockMachine) ApplyBatch(entries []statemachine.Entry, _ [][]byte) {
 	}
 }
 
-// ConcurrentQuery marks Query as safe beside ApplyBatch.
+// ConcurrentQuery declares that Query may run concurrently with ApplyBatch.
 func (m *oarlockMachine) ConcurrentQuery() {}
 
 func (m *oarlockMachine) Query([]byte) ([]byte, error) { return nil, m.Read() }

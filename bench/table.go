@@ -13,7 +13,7 @@ var columns = []string{
 	"fdatasync", "round trip",
 }
 
-// details are the cells of the long table, for a terminal: a line for each system and load.
+// detailRows returns the rows of the detailed terminal table, one for each system and load.
 func details(outcomes []outcome) [][]string {
 	var all [][]string
 	for _, o := range outcomes {
@@ -33,17 +33,17 @@ func details(outcomes []outcome) [][]string {
 	return all
 }
 
-// rate is the median of a system's rounds; 0 where it was not measured.
+// rate returns a system's median operations per second, or 0 if the system was not measured.
 func (o outcome) rate(system string) float64 {
 	return median(of(o.Samples[system], func(s sample) float64 { return s.PerSecond }))
 }
 
-// latency is the median of the 99th percentiles.
+// latency returns the median of a system's 99th percentiles.
 func (o outcome) latency(system string) time.Duration {
 	return time.Duration(median(of(o.Samples[system], func(s sample) float64 { return float64(s.P99) })))
 }
 
-// memory is the most that the process has had.
+// memory returns the peak resident memory of a system's process.
 func (o outcome) memory(system string) float64 {
 	if len(o.Samples[system]) == 0 {
 		return 0
@@ -69,7 +69,7 @@ func clients(n int) string {
 	return count(float64(n)) + " clients"
 }
 
-// throughputReport makes three tables of all loads: operations a second, 99th percentiles of writes, and memory.
+// throughputReport builds three tables over all loads: operations per second, 99th percentiles of writes, and memory.
 func throughputReport(outcomes []outcome) report {
 	place := func(o outcome) int {
 		if i := slices.Index(defaultLoads, o.Load); i >= 0 {
@@ -102,7 +102,7 @@ func throughputReport(outcomes []outcome) report {
 	return r
 }
 
-// measured are the systems of all outcomes, and how many rounds they had.
+// measuredSystems returns the systems that occur in the results, and the smallest and largest number of rounds.
 func measured(outcomes []outcome) (systems []kind, fewest, most int) {
 	fewest = outcomes[0].rounds()
 	for _, k := range kinds {
@@ -131,7 +131,7 @@ func (o outcome) of(value func(system string) float64) map[string]float64 {
 	return values
 }
 
-// throughputChart draws each system's part of what the limit reaches.
+// throughputChart draws each system's throughput as a fraction of the baseline's.
 func throughputChart(systems []kind, rates comparison) chart {
 	c := chart{name: "libraries", title: "Library throughput relative to the baseline (limit = 1)", unit: 1, unitIs: "limit"}
 	for _, k := range systems {
@@ -158,7 +158,7 @@ func sum(values []float64) (total float64) {
 	return total
 }
 
-// count writes a number with thousands set apart.
+// formatCount formats a number with thousands separators.
 func count(v float64) string {
 	digits := fmt.Sprintf("%.0f", v)
 	for i := len(digits) - 3; i > 0; i -= 3 {
@@ -171,7 +171,7 @@ func seconds(d time.Duration) string { return fmt.Sprintf("%g s", d.Seconds()) }
 
 func micros(d time.Duration) string { return fmt.Sprintf("%.0f us", float64(d.Nanoseconds())/1000) }
 
-// milli writes seconds as milliseconds.
+// formatLatency formats a number of seconds as milliseconds.
 func milli(seconds float64) string { return fmt.Sprintf("%.2f ms", seconds*1000) }
 
 func wholeMebibytes(bytes float64) string { return fmt.Sprintf("%.0f MiB", bytes/(1<<20)) }

@@ -24,10 +24,10 @@ var defaultLoads = []load{
 	{Reads: true, Clients: 256},
 }
 
-// roundsForVerdict is how many rounds make a median that says something on a machine with noise.
+// defaultRounds is the number of runs that gives a meaningful median on a noisy machine.
 const roundsForVerdict = 5
 
-// throughput measures operations a second of all systems, in turns.
+// throughputBenchmark measures the operations per second of each system in turn.
 func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 	var allWrites, allReads []string
 	for _, l := range defaultLoads {
@@ -83,7 +83,7 @@ func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 	}
 }
 
-// profile begins a profile of the processor's time, if a file for it is named.
+// startProfile starts a CPU profile, unless path is empty.
 func profile(path string) (stop func() error, err error) {
 	if path == "" {
 		return func() error { return nil }, nil

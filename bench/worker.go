@@ -13,11 +13,11 @@ import (
 	"github.com/oarlock/oarlock/bench/rivals"
 )
 
-// workerCommand makes a process of this program one system, which takes orders as lines of JSON on its input and
-// answers each with one: so a system has a process of its own, and its memory and processor time are its own.
+// workerCommand is the subcommand that runs one system. The worker reads one JSON request per line, and writes one JSON
+// response for each. Each system has its own process, so that its memory and CPU time can be measured separately.
 const workerCommand = "worker"
 
-// assignment says which system a worker is.
+// workerConfig selects and configures the system that a worker runs.
 type assignment struct {
 	System     string
 	Dir        string
@@ -25,31 +25,31 @@ type assignment struct {
 	CPUProfile string
 }
 
-// order is what a worker is asked to do.
+// workerRequest is an instruction to a worker.
 type order struct {
-	Do     string // one of the words below
+	Do     string // one of the constants below
 	Load   load
 	During time.Duration
-	Count  int // how many commands to write
+	Count  int // number of commands to write
 }
 
 const (
-	doWork     = "work"     // clients ask for a while; the answer has a sample
-	doFill     = "fill"     // clients write until there are so many commands
-	doSnapshot = "snapshot" // store a snapshot, and drop the log before it
-	doJoin     = "join"     // a new member joins; the answer says how long it took to have the state
-	doEnd      = "end"      // stop the members, and the process
+	doWork     = "work"     // run the clients for a while, and respond with a sample
+	doFill     = "fill"     // write Count commands
+	doSnapshot = "snapshot" // take a snapshot and compact the log
+	doJoin     = "join"     // add a member, and respond with the time that it took to catch up
+	doEnd      = "end"      // stop the members and exit
 )
 
-// answer is what a worker has done. The first one, which nobody asked for, comes when the system is up.
+// workerResponse is the result of a request. A worker also sends one unrequested response when its system has started.
 type answer struct {
 	Failed string
 	Sample sample
-	Took   time.Duration // to start, or for a member to join
-	Count  uint64        // commands that one member at least has applied
+	Took   time.Duration // time that the start or the join took
+	Count  uint64        // highest number of commands that a member has applied
 }
 
-// worker is such a process.
+// worker is the parent's handle for a worker process.
 type worker struct {
 	kind    kind
 	process *exec.Cmd
@@ -57,7 +57,7 @@ type worker struct {
 	answers *json.Decoder
 }
 
-// startWorker starts a system; ready waits for it.
+// startWorker starts a worker process. Call waitReady to wait for its system.
 func startWorker(k kind, a assignment) (*worker, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -81,10 +81,10 @@ func startWorker(k kind, a assignment) (*worker, error) {
 	return w, w.process.Start()
 }
 
-// ready waits until the system is up.
+// waitReady waits until the worker's system has started.
 func (w *worker) ready() (answer, error) { return w.answer(startTimeout) }
 
-// ask returns the answer to an order, and ends a worker that gives none.
+// call sends a request and returns the response. It kills a worker that does not respond in time.
 func (w *worker) ask(o order) (answer, error) {
 	if err := json.NewEncoder(w.orders).Encode(o); err != nil {
 		return answer{}, fmt.Errorf("%s: %w", w.kind.name, err)
@@ -92,11 +92,11 @@ func (w *worker) ask(o order) (answer, error) {
 	return w.answer(startTimeout + o.During)
 }
 
-func (w *worker) answer(patience time.Duration) (a answer, err error) {
-	late := time.AfterFunc(patience, func() { _ = w.process.Process.Kill() }) // the answer is then an error
+func (w *worker) answer(timeout time.Duration) (a answer, err error) {
+	late := time.AfterFunc(timeout, func() { _ = w.process.Process.Kill() }) // Killing the worker makes Decode fail.
 	defer late.Stop()
 	if err = w.answers.Decode(&a); err != nil {
-		return a, fmt.Errorf("%s: no answer within %s: %w", w.kind.name, patience, err)
+		return a, fmt.Errorf("%s: no answer within %s: %w", w.kind.name, timeout, err)
 	}
 	if a.Failed != "" {
 		err = fmt.Errorf("%s: %s", w.kind.name, a.Failed)
@@ -104,7 +104,7 @@ func (w *worker) answer(patience time.Duration) (a answer, err error) {
 	return a, err
 }
 
-// end stops the process. An error is a reason to distrust what was measured.
+// close stops the process. If it fails, the measurements may be invalid.
 func (w *worker) end() error {
 	_, err := w.ask(order{Do: doEnd})
 	err = errors.Join(err, w.orders.Close())
@@ -114,7 +114,7 @@ func (w *worker) end() error {
 	return err
 }
 
-// runWorker is the process itself.
+// runWorker is the main function of a worker process.
 func runWorker(args []string) error {
 	var a assignment
 	if len(args) != 1 {
@@ -172,7 +172,7 @@ func carryOut(s System, o order) (answer, error) {
 	return answer{}, fmt.Errorf("unknown worker request %q", o.Do)
 }
 
-// work has clients ask a system for a tenth of the time unmeasured, and then measured.
+// measureLoad warms a system up for a tenth of the duration, and then measures it for the full duration.
 func work(s System, l load, during time.Duration) (sample, error) {
 	ask := s.Propose
 	if l.Reads {
@@ -204,7 +204,7 @@ func work(s System, l load, during time.Duration) (sample, error) {
 	}, err
 }
 
-// syncs is how often the logs were synced, of the systems that count.
+// syncCount returns the number of log syncs so far, or 0 if the system does not count them.
 func syncs(s System) uint64 {
 	if counts, ok := s.(interface{ Syncs() uint64 }); ok {
 		return counts.Syncs()

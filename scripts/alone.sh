@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs a program with a loopback interface and mounts of its own, where the system lets an ordinary user make namespaces:
+# Runs a program with a private loopback interface and private mounts, if unprivileged users may create namespaces:
 #
 #   go test -exec "sh $PWD/scripts/alone.sh" ./cmd/oarlock …
 if why=$(unshare -Urnm ip link set lo up 2>&1); then

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The read-only gate: nothing runs but analysers. Under a minute once caches are warm.
+# Runs the static checks, and changes no files. With warm caches, it takes less than a minute.
 . scripts/phases.sh
 
 tidy() { "$GO" mod tidy -diff && (cd bench && "$GO" mod tidy -diff); }

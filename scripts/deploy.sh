@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks deploy/ with the tools that its files are for. A tool that is missing skips its part and says so.
+# Checks the files in deploy/ with the tools that consume them. If a tool is missing, its check is reported as skipped.
 cd "$(dirname "$0")/.." || exit 1
 failed=0
 scratch=$(mktemp -d) || exit 1
@@ -18,7 +18,7 @@ part() { # part NAME COMMAND…
 	fi
 }
 
-# Every alert has a test of its own, in which it fires.
+# Every alert must have a test in which it fires.
 tested() {
 	promtool check rules deploy/prometheus/alerts.yml && promtool test rules deploy/prometheus/alerts_test.yml || return 1
 	for alert in $(sed -n 's/.*- alert: //p' deploy/prometheus/alerts.yml); do
@@ -26,7 +26,7 @@ tested() {
 	done
 }
 
-# The command of the unit need not be installed here. Less than 2 is what systemd calls OK.
+# The unit's command need not be installed here. systemd rates an exposure below 2 as OK.
 unit() {
 	sed 's,/usr/local/bin/oarlock,/bin/true,' deploy/systemd/oarlock@.service >"$scratch/oarlock@.service"
 	systemd-analyze verify --man=no "$scratch/oarlock@.service" 2>"$scratch/complaints" || { cat "$scratch/complaints"; return 1; }
@@ -34,7 +34,8 @@ unit() {
 	systemd-analyze security --offline=true --threshold=20 "$scratch/oarlock@.service"
 }
 
-# The validator runs in the venv of the Python tests, but is installed outside it: they must not find its dependencies.
+# The validator runs in the venv of the Python tests. It is installed elsewhere, so that those tests cannot import its
+# dependencies.
 install_validator() {
 	cmp -s build/venv/made-from "$validator/made-from" && return
 	rm -rf "$validator"

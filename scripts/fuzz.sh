@@ -1,10 +1,10 @@
 #!/bin/sh
-# Runs each fuzz target for a while, one after the other. What they find lands in testdata/fuzz of the package: commit it
-# with the fix, it is a test from then on.
+# Runs the fuzz targets one after another. A failing input is written to the package's testdata/fuzz. Commit that file
+# with the fix, so that it becomes a regression test.
 . scripts/phases.sh
 
-# hunt lets pass what Go before 1.27 now and then reports at the end of the time it was given, and is no finding: its own
-# deadline (go.dev/issue/75804). What was found names the file that it was written to.
+# hunt fuzzes one target. Before Go 1.27, the fuzzer sometimes reports its own deadline as a failure
+# (go.dev/issue/75804), and hunt ignores that report. A real finding names the file that holds the input.
 hunt() { # hunt PACKAGE TARGET
 	said=$("$GO" test -run '^$' -fuzz "^$2\$" -fuzztime "$FUZZTIME" "$1" 2>&1)
 	status=$?
@@ -16,7 +16,7 @@ hunt() { # hunt PACKAGE TARGET
 
 echo "oarlock: make fuzz ($FUZZTIME each)"
 echo
-# A package that does not compile must not pass for one without targets.
+# A package that does not compile must fail the run, instead of appearing to have no targets.
 listing=$("$GO" list ./...) || exit 1
 found=0
 for package in $listing; do

@@ -1,19 +1,19 @@
 #!/bin/sh
-# Looks at the settings of a target before it builds anything, and says in one line what is wrong with one.
+# Validates the settings of a make target before anything is built, and reports an invalid setting in one line.
 #
 #   numbers.sh [most=N] [RUNS=…] [FROM=…] [SEED=…] [LONG=…] [alone=NAMES]
 #
-# most is the largest RUNS; alone names settings that mean nothing beside a SEED. RUNS stands before FROM.
+# most is the largest valid RUNS. alone names settings that conflict with SEED. RUNS must come before FROM.
 most=1000000000
 runs=1
-largest=18446744073709551615 # 2^64-1, more than the shell's own numbers
+largest=18446744073709551615 # 2^64-1, which is too large for shell arithmetic
 
 wrong() {
 	printf '%s\n' "$1" >&2
 	exit 2
 }
 
-# number tells whether a text is a number from 1 to 2^64-1.
+# number succeeds if its argument is a number from 1 to 2^64-1.
 number() {
 	case $1 in
 	'' | 0* | *[!0-9]*) return 1 ;;
@@ -21,7 +21,7 @@ number() {
 	[ ${#1} -lt 20 ] || { [ ${#1} -eq 20 ] && [ "$(printf '%s\n%s\n' "$1" "$largest" | LC_ALL=C sort | tail -n 1)" = "$largest" ]; }
 }
 
-# last_seed_fits tells whether $1 + $2 - 1 is at most 2^64-1, for numbers of which the second is small.
+# last_seed_fits succeeds if $1 + $2 - 1 is at most 2^64-1. $2 must be small.
 last_seed_fits() {
 	[ ${#1} -eq 20 ] || return 0
 	head=${1%??????????}

@@ -21,7 +21,7 @@ outcome() {
 		return
 	fi
 	printf 'FAILED %7s\n\n' "$(duration "$2")"
-	# What passed is noise here. All of it is in the file.
+	# Omit the packages that passed. The log file has the full output.
 	grep -v -e '^ok  	' -e '\[no test files\]$' "$log" | tail -n 200
 	printf '\n%s\nThe whole output is in %s.\n' "failed: $3" "$log"
 	wait # for phases in the background, which would disturb the next run
@@ -47,8 +47,8 @@ phase() {
 interruptible="env --default-signal=INT"
 $interruptible true 2>/dev/null || interruptible=
 
-# `begin NAME COMMAND...` starts a phase in the background. `await NAME TITLE` prints its line, with the time that was
-# still spent waiting for it.
+# `begin NAME COMMAND...` starts a phase in the background. `await NAME TITLE` waits for the phase, and prints its
+# result and the time spent waiting.
 begin() {
 	name=$1
 	shift

@@ -1,10 +1,10 @@
 #!/bin/sh
-# What a usual change needs before it is committed, in under two minutes once caches are warm: format, vet, rules, and the
-# short tests of the packages that changed and of those that depend on them. BASE is the commit to compare with; without it,
-# the place where this branch left main or, on main, the last commit. `make test` has everything.
+# Runs the checks for a commit: formatting, vet, the repository's rules, and the short tests of the changed packages and
+# their dependents. With warm caches, it takes less than two minutes. BASE is the commit to compare with. The default is
+# the point where the branch left main or, on main, the last commit.
 . scripts/phases.sh
 
-# since names the commit that the change is compared with.
+# since prints the commit that the change is compared with.
 since() {
 	if [ -n "$BASE" ]; then
 		git rev-parse --verify --quiet "$BASE^{commit}"
@@ -24,7 +24,7 @@ base=$(since)
 	exit 1
 }
 changed=$({ git diff --name-only "$base" && git ls-files --others --exclude-standard; } | sort -u)
-# A known bug of sim/mutants is a patch of the code. It has to fit when that changes.
+# The known bugs in sim/mutants are patches, which must still apply after the code has changed.
 grep -h '^--- ' sim/mutants/bugs/*.patch | cut -c 5- | grep -q -x -F "$changed" && changed="$changed
 sim/mutants/bugs"
 

@@ -1,7 +1,7 @@
 #!/bin/sh
-# Every test; scripts/check.sh has the analysers. Runs from a clean clone; nothing here needs root or a network beyond the
-# package proxies. Each phase prints its time. Together they must stay below ten minutes on two cores: a phase that grows has
-# to give the time back elsewhere.
+# Runs every test; scripts/check.sh runs the static checks. The script works in a clean clone, and needs neither root
+# nor any network except the package proxies. Each phase prints its duration. The total must stay below ten minutes on
+# two cores, so if one phase grows, another must shrink.
 . scripts/phases.sh
 
 # On a fresh machine, compiling takes longer than testing. So nothing is compiled that no test uses: debug information, and
@@ -26,8 +26,8 @@ compile() {
 	with_memory list -export $all >/dev/null
 }
 
-# The tests of the command mostly wait for elections and timeouts of real processes, so they run beside all others. The rules
-# have run already.
+# The tests of the command mostly wait for elections and timeouts, so they run concurrently with all other tests. The
+# tests of the repository's rules have already run.
 every_package() {
 	others=$(packages | grep -v -e '/internal/floorplan$' -e '/cmd/oarlock$') || return 1
 	"$GO" test -vet=off -timeout 12m ./cmd/oarlock &
@@ -38,9 +38,8 @@ every_package() {
 	wait "$command" && [ "$failed" -eq 0 ]
 }
 
-# What has goroutines. Left out is what has only one and takes longer than all the rest: package replicatest, which runs
-# replicas in virtual time, and single tests. They run without the race detector above; `make race` has them too.
-# The slowest packages come first, so that no processor is idle at the end.
+# The race detector runs on the packages that use goroutines. It skips slow tests that use a single goroutine, such as
+# package replicatest; `make race` includes them. The slowest packages start first, so that no core is idle at the end.
 race() {
 	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... \
 		./persistentlog/... | grep -v '/replicatest$') || return 1
@@ -76,7 +75,7 @@ phase "parity: the same scenarios in Go, C and Python" env GO="$GO" sh scripts/p
 await python "Python: types, tests, the wheel (begun with C)"
 phase "releases: their examples, unchanged, with this code" sh scripts/released.sh --quick
 grep '^skipped: ' "$log" | sed 's/^/    /'
-# A phase that passes is silent, but what it left out has to be known.
+# A passing phase prints nothing, so list the checks that were skipped.
 grep '^skipped: ' "$logs/deploy.log" | sed 's/^/    /'
 command -v chromium >/dev/null 2>&1 || echo "    skipped: the page in a browser: no chromium (Debian: apt install chromium)"
 command -v prometheus >/dev/null 2>&1 || echo "    skipped: a scrape of a cluster: no prometheus (Debian: apt install prometheus)"

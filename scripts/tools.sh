@@ -1,5 +1,5 @@
 #!/bin/sh
-# Checks that the tools are there, before a target fails half-way with a message about something else.
+# Checks that the required tools are installed, so that a target does not fail halfway with a misleading error.
 missing=0
 
 need() { # need COMMAND WHAT-FOR WHERE-FROM
@@ -14,7 +14,7 @@ need gcc "compiles the C side and the race detector's runtime" "Debian: apt inst
 need make "runs these targets" "Debian: apt install make"
 [ "$missing" -eq 0 ] || exit 1
 
-# The Go line of go.mod is the least version. A newer go command fetches what is wanted by itself, unless it was told not to.
+# The go line of go.mod is the minimum version. The go command downloads that version, unless downloads are disabled.
 want=$(awk '$1 == "go" { print $2; exit }' go.mod)
 have=$(go env GOVERSION 2>/dev/null | sed 's/^go//; s/[^0-9.].*$//')
 older=$(printf '%s\n%s\n' "$want" "$have" | sort -t. -k1,1n -k2,2n -k3,3n | head -n 1)

@@ -1,6 +1,7 @@
-/* The counter of `bench bindings` in C: three servers in this process, clients that wait or are called back. It is told by
- * lines on its input what to do ("run SECONDS CLIENTS wait|async|bare") and answers each with a line: proposals answered, and
- * the seconds that it took. bare proposes nothing: each client sleeps until it is woken, which is what waiting costs. */
+/* The C counter of `bench bindings`. It runs three servers in this process, with blocking or asynchronous clients. It
+ * reads requests of the form "run SECONDS CLIENTS wait|async|bare", one per line. Each response is a line with the
+ * number of completed proposals and the elapsed seconds. In mode bare, the clients propose nothing and only sleep until
+ * they are woken, which measures the cost of blocking. */
 #define _GNU_SOURCE /* sem_clockwait */
 #include <pthread.h>
 #include <semaphore.h>
@@ -45,7 +46,7 @@ static oar_status query(void *at, const void *q, size_t q_len, oar_buf *answer) 
     return oar_buf_append(answer, at, sizeof(uint64_t));
 }
 
-/* Whoever leads, if anybody does within a while. */
+/* Waits for a server to become leader, and returns that server. */
 static oar_server *find_leader(void) {
     for (int tries = 0; tries < 5000; tries++) {
         for (int i = 0; i < SERVERS; i++) {
@@ -99,7 +100,7 @@ static void again(void) {
     must(oar_propose_async(atomic_load(&leader), NULL, &one, sizeof one, completed, NULL), "propose");
 }
 
-/* The bare way: whoever comes last has a thread wake them all. */
+/* In mode bare, the last client to fall asleep signals a thread that wakes all clients. */
 static sem_t asleep[CLIENTS_MAX], everybody;
 static atomic_int arrived;
 static int sleepers;
@@ -155,7 +156,7 @@ static void run(double seconds, int clients, const char *way) {
     atomic_store(&stopping, 1);
     for (int i = 0; i < clients && !async; i++) pthread_join(threads[i], NULL);
     if (bare) {
-        sem_post(&everybody); /* it may wait for those who have left */
+        sem_post(&everybody); /* The waking thread may be waiting for clients that have exited. */
         pthread_join(wakes, NULL);
     }
     while (atomic_load(&outstanding) > 0) {

@@ -1,4 +1,4 @@
-"""The counter of `bench bindings` in Python. See counter.c for what it is told and what it answers."""
+"""The Python counter of `bench bindings`. counter.c describes the protocol."""
 
 import asyncio
 import struct
@@ -104,7 +104,7 @@ class Bench:
             return answered
 
         async with oarlock.aio.Client(self.path) as shared:
-            await shared.propose(ONE, 10)  # it has connected
+            await shared.propose(ONE, 10)  # The first call opens the connection.
             deadline = time.monotonic() + seconds
             return sum(await asyncio.gather(*(client() for _ in range(clients))))
 

@@ -7,38 +7,39 @@ import (
 	"sync/atomic"
 )
 
-// An answer of a backup: kind and number; a batch's means that it and all before it are durable.
+// answerBytes is the size of a backup's response: a kind and a number. The response to a batch means that the batch and
+// all earlier batches are durable.
 const answerBytes = 1 + 8
 
-// backup is one of the two that follow. One goroutine reads, appends and answers; what arrives meanwhile waits in the
-// socket and shares the next sync.
+// backup is one of the two followers. A single goroutine reads, appends and responds. Frames that arrive during a sync
+// wait in the socket and share the next sync.
 type backup struct {
-	conn    net.Conn
-	journal journal
-	syncs   *atomic.Uint64
-	machine machine
-	waiting [][]byte // durable here and not known to be durable at two
-	first   uint64   // number of waiting[0]
-	spare   [][]byte
-	frames  [][]byte
-	answers []byte
+	conn        net.Conn
+	journal     journal
+	syncs       *atomic.Uint64
+	machine     machine
+	uncommitted [][]byte // batches that are durable here, but not known to be committed
+	first       uint64   // batch number of waiting[0]
+	spare       [][]byte
+	frames      [][]byte
+	answers     []byte
 }
 
 func (b *backup) run() error {
 	in := bufio.NewReaderSize(b.conn, 1<<20)
 	for {
-		if err := b.turn(in); err != nil {
+		if err := b.processFrames(in); err != nil {
 			return err
 		}
 	}
 }
 
-// turn takes all that has arrived, makes it durable with one sync, and answers.
-func (b *backup) turn(in *bufio.Reader) error {
+// processFrames reads all frames that have arrived, makes the batches durable with one sync, and responds.
+func (b *backup) processFrames(in *bufio.Reader) error {
 	frames, answers := b.frames[:0], b.answers[:0]
 	first, commit := uint64(0), uint64(0)
-	for more := true; more; more = buffered(in) {
-		frame, err := readFrame(in, b.buffer())
+	for more := true; more; more = hasWholeFrame(in) {
+		frame, err := readFrame(in, b.takeBuffer())
 		if err != nil {
 			return err
 		}
@@ -64,31 +65,31 @@ func (b *backup) turn(in *bufio.Reader) error {
 	if _, err := b.conn.Write(answers); err != nil {
 		return err
 	}
-	return b.keep(first, frames, commit)
+	return b.applyCommitted(first, frames, commit)
 }
 
-// keep applies what is committed and keeps the rest for later.
-func (b *backup) keep(first uint64, frames [][]byte, commit uint64) error {
+// applyCommitted queues the frames, and applies the queued batches up to commit.
+func (b *backup) applyCommitted(first uint64, frames [][]byte, commit uint64) error {
 	if len(frames) == 0 {
 		return nil
 	}
-	if len(b.waiting) == 0 {
+	if len(b.uncommitted) == 0 {
 		b.first = first
 	}
-	b.waiting = append(b.waiting, frames...)
+	b.uncommitted = append(b.uncommitted, frames...)
 	n := 0
-	for ; n < len(b.waiting) && b.first+uint64(n) <= commit; n++ {
-		if err := b.machine.apply(b.waiting[n]); err != nil {
+	for ; n < len(b.uncommitted) && b.first+uint64(n) <= commit; n++ {
+		if err := b.machine.apply(b.uncommitted[n]); err != nil {
 			return err
 		}
-		b.spare = append(b.spare, b.waiting[n])
+		b.spare = append(b.spare, b.uncommitted[n])
 	}
-	b.waiting = append(b.waiting[:0], b.waiting[n:]...)
+	b.uncommitted = append(b.uncommitted[:0], b.uncommitted[n:]...)
 	b.first += uint64(n)
 	return nil
 }
 
-func (b *backup) buffer() []byte {
+func (b *backup) takeBuffer() []byte {
 	if n := len(b.spare); n > 0 {
 		buf := b.spare[n-1]
 		b.spare = b.spare[:n-1]

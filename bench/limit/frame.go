@@ -9,23 +9,23 @@ import (
 	"io"
 )
 
-// A frame on the wire is also the record on disk: length of what follows, CRC32C of what follows the checksum, kind, number,
-// commit, and for a batch its entries, each with its length.
+// A frame has the same form on the wire and on disk. The header holds the length of the rest, a CRC32C of everything
+// after the checksum, the kind, a number and the commit number. In a batch, length-prefixed entries follow.
 const (
 	frameHeaderBytes = 4 + 4 + 1 + 8 + 8
 	frameBytesMax    = 64 << 20
 )
 
 const (
-	kindBatch   = 1 // number: of the batch; commit: the newest batch that two have
-	kindConfirm = 2 // number: of the round; answered at once
+	kindBatch   = 1 // carries the batch number and the newest committed batch number
+	kindConfirm = 2 // carries the number of a read round; a backup responds without a sync
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 var errFrame = errors.New("limit: damaged frame")
 
-// sealFrame fills in the header of b, whose first bytes were left free for it.
+// sealFrame writes the header into the first frameHeaderBytes of b.
 func sealFrame(b []byte, kind byte, number, commit uint64) {
 	binary.LittleEndian.PutUint32(b, uint32(len(b)-4))
 	b[8] = kind
@@ -61,8 +61,8 @@ func readFrame(in *bufio.Reader, buf []byte) ([]byte, error) {
 	return buf, nil
 }
 
-// buffered reports whether a whole frame has arrived already, so that it can share a sync with the one before it.
-func buffered(in *bufio.Reader) bool {
+// hasWholeFrame reports whether a complete frame is buffered. Such a frame can share a sync with the previous one.
+func hasWholeFrame(in *bufio.Reader) bool {
 	if in.Buffered() < 4 {
 		return false
 	}
@@ -70,10 +70,10 @@ func buffered(in *bufio.Reader) bool {
 	return err == nil && in.Buffered() >= 4+int(binary.LittleEndian.Uint32(head))
 }
 
-// machine is the application: it counts commands and folds their bytes, which is about as little as one can do with them.
+// machine is a minimal state machine. It counts commands and combines their first bytes into one value.
 type machine struct {
-	count uint64
-	fold  uint32
+	count  uint64
+	digest uint32
 }
 
 // apply executes the entries of a batch.
@@ -86,7 +86,7 @@ func (m *machine) apply(frame []byte) error {
 		size := int(binary.LittleEndian.Uint32(rest))
 		m.count++
 		if size > 0 {
-			m.fold = m.fold*31 + uint32(rest[4])
+			m.digest = m.digest*31 + uint32(rest[4])
 		}
 		rest = rest[4+size:]
 	}

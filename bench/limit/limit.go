@@ -24,61 +24,62 @@ type Options struct {
 
 // Cluster is a primary and its two backups. Propose and Query may be called from any goroutine.
 type Cluster struct {
-	journals [3]journal // the primary's first
+	journals [3]journal // index 0 is the primary's journal
 	peers    [2]*peer
 	backups  [2]*backup
 	running  sync.WaitGroup
 	syncs    atomic.Uint64
 	requests sync.Pool
-	wake     chan struct{} // one slot: the queue is not empty any more, or the cluster has stopped
+	wake     chan struct{} // signals that the queue has requests, or that the cluster has stopped
 
-	queueing sync.Mutex
-	queue    []*request
-	spare    []*request // becomes the queue when the queue is taken
-	stopped  error      // why nothing is taken any more
+	queueMu sync.Mutex
+	queue   []*request
+	spare   []*request // reusable buffer for the next queue
+	stopErr error      // if set, new proposals fail with this error
 
-	deciding sync.Mutex
-	sent     []*batch  // not yet at two members, oldest first
-	first    uint64    // number of sent[0]
-	durable  [3]uint64 // newest batch that each member has
-	machine  machine
-	free     []*batch
-	decided  error         // why nothing is decided any more
-	commit   atomic.Uint64 // newest batch that two have; it is applied
+	commitMu  sync.Mutex
+	sent      []*batch  // uncommitted batches, oldest first
+	first     uint64    // batch number of sent[0]
+	durable   [3]uint64 // newest durable batch of each member
+	machine   machine
+	free      []*batch
+	commitErr error         // if set, requests that were already dequeued fail with this error
+	commit    atomic.Uint64 // newest committed batch, which has also been applied
 
-	reading   sync.Mutex
-	reads     []*request // wait for the next round
-	confirmed []*request // wait for the one in flight
-	round     uint64
-	inFlight  bool
-	frame     []byte
-	ended     error
+	readMu     sync.Mutex
+	reads      []*request // reads that wait for the next round
+	confirming []*request // reads that wait for the round in flight
+	round      uint64
+	inFlight   bool
+	frame      []byte
+	readErr    error
 }
 
 // peer is the primary's end of a connection to a backup.
 type peer struct {
-	sending sync.Mutex
-	conn    net.Conn
+	sendMu sync.Mutex
+	conn   net.Conn
 }
 
 func (p *peer) send(frame []byte) error {
-	p.sending.Lock()
-	defer p.sending.Unlock()
+	p.sendMu.Lock()
+	defer p.sendMu.Unlock()
 	_, err := p.conn.Write(frame)
 	return err
 }
 
-// request is a pooled proposal or read with its wake-up.
+// request is a pooled proposal or read. Its caller waits on the channel.
 type request struct {
 	command []byte
-	slot    chan error
+	done    chan error
 }
 
-// batch is what one turn of the loop made of the queue. It is used again when it was applied and the primary has saved it.
+// batch holds the requests that one iteration of the loop dequeued. It is reused once it has been applied and the
+// primary has saved it.
 type batch struct {
-	frame    []byte
-	requests []*request
-	users    int
+	frame      []byte
+	requests   []*request
+	references int
 }
 
 // Start opens the three members below dir.
@@ -87,7 +88,7 @@ func Start(dir string, options Options) (_ *Cluster, err error) {
 		options.RetainBytes = 32 << 20
 	}
 	c := &Cluster{wake: make(chan struct{}, 1), first: 1}
-	c.requests.New = func() any { return &request{slot: make(chan error, 1)} }
+	c.requests.New = func() any { return &request{done: make(chan error, 1)} }
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, c.Close())
@@ -110,7 +111,7 @@ func Start(dir string, options Options) (_ *Cluster, err error) {
 	}
 	for i := range c.peers {
 		c.running.Go(func() { c.stop(c.backups[i].run()) })
-		c.running.Go(func() { c.stop(c.listen(i)) })
+		c.running.Go(func() { c.stop(c.readResponses(i)) })
 	}
 	c.running.Go(func() { c.stop(c.loop()) })
 	return c, nil
@@ -121,9 +122,9 @@ func openJournal(dir string, options Options) (journal, error) {
 		return nil, fmt.Errorf("limit: %w", err)
 	}
 	if options.Pebble {
-		return openTree(dir, options.RetainBytes)
+		return openPebbleJournal(dir, options.RetainBytes)
 	}
-	return openRing(dir, options.RetainBytes)
+	return openRingJournal(dir, options.RetainBytes)
 }
 
 func (c *Cluster) connect(i int, listener net.Listener) error {
@@ -147,39 +148,39 @@ func (c *Cluster) Syncs() uint64 { return c.syncs.Load() }
 func (c *Cluster) Propose(command []byte) error {
 	r := c.requests.Get().(*request)
 	r.command = command
-	c.queueing.Lock()
-	if err := c.stopped; err != nil {
-		c.queueing.Unlock()
+	c.queueMu.Lock()
+	if err := c.stopErr; err != nil {
+		c.queueMu.Unlock()
 		return err
 	}
 	c.queue = append(c.queue, r)
 	first := len(c.queue) == 1
-	c.queueing.Unlock()
+	c.queueMu.Unlock()
 	if first {
-		poke(c.wake)
+		notify(c.wake)
 	}
 	return c.wait(r)
 }
 
 func (c *Cluster) wait(r *request) error {
-	err := <-r.slot
+	err := <-r.done
 	r.command = nil
 	c.requests.Put(r)
 	return err
 }
 
-func poke(slot chan struct{}) {
+func notify(slot chan struct{}) {
 	select {
 	case slot <- struct{}{}:
 	default:
 	}
 }
 
-// loop makes a batch of all that waits, sends it, and appends it here while the backups do the same.
+// loop repeatedly turns the queued proposals into a batch, sends the batch, and saves it while the backups save it too.
 func (c *Cluster) loop() error {
 	var frames [1][]byte
 	for number := uint64(1); ; number++ {
-		b := c.take(number)
+		b := c.nextBatch(number)
 		if b == nil {
 			return nil
 		}
@@ -193,24 +194,24 @@ func (c *Cluster) loop() error {
 		if err := c.journals[0].append(number, frames[:]); err != nil {
 			return err
 		}
-		c.saved(0, number, b)
+		c.markDurable(0, number, b)
 	}
 }
 
-// take waits for proposals and makes a batch of all of them, or returns nil when the cluster has stopped.
-func (c *Cluster) take(number uint64) *batch {
+// nextBatch waits for proposals and returns them as a batch. It returns nil once the cluster has stopped.
+func (c *Cluster) nextBatch(number uint64) *batch {
 	for {
-		// The clients that the last batch woke are about to propose again. One yield lets them, and halves the syncs for
-		// each write at 16 clients.
+		// The clients that the last batch woke are about to propose again. Yielding once lets their proposals join this
+		// batch, which halves the syncs per write with 16 clients.
 		runtime.Gosched()
-		c.queueing.Lock()
-		taken, stopped := c.queue, c.stopped != nil
+		c.queueMu.Lock()
+		taken, stopped := c.queue, c.stopErr != nil
 		if len(taken) > 0 && !stopped {
-			n := fitting(taken)
+			n := batchLength(taken)
 			c.queue, c.spare = append(c.spare[:0], taken[n:]...), nil
 			taken = taken[:n]
 		}
-		c.queueing.Unlock()
+		c.queueMu.Unlock()
 		switch {
 		case stopped:
 			return nil
@@ -218,11 +219,11 @@ func (c *Cluster) take(number uint64) *batch {
 			<-c.wake
 			continue
 		}
-		c.deciding.Lock()
-		defer c.deciding.Unlock()
-		if c.decided != nil {
+		c.commitMu.Lock()
+		defer c.commitMu.Unlock()
+		if c.commitErr != nil {
 			for _, r := range taken {
-				r.slot <- c.decided
+				r.done <- c.commitErr
 			}
 			return nil
 		}
@@ -230,7 +231,7 @@ func (c *Cluster) take(number uint64) *batch {
 		if n := len(c.free); n > 0 {
 			b, c.free = c.free[n-1], c.free[:n-1]
 		}
-		b.users = 2
+		b.references = 2
 		b.requests = append(b.requests[:0], taken...)
 		b.frame = append(b.frame[:0], make([]byte, frameHeaderBytes)...)
 		for _, r := range taken {
@@ -238,18 +239,19 @@ func (c *Cluster) take(number uint64) *batch {
 		}
 		sealFrame(b.frame, kindBatch, number, c.commit.Load())
 		c.sent = append(c.sent, b)
-		c.queueing.Lock()
+		c.queueMu.Lock()
 		c.spare = taken[:0]
-		c.queueing.Unlock()
+		c.queueMu.Unlock()
 		return b
 	}
 }
 
-// batchBytesMax ends a batch, so that of a long queue of large commands one part is sent while another is written.
+// batchBytesMax limits a batch. With a long queue of large commands, one batch can then be sent while another is
+// written.
 const batchBytesMax = 1 << 20
 
-// fitting returns how many of the requests go into one batch: at least one.
-func fitting(requests []*request) int {
+// batchLength returns how many of the requests fit into one batch. The result is at least one.
+func batchLength(requests []*request) int {
 	bytes := 0
 	for i, r := range requests {
 		if bytes += 4 + len(r.command); bytes > batchBytesMax && i > 0 {
@@ -259,11 +261,11 @@ func fitting(requests []*request) int {
 	return len(requests)
 }
 
-// saved notes that a member has everything through a batch, applies what two have, and wakes those who wait for it. own is the
-// primary's batch of that number, nil for a backup's answer.
-func (c *Cluster) saved(member int, number uint64, own *batch) {
-	c.deciding.Lock()
-	defer c.deciding.Unlock()
+// markDurable records that a member has saved all batches up to number. It applies the batches that two members have
+// saved, and wakes their callers. own is the batch that the primary has saved, or nil for a backup's response.
+func (c *Cluster) markDurable(member int, number uint64, own *batch) {
+	c.commitMu.Lock()
+	defer c.commitMu.Unlock()
 	if own != nil {
 		c.release(own)
 	}
@@ -275,7 +277,7 @@ func (c *Cluster) saved(member int, number uint64, own *batch) {
 		b := c.sent[n]
 		err := c.machine.apply(b.frame)
 		for _, r := range b.requests {
-			r.slot <- err
+			r.done <- err
 		}
 		c.release(b)
 	}
@@ -287,13 +289,13 @@ func (c *Cluster) saved(member int, number uint64, own *batch) {
 }
 
 func (c *Cluster) release(b *batch) {
-	if b.users--; b.users == 0 {
+	if b.references--; b.references == 0 {
 		c.free = append(c.free, b)
 	}
 }
 
-// listen takes the answers of a backup.
-func (c *Cluster) listen(i int) error {
+// readResponses handles the responses of backup i until the connection fails.
+func (c *Cluster) readResponses(i int) error {
 	in := bufio.NewReader(c.peers[i].conn)
 	var answer [answerBytes]byte
 	for {
@@ -307,25 +309,25 @@ func (c *Cluster) listen(i int) error {
 			}
 			continue
 		}
-		c.saved(i+1, number, nil)
+		c.markDurable(i+1, number, nil)
 	}
 }
 
-// stop ends everything with the first reason and answers all who wait.
+// stop closes the connections and fails all waiting requests. Only the first call has an effect.
 func (c *Cluster) stop(why error) {
-	c.queueing.Lock()
-	if c.stopped != nil {
-		c.queueing.Unlock()
+	c.queueMu.Lock()
+	if c.stopErr != nil {
+		c.queueMu.Unlock()
 		return
 	}
 	if why == nil {
 		why = errClosed
 	}
-	c.stopped = why
+	c.stopErr = why
 	waiting := c.queue
 	c.queue = nil
-	c.queueing.Unlock()
-	poke(c.wake)
+	c.queueMu.Unlock()
+	notify(c.wake)
 	for i, p := range c.peers {
 		if p != nil {
 			p.conn.Close()
@@ -334,21 +336,21 @@ func (c *Cluster) stop(why error) {
 			c.backups[i].conn.Close()
 		}
 	}
-	c.deciding.Lock()
+	c.commitMu.Lock()
 	for _, b := range c.sent {
 		waiting = append(waiting, b.requests...)
 	}
-	c.sent, c.decided = nil, why
-	c.deciding.Unlock()
-	c.reading.Lock()
+	c.sent, c.commitErr = nil, why
+	c.commitMu.Unlock()
+	c.readMu.Lock()
 	waiting = append(waiting, c.reads...)
 	if c.inFlight {
-		waiting = append(waiting, c.confirmed...)
+		waiting = append(waiting, c.confirming...)
 	}
-	c.reads, c.confirmed, c.inFlight, c.ended = nil, nil, false, why
-	c.reading.Unlock()
+	c.reads, c.confirming, c.inFlight, c.readErr = nil, nil, false, why
+	c.readMu.Unlock()
 	for _, r := range waiting {
-		r.slot <- why
+		r.done <- why
 	}
 }
 
@@ -358,7 +360,7 @@ var errClosed = errors.New("limit: closed")
 func (c *Cluster) Close() error {
 	c.stop(errClosed)
 	c.running.Wait()
-	err := c.stopped
+	err := c.stopErr
 	if errors.Is(err, errClosed) {
 		err = nil
 	}

@@ -19,7 +19,7 @@ func start(t *testing.T, options Options) *Cluster {
 	return c
 }
 
-func TestEveryProposalIsAppliedOnceAndAtTwoMembersAtLeast(t *testing.T) {
+func TestEveryProposalIsAppliedOnceAndStoredByAMajority(t *testing.T) {
 	for _, pebble := range []bool{false, true} {
 		c := start(t, Options{Pebble: pebble, RetainBytes: 1 << 20})
 		var group sync.WaitGroup
@@ -40,9 +40,9 @@ func TestEveryProposalIsAppliedOnceAndAtTwoMembersAtLeast(t *testing.T) {
 			})
 		}
 		group.Wait()
-		c.deciding.Lock()
+		c.commitMu.Lock()
 		count, commit, durable := c.machine.count, c.commit.Load(), c.durable
-		c.deciding.Unlock()
+		c.commitMu.Unlock()
 		if count != 2000 {
 			t.Errorf("pebble %t: %d commands applied, 2000 were proposed", pebble, count)
 		}
@@ -59,8 +59,8 @@ func TestEveryProposalIsAppliedOnceAndAtTwoMembersAtLeast(t *testing.T) {
 			t.Error(err)
 		}
 		for i, b := range c.backups {
-			if behind := c.durable[i+1] - (b.first - 1); behind > uint64(len(b.waiting)) {
-				t.Errorf("backup %d lost batches: durable %d, applied %d, %d waiting", i, c.durable[i+1], b.first-1, len(b.waiting))
+			if behind := c.durable[i+1] - (b.first - 1); behind > uint64(len(b.uncommitted)) {
+				t.Errorf("backup %d lost batches: durable %d, applied %d, %d waiting", i, c.durable[i+1], b.first-1, len(b.uncommitted))
 			}
 		}
 		if c.Syncs() == 0 {
@@ -69,7 +69,7 @@ func TestEveryProposalIsAppliedOnceAndAtTwoMembersAtLeast(t *testing.T) {
 	}
 }
 
-func TestProposalsAfterCloseAndDuringItAreAnswered(t *testing.T) {
+func TestProposalsReturnDuringAndAfterClose(t *testing.T) {
 	c := start(t, Options{RetainBytes: 1 << 20})
 	var group sync.WaitGroup
 	for range 20 {
@@ -94,7 +94,7 @@ func TestProposalsAfterCloseAndDuringItAreAnswered(t *testing.T) {
 	}
 }
 
-func TestLostBackupIsAnErrorAndNotAWait(t *testing.T) {
+func TestProposalsFailAfterABackupDisconnects(t *testing.T) {
 	c := start(t, Options{RetainBytes: 1 << 20})
 	c.backups[0].conn.Close()
 	for c.Propose([]byte("x")) == nil {
@@ -108,7 +108,7 @@ func TestLostBackupIsAnErrorAndNotAWait(t *testing.T) {
 
 func TestRingNeverGrows(t *testing.T) {
 	dir := t.TempDir()
-	j, err := openRing(dir, 10_000)
+	j, err := openRingJournal(dir, 10_000)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -4,29 +4,29 @@ package limit
 // majority. Only one confirmation round is in flight at a time; reads that arrive during it share the next round.
 func (c *Cluster) Query() error {
 	r := c.requests.Get().(*request)
-	c.reading.Lock()
-	if err := c.ended; err != nil {
-		c.reading.Unlock()
+	c.readMu.Lock()
+	if err := c.readErr; err != nil {
+		c.readMu.Unlock()
 		return err
 	}
 	c.reads = append(c.reads, r)
 	err := c.startRound()
-	c.reading.Unlock()
+	c.readMu.Unlock()
 	if err != nil {
 		c.stop(err)
 	}
 	return c.wait(r)
 }
 
-// startRound asks the backups if none is being asked and somebody waits. What is committed is applied already, so that
-// the answer to a confirmed read needs no more waiting.
+// startRound sends a confirmation request to the backups if reads are waiting and no round is in flight. Committed
+// batches are always applied already, so a confirmed read can be answered at once.
 func (c *Cluster) startRound() error {
 	if c.inFlight || len(c.reads) == 0 {
 		return nil
 	}
 	c.round++
 	c.inFlight = true
-	c.reads, c.confirmed = c.confirmed[:0], c.reads
+	c.reads, c.confirming = c.confirming[:0], c.reads
 	c.frame = append(c.frame[:0], make([]byte, frameHeaderBytes)...)
 	sealFrame(c.frame, kindConfirm, c.round, 0)
 	for _, p := range c.peers {
@@ -38,14 +38,14 @@ func (c *Cluster) startRound() error {
 }
 
 func (c *Cluster) roundConfirmed(round uint64) error {
-	c.reading.Lock()
-	defer c.reading.Unlock()
+	c.readMu.Lock()
+	defer c.readMu.Unlock()
 	if !c.inFlight || round != c.round {
 		return nil
 	}
 	c.inFlight = false
-	for _, r := range c.confirmed {
-		r.slot <- nil
+	for _, r := range c.confirming {
+		r.done <- nil
 	}
 	return c.startRound()
 }

@@ -21,11 +21,11 @@ type Cluster interface {
 	Propose(command []byte) error
 	// Query returns when a linearizable read was answered.
 	Query() error
-	// Retries returns how many operations were tried again, because the leader had changed or was busy.
+	// Retries returns the number of operations that were retried because the leader had changed or was busy.
 	Retries() uint64
 	// Applied returns how many commands each member has applied or restored. A member added by Join is listed last.
 	Applied() []uint64
-	// Snapshot has the members store a snapshot and drop the log before it.
+	// Snapshot makes the members take a snapshot and compact their logs.
 	Snapshot() error
 	// Join starts an empty fourth member and adds it to the cluster. It does not wait for the member to catch up.
 	Join() error
@@ -43,15 +43,15 @@ type Options struct {
 	Election time.Duration
 }
 
-// members is how many there are before one joins.
-const members = 3
+// initialMembers is the size of a cluster before Join.
+const initialMembers = 3
 
-// startTimeout is ample for an election and for a replay of some million commands.
+// startTimeout leaves ample time for an election and for replaying several million commands.
 const startTimeout = 2 * time.Minute
 
-// addresses returns where the members listen: the same again when a directory is opened again, because most libraries
-// store the addresses.
-func addresses(dir string) (all []string, err error) {
+// loadAddresses returns the members' listen addresses. A reopened directory gets the same addresses again, because most
+// libraries store them.
+func loadAddresses(dir string) (all []string, err error) {
 	path := filepath.Join(dir, "addresses.json")
 	content, err := os.ReadFile(path)
 	if err == nil {
@@ -60,7 +60,7 @@ func addresses(dir string) (all []string, err error) {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	for range members + 1 {
+	for range initialMembers + 1 {
 		l, err := net.Listen("tcp", OwnLoopback()+":0")
 		if err != nil {
 			return nil, err
@@ -81,11 +81,11 @@ func OwnLoopback() string {
 	return fmt.Sprintf("127.%d.%d.%d", 1+id>>16&0x3f, id>>8&0xff, 1+id&0x7f)
 }
 
-// memberDir is the directory of member i, which begins at 0.
+// memberDir returns the directory of the member with the zero-based index i.
 func memberDir(dir string, i int) string { return filepath.Join(dir, fmt.Sprint("member-", i+1)) }
 
-// await asks again until done, which may be told why it takes so long.
-func await(what string, done func() error) error {
+// waitUntil calls done until it returns nil. After a timeout, waitUntil returns the last error.
+func waitUntil(what string, done func() error) error {
 	deadline := time.Now().Add(startTimeout)
 	for {
 		err := done()

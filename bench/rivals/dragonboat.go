@@ -16,14 +16,14 @@ import (
 	"github.com/lni/dragonboat/v4/statemachine"
 )
 
-// dragonboatRaft is github.com/lni/dragonboat with the log that it has by default.
+// dragonboatRaft is a cluster of github.com/lni/dragonboat with its default log.
 type dragonboatRaft struct {
 	dir       string
 	options   Options
 	addresses []string
 	hosts     []*dragonboat.NodeHost
 	machines  []*dragonboatMachine
-	leader    atomic.Int64 // index of the host that leads
+	leader    atomic.Int64 // index of the leader in hosts
 	session   *client.Session
 	retries   atomic.Uint64
 }
@@ -34,7 +34,7 @@ const (
 )
 
 var silenceDragonboat = sync.OnceFunc(func() {
-	logger.SetLoggerFactory(func(string) logger.ILogger { return dragonboatSilence{} })
+	logger.SetLoggerFactory(func(string) logger.ILogger { return dragonboatLogger{} })
 })
 
 // StartDragonboat starts or restarts three members of dragonboat below dir.
@@ -42,28 +42,28 @@ func StartDragonboat(dir string, options Options) (Cluster, error) {
 	silenceDragonboat()
 	c := &dragonboatRaft{dir: dir, options: options}
 	var err error
-	if c.addresses, err = addresses(dir); err != nil {
+	if c.addresses, err = loadAddresses(dir); err != nil {
 		return nil, err
 	}
 	founders := map[uint64]dragonboat.Target{}
-	for i := range members {
+	for i := range initialMembers {
 		founders[uint64(i+1)] = c.addresses[i]
 	}
-	for i := range members {
+	for i := range initialMembers {
 		if err := c.start(i, founders); err != nil {
 			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
 		}
 	}
 	c.session = c.hosts[0].GetNoOPSession(dragonboatShard)
-	if err := await("electing a leader", c.findLeader); err != nil {
+	if err := waitUntil("electing a leader", c.findLeader); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, c.Propose([]byte("first"))
 }
 
-// The settings are those of https://github.com/lni/dragonboat-example/blob/master/helloworld/main.go, but for two
-// that are to be chosen for the place: the round trip time, of which elections and heartbeats are made, is as long as
-// a tick of etcd, and snapshots are as frequent as etcd's.
+// start starts member i. The settings follow https://github.com/lni/dragonboat-example/blob/master/helloworld/main.go,
+// except for two that depend on the deployment. The round trip time, which is the unit of elections and heartbeats,
+// equals etcd's tick. Snapshots are as frequent as etcd's.
 func (c *dragonboatRaft) start(i int, founders map[uint64]dragonboat.Target) error {
 	tick, every := uint64(100), uint64(etcdSnapshotEntries)
 	if c.options.Election > 0 {
@@ -98,7 +98,7 @@ func (c *dragonboatRaft) findLeader() error {
 	return errors.New("no member is leader")
 }
 
-// request waits for a result, and tries again what was certainly not done.
+// request waits for a result, and retries a request that was certainly not executed.
 func (c *dragonboatRaft) request(do func(*dragonboat.NodeHost) (*dragonboat.RequestState, error)) error {
 	for {
 		r, err := do(c.hosts[c.leader.Load()])
@@ -116,7 +116,7 @@ func (c *dragonboatRaft) request(do func(*dragonboat.NodeHost) (*dragonboat.Requ
 			return err
 		}
 		c.retries.Add(1)
-		if err := await("electing another leader", c.findLeader); err != nil {
+		if err := waitUntil("electing another leader", c.findLeader); err != nil {
 			return err
 		}
 	}
@@ -128,7 +128,8 @@ func (c *dragonboatRaft) Propose(command []byte) error {
 	})
 }
 
-// Query is SyncRead without a context for each: https://pkg.go.dev/github.com/lni/dragonboat/v4#NodeHost.ReadIndex
+// Query works like SyncRead, but avoids creating a context for each read:
+// https://pkg.go.dev/github.com/lni/dragonboat/v4#NodeHost.ReadIndex
 func (c *dragonboatRaft) Query() error {
 	err := c.request(func(h *dragonboat.NodeHost) (*dragonboat.RequestState, error) {
 		return h.ReadIndex(dragonboatShard, requestTimeout)
@@ -161,12 +162,12 @@ func (c *dragonboatRaft) Snapshot() error {
 }
 
 func (c *dragonboatRaft) Join() error {
-	if err := c.start(members, nil); err != nil {
+	if err := c.start(initialMembers, nil); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	return c.hosts[c.leader.Load()].SyncRequestAddNonVoting(ctx, dragonboatShard, members+1, c.addresses[members], 0)
+	return c.hosts[c.leader.Load()].SyncRequestAddNonVoting(ctx, dragonboatShard, initialMembers+1, c.addresses[initialMembers], 0)
 }
 
 func (c *dragonboatRaft) Close() error {
@@ -176,7 +177,7 @@ func (c *dragonboatRaft) Close() error {
 	return nil
 }
 
-// dragonboatMachine is a Tally as statemachine.IStateMachine.
+// dragonboatMachine adapts Tally to statemachine.IStateMachine.
 type dragonboatMachine struct{ Tally }
 
 func (m *dragonboatMachine) Update(e statemachine.Entry) (statemachine.Result, error) {
@@ -197,12 +198,12 @@ func (m *dragonboatMachine) RecoverFromSnapshot(r io.Reader, _ []statemachine.Sn
 
 func (*dragonboatMachine) Close() error { return nil }
 
-// dragonboatSilence drops what dragonboat tells, and panics where it would.
-type dragonboatSilence struct{}
+// dragonboatLogger discards dragonboat's log messages. Panicf still panics, as dragonboat expects.
+type dragonboatLogger struct{}
 
-func (dragonboatSilence) SetLevel(logger.LogLevel)  {}
-func (dragonboatSilence) Debugf(string, ...any)     {}
-func (dragonboatSilence) Infof(string, ...any)      {}
-func (dragonboatSilence) Warningf(string, ...any)   {}
-func (dragonboatSilence) Errorf(string, ...any)     {}
-func (dragonboatSilence) Panicf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }
+func (dragonboatLogger) SetLevel(logger.LogLevel)  {}
+func (dragonboatLogger) Debugf(string, ...any)     {}
+func (dragonboatLogger) Infof(string, ...any)      {}
+func (dragonboatLogger) Warningf(string, ...any)   {}
+func (dragonboatLogger) Errorf(string, ...any)     {}
+func (dragonboatLogger) Panicf(f string, a ...any) { panic(fmt.Sprintf(f, a...)) }

@@ -13,53 +13,52 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// etcdRaft is go.etcd.io/raft with the parts that the documentation's example takes from the etcd server
-// (https://github.com/etcd-io/etcd/tree/main/contrib/raftexample): write-ahead log, snapshot files and transport. The
-// order of the steps is the server's, which writes to the leader's disk while the followers write to theirs, and
-// applies beside both.
+// etcdRaft is a cluster of go.etcd.io/raft. Like https://github.com/etcd-io/etcd/tree/main/contrib/raftexample, it uses
+// the etcd server's write-ahead log, snapshot files and transport. As in the etcd server, the leader and the followers
+// write to disk concurrently, and a separate goroutine applies entries.
 type etcdRaft struct {
 	dir       string
 	options   Options
 	addresses []string
 	members   []*etcdMember
 	leader    atomic.Pointer[etcdMember]
-	request   atomic.Uint64 // the id of the last read
+	request   atomic.Uint64 // id of the latest read request
 	retries   atomic.Uint64
 	proposals *etcdProposals
-	reading   sync.Mutex
-	round     *etcdRound // which reads wait for
+	readMu    sync.Mutex
+	round     *etcdReadRound // round that new reads wait for
 	wake      chan struct{}
 	closed    chan struct{}
 	running   sync.WaitGroup
 }
 
-// etcdRound is a read index that many reads share.
-type etcdRound struct {
+// etcdReadRound is one read index request, which many reads share.
+type etcdReadRound struct {
 	done chan struct{}
 	err  error
 }
 
 // StartEtcd starts or restarts three members of etcd's raft below dir.
 func StartEtcd(dir string, options Options) (Cluster, error) {
-	c := &etcdRaft{dir: dir, options: options, round: newEtcdRound(), proposals: newEtcdProposals()}
+	c := &etcdRaft{dir: dir, options: options, round: newEtcdReadRound(), proposals: newEtcdProposals()}
 	c.wake, c.closed = make(chan struct{}, 1), make(chan struct{})
 	var err error
-	if c.addresses, err = addresses(dir); err != nil {
+	if c.addresses, err = loadAddresses(dir); err != nil {
 		return nil, err
 	}
-	for i := range members {
+	for i := range initialMembers {
 		if err := c.start(i); err != nil {
 			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
 		}
 	}
-	if err := await("electing a leader", c.findLeader); err != nil {
+	if err := waitUntil("electing a leader", c.findLeader); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	c.running.Go(c.confirmReads)
 	return c, c.Propose([]byte("first"))
 }
 
-func newEtcdRound() *etcdRound { return &etcdRound{done: make(chan struct{})} }
+func newEtcdReadRound() *etcdReadRound { return &etcdReadRound{done: make(chan struct{})} }
 
 func (c *etcdRaft) findLeader() error {
 	for _, m := range c.members {
@@ -77,17 +76,17 @@ func (c *etcdRaft) Propose(command []byte) error {
 			return nil
 		}
 		c.retries.Add(1)
-		if err := await("electing another leader", c.findLeader); err != nil {
+		if err := waitUntil("electing another leader", c.findLeader); err != nil {
 			return err
 		}
 	}
 }
 
-// Query waits for the next read index, as reads of the etcd server do.
+// Query waits for the next read index, like a read in the etcd server.
 func (c *etcdRaft) Query() error {
-	c.reading.Lock()
+	c.readMu.Lock()
 	round := c.round
-	c.reading.Unlock()
+	c.readMu.Unlock()
 	select {
 	case c.wake <- struct{}{}:
 	default:
@@ -99,7 +98,7 @@ func (c *etcdRaft) Query() error {
 	return c.leader.Load().machine.Read()
 }
 
-// confirmReads asks for one read index for all reads that have come meanwhile.
+// confirmReads repeatedly requests one read index for all reads that have arrived since the previous request.
 func (c *etcdRaft) confirmReads() {
 	for {
 		select {
@@ -107,11 +106,11 @@ func (c *etcdRaft) confirmReads() {
 		case <-c.closed:
 			return
 		}
-		next := newEtcdRound()
-		c.reading.Lock()
+		next := newEtcdReadRound()
+		c.readMu.Lock()
 		round := c.round
 		c.round = next
-		c.reading.Unlock()
+		c.readMu.Unlock()
 		round.err = c.confirm()
 		close(round.done)
 	}
@@ -119,7 +118,7 @@ func (c *etcdRaft) confirmReads() {
 
 func (c *etcdRaft) confirm() error {
 	m := c.leader.Load()
-	retry := time.NewTicker(500 * time.Millisecond) // a request is lost when the leader changes
+	retry := time.NewTicker(500 * time.Millisecond) // A leader change can drop the request.
 	defer retry.Stop()
 	for {
 		id := c.request.Add(1)
@@ -149,7 +148,7 @@ func (c *etcdRaft) Applied() (all []uint64) {
 	return all
 }
 
-// Snapshot asks each member for one before its next command, so there has to be a command.
+// Snapshot tells each member to take a snapshot at its next command, and then proposes a command to trigger that.
 func (c *etcdRaft) Snapshot() error {
 	for _, m := range c.members {
 		m.snapshotNow.Store(true)
@@ -157,7 +156,7 @@ func (c *etcdRaft) Snapshot() error {
 	if err := c.Propose([]byte("snapshot")); err != nil {
 		return err
 	}
-	return await("taking snapshots", func() error {
+	return waitUntil("taking snapshots", func() error {
 		for i, m := range c.members {
 			if m.snapshotNow.Load() {
 				return fmt.Errorf("member %d has not taken a snapshot yet", i+1)
@@ -169,14 +168,14 @@ func (c *etcdRaft) Snapshot() error {
 
 // Join adds a learner (https://etcd.io/docs/v3.6/learning/design-learner/).
 func (c *etcdRaft) Join() error {
-	url := []string{"http://" + c.addresses[members]}
+	url := []string{"http://" + c.addresses[initialMembers]}
 	for _, m := range c.members {
-		m.transport.AddPeer(types.ID(members+1), url)
+		m.transport.AddPeer(types.ID(initialMembers+1), url)
 	}
-	if err := c.start(members); err != nil {
+	if err := c.start(initialMembers); err != nil {
 		return err
 	}
-	id, kind := uint64(members+1), raftpb.ConfChangeAddLearnerNode
+	id, kind := uint64(initialMembers+1), raftpb.ConfChangeAddLearnerNode
 	done := make(chan error, 1)
 	c.leader.Load().inbox.call(func(r *raft.RawNode) {
 		done <- r.ProposeConfChange(&raftpb.ConfChange{Type: &kind, NodeId: &id})

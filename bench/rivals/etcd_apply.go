@@ -14,7 +14,7 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// apply executes what is committed and wakes who waits for it.
+// apply executes committed entries and wakes the clients that wait for them.
 func (m *etcdMember) apply(conf *raftpb.ConfState) {
 	for work := range m.toApply {
 		var err error
@@ -32,15 +32,15 @@ func (m *etcdMember) apply(conf *raftpb.ConfState) {
 			m.execute(e)
 		}
 		if m.leading.Load() {
-			m.proposals.applied(work.entries)
+			m.proposals.markApplied(work.entries)
 		}
 		due := !m.options.KeepLog && m.applied.Load() >= m.snapshotted+etcdSnapshotEntries
 		if err == nil && (due || m.snapshotNow.Load()) && len(work.entries) > 0 {
 			<-work.saved
-			err = m.snapshot(conf)
+			err = m.takeSnapshot(conf)
 		}
 		if err != nil && m.failed.CompareAndSwap(nil, &err) {
-			continue // what comes is still taken, so that the loop can end
+			continue // Keep draining the channel, so that the member's loop does not block.
 		}
 	}
 }
@@ -52,22 +52,22 @@ func (m *etcdMember) execute(e *raftpb.Entry) {
 	m.applied.Store(e.GetIndex())
 }
 
-// awaitApplied returns when a read that was confirmed at index can be answered.
+// awaitApplied waits until the member has applied the entry at the read index.
 func (m *etcdMember) awaitApplied(index uint64, closed <-chan struct{}) error {
 	for m.applied.Load() < index {
 		select {
 		case <-closed:
 			return errors.New("closed")
-		case <-time.After(50 * time.Microsecond): // only with writes beside the reads
+		case <-time.After(50 * time.Microsecond): // Polling is needed only if writes run concurrently.
 		}
 	}
 	return nil
 }
 
-// snapshot stores the state and drops the log before it, as the server does.
-func (m *etcdMember) snapshot(conf *raftpb.ConfState) error {
+// takeSnapshot saves the state and compacts the log, like the etcd server.
+func (m *etcdMember) takeSnapshot(conf *raftpb.ConfState) error {
 	image, keep := m.machine.Image(), uint64(etcdCatchUpEntries)
-	image.padding = 0 // the server has its state in a database of its own, and sends that
+	image.padding = 0 // The etcd server keeps its state in a separate database, not in the snapshot.
 	if m.snapshotNow.Load() {
 		keep = 0
 	}
@@ -93,7 +93,7 @@ func (m *etcdMember) snapshot(conf *raftpb.ConfState) error {
 	return nil
 }
 
-// sendState sends the state as it is now as a stream, as the server sends its database.
+// sendState streams the current state to a follower, in the way that the etcd server sends its database.
 func (m *etcdMember) sendState(message *raftpb.Message, conf *raftpb.ConfState) error {
 	index, image := m.applied.Load(), m.machine.Image()
 	term, err := m.memory.Term(index)
@@ -112,7 +112,7 @@ func (m *etcdMember) sendState(message *raftpb.Message, conf *raftpb.ConfState) 
 	return nil
 }
 
-// restore takes the state from a snapshot, or from the file that came with it.
+// restore loads the state from a snapshot, or from the file that was streamed with the snapshot.
 func (m *etcdMember) restore(s *raftpb.Snapshot) (err error) {
 	m.applied.Store(s.GetMetadata().GetIndex())
 	m.snapshotted = m.applied.Load()

@@ -28,11 +28,11 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// etcdMember is one member. Its loop saves and sends, and another goroutine applies.
+// etcdMember is one member. Its loop saves and sends entries, and a second goroutine applies them.
 type etcdMember struct {
 	id        uint64
 	options   Options
-	raft      *raft.RawNode // belongs to the loop
+	raft      *raft.RawNode // used only by the loop
 	inbox     etcdInbox
 	memory    *raft.MemoryStorage
 	disk      storage.Storage
@@ -47,34 +47,34 @@ type etcdMember struct {
 	failed    atomic.Pointer[error]
 	leading   atomic.Bool
 
-	toApply     chan etcdWork
+	toApply     chan etcdApplyWork
 	applied     atomic.Uint64
-	snapshotted uint64 // index of the last snapshot; belongs to the goroutine that applies
+	snapshotted uint64 // index of the last snapshot; used only by the apply goroutine
 	snapshotNow atomic.Bool
 }
 
-// etcdWork is what one turn of the loop has for the goroutine that applies.
-type etcdWork struct {
+// etcdApplyWork is the work that one iteration of the loop passes to the apply goroutine.
+type etcdApplyWork struct {
 	entries  []*raftpb.Entry
-	conf     *raftpb.ConfState // if it has changed
-	snapshot *raftpb.Snapshot  // to restore
-	send     *raftpb.Message   // a snapshot for a follower
-	saved    chan struct{}     // closed when the entries of this turn are in the log
+	conf     *raftpb.ConfState // new membership; nil if unchanged
+	snapshot *raftpb.Snapshot  // snapshot to restore
+	send     *raftpb.Message   // snapshot message to send to a follower
+	saved    chan struct{}     // closed once the entries of this iteration are saved
 }
 
-// The server's defaults: https://etcd.io/docs/v3.6/op-guide/maintenance/#raft-log-retention
+// These are the etcd server's defaults: https://etcd.io/docs/v3.6/op-guide/maintenance/#raft-log-retention
 const (
 	etcdSnapshotEntries = 10_000
 	etcdCatchUpEntries  = 5_000
 )
 
-// start opens a member. The settings of raft are those of the documentation's example
-// (https://github.com/etcd-io/etcd/blob/main/contrib/raftexample/raft.go), and a heartbeat each 100 ms and elections
-// after 1 s are what https://etcd.io/docs/v3.6/tuning/ recommends for a local network.
+// start opens a member. The raft settings follow https://github.com/etcd-io/etcd/blob/main/contrib/raftexample/raft.go.
+// The heartbeat interval of 100 ms and the election timeout of 1 s are what https://etcd.io/docs/v3.6/tuning/
+// recommends for a local network.
 func (c *etcdRaft) start(i int) error {
 	m := &etcdMember{
 		id: uint64(i + 1), options: c.options, machine: Tally{Padding: c.options.StateBytes}, proposals: c.proposals,
-		inbox: etcdInbox{wake: make(chan struct{}, 1)}, reads: make(chan raft.ReadState, 16), stop: make(chan struct{}), toApply: make(chan etcdWork, 1024),
+		inbox: etcdInbox{wake: make(chan struct{}, 1)}, reads: make(chan raft.ReadState, 16), stop: make(chan struct{}), toApply: make(chan etcdApplyWork, 1024),
 		server: &http.Server{ReadHeaderTimeout: startTimeout, ErrorLog: log.New(io.Discard, "", 0)},
 	}
 	conf, used, err := m.open(memberDir(c.dir, i))
@@ -90,7 +90,7 @@ func (c *etcdRaft) start(i int) error {
 	if m.raft, err = raft.NewRawNode(config); err != nil {
 		return err
 	}
-	if !used && i < members {
+	if !used && i < initialMembers {
 		if err := m.raft.Bootstrap([]raft.Peer{{ID: 1}, {ID: 2}, {ID: 3}}); err != nil {
 			return err
 		}
@@ -108,7 +108,7 @@ func (c *etcdRaft) start(i int) error {
 	if err != nil {
 		return err
 	}
-	for peer := range max(members, i+1) {
+	for peer := range max(initialMembers, i+1) {
 		if peer != i {
 			m.transport.AddPeer(types.ID(peer+1), []string{"http://" + c.addresses[peer]})
 		}
@@ -117,14 +117,14 @@ func (c *etcdRaft) start(i int) error {
 	if c.options.Election > 0 {
 		tick = c.options.Election / 10
 	}
-	m.running.Go(func() { _ = m.server.Serve(listener) }) // ends with http.ErrServerClosed
+	m.running.Go(func() { _ = m.server.Serve(listener) }) // Serve ends with http.ErrServerClosed.
 	m.running.Go(func() { m.apply(conf) })
 	m.running.Go(func() { m.run(tick) })
 	c.members = append(c.members, m)
 	return nil
 }
 
-// open reads what is there into memory, where raft looks for it.
+// open loads the stored snapshot and log into the in-memory storage that raft reads.
 func (m *etcdMember) open(dir string) (conf *raftpb.ConfState, used bool, err error) {
 	quiet, logs, files := zap.NewNop(), filepath.Join(dir, "wal"), filepath.Join(dir, "snap")
 	if err := os.MkdirAll(files, 0o700); err != nil {
@@ -167,8 +167,9 @@ func (m *etcdMember) open(dir string) (conf *raftpb.ConfState, used bool, err er
 	return newest.GetMetadata().GetConfState(), true, err
 }
 
-// run is the loop of https://pkg.go.dev/go.etcd.io/raft/v3#hdr-Usage, around a RawNode, which takes all that has come at once: one
-// call of Node.Propose a command would send each follower a message for every command, and reach half of the throughput.
+// run is the loop described in https://pkg.go.dev/go.etcd.io/raft/v3#hdr-Usage. It uses a RawNode, so that it can
+// propose all pending commands at once. Calling Node.Propose for each command would send each follower one message per
+// command, and would halve the throughput.
 func (m *etcdMember) run(tick time.Duration) {
 	ticker := time.NewTicker(tick)
 	defer ticker.Stop()
@@ -178,9 +179,9 @@ func (m *etcdMember) run(tick time.Duration) {
 		case <-ticker.C:
 			m.raft.Tick()
 		case <-m.inbox.wake:
-			runtime.Gosched() // the clients that were just woken are about to propose again
+			runtime.Gosched() // Let the clients that were just woken propose again first.
 			if !m.inbox.deliver(m.raft) {
-				m.proposals.again()
+				m.proposals.retryAll()
 			}
 		case <-m.stop:
 			return
@@ -195,29 +196,29 @@ func (m *etcdMember) run(tick time.Duration) {
 			if ready.SoftState != nil {
 				leading = ready.RaftState == raft.StateLeader
 				m.leading.Store(leading)
-				m.proposals.again()
+				m.proposals.retryAll()
 			}
 			for _, state := range ready.ReadStates {
 				select {
 				case m.reads <- state:
-				default: // nobody waits any more, or asks again
+				default: // The reader has given up, or will retry.
 				}
 			}
-			if err := m.turn(ready, leading); err != nil {
+			if err := m.handleReady(ready, leading); err != nil {
 				m.failed.Store(&err)
 				return
 			}
 			m.raft.Advance(ready)
 			if !m.inbox.deliver(m.raft) {
-				m.proposals.again()
+				m.proposals.retryAll()
 			}
 		}
 	}
 }
 
-// turn saves, sends and hands over what raft has ready.
-func (m *etcdMember) turn(ready raft.Ready, leading bool) error {
-	work := etcdWork{entries: ready.CommittedEntries, saved: make(chan struct{})}
+// handleReady saves and sends the contents of a Ready, and passes the committed entries to the apply goroutine.
+func (m *etcdMember) handleReady(ready raft.Ready, leading bool) error {
+	work := etcdApplyWork{entries: ready.CommittedEntries, saved: make(chan struct{})}
 	for _, e := range ready.CommittedEntries {
 		if e.GetType() == raftpb.EntryConfChange {
 			change := &raftpb.ConfChange{}
@@ -231,7 +232,7 @@ func (m *etcdMember) turn(ready raft.Ready, leading bool) error {
 	if !restore && len(work.entries) > 0 {
 		m.toApply <- work
 	}
-	if leading { // beside the write of this member (Ongaro's dissertation, 10.2.1)
+	if leading { // The leader sends before its own write (Raft dissertation, 10.2.1).
 		m.send(ready.Messages)
 	}
 	if restore {
@@ -259,12 +260,12 @@ func (m *etcdMember) turn(ready raft.Ready, leading bool) error {
 	return nil
 }
 
-// send gives snapshots to the goroutine that has the state, and sends the rest.
+// send sends messages. It passes snapshot messages to the apply goroutine, which owns the state.
 func (m *etcdMember) send(messages []*raftpb.Message) {
 	rest := messages[:0:0]
 	for _, message := range messages {
 		if message.GetType() == raftpb.MsgSnap {
-			m.toApply <- etcdWork{send: message}
+			m.toApply <- etcdApplyWork{send: message}
 			continue
 		}
 		rest = append(rest, message)
@@ -283,7 +284,7 @@ func (m *etcdMember) close() error {
 	return errors.Join(err, m.disk.Close())
 }
 
-// Process and what follows implement rafthttp.Raft.
+// Process and the following methods implement rafthttp.Raft.
 func (m *etcdMember) Process(_ context.Context, message *raftpb.Message) error {
 	m.inbox.put(func(i *etcdInbox) { i.messages = append(i.messages, message) })
 	return nil

@@ -8,19 +8,19 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// etcdInbox is what waits for a member's loop.
+// etcdInbox holds the input that waits for a member's loop.
 type etcdInbox struct {
-	guard    sync.Mutex
+	mu       sync.Mutex
 	messages []*raftpb.Message
-	entries  []*raftpb.Entry // to propose
+	entries  []*raftpb.Entry // entries to propose
 	calls    []func(*raft.RawNode)
 	wake     chan struct{}
 }
 
 func (i *etcdInbox) put(add func(*etcdInbox)) {
-	i.guard.Lock()
+	i.mu.Lock()
 	add(i)
-	i.guard.Unlock()
+	i.mu.Unlock()
 	select {
 	case i.wake <- struct{}{}:
 	default:
@@ -31,13 +31,13 @@ func (i *etcdInbox) call(f func(*raft.RawNode)) {
 	i.put(func(i *etcdInbox) { i.calls = append(i.calls, f) })
 }
 
-// deliver gives raft all that waits, and returns false if it dropped proposals, as it does without a leader. It also drops messages
-// of older terms; these errors say nothing.
+// deliver passes all pending input to raft. It returns false if raft dropped the proposals, which happens without a
+// leader. Errors for messages from older terms are harmless and are ignored.
 func (i *etcdInbox) deliver(r *raft.RawNode) bool {
-	i.guard.Lock()
+	i.mu.Lock()
 	messages, entries, calls := i.messages, i.entries, i.calls
 	i.messages, i.entries, i.calls = nil, nil, nil
-	i.guard.Unlock()
+	i.mu.Unlock()
 	for _, m := range messages {
 		_ = r.Step(m)
 	}
@@ -51,11 +51,11 @@ func (i *etcdInbox) deliver(r *raft.RawNode) bool {
 	return r.Step(&raftpb.Message{Type: &kind, From: &from, Entries: entries}) == nil
 }
 
-// etcdProposals are the commands that clients wait for.
+// etcdProposals tracks the commands that clients are waiting for.
 type etcdProposals struct {
-	guard   sync.Mutex
+	mu      sync.Mutex
 	last    uint64
-	waiting map[uint64]chan bool // by the id in front of a command: whether it was applied, or has to be proposed again
+	waiting map[uint64]chan bool // keyed by command id; true means applied, false means retry
 	slots   sync.Pool
 }
 
@@ -63,14 +63,14 @@ func newEtcdProposals() *etcdProposals {
 	return &etcdProposals{waiting: make(map[uint64]chan bool), slots: sync.Pool{New: func() any { return make(chan bool, 1) }}}
 }
 
-// propose returns when the command was applied, or false when it may have been lost.
+// propose returns true once the command is applied, or false if the command may have been lost.
 func (p *etcdProposals) propose(command []byte, at *etcdMember) bool {
 	slot := p.slots.Get().(chan bool)
-	p.guard.Lock()
+	p.mu.Lock()
 	p.last++
 	id := p.last
 	p.waiting[id] = slot
-	p.guard.Unlock()
+	p.mu.Unlock()
 	entry := &raftpb.Entry{Data: append(binary.BigEndian.AppendUint64(make([]byte, 0, 8+len(command)), id), command...)}
 	at.inbox.put(func(i *etcdInbox) { i.entries = append(i.entries, entry) })
 	applied := <-slot
@@ -78,10 +78,10 @@ func (p *etcdProposals) propose(command []byte, at *etcdMember) bool {
 	return applied
 }
 
-// applied wakes those who wait for these entries.
-func (p *etcdProposals) applied(entries []*raftpb.Entry) {
-	p.guard.Lock()
-	defer p.guard.Unlock()
+// markApplied wakes the clients that wait for these entries.
+func (p *etcdProposals) markApplied(entries []*raftpb.Entry) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for _, e := range entries {
 		if data := e.GetData(); e.GetType() == raftpb.EntryNormal && len(data) >= 8 {
 			p.wake(binary.BigEndian.Uint64(data), true)
@@ -96,10 +96,10 @@ func (p *etcdProposals) wake(id uint64, applied bool) {
 	}
 }
 
-// again has everything that is under way proposed once more, because the leader has changed.
-func (p *etcdProposals) again() {
-	p.guard.Lock()
-	defer p.guard.Unlock()
+// retryAll tells all waiting clients to propose again, because the leader has changed.
+func (p *etcdProposals) retryAll() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	for id := range p.waiting {
 		p.wake(id, false)
 	}

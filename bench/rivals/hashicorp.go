@@ -34,25 +34,25 @@ type hashicorpMember struct {
 func StartHashicorp(dir string, options Options) (Cluster, error) {
 	c := &hashicorpRaft{dir: dir, options: options}
 	var err error
-	if c.addresses, err = addresses(dir); err != nil {
+	if c.addresses, err = loadAddresses(dir); err != nil {
 		return nil, err
 	}
-	for i := range members {
+	for i := range initialMembers {
 		if err := c.start(i, true); err != nil {
 			return nil, errors.Join(fmt.Errorf("member %d: %w", i+1, err), c.Close())
 		}
 	}
-	if err := await("electing a leader", c.findLeader); err != nil {
+	if err := waitUntil("electing a leader", c.findLeader); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, c.Propose([]byte("first"))
 }
 
-// The settings are raft.DefaultConfig's (https://pkg.go.dev/github.com/hashicorp/raft#DefaultConfig) but for those that
-// https://pkg.go.dev/github.com/hashicorp/raft#Config describes for batches: BatchApplyCh, and the largest
-// MaxAppendEntries, without which 2,048 clients get a fifth. Before the log is a cache that holds what they have under
-// way (https://pkg.go.dev/github.com/hashicorp/raft#LogCache). The log is raft-wal with its defaults, which syncs once an
-// append (https://pkg.go.dev/github.com/hashicorp/raft-wal).
+// start starts member i. The settings are those of https://pkg.go.dev/github.com/hashicorp/raft#DefaultConfig, except
+// for the batching options in https://pkg.go.dev/github.com/hashicorp/raft#Config. BatchApplyCh is on, and
+// MaxAppendEntries is at its maximum; without that, 2,048 clients reach a fifth of the throughput. A cache in front of
+// the log holds all commands in flight (https://pkg.go.dev/github.com/hashicorp/raft#LogCache). The log is raft-wal
+// with its defaults, which syncs once per append (https://pkg.go.dev/github.com/hashicorp/raft-wal).
 func (c *hashicorpRaft) start(i int, founder bool) (err error) {
 	m := &hashicorpMember{machine: &hashicorpMachine{Tally{Padding: c.options.StateBytes}}}
 	config, dir := raft.DefaultConfig(), memberDir(c.dir, i)
@@ -91,7 +91,7 @@ func (c *hashicorpRaft) start(i int, founder bool) (err error) {
 	}
 	if founder && !used {
 		var founders raft.Configuration
-		for _, a := range c.addresses[:members] {
+		for _, a := range c.addresses[:initialMembers] {
 			founders.Servers = append(founders.Servers, raft.Server{ID: raft.ServerID(a), Address: raft.ServerAddress(a)})
 		}
 		if err := raft.BootstrapCluster(config, cached, m.wal, snapshots, m.transport, founders); err != nil {
@@ -112,27 +112,27 @@ func (c *hashicorpRaft) findLeader() error {
 	return errors.New("no member is leader")
 }
 
-// atLeader tries again at another leader when there is a new one.
-func (c *hashicorpRaft) atLeader(do func(*raft.Raft) error) error {
+// callLeader calls do on the leader, and retries after each leader change.
+func (c *hashicorpRaft) callLeader(do func(*raft.Raft) error) error {
 	for {
 		err := do(c.leader.Load().raft)
 		if !errors.Is(err, raft.ErrNotLeader) && !errors.Is(err, raft.ErrLeadershipLost) {
 			return err
 		}
 		c.retries.Add(1)
-		if err := await("electing another leader", c.findLeader); err != nil {
+		if err := waitUntil("electing another leader", c.findLeader); err != nil {
 			return err
 		}
 	}
 }
 
 func (c *hashicorpRaft) Propose(command []byte) error {
-	return c.atLeader(func(leader *raft.Raft) error { return leader.Apply(command, 0).Error() })
+	return c.callLeader(func(leader *raft.Raft) error { return leader.Apply(command, 0).Error() })
 }
 
 // Query confirms the leader and reads its state: https://pkg.go.dev/github.com/hashicorp/raft#Raft.VerifyLeader
 func (c *hashicorpRaft) Query() error {
-	return c.atLeader(func(leader *raft.Raft) error {
+	return c.callLeader(func(leader *raft.Raft) error {
 		if err := leader.VerifyLeader().Error(); err != nil {
 			return err
 		}
@@ -149,7 +149,7 @@ func (c *hashicorpRaft) Applied() (all []uint64) {
 	return all
 }
 
-// Snapshot also drops the log, of which TrailingLogs entries are kept.
+// Snapshot also compacts the log, except for the last TrailingLogs entries.
 func (c *hashicorpRaft) Snapshot() error {
 	for _, m := range c.members {
 		settings := m.raft.ReloadableConfig()
@@ -162,10 +162,10 @@ func (c *hashicorpRaft) Snapshot() error {
 }
 
 func (c *hashicorpRaft) Join() error {
-	if err := c.start(members, false); err != nil {
+	if err := c.start(initialMembers, false); err != nil {
 		return err
 	}
-	a := c.addresses[members]
+	a := c.addresses[initialMembers]
 	return c.leader.Load().raft.AddNonvoter(raft.ServerID(a), raft.ServerAddress(a), 0, 0).Error()
 }
 
@@ -182,7 +182,7 @@ func (c *hashicorpRaft) Close() (err error) {
 	return err
 }
 
-// hashicorpMachine is a Tally that takes batches (raft.BatchingFSM).
+// hashicorpMachine adapts Tally to raft.BatchingFSM.
 type hashicorpMachine struct{ Tally }
 
 func (m *hashicorpMachine) Apply(l *raft.Log) any {
@@ -200,20 +200,20 @@ func (m *hashicorpMachine) ApplyBatch(logs []*raft.Log) []any {
 }
 
 func (m *hashicorpMachine) Snapshot() (raft.FSMSnapshot, error) {
-	return hashicorpImage{m.Image()}, nil
+	return hashicorpSnapshot{m.Image()}, nil
 }
 
 func (m *hashicorpMachine) Restore(r io.ReadCloser) error {
 	return errors.Join(m.Tally.Restore(r), r.Close())
 }
 
-type hashicorpImage struct{ Image }
+type hashicorpSnapshot struct{ Image }
 
-func (i hashicorpImage) Persist(sink raft.SnapshotSink) error {
+func (i hashicorpSnapshot) Persist(sink raft.SnapshotSink) error {
 	if _, err := i.WriteTo(sink); err != nil {
 		return errors.Join(err, sink.Cancel())
 	}
 	return sink.Close()
 }
 
-func (hashicorpImage) Release() {}
+func (hashicorpSnapshot) Release() {}

@@ -12,14 +12,14 @@ import (
 // one value. Set Padding to simulate a large snapshot.
 type Tally struct {
 	count   atomic.Uint64
-	fold    uint32
+	digest  uint32
 	Padding int64 // number of filler bytes added to each snapshot
 }
 
 // Apply executes a command. It is called from one goroutine at a time.
 func (t *Tally) Apply(command []byte) {
 	if len(command) > 0 {
-		t.fold = t.fold*31 + uint32(command[0])
+		t.digest = t.digest*31 + uint32(command[0])
 	}
 	t.count.Add(1)
 }
@@ -35,22 +35,22 @@ func (t *Tally) Read() error {
 	return nil
 }
 
-// Image returns the state as it is now.
-func (t *Tally) Image() Image { return Image{t.count.Load(), t.fold, t.Padding} }
+// Image returns a snapshot of the current state.
+func (t *Tally) Image() Image { return Image{t.count.Load(), t.digest, t.Padding} }
 
 // Image is a snapshot of a Tally.
 type Image struct {
 	count   uint64
-	fold    uint32
+	digest  uint32
 	padding int64
 }
 
 const imageHeaderBytes = 20
 
-// Size is how many bytes WriteTo writes.
+// Size returns the number of bytes that WriteTo writes.
 func (i Image) Size() int64 { return imageHeaderBytes + i.padding }
 
-// paddingBlock is not compressible by itself, in case that a library compresses.
+// paddingBlock is incompressible, because a library might compress snapshots.
 var paddingBlock = func() []byte {
 	block, x := make([]byte, 1<<20), uint64(0x9e3779b97f4a7c15)
 	for i := 0; i < len(block); i += 8 {
@@ -65,7 +65,7 @@ var paddingBlock = func() []byte {
 // WriteTo implements io.WriterTo.
 func (i Image) WriteTo(w io.Writer) (written int64, err error) {
 	header := binary.BigEndian.AppendUint64(nil, i.count)
-	header = binary.BigEndian.AppendUint32(header, i.fold)
+	header = binary.BigEndian.AppendUint32(header, i.digest)
 	header = binary.BigEndian.AppendUint64(header, uint64(i.padding))
 	for next, left := header, i.padding; len(next) > 0; next = paddingBlock[:min(left, int64(len(paddingBlock)))] {
 		n, err := w.Write(next)
@@ -95,7 +95,7 @@ func (t *Tally) Restore(r io.Reader) error {
 	if n, err := io.CopyN(io.Discard, r, padding); err != nil {
 		return fmt.Errorf("the snapshot is truncated after %d of %d bytes: %w", n, padding, err)
 	}
-	t.fold = binary.BigEndian.Uint32(header[8:])
+	t.digest = binary.BigEndian.Uint32(header[8:])
 	t.count.Store(binary.BigEndian.Uint64(header[:]))
 	restored.Add(1)
 	return nil

@@ -1,14 +1,14 @@
 #!/bin/sh
-# Runs one server of a cluster whose servers are called NAME-0, NAME-1 and so on, as the pods of a StatefulSet are.
-# An empty volume joins the cluster. Nothing here founds one: for that, somebody has to create the file "found" on the
-# volume of one server, and it counts once (deploy/kubernetes/found.sh).
+# Runs one server of a cluster whose servers are named NAME-0, NAME-1 and so on, like the pods of a StatefulSet. A
+# server with an empty volume joins the cluster. It bootstraps a cluster only if the volume contains the file "found",
+# which deploy/kubernetes/found.sh creates and this script then removes.
 set -eu
 name=${OARLOCK_NAME:-$(hostname)}
 volume=${OARLOCK_VOLUME:-/data}
 address=${OARLOCK_ADDRESS:-$name.oarlock:4501}        # where the other servers reach this one
 listen=${OARLOCK_LISTEN:-0.0.0.0:4501}
 metrics=${OARLOCK_METRICS:-0.0.0.0:7190}
-cluster=${OARLOCK_CLUSTER:-oarlock-ready:4501}        # where a server answers that is ready
+cluster=${OARLOCK_CLUSTER:-oarlock-ready:4501}        # address of any ready server
 id=$((${name##*-} + 1))
 
 found() {
@@ -34,7 +34,7 @@ join() {
 		sed -i "s|^\[metrics\]\$|&\nlisten = \"$metrics\"|" "$1/cluster.toml" && touch "$1/joins"
 }
 
-# A server is prepared beside its place, and moved there when it is complete. What is there is never changed.
+# Prepare the server in a temporary directory, and rename it when complete. An existing server is never changed.
 while [ ! -e "$volume/server" ]; do
 	rm -rf "$volume/new"
 	mkdir "$volume/new"
@@ -50,8 +50,8 @@ while [ ! -e "$volume/server" ]; do
 done
 config=$volume/server/cluster.toml
 
-# A new server becomes a member as soon as it runs. One whose volume was lost replaces its old store. The cluster refuses
-# either while it could lose its majority by that.
+# A new server becomes a member as soon as it runs. A member whose volume was lost replaces its old store. The
+# cluster refuses either change while the change could cost it its majority.
 admit() {
 	while sleep 1; do
 		if oarlock member add "$config" "$id@$address" || oarlock member replace "$config" "$id@$address"; then break; fi

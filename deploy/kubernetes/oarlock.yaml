@@ -1,4 +1,4 @@
-# A cluster of three servers. An empty volume joins the cluster by itself. Nothing here founds one: run found.sh once.
+# A cluster of three servers. An empty volume joins the cluster by itself. To bootstrap it, run found.sh once.
 # The servers trust everybody who reaches port 4501, which the NetworkPolicy restricts. docs/deployment.md has the rest.
 apiVersion: v1
 kind: Service
@@ -88,7 +88,7 @@ spec:
           ports:
             - {name: servers, containerPort: 4501}
             - {name: metrics, containerPort: 7190}
-          # There is no liveness probe: a server that cannot go on ends by itself, and killing one that is slow makes it worse.
+          # There is no liveness probe: a failed server exits by itself, and killing a slow server only adds a log replay.
           readinessProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 5

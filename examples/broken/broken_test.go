@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// mistakes are the wrong raffles, with what is said of them by the machine alone, and by clusters.
+// mistakes lists the faulty raffles, with the messages that smtest and the simulated clusters report for each.
 var mistakes = []struct {
 	name     string
 	machine  func() statemachine.StateMachine
@@ -55,7 +55,7 @@ var mistakes = []struct {
 	},
 }
 
-func TestEveryMistakeIsCaughtAloneWithFewCommands(t *testing.T) {
+func TestSmtestCatchesEveryMistakeWithFewCommands(t *testing.T) {
 	for _, m := range mistakes {
 		t.Run(m.name, func(t *testing.T) {
 			report, err := sim.CheckMachine(m.machine, raffleOptions(), sim.Clusters{})
@@ -97,8 +97,8 @@ func TestReadmeNamesEveryMistakeWithItsMessage(t *testing.T) {
 	}
 }
 
-// TestChapterShowsWhatRunsHere holds docs/simulation.md to the code in this folder, and to what the checks really say.
-func TestChapterShowsWhatRunsHere(t *testing.T) {
+// The test checks that docs/simulation.md shows the code in this folder, and the reports that the checks really print.
+func TestSimulationPageMatchesThisExample(t *testing.T) {
 	chapter, err := os.ReadFile("../../docs/simulation.md")
 	require.NoError(t, err)
 	for _, name := range []string{"raffle_test.go", "cluster_test.go"} {

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-func TestWhoHasATicketKeepsItWhenTheLeaderCrashes(t *testing.T) {
+func TestTicketSurvivesALeaderCrash(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) { // in its bubble, waiting takes no time
 		cluster := servertest.Start(t, servertest.Options{
 			Machine: func(raft.ServerID) statemachine.StateMachine { return New() },

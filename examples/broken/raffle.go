@@ -17,7 +17,7 @@ import (
 // Raffle is the correct state machine. The command "join NAME" returns a ticket number, and "draw" returns the winner's
 // name. A query takes a name and returns that person's ticket number.
 type Raffle struct {
-	Tickets map[string]int // by name
+	Tickets map[string]int // ticket number of each name
 	Next    int            // the number of the next ticket
 	Winners []string
 }
@@ -34,12 +34,12 @@ func (r *Raffle) Apply(e statemachine.Entry) []byte {
 	if string(e.Command) != "draw" || len(names) == 0 {
 		return []byte("no") // a refusal is a result, too
 	}
-	// What looks like chance has to come out of the entry, because that is all that the servers have in common.
+	// The winner must be derived from the entry, because the entry is the only input that all servers share.
 	return r.wins(names[e.Index*2654435761%uint64(len(names))])
 }
 
 func (r *Raffle) join(name string) []byte {
-	name = strings.ToValidUTF8(name, "?") // JSON could not keep it otherwise
+	name = strings.ToValidUTF8(name, "?") // JSON cannot store invalid UTF-8.
 	r.Next++
 	r.Tickets[name] = r.Next
 	return strconv.AppendInt(nil, int64(r.Next), 10)

@@ -30,14 +30,14 @@ func main() {
 }
 
 func run(ctx context.Context, out io.Writer, dir string, port int) (err error) {
-	conf, err := cluster(dir, port)
+	conf, err := loadOrCreateCluster(dir, port)
 	if err != nil {
 		return err
 	}
 	var servers []*config.Server
 	defer func() {
 		for _, s := range servers {
-			err = errors.Join(err, s.Close()) // closing one that is closed does no harm
+			err = errors.Join(err, s.Close()) // Closing a server twice is harmless.
 		}
 	}()
 	for _, m := range conf.Members {
@@ -52,11 +52,12 @@ func run(ctx context.Context, out io.Writer, dir string, port int) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
-	return story(ctx, out, servers, c)
+	return runDemo(ctx, out, servers, c)
 }
 
-// cluster reads the config that an earlier run left in dir, or makes one with its stores.
-func cluster(dir string, port int) (*config.Config, error) {
+// loadOrCreateCluster loads the configuration of an earlier run from dir. On the first run, it writes the configuration
+// and formats the stores.
+func loadOrCreateCluster(dir string, port int) (*config.Config, error) {
 	path := filepath.Join(dir, "cluster.toml")
 	conf, err := config.Load(path)
 	if !errors.Is(err, os.ErrNotExist) {
@@ -82,16 +83,16 @@ func cluster(dir string, port int) (*config.Config, error) {
 	return conf, nil
 }
 
-func story(ctx context.Context, out io.Writer, servers []*config.Server, c *client.Client) error {
+func runDemo(ctx context.Context, out io.Writer, servers []*config.Server, c *client.Client) error {
 	result, err := c.Propose(ctx, kv.Append([]byte("runs"), []byte("|")))
 	if err != nil {
 		return err
 	}
-	run, err := kv.DecodeAppend(result) // the length of the value: one stroke a run
+	run, err := kv.DecodeAppend(result) // Each run appends one byte, so the length counts the runs.
 	if err != nil {
 		return err
 	}
-	if err := show(ctx, out, c, run); err != nil {
+	if err := printGreeting(ctx, out, c, run); err != nil {
 		return err
 	}
 	if err := servers[0].Close(); err != nil {
@@ -101,11 +102,11 @@ func story(ctx context.Context, out io.Writer, servers []*config.Server, c *clie
 	if _, err := c.Propose(ctx, kv.Put([]byte("greeting"), fmt.Appendf(nil, "hello from run %d", run))); err != nil {
 		return err
 	}
-	return show(ctx, out, c, run)
+	return printGreeting(ctx, out, c, run)
 }
 
-// show reads, through whoever leads now, and sees every write that was answered.
-func show(ctx context.Context, out io.Writer, c *client.Client, run int) error {
+// printGreeting reads the greeting from the current leader. The read includes every acknowledged write.
+func printGreeting(ctx context.Context, out io.Writer, c *client.Client, run int) error {
 	result, err := c.Query(ctx, kv.Get([]byte("greeting")))
 	if err != nil {
 		return err

@@ -38,7 +38,7 @@ func (c *counter) Restore(from io.Reader) error {
 	return err
 }
 
-// member is a server with the snapshots that it does not close itself.
+// member is a server together with its snapshot store, which the server does not close.
 type member struct {
 	*server.Server
 	snapshots *persistentlog.Files
@@ -74,8 +74,8 @@ func openServer(dir string, id raft.ServerID, founders []raft.Member) (m member,
 	return m, err
 }
 
-func TestServersOnJournalsAndSocketsRememberAfterARestart(t *testing.T) {
-	dir, err := os.MkdirTemp("", "") // the path of a socket must be short
+func TestServersWithJournalsAndSocketsKeepTheirStateAfterARestart(t *testing.T) {
+	dir, err := os.MkdirTemp("", "") // The path of a Unix socket must be short.
 	require.NoError(t, err)
 	defer func() { require.NoError(t, os.RemoveAll(dir)) }()
 	var founders []raft.Member
@@ -90,7 +90,7 @@ func TestServersOnJournalsAndSocketsRememberAfterARestart(t *testing.T) {
 			servers[m.ID], err = openServer(dir, m.ID, founders)
 			require.NoError(t, err)
 		}
-		count, err := servers[1].Query(t.Context(), raft.DefaultGroup, nil) // waits for a leader
+		count, err := servers[1].Query(t.Context(), raft.DefaultGroup, nil) // Query waits for a leader.
 		require.NoError(t, err)
 		require.Equal(t, strconv.Itoa(run-1), string(count))
 		st, _ := servers[1].GroupStatus(raft.DefaultGroup)

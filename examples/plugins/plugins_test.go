@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/transport/transporttest"
 )
 
-func TestJournalKeepsThePromisesOfALog(t *testing.T) {
+func TestJournalPassesTheLogSuite(t *testing.T) {
 	dir := fastDir(t)
 	stores := 0
 	logtest.Subtests(t, func() (logtest.Store, error) {
@@ -25,13 +25,13 @@ func TestJournalKeepsThePromisesOfALog(t *testing.T) {
 	})
 }
 
-// fastDir returns a directory in memory, where there is one: the suite makes thousands of syncs.
+// fastDir returns a directory on an in-memory file system if one exists, because the suite performs thousands of syncs.
 func fastDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("/dev/shm", "")
 	if err != nil {
 		return t.TempDir()
 	}
-	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // at worst a few bytes stay in memory
+	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // A failure only leaves a few bytes in memory.
 	return dir
 }
 
@@ -93,14 +93,14 @@ func (s *store) Damage(kind logtest.Damage, seed uint64) (bool, error) {
 	return true, os.WriteFile(s.path, bytes.Join(lines, nil), 0o600)
 }
 
-func TestSocketsKeepThePromisesOfATransport(t *testing.T) {
+func TestSocketsPassTheTransportSuite(t *testing.T) {
 	transporttest.Subtests(t, func() (transporttest.Network, error) {
 		dir, err := os.MkdirTemp("", "") // the path of a socket must be short
 		return &machine{dir: dir}, err
 	})
 }
 
-// machine is where the sockets of one cluster are.
+// machine holds the directory that contains the sockets of one cluster.
 type machine struct {
 	dir    string
 	opened int

@@ -19,7 +19,7 @@ import (
 	"github.com/oarlock/oarlock/transport/memnet"
 )
 
-// register holds one value. Each command replaces it and is answered with the old one.
+// register holds one value. Each command replaces the value and returns the previous one.
 type register struct{ value []byte }
 
 func (r *register) Apply(e statemachine.Entry) []byte {
@@ -56,11 +56,11 @@ func run(out io.Writer) error {
 	defer os.RemoveAll(dir) //nolint:errcheck // a temporary folder
 
 	network := memnet.New(1)
-	founders := []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}}
+	initialMembers := []raft.Member{{ID: 1}, {ID: 2}, {ID: 3}}
 	servers := make(map[raft.ServerID]*server.Server)
 	var addresses []string
-	for _, m := range founders {
-		s, err := open(network, founders, m.ID, fmt.Sprintf("%s/%d", dir, m.ID))
+	for _, m := range initialMembers {
+		s, err := openServer(network, initialMembers, m.ID, fmt.Sprintf("%s/%d", dir, m.ID))
 		if err != nil {
 			return err
 		}
@@ -101,8 +101,8 @@ func run(out io.Writer) error {
 	return nil
 }
 
-// open makes a server of its parts: where the log lives, how servers talk, what they replicate.
-func open(network *memnet.Network, founders []raft.Member, id raft.ServerID, dir string) (*server.Server, error) {
+// openServer assembles a server from a log, a transport and a state machine.
+func openServer(network *memnet.Network, initialMembers []raft.Member, id raft.ServerID, dir string) (*server.Server, error) {
 	who := persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}
 	snapshots, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{})
 	if err != nil {
@@ -112,7 +112,7 @@ func open(network *memnet.Network, founders []raft.Member, id raft.ServerID, dir
 		Log:       memlog.New(who),
 		Snapshots: snapshots,
 		Transport: network.Transport(transport.Local{Cluster: who.Cluster, Server: id, Store: who.Store, Run: 1}),
-		Group:     server.GroupOptions{ID: raft.DefaultGroup, StateMachine: new(register), Founders: founders},
+		Group:     server.GroupOptions{ID: raft.DefaultGroup, StateMachine: new(register), Founders: initialMembers},
 	})
 }
 

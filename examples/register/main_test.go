@@ -7,7 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-func TestRegisterOutlivesItsLeader(t *testing.T) {
+func TestValueSurvivesTheLossOfTheLeader(t *testing.T) {
 	var out bytes.Buffer
 	require.NoError(t, run(&out))
 	require.Regexp(t, `^it was "", and is "one"

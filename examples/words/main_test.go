@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,12 +15,13 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/examples/internal/exampletest"
 )
 
-// patience is for a machine that is busy with other things, too.
-const patience = 2 * time.Minute
+// timeout is generous, because the test machine may be busy.
+const timeout = 2 * time.Minute
 
-// readmeProgram is the one Go program of the README.
+// readmeProgram returns the first Go block of the README.
 func readmeProgram(t *testing.T) string {
 	readme, err := os.ReadFile("../../README.md")
 	require.NoError(t, err)
@@ -37,9 +37,8 @@ func TestReadmeShowsThisProgram(t *testing.T) {
 	require.Equal(t, string(program), readmeProgram(t), "README.md and examples/words/main.go differ")
 }
 
-// TestReadmeProgramBuildsInAnEmptyFolderAndSurvivesItsLeader does what a reader of the README does. This checkout stands for
-// the published module.
-func TestReadmeProgramBuildsInAnEmptyFolderAndSurvivesItsLeader(t *testing.T) {
+// The test follows the README's instructions. This checkout replaces the published module.
+func TestReadmeProgramBuildsAndSurvivesTheLossOfTheLeader(t *testing.T) {
 	dir := t.TempDir()
 	checkout, err := filepath.Abs("../..")
 	require.NoError(t, err)
@@ -59,38 +58,38 @@ func TestReadmeProgramBuildsInAnEmptyFolderAndSurvivesItsLeader(t *testing.T) {
 	run("go", "work", "init", ".", checkout)
 	run("go", "build", "-mod=readonly", "-o", "words", ".")
 
-	conf, err := config.Generate(3, filepath.Join(dir, "data"), freePorts(t))
+	conf, err := config.Generate(3, filepath.Join(dir, "data"), exampletest.FreePorts(t, 3))
 	require.NoError(t, err)
 	require.NoError(t, os.Mkdir(filepath.Join(dir, "data"), 0o700))
 	require.NoError(t, conf.Write(filepath.Join(dir, "cluster.toml")))
-	servers := map[int]*typist{}
+	servers := map[int]*serverProcess{}
 	for id := 1; id <= 3; id++ {
 		require.NoError(t, conf.Format(conf.Members[id-1].ID))
 		servers[id] = start(t, dir, id)
 	}
 	count := 0
-	everybodySays := func() {
+	proposeOnEveryServer := func() {
 		for id := range servers {
 			count++
-			require.Equal(t, fmt.Sprintf("%d <nil>", count), servers[id].say(t, "hello"), "server %d", id)
+			require.Equal(t, fmt.Sprintf("%d <nil>", count), servers[id].propose(t, "hello"), "server %d", id)
 		}
 	}
-	everybodySays()
+	proposeOnEveryServer()
 	leader := servers[1].leader(t)
 	require.NoError(t, servers[leader].process.Kill())
 	delete(servers, leader)
-	everybodySays()
+	proposeOnEveryServer()
 }
 
-// typist is a server that words are typed into.
-type typist struct {
+// serverProcess is a running server that reads words from its standard input.
+type serverProcess struct {
 	process *os.Process
 	in      io.Writer
 	out     chan string
-	leaders chan int // as its log names them, the newest one last
+	leaders chan int // leader ids from the server's log, oldest first
 }
 
-func start(t *testing.T, dir string, id int) *typist {
+func start(t *testing.T, dir string, id int) *serverProcess {
 	c := exec.Command(filepath.Join(dir, "words"), "-id", strconv.Itoa(id))
 	c.Dir = dir
 	in, err := c.StdinPipe()
@@ -100,7 +99,7 @@ func start(t *testing.T, dir string, id int) *typist {
 	log, err := c.StderrPipe()
 	require.NoError(t, err)
 	require.NoError(t, c.Start())
-	s := &typist{process: c.Process, in: in, out: make(chan string, 16), leaders: make(chan int, 1024)}
+	s := &serverProcess{process: c.Process, in: in, out: make(chan string, 16), leaders: make(chan int, 1024)}
 	go func() {
 		for lines := bufio.NewScanner(out); lines.Scan(); {
 			s.out <- lines.Text()
@@ -118,30 +117,30 @@ func start(t *testing.T, dir string, id int) *typist {
 		}
 	}()
 	t.Cleanup(func() {
-		_ = c.Process.Kill() // it may be dead already
+		_ = c.Process.Kill() // The test may have killed the process already.
 		_ = c.Wait()
 	})
 	return s
 }
 
-func (s *typist) say(t *testing.T, word string) string {
+func (s *serverProcess) propose(t *testing.T, word string) string {
 	_, err := fmt.Fprintln(s.in, word)
 	require.NoError(t, err)
 	select {
 	case line := <-s.out:
 		return line
-	case <-time.After(patience):
+	case <-time.After(timeout):
 		require.Fail(t, "no answer")
 		return ""
 	}
 }
 
-// leader returns who leads, by the newest line of the log about it.
-func (s *typist) leader(t *testing.T) (id int) {
+// leader returns the leader that the server has logged most recently.
+func (s *serverProcess) leader(t *testing.T) (id int) {
 	select {
 	case id = <-s.leaders:
-	case <-time.After(patience):
-		require.Fail(t, "nobody leads")
+	case <-time.After(timeout):
+		require.Fail(t, "no leader")
 	}
 	for {
 		select {
@@ -150,22 +149,4 @@ func (s *typist) leader(t *testing.T) (id int) {
 			return id
 		}
 	}
-}
-
-// freePorts returns the first of three ports in a row that nobody listens on.
-func freePorts(t *testing.T) int {
-	for first := 31_000 + os.Getpid()%500*3; first < 32_700; first += 3 {
-		free := true
-		for port := first; port < first+3; port++ {
-			l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(port))
-			if free = free && err == nil; err == nil {
-				require.NoError(t, l.Close())
-			}
-		}
-		if free {
-			return first
-		}
-	}
-	t.Fatal("no three free ports in a row")
-	return 0
 }

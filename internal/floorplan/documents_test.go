@@ -12,7 +12,7 @@ import (
 	"testing"
 )
 
-// documents reads every Markdown file of the module, by its path.
+// documents returns the contents of every Markdown file in the module, keyed by path.
 func documents(t *testing.T) map[string]string {
 	t.Helper()
 	all := make(map[string]string)
@@ -36,7 +36,7 @@ var (
 	notInAnchor    = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 )
 
-// anchors returns the names under which the headings of a document can be linked to, as GitHub makes them.
+// anchors returns the link anchors that GitHub generates for the headings of a document.
 func anchors(document string) map[string]bool {
 	found := make(map[string]bool)
 	for _, m := range headingPattern.FindAllStringSubmatch(fencePattern.ReplaceAllString(document, ""), -1) {
@@ -46,7 +46,7 @@ func anchors(document string) map[string]bool {
 	return found
 }
 
-// deadLinks returns the links of one document that lead nowhere. exists answers for paths from the module's root.
+// deadLinks returns the broken links of one document. The exists function takes paths relative to the module's root.
 func deadLinks(name string, all map[string]string, exists func(string) bool) []string {
 	var dead []string
 	for _, m := range linkPattern.FindAllStringSubmatch(fencePattern.ReplaceAllString(all[name], ""), -1) {
@@ -78,7 +78,7 @@ func existsInModule(t *testing.T) func(string) bool {
 	}
 }
 
-func TestEveryLinkInTheDocumentsLeadsSomewhere(t *testing.T) {
+func TestDocumentsHaveNoBrokenLinks(t *testing.T) {
 	all := documents(t)
 	var dead []string
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -136,7 +136,7 @@ func TestEveryDecisionIsInTheIndex(t *testing.T) {
 
 var tableRow = regexp.MustCompile("(?m)^\\| `([^`]+)` \\|")
 
-// section returns what stands under a heading of a document, up to the next heading of the same depth.
+// section returns the text under a heading, up to the next heading of the same level.
 func section(document, heading string) string {
 	_, rest, found := strings.Cut(document, "\n"+heading+"\n")
 	if !found {
@@ -149,7 +149,7 @@ func section(document, heading string) string {
 	return rest
 }
 
-func TestArchitectureListsThePackagesThatAreThere(t *testing.T) {
+func TestArchitectureListsExactlyTheExistingPackages(t *testing.T) {
 	listed := make(map[string]bool)
 	for _, m := range tableRow.FindAllStringSubmatch(section(documents(t)["ARCHITECTURE.md"], "## Packages"), -1) {
 		listed[m[1]] = true

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// troubleshootingPage quotes messages of the program, so that people find them.
+// troubleshootingPage quotes the program's messages, so that users can search for them.
 const troubleshootingPage = "docs/troubleshooting.md"
 
 // foreignMessages are quoted on the page and come from the operating system or Go's standard library.
@@ -20,16 +20,17 @@ var foreignMessages = []string{"no space left on device", "private key does not 
 
 var (
 	quotedCode = regexp.MustCompile("`([^`]+)`")
-	// fmtVerb is where a message has a value of the moment.
+	// fmtVerb matches a placeholder in a format string.
 	fmtVerb = regexp.MustCompile(`%[-+# 0]*[0-9.*]*[a-zA-Z]`)
 	number  = regexp.MustCompile(`[0-9]+`)
-	// logMessage is how a log line shows its message.
+	// logMessage matches the message field of a log line.
 	logMessage = regexp.MustCompile(`^msg="(.*)"$`)
-	// notMessage are command lines and settings.
+	// notMessage matches command lines and settings.
 	notMessage = regexp.MustCompile(`^(oarlock|ping|ulimit) |^--| = `)
 )
 
-// quotedMessages returns the messages that a page quotes: code of several words that is neither a command nor a setting.
+// quotedMessages returns the messages that a page quotes. A message is a code span of several words that is neither a
+// command nor a setting.
 func quotedMessages(page string) (quoted []string) {
 	for _, m := range quotedCode.FindAllStringSubmatch(page, -1) {
 		if strings.Contains(m[1], " ") && !notMessage.MatchString(m[1]) {
@@ -39,7 +40,7 @@ func quotedMessages(page string) (quoted []string) {
 	return quoted
 }
 
-// gap stands in a text for something that is not constant.
+// gap replaces each variable part of a message.
 const gap = "\x00"
 
 // constantText is the text of an expression, with a gap for each part that is not a string constant.
@@ -72,7 +73,8 @@ func messageTexts(s *source) string {
 	return all.String()
 }
 
-// missingMessages returns the quoted messages of which a part is in no text. "…" and numbers stand for what varies.
+// missingMessages returns the quoted messages that contain a fragment that is not in texts. "…" and numbers separate
+// the fragments.
 func missingMessages(quoted []string, texts string) (missing []string) {
 	for _, q := range quoted {
 		for part := range strings.SplitSeq(number.ReplaceAllString(q, "…"), "…") {
@@ -99,7 +101,7 @@ func TestMessagesOnTheTroubleshootingPageExist(t *testing.T) {
 		"%s quotes messages that the source does not have any more: quote what is printed now", troubleshootingPage)
 }
 
-func TestMessageRuleFindsWhatIsNotPrinted(t *testing.T) {
+func TestMessageRuleFindsMessagesThatTheSourceLacks(t *testing.T) {
 	quoted := quotedMessages("| `disk full: free … on …` | run `oarlock status` or set `a = 1` | `stopped at 812` | `no leader here` |")
 	require.Equal(t, []string{"disk full: free … on …", "stopped at 812", "no leader here"}, quoted)
 	s := parseSource(t, "a.go", "package a\nvar x = f(\"disk full: \" +\n\t\"free %s on %s\", \"stopped at %d\") + y + \"no leader\"\n")

@@ -9,12 +9,13 @@ import (
 	"testing"
 )
 
-// made runs a target whose go command is echo, so that nothing is built, and returns what was said.
-func made(t *testing.T, arguments string) (said string, failed bool) {
+// runMake runs make with echo in place of the go command, so that nothing is built, and returns the output.
+func runMake(t *testing.T, arguments string) (printed string, failed bool) {
 	t.Helper()
 	command := exec.Command("make", append([]string{"--no-print-directory", "GO=echo"}, strings.Split(arguments, "|")...)...)
 	command.Dir = moduleRoot(t)
-	command.Env = slices.DeleteFunc(os.Environ(), func(set string) bool { // this test may run below make, and somebody may have set one
+	// Remove settings that the user or a parent make may have exported.
+	command.Env = slices.DeleteFunc(os.Environ(), func(set string) bool {
 		name, _, _ := strings.Cut(set, "=")
 		return slices.Contains([]string{"MAKEFLAGS", "MFLAGS", "MAKEOVERRIDES", "RUNS", "FROM", "SEED", "LONG", "QUIET"}, name)
 	})
@@ -31,7 +32,7 @@ func needsMake(t *testing.T) {
 	}
 }
 
-func TestSettingsOfTargetsThatCannotBeAreNamedBeforeAnythingIsBuilt(t *testing.T) {
+func TestInvalidMakeSettingsAreRejectedBeforeBuilding(t *testing.T) {
 	needsMake(t)
 	const seed, runs = `SEED must be a number from 1 to 2^64-1: "`, `RUNS must be a number from 1 to 1000000000: "`
 	for arguments, want := range map[string]string{
@@ -59,14 +60,14 @@ func TestSettingsOfTargetsThatCannotBeAreNamedBeforeAnythingIsBuilt(t *testing.T
 		"soak|SEED=x":                   seed + `x"`,
 		"mutants|RUNS=2001":             `RUNS must be a number from 1 to 2000: "2001"`,
 	} {
-		said, failed := made(t, arguments)
-		if first, _, _ := strings.Cut(said, "\n"); !failed || first != want || strings.Contains(said, "test ./") {
-			t.Errorf("make %s: %q, want %q", arguments, said, want)
+		printed, failed := runMake(t, arguments)
+		if first, _, _ := strings.Cut(printed, "\n"); !failed || first != want || strings.Contains(printed, "test ./") {
+			t.Errorf("make %s: %q, want %q", arguments, printed, want)
 		}
 	}
 }
 
-func TestSettingsOfTargetsArePassedOn(t *testing.T) {
+func TestMakeSettingsReachTheTestCommand(t *testing.T) {
 	needsMake(t)
 	for arguments, want := range map[string]string{
 		"sim|FROM=1":                           "-sim.runs=1000 -sim.from=1 -sim.seed=0",
@@ -79,8 +80,8 @@ func TestSettingsOfTargetsArePassedOn(t *testing.T) {
 		"soak|LONG=1h30m|SEED=5":               "OARLOCK_SOAK=1h30m OARLOCK_SOAK_SEED=5 ",
 		"mutants":                              "-runs=2000",
 	} {
-		if said, failed := made(t, arguments); failed || !strings.Contains(said, want) {
-			t.Errorf("make %s: %q, want %q", arguments, said, want)
+		if printed, failed := runMake(t, arguments); failed || !strings.Contains(printed, want) {
+			t.Errorf("make %s: %q, want %q", arguments, printed, want)
 		}
 	}
 }
@@ -91,7 +92,7 @@ func TestLongRunsStartAtANewSeedAndPrintIt(t *testing.T) {
 		hint := regexp.MustCompile(`To repeat these runs: make ` + target + ` RUNS=\d+ FROM=(\d+)\n`)
 		var seeds []string
 		for range 2 {
-			output, failed := made(t, target)
+			output, failed := runMake(t, target)
 			match := hint.FindStringSubmatch(output)
 			if failed || match == nil || !slices.Contains(strings.Fields(output), flag+match[1]) {
 				t.Fatalf("make %s does not print the first seed that it uses: %q", target, output)

@@ -71,7 +71,7 @@ func commandFaults(name, page, makefile string, exists func(string) bool) (fault
 	return faults, commands
 }
 
-func TestCommandsOnPagesNameWhatExists(t *testing.T) {
+func TestDocumentedCommandsUseExistingTargetsAndFolders(t *testing.T) {
 	makefile, err := os.ReadFile(filepath.Join(moduleRoot(t), "Makefile"))
 	if err != nil {
 		t.Fatal(err)

@@ -10,10 +10,10 @@ import (
 	"testing"
 )
 
-// parityPackages are what an application in Go is written against.
+// parityPackages are the packages that Go applications use.
 var parityPackages = []string{".", "server", "client", "config", "statemachine", "server/servertest", "statemachine/smtest"}
 
-// exportedNames returns what a file offers: "server.Open", "server.Server.Propose".
+// exportedNames returns the exported names of a file, such as "server.Open" and "server.Server.Propose".
 func exportedNames(s *source) []string {
 	var names []string
 	pkg := s.pkg
@@ -73,13 +73,13 @@ func specNames(pkg string, spec ast.Spec) []string {
 
 var codeSpan = regexp.MustCompile("`([^`]+)`")
 
-// parityRow is one line of the table: what stands in its cells, and its reason.
+// parityRow is one row of a table in docs/parity.md.
 type parityRow struct {
 	goNames, c, python []string
 	reason             string
 }
 
-// parityRows reads the tables. Those with three columns have no Go.
+// parityRows parses the tables of the page. A table with three columns has no Go column.
 func parityRows(document string) []parityRow {
 	var rows []parityRow
 	spans := func(cell string) (found []string) {
@@ -103,7 +103,7 @@ func parityRows(document string) []parityRow {
 	return rows
 }
 
-// matchesName reports whether a name of the table, perhaps with a star, stands for a name.
+// matchesName reports whether a pattern from the table matches a name. The pattern may contain a star.
 func matchesName(pattern, name string) bool {
 	ok, err := filepath.Match(pattern, name)
 	return err == nil && ok && strings.Count(pattern, ".") == strings.Count(name, ".")
@@ -132,7 +132,7 @@ var (
 	pythonNames = regexp.MustCompile(`"([A-Za-z_]+)"`)
 )
 
-// broken returns what is wrong with the table, given what there is.
+// parityFindings returns the differences between the table and the actual Go, C and Python interfaces.
 func parityFindings(rows []parityRow, offered []string, header, pythonInit, pythonTesting string) []string {
 	var wrong []string
 	words := make(map[string]bool)
@@ -183,7 +183,7 @@ func parityFindings(rows []parityRow, offered []string, header, pythonInit, pyth
 	return wrong
 }
 
-func TestWhatGoOffersCAndPythonOfferOrSayWhyNot(t *testing.T) {
+func TestParityPageCoversEveryGoCAndPythonName(t *testing.T) {
 	var offered []string
 	for _, s := range sources(t) {
 		if !s.test && slices.Contains(parityPackages, s.pkg) {
@@ -214,7 +214,7 @@ func TestParityRuleFindsEachKindOfGap(t *testing.T) {
 	}
 }
 
-// jsonNames returns what the fields of a struct are called in JSON.
+// jsonNames returns the JSON names of a struct's fields.
 func jsonNames(s *source, structName string) []string {
 	var names []string
 	ast.Inspect(s.file, func(n ast.Node) bool {
@@ -243,7 +243,7 @@ var (
 	pythonField  = regexp.MustCompile(`(?m)^    ([a-z_]+): `)
 )
 
-// reportGaps returns which fields of the report of checks get lost on the way from Go to C's JSON, and from there to Python.
+// reportGaps returns the fields of a check report that are lost between Go and C's JSON, or between C and Python.
 func reportGaps(inGo, inC []string, pythonModule string) []string {
 	var wrong []string
 	var inPython []string
@@ -281,7 +281,7 @@ func TestReportOfChecksHasTheSameFieldsInGoCAndPython(t *testing.T) {
 	report(t, "the report of checks of a state machine", reportGaps(inGo, inC, readFiles(t, "bindings/python/oarlock/_report.py")))
 }
 
-func TestReportRuleFindsEachFieldThatGetsLost(t *testing.T) {
+func TestReportRuleFindsMissingFields(t *testing.T) {
 	module := "class Other(NamedTuple):\n    one: int\n\n\nclass Report(NamedTuple):\n    two: int\n    v_seconds: float\n\n\nthree: int = 3\n"
 	want := []string{"four is in Go and not in C's JSON", "one is in C's JSON and not in Python", "three is in C's JSON and not in Python"}
 	if wrong := reportGaps([]string{"two", "four"}, []string{"one", "two", "three", "v_nanos"}, module); !slices.Equal(wrong, want) {

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/tools/go/packages"
 )
 
-// All that is Go has to build on systems on which nobody runs the tests: every package, with all that it imports, is checked
-// there as the compiler would do it, from the sources and without making anything. What needs C falls out by itself.
+// The Go code must compile on systems where nobody runs the tests. This test type-checks every package and its imports
+// for those systems, without building anything. Build constraints exclude the packages that need C.
 func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it reads the sources of every dependency three times")
@@ -34,7 +34,7 @@ func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 				Mode: packages.NeedName | packages.NeedFiles | packages.NeedImports | packages.NeedDeps | packages.NeedTypes | packages.NeedSyntax |
 					packages.NeedTypesSizes,
 				Dir:        moduleRoot(t),
-				BuildFlags: []string{"-buildmode=default"}, // the mode of `make test` needs C on some systems
+				BuildFlags: []string{"-buildmode=default"}, // The build mode of `make test` needs C on some systems.
 				ParseFile:  parseSkippingBodiesIn(standard),
 				Env:        append(os.Environ(), "CGO_ENABLED=0", "GOOS="+system.os, "GOARCH="+system.architecture),
 			}, packagesOf(t)...)
@@ -44,10 +44,10 @@ func TestEveryPackageCompilesForOtherSystems(t *testing.T) {
 			packages.Visit(checked, nil, func(p *packages.Package) {
 				for _, e := range p.Errors {
 					if strings.Contains(e.Msg, "build constraints exclude all Go files") {
-						continue // it is C's side
+						continue // The package needs C.
 					}
 					if strings.HasPrefix(e.Pos, standard) {
-						continue // about the skipped bodies
+						continue // Skipping the function bodies causes these errors.
 					}
 					t.Errorf("%s: %v", p.PkgPath, e)
 				}
@@ -72,7 +72,7 @@ func parseSkippingBodiesIn(folder string) func(*token.FileSet, string, []byte) (
 	}
 }
 
-// packagesOf names the folders that have Go files, but for what is made: the go command's own pattern would take that along.
+// packagesOf returns the directories that contain Go files. Unlike the pattern ./..., it omits build output.
 func packagesOf(t *testing.T) []string {
 	seen := make(map[string]bool)
 	var found []string

@@ -10,22 +10,23 @@ import (
 	"testing"
 )
 
-// coreImports is all that the consensus module may use: nothing that waits, draws, logs or looks at the machine.
+// coreImports lists the packages that the consensus module may import. None of them may be used to block, log, or read
+// the machine's randomness or state.
 var coreImports = []string{
 	"cmp", "encoding/binary", "errors", "fmt", "hash/crc32", "iter", "maps", "math", "math/bits", "math/rand/v2",
 	"slices", "sort", "strconv", "strings", "time",
 }
 
-// coreNames narrows some of them to the names that are pure. A map's order is not in here: a determinism test must
-// find it, no parser can.
+// coreNames restricts some of those packages to their pure names. A parser cannot detect a dependence on map order, so
+// a determinism test covers that.
 var coreNames = map[string][]string{
 	"time":         {"Duration", "Nanosecond", "Microsecond", "Millisecond", "Second", "Minute", "Hour"},
 	"math/rand/v2": {"New", "NewPCG", "NewChaCha8", "Rand", "PCG", "ChaCha8", "Source"},
 	"fmt":          {"Errorf", "Sprintf", "Sprint", "Appendf", "Stringer"},
 }
 
-// selectors calls visit for each use of an imported package's name, knowing import aliases.
-func selectors(s *source, visit func(pkg, name string, pos token.Pos)) {
+// visitSelectors calls visit for each use of a name from an imported package. It resolves import aliases.
+func visitSelectors(s *source, visit func(pkg, name string, pos token.Pos)) {
 	local := make(map[string]string)
 	for _, spec := range s.file.Imports {
 		full := strings.Trim(spec.Path.Value, `"`)
@@ -79,7 +80,7 @@ func impurities(s *source) []string {
 		}
 		return true
 	})
-	selectors(s, func(pkg, name string, pos token.Pos) {
+	visitSelectors(s, func(pkg, name string, pos token.Pos) {
 		if allowed, narrowed := coreNames[pkg]; narrowed && !slices.Contains(allowed, name) {
 			add(pos, "uses %s.%s", pkg, name)
 		}
@@ -126,13 +127,13 @@ func TestPurityRuleFindsEachImpurity(t *testing.T) {
 	}
 }
 
-// manners returns what no library may do to the process that it lives in, and no test to the patience of people.
-// virtual says that the package's tests run under testing/synctest, where a sleep takes no time.
-func manners(s *source, virtual bool) []string {
-	benchmark := path.Base(s.path) == "bench_test.go" // which may wait for a disk to come to rest
+// hostInterference returns the places where a library interferes with its host process, or where a test sleeps. virtual
+// is true if the package's tests run under testing/synctest, where a sleep takes no real time.
+func hostInterference(s *source, virtual bool) []string {
+	benchmark := path.Base(s.path) == "bench_test.go" // A benchmark may sleep until the disk is idle.
 	program := fits("cmd/...", s.pkg) || fits("examples/...", s.pkg) || s.pkg == "sim/mutants"
 	var found []string
-	selectors(s, func(pkg, name string, pos token.Pos) {
+	visitSelectors(s, func(pkg, name string, pos token.Pos) {
 		full := pkg + "." + name
 		bad := false
 		switch {
@@ -164,12 +165,12 @@ func TestLibrariesLeaveSignalsOutputAndExitToTheHost(t *testing.T) {
 	}
 	var found []string
 	for _, s := range all {
-		found = append(found, manners(s, virtual[s.pkg])...)
+		found = append(found, hostInterference(s, virtual[s.pkg])...)
 	}
 	report(t, "only cmd, examples and sim/mutants print, exit and listen to signals; only tests of transport/tcp and bindings/parity sleep, the others by virtual time", found)
 }
 
-func TestMannersRuleFindsEachBreach(t *testing.T) {
+func TestHostInterferenceRuleFindsEachViolation(t *testing.T) {
 	for _, c := range []struct {
 		path, code string
 		bad        bool
@@ -184,12 +185,12 @@ func TestMannersRuleFindsEachBreach(t *testing.T) {
 		{"cmd/oarlock/a.go", "import \"os\"\nfunc f() { os.Exit(1) }", false},
 		{"server/a.go", "import \"fmt\"\nvar err = fmt.Errorf(\"x\")", false},
 	} {
-		if got := manners(parseSource(t, c.path, "package p\n"+c.code+"\n"), false); (len(got) > 0) != c.bad {
+		if got := hostInterference(parseSource(t, c.path, "package p\n"+c.code+"\n"), false); (len(got) > 0) != c.bad {
 			t.Errorf("%s, %q: findings %q", c.path, c.code, got)
 		}
 	}
 	sleeper := parseSource(t, "server/a_test.go", "package p\nimport \"time\"\nfunc f() { time.Sleep(1) }\n")
-	if got := manners(sleeper, true); len(got) > 0 {
+	if got := hostInterference(sleeper, true); len(got) > 0 {
 		t.Errorf("a sleep in virtual time: %q", got)
 	}
 }

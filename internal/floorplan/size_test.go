@@ -35,7 +35,7 @@ func oversize(s *source) []string {
 	return found
 }
 
-func TestFilesAndFunctionsCanBeReadInOneSitting(t *testing.T) {
+func TestFilesAndFunctionsStayBelowTheLineLimits(t *testing.T) {
 	var found []string
 	for _, s := range sources(t) {
 		found = append(found, oversize(s)...)
@@ -43,7 +43,8 @@ func TestFilesAndFunctionsCanBeReadInOneSitting(t *testing.T) {
 	report(t, "too long", found)
 }
 
-// undocumented returns the exported names of a file without a comment. A group's comment, or one behind a name, serves.
+// undocumented returns the exported names of a file that have no comment. A group's comment or a trailing comment
+// counts.
 func undocumented(s *source) []string {
 	if s.test || s.file.Name.Name == "main" {
 		return nil
@@ -123,7 +124,8 @@ func TestEveryExportedNameIsDocumented(t *testing.T) {
 	report(t, "without a comment", found)
 }
 
-// unfinished matches the marks that people leave in place of work. It is put together so that it does not match itself.
+// unfinished matches the usual markers of unfinished work. The pattern is concatenated so that it does not match
+// itself.
 var unfinished = regexp.MustCompile(`\b(` + "TO" + "DO|FIX" + "ME|XX" + "X|HA" + `CK)\b`)
 
 func TestNothingIsMarkedAsUnfinished(t *testing.T) {
@@ -140,7 +142,7 @@ func TestNothingIsMarkedAsUnfinished(t *testing.T) {
 	report(t, "marks of unfinished work", found)
 }
 
-func TestSizeAndCommentRulesFindWhatTheyLookFor(t *testing.T) {
+func TestSizeAndCommentRulesFindViolations(t *testing.T) {
 	long := "package p\n\n// F is long.\nfunc F() {\n" + string(bytes.Repeat([]byte("\t_ = 0\n"), functionLinesMax)) + "}\n"
 	if got := oversize(parseSource(t, "p/a.go", long)); len(got) != 1 {
 		t.Errorf("long function: %q", got)

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// What docs/testing.md may name, each within backticks.
+// These patterns match the references that docs/testing.md may contain in backticks.
 var (
 	quoted     = regexp.MustCompile("`([^`]+)`")
 	goTest     = regexp.MustCompile(`^([a-z/]+)\.((?:Test|Fuzz)[A-Za-z0-9]+)$`)
@@ -28,7 +28,8 @@ var (
 	simFiles = map[string]string{"rule": "sim/checks.go", "situation": "sim/coverage.go", "fault": "sim/fault.go"}
 )
 
-// testNames is what there is to be named: "raft.TestX", once with the whole path of its package and once with its last part.
+// testNames returns all tests, in the form "raft.TestX". Each test appears with its package's full path, and with the
+// last element of that path.
 func testNames(t *testing.T) map[string]bool {
 	names := make(map[string]bool)
 	for _, s := range sources(t) {
@@ -42,7 +43,8 @@ func testNames(t *testing.T) map[string]bool {
 	return names
 }
 
-// missingTest says what is wrong with a name in backticks; a name that is no test's is right, and counts for nothing.
+// missingTest returns an error text if a quoted name refers to a test that does not exist. counts is false if the name
+// does not refer to a test at all.
 func missingTest(name string, tests map[string]bool, read func(string) string) (wrong string, counts bool) {
 	if strings.Contains(name, "…") || strings.HasPrefix(name, "go test ") {
 		return "", false
@@ -83,8 +85,8 @@ func missingTest(name string, tests map[string]bool, read func(string) string) (
 	return "", false
 }
 
-// testingFaults returns what is wrong with a page about tests: names of what is not there, and rows of the record that are held by
-// nothing, given a reason by nothing, or numbered twice.
+// testingFaults returns the errors on a page about tests: references to missing tests, rows with neither a test nor a
+// reason, and duplicate row numbers.
 func testingFaults(page string, tests map[string]bool, read func(string) string) (faults []string, rows int) {
 	seen := make(map[string]bool)
 	for _, line := range strings.Split(page, "\n") {
@@ -138,8 +140,8 @@ func TestEveryTestThatThePageNamesExists(t *testing.T) {
 	report(t, "docs/testing.md", faults)
 }
 
-// The known bugs of sim/mutants say which row of the record they stand for.
-func TestKnownBugsStandForRowsThatAreThere(t *testing.T) {
+// Each known bug in sim/mutants names the row of docs/testing.md that it violates.
+func TestKnownBugsReferToExistingRows(t *testing.T) {
 	page := documents(t)["docs/testing.md"]
 	number := regexp.MustCompile(`\b[A-Z]\d\d\b`)
 	var missing []string
@@ -169,7 +171,7 @@ func TestKnownBugsStandForRowsThatAreThere(t *testing.T) {
 	report(t, "rows that known bugs stand for", missing)
 }
 
-func TestTestingRuleFindsWhatIsNotThere(t *testing.T) {
+func TestTestingRuleFindsMissingTests(t *testing.T) {
 	tests := map[string]bool{"raft.TestA": true}
 	read := func(name string) string {
 		return map[string]string{

@@ -18,20 +18,20 @@ const modulePath = "github.com/oarlock/oarlock"
 
 // source is one parsed Go file.
 type source struct {
-	path    string // from the module's root, with forward slashes
-	pkg     string // the folder, "." for the root
+	path    string // relative to the module's root, with forward slashes
+	pkg     string // directory of the file; "." for the root
 	test    bool
 	content []byte
 	file    *ast.File
 	fset    *token.FileSet
 }
 
-// at names a place as editors and people find it.
+// at formats a position as file:line.
 func (s *source) at(pos token.Pos) string {
 	return s.path + ":" + strconv.Itoa(s.fset.Position(pos).Line)
 }
 
-// imports returns the import paths of the file with their places.
+// imports returns the file's import paths, each with its position.
 func (s *source) imports() map[string]string {
 	found := make(map[string]string)
 	for _, spec := range s.file.Imports {
@@ -74,7 +74,8 @@ func moduleRoot(t *testing.T) string {
 	}
 }
 
-// walk calls visit for every file of the module: nested modules, what is built, hidden folders and testdata are left out.
+// walk calls visit for every file of the module. It skips nested modules, build output, hidden directories and
+// testdata.
 func walk(t *testing.T, visit func(name, full string)) {
 	t.Helper()
 	root := moduleRoot(t)
@@ -118,7 +119,7 @@ func sources(t *testing.T) []*source {
 	return parsed.sources
 }
 
-// parsed is shared by all tests, which must not change it.
+// parsed caches the parsed sources. Tests share it and must not modify it.
 var parsed struct {
 	sync.Mutex
 	sources []*source
@@ -143,7 +144,7 @@ func parseSources(t *testing.T) []*source {
 	return all
 }
 
-// report fails the test with one line for each finding, sorted by the order in which they were found.
+// report fails the test and prints one line per finding.
 func report(t *testing.T, rule string, findings []string) {
 	t.Helper()
 	if len(findings) > 0 {

@@ -9,7 +9,7 @@ import (
 )
 
 // run.sh compares the other languages with the same transcript.
-func TestTheTranscriptIsTheOneOfAllLanguages(t *testing.T) {
+func TestOutputMatchesTheSharedTranscript(t *testing.T) {
 	script, err := os.ReadFile("../script.txt")
 	require.NoError(t, err)
 	want, err := os.ReadFile("../transcript.txt")
