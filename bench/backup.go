@@ -19,7 +19,7 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// backupBenchmark measures backups under load, and a restore.
+// backups measures backups under load, and a restore.
 func backups(f *flag.FlagSet) func(*environment) (report, error) {
 	state := f.Int64("state", 2048, "size of the state, in MiB")
 	limits := f.String("rates", "0,8", "comma-separated backup rate limits, in MiB per second (0 means no limit)")
@@ -95,7 +95,7 @@ func (t *backupTrial) backUp(rate int) (err error) {
 	return nil
 }
 
-// writeBackup writes a backup file in the same way as `oarlock backup`.
+// write writes a backup file in the same way as `oarlock backup`.
 func (t *backupTrial) write(of *config.Config, rate int) error {
 	c, err := client.New(client.Options{Addresses: of.ClientAddresses(), Cluster: of.Cluster})
 	if err != nil {

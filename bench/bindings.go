@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// bindingsBenchmark measures the same counter in Go, C, C++ and Python. Each language has one process with three
+// bindings measures the same counter in Go, C, C++ and Python. Each language has one process with three
 // servers, and the processes are measured in turn.
 func bindings(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", 7, "number of runs per language")
@@ -62,7 +62,7 @@ type counterProcess struct {
 	answers *bufio.Reader
 }
 
-// proposeModes lists how a client can propose: it blocks for each result, or proposes again from a callback.
+// ways lists how a client can propose: it blocks for each result, or proposes again from a callback.
 var ways = []string{"wait", "async"}
 
 func (b *bindingsTrial) begin(names []string, library, python string) (err error) {
@@ -119,7 +119,7 @@ func (b *bindingsTrial) command(name, conf, library, python string) (*exec.Cmd, 
 	return nil, fmt.Errorf("-languages: unknown language %q; choose from Go, C, C++ and Python", name)
 }
 
-// compile compiles a counter program and returns the command that runs it.
+// compiled compiles a counter program and returns the command that runs it.
 func (b *bindingsTrial) compiled(source, conf, library, compiler string, flags ...string) (*exec.Cmd, error) {
 	program := filepath.Join(b.dir, source+".program")
 	compile := exec.Command(compiler, append(flags, "-O2", "-pthread", "-I../bindings/c/include", filepath.Join("bindings", source), "-L"+library,
@@ -151,7 +151,7 @@ func (p *counterProcess) start() (err error) {
 	return err
 }
 
-// measure runs the clients once and returns the proposals per second.
+// turn runs the clients once and returns the proposals per second.
 func (p *counterProcess) turn(seconds float64, clients int, way string) (float64, error) {
 	if way == outside {
 		return proposeFromOutside(p.config, time.Duration(seconds*float64(time.Second)), clients)
@@ -192,16 +192,16 @@ func (b *bindingsTrial) measure() error {
 	return nil
 }
 
-// modeBare measures the kernel's cost of blocking. As many threads sleep and wake as in mode wait, but propose nothing.
+// bare measures the kernel's cost of blocking. As many threads sleep and wake as in mode wait, but propose nothing.
 const bare = "bare"
 
-// modeAsyncio runs one coroutine per client. The coroutines share one asyncio client, which calls the servers over TCP.
+// asyncio runs one coroutine per client. The coroutines share one asyncio client, which calls the servers over TCP.
 const asyncio = "asyncio"
 
-// modeOutside runs the clients in this process, so that the measured process only executes commands.
+// outside runs the clients in this process, so that the measured process only executes commands.
 const outside = "outside"
 
-// extraModes returns the modes that are measured for a language in addition to the given mode.
+// besides returns the modes that are measured for a language in addition to the given mode.
 func besides(language, way string) []string {
 	switch {
 	case language == "C" && way == "wait":
@@ -212,7 +212,7 @@ func besides(language, way string) []string {
 	return nil
 }
 
-// measureProcess measures one process in a mode and its extra modes. During the warm-up, count is false and the results
+// turn measures one process in a mode and its extra modes. During the warm-up, count is false and the results
 // are discarded.
 func (b *bindingsTrial) turn(p *counterProcess, clients int, way string, count bool) error {
 	for _, kind := range append([]string{way}, besides(p.name, way)...) {

@@ -21,7 +21,7 @@ import (
 // counterCommand is the subcommand that runs the Go counter of the bindings benchmark. It matches bindings/counter.c.
 const counterCommand = "counter"
 
-// counterMachine is a state machine that adds up its commands.
+// counting is a state machine that adds up its commands.
 type counting struct{ value uint64 }
 
 func (c *counting) Apply(e statemachine.Entry) []byte {
@@ -45,7 +45,7 @@ func (c *counting) Snapshot() (statemachine.Snapshot, error) {
 
 func (c *counting) Restore(r io.Reader) error { return binary.Read(r, binary.LittleEndian, &c.value) }
 
-// counterCluster holds the three servers of the Go counter and the state of their clients.
+// counters holds the three servers of the Go counter and the state of their clients.
 type counters struct {
 	servers  []*config.Server
 	leader   atomic.Pointer[config.Server]

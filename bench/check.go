@@ -42,7 +42,7 @@ func (m *member) openPebble(dir string) error {
 	return nil
 }
 
-// checkResult describes prepared stores, as seen by three servers that were started on them in this process.
+// findings describes prepared stores, as seen by three servers that were started on them in this process.
 type findings struct {
 	bytesRead uint64 // most log bytes that one server read between Open and the first linearizable read
 	keys      int

@@ -34,7 +34,7 @@ func (c comparison) best(r row) (best float64) {
 	return best
 }
 
-// tabulate returns the header and the cells of the table.
+// lay returns the header and the cells of the table.
 func (c comparison) lay() (columns []string, cells [][]string) {
 	columns = []string{c.what}
 	for _, k := range c.systems {
@@ -61,7 +61,7 @@ func (c comparison) lay() (columns []string, cells [][]string) {
 	return columns, cells
 }
 
-// ratioColumn is a column that divides the value of one oarlock system by a reference value.
+// against is a column that divides the value of one oarlock system by a reference value.
 type against struct {
 	title  string
 	system string
@@ -97,7 +97,7 @@ func (t against) cell(r row) string {
 	return fmt.Sprintf("%.2f", value/reference)
 }
 
-// comparisonReport formats comparisons as plain text and as Markdown.
+// compared formats comparisons as plain text and as Markdown.
 func compared(all ...comparison) (r report) {
 
 	for _, c := range all {
@@ -110,7 +110,7 @@ func compared(all ...comparison) (r report) {
 
 func (k kind) log() string { return strings.TrimPrefix(k.name, "oarlock-") }
 
-// describeVersions returns a sentence that lists the versions of the measured modules.
+// versions returns a sentence that lists the versions of the measured modules.
 func versions(systems []kind) string {
 	info, ok := debug.ReadBuildInfo()
 	if !ok {

@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// latencyHistogram counts durations in buckets. The width of a bucket is at most 1/32 of its value. All methods are
+// latencies counts durations in buckets. The width of a bucket is at most 1/32 of its value. All methods are
 // safe for concurrent use.
 type latencies struct {
 	classes [60 * 32]atomic.Uint64

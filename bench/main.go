@@ -24,7 +24,7 @@ import (
 	"time"
 )
 
-// benchmark is one subcommand. Its setUp function registers the flags and returns the function that runs the benchmark.
+// part is one subcommand. Its make function registers the flags and returns the function that runs the benchmark.
 type part struct {
 	name  string
 	about string
@@ -58,7 +58,7 @@ type environment struct {
 	on       string // date and machine of the current benchmark
 }
 
-// logf prints progress to standard error, unless -quiet is set.
+// say prints progress to standard error, unless -quiet is set.
 func (e *environment) say(format string, args ...any) {
 	if !e.quiet {
 		fmt.Fprintf(os.Stderr, format, args...)

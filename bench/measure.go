@@ -39,7 +39,7 @@ type sample struct {
 	Memory    int64 // peak resident memory of the process so far
 }
 
-// loadResult holds the samples of all systems for one load.
+// outcome holds the samples of all systems for one load.
 type outcome struct {
 	Load    load
 	Systems []string
@@ -105,7 +105,7 @@ func (p plan) run(l load) (_ outcome, err error) {
 	return out, nil
 }
 
-// forEachParallel calls do concurrently for all elements, and joins the errors.
+// atOnce calls do concurrently for all elements, and joins the errors.
 func atOnce[T any](all []T, do func(T) error) error {
 	errs := make([]error, len(all))
 	var group sync.WaitGroup
@@ -116,14 +116,14 @@ func atOnce[T any](all []T, do func(T) error) error {
 	return errors.Join(errs...)
 }
 
-// clientStats summarizes the requests that clients have completed.
+// driven summarizes the requests that clients have completed.
 type driven struct {
 	answered  uint64
 	took      time.Duration
 	latencies *latencies
 }
 
-// runClients runs the clients of a load. Each client waits for a response before it sends its next request.
+// drive runs the clients of a load. Each client waits for a response before it sends its next request.
 func drive(l load, during time.Duration, ask func(command []byte) error) (driven, error) {
 	return driveEach(l.Clients, during, func(client int) func() error {
 		command := make([]byte, l.Bytes)
@@ -134,7 +134,7 @@ func drive(l load, during time.Duration, ask func(command []byte) error) (driven
 	})
 }
 
-// runCustomClients is like runClients, but calls client to get a separate request function for each client.
+// driveEach is like drive, but calls client to get a separate request function for each client.
 func driveEach(clients int, during time.Duration, client func(int) func() error) (driven, error) {
 	var stop atomic.Bool
 	var total atomic.Uint64
@@ -191,7 +191,7 @@ func median[T ordered](values []T) T {
 	return sorted[len(sorted)/2]
 }
 
-// sampleValues returns one field of each sample.
+// of returns one field of each sample.
 func of(samples []sample, field func(sample) float64) []float64 {
 	values := make([]float64, len(samples))
 	for i, s := range samples {

@@ -17,7 +17,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// memoryBenchmark overloads a leader and samples its queues and its memory. One follower is down, and one client never
+// memory overloads a leader and samples its queues and its memory. One follower is down, and one client never
 // reads its results. In the second phase, the state machine is also slow.
 func memory(f *flag.FlagSet) func(*environment) (report, error) {
 	seconds := f.Float64("seconds", 10, "duration of each phase (normal, then slow state machine), in seconds")
@@ -47,7 +47,7 @@ func memory(f *flag.FlagSet) func(*environment) (report, error) {
 // slowPause is the execution time of a command in the second phase.
 const slowPause = 2 * time.Millisecond
 
-// memoryTrial is one run of the memory benchmark.
+// trial is one run of the memory benchmark.
 type trial struct {
 	e     *environment
 	phase time.Duration
@@ -89,7 +89,7 @@ func startMember(path string, id raft.ServerID, heap string) (*memberProcess, er
 	return m, m.process.Start()
 }
 
-// request sends one line to the member and returns its response.
+// tell sends one line to the member and returns its response.
 func (m *memberProcess) tell(line string) (s seen, err error) {
 	if _, err := fmt.Fprintln(m.ask, line); err != nil {
 		return s, fmt.Errorf("member %d: %w", m.id, err)
@@ -104,7 +104,7 @@ func (m *memberProcess) tell(line string) (s seen, err error) {
 	return s, err
 }
 
-// close shuts the member down cleanly, and returns an error if the process fails.
+// end shuts the member down cleanly, and returns an error if the process fails.
 func (m *memberProcess) end() error {
 	if err := m.ask.Close(); err != nil {
 		return err
@@ -156,7 +156,7 @@ func (t *trial) run(bounds func(*config.Config)) (_ report, err error) {
 	return t.report(s), nil
 }
 
-// killFollower kills one follower and returns the leader.
+// takeFollowerDown kills one follower and returns the leader.
 func (t *trial) takeFollowerDown() (leader *memberProcess, err error) {
 	follower := -1
 	for i, m := range t.members {
@@ -182,7 +182,7 @@ func (t *trial) takeFollowerDown() (leader *memberProcess, err error) {
 	return leader, nil
 }
 
-// runPhases runs both phases and returns the leader's statistics.
+// load runs both phases and returns the leader's statistics.
 func (t *trial) load(leader *memberProcess) (s seen, err error) {
 	if _, err := leader.tell(askWatch); err != nil {
 		return s, err

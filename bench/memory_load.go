@@ -56,7 +56,7 @@ func preload(c *config.Config) (err error) {
 	return nil
 }
 
-// overload is a set of clients that propose continuously, each from many goroutines.
+// storm is a set of clients that propose continuously, each from many goroutines.
 type storm struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
@@ -119,7 +119,7 @@ func (s *storm) end() error {
 	return s.strange
 }
 
-// stalledReader is a client that requests large values and never reads a response. It reconnects when the server
+// mute is a client that requests large values and never reads a response. It reconnects when the server
 // disconnects it.
 type mute struct {
 	cancel   context.CancelFunc
@@ -143,7 +143,7 @@ func startMute(address string, cluster raft.ClusterID) *mute {
 	return m
 }
 
-// sendQueries sends queries until a write to the connection fails.
+// ask sends queries until a write to the connection fails.
 func (m *mute) ask(ctx context.Context, address string, cluster raft.ClusterID) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
@@ -172,7 +172,7 @@ func (m *mute) end() {
 	m.running.Wait()
 }
 
-// runFor lets the overload run for the given time, and prints its progress.
+// pass lets the overload run for the given time, and prints its progress.
 func (s *storm) pass(e *environment, what string, d time.Duration) {
 	const step = 2 * time.Second
 	for begin := time.Now(); time.Since(begin) < d; {

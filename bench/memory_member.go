@@ -34,7 +34,7 @@ const (
 	askWatched = "watched" // stop sampling and report the statistics
 )
 
-// queueStats describes one bounded queue. Sampled is the peak among the samples. Counted is the exact peak, which the
+// queueSeen describes one bounded queue. Sampled is the peak among the samples. Counted is the exact peak, which the
 // queue records itself.
 type queueSeen struct {
 	Name             string
@@ -43,7 +43,7 @@ type queueSeen struct {
 	Refused          uint64
 }
 
-// memberStats is the response of a member process.
+// seen is the response of a member process.
 type seen struct {
 	Role       string
 	Led        int // number of samples in which the member was leader
@@ -69,7 +69,7 @@ func (s *slowMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte)
 	}
 }
 
-// sampler periodically records the status of a server.
+// watcher periodically records the status of a server.
 type watcher struct {
 	server  *config.Server
 	heap    string // path for a profile of the heap at its peak; empty disables the profile
@@ -78,7 +78,7 @@ type watcher struct {
 	seen    seen
 }
 
-// sampleInterval is the time between two samples. The queues also record their own peaks, which sampling could miss.
+// watchEvery is the time between two samples. The queues also record their own peaks, which sampling could miss.
 const watchEvery = 2 * time.Millisecond
 
 func runMember(args []string) error {
@@ -173,7 +173,7 @@ func writeHeap(path string) error {
 	return errors.Join(pprof.WriteHeapProfile(file), file.Close())
 }
 
-// addSample adds one status to the statistics.
+// look adds one status to the statistics.
 func (w *watcher) look(st server.Status) {
 	now := func(name string, b server.BoundStatus) queueSeen {
 		return queueSeen{Name: name, Max: b.BytesMax, Sampled: b.Bytes, Counted: b.BytesPeak, Refused: b.Refused}
@@ -217,7 +217,7 @@ func goMemory() (live, outside int64) {
 // memoryField returns a field of /proc/self/status, in bytes.
 func memoryField(name string) (int64, error) { return memoryOf("self", name) }
 
-// processMemoryField returns a field of a process's status file in /proc, in bytes.
+// memoryOf returns a field of a process's status file in /proc, in bytes.
 func memoryOf(process, name string) (int64, error) {
 	text, err := os.ReadFile(filepath.Join("/proc", process, "status"))
 	if err != nil {

@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// memoryLimit is one configured limit on a server's memory.
+// term is one configured limit on a server's memory.
 type term struct {
 	name  string
 	bytes int64
@@ -15,7 +15,7 @@ type term struct {
 // unreadBytesMax is the default of server.ClientOptions.UnreadBytesMax.
 const unreadBytesMax = 16 << 20
 
-// limits returns the limits that apply with one group, one live follower and one stalled reader. Each limit counts in
+// bounds returns the limits that apply with one group, one live follower and one stalled reader. Each limit counts in
 // full, although the queues share some of their bytes.
 func (t *trial) bounds() []term {
 	z := t.config.Sizes
@@ -71,7 +71,7 @@ func (t *trial) report(s seen) report {
 	return r
 }
 
-// stripBold removes Markdown's bold markers from the cells, for output on a terminal.
+// plain removes Markdown's bold markers from the cells, for output on a terminal.
 func plain(rows [][]string) [][]string {
 	var all [][]string
 	for _, row := range rows {

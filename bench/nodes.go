@@ -69,7 +69,7 @@ func newConfig(dir string, change func(*config.Config)) (*config.Config, error) 
 	return c, c.Validate()
 }
 
-// copyCluster copies a prepared cluster. Table files and snapshots are hard-linked, because they are never modified.
+// fork copies a prepared cluster. Table files and snapshots are hard-linked, because they are never modified.
 func fork(from, to string) error {
 	return filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -117,7 +117,7 @@ func (n *node) stop() error {
 	return nil
 }
 
-// bytesRead returns the number of bytes that the process has read from files and sockets.
+// read returns the number of bytes that the process has read from files and sockets.
 func (n *node) bytesRead() (int64, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", n.process.Process.Pid))
 	if err != nil {
@@ -131,7 +131,7 @@ func (n *node) bytesRead() (int64, error) {
 	return 0, errors.New("/proc/.../io has no rchar")
 }
 
-// startResult is the measurement of one start of three processes.
+// started is the measurement of one start of three processes.
 type started struct {
 	took time.Duration // time until the first linearizable read
 	read int64         // most bytes that one process read

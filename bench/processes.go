@@ -29,7 +29,7 @@ type cluster interface {
 	end() error
 }
 
-// processesBenchmark measures puts and gets against server processes, using each system's client library.
+// processes measures puts and gets against server processes, using each system's client library.
 func processes(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", roundsForVerdict, "number of runs per system")
 	seconds := f.Float64("seconds", 1, "duration of each run, in seconds")
@@ -97,7 +97,7 @@ const (
 	memoryTable  = "memory of three servers"
 )
 
-// setRow adds a row to a table. It replaces an earlier row with the same name.
+// add adds a row to a table. It replaces an earlier row with the same name.
 func (t *processTrial) add(table string, r row) {
 	t.rows = slices.DeleteFunc(t.rows, func(old processRow) bool { return old.Table == table && old.Row.Name == r.Name })
 	t.rows = append(t.rows, processRow{table, r})
@@ -120,7 +120,7 @@ func (t *processTrial) build() (err error) {
 	return err
 }
 
-// serverSystems lists the systems of this benchmark, in the order of the table columns.
+// servers lists the systems of this benchmark, in the order of the table columns.
 var servers = []kind{
 	{name: "oarlock-segments", title: "oarlock node, segments", role: ours},
 	{name: "oarlock-pebble", title: "oarlock node, pebble", role: ours},
@@ -134,7 +134,7 @@ func (t *processTrial) start(k kind, dir string, clients int) (cluster, error) {
 	return startNodes(t.oarlock, k.log(), dir, connections(clients))
 }
 
-// connectionCount returns the number of connections that the clients share. The ratio follows
+// connections returns the number of connections that the clients share. The ratio follows
 // https://etcd.io/docs/v3.6/op-guide/performance/.
 func connections(clients int) int { return (clients + 9) / 10 }
 
@@ -226,7 +226,7 @@ func (t *processTrial) turnOf(c cluster, l load) (sample, error) {
 	return sample{PerSecond: float64(d.answered) / d.took.Seconds(), P99: d.latencies.quantile(0.99)}, nil
 }
 
-// addRows adds the results for one client count to the tables.
+// note adds the results for one client count to the tables.
 func (t *processTrial) note(n int, samples map[string][]sample, all map[string]cluster) error {
 
 	for _, reads := range []bool{false, true} {

@@ -19,10 +19,10 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// boundedReadAge is the maximum staleness of bounded reads.
+// readsAge is the maximum staleness of bounded reads.
 const readsAge = 100 * time.Millisecond
 
-// readMode is a consistency level together with a choice of servers.
+// readWay is a consistency level together with a choice of servers.
 type readWay struct {
 	name        string
 	any         bool // spreads the reads evenly over the three servers
@@ -37,7 +37,7 @@ var readWays = []readWay{
 	{name: "three servers, stale", any: true, consistency: client.Consistency{Level: client.Stale}},
 }
 
-// readsBenchmark measures reads per second at each consistency level, from the leader and from all servers. The servers
+// reads measures reads per second at each consistency level, from the leader and from all servers. The servers
 // are three `oarlock node` processes, and the clients run in this process.
 func reads(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", roundsForVerdict, "number of runs per kind of read")
@@ -150,7 +150,7 @@ func (t *readTrial) measure() error {
 
 func readRateKey(w readWay, callers int) string { return fmt.Sprint(w.name, callers) }
 
-// measureMode runs the callers once and returns the reads per second.
+// turnOf runs the callers once and returns the reads per second.
 func (t *readTrial) turnOf(w readWay, callers int) (float64, error) {
 	clients := t.leader
 	if w.any {

@@ -22,7 +22,7 @@ type recoverable interface {
 	Join() error
 }
 
-// maxApplied returns the highest number of commands that any member has applied.
+// applied returns the highest number of commands that any member has applied.
 func applied(s System) uint64 {
 	if r, ok := s.(recoverable); ok {
 		return slices.Max(r.Applied())
@@ -30,7 +30,7 @@ func applied(s System) uint64 {
 	return 0
 }
 
-// handleRecoveryRequest executes a fill, snapshot or join request in a worker process.
+// recovery executes a fill, snapshot or join request in a worker process.
 func recovery(s recoverable, o order) (answer, error) {
 	began := time.Now()
 	switch o.Do {
@@ -68,11 +68,11 @@ func recovery(s recoverable, o order) (answer, error) {
 	return answer{Took: time.Since(began), Count: applied(s)}, nil
 }
 
-// commonElectionTimeout is the minimum election timeout of every system, so that the benchmark compares their logs and
+// sameElection is the minimum election timeout of every system, so that the benchmark compares their logs and
 // not their default timeouts.
 const sameElection = 300 * time.Millisecond
 
-// recoveryBenchmark measures how long a cluster takes to restart, and how long a new member takes to receive the state.
+// recoveries measures how long a cluster takes to restart, and how long a new member takes to receive the state.
 func recoveries(f *flag.FlagSet) func(*environment) (report, error) {
 	entries := f.Int("entries", 1_000_000, "number of 128-byte commands to replay at the restart (0 skips this measurement)")
 	state := f.Int64("state", 256, "size of the snapshot sent to the new member, in MiB (0 skips this measurement)")
@@ -143,7 +143,7 @@ func (t *recoveryTrial) run() (_ report, err error) {
 	return r, nil
 }
 
-// measureRestart fills a log without taking snapshots, and then restarts the cluster repeatedly. A restart is complete
+// reopen fills a log without taking snapshots, and then restarts the cluster repeatedly. A restart is complete
 // when one member has applied the whole log and one new command.
 func (t *recoveryTrial) reopen() (row, error) {
 	r := row{Name: fmt.Sprintf("restart with %s entries of 128 bytes", count(float64(t.entries)))}
@@ -179,7 +179,7 @@ func (t *recoveryTrial) reopen() (row, error) {
 	return r, nil
 }
 
-// withWorker starts a worker, calls do, and stops the worker. It returns the worker's startup time.
+// with starts a worker, calls do, and stops the worker. It returns the worker's startup time.
 func (t *recoveryTrial) with(k kind, a assignment, do func(*worker, answer) error) (took time.Duration, err error) {
 	w, err := startWorker(k, a)
 	if err != nil {
@@ -192,7 +192,7 @@ func (t *recoveryTrial) with(k kind, a assignment, do func(*worker, answer) erro
 	return up.Took, errors.Join(do(w, up), w.end())
 }
 
-// measureJoin measures the time from the start of a new member until it has installed a snapshot.
+// send measures the time from the start of a new member until it has installed a snapshot.
 func (t *recoveryTrial) send() (row, error) {
 	r := row{Name: fmt.Sprintf("a new member gets a snapshot of %d MiB", t.state>>20)}
 	r.Values = make(map[string]float64)

@@ -55,7 +55,7 @@ func markdownTable(columns []string, rows [][]string, left int) string {
 	return b.String()
 }
 
-// rewriteSection replaces the text between a benchmark's two markers in a Markdown file.
+// rewrite replaces the text between a benchmark's two markers in a Markdown file.
 func rewrite(path, name, content string) error {
 	page, err := os.ReadFile(path)
 	if err != nil {
@@ -101,7 +101,7 @@ func thisMachine(dir string) (m machine, err error) {
 	return m, err
 }
 
-// cpuModel returns the processor name from /proc/cpuinfo.
+// model returns the processor name from /proc/cpuinfo.
 func model() string {
 	info, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
@@ -120,7 +120,7 @@ func (m machine) String() string {
 		m.cores, m.model, m.kernel, runtime.Version(), micros(m.fsync), micros(m.trip))
 }
 
-// caption returns the line that precedes a benchmark's tables on the page.
+// line returns the line that precedes a benchmark's tables on the page.
 func (m machine) line() string {
 	return "Measured on " + time.Now().UTC().Format(time.DateOnly) + ": " + m.String() + "."
 }

@@ -16,7 +16,7 @@ import (
 // replayRounds is the maximum number of runs that replay the whole log.
 const replayRounds = 3
 
-// restartResult holds the measurements for one prepared history.
+// restarted holds the measurements for one prepared history.
 type restarted struct {
 	h     history
 	took  []time.Duration
@@ -24,7 +24,7 @@ type restarted struct {
 	found findings
 }
 
-// restartBenchmark measures the time from the start of three `oarlock node` processes to the first linearizable read.
+// restart measures the time from the start of three `oarlock node` processes to the first linearizable read.
 func restart(f *flag.FlagSet) func(*environment) (report, error) {
 	entries := f.Int("entries", 1_000_000, "how many commands are in the log")
 	size := f.Int("bytes", 128, "size of each command, in bytes")

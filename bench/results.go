@@ -38,7 +38,7 @@ func openResults[T any](path string) (*results[T], error) {
 	return r, nil
 }
 
-// save replaces all results, and writes them to the file.
+// keep replaces all results, and writes them to the file.
 func (r *results[T]) keep(on string, all []T) error {
 	r.On, r.All = on, all
 	if r.path == "" {

@@ -29,7 +29,7 @@ type history struct {
 // next returns the index after the last entry. The no-op entry has index 1.
 func (h history) next() raft.Index { return raft.Index(h.entries) + 2 }
 
-// snapshotIndex returns the last index in the snapshot, or 0 if there is no snapshot.
+// snapshotAt returns the last index in the snapshot, or 0 if there is no snapshot.
 func (h history) snapshotAt() raft.Index {
 	if h.behind < 0 {
 		return 0
@@ -42,7 +42,7 @@ func (h history) key(i int) []byte {
 	return fmt.Appendf(nil, "key-%08d", i*1_000_003%h.keys)
 }
 
-// command returns a put command of exactly h.commandBytes bytes.
+// command returns a put command of exactly h.bytes bytes.
 func (h history) command(i int) []byte {
 	key := h.key(i)
 	return kv.Put(key, h.value(i, len(kv.Put(key, nil))))
@@ -56,7 +56,7 @@ func (h history) value(i, overhead int) []byte {
 	return value
 }
 
-// lastWrite returns the key and the value of the last command.
+// last returns the key and the value of the last command.
 func (h history) last() (key, value []byte) {
 	i := h.entries - 1
 	key = h.key(i)
@@ -109,7 +109,7 @@ func (h history) write(c *config.Config) (err error) {
 	return w.write()
 }
 
-// historyWriter writes a history into all stores at once, so that each block is encoded only once.
+// writer writes a history into all stores at once, so that each block is encoded only once.
 type writer struct {
 	h       history
 	stores  []store
@@ -153,7 +153,7 @@ func (w *writer) write() error {
 	return w.flush()
 }
 
-// encodeBlock encodes the bodies as the next entries, and advances the writer past them.
+// block encodes the bodies as the next entries, and advances the writer past them.
 func (w *writer) block(kind raft.Kind, bodies [][]byte) raft.Block {
 	buf := make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+len(bodies)*(w.h.bytes+16))
 	for _, body := range bodies {
@@ -203,7 +203,7 @@ func (w *writer) apply(b raft.Block, to raft.Index) error {
 	return nil
 }
 
-// writeSnapshot writes a snapshot in the server's format. The state machine must have executed exactly the entries up
+// snapshot writes a snapshot in the server's format. The state machine must have executed exactly the entries up
 // to the end of b.
 func (w *writer) snapshot(b raft.Block) error {
 	meta := raft.SnapshotMeta{

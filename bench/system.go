@@ -22,7 +22,7 @@ type System interface {
 	Close() error
 }
 
-// systemSpec describes a system that can be measured.
+// kind describes a system that can be measured.
 type kind struct {
 	name  string // name in flags
 	title string // name in tables
@@ -40,7 +40,7 @@ const (
 	extra // measured only if -systems names it
 )
 
-// systemSpecs lists all systems in the order of the table columns.
+// kinds lists all systems in the order of the table columns.
 var kinds = []kind{
 	{name: "limit", title: "baseline (limit)", role: ruler, start: func(dir string, o rivals.Options) (System, error) {
 		return startLimit(false, dir, o)
@@ -79,7 +79,7 @@ var (
 	otherLog   = map[string]string{"oarlock-segments": "oarlock-pebble", "oarlock-pebble": "oarlock-segments"}[defaultLog]
 )
 
-// defaultSystemNames returns the systems that are measured if -systems is not set.
+// systemNames returns the systems that are measured if -systems is not set.
 func systemNames() (names []string) {
 	for _, k := range kinds {
 		if k.role != extra {
@@ -89,7 +89,7 @@ func systemNames() (names []string) {
 	return names
 }
 
-// selectSystems returns the named systems, in the order of systemSpecs.
+// chosenKinds returns the named systems, in the order of kinds.
 func chosenKinds(names []string) (chosen []kind, err error) {
 	var all []string
 	for _, k := range kinds {

@@ -112,7 +112,7 @@ func (s *oarlockSystem) Query() error {
 	})
 }
 
-// callLeader calls do on the leader, and retries after each leader change. The results table shows the number of
+// atLeader calls do on the leader, and retries after each leader change. The results table shows the number of
 // retries.
 func (s *oarlockSystem) atLeader(do func(*config.Server) error) error {
 	for {

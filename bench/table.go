@@ -13,7 +13,7 @@ var columns = []string{
 	"fdatasync", "round trip",
 }
 
-// detailRows returns the rows of the detailed terminal table, one for each system and load.
+// details returns the rows of the detailed terminal table, one for each system and load.
 func details(outcomes []outcome) [][]string {
 	var all [][]string
 	for _, o := range outcomes {
@@ -102,7 +102,7 @@ func throughputReport(outcomes []outcome) report {
 	return r
 }
 
-// measuredSystems returns the systems that occur in the results, and the smallest and largest number of rounds.
+// measured returns the systems that occur in the results, and the smallest and largest number of rounds.
 func measured(outcomes []outcome) (systems []kind, fewest, most int) {
 	fewest = outcomes[0].rounds()
 	for _, k := range kinds {
@@ -158,7 +158,7 @@ func sum(values []float64) (total float64) {
 	return total
 }
 
-// formatCount formats a number with thousands separators.
+// count formats a number with thousands separators.
 func count(v float64) string {
 	digits := fmt.Sprintf("%.0f", v)
 	for i := len(digits) - 3; i > 0; i -= 3 {
@@ -171,7 +171,7 @@ func seconds(d time.Duration) string { return fmt.Sprintf("%g s", d.Seconds()) }
 
 func micros(d time.Duration) string { return fmt.Sprintf("%.0f us", float64(d.Nanoseconds())/1000) }
 
-// formatLatency formats a number of seconds as milliseconds.
+// milli formats a number of seconds as milliseconds.
 func milli(seconds float64) string { return fmt.Sprintf("%.2f ms", seconds*1000) }
 
 func wholeMebibytes(bytes float64) string { return fmt.Sprintf("%.0f MiB", bytes/(1<<20)) }

@@ -24,10 +24,10 @@ var defaultLoads = []load{
 	{Reads: true, Clients: 256},
 }
 
-// defaultRounds is the number of runs that gives a meaningful median on a noisy machine.
+// roundsForVerdict is the number of runs that gives a meaningful median on a noisy machine.
 const roundsForVerdict = 5
 
-// throughputBenchmark measures the operations per second of each system in turn.
+// throughput measures the operations per second of each system in turn.
 func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 	var allWrites, allReads []string
 	for _, l := range defaultLoads {
@@ -83,7 +83,7 @@ func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 	}
 }
 
-// startProfile starts a CPU profile, unless path is empty.
+// profile starts a CPU profile, unless path is empty.
 func profile(path string) (stop func() error, err error) {
 	if path == "" {
 		return func() error { return nil }, nil

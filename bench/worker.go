@@ -17,7 +17,7 @@ import (
 // response for each. Each system has its own process, so that its memory and CPU time can be measured separately.
 const workerCommand = "worker"
 
-// workerConfig selects and configures the system that a worker runs.
+// assignment selects and configures the system that a worker runs.
 type assignment struct {
 	System     string
 	Dir        string
@@ -25,7 +25,7 @@ type assignment struct {
 	CPUProfile string
 }
 
-// workerRequest is an instruction to a worker.
+// order is an instruction to a worker.
 type order struct {
 	Do     string // one of the constants below
 	Load   load
@@ -41,7 +41,7 @@ const (
 	doEnd      = "end"      // stop the members and exit
 )
 
-// workerResponse is the result of a request. A worker also sends one unrequested response when its system has started.
+// answer is the result of a request. A worker also sends one unrequested response when its system has started.
 type answer struct {
 	Failed string
 	Sample sample
@@ -57,7 +57,7 @@ type worker struct {
 	answers *json.Decoder
 }
 
-// startWorker starts a worker process. Call waitReady to wait for its system.
+// startWorker starts a worker process. Call ready to wait for its system.
 func startWorker(k kind, a assignment) (*worker, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -81,10 +81,10 @@ func startWorker(k kind, a assignment) (*worker, error) {
 	return w, w.process.Start()
 }
 
-// waitReady waits until the worker's system has started.
+// ready waits until the worker's system has started.
 func (w *worker) ready() (answer, error) { return w.answer(startTimeout) }
 
-// call sends a request and returns the response. It kills a worker that does not respond in time.
+// ask sends a request and returns the response. It kills a worker that does not respond in time.
 func (w *worker) ask(o order) (answer, error) {
 	if err := json.NewEncoder(w.orders).Encode(o); err != nil {
 		return answer{}, fmt.Errorf("%s: %w", w.kind.name, err)
@@ -104,7 +104,7 @@ func (w *worker) answer(timeout time.Duration) (a answer, err error) {
 	return a, err
 }
 
-// close stops the process. If it fails, the measurements may be invalid.
+// end stops the process. If it fails, the measurements may be invalid.
 func (w *worker) end() error {
 	_, err := w.ask(order{Do: doEnd})
 	err = errors.Join(err, w.orders.Close())
@@ -172,7 +172,7 @@ func carryOut(s System, o order) (answer, error) {
 	return answer{}, fmt.Errorf("unknown worker request %q", o.Do)
 }
 
-// measureLoad warms a system up for a tenth of the duration, and then measures it for the full duration.
+// work warms a system up for a tenth of the duration, and then measures it for the full duration.
 func work(s System, l load, during time.Duration) (sample, error) {
 	ask := s.Propose
 	if l.Reads {
@@ -204,7 +204,7 @@ func work(s System, l load, during time.Duration) (sample, error) {
 	}, err
 }
 
-// syncCount returns the number of log syncs so far, or 0 if the system does not count them.
+// syncs returns the number of log syncs so far, or 0 if the system does not count them.
 func syncs(s System) uint64 {
 	if counts, ok := s.(interface{ Syncs() uint64 }); ok {
 		return counts.Syncs()
