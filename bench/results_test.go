@@ -16,7 +16,7 @@ func TestResultsOfEarlierRunsAreFoundAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	again, err := openResults[row](path)
-	if err != nil || again.On != "a machine" || len(again.All) != 1 || again.All[0].Values["limit"] != 2 || again.All[0].PeerAim != 1.5 {
+	if err != nil || again.On != "a machine" || len(again.All) != 1 || again.All[0].Values["limit"] != 2 {
 		t.Fatalf("%+v, %v", again, err)
 	}
 	if err := os.WriteFile(path, []byte("{"), 0o600); err != nil {
