@@ -34,7 +34,7 @@ func TestApplicationIsRestoredFromItsBackup(t *testing.T) {
 		count, err := m.Propose(ctx, node, "hello")
 		require.NoError(t, err)
 		require.Equal(t, 4, count)
-		require.NoError(t, node.SetBack(ctx, file, oarlock.SetBackOptions{}))
+		require.NoError(t, node.Rollback(ctx, file, oarlock.RollbackOptions{}))
 	}
 	o := testOptions(t, filepath.Join(dir, "new"), 1, freeAddress(t), m.New())
 	_, err = oarlock.Restore(o, file)

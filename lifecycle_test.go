@@ -353,9 +353,9 @@ func TestWatchReportsTheStartAndEndOfAProblem(t *testing.T) {
 		}
 		t.Fatalf("no status had the problems %q", want)
 	}
-	n.Server().SetTrouble("test", errors.New("the fan is broken"))
+	n.Server().SetProblem("test", errors.New("the fan is broken"))
 	awaitProblems("the fan is broken")
-	n.Server().SetTrouble("test", nil)
+	n.Server().SetProblem("test", nil)
 	awaitProblems()
 }
 

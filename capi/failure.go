@@ -77,7 +77,7 @@ var statuses = []statusMapping{
 	{server.ErrChangeOpen, C.OAR_ERR_CHANGE_OPEN},
 	{server.ErrChangeMoved, C.OAR_ERR_CHANGE_MOVED},
 	{server.ErrChangeUnsafe, C.OAR_ERR_CHANGE_UNSAFE},
-	{server.ErrChangeGivenUp, C.OAR_ERR_CHANGE_GIVEN_UP},
+	{server.ErrChangeAborted, C.OAR_ERR_CHANGE_GIVEN_UP},
 	{server.ErrTransferTarget, C.OAR_ERR_TRANSFER_TARGET},
 	{server.ErrTransferOpen, C.OAR_ERR_TRANSFER_OPEN},
 	{server.ErrTransferFailed, C.OAR_ERR_TRANSFER_FAILED},

@@ -47,7 +47,7 @@ func TestMembershipChangeWithUnknownOutcomeIsRetriedAtTheNewLeader(t *testing.T)
 
 func TestRejectedMembershipChangeFailsWithoutClosingTheConnection(t *testing.T) {
 	for _, verdict := range []error{
-		ErrChangeOpen, ErrChangeUnsafe, ErrChangeGivenUp, ErrTransferOpen, ErrTransferFailed, ErrChangeImpossible, ErrChangeMoved, ErrTransferTarget,
+		ErrChangeOpen, ErrChangeUnsafe, ErrChangeAborted, ErrTransferOpen, ErrTransferFailed, ErrChangeImpossible, ErrChangeMoved, ErrTransferTarget,
 	} {
 		s := newCoreDriver(t, coreOptions{Addresses: []string{"one", "two"}})
 		s.startWithBody(OpChangeMembership, "change", AppendChange(nil, addServerTwo))
@@ -65,7 +65,7 @@ func TestRejectedMembershipChangeFailsWithoutClosingTheConnection(t *testing.T) 
 // client may have undone it since.
 func TestAdminRequestRefusedAfterALostAttemptReturnsErrUnknown(t *testing.T) {
 	nothingBegun := []error{ErrChangeOpen, ErrChangeUnsafe, ErrTransferOpen, ErrChangeImpossible, ErrChangeMoved, ErrTransferTarget, ErrMalformed}
-	began := []error{ErrChangeGivenUp, ErrTransferFailed}
+	began := []error{ErrChangeAborted, ErrTransferFailed}
 	for _, o := range []struct {
 		op      Op
 		method  wire.Method

@@ -1,5 +1,13 @@
 package client
 
+import (
+	"context"
+	"io"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/raft"
+)
+
 // Core implements the client's protocol logic without performing any I/O.
 //
 // Deprecated: Use clientcore.Core.
@@ -39,3 +47,25 @@ const Never = never
 //
 // Deprecated: Use clientcore.NewCore.
 func NewCore(o CoreOptions) (*Core, error) { return newCore(o) }
+
+// ErrSetBack is the former name of ErrRollback.
+//
+// Deprecated: Use ErrRollback.
+var ErrSetBack = ErrRollback
+
+// ErrChangeGivenUp is the former name of ErrChangeAborted.
+//
+// Deprecated: Use ErrChangeAborted.
+var ErrChangeGivenUp = ErrChangeAborted
+
+// SetBackOptions is the former name of RollbackOptions.
+//
+// Deprecated: Use RollbackOptions.
+type SetBackOptions = RollbackOptions
+
+// SetBack is the former name of Rollback.
+//
+// Deprecated: Use Rollback.
+func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
+	return c.Rollback(ctx, info, state, o)
+}

@@ -30,9 +30,7 @@ var (
 	ErrSnapshot = wire.ErrSnapshot
 	// ErrRollback means that Rollback cannot replace the group's state with the given backup. The message gives the
 	// reason.
-	ErrRollback = wire.ErrSetBack
-	// ErrSetBack is the former name of ErrRollback.
-	ErrSetBack = ErrRollback
+	ErrRollback = wire.ErrRollback
 	// ErrClosed means that the server or the client is closed.
 	ErrClosed = wire.ErrClosed
 	// ErrFenced means that the replica has stopped after a failure, which the message describes. If a write to the
@@ -54,9 +52,9 @@ var (
 	// ErrChangeUnsafe means that the membership change could leave the group without a majority. Set
 	// MembershipChange.Forced to skip this check.
 	ErrChangeUnsafe = wire.ErrChangeUnsafe
-	// ErrChangeGivenUp means that the membership change was cancelled, or was aborted because a new server did not
+	// ErrChangeAborted means that the membership change was cancelled, or was aborted because a new server did not
 	// catch up. The group keeps its previous members.
-	ErrChangeGivenUp = wire.ErrChangeGivenUp
+	ErrChangeAborted = wire.ErrChangeAborted
 	// ErrTransferOpen means that another leadership transfer is in progress.
 	ErrTransferOpen = wire.ErrTransferOpen
 	// ErrTransferFailed means that the target of a leadership transfer did not take over in time. The leader is

@@ -15,7 +15,7 @@ import (
 // Check errors in this order:
 //
 //   - ErrUnknown: the change may have started, in which case it continues. Call Members to see the outcome.
-//   - ErrChangeGivenUp: a new server did not catch up, or the change was cancelled. The members are unchanged.
+//   - ErrChangeAborted: a new server did not catch up, or the change was cancelled. The members are unchanged.
 //   - ErrChangeImpossible, ErrChangeOpen, ErrChangeMoved, ErrChangeUnsafe, ErrNotSent: nothing was changed.
 func (c *Client) ChangeMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipAt, error) {
 	raw, err := c.call(ctx, OpChangeMembership, AppendChange(nil, change))

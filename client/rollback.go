@@ -27,9 +27,6 @@ type RollbackOptions struct {
 	Progress func(done, total int64)
 }
 
-// SetBackOptions is the former name of RollbackOptions.
-type SetBackOptions = RollbackOptions
-
 const (
 	rollbackPartBytes = 512 << 10
 	// stepRetryMax is how long a failing step is retried, for example during an election.
@@ -40,18 +37,13 @@ const (
 	stepPause = 100 * time.Millisecond
 )
 
-// SetBack is the former name of Rollback.
-func (c *Client) SetBack(ctx context.Context, info backup.Info, state io.Reader, o SetBackOptions) (raft.Index, error) {
-	return c.Rollback(ctx, info, state, o)
-}
-
 // Rollback rolls a running group back to the state in a backup and returns the index of the log entry that replaced the
 // state. Earlier writes that are not in the backup are lost, and all sessions are closed. The membership is unchanged,
 // and log indexes, terms and cluster time keep increasing. All members must be reachable.
 //
 // For the state argument, pass a backup.Reader; for info, pass the result of the reader's Info method. For a backup
 // made with BackupOptions.History, obtain both arguments from server.Replay. To restore directly from a file, use
-// config.SetBack.
+// config.Rollback.
 //
 // Rollback first runs a trial restore on one server. If the state machine fails to restore the backup, that server
 // stops and must be restarted. If Rollback returns an error that does not match ErrUnknown, the group's state is
@@ -61,11 +53,11 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	meta := info.Snapshot
 	switch {
 	case info.Last != meta.Index || meta.Size <= 0:
-		return 0, fmt.Errorf("%w: the backup has log entries that must be executed first: use server.Replay", ErrSetBack)
+		return 0, fmt.Errorf("%w: the backup has log entries that must be executed first: use server.Replay", ErrRollback)
 	case meta.Group != c.group():
-		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrSetBack, meta.Group, c.group())
+		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrRollback, meta.Group, c.group())
 	}
-	description, err := wire.EncodeClientValue(wire.SetBackState{
+	description, err := wire.EncodeClientValue(wire.RollbackState{
 		Application: info.Application, Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time,
 		Bytes: uint64(meta.Size), Checksum: meta.Checksum,
 	})
@@ -79,7 +71,7 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	}
 	if s.leader.cluster != info.Cluster && !o.OtherCluster {
 		return 0, fmt.Errorf("%w: the backup belongs to cluster %s, but this is cluster %s: if that is intended, "+
-			"allow it with --other-cluster, or OtherCluster in Go", ErrSetBack, info.Cluster, s.leader.cluster)
+			"allow it with --other-cluster, or OtherCluster in Go", ErrRollback, info.Cluster, s.leader.cluster)
 	}
 	if o.DryRun {
 		return 0, nil
@@ -88,7 +80,7 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	if err != nil {
 		return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
 	}
-	index, err := s.leader.runStep(ctx, restoreRetryMax, wire.SetBack{Op: wire.SetBackFinish, Upload: s.uploadID, Hash: hash})
+	index, err := s.leader.runStep(ctx, restoreRetryMax, wire.Rollback{Op: wire.RollbackFinish, Upload: s.uploadID, Hash: hash})
 	switch {
 	case err == nil:
 		return raft.Index(index), nil
@@ -104,8 +96,8 @@ func withStateUnchanged(err error) error {
 	if errors.Is(err, ErrUnknown) {
 		err = errors.New(err.Error())
 	}
-	if !errors.Is(err, ErrSetBack) {
-		err = fmt.Errorf("%w: %w", ErrSetBack, err)
+	if !errors.Is(err, ErrRollback) {
+		err = fmt.Errorf("%w: %w", ErrRollback, err)
 	}
 	return fmt.Errorf("%w; the cluster's state was not changed", err)
 }
@@ -121,7 +113,7 @@ type rollback struct {
 }
 
 func (s *rollback) checkWithLeader(ctx context.Context) error {
-	_, err := s.leader.runStep(ctx, stepRetryMax, wire.SetBack{Op: wire.SetBackCheck, Upload: s.uploadID, Data: s.description})
+	_, err := s.leader.runStep(ctx, stepRetryMax, wire.Rollback{Op: wire.RollbackCheck, Upload: s.uploadID, Data: s.description})
 	return err
 }
 
@@ -131,7 +123,7 @@ func (s *rollback) uploadAndTry(ctx context.Context, state io.Reader) (hash uint
 	if err != nil {
 		return 0, err
 	}
-	begin := wire.SetBack{Op: wire.SetBackBegin, Hash: rand.Uint64(), Data: s.description}
+	begin := wire.Rollback{Op: wire.RollbackBegin, Hash: rand.Uint64(), Data: s.description}
 	if s.uploadID, err = s.leader.runStep(ctx, stepRetryMax, begin); err != nil {
 		return 0, err
 	}
@@ -145,7 +137,7 @@ func (s *rollback) uploadAndTry(ctx context.Context, state io.Reader) (hash uint
 	}
 	link := stream{client: s.client, cluster: s.leader.cluster, address: trier.address}
 	defer link.close()
-	if hash, err = link.runStep(ctx, restoreRetryMax, wire.SetBack{Op: wire.SetBackTry, Upload: s.uploadID, Data: s.description}); err != nil {
+	if hash, err = link.runStep(ctx, restoreRetryMax, wire.Rollback{Op: wire.RollbackTry, Upload: s.uploadID, Data: s.description}); err != nil {
 		return 0, fmt.Errorf("the trial restore on server %d failed (if that server has stopped, start it again): %w", trier.server, err)
 	}
 	return hash, nil
@@ -169,13 +161,13 @@ func (s *rollback) prepareTrialServer(ctx context.Context) (backupSource, error)
 }
 
 func (s *rollback) uploadState(ctx context.Context, state io.Reader) error {
-	buf := make([]byte, max(1, min(rollbackPartBytes, s.leader.hello.CommandBytesMax-wire.SetBackOverhead)))
+	buf := make([]byte, max(1, min(rollbackPartBytes, s.leader.hello.CommandBytesMax-wire.RollbackOverhead)))
 	for sent := int64(0); sent < s.totalBytes; {
 		part := buf[:min(int64(len(buf)), s.totalBytes-sent)]
 		if _, err := io.ReadFull(state, part); err != nil {
 			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, s.totalBytes, err)
 		}
-		step := wire.SetBack{Op: wire.SetBackPart, Upload: s.uploadID, Offset: uint64(sent), Data: part}
+		step := wire.Rollback{Op: wire.RollbackPart, Upload: s.uploadID, Offset: uint64(sent), Data: part}
 		have, err := s.leader.runStep(ctx, stepRetryMax, step)
 		if err != nil {
 			return err
@@ -202,7 +194,7 @@ func (s *rollback) keepUploadOpen(ctx context.Context) (stop func()) {
 		for sleep(ctx, every) {
 			brief, end := context.WithTimeout(ctx, every)
 			// Errors are ignored here. If the upload expires because of them, the next step reports that.
-			_, _ = link.runStep(brief, every, wire.SetBack{Op: wire.SetBackPart, Upload: s.uploadID})
+			_, _ = link.runStep(brief, every, wire.Rollback{Op: wire.RollbackPart, Upload: s.uploadID})
 			end()
 		}
 	})
@@ -219,8 +211,8 @@ func (s *rollback) cancelUpload(ctx context.Context) error {
 	}
 	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), defaultDialTimeout)
 	defer end()
-	_, err := s.leader.runStep(ctx, stepRetryMax, wire.SetBack{Op: wire.SetBackCancel, Upload: s.uploadID})
-	if err == nil || errors.Is(err, ErrSetBack) { // ErrSetBack means that the upload is already closed
+	_, err := s.leader.runStep(ctx, stepRetryMax, wire.Rollback{Op: wire.RollbackCancel, Upload: s.uploadID})
+	if err == nil || errors.Is(err, ErrRollback) { // ErrRollback means that the upload is already closed
 		return nil
 	}
 	return fmt.Errorf("backup upload %d could not be cancelled and will expire after %v: %s", s.uploadID, wire.UploadIdle, err.Error())
@@ -228,9 +220,9 @@ func (s *rollback) cancelUpload(ctx context.Context) error {
 
 // runStep sends one step of a rollback, and retries until the step has a result or has kept failing for retryFor.
 // Afterwards, maybeExecuted reports whether any of the attempts may have been executed.
-func (s *stream) runStep(ctx context.Context, retryFor time.Duration, step wire.SetBack) (result uint64, err error) {
+func (s *stream) runStep(ctx context.Context, retryFor time.Duration, step wire.Rollback) (result uint64, err error) {
 	s.maybeExecuted = false
-	request := wire.ClientRequest{Method: wire.MethodSetBack, Group: s.client.group(), Body: wire.AppendSetBack(nil, step)}
+	request := wire.ClientRequest{Method: wire.MethodRollback, Group: s.client.group(), Body: wire.AppendRollback(nil, step)}
 	var firstFailure time.Time
 	for {
 		err = s.callAndDecode(ctx, request, &result)

@@ -64,7 +64,7 @@ func (s *stream) call(ctx context.Context, request wire.ClientRequest) (response
 	refused := response.Err != nil && !response.Notification && wire.ClassOf(response.Err) != wire.ClassUnknown
 	s.maybeExecuted = s.maybeExecuted || !refused
 	// The result of a rollback step is one integer. Rejecting it would hide that the step was executed.
-	if err == nil && request.Method != wire.MethodSetBack {
+	if err == nil && request.Method != wire.MethodRollback {
 		err = checkResultSize(&response, s.client.options.ResponseBytesMax, false)
 	}
 	return response, err

@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"log/slog"
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/loglevels"
@@ -43,14 +44,33 @@ const ComponentKey = loglevels.ComponentKey
 // LevelOff disables logging. It is higher than every other level.
 const LevelOff = loglevels.LevelOff
 
-// Levels holds a log level for each component of a server. The zero value logs info and above. The method Handler wraps
-// a slog.Handler so that it honours the levels, Of returns the level of one component, and Check finds unknown components.
-type Levels = loglevels.Levels
+// Levels holds a log level for each component of a server. The zero value logs info and above. It is safe for
+// concurrent use.
+type Levels loglevels.Levels
 
 // LevelsFromEnvironment reads levels from the environment variable OARLOCK_LOG, in the format of ParseLevels. If it is
 // not set, the level is info.
-func LevelsFromEnvironment() (Levels, error) { return loglevels.LevelsFromEnvironment() }
+func LevelsFromEnvironment() (Levels, error) {
+	levels, err := loglevels.LevelsFromEnvironment()
+	return Levels(levels), err
+}
 
 // ParseLevels reads a list of levels: "raft=debug,tcp=off,info" sets debug for the component raft, off for tcp, and
 // info for all others. The levels are debug, info, warn, error and off.
-func ParseLevels(list string) (Levels, error) { return loglevels.ParseLevels(list) }
+func ParseLevels(list string) (Levels, error) {
+	levels, err := loglevels.ParseLevels(list)
+	return Levels(levels), err
+}
+
+// Check returns an error if l sets a level for a component that is not listed in parts, the names of the known
+// components. Use Check to catch misspelled names: ParseLevels accepts any name, because applications may define their
+// own components.
+func (l Levels) Check(parts ...string) error { return loglevels.Levels(l).Check(parts...) }
+
+// Of returns the level of a component.
+func (l Levels) Of(part string) slog.Level { return loglevels.Levels(l).Of(part) }
+
+// Handler returns a handler that passes a log line to next if the line's level is enabled for its component. The
+// component is taken from the "component" attribute of the logger or of the line. Lines without this attribute use the
+// default level.
+func (l Levels) Handler(next slog.Handler) slog.Handler { return loglevels.Levels(l).Handler(next) }

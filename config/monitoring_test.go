@@ -33,7 +33,7 @@ func TestServersServeMetricsOnTheConfiguredPort(t *testing.T) {
 	s, err := c.OpenServer(1, kv.New(), nil)
 	require.NoError(t, err)
 	web := "http://" + c.Metrics.Listen
-	s.LookAtCertificates()
+	s.CheckCertificates()
 	text := httpGet(t, web+"/metrics")
 	require.Contains(t, text, "\noarlock_info{")
 	require.Contains(t, text, `oarlock_expiry_timestamp_seconds{name="tls.certificate",server="1"}`)

@@ -10,7 +10,6 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/offline"
 	"github.com/oarlock/oarlock/raft"
@@ -124,23 +123,4 @@ type RollbackOptions struct {
 // client.Client.Rollback.
 func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
 	return offline.Rollback(ctx, c, path, offline.RollbackOptions(o))
-}
-
-// Stopped is one group in the data directory of a stopped server, open for reading. No file in the directory is changed.
-//
-// Its fields are Identity, Dir, Group, Groups (all groups in the store), LastTerm and Last (the last log entry), Commit,
-// Lost (acknowledged entries are missing) and Members. Its methods are Backup, NewerThan, Running, First, Blocks,
-// Snapshots, VerifySnapshot and Close.
-type Stopped = offline.Stopped
-
-// OpenStopped opens the default group of a data directory, and copies the log into a new subdirectory of scratch, which
-// must have enough free space. Check Stopped.Groups for other groups. The caller must call Close. The error matches
-// persistentlog.ErrInUse if the server is running.
-func OpenStopped(dir, scratch string) (*Stopped, error) {
-	return OpenStoppedGroup(dir, scratch, raft.DefaultGroup)
-}
-
-// OpenStoppedGroup is like OpenStopped, for the given group. The error matches server.ErrNoGroup if the store lacks it.
-func OpenStoppedGroup(dir, scratch string, group raft.GroupID) (*Stopped, error) {
-	return offline.Open(datadir.Dir(dir), scratch, group, Default().logSpec())
 }

@@ -215,7 +215,7 @@ func TestServerStartsWithAnExpiredCertificateAndUsesTheRenewedOne(t *testing.T) 
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, running.Close()) })
 	for e := range events.Events() {
-		if e.Kind == server.EventTrouble {
+		if e.Kind == server.EventProblem {
 			require.ErrorContains(t, e.Err, "has expired")
 			break
 		}

@@ -56,7 +56,7 @@ func metricLines(t *testing.T, s *server.Server) []string {
 
 func TestLeaderAndFollowerReportTheirMetrics(t *testing.T) {
 	withCluster(t, func(t *testing.T, leader *server.Server, followers []*server.Server) {
-		leader.SetTrouble("test", os.ErrDeadlineExceeded)
+		leader.SetProblem("test", os.ErrDeadlineExceeded)
 		id := fmt.Sprint(leader.Status().Identity.Server)
 		of := func(name, labels string) string { return name + `{` + strings.ReplaceAll(labels, "ID", id) + `}` }
 		got := metricLines(t, leader)
@@ -91,7 +91,7 @@ func TestServersShareARegistry(t *testing.T) {
 
 func TestStatusJSONUsesReadableNames(t *testing.T) {
 	withCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
-		leader.SetTrouble("test", os.ErrDeadlineExceeded)
+		leader.SetProblem("test", os.ErrDeadlineExceeded)
 		text, err := monitor.JSON(leader.Status())
 		require.NoError(t, err)
 		var status struct {

@@ -83,7 +83,7 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 			}
 		}
 		if err := p.httpServer.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
-			s.SetTrouble(problemName, fmt.Errorf("metrics are no longer served at %s: %w; restart the server", address, err))
+			s.SetProblem(problemName, fmt.Errorf("metrics are no longer served at %s: %w; restart the server", address, err))
 		}
 	})
 	return p, nil
@@ -93,10 +93,10 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 func (p *Port) listen(address string) net.Listener {
 	listener, err := net.Listen("tcp", address)
 	if err != nil {
-		p.server.SetTrouble(problemName, fmt.Errorf("metrics are not served: %w; free the port, or change metrics.listen and restart the server", err))
+		p.server.SetProblem(problemName, fmt.Errorf("metrics are not served: %w; free the port, or change metrics.listen and restart the server", err))
 		return nil
 	}
-	p.server.SetTrouble(problemName, nil)
+	p.server.SetProblem(problemName, nil)
 	p.mu.Lock()
 	p.listenAddress = listener.Addr()
 	p.mu.Unlock()

@@ -6,26 +6,42 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Spine is another name for GroupMetadata.
+// Spine is the former name of GroupMetadata.
+//
+// Deprecated: Use GroupMetadata.
 type Spine = GroupMetadata
 
-// NewSpine is another name for NewGroupMetadata.
+// NewSpine is the former name of NewGroupMetadata.
+//
+// Deprecated: Use NewGroupMetadata.
 func NewSpine(state State) (*GroupMetadata, error) { return NewGroupMetadata(state) }
 
-// Birth is another name for Bootstrap.
+// Birth is the former name of Bootstrap.
+//
+// Deprecated: Use Bootstrap.
 func (s *GroupMetadata) Birth() raft.Birth { return s.Bootstrap() }
 
-// Trail is another name for TermRuns.
+// Trail is the former name of TermRuns.
+//
+// Deprecated: Use TermRuns.
 func (s *GroupMetadata) Trail() []raft.TermRun { return s.TermRuns() }
 
-// Roomy is another name for SpaceManaged.
+// Roomy is the former name of SpaceManaged.
+//
+// Deprecated: Use SpaceManaged.
 type Roomy = SpaceManaged
 
-// RoomAlarm is another name for SpaceAlarm.
+// RoomAlarm is the former name of SpaceAlarm.
+//
+// Deprecated: Use SpaceAlarm.
 type RoomAlarm = SpaceAlarm
 
-// ErrNoRoom is another name for ErrNoSpace.
+// ErrNoRoom is the former name of ErrNoSpace.
+//
+// Deprecated: Use ErrNoSpace.
 var ErrNoRoom = ErrNoSpace
 
-// Hold is another name for LockDir.
+// Hold is the former name of LockDir.
+//
+// Deprecated: Use LockDir.
 func Hold(dir string) (io.Closer, error) { return LockDir(dir) }

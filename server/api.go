@@ -48,7 +48,7 @@ func (s *Server) enqueueProposal(p Proposal, done Completion) *group {
 	var wake bool
 	switch {
 	case err != nil:
-	case p.Kind != raft.KindCommand && p.Kind != raft.KindSession && p.Kind != raft.KindSetBack:
+	case p.Kind != raft.KindCommand && p.Kind != raft.KindSession && p.Kind != raft.KindRollback:
 		err = fmt.Errorf("%w: cannot propose an entry of kind %s", ErrMalformed, p.Kind)
 	case p.Keep && p.Session == 0:
 		err = fmt.Errorf("%w: the session id must not be 0", ErrMalformed)

@@ -148,8 +148,8 @@ func (r *backupRestorer) writeLog(from *backup.Reader) error {
 		}
 	}
 	if r.mayHaveUpload {
-		body := wire.AppendSetBack(nil, wire.SetBack{Op: wire.SetBackCancel})
-		if err := r.appendBlock(raft.KindSetBack, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body), 1); err != nil {
+		body := wire.AppendRollback(nil, wire.Rollback{Op: wire.RollbackCancel})
+		if err := r.appendBlock(raft.KindRollback, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body), 1); err != nil {
 			return err
 		}
 	}
@@ -174,7 +174,7 @@ func (r *backupRestorer) copyBlock(b raft.Block) error {
 	switch b.Kind() {
 	case raft.KindMembership:
 		return r.appendBlock(raft.KindNoOp, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil), 1)
-	case raft.KindSetBack:
+	case raft.KindRollback:
 		r.mayHaveUpload = true
 	case raft.KindSession:
 		for body := range b.Entries() {

@@ -109,8 +109,8 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 		b.SubmitStepDown(r.Group, c)
 	case wire.MethodBackupOpen:
 		b.SubmitBackup(r.Group, r.History, c)
-	case wire.MethodSetBack:
-		b.Submit(Proposal{Group: r.Group, Kind: raft.KindSetBack, Command: r.Body}, c)
+	case wire.MethodRollback:
+		b.Submit(Proposal{Group: r.Group, Kind: raft.KindRollback, Command: r.Body}, c)
 	case wire.MethodSnapshot:
 		b.SubmitSnapshot(r.Group, c)
 	case wire.MethodBackupRead:

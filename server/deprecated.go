@@ -121,3 +121,33 @@ func NewReplica(s *Shared, g GroupOptions, now time.Duration) (*Replica, error) 
 	}
 	return &Replica{r}, nil
 }
+
+// ErrSetBack is the former name of ErrRollback.
+//
+// Deprecated: Use ErrRollback.
+var ErrSetBack = ErrRollback
+
+// ErrChangeGivenUp is the former name of ErrChangeAborted.
+//
+// Deprecated: Use ErrChangeAborted.
+var ErrChangeGivenUp = ErrChangeAborted
+
+// EventTrouble is the former name of EventProblem.
+//
+// Deprecated: Use EventProblem.
+const EventTrouble = EventProblem
+
+// EventChangeGivenUp is the former name of EventChangeAborted.
+//
+// Deprecated: Use EventChangeAborted.
+const EventChangeGivenUp = EventChangeAborted
+
+// EventSetBack is the former name of EventRollback.
+//
+// Deprecated: Use EventRollback.
+const EventSetBack = EventRollback
+
+// SetTrouble is the former name of SetProblem.
+//
+// Deprecated: Use SetProblem.
+func (s *Server) SetTrouble(name string, problem error) { s.SetProblem(name, problem) }

@@ -51,7 +51,7 @@ func TestNetworkProblemsAreReportedOnlyForMembers(t *testing.T) {
 		c.leader()
 		s := c.members[0].server
 		require.Equal(t, []string{"large packets are lost"}, s.Status().Troubles)
-		h := net.handler.(transport.TroubleHandler)
+		h := net.handler.(transport.ProblemHandler)
 		for _, id := range net.peers {
 			h.PeerTrouble(id, raft.StoreID{}, errors.New("large packets are lost"))
 			h.PeerTrouble(id, raft.StoreID{}, nil)

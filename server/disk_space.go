@@ -22,25 +22,25 @@ const (
 
 // diskSpace tracks the free space of the log's storage, for all replicas of a server.
 type diskSpace struct {
-	storage          persistentlog.Room
+	storage          persistentlog.SpaceManager
 	inflightBytesMax int64        // the limit on uncommitted entries
 	writtenBytes     atomic.Int64 // the bytes written since the server started
 	snapshotBytes    atomic.Int64 // the total size of the newest snapshots of all groups
 	watched          atomic.Bool
 	// the bytes that may be written before the next measurement
 	bytesUntilCheck atomic.Int64
-	lastState       atomic.Pointer[persistentlog.RoomState] // the last measurement, or nil
-	checkNow        chan struct{}                           // signalled when bytesUntilCheck is used up
+	lastState       atomic.Pointer[persistentlog.SpaceState] // the last measurement, or nil
+	checkNow        chan struct{}                            // signalled when bytesUntilCheck is used up
 	// diskFull is signalled when the log finds the disk full. It is nil if the log cannot report that.
 	diskFull <-chan struct{}
 }
 
 // newDiskSpace returns a tracker for the log's storage, or nil if the log does not report its free space.
 func newDiskSpace(o *Options) *diskSpace {
-	if reporter, ok := o.Log.(persistentlog.Roomy); ok {
+	if reporter, ok := o.Log.(persistentlog.SpaceManaged); ok {
 		if space := reporter.Room(); space != nil {
 			r := &diskSpace{storage: space, inflightBytesMax: int64(o.UncommittedBytesMax), checkNow: make(chan struct{}, 1)}
-			if notifier, ok := space.(persistentlog.RoomAlarm); ok {
+			if notifier, ok := space.(persistentlog.SpaceAlarm); ok {
 				r.diskFull = notifier.Alarm()
 			}
 			return r
@@ -52,7 +52,7 @@ func newDiskSpace(o *Options) *diskSpace {
 // measure measures the free space. The reserve must cover the log's own needs, the entries in flight, and the next
 // snapshot of each group, which may be somewhat larger than the last one. A panic in the log's code is returned as an
 // error and does not stop the server.
-func (r *diskSpace) measure() (state persistentlog.RoomState, err error) {
+func (r *diskSpace) measure() (state persistentlog.SpaceState, err error) {
 	defer panics.Recover(func() string { return "check the log's disk space" }, &err)
 	snapshots := r.snapshotBytes.Load()
 	entries := r.inflightBytes()
@@ -69,7 +69,7 @@ func (r *diskSpace) measure() (state persistentlog.RoomState, err error) {
 }
 
 // lastKnown returns the last measurement, or nil if there is none.
-func (r *diskSpace) lastKnown() *persistentlog.RoomState {
+func (r *diskSpace) lastKnown() *persistentlog.SpaceState {
 	if r == nil {
 		return nil
 	}
@@ -107,8 +107,8 @@ func (r *diskSpace) recordWrite(bytes int64) (err error) {
 // not wait for the disk.
 type spaceMonitor struct {
 	s        *Server
-	last     persistentlog.RoomState
-	notified map[*group]persistentlog.RoomState
+	last     persistentlog.SpaceState
+	notified map[*group]persistentlog.SpaceState
 }
 
 // startSpaceMonitor starts the monitor at the server's first turn, before which nothing is written. The monitor runs
@@ -119,7 +119,7 @@ func (s *Server) startSpaceMonitor() {
 		return
 	}
 	s.writer.space.Store(space)
-	w := &spaceMonitor{s: s, notified: make(map[*group]persistentlog.RoomState)}
+	w := &spaceMonitor{s: s, notified: make(map[*group]persistentlog.SpaceState)}
 	s.pool.run(func() {
 		for {
 			w.checkSpace()
@@ -169,7 +169,7 @@ func (w *spaceMonitor) checkSpace() {
 }
 
 // spaceProblem returns an error that says how much space to free, or nil if there is enough space.
-func spaceProblem(s persistentlog.RoomState) error {
+func spaceProblem(s persistentlog.SpaceState) error {
 	switch {
 	case s.Full:
 		return fmt.Errorf("disk full: free up %s on the file system of %s; until then this server uses its reserve of %s, and new commands are refused unless a majority of servers has free space",
@@ -208,7 +208,7 @@ func (w spaceLimitedWriter) Write(p []byte) (int, error) {
 
 // spaceState is a replica's view of the free disk space.
 type spaceState struct {
-	persistentlog.RoomState
+	persistentlog.SpaceState
 	readOnly        bool          // this leader refuses new commands
 	snapshotFailed  bool          // the last snapshot failed
 	snapshotDue     bool          // space has become scarcer since the last snapshot
@@ -221,11 +221,11 @@ const lowSpaceSnapshotInterval = time.Minute
 // updateSpace records a new measurement, if there is one. When space becomes low, the replica takes a snapshot while
 // one still fits. When the disk becomes full, it takes another, because nothing else would compact the entries written
 // in between.
-func (r *replica) updateSpace(now time.Duration, update *persistentlog.RoomState) {
+func (r *replica) updateSpace(now time.Duration, update *persistentlog.SpaceState) {
 	v := &r.space
 	if update != nil {
 		v.snapshotDue = (update.Low || update.Full) && (v.snapshotDue || !v.Low || update.Full && !v.Full)
-		v.RoomState = *update
+		v.SpaceState = *update
 		r.node.SetFull(now, update.Full)
 	}
 	if now >= r.spaceSnapshotDeadline() {

@@ -16,18 +16,18 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// fakeDisk is a persistentlog.Room whose free space the test controls.
+// fakeDisk is a persistentlog.SpaceManager whose free space the test controls.
 type fakeDisk struct {
 	mu       sync.Mutex
-	state    persistentlog.RoomState
+	state    persistentlog.SpaceState
 	spendErr error
 	alarm    chan struct{}
 }
 
-// Alarm implements persistentlog.RoomAlarm.
+// Alarm implements persistentlog.SpaceAlarm.
 func (r *fakeDisk) Alarm() <-chan struct{} { return r.alarm }
 
-func (r *fakeDisk) Look(int64) (persistentlog.RoomState, error) {
+func (r *fakeDisk) Look(int64) (persistentlog.SpaceState, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.state, nil
@@ -47,12 +47,12 @@ func (r *fakeDisk) failSpend(why error) {
 }
 
 // setAndWait changes the free space, and waits until the servers have noticed.
-func (r *fakeDisk) setAndWait(state persistentlog.RoomState) {
+func (r *fakeDisk) setAndWait(state persistentlog.SpaceState) {
 	r.setState(state)
 	time.Sleep(2 * time.Second)
 }
 
-func (r *fakeDisk) setState(state persistentlog.RoomState) {
+func (r *fakeDisk) setState(state persistentlog.SpaceState) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	state.Path, state.ReserveMax = "/data", 8<<20
@@ -60,8 +60,8 @@ func (r *fakeDisk) setState(state persistentlog.RoomState) {
 }
 
 var (
-	fullDisk  = persistentlog.RoomState{Full: true, Low: true, Missing: 5<<20 + 1, Reserve: 8 << 20}
-	emptyDisk = persistentlog.RoomState{Free: 1 << 40, Reserve: 8 << 20}
+	fullDisk  = persistentlog.SpaceState{Full: true, Low: true, Missing: 5<<20 + 1, Reserve: 8 << 20}
+	emptyDisk = persistentlog.SpaceState{Free: 1 << 40, Reserve: 8 << 20}
 )
 
 type fakeDiskLog struct {
@@ -69,7 +69,7 @@ type fakeDiskLog struct {
 	disk *fakeDisk
 }
 
-func (l fakeDiskLog) Room() persistentlog.Room { return l.disk }
+func (l fakeDiskLog) Room() persistentlog.SpaceManager { return l.disk }
 
 // withFakeDisks gives each server's log a fakeDisk.
 func withFakeDisks(disks map[raft.ServerID]*fakeDisk) func(*cluster) {
@@ -180,7 +180,7 @@ func TestLowDiskSpaceTriggersASnapshot(t *testing.T) {
 		c.propose("a")
 		m := c.members[0]
 		require.Empty(t, m.snapshotIndexes())
-		disks[1].setAndWait(persistentlog.RoomState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
+		disks[1].setAndWait(persistentlog.SpaceState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
 		require.Len(t, m.snapshotIndexes(), 1)
 		require.Contains(t, problemsText(m), "disk almost full: 9.0 MiB are left on the file system of /data; free up 3.0 MiB")
 		_, err := m.server.Propose(t.Context(), group, []byte("b"))
@@ -197,7 +197,7 @@ func TestFullDiskTriggersASnapshotSoonAfterTheLastOne(t *testing.T) {
 			c := newCluster(t, size, withFakeDisks(disks)).start()
 			c.propose("a")
 			for _, d := range disks {
-				d.setAndWait(persistentlog.RoomState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
+				d.setAndWait(persistentlog.SpaceState{Low: true, Free: 9 << 20, Reserve: 8 << 20, Missing: 3 << 20})
 			}
 			c.propose("b")
 			at := c.leader().status().Applied
@@ -228,11 +228,11 @@ func TestOlderSnapshotIsRemovedIfAThirdDoesNotFit(t *testing.T) {
 			require.Len(t, before, 2)
 			state := emptyDisk
 			if tight {
-				state = persistentlog.RoomState{Low: true, Free: 10, Reserve: 10}
+				state = persistentlog.SpaceState{Low: true, Free: 10, Reserve: 10}
 			}
 			disks[1].setAndWait(state)
 			// must come first, because with low space the next command starts a snapshot
-			disks[1].failSpend(persistentlog.ErrNoRoom)
+			disks[1].failSpend(persistentlog.ErrNoSpace)
 			c.propose("c")
 			require.Error(t, m.server.TakeSnapshot(t.Context(), group))
 			if tight {
@@ -257,9 +257,9 @@ func TestFailedSnapshotIsListedUntilOneSucceeds(t *testing.T) {
 		c := newCluster(t, 1, withFakeDisks(disks)).start()
 		c.propose("a")
 		m := c.members[0]
-		disks[1].failSpend(persistentlog.ErrNoRoom)
+		disks[1].failSpend(persistentlog.ErrNoSpace)
 		err := m.server.TakeSnapshot(t.Context(), group)
-		require.ErrorIs(t, err, persistentlog.ErrNoRoom)
+		require.ErrorIs(t, err, persistentlog.ErrNoSpace)
 		require.Contains(t, problemsText(m), "group 1 has no new snapshot, so its log grows")
 		c.propose("b")
 		disks[1].failSpend(nil)
@@ -283,12 +283,12 @@ func TestFailedSpaceMeasurementDoesNotStopTheServer(t *testing.T) {
 
 type unmeasurableLog struct{ *memlog.Log }
 
-func (l unmeasurableLog) Room() persistentlog.Room { return unmeasurableDisk{} }
+func (l unmeasurableLog) Room() persistentlog.SpaceManager { return unmeasurableDisk{} }
 
 type unmeasurableDisk struct{}
 
-func (unmeasurableDisk) Look(int64) (persistentlog.RoomState, error) {
-	return persistentlog.RoomState{}, errors.New("no such device")
+func (unmeasurableDisk) Look(int64) (persistentlog.SpaceState, error) {
+	return persistentlog.SpaceState{}, errors.New("no such device")
 }
 func (unmeasurableDisk) Spend(int64) error { return nil }
 
@@ -307,7 +307,7 @@ func TestFetchedSnapshotDoesNotUseTheLogReserve(t *testing.T) {
 			require.NoError(t, l.server.TakeSnapshot(t.Context(), group))
 			time.Sleep(time.Second)
 		}
-		disks[f.id].failSpend(persistentlog.ErrNoRoom)
+		disks[f.id].failSpend(persistentlog.ErrNoSpace)
 		f.start()
 		time.Sleep(10 * time.Second)
 		require.Empty(t, f.snapshotIndexes())

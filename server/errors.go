@@ -24,9 +24,7 @@ var (
 	ErrSnapshot = wire.ErrSnapshot
 	// ErrRollback means that a request to roll the group back to a backup (see client.Client.Rollback) was refused or
 	// failed. The message gives the reason.
-	ErrRollback = wire.ErrSetBack
-	// ErrSetBack is another name for ErrRollback.
-	ErrSetBack = ErrRollback
+	ErrRollback = wire.ErrRollback
 	// ErrClosed means that the server or the client is closed.
 	ErrClosed = wire.ErrClosed
 	// ErrFenced means that the replica has stopped after the failure given in the message. If a write to the server's
@@ -51,9 +49,7 @@ var (
 	ErrChangeUnsafe = wire.ErrChangeUnsafe
 	// ErrChangeAborted means that the membership change was cancelled, or was aborted because a new server did not
 	// catch up. The group keeps its previous members.
-	ErrChangeAborted = wire.ErrChangeGivenUp
-	// ErrChangeGivenUp is another name for ErrChangeAborted.
-	ErrChangeGivenUp = ErrChangeAborted
+	ErrChangeAborted = wire.ErrChangeAborted
 	// ErrTransferOpen means that another leadership transfer is in progress.
 	ErrTransferOpen = wire.ErrTransferOpen
 	// ErrTransferFailed means that the target of a leadership transfer did not take over in time. The leader is

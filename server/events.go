@@ -65,13 +65,6 @@ const (
 	EventRollback
 )
 
-// These are the names that releases 0.1.0 and 0.2.0 use for three event kinds.
-const (
-	EventTrouble       = EventProblem
-	EventChangeGivenUp = EventChangeAborted
-	EventSetBack       = EventRollback
-)
-
 var eventNames = [...]string{
 	EventTrace: "trace", EventRole: "role", EventLeader: "leader", EventMembership: "membership", EventSnapshot: "snapshot",
 	EventSnapshotFetch: "snapshot fetch", EventInstalled: "installed", EventCompacted: "compacted", EventDropped: "dropped message",

@@ -217,7 +217,7 @@ func (b *inbox) admitLocal(j *queryJob) error {
 }
 
 // setSpace queues a new measurement of the free disk space.
-func (b *inbox) setSpace(s persistentlog.RoomState) {
+func (b *inbox) setSpace(s persistentlog.SpaceState) {
 	b.mu.Lock()
 	b.pending.Room(s)
 	b.mu.Unlock()
@@ -347,9 +347,9 @@ type inputs struct {
 	queries       []query
 	snapshots     []Completion // calls of TakeSnapshot
 	adminRequests []adminRequest
-	stopErr       error                    // if not nil, the replica stops with this error
-	space         *persistentlog.RoomState // a new measurement of the free disk space, or nil
-	bytes         int64                    // the size of the proposals, queries and blocks
+	stopErr       error                     // if not nil, the replica stops with this error
+	space         *persistentlog.SpaceState // a new measurement of the free disk space, or nil
+	bytes         int64                     // the size of the proposals, queries and blocks
 
 	sharedRead *sharedRead // the shared read among the queries, or nil
 
@@ -416,7 +416,7 @@ func (in *inputs) TakeSnapshot(done Completion) { in.snapshots = append(in.snaps
 
 // Room tells the replica how much disk space is available for the log. The value applies until the next call. Only
 // programs that drive a replica directly need this method.
-func (in *inputs) Room(s persistentlog.RoomState) { in.space = &s }
+func (in *inputs) Room(s persistentlog.SpaceState) { in.space = &s }
 
 // Stop queues a request to stop the replica and fail all its pending calls. The error why gives the reason. Only
 // programs that drive a replica directly need this method.

@@ -230,7 +230,7 @@ func (j *fetchJob) end(err error) {
 	}
 	if j.writer != nil {
 		// The partial file is kept for the next attempt, unless the log needs its disk space.
-		err = errors.Join(err, j.writer.Abort(!errors.Is(err, persistentlog.ErrNoRoom)))
+		err = errors.Join(err, j.writer.Abort(!errors.Is(err, persistentlog.ErrNoSpace)))
 		j.writer = nil
 	}
 	if err != nil {

@@ -140,7 +140,7 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 		if b.Size() > r.shared.options.BlockBytesMax {
 			r.oversized.next = b.Next()
 		}
-		if b.Kind() == raft.KindSetBack {
+		if b.Kind() == raft.KindRollback {
 			r.rollback.lastAppended = b.First()
 		}
 		blocks[i], p.next = b, b.Next()
@@ -158,7 +158,7 @@ func (r *replica) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block
 	meta := b.Meta()
 	meta.Chain = r.tail.chain
 	switch meta.Kind {
-	case raft.KindCommand, raft.KindSession, raft.KindSetBack:
+	case raft.KindCommand, raft.KindSession, raft.KindRollback:
 		for k := range r.builtBlocks {
 			if r.builtBlocks[k].first == meta.First {
 				buf := r.builtBlocks[k].buf

@@ -122,7 +122,7 @@ func (r *replica) runStepDowns(now time.Duration) {
 // retries the request. After successorTimeout it is no longer deferred, even if the successor is still not ready.
 func (r *replica) deferUntilSuccessorReady(now time.Duration, o adminRequest) bool {
 	id, ready := r.node.Successor(o.target)
-	if id == 0 || ready || !r.node.Answers() {
+	if id == 0 || ready || !r.node.CanServe() {
 		return false
 	}
 	if o.deadline == 0 {
@@ -155,7 +155,7 @@ func (r *replica) retryDeferredTransfers(now time.Duration) {
 // shutdowns are never refused for this reason: they use the best voter available.
 func (r *replica) refuseUnreadyTarget(o adminRequest) bool {
 	id, ready := r.node.Successor(o.target)
-	if o.kind != adminTransfer || id == 0 || ready || !r.node.Answers() {
+	if o.kind != adminTransfer || id == 0 || ready || !r.node.CanServe() {
 		return false
 	}
 	r.answer(o.done, nil, fmt.Errorf("%w: server %d is still executing its log, so it cannot answer clients; "+

@@ -158,7 +158,7 @@ func (r *replica) recordAbortDetail(g *raft.GaveUp) {
 // explainUnreachable returns why the leader cannot reach a new member: the member's refusal, or the connection error.
 // The result is empty if the leader knows neither.
 func (r *replica) explainUnreachable(m raft.Member) string {
-	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalUnborn {
+	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalNotBootstrapped {
 		return "its store was formatted by `oarlock init`, so it cannot join an existing cluster: stop the server, move its data directory away, run `oarlock join`, and restart the server; " +
 			"this gives the server a new store id"
 	}
@@ -172,7 +172,7 @@ func (r *replica) explainUnreachable(m raft.Member) string {
 
 // markConnectedServers marks the new servers of a plan as reachable if they have connected to this server.
 func (r *replica) markConnectedServers(plan *raft.MembershipPlan) {
-	t, can := r.shared.options.Transport.(transport.VisitTeller)
+	t, can := r.shared.options.Transport.(transport.InboundTracker)
 	for k := range plan.Members {
 		if p := &plan.Members[k]; can && !p.Votes && !p.Learns && !p.Heard {
 			p.Heard = t.VisitedBy(p.Member.ID, p.Member.Store)

@@ -62,15 +62,12 @@ func (s *Server) SetProblem(name string, problem error) {
 	}
 }
 
-// SetTrouble is another name for SetProblem.
-func (s *Server) SetTrouble(name string, problem error) { s.SetProblem(name, problem) }
-
 // peerHandler adapts a Server to the handler interfaces of its transport.
 type peerHandler struct{ *Server }
 
-var _ transport.TroubleHandler = peerHandler{}
+var _ transport.ProblemHandler = peerHandler{}
 
-// PeerTrouble implements transport.TroubleHandler.
+// PeerTrouble implements transport.ProblemHandler.
 func (s peerHandler) PeerTrouble(peer raft.ServerID, _ raft.StoreID, problem error) {
 	if problem != nil && s.sharesGroupWith(peer) {
 		s.hub.publish([]Event{{Kind: EventProblem, Server: peer, Err: problem}})

@@ -76,7 +76,7 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 	blockBytesMax := min(r.shared.options.BlockBytesMax, blockBytesTarget)
 	for turn := 0; in.proposalsHandled < len(in.proposals) && (turn < turnBytesMax || !in.maySplit); {
 		ps := in.proposals[in.proposalsHandled:]
-		if ps[0].Kind == raft.KindSetBack && !r.admitRollbackStep(in) {
+		if ps[0].Kind == raft.KindRollback && !r.admitRollbackStep(in) {
 			continue
 		}
 		n, bytes := 1, raft.BlockHeaderSize
@@ -140,7 +140,7 @@ func (r *replica) builtBytes() (bytes int64) {
 
 // body returns the encoded entry of a session or rollback proposal.
 func (p *proposal) body() []byte {
-	if p.Kind == raft.KindSetBack {
+	if p.Kind == raft.KindRollback {
 		return p.Command
 	}
 	return wire.AppendSessionEntry(nil, sessionEntryOf(p))

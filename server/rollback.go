@@ -28,13 +28,13 @@ func (r *replica) admitRollbackStep(in *inputs) bool {
 		err = r.checkRollbackStep(s, state)
 	}
 	switch {
-	case err != nil, s.Op == wire.SetBackCheck:
+	case err != nil, s.Op == wire.RollbackCheck:
 		result, err := apply.RollbackResult(uint64(r.commit), err)
 		r.answer(p.done, result, err)
-	case s.Op == wire.SetBackBegin, s.Op != wire.SetBackTry && s.Upload == r.applier.OpenUpload():
+	case s.Op == wire.RollbackBegin, s.Op != wire.RollbackTry && s.Upload == r.applier.OpenUpload():
 		return true
 	default:
-		if s.Data = nil; s.Op == wire.SetBackTry {
+		if s.Data = nil; s.Op == wire.RollbackTry {
 			r.rollback.runningTrials++
 		}
 		r.addJob(&rollbackJob{
@@ -45,15 +45,15 @@ func (r *replica) admitRollbackStep(in *inputs) bool {
 	return false
 }
 
-func decodeRollbackStep(body []byte) (s wire.SetBack, state wire.SetBackState, err error) {
-	if s, err = wire.DecodeSetBack(body); err != nil {
+func decodeRollbackStep(body []byte) (s wire.Rollback, state wire.RollbackState, err error) {
+	if s, err = wire.DecodeRollback(body); err != nil {
 		return s, state, err
 	}
-	first := s.Op == wire.SetBackBegin || s.Op == wire.SetBackCheck
+	first := s.Op == wire.RollbackBegin || s.Op == wire.RollbackCheck
 	if !first && s.Upload == 0 {
 		return s, state, fmt.Errorf("%w: set_back step %s requires an upload id", ErrMalformed, s.Op)
 	}
-	if first || s.Op == wire.SetBackTry {
+	if first || s.Op == wire.RollbackTry {
 		if err := wire.DecodeClientValue(s.Data, &state); err != nil {
 			return s, state, fmt.Errorf("%w: decoding the backup's metadata: %s", ErrMalformed, err.Error())
 		}
@@ -62,9 +62,9 @@ func decodeRollbackStep(body []byte) (s wire.SetBack, state wire.SetBackState, e
 }
 
 // checkRollbackStep returns why this server refuses a step now.
-func (r *replica) checkRollbackStep(s wire.SetBack, state wire.SetBackState) error {
+func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) error {
 	switch open := r.applier.OpenUpload(); {
-	case s.Op == wire.SetBackTry:
+	case s.Op == wire.RollbackTry:
 		// A trial restore returns to the current state through the newest snapshot and the saved log, so both must be
 		// ready.
 		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.nextToApply > r.tail.savedEnd {
@@ -75,9 +75,9 @@ func (r *replica) checkRollbackStep(s wire.SetBack, state wire.SetBackState) err
 		return r.notLeaderError()
 	case len(s.Data) > 0 && r.node.ReadOnly():
 		return r.diskFullError()
-	case s.Op != wire.SetBackBegin && s.Op != wire.SetBackCheck:
+	case s.Op != wire.RollbackBegin && s.Op != wire.RollbackCheck:
 		return nil
-	case s.Op == wire.SetBackCheck && open > s.Upload:
+	case s.Op == wire.RollbackCheck && open > s.Upload:
 		return apply.UploadOpenError(open)
 	}
 	if err := r.checkBackupFits(state); err != nil {
@@ -91,14 +91,14 @@ func (r *replica) checkRollbackStep(s wire.SetBack, state wire.SetBackState) err
 	}
 	// A server that an earlier trial has just stopped still counts as reachable. So every member must also have saved
 	// the first entry of this upload.
-	if err := r.node.AllExecute(raft.KindSetBack, raft.Index(s.Upload)); err != nil {
+	if err := r.node.CheckKindSupported(raft.KindRollback, raft.Index(s.Upload)); err != nil {
 		return fmt.Errorf("%w: a rollback requires all members to be available: %w", ErrBusy, err)
 	}
 	return nil
 }
 
 // checkBackupFits returns an error if the backup belongs to another application or is ahead of the group.
-func (r *replica) checkBackupFits(state wire.SetBackState) error {
+func (r *replica) checkBackupFits(state wire.RollbackState) error {
 	if name, _ := apply.Application(r.group.StateMachine); state.Application != "" && state.Application != name {
 		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, name)
 	}
@@ -148,7 +148,7 @@ func (j *rollbackJob) Drop(why error) {
 }
 
 func (r *replica) finishRollback(j *rollbackJob) {
-	if j.request.Step.Op == wire.SetBackTry {
+	if j.request.Step.Op == wire.RollbackTry {
 		r.rollback.runningTrials--
 	}
 	if j.err != nil {

@@ -61,9 +61,9 @@ func (c *cluster) rollBack(taken []byte, during func()) (raft.Index, error) {
 	return c.newClient().Rollback(c.t.Context(), info, state, client.RollbackOptions{Progress: func(_, _ int64) { during() }})
 }
 
-func (m *member) submitRollbackStep(s wire.SetBack) (result uint64, err error) {
+func (m *member) submitRollbackStep(s wire.Rollback) (result uint64, err error) {
 	raw, err := awaitOutcome(func(done server.Completion) {
-		m.server.Submit(server.Proposal{Group: group, Kind: raft.KindSetBack, Command: wire.AppendSetBack(nil, s)}, done)
+		m.server.Submit(server.Proposal{Group: group, Kind: raft.KindRollback, Command: wire.AppendRollback(nil, s)}, done)
 	})
 	if err == nil {
 		err = wire.DecodeClientValue(raw, &result)
@@ -137,8 +137,8 @@ type closeAtFinishConn struct {
 
 func (c closeAtFinishConn) Write(p []byte) (int, error) {
 	n, err := c.Conn.Write(p)
-	if r, _, _ := wire.ParseClientRequest(p); r.Method == wire.MethodSetBack {
-		if s, _ := wire.DecodeSetBack(r.Body); s.Op == wire.SetBackFinish && c.shouldClose() {
+	if r, _, _ := wire.ParseClientRequest(p); r.Method == wire.MethodRollback {
+		if s, _ := wire.DecodeRollback(r.Body); s.Op == wire.RollbackFinish && c.shouldClose() {
 			return n, c.Close()
 		}
 	}
@@ -261,9 +261,9 @@ func TestRollbackIsRefusedWhileALearnerRunsAnOlderVersion(t *testing.T) {
 		require.NoError(t, err)
 		_, err = c.rollBack(taken, func() {})
 		require.ErrorContains(t, err, "server 2 has not reported that it supports set-back entries")
-		for op := range wire.SetBackTry + 2 {
+		for op := range wire.RollbackTry + 2 {
 			for upload := range uint64(2) {
-				_, err = c.leader().submitRollbackStep(wire.SetBack{Op: op, Upload: upload, Data: []byte{0x80}})
+				_, err = c.leader().submitRollbackStep(wire.Rollback{Op: op, Upload: upload, Data: []byte{0x80}})
 				require.Error(t, err, op)
 			}
 		}
@@ -277,15 +277,15 @@ func TestUploadNeedsATrialAndExpiresWithoutItsClient(t *testing.T) {
 		c := newCluster(t, 1, kind).start()
 		taken, want := c.backupBeforeMistake()
 		m := c.leader()
-		id, err := m.submitRollbackStep(wire.SetBack{Op: wire.SetBackBegin, Hash: 7, Data: []byte{0x80}})
+		id, err := m.submitRollbackStep(wire.Rollback{Op: wire.RollbackBegin, Hash: 7, Data: []byte{0x80}})
 		require.NoError(t, err)
-		_, err = m.submitRollbackStep(wire.SetBack{Op: wire.SetBackPart, Upload: id, Data: []byte("junk")})
+		_, err = m.submitRollbackStep(wire.Rollback{Op: wire.RollbackPart, Upload: id, Data: []byte("junk")})
 		require.NoError(t, err)
-		_, err = m.submitRollbackStep(wire.SetBack{Op: wire.SetBackFinish, Upload: id})
+		_, err = m.submitRollbackStep(wire.Rollback{Op: wire.RollbackFinish, Upload: id})
 		require.ErrorContains(t, err, "no server has verified it with a trial restore")
 		m.crash(0)
 		m.start()
-		_, err = c.leader().submitRollbackStep(wire.SetBack{Op: wire.SetBackBegin, Hash: 8, Data: []byte{0x80}})
+		_, err = c.leader().submitRollbackStep(wire.Rollback{Op: wire.RollbackBegin, Hash: 8, Data: []byte{0x80}})
 		require.ErrorContains(t, err, "another rollback is in progress")
 		time.Sleep(wire.UploadIdle + time.Second)
 		_, err = c.rollBack(taken, func() { time.Sleep(2 * wire.UploadIdle) })
@@ -335,7 +335,7 @@ func TestRollbackDoesNotStartWithoutEnoughDiskSpace(t *testing.T) {
 		disks := map[raft.ServerID]*fakeDisk{}
 		c := newCluster(t, 1, withFakeDisks(disks)).start()
 		taken, _ := c.backupBeforeMistake()
-		disks[1].setAndWait(persistentlog.RoomState{Path: "/data", Free: 100})
+		disks[1].setAndWait(persistentlog.SpaceState{Path: "/data", Free: 100})
 		_, err := c.rollBack(taken, func() { t.Error("a part was sent") })
 		require.ErrorContains(t, err, "/data has only 100 bytes available: free disk space first")
 	})

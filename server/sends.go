@@ -89,7 +89,7 @@ func mergeIfSuperseded(m, older *raft.Message) bool {
 			return false // the candidate counts the first response
 		}
 		return true
-	case raft.MessagePreVoteResponse, raft.MessageBirthResponse:
+	case raft.MessagePreVoteResponse, raft.MessageBootstrapResponse:
 		// A newer refusal has the newer term, and a newer bootstrap response has the later state. Granted pre-votes are
 		// never held.
 		return m.Reject == older.Reject

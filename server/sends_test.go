@@ -53,7 +53,7 @@ func TestHeldResponseReplacesTheOlderOne(t *testing.T) {
 	type m = raft.Message
 	const (
 		appended, beat, vote      = raft.MessageAppendResponse, raft.MessageHeartbeatResponse, raft.MessageVoteResponse
-		preVote, bootstrap, asked = raft.MessagePreVoteResponse, raft.MessageBirthResponse, raft.MessageReadIndexRequest
+		preVote, bootstrap, asked = raft.MessagePreVoteResponse, raft.MessageBootstrapResponse, raft.MessageReadIndexRequest
 	)
 	other := raft.StoreID{9}
 	for name, c := range map[string]struct{ in, out []m }{

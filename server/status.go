@@ -36,10 +36,10 @@ type Status struct {
 	Stopping      bool     // whether the server is shutting down
 
 	Latency   latencyStatus
-	Events    map[EventKind]uint64     // number of events of each kind, except EventTrace and EventDroppedEvents
-	Elections uint64                   // elections that this server has started
-	Expiries  map[string]time.Time     // when certificates expire (see SetExpiry)
-	Room      *persistentlog.RoomState // disk space on the log's file system, or nil if unknown
+	Events    map[EventKind]uint64      // number of events of each kind, except EventTrace and EventDroppedEvents
+	Elections uint64                    // elections that this server has started
+	Expiries  map[string]time.Time      // when certificates expire (see SetExpiry)
+	Room      *persistentlog.SpaceState // disk space on the log's file system, or nil if unknown
 }
 
 // GroupStatus is the state of one replica.
@@ -132,7 +132,7 @@ func (r *replica) Status() GroupStatus {
 	if by := st.Refused.By; by != 0 && !leaving {
 		st.Refusal = refusalText(r.shared.identity.Server, by, st.Refused.Reason)
 	}
-	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBirth
+	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap
 	return st
 }
 
@@ -150,9 +150,9 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 			return lost
 		}
 		return id(by) + " reports: " + lost
-	case raft.RefusalLostBirth:
+	case raft.RefusalLostBootstrap:
 		return id(by) + " reports: " + id(self) + " has lost the bootstrap record of the group: " + lostDataAdvice
-	case raft.RefusalStranger:
+	case raft.RefusalUnrecognizedStore:
 		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, stop the server, " +
 			"run `oarlock join` with an empty data directory, start it, and run `oarlock member replace`"
 	case raft.RefusalRemoved:
@@ -167,7 +167,7 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 // reportRefusal emits an event for a peer's refusal, which only an operator can resolve. A refused server keeps sending
 // requests, so the event is emitted only when the peer's reason changes.
 func (r *replica) reportRefusal(t *raft.Trace) {
-	if r.reportedRefusals[t.Server] == t.Refusal || t.Refusal == raft.RefusalUnborn && r.bootstrap != nil && r.bootstrap.Complete {
+	if r.reportedRefusals[t.Server] == t.Refusal || t.Refusal == raft.RefusalNotBootstrapped && r.bootstrap != nil && r.bootstrap.Complete {
 		// A joining server refuses messages until its leader has sent it the bootstrap record. That is not a problem.
 		return
 	}
@@ -226,7 +226,7 @@ func electionText(st GroupStatus) string {
 
 func candidacyText(c raft.Candidacy) string {
 	switch c {
-	case raft.CandidacyUnborn:
+	case raft.CandidacyNotBootstrapped:
 		return "it is waiting for the initial members or waiting to be added to the group"
 	case raft.CandidacyLostLog:
 		return "its store has lost data that it had acknowledged"

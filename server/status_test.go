@@ -23,7 +23,7 @@ func TestStatusDescribesTheElectionWithoutALeader(t *testing.T) {
 		require.Equal(t, want, electionText(st))
 	}
 	said := make(map[string]bool)
-	for c := raft.CandidacyUnborn; c <= raft.CandidacyStorageHung; c++ {
+	for c := raft.CandidacyNotBootstrapped; c <= raft.CandidacyStorageHung; c++ {
 		require.NotContains(t, candidacyText(c), "unknown reason", "reason %d has no words", c)
 		said[candidacyText(c)] = true
 	}

@@ -123,7 +123,7 @@ func (q *adminCall) requestChange(r *replica) {
 	c.Forced, c.Cancel = q.Forced && !anyCorrupted, q.Kind == AdminCancel
 	if q.N%3 == 0 && q.tries == 1 { // Make the change conditional on the current membership, also for all retries.
 		// The initial membership has index 0, which From cannot express.
-		q.change.From = max(r.seen.membershipIndex, raft.FromBirth)
+		q.change.From = max(r.seen.membershipIndex, raft.FromBootstrap)
 		c.From = q.change.From
 	}
 	after, ok := r.possibleMemberships(c.Changes)
@@ -299,7 +299,7 @@ func (q *adminCall) handleChangeResult(err error) {
 		if w.countSituation(sawMembershipChanged); q.Kind == AdminCancel {
 			w.countSituation(sawChangeCancelled)
 		}
-	case errors.Is(err, server.ErrChangeGivenUp):
+	case errors.Is(err, server.ErrChangeAborted):
 		q.ended = true
 		w.countSituation(sawChangeGivenUp)
 	default:

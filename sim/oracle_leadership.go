@@ -220,7 +220,7 @@ func (w *world) wrongRemovalStatus() string {
 			}
 			switch st.Refused.Reason {
 			// A removed server is unrecognized if its id now has another store.
-			case raft.RefusalRemoved, raft.RefusalStranger:
+			case raft.RefusalRemoved, raft.RefusalUnrecognizedStore:
 			default:
 				return sprintf("group %d: server %v was removed, but uses the membership %s and reports %q", o.group, h, describeMembership(st.Status.Membership), st.Refusal)
 			}

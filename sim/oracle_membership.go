@@ -167,7 +167,7 @@ func (o *groupOracle) checkAppendedMembership(r *replica, st *replicaState, b *r
 	if !ok || at.Index != b.First() {
 		return // A snapshot has replaced the previous membership.
 	}
-	if at.Index <= raft.FromBirth {
+	if at.Index <= raft.FromBootstrap {
 		w.fail(checkLatestMembership, "server %v group %d: a membership is at index %d, which is reserved for the initial one", r.host, o.group, at.Index)
 	}
 	if err := validateSuccessor(was.Membership, at.Membership); err != nil {

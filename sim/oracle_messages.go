@@ -23,7 +23,7 @@ func (o *groupOracle) checkSentMessage(r *replica, m *raft.Message) {
 	}
 	claims := m.Term
 	switch m.Type {
-	case raft.MessagePreVoteRequest, raft.MessageBirthRequest, raft.MessageBirthResponse, raft.MessageRefusal:
+	case raft.MessagePreVoteRequest, raft.MessageBootstrapRequest, raft.MessageBootstrapResponse, raft.MessageRefusal:
 		claims = 0
 	case raft.MessagePreVoteResponse:
 		if !m.Reject {
@@ -149,7 +149,7 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 		case server.EventDropped:
 			w.countSituation(sawRefusedMessage)
 			o.checkDroppedMessage(r, e.Server, firstLine(e.Err))
-		case server.EventTrouble:
+		case server.EventProblem:
 			if strings.Contains(firstLine(e.Err), "so the older one") {
 				w.countSituation(sawSnapshotFallback)
 			}
@@ -186,7 +186,7 @@ func (w *world) countTrace(t *raft.Trace) {
 		w.countSituation(sawRefusedMessage)
 	case raft.TraceRefusedByPeer:
 		switch t.Refusal {
-		case raft.RefusalStranger:
+		case raft.RefusalUnrecognizedStore:
 			w.countSituation(sawUnrecognizedServer)
 		case raft.RefusalLostLog:
 			w.countSituation(sawLostLog)

@@ -15,9 +15,9 @@ import (
 
 // setDiskFull reports to all replicas of a server whether the disk has free space beyond the reserve.
 func (h *host) setDiskFull(full bool) {
-	state := persistentlog.RoomState{Path: "disk", Free: 1 << 30, Reserve: 1 << 20, ReserveMax: 1 << 20}
+	state := persistentlog.SpaceState{Path: "disk", Free: 1 << 30, Reserve: 1 << 20, ReserveMax: 1 << 20}
 	if full {
-		state = persistentlog.RoomState{Path: "disk", Reserve: 1 << 20, ReserveMax: 1 << 20, Full: true, Low: true, Missing: 1 << 20}
+		state = persistentlog.SpaceState{Path: "disk", Reserve: 1 << 20, ReserveMax: 1 << 20, Full: true, Low: true, Missing: 1 << 20}
 	}
 	for _, r := range h.replicas {
 		r.inputs.Room(state)

@@ -194,7 +194,7 @@ func (h *host) checkReportsFailure(intact int) {
 	for g, r := range h.replicas {
 		st := r.core.Status()
 		switch st.Refused.Reason {
-		case raft.RefusalStranger, raft.RefusalLostBirth, raft.RefusalBorn:
+		case raft.RefusalUnrecognizedStore, raft.RefusalLostBootstrap, raft.RefusalAlreadyBootstrapped:
 		default:
 			w.fail(checkMajorityLossStops, "group %d: server %d has a new, empty store, but reports %q", g+1, h.id, st.Refusal)
 		}

@@ -87,7 +87,7 @@ func (w *world) traceUserEvent(h *host, e *server.Event) {
 		w.traceUser("server %v becomes leader in term %d", h, e.Term)
 	case e.Kind == server.EventSnapshotFetch:
 		w.traceUser("server %v fetches the snapshot of index %d from server %d", h, e.Index, e.Server)
-	case e.Kind == server.EventTrouble:
+	case e.Kind == server.EventProblem:
 		w.traceUser("server %v reports a problem: %s", h, firstLine(e.Err))
 	}
 }

@@ -167,9 +167,3 @@ var (
 	// ErrClosed means that the Transport was closed.
 	ErrClosed = errors.New("transport: closed")
 )
-
-// TroubleHandler is the name that earlier releases use for [ProblemHandler].
-type TroubleHandler = ProblemHandler
-
-// VisitTeller is the name that earlier releases use for [InboundTracker].
-type VisitTeller = InboundTracker

@@ -126,7 +126,7 @@ func TestAddingAnUnreachableServerIsAbortedUnderLoad(t *testing.T) {
 	err := c.changeMembership(cl, raft.Change{Kind: raft.ChangeAddVoter, Member: raft.Member{
 		ID: 4, Store: raft.StoreID{4}, Address: fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1)),
 	}})
-	require.ErrorIs(t, err, client.ErrChangeGivenUp)
+	require.ErrorIs(t, err, client.ErrChangeAborted)
 	require.ErrorContains(t, err, "server 4")
 	require.Equal(t, voters(1, 2, 3), c.roles())
 	c.awaitMoreWrites(l)

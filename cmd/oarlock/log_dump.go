@@ -91,8 +91,8 @@ func (e *entryView) decodeBody(kind raft.Kind, index raft.Index, body []byte) er
 			e.Operation = "keep"
 		}
 		return err
-	case raft.KindSetBack:
-		s, err := wire.DecodeSetBack(body)
+	case raft.KindRollback:
+		s, err := wire.DecodeRollback(body)
 		e.Operation, e.Upload, e.Offset = s.Op.String(), s.Upload, s.Offset
 		return err
 	case raft.KindMembership:
@@ -113,7 +113,7 @@ func (e *entryView) summary() string {
 		return fmt.Sprintf("%s: %q", e.Error, e.Body[:min(len(e.Body), contentMax)])
 	case e.Upload != 0:
 		return fmt.Sprintf("upload %d: %s", e.Upload, e.Operation)
-	case e.Kind == raft.KindSetBack.String():
+	case e.Kind == raft.KindRollback.String():
 		return e.Operation + " an upload"
 	case e.Operation != "":
 		return fmt.Sprintf("%s session %d", e.Operation, e.Session)

@@ -64,7 +64,7 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 // membership. Without the flag, the result is 0, which accepts any membership.
 func (f *memberFlags) expectedIndex() raft.Index {
 	if f.isSet("from") && f.from == 0 {
-		return raft.FromBirth
+		return raft.FromBootstrap
 	}
 	return raft.Index(f.from)
 }

@@ -170,7 +170,7 @@ func (a *Applier) applyEntry(b raft.Block, i raft.Index, body []byte, done *Wait
 		return a.applyCommand(b, i, body, done)
 	case raft.KindSession:
 		return a.applySessionEntry(b, i, body, done)
-	case raft.KindSetBack:
+	case raft.KindRollback:
 		return a.applyRollbackEntry(b, i, body, done)
 	case raft.KindClock:
 		return a.applyClockEntry(b, i)

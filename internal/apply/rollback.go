@@ -22,23 +22,23 @@ func (a *Applier) applyRollbackEntry(b raft.Block, i raft.Index, body []byte, do
 		return fmt.Errorf("entry %d: %w", i, err)
 	}
 	switch u := a.upload.Upload; {
-	case s.Op == wire.SetBackBegin && u.ID == 0:
+	case s.Op == wire.RollbackBegin && u.ID == 0:
 		result = uint64(i)
 		a.storeUpload(wire.Upload{ID: result, Token: s.Hash, Time: b.Time(), Began: b.Time()})
-	case s.Op == wire.SetBackBegin && s.Hash == u.Token:
+	case s.Op == wire.RollbackBegin && s.Hash == u.Token:
 		result = u.ID
-	case s.Op == wire.SetBackBegin:
+	case s.Op == wire.RollbackBegin:
 		refused = UploadOpenError(u.ID)
-	case s.Op == wire.SetBackCancel && (s.Upload == u.ID || s.Upload == 0):
+	case s.Op == wire.RollbackCancel && (s.Upload == u.ID || s.Upload == 0):
 		a.storeUpload(wire.Upload{})
 	case u.ID == 0 || s.Upload != u.ID:
 		result, refused = a.answerClosedUpload(s)
-	case s.Op == wire.SetBackPart:
+	case s.Op == wire.RollbackPart:
 		addPart(&u, b, s)
 		u.Time, result = b.Time(), u.Bytes
 		a.storeUpload(u)
 	default:
-		refused = fmt.Errorf("%w: backup upload %d cannot be applied because no server has verified it with a trial restore", wire.ErrSetBack, u.ID)
+		refused = fmt.Errorf("%w: backup upload %d cannot be applied because no server has verified it with a trial restore", wire.ErrRollback, u.ID)
 	}
 	a.advanceTo(b, i)
 	if done != nil {
@@ -52,36 +52,36 @@ func RollbackResult(result uint64, refused error) ([]byte, error) {
 	if refused != nil {
 		return nil, refused
 	}
-	return wire.AppendSetBackResult(nil, result), nil
+	return wire.AppendRollbackResult(nil, result), nil
 }
 
 // UploadOpenError returns the error for a rollback that is refused because the upload with the given id is open.
 func UploadOpenError(id uint64) error {
 	return fmt.Errorf("%w: another rollback is in progress (started at entry %d); if its client has exited, that rollback is cancelled automatically after %v",
-		wire.ErrSetBack, id, wire.UploadIdle)
+		wire.ErrRollback, id, wire.UploadIdle)
 }
 
 // answerClosedUpload returns the outcome of a step whose upload is not open. A finished upload leaves a session with
 // the upload's id, so that a retry of the final step gets the same result.
-func (a *Applier) answerClosedUpload(s wire.SetBack) (uint64, error) {
-	if receipt, ok := a.sessions.byID[s.Upload]; ok && s.Op == wire.SetBackFinish {
+func (a *Applier) answerClosedUpload(s wire.Rollback) (uint64, error) {
+	if receipt, ok := a.sessions.byID[s.Upload]; ok && s.Op == wire.RollbackFinish {
 		return receipt.UsedIndex, nil
 	}
 	return 0, fmt.Errorf("%w: backup upload %d is not open: it was completed or cancelled, was idle for %v, or took longer than %v",
-		wire.ErrSetBack, s.Upload, wire.UploadIdle, wire.UploadLife)
+		wire.ErrRollback, s.Upload, wire.UploadIdle, wire.UploadLife)
 }
 
 // decodeAndFinishUpload decodes a rollback step. If the step finishes the open upload, it also replaces the state.
-func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte) (s wire.SetBack, err error) {
+func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte) (s wire.Rollback, err error) {
 	defer panics.Recover(func() string { return "roll back" }, &err) // the caller must still complete the entry's waiter
-	if s, err = wire.DecodeSetBack(body); err != nil {
+	if s, err = wire.DecodeRollback(body); err != nil {
 		return s, err
 	}
-	if s.Op > wire.SetBackCancel {
+	if s.Op > wire.RollbackCancel {
 		return s, fmt.Errorf("%w: set_back step %s is not valid in a log entry", wire.ErrMalformed, s.Op)
 	}
 	u := a.upload.Upload
-	if s.Op != wire.SetBackFinish || s.Upload != u.ID || s.Hash != u.Hash || u.Bytes == 0 {
+	if s.Op != wire.RollbackFinish || s.Upload != u.ID || s.Hash != u.Hash || u.Bytes == 0 {
 		return s, nil
 	}
 	if err := a.flushBatch(); err != nil {
@@ -152,9 +152,9 @@ func takeUploadRecords(all []statemachine.Record) (rest []statemachine.Record, u
 
 // RollbackRequest is a step of a rollback that is not written to the log: a trial restore, or a step for a closed upload.
 type RollbackRequest struct {
-	Step     wire.SetBack
-	State    wire.SetBackState // the client's description of the uploaded state
-	Snapshot raft.Index        // this server's newest snapshot, from which a trial returns to the current state
+	Step     wire.Rollback
+	State    wire.RollbackState // the client's description of the uploaded state
+	Snapshot raft.Index         // this server's newest snapshot, from which a trial returns to the current state
 }
 
 // AnswerRollback performs a request and passes the outcome to done. After an error the replica must stop.
@@ -176,7 +176,7 @@ func (a *Applier) runRollbackRequest(r RollbackRequest, failure *error) (result 
 		return 0, StoppedError(a.restoreErr)
 	case u.ID != r.Step.Upload && uint64(a.index) >= r.Step.Upload:
 		return a.answerClosedUpload(r.Step)
-	case u.ID != r.Step.Upload || r.Step.Op != wire.SetBackTry || u.Bytes < r.State.Bytes || !a.upload.pin.acquire(a.index):
+	case u.ID != r.Step.Upload || r.Step.Op != wire.RollbackTry || u.Bytes < r.State.Bytes || !a.upload.pin.acquire(a.index):
 		return 0, fmt.Errorf("%w: this server has not yet applied all log entries of backup upload %d", wire.ErrBusy, r.Step.Upload)
 	}
 	defer a.upload.pin.release()
@@ -186,7 +186,7 @@ func (a *Applier) runRollbackRequest(r RollbackRequest, failure *error) (result 
 		state, err = a.openVerifiedUpload(r.State)
 	}
 	if err != nil {
-		return 0, fmt.Errorf("%w: %w", wire.ErrSetBack, err)
+		return 0, fmt.Errorf("%w: %w", wire.ErrRollback, err)
 	}
 	if err := a.replaceState("restore", func() error { return a.runTrialRestore(state, own) }); err != nil {
 		*failure = fmt.Errorf("the trial restore of a backup failed (no data was changed); start this server again: %w", err)
@@ -212,7 +212,7 @@ func (a *Applier) verifyCurrentState(index raft.Index) (raft.SnapshotMeta, error
 }
 
 // openVerifiedUpload checks the upload against the client's description, and returns a reader for the machine's state.
-func (a *Applier) openVerifiedUpload(want wire.SetBackState) (io.Reader, error) {
+func (a *Applier) openVerifiedUpload(want wire.RollbackState) (io.Reader, error) {
 	var sum checksumWriter
 	if _, err := io.Copy(&sum, a.upload.newReader(a.index)); err != nil {
 		return nil, err

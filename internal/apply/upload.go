@@ -50,8 +50,8 @@ func logHistory(ctx context.Context, log persistentlog.PersistentLog, group raft
 
 // addPart adds a step to the size and hash of u if the step is the next part. It ignores repeated parts and parts of
 // other uploads.
-func addPart(u *wire.Upload, b raft.Block, s wire.SetBack) bool {
-	if s.Op != wire.SetBackPart || s.Upload != u.ID || s.Offset != u.Bytes || len(s.Data) == 0 {
+func addPart(u *wire.Upload, b raft.Block, s wire.Rollback) bool {
+	if s.Op != wire.RollbackPart || s.Upload != u.ID || s.Offset != u.Bytes || len(s.Data) == 0 {
 		return false
 	}
 	u.Bytes += uint64(len(s.Data))
@@ -84,11 +84,11 @@ func (r *uploadReader) Read(p []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		if b.Kind() != raft.KindSetBack {
+		if b.Kind() != raft.KindRollback {
 			continue
 		}
 		for body := range b.Entries() { // a block of this kind has exactly one entry
-			s, err := wire.DecodeSetBack(body)
+			s, err := wire.DecodeRollback(body)
 			if err != nil {
 				return 0, fmt.Errorf("entry %d: %w", b.First(), err)
 			}

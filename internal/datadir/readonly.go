@@ -21,7 +21,7 @@ func (d Dir) Lock() (locks []io.Closer, err error) {
 		if _, err := os.Lstat(filepath.Join(dir, storefile.LockName)); errors.Is(err, fs.ErrNotExist) {
 			continue // No server has opened this directory, and locking it would create the lock file.
 		}
-		lock, err := persistentlog.Hold(dir)
+		lock, err := persistentlog.LockDir(dir)
 		if errors.Is(err, syscall.EROFS) {
 			continue // No server can run on a read-only file system.
 		}

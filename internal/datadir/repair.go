@@ -55,7 +55,7 @@ var storeParts = []string{SnapshotsName, TimesName, RestoredName, DamageName, Lo
 // MoveStoreAside moves the store to Damaged. An interrupted move can be repeated. If a part cannot be moved, for
 // example because it is a mount point, all parts are moved back and the repair is cancelled.
 func (d Dir) MoveStoreAside() (err error) {
-	lock, err := persistentlog.Hold(d.Log())
+	lock, err := persistentlog.LockDir(d.Log())
 	switch {
 	case err == nil:
 		defer func() { err = errors.Join(err, lock.Close()) }()

@@ -103,7 +103,7 @@ func (s *Server) startRepairTasks(ctx context.Context, log persistentlog.Persist
 		})
 	}
 	if err != nil {
-		s.SetTrouble("repair", err)
+		s.SetProblem("repair", err)
 	} else if s.reportKeptStore() {
 		s.tasks.Go(func() {
 			for sleep(ctx, damageCheckInterval) && s.reportKeptStore() { //nolint:revive // The condition does all the work.
@@ -129,7 +129,7 @@ func (s *Server) reportKeptStore() bool {
 		problem = fmt.Errorf("%s holds the damaged store that was replaced: delete it when it is no "+
 			"longer needed; until then, the server cannot repair itself again", dir.Damaged())
 	}
-	s.SetTrouble("repair", problem)
+	s.SetProblem("repair", problem)
 	return problem != nil
 }
 
@@ -208,6 +208,6 @@ func (s *Server) recordDamage(damage error) {
 // reportScrubDamage handles damage in an old entry, which has not stopped the server.
 func (s *Server) reportScrubDamage(damage error) {
 	s.recordDamage(damage)
-	s.SetTrouble("damage", fmt.Errorf("the store is damaged; the server replaces it at its next start: %w", damage))
+	s.SetProblem("damage", fmt.Errorf("the store is damaged; the server replaces it at its next start: %w", damage))
 	s.scrubFoundBad.Store(true)
 }

@@ -173,7 +173,7 @@ func (s *Server) watchOldCluster(ctx context.Context) {
 			problem = fmt.Errorf("the old cluster %s still runs, and its data differs from this cluster's: "+
 				"stop %s, and move the old data directories elsewhere", cluster, strings.Join(running, " and "))
 		}
-		s.SetTrouble("old cluster", problem)
+		s.SetProblem("old cluster", problem)
 		if !sleep(ctx, oldClusterInterval) {
 			return
 		}

@@ -213,13 +213,13 @@ func (s *Server) startTasks(options server.Options) {
 	if s.spec.Monitor != nil {
 		// A monitoring port that cannot be opened is a problem, but no reason to stop the server.
 		if port, err := s.spec.Monitor(s.Server, s.logger); err != nil {
-			s.SetTrouble("metrics.listen", err)
+			s.SetProblem("metrics.listen", err)
 		} else {
 			s.resources = append(s.resources, port.Close)
 		}
 	}
 	if s.certificates != nil {
-		s.certificates.SetProblem, s.certificates.SetExpiry = s.SetTrouble, s.SetExpiry
+		s.certificates.SetProblem, s.certificates.SetExpiry = s.SetProblem, s.SetExpiry
 		s.watcherDone = make(chan struct{})
 		go func() {
 			defer close(s.watcherDone)

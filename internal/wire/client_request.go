@@ -36,11 +36,11 @@ const (
 	MethodBackupRead Method = 16 // group, backup, offset
 
 	MethodSnapshot Method = 17 // group
-	MethodSetBack  Method = 18 // group, step
+	MethodRollback Method = 18 // group, step
 )
 
 // MethodLast is the highest method.
-const MethodLast = MethodSetBack
+const MethodLast = MethodRollback
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -49,7 +49,7 @@ var methodNames = [...]string{
 	MethodChangeMembership: "change_membership", MethodPlanMembership: "plan_membership",
 	MethodTransferLeadership: "transfer_leadership", MethodStepDown: "step_down",
 	MethodBackupOpen: "backup_open", MethodBackupRead: "backup_read", MethodSnapshot: "snapshot",
-	MethodSetBack: "set_back",
+	MethodRollback: "set_back",
 }
 
 // methodParams is how many parameters each method takes.
@@ -57,7 +57,7 @@ var methodParams = [...]int{
 	MethodHello: 2, MethodPropose: 5, MethodQuery: 3, MethodSessionOpen: 1, MethodSessionClose: 2, MethodSessionKeep: 2,
 	MethodBarrier: 1, MethodStatus: 1, MethodMembers: 1, MethodPing: 0,
 	MethodChangeMembership: 5, MethodPlanMembership: 5, MethodTransferLeadership: 2, MethodStepDown: 1,
-	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodSetBack: 2,
+	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodRollback: 2,
 }
 
 // String returns the method's name on the wire.
@@ -161,7 +161,7 @@ func AppendClientRequest(buf []byte, r *ClientRequest) []byte {
 		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.To))
 	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot:
 		return appendUint(buf, uint64(r.Group))
-	case MethodSetBack:
+	case MethodRollback:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)
 	case MethodBackupOpen:
 		return appendBool(appendUint(buf, uint64(r.Group)), r.History)
@@ -252,7 +252,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.To = raft.ServerID(c.uint())
 	case MethodBackupOpen:
 		r.History = c.bool()
-	case MethodSetBack:
+	case MethodRollback:
 		r.Body = c.bytes()
 	case MethodBackupRead:
 		r.Backup, r.Offset = c.uint(), c.uint()

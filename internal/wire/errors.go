@@ -64,8 +64,8 @@ var (
 	// ErrChangeUnsafe: the change could make the group unavailable; the text says why. A forced change skips this
 	// check, unless it replaces the leader's own store.
 	ErrChangeUnsafe = errors.New("oarlock: the membership change could cost the group its majority")
-	// ErrChangeGivenUp: the change was cancelled, or a new member did not catch up. The membership is unchanged.
-	ErrChangeGivenUp = errors.New("oarlock: the membership change was given up")
+	// ErrChangeAborted: the change was cancelled, or a new member did not catch up. The membership is unchanged.
+	ErrChangeAborted = errors.New("oarlock: the membership change was given up")
 	// ErrTransferOpen: leadership is already being transferred to a different server.
 	ErrTransferOpen = errors.New("oarlock: another leadership transfer is in progress")
 	// ErrTransferFailed: the chosen server did not take over in time. The current leader stays leader.
@@ -83,8 +83,8 @@ var (
 	// ErrDenied: the client lacks the right that the request needs; the text names it.
 	ErrDenied = errors.New("oarlock: permission denied")
 
-	// ErrSetBack: the group refused a step of the rollback to a backup; the text says why.
-	ErrSetBack = errors.New("oarlock: cannot set back")
+	// ErrRollback: the group refused a step of the rollback to a backup; the text says why.
+	ErrRollback = errors.New("oarlock: cannot set back")
 
 	// ErrChangeImpossible: the change cannot be applied to the current membership; the text says why.
 	ErrChangeImpossible = errors.New("oarlock: impossible membership change")
@@ -142,7 +142,7 @@ const (
 	CodeNotSent        Code = 110
 	CodeChangeOpen     Code = 111
 	CodeChangeUnsafe   Code = 112
-	CodeChangeGivenUp  Code = 113
+	CodeChangeAborted  Code = 113
 	CodeTransferOpen   Code = 114
 	CodeTransferFailed Code = 115
 	CodeBehind         Code = 116
@@ -158,7 +158,7 @@ const (
 	CodeChangeMoved    Code = 305
 	CodeTransferTarget Code = 306
 	CodeDenied         Code = 307
-	CodeSetBack        Code = 308
+	CodeRollback       Code = 308
 	CodeResultTooLarge Code = 400
 	CodeQuery          Code = 401
 )
@@ -171,7 +171,7 @@ var sentinels = [...]struct {
 }{
 	{CodeUnknown, ErrUnknown},
 	{CodeDenied, ErrDenied},
-	{CodeSetBack, ErrSetBack},
+	{CodeRollback, ErrRollback},
 	{CodeNotSent, ErrNotSent},
 	{CodeNotLeader, ErrNotLeader},
 	{CodeNoLeader, ErrNoLeader},
@@ -187,7 +187,7 @@ var sentinels = [...]struct {
 	{CodeSequence, ErrSequence},
 	{CodeChangeOpen, ErrChangeOpen},
 	{CodeChangeUnsafe, ErrChangeUnsafe},
-	{CodeChangeGivenUp, ErrChangeGivenUp},
+	{CodeChangeAborted, ErrChangeAborted},
 	{CodeTransferOpen, ErrTransferOpen},
 	{CodeTransferFailed, ErrTransferFailed},
 	{CodeChange, ErrChangeImpossible},
@@ -221,7 +221,7 @@ func (c Code) Verdict() bool { return c >= CodeChangeOpen && c <= CodeTransferFa
 
 // Outcome reports whether c means that a membership change or leadership transfer began and then failed. The other
 // Verdict codes mean that it never began.
-func (c Code) Outcome() bool { return c == CodeChangeGivenUp || c == CodeTransferFailed }
+func (c Code) Outcome() bool { return c == CodeChangeAborted || c == CodeTransferFailed }
 
 // Lasts reports whether the cause of a refusal persists until an operator fixes it, as with full disks. A client
 // returns such an error instead of retrying.

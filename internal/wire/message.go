@@ -312,7 +312,7 @@ func (c *cursor) scalar(m *raft.Message, field uint32) {
 // checkMessage rejects combinations of fields that no server of this version sends.
 func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 	appends := m.Type == raft.MessageAppendRequest
-	births := m.Type == raft.MessageBirthRequest || m.Type == raft.MessageBirthResponse
+	births := m.Type == raft.MessageBootstrapRequest || m.Type == raft.MessageBootstrapResponse
 	switch {
 	case m.Type == 0 || m.Type > raft.MessageReadIndexResponse:
 		c.fail("unknown message type")

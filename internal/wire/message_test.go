@@ -85,10 +85,10 @@ func exampleMessages() []raft.Message {
 		{Type: raft.MessageHeartbeatRequest, Term: 4, Commit: 8, Round: 7, Confirmed: 6, Time: 1 << 40},
 		{Type: raft.MessageHeartbeatResponse, Term: 4, Round: 7},
 		{Type: raft.MessageSnapshotOffer, Term: 4, Snapshot: snapshot},
-		{Type: raft.MessageBirthRequest}, // asks for the receiver's bootstrap record
-		{Type: raft.MessageBirthRequest, Birth: raft.Birth{Membership: exampleMembership(), Limits: exampleLimits()}},
-		{Type: raft.MessageBirthResponse, Birth: raft.Birth{Membership: exampleMembership(), Limits: exampleLimits(), Complete: true}},
-		{Type: raft.MessageRefusal, Term: 4, Refusal: raft.RefusalStranger},
+		{Type: raft.MessageBootstrapRequest}, // asks for the receiver's bootstrap record
+		{Type: raft.MessageBootstrapRequest, Birth: raft.Birth{Membership: exampleMembership(), Limits: exampleLimits()}},
+		{Type: raft.MessageBootstrapResponse, Birth: raft.Birth{Membership: exampleMembership(), Limits: exampleLimits(), Complete: true}},
+		{Type: raft.MessageRefusal, Term: 4, Refusal: raft.RefusalUnrecognizedStore},
 		{Type: raft.MessageTransferRequest, Term: 4, LastIndex: 20, LastTerm: 4},
 		{Type: raft.MessageHeartbeatResponse, Term: 4, Round: 7, WantSnapshot: true, Priority: 9, Promise: 300 * time.Millisecond},
 		{Type: raft.MessageReadIndexRequest, Term: 4, Round: 17, Run: 1 << 60},
@@ -160,7 +160,7 @@ func anyMessage(t *rapid.T) raft.Message {
 	case raft.MessageSnapshotOffer:
 		m.Snapshot = anySnapshot(t)
 		m.Snapshot.Group, m.Snapshot.Index = m.Group, max(m.Snapshot.Index, 1)
-	case raft.MessageBirthRequest, raft.MessageBirthResponse:
+	case raft.MessageBootstrapRequest, raft.MessageBootstrapResponse:
 		m.Birth = anyBootstrap(t)
 	}
 	return m

@@ -35,7 +35,7 @@ var methodRights = [MethodLast + 1]Right{
 	MethodPlanMembership: RightRead,
 	MethodPropose:        RightWrite, MethodSessionOpen: RightWrite, MethodSessionKeep: RightWrite, MethodSessionClose: RightWrite,
 	MethodChangeMembership: RightAdmin, MethodTransferLeadership: RightAdmin, MethodStepDown: RightAdmin,
-	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodSetBack: RightAdmin,
+	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodRollback: RightAdmin,
 }
 
 // Right returns the right that a client needs for the method.

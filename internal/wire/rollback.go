@@ -5,22 +5,22 @@ import (
 	"time"
 )
 
-// SetBackOp identifies a step of a rollback to a backup (decision 47).
-type SetBackOp uint8
+// RollbackOp identifies a step of a rollback to a backup (decision 47).
+type RollbackOp uint8
 
-// The steps, each with the fields of SetBack that it uses. The first four are log entries.
+// The steps, each with the fields of Rollback that it uses. The first four are log entries.
 const (
-	SetBackBegin  SetBackOp = 1 // Hash: a random number, the same in each attempt; Data: a SetBackState
-	SetBackPart   SetBackOp = 2 // Upload, Offset, Data
-	SetBackFinish SetBackOp = 3 // Upload; Hash: the result of SetBackTry
-	SetBackCancel SetBackOp = 4 // Upload; in a log entry, 0 means the upload that is open
-	SetBackCheck  SetBackOp = 5 // Upload: the caller's, or 0; Data: a SetBackState
-	SetBackTry    SetBackOp = 6 // Upload; Data: a SetBackState
+	RollbackBegin  RollbackOp = 1 // Hash: a random number, the same in each attempt; Data: a RollbackState
+	RollbackPart   RollbackOp = 2 // Upload, Offset, Data
+	RollbackFinish RollbackOp = 3 // Upload; Hash: the result of RollbackTry
+	RollbackCancel RollbackOp = 4 // Upload; in a log entry, 0 means the upload that is open
+	RollbackCheck  RollbackOp = 5 // Upload: the caller's, or 0; Data: a RollbackState
+	RollbackTry    RollbackOp = 6 // Upload; Data: a RollbackState
 )
 
 // String returns the step's name.
-func (o SetBackOp) String() string {
-	if o < SetBackBegin || o > SetBackTry {
+func (o RollbackOp) String() string {
+	if o < RollbackBegin || o > RollbackTry {
 		return fmt.Sprintf("step-%d", uint8(o))
 	}
 	return [...]string{"begin", "part", "finish", "cancel", "check", "try"}[o-1]
@@ -32,43 +32,43 @@ const (
 	UploadIdle = time.Minute
 	// UploadLife is the cluster time after which every upload is closed. It is part of the format, too.
 	UploadLife = time.Hour
-	// SetBackOverhead is the most that the encoding of a step adds to its Data, in bytes.
-	SetBackOverhead = 34
+	// RollbackOverhead is the most that the encoding of a step adds to its Data, in bytes.
+	RollbackOverhead = 34
 )
 
-// SetBack is one step: the parameter of the method set_back, and the body of an entry of kind set-back. It is a
+// Rollback is one step: the parameter of the method set_back, and the body of an entry of kind set-back. It is a
 // MessagePack array of its five fields.
-type SetBack struct {
-	Op     SetBackOp
+type Rollback struct {
+	Op     RollbackOp
 	Upload uint64
 	Offset uint64
 	Hash   uint64
 	Data   []byte
 }
 
-// AppendSetBack appends the encoded step.
-func AppendSetBack(dst []byte, s SetBack) []byte {
+// AppendRollback appends the encoded step.
+func AppendRollback(dst []byte, s Rollback) []byte {
 	dst = appendUint(appendArray(dst, 5), uint64(s.Op))
 	dst = appendUint(appendUint(appendUint(dst, s.Upload), s.Offset), s.Hash)
 	return appendBin(dst, s.Data)
 }
 
-// DecodeSetBack reads what AppendSetBack wrote. Data refers to b. An error matches ErrMalformed.
-func DecodeSetBack(b []byte) (SetBack, error) {
+// DecodeRollback reads what AppendRollback wrote. Data refers to b. An error matches ErrMalformed.
+func DecodeRollback(b []byte) (Rollback, error) {
 	c := cursor{b: b}
 	c.array(5)
-	s := SetBack{Op: SetBackOp(c.byte()), Upload: c.uint(), Offset: c.uint(), Hash: c.uint(), Data: c.bin()}
-	if s.Op < SetBackBegin || s.Op > SetBackTry {
+	s := Rollback{Op: RollbackOp(c.byte()), Upload: c.uint(), Offset: c.uint(), Hash: c.uint(), Data: c.bin()}
+	if s.Op < RollbackBegin || s.Op > RollbackTry {
 		c.fail("unknown step")
 	}
 	if err := c.finish("set-back step"); err != nil {
-		return SetBack{}, err
+		return Rollback{}, err
 	}
 	return s, nil
 }
 
-// SetBackState describes the snapshot stream to which a group is rolled back. No replicated state depends on it.
-type SetBackState struct {
+// RollbackState describes the snapshot stream to which a group is rolled back. No replicated state depends on it.
+type RollbackState struct {
 	Application string `msgpack:"application"`
 	Index       uint64 `msgpack:"index"`
 	Term        uint64 `msgpack:"term"`
@@ -77,8 +77,8 @@ type SetBackState struct {
 	Checksum    uint32 `msgpack:"checksum"` // CRC32C
 }
 
-// AppendSetBackResult appends the result of a step, which is one integer.
-func AppendSetBackResult(dst []byte, result uint64) []byte { return appendUint(dst, result) }
+// AppendRollbackResult appends the result of a step, which is one integer.
+func AppendRollbackResult(dst []byte, result uint64) []byte { return appendUint(dst, result) }
 
 // Upload is an open upload, as a durable machine stores it: a MessagePack array of its six fields.
 type Upload struct {

@@ -10,13 +10,13 @@ import (
 )
 
 func TestRollbackEncodingMatchesTheGoldenFile(t *testing.T) {
-	step, raw := SetBack{Op: SetBackPart, Upload: 9, Offset: 300, Hash: 4, Data: []byte("x")}, []byte("\x95\x02\x09\xcd\x01\x2c\x04\xc4\x01x")
-	require.Equal(t, raw, AppendSetBack(nil, step))
-	got, err := DecodeSetBack(raw)
+	step, raw := Rollback{Op: RollbackPart, Upload: 9, Offset: 300, Hash: 4, Data: []byte("x")}, []byte("\x95\x02\x09\xcd\x01\x2c\x04\xc4\x01x")
+	require.Equal(t, raw, AppendRollback(nil, step))
+	got, err := DecodeRollback(raw)
 	require.NoError(t, err)
 	require.Equal(t, step, got)
 	for n := range raw {
-		_, err := DecodeSetBack(raw[:n])
+		_, err := DecodeRollback(raw[:n])
 		require.ErrorIs(t, err, ErrMalformed)
 	}
 	upload, raw := Upload{ID: 1, Token: 2, Bytes: 3, Hash: 4, Time: 6, Began: 5}, []byte{0x96, 1, 2, 3, 4, 6, 5}
@@ -25,14 +25,14 @@ func TestRollbackEncodingMatchesTheGoldenFile(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, upload, kept)
 
-	longest := SetBack{Op: SetBackTry, Upload: math.MaxUint64, Offset: math.MaxUint64, Hash: math.MaxUint64, Data: make([]byte, 1<<16)}
-	require.Len(t, AppendSetBack(nil, longest), 1<<16+SetBackOverhead)
+	longest := Rollback{Op: RollbackTry, Upload: math.MaxUint64, Offset: math.MaxUint64, Hash: math.MaxUint64, Data: make([]byte, 1<<16)}
+	require.Len(t, AppendRollback(nil, longest), 1<<16+RollbackOverhead)
 }
 
 func TestKindMaxIsSentOnlyFromProtocolVersion3(t *testing.T) {
 	old := raft.Message{Type: raft.MessageHeartbeatResponse, Group: 3, From: 1, To: 2, Term: 4, Applied: 18}
 	m := old
-	m.KindMax = raft.KindSetBack
+	m.KindMax = raft.KindRollback
 	require.Equal(t, AppendMessage(nil, &old, 1), AppendMessage(nil, &m, 1))
 	require.Equal(t, AppendMessage(nil, &old, 2), AppendMessage(nil, &m, 2))
 	require.NotEqual(t, AppendMessage(nil, &old, 3), AppendMessage(nil, &m, 3))

@@ -129,17 +129,17 @@ func (s *rollbackRun) tick() {
 
 // sendStep sends a rollback step to random servers until one executes it, and often crashes that server. Earlier
 // attempts may still arrive later.
-func (s *rollbackRun) sendStep(step wire.SetBack) (result uint64) {
+func (s *rollbackRun) sendStep(step wire.Rollback) (result uint64) {
 	var last error
 	by := -1
 	for n := 0; by < 0; n++ {
 		require.Less(s.t, n, 3000, "%s: %v", step.Op, last)
 		if k := s.random.IntN(3); s.servers[k].member != nil {
-			p := server.Proposal{Group: 1, Kind: raft.KindSetBack, Command: wire.AppendSetBack(nil, step)}
+			p := server.Proposal{Group: 1, Kind: raft.KindRollback, Command: wire.AppendRollback(nil, step)}
 			s.servers[k].member.Propose(p, indexCompletionFunc(func(_ raft.Index, raw []byte, err error) {
 				if last = err; err == nil && by < 0 {
 					by, last = k, wire.DecodeClientValue(raw, &result)
-					if step.Op != wire.SetBackPart && s.random.IntN(2) == 0 {
+					if step.Op != wire.RollbackPart && s.random.IntN(2) == 0 {
 						s.w.Done = func(raft.ServerID, replicacore.Job) { s.w.Done = nil; s.crash(k) }
 					}
 				}
@@ -166,7 +166,7 @@ func (s *rollbackRun) awaitSnapshot() (description, stream []byte, index raft.In
 	require.NoError(s.t, err)
 	stream, err = io.ReadAll(file)
 	require.NoError(s.t, errors.Join(err, file.Close()))
-	description, err = wire.EncodeClientValue(wire.SetBackState{
+	description, err = wire.EncodeClientValue(wire.RollbackState{
 		Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time, Bytes: uint64(meta.Size), Checksum: meta.Checksum,
 	})
 	require.NoError(s.t, err)
@@ -178,13 +178,13 @@ func TestRollbackTakesEffectAtOneEntryDespiteCrashes(t *testing.T) {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			s := newRollbackRun(t, seed)
 			description, stream, taken := s.awaitSnapshot()
-			id := s.sendStep(wire.SetBack{Op: wire.SetBackBegin, Hash: seed, Data: description})
+			id := s.sendStep(wire.Rollback{Op: wire.RollbackBegin, Hash: seed, Data: description})
 			for at := uint64(0); at < uint64(len(stream)); {
-				at = s.sendStep(wire.SetBack{Op: wire.SetBackPart, Upload: id, Offset: at, Data: stream[at:min(int(at)+100, len(stream))]})
+				at = s.sendStep(wire.Rollback{Op: wire.RollbackPart, Upload: id, Offset: at, Data: stream[at:min(int(at)+100, len(stream))]})
 			}
-			finish := wire.SetBack{Op: wire.SetBackFinish, Upload: id}
+			finish := wire.Rollback{Op: wire.RollbackFinish, Upload: id}
 			for range 4 {
-				finish.Hash = s.sendStep(wire.SetBack{Op: wire.SetBackTry, Upload: id, Data: description})
+				finish.Hash = s.sendStep(wire.Rollback{Op: wire.RollbackTry, Upload: id, Data: description})
 			}
 			finished := raft.Index(s.sendStep(finish))
 			s.awaitSnapshot()

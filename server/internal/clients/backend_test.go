@@ -69,8 +69,8 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 			return
 		}
 		done.Complete([]byte("oar")[min(r.Offset, 3):], nil)
-	case wire.MethodSetBack:
-		done.Complete(wire.AppendSetBackResult(nil, 3), nil)
+	case wire.MethodRollback:
+		done.Complete(wire.AppendRollbackResult(nil, 3), nil)
 	case wire.MethodSnapshot:
 		done.Complete(wire.EncodeClientValue(wire.ClientSnapshot{Index: 8}))
 	default:

@@ -121,7 +121,7 @@ func (c *Call) appendResponse(out, result []byte, err error) []byte {
 		return wire.AppendClientBytes(out, c.id, result)
 	case wire.MethodBackupRead:
 		return wire.AppendClientBytes(out, c.id, result)
-	case wire.MethodBackupOpen, wire.MethodSnapshot, wire.MethodSetBack,
+	case wire.MethodBackupOpen, wire.MethodSnapshot, wire.MethodRollback,
 		wire.MethodMembers, wire.MethodChangeMembership, wire.MethodPlanMembership:
 		return wire.AppendClientEncoded(out, c.id, result)
 	case wire.MethodSessionOpen:
