@@ -470,11 +470,24 @@ BY_CAUSE: dict[tuple[int, int], type[Error]] = {
 }
 
 
-# The library's advice on naming a group is written for C, and is replaced with advice for Python.
-_GROUP_ADVICE = re.compile(r"and name the group( \(oar_[^)]*\))?")
+# The library's messages give advice in terms of C. Each pattern is replaced with the Python equivalent.
+_PYTHON_ADVICE = {
+    r"and name the group( \(oar_[^)]*\))?": "and open a client with group=N to name the group",
+    r"\boar_node_options\b": "NodeOptions",
+    r"\boar_server_(create|create_from_backup|join|start)\b": r"\1()",
+    r"\boar_server_(format|format_joining|restore)\b": r"oarlock.\1()",
+    r"\bOAR_JOIN_REPLACE_DISK\b": "replace_disk=True",
+}
+
+
+def _translate_advice(text: str) -> str:
+    if "oar_" in text.lower() or "name the group" in text:  # Most messages need no change, and some are frequent.
+        for pattern, replacement in _PYTHON_ADVICE.items():
+            text = re.sub(pattern, replacement, text)
+    return text
 
 
 def error_from_failure(failure: Failure) -> Error:
     """Returns the exception for a failure reported by the library."""
     kind = BY_CAUSE.get((failure.status, failure.cause)) or BY_STATUS.get(failure.status, Error)
-    return kind(_GROUP_ADVICE.sub("and open a client with group=N to name the group", failure.text), failure)
+    return kind(_translate_advice(failure.text), failure)

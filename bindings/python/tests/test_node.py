@@ -48,7 +48,7 @@ def test_a_node_starts_once_and_a_failed_start_closes_it(options):
     node = oarlock.Node(options(1), 1, Counter())
     with pytest.raises(oarlock.UsageError, match="has not been started"):
         node.propose(b"1", TIMEOUT)
-    with pytest.raises(oarlock.NotFormatted):
+    with pytest.raises(oarlock.NotFormatted, match=r"call create\(\) or join\(\) once"):
         node.start()
     with pytest.raises(oarlock.Closed):
         node.propose(b"1", TIMEOUT)
@@ -60,6 +60,8 @@ def test_a_node_starts_once_and_a_failed_start_closes_it(options):
         assert node.propose(b"1", TIMEOUT) == b"2"
     with pytest.raises(oarlock.ConfigError, match="heartbeat_interval"):
         oarlock.Node(options(2, settings={"timing.heartbeat_intervall": "9ms"}), 2, Counter()).create()
+    with pytest.raises(oarlock.UsageError, match="NodeOptions.address are required"):
+        oarlock.Node(options(2, address=""), 2, Counter()).create()
     with pytest.raises(oarlock.UsageError, match="a timeout of -1"):
         oarlock.Node(options(2), 2, Counter()).join("127.0.0.1:1", -1)
     after = oarlock.debug_counts()
@@ -73,7 +75,7 @@ def test_join_replaces_a_lost_disk_only_on_request(options, tmp_path):
         assert nodes[2].propose(b"5", TIMEOUT) == b"5"
         nodes[2].close()
         new_disk, servers = options(3, data_dir=tmp_path / "new"), [options(1).address]
-        with pytest.raises(oarlock.MemberExists):
+        with pytest.raises(oarlock.MemberExists, match="set replace_disk=True"):
             oarlock.Node(new_disk, 3, Counter()).join(servers, TIMEOUT)
         with oarlock.Node(new_disk, 3, Counter()).join(servers, TIMEOUT, replace_disk=True) as node:
             assert node.server.member(options(3).address) in node.members(TIMEOUT).voters

@@ -28,12 +28,11 @@ def output_of(*command: str, **more: object) -> str:
     return subprocess.run(command, check=True, stdout=subprocess.PIPE, text=True, **more).stdout
 
 
-def pip_wheel(folder: Path, into: Path, timeout: float = 60, **environment: str) -> "subprocess.CompletedProcess[str]":
-    if timeout > 60:
-        faulthandler.cancel_dump_traceback_later()  # Otherwise pytest would report this long test as hung.
+def pip_wheel(folder: Path, into: Path, **environment: str) -> "subprocess.CompletedProcess[str]":
+    faulthandler.cancel_dump_traceback_later()  # Otherwise pytest would report a slow build as hung.
     command = [sys.executable, "-m", "pip", "wheel", "-q", "--no-deps", "--no-build-isolation", "-w", into, folder]
     environment = {**os.environ, "PIP_DISABLE_PIP_VERSION_CHECK": "1", **environment}
-    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=timeout)
+    return subprocess.run(command, env=environment, capture_output=True, text=True, timeout=600)
 
 
 @pytest.fixture
@@ -202,7 +201,7 @@ def test_a_wheel_can_be_built_from_the_sdist_alone(tmp_path):
     ran = plant_script(tmp_path / "unpacked")
     (folder,) = (tmp_path / "unpacked" / "here").iterdir()
     # Go's cache has most packages, but linking takes a while.
-    wheel = only_wheel(pip_wheel(folder, tmp_path / "wheels", timeout=600), tmp_path)
+    wheel = only_wheel(pip_wheel(folder, tmp_path / "wheels"), tmp_path)
     assert not ran.exists()
     check_installation(wheel, tmp_path)
 
