@@ -20,12 +20,8 @@ run_apidiff() {
 # drop_renames removes apidiff's false reports about a type that was renamed or moved, and whose old name is now an
 # alias: apidiff does not follow aliases across packages. A report is dropped if its two types differ only in that way.
 drop_renames() {
-	{
-		git grep -hE '^(type |	)[A-Z][A-Za-z0-9]* += ([a-z]+\.)?[A-Z][A-Za-z0-9]*$' -- '*.go' ':!*_test.go' |
-			sed 's/^type //; s/= \([a-z]*\.\)\{0,1\}//'
-		# Package replicacore exports these unexported types of package server through aliases.
-		printf '%s\n' 'fetched fetchProgress' 'laneID queueID'
-	} >"$work/aliases"
+	git grep -hE '^(type |	)[A-Z][A-Za-z0-9]* += ([a-z]+\.)?[A-Z][A-Za-z0-9]*$' -- '*.go' ':!*_test.go' |
+		sed 's/^type //; s/= \([a-z]*\.\)\{0,1\}//' >"$work/aliases"
 	awk '
 		function resolve(name) { while (name in target) name = target[name]; return name }
 		function normalize(text, out) {
@@ -57,7 +53,8 @@ for release in $releases; do
 		mv "$cached.new" "$cached"
 	fi
 	run_apidiff -m -incompatible "$cached" "$work/current.api" >"$work/changes"
-	changes=$(drop_renames "$work/changes")
+	# The examples are not part of the API. scripts/released.sh runs those of the releases.
+	changes=$(drop_renames "$work/changes" | sed "\#^- package $module/examples/.*: removed\$#d")
 	[ -z "$changes" ] || {
 		printf 'programs written against %s would not compile:\n%s\n' "$release" "$changes"
 		failed=1
