@@ -19,13 +19,13 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// backups measures backups under load, and a restore.
-func backups(f *flag.FlagSet) func(*environment) (report, error) {
+// backupBenchmark measures backups under load, and a restore.
+func backupBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	state := f.Int64("state", 2048, "size of the state, in MiB")
 	limits := f.String("rates", "0,8", "comma-separated backup rate limits, in MiB per second (0 means no limit)")
 	around := f.Duration("around", 15*time.Second, "how long writes are counted before and after each backup")
 	return func(e *environment) (_ report, err error) {
-		rates, err := numbers("-rates", *limits, 0)
+		rates, err := parseNumbers("-rates", *limits, 0)
 		if err != nil {
 			return report{}, err
 		}
@@ -33,7 +33,7 @@ func backups(f *flag.FlagSet) func(*environment) (report, error) {
 			return report{}, fmt.Errorf("-state (%d) and -around (%s) must be positive, and -rates (%q) must not be empty",
 				*state, *around, *limits)
 		}
-		t := &backupTrial{state: *state << 20, around: *around}
+		t := &backupTrial{stateBytes: *state << 20, idleDuration: *around}
 		if t.dir, err = os.MkdirTemp(e.dir, "oarlock-bench-"); err != nil {
 			return report{}, err
 		}
@@ -46,17 +46,17 @@ func backups(f *flag.FlagSet) func(*environment) (report, error) {
 		if err := t.restore(); err != nil {
 			return report{}, err
 		}
-		columns := []string{"state of " + wholeMebibytes(float64(t.state)), "time", "extra memory", "writes/s before", "during", "after", "during ÷ without"}
+		columns := []string{"state of " + formatWholeMiB(float64(t.stateBytes)), "time", "extra memory", "writes/s before", "during", "after", "during ÷ without"}
 		return report{text: textTable(columns, t.rows, 1), markdown: markdownTable(columns, t.rows, 1)}, nil
 	}
 }
 
 type backupTrial struct {
-	dir      string
-	state    int64
-	around   time.Duration
-	executed uint64 // number of commands that were executed before the latest backup began
-	rows     [][]string
+	dir            string
+	stateBytes     int64
+	idleDuration   time.Duration
+	executedBefore uint64 // number of commands that were executed before the latest backup began
+	rows           [][]string
 }
 
 func (t *backupTrial) file() string { return filepath.Join(t.dir, "backup") }
@@ -64,7 +64,7 @@ func (t *backupTrial) file() string { return filepath.Join(t.dir, "backup") }
 // backUp takes one backup of a new cluster. The rate limit is in MiB per second.
 func (t *backupTrial) backUp(rate int) (err error) {
 	dir := filepath.Join(t.dir, "cluster")
-	started, err := startOarlock(config.LogSegments, dir, rivals.Options{StateBytes: t.state, KeepLog: true})
+	started, err := startOarlock(config.LogSegments, dir, rivals.Options{StateBytes: t.stateBytes, KeepLog: true})
 	if err != nil {
 		return err
 	}
@@ -72,13 +72,13 @@ func (t *backupTrial) backUp(rate int) (err error) {
 	defer func() { err = errors.Join(err, s.Close(), os.RemoveAll(dir)) }()
 	var before, during, after float64
 	var spent cost
-	wait := func() error { time.Sleep(t.around); return nil }
+	wait := func() error { time.Sleep(t.idleDuration); return nil }
 	if before, err = writesDuring(s, wait); err != nil {
 		return err
 	}
-	t.executed = applied(s)
+	t.executedBefore = maxApplied(s)
 	during, err = writesDuring(s, func() (err error) {
-		spent, err = costOf(func() error { return t.write(s.config, rate) })
+		spent, err = measureCost(func() error { return t.writeBackup(s.config, rate) })
 		return err
 	})
 	if err != nil {
@@ -91,12 +91,12 @@ func (t *backupTrial) backUp(rate int) (err error) {
 	if rate > 0 {
 		name = fmt.Sprintf("backup with --max-rate %d", rate)
 	}
-	t.note(name, spent, count(before), count(during), count(after), fmt.Sprintf("%.2f", 2*during/(before+after)))
+	t.addRow(name, spent, formatCount(before), formatCount(during), formatCount(after), fmt.Sprintf("%.2f", 2*during/(before+after)))
 	return nil
 }
 
-// write writes a backup file in the same way as `oarlock backup`.
-func (t *backupTrial) write(of *config.Config, rate int) error {
+// writeBackup writes a backup file in the same way as `oarlock backup`.
+func (t *backupTrial) writeBackup(of *config.Config, rate int) error {
 	c, err := client.New(client.Options{Addresses: of.ClientAddresses(), Cluster: of.Cluster})
 	if err != nil {
 		return err
@@ -115,7 +115,7 @@ func (t *backupTrial) restore() error {
 		return err
 	}
 	machine := &oarlockMachine{}
-	spent, err := costOf(func() error {
+	spent, err := measureCost(func() error {
 		if _, err := c.RestoreFile(1, t.file(), config.RestoreOptions{}); err != nil {
 			return err
 		}
@@ -133,15 +133,15 @@ func (t *backupTrial) restore() error {
 	if err != nil {
 		return err
 	}
-	if machine.Count() < t.executed {
-		return fmt.Errorf("only %d commands were restored, but %d were executed before the backup", machine.Count(), t.executed)
+	if machine.Count() < t.executedBefore {
+		return fmt.Errorf("only %d commands were restored, but %d were executed before the backup", machine.Count(), t.executedBefore)
 	}
-	t.note("restore", spent, "", "", "", "")
+	t.addRow("restore", spent, "", "", "", "")
 	return nil
 }
 
-func (t *backupTrial) note(name string, spent cost, writes ...string) {
-	memory := wholeMebibytes(float64(spent.memory))
+func (t *backupTrial) addRow(name string, spent cost, writes ...string) {
+	memory := formatWholeMiB(float64(spent.memory))
 	t.rows = append(t.rows, append([]string{name, fmt.Sprintf("%.1f s", spent.took.Seconds()), memory}, writes...))
 }
 
@@ -150,7 +150,7 @@ func writesDuring(s System, do func() error) (float64, error) {
 	ctx, stop := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() {
-		_, err := drive(load{Bytes: 128, Clients: 256}, 24*time.Hour, func(command []byte) error {
+		_, err := runClients(load{Bytes: 128, Clients: 256}, 24*time.Hour, func(command []byte) error {
 			if err := ctx.Err(); err != nil {
 				return err
 			}
@@ -158,9 +158,9 @@ func writesDuring(s System, do func() error) (float64, error) {
 		})
 		ended <- err
 	}()
-	began, first := time.Now(), applied(s)
+	began, first := time.Now(), maxApplied(s)
 	err := do()
-	rate := float64(applied(s)-first) / time.Since(began).Seconds()
+	rate := float64(maxApplied(s)-first) / time.Since(began).Seconds()
 	stop()
 	if failed := <-ended; !errors.Is(failed, context.Canceled) {
 		err = errors.Join(err, failed)
@@ -174,7 +174,7 @@ type cost struct {
 	memory int64
 }
 
-func costOf(do func() error) (cost, error) {
+func measureCost(do func() error) (cost, error) {
 	debug.FreeOSMemory()
 	// Writing 5 resets VmHWM, the peak resident memory.
 	if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil {

@@ -27,18 +27,18 @@ func TestEverySystemIsMeasured(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
-	p := plan{dir: t.TempDir(), rounds: 2, turn: 50 * time.Millisecond, systems: kinds, say: t.Logf}
+	p := loadPlan{dir: t.TempDir(), rounds: 2, runDuration: 50 * time.Millisecond, systems: systemSpecs, logf: t.Logf}
 	loads, err := parseLoads("16x4", "4")
 	if err != nil {
 		t.Fatal(err)
 	}
-	var outcomes []outcome
+	var outcomes []loadResult
 	for _, l := range loads {
 		o, err := p.run(l)
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, k := range kinds {
+		for _, k := range systemSpecs {
 			if len(o.Samples[k.name]) != p.rounds {
 				t.Errorf("%s, %s: %d samples", k.name, l, len(o.Samples[k.name]))
 			}
@@ -51,7 +51,7 @@ func TestEverySystemIsMeasured(t *testing.T) {
 		outcomes = append(outcomes, o)
 	}
 	r := throughputReport(outcomes)
-	for _, k := range kinds {
+	for _, k := range systemSpecs {
 		if !strings.Contains(r.text, k.name) || !strings.Contains(r.markdown, "| "+k.title+" |") {
 			t.Errorf("%s is missing:\n%s\n%s", k.name, r.text, r.markdown)
 		}
@@ -62,15 +62,15 @@ func TestEverySystemIsMeasured(t *testing.T) {
 	}
 }
 
-func TestEverySystemStartsAgainAndFeedsANewMember(t *testing.T) {
+func TestEverySystemRestartsAndSendsASnapshotToANewMember(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes seconds")
 	}
-	systems, err := chosenKinds(recoverableNames())
+	systems, err := selectSystems(recoverableNames())
 	if err != nil {
 		t.Fatal(err)
 	}
-	trial := recoveryTrial{e: &environment{dir: t.TempDir(), quiet: true}, systems: systems, rounds: 1, entries: 500, state: 1 << 20}
+	trial := recoveryTrial{env: &environment{dir: t.TempDir(), quiet: true}, systems: systems, rounds: 1, entries: 500, stateBytes: 1 << 20}
 	r, err := trial.run()
 	if err != nil {
 		t.Fatal(err)
@@ -83,7 +83,7 @@ func TestEverySystemStartsAgainAndFeedsANewMember(t *testing.T) {
 var errBroken = errors.New("broken")
 
 func TestSystemThatFailsIsNotMeasured(t *testing.T) {
-	if _, err := drive(load{Clients: 3}, time.Minute, func([]byte) error { return errBroken }); !errors.Is(err, errBroken) {
+	if _, err := runClients(load{Clients: 3}, time.Minute, func([]byte) error { return errBroken }); !errors.Is(err, errBroken) {
 		t.Fatal(err)
 	}
 }
@@ -105,14 +105,14 @@ func TestLoadsAreParsedOrRefused(t *testing.T) {
 			t.Errorf("%q was accepted", bad)
 		}
 	}
-	if _, err := chosenKinds([]string{"limit", "other"}); err == nil {
+	if _, err := selectSystems([]string{"limit", "other"}); err == nil {
 		t.Error("a system that is not there was accepted")
 	}
 }
 
-func TestNumbersInTablesCanBeRead(t *testing.T) {
+func TestCountsHaveThousandsSeparators(t *testing.T) {
 	for v, want := range map[float64]string{0: "0", 999: "999", 1000: "1,000", 1234567.4: "1,234,567"} {
-		if got := count(v); got != want {
+		if got := formatCount(v); got != want {
 			t.Errorf("%s, want %s", got, want)
 		}
 	}

@@ -16,9 +16,9 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// bindings measures the same counter in Go, C, C++ and Python. Each language has one process with three
+// bindingsBenchmark measures the same counter in Go, C, C++ and Python. Each language has one process with three
 // servers, and the processes are measured in turn.
-func bindings(f *flag.FlagSet) func(*environment) (report, error) {
+func bindingsBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", 7, "number of runs per language")
 	seconds := f.Float64("seconds", 0.75, "duration of each run, in seconds")
 	clients := f.String("clients", "1,256", "comma-separated client counts")
@@ -26,13 +26,13 @@ func bindings(f *flag.FlagSet) func(*environment) (report, error) {
 	library := f.String("library", "../build/lib", "directory that contains liboarlock.so (built by make lib)")
 	python := f.String("python", "../build/venv/bin/python", "Python interpreter with oarlock installed; Python is skipped if the file does not exist")
 	return func(e *environment) (_ report, err error) {
-		numbers, err := numbers("-clients", *clients, 1)
+		numbers, err := parseNumbers("-clients", *clients, 1)
 		if err != nil {
 			return report{}, err
 		}
-		b := &bindingsTrial{e: e, rounds: *rounds, seconds: *seconds, clients: numbers, rates: make(map[string][]float64)}
-		defer func() { err = errors.Join(err, b.end()) }()
-		if err := b.begin(strings.Split(*languages, ","), *library, *python); err != nil {
+		b := &bindingsTrial{env: e, rounds: *rounds, seconds: *seconds, clients: numbers, rates: make(map[string][]float64)}
+		defer func() { err = errors.Join(err, b.close()) }()
+		if err := b.start(strings.Split(*languages, ","), *library, *python); err != nil {
 			return report{}, err
 		}
 		if err := b.measure(); err != nil {
@@ -44,7 +44,7 @@ func bindings(f *flag.FlagSet) func(*environment) (report, error) {
 
 // bindingsTrial is one run of the bindings benchmark.
 type bindingsTrial struct {
-	e         *environment
+	env       *environment
 	rounds    int
 	seconds   float64
 	clients   []int
@@ -58,15 +58,15 @@ type counterProcess struct {
 	name    string
 	config  *config.Config
 	process *exec.Cmd
-	ask     io.WriteCloser
-	answers *bufio.Reader
+	stdin   io.WriteCloser
+	stdout  *bufio.Reader
 }
 
-// ways lists how a client can propose: it blocks for each result, or proposes again from a callback.
-var ways = []string{"wait", "async"}
+// proposeModes lists how a client can propose: it blocks for each result, or proposes again from a callback.
+var proposeModes = []string{"wait", "async"}
 
-func (b *bindingsTrial) begin(names []string, library, python string) (err error) {
-	if b.dir, err = os.MkdirTemp(b.e.dir, "oarlock-bench-"); err != nil {
+func (b *bindingsTrial) start(names []string, library, python string) (err error) {
+	if b.dir, err = os.MkdirTemp(b.env.dir, "oarlock-bench-"); err != nil {
 		return err
 	}
 	for i, name := range names {
@@ -78,12 +78,12 @@ func (b *bindingsTrial) begin(names []string, library, python string) (err error
 		if err != nil {
 			return err
 		}
-		command, err := b.command(name, c.Path(), library, python)
+		command, err := b.commandFor(name, c.Path(), library, python)
 		if err != nil {
 			return err
 		}
 		if command == nil {
-			b.e.say("  skipping %s: %s does not exist (run make test-python to create it)\n", name, python)
+			b.env.logf("  skipping %s: %s does not exist (run make test-python to create it)\n", name, python)
 			continue
 		}
 		p := &counterProcess{name: name, config: c, process: command}
@@ -95,7 +95,7 @@ func (b *bindingsTrial) begin(names []string, library, python string) (err error
 	return nil
 }
 
-func (b *bindingsTrial) command(name, conf, library, python string) (*exec.Cmd, error) {
+func (b *bindingsTrial) commandFor(name, conf, library, python string) (*exec.Cmd, error) {
 	library, err := filepath.Abs(library)
 	if err != nil {
 		return nil, err
@@ -105,9 +105,9 @@ func (b *bindingsTrial) command(name, conf, library, python string) (*exec.Cmd, 
 		self, err := os.Executable()
 		return exec.Command(self, counterCommand, conf), err
 	case "C":
-		return b.compiled("counter.c", conf, library, "gcc", "-std=gnu11")
+		return b.compile("counter.c", conf, library, "gcc", "-std=gnu11")
 	case "C++":
-		return b.compiled("counter.cpp", conf, library, "g++", "-std=c++17", "-I../bindings/cpp/include")
+		return b.compile("counter.cpp", conf, library, "g++", "-std=c++17", "-I../bindings/cpp/include")
 	case "Python":
 		if _, err := os.Stat(python); err != nil {
 			return nil, nil
@@ -119,8 +119,8 @@ func (b *bindingsTrial) command(name, conf, library, python string) (*exec.Cmd, 
 	return nil, fmt.Errorf("-languages: unknown language %q; choose from Go, C, C++ and Python", name)
 }
 
-// compiled compiles a counter program and returns the command that runs it.
-func (b *bindingsTrial) compiled(source, conf, library, compiler string, flags ...string) (*exec.Cmd, error) {
+// compile compiles a counter program and returns the command that runs it.
+func (b *bindingsTrial) compile(source, conf, library, compiler string, flags ...string) (*exec.Cmd, error) {
 	program := filepath.Join(b.dir, source+".program")
 	compile := exec.Command(compiler, append(flags, "-O2", "-pthread", "-I../bindings/c/include", filepath.Join("bindings", source), "-L"+library,
 		"-loarlock", "-Wl,-rpath,"+library, "-o", program)...)
@@ -133,33 +133,33 @@ func (b *bindingsTrial) compiled(source, conf, library, compiler string, flags .
 
 func (p *counterProcess) start() (err error) {
 	p.process.Stderr = os.Stderr
-	if p.ask, err = p.process.StdinPipe(); err != nil {
+	if p.stdin, err = p.process.StdinPipe(); err != nil {
 		return err
 	}
 	out, err := p.process.StdoutPipe()
 	if err != nil {
 		return err
 	}
-	p.answers = bufio.NewReader(out)
+	p.stdout = bufio.NewReader(out)
 	if err := p.process.Start(); err != nil {
 		return err
 	}
-	line, err := p.answers.ReadString('\n')
+	line, err := p.stdout.ReadString('\n')
 	if err == nil && strings.TrimSpace(line) != "ready" {
 		err = fmt.Errorf("the counter program printed %q instead of \"ready\"", line)
 	}
 	return err
 }
 
-// turn runs the clients once and returns the proposals per second.
-func (p *counterProcess) turn(seconds float64, clients int, way string) (float64, error) {
-	if way == outside {
+// measure runs the clients once and returns the proposals per second.
+func (p *counterProcess) measure(seconds float64, clients int, way string) (float64, error) {
+	if way == modeOutside {
 		return proposeFromOutside(p.config, time.Duration(seconds*float64(time.Second)), clients)
 	}
-	if _, err := fmt.Fprintf(p.ask, "run %g %d %s\n", seconds, clients, way); err != nil {
+	if _, err := fmt.Fprintf(p.stdin, "run %g %d %s\n", seconds, clients, way); err != nil {
 		return 0, err
 	}
-	line, err := p.answers.ReadString('\n')
+	line, err := p.stdout.ReadString('\n')
 	if err != nil {
 		return 0, err
 	}
@@ -173,9 +173,9 @@ func (p *counterProcess) turn(seconds float64, clients int, way string) (float64
 func (b *bindingsTrial) measure() error {
 	for round := range b.rounds + 1 {
 		for _, n := range b.clients {
-			for _, way := range ways {
+			for _, way := range proposeModes {
 				for i := range b.languages {
-					if err := b.turn(b.languages[(i+round)%len(b.languages)], n, way, round > 0); err != nil {
+					if err := b.measureProcess(b.languages[(i+round)%len(b.languages)], n, way, round > 0); err != nil {
 						return err
 					}
 				}
@@ -187,36 +187,36 @@ func (b *bindingsTrial) measure() error {
 				return err
 			}
 		}
-		b.e.say("  round %d of %d\n", round, b.rounds)
+		b.env.logf("  round %d of %d\n", round, b.rounds)
 	}
 	return nil
 }
 
-// bare measures the kernel's cost of blocking. As many threads sleep and wake as in mode wait, but propose nothing.
-const bare = "bare"
+// modeBare measures the kernel's cost of blocking. As many threads sleep and wake as in mode wait, but propose nothing.
+const modeBare = "bare"
 
-// asyncio runs one coroutine per client. The coroutines share one asyncio client, which calls the servers over TCP.
-const asyncio = "asyncio"
+// modeAsyncio runs one coroutine per client. The coroutines share one asyncio client, which calls the servers over TCP.
+const modeAsyncio = "asyncio"
 
-// outside runs the clients in this process, so that the measured process only executes commands.
-const outside = "outside"
+// modeOutside runs the clients in this process, so that the measured process only executes commands.
+const modeOutside = "outside"
 
-// besides returns the modes that are measured for a language in addition to the given mode.
-func besides(language, way string) []string {
+// extraModes returns the modes that are measured for a language in addition to the given mode.
+func extraModes(language, way string) []string {
 	switch {
 	case language == "C" && way == "wait":
-		return []string{bare}
+		return []string{modeBare}
 	case language == "Python" && way == "async":
-		return []string{asyncio, outside}
+		return []string{modeAsyncio, modeOutside}
 	}
 	return nil
 }
 
-// turn measures one process in a mode and its extra modes. During the warm-up, count is false and the results
+// measureProcess measures one process in a mode and its extra modes. During the warm-up, count is false and the results
 // are discarded.
-func (b *bindingsTrial) turn(p *counterProcess, clients int, way string, count bool) error {
-	for _, kind := range append([]string{way}, besides(p.name, way)...) {
-		rate, err := p.turn(b.seconds, clients, kind)
+func (b *bindingsTrial) measureProcess(p *counterProcess, clients int, way string, count bool) error {
+	for _, kind := range append([]string{way}, extraModes(p.name, way)...) {
+		rate, err := p.measure(b.seconds, clients, kind)
 		if err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
@@ -236,7 +236,7 @@ func (b *bindingsTrial) report() report {
 	columns := []string{"clients", "mode", "language", "ops/s", "relative to " + b.languages[0].name, "slowest", "fastest"}
 	var rows [][]string
 	for _, n := range b.clients {
-		for _, way := range ways {
+		for _, way := range proposeModes {
 			base := 0.0
 			for i, p := range b.languages {
 				rates := b.rates[rateKey(p.name, n, way)]
@@ -244,15 +244,15 @@ func (b *bindingsTrial) report() report {
 				if i == 0 {
 					base = rate
 				}
-				rows = append(rows, b.row(n, way, p.name, rates, base))
-				for _, more := range besides(p.name, way) {
-					rows = append(rows, b.row(n, more, p.name, b.rates[rateKey(p.name, n, more)], base))
+				rows = append(rows, b.formatRow(n, way, p.name, rates, base))
+				for _, more := range extraModes(p.name, way) {
+					rows = append(rows, b.formatRow(n, more, p.name, b.rates[rateKey(p.name, n, more)], base))
 				}
 			}
 		}
 	}
 	what := fmt.Sprintf("Each run lasts %g s. Figures are medians of %d runs; *slowest* and *fastest* are individual runs. Commands and results are 8 bytes each.\n\n", b.seconds, b.rounds)
-	what += fmt.Sprintf("The ratios in the second table are measured separately. Each is the median of %d pairs of back-to-back runs, with %g s per run.\n\n", b.rounds*pairsEachRound, pairSeconds)
+	what += fmt.Sprintf("The ratios in the second table are measured separately. Each is the median of %d pairs of back-to-back runs, with %g s per run.\n\n", b.rounds*pairsPerRound, pairSeconds)
 	summaryColumns, summary := []string{"metric", "measured"}, b.summary()
 	return report{
 		text:     textTable(columns, rows, 3) + "\n" + textTable(summaryColumns, summary, 1),
@@ -260,10 +260,10 @@ func (b *bindingsTrial) report() report {
 	}
 }
 
-func (b *bindingsTrial) row(clients int, way, language string, rates []float64, base float64) []string {
+func (b *bindingsTrial) formatRow(clients int, way, language string, rates []float64, base float64) []string {
 	rate := median(rates)
 	return []string{
-		fmt.Sprint(clients), way, language, count(rate), fmt.Sprintf("%.2f", rate/base), count(slices.Min(rates)), count(slices.Max(rates)),
+		fmt.Sprint(clients), way, language, formatCount(rate), fmt.Sprintf("%.2f", rate/base), formatCount(slices.Min(rates)), formatCount(slices.Max(rates)),
 	}
 }
 
@@ -274,23 +274,23 @@ const pythonClients = 256
 func (b *bindingsTrial) summary() (rows [][]string) {
 	for _, pair := range [][2]string{{"C", "Go"}, {"C++", "C"}} {
 		for _, n := range b.clients {
-			rates, others := b.rates[rateKey(pair[0], n, paired)], b.rates[rateKey(pair[1], n, paired)]
+			rates, others := b.rates[rateKey(pair[0], n, modePaired)], b.rates[rateKey(pair[1], n, modePaired)]
 			if len(rates) > 0 && len(others) > 0 {
 				name := fmt.Sprintf("%s / %s, clients: %d, async", pair[0], pair[1], n)
 				rows = append(rows, []string{name, fmt.Sprintf("%.3f", medianRatio(rates, others))})
 			}
 		}
 	}
-	if rates := b.rates[rateKey("Python", pythonClients, outside)]; len(rates) > 0 {
-		name := fmt.Sprintf("Python, commands executed/s in one process (3 state machines), clients: %d, %s", pythonClients, outside)
-		rows = append(rows, []string{name, count(3 * median(rates))})
+	if rates := b.rates[rateKey("Python", pythonClients, modeOutside)]; len(rates) > 0 {
+		name := fmt.Sprintf("Python, commands executed/s in one process (3 state machines), clients: %d, %s", pythonClients, modeOutside)
+		rows = append(rows, []string{name, formatCount(3 * median(rates))})
 	}
 	return rows
 }
 
-func (b *bindingsTrial) end() (err error) {
+func (b *bindingsTrial) close() (err error) {
 	for _, p := range b.languages {
-		err = errors.Join(err, p.ask.Close(), p.process.Wait())
+		err = errors.Join(err, p.stdin.Close(), p.process.Wait())
 	}
 	return errors.Join(err, os.RemoveAll(b.dir))
 }

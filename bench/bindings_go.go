@@ -21,32 +21,34 @@ import (
 // counterCommand is the subcommand that runs the Go counter of the bindings benchmark. It matches bindings/counter.c.
 const counterCommand = "counter"
 
-// counting is a state machine that adds up its commands.
-type counting struct{ value uint64 }
+// counterMachine is a state machine that adds up its commands.
+type counterMachine struct{ value uint64 }
 
-func (c *counting) Apply(e statemachine.Entry) []byte {
+func (c *counterMachine) Apply(e statemachine.Entry) []byte {
 	c.value += binary.LittleEndian.Uint64(e.Command)
 	return binary.LittleEndian.AppendUint64(nil, c.value)
 }
 
-func (c *counting) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
+func (c *counterMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
 	for i := range entries {
 		results[i] = c.Apply(entries[i])
 	}
 }
 
-func (c *counting) Query([]byte) ([]byte, error) {
+func (c *counterMachine) Query([]byte) ([]byte, error) {
 	return binary.LittleEndian.AppendUint64(nil, c.value), nil
 }
 
-func (c *counting) Snapshot() (statemachine.Snapshot, error) {
+func (c *counterMachine) Snapshot() (statemachine.Snapshot, error) {
 	return statemachine.Encoded(binary.LittleEndian.AppendUint64(nil, c.value)), nil
 }
 
-func (c *counting) Restore(r io.Reader) error { return binary.Read(r, binary.LittleEndian, &c.value) }
+func (c *counterMachine) Restore(r io.Reader) error {
+	return binary.Read(r, binary.LittleEndian, &c.value)
+}
 
-// counters holds the three servers of the Go counter and the state of their clients.
-type counters struct {
+// counterCluster holds the three servers of the Go counter and the state of their clients.
+type counterCluster struct {
 	servers  []*config.Server
 	leader   atomic.Pointer[config.Server]
 	stopping atomic.Bool
@@ -62,12 +64,12 @@ func runCounter(args []string) error {
 	if err != nil {
 		return err
 	}
-	c := &counters{}
+	c := &counterCluster{}
 	for _, m := range conf.Members {
 		if err := conf.Format(m.ID); err != nil {
 			return err
 		}
-		s, err := conf.OpenServer(m.ID, &counting{}, nil)
+		s, err := conf.OpenServer(m.ID, &counterMachine{}, nil)
 		if err != nil {
 			return err
 		}
@@ -92,7 +94,7 @@ func runCounter(args []string) error {
 	return err
 }
 
-func (c *counters) findLeader() {
+func (c *counterCluster) findLeader() {
 	for {
 		for _, s := range c.servers {
 			if st, ok := s.GroupStatus(raft.DefaultGroup); ok && st.Role == raft.RoleLeader {
@@ -104,9 +106,9 @@ func (c *counters) findLeader() {
 	}
 }
 
-var one = binary.LittleEndian.AppendUint64(nil, 1)
+var incrementCommand = binary.LittleEndian.AppendUint64(nil, 1)
 
-func (c *counters) run(turn time.Duration, clients int, async bool) {
+func (c *counterCluster) run(turn time.Duration, clients int, async bool) {
 	c.findLeader()
 	c.stopping.Store(false)
 	c.answered.Store(0)
@@ -114,10 +116,10 @@ func (c *counters) run(turn time.Duration, clients int, async bool) {
 	for range clients {
 		if async {
 			c.running.Add(1)
-			c.again()
+			c.submit()
 			continue
 		}
-		c.running.Go(c.client)
+		c.running.Go(c.runBlockingClient)
 	}
 	time.Sleep(turn)
 	c.stopping.Store(true)
@@ -125,11 +127,11 @@ func (c *counters) run(turn time.Duration, clients int, async bool) {
 	fmt.Printf("%d %.6f\n", c.answered.Load(), time.Since(begin).Seconds())
 }
 
-func (c *counters) client() {
+func (c *counterCluster) runBlockingClient() {
 	var mine uint64
 	for !c.stopping.Load() {
 		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
-		_, err := c.leader.Load().Propose(ctx, raft.DefaultGroup, one)
+		_, err := c.leader.Load().Propose(ctx, raft.DefaultGroup, incrementCommand)
 		cancel()
 		if err != nil {
 			c.findLeader()
@@ -140,12 +142,12 @@ func (c *counters) client() {
 	c.answered.Add(mine)
 }
 
-func (c *counters) again() {
-	c.leader.Load().Submit(server.Proposal{Group: raft.DefaultGroup, Kind: raft.KindCommand, Command: one}, c)
+func (c *counterCluster) submit() {
+	c.leader.Load().Submit(server.Proposal{Group: raft.DefaultGroup, Kind: raft.KindCommand, Command: incrementCommand}, c)
 }
 
 // Complete implements server.Completion.
-func (c *counters) Complete(_ []byte, err error) {
+func (c *counterCluster) Complete(_ []byte, err error) {
 	if err == nil {
 		c.answered.Add(1)
 	}
@@ -153,5 +155,5 @@ func (c *counters) Complete(_ []byte, err error) {
 		c.running.Done()
 		return
 	}
-	c.again()
+	c.submit()
 }

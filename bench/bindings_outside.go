@@ -20,14 +20,14 @@ func proposeFromOutside(c *config.Config, turn time.Duration, clients int) (_ fl
 	defer func() { err = errors.Join(err, shared.Close()) }()
 	ctx, cancel := context.WithTimeout(context.Background(), turn+30*time.Second)
 	defer cancel()
-	if _, err := shared.Propose(ctx, one); err != nil { // The first call opens the connection.
+	if _, err := shared.Propose(ctx, incrementCommand); err != nil { // The first call opens the connection.
 		return 0, err
 	}
 	load := &outsideLoad{client: shared}
 	begin := time.Now()
 	load.running.Add(clients)
 	for range clients {
-		load.again()
+		load.submit()
 	}
 	time.Sleep(turn)
 	load.stopping.Store(true)
@@ -55,8 +55,8 @@ type outsideLoad struct {
 	failure  error
 }
 
-func (l *outsideLoad) again() {
-	if _, err := l.client.Submit(client.OpPropose, one, l); err != nil {
+func (l *outsideLoad) submit() {
+	if _, err := l.client.Submit(client.OpPropose, incrementCommand, l); err != nil {
 		l.Complete(nil, err)
 	}
 }
@@ -71,5 +71,5 @@ func (l *outsideLoad) Complete(_ []byte, err error) {
 		return
 	}
 	l.answered.Add(1)
-	l.again()
+	l.submit()
 }

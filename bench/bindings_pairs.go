@@ -8,22 +8,22 @@ import (
 // The differences between Go, C and C++ are smaller than the machine's variation between two long runs. These languages
 // are therefore also compared in many short, back-to-back runs.
 const (
-	paired         = "paired" // replaces the mode in the rateKey of these runs
-	pairsEachRound = 10
-	pairSeconds    = 0.1
+	modePaired    = "paired" // replaces the mode in the rateKey of these runs
+	pairsPerRound = 10
+	pairSeconds   = 0.1
 )
 
 // measurePairs measures the short runs of one round.
 func (b *bindingsTrial) measurePairs(clients int) error {
 	compiled := slices.DeleteFunc(slices.Clone(b.languages), func(p *counterProcess) bool { return p.name == "Python" })
-	for range pairsEachRound {
+	for range pairsPerRound {
 		slices.Reverse(compiled)
 		for _, p := range compiled {
-			rate, err := p.turn(pairSeconds, clients, "async")
+			rate, err := p.measure(pairSeconds, clients, "async")
 			if err != nil {
 				return fmt.Errorf("%s: %w", p.name, err)
 			}
-			key := rateKey(p.name, clients, paired)
+			key := rateKey(p.name, clients, modePaired)
 			b.rates[key] = append(b.rates[key], rate)
 		}
 	}

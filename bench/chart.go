@@ -8,12 +8,12 @@ import (
 
 // chart is a grouped horizontal bar chart. It is legible on both light and dark backgrounds.
 type chart struct {
-	name   string // part of the file name
-	title  string
-	series []string // legend label of each bar in a group
-	groups []chartGroup
-	unit   float64 // value at which a reference line is drawn
-	unitIs string
+	name           string // part of the file name
+	title          string
+	series         []string // legend label of each bar in a group
+	groups         []chartGroup
+	referenceValue float64 // value at which a reference line is drawn
+	referenceLabel string
 }
 
 type chartGroup struct {
@@ -27,12 +27,12 @@ type chartBar struct {
 }
 
 const (
-	chartWidth     = 760
-	chartLabels    = 150 // width of the labels to the left of the bars
-	chartNumbers   = 80  // width of the number to the right of the longest bar
-	chartBarHeight = 13
-	chartGap       = 12 // space between groups
-	chartTop       = 62
+	chartWidth       = 760
+	chartLabelWidth  = 150 // width of the labels to the left of the bars
+	chartNumberWidth = 80  // width of the number to the right of the longest bar
+	chartBarHeight   = 13
+	chartGap         = 12 // space between groups
+	chartTop         = 62
 )
 
 // chartColours can be distinguished with red-green colour blindness. Only oarlock's two logs are blue.
@@ -41,14 +41,14 @@ var chartColours = []struct{ light, dark string }{
 }
 
 func (c chart) svg() string {
-	longest, height := c.unit, float64(chartTop)
+	longest, height := c.referenceValue, float64(chartTop)
 	for _, g := range c.groups {
 		height += float64(len(g.bars)*chartBarHeight + chartGap)
 		for _, b := range g.bars {
 			longest = max(longest, b.length)
 		}
 	}
-	scale := (chartWidth - chartLabels - chartNumbers) / longest
+	scale := (chartWidth - chartLabelWidth - chartNumberWidth) / longest
 	var b strings.Builder
 	fmt.Fprintf(&b, `<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 %d %.0f" role="img" aria-label="%s">`+"\n",
 		chartWidth, height, html.EscapeString(c.title))
@@ -59,21 +59,21 @@ func (c chart) svg() string {
 		fmt.Fprintf(&b, `<rect class="c%d" x="%d" y="28" width="10" height="10"/><text x="%d" y="37">%s</text>`+"\n",
 			i, x, x+15, html.EscapeString(name))
 	}
-	if c.unit > 0 {
-		x := chartLabels + c.unit*scale
+	if c.referenceValue > 0 {
+		x := chartLabelWidth + c.referenceValue*scale
 		fmt.Fprintf(&b, `<line x1="%.1f" y1="%d" x2="%.1f" y2="%.0f"/><text class="unit" x="%.1f" y="%d">%s</text>`+"\n",
-			x, chartTop-6, x, height-chartGap, x, chartTop-9, html.EscapeString(c.unitIs))
+			x, chartTop-6, x, height-chartGap, x, chartTop-9, html.EscapeString(c.referenceLabel))
 	}
 	y := float64(chartTop)
 	for _, g := range c.groups {
 		middle := y + float64(len(g.bars)*chartBarHeight)/2 + 4
-		fmt.Fprintf(&b, `<text class="group" x="%d" y="%.1f">%s</text>`+"\n", chartLabels-8, middle, html.EscapeString(g.label))
+		fmt.Fprintf(&b, `<text class="group" x="%d" y="%.1f">%s</text>`+"\n", chartLabelWidth-8, middle, html.EscapeString(g.label))
 		for i, bar := range g.bars {
 			if bar.text != "" {
 				fmt.Fprintf(&b, `<rect class="c%d" x="%d" y="%.1f" width="%.1f" height="%d"/>`,
-					i, chartLabels, y, max(bar.length*scale, 1), chartBarHeight-2)
+					i, chartLabelWidth, y, max(bar.length*scale, 1), chartBarHeight-2)
 				fmt.Fprintf(&b, `<text x="%.1f" y="%.1f">%s</text>`+"\n",
-					chartLabels+bar.length*scale+5, y+10, html.EscapeString(bar.text))
+					chartLabelWidth+bar.length*scale+5, y+10, html.EscapeString(bar.text))
 			}
 			y += chartBarHeight
 		}

@@ -42,15 +42,15 @@ func (m *member) openPebble(dir string) error {
 	return nil
 }
 
-// findings describes prepared stores, as seen by three servers that were started on them in this process.
-type findings struct {
+// checkResult describes prepared stores, as seen by three servers that were started on them in this process.
+type checkResult struct {
 	bytesRead uint64 // most log bytes that one server read between Open and the first linearizable read
 	keys      int
 }
 
 // check starts servers on the stores and verifies their data with reads. It changes the stores, because the election
 // adds a term and a no-op entry.
-func (h history) check(c *config.Config) (found findings, err error) {
+func (h history) check(c *config.Config) (found checkResult, err error) {
 	var members []*member
 	defer func() {
 		for _, m := range members {
@@ -64,7 +64,7 @@ func (h history) check(c *config.Config) (found findings, err error) {
 			return found, fmt.Errorf("server %d: %w", m.ID, err)
 		}
 	}
-	key, want := h.last()
+	key, want := h.lastWrite()
 	leader, value, err := readAnywhere(members, kv.Get(key))
 	if err != nil {
 		return found, err

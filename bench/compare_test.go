@@ -11,13 +11,13 @@ import (
 // comparisonTable returns the table that compares oarlock with a baseline of 1000 and with peers of 100 and 200.
 func comparisonTable(t *testing.T, lowerIsBetter bool, value float64) string {
 	t.Helper()
-	systems, err := chosenKinds([]string{"limit", defaultLog, "etcd-raft", "dragonboat"})
+	systems, err := selectSystems([]string{"limit", defaultLog, "etcd-raft", "dragonboat"})
 	if err != nil {
 		t.Fatal(err)
 	}
 	values := map[string]float64{"limit": 1000, defaultLog: value, "etcd-raft": 100, "dragonboat": 200}
-	return compared(comparison{
-		what: "x", systems: systems, less: lowerIsBetter, ruled: true, show: count, rows: []row{{Name: "y", Values: values}},
+	return comparisonReport(comparison{
+		metric: "x", systems: systems, lowerIsBetter: lowerIsBetter, withBaseline: true, format: formatCount, rows: []row{{Name: "y", Values: values}},
 	}).markdown
 }
 
@@ -36,7 +36,7 @@ func TestUnmeasuredSystemHasNoRatio(t *testing.T) {
 }
 
 func TestChartIsWellFormedAndHasEveryBar(t *testing.T) {
-	c := chart{title: "a < b", series: []string{"one", "two & more"}, unit: 1, unitIs: "limit", groups: []chartGroup{
+	c := chart{title: "a < b", series: []string{"one", "two & more"}, referenceValue: 1, referenceLabel: "limit", groups: []chartGroup{
 		{"first", []chartBar{{0.5, "5"}, {2, "20"}}}, {"second", []chartBar{{1, "10"}, {}}},
 	}}
 	svg := c.svg()

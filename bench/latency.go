@@ -6,30 +6,30 @@ import (
 	"time"
 )
 
-// latencies counts durations in buckets. The width of a bucket is at most 1/32 of its value. All methods are
+// latencyHistogram counts durations in buckets. The width of a bucket is at most 1/32 of its value. All methods are
 // safe for concurrent use.
-type latencies struct {
-	classes [60 * 32]atomic.Uint64
+type latencyHistogram struct {
+	buckets [60 * 32]atomic.Uint64
 }
 
-func (l *latencies) add(took time.Duration) {
+func (l *latencyHistogram) add(took time.Duration) {
 	value, shift := uint64(max(took, 0)), 0
 	if n := bits.Len64(value); n > 6 {
 		shift = n - 6
 	}
-	l.classes[uint64(shift)*32+value>>shift].Add(1)
+	l.buckets[uint64(shift)*32+value>>shift].Add(1)
 }
 
 // quantile returns the duration that the given fraction of operations did not exceed. Pass 0.99 for the 99th
 // percentile.
-func (l *latencies) quantile(part float64) time.Duration {
+func (l *latencyHistogram) quantile(part float64) time.Duration {
 	total := uint64(0)
-	for i := range l.classes {
-		total += l.classes[i].Load()
+	for i := range l.buckets {
+		total += l.buckets[i].Load()
 	}
 	rank := uint64(part * float64(total))
-	for i := range l.classes {
-		if n := l.classes[i].Load(); n <= rank {
+	for i := range l.buckets {
+		if n := l.buckets[i].Load(); n <= rank {
 			rank -= n
 			continue
 		}

@@ -5,9 +5,9 @@ import (
 	"time"
 )
 
-func TestPercentileIsWithinAThirtiethOfTheTrueOne(t *testing.T) {
+func TestQuantileErrorIsAtMostOneThirtieth(t *testing.T) {
 	for _, unit := range []time.Duration{1, 7, time.Microsecond, 3 * time.Millisecond, time.Second} {
-		var l latencies
+		var l latencyHistogram
 		for i := range 1000 {
 			l.add(time.Duration(i) * unit)
 		}
@@ -18,7 +18,7 @@ func TestPercentileIsWithinAThirtiethOfTheTrueOne(t *testing.T) {
 			}
 		}
 	}
-	if got := new(latencies).quantile(0.99); got != 0 {
+	if got := new(latencyHistogram).quantile(0.99); got != 0 {
 		t.Errorf("%s without an operation", got)
 	}
 }

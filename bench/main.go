@@ -24,27 +24,27 @@ import (
 	"time"
 )
 
-// part is one subcommand. Its make function registers the flags and returns the function that runs the benchmark.
-type part struct {
-	name  string
-	about string
-	make  func(f *flag.FlagSet) func(e *environment) (report, error)
+// benchmark is one subcommand. Its make function registers the flags and returns the function that runs the benchmark.
+type benchmark struct {
+	name        string
+	description string
+	setUp       func(f *flag.FlagSet) func(e *environment) (report, error)
 }
 
-var parts = []part{
-	{"processes", "puts and gets of oarlock node, compared with etcd", processes},
-	{"throughput", "writes and linearizable reads per second, compared with other libraries and a minimal baseline", throughput},
-	{"recovery", "time to restart a cluster, and time for a new member to catch up", recoveries},
-	{"reads", "reads per second at each consistency level, from the leader and from all three servers", reads},
-	{"restart", "time from the start of three processes to the first linearizable read", restart},
-	{"memory", "queues and memory of an overloaded leader", memory},
-	{"backup", "cost of backing up and restoring a large state", backups},
-	{"bindings", "the same replicated counter in Go, C, C++ and Python", bindings},
+var benchmarks = []benchmark{
+	{"processes", "puts and gets of oarlock node, compared with etcd", processesBenchmark},
+	{"throughput", "writes and linearizable reads per second, compared with other libraries and a minimal baseline", throughputBenchmark},
+	{"recovery", "time to restart a cluster, and time for a new member to catch up", recoveryBenchmark},
+	{"reads", "reads per second at each consistency level, from the leader and from all three servers", readsBenchmark},
+	{"restart", "time from the start of three processes to the first linearizable read", restartBenchmark},
+	{"memory", "queues and memory of an overloaded leader", memoryBenchmark},
+	{"backup", "cost of backing up and restoring a large state", backupBenchmark},
+	{"bindings", "the same replicated counter in Go, C, C++ and Python", bindingsBenchmark},
 }
 
-func partNames() string {
+func benchmarkNames() string {
 	var names []string
-	for _, p := range parts {
+	for _, p := range benchmarks {
 		names = append(names, p.name)
 	}
 	return strings.Join(names, ", ")
@@ -52,20 +52,20 @@ func partNames() string {
 
 // environment holds the settings that all benchmarks share.
 type environment struct {
-	dir      string // directory for data files; empty selects the temporary directory
-	markdown string
-	quiet    bool
-	on       string // date and machine of the current benchmark
+	dir        string // directory for data files; empty selects the temporary directory
+	markdown   string
+	quiet      bool
+	measuredOn string // date and machine of the current benchmark
 }
 
-// say prints progress to standard error, unless -quiet is set.
-func (e *environment) say(format string, args ...any) {
+// logf prints progress to standard error, unless -quiet is set.
+func (e *environment) logf(format string, args ...any) {
 	if !e.quiet {
 		fmt.Fprintf(os.Stderr, format, args...)
 	}
 }
 
-func (e *environment) flags(f *flag.FlagSet) {
+func (e *environment) registerFlags(f *flag.FlagSet) {
 	f.StringVar(&e.dir, "dir", "", "directory for data files, which must be on a real disk (default: the temporary directory)")
 	f.StringVar(&e.markdown, "markdown", "", "update the tables in this Markdown file, such as ../docs/performance.md")
 	f.BoolVar(&e.quiet, "quiet", false, "do not print progress")
@@ -91,19 +91,19 @@ func run(args []string) error {
 	case counterCommand:
 		return runCounter(args)
 	}
-	var chosen []part
-	for _, p := range parts {
+	var chosen []benchmark
+	for _, p := range benchmarks {
 		// The bindings benchmark needs the C library, so it runs only if it is named.
 		if name == p.name || name == "" && p.name != "bindings" {
 			chosen = append(chosen, p)
 		}
 	}
 	if len(chosen) == 0 {
-		return fmt.Errorf("unknown benchmark %q; choose from %s, or omit the name to run all except bindings", name, partNames())
+		return fmt.Errorf("unknown benchmark %q; choose from %s, or omit the name to run all except bindings", name, benchmarkNames())
 	}
 	e := &environment{}
 	f := flag.NewFlagSet("bench "+name, flag.ContinueOnError)
-	e.flags(f)
+	e.registerFlags(f)
 	var runs []func(*environment) (report, error)
 	for _, p := range chosen {
 		own := f
@@ -111,7 +111,7 @@ func run(args []string) error {
 		if name == "" {
 			own = flag.NewFlagSet(p.name, flag.ContinueOnError)
 		}
-		runs = append(runs, p.make(own))
+		runs = append(runs, p.setUp(own))
 	}
 	if err := f.Parse(args); err != nil {
 		return err
@@ -122,21 +122,21 @@ func run(args []string) error {
 	return e.run(chosen, runs)
 }
 
-func (e *environment) run(chosen []part, runs []func(*environment) (report, error)) error {
+func (e *environment) run(chosen []benchmark, runs []func(*environment) (report, error)) error {
 	for i, p := range chosen {
 		start := time.Now()
-		e.say("\n%s: %s\n", p.name, p.about)
-		before, err := thisMachine(e.dir)
+		e.logf("\n%s: %s\n", p.name, p.description)
+		before, err := probeMachine(e.dir)
 		if err != nil {
 			return err
 		}
-		e.say("  on %s\n", before)
-		e.on = before.line()
+		e.logf("  on %s\n", before)
+		e.measuredOn = before.caption()
 		r, err := runs[i](e)
 		if err != nil {
 			return fmt.Errorf("%s: %w", p.name, err)
 		}
-		e.say("  took %s\n\n", time.Since(start).Round(time.Second))
+		e.logf("  took %s\n\n", time.Since(start).Round(time.Second))
 		fmt.Println(r.text)
 
 		if e.markdown != "" {
@@ -151,7 +151,7 @@ func (e *environment) run(chosen []part, runs []func(*environment) (report, erro
 
 // writePage writes a report into the Markdown page, and writes the report's charts into the page's directory.
 func (e *environment) writePage(part string, on machine, r report) error {
-	text := cmp.Or(r.on, on.line()) + "\n\n"
+	text := cmp.Or(r.measuredOn, on.caption()) + "\n\n"
 	for _, c := range r.charts {
 		file := "performance-" + c.name + ".svg"
 		if err := os.WriteFile(filepath.Join(filepath.Dir(e.markdown), file), []byte(c.svg()), 0o644); err != nil {
@@ -159,5 +159,5 @@ func (e *environment) writePage(part string, on machine, r report) error {
 		}
 		text += fmt.Sprintf("![%s](%s)\n\n", c.title, file)
 	}
-	return rewrite(e.markdown, part, text+r.markdown)
+	return rewriteSection(e.markdown, part, text+r.markdown)
 }

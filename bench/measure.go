@@ -39,8 +39,8 @@ type sample struct {
 	Memory    int64 // peak resident memory of the process so far
 }
 
-// outcome holds the samples of all systems for one load.
-type outcome struct {
+// loadResult holds the samples of all systems for one load.
+type loadResult struct {
 	Load    load
 	Systems []string
 	Samples map[string][]sample
@@ -50,63 +50,63 @@ type outcome struct {
 }
 
 // rounds returns the number of runs per system.
-func (o outcome) rounds() int { return len(o.Samples[o.Systems[0]]) }
+func (o loadResult) rounds() int { return len(o.Samples[o.Systems[0]]) }
 
-type plan struct {
-	dir        string
-	rounds     int
-	turn       time.Duration
-	systems    []kind
-	cpuProfile string
-	say        func(format string, args ...any)
+type loadPlan struct {
+	dir         string
+	rounds      int
+	runDuration time.Duration
+	systems     []systemSpec
+	cpuProfile  string
+	logf        func(format string, args ...any)
 }
 
 // run measures one load. Each system gets a new process, which is idle while another system is measured. The order
 // rotates, so that no system always runs first after a pause.
-func (p plan) run(l load) (_ outcome, err error) {
+func (p loadPlan) run(l load) (_ loadResult, err error) {
 	dir, err := os.MkdirTemp(p.dir, "oarlock-bench-")
 	if err != nil {
-		return outcome{}, err
+		return loadResult{}, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	out := outcome{Load: l, Samples: map[string][]sample{}, Turn: p.turn}
+	out := loadResult{Load: l, Samples: map[string][]sample{}, Turn: p.runDuration}
 	var workers []*worker
-	defer func() { err = errors.Join(err, atOnce(workers, (*worker).end)) }()
+	defer func() { err = errors.Join(err, forEachParallel(workers, (*worker).close)) }()
 	for _, k := range p.systems {
-		w, err := startWorker(k, assignment{Dir: filepath.Join(dir, k.name), Options: rivals.Options{}, CPUProfile: p.cpuProfile})
+		w, err := startWorker(k, workerConfig{Dir: filepath.Join(dir, k.name), Options: rivals.Options{}, CPUProfile: p.cpuProfile})
 		if err != nil {
-			return outcome{}, err
+			return loadResult{}, err
 		}
 		workers, out.Systems = append(workers, w), append(out.Systems, k.name)
 	}
 	for _, w := range workers {
-		if _, err := w.ready(); err != nil {
-			return outcome{}, err
+		if _, err := w.waitReady(); err != nil {
+			return loadResult{}, err
 		}
 	}
 	var fsyncs, trips []time.Duration
 	for round := range p.rounds {
 		f, t, err := probe(dir)
 		if err != nil {
-			return outcome{}, err
+			return loadResult{}, err
 		}
 		fsyncs, trips = append(fsyncs, f), append(trips, t)
 		for i := range workers {
 			w := workers[(i+round)%len(workers)]
-			got, err := w.ask(order{Do: doWork, Load: l, During: p.turn})
+			got, err := w.call(workerRequest{Do: doWork, Load: l, During: p.runDuration})
 			if err != nil {
-				return outcome{}, fmt.Errorf("%s: %w", l, err)
+				return loadResult{}, fmt.Errorf("%s: %w", l, err)
 			}
-			out.Samples[w.kind.name] = append(out.Samples[w.kind.name], got.Sample)
-			p.say("  %-12s round %d/%d  %-16s %12s/s\n", l, round+1, p.rounds, w.kind.name, count(got.Sample.PerSecond))
+			out.Samples[w.system.name] = append(out.Samples[w.system.name], got.Sample)
+			p.logf("  %-12s round %d/%d  %-16s %12s/s\n", l, round+1, p.rounds, w.system.name, formatCount(got.Sample.PerSecond))
 		}
 	}
 	out.Fsync, out.Trip = median(fsyncs), median(trips)
 	return out, nil
 }
 
-// atOnce calls do concurrently for all elements, and joins the errors.
-func atOnce[T any](all []T, do func(T) error) error {
+// forEachParallel calls do concurrently for all elements, and joins the errors.
+func forEachParallel[T any](all []T, do func(T) error) error {
 	errs := make([]error, len(all))
 	var group sync.WaitGroup
 	for i, one := range all {
@@ -116,16 +116,16 @@ func atOnce[T any](all []T, do func(T) error) error {
 	return errors.Join(errs...)
 }
 
-// driven summarizes the requests that clients have completed.
-type driven struct {
+// clientStats summarizes the requests that clients have completed.
+type clientStats struct {
 	answered  uint64
 	took      time.Duration
-	latencies *latencies
+	latencies *latencyHistogram
 }
 
-// drive runs the clients of a load. Each client waits for a response before it sends its next request.
-func drive(l load, during time.Duration, ask func(command []byte) error) (driven, error) {
-	return driveEach(l.Clients, during, func(client int) func() error {
+// runClients runs the clients of a load. Each client waits for a response before it sends its next request.
+func runClients(l load, during time.Duration, ask func(command []byte) error) (clientStats, error) {
+	return runCustomClients(l.Clients, during, func(client int) func() error {
 		command := make([]byte, l.Bytes)
 		for j := range command {
 			command[j] = byte(client + j)
@@ -134,12 +134,12 @@ func drive(l load, during time.Duration, ask func(command []byte) error) (driven
 	})
 }
 
-// driveEach is like drive, but calls client to get a separate request function for each client.
-func driveEach(clients int, during time.Duration, client func(int) func() error) (driven, error) {
+// runCustomClients is like drive, but calls client to get a separate request function for each client.
+func runCustomClients(clients int, during time.Duration, client func(int) func() error) (clientStats, error) {
 	var stop atomic.Bool
 	var total atomic.Uint64
 	var group sync.WaitGroup
-	d := driven{latencies: &latencies{}}
+	d := clientStats{latencies: &latencyHistogram{}}
 	failed := make(chan error, clients)
 	timer := time.AfterFunc(during, func() { stop.Store(true) })
 	defer timer.Stop()
@@ -165,7 +165,7 @@ func driveEach(clients int, during time.Duration, client func(int) func() error)
 	d.took, d.answered = time.Since(began), total.Load()
 	select {
 	case err := <-failed:
-		return driven{}, err
+		return clientStats{}, err
 	default:
 		return d, nil
 	}
@@ -191,8 +191,8 @@ func median[T ordered](values []T) T {
 	return sorted[len(sorted)/2]
 }
 
-// of returns one field of each sample.
-func of(samples []sample, field func(sample) float64) []float64 {
+// sampleValues returns one field of each sample.
+func sampleValues(samples []sample, field func(sample) float64) []float64 {
 	values := make([]float64, len(samples))
 	for i, s := range samples {
 		values[i] = field(s)

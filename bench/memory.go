@@ -17,9 +17,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// memory overloads a leader and samples its queues and its memory. One follower is down, and one client never
+// memoryBenchmark overloads a leader and samples its queues and its memory. One follower is down, and one client never
 // reads its results. In the second phase, the state machine is also slow.
-func memory(f *flag.FlagSet) func(*environment) (report, error) {
+func memoryBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	seconds := f.Float64("seconds", 10, "duration of each phase (normal, then slow state machine), in seconds")
 	bound := f.Int("bound", 16, "size limit of each per-group queue, in MiB; server-wide limits are four times as large")
 	defaults := f.Bool("default-bounds", false, "use the default queue limits (the clients then need gigabytes of memory)")
@@ -30,7 +30,7 @@ func memory(f *flag.FlagSet) func(*environment) (report, error) {
 			return report{}, fmt.Errorf("-seconds (%g) must be positive, and -bound (%d) must be at least 8",
 				*seconds, *bound)
 		}
-		t := trial{e: e, phase: time.Duration(*seconds * float64(time.Second)), heap: *heap, mutes: *mutes}
+		t := memoryTrial{env: e, phaseDuration: time.Duration(*seconds * float64(time.Second)), heapProfile: *heap, withStalledReader: *mutes}
 		return t.run(func(c *config.Config) {
 			if *defaults {
 				return
@@ -47,25 +47,25 @@ func memory(f *flag.FlagSet) func(*environment) (report, error) {
 // slowPause is the execution time of a command in the second phase.
 const slowPause = 2 * time.Millisecond
 
-// trial is one run of the memory benchmark.
-type trial struct {
-	e     *environment
-	phase time.Duration
-	heap  string
-	mutes bool
+// memoryTrial is one run of the memory benchmark.
+type memoryTrial struct {
+	env               *environment
+	phaseDuration     time.Duration
+	heapProfile       string
+	withStalledReader bool
 
-	config  *config.Config
-	members []*memberProcess
-	storm   *storm
-	mute    *mute
+	config        *config.Config
+	members       []*memberProcess
+	overload      *overload
+	stalledReader *stalledReader
 }
 
 // memberProcess is a child process of this program that runs one member.
 type memberProcess struct {
 	id      raft.ServerID
 	process *exec.Cmd
-	ask     io.WriteCloser
-	answers *bufio.Reader
+	stdin   io.WriteCloser
+	stdout  *bufio.Reader
 }
 
 func startMember(path string, id raft.ServerID, heap string) (*memberProcess, error) {
@@ -78,23 +78,23 @@ func startMember(path string, id raft.ServerID, heap string) (*memberProcess, er
 	if heap != "" {
 		m.process.Env = append(os.Environ(), fmt.Sprintf("OARLOCK_BENCH_HEAP=%s.%d", heap, id))
 	}
-	if m.ask, err = m.process.StdinPipe(); err != nil {
+	if m.stdin, err = m.process.StdinPipe(); err != nil {
 		return nil, err
 	}
 	out, err := m.process.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
-	m.answers = bufio.NewReader(out)
+	m.stdout = bufio.NewReader(out)
 	return m, m.process.Start()
 }
 
-// tell sends one line to the member and returns its response.
-func (m *memberProcess) tell(line string) (s seen, err error) {
-	if _, err := fmt.Fprintln(m.ask, line); err != nil {
+// request sends one line to the member and returns its response.
+func (m *memberProcess) request(line string) (s memberStats, err error) {
+	if _, err := fmt.Fprintln(m.stdin, line); err != nil {
 		return s, fmt.Errorf("member %d: %w", m.id, err)
 	}
-	answer, err := m.answers.ReadBytes('\n')
+	answer, err := m.stdout.ReadBytes('\n')
 	if err == nil {
 		err = json.Unmarshal(answer, &s)
 	}
@@ -104,9 +104,9 @@ func (m *memberProcess) tell(line string) (s seen, err error) {
 	return s, err
 }
 
-// end shuts the member down cleanly, and returns an error if the process fails.
-func (m *memberProcess) end() error {
-	if err := m.ask.Close(); err != nil {
+// close shuts the member down cleanly, and returns an error if the process fails.
+func (m *memberProcess) close() error {
+	if err := m.stdin.Close(); err != nil {
 		return err
 	}
 	if err := m.process.Wait(); err != nil {
@@ -115,8 +115,8 @@ func (m *memberProcess) end() error {
 	return nil
 }
 
-func (t *trial) run(bounds func(*config.Config)) (_ report, err error) {
-	dir, err := os.MkdirTemp(t.e.dir, "oarlock-bench-")
+func (t *memoryTrial) run(bounds func(*config.Config)) (_ report, err error) {
+	dir, err := os.MkdirTemp(t.env.dir, "oarlock-bench-")
 	if err != nil {
 		return report{}, err
 	}
@@ -126,7 +126,7 @@ func (t *trial) run(bounds func(*config.Config)) (_ report, err error) {
 	}
 	defer func() {
 		for _, m := range t.members {
-			err = errors.Join(err, m.end())
+			err = errors.Join(err, m.close())
 		}
 	}()
 	for _, m := range t.config.Members {
@@ -136,7 +136,7 @@ func (t *trial) run(bounds func(*config.Config)) (_ report, err error) {
 		if err := t.config.Format(m.ID); err != nil {
 			return report{}, err
 		}
-		process, err := startMember(t.config.Path(), m.ID, t.heap)
+		process, err := startMember(t.config.Path(), m.ID, t.heapProfile)
 		if err != nil {
 			return report{}, err
 		}
@@ -145,22 +145,22 @@ func (t *trial) run(bounds func(*config.Config)) (_ report, err error) {
 	if err := preload(t.config); err != nil {
 		return report{}, fmt.Errorf("preloading the cluster: %w", err)
 	}
-	leader, err := t.takeFollowerDown()
+	leader, err := t.killFollower()
 	if err != nil {
 		return report{}, err
 	}
-	s, err := t.load(leader)
+	s, err := t.runPhases(leader)
 	if err != nil {
 		return report{}, err
 	}
 	return t.report(s), nil
 }
 
-// takeFollowerDown kills one follower and returns the leader.
-func (t *trial) takeFollowerDown() (leader *memberProcess, err error) {
+// killFollower kills one follower and returns the leader.
+func (t *memoryTrial) killFollower() (leader *memberProcess, err error) {
 	follower := -1
 	for i, m := range t.members {
-		s, err := m.tell(askRole)
+		s, err := m.request(requestRole)
 		switch {
 		case err != nil:
 			return nil, err
@@ -182,32 +182,32 @@ func (t *trial) takeFollowerDown() (leader *memberProcess, err error) {
 	return leader, nil
 }
 
-// load runs both phases and returns the leader's statistics.
-func (t *trial) load(leader *memberProcess) (s seen, err error) {
-	if _, err := leader.tell(askWatch); err != nil {
+// runPhases runs both phases and returns the leader's statistics.
+func (t *memoryTrial) runPhases(leader *memberProcess) (s memberStats, err error) {
+	if _, err := leader.request(requestStartSampling); err != nil {
 		return s, err
 	}
 	z := t.config.Sizes
-	proposers := 3 * (z.InboxBytesMax + z.UncommittedBytesMax + z.UnappliedBytesMax) / stormBytes
-	t.e.say("  server %d leads, one follower is down, %s proposers with commands of 64 KiB, a client that never reads: %t\n", leader.id, count(float64(proposers)), t.mutes)
-	if t.storm, err = startStorm(t.config, proposers); err != nil {
+	proposers := 3 * (z.InboxBytesMax + z.UncommittedBytesMax + z.UnappliedBytesMax) / overloadCommandBytes
+	t.env.logf("  server %d leads, one follower is down, %s proposers with commands of 64 KiB, a client that never reads: %t\n", leader.id, formatCount(float64(proposers)), t.withStalledReader)
+	if t.overload, err = startOverload(t.config, proposers); err != nil {
 		return s, err
 	}
-	defer func() { err = errors.Join(err, t.storm.end()) }()
+	defer func() { err = errors.Join(err, t.overload.stop()) }()
 	address := t.config.ClientAddresses()[leader.id]
-	t.mute = &mute{}
-	if t.mutes {
-		t.mute = startMute(address, t.config.Cluster)
-		defer t.mute.end()
+	t.stalledReader = &stalledReader{}
+	if t.withStalledReader {
+		t.stalledReader = startStalledReader(address, t.config.Cluster)
+		defer t.stalledReader.stop()
 	}
-	t.storm.pass(t.e, "storm", t.phase)
-	if _, err := leader.tell(askSlow + " " + slowPause.String()); err != nil {
+	t.overload.runFor(t.env, "storm", t.phaseDuration)
+	if _, err := leader.request(requestSlowDown + " " + slowPause.String()); err != nil {
 		return s, err
 	}
-	t.storm.pass(t.e, "with a slow machine", t.phase)
-	if s, err = leader.tell(askWatched); err != nil {
+	t.overload.runFor(t.env, "with a slow machine", t.phaseDuration)
+	if s, err = leader.request(requestStopSampling); err != nil {
 		return s, err
 	}
-	_, err = leader.tell(askSlow + " 0s")
+	_, err = leader.request(requestSlowDown + " 0s")
 	return s, err
 }

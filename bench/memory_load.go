@@ -17,20 +17,20 @@ import (
 )
 
 const (
-	stormBytes   = 64 << 10
-	stormKeys    = 64 // few keys keep the state small
-	stormClients = 32
-	bigValues    = 8
-	bigBytes     = kv.ValueBytesMax
+	overloadCommandBytes = 64 << 10
+	overloadKeys         = 64 // few keys keep the state small
+	overloadClients      = 32
+	bigValues            = 8
+	bigBytes             = kv.ValueBytesMax
 )
 
-func hotKey(i int) []byte { return fmt.Appendf(nil, "hot-%02d", i%stormKeys) }
+func hotKey(i int) []byte { return fmt.Appendf(nil, "hot-%02d", i%overloadKeys) }
 func bigKey(i int) []byte { return fmt.Appendf(nil, "big-%02d", i%bigValues) }
 
 func newClient(c *config.Config, outstanding int) (*client.Client, error) {
 	return client.New(client.Options{
 		Addresses: c.ClientAddresses(), Cluster: c.Cluster, Sessionless: true, OutstandingMax: outstanding,
-		OutstandingBytesMax: outstanding * 2 * stormBytes,
+		OutstandingBytesMax: outstanding * 2 * overloadCommandBytes,
 	})
 }
 
@@ -43,8 +43,8 @@ func preload(c *config.Config) (err error) {
 	defer func() { err = errors.Join(err, one.Close()) }()
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	for i := range stormKeys {
-		if _, err := one.Propose(ctx, kv.Put(hotKey(i), make([]byte, stormBytes))); err != nil {
+	for i := range overloadKeys {
+		if _, err := one.Propose(ctx, kv.Put(hotKey(i), make([]byte, overloadCommandBytes))); err != nil {
 			return err
 		}
 	}
@@ -56,30 +56,30 @@ func preload(c *config.Config) (err error) {
 	return nil
 }
 
-// storm is a set of clients that propose continuously, each from many goroutines.
-type storm struct {
+// overload is a set of clients that propose continuously, each from many goroutines.
+type overload struct {
 	cancel  context.CancelFunc
 	running sync.WaitGroup
 	clients []*client.Client
 
 	answered, unknown, refused atomic.Uint64
 	mu                         sync.Mutex
-	strange                    error // any outcome that the three counters do not cover
+	unexpected                 error // any outcome that the three counters do not cover
 }
 
-func startStorm(c *config.Config, proposers int) (*storm, error) {
+func startOverload(c *config.Config, proposers int) (*overload, error) {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &storm{cancel: cancel}
-	commands := make([][]byte, stormKeys)
+	s := &overload{cancel: cancel}
+	commands := make([][]byte, overloadKeys)
 	for i := range commands {
 		key := hotKey(i)
-		commands[i] = kv.Put(key, make([]byte, stormBytes-len(kv.Put(key, nil))))
+		commands[i] = kv.Put(key, make([]byte, overloadCommandBytes-len(kv.Put(key, nil))))
 	}
-	each := (proposers + stormClients - 1) / stormClients
-	for range stormClients {
+	each := (proposers + overloadClients - 1) / overloadClients
+	for range overloadClients {
 		one, err := newClient(c, each)
 		if err != nil {
-			return nil, errors.Join(err, s.end())
+			return nil, errors.Join(err, s.stop())
 		}
 		s.clients = append(s.clients, one)
 	}
@@ -91,7 +91,7 @@ func startStorm(c *config.Config, proposers int) (*storm, error) {
 	return s, nil
 }
 
-func (s *storm) propose(ctx context.Context, one *client.Client, command []byte) {
+func (s *overload) propose(ctx context.Context, one *client.Client, command []byte) {
 	for ctx.Err() == nil {
 		switch _, err := one.Propose(ctx, command); {
 		case err == nil:
@@ -103,25 +103,25 @@ func (s *storm) propose(ctx context.Context, one *client.Client, command []byte)
 			s.refused.Add(1)
 		default:
 			s.mu.Lock()
-			s.strange = errors.Join(s.strange, err)
+			s.unexpected = errors.Join(s.unexpected, err)
 			s.mu.Unlock()
 			return
 		}
 	}
 }
 
-func (s *storm) end() error {
+func (s *overload) stop() error {
 	s.cancel()
 	s.running.Wait()
 	for _, one := range s.clients {
-		s.strange = errors.Join(s.strange, one.Close())
+		s.unexpected = errors.Join(s.unexpected, one.Close())
 	}
-	return s.strange
+	return s.unexpected
 }
 
-// mute is a client that requests large values and never reads a response. It reconnects when the server
+// stalledReader is a client that requests large values and never reads a response. It reconnects when the server
 // disconnects it.
-type mute struct {
+type stalledReader struct {
 	cancel   context.CancelFunc
 	running  sync.WaitGroup
 	sent     atomic.Uint64
@@ -129,13 +129,13 @@ type mute struct {
 	attempts atomic.Uint64
 }
 
-func startMute(address string, cluster raft.ClusterID) *mute {
+func startStalledReader(address string, cluster raft.ClusterID) *stalledReader {
 	ctx, cancel := context.WithCancel(context.Background())
-	m := &mute{cancel: cancel}
+	m := &stalledReader{cancel: cancel}
 	m.running.Go(func() {
 		for ctx.Err() == nil {
 			m.attempts.Add(1)
-			if err := m.ask(ctx, address, cluster); err != nil && ctx.Err() == nil {
+			if err := m.sendQueries(ctx, address, cluster); err != nil && ctx.Err() == nil {
 				m.dropped.Add(1) // The server is expected to disconnect this client.
 			}
 		}
@@ -143,8 +143,8 @@ func startMute(address string, cluster raft.ClusterID) *mute {
 	return m
 }
 
-// ask sends queries until a write to the connection fails.
-func (m *mute) ask(ctx context.Context, address string, cluster raft.ClusterID) error {
+// sendQueries sends queries until a write to the connection fails.
+func (m *stalledReader) sendQueries(ctx context.Context, address string, cluster raft.ClusterID) error {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
 	if err != nil {
 		return err
@@ -167,17 +167,17 @@ func (m *mute) ask(ctx context.Context, address string, cluster raft.ClusterID) 
 	}
 }
 
-func (m *mute) end() {
+func (m *stalledReader) stop() {
 	m.cancel()
 	m.running.Wait()
 }
 
-// pass lets the overload run for the given time, and prints its progress.
-func (s *storm) pass(e *environment, what string, d time.Duration) {
+// runFor lets the overload run for the given time, and prints its progress.
+func (s *overload) runFor(e *environment, what string, d time.Duration) {
 	const step = 2 * time.Second
 	for begin := time.Now(); time.Since(begin) < d; {
 		time.Sleep(min(step, d-time.Since(begin)))
-		e.say("  %-22s %3.0f s  %s commands answered, %s with an unknown outcome\n", what, time.Since(begin).Seconds(),
-			count(float64(s.answered.Load())), count(float64(s.unknown.Load())))
+		e.logf("  %-22s %3.0f s  %s commands answered, %s with an unknown outcome\n", what, time.Since(begin).Seconds(),
+			formatCount(float64(s.answered.Load())), formatCount(float64(s.unknown.Load())))
 	}
 }

@@ -28,27 +28,27 @@ const memberCommand = "member"
 
 // These are the requests that a member process accepts.
 const (
-	askRole    = "role"    // report the current role
-	askWatch   = "watch"   // release free memory, record the idle memory, and start sampling
-	askSlow    = "slow"    // set the execution time of a command
-	askWatched = "watched" // stop sampling and report the statistics
+	requestRole          = "role"    // report the current role
+	requestStartSampling = "watch"   // release free memory, record the idle memory, and start sampling
+	requestSlowDown      = "slow"    // set the execution time of a command
+	requestStopSampling  = "watched" // stop sampling and report the statistics
 )
 
-// queueSeen describes one bounded queue. Sampled is the peak among the samples. Counted is the exact peak, which the
+// queueStats describes one bounded queue. Sampled is the peak among the samples. Counted is the exact peak, which the
 // queue records itself.
-type queueSeen struct {
+type queueStats struct {
 	Name             string
 	Max              int64
 	Sampled, Counted int64
 	Refused          uint64
 }
 
-// seen is the response of a member process.
-type seen struct {
+// memberStats is the response of a member process.
+type memberStats struct {
 	Role       string
 	Led        int // number of samples in which the member was leader
 	Samples    int
-	Queues     []queueSeen
+	Queues     []queueStats
 	Idle, Peak int64 // resident memory
 	Live       int64 // largest live heap after a garbage collection
 	Outside    int64 // peak resident memory outside the Go runtime, such as Pebble's memtables and cache
@@ -69,17 +69,17 @@ func (s *slowMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte)
 	}
 }
 
-// watcher periodically records the status of a server.
-type watcher struct {
-	server  *config.Server
-	heap    string // path for a profile of the heap at its peak; empty disables the profile
-	stop    chan struct{}
-	stopped chan error
-	seen    seen
+// sampler periodically records the status of a server.
+type sampler struct {
+	server      *config.Server
+	heapProfile string // path for a profile of the heap at its peak; empty disables the profile
+	stop        chan struct{}
+	stopped     chan error
+	stats       memberStats
 }
 
-// watchEvery is the time between two samples. The queues also record their own peaks, which sampling could miss.
-const watchEvery = 2 * time.Millisecond
+// sampleInterval is the time between two samples. The queues also record their own peaks, which sampling could miss.
+const sampleInterval = 2 * time.Millisecond
 
 func runMember(args []string) error {
 	if len(args) < 2 {
@@ -99,42 +99,42 @@ func runMember(args []string) error {
 	if err != nil {
 		return err
 	}
-	w := &watcher{server: s, heap: os.Getenv("OARLOCK_BENCH_HEAP")}
+	w := &sampler{server: s, heapProfile: os.Getenv("OARLOCK_BENCH_HEAP")}
 	lines, answers := bufio.NewScanner(os.Stdin), json.NewEncoder(os.Stdout)
 	for err == nil && lines.Scan() {
-		err = w.answer(lines.Text(), machine)
+		err = w.handleRequest(lines.Text(), machine)
 		if err == nil {
-			err = answers.Encode(w.seen)
+			err = answers.Encode(w.stats)
 		}
 	}
 	return errors.Join(err, lines.Err(), s.Err(), s.Close())
 }
 
-func (w *watcher) answer(line string, machine *slowMachine) error {
+func (w *sampler) handleRequest(line string, machine *slowMachine) error {
 	word, rest, _ := strings.Cut(line, " ")
 	switch word {
-	case askRole:
+	case requestRole:
 		st, _ := w.server.GroupStatus(raft.DefaultGroup)
-		w.seen.Role = st.Role.String()
-	case askSlow:
+		w.stats.Role = st.Role.String()
+	case requestSlowDown:
 		pause, err := time.ParseDuration(rest)
 		machine.pause.Store(int64(pause))
 		return err
-	case askWatch:
+	case requestStartSampling:
 		debug.FreeOSMemory()
 		// Writing 5 resets the kernel's record of the peak resident memory (proc(5), clear_refs).
 		if err := os.WriteFile("/proc/self/clear_refs", []byte("5"), 0); err != nil {
 			return err
 		}
 		idle, err := memoryField("VmRSS:")
-		w.seen.Idle = idle
+		w.stats.Idle = idle
 		w.stop, w.stopped = make(chan struct{}), make(chan error, 1)
-		go func() { w.stopped <- w.watch() }()
+		go func() { w.stopped <- w.run() }()
 		return err
-	case askWatched:
+	case requestStopSampling:
 		close(w.stop)
 		err := <-w.stopped
-		w.seen.Peak, _ = memoryField("VmHWM:")
+		w.stats.Peak, _ = memoryField("VmHWM:")
 		return err
 	default:
 		return fmt.Errorf("unknown request %q to a member process", line)
@@ -142,8 +142,8 @@ func (w *watcher) answer(line string, machine *slowMachine) error {
 	return nil
 }
 
-func (w *watcher) watch() error {
-	ticker := time.NewTicker(watchEvery)
+func (w *sampler) run() error {
+	ticker := time.NewTicker(sampleInterval)
 	defer ticker.Stop()
 	for {
 		select {
@@ -151,14 +151,14 @@ func (w *watcher) watch() error {
 			return nil
 		case <-ticker.C:
 		}
-		w.look(w.server.Status())
-		if w.heap == "" {
+		w.addSample(w.server.Status())
+		if w.heapProfile == "" {
 			continue
 		}
-		if rss, err := memoryField("VmRSS:"); err != nil || rss < w.seen.HeapPeak*9/8 {
+		if rss, err := memoryField("VmRSS:"); err != nil || rss < w.stats.HeapPeak*9/8 {
 			continue
-		} else if w.seen.HeapPeak = rss; rss > w.seen.Idle*2 {
-			if err := writeHeap(w.heap); err != nil {
+		} else if w.stats.HeapPeak = rss; rss > w.stats.Idle*2 {
+			if err := writeHeap(w.heapProfile); err != nil {
 				return err
 			}
 		}
@@ -173,31 +173,31 @@ func writeHeap(path string) error {
 	return errors.Join(pprof.WriteHeapProfile(file), file.Close())
 }
 
-// look adds one status to the statistics.
-func (w *watcher) look(st server.Status) {
-	now := func(name string, b server.BoundStatus) queueSeen {
-		return queueSeen{Name: name, Max: b.BytesMax, Sampled: b.Bytes, Counted: b.BytesPeak, Refused: b.Refused}
+// addSample adds one status to the statistics.
+func (w *sampler) addSample(st server.Status) {
+	now := func(name string, b server.BoundStatus) queueStats {
+		return queueStats{Name: name, Max: b.BytesMax, Sampled: b.Bytes, Counted: b.BytesPeak, Refused: b.Refused}
 	}
 	g := st.Groups[0]
-	samples := []queueSeen{
+	samples := []queueStats{
 		now("inbox", g.Inbox), now("uncommitted", g.Uncommitted), now("unapplied", g.Unapplied),
 		now("inbox, all groups", st.Inbox), now("uncommitted, all groups", st.Uncommitted), now("unapplied, all groups", st.Unapplied),
 		{Name: "tail (recent blocks)", Max: st.TailBytesMax, Sampled: st.TailBytes, Counted: st.TailBytes},
 		{Name: "queues to peers", Max: st.Transport.QueuedBytesMax, Sampled: st.Transport.QueuedBytes, Counted: st.Transport.QueuedBytes},
 	}
-	w.seen.Samples++
+	w.stats.Samples++
 	if g.Role == raft.RoleLeader {
-		w.seen.Led++
+		w.stats.Led++
 	}
-	w.seen.Commands = g.Commands
+	w.stats.Commands = g.Commands
 	live, outside := goMemory()
-	w.seen.Live, w.seen.Outside = max(w.seen.Live, live), max(w.seen.Outside, outside)
-	if w.seen.Queues == nil {
-		w.seen.Queues = samples
+	w.stats.Live, w.stats.Outside = max(w.stats.Live, live), max(w.stats.Outside, outside)
+	if w.stats.Queues == nil {
+		w.stats.Queues = samples
 		return
 	}
 	for i, s := range samples {
-		q := &w.seen.Queues[i]
+		q := &w.stats.Queues[i]
 		q.Sampled, q.Counted, q.Refused = max(q.Sampled, s.Sampled), max(q.Counted, s.Counted), s.Refused
 		q.Max = max(q.Max, s.Max)
 	}
@@ -215,10 +215,10 @@ func goMemory() (live, outside int64) {
 }
 
 // memoryField returns a field of /proc/self/status, in bytes.
-func memoryField(name string) (int64, error) { return memoryOf("self", name) }
+func memoryField(name string) (int64, error) { return processMemoryField("self", name) }
 
-// memoryOf returns a field of a process's status file in /proc, in bytes.
-func memoryOf(process, name string) (int64, error) {
+// processMemoryField returns a field of a process's status file in /proc, in bytes.
+func processMemoryField(process, name string) (int64, error) {
 	text, err := os.ReadFile(filepath.Join("/proc", process, "status"))
 	if err != nil {
 		return 0, err

@@ -6,8 +6,8 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// term is one configured limit on a server's memory.
-type term struct {
+// memoryLimit is one configured limit on a server's memory.
+type memoryLimit struct {
 	name  string
 	bytes int64
 }
@@ -15,16 +15,16 @@ type term struct {
 // unreadBytesMax is the default of server.ClientOptions.UnreadBytesMax.
 const unreadBytesMax = 16 << 20
 
-// bounds returns the limits that apply with one group, one live follower and one stalled reader. Each limit counts in
+// limits returns the limits that apply with one group, one live follower and one stalled reader. Each limit counts in
 // full, although the queues share some of their bytes.
-func (t *trial) bounds() []term {
+func (t *memoryTrial) limits() []memoryLimit {
 	z := t.config.Sizes
-	all := []term{
+	all := []memoryLimit{
 		{"inbox", int64(z.InboxBytesMax)}, {"uncommitted", int64(z.UncommittedBytesMax)}, {"unapplied", int64(z.UnappliedBytesMax)},
 		{"tail", int64(z.TailBytesMax)}, {"in flight to the live follower", int64(z.InflightBytesMax)},
 	}
-	if t.mutes {
-		all = append(all, term{"one client's unread results", unreadBytesMax})
+	if t.withStalledReader {
+		all = append(all, memoryLimit{"one client's unread results", unreadBytesMax})
 	}
 	return all
 }
@@ -32,7 +32,7 @@ func (t *trial) bounds() []term {
 // memtables is the number of memtables that the Pebble log may hold at once (see pebblelog.Options).
 const memtables = 2
 
-func (t *trial) report(s seen) report {
+func (t *memoryTrial) report(s memberStats) report {
 	columns := []string{"leader's queue", "limit", "sampled peak", "peak recorded by the queue", "refusals", "peak versus limit"}
 	var rows [][]string
 	for _, q := range s.Queues {
@@ -40,39 +40,39 @@ func (t *trial) report(s seen) report {
 		if max(q.Sampled, q.Counted) > q.Max {
 			verdict = "ABOVE"
 		}
-		rows = append(rows, []string{q.Name, mebibytes(q.Max), mebibytes(q.Sampled), mebibytes(q.Counted), count(float64(q.Refused)), verdict})
+		rows = append(rows, []string{q.Name, formatMiB(q.Max), formatMiB(q.Sampled), formatMiB(q.Counted), formatCount(float64(q.Refused)), verdict})
 	}
 	var sum int64
 	var rest [][]string
-	for _, b := range t.bounds() {
+	for _, b := range t.limits() {
 		sum += b.bytes
-		rest = append(rest, []string{"limit: " + b.name, mebibytes(b.bytes)})
+		rest = append(rest, []string{"limit: " + b.name, formatMiB(b.bytes)})
 	}
-	rest = append(rest, []string{"sum of these limits", mebibytes(sum)})
+	rest = append(rest, []string{"sum of these limits", formatMiB(sum)})
 	if t.config.Log.Kind == config.LogPebble {
 		log := int64(memtables*t.config.Log.MemtableBytes + t.config.Log.CacheBytes)
-		rest = append(rest, []string{"the log's memtables and cache", mebibytes(log)})
+		rest = append(rest, []string{"the log's memtables and cache", formatMiB(log)})
 	}
 	rest = append(rest,
-		[]string{"resident when idle", mebibytes(s.Idle)},
-		[]string{"peak resident", mebibytes(s.Peak)},
-		[]string{"peak live heap after a garbage collection", mebibytes(s.Live)},
-		[]string{"peak outside the Go runtime", mebibytes(s.Outside)},
-		[]string{"**used above idle**", "**" + mebibytes(s.Peak-s.Idle) + "**"})
+		[]string{"resident when idle", formatMiB(s.Idle)},
+		[]string{"peak resident", formatMiB(s.Peak)},
+		[]string{"peak live heap after a garbage collection", formatMiB(s.Live)},
+		[]string{"peak outside the Go runtime", formatMiB(s.Outside)},
+		[]string{"**used above idle**", "**" + formatMiB(s.Peak-s.Idle) + "**"})
 	var r report
 	summary := fmt.Sprintf("The leader's status was sampled %s times; the server was leader %.0f %% of the time. Of the 64 KiB commands, %s were answered, %s had an unknown outcome, and %s were still rejected as busy after retries.\n"+
 		"The client that never reads its results sent %s queries for a 1 MiB value (disconnections: %s).",
-		count(float64(s.Samples)), 100*float64(s.Led)/float64(max(s.Samples, 1)),
-		count(float64(t.storm.answered.Load())), count(float64(t.storm.unknown.Load())), count(float64(t.storm.refused.Load())),
-		count(float64(t.mute.sent.Load())), count(float64(t.mute.dropped.Load())))
+		formatCount(float64(s.Samples)), 100*float64(s.Led)/float64(max(s.Samples, 1)),
+		formatCount(float64(t.overload.answered.Load())), formatCount(float64(t.overload.unknown.Load())), formatCount(float64(t.overload.refused.Load())),
+		formatCount(float64(t.stalledReader.sent.Load())), formatCount(float64(t.stalledReader.dropped.Load())))
 	what := []string{"the leader's memory", ""}
-	r.text = textTable(columns, rows, 1) + "\n" + textTable(what, plain(rest), 1) + "\n" + summary + "\n"
+	r.text = textTable(columns, rows, 1) + "\n" + textTable(what, stripBold(rest), 1) + "\n" + summary + "\n"
 	r.markdown = summary + "\n\n" + markdownTable(columns, rows, 1) + "\n" + markdownTable(what, rest, 1)
 	return r
 }
 
-// plain removes Markdown's bold markers from the cells, for output on a terminal.
-func plain(rows [][]string) [][]string {
+// stripBold removes Markdown's bold markers from the cells, for output on a terminal.
+func stripBold(rows [][]string) [][]string {
 	var all [][]string
 	for _, row := range rows {
 		var cells []string

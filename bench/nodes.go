@@ -69,8 +69,8 @@ func newConfig(dir string, change func(*config.Config)) (*config.Config, error) 
 	return c, c.Validate()
 }
 
-// fork copies a prepared cluster. Table files and snapshots are hard-linked, because they are never modified.
-func fork(from, to string) error {
+// copyCluster copies a prepared cluster. Table files and snapshots are hard-linked, because they are never modified.
+func copyCluster(from, to string) error {
 	return filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -131,14 +131,14 @@ func (n *node) bytesRead() (int64, error) {
 	return 0, errors.New("/proc/.../io has no rchar")
 }
 
-// started is the measurement of one start of three processes.
-type started struct {
-	took time.Duration // time until the first linearizable read
-	read int64         // most bytes that one process read
+// startResult is the measurement of one start of three processes.
+type startResult struct {
+	took      time.Duration // time until the first linearizable read
+	bytesRead int64         // most bytes that one process read
 }
 
 // start starts the cluster in dir, performs one read, and stops the cluster.
-func (h history) start(oarlock, dir string) (s started, err error) {
+func (h history) start(oarlock, dir string) (s startResult, err error) {
 	path := filepath.Join(dir, "cluster.toml")
 	c, err := config.Load(path)
 	if err != nil {
@@ -157,7 +157,7 @@ func (h history) start(oarlock, dir string) (s started, err error) {
 	}()
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	key, want := h.last()
+	key, want := h.lastWrite()
 	begin := time.Now()
 	for id := range c.Members {
 		n, err := startNode(oarlock, path, id+1)
@@ -176,7 +176,7 @@ func (h history) start(oarlock, dir string) (s started, err error) {
 		if err != nil {
 			return s, err
 		}
-		s.read = max(s.read, read)
+		s.bytesRead = max(s.bytesRead, read)
 	}
 	got, ok, err := kv.DecodeGet(answer)
 	if err == nil && (!ok || !bytes.Equal(got, want)) {

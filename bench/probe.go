@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-const probes = 200
+const probeCount = 200
 
 // probe measures the machine's current median latencies: a 128-byte write with fdatasync to a file that does not grow,
 // and a one-byte loopback round trip.
@@ -20,7 +20,7 @@ func probe(dir string) (fsync, trip time.Duration, err error) {
 	if fsync, err = probeFsync(filepath.Join(dir, "probe")); err != nil {
 		return 0, 0, fmt.Errorf("probing fdatasync: %w", err)
 	}
-	if trip, err = probeTrip(); err != nil {
+	if trip, err = probeRoundTrip(); err != nil {
 		return 0, 0, fmt.Errorf("probing loopback: %w", err)
 	}
 	return fsync, trip, nil
@@ -39,7 +39,7 @@ func probeFsync(path string) (_ time.Duration, err error) {
 		return 0, err
 	}
 	var took []time.Duration
-	for i := range probes {
+	for i := range probeCount {
 		start := time.Now()
 		if _, err := file.WriteAt(make([]byte, 128), int64(i)*128); err != nil {
 			return 0, err
@@ -52,7 +52,7 @@ func probeFsync(path string) (_ time.Duration, err error) {
 	return median(took), nil
 }
 
-func probeTrip() (time.Duration, error) {
+func probeRoundTrip() (time.Duration, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return 0, err
@@ -73,7 +73,7 @@ func probeTrip() (time.Duration, error) {
 	}
 	var took []time.Duration
 	var b [1]byte
-	for range 5 * probes {
+	for range 5 * probeCount {
 		start := time.Now()
 		if _, err := conn.Write(b[:]); err != nil {
 			return 0, err

@@ -26,17 +26,17 @@ type cluster interface {
 	put(ctx context.Context, client int, key string, value []byte) error
 	get(ctx context.Context, client int, key string) error
 	processes() []int // returns the process ids of the servers
-	end() error
+	close() error
 }
 
-// processes measures puts and gets against server processes, using each system's client library.
-func processes(f *flag.FlagSet) func(*environment) (report, error) {
-	rounds := f.Int("rounds", roundsForVerdict, "number of runs per system")
+// processesBenchmark measures puts and gets against server processes, using each system's client library.
+func processesBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
+	rounds := f.Int("rounds", defaultRounds, "number of runs per system")
 	seconds := f.Float64("seconds", 1, "duration of each run, in seconds")
 	clients := f.String("clients", "1,16,256", "comma-separated client counts; each client sends one request at a time")
 	results := f.String("results", "", resultsUsage)
 	return func(e *environment) (_ report, err error) {
-		numbers, err := numbers("-clients", *clients, 1)
+		numbers, err := parseNumbers("-clients", *clients, 1)
 		if err != nil {
 			return report{}, err
 		}
@@ -53,7 +53,7 @@ func processes(f *flag.FlagSet) func(*environment) (report, error) {
 			return report{}, err
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-		t := &processTrial{e: e, dir: dir, rounds: *rounds, turn: time.Duration(*seconds * float64(time.Second)), rows: kept.All}
+		t := &processTrial{env: e, dir: dir, rounds: *rounds, runDuration: time.Duration(*seconds * float64(time.Second)), rows: kept.All}
 		if len(numbers) > 0 {
 			if err := t.build(); err != nil {
 				return report{}, err
@@ -63,23 +63,23 @@ func processes(f *flag.FlagSet) func(*environment) (report, error) {
 			if err := t.measure(n); err != nil {
 				return report{}, fmt.Errorf("%d clients: %w", n, err)
 			}
-			if err := kept.keep(e.on, t.rows); err != nil {
+			if err := kept.save(e.measuredOn, t.rows); err != nil {
 				return report{}, err
 			}
 		}
 		r := t.report()
-		r.on = kept.On
+		r.measuredOn = kept.On
 		return r, nil
 	}
 }
 
 type processTrial struct {
-	e       *environment
-	dir     string
-	rounds  int
-	turn    time.Duration
-	oarlock string // paths of the server binaries
-	etcd    string
+	env         *environment
+	dir         string
+	rounds      int
+	runDuration time.Duration
+	oarlock     string // paths of the server binaries
+	etcd        string
 
 	rows []processRow
 }
@@ -97,8 +97,8 @@ const (
 	memoryTable  = "memory of three servers"
 )
 
-// add adds a row to a table. It replaces an earlier row with the same name.
-func (t *processTrial) add(table string, r row) {
+// setRow adds a row to a table. It replaces an earlier row with the same name.
+func (t *processTrial) setRow(table string, r row) {
 	t.rows = slices.DeleteFunc(t.rows, func(old processRow) bool { return old.Table == table && old.Row.Name == r.Name })
 	t.rows = append(t.rows, processRow{table, r})
 }
@@ -120,30 +120,30 @@ func (t *processTrial) build() (err error) {
 	return err
 }
 
-// servers lists the systems of this benchmark, in the order of the table columns.
-var servers = []kind{
-	{name: "oarlock-segments", title: "oarlock node, segments", role: ours},
-	{name: "oarlock-pebble", title: "oarlock node, pebble", role: ours},
-	{name: "etcd", title: "etcd", role: peer, parts: []string{"go.etcd.io/etcd/server/v3"}},
+// serverSystems lists the systems of this benchmark, in the order of the table columns.
+var serverSystems = []systemSpec{
+	{name: "oarlock-segments", title: "oarlock node, segments", role: roleOarlock},
+	{name: "oarlock-pebble", title: "oarlock node, pebble", role: roleOarlock},
+	{name: "etcd", title: "etcd", role: rolePeer, modules: []string{"go.etcd.io/etcd/server/v3"}},
 }
 
-func (t *processTrial) start(k kind, dir string, clients int) (cluster, error) {
-	if k.role == peer {
-		return startEtcdServers(t.etcd, dir, connections(clients))
+func (t *processTrial) start(k systemSpec, dir string, clients int) (cluster, error) {
+	if k.role == rolePeer {
+		return startEtcdServers(t.etcd, dir, connectionCount(clients))
 	}
-	return startNodes(t.oarlock, k.log(), dir, connections(clients))
+	return startNodes(t.oarlock, k.logName(), dir, connectionCount(clients))
 }
 
-// connections returns the number of connections that the clients share. The ratio follows
+// connectionCount returns the number of connections that the clients share. The ratio follows
 // https://etcd.io/docs/v3.6/op-guide/performance/.
-func connections(clients int) int { return (clients + 9) / 10 }
+func connectionCount(clients int) int { return (clients + 9) / 10 }
 
 // measure starts new servers for every system, and measures the systems in turn with the given number of clients.
 func (t *processTrial) measure(clients int) (err error) {
 	all := make(map[string]cluster)
-	defer func() { err = errors.Join(err, atOnce(slices.Collect(maps.Values(all)), cluster.end)) }()
+	defer func() { err = errors.Join(err, forEachParallel(slices.Collect(maps.Values(all)), cluster.close)) }()
 	at := filepath.Join(t.dir, strconv.Itoa(clients))
-	for _, k := range servers {
+	for _, k := range serverSystems {
 		c, err := t.start(k, filepath.Join(at, k.name), clients)
 		if err != nil {
 			return fmt.Errorf("%s: %w", k.name, err)
@@ -156,23 +156,23 @@ func (t *processTrial) measure(clients int) (err error) {
 	samples := map[string][]sample{}
 	for round := range t.rounds {
 		for _, reads := range []bool{false, true} {
-			for i := range servers {
-				name := servers[(i+round)%len(servers)].name
+			for i := range serverSystems {
+				name := serverSystems[(i+round)%len(serverSystems)].name
 				l := load{Reads: reads, Clients: clients}
-				s, err := t.turnOf(all[name], l)
+				s, err := t.measureOnce(all[name], l)
 				if err != nil {
 					return fmt.Errorf("%s: %w", name, err)
 				}
-				key := name + what(reads)
+				key := name + operationName(reads)
 				samples[key] = append(samples[key], s)
-				t.e.say("  %-4s x %-4d round %d/%d  %-16s %12s/s\n", what(reads), clients, round+1, t.rounds, name, count(s.PerSecond))
+				t.env.logf("  %-4s x %-4d round %d/%d  %-16s %12s/s\n", operationName(reads), clients, round+1, t.rounds, name, formatCount(s.PerSecond))
 			}
 		}
 	}
-	return t.note(clients, samples, all)
+	return t.addRows(clients, samples, all)
 }
 
-func what(reads bool) string {
+func operationName(reads bool) string {
 	if reads {
 		return "gets"
 	}
@@ -203,8 +203,8 @@ func (t *processTrial) fill(c cluster) error {
 
 func processKey(i int) string { return fmt.Sprintf("%08d", i%processKeys) }
 
-func (t *processTrial) turnOf(c cluster, l load) (sample, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*t.turn+startTimeout)
+func (t *processTrial) measureOnce(c cluster, l load) (sample, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*t.runDuration+startTimeout)
 	defer cancel()
 	client := func(i int) func() error {
 		value, n := make([]byte, processValueBytes), i*31
@@ -216,58 +216,58 @@ func (t *processTrial) turnOf(c cluster, l load) (sample, error) {
 			return c.put(ctx, i, processKey(n), value)
 		}
 	}
-	if _, err := driveEach(l.Clients, t.turn/10, client); err != nil {
+	if _, err := runCustomClients(l.Clients, t.runDuration/10, client); err != nil {
 		return sample{}, err
 	}
-	d, err := driveEach(l.Clients, t.turn, client)
+	d, err := runCustomClients(l.Clients, t.runDuration, client)
 	if err != nil {
 		return sample{}, err
 	}
 	return sample{PerSecond: float64(d.answered) / d.took.Seconds(), P99: d.latencies.quantile(0.99)}, nil
 }
 
-// note adds the results for one client count to the tables.
-func (t *processTrial) note(n int, samples map[string][]sample, all map[string]cluster) error {
+// addRows adds the results for one client count to the tables.
+func (t *processTrial) addRows(n int, samples map[string][]sample, all map[string]cluster) error {
 
 	for _, reads := range []bool{false, true} {
-		name := what(reads) + ", " + clients(n)
+		name := operationName(reads) + ", " + formatClients(n)
 		rates := row{Name: name, Values: map[string]float64{}}
 		slow := row{Name: name, Values: map[string]float64{}}
-		for _, k := range servers {
-			o := outcome{Samples: map[string][]sample{k.name: samples[k.name+what(reads)]}}
+		for _, k := range serverSystems {
+			o := loadResult{Samples: map[string][]sample{k.name: samples[k.name+operationName(reads)]}}
 			rates.Values[k.name], slow.Values[k.name] = o.rate(k.name), o.latency(k.name).Seconds()
 		}
-		t.add(ratesTable, rates)
-		t.add(latencyTable, slow)
+		t.setRow(ratesTable, rates)
+		t.setRow(latencyTable, slow)
 	}
-	memory := row{Name: clients(n), Values: map[string]float64{}}
+	memory := row{Name: formatClients(n), Values: map[string]float64{}}
 	for name, c := range all {
 		for _, id := range c.processes() {
-			peak, err := memoryOf(strconv.Itoa(id), "VmHWM:")
+			peak, err := processMemoryField(strconv.Itoa(id), "VmHWM:")
 			if err != nil {
 				return err
 			}
 			memory.Values[name] += float64(peak)
 		}
 	}
-	t.add(memoryTable, memory)
+	t.setRow(memoryTable, memory)
 	return nil
 }
 
 func (t *processTrial) report() report {
-	rates := comparison{what: ratesTable, systems: servers, show: count, rows: t.table(ratesTable)}
-	r := compared(rates,
-		comparison{what: latencyTable, systems: servers, less: true, show: milli, rows: t.table(latencyTable)},
-		comparison{what: memoryTable, systems: servers, less: true, show: wholeMebibytes, rows: t.table(memoryTable)})
-	r.markdown = fmt.Sprintf("Medians of %d runs of %s. %s\n\n", t.rounds, seconds(t.turn), versions(servers)) + r.markdown
-	c := chart{name: "servers", title: "Server throughput relative to etcd (etcd = 1)", unit: 1, unitIs: "etcd"}
-	for _, k := range servers {
+	rates := comparison{metric: ratesTable, systems: serverSystems, format: formatCount, rows: t.table(ratesTable)}
+	r := comparisonReport(rates,
+		comparison{metric: latencyTable, systems: serverSystems, lowerIsBetter: true, format: formatLatency, rows: t.table(latencyTable)},
+		comparison{metric: memoryTable, systems: serverSystems, lowerIsBetter: true, format: formatWholeMiB, rows: t.table(memoryTable)})
+	r.markdown = fmt.Sprintf("Medians of %d runs of %s. %s\n\n", t.rounds, formatSeconds(t.runDuration), describeVersions(serverSystems)) + r.markdown
+	c := chart{name: "servers", title: "Server throughput relative to etcd (etcd = 1)", referenceValue: 1, referenceLabel: "etcd"}
+	for _, k := range serverSystems {
 		c.series = append(c.series, k.title)
 	}
 	for _, one := range rates.rows {
 		g := chartGroup{label: one.Name}
-		for _, k := range servers {
-			g.bars = append(g.bars, chartBar{length: one.Values[k.name] / rates.best(one), text: count(one.Values[k.name])})
+		for _, k := range serverSystems {
+			g.bars = append(g.bars, chartBar{length: one.Values[k.name] / rates.best(one), text: formatCount(one.Values[k.name])})
 		}
 		c.groups = append(c.groups, g)
 	}

@@ -34,7 +34,7 @@ func startNodes(oarlock, log, dir string, connections int) (_ *nodes, err error)
 	n := &nodes{}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, n.end())
+			err = errors.Join(err, n.close())
 		}
 	}()
 	for _, m := range c.Members {
@@ -68,10 +68,10 @@ func (n *nodes) get(ctx context.Context, client int, key string) error {
 		return err
 	}
 	value, found, err := kv.DecodeGet(answer)
-	return errors.Join(err, right(found && len(value) == processValueBytes, key))
+	return errors.Join(err, checkValue(found && len(value) == processValueBytes, key))
 }
 
-func right(ok bool, key string) error {
+func checkValue(ok bool, key string) error {
 	if !ok {
 		return fmt.Errorf("the value of %s is not what was written", key)
 	}
@@ -85,7 +85,7 @@ func (n *nodes) processes() (ids []int) {
 	return ids
 }
 
-func (n *nodes) end() (err error) {
+func (n *nodes) close() (err error) {
 	for _, c := range n.clients {
 		err = errors.Join(err, c.Close())
 	}
@@ -129,7 +129,7 @@ func startEtcdServers(etcd, dir string, connections int) (_ *etcdServers, err er
 	s := &etcdServers{}
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, s.end())
+			err = errors.Join(err, s.close())
 		}
 	}()
 	for i := range 3 {
@@ -193,7 +193,7 @@ func (s *etcdServers) get(ctx context.Context, client int, key string) error {
 	if err != nil {
 		return err
 	}
-	return right(len(answer.Kvs) == 1 && len(answer.Kvs[0].Value) == processValueBytes, key)
+	return checkValue(len(answer.Kvs) == 1 && len(answer.Kvs[0].Value) == processValueBytes, key)
 }
 
 func (s *etcdServers) processes() (ids []int) {
@@ -203,7 +203,7 @@ func (s *etcdServers) processes() (ids []int) {
 	return ids
 }
 
-func (s *etcdServers) end() (err error) {
+func (s *etcdServers) close() (err error) {
 	for _, c := range s.clients {
 		err = errors.Join(err, c.Close())
 	}

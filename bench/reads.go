@@ -19,39 +19,39 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// readsAge is the maximum staleness of bounded reads.
-const readsAge = 100 * time.Millisecond
+// boundedReadAge is the maximum staleness of bounded reads.
+const boundedReadAge = 100 * time.Millisecond
 
-// readWay is a consistency level together with a choice of servers.
-type readWay struct {
-	name        string
-	any         bool // spreads the reads evenly over the three servers
-	consistency client.Consistency
+// readMode is a consistency level together with a choice of servers.
+type readMode struct {
+	name           string
+	fromAllServers bool // spreads the reads evenly over the three servers
+	consistency    client.Consistency
 }
 
-var readWays = []readWay{
+var readModes = []readMode{
 	{name: "the leader, linearizable"},
-	{name: "three servers, linearizable", any: true},
+	{name: "three servers, linearizable", fromAllServers: true},
 	{name: "the leader, by lease", consistency: client.Consistency{Level: client.Lease}},
-	{name: "three servers, at most 100 ms stale", any: true, consistency: client.Consistency{Level: client.Bounded, MaxAge: readsAge}},
-	{name: "three servers, stale", any: true, consistency: client.Consistency{Level: client.Stale}},
+	{name: "three servers, at most 100 ms stale", fromAllServers: true, consistency: client.Consistency{Level: client.Bounded, MaxAge: boundedReadAge}},
+	{name: "three servers, stale", fromAllServers: true, consistency: client.Consistency{Level: client.Stale}},
 }
 
-// reads measures reads per second at each consistency level, from the leader and from all servers. The servers
+// readsBenchmark measures reads per second at each consistency level, from the leader and from all servers. The servers
 // are three `oarlock node` processes, and the clients run in this process.
-func reads(f *flag.FlagSet) func(*environment) (report, error) {
-	rounds := f.Int("rounds", roundsForVerdict, "number of runs per kind of read")
+func readsBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
+	rounds := f.Int("rounds", defaultRounds, "number of runs per kind of read")
 	turn := f.Duration("turn", 2*time.Second, "duration of each run")
 	callers := f.String("callers", "1,256", "comma-separated caller counts; each caller sends one read at a time")
 	oarlock := f.String("oarlock", "", "path of the oarlock executable (default: build it from source)")
 	return func(e *environment) (_ report, err error) {
-		numbers, err := numbers("-callers", *callers, 1)
+		numbers, err := parseNumbers("-callers", *callers, 1)
 		if err != nil {
 			return report{}, err
 		}
-		t := &readTrial{e: e, rounds: *rounds, turn: *turn, callers: numbers, rates: make(map[string][]float64)}
-		defer func() { err = errors.Join(err, t.end()) }()
-		if err := t.begin(*oarlock); err != nil {
+		t := &readTrial{env: e, rounds: *rounds, runDuration: *turn, callers: numbers, rates: make(map[string][]float64)}
+		defer func() { err = errors.Join(err, t.close()) }()
+		if err := t.start(*oarlock); err != nil {
 			return report{}, err
 		}
 		if err := t.measure(); err != nil {
@@ -63,16 +63,16 @@ func reads(f *flag.FlagSet) func(*environment) (report, error) {
 
 // readTrial is one run of the reads benchmark.
 type readTrial struct {
-	e       *environment
-	rounds  int
-	turn    time.Duration
-	callers []int
+	env         *environment
+	rounds      int
+	runDuration time.Duration
+	callers     []int
 
-	dir    string
-	nodes  []*node
-	leader []*client.Client // clients that read from the leader
-	any    []*client.Client // clients that each read from one server; each server has a third of them
-	rates  map[string][]float64
+	dir           string
+	nodes         []*node
+	leaderClients []*client.Client // clients that read from the leader
+	pinnedClients []*client.Client // clients that each read from one server; each server has a third of them
+	rates         map[string][]float64
 }
 
 // readClients is the number of connections. It is a multiple of three, so that the servers get equal shares.
@@ -80,8 +80,8 @@ const readClients = 6
 
 var readKey, readValue = []byte("key"), []byte("a value of some bytes")
 
-func (t *readTrial) begin(oarlock string) (err error) {
-	if t.dir, err = os.MkdirTemp(t.e.dir, "oarlock-bench-"); err != nil {
+func (t *readTrial) start(oarlock string) (err error) {
+	if t.dir, err = os.MkdirTemp(t.env.dir, "oarlock-bench-"); err != nil {
 		return err
 	}
 	if oarlock == "" {
@@ -115,25 +115,25 @@ func (t *readTrial) connect(c *config.Config) error {
 		if err != nil {
 			return err
 		}
-		t.leader = append(t.leader, leader)
+		t.leaderClients = append(t.leaderClients, leader)
 		any, err := client.New(client.Options{Addresses: map[raft.ServerID]string{id: all[id]}, Cluster: c.Cluster, ReadFrom: client.ReadAny})
 		if err != nil {
 			return err
 		}
-		t.any = append(t.any, any)
+		t.pinnedClients = append(t.pinnedClients, any)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
 	defer cancel()
-	_, err := t.leader[0].Propose(ctx, kv.Put(readKey, readValue))
+	_, err := t.leaderClients[0].Propose(ctx, kv.Put(readKey, readValue))
 	return err
 }
 
 func (t *readTrial) measure() error {
 	for round := range t.rounds + 1 { // The first round is a warm-up.
 		for _, n := range t.callers {
-			for i := range readWays {
-				way := readWays[(i+round)%len(readWays)]
-				rate, err := t.turnOf(way, n)
+			for i := range readModes {
+				way := readModes[(i+round)%len(readModes)]
+				rate, err := t.measureMode(way, n)
 				if err != nil {
 					return fmt.Errorf("%s: %w", way.name, err)
 				}
@@ -143,20 +143,20 @@ func (t *readTrial) measure() error {
 				}
 			}
 		}
-		t.e.say("  round %d of %d\n", round, t.rounds)
+		t.env.logf("  round %d of %d\n", round, t.rounds)
 	}
 	return nil
 }
 
-func readRateKey(w readWay, callers int) string { return fmt.Sprint(w.name, callers) }
+func readRateKey(w readMode, callers int) string { return fmt.Sprint(w.name, callers) }
 
-// turnOf runs the callers once and returns the reads per second.
-func (t *readTrial) turnOf(w readWay, callers int) (float64, error) {
-	clients := t.leader
-	if w.any {
-		clients = t.any
+// measureMode runs the callers once and returns the reads per second.
+func (t *readTrial) measureMode(w readMode, callers int) (float64, error) {
+	clients := t.leaderClients
+	if w.fromAllServers {
+		clients = t.pinnedClients
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), t.turn+10*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), t.runDuration+10*time.Second)
 	defer cancel()
 	query := kv.Get(readKey)
 	var stop atomic.Bool
@@ -164,7 +164,7 @@ func (t *readTrial) turnOf(w readWay, callers int) (float64, error) {
 	var running sync.WaitGroup
 	failed := make(chan error, callers)
 	began := time.Now()
-	timer := time.AfterFunc(t.turn, func() { stop.Store(true) })
+	timer := time.AfterFunc(t.runDuration, func() { stop.Store(true) })
 	defer timer.Stop()
 	for i := range callers {
 		c := clients[i%len(clients)]
@@ -206,21 +206,21 @@ func (t *readTrial) report() report {
 	columns := []string{"callers", "reads from", "reads/s", "÷ leader, linearizable", "slowest", "fastest"}
 	var rows [][]string
 	for _, n := range t.callers {
-		base := median(t.rates[readRateKey(readWays[0], n)])
-		for _, way := range readWays {
+		base := median(t.rates[readRateKey(readModes[0], n)])
+		for _, way := range readModes {
 			rates := t.rates[readRateKey(way, n)]
 			rate := median(rates)
-			rows = append(rows, []string{fmt.Sprint(n), way.name, count(rate), fmt.Sprintf("%.2f", rate/base), count(slices.Min(rates)), count(slices.Max(rates))})
+			rows = append(rows, []string{fmt.Sprint(n), way.name, formatCount(rate), fmt.Sprintf("%.2f", rate/base), formatCount(slices.Min(rates)), formatCount(slices.Max(rates))})
 		}
 
 	}
 	what := fmt.Sprintf("Each run lasts %s. Figures are medians of %d runs; *slowest* and *fastest* are individual runs. A caller is a goroutine that sends one read at a time. The callers share %d clients.\n\n",
-		t.turn, t.rounds, readClients)
+		t.runDuration, t.rounds, readClients)
 	return report{text: textTable(columns, rows, 2), markdown: what + markdownTable(columns, rows, 2)}
 }
 
-func (t *readTrial) end() (err error) {
-	for _, c := range slices.Concat(t.leader, t.any) {
+func (t *readTrial) close() (err error) {
+	for _, c := range slices.Concat(t.leaderClients, t.pinnedClients) {
 		err = errors.Join(err, c.Close())
 	}
 	for _, n := range t.nodes {

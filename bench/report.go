@@ -16,8 +16,8 @@ type report struct {
 	text     string // output for a terminal
 	markdown string // output for the Markdown page
 
-	charts []chart
-	on     string // date and machine, if the results come from an earlier invocation
+	charts     []chart
+	measuredOn string // date and machine, if the results come from an earlier invocation
 }
 
 // textTable formats a table for a terminal. The first `left` columns are left-aligned, and the rest are right-aligned.
@@ -55,20 +55,20 @@ func markdownTable(columns []string, rows [][]string, left int) string {
 	return b.String()
 }
 
-// rewrite replaces the text between a benchmark's two markers in a Markdown file.
-func rewrite(path, name, content string) error {
+// rewriteSection replaces the text between a benchmark's two markers in a Markdown file.
+func rewriteSection(path, name, content string) error {
 	page, err := os.ReadFile(path)
 	if err != nil {
 		return err
 	}
-	next, err := between(string(page), name, content)
+	next, err := replaceBetweenMarkers(string(page), name, content)
 	if err != nil {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	return os.WriteFile(path, []byte(next), 0o644)
 }
 
-func between(page, name, content string) (string, error) {
+func replaceBetweenMarkers(page, name, content string) (string, error) {
 	begin, end := "<!-- bench "+name+" -->", "<!-- bench end "+name+" -->"
 	before, rest, ok := strings.Cut(page, begin)
 	_, after, ok2 := strings.Cut(rest, end)
@@ -80,13 +80,13 @@ func between(page, name, content string) (string, error) {
 
 // machine describes the benchmark machine, including its current disk and loopback latencies.
 type machine struct {
-	cores       int
-	model       string
-	kernel      string
-	fsync, trip time.Duration
+	cores            int
+	model            string
+	kernel           string
+	fsync, roundTrip time.Duration
 }
 
-func thisMachine(dir string) (m machine, err error) {
+func probeMachine(dir string) (m machine, err error) {
 	at, err := os.MkdirTemp(dir, "oarlock-bench-")
 	if err != nil {
 		return m, err
@@ -96,13 +96,13 @@ func thisMachine(dir string) (m machine, err error) {
 	if err := unix.Uname(&name); err != nil {
 		return m, err
 	}
-	m = machine{cores: runtime.NumCPU(), model: model(), kernel: unix.ByteSliceToString(name.Release[:])}
-	m.fsync, m.trip, err = probe(at)
+	m = machine{cores: runtime.NumCPU(), model: cpuModel(), kernel: unix.ByteSliceToString(name.Release[:])}
+	m.fsync, m.roundTrip, err = probe(at)
 	return m, err
 }
 
-// model returns the processor name from /proc/cpuinfo.
-func model() string {
+// cpuModel returns the processor name from /proc/cpuinfo.
+func cpuModel() string {
 	info, err := os.ReadFile("/proc/cpuinfo")
 	if err != nil {
 		return runtime.GOARCH
@@ -117,10 +117,10 @@ func model() string {
 
 func (m machine) String() string {
 	return fmt.Sprintf("%d cores (%s), Linux %s, %s; fdatasync %s, loopback round trip %s (medians)",
-		m.cores, m.model, m.kernel, runtime.Version(), micros(m.fsync), micros(m.trip))
+		m.cores, m.model, m.kernel, runtime.Version(), formatMicroseconds(m.fsync), formatMicroseconds(m.roundTrip))
 }
 
-// line returns the line that precedes a benchmark's tables on the page.
-func (m machine) line() string {
+// caption returns the line that precedes a benchmark's tables on the page.
+func (m machine) caption() string {
 	return "Measured on " + time.Now().UTC().Format(time.DateOnly) + ": " + m.String() + "."
 }

@@ -38,8 +38,8 @@ func openResults[T any](path string) (*results[T], error) {
 	return r, nil
 }
 
-// keep replaces all results, and writes them to the file.
-func (r *results[T]) keep(on string, all []T) error {
+// save replaces all results, and writes them to the file.
+func (r *results[T]) save(on string, all []T) error {
 	r.On, r.All = on, all
 	if r.path == "" {
 		return nil

@@ -6,13 +6,13 @@ import (
 	"testing"
 )
 
-func TestResultsOfEarlierRunsAreFoundAgain(t *testing.T) {
+func TestResultsOfEarlierRunsAreLoaded(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "results.json")
 	first, err := openResults[row](path)
 	if err != nil || len(first.All) != 0 {
 		t.Fatal(first, err)
 	}
-	if err := first.keep("a machine", []row{{Name: "x", Values: map[string]float64{"limit": 2}}}); err != nil {
+	if err := first.save("a machine", []row{{Name: "x", Values: map[string]float64{"limit": 2}}}); err != nil {
 		t.Fatal(err)
 	}
 	again, err := openResults[row](path)

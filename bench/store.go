@@ -19,22 +19,22 @@ import (
 // commands. The benchmark writes it directly into the stores, and history.check verifies that servers accept the
 // result.
 type history struct {
-	entries int // number of commands
-	bytes   int // size of each command
-	keys    int // number of keys, which the commands write in turn
-	block   int // number of commands per block
-	behind  int // number of commands after the snapshot; negative means no snapshot
+	entries       int // number of commands
+	commandBytes  int // size of each command
+	keys          int // number of keys, which the commands write in turn
+	blockEntries  int // number of commands per block
+	afterSnapshot int // number of commands after the snapshot; negative means no snapshot
 }
 
 // next returns the index after the last entry. The no-op entry has index 1.
 func (h history) next() raft.Index { return raft.Index(h.entries) + 2 }
 
-// snapshotAt returns the last index in the snapshot, or 0 if there is no snapshot.
-func (h history) snapshotAt() raft.Index {
-	if h.behind < 0 {
+// snapshotIndex returns the last index in the snapshot, or 0 if there is no snapshot.
+func (h history) snapshotIndex() raft.Index {
+	if h.afterSnapshot < 0 {
 		return 0
 	}
-	return h.next() - 1 - raft.Index(h.behind)
+	return h.next() - 1 - raft.Index(h.afterSnapshot)
 }
 
 // key returns the key that command i writes. The multiplier scrambles the order, so that keys are not inserted sorted.
@@ -50,14 +50,14 @@ func (h history) command(i int) []byte {
 
 func (h history) value(i, overhead int) []byte {
 	value := fmt.Appendf(nil, "%d:", i)
-	for len(value)+overhead < h.bytes {
+	for len(value)+overhead < h.commandBytes {
 		value = append(value, byte('a'+(i+len(value))%26))
 	}
 	return value
 }
 
-// last returns the key and the value of the last command.
-func (h history) last() (key, value []byte) {
+// lastWrite returns the key and the value of the last command.
+func (h history) lastWrite() (key, value []byte) {
 	i := h.entries - 1
 	key = h.key(i)
 	return key, h.value(i, len(kv.Put(key, nil)))
@@ -105,24 +105,24 @@ func (h history) write(c *config.Config) (err error) {
 		}
 		birth.Membership.Voters = append(birth.Membership.Voters, raft.Member{ID: m.ID, Address: m.Address, Store: identity.Store})
 	}
-	w := writer{h: h, stores: stores, birth: birth, machine: kv.New(), next: 1}
+	w := historyWriter{history: h, stores: stores, bootstrap: birth, machine: kv.New(), next: 1}
 	return w.write()
 }
 
-// writer writes a history into all stores at once, so that each block is encoded only once.
-type writer struct {
-	h       history
-	stores  []store
-	birth   raft.Birth
-	machine *kv.Machine
-	next    raft.Index
-	time    int64
-	chain   uint64
+// historyWriter writes a history into all stores at once, so that each block is encoded only once.
+type historyWriter struct {
+	history   history
+	stores    []store
+	bootstrap raft.Birth
+	machine   *kv.Machine
+	next      raft.Index
+	time      int64
+	chain     uint64
 
-	blocks []raft.Block
-	bytes  int
-	commit raft.Index
-	meta   *raft.SnapshotMeta // snapshot that is written but not yet recorded in the logs
+	blocks          []raft.Block
+	bytes           int
+	commit          raft.Index
+	pendingSnapshot *raft.SnapshotMeta // snapshot that is written but not yet recorded in the logs
 }
 
 const (
@@ -131,21 +131,21 @@ const (
 	saveBytes   = 4 << 20
 )
 
-func (w *writer) write() error {
+func (w *historyWriter) write() error {
 	first := persistentlog.Update{
-		Group: raft.DefaultGroup, Birth: &w.birth, Hard: &raft.HardState{Term: historyTerm, Vote: 1},
-		Blocks: []raft.Block{w.block(raft.KindNoOp, [][]byte{nil})},
+		Group: raft.DefaultGroup, Birth: &w.bootstrap, Hard: &raft.HardState{Term: historyTerm, Vote: 1},
+		Blocks: []raft.Block{w.encodeBlock(raft.KindNoOp, [][]byte{nil})},
 	}
 	if err := w.save(first); err != nil {
 		return err
 	}
 	var bodies [][]byte
-	for i := range w.h.entries {
-		bodies = append(bodies, wire.AppendCommand(nil, wire.Command{Command: w.h.command(i)}))
-		if len(bodies) < w.h.block && i+1 < w.h.entries {
+	for i := range w.history.entries {
+		bodies = append(bodies, wire.AppendCommand(nil, wire.Command{Command: w.history.command(i)}))
+		if len(bodies) < w.history.blockEntries && i+1 < w.history.entries {
 			continue
 		}
-		if err := w.add(bodies); err != nil {
+		if err := w.addCommands(bodies); err != nil {
 			return err
 		}
 		bodies = bodies[:0]
@@ -153,9 +153,9 @@ func (w *writer) write() error {
 	return w.flush()
 }
 
-// block encodes the bodies as the next entries, and advances the writer past them.
-func (w *writer) block(kind raft.Kind, bodies [][]byte) raft.Block {
-	buf := make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+len(bodies)*(w.h.bytes+16))
+// encodeBlock encodes the bodies as the next entries, and advances the writer past them.
+func (w *historyWriter) encodeBlock(kind raft.Kind, bodies [][]byte) raft.Block {
+	buf := make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+len(bodies)*(w.history.commandBytes+16))
 	for _, body := range bodies {
 		buf = raft.AppendEntry(buf, body)
 	}
@@ -167,14 +167,14 @@ func (w *writer) block(kind raft.Kind, bodies [][]byte) raft.Block {
 	return b
 }
 
-func (w *writer) add(bodies [][]byte) error {
-	b := w.block(raft.KindCommand, bodies)
-	if at := w.h.snapshotAt(); b.First() <= at {
+func (w *historyWriter) addCommands(bodies [][]byte) error {
+	b := w.encodeBlock(raft.KindCommand, bodies)
+	if at := w.history.snapshotIndex(); b.First() <= at {
 		if err := w.apply(b, min(at+1, b.Next())); err != nil {
 			return err
 		}
 		if b.Next() > at {
-			if err := w.snapshot(b.Clip(b.First(), at+1)); err != nil {
+			if err := w.writeSnapshot(b.Clip(b.First(), at+1)); err != nil {
 				return err
 			}
 		}
@@ -187,7 +187,7 @@ func (w *writer) add(bodies [][]byte) error {
 }
 
 // apply executes the block's entries whose index is less than `to`.
-func (w *writer) apply(b raft.Block, to raft.Index) error {
+func (w *historyWriter) apply(b raft.Block, to raft.Index) error {
 	i := b.First()
 	for body := range b.Entries() {
 		if i >= to {
@@ -203,12 +203,12 @@ func (w *writer) apply(b raft.Block, to raft.Index) error {
 	return nil
 }
 
-// snapshot writes a snapshot in the server's format. The state machine must have executed exactly the entries up
+// writeSnapshot writes a snapshot in the server's format. The state machine must have executed exactly the entries up
 // to the end of b.
-func (w *writer) snapshot(b raft.Block) error {
+func (w *historyWriter) writeSnapshot(b raft.Block) error {
 	meta := raft.SnapshotMeta{
 		Group: raft.DefaultGroup, Index: b.Next() - 1, Term: historyTerm, Time: b.Time(), Chain: b.ChainAfter(),
-		Membership: w.birth.Membership, Limits: w.birth.Limits,
+		Membership: w.bootstrap.Membership, Limits: w.bootstrap.Limits,
 	}
 	applied := wire.AppendApplied(nil, wire.Applied{
 		Index: uint64(meta.Index), Term: historyTerm, Time: meta.Time, Chain: meta.Chain,
@@ -233,14 +233,14 @@ func (w *writer) snapshot(b raft.Block) error {
 		if err != nil {
 			return err
 		}
-		w.meta = &written
+		w.pendingSnapshot = &written
 	}
 	return nil
 }
 
 // flush saves the buffered blocks, and then records any new snapshot in the logs. The saved commit index lags one save
 // behind, as it does on a real leader.
-func (w *writer) flush() error {
+func (w *historyWriter) flush() error {
 	if len(w.blocks) > 0 {
 		u := persistentlog.Update{Group: raft.DefaultGroup, Blocks: w.blocks, Commit: w.commit}
 		if err := w.save(u); err != nil {
@@ -248,16 +248,16 @@ func (w *writer) flush() error {
 		}
 		w.commit, w.blocks, w.bytes = w.next-1, nil, 0
 	}
-	if w.meta == nil {
+	if w.pendingSnapshot == nil {
 		return nil
 	}
-	u := persistentlog.Update{Group: raft.DefaultGroup, Snapshot: w.meta, Commit: w.commit}
-	w.meta = nil
+	u := persistentlog.Update{Group: raft.DefaultGroup, Snapshot: w.pendingSnapshot, Commit: w.commit}
+	w.pendingSnapshot = nil
 	return w.save(u)
 }
 
 // save writes an update to all stores concurrently.
-func (w *writer) save(u persistentlog.Update) error {
+func (w *historyWriter) save(u persistentlog.Update) error {
 	errs := make(chan error, len(w.stores))
 	for _, s := range w.stores {
 		go func() { errs <- s.log.Save([]persistentlog.Update{u}) }()

@@ -22,54 +22,54 @@ type System interface {
 	Close() error
 }
 
-// kind describes a system that can be measured.
-type kind struct {
-	name  string // name in flags
-	title string // name in tables
-	role  role
-	start func(dir string, options rivals.Options) (System, error)
-	parts []string // modules whose versions the page lists
+// systemSpec describes a system that can be measured.
+type systemSpec struct {
+	name    string // name in flags
+	title   string // name in tables
+	role    role
+	start   func(dir string, options rivals.Options) (System, error)
+	modules []string // modules whose versions the page lists
 }
 
 type role int
 
 const (
-	ruler role = iota // shows the minimum cost of replication
-	ours
-	peer
-	extra // measured only if -systems names it
+	roleBaseline role = iota // shows the minimum cost of replication
+	roleOarlock
+	rolePeer
+	roleOptional // measured only if -systems names it
 )
 
-// kinds lists all systems in the order of the table columns.
-var kinds = []kind{
-	{name: "limit", title: "baseline (limit)", role: ruler, start: func(dir string, o rivals.Options) (System, error) {
+// systemSpecs lists all systems in the order of the table columns.
+var systemSpecs = []systemSpec{
+	{name: "limit", title: "baseline (limit)", role: roleBaseline, start: func(dir string, o rivals.Options) (System, error) {
 		return startLimit(false, dir, o)
 	}},
-	{name: "limit-pebble", title: "limit on Pebble", role: extra, start: func(dir string, o rivals.Options) (System, error) {
+	{name: "limit-pebble", title: "limit on Pebble", role: roleOptional, start: func(dir string, o rivals.Options) (System, error) {
 		return startLimit(true, dir, o)
 	}},
-	ourKind(config.LogSegments),
-	ourKind(config.LogPebble),
+	oarlockSpec(config.LogSegments),
+	oarlockSpec(config.LogPebble),
 	{
-		name: "etcd-raft", title: "etcd's raft", role: peer, start: rival(rivals.StartEtcd),
-		parts: []string{"go.etcd.io/raft/v3", "go.etcd.io/etcd/server/v3"},
+		name: "etcd-raft", title: "etcd's raft", role: rolePeer, start: adaptRival(rivals.StartEtcd),
+		modules: []string{"go.etcd.io/raft/v3", "go.etcd.io/etcd/server/v3"},
 	},
 	{
-		name: "hashicorp-raft", title: "hashicorp/raft", role: peer, start: rival(rivals.StartHashicorp),
-		parts: []string{"github.com/hashicorp/raft", "github.com/hashicorp/raft-wal"},
+		name: "hashicorp-raft", title: "hashicorp/raft", role: rolePeer, start: adaptRival(rivals.StartHashicorp),
+		modules: []string{"github.com/hashicorp/raft", "github.com/hashicorp/raft-wal"},
 	},
 	{
-		name: "dragonboat", title: "dragonboat", role: peer, start: rival(rivals.StartDragonboat),
-		parts: []string{"github.com/lni/dragonboat/v4"},
+		name: "dragonboat", title: "dragonboat", role: rolePeer, start: adaptRival(rivals.StartDragonboat),
+		modules: []string{"github.com/lni/dragonboat/v4"},
 	},
 }
 
-func ourKind(log string) kind {
+func oarlockSpec(log string) systemSpec {
 	start := func(dir string, o rivals.Options) (System, error) { return startOarlock(log, dir, o) }
-	return kind{name: "oarlock-" + log, title: "oarlock, " + log, role: ours, start: start}
+	return systemSpec{name: "oarlock-" + log, title: "oarlock, " + log, role: roleOarlock, start: start}
 }
 
-func rival(start func(string, rivals.Options) (rivals.Cluster, error)) func(string, rivals.Options) (System, error) {
+func adaptRival(start func(string, rivals.Options) (rivals.Cluster, error)) func(string, rivals.Options) (System, error) {
 	return func(dir string, o rivals.Options) (System, error) { return start(dir, o) }
 }
 
@@ -79,20 +79,20 @@ var (
 	otherLog   = map[string]string{"oarlock-segments": "oarlock-pebble", "oarlock-pebble": "oarlock-segments"}[defaultLog]
 )
 
-// systemNames returns the systems that are measured if -systems is not set.
-func systemNames() (names []string) {
-	for _, k := range kinds {
-		if k.role != extra {
+// defaultSystemNames returns the systems that are measured if -systems is not set.
+func defaultSystemNames() (names []string) {
+	for _, k := range systemSpecs {
+		if k.role != roleOptional {
 			names = append(names, k.name)
 		}
 	}
 	return names
 }
 
-// chosenKinds returns the named systems, in the order of kinds.
-func chosenKinds(names []string) (chosen []kind, err error) {
+// selectSystems returns the named systems, in the order of kinds.
+func selectSystems(names []string) (chosen []systemSpec, err error) {
 	var all []string
-	for _, k := range kinds {
+	for _, k := range systemSpecs {
 		all = append(all, k.name)
 		if slices.Contains(names, k.name) {
 			chosen = append(chosen, k)
@@ -106,6 +106,6 @@ func chosenKinds(names []string) (chosen []kind, err error) {
 	return chosen, nil
 }
 
-func kindOf(name string) kind {
-	return kinds[slices.IndexFunc(kinds, func(k kind) bool { return k.name == name })]
+func findSystem(name string) systemSpec {
+	return systemSpecs[slices.IndexFunc(systemSpecs, func(k systemSpec) bool { return k.name == name })]
 }

@@ -21,13 +21,13 @@ import (
 
 // oarlockSystem is three oarlock servers with default settings, except for the kind of log.
 type oarlockSystem struct {
-	config   *config.Config
-	options  rivals.Options
-	servers  []*config.Server
-	machines []*oarlockMachine
-	leader   atomic.Pointer[config.Server]
-	seeking  sync.Mutex // held while a client searches for a new leader
-	retries  atomic.Uint64
+	config       *config.Config
+	options      rivals.Options
+	servers      []*config.Server
+	machines     []*oarlockMachine
+	leader       atomic.Pointer[config.Server]
+	leaderSearch sync.Mutex // held while a client searches for a new leader
+	retries      atomic.Uint64
 }
 
 // startOarlock starts or restarts three servers below dir.
@@ -99,22 +99,22 @@ func (s *oarlockSystem) findLeader() error {
 }
 
 func (s *oarlockSystem) Propose(command []byte) error {
-	return s.atLeader(func(leader *config.Server) error {
+	return s.callLeader(func(leader *config.Server) error {
 		_, err := leader.Propose(context.Background(), raft.DefaultGroup, command)
 		return err
 	})
 }
 
 func (s *oarlockSystem) Query() error {
-	return s.atLeader(func(leader *config.Server) error {
+	return s.callLeader(func(leader *config.Server) error {
 		_, err := leader.Query(context.Background(), raft.DefaultGroup, nil)
 		return err
 	})
 }
 
-// atLeader calls do on the leader, and retries after each leader change. The results table shows the number of
+// callLeader calls do on the leader, and retries after each leader change. The results table shows the number of
 // retries.
-func (s *oarlockSystem) atLeader(do func(*config.Server) error) error {
+func (s *oarlockSystem) callLeader(do func(*config.Server) error) error {
 	for {
 		leader := s.leader.Load()
 		err := do(leader)
@@ -123,13 +123,13 @@ func (s *oarlockSystem) atLeader(do func(*config.Server) error) error {
 			return err
 		}
 		s.retries.Add(1)
-		s.seeking.Lock()
+		s.leaderSearch.Lock()
 		if s.leader.Load() == leader {
 			err = s.findLeader()
 		} else {
 			err = nil
 		}
-		s.seeking.Unlock()
+		s.leaderSearch.Unlock()
 		if err != nil {
 			return err
 		}
@@ -222,11 +222,11 @@ func (m *oarlockMachine) ConcurrentQuery() {}
 func (m *oarlockMachine) Query([]byte) ([]byte, error) { return nil, m.Read() }
 
 func (m *oarlockMachine) Snapshot() (statemachine.Snapshot, error) {
-	return oarlockImage{m.Image()}, nil
+	return oarlockSnapshot{m.Image()}, nil
 }
 
 func (m *oarlockMachine) Restore(r io.Reader) error { return m.Tally.Restore(r) }
 
-type oarlockImage struct{ rivals.Image }
+type oarlockSnapshot struct{ rivals.Image }
 
-func (oarlockImage) Close() error { return nil }
+func (oarlockSnapshot) Close() error { return nil }

@@ -24,11 +24,11 @@ var defaultLoads = []load{
 	{Reads: true, Clients: 256},
 }
 
-// roundsForVerdict is the number of runs that gives a meaningful median on a noisy machine.
-const roundsForVerdict = 5
+// defaultRounds is the number of runs that gives a meaningful median on a noisy machine.
+const defaultRounds = 5
 
-// throughput measures the operations per second of each system in turn.
-func throughput(f *flag.FlagSet) func(*environment) (report, error) {
+// throughputBenchmark measures the operations per second of each system in turn.
+func throughputBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	var allWrites, allReads []string
 	for _, l := range defaultLoads {
 		if l.Reads {
@@ -37,11 +37,11 @@ func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 			allWrites = append(allWrites, fmt.Sprintf("%dx%d", l.Bytes, l.Clients))
 		}
 	}
-	rounds := f.Int("rounds", roundsForVerdict, "number of runs per system")
+	rounds := f.Int("rounds", defaultRounds, "number of runs per system")
 	seconds := f.Float64("seconds", 1, "duration of each run, in seconds")
 	writes := f.String("writes", strings.Join(allWrites, ","), "comma-separated write loads of the form BYTESxCLIENTS (empty skips writes)")
 	readers := f.String("reads", strings.Join(allReads, ","), "comma-separated client counts for reads (empty skips reads)")
-	systems := f.String("systems", strings.Join(systemNames(), ","), "comma-separated systems to measure")
+	systems := f.String("systems", strings.Join(defaultSystemNames(), ","), "comma-separated systems to measure")
 	results := f.String("results", "", resultsUsage)
 	cpu := f.String("cpuprofile", "", "write a CPU profile to this file (select only one system and one load)")
 	return func(e *environment) (_ report, err error) {
@@ -52,15 +52,15 @@ func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 		if *rounds < 1 || *seconds <= 0 {
 			return report{}, fmt.Errorf("-rounds %d and -seconds %g must be positive", *rounds, *seconds)
 		}
-		chosen, err := chosenKinds(strings.Split(*systems, ","))
+		chosen, err := selectSystems(strings.Split(*systems, ","))
 		if err != nil {
 			return report{}, err
 		}
-		p := plan{
-			dir: e.dir, rounds: *rounds, turn: time.Duration(*seconds * float64(time.Second)),
-			systems: chosen, cpuProfile: *cpu, say: e.say,
+		p := loadPlan{
+			dir: e.dir, rounds: *rounds, runDuration: time.Duration(*seconds * float64(time.Second)),
+			systems: chosen, cpuProfile: *cpu, logf: e.logf,
 		}
-		kept, err := openResults[outcome](*results)
+		kept, err := openResults[loadResult](*results)
 		if err != nil {
 			return report{}, err
 		}
@@ -72,19 +72,19 @@ func throughput(f *flag.FlagSet) func(*environment) (report, error) {
 			if err != nil {
 				return report{}, err
 			}
-			older := slices.DeleteFunc(kept.All, func(old outcome) bool { return old.Load == l })
-			if err := kept.keep(e.on, append(older, o)); err != nil {
+			older := slices.DeleteFunc(kept.All, func(old loadResult) bool { return old.Load == l })
+			if err := kept.save(e.measuredOn, append(older, o)); err != nil {
 				return report{}, err
 			}
 		}
 		r := throughputReport(kept.All)
-		r.on = kept.On
+		r.measuredOn = kept.On
 		return r, nil
 	}
 }
 
-// profile starts a CPU profile, unless path is empty.
-func profile(path string) (stop func() error, err error) {
+// startProfile starts a CPU profile, unless path is empty.
+func startProfile(path string) (stop func() error, err error) {
 	if path == "" {
 		return func() error { return nil }, nil
 	}
@@ -114,7 +114,7 @@ func parseLoads(writes, readers string) (loads []load, err error) {
 		}
 		loads = append(loads, load{Bytes: bytes, Clients: n})
 	}
-	queriers, err := numbers("-reads", readers, 1)
+	queriers, err := parseNumbers("-reads", readers, 1)
 	if err != nil {
 		return nil, err
 	}
@@ -124,7 +124,7 @@ func parseLoads(writes, readers string) (loads []load, err error) {
 	return loads, nil
 }
 
-func numbers(flag, list string, least int) ([]int, error) {
+func parseNumbers(flag, list string, least int) ([]int, error) {
 	var all []int
 	for field := range strings.SplitSeq(list, ",") {
 		if field = strings.TrimSpace(field); field == "" {

@@ -17,16 +17,16 @@ import (
 // response for each. Each system has its own process, so that its memory and CPU time can be measured separately.
 const workerCommand = "worker"
 
-// assignment selects and configures the system that a worker runs.
-type assignment struct {
+// workerConfig selects and configures the system that a worker runs.
+type workerConfig struct {
 	System     string
 	Dir        string
 	Options    rivals.Options
 	CPUProfile string
 }
 
-// order is an instruction to a worker.
-type order struct {
+// workerRequest is an instruction to a worker.
+type workerRequest struct {
 	Do     string // one of the constants below
 	Load   load
 	During time.Duration
@@ -41,8 +41,8 @@ const (
 	doEnd      = "end"      // stop the members and exit
 )
 
-// answer is the result of a request. A worker also sends one unrequested response when its system has started.
-type answer struct {
+// workerResponse is the result of a request. A worker also sends one unrequested response when its system has started.
+type workerResponse struct {
 	Failed string
 	Sample sample
 	Took   time.Duration // time that the start or the join took
@@ -51,14 +51,14 @@ type answer struct {
 
 // worker is the parent's handle for a worker process.
 type worker struct {
-	kind    kind
-	process *exec.Cmd
-	orders  io.WriteCloser
-	answers *json.Decoder
+	system    systemSpec
+	process   *exec.Cmd
+	requests  io.WriteCloser
+	responses *json.Decoder
 }
 
 // startWorker starts a worker process. Call ready to wait for its system.
-func startWorker(k kind, a assignment) (*worker, error) {
+func startWorker(k systemSpec, a workerConfig) (*worker, error) {
 	self, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -68,124 +68,124 @@ func startWorker(k kind, a assignment) (*worker, error) {
 	if err != nil {
 		return nil, err
 	}
-	w := &worker{kind: k, process: exec.Command(self, workerCommand, string(text))}
+	w := &worker{system: k, process: exec.Command(self, workerCommand, string(text))}
 	w.process.Stderr = os.Stderr
-	if w.orders, err = w.process.StdinPipe(); err != nil {
+	if w.requests, err = w.process.StdinPipe(); err != nil {
 		return nil, err
 	}
 	out, err := w.process.StdoutPipe()
 	if err != nil {
 		return nil, err
 	}
-	w.answers = json.NewDecoder(out)
+	w.responses = json.NewDecoder(out)
 	return w, w.process.Start()
 }
 
-// ready waits until the worker's system has started.
-func (w *worker) ready() (answer, error) { return w.answer(startTimeout) }
+// waitReady waits until the worker's system has started.
+func (w *worker) waitReady() (workerResponse, error) { return w.readResponse(startTimeout) }
 
-// ask sends a request and returns the response. It kills a worker that does not respond in time.
-func (w *worker) ask(o order) (answer, error) {
-	if err := json.NewEncoder(w.orders).Encode(o); err != nil {
-		return answer{}, fmt.Errorf("%s: %w", w.kind.name, err)
+// call sends a request and returns the response. It kills a worker that does not respond in time.
+func (w *worker) call(o workerRequest) (workerResponse, error) {
+	if err := json.NewEncoder(w.requests).Encode(o); err != nil {
+		return workerResponse{}, fmt.Errorf("%s: %w", w.system.name, err)
 	}
-	return w.answer(startTimeout + o.During)
+	return w.readResponse(startTimeout + o.During)
 }
 
-func (w *worker) answer(timeout time.Duration) (a answer, err error) {
+func (w *worker) readResponse(timeout time.Duration) (a workerResponse, err error) {
 	late := time.AfterFunc(timeout, func() { _ = w.process.Process.Kill() }) // Killing the worker makes Decode fail.
 	defer late.Stop()
-	if err = w.answers.Decode(&a); err != nil {
-		return a, fmt.Errorf("%s: no answer within %s: %w", w.kind.name, timeout, err)
+	if err = w.responses.Decode(&a); err != nil {
+		return a, fmt.Errorf("%s: no answer within %s: %w", w.system.name, timeout, err)
 	}
 	if a.Failed != "" {
-		err = fmt.Errorf("%s: %s", w.kind.name, a.Failed)
+		err = fmt.Errorf("%s: %s", w.system.name, a.Failed)
 	}
 	return a, err
 }
 
-// end stops the process. If it fails, the measurements may be invalid.
-func (w *worker) end() error {
-	_, err := w.ask(order{Do: doEnd})
-	err = errors.Join(err, w.orders.Close())
+// close stops the process. If it fails, the measurements may be invalid.
+func (w *worker) close() error {
+	_, err := w.call(workerRequest{Do: doEnd})
+	err = errors.Join(err, w.requests.Close())
 	if left := w.process.Wait(); left != nil && err == nil {
-		err = fmt.Errorf("%s: %w", w.kind.name, left)
+		err = fmt.Errorf("%s: %w", w.system.name, left)
 	}
 	return err
 }
 
 // runWorker is the main function of a worker process.
 func runWorker(args []string) error {
-	var a assignment
+	var a workerConfig
 	if len(args) != 1 {
 		return errors.New("this subcommand is internal; the benchmarks start their own workers")
 	}
 	if err := json.Unmarshal([]byte(args[0]), &a); err != nil {
 		return err
 	}
-	stop, err := profile(a.CPUProfile)
+	stop, err := startProfile(a.CPUProfile)
 	if err != nil {
 		return err
 	}
 	answers, orders := json.NewEncoder(os.Stdout), json.NewDecoder(os.Stdin)
 	began := time.Now()
-	system, err := kindOf(a.System).start(a.Dir, a.Options)
+	system, err := findSystem(a.System).start(a.Dir, a.Options)
 	if err != nil {
-		return answers.Encode(answer{Failed: err.Error()})
+		return answers.Encode(workerResponse{Failed: err.Error()})
 	}
-	if err := answers.Encode(answer{Took: time.Since(began), Count: applied(system)}); err != nil {
+	if err := answers.Encode(workerResponse{Took: time.Since(began), Count: maxApplied(system)}); err != nil {
 		return errors.Join(err, system.Close())
 	}
 	for {
-		var o order
+		var o workerRequest
 		if err := orders.Decode(&o); err != nil || o.Do == doEnd {
 			err := errors.Join(system.Close(), stop())
-			return errors.Join(err, answers.Encode(answer{Failed: text(err)}))
+			return errors.Join(err, answers.Encode(workerResponse{Failed: errorText(err)}))
 		}
-		done, err := carryOut(system, o)
-		done.Failed = text(err)
+		done, err := handleRequest(system, o)
+		done.Failed = errorText(err)
 		if err := answers.Encode(done); err != nil {
 			return errors.Join(err, system.Close())
 		}
 	}
 }
 
-func text(err error) string {
+func errorText(err error) string {
 	if err == nil {
 		return ""
 	}
 	return err.Error()
 }
 
-func carryOut(s System, o order) (answer, error) {
+func handleRequest(s System, o workerRequest) (workerResponse, error) {
 	switch o.Do {
 	case doWork:
-		done, err := work(s, o.Load, o.During)
-		return answer{Sample: done}, err
+		done, err := measureLoad(s, o.Load, o.During)
+		return workerResponse{Sample: done}, err
 	case doFill, doSnapshot, doJoin:
 		r, ok := s.(recoverable)
 		if !ok {
-			return answer{}, errors.New("this system does not support snapshots")
+			return workerResponse{}, errors.New("this system does not support snapshots")
 		}
-		return recovery(r, o)
+		return handleRecoveryRequest(r, o)
 	}
-	return answer{}, fmt.Errorf("unknown worker request %q", o.Do)
+	return workerResponse{}, fmt.Errorf("unknown worker request %q", o.Do)
 }
 
-// work warms a system up for a tenth of the duration, and then measures it for the full duration.
-func work(s System, l load, during time.Duration) (sample, error) {
+// measureLoad warms a system up for a tenth of the duration, and then measures it for the full duration.
+func measureLoad(s System, l load, during time.Duration) (sample, error) {
 	ask := s.Propose
 	if l.Reads {
 		ask = func([]byte) error { return s.Query() }
 	}
-	if _, err := drive(l, during/10, ask); err != nil {
+	if _, err := runClients(l, during/10, ask); err != nil {
 		return sample{}, err
 	}
 	runtime.GC()
 	var before, after runtime.MemStats
 	runtime.ReadMemStats(&before)
-	synced, retried, cpu := syncs(s), s.Retries(), cpuTime()
-	d, err := drive(l, during, ask)
+	synced, retried, cpu := syncCount(s), s.Retries(), cpuTime()
+	d, err := runClients(l, during, ask)
 	if err != nil {
 		return sample{}, err
 	}
@@ -196,7 +196,7 @@ func work(s System, l load, during time.Duration) (sample, error) {
 	return sample{
 		PerSecond: float64(d.answered) / d.took.Seconds(),
 		P99:       d.latencies.quantile(0.99),
-		Syncs:     float64(syncs(s)-synced) / ops,
+		Syncs:     float64(syncCount(s)-synced) / ops,
 		CPU:       float64(used.Microseconds()) / ops,
 		Allocs:    float64(after.Mallocs-before.Mallocs) / ops,
 		Retries:   s.Retries() - retried,
@@ -204,8 +204,8 @@ func work(s System, l load, during time.Duration) (sample, error) {
 	}, err
 }
 
-// syncs returns the number of log syncs so far, or 0 if the system does not count them.
-func syncs(s System) uint64 {
+// syncCount returns the number of log syncs so far, or 0 if the system does not count them.
+func syncCount(s System) uint64 {
 	if counts, ok := s.(interface{ Syncs() uint64 }); ok {
 		return counts.Syncs()
 	}
