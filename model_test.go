@@ -95,7 +95,7 @@ func TestRestoredModelBehavesLikeTheOriginal(t *testing.T) {
 }
 
 func TestModelRejectsTypesThatASnapshotWouldLose(t *testing.T) {
-	type hidden struct{ count int } //nolint:unused // that is what it is for
+	type hidden struct{ count int } //nolint:unused // The test needs an unexported field.
 	type shared struct{ Next *bank }
 	type tagged struct {
 		Cache int `msgpack:"-"`

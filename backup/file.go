@@ -41,7 +41,7 @@ func WithFile(path string, read func(from io.Reader) error) error {
 	if err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
-	defer file.Close() //nolint:errcheck // it was only read from
+	defer file.Close() //nolint:errcheck // The file was only read.
 	return withPathAndAdvice(path, read(bufio.NewReaderSize(file, stateFrameBytesMax)))
 }
 

@@ -88,7 +88,7 @@ func TestSystemThatFailsIsNotMeasured(t *testing.T) {
 	}
 }
 
-func TestLoadsAreParsedOrRefused(t *testing.T) {
+func TestParseLoadRejectsInvalidWorkloads(t *testing.T) {
 	loads, err := parseLoads("16x1, 128x256", "8")
 	if err != nil {
 		t.Fatal(err)

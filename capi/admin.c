@@ -108,7 +108,7 @@ static oar_status request_async(const void *handle, enum oar_type type, const oa
     return status;
 }
 
-static oar_status request_queued(const void *handle, enum oar_type type, const oar_order *admin, oar_queue *queue, uint64_t tag) {
+static oar_status submit_admin_to_queue(const void *handle, enum oar_type type, const oar_order *admin, oar_queue *queue, uint64_t tag) {
     struct oar_request r;
     struct oar_bytes b = {0};
     oar_status status = build_request(&r, &b, admin, 0, type);
@@ -173,7 +173,7 @@ oar_status oar_order_async(oar_server *server, const oar_order *admin, oar_compl
 
 oar_status oar_order_queued(oar_server *server, const oar_order *admin, oar_queue *queue, uint64_t tag) {
     OAR_ENTER();
-    return request_queued(server, OAR_SERVER, admin, queue, tag);
+    return submit_admin_to_queue(server, OAR_SERVER, admin, queue, tag);
 }
 
 oar_status oar_order_start(oar_server *server, const oar_order *admin, oar_call **call) {
@@ -216,7 +216,7 @@ oar_status oar_client_order_async(oar_client *client, const oar_order *admin, oa
 
 oar_status oar_client_order_queued(oar_client *client, const oar_order *admin, oar_queue *queue, uint64_t tag) {
     OAR_ENTER();
-    return request_queued(client, OAR_CLIENT, admin, queue, tag);
+    return submit_admin_to_queue(client, OAR_CLIENT, admin, queue, tag);
 }
 
 oar_status oar_client_order_start(oar_client *client, const oar_order *admin, oar_call **call) {

@@ -78,7 +78,7 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 }
 
 func (s *fakeBackupServer) serve(conn net.Conn) {
-	defer conn.Close() //nolint:errcheck // it is a pipe
+	defer conn.Close() //nolint:errcheck // Closing a pipe cannot fail.
 	r := wire.NewClientReader(conn, 1<<20, false)
 	for {
 		raw, err := r.Buffered()

@@ -130,9 +130,9 @@ func (h *testCluster) start(r *testServer) {
 	require.NoError(h.t, err)
 	identity, err := r.log.Identity()
 	require.NoError(h.t, err)
-	var founders []raft.Member
+	var initialMembers []raft.Member
 	for id := raft.ServerID(1); id <= 3; id++ {
-		founders = append(founders, raft.Member{ID: id, Address: memnet.Address(id)})
+		initialMembers = append(initialMembers, raft.Member{ID: id, Address: memnet.Address(id)})
 	}
 	r.runs++
 	r.files, r.machine = files, &countingMachine{counts: map[string]int{}}
@@ -142,7 +142,7 @@ func (h *testCluster) start(r *testServer) {
 			Cluster: identity.Cluster, Server: r.id, Store: identity.Store, Run: raft.RunID(uint64(r.id)<<32 + r.runs),
 		}),
 		Group: server.GroupOptions{
-			ID: raft.DefaultGroup, StateMachine: r.machine, Founders: founders,
+			ID: raft.DefaultGroup, StateMachine: r.machine, Founders: initialMembers,
 			Limits: raft.GroupLimits{SessionExpiryNanos: int64(time.Minute), ResultBytesMax: largeResultBytes},
 		},
 	})

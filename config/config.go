@@ -243,14 +243,14 @@ func (c *Config) Founders(m Member) []raft.Member {
 	if !m.Founder {
 		return nil
 	}
-	var founders []raft.Member
+	var initial []raft.Member
 	for _, other := range c.Members {
 		if other.Founder {
-			founders = append(founders, raft.Member{ID: other.ID, Address: other.Address})
+			initial = append(initial, raft.Member{ID: other.ID, Address: other.Address})
 		}
 	}
-	slices.SortFunc(founders, func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
-	return founders
+	slices.SortFunc(initial, func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
+	return initial
 }
 
 func (c *Config) resolvePath(name string) string {

@@ -15,7 +15,7 @@ import (
 func httpGet(t *testing.T, address string) string {
 	response, err := http.Get(address)
 	require.NoError(t, err)
-	defer response.Body.Close() //nolint:errcheck // it was read
+	defer response.Body.Close() //nolint:errcheck // The body was only read.
 	body, err := io.ReadAll(response.Body)
 	require.NoError(t, err)
 	return string(body)
@@ -50,8 +50,8 @@ func TestTakenMonitoringPortDoesNotStopAServer(t *testing.T) {
 	c.Metrics.Listen = freeAddresses(t, 1)[0] // Both servers get the same port.
 	all, _ := startCluster(t, c)
 	require.Empty(t, all[0].Status().Troubles)
-	troubles := strings.Join(all[1].Status().Troubles, "\n")
-	require.Contains(t, troubles, "metrics are not served: listen tcp "+c.Metrics.Listen)
+	problems := strings.Join(all[1].Status().Troubles, "\n")
+	require.Contains(t, problems, "metrics are not served: listen tcp "+c.Metrics.Listen)
 }
 
 func TestInvalidMetricsSettingsAreReported(t *testing.T) {

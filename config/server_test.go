@@ -146,12 +146,12 @@ func TestClientsConnectToTheConfiguredClientAddress(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			f := newTestConfig(t, 1)
 			f.Log.Kind = LogMemory
-			door := f.Members[0].Address
+			entrance := f.Members[0].Address
 			if c.own {
-				door = freeAddresses(t, 1)[0]
-				f.Members[0].ClientAddress = door
+				entrance = freeAddresses(t, 1)[0]
+				f.Members[0].ClientAddress = entrance
 			}
-			options := client.Options{Servers: []string{door}}
+			options := client.Options{Servers: []string{entrance}}
 			if c.tls {
 				f.TLS = ca.sign(t, "server", ServerURI(f.Cluster))
 				as, err := ClientTLS(ca.sign(t, "client", ""))

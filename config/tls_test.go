@@ -157,11 +157,11 @@ func TestPeerPortAcceptsOnlyServersOfTheCluster(t *testing.T) {
 	_, called = handshake(&tls.Config{Certificates: []tls.Certificate{pretended}}, dial)
 	require.ErrorContains(t, called, "is not for a server of this cluster", "a client that answers at a server's address")
 
-	stranger := newAuthority(t, "other").sign(t, "9", uri)
-	asStranger, err := ClientTLS(stranger)
+	otherCluster := newAuthority(t, "other").sign(t, "9", uri)
+	asOtherCluster, err := ClientTLS(otherCluster)
 	require.NoError(t, err)
-	asStranger.RootCAs = dial.RootCAs
-	accepted, _ = handshake(accept, asStranger)
+	asOtherCluster.RootCAs = dial.RootCAs
+	accepted, _ = handshake(accept, asOtherCluster)
 	require.Error(t, accepted, "signed by another authority")
 
 	nobody := &tls.Config{RootCAs: dial.RootCAs}

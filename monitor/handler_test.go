@@ -140,9 +140,9 @@ func TestPortInUseIsReportedAndRetried(t *testing.T) {
 		port, err := monitor.OpenPort(leader, address, http.NotFoundHandler(), slog.New(slog.NewTextHandler(open, nil)))
 		require.NoError(t, err, "the server runs without")
 		require.Nil(t, port.Addr())
-		trouble := strings.Join(leader.Status().Troubles, "\n")
-		require.Contains(t, trouble, address)
-		require.Contains(t, trouble, "free the port, or change metrics.listen")
+		problem := strings.Join(leader.Status().Troubles, "\n")
+		require.Contains(t, problem, address)
+		require.Contains(t, problem, "free the port, or change metrics.listen")
 		require.NoError(t, taken.Close())
 		<-open
 		require.Equal(t, address, port.Addr().String())

@@ -133,7 +133,7 @@ func (n *Node) validateChange(c MembershipChange) (Membership, error) {
 		return Membership{}, withReason(ErrChangeOpen, "it can no longer be cancelled and will complete automatically")
 	case !c.Cancel && m.Holds(c.Changes):
 		return Membership{}, nil
-	case n.isHandingOver():
+	case n.isTransferringLeadership():
 		return Membership{}, ErrTransferring
 	case !n.ownTermCommitted() || at.Index > n.commit:
 		return Membership{}, n.notReadyError(at)

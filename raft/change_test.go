@@ -263,7 +263,7 @@ func TestChangeIsAbortedIfTheSnapshotDownloadStalls(t *testing.T) {
 	require.NoError(t, p.h.changeMembership(changeRequest(newChange(ChangeAddVoter, 4))))
 	p.receiveAck(2, 2)
 	n := p.h.node
-	patience := catchUpStallTimeouts * n.config.JoinTimeout
+	waitLimit := catchUpStallTimeouts * n.config.JoinTimeout
 	q := n.leadership.progressOf(4, storeOf(4, 1))
 	meta := SnapshotMeta{Group: DefaultGroup, Index: 1, Term: 1, Size: 1000}
 	q.state, q.offeredSnapshot = ProgressSnapshot, meta
@@ -278,12 +278,12 @@ func TestChangeIsAbortedIfTheSnapshotDownloadStalls(t *testing.T) {
 		}
 	}
 	for k := range int64(5) {
-		fetches(patience*3/4, 100*(k+1))
+		fetches(waitLimit*3/4, 100*(k+1))
 		require.True(t, n.membership().Changing(), "part %d", k)
 	}
-	fetches(patience/8, 100)
+	fetches(waitLimit/8, 100)
 	require.True(t, n.membership().Changing())
-	fetches(patience/4, 500)
+	fetches(waitLimit/4, 500)
 	require.False(t, n.membership().Changing())
 	require.Equal(t, "it does not catch up", n.leadership.abortedChange.Reason)
 
@@ -347,9 +347,9 @@ func TestJointPhaseWaitsForAMajorityOfTheNewVoters(t *testing.T) {
 	for _, installs := range []bool{false, true} {
 		p := startScripted(t, 3, nil, nil)
 		p.becomeLeader(2, 3)
-		patience := p.h.node.config.JoinTimeout
+		waitLimit := p.h.node.config.JoinTimeout
 		p.h.node.leadership.caughtUpAt = p.now // This simulates a value left over from an earlier change.
-		for end := p.now + 2*patience; p.now < end; {
+		for end := p.now + 2*waitLimit; p.now < end; {
 			p.respondFor(time.Second, 2, 3)
 		}
 		require.NoError(t, p.h.changeMembership(changeRequest(newChange(ChangeRemove, 2))))
@@ -367,7 +367,7 @@ func TestJointPhaseWaitsForAMajorityOfTheNewVoters(t *testing.T) {
 		p.respondFor(electionTimeout, 2)
 		began := p.now
 		require.True(t, p.h.node.membership().Changing())
-		for p.now < began+patience-2*time.Second {
+		for p.now < began+waitLimit-2*time.Second {
 			p.respondFor(time.Second, answering...)
 			require.True(t, p.h.node.membership().Changing(), "%v", p.now-began)
 			require.False(t, p.h.node.membership().Joint(), "3 would have to agree")

@@ -165,7 +165,7 @@ func (n *Node) roleDeadline() time.Duration {
 			at = n.clock.now + n.config.ElectionTimeoutMin
 		}
 	}
-	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isHandingOver() && n.ownTermCommitted() {
+	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isTransferringLeadership() && n.ownTermCommitted() {
 		wait := max(0, n.clock.nextExpiry-n.clock.clusterTimeAt(n.clock.now))
 		if wait < int64(Never-n.clock.now) {
 			at = min(at, n.clock.now+time.Duration(wait))
@@ -206,7 +206,7 @@ func (n *Node) tickLeader(now time.Duration) {
 	if now >= l.nextHeartbeatAt {
 		l.heartbeatDue = true
 	}
-	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isHandingOver() && n.ownTermCommitted() && n.clock.clusterTimeAt(now) >= n.clock.nextExpiry {
+	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isTransferringLeadership() && n.ownTermCommitted() && n.clock.clusterTimeAt(now) >= n.clock.nextExpiry {
 		l.pendingClockEntry = n.terms.next
 		n.appendAsLeader(KindClock, 1, BlockHeaderSize)
 	}

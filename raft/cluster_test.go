@@ -68,9 +68,9 @@ func newCluster(t testing.TB, seed uint64) *cluster {
 }
 
 // addHosts adds count servers with empty disks. The parameter founders is the number of initial members.
-func (c *cluster) addHosts(count, founders int, change func(*Config)) {
+func (c *cluster) addHosts(count, initialMembers int, change func(*Config)) {
 	var members []Member
-	for id := 1; id <= founders; id++ {
+	for id := 1; id <= initialMembers; id++ {
 		members = append(members, Member{ID: ServerID(id)})
 	}
 	for range count {

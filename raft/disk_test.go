@@ -197,11 +197,11 @@ func encodeMembership(m Membership) []byte {
 func decodeMembership(body []byte) Membership {
 	list := func(s string) (members []Member) {
 		for _, word := range strings.Split(s, ",") {
-			id, life, ok := strings.Cut(word, "@")
+			id, processRun, ok := strings.Cut(word, "@")
 			if !ok {
 				continue
 			}
-			members = append(members, Member{ID: ServerID(atoi(id)), Store: storeOf(ServerID(atoi(id)), atoi(life))})
+			members = append(members, Member{ID: ServerID(atoi(id)), Store: storeOf(ServerID(atoi(id)), atoi(processRun))})
 		}
 		slices.SortFunc(members, func(a, b Member) int { return compareIDs(a.ID, b.ID) })
 		return members
@@ -226,4 +226,4 @@ func atoi(s string) int {
 }
 
 // storeOf returns the store id that a server has after its disk was formatted life times.
-func storeOf(id ServerID, life int) StoreID { return StoreID{byte(id), byte(life)} }
+func storeOf(id ServerID, processRun int) StoreID { return StoreID{byte(id), byte(processRun)} }

@@ -111,11 +111,11 @@ func TestJoiningServerIsIdleUntilItReceivesAMessage(t *testing.T) {
 // The leader that contacts a replacement store may be the old store itself, which has the same server id.
 func TestReplacementAcceptsTheBootstrapRecordFromTheOldStore(t *testing.T) {
 	birth := Birth{Membership: membersOf(1, 2, 3), Limits: GroupLimits{SessionsMax: 1}, Complete: true}
-	for _, founders := range [][]Member{nil, membersOf(1, 2, 3).Voters} {
-		n, err := NewNode(Config{Group: 1, ID: 3, Store: storeOf(3, 2), Founders: founders}, State{}, 0)
+	for _, initialMembers := range [][]Member{nil, membersOf(1, 2, 3).Voters} {
+		n, err := NewNode(Config{Group: 1, ID: 3, Store: storeOf(3, 2), Founders: initialMembers}, State{}, 0)
 		require.NoError(t, err)
 		n.Step(0, &Message{Type: MessageBootstrapResponse, Group: 1, From: 3, FromStore: storeOf(3, 1), To: 3, Birth: birth})
-		require.Equal(t, len(founders) == 0, n.Status().Born, "a founder is nobody's heir")
+		require.Equal(t, len(initialMembers) == 0, n.Status().Born, "a founder is nobody's heir")
 	}
 }
 

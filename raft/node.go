@@ -244,7 +244,7 @@ func (n *Node) Propose(now time.Duration, kind Kind, count uint32, bytes int) (I
 		return 0, ErrFault
 	case n.role != RoleLeader:
 		return 0, ErrNotLeader
-	case n.isHandingOver():
+	case n.isTransferringLeadership():
 		return 0, ErrTransferring
 	case n.uncommittedBytes() > 0 && n.uncommittedBytes()+bytes > n.config.UncommittedBytesMax:
 		return 0, ErrUncommittedFull

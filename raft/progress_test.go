@@ -157,7 +157,7 @@ func TestLostProbeIsResentAtTheSameIndex(t *testing.T) {
 // While the leader reads old entries for a follower, delayed responses may show that the follower already has them. The
 // result of the read must then be ignored. Otherwise the leader could offer a snapshot below match, which breaks an
 // invariant and stops the replica.
-func TestFillIsIgnoredIfTheFollowerAlreadyHasTheEntries(t *testing.T) {
+func TestLogReadIsIgnoredIfTheFollowerAlreadyHasTheEntries(t *testing.T) {
 	for _, result := range []FillResult{FillRead, FillDropped, FillCompacted} {
 		p := startScripted(t, 3, nil, nil)
 		p.becomeLeader(2, 3)
@@ -183,7 +183,7 @@ func TestFillIsIgnoredIfTheFollowerAlreadyHasTheEntries(t *testing.T) {
 }
 
 // A failed read is retried after some heartbeats, not in a busy loop.
-func TestFailedFillIsRetriedOnlyAfterSomeHeartbeats(t *testing.T) {
+func TestFailedLogReadIsRetriedOnlyAfterSomeHeartbeats(t *testing.T) {
 	p := startScripted(t, 3, nil, nil)
 	term := p.becomeLeader(2, 3)
 	p.timing.cacheLag, p.timing.fillDelay = 0, time.Hour

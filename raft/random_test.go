@@ -146,13 +146,13 @@ func (r *randomDriver) setUpCluster() {
 	}
 	small := c.chance(0.3)
 	r.withLeases, r.withPriorities, r.withTransfers = c.chance(0.5), c.chance(0.3), c.chance(0.5)
-	founders := r.voters
+	initialMembers := r.voters
 	count := r.voters + c.rng.IntN(2)
-	preset := c.chance(0.4) || count > founders
+	preset := c.chance(0.4) || count > initialMembers
 	if preset {
-		founders = 0
+		initialMembers = 0
 	}
-	c.addHosts(count, founders, func(g *Config) {
+	c.addHosts(count, initialMembers, func(g *Config) {
 		if r.withLeases {
 			g.ClockDriftPPM = 1
 		}

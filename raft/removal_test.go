@@ -105,9 +105,9 @@ func TestLeaderIgnoresARemovalNotice(t *testing.T) {
 }
 
 // receivePreVoteRequest delivers a pre-vote request, and returns the removal notices that server 1 sends in response.
-func (p *scriptedCluster) receivePreVoteRequest(from ServerID, life int) []Message {
+func (p *scriptedCluster) receivePreVoteRequest(from ServerID, processRun int) []Message {
 	p.h.step(Message{
-		Type: MessagePreVoteRequest, Group: DefaultGroup, From: from, FromStore: storeOf(from, life), To: 1, Term: 9, LastIndex: 1, LastTerm: 1,
+		Type: MessagePreVoteRequest, Group: DefaultGroup, From: from, FromStore: storeOf(from, processRun), To: 1, Term: 9, LastIndex: 1, LastTerm: 1,
 	})
 	p.h.endTurn()
 	return p.takeSentTo(from, MessageRefusal)

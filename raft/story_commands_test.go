@@ -161,14 +161,14 @@ func (s *story) createServers(words []string, o map[string]string) {
 	s.c.transcript = &strings.Builder{}
 	s.c.hiddenTypes = map[string]bool{"HeartbeatRequest": true, "HeartbeatResponse": true}
 	count := atoi(words[0])
-	founders := count
+	initialMembers := count
 	if o["founders"] != "" {
-		founders = atoi(o["founders"])
+		initialMembers = atoi(o["founders"])
 	}
 	if o["voters"] != "" {
-		founders = 0
+		initialMembers = 0
 	}
-	s.c.addHosts(count, founders, func(g *Config) {
+	s.c.addHosts(count, initialMembers, func(g *Config) {
 		g.ClockDriftPPM = uint32(atoi("0" + o["drift"]))
 		for key, field := range map[string]*int{
 			"messageBytes": &g.MessageBytesMax, "inflightBytes": &g.InflightBytesMax,

@@ -63,7 +63,7 @@ func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 	case n.leadership.transfer != nil && n.leadership.transfer.requested:
 		return ErrTransferOpen
 	// The leader must step down because of its disk. Repeated requests for a transfer that fails would otherwise keep
-	// it in office.
+	// it from stepping down.
 	case n.isStorageHung() && n.bestSuccessor(nil) != nil:
 		return withReason(ErrTransferOpen, "the leader's disk does not respond, so another server takes over")
 	}
@@ -261,8 +261,8 @@ func (n *Node) reportTransferEnd(t *transfer, err error) {
 	n.pendingActions().TransferEnded = &TransferEnded{To: t.target.id, Err: err}
 }
 
-// isHandingOver reports whether this leader is about to give up leadership. It must not append entries then.
-func (n *Node) isHandingOver() bool { return n.leadership.transfer != nil || n.isLeaving() }
+// isTransferringLeadership reports whether this leader is about to give up leadership. It must not append entries then.
+func (n *Node) isTransferringLeadership() bool { return n.leadership.transfer != nil || n.isLeaving() }
 
 // A leader waits transferDelayTimeouts election timeouts before it transfers to a server with a higher priority, both
 // after its election and after a failed transfer. This keeps leadership from rotating. The delay doubles each time

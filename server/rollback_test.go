@@ -453,7 +453,7 @@ func TestUnfinishedUploadExpires(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 1).start()
 		taken, _ := c.backupBeforeMistake()
-		_, err := c.rollBack(taken, func() { time.Sleep(wire.UploadLife + time.Second) })
+		_, err := c.rollBack(taken, func() { time.Sleep(wire.UploadLifetime + time.Second) })
 		require.ErrorContains(t, err, "is not open")
 	})
 }

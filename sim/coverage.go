@@ -52,7 +52,7 @@ const (
 	sawFakeSyncLoss
 	sawLostWrite
 	sawWriteToWrongFile
-	sawLogEndLost
+	sawLostLogTail
 	sawMachineAhead
 	sawMachineResumed
 	sawDiskFailed
@@ -134,7 +134,7 @@ var situationNames = [situationCount]string{
 	sawCrashInTurn: "a server crashed between two messages of a turn", sawCrashInStart: "a server crashed while starting", sawStartFailed: "a start failed because of the disk", sawHungStart: "a start waited for a hung disk", sawSlowApplyRead: "a state machine waited for a slow disk to read committed entries",
 	sawSpaceFreed: "a full disk had room again",
 	sawRolledBack: "an older copy of a store was put back", sawFakeSyncLoss: "a disk lost data that it had reported as synced",
-	sawLostWrite: "a server started with a store that had lost a write", sawWriteToWrongFile: "a server started with a store in which a write had reached the wrong file", sawLogEndLost: "a log ended before the last save in its witness",
+	sawLostWrite: "a server started with a store that had lost a write", sawWriteToWrongFile: "a server started with a store in which a write had reached the wrong file", sawLostLogTail: "a log ended before the last save in its witness",
 	sawMachineAhead: "a machine's storage was ahead of its log", sawMachineResumed: "a state machine continued from its own storage",
 	sawDiskFailed: "a replica stopped because its disk failed",
 	sawTornSave:   "part of an unfinished save survived a crash", sawStoreDamaged: "a store was found damaged",

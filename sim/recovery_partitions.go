@@ -25,7 +25,7 @@ func (w *world) checkSingleFault() {
 	case 0:
 		w.checkCutOffFollower()
 	case 1:
-		w.checkLeaderWithoutInput()
+		w.checkLeaderThatCannotReceive()
 	default:
 		w.checkRemovedServersRestart()
 	}
@@ -53,9 +53,9 @@ func (w *world) checkCutOffFollower() {
 	}
 }
 
-// checkLeaderWithoutInput drops all messages to the leader, while its own messages still arrive. The leader must step
+// checkLeaderThatCannotReceive drops all messages to the leader, while its own messages still arrive. The leader must step
 // down, because its heartbeats would otherwise prevent every election.
-func (w *world) checkLeaderWithoutInput() {
+func (w *world) checkLeaderThatCannotReceive() {
 	o, leader := w.oracle.groups[0], w.leaderOf(0)
 	w.traceBoth("server %d does not receive messages any more", leader.host.id)
 	end := w.net.addCut(func(_, to int) bool { return to == leader.host.number })

@@ -340,7 +340,7 @@ func (o *groupOracle) reloadLogModel(h *host) error {
 		o.world.fail(checkSyncMarker, "server %v group %d did not detect at startup that its log ends before the last save recorded in its witness file", h, o.group)
 	}
 	if found.hard.Lost && !m.durable.hard.Lost {
-		o.world.countSituation(sawLogEndLost)
+		o.world.countSituation(sawLostLogTail)
 		o.world.traceBoth("server %v group %d starts with a log whose last entries are missing", h, o.group)
 	}
 	m.durable, m.requested, m.pending, m.needsReload = found, found.clone(), nil, false

@@ -76,7 +76,7 @@ type ProblemHandler interface {
 	// PeerTrouble is called when a persistent problem with the connections to or from a peer begins, changes or is
 	// resolved. The trouble argument describes the problem and what to check, or is nil once the problem is resolved.
 	// The same text appears in PeerStatus.Trouble. PeerTrouble does not block.
-	PeerTrouble(peer raft.ServerID, store raft.StoreID, trouble error)
+	PeerTrouble(peer raft.ServerID, store raft.StoreID, problem error)
 }
 
 // Local describes the server that a Transport belongs to. The Transport sends this description to other servers when it

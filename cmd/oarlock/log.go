@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-const stoppedHelp = "The server must be stopped. No file in DATA_DIR is changed: the command reads a copy of the log,\nwhich it makes in the --scratch directory."
+const serverMustBeStoppedHelp = "The server must be stopped. No file in DATA_DIR is changed: the command reads a copy of the log,\nwhich it makes in the --scratch directory."
 
 // logFlags holds the flags of the log commands.
 type logFlags struct {
@@ -25,13 +25,13 @@ func newLog() *cobra.Command {
 	var f logFlags
 	c := &cobra.Command{
 		Use: "log", Short: "Inspect the log of a stopped server", Args: rejectUnknownSubcommand, RunE: showHelp,
-		Long: "Shows, verifies or compares the logs of stopped servers.\n\n" + stoppedHelp,
+		Long: "Shows, verifies or compares the logs of stopped servers.\n\n" + serverMustBeStoppedHelp,
 	}
 	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "directory for copies of the logs (default: the system's temporary directory)")
 	f.group.addTo(c, groupRequiredHelp)
 	dump := &cobra.Command{
 		Use: "dump DATA_DIR", Short: "Print the entries of a log", Args: exactArgs("DATA_DIR"),
-		Long: "Prints a server's snapshots, and each entry of its log with term, kind, size and content.\n\n" + stoppedHelp +
+		Long: "Prints a server's snapshots, and each entry of its log with term, kind, size and content.\n\n" + serverMustBeStoppedHelp +
 			"\n\n--json prints one object per entry, one per line. Every object has the fields index, term, kind, time\n" +
 			"(cluster time in nanoseconds) and chain (a hash of the log up to the entry). The other fields depend on\n" +
 			"the kind:\n\n" +
@@ -49,7 +49,7 @@ func newLog() *cobra.Command {
 	dump.Flags().BoolVar(&f.asJSON, "json", false, "print one JSON object for each entry")
 	verify := &cobra.Command{
 		Use: "verify DATA_DIR", Short: "Verify all checksums of a log and its snapshots", Args: exactArgs("DATA_DIR"),
-		Long: "Reads the whole log and all snapshots of a server, and verifies their checksums.\n\n" + stoppedHelp +
+		Long: "Reads the whole log and all snapshots of a server, and verifies their checksums.\n\n" + serverMustBeStoppedHelp +
 			"\n\nExit status 1: data is damaged or missing. The output shows which data.",
 		RunE: func(_ *cobra.Command, a []string) error {
 			return f.withStopped(a, func(s []*config.Stopped) error { return verifyStopped(s[0]) })
@@ -58,7 +58,7 @@ func newLog() *cobra.Command {
 	diff := &cobra.Command{
 		Use: "diff DATA_DIR DATA_DIR", Short: "Show the first entry at which two logs differ", Args: exactArgs("DATA_DIR", "DATA_DIR"),
 		Long: "Compares the logs of two servers of a cluster, and prints the first entry at which they differ. It is\n" +
-			"normal for uncommitted entries to differ. Committed entries must never differ.\n\n" + stoppedHelp + "\n\nExit status 1: the logs differ.",
+			"normal for uncommitted entries to differ. Committed entries must never differ.\n\n" + serverMustBeStoppedHelp + "\n\nExit status 1: the logs differ.",
 		RunE: func(_ *cobra.Command, a []string) error {
 			return f.withStopped(a, func(s []*config.Stopped) error { return diffLogs(s[0], s[1]) })
 		},

@@ -88,13 +88,13 @@ func newSoakCertificates(t *testing.T, cluster raft.ClusterID) *soakCertificates
 }
 
 // issue replaces the certificates of all servers and clients. It returns the serial number of the servers' certificate.
-func (c *soakCertificates) issue(t *testing.T, life time.Duration) (serial int64) {
+func (c *soakCertificates) issue(t *testing.T, processRun time.Duration) (serial int64) {
 	t.Helper()
 	for _, files := range []config.TLS{c.clients, c.servers} {
 		c.lastSerial++
 		cert := &x509.Certificate{
 			SerialNumber: big.NewInt(c.lastSerial), Subject: pkix.Name{CommonName: filepath.Base(files.Certificate)},
-			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(life),
+			NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(processRun),
 			KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
 		}
 		if files == c.servers {

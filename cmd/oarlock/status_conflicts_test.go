@@ -64,8 +64,8 @@ func TestConflictsAreNotedOnTheAffectedServers(t *testing.T) {
 	t.Parallel()
 	one, two, three := raft.Member{ID: 1, Store: raft.StoreID{1}}, raft.Member{ID: 2, Store: raft.StoreID{2}}, raft.Member{ID: 2, Store: raft.StoreID{3}}
 	leads, follows := raft.RoleLeader, raft.RoleFollower
-	unborn, removed, silent := newAnswer(2, 3, follows, 0, 0), newAnswer(2, 3, follows, 4, 0, one, three), newAnswer(2, 3, leads, 4, 0, one, three)
-	unborn.status.Groups[0].Born = false
+	notBootstrapped, removed, silent := newAnswer(2, 3, follows, 0, 0), newAnswer(2, 3, follows, 4, 0, one, three), newAnswer(2, 3, leads, 4, 0, one, three)
+	notBootstrapped.status.Groups[0].Born = false
 	removed.status.Groups[0].Removed = true
 	silent.err = errors.New("silent")
 	for name, c := range map[string]struct {
@@ -78,7 +78,7 @@ func TestConflictsAreNotedOnTheAffectedServers(t *testing.T) {
 		"another store serves":       {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), newAnswer(2, 3, follows, 4, 0, three)}, map[raft.ServerID]string{2: "unrecognized store: server 1 expects server 2 to have store 02000000-"}},
 		"the newest membership says": {[]memberAnswer{newAnswer(1, 1, leads, 4, 0, one, two), newAnswer(2, 3, follows, 4, 9, one, three)}, nil},
 		"a store is being replaced":  {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two, three), newAnswer(2, 3, follows, 4, 9, one, two, three)}, nil},
-		"another store waits":        {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), unborn}, nil},
+		"another store waits":        {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), notBootstrapped}, nil},
 		"a removed one":              {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), removed}, nil},
 		"one does not answer":        {[]memberAnswer{newAnswer(1, 1, leads, 4, 9, one, two), silent}, nil},
 	} {

@@ -31,7 +31,7 @@ type signer struct {
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
 
-	usage []x509.ExtKeyUsage // of the certificates that it signs; empty allows every usage
+	usage []x509.ExtKeyUsage // key usages of the signed certificates; empty allows every usage
 }
 
 func newSigner(t *testing.T) *signer {

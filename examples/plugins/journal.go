@@ -183,7 +183,7 @@ func (j *Journal) change(l line, inMemory func() error) error {
 		j.failed = j.file.Sync()
 	}
 	if j.failed != nil {
-		return fmt.Errorf("journal: %w", j.failed) // it names the file
+		return fmt.Errorf("journal: %w", j.failed) // The error names the file.
 	}
 	j.lines++
 	return nil

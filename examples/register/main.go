@@ -65,12 +65,12 @@ func run(out io.Writer) error {
 			return err
 		}
 		defer s.Close() //nolint:errcheck // everything is in memory
-		door, err := network.Listen(m.ID)
+		entrance, err := network.Listen(m.ID)
 		if err != nil {
 			return err
 		}
-		defer door.Close() //nolint:errcheck // likewise
-		go s.Serve(door)   //nolint:errcheck // ends with the door
+		defer entrance.Close() //nolint:errcheck // likewise
+		go s.Serve(entrance)   //nolint:errcheck // ends with the door
 		servers[m.ID] = s
 		addresses = append(addresses, memnet.Address(m.ID))
 	}

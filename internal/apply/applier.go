@@ -160,7 +160,7 @@ func (a *Applier) applyEntry(b raft.Block, i raft.Index, body []byte, done *Wait
 	}
 	if due, ok := a.sessions.nextDue(); ok && due <= b.Time() {
 		if err := a.flushBatch(); err != nil {
-			answerUnknown(done, err)
+			failWithUnknownOutcome(done, err)
 			return err
 		}
 		a.sessions.expire(b.Time())
@@ -192,14 +192,14 @@ func (a *Applier) applyEntry(b raft.Block, i raft.Index, body []byte, done *Wait
 func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
 	c, err := wire.DecodeCommand(body)
 	if err != nil {
-		answerUnknown(done, err)
+		failWithUnknownOutcome(done, err)
 		return fmt.Errorf("entry %d: %w", i, err)
 	}
 	var s *session
 	if c.Session != 0 {
 		if a.sessions.mustFlushBefore(c) || len(a.entries) >= batchCommandsMax {
 			if err := a.flushBatch(); err != nil {
-				answerUnknown(done, err)
+				failWithUnknownOutcome(done, err)
 				return err
 			}
 		}
@@ -315,12 +315,12 @@ func (a *Applier) publishApplied() {
 
 func (a *Applier) applySessionEntry(b raft.Block, i raft.Index, body []byte, done *Waiter) error {
 	if err := a.flushBatch(); err != nil {
-		answerUnknown(done, err)
+		failWithUnknownOutcome(done, err)
 		return err
 	}
 	e, err := wire.DecodeSessionEntry(body)
 	if err != nil {
-		answerUnknown(done, err)
+		failWithUnknownOutcome(done, err)
 		return fmt.Errorf("entry %d: %w", i, err)
 	}
 	var result []byte
@@ -391,7 +391,7 @@ func (a *Applier) Query(q []byte) ([]byte, error) {
 	return result, nil
 }
 
-func answerUnknown(done *Waiter, why error) {
+func failWithUnknownOutcome(done *Waiter, why error) {
 	if done != nil {
 		done.Complete(nil, UnknownError(why))
 	}

@@ -18,7 +18,7 @@ func (a *Applier) applyRollbackEntry(b raft.Block, i raft.Index, body []byte, do
 	var refused error
 	s, err := a.decodeAndFinishUpload(b, i, body)
 	if err != nil {
-		answerUnknown(done, err)
+		failWithUnknownOutcome(done, err)
 		return fmt.Errorf("entry %d: %w", i, err)
 	}
 	switch u := a.upload.Upload; {
@@ -68,7 +68,7 @@ func (a *Applier) answerClosedUpload(s wire.Rollback) (uint64, error) {
 		return receipt.UsedIndex, nil
 	}
 	return 0, fmt.Errorf("%w: backup upload %d is not open: it was completed or cancelled, was idle for %v, or took longer than %v",
-		wire.ErrRollback, s.Upload, wire.UploadIdle, wire.UploadLife)
+		wire.ErrRollback, s.Upload, wire.UploadIdle, wire.UploadLifetime)
 }
 
 // decodeAndFinishUpload decodes a rollback step. If the step finishes the open upload, it also replaces the state.
@@ -132,7 +132,7 @@ func (a *Applier) storeUpload(u wire.Upload) {
 
 // expiryTime returns the cluster time at which the open upload expires.
 func (u *uploadState) expiryTime() int64 {
-	return min(u.Time+int64(wire.UploadIdle), u.Began+int64(wire.UploadLife))
+	return min(u.Time+int64(wire.UploadIdle), u.Began+int64(wire.UploadLifetime))
 }
 
 // takeUploadRecords separates the upload record and the trial marker from a durable machine's other records.

@@ -65,14 +65,14 @@ type Files struct {
 func Open(paths Paths, owner Owner, wrap func(key string, err error) error) (*Files, error) {
 	f := &Files{
 		paths: paths, owner: owner, now: time.Now,
-		pairFiles:  fileSet{key: "tls.certificate", paths: []string{paths.Certificate, paths.Key}},
-		trustFiles: fileSet{key: "tls.authorities", paths: []string{paths.Authorities}},
+		pairFiles:  fileSet{configKey: "tls.certificate", paths: []string{paths.Certificate, paths.Key}},
+		trustFiles: fileSet{configKey: "tls.authorities", paths: []string{paths.Authorities}},
 	}
 	f.parseChanged()
 	var failed error
 	for _, set := range []*fileSet{&f.pairFiles, &f.trustFiles} {
 		if set.fault != nil {
-			failed = errors.Join(failed, wrap(set.key, set.fault))
+			failed = errors.Join(failed, wrap(set.configKey, set.fault))
 		}
 	}
 	if failed != nil {
@@ -179,7 +179,7 @@ func (f *Files) activate(pair *keyPair, trust *authorities) {
 
 // fileSet is a list of files that are only valid together, such as a certificate and its key.
 type fileSet struct {
-	key       string // the configuration key of the first file
+	configKey string // the configuration key of the first file
 	paths     []string
 	contents  [][]byte // from the last read
 	readError string   // from the last read; empty if it succeeded

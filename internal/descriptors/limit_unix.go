@@ -15,7 +15,7 @@ func descriptorLimit() int {
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &l); err != nil {
 		return 0
 	}
-	return int(min(uint64(l.Cur), math.MaxInt32)) //nolint:unconvert // it is signed on some systems
+	return int(min(uint64(l.Cur), math.MaxInt32)) //nolint:unconvert // The field is signed on some systems
 }
 
 // descriptorNumber returns the file descriptor of a connection. It looks through wrappers such as TLS.

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// room is a package, or a folder of packages when its path ends in "/...".
-type room struct {
+// importRule lists the allowed imports of a package, or of a folder of packages if its path ends in "/...".
+type importRule struct {
 	path  string
 	floor int
 	may   []string // packages of this module that its code may import, "/..." for everything below a folder
@@ -18,7 +18,7 @@ type room struct {
 
 // plan is the floor plan. An import may only point down, or sideways where the row says so. ARCHITECTURE.md draws it,
 // and .golangci.yml has the rows that matter most to an editor. The first row that fits a package counts.
-var plan = []room{
+var plan = []importRule{
 	{path: "raft", floor: 1},
 	{path: "statemachine", floor: 1},
 	{path: "internal/wire", floor: 2, may: []string{"raft"}},
@@ -61,7 +61,7 @@ var plan = []room{
 		"persistentlog/memlog", "persistentlog/seglog", "persistentlog/vfsdir", "transport/memnet", "internal/wire",
 		"server/replicacore", "client/clientcore",
 	}},
-	{path: "sim/mutants", floor: 6}, // it compiles package sim's tests and imports nothing
+	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
 	{path: "internal/health", floor: 5, may: []string{"server", "raft"}},
 	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health"}},
 	{path: "internal/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/storefile"}},
@@ -103,19 +103,19 @@ func fits(pattern, pkg string) bool {
 	return folder == "" || pkg+"/" == folder || strings.HasPrefix(pkg, folder)
 }
 
-func roomOf(pkg string) (room, bool) {
+func ruleFor(pkg string) (importRule, bool) {
 	for _, r := range plan {
 		if fits(r.path, pkg) {
 			return r, true
 		}
 	}
-	return room{}, false
+	return importRule{}, false
 }
 
 // brokenImports returns what a file imports against the plan. Tests may import sideways (a log's suite, a memory
 // transport), but never from a higher floor.
 func brokenImports(s *source) []string {
-	home, ok := roomOf(s.pkg)
+	home, ok := ruleFor(s.pkg)
 	if !ok {
 		return []string{fmt.Sprintf("%s: package %s is not on the floor plan; give it a row", s.path, s.pkg)}
 	}
@@ -133,7 +133,7 @@ func brokenImports(s *source) []string {
 		if !ours || inside == s.pkg {
 			continue
 		}
-		target, known := roomOf(inside)
+		target, known := ruleFor(inside)
 		allowed := slices.ContainsFunc(home.may, func(p string) bool { return fits(p, inside) })
 		switch {
 		case !known:
@@ -182,7 +182,7 @@ func TestImportRuleFindsEachKindOfBreach(t *testing.T) {
 		{"an example uses what users use", "examples/kv/a.go", modulePath + "/internal/wire", true},
 		{"an application needs the root package alone", "examples/kv/a.go", modulePath, false},
 		{"nothing below imports the root package", "config/a.go", modulePath, true},
-		{"a new room needs a row", "util/a.go", "fmt", true},
+		{"a new package needs a row", "util/a.go", "fmt", true},
 		{"nobody imports what has no row", "server/a.go", modulePath + "/util", true},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -32,7 +32,7 @@ func TestReadmeListsEachPageOnce(t *testing.T) {
 	report(t, "the table of pages in README.md", pageFaults(documents(t)))
 }
 
-func TestPageRuleFindsMissingAndRepeatedPages(t *testing.T) {
+func TestDocsCheckFindsMissingAndRepeatedPages(t *testing.T) {
 	all := map[string]string{
 		"README.md": "\n| Page | |\n| [a](docs/a.md) | [b](docs/b.md) |\n| [b](docs/b.md) | |\n\n| [c](docs/c.md) |\n",
 		"docs/a.md": "", "docs/b.md": "", "docs/c.md": "", "docs/decisions/d.md": "",

@@ -45,7 +45,7 @@ func TestFilesAndFunctionsStayBelowTheLineLimits(t *testing.T) {
 
 // undocumented returns the exported names of a file that have no comment. A group's comment or a trailing comment
 // counts.
-func undocumented(s *source) []string {
+func undocumentedNames(s *source) []string {
 	if s.test || s.file.Name.Name == "main" {
 		return nil
 	}
@@ -111,7 +111,7 @@ func TestEveryExportedNameIsDocumented(t *testing.T) {
 	var found []string
 	documented := make(map[string]bool)
 	for _, s := range sources(t) {
-		found = append(found, undocumented(s)...)
+		found = append(found, undocumentedNames(s)...)
 		if !s.test {
 			documented[s.pkg] = documented[s.pkg] || s.file.Doc != nil
 		}
@@ -151,7 +151,7 @@ func TestSizeAndCommentRulesFindViolations(t *testing.T) {
 		t.Errorf("long file: %q", got)
 	}
 	bare := "package p\ntype T int\nfunc F() {}\nfunc (t *T) M() {}\nconst C = 1\nvar V int\nfunc (u unseen) N() {}\ntype unseen int\n"
-	if got := undocumented(parseSource(t, "p/a.go", bare)); len(got) != 5 {
+	if got := undocumentedNames(parseSource(t, "p/a.go", bare)); len(got) != 5 {
 		t.Errorf("want T, F, M, C and V, got %q", got)
 	}
 	if !unfinished.MatchString("// "+"TO"+"DO: later") || unfinished.MatchString("// XXXL") {

@@ -176,7 +176,7 @@ func (s *Server) Damaged() <-chan struct{} { return s.damaged }
 func (s *Server) watchDamage(ctx context.Context) {
 	for sleep(ctx, s.damageInterval) {
 		status, ok := s.GroupStatus(raft.DefaultGroup)
-		if ok && status.Leader != 0 && (status.LostData || s.scrubFoundBad.Load()) && s.canBeSpared(status.Membership) {
+		if ok && status.Leader != 0 && (status.LostData || s.scrubFoundDamage.Load()) && s.canBeSpared(status.Membership) {
 			close(s.damaged)
 			return
 		}
@@ -209,5 +209,5 @@ func (s *Server) recordDamage(damage error) {
 func (s *Server) reportScrubDamage(damage error) {
 	s.recordDamage(damage)
 	s.SetProblem("damage", fmt.Errorf("the store is damaged; the server replaces it at its next start: %w", damage))
-	s.scrubFoundBad.Store(true)
+	s.scrubFoundDamage.Store(true)
 }

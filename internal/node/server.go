@@ -59,10 +59,10 @@ type Server struct {
 	closed   bool
 	closeErr error
 
-	damaged        chan struct{} // see Damaged
-	scrubber       *scrubber     // nil without log.repair
-	scrubFoundBad  atomic.Bool
-	damageInterval time.Duration // how often watchDamage checks whether the server should stop for a repair
+	damaged          chan struct{} // see Damaged
+	scrubber         *scrubber     // nil without log.repair
+	scrubFoundDamage atomic.Bool
+	damageInterval   time.Duration // how often watchDamage checks whether the server should stop for a repair
 }
 
 // closers release resources in reverse order.

@@ -30,7 +30,7 @@ const (
 	fieldTime
 	fieldRefusal
 	fieldSnapshot     // as AppendSnapshotMeta writes it
-	fieldBootstrap    // as AppendBirth writes it
+	fieldBootstrap    // as AppendBootstrap writes it
 	fieldBlocks       // how many blocks the body holds
 	fieldWantSnapshot // flag
 	fieldPriority
@@ -78,7 +78,7 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 		dst = AppendSnapshotMeta(dst, m.Snapshot)
 	}
 	if fields&fieldBootstrap != 0 {
-		dst = AppendBirth(dst, m.Birth)
+		dst = AppendBootstrap(dst, m.Birth)
 	}
 	body := 0
 	if fields&fieldBlocks != 0 {
@@ -312,7 +312,7 @@ func (c *cursor) scalar(m *raft.Message, field uint32) {
 // checkMessage rejects combinations of fields that no server of this version sends.
 func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 	appends := m.Type == raft.MessageAppendRequest
-	births := m.Type == raft.MessageBootstrapRequest || m.Type == raft.MessageBootstrapResponse
+	bootstraps := m.Type == raft.MessageBootstrapRequest || m.Type == raft.MessageBootstrapResponse
 	switch {
 	case m.Type == 0 || m.Type > raft.MessageReadIndexResponse:
 		c.fail("unknown message type")
@@ -324,7 +324,7 @@ func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 		c.fail("the snapshot belongs to a different group")
 	case m.Type == raft.MessageSnapshotOffer && m.Snapshot.IsZero():
 		c.fail("the snapshot offer has no snapshot")
-	case fields&fieldBootstrap != 0 && (!births || bootstrapIsEmpty(&m.Birth)):
+	case fields&fieldBootstrap != 0 && (!bootstraps || bootstrapIsEmpty(&m.Birth)):
 		c.fail("an unexpected bootstrap record")
 	case m.First > m.Next || fields&fieldBlocks == 0 && m.First != m.Next:
 		c.fail("the range of entries is invalid or has no blocks")

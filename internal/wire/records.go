@@ -55,16 +55,16 @@ func DecodeHardState(b []byte) (raft.HardState, error) {
 	return h, nil
 }
 
-// AppendBirth appends a group's bootstrap record: [version, membership, limits, complete].
-func AppendBirth(dst []byte, birth raft.Birth) []byte {
+// AppendBootstrap appends a group's bootstrap record: [version, membership, limits, complete].
+func AppendBootstrap(dst []byte, birth raft.Birth) []byte {
 	dst = append(appendArray(dst, 4), recordVersion)
 	dst = appendMembers(dst, birth.Membership)
 	dst = appendLimits(dst, birth.Limits)
 	return appendBool(dst, birth.Complete)
 }
 
-// DecodeBirth reads what AppendBirth wrote. All of b must be the record; errors match ErrMalformed.
-func DecodeBirth(b []byte) (raft.Birth, error) {
+// DecodeBootstrap reads what AppendBootstrap wrote. All of b must be the record; errors match ErrMalformed.
+func DecodeBootstrap(b []byte) (raft.Birth, error) {
 	c := cursor{b: b}
 	birth := c.bootstrapRecord()
 	if err := c.finish("birth"); err != nil {
@@ -121,9 +121,9 @@ func DecodeSnapshotMeta(b []byte) (raft.SnapshotMeta, error) {
 	return m, nil
 }
 
-// AppendTrail appends a record of the index at which each term begins, for all or part of a log: [version, [first,
+// AppendTermRuns appends a record of the index at which each term begins, for all or part of a log: [version, [first,
 // term, first, term, ...]].
-func AppendTrail(dst []byte, trail []raft.TermRun) []byte {
+func AppendTermRuns(dst []byte, trail []raft.TermRun) []byte {
 	dst = append(appendArray(dst, 2), recordVersion)
 	dst = appendArray(dst, 2*len(trail))
 	for _, run := range trail {
@@ -133,9 +133,9 @@ func AppendTrail(dst []byte, trail []raft.TermRun) []byte {
 	return dst
 }
 
-// DecodeTrail reads what AppendTrail wrote. All of b must be the record, and both indexes and terms must rise from run
+// DecodeTermRuns reads what AppendTermRuns wrote. All of b must be the record, and both indexes and terms must rise from run
 // to run; errors match ErrMalformed.
-func DecodeTrail(b []byte) ([]raft.TermRun, error) {
+func DecodeTermRuns(b []byte) ([]raft.TermRun, error) {
 	c := cursor{b: b}
 	c.recordHeader(2)
 	n := c.arrayUpTo(math.MaxInt32)

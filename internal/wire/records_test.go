@@ -51,12 +51,12 @@ func TestRecordEncodingMatchesTheGoldenFile(t *testing.T) {
 		{"hard state, term 7, voted for 3", AppendHardState(nil, raft.HardState{Term: 7, Vote: 3})},
 		{"hard state, of a log that was lost", AppendHardState(nil, raft.HardState{Term: 7, Vote: 3, Lost: true})},
 		{"hard state, large numbers", AppendHardState(nil, raft.HardState{Term: 1 << 63, Vote: 1 << 16})},
-		{"birth of nothing", AppendBirth(nil, raft.Birth{})},
-		{"birth, complete", AppendBirth(nil, raft.Birth{Membership: exampleMembership(), Limits: exampleLimits(), Complete: true})},
+		{"birth of nothing", AppendBootstrap(nil, raft.Birth{})},
+		{"birth, complete", AppendBootstrap(nil, raft.Birth{Membership: exampleMembership(), Limits: exampleLimits(), Complete: true})},
 		{"membership", AppendMembership(nil, exampleMembership())},
 		{"snapshot", AppendSnapshotMeta(nil, exampleSnapshot())},
-		{"trail, empty", AppendTrail(nil, nil)},
-		{"trail", AppendTrail(nil, []raft.TermRun{{First: 1, Term: 1}, {First: 200, Term: 3}, {First: 70_000, Term: 9}})},
+		{"trail, empty", AppendTermRuns(nil, nil)},
+		{"trail", AppendTermRuns(nil, []raft.TermRun{{First: 1, Term: 1}, {First: 200, Term: 3}, {First: 70_000, Term: 9}})},
 	})
 }
 
@@ -159,10 +159,10 @@ func TestRecordsRoundTrip(t *testing.T) {
 		h := raft.HardState{Term: raft.Term(rapid.Uint64().Draw(t, "term")), Vote: raft.ServerID(rapid.Uint64().Draw(t, "vote"))}
 		h.Lost = rapid.Bool().Draw(t, "lost")
 		checkRecord(t, h, AppendHardState, DecodeHardState)
-		checkRecord(t, anyBootstrap(t), AppendBirth, DecodeBirth)
+		checkRecord(t, anyBootstrap(t), AppendBootstrap, DecodeBootstrap)
 		checkRecord(t, anyMembership(t), AppendMembership, DecodeMembership)
 		checkRecord(t, anySnapshot(t), AppendSnapshotMeta, DecodeSnapshotMeta)
-		checkRecord(t, anyTermIndex(t), AppendTrail, DecodeTrail)
+		checkRecord(t, anyTermIndex(t), AppendTermRuns, DecodeTermRuns)
 	})
 }
 
@@ -189,14 +189,14 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 		"longer integer": func() error { _, err := DecodeHardState([]byte{0x94, 1, 0xcc, 1, 1, 0xc2}); return err },
 		"other type":     func() error { _, err := DecodeHardState([]byte{0x94, 1, 0xa1, 'x', 1, 0xc2}); return err },
 		"negative":       func() error { _, err := DecodeHardState([]byte{0x94, 1, 0xff, 1, 0xc2}); return err },
-		"huge trail":     func() error { _, err := DecodeTrail([]byte{0x92, 1, 0xdd, 0x7f, 0xff, 0xff, 0xff}); return err },
-		"half a run":     func() error { _, err := DecodeTrail([]byte{0x92, 1, 0x91, 1}); return err },
+		"huge trail":     func() error { _, err := DecodeTermRuns([]byte{0x92, 1, 0xdd, 0x7f, 0xff, 0xff, 0xff}); return err },
+		"half a run":     func() error { _, err := DecodeTermRuns([]byte{0x92, 1, 0x91, 1}); return err },
 		"trail goes back": func() error {
-			_, err := DecodeTrail(AppendTrail(nil, []raft.TermRun{{First: 5, Term: 2}, {First: 5, Term: 3}}))
+			_, err := DecodeTermRuns(AppendTermRuns(nil, []raft.TermRun{{First: 5, Term: 2}, {First: 5, Term: 3}}))
 			return err
 		},
 		"term goes back": func() error {
-			_, err := DecodeTrail(AppendTrail(nil, []raft.TermRun{{First: 5, Term: 2}, {First: 6, Term: 2}}))
+			_, err := DecodeTermRuns(AppendTermRuns(nil, []raft.TermRun{{First: 5, Term: 2}, {First: 6, Term: 2}}))
 			return err
 		},
 		"invalid joint membership: its new voters must equal the target voters": func() error {
@@ -204,7 +204,7 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 				Voters: []raft.Member{{ID: 1}}, Outgoing: []raft.Member{{ID: 1, Store: raft.StoreID{1}}},
 				WantedVoters: []raft.Member{{ID: 1, Store: raft.StoreID{1}}},
 			}
-			_, err := DecodeBirth(AppendBirth(nil, raft.Birth{Membership: m}))
+			_, err := DecodeBootstrap(AppendBootstrap(nil, raft.Birth{Membership: m}))
 			return err
 		},
 	}
@@ -228,16 +228,16 @@ func TestMembershipThatPassesTheCheckCanBeReadBack(t *testing.T) {
 
 func FuzzRecords(f *testing.F) {
 	f.Add(AppendHardState(nil, raft.HardState{Term: 7, Vote: 3}))
-	f.Add(AppendBirth(nil, raft.Birth{Membership: exampleMembership(), Limits: exampleLimits()}))
+	f.Add(AppendBootstrap(nil, raft.Birth{Membership: exampleMembership(), Limits: exampleLimits()}))
 	f.Add(AppendMembership(nil, exampleMembership()))
 	f.Add(AppendSnapshotMeta(nil, exampleSnapshot()))
-	f.Add(AppendTrail(nil, []raft.TermRun{{First: 1, Term: 1}, {First: 200, Term: 3}}))
+	f.Add(AppendTermRuns(nil, []raft.TermRun{{First: 1, Term: 1}, {First: 200, Term: 3}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzRecord(t, b, AppendHardState, DecodeHardState)
-		fuzzRecord(t, b, AppendBirth, DecodeBirth)
+		fuzzRecord(t, b, AppendBootstrap, DecodeBootstrap)
 		fuzzRecord(t, b, AppendMembership, DecodeMembership)
 		fuzzRecord(t, b, AppendSnapshotMeta, DecodeSnapshotMeta)
-		fuzzRecord(t, b, AppendTrail, DecodeTrail)
+		fuzzRecord(t, b, AppendTermRuns, DecodeTermRuns)
 	})
 }
 

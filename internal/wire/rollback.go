@@ -30,8 +30,8 @@ const (
 	// UploadIdle is the cluster time after which an upload without new parts is closed. It is part of the format:
 	// replicas with different values would diverge.
 	UploadIdle = time.Minute
-	// UploadLife is the cluster time after which every upload is closed. It is part of the format, too.
-	UploadLife = time.Hour
+	// UploadLifetime is the cluster time after which every upload is closed. It is part of the format, too.
+	UploadLifetime = time.Hour
 	// RollbackOverhead is the most that the encoding of a step adds to its Data, in bytes.
 	RollbackOverhead = 34
 )

@@ -125,7 +125,7 @@ func (f *decoder) readEnd(s *persistentlog.State) {
 func encodeState(s *persistentlog.GroupMetadata) []byte {
 	var bootstrap, snapshot []byte
 	if len(s.Bootstrap().Membership.Voters) > 0 {
-		bootstrap = wire.AppendBirth(nil, s.Bootstrap())
+		bootstrap = wire.AppendBootstrap(nil, s.Bootstrap())
 	}
 	if s.Snapshot().Index != 0 {
 		snapshot = wire.AppendSnapshotMeta(nil, s.Snapshot())
@@ -149,7 +149,7 @@ func (f *decoder) readState(s *persistentlog.State) {
 		s.Trail = append(s.Trail, raft.TermRun{First: raft.Index(f.readUint64()), Term: raft.Term(f.readUint64())})
 	}
 	s.Hard = decodePrefixed(f, wire.DecodeHardState)
-	s.Birth = decodePrefixed(f, wire.DecodeBirth)
+	s.Birth = decodePrefixed(f, wire.DecodeBootstrap)
 	s.Snapshot = decodePrefixed(f, wire.DecodeSnapshotMeta)
 	for len(f.remaining) > 0 && f.err == nil {
 		s.Memberships = append(s.Memberships, decodePrefixed(f, raft.ParseBlock))

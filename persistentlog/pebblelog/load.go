@@ -220,7 +220,7 @@ func (r *groupReader) readOptionalRecords(state *persistentlog.State, has uint64
 		decode func([]byte) error
 	}{
 		{kindHardState, hasHardState, "term and vote", func(b []byte) (err error) { state.Hard, err = wire.DecodeHardState(b); return }},
-		{kindBootstrap, hasBootstrap, "bootstrap record", func(b []byte) (err error) { state.Birth, err = wire.DecodeBirth(b); return }},
+		{kindBootstrap, hasBootstrap, "bootstrap record", func(b []byte) (err error) { state.Birth, err = wire.DecodeBootstrap(b); return }},
 		{kindSnapshot, hasSnapshot, "snapshot pointer", func(b []byte) (err error) { state.Snapshot, err = wire.DecodeSnapshotMeta(b); return }},
 	} {
 		record, found, err := r.readRecord(one.kind)

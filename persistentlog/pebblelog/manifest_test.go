@@ -93,7 +93,7 @@ func disksWithTruncatedManifest(t *testing.T, disk *vfs.MemFS) (damaged []*vfs.M
 func TestWALFileIsRemovedOnlyAfterTheSyncMarkerIsDurable(t *testing.T) {
 	var mu sync.Mutex
 	noted, behind, removed, reused := false, false, 0, 0
-	before := 0 // the number of files that were gone when the last save was recorded
+	before := 0 // WAL files removed or reused before the last write of the sync marker
 	var early []string
 	l := mustOpen(t, errorfs.Wrap(newFormattedDisk(t), errorfs.InjectorFunc(func(op errorfs.Op) error {
 		mu.Lock()

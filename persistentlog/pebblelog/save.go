@@ -176,7 +176,7 @@ func appendRecords(batch *pebble.Batch, g *groupState, u persistentlog.Update) e
 		g.presentRecords |= hasHardState
 	}
 	if u.Birth != nil {
-		errs[1] = setWithChecksum(batch, makeKey(u.Group, kindBootstrap, 0), wire.AppendBirth(nil, *u.Birth))
+		errs[1] = setWithChecksum(batch, makeKey(u.Group, kindBootstrap, 0), wire.AppendBootstrap(nil, *u.Birth))
 		g.presentRecords |= hasBootstrap
 	}
 	if u.Snapshot != nil {

@@ -46,7 +46,7 @@ func loadCheckpointItem(s *persistentlog.State, it batchItem) (err error) {
 	case itemHardState:
 		s.Hard, err = wire.DecodeHardState(it.data)
 	case itemBootstrap:
-		s.Birth, err = wire.DecodeBirth(it.data)
+		s.Birth, err = wire.DecodeBootstrap(it.data)
 	case itemLocalSnapshot:
 		s.Snapshot, err = wire.DecodeSnapshotMeta(it.data)
 	case itemTermRuns:
@@ -119,7 +119,7 @@ func (g *groupState) replayItem(seg *segment, it batchItem, offset uint32) error
 		}
 		u.Hard = &hard
 	case itemBootstrap:
-		bootstrap, err := wire.DecodeBirth(it.data)
+		bootstrap, err := wire.DecodeBootstrap(it.data)
 		if err != nil {
 			return err
 		}

@@ -107,7 +107,7 @@ func (o *batchBuilder) addGroupCheckpoint(id raft.GroupID, g *groupState) {
 	o.finishItem(at)
 	o.addItem(itemHardState, id, wire.AppendHardState(nil, s.Hard()))
 	if bootstrap := s.Bootstrap(); len(bootstrap.Membership.Voters) > 0 {
-		o.addItem(itemBootstrap, id, wire.AppendBirth(nil, bootstrap))
+		o.addItem(itemBootstrap, id, wire.AppendBootstrap(nil, bootstrap))
 	}
 	if snapshot := s.Snapshot(); snapshot.Index > 0 {
 		o.addItem(itemLocalSnapshot, id, wire.AppendSnapshotMeta(nil, snapshot))

@@ -131,7 +131,7 @@ func (o *batchBuilder) addUpdate(u *persistentlog.Update) {
 		o.finishItem(at)
 	}
 	if u.Birth != nil {
-		o.addItem(itemBootstrap, u.Group, wire.AppendBirth(nil, *u.Birth))
+		o.addItem(itemBootstrap, u.Group, wire.AppendBootstrap(nil, *u.Birth))
 	}
 	if u.Snapshot != nil {
 		kind := itemLocalSnapshot

@@ -9,7 +9,7 @@
 //	chunks    requests for parts of snapshots, and their answers
 //
 // Chunk responses return on the connection that carried the request. A peer sends all other responses over its own
-// outgoing connections. A server that connects without being in the peer list is called a visitor, and receives
+// outgoing connections. A server that connects without being in the peer list is an inbound peer, and receives
 // responses for as long as it stays connected.
 package tcp
 

@@ -74,7 +74,7 @@ func checkMessagesUnchanged(c *fixture) error {
 	return nil
 }
 
-func checkOrderWithinLane(c *fixture) error {
+func checkOrderWithinStream(c *fixture) error {
 	a, b, err := c.openPair()
 	if err != nil {
 		return err

@@ -47,7 +47,7 @@ type Story struct {
 func Stories() []Story {
 	return []Story{
 		{"MessagesArriveAsTheyWereSent", checkMessagesUnchanged},
-		{"MessagesOfOneSenderStayInOrderWithinALane", checkOrderWithinLane},
+		{"MessagesOfOneSenderStayInOrderWithinALane", checkOrderWithinStream},
 		{"WhatIsSentIsCopiedBeforeSendReturns", checkSendCopiesMessages},
 		{"TheLargestBlocksArrive", checkLargestBlocks},
 		{"AMessageForAnotherStoreIsDropped", checkWrongStoreIsDropped},

@@ -198,11 +198,11 @@ static void undeclared_persistence_stops_the_server(void) {
     OK(oar_server_wait_ready(server, WAIT_MAX));
     for (long i = 1; i <= 3; i++) CHECK(propose_for_sum(server, NULL, "x") == i);
     OK(oar_server_free(server));
-    server = start_with_new_ledger(config, &v); /* it starts empty, so the whole log is replayed */
+    server = start_with_new_ledger(config, &v); /* The machine starts empty, so the whole log is replayed */
     OK(oar_server_wait_ready(server, WAIT_MAX));
     CHECK(propose_for_sum(server, NULL, "x") == 4);
     OK(oar_server_free(server));
-    for (int i = 0; i < 2; i++) { /* it does not start empty, so each start fails */
+    for (int i = 0; i < 2; i++) { /* The machine does not start empty, so each start fails */
         ledger.sum = 4;
         server = start_with_ledger(config, 1, &v, &ledger);
         FAILS_WITH(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED, "did not start empty");

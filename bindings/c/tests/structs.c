@@ -8,7 +8,7 @@ static oar_server *server;
 /* ---- Structs that the caller fills in ---- */
 
 static oar_status take_runtime(const void *s) { return oar_runtime_configure(s); }
-static oar_status take_propose(const void *s) { return oar_propose(server, s, "+1", 2, OAR_FOREVER, NULL, NULL); }
+static oar_status call_propose_with_options(const void *s) { return oar_propose(server, s, "+1", 2, OAR_FOREVER, NULL, NULL); }
 static oar_status take_query(const void *s) { return oar_query(server, s, NULL, 0, OAR_FOREVER, NULL, NULL); }
 static oar_status take_client(const void *s) {
     oar_client *client;
@@ -86,7 +86,7 @@ static void input_structs_accept_older_and_newer_sizes(void) {
     OAR_INIT(&options);
     options.flags = OAR_SERVER_PULL;
     CHECK_INPUT(take_runtime, runtime);
-    CHECK_INPUT(take_propose, propose);
+    CHECK_INPUT(call_propose_with_options, propose);
     CHECK_GROWN_INPUT(take_query, query, max_age);
     CHECK_GROWN_INPUT(take_client, client, waiting_bytes_max);
     CHECK_INPUT(take_events, events);
@@ -328,7 +328,7 @@ static void unknown_flags_and_bad_fields_are_rejected(void) {
     s.member = 64;                                                                                                     \
     IS(take(&s), status)
     REFUSED(take_runtime, runtime, flags, OAR_ERR_FLAGS);
-    REFUSED(take_propose, p, flags, OAR_ERR_FLAGS);
+    REFUSED(call_propose_with_options, p, flags, OAR_ERR_FLAGS);
     REFUSED(take_query, q, flags, OAR_ERR_FLAGS);
     REFUSED(take_query, q, reserved, OAR_ERR_FLAGS);
     REFUSED(take_query, q, consistency, OAR_ERR_UNSUPPORTED);
@@ -336,13 +336,13 @@ static void unknown_flags_and_bad_fields_are_rejected(void) {
     REFUSED(take_client, k, reserved, OAR_ERR_FLAGS);
     REFUSED(take_events, e, flags, OAR_ERR_FLAGS);
     REFUSED(take_events, e, reserved, OAR_ERR_FLAGS);
-    REFUSED(take_propose, p, sequence, OAR_ERR_ARGUMENT);
-    REFUSED(take_propose, p, floor, OAR_ERR_ARGUMENT);
-    REFUSED(take_propose, p, session, OAR_ERR_ARGUMENT);
-    REFUSED(take_propose, p, group, OAR_ERR_NO_GROUP);
+    REFUSED(call_propose_with_options, p, sequence, OAR_ERR_ARGUMENT);
+    REFUSED(call_propose_with_options, p, floor, OAR_ERR_ARGUMENT);
+    REFUSED(call_propose_with_options, p, session, OAR_ERR_ARGUMENT);
+    REFUSED(call_propose_with_options, p, group, OAR_ERR_NO_GROUP);
     REFUSED(take_query, q, group, OAR_ERR_NO_GROUP);
     p.group = 0, p.session = 1, p.sequence = 2, p.floor = 3;
-    FAILS_WITH(take_propose(&p), OAR_ERR_ARGUMENT, "floor");
+    FAILS_WITH(call_propose_with_options(&p), OAR_ERR_ARGUMENT, "floor");
     OAR_INIT(&e);
     e.room = 1;
     IS(take_events(&e), OAR_ERR_ARGUMENT);

@@ -31,7 +31,7 @@ func Damaged(place string, group raft.GroupID, index raft.Index, format string, 
 func CheckReadable(updates []persistentlog.Update) (err error) {
 	for _, u := range updates {
 		if u.Birth != nil {
-			_, err = wire.DecodeBirth(wire.AppendBirth(nil, *u.Birth))
+			_, err = wire.DecodeBootstrap(wire.AppendBootstrap(nil, *u.Birth))
 		}
 		if u.Snapshot != nil && err == nil {
 			_, err = wire.DecodeSnapshotMeta(wire.AppendSnapshotMeta(nil, *u.Snapshot))

@@ -49,7 +49,7 @@ class Cluster {
 
     /* Takes a snapshot of a server's state, and returns when it is durable. */
     void snapshot(std::uint64_t server_id, Timeout timeout = forever) {
-        oar_server *server = nullptr; /* it belongs to the cluster */
+        oar_server *server = nullptr; /* owned by the cluster */
         check(oar_cluster_server(handle(), server_id, &server));
         check(oar_server_snapshot(server, 0, timeout.count()));
     }
