@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -28,6 +29,8 @@ type counter struct {
 	// addOnRestore is a bug: Restore adds the snapshot to the state instead of replacing the state.
 	addOnRestore bool
 	gate         chan struct{} // if not nil, the command "block" waits until it is closed
+	// onRestore, if set, is called at the beginning of Restore.
+	onRestore func()
 }
 
 func (c *counter) Apply(e oarlock.Entry) []byte {
@@ -46,6 +49,9 @@ func (c *counter) Snapshot() (oarlock.Snapshot, error) {
 }
 
 func (c *counter) Restore(r io.Reader) error {
+	if c.onRestore != nil {
+		c.onRestore()
+	}
 	text, readErr := io.ReadAll(r)
 	value, err := strconv.ParseInt(string(text), 10, 64)
 	if c.addOnRestore {
@@ -91,7 +97,7 @@ func newCodeCluster(t *testing.T, repair bool) *codeCluster {
 
 func (c *codeCluster) options(id oarlock.ServerID, machine oarlock.StateMachine) oarlock.Options {
 	o := testOptions(c.t, c.dir, id, c.addresses[id], machine)
-	o.Settings = map[string]string{"log.repair": strconv.FormatBool(c.repair), "log.segment_bytes": "64 KiB"}
+	o.Settings = map[string]string{"log.repair": strconv.FormatBool(c.repair), "log.segment_bytes": "64 KiB", "snapshots.keep_bytes": "1 KiB"}
 	if c.repair { // A new leader would not know what a server had acknowledged, so a stalled machine must not cause an election.
 		o.Settings["timing.election_timeout_min"], o.Settings["timing.election_timeout_max"] = "3s", "4s"
 	}
@@ -386,4 +392,73 @@ func TestCallsThatCoverOneGroupFailUnlessAllowed(t *testing.T) {
 	closeAtCleanup(t, n)
 	_, err = n.Backup(ctx, io.Discard)
 	require.NoError(t, err)
+}
+
+// compactLog takes enough snapshots that the log no longer starts at its first entry.
+func compactLog(ctx context.Context, t *testing.T, n *oarlock.Node, from uint64) (commands int) {
+	for {
+		if status, _ := n.Server().GroupStatus(raft.DefaultGroup); uint64(status.First) > from {
+			return commands
+		}
+		_, err := n.Propose(ctx, make([]byte, 32<<10))
+		require.NoError(t, err)
+		require.NoError(t, n.Server().TakeSnapshot(ctx, raft.DefaultGroup))
+		commands++
+	}
+}
+
+func TestNodeStopsIfItsStoreCannotBeRepaired(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	o := testOptions(t, t.TempDir(), 1, freeAddress(t), &counter{})
+	o.Settings = map[string]string{"log.repair": "true", "snapshots.keep_bytes": "1 KiB"}
+	n, err := oarlock.Create(o)
+	require.NoError(t, err)
+	compactLog(ctx, t, n, 1)
+	require.NoError(t, n.Close())
+	snapshots, err := filepath.Glob(filepath.Join(o.Dir, "snapshots", "*", "*.snapshot"))
+	require.NoError(t, err)
+	for _, path := range snapshots {
+		require.NoError(t, os.Truncate(path, 10))
+	}
+	o.Machine = &counter{}
+	n, err = oarlock.Start(o)
+	require.NoError(t, err)
+	closeAtCleanup(t, n)
+	select {
+	case <-n.Done():
+		require.ErrorContains(t, n.Err(), "snapshot")
+	case <-ctx.Done():
+		t.Fatal("the node has no other server to repair from, but did not stop")
+	}
+}
+
+func TestRestartedNodeIsReadyOnlyAfterItHasTheLeadersSnapshot(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, false)
+	c.write(1)
+	c.verify()
+	behind := c.nodes[3].Status().Commit
+	c.stop(3)
+	for _, n := range c.nodes {
+		c.count += compactLog(c.ctx, t, n, behind+5)
+	}
+	restoring, proceed := make(chan struct{}), make(chan struct{})
+	n := c.start(3, &counter{onRestore: sync.OnceFunc(func() { close(restoring); <-proceed })})
+	ready, answered := make(chan error, 1), make(chan error, 1)
+	go func() { ready <- n.WaitReady(c.ctx) }()
+	go func() {
+		_, err := n.Query(c.ctx, nil)
+		answered <- err
+	}()
+	<-restoring
+	c.eventually("the server refuses reads", func() bool {
+		return errors.Is(n.Server().Barrier(c.ctx, raft.DefaultGroup), oarlock.ErrBehind)
+	})
+	early := len(ready) + len(answered)
+	close(proceed)
+	require.Zero(t, early, "a call returned before the snapshot was restored")
+	require.NoError(t, errors.Join(<-ready, <-answered))
+	c.verify()
 }

@@ -38,9 +38,9 @@ func (c resultCheckingHost) apply(entries []statemachine.Entry, results [][]byte
 // No lock is needed: a server makes one change at a time, and a repair begins only after the server has closed.
 type machineReset struct {
 	host
-	machine statemachine.StateMachine                 // the host without this wrapper
-	enabled bool                                      // log.repair is set
-	renew   func() (statemachine.StateMachine, error) // nil until the snapshot is taken
+	machine statemachine.StateMachine // the host without this wrapper
+	enabled bool                      // log.repair is set
+	renew   node.Renew                // nil until the snapshot is taken
 }
 
 func (r *machineReset) captureEmptyState() {
@@ -50,11 +50,11 @@ func (r *machineReset) captureEmptyState() {
 }
 
 // restoreEmptyState returns the state machine to the state that it had before the first start.
-func (r *machineReset) restoreEmptyState() error {
+func (r *machineReset) restoreEmptyState(executed bool) error {
 	if r.renew == nil {
 		return nil // The state has never changed.
 	}
-	_, err := r.renew()
+	_, err := r.renew(executed)
 	return err
 }
 

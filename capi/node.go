@@ -143,7 +143,7 @@ func (s *serverBinding) join(ctx context.Context, addresses []string, replaceDis
 			return n, nil
 		}
 		closedByHost, timedOut := s.closing.Err() != nil, ctx.Err() != nil // Read these first: beginClose ends both.
-		s.beginClose() // This happens under the lock, so that no other thread can start the server in between.
+		s.beginClose()                                                     // This happens under the lock, so that no other thread can start the server in between.
 		switch {
 		case errors.Is(err, server.ErrStuck):
 		case closedByHost:

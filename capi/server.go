@@ -223,9 +223,9 @@ func (s *serverBinding) prepare(c *config.Config, o *node.Options) {
 		return
 	}
 	s.reset.enabled = true
-	o.Renew = func() (statemachine.StateMachine, error) {
+	o.Renew = func(executed bool) (statemachine.StateMachine, error) {
 		s.resultCheck.Close() // A pending save must not write into the log's directory while the repair replaces it.
-		return s.machine, s.reset.restoreEmptyState()
+		return s.machine, s.reset.restoreEmptyState(executed)
 	}
 }
 

@@ -175,6 +175,9 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	c.waitFor(s.writer.done, "a write to the Raft log has not returned")
 	s.pool.close()
 	c.wait(runAsync(s.pool.done.Wait), func() []error { return describeRunningJobs(groups) })
+	for _, g := range groups {
+		c.waitFor(runAsync(g.replica.applier.EndQueries), "the state machine of group %d is still running a query or a restore", g.id)
+	}
 	s.deadlines.close()
 	c.waitFor(runAsync(s.scheduler.close), "a worker is still processing events")
 	s.chunks.close()

@@ -121,7 +121,7 @@ func notifyHangups() (hangups chan os.Signal, ignore func()) {
 func startMember(conf *config.Config, m config.Member, logger *slog.Logger) (*node.Node, error) {
 	n, err := launch.Open(conf, m.ID, node.Options{
 		Machine: kv.New(), Logger: logger,
-		Renew: func() (statemachine.StateMachine, error) { return kv.New(), nil },
+		Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil },
 		Started: func(*server.Server) {
 			printWithin(os.Stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, conf.Cluster, m.Address, conf.DataDir(m)))
 		},

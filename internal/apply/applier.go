@@ -47,6 +47,7 @@ type Applier struct {
 	// stateMu keeps concurrent queries out while the state is replaced. Queries hold it shared, and a restore holds it
 	// exclusively.
 	stateMu        sync.RWMutex
+	queriesEnded   bool          // set by EndQueries; guarded by stateMu
 	restoreErr     error         // set if a restore failed and left the machine unusable; guarded by stateMu
 	publishedIndex atomic.Uint64 // a copy of executed for other goroutines
 	sessionCount   atomic.Int64  // the number of open sessions
@@ -378,6 +379,9 @@ func (a *Applier) NextDue() (int64, bool) {
 func (a *Applier) Query(q []byte) ([]byte, error) {
 	a.stateMu.RLock()
 	defer a.stateMu.RUnlock()
+	if a.queriesEnded {
+		return nil, wire.ErrClosed
+	}
 	if a.restoreErr != nil {
 		return nil, StoppedError(a.restoreErr)
 	}
@@ -389,6 +393,14 @@ func (a *Applier) Query(q []byte) ([]byte, error) {
 		return nil, fmt.Errorf("%w: it has %d bytes, but limits.result_bytes_max is %d", wire.ErrAnswerTooLarge, len(result), most)
 	}
 	return result, nil
+}
+
+// EndQueries waits for running queries and makes later ones fail. Concurrent queries run on their callers' goroutines,
+// so without it they could read a state machine that its owner has reset or freed after closing the server.
+func (a *Applier) EndQueries() {
+	a.stateMu.Lock()
+	defer a.stateMu.Unlock()
+	a.queriesEnded = true
 }
 
 func failWithUnknownOutcome(done *Waiter, why error) {

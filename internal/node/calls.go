@@ -5,7 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
+	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -25,6 +27,8 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 		run := n.current.Load()
 		result, err = run.Query(ctx, raft.DefaultGroup, query, consistency...)
 		switch {
+		case err == nil && (len(consistency) == 0 || consistency[0].Level == raft.Linearizable):
+			run.markCaughtUp()
 		case errors.Is(err, wire.ErrLagging) && run.isSick():
 			final = err
 			return nil
@@ -44,5 +48,51 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 func (r *serverRun) isSick() bool {
 	status, _ := r.GroupStatus(raft.DefaultGroup)
 	restoring := status.Applied < status.Snapshot
-	return status.Full || r.caughtUp.Load() || status.ApplyHung > 0 && !restoring
+	return status.Full || r.hasCaughtUp() || status.ApplyHung > 0 && !restoring
+}
+
+func (r *serverRun) hasCaughtUp() bool {
+	select {
+	case <-r.caughtUp:
+		return true
+	default:
+		return false
+	}
+}
+
+// awaitCatchUp waits until the server has caught up with the leader once. The server's own commit index cannot show
+// that: while the server waits for a snapshot, the index is still the one from before its downtime. The barrier runs in
+// the background, so that it also completes for a caller that waits in steps shorter than a round trip.
+func (r *serverRun) awaitCatchUp(ctx context.Context) error {
+	if r.hasCaughtUp() {
+		return nil
+	}
+	r.confirmOnce.Do(func() { go r.confirmCatchUp() })
+	select {
+	case <-r.caughtUp:
+		return nil
+	case <-r.Done():
+		if err := r.Err(); !errors.Is(err, wire.ErrClosed) {
+			return fmt.Errorf("%w: %w", wire.ErrFenced, err)
+		}
+		return wire.ErrClosed
+	case <-ctx.Done():
+		cause := context.Cause(ctx)
+		if errors.Is(cause, context.DeadlineExceeded) {
+			cause = health.ErrTimeout
+		}
+		return fmt.Errorf("%w: this server has not caught up with the leader yet", cause)
+	}
+}
+
+// confirmCatchUp repeats a barrier until it succeeds or the server stops.
+func (r *serverRun) confirmCatchUp() {
+	for delay := retryDelayMin; r.Barrier(context.Background(), raft.DefaultGroup) != nil; delay = min(2*delay, retryDelayMax) {
+		select {
+		case <-r.Done():
+			return
+		case <-time.After(delay):
+		}
+	}
+	r.markCaughtUp()
 }

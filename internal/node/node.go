@@ -63,37 +63,20 @@ type serverRun struct {
 	opened *Server // nil for an adopted server
 	close  func() error
 
-	caughtUp atomic.Bool   // set once the server has been ready
-	retiring atomic.Bool   // set before the server is closed for a repair
-	replaced chan struct{} // closed when Node.current points to the successor
+	caughtUp     chan struct{} // closed once the server has answered a linearizable read
+	markCaughtUp func()
+	confirmOnce  sync.Once // starts the barrier that WaitReady waits for
+
+	// unrepaired means that this server was opened for a repair, but still has the damaged store.
+	unrepaired bool
+	retiring   atomic.Bool   // set before the server is closed for a repair
+	replaced   chan struct{} // closed when Node.current points to the successor
 }
 
-func newServerRun(s *Server) *serverRun {
-	run := &serverRun{Server: s.Server, opened: s, close: s.Close, replaced: make(chan struct{})}
-	go run.watchCatchUp()
+func newServerRun(s *server.Server, opened *Server, closeServer func() error) *serverRun {
+	run := &serverRun{Server: s, opened: opened, close: closeServer, caughtUp: make(chan struct{}), replaced: make(chan struct{})}
+	run.markCaughtUp = sync.OnceFunc(func() { close(run.caughtUp) })
 	return run
-}
-
-// catchUpInterval is how often watchCatchUp checks the server.
-const catchUpInterval = 100 * time.Millisecond
-
-// watchCatchUp sets r.caughtUp when the state machine has first reached a commit index learned from a leader.
-func (r *serverRun) watchCatchUp() {
-	ticker := time.NewTicker(catchUpInterval)
-	defer ticker.Stop()
-	for target := raft.Index(0); !r.caughtUp.Load(); {
-		select {
-		case <-r.Done():
-			return
-		case <-ticker.C:
-		}
-		status, _ := r.GroupStatus(raft.DefaultGroup)
-		// A joining server learns low commit indexes first. It is a member once its log has caught up.
-		if _, member := status.Membership.Member(status.ID); target == 0 && status.Leader != 0 && member {
-			target = status.Commit
-		}
-		r.caughtUp.Store(target != 0 && status.Applied >= target)
-	}
 }
 
 // Start opens the member's server from its existing store. It does not wait for a leader. The node's client also tries
@@ -114,7 +97,7 @@ func Start(spec *Spec, o Options, addresses ...string) (*Node, error) {
 		}
 	}
 	n := &Node{id: spec.Self.ID, spec: spec, options: o}
-	if err := n.begin(newServerRun(s), client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial}); err != nil {
+	if err := n.begin(newServerRun(s.Server, s, s.Close), client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial}); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return n, nil
@@ -127,11 +110,9 @@ func Adopt(s *server.Server, closeServer func() error, others client.Options) (*
 		others.Dial = TCP{}.Dial
 	}
 	n := &Node{id: s.Status().Identity.Server}
-	run := &serverRun{Server: s, close: closeServer}
-	if err := n.begin(run, others); err != nil {
+	if err := n.begin(newServerRun(s, nil, closeServer), others); err != nil {
 		return nil, err
 	}
-	go run.watchCatchUp()
 	return n, nil
 }
 
@@ -205,9 +186,11 @@ func (n *Node) supervise() error {
 	}
 }
 
-// repairs reports whether the node will replace a server that has failed with err, instead of stopping.
+// repairs reports whether the node will replace a server that has failed with err, instead of stopping. After
+// a repair that was refused, it stops: the same store would fail again at every start.
 func (n *Node) repairs(run *serverRun, err error) bool {
-	return errors.Is(err, persistentlog.ErrDamaged) && n.options.Renew != nil && run.opened != nil && run.opened.Damaged() != nil
+	return errors.Is(err, persistentlog.ErrDamaged) && n.options.Renew != nil && run.opened != nil && run.opened.Damaged() != nil &&
+		!run.unrepaired
 }
 
 // reopen closes a server whose store is damaged and opens a new one, which repairs the store. The caller holds
@@ -226,8 +209,9 @@ func (n *Node) reopen(old *serverRun, damage error) error {
 		return fmt.Errorf("%w: %w; %s", wire.ErrFenced, damage, advice)
 	}
 	options := n.options
+	status, _ := old.GroupStatus(raft.DefaultGroup)
 	var err error
-	if options.Machine, err = options.Renew(); err != nil {
+	if options.Machine, err = options.Renew(status.Commands > 0); err != nil {
 		return fmt.Errorf("%w: %w; the state machine cannot be emptied for a repair in this process: %w; %s", wire.ErrFenced, damage, err, advice)
 	}
 	s, err := OpenServer(n.closing, n.spec, options)
@@ -237,7 +221,9 @@ func (n *Node) reopen(old *serverRun, damage error) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", wire.ErrFenced, &ReopenError{Err: err})
 	}
-	n.current.Store(newServerRun(s))
+	run := newServerRun(s.Server, s, s.Close)
+	run.unrepaired = s.Status().Identity.Store == old.Status().Identity.Store
+	n.current.Store(run)
 	if options.Started != nil {
 		options.Started(s.Server)
 	}
@@ -309,6 +295,10 @@ func (n *Node) WaitReady(ctx context.Context, group raft.GroupID) error {
 	for {
 		run := n.current.Load()
 		err := health.WaitReady(ctx, run.Server, group)
+		// A caller whose context is already done only polls, and gets the answer that needs no round trip.
+		if err == nil && group <= raft.DefaultGroup && ctx.Err() == nil {
+			err = run.awaitCatchUp(ctx)
+		}
 		if err == nil || !n.replacing(run) && !n.awaitsRepair(run) {
 			return err
 		}

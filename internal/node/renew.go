@@ -2,71 +2,71 @@ package node
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// RenewFromSnapshot returns an Options.Renew for a program that supplies one state machine instead of a factory. It
-// takes a snapshot now, so the machine must not have been used yet. The returned function restores that snapshot.
-// The result is nil for a machine with its own storage, which only the application can empty.
-func RenewFromSnapshot(machine statemachine.StateMachine) func() (statemachine.StateMachine, error) {
+// Renew returns an empty state machine. It is called after the previous server has closed. The argument reports whether
+// that server executed any command.
+type Renew func(executed bool) (statemachine.StateMachine, error)
+
+// RenewFromSnapshot returns a Renew for a program that supplies one state machine instead of a factory. It takes a
+// snapshot now, so the machine must not have been used yet. The returned function restores that snapshot. The result is
+// nil for a machine with its own storage, which only the application can empty.
+func RenewFromSnapshot(machine statemachine.StateMachine) Renew {
 	if machine == nil || hasOwnStorage(machine) {
 		return nil
 	}
-	initial, captureErr := captureState(machine)
-	return func() (_ statemachine.StateMachine, err error) {
-		if captureErr != nil {
-			return nil, fmt.Errorf("cannot take a snapshot of the initial state: %w", captureErr)
+	var snapshot bytes.Buffer
+	initial, initialErr := fingerprint(machine, &snapshot)
+	return func(executed bool) (_ statemachine.StateMachine, err error) {
+		if initialErr != nil {
+			return nil, fmt.Errorf("cannot take a snapshot of the initial state: %w", initialErr)
+		}
+		// If the state survived Restore, the log would execute every command a second time. Comparing snapshots reveals
+		// that, but only if the machine's snapshots reflect its commands.
+		if executed {
+			if before, err := fingerprint(machine, io.Discard); err != nil {
+				return nil, fmt.Errorf("cannot take a snapshot: %w", err)
+			} else if before == initial {
+				return nil, errors.New("its snapshots show no effect of its commands, so the result of Restore cannot be checked")
+			}
 		}
 		defer catchPanic(&err)
-		if err := machine.Restore(bytes.NewReader(initial.snapshot)); err != nil {
+		if err := machine.Restore(bytes.NewReader(snapshot.Bytes())); err != nil {
 			return nil, fmt.Errorf("cannot restore the initial state: %w", err)
 		}
-		// If Restore adds to the state instead of replacing it, the log would execute every command a second time.
-		restored, err := captureState(machine)
-		if err != nil {
+		if restored, err := fingerprint(machine, io.Discard); err != nil {
 			return nil, fmt.Errorf("cannot check the restored state: %w", err)
-		}
-		if !restored.equal(initial) {
-			return nil, errors.New("the state machine's Restore did not bring back the initial state")
+		} else if restored != initial {
+			return nil, errors.New("its Restore did not bring back the initial state")
 		}
 		return machine, nil
 	}
 }
 
-// capturedState is a machine's state at one moment.
-type capturedState struct {
-	snapshot []byte
-	hash     uint64
-	hashed   bool // whether the machine is a statemachine.Hasher
-}
-
-// equal prefers the hash, because equal states may have different snapshots, for example if they contain a map.
-func (c capturedState) equal(other capturedState) bool {
-	if c.hashed {
-		return c.hash == other.hash
-	}
-	return bytes.Equal(c.snapshot, other.snapshot)
-}
-
-func captureState(machine statemachine.StateMachine) (state capturedState, err error) {
+// fingerprint writes a snapshot of the machine to w, and returns a hash of the state. It prefers the machine's own hash,
+// because equal states may have different snapshots, for example if they contain a map.
+func fingerprint(machine statemachine.StateMachine, w io.Writer) (hash uint64, err error) {
 	defer catchPanic(&err)
 	snapshot, err := machine.Snapshot()
 	if err != nil {
-		return state, err
+		return 0, err
 	}
-	var encoded bytes.Buffer
-	_, err = snapshot.WriteTo(&encoded)
+	digest := sha256.New()
+	_, err = snapshot.WriteTo(io.MultiWriter(w, digest))
 	if err = errors.Join(err, snapshot.Close()); err != nil {
-		return state, err
+		return 0, err
 	}
-	state.snapshot = encoded.Bytes()
 	if hasher, ok := machine.(statemachine.Hasher); ok {
-		state.hash, state.hashed = hasher.StateHash(), true
+		return hasher.StateHash(), nil
 	}
-	return state, nil
+	return binary.BigEndian.Uint64(digest.Sum(nil)), nil
 }
 
 // catchPanic turns a panic of the state machine into an error. It must be deferred.

@@ -25,6 +25,7 @@ import (
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -105,7 +106,7 @@ func (r *repairCluster) dir(id raft.ServerID) datadir.Dir {
 }
 
 func (r *repairCluster) open(id raft.ServerID) error {
-	n, err := launch.Open(r.c, id, node.Options{Machine: kv.New(), Renew: func() (statemachine.StateMachine, error) { return kv.New(), nil }})
+	n, err := launch.Open(r.c, id, node.Options{Machine: kv.New(), Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil }})
 	if err == nil {
 		r.nodes[id] = n
 	}
@@ -401,4 +402,35 @@ func TestOpeningAGroupDirectlyAlsoBlocksRepairs(t *testing.T) {
 	require.NoFileExists(t, marker)
 	require.NoError(t, open(false))
 	require.FileExists(t, marker)
+}
+
+// pausedQuerier is a key-value store whose concurrent query waits until the test lets it proceed.
+type pausedQuerier struct {
+	*kv.Machine
+	entered, proceed chan struct{}
+}
+
+func (m pausedQuerier) Query(query []byte) ([]byte, error) {
+	close(m.entered)
+	<-m.proceed
+	return m.Machine.Query(query)
+}
+
+// A repair empties the state machine after closing the server. A query that was still running would read that state.
+func TestCloseWaitsForAConcurrentQuery(t *testing.T) {
+	c := newConfig(t, 1)
+	c.Log.Kind, c.Timing.CloseTimeout = config.LogMemory, time.Second
+	machine := pausedQuerier{Machine: kv.New(), entered: make(chan struct{}), proceed: make(chan struct{})}
+	n, err := launch.Open(c, 1, node.Options{Machine: machine})
+	require.NoError(t, err)
+	answered := make(chan error)
+	go func() {
+		_, err := n.Query(t.Context(), kv.HashOf())
+		answered <- err
+	}()
+	<-machine.entered
+	require.ErrorIs(t, n.Close(), server.ErrStuck)
+	close(machine.proceed)
+	require.NoError(t, <-answered)
+	require.Eventually(t, func() bool { return n.Close() == nil }, time.Minute, time.Millisecond)
 }

@@ -32,9 +32,9 @@ type Options struct {
 
 	// Started is called after every start, including the restart after a repair. It may be nil.
 	Started func(*server.Server)
-	// Renew returns an empty state machine for the restart after a repair. It is called after the previous server has
-	// closed. If Renew is nil or fails, the node stops instead, and the store is repaired at the next start.
-	Renew func() (statemachine.StateMachine, error)
+	// Renew supplies the state machine for the restart after a repair. If Renew is nil or fails, the node stops instead,
+	// and the store is repaired at the next start.
+	Renew Renew
 	// DefaultGroupOnly lets Join, Remove and Leave change only the default group of a cluster that has several groups.
 	DefaultGroupOnly bool
 }
