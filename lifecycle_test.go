@@ -462,3 +462,27 @@ func TestRestartedNodeIsReadyOnlyAfterItHasTheLeadersSnapshot(t *testing.T) {
 	require.NoError(t, errors.Join(<-ready, <-answered))
 	c.verify()
 }
+
+func TestJoinRefusesTheStoreOfASeparateClusterWithTheSameName(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, false)
+	c.addresses[9] = freeAddress(t)
+	separate, err := oarlock.Create(c.options(9, &counter{}))
+	require.NoError(t, err)
+	require.NoError(t, separate.WaitReady(c.ctx))
+	require.NoError(t, separate.Close())
+	_, err = c.join(9, &counter{})
+	require.ErrorContains(t, err, "no member in common")
+}
+
+func TestShortWaitsOfARemovedServerReportTheRemoval(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, false)
+	require.NoError(t, c.nodes[1].Remove(c.ctx, 3))
+	c.eventually("WaitReady fails without a timeout", func() bool {
+		ctx, cancel := context.WithTimeout(c.ctx, time.Millisecond)
+		defer cancel()
+		err := c.nodes[3].WaitReady(ctx)
+		return err != nil && !errors.Is(err, context.DeadlineExceeded) && strings.Contains(err.Error(), "removed")
+	})
+}

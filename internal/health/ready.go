@@ -49,9 +49,9 @@ func (r Replica) NotReady(target raft.Index) string {
 // pollInterval is how often WaitReady reads the status. No event reports each applied entry, so it has to poll.
 const pollInterval = 5 * time.Millisecond
 
-// refusalGrace is how long a refusal must last before WaitReady reports it. A refusal can be out of date: during
+// RefusalGrace is how long a refusal must last before WaitReady reports it. A refusal can be out of date: during
 // bootstrap, the answer to an early request can arrive after the server has been accepted.
-const refusalGrace = time.Second
+const RefusalGrace = time.Second
 
 // WaitReady waits until the server knows the group's leader, and has applied all entries that were committed when it
 // learned of that leader. If group is 0, WaitReady waits for all groups, including those that are in the server's store
@@ -155,7 +155,7 @@ func (w *groupWait) check(g server.GroupStatus) (reason string, err error) {
 		return "", fmt.Errorf("%w: %w", server.ErrFenced, g.Fenced)
 	case g.Fenced != nil:
 		return "", server.ErrClosed
-	case g.Refusal != "" && time.Since(w.refusedSince) >= refusalGrace:
+	case g.Refusal != "" && time.Since(w.refusedSince) >= RefusalGrace:
 		return "", fmt.Errorf("%w: %s", ErrRefused, g.Refusal)
 	}
 	replica := ReplicaOf(g)

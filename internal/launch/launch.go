@@ -126,7 +126,7 @@ func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, erro
 	if err != nil {
 		return nil, err
 	}
-	if err := n.Join(ctx, o.ReplaceDisk); err != nil {
+	if err := n.Join(ctx, addresses, o.ReplaceDisk); err != nil {
 		return nil, errors.Join(fmt.Errorf("oarlock: join: %w", err), n.Close())
 	}
 	return n, nil

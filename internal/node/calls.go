@@ -96,3 +96,19 @@ func (r *serverRun) confirmCatchUp() {
 	}
 	r.markCaughtUp()
 }
+
+// lastingRefusal returns health.ErrRefused if the default group has refused this server for health.RefusalGrace. It
+// remembers the refusal across calls, because a caller that waits in short steps would never see the grace period end.
+func (r *serverRun) lastingRefusal(group raft.GroupID) error {
+	status, _ := r.GroupStatus(raft.DefaultGroup)
+	if status.Refusal == "" || status.Fenced != nil {
+		r.refusedSince.Store(nil)
+		return nil
+	}
+	now := time.Now()
+	r.refusedSince.CompareAndSwap(nil, &now)
+	if since := r.refusedSince.Load(); group > raft.DefaultGroup || since == nil || now.Sub(*since) < health.RefusalGrace {
+		return nil
+	}
+	return fmt.Errorf("%w: %s", health.ErrRefused, status.Refusal)
+}

@@ -1,9 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -36,7 +38,8 @@ func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string
 	defer c.Close() //nolint:errcheck // The client has no session to close.
 	at, err := c.Members(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("oarlock: join: asking %v for the members: %w", addresses, err)
+		return nil, fmt.Errorf("oarlock: join: asking %v for the members: %w; check that those servers run, and that the cluster's "+
+			"name and the use of TLS are the same as theirs (with TLS, pass their client addresses)", addresses, err)
 	}
 	if err := c.RequireSingleGroup(ctx); err != nil {
 		return nil, fmt.Errorf("oarlock: join: %w", err)
@@ -52,14 +55,37 @@ func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string
 	return others, nil
 }
 
+// refuseOtherCluster returns an error if a server at one of the addresses has no member in common with this server's
+// membership. The store then comes from a separate cluster with the same id, for example from a second Create. Join
+// would otherwise succeed, and the node would read from one cluster and write to the other.
+func (n *Node) refuseOtherCluster(ctx context.Context, local raft.Membership, addresses []string) error {
+	for i, status := range probeStatuses(ctx, n.clientOptions.Dial, addresses, n.spec.Cluster) {
+		for _, g := range status.Groups {
+			shared := slices.ContainsFunc(g.Membership.Membership.Members(), func(m raft.Member) bool {
+				_, ok := local.Find(m.ID, m.Store)
+				return ok
+			})
+			if g.Born && !shared && g.Leader != 0 && isMember(g.Membership.Membership, status) {
+				return fmt.Errorf("the store in %s has no member in common with the cluster at %s: either it was created as a "+
+					"separate cluster with the same name, or all members have been replaced since; to join, use an empty "+
+					"data directory", n.spec.Self.Dir, addresses[i])
+			}
+		}
+	}
+	return nil
+}
+
 // Join makes a new server a voter and returns when it is one. For a server that has joined before, Join changes
 // nothing: adding it again would undo an operator's decision to remove or demote it. With replaceDisk, the server's
 // store replaces that of a member with the same id.
-func (n *Node) Join(ctx context.Context, replaceDisk bool) error {
+func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) error {
 	dir, s := n.spec.Self.Dir, n.Server()
 	self := raft.Member{ID: n.id, Store: s.Status().Identity.Store, Address: n.spec.Self.Address}
 	local, _ := s.GroupStatus(raft.DefaultGroup)
 	if local.Membership.IsVoter(self.ID, self.Store) && !local.Removed {
+		if err := n.refuseOtherCluster(ctx, local.Membership, addresses); err != nil {
+			return err
+		}
 		return dir.EndJoin()
 	}
 	if _, _, repairing, err := dir.PendingRepair(); err != nil || repairing {
@@ -82,9 +108,19 @@ func (n *Node) Join(ctx context.Context, replaceDisk bool) error {
 		return err
 	}
 	if err := retry(ctx, func() error { return n.requestVoterRole(ctx, self, replaceDisk) }); err != nil {
+		if ctx.Err() != nil {
+			return fmt.Errorf("%w; check that the other servers can reach this one at %s (it listens on %s)",
+				err, self.Address, cmp.Or(n.spec.Self.Listen, self.Address))
+		}
 		return err
 	}
 	return dir.EndJoin()
+}
+
+// isMember reports whether a server is in a membership. A server that is still catching up may not be in its own.
+func isMember(m raft.Membership, server client.Status) bool {
+	_, ok := m.Find(server.Server, server.Store)
+	return ok
 }
 
 // requireMembership returns ErrRemoved unless the server is a member. The local membership may predate the server's

@@ -67,6 +67,8 @@ type serverRun struct {
 	markCaughtUp func()
 	confirmOnce  sync.Once // starts the barrier that WaitReady waits for
 
+	refusedSince atomic.Pointer[time.Time] // when WaitReady first saw the current refusal; nil if there is none
+
 	// unrepaired means that this server was opened for a repair, but still has the damaged store.
 	unrepaired bool
 	retiring   atomic.Bool   // set before the server is closed for a repair
@@ -149,7 +151,8 @@ func (n *Node) begin(first *serverRun, o client.Options) (err error) {
 		n.options.Started(first.Server)
 	}
 	go func() {
-		n.stopErr = n.supervise()
+		// A server reports no error if its state machine has ended the replica with ErrClosed, as the C library does.
+		n.stopErr = cmp.Or(n.supervise(), server.ErrClosed)
 		close(n.done)
 	}()
 	return nil
@@ -294,7 +297,10 @@ func (n *Node) Problems() []string {
 func (n *Node) WaitReady(ctx context.Context, group raft.GroupID) error {
 	for {
 		run := n.current.Load()
-		err := health.WaitReady(ctx, run.Server, group)
+		err := run.lastingRefusal(group)
+		if err == nil {
+			err = health.WaitReady(ctx, run.Server, group)
+		}
 		// A caller whose context is already done only polls, and gets the answer that needs no round trip.
 		if err == nil && group <= raft.DefaultGroup && ctx.Err() == nil {
 			err = run.awaitCatchUp(ctx)

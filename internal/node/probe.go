@@ -36,15 +36,10 @@ func RefuseRunningCluster(ctx context.Context, s *Spec, dial certs.Dial) (err er
 	if own := s.clientAddress(s.Self); own != "" { // The member itself may be running on another data directory.
 		addresses = append(addresses, own)
 	}
-	statuses := make([]client.Status, len(addresses))
-	var probes sync.WaitGroup
-	for i, address := range addresses {
-		probes.Go(func() { statuses[i], _ = probeStatus(ctx, dial, address, s.Cluster) })
-	}
-	probes.Wait()
-	for i, status := range statuses {
+	for i, status := range probeStatuses(ctx, dial, addresses, s.Cluster) {
 		for _, g := range status.Groups {
-			if !g.Born {
+			// Another member on this server's own address is a port conflict, which listening reports.
+			if !g.Born || addresses[i] == s.clientAddress(s.Self) && status.Server != s.Self.ID {
 				continue
 			}
 			role := fmt.Sprintf("server %d is not currently a member", s.Self.ID)
@@ -55,6 +50,17 @@ func RefuseRunningCluster(ctx context.Context, s *Spec, dial certs.Dial) (err er
 		}
 	}
 	return nil
+}
+
+// probeStatuses probes all addresses at once. The status of a server that does not answer is zero.
+func probeStatuses(ctx context.Context, dial certs.Dial, addresses []string, cluster raft.ClusterID) []client.Status {
+	statuses := make([]client.Status, len(addresses))
+	var probes sync.WaitGroup
+	for i, address := range addresses {
+		probes.Go(func() { statuses[i], _ = probeStatus(ctx, dial, address, cluster) })
+	}
+	probes.Wait()
+	return statuses
 }
 
 // probeStatus makes one attempt to get the status of the server at an address. Servers of other clusters refuse it.

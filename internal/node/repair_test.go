@@ -434,3 +434,24 @@ func TestCloseWaitsForAConcurrentQuery(t *testing.T) {
 	require.NoError(t, <-answered)
 	require.Eventually(t, func() bool { return n.Close() == nil }, time.Minute, time.Millisecond)
 }
+
+// closingMachine ends its replica with ErrClosed, as the C library does when the program closes its work queue.
+type closingMachine struct{ statemachine.StateMachine }
+
+func (closingMachine) Apply(statemachine.Entry) []byte {
+	panic(&statemachine.Broken{Err: server.ErrClosed})
+}
+
+func TestStoppedNodeAlwaysHasAnError(t *testing.T) {
+	c := newConfig(t, 1)
+	c.Log.Kind = config.LogMemory
+	n, err := launch.Open(c, 1, node.Options{Machine: closingMachine{kv.New()}})
+	require.NoError(t, err)
+	require.NoError(t, n.WaitReady(t.Context(), 0))
+	_, err = n.Server().Propose(t.Context(), raft.DefaultGroup, []byte("command"))
+	require.Error(t, err)
+	<-n.Done()
+	_, err = n.WaitLeading(t.Context())
+	require.ErrorIs(t, err, server.ErrClosed)
+	require.NoError(t, n.Close())
+}
