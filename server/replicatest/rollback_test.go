@@ -43,7 +43,8 @@ type rollbackRun struct {
 
 type indexCompletionFunc func(raft.Index, []byte, error)
 
-func (f indexCompletionFunc) Complete(result []byte, err error)                 { f(0, result, err) }
+func (f indexCompletionFunc) Complete(result []byte, err error) { f(0, result, err) }
+
 func (f indexCompletionFunc) CompleteAt(i raft.Index, result []byte, err error) { f(i, result, err) }
 
 func newRollbackRun(t *testing.T, seed uint64) *rollbackRun {
