@@ -87,6 +87,9 @@ func (r *replica) translateChangeError(err error) error {
 		return wrap(ErrChangeUnsafe, "") // the Node's message already contains the advice for this cause
 	case errors.Is(err, raft.ErrChangeEarly):
 		return fmt.Errorf("%w: %w; try again soon", ErrBusy, err)
+	case errors.Is(err, raft.ErrChange) && strings.HasSuffix(refusalReason(err), "has no voter"):
+		return wrap(ErrChangeImpossible, "a group must keep one voter: add another voter first, or, to shut the cluster "+
+			"down for good, just stop its servers")
 	case errors.Is(err, raft.ErrChange):
 		return wrap(ErrChangeImpossible, "")
 	}
@@ -159,8 +162,9 @@ func (r *replica) recordAbortDetail(g *raft.GaveUp) {
 // The result is empty if the leader knows neither.
 func (r *replica) explainUnreachable(m raft.Member) string {
 	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalNotBootstrapped {
-		return "its store was formatted by `oarlock init`, so it cannot join an existing cluster: stop the server, move its data directory away, run `oarlock join`, and restart the server; " +
-			"this gives the server a new store id"
+		return "it was started as an initial member, so it cannot join an existing group. If its application passes " +
+			"GroupOptions.Founders, restart it without them. If its store was formatted by `oarlock init`, stop the server, " +
+			"move its data directory away, run `oarlock join`, and restart the server; this gives the server a new store id"
 	}
 	for _, p := range r.shared.options.Transport.Status().Peers {
 		if p.ID == m.ID && p.Store == m.Store && !p.Connected {

@@ -72,7 +72,8 @@ func TestAbortedChangeExplainsWhyTheNewMemberIsUnreachable(t *testing.T) {
 		time.Sleep(2 * time.Second) // the old store becomes unreachable
 		fresh.start()
 		text := abortReason(raft.Change{Kind: raft.ChangeReplace, Member: fresh.asMember()})
-		require.Contains(t, text, "its store was formatted by `oarlock init`")
+		require.Contains(t, text, "If its application passes GroupOptions.Founders")
+		require.Contains(t, text, "If its store was formatted by `oarlock init`")
 		require.Contains(t, text, "run `oarlock join`")
 		fresh.stop()
 

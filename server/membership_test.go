@@ -148,7 +148,7 @@ func TestRemovedServerGivesAdviceAndCanRejoinWithoutARestart(t *testing.T) {
 				reported = e.Err
 			}
 		}
-		require.ErrorContains(t, reported, fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory", gone.id))
+		require.ErrorContains(t, reported, fmt.Sprintf("server %d was removed from the group; if it is in no other group, stop it, and keep its data directory", gone.id))
 		require.Equal(t, gone.status().Refusal, reported.Error())
 		c.propose("without it")
 		require.Equal(t, raft.RoleFollower, gone.status().Role)

@@ -99,7 +99,8 @@ type GroupOptions struct {
 	StateMachine statemachine.StateMachine
 	// Founders lists the initial voters of a new group. Set ID and Address for each, and leave Store zero. Every
 	// initial voter must use the same list. The list is ignored after bootstrap. Leave it empty on a server that joins
-	// an existing group.
+	// an existing group, and on an initial voter whose disk was replaced: a server with this list waits to bootstrap
+	// the group, and refuses to be added to it. Config.GroupOptions in package config omits the list on such servers.
 	Founders []raft.Member
 	// Limits sets the session and result limits of a new group. All servers adopt the limits configured on the initial
 	// voter with the lowest id. By default, a group allows 10,000 sessions and results of up to 2 MiB. Each session

@@ -156,10 +156,12 @@ func refusalText(self, by raft.ServerID, why raft.Refusal) string {
 		return id(by) + " reports: unrecognized store: " + id(self) + " is registered with a different store id; if its disk was lost, stop the server, " +
 			"run `oarlock join` with an empty data directory, start it, and run `oarlock member replace`"
 	case raft.RefusalRemoved:
+		removed := id(self) + " was removed from the group; if it is in no other group, stop it, " +
+			"and keep its data directory until the data is no longer needed"
 		if by == self {
-			return id(self) + " was removed from the group; stop it, and keep its data directory until the data is no longer needed"
+			return removed
 		}
-		return id(by) + " reports: " + id(self) + " was removed from the group; stop it, and keep its data directory until the data is no longer needed"
+		return id(by) + " reports: " + removed
 	}
 	return id(by) + " reports: " + why.String()
 }

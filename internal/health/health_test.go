@@ -137,7 +137,7 @@ func TestServerRunsAndReportsALogThatCannotListItsGroups(t *testing.T) {
 	})
 }
 
-func TestWaitReadyFailsOnARemovedServer(t *testing.T) {
+func TestRemovedServerIsReadyOnlyInItsOtherGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := servertest.Start(t, servertest.Options{Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() }})
 		leader, err := c.Leader(t.Context())
@@ -152,5 +152,11 @@ func TestWaitReadyFailsOnARemovedServer(t *testing.T) {
 		require.ErrorIs(t, err, health.ErrRefused)
 		require.ErrorContains(t, err, "was removed")
 		require.Len(t, health.Problems(c.Server(removed).Status()), 1)
+		require.ErrorContains(t, health.Confirm(t.Context(), c.Server(removed)), "was removed")
+
+		own := server.GroupOptions{ID: 2, StateMachine: kv.New(), Founders: []raft.Member{{ID: removed, Address: memnet.Address(removed)}}}
+		require.NoError(t, c.Server(removed).OpenGroup(own))
+		require.NoError(t, waitReady(c.Server(removed), 2))
+		require.NoError(t, health.Confirm(t.Context(), c.Server(removed)), "the server is still a member of group 2")
 	})
 }

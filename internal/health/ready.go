@@ -181,6 +181,8 @@ var errShuttingDown = errors.New("the server is shutting down")
 // Confirm returns nil once the server has applied, in all groups, everything that the cluster had acknowledged before
 // the call. Unlike WaitReady, it gets each commit index from the leader, so it also detects a server that was cut off
 // and cannot tell that it is behind. It fails at once if a group is not open or has no leader.
+//
+// Confirm ignores a group that the server was removed from, unless the server is in no other group.
 func Confirm(ctx context.Context, s *server.Server) error {
 	st := s.Status()
 	switch {
@@ -189,10 +191,50 @@ func Confirm(ctx context.Context, s *server.Server) error {
 	case len(st.UnopenedGroups) > 0:
 		return errors.New(unopenedReason(st))
 	}
+	var removal error
+	member := false
 	for _, g := range st.Groups {
-		if err := s.Barrier(ctx, g.Group); err != nil {
+		switch err := barrierUnlessRemoved(ctx, s, g.Group); {
+		case err == nil:
+			member = true
+		case errors.Is(err, errRemoved):
+			removal = inGroup(st, g.Group, err)
+		default:
 			return inGroup(st, g.Group, err)
 		}
 	}
-	return nil
+	if member {
+		return nil
+	}
+	return removal
+}
+
+var errRemoved = errors.New("this server was removed from the group")
+
+// removalCheckInterval is how often a waiting barrier checks whether its server has been removed.
+const removalCheckInterval = 100 * time.Millisecond
+
+// barrierUnlessRemoved runs a barrier, or returns errRemoved if the server is removed before or during the barrier. A
+// removed server receives no more entries, so its barrier might never finish.
+func barrierUnlessRemoved(ctx context.Context, s *server.Server, group raft.GroupID) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	removed := func() bool { g, _ := s.GroupStatus(group); return g.Removed }
+	if removed() {
+		return errRemoved
+	}
+	result := make(chan error, 1)
+	go func() { result <- s.Barrier(ctx, group) }()
+	ticker := time.NewTicker(removalCheckInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case err := <-result:
+			return err
+		case <-ticker.C:
+			if removed() {
+				return errRemoved
+			}
+		}
+	}
 }
