@@ -38,7 +38,7 @@ func newBackup() *cobra.Command {
 		Long: "Writes a backup of the running cluster to FILE, or to standard output if FILE is -. The backup contains\n" +
 			"every write that was acknowledged before the command began. FILE is created or replaced only after the\n" +
 			"backup is complete and durable. Progress is printed on standard error.\n\n" +
-			"A backup holds one group. If the cluster has several groups, back up each of them with --group.\n\n" +
+			"A backup holds one group. If the cluster has several groups, back up each to its own FILE with --group.\n\n" +
 			"A backup contains all of the group's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
 			"`oarlock init CONFIG --from-backup FILE` creates the first server of a new cluster from the backup.",
@@ -71,6 +71,11 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	conf, err := loadConfig(configPath)
 	if err != nil {
 		return err
+	}
+	if path != stdioName {
+		if err := refuseOtherGroupsBackup(path, f.group.orDefault()); err != nil {
+			return err
+		}
 	}
 	c, err := newAdminClient(conf, f.group.id)
 	if err != nil {
@@ -106,6 +111,27 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	}
 	fmt.Fprintf(os.Stderr, "backed up %s up to entry %d, from server %d: %s\n",
 		what, info.Last, info.Server, formatBytes(info.Bytes))
+	return nil
+}
+
+// refuseOtherGroupsBackup fails if the file holds a backup of another group. A user who repeats the command for each
+// group with the same file name would otherwise keep only the last backup.
+func refuseOtherGroupsBackup(path string, group raft.GroupID) error {
+	held := group
+	if stat, err := os.Stat(path); err == nil && stat.Mode().IsRegular() {
+		// backup.CreateFile decides later whether it may replace a file that is not a readable backup.
+		_ = backup.WithFile(path, func(from io.Reader) error {
+			r, err := backup.NewReader(from)
+			if err == nil {
+				held = r.Info().Snapshot.Group
+			}
+			return err
+		})
+	}
+	if held != group {
+		return fmt.Errorf("%s holds a backup of group %d, not of group %d; nothing was written; use one file for each group",
+			path, held, group)
+	}
 	return nil
 }
 

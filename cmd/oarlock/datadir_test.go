@@ -33,7 +33,7 @@ func TestSecondInitFailsAndChangesNothing(t *testing.T) {
 	c := newTestCluster(t, 3)
 	out := oarlock(t, "init", c.path).succeeds(t)
 	require.Contains(t, out, "formatted server 3 in ")
-	require.Contains(t, out, "to serve the key-value store: oarlock node "+c.path+" 1")
+	require.Contains(t, out, "start each server with your application (for the built-in key-value store: `oarlock node "+c.path+" 1")
 	before := readTree(t, filepath.Dir(c.path))
 	oarlock(t, "init", c.path).fails(t, exitFailed, "already formatted", c.dataDir(1), "nothing was changed")
 	again := oarlock(t, "init", c.path, "--member", "2")

@@ -87,6 +87,9 @@ func TestSingleGroupCommandsRefuseSeveralGroupsUnlessOneIsChosen(t *testing.T) {
 	c := startGroupCluster(t)
 	file, confirm := filepath.Join(t.TempDir(), "backup"), "--confirm="+c.conf.Cluster.String()
 	oarlock(t, "backup", c.path, file, "--group", "3").succeeds(t)
+	oarlock(t, "backup", c.path, file, "--group", "3").succeeds(t)
+	oarlock(t, "backup", c.path, file, "--group", "2").fails(t, exitFailed, "backup of group 3", "one file for each group")
+	require.Contains(t, oarlock(t, "rollback", c.path, file, "--dry-run", "--group", "3").succeeds(t), "all writes to group 3")
 	require.Regexp(t, `group +3\n`, oarlock(t, "backup", "--info", file).succeeds(t))
 	for _, args := range [][]string{
 		{"backup", c.path, file + ".all"},
@@ -193,7 +196,15 @@ func TestWaitFailsUntilANewDiskIsInEveryGroup(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(oarlock(t, "status", c.path, "--json").succeeds(t)), &view))
 	require.Equal(t, []raft.GroupID{2}, view.Servers[0].Unopened)
 
-	c.openGroup(1, config.Group{ID: 2, Founders: groupMembers[2]})
+	// The error's advice must work: a server that was given the initial members joins after a restart without them.
+	mistaken := server.GroupOptions{ID: 2, StateMachine: kv.New()}
+	for _, id := range groupMembers[2] {
+		mistaken.Founders = append(mistaken.Founders, raft.Member{ID: id, Address: c.member(id).Address})
+	}
+	require.NoError(t, c.servers[1].OpenGroup(mistaken))
+	oarlock(t, "member", "replace", c.path, "1", "--group", "2").fails(t, exitFailed, "GroupOptions.Founders, restart it without them")
+	c.close(1)
+	c.open(1, 2)
 	oarlock(t, "member", "replace", c.path, "1", "--group", "2").succeeds(t)
 	oarlock(t, "member", "wait", c.path, "1").succeeds(t)
 }
@@ -219,6 +230,8 @@ func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
 	oarlock(t, "log", "verify", dirs[0], "--group", "3").fails(t, exitFailed, "has no group 3")
 
 	require.Contains(t, recoverTo("1", "--group", "1").succeeds(t), "holds only group 1; recover each of the groups [1 2 3]")
+	recoverTo("1", "--group", "3").fails(t, exitFailed, "backup of group 1", "one file for each group")
+	oarlock(t, "recover", dirs[0], dirs[1], dirs[0]+"/.").fails(t, exitFailed, "are the same directory")
 	out := recoverTo("3", "--group", "3").succeeds(t)
 	require.Contains(t, out, "skipped: ")
 	require.Contains(t, out, "server.Replay")

@@ -69,7 +69,7 @@ func newInit() *cobra.Command {
 		for _, m := range chosen {
 			fmt.Printf("formatted server %d in %s\n", m.ID, conf.DataDir(m))
 		}
-		fmt.Printf("to serve the key-value store: oarlock node %s %d\n", path, chosen[0].ID)
+		fmt.Println(startAdvice("each server", path, chosen[0].ID))
 		return nil
 	})
 	backup.addFlags(c)

@@ -90,7 +90,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	if info.Application != "" {
 		fmt.Printf("application: %s, version %s\n", info.Application, info.Version)
 	}
-	fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
+	fmt.Println(startAdvice("the server", path, m.ID))
 	fmt.Printf("then, for each other server: oarlock join %s ID\n", path)
 	fmt.Println("never start a server of the old cluster again")
 	return nil

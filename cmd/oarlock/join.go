@@ -28,13 +28,14 @@ func newJoin() *cobra.Command {
 	c := withConfigArg(&cobra.Command{
 		Use:   "join [CONFIG] ID",
 		Short: "Format a data directory for a server that joins a running cluster",
-		Long: "Formats the data directory of server ID. Then start the server with `oarlock node`, and run one of these\n" +
-			"commands:\n\n" +
+		Long: "Formats the data directory of server ID. Then start the server with your application (for the built-in\n" +
+			"key-value store: `oarlock node`), and run one of these commands:\n\n" +
 			"  oarlock member add      if no server ever had this id\n" +
 			"  oarlock member replace  if the server is a member and has lost its disk\n\n" +
 			"If CONFIG does not list the server, pass --address, and the command adds the server to CONFIG. If CONFIG\n" +
 			"does not exist, pass the address of a running server with --from. The command then fetches the cluster\n" +
-			"id and the members from that server and creates CONFIG.\n\n" +
+			"id and the members from that server and creates CONFIG, whose directory must exist.\n\n" +
+			"If your program creates the cluster in code, call its Join function instead of this command.\n\n" +
 			"With TLS, --from must be the client_address of a running server. --server-certificate, --server-key and\n" +
 			"--server-authorities specify the new server's TLS files. The command also uses these files to connect to\n" +
 			"the running server, unless you pass --tls-certificate, --tls-key and --tls-authorities.",
@@ -74,7 +75,7 @@ func runJoin(path, word string, f joinFlags) error {
 		fmt.Println(file.description)
 	}
 	fmt.Printf("formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
-	fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
+	fmt.Println(startAdvice("the server", path, m.ID))
 	if file.alreadyListed {
 		fmt.Printf("then replace its lost store: oarlock member replace %s %d\n", path, m.ID)
 		fmt.Printf("or, if it was never a member, add it: oarlock member add %s %d\n", path, m.ID)
@@ -220,6 +221,9 @@ func fileSize(path string) (int64, error) {
 // createJoinConfig writes a new configuration file with the cluster id and the members that a running server reports.
 func createJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Config, configEdit, error) {
 	file := configEdit{path: path, createdFile: true}
+	if _, err := os.Stat(filepath.Dir(path)); err != nil {
+		return nil, file, withCode(exitUsage, fmt.Errorf("cannot create %s: %w; create its directory first", path, err))
+	}
 	conf, err := fetchConfig(f)
 	if err != nil {
 		return nil, file, err

@@ -140,7 +140,7 @@ func (o *leaderSearch) explainNoLeader(path string) error {
 			text[0] = "the leader does not answer"
 		}
 		if len(unreachable) > 0 {
-			text = append(text, fmt.Sprintf("servers %v do not answer (start them: `oarlock node %s ID`)", unreachable, path))
+			text = append(text, fmt.Sprintf("servers %v do not answer: %s", unreachable, startAdvice("them", path, "ID")))
 		}
 		if format != "" {
 			text = append(text, fmt.Sprintf(format, args...))

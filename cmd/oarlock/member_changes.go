@@ -206,8 +206,8 @@ func (g *adminCall) probeServer(id raft.ServerID, address, clientAddress, advice
 		return status, fmt.Errorf("server %d does not answer at %s: %w; with TLS, add its client_address to the file, or %s",
 			id, dialAddress, err, advice)
 	case err != nil:
-		return status, fmt.Errorf("server %d does not answer at %s: %w; start it (`oarlock node %s %d`), or %s",
-			id, dialAddress, err, g.conf.Path(), id, advice)
+		return status, fmt.Errorf("server %d does not answer at %s: %w; %s, or %s",
+			id, dialAddress, err, startAdvice("the server", g.conf.Path(), id), advice)
 	case len(status.Groups) == 0:
 		return status, fmt.Errorf("server %d has not opened group %d; its application must open the group first", id, g.group)
 	}

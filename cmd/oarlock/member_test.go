@@ -158,7 +158,7 @@ func TestAllMembersCanBeReplacedByNewServers(t *testing.T) {
 	require.Equal(t, voters(4, 5, 6), c.roles())
 	for _, id := range []raft.ServerID{1, 2, 3} {
 		eventually(t, fmt.Sprintf("server %d knows that it was removed", id), func() error {
-			if notes, _ := c.statusNotes(); notes[formatID(id)] != fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory until the data is no longer needed", id) {
+			if notes, _ := c.statusNotes(); notes[formatID(id)] != fmt.Sprintf("server %d was removed from the group; if it is in no other group, stop it, and keep its data directory until the data is no longer needed", id) {
 				return fmt.Errorf("notes: %v", notes)
 			}
 			return nil
@@ -166,7 +166,7 @@ func TestAllMembersCanBeReplacedByNewServers(t *testing.T) {
 	}
 	for _, id := range []raft.ServerID{1, 2, 3} {
 		c.nodes[id].awaitLog(fmt.Sprintf("msg=removed component=server server=%d", id))
-		c.nodes[id].awaitLog(fmt.Sprintf("server %d was removed from the group; stop it, and keep its data directory", id))
+		c.nodes[id].awaitLog(fmt.Sprintf("server %d was removed from the group; if it is in no other group, stop it, and keep its data directory", id))
 		code := c.nodes[id].terminate()
 		require.Zero(t, code)
 	}
@@ -365,7 +365,7 @@ func TestAddingAServerOfAnotherClusterIsRefused(t *testing.T) {
 	} {
 		e := oarlock(t, args...)
 		e.fails(t, exitFailed, "the server at "+other.member(1).Address+" belongs to a different cluster", "correct the address", other.conf.Cluster.String())
-		require.NotContains(t, e.stderr, "start it")
+		require.NotContains(t, e.stderr, "start the server")
 		require.NotContains(t, e.stderr, "--store")
 	}
 	oarlock(t, "member", "add", c.path, "9@"+c.member(1).Address, "--store", "00000000-0000-0000-0000-000000000009").fails(t, exitFailed,
@@ -394,7 +394,7 @@ func TestEveryChangeCanBePlanned(t *testing.T) {
 		out := oarlock(t, append([]string{"member", "plan", c.path}, strings.Fields(p.words)...)...).succeeds(t)
 		require.Contains(t, strings.Join(strings.Fields(out), " "), " "+p.then+" ", p.words)
 	}
-	oarlock(t, "member", "plan", c.path, "demote", "1").fails(t, exitFailed, "no voter")
+	oarlock(t, "member", "plan", c.path, "demote", "1").fails(t, exitFailed, "no voter", "add another voter first")
 	require.Equal(t, before, c.listMembers(), "a plan does nothing")
 }
 

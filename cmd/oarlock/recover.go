@@ -43,7 +43,7 @@ func newRecover() *cobra.Command {
 			"remaining servers to one machine, and pass them all as arguments. The command copies each log to the\n" +
 			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
 			"still responds.\n\n" +
-			"A backup holds one group. If the servers have several groups, recover each of them with --group.\n\n" +
+			"A backup holds one group. If the servers have several groups, recover each to its own file with --group.\n\n" +
 			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
 			"the system's temporary directory.",
 		Args: func(c *cobra.Command, given []string) error {
@@ -65,8 +65,14 @@ func newRecover() *cobra.Command {
 }
 
 func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err error) {
-	if f.scratch == "" && f.outputFile != "" {
-		f.scratch = filepath.Dir(f.outputFile)
+	if err := refuseRepeatedDirs(dirs); err != nil {
+		return err
+	}
+	if f.outputFile != "" {
+		f.scratch = cmp.Or(f.scratch, filepath.Dir(f.outputFile))
+		if err := refuseOtherGroupsBackup(f.outputFile, f.group.orDefault()); err != nil {
+			return err
+		}
 	}
 	var survivors []*config.Stopped
 	defer func() {
@@ -114,6 +120,19 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	} else {
 		fmt.Printf("`oarlock init --from-backup` restores only group 1; the application must read the state of group %d "+
 			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", f.group.id)
+	}
+	return nil
+}
+
+// refuseRepeatedDirs fails if two arguments name the same directory. Opening a directory twice would fail with the
+// misleading message that a server is using it.
+func refuseRepeatedDirs(dirs []string) error {
+	stats := make([]os.FileInfo, len(dirs))
+	for i, dir := range dirs {
+		stats[i], _ = os.Stat(dir) // openSurvivors reports a directory that cannot be read.
+		if at := slices.IndexFunc(stats[:i], func(s os.FileInfo) bool { return os.SameFile(s, stats[i]) }); at >= 0 {
+			return fmt.Errorf("%s and %s are the same directory; pass each directory once", dirs[at], dir)
+		}
 	}
 	return nil
 }

@@ -41,7 +41,7 @@ func newRepair() *cobra.Command {
 		}
 		fmt.Printf("moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
 		fmt.Println("if the state machine has its own storage, clear that storage before you start the server")
-		fmt.Printf("start it: oarlock node %s %d\n", path, m.ID)
+		fmt.Println(startAdvice("the server", path, m.ID))
 		return nil
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the leader to allow the repair")

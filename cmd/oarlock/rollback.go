@@ -55,7 +55,7 @@ func newRollback() *cobra.Command {
 	}
 	c.Flags().StringVar(&f.until, "until", "", "restore the state as of this log index or time, such as 2026-01-31T14:05:00Z")
 	c.Flags().BoolVar(&f.options.DryRun, "dry-run", false, "verify FILE and check that the leader would accept it, but change nothing")
-	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id; skips the confirmation prompt")
+	c.Flags().StringVar(&f.confirm, "confirm", "", "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt")
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
 	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a temporary copy of the backup's state (default: the "+
 		"system's temporary directory)")
@@ -131,13 +131,18 @@ func machineForBackup(path string) (machine statemachine.StateMachine, err error
 func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info) error {
 	fmt.Printf("backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
 	fmt.Printf("each server needs %s of disk space for its log, and the same amount for a snapshot\n", formatBytes(info.Snapshot.Size))
-	fmt.Println("all writes that are not in this state will be lost")
+	writes, action := "all writes", "To confirm"
+	if f.group.id != 0 {
+		writes = fmt.Sprintf("all writes to group %d", f.group.id)
+		action = fmt.Sprintf("To confirm the rollback of group %d", f.group.id)
+	}
+	fmt.Printf("%s that are not in this state will be lost\n", writes)
 	given := f.confirm
 	if given == "" && f.options.DryRun {
 		return nil
 	}
 	if given == "" {
-		fmt.Printf("To confirm, type the id of the cluster, %s: ", cluster)
+		fmt.Printf("%s, type the id of the cluster, %s: ", action, cluster)
 		line, err := bufio.NewReader(os.Stdin).ReadString('\n')
 		if err != nil && line == "" {
 			return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))

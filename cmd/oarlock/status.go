@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"os"
 	"slices"
 	"time"
 
@@ -25,6 +27,8 @@ func newStatus() *cobra.Command {
 		Short: "Show the state of every server",
 		Long: "Asks every server in CONFIG for the state of all its groups. The NOTE column is empty for a healthy server;\n" +
 			"otherwise it describes the problem and what to do. The command works without a majority.\n\n" +
+			"The table also shows members that CONFIG does not list, but they do not affect the exit status. With TLS\n" +
+			"or --json, they are only named on standard error.\n\n" +
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
 			"elected.\n\n" +
 			"The exit status is 1 if any of these is true: a group has no leader; two servers report themselves as\n" +
@@ -53,8 +57,69 @@ func askAllMembers(conf *config.Config, group raft.GroupID, timeout time.Duratio
 	for range conf.Members {
 		answers = append(answers, <-pending)
 	}
+	return sortAnswers(answers)
+}
+
+func sortAnswers(answers []memberAnswer) []memberAnswer {
 	slices.SortFunc(answers, func(a, b memberAnswer) int { return cmp.Compare(a.id, b.id) })
 	return answers
+}
+
+// unlistedMembers returns the servers that were not asked, but are in the newest known membership of some group.
+func unlistedMembers(answers []memberAnswer) []raft.Member {
+	newest := make(map[raft.GroupID]raft.MembershipAt)
+	for _, a := range answers {
+		for _, g := range a.status.Groups {
+			if known, ok := newest[g.Group]; !ok || g.Membership.Index > known.Index {
+				newest[g.Group] = g.Membership
+			}
+		}
+	}
+	members := make(map[raft.ServerID]raft.Member)
+	for _, group := range slices.Sorted(maps.Keys(newest)) {
+		for _, m := range newest[group].Membership.Members() {
+			members[m.ID] = m
+		}
+	}
+	for _, a := range answers {
+		delete(members, a.id)
+	}
+	return slices.SortedFunc(maps.Values(members), func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
+}
+
+// askUnlistedMembers returns the answers of the members that the configuration file lacks. It names the members that
+// it cannot ask on standard error.
+func askUnlistedMembers(conf *config.Config, listed []memberAnswer, group raft.GroupID, timeout time.Duration) (answers []memberAnswer) {
+	addresses := make(map[raft.ServerID]string)
+	for _, m := range unlistedMembers(listed) {
+		if conf.TLS.Enabled() { // With TLS, the address in the membership accepts only servers.
+			reportUnlisted(conf, m, "add it with its client_address to see its state")
+		} else {
+			addresses[m.ID] = m.Address
+		}
+	}
+	pending := askMembers(conf, addresses, group, timeout)
+	for range addresses {
+		a := <-pending
+		if a.err == nil && a.status.Server != a.id {
+			a.status, a.err = client.Status{}, fmt.Errorf("server %d answers at this address", a.status.Server)
+		}
+		answers = append(answers, a)
+	}
+	return answers
+}
+
+func reportUnlisted(conf *config.Config, m raft.Member, advice string) {
+	fmt.Fprintf(os.Stderr, "%s does not list member %d at %s; %s\n", conf.Path(), m.ID, m.Address, advice)
+}
+
+// noAnswerError returns the error of a status command that no server has answered.
+func noAnswerError(conf *config.Config) error {
+	if _, err := newDialer(conf); err != nil {
+		return errors.New("no server was asked: " + err.Error()) // Wrapping err would change the exit status.
+	}
+	return fmt.Errorf("no server of %s answers; the NOTE column says why. If they are stopped, %s",
+		conf.Path(), startAdvice("them", conf.Path(), "ID"))
 }
 
 func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON bool) error {
@@ -70,7 +135,8 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	groups, leaderless := view.leaderlessGroups()
 	onlyDefault := len(withoutDefaultGroup(groups)) == 0
 	show := func() error {
-		err := view.print()
+		others := askUnlistedMembers(conf, answers, group, timeout)
+		err := newStatusView(sortAnswers(slices.Concat(answers, others)), conflicts).print()
 		for _, id := range leaderless {
 			if !onlyDefault {
 				fmt.Printf("\ngroup %d has no leader:", id)
@@ -80,7 +146,12 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 		return err
 	}
 	if asJSON {
-		show = func() error { return printJSON(view) }
+		show = func() error {
+			for _, m := range unlistedMembers(answers) {
+				reportUnlisted(conf, m, "--json shows only the servers in the file")
+			}
+			return printJSON(view)
+		}
 	}
 	if err := show(); err != nil {
 		return err
@@ -90,7 +161,7 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	}
 	switch {
 	case !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.err == nil }):
-		return fmt.Errorf("no server of %s answers; start them: `oarlock node %s ID`", conf.Path(), conf.Path())
+		return noAnswerError(conf)
 	case len(groups) == 0:
 		return fmt.Errorf("no server of %s that answers has group %d", conf.Path(), cmp.Or(group, raft.DefaultGroup))
 	case len(leaderless) > 0 && onlyDefault:

@@ -1,0 +1,44 @@
+package main
+
+import (
+	"encoding/json"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/config"
+)
+
+func TestStatusShowsMembersThatTheFileLacks(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	partial, path := c.conf.Clone(), filepath.Join(t.TempDir(), "partial.toml")
+	partial.Members = partial.Members[:1]
+	require.NoError(t, partial.Write(path))
+	require.Regexp(t, `(?m)^3 +\S+ +3 +(leader|follower) `, oarlock(t, "status", path).stdout)
+
+	e := oarlock(t, "status", path, "--json")
+	require.Contains(t, e.stderr, "does not list member 3 at "+c.member(3).Address)
+	var view statusView
+	require.NoError(t, json.Unmarshal([]byte(e.stdout), &view))
+	require.Len(t, view.Servers, 1)
+}
+
+func TestStatusWithoutAnAnswerNamesTheCause(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	oarlock(t, "status", c.path).fails(t, exitFailed, "start them with your application")
+	c = newTestCluster(t, 1, func(conf *config.Config) {
+		conf.TLS = config.TLS{Certificate: "server.crt", Key: "server.key", Authorities: "ca.crt"}
+	})
+	oarlock(t, "status", c.path).fails(t, exitFailed, "no server was asked", "--tls-certificate")
+}
+
+func TestJoinRequiresTheDirectoryOfANewFile(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	path := filepath.Join(t.TempDir(), "missing", "cluster.toml")
+	oarlock(t, "join", path, "2", "--from", c.member(1).Address).fails(t, exitUsage, "create its directory first")
+}
