@@ -8,7 +8,8 @@ enum { MEMBERS_MAX = 256, SETTINGS_MAX = 4096 };
 /* ---- Opening and starting ---- */
 
 static oar_status check_node_options(const oar_node_options *n) {
-    if (n->flags & ~OAR_NODE_INSECURE) return oar_failed(OAR_ERR_FLAGS, "oar_node_options.flags (%#x) contains an unknown flag", n->flags);
+    if (n->flags & ~(OAR_NODE_INSECURE | OAR_NODE_DEFAULT_GROUP_ONLY))
+        return oar_failed(OAR_ERR_FLAGS, "oar_node_options.flags (%#x) contains an unknown flag", n->flags);
     if (n->id == 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.id is required");
     if (n->data_dir == NULL || *n->data_dir == 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.data_dir is required");
     if (n->setting_count > SETTINGS_MAX || (n->settings == NULL && n->setting_count > 0))

@@ -64,6 +64,7 @@ func oargo_server_open_node(
 		Address: C.GoString(n.address), Listen: C.GoString(n.listen), ClientAddress: C.GoString(n.client_address),
 		TLS:      config.TLS{Certificate: C.GoString(n.tls_certificate), Key: C.GoString(n.tls_key), Authorities: C.GoString(n.tls_authorities)},
 		Settings: make(map[string]string),
+		Node:     node.Options{DefaultGroupOnly: n.flags&C.OAR_NODE_DEFAULT_GROUP_ONLY != 0},
 	}
 	for _, setting := range unsafe.Slice(n.settings, n.setting_count) {
 		key, value, _ := strings.Cut(C.GoString(setting), "=")

@@ -199,7 +199,7 @@ func (s *serverBinding) start(startNode nodeStarter) error {
 func (s *serverBinding) nodeOptions() node.Options {
 	var events *server.Subscription
 	return node.Options{
-		Machine: s.machine, Logger: slog.New(s.logHandler()),
+		Machine: s.machine, Logger: slog.New(s.logHandler()), DefaultGroupOnly: s.options.Node.DefaultGroupOnly,
 		Tune: func(o *server.Options) {
 			events = server.NewSubscription(eventBufferSize)
 			o.Subscription = events

@@ -1081,6 +1081,9 @@ typedef struct oar_node_options {
 } oar_node_options;
 
 #define OAR_NODE_INSECURE 1u /* accept connections from other machines without TLS */
+/* oar_server_join and oar_server_leave change only OAR_GROUP_DEFAULT. If the cluster has several groups, they fail with
+ * OAR_ERR_ARGUMENT unless this flag is set. Change the other groups with oar_client_change_membership. */
+#define OAR_NODE_DEFAULT_GROUP_ONLY 2u
 
 /* Since ABI 1.3. Like oar_server_open, but takes no configuration. No files or ports are opened until you start the
  * server with oar_server_create, oar_server_create_from_backup, oar_server_join or oar_server_start. */

@@ -193,6 +193,25 @@ static void failed_create_can_be_continued(void) {
     free_members();
 }
 
+static void joining_one_of_several_groups_needs_a_flag(void) {
+    static struct machine second;
+    const uint64_t first_id = 1;
+    oar_group_options group;
+    assign_addresses();
+    OK(oar_server_create(open_member(0), NULL, 0));
+    OAR_INIT(&group);
+    machine_init(&second);
+    group.machine = &machine_full, group.machine_user_data = &second, group.members = &first_id, group.member_count = 1;
+    OK(oar_server_open_group(members[0].server, 2, &group));
+    FAILS_WITH(oar_server_join(open_member(1), members[0].address, 0, WAIT_MAX), OAR_ERR_ARGUMENT, "several groups");
+    free_member(1);
+    oar_node_options n = node_options(1);
+    n.flags = OAR_NODE_DEFAULT_GROUP_ONLY;
+    OK(oar_server_join(open_with(1, n, &machine_full), members[0].address, 0, WAIT_MAX));
+    OK(oar_server_leave(members[1].server, WAIT_MAX));
+    free_members();
+}
+
 static void lost_disk_is_replaced_only_on_request(void) {
     create_cluster();
     CHECK(increment_through(0) == 1);
@@ -369,7 +388,7 @@ static void invalid_arguments_change_nothing(void) {
     IS(oar_server_open_node(&n, &o, NULL), OAR_ERR_ARGUMENT);
     n = good, n.struct_size = 8;
     IS(oar_server_open_node(&n, &o, &server), OAR_ERR_STRUCT_SIZE);
-    n = good, n.flags = 2;
+    n = good, n.flags = 4;
     IS(oar_server_open_node(&n, &o, &server), OAR_ERR_FLAGS);
     n = good, n.id = 0;
     FAILS_WITH(oar_server_open_node(&n, &o, &server), OAR_ERR_ARGUMENT, ".id");
@@ -427,6 +446,7 @@ const struct test node_tests[] = {
     TEST(node, removed_server_cannot_join_again),
     TEST(node, failed_create_can_be_continued),
     TEST(node, lost_disk_is_replaced_only_on_request),
+    TEST(node, joining_one_of_several_groups_needs_a_flag),
     TEST(node, join_ends_at_timeout_or_close),
     TEST(node, backup_creates_a_new_cluster),
     TEST(node, running_server_repairs_itself),

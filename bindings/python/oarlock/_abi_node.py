@@ -9,6 +9,7 @@ from ._abi_admin import MemberStruct
 from ._abi_types import HANDLE, HANDLE_OUT, TEXT_OUT, ClientOptions, ServerOptions, SizedStruct, struct_fields
 
 NODE_INSECURE = 1
+NODE_DEFAULT_GROUP_ONLY = 2
 JOIN_REPLACE_DISK = 1
 
 

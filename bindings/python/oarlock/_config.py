@@ -160,6 +160,8 @@ class NodeOptions:
     """Whether to accept connections from other machines without TLS."""
     settings: Mapping[str, Union[str, int, bool]] = field(default_factory=dict)
     """Values for other keys of the cluster file, such as ``{"log.repair": True}``."""
+    default_group_only: bool = False
+    """Whether ``join`` and ``leave`` may change only the default group of a cluster that has several groups."""
 
 
 def open_server(config: Union[Config, NodeOptions, Path], server_id: int, options: _abi.ServerOptions) -> int:
@@ -175,7 +177,9 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
         texts.update({f"tls_{name}": path_bytes(path) for name, path in config.tls._asdict().items()})
     settings = [_abi.checked_text(f"{key}={_setting_text(value)}", key) for key, value in config.settings.items()]
     node = _abi_node.NodeOptionsStruct(
-        flags=_abi_node.NODE_INSECURE if config.insecure else 0, id=server_id, data_dir=path_bytes(config.data_dir),
+        flags=(_abi_node.NODE_INSECURE if config.insecure else 0)
+        | (_abi_node.NODE_DEFAULT_GROUP_ONLY if config.default_group_only else 0),
+        id=server_id, data_dir=path_bytes(config.data_dir),
         settings=_abi_node.string_array(settings), setting_count=len(settings), **texts,
     )  # fmt: skip
     return _abi.call_for_handle(_abi.library().server_open_node, _abi.byref(node), _abi.byref(options))

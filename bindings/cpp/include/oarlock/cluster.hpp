@@ -277,6 +277,7 @@ struct NodeOptions {
     std::string data_dir{}, address{}, listen{}, client_address{};
     std::string tls_certificate{}, tls_key{}, tls_authorities{};
     bool insecure = false;                         /* accept connections from other machines without TLS */
+    bool default_group_only = false;               /* see OAR_NODE_DEFAULT_GROUP_ONLY */
     bool replace_disk = false;                     /* for Server::join; see OAR_JOIN_REPLACE_DISK */
     std::map<std::string, std::string> settings{}; /* other keys of the configuration, such as {"log.repair", "true"} */
 };
@@ -455,7 +456,8 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
         for (const auto &[key, value] : node.settings) settings.push_back(key + "=" + value);
         for (const std::string &setting : settings) pointers.push_back(setting.c_str());
         Defaults<oar_node_options> n;
-        n.flags = node.insecure ? OAR_NODE_INSECURE : 0, n.id = node.id, n.cluster = node.cluster.c_str();
+        n.flags = (node.insecure ? OAR_NODE_INSECURE : 0) | (node.default_group_only ? OAR_NODE_DEFAULT_GROUP_ONLY : 0);
+        n.id = node.id, n.cluster = node.cluster.c_str();
         n.data_dir = node.data_dir.c_str(), n.address = node.address.c_str(), n.listen = node.listen.c_str();
         n.client_address = node.client_address.c_str(), n.tls_certificate = node.tls_certificate.c_str();
         n.tls_key = node.tls_key.c_str(), n.tls_authorities = node.tls_authorities.c_str();
