@@ -163,8 +163,8 @@ func (j *Journal) Close() error {
 	return errors.Join(j.PersistentLog.Close(), j.file.Close())
 }
 
-// change executes a change in memory and then makes it durable. The memory comes first because it refuses wrong
-// updates, of which nothing may be written.
+// change applies a change in memory and then makes it durable. The in-memory step comes first because it rejects
+// invalid updates, which must not reach the file.
 func (j *Journal) change(l line, inMemory func() error) error {
 	j.mu.Lock()
 	defer j.mu.Unlock()

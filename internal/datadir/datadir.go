@@ -120,15 +120,20 @@ func (d Dir) RecordedDamage() (description string, found bool, err error) {
 // ForgetDamage removes the description saved by RecordDamage, if there is one.
 func (d Dir) ForgetDamage() error { return d.remove(DamageName) }
 
-// write creates or replaces a file, and syncs the file and the directory.
+// write durably creates or replaces a file. A crash leaves either the old or the new contents: a start could not read a
+// torn marker, and would fail until an operator removed it.
 func (d Dir) write(name, text string) error {
-	file, err := os.OpenFile(d.Path(name), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	temporary := d.Path(name + ".tmp")
+	file, err := os.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
 	_, err = file.WriteString(text)
-	if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
-		return err
+	if err = errors.Join(err, file.Sync(), file.Close()); err == nil {
+		err = os.Rename(temporary, d.Path(name))
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(temporary))
 	}
 	return d.Sync()
 }

@@ -103,11 +103,5 @@ func (d Dir) Peers() (peers map[raft.ServerID]string, err error) {
 	return peers, err
 }
 
-// SavePeers replaces the saved client addresses of other members. After a crash, the old or the new ones are saved.
-func (d Dir) SavePeers(peers map[raft.ServerID]string) error {
-	const temporary = PeersName + ".tmp"
-	if err := d.writeJSON(temporary, peers); err != nil {
-		return err
-	}
-	return os.Rename(d.Path(temporary), d.Path(PeersName))
-}
+// SavePeers replaces the saved client addresses of other members.
+func (d Dir) SavePeers(peers map[raft.ServerID]string) error { return d.writeJSON(PeersName, peers) }
