@@ -31,7 +31,7 @@ type session struct {
 	wire.Session
 	results []wire.Result
 	bytes   int // the total size of the cached results
-	// pendingSequences lists this session's commands in the pending batch whose results will be cached, in ascending
+	// pendingSequences lists the session's commands in the pending batch whose results will be cached, in ascending
 	// order.
 	pendingSequences []uint64
 	prev, next       *session

@@ -127,7 +127,7 @@ func TestServerIsReadyOnlyAfterEveryStoredGroupIsOpenAndApplied(t *testing.T) {
 // unlistableLog is a log that cannot list its groups.
 type unlistableLog struct{ *memlog.Log }
 
-func (unlistableLog) Groups() ([]raft.GroupID, error) { panic("not implemented") }
+func (unlistableLog) Groups() ([]raft.GroupID, error) { panic("this log cannot list its groups") }
 
 func TestServerRunsAndReportsALogThatCannotListItsGroups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
