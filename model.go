@@ -96,16 +96,26 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 // Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while
 // the function runs. Copy the data you need; do not modify the state or keep references to it. The function
 // must not call Propose, Query or Read: such a call waits for itself, and the node reports it as a problem.
+//
+// The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
+	finished := make(chan struct{})
 	m.mu.Lock()
 	m.readSeq++
 	id := m.readSeq
-	m.reads[id] = read
+	m.reads[id] = func(state S) {
+		defer close(finished)
+		read(state)
+	}
 	m.mu.Unlock()
 	defer func() {
 		m.mu.Lock()
+		_, waiting := m.reads[id]
 		delete(m.reads, id)
 		m.mu.Unlock()
+		if !waiting { // The state machine has taken the function, which may be writing to the caller's variables.
+			<-finished
+		}
 	}()
 	_, err := node.Query(ctx, binary.BigEndian.AppendUint64(m.readToken[:len(m.readToken):len(m.readToken)], id), consistency...)
 	return err

@@ -2,10 +2,13 @@ package oarlock_test
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
 	"path/filepath"
+	"runtime"
 	"strconv"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -172,4 +175,36 @@ func TestWhileLeaderRunsOnceInEachTerm(t *testing.T) {
 	require.Greater(t, <-began, first, "it leads again, in another term")
 	require.NoError(t, n.Close())
 	require.ErrorIs(t, <-ended, oarlock.ErrClosed)
+}
+
+// The context ends at a random moment before or during the function. The oracle is a flag that the caller sets after
+// Read has returned, and that the function must never see.
+func TestReadFunctionNeverOutlivesItsCall(t *testing.T) {
+	t.Parallel()
+	m := wordsModel()
+	n, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), m.New()))
+	require.NoError(t, err)
+	closeAtCleanup(t, n)
+	require.NoError(t, n.WaitReady(t.Context()))
+	var late atomic.Int64
+	for i := range 500 {
+		ctx, cancel := context.WithCancel(t.Context())
+		if i%2 == 0 {
+			go cancel()
+		}
+		var returned atomic.Bool
+		err := m.Read(ctx, n, func(map[string]int) {
+			cancel()
+			for range 100 {
+				runtime.Gosched()
+			}
+			if returned.Load() {
+				late.Add(1)
+			}
+		})
+		returned.Store(true)
+		cancel()
+		require.True(t, err == nil || errors.Is(err, context.Canceled), "%v", err)
+	}
+	require.Zero(t, late.Load())
 }
