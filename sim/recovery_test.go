@@ -62,3 +62,22 @@ func TestNeedlessElectionIsStillDetectedAfterASlowSync(t *testing.T) {
 	require.NotNil(t, w.failure)
 	require.Equal(t, checkNoNeedlessElection.number, w.failure.Check, w.failure)
 }
+
+// A second fault damages the new store of a repair, in some runs before that store is a member.
+func TestRepairNeedNotFinishIfItsNewStoreIsDamagedToo(t *testing.T) {
+	damagedEarly := 0
+	for seed := uint64(1); seed <= 20; seed++ {
+		p := threeServerPlan(seed)
+		p.Spares, p.Repairs, p.Segments, p.Trouble = 3, true, true, 6*time.Second
+		first := Fault{At: 2 * time.Second, For: 100 * time.Millisecond, Kind: FaultRotIdentity, Server: 2, N: 55, X: 0.9}
+		second := first
+		second.At, second.Server = 3*time.Second, p.Servers+p.Spares // The repair's new host follows the spare hosts.
+		p.Faults = []Fault{first, second}
+		r := Run(p, RunOptions{Story: true})
+		require.Nil(t, r.Failure, "seed %d", seed)
+		if strings.Contains(r.Story, "(host 7) has a damaged store") && !strings.Contains(r.Story, "(host 7) moves") {
+			damagedEarly++
+		}
+	}
+	require.NotZero(t, damagedEarly, "no run damaged the new store before it had joined")
+}

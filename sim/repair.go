@@ -205,6 +205,9 @@ func (w *world) pendingRepair() string {
 		if p.replacement == nil && slices.Contains(p.done, false) && len(w.hosts) < hostsMax {
 			return sprintf("server %v has a damaged store, and has not replaced it", p.old)
 		}
+		if p.replacementWasDamaged() {
+			continue
+		}
 		for g, o := range w.oracle.groups {
 			if p.replacement != nil && !p.abandoned[g] && !p.hasJoined(g) {
 				return sprintf("group %d: server %v has replaced its damaged store, but the new store never became a member", o.group, p.replacement)
@@ -212,6 +215,12 @@ func (w *world) pendingRepair() string {
 		}
 	}
 	return ""
+}
+
+// replacementWasDamaged reports whether the new store was damaged in its turn. Such a store cannot finish joining. A real
+// server also needs an operator then, because it does not repair itself twice.
+func (p *repair) replacementWasDamaged() bool {
+	return slices.ContainsFunc(p.world.repairs, func(later *repair) bool { return later.old == p.replacement })
 }
 
 // recordOperatorChanges records that the operator is adding a repair's new store. The repair is then not responsible
