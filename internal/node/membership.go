@@ -117,7 +117,8 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 	return dir.EndJoin()
 }
 
-// isMember reports whether a server is in a membership. A server that is still catching up may not be in its own.
+// isMember reports whether a membership lists the server. A new server that is still catching up reports an old
+// membership, which does not list it and proves nothing about the cluster.
 func isMember(m raft.Membership, server client.Status) bool {
 	_, ok := m.Find(server.Server, server.Store)
 	return ok
