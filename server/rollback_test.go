@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -196,6 +197,9 @@ func TestUnrestorableBackupStopsOnlyOneFollower(t *testing.T) {
 			_, err = c.newClient().Rollback(t.Context(), info, bytes.NewReader(state.Bytes()), client.RollbackOptions{})
 			require.ErrorContains(t, err, text)
 			require.NotErrorIs(t, err, client.ErrUnknown)
+			// A server answers its failed trial before its replica has stopped. The next rollback could otherwise choose
+			// that server again, and would fail with a different message.
+			synctest.Wait()
 		}
 		stopped := 0
 		for _, m := range c.members {
