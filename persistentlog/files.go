@@ -15,8 +15,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Files stores snapshots as files, with a subdirectory for each group. It implements Snapshots. All methods may be
-// called from any goroutine.
+// Files stores snapshots as files, with a subdirectory for each group. It implements Snapshots and Records. All
+// methods may be called from any goroutine.
 type Files struct {
 	fs FS
 	// dir appears in error messages. It is empty if FilesOptions.FS is set.
@@ -28,6 +28,8 @@ type Files struct {
 	writers        map[snapshotKey]bool // the snapshots that have an open writer
 	openReaders    map[string]int       // the number of open readers, by file name
 	pendingRemoval map[string]bool      // the files to remove when their last reader closes
+
+	recordsMu sync.Mutex // serializes the methods of Records
 }
 
 var _ Snapshots = (*Files)(nil)

@@ -77,7 +77,7 @@ func copyFile(from, to string) error {
 // snapshots, because persistentlog.OpenFiles would try to remove them.
 func (d Dir) ReadOnlySnapshots() persistentlog.FS { return readOnlyFS(d.Snapshots()) }
 
-const snapshotSuffix = ".snapshot"
+const snapshotSuffix, recordSuffix = ".snapshot", ".record"
 
 type readOnlyFS string
 
@@ -89,7 +89,7 @@ func (d readOnlyFS) List(dir string) (names []string, err error) {
 		return nil, nil
 	}
 	for _, entry := range entries {
-		if entry.IsDir() || strings.HasSuffix(entry.Name(), snapshotSuffix) {
+		if entry.IsDir() || strings.HasSuffix(entry.Name(), snapshotSuffix) || strings.HasSuffix(entry.Name(), recordSuffix) {
 			names = append(names, entry.Name())
 		}
 	}
