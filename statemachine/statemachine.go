@@ -102,11 +102,15 @@ type ConcurrentQuerier interface {
 	ConcurrentQuery()
 }
 
-// Identified is an optional interface for a state machine that has a name and a version, both of which are recorded in
-// backups. A server restored from a backup rejects a state machine with a different name. If the backup contains log
-// entries, the server also rejects a different version, because that version might execute the entries differently.
+// Identified is an optional interface for a state machine that has a name and a version. Every application should have a
+// name. The store, the messages between servers and backups carry it, and a server with another name neither opens the
+// store nor is admitted by its peers. An application without a name may take one; to change a name, see Renamed.
+//
+// Backups also record the version. If a backup contains log entries, a server that is restored from it rejects a
+// different version, because that version might execute the entries differently.
 type Identified interface {
-	// Application returns the state machine's name and version. An empty name disables the comparison with the backup.
+	// Application returns the state machine's name and version, which must be constant. An empty name means that the
+	// application has no name. The method may be called from any goroutine.
 	Application() (name, version string)
 }
 
