@@ -86,6 +86,9 @@ var (
 	checkResumesWithSpace      = &check{69, "commands are accepted again when there is free disk space", nil}
 	checkRepaired              = &check{70, "when nothing fails, a server that replaces its damaged store becomes a member again without displacing any other store", nil}
 	checkMajorityLossStops     = &check{49, "a group that has lost the data of a majority stops, and reports why", nil}
+	checkRollback              = &check{80, "a rollback replaces the state and closes the sessions once, at the entry that finishes a tried upload", nil}
+	checkTrial                 = &check{81, "the state of a trial restore is never read, changed or captured", nil}
+	checkRollbackEnds          = &check{82, "when nothing fails, a rollback succeeds, and every upload is closed", nil}
 )
 
 // allChecks lists all rules.
@@ -98,6 +101,7 @@ var allChecks = []*check{
 	checkSnapshotOffers, checkNoNeedlessElection, checkLeaderStays, checkLeaderReplaced, checkMessages, checkAnswered, checkQueues, checkWellFormed, checkStart, checkStopHasCause, checkDurable, checkStoppedSendsNothing, checkCompact,
 	checkMajorityLossStops, checkLostLogAbstains, checkLostLog, checkSyncMarker, checkLearners, checkRestoredBeforeElected, checkLeaderExecutes, checkNoElectionLoop, checkLeaderDespiteLag,
 	checkDiskFullRefusal, checkFullDisksServeReads, checkLeaderHasSpace, checkResumesWithSpace, checkRepaired,
+	checkRollback, checkTrial, checkRollbackEnds,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.

@@ -109,6 +109,12 @@ const (
 	sawFullLeader
 	sawFullGroup
 	sawRepaired
+	sawTrial
+	sawRollback
+	sawRollbackCancelled
+	sawUploadExpired
+	sawTrialFailed
+	sawTrialInterrupted
 	situationCount
 )
 
@@ -166,6 +172,12 @@ var situationNames = [situationCount]string{
 	sawFullLeader:      "a leader with a full disk transferred leadership", sawFullGroup: "a group with full disks refused a command",
 	sawRepaired:   "a server replaced its own damaged store",
 	sawNoMajority: "a group had no majority for a while", sawHistoryChecked: "a history was checked", sawCheckUnfinished: "a history was too long to be checked",
+	sawTrial:             "a server tried a backup",
+	sawRollback:          "a group was rolled back to a backup",
+	sawRollbackCancelled: "a rollback was cancelled",
+	sawUploadExpired:     "an abandoned upload expired",
+	sawTrialFailed:       "a failed trial stopped a server",
+	sawTrialInterrupted:  "a state machine's storage held the state of a trial at a start",
 }
 
 // Coverage counts how often each situation occurred. A situation is an event that the simulator should exercise, such

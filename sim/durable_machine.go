@@ -20,14 +20,14 @@ type machineStore struct {
 
 // storedState is the data that a durable state machine keeps in its own storage.
 type storedState struct {
-	machine machine
+	machine machineState
 	index   uint64
 	records map[string][]byte
 }
 
 // transaction holds the changes of one batch.
 type transaction struct {
-	machine         machine
+	machine         machineState
 	index           uint64
 	replacesRecords bool // the records replace all existing records
 	records         []statemachine.Record
@@ -56,7 +56,8 @@ func (v *machineStore) commit(t transaction) {
 	}
 	t.machine = t.machine.clone()
 	v.pending = append(v.pending, t)
-	if chance(v.rand, 0.2) {
+	// The state of a trial stays the durable one for longer, so that a start finds it more often.
+	if t.machine.onTrial || chance(v.rand, 0.2) && (!v.durable.machine.onTrial || chance(v.rand, 0.05)) {
 		v.sync(len(v.pending))
 	}
 }
@@ -73,7 +74,9 @@ func (v *machineStore) sync(n int) {
 func (v *machineStore) crash() *machineStore {
 	c := &machineStore{durable: v.durable, pending: slices.Clone(v.pending), rand: v.rand}
 	c.durable.records = maps.Clone(c.durable.records)
-	c.sync(v.rand.IntN(len(c.pending) + 1))
+	if !v.durable.machine.onTrial || chance(v.rand, 0.5) {
+		c.sync(v.rand.IntN(len(c.pending) + 1))
+	}
 	c.pending = nil
 	return c
 }
@@ -82,15 +85,15 @@ func (v *machineStore) crash() *machineStore {
 func (v *machineStore) open(m *machine) raft.Index {
 	if v.durable.index != 0 {
 		m.oracle.world.countSituation(sawMachineResumed)
-		o := m.oracle
-		*m = v.durable.machine.clone()
-		m.oracle = o
+		if m.machineState = v.durable.machine.clone(); m.onTrial {
+			m.oracle.world.countSituation(sawTrialInterrupted)
+		}
 	}
 	return raft.Index(v.durable.index)
 }
 
-// clone returns a copy of the state machine that later changes do not affect.
-func (m *machine) clone() machine {
+// clone returns a copy of the state that later changes do not affect.
+func (m *machineState) clone() machineState {
 	c := *m
 	for k := range c.cells {
 		c.cells[k].list = slices.Clip(c.cells[k].list) // Lists only grow, so clipping the capacity is enough.
@@ -120,7 +123,7 @@ func (m durableMachine) ApplyDurable(entries []statemachine.Entry, results [][]b
 	for i := range entries {
 		results[i] = m.Apply(entries[i])
 	}
-	m.store.commit(transaction{machine: *m.machine, index: through, records: slices.Clone(changes())})
+	m.store.commit(transaction{machine: m.machineState, index: through, records: slices.Clone(changes())})
 	return nil
 }
 
@@ -129,6 +132,6 @@ func (m durableMachine) RestoreDurable(snapshot io.Reader, index uint64, records
 	if err := m.Restore(snapshot); err != nil {
 		return err
 	}
-	m.store.commit(transaction{machine: *m.machine, index: index, replacesRecords: true, records: slices.Clone(records)})
+	m.store.commit(transaction{machine: m.machineState, index: index, replacesRecords: true, records: slices.Clone(records)})
 	return nil
 }

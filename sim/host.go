@@ -360,6 +360,8 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	case errors.Is(why, errDisk) && h.expectedDiskError != nil, errors.Is(why, errPower):
 		w.countSituation(sawDiskFailed)
 	case errors.Is(why, errStopped):
+	case errors.Is(why, errUnrestorable):
+		w.countSituation(sawTrialFailed)
 	case h.snapshotCorrupted && w.plan.Servers == 1 && damaged:
 	// The snapshot was corrupted between its fetch and its restore.
 	case h.snapshotCorrupted && damaged && strings.Contains(firstLine(why), "snapshot cannot be used"):

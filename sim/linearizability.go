@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -41,6 +42,9 @@ type historyState struct {
 var historyModel = porcupine.Model{
 	Init: func() any { return historyState{} },
 	Step: func(state, input, output any) (bool, any) {
+		if restored, ok := input.(historyState); ok { // The input of a rollback is the state in its backup.
+			return true, restored
+		}
 		s, in, out := state.(historyState), input.(historyInput), output.(historyOutput)
 		if in.kind == CallRead {
 			return out.register == s.register && out.length == s.length && out.list == s.list, s
@@ -94,6 +98,17 @@ func buildHistory(ops []*op, o *groupOracle, key int) (history, hinted []porcupi
 			p.Call, p.Return = max(p.Call, int64(k.executedAt)), min(p.Return, int64(k.executedAt))
 		}
 		hinted = append(hinted, p)
+	}
+	for _, b := range o.rollbacks {
+		if b.changeNumber == 0 || len(history) == 0 {
+			continue
+		}
+		restored := historyState{register: b.keys[key].register, length: len(b.keys[key].list)}
+		for _, v := range b.keys[key].list {
+			restored.list = mixHash(restored.list, uint64(v))
+		}
+		history = append(history, porcupine.Operation{Input: restored, Call: int64(b.finishSentAt), Return: cmp.Or(int64(b.acknowledgedAt), math.MaxInt64)})
+		hinted = append(hinted, porcupine.Operation{Input: restored, Call: int64(b.executedAt), Return: int64(b.executedAt)})
 	}
 	return history, hinted
 }

@@ -77,8 +77,17 @@ func mixHash(a, b uint64) uint64 {
 // machine is the simulator's own state machine. It holds registers and lists, and includes its change count in every
 // answer.
 type machine struct {
-	oracle      *groupOracle
-	server      raft.ServerID
+	machineState
+	oracle *groupOracle
+	server raft.ServerID
+	user   *userMachine // the user's state machine under test; nil if there is none
+	// executing is true in a step that executes entries. It tells the restore of a rollback from that of a trial.
+	executing bool
+}
+
+// machineState is the part of a machine that snapshots and its own storage hold. A rollback replaces the cells and the
+// timer, but counts as one more change, so that the oracle can number all changes of a group.
+type machineState struct {
 	index       uint64 // the index of the last entry that changed the state
 	count       uint64 // the number of changes so far
 	historyHash uint64 // the hash of all changes, in order
@@ -86,7 +95,7 @@ type machine struct {
 	cellHashes  [keysMax]uint64 // the hash of each cell
 	cellHashSum uint64          // the sum of cellHashes
 	due         int64
-	user        *userMachine // the user's state machine under test; nil if there is none
+	onTrial     bool // the state is that of a trial restore
 }
 
 // The delay of a timer, and how late the timer may fire when nothing fails. Both are in cluster time.
@@ -158,6 +167,7 @@ func (m *machine) apply(e statemachine.Entry) []byte {
 }
 
 func (m *machine) recordChange(index, what uint64) {
+	m.checkNotOnTrial("executes an entry")
 	if index <= m.index {
 		m.oracle.world.fail(checkApplyOrder, "server %d applies entry %d after entry %d", m.server, index, m.index)
 	}
@@ -193,6 +203,7 @@ func (m *machine) Expire(index uint64, nanos int64) {
 
 // Query implements statemachine.StateMachine. It returns the change count, and the register and list of one key.
 func (m *machine) Query(q []byte) ([]byte, error) {
+	m.checkNotOnTrial("answers a query")
 	if m.user != nil && len(q) > 0 {
 		m.user.query(m.count, q[1:])
 		q = q[:1]
@@ -227,6 +238,7 @@ func (m *machine) Snapshot() (statemachine.Snapshot, error) {
 	for i := range m.oracle.world.plan.StateBytes {
 		b = append(b, byte(i)^byte(m.count))
 	}
+	b = append(b, make([]byte, backupMarkBytes)...)
 	if m.user != nil {
 		return m.user.snapshot(m.count, b)
 	}
@@ -243,42 +255,56 @@ func (m *machine) Restore(r io.Reader) error {
 		}
 		r = own
 	}
-	var four [4]uint64
-	for k := range four {
-		if err := binary.Read(r, binary.BigEndian, &four[k]); err != nil {
-			return err
-		}
+	before := m.machineState
+	mark, err := m.readState(r)
+	if err == nil && m.user != nil {
+		err = m.user.restore(userPart)
 	}
-	*m = machine{oracle: m.oracle, server: m.server, user: m.user, index: four[0], count: four[1], historyHash: four[2], due: int64(four[3])}
+	if err != nil {
+		return err
+	}
+	m.oracle.checkMachineState(m, restoredDescription)
+	if mark != 0 {
+		return m.restoreBackup(m.oracle.world.rollbacks[mark-1], &before)
+	}
+	m.executing = true // After a trial, the server restores its own snapshot and executes its log in the same step.
+	return nil
+}
+
+// readState replaces the machine's own state, and returns the mark at the end of the snapshot.
+func (m *machine) readState(r io.Reader) (mark uint32, err error) {
+	var head [4]uint64
+	if err := binary.Read(r, binary.BigEndian, head[:]); err != nil {
+		return 0, err
+	}
+	m.machineState = machineState{index: head[0], count: head[1], historyHash: head[2], due: int64(head[3])}
 	for k := range m.cells {
 		var two [2]uint32
-		if err := binary.Read(r, binary.BigEndian, &two); err != nil {
-			return err
+		if err := binary.Read(r, binary.BigEndian, two[:]); err != nil {
+			return 0, err
 		}
 		c := &m.cells[k]
 		c.register, c.list = two[0], make([]uint32, two[1])
 		if err := binary.Read(r, binary.BigEndian, c.list); err != nil {
-			return err
+			return 0, err
 		}
 		m.cellHashes[k] = c.hash(k)
 		m.cellHashSum += m.cellHashes[k]
 	}
 	rest, err := io.ReadAll(r)
 	if err != nil {
-		return err
+		return 0, err
 	}
-	for i, got := range rest {
+	padding := m.oracle.world.plan.StateBytes
+	if len(rest) != padding+backupMarkBytes {
+		return 0, fmt.Errorf("sim: a snapshot ends with %d bytes instead of %d", len(rest), padding+backupMarkBytes)
+	}
+	for i, got := range rest[:padding] {
 		if got != byte(i)^byte(m.count) {
 			m.oracle.world.fail(checkSnapshot, "server %d group %d is restored from a snapshot in which byte %d of %d is wrong", m.server, m.oracle.group, i, len(rest))
 		}
 	}
-	if m.user != nil {
-		if err := m.user.restore(userPart); err != nil {
-			return err
-		}
-	}
-	m.oracle.checkMachineState(m, restoredDescription)
-	return nil
+	return binary.BigEndian.Uint32(rest[padding:]), nil
 }
 
 // batchMachine is the simulator's state machine with support for batches.

@@ -50,6 +50,9 @@ type groupOracle struct {
 	keys             [keysMax]keyHistory
 	acknowledged     uint64            // the highest change count in any answer to a caller
 	acknowledgements []acknowledgement // each increase of acknowledged, with its time
+
+	upload    wire.Upload // the upload that the committed entries leave open
+	rollbacks []*rollback // the rollbacks whose last entry is committed, in order
 }
 
 type voterTerm struct {
@@ -81,8 +84,12 @@ type entryID struct {
 }
 
 type entryInfo struct {
-	chain  uint64
-	number uint32 // the number of the command; 0 for other entries
+	chain   uint64
+	kind    raft.Kind
+	time    int64
+	number  uint32 // the number of the command; 0 for other entries
+	session uint64 // the session of the command; 0 if it has none
+	body    []byte // nil for a command
 }
 
 // replicaState is the part of a replica's status that the checks use.
@@ -304,7 +311,7 @@ func (o *groupOracle) checkAppendedBlock(r *replica, st *replicaState, b *raft.B
 			r.host.id, o.group, b.First(), b.Term(), before, st.term)
 	}
 	at := entryID{b.First(), b.Term()}
-	var bodies []uint32
+	var bodies []entryInfo
 	for _, chain := range o.chainsOf(b) {
 		was, known := o.entries[at]
 		if known && was.chain != chain {
@@ -312,27 +319,29 @@ func (o *groupOracle) checkAppendedBlock(r *replica, st *replicaState, b *raft.B
 		}
 		if !known {
 			if bodies == nil {
-				bodies = commandNumbers(b)
+				bodies = describeEntries(b)
 			}
-			o.entries[at] = entryInfo{chain, bodies[at.index-b.First()]}
+			info := bodies[at.index-b.First()]
+			info.chain = chain
+			o.entries[at] = info
 		}
 		at.index++
 	}
 }
 
-// commandNumbers returns the number of each command in a block, and zero for other entries.
-func commandNumbers(b *raft.Block) []uint32 {
-	numbers := make([]uint32, 0, b.Meta().Count)
+// describeEntries returns the oracle's record of each entry in a block, without the chain hashes.
+func describeEntries(b *raft.Block) []entryInfo {
+	list := make([]entryInfo, 0, b.Meta().Count)
 	for body := range b.Entries() {
-		n := uint32(0)
-		if b.Kind() == raft.KindCommand {
-			if c, err := wire.DecodeCommand(body); err == nil && len(c.Command) >= commandBytes {
-				n = decodeCommand(c.Command).number
-			}
+		e := entryInfo{kind: b.Kind(), time: b.Time()}
+		if e.kind != raft.KindCommand {
+			e.body = body
+		} else if c, err := wire.DecodeCommand(body); err == nil && len(c.Command) >= commandBytes {
+			e.number, e.session = decodeCommand(c.Command).number, c.Session
 		}
-		numbers = append(numbers, n)
+		list = append(list, e)
 	}
-	return numbers
+	return list
 }
 
 // recordCommit records the first time that any server commits an index.
@@ -342,7 +351,9 @@ func (o *groupOracle) recordCommit(i raft.Index, term raft.Term, chain uint64) {
 	}
 	o.committedChains[i] = chain
 	o.commitMax = max(o.commitMax, i)
-	if n := o.entries[entryID{i, term}].number; n != 0 {
+	e := o.entries[entryID{i, term}]
+	o.modelUpload(i, &e)
+	if n := e.number; n != 0 {
 		if _, twice := o.commandIndexes[n]; twice {
 			o.world.countSituation(sawDuplicateCaught)
 		}

@@ -32,7 +32,15 @@ type keyHistory struct {
 type keyVersion struct {
 	count    uint64 // the number of the change, counted over all keys
 	register uint32
-	length   int // the length of the key's list
+	list     []uint32
+}
+
+// versionAt returns the value of the key after count changes.
+func (h *keyHistory) versionAt(count uint64) (v keyVersion) {
+	if at := sort.Search(len(h.versions), func(i int) bool { return h.versions[i].count > count }); at > 0 {
+		v = h.versions[at-1]
+	}
+	return v
 }
 
 // op records one call and its outcome.
@@ -82,6 +90,7 @@ func (o *groupOracle) recordExecution(m *machine, c command, e statemachine.Entr
 		w.fail(checkNoPhantoms, "server %d group %d executed command %d, which no client sent", m.server, o.group, c.number)
 		return
 	}
+	o.checkAfterRollbacks(m, entryID{raft.Index(e.Index), raft.Term(e.Term)})
 	k := w.oracle.ops[c.number-1]
 	switch {
 	case k.changeNumber != 0:
@@ -94,7 +103,7 @@ func (o *groupOracle) recordExecution(m *machine, c command, e statemachine.Entr
 	if c.kind == commandAppend {
 		h.list = append(h.list, c.number)
 	}
-	h.versions = append(h.versions, keyVersion{m.count, cell.register, len(cell.list)})
+	h.versions = append(h.versions, keyVersion{m.count, cell.register, h.list})
 }
 
 // recordExpiry is like recordExecution, for a timer that has fired.
@@ -124,6 +133,7 @@ func (o *groupOracle) recordChange(m *machine, ch change) bool {
 
 // checkMachineState compares a state machine's whole state with the expected state after its last change.
 func (o *groupOracle) checkMachineState(m *machine, what string) {
+	m.checkNotOnTrial(what)
 	switch {
 	case m.count == 0:
 	case m.count > uint64(len(o.changes)) || o.changes[m.count-1].hash != m.hash():
@@ -237,16 +247,11 @@ func (k *op) checkReadResult(result []byte) {
 		}
 		o.recordAcknowledged(count)
 	}
-	h := &o.keys[k.key]
-	at := sort.Search(len(h.versions), func(i int) bool { return h.versions[i].count > count })
-	var want keyVersion
-	if at > 0 {
-		want = h.versions[at-1]
-	}
+	want := o.keys[k.key].versionAt(count)
 	got := result[12:]
-	same := binary.BigEndian.Uint32(result[8:]) == want.register && len(got) == 4*want.length
-	for i := 0; same && i < want.length; i++ {
-		same = binary.BigEndian.Uint32(got[4*i:]) == h.list[i]
+	same := binary.BigEndian.Uint32(result[8:]) == want.register && len(got) == 4*len(want.list)
+	for i := 0; same && i < len(want.list); i++ {
+		same = binary.BigEndian.Uint32(got[4*i:]) == want.list[i]
 	}
 	if !same {
 		w.fail(checkNoPhantoms, "read %d of key %d after %d changes returned %x, which is not the value at that time", k.number, k.key, count, result[8:])

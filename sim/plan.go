@@ -66,7 +66,8 @@ type Plan struct {
 	Faults  []Fault        // sorted by time
 	Orders  []AdminRequest // admin requests, sorted by time
 
-	user *userPlan // the user's state machine under test; nil if there is none
+	rollbacks []rollbackPlan // sorted by time
+	user      *userPlan      // the user's state machine under test; nil if there is none
 }
 
 // ClientPlan is one client.
@@ -155,6 +156,7 @@ func NewPlan(seed uint64) *Plan {
 	}
 	p.addApplyHangs(rand.New(rand.NewPCG(seed, 8)))
 	p.addRepairs(rand.New(rand.NewPCG(seed, 9)))
+	p.addRollbacks(rand.New(rand.NewPCG(seed, 30)))
 	sortBy(p.Faults, func(f *Fault) time.Duration { return f.At })
 	sortBy(p.Calls, func(c *Call) time.Duration { return c.At })
 	return p
@@ -332,6 +334,9 @@ func (p *Plan) String() string {
 	}
 	for i := range p.Orders {
 		fmt.Fprintf(&b, "  %v\n", &p.Orders[i])
+	}
+	for i := range p.rollbacks {
+		fmt.Fprintf(&b, "  %v\n", &p.rollbacks[i])
 	}
 	return b.String()
 }

@@ -48,6 +48,7 @@ func (w *world) runRecoveryPhase() {
 			within = snapshotRecoveryTimeout
 		}
 	}
+	w.waitFor(within+2*wire.UploadIdle, checkRollbackEnds, w.pendingRollback)
 	w.waitFor(within+w.plan.JoinTimeout, checkRepaired, w.pendingRepair)
 	w.checkRepairsReplacedOwnStore()
 	w.waitFor(within+w.plan.JoinTimeout, checkChangeCompletes, w.pendingChange)
@@ -63,6 +64,7 @@ func (w *world) runRecoveryPhase() {
 	w.waitForDelayedSteps(within)
 	w.checkIdlePeriod(6 * timeout)
 	w.checkSnapshotsAndMembership()
+	w.checkCalmRollback()
 	w.checkSingleFault()
 	w.checkHungMachines()
 	w.checkFullDisks()

@@ -198,6 +198,7 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 		j.Drop(why)
 	} else {
 		readCalls := h.store.disk.readCalls
+		_, r.machine.executing = j.(*replicacore.ApplyJob)
 		done := j.Step()
 		if h.store.lostPower() { // The power failed during the step.
 			h.crash(h.downtime)

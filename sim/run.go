@@ -94,6 +94,7 @@ func (w *world) schedulePlan() {
 		o := &p.Orders[i]
 		w.at(startTime+o.At, func() { w.operator.submit(o) })
 	}
+	w.scheduleRollbacks()
 }
 
 func (w *world) result() *Result {

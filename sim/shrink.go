@@ -20,6 +20,7 @@ func shrink(p *Plan, r *Result, runs int, stop *atomic.Bool) (*Plan, *Result) {
 		s.shorten()
 		s.removeFaults()
 		s.removeAdminRequests()
+		removeElements(s, func(p *Plan) *[]rollbackPlan { return &p.rollbacks })
 		s.removeCalls()
 		s.removeServers()
 		s.removeGroups()
@@ -56,6 +57,7 @@ func (s *shrinker) try(p *Plan) bool {
 func (p *Plan) clone() *Plan {
 	c := *p
 	c.Clients, c.Calls, c.Faults, c.Orders = slices.Clone(p.Clients), slices.Clone(p.Calls), slices.Clone(p.Faults), slices.Clone(p.Orders)
+	c.rollbacks = slices.Clone(p.rollbacks)
 	return &c
 }
 

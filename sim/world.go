@@ -20,6 +20,7 @@ type world struct {
 	hosts       []*host // hosts[0] is host 1; the initial members come first
 	clients     []*simClient
 	repairs     []*repair
+	rollbacks   []*rollback
 	net         *network
 	oracle      *oracle
 	operator    operator
