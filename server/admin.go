@@ -128,6 +128,8 @@ type adminRequest struct {
 	kind   adminKind
 	change raft.MembershipChange
 	target raft.ServerID // the next leader; zero selects the most suitable voter
+	check  CheckAction
+	force  bool // for adminReplace
 	done   Completion
 
 	successorTimeout time.Duration // how long to wait for a ready successor; zero means one election timeout
@@ -142,6 +144,10 @@ const (
 	adminTransfer adminKind = 3
 	adminStepDown adminKind = 4
 	adminShutdown adminKind = 5 // a transfer to the most suitable voter, requested by Close
+
+	adminCheck   adminKind = 16
+	adminRelease adminKind = 17
+	adminReplace adminKind = 18
 )
 
 // adminRequestsMax limits the pending admin requests of each kind in a group. Only operators and tools send them, so
@@ -218,6 +224,8 @@ func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
 			r.startTransfer(now, o)
 		case adminShutdown:
 			r.startShutdownTransfer(now, o)
+		case adminCheck, adminRelease, adminReplace:
+			r.answer(o.done, nil, ErrBusy)
 		}
 	}
 }

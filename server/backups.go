@@ -53,6 +53,7 @@ type openBackup struct {
 	next       raft.Index
 	last       raft.Index // the entries from next to last remain to be written
 	ended      bool
+	savedState bool        // the backup is a saved state, which a quarantined replica may serve
 	fullyRead  atomic.Bool // the backup stays open, because the last response may have been lost
 	idleTimer  *time.Timer
 }
@@ -67,13 +68,18 @@ func (s *Server) SetBackupTimes(times BackupTimes) { s.backups.times.Store(&time
 // contains every write that was acknowledged before the call. If history is true, the backup consists of a snapshot and
 // all log entries after it; the server retains two snapshots and uses the older one.
 func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion) {
+	s.submitBackup(done, func() (*openBackup, error) { return s.beginBackup(group, history) })
+}
+
+// submitBackup calls begin in the background, registers the backup, and passes its number to done.
+func (s *Server) submitBackup(done Completion, begin func() (*openBackup, error)) {
 	number, err := s.backups.reserve()
 	if err != nil {
 		done.Complete(nil, err)
 		return
 	}
 	s.pool.run(func() {
-		b, err := s.beginBackup(group, history)
+		b, err := begin()
 		if !s.backups.register(number, b) {
 			err = ErrClosed
 		}

@@ -63,6 +63,12 @@ const (
 	EventRemoved
 	// EventRollback means that the log entry at Index has rolled the state back to a backup.
 	EventRollback
+	// EventDifference means that a state check has found a difference, which Err describes. Index is the last entry of
+	// the range in which it arose. If Err is nil, the last difference of the group has ended.
+	EventDifference
+	// EventQuarantine means that this server's replica is now quarantined, for the reason in Err. If Err is nil, the
+	// quarantine has ended.
+	EventQuarantine
 )
 
 var eventNames = [...]string{
@@ -71,6 +77,7 @@ var eventNames = [...]string{
 	EventProblem: "trouble", EventFenced: "stopped after a failure", EventDroppedEvents: "dropped events",
 	EventSlowApply: "slow apply", EventChangeEnded: "membership change ended", EventChangeAborted: "membership change given up",
 	EventTransferEnded: "leadership transfer ended", EventRemoved: "removed", EventRollback: "set back to a backup",
+	EventDifference: "replicas differ", EventQuarantine: "quarantined",
 }
 
 // String returns the name of the event kind as it appears in log messages.
@@ -305,6 +312,11 @@ func logEvent(log *slog.Logger, e Event) {
 		attrs = append(attrs, slog.String("role", e.Role.String()))
 	case EventProblem, EventDropped, EventChangeAborted, EventRemoved:
 		level = slog.LevelWarn
+	case EventDifference, EventQuarantine:
+		level = slog.LevelError
+		if e.Err == nil {
+			level, message = slog.LevelInfo, "resolved: "+message
+		}
 	case EventSlowApply:
 		level = slog.LevelWarn
 		attrs = append(attrs, slog.Duration("took", e.Elapsed))

@@ -134,6 +134,11 @@ type GroupOptions struct {
 	// SnapshotKeepBytes is how much of the log before the latest snapshot is retained, so that lagging followers can
 	// catch up without fetching a snapshot. Default: 1 GiB.
 	SnapshotKeepBytes int64
+
+	// CheckInterval is the time between two state checks while commands arrive. An idle group makes no checks. A
+	// negative value turns the automatic checks off on this server; Server.Check then still compares state hashes.
+	// Default: 2 s.
+	CheckInterval time.Duration
 }
 
 // Clock is the server's time source. Now must never decrease. NewTimer returns a channel that receives one value after
@@ -238,6 +243,7 @@ func (g GroupOptions) withDefaults() GroupOptions {
 	setDefault(&g.SnapshotReplayTime, time.Second)
 	setDefault(&g.SnapshotLogBytes, 256<<20)
 	setDefault(&g.SnapshotKeepBytes, 1<<30)
+	setDefault(&g.CheckInterval, 2*time.Second)
 	// This limit also bounds batches: a batch takes only as many commands of one session as their results could fit.
 	setDefault(&g.Limits.SessionResultBytes, 32<<20)
 	g.Limits = apply.LimitsWithDefaults(g.Limits)

@@ -53,6 +53,7 @@ type GroupStatus struct {
 	Uncommitted BoundStatus
 	Unapplied   BoundStatus
 	Reads       ReadCounts
+	Checks      CheckStatus // the state checks, and whether the replica is quarantined
 
 	SnapshotBytes int64         // size of the newest snapshot
 	SnapshotTook  time.Duration // time taken to capture and write the last snapshot

@@ -1,0 +1,147 @@
+package wire
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ErrQuarantined means that a replica refuses a request because its state differs from that of the majority. It has no
+// code of its own. It always comes with an error that makes every client, old ones included, try another server.
+var ErrQuarantined = errors.New("this server is quarantined")
+
+// CheckAction selects what a requested state check does besides comparing the replicas.
+type CheckAction string
+
+// The values of CheckAction.
+const (
+	// CheckNow only compares.
+	CheckNow CheckAction = "now"
+	// CheckSave also makes every replica save its state at the checked index.
+	CheckSave CheckAction = "save"
+	// CheckDismiss first ends the reports of all differences of results and of restored snapshots. Such differences
+	// lie in the past, so no later check can end them.
+	CheckDismiss CheckAction = "dismiss"
+)
+
+// Validate returns an error that matches ErrMalformed if the action is unknown.
+func (a CheckAction) Validate() error {
+	if a != CheckNow && a != CheckSave && a != CheckDismiss {
+		return fmt.Errorf("%w: unknown check action %q: use %q, %q or %q", ErrMalformed, string(a), CheckNow, CheckSave, CheckDismiss)
+	}
+	return nil
+}
+
+// DifferenceKind says what differs.
+type DifferenceKind string
+
+// The values of DifferenceKind.
+const (
+	// DifferenceState means that replicas have different state hashes at the same index.
+	DifferenceState DifferenceKind = "state"
+	// DifferenceResults means that replicas have returned different results for the same commands.
+	DifferenceResults DifferenceKind = "results"
+	// DifferenceRestore means that a restored snapshot had another state hash than the state that was captured.
+	DifferenceRestore DifferenceKind = "restore"
+)
+
+// Difference is a difference that the state checks have found.
+type Difference struct {
+	Kind DifferenceKind `msgpack:"kind"`
+	// Servers differ from Others. If no server stands out, for example because all differ from each other, Servers
+	// lists all of them and Others is empty.
+	Servers []raft.ServerID `msgpack:"servers"`
+	Others  []raft.ServerID `msgpack:"others"`
+	// The difference first arose in one of the entries from First to Last, both included, or outside the log in that
+	// time. For DifferenceRestore, both are the index of the snapshot.
+	First raft.Index `msgpack:"first"`
+	Last  raft.Index `msgpack:"last"`
+	Text  string     `msgpack:"text"` // a description for the operator, with the next step
+}
+
+// CheckStatus is what one replica knows from the state checks of its group.
+type CheckStatus struct {
+	Index      raft.Index `msgpack:"index"`       // the latest index at which this replica took part in a check
+	StateIndex raft.Index `msgpack:"state_index"` // the latest index at which its state hash was compared with another
+	Checks     uint64     `msgpack:"checks"`      // checks that this replica has taken part in since it started
+	Found      uint64     `msgpack:"found"`       // differences that it has reported since it started
+	HashNanos  int64      `msgpack:"hash_nanos"`  // time that it has spent in StateHash since it started
+	Build      uint64     `msgpack:"build"`       // the hash of this server's program
+
+	// Differences lists the current differences between any replicas of the group, at most one of each kind.
+	Differences []Difference `msgpack:"differences"`
+
+	Quarantined bool `msgpack:"quarantined"`
+	Released    bool `msgpack:"released"`  // an operator has ended the quarantine, and no check has agreed since
+	Replacing   bool `msgpack:"replacing"` // the state is being replaced with the leader's
+}
+
+// CheckOutcome is the outcome of a state check for one replica.
+type CheckOutcome string
+
+// The values of CheckOutcome.
+const (
+	// OutcomeAgrees means that no difference names the replica, and that its state hash equals that of another
+	// replica. For a state machine without a state hash, its results were compared instead. The only member of a group
+	// also agrees.
+	OutcomeAgrees CheckOutcome = "agrees"
+	// OutcomeDiffers means that a difference names the replica.
+	OutcomeDiffers CheckOutcome = "differs"
+	// OutcomeNotCompared means that the replica answered, but could not be compared with any other.
+	OutcomeNotCompared CheckOutcome = "not_compared"
+	// OutcomeNoAnswer means that the server is unreachable, or runs a version of oarlock without state checks.
+	OutcomeNoAnswer CheckOutcome = "no_answer"
+)
+
+// ReplicaCheck is one replica's part in a CheckResult.
+type ReplicaCheck struct {
+	Server  raft.ServerID `msgpack:"server"`
+	Voter   bool          `msgpack:"voter"`
+	Outcome CheckOutcome  `msgpack:"outcome"`
+	Reason  string        `msgpack:"reason"` // why the replica was not compared or did not answer
+
+	Build       uint64 `msgpack:"build"`
+	Hashed      bool   `msgpack:"hashed"` // StateHash is set
+	StateHash   uint64 `msgpack:"state_hash"`
+	Quarantined bool   `msgpack:"quarantined"` // it is quarantined after this check
+
+	Saved     bool   `msgpack:"saved"`      // with CheckSave: the server holds its state at the checked index
+	SaveError string `msgpack:"save_error"` // with CheckSave: why a server that answered has not saved its state
+}
+
+// CheckResult is the result of a requested state check.
+type CheckResult struct {
+	Index       raft.Index     `msgpack:"index"`       // the entry after which the replicas were compared
+	Replicas    []ReplicaCheck `msgpack:"replicas"`    // all members, by id
+	Differences []Difference   `msgpack:"differences"` // all current differences, including those found earlier
+}
+
+// Agrees reports whether every member was compared and there is no difference.
+func (r CheckResult) Agrees() bool {
+	for _, one := range r.Replicas {
+		if one.Outcome != OutcomeAgrees || one.Quarantined {
+			return false
+		}
+	}
+	return len(r.Differences) == 0
+}
+
+// Replacement is the result of replacing a replica's state.
+type Replacement struct {
+	From      raft.ServerID `msgpack:"from"`       // the server whose state was copied
+	Index     raft.Index    `msgpack:"index"`      // the index of that state
+	KeptIndex raft.Index    `msgpack:"kept_index"` // the index of the old state, which the server keeps
+}
+
+// ParseCheck decodes a CheckResult. Errors match ErrMalformed.
+func ParseCheck(result []byte) (r CheckResult, err error) {
+	err = DecodeClientValue(result, &r)
+	return r, err
+}
+
+// ParseReplacement decodes a Replacement. Errors match ErrMalformed.
+func ParseReplacement(result []byte) (r Replacement, err error) {
+	err = DecodeClientValue(result, &r)
+	return r, err
+}

@@ -1,0 +1,135 @@
+package server
+
+import (
+	"context"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// The types of the state checks (docs/state-checks.md). Package client has the same types.
+type (
+	// CheckAction selects what Check does besides comparing the replicas.
+	CheckAction = wire.CheckAction
+	// CheckResult is the result of Check. Index is the entry after which the replicas were compared. Replicas has one
+	// element for each member. Differences lists all current differences. Its method Agrees reports whether every member
+	// was compared and nothing differs.
+	CheckResult = wire.CheckResult
+	// ReplicaCheck is one replica's part in a CheckResult: its Server, its Outcome with a Reason, its Build and
+	// StateHash, whether it is Quarantined, and whether it has Saved its state.
+	ReplicaCheck = wire.ReplicaCheck
+	// CheckOutcome is the outcome of a check for one replica.
+	CheckOutcome = wire.CheckOutcome
+	// CheckStatus is what one replica knows from the checks: the Index of the latest one, counters, the current
+	// Differences, and whether the replica is Quarantined.
+	CheckStatus = wire.CheckStatus
+	// Difference describes a difference: its Kind, the Servers that differ from the Others, the entries from First to
+	// Last in which it arose, and a Text for the operator.
+	Difference = wire.Difference
+	// DifferenceKind says what differs.
+	DifferenceKind = wire.DifferenceKind
+	// Replacement is the result of ReplaceState: the server From which the state at Index was copied, and the KeptIndex
+	// of the old state.
+	Replacement = wire.Replacement
+)
+
+// The values of CheckAction.
+const (
+	// CheckNow only compares.
+	CheckNow = wire.CheckNow
+	// CheckSave also makes every replica save its state at the checked index. See SubmitSavedState.
+	CheckSave = wire.CheckSave
+	// CheckDismiss first ends the reports of all differences of results and of restored snapshots. Such differences lie
+	// in the past, so no later check can end them.
+	CheckDismiss = wire.CheckDismiss
+)
+
+// The values of CheckOutcome.
+const (
+	// OutcomeAgrees means that the replica was compared with another one, and that no difference names it.
+	OutcomeAgrees = wire.OutcomeAgrees
+	// OutcomeDiffers means that a difference names the replica.
+	OutcomeDiffers = wire.OutcomeDiffers
+	// OutcomeNotCompared means that the replica answered, but could not be compared with any other.
+	OutcomeNotCompared = wire.OutcomeNotCompared
+	// OutcomeNoAnswer means that the server is unreachable, or runs a version of oarlock without state checks.
+	OutcomeNoAnswer = wire.OutcomeNoAnswer
+)
+
+// The values of DifferenceKind.
+const (
+	// DifferenceState means that replicas have different state hashes at the same index.
+	DifferenceState = wire.DifferenceState
+	// DifferenceResults means that replicas have returned different results for the same commands.
+	DifferenceResults = wire.DifferenceResults
+	// DifferenceRestore means that a restored snapshot had another state hash than the state that was captured.
+	DifferenceRestore = wire.DifferenceRestore
+)
+
+// ErrQuarantined means that the replica's state differs from that of the majority, so it serves nothing. Use another
+// server. The error also matches ErrBehind for a read, ErrNoLeader for a command that was refused, ErrUnknown for a
+// command that is already in the log, and ErrSnapshot or ErrBackup for those requests.
+var ErrQuarantined = wire.ErrQuarantined
+
+// Check compares the replicas of a group now, however long hashing their states takes. It must be called on the leader.
+// It returns once every member has reported or has been silent for four election timeouts. A difference is not an error:
+// see CheckResult. The call is safe to retry.
+func (s *Server) Check(ctx context.Context, group raft.GroupID, action CheckAction) (CheckResult, error) {
+	return awaitValue(ctx, s, ErrNotSent, ParseCheck, func(w *blockingCall) { s.SubmitCheck(group, action, w) })
+}
+
+// SubmitCheck is the asynchronous form of Check. Use ParseCheck to decode the result passed to done.
+func (s *Server) SubmitCheck(group raft.GroupID, action CheckAction, done Completion) {
+	s.submitAdmin(group, adminRequest{kind: adminCheck, check: action, done: done})
+}
+
+// ReleaseQuarantine makes this server's replica serve again, although its state differs. The replica is not quarantined
+// again until a check has agreed. Its state can then spread to other servers through snapshots. The call also cancels a
+// ReplaceState that has not fetched its snapshot yet. It does nothing if the replica is not quarantined.
+func (s *Server) ReleaseQuarantine(ctx context.Context, group raft.GroupID) error {
+	_, err := s.await(ctx, ErrUnknown, func(w *blockingCall) { s.SubmitRelease(group, w) })
+	return err
+}
+
+// SubmitRelease is the asynchronous form of ReleaseQuarantine. There is no result to decode.
+func (s *Server) SubmitRelease(group raft.GroupID, done Completion) {
+	s.submitAdmin(group, adminRequest{kind: adminRelease, done: done})
+}
+
+// ReplaceState replaces the state of this server's replica with the leader's. The server first saves the old state and
+// keeps it (see SubmitSavedState). A quarantine ends with the check that follows.
+//
+// Unless force is true, the latest check must have shown that the leader has the state of a majority of the voters, and
+// that this replica does not. If that is not so, or if this server is the leader, the error matches ErrMalformed. If the
+// error matches ErrBusy or ErrSnapshot, the state is unchanged and the call may be retried.
+func (s *Server) ReplaceState(ctx context.Context, group raft.GroupID, force bool) (Replacement, error) {
+	return awaitValue(ctx, s, ErrUnknown, ParseReplacement, func(w *blockingCall) { s.SubmitReplace(group, force, w) })
+}
+
+// SubmitReplace is the asynchronous form of ReplaceState. Use ParseReplacement to decode the result passed to done.
+func (s *Server) SubmitReplace(group raft.GroupID, force bool, done Completion) {
+	s.submitAdmin(group, adminRequest{kind: adminReplace, force: force, done: done})
+}
+
+// ParseCheck decodes the result of SubmitCheck. If decoding fails, the error matches ErrMalformed.
+func ParseCheck(result []byte) (CheckResult, error) { return wire.ParseCheck(result) }
+
+// ParseReplacement decodes the result of SubmitReplace. If decoding fails, the error matches ErrMalformed.
+func ParseReplacement(result []byte) (Replacement, error) { return wire.ParseReplacement(result) }
+
+// Check queues a state check. Decode the result with ParseCheck. Only programs that drive a replica directly need this
+// method.
+func (in *inputs) Check(action CheckAction, done Completion) {
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminCheck, check: action, done: done})
+}
+
+// ReleaseQuarantine queues the end of a quarantine. Only programs that drive a replica directly need this method.
+func (in *inputs) ReleaseQuarantine(done Completion) {
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminRelease, done: done})
+}
+
+// ReplaceState queues a replacement of the state. Decode the result with ParseReplacement. Only programs that drive a
+// replica directly need this method.
+func (in *inputs) ReplaceState(force bool, done Completion) {
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminReplace, force: force, done: done})
+}

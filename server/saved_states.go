@@ -1,0 +1,77 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// States that are saved for comparison, and states that were replaced, are snapshot files. They are stored under group
+// ids that are derived from the group's own, so that no restore, transfer or compaction ever sees them.
+
+// savedGroup returns the id under which the state of the latest CheckSave is stored.
+func savedGroup(group raft.GroupID) raft.GroupID { return ^group }
+
+// keptGroup returns the id under which replaced states are stored. The server never removes them.
+func keptGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<62 }
+
+// SubmitSavedState opens a saved state of this server as a backup, even if the replica is quarantined. done receives
+// the same result as from SubmitBackup; read the backup with SubmitBackupRead.
+//
+// The index is that of a CheckResult of CheckSave. Such a state can be opened once, and is then deleted. If index is 0,
+// the call opens the latest state that a replacement has kept. Errors match ErrBackup.
+func (s *Server) SubmitSavedState(group raft.GroupID, index raft.Index, done Completion) {
+	s.submitBackup(done, func() (*openBackup, error) {
+		b, err := s.openSavedState(group, index)
+		if err != nil && !errors.Is(err, ErrNoGroup) {
+			err = fmt.Errorf("%w: %w", ErrBackup, err)
+		}
+		return b, err
+	})
+}
+
+func (s *Server) openSavedState(group raft.GroupID, index raft.Index) (b *openBackup, err error) {
+	defer panics.Recover(func() string { return "open a saved state" }, &err)
+	if _, err := s.findGroup(group); err != nil {
+		return nil, err
+	}
+	store := s.options.Snapshots
+	meta, err := findSavedState(store, group, index)
+	if err != nil {
+		return nil, err
+	}
+	file, err := store.Open(meta, 0)
+	if err != nil {
+		return nil, err
+	}
+	if index != 0 {
+		err = store.Remove(meta) // the file stays until it is closed
+	}
+	meta.Group = group
+	b = &openBackup{group: group, file: file, next: meta.Index + 1, last: meta.Index, savedState: true}
+	b.copyBuffer = make([]byte, backupPartBytes/4)
+	if err = errors.Join(err, s.writeBackupHeader(b, meta)); err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return b, nil
+}
+
+func findSavedState(store persistentlog.Snapshots, group raft.GroupID, index raft.Index) (raft.SnapshotMeta, error) {
+	if index == 0 {
+		list, err := store.List(keptGroup(group))
+		if len(list) == 0 || err != nil { // after an error, the latest state may be the one that is not listed
+			return raft.SnapshotMeta{}, errors.Join(errors.New("this server has no readable state from a replacement"), err)
+		}
+		return list[0], nil
+	}
+	list, err := store.List(savedGroup(group))
+	for _, meta := range list {
+		if meta.Index == index {
+			return meta, nil
+		}
+	}
+	return raft.SnapshotMeta{}, errors.Join(fmt.Errorf("this server has no saved state at entry %d: save the states again", index), err)
+}
