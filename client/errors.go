@@ -73,7 +73,7 @@ var (
 	ErrCluster = wire.ErrCluster
 	// ErrDenied means that the client's certificate lacks a required access right, which the message names.
 	ErrDenied = wire.ErrDenied
-	// ErrQuery means that the state machine returned an error for the query. The message includes that error.
+	// ErrQuery means that the state machine returned an error for the query, or panicked. The message gives the cause.
 	ErrQuery = wire.ErrQuery
 
 	// ErrChangeImpossible means that the membership change is not valid for the current membership.

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -259,17 +257,14 @@ func (s *Server) findLocalReadGroup(id raft.GroupID, q []byte) (*group, error) {
 }
 
 // queryInline runs a query on the caller's goroutine. The caller has already waited for the read index.
-func (g *group) queryInline(q []byte) (result []byte, err error) {
-	var recovered error
-	defer func() {
-		if recovered != nil {
-			g.inbox.stop(recovered)
-			g.wake()
-			err = apply.StoppedError(recovered)
+func (g *group) queryInline(q []byte) ([]byte, error) {
+	result, err := g.replica.applier.Query(q)
+	if err != nil {
+		if j := (&queryJob{applier: g.replica.applier}); j.notePanic(err) {
+			g.returnJob(j)
 		}
-	}()
-	defer panics.Recover(func() string { return "query" }, &recovered)
-	return g.replica.applier.Query(q)
+	}
+	return result, err
 }
 
 // Barrier waits until this server's state machine has executed enough of the log to answer a Query with the given

@@ -78,7 +78,7 @@ var (
 	// ErrResultTooLarge means that the command was executed, but its result exceeded limits.result_bytes_max and was
 	// discarded.
 	ErrResultTooLarge = wire.ErrResultTooLarge
-	// ErrQuery means that the state machine returned an error for the query. The message includes that error.
+	// ErrQuery means that the state machine returned an error for the query, or panicked. The message gives the cause.
 	ErrQuery = wire.ErrQuery
 )
 

@@ -2,9 +2,11 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
@@ -22,6 +24,8 @@ type queryJob struct {
 	allQueries []query   // all queries, including completed ones; nil for a stale read
 	bytes      int64     // the size of the queries
 	limits     [2]*bound // the job releases bytes here itself, because no turn may follow
+
+	panicked error // the first panic of a query that did not stop the replica
 
 	started atomic.Bool // the job has left the apply queue
 }
@@ -62,13 +66,37 @@ func (j *queryJob) Step() (done bool) {
 			result, err = j.applier.Query(q.query)
 		}
 		j.queries = j.queries[1:]
+		j.notePanic(err)
 		if claimAnswer(&q.claimed) {
 			apply.CompleteAt(q.done, applied, result, err)
+		}
+		if j.err != nil {
+			return done
 		}
 	}
 	j.queries = nil
 	return done
 }
+
+// notePanic records a query's error for the replica, and reports whether the error is a panic.
+func (j *queryJob) notePanic(err error) bool {
+	if err == nil {
+		return false
+	}
+	var p *apply.QueryPanic
+	switch {
+	case !errors.As(err, &p):
+		return false
+	case p.Stops:
+		j.err = fmt.Errorf("query after entry %d: %w", j.applier.Applied(), p.Cause)
+	case j.panicked == nil:
+		j.panicked = p.Cause
+	}
+	return true
+}
+
+// hasFailure reports whether the replica must stop or log a panic.
+func (j *queryJob) hasFailure() bool { return j.err != nil || j.panicked != nil }
 
 // Drop implements job.
 func (j *queryJob) Drop(why error) {
@@ -90,6 +118,9 @@ func (j *queryJob) releaseBytes() {
 	j.bytes = 0
 }
 
+// panicLogInterval keeps a client that repeats a panicking query from flooding the log with stack traces.
+const panicLogInterval = time.Second
+
 func (r *replica) finishQuery(j *queryJob) {
 	if k := slices.Index(r.backlog.queries, j); k >= 0 {
 		r.backlog.queries = slices.Delete(r.backlog.queries, k, k+1)
@@ -100,6 +131,11 @@ func (r *replica) finishQuery(j *queryJob) {
 	if j.err != nil {
 		r.fail(j.err)
 		return
+	}
+	if j.panicked != nil && r.now >= r.nextPanicLogAt {
+		r.nextPanicLogAt = r.now + panicLogInterval
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("a query failed (%d have panicked since the start): %w",
+			r.applier.QueryPanics(), j.panicked)})
 	}
 	if j.allQueries != nil {
 		clear(j.allQueries)

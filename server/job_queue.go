@@ -113,6 +113,8 @@ func (l *jobQueue) runJob(j job) {
 			}
 		case *rollbackJob:
 			l.closeOnError(j.err)
+		case *queryJob:
+			l.closeOnError(j.err)
 		}
 		if done {
 			break

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -56,6 +57,9 @@ func (l *ledger) Apply(e statemachine.Entry) []byte {
 func (l *ledger) Query(q []byte) ([]byte, error) {
 	if string(q) == "panic" {
 		panic("the ledger was asked to")
+	}
+	if string(q) == "broken" {
+		panic(&statemachine.Broken{Err: fmt.Errorf("the ledger lost a page: %w", wire.ErrBusy)})
 	}
 	if string(q) == "error" {
 		return nil, errors.New("the ledger has no answer")

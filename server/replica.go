@@ -112,6 +112,7 @@ type replica struct {
 	lastConfirmed    confirmedIndex // the most recent read index, for bounded reads
 	readCounts       readCounters
 	lag              lagState
+	nextPanicLogAt   time.Duration // the earliest time at which another panic of a query is logged
 
 	snapshot snapshotState
 	fetch    *fetchJob

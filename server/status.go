@@ -54,6 +54,7 @@ type GroupStatus struct {
 	Unapplied   BoundStatus
 	Reads       ReadCounts
 	Checks      CheckStatus // the state checks, and whether the replica is quarantined
+	QueryPanics uint64      // queries at which the state machine has panicked since the server started
 
 	SnapshotBytes int64         // size of the newest snapshot
 	SnapshotTook  time.Duration // time taken to capture and write the last snapshot
@@ -127,6 +128,7 @@ func (r *replica) Status() GroupStatus {
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
 		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration,
 	}
+	st.QueryPanics = r.applier.QueryPanics()
 	// A leader that is being removed must first commit the change and transfer leadership.
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving

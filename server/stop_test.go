@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -188,22 +189,64 @@ func TestPanicInApplyStopsOnlyItsReplica(t *testing.T) {
 	}
 }
 
-func TestPanicOfAQueryStopsTheReplica(t *testing.T) {
-	for name, machine := range map[string]func(*member) statemachine.StateMachine{
-		"on the apply queue":     func(*member) statemachine.StateMachine { return new(ledger) },
-		"on the caller's behalf": func(*member) statemachine.StateMachine { return new(concurrentLedger) },
+// forEachQueryPath runs a test with each way in which a query reaches a state machine.
+func forEachQueryPath(t *testing.T, test func(t *testing.T, c *cluster, query func(string) error)) {
+	for name, path := range map[string]struct {
+		machine func(*member) statemachine.StateMachine
+		level   raft.Level
+	}{
+		"apply queue":        {func(*member) statemachine.StateMachine { return new(ledger) }, server.Linearizable},
+		"stale read":         {func(*member) statemachine.StateMachine { return new(ledger) }, server.Stale},
+		"caller's goroutine": {func(*member) statemachine.StateMachine { return new(concurrentLedger) }, server.Linearizable},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
-				c := newCluster(t, 1, func(c *cluster) { c.machine = machine }).start()
+				c := newCluster(t, 1, func(c *cluster) { c.machine = path.machine }).start()
 				s := c.leader().server
-				_, err := s.Query(t.Context(), group, []byte("panic"))
-				require.ErrorIs(t, err, server.ErrFenced)
-				<-s.Done()
-				require.ErrorContains(t, s.Err(), "the ledger was asked to")
+				test(t, c, func(q string) error {
+					_, err := s.Query(t.Context(), group, []byte(q), server.Consistency{Level: path.level})
+					return err
+				})
 			})
 		})
 	}
+}
+
+func TestPanicOfAQueryFailsOnlyItsCaller(t *testing.T) {
+	forEachQueryPath(t, func(t *testing.T, c *cluster, query func(string) error) {
+		m := c.leader()
+		events := m.server.Events(100)
+		for range 3 {
+			err := query("panic")
+			require.Equal(t, wire.CodeQuery, wire.CodeOf(err))
+			require.ErrorContains(t, err, "the ledger was asked to")
+		}
+		require.ErrorIs(t, query("error"), server.ErrQuery)
+		synctest.Wait()
+		require.EqualValues(t, 3, m.status().QueryPanics)
+		require.EqualValues(t, 1, m.server.Status().Events[server.EventProblem], "a burst is logged once")
+		for e := range events.Events() {
+			if e.Kind == server.EventProblem {
+				var recovered interface{ Stack() string }
+				require.ErrorAs(t, e.Err, &recovered)
+				require.Contains(t, recovered.Stack(), "(*ledger).Query")
+				break
+			}
+		}
+		require.NoError(t, query(""))
+		require.Equal(t, "1", c.propose("x"))
+	})
+}
+
+func TestQueryOfABrokenMachineStopsTheReplicaWithAnErrorThatNoClientRetries(t *testing.T) {
+	forEachQueryPath(t, func(t *testing.T, c *cluster, query func(string) error) {
+		s := c.leader().server
+		require.Equal(t, wire.CodeQuery, wire.CodeOf(query("broken")))
+		<-s.Done()
+		var broken *statemachine.Broken
+		require.ErrorAs(t, s.Err(), &broken)
+		require.ErrorIs(t, query(""), server.ErrFenced)
+	})
 }
 
 func TestMachineThatIsStillDueAfterExpireIsStopped(t *testing.T) {

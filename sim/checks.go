@@ -102,6 +102,7 @@ var allChecks = []*check{
 	checkMajorityLossStops, checkLostLogAbstains, checkLostLog, checkSyncMarker, checkLearners, checkRestoredBeforeElected, checkLeaderExecutes, checkNoElectionLoop, checkLeaderDespiteLag,
 	checkDiskFullRefusal, checkFullDisksServeReads, checkLeaderHasSpace, checkResumesWithSpace, checkRepaired,
 	checkRollback, checkTrial, checkRollbackEnds,
+	checkTimerFires,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.

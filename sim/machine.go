@@ -147,8 +147,10 @@ func (m *machine) apply(e statemachine.Entry) []byte {
 	case commandAppend:
 		cell.list = append(cell.list, c.number)
 		was = uint32(len(cell.list))
-	case commandDue:
-		m.due = e.Time + timerDelayNanos
+	case commandDue, commandDueLate:
+		if m.due = e.Time + timerDelayNanos; c.kind == commandDueLate {
+			m.due = e.Time + int64(restartedTimer)
+		}
 		fallthrough
 	default:
 		cell.register = c.number

@@ -68,6 +68,7 @@ func (w *world) runRecoveryPhase() {
 	w.checkSingleFault()
 	w.checkHungMachines()
 	w.checkFullDisks()
+	w.checkTimerAcrossRestarts()
 	// Messages that arrived out of order are resent only after a few heartbeats.
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkFinalState()

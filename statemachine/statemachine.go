@@ -32,7 +32,8 @@ type StateMachine interface {
 	Apply(entry Entry) (result []byte)
 
 	// Query reads from the state and must not change it. The query argument is valid until Query returns. The caller
-	// owns the result. An error is returned to the client and has no other effect.
+	// owns the result. An error is returned to the client and has no other effect. So is a panic, which the server also
+	// logs and counts; release locks with defer. Only a panic with a *Broken stops the replica.
 	Query(query []byte) (result []byte, err error)
 
 	// Snapshot captures the current state. It blocks commands while it runs, so it should return quickly: use
@@ -84,7 +85,7 @@ type BatchApplier interface {
 // appends an entry to the log when a timer is due, and then every server calls Expire with the time of that entry.
 //
 // Commands and queries may arrive after a timer is due but before Expire is called. Apply and Query
-// should therefore treat anything that is due as already expired.
+// should therefore treat anything that is due as already expired. Expire is also called when no timer is due.
 type Scheduled interface {
 	// NextDue returns the cluster time of the next timer. ok is false if there is none. The result must depend only on
 	// the state. The server calls it after each batch of commands.

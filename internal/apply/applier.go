@@ -36,6 +36,7 @@ type Applier struct {
 	executed      raft.Index // the last entry that the machine has executed
 	awaitsRestore bool       // a snapshot has replaced the entries after index, and Restore has not run yet
 	upload        uploadState
+	termStart     termStart
 
 	// These fields hold the pending batch: commands that are accepted but not yet executed.
 	entries       []statemachine.Entry
@@ -52,6 +53,7 @@ type Applier struct {
 	publishedIndex atomic.Uint64 // a copy of executed for other goroutines
 	sessionCount   atomic.Int64  // the number of open sessions
 	commandCount   atomic.Uint64 // the number of executed commands
+	queryPanics    atomic.Uint64
 }
 
 // pendingCommand is a command in the pending batch, with its waiter and the session that will cache its result.
@@ -361,21 +363,8 @@ func (a *Applier) applyClockEntry(b raft.Block, i raft.Index) error {
 	return nil
 }
 
-// NextDue returns the earliest cluster time at which a session, an upload or a timer of the machine expires.
-func (a *Applier) NextDue() (int64, bool) {
-	due, ok := a.sessions.nextDue()
-	if d := a.upload.expiryTime(); a.upload.ID != 0 && (!ok || d < due) {
-		due, ok = d, true
-	}
-	if a.scheduled != nil {
-		if d, has := a.scheduled.NextDue(); has && (!ok || d < due) {
-			due, ok = d, true
-		}
-	}
-	return due, ok
-}
-
-// Query runs one query. If ConcurrentQueries is true, Query is safe for concurrent use.
+// Query runs one query. If the machine panics, the error is a *QueryPanic. If ConcurrentQueries is true, Query is safe
+// for concurrent use.
 func (a *Applier) Query(q []byte) ([]byte, error) {
 	a.stateMu.RLock()
 	defer a.stateMu.RUnlock()
@@ -385,9 +374,9 @@ func (a *Applier) Query(q []byte) ([]byte, error) {
 	if a.restoreErr != nil {
 		return nil, StoppedError(a.restoreErr)
 	}
-	result, err := a.machine.Query(q)
+	result, err := a.queryMachine(q)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", wire.ErrQuery, err)
+		return nil, err
 	}
 	if most := a.sessions.limits.ResultBytesMax; len(result) > int(most) {
 		return nil, fmt.Errorf("%w: it has %d bytes, but limits.result_bytes_max is %d", wire.ErrAnswerTooLarge, len(result), most)

@@ -1,0 +1,49 @@
+package apply
+
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// QueryPanic is the error of a query at which the state machine panicked. It matches only wire.ErrQuery, even if the
+// replica stops: clients of every version retry other errors on the next server, which would then stop too.
+type QueryPanic struct {
+	Cause error // the panic with its stack, or the *statemachine.Broken
+	Stops bool  // the machine reported that it is broken, so the replica must stop
+}
+
+// Error returns the text for the caller of the query.
+func (p *QueryPanic) Error() string {
+	if p.Stops {
+		return fmt.Sprintf("%v: the state machine cannot continue, and its replica stops: %v", wire.ErrQuery, p.Cause)
+	}
+	return fmt.Sprintf("%v: %v", wire.ErrQuery, p.Cause)
+}
+
+// Unwrap returns wire.ErrQuery.
+func (p *QueryPanic) Unwrap() error { return wire.ErrQuery }
+
+// queryMachine calls the machine's Query. A query changes nothing, so the state is still sound after a panic.
+func (a *Applier) queryMachine(q []byte) (result []byte, err error) {
+	defer func() {
+		switch value := recover().(type) {
+		case nil:
+			return
+		case *statemachine.Broken:
+			err = &QueryPanic{Cause: value, Stops: true}
+		default:
+			err = &QueryPanic{Cause: panics.NewError(value)}
+		}
+		a.queryPanics.Add(1)
+	}()
+	if result, err = a.machine.Query(q); err != nil {
+		return nil, fmt.Errorf("%w: %w", wire.ErrQuery, err)
+	}
+	return result, nil
+}
+
+// QueryPanics returns the number of queries that have panicked since New. It is safe for concurrent use.
+func (a *Applier) QueryPanics() uint64 { return a.queryPanics.Load() }
