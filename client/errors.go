@@ -28,6 +28,11 @@ var (
 	ErrBackup = wire.ErrBackup
 	// ErrSnapshot means that taking a snapshot failed. The message gives the reason. The server keeps running.
 	ErrSnapshot = wire.ErrSnapshot
+	// ErrRejected means that the state machine did not admit the command (see statemachine.Admitter). The message
+	// includes its reason.
+	ErrRejected = wire.ErrRejected
+	// ErrUpgrade means that the leader has refused to finalize or hold the group. The message gives the reason.
+	ErrUpgrade = wire.ErrUpgrade
 	// ErrRollback means that Rollback cannot replace the group's state with the given backup. The message gives the
 	// reason.
 	ErrRollback = wire.ErrRollback

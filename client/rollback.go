@@ -1,6 +1,8 @@
 package client
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -57,7 +59,9 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	case meta.Group != c.group():
 		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrRollback, meta.Group, c.group())
 	}
+	version, state := peekVersion(state)
 	description, err := wire.EncodeClientValue(wire.RollbackState{
+		Version:     version,
 		Application: info.Application, Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time,
 		Bytes: uint64(meta.Size), Checksum: meta.Checksum,
 	})
@@ -89,6 +93,26 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	}
 	return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
 }
+
+// peekVersion returns the application's version in a snapshot stream, or 0 if its group was not finalized. The returned
+// reader yields the whole stream. If the stream cannot be read, the upload or the trial restore reports that.
+func peekVersion(state io.Reader) (uint64, io.Reader) {
+	if state == nil {
+		return 0, nil
+	}
+	buffered := bufio.NewReaderSize(state, wire.AppliedBytesMax)
+	head, err := buffered.Peek(wire.AppliedBytesMax)
+	if err == nil {
+		return wire.SnapshotRules(head).Version, buffered
+	}
+	return wire.SnapshotRules(head).Version, io.MultiReader(bytes.NewReader(head), failedReader{err})
+}
+
+// failedReader repeats the error with which a stream has ended.
+type failedReader struct{ err error }
+
+// Read implements io.Reader.
+func (r failedReader) Read([]byte) (int, error) { return 0, r.err }
 
 // withStateUnchanged wraps the error of a rollback that has certainly not happened. The result never matches
 // ErrUnknown, even if the outcome of a preparatory step is unknown.

@@ -57,6 +57,8 @@ const (
 	KindSession Kind = 5
 	// KindRollback is one step of rolling the state back to a backup. See Node.CheckKindSupported.
 	KindRollback Kind = 6
+	// KindUpgrade finalizes the group, or changes the active version or schema of its application.
+	KindUpgrade Kind = 7
 )
 
 // String returns the kind's name as traces and documents show it.
@@ -74,6 +76,8 @@ func (k Kind) String() string {
 		return "session"
 	case KindRollback:
 		return "set-back"
+	case KindUpgrade:
+		return "upgrade"
 	}
 	return fmt.Sprintf("kind-%d", uint8(k))
 }
@@ -147,7 +151,7 @@ func hexDigit(c byte) (byte, bool) {
 }
 
 // kindMax is the highest entry kind that this version can execute.
-const kindMax = KindRollback
+const kindMax = KindUpgrade
 
 // CheckKindSupported checks that it is safe to propose an entry of the given kind. Call it on the leader for any kind
 // above KindSession, because an older replica stops at a kind that it does not know. Every member, including learners,

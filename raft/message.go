@@ -42,6 +42,8 @@ const (
 	MessageReadIndexRequest MessageType = 14
 	// MessageReadIndexResponse answers it after a quorum has confirmed a round that began after the request.
 	MessageReadIndexResponse MessageType = 15
+	// MessageNotice carries Message.Notice from one server to another. It is not part of Raft, and the Node ignores it.
+	MessageNotice MessageType = 16
 )
 
 var messageNames = [...]string{
@@ -52,6 +54,7 @@ var messageNames = [...]string{
 	MessageSnapshotOffer: "SnapshotOffer", MessageBootstrapRequest: "BirthRequest", MessageBootstrapResponse: "BirthResponse",
 	MessageRefusal: "Refusal", MessageTransferRequest: "TransferRequest",
 	MessageReadIndexRequest: "ReadIndexRequest", MessageReadIndexResponse: "ReadIndexResponse",
+	MessageNotice: "Notice",
 }
 
 // String returns the type's name as traces and documents show it.
@@ -211,6 +214,8 @@ type Message struct {
 	Birth Birth
 	// Refusal is the reason in a Refusal.
 	Refusal Refusal
+	// Notice is the content of a Notice. Its bytes are never modified.
+	Notice []byte
 }
 
 // peer identifies another server by the id and the store that it presented in the handshake.

@@ -232,7 +232,7 @@ func (n *Node) Applied(now time.Duration, index Index, due int64, hasDue bool) {
 	}
 }
 
-// Propose appends count entries of one kind (command, session or rollback) as one block of the given length, and
+// Propose appends count entries of one kind (any but a membership) as one block of the given length, and
 // returns the index of the first. This turn's Save contains the block, still blank.
 //
 // If an error is returned, nothing was appended. ErrNotLeader: only a leader accepts proposals. ErrTransferring: keep

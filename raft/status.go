@@ -71,6 +71,9 @@ type ProgressStatus struct {
 	Ready   bool
 }
 
+// Role returns the current role. It may differ from the role in the last Actions.
+func (n *Node) Role() Role { return n.role }
+
 // Status returns the state of the Node. It shares only the immutable lists of the membership with the Node.
 func (n *Node) Status() Status {
 	s := Status{

@@ -50,6 +50,7 @@ func (r *replica) performActions(a *raft.Actions) {
 	}
 	if a.Membership != nil {
 		r.membership = a.Membership.Membership
+		r.forgetFormerMembers()
 		r.emitEvent(Event{Kind: EventMembership, Index: a.Membership.Index})
 	}
 	membershipChanged := a.Membership != nil || moved && len(r.admin.memberships) > 1
@@ -88,12 +89,16 @@ func (r *replica) updateRole(a *raft.Actions) {
 			r.trimHeldSends()
 		}
 		r.role, r.term, r.leader = a.Role, a.Term, a.Leader
+		r.updateUpgradeRole()
 	}
 	if lost {
 		r.endAdminAfterStepDown()
 		if len(r.parked) > 0 {
 			r.failParked(r.notLeaderError())
 		}
+	}
+	if a.Role != raft.RoleLeader && (len(r.admission.waiting) > 0 || r.admission.hasAdmitted()) {
+		r.failAdmission(r.notLeaderError())
 	}
 }
 

@@ -130,6 +130,7 @@ type adminRequest struct {
 	target raft.ServerID // the next leader; zero selects the most suitable voter
 	check  CheckAction
 	force  bool // for adminReplace
+	action UpgradeAction
 	done   Completion
 
 	successorTimeout time.Duration // how long to wait for a ready successor; zero means one election timeout
@@ -148,6 +149,7 @@ const (
 	adminCheck   adminKind = 16
 	adminRelease adminKind = 17
 	adminReplace adminKind = 18
+	adminUpgrade adminKind = 6
 )
 
 // adminRequestsMax limits the pending admin requests of each kind in a group. Only operators and tools send them, so
@@ -222,6 +224,8 @@ func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
 			r.answerAdmin(o, wire.ClientPlanOf(plan, refused), r.translateChangeError(err))
 		case adminTransfer, adminStepDown:
 			r.startTransfer(now, o)
+		case adminUpgrade:
+			r.startUpgradeRequest(o)
 		case adminShutdown:
 			r.startShutdownTransfer(now, o)
 		case adminCheck, adminRelease, adminReplace:

@@ -67,6 +67,12 @@ var (
 	// that right.
 	ErrDenied = wire.ErrDenied
 
+	// ErrRejected means that the state machine did not admit the command (see statemachine.Admitter). The message
+	// includes its reason.
+	ErrRejected = wire.ErrRejected
+	// ErrUpgrade means that the leader has refused a call of Upgrade. The message gives the reason.
+	ErrUpgrade = wire.ErrUpgrade
+
 	// ErrChangeImpossible means that the membership change is not valid for the current membership.
 	ErrChangeImpossible = wire.ErrChangeImpossible
 	// ErrChangeMoved means that the current membership differs from the membership that the change request expected.

@@ -69,6 +69,9 @@ const (
 	// EventQuarantine means that this server's replica is now quarantined, for the reason in Err. If Err is nil, the
 	// quarantine has ended.
 	EventQuarantine
+	// EventUpgrade means that this replica now runs Version of the application. It is emitted when a finalized group
+	// starts, and after it has been finalized, held or released, or has activated a version or a schema.
+	EventUpgrade
 )
 
 var eventNames = [...]string{
@@ -78,6 +81,7 @@ var eventNames = [...]string{
 	EventSlowApply: "slow apply", EventChangeEnded: "membership change ended", EventChangeAborted: "membership change given up",
 	EventTransferEnded: "leadership transfer ended", EventRemoved: "removed", EventRollback: "set back to a backup",
 	EventDifference: "replicas differ", EventQuarantine: "quarantined",
+	EventUpgrade: "active version",
 }
 
 // String returns the name of the event kind as it appears in log messages.
@@ -101,6 +105,7 @@ type Event struct {
 	Trace   raft.Trace
 	Dropped uint64
 	Elapsed time.Duration
+	Version uint64
 }
 
 func (r *replica) emitEvent(e Event) {
@@ -325,6 +330,8 @@ func logEvent(log *slog.Logger, e Event) {
 		if errors.Is(e.Err, ErrClosed) { // a normal Close is not a failure
 			level, message, e.Err = slog.LevelInfo, "closed", nil
 		}
+	case EventUpgrade:
+		attrs = append(attrs, slog.Uint64("version", e.Version))
 	case EventDroppedEvents:
 		attrs = append(attrs, slog.Uint64("dropped", e.Dropped))
 	}

@@ -160,6 +160,14 @@ func (r *replica) finishApply(now time.Duration, j *applyJob) {
 		return
 	case j.batch.Superseded && r.installedIndex >= j.batch.From:
 		// A snapshot was installed meanwhile. Its restore job follows this job.
+	case j.batch.Superseded && r.restoreErr != nil:
+		// An earlier job has asked for a snapshot.
+	case j.batch.Retired != nil && r.isOnlyVoter():
+		r.fail(j.batch.Retired)
+		return
+	case j.batch.Retired != nil:
+		r.restored, r.nextToApply = false, r.applier.Applied()+1
+		r.awaitSnapshot(now, j.batch.Retired)
 	case j.batch.Superseded:
 		r.fail(fmt.Errorf("cannot execute entry %d: it is no longer in the log", j.batch.From))
 		return

@@ -115,6 +115,8 @@ func (l *jobQueue) runJob(j job) {
 			l.closeOnError(j.err)
 		case *queryJob:
 			l.closeOnError(j.err)
+		case *admitJob:
+			l.closeOnError(j.err)
 		}
 		if done {
 			break

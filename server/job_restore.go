@@ -65,9 +65,7 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 		r.fail(fmt.Errorf("%w: %w; this server is the group's only voter, so it cannot fetch a snapshot from a leader: restore the snapshot file from a copy", persistentlog.ErrDamaged, j.recovery.Lost))
 		return
 	case j.recovery.Lost != nil:
-		r.restoreErr = j.recovery.Lost
-		r.emitEvent(Event{Kind: EventProblem, Err: j.recovery.Lost})
-		r.node.NeedSnapshot(now, true)
+		r.awaitSnapshot(now, j.recovery.Lost)
 		return
 	}
 	if j.recovery.Damaged != nil {
@@ -88,6 +86,13 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	r.nextToApply, r.applied = max(r.nextToApply, j.restoredIndex+1), max(r.applied, j.restoredIndex)
 	r.failCoveredWaiters()
 	r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
+}
+
+// awaitSnapshot asks the leader for a snapshot, because the state cannot be rebuilt from this server's own data.
+func (r *replica) awaitSnapshot(now time.Duration, why error) {
+	r.restoreErr = why
+	r.emitEvent(Event{Kind: EventProblem, Err: why})
+	r.node.NeedSnapshot(now, true)
 }
 
 // failCoveredWaiters fails the waiters whose entries a restored snapshot covers, because no apply job will reach them.

@@ -158,7 +158,7 @@ func (r *replica) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block
 	meta := b.Meta()
 	meta.Chain = r.tail.chain
 	switch meta.Kind {
-	case raft.KindCommand, raft.KindSession, raft.KindRollback:
+	case raft.KindCommand, raft.KindSession, raft.KindRollback, raft.KindUpgrade:
 		for k := range r.builtBlocks {
 			if r.builtBlocks[k].first == meta.First {
 				buf := r.builtBlocks[k].buf

@@ -26,8 +26,8 @@ type laneID uint8
 const (
 	// queueSave is for saveJob. Several jobs, even from different replicas, may share one PersistentLog.Save call.
 	queueSave laneID = 0
-	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob, captureJob and
-	// rollbackJob.
+	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob, captureJob,
+	// rollbackJob and admitJob.
 	queueApply laneID = 1
 	// queueFill is for fillJob.
 	queueFill laneID = 2

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -32,7 +33,8 @@ func (r *replica) startChange(now time.Duration, o adminRequest) {
 func (r *replica) finishChange(e *raft.ChangeEnded) {
 	var why error
 	if e.GaveUp != nil {
-		why = changeAbortedError(e.GaveUp, r.admin.abortDetail)
+		why = cmp.Or(r.upgrade.abortErr, changeAbortedError(e.GaveUp, r.admin.abortDetail))
+		r.upgrade.abortErr = nil
 		r.emitEvent(Event{Kind: EventChangeAborted, Index: e.At.Index, Server: e.GaveUp.Member.ID, Err: why})
 	} else {
 		r.emitEvent(Event{Kind: EventChangeEnded, Index: e.At.Index})

@@ -106,6 +106,9 @@ type GroupOptions struct {
 	// voter with the lowest id. By default, a group allows 10,000 sessions and results of up to 2 MiB. Each session
 	// caches up to 256 results totalling 32 MiB, and expires after 1 h without use.
 	Limits raft.GroupLimits
+	// ManualFinalize keeps a new group readable by oarlock 0.2.0 until Server.Upgrade finalizes it. Otherwise a new
+	// group finalizes by itself if all its initial members support that.
+	ManualFinalize bool
 
 	// ElectionTimeoutMin is the lower bound of the randomized election timeout. Default: 300 ms.
 	ElectionTimeoutMin time.Duration
@@ -257,6 +260,10 @@ func (g GroupOptions) Validate() error {
 	}
 	if g.StateMachine == nil {
 		return fmt.Errorf("server: group %d has no StateMachine", g.ID)
+	}
+	program := apply.ProgramOf(g.StateMachine)
+	if err := program.Validate(); err != nil {
+		return fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
 	g = g.withDefaults()
 	switch {

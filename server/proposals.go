@@ -227,18 +227,26 @@ func (r *replica) nextRedirectTarget() (m raft.Member, ok bool) {
 // transfer ends. Until then they count as uncommitted, so that the inbox refuses further proposals at the limit.
 func (r *replica) parkProposals(in *inputs) {
 	for in.proposalsHandled < len(in.proposals) {
-		p := in.proposals[in.proposalsHandled]
-		size := proposalSize(len(p.Command))
-		// The admission check did not count the other proposals in the inbox, so the limit is checked again.
-		if r.bounds.uncommitted.isFull(size) || r.shared.bounds.uncommitted.isFull(size) {
-			r.refuseProposals(in, 1, r.translateNodeError(raft.ErrUncommittedFull))
-			continue
+		if p, ok := r.keepProposal(in); ok {
+			r.parked = append(r.parked, p)
 		}
-		p.bytes = 0 // finishTurn releases the proposal's inbox bytes in this turn
-		r.addParkedBytes(size)
-		r.parked = append(r.parked, p)
-		in.proposalsHandled++
 	}
+}
+
+// keepProposal takes the next proposal and counts it as uncommitted. If that would exceed the limit, it refuses the
+// proposal instead.
+func (r *replica) keepProposal(in *inputs) (p proposal, ok bool) {
+	p = in.proposals[in.proposalsHandled]
+	size := proposalSize(len(p.Command))
+	// The inbox did not count its other proposals when it accepted this one, so the limit is checked again.
+	if r.bounds.uncommitted.isFull(size) || r.shared.bounds.uncommitted.isFull(size) {
+		r.refuseProposals(in, 1, r.translateNodeError(raft.ErrUncommittedFull))
+		return p, false
+	}
+	p.bytes = 0 // finishTurn releases the proposal's inbox bytes in this turn
+	r.addParkedBytes(size)
+	in.proposalsHandled++
+	return p, true
 }
 
 func (r *replica) addParkedBytes(bytes int64) {

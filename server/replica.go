@@ -114,10 +114,12 @@ type replica struct {
 	lag              lagState
 	nextPanicLogAt   time.Duration // the earliest time at which another panic of a query is logged
 
-	snapshot snapshotState
-	fetch    *fetchJob
-	space    spaceState
-	rollback rollbackState
+	snapshot  snapshotState
+	fetch     *fetchJob
+	space     spaceState
+	rollback  rollbackState
+	upgrade   upgradeState
+	admission admissionState
 
 	oversized        oversizedEntries
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
@@ -179,6 +181,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r := &replica{shared: s, group: g, node: node}
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
 	r.applier = apply.New(r.ctx, apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots})
+	r.upgrade.own = r.ownReport(len(g.Founders) > 0 && !state.Birth.Complete && !g.ManualFinalize)
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }
 	}
@@ -257,7 +260,8 @@ func (r *replica) Deadline() time.Duration {
 	if r.stopErr != nil {
 		return raft.Never
 	}
-	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline())
+	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline(),
+		r.upgradeDeadline(), r.admissionDeadline())
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.

@@ -77,7 +77,9 @@ func (r *replica) finishStoppedTurn() *work {
 	r.unconfirmedReads, r.confirmedReads, r.heldSends = nil, nil, nil
 	r.answerSnapshots(why)
 	r.failAdminRequests(why)
+	r.failUpgradeRequests(why)
 	r.failParked(why)
+	r.failAdmission(why)
 	if r.fetch != nil {
 		r.fetch.Cancel()
 	}

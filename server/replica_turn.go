@@ -37,12 +37,9 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	}
 	r.runStepDowns(now)
 	r.retryDeferredTransfers(now)
-	if !in.mayHold || r.resumeParked || !r.Holds() {
-		r.handleProposals(now, in)
-		if in.firstProposalAt != 0 && len(r.builtBlocks) > 0 {
-			r.shared.latency.queue.add(now - in.firstProposalAt)
-		}
-	}
+	r.planUpgrade(now)
+	r.takeProposals(now, in)
+	r.appendDueRules(now)
 	in.queriesHandled = true
 	r.handleReads(now, in.queries)
 	r.startAdminRequests(now, in)
@@ -94,6 +91,13 @@ func (r *replica) needsImmediateTurn() bool {
 // membership entries and checks the chain hashes of the received blocks against the tail.
 func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 	if r.stopErr != nil {
+		return
+	}
+	if m.Type == raft.MessageNotice {
+		r.handleNotice(now, m)
+		return
+	}
+	if !r.exchangeReports(now, m) {
 		return
 	}
 	if m.Type == raft.MessageAppendRequest && len(m.Blocks) > 0 {
@@ -148,6 +152,8 @@ func (r *replica) finishJob(now time.Duration, j job) {
 		r.finishQuery(j)
 	case *rollbackJob:
 		r.finishRollback(j)
+	case *admitJob:
+		r.finishAdmission(j)
 	case *captureJob:
 		r.finishCapture(j)
 	case *measureJob:

@@ -80,6 +80,9 @@ func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) e
 	case s.Op == wire.RollbackCheck && open > s.Upload:
 		return apply.UploadOpenError(open)
 	}
+	if !r.isCaughtUpLeader() {
+		return fmt.Errorf("%w: the leader has not executed its log yet", ErrBusy)
+	}
 	if err := r.checkBackupFits(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrRollback, err)
 	}
@@ -102,10 +105,30 @@ func (r *replica) checkBackupFits(state wire.RollbackState) error {
 	if name, _ := apply.Application(r.group.StateMachine); state.Application != "" && state.Application != name {
 		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, name)
 	}
+	if err := r.checkBackupVersion(state); err != nil {
+		return err
+	}
 	if now := r.node.Status(); state.Index >= uint64(now.Next) || state.Term > uint64(now.Term) || state.Time > now.ClusterTime {
 		return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (entry %d, term %d, cluster time %v): "+
 			"make a new cluster from the backup with `oarlock init --from-backup`",
 			state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime))
+	}
+	return nil
+}
+
+// checkBackupVersion returns an error if the group or one of its members cannot migrate the backup's state. The trial
+// restore checks the same for one member, but after the upload.
+func (r *replica) checkBackupVersion(state wire.RollbackState) error {
+	backup := wire.Rules{Finalized: state.Version != 0, Version: max(state.Version, 1)}
+	if err := apply.CheckBackupRules(backup, r.newestRules()); err != nil {
+		return err
+	}
+	programs, _ := r.memberPrograms()
+	for _, p := range programs {
+		if p.report != nil && !p.report.implements(backup.Version) {
+			return fmt.Errorf("the backup has version %d of the application, but the program on server %d implements %s: "+
+				"start a program that also implements version %d", backup.Version, p.id, p.report.describeVersions(), backup.Version)
+		}
 	}
 	return nil
 }

@@ -55,6 +55,7 @@ type GroupStatus struct {
 	Reads       ReadCounts
 	Checks      CheckStatus // the state checks, and whether the replica is quarantined
 	QueryPanics uint64      // queries at which the state machine has panicked since the server started
+	Upgrade     UpgradeStatus
 
 	SnapshotBytes int64         // size of the newest snapshot
 	SnapshotTook  time.Duration // time taken to capture and write the last snapshot
@@ -126,7 +127,7 @@ func (r *replica) Status() GroupStatus {
 		Status: r.node.Status(), Applied: r.applier.Applied(), Sessions: r.applier.Sessions(),
 		Commands: r.applier.Commands(), TailBytes: r.tail.bytes, Inbox: r.bounds.inbox.Status(),
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
-		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration,
+		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration, Upgrade: r.upgradeStatus(),
 	}
 	st.QueryPanics = r.applier.QueryPanics()
 	// A leader that is being removed must first commit the change and transfer leadership.

@@ -25,6 +25,13 @@ type Applier struct {
 	scheduled  statemachine.Scheduled
 	durable    statemachine.Durable
 	concurrent bool
+	program    Program
+	admitter   BatchAdmitter // nil if the machine admits every command
+	admitted   [][]byte      // the argument of AdmitBatch, kept for reuse
+
+	rules         atomic.Pointer[wire.Rules] // never nil
+	touched       atomic.Bool                // the machine has executed an entry or restored a state
+	lastMigration atomic.Uint64
 
 	sessions      *sessionTable
 	index         raft.Index // the last accepted entry, which may still be pending
@@ -85,6 +92,8 @@ func New(ctx context.Context, c Config) *Applier {
 		ctx: ctx, group: c.Group, machine: m, log: c.Log, snapshots: c.Snapshots,
 		sessions: newSessionTable(LimitsWithDefaults(raft.GroupLimits{})),
 	}
+	a.program, a.admitter = ProgramOf(m), admitterOf(m)
+	a.setRules(wire.LegacyRules())
 	a.upload.history = logHistory(ctx, c.Log, c.Group)
 	a.batcher, _ = m.(statemachine.BatchApplier)
 	a.scheduled, _ = m.(statemachine.Scheduled)
@@ -175,6 +184,8 @@ func (a *Applier) applyEntry(b raft.Block, i raft.Index, body []byte, done *Wait
 		return a.applySessionEntry(b, i, body, done)
 	case raft.KindRollback:
 		return a.applyRollbackEntry(b, i, body, done)
+	case raft.KindUpgrade:
+		return a.applyUpgradeEntry(b, i, body)
 	case raft.KindClock:
 		return a.applyClockEntry(b, i)
 	case raft.KindMembership:
@@ -197,6 +208,10 @@ func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Wa
 	if err != nil {
 		failWithUnknownOutcome(done, err)
 		return fmt.Errorf("entry %d: %w", i, err)
+	}
+	if err := a.touch(i); err != nil {
+		failWithUnknownOutcome(done, err)
+		return err
 	}
 	var s *session
 	if c.Session != 0 {
@@ -349,10 +364,14 @@ func (a *Applier) applyClockEntry(b raft.Block, i raft.Index) error {
 	if err := a.flushBatch(); err != nil {
 		return err
 	}
-	a.advanceTo(b, i)
 	if a.scheduled == nil {
+		a.advanceTo(b, i)
 		return nil
 	}
+	if err := a.touch(i); err != nil {
+		return err
+	}
+	a.advanceTo(b, i)
 	a.scheduled.Expire(uint64(i), a.clusterTime)
 	if due, ok := a.scheduled.NextDue(); ok && due <= a.clusterTime {
 		return fmt.Errorf("entry %d: %w: due at %d, but cluster time is already %d", i, statemachine.ErrStillDue, due, a.clusterTime)

@@ -26,6 +26,9 @@ type Batch struct {
 	ExecutedBytes int64
 	// Superseded is set by Execute if an installed snapshot has replaced the entries. Restore must follow.
 	Superseded bool
+	// Retired is set with Superseded if the machine is empty and no longer implements the version of an entry. Only a
+	// later snapshot from another server lets it continue.
+	Retired error
 
 	next       raft.Index // the first entry of the next step
 	nextWaiter int        // the first element of Waiters that Execute has not reached
@@ -50,6 +53,9 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	}
 	a.initFromBootstrap(batch.Bootstrap)
 	done, err = a.executeStep(batch)
+	if errors.Is(err, errVersionRetired) {
+		batch.Retired, err = err, errSuperseded
+	}
 	if errors.Is(err, errSuperseded) {
 		batch.Superseded, a.awaitsRestore, err = true, true, nil
 	}

@@ -6,6 +6,8 @@
 //
 //	Applier.Start, Applier.Restore   bring the machine to a stored state    restore.go
 //	Applier.Execute                  execute a Batch of committed entries   batch.go, applier.go, sessions.go, durable.go
+//	Applier.Rules, Program           follow the active version and schema   rules.go
+//	Applier.Admit                    check commands on the leader           admission.go
 //	Applier.Query                    read from the machine                  applier.go
 //	Applier.Capture, Image.Write     produce a snapshot                     snapshot.go, records.go
 //	Applier.AnswerRollback, Replay   roll back to a backup                  rollback.go, upload.go, replay.go

@@ -32,6 +32,15 @@ func (a *Applier) commitDurable() error {
 	if a.executed == a.index {
 		return nil
 	}
+	if a.awaitsFirstVersion() {
+		a.publishApplied() // no command has run, and the changed records stay pending until the first transaction
+		return nil
+	}
+	return a.runTransaction()
+}
+
+// runTransaction calls ApplyDurable, even if no entry was accepted since the last call.
+func (a *Applier) runTransaction() error {
 	a.results = append(a.results[:0], make([][]byte, len(a.entries))...)
 	a.transaction.collected = false
 	err := a.durable.ApplyDurable(a.entries, a.results, uint64(a.index), a.transaction.collect)

@@ -13,11 +13,13 @@ import (
 // These are the key prefixes of the records that a durable machine stores for the server. There is one record for the
 // applied index, one for each session, and one for each cached result. Numbers in keys are big-endian.
 const (
-	keyApplied = 'a' // value: wire.Applied
-	keySession = 's' // followed by the session id; value: wire.Session
-	keyResult  = 'r' // followed by the session id and the sequence number; value: wire.Result
-	keyUpload  = 'u' // present only while an upload is open; value: wire.Upload
-	keyTrial   = 't' // marks the state of a trial restore, which must not be used; value: 1
+	keyApplied   = 'a' // value: wire.Applied
+	keySession   = 's' // followed by the session id; value: wire.Session
+	keyResult    = 'r' // followed by the session id and the sequence number; value: wire.Result
+	keyUpload    = 'u' // present only while an upload is open; value: wire.Upload
+	keyTrial     = 't' // marks the state of a trial restore, which must not be used; value: 1
+	keyRules     = 'v' // present only if the state comes from a finalized group; value: wire.Rules
+	keyMigration = 'm' // present only between a rollback and its migration; value: the wire.Rules to migrate to
 )
 
 // recordChanges collects the records that a batch changes. The pointer is nil for a machine that is not durable, and
@@ -119,6 +121,10 @@ func decodeRecords(records []statemachine.Record) (at wire.Applied, images []Ses
 // decodeRecords.
 func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record {
 	var c recordChanges
+	if at.Rules.Finalized {
+		c.put([]byte{keyRules}, wire.AppendRules(nil, at.Rules))
+		at.Rules = wire.Rules{}
+	}
 	c.put([]byte{keyApplied}, wire.AppendApplied(nil, at))
 	for _, s := range images {
 		c.putSession(s.Session)

@@ -77,6 +77,9 @@ func backupHistory(file io.ReaderAt) historyReader {
 
 // beginReplay loads the initial state of a backup into a new Applier.
 func (a *Applier) beginReplay(r *backup.Reader) error {
+	if err := errors.Join(a.program.Validate(), a.program.AnnounceEmpty()); err != nil {
+		return err
+	}
 	if a.durable != nil {
 		index, _, err := a.durable.Load()
 		if err != nil {
@@ -100,7 +103,7 @@ func (a *Applier) writeState(to io.Writer) (err error) {
 	if err != nil {
 		return fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}
-	image := &Image{applied: a.appliedRecord(), state: state}
+	image := &Image{applied: a.snapshotRecord(), state: state}
 	defer func() { err = errors.Join(err, image.Close()) }()
 	return image.Write(a.ctx, to)
 }

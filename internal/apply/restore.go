@@ -59,6 +59,9 @@ type startup struct {
 }
 
 func (s *startup) recoverState() error {
+	if err := s.a.program.AnnounceEmpty(); err != nil {
+		return err
+	}
 	var stored *storedState
 	if s.a.durable != nil {
 		var err error
@@ -66,8 +69,7 @@ func (s *startup) recoverState() error {
 			return err
 		}
 		if stored != nil && stored.index >= s.Snapshot.Index {
-			s.adoptStoredState(stored)
-			return nil
+			return s.adoptStoredState(stored)
 		}
 	}
 	if s.Snapshot.IsZero() {
@@ -92,8 +94,7 @@ func (s *startup) recoverState() error {
 // gap: the stored state of a durable machine, an older snapshot, or the empty state.
 func (s *startup) fallBack(stored *storedState) error {
 	if stored != nil && stored.index+1 >= s.First && (stored.upload.ID == 0 || stored.upload.ID >= uint64(s.First)) {
-		s.adoptStoredState(stored)
-		return nil
+		return s.adoptStoredState(stored)
 	}
 	older, listErr := s.a.snapshots.List(s.a.group)
 	for _, meta := range older {
@@ -142,9 +143,10 @@ func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 	if at.Index != uint64(meta.Index) || at.Term != uint64(meta.Term) {
 		return fmt.Errorf("%w: its metadata specifies index %d, term %d, but its first record has index %d, term %d", ErrSnapshotUnusable, meta.Index, meta.Term, at.Index, at.Term)
 	}
-	if err := a.restoreMachine(r, meta.Index, a.durableRecords(at, images)); err != nil {
+	if err := a.restoreMachine(r, at.ActiveRules(), meta.Index, a.durableRecords(at, images)); err != nil {
 		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
 	}
+	a.setRules(at.ActiveRules())
 	a.setUpload(wire.Upload{})
 	a.awaitsRestore = false
 	a.sessions.limits = LimitsWithDefaults(meta.Limits)
@@ -162,6 +164,8 @@ type storedState struct {
 	membership raft.Membership
 	sessions   []SessionImage
 	upload     wire.Upload
+	rules      wire.Rules // the rules that the stored state follows
+	target     wire.Rules // the group's rules at index
 }
 
 // loadMachine loads a durable machine. The result is nil if the machine is empty or holds the state of a trial restore.
@@ -173,6 +177,10 @@ func (s *startup) loadMachine() (*storedState, error) {
 	records, upload, tried, err := takeUploadRecords(records)
 	if s.hasTrialState = tried; tried || err != nil {
 		return nil, err
+	}
+	records, rules, target, err := takeRuleRecords(records)
+	if err != nil {
+		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}
 	at, images, err := decodeRecords(records)
 	switch end := max(s.Next, s.Snapshot.Index+1); {
@@ -192,7 +200,7 @@ func (s *startup) loadMachine() (*storedState, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot load the state machine: %w", err)
 	}
-	return &storedState{index: raft.Index(index), applied: at, membership: m, sessions: images, upload: upload}, nil
+	return &storedState{index: raft.Index(index), applied: at, membership: m, sessions: images, upload: upload, rules: rules, target: target}, nil
 }
 
 // checkMatchesLog verifies that a durable machine reached its index through this log. An older copy of the log can be
@@ -220,8 +228,16 @@ func (s *startup) checkMatchesLog(index raft.Index, at wire.Applied) error {
 }
 
 // adoptStoredState continues from the state that a durable machine has loaded, without a restore.
-func (s *startup) adoptStoredState(stored *storedState) {
+func (s *startup) adoptStoredState(stored *storedState) error {
 	a := s.a
+	if err := a.program.checkVersion(stored.rules.Version); err != nil {
+		return fmt.Errorf("cannot use the stored state at entry %d: %w", stored.index, err)
+	}
+	if err := a.program.announce(stored.rules); err != nil {
+		return fmt.Errorf("cannot use the stored state at entry %d: %w", stored.index, err)
+	}
+	a.setRules(stored.rules)
+	a.touched.Store(true)
 	a.initFromBootstrap(s.Bootstrap)
 	if !s.Snapshot.IsZero() {
 		a.sessions.limits = LimitsWithDefaults(s.Snapshot.Limits)
@@ -230,7 +246,11 @@ func (s *startup) adoptStoredState(stored *storedState) {
 	a.setUpload(stored.upload)
 	a.index, a.term, a.clusterTime, a.chain = stored.index, raft.Term(stored.applied.Term), stored.applied.Time, stored.applied.Chain
 	a.membership = raft.MembershipAt{Index: raft.Index(stored.applied.MembershipIndex), Membership: stored.membership}
+	if !stored.target.Equal(stored.rules) {
+		return a.finishMigration(stored.rules, stored.target)
+	}
 	a.publishApplied()
+	return nil
 }
 
 // replaceState calls replace while no query runs. If replace fails or panics, all later queries fail.
@@ -242,12 +262,25 @@ func (a *Applier) replaceState(action string, replace func() error) (err error) 
 	return replace()
 }
 
-// restoreMachine replaces the machine's state. Only a durable machine receives the index and the records.
-func (a *Applier) restoreMachine(state io.Reader, index raft.Index, records []statemachine.Record) error {
-	if a.durable != nil {
-		return a.durable.RestoreDurable(state, uint64(index), records)
+// restoreMachine replaces the machine's state with one that follows the given rules. Only a durable machine receives
+// the index and the records.
+func (a *Applier) restoreMachine(state io.Reader, rules wire.Rules, index raft.Index, records []statemachine.Record) error {
+	if err := a.program.checkVersion(rules.Version); err != nil {
+		return err
 	}
-	return a.machine.Restore(state)
+	err := a.program.announce(rules)
+	a.touched.Store(true)
+	switch {
+	case err != nil:
+	case a.durable != nil:
+		err = a.durable.RestoreDurable(state, uint64(index), records)
+	default:
+		err = a.machine.Restore(state)
+	}
+	if err != nil {
+		return err
+	}
+	return a.program.announce(rules) // a restore may have replaced the field in which the machine keeps its version
 }
 
 // durableRecords returns the records that a durable machine must store with a restored state, or nil for other machines.

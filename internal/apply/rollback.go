@@ -95,19 +95,33 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		return s, err
 	}
 	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.newReader(a.index)}, BufferBytes)
-	if _, _, err := ReadHeader(state); err != nil {
+	backup, _, err := ReadHeader(state)
+	if err != nil {
+		return s, err
+	}
+	from, to := backup.ActiveRules(), a.Rules()
+	if err := CheckBackupRules(from, to); err != nil {
 		return s, err
 	}
 	return s, a.replaceState("restore", func() error {
 		a.advanceTo(b, i)
 		receipt := []SessionImage{{Session: wire.Session{ID: u.ID, Floor: 1, UsedIndex: uint64(i), UsedTime: a.clusterTime}}}
-		if err := a.restoreMachine(state, i, encodeRecords(a.appliedRecord(), receipt)); err != nil {
+		at := a.appliedRecord()
+		at.Rules = backup.Rules
+		records := encodeRecords(at, receipt)
+		if !from.Equal(to) { // a durable machine needs a second transaction, which a crash must not skip
+			records = append(records, statemachine.Record{Key: []byte{keyMigration}, Value: wire.AppendRules(nil, to)})
+		}
+		if err := a.restoreMachine(state, from, i, records); err != nil {
 			return err
 		}
 		a.recordChanges.records = nil // these changes refer to records that the restore has replaced
 		a.sessions.restore(receipt)
 		a.setUpload(wire.Upload{})
 		a.upload.lastRollback.Store(uint64(i))
+		if !from.Equal(to) {
+			return a.finishMigration(from, to)
+		}
 		a.publishApplied()
 		return nil
 	})
@@ -182,13 +196,14 @@ func (a *Applier) runRollbackRequest(r RollbackRequest, failure *error) (result 
 	defer a.upload.pin.release()
 	own, err := a.verifyCurrentState(r.Snapshot)
 	var state io.Reader
+	var rules wire.Rules
 	if err == nil {
-		state, err = a.openVerifiedUpload(r.State)
+		state, rules, err = a.openVerifiedUpload(r.State)
 	}
 	if err != nil {
 		return 0, fmt.Errorf("%w: %w", wire.ErrRollback, err)
 	}
-	if err := a.replaceState("restore", func() error { return a.runTrialRestore(state, own) }); err != nil {
+	if err := a.replaceState("restore", func() error { return a.runTrialRestore(state, rules, own) }); err != nil {
 		*failure = fmt.Errorf("the trial restore of a backup failed (no data was changed); start this server again: %w", err)
 	}
 	return u.Hash, nil
@@ -211,32 +226,40 @@ func (a *Applier) verifyCurrentState(index raft.Index) (raft.SnapshotMeta, error
 	return raft.SnapshotMeta{}, errors.Join(errors.New("a trial restore needs a snapshot of this server's current state: take a snapshot before uploading the backup"), err)
 }
 
-// openVerifiedUpload checks the upload against the client's description, and returns a reader for the machine's state.
-func (a *Applier) openVerifiedUpload(want wire.RollbackState) (io.Reader, error) {
+// openVerifiedUpload checks the upload against the client's description, and returns a reader for the machine's state
+// and the rules of that state.
+func (a *Applier) openVerifiedUpload(want wire.RollbackState) (_ io.Reader, rules wire.Rules, _ error) {
 	var sum checksumWriter
 	if _, err := io.Copy(&sum, a.upload.newReader(a.index)); err != nil {
-		return nil, err
+		return nil, rules, err
 	}
 	if uint64(sum.bytes) != want.Bytes || sum.checksum != want.Checksum {
-		return nil, fmt.Errorf("the uploaded backup is %d bytes with checksum %08x, expected %d bytes with checksum %08x: verify the backup",
+		return nil, rules, fmt.Errorf("the uploaded backup is %d bytes with checksum %08x, expected %d bytes with checksum %08x: verify the backup",
 			sum.bytes, sum.checksum, want.Bytes, want.Checksum)
 	}
 	state := bufio.NewReaderSize(cancellableReader{a.ctx, a.upload.newReader(a.index)}, BufferBytes)
 	at, _, err := ReadHeader(state)
 	if err != nil {
-		return nil, fmt.Errorf("the uploaded backup does not contain a valid snapshot: %w", err)
+		return nil, rules, fmt.Errorf("the uploaded backup does not contain a valid snapshot: %w", err)
 	}
 	if at.Index != want.Index || at.Term != want.Term || at.Time != want.Time {
-		return nil, fmt.Errorf("the uploaded state (entry %d) does not match the backup's metadata: verify the backup", at.Index)
+		return nil, rules, fmt.Errorf("the uploaded state (entry %d) does not match the backup's metadata: verify the backup", at.Index)
 	}
-	return state, nil
+	rules = at.ActiveRules()
+	if err := a.program.checkVersion(rules.Version); err != nil {
+		return nil, rules, fmt.Errorf("this server cannot restore the backup: %w", err)
+	}
+	return state, rules, CheckBackupRules(rules, a.Rules())
 }
 
 // runTrialRestore restores the machine from the uploaded state, and then rebuilds the current state from the snapshot
 // own and the log. A second Applier does the rebuilding, so that this one keeps its position, sessions and counters.
-func (a *Applier) runTrialRestore(state io.Reader, own raft.SnapshotMeta) error {
-	if err := a.restoreMachine(state, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
+func (a *Applier) runTrialRestore(state io.Reader, rules wire.Rules, own raft.SnapshotMeta) error {
+	if err := a.restoreMachine(state, rules, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
 		return fmt.Errorf("the state machine cannot restore the backup: %w", err)
+	}
+	if err := a.runTrialMigration(rules, own.Index); err != nil {
+		return fmt.Errorf("the state machine cannot migrate the backup: %w", err)
 	}
 	rebuilder := New(a.ctx, Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
 	if err := rebuilder.restoreFile(own); err != nil {
@@ -253,6 +276,19 @@ func (a *Applier) runTrialRestore(state io.Reader, own raft.SnapshotMeta) error 
 		return fmt.Errorf("log replay after the trial restore ended at entry %d with chain hash %016x; expected entry %d with chain hash %016x", rebuilder.index, rebuilder.chain, a.index, a.chain)
 	}
 	return nil
+}
+
+// runTrialMigration migrates the state of a trial restore. A durable machine ends its transaction at the trial's index,
+// and keeps the record that marks the trial.
+func (a *Applier) runTrialMigration(from wire.Rules, index raft.Index) error {
+	if from.Equal(a.Rules()) {
+		return nil
+	}
+	at := statemachine.Entry{Index: uint64(a.index), Term: uint64(a.term), Time: a.clusterTime}
+	if err := a.program.migrate(from, a.Rules(), at); err != nil || a.durable == nil {
+		return err
+	}
+	return a.durable.ApplyDurable(nil, nil, uint64(index), func() []statemachine.Record { return nil })
 }
 
 // OpenUpload returns the id of the backup upload in progress, or 0. It is safe for concurrent use.

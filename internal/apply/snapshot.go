@@ -34,7 +34,7 @@ const BufferBytes = 64 << 10
 
 // Capture captures the state and the sessions. After an error the Applier is still usable. The caller closes the image.
 func (a *Applier) Capture() (*Image, error) {
-	if a.index == 0 {
+	if a.index == 0 || a.awaitsFirstVersion() {
 		return nil, ErrNothingApplied
 	}
 	if a.upload.ID != 0 {
@@ -44,12 +44,19 @@ func (a *Applier) Capture() (*Image, error) {
 	if err != nil {
 		return nil, fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}
-	image := &Image{applied: a.appliedRecord(), sessions: a.sessions.capture(), state: state}
+	image := &Image{applied: a.snapshotRecord(), sessions: a.sessions.capture(), state: state}
 	image.Meta = raft.SnapshotMeta{
 		Group: a.group, Index: a.index, Term: a.term, Time: a.clusterTime, Chain: a.chain, Membership: a.membership.Membership,
 		MembershipIndex: a.membership.Index, Limits: a.sessions.limits,
 	}
 	return image, nil
+}
+
+// snapshotRecord returns the first record of a snapshot of the current state.
+func (a *Applier) snapshotRecord() wire.Applied {
+	at := a.appliedRecord()
+	at.Rules = a.Rules()
+	return at
 }
 
 // Write writes the snapshot stream: the header, and then the state machine's bytes. Call it at most once. After

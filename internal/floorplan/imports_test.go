@@ -68,7 +68,7 @@ var plan = []importRule{
 	{path: "internal/certs", floor: 5, may: []string{"raft", "server", "internal/units"}},
 	{path: "internal/node", floor: 5, may: []string{
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
-		"transport", "transport/tcp", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health", "internal/loglevels",
+		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health", "internal/loglevels",
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -23,7 +24,7 @@ func RenewFromSnapshot(machine statemachine.StateMachine) Renew {
 		return nil
 	}
 	var snapshot bytes.Buffer
-	initial, initialErr := fingerprint(machine, &snapshot)
+	initial, initialErr := emptyFingerprint(machine, &snapshot)
 	return func(executed bool) (_ statemachine.StateMachine, err error) {
 		if initialErr != nil {
 			return nil, fmt.Errorf("cannot take a snapshot of the initial state: %w", initialErr)
@@ -38,16 +39,31 @@ func RenewFromSnapshot(machine statemachine.StateMachine) Renew {
 			}
 		}
 		defer catchPanic(&err)
+		program := apply.ProgramOf(machine)
+		if err := program.AnnounceEmpty(); err != nil {
+			return nil, err
+		}
 		if err := machine.Restore(bytes.NewReader(snapshot.Bytes())); err != nil {
 			return nil, fmt.Errorf("cannot restore the initial state: %w", err)
 		}
-		if restored, err := fingerprint(machine, io.Discard); err != nil {
+		if restored, err := emptyFingerprint(machine, io.Discard); err != nil {
 			return nil, fmt.Errorf("cannot check the restored state: %w", err)
 		} else if restored != initial {
 			return nil, errors.New("its Restore did not bring back the initial state")
 		}
 		return machine, nil
 	}
+}
+
+// emptyFingerprint is like fingerprint for a machine with the empty state. Snapshots and hashes depend on the active
+// version and schema, so it first sets those of a new group.
+func emptyFingerprint(machine statemachine.StateMachine, w io.Writer) (hash uint64, err error) {
+	defer catchPanic(&err)
+	program := apply.ProgramOf(machine)
+	if err := program.AnnounceEmpty(); err != nil {
+		return 0, err
+	}
+	return fingerprint(machine, w)
 }
 
 // fingerprint writes a snapshot of the machine to w, and returns a hash of the state. It prefers the machine's own hash,

@@ -3,6 +3,7 @@ package wire
 import (
 	"encoding/binary"
 	"fmt"
+	"math"
 )
 
 // Command is the body of an entry of kind command: what the application proposed, in its session envelope. On disk it
@@ -164,8 +165,11 @@ func (c *cursor) bin() []byte {
 	return c.take(int(n))
 }
 
-// AppliedVersion is the version of the records below.
-const AppliedVersion = 1
+// AppliedVersion is the version of the records below. An Applied record with rules has appliedVersionRules instead.
+const (
+	AppliedVersion      = 1
+	appliedVersionRules = 2
+)
 
 // Applied records how far a state machine has applied the log. It is the first record in a snapshot stream, and a
 // durable state machine stores it with its state. Sessions is the number of session records that follow in the stream.
@@ -177,31 +181,58 @@ type Applied struct {
 	MembershipIndex uint64
 	Membership      []byte // encoded by AppendMembership
 	Sessions        uint32
+	// Rules is encoded only if the group is finalized, so that releases can read all other snapshots. A durable machine
+	// has a separate record for the rules.
+	Rules Rules
+}
+
+// ActiveRules returns the rules that the recorded state follows.
+func (a *Applied) ActiveRules() Rules {
+	if !a.Rules.Finalized {
+		return LegacyRules()
+	}
+	return a.Rules
 }
 
 // AppendApplied appends the record of a.
 func AppendApplied(dst []byte, a Applied) []byte {
-	dst = appendArray(dst, 8)
-	dst = appendUint(dst, AppliedVersion)
+	if a.Rules.Finalized {
+		dst = appendUint(appendArray(dst, 9), appliedVersionRules)
+	} else {
+		dst = appendUint(appendArray(dst, 8), AppliedVersion)
+	}
 	dst = appendUint(dst, a.Index)
 	dst = appendUint(dst, a.Term)
 	dst = appendUint(dst, uint64(a.Time))
 	dst = appendUint(dst, a.Chain)
 	dst = appendUint(dst, a.MembershipIndex)
 	dst = appendBin(dst, a.Membership)
-	return appendUint(dst, uint64(a.Sessions))
+	dst = appendUint(dst, uint64(a.Sessions))
+	if a.Rules.Finalized {
+		dst = AppendRules(dst, a.Rules)
+	}
+	return dst
 }
 
 // DecodeApplied reads what AppendApplied wrote. Membership refers to b. An error matches ErrMalformed.
 func DecodeApplied(b []byte) (Applied, error) {
 	c := cursor{b: b}
-	c.array(8)
-	if v := c.uint(); c.failure == "" && v != AppliedVersion {
-		return Applied{}, fmt.Errorf("%w: state record has version %d, but this release reads version %d", ErrMalformed, v, AppliedVersion)
+	values, version := c.arrayUpTo(math.MaxInt32), c.uint()
+	if c.failure == "" && version != AppliedVersion && version != appliedVersionRules {
+		return Applied{}, fmt.Errorf("%w: state record has version %d, but this release reads versions %d and %d",
+			ErrMalformed, version, AppliedVersion, appliedVersionRules)
+	}
+	if uint64(values) != 7+version {
+		c.fail("wrong number of values")
 	}
 	a := Applied{Index: c.uint(), Term: c.uint(), Time: c.nonNegativeInt64(), Chain: c.uint(), MembershipIndex: c.uint()}
 	a.Membership = c.bin()
 	a.Sessions = c.uint32()
+	if version == appliedVersionRules {
+		if a.Rules = c.rules(); !a.Rules.Finalized {
+			c.fail("the record has rules, but its group is not finalized")
+		}
+	}
 	if err := c.finish("state record"); err != nil {
 		return Applied{}, err
 	}

@@ -86,6 +86,11 @@ var (
 	// ErrRollback: the group refused a step of the rollback to a backup; the text says why.
 	ErrRollback = errors.New("oarlock: cannot set back")
 
+	// ErrRejected: the state machine did not admit the command to the log; its reason follows.
+	ErrRejected = errors.New("oarlock: command rejected")
+	// ErrUpgrade: the group cannot be finalized or held; the text says why.
+	ErrUpgrade = errors.New("oarlock: cannot upgrade")
+
 	// ErrChangeImpossible: the change cannot be applied to the current membership; the text says why.
 	ErrChangeImpossible = errors.New("oarlock: impossible membership change")
 	// ErrChangeMoved: the membership has changed since the caller read it. Read it again.
@@ -159,6 +164,8 @@ const (
 	CodeTransferTarget Code = 306
 	CodeDenied         Code = 307
 	CodeRollback       Code = 308
+	CodeRejected       Code = 309
+	CodeUpgrade        Code = 310
 	CodeResultTooLarge Code = 400
 	CodeQuery          Code = 401
 )
@@ -172,6 +179,8 @@ var sentinels = [...]struct {
 	{CodeUnknown, ErrUnknown},
 	{CodeDenied, ErrDenied},
 	{CodeRollback, ErrRollback},
+	{CodeRejected, ErrRejected},
+	{CodeUpgrade, ErrUpgrade},
 	{CodeNotSent, ErrNotSent},
 	{CodeNotLeader, ErrNotLeader},
 	{CodeNoLeader, ErrNoLeader},

@@ -12,10 +12,11 @@ import (
 const PeerMagic = "\xc1oarlock"
 
 // PeerVersionMin and PeerVersionMax bound the supported versions of the protocol between servers. A connection uses the
-// highest version that both sides support. Version 2 adds the message fields Applied and Full; version 3 adds KindMax.
+// highest version that both sides support. Version 2 adds the message fields Applied and Full; version 3 adds KindMax;
+// version 4 adds notices.
 const (
 	PeerVersionMin = 1
-	PeerVersionMax = 3
+	PeerVersionMax = 4
 )
 
 // HandshakeBytesMax is the frame size limit until the peer has identified itself.

@@ -74,7 +74,7 @@ func TestHandshakeRefusesAMismatchedPeer(t *testing.T) {
 	local := exampleIdentity(1)
 	version, err := Accept(local, exampleHello())
 	require.NoError(t, err)
-	require.EqualValues(t, PeerVersionMax, version)
+	require.EqualValues(t, exampleHello().VersionMax, version, "the highest version that both support")
 	require.NoError(t, Agree(exampleIdentity(2), 1, raft.StoreID{}, Welcome{Version: 1, From: local}))
 
 	cases := []struct {

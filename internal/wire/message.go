@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"math/bits"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
@@ -39,6 +40,7 @@ const (
 	fieldApplied // since protocol version 2
 	fieldFull    // flag, since protocol version 2
 	fieldKindMax // since protocol version 3
+	fieldNotice  // bin, since protocol version 4; always the last value
 	fieldsEnd
 
 	// fieldsAfterBlocks are the numeric fields that are encoded after the snapshot, the bootstrap record and the block
@@ -71,7 +73,7 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	dst = appendUint(dst, uint64(m.To))
 	dst = appendUint(dst, uint64(m.Term))
 	dst = appendUint(dst, uint64(fields))
-	for rest := fields &^ (fieldFlags | fieldSnapshot | fieldBootstrap | fieldBlocks | fieldsAfterBlocks); rest != 0; rest &= rest - 1 {
+	for rest := fields &^ (fieldFlags | fieldSnapshot | fieldBootstrap | fieldBlocks | fieldNotice | fieldsAfterBlocks); rest != 0; rest &= rest - 1 {
 		dst = appendUint(dst, scalarField(m, rest&-rest))
 	}
 	if fields&fieldSnapshot != 0 {
@@ -90,7 +92,15 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	for rest := fields & fieldsAfterBlocks; rest != 0; rest &= rest - 1 {
 		dst = appendUint(dst, scalarField(m, rest&-rest))
 	}
+	if fields&fieldNotice != 0 {
+		dst = appendBin(dst, m.Notice)
+	}
 	return endFrame(dst, at, FrameMessage, body)
+}
+
+// CanSend reports whether a protocol version has the message's type. A peer would close the connection otherwise.
+func CanSend(m *raft.Message, version uint32) bool {
+	return m.Type != raft.MessageNotice || version >= 4
 }
 
 func messageFields(m *raft.Message) uint32 {
@@ -116,6 +126,9 @@ func messageFields(m *raft.Message) uint32 {
 	}
 	if m.WantSnapshot {
 		fields |= fieldWantSnapshot
+	}
+	if len(m.Notice) > 0 {
+		fields |= fieldNotice
 	}
 	return fields
 }
@@ -271,6 +284,9 @@ func DecodeMessage(head, body []byte, m *raft.Message) error {
 	for rest := fields & fieldsAfterBlocks; rest != 0 && c.failure == ""; rest &= rest - 1 {
 		c.scalar(m, rest&-rest)
 	}
+	if fields&fieldNotice != 0 {
+		m.Notice = slices.Clone(c.bin()) // the head's buffer is reused
+	}
 	if c.failure == "" {
 		c.checkMessage(m, fields, blocks)
 	}
@@ -314,8 +330,10 @@ func (c *cursor) checkMessage(m *raft.Message, fields uint32, blocks int) {
 	appends := m.Type == raft.MessageAppendRequest
 	bootstraps := m.Type == raft.MessageBootstrapRequest || m.Type == raft.MessageBootstrapResponse
 	switch {
-	case m.Type == 0 || m.Type > raft.MessageReadIndexResponse:
+	case m.Type == 0 || m.Type > raft.MessageNotice:
 		c.fail("unknown message type")
+	case fields&fieldNotice != 0 && (m.Type != raft.MessageNotice || len(m.Notice) == 0):
+		c.fail("an unexpected notice")
 	case m.Group == 0 || m.From == 0 || m.To == 0:
 		c.fail("a group or a server with id 0")
 	case fields&fieldSnapshot != 0 && (m.Type != raft.MessageSnapshotOffer || snapshotIsEmpty(&m.Snapshot)):

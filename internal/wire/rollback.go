@@ -75,6 +75,8 @@ type RollbackState struct {
 	Time        int64  `msgpack:"time"`
 	Bytes       uint64 `msgpack:"bytes"`
 	Checksum    uint32 `msgpack:"checksum"` // CRC32C
+	// Version is the application's version in a state of a finalized group. It is 0 for other states and old clients.
+	Version uint64 `msgpack:"version,omitempty"`
 }
 
 // AppendRollbackResult appends the result of a step, which is one integer.

@@ -67,9 +67,13 @@ func newStream(p *peer, kind wire.Lane, bytesMax int) *stream {
 // wakeWriter.
 func (l *stream) enqueue(m *raft.Message) bool {
 	l.mu.Lock()
+	if !wire.CanSend(m, l.version) {
+		l.mu.Unlock()
+		return true // Notices may be lost, and this loss does not mean that the peer is unreachable.
+	}
 	// A message that is larger than the whole limit is accepted if the queue is empty. Otherwise it could never be
 	// sent.
-	size := blockBytes(m) + wire.FrameOverheadMax
+	size := blockBytes(m) + len(m.Notice) + wire.FrameOverheadMax
 	if l.state == streamDown || l.queuedBytes > 0 && l.queuedBytes+size > l.bytesMax {
 		l.mu.Unlock()
 		return false

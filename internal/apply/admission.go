@@ -1,0 +1,96 @@
+package apply
+
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// BatchAdmitter is the form of statemachine.Admitter for front ends in which each call is expensive.
+type BatchAdmitter interface {
+	// AdmitsCommands reports whether AdmitBatch must be called. It must always return the same value.
+	AdmitsCommands() bool
+	// AdmitBatch sets refusals[i] to the reason why commands[i] must not enter the log, or leaves it nil.
+	AdmitBatch(commands [][]byte, refusals []error)
+}
+
+// admitterOf returns the admission check of a state machine, or nil if it has none.
+func admitterOf(m statemachine.StateMachine) BatchAdmitter {
+	if b, ok := m.(BatchAdmitter); ok {
+		if !b.AdmitsCommands() {
+			return nil
+		}
+		return b
+	}
+	if one, ok := m.(statemachine.Admitter); ok {
+		return singleAdmitter{one}
+	}
+	return nil
+}
+
+// singleAdmitter adapts an Admitter to BatchAdmitter.
+type singleAdmitter struct{ machine statemachine.Admitter }
+
+// AdmitsCommands implements BatchAdmitter.
+func (singleAdmitter) AdmitsCommands() bool { return true }
+
+// AdmitBatch implements BatchAdmitter.
+func (s singleAdmitter) AdmitBatch(commands [][]byte, refusals []error) {
+	for i, command := range commands {
+		refusals[i] = s.admit(command)
+	}
+}
+
+// admit turns a panic into a refusal. Admit changes no state, and a retry of the command would stop the next leader too.
+func (s singleAdmitter) admit(command []byte) (refusal error) {
+	defer func() {
+		switch value := recover().(type) {
+		case nil:
+		case *statemachine.Broken:
+			panic(value)
+		default:
+			refusal = panics.NewError(value)
+		}
+	}()
+	return s.machine.Admit(command)
+}
+
+// Admits reports whether the state machine checks commands before they enter the log. It is safe for concurrent use.
+func (a *Applier) Admits() bool { return a.admitter != nil }
+
+// Admit checks commands that are not in the log yet, and sets refusals[i] if commands[i] is rejected. After an error
+// the replica must stop.
+func (a *Applier) Admit(commands []wire.Command, refusals []error) (err error) {
+	defer panics.Recover(func() string { return "admit commands" }, &err)
+	if a.restoreErr != nil {
+		return a.restoreErr
+	}
+	a.admitted = a.admitted[:0]
+	for _, c := range commands {
+		a.admitted = append(a.admitted, c.Command)
+	}
+	a.admitter.AdmitBatch(a.admitted, refusals)
+	clear(a.admitted)
+	for i, why := range refusals {
+		switch {
+		case why == nil:
+		case a.hasResult(commands[i]):
+			refusals[i] = nil // the retry of an executed command must get the cached result
+		default:
+			// The reason is not wrapped: an error that matched ErrUnknown or ErrBusy would change the outcome.
+			refusals[i] = fmt.Errorf("%w: %s", wire.ErrRejected, why.Error())
+		}
+	}
+	return nil
+}
+
+// hasResult reports whether a command has been executed, and its session still has the result.
+func (a *Applier) hasResult(c wire.Command) bool {
+	s, ok := a.sessions.byID[c.Session]
+	if ok {
+		_, ok = s.findResult(c.Sequence)
+	}
+	return ok
+}

@@ -1,0 +1,244 @@
+package apply
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Program describes the versions and the schema that a state machine implements.
+type Program struct {
+	VersionMin, VersionMax uint64
+	Schema                 []string // sorted; nil if the machine is not typed
+
+	versioned statemachine.Versioned // nil unless the machine declares versions
+	typed     statemachine.Typed     // nil unless the machine has a schema
+}
+
+// ProgramOf asks a state machine what it implements.
+func ProgramOf(m statemachine.StateMachine) Program {
+	p := Program{VersionMin: 1, VersionMax: 1}
+	if v, ok := m.(statemachine.Versioned); ok {
+		if lowest, highest := v.Versions(); lowest != 0 || highest != 0 {
+			p.VersionMin, p.VersionMax, p.versioned = lowest, highest, v
+		}
+	}
+	if t, ok := m.(statemachine.Typed); ok {
+		if items := t.Schema(); len(items) > 0 {
+			p.Schema, p.typed = slices.Compact(slices.Sorted(slices.Values(items))), t
+		}
+	}
+	return p
+}
+
+// Validate returns an error if the state machine has declared an impossible range of versions.
+func (p *Program) Validate() error {
+	if p.VersionMin == 0 || p.VersionMin > p.VersionMax {
+		return fmt.Errorf("the state machine declares the versions %d to %d: the lowest version must be at least 1, "+
+			"and must not exceed the highest", p.VersionMin, p.VersionMax)
+	}
+	return nil
+}
+
+// Declared reports whether the state machine has declared versions or a schema.
+func (p *Program) Declared() bool { return p.versioned != nil || p.typed != nil }
+
+// Implements reports whether the program can run a version.
+func (p *Program) Implements(version uint64) bool {
+	return p.VersionMin <= version && version <= p.VersionMax
+}
+
+// DescribeVersions returns a range of versions in words.
+func DescribeVersions(lowest, highest uint64) string {
+	if lowest == highest {
+		return fmt.Sprintf("only version %d", lowest)
+	}
+	return fmt.Sprintf("versions %d to %d", lowest, highest)
+}
+
+// checkVersion returns an error if the program cannot run a version.
+func (p *Program) checkVersion(version uint64) error {
+	if p.Implements(version) {
+		return nil
+	}
+	return fmt.Errorf("it needs version %d of the application, but this program implements %s: "+
+		"start a program that implements version %d", version, DescribeVersions(p.VersionMin, p.VersionMax), version)
+}
+
+// announce tells the state machine which rules its state follows.
+func (p *Program) announce(r wire.Rules) error {
+	if p.typed != nil {
+		if err := p.typed.SetSchema(statemachine.Schema{Legacy: !r.Finalized, Items: r.Schema}); err != nil {
+			return err
+		}
+	}
+	if p.versioned != nil {
+		p.versioned.SetVersion(r.Version)
+	}
+	return nil
+}
+
+// AnnounceEmpty tells the state machine that it has the empty state of a new group.
+func (p *Program) AnnounceEmpty() error { return p.announce(wire.Rules{Version: p.VersionMin}) }
+
+// migrate converts the machine's state from one set of rules to another. The schema changes first, so that migrations
+// can use the added fields.
+func (p *Program) migrate(from, to wire.Rules, at statemachine.Entry) error {
+	if err := p.checkVersion(to.Version); err != nil {
+		return err
+	}
+	current := from
+	current.Finalized = to.Finalized
+	if p.typed != nil && to.Schema != nil && !slices.Equal(from.Schema, to.Schema) {
+		if err := p.announce(current); err != nil {
+			return err
+		}
+		if err := p.typed.ChangeSchema(to.Schema); err != nil {
+			return fmt.Errorf("cannot activate the schema: %w", err)
+		}
+	}
+	for current.Schema = to.Schema; ; current.Version++ {
+		if err := p.announce(current); err != nil || current.Version >= to.Version {
+			return err
+		}
+		if err := p.versioned.Migrate(current.Version+1, at); err != nil {
+			return fmt.Errorf("cannot migrate to version %d: %w", current.Version+1, err)
+		}
+	}
+}
+
+// Program returns what the state machine implements. It is safe for concurrent use.
+func (a *Applier) Program() *Program { return &a.program }
+
+// Rules returns the rules of the next entry. It is safe for concurrent use.
+func (a *Applier) Rules() wire.Rules { return *a.rules.Load() }
+
+func (a *Applier) setRules(r wire.Rules) { a.rules.Store(&r) }
+
+// Untouched reports whether the state machine still has the state with which the program created it. It is safe for
+// concurrent use.
+func (a *Applier) Untouched() bool { return !a.touched.Load() }
+
+// LastMigration returns the latest entry that has raised the version of an existing state since New, or 0. It is safe
+// for concurrent use.
+func (a *Applier) LastMigration() raft.Index { return raft.Index(a.lastMigration.Load()) }
+
+// stateRules returns the rules that the machine's state follows. They differ from the group's rules only if the program
+// no longer implements version 1, and the group's first version has not been activated yet.
+func (a *Applier) stateRules() wire.Rules {
+	r := a.Rules()
+	if a.awaitsFirstVersion() {
+		r.Version = a.program.VersionMin
+	}
+	return r
+}
+
+// awaitsFirstVersion reports whether the machine's empty state is in a later version than the group. Such a state must
+// not be stored, because it would be taken for a state of the group's version.
+func (a *Applier) awaitsFirstVersion() bool { return a.Rules().Version < a.program.VersionMin }
+
+// errVersionRetired marks an entry from before the lowest version that the program implements. A snapshot of a later
+// version lets the replica continue.
+var errVersionRetired = errors.New("the entry is too old for this program")
+
+// retiredError returns the error for an entry whose version the program no longer implements.
+func (a *Applier) retiredError(i raft.Index, version uint64) error {
+	return fmt.Errorf("entry %d: %w: %w", i, errVersionRetired, a.program.checkVersion(version))
+}
+
+// touch must be called before the entry i reaches the state machine.
+func (a *Applier) touch(i raft.Index) error {
+	if a.touched.Load() {
+		return nil
+	}
+	if a.awaitsFirstVersion() {
+		return a.retiredError(i, a.Rules().Version)
+	}
+	a.touched.Store(true)
+	return nil
+}
+
+// applyUpgradeEntry replaces the group's rules, and migrates the state to them.
+func (a *Applier) applyUpgradeEntry(b raft.Block, i raft.Index, body []byte) error {
+	to, err := wire.DecodeRules(body)
+	if err != nil {
+		return fmt.Errorf("entry %d: %w", i, err)
+	}
+	if active := a.Rules().Version; !to.Finalized || to.Version < active {
+		return fmt.Errorf("%w: entry %d would undo an upgrade of the group, whose version is %d", wire.ErrMalformed, i, active)
+	}
+	if to.Version < a.program.VersionMin {
+		return a.retiredError(i, to.Version)
+	}
+	if err := a.program.checkVersion(to.Version); err != nil {
+		return fmt.Errorf("entry %d: %w", i, err)
+	}
+	if err := a.flushBatch(); err != nil {
+		return err
+	}
+	from := a.stateRules()
+	return a.replaceState(fmt.Sprintf("upgrade at entry %d", i), func() error {
+		a.advanceTo(b, i)
+		if from.Version < to.Version && (from.Finalized || a.touched.Load()) {
+			a.lastMigration.Store(uint64(i))
+		}
+		a.touched.Store(true)
+		return a.finishMigration(from, to)
+	})
+}
+
+// finishMigration migrates the state at the last accepted entry. A durable machine commits the result together with
+// the new rules.
+func (a *Applier) finishMigration(from, to wire.Rules) error {
+	at := statemachine.Entry{Index: uint64(a.index), Term: uint64(a.term), Time: a.clusterTime}
+	if err := a.program.migrate(from, to, at); err != nil {
+		return fmt.Errorf("entry %d: %w", a.index, err)
+	}
+	a.setRules(to)
+	if a.durable == nil {
+		a.publishApplied()
+		return nil
+	}
+	a.recordChanges.put([]byte{keyRules}, wire.AppendRules(nil, to))
+	a.recordChanges.put([]byte{keyMigration}, nil)
+	return a.runTransaction()
+}
+
+// takeRuleRecords separates the rules from a durable machine's other records. The result `target` differs from `rules`
+// if a rollback has restored an older state, and the process ended before that state was migrated.
+func takeRuleRecords(all []statemachine.Record) (rest []statemachine.Record, rules, target wire.Rules, err error) {
+	rules = wire.LegacyRules()
+	for _, r := range all {
+		switch string(r.Key) {
+		case string(keyRules):
+			rules, err = wire.DecodeRules(r.Value)
+		case string(keyMigration):
+			target, err = wire.DecodeRules(r.Value)
+		default:
+			rest = append(rest, r)
+		}
+		if err != nil {
+			return nil, rules, target, err
+		}
+	}
+	if !target.Finalized {
+		target = rules
+	}
+	return rest, rules, target, nil
+}
+
+// CheckBackupRules returns an error if a group with the given rules cannot be rolled back to a backup's state.
+func CheckBackupRules(backup, group wire.Rules) error {
+	switch {
+	case backup.Finalized && !group.Finalized:
+		return errors.New("the backup comes from a finalized group, but this group is not finalized: run `oarlock upgrade finalize` first")
+	case backup.Version > group.Version:
+		return fmt.Errorf("the backup has version %d of the application, but the group's active version is %d: upgrade the application first",
+			backup.Version, group.Version)
+	}
+	return nil
+}

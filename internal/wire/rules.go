@@ -1,0 +1,73 @@
+package wire
+
+import (
+	"math"
+	"slices"
+)
+
+// Rules are the part of a group's replicated state that decides how later entries are executed (decision 57). The body
+// of an upgrade entry is the group's new Rules.
+type Rules struct {
+	// Finalized is false until the group's first upgrade entry. Until then, everything that the group stores or sends
+	// must be readable by release 0.2.0.
+	Finalized bool
+	Held      bool     // the leader activates no version and no schema
+	Version   uint64   // the active version of the application
+	Schema    []string // the active schema, sorted; nil if there is none. The items are never modified
+}
+
+// LegacyRules returns the rules of a group that is not finalized.
+func LegacyRules() Rules { return Rules{Version: 1} }
+
+// Equal reports whether both rules are the same.
+func (r Rules) Equal(o Rules) bool {
+	return r.Finalized == o.Finalized && r.Held == o.Held && r.Version == o.Version && slices.Equal(r.Schema, o.Schema)
+}
+
+// AppendRules appends the record of r: [record version, finalized, held, version, [item...]]. The items are bin values.
+func AppendRules(dst []byte, r Rules) []byte {
+	dst = append(appendArray(dst, 5), recordVersion)
+	dst = appendBool(appendBool(dst, r.Finalized), r.Held)
+	dst = appendArray(appendUint(dst, r.Version), len(r.Schema))
+	for _, item := range r.Schema {
+		dst = appendBin(dst, []byte(item))
+	}
+	return dst
+}
+
+// DecodeRules reads what AppendRules wrote. An error matches ErrMalformed.
+func DecodeRules(b []byte) (Rules, error) {
+	c := cursor{b: b}
+	r := c.rules()
+	if err := c.finish("upgrade record"); err != nil {
+		return Rules{}, err
+	}
+	return r, nil
+}
+
+func (c *cursor) rules() Rules {
+	c.recordHeader(5)
+	r := Rules{Finalized: c.bool(), Held: c.bool(), Version: c.uint()}
+	if r.Version == 0 {
+		c.fail("the version of the application is 0")
+	}
+	for n := c.arrayUpTo(math.MaxInt32); n > 0 && c.failure == ""; n-- {
+		item := string(c.bin())
+		if last := len(r.Schema) - 1; last >= 0 && r.Schema[last] >= item {
+			c.fail("the items of the schema are not in increasing order")
+		}
+		r.Schema = append(r.Schema, item)
+	}
+	return r
+}
+
+// AppliedBytesMax is enough of a snapshot stream to contain its first record, even with the largest schema.
+const AppliedBytesMax = 4 << 20
+
+// SnapshotRules returns the rules in the first record of a snapshot stream. The result is zero if the group was not
+// finalized, or if the record is invalid.
+func SnapshotRules(head []byte) Rules {
+	c := cursor{b: head}
+	at, _ := DecodeApplied(c.bin()) // the zero value is the documented result of an error
+	return at.Rules
+}

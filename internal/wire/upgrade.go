@@ -1,0 +1,33 @@
+package wire
+
+import "github.com/oarlock/oarlock/raft"
+
+// UpgradeAction is documented in package server. The numbers are part of the client protocol.
+type UpgradeAction uint8
+
+// The actions of an upgrade request.
+const (
+	UpgradeShow         UpgradeAction = 0
+	UpgradeFinalize     UpgradeAction = 1
+	UpgradeFinalizeHeld UpgradeAction = 2
+	UpgradeHold         UpgradeAction = 3
+	UpgradeRelease      UpgradeAction = 4
+)
+
+// UpgradeStatus is the result of an upgrade request. Package server documents its fields.
+type UpgradeStatus struct {
+	Finalized   bool             `msgpack:"finalized"`
+	Held        bool             `msgpack:"held"`
+	Version     uint64           `msgpack:"version"`
+	VersionMin  uint64           `msgpack:"version_min"`
+	VersionMax  uint64           `msgpack:"version_max"`
+	SchemaItems int              `msgpack:"schema_items"`
+	CanFinalize bool             `msgpack:"can_finalize"`
+	Blockers    []UpgradeBlocker `msgpack:"blockers,omitempty"`
+}
+
+// UpgradeBlocker is a member that prevents the next step of an upgrade.
+type UpgradeBlocker struct {
+	Server raft.ServerID `msgpack:"server"`
+	Reason string        `msgpack:"reason"`
+}

@@ -1,0 +1,199 @@
+package server
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// admissionState holds a leader's proposals that cannot go straight into the log: the state machine checks them first,
+// or the group's rules are about to change. Proposals pass through the three lists in order. They count as uncommitted
+// meanwhile, so that the inbox refuses further proposals at the limit.
+type admissionState struct {
+	waiting    []proposal
+	checking   []proposal // the proposals of job
+	ready      inputs     // admitted proposals; only the proposal fields are used
+	readyBytes int64
+
+	job     *admitJob     // the job in the apply queue, or nil
+	idleJob *admitJob     // a finished job, for reuse
+	probeAt time.Duration // when the job is suspected to be blocked; zero if there is no job, or after the probe
+}
+
+// hasAdmitted reports whether proposals were, or are being, admitted under the current rules and are not appended yet.
+func (a *admissionState) hasAdmitted() bool { return a.job != nil || len(a.ready.proposals) > 0 }
+
+// admitJob asks the state machine to check commands. The job has copies of them, because their callers are answered
+// without waiting for the job if leadership ends.
+type admitJob struct {
+	jobResult
+	applier  *apply.Applier
+	buffer   []byte
+	commands []wire.Command
+	refusals []error
+}
+
+// Lane implements job.
+func (j *admitJob) Lane() laneID { return queueApply }
+
+// Step implements job.
+func (j *admitJob) Step() (done bool) {
+	j.err = j.applier.Admit(j.commands, j.refusals)
+	return true
+}
+
+// Drop implements job.
+func (j *admitJob) Drop(why error) { j.err = why }
+
+// takeProposals handles the proposals of a turn, and those that earlier turns have kept back.
+func (r *replica) takeProposals(now time.Duration, in *inputs) {
+	a := &r.admission
+	blocked := r.awaitsRules()
+	direct := !r.applier.Admits() && !blocked && len(a.waiting) == 0 && len(a.ready.proposals) == 0 && !r.lacksActiveVersion()
+	if r.node.Role() != raft.RoleLeader || direct {
+		r.appendProposals(now, in)
+		return
+	}
+	for in.proposalsHandled < len(in.proposals) {
+		if p, ok := r.keepProposal(in); ok {
+			a.waiting = append(a.waiting, p)
+		}
+	}
+	if !blocked && a.job == nil && len(a.waiting) > 0 {
+		r.startAdmission(now)
+	}
+	r.probeBlockedAdmission(now)
+	a.ready.mayHold, a.ready.maySplit = in.mayHold && a.readyBytes < heldProposalBytesMax, in.maySplit
+	r.addParkedBytes(-a.readyBytes)
+	r.appendProposals(now, &a.ready)
+	a.ready.proposals, a.ready.proposalsHandled, a.readyBytes = slices.Delete(a.ready.proposals, 0, a.ready.proposalsHandled), 0, 0
+	for i := range a.ready.proposals {
+		a.readyBytes += proposalSize(len(a.ready.proposals[i].Command))
+	}
+	r.addParkedBytes(a.readyBytes)
+}
+
+// appendProposals appends proposals to the log, unless they should wait for a larger batch.
+func (r *replica) appendProposals(now time.Duration, in *inputs) {
+	if in.mayHold && !r.resumeParked && r.Holds() {
+		return
+	}
+	r.handleProposals(now, in)
+	if in.firstProposalAt != 0 && len(r.builtBlocks) > 0 {
+		r.shared.latency.queue.add(now - in.firstProposalAt)
+	}
+}
+
+// lacksActiveVersion reports whether this server's program could not execute a command now.
+func (r *replica) lacksActiveVersion() bool {
+	return r.upgrade.own.VersionMin > r.applier.Rules().Version
+}
+
+// startAdmission passes the waiting proposals to the state machine, or admits them if it has no check.
+func (r *replica) startAdmission(now time.Duration) {
+	a := &r.admission
+	if r.lacksActiveVersion() {
+		programs, _ := r.memberPrograms()
+		r.failAdmission(fmt.Errorf("%w: group %d has no version that every member implements: %s", ErrNotReady, r.group.ID,
+			describeBlockers(upgradeBlockers(r.applier.Rules(), programs))))
+		return
+	}
+	size, count := 0, 0
+	for ; count < len(a.waiting) && (size < turnBytesMax || !r.applier.Admits()); count++ {
+		size += len(a.waiting[count].Command)
+	}
+	a.checking, a.waiting = append(a.checking, a.waiting[:count]...), slices.Delete(a.waiting, 0, count)
+	if !r.applier.Admits() || !slices.ContainsFunc(a.checking, func(p proposal) bool { return p.Kind == raft.KindCommand }) {
+		r.sortChecked(nil)
+		return
+	}
+	j := a.idleJob
+	if a.idleJob = nil; j == nil {
+		j = &admitJob{applier: r.applier}
+	}
+	j.buffer, j.commands = slices.Grow(j.buffer[:0], size), j.commands[:0]
+	for i := range a.checking {
+		if c := commandOf(&a.checking[i]); a.checking[i].Kind == raft.KindCommand {
+			start := len(j.buffer)
+			j.buffer = append(j.buffer, c.Command...)
+			c.Command = j.buffer[start:len(j.buffer):len(j.buffer)]
+			j.commands = append(j.commands, c)
+		}
+	}
+	j.refusals = append(j.refusals[:0], make([]error, len(j.commands))...)
+	a.job, a.probeAt = j, now+r.group.ElectionTimeoutMin
+	r.addJob(j)
+}
+
+func (r *replica) finishAdmission(j *admitJob) {
+	a := &r.admission
+	if r.fail(j.err); r.stopErr != nil || a.job != j {
+		return // the job's proposals have been failed, or will be
+	}
+	a.job, a.probeAt = nil, 0
+	r.sortChecked(j.refusals)
+	if cap(j.buffer) <= heldProposalBytesMax {
+		a.idleJob = j
+	}
+}
+
+// sortChecked fails the checked proposals that have a refusal, and admits the others. The argument has one element for
+// each command, or is nil.
+func (r *replica) sortChecked(refusals []error) {
+	a := &r.admission
+	for _, p := range a.checking {
+		var refusal error
+		if p.Kind == raft.KindCommand && len(refusals) > 0 {
+			refusal, refusals = refusals[0], refusals[1:]
+		}
+		if size := proposalSize(len(p.Command)); refusal != nil {
+			r.addParkedBytes(-size)
+			r.answer(p.done, nil, refusal)
+		} else {
+			a.ready.proposals, a.readyBytes = append(a.ready.proposals, p), a.readyBytes+size
+		}
+	}
+	clear(a.checking)
+	a.checking = a.checking[:0]
+}
+
+// probeBlockedAdmission appends an empty entry if the state machine has not finished an admission in time. A machine
+// counts as hung only while a committed entry waits for it. Without the entry, a blocked Admit or Query would stop all
+// commands, and the leader would neither report that nor transfer leadership.
+func (r *replica) probeBlockedAdmission(now time.Duration) {
+	if a := &r.admission; a.probeAt != 0 && now >= a.probeAt {
+		a.probeAt = 0
+		if _, err := r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(0)); err != nil {
+			a.probeAt = now + r.group.ElectionTimeoutMin
+		}
+	}
+}
+
+// admissionDeadline returns when takeProposals must run again without any input.
+func (r *replica) admissionDeadline() time.Duration {
+	a := &r.admission
+	switch {
+	case len(a.ready.proposals) > 0 && (!r.Holds() || a.readyBytes >= heldProposalBytesMax):
+		return r.now
+	case len(a.waiting) > 0 && a.job == nil && !r.awaitsRules():
+		return r.now
+	case a.probeAt != 0:
+		return a.probeAt
+	}
+	return raft.Never
+}
+
+// failAdmission fails all proposals that wait for admission. None of them has been appended.
+func (r *replica) failAdmission(why error) {
+	a := &r.admission
+	all := slices.Concat(a.ready.proposals[a.ready.proposalsHandled:], a.checking, a.waiting)
+	*a = admissionState{}
+	for _, p := range all {
+		r.addParkedBytes(-proposalSize(len(p.Command)))
+		r.answer(p.done, nil, why)
+	}
+}

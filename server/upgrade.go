@@ -1,0 +1,74 @@
+package server
+
+import (
+	"context"
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// UpgradeAction is what Server.Upgrade does. docs/upgrades.md describes the procedures.
+type UpgradeAction = wire.UpgradeAction
+
+// The actions of Server.Upgrade.
+const (
+	// UpgradeShow changes nothing.
+	UpgradeShow = wire.UpgradeShow
+	// UpgradeFinalize lets the group use application versions, schemas and all other features that oarlock 0.2.0 lacks.
+	// Afterwards, no member can go back to 0.2.0 or 0.1.0. Every member must be reachable and upgraded.
+	UpgradeFinalize = wire.UpgradeFinalize
+	// UpgradeFinalizeHeld is UpgradeFinalize and UpgradeHold in one step.
+	UpgradeFinalizeHeld = wire.UpgradeFinalizeHeld
+	// UpgradeHold stops the activation of new versions and schemas, so that servers can still go back to the previous
+	// release of the application. The group must be finalized.
+	UpgradeHold = wire.UpgradeHold
+	// UpgradeRelease ends a hold.
+	UpgradeRelease = wire.UpgradeRelease
+)
+
+// UpgradeStatus describes the active version of a group, and what prevents the next step of an upgrade. Its fields are:
+//
+//	Finalized   bool             // the group is finalized (see UpgradeFinalize)
+//	Held        bool             // an operator holds the activation of new versions and schemas
+//	Version     uint64           // the active version of the application
+//	VersionMin  uint64           // the lowest version that this server's program implements
+//	VersionMax  uint64           // the highest one
+//	SchemaItems int              // the size of the active schema
+//	CanFinalize bool             // only on the leader: the group is not finalized, and every member is ready for that
+//	Blockers    []UpgradeBlocker // only on the leader: the members that prevent finalizing or the next activation
+type UpgradeStatus = wire.UpgradeStatus
+
+// UpgradeBlocker names a member that prevents the next step of an upgrade. Its fields are Server, a raft.ServerID, and
+// Reason, a string.
+type UpgradeBlocker = wire.UpgradeBlocker
+
+// Upgrade performs an action, and returns the group's status after the action and the activations that follow from it.
+// It must be called on the leader. Every action can safely be repeated. If the error matches ErrUpgrade, nothing was
+// changed, and the message gives the reason.
+func (s *Server) Upgrade(ctx context.Context, group raft.GroupID, action UpgradeAction) (UpgradeStatus, error) {
+	lost := ErrUnknown
+	if action == UpgradeShow {
+		lost = ErrNotSent
+	}
+	return awaitValue(ctx, s, lost, ParseUpgrade, func(w *blockingCall) { s.SubmitUpgrade(group, action, w) })
+}
+
+// SubmitUpgrade is the asynchronous form of Upgrade. Use ParseUpgrade to decode the result passed to done.
+func (s *Server) SubmitUpgrade(group raft.GroupID, action UpgradeAction, done Completion) {
+	s.submitAdmin(group, adminRequest{kind: adminUpgrade, action: action, done: done})
+}
+
+// Upgrade queues an action of Server.Upgrade. Decode the result with ParseUpgrade. Only programs that drive a replica
+// directly need this method.
+func (in *inputs) Upgrade(action UpgradeAction, done Completion) {
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminUpgrade, action: action, done: done})
+}
+
+// ParseUpgrade decodes the result of SubmitUpgrade. If decoding fails, the error matches ErrMalformed.
+func ParseUpgrade(result []byte) (status UpgradeStatus, err error) {
+	if err := wire.DecodeClientValue(result, &status); err != nil {
+		return UpgradeStatus{}, fmt.Errorf("%w: upgrade status: %s", ErrMalformed, err.Error())
+	}
+	return status, nil
+}

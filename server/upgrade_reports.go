@@ -1,0 +1,257 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// programReport tells the leader what a member's program implements. It is valid for one process run of that member.
+type programReport struct {
+	VersionMin uint64   `msgpack:"version_min"`
+	VersionMax uint64   `msgpack:"version_max"`
+	Schema     []string `msgpack:"schema,omitempty"` // sorted
+	// Initial is true if this run took part in the group's bootstrap, and lets the group finalize by itself.
+	Initial bool `msgpack:"initial,omitempty"`
+}
+
+func (p *programReport) implements(version uint64) bool {
+	return p.VersionMin <= version && version <= p.VersionMax
+}
+
+func (p *programReport) describeVersions() string {
+	return apply.DescribeVersions(p.VersionMin, p.VersionMax)
+}
+
+// peerProgram is what a replica knows about the program of another server.
+type peerProgram struct {
+	id     raft.ServerID
+	store  raft.StoreID
+	run    raft.RunID     // the run that sent the latest response or report
+	report *programReport // the report of that run, or nil
+	// initial is the report from the bootstrap, or nil. It outlives its run, so that a new group is finalized even if a
+	// member restarts at once.
+	initial  *programReport
+	old      bool          // the run does not know upgrade entries
+	answered bool          // the run has responded to a heartbeat, so old is known
+	firstAt  time.Duration // when the run's first message arrived
+	lastAt   time.Duration // when its latest response or report arrived
+	askAt    time.Duration // the earliest time for the next request for a report
+}
+
+// ownReport returns the report for this server's program. A schema that does not fit into an entry is left out.
+func (r *replica) ownReport(initial bool) programReport {
+	p := r.applier.Program()
+	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, Initial: initial}
+	size := len(wire.AppendRules(nil, wire.Rules{Schema: p.Schema}))
+	if limit := min(statemachine.SchemaBytesMax, r.shared.options.CommandBytesMax); p.Schema != nil && size > limit {
+		report.Schema = nil
+		r.shared.problems.set(fmt.Sprintf("schema of group %d", r.group.ID), fmt.Errorf(
+			"the schema of group %d has %d bytes, but at most %d fit into an entry, so new fields and methods are not activated: "+
+				"use fewer types, or raise sizes.command_bytes_max if it is below 1 MiB", r.group.ID, size, limit))
+	}
+	return report
+}
+
+func (r *replica) sendProgramReport(to raft.Member) {
+	r.sendNotice(to, topicProgram, &r.upgrade.own)
+}
+
+// findProgram returns the record of a server, or nil.
+func (u *upgradeState) findProgram(id raft.ServerID, store raft.StoreID) *peerProgram {
+	for i := range u.peers {
+		if p := &u.peers[i]; p.id == id && p.store == store {
+			return p
+		}
+	}
+	return nil
+}
+
+// senderProgram returns the record of a message's sender, or nil if the sender is not a member. A message from another
+// run than the previous one makes the report invalid, because the program may have been replaced.
+func (r *replica) senderProgram(now time.Duration, m *raft.Message) *peerProgram {
+	u := &r.upgrade
+	p := u.findProgram(m.From, m.FromStore)
+	if p == nil {
+		_, member := r.membership.Find(m.From, m.FromStore)
+		initial := len(r.membership.Voters) == 0 && slices.ContainsFunc(r.group.Founders, func(f raft.Member) bool { return f.ID == m.From })
+		if !member && !initial {
+			return nil
+		}
+		u.peers = append(u.peers, peerProgram{id: m.From, store: m.FromStore, run: m.FromRun, firstAt: now})
+		p = &u.peers[len(u.peers)-1]
+	}
+	if p.run != m.FromRun {
+		*p = peerProgram{id: p.id, store: p.store, run: m.FromRun, initial: p.initial, firstAt: now}
+	}
+	if now-p.lastAt > r.group.ElectionTimeoutMax {
+		u.changed = true // the server was unreachable, which may have prevented an activation
+	}
+	p.lastAt = now
+	return p
+}
+
+// forgetFormerMembers deletes the records of servers that are not members.
+func (r *replica) forgetFormerMembers() {
+	r.upgrade.changed = true
+	r.upgrade.peers = slices.DeleteFunc(r.upgrade.peers, func(p peerProgram) bool {
+		_, member := r.membership.Find(p.id, p.store)
+		return !member
+	})
+}
+
+func (r *replica) receiveProgramReport(now time.Duration, m *raft.Message, body []byte) error {
+	report := new(programReport)
+	if err := wire.DecodeClientValue(body, report); err != nil {
+		return err
+	}
+	if report.VersionMin == 0 || report.VersionMin > report.VersionMax || !slices.IsSorted(report.Schema) {
+		return errors.New("the report of a program has an invalid range of versions or an unsorted schema")
+	}
+	p := r.senderProgram(now, m)
+	if p == nil {
+		return nil
+	}
+	if slices.Equal(report.Schema, r.upgrade.own.Schema) {
+		report.Schema = r.upgrade.own.Schema // most members run the same program, so they share the memory
+	}
+	p.report, r.upgrade.changed = report, true
+	if report.Initial {
+		p.initial = report
+	}
+	return nil
+}
+
+// exchangeReports sends or requests a report if a Raft message shows that one is missing. Reports need no timer, so an
+// idle group sends none. The result is false if the message must be dropped.
+func (r *replica) exchangeReports(now time.Duration, m *raft.Message) (deliver bool) {
+	u := &r.upgrade
+	switch m.Type {
+	case raft.MessageBootstrapRequest, raft.MessageBootstrapResponse:
+		if u.own.Initial && !r.applier.Rules().Finalized {
+			r.sendProgramReport(senderOf(m))
+		}
+	case raft.MessageAppendRequest, raft.MessageHeartbeatRequest:
+		if m.Term > u.reportedTerm {
+			u.reportedTerm = m.Term
+			r.sendProgramReport(senderOf(m))
+		}
+	case raft.MessageAppendResponse, raft.MessageHeartbeatResponse:
+		if r.role != raft.RoleLeader {
+			break
+		}
+		if p := r.senderProgram(now, m); p != nil {
+			r.requestReport(now, m, p)
+			return !r.isUnfitNewMember(now, p)
+		}
+	}
+	return true
+}
+
+// requestReport asks the sender of a response for its report, unless the leader has it or the sender cannot send one.
+func (r *replica) requestReport(now time.Duration, m *raft.Message, p *peerProgram) {
+	if m.Type == raft.MessageHeartbeatResponse && !p.answered {
+		p.answered, p.old, r.upgrade.changed = true, m.KindMax < raft.KindUpgrade, true
+	}
+	if p.report == nil && !p.old && now >= p.askAt {
+		p.askAt = now + r.group.HeartbeatInterval
+		r.sendNotice(senderOf(m), topicProgramRequest, nil)
+	}
+}
+
+// isUnfitNewMember reports whether a server that is being added must not catch up, because its program may be unable to
+// execute the log. If the program is known to be unable, the membership change is aborted.
+func (r *replica) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
+	if !r.membership.Changing() || r.membership.Joint() || r.membership.IsVoter(p.id, p.store) {
+		return false
+	}
+	if !slices.ContainsFunc(r.membership.WantedVoters, func(m raft.Member) bool { return m.ID == p.id && m.Store == p.store }) {
+		return false
+	}
+	if !r.isCaughtUpLeader() {
+		return true
+	}
+	why := p.unfitReason(r.newestRules())
+	if why == "" {
+		// A transport that was written for an earlier release may lose every report, so the wait is limited.
+		return r.newestRules().Finalized && p.report == nil && (!p.answered || now-p.firstAt < r.group.ElectionTimeoutMax)
+	}
+	if r.node.ChangeMembership(now, raft.MembershipChange{Cancel: true}) == nil { // else the next response tries again
+		r.upgrade.abortErr = fmt.Errorf("%w because of server %d: %s; the cluster keeps its old members", ErrChangeAborted, p.id, why)
+	}
+	return true
+}
+
+// unfitReason returns why the server cannot execute entries under the given rules, or "" if it may be able to.
+func (p *peerProgram) unfitReason(rules wire.Rules) string {
+	switch {
+	case p.old && rules.Finalized:
+		return "it runs oarlock 0.2.0 or earlier, but the group is finalized: upgrade it"
+	case p.report != nil && !p.report.implements(rules.Version):
+		return fmt.Sprintf("its program implements %s, but the active version is %d: start a program that implements version %d",
+			p.report.describeVersions(), rules.Version, rules.Version)
+	}
+	return ""
+}
+
+// memberProgram is a member with its report, or with the reason why the leader has no usable report.
+type memberProgram struct {
+	id      raft.ServerID
+	report  *programReport
+	missing string
+}
+
+// memberPrograms returns the current reports of all members, including learners and servers that are being added. The
+// report of an unreachable member does not count, because the member may come back with another program.
+func (r *replica) memberPrograms() (all []memberProgram, complete bool) {
+	complete = true
+	for _, m := range r.membership.Members() {
+		entry := memberProgram{id: m.ID}
+		switch p := r.upgrade.findProgram(m.ID, m.Store); {
+		case r.isSelf(m):
+			entry.report = &r.upgrade.own
+		case p == nil || r.now-p.lastAt > r.group.ElectionTimeoutMax:
+			entry.missing = "it is unreachable: start it, or remove it from the group"
+		case p.old:
+			entry.missing = "it runs oarlock 0.2.0 or earlier: upgrade it"
+		case p.report == nil:
+			entry.missing = "it has not reported its program: if this lasts, check that the transport delivers Message.Notice"
+		default:
+			entry.report = p.report
+		}
+		all, complete = append(all, entry), complete && entry.report != nil
+	}
+	return all, complete
+}
+
+// initialPrograms returns the reports that all members sent during the bootstrap. If some are missing, the result is
+// nil, and mayArrive reports whether waiting for them can help.
+func (r *replica) initialPrograms() (all []memberProgram, mayArrive bool) {
+	missing := false
+	for _, m := range r.membership.Members() {
+		switch p := r.upgrade.findProgram(m.ID, m.Store); {
+		case r.isSelf(m):
+			all = append(all, memberProgram{id: m.ID, report: &r.upgrade.own})
+		case p != nil && p.initial != nil:
+			all = append(all, memberProgram{id: m.ID, report: p.initial})
+		case p != nil && (p.old || p.report != nil):
+			return nil, false
+		default:
+			missing = true
+		}
+	}
+	if missing {
+		return nil, true
+	}
+	return all, false
+}
+
+func (r *replica) isSelf(m raft.Member) bool {
+	return m.ID == r.shared.identity.Server && m.Store == r.shared.identity.Store
+}

@@ -1,0 +1,122 @@
+package server
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// The functions in this file compute a group's next rules from the reports of its members.
+
+// commonVersions returns the range of versions that all programs implement. It is empty if lowest > highest.
+func commonVersions(programs []memberProgram) (lowest, highest uint64) {
+	highest = math.MaxUint64
+	for _, p := range programs {
+		lowest, highest = max(lowest, p.report.VersionMin), min(highest, p.report.VersionMax)
+	}
+	return lowest, highest
+}
+
+// firstRules returns the rules that finalize a group. A group whose state is still empty starts with the highest common
+// version. ok is false if the programs have no suitable version in common.
+func firstRules(programs []memberProgram, empty bool) (_ wire.Rules, ok bool) {
+	lowest, version := commonVersions(programs)
+	if !empty {
+		version = 1
+	}
+	return wire.Rules{Finalized: true, Version: version, Schema: nextSchema(nil, programs)}, lowest <= version
+}
+
+// nextRules returns the rules that follow the active ones, or the active ones if nothing can be activated.
+func nextRules(active wire.Rules, programs []memberProgram) wire.Rules {
+	lowest, highest := commonVersions(programs)
+	if active.Held || lowest > active.Version || highest < active.Version {
+		return active
+	}
+	next := active
+	next.Schema = nextSchema(active.Schema, programs)
+	if highest > active.Version {
+		next.Version++
+	}
+	return next
+}
+
+// nextSchema returns the items that all programs have, and the active items that some program still has. A member that
+// reports no schema may still depend on the active one, which then stays as it is.
+func nextSchema(active []string, programs []memberProgram) (next []string) {
+	if slices.ContainsFunc(programs, func(p memberProgram) bool { return len(p.report.Schema) == 0 }) {
+		return active
+	}
+	for _, item := range programs[0].report.Schema {
+		if !slices.ContainsFunc(programs, func(p memberProgram) bool { return !hasItem(p.report.Schema, item) }) {
+			next = append(next, item)
+		}
+	}
+	for _, item := range active {
+		if slices.ContainsFunc(programs, func(p memberProgram) bool { return hasItem(p.report.Schema, item) }) {
+			next = append(next, item)
+		}
+	}
+	if len(next) == 0 {
+		return active
+	}
+	slices.Sort(next)
+	return slices.Compact(next)
+}
+
+func hasItem(schema []string, item string) bool {
+	_, found := slices.BinarySearch(schema, item)
+	return found
+}
+
+// upgradeBlockers returns the members that prevent finalizing or, in a finalized group, the activation of something that
+// another member has.
+func upgradeBlockers(active wire.Rules, programs []memberProgram) (blockers []UpgradeBlocker) {
+	wantedVersion, wantedItems := active.Version, []string(nil)
+	for _, p := range programs {
+		if p.report == nil || !active.Finalized {
+			continue
+		}
+		if p.report.VersionMax > active.Version {
+			wantedVersion = active.Version + 1
+		}
+		for _, item := range p.report.Schema {
+			if !hasItem(active.Schema, item) {
+				wantedItems = append(wantedItems, item)
+			}
+		}
+	}
+	pending := !active.Finalized || wantedVersion > active.Version || len(wantedItems) > 0
+	for _, p := range programs {
+		var reason string
+		switch {
+		case p.report == nil && pending:
+			reason = p.missing
+		case p.report == nil:
+		case !p.report.implements(active.Version):
+			reason = fmt.Sprintf("its program implements %s, but the active version is %d", p.report.describeVersions(), active.Version)
+		case !p.report.implements(wantedVersion):
+			reason = fmt.Sprintf("its program lacks version %d", wantedVersion)
+		default:
+			if k := slices.IndexFunc(wantedItems, func(item string) bool { return !hasItem(p.report.Schema, item) }); k >= 0 {
+				reason = fmt.Sprintf("its program lacks %q", wantedItems[k])
+			}
+		}
+		if reason != "" {
+			blockers = append(blockers, UpgradeBlocker{Server: p.id, Reason: reason})
+		}
+	}
+	return blockers
+}
+
+// describeBlockers returns the blockers as one line of text.
+func describeBlockers(blockers []UpgradeBlocker) string {
+	texts := make([]string, len(blockers))
+	for i, b := range blockers {
+		texts[i] = fmt.Sprintf("server %d: %s", b.Server, b.Reason)
+	}
+	return strings.Join(texts, "; ")
+}

@@ -1,0 +1,71 @@
+package statemachine
+
+// Versioned is an optional interface for a state machine whose behaviour or state changes between releases of the
+// application.
+//
+// A group has one active version. The leader raises it by one, with a log entry, once every member implements the next
+// version. So all replicas change their behaviour at the same entry, whenever their programs were replaced. Apply,
+// Query and Snapshot must behave as the active version, whichever other versions the program implements.
+//
+// A replica stops before it would execute an entry, or restore a snapshot, of a version that it does not implement. A
+// state machine without this interface implements only version 1.
+type Versioned interface {
+	// Versions returns the lowest and the highest version that the program implements. Versions begin at 1. The method
+	// must always return the same numbers. Two zeros mean that the state machine has no versions after all.
+	//
+	// A new, empty state machine is in its lowest version. Its state must equal the empty state of earlier programs
+	// after their migrations to that version.
+	Versions() (lowest, highest uint64)
+	// SetVersion reports the active version, and must not change the state. It is called before the first entry, before
+	// and after each Restore, after Load, and after each Migrate. So snapshots need not contain the version.
+	SetVersion(active uint64)
+	// Migrate converts the state from the previous version to the version `to`. The entry has no Command. Migrate must be
+	// as deterministic as Apply. It also runs after a rollback to a backup of an earlier version. An error stops the
+	// replica.
+	//
+	// For a Durable state machine, ApplyDurable follows with the entry's index. That transaction must include the
+	// changes made by Migrate.
+	Migrate(to uint64, entry Entry) error
+}
+
+// Admitter is an optional interface for a state machine that checks commands before they enter the log.
+type Admitter interface {
+	// Admit runs only on the leader. If it returns an error or panics, the command is not executed, and its caller gets
+	// ErrRejected with the error's text. The argument is valid until Admit returns.
+	//
+	// Admit must not change the state. It need not be deterministic, and a new release may make it stricter at any
+	// time. It sees the active version, but not necessarily the effects of earlier commands. Apply must still handle
+	// every command, because the log may contain commands that another release has admitted.
+	Admit(command []byte) error
+}
+
+// Typed is an optional interface for a layer that derives a state machine from the application's types, such as
+// oarlock.Model. Applications do not need it.
+//
+// A schema is a set of items, such as one for each method, argument and field. The server never interprets an item. A
+// group has one active schema. The leader adds an item to it once every member has the item, and removes an item once
+// no member has it. A Typed state machine must use only the items of the active schema.
+type Typed interface {
+	// Schema returns the items that the program has. It must always return the same items, with at most SchemaBytesMax
+	// bytes in total. No items mean that the state machine is not typed after all.
+	Schema() []string
+	// SetSchema reports the active schema, and must not change the state. It is called whenever Versioned.SetVersion
+	// would be. Return an error if the program contradicts the schema; the replica then stops.
+	SetSchema(active Schema) error
+	// ChangeSchema is called at the entry that activates the schema `next`, before any Migrate of that entry. It must set
+	// every added field to its initial value, unless this is the group's first schema. An error stops the replica. For
+	// a Durable state machine, ApplyDurable follows as it does after Migrate.
+	ChangeSchema(next []string) error
+}
+
+// Schema is the active schema of a group.
+type Schema struct {
+	// Legacy is true until the group is finalized (docs/upgrades.md). The state machine must then give the same results
+	// as with oarlock 0.2.0, and write snapshots that 0.2.0 can read.
+	Legacy bool
+	// Items is sorted and must not be modified. It is nil if the group has no schema yet.
+	Items []string
+}
+
+// SchemaBytesMax is the maximum total length of the items of a schema.
+const SchemaBytesMax = 1 << 20
