@@ -18,9 +18,12 @@ import (
 )
 
 // Restore writes a backup into an empty log and snapshot store. The server that owns the log becomes the group's only
-// member, with the given address; other servers can join later. The log index, term and cluster time continue from
-// their values in the backup, and all sessions are closed. If the until argument is not 0, entries after that index are
-// omitted.
+// member, with the given address; other servers can join later. If the until argument is not 0, entries after that index
+// are omitted.
+//
+// The first start executes the backup's entries at their own indexes and closes all sessions. The group then continues
+// at a term and an index that Restore takes from the wall clock, so that they exceed all that the old cluster has used.
+// Cluster time continues from its value in the backup.
 //
 // If Restore fails, the log and the snapshot store are unusable and must be formatted again.
 func Restore(
@@ -44,7 +47,7 @@ func Restore(
 		log: log, snapshots: snapshots, until: until,
 		membership: raft.Membership{Voters: []raft.Member{{ID: identity.Server, Store: identity.Store, Address: address}}},
 	}
-	r.meta, r.next = meta, 1
+	r.meta, r.next, r.highestTerm = meta, 1, meta.Term
 	if meta.Index > 0 {
 		if err := r.writeSnapshot(from, meta); err != nil {
 			return fmt.Errorf("server: restore: %w", err)
@@ -63,15 +66,14 @@ type backupRestorer struct {
 	membership raft.Membership
 	until      raft.Index
 
-	meta          raft.SnapshotMeta
-	openSessions  []uint64 // the ids of the open sessions
-	mayHaveUpload bool     // the backup has rollback entries, so an upload may be open
-	next          raft.Index
-	term          raft.Term
-	time          int64
-	chain         uint64
-	pending       []raft.Block
-	bytes         int
+	meta        raft.SnapshotMeta
+	highestTerm raft.Term // includes the entries after until
+	next        raft.Index
+	term        raft.Term
+	time        int64
+	chain       uint64
+	pending     []raft.Block
+	bytes       int
 }
 
 // writeSnapshot writes the snapshot, with this server as the only member.
@@ -111,15 +113,12 @@ func (r *backupRestorer) writeSnapshot(from *backup.Reader, meta raft.SnapshotMe
 	if r.meta, err = file.Commit(); err != nil {
 		return err
 	}
-	for _, s := range images {
-		r.openSessions = append(r.openSessions, s.ID)
-	}
 	r.next, r.term, r.time, r.chain = meta.Index+1, meta.Term, meta.Time, meta.Chain
 	return nil
 }
 
-// writeLog writes the snapshot pointer, the backup's entries, and entries that close all sessions. Only the last save
-// marks the group as bootstrapped, after the whole backup has been read.
+// writeLog writes the snapshot pointer, the backup's entries, and the new term. Only the last save marks the group as
+// bootstrapped, after the whole backup has been read.
 func (r *backupRestorer) writeLog(from *backup.Reader) error {
 	group := r.meta.Group
 	if r.meta.Index > 0 {
@@ -137,6 +136,7 @@ func (r *backupRestorer) writeLog(from *backup.Reader) error {
 		if err != nil {
 			return err
 		}
+		r.highestTerm = max(r.highestTerm, b.Term())
 		if r.until != 0 {
 			b = b.Clip(b.First(), r.until+1)
 		}
@@ -147,50 +147,36 @@ func (r *backupRestorer) writeLog(from *backup.Reader) error {
 			return err
 		}
 	}
-	if r.mayHaveUpload {
-		body := wire.AppendRollback(nil, wire.Rollback{Op: wire.RollbackCancel})
-		if err := r.appendBlock(raft.KindRollback, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body), 1); err != nil {
+	if r.next == 1 { // a state can be captured only after an entry
+		r.term = 1
+		if err := r.appendNoOp(); err != nil {
 			return err
 		}
 	}
-	for _, session := range r.openSessions {
-		body := wire.AppendSessionEntry(nil, wire.SessionEntry{Op: wire.SessionClose, Session: session})
-		buf := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body)
-		if err := r.appendBlock(raft.KindSession, buf, 1); err != nil {
-			return err
-		}
+	jump, err := chooseJump(time.Now(), from.Info(), r.highestTerm)
+	if err != nil {
+		return err
 	}
 	if err := r.flush(); err != nil {
 		return err
 	}
 	bootstrap := raft.Birth{Membership: r.membership, Limits: r.meta.Limits, Complete: true}
-	return r.log.Save([]persistentlog.Update{{Group: group, Commit: r.next - 1, Birth: &bootstrap}})
+	hard := raft.HardState{Term: raft.Term(jump)}
+	return r.log.Save([]persistentlog.Update{{Group: group, Hard: &hard, Commit: r.next - 1, Birth: &bootstrap}})
 }
 
 // copyBlock appends a block of the backup. Membership entries name the stores of the old cluster, so they become
 // no-ops.
 func (r *backupRestorer) copyBlock(b raft.Block) error {
 	r.term, r.time = b.Term(), b.Time()
-	switch b.Kind() {
-	case raft.KindMembership:
-		return r.appendBlock(raft.KindNoOp, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil), 1)
-	case raft.KindRollback:
-		r.mayHaveUpload = true
-	case raft.KindSession:
-		for body := range b.Entries() {
-			e, err := wire.DecodeSessionEntry(body)
-			if err != nil {
-				return fmt.Errorf("%w: entry %d: %w", backup.ErrDamaged, b.First(), err)
-			}
-			switch e.Op {
-			case wire.SessionOpen:
-				r.openSessions = append(r.openSessions, uint64(b.First()))
-			case wire.SessionClose:
-				r.openSessions = slices.DeleteFunc(r.openSessions, func(id uint64) bool { return id == e.Session })
-			}
-		}
+	if b.Kind() == raft.KindMembership {
+		return r.appendNoOp()
 	}
 	return r.appendBlock(b.Kind(), slices.Clone(b.Bytes()), b.Meta().Count)
+}
+
+func (r *backupRestorer) appendNoOp() error {
+	return r.appendBlock(raft.KindNoOp, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil), 1)
 }
 
 // appendBlock appends a block of count entries with a new chain hash. In buf, the entries follow the space for the

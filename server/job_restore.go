@@ -19,6 +19,7 @@ type restoreJob struct {
 	applier   *apply.Applier
 	stored    apply.Stored // only Snapshot is set unless atStartup is true
 	atStartup bool
+	jump      *jumpWork // set at the first start of a restored store
 
 	recovery      apply.Recovery
 	restoredIndex raft.Index // the last entry that the restored state includes
@@ -37,6 +38,9 @@ func (j *restoreJob) Step() (done bool) {
 		j.recovery, j.err = j.applier.Start(j.stored)
 	} else {
 		j.err = j.applier.Restore(j.stored.Snapshot)
+	}
+	if j.err == nil && j.recovery.Lost == nil && j.jump != nil {
+		j.err = j.jump.run(j.applier, j.stored)
 	}
 	if j.err == nil && j.recovery.Lost == nil {
 		j.restoredIndex = j.applier.Applied()
@@ -66,6 +70,8 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 		return
 	case j.recovery.Lost != nil:
 		r.awaitSnapshot(now, j.recovery.Lost)
+		return
+	case j.jump != nil && r.installJump(now, j.jump):
 		return
 	}
 	if j.recovery.Damaged != nil {

@@ -200,7 +200,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.setSnapshotSize(state.Snapshot.Size)
 	node.Restoring()
 	r.addJob(&restoreJob{
-		applier: r.applier, atStartup: true,
+		applier: r.applier, atStartup: true, jump: r.newJumpWork(state),
 		stored: apply.Stored{Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next},
 	})
 	r.work.Members = r.peerAddresses()

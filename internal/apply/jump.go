@@ -1,0 +1,24 @@
+package apply
+
+import (
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// CaptureAtJump is like Capture, but labels the state with jump as its index and term, and gives it the members of the
+// restored group. The image has no sessions and no upload, because those belong to clients of the old cluster. The
+// Applier itself does not change.
+func (a *Applier) CaptureAtJump(jump raft.Index, members raft.Membership) (*Image, error) {
+	open := a.upload.Upload
+	a.upload.Upload = wire.Upload{}
+	defer func() { a.upload.Upload = open }()
+	image, err := a.Capture()
+	if err != nil {
+		return nil, err
+	}
+	image.sessions = nil
+	meta, at := &image.Meta, &image.applied
+	meta.Index, meta.Term, meta.Membership, meta.MembershipIndex = jump, raft.Term(jump), members, 0
+	at.Index, at.Term, at.Membership, at.MembershipIndex = uint64(jump), uint64(jump), wire.AppendMembership(nil, members), 0
+	return image, nil
+}

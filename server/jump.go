@@ -1,0 +1,175 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Terms and indexes serve as fencing tokens outside the cluster, and the old cluster has handed out unknown ones since
+// its backup. A restored group therefore jumps: its term and its index both continue at the number of microseconds since
+// 1970. A cluster that writes less than one entry per microsecond never overtakes that clock.
+//
+// Restore has no state machine, so it only saves that number as the term. The first start executes the backup's entries
+// and installs a snapshot of the result at that index. Until then the store is recognizable by its term (pendingJump).
+const (
+	jumpMin = 1 << 48 // the year 1978; no group gets there by elections
+	jumpMax = 1 << 52 // the year 2112; leaves room below 2^53, which a double still holds exactly
+)
+
+// chooseJump returns the new term and index for a backup whose highest term is given.
+func chooseJump(now time.Time, info backup.Info, term raft.Term) (uint64, error) {
+	jump := max(uint64(max(now.UnixMicro(), jumpMin)), uint64(info.Last)+1, uint64(term)+1)
+	if taken := info.Taken.UnixMicro(); taken > 0 && taken < jumpMax { // this machine's clock may be behind
+		jump = max(jump, uint64(taken))
+	}
+	if jump >= jumpMax || max(uint64(info.Last), uint64(term)) >= jumpMax {
+		return 0, fmt.Errorf("cannot choose a term and an index below 2^52: the clock shows %s, and the backup ends at entry %d in term %d: "+
+			"check the clock", now.Format(time.RFC3339), info.Last, term)
+	}
+	return jump, nil
+}
+
+// pendingJump returns the new index of a store that Restore has written and that has never had a leader, or 0.
+func pendingJump(s raft.State) raft.Index {
+	term := uint64(s.Hard.Term)
+	if term < jumpMin || term < uint64(s.Next) || s.Hard.Vote != 0 || len(s.Memberships) > 0 || s.Snapshot.MembershipIndex != 0 {
+		return 0
+	}
+	return raft.Index(term)
+}
+
+// jumpWork is the part of a restoreJob that prepares the jump of a restored store.
+type jumpWork struct {
+	ctx       context.Context
+	snapshots persistentlog.Snapshots
+	space     *diskSpace
+	group     raft.GroupID
+	index     raft.Index
+
+	snapshot   raft.SnapshotMeta // the durable snapshot at the new index
+	machineErr error             // why the state machine could not produce that snapshot
+}
+
+// newJumpWork returns nil unless the store is waiting for its jump.
+func (r *replica) newJumpWork(s raft.State) *jumpWork {
+	index := pendingJump(s)
+	if index == 0 || !r.isOnlyVoter() || r.bootstrap == nil || !r.bootstrap.Complete {
+		return nil
+	}
+	return &jumpWork{ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.space, group: r.group.ID, index: index}
+}
+
+// run executes the log, and writes the snapshot at the new index. After an error the replica must stop.
+func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
+	defer panics.Recover(func() string { return "take the first snapshot of the restored group" }, &err)
+	if err := w.reuseSnapshot(); err != nil || !w.snapshot.IsZero() {
+		return err
+	}
+	batch := &apply.Batch{From: a.Applied() + 1, To: stored.Next, Bootstrap: stored.Bootstrap}
+	for done := false; !done; {
+		if done, err = a.Execute(batch); err != nil {
+			return err
+		}
+	}
+	image, err := a.CaptureAtJump(w.index, stored.Bootstrap.Membership)
+	if err != nil {
+		w.machineErr = err
+		return nil
+	}
+	defer func() { _ = image.Close() }() // the snapshot is either durable or abandoned, so a failure loses nothing
+	if err := w.write(image); err != nil {
+		return fmt.Errorf("cannot write the first snapshot of the restored group: %w", err)
+	}
+	return nil
+}
+
+// reuseSnapshot looks for the file of an earlier start that ended before the log pointed to it.
+func (w *jumpWork) reuseSnapshot() error {
+	list, _ := w.snapshots.List(w.group) // the error concerns files that List has left out, and that nobody can use
+	for _, meta := range list {
+		if meta.Index != w.index {
+			continue
+		}
+		err := apply.VerifySnapshot(w.ctx, w.snapshots, meta)
+		if err == nil {
+			w.snapshot = meta
+			return nil
+		}
+		if !errors.Is(err, persistentlog.ErrDamaged) {
+			return err
+		}
+		if err := w.snapshots.Remove(meta); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// write sets either snapshot or machineErr, unless it returns a failure of the disk.
+func (w *jumpWork) write(image *apply.Image) (err error) {
+	file, err := w.snapshots.Create(image.Meta)
+	if err != nil {
+		return err
+	}
+	committed := false
+	defer func() {
+		if !committed {
+			err = errors.Join(err, file.Abort(false))
+		}
+	}()
+	to := &errorKeepingWriter{to: spaceLimitedWriter{file, w.space}}
+	if w.machineErr = image.Write(w.ctx, to); w.machineErr != nil || to.err != nil {
+		return errors.Join(to.err, context.Cause(w.ctx))
+	}
+	committed = true
+	w.snapshot, err = file.Commit()
+	return err
+}
+
+// errorKeepingWriter tells a failure of the disk from one of the state machine that writes to it.
+type errorKeepingWriter struct {
+	to  io.Writer
+	err error
+}
+
+// Write implements io.Writer.
+func (w *errorKeepingWriter) Write(p []byte) (int, error) {
+	n, err := w.to.Write(p)
+	if err != nil {
+		w.err = err
+	}
+	return n, err
+}
+
+// installJump installs the snapshot at the new index as if it had been fetched, and returns true. The Node starts no
+// election until that snapshot is restored.
+//
+// If the state machine cannot take a snapshot, the group continues at the backup's index and reports that. The backup
+// may be the only copy of the data, and a command may be needed to make its state encodable again.
+func (r *replica) installJump(now time.Duration, w *jumpWork) bool {
+	if w.machineErr != nil {
+		err := fmt.Errorf("group %d continues at the index of its backup, because its state machine cannot take a snapshot: "+
+			"do not use indexes as fencing tokens until you have restored the group again from a new backup: %w", w.group, w.machineErr)
+		r.shared.problems.set(fmt.Sprintf("jump %d", w.group), err)
+		r.emitEvent(Event{Kind: EventProblem, Err: err})
+		return false
+	}
+	installed := false
+	r.applier.ReplaceLog(w.index, func() bool {
+		installed = r.node.Installed(now, w.snapshot)
+		return installed
+	})
+	if !installed {
+		r.fail(fmt.Errorf("cannot install the first snapshot of the restored group, at %d", w.index))
+	}
+	return true
+}
