@@ -4,24 +4,27 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
-	"errors"
 	"fmt"
-	"io"
 	"reflect"
 	"sync"
 
-	"github.com/vmihailenco/msgpack/v5"
+	"github.com/oarlock/oarlock/internal/typed"
 )
 
 // A Model builds a state machine from a Go state of type S, commands of type C and results of type R. All three are
 // encoded as MessagePack, keyed by exported field name, so programs in other languages can propose commands too.
+//
+// In a finalized group, you can add fields to all three types in a rolling upgrade. docs/go.md describes other changes.
 type Model[S, C, R any] struct {
 	// Query handles queries sent with Node.Query or through the client package. It is optional: a program that has a
 	// Node can call Model.Read instead.
 	Query func(state S, query []byte) ([]byte, error)
 
-	encodedEmpty []byte
-	apply        func(S, Entry, C) (R, error)
+	codec       *typed.Codec
+	name        string
+	formerNames []string
+	lowest      uint64                  // 0 unless the program declares versions
+	versions    []modelVersion[S, C, R] // from the lowest to the highest
 
 	// reads holds the functions of pending Read calls. Each call sends a query that begins with the random readToken,
 	// which a remote client cannot guess.
@@ -38,36 +41,61 @@ type Model[S, C, R any] struct {
 // NewModel panics if S, C or R contains anything that a snapshot would lose: unexported fields, interfaces, functions
 // or channels. It also panics if there is a pointer inside S.
 func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) (R, error)) *Model[S, C, R] {
-	m := &Model[S, C, R]{apply: apply, reads: map[uint64]func(S){}}
-	state := reflect.TypeFor[S]()
-	if state.Kind() != reflect.Pointer && state.Kind() != reflect.Map {
-		panic(fmt.Sprintf("oarlock: NewModel: the state is a %s, which the apply function cannot change: use a pointer or a map", state))
-	}
-	if err := checkTypes(state, reflect.TypeFor[C](), reflect.TypeFor[R]()); err != nil {
+	codec, err := typed.NewCodec(reflect.ValueOf(&empty).Elem(), reflect.TypeFor[C](), reflect.TypeFor[R]())
+	if err != nil {
 		panic("oarlock: NewModel: " + err.Error())
 	}
-	if reflect.ValueOf(empty).IsNil() {
-		panic(fmt.Sprintf("oarlock: NewModel: the empty state is a nil %s; pass a non-nil value that apply can modify", state))
-	}
-	var err error
-	if m.encodedEmpty, err = msgpack.Marshal(empty); err != nil {
-		panic("oarlock: NewModel: cannot encode the empty state: " + err.Error())
-	}
+	m := &Model[S, C, R]{codec: codec, versions: []modelVersion[S, C, R]{{apply: apply}}, reads: map[uint64]func(S){}}
 	if _, err := rand.Read(m.readToken[:]); err != nil {
 		panic("oarlock: NewModel: cannot read random bytes: " + err.Error())
 	}
 	return m
 }
 
-// New returns a state machine for one node. In tests, pass m.New, without calling it, as the factory for smtest.Run or
-// sim.Check: smtest.Run(t, m.New, …).
-func (m *Model[S, C, R]) New() StateMachine {
-	machine := &modelMachine[S, C, R]{model: m}
-	if err := msgpack.Unmarshal(m.encodedEmpty, &machine.state); err != nil {
-		// NewModel has encoded this value itself.
-		panic("oarlock: Model.New: cannot decode the empty state: " + err.Error())
+// Named sets the application's name, so that no other program opens its stores or joins its cluster. If the application
+// had other names, list them too. Named returns m. Call it before New.
+func (m *Model[S, C, R]) Named(name string, formerNames ...string) *Model[S, C, R] {
+	m.name, m.formerNames = name, formerNames
+	return m
+}
+
+// Version declares the next version of the application; the arguments of NewModel are version 1. Once every member has
+// the version, all replicas call migrate at the same log entry, and execute later commands with apply. A nil migrate
+// leaves the state as it is, and a nil apply keeps the previous function. An error from migrate stops the replica.
+//
+// Version returns m. Call it before New. It panics if the number does not follow the previous one.
+func (m *Model[S, C, R]) Version(version uint64, migrate func(state S, entry Entry) error,
+	apply func(state S, entry Entry, command C) (R, error),
+) *Model[S, C, R] {
+	m.lowest = max(m.lowest, 1)
+	if next := m.lowest + uint64(len(m.versions)); version != next {
+		panic(fmt.Sprintf("oarlock: Model.Version: the next version is %d, not %d; declare every version, or call Since first", next, version))
 	}
-	return machine
+	if apply == nil {
+		apply = m.versions[len(m.versions)-1].apply
+	}
+	m.versions = append(m.versions, modelVersion[S, C, R]{migrate, apply})
+	return m
+}
+
+// Since declares that the arguments of NewModel are the given version, and that the program implements no earlier one.
+// It returns m. Call it before Version and New.
+func (m *Model[S, C, R]) Since(version uint64) *Model[S, C, R] {
+	if version == 0 || m.lowest != 0 {
+		panic("oarlock: Model.Since: call it once, before Version, with a version of at least 1")
+	}
+	m.lowest = version
+	return m
+}
+
+// New returns a state machine for one node. In tests, pass m.New, without calling it, as the factory for smtest.Run or
+// sim.Check: smtest.Run(t, m.New, …). Without a server, the machine runs the highest version.
+func (m *Model[S, C, R]) New() StateMachine {
+	state, err := m.codec.NewState()
+	if err != nil {
+		panic("oarlock: Model.New: " + err.Error())
+	}
+	return &modelMachine[S, C, R]{model: m, state: state}
 }
 
 // Propose executes a command on the cluster. The second argument is a *Node, a *client.Client or a *servertest.Cluster.
@@ -75,7 +103,7 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	Propose(ctx context.Context, command []byte) ([]byte, error)
 }, command C,
 ) (result R, err error) {
-	encoded, err := msgpack.Marshal(command)
+	encoded, err := m.codec.EncodeCommand(&command)
 	if err != nil {
 		return result, fmt.Errorf("%w: the command cannot be encoded: %w", errNotProposed, err)
 	}
@@ -83,14 +111,15 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	if err != nil {
 		return result, err
 	}
-	a := modelAnswer[R]{}
-	if err := msgpack.Unmarshal(answer, &a); err != nil {
+	var decoded R
+	refusal, err := m.codec.DecodeAnswer(answer, &decoded)
+	if err != nil {
 		return result, fmt.Errorf("oarlock: the command was executed, but its result cannot be decoded as a result of this model: %w", err)
 	}
-	if a.Refused != "" {
-		return result, &Refused{Reason: a.Refused}
+	if refusal != "" {
+		return result, &Refused{Reason: refusal}
 	}
-	return a.Result, nil
+	return decoded, nil
 }
 
 // Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while
@@ -133,88 +162,9 @@ func (m *Model[S, C, R]) takeRead(query []byte) (read func(S), ok bool) {
 	return read, true
 }
 
-// Refused reports that a model's apply function returned an error. The command was executed but had no effect.
+// Refused reports that a model's apply function returned an error. The command was executed. The model does not undo
+// changes that apply made before it returned the error; package smtest reports them.
 type Refused struct{ Reason string }
 
 // Error returns the reason why the command was refused.
 func (r *Refused) Error() string { return r.Reason }
-
-// modelAnswer is the encoded result of a command. Refused is empty unless the apply function returned an error.
-type modelAnswer[R any] struct {
-	_msgpack struct{} `msgpack:",as_array"` //nolint:unused // an option of the encoder
-	Refused  string
-	Result   R
-}
-
-// modelMachine is a model's state machine on one node.
-type modelMachine[S, C, R any] struct {
-	model *Model[S, C, R]
-	state S
-}
-
-// Apply implements StateMachine.
-func (m *modelMachine[S, C, R]) Apply(entry Entry) []byte {
-	var a modelAnswer[R]
-	var command C
-	err := msgpack.Unmarshal(entry.Command, &command)
-	if err != nil {
-		err = fmt.Errorf("the command cannot be decoded as %T: %w", command, err)
-	} else {
-		a.Result, err = m.model.apply(m.state, entry, command)
-	}
-	if err != nil {
-		var none R
-		a.Result, a.Refused = none, err.Error()
-		if a.Refused == "" {
-			a.Refused = "refused"
-		}
-	}
-	answer, err := msgpack.Marshal(&a)
-	if err != nil {
-		panic(fmt.Errorf("oarlock: the result of entry %d cannot be encoded: %w", entry.Index, err))
-	}
-	return answer
-}
-
-// Query implements StateMachine.
-func (m *modelMachine[S, C, R]) Query(query []byte) ([]byte, error) {
-	if read, ok := m.model.takeRead(query); ok {
-		if read != nil { // The function is nil if its Read call has already returned.
-			read(m.state)
-		}
-		return nil, nil
-	}
-	if m.model.Query == nil {
-		return nil, errors.New("this model has no Query function")
-	}
-	return m.model.Query(m.state, query)
-}
-
-// Snapshot implements StateMachine.
-func (m *modelMachine[S, C, R]) Snapshot() (Snapshot, error) {
-	state, err := msgpack.Marshal(m.state)
-	if err != nil {
-		return nil, err
-	}
-	return Encoded(state), nil
-}
-
-// Restore implements StateMachine.
-func (m *modelMachine[S, C, R]) Restore(snapshot io.Reader) error {
-	state, err := io.ReadAll(snapshot)
-	if err != nil {
-		return err
-	}
-	var restored S
-	if err := msgpack.Unmarshal(state, &restored); err != nil {
-		return fmt.Errorf("oarlock: the snapshot does not match this model: %w", err)
-	}
-	if reflect.ValueOf(restored).IsNil() {
-		return errors.New("oarlock: the snapshot does not match this model: it contains no state")
-	}
-	m.state = restored
-	return nil
-}
-
-// StateHash implements statemachine.Hasher: the order of a map's keys makes no difference.
-func (m *modelMachine[S, C, R]) StateHash() uint64 { return hashOf(reflect.ValueOf(m.state)) }

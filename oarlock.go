@@ -5,7 +5,7 @@
 //	words := oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
 //		counts[word]++
 //		return counts[word], nil
-//	})
+//	}).Named("words")
 //	node, err := oarlock.Open("cluster.toml", 1, words.New())
 //	count, err := words.Propose(ctx, node, "hello")
 //

@@ -13,7 +13,7 @@ import (
 var words = oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
 	counts[word]++
 	return counts[word], nil
-})
+}).Named("words")
 
 func main() {
 	id := flag.Uint64("id", 1, "this server's id in cluster.toml")

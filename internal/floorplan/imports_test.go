@@ -22,6 +22,7 @@ var plan = []importRule{
 	{path: "raft", floor: 1},
 	{path: "statemachine", floor: 1},
 	{path: "internal/wire", floor: 2, may: []string{"raft"}},
+	{path: "internal/typed", floor: 2},
 	{path: "internal/logqueue", floor: 2},
 	{path: "internal/descriptors", floor: 2},
 	{path: "internal/units", floor: 1},
@@ -81,6 +82,7 @@ var plan = []importRule{
 	{path: "internal/launch", floor: 5, may: []string{"config", "raft", "persistentlog", "internal/node", "internal/datadir"}},
 	{path: "slim", floor: 5, may: []string{"server", "raft", "persistentlog/seglog", "internal/node", "internal/datadir"}},
 	{path: ".", floor: 6, may: []string{
+		"internal/typed",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "config", "internal/wire", "internal/node", "internal/launch",
 	}},
 	{path: "capi/...", floor: 6, may: []string{"..."}},

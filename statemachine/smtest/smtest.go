@@ -120,6 +120,7 @@ var checks = []check{
 	{"bytes are borrowed and given away as documented", true, (*suite).checkBytes, false},
 	{"commands do something", true, (*suite).checkEffect, true},
 	{"Hash tells states apart", false, (*suite).checkHash, true},
+	{"a refused command changes nothing", false, (*suite).checkRefusals, false},
 	{"a restored snapshot equals replay", false, (*suite).checkRestore, false},
 	{"a snapshot is the state when it was captured", false, (*suite).checkSnapshotIsolation, false},
 	{"a snapshot can be closed without being written", false, (*suite).checkSnapshotClose, false},

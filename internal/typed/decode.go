@@ -1,0 +1,480 @@
+package typed
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math"
+	"reflect"
+	"slices"
+
+	"github.com/vmihailenco/msgpack/v5"
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
+)
+
+const (
+	// commandDepthMax limits the nesting of arrays and maps in a command.
+	commandDepthMax = 10_000
+	// stackDepthMax limits the nesting of everything else, including commands from before the group was finalized. It
+	// keeps the stack below Go's limit, which ended the process in 0.2.0.
+	stackDepthMax = 1 << 20
+)
+
+var (
+	errTooDeep  = errors.New("arrays and maps are nested too deeply")
+	errTooLarge = errors.New("its values would take too much memory; split it into several commands")
+)
+
+// A LackError means that a command uses a field that the active schema has and the program lacks. Other replicas
+// execute that command, so this one must not refuse it.
+type LackError struct{ error }
+
+// decoder decodes one value. With all options off, it does what the library does.
+type decoder struct {
+	reader
+	depthMax int
+	checked  bool  // refuse numbers that do not fit
+	closed   bool  // refuse fields that are not active, structs sent as arrays, and bytes after the value
+	snapshot bool  // the input is a state, and was written by a server
+	typed    bool  // the snapshot was written under a schema, so only paired methods were used
+	budget   int64 // bytes that elements may still take; 0 means no limit
+
+	depth     int
+	seen      []bool // for each open struct of a snapshot, which of its stored fields have been read
+	failedAt  string // the path of the innermost value that has failed, unless the error names it
+	library   *msgpack.Decoder
+	safe      bytes.Reader // the input of library
+	safeBytes int          // the result of safeLength, once it is needed
+	scanned   bool         // whether the rest of the input is known to be complete
+}
+
+func (d *decoder) decode(n *node, v reflect.Value) error {
+	if err := d.value(n, v); err != nil {
+		return err
+	}
+	if d.closed && d.remaining() > 0 {
+		return fmt.Errorf("%d bytes follow the value", d.remaining())
+	}
+	return nil
+}
+
+// explain adds the path of the failure to an error.
+func (d *decoder) explain(err error) error {
+	if err == nil || d.failedAt == "" || d.failedAt == namedInError {
+		return err
+	}
+	return fmt.Errorf("%s: %w", d.failedAt, err)
+}
+
+const namedInError = "-"
+
+// named returns an error that already contains its path.
+func (d *decoder) named(err error) error {
+	d.failedAt = namedInError
+	return err
+}
+
+// spend accounts for one new value. A byte of input can stand for a large struct.
+func (d *decoder) spend(t reflect.Type) error {
+	if d.budget == 0 {
+		return nil
+	}
+	if d.budget -= int64(t.Size()); d.budget <= 0 {
+		return errTooLarge
+	}
+	return nil
+}
+
+// value decodes into v, which is addressable. v is zero unless the input repeats a field.
+func (d *decoder) value(n *node, v reflect.Value) (err error) {
+	for ; n.kind == reflect.Pointer; n, v = n.elem, v.Elem() {
+		if d.skipNil() {
+			v.SetZero()
+			return nil
+		}
+		if err := d.allocate(n, v); err != nil {
+			return err
+		}
+	}
+	switch {
+	case n.paired || n.decoder != noMethod && !d.typed:
+		err = d.callLibrary(n, v)
+	case n.bytes:
+		err = d.byteSequence(n, v)
+	case n.kind != reflect.Struct && n.elem == nil:
+		err = d.scalar(n, v)
+	default:
+		switch err = d.descend(); {
+		case err != nil:
+		case n.kind == reflect.Struct:
+			err = d.structure(n, v)
+		case n.kind == reflect.Map:
+			err = d.mapping(n, v)
+		default:
+			err = d.sequence(n, v)
+		}
+		d.depth--
+	}
+	if err != nil && d.failedAt == "" {
+		d.failedAt = n.path
+	}
+	return err
+}
+
+func (d *decoder) allocate(n *node, v reflect.Value) error {
+	if !v.IsNil() {
+		return nil
+	}
+	v.Set(reflect.New(n.elem.typ))
+	return d.spend(n.elem.typ)
+}
+
+func (d *decoder) descend() error {
+	d.depth++
+	if d.depth > d.depthMax {
+		return errTooDeep
+	}
+	if d.depth > commandDepthMax && !d.scanned && !d.snapshot {
+		// Do not grow the stack any further for an input that is cut off.
+		d.scanned = true
+		return (&reader{data: d.data}).skip(anyDepth)
+	}
+	return nil
+}
+
+// skipValue skips the value of an unknown field.
+func (d *decoder) skipValue() error {
+	if d.depthMax == stackDepthMax {
+		return d.skip(anyDepth)
+	}
+	return d.skip(d.depthMax - d.depth) // A server of 0.2.0 would skip it recursively.
+}
+
+func (d *decoder) scalar(n *node, v reflect.Value) error {
+	if n.kind == reflect.String {
+		b, err := d.bytes()
+		v.SetString(string(b))
+		return err
+	}
+	code, err := d.code()
+	switch {
+	case err != nil:
+		return err
+	case n.kind == reflect.Bool:
+		if code != msgpcode.Nil && code != msgpcode.False && code != msgpcode.True {
+			return invalidCodeError(code, "bool")
+		}
+		v.SetBool(code == msgpcode.True)
+		return nil
+	case v.CanFloat():
+		return d.float(n, v, code)
+	case v.CanInt():
+		bits, negative, err := d.integer(code, "int64")
+		if err == nil && d.checked && (negative != (int64(bits) < 0) || v.OverflowInt(int64(bits))) {
+			return d.rangeError(n, bits, negative)
+		}
+		v.SetInt(int64(bits))
+		return err
+	}
+	bits, negative, err := d.integer(code, "uint64")
+	if err == nil && d.checked && (negative || v.OverflowUint(bits)) {
+		return d.rangeError(n, bits, negative)
+	}
+	v.SetUint(bits)
+	return err
+}
+
+func (d *decoder) float(n *node, v reflect.Value, code byte) error {
+	if code == msgpcode.Float {
+		bits, err := d.bigEndian(4)
+		v.SetFloat(float64(math.Float32frombits(uint32(bits))))
+		return err
+	}
+	if code == msgpcode.Double && n.kind == reflect.Float64 {
+		bits, err := d.bigEndian(8)
+		v.SetFloat(math.Float64frombits(bits))
+		return err
+	}
+	switch bits, negative, err := d.integer(code, ""); {
+	case err != nil:
+		return invalidCodeError(code, "float32") // The library says so for float64 too.
+	case d.checked && negative != (int64(bits) < 0):
+		return d.rangeError(n, bits, negative)
+	case n.kind == reflect.Float32:
+		v.SetFloat(float64(float32(int64(bits))))
+	default:
+		v.SetFloat(float64(int64(bits)))
+	}
+	return nil
+}
+
+func (d *decoder) rangeError(n *node, bits uint64, negative bool) error {
+	var number any = bits
+	if negative {
+		number = int64(bits)
+	}
+	err := fmt.Errorf("%d is out of range for %s", number, n.kind)
+	if n.path == "" {
+		return err
+	}
+	return d.named(fmt.Errorf("%s: %w", n.path, err))
+}
+
+func tooLongError(n *node, length int64) error {
+	return fmt.Errorf("%s len is %d, but msgpack has %d elements", n.typ, n.typ.Len(), length)
+}
+
+func (d *decoder) byteSequence(n *node, v reflect.Value) error {
+	if n.kind == reflect.Slice {
+		b, err := d.bytes()
+		v.SetBytes(bytes.Clone(b))
+		return err
+	}
+	code, err := d.code()
+	if err != nil {
+		return err
+	}
+	length, err := d.bytesLength(code)
+	if err != nil || length == nilLength {
+		return err
+	}
+	if length > int64(v.Len()) {
+		return tooLongError(n, length)
+	}
+	b, err := d.take(length)
+	copy(v.Bytes(), b)
+	return err
+}
+
+// room returns for how many of the announced elements memory is allocated at once.
+func (d *decoder) room(n *node, length int64) int {
+	if d.snapshot {
+		return int(min(length, d.remaining()))
+	}
+	return int(min(length, 1024/int64(n.elem.typ.Size()+1)))
+}
+
+var stringType = reflect.TypeFor[string]()
+
+func (d *decoder) sequence(n *node, v reflect.Value) error {
+	code, err := d.code()
+	if err != nil {
+		return err
+	}
+	length, err := d.arrayLength(code)
+	switch {
+	case err != nil:
+		return err
+	case n.kind == reflect.Array:
+		if length > int64(v.Len()) {
+			return tooLongError(n, length)
+		}
+	case length == nilLength:
+		if n.elem.typ != stringType { // The library keeps the earlier value of a repeated []string.
+			v.SetZero()
+		}
+	case v.IsNil():
+		v.Set(reflect.MakeSlice(n.typ, 0, d.room(n, length)))
+	default:
+		v.SetLen(0)
+	}
+	for i := 0; int64(i) < length; i++ {
+		if n.kind == reflect.Slice {
+			if err := d.spend(n.elem.typ); err != nil {
+				return err
+			}
+			v.Grow(1)
+			v.SetLen(i + 1)
+		}
+		if err := d.value(n.elem, v.Index(i)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// mapHeader reads the length of a map. The library accepts the header of an extension in front of it.
+func (d *decoder) mapHeader() (int64, error) {
+	code, err := d.code()
+	if err == nil && msgpcode.IsExt(code) && !d.checked {
+		for range extLengthSize(code) + 2 {
+			code, err = d.code()
+		}
+	}
+	if err != nil {
+		return 0, err
+	}
+	return d.mapLength(code)
+}
+
+func (d *decoder) mapping(n *node, v reflect.Value) error {
+	length, err := d.mapHeader()
+	switch {
+	case err != nil:
+		return err
+	case length == nilLength:
+		v.SetZero()
+	case v.IsNil():
+		v.Set(reflect.MakeMapWithSize(n.typ, d.room(n, length)))
+	}
+	if length <= 0 {
+		return nil
+	}
+	key, value := reflect.New(n.key.typ).Elem(), reflect.New(n.elem.typ).Elem()
+	for range length {
+		if d.spend(n.key.typ) != nil || d.spend(n.elem.typ) != nil {
+			return errTooLarge
+		}
+		if err := d.value(n.key, key); err != nil {
+			return err
+		}
+		if err := d.value(n.elem, value); err != nil {
+			return err
+		}
+		v.SetMapIndex(key, value)
+		key.SetZero()
+		value.SetZero()
+	}
+	return nil
+}
+
+func (d *decoder) structure(n *node, v reflect.Value) error {
+	code, err := d.code()
+	if err != nil {
+		return err
+	}
+	length, err := d.mapLength(code)
+	switch {
+	case isArray(code):
+		return d.positional(n, v, code, err)
+	case err != nil:
+		return err
+	case length == nilLength:
+		v.SetZero()
+		return nil
+	case d.snapshot && d.closed:
+		return d.storedFields(n, v, length)
+	}
+	for range length {
+		f, err := d.nextField(n)
+		if f != nil {
+			err = d.value(f.node, f.allocateIn(v))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// positional decodes a struct from an array of its fields. notMap is the error for a header that is cut off.
+func (d *decoder) positional(n *node, v reflect.Value, code byte, notMap error) error {
+	switch length, err := d.arrayLength(code); {
+	case err != nil:
+		return notMap
+	case length == 0:
+		v.SetZero()
+		return nil
+	case d.closed: // Programs with the same schema may have different fields, in a different order.
+		return d.named(fmt.Errorf("%s is an array; send a map from field names to values", n.place()))
+	case length != int64(len(n.flat)):
+		return errors.New("msgpack: number of fields in array-encoded struct has changed")
+	}
+	for _, f := range n.flat {
+		if err := d.value(f.node, f.allocateIn(v)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// nextField reads the name of a field. If there is no field to decode the value into, nextField skips the value and
+// returns nil.
+func (d *decoder) nextField(n *node) (*field, error) {
+	name, err := d.bytes()
+	if err != nil {
+		return nil, err
+	}
+	if f := n.byName[string(name)]; f != nil && f.active {
+		return f, nil
+	}
+	dropped, foreign := n.foreign[string(name)]
+	switch {
+	case !d.closed, dropped, d.snapshot && slices.Contains(n.dropped, string(name)):
+		return nil, d.skipValue()
+	case d.snapshot:
+		return nil, d.named(n.missingFieldError("it has", string(name)))
+	case d.skipNil():
+		return nil, nil
+	case foreign:
+		return nil, d.named(&LackError{n.missingFieldError("the command uses", string(name))})
+	}
+	// The text must not depend on whether this program has the field.
+	return nil, d.named(fmt.Errorf("%s has no field %.100q in the group's active schema; a new field becomes active when every member has it",
+		n.place(), name))
+}
+
+// storedFields decodes a struct of a snapshot, and gives the fields that the snapshot lacks their initial values.
+func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
+	base := len(d.seen)
+	d.seen = append(d.seen, make([]bool, 1+len(n.stored))...)
+	for range length {
+		f, err := d.nextField(n)
+		if f != nil {
+			d.seen[base+f.position] = true
+			err = d.value(f.node, f.of(v))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	// Position 0 means that 0.2.0 has written a struct with a shadowed field, whose names do not match the stored ones.
+	if !d.seen[base] {
+		for _, f := range n.listed {
+			if !d.seen[base+f.position] {
+				f.initialize(v)
+			}
+		}
+	}
+	d.seen = d.seen[:base]
+	return nil
+}
+
+// callLibrary decodes a value whose type has a method for that.
+func (d *decoder) callLibrary(n *node, v reflect.Value) (err error) {
+	end := len(d.data)
+	if ahead := d.reader; !d.snapshot {
+		// The library allocates what a header announces before it finds that the input is shorter.
+		switch n.decoder {
+		case streamMethod:
+			end = d.safeEnd()
+		case valueMethod:
+			err = ahead.skip(d.depthMax - d.depth)
+		default:
+			_, err = ahead.bytes()
+		}
+	}
+	if err != nil {
+		return err
+	}
+	if d.library == nil {
+		d.library = msgpack.NewDecoder(nil)
+	}
+	input := d.data[d.at:max(end, d.at)]
+	d.safe.Reset(input)
+	d.library.Reset(&d.safe)
+	defer func() {
+		d.at += len(input) - d.safe.Len()
+		if p := recover(); p != nil { // Every replica would stop at this command, at every start.
+			err = fmt.Errorf("the decoding method of %s panicked: %v", n.typ, p)
+		}
+	}()
+	return d.library.DecodeValue(v)
+}
+
+func (d *decoder) safeEnd() int {
+	if d.safeBytes == 0 {
+		d.safeBytes = safeLength(d.data, d.depthMax)
+	}
+	return d.safeBytes
+}

@@ -1,0 +1,284 @@
+package typed
+
+import (
+	"bytes"
+	"encoding/binary"
+	"fmt"
+	"math"
+	"reflect"
+	"slices"
+
+	"github.com/vmihailenco/msgpack/v5"
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
+)
+
+// A format selects the fields and methods that an encoder uses. 0.2.0 reads every format but typedState.
+type format int
+
+const (
+	// releaseFormat is what 0.2.0 wrote, with one of the orders that it could give to a map.
+	releaseFormat format = iota
+	// commandFormat omits zero fields, so that a command names only the fields that it uses.
+	commandFormat
+	// resultFormat has the active fields.
+	resultFormat
+	// untypedState is a snapshot without a schema. It avoids an encoding method that has no decoding method.
+	untypedState
+	// typedState has the active fields, and uses only paired methods.
+	typedState
+)
+
+// encoder appends values to out.
+type encoder struct {
+	format  format
+	out     []byte
+	depth   int
+	library *msgpack.Encoder
+}
+
+func encode(f format, n *node, v reflect.Value) ([]byte, error) {
+	e := encoder{format: f}
+	err := e.value(n, v)
+	return e.out, err
+}
+
+// Write implements io.Writer for the library.
+func (e *encoder) Write(b []byte) (int, error) {
+	e.out = append(e.out, b...)
+	return len(b), nil
+}
+
+// WriteByte implements io.ByteWriter for the library.
+func (e *encoder) WriteByte(b byte) error {
+	e.out = append(e.out, b)
+	return nil
+}
+
+func (e *encoder) callLibrary(v reflect.Value) (err error) {
+	if e.library == nil {
+		e.library = msgpack.NewEncoder(nil)
+	}
+	e.library.Reset(e)
+	e.library.SetSortMapKeys(true) // This affects only Go maps that a method passes to the library.
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("the encoding method of %s panicked: %v", v.Type(), p)
+		}
+	}()
+	return e.library.EncodeValue(v)
+}
+
+func (e *encoder) usesMethod(n *node) bool {
+	switch e.format {
+	case typedState:
+		return n.paired
+	case untypedState:
+		return n.encoder != noMethod && n.decoder != noMethod
+	}
+	return n.encoder != noMethod
+}
+
+// value appends v, which is addressable.
+func (e *encoder) value(n *node, v reflect.Value) (err error) {
+	switch {
+	case e.usesMethod(n):
+		return e.callLibrary(v)
+	case (n.kind == reflect.Pointer || n.kind == reflect.Map || n.kind == reflect.Slice) && v.IsNil():
+		e.out = append(e.out, msgpcode.Nil)
+		return nil
+	case n.bytes:
+		e.out = append(appendLength(e.out, v.Len(), binCodes), v.Bytes()...)
+		return nil
+	case n.kind != reflect.Struct && n.elem == nil:
+		e.out = appendScalar(e.out, v)
+		return nil
+	case e.depth == stackDepthMax:
+		return errTooDeep
+	}
+	e.depth++
+	switch n.kind {
+	case reflect.Pointer:
+		err = e.value(n.elem, v.Elem())
+	case reflect.Struct:
+		err = e.structure(n, v)
+	case reflect.Map:
+		err = e.mapping(n, v)
+	default:
+		e.out = appendLength(e.out, v.Len(), arrayCodes)
+		for i := 0; i < v.Len() && err == nil; i++ {
+			err = e.value(n.elem, v.Index(i))
+		}
+	}
+	e.depth--
+	return err
+}
+
+func (e *encoder) structure(n *node, v reflect.Value) error {
+	fields := n.stored
+	switch e.format {
+	case releaseFormat:
+		fields = n.flat
+	case commandFormat:
+		// A field behind an embedded pointer stays, as nil: it makes the receiver allocate the pointer, as in 0.2.0.
+		fields = slices.DeleteFunc(slices.Clone(fields), func(f *field) bool { return !f.behindPointer && isZero(f.of(v)) })
+	}
+	e.out = appendLength(e.out, len(fields), mapCodes)
+	for _, f := range fields {
+		e.out = appendString(e.out, f.name)
+		value := f.of(v)
+		if !value.IsValid() || e.format == commandFormat && f.behindPointer && isZero(value) {
+			e.out = append(e.out, msgpcode.Nil)
+		} else if err := e.value(f.node, value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// isZero is like Value.IsZero, but a negative zero is not zero.
+func isZero(v reflect.Value) bool {
+	switch v.Kind() {
+	case reflect.Float32, reflect.Float64:
+		return math.Float64bits(v.Float()) == 0
+	case reflect.Array:
+		for i := range v.Len() {
+			if !isZero(v.Index(i)) {
+				return false
+			}
+		}
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if !isZero(v.Field(i)) {
+				return false
+			}
+		}
+	default:
+		return v.IsZero()
+	}
+	return true
+}
+
+func (e *encoder) mapping(n *node, v reflect.Value) error {
+	e.out = appendLength(e.out, v.Len(), mapCodes)
+	if v.Len() == 0 {
+		return nil
+	}
+	// Snapshots are never compared, and sorting would block commands for longer.
+	sorted := e.format != typedState && e.format != untypedState && v.Len() > 1
+	var starts []int
+	key, value := reflect.New(n.key.typ).Elem(), reflect.New(n.elem.typ).Elem()
+	for entries := v.MapRange(); entries.Next(); {
+		if sorted {
+			starts = append(starts, len(e.out))
+		}
+		key.SetIterKey(entries)
+		value.SetIterValue(entries)
+		if err := e.value(n.key, key); err != nil {
+			return err
+		}
+		if err := e.value(n.elem, value); err != nil {
+			return err
+		}
+	}
+	if sorted {
+		e.sortEntries(starts)
+	}
+	return nil
+}
+
+// sortEntries sorts the encoded entries of a map, which end the output, by their bytes.
+func (e *encoder) sortEntries(starts []int) {
+	entries := make([][]byte, len(starts))
+	end := len(e.out)
+	for i, start := range slices.Backward(starts) {
+		entries[i], end = e.out[start:end], start
+	}
+	slices.SortFunc(entries, bytes.Compare)
+	copy(e.out[starts[0]:], bytes.Join(entries, nil))
+}
+
+// lengthCodes holds the codes for the headers of one kind of value.
+type lengthCodes struct {
+	fixedLimit                 int
+	fixed, size1, size2, size4 byte // size1 is 0 if there is no such header
+}
+
+var (
+	stringCodes = lengthCodes{32, msgpcode.FixedStrLow, msgpcode.Str8, msgpcode.Str16, msgpcode.Str32}
+	binCodes    = lengthCodes{0, 0, msgpcode.Bin8, msgpcode.Bin16, msgpcode.Bin32}
+	arrayCodes  = lengthCodes{16, msgpcode.FixedArrayLow, 0, msgpcode.Array16, msgpcode.Array32}
+	mapCodes    = lengthCodes{16, msgpcode.FixedMapLow, 0, msgpcode.Map16, msgpcode.Map32}
+)
+
+func appendLength(out []byte, n int, codes lengthCodes) []byte {
+	switch {
+	case n < codes.fixedLimit:
+		return append(out, codes.fixed|byte(n))
+	case n <= math.MaxUint8 && codes.size1 != 0:
+		return append(out, codes.size1, byte(n))
+	case n <= math.MaxUint16:
+		return binary.BigEndian.AppendUint16(append(out, codes.size2), uint16(n))
+	}
+	return binary.BigEndian.AppendUint32(append(out, codes.size4), uint32(n))
+}
+
+func appendString(out []byte, s string) []byte {
+	return append(appendLength(out, len(s), stringCodes), s...)
+}
+
+// appendInteger appends an integer of 1<<width bytes. first is the code for one byte.
+func appendInteger(out []byte, first, width byte, bits uint64) []byte {
+	var digits [8]byte
+	binary.BigEndian.PutUint64(digits[:], bits)
+	return append(append(out, first+width), digits[8-1<<width:]...)
+}
+
+// appendScalar writes int and uint in their shortest form and other integers in their own size, as the library does.
+func appendScalar(out []byte, v reflect.Value) []byte {
+	switch kind := v.Kind(); kind {
+	case reflect.Bool:
+		if v.Bool() {
+			return append(out, msgpcode.True)
+		}
+		return append(out, msgpcode.False)
+	case reflect.String:
+		return appendString(out, v.String())
+	case reflect.Float32:
+		return binary.BigEndian.AppendUint32(append(out, msgpcode.Float), math.Float32bits(float32(v.Float())))
+	case reflect.Float64:
+		return binary.BigEndian.AppendUint64(append(out, msgpcode.Double), math.Float64bits(v.Float()))
+	case reflect.Int:
+		return appendShortestInt(out, v.Int())
+	case reflect.Uint:
+		return appendShortestUint(out, v.Uint())
+	case reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
+		return appendInteger(out, msgpcode.Int8, byte(kind-reflect.Int8), uint64(v.Int()))
+	default:
+		return appendInteger(out, msgpcode.Uint8, byte(kind-reflect.Uint8), v.Uint())
+	}
+}
+
+func appendShortestUint(out []byte, n uint64) []byte {
+	if n <= math.MaxInt8 {
+		return append(out, byte(n))
+	}
+	width := byte(0)
+	for width < 3 && n>>(8<<width) != 0 {
+		width++
+	}
+	return appendInteger(out, msgpcode.Uint8, width, n)
+}
+
+func appendShortestInt(out []byte, n int64) []byte {
+	if n >= 0 {
+		return appendShortestUint(out, uint64(n))
+	}
+	if n >= -32 {
+		return append(out, byte(n))
+	}
+	width := byte(0)
+	for width < 3 && n>>(8<<width-1) != -1 {
+		width++
+	}
+	return appendInteger(out, msgpcode.Int8, width, uint64(n))
+}

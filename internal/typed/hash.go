@@ -1,0 +1,114 @@
+package typed
+
+import (
+	"math"
+	"reflect"
+
+	"github.com/cespare/xxhash/v2"
+)
+
+// hasher computes the hash of a state. Servers that run different builds compare their hashes, so a change of the
+// function makes every rolling upgrade report a difference.
+//
+// The hash covers the active fields by their stored names. It ignores the order of fields and of map entries, the
+// difference between nil and empty, and the payload of a NaN, which depends on the processor.
+type hasher struct {
+	encoder encoder
+	decoder decoder
+	// normalized is true inside a value that has been through its own encoding.
+	normalized bool
+}
+
+func hashOf(n *node, v reflect.Value) uint64 {
+	h := hasher{encoder: encoder{format: typedState}, decoder: decoder{snapshot: true}}
+	return h.value(n, v)
+}
+
+func (h *hasher) value(n *node, v reflect.Value) uint64 {
+	if n.paired && !h.normalized {
+		return h.normalForm(n, v)
+	}
+	switch n.kind {
+	case reflect.Bool:
+		if v.Bool() {
+			return 1
+		}
+		return 0
+	case reflect.Int, reflect.Int8, reflect.Int16, reflect.Int32, reflect.Int64:
+		return uint64(v.Int())
+	case reflect.Float32, reflect.Float64:
+		if f := v.Float(); !math.IsNaN(f) {
+			return math.Float64bits(f)
+		}
+		return math.MaxUint64
+	case reflect.String:
+		if v.Len() == 0 {
+			return 0
+		}
+		return xxhash.Sum64String(v.String())
+	case reflect.Slice, reflect.Array:
+		return h.sequence(n, v)
+	case reflect.Map:
+		return h.mapping(n, v)
+	case reflect.Struct:
+		var sum uint64
+		for _, f := range n.stored {
+			// An empty field adds nothing, so a program that has dropped it agrees with one that still has it.
+			if part := h.value(f.node, f.of(v)); part != 0 {
+				sum += combine(f.nameHash, part)
+			}
+		}
+		return sum
+	}
+	return v.Uint()
+}
+
+func (h *hasher) sequence(n *node, v reflect.Value) (sum uint64) {
+	if n.bytes && v.Len() > 0 {
+		return xxhash.Sum64(v.Bytes())
+	}
+	for i := range v.Len() {
+		sum = combine(sum, h.value(n.elem, v.Index(i)))
+	}
+	return sum
+}
+
+func (h *hasher) mapping(n *node, v reflect.Value) (sum uint64) {
+	if v.Len() == 0 {
+		return 0
+	}
+	key, value := reflect.New(n.key.typ).Elem(), reflect.New(n.elem.typ).Elem()
+	for entries := v.MapRange(); entries.Next(); {
+		key.SetIterKey(entries)
+		value.SetIterValue(entries)
+		sum += combine(h.value(n.key, key), h.value(n.elem, value))
+	}
+	return sum
+}
+
+// normalForm hashes what a restore makes of a value with its own encoding. The value itself may differ from that, for
+// example by a cache. The encoded bytes may differ between equal values, for example by the order of a map.
+func (h *hasher) normalForm(n *node, v reflect.Value) uint64 {
+	h.encoder.out = h.encoder.out[:0]
+	if h.encoder.callLibrary(v) == nil { // Otherwise no replica has restored the value, and Snapshot reports the error.
+		restored := reflect.New(n.typ).Elem()
+		if h.decoder.reader = (reader{data: h.encoder.out}); h.decoder.callLibrary(n, restored) == nil {
+			v = restored
+		}
+	}
+	h.normalized = true
+	sum := h.value(n, v)
+	h.normalized = false
+	return sum
+}
+
+// combine combines two hashes. The result depends on their order.
+func combine(a, b uint64) uint64 { return mix(mix(a) + b) }
+
+// mix is one step of SplitMix64.
+func mix(z uint64) uint64 {
+	z += 0x9e3779b97f4a7c15
+	z = (z ^ z>>30) * 0xbf58476d1ce4e5b9
+	z = (z ^ z>>27) * 0x94d049bb133111eb
+	return z ^ z>>31
+}

@@ -1,0 +1,368 @@
+package typed
+
+import (
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/cespare/xxhash/v2"
+)
+
+// The roots of the schema's paths.
+const (
+	stateRoot   = "state"
+	commandRoot = "command"
+	resultRoot  = "result"
+)
+
+// itemsMax limits the schema. It has one item for each path, and a few types that refer to each other can have millions
+// of paths. A model with more items has no schema.
+const itemsMax = 10_000
+
+// A node describes the values at one path, such as state.Accounts[].Balance. One Go type has a node for each path at
+// which it occurs, because a field may be active at one path and not at another.
+//
+// The schema does not look into map keys and types with their own encoding. Their nodes have no path, and all their
+// fields are active.
+type node struct {
+	methods
+	layout
+	typ       reflect.Type
+	kind      reflect.Kind
+	bytes     bool // a slice or array of bytes
+	path      string
+	key, elem *node
+
+	stored []*field // the active fields of layout.lossless
+	listed []*field // the fields that have an item in the program's schema
+	// foreign holds the fields that the active schema has and the program lacks. The value is true if the program
+	// declares the field as dropped.
+	foreign map[string]bool
+}
+
+// A field is a field of a struct at one path.
+type field struct {
+	name          string
+	nameHash      uint64
+	index         []int
+	behindPointer bool // index leads through an embedded pointer
+	typ           reflect.Type
+	node          *node
+	description   string // the type, as the schema names it
+	active        bool
+	position      int           // in node.stored, counted from 1; 0 if it is not there
+	initial       reflect.Value // the field in the empty state; invalid inside a map, slice or array
+}
+
+// of returns the field in the struct v. The result is invalid if an embedded pointer is nil.
+func (f *field) of(v reflect.Value) reflect.Value {
+	for _, i := range f.index {
+		if v = reflect.Indirect(v); !v.IsValid() {
+			return v
+		}
+		v = v.Field(i)
+	}
+	return v
+}
+
+// allocateIn is like of, but allocates embedded pointers.
+func (f *field) allocateIn(v reflect.Value) reflect.Value {
+	for _, i := range f.index {
+		if v.Kind() == reflect.Pointer && v.IsNil() {
+			v.Set(reflect.New(v.Type().Elem()))
+		}
+		v = reflect.Indirect(v).Field(i)
+	}
+	return v
+}
+
+// initialize gives the field, which is zero in the struct v, its initial value.
+func (f *field) initialize(v reflect.Value) {
+	if f.initial.IsValid() {
+		f.of(v).Set(clone(f.initial))
+	} else {
+		makeMaps(f.of(v))
+	}
+}
+
+// makeMaps replaces the nil maps of a zero value with empty ones. A program that makes a new map field together with
+// its struct would otherwise panic, on every server, at the first write to a struct that is older than the field.
+func makeMaps(v reflect.Value) {
+	switch v.Kind() {
+	case reflect.Map:
+		v.Set(reflect.MakeMap(v.Type()))
+	case reflect.Array:
+		for i := range v.Len() {
+			makeMaps(v.Index(i))
+		}
+	case reflect.Struct:
+		for i := range v.NumField() {
+			if v.Field(i).CanSet() {
+				makeMaps(v.Field(i))
+			}
+		}
+	}
+}
+
+// A tree holds the nodes of the state, the command or the result.
+type tree struct {
+	name        string
+	root        *node
+	description string
+	items       []string
+
+	ancestors []*node // of the node that is being built
+	pathless  map[reflect.Type]*node
+}
+
+// newTree builds the tree of a type. empty is the empty state, or invalid for other trees.
+func newTree(name string, t reflect.Type, empty reflect.Value) *tree {
+	r := &tree{name: name, pathless: map[reflect.Type]*node{}}
+	r.root, r.description = r.build(t, name, empty)
+	r.items = append(r.items, name+" "+r.description)
+	return r
+}
+
+func newNode(t reflect.Type, path string) *node {
+	return &node{methods: methodsOf(t), typ: t, kind: t.Kind(), bytes: isBytes(t), path: path}
+}
+
+// ownEncoding returns the method that defines a node's encoding under a schema.
+func (r *tree) ownEncoding(n *node) method {
+	switch {
+	case r.name == resultRoot:
+		return n.encoder
+	case r.name == commandRoot || n.paired:
+		return n.decoder
+	}
+	return noMethod
+}
+
+// build returns the node at a path, and the description of its type. Descriptions contain neither the names of Go
+// types nor pointers, because neither is encoded.
+func (r *tree) build(t reflect.Type, path string, initial reflect.Value) (n *node, description string) {
+	n = newNode(t, path)
+	if own := r.ownEncoding(n); own != noMethod || len(r.items) > itemsMax {
+		return r.buildPathless(t), string(own)
+	}
+	if ancestor := r.ancestor(t); ancestor != nil {
+		return ancestor, "^" + ancestor.path
+	}
+	if !initial.IsValid() { // Values further down must not get the initial values of this node.
+		r.ancestors = append(r.ancestors, n)
+		defer func() { r.ancestors = r.ancestors[:len(r.ancestors)-1] }()
+	}
+	switch n.kind {
+	case reflect.Pointer:
+		n.elem, description = r.build(t.Elem(), path, reflect.Value{})
+		return n, description
+	case reflect.Struct:
+		r.buildFields(n, initial)
+	case reflect.Map:
+		n.key = r.buildPathless(t.Key())
+		fallthrough
+	case reflect.Slice, reflect.Array:
+		if !n.bytes {
+			n.elem, description = r.build(t.Elem(), path+"[]", reflect.Value{})
+		}
+	}
+	return n, r.describe(n, nil) + description
+}
+
+// ancestor finds the start of a recursion. It prefers structs, so that giving a slice type a name moves no path.
+func (r *tree) ancestor(t reflect.Type) *node {
+	for _, n := range slices.Backward(r.ancestors) {
+		if n.typ == t {
+			return n
+		}
+		if n.kind == reflect.Struct && t.Kind() != reflect.Struct {
+			break
+		}
+	}
+	return nil
+}
+
+func (r *tree) buildPathless(t reflect.Type) *node {
+	if n := r.pathless[t]; n != nil {
+		return n
+	}
+	n := newNode(t, "")
+	r.pathless[t] = n
+	switch n.kind {
+	case reflect.Struct:
+		r.buildFields(n, reflect.Value{})
+	case reflect.Map:
+		n.key = r.buildPathless(t.Key())
+		fallthrough
+	case reflect.Pointer, reflect.Slice, reflect.Array:
+		n.elem = r.buildPathless(t.Elem())
+	}
+	return n
+}
+
+func (r *tree) buildFields(n *node, initial reflect.Value) {
+	n.layout = layoutOf(n.typ)
+	n.selectStored()
+	switch {
+	case n.path == "":
+	case r.name == commandRoot: // Callers in other languages may use every name that the library accepted.
+		for _, name := range slices.Sorted(maps.Keys(n.byName)) {
+			n.listed = append(n.listed, n.byName[name])
+		}
+	default:
+		n.listed = n.lossless()
+	}
+	for _, f := range n.listed {
+		if initial.IsValid() {
+			f.initial = f.of(initial)
+		}
+		path := n.path + "." + f.name
+		f.node, f.description = r.build(f.typ, path, f.initial)
+		r.items = append(r.items, path+" "+f.description)
+	}
+	for _, f := range slices.Concat(n.flat, n.direct) {
+		f.nameHash = xxhash.Sum64String(f.name)
+		if f.node == nil {
+			f.node = r.buildPathless(f.typ)
+		}
+	}
+}
+
+func (n *node) selectStored() {
+	n.stored = nil
+	for _, f := range n.lossless() {
+		if f.position = 0; f.active {
+			n.stored = append(n.stored, f)
+			f.position = len(n.stored)
+		}
+	}
+}
+
+// describe describes the outermost layer of a type.
+func (r *tree) describe(n *node, outer []*node) string {
+	element := ""
+	if n.bytes {
+		element = "byte"
+	}
+	switch n.kind {
+	case reflect.Pointer:
+		return ""
+	case reflect.Map:
+		return "map[" + r.describeKey(n.key, outer) + "]"
+	case reflect.Slice:
+		return "[]" + element
+	case reflect.Array:
+		return fmt.Sprintf("[%d]%s", n.typ.Len(), element)
+	}
+	return n.kind.String()
+}
+
+// describeKey describes a key type as a whole. A new field in a key is a change of the map's type: resetting that field
+// would merge entries.
+func (r *tree) describeKey(n *node, outer []*node) string {
+	if own := r.ownEncoding(n); own != noMethod {
+		return string(own)
+	}
+	if slices.Contains(outer, n) {
+		return "^"
+	}
+	outer = append(outer, n)
+	description := r.describe(n, outer)
+	if n.elem != nil && !n.bytes {
+		return description + r.describeKey(n.elem, outer)
+	}
+	if n.kind != reflect.Struct {
+		return description
+	}
+	var fields []string
+	for _, f := range n.stored {
+		fields = append(fields, f.name+":"+r.describeKey(f.node, outer))
+	}
+	slices.Sort(fields)
+	return "{" + strings.Join(fields, ",") + "}"
+}
+
+// activeItems maps the path of a struct and the name of a field to the field's description. Roots have the path "".
+type activeItems map[string]map[string]string
+
+func parseItems(items []string) activeItems {
+	active := activeItems{}
+	for _, item := range items {
+		path, description, _ := strings.Cut(item, " ")
+		dot := strings.LastIndexByte(path, '.')
+		parent := path[:max(dot, 0)]
+		if active[parent] == nil {
+			active[parent] = map[string]string{}
+		}
+		active[parent][path[dot+1:]] = description
+	}
+	return active
+}
+
+// activate marks the fields of the active schema in a new tree. It fails if the program cannot run under that schema.
+func (r *tree) activate(active activeItems) error {
+	switch description, ok := active[""][r.name]; {
+	case !ok:
+		return fmt.Errorf("the group's schema has no type for the %s, because its members run programs with different types; "+
+			"run the same program on all of them", r.name)
+	case description != r.description:
+		return fmt.Errorf("the %s has type %s in the group, but %s in this program; restore the type, because only fields of structs can change",
+			r.name, description, r.description)
+	}
+	return r.activateNode(r.root, active, map[*node]bool{})
+}
+
+func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) error {
+	if n == nil || n.path == "" || seen[n] {
+		return nil
+	}
+	seen[n] = true
+	if n.kind != reflect.Struct {
+		return r.activateNode(n.elem, active, seen)
+	}
+	for _, f := range n.byName {
+		f.active = false
+	}
+	theirs := active[n.path]
+	for _, f := range n.listed {
+		if f.active = theirs[f.name] == f.description; !f.active {
+			continue
+		}
+		if err := r.activateNode(f.node, active, seen); err != nil {
+			return err
+		}
+	}
+	n.selectStored()
+	n.foreign = map[string]bool{}
+	for _, name := range slices.Sorted(maps.Keys(theirs)) {
+		switch f := n.byName[name]; {
+		case f != nil && f.active:
+		case slices.Contains(n.dropped, name):
+			n.foreign[name] = true
+		case f != nil && f.description != "":
+			return fmt.Errorf("field %s.%s has type %s in the group, but %s in this program; restore the type, add a field with the new type, "+
+				"and fill it in a migration", n.path, name, theirs[name], f.description)
+		case r.name == stateRoot:
+			// Waiting for a snapshot with the field would be too late: a replay of the log loses the field without one.
+			return n.missingFieldError("the group's state has", name)
+		default:
+			n.foreign[name] = false
+		}
+	}
+	return nil
+}
+
+func (n *node) missingFieldError(subject, name string) error {
+	return fmt.Errorf("%s the field %s.%s, which %s lacks; run a program that has the field. If you renamed it, tag the field "+
+		"`oarlock:\"was=%s\"`. To discard its values, add the field %s", subject, n.place(), name, n.typ, name, droppedField(name))
+}
+
+// place names a node in errors. The name is the same in all programs that share a schema.
+func (n *node) place() string {
+	if n.path == "" {
+		return "(" + n.kind.String() + ")"
+	}
+	return n.path
+}

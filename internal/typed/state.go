@@ -1,0 +1,199 @@
+package typed
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
+)
+
+// A State is one replica's state, with the rules of its group. It is not safe for concurrent use.
+type State struct {
+	codec  *Codec
+	legacy bool     // the group is not finalized
+	items  []string // the active schema; nil if there is none
+	trees  *trees
+
+	root  reflect.Value // addressable
+	value any           // root as the application's type
+	used  bool          // root may differ from the empty state
+}
+
+// NewState returns an empty state. Until SetSchema is called, its group counts as finalized, and every field as active.
+func (c *Codec) NewState() (*State, error) {
+	s := &State{codec: c, trees: c.whole(), items: c.whole().items}
+	return s, s.makeEmpty()
+}
+
+// makeEmpty sets the state to what a restore makes of the empty state. A group without a schema starts as it did in
+// 0.2.0, even if that loses a part of the empty state, because its entries may depend on the loss.
+func (s *State) makeEmpty() error {
+	whole := &State{codec: s.codec, trees: s.codec.whole(), items: []string{}}
+	empty := clone(s.codec.empty)
+	if s.items == nil {
+		old := &State{codec: s.codec, trees: whole.trees, legacy: true}
+		if data, err := encode(releaseFormat, whole.trees.state.root, empty); err == nil && old.Restore(data) == nil {
+			s.setRoot(old.root)
+			return nil
+		} // Otherwise 0.2.0 could not start.
+	}
+	whole.root = empty
+	if err := whole.reload(); err != nil {
+		return fmt.Errorf("the empty state does not survive a snapshot: %w", err)
+	}
+	s.setRoot(whole.root)
+	return nil
+}
+
+func (s *State) setRoot(root reflect.Value) {
+	s.root = root
+	if s.codec.state.Kind() == reflect.Pointer {
+		root = root.Addr().Convert(s.codec.state)
+	}
+	s.value = root.Interface()
+}
+
+// reload replaces the state with what a replica gets that restores its snapshot.
+func (s *State) reload() error {
+	data, err := s.Snapshot()
+	if err != nil {
+		return err
+	}
+	return s.Restore(data)
+}
+
+// Read returns the state as a value of the model's state type. The caller must not change it.
+func (s *State) Read() any { return s.value }
+
+// Modify is like Read, but the caller may change the state.
+func (s *State) Modify() any {
+	s.used = true
+	return s.value
+}
+
+// SetSchema sets the rules under which the state, or the next snapshot, was written. It fails, and changes nothing, if
+// the program would lose or misread a part of the state.
+func (s *State) SetSchema(legacy bool, items []string) error {
+	t, err := s.treesFor(items)
+	if err != nil {
+		return err
+	}
+	return s.setRules(legacy, items, t)
+}
+
+func (s *State) treesFor(items []string) (*trees, error) {
+	switch {
+	case len(items) == 0:
+		return s.codec.whole(), nil
+	case slices.Equal(items, s.items):
+		return s.trees, nil
+	}
+	return s.codec.treesUnder(items)
+}
+
+func (s *State) setRules(legacy bool, items []string, t *trees) error {
+	hadSchema := s.items != nil
+	s.legacy, s.items, s.trees = legacy, append([]string(nil), items...), t
+	if !s.used && hadSchema != (s.items != nil) {
+		return s.makeEmpty()
+	}
+	return nil
+}
+
+// ChangeSchema activates a schema. Fields that it adds get their initial values, unless it is the group's first schema.
+func (s *State) ChangeSchema(next []string) error {
+	t, err := s.treesFor(next)
+	if err != nil {
+		return err
+	}
+	if s.items != nil && slices.ContainsFunc(t.state.items, func(item string) bool { return has(next, item) && !has(s.items, item) }) {
+		// Some replicas have restored a snapshot without the new fields, and others have written to them. A reload
+		// makes the second kind equal to the first.
+		if err := s.reload(); err != nil {
+			return fmt.Errorf("cannot give the new fields their initial values: %w", err)
+		}
+	}
+	return s.setRules(false, next, t)
+}
+
+func has(sorted []string, item string) bool {
+	_, found := slices.BinarySearch(sorted, item)
+	return found
+}
+
+// Snapshot encodes the active fields of the state.
+func (s *State) Snapshot() ([]byte, error) {
+	n := s.trees.state.root
+	if s.items != nil {
+		return encode(typedState, n, s.root)
+	}
+	root := s.root
+	switch { // 0.2.0 does not restore nil.
+	case n.kind == reflect.Slice && root.IsNil():
+		root = clone(reflect.MakeSlice(n.typ, 0, 0))
+	case n.kind == reflect.Map && root.IsNil():
+		root = clone(reflect.MakeMap(n.typ))
+	}
+	return encode(untypedState, n, root)
+}
+
+// Restore replaces the state with a snapshot. After an error, the state is unchanged.
+func (s *State) Restore(snapshot []byte) error {
+	n := s.trees.state.root
+	canBeNil := s.codec.state.Kind() == reflect.Pointer && (n.kind == reflect.Slice || n.kind == reflect.Map || n.paired)
+	if len(snapshot) > 0 && snapshot[0] == msgpcode.Nil && !canBeNil {
+		return errors.New("it contains no state")
+	}
+	d := decoder{reader: reader{data: snapshot}, depthMax: stackDepthMax, snapshot: true, checked: !s.legacy, closed: !s.legacy, typed: s.items != nil}
+	root := reflect.New(n.typ).Elem()
+	if err := d.decode(n, root); err != nil {
+		return d.explain(err)
+	}
+	s.setRoot(root)
+	s.used = true
+	return nil
+}
+
+// Hash returns a hash of the active fields of the state.
+func (s *State) Hash() uint64 { return hashOf(s.trees.state.root, s.root) }
+
+func (s *State) commandDecoder(command []byte) decoder {
+	return decoder{reader: reader{data: command}, depthMax: commandDepthMax, checked: true, closed: s.items != nil}
+}
+
+// A decoded command may take memoryBytesBase, plus memoryBytesPerByte for each byte of its encoding.
+const (
+	memoryBytesBase    = 64 << 20
+	memoryBytesPerByte = 64
+)
+
+// Admit returns an error if a command should not enter the log.
+func (s *State) Admit(command []byte) error {
+	d := s.commandDecoder(command)
+	// The sizes of types differ between builds, so only admission may depend on them.
+	d.budget = memoryBytesBase + memoryBytesPerByte*int64(len(command))
+	return d.explain(d.decode(s.trees.command.root, reflect.New(s.codec.command).Elem()))
+}
+
+// DecodeCommand decodes a committed command into the zero value to which its second argument points. Every replica
+// gets the same error, unless it is a *LackError.
+func (s *State) DecodeCommand(command []byte, into any) error {
+	d := s.commandDecoder(command)
+	if s.legacy {
+		d.depthMax, d.checked = stackDepthMax, false
+	}
+	return d.decode(s.trees.command.root, reflect.ValueOf(into).Elem())
+}
+
+// EncodeAnswer encodes the reason for a refusal, which may be empty, and the result to which its second argument
+// points.
+func (s *State) EncodeAnswer(refusal string, result any) ([]byte, error) {
+	e := encoder{format: resultFormat, out: appendString(append(make([]byte, 0, 32), answerCode), refusal)}
+	if s.items == nil {
+		e.format = releaseFormat
+	}
+	err := e.value(s.trees.result.root, reflect.ValueOf(result).Elem())
+	return e.out, err
+}

@@ -1,0 +1,290 @@
+package typed
+
+import (
+	"encoding"
+	"fmt"
+	"go/token"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/vmihailenco/msgpack/v5"
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
+)
+
+// typeChecker rejects types that MessagePack would silently encode only in part.
+type typeChecker struct {
+	allowsPointers bool // Whether nested pointers are allowed. They are in commands, but not in the state.
+	seen           map[reflect.Type]bool
+}
+
+func checkType(t reflect.Type, allowsPointers bool) error {
+	return typeChecker{allowsPointers, map[reflect.Type]bool{}}.check(t, t.String())
+}
+
+func (s typeChecker) check(t reflect.Type, path string) error {
+	if s.seen[t] {
+		return nil
+	}
+	s.seen[t] = true
+	switch t.Kind() {
+	case reflect.Interface, reflect.Func, reflect.Chan, reflect.UnsafePointer, reflect.Complex64, reflect.Complex128, reflect.Uintptr:
+		return fmt.Errorf("%s is a %s, which a snapshot cannot store; use a concrete type", path, t.Kind())
+	case reflect.Pointer:
+		if !s.allowsPointers {
+			return fmt.Errorf("%s is a pointer inside the state, and snapshots do not preserve shared pointers; store the value itself", path)
+		}
+		return s.check(t.Elem(), path)
+	case reflect.Slice, reflect.Array:
+		return s.check(t.Elem(), path)
+	case reflect.Map:
+		if err := s.check(t.Key(), path+"'s key"); err != nil {
+			return err
+		}
+		return s.check(t.Elem(), path+"'s value")
+	case reflect.Struct:
+		return s.checkFields(t, path)
+	}
+	return nil
+}
+
+func (s typeChecker) checkFields(t reflect.Type, path string) error {
+	owners := map[string]string{}
+	for f := range t.Fields() {
+		if names := droppedNames(f); names != nil && !slices.ContainsFunc(names, isNoName) {
+			continue
+		}
+		name := storedName(f)
+		switch tag := f.Tag.Get(tagKey); {
+		case tag != "" && (!f.IsExported() || tag != "was="+name || isNoName(name)):
+			return fmt.Errorf("%s.%s has the tag %s:%q; use `oarlock:\"was=OldName\"` on a renamed field, and %s for removed fields",
+				path, f.Name, tagKey, tag, droppedField("A,B"))
+		case !f.IsExported():
+			return fmt.Errorf("%s.%s is not exported, so a snapshot would lose it; export it, or use a type with only exported fields", path, f.Name)
+		case f.Tag.Get("msgpack") != "":
+			return fmt.Errorf("%s.%s has a msgpack tag, which could leave it out of snapshots; remove the tag", path, f.Name)
+		case owners[name] != "":
+			return fmt.Errorf("%s.%s and %s.%s are both stored as %s; give the newer field another name", path, owners[name], path, f.Name, name)
+		}
+		owners[name] = f.Name
+		if err := s.check(f.Type, path+"."+f.Name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+const tagKey = "oarlock"
+
+func isNoName(name string) bool { return !token.IsIdentifier(name) }
+
+// storedName returns a field's name in encodings and in the schema. A renamed field keeps its first name there, so
+// programs from before and after the renaming exchange the same bytes.
+func storedName(f reflect.StructField) string {
+	if name, ok := strings.CutPrefix(f.Tag.Get(tagKey), "was="); ok {
+		return name
+	}
+	return f.Name
+}
+
+// droppedNames returns the names that a blank field declares as dropped, or nil for any other field.
+func droppedNames(f reflect.StructField) []string {
+	if names, ok := strings.CutPrefix(f.Tag.Get(tagKey), "dropped="); ok && f.Name == "_" {
+		return strings.Split(names, ",")
+	}
+	return nil
+}
+
+// droppedField returns the declaration that droppedNames reads.
+func droppedField(names string) string {
+	return "_ struct{} `oarlock:\"dropped=" + names + "\"`"
+}
+
+// A method says how a type encodes or decodes itself. Its value is the type's description in the schema.
+type method string
+
+const (
+	noMethod     method = ""
+	streamMethod method = "msgpack-stream" // EncodeMsgpack and DecodeMsgpack, or functions registered with the library
+	valueMethod  method = "msgpack-value"  // MarshalMsgpack and UnmarshalMsgpack
+	binaryMethod method = "binary"
+	textMethod   method = "text"
+)
+
+// methodOrder lists the methods in the order in which the library looks for them.
+var methodOrder = []struct {
+	method           method
+	encoder, decoder reflect.Type
+}{
+	{streamMethod, reflect.TypeFor[msgpack.CustomEncoder](), reflect.TypeFor[msgpack.CustomDecoder]()},
+	{valueMethod, reflect.TypeFor[msgpack.Marshaler](), reflect.TypeFor[msgpack.Unmarshaler]()},
+	{binaryMethod, reflect.TypeFor[encoding.BinaryMarshaler](), reflect.TypeFor[encoding.BinaryUnmarshaler]()},
+	{textMethod, reflect.TypeFor[encoding.TextMarshaler](), reflect.TypeFor[encoding.TextUnmarshaler]()},
+}
+
+// methods describes the encoding methods of a type.
+type methods struct {
+	encoder, decoder method
+	// paired is true if the two methods were written for each other and for this type. Otherwise they lose data: one
+	// of them is missing, or they come from an embedded field and ignore the other fields.
+	paired bool
+}
+
+func (m methods) any() bool { return m.encoder != noMethod || m.decoder != noMethod }
+
+func methodsOf(t reflect.Type) (m methods) {
+	if t.Kind() == reflect.Pointer {
+		return m
+	}
+	decodesInPlace := false
+	for _, receiver := range []reflect.Type{t, reflect.PointerTo(t)} {
+		for _, o := range methodOrder {
+			if m.encoder == noMethod && receiver.Implements(o.encoder) {
+				m.encoder = o.method
+			}
+			if m.decoder == noMethod && receiver.Implements(o.decoder) {
+				m.decoder, decodesInPlace = o.method, receiver != t
+			}
+		}
+	}
+	if !m.any() {
+		if isRegistered(t) {
+			return methods{streamMethod, streamMethod, true}
+		}
+		return m
+	}
+	isMsgpack := func(m method) bool { return m == streamMethod || m == valueMethod }
+	m.paired = decodesInPlace && (m.encoder == m.decoder || isMsgpack(m.encoder) && isMsgpack(m.decoder)) && !embedsMethods(t)
+	return m
+}
+
+func embedsMethods(t reflect.Type) bool {
+	if t.Kind() != reflect.Struct {
+		return false
+	}
+	for f := range t.Fields() {
+		if f.Anonymous && methodsOf(f.Type).any() {
+			return true
+		}
+	}
+	return false
+}
+
+// isRegistered reports whether the program has registered an encoder for t with the library. The library does not
+// list its registrations, so isRegistered looks at the first byte that it writes for an empty value.
+func isRegistered(t reflect.Type) bool {
+	if t.PkgPath() == "" {
+		return false
+	}
+	v := reflect.New(t).Elem()
+	switch t.Kind() {
+	case reflect.Map:
+		v.Set(reflect.MakeMap(t))
+	case reflect.Slice:
+		v.Set(reflect.MakeSlice(t, 0, 0))
+	}
+	var theirs encoder
+	if err := theirs.callLibrary(v); err != nil || len(theirs.out) == 0 {
+		return false // A method of one of the fields does not accept a zero value.
+	}
+	switch code := theirs.out[0]; {
+	case t.Kind() == reflect.Struct || t.Kind() == reflect.Map:
+		return !msgpcode.IsFixedMap(code) && code != msgpcode.Map16
+	case isBytes(t):
+		return !msgpcode.IsBin(code)
+	case t.Kind() == reflect.Slice || t.Kind() == reflect.Array:
+		return !msgpcode.IsFixedArray(code) && code != msgpcode.Array16 && code != msgpcode.Array32
+	default:
+		return code != appendScalar(nil, v)[0]
+	}
+}
+
+func isBytes(t reflect.Type) bool {
+	return (t.Kind() == reflect.Slice || t.Kind() == reflect.Array) && t.Elem().Kind() == reflect.Uint8
+}
+
+// layout holds the fields of a struct as the library sees them. It writes the fields of an embedded struct as if they
+// belonged to the outer one.
+type layout struct {
+	direct  []*field          // as declared
+	flat    []*field          // as the library writes them
+	byName  map[string]*field // as the library reads them: the flat fields, and embedded structs under their own names
+	dropped []string
+}
+
+// layoutOf returns the layout of t. outer lists the structs in which t is embedded.
+func layoutOf(t reflect.Type, outer ...reflect.Type) layout {
+	l := layout{byName: map[string]*field{}}
+	outer = append(outer, t)
+	for sf := range t.Fields() {
+		if names := droppedNames(sf); names != nil {
+			l.dropped = append(l.dropped, names...)
+			continue
+		}
+		f := &field{name: storedName(sf), index: sf.Index, typ: sf.Type, active: true}
+		if !sf.Anonymous || !l.inline(f, outer) {
+			l.flat = append(l.flat, f)
+		}
+		l.direct, l.byName[f.name] = append(l.direct, f), f
+	}
+	return l
+}
+
+// inline adds the fields of an embedded struct, unless one of their names is taken.
+func (l *layout) inline(embedded *field, outer []reflect.Type) bool {
+	t := embedded.typ
+	if t.Kind() == reflect.Pointer {
+		t = t.Elem()
+	}
+	if t.Kind() != reflect.Struct || slices.Contains(outer, t) || methodsOf(t).any() {
+		return false
+	}
+	inner := layoutOf(t, outer...)
+	if slices.ContainsFunc(inner.flat, func(f *field) bool { return l.byName[f.name] != nil }) {
+		return false
+	}
+	for _, f := range inner.flat {
+		f.index = slices.Concat(embedded.index, f.index)
+		f.behindPointer = f.behindPointer || t != embedded.typ
+		l.flat, l.byName[f.name] = append(l.flat, f), f
+	}
+	l.dropped = append(l.dropped, inner.dropped...)
+	return true
+}
+
+// lossless returns the fields to write so that each one is read back. If a later field shadows a flat one, the library
+// would read both values into the later field. Embedded structs are then written under their own names.
+func (l layout) lossless() []*field {
+	if slices.ContainsFunc(l.flat, func(f *field) bool { return l.byName[f.name] != f }) {
+		return l.direct
+	}
+	return l.flat
+}
+
+// clone returns an addressable deep copy of a part of a state.
+func clone(v reflect.Value) reflect.Value {
+	c := reflect.New(v.Type()).Elem()
+	switch kind := v.Kind(); {
+	case kind == reflect.Map && !v.IsNil():
+		c.Set(reflect.MakeMapWithSize(v.Type(), v.Len()))
+		for key, value := range v.Seq2() {
+			c.SetMapIndex(key, clone(value))
+		}
+	case kind == reflect.Slice && !v.IsNil(), kind == reflect.Array:
+		if kind == reflect.Slice {
+			c.Set(reflect.MakeSlice(v.Type(), v.Len(), v.Len()))
+		}
+		for i := range v.Len() {
+			c.Index(i).Set(clone(v.Index(i)))
+		}
+	case kind == reflect.Struct:
+		for i := range v.NumField() {
+			if c.Field(i).CanSet() {
+				c.Field(i).Set(clone(v.Field(i)))
+			}
+		}
+	default:
+		c.Set(v)
+	}
+	return c
+}
