@@ -18,6 +18,11 @@ type Status struct {
 	Applied  uint64              `json:"applied"`  // last entry that the state machine has executed
 	Members  map[ServerID]string `json:"members"`  // each member's address for Raft traffic
 	Problems []string            `json:"problems"` // problems that need an operator, with advice; empty if healthy
+
+	Version     uint64 `json:"version"`     // active version of the application
+	Finalized   bool   `json:"finalized"`   // see UpgradeFinalize
+	Held        bool   `json:"held"`        // see UpgradeHold
+	Quarantined bool   `json:"quarantined"` // this node's state differs from the majority's, so it serves no reads
 }
 
 // Status returns this node's current view of the cluster. It does not block.
@@ -28,6 +33,7 @@ func (n *Node) Status() Status {
 		return s
 	}
 	s.Role, s.Leader, s.Term, s.Commit, s.Applied = roleName(n.node.ID(), g), g.Leader, uint64(g.Term), uint64(g.Commit), uint64(g.Applied)
+	s.Version, s.Finalized, s.Held, s.Quarantined = g.Upgrade.Version, g.Upgrade.Finalized, g.Upgrade.Held, g.Checks.Quarantined
 	for _, m := range g.Membership.Members() {
 		s.Members[m.ID] = m.Address
 	}
@@ -57,8 +63,8 @@ func roleName(id ServerID, g server.GroupStatus) string {
 	return "follower"
 }
 
-// Watch returns a channel that receives the current Status, then a new one whenever the leader, members or health
-// change. A slow reader gets only the latest Status. The channel is closed when ctx is done or the node stops.
+// Watch returns a channel that receives the current Status, then a new one whenever the leader, members, version or
+// health change. A slow reader gets only the latest Status. The channel is closed when ctx is done or the node stops.
 func (n *Node) Watch(ctx context.Context) <-chan Status {
 	out := make(chan Status)
 	changes := n.node.Changes(ctx)

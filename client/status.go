@@ -87,6 +87,11 @@ type GroupStatus struct {
 	// this server is not starting an election. It is empty if there is a leader or if the server's version is too old
 	// to report it.
 	Election string
+	// Upgrade is the server's view of the active version. Only the leader reports what prevents the next step. Its
+	// Version is 0 if the server's version of oarlock is too old to report it.
+	Upgrade UpgradeStatus
+	// Checks is what the server knows from the state checks. It is zero if the server's version is too old to make them.
+	Checks CheckStatus
 }
 
 // Progress is the leader's view of a member's replication progress.
@@ -150,6 +155,12 @@ func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
 		NoSnapshot: g.NoSnapshot, Removed: g.Removed, LostData: g.LostData, StorageHung: g.StorageHung, Transferring: g.Transferring,
 		Successor: raft.ServerID(g.Successor), Priority: uint8(min(g.Priority, math.MaxUint8)),
 		LastTerm: raft.Term(g.LastTerm), Election: g.Election,
+	}
+	if g.Upgrade != nil {
+		s.Upgrade = *g.Upgrade
+	}
+	if g.Checks != nil {
+		s.Checks = *g.Checks
 	}
 	if s.Membership, err = g.Membership.MembershipAt(); err != nil {
 		return s, err

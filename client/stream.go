@@ -33,6 +33,8 @@ type stream struct {
 	address  string         // the server's address, unless toLeader is set
 	toLeader bool           // each new connection goes to the current leader
 	cluster  raft.ClusterID // the cluster of every connection; if zero, the first connection sets it
+	// atMostOnce stops callRepeatedly once an attempt may have been executed.
+	atMostOnce bool
 
 	hello wire.ClientHello // the server's response to hello on the latest connection
 	// maybeExecuted is set when a request was sent and the server did not refuse it. Only the owner clears it.

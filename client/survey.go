@@ -18,6 +18,7 @@ type backupSource struct {
 	server        raft.ServerID
 	cluster       raft.ClusterID
 	isLeader      bool
+	quarantined   bool
 	unfitReason   string // why the server cannot make a backup; empty if its status shows no problem
 	bootstrapping bool   // the cluster is not bootstrapped yet, which may take only a moment
 	applied       uint64
@@ -25,15 +26,13 @@ type backupSource struct {
 	err           error
 }
 
-// backupSources asks every server that the client knows or learns of for its status. It returns the servers that can
-// make a backup, most suitable first.
-func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]backupSource, error) {
+// surveyCluster asks every server that the client knows or learns of for its status.
+func (c *Client) surveyCluster(ctx context.Context) (found []backupSource) {
 	addresses := slices.Clone(c.options.Servers)
 	for _, address := range c.options.Addresses {
 		addresses = append(addresses, address)
 	}
 	asked := make(map[string]bool)
-	var found, fit []backupSource
 	for len(addresses) > 0 {
 		round := c.surveyAddresses(ctx, addresses, asked)
 		found, addresses = append(found, round...), nil
@@ -44,6 +43,36 @@ func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]bac
 		}
 		addresses = slices.DeleteFunc(addresses, func(a string) bool { return asked[a] })
 	}
+	return found
+}
+
+// findServer returns the address at which the server with the given id answers.
+func findServer(found []backupSource, id raft.ServerID) (address string, err error) {
+	var failures []error
+	var answered []backupSource
+	for _, s := range found {
+		switch {
+		case s.server == id && s.err != nil:
+			return "", fmt.Errorf("%s: %w", s.address, s.err)
+		case s.server == id:
+			answered = append(answered, s)
+		case s.server == 0:
+			failures = append(failures, fmt.Errorf("%s: %w", s.address, s.err))
+		}
+	}
+	switch {
+	case len(answered) > 0:
+		return answered[0].address, checkSameCluster(answered)
+	case len(failures) > 0:
+		return "", fmt.Errorf("%w: the server is unreachable: %w", ErrNotSent, errors.Join(failures...))
+	}
+	return "", fmt.Errorf("%w: the cluster has no server %d", ErrMalformed, id)
+}
+
+// backupSources returns the servers that can make a backup, most suitable first.
+func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]backupSource, error) {
+	found := c.surveyCluster(ctx)
+	var fit []backupSource
 	for _, s := range found {
 		known := slices.ContainsFunc(fit, func(o backupSource) bool { return o.server == s.server })
 		if s.err == nil && s.unfitReason == "" && !known && (wanted == 0 || s.server == wanted) {
@@ -59,9 +88,13 @@ func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]bac
 	return fit, checkSameCluster(fit)
 }
 
-// rank sorts the leader after the followers, because followers are less busy.
+// rank sorts the leader after the followers, because followers are less busy. A quarantined server comes last: it
+// refuses backups and snapshots, but may be the leader that an admin request needs.
 func (s backupSource) rank() int {
-	if s.isLeader {
+	switch {
+	case s.quarantined:
+		return 2
+	case s.isLeader:
 		return 1
 	}
 	return 0
@@ -128,6 +161,7 @@ func (c *Client) surveyServer(ctx context.Context, s *backupSource) error {
 	}
 	for _, g := range status.Groups {
 		s.isLeader, s.applied = raft.ServerID(g.Leader) == s.server, g.Applied
+		s.quarantined = g.Checks != nil && g.Checks.Quarantined
 		switch {
 		case g.Fenced != "":
 			s.unfitReason = "has stopped: " + g.Fenced

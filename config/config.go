@@ -35,6 +35,8 @@ type Config struct {
 	Sizes     Sizes
 	TLS       TLS
 	Rights    Rights
+	Upgrade   Upgrade
+	Checks    Checks
 
 	path  string         // The path of the file; empty if the Config did not come from one.
 	lines map[string]int // The line on which each key is set; 0 if it was set with Set.
@@ -105,6 +107,18 @@ type Snapshots struct {
 	KeepBytes int64
 }
 
+// Upgrade corresponds to the [upgrade] table.
+type Upgrade struct {
+	// ManualFinalize keeps a new cluster readable by oarlock 0.2.0 until an operator finalizes it.
+	ManualFinalize bool
+}
+
+// Checks controls the state checks. It corresponds to the [checks] table.
+type Checks struct {
+	// Interval is the time between two state checks while commands arrive. Zero turns the automatic checks off.
+	Interval time.Duration
+}
+
 // Sizes limits memory use and message sizes. It corresponds to the [sizes] table.
 type Sizes struct {
 	CommandBytesMax           int
@@ -144,6 +158,7 @@ func Default() *Config {
 		Log:       Log{Kind: LogSegments, MemtableBytes: 64 * mib, CacheBytes: 8 * mib, OpenFilesMax: 256, SegmentBytes: 64 * mib},
 		Logging:   Logging{Format: LogText},
 		Snapshots: Snapshots{ReplayTime: time.Second, LogBytes: 256 * mib, KeepBytes: 1024 * mib},
+		Checks:    Checks{Interval: 2 * time.Second},
 		Limits: raft.GroupLimits{
 			SessionsMax: 10_000, SessionResultsMax: 256, SessionResultBytes: 32 * mib,
 			SessionExpiryNanos: int64(time.Hour), ResultBytesMax: 2 * mib,

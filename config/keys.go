@@ -68,6 +68,10 @@ var settings = []setting{
 	{name: "snapshots.log_bytes", kind: Size, doc: "A server also takes a snapshot once it has executed this many bytes of log entries since the last snapshot. As with `replay_time`, the server may postpone the snapshot, but only until these entries reach the size of `keep_bytes`.", field: func(c *Config) any { return &c.Snapshots.LogBytes }},
 	{name: "snapshots.keep_bytes", kind: Size, doc: "How much log a server keeps from before its newest snapshot. These entries let lagging or restarted followers catch up from the log. Followers that are further behind need a full snapshot. A server that is low on disk space retains less.", field: func(c *Config) any { return &c.Snapshots.KeepBytes }},
 
+	{name: "checks.interval", kind: Duration, allowsZero: true, doc: "Time between two state checks, which compare the replicas while commands arrive. The servers wait longer if hashing the state would take over 1% of the time. `\"0s\"` turns the automatic checks off; `oarlock verify` still works. Set the same value on all servers.", field: func(c *Config) any { return &c.Checks.Interval }},
+
+	{name: "upgrade.manual_finalize", kind: Flag, doc: "If `true`, a new cluster stays readable by oarlock 0.2.0 until you [finalize](upgrades.md#finalize-the-upgrade) it. Otherwise a new cluster finalizes itself if all its initial members support that. An existing cluster never finalizes itself.", field: func(c *Config) any { return &c.Upgrade.ManualFinalize }},
+
 	{name: "metrics.listen", kind: Text, doc: "Address for [metrics, health checks and the status page](monitoring.md). Specify either a port, which is then reachable only from this machine, or a full address such as `\"0.0.0.0:7190\"`. If empty, no port is opened. `{id}` is replaced with the member id.", field: func(c *Config) any { return &c.Metrics.Listen }},
 	{name: "metrics.profiles", kind: Flag, doc: "Serves Go profiles at `/debug/pprof/` on the monitoring port.", field: func(c *Config) any { return &c.Metrics.Profiles }},
 
@@ -99,7 +103,7 @@ var settings = []setting{
 
 	{name: "rights.read", kind: List, doc: "Clients with read-only access. They can run queries and read the status of servers and members.", field: func(c *Config) any { return &c.Rights.Read }},
 	{name: "rights.write", kind: List, doc: "Clients with read and write access.", field: func(c *Config) any { return &c.Rights.Write }},
-	{name: "rights.admin", kind: List, doc: "Clients with full access. Besides reading and writing, they can change the membership, transfer leadership, and take snapshots and backups.", field: func(c *Config) any { return &c.Rights.Admin }},
+	{name: "rights.admin", kind: List, doc: "Clients with full access. Besides reading and writing, they can change the membership, transfer leadership, take snapshots and backups, control upgrades, and verify and replace states.", field: func(c *Config) any { return &c.Rights.Admin }},
 
 	{name: "member.id", kind: Count, doc: "The server id, an integer of 1 or more. **Never reuse an id for a different server.**"},
 	{name: "member.address", kind: Text, doc: "The host and port that other servers use to connect to this server.", memberField: func(m *Member) any { return &m.Address }},

@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"log/slog"
@@ -52,6 +53,7 @@ func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) serv
 			HeartbeatInterval: c.Timing.HeartbeatInterval, Priority: m.Priority, ClockDriftPPM: c.Timing.ClockDriftPPM,
 			JoinTimeout: c.Timing.JoinTimeout, SnapshotReplayTime: c.Snapshots.ReplayTime,
 			SnapshotLogBytes: c.Snapshots.LogBytes, SnapshotKeepBytes: c.Snapshots.KeepBytes,
+			ManualFinalize: c.Upgrade.ManualFinalize, CheckInterval: cmp.Or(c.Checks.Interval, -1), // for the server, 0 is the default
 		},
 		CommandBytesMax: z.CommandBytesMax, BlockBytesMax: z.BlockBytesMax, FrameBytesMax: z.FrameBytesMax,
 		InflightBytesMax: z.InflightBytesMax, InflightMessagesMax: z.InflightMessagesMax, TailBytesMax: z.TailBytesMax,

@@ -115,6 +115,18 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 		b.SubmitSnapshot(r.Group, c)
 	case wire.MethodBackupRead:
 		b.lendBackupPart(r.Group, r.Backup, r.Offset, c.Complete) // Complete copies the part
+	case wire.MethodUpgradeStatus:
+		b.SubmitUpgrade(r.Group, UpgradeShow, c)
+	case wire.MethodUpgrade:
+		b.SubmitUpgrade(r.Group, r.Upgrade, c)
+	case wire.MethodCheck:
+		b.SubmitCheck(r.Group, r.Check, c)
+	case wire.MethodSavedStateOpen:
+		b.SubmitSavedState(r.Group, r.Saved, c)
+	case wire.MethodReleaseQuarantine:
+		b.SubmitRelease(r.Group, c)
+	case wire.MethodReplaceState:
+		b.SubmitReplace(r.Group, r.Force, c)
 	default:
 		c.Complete(nil, fmt.Errorf("%w: %s", ErrMalformed, r.Method))
 	}
@@ -174,7 +186,7 @@ func (b clientBackend) clientGroup(id raft.GroupID, st GroupStatus) wire.ClientG
 		Group: uint64(id), Role: st.Role.String(), Term: uint64(st.Term), Leader: uint64(st.Leader),
 		LeaderAddress: cmp.Or(b.clientAddress(st.Leader), b.connectedAddresses()[st.Leader], leader.Address),
 		First:         uint64(st.First), Next: uint64(st.Next), Commit: uint64(st.Commit), Applied: uint64(st.Applied), Born: st.Born,
-		Missing: []uint64{}, Progress: []wire.ClientProgress{},
+		Missing: []uint64{}, Progress: []wire.ClientProgress{}, Upgrade: &st.Upgrade, Checks: &st.Checks,
 	}
 	for _, m := range st.BirthMissing {
 		g.Missing = append(g.Missing, uint64(m))
@@ -251,7 +263,7 @@ const (
 	RightNone  = wire.RightNone  // may only connect and discover server addresses
 	RightRead  = wire.RightRead  // may run queries and read server status and membership
 	RightWrite = wire.RightWrite // may propose commands
-	RightAdmin = wire.RightAdmin // may change membership, transfer leadership, and take snapshots and backups
+	RightAdmin = wire.RightAdmin // may change members, leader and version, take snapshots and backups, and check states
 )
 
 // Validate returns an error if any setting is invalid.

@@ -37,10 +37,17 @@ const (
 
 	MethodSnapshot Method = 17 // group
 	MethodRollback Method = 18 // group, step
+
+	MethodUpgradeStatus     Method = 19 // group
+	MethodUpgrade           Method = 20 // group, action: an integer
+	MethodCheck             Method = 21 // group, action: a string
+	MethodSavedStateOpen    Method = 22 // group, index
+	MethodReleaseQuarantine Method = 23 // group
+	MethodReplaceState      Method = 24 // group, force
 )
 
 // MethodLast is the highest method.
-const MethodLast = MethodRollback
+const MethodLast = MethodReplaceState
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -49,7 +56,8 @@ var methodNames = [...]string{
 	MethodChangeMembership: "change_membership", MethodPlanMembership: "plan_membership",
 	MethodTransferLeadership: "transfer_leadership", MethodStepDown: "step_down",
 	MethodBackupOpen: "backup_open", MethodBackupRead: "backup_read", MethodSnapshot: "snapshot",
-	MethodRollback: "set_back",
+	MethodRollback: "set_back", MethodUpgradeStatus: "upgrade_status", MethodUpgrade: "upgrade", MethodCheck: "check",
+	MethodSavedStateOpen: "saved_state_open", MethodReleaseQuarantine: "release_quarantine", MethodReplaceState: "replace_state",
 }
 
 // methodParams is how many parameters each method takes.
@@ -58,6 +66,7 @@ var methodParams = [...]int{
 	MethodBarrier: 1, MethodStatus: 1, MethodMembers: 1, MethodPing: 0,
 	MethodChangeMembership: 5, MethodPlanMembership: 5, MethodTransferLeadership: 2, MethodStepDown: 1,
 	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodRollback: 2,
+	MethodUpgradeStatus: 1, MethodUpgrade: 2, MethodCheck: 2, MethodSavedStateOpen: 2, MethodReleaseQuarantine: 1, MethodReplaceState: 2,
 }
 
 // String returns the method's name on the wire.
@@ -108,6 +117,11 @@ type ClientRequest struct {
 	History bool
 	Backup  uint64 // the number of an open backup
 	Offset  uint64 // offset in the backup of the part to read
+
+	Upgrade UpgradeAction
+	Check   CheckAction
+	Saved   raft.Index // the index of a saved state; zero: the state that the latest replacement has kept
+	Force   bool       // replace a state even if no check has shown that the leader has the majority's
 }
 
 // AppendClientRequest appends the request in its encoded form. A caller that reuses buf allocates nothing.
@@ -123,6 +137,10 @@ func AppendClientRequest(buf []byte, r *ClientRequest) []byte {
 		params++
 	}
 	buf = append(buf, 0x90|byte(params))
+	return r.appendParams(buf)
+}
+
+func (r *ClientRequest) appendParams(buf []byte) []byte {
 	switch r.Method {
 	case MethodHello:
 		buf = appendUint(buf, r.Version)
@@ -159,7 +177,7 @@ func AppendClientRequest(buf []byte, r *ClientRequest) []byte {
 		return append(appendUint(buf, uint64(r.Group)), r.Body...)
 	case MethodTransferLeadership:
 		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.To))
-	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot:
+	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot, MethodUpgradeStatus, MethodReleaseQuarantine:
 		return appendUint(buf, uint64(r.Group))
 	case MethodRollback:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)
@@ -167,6 +185,14 @@ func AppendClientRequest(buf []byte, r *ClientRequest) []byte {
 		return appendBool(appendUint(buf, uint64(r.Group)), r.History)
 	case MethodBackupRead:
 		return appendUint(appendUint(appendUint(buf, uint64(r.Group)), r.Backup), r.Offset)
+	case MethodUpgrade:
+		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.Upgrade))
+	case MethodCheck:
+		return rpcAppendText(appendUint(buf, uint64(r.Group)), string(r.Check))
+	case MethodSavedStateOpen:
+		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.Saved))
+	case MethodReplaceState:
+		return appendBool(appendUint(buf, uint64(r.Group)), r.Force)
 	}
 	return buf
 }
@@ -256,6 +282,20 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.Body = c.bytes()
 	case MethodBackupRead:
 		r.Backup, r.Offset = c.uint(), c.uint()
+	case MethodUpgrade:
+		action := c.uint()
+		if action > uint64(UpgradeRelease) {
+			return fmt.Errorf("%w: unknown upgrade action %d", ErrMalformed, action)
+		}
+		r.Upgrade = UpgradeAction(action)
+	case MethodCheck:
+		if r.Check = CheckAction(c.bytes()); !c.failed {
+			return r.Check.Validate()
+		}
+	case MethodSavedStateOpen:
+		r.Saved = raft.Index(c.uint())
+	case MethodReplaceState:
+		r.Force = c.bool()
 	case MethodChangeMembership, MethodPlanMembership:
 		whole := c.b
 		change, err := c.membershipChange()

@@ -10,7 +10,7 @@ const (
 	RightNone  Right = 1 // only connect: MethodHello and MethodPing
 	RightRead  Right = 2 // queries, status and the list of members
 	RightWrite Right = 3 // commands
-	RightAdmin Right = 4 // members, leadership, snapshots and backups
+	RightAdmin Right = 4 // members, leadership, snapshots, backups, upgrades and state checks
 )
 
 // String returns the right as errors show it, for example "to write".
@@ -32,10 +32,12 @@ func (r Right) String() string {
 var methodRights = [MethodLast + 1]Right{
 	MethodHello: RightNone, MethodPing: RightNone,
 	MethodQuery: RightRead, MethodBarrier: RightRead, MethodStatus: RightRead, MethodMembers: RightRead,
-	MethodPlanMembership: RightRead,
-	MethodPropose:        RightWrite, MethodSessionOpen: RightWrite, MethodSessionKeep: RightWrite, MethodSessionClose: RightWrite,
+	MethodPlanMembership: RightRead, MethodUpgradeStatus: RightRead,
+	MethodPropose: RightWrite, MethodSessionOpen: RightWrite, MethodSessionKeep: RightWrite, MethodSessionClose: RightWrite,
 	MethodChangeMembership: RightAdmin, MethodTransferLeadership: RightAdmin, MethodStepDown: RightAdmin,
 	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodRollback: RightAdmin,
+	MethodUpgrade: RightAdmin, MethodCheck: RightAdmin, MethodSavedStateOpen: RightAdmin, MethodReleaseQuarantine: RightAdmin,
+	MethodReplaceState: RightAdmin,
 }
 
 // Right returns the right that a client needs for the method.

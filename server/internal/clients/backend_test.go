@@ -61,7 +61,16 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 			return
 		}
 		done.Complete(nil, nil)
-	case wire.MethodBackupOpen:
+	case wire.MethodUpgradeStatus:
+		f.respondIfLeader(wire.UpgradeStatus{Version: 1, VersionMin: 1, VersionMax: 2, CanFinalize: true}, done)
+	case wire.MethodUpgrade:
+		f.respondIfLeader(wire.UpgradeStatus{Finalized: true, Version: 2, VersionMin: 1, VersionMax: 2}, done)
+	case wire.MethodCheck:
+		only := wire.ReplicaCheck{Server: 1, Voter: true, Outcome: wire.OutcomeAgrees, Build: 7, Hashed: true, StateHash: 9}
+		f.respondIfLeader(wire.CheckResult{Index: 8, Replicas: []wire.ReplicaCheck{only}}, done)
+	case wire.MethodReplaceState:
+		done.Complete(wire.EncodeClientValue(wire.Replacement{From: 2, Index: 9, KeptIndex: 8}))
+	case wire.MethodBackupOpen, wire.MethodSavedStateOpen:
 		done.Complete(wire.EncodeClientValue(wire.ClientBackup{Backup: 5}))
 	case wire.MethodBackupRead: // the backup is three bytes long
 		if r.Backup != 5 {

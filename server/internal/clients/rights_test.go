@@ -24,7 +24,7 @@ func TestRequestIsDeniedExactlyIfTheClientLacksItsRight(t *testing.T) {
 		c := New(f, Options{Authorizer: fixedRightAuthorizer(has)}, nil)
 		v := connectClient(t, c)
 		for m := wire.MethodHello; m <= wire.MethodLast; m++ {
-			r := wire.ClientRequest{ID: uint32(m), Method: m, Version: wire.ClientVersion, Group: 1, Body: []byte("x")}
+			r := wire.ClientRequest{ID: uint32(m), Method: m, Version: wire.ClientVersion, Group: 1, Body: []byte("x"), Check: wire.CheckNow}
 			switch m {
 			case wire.MethodSessionKeep, wire.MethodSessionClose:
 				r.Session = 77
