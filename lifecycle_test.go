@@ -472,7 +472,7 @@ func TestJoinRefusesTheStoreOfASeparateClusterWithTheSameName(t *testing.T) {
 	require.NoError(t, separate.WaitReady(c.ctx))
 	require.NoError(t, separate.Close())
 	_, err = c.join(9, &counter{})
-	require.ErrorContains(t, err, "no member in common")
+	require.ErrorContains(t, err, "different history")
 }
 
 func TestShortWaitsOfARemovedServerReportTheRemoval(t *testing.T) {

@@ -20,6 +20,9 @@ type Info struct {
 	// Application and Version name the program that was backed up. They are empty unless its state machine implements
 	// statemachine.Identified.
 	Application, Version string
+	// Unnamed is true if the application is known to have no name. If Unnamed is false and Application is empty, the
+	// name was not recorded, and every application may restore the backup.
+	Unnamed bool
 	// Snapshot describes the saved state: its group, the last entry it includes, and the membership at that entry.
 	// Snapshot.Index is 0 if the backup starts from an empty state machine and contains the log from the first entry.
 	Snapshot raft.SnapshotMeta
@@ -75,6 +78,7 @@ type descriptionFrame struct {
 	Taken       int64      `msgpack:"taken"` // nanoseconds since 1970, UTC
 	Application string     `msgpack:"application,omitempty"`
 	Version     string     `msgpack:"version,omitempty"`
+	Unnamed     bool       `msgpack:"unnamed,omitempty"`
 	Snapshot    []byte     `msgpack:"snapshot"` // a snapshot description, as in docs/format.md
 	Last        uint64     `msgpack:"last"`
 	Times       [][2]int64 `msgpack:"times,omitempty"` // index, and nanoseconds since 1970, UTC
@@ -89,7 +93,7 @@ func (i Info) encode() ([]byte, error) {
 	return wire.EncodeClientValue(descriptionFrame{
 		Cluster: i.Cluster[:], Server: uint64(i.Server), Taken: i.Taken.UnixNano(), Application: i.Application,
 		Version: i.Version, Snapshot: wire.AppendSnapshotMeta(nil, i.Snapshot), Last: uint64(i.Last),
-		Times: encodeMoments(i.Moments),
+		Times: encodeMoments(i.Moments), Unnamed: i.Unnamed,
 	})
 }
 
@@ -111,5 +115,6 @@ func decodeInfo(body []byte) (Info, error) {
 	return Info{
 		Cluster: raft.ClusterID(d.Cluster), Server: raft.ServerID(d.Server), Taken: time.Unix(0, d.Taken).UTC(),
 		Application: d.Application, Version: d.Version, Snapshot: snapshot, Last: last, Moments: decodeMoments(d.Times),
+		Unnamed: d.Unnamed,
 	}, nil
 }

@@ -92,6 +92,14 @@ type GroupStatus struct {
 	Upgrade UpgradeStatus
 	// Checks is what the server knows from the state checks. It is zero if the server's version is too old to make them.
 	Checks CheckStatus
+	// History identifies the group's bootstrap record. Servers with different histories exchange no messages. It is
+	// empty until the bootstrap is complete, and if the server's version is too old to report it.
+	History string
+	// Applications has the name of the server's application, followed by the other names that the server admits while a
+	// change of the name is possible. An empty name means "has no name". The list is empty if the server's version is
+	// too old to report it. ApplicationRecorded is true once the server's store has recorded the first name.
+	Applications        []string
+	ApplicationRecorded bool
 }
 
 // Progress is the leader's view of a member's replication progress.
@@ -155,6 +163,7 @@ func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
 		NoSnapshot: g.NoSnapshot, Removed: g.Removed, LostData: g.LostData, StorageHung: g.StorageHung, Transferring: g.Transferring,
 		Successor: raft.ServerID(g.Successor), Priority: uint8(min(g.Priority, math.MaxUint8)),
 		LastTerm: raft.Term(g.LastTerm), Election: g.Election,
+		History: g.History, Applications: g.Applications, ApplicationRecorded: g.ApplicationRecorded,
 	}
 	if g.Upgrade != nil {
 		s.Upgrade = *g.Upgrade

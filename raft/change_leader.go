@@ -193,6 +193,7 @@ func (n *Node) syncProgressWithMembers(index Index) {
 		if p := n.leadership.progressOf(member.ID, member.Store); p != nil {
 			p.member, p.removalIndex, p.removalRound, p.addedAt = member, 0, 0, n.clock.now
 			p.catchUpTarget, p.slowRounds, p.lastRoundFast = 0, 0, false
+			p.incompatible = ""
 			continue
 		}
 		n.leadership.progress = append(n.leadership.progress, &progress{member: member, next: n.terms.next, addedAt: n.clock.now, advancedAt: n.clock.now})
@@ -269,6 +270,9 @@ func (n *Node) advanceCatchUp(m Membership) {
 		}
 		p.updateCatchUpRound(n.commit, now, n.config.ElectionTimeoutMin)
 		switch {
+		case p.incompatible != "":
+			n.abortChange(m, v, p.incompatible)
+			return
 		case now-max(p.respondedAt, p.addedAt) > n.config.JoinTimeout:
 			n.abortChange(m, v, p.unreachableReason())
 			return

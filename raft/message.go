@@ -90,6 +90,9 @@ const (
 	// RefusalLostBootstrap: the sender asks to bootstrap the group, although its store has already confirmed the
 	// bootstrap. Either the store has lost its bootstrap record, or the request was delayed.
 	RefusalLostBootstrap Refusal = 7
+	// RefusalIncompatible: the sender has another history or runs another application. Servers send and handle this
+	// refusal themselves; the Node never sees it.
+	RefusalIncompatible Refusal = 8
 )
 
 // String returns the reason in words.
@@ -111,6 +114,8 @@ func (r Refusal) String() string {
 		return "the initial members differ from the receiver's configuration"
 	case RefusalLostBootstrap:
 		return "the store has lost the bootstrap record of the group"
+	case RefusalIncompatible:
+		return "another history or another application"
 	}
 	return fmt.Sprintf("refusal-%d", uint8(r))
 }
@@ -216,6 +221,11 @@ type Message struct {
 	Refusal Refusal
 	// Notice is the content of a Notice. Its bytes are never modified.
 	Notice []byte
+
+	// History identifies the sender's complete bootstrap record, and Application is an opaque description of its
+	// application. The server sets and checks both in every message; the Node ignores them. Zero matches everything.
+	History     uint64
+	Application string
 }
 
 // peer identifies another server by the id and the store that it presented in the handshake.

@@ -15,6 +15,8 @@ type progress struct {
 	inflight      []inflightAppend // inflight lists the unacknowledged appends of the Stream state, oldest first.
 	inflightBytes int
 
+	incompatible string // incompatible is the reason that Node.Incompatible has reported, or empty.
+
 	probeSent bool  // probeSent is true while a probe is unanswered.
 	probeEnd  Index // probeEnd is the index after the last entry of that probe.
 	// progressedAt is when match last increased, or when an append was sent while none was in flight.

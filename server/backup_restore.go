@@ -47,6 +47,9 @@ func Restore(
 		log: log, snapshots: snapshots, until: until,
 		membership: raft.Membership{Voters: []raft.Member{{ID: identity.Server, Store: identity.Store, Address: address}}},
 	}
+	if err := writeRestoredRecords(snapshots, from.Info()); err != nil {
+		return fmt.Errorf("server: restore: %w", err)
+	}
 	r.meta, r.next, r.highestTerm = meta, 1, meta.Term
 	if meta.Index > 0 {
 		if err := r.writeSnapshot(from, meta); err != nil {
@@ -235,6 +238,9 @@ func Salvage(
 	}
 	last := max(loaded.Next-1, meta.Index)
 	info = backup.Info{Cluster: identity.Cluster, Server: identity.Server, Taken: time.Now(), Snapshot: meta, Last: last}
+	if err := nameSalvagedBackup(&info, snapshots); err != nil {
+		return info, err
+	}
 	w, err := backup.NewWriter(to, info)
 	if err != nil {
 		return info, err

@@ -192,6 +192,7 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta) (err e
 	id := s.shared.identity
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: time.Now(), Snapshot: meta, Last: b.last}
 	info.Application, info.Version = apply.Application(s.group(b.group).replica.group.StateMachine)
+	info.Unnamed = info.Application == ""
 	if times := s.backups.times.Load(); times != nil && b.last > meta.Index {
 		if info.Moments, err = (*times)(meta.Index, b.last); err != nil {
 			return err

@@ -31,7 +31,7 @@ const (
 	queueApply laneID = 1
 	// queueFill is for fillJob.
 	queueFill laneID = 2
-	// queueSnapshot is for writeJob, compactJob and measureJob.
+	// queueSnapshot is for writeJob, compactJob, measureJob and identityJob.
 	queueSnapshot laneID = 3
 	// queueFetch is for fetchJob. A new fetchJob cancels the running job and starts once that job has stopped.
 	queueFetch laneID = 4

@@ -49,7 +49,9 @@ func (r *replica) updateLag(now time.Duration) {
 	if restoring := !r.restoring.IsZero(); restoring != r.lag.restoring {
 		r.lag.restoring, r.lag.restoringSince = restoring, now
 	}
-	switch {
+	switch wrong := r.wrongProgramError(); {
+	case wrong != nil:
+		r.lag.err = fmt.Errorf("%w: %w", wire.ErrLagging, wrong)
 	case now < r.lagDeadline():
 		r.lag.err = nil
 		return

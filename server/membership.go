@@ -23,7 +23,7 @@ func (r *replica) startChange(now time.Duration, o adminRequest) {
 		return
 	}
 	if err := r.node.ChangeMembership(now, o.change); err != nil {
-		r.answer(o.done, nil, r.translateChangeError(err))
+		r.answer(o.done, nil, r.withConflicts(r.translateChangeError(err)))
 		return
 	}
 	r.admin.changes = append(r.admin.changes, o)

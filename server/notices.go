@@ -15,8 +15,9 @@ type noticeTopic byte
 
 // The topics. Their numbers are part of the protocol between servers (docs/format.md).
 const (
-	topicProgramRequest noticeTopic = 1 // no value; asks for topicProgram
-	topicProgram        noticeTopic = 2 // a programReport
+	topicProgramRequest noticeTopic = 1  // no value; asks for topicProgram
+	topicProgram        noticeTopic = 2  // a programReport
+	topicProbe          noticeTopic = 16 // no value and no handler; only the sender's history and application matter
 )
 
 // sendNotice sends a notice to the server with the id and the store of `to`.

@@ -68,7 +68,8 @@ const (
 // handleProposals packs this turn's proposals into blocks and proposes them. Proposals beyond turnBytesMax are left for
 // the next turn. During a leadership transfer, the proposals are parked instead.
 func (r *replica) handleProposals(now time.Duration, in *inputs) {
-	if len(r.parked) > 0 && !r.resumeParked {
+	if r.holdsForProbes() || len(r.parked) > 0 && !r.resumeParked {
+		r.resumeParked = false
 		r.parkProposals(in)
 		return
 	}
@@ -91,6 +92,10 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 			}
 		} else {
 			bytes += entrySize(len(ps[0].body()))
+		}
+		if err := r.rivalError(); err != nil && ps[0].Kind == raft.KindCommand {
+			r.refuseProposals(in, n, err)
+			continue
 		}
 		if ps[0].needsDiskSpace() && r.node.ReadOnly() {
 			r.refuseProposals(in, n, r.diskFullError())

@@ -120,6 +120,7 @@ type replica struct {
 	rollback  rollbackState
 	upgrade   upgradeState
 	admission admissionState
+	identity  identityState
 
 	oversized        oversizedEntries
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
@@ -160,6 +161,10 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	}
 	g = g.withDefaults()
 	o := &s.options
+	identity, err := s.loadIdentity(&g, now)
+	if err != nil {
+		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
+	}
 	loaded, err := o.Log.Load(g.ID)
 	if err != nil {
 		return nil, fmt.Errorf("server: load group %d: %w", g.ID, err)
@@ -178,7 +183,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	if err != nil {
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
-	r := &replica{shared: s, group: g, node: node}
+	r := &replica{shared: s, group: g, node: node, identity: identity}
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
 	r.applier = apply.New(r.ctx, apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots})
 	r.upgrade.own = r.ownReport(len(g.Founders) > 0 && !state.Birth.Complete && !g.ManualFinalize)
@@ -261,7 +266,7 @@ func (r *replica) Deadline() time.Duration {
 		return raft.Never
 	}
 	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline(),
-		r.upgradeDeadline(), r.admissionDeadline())
+		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline())
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.

@@ -61,6 +61,7 @@ func (r *replica) finishStoppedTurn() *work {
 	r.cancelJobs(why)
 	r.clearOversized()
 	r.clearHang()
+	r.clearConflicts()
 	r.work.Fenced = r.stopErr
 	r.emitEvent(Event{Kind: EventFenced, Err: r.stopErr})
 	r.waiters = append(r.waiters, r.newWaiters...)

@@ -28,6 +28,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.refuseInputs(in)
 		return r.finishStoppedTurn()
 	}
+	r.updateIdentity(now)
 	r.updateRollback(now)
 	r.updateSpace(now, in.space)
 	r.offerWrittenSnapshot(now)
@@ -64,6 +65,8 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}
+	r.updateRecords(now)
+	r.stampSends()
 	r.work.Deadline = r.Deadline()
 	if r.needsImmediateTurn() {
 		r.work.Deadline = now
@@ -90,7 +93,7 @@ func (r *replica) needsImmediateTurn() bool {
 // stepMessage passes a message to the Node. The Node never sees the contents of entries, so stepMessage first decodes
 // membership entries and checks the chain hashes of the received blocks against the tail.
 func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
-	if r.stopErr != nil {
+	if r.stopErr != nil || !r.admitMessage(now, m) {
 		return
 	}
 	if m.Type == raft.MessageNotice {
@@ -154,6 +157,10 @@ func (r *replica) finishJob(now time.Duration, j job) {
 		r.finishRollback(j)
 	case *admitJob:
 		r.finishAdmission(j)
+	case *identityJob:
+		if r.stopErr == nil {
+			r.finishIdentity(now, j)
+		}
 	case *captureJob:
 		r.finishCapture(j)
 	case *measureJob:

@@ -102,8 +102,8 @@ func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) e
 
 // checkBackupFits returns an error if the backup belongs to another application or is ahead of the group.
 func (r *replica) checkBackupFits(state wire.RollbackState) error {
-	if name, _ := apply.Application(r.group.StateMachine); state.Application != "" && state.Application != name {
-		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, name)
+	if p := r.identity.program; state.Application != "" && !p.Accepts(state.Application) {
+		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, p.Name)
 	}
 	if err := r.checkBackupVersion(state); err != nil {
 		return err

@@ -34,7 +34,13 @@ type snapshotState struct {
 
 // queueSnapshotCalls queues this turn's TakeSnapshot calls for the next snapshot.
 func (r *replica) queueSnapshotCalls(in *inputs) {
-	r.snapshot.nextCalls = append(r.snapshot.nextCalls, in.snapshots...)
+	if err := r.wrongProgramError(); err != nil {
+		for _, done := range in.snapshots {
+			r.answer(done, nil, err)
+		}
+	} else {
+		r.snapshot.nextCalls = append(r.snapshot.nextCalls, in.snapshots...)
+	}
 	clear(in.snapshots)
 	in.snapshots = in.snapshots[:0]
 }
@@ -87,7 +93,7 @@ func (r *replica) nextSnapshotTime() time.Duration {
 	s := &r.snapshot
 	rested := s.startedAt + snapshotIntervalFactor*s.duration
 	switch {
-	case r.applied <= s.newestIndex, r.isUploading():
+	case r.applied <= s.newestIndex, r.isUploading(), r.mayBeWrongProgram():
 		return raft.Never
 	case s.wanted, s.logBytes >= max(r.group.SnapshotLogBytes, r.group.SnapshotKeepBytes):
 		return 0 // start at once, because the log must not grow without limit

@@ -73,6 +73,15 @@ type GroupStatus struct {
 	NoSnapshot error
 	// Fenced is the error that stopped the replica, or nil if the replica is running.
 	Fenced error
+
+	// History identifies the group's bootstrap record; it is empty until the bootstrap is complete. Servers with
+	// different histories exchange no messages.
+	History string
+	// Applications has the name of the program's application, followed by the other names that the replica admits while
+	// a change of the name is possible. An empty name means "has no name" (see statemachine.Identified).
+	Applications []string
+	// ApplicationRecorded is true once the store has recorded the first of these names.
+	ApplicationRecorded bool
 }
 
 // Status returns the state of the server, without waiting for disk or network.
@@ -137,6 +146,7 @@ func (r *replica) Status() GroupStatus {
 		st.Refusal = refusalText(r.shared.identity.Server, by, st.Refused.Reason)
 	}
 	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap
+	r.addIdentityStatus(&st)
 	return st
 }
 

@@ -19,6 +19,8 @@ type kvFlags struct {
 	timeout  time.Duration
 	ttl      time.Duration
 	readFrom client.ReadFrom
+
+	anyApplication bool
 }
 
 func newKV() *cobra.Command {
@@ -29,12 +31,14 @@ func newKV() *cobra.Command {
 		Long: "Reads and writes the key-value store that `oarlock node` serves. Reads are linearizable by default. A\n" +
 			"write is executed at most once, even if servers fail during the request.\n\n" +
 			"Exit status 1: there is no such key (get, delete), or the comparison failed (cas).\n" +
+			"Exit status 2: the arguments are wrong, or the cluster runs another application.\n" +
 			"Exit status 5: there was no result within --timeout, or the request was refused. This status does not\n" +
 			"mean that the key is missing, and a write may have been executed despite the error.",
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	c.PersistentFlags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
 	c.PersistentFlags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
+	c.PersistentFlags().BoolVar(&f.anyApplication, "any-application", false, "continue even if the cluster runs another application")
 	put := &cobra.Command{Use: "put KEY VALUE", Short: "Set the value of a key", Args: exactArgs("KEY", "VALUE")}
 	put.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the key after this long (0: never); the timer pauses while there is no leader")
 	put.RunE = f.runWithTimeout(func(ctx context.Context, c *client.Client, a []string) error {
@@ -149,6 +153,11 @@ func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []str
 		}()
 		ctx, stop := signalContext(cmd.Context())
 		defer stop()
+		if !f.anyApplication {
+			if err := refuseOtherApplication(ctx, conf, c, f.timeout); err != nil {
+				return err
+			}
+		}
 		return call(ctx, c, a)
 	}
 }

@@ -168,7 +168,7 @@ func (g *adminCall) resolveNewMember(n changeArg) (raft.Member, error) {
 		return m, g.lostDataError(n, status.Store)
 	}
 	m.Store = status.Store
-	return m, nil
+	return m, g.refuseIncompatible(status)
 }
 
 // checkServerIdentity fails if the result of a status request shows that a different server or cluster is at the

@@ -39,11 +39,3 @@ func printWithin(to io.Writer, wait time.Duration, line string) {
 	case <-timer.C:
 	}
 }
-
-// startAdvice tells the user how to start servers. id is a server id or a placeholder. The advice names the application
-// first, because `oarlock node` would execute another application's commands as key-value commands, and a new store
-// does not know its application yet.
-func startAdvice(servers, configPath string, id any) string {
-	return fmt.Sprintf("start %s with your application (for the built-in key-value store: `oarlock node %s %v`)",
-		servers, configPath, id)
-}

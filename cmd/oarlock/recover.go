@@ -162,10 +162,29 @@ func openSurvivors(dirs []string, f recoverFlags) (opened []*config.Stopped, unr
 				opened[0].Dir, opened[0].Cluster, s.Dir, s.Cluster)
 		}
 	}
+	if err := refuseSeveralHistories(opened); err != nil {
+		return opened, nil, err
+	}
 	for _, text := range skipped {
 		fmt.Println("skipped:", text)
 	}
 	return opened, unreadable, f.group.requireSingleStoredGroup(opened)
+}
+
+// refuseSeveralHistories fails if the stores were created or restored separately. The newest log would then not contain
+// the acknowledged writes of the others.
+func refuseSeveralHistories(survivors []*config.Stopped) error {
+	var first *config.Stopped
+	for _, s := range survivors {
+		if s.History == "" {
+			continue
+		}
+		if first = cmp.Or(first, s); s.History != first.History {
+			return fmt.Errorf("%s and %s have different histories, because they were created or restored separately under the "+
+				"same cluster id; nothing was written: recover each history from its own directories", first.Dir, s.Dir)
+		}
+	}
+	return nil
 }
 
 // refuseLiveCluster fails if a server of the cluster answers. That server may have newer writes.

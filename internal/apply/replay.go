@@ -9,6 +9,7 @@ import (
 	"math"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -26,7 +27,7 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 		return info, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d", until, info.Snapshot.Index, info.Last)
 	}
 	name, version := Application(machine)
-	if info.Application != "" && (name != info.Application || version != info.Version) {
+	if info.Application != "" && (!appname.Of(machine).Accepts(info.Application) || version != info.Version) {
 		return info, fmt.Errorf("the backup's entries are for %q version %q, but the state machine is %q version %q: use the program that made the backup",
 			info.Application, info.Version, name, version)
 	}
@@ -54,6 +55,7 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	meta.Membership, meta.MembershipIndex = a.membership.Membership, a.membership.Index
 	meta.Size, meta.Checksum = sum.bytes, sum.checksum
 	info.Last, info.Application, info.Version, info.Moments = until, name, version, nil
+	info.Unnamed = name == ""
 	return info, err
 }
 

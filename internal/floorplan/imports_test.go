@@ -29,7 +29,8 @@ var plan = []importRule{
 	{path: "internal/spelling", floor: 1},
 	{path: "internal/loglevels", floor: 2, may: []string{"internal/spelling"}},
 	{path: "internal/storefile", floor: 2, may: []string{"raft"}},
-	{path: "internal/apply", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics"}},
+	{path: "internal/apply", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname"}},
+	{path: "internal/appname", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "internal/wire"}},
 	{path: "internal/panics", floor: 2, may: []string{"statemachine"}},
 	{path: "backup", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "persistentlog/logtest", floor: 3, may: []string{"raft", "persistentlog", "internal/wire"}, never: []string{"testing"}},
@@ -48,7 +49,7 @@ var plan = []importRule{
 	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/descriptors"}},
 	{path: "server", floor: 4, may: []string{
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/logqueue", "internal/descriptors",
-		"internal/apply", "internal/panics",
+		"internal/apply", "internal/panics", "internal/appname",
 	}},
 	{path: "server/replicacore", floor: 4, may: []string{"server"}},
 	{path: "client/clientcore", floor: 4, may: []string{"client"}},
@@ -70,6 +71,7 @@ var plan = []importRule{
 	{path: "internal/node", floor: 5, may: []string{
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
 		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health", "internal/loglevels",
+		"internal/appname",
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{

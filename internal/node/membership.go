@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -55,24 +54,26 @@ func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string
 	return others, nil
 }
 
-// refuseOtherCluster returns an error if a server at one of the addresses has no member in common with this server's
-// membership. The store then comes from a separate cluster with the same id, for example from a second Create. Join
-// would otherwise succeed, and the node would read from one cluster and write to the other.
-func (n *Node) refuseOtherCluster(ctx context.Context, local raft.Membership, addresses []string) error {
+// refuseOtherHistory returns an error if the servers at the addresses have another history than this server, for example
+// after a second Create. Such a server is a voter already, so no leader would be asked to add it. One stray server among
+// the addresses does not matter if another one has this server's history.
+//
+// An empty history stands for an initial member whose bootstrap is not complete. Its cluster must list its store.
+func (n *Node) refuseOtherHistory(ctx context.Context, self raft.Member, history string, addresses []string) (err error) {
 	for i, status := range probeStatuses(ctx, n.clientOptions.Dial, addresses, n.spec.Cluster) {
 		for _, g := range status.Groups {
-			shared := slices.ContainsFunc(g.Membership.Membership.Members(), func(m raft.Member) bool {
-				_, ok := local.Find(m.ID, m.Store)
-				return ok
-			})
-			if g.Born && !shared && g.Leader != 0 && isMember(g.Membership.Membership, status) {
-				return fmt.Errorf("the store in %s has no member in common with the cluster at %s: either it was created as a "+
-					"separate cluster with the same name, or all members have been replaced since; to join, use an empty "+
-					"data directory", n.spec.Self.Dir, addresses[i])
+			_, listed := g.Membership.Membership.Find(self.ID, self.Store)
+			switch {
+			case g.Group != raft.DefaultGroup || g.History == "" || status.Store == self.Store:
+			case g.History == history, history == "" && listed:
+				return nil
+			default:
+				err = fmt.Errorf("the store in %s has a different history than the cluster at %s, because it was created or restored "+
+					"separately under the same cluster name; to join, use an empty data directory", n.spec.Self.Dir, addresses[i])
 			}
 		}
 	}
-	return nil
+	return err
 }
 
 // Join makes a new server a voter and returns when it is one. For a server that has joined before, Join changes
@@ -82,10 +83,16 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 	dir, s := n.spec.Self.Dir, n.Server()
 	self := raft.Member{ID: n.id, Store: s.Status().Identity.Store, Address: n.spec.Self.Address}
 	local, _ := s.GroupStatus(raft.DefaultGroup)
-	if local.Membership.IsVoter(self.ID, self.Store) && !local.Removed {
-		if err := n.refuseOtherCluster(ctx, local.Membership, addresses); err != nil {
+	joined, err := dir.Joined()
+	if err != nil {
+		return err
+	}
+	if local.History != "" || !joined && len(n.spec.Server.Group.Founders) > 0 {
+		if err := n.refuseOtherHistory(ctx, self, local.History, addresses); err != nil {
 			return err
 		}
+	}
+	if local.Membership.IsVoter(self.ID, self.Store) && !local.Removed {
 		return dir.EndJoin()
 	}
 	if _, _, repairing, err := dir.PendingRepair(); err != nil || repairing {
@@ -115,13 +122,6 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 		return err
 	}
 	return dir.EndJoin()
-}
-
-// isMember reports whether a membership lists the server. A new server that is still catching up reports an old
-// membership, which does not list it and proves nothing about the cluster.
-func isMember(m raft.Membership, server client.Status) bool {
-	_, ok := m.Find(server.Server, server.Store)
-	return ok
 }
 
 // requireMembership returns ErrRemoved unless the server is a member. The local membership may predate the server's

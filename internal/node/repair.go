@@ -126,6 +126,9 @@ func (s *Spec) resumeRepair() error {
 	if err := dir.MoveStoreAside(); err != nil {
 		return fmt.Errorf("moving the damaged store: %w", err)
 	}
+	if err := s.keepApplication(); err != nil {
+		return err
+	}
 	return FormatStore(s, replacement)
 }
 

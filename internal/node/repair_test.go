@@ -308,6 +308,9 @@ func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
 			require.NoError(t, os.WriteFile(filepath.Join(dir, datadir.LogName, "identity"+".tmp"), []byte("oar"), 0o600))
 		}
 		require.NoError(t, r.open(2), "step %d", step)
+		record, err := node.RecordedApplication(r.dir(2), raft.DefaultGroup)
+		require.NoError(t, err)
+		require.NotNil(t, record, "the new store must know its application before a leader has reached it")
 		r.write(1)
 		r.awaitHealthy(2, fmt.Sprintf("an interruption at step %d", step))
 		require.FileExists(t, filepath.Join(kept, datadir.LogName, "identity"))

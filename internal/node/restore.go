@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -127,14 +128,14 @@ func (s *Spec) checkRestoredStore(machine statemachine.StateMachine) error {
 		return s.invalidDir("the restore of %s from a backup did not finish: repeat it", dir)
 	}
 	origin, restored, err := dir.Origin()
-	identified, ok := machine.(statemachine.Identified)
-	if !restored || !ok {
+	if !restored {
 		return err
 	}
-	name, version := identified.Application()
+	program := appname.Of(machine)
+	name, version := program.Name, program.Version
 	switch {
-	case name == "":
-	case name != origin.Application:
+	case name == "": // The store's record refuses such a program, unless a release has restored the store.
+	case !program.Accepts(origin.Application):
 		return fmt.Errorf("%s was restored from a backup of the application %q, but this application is "+
 			"%q: start the application that made the backup", dir, origin.Application, name)
 	case version != origin.Version && origin.Entries:

@@ -101,6 +101,9 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if err := spec.checkRestoredStore(o.Machine); err != nil {
 		return nil, err
 	}
+	if err := spec.checkApplication(o.Machine); err != nil {
+		return nil, err
+	}
 	log, snapshots, err := s.openOrRepairStore(ctx, o.Machine, logger)
 	if err != nil {
 		return nil, err

@@ -38,6 +38,9 @@ type Stopped struct {
 	Lost bool
 	// Members are the cluster's members, as known to the server when it stopped.
 	Members []raft.Member
+	// History identifies the group's bootstrap record, as in server.GroupStatus. Logs of different histories cannot be
+	// compared.
+	History string
 
 	copyDir   string // the temporary directory with the copy of the log
 	log       persistentlog.PersistentLog
@@ -109,6 +112,9 @@ func (s *Stopped) loadState() (err error) {
 	s.LastTerm = loaded.Snapshot.Term
 	if len(loaded.Trail) > 0 {
 		s.LastTerm = loaded.Trail[len(loaded.Trail)-1].Term
+	}
+	if loaded.Birth.Complete {
+		s.History = wire.HistoryText(wire.HistoryOf(loaded.Birth))
 	}
 	m := loaded.Birth.Membership
 	if !loaded.Snapshot.IsZero() {

@@ -80,6 +80,11 @@ type ClientGroup struct {
 	// Old servers omit Upgrade and Checks.
 	Upgrade *UpgradeStatus `msgpack:"upgrade,omitempty"`
 	Checks  *CheckStatus   `msgpack:"checks,omitempty"`
+
+	// Old servers omit these fields. server.GroupStatus describes them.
+	History             string   `msgpack:"history,omitempty"`
+	Applications        []string `msgpack:"applications,omitempty"`
+	ApplicationRecorded bool     `msgpack:"application_recorded,omitempty"`
 }
 
 // ClientProgress is a leader's view of one other server.

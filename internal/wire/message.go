@@ -6,6 +6,7 @@ import (
 	"math/bits"
 	"slices"
 	"time"
+	"unique"
 
 	"github.com/oarlock/oarlock/raft"
 )
@@ -37,10 +38,12 @@ const (
 	fieldPriority
 	fieldPromise
 	fieldRun
-	fieldApplied // since protocol version 2
-	fieldFull    // flag, since protocol version 2
-	fieldKindMax // since protocol version 3
-	fieldNotice  // bin, since protocol version 4; always the last value
+	fieldApplied     // since protocol version 2
+	fieldFull        // flag, since protocol version 2
+	fieldKindMax     // since protocol version 3
+	fieldNotice      // bin, since protocol version 4
+	fieldHistory     // since protocol version 4
+	fieldApplication // bin, since protocol version 4
 	fieldsEnd
 
 	// fieldsAfterBlocks are the numeric fields that are encoded after the snapshot, the bootstrap record and the block
@@ -48,6 +51,7 @@ const (
 	fieldsAfterBlocks = fieldPriority | fieldPromise | fieldRun | fieldApplied | fieldKindMax
 
 	fieldFlags    = fieldReject | fieldForced | fieldWantSnapshot | fieldFull
+	fieldVersion4 = fieldHistory | fieldApplication
 	fieldVersion2 = fieldApplied | fieldFull
 	headValues    = 6 // the number of values that precede the optional fields
 )
@@ -60,6 +64,9 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	at := len(dst)
 	dst = beginFrame(dst)
 	fields := messageFields(m)
+	if version < 4 {
+		fields &^= fieldVersion4
+	}
 	if version < 3 {
 		fields &^= fieldKindMax
 	}
@@ -73,7 +80,7 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	dst = appendUint(dst, uint64(m.To))
 	dst = appendUint(dst, uint64(m.Term))
 	dst = appendUint(dst, uint64(fields))
-	for rest := fields &^ (fieldFlags | fieldSnapshot | fieldBootstrap | fieldBlocks | fieldNotice | fieldsAfterBlocks); rest != 0; rest &= rest - 1 {
+	for rest := fields &^ (fieldFlags | fieldSnapshot | fieldBootstrap | fieldBlocks | fieldNotice | fieldVersion4 | fieldsAfterBlocks); rest != 0; rest &= rest - 1 {
 		dst = appendUint(dst, scalarField(m, rest&-rest))
 	}
 	if fields&fieldSnapshot != 0 {
@@ -94,6 +101,12 @@ func AppendMessage(dst []byte, m *raft.Message, version uint32) []byte {
 	}
 	if fields&fieldNotice != 0 {
 		dst = appendBin(dst, m.Notice)
+	}
+	if fields&fieldHistory != 0 {
+		dst = appendUint(dst, m.History)
+	}
+	if fields&fieldApplication != 0 {
+		dst = appendBin(dst, []byte(m.Application))
 	}
 	return endFrame(dst, at, FrameMessage, body)
 }
@@ -129,6 +142,12 @@ func messageFields(m *raft.Message) uint32 {
 	}
 	if len(m.Notice) > 0 {
 		fields |= fieldNotice
+	}
+	if m.History != 0 {
+		fields |= fieldHistory
+	}
+	if m.Application != "" {
+		fields |= fieldApplication
 	}
 	return fields
 }
@@ -287,6 +306,7 @@ func DecodeMessage(head, body []byte, m *raft.Message) error {
 	if fields&fieldNotice != 0 {
 		m.Notice = slices.Clone(c.bin()) // the head's buffer is reused
 	}
+	c.senderIdentity(m, fields)
 	if c.failure == "" {
 		c.checkMessage(m, fields, blocks)
 	}
@@ -294,6 +314,19 @@ func DecodeMessage(head, body []byte, m *raft.Message) error {
 		return err
 	}
 	return decodeBlocks(body, blocks, m)
+}
+
+// senderIdentity reads the history and the application of a message's sender.
+func (c *cursor) senderIdentity(m *raft.Message, fields uint32) {
+	if fields&fieldHistory != 0 {
+		m.History = c.uint()
+	}
+	if fields&fieldApplication != 0 {
+		m.Application = unique.Make(string(c.bin())).Value() // A peer repeats the value, so it is not allocated each time.
+	}
+	if fields&fieldHistory != 0 && m.History == 0 || fields&fieldApplication != 0 && m.Application == "" {
+		c.fail("a field has the value 0, but such fields must be omitted")
+	}
 }
 
 // byte reads an unsigned integer of at most 8 bits.

@@ -1,0 +1,114 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// startAdvice tells the user how to start servers. id is a server id or a placeholder. It recommends `oarlock node` only
+// for the built-in store, because that command would execute another application's commands as key-value commands.
+func startAdvice(servers, configPath string, id any) string {
+	switch record := localApplication(configPath); {
+	case record == nil:
+		return fmt.Sprintf("start %s with your application (for the built-in key-value store: `oarlock node %s %v`)",
+			servers, configPath, id)
+	case record.Name == appname.KeyValue:
+		return fmt.Sprintf("start %s: `oarlock node %s %v`", servers, configPath, id)
+	case record.Name == "":
+		return fmt.Sprintf("start %s with your application", servers)
+	default:
+		return fmt.Sprintf("start %s with %s", servers, appname.Describe(record.Name))
+	}
+}
+
+// localApplication returns the application that the cluster's stores on this machine have recorded, or nil. The result
+// only selects advice, so a file that cannot be read counts as having no record.
+func localApplication(configPath string) *appname.Record {
+	conf, err := config.Load(configPath)
+	if err != nil {
+		return nil
+	}
+	for _, m := range conf.Members {
+		dir := datadir.Dir(conf.DataDir(m))
+		if store, err := dir.Store(); err != nil || store.Cluster != conf.Cluster {
+			continue
+		}
+		if record, _ := node.RecordedApplication(dir, raft.DefaultGroup); record != nil {
+			return record
+		}
+	}
+	return nil
+}
+
+// refuseOtherApplication fails if the cluster is known to run a named application other than the key-value store.
+func refuseOtherApplication(ctx context.Context, conf *config.Config, c *client.Client, timeout time.Duration) error {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	status, err := c.Status(ctx)
+	if errors.Is(err, client.ErrDenied) {
+		return nil // The command's own request reports which right it lacks.
+	} else if err != nil {
+		return err
+	}
+	name, known := confirmedApplication(status)
+	if addresses := conf.ClientAddresses(); !known {
+		answers := askMembers(conf, addresses, raft.DefaultGroup, min(timeout, probeTimeout))
+		for i := 0; i < len(addresses) && !known; i++ {
+			name, known = confirmedApplication((<-answers).status)
+		}
+	}
+	if name == "" || name == appname.KeyValue {
+		return nil
+	}
+	return withCode(exitUsage, fmt.Errorf("the cluster runs %s, not the built-in key-value store; nothing was sent. "+
+		"If that application understands the commands of the key-value store, add --any-application", appname.Describe(name)))
+}
+
+// confirmedApplication returns the name of the cluster's application, or "" for a server that is too old to report it.
+// known is false if neither the server's store nor a leader has confirmed the name: the server may run the wrong program.
+func confirmedApplication(status client.Status) (name string, known bool) {
+	g, ok := findGroup(status, raft.DefaultGroup)
+	if !ok || len(g.Applications) == 0 {
+		return "", ok
+	}
+	if !g.ApplicationRecorded && g.Leader == 0 {
+		return "", false
+	}
+	return g.Applications[0], true
+}
+
+// refuseIncompatible fails if a server that is to be added has another history or application than the leader. The leader
+// would abort the addition of a voter for the same reason, but it adds a learner without waiting for it.
+func (g *adminCall) refuseIncompatible(status client.Status) error {
+	added, _ := findGroup(status, g.group)
+	addresses := g.conf.ClientAddresses()
+	delete(addresses, status.Server) // With a history of its own, the new server reports itself as leader.
+	search := &leaderSearch{group: g.group}
+	if search.collectAnswers(g.conf, addresses); search.leader == nil {
+		return nil // The change itself waits for a leader.
+	}
+	leader, _ := search.leader.group(g.group)
+	if _, member := leader.Membership.Membership.Find(status.Server, status.Store); member {
+		return nil // Repeating a change that is already made succeeds.
+	}
+	switch {
+	case added.History != "" && leader.History != "" && added.History != leader.History:
+		return fmt.Errorf("server %d has a different history than server %d, because it was created or restored separately "+
+			"under the same cluster id; nothing was changed. Back up its data if you need it, stop it, move its data directory "+
+			"away, run `oarlock join %s %d`, start it, and repeat the command", status.Server, search.leader.id, g.conf.Path(), status.Server)
+	case !appname.Match(added.Applications, leader.Applications):
+		theirs, own := added.Applications[0], leader.Applications[0]
+		return fmt.Errorf("server %d runs %s, but the cluster runs %s; nothing was changed: %s",
+			status.Server, appname.Describe(theirs), appname.Describe(own), appname.Advice(theirs, own))
+	}
+	return nil
+}

@@ -1,0 +1,56 @@
+package node
+
+import (
+	"errors"
+
+	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// RecordedApplication returns the application that a group in a data directory belongs to, or nil if that is not
+// recorded or the record is damaged. It changes nothing.
+func RecordedApplication(dir datadir.Dir, group raft.GroupID) (*appname.Record, error) {
+	files, err := persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir.ReadOnlySnapshots()})
+	if err != nil {
+		return nil, err
+	}
+	record, err := appname.Read(files, group)
+	if errors.Is(err, persistentlog.ErrDamaged) {
+		err = nil
+	}
+	return record, errors.Join(err, files.Close())
+}
+
+// checkApplication refuses a wrong program before anything is opened. The server checks again, but by then the log may
+// have been recovered or repaired.
+func (s *Spec) checkApplication(machine statemachine.StateMachine) error {
+	group := s.Server.Group.ID
+	if s.Log.Kind == LogMemory || machine == nil || group == 0 {
+		return nil
+	}
+	record, err := RecordedApplication(s.Self.Dir, group)
+	if err != nil {
+		return nil //nolint:nilerr // Opening the store reports the same error, with the full path and with advice.
+	}
+	if err := appname.Of(machine).Check(record); err != nil {
+		return s.invalidDir("%s: %v", s.Self.Dir, err)
+	}
+	return nil
+}
+
+// keepApplication copies the application's record from a damaged store to its replacement, so that the empty store does
+// not accept a wrong program. If the record cannot be read, the new store learns the name from the leader.
+func (s *Spec) keepApplication() error {
+	record, _ := RecordedApplication(s.Self.Dir.Damaged(), raft.DefaultGroup) // The disk is known to be damaged.
+	if record == nil {
+		return nil
+	}
+	files, err := persistentlog.OpenFiles(s.Self.Dir.Snapshots(), persistentlog.FilesOptions{})
+	if err != nil {
+		return err
+	}
+	return errors.Join(appname.Write(files, raft.DefaultGroup, *record), files.Close())
+}

@@ -1,0 +1,206 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// restoredRecord is the name of an empty record. It exists from a restore until the group has a second member.
+const restoredRecord = "restored"
+
+// identityRetryDelay is the delay after a failed identityJob.
+const identityRetryDelay = 10 * time.Second
+
+// loadIdentity reads a group's records, and fails if the state machine belongs to another application. A damaged record
+// does not keep the store from opening: the name counts as not recorded, and is learned from the other members again.
+func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identityState, err error) {
+	state = identityState{program: appname.Of(g.StateMachine), configured: s.configuredPeers()}
+	record, err := appname.Read(s.options.Snapshots, g.ID)
+	if errors.Is(err, persistentlog.ErrDamaged) {
+		s.problems.set(recordProblem(g.ID), fmt.Errorf("%w; the server records the application's name again when the other members report it", err))
+	} else if err != nil {
+		return state, err
+	}
+	if err := state.program.Check(record); err != nil {
+		return state, err
+	}
+	state.setRecord(record)
+	if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
+		switch _, err := records.ReadRecord(g.ID, restoredRecord); {
+		case err == nil, errors.Is(err, persistentlog.ErrDamaged): // Only the record's existence matters.
+			state.restoredAlone = true
+		case !errors.Is(err, persistentlog.ErrNoRecord):
+			return state, err
+		}
+	}
+	if state.restoredAlone && len(state.configured) > 0 {
+		state.holdUntil = now + g.ElectionTimeoutMax
+	}
+	return state, nil
+}
+
+func recordProblem(group raft.GroupID) string { return fmt.Sprintf("group %d record", group) }
+
+func (s *identityState) setRecord(record *appname.Record) {
+	s.record, s.claim = record, s.program.Claim(record)
+	s.encoded = s.claim.Encode()
+}
+
+// writeRestoredRecords writes the records of a store that is being restored from a backup.
+func writeRestoredRecords(store persistentlog.Snapshots, from backup.Info) error {
+	group := from.Snapshot.Group
+	if from.Application != "" || from.Unnamed {
+		if err := appname.Write(store, group, appname.Record{Name: from.Application, Version: from.Version}); err != nil {
+			return err
+		}
+	}
+	if records, ok := store.(persistentlog.Records); ok {
+		return records.WriteRecord(group, restoredRecord, nil)
+	}
+	return nil
+}
+
+// nameSalvagedBackup copies the recorded application into the description of a stopped server's backup. A damaged record
+// must not prevent a recovery, so the backup then has no name.
+func nameSalvagedBackup(info *backup.Info, store persistentlog.Snapshots) error {
+	record, err := appname.Read(store, info.Snapshot.Group)
+	if record != nil {
+		info.Application, info.Version, info.Unnamed = record.Name, record.Version, record.Name == ""
+	}
+	if errors.Is(err, persistentlog.ErrDamaged) {
+		return nil
+	}
+	return err
+}
+
+// identityJob writes the application's record, or deletes restoredRecord.
+type identityJob struct {
+	jobResult
+	store  persistentlog.Snapshots
+	group  raft.GroupID
+	record *appname.Record // nil for the deletion
+}
+
+// Lane implements job.
+func (j *identityJob) Lane() laneID { return queueSnapshot }
+
+// Step implements job.
+func (j *identityJob) Step() (done bool) {
+	done = true
+	defer panics.Recover(func() string { return "update a record" }, &j.err)
+	if j.record != nil {
+		j.err = appname.Write(j.store, j.group, *j.record)
+	} else if records, ok := j.store.(persistentlog.Records); ok {
+		j.err = records.DeleteRecord(j.group, restoredRecord)
+	}
+	return done
+}
+
+// Drop implements job.
+func (j *identityJob) Drop(why error) { j.err = why }
+
+// updateRecords starts an identityJob if a record is out of date.
+func (r *replica) updateRecords(now time.Duration) {
+	s := &r.identity
+	s.hadLeader = s.hadLeader || r.leader != 0
+	if now >= s.retryAt {
+		s.retryAt = 0
+	}
+	if s.writing || s.retryAt != 0 {
+		return
+	}
+	name, ok := r.nameToRecord(now)
+	switch wanted := (appname.Record{Name: name, Version: s.program.Version}); {
+	case ok && (s.record == nil || *s.record != wanted):
+		record := wanted
+		r.addJob(&identityJob{store: r.shared.options.Snapshots, group: r.group.ID, record: &record})
+	case s.restoredAlone && r.hasSecondMember():
+		r.addJob(&identityJob{store: r.shared.options.Snapshots, group: r.group.ID})
+	default:
+		return
+	}
+	s.writing = true
+}
+
+// nameToRecord returns the name that the store should have. Only a leader receives messages from all members and is sure
+// to know who they are, so it records a name first, and the others follow it.
+func (r *replica) nameToRecord(now time.Duration) (name string, ok bool) {
+	s := &r.identity
+	switch {
+	case s.record != nil && s.record.Name == s.program.Name:
+		return s.program.Name, true
+	case r.role == raft.RoleLeader && r.allMembersReportOwnName(now):
+		return s.program.Name, true
+	}
+	// A new store also takes a former name from its leader, so that it is protected while a renaming is under way.
+	if name, ok := s.program.RecordedBy(s.leaderClaim); ok && (s.record == nil || name == s.program.Name) {
+		return name, true
+	}
+	if s.record != nil {
+		return s.record.Name, true
+	}
+	return "", false
+}
+
+// allMembersReportOwnName counts only recent reports. An older one may come from an earlier election, and its sender may
+// have gone back to a former name since.
+func (r *replica) allMembersReportOwnName(now time.Duration) bool {
+	s, m, self := &r.identity, &r.membership, r.shared.identity
+	for _, list := range [...][]raft.Member{m.Voters, m.Outgoing, m.Learners, m.WantedVoters, m.WantedLearners} {
+		for _, member := range list {
+			if member.ID == self.Server && member.Store == self.Store {
+				continue
+			}
+			p := s.find(member.ID, member.Store)
+			if p == nil || p.conflict != nil || now-p.heardAt > r.group.ElectionTimeoutMin ||
+				len(p.claim.Names) == 0 || p.claim.Names[0] != s.claim.Names[0] {
+				return false
+			}
+		}
+	}
+	return true
+}
+
+// hasSecondMember reports whether another server has really joined: it is a voter, or has stored entries as a learner. A
+// server with another history can be listed in the membership, but never gets that far.
+func (r *replica) hasSecondMember() bool {
+	m := &r.membership
+	if len(m.Voters) > 1 || m.Joint() || !r.isOnlyVoter() {
+		return true
+	}
+	if len(m.Learners) == 0 {
+		return false
+	}
+	for _, p := range r.node.Status().Progress {
+		if p.Match > 0 {
+			return true
+		}
+	}
+	return false
+}
+
+// finishIdentity handles a finished identityJob. A failure stops nothing, because the previous record remains valid.
+func (r *replica) finishIdentity(now time.Duration, j *identityJob) {
+	s := &r.identity
+	s.writing = false
+	var problem error
+	switch {
+	case j.err != nil:
+		s.retryAt = now + identityRetryDelay
+		problem = fmt.Errorf("cannot update a record of group %d; check the disk that holds the snapshots: %w", r.group.ID, j.err)
+	case j.record != nil:
+		s.setRecord(j.record)
+	default:
+		s.restoredAlone = false
+	}
+	if r.shared.problems.set(recordProblem(r.group.ID), problem) {
+		r.emitEvent(Event{Kind: EventProblem, Err: problem})
+	}
+}

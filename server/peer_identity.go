@@ -1,0 +1,322 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/transport"
+)
+
+// Every message carries its sender's history and application (decisions 59 and 60). If either conflicts with this
+// replica's, the Node never sees the message, and the sender receives a refusal without a term, from which it learns of
+// the conflict too. The verdict depends only on the message, so loss and reordering cannot let a message through.
+
+// identityState is what a replica knows about its own history and application, and about those of its peers.
+type identityState struct {
+	history uint64 // the hash of the saved bootstrap record, complete or not; 0 until ownHistory has found one
+	program appname.Program
+	record  *appname.Record // the durable record, or nil
+	claim   appname.Claim
+	encoded string // claim, as messages carry it
+
+	peers       []peerIdentity
+	conflicts   int           // the number of peers that have a conflict
+	leaderClaim appname.Claim // from the latest heartbeat
+	hadLeader   bool          // a leader has admitted this replica since it started
+
+	configured []raft.ServerID // the other servers in Options.Addresses, in ascending order
+	probeAt    time.Duration   // when to probe those that are not members
+	// restoredAlone is true if the store was restored from a backup and has never had a second member.
+	restoredAlone bool
+	// holdUntil is when such a replica has waited long enough for responses to its first probes; 0 afterwards.
+	holdUntil time.Duration
+
+	writing bool          // an identityJob is running
+	retryAt time.Duration // when to try again after a failed identityJob; 0 if none has failed
+}
+
+// peerIdentity is the content of a peer's latest message.
+type peerIdentity struct {
+	id      raft.ServerID
+	store   raft.StoreID
+	heardAt time.Duration
+	encoded string
+	claim   appname.Claim
+
+	conflict     error // why the peer's messages are discarded, or nil
+	otherHistory bool  // the conflict is about the history, not about the application
+	leads        bool  // the peer has sent a heartbeat during the conflict
+}
+
+// conflictTimeouts is the number of election timeouts after which a conflict with a silent peer is no longer reported.
+const conflictTimeouts = 5
+
+func (r *replica) conflictLifetime() time.Duration {
+	return conflictTimeouts * r.group.ElectionTimeoutMax
+}
+
+// ownHistory returns the hash of the bootstrap record, or 0 if there is none. A store never saves a second record.
+func (r *replica) ownHistory() (hash uint64, complete bool) {
+	record := r.node.Bootstrap()
+	if r.identity.history == 0 {
+		r.identity.history = wire.HistoryOf(record)
+	}
+	return r.identity.history, record.Complete
+}
+
+// stampSends adds this replica's history and application to the turn's messages.
+func (r *replica) stampSends() {
+	history, complete := r.ownHistory()
+	for i := range r.work.Sends {
+		m := &r.work.Sends[i]
+		m.Application = r.identity.encoded
+		if complete || m.Refusal == raft.RefusalIncompatible {
+			m.History = history
+		}
+	}
+}
+
+// admitMessage reports whether a message may be handled.
+func (r *replica) admitMessage(now time.Duration, m *raft.Message) bool {
+	p := r.peerIdentity(now, m.From, m.FromStore)
+	if p.heardAt = now; p.encoded != m.Application {
+		p.encoded, p.claim = m.Application, appname.DecodeClaim(m.Application)
+	}
+	history, complete := r.ownHistory()
+	// During the bootstrap, the Node compares the records itself in the messages without a term, and has better advice.
+	p.otherHistory = history != 0 && m.History != 0 && m.History != history &&
+		(complete || m.Term != 0 || m.Refusal == raft.RefusalIncompatible)
+	if !p.otherHistory && appname.Match(r.identity.claim.Names, p.claim.Names) {
+		r.setConflict(p, nil)
+		if m.Type == raft.MessageHeartbeatRequest && m.Term >= r.term && complete {
+			r.identity.leaderClaim = p.claim
+		}
+		return m.Refusal != raft.RefusalIncompatible // Such a refusal is obsolete: one side has restarted since.
+	}
+	reason, advice := r.explainConflict(p)
+	r.setConflict(p, fmt.Errorf("server %d and this server (%d) exchange no messages in group %d: server %d %s; %s",
+		p.id, r.shared.identity.Server, r.group.ID, p.id, reason, advice))
+	p.leads = p.leads || m.Type == raft.MessageHeartbeatRequest
+	r.node.Incompatible(now, p.id, p.store, "it "+reason+"; "+advice)
+	if m.Refusal != raft.RefusalIncompatible {
+		r.work.Sends = append(r.work.Sends, raft.Message{
+			Type: raft.MessageRefusal, Refusal: raft.RefusalIncompatible, Group: r.group.ID, From: r.shared.identity.Server, To: p.id, ToStore: p.store,
+		})
+	}
+	return false
+}
+
+func (r *replica) explainConflict(p *peerIdentity) (reason, advice string) {
+	if p.otherHistory {
+		return "has a different history under the same cluster id, because it was created or restored separately",
+			"decide which data to keep, back up the other data, and let its servers join with empty data directories"
+	}
+	theirs, own := p.claim.Names[0], r.identity.claim.Names[0]
+	return fmt.Sprintf("runs %s, but server %d runs %s", appname.Describe(theirs), r.shared.identity.Server, appname.Describe(own)),
+		appname.Advice(theirs, own)
+}
+
+// peerIdentity returns a peer's entry, which is valid until the next call. Before it adds an entry, it removes those of
+// silent servers that are not members.
+func (r *replica) peerIdentity(now time.Duration, id raft.ServerID, store raft.StoreID) *peerIdentity {
+	s := &r.identity
+	if p := s.find(id, store); p != nil {
+		return p
+	}
+	s.peers = slices.DeleteFunc(s.peers, func(p peerIdentity) bool {
+		_, member := r.membership.Find(p.id, p.store)
+		return !member && p.conflict == nil && now-p.heardAt > r.conflictLifetime()
+	})
+	s.peers = append(s.peers, peerIdentity{id: id, store: store})
+	return &s.peers[len(s.peers)-1]
+}
+
+func (s *identityState) find(id raft.ServerID, store raft.StoreID) *peerIdentity {
+	for i := range s.peers {
+		if p := &s.peers[i]; p.id == id && p.store == store {
+			return p
+		}
+	}
+	return nil
+}
+
+// setConflict reports a conflict with a peer as a problem of the server. A nil error ends it.
+func (r *replica) setConflict(p *peerIdentity, conflict error) {
+	switch {
+	case conflict == nil && p.conflict == nil:
+		return
+	case conflict == nil:
+		r.identity.conflicts--
+		p.leads = false
+	case p.conflict == nil:
+		r.identity.conflicts++
+	}
+	p.conflict = conflict
+	if r.shared.problems.set(fmt.Sprintf("group %d conflict %d %s", r.group.ID, p.id, p.store), conflict) {
+		r.emitEvent(Event{Kind: EventProblem, Server: p.id, Err: conflict})
+	}
+}
+
+// withConflicts adds the conflicts with members to the refusal of an unsafe change. The Node takes such members for
+// unreachable.
+func (r *replica) withConflicts(err error) error {
+	for _, p := range r.identity.peers {
+		if _, member := r.membership.Find(p.id, p.store); member && p.conflict != nil && errors.Is(err, ErrChangeUnsafe) {
+			err = fmt.Errorf("%w; %w", err, p.conflict)
+		}
+	}
+	return err
+}
+
+// clearConflicts ends the reports of a replica that has stopped.
+func (r *replica) clearConflicts() {
+	for i := range r.identity.peers {
+		r.setConflict(&r.identity.peers[i], nil)
+	}
+}
+
+// updateIdentity runs in every turn, before proposals are handled.
+func (r *replica) updateIdentity(now time.Duration) {
+	s := &r.identity
+	for i := 0; s.conflicts > 0 && i < len(s.peers); i++ {
+		if p := &s.peers[i]; now >= p.heardAt+r.conflictLifetime() {
+			r.setConflict(p, nil)
+		}
+	}
+	if s.holdUntil != 0 && now >= s.holdUntil {
+		s.holdUntil, r.resumeParked = 0, true
+	}
+	if r.probes() && now >= s.probeAt {
+		r.probeConfigured(now)
+	}
+}
+
+// identityDeadline returns when updateIdentity has work to do.
+func (r *replica) identityDeadline() time.Duration {
+	s, at := &r.identity, raft.Never
+	for i := 0; s.conflicts > 0 && i < len(s.peers); i++ {
+		if s.peers[i].conflict != nil {
+			at = min(at, s.peers[i].heardAt+r.conflictLifetime())
+		}
+	}
+	if r.probes() {
+		at = min(at, s.probeAt)
+	}
+	for _, due := range [...]time.Duration{s.holdUntil, s.retryAt} {
+		if due != 0 {
+			at = min(at, due)
+		}
+	}
+	return at
+}
+
+// probes reports whether this replica looks for other histories. Two histories with different members would otherwise
+// never exchange a message. Only the default group probes, because a configured server need not host any other group.
+func (r *replica) probes() bool {
+	s := &r.identity
+	return len(s.configured) > 0 && (s.restoredAlone || r.role == raft.RoleLeader && r.group.ID == raft.DefaultGroup)
+}
+
+func (r *replica) probeConfigured(now time.Duration) {
+	s := &r.identity
+	if s.probeAt = now + r.group.ElectionTimeoutMax; s.holdUntil != 0 {
+		s.probeAt = now + r.group.HeartbeatInterval
+	}
+	for _, id := range s.configured {
+		if _, member := r.membership.Member(id); member {
+			continue
+		}
+		down := func(p transport.PeerStatus) bool { return p.ID == id && !p.Connected }
+		if !slices.ContainsFunc(r.shared.options.Transport.Status().Peers, down) {
+			r.sendNotice(raft.Member{ID: id}, topicProbe, nil)
+		}
+	}
+}
+
+// configuredPeers returns the ids of the other servers in the configuration.
+func (s *shared) configuredPeers() []raft.ServerID {
+	ids := slices.Sorted(maps.Keys(s.options.Addresses))
+	return slices.DeleteFunc(ids, func(id raft.ServerID) bool { return id == s.identity.Server })
+}
+
+// holdsForProbes reports whether proposals must wait, because this restored server cannot know yet whether the same
+// backup was also restored on another server.
+func (r *replica) holdsForProbes() bool {
+	return r.identity.holdUntil != 0 && r.role == raft.RoleLeader
+}
+
+// rivalError returns why this leader refuses commands, or nil. Only a restored server that never had a second member
+// does so. If every group did, one stray server could stop a healthy cluster.
+func (r *replica) rivalError() error {
+	s := &r.identity
+	if s.conflicts == 0 || !s.restoredAlone || r.role != raft.RoleLeader {
+		return nil
+	}
+	for i := range s.peers {
+		if p := &s.peers[i]; p.conflict != nil && p.otherHistory && slices.Contains(s.configured, p.id) {
+			return fmt.Errorf("%w: server %d was restored from a backup, but server %d of its configuration runs a different "+
+				"history under the same cluster id; keep one server, stop the others, and let them join it with empty data directories",
+				wire.ErrRejected, r.shared.identity.Server, p.id)
+		}
+	}
+	return nil
+}
+
+// excludedBy returns a peer whose conflict keeps this replica from following a leader, or nil. A conflict with a minority
+// of the voters, or with a server that is not a member, does not.
+func (r *replica) excludedBy() (by *peerIdentity) {
+	s := &r.identity
+	if s.conflicts == 0 || r.leader != 0 {
+		return nil
+	}
+	bootstrapped, voters := r.node.Bootstrap().Complete, 0
+	for i := range s.peers {
+		p := &s.peers[i]
+		_, member := r.membership.Find(p.id, p.store)
+		initial := slices.ContainsFunc(r.group.Founders, func(m raft.Member) bool { return m.ID == p.id })
+		switch {
+		case p.conflict == nil:
+		case p.leads && (member || !p.otherHistory || !bootstrapped), !bootstrapped && initial:
+			return p
+		case r.membership.IsVoter(p.id, p.store):
+			if voters++; 2*voters >= len(r.membership.Voters) {
+				return p
+			}
+		}
+	}
+	return nil
+}
+
+// errWrongProgram is the reason why a replica gives no reads and takes no snapshots.
+var errWrongProgram = errors.New("this server may run the wrong program")
+
+// wrongProgramError returns an error if the state machine may not belong to the log: the store has no record, and the
+// other members run another application.
+func (r *replica) wrongProgramError() error {
+	if p := r.excludedBy(); p != nil && !p.otherHistory && r.identity.record == nil {
+		return fmt.Errorf("%w: %w", errWrongProgram, p.conflict)
+	}
+	return nil
+}
+
+// mayBeWrongProgram reports whether neither the store nor a leader has confirmed the program yet. Its snapshot could then
+// replace the right application's data.
+func (r *replica) mayBeWrongProgram() bool { return r.identity.record == nil && !r.identity.hadLeader }
+
+// addIdentityStatus completes a status.
+func (r *replica) addIdentityStatus(st *GroupStatus) {
+	st.Applications = slices.Clone(r.identity.claim.Names)
+	st.ApplicationRecorded = r.identity.record != nil && r.identity.record.Name == r.identity.program.Name
+	if history, complete := r.ownHistory(); complete {
+		st.History = wire.HistoryText(history)
+	}
+	if p := r.excludedBy(); p != nil && st.Refusal == "" {
+		st.Refusal = "not admitted: " + p.conflict.Error()
+	}
+}
