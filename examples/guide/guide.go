@@ -37,6 +37,8 @@ func (c *counter) Restore(snapshot io.Reader) error {
 	return binary.Read(snapshot, binary.BigEndian, &c.value)
 }
 
+func (*counter) Application() (name, version string) { return "counter", "1" }
+
 func start(ctx context.Context, id oarlock.ServerID, dir, address string, peers ...string) (*oarlock.Node, error) {
 	o := oarlock.Options{Cluster: "counters", ID: id, Dir: dir, Address: address, Machine: &counter{}}
 	if len(peers) == 0 {

@@ -40,6 +40,8 @@ func (r *register) Restore(from io.Reader) (err error) {
 	return err
 }
 
+func (*register) Application() (name, version string) { return "register", "1" }
+
 func main() {
 	if err := run(os.Stdout); err != nil {
 		log.Fatal(err)

@@ -1,0 +1,73 @@
+package oarlock_test
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine/smtest"
+)
+
+func TestModelGetsFieldsAndAVersionInARollingUpgrade(t *testing.T) {
+	type (
+		oldState   struct{ Sum int }
+		oldCommand struct{ Add int }
+		state      struct{ Sum, Calls int }
+		command    struct{ Add, Times int }
+	)
+	before := oarlock.NewModel(&oldState{}, func(s *oldState, _ oarlock.Entry, c oldCommand) (int, error) {
+		s.Sum += c.Add
+		return s.Sum, nil
+	})
+	after := oarlock.NewModel(&state{Calls: 100}, func(s *state, _ oarlock.Entry, c command) (int, error) {
+		s.Sum, s.Calls = (s.Sum+c.Add)*max(c.Times, 1), s.Calls+1
+		return s.Sum, nil
+	}).Version(2, func(s *state, _ oarlock.Entry) error { s.Sum *= 10; return nil }, nil)
+	after.Query = func(s *state, _ []byte) ([]byte, error) { return fmt.Append(nil, *s), nil }
+	synctest.Test(t, func(t *testing.T) {
+		var upgraded atomic.Uint64
+		cluster := servertest.Start(t, servertest.Options{Machine: func(id oarlock.ServerID) oarlock.StateMachine {
+			if uint64(id) <= upgraded.Load() {
+				return after.New()
+			}
+			return before.New()
+		}})
+		for _, id := range cluster.IDs() {
+			_, err := after.Propose(t.Context(), cluster, command{Add: 1})
+			require.NoError(t, err)
+			_, err = after.Propose(t.Context(), cluster, command{Times: 2})
+			require.ErrorContains(t, err, `no field "Times"`)
+			require.True(t, oarlock.NotApplied(err))
+			require.NoError(t, cluster.Stop(id))
+			upgraded.Add(1)
+			require.NoError(t, cluster.Start(id))
+		}
+		time.Sleep(time.Minute) // virtual
+		sum, err := after.Propose(t.Context(), cluster, command{Times: 2})
+		require.NoError(t, err)
+		require.Equal(t, 60, sum)
+		require.NoError(t, cluster.Settle(t.Context()))
+		for _, id := range cluster.IDs() {
+			got, err := cluster.Machine(id).Query(nil)
+			require.NoError(t, err)
+			require.Equal(t, "{60 101}", string(got))
+		}
+	})
+}
+
+func TestSuiteReportsARefusalThatChangesTheModel(t *testing.T) {
+	m := oarlock.NewModel(map[int]int{}, func(s map[int]int, _ oarlock.Entry, n int) (int, error) {
+		s[n]++
+		return 0, errors.New("too late")
+	})
+	report, err := smtest.Check(m.New, smtest.Options{Examples: [][]byte{{1}}, SnapshotsUnchecked: true})
+	require.NoError(t, err)
+	require.ErrorContains(t, report.Err(), "but changed the state")
+}
