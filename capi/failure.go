@@ -85,6 +85,7 @@ var statuses = []statusMapping{
 	{server.ErrNotReady, C.OAR_ERR_NOT_READY},
 	{server.ErrNoGroup, C.OAR_ERR_NO_GROUP},
 	{server.ErrSessionExpired, C.OAR_ERR_SESSION_EXPIRED},
+	{server.ErrHistoryLost, C.OAR_ERR_SESSION_EXPIRED},
 	{server.ErrSequence, C.OAR_ERR_SEQUENCE},
 	{server.ErrClosed, C.OAR_ERR_CLOSED},
 	{server.ErrTooLarge, C.OAR_ERR_TOO_LARGE},

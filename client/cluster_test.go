@@ -92,6 +92,8 @@ type testCluster struct {
 	net     *memnet.Network
 	servers []*testServer
 	serving sync.WaitGroup
+
+	manualFinalize bool
 }
 
 type testServer struct {
@@ -104,9 +106,12 @@ type testServer struct {
 	server  *server.Server
 }
 
-func withCluster(t *testing.T, story func(t *testing.T, h *testCluster)) {
+func withCluster(t *testing.T, story func(t *testing.T, h *testCluster), change ...func(*testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		h := &testCluster{t: t, net: memnet.New(1)}
+		for _, f := range change {
+			f(h)
+		}
 		for id := raft.ServerID(1); id <= 3; id++ {
 			identity := persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}
 			h.servers = append(h.servers, &testServer{id: id, log: memlog.New(identity), dir: t.TempDir()})
@@ -142,7 +147,7 @@ func (h *testCluster) start(r *testServer) {
 			Cluster: identity.Cluster, Server: r.id, Store: identity.Store, Run: raft.RunID(uint64(r.id)<<32 + r.runs),
 		}),
 		Group: server.GroupOptions{
-			ID: raft.DefaultGroup, StateMachine: r.machine, Founders: initialMembers,
+			ID: raft.DefaultGroup, StateMachine: r.machine, Founders: initialMembers, ManualFinalize: h.manualFinalize,
 			Limits: raft.GroupLimits{SessionExpiryNanos: int64(time.Minute), ResultBytesMax: largeResultBytes},
 		},
 	})

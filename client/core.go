@@ -50,6 +50,7 @@ type core struct {
 	refreshPending  bool                     // a request for the member list is in flight
 	cluster         raft.ClusterID
 	seenIndex       raft.Index // the highest log index that any response has reflected
+	history         historyState
 
 	lastConnID  connID
 	links       []*link // open connections and pending dials, oldest first
@@ -193,6 +194,9 @@ func (c *core) Start(now time.Duration, op Op, body []byte, tag any, consistency
 		c.completeCall(k, nil, ErrClosed)
 	case err != nil:
 		c.completeCall(k, nil, err)
+	case c.history.unreported != nil && (op == OpPropose || op.isQuery()):
+		c.completeCall(k, nil, c.history.unreported)
+		c.history.unreported = nil
 	case op == OpPropose:
 		k.state = callQueued
 		c.queuedProposals.push(k)

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // Op selects the operation that Submit performs. Each Op corresponds to the Client method of the same name.
@@ -43,6 +44,7 @@ const (
 	opSessionClose Op = 14
 	opPing         Op = 15
 	opProbeLeader  Op = 16 // a barrier, which succeeds only on the leader
+	opCheckHistory Op = 17 // a barrier with what the client has seen
 )
 
 var opMethods = [...]wire.Method{
@@ -51,7 +53,7 @@ var opMethods = [...]wire.Method{
 	OpPlanMembership: wire.MethodPlanMembership, OpTransferLeadership: wire.MethodTransferLeadership,
 	OpStepDown: wire.MethodStepDown, opHello: wire.MethodHello,
 	opSessionOpen: wire.MethodSessionOpen, opSessionKeep: wire.MethodSessionKeep, opSessionClose: wire.MethodSessionClose,
-	opPing: wire.MethodPing, opProbeLeader: wire.MethodBarrier,
+	opPing: wire.MethodPing, opProbeLeader: wire.MethodBarrier, opCheckHistory: wire.MethodBarrier,
 }
 
 // isInternal reports whether the core made the request for itself. No caller waits for such a request.
@@ -112,7 +114,9 @@ type call struct {
 	tag           any
 
 	consistency Consistency
-	indexed     bool // the response will include a log index
+	indexed     bool       // the response will include a log index
+	seenIndex   raft.Index // core.seenIndex when the call was sent
+	losses      uint32     // historyState.losses at that time
 
 	session  uint64 // the session that sequence belongs to, or 0 if there is none
 	sequence uint64

@@ -23,6 +23,10 @@ type link struct {
 	draining       bool // no new calls are sent; pending responses are awaited until drainDeadline
 	drainDeadline  time.Duration
 
+	checksHistory  bool // the server can check what the client has seen
+	historyPending bool // such a check is in flight
+	historyChecked bool // the link may carry proposals
+
 	lastRequestID  uint32
 	callsByID      map[uint32]*call
 	inFlight       callList // requests that were sent and await a response, oldest first

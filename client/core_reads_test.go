@@ -78,7 +78,9 @@ func TestQueriesGoToAnyServerAndCommandsToTheLeader(t *testing.T) {
 	s.startQuery("stays", Consistency{})
 	r = s.takeRequest(near, wire.MethodQuery)
 	require.Zero(t, r.Consistency, "a linearizable query needs no minimum")
-	s.respondWithIndex(near, r, 29)
+	s.respondWithIndex(near, r, 31)
+	s.startQuery("stale", Consistency{Level: Stale})
+	s.respondWithIndex(near, s.takeRequest(near, wire.MethodQuery), 29)
 	require.EqualValues(t, 31, s.core.Seen())
 }
 

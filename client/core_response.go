@@ -70,6 +70,9 @@ func (c *core) handleResponse(l *link, k *call, r *wire.ClientResponse) {
 			c.abortLink(l, err)
 			return
 		}
+		if k.indexed && k.op.isQuery() && !c.acceptQueryIndex(k, index) {
+			return
+		}
 		c.seenIndex = max(c.seenIndex, index)
 	}
 	c.recordSuccess(k)
@@ -128,6 +131,7 @@ func (c *core) handleRequestError(l *link, k *call, err error) {
 		k.lastError = l.route.mostUsefulError(err)
 		c.unlinkCall(k)
 		if wire.CodeOf(err) == wire.CodeBehind {
+			c.doubtHistory(l, k)
 			c.handleBehindError(l, k)
 			return
 		}
@@ -270,7 +274,7 @@ func (c *core) rerouteAfterError(l *link, err error) {
 
 // handleInternalResponse handles the response to a request that the core made for itself.
 func (c *core) handleInternalResponse(l *link, k *call, r *wire.ClientResponse) {
-	op, session, sent := k.op, k.session, k.sentAt
+	op, session, sent, losses := k.op, k.session, k.sentAt, k.losses
 	c.clearPendingFlag(k)
 	c.completeCall(k, nil, nil)
 	switch op {
@@ -304,6 +308,8 @@ func (c *core) handleInternalResponse(l *link, k *call, r *wire.ClientResponse) 
 		l.roundTrip = max(c.now-sent, l.roundTrip-l.roundTrip/8)
 	case opProbeLeader:
 		c.handleProbeResponse(l, r.Err)
+	case opCheckHistory:
+		c.handleHistoryCheck(l, r.Err, losses)
 	case opSessionClose: // the response does not matter
 	}
 }
@@ -341,6 +347,7 @@ func (c *core) handleHello(l *link, r *wire.ClientResponse) {
 		return
 	}
 	l.ready, l.reportsIndexes, l.server = true, hello.Indexes, raft.ServerID(hello.Server)
+	l.checksHistory = hello.History
 	delete(c.failedAt, l.address)
 	c.rememberAddress(l.server, l.address)
 	c.recordMembers(hello.Members)
@@ -401,6 +408,7 @@ func (c *core) handleSessionOpen(l *link, r *wire.ClientResponse, sent time.Dura
 	l.busyFailoverAt = 0
 	if c.session == 0 {
 		c.session, c.sessionExpiry, c.sessionUsedAt = session.Session, time.Duration(session.ExpiryNanos), sent
+		c.history.token = session.Token
 		if session.Window > 0 {
 			c.window.size = min(session.Window, wire.SequenceWindow)
 		}

@@ -43,6 +43,8 @@ func (c *core) sendPendingOn(r *route) {
 	}
 	switch {
 	case r.anyServer:
+	case !c.checkHistory(l):
+		c.keepSessionAlive(l)
 	case c.options.Sessionless:
 		c.sendSessionless(l)
 	default:
@@ -63,7 +65,7 @@ func (c *core) hasWork(r *route) bool {
 		return r.queued.length > 0
 	}
 	return c.queuedProposals.length+r.queued.length+c.window.resendCount > 0 || c.now >= c.keepAliveAt() ||
-		c.now >= c.nextRefreshAt() && c.readRoute.active == nil
+		c.history.doubted || c.now >= c.nextRefreshAt() && c.readRoute.active == nil
 }
 
 // keepAliveAt returns when to renew the session. Cluster time runs no faster than the local clock, apart from drift, so
@@ -73,6 +75,13 @@ func (c *core) keepAliveAt() time.Duration {
 		return never
 	}
 	return c.sessionUsedAt + c.sessionExpiry/3
+}
+
+func (c *core) keepSessionAlive(l *link) {
+	if c.now >= c.keepAliveAt() {
+		c.keepAlivePending = true
+		c.sendInternal(l, opSessionKeep)
+	}
 }
 
 func (c *core) sendSessionless(l *link) {
@@ -93,10 +102,7 @@ func (c *core) sendInSession(l *link) {
 		}
 		return
 	}
-	if c.now >= c.keepAliveAt() {
-		c.keepAlivePending = true
-		c.sendInternal(l, opSessionKeep)
-	}
+	c.keepSessionAlive(l)
 	// Retries go first and keep their sequence numbers, which lets the servers detect duplicates.
 	for s := c.window.floor; s < c.window.next && c.window.resendCount > 0; s++ {
 		if k := c.window.at(s); k != nil && k.state == callAwaitingResend && c.checkRequestSize(l, k) {
@@ -159,6 +165,7 @@ func (c *core) send(l *link, k *call) {
 		l.lastActivityAt, l.pingPending = c.now, false // the link was idle, so its silence until now does not count
 	}
 	k.state, k.link, k.requestID, k.sentAt = callInFlight, l, l.lastRequestID, c.now
+	k.seenIndex, k.losses = c.seenIndex, c.history.losses
 	l.inFlight.push(k)
 	l.callsByID[k.requestID] = k
 	request := wire.ClientRequest{
@@ -167,6 +174,9 @@ func (c *core) send(l *link, k *call) {
 	}
 	if k.op == OpPropose && k.session != 0 {
 		request.Floor = c.window.floor
+	}
+	if k.op == opCheckHistory {
+		request.Seen = c.seen()
 	}
 	if k.op == OpTransferLeadership {
 		request.To = decodeTransferTarget(k.body)

@@ -76,6 +76,9 @@ var (
 	ErrVersion = wire.ErrVersion
 	// ErrCluster means that the server belongs to a different cluster.
 	ErrCluster = wire.ErrCluster
+	// ErrHistoryLost means that the group no longer has entries that a client has seen, usually because its servers
+	// were started from old copies of their disks. The client reports each loss once; later calls work again.
+	ErrHistoryLost = wire.ErrHistoryLost
 	// ErrDenied means that the client's certificate lacks a required access right, which the message names.
 	ErrDenied = wire.ErrDenied
 	// ErrQuery means that the state machine returned an error for the query, or panicked. The message gives the cause.

@@ -36,6 +36,7 @@ func (b clientBackend) Hello() wire.ClientHello {
 	id := b.shared.identity
 	return wire.ClientHello{
 		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.memberAddresses(),
+		History: true,
 	}
 }
 
@@ -92,9 +93,9 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 	case wire.MethodQuery:
 		b.submitClientQuery(r, c)
 	case wire.MethodBarrier:
-		b.submitQuery(r.Group, query{leaderOnly: true, barrierOnly: true, done: c})
+		b.submitClientBarrier(r.Group, r.Seen, c)
 	case wire.MethodSessionOpen:
-		b.Submit(Proposal{Group: r.Group, Kind: raft.KindSession}, c)
+		b.submitClientSession(r.Group, c)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
 		b.Submit(Proposal{Group: r.Group, Kind: raft.KindSession, Session: r.Session, Keep: r.Method == wire.MethodSessionKeep}, c)
 	case wire.MethodMembers:

@@ -63,6 +63,9 @@ var (
 	ErrVersion = wire.ErrVersion
 	// ErrCluster means that the server belongs to a different cluster.
 	ErrCluster = wire.ErrCluster
+	// ErrHistoryLost means that the group no longer has entries that a client has seen, usually because its servers
+	// were started from old copies of their disks. The client reports each loss once; later calls work again.
+	ErrHistoryLost = wire.ErrHistoryLost
 	// ErrDenied means that the client's certificate does not grant the required access right. The error message names
 	// that right.
 	ErrDenied = wire.ErrDenied

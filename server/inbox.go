@@ -15,6 +15,8 @@ type proposal struct {
 	Proposal
 	done  Completion
 	bytes int64
+
+	drawnSession uint64 // the id for the session that the proposal opens; 0 selects the entry's index
 }
 
 // query is a read that waits in an inbox.

@@ -91,6 +91,7 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 				bytes += size
 			}
 		} else {
+			r.drawSessionID(now, &ps[0])
 			bytes += entrySize(len(ps[0].body()))
 		}
 		if err := r.rivalError(); err != nil && ps[0].Kind == raft.KindCommand {
@@ -155,7 +156,7 @@ func (p *proposal) body() []byte {
 func sessionEntryOf(p *proposal) wire.SessionEntry {
 	switch {
 	case p.Session == 0:
-		return wire.SessionEntry{Op: wire.SessionOpen}
+		return wire.SessionEntry{Op: wire.SessionOpen, Session: p.drawnSession}
 	case p.Keep:
 		return wire.SessionEntry{Op: wire.SessionKeep, Session: p.Session}
 	}

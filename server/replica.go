@@ -88,6 +88,7 @@ type replica struct {
 	uncommittedBytes int64
 	lastProposalEnd  raft.Index // the index after the latest block of proposals
 	batching         batchStats
+	sessionDraws     uint64     // the number of session ids that this replica has drawn
 	parked           []proposal // proposals that wait for the end of a leadership transfer
 	resumeParked     bool       // the transfer has ended, so the parked proposals can be handled
 

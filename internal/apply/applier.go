@@ -345,7 +345,7 @@ func (a *Applier) applySessionEntry(b raft.Block, i raft.Index, body []byte, don
 	var refused error
 	switch e.Op {
 	case wire.SessionOpen:
-		result = wire.AppendSessionID(nil, a.sessions.open(i, b.Time()))
+		result = wire.AppendSessionID(nil, a.sessions.open(e.Session, i, b.Time()))
 	case wire.SessionClose:
 		a.sessions.close(e.Session)
 	case wire.SessionKeep:

@@ -24,6 +24,7 @@ type sessionTable struct {
 	oldest, newest *session
 	// changes collects the records for a durable machine. It is nil for other machines.
 	changes *recordChanges
+	tokens  sessionTokens
 }
 
 // session is the state of one client. It caches the results from its floor upwards, sorted by sequence number.
@@ -144,13 +145,20 @@ func (t *sessionTable) raiseFloor(s *session, floor uint64) {
 	s.pendingSequences = slices.Delete(s.pendingSequences, 0, k)
 }
 
-// open creates a session whose id is the entry's index. If the table is full, open evicts the least recently used
-// session.
-func (t *sessionTable) open(index raft.Index, time int64) uint64 {
+// open creates a session under the id that the leader has drawn, or under the entry's index if drawn is 0. If the table
+// is full, open evicts the least recently used session.
+func (t *sessionTable) open(drawn uint64, index raft.Index, time int64) uint64 {
 	for len(t.byID) > 0 && len(t.byID) >= int(t.limits.SessionsMax) {
 		t.remove(t.oldest)
 	}
-	s := &session{Session: wire.Session{ID: uint64(index), Floor: 1}}
+	id := cmp.Or(drawn, uint64(index))
+	for t.byID[id] != nil { // two draws were equal
+		id++
+	}
+	if drawn == 0 {
+		t.tokens.add(id, time)
+	}
+	s := &session{Session: wire.Session{ID: id, Floor: 1}}
 	t.byID[s.ID] = s
 	t.link(s)
 	t.markUsed(s, index, time)
@@ -232,6 +240,7 @@ func (t *sessionTable) unlink(s *session) {
 func (t *sessionTable) remove(s *session) {
 	t.unlink(s)
 	delete(t.byID, s.ID)
+	t.tokens.remove(s.ID)
 	for _, r := range s.results {
 		t.changes.deleteResult(s.ID, r.Sequence)
 	}
@@ -261,6 +270,7 @@ func (t *sessionTable) restore(images []SessionImage) {
 	slices.SortFunc(images, func(a, b SessionImage) int { return cmp.Compare(a.UsedIndex, b.UsedIndex) })
 	t.byID = make(map[uint64]*session, len(images))
 	t.oldest, t.newest = nil, nil
+	t.tokens.clear()
 	for _, image := range images {
 		s := &session{Session: image.Session, results: image.results}
 		slices.SortFunc(s.results, func(a, b wire.Result) int { return cmp.Compare(a.Sequence, b.Sequence) })

@@ -22,7 +22,7 @@ const (
 	MethodSessionOpen  Method = 4  // group
 	MethodSessionClose Method = 5  // group, session
 	MethodSessionKeep  Method = 6  // group, session
-	MethodBarrier      Method = 7  // group
+	MethodBarrier      Method = 7  // group, and the fields of Seen or nothing
 	MethodStatus       Method = 8  // group, or nil for all
 	MethodMembers      Method = 9  // group
 	MethodPing         Method = 10 // none
@@ -111,6 +111,7 @@ type ClientRequest struct {
 	// Indexed asks for the log index along with the result of propose or query. It also selects the array form of a
 	// query's consistency. The integer form can express only Linearizable and Stale, and cannot express Any.
 	Indexed bool
+	Seen    Seen // for a barrier
 	Version uint64
 	Cluster raft.ClusterID // zero: the client does not care
 	// History asks for a backup from which earlier states can be restored as well.
@@ -135,6 +136,10 @@ func AppendClientRequest(buf []byte, r *ClientRequest) []byte {
 	params := methodParams[r.Method]
 	if r.Method == MethodPropose && r.Indexed {
 		params++
+	}
+	if r.Method == MethodBarrier && r.Seen != (Seen{}) {
+		buf = appendUint(append(buf, 0x90|byte(params+seenParams)), uint64(r.Group))
+		return appendUint(appendUint(appendUint(buf, uint64(r.Seen.Index)), r.Seen.Session), r.Seen.Token)
 	}
 	buf = append(buf, 0x90|byte(params))
 	return r.appendParams(buf)
@@ -229,11 +234,15 @@ func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error
 		r.Indexed = true
 		n--
 	}
-	if c.failed || n != methodParams[method] {
+	hasSeen := method == MethodBarrier && n == methodParams[method]+seenParams
+	if c.failed || n != methodParams[method] && !hasSeen {
 		return r, true, fmt.Errorf("%w: %s takes an array of %d parameters", ErrMalformed, method, methodParams[method])
 	}
 	if err := r.parseParams(&c); err != nil {
 		return r, true, err
+	}
+	if hasSeen {
+		r.Seen = Seen{Index: raft.Index(c.uint()), Session: c.uint(), Token: c.uint()}
 	}
 	if c.failed || len(c.b) != 0 {
 		return r, true, fmt.Errorf("%w: a parameter of %s has the wrong type", ErrMalformed, method)

@@ -63,12 +63,21 @@ type ClientSession struct {
 	// Window limits sequence numbers: they must be below the session's floor (Command.Floor) plus Window. If the server
 	// does not report it, Window is zero and SequenceWindow applies.
 	Window uint64
+	// Token tells the session from one that has the same id in another history (see Seen). It is omitted if it is zero.
+	Token uint64
 }
 
 // AppendClientSession appends the response of session_open.
 func AppendClientSession(buf []byte, id uint32, s ClientSession) []byte {
-	buf = appendUint(appendArray(appendResponseHead(buf, id), 3), s.Session)
-	return appendUint(appendUint(buf, uint64(max(s.ExpiryNanos, 0))), s.Window)
+	values := []uint64{s.Session, uint64(max(s.ExpiryNanos, 0)), s.Window, s.Token}
+	if s.Token == 0 {
+		values = values[:3]
+	}
+	buf = appendArray(appendResponseHead(buf, id), len(values))
+	for _, v := range values {
+		buf = appendUint(buf, v)
+	}
+	return buf
 }
 
 // AppendClientError appends an error response: the code, the text and, for a NotLeaderError, the leader.
@@ -202,6 +211,10 @@ func (r *ClientResponse) ClientSession() (s ClientSession, err error) {
 	expiry := c.uint()
 	s.Window = c.uint()
 	for i := 3; i < n && !c.failed; i++ {
+		if i == 3 && c.peekToken().kind == rpcUint {
+			s.Token = c.uint()
+			continue
+		}
 		c.skip()
 	}
 	if s.Session == 0 || expiry > 1<<62 {

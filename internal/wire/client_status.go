@@ -25,6 +25,8 @@ type ClientHello struct {
 	// Indexes is true if the server can return a log index with the result of propose and query, and accepts the array
 	// form of a query's consistency parameter.
 	Indexes bool `msgpack:"indexes"`
+	// History is true if a barrier may carry the fields of Seen.
+	History bool `msgpack:"history,omitempty"`
 	// Members lists the members of all groups known to this server, including itself; omitted if empty. A client
 	// remembers them, so that it can still find the cluster after all the servers in its configuration are gone.
 	Members []ClientAddress `msgpack:"members,omitempty"`

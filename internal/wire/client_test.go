@@ -83,7 +83,7 @@ func TestClientEncodingMatchesTheGoldenFile(t *testing.T) {
 		goldenCase{"response bytes", AppendClientBytes(nil, 9, []byte("one"))},
 		goldenCase{"response no bytes", AppendClientBytes(nil, 9, nil)},
 		goldenCase{"response true", AppendClientTrue(nil, 9)},
-		goldenCase{"response session", AppendClientSession(nil, 9, ClientSession{77, 3_600_000_000_000, 256})},
+		goldenCase{"response session", AppendClientSession(nil, 9, ClientSession{77, 3_600_000_000_000, 256, 0})},
 		goldenCase{"response hello", value(ClientHello{Version: 1, Cluster: make([]byte, 16), Server: 2, RequestBytesMax: 1 << 22, CommandBytesMax: 1 << 21, OutstandingMax: 1024})},
 		goldenCase{"response status", value(ClientStatus{Server: 2, Groups: []ClientGroup{{Group: 1, Role: "leader", Term: 3, Leader: 2, LeaderAddress: "two.example:7400", First: 1, Next: 9, Commit: 8, Applied: 8, Born: true}}})},
 		goldenCase{"response members", value(ClientMembershipOf(raft.MembershipAt{Index: 7, Membership: exampleMembership()}))},
@@ -241,9 +241,9 @@ func TestResultsRoundTrip(t *testing.T) {
 	require.Equal(t, "abc", string(b))
 	_, _, err = parse(AppendClientBytes(nil, 1, []byte("abc"))).ClientIndexed()
 	require.ErrorIs(t, err, ErrMalformed)
-	session, err := parse(AppendClientSession(nil, 1, ClientSession{77, 5, 16})).ClientSession()
+	session, err := parse(AppendClientSession(nil, 1, ClientSession{77, 5, 16, 0})).ClientSession()
 	require.NoError(t, err)
-	require.Equal(t, ClientSession{77, 5, 16}, session)
+	require.Equal(t, ClientSession{77, 5, 16, 0}, session)
 	_, err = parse(AppendClientTrue(nil, 1)).ClientBytes()
 	require.ErrorIs(t, err, ErrMalformed)
 	_, err = parse(AppendClientTrue(nil, 1)).ClientSession()
@@ -430,7 +430,7 @@ func FuzzClientRequest(f *testing.F) {
 
 func FuzzClientResponse(f *testing.F) {
 	f.Add(AppendClientBytes(nil, 9, []byte("one")))
-	f.Add(AppendClientSession(nil, 9, ClientSession{77, 5, 256}))
+	f.Add(AppendClientSession(nil, 9, ClientSession{77, 5, 256, 0}))
 	f.Add(AppendClientNotice(nil, ErrMalformed))
 	for _, err := range exampleErrors() {
 		f.Add(AppendClientError(nil, 9, err))

@@ -53,7 +53,7 @@ func DecodeCommand(b []byte) (Command, error) {
 type SessionOp uint8
 
 const (
-	// SessionOpen opens a session whose id is the entry's index.
+	// SessionOpen opens a session. Its id is the given one, or the entry's index if that is 0.
 	SessionOpen SessionOp = 1
 	// SessionClose ends the given session. It is not an error if the session has already ended.
 	SessionClose SessionOp = 2
@@ -61,8 +61,8 @@ const (
 	SessionKeep SessionOp = 3
 )
 
-// SessionEntry is the body of an entry of kind session: a MessagePack array of the operation and the session's id,
-// which is 0 for SessionOpen.
+// SessionEntry is the body of an entry of kind session: a MessagePack array of the operation and the session's id.
+// For SessionOpen, the id is 0 unless the group is finalized.
 type SessionEntry struct {
 	Op      SessionOp
 	Session uint64

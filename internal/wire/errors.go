@@ -80,6 +80,9 @@ var (
 	// ErrCluster: the server belongs to another cluster than the caller named.
 	ErrCluster = errors.New("oarlock: server belongs to a different cluster")
 
+	// ErrHistoryLost: the group no longer has entries that this client has seen. The client continues in the new history.
+	ErrHistoryLost = errors.New("oarlock: the cluster has lost acknowledged entries")
+
 	// ErrDenied: the client lacks the right that the request needs; the text names it.
 	ErrDenied = errors.New("oarlock: permission denied")
 
@@ -166,6 +169,7 @@ const (
 	CodeRollback       Code = 308
 	CodeRejected       Code = 309
 	CodeUpgrade        Code = 310
+	CodeHistoryLost    Code = 320
 	CodeResultTooLarge Code = 400
 	CodeQuery          Code = 401
 )
@@ -207,6 +211,7 @@ var sentinels = [...]struct {
 	{CodeMalformed, ErrMalformed},
 	{CodeVersion, ErrVersion},
 	{CodeCluster, ErrCluster},
+	{CodeHistoryLost, ErrHistoryLost},
 	{CodeResultTooLarge, ErrResultTooLarge},
 	{CodeQuery, ErrQuery},
 }

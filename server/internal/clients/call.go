@@ -19,6 +19,7 @@ type Call struct {
 	index          raft.Index
 	requestBytes   int
 	limits         raft.GroupLimits // the group's limits, for session_open; zero if unknown
+	sessionToken   uint64
 }
 
 var callPool = sync.Pool{New: func() any { return new(Call) }}
@@ -42,6 +43,9 @@ func (c *Call) Complete(result []byte, err error) {
 	*c = Call{}
 	callPool.Put(c)
 }
+
+// SetSessionToken adds a token to the response of session_open. Call it before Complete.
+func (c *Call) SetSessionToken(token uint64) { c.sessionToken = token }
 
 // CompleteAt is like Complete but also reports the last log index that the result reflects.
 func (c *Call) CompleteAt(index raft.Index, result []byte, err error) {
@@ -131,7 +135,7 @@ func (c *Call) appendResponse(out, result []byte, err error) []byte {
 			return wire.AppendClientError(out, c.id, fmt.Errorf("%w: %w", wire.ErrUnknown, err))
 		}
 		return wire.AppendClientSession(out, c.id, wire.ClientSession{
-			Session: session, ExpiryNanos: c.limits.SessionExpiryNanos, Window: uint64(c.limits.SessionResultsMax),
+			Session: session, ExpiryNanos: c.limits.SessionExpiryNanos, Window: uint64(c.limits.SessionResultsMax), Token: c.sessionToken,
 		})
 	}
 	return wire.AppendClientTrue(out, c.id)

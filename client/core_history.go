@@ -1,0 +1,114 @@
+package client
+
+import (
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A cluster that is started from old copies of its disks keeps its id, but has lost entries that this client has seen.
+// Its session's id may now belong to another client, and its bounded queries wait for an index that is far away. All
+// connections end in such an event. So the client checks the history once on each connection, before the first proposal.
+
+// historyState is what the core knows about losses of history.
+type historyState struct {
+	token      uint64 // the token of the current session, or 0
+	doubted    bool   // a server lacks an entry that this client has seen, so the leader must be asked
+	losses     uint32 // how many losses were found; a response to an older request proves nothing
+	unreported error  // a loss that was found while no call was pending
+}
+
+// seen returns what the leader must confirm.
+func (c *core) seen() wire.Seen {
+	if c.session == 0 || c.history.token == 0 {
+		return wire.Seen{Index: c.seenIndex}
+	}
+	return wire.Seen{Index: c.seenIndex, Session: c.session, Token: c.history.token}
+}
+
+// checkHistory starts a check on the leader route's link if one is needed. It reports whether the link may carry
+// proposals.
+func (c *core) checkHistory(l *link) bool {
+	if !l.checksHistory || c.seen() == (wire.Seen{}) {
+		l.historyChecked, c.history.doubted = true, false
+	}
+	needed := c.history.doubted || !l.historyChecked && c.queuedProposals.length+c.window.resendCount > 0
+	if needed && !l.historyPending {
+		l.historyPending = true
+		c.sendInternal(l, opCheckHistory)
+	}
+	return l.historyChecked
+}
+
+// handleHistoryCheck handles the response to a check that was sent after the given number of losses.
+func (c *core) handleHistoryCheck(l *link, err error, losses uint32) {
+	l.historyPending = false
+	if err != nil && wire.ClassOf(err) != wire.ClassUsage {
+		c.rerouteAfterError(l, err)
+		return
+	}
+	// After any other usage error, such as a missing right, the proposals get the same error for themselves.
+	l.route.resetFailures()
+	l.historyChecked, l.busyFailoverAt, c.history.doubted = true, 0, false
+	if wire.CodeOf(err) == wire.CodeHistoryLost && losses == c.history.losses {
+		c.reportLoss(err)
+	}
+}
+
+// doubtHistory makes the client ask the leader, if a server has refused a query for lack of an entry that this client has
+// seen. Usually that server only lags.
+func (c *core) doubtHistory(l *link, k *call) {
+	if l.checksHistory && k.consistency.Level == Bounded && k.seenIndex > k.consistency.MinIndex && k.losses == c.history.losses {
+		c.history.doubted = true
+	}
+}
+
+// acceptQueryIndex checks the index of a query's response. If it returns false, it has disposed of the call.
+func (c *core) acceptQueryIndex(k *call, index raft.Index) bool {
+	if index >= c.seenIndex {
+		c.history.doubted = false
+	}
+	if index >= k.seenIndex || k.losses != c.history.losses {
+		return true
+	}
+	switch k.consistency.Level {
+	case Linearizable:
+		c.reportLoss(wire.HistoryLostError(k.seenIndex, index))
+		return false
+	case Lease: // a lease depends on clocks, so only a quorum can prove the loss
+		c.unlinkCall(k)
+		k.consistency = Consistency{}
+		c.requeue(k)
+		return false
+	}
+	return true
+}
+
+// reportLoss fails the pending queries and the unsent proposals, or else the next such call. The client then continues
+// in the new history, with a new session.
+func (c *core) reportLoss(why error) {
+	before := len(c.actions.Dones)
+	c.failQueuedProposals(why)
+	for _, l := range c.links {
+		c.failQueries(&l.inFlight, why)
+	}
+	for _, r := range c.routes() {
+		c.failQueries(&r.queued, why)
+		c.failQueries(&r.delayed, why)
+	}
+	c.history = historyState{losses: c.history.losses + 1}
+	if len(c.actions.Dones) == before {
+		c.history.unreported = why
+	}
+	c.seenIndex = 0
+	c.dropSession(c.session)
+}
+
+func (c *core) failQueries(list *callList, why error) {
+	for k := list.first; k != nil; {
+		next := k.next
+		if k.op.isQuery() {
+			c.completeCall(k, nil, why)
+		}
+		k = next
+	}
+}

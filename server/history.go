@@ -1,0 +1,87 @@
+package server
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/clients"
+)
+
+// submitClientBarrier submits a client's barrier. If the client says what it has seen, the barrier also checks that the
+// group still has it.
+func (b clientBackend) submitClientBarrier(group raft.GroupID, seen wire.Seen, c *clients.Call) {
+	var done Completion = c
+	if g := b.group(group); g != nil && seen != (wire.Seen{}) {
+		done = &historyCheck{applier: g.replica.applier, seen: seen, done: c}
+	}
+	b.submitQuery(group, query{leaderOnly: true, barrierOnly: true, done: done})
+}
+
+// historyCheck is the Completion of such a barrier. After the barrier, a quorum has confirmed this leader, and its state
+// machine has executed every entry that any client can have seen. Without that, a deposed leader would report a loss.
+type historyCheck struct {
+	applier *apply.Applier
+	seen    wire.Seen
+	done    Completion
+}
+
+// Complete implements Completion.
+func (h *historyCheck) Complete(_ []byte, err error) {
+	if err == nil {
+		err = h.check()
+	}
+	h.done.Complete(nil, err)
+}
+
+func (h *historyCheck) check() error {
+	seen, applied := h.seen, h.applier.Applied()
+	if seen.Index > applied {
+		return wire.HistoryLostError(seen.Index, applied)
+	}
+	if seen.Token == 0 {
+		return nil
+	}
+	// The id of a session with a token is the index of the entry that opened it.
+	if token := h.applier.SessionToken(seen.Session); seen.Session > uint64(applied) || token != 0 && token != seen.Token {
+		return fmt.Errorf("%w: the entry that opened session %d is gone: %s", ErrHistoryLost, seen.Session, wire.HistoryLostAdvice)
+	}
+	return nil
+}
+
+// submitClientSession opens a session for a client.
+func (b clientBackend) submitClientSession(group raft.GroupID, c *clients.Call) {
+	var done Completion = c
+	if g := b.group(group); g != nil {
+		done = &sessionOpening{applier: g.replica.applier, call: c}
+	}
+	b.Submit(Proposal{Group: group, Kind: raft.KindSession}, done)
+}
+
+// sessionOpening adds the new session's token to the response.
+type sessionOpening struct {
+	applier *apply.Applier
+	call    *clients.Call
+}
+
+// Complete implements Completion.
+func (o *sessionOpening) Complete(result []byte, err error) {
+	if id, malformed := wire.DecodeSessionID(result); err == nil && malformed == nil {
+		o.call.SetSessionToken(o.applier.SessionToken(id))
+	}
+	o.call.Complete(result, err)
+}
+
+// drawSessionID gives a proposal that opens a session a random id, if the group is finalized. With the entry's index as
+// its id, a group that went back to a disk image would give the id of a lost session to another client.
+func (r *replica) drawSessionID(now time.Duration, p *proposal) {
+	if p.Kind != raft.KindSession || p.Session != 0 || !r.applier.Rules().Finalized {
+		return
+	}
+	r.sessionDraws++
+	o := &r.shared.options
+	p.drawnSession = wire.SessionIDMin + rand.NewPCG(o.runID^o.Seed^r.sessionDraws<<32, uint64(now)).Uint64()%wire.SessionIDMin
+}
