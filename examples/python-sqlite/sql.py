@@ -132,7 +132,7 @@ def main(config: str, what: str, *values: str) -> None:
         for member in cluster.members:
             oarlock.format(what, member)
     elif what.isdigit():
-        with oarlock.Server(config, int(what), Database(Path(config).with_name(f"{what}.db"))) as server:
+        with oarlock.Server(config, int(what), Database(Path(config).with_name(f"{what}.db")), application="sqlite example") as server:
             server.wait_stopped()
     else:
         with oarlock.Client(config) as client:
