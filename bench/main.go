@@ -9,6 +9,7 @@
 //	go run . restart -rounds 3 -blocks 1,64
 //	go run . memory -default-bounds
 //	go run . backup -state 256
+//	go run . checks -state 100
 //	go run . bindings -clients 1,256     after make lib
 //	go run . -markdown ../docs/performance.md    also write the tables into the page
 package main
@@ -39,6 +40,7 @@ var benchmarks = []benchmark{
 	{"restart", "time from the start of three processes to the first linearizable read", restartBenchmark},
 	{"memory", "queues and memory of an overloaded leader", memoryBenchmark},
 	{"backup", "cost of backing up and restoring a large state", backupBenchmark},
+	{"checks", "writes per second with a large state, with and without state checks", checksBenchmark},
 	{"bindings", "the same replicated counter in Go, C, C++ and Python", bindingsBenchmark},
 }
 

@@ -155,8 +155,28 @@ func (s metricSink) collectGroup(g *server.GroupStatus) {
 	}
 	s.send(inboxDropped, float64(g.Lost), id)
 	s.collectQueues(groupQueues, g.Inbox, g.Uncommitted, g.Unapplied, id)
+	s.collectApplication(g, id)
 	if g.Role == raft.RoleLeader {
 		s.collectFollowers(g, id)
+	}
+}
+
+func (s metricSink) collectApplication(g *server.GroupStatus, id string) {
+	s.send(queryPanics, float64(g.QueryPanics), id)
+	s.send(activeVersion, float64(g.Upgrade.Version), id)
+	s.sendFlag(finalized, g.Upgrade.Finalized, id)
+	s.sendFlag(finalizeDue, g.Upgrade.CanFinalize, id)
+	s.sendFlag(upgradeHeld, g.Upgrade.Held, id)
+	s.send(stateChecks, float64(g.Checks.Checks), id)
+	s.send(hashSeconds, float64(g.Checks.HashNanos)/1e9, id)
+	s.send(differences, float64(len(g.Checks.Differences)), id)
+	s.sendFlag(quarantined, g.Checks.Quarantined, id)
+	blocking := make(map[raft.ServerID]bool) // A server appears twice while its store is being replaced.
+	for _, b := range g.Upgrade.Blockers {
+		blocking[b.Server] = true
+	}
+	for member := range blocking {
+		s.send(upgradeBlocked, 1, id, strconv.FormatUint(uint64(member), 10))
 	}
 }
 

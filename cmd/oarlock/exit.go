@@ -17,7 +17,7 @@ const (
 	exitUsage    = 2 // invalid arguments or configuration, in every command except node and cluster
 	exitStorage  = 3 // the server stopped itself: its store or its state machine failed
 	exitLost     = 4 // the demo found a lost write
-	exitNoResult = 5 // kv, rollback: the cluster gave no result, so the outcome is unknown
+	exitNoResult = 5 // kv, rollback, verify: the cluster gave no result, or only a part of it
 
 	// The Go runtime exits with status 2 when a process crashes. A supervisor must restart a crashed server, but not a
 	// misconfigured one. The node and cluster commands therefore use these statuses from sysexits(3) instead of

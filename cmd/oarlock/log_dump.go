@@ -29,6 +29,8 @@ type entryView struct {
 	Upload uint64 `json:"upload,omitempty"`
 	Offset uint64 `json:"offset,omitempty"`
 
+	Rules *rulesView `json:"upgrade,omitempty"`
+
 	Voters   []entryMember `json:"voters,omitempty"`
 	Outgoing []entryMember `json:"outgoing,omitempty"`
 	Learners []entryMember `json:"learners,omitempty"`
@@ -37,6 +39,13 @@ type entryView struct {
 	Body  []byte `json:"body,omitempty"`
 
 	bytes int
+}
+
+type rulesView struct {
+	Finalized bool     `json:"finalized"`
+	Held      bool     `json:"held"`
+	Version   uint64   `json:"version"`
+	Schema    []string `json:"schema"`
 }
 
 type entryMember struct {
@@ -95,6 +104,10 @@ func (e *entryView) decodeBody(kind raft.Kind, index raft.Index, body []byte) er
 		s, err := wire.DecodeRollback(body)
 		e.Operation, e.Upload, e.Offset = s.Op.String(), s.Upload, s.Offset
 		return err
+	case raft.KindUpgrade:
+		rules, err := wire.DecodeRules(body)
+		e.Rules = (*rulesView)(&rules)
+		return err
 	case raft.KindMembership:
 		m, err := wire.DecodeMembership(body)
 		e.Voters, e.Outgoing, e.Learners = entryMembers(m.Voters), entryMembers(m.Outgoing), entryMembers(m.Learners)
@@ -111,6 +124,8 @@ func (e *entryView) summary() string {
 	switch {
 	case e.Error != "":
 		return fmt.Sprintf("%s: %q", e.Error, e.Body[:min(len(e.Body), contentMax)])
+	case e.Rules != nil:
+		return fmt.Sprintf("version %d, schema of %d items, held: %t", e.Rules.Version, len(e.Rules.Schema), e.Rules.Held)
 	case e.Upload != 0:
 		return fmt.Sprintf("upload %d: %s", e.Upload, e.Operation)
 	case e.Kind == raft.KindRollback.String():

@@ -255,6 +255,8 @@ func (g *adminCall) checkMember(at *leaderReport, m raft.Member) (one readyMembe
 				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, g.targetArgs(), m.ID)
 		case !open:
 			return notReady("has not opened the group", ": its application must open the group after every start")
+		case group.Checks.Quarantined:
+			return notReady("is quarantined", ": its state differs from the majority's; see `oarlock verify %s`", g.targetArgs())
 		case !group.Born:
 			return notReady("has not joined the cluster yet", "")
 		case replica.NotReady(0) != "":

@@ -103,7 +103,7 @@ func (s *soak) start(id raft.ServerID) {
 // startWith starts a member with the given command, which must exec `oarlock node`.
 func (s *soak) startWith(id raft.ServerID, cmd *exec.Cmd) {
 	s.t.Helper()
-	s.testCluster.startWith(id, cmd)
+	s.logs = append(s.logs, s.testCluster.startWith(id, cmd).log)
 	s.net.owners.register(id, cmd.Process.Pid)
 }
 

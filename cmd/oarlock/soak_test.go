@@ -77,7 +77,8 @@ type soak struct {
 	stopLoad     func() // stops the load
 	pauses       *pauseTracker
 	report       soakReport
-	notes        []string // details of the current step, for the log
+	logs         []*logBuffer // of every process that has run
+	notes        []string     // details of the current step, for the log
 	// afterHealing, if set, is the cleanup that a fault needs after it has healed and writes have resumed.
 	afterHealing func()
 	// supervisor, if set, restarts servers that have exited unexpectedly.
@@ -181,6 +182,7 @@ func (p *pauseTracker) endFaultStep() (during stepPause) {
 // finish stops the load, checks the clients' history against the final state, and prints the report.
 func (s *soak) finish() {
 	s.t.Helper()
+	s.requireCheckedAndEqual()
 	s.stopLoad()
 	unchecked := s.load.verify()
 	s.requireEqualStates()

@@ -137,6 +137,7 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	show := func() error {
 		others := askUnlistedMembers(conf, answers, group, timeout)
 		err := newStatusView(sortAnswers(slices.Concat(answers, others)), conflicts).print()
+		printUpgradeNotes(view)
 		for _, id := range leaderless {
 			if !onlyDefault {
 				fmt.Printf("\ngroup %d has no leader:", id)

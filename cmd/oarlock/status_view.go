@@ -31,6 +31,8 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  removed       true: the server is no longer a member\n" +
 	"  stopped       why the server's replica has stopped after a failure; empty if it is running\n" +
 	"  notes         the messages in the NOTE column, as human-readable text\n" +
+	"  upgrade       finalized, can_finalize, held, version and blockers, as in `oarlock upgrade status --json`\n" +
+	"  quarantined   true: the server's state differs from the majority's; otherwise absent\n" +
 	"  last_term     the term of the last log entry (index next - 1); absent if the log is empty\n" +
 	"  election      if there is no leader: which servers voted for this one, or why it does not start an election"
 
@@ -72,6 +74,9 @@ type groupView struct {
 	// LastTerm is the term of the last log entry. Old servers report neither LastTerm nor Election.
 	LastTerm raft.Term `json:"last_term,omitempty"`
 	Election string    `json:"election,omitempty"`
+	// Upgrade is nil for an old server.
+	Upgrade     *upgradeView `json:"upgrade,omitempty"`
+	Quarantined bool         `json:"quarantined,omitempty"`
 }
 
 func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) statusView {
@@ -100,7 +105,7 @@ func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) st
 			s.Groups = append(s.Groups, groupView{
 				Group: g.Group, Role: g.Role, Term: g.Term, Leader: g.Leader, First: g.First, Next: g.Next, Commit: g.Commit, Applied: g.Applied,
 				Born: g.Born, Removed: g.Removed, Stopped: g.Fenced, Notes: notes,
-				LastTerm: g.LastTerm, Election: g.Election,
+				LastTerm: g.LastTerm, Election: g.Election, Upgrade: newUpgradeView(g.Group, g.Upgrade), Quarantined: g.Checks.Quarantined,
 			})
 		}
 		view.Servers = append(view.Servers, s)

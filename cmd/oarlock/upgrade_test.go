@@ -6,12 +6,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -156,11 +158,12 @@ func TestServersOfEachReleaseAreUpgradedOneByOneUnderLoad(t *testing.T) {
 	}
 }
 
-func upgradeOneByOne(t *testing.T, old string) {
-	c := newTestCluster(t, 3)
+// releasedCluster returns a cluster whose configuration file and stores the command of a release has created.
+func releasedCluster(t *testing.T, old string, servers int) *testCluster {
+	c := newTestCluster(t, servers)
 	port := c.member(1).Address[len("127.0.0.1:"):]
 	require.NoError(t, os.Remove(c.path))
-	runToEnd(t, nil, old, "init", c.path, "--port", port).succeeds(t)
+	runToEnd(t, nil, old, "init", c.path, "--port", port, "--members", strconv.Itoa(servers)).succeeds(t)
 	text, err := os.ReadFile(c.path)
 	require.NoError(t, err)
 	set := strings.NewReplacer(
@@ -171,6 +174,11 @@ func upgradeOneByOne(t *testing.T, old string) {
 	)
 	require.NoError(t, os.WriteFile(c.path, []byte(set.Replace(string(text))), 0o600))
 	c.reloadConfig()
+	return c
+}
+
+func upgradeOneByOne(t *testing.T, old string) {
+	c := releasedCluster(t, old, 3)
 	m := &mixedCluster{testCluster: c, old: old}
 	for id := raft.ServerID(1); id <= 3; id++ {
 		m.startAs(id, old)
@@ -189,6 +197,91 @@ func upgradeOneByOne(t *testing.T, old string) {
 	m.addAndRemoveServer(5, old, binary)
 	m.restartAs(3, binary)
 	m.rotateLeadership()
+	m.downgradeEveryServer()
 	kept()
 	m.requireEqualStates()
+}
+
+// downgradeEveryServer checks that a cluster of new servers has not finalized itself. Each server then goes back to the
+// old version, which must read the new version's log and snapshot.
+func (m *mixedCluster) downgradeEveryServer() {
+	m.t.Helper()
+	m.awaitFinalizingDue()
+	oarlock(m.t, "snapshot", m.path).succeeds(m.t)
+	for _, member := range m.conf.Members {
+		m.restartAs(member.ID, m.old)
+	}
+}
+
+// awaitFinalizingDue waits until the leader reports that the group is not finalized, but can be.
+func (c *testCluster) awaitFinalizingDue() {
+	c.t.Helper()
+	eventually(c.t, "finalizing is due", func() error {
+		g, err := c.group(c.leader())
+		require.False(c.t, g.Upgrade.Finalized)
+		if err == nil && !g.Upgrade.CanFinalize {
+			err = fmt.Errorf("%+v", g.Upgrade)
+		}
+		return err
+	})
+}
+
+func TestNewClusterStaysReadableByAReleaseUntilItIsFinalized(t *testing.T) {
+	t.Parallel()
+	for _, oldMember := range []bool{true, false} {
+		name := "upgrade.manual_finalize is set"
+		if oldMember {
+			name = "an initial member is old"
+		}
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			m := &mixedCluster{testCluster: newTestCluster(t, 3, func(c *config.Config) { c.Upgrade.ManualFinalize = !oldMember })}
+			m.old = releasedBinary(t, release020)
+			oarlock(t, "init", m.path).succeeds(t)
+			m.startAs(1, binary)
+			m.startAs(2, binary)
+			if oldMember {
+				m.startAs(3, m.old)
+			} else {
+				m.startAs(3, binary)
+			}
+			var kept func()
+			m.load, kept = m.startWriters(m.connect())
+			finalize := []string{"upgrade", "finalize", m.path, "--confirm", m.conf.Cluster.String()}
+			if oldMember {
+				oarlock(t, "leader", "transfer", m.path, "3").succeeds(t)
+				oarlock(t, finalize...).fails(t, exitFailed, "upgrade the server")
+				oarlock(t, "leader", "transfer", m.path, "1").succeeds(t)
+				oarlock(t, finalize...).fails(t, exitFailed, "server 3")
+				oarlock(t, "verify", m.path).fails(t, exitNoResult)
+				m.restartAs(3, binary)
+			}
+			text, err := os.ReadFile(m.path) // The release does not know the setting.
+			require.NoError(t, err)
+			require.NoError(t, os.WriteFile(m.path, bytes.ReplaceAll(text, []byte("manual_finalize = true"), nil), 0o600))
+			m.downgradeEveryServer()
+
+			for id := raft.ServerID(1); id <= 3; id++ {
+				m.restartAs(id, binary)
+			}
+			m.awaitFinalizingDue()
+			oarlock(t, finalize...).succeeds(t)
+			kept()
+			m.requireEqualStates()
+			m.requireRefusedAfterFinalizing(3, m.old)
+		})
+	}
+}
+
+// requireRefusedAfterFinalizing checks that an old program stops by itself on the store of a finalized group, and that
+// it leaves the store usable for the new program.
+func (c *testCluster) requireRefusedAfterFinalizing(id raft.ServerID, old string) {
+	c.t.Helper()
+	c.awaitCaughtUp(id, c.leader())
+	current := c.nodes[id].cmd.Args
+	require.Zero(c.t, c.nodes[id].terminate())
+	require.NotZero(c.t, c.startWith(id, exec.Command(old, "node", c.path, formatID(id))).awaitExit())
+	c.t.Logf("the old version on a finalized store:\n%s", c.nodes[id].log)
+	c.startWith(id, exec.Command(current[0], current[1:]...))
+	c.awaitCaughtUp(id, c.leader())
 }

@@ -20,6 +20,16 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Server {{ $labels.server }} has stopped after a failure. Read its log before you restart it."
+      - alert: OarlockReplicasDiffer
+        expr: max by (job, group) (oarlock_differences) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The replicas of group {{ $labels.group }} differ. Run `oarlock verify`."
+      - alert: OarlockQuarantined
+        expr: oarlock_quarantined == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Server {{ $labels.server }} is quarantined: its state differs from that of the majority. Run `oarlock verify`."
       - alert: OarlockReadOnly
         expr: oarlock_read_only == 1
         labels: {severity: critical}

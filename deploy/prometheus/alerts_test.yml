@@ -32,6 +32,28 @@ tests:
         exp_alerts:
           - exp_labels: {server: "1", severity: "critical"}
             exp_annotations: {summary: "Server 1 has stopped after a failure. Read its log before you restart it."}
+  - name: OarlockReplicasDiffer
+    interval: 1m
+    input_series:
+      - {series: 'oarlock_differences{job="oarlock", group="1", server="2"}', values: '0 1x10'}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: OarlockReplicasDiffer, exp_alerts: []}
+      - eval_time: 1m
+        alertname: OarlockReplicasDiffer
+        exp_alerts:
+          - exp_labels: {job: "oarlock", group: "1", severity: "critical"}
+            exp_annotations: {summary: "The replicas of group 1 differ. Run `oarlock verify`."}
+  - name: OarlockQuarantined
+    interval: 1m
+    input_series:
+      - {series: 'oarlock_quarantined{server="1"}', values: '0 1x10'}
+    alert_rule_test:
+      - {eval_time: 0m, alertname: OarlockQuarantined, exp_alerts: []}
+      - eval_time: 1m
+        alertname: OarlockQuarantined
+        exp_alerts:
+          - exp_labels: {server: "1", severity: "critical"}
+            exp_annotations: {summary: "Server 1 is quarantined: its state differs from that of the majority. Run `oarlock verify`."}
   - name: OarlockReadOnly
     interval: 1m
     input_series:

@@ -101,6 +101,10 @@ function showFacts(status, group) {
   for (const [name, queue] of [["Inbox", group.inbox], ["Uncommitted", group.uncommitted], ["Unexecuted", group.unapplied]]) {
     facts.push([`${name} queue`, `${bytes(queue.bytes)} of ${bytes(queue.bytes_max)}${queue.refused ? `, ${number(queue.refused)} refused` : ""}`]);
   }
+  const upgrade = group.upgrade, checks = group.checks;
+  facts.push(["Active version", `${upgrade.version}${upgrade.held ? ", held" : upgrade.can_finalize ? ", finalizing is due" : upgrade.finalized ? "" : ", not finalized"}`]);
+  for (const b of upgrade.blockers ?? []) facts.push([`Upgrade waits for server ${b.server}`, b.reason]);
+  facts.push(["State check", checks.quarantined ? "quarantined" : checks.differences?.length ? "replicas differ" : checks.index ? `entry ${checks.index}` : "none yet"]);
   if (status.room) facts.push(["Free disk space", `${bytes(status.room.free)}, and a reserve of ${bytes(status.room.reserve)}`]);
   for (const [name, at] of Object.entries(status.expiries ?? {})) facts.push([`${name} expires`, `in ${duration(Math.max(0, (new Date(at) - Date.now()) / 1000))}`]);
   if (status.log_lines_lost) facts.push(["Lost log lines", number(status.log_lines_lost)]);

@@ -1,0 +1,191 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+func newUpgrade() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "upgrade",
+		Short: "Show the active version, and finalize, hold or release an upgrade",
+		Long: "A finalized group activates a new version of the application as soon as every member has it. These\n" +
+			"commands cover all groups unless you name one with --group, and are safe to repeat.",
+		Args: rejectUnknownSubcommand, RunE: showHelp,
+	}
+	simple := func(name, short string, action client.UpgradeAction) *cobra.Command {
+		return new(memberFlags).newAdminCommand(name+" [CONFIG]", short, groupFilterHelp, func(g *adminCall, _ []string) error {
+			return g.upgradeGroups(action)
+		})
+	}
+	c.AddCommand(
+		simple("status", "Show the active version, and which servers hold it back", client.UpgradeShow), newFinalize(),
+		simple("hold", "Stop activating new versions and schemas, so that servers can still go back", client.UpgradeHold),
+		simple("release", "End a hold, and activate what every member has", client.UpgradeRelease),
+	)
+	return c
+}
+
+func newFinalize() *cobra.Command {
+	var confirm string
+	var hold bool
+	c := new(memberFlags).newAdminCommand("finalize [CONFIG]", "End the upgrade from oarlock 0.2.0 or 0.1.0", groupFilterHelp,
+		func(g *adminCall, _ []string) error {
+			fmt.Fprintln(os.Stderr, "after finalizing, no server can go back to oarlock 0.2.0 or 0.1.0; this cannot be undone")
+			if err := g.confirmCluster(confirm); err != nil {
+				return err
+			}
+			if hold {
+				return g.upgradeGroups(client.UpgradeFinalizeHeld)
+			}
+			return g.upgradeGroups(client.UpgradeFinalize)
+		})
+	c.Long = "Lets the groups use application versions and schemas. Afterwards, no server can go back to oarlock 0.2.0\n" +
+		"or 0.1.0, so the command asks for the cluster's id. Every member must be reachable and upgraded."
+	c.Flags().StringVar(&confirm, "confirm", "", confirmHelp)
+	c.Flags().BoolVar(&hold, "hold", false, "also hold, so that no new version of the application is activated yet")
+	return c
+}
+
+const confirmHelp = "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt"
+
+// confirmCluster requires the cluster's id, and asks for it unless it is given.
+func (g *adminCall) confirmCluster(given string) error {
+	if given == "" {
+		fmt.Fprintf(os.Stderr, "To confirm, type the id of the cluster, %s: ", g.conf.Cluster)
+		typed := make(chan string, 1)
+		go func() {
+			line, _ := bufio.NewReader(os.Stdin).ReadString('\n') // After an error, the line is compared like any other.
+			typed <- strings.TrimSpace(line)
+		}()
+		select {
+		case given = <-typed:
+		case <-g.ctx.Done():
+		}
+	}
+	switch given {
+	case g.conf.Cluster.String():
+		return nil
+	case "":
+		return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))
+	}
+	return withCode(exitUsage, fmt.Errorf("%q is not the id of the cluster (%s), so nothing was changed", given, g.conf.Cluster))
+}
+
+// groupResult is the outcome of a call for one group.
+type groupResult[T any] struct {
+	group raft.GroupID
+	value T
+	err   error // names the group
+}
+
+// callGroups makes a call for the group that the user has chosen, or else for every group of the cluster.
+func callGroups[T any](g *adminCall, call func(context.Context, *client.Client) (T, error)) (results []groupResult[T], err error) {
+	groups := []raft.GroupID{g.group}
+	if g.flags.group.id == 0 {
+		if groups, err = g.client.Groups(g.ctx); err != nil {
+			return nil, err
+		}
+	}
+	if len(groups) == 0 {
+		return nil, errors.New("no server has opened a group")
+	}
+	results = make([]groupResult[T], len(groups))
+	forEachGroup(groups, func(i int, group raft.GroupID) {
+		r := &results[i]
+		c, err := newAdminClient(g.conf, group)
+		if r.group = group; err == nil {
+			r.value, err = call(g.ctx, c)
+			err = errors.Join(err, c.Close())
+		}
+		if err != nil {
+			r.err = fmt.Errorf("group %d: %w", group, err)
+		}
+	})
+	return results, nil
+}
+
+// upgradeView is a group's upgrade status as JSON. Scripts rely on the names.
+type upgradeView struct {
+	Group       raft.GroupID  `json:"group"`
+	Finalized   bool          `json:"finalized"`
+	CanFinalize bool          `json:"can_finalize"`
+	Held        bool          `json:"held"`
+	Version     uint64        `json:"version"`
+	Blockers    []blockerView `json:"blockers"`
+}
+
+type blockerView struct {
+	Server raft.ServerID `json:"server"`
+	Reason string        `json:"reason"`
+}
+
+// newUpgradeView returns nil for the status of a server that is too old to report one.
+func newUpgradeView(group raft.GroupID, s client.UpgradeStatus) *upgradeView {
+	if s.Version == 0 {
+		return nil
+	}
+	v := &upgradeView{Group: group, Finalized: s.Finalized, CanFinalize: s.CanFinalize, Held: s.Held, Version: s.Version, Blockers: []blockerView{}}
+	for _, b := range s.Blockers {
+		v.Blockers = append(v.Blockers, blockerView(b))
+	}
+	return v
+}
+
+// String describes the status in one line, and one more for each server that holds the group back.
+func (v *upgradeView) String() string {
+	text := fmt.Sprintf("group %d: version %d is active", v.Group, v.Version)
+	switch {
+	case v.CanFinalize:
+		text += "; finalizing is due: run `oarlock upgrade finalize` once no server has to go back to oarlock 0.2.0"
+	case !v.Finalized:
+		text += "; not finalized"
+	case v.Held:
+		text += "; held until `oarlock upgrade release`"
+	}
+	for _, b := range v.Blockers {
+		text += fmt.Sprintf("\n  waits for server %d: %s", b.Server, b.Reason)
+	}
+	return text
+}
+
+// upgradeGroups performs an action in each group, and prints the status of the groups in which it succeeded.
+func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
+	results, err := callGroups(g, func(ctx context.Context, c *client.Client) (client.UpgradeStatus, error) {
+		return c.Upgrade(ctx, action)
+	})
+	views := []*upgradeView{}
+	for _, r := range results {
+		if err = errors.Join(err, r.err); r.err == nil {
+			views = append(views, newUpgradeView(r.group, r.value))
+		}
+	}
+	if g.flags.json {
+		return errors.Join(err, printJSON(views))
+	}
+	for _, v := range views {
+		fmt.Println(v)
+	}
+	return err
+}
+
+// printUpgradeNotes adds to `oarlock status` what the leaders report, unless the group has never seen an upgrade. The
+// notes go to standard error, because scripts read the table.
+func printUpgradeNotes(view statusView) {
+	for _, s := range view.Servers {
+		for _, g := range s.Groups {
+			if u := g.Upgrade; u != nil && g.Leader == s.ID && (!u.Finalized || u.Held || u.Version > 1 || len(u.Blockers) > 0) {
+				fmt.Fprintln(os.Stderr, u)
+			}
+		}
+	}
+}

@@ -1,0 +1,223 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// typedApplication is a program in testdata/ledger, built on 0.2.0 and on the current code.
+type typedApplication struct {
+	old, current string
+	encode       func(operation string, arguments map[string]any) any
+	query        any
+	// readyResult is the result of the operation "nothing" once the application accepts commands.
+	readyResult []any
+}
+
+func TestModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
+	t.Parallel()
+	skipIfShort(t)
+	source := filepath.Dir(releasedBinary(t, release020))
+	app := typedApplication{
+		old: filepath.Join(t.TempDir(), "ledger-old"), current: filepath.Join(t.TempDir(), "ledger"), readyResult: []any{"", int8(0)},
+		encode: func(operation string, arguments map[string]any) any {
+			arguments["Op"] = operation
+			return arguments
+		},
+	}
+	require.NoError(t, os.CopyFS(filepath.Join(source, "cmd", "ledger"), os.DirFS(filepath.Join("testdata", "ledger"))))
+	runToEnd(t, nil, "go", "build", "-C", source, "-o", app.old, "./cmd/ledger").succeeds(t)
+	runToEnd(t, nil, "go", "build", "-o", app.current, "./testdata/ledger").succeeds(t)
+	app.upgradeAndDowngrade(t)
+}
+
+// The test builds the C library of 0.2.0, so it runs only on request: sh scripts/released.sh mixed.
+func TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
+	t.Parallel()
+	library := os.Getenv("OARLOCK_MIXED_LIBRARY")
+	if library == "" {
+		t.Skip("make lib && sh scripts/released.sh mixed")
+	}
+	source := filepath.Dir(releasedBinary(t, release020))
+	runToEnd(t, nil, "sh", filepath.Join(source, "scripts", "lib.sh"), "shared").succeeds(t)
+	here, err := os.Getwd()
+	require.NoError(t, err)
+	launcher := func(name, root, library string) string {
+		path := filepath.Join(t.TempDir(), name)
+		script := fmt.Sprintf("#!/bin/sh\nOARLOCK_LIBRARY='%s' PYTHONPATH='%s/bindings/python' exec python3 -B '%s' \"$@\"\n",
+			library, root, filepath.Join(here, "testdata", "ledger", "ledger.py"))
+		require.NoError(t, os.WriteFile(path, []byte(script), 0o700))
+		return path
+	}
+	call := func(method string, arguments map[string]any) any {
+		return map[string]any{"Method": method, "Args": arguments}
+	}
+	typedApplication{
+		old:     launcher("ledger-old", source, filepath.Join(source, "build", "lib", "liboarlock.so.1")),
+		current: launcher("ledger", filepath.Join(here, "..", ".."), library),
+		encode:  call, query: call("show", map[string]any{}), readyResult: []any{"", nil},
+	}.upgradeAndDowngrade(t)
+}
+
+// typedCluster sends each command that a cluster executes to a single server of 0.2.0 as well. That server is the
+// oracle for the results and for the state.
+type typedCluster struct {
+	*testCluster
+	app               typedApplication
+	random            *rand.Rand
+	toCluster, oracle *client.Client
+	running           map[raft.ServerID]string // the program of each server
+}
+
+func (app typedApplication) upgradeAndDowngrade(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	single := app.startReleased(t, 1)
+	c := app.startReleased(t, 3)
+	c.random, c.oracle = rand.New(rand.NewPCG(seed, 0)), single.toCluster
+
+	c.runUnderEachLeader()
+	c.restartAs(app.current, 1) // It replays the old log.
+	c.runUnderEachLeader()
+	oarlock(t, "snapshot", c.path).succeeds(t)
+	c.restartAs(app.current, 2, 3) // They restore old snapshots.
+	c.runUnderEachLeader()
+	c.awaitFinalizingDue()
+	oarlock(t, "verify", c.path).succeeds(t)
+	oarlock(t, "snapshot", c.path, "1", "2").succeeds(t)
+	c.restartAs(app.old, 1, 2, 3) // Two restore new snapshots, and one replays entries of new leaders.
+	c.runUnderEachLeader()
+
+	c.restartAs(app.current, 1, 2, 3)
+	c.awaitFinalizingDue()
+	oarlock(t, "upgrade", "finalize", c.path, "--confirm", c.conf.Cluster.String()).succeeds(t)
+	c.requireRefusedAfterFinalizing(3, app.old) // The new program then replays old entries in a finalized group.
+	c.requireStateOfOracle()
+	oarlock(t, "verify", c.path).succeeds(t)
+}
+
+func (app typedApplication) startReleased(t *testing.T, servers int) *typedCluster {
+	c := &typedCluster{
+		testCluster: releasedCluster(t, releasedBinary(t, release020), servers), app: app, running: make(map[raft.ServerID]string),
+	}
+	for _, m := range c.conf.Members {
+		c.startAs(app.old, m.ID)
+	}
+	c.toCluster = c.connect()
+	eventually(t, "the application accepts commands", func() error {
+		var result []any
+		raw, err := c.propose(c.toCluster, c.marshal(app.encode("nothing", map[string]any{})))
+		require.NoError(t, err)
+		require.NoError(t, msgpack.Unmarshal(raw, &result))
+		if fmt.Sprint(result) != fmt.Sprint(app.readyResult) {
+			return fmt.Errorf("the result is %v", result)
+		}
+		return nil
+	})
+	return c
+}
+
+func (c *typedCluster) startAs(program string, id raft.ServerID) {
+	c.running[id] = program
+	c.startWith(id, exec.Command(program, "node", c.path, formatID(id)))
+	c.awaitAnswer(id)
+}
+
+func (c *typedCluster) restartAs(program string, ids ...raft.ServerID) {
+	for _, id := range ids {
+		c.t.Logf("restarting server %d as %s", id, filepath.Base(program))
+		require.Zero(c.t, c.nodes[id].terminate(), "%s", c.nodes[id].log)
+		requireNoDivergenceLogged(c.t, c.nodes[id].log.String())
+		c.startAs(program, id)
+		c.requireStateOfOracle()
+	}
+}
+
+func (c *typedCluster) marshal(value any) []byte {
+	encoded, err := msgpack.Marshal(value)
+	require.NoError(c.t, err)
+	return encoded
+}
+
+func (c *typedCluster) propose(to *client.Client, command []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
+	defer cancel()
+	return to.Propose(ctx, command)
+}
+
+// nextCommand returns a random command. If it is not well-formed, a new leader may reject it.
+func (c *typedCluster) nextCommand() (command []byte, wellFormed bool) {
+	r := c.random
+	operation := []string{"add", "take"}[r.IntN(2)]
+	arguments := map[string]any{
+		"Account": string(rune('a' + r.IntN(4))), "Amount": r.IntN(128), "Weight": r.IntN(1 << 16), "Rate": float32(r.IntN(9)) / 4,
+	}
+	kind := r.IntN(16)
+	switch kind {
+	case 0:
+		arguments["Amount"] = 128 + r.IntN(1<<20) // 0.2.0 wraps these numbers in Go.
+	case 1:
+		arguments["Weight"] = -1 - r.IntN(1<<20)
+	case 2:
+		arguments["Rate"] = r.Float64()
+	case 3:
+		arguments["Amount"] = "many"
+	case 4:
+		arguments["Unknown"] = 1
+	case 5:
+		operation = "unknown"
+	case 6:
+		delete(arguments, "Weight")
+	}
+	command = c.marshal(c.app.encode(operation, arguments))
+	if kind == 7 {
+		command = command[:1+r.IntN(len(command)-1)]
+	}
+	return command, kind > 7
+}
+
+func (c *typedCluster) runUnderEachLeader() {
+	for _, m := range c.conf.Members {
+		eventually(c.t, "leadership is transferred", func() error { return c.toCluster.TransferLeadership(c.t.Context(), m.ID) })
+		for range 40 {
+			command, wellFormed := c.nextCommand()
+			got, err := c.propose(c.toCluster, command)
+			if errors.Is(err, client.ErrRejected) && !wellFormed {
+				continue
+			}
+			require.NoError(c.t, err, "command %q", command)
+			want, err := c.propose(c.oracle, command)
+			require.NoError(c.t, err)
+			require.Equal(c.t, string(want), string(got), "command %q, leader %s", command, c.running[m.ID])
+		}
+		c.requireStateOfOracle()
+	}
+}
+
+func (c *typedCluster) requireStateOfOracle() {
+	c.t.Helper()
+	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
+	defer cancel()
+	query := c.marshal(c.app.query)
+	want, err := c.oracle.Query(ctx, query)
+	require.NoError(c.t, err)
+	require.NoError(c.t, c.toCluster.Barrier(ctx))
+	for _, m := range c.conf.Members {
+		c.awaitCaughtUp(m.ID, c.leader())
+		got, err := c.connect(onlyServer(m)).Query(ctx, query, raft.Consistency{Level: raft.Stale})
+		require.NoError(c.t, err)
+		require.Equal(c.t, string(want), string(got), "server %d, %s", m.ID, c.running[m.ID])
+	}
+}

@@ -1,0 +1,246 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// stateTimeout is the default --timeout of the commands that hash or copy whole states.
+const stateTimeout = 15 * time.Minute
+
+func newStateCommand(use, short, groupHelp string, run func(g *adminCall, words []string) error) *cobra.Command {
+	f := new(memberFlags)
+	c := f.newAdminCommand(use, short, groupHelp, run)
+	f.timeout, c.Flags().Lookup("timeout").DefValue = stateTimeout, stateTimeout.String()
+	return c
+}
+
+func newVerify() *cobra.Command {
+	var dismiss bool
+	c := newStateCommand("verify [CONFIG]", "Compare the states of all replicas now", groupFilterHelp, func(g *adminCall, _ []string) error {
+		action := client.CheckNow
+		if dismiss {
+			action = client.CheckDismiss
+		}
+		results, err := callGroups(g, func(ctx context.Context, c *client.Client) (client.CheckResult, error) { return c.Check(ctx, action) })
+		if err != nil {
+			return withCode(exitNoResult, err)
+		}
+		return g.reportChecks(results)
+	})
+	c.Long = "Compares the replicas of every group at one log entry. The exit status is 0 if every member was compared\n" +
+		"and nothing differs, 1 if replicas differ, and 5 if none differ but some member was not compared."
+	c.Flags().BoolVar(&dismiss, "dismiss", false, "first end the reports of past differences, which no later check can end")
+	return c
+}
+
+// checkView is the result of a check as JSON. Scripts rely on the names.
+type checkView struct {
+	Group       raft.GroupID       `json:"group"`
+	Index       raft.Index         `json:"index"`
+	Agrees      bool               `json:"agrees"`
+	Replicas    []replicaCheckView `json:"replicas"`
+	Differences []differenceView   `json:"differences"`
+}
+
+type replicaCheckView struct {
+	Server      raft.ServerID       `json:"server"`
+	Outcome     client.CheckOutcome `json:"outcome"`
+	Reason      string              `json:"reason"`
+	Quarantined bool                `json:"quarantined"`
+}
+
+type differenceView struct {
+	Kind    client.DifferenceKind `json:"kind"`
+	Servers []raft.ServerID       `json:"servers"`
+	Others  []raft.ServerID       `json:"others"`
+	First   raft.Index            `json:"first"`
+	Last    raft.Index            `json:"last"`
+	Text    string                `json:"text"`
+}
+
+func newCheckView(group raft.GroupID, r client.CheckResult) checkView {
+	v := checkView{Group: group, Index: r.Index, Agrees: r.Agrees(), Differences: []differenceView{}}
+	for _, one := range r.Replicas {
+		v.Replicas = append(v.Replicas, replicaCheckView{one.Server, one.Outcome, one.Reason, one.Quarantined})
+	}
+	for _, d := range r.Differences {
+		v.Differences = append(v.Differences, differenceView(d))
+	}
+	return v
+}
+
+func (v checkView) print() {
+	fmt.Printf("group %d, entry %d:\n", v.Group, v.Index)
+	for _, r := range v.Replicas {
+		line := fmt.Sprintf("  server %d: %s", r.Server, r.Outcome)
+		if r.Quarantined {
+			line += ", quarantined"
+		}
+		if r.Reason != "" {
+			line += ": " + r.Reason
+		}
+		fmt.Println(line)
+	}
+	for _, d := range v.Differences {
+		fmt.Println("  " + d.Text)
+	}
+}
+
+// reportChecks prints the results, and returns an error unless every replica of every group agrees.
+func (g *adminCall) reportChecks(results []groupResult[client.CheckResult]) (err error) {
+	code, views := exitNoResult, []checkView{}
+	for _, r := range results {
+		switch {
+		case r.err != nil:
+			err = errors.Join(err, r.err)
+			continue
+		case len(r.value.Differences) > 0:
+			code, err = exitFailed, errors.Join(err, fmt.Errorf("group %d: replicas differ", r.group))
+		case !r.value.Agrees():
+			err = errors.Join(err, fmt.Errorf("group %d: not every member was compared", r.group))
+		}
+		views = append(views, newCheckView(r.group, r.value))
+	}
+	if g.flags.json {
+		return withCode(code, errors.Join(err, printJSON(views)))
+	}
+	for _, v := range views {
+		v.print()
+	}
+	return withCode(code, err)
+}
+
+func newState() *cobra.Command {
+	c := &cobra.Command{
+		Use:   "state",
+		Short: "Save, replace or release the state of a replica that differs",
+		Long:  "Nothing is overwritten automatically, because the minority may be right. Save and compare the states first.",
+		Args:  rejectUnknownSubcommand, RunE: showHelp,
+	}
+	var dir, confirm string
+	var replaced uint64
+	var force bool
+	save := newStateCommand("save [CONFIG]", "Write every replica's state at one entry to a backup file", groupFilterHelp,
+		func(g *adminCall, _ []string) error { return g.saveStates(dir, raft.ServerID(replaced)) })
+	save.Flags().StringVar(&dir, "dir", "states", "directory for the files")
+	save.Flags().Uint64Var(&replaced, "replaced", 0, "instead fetch the old state that server `ID` kept when its state was replaced")
+	release := newStateCommand("release [CONFIG] ID", "Let a quarantined server serve again, although its state differs", groupRequiredHelp,
+		func(g *adminCall, words []string) error { return g.releaseQuarantine(words[0], confirm) })
+	release.Flags().StringVar(&confirm, "confirm", "", confirmHelp)
+	replace := newStateCommand("replace [CONFIG] ID", "Replace a server's state with the majority's, and keep the old one", groupRequiredHelp,
+		func(g *adminCall, words []string) error { return g.replaceState(words[0], force) })
+	replace.Flags().BoolVar(&force, "force", false, "copy the leader's state even if no majority shares it")
+	for _, sub := range []*cobra.Command{save, release, replace} {
+		sub.Flags().Lookup("json").Hidden = true
+		sub.PreRunE = func(c *cobra.Command, _ []string) error {
+			if c.Flags().Changed("json") {
+				return withCode(exitUsage, fmt.Errorf("%s has no JSON output", c.CommandPath()))
+			}
+			return nil
+		}
+		c.AddCommand(sub)
+	}
+	return c
+}
+
+func (g *adminCall) saveStates(dir string, replaced raft.ServerID) error {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return err
+	}
+	if replaced != 0 {
+		return g.saveReplacedState(dir, replaced)
+	}
+	type saved struct {
+		check client.CheckResult
+		files map[raft.ServerID]string
+	}
+	results, err := callGroups(g, func(ctx context.Context, c *client.Client) (s saved, err error) {
+		s.check, s.files, err = c.SaveStates(ctx, dir)
+		return s, err
+	})
+	for _, r := range results {
+		err = errors.Join(err, r.err)
+		for _, one := range r.value.check.Replicas {
+			if path, ok := r.value.files[one.Server]; ok {
+				fmt.Printf("wrote %s (%s)\n", path, one.Outcome)
+			}
+		}
+	}
+	return err
+}
+
+func (g *adminCall) saveReplacedState(dir string, id raft.ServerID) error {
+	if err := requireSingleGroup(g.ctx, g.client); err != nil {
+		return err
+	}
+	path := filepath.Join(dir, fmt.Sprintf("group-%d-replaced-server-%d.backup", g.group, id))
+	err := backup.CreateFile(path, func(to io.Writer) error {
+		_, err := g.client.SavedState(g.ctx, id, 0, to)
+		return err
+	})
+	if err == nil {
+		fmt.Println("wrote " + path)
+	}
+	return err
+}
+
+// chosenReplica returns the server that a command on one replica names. CONFIG need not list it.
+func (g *adminCall) chosenReplica(word string) (id raft.ServerID, err error) {
+	if _, err := fmt.Sscan(word, &id); err != nil || id == 0 || fmt.Sprint(uint64(id)) != word {
+		return 0, withCode(exitUsage, fmt.Errorf("%q is not the id of a server", word))
+	}
+	return id, requireSingleGroup(g.ctx, g.client)
+}
+
+func (g *adminCall) releaseQuarantine(word, confirm string) error {
+	id, err := g.chosenReplica(word)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(os.Stderr, "server %d will serve its own state again, and may pass it on to other servers in a snapshot\n", id)
+	if err := g.confirmCluster(confirm); err != nil {
+		return err
+	}
+	if err := g.client.ReleaseQuarantine(g.ctx, id); err != nil {
+		return err
+	}
+	fmt.Printf("server %d is not quarantined\n", id)
+	return nil
+}
+
+// replaceState replaces a state, and then runs the check that ends the quarantine.
+func (g *adminCall) replaceState(word string, force bool) error {
+	id, err := g.chosenReplica(word)
+	if err != nil {
+		return err
+	}
+	done, err := g.client.ReplaceState(g.ctx, id, force)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("server %d now has the state of server %d; `oarlock state save %s --replaced %d` fetches its old state\n",
+		id, done.From, g.targetArgs(), id)
+	result, err := g.client.Check(g.ctx, client.CheckNow)
+	if err != nil {
+		return withCode(exitNoResult, fmt.Errorf("the new state was not verified; run `oarlock verify`: %w", err))
+	}
+	newCheckView(g.group, result).print()
+	for _, r := range result.Replicas {
+		if r.Server == id && r.Quarantined {
+			return fmt.Errorf("server %d is still quarantined; run `oarlock verify` once every member is running", id)
+		}
+	}
+	return nil
+}
