@@ -155,7 +155,7 @@ func TestAcknowledgedCommandsSurviveAnyOrderOfJobs(t *testing.T) {
 		seeds = 3
 	}
 	fetched := false
-	for seed := range seeds {
+	for seed := 0; seed < seeds || !fetched && seed < 12; seed++ { // Not every run fetches a snapshot.
 		trace, _ := runScenario(t, uint64(100+seed))
 		fetched = fetched || slices.ContainsFunc(trace, func(line string) bool { return bytes.Contains([]byte(line), []byte("fetchJob")) })
 	}
