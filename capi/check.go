@@ -136,6 +136,8 @@ func (r *checkRun) newMachine() statemachine.StateMachine {
 	v := &r.c.vtable
 	return newStateMachine(h, machineFeatures{
 		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0,
+		admits: v.admit != nil, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
+		machineMetadata: machineMetadata{declaration: declarationFromC(v.declaration)},
 	})
 }
 

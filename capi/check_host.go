@@ -142,6 +142,33 @@ func (h *checkHost) hash() (hash uint64, err error) {
 	return hash, err
 }
 
+func (h *checkHost) setVersion(active uint64) error {
+	return h.callHost(func() error { return h.push.setVersion(active) })
+}
+
+func (h *checkHost) migrate(to uint64, entry statemachine.Entry) error {
+	return h.callHost(func() error { return h.withEntryBuffer(func() error { return h.push.migrate(to, entry) }) })
+}
+
+func (h *checkHost) setSchema(active statemachine.Schema) error {
+	return h.callHost(func() error { return h.push.setSchema(active) })
+}
+
+func (h *checkHost) changeSchema(next []string) error {
+	return h.callHost(func() error { return h.push.changeSchema(next) })
+}
+
+func (h *checkHost) admit(commands []statemachine.Entry, reasons [][]byte) error {
+	return h.callHost(func() error { return h.withEntryBuffer(func() error { return h.push.admit(commands, reasons) }) })
+}
+
+// withEntryBuffer runs f with a buffer of its own, which leaves the retained batches untouched.
+func (h *checkHost) withEntryBuffer(f func() error) error {
+	h.push.entries = &entryBuffer{exact: true}
+	defer h.push.entries.free()
+	return f()
+}
+
 // Close implements io.Closer. The checks close each state machine that they no longer need.
 func (h *checkHost) Close() error { h.release(); return nil }
 

@@ -25,6 +25,7 @@ func (w *verbatimError) Unwrap() error { return w.err }
 
 var cNames = map[string]string{
 	"Apply": "apply", "ApplyBatch": "apply", "Query": "query", "Restore": "restore", "Expire": "expire",
+	"SetVersion": "set_version", "Migrate": "migrate", "SetSchema": "set_schema", "ChangeSchema": "change_schema", "Admit": "admit",
 	"NextDue": "next_due", "StateHash": "state_hash", "Hash": "state_hash", "Entry.Command": "a command",
 	"Snapshot": "capturing a snapshot", "Snapshot.WriteTo": "writing a snapshot", "Snapshot.Close": "releasing a snapshot",
 	"WriteTo": "writing it", "panicked": "failed",

@@ -18,7 +18,7 @@ struct oar_cluster_object {
     bool pull;
     uint32_t pull_flags;
     atomic_uint servers; /* the number of slots in use */
-    oar_state_machine vtable;
+    oar_state_machine vtable; /* validated; Go keeps the declaration */
     oar_machine_factory machine_new;
     void *user_data;
     struct server_slot slots[SERVERS_MAX];
@@ -55,6 +55,21 @@ static oar_status check_options(oar_cluster_options *o) {
     if (!pull && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags requires OAR_CLUSTER_PULL");
     if (!pull && (o->machine == NULL || o->machine_new == NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "oar_cluster_options.%s is required unless OAR_CLUSTER_PULL is set", o->machine == NULL ? "machine" : "machine_new");
+    if (!pull && o->pull_declaration != NULL)
+        return oar_failed(OAR_ERR_ARGUMENT, "pull_declaration requires OAR_CLUSTER_PULL; use oar_state_machine.declaration");
+    return oar_check_declaration(o->pull_declaration);
+}
+
+/* Copies and validates the options. In push mode, it also copies and validates the callbacks. */
+static oar_status copy_options(oar_cluster_options *o, oar_state_machine *vtable, const oar_cluster_options *options) {
+    OAR_TRY(oar_struct_copy_in(o, sizeof *o, options, "oar_cluster_options", OAR_SIZE_BEFORE(oar_cluster_options, pull_declaration)));
+    OAR_TRY(check_options(o));
+    OAR_INIT(vtable);
+    if (o->machine == NULL) return OAR_OK;
+    struct oar_machine *m;
+    OAR_TRY(oar_machine_new(o->machine, NULL, &m));
+    *vtable = m->vtable;
+    oar_machine_free(m);
     return OAR_OK;
 }
 
@@ -64,24 +79,20 @@ static void free_cluster(struct oar_cluster_object *c) {
     oar_release(c, sizeof *c);
 }
 
-/* Validates the callbacks and copies them into the cluster. */
-static oar_status copy_vtable(struct oar_cluster_object *c, const oar_state_machine *vtable) {
-    struct oar_machine *m;
-    OAR_TRY(oar_machine_new(vtable, NULL, &m));
-    c->vtable = m->vtable;
-    c->vtable.struct_size = sizeof c->vtable;
-    oar_machine_free(m);
-    return OAR_OK;
+/* Selects the state machine of the servers that start from now on. */
+static void set_machine(struct oar_cluster_object *c, const oar_cluster_options *o, const oar_state_machine *vtable) {
+    OAR_GO(oargo_cluster_declare(c->go, (oar_declaration *)(uintptr_t)(c->pull ? o->pull_declaration : vtable->declaration)));
+    c->vtable = *vtable;
+    c->vtable.declaration = NULL;
+    c->pull_flags = o->pull_flags;
+    c->machine_new = o->machine_new;
+    c->user_data = o->machine_new_user_data;
 }
 
 static oar_status init_cluster(struct oar_cluster_object *c, const oar_cluster_options *o) {
     (void)pthread_mutex_init(&c->mutex, NULL);
     c->pull = (o->flags & OAR_CLUSTER_PULL) != 0;
-    c->pull_flags = o->pull_flags;
     c->servers = o->servers;
-    c->machine_new = o->machine_new;
-    c->user_data = o->machine_new_user_data;
-    if (!c->pull) OAR_TRY(copy_vtable(c, o->machine));
     if (o->config == NULL) return OAR_GO(oargo_cluster_new(0, o->servers, &c->go));
     uintptr_t conf = (uintptr_t)oar_handle_enter(o->config, OAR_CONFIG);
     if (conf == 0) return OAR_ERR_HANDLE;
@@ -95,12 +106,13 @@ oar_status oar_cluster_new(const oar_cluster_options *options, oar_cluster **clu
     if (cluster == NULL) return oar_failed(OAR_ERR_ARGUMENT, "cluster is NULL");
     *cluster = NULL;
     oar_cluster_options o;
-    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_cluster_options", sizeof o));
-    OAR_TRY(check_options(&o));
+    oar_state_machine vtable;
+    OAR_TRY(copy_options(&o, &vtable, options));
     OAR_TRY(oar_check_may_wait());
     struct oar_cluster_object *c = oar_alloc(sizeof *c);
     if (c == NULL) return OAR_ERR_NO_MEMORY;
     oar_status status = init_cluster(c, &o);
+    if (status == OAR_OK) set_machine(c, &o, &vtable);
     if (status == OAR_OK && (*cluster = oar_handle_new(OAR_CLUSTER, c)) == NULL) {
         OAR_GO(oargo_cluster_free(c->go));
         status = OAR_ERR_NO_MEMORY;
@@ -130,7 +142,8 @@ static oar_status init_server(struct oar_cluster_object *c, uint64_t id, struct 
     void *user_data;
     s->in_cluster = true;
     if (c->pull) return (s->work = oar_work_queue_new()) == NULL ? OAR_ERR_NO_MEMORY : OAR_OK;
-    OAR_TRY(oar_machine_new(&c->vtable, NULL, &s->machine));
+    if ((s->machine = oar_alloc(sizeof *s->machine)) == NULL) return OAR_ERR_NO_MEMORY;
+    s->machine->vtable = c->vtable;
     oar_status status = oar_call_factory(c->machine_new, c->user_data, id, &user_data);
     if (status != OAR_OK) s->machine->vtable.destroy = NULL; /* the factory created nothing to destroy */
     s->machine->user_data = user_data;
@@ -201,6 +214,19 @@ static oar_status lock_cluster(oar_cluster *cluster, uint64_t server_id, struct 
 static void unlock_cluster(oar_cluster *cluster, struct oar_cluster_object *c) {
     pthread_mutex_unlock(&c->mutex);
     oar_handle_leave(cluster);
+}
+
+oar_status oar_cluster_set_machine(oar_cluster *cluster, const oar_cluster_options *options) {
+    OAR_ENTER();
+    oar_cluster_options o;
+    oar_state_machine vtable;
+    struct oar_cluster_object *c;
+    OAR_TRY(copy_options(&o, &vtable, options));
+    OAR_TRY(lock_cluster(cluster, 0, &c));
+    bool same_mode = c->pull == ((o.flags & OAR_CLUSTER_PULL) != 0);
+    if (same_mode) set_machine(c, &o, &vtable);
+    unlock_cluster(cluster, c);
+    return same_mode ? OAR_OK : oar_failed(OAR_ERR_FLAGS, "oar_cluster_options.flags must be the same as for oar_cluster_new");
 }
 
 oar_status oar_cluster_start(oar_cluster *cluster, uint64_t server_id) {

@@ -54,6 +54,7 @@ type statusMapping struct {
 var statuses = []statusMapping{
 	{server.ErrUnknown, C.OAR_ERR_UNKNOWN},
 	{errPending, C.OAR_ERR_PENDING},
+	{server.ErrRejected, C.OAR_ERR_REJECTED},
 	{server.ErrNotSent, C.OAR_ERR_NOT_SENT},
 	{errTimeout, C.OAR_ERR_TIMEOUT},
 	{server.ErrStuck, C.OAR_ERR_TIMEOUT},
@@ -81,6 +82,7 @@ var statuses = []statusMapping{
 	{server.ErrTransferTarget, C.OAR_ERR_TRANSFER_TARGET},
 	{server.ErrTransferOpen, C.OAR_ERR_TRANSFER_OPEN},
 	{server.ErrTransferFailed, C.OAR_ERR_TRANSFER_FAILED},
+	{server.ErrUpgrade, C.OAR_ERR_UPGRADE},
 	{server.ErrFenced, C.OAR_ERR_FENCED},
 	{server.ErrNotReady, C.OAR_ERR_NOT_READY},
 	{server.ErrNoGroup, C.OAR_ERR_NO_GROUP},

@@ -11,6 +11,7 @@ import (
 // machineFeatures lists the optional interfaces that a host's state machine implements.
 type machineFeatures struct {
 	snapshots, scheduled, hashed, concurrent, durable bool
+	admits                                            bool // the host checks commands before they enter the log
 	resultsRepeat                                     bool // a replayed command must return the same result
 	machineMetadata
 }
@@ -19,6 +20,9 @@ type machineFeatures struct {
 type machineMetadata struct {
 	resultBytesMax       uint64 // 0 if unknown
 	application, version string // empty if unknown
+	formerNames          []string
+	build                uint64 // 0 selects the hash of the process's code
+	declaration
 }
 
 // Each of these types implements optional interfaces of package statemachine. A server detects those interfaces by type
@@ -60,6 +64,15 @@ func (m hostMachine) ResultBytesMax() int {
 // Application implements statemachine.Identified.
 func (m hostMachine) Application() (name, version string) { return m.application, m.version }
 
+// FormerNames implements statemachine.Renamed.
+func (m hostMachine) FormerNames() []string { return m.formerNames }
+
+// Build implements statemachine.Built.
+func (m hostMachine) Build() uint64 { return m.build }
+
+// ResultsVary implements statemachine.VaryingResults.
+func (m hostMachine) ResultsVary() bool { return m.resultsVary }
+
 // StateHash implements statemachine.Hasher.
 func (s withStateHash) StateHash() uint64 {
 	hash, err := s.h.hash()
@@ -71,7 +84,7 @@ func (s withStateHash) StateHash() uint64 {
 func (withConcurrentQuery) ConcurrentQuery() {}
 
 func newStateMachine(h host, has machineFeatures) statemachine.StateMachine {
-	m, x, c := hostMachine{h, has.scheduled, has.machineMetadata}, withStateHash{h}, withConcurrentQuery{}
+	m, x, c := hostMachine{h, has.scheduled, has.admits, !has.resultsRepeat, has.machineMetadata}, withStateHash{h}, withConcurrentQuery{}
 	d := durableMachine{m}
 	switch {
 	case has.durable && has.hashed && has.concurrent:

@@ -12,7 +12,9 @@ static oar_status check_options(const struct oar_server_object *s, const oar_gro
     if ((o->machine == NULL) != (s->work != NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "oar_group_options.machine must be NULL if the server uses OAR_SERVER_PULL, and is required otherwise");
     if (o->machine != NULL && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags requires OAR_SERVER_PULL");
-    return OAR_OK;
+    if (o->machine != NULL && o->pull_declaration != NULL)
+        return oar_failed(OAR_ERR_ARGUMENT, "pull_declaration requires OAR_SERVER_PULL; use oar_state_machine.declaration");
+    return oar_check_declaration(o->pull_declaration);
 }
 
 static oar_status open_group(struct oar_server_object *s, uint64_t group, oar_group_options *o) {
@@ -31,7 +33,7 @@ static oar_status open_group(struct oar_server_object *s, uint64_t group, oar_gr
 oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_group_options *options) {
     OAR_ENTER();
     oar_group_options o;
-    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_group_options", sizeof o));
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_group_options", OAR_SIZE_BEFORE(oar_group_options, pull_declaration)));
     OAR_TRY(oar_check_may_wait());
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;

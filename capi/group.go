@@ -54,7 +54,7 @@ func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.
 		h, features = newPullHost(s.object.work, C.uint64_t(id), extra.entries, o.pull_flags)
 	}
 	features.machineMetadata = s.metadata
-	features.resultBytesMax = uint64(o.result_bytes_max)
+	features.resultBytesMax, features.declaration = uint64(o.result_bytes_max), declarationOf(m, o.pull_declaration)
 	g := node.Group{
 		ID: id, New: o.flags&C.OAR_OPEN_NEW_GROUP != 0,
 		StateMachine: newStateMachine(withResultCheck(h, features, extra.resultCheck), features),

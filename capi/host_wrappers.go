@@ -32,8 +32,8 @@ func (c resultCheckingHost) apply(entries []statemachine.Entry, results [][]byte
 }
 
 // machineReset wraps a host so that its state machine can be emptied for a repair. It takes a snapshot just before the
-// first change of the state. Taking the snapshot in oar_server_start would block a program in pull mode that starts its
-// worker threads only afterwards.
+// first change of the state, the version or the schema. Taking the snapshot in oar_server_start would block a program
+// in pull mode that starts its worker threads only afterwards.
 //
 // No lock is needed: a server makes one change at a time, and a repair begins only after the server has closed.
 type machineReset struct {
@@ -71,4 +71,14 @@ func (r *machineReset) restore(snapshot io.Reader) error {
 func (r *machineReset) expire(index uint64, nanos int64) error {
 	r.captureEmptyState()
 	return r.host.expire(index, nanos)
+}
+
+func (r *machineReset) setVersion(active uint64) error {
+	r.captureEmptyState()
+	return r.host.setVersion(active)
+}
+
+func (r *machineReset) setSchema(active statemachine.Schema) error {
+	r.captureEmptyState()
+	return r.host.setSchema(active)
 }

@@ -370,6 +370,8 @@ struct oar_machine {
 /* oar_machine_new validates and copies the callbacks, and oar_machine_free releases the copy. oar_machine_destroy calls
  * the destroy callback, at most once. */
 oar_status oar_machine_new(const oar_state_machine *vtable, void *user_data, struct oar_machine **machine);
+/* Validates a declaration, which may be NULL. Go copies it before the public function returns. */
+oar_status oar_check_declaration(const oar_declaration *declaration);
 void oar_machine_free(struct oar_machine *m);
 void oar_machine_destroy(struct oar_machine *m);
 /* Sets *text to the error message of the callback named `what`, or to NULL for OAR_OK. It takes ownership of `message`,
@@ -392,6 +394,12 @@ oar_status oar_machine_expire(struct oar_machine *m, uint64_t index, int64_t tim
 uint64_t oar_machine_hash(struct oar_machine *m);
 oar_status oar_machine_load(struct oar_machine *m, uint64_t *index, struct oar_records *records, char **text);
 oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t flags, const oar_record *records, size_t count, char **text);
+oar_status oar_machine_set_version(struct oar_machine *m, uint64_t active, char **text);
+oar_status oar_machine_migrate(struct oar_machine *m, uint64_t to, const oar_entry *entry, char **text);
+oar_status oar_machine_set_schema(struct oar_machine *m, const char *const *items, size_t count, uint32_t flags, char **text);
+oar_status oar_machine_change_schema(struct oar_machine *m, const char *const *items, size_t count, char **text);
+/* Calls admit for each command, and leaves the reasons for rejections in m->results. */
+oar_status oar_machine_admit(struct oar_machine *m, const oar_entry *commands, size_t count, char **text);
 
 /* A work item for a state machine in pull mode. */
 struct oar_work_item {
@@ -425,7 +433,7 @@ void oar_work_close(struct oar_work_queue *q);
 
 #define OAR_PULL_ALL                                                                                                   \
     (OAR_PULL_CONCURRENT_QUERIES | OAR_PULL_NO_SNAPSHOTS | OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED | OAR_PULL_DURABLE | \
-     OAR_PULL_RESULTS_REPEAT)
+     OAR_PULL_RESULTS_REPEAT | OAR_PULL_ADMIT)
 
 /* ---- Memberships and plans (membership.c) ---- */
 

@@ -109,8 +109,8 @@ void oar_callback_message(char **text, char *message, oar_status status, const c
     *text = message;
 }
 
-oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text) {
-    struct oar_results *r = &m->results;
+/* Empties `r` for a batch of `count` entries. */
+static oar_status begin_results(struct oar_results *r, size_t count, char **text) {
     if (count > r->cap) {
         uint32_t *larger = realloc(r->lengths, count * sizeof *larger);
         if (larger == NULL) {
@@ -122,6 +122,12 @@ oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, si
     }
     r->count = count;
     r->ended = r->current_start = r->bytes.len = 0;
+    return OAR_OK;
+}
+
+oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text) {
+    struct oar_results *r = &m->results;
+    OAR_TRY(begin_results(r, count, text));
     oar_callback_enter();
     oar_status status = m->vtable.apply(m->user_data, entries, count, r);
     oar_callback_message(text, oar_callback_leave(), status, "apply");
@@ -205,4 +211,53 @@ oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t fl
     oar_status status = m->vtable.commit(m->user_data, index, flags, records, count);
     oar_callback_message(text, oar_callback_leave(), status, "commit");
     return status;
+}
+
+oar_status oar_machine_set_version(struct oar_machine *m, uint64_t active, char **text) {
+    *text = NULL;
+    if (m->vtable.set_version == NULL) return OAR_OK;
+    oar_callback_enter();
+    oar_status status = m->vtable.set_version(m->user_data, active);
+    oar_callback_message(text, oar_callback_leave(), status, "set_version");
+    return status;
+}
+
+oar_status oar_machine_migrate(struct oar_machine *m, uint64_t to, const oar_entry *entry, char **text) {
+    *text = NULL;
+    if (m->vtable.migrate == NULL) return OAR_OK;
+    oar_callback_enter();
+    oar_status status = m->vtable.migrate(m->user_data, to, entry);
+    oar_callback_message(text, oar_callback_leave(), status, "migrate");
+    return status;
+}
+
+oar_status oar_machine_set_schema(struct oar_machine *m, const char *const *items, size_t count, uint32_t flags, char **text) {
+    oar_callback_enter();
+    oar_status status = m->vtable.set_schema(m->user_data, items, count, flags);
+    oar_callback_message(text, oar_callback_leave(), status, "set_schema");
+    return status;
+}
+
+oar_status oar_machine_change_schema(struct oar_machine *m, const char *const *items, size_t count, char **text) {
+    oar_callback_enter();
+    oar_status status = m->vtable.change_schema(m->user_data, items, count);
+    oar_callback_message(text, oar_callback_leave(), status, "change_schema");
+    return status;
+}
+
+oar_status oar_machine_admit(struct oar_machine *m, const oar_entry *commands, size_t count, char **text) {
+    *text = NULL;
+    OAR_TRY(begin_results(&m->results, count, text));
+    for (size_t i = 0; i < count; i++) {
+        char *message;
+        oar_callback_enter();
+        oar_status status = m->vtable.admit(m->user_data, commands[i].command, commands[i].command_len);
+        oar_callback_message(&message, oar_callback_leave(), status, "admit");
+        /* An empty reason would admit the command. */
+        const char *reason = status == OAR_OK ? "" : message != NULL && *message != 0 ? message : "admit gave no reason";
+        status = oar_results_add(&m->results, reason, strlen(reason));
+        free(message);
+        OAR_TRY(status);
+    }
+    return OAR_OK;
 }

@@ -27,13 +27,21 @@ type host interface {
 	hash() (uint64, error)
 	load() (index uint64, records []statemachine.Record, err error)
 	commit(index uint64, records []statemachine.Record, all bool) error
+	setVersion(active uint64) error
+	migrate(to uint64, entry statemachine.Entry) error
+	setSchema(active statemachine.Schema) error
+	changeSchema(next []string) error
+	// admit sets reasons[i] to the reason for rejecting commands[i], or leaves it empty.
+	admit(commands []statemachine.Entry, reasons [][]byte) error
 }
 
 // hostMachine adapts a host to statemachine.StateMachine. A failure in the host stops the replica with the host's error
 // message.
 type hostMachine struct {
-	host      host
-	scheduled bool // the host has timers
+	host        host
+	scheduled   bool // the host has timers
+	admits      bool // the host checks commands before they enter the log
+	resultsVary bool // the host has not promised that equal commands have equal results
 
 	machineMetadata
 }

@@ -21,6 +21,7 @@
 //	machine.c, machine.go, push.go         state machines in push mode
 //	work.c, pull.go                        state machines in pull mode
 //	features.go, durable.go                optional features of state machines
+//	upgrade.go                             versions, schemas and admission
 //	host_wrappers.go                       comparing replayed results; emptying a state machine for a repair
 //	parts.*, database.go, network*.go      the host's database and network, and their checks
 //	cluster.*, memory_cluster.go           in-memory clusters for tests

@@ -27,7 +27,7 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 	features := machineFeatures{
 		snapshots: flags&C.OAR_PULL_NO_SNAPSHOTS == 0, scheduled: flags&C.OAR_PULL_SCHEDULED != 0, hashed: flags&C.OAR_PULL_STATE_HASH != 0,
 		concurrent: flags&C.OAR_PULL_CONCURRENT_QUERIES != 0, durable: flags&C.OAR_PULL_DURABLE != 0,
-		resultsRepeat: flags&C.OAR_PULL_RESULTS_REPEAT != 0,
+		resultsRepeat: flags&C.OAR_PULL_RESULTS_REPEAT != 0, admits: flags&C.OAR_PULL_ADMIT != 0,
 	}
 	return &pullHost{queue: q, group: group, entries: entries, noSnapshots: !features.snapshots}, features
 }
@@ -72,12 +72,25 @@ func (p *pullHost) newItem(kind C.uint32_t) *C.struct_oar_work_item {
 	return item
 }
 
-func (p *pullHost) apply(entries []statemachine.Entry, results [][]byte) error {
+func (p *pullHost) newItemWithEntries(kind C.uint32_t, entries []statemachine.Entry) *C.struct_oar_work_item {
 	at, size := p.entries.fill(entries)
-	item := p.newItem(C.OAR_WORK_APPLY)
+	item := p.newItem(kind)
 	item.work.entries, item.work.entry_count = at, C.size_t(len(entries))
 	item.work.data, item.work.data_len = unsafe.Pointer(at), C.size_t(size)
-	_, err := p.submitAndWait(item, func(data []byte) {
+	return item
+}
+
+func (p *pullHost) apply(entries []statemachine.Entry, results [][]byte) error {
+	return p.runBatch(C.OAR_WORK_APPLY, entries, results)
+}
+
+func (p *pullHost) admit(commands []statemachine.Entry, reasons [][]byte) error {
+	return p.runBatch(C.OAR_WORK_ADMIT, commands, reasons)
+}
+
+// runBatch runs a work item that has one result for each entry.
+func (p *pullHost) runBatch(kind C.uint32_t, entries []statemachine.Entry, results [][]byte) error {
+	_, err := p.submitAndWait(p.newItemWithEntries(kind, entries), func(data []byte) {
 		lengths := unsafe.Slice((*uint32)(unsafe.Pointer(unsafe.SliceData(data))), len(entries))
 		resultsFromC(results, lengths, data[4*len(entries):])
 	})
@@ -177,4 +190,35 @@ func (p *pullHost) commit(index uint64, records []statemachine.Record, all bool)
 	defer C.free(unsafe.Pointer(item.work.records))
 	_, err := p.submitAndWait(item, nil)
 	return err
+}
+
+func (p *pullHost) setVersion(active uint64) error {
+	item := p.newItem(C.OAR_WORK_SET_VERSION)
+	item.work.version = C.uint64_t(active)
+	_, err := p.submitAndWait(item, nil)
+	return err
+}
+
+func (p *pullHost) migrate(to uint64, entry statemachine.Entry) error {
+	item := p.newItemWithEntries(C.OAR_WORK_MIGRATE, []statemachine.Entry{entry})
+	item.work.version = C.uint64_t(to)
+	_, err := p.submitAndWait(item, nil)
+	return err
+}
+
+func (p *pullHost) setSchema(active statemachine.Schema) error {
+	return p.runWithSchema(C.OAR_WORK_SET_SCHEMA, active)
+}
+
+func (p *pullHost) changeSchema(next []string) error {
+	return p.runWithSchema(C.OAR_WORK_CHANGE_SCHEMA, statemachine.Schema{Items: next})
+}
+
+func (p *pullHost) runWithSchema(kind C.uint32_t, schema statemachine.Schema) error {
+	return withSchemaInC(schema.Items, func(items **C.char, count C.size_t) error {
+		item := p.newItem(kind)
+		item.work.schema, item.work.schema_count, item.work.flags = items, count, schemaFlags(schema)
+		_, err := p.submitAndWait(item, nil)
+		return err
+	})
 }

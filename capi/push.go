@@ -25,6 +25,7 @@ func newPushHost(m *C.struct_oar_machine, entries *entryBuffer) (host, machineFe
 	return &pushHost{m: m, entries: entries}, machineFeatures{
 		snapshots: v.snapshot_write != nil, scheduled: v.next_due != nil, hashed: v.state_hash != nil, durable: v.load != nil,
 		concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
+		admits: v.admit != nil,
 	}
 }
 
@@ -43,13 +44,18 @@ func (p *pushHost) apply(entries []statemachine.Entry, results [][]byte) error {
 	if err := takeCallbackError(C.oar_machine_apply(p.m, at, C.size_t(len(entries)), &text), text); err != nil {
 		return err
 	}
+	p.takeResults(results)
+	return nil
+}
+
+// takeResults copies the results of the last batch out of C memory.
+func (p *pushHost) takeResults(results [][]byte) {
 	r := &p.m.results
 	lengths := unsafe.Slice((*uint32)(unsafe.Pointer(r.lengths)), int(r.ended))
 	resultsFromC(results, lengths, unsafe.Slice((*byte)(r.bytes.at), int(r.bytes.len)))
 	if r.bytes.cap > keptBufferBytesMax {
 		C.oar_bytes_free(&r.bytes)
 	}
-	return nil
 }
 
 func (p *pushHost) query(query []byte) ([]byte, error) {
@@ -152,4 +158,39 @@ func (p *pushHost) commit(index uint64, records []statemachine.Record, all bool)
 	defer C.free(unsafe.Pointer(at))
 	var text *C.char
 	return takeCallbackError(C.oar_machine_commit(p.m, C.uint64_t(index), commitFlags(all), at, C.size_t(len(records)), &text), text)
+}
+
+func (p *pushHost) setVersion(active uint64) error {
+	var text *C.char
+	return takeCallbackError(C.oar_machine_set_version(p.m, C.uint64_t(active), &text), text)
+}
+
+func (p *pushHost) migrate(to uint64, entry statemachine.Entry) error {
+	at, _ := p.entries.fill([]statemachine.Entry{entry})
+	var text *C.char
+	return takeCallbackError(C.oar_machine_migrate(p.m, C.uint64_t(to), at, &text), text)
+}
+
+func (p *pushHost) setSchema(active statemachine.Schema) error {
+	return withSchemaInC(active.Items, func(items **C.char, count C.size_t) error {
+		var text *C.char
+		return takeCallbackError(C.oar_machine_set_schema(p.m, items, count, schemaFlags(active), &text), text)
+	})
+}
+
+func (p *pushHost) changeSchema(next []string) error {
+	return withSchemaInC(next, func(items **C.char, count C.size_t) error {
+		var text *C.char
+		return takeCallbackError(C.oar_machine_change_schema(p.m, items, count, &text), text)
+	})
+}
+
+func (p *pushHost) admit(commands []statemachine.Entry, reasons [][]byte) error {
+	at, _ := p.entries.fill(commands)
+	var text *C.char
+	if err := takeCallbackError(C.oar_machine_admit(p.m, at, C.size_t(len(commands)), &text), text); err != nil {
+		return err
+	}
+	p.takeResults(reasons)
+	return nil
 }

@@ -5,6 +5,33 @@
 
 /* ---- Opening ---- */
 
+oar_status oar_check_declaration(const oar_declaration *declaration) {
+    if (declaration == NULL) return OAR_OK;
+    oar_declaration d;
+    OAR_TRY(oar_struct_copy_in(&d, sizeof d, declaration, "oar_declaration", sizeof d));
+    if (d.reserved != 0) return oar_failed(OAR_ERR_FLAGS, "oar_declaration.reserved must be 0");
+    if (d.version_min > d.version_max || (d.version_min == 0 && d.version_max != 0))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_declaration has versions %llu to %llu: version_min must be from 1 to version_max",
+                          (unsigned long long)d.version_min, (unsigned long long)d.version_max);
+    for (size_t i = 0; i < d.schema_count; i++)
+        if (d.schema == NULL || d.schema[i] == NULL) return oar_failed(OAR_ERR_ARGUMENT, "item %zu of oar_declaration.schema is NULL", i);
+    return OAR_OK;
+}
+
+/* Checks that a state machine has the callbacks that its declaration needs, and none that would never be called. */
+static oar_status check_declared_callbacks(const oar_state_machine *m) {
+    static const oar_declaration none;
+    OAR_TRY(oar_check_declaration(m->declaration));
+    const oar_declaration *d = m->declaration == NULL ? &none : m->declaration;
+    if (d->version_max > d->version_min && (m->set_version == NULL || m->migrate == NULL))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: a declaration of several versions requires set_version and migrate");
+    if (d->version_max == 0 && (m->set_version != NULL || m->migrate != NULL))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set_version and migrate require a declaration with versions");
+    if ((d->schema_count > 0) != (m->set_schema != NULL) || (d->schema_count > 0) != (m->change_schema != NULL))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set all of set_schema, change_schema and the declaration's schema, or none");
+    return OAR_OK;
+}
+
 static oar_status check_machine(const oar_state_machine *m) {
     if (m->flags & ~(OAR_MACHINE_CONCURRENT_QUERIES | OAR_MACHINE_RESULTS_VARY))
         return oar_failed(OAR_ERR_FLAGS, "oar_state_machine.flags (%#x) contains an unknown flag", m->flags);
@@ -18,7 +45,7 @@ static oar_status check_machine(const oar_state_machine *m) {
         return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set both next_due and expire, or neither");
     if ((m->load == NULL) != (m->commit == NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set both load and commit, or neither");
-    return OAR_OK;
+    return check_declared_callbacks(m);
 }
 
 oar_status oar_machine_new(const oar_state_machine *vtable, void *user_data, struct oar_machine **machine) {
@@ -60,10 +87,14 @@ static oar_status check_options(const oar_server_options *o) {
         return oar_failed(OAR_ERR_FLAGS, "oar_server_options: unknown bit in flags (%#x) or pull_flags (%#x), or reserved is not 0", o->flags, o->pull_flags);
     if (o->application_version != NULL && *o->application_version != 0 && (o->application == NULL || *o->application == 0))
         return oar_failed(OAR_ERR_ARGUMENT, "application_version is set without application: set the name too");
+    if (o->former_name_count > 8) return oar_failed(OAR_ERR_ARGUMENT, "former_name_count is %zu, but the maximum is 8", o->former_name_count);
+    for (size_t i = 0; i < o->former_name_count; i++)
+        if (o->former_names == NULL || o->former_names[i] == NULL) return oar_failed(OAR_ERR_ARGUMENT, "former_names[%zu] is NULL", i);
     if (o->flags & OAR_SERVER_PULL)
-        return o->machine == NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "machine must be NULL with OAR_SERVER_PULL");
+        return o->machine == NULL ? oar_check_declaration(o->pull_declaration) : oar_failed(OAR_ERR_ARGUMENT, "machine must be NULL with OAR_SERVER_PULL");
     if (o->machine == NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_server_options.machine is required unless OAR_SERVER_PULL is set");
     if (o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags requires OAR_SERVER_PULL");
+    if (o->pull_declaration != NULL) return oar_failed(OAR_ERR_ARGUMENT, "pull_declaration requires OAR_SERVER_PULL; use oar_state_machine.declaration");
     return OAR_OK;
 }
 

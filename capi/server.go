@@ -95,6 +95,8 @@ func newServerBinding(
 func openServer(object *C.struct_oar_server_object, o *C.oar_server_options, member launch.Options) (s *serverBinding, err error) {
 	s = newServerBinding(object, o.pull_flags, apply.NewResultCheck(member.LogDir(), uint64(o.program)), machineMetadata{
 		resultBytesMax: uint64(o.result_bytes_max), application: C.GoString(o.application), version: C.GoString(o.application_version),
+		declaration: declarationOf(object.machine, o.pull_declaration),
+		formerNames: stringsFromC(o.former_names, o.former_name_count), build: uint64(o.build),
 	})
 	s.options = member
 	if object.log != nil {

@@ -31,7 +31,7 @@ func oargo_server_group_info(h C.uintptr_t, group C.uint64_t, out *C.oar_group_i
 		fenced: boolToC(st.Fenced != nil), refused: boolToC(st.Refusal != ""),
 		voters: C.uint32_t(len(st.Membership.Voters)), learners: C.uint32_t(len(st.Membership.Learners)),
 		membership_index: C.uint64_t(st.MembershipIndex), successor: C.uint64_t(st.Successor), flags: groupFlags(&st),
-		priority: C.uint32_t(st.Priority),
+		priority: C.uint32_t(st.Priority), version: C.uint64_t(st.Upgrade.Version),
 	}
 	return C.OAR_OK
 }
@@ -47,6 +47,10 @@ func groupFlags(st *server.GroupStatus) (flags C.uint32_t) {
 		{st.Lease, C.OAR_GROUP_LEASE},
 		{st.StorageHung, C.OAR_GROUP_STORAGE_HUNG},
 		{st.ApplyHung > 0, C.OAR_GROUP_APPLY_HUNG},
+		{st.Upgrade.Finalized, C.OAR_GROUP_FINALIZED},
+		{st.Upgrade.Held, C.OAR_GROUP_HELD},
+		{len(st.Checks.Differences) > 0, C.OAR_GROUP_DIFFERS},
+		{st.Checks.Quarantined, C.OAR_GROUP_QUARANTINED},
 	} {
 		if one.holds {
 			flags |= one.bit

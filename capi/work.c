@@ -157,7 +157,7 @@ oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oa
     return status;
 }
 
-/* Reports whether the output of an APPLY item has one length for each entry, followed by exactly that many bytes. */
+/* Reports whether the output of an APPLY or ADMIT item has one length for each entry, followed by exactly that many bytes. */
 static bool valid_apply_output(const struct oar_work_item *item, const void *data, size_t data_len) {
     size_t head = item->work.entry_count * sizeof(uint32_t), sum = 0;
     if (data_len < head) return false;
@@ -185,6 +185,7 @@ static bool valid_load_output(const unsigned char *data, size_t data_len) {
 static bool valid_output(const struct oar_work_item *item, oar_status status, const void *data, size_t data_len) {
     if (status != OAR_OK) return true;
     switch (item->work.kind) {
+    case OAR_WORK_ADMIT:
     case OAR_WORK_APPLY: return valid_apply_output(item, data, data_len);
     case OAR_WORK_STATE_HASH: return data_len == 8;
     case OAR_WORK_NEXT_DUE: return data_len == 8 || data_len == 0;

@@ -175,6 +175,7 @@ static void run_server(oar_config *config, uint64_t id) {
     OAR_INIT(&options);
     options.machine = &machine;
     options.machine_user_data = calloc(1, sizeof(struct counters));
+    options.application = "counters";
     check(oar_server_open(config, id, &options, &server));
     check(oar_server_start(server));
     check(oar_server_wait_ready(server, 60 * OAR_SECOND));

@@ -35,6 +35,7 @@ static void serve(oar_config *config, uint64_t id) {
     oar_server_options first = {.struct_size = sizeof first, .machine = &machine, .machine_user_data = &last[1]};
     oar_group_options more = {.struct_size = sizeof more, .machine = &machine, .members = members, .member_count = 3};
     oar_server *server;
+    first.application = "tickets";
     check(oar_server_open(config, id, &first, &server));
     check(oar_server_start(server));
     for (uint64_t group = 2; group <= GROUPS; group++) {

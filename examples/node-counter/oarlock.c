@@ -49,6 +49,7 @@ static napi_value open_server(napi_env env, napi_callback_info info) {
     if (napi_get_value_string_utf8(env, a[0], file, sizeof file, &len) != napi_ok) return napi_throw_type_error(env, NULL, "expected a file name"), NULL;
     uint64_t id = number(env, a[1]);
     OAR_INIT(&options);
+    options.application = "counter";
     options.flags = OAR_SERVER_PULL, options.pull_flags = OAR_PULL_RESULTS_REPEAT;
     options.program = 1; /* the library cannot see script changes: raise this if results change */
     oar_status status = oar_config_load_file(file, &config);

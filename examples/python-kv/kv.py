@@ -80,7 +80,7 @@ def main() -> None:
             oarlock.format(sys.argv[2], member)
         return
     config, server_id, port = oarlock.Config.load(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
-    with oarlock.Server(config, server_id, Store()), oarlock.Client(config, read_from=oarlock.ReadFrom.ANY) as Handler.client:
+    with oarlock.Server(config, server_id, Store(), application="python-kv"), oarlock.Client(config, read_from=oarlock.ReadFrom.ANY) as Handler.client:
         ThreadingHTTPServer(("127.0.0.1", port), Handler).serve_forever()
 
 

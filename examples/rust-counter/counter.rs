@@ -77,7 +77,8 @@ fn restore(reader: Opaque) -> Outcome<i64> {
 
 fn serve(config: Opaque, id: u64) -> Outcome<()> {
     let mut handle = ptr::null_mut();
-    let options = ServerOptions { flags: SERVER_PULL, pull_flags: PULL_RESULTS_REPEAT, ..init() };
+    let application = b"counter\0".as_ptr().cast();
+    let options = ServerOptions { flags: SERVER_PULL, pull_flags: PULL_RESULTS_REPEAT, application, ..init() };
     check(unsafe { oar_server_open(config, id, &options, &mut handle) })?;
     let server = Server(handle);
     let captured = Mutex::new(HashMap::new()); // the values of snapshots that are still to be written

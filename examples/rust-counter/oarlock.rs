@@ -64,6 +64,8 @@ pub struct ServerOptions {
     pub log_destroy: Opaque,
     pub log_levels: *const c_char,
     pub program: u64,
+    pub result_bytes_max: u64,
+    pub application: *const c_char,
 }
 
 /// Returns a zeroed struct with its size set, like `OAR_INIT`. All structs above begin with their size.

@@ -67,7 +67,7 @@ extern "C" {
 /* The ABI version that this header describes. A library is compatible with a header if their major versions are equal
  * and the library's minor version is at least the header's. */
 #define OAR_ABI_MAJOR 1
-#define OAR_ABI_MINOR 3
+#define OAR_ABI_MINOR 4
 
 /* ---- Statuses ---------------------------------------------------------------------------------------------------- */
 
@@ -132,6 +132,7 @@ extern "C" {
     X(OAR_ERR_DISK_FULL, 219, 1u, "too few servers have disk space to commit new commands; reads still work")          \
     X(OAR_ERR_DENIED, 220, 0u, "the client's certificate lacks the required permission")                               \
     X(OAR_ERR_MEMBER_EXISTS, 221, 0u, "the id belongs to a member with a different store")                             \
+    X(OAR_ERR_UPGRADE, 222, 0u, "the group is not ready for this step of an upgrade; nothing was changed")             \
     X(OAR_ERR_STORAGE, 300, 8u, "the log or its disk failed")                                                          \
     X(OAR_ERR_NOT_FORMATTED, 301, 0u, "there is no store in the directory: check that its disk is mounted")            \
     X(OAR_ERR_FORMATTED, 302, 0u, "there is already a store in the directory")                                         \
@@ -146,6 +147,7 @@ extern "C" {
     X(OAR_ERR_ANSWER_TOO_LARGE, 404, 0u, "the query's answer is longer than the limit")                                \
     X(OAR_ERR_SNAPSHOT, 405, 1u, "the state machine could not take a snapshot; the replica keeps running")             \
     X(OAR_ERR_CHECK_FAILED, 406, 0u, "the check failed; the error message and report identify the violated rule")      \
+    X(OAR_ERR_REJECTED, 407, 0u, "the state machine rejected the command before it entered the log")                   \
     X(OAR_ERR_INTERNAL, 500, 2u, "internal library error; please report it along with the error message")
 
 /* A status code: OAR_OK or one of the OAR_ERR_ values in OAR_STATUS_LIST. */
@@ -332,6 +334,24 @@ typedef struct oar_record {
     uint64_t reserved;
 } oar_record;
 
+/* Since ABI 1.4. Declares the versions and the schema that a state machine implements, so that the program can be
+ * upgraded one server at a time (see docs/upgrades.md). The library copies the struct and its strings.
+ *
+ * A group has one active version. The leader raises it by one, with a log entry, when every member implements the next
+ * version. A new, empty state machine is in version_min. A server stops before an entry or a snapshot whose version is
+ * outside its range.
+ *
+ * A schema is for libraries that derive commands from types. It has one item for each method, argument and field. An
+ * item becomes active when every member declares it, and stays active while some member does. */
+typedef struct oar_declaration {
+    uint32_t struct_size;
+    uint32_t reserved;         /* must be 0 */
+    uint64_t version_min;      /* 1 or greater. If both versions are 0, the state machine is in version 1 */
+    uint64_t version_max;
+    const char *const *schema; /* the items, in any order; the library does not interpret them */
+    size_t schema_count;       /* 0 if the state machine has no schema */
+} oar_declaration;
+
 /* The callbacks that implement the application's state machine.
  *
  * The state machine must be deterministic: the same commands must produce the same state and the same results on every
@@ -397,7 +417,9 @@ typedef struct oar_state_machine {
     int (*next_due)(void *user_data, int64_t *time);
     oar_status (*expire)(void *user_data, uint64_t index, int64_t time);
 
-    /* Optional. Returns a hash of the state. Servers that have executed the same entries must return the same hash. */
+    /* Optional. Returns a hash of the state. Servers that have executed the same entries must return the same hash.
+     * Running servers compare their hashes every few seconds, and quarantine a replica that differs from the majority
+     * (see docs/divergence.md). Commands are blocked until this callback returns. */
     uint64_t (*state_hash)(void *user_data);
 
     /* Optional. Releases user_data. Called exactly once, after all other callbacks, during the successful call to
@@ -420,7 +442,41 @@ typedef struct oar_state_machine {
      * If either callback fails, the replica stops. */
     oar_status (*load)(void *user_data, uint64_t *index, oar_records *records);
     oar_status (*commit)(void *user_data, uint64_t index, uint32_t flags, const oar_record *records, size_t record_count);
+
+    /* Since ABI 1.4. Optional. The versions and the schema that this state machine implements. If one of the next four
+     * callbacks fails, the replica stops. */
+    const oar_declaration *declaration;
+
+    /* Since ABI 1.4. Both are required if version_max is greater than version_min.
+     *
+     * set_version reports the active version, whose rules apply, query and the snapshot callbacks must follow. It is
+     * called at the start, before and after each restore, after load, and after each migrate. It must not change the
+     * replicated state.
+     *
+     * migrate converts the state from version `to` - 1 to version `to`. It runs on every server at the same entry,
+     * which has no command, and must be deterministic. If the state machine persists its state, commit follows. */
+    oar_status (*set_version)(void *user_data, uint64_t active);
+    oar_status (*migrate)(void *user_data, uint64_t to, const oar_entry *entry);
+
+    /* Since ABI 1.4. Both are required if the declaration has a schema. The items are sorted, and are valid until the
+     * callback returns.
+     *
+     * set_schema reports the active schema, whenever set_version would be called. It must not change the replicated
+     * state. `items` is NULL if the group has no schema yet. `flags` is OAR_SCHEMA_LEGACY or 0.
+     *
+     * change_schema runs at the entry that activates a schema, before migrate. It must set each added field to its
+     * initial value. The group's first schema must reset nothing. */
+    oar_status (*set_schema)(void *user_data, const char *const *items, size_t count, uint32_t flags);
+    oar_status (*change_schema)(void *user_data, const char *const *items, size_t count);
+
+    /* Since ABI 1.4. Optional. Checks a command on the leader, before the command enters the log. To reject it, return
+     * oar_fail("why"): the caller receives OAR_ERR_REJECTED with that message, and the replica keeps running. admit
+     * must not change the state, which may not reflect all earlier commands yet. A leader that runs an older program
+     * admits other commands, so apply must still handle any command. */
+    oar_status (*admit)(void *user_data, const void *command, size_t command_len);
 } oar_state_machine;
+
+#define OAR_SCHEMA_LEGACY 1u /* the group is not finalized: execute commands as the program did before ABI 1.4 */
 
 #define OAR_COMMIT_ALL 1u /* the given records replace all previously stored records */
 
@@ -497,6 +553,17 @@ typedef struct oar_server_options {
      * set. Both strings are copied. */
     const char *application;
     const char *application_version;
+    /* Since ABI 1.4. Optional; requires OAR_SERVER_PULL. Like oar_state_machine.declaration. Versions enable
+     * SET_VERSION and MIGRATE work, and a schema enables SET_SCHEMA and CHANGE_SCHEMA work. */
+    const oar_declaration *pull_declaration;
+    /* Since ABI 1.4. At most 8 earlier values of `application`, which are copied. They let you rename the application
+     * one server at a time. An application that had no name need not declare that. */
+    const char *const *former_names;
+    size_t former_name_count;
+    /* Since ABI 1.4. A hash of the state machine's code, which tells the state checks whether two servers run the same
+     * program. If it is 0, the library hashes the executable and its libraries. Set it if the code lives elsewhere,
+     * such as in scripts. Unlike `program`, it must be equal on all servers that run the same code. */
+    uint64_t build;
 } oar_server_options;
 
 #define OAR_SERVER_PULL 1u /* pull mode: application threads run the state machine; see oar_work_next */
@@ -630,6 +697,7 @@ typedef struct oar_group_info {
     uint64_t successor;      /* if OAR_GROUP_TRANSFERRING is set, the transfer target's id; 0 if not yet chosen */
     uint32_t flags;          /* OAR_GROUP_ bits */
     uint32_t priority;       /* this server's priority; leadership moves to a voter with a higher priority */
+    uint64_t version;        /* since ABI 1.4: the active version of the application */
 } oar_group_info;
 
 #define OAR_GROUP_CHANGING 1u      /* a membership change is in progress */
@@ -640,6 +708,10 @@ typedef struct oar_group_info {
                                     * election timeout */
 #define OAR_GROUP_APPLY_HUNG 32u   /* the state machine is stalled: entries are waiting, but none has been executed for
                                     * an election timeout */
+#define OAR_GROUP_FINALIZED 64u    /* since ABI 1.4, like the next three: the group uses versions and schemas */
+#define OAR_GROUP_HELD 128u        /* an operator holds the activation of new versions and schemas */
+#define OAR_GROUP_DIFFERS 256u     /* some replicas of the group differ; oar_server_problems names them */
+#define OAR_GROUP_QUARANTINED 512u /* this replica differs from the majority, and serves no reads */
 
 /* Returns the state of a group on this server, without waiting for disk or network. */
 OAR_API oar_status oar_server_group_info(oar_server *server, uint64_t group, oar_group_info *info);
@@ -839,7 +911,12 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_WORK_EXPIRE 256u          /* run the timers that are due at `time`; `index` is the triggering log entry */
 #define OAR_WORK_LOAD 512u            /* return the stored index and records (see oar_work_done) */
 #define OAR_WORK_COMMIT 1024u         /* store `index` and `records` with the state; check `flags` for OAR_COMMIT_ALL */
-#define OAR_WORK_ALL 2047u
+#define OAR_WORK_SET_VERSION 2048u    /* since ABI 1.4, like the next four. `version` is the active version */
+#define OAR_WORK_MIGRATE 4096u        /* convert the state to `version`; `entries` holds the entry that activates it */
+#define OAR_WORK_SET_SCHEMA 8192u     /* `schema` is the active schema; check `flags` for OAR_SCHEMA_LEGACY */
+#define OAR_WORK_CHANGE_SCHEMA 16384u /* `schema` becomes active: set the added fields to their initial values */
+#define OAR_WORK_ADMIT 32768u         /* check the commands in `entries`; return the rejections (see oar_work_done) */
+#define OAR_WORK_ALL 65535u
 #define OAR_WORK_CLOSED 0x80000000u   /* there is no more work; do not call oar_work_done for this item */
 
 #define OAR_PULL_CONCURRENT_QUERIES 1u /* queries may run on several threads while other work is in progress */
@@ -849,6 +926,7 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_PULL_DURABLE 16u           /* the state machine persists its own state; enables LOAD and COMMIT work */
 #define OAR_PULL_RESULTS_REPEAT 32u    /* stop the replica if a command returns a different result when replayed after a
                                         * restart (the opposite of OAR_MACHINE_RESULTS_VARY) */
+#define OAR_PULL_ADMIT 64u             /* since ABI 1.4: the state machine checks commands; enables ADMIT work */
 
 /* A work item. Each field's comment begins with the OAR_WORK_ kinds that use the field. */
 typedef struct oar_work {
@@ -857,9 +935,10 @@ typedef struct oar_work {
     uint64_t id;               /* identifies this item; pass it to oar_work_done */
     uint64_t group;
     const oar_entry *entries;  /* APPLY: the entries. In memory, the array is directly followed by the bytes of all its
-                                * commands, concatenated in order */
+                                * commands, concatenated in order. MIGRATE, ADMIT: the same; for ADMIT, the index, term
+                                * and time are 0 */
     size_t entry_count;
-    const void *data;          /* QUERY: the query. APPLY: the buffer that holds the entries and then their commands */
+    const void *data;          /* QUERY: the query. APPLY, MIGRATE, ADMIT: the entries and then their commands */
     size_t data_len;
     uint64_t snapshot;         /* SNAPSHOT_WRITE, SNAPSHOT_RELEASE: id of the item that captured the snapshot */
     oar_writer *writer;        /* SNAPSHOT_WRITE: the output stream, valid until oar_work_done */
@@ -869,8 +948,11 @@ typedef struct oar_work {
     int64_t time;              /* EXPIRE: cluster time */
     const oar_record *records; /* COMMIT: the records to store. This and the following fields require ABI 1.2 */
     size_t record_count;
-    uint32_t flags;            /* COMMIT: OAR_COMMIT_ALL or 0 */
+    uint32_t flags;            /* COMMIT: OAR_COMMIT_ALL or 0. SET_SCHEMA: OAR_SCHEMA_LEGACY or 0 */
     uint32_t reserved;
+    uint64_t version;          /* SET_VERSION, MIGRATE: the version. This and the following fields require ABI 1.4 */
+    const char *const *schema; /* SET_SCHEMA, CHANGE_SCHEMA: the sorted items; NULL if the group has no schema yet */
+    size_t schema_count;
 } oar_work;
 
 /* Waits for the next work item that matches `kinds`, a mask of OAR_WORK_ bits. The item is valid until you complete it
@@ -882,13 +964,14 @@ typedef struct oar_work {
 OAR_API oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oar_work *work);
 
 /* Completes a work item. Call it once, on the thread that fetched the item. If `status` is OAR_OK, `data` contains the
- * output that the item's kind requires. Two kinds have structured output, with integers in native byte order:
+ * output that the item's kind requires. Three kinds have structured output, with integers in native byte order:
  *   - OAR_WORK_APPLY: the lengths of all results as 32-bit integers, followed by the concatenated results.
+ *   - OAR_WORK_ADMIT: like OAR_WORK_APPLY. An empty result admits the command; any other is the reason to reject it.
  *   - OAR_WORK_LOAD: the stored index as a 64-bit integer, followed by the records. Each record consists of a 32-bit
  *     key length, a 32-bit value length, the key and the value.
  *
  * For any other `status`, `data` is the error message, and the effect is the same as if the corresponding callback had
- * failed.
+ * failed. A failed OAR_WORK_ADMIT item rejects all its commands.
  *
  * Returns OAR_ERR_ARGUMENT if `data` is invalid; you must then call this function again for the same item. Returns
  * OAR_ERR_ORDER if this thread has no unfinished item with this id. */
@@ -1263,7 +1346,9 @@ OAR_API oar_status oar_client_free(oar_client *client);
  *   - INSTALLED: the state machine was restored from a snapshot fetched from another server.
  *   - TROUBLE: a problem occurred. Either the server retries the operation, or an operator must intervene.
  *   - FENCED: the replica has stopped after a failure.
- *   - SET_BACK: the state was rolled back to a backup. */
+ *   - SET_BACK: the state was rolled back to a backup.
+ *   - DIFFERENCE, QUARANTINE: replicas differ, or this replica is quarantined. If `text` is empty, that has ended.
+ *   - UPGRADE: the group was finalized, or activated a version or a schema; see oar_group_info.version. */
 #define OAR_EVENT_LIST(X)                                                                                              \
     X(OAR_EVENT_LOG, 1, "log")                                                                                         \
     X(OAR_EVENT_ROLE, 2, "role")                                                                                       \
@@ -1282,7 +1367,10 @@ OAR_API oar_status oar_client_free(oar_client *client);
     X(OAR_EVENT_CHANGE_GIVEN_UP, 15, "membership change given up")                                                     \
     X(OAR_EVENT_TRANSFER_ENDED, 16, "leadership transfer ended")                                                       \
     X(OAR_EVENT_REMOVED, 17, "removed")                                                                                \
-    X(OAR_EVENT_SET_BACK, 18, "set back to a backup")
+    X(OAR_EVENT_SET_BACK, 18, "set back to a backup")                                                                  \
+    X(OAR_EVENT_DIFFERENCE, 19, "difference")                                                                          \
+    X(OAR_EVENT_QUARANTINE, 20, "quarantine")                                                                          \
+    X(OAR_EVENT_UPGRADE, 21, "upgrade")
 
 enum oar_event_number {
 #define OAR_EVENT_MEMBER_(name, number, text) name = number,
@@ -1358,6 +1446,7 @@ typedef struct oar_group_options {
     const uint64_t *members;
     size_t member_count;
     uint64_t result_bytes_max;         /* as in oar_server_options */
+    const oar_declaration *pull_declaration; /* since ABI 1.4; as in oar_server_options */
 } oar_group_options;
 
 /* Declares that the group is new, so this server may help bootstrap it. Never set this flag for a group that existed
@@ -1516,12 +1605,18 @@ typedef struct oar_cluster_options {
     void *machine_new_user_data;
     oar_config *config;                /* supplies the timing, snapshot, limit, size and priority settings; NULL selects
                                         * the defaults, with short timeouts */
+    const oar_declaration *pull_declaration; /* since ABI 1.4; as in oar_server_options; requires OAR_CLUSTER_PULL */
 } oar_cluster_options;
 
 #define OAR_CLUSTER_PULL 1u /* pull mode: application threads run the state machines; see oar_work_next */
 
 /* Creates a cluster without starting its servers. The configuration is copied. */
 OAR_API oar_status oar_cluster_new(const oar_cluster_options *options, oar_cluster **cluster);
+
+/* Since ABI 1.4. Replaces the state machine for every server that starts after this call; running servers keep theirs.
+ * To test a rolling upgrade, call it and then restart the servers one at a time. options->servers and options->config
+ * are ignored, and options->flags must be the same as for oar_cluster_new. */
+OAR_API oar_status oar_cluster_set_machine(oar_cluster *cluster, const oar_cluster_options *options);
 
 /* Starts a server from the data on its in-memory disk. If server_id is 0, starts every server that is not running. The
  * call does not wait for the state machine to be restored. Returns OAR_ERR_ORDER if the server is already running. This

@@ -51,6 +51,7 @@ from ._errors import (
     ProposalTimeout,
     QueryError,
     Refused,
+    RejectedError,
     ResultTooLarge,
     SessionError,
     SnapshotError,
@@ -64,11 +65,12 @@ from ._errors import (
     TransferTarget,
     UnknownOutcome,
     Unsupported,
+    UpgradeError,
     UsageError,
     WouldDeadlock,
 )
 from ._events import Event, Events
-from ._machine import CommandError, Durable, Entry, StateMachine
+from ._machine import Admitter, CommandError, Durable, Entry, StateMachine, Typed, Versioned
 from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember
 from ._node import Node
 from ._proxy import connect, node_of, serve
@@ -95,4 +97,5 @@ __all__ = [
     "TransferTarget", "UnknownOutcome", "Unsupported", "UsageError", "WouldDeadlock", "__version__", "cluster_time",
     "command", "connect", "debug_counts", "format", "format_joining", "node_of", "query", "replicated", "restore",
     "runtime_configure", "serve", "version",
+    "Admitter", "RejectedError", "Typed", "UpgradeError", "Versioned",
 ]  # fmt: skip

@@ -20,11 +20,12 @@ from ._abi_types import RecordStruct as RecordStruct
 from ._abi_types import ServerOptions as ServerOptions
 from ._abi_types import checked_text as checked_text
 from ._abi_types import checked_int as checked_int
+from ._abi_types import decode_schema as decode_schema
 from ._errors import AbiError, Error, Failure, error_from_failure
 from ._status import Status
 
 ABI_MAJOR = 1
-ABI_MINOR = 3
+ABI_MINOR = 4
 FOREVER = -1
 SERVER_PULL = 1
 CLIENT_SESSIONLESS = 1
@@ -36,6 +37,10 @@ GROUP_TRANSFERRING = 4
 GROUP_LEASE = 8
 GROUP_STORAGE_HUNG = 16
 GROUP_APPLY_HUNG = 32
+GROUP_FINALIZED = 64
+GROUP_HELD = 128
+GROUP_DIFFERS = 256
+GROUP_QUARANTINED = 512
 
 WORK_APPLY = 1
 WORK_QUERY = 2
@@ -48,7 +53,12 @@ WORK_NEXT_DUE = 128
 WORK_EXPIRE = 256
 WORK_LOAD = 512
 WORK_COMMIT = 1024
-WORK_ALL = 2047
+WORK_SET_VERSION = 2048
+WORK_MIGRATE = 4096
+WORK_SET_SCHEMA = 8192
+WORK_CHANGE_SCHEMA = 16384
+WORK_ADMIT = 32768
+WORK_ALL = 65535
 WORK_CLOSED = 0x80000000
 
 PULL_NO_SNAPSHOTS = 2
@@ -56,8 +66,10 @@ PULL_STATE_HASH = 4
 PULL_SCHEDULED = 8
 PULL_DURABLE = 16
 PULL_RESULTS_REPEAT = 32
+PULL_ADMIT = 64
 
 COMMIT_ALL = 1
+SCHEMA_LEGACY = 1
 
 # ---- Structs ----
 
@@ -92,7 +104,7 @@ class GroupInfoStruct(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, role u32, group u64, term u64, leader u64, commit_index u64, applied_index u64, "
         "last_index u64, snapshot_index u64, sessions u64, commands u64, fenced u32, voters u32, learners u32, "
-        "refused u32, membership_index u64, successor u64, flags u32, priority u32"
+        "refused u32, membership_index u64, successor u64, flags u32, priority u32, version u64"
     )
 
 
@@ -119,7 +131,7 @@ class Work(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, kind u32, id u64, group u64, entries pointer, entry_count size, data pointer, "
         "data_len size, snapshot u64, writer pointer, reader pointer, index u64, time i64, records pointer, "
-        "record_count size, flags u32, reserved u32"
+        "record_count size, flags u32, reserved u32, version u64, schema texts, schema_count size"
     )
 
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p, cast
 from typing import Any
 
-from ._abi_types import HANDLE, HANDLE_OUT, TEXT_OUT, ClientOptions, SizedStruct, struct_fields
+from ._abi_types import C_TYPES, HANDLE, HANDLE_OUT, TEXT_OUT, ClientOptions, SizedStruct, struct_fields
 
 CLUSTER_PULL = 1
 CHECK_SNAPSHOTS_VARY = 1
@@ -18,7 +18,7 @@ CHECK_SERVER_THREADS = 4
 class ClusterOptions(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, servers u32, pull_flags u32, machine pointer, machine_new pointer, "
-        "machine_new_user_data pointer, config pointer"
+        "machine_new_user_data pointer, config pointer, pull_declaration declaration"
     )
 
 
@@ -46,6 +46,12 @@ CALLBACKS: dict[str, Any] = {
     "destroy": CFUNCTYPE(None, c_void_p),
     "load": CFUNCTYPE(c_int32, c_void_p, POINTER(c_uint64), c_void_p),
     "commit": CFUNCTYPE(c_int32, c_void_p, c_uint64, c_uint32, c_void_p, c_size_t),
+    "declaration": C_TYPES["declaration"],
+    "set_version": CFUNCTYPE(c_int32, c_void_p, c_uint64),
+    "migrate": CFUNCTYPE(c_int32, c_void_p, c_uint64, c_void_p),
+    "set_schema": CFUNCTYPE(c_int32, c_void_p, POINTER(c_char_p), c_size_t, c_uint32),
+    "change_schema": CFUNCTYPE(c_int32, c_void_p, POINTER(c_char_p), c_size_t),
+    "admit": CFUNCTYPE(c_int32, c_void_p, c_void_p, c_size_t),
 }
 
 
@@ -54,11 +60,11 @@ class Vtable(SizedStruct):
 
 
 def run_check(
-    function: Any, callbacks: dict[str, Callable[..., Any]], factories: dict[str, Callable[..., Any]], settings: dict[str, int]
+    function: Any, callbacks: dict[str, Callable[..., Any]], declaration: Any, factories: dict[str, Callable[..., Any]], settings: dict[str, int]
 ) -> tuple[int, Any]:
     """Calls a C function that checks a state machine, and returns its status and a pointer to the report. ``callbacks``
     supplies the function pointers of oar_state_machine, and ``factories`` supplies those of oar_check_options."""
-    vtable = Vtable(**{name: CALLBACKS[name](call) for name, call in callbacks.items()})
+    vtable = Vtable(declaration=declaration, **{name: CALLBACKS[name](call) for name, call in callbacks.items()})
     functions = {name: (FACTORY if name == "machine_new" else GENERATOR)(call) for name, call in factories.items()}
     options = CheckOptions(
         machine=cast(byref(vtable), c_void_p), **{name: cast(pointer, c_void_p) for name, pointer in functions.items()}, **settings
@@ -70,6 +76,7 @@ def run_check(
 
 FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_cluster_new": (c_int32, (POINTER(ClusterOptions), HANDLE_OUT)),
+    "oar_cluster_set_machine": (c_int32, (HANDLE, POINTER(ClusterOptions))),
     "oar_cluster_start": (c_int32, (HANDLE, c_uint64)),
     "oar_cluster_server": (c_int32, (HANDLE, c_uint64, HANDLE_OUT)),
     "oar_cluster_leader": (c_int32, (HANDLE, c_int64, POINTER(c_uint64))),

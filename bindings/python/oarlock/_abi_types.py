@@ -5,12 +5,13 @@ from __future__ import annotations
 import ctypes
 import struct
 from ctypes import POINTER, c_char_p, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p, sizeof
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Optional
 
 from ._errors import UsageError
 
-C_TYPES = {
+C_TYPES: dict[str, Any] = {
     "u32": c_uint32, "i32": c_int32, "u64": c_uint64, "i64": c_int64, "size": c_size_t, "text": c_char_p, "pointer": c_void_p,
+    "texts": POINTER(c_char_p),
 }  # fmt: skip
 
 
@@ -64,11 +65,30 @@ class ClientOptions(SizedStruct):
     )
 
 
+class DeclarationStruct(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, reserved u32, version_min u64, version_max u64, schema texts, schema_count size")
+
+
+C_TYPES["declaration"] = POINTER(DeclarationStruct)
+
+
+def declaration_pointer(version_min: int, version_max: int, schema: list[bytes]) -> Any:
+    """Returns a pointer to a new oar_declaration. The pointer keeps the struct and its strings alive."""
+    items = (c_char_p * len(schema))(*schema)
+    return ctypes.pointer(DeclarationStruct(version_min=version_min, version_max=version_max, schema=items, schema_count=len(schema)))
+
+
+def decode_schema(items: Any, count: int) -> Optional[list[str]]:
+    """Copies a C array of strings. Returns None for NULL."""
+    return [item.decode() for item in items[:count]] if items else None
+
+
 class ServerOptions(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
         "log pointer, log_user_data pointer, log_destroy pointer, log_levels text, program u64, "
-        "result_bytes_max u64, application text, application_version text"
+        "result_bytes_max u64, application text, application_version text, pull_declaration declaration, "
+        "former_names texts, former_name_count size, build u64"
     )
 
 

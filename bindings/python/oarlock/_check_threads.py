@@ -9,11 +9,12 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any, NamedTuple, Optional
 
 from . import _abi
 from ._blocking import machine_threads
-from ._machine import Entry, StateMachine, _SnapshotBuffer, make_machine, pull_flags
+from ._machine import Admitter, Entry, StateMachine, Typed, Versioned, _SnapshotBuffer, declaration, make_machine, pull_flags
 from ._report import CheckFailed, Finding, Report
 from ._worker import as_result, format_traceback
 
@@ -81,6 +82,21 @@ def _other_thread() -> Iterator[Runner]:
     thread.join()
 
 
+def _activate(machine: StateMachine, step: Callable[[str, Call], None]) -> None:
+    """Gives an empty state machine its whole schema and its highest version, as a new group does."""
+    declared = declaration(machine)
+    if isinstance(machine, Versioned):
+        step("set_version", partial(machine.set_version, declared.version_min))
+    if isinstance(machine, Typed) and (items := sorted({item.decode() for item in declared.schema})):
+        step("set_schema", partial(machine.set_schema, None, True))
+        step("change_schema", partial(machine.change_schema, items))
+        step("set_schema", partial(machine.set_schema, items, False))
+    if isinstance(machine, Versioned):
+        for to in range(declared.version_min + 1, declared.version_max + 1):
+            step("migrate", partial(machine.migrate, to, Entry(0, 1, 0, b"")))
+            step("set_version", partial(machine.set_version, to))
+
+
 def _run_script(machine: StateMachine, script: Script, on_main: Runner, on_snapshots: Runner) -> list[_Step]:
     """Calls every method of a state machine, and returns the outcomes."""
     steps: list[_Step] = []
@@ -91,7 +107,7 @@ def _run_script(machine: StateMachine, script: Script, on_main: Runner, on_snaps
             result = run(call)
         except MACHINE_FAILURES as error:
             steps.append(_Step(method, None, error))
-            if method == "query":  # An exception is a valid answer to a query.
+            if method in ("query", "admit"):  # For these two, an exception is a valid answer.
                 return None
             raise _MachineFailed from error
         steps.append(_Step(method, result if compared else None, None))
@@ -101,7 +117,10 @@ def _run_script(machine: StateMachine, script: Script, on_main: Runner, on_snaps
         return as_result(machine.apply_batch([Entry(index, 1, index, command)])[0], "apply")
 
     with suppress(_MachineFailed):
+        _activate(machine, lambda method, call: step(method, call, compared=False))
         for index, (command, request) in enumerate(script, 1):
+            if isinstance(machine, Admitter):
+                step("admit", partial(machine.admit, command), compared=False)
             step("apply", lambda: apply(index, command))
             step("query", lambda: as_result(machine.query(request), "query"))
         if flags & _abi.PULL_SCHEDULED and (due := step("next_due", machine.next_due)) is not None:

@@ -16,7 +16,7 @@ from . import _abi, _abi_testing, _lifecycle
 from ._blocking import as_bytes, forbid_on_machine_thread, machine_threads
 from ._check_threads import MACHINE_FAILURES, Generate, check_threads
 from ._errors import Error, StateMachineError
-from ._machine import Entry, StateMachine, make_machine, pull_flags
+from ._machine import Admitter, Entry, StateMachine, Typed, Versioned, declaration, make_machine, pull_flags
 from ._report import CheckFailed, Report, decode_report, translate_option_names
 from ._status import Status
 from ._worker import (
@@ -26,6 +26,7 @@ from ._worker import (
     call_state_hash,
     format_error_line,
     format_traceback,
+    rejection_reason,
     restore_from,
 )
 
@@ -54,7 +55,7 @@ class _CheckRun:
         self.lib = _abi.library()
         self._unused_machine: Optional[StateMachine] = make_machine(factory)
         flags = pull_flags(self._unused_machine)
-        self._flags = flags
+        self._flags, self.declared = flags, declaration(self._unused_machine)
         self.factories: dict[str, Callable[..., Any]] = {"machine_new": self._new_machine}
         self.callbacks: dict[str, Callable[..., Any]] = {
             "apply": self._apply, "query": self._query, "snapshot_prepare": self._prepare_snapshot,
@@ -66,6 +67,12 @@ class _CheckRun:
             self.callbacks.update(next_due=self._next_due, expire=self._expire)
         if flags & _abi.PULL_STATE_HASH:
             self.callbacks["state_hash"] = self._state_hash
+        if flags & _abi.PULL_ADMIT:
+            self.callbacks["admit"] = self._admit
+        if self.declared.version_max:
+            self.callbacks.update(set_version=self._set_version, migrate=self._migrate)
+        if self.declared.schema:
+            self.callbacks.update(set_schema=self._set_schema, change_schema=self._change_schema)
         if command is not None:
             self.factories["command"] = self._generator_callback(command, "a command")
         if query is not None:
@@ -118,6 +125,8 @@ class _CheckRun:
     def _new_machine(self, _: Any, __: int, machine: Any) -> int:
         def run() -> None:
             fresh, self._unused_machine = self._unused_machine or make_machine(self._factory), None
+            if declaration(fresh) != self.declared:
+                raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different versions or schemas")
             if pull_flags(fresh) != self._flags:
                 raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different optional methods")
             machine[0] = number = next(self._ids)
@@ -130,11 +139,7 @@ class _CheckRun:
 
     def _apply(self, machine: int, entries: int, count: int, results: int) -> int:
         def run() -> None:
-            array = _abi.ENTRY.iter_unpack(_abi.string_at(entries, count * _abi.ENTRY.size))
-            batch = [
-                Entry(index, term, time, _abi.string_at(pointer, length) if length else b"") for index, term, time, pointer, length, _ in array
-            ]
-            returned = self._machines[machine].apply_batch(batch)
+            returned = self._machines[machine].apply_batch(_entries_at(entries, count))
             if len(returned) != count:
                 raise ValueError(f"apply_batch returned {len(returned)} results for {count} entries")
             for result in returned:
@@ -190,6 +195,31 @@ class _CheckRun:
     def _expire(self, machine: int, index: int, time: int) -> int:
         return self._run_guarded(lambda: self._machines[machine].expire(index, time))
 
+    def _set_version(self, machine: int, active: int) -> int:
+        return self._run_guarded(lambda: cast(Versioned, self._machines[machine]).set_version(active))
+
+    def _migrate(self, machine: int, to: int, entry: int) -> int:
+        return self._run_guarded(lambda: cast(Versioned, self._machines[machine]).migrate(to, _entries_at(entry, 1)[0]))
+
+    def _set_schema(self, machine: int, items: Any, count: int, flags: int) -> int:
+        legacy = bool(flags & _abi.SCHEMA_LEGACY)
+        return self._run_guarded(lambda: cast(Typed, self._machines[machine]).set_schema(_abi.decode_schema(items, count), legacy))
+
+    def _change_schema(self, machine: int, items: Any, count: int) -> int:
+        return self._run_guarded(lambda: cast(Typed, self._machines[machine]).change_schema(_abi.decode_schema(items, count) or []))
+
+    def _admit(self, machine: int, command: Optional[int], length: int) -> int:
+        reasons: list[bytes] = []
+
+        def run() -> None:
+            try:
+                cast(Admitter, self._machines[machine]).admit(_abi.string_at(command, length) if command else b"")
+            except MACHINE_FAILURES as error:
+                reasons.append(rejection_reason(error))
+
+        status = self._run_guarded(run)
+        return int(self.lib.fail(reasons[0].replace(b"\0", b"?"))) if reasons else status
+
     # The C callbacks next_due and state_hash cannot return an error, so an exception in them aborts the check.
 
     @contextlib.contextmanager
@@ -243,6 +273,11 @@ class _CheckRun:
             signal.signal(signal.SIGINT, previous)
 
 
+def _entries_at(address: int, count: int) -> list[Entry]:
+    array = _abi.ENTRY.iter_unpack(_abi.string_at(address, count * _abi.ENTRY.size))
+    return [Entry(index, term, time, _abi.string_at(pointer, length) if length else b"") for index, term, time, pointer, length, _ in array]
+
+
 def _as_generator(source: Examples, what: str) -> Generate:
     generate_bytes: Generate = source if callable(source) else _pick_from_examples(source, what)
     return lambda rng: as_bytes(generate_bytes(rng), what)
@@ -275,7 +310,7 @@ def run_checks(
     machine_threads.add(thread)
     try:
         with check.interruptible():
-            status, pointer = _abi_testing.run_check(getattr(lib, function), check.callbacks, check.factories, settings)
+            status, pointer = _abi_testing.run_check(getattr(lib, function), check.callbacks, check.declared.pointer(), check.factories, settings)
     finally:
         machine_threads.discard(thread)
     if check.abort_error is not None:

@@ -15,7 +15,7 @@ from ._client import Client, client_flags
 from ._config import Config
 from ._consistency import Consistency
 from ._errors import Error, UsageError
-from ._machine import Machine, StateMachine, make_machine, pull_flags
+from ._machine import Machine, StateMachine, declaration, make_machine, pull_flags
 from ._members import Member
 from ._server import Server
 from ._status import ReadFrom, Status
@@ -91,16 +91,20 @@ class _ServerRun:
                 thread.join(join_timeout)
 
 
+def _cluster_options(machine: StateMachine, **others: Any) -> _abi_testing.ClusterOptions:
+    return _abi_testing.ClusterOptions(
+        flags=_abi_testing.CLUSTER_PULL, pull_flags=pull_flags(machine), pull_declaration=declaration(machine).pointer(), **others
+    )
+
+
 class _ClusterCore:
     """State shared with server threads, kept separate so that the Cluster can be garbage-collected while they run."""
 
     def __init__(self, factory: Callable[[], StateMachine], servers: int, config: Optional[Config]) -> None:
         self._factory = factory
         self._unused_machine: Optional[StateMachine] = self._new_machine()
-        self._flags = pull_flags(self._unused_machine)
-        options = _abi_testing.ClusterOptions(
-            flags=_abi_testing.CLUSTER_PULL, servers=servers, pull_flags=self._flags, config=None if config is None else config.handle
-        )
+        self._features = pull_flags(self._unused_machine), declaration(self._unused_machine)
+        options = _cluster_options(self._unused_machine, servers=servers, config=None if config is None else config.handle)
         self.handle = _lifecycle.Handle(_abi.call_for_handle(_abi.library().cluster_new, _abi.byref(options)), "cluster")
         self.runs: dict[int, _ServerRun] = {}
         self.failures: list[BaseException] = []
@@ -114,6 +118,14 @@ class _ClusterCore:
         pull_flags(machine)  # This raises TypeError if a required method is missing.
         return machine
 
+    def set_machine(self, factory: Callable[[], StateMachine]) -> None:
+        forbid_on_machine_thread("replacing the state machine")
+        _lifecycle.forbid_after_fork()
+        with self._lock:
+            machine = make_machine(factory)
+            _abi.check(_abi.library().cluster_set_machine(self.handle.number, _abi.byref(_cluster_options(machine))))
+            self._factory, self._unused_machine, self._features = factory, machine, (pull_flags(machine), declaration(machine))
+
     def record_failure(self, error: BaseException) -> None:
         self.failures.append(error)
 
@@ -123,8 +135,11 @@ class _ClusterCore:
         with self._lock:
             unused, self._unused_machine = self._unused_machine, None
             machine = unused or self._new_machine()
-            if pull_flags(machine) != self._flags:
-                raise TypeError(f"this {type(machine).__name__} and an earlier state machine from the same factory have different optional methods")
+            if (pull_flags(machine), declaration(machine)) != self._features:
+                raise TypeError(
+                    f"this {type(machine).__name__} and an earlier state machine from the same factory have different optional methods, "
+                    "versions or schemas: call Cluster.set_machine to upgrade"
+                )
             self._reject_reused_machine(machine, server_id)
             lib = _abi.library()
             try:
@@ -234,6 +249,11 @@ class Cluster(Generic[Machine]):
             run = self._core.runs.get(server_id)
             if run is None or run.handle.closed:
                 self._core.start(server_id)
+
+    def set_machine(self, machine: Callable[[], StateMachine]) -> None:
+        """Replaces the state machine for every server that starts after this call; running servers keep theirs. To test
+        a rolling upgrade, call it and then restart the servers one at a time."""
+        self._core.set_machine(machine)
 
     def stop(self, server: Optional[ServerOrId] = None) -> None:
         """Stops a server cleanly. Without an argument, stops all servers."""

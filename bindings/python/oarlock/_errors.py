@@ -307,6 +307,12 @@ class MemberExists(Error):
     status = Status.ERR_MEMBER_EXISTS
 
 
+class UpgradeError(Error):
+    """The group is not ready for this step of an upgrade. Nothing was changed, and the message gives the reason."""
+
+    status = Status.ERR_UPGRADE
+
+
 class ChangeError(Error):
     """A membership change was not made. The subclass indicates the reason."""
 
@@ -428,6 +434,13 @@ class QueryError(Error):
     status = Status.ERR_QUERY
 
 
+class RejectedError(Error):
+    """The leader rejected the command before it entered the log, so it was not executed. Raise this in
+    ``Admitter.admit`` to send the caller just your message, without an exception type or source location."""
+
+    status = Status.ERR_REJECTED
+
+
 class SnapshotError(Error):
     """The state machine failed to take a snapshot. The replica keeps running. The message includes the traceback."""
 
@@ -457,7 +470,7 @@ BY_STATUS: dict[int, type[Error]] = {
             NotLeader, NoLeader, NotReady, NoGroup, SessionError, Incompatible, Refused, AddressError, IOFailure, StorageError,
             NotFormatted, AlreadyFormatted, InUse, Damaged, Fenced, StateMachineError, QueryError,
             SnapshotError, InternalError, Behind, ChangeImpossible, ChangeOpen, ChangeMoved, ChangeUnsafe, ChangeGivenUp,
-            TransferTarget, TransferOpen, TransferFailed, DiskFull, Denied, MemberExists,
+            TransferTarget, TransferOpen, TransferFailed, DiskFull, Denied, MemberExists, RejectedError, UpgradeError,
         )
     },
 }  # fmt: skip

@@ -6,7 +6,7 @@ import io
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, BinaryIO, ClassVar, NamedTuple, Optional, Union
 
-from . import _abi
+from . import _abi, _abi_types
 
 
 class Entry(NamedTuple):
@@ -119,7 +119,10 @@ class StateMachine:
 
     def state_hash(self) -> int:
         """Optional. Returns a 64-bit hash of the state. Servers that have executed the same entries must return the
-        same hash. Do not use ``hash()`` of a string, which differs between processes."""
+        same hash. Do not use ``hash()`` of a string, which differs between processes.
+
+        Running servers compare their hashes every few seconds, and quarantine a replica that differs from the majority.
+        Commands are blocked until this method returns."""
         raise NotImplementedError
 
     def next_due(self) -> Optional[int]:
@@ -165,6 +168,65 @@ class Durable(StateMachine):
         raise NotImplementedError
 
 
+class Versioned(StateMachine):
+    """A state machine whose program can be upgraded one server at a time. The group has one active version. The leader
+    raises it by one, with a log entry, when every member implements the next version. A state machine that does not
+    derive from this class is in version 1.
+
+    If ``set_version`` or ``migrate`` raises an exception, the replica stops.
+    """
+
+    def versions(self) -> tuple[int, int]:
+        """Returns the lowest and the highest version that this state machine implements, from 1. It is called before
+        the server starts. A new, empty state machine is in the lowest version. A server stops before an entry or a
+        snapshot whose version is outside this range."""
+        raise NotImplementedError(f"{type(self).__name__} does not implement versions")
+
+    def set_version(self, active: int) -> None:
+        """Reports the active version, whose rules the other methods must follow. It is called at the start, before and
+        after each ``restore``, after ``load``, and after each ``migrate``. It must not change the replicated state."""
+
+    def migrate(self, to: int, entry: Entry) -> None:
+        """Converts the state from version ``to - 1`` to version ``to``. It runs on every server at the same entry,
+        which has no command, and must be deterministic. For a ``Durable``, ``commit`` follows."""
+
+
+class Typed(StateMachine):
+    """A state machine with a schema, for libraries that derive commands from types, as ``replicated`` does. An item of
+    the schema becomes active when every member declares it, and stays active while some member does.
+
+    If ``set_schema`` or ``change_schema`` raises an exception, the replica stops.
+    """
+
+    def schema(self) -> list[str]:
+        """Returns one item for each method, argument and field. It is called before the server starts. The library does
+        not interpret the items. If there are none, the other two methods are never called."""
+        raise NotImplementedError(f"{type(self).__name__} does not implement schema")
+
+    def set_schema(self, items: Optional[list[str]], legacy: bool) -> None:
+        """Reports the sorted items of the active schema, or None if the group has no schema yet. ``legacy`` is true
+        until the group is finalized. It is called whenever ``Versioned.set_version`` would be, and must not change the
+        replicated state."""
+        raise NotImplementedError(f"{type(self).__name__} does not implement set_schema")
+
+    def change_schema(self, items: list[str]) -> None:
+        """Runs at the entry that activates a schema, before ``Versioned.migrate``. It must set each added field to its
+        initial value. The group's first schema must reset nothing."""
+        raise NotImplementedError(f"{type(self).__name__} does not implement change_schema")
+
+
+class Admitter(StateMachine):
+    """A state machine that checks commands on the leader, before they enter the log."""
+
+    def admit(self, command: bytes) -> None:
+        """Raise an exception to reject the command: the caller receives RejectedError, and the replica keeps running.
+
+        This method must not change the state, which may not reflect all earlier commands yet. A leader that runs an
+        older program admits other commands, so ``apply`` must still handle any command.
+        """
+        raise NotImplementedError(f"{type(self).__name__} does not implement admit")
+
+
 def make_machine(factory: Callable[[], StateMachine]) -> StateMachine:
     """Returns a new state machine from a test's factory. Raises TypeError if the factory returns something else."""
     if not callable(factory):
@@ -205,6 +267,9 @@ def pull_flags(machine: StateMachine) -> int:
         raise TypeError(f"{kind.__name__} lacks {', and '.join(missing)}")
     if isinstance(machine, Durable) and any(getattr(kind, name) is getattr(Durable, name) for name in ("load", "commit")):
         raise TypeError(f"{kind.__name__} lacks load or commit: a Durable needs both")
+    for base, names in ((Versioned, ["versions"]), (Typed, ["schema", "set_schema", "change_schema"]), (Admitter, ["admit"])):
+        if isinstance(machine, base) and (missing := [name for name in names if getattr(kind, name) is getattr(base, name)]):
+            raise TypeError(f"{kind.__name__} derives from {base.__name__}, but lacks {' and '.join(missing)}")
     flags = 0 if overrides("restore") else _abi.PULL_NO_SNAPSHOTS
     if isinstance(machine, Durable):
         flags |= _abi.PULL_DURABLE
@@ -214,7 +279,36 @@ def pull_flags(machine: StateMachine) -> int:
         flags |= _abi.PULL_STATE_HASH
     if overrides("next_due"):
         flags |= _abi.PULL_SCHEDULED
+    if isinstance(machine, Admitter):
+        flags |= _abi.PULL_ADMIT
     return flags
+
+
+class Declaration(NamedTuple):
+    """The versions and the schema of a state machine. Both versions are 0 if it declares none."""
+
+    version_min: int
+    version_max: int
+    schema: list[bytes]
+
+    def pointer(self) -> Any:
+        """Returns a pointer to a new oar_declaration."""
+        return _abi_types.declaration_pointer(*self)
+
+
+def declaration(machine: StateMachine) -> Declaration:
+    """Asks a state machine for its versions and its schema, and validates them."""
+    lowest = highest = 0
+    if isinstance(machine, Versioned):
+        versions = machine.versions()
+        if not isinstance(versions, (tuple, list)) or len(versions) != 2:
+            raise TypeError(f"versions returned {versions!r}, but must return the lowest and the highest version")
+        lowest = _abi.checked_int(versions[0], "the lowest version", 1)
+        highest = _abi.checked_int(versions[1], "the highest version", lowest)
+    items = machine.schema() if isinstance(machine, Typed) else []
+    if isinstance(items, str):
+        raise TypeError("schema returned a str, but must return a list of them")
+    return Declaration(lowest, highest, [_abi.checked_text(item, "an item of the schema") for item in items])
 
 
 if TYPE_CHECKING:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from typing import Any, Optional, Union, cast
 
@@ -62,9 +62,11 @@ class Node(Client):
         log: Optional[str] = "info",
         application: str = "",
         application_version: str = "",
+        former_names: Sequence[str] = (),
     ) -> None:
         self.server = Server(
-            config, server_id, machine, log=log, application=application, application_version=application_version
+            config, server_id, machine, log=log, application=application, application_version=application_version,
+            former_names=former_names,
         )
         self.machine = machine
         self._functions = call_functions("client_")

@@ -6,11 +6,11 @@ import json
 import logging
 import threading
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any, NamedTuple, Optional, Protocol, TypeVar, Union
 
-from . import _abi, _abi_admin, _lifecycle
+from . import _abi, _abi_admin, _abi_node, _lifecycle
 from ._admin import AdminCaller
 from ._blocking import (
     BytesLike,
@@ -27,8 +27,8 @@ from ._config import Config, NodeOptions, Path, open_server
 from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, WouldDeadlock
 from ._events import Events, LogThread
-from ._fingerprint import program_fingerprint
-from ._machine import StateMachine, pull_flags
+from ._fingerprint import build_hash, program_fingerprint
+from ._machine import StateMachine, declaration, pull_flags
 from ._members import Member
 from ._session import Session
 from ._status import ReadFrom, Role, Status
@@ -93,12 +93,15 @@ class _ServerCore:
         machine: StateMachine,
         log_levels: Optional[str],
         application: tuple[bytes, bytes],
+        former_names: list[bytes],
     ) -> None:
         flags, version = pull_flags(machine), program_fingerprint()
         if version is None:
             flags &= ~_abi.PULL_RESULTS_REPEAT
-        options = _abi.ServerOptions(flags=_abi.SERVER_PULL, pull_flags=flags, program=version or 0)
+        options = _abi.ServerOptions(flags=_abi.SERVER_PULL, pull_flags=flags, program=version or 0, pull_declaration=declaration(machine).pointer())
         options.application, options.application_version = application
+        options.former_names, options.former_name_count = _abi_node.string_array(former_names), len(former_names)
+        options.build = build_hash()
         if machine.result_bytes_max is not None:
             options.result_bytes_max = max(1, machine.result_bytes_max)
         number = open_server(config, server_id, options)
@@ -267,7 +270,7 @@ class Server(AdminCaller):
 
     ``application`` and ``application_version`` are recorded in backups. A server restored from such a backup refuses to
     start if its application name differs from the backup's. If the server must replay log entries from the backup, the
-    version must match too.
+    version must match too. To rename the application one server at a time, list its old name in ``former_names``.
     """
 
     def __init__(
@@ -279,9 +282,13 @@ class Server(AdminCaller):
         log: Optional[str] = "info",
         application: str = "",
         application_version: str = "",
+        former_names: Sequence[str] = (),
     ) -> None:
+        if isinstance(former_names, str):
+            raise TypeError("former_names must be a list of names, not a str")
+        former = [_abi.checked_text(name, "a former name") for name in former_names]
         names = _abi.checked_text(application, "application"), _abi.checked_text(application_version, "application_version")
-        self._attach(_ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names), server_id)
+        self._attach(_ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former), server_id)
 
     def _attach(self, core: ServerLifecycle, server_id: int) -> None:
         self._functions = call_functions("")

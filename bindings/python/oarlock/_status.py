@@ -54,6 +54,7 @@ class Status(enum.IntEnum):
     ERR_DISK_FULL = 219
     ERR_DENIED = 220
     ERR_MEMBER_EXISTS = 221
+    ERR_UPGRADE = 222
     ERR_STORAGE = 300
     ERR_NOT_FORMATTED = 301
     ERR_FORMATTED = 302
@@ -68,6 +69,7 @@ class Status(enum.IntEnum):
     ERR_ANSWER_TOO_LARGE = 404
     ERR_SNAPSHOT = 405
     ERR_CHECK_FAILED = 406
+    ERR_REJECTED = 407
     ERR_INTERNAL = 500
 
 
@@ -133,6 +135,9 @@ class EventKind(enum.IntEnum):
     TRANSFER_ENDED = 16
     REMOVED = 17
     SET_BACK = 18
+    DIFFERENCE = 19
+    QUARANTINE = 20
+    UPGRADE = 21
     ROLLBACK = 18
     """The state was rolled back to a backup. SET_BACK is the older name, which ``name`` still returns."""
     PROBLEM = 10

@@ -16,8 +16,8 @@ from typing import Any, BinaryIO, Optional, cast
 
 from . import _abi
 from ._blocking import machine_threads
-from ._errors import Error, QueryError
-from ._machine import Durable, Entry, StateMachine
+from ._errors import Error, QueryError, RejectedError
+from ._machine import Admitter, Durable, Entry, StateMachine, Typed, Versioned
 from ._status import Status
 
 log = logging.getLogger("oarlock.machine")
@@ -148,6 +148,17 @@ def call_state_hash(machine: StateMachine) -> int:
     return found & (2**64 - 1)
 
 
+def rejection_reason(error: BaseException) -> bytes:
+    """Returns the text that the caller receives for an exception from ``admit``. It is never empty."""
+    text = str(error) if isinstance(error, RejectedError) else format_error_line(error)
+    return text.encode(errors="replace")
+
+
+def encode_results(results: list[bytes]) -> bytes:
+    """Encodes the output of a batch: the lengths of the results, followed by the results."""
+    return array("I", map(len, results)).tobytes() + b"".join(results)
+
+
 def decode_entries(work: _abi.Work) -> list[Entry]:
     """Decodes a batch, which consists of the entry headers followed by their commands, in order and without padding.
     Each header field is read for all entries at once, which avoids a Python loop and halves the decoding time."""
@@ -195,6 +206,11 @@ class Worker(threading.Thread):
             _abi.WORK_EXPIRE: self._expire,
             _abi.WORK_LOAD: self._load,
             _abi.WORK_COMMIT: self._commit,
+            _abi.WORK_SET_VERSION: self._set_version,
+            _abi.WORK_MIGRATE: self._migrate,
+            _abi.WORK_SET_SCHEMA: self._set_schema,
+            _abi.WORK_CHANGE_SCHEMA: self._change_schema,
+            _abi.WORK_ADMIT: self._admit,
         }
 
     def run(self) -> None:
@@ -242,8 +258,7 @@ class Worker(threading.Thread):
         results = self._machine.apply_batch(entries)
         if len(results) != count:
             raise ValueError(f"apply_batch returned {len(results)} results for {count} entries")
-        checked = [r if type(r) is bytes else as_result(r, "apply") for r in results]
-        return array("I", map(len, checked)).tobytes() + b"".join(checked)
+        return encode_results([r if type(r) is bytes else as_result(r, "apply") for r in results])
 
     def _query(self, work: _abi.Work) -> bytes:
         request = _abi.string_at(work.data, work.data_len) if work.data_len else b""
@@ -291,6 +306,32 @@ class Worker(threading.Thread):
     def _commit(self, work: _abi.Work) -> bytes:
         cast(Durable, self._machine).commit(work.index, decode_records(work), bool(work.flags & _abi.COMMIT_ALL))
         return b""
+
+    def _set_version(self, work: _abi.Work) -> bytes:
+        cast(Versioned, self._machine).set_version(work.version)
+        return b""
+
+    def _migrate(self, work: _abi.Work) -> bytes:
+        cast(Versioned, self._machine).migrate(work.version, decode_entries(work)[0])
+        return b""
+
+    def _set_schema(self, work: _abi.Work) -> bytes:
+        cast(Typed, self._machine).set_schema(_abi.decode_schema(work.schema, work.schema_count), bool(work.flags & _abi.SCHEMA_LEGACY))
+        return b""
+
+    def _change_schema(self, work: _abi.Work) -> bytes:
+        cast(Typed, self._machine).change_schema(_abi.decode_schema(work.schema, work.schema_count) or [])
+        return b""
+
+    def _admit(self, work: _abi.Work) -> bytes:
+        admit, reasons = cast(Admitter, self._machine).admit, []
+        for entry in decode_entries(work):
+            try:
+                admit(entry.command)
+                reasons.append(b"")
+            except BaseException as error:
+                reasons.append(rejection_reason(error))
+        return encode_results(reasons)
 
 
 PACKAGE_DIR = os.path.dirname(os.path.abspath(__file__))

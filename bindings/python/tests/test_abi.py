@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 import oarlock.testing
-from oarlock import _abi, _abi_admin, _abi_backup, _abi_node, _abi_testing, _errors, _status
+from oarlock import _abi, _abi_admin, _abi_backup, _abi_node, _abi_testing, _abi_types, _errors, _status
 
 # These parts of the header are not bound in Python. The values give the reasons.
 BUILT_IN_PARTS = "a server in Python has one group, a built-in log and TCP"
@@ -58,6 +58,7 @@ STRUCTS = {
     "oar_counts": _abi.Counts,
     "oar_entry": _abi.EntryStruct,
     "oar_record": _abi.RecordStruct,
+    "oar_declaration": _abi_types.DeclarationStruct,
     "oar_server_options": _abi.ServerOptions,
     "oar_group_info": _abi.GroupInfoStruct,
     "oar_propose_options": _abi.ProposeOptions,

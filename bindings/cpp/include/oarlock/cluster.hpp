@@ -266,7 +266,8 @@ struct ServerOptions {
     Log log;                   /* if empty, nothing is logged */
     std::string log_levels;    /* such as "raft=debug,tcp=off,info" */
     std::uint64_t program = 0; /* as in oar_server_options */
-    std::string application{}, application_version{}; /* for backups, as in oar_server_options */
+    std::string application{}, application_version{}; /* as in oar_server_options */
+    std::vector<std::string> former_names{};          /* earlier values of `application` */
 };
 
 /* Describes one server without a configuration file. See oar_node_options for the fields; an empty string means not
@@ -439,6 +440,9 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
         Defaults<oar_server_options> o;
         o.machine = &callbacks, o.machine_user_data = host.get(), o.program = options.program;
         o.application = options.application.c_str(), o.application_version = options.application_version.c_str();
+        std::vector<const char *> former_names;
+        for (const std::string &name : options.former_names) former_names.push_back(name.c_str());
+        o.former_names = former_names.data(), o.former_name_count = former_names.size();
         if (*log != nullptr) {
             o.log = [](void *to, const oar_log_record *record) noexcept { (*static_cast<Log *>(to))(*record); };
             o.log_destroy = [](void *to) noexcept { delete static_cast<Log *>(to); };

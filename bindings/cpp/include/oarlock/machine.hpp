@@ -8,6 +8,8 @@
 #include <cstdint>
 #include <functional>
 #include <optional>
+#include <tuple>
+#include <vector>
 
 namespace oarlock {
 
@@ -109,11 +111,50 @@ class Timers {
     virtual void expire(std::uint64_t index, std::chrono::nanoseconds time) = 0;
 };
 
-/* Provides a hash of the state. Servers that have executed the same entries must return the same hash. */
+/* Provides a hash of the state. Servers that have executed the same entries must return the same hash. Running
+ * servers compare their hashes, and quarantine a replica that differs from the majority. */
 class Hashed {
   public:
     virtual ~Hashed() = default;
     virtual std::uint64_t state_hash() const noexcept = 0;
+};
+
+/* Lets the program be upgraded one server at a time; see oar_declaration. If set_version or migrate throws, the replica
+ * stops. */
+class Versioned {
+  public:
+    virtual ~Versioned() = default;
+    /* Returns the lowest and the highest version that this state machine implements, from 1. It is called before the
+     * server starts. A new, empty state machine is in the lowest version. */
+    virtual std::pair<std::uint64_t, std::uint64_t> versions() const = 0;
+    /* Reports the active version, whose rules the state machine must follow. It is called at the start, before and
+     * after each restore, after load, and after each migrate. It must not change the replicated state. */
+    virtual void set_version(std::uint64_t active) = 0;
+    /* Converts the state from version `to` - 1 to version `to`, on every server at the same entry. */
+    virtual void migrate(std::uint64_t to, const Entry &entry) = 0;
+};
+
+/* Adds a schema, for libraries that derive commands from types; see oar_declaration and oar_state_machine.set_schema.
+ * If set_schema or change_schema throws, the replica stops. */
+class Typed {
+  public:
+    virtual ~Typed() = default;
+    /* Returns one item for each method, argument and field. It is called before the server starts. */
+    virtual std::vector<std::string> schema() const = 0;
+    /* Reports the active schema, or std::nullopt if the group has none yet. `legacy` is true until the group is
+     * finalized. It must not change the replicated state. */
+    virtual void set_schema(const std::optional<std::vector<std::string>> &items, bool legacy) = 0;
+    /* Runs at the entry that activates a schema, and must set each added field to its initial value. */
+    virtual void change_schema(const std::vector<std::string> &items) = 0;
+};
+
+/* Checks commands on the leader, before they enter the log. */
+class Admitter {
+  public:
+    virtual ~Admitter() = default;
+    /* Throw to reject the command: the caller receives OAR_ERR_REJECTED with the exception's message. A leader that runs
+     * an older program admits other commands, so apply must still handle any command. */
+    virtual void admit(Bytes command) const = 0;
 };
 
 /* Allows query to run on several threads, concurrently with apply. */
@@ -172,7 +213,8 @@ class Durable {
 class Machine {
   public:
     template <class M> Machine(std::shared_ptr<M> machine) : pointer(std::move(machine)) {
-        static_assert(found<Timers, M> && found<Hashed, M> && found<Durable, M> && found<ConcurrentQueries, M> && found<ResultsVary, M>,
+        static_assert(found<Timers, M> && found<Hashed, M> && found<Durable, M> && found<ConcurrentQueries, M> && found<ResultsVary, M> &&
+                          found<Versioned, M> && found<Typed, M> && found<Admitter, M>,
                       "derive publicly from each state machine base class: class Mine : public StateMachine, public Durable");
         if (pointer == nullptr) throw std::invalid_argument("oarlock: the state machine is null");
     }
@@ -191,9 +233,12 @@ class Host {
   public:
     explicit Host(Machine machine)
         : machine_(std::move(machine.pointer)), timers_(dynamic_cast<Timers *>(machine_.get())),
-          hashed_(dynamic_cast<Hashed *>(machine_.get())), durable_(dynamic_cast<Durable *>(machine_.get())) {}
+          hashed_(dynamic_cast<Hashed *>(machine_.get())), durable_(dynamic_cast<Durable *>(machine_.get())),
+          versioned_(dynamic_cast<Versioned *>(machine_.get())), typed_(dynamic_cast<Typed *>(machine_.get())),
+          admitter_(dynamic_cast<Admitter *>(machine_.get())), declared_(declare()) {}
 
-    /* Returns the C callbacks for the features that this state machine implements. */
+    /* Returns the C callbacks for the features that this state machine implements. They refer to this Host's
+     * declaration, so keep the Host until the library has copied them. */
     Defaults<oar_state_machine> callbacks() const {
         Defaults<oar_state_machine> m;
         if (dynamic_cast<ConcurrentQueries *>(machine_.get()) != nullptr) m.flags |= OAR_MACHINE_CONCURRENT_QUERIES;
@@ -203,6 +248,10 @@ class Host {
         if (timers_ != nullptr) m.next_due = next_due, m.expire = expire;
         if (hashed_ != nullptr) m.state_hash = state_hash;
         if (durable_ != nullptr) m.load = load, m.commit = commit;
+        if (versioned_ != nullptr) m.set_version = set_version, m.migrate = migrate;
+        if (!declared_->items.empty()) m.set_schema = set_schema, m.change_schema = change_schema;
+        if (admitter_ != nullptr) m.admit = admit;
+        if (versioned_ != nullptr || typed_ != nullptr) m.declaration = &declared_->c;
         m.destroy = destroy;
         return m;
     }
@@ -220,6 +269,24 @@ class Host {
     }
 
   private:
+    /* An oar_declaration with the strings that it points to. */
+    struct Declaration {
+        Defaults<oar_declaration> c;
+        std::vector<std::string> items;
+        std::vector<const char *> pointers;
+    };
+    std::shared_ptr<const Declaration> declare() const {
+        auto d = std::make_shared<Declaration>();
+        if (versioned_ != nullptr) std::tie(d->c.version_min, d->c.version_max) = versioned_->versions();
+        if (typed_ != nullptr) d->items = typed_->schema();
+        for (const std::string &item : d->items) {
+            if (item.find('\0') != std::string::npos) throw std::invalid_argument("oarlock: a schema item contains a zero byte");
+            d->pointers.push_back(item.c_str());
+        }
+        d->c.schema = d->pointers.data(), d->c.schema_count = d->pointers.size();
+        return d;
+    }
+
     static Host &of(void *host) noexcept { return *static_cast<Host *>(host); }
 
     static oar_status apply(void *host, const oar_entry *entries, std::size_t count, oar_results *results) noexcept {
@@ -273,12 +340,35 @@ class Host {
     static oar_status commit(void *host, std::uint64_t index, std::uint32_t flags, const oar_record *records, std::size_t count) noexcept {
         return guarded([&] { of(host).durable_->commit(index, Records(records, count), (flags & OAR_COMMIT_ALL) != 0); });
     }
+    static oar_status set_version(void *host, std::uint64_t active) noexcept {
+        return guarded([&] { of(host).versioned_->set_version(active); });
+    }
+    static oar_status migrate(void *host, std::uint64_t to, const oar_entry *entry) noexcept {
+        return guarded([&] { of(host).versioned_->migrate(to, Entry(*entry)); });
+    }
+    static oar_status set_schema(void *host, const char *const *items, std::size_t count, std::uint32_t flags) noexcept {
+        return guarded([&] {
+            std::optional<std::vector<std::string>> active;
+            if (items != nullptr) active.emplace(items, items + count);
+            of(host).typed_->set_schema(active, (flags & OAR_SCHEMA_LEGACY) != 0);
+        });
+    }
+    static oar_status change_schema(void *host, const char *const *items, std::size_t count) noexcept {
+        return guarded([&] { of(host).typed_->change_schema(std::vector<std::string>(items, items + count)); });
+    }
+    static oar_status admit(void *host, const void *command, std::size_t len) noexcept {
+        return guarded([&] { of(host).admitter_->admit(Bytes(command, len)); });
+    }
     static void destroy(void *host) noexcept { delete static_cast<Host *>(host); }
 
     std::shared_ptr<StateMachine> machine_;
     Timers *timers_;
     Hashed *hashed_;
     Durable *durable_;
+    Versioned *versioned_;
+    Typed *typed_;
+    Admitter *admitter_;
+    std::shared_ptr<const Declaration> declared_;
 };
 
 } // namespace oarlock

@@ -28,11 +28,19 @@ class Cluster {
   public:
     /* Starts the servers. `factory` creates a new state machine each time a server starts. */
     explicit Cluster(Factory factory, std::uint32_t servers = 3) : factory_(std::make_unique<Factory>(std::move(factory))) {
-        const auto callbacks = Host((*factory_)()).callbacks();
-        Defaults<oar_cluster_options> o;
-        o.servers = servers, o.machine = &callbacks, o.machine_new = machine_new, o.machine_new_user_data = factory_.get();
-        check(oar_cluster_new(&o, cluster_.out()));
+        with_options(*factory_, [&](oar_cluster_options &o) {
+            o.servers = servers;
+            return oar_cluster_new(&o, cluster_.out());
+        });
         start();
+    }
+
+    /* Replaces the factory for every server that starts after this call. To test a rolling upgrade, call it and then
+     * restart the servers one at a time. */
+    void set_machine(Factory factory) {
+        auto next = std::make_unique<Factory>(std::move(factory));
+        with_options(*next, [&](oar_cluster_options &o) { return oar_cluster_set_machine(handle(), &o); });
+        factory_ = std::move(next);
     }
 
     /* Starts a server from the data on its disk. If server_id is 0, starts every server that is not running. */
@@ -72,6 +80,14 @@ class Cluster {
     oar_cluster *handle() const noexcept { return cluster_.get(); }
 
   private:
+    template <class F> static void with_options(Factory &factory, F &&call) {
+        const Host sample(factory());
+        const auto callbacks = sample.callbacks();
+        Defaults<oar_cluster_options> o;
+        o.machine = &callbacks, o.machine_new = machine_new, o.machine_new_user_data = &factory;
+        check(call(o));
+    }
+
     std::unique_ptr<Factory> factory_; /* outlives the cluster */
     Handle<oar_cluster, oar_cluster_free> cluster_;
 };
@@ -99,7 +115,8 @@ template <class F> std::string run_check(F run, const Factory &factory, const Ge
             }
         }
     } made{factory, command, query};
-    const auto callbacks = Host(factory()).callbacks();
+    const Host sample(factory());
+    const auto callbacks = sample.callbacks();
     options.machine = &callbacks, options.user_data = &made;
     options.machine_new = [](void *m, std::uint64_t number, void **machine) noexcept {
         return machine_new(const_cast<Factory *>(&static_cast<Made *>(m)->factory), number, machine);

@@ -1,0 +1,128 @@
+package main
+
+/*
+#include "internal.h"
+*/
+import "C"
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"unsafe"
+
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// declaration is the copy of an oar_declaration. Its zero value declares nothing, and the host then gets none of the
+// calls in this file.
+type declaration struct {
+	versionMin, versionMax uint64
+	schema                 []string
+}
+
+// declarationFromC copies a declaration that C has validated. d may be nil.
+func declarationFromC(d *C.oar_declaration) declaration {
+	if d == nil {
+		return declaration{}
+	}
+	return declaration{uint64(d.version_min), uint64(d.version_max), stringsFromC(d.schema, d.schema_count)}
+}
+
+func stringsFromC(array **C.char, count C.size_t) (copied []string) {
+	for _, item := range unsafe.Slice(array, count) {
+		copied = append(copied, C.GoString(item))
+	}
+	return copied
+}
+
+// declarationOf copies the declaration of a state machine in push mode or, if m is nil, the one for pull mode.
+func declarationOf(m *C.struct_oar_machine, pull *C.oar_declaration) declaration {
+	if m != nil {
+		return declarationFromC(m.vtable.declaration)
+	}
+	return declarationFromC(pull)
+}
+
+// Versions implements statemachine.Versioned.
+func (m hostMachine) Versions() (lowest, highest uint64) { return m.versionMin, m.versionMax }
+
+// SetVersion implements statemachine.Versioned.
+func (m hostMachine) SetVersion(active uint64) {
+	if m.versionMax != 0 {
+		panicIfFailed(m.host.setVersion(active))
+	}
+}
+
+// Migrate implements statemachine.Versioned.
+func (m hostMachine) Migrate(to uint64, entry statemachine.Entry) error {
+	return asBroken(m.host.migrate(to, entry))
+}
+
+// Schema implements statemachine.Typed.
+func (m hostMachine) Schema() []string { return m.schema }
+
+// SetSchema implements statemachine.Typed.
+func (m hostMachine) SetSchema(active statemachine.Schema) error {
+	if len(m.schema) == 0 {
+		return nil
+	}
+	return asBroken(m.host.setSchema(active))
+}
+
+// ChangeSchema implements statemachine.Typed.
+func (m hostMachine) ChangeSchema(next []string) error {
+	if len(m.schema) == 0 {
+		return nil
+	}
+	return asBroken(m.host.changeSchema(next))
+}
+
+// AdmitsCommands implements apply.BatchAdmitter.
+func (m hostMachine) AdmitsCommands() bool { return m.admits }
+
+// AdmitBatch implements apply.BatchAdmitter.
+func (m hostMachine) AdmitBatch(commands [][]byte, refusals []error) {
+	entries, reasons := make([]statemachine.Entry, len(commands)), make([][]byte, len(commands))
+	for i, command := range commands {
+		entries[i].Command = command
+	}
+	err := m.host.admit(entries, reasons)
+	if errors.Is(err, server.ErrClosed) {
+		panicIfFailed(err) // The host has not seen the commands. A rejection would keep clients from trying another server.
+	}
+	for i, reason := range reasons {
+		if refusals[i] = err; len(reason) > 0 {
+			refusals[i] = errors.New(strings.ToValidUTF8(string(reason), "\uFFFD"))
+		}
+	}
+}
+
+func schemaFlags(s statemachine.Schema) C.uint32_t {
+	if s.Legacy {
+		return C.OAR_SCHEMA_LEGACY
+	}
+	return 0
+}
+
+// withSchemaInC calls f with a copy of the items in C memory. The array is NULL only if items is nil.
+func withSchemaInC(items []string, f func(items **C.char, count C.size_t) error) error {
+	if items == nil {
+		return f(nil, 0)
+	}
+	// C.malloc never returns nil: Go ends the process if memory runs out.
+	array := (**C.char)(C.malloc(C.size_t(len(items)+1) * pointerBytes))
+	defer C.free(unsafe.Pointer(array))
+	// The elements are written as integers, because the garbage collector may read the old value of a pointer.
+	addresses := unsafe.Slice((*uintptr)(unsafe.Pointer(array)), len(items))
+	for i, item := range items {
+		if strings.ContainsRune(item, 0) {
+			return fmt.Errorf("item %q of the group's schema contains a zero byte, so it cannot be passed to C", item)
+		}
+		text := unsafe.Pointer(C.CString(item))
+		defer C.free(text)
+		addresses[i] = uintptr(text)
+	}
+	return f(array, C.size_t(len(items)))
+}
