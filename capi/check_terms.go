@@ -48,7 +48,7 @@ var (
 	markerRemover = strings.NewReplacer(verbatimBegin, "", verbatimEnd, "")
 	// failedQueryPattern matches the finding about a query callback that misused the interface. On a server, that fails
 	// only the query and does not stop the replica, so the finding is reworded.
-	failedQueryPattern = regexp.MustCompile(`(?s)^Query of (.*?) panicked(, which would stop every replica| on server \d+, which would stop it): `)
+	failedQueryPattern = regexp.MustCompile(`(?s)^Query of (.*?) panicked( on server \d+)?, which would fail the call: `)
 )
 
 // translateToC replaces the Go names in a message with those of oarlock.h.

@@ -171,7 +171,7 @@ func (g *userOracle) callMachine(who *userMachine, count uint64, e *userEntry, w
 	defer func() {
 		if p := recover(); p != nil {
 			ok = false
-			g.fail(rule, who, count, e, nil, "%s panicked on server %d, which would stop it: %s", what, who.server, parts.PanicText(p))
+			g.fail(rule, who, count, e, nil, "%s panicked on server %d, which would %s: %s", what, who.server, parts.PanicEffect(what, "stop it"), parts.PanicText(p))
 		}
 	}()
 	do()

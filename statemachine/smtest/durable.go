@@ -44,10 +44,14 @@ func (m *subject) reopen() error {
 	if m.suite.options.Reopen == nil {
 		return errors.New("the machine is Durable, so Options.Reopen must be set: the check uses it to simulate crashes")
 	}
+	return m.reopenWith(m.suite.options.Reopen)
+}
+
+func (m *subject) reopenWith(reopen func(statemachine.StateMachine) (statemachine.StateMachine, error)) error {
 	m.suite.recordCall("Options.Reopen")
 	var machine statemachine.StateMachine
 	var failed error
-	err := catchPanic("Options.Reopen", func() { machine, failed = m.suite.options.Reopen(m.machine) })
+	err := catchPanic("Options.Reopen", func() { machine, failed = reopen(m.machine) })
 	if err = errors.Join(err, failed); err != nil {
 		return fmt.Errorf("reopening after a crash: %w", err)
 	}
@@ -219,6 +223,9 @@ func (m *subject) crash(line []transactionBoundary, floor uint64) ([]transaction
 		return nil, err
 	}
 	index, records, err := m.load()
+	if err == nil {
+		index, err = m.resume(index)
+	}
 	if err != nil {
 		return nil, err
 	}

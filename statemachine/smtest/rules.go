@@ -17,6 +17,7 @@ const (
 	ruleExpireClears  = "Expire clears every timer that is due"
 	ruleResultBound   = "no result is longer than ResultBytesMax"
 	ruleAtomicStorage = "storage keeps index, records and state together"
+	ruleActivation    = parts.PromiseActivation
 )
 
 // ruleError attaches the name of a broken rule to an error, without changing the error's text.
@@ -77,7 +78,7 @@ func catchPanic(what string, call func()) (err error) {
 				err = &panicError{text}
 				return
 			}
-			err = withRule(ruleBrokenByPanic(what), &panicError{fmt.Sprintf("%s panicked, which would stop every replica: %s", what, text)})
+			err = withRule(ruleBrokenByPanic(what), &panicError{fmt.Sprintf("%s panicked, which would %s: %s", what, parts.PanicEffect(what, "stop every replica"), text)})
 		}
 	}()
 	call()

@@ -57,6 +57,12 @@ type Options struct {
 	// Reopen is required for a Durable state machine. It simulates a crash of machine, without calling Close, and
 	// returns a new state machine on the same storage.
 	Reopen func(machine statemachine.StateMachine) (statemachine.StateMachine, error)
+	// Previous returns a new, empty state machine of the program that runs before an upgrade. If it is set, the checks
+	// also take a group from that program to the one under test. Both programs get the commands of Command.
+	Previous func() statemachine.StateMachine
+	// ReopenPrevious is like Reopen, but gets a Durable state machine of the previous program, and returns one of the
+	// program under test on the same storage.
+	ReopenPrevious func(previous statemachine.StateMachine) (statemachine.StateMachine, error)
 	// SnapshotsUnchecked allows Restore to accept a snapshot that contains a corrupted byte. This is safe because
 	// servers verify snapshot checksums themselves. Restore must still detect a truncated snapshot.
 	SnapshotsUnchecked bool
@@ -132,6 +138,8 @@ var checks = []check{
 	{"Query runs beside Apply", false, (*suite).checkConcurrentQuery, false},
 	{"storage keeps index, records and state together", false, (*suite).checkDurable, false},
 	{"RestoreDurable is one transaction", false, (*suite).checkRestoreDurable, false},
+	{"Admit changes nothing", false, (*suite).checkAdmission, false},
+	{parts.PromiseUpgrade, false, (*suite).checkUpgrade, false},
 }
 
 // Run checks the state machines created by factory and reports each rule violation through t.Errorf. Every call to
@@ -227,6 +235,9 @@ func (s *suite) listUnchecked() (list []string) {
 		list = append(list, "commands that differ from the examples: to test those too, provide Options.Command, a generator")
 	default:
 		list = append(list, "valid commands: the check used only random bytes; provide Options.Command or Options.Examples")
+	}
+	if o.Previous != nil && o.Reopen != nil && o.ReopenPrevious == nil {
+		list = append(list, "the new program on the storage of the previous one: provide Options.ReopenPrevious")
 	}
 	if s.hashBlindSpot != "" {
 		list = append(list, s.hashBlindSpot)

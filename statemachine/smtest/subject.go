@@ -22,6 +22,8 @@ type subject struct {
 	retainsResults      bool                 // keep results in retained instead of overwriting them
 	retained            []retainedResult
 	now                 int64
+	versioned, typed    bool       // the machine has declared versions, or a schema
+	rules               groupRules // the active version and schema
 }
 
 // retainedResult is a result that the state machine has returned, with a copy of its original bytes.
@@ -51,13 +53,24 @@ func (m *subject) checkRetainedResults() error {
 	return nil
 }
 
-func (s *suite) newSubject() (*subject, error) {
+func (s *suite) newSubject() (*subject, error) { return s.newSubjectOf(s.factory, nil) }
+
+// newSubjectOf returns a state machine of the given program that has joined a new group (see joinGroup).
+func (s *suite) newSubjectOf(program func() statemachine.StateMachine, first *groupRules) (*subject, error) {
 	s.recordCall(factoryCallName)
-	machine, err := parts.Made(s.factory)
+	machine, err := parts.Made(program)
 	if err != nil {
 		return nil, withRule(parts.PromiseFactory, err)
 	}
-	return s.wrapMachine(machine)
+	m, err := s.wrapMachine(machine)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.joinGroup(first); err != nil {
+		m.close()
+		return nil, err
+	}
+	return m, nil
 }
 
 // wrapMachine wraps a new state machine, and checks that a Durable one starts with empty storage.
@@ -240,9 +253,12 @@ func (m *subject) snapshot() ([]byte, error) {
 	return buf.Bytes(), err
 }
 
-// restore restores a snapshot that covers the log through index. failed is the error that Restore returned, and broken
-// reports a panic.
+// restore restores a snapshot that covers the log through index, and was taken under m.rules. failed is the error that
+// Restore returned, and broken reports any other failure.
 func (m *subject) restore(stream io.Reader, index uint64, records []statemachine.Record) (failed, broken error) {
+	if broken = m.tell(m.rules); broken != nil {
+		return nil, broken
+	}
 	m.suite.recordCall("Restore")
 	broken = catchPanic("Restore", func() {
 		if m.durable != nil {
@@ -251,7 +267,10 @@ func (m *subject) restore(stream io.Reader, index uint64, records []statemachine
 		}
 		failed = m.machine.Restore(stream)
 	})
-	return failed, broken
+	if failed != nil || broken != nil {
+		return failed, broken
+	}
+	return nil, m.tell(m.rules)
 }
 
 type countingWriter struct {

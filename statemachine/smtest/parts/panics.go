@@ -21,6 +21,15 @@ func PanicText(p any) string {
 	return fmt.Sprint(p)
 }
 
+// PanicEffect returns what a panic in the named call does on a server: it fails a query or an admission, and otherwise
+// has the effect stop.
+func PanicEffect(call, stop string) string {
+	if strings.HasPrefix(call, "Query") || strings.HasPrefix(call, "Admit") {
+		return "fail the call"
+	}
+	return stop
+}
+
 // The prefixes of function names in this module, and in the two packages that call state machines.
 const (
 	modulePrefix = "github.com/oarlock/oarlock/"

@@ -1,0 +1,172 @@
+package smtest
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/smtest/parts"
+)
+
+// groupRules are the active version and schema of a group.
+type groupRules struct {
+	version uint64
+	schema  statemachine.Schema
+}
+
+// firstActivation is the entry with which a new group activates its first version and schema. Scripts start after it.
+var firstActivation = statemachine.Entry{Index: 2, Term: 1}
+
+// declaredRules returns the rules of an empty state machine, and those of a group in which all members run its program.
+func (m *subject) declaredRules() (empty, own groupRules, err error) {
+	m.suite.recordCall("Versions or Schema")
+	err = catchPanic("Versions or Schema", func() {
+		empty.version, own.version, m.versioned = parts.Versions(m.machine)
+		empty.schema.Legacy, own.schema.Items = true, parts.Schema(m.machine)
+		m.typed = own.schema.Items != nil
+	})
+	if err == nil && (empty.version == 0 || empty.version > own.version) {
+		err = withRule(ruleActivation, fmt.Errorf("Versions returned %d and %d, but the lowest version must be at least 1, and not above the highest", empty.version, own.version))
+	}
+	return empty, own, err
+}
+
+// followsRules reports whether the state machine has declared versions or a schema.
+func (m *subject) followsRules() bool { return m.versioned || m.typed }
+
+// joinGroup executes the first entry of a new group on an empty state machine. If first is nil, all members of the
+// group run the machine's own program.
+func (m *subject) joinGroup(first *groupRules) error {
+	empty, own, err := m.declaredRules()
+	if first != nil {
+		own = *first
+	}
+	if m.rules = own; err != nil || !m.followsRules() {
+		return err
+	}
+	if err := m.tell(empty); err != nil {
+		return err
+	}
+	return m.activate(own, firstActivation)
+}
+
+// tell notifies the state machine of the active rules.
+func (m *subject) tell(rules groupRules) error {
+	m.rules = rules
+	if t, ok := m.machine.(statemachine.Typed); ok && m.typed {
+		schema := statemachine.Schema{Legacy: rules.schema.Legacy, Items: slices.Clone(rules.schema.Items)}
+		if err := m.callUnderRules("SetSchema", func() error { return t.SetSchema(schema) }); err != nil {
+			return err
+		}
+	}
+	if v, ok := m.machine.(statemachine.Versioned); ok && m.versioned {
+		return m.callUnderRules("SetVersion", func() error { v.SetVersion(rules.version); return nil })
+	}
+	return nil
+}
+
+// activate executes an entry that raises the rules, with the same calls as a server.
+func (m *subject) activate(next groupRules, e statemachine.Entry) error {
+	if !m.followsRules() {
+		return nil
+	}
+	if t, ok := m.machine.(statemachine.Typed); ok && m.typed && next.schema.Items != nil && !slices.Equal(next.schema.Items, m.rules.schema.Items) {
+		err := m.tell(groupRules{m.rules.version, statemachine.Schema{Items: m.rules.schema.Items}})
+		if err == nil {
+			err = m.callUnderRules("ChangeSchema", func() error { return t.ChangeSchema(slices.Clone(next.schema.Items)) })
+		}
+		if err != nil {
+			return err
+		}
+	}
+	err := m.tell(groupRules{m.rules.version, next.schema})
+	for v, ok := m.machine.(statemachine.Versioned); ok && err == nil && m.rules.version < next.version; {
+		to := m.rules.version + 1
+		if err = m.callUnderRules(fmt.Sprintf("Migrate to version %d", to), func() error { return v.Migrate(to, e) }); err == nil {
+			err = m.tell(groupRules{to, next.schema})
+		}
+	}
+	if m.now = e.Time; err != nil || m.durable == nil {
+		return err
+	}
+	return m.callUnderRules("ApplyDurable after an activation", func() error { return m.applyDurable(nil, nil, e.Index, nil) })
+}
+
+// callUnderRules makes a call whose error would stop a replica.
+func (m *subject) callUnderRules(what string, call func() error) error {
+	m.suite.recordCall(what)
+	var failed error
+	if err := catchPanic(what, func() { failed = call() }); err != nil || failed == nil {
+		return err
+	}
+	return withRule(ruleActivation, fmt.Errorf("%s returned an error, which would stop the replica: %w", what, failed))
+}
+
+// resume continues after Load has returned index. It returns the index of the last entry of the script that the
+// storage holds, which is 0 if there is none.
+func (m *subject) resume(index uint64) (uint64, error) {
+	if _, _, err := m.declaredRules(); err != nil {
+		return 0, err
+	}
+	switch active := m.rules; {
+	case !m.followsRules():
+		return index, nil
+	case index == 0:
+		return 0, m.joinGroup(&active)
+	case index == firstActivation.Index:
+		return 0, m.tell(active)
+	default:
+		return index, m.tell(active)
+	}
+}
+
+// admits reports whether a leader with this state machine would append the command.
+func (m *subject) admits(st step) (bool, error) {
+	admitter, ok := m.machine.(statemachine.Admitter)
+	if !ok {
+		return true, nil
+	}
+	what, lent := "Admit of "+st.String(), slices.Clone(st.entry.Command)
+	m.suite.recordCall(what)
+	var refusal error
+	err := catchPanic(what, func() { refusal = admitter.Admit(lent) })
+	if err == nil && !slices.Equal(lent, st.entry.Command) {
+		err = withRule(ruleByteOwnership, fmt.Errorf("%s changed the bytes of the command", what))
+	}
+	m.poisonBytes(lent)
+	return refusal == nil, st.wrapError(err)
+}
+
+// execute executes a command, and the clock entry after it if a timer is due.
+func (m *subject) execute(st step) ([]byte, error) {
+	result, err := m.apply(st)
+	if err == nil {
+		_, err = m.expireIfDue(st)
+	}
+	return result, st.wrapError(err)
+}
+
+// checkAdmission calls Admit before each command. Only the leader does that, so the calls must have no effect.
+func (s *suite) checkAdmission() error {
+	m, err := s.newSubject()
+	if err != nil {
+		return err
+	}
+	defer m.close()
+	if _, ok := m.machine.(statemachine.Admitter); !ok {
+		return nil
+	}
+	for i, st := range s.script {
+		if _, err := m.admits(st); err != nil {
+			return err
+		}
+		if _, err := m.play(s.script[i:i+1], &s.reference); err != nil {
+			return fmt.Errorf("commands behave differently after Admit: %w", err)
+		}
+	}
+	got, err := m.finalState()
+	if err != nil {
+		return err
+	}
+	return s.reference.final.compare(got, "calls of Admit changed the final state")
+}

@@ -1,0 +1,37 @@
+package parts
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Versions returns the range of versions that a state machine implements, and whether it has declared them.
+func Versions(machine statemachine.StateMachine) (lowest, highest uint64, declared bool) {
+	if v, ok := machine.(statemachine.Versioned); ok {
+		lowest, highest = v.Versions()
+	}
+	if lowest == 0 && highest == 0 {
+		return 1, 1, false
+	}
+	return lowest, highest, true
+}
+
+// Schema returns the sorted schema of a state machine, or nil if it has none.
+func Schema(machine statemachine.StateMachine) []string {
+	if t, ok := machine.(statemachine.Typed); ok {
+		return slices.Compact(slices.Sorted(slices.Values(t.Schema())))
+	}
+	return nil
+}
+
+// CheckSuccessor returns an error unless a group can go from the previous program to the next in a rolling upgrade.
+func CheckSuccessor(previous, next statemachine.StateMachine) error {
+	_, active, _ := Versions(previous)
+	if lowest, highest, _ := Versions(next); active < lowest || active > highest {
+		return fmt.Errorf("the previous program runs version %d, but the new one implements only versions %d to %d: "+
+			"it must implement version %d too", active, lowest, highest, active)
+	}
+	return nil
+}

@@ -1,0 +1,356 @@
+package smtest
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/smtest/parts"
+)
+
+// upgrade takes a group from the previous program to the new one. The first half of the script runs under the rules of
+// the previous program, on both programs. Then the new rules are activated, and the second half runs.
+//
+// Without Options.Previous, a Versioned program is its own predecessor, and the group starts in its lowest version.
+type upgrade struct {
+	suite       *suite
+	previous    func() statemachine.StateMachine
+	first, last groupRules
+	log         []upgradeEntry
+	subjects    []*subject // all machines, for closing
+	// older and newer have executed the whole log, with the previous and the new program.
+	older, newer *subject
+	// followers run the new program, but have reached their state in other ways than newer.
+	followers []follower
+}
+
+// upgradeEntry is a command or an activation in the log of an upgrade.
+type upgradeEntry struct {
+	step
+	activates bool
+	rules     groupRules // the rules after the entry
+}
+
+// follower is a state machine, with a description of how it reached its state.
+type follower struct {
+	*subject
+	history string
+}
+
+func (s *suite) checkUpgrade() error {
+	u := &upgrade{suite: s, previous: s.options.Previous}
+	defer func() {
+		for _, m := range u.subjects {
+			m.close()
+		}
+	}()
+	if applies, err := u.start(); err != nil || !applies {
+		return err
+	}
+	half := s.failurePointOr("upgrade", len(s.script)/2)
+	return s.recordFailurePoint("upgrade", half, half, u.run(half))
+}
+
+// start determines the rules before and after the upgrade, and starts one machine of each program.
+func (u *upgrade) start() (applies bool, err error) {
+	next, err := u.keep(u.suite.newSubject())
+	if err != nil {
+		return false, err
+	}
+	empty, last, err := next.declaredRules()
+	u.first, u.last = groupRules{empty.version, last.schema}, last
+	switch {
+	case err != nil || u.previous == nil && empty.version == last.version:
+		return false, err
+	case u.previous == nil:
+		u.previous = u.suite.factory
+	default:
+		previous, err := u.keep(u.suite.newSubjectOf(u.previous, nil))
+		if err != nil {
+			return false, fmt.Errorf("Options.Previous: %w", err)
+		}
+		if err := parts.CheckSuccessor(previous.machine, next.machine); err != nil {
+			return false, err
+		}
+		u.first = previous.rules
+	}
+	if u.older, err = u.keep(u.suite.newSubjectOf(u.previous, &u.first)); err != nil {
+		return false, err
+	}
+	u.newer, err = u.keep(u.suite.newSubjectOf(u.suite.factory, &u.first))
+	return true, err
+}
+
+func (u *upgrade) keep(m *subject, err error) (*subject, error) {
+	if err == nil {
+		u.subjects = append(u.subjects, m)
+	}
+	return m, err
+}
+
+func (u *upgrade) run(half int) error {
+	script := u.suite.script
+	for _, st := range script[:half] {
+		if err := u.executeOnBothPrograms(st); err != nil {
+			return err
+		}
+	}
+	if err := u.exchangeStates(); err != nil {
+		return err
+	}
+	before, err := u.newer.snapshot()
+	if err != nil {
+		return err
+	}
+	activation := len(u.log)
+	if err := u.activate(); err != nil {
+		return err
+	}
+	if err := u.restoreAfterActivation(before, activation); err != nil {
+		return err
+	}
+	shift := 2 * uint64(len(u.log)-activation)
+	for _, st := range script[half:] {
+		st.entry.Index += shift
+		admitted, err := u.newer.admits(st)
+		if admitted && err == nil {
+			err = u.replicate(upgradeEntry{step: st, rules: u.last})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return u.compareFollowers("at the end")
+}
+
+// executeOnBothPrograms executes a command before the activation, if a leader of either program would admit it.
+func (u *upgrade) executeOnBothPrograms(st step) error {
+	byOlder, olderErr := u.older.admits(st)
+	byNewer, newerErr := u.newer.admits(st)
+	if err := errors.Join(olderErr, newerErr); err != nil || !byOlder && !byNewer {
+		return err
+	}
+	u.log = append(u.log, upgradeEntry{step: st, rules: u.first})
+	var results [2][]byte
+	var states [2]state
+	for i, m := range []*subject{u.older, u.newer} {
+		var err error
+		if results[i], err = m.execute(st); err == nil {
+			states[i], err = m.stepState()
+		}
+		if err != nil {
+			return st.wrapError(fmt.Errorf("the %s program, in version %d: %w", [...]string{"previous", "new"}[i], u.first.version, err))
+		}
+	}
+	if !bytes.Equal(results[0], results[1]) {
+		return st.wrapError(fmt.Errorf("in version %d, %s returns %s in the previous program and %s in the new one%s",
+			u.first.version, st, parts.Shown(results[0]), parts.Shown(results[1]), adviceKeepOldBehavior))
+	}
+	// Servers compare the hashes of different programs only if both declare a version or a schema.
+	hashed := states[0].hasHash && states[1].hasHash && u.older.followsRules() && u.newer.followsRules()
+	for i, s := range states {
+		if states[i] = (state{due: s.due, hasDue: s.hasDue}); hashed {
+			states[i].hash, states[i].hasHash = s.hash, true
+		}
+	}
+	return st.wrapError(states[0].compare(states[1], "in version %d, the previous and the new program differ after %s", u.first.version, st))
+}
+
+const adviceKeepOldBehavior = " (a change of behavior needs a new version, and may take effect only once that version is active)"
+
+// exchangeStates gives each program the state of the other one, as a rolling upgrade or a downgrade does.
+func (u *upgrade) exchangeStates() error {
+	const crossed = "was restored from a snapshot of the previous program"
+	if err := u.addRestored(u.older, crossed); err != nil {
+		return err
+	}
+	back, err := u.restoreFrom(u.newer, u.previous)
+	if err != nil {
+		return fmt.Errorf("in version %d, the previous program cannot restore a snapshot of the new one: %w", u.first.version, err)
+	}
+	if err := compareSubjects(u.older, back, "in version %d, the previous program has a different state after it restores a snapshot of the new one", u.first.version); err != nil {
+		return err
+	}
+	if o := u.suite.options; u.older.durable != nil && o.Previous != nil && o.ReopenPrevious != nil {
+		if err := u.addReopened(u.older, o.ReopenPrevious, "opened the storage of the previous program"); err != nil {
+			return err
+		}
+	}
+	return u.compareFollowers("before the activation")
+}
+
+// activate appends the entries that take the group to the rules of the new program, one version at a time.
+func (u *upgrade) activate() error {
+	for rules := u.first; rules.version < u.last.version || !slices.Equal(rules.schema.Items, u.last.schema.Items); {
+		rules = groupRules{min(rules.version+1, u.last.version), u.last.schema}
+		e := u.lastEntry()
+		e.Index, e.Command = e.Index+2, nil
+		if err := u.replicate(upgradeEntry{step: step{entry: e}, activates: true, rules: rules}); err != nil {
+			return err
+		}
+		if err := u.compareFollowers(fmt.Sprintf("after the activation of version %d", rules.version)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// restoreAfterActivation adds followers that get the migrated state from a snapshot or from their storage, and one that
+// is set back to the snapshot before, which precedes the log entry at position activation.
+func (u *upgrade) restoreAfterActivation(before []byte, activation int) error {
+	if err := u.addRestored(u.newer, "was restored from a snapshot taken after the activation"); err != nil {
+		return err
+	}
+	switch m := u.followers[0].subject; {
+	case m.durable != nil && u.suite.options.Reopen != nil:
+		twin, err := u.keep(u.suite.newSubjectOf(u.suite.factory, &u.first))
+		if err == nil {
+			err = u.catchUp(twin, 0)
+		}
+		if err == nil {
+			err = u.addReopened(twin, u.suite.options.Reopen, "crashed after the activation")
+		}
+		if err != nil {
+			return err
+		}
+	case m.durable == nil:
+		m.rules, u.followers[0].history = u.first, "migrated, was set back to an earlier snapshot, and migrated again"
+		failed, err := m.restore(bytes.NewReader(before), 0, nil)
+		if err = errors.Join(err, failed); err == nil {
+			err = u.executeEntries(m, u.log[activation:])
+		}
+		if err != nil {
+			return fmt.Errorf("a machine in version %d restores a snapshot of version %d: %w", u.last.version, u.first.version, err)
+		}
+	}
+	return u.compareFollowers("after the activation")
+}
+
+func (u *upgrade) lastEntry() statemachine.Entry {
+	if len(u.log) == 0 {
+		return firstActivation
+	}
+	return u.log[len(u.log)-1].entry
+}
+
+// restoreFrom returns a new machine of the given program, restored from a snapshot of another machine.
+func (u *upgrade) restoreFrom(of *subject, program func() statemachine.StateMachine) (*subject, error) {
+	stream, err := of.snapshot()
+	if err != nil {
+		return nil, err
+	}
+	m, err := u.keep(u.suite.newSubjectOf(program, &u.first))
+	if err != nil {
+		return nil, err
+	}
+	m.rules, m.now = of.rules, of.now
+	failed, err := m.restore(bytes.NewReader(stream), u.lastEntry().Index+1, nil)
+	return m, errors.Join(err, failed)
+}
+
+func (u *upgrade) addRestored(of *subject, history string) error {
+	m, err := u.restoreFrom(of, u.suite.factory)
+	if err != nil {
+		return fmt.Errorf("in version %d, a machine of the new program that %s: %w", of.rules.version, history, err)
+	}
+	u.followers = append(u.followers, follower{m, history})
+	return nil
+}
+
+// addReopened crashes a Durable machine, continues with the one that reopen returns, and executes the entries that the
+// storage has lost.
+func (u *upgrade) addReopened(m *subject, reopen func(statemachine.StateMachine) (statemachine.StateMachine, error), history string) error {
+	err := m.reopenWith(reopen)
+	var index uint64
+	if err == nil {
+		index, _, err = m.load()
+	}
+	if err == nil {
+		m.rules = u.first
+		for _, e := range u.log {
+			if e.entry.Index <= index {
+				m.rules = e.rules
+			}
+		}
+		index, err = m.resume(index)
+	}
+	if err == nil {
+		err = u.catchUp(m, index)
+	}
+	if err != nil {
+		return fmt.Errorf("a machine of the new program that %s: %w", history, err)
+	}
+	u.followers = append(u.followers, follower{m, history})
+	return nil
+}
+
+// catchUp executes the entries after index.
+func (u *upgrade) catchUp(m *subject, index uint64) error {
+	entries := u.log
+	for ; len(entries) > 0 && entries[0].entry.Index <= index; entries = entries[1:] {
+		if e := entries[0]; e.entry.Index == index && !e.activates {
+			m.now = e.entry.Time
+			if _, err := m.expireIfDue(e.step); err != nil {
+				return err
+			}
+		}
+	}
+	return u.executeEntries(m, entries)
+}
+
+func (u *upgrade) executeEntries(m *subject, entries []upgradeEntry) error {
+	for _, e := range entries {
+		if _, err := e.executeOn(m); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (e upgradeEntry) executeOn(m *subject) ([]byte, error) {
+	if e.activates {
+		return nil, m.activate(e.rules, e.entry)
+	}
+	return m.execute(e.step)
+}
+
+// replicate executes an entry on all machines of the new program, and compares the results.
+func (u *upgrade) replicate(e upgradeEntry) error {
+	u.log = append(u.log, e)
+	want, err := e.executeOn(u.newer)
+	if err != nil {
+		return err
+	}
+	for _, f := range u.followers {
+		got, err := e.executeOn(f.subject)
+		if err != nil {
+			return fmt.Errorf("a machine that %s: %w", f.history, err)
+		}
+		if !bytes.Equal(want, got) {
+			return e.wrapError(fmt.Errorf("after the upgrade, %s returns %s on a machine that executed the whole log, but %s on one that %s",
+				e.step, parts.Shown(want), parts.Shown(got), f.history))
+		}
+	}
+	return nil
+}
+
+func (u *upgrade) compareFollowers(when string) error {
+	for _, f := range u.followers {
+		if err := compareSubjects(u.newer, f.subject, "%s, a machine of the new program that executed the whole log differs from one that %s", when, f.history); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// compareSubjects compares the states of two machines of the same program.
+func compareSubjects(a, b *subject, format string, args ...any) error {
+	one, oneErr := a.captureState()
+	other, otherErr := b.captureState()
+	if err := errors.Join(oneErr, otherErr); err != nil {
+		return err
+	}
+	return one.compare(other, format, args...)
+}
