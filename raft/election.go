@@ -11,6 +11,7 @@ type electionState struct {
 	// restoring is true while the state machine is being restored from a snapshot and cannot serve clients.
 	restoring    bool
 	needSnapshot bool // needSnapshot is true if the state machine cannot be restored from local data.
+	quarantined  bool // quarantined is true if the state machine differs from the majority's.
 	// installedIndex is the index of the snapshot that was installed after needSnapshot was set, or zero.
 	installedIndex Index
 

@@ -69,9 +69,9 @@ func (n *Node) hangDeadline() time.Duration {
 }
 
 // executedIndex returns the last entry that the state machine has executed. It returns zero while the state machine is
-// being restored or needs a snapshot.
+// being restored, needs a snapshot or is quarantined.
 func (n *Node) executedIndex() Index {
-	if n.election.restoring || n.election.needSnapshot {
+	if n.election.restoring || n.election.needSnapshot || n.election.quarantined {
 		return 0
 	}
 	return max(n.applied, n.execution.executedThrough)
@@ -141,6 +141,8 @@ func (n *Node) transferIfApplyLags() {
 	switch {
 	case now < l.nextApplyLagTransferAt || !n.ownTermCommitted():
 		return
+	case n.election.quarantined: // Another quarantined server reports entry 1 as executed.
+		past, reason = max(l.noopIndex, min(n.commit, 2)), "it is quarantined"
 	case hangs:
 	case n.executedIndex() >= l.noopIndex || now-l.electedAt < n.applyLagTimeout():
 		return

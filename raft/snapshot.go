@@ -63,6 +63,9 @@ func (n *Node) offerSnapshot(p *progress, meta SnapshotMeta) {
 }
 
 func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
+	if n.election.quarantined {
+		return
+	}
 	n.queueMessage(Message{
 		Type: MessageSnapshotOffer, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term, Snapshot: meta, Time: n.clock.takeTimestamp(),
 		Round: n.leadership.round, Confirmed: n.leadership.confirmedRound, Commit: n.commit,

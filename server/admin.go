@@ -229,7 +229,7 @@ func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
 		case adminShutdown:
 			r.startShutdownTransfer(now, o)
 		case adminCheck, adminRelease, adminReplace:
-			r.answer(o.done, nil, ErrBusy)
+			r.startCheckRequest(now, o)
 		}
 	}
 }

@@ -52,6 +52,7 @@ func (j *admitJob) Drop(why error) { j.err = why }
 // takeProposals handles the proposals of a turn, and those that earlier turns have kept back.
 func (r *replica) takeProposals(now time.Duration, in *inputs) {
 	a := &r.admission
+	r.refuseProposalsInQuarantine(in)
 	blocked := r.awaitsRules()
 	direct := !r.applier.Admits() && !blocked && len(a.waiting) == 0 && len(a.ready.proposals) == 0 && !r.lacksActiveVersion()
 	if r.node.Role() != raft.RoleLeader || direct {

@@ -99,6 +99,9 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 	executed := make(barrierCompletion, 1)
 	s.SubmitBarrier(group, executed)
 	barrier := <-executed
+	if errors.Is(barrier.err, ErrQuarantined) {
+		return nil, fmt.Errorf("%w: %w", ErrBackup, barrier.err)
+	}
 	if barrier.err != nil {
 		return nil, fmt.Errorf("cannot start the backup: failed to learn from the leader which writes were acknowledged: %w", barrier.err)
 	}
@@ -219,6 +222,9 @@ func (s *Server) openBackupSnapshot(
 		if at < 0 || !history && list[at].Index < applied {
 			return meta, nil, errors.Join(fmt.Errorf("%w: this server has no snapshot on which to base the backup",
 				ErrBackup), listErr)
+		}
+		if err := s.group(group).replica.CheckServable(list[at].Index); err != nil {
+			return meta, nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 		if file, err = s.options.Snapshots.Open(list[at], 0); !errors.Is(err, persistentlog.ErrNoSnapshot) {
 			return list[at], file, err
@@ -359,6 +365,9 @@ func (b *backupBufferWriter) Write(p []byte) (int, error) {
 // readBackup returns the part at offset. The caller holds b.mu.
 func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error) {
 	defer panics.Recover(func() string { return "read a backup" }, &err)
+	if err := s.group(b.group).replica.applier.Refusal(); err != nil && !b.savedState {
+		return nil, fmt.Errorf("%w: %w", ErrBackup, err)
+	}
 	switch offset {
 	case b.offset + int64(b.partBytes):
 	case b.offset:

@@ -20,7 +20,7 @@ type applyBacklog struct {
 // because the responses carry the progress to the leader, and again after it has dispatched new work.
 func (r *replica) reportApplyProgress(now time.Duration) {
 	until := raft.Index(0)
-	if len(r.backlog.applies) > 0 {
+	if len(r.backlog.applies) > 0 && !r.isHashing(now) {
 		until = r.backlog.applies[0].batch.To - 1
 	}
 	r.node.Executing(now, r.applier.Applied(), until)

@@ -51,7 +51,7 @@ const applyBytesMax = 4 << 20
 
 // dispatchCommitted passes committed entries and their waiters to the apply queue, as far as the queue's limit allows.
 func (r *replica) dispatchCommitted() {
-	if !r.restored || !r.restoring.IsZero() {
+	if !r.restored || !r.restoring.IsZero() || r.checks.replacement != nil {
 		return
 	}
 	limit := r.commit + 1
@@ -67,7 +67,8 @@ func (r *replica) dispatchCommitted() {
 		if behind = r.applyJobCount > 0 && r.unappliedFull(r.nextApplyBytes()); behind {
 			break
 		}
-		r.dispatchApplyJob(limit)
+		r.dispatchApplyJob(r.checkLimit(limit))
+		r.dispatchChecks(r.now)
 	}
 	r.bounds.applyBlocked.Store(behind)
 	r.dispatchReads()

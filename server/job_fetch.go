@@ -273,6 +273,9 @@ func (r *replica) finishFetch(now time.Duration, j *fetchJob) {
 		r.node.InstallFailed(now, j.install.Snapshot, unusable)
 		return
 	}
+	if r.keepStateBeforeInstall(now, j) {
+		return
+	}
 	meta := j.install.Snapshot
 	if !r.applier.ReplaceLog(meta.Index, func() bool { return r.node.Installed(now, meta) }) {
 		r.fetch, r.rollback.deferredFetch = j, j

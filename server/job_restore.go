@@ -91,6 +91,7 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	r.restored = true
 	r.nextToApply, r.applied = max(r.nextToApply, j.restoredIndex+1), max(r.applied, j.restoredIndex)
 	r.failCoveredWaiters()
+	r.restartChecks(now, j)
 	r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
 }
 

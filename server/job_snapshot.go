@@ -215,6 +215,7 @@ func (r *replica) finishWrite(j *writeJob) {
 	default:
 		meta := j.meta
 		r.snapshot.written = &meta
+		r.storeSnapshotHash(meta)
 	}
 }
 

@@ -17,6 +17,7 @@ type noticeTopic byte
 const (
 	topicProgramRequest noticeTopic = 1  // no value; asks for topicProgram
 	topicProgram        noticeTopic = 2  // a programReport
+	topicCheck          noticeTopic = 8  // a wire.CheckNotice
 	topicProbe          noticeTopic = 16 // no value and no handler; only the sender's history and application matter
 )
 
@@ -44,6 +45,8 @@ func (r *replica) handleNotice(now time.Duration, m *raft.Message) {
 		r.sendProgramReport(senderOf(m))
 	case topicProgram:
 		err = r.receiveProgramReport(now, m, body)
+	case topicCheck:
+		err = r.receiveCheckNotice(now, m, body)
 	}
 	if err != nil {
 		r.emitEvent(Event{Kind: EventDropped, Server: m.From, Err: fmt.Errorf("notice with topic %d: %w", m.Notice[0], err)})

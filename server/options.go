@@ -52,6 +52,8 @@ type Options struct {
 	Seed  uint64
 	runID uint64 // chosen by Open; distinguishes process runs that use the same Seed
 
+	processBuild func() (uint64, error) // set by Open; returns the hash of the program's code
+
 	// CommandBytesMax is the maximum size of a command or query. Default: 2 MiB.
 	CommandBytesMax int
 	// BlockBytesMax is the maximum size of a block, which is a batch of log entries stored and sent together. A block

@@ -74,6 +74,7 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 		return
 	}
 	r.unparkProposals(in)
+	r.refuseProposalsInQuarantine(in)
 	blockBytesMax := min(r.shared.options.BlockBytesMax, blockBytesTarget)
 	for turn := 0; in.proposalsHandled < len(in.proposals) && (turn < turnBytesMax || !in.maySplit); {
 		ps := in.proposals[in.proposalsHandled:]

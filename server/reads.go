@@ -219,6 +219,7 @@ func (r *replica) resolveRead(b readBatch, read raft.Read) {
 // that it does not delay the others.
 func (r *replica) awaitReadIndex(now time.Duration, b readBatch) {
 	b.deadline = now + readTimeoutFactor*r.group.ElectionTimeoutMax
+	r.refuseReadsInQuarantine(&b)
 	kept := b.queries[:0]
 	for _, q := range b.queries {
 		if q.consistency.MinIndex < r.nextToApply || q.consistency.MinIndex <= b.index {

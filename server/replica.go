@@ -22,6 +22,7 @@ type shared struct {
 	bounds     queueLimits
 	problems   problemSet
 	latency    stageLatencies
+	hashWeight atomic.Int64 // divides the time for state hashes among the groups; see chargeHash
 }
 
 // newShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that
@@ -122,6 +123,7 @@ type replica struct {
 	upgrade   upgradeState
 	admission admissionState
 	identity  identityState
+	checks    checkState
 
 	oversized        oversizedEntries
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
@@ -195,12 +197,16 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.bounds.uncommitted.Max = int64(o.UncommittedBytesMax)
 	r.bounds.unapplied.Max = int64(o.UnappliedBytesMax)
 	r.tail = tail{next: state.Next, chain: loaded.Chain, savedEnd: state.Next, budget: &s.tailBudget}
-	s.tailBudget.replicas.Add(1)
 	if !state.Birth.IsZero() {
 		r.bootstrap = &state.Birth
 	}
 	r.term, r.commit = state.Hard.Term, max(state.Commit, state.Snapshot.Index)
 	r.membership = node.Status().Membership
+	if err := r.initChecks(state.Snapshot); err != nil {
+		r.cancelJobs(err)
+		return nil, err
+	}
+	s.tailBudget.replicas.Add(1)
 	r.updateMemberships(true)
 	r.snapshot.newestIndex, r.snapshot.logSizes.unmeasuredFrom, r.snapshot.logSizes.unmeasuredTo = state.Snapshot.Index, state.First, state.Next
 	r.setSnapshotSize(state.Snapshot.Size)
@@ -267,7 +273,7 @@ func (r *replica) Deadline() time.Duration {
 		return raft.Never
 	}
 	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline(),
-		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline())
+		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline(), r.checksDeadline())
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.

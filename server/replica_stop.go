@@ -78,6 +78,7 @@ func (r *replica) finishStoppedTurn() *work {
 	r.unconfirmedReads, r.confirmedReads, r.heldSends = nil, nil, nil
 	r.answerSnapshots(why)
 	r.failAdminRequests(why)
+	r.failCheckRequests(why)
 	r.failUpgradeRequests(why)
 	r.failParked(why)
 	r.failAdmission(why)

@@ -54,6 +54,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	}
 	r.reportHang(now)
 	r.finishShutdownTransfers()
+	r.updateChecks(now)
 	r.dispatchCommitted()
 	r.reportApplyProgress(now)
 	r.expireReads(now)
@@ -100,7 +101,7 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 		r.handleNotice(now, m)
 		return
 	}
-	if !r.exchangeReports(now, m) {
+	if !r.exchangeReports(now, m) || r.noteMessageForChecks(now, m) {
 		return
 	}
 	if m.Type == raft.MessageAppendRequest && len(m.Blocks) > 0 {
@@ -161,6 +162,8 @@ func (r *replica) finishJob(now time.Duration, j job) {
 		if r.stopErr == nil {
 			r.finishIdentity(now, j)
 		}
+	case *checkJob:
+		r.finishCheckJob(now, j)
 	case *captureJob:
 		r.finishCapture(j)
 	case *measureJob:

@@ -72,7 +72,7 @@ func Open(o Options) (*Server, error) {
 	if o.Seed == 0 {
 		o.Seed = rand.Uint64()
 	}
-	o.runID = rand.Uint64()
+	o.runID, o.processBuild = rand.Uint64(), apply.ProcessBuild
 	shared, err := newShared(o)
 	if err != nil {
 		return nil, err

@@ -63,7 +63,7 @@ func (r *replica) startSnapshot(now time.Duration) {
 	if !r.restoring.IsZero() {
 		s.logBytes, s.replayTime = 0, 0 // a restart would replay only the entries after the installed snapshot
 	}
-	if s.running || !r.restored || !r.restoring.IsZero() {
+	if s.running || !r.restored || !r.restoring.IsZero() || r.holdsSnapshots() {
 		return
 	}
 	if now < r.nextSnapshotTime() && len(s.nextCalls) == 0 {
@@ -78,6 +78,7 @@ func (r *replica) startSnapshot(now time.Duration) {
 	s.currentCalls, s.nextCalls = s.nextCalls, nil
 	s.running, s.wanted, s.startedAt = true, false, now
 	r.measureLog()
+	r.hashCapturedState(now)
 	r.addJob(&captureJob{applier: r.applier})
 }
 
@@ -110,7 +111,7 @@ func (r *replica) nextSnapshotTime() time.Duration {
 
 // snapshotDeadline returns when a turn is needed to start a snapshot, or raft.Never.
 func (r *replica) snapshotDeadline() time.Duration {
-	if r.snapshot.running || !r.restored || !r.restoring.IsZero() {
+	if r.snapshot.running || !r.restored || !r.restoring.IsZero() || r.holdsSnapshots() {
 		return raft.Never
 	}
 	return r.nextSnapshotTime()
@@ -171,12 +172,16 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	s.newestIndex = max(s.newestIndex, meta.Index)
 	r.setSnapshotSize(meta.Size)
 	r.setSnapshotProblem(nil)
+	r.checks.pointer = meta
 	r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
 	s.running, s.failed = false, false
 	r.answerSnapshots(nil)
 	if !r.restored {
 		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.
 		return
+	}
+	if r.checks.refusal != nil {
+		return // a quarantined replica keeps its whole log
 	}
 	alive := 10 * r.group.ElectionTimeoutMax
 	r.addJob(&compactJob{

@@ -139,6 +139,7 @@ func (r *replica) Status() GroupStatus {
 		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration, Upgrade: r.upgradeStatus(),
 	}
 	st.QueryPanics = r.applier.QueryPanics()
+	st.Checks = r.checkStatus()
 	// A leader that is being removed must first commit the change and transfer leadership.
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving

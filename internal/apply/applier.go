@@ -43,6 +43,7 @@ type Applier struct {
 	executed      raft.Index // the last entry that the machine has executed
 	awaitsRestore bool       // a snapshot has replaced the entries after index, and Restore has not run yet
 	upload        uploadState
+	checks        checkState
 	termStart     termStart
 
 	// These fields hold the pending batch: commands that are accepted but not yet executed.
@@ -264,6 +265,7 @@ func (a *Applier) limitResult(result []byte) ([]byte, error) {
 }
 
 func (a *Applier) finishCommand(c pendingCommand, result []byte) {
+	a.sumResult(c.index, result)
 	result, err := a.limitResult(result)
 	if c.session != nil {
 		a.sessions.storeResult(c.session, c.sequence, result, err)
@@ -392,6 +394,9 @@ func (a *Applier) Query(q []byte) ([]byte, error) {
 	}
 	if a.restoreErr != nil {
 		return nil, StoppedError(a.restoreErr)
+	}
+	if err := a.Refusal(); err != nil {
+		return nil, err
 	}
 	result, err := a.queryMachine(q)
 	if err != nil {

@@ -75,6 +75,7 @@ func (a *Applier) collectRecords() []statemachine.Record {
 	}
 	b.collected, b.outcomes = true, b.outcomes[:0]
 	for k, c := range a.pending {
+		a.sumResult(c.index, a.results[k])
 		result, err := a.limitResult(a.results[k])
 		b.outcomes = append(b.outcomes, outcome{result, err})
 		if c.session != nil {

@@ -29,7 +29,7 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 		switch {
 		case err == nil && (len(consistency) == 0 || consistency[0].Level == raft.Linearizable):
 			run.markCaughtUp()
-		case errors.Is(err, wire.ErrLagging) && run.isSick():
+		case errors.Is(err, wire.ErrLagging) && run.isSick(), errors.Is(err, wire.ErrQuarantined):
 			final = err
 			return nil
 		case (errors.Is(err, wire.ErrClosed) || errors.Is(err, wire.ErrFenced)) && n.replacing(run):
@@ -87,7 +87,11 @@ func (r *serverRun) awaitCatchUp(ctx context.Context) error {
 
 // confirmCatchUp repeats a barrier until it succeeds or the server stops.
 func (r *serverRun) confirmCatchUp() {
-	for delay := retryDelayMin; r.Barrier(context.Background(), raft.DefaultGroup) != nil; delay = min(2*delay, retryDelayMax) {
+	for delay := retryDelayMin; ; delay = min(2*delay, retryDelayMax) {
+		// A quarantined server refuses barriers. Its application must keep running, because the group needs its vote.
+		if err := r.Barrier(context.Background(), raft.DefaultGroup); err == nil || errors.Is(err, wire.ErrQuarantined) {
+			break
+		}
 		select {
 		case <-r.Done():
 			return

@@ -126,6 +126,18 @@ func (m *Member) TakeSnapshot(done server.Completion) {
 	m.scheduleTurn()
 }
 
+// Check asks this member, which must be the leader, for a state check.
+func (m *Member) Check(action server.CheckAction, done server.Completion) {
+	m.inputs.Check(action, done)
+	m.scheduleTurn()
+}
+
+// ReplaceState replaces this member's state with the leader's.
+func (m *Member) ReplaceState(force bool, done server.Completion) {
+	m.inputs.ReplaceState(force, done)
+	m.scheduleTurn()
+}
+
 // Run advances the simulation by d of virtual time.
 func (w *World) Run(d time.Duration) {
 	end := w.now + d
@@ -291,6 +303,9 @@ func (n network) FetchChunk(_ context.Context, from raft.Member, r transport.Chu
 	m := n.w.members[from.ID]
 	if m == nil || !from.Store.IsZero() && m.identity.Store != from.Store {
 		return transport.Chunk{}, transport.ErrUnreachable
+	}
+	if err := m.replica.CheckServable(r.Snapshot.Index); err != nil {
+		return transport.Chunk{}, fmt.Errorf("%w: %w", transport.ErrChunkRefused, err)
 	}
 	file, err := m.options.Snapshots.Open(r.Snapshot, r.Offset)
 	if err != nil {

@@ -1,0 +1,105 @@
+package apply
+
+import (
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// checkState is the Applier's part in the state checks (decision 58).
+type checkState struct {
+	sumsResults bool
+	resultSum   uint64
+	refusal     atomic.Pointer[error] // why queries are refused; nil while they are served
+}
+
+// SumResults makes the Applier keep a running sum of the hashes of all results. Call it before Start.
+func (a *Applier) SumResults() { a.checks.sumsResults = true }
+
+// ResultSum returns the running sum of results. Two replicas that execute the same range of entries with the same
+// results change it by the same amount, wherever they started and however they formed their batches.
+func (a *Applier) ResultSum() uint64 { return a.checks.resultSum }
+
+// sumResult adds a result to the running sum. The mixing step (SplitMix64) ties the result to its index, so that
+// exchanged results and errors of opposite sign do not cancel out.
+func (a *Applier) sumResult(index raft.Index, result []byte) {
+	if !a.checks.sumsResults {
+		return
+	}
+	x := uint64(index)*0x9e3779b97f4a7c15 + (uint64(len(result))<<32 | uint64(crc32.Checksum(result, castagnoli)))
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	a.checks.resultSum += x ^ x>>31
+}
+
+// Observation describes the state after one entry.
+type Observation struct {
+	Index      raft.Index // zero if the state machine is unusable
+	Membership raft.Membership
+	ResultSum  uint64
+
+	Hashed   bool
+	Hash     uint64
+	Declared bool  // a schema or a declared version defines Hash, so other builds must compute the same value
+	HashErr  error // StateHash has panicked
+}
+
+// Observe describes the current state, with its hash if hash is true and the machine is a statemachine.Hasher. A panic
+// in StateHash does not stop the replica: the state is unchanged, and the program worked before servers called it.
+func (a *Applier) Observe(hash bool) (o Observation) {
+	if a.restoreErr != nil || a.awaitsRestore {
+		return o
+	}
+	o = Observation{Index: a.executed, Membership: a.membership.Membership, ResultSum: a.checks.resultSum}
+	if hasher, ok := a.machine.(statemachine.Hasher); ok && hash {
+		defer panics.Recover(func() string { return fmt.Sprintf("hash the state after entry %d", a.executed) }, &o.HashErr)
+		o.Declared = a.declaresHash()
+		o.Hash = hasher.StateHash()
+		o.Hashed = true
+	}
+	return o
+}
+
+// declaresHash reports whether the group's rules define this machine's state hash. A program that has dropped an item
+// of the active schema cannot hash it.
+func (a *Applier) declaresHash() bool {
+	rules := a.Rules()
+	if !rules.Finalized {
+		return false
+	}
+	if typed, ok := a.machine.(statemachine.Typed); ok {
+		if own := slices.Sorted(slices.Values(typed.Schema())); len(own) > 0 {
+			return len(rules.Schema) > 0 && !slices.ContainsFunc(rules.Schema, func(item string) bool {
+				_, has := slices.BinarySearch(own, item)
+				return !has
+			})
+		}
+	}
+	if versioned, ok := a.machine.(statemachine.Versioned); ok {
+		_, highest := versioned.Versions()
+		return highest != 0
+	}
+	return false
+}
+
+// Refuse makes Query fail with why, or serve again if why is nil. It is safe for concurrent use.
+func (a *Applier) Refuse(why error) {
+	if why == nil {
+		a.checks.refusal.Store(nil)
+		return
+	}
+	a.checks.refusal.Store(&why)
+}
+
+// Refusal returns the error that was last passed to Refuse. It is safe for concurrent use.
+func (a *Applier) Refusal() error {
+	if why := a.checks.refusal.Load(); why != nil {
+		return *why
+	}
+	return nil
+}

@@ -1,0 +1,352 @@
+package server
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Every replica receives all reports of a check, and draws its own conclusions with the functions in this file. What it
+// knows is kept for each pair of replicas, so a difference ends only when the same two replicas agree.
+
+// findings is what a replica knows from the checks. It survives restarts.
+type findings struct{ wire.CheckRecord }
+
+// pair returns the element for two different replicas, and creates it if necessary.
+func (f *findings) pair(a, b wire.CheckReplica) *wire.CheckPair {
+	if a.Compare(b) > 0 {
+		a, b = b, a
+	}
+	k := slices.IndexFunc(f.Pairs, func(p wire.CheckPair) bool { return p.A == a && p.B == b })
+	if k < 0 {
+		k, f.Pairs = len(f.Pairs), append(f.Pairs, wire.CheckPair{A: a, B: b})
+	}
+	return &f.Pairs[k]
+}
+
+// compare records what the reports of a check show. Comparing the same reports again changes nothing.
+func (f *findings) compare(check *wire.CheckRequest) {
+	for i := range check.Reports {
+		f.Dismissed = max(f.Dismissed, check.Reports[i].Dismissed)
+	}
+	for i := range check.Reports {
+		a := &check.Reports[i]
+		for _, known := range a.Results {
+			if known.A != known.B {
+				widen(&f.pair(known.A, known.B).Results, known.Results)
+			}
+		}
+		for k := range i {
+			if b := &check.Reports[k]; a.Replica != b.Replica {
+				p := f.pair(a.Replica, b.Replica)
+				compareStates(p, check, a, b)
+				compareResults(p, f.Dismissed, a, b)
+			}
+		}
+	}
+	for i := range f.Pairs {
+		p, ended := &f.Pairs[i], f.Dismissed
+		for k := range check.Reports {
+			if report := &check.Reports[k]; report.Replica == p.A || report.Replica == p.B {
+				ended = max(ended, report.Replaced)
+			}
+		}
+		if p.Results.Latest <= ended {
+			p.Results = wire.CheckRange{}
+		} else if p.Results.Through <= ended {
+			p.Results.After, p.Results.Through = ended, p.Results.Latest
+		}
+	}
+}
+
+// widen adds a difference to a range. The range keeps the first difference, because the later ones may follow from it.
+func widen(r *wire.CheckRange, found wire.CheckRange) {
+	if r.Through == 0 || found.Through != 0 && found.Through < r.Through {
+		r.After, r.Through = found.After, found.Through
+	}
+	r.Latest = max(r.Latest, found.Latest)
+}
+
+func sameState(a, b *wire.CheckReport) bool {
+	return a.Hashed && b.Hashed && a.StateHash == b.StateHash
+}
+
+// differentState reports whether two state hashes prove a difference. Another build may have another hash function.
+func differentState(a, b *wire.CheckReport) bool {
+	return a.Hashed && b.Hashed && a.StateHash != b.StateHash && (a.Build == b.Build || a.Declared && b.Declared)
+}
+
+func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.CheckReport) {
+	switch {
+	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
+	case sameState(a, b):
+		p.StateCheck, p.StateAgreed, p.State = check.ID, check.Index, wire.CheckRange{}
+	case differentState(a, b):
+		p.StateCheck = check.ID
+		widen(&p.State, wire.CheckRange{After: p.StateAgreed, Through: check.Index, Latest: check.Index})
+	}
+}
+
+// resultRanges calls visit for each range of entries that both replicas have executed, between two marks that they
+// share. Only replicas of one build are compared, because a new build may word an error differently.
+func resultRanges(a, b *wire.CheckReport, visit func(after, through raft.Index, equal bool)) {
+	if a.Build != b.Build {
+		return
+	}
+	var after raft.Index
+	var offset uint64
+	begun := false
+	for _, mark := range a.Marks {
+		k := slices.IndexFunc(b.Marks, func(m wire.CheckMark) bool { return m.Index == mark.Index })
+		if k < 0 {
+			continue
+		}
+		if begun {
+			visit(after, mark.Index, mark.Sum-b.Marks[k].Sum == offset)
+		}
+		after, offset, begun = mark.Index, mark.Sum-b.Marks[k].Sum, true
+	}
+}
+
+func compareResults(p *wire.CheckPair, dismissed raft.Index, a, b *wire.CheckReport) {
+	resultRanges(a, b, func(after, through raft.Index, equal bool) {
+		if through <= p.ResultsCompared {
+			return
+		}
+		p.ResultsCompared = through
+		if !equal && after >= dismissed { // an earlier start could include the difference that was dismissed
+			widen(&p.Results, wire.CheckRange{After: after, Through: through, Latest: through})
+		}
+	})
+}
+
+// dropFormerMembers forgets the replicas that were removed, or whose store was replaced.
+func (f *findings) dropFormerMembers(m raft.Membership) {
+	f.Pairs = slices.DeleteFunc(f.Pairs, func(p wire.CheckPair) bool { return !isMember(m, p.A) || !isMember(m, p.B) })
+}
+
+func isMember(m raft.Membership, r wire.CheckReplica) bool {
+	_, is := m.Find(r.Server, r.Store)
+	return is
+}
+
+// verdict is what a check means for the quarantine of one replica.
+type verdict uint8
+
+const (
+	verdictNone     verdict = iota // the check changes nothing
+	verdictAgrees                  // a majority of the voters has this state, and it was compared with another
+	verdictMinority                // a majority of the voters runs this build and agrees on another state
+)
+
+func verdictFor(own *wire.CheckReport, reports []wire.CheckReport, m raft.Membership) verdict {
+	if !own.Hashed {
+		return verdictNone
+	}
+	for i := range reports {
+		other := &reports[i]
+		switch {
+		case other.Replica == own.Replica:
+		case sameState(own, other):
+			if isMajority(m, reports, func(r *wire.CheckReport) bool { return sameState(r, own) }) {
+				return verdictAgrees
+			}
+		case isMajority(m, reports, func(r *wire.CheckReport) bool { return sameState(r, other) && r.Build == own.Build }):
+			return verdictMinority
+		}
+	}
+	return verdictNone
+}
+
+// isMajority reports whether the reports that satisfy ok come from a majority of all voters. During a joint membership,
+// they must be a majority of both sets.
+func isMajority(m raft.Membership, reports []wire.CheckReport, ok func(*wire.CheckReport) bool) bool {
+	for _, voters := range [][]raft.Member{m.Voters, m.Outgoing} {
+		count := 0
+		for _, v := range voters {
+			if r := reportOf(reports, replicaOf(v)); r != nil && ok(r) {
+				count++
+			}
+		}
+		if len(voters) > 0 && count <= len(voters)/2 {
+			return false
+		}
+	}
+	return len(m.Voters) > 0
+}
+
+func replicaOf(m raft.Member) wire.CheckReplica {
+	return wire.CheckReplica{Server: m.ID, Store: m.Store}
+}
+
+// reportOf returns a replica's report, or nil.
+func reportOf(reports []wire.CheckReport, r wire.CheckReplica) *wire.CheckReport {
+	for i := range reports {
+		if reports[i].Replica == r {
+			return &reports[i]
+		}
+	}
+	return nil
+}
+
+// differences returns the current differences, at most one of each kind.
+func (f *findings) differences(self raft.ServerID) (all []Difference) {
+	for _, kind := range []DifferenceKind{DifferenceState, DifferenceResults} {
+		if d, ok := f.difference(kind); ok {
+			all = append(all, d)
+		}
+	}
+	if f.Restore != 0 {
+		all = append(all, restoreDifference([]raft.ServerID{self}, f.Restore))
+	}
+	return all
+}
+
+// difference combines the pairs that differ in one respect. The servers that stand out are those that differ from more
+// replicas than others do.
+func (f *findings) difference(kind DifferenceKind) (d Difference, ok bool) {
+	counts := make(map[raft.ServerID]int)
+	var first wire.CheckRange
+	for _, p := range f.Pairs {
+		r := p.State
+		if kind == DifferenceResults {
+			r = p.Results
+		}
+		if r.Through == 0 {
+			continue
+		}
+		counts[p.A.Server]++
+		counts[p.B.Server]++
+		if first.Through == 0 || r.Through < first.Through || r.Through == first.Through && r.After > first.After {
+			first = r
+		}
+	}
+	if len(counts) == 0 {
+		return d, false
+	}
+	d = Difference{Kind: kind, First: min(first.After+1, first.Through), Last: first.Through}
+	fewest := slices.Min(slices.Collect(maps.Values(counts)))
+	for _, id := range slices.Sorted(maps.Keys(counts)) {
+		if counts[id] > fewest {
+			d.Servers = append(d.Servers, id)
+		} else {
+			d.Others = append(d.Others, id)
+		}
+	}
+	if len(d.Servers) == 0 {
+		d.Servers, d.Others = d.Others, nil
+	}
+	d.Text = differenceText(d)
+	return d, true
+}
+
+func differenceText(d Difference) string {
+	who := "between " + serversText(d.Servers)
+	if len(d.Others) > 0 {
+		who = "between " + serversText(d.Servers) + " and the others (" + serversText(d.Others) + ")"
+	}
+	if d.Kind == DifferenceResults {
+		return fmt.Sprintf("results differ %s, first in entries %d to %d: look for a clock, random numbers or map order in "+
+			"those commands; afterwards, `oarlock verify --dismiss` ends this report", who, d.First, d.Last)
+	}
+	return fmt.Sprintf("the state differs %s, first in entries %d to %d: compare the states with `oarlock state save`, "+
+		"then correct the wrong one with `oarlock state replace ID`", who, d.First, d.Last)
+}
+
+func restoreDifference(servers []raft.ServerID, index raft.Index) Difference {
+	return Difference{Kind: DifferenceRestore, Servers: servers, First: index, Last: index, Text: fmt.Sprintf(
+		"the state of %s changed when the snapshot at entry %d was restored: Snapshot or Restore loses data; do not restart "+
+			"other servers before that is fixed; afterwards, `oarlock verify --dismiss` ends this report", serversText(servers), index)}
+}
+
+// serversText returns "server 1" or "servers 1, 2, 3".
+func serversText(ids []raft.ServerID) string {
+	numbers := make([]string, len(ids))
+	for i, id := range ids {
+		numbers[i] = strconv.FormatUint(uint64(id), 10)
+	}
+	if len(ids) == 1 {
+		return "server " + numbers[0]
+	}
+	return "servers " + strings.Join(numbers, ", ")
+}
+
+// checkResult describes a check for the operator who requested it. The findings must include the check.
+func (f *findings) checkResult(check *wire.CheckRequest, m raft.Membership) CheckResult {
+	result := CheckResult{Index: check.Index}
+	result.Differences = slices.DeleteFunc(f.differences(0), func(d Difference) bool { return d.Kind == DifferenceRestore })
+	members := m.Members()
+	for _, member := range members {
+		if r := reportOf(check.Reports, replicaOf(member)); r != nil && r.Restore != 0 {
+			result.Differences = append(result.Differences, restoreDifference([]raft.ServerID{member.ID}, r.Restore))
+		}
+	}
+	for _, member := range members {
+		one := ReplicaCheck{Server: member.ID, Voter: m.IsVoter(member.ID, member.Store)}
+		if r := reportOf(check.Reports, replicaOf(member)); r == nil {
+			one.Outcome, one.Reason = OutcomeNoAnswer, "it is unreachable or far behind, or its version of oarlock has no state checks"
+		} else {
+			one.Build, one.Hashed, one.StateHash, one.Saved, one.SaveError = r.Build, r.Hashed, r.StateHash, r.Saved, r.SaveError
+			v := verdictFor(r, check.Reports, m)
+			one.Quarantined = v == verdictMinority && !r.Released || v == verdictNone && r.Quarantined
+			one.Outcome, one.Reason = outcomeOf(r, check.Reports, result.Differences, len(members))
+		}
+		result.Replicas = append(result.Replicas, one)
+	}
+	return result
+}
+
+func outcomeOf(own *wire.CheckReport, reports []wire.CheckReport, differences []Difference, members int) (CheckOutcome, string) {
+	switch {
+	case slices.ContainsFunc(differences, func(d Difference) bool { return slices.Contains(d.Servers, own.Replica.Server) }):
+		return OutcomeDiffers, ""
+	case own.Missed != "":
+		return OutcomeNotCompared, own.Missed
+	case members == 1:
+		return OutcomeAgrees, ""
+	}
+	// Replicas of two builds may each agree among themselves. Only the largest such set counts as compared.
+	var largest []*wire.CheckReport
+	examined, sameBuild := 0, 0
+	for i := range reports {
+		if set := comparedWith(&reports[i], reports); len(set) > len(largest) {
+			largest = set
+		}
+		if reports[i].Missed == "" {
+			examined++
+			if reports[i].Build == own.Build {
+				sameBuild++
+			}
+		}
+	}
+	switch {
+	case len(largest) > 1 && slices.Contains(largest, own):
+		return OutcomeAgrees, ""
+	case examined == 1:
+		return OutcomeNotCompared, "no other replica has reported its state"
+	case sameBuild < examined:
+		return OutcomeNotCompared, "it runs another build, and no schema or declared version makes the states comparable"
+	}
+	return OutcomeNotCompared, "its state machine has no state hash, and it shares no comparable range of results with the others"
+}
+
+// comparedWith returns the given report and all that were compared with it: by their state hashes or, if the state
+// machine has none, by their results.
+func comparedWith(a *wire.CheckReport, reports []wire.CheckReport) (set []*wire.CheckReport) {
+	for i := range reports {
+		b := &reports[i]
+		compared := a == b || sameState(a, b) || differentState(a, b)
+		if !a.Hashed && !b.Hashed {
+			resultRanges(a, b, func(_, _ raft.Index, _ bool) { compared = true })
+		}
+		if compared {
+			set = append(set, b)
+		}
+	}
+	return set
+}
