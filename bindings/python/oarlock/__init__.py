@@ -74,7 +74,8 @@ from ._machine import Admitter, CommandError, Durable, Entry, StateMachine, Type
 from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember
 from ._node import Node
 from ._proxy import connect, node_of, serve
-from ._replicated import Replica, cluster_time, command, query, replicated
+from ._replica import Replica
+from ._replicated import active_version, cluster_time, command, log_index, migration, query, replicated
 from ._server import GroupInfo, Leadership, Server
 from ._session import Session
 from ._status import EventKind, Level, ReadFrom, Role, Status
@@ -94,8 +95,8 @@ __all__ = [
     "Pending", "PlanMember", "ProposalTimeout", "QueryError", "ReadFrom", "Refused", "Replica", "ResultTooLarge",
     "Role", "Server", "Session", "SessionError", "SnapshotError", "StateMachine", "StateMachineError", "Status",
     "StorageError", "TLS", "TimeoutError", "TooLarge", "TransferError", "TransferFailed", "TransferOpen",
-    "TransferTarget", "UnknownOutcome", "Unsupported", "UsageError", "WouldDeadlock", "__version__", "cluster_time",
-    "command", "connect", "debug_counts", "format", "format_joining", "node_of", "query", "replicated", "restore",
-    "runtime_configure", "serve", "version",
+    "TransferTarget", "UnknownOutcome", "Unsupported", "UsageError", "WouldDeadlock", "__version__", "active_version",
+    "cluster_time", "command", "connect", "debug_counts", "format", "format_joining", "log_index", "migration",
+    "node_of", "query", "replicated", "restore", "runtime_configure", "serve", "version",
     "Admitter", "RejectedError", "Typed", "UpgradeError", "Versioned",
 ]  # fmt: skip

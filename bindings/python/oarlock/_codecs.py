@@ -1,66 +1,71 @@
-"""Converts between typed Python values and the plain values that MessagePack can encode."""
+"""Converts the arguments and results of calls between typed Python values and plain values. All converters raise
+TypeError for a value of the wrong type."""
 
 from __future__ import annotations
 
-import dataclasses
-import types
-import typing
+import enum
 from collections.abc import Callable
-from typing import Any, NamedTuple, Union
+from typing import Any
 
-UNIONS = (Union, getattr(types, "UnionType", Union))
-SCALARS = (int, float, str, bytes, bool, type(None))
+from ._objects import Undo, set_attribute
+from ._types import KEYS, SCALARS, Field, Type
 
-
-def go_name(name: str) -> str:
-    """Converts the name of a field or an argument to Go style: max_count becomes MaxCount."""
-    return "".join(part[:1].upper() + part[1:] for part in name.split("_"))
+Convert = Callable[[Any], Any]
 
 
-class Codec(NamedTuple):
-    """A pair of functions that convert a Python type to and from plain values. Both raise TypeError for a value of the
-    wrong type."""
+class Rules(enum.Enum):
+    """How a decoder makes dataclass instances."""
 
-    encode: Callable[[Any], Any]
-    decode: Callable[[Any], Any]
-
-
-def codec_for(kind: Any, where: str) -> Codec:
-    """Returns the Codec for a plain type, Any (holding plain values), Optional, list, dict, tuple, or a dataclass of
-    these. Raises TypeError for other types, including sets, whose iteration order differs between processes."""
-    origin, parameters = typing.get_origin(kind), typing.get_args(kind)
-    if kind is Any:
-        return Codec(_encode_any, lambda value: value)
-    if kind is None or kind in SCALARS:
-        return _scalar_codec(type(None) if kind is None else kind)
-    if dataclasses.is_dataclass(kind) and isinstance(kind, type):
-        return _dataclass_codec(kind, where)
-    if origin in UNIONS and len(parameters) == 2 and type(None) in parameters:
-        other = codec_for(parameters[0] if parameters[1] is type(None) else parameters[1], where)
-        return Codec(
-            lambda value: None if value is None else other.encode(value), lambda value: None if value is None else other.decode(value)
-        )
-    if origin is list:
-        return _sequence_codec(codec_for(parameters[0], where), list)
-    if origin is tuple and len(parameters) == 2 and parameters[1] is Ellipsis:
-        return _sequence_codec(codec_for(parameters[0], where), tuple)
-    if origin is tuple and parameters:
-        return _tuple_codec([codec_for(element, where) for element in parameters])
-    if origin is dict:
-        if parameters[0] not in (str, int, bytes):
-            raise TypeError(f"{where}: the keys of a dict must be str, int or bytes")
-        return _dict_codec(codec_for(parameters[0], where), codec_for(parameters[1], where))
-    if kind in (set, frozenset) or origin in (set, frozenset):
-        raise TypeError(f"{where}: the order of a set differs between servers: use dict[..., None], which preserves insertion order")
-    raise TypeError(
-        f"{where} is of type {kind!r}: it must be int, float, str, bytes, bool, list[...], dict[...], tuple[...], Optional[...], Any, or a "
-        "dataclass of these"
-    )
+    LEGACY = 1  # It passes the fields to the constructor. The results of old log entries depend on this.
+    CALL = 2  # The instance has exactly the values that were sent. A missing field gets its initial value.
+    RESULT = 3  # As CALL, and it ignores fields that only a newer program has.
 
 
-def _type_mismatch(value: Any, wanted: str) -> TypeError:
+def type_mismatch(value: Any, wanted: str) -> TypeError:
+    """Returns the error for a value of the wrong type."""
     # This text can be part of a replicated result: do not reword it.
     return TypeError(f"{type(value).__name__} where {wanted} is needed: {value!r:.100}")
+
+
+def unknown_field(owner: str, keys: set[Any]) -> TypeError:
+    """Returns the error for keys that are not fields."""
+    # This text can be part of a replicated result: do not reword it.
+    return TypeError(f"{owner} has no {sorted(map(str, keys))[0]}")
+
+
+def encoder(t: Type) -> Convert:
+    """Returns a function that converts values of type ``t`` to plain values."""
+    if t.kind == "any":
+        return _encode_any
+    if t.kind == "object":
+        return _or_none(t, _object_encoder(t))
+    return _or_none(t, _converter(t, [encoder(child) for child in t.children], decoding=False))
+
+
+def decoder(t: Type, rules: Rules) -> Convert:
+    """Returns a function that converts plain values to values of type ``t``."""
+    if t.kind == "any":
+        return lambda value: value
+    if t.kind == "object":
+        return _or_none(t, _object_decoder(t, rules))
+    return _or_none(t, _converter(t, [decoder(child, rules) for child in t.children], decoding=True))
+
+
+def initial_value(field: Field) -> Any:
+    """Returns a new value for a field that was not sent or stored: its default, or else the empty value of its type."""
+    return _empty_value(field.type) if field.default is None else field.default()
+
+
+def _empty_value(t: Type) -> Any:
+    if t.optional or t.kind == "any":
+        return None
+    if t.kind == "object":
+        return decoder(t, Rules.CALL)({})
+    return tuple(map(_empty_value, t.children)) if t.fixed else t.cls()
+
+
+def _or_none(t: Type, convert: Convert) -> Convert:
+    return (lambda value: None if value is None else convert(value)) if t.optional else convert
 
 
 def _encode_any(value: Any) -> Any:
@@ -69,74 +74,100 @@ def _encode_any(value: Any) -> Any:
         return value
     if type(value) in (list, tuple):
         return [_encode_any(element) for element in value]
-    if type(value) is dict and all(type(key) in (str, int, bytes) for key in value):
+    if type(value) is dict and all(type(key) in KEYS for key in value):
         return {key: _encode_any(element) for key, element in value.items()}
-    raise _type_mismatch(value, "a plain value")
+    raise type_mismatch(value, "a plain value")
 
 
-def _scalar_codec(kind: type) -> Codec:
-    def check(value: Any) -> Any:
-        if type(value) is kind:
+def _converter(t: Type, children: list[Convert], decoding: bool) -> Convert:
+    if t.cls is dict:
+        return dict_converter(scalar_converter(t.key), children[0])
+    if t.fixed:
+        return tuple_converter(children, tuple if decoding else list)
+    if t.children:
+        return sequence_converter(children[0], t.cls.__name__, *((list, t.cls) if decoding else (t.cls, list)))
+    return scalar_converter(t.cls)
+
+
+def scalar_converter(cls: type) -> Convert:
+    """Returns a function that accepts only values of exactly this class, except that it converts an int to a float."""
+
+    def convert(value: Any) -> Any:
+        if type(value) is cls:
             return value
-        if kind is float and type(value) is int:
+        if cls is float and type(value) is int:
             return float(value)
-        raise _type_mismatch(value, kind.__name__)
+        raise type_mismatch(value, cls.__name__)
 
-    return Codec(check, check)
-
-
-def _sequence_codec(element: Codec, kind: Any) -> Codec:
-    def encode(value: Any) -> Any:
-        if not isinstance(value, kind):
-            raise _type_mismatch(value, kind.__name__)
-        return [element.encode(item) for item in value]
-
-    def decode(value: Any) -> Any:
-        if type(value) is not list:
-            raise _type_mismatch(value, kind.__name__)
-        return kind(element.decode(item) for item in value)
-
-    return Codec(encode, decode)
+    return convert
 
 
-def _tuple_codec(codecs: list[Codec]) -> Codec:
-    def convert(value: Any, direction: int) -> Any:
-        if not isinstance(value, (list, tuple)) or len(value) != len(codecs):
+def sequence_converter(element: Convert, name: str, source: Any, target: Any) -> Convert:
+    """Returns a function that converts a ``source`` of any length to a ``target``."""
+
+    def convert(value: Any) -> Any:
+        if not isinstance(value, source):
+            raise type_mismatch(value, name)
+        return target(element(item) for item in value)
+
+    return convert
+
+
+def tuple_converter(elements: list[Convert], target: Any) -> Convert:
+    """Returns a function that converts a list or tuple with one item for each of ``elements`` to a ``target``."""
+
+    def convert(value: Any) -> Any:
+        if not isinstance(value, (list, tuple)) or len(value) != len(elements):
             # This text can be part of a replicated result: do not reword it.
-            raise _type_mismatch(value, f"a tuple of {len(codecs)}")
-        return [codec[direction](item) for codec, item in zip(codecs, value)]
+            raise type_mismatch(value, f"a tuple of {len(elements)}")
+        return target([element(item) for element, item in zip(elements, value)])
 
-    return Codec(lambda value: convert(value, 0), lambda value: tuple(convert(value, 1)))
+    return convert
 
 
-def _dict_codec(key: Codec, element: Codec) -> Codec:
-    def convert(value: Any, direction: int) -> Any:
+def dict_converter(key: Convert, element: Convert) -> Convert:
+    """Returns a function that converts the keys and values of a dict."""
+
+    def convert(value: Any) -> Any:
         if not isinstance(value, dict):
-            raise _type_mismatch(value, "dict")
-        return {key[direction](name): element[direction](item) for name, item in value.items()}
+            raise type_mismatch(value, "dict")
+        return {key(name): element(item) for name, item in value.items()}
 
-    return Codec(lambda value: convert(value, 0), lambda value: convert(value, 1))
+    return convert
 
 
-def _dataclass_codec(kind: type, where: str) -> Codec:
-    hints = typing.get_type_hints(kind)
-    fields = {
-        field.name: (go_name(field.name), codec_for(hints[field.name], f"{where}.{field.name}"))
-        for field in dataclasses.fields(kind)
-    }
+def _object_encoder(t: Type) -> Convert:
+    cls, fields = t.cls, [(field.name, field.key, encoder(field.type)) for field in t.fields]
 
     def encode(value: Any) -> Any:
-        if type(value) is not kind:
-            raise _type_mismatch(value, kind.__name__)
-        return {name: codec.encode(getattr(value, field)) for field, (name, codec) in fields.items()}
+        if type(value) is not cls:
+            raise type_mismatch(value, cls.__name__)
+        return {key: convert(getattr(value, name)) for name, key, convert in fields}
+
+    return encode
+
+
+def _object_decoder(t: Type, rules: Rules) -> Convert:
+    cls, fields = t.cls, [(field.name, field.key, decoder(field.type, rules)) for field in t.fields]
+    known = t.dropped | {field.key for field in t.fields}
+    required = [field for field in t.fields if field.init and field.default is None]
+    late = {field.name for field in t.fields if not field.init}
 
     def decode(value: Any) -> Any:
         if not isinstance(value, dict):
-            raise _type_mismatch(value, kind.__name__)
-        unknown = set(value) - {name for name, _ in fields.values()}
-        if unknown:
-            # This text can be part of a replicated result: do not reword it.
-            raise TypeError(f"{kind.__name__} has no {sorted(map(str, unknown))[0]}")
-        return kind(**{field: codec.decode(value[name]) for field, (name, codec) in fields.items() if name in value})
+            raise type_mismatch(value, cls.__name__)
+        if rules is not Rules.RESULT and not value.keys() <= known:
+            raise unknown_field(cls.__name__, value.keys() - known)
+        values = {name: convert(value[key]) for name, key, convert in fields if key in value}
+        if rules is Rules.LEGACY or (len(values) == len(fields) and not late and not t.constructed):
+            return cls(**values)
+        arguments = {name: item for name, item in values.items() if name not in late}
+        arguments.update((field.name, initial_value(field)) for field in required if field.name not in values)
+        undo = Undo(values.values())
+        instance = cls(**arguments)
+        undo.run()
+        for name, item in values.items():
+            set_attribute(instance, name, item)
+        return instance
 
-    return Codec(encode, decode)
+    return decode

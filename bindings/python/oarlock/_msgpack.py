@@ -7,14 +7,23 @@ from typing import Any
 
 _TYPE_CODES = {"bytes": (0xC4, 0xC5, 0xC6), "str": (0xD9, 0xDA, 0xDB), "list": (None, 0xDC, 0xDD), "dict": (None, 0xDE, 0xDF)}
 _BIG_INT = 0xC9
+_TAGGED = 0xC1  # MessagePack leaves this code unused.
 DEPTH_MAX = 100
 
 
-def pack(value: Any, extra_depth: int = 0) -> bytes:
+class Tagged(list[Any]):
+    """A list whose first item says how to read the others. Only the extended encoding has it."""
+
+
+class _Extended(bytearray):
+    """Output in the extended encoding, which snapshots use. It adds Tagged, and strings with lone surrogates."""
+
+
+def pack(value: Any, extra_depth: int = 0, extended: bool = False) -> bytes:
     """Encodes None, bool, int, float, str, bytes, list, tuple or dict, and raises TypeError for any other type.
     MessagePack has no integers wider than 64 bits, so these are encoded big-endian as extension type 0. ``extra_depth``
     is the number of nesting levels allowed beyond DEPTH_MAX."""
-    out = bytearray()
+    out = _Extended() if extended else bytearray()
     _pack(value, out, -extra_depth)
     return bytes(out)
 
@@ -65,7 +74,7 @@ def _pack(value: Any, out: bytearray, depth: int) -> None:
     elif kind is float:
         out += struct.pack(">Bd", 0xCB, value)
     elif kind is str:
-        data = value.encode()
+        data = value.encode("utf-8", "surrogatepass" if type(out) is _Extended else "strict")
         _pack_header("str", len(data), out, 0xA0, 31)
         out += data
     elif kind is bytes:
@@ -80,6 +89,9 @@ def _pack(value: Any, out: bytearray, depth: int) -> None:
         for key, item in value.items():
             _pack(key, out, depth + 1)
             _pack(item, out, depth + 1)
+    elif kind is Tagged and type(out) is _Extended:
+        out.append(_TAGGED)
+        _pack(list(value), out, depth)
     else:
         raise TypeError(f"cannot encode a value of type {kind.__name__}: {value!r}")
 
@@ -93,9 +105,13 @@ _LENGTH_FORMATS = {
 }  # fmt: skip
 
 
-class _Reader:
-    def __init__(self, data: bytes) -> None:
-        self.data, self.offset = data, 0
+class Reader:
+    """Decodes values one after another. It allocates nothing for a length that the data only claims, so its memory is
+    proportional to the size of the data."""
+
+    def __init__(self, data: bytes, extended: bool = False) -> None:
+        self.data, self.offset, self.extended = data, 0, extended
+        self._errors = "surrogatepass" if extended else "strict"
 
     def read_bytes(self, count: int) -> bytes:
         chunk = self.data[self.offset : self.offset + count]
@@ -108,7 +124,11 @@ class _Reader:
         return struct.unpack(form, self.read_bytes(struct.calcsize(form)))[0]
 
     def read_value(self, depth: int = 0) -> Any:
-        code = self.read_bytes(1)[0]
+        try:
+            code = self.data[self.offset]
+        except IndexError:
+            raise ValueError("MessagePack data is truncated") from None
+        self.offset += 1
         if depth > DEPTH_MAX:
             raise ValueError(f"MessagePack data has more than {DEPTH_MAX} levels of nesting")
         if code < 0x80 or code >= 0xE0:
@@ -118,7 +138,7 @@ class _Reader:
         if code < 0xA0:
             return self.read_sized("list", code & 15, depth)
         if code < 0xC0:
-            return self.read_bytes(code & 31).decode()
+            return self.read_bytes(code & 31).decode("utf-8", self._errors)
         if code in _CONSTANTS:
             return _CONSTANTS[code]
         if code in _NUMBER_FORMATS:
@@ -128,16 +148,28 @@ class _Reader:
             if kind != 0:
                 raise ValueError(f"unsupported MessagePack extension type {kind}")
             return int.from_bytes(self.read_bytes(length), "big", signed=True)
+        if code == _TAGGED and self.extended:
+            return Tagged(self.read_sized("list", self.read_length("list"), depth))
         if code not in _LENGTH_FORMATS:
             raise ValueError(f"unsupported MessagePack type code: {code:#x}")
         kind, form = _LENGTH_FORMATS[code]
         return self.read_sized(kind, self.read_number(form), depth)
 
+    def read_length(self, kind: str) -> int:
+        """Reads only the header of a "list" or a "dict", and returns the number of items that follow."""
+        code = self.read_bytes(1)[0]
+        if code >> 4 == (9 if kind == "list" else 8):
+            return code & 15
+        found, form = _LENGTH_FORMATS.get(code, ("", ""))
+        if found != kind:
+            raise ValueError(f"MessagePack type code {code:#x} where a {kind} is needed")
+        return int(self.read_number(form))
+
     def read_sized(self, kind: str, length: int, depth: int) -> Any:
         if kind == "bytes":
             return self.read_bytes(length)
         if kind == "str":
-            return self.read_bytes(length).decode()
+            return self.read_bytes(length).decode("utf-8", self._errors)
         if length > len(self.data) - self.offset:
             raise ValueError("MessagePack data is truncated")
         if kind == "list":
@@ -150,11 +182,22 @@ class _Reader:
             mapping[key] = self.read_value(depth + 1)
         return mapping
 
+    def finish(self) -> None:
+        """Raises ValueError if unread bytes remain."""
+        if self.offset != len(self.data):
+            raise ValueError(f"{len(self.data) - self.offset} unexpected bytes after the MessagePack value")
 
-def unpack(data: bytes, extra_depth: int = 0) -> Any:
+
+def unpack(data: bytes, extra_depth: int = 0, extended: bool = False) -> Any:
     """Decodes a value. Raises ValueError if the bytes are not a valid encoding."""
-    reader = _Reader(data)
+    reader = Reader(data, extended)
     value = reader.read_value(-extra_depth)
-    if reader.offset != len(data):
-        raise ValueError(f"{len(data) - reader.offset} unexpected bytes after the MessagePack value")
+    reader.finish()
     return value
+
+
+def pack_header(kind: str, length: int) -> bytes:
+    """Encodes the header of a "list" or a "dict" whose items the caller encodes."""
+    out = bytearray()
+    _pack_header(kind, length, out, 0x90 if kind == "list" else 0x80, 15)
+    return bytes(out)

@@ -3,23 +3,45 @@
 from __future__ import annotations
 
 import logging
+import re
 import threading
+import time
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from collections.abc import Callable, Iterator
 from typing import Any, Optional, TypeVar, Union
 
 from ._client import Client
 from ._config import Config, NodeOptions, Path, as_config
-from ._errors import Error, UsageError
+from ._errors import Error, RejectedError, UsageError
 from ._machine import CommandError
 from ._msgpack import pack
 from ._node import Node
-from ._replicated import NOTHING_ACTIVE, Method, Model, Replica, decode_answer, get_model
+from ._replica import NOTHING_ACTIVE, Replica
+from ._replicated import Method, Model, decode_answer, get_model
+from ._schema import Schema
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
 
-RETRY_SECONDS = 0.5  # The pause between attempts to report this server's method versions.
+RETRY_SECONDS = 0.5  # The pause between checks whether this server must report its method versions.
+SCHEMA_SECONDS = 1.0  # A caller uses a schema for this long before it sends every value again.
+
+
+class RejectedMethod(RejectedError, AttributeError):
+    """The leader rejected a call of a method that is not active."""
+
+
+class RejectedArguments(RejectedError, TypeError):
+    """The leader rejected a call whose arguments do not fit the active schema."""
+
+
+class RejectedNumber(RejectedError, OverflowError):
+    """The leader rejected a call with a number that is out of range."""
+
+
+# A caller gets the same built-in exception whether the leader rejects a call or the replicas refuse it.
+_REJECTIONS = {"AttributeError": RejectedMethod, "TypeError": RejectedArguments, "OverflowError": RejectedNumber}
+_REJECTION = re.compile(f"({'|'.join(_REJECTIONS)}): (.*)", re.DOTALL)
 
 
 class Connection:
@@ -27,21 +49,68 @@ class Connection:
 
     def __init__(self, model: Model, client: Client, timeout: Optional[float]) -> None:
         self.model, self.client, self.timeout = model, client, timeout
+        self._schema: Optional[Schema] = None  # It is known only after the group has refused a call.
+        self._schema_expires = 0.0
 
     def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
         """Executes a command or a query, and returns its result."""
-        sent = method.encode_call(arguments, named)
+        if self._schema is not None and time.monotonic() >= self._schema_expires:
+            self._schema = None
+        sent = self._encode(method, arguments, named, self._schema)
+        while True:
+            try:
+                result = self._send(method, sent)
+            except TypeError as error:
+                # The call may contain a default that is not active yet. It can be repeated only if it had no effect.
+                if method.kind == "command" and not isinstance(error, RejectedError):
+                    raise
+                refused, sent = sent, self._encode(method, arguments, named, self._query_schema())
+                if len(sent) >= len(refused):
+                    raise
+            else:
+                return method.decode_result(result)
+
+    @staticmethod
+    def _encode(method: Method, arguments: tuple[Any, ...], named: dict[str, Any], schema: Optional[Schema]) -> bytes:
+        sent = method.encode_arguments(arguments, named)
+        if schema is not None:
+            version = schema.versions.get((method.kind, method.name))
+            schema.omit_defaults(method.call, sent, f"{method.kind} {method.name}/{version}")
+        return method.pack_call(sent)
+
+    def _send(self, method: Method, sent: bytes) -> Any:
         if method.kind == "query":
-            return method.result.decode(decode_answer(self.client.query(sent, self.timeout)))
+            return decode_answer(self.client.query(sent, self.timeout))
         try:
-            result = decode_answer(self.client.propose(sent, self.timeout))
+            return self._propose(sent)
         except CommandError as refusal:
             if refusal.payload != NOTHING_ACTIVE.encode():
                 raise
-            # A new group has no active versions yet, so its first caller activates them.
-            self._propose_versions({"Versions": self.model.newest})
-            result = decode_answer(self.client.propose(sent, self.timeout))
-        return method.result.decode(result)
+        # A new group that is not finalized has no active versions, so its first caller activates them. A leader of an
+        # older release does not report its own.
+        theirs = self._query_group().get("Newest", self.model.newest)
+        common = {name: min(version, theirs[name]) for name, version in self.model.newest.items() if name in theirs}
+        self._propose_versions({"Versions": common})
+        return self._propose(sent)
+
+    def _propose(self, command: bytes) -> Any:
+        try:
+            return decode_answer(self.client.propose(command, self.timeout))
+        except RejectedError as error:
+            found = _REJECTION.search(str(error))
+            if found is None:
+                raise
+            raise _REJECTIONS[found[1]](found[2]) from None
+
+    def _query_group(self) -> dict[str, Any]:
+        known: dict[str, Any] = decode_answer(self.client.query(pack({"Method": "", "Schema": True}), self.timeout))
+        return known
+
+    def _query_schema(self) -> Optional[Schema]:
+        items = self._query_group().get("Schema")
+        schema = None if items is None else Schema(items)
+        self._schema, self._schema_expires = schema, time.monotonic() + SCHEMA_SECONDS
+        return schema
 
     def query_versions(self) -> tuple[dict[str, int], dict[int, dict[str, int]]]:
         """Returns the active method versions, and the newest versions that each server supports."""
@@ -50,9 +119,11 @@ class Connection:
 
     def sync_versions(self, server_id: int) -> None:
         """Makes one attempt to report a server's method versions and to activate those that all members support.
-        Appends nothing to the log if nothing has changed."""
-        own = self.model.newest
-        active, supported = self.query_versions()
+        Appends nothing to the log if nothing has changed, or if the group is finalized."""
+        own, known = self.model.newest, self._query_group()
+        if known.get("Schema") is not None:
+            return
+        active, supported = known["Active"], known["Has"]
         if supported.get(server_id) != own:
             self._propose_versions({"Server": server_id, "Versions": own})
             active, supported = self.query_versions()
@@ -66,7 +137,7 @@ class Connection:
             self._propose_versions({"Versions": newer, "Switch": True})
 
     def _propose_versions(self, arguments: dict[str, Any]) -> None:
-        decode_answer(self.client.propose(pack({"Method": "", "Args": arguments}), self.timeout))
+        self._propose(pack({"Method": "", "Args": arguments}))
 
 
 def _new_proxy(connection: Connection) -> Any:
@@ -163,7 +234,7 @@ def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional[float
     with get_node() as node:
         connection, ended, server_id = Connection(model, node, timeout), threading.Event(), node.server.server_id
         thread = threading.Thread(
-            target=_sync_versions_until_done, args=(connection, server_id, ended),
+            target=_keep_versions_in_sync, args=(connection, node.machine, server_id, ended),
             name=f"oarlock versions {server_id}", daemon=True,
         )  # fmt: skip
         thread.start()
@@ -175,11 +246,13 @@ def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional[float
             thread.join()
 
 
-def _sync_versions_until_done(connection: Connection, server_id: int, ended: threading.Event) -> None:
-    """Repeats ``sync_versions`` until it succeeds or the member stops."""
+def _keep_versions_in_sync(connection: Connection, replica: Replica, server_id: int, ended: threading.Event) -> None:
+    """Repeats ``sync_versions`` whenever the group lacks one of this server's versions. One attempt is not enough: the
+    member that holds a version back may be removed, and a rollback may bring older versions back."""
     while not ended.is_set():
         try:
-            return connection.sync_versions(server_id)
+            if replica.lacks_own_versions(server_id):
+                connection.sync_versions(server_id)
         except (Error, CommandError) as error:
             log.debug("server %d could not report its method versions: %s", server_id, error)
         ended.wait(RETRY_SECONDS)

@@ -1,4 +1,4 @@
-"""Replication of ordinary classes: each method call becomes a state machine command."""
+"""Replication of ordinary classes: the decorators, and the description of a class that they build."""
 
 from __future__ import annotations
 
@@ -8,30 +8,27 @@ import inspect
 import threading
 import time
 import typing
-from collections.abc import Callable
-from typing import Any, BinaryIO, NamedTuple, Optional, TypeVar, Union, overload
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 
-from ._codecs import Codec, codec_for, go_name
-from ._machine import CommandError, Entry, StateMachine
+from ._codecs import Rules, decoder, encoder
+from ._machine import CommandError
 from ._msgpack import pack, unpack
+from ._schema import items_of, unknown_argument
+from ._state import Writer
+from ._types import ANY, Describer, Field, Type, go_name, unannotated
 
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
-# These exceptions may occur on one server and not on another, so they stop the replica. All other exceptions become the
-# result of the call.
-LOCAL_FAILURES = (MemoryError, RecursionError, OSError, ImportError)
-# A snapshot may nest this many levels deeper than a call, because the state stores arguments inside its own containers.
-SNAPSHOT_EXTRA_DEPTH = 50
-NOTHING_ACTIVE = "no command is active yet"  # A group returns this refusal until its first versions are activated.
-
 
 class _MethodMark(NamedTuple):
-    """The metadata that ``command`` or ``query`` attaches to a method."""
+    """The metadata that a decorator attaches to a method."""
 
-    kind: str  # The kind is "command" or "query".
+    kind: str  # The kind is "command", "query" or "migration".
     name: Optional[str]  # The name that callers use, or None if it is the method's own name.
     version: int
+    legacy: bool = True  # A group that is not finalized can activate the method.
 
 
 @overload
@@ -64,68 +61,166 @@ def query(method: F) -> F:
     return method
 
 
+def migration(*, to: int) -> Callable[[F], F]:
+    """Marks the method that converts the state of a ``replicated`` class from version ``to - 1`` to version ``to``.
+
+    Every server executes it once, at the log entry that activates the version. Fields that the same program adds have
+    their initial values by then. The method takes no arguments and follows the rules of a command, except that any
+    exception stops the replica. In a new group it runs on the initial state.
+    """
+    if type(to) is not int or to < 2:
+        raise TypeError(f"migration(to={to!r}): the version must be 2 or more")
+
+    def mark(marked: F) -> F:
+        marked.__dict__["__oarlock__"] = _MethodMark("migration", None, to)
+        return marked
+
+    return mark
+
+
+def after_finalizing(method: F) -> F:
+    """Keeps a new version of one of this package's own commands inactive until the group is finalized. Upgrading the
+    package would otherwise activate it, and servers could no longer return to the previous release."""
+    method.__dict__["__oarlock__"] = method.__dict__["__oarlock__"]._replace(legacy=False)
+    return method
+
+
 class Method:
     """A method decorated with ``command`` or ``query``, and the types of its arguments and result."""
 
-    def __init__(self, owner: type, attribute: str, function: Any, mark: _MethodMark) -> None:
-        self.kind, self.version, self.name = mark.kind, mark.version, mark.name or attribute
+    def __init__(self, owner: type, attribute: str, function: Any, mark: _MethodMark, types: Describer) -> None:
+        self.kind, self.version, self.name, self.legacy = mark.kind, mark.version, mark.name or attribute, mark.legacy
         self.function, self.signature = function, inspect.signature(function)
         where, hints = f"{owner.__name__}.{attribute}", typing.get_type_hints(function)
-        self.arguments: dict[str, Codec] = {}
+        path = f"{self.kind} {self.name}/{self.version}"
+        self.arguments: dict[str, Field] = {}
         for parameter in list(self.signature.parameters.values())[1:]:
+            name = parameter.name
             if parameter.kind in (parameter.VAR_POSITIONAL, parameter.VAR_KEYWORD, parameter.POSITIONAL_ONLY):
                 raise TypeError(f"{where}: parameter {parameter} is not supported, because arguments are sent by name")
-            if parameter.name not in hints:
-                raise TypeError(f"{where}: the argument {parameter.name} needs a type annotation")
-            self.arguments[parameter.name] = codec_for(hints[parameter.name], f"{where}({parameter.name})")
+            if name not in hints:
+                raise TypeError(f"{where}: the argument {name} needs a type annotation")
+            key = go_name(name)
+            kind = types.describe(hints[name], f"{path}.{key}", f"{where}({name})")
+            self.arguments[name] = Field(name, key, key, kind, _default_of(parameter))
         if "return" not in hints:
             raise TypeError(f"{where} needs a return type; use None if it returns nothing")
-        self.result = codec_for(hints["return"], f"the return value of {where}")
+        # If two arguments share a key, the later one receives the value.
+        self.call = Type("object", path, where, fields=tuple({field.key: field for field in self.arguments.values()}.values()))
+        result_path = f"result {self.kind} {self.name}/{self.version}"
+        self.result = types.describe(hints["return"], result_path, f"the return value of {where}")
+        self.decode_result, self._encode_result = decoder(self.result, Rules.RESULT), encoder(self.result)
+        self._encoders = {name: (field.key, encoder(field.type)) for name, field in self.arguments.items()}
+        self._decoders = {field.key: (field.name, decoder(field.type, Rules.LEGACY)) for field in self.call.fields}
 
-    def encode_call(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
-        """Encodes a call. Default arguments are filled in here, so a logged command keeps its meaning if the defaults
-        change later."""
+    def encode_arguments(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> dict[str, Any]:
+        """Returns all arguments as plain values. Defaults are filled in here, so a logged command keeps its meaning if
+        the defaults change later."""
         bound = self.signature.bind(None, *arguments, **named)
         bound.apply_defaults()
-        sent = {go_name(name): self.arguments[name].encode(value) for name, value in list(bound.arguments.items())[1:]}
+        return {key: encode(bound.arguments[name]) for name, (key, encode) in self._encoders.items()}
+
+    def pack_call(self, sent: dict[str, Any]) -> bytes:
+        """Encodes a call whose arguments are plain values."""
         return pack({"Method": self.name, "Args": sent})
 
+    def encode_call(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
+        """Encodes a call."""
+        return self.pack_call(self.encode_arguments(arguments, named))
+
     def execute(self, state: Any, sent: dict[str, Any]) -> Any:
-        """Calls the method with the received arguments, and returns the result as a plain value."""
-        names = {go_name(name): name for name in self.arguments}
-        unknown = [name for name in sent if name not in names]
+        """Calls the method under the rules of a group that is not finalized, and returns the result as a plain value."""
+        unknown = [key for key in sent if key not in self._decoders]
         if unknown:
-            # This text can be part of a replicated result: do not reword it.
-            raise TypeError(f"{self.name} has version {self.version} in this cluster, which has no argument {unknown[0]}")
-        arguments = {names[name]: self.arguments[names[name]].decode(value) for name, value in sent.items()}
-        return self.result.encode(self.function(state, **arguments))
+            raise unknown_argument(self.name, self.version, unknown[0])
+        arguments = {self._decoders[key][0]: self._decoders[key][1](value) for key, value in sent.items()}
+        return self._encode_result(self.function(state, **arguments))
+
+
+def _default_of(parameter: inspect.Parameter) -> Optional[Callable[[], Any]]:
+    return None if parameter.default is parameter.empty else lambda: parameter.default
+
+
+class _Options(NamedTuple):
+    """The arguments of ``replicated``."""
+
+    application: str = ""
+    version: int = 1
+    dropped: Iterable[str] = ()
+    renamed: Mapping[str, str] = {}
 
 
 class Model:
     """The description of a ``replicated`` class: its state, its methods and their versions."""
 
-    def __init__(self, kind: type) -> None:
+    def __init__(self, kind: type, options: _Options) -> None:
         if not dataclasses.is_dataclass(kind):
             raise TypeError(f"{kind.__name__} must be a dataclass, whose fields are its state: put @dataclass below @oarlock.replicated")
-        self.kind, self.state = kind, codec_for(kind, kind.__name__)
+        types = Describer(kind, options.dropped, options.renamed)
+        self.kind, self.options, self.state = kind, options, types.describe(kind, "state", kind.__name__)
         self.methods: dict[str, Method] = {}  # The keys are attribute names.
         self.commands: dict[tuple[str, int], Method] = {}
+        self.migrations: dict[int, Callable[[Any], object]] = {}
         for attribute, function in inspect.getmembers(kind, inspect.isfunction):
             mark = getattr(function, "__oarlock__", None)
-            if mark is not None:
-                self._add_method(attribute, Method(kind, attribute, function, mark))
-        self.newest = {name: max(v for n, v in self.commands if n == name) for name, _ in self.commands}
+            if mark is not None and mark.kind == "migration":
+                self._add_migration(mark.version, function)
+            elif mark is not None:
+                self._add_method(attribute, Method(kind, attribute, function, mark, types))
+        types.check_declarations()
+        self.versions = self._version_range()
+        legacy = sorted(key for key, method in self.commands.items() if method.legacy)
+        self.newest = {name: max(v for n, v in legacy if n == name) for name, _ in self.commands if name in dict(legacy)}
         for name, version in self.commands:
             if version > 1:
                 self._check_successor(name, version)
+        roots = [self.state, *(t for method in self.methods.values() for t in (method.call, method.result))]
+        self.items = sorted({item for root in roots for item in items_of(root)})
+        self.labels = {t.path: t.cls.__name__ if t.cls else t.where for root in roots for t in root.walk() if t.kind == "object"}
+        classes = {t.cls for t in self.state.walk() if t.kind == "object"}
+        self.packages = frozenset(base.__module__.partition(".")[0] for cls in classes for base in cls.__mro__[:-1])
+        self._class_containers = [
+            (f"{cls.__name__}.{name}", value, Writer(ANY, {}).fingerprint(value))
+            for cls in classes
+            for name, value in unannotated(cls).items()
+            if isinstance(value, (list, dict, set))
+        ]
+        self.encode_state = encoder(self.state)
         try:
             self.initial_state()
         except TypeError as error:
             raise TypeError(f"{kind.__name__}() must create the initial state when called without arguments: {error}") from error
 
     def initial_state(self) -> Any:
-        """Returns the initial state, normalized as if restored from a snapshot: 0 in a float field becomes 0.0."""
-        return self.state.decode(self.state.encode(self.kind()))
+        """Returns the initial state after an encoding and a decoding: 0 in a float field becomes 0.0. The results of
+        old log entries depend on this."""
+        plain = self.encode_state(self.kind())
+        try:
+            return decoder(self.state, Rules.LEGACY)(plain)
+        except TypeError:  # A field has init=False, so no old log can exist.
+            return decoder(self.state, Rules.CALL)(plain)
+
+    def changed_class_attribute(self) -> Optional[str]:
+        """Returns the name of a container that has changed although it belongs to a class, and not to the state."""
+        return next((name for name, value, first in self._class_containers if Writer(ANY, {}).fingerprint(value) != first), None)
+
+    def _add_migration(self, to: int, function: Any) -> None:
+        if self.migrations.setdefault(to, function) is not function:
+            raise TypeError(f"{self.kind.__name__} has two migrations to version {to}")
+        try:
+            inspect.signature(function).bind(None)
+        except TypeError:
+            raise TypeError(f"{self.kind.__name__}.{function.__name__} is a migration, and must take only self") from None
+
+    def _version_range(self) -> tuple[int, int]:
+        name, highest = self.kind.__name__, self.options.version
+        if max(self.migrations, default=0) > highest:
+            raise TypeError(f"{name} has a migration beyond its version: pass version={max(self.migrations)} to @oarlock.replicated")
+        lowest = min(self.migrations, default=highest + 1) - 1
+        for to in range(lowest + 1, highest + 1):
+            if to not in self.migrations:
+                raise TypeError(f"{name} lacks a method marked with @oarlock.migration(to={to})")
+        return lowest, highest
 
     def _add_method(self, attribute: str, method: Method) -> None:
         self.methods[attribute] = method
@@ -152,10 +247,16 @@ def get_model(kind: Any) -> Model:
     return model
 
 
-def replicated(kind: type[T]) -> type[T]:
+@overload
+def replicated(kind: type[T]) -> type[T]: ...
+@overload
+def replicated(
+    *, application: str = ..., version: int = ..., dropped: Iterable[str] = ..., renamed: Mapping[str, str] = ...
+) -> Callable[[type[T]], type[T]]: ...
+def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T], Callable[[type[T]], type[T]]]:
     """Allows ``serve`` to replicate a dataclass. The class can still be used without a cluster, for example in tests::
 
-        @oarlock.replicated
+        @oarlock.replicated(application="stock")
         @dataclass
         class Stock:
             items: dict[str, int] = field(default_factory=dict)
@@ -166,19 +267,65 @@ def replicated(kind: type[T]) -> type[T]:
                 return self.items[item]
 
     The decorator checks types and versions. Calls are sent as names and plain values, never as code or pickles.
+
+    - ``application`` is the name that stores, peers and backups compare, so that another program cannot take the place
+      of this one. A server uses it unless it is given a name itself.
+    - ``version`` is the highest version that the class implements. Its ``migration`` methods determine the lowest.
+    - ``dropped`` lists former fields whose data is to be discarded: ``["total", "Shelf.colour"]``.
+    - ``renamed`` maps the first name of a field to its present one: ``{"total": "sum", "Shelf.room": "number"}``. The
+      field is still stored and sent under the first name.
+
+    A subclass that is decorated too inherits the arguments that it does not give.
     """
-    kind.__oarlock_model__ = Model(kind)  # type: ignore[attr-defined]
-    return kind
+    unknown = options.keys() - _Options._fields
+    if unknown:
+        raise TypeError(f"replicated has no argument {min(unknown)}")
+    if type(options.get("version", 1)) is not int or not 0 < options.get("version", 1) < 1 << 63:
+        raise TypeError(f"replicated(version={options['version']!r}): the version must be a positive int")
+    if not isinstance(options.get("application", ""), str) or isinstance(options.get("dropped"), str):
+        raise TypeError("replicated: application must be a str, and dropped a list of names")
+    if "dropped" in options:
+        options["dropped"] = tuple(options["dropped"])
+
+    def decorate(marked: type[T]) -> type[T]:
+        if not isinstance(marked, type):
+            raise TypeError(f"replicated needs a class, not {marked!r}: pass a name as application=...")
+        base = getattr(marked, "__oarlock_model__", None)
+        inherited = _Options() if base is None else base.options
+        marked.__oarlock_model__ = Model(marked, inherited._replace(**options))  # type: ignore[attr-defined]
+        return marked
+
+    return decorate if kind is None else decorate(kind)
 
 
-_clock = threading.local()  # _clock.nanos holds the cluster time while this thread executes a method.
+class _Running(threading.local):
+    """``now`` holds the cluster time, the log index and the active version while this thread executes a method."""
+
+    now: Optional[tuple[int, int, int]] = None
+
+
+running = _Running()
 
 
 def cluster_time() -> float:
     """Returns the cluster time in seconds, for use in commands. Cluster time is the same on every server, and pauses
     while the group has no leader. Outside a cluster, for example in a unit test, this returns ``time.monotonic()``."""
-    nanos: Optional[int] = getattr(_clock, "nanos", None)
-    return time.monotonic() if nanos is None else nanos / 1e9
+    return time.monotonic() if running.now is None else running.now[0] / 1e9
+
+
+def log_index() -> int:
+    """Returns the log index of the running command or migration. It keeps increasing after a rollback or a restore, so
+    it can serve as a fencing token. In a query, and outside a cluster, this returns 0."""
+    return 0 if running.now is None else running.now[1]
+
+
+def active_version(state: object) -> int:
+    """Returns the version that the group executes. Call it as ``active_version(self)`` in a method of a ``replicated``
+    class. Outside a cluster, this returns the highest version of the class."""
+    model = getattr(state, "__oarlock_model__", None)
+    if not isinstance(model, Model):
+        raise TypeError(f"active_version needs an instance of a class with @oarlock.replicated, not {type(state).__name__}")
+    return model.versions[1] if running.now is None else running.now[2]
 
 
 def decode_answer(data: bytes) -> Any:
@@ -195,96 +342,3 @@ def decode_answer(data: bytes) -> Any:
             error = CommandError(refused)
         raise error
     raise CommandError(refused)
-
-
-class Replica(StateMachine):
-    """The state machine that runs a ``replicated`` class; ``state`` holds the instance of that class. ``serve`` creates
-    a Replica for you. Create one yourself for ``oarlock.testing``: ``Cluster(lambda: oarlock.Replica(Stock))``."""
-
-    results_vary = True  # The messages of built-in exceptions differ between Python versions.
-
-    def __init__(self, kind: type) -> None:
-        self.model = get_model(kind)
-        self.state: Any = self.model.initial_state()
-        self.active: dict[str, int] = {}  # The version of each command that the group executes.
-        self.has: dict[int, dict[str, int]] = {}  # The newest versions that each server supports.
-        self._time = 0
-
-    def apply(self, entry: Entry) -> bytes:
-        """Executes a method call. If the method raises an exception, the exception is encoded as the result."""
-        try:
-            call = unpack(entry.command)
-            name, sent = call["Method"], call["Args"]
-            if not isinstance(name, str) or not isinstance(sent, dict):
-                raise TypeError
-        except (ValueError, TypeError, KeyError):
-            return pack(["this is not a call of a method", None])
-        self._time = entry.time
-        if name == "":
-            return self._apply_versions(sent)
-        if not self.active:
-            return pack([NOTHING_ACTIVE, None])
-        if name not in self.active:
-            # This text can be part of a replicated result: do not reword it.
-            return pack([f"AttributeError: {name} is not active: it becomes so when every member of the group has it", None])
-        return self._execute_method(self.model.commands[name, self.active[name]], sent)
-
-    def _execute_method(self, method: Method, sent: dict[str, Any]) -> bytes:
-        _clock.nanos = self._time
-        try:
-            return pack(["", method.execute(self.state, sent)])
-        except LOCAL_FAILURES:
-            raise
-        except CommandError as refusal:
-            return pack([refusal.payload.decode(errors="replace") or "refused", None])
-        except Exception as error:
-            # An argument in JSON can contain a lone surrogate, which UTF-8 cannot encode.
-            text = f"{type(error).__name__}: {error}".encode(errors="replace").decode()
-            return pack([text, None])
-        finally:
-            _clock.nanos = None
-
-    def _apply_versions(self, sent: dict[str, Any]) -> bytes:
-        """Records which method versions a server supports, or switches the active versions. In a new group, the first
-        versions reported become active."""
-        versions = sent.get("Versions")
-        if not isinstance(versions, dict) or not all(type(n) is str and type(v) is int for n, v in versions.items()):
-            return pack(["these are not versions", None])
-        if type(sent.get("Server")) is int:
-            self.has[sent["Server"]] = versions
-        if sent.get("Switch") is True or not self.active:
-            active = {name: max(self.active.get(name, 0), versions.get(name, 0)) for name in {**self.active, **versions}}
-            self._require_versions(active)
-            self.active = active
-        return pack(["", None])
-
-    def _require_versions(self, active: dict[str, int]) -> None:
-        """Raises an exception, which stops the server, if this program lacks any of the group's active versions."""
-        for name, version in active.items():
-            if (name, version) not in self.model.commands:
-                raise RuntimeError(
-                    f"the group uses version {version} of {name}, but {self.model.kind.__name__} on this server lacks that version: start the "
-                    "server with the newer program"
-                )
-
-    def query(self, request: bytes) -> bytes:
-        """Executes a query method. If the method name is empty, returns the active method versions and the versions
-        that each server supports."""
-        call = unpack(request)
-        if call["Method"] == "":
-            return pack(["", {"Active": self.active, "Has": self.has}])
-        method = self.model.methods.get(call["Method"])
-        if method is None or method.kind != "query":
-            return pack([f"AttributeError: {self.model.kind.__name__} on this server has no query {call['Method']}", None])
-        return self._execute_method(method, call["Args"])
-
-    def snapshot(self, writer: BinaryIO) -> None:
-        """Writes the state and the method versions to a snapshot."""
-        writer.write(pack([self.model.state.encode(self.state), self.active, self.has, self._time], SNAPSHOT_EXTRA_DEPTH))
-
-    def restore(self, reader: BinaryIO) -> None:
-        """Restores the state and the method versions from a snapshot."""
-        state, active, has, now = unpack(reader.read(), SNAPSHOT_EXTRA_DEPTH)
-        read = self.model.state.decode(state)
-        self._require_versions(active)
-        self.state, self.active, self.has, self._time = read, active, has, now

@@ -287,6 +287,7 @@ class Server(AdminCaller):
         if isinstance(former_names, str):
             raise TypeError("former_names must be a list of names, not a str")
         former = [_abi.checked_text(name, "a former name") for name in former_names]
+        application = application or getattr(machine, "_replicated_name", "")
         names = _abi.checked_text(application, "application"), _abi.checked_text(application_version, "application_version")
         self._attach(_ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former), server_id)
 

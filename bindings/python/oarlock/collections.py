@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, Optional
 
-from ._replicated import cluster_time, command, query, replicated
+from ._replicated import after_finalizing, cluster_time, command, log_index, query, replicated
 
 
 @replicated
@@ -184,6 +184,7 @@ class Lock:
 
     A slow owner may not notice that its lock has expired. To guard against this, pass the fencing token returned by
     ``acquire`` to the protected resource. The resource must reject any token lower than one it has already seen.
+    In a finalized group, tokens keep increasing after a rollback or a restore from a backup.
     """
 
     # Each value holds the owner, the expiry time and the fencing token.
@@ -197,12 +198,20 @@ class Lock:
         Returns a fencing token, a number that increases with each new owner. Returns 0 if a different owner holds the
         lock.
         """
+        return self._acquire(name, owner, seconds, self.last + 1)
+
+    @after_finalizing
+    @command(replaces="acquire", version=2)
+    def _acquire_with_index(self, name: str, owner: str, seconds: float) -> int:
+        # A rollback takes ``last`` back to its value in the backup, but the log index keeps increasing.
+        return self._acquire(name, owner, seconds, max(self.last + 1, log_index()))
+
+    def _acquire(self, name: str, owner: str, seconds: float, token: int) -> int:
         now, holder = cluster_time(), self.held.get(name)
         if holder is not None and holder[1] > now and holder[0] != owner:
             return 0
         if holder is None or holder[1] <= now:
-            self.last += 1
-            number = self.last
+            number = self.last = token
         else:
             number = holder[2]
         self.held[name] = (owner, now + seconds, number)

@@ -140,7 +140,7 @@ class Names:
     @oarlock.command
     def server(self, fail: bool = False) -> str:
         if fail:
-            raise OSError("the disk is on fire")
+            raise MemoryError("the disk is on fire")
         return "server"
 
     @oarlock.query

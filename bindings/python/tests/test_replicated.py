@@ -105,9 +105,13 @@ def test_malformed_calls_do_not_stop_the_replica():
             {"Method": "__init__", "Args": {}}, {"Method": "count", "Args": {}},
         ]  # fmt: skip
         for what in sent:
-            refused, _ = _msgpack.unpack(cluster.propose(_msgpack.pack(what)))
-            assert refused or what in sent[8:10], what
-        assert _msgpack.unpack(cluster.propose(b"\xdd\xff\xff\xff\xff"))[0]
+            refused, _ = apply_call(oarlock.Replica(Stock), _msgpack.pack(what))
+            assert refused or what in sent[5:10], what
+            if refused:
+                with pytest.raises(oarlock.RejectedError):
+                    cluster.propose(_msgpack.pack(what))
+        with pytest.raises(oarlock.RejectedError):
+            cluster.propose(b"\xdd\xff\xff\xff\xff")
         with oarlock.connect(Stock, cluster.client(), timeout=TIMEOUT) as stock:
             assert stock.add("a") == 1
 

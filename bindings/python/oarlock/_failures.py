@@ -1,0 +1,49 @@
+"""Decides whether an exception is the result of a command, or a failure of one server."""
+
+from __future__ import annotations
+
+import dis
+import os
+import sysconfig
+from typing import Optional
+
+# These exceptions may occur on one server and not on another.
+LOCAL_FAILURES = (MemoryError, RecursionError, OSError, ImportError)
+
+_RAISE = dis.opmap["RAISE_VARARGS"]
+
+
+def is_local_failure(error: BaseException, packages: frozenset[str]) -> bool:
+    """Reports whether an exception must stop the replica. An OSError need not, if a ``raise`` statement of the
+    application created it: every replica reaches that statement. ``packages`` holds the top-level packages that define
+    the replicated class; they count as the application even if they are installed among the libraries."""
+    if not isinstance(error, OSError):
+        return isinstance(error, LOCAL_FAILURES)
+    # The application may have raised its own error while it handled one of the operating system.
+    pending: list[Optional[BaseException]] = [error]
+    seen = set()
+    while pending:
+        link = pending.pop()
+        if link is None or id(link) in seen:
+            continue
+        if isinstance(link, LOCAL_FAILURES) and not (isinstance(link, OSError) and _raised_by_application(link, packages)):
+            return True
+        seen.add(id(link))
+        pending += link.__cause__, link.__context__
+    return False
+
+
+def _raised_by_application(error: BaseException, packages: frozenset[str]) -> bool:
+    at = error.__traceback__
+    if at is None:
+        return False
+    while at.tb_next is not None:
+        at = at.tb_next
+    code = at.tb_frame.f_code
+    if code.co_code[at.tb_lasti] != _RAISE:
+        return False  # A function written in C has raised it.
+    if str(at.tb_frame.f_globals.get("__name__")).partition(".")[0] in packages:
+        return True
+    file = code.co_filename
+    installed = not {"site-packages", "dist-packages"}.isdisjoint(file.split(os.sep))
+    return not installed and not file.startswith(("<frozen ", sysconfig.get_path("stdlib") + os.sep))

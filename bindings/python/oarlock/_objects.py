@@ -1,0 +1,73 @@
+"""Reads and sets the attributes of dataclass instances without the interference of their own code."""
+
+from __future__ import annotations
+
+import dataclasses
+import functools
+import types
+from collections import deque
+from collections.abc import Iterable
+from typing import Any
+
+from ._types import SCALARS
+
+set_attribute = object.__setattr__  # It also works for frozen dataclasses.
+
+
+@functools.lru_cache(maxsize=1024)
+def _slots(cls: type) -> tuple[str, ...]:
+    own = (base for base in cls.__mro__ if "__slots__" in vars(base))
+    return tuple(name for base in own for name, value in vars(base).items() if isinstance(value, types.MemberDescriptorType))
+
+
+def attributes_of(instance: Any) -> dict[str, Any]:
+    """Returns what an instance holds itself, in its ``__dict__`` or in slots. Do not change the result."""
+    own: dict[str, Any] = getattr(instance, "__dict__", {})
+    slots = _slots(instance.__class__)
+    if not slots:
+        return own
+    return {**own, **{name: getattr(instance, name) for name in slots if hasattr(instance, name)}}
+
+
+class Undo:
+    """Records the contents of all containers and dataclass instances that are reachable from some values. ``run`` puts
+    the contents back in place, so that references to those values stay valid.
+
+    Decoding must call constructors, because ``__post_init__`` may check the fields or create a resource. But the values
+    have passed through the constructor once already, and a second pass must not change them.
+    """
+
+    def __init__(self, values: Iterable[Any]) -> None:
+        self._saved: dict[int, tuple[Any, Any]] = {}
+        pending = list(values)
+        while pending:
+            value = pending.pop()
+            if type(value) in SCALARS or id(value) in self._saved:
+                continue
+            contents: Any = None
+            if isinstance(value, (list, tuple, set, deque)):
+                contents = list(value)
+                pending += contents
+            elif isinstance(value, dict) or (dataclasses.is_dataclass(value) and not isinstance(value, type)):
+                contents = dict(value if isinstance(value, dict) else attributes_of(value))
+                pending += contents.values()
+            self._saved[id(value)] = value, contents
+
+    def run(self) -> None:
+        """Puts the recorded contents back. Attributes that were added in the meantime stay."""
+        for value, contents in self._saved.values():
+            if contents is None or isinstance(value, tuple):
+                continue
+            if isinstance(value, (list, deque)):
+                value.clear()
+                value.extend(contents)
+            elif isinstance(value, set):
+                value.clear()
+                value.update(contents)
+            elif isinstance(value, dict):
+                value.clear()
+                for key, item in contents.items():
+                    value[key] = item
+            else:
+                for name, item in contents.items():
+                    set_attribute(value, name, item)

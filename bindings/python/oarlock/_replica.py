@@ -1,0 +1,329 @@
+"""The state machine that runs a replicated class."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable
+from typing import Any, BinaryIO, Optional
+
+from . import _state
+from ._codecs import Rules, decoder, encoder, initial_value
+from ._errors import RejectedError
+from ._failures import is_local_failure
+from ._machine import Admitter, CommandError, Entry, Typed, Versioned
+from ._msgpack import pack, unpack
+from ._replicated import Method, Model, get_model, running
+from ._schema import ProgramMismatch, Schema
+from ._snapshots import decode_snapshot, encode_legacy_snapshot, encode_snapshot
+from ._state_hash import hash_state
+from ._types import Field
+
+log = logging.getLogger("oarlock")
+
+# These texts can be part of a replicated result: do not reword them.
+NOTHING_ACTIVE = "no command is active yet"  # A group returns this refusal until its first versions are activated.
+NOT_A_CALL = "this is not a call of a method"
+NOT_ACTIVE = "{} is not active: it becomes so when every member of the group has it"
+
+
+def _parse_call(command: bytes) -> Optional[tuple[str, dict[str, Any]]]:
+    try:
+        call = unpack(command)
+        name, sent = call["Method"], call["Args"]
+    except (ValueError, TypeError, KeyError):
+        return None
+    return (name, sent) if isinstance(name, str) and isinstance(sent, dict) else None
+
+
+def _refusal_text(error: Exception) -> str:
+    if isinstance(error, CommandError):
+        return error.payload.decode(errors="replace") or "refused"
+    # An argument in JSON can contain a lone surrogate, which UTF-8 cannot encode.
+    return f"{type(error).__name__}: {error}".encode(errors="replace").decode()
+
+
+class _ActiveMethod:
+    """A method as the active schema describes it. This program may have a different one, or none."""
+
+    def __init__(self, model: Model, schema: Schema, kind: str, name: str) -> None:
+        self._model, self._schema, self._name, self._version = model, schema, name, schema.versions[kind, name]
+        path, own = f"{kind} {name}/{self._version}", set(model.items)
+        self.check = schema.checker(path, model.labels)
+        self._method = next((method for method in model.methods.values() if method.call.path == path), None)
+        self._complete = self._method is not None and schema.below(path) <= own
+        if self._method is not None:
+            self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._method.call.fields}
+            result = self._method.result
+            # Replicas must return the same bytes. If the type has changed in another way than by additions, they cannot.
+            self._encode_result = encoder(schema.restrict(result) if schema.below(result.path) <= own else result)
+
+    def require(self, checked: dict[str, Any]) -> Method:
+        """Raises ProgramMismatch unless this program can execute a call that ``check`` has returned."""
+        method = self._method
+        if method is None:
+            raise _lacks_version(self._model, self._name, self._version)
+        if not self._complete:
+            self._schema.require_value(method.call, checked)
+        if len(checked) < len(self._decoders):
+            for field in method.call.fields:
+                if field.default is None and field.key not in checked:
+                    raise ProgramMismatch(f"{field.type.where} is missing from a call that the group accepts: give that argument a default")
+        return method
+
+    def execute(self, state: Any, sent: dict[str, Any]) -> Any:
+        """Returns the result of a call as a plain value."""
+        checked = self.check(sent)
+        method, decoders = self.require(checked), self._decoders
+        arguments = {decoders[key][0]: decoders[key][1](value) for key, value in checked.items()}
+        if len(arguments) < len(decoders):
+            arguments.update((field.name, _copy_default(field)) for field in method.call.fields if field.key not in checked)
+        return self._encode_result(method.function(state, **arguments))
+
+
+def _copy_default(field: Field) -> Any:
+    """Returns a default as if a caller had sent it, so that the state never shares a list with a function."""
+    default = initial_value(field)
+    try:
+        return decoder(field.type, Rules.CALL)(encoder(field.type)(default))
+    except TypeError:  # The default does not have the declared type, as in `name: str = None`.
+        return default
+
+
+def _lacks_version(model: Model, name: str, version: int) -> ProgramMismatch:
+    return ProgramMismatch(
+        f"the group uses version {version} of {name}, but {model.kind.__name__} on this server lacks that version: start "
+        "the server with a program that has it"
+    )
+
+
+class Replica(Versioned, Typed, Admitter):
+    """The state machine that runs a ``replicated`` class; ``state`` holds the instance of that class. ``serve`` creates
+    a Replica for you. Create one yourself for ``oarlock.testing``: ``Cluster(lambda: oarlock.Replica(Stock))``.
+
+    Without a server, a Replica behaves as in a finalized group, with the whole schema and the highest version of its
+    class.
+    """
+
+    results_vary = True  # The messages of built-in exceptions differ between Python versions.
+
+    def __init__(self, kind: type) -> None:
+        self.model = get_model(kind)
+        self._replicated_name = self.model.options.application
+        self.state: Any = self.model.initial_state()
+        self._initial = _state.initial_attributes(self.model.state, self.state)
+        self._time, self._version = 0, self.model.versions[1]
+        # Until a group is finalized, commands without a method name maintain these two tables.
+        self.active: dict[str, int] = {}  # The version of each command that the group executes.
+        self.has: dict[int, dict[str, int]] = {}  # The newest versions that each server supports.
+        self._warned: set[str] = set()
+        self._use_schema(Schema(self.model.items))
+
+    # ---- Versions and schemas ----
+
+    def versions(self) -> tuple[int, int]:
+        """Returns the lowest and the highest version of the class."""
+        return self.model.versions
+
+    def set_version(self, active: int) -> None:
+        """Sets the version that ``active_version`` returns."""
+        self._version = active
+
+    def migrate(self, to: int, entry: Entry) -> None:
+        """Runs the class's migration to a version."""
+        self._time, self._version = entry.time, to
+        running.now = entry.time, entry.index, to
+        try:
+            self.model.migrations[to](self.state)
+        finally:
+            running.now = None
+
+    def schema(self) -> list[str]:
+        """Returns the items that describe the fields and methods of the class."""
+        return list(self.model.items)
+
+    def set_schema(self, items: Optional[list[str]], legacy: bool) -> None:
+        """Selects the rules. Raises an exception if the class cannot hold the state of a group with this schema."""
+        self._use_schema(None if legacy else Schema(items or self.model.items))
+
+    def change_schema(self, items: list[str]) -> None:
+        """Activates a schema. Each field that it adds gets its initial value, unless it is the group's first schema."""
+        first, before = self._schema is None, self._fields
+        self._use_schema(Schema(items))
+        if not first and {t.path: t.inactive for t in before.walk()} != {t.path: t.inactive for t in self._fields.walk()}:
+            # This is what a replica gets that restores a snapshot just before this entry. Changing the objects in place
+            # would also change constants of the program that a command has stored.
+            self._set_state(_state.Writer(before, self._initial, copying=True).write(self.state), legacy=False)
+
+    def _use_schema(self, schema: Optional[Schema]) -> None:
+        if schema is not None:
+            schema.require_state(self.model.state)
+        self._schema = schema  # It is None while the group is not finalized.
+        self._fields = self.model.state if schema is None else schema.restrict(self.model.state)
+        self._methods: dict[tuple[str, str], _ActiveMethod] = {}
+
+    def _active_method(self, schema: Schema, kind: str, name: str) -> _ActiveMethod:
+        method = self._methods.get((kind, name))
+        if method is None:
+            if (kind, name) not in schema.versions:
+                raise AttributeError(NOT_ACTIVE.format(f"{name:.100}"))
+            method = self._methods[kind, name] = _ActiveMethod(self.model, schema, kind, name)
+        return method
+
+    # ---- Calls ----
+
+    def admit(self, command: bytes) -> None:
+        """Rejects a command that is malformed, is outside the active schema, or would stop this server. It runs no code
+        of the application."""
+        call = _parse_call(command)
+        if call is None:
+            raise RejectedError(NOT_A_CALL)
+        name, sent = call
+        try:
+            if self._schema is None and name == "":
+                self._require_versions(self._versions_after(sent))
+            elif self._schema is not None and name != "":
+                method = self._active_method(self._schema, "command", name)
+                method.require(method.check(sent))
+        except ProgramMismatch as error:
+            raise RejectedError(f"the leader cannot execute this command: {error}") from None
+        except (AttributeError, TypeError, OverflowError) as error:
+            raise RejectedError(_refusal_text(error)) from None
+
+    def apply(self, entry: Entry) -> bytes:
+        """Executes a method call. If the method raises an exception, the exception is encoded as the result."""
+        call = _parse_call(entry.command)
+        if call is None:
+            return pack([NOT_A_CALL, None])
+        name, sent = call
+        if self._schema is not None and name == "":
+            return pack(["", None])
+        self._time = entry.time
+        if self._schema is not None:
+            return self._execute(entry.index, self._call_active, self._schema, "command", name, sent)
+        if name == "":
+            return self._apply_versions(sent)
+        if not self.active:
+            return pack([NOTHING_ACTIVE, None])
+        if name not in self.active:
+            return pack(["AttributeError: " + NOT_ACTIVE.format(name), None])
+        return self._execute(entry.index, self.model.commands[name, self.active[name]].execute, self.state, sent)
+
+    def query(self, request: bytes) -> bytes:
+        """Executes a query method. If the method name is empty, returns what callers need to know about the group."""
+        call = unpack(request)
+        name = call["Method"]
+        if name == "":
+            known: dict[str, Any] = {"Active": self.active, "Has": self.has}
+            if self._schema is not None:
+                known = {"Active": {n: v for (kind, n), v in self._schema.versions.items() if kind == "command"}, "Has": {}}
+            if call.get("Schema"):
+                known.update(Newest=self.model.newest, Schema=None if self._schema is None else sorted(self._schema.items))
+            return pack(["", known])
+        method = self.model.methods.get(name)
+        if method is None or method.kind != "query":
+            return pack([f"AttributeError: {self.model.kind.__name__} on this server has no query {name}", None])
+        if self._schema is not None:
+            return self._execute(0, self._call_active, self._schema, "query", name, call["Args"])
+        return self._execute(0, method.execute, self.state, call["Args"])
+
+    def _call_active(self, schema: Schema, kind: str, name: str, sent: dict[str, Any]) -> Any:
+        return self._active_method(schema, kind, name).execute(self.state, sent)
+
+    def _execute(self, index: int, function: Callable[..., Any], *arguments: Any) -> bytes:
+        running.now = self._time, index, self._version
+        try:
+            return pack(["", function(*arguments)])
+        except Exception as error:
+            if isinstance(error, ProgramMismatch) or is_local_failure(error, self.model.packages):
+                raise
+            return pack([_refusal_text(error), None])
+        finally:
+            running.now = None
+
+    # ---- Method versions in a group that is not finalized ----
+
+    def lacks_own_versions(self, server_id: int) -> bool:
+        """Reports whether this server has method versions to report or to activate. Any thread may call it."""
+        own, active = self.model.newest, self.active
+        return self._schema is None and (self.has.get(server_id) != own or any(v > active.get(n, 0) for n, v in own.items()))
+
+    @staticmethod
+    def _versions_in(sent: dict[str, Any]) -> Optional[dict[str, int]]:
+        versions = sent.get("Versions")
+        return versions if isinstance(versions, dict) and all(type(n) is str and type(v) is int for n, v in versions.items()) else None
+
+    def _versions_after(self, sent: dict[str, Any]) -> dict[str, int]:
+        """Returns the active versions after a command without a method name. In a new group, the first versions
+        reported become active."""
+        versions = self._versions_in(sent)
+        if versions is None or (self.active and sent.get("Switch") is not True):
+            return self.active
+        return {name: max(self.active.get(name, 0), versions.get(name, 0)) for name in {**self.active, **versions}}
+
+    def _apply_versions(self, sent: dict[str, Any]) -> bytes:
+        versions = self._versions_in(sent)
+        if versions is None:
+            return pack(["these are not versions", None])
+        if type(sent.get("Server")) is int:
+            self.has[sent["Server"]] = versions
+        active = self._versions_after(sent)
+        self._require_versions(active)
+        self.active = active
+        return pack(["", None])
+
+    def _require_versions(self, active: dict[str, int]) -> None:
+        for name, version in active.items():
+            method = self.model.commands.get((name, version))
+            if method is None or not method.legacy:
+                raise _lacks_version(self.model, name, version)
+
+    # ---- Snapshots ----
+
+    def state_hash(self) -> int:
+        """Returns a hash of the fields of the active schema."""
+        return hash_state(self._fields, self.state, [self._time, self.active, self.has] if self._schema is None else self._time)
+
+    def snapshot(self, writer: BinaryIO) -> None:
+        """Writes the fields of the active schema. Raises TypeError, which names the field, if a value cannot be stored."""
+        if self._schema is not None:
+            writer.write(encode_snapshot(self._write_state()[0], self._time))
+            return
+        try:
+            written, tagged = self._write_state()
+        except _state.Unstorable as error:
+            # Earlier releases take this snapshot and lose the value. A program that works with them must still work.
+            self._warn_once(f"a restart from this snapshot changes the state: {error}")
+            written, tagged = None, True
+        writer.write(encode_legacy_snapshot(self.model, self.state, written, tagged, self.active, self.has, self._time))
+
+    def _write_state(self) -> tuple[Any, bool]:
+        changed = self.model.changed_class_attribute()
+        if changed is not None:
+            raise _state.Unstorable(
+                f"{changed} has changed, but it has no annotation and so belongs to the class: annotate it as a field, "
+                "or as a ClassVar if it is not part of the state"
+            )
+        writer = _state.Writer(self._fields, self._initial)
+        written = writer.write(self.state)
+        for where in sorted(writer.recreated):
+            self._warn_once(f"a snapshot cannot store {where}, which is not a field: a restore runs the constructor to create it")
+        return written, writer.tagged
+
+    def _warn_once(self, text: str) -> None:
+        if text not in self._warned:
+            self._warned.add(text)
+            log.warning("%s", text)
+
+    def restore(self, reader: BinaryIO) -> None:
+        """Restores a snapshot. Raises TypeError, which names the field, if the class cannot hold its state."""
+        snapshot = decode_snapshot(reader.read())
+        if self._schema is None:
+            self._require_versions(snapshot.active)
+        self._set_state(snapshot.written, snapshot.legacy)
+        self.active, self.has, self._time = snapshot.active, snapshot.has, snapshot.time
+
+    def _set_state(self, written: _state.Written, legacy: bool) -> None:
+        initial = self.model.initial_state()
+        fingerprints = _state.initial_attributes(self.model.state, initial)
+        self.state = _state.Reader(self.model.state, initial, legacy).read(written)
+        self._initial = fingerprints

@@ -1,0 +1,236 @@
+"""The schema of a replicated class, and what follows from the schema that is active in a group.
+
+An item is a path, a space and a fact. Snapshots and logs contain the items, so their form must not change:
+
+    state field=Items                     the class has the field items
+    state.Items dict[str]                 its type
+    state.Items[] int                     the type of its elements
+    state.Items[] optional                an element may also be None
+    state attribute=cache                 an attribute that is not a field
+    command add/1 object                  version 1 of the command add, whose arguments are described like fields
+    command add/1.Count default=01        the default as MessagePack; "own" if each program supplies it
+    query count/1 object
+    result command add/1 int
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Iterable, Iterator
+from typing import Any, Optional
+
+from ._codecs import (
+    Convert,
+    dict_converter,
+    encoder,
+    scalar_converter,
+    sequence_converter,
+    tuple_converter,
+    type_mismatch,
+    unknown_field,
+)
+from ._msgpack import pack, unpack
+from ._types import SCALARS, Field, Type
+
+DEFAULT_BYTES_MAX = 64  # A longer default is not copied into the schema.
+_CLASSES = {cls.__name__: cls for cls in SCALARS}
+
+
+class ProgramMismatch(RuntimeError):
+    """This program lacks a part of the group's schema, and its replica must stop."""
+
+
+def items_of(t: Type) -> Iterator[str]:
+    """Yields the items that describe the state, the arguments of a method, or its result."""
+    root = t.path.partition(" ")[0]
+    for inner in t.walk():
+        yield f"{inner.path} {inner.kind}"
+        if inner.optional:
+            yield f"{inner.path} optional"
+        if root == "state":
+            yield from (f"{inner.path} attribute={name}" for name in inner.attributes)
+        for field in inner.fields:
+            yield f"{inner.path} field={field.stored}"
+            if root in ("command", "query") and field.default is not None:
+                packed = _packed_default(field) if field.constant else None
+                value = "own" if packed is None or len(packed) > DEFAULT_BYTES_MAX else packed.hex()
+                yield f"{field.type.path} default={value}"
+
+
+def _packed_default(field: Field) -> Optional[bytes]:
+    """Returns None if the field has no default that a caller could send, as in ``name: str = None``."""
+    try:
+        return None if field.default is None else pack(encoder(field.type)(field.default()))
+    except (TypeError, ValueError, OverflowError):
+        return None
+
+
+class Schema:
+    """The items that are active in a group."""
+
+    def __init__(self, items: Iterable[str]) -> None:
+        self.items = frozenset(items)
+        self._facts: dict[str, list[str]] = {}
+        for item in sorted(self.items):
+            path, _, fact = item.rpartition(" ")
+            self._facts.setdefault(path, []).append(fact)
+        self.versions: dict[tuple[str, str], int] = {}  # The highest version for each kind and name of a method.
+        for path in self._facts:
+            kind, _, rest = path.partition(" ")
+            name, _, version = rest.rpartition("/")
+            if kind in ("command", "query") and version.isdigit():
+                self.versions[kind, name] = max(int(version), self.versions.get((kind, name), 0))
+
+    def _kind(self, path: str) -> Optional[str]:
+        """Returns None if the members disagreed on the type when the path became active."""
+        return next((fact for fact in self._facts.get(path, ()) if "=" not in fact and fact != "optional"), None)
+
+    def _optional(self, path: str) -> bool:
+        return "optional" in self._facts.get(path, ())
+
+    def _values(self, path: str, name: str) -> list[str]:
+        return [fact[len(name) + 1 :] for fact in self._facts.get(path, ()) if fact.startswith(name + "=")]
+
+    def below(self, path: str) -> set[str]:
+        """Returns the items of a path and of all paths inside it."""
+        return {item for item in self.items if item.startswith((path + " ", path + ".", path + "["))}
+
+    def restrict(self, t: Type) -> Type:
+        """Returns a type without the fields that are outside this schema."""
+        if self._kind(t.path) != t.kind:
+            return t
+        keys, attributes = self._values(t.path, "field"), self._values(t.path, "attribute")
+        # A field that was an attribute without an annotation already holds data.
+        active = [field for field in t.fields if field.stored in keys or field.name in attributes]
+        names = {*attributes, *(field.name for field in active)}
+        return dataclasses.replace(
+            t,
+            children=tuple(map(self.restrict, t.children)),
+            fields=tuple(field._replace(type=self.restrict(field.type)) for field in active),
+            inactive=(t.attributes | {field.name for field in t.fields}) - names,
+        )
+
+    def require_state(self, t: Type) -> None:
+        """Raises ProgramMismatch unless the program can hold every state that this schema allows."""
+        kind = self._kind(t.path)
+        if kind is None:
+            return
+        if kind != t.kind or (self._optional(t.path) and not t.optional):
+            stored, own = kind + " or None" * self._optional(t.path), t.kind + " or None" * t.optional
+            raise ProgramMismatch(
+                f"the type of {t.where} has changed: the group stores {stored} where this program has {own}; keep the "
+                "old type, or add a field with a new name and fill it in a migration"
+            )
+        own_keys = t.dropped | {field.stored for field in t.fields}
+        for key in self._values(t.path, "field"):
+            if key not in own_keys:
+                raise ProgramMismatch(lacks_field("the group's state", t, key))
+        for inner in (*t.children, *(field.type for field in t.fields)):
+            self.require_state(inner)
+
+    def checker(self, path: str, labels: dict[str, str]) -> Convert:
+        """Returns a function that checks a plain value against this schema alone, and fills in omitted defaults. It
+        therefore accepts the same values on all servers. ``labels`` maps paths to class names, for messages."""
+        kind = self._kind(path)
+        convert: Convert = _refuse_disputed
+        if kind == "any":
+            return lambda value: value
+        if kind in _CLASSES:
+            convert = scalar_converter(_CLASSES[kind])
+        elif kind == "object":
+            convert = self._object_checker(path, labels)
+        elif kind in ("list", "tuple[...]"):
+            convert = sequence_converter(self.checker(path + "[]", labels), kind.partition("[")[0], list, list)
+        elif kind is not None and kind.startswith("tuple["):
+            convert = tuple_converter([self.checker(f"{path}[{i}]", labels) for i in range(int(kind[6:-1]))], list)
+        elif kind is not None and kind.startswith("dict["):
+            convert = dict_converter(scalar_converter(_CLASSES[kind[5:-1]]), self.checker(path + "[]", labels))
+        return (lambda value: None if value is None else convert(value)) if self._optional(path) else convert
+
+    def _default(self, path: str) -> Optional[bytes]:
+        return next((bytes.fromhex(value) for value in self._values(path, "default") if value != "own"), None)
+
+    def _object_checker(self, path: str, labels: dict[str, str]) -> Convert:
+        label, is_call = labels.get(path, "an object"), path.rpartition("/")[2].isdigit()
+        # A key that begins with _ stands for a field that shares its key with another, and is never sent.
+        fields = {key: self.checker(f"{path}.{key}", labels) for key in self._values(path, "field") if key[:1] != "_"}
+        defaults = {key: self._default(f"{path}.{key}") for key in fields if self._values(f"{path}.{key}", "default")}
+
+        def check(value: Any) -> Any:
+            if type(value) is not dict:
+                raise type_mismatch(value, label)
+            if not value.keys() <= fields.keys():
+                if is_call:
+                    name, _, version = path.partition(" ")[2].rpartition("/")
+                    raise unknown_argument(name, int(version), next(key for key in value if key not in fields))
+                raise unknown_field(label, value.keys() - fields.keys())
+            checked = {key: fields[key](item) for key, item in value.items()}
+            if len(checked) < len(fields):
+                for key in (key for key in fields if key not in value):
+                    if key not in defaults:
+                        raise TypeError(f"{label} needs {key}")
+                    if (packed := defaults[key]) is not None:
+                        checked[key] = unpack(packed)
+            return checked
+
+        return check
+
+    def require_value(self, t: Type, value: Any) -> None:
+        """Raises ProgramMismatch if checked arguments use something that the program lacks. Removes arguments that the
+        program lacks if they have their default value."""
+        if value is None and (t.optional or t.kind == "any"):
+            return
+        if self._kind(t.path) != t.kind or (value is None and t.cls is not type(None)):
+            raise ProgramMismatch(
+                f"the call has {type(value).__name__} for {t.where}, whose type has changed in this program: keep the "
+                "old type, and add a method or an argument with a new name"
+            )
+        if t.kind == "object":
+            for key in value.keys() - t.dropped - {field.key for field in t.fields}:
+                if pack(value.pop(key)) != self._default(f"{t.path}.{key}"):
+                    raise ProgramMismatch(lacks_field("the call", t, key))
+        for inner, item in _parts(t, value):
+            self.require_value(inner, item)
+
+    def omit_defaults(self, t: Type, value: Any, path: str) -> None:
+        """Removes from plain arguments each default that is outside this schema. ``path`` is the position of the
+        arguments in this schema, whose version of the method may not be the caller's."""
+        if value is None or self._kind(path) != t.kind:
+            return
+        for field in t.fields:
+            if field.stored == field.key and field.key not in self._values(path, "field"):
+                if pack(value[field.key]) == _packed_default(field):
+                    del value[field.key]
+        for inner, item in _parts(t, value):
+            self.omit_defaults(inner, item, path + inner.path[len(t.path) :])
+
+
+def _parts(t: Type, value: Any) -> Iterable[tuple[Type, Any]]:
+    """Returns the plain values directly inside a plain value, with their types."""
+    if t.kind == "object":
+        return [(field.type, value[field.key]) for field in t.fields if field.stored == field.key and field.key in value]
+    if t.fixed or not t.children:
+        return zip(t.children, value if t.children else ())
+    return ((t.children[0], item) for item in (value.values() if t.cls is dict else value))
+
+
+def _refuse_disputed(value: Any) -> Any:
+    raise TypeError(f"the members of the group declare different types for this value: {value!r:.100}")
+
+
+def unknown_argument(method: str, version: int, key: object) -> TypeError:
+    """Returns the error for an argument that the active version of a method lacks."""
+    # This text can be part of a replicated result: do not reword it.
+    return TypeError(f"{method} has version {version} in this cluster, which has no argument {key}")
+
+
+def lacks_field(source: str, t: Type, key: str) -> str:
+    """Explains that ``source`` has a field or an argument that the program lacks."""
+    name = "".join("_" + letter.lower() if letter.isupper() else letter for letter in key).lstrip("_")
+    if t.cls is None:
+        return f"{source} has the argument {name}, which {t.where} lacks: start the server with a program that has it"
+    declared = name if t.path == "state" else f"{t.cls.__name__}.{name}"
+    return (
+        f"{source} has the field {name}, which {t.where} lacks: start the server with a program that has it, or pass "
+        f'dropped=["{declared}"] or renamed={{"{declared}": "new_name"}} to @oarlock.replicated'
+    )

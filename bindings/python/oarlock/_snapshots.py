@@ -1,0 +1,98 @@
+"""The two snapshot formats of a replicated class. Both are one MessagePack list.
+
+    [2, [STATE, SHARED], TIME]      in a finalized group; the module _state describes STATE and SHARED
+    [STATE, ACTIVE, HAS, TIME]      before that; oarlock 0.2.0 reads and writes this format
+
+The older format has only values of the declared types. If it would change the state, the map ACTIVE begins with a
+duplicate of its first key, whose value is [STATE, SHARED] as bytes. oarlock 0.2.0 keeps the later value of a key, and so
+discards that one.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple, Optional
+
+from ._codecs import encoder
+from ._msgpack import Reader, pack, pack_header, unpack
+from ._replicated import Model
+from ._state import EXTRA_DEPTH, PACK_DEPTH, Unstorable, Written
+from ._types import Type
+
+FORMAT = 2
+
+
+class Snapshot(NamedTuple):
+    """The contents of a snapshot."""
+
+    written: Written
+    legacy: bool  # The state is in the older format.
+    active: dict[str, int]
+    has: dict[int, dict[str, int]]
+    time: int
+
+
+def encode_snapshot(written: Written, time: int) -> bytes:
+    """Encodes the snapshot of a finalized group."""
+    return pack([FORMAT, tuple(written), time], PACK_DEPTH, extended=True)
+
+
+def encode_legacy_snapshot(
+    model: Model, state: Any, written: Optional[Written], tagged: bool, active: dict[str, int], has: dict[int, Any], time: int
+) -> bytes:
+    """Encodes the snapshot of a group that is not finalized. ``written`` is None if a Writer could not convert the
+    state, and ``tagged`` is false if the older format can hold it as it is."""
+    try:
+        fields = pack(model.encode_state(state) if written is None or tagged else written.state, EXTRA_DEPTH - 1)
+    except (TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:
+        advice = "replace the value" if written is None else "replace the value, or run `oarlock upgrade finalize`"
+        raise Unstorable(f"{_find_culprit(model.state, state)} cannot be stored ({error}): {advice}") from None
+    entries = list(active.items())
+    if written is not None and tagged and entries:  # Without an active command, the state is still the initial one.
+        exact: Any = pack(tuple(written), PACK_DEPTH, extended=True)
+        entries.insert(0, (entries[0][0], exact))
+    table = b"".join(pack(part) for entry in entries for part in entry)
+    return b"".join((pack_header("list", 4), fields, pack_header("dict", len(entries)), table, pack(has), pack(time)))
+
+
+def _find_culprit(t: Type, value: Any) -> str:
+    """Returns the innermost field of a value that the older format cannot hold."""
+    parts: list[tuple[Type, Any]] = []
+    if t.kind == "object" and type(value) is t.cls:
+        parts = [(field.type, getattr(value, field.name, ...)) for field in t.fields]
+    elif t.children and isinstance(value, t.cls) and any(inner.kind == "object" for inner in t.walk()):
+        items = value.values() if t.cls is dict else value
+        parts = list(zip(t.children, items)) if t.fixed else [(t.children[0], item) for item in items]
+    encoders = {inner: encoder(inner) for inner in {inner for inner, _ in parts}}
+    for inner, item in parts:
+        try:
+            pack(encoders[inner](item), EXTRA_DEPTH - 2)
+        except (TypeError, ValueError, AttributeError, OverflowError, RecursionError):
+            return _find_culprit(inner, item)
+    return t.where
+
+
+def decode_snapshot(data: bytes) -> Snapshot:
+    """Decodes either format. Raises ValueError if the data is damaged."""
+    reader = Reader(data, extended=True)
+    length, first = reader.read_length("list"), reader.read_value(-PACK_DEPTH)
+    if length == 3 and first == FORMAT:
+        snapshot = Snapshot(_as_written(reader.read_value(-PACK_DEPTH)), False, {}, {}, reader.read_value())
+    elif length == 4 and type(first) is dict:
+        entries = [(reader.read_value(), reader.read_value()) for _ in range(reader.read_length("dict"))]
+        exact = entries.pop(0)[1] if entries and type(entries[0][1]) is bytes else None
+        if not all(type(name) is str and type(version) is int for name, version in entries):
+            raise ValueError("the method versions in the snapshot are damaged")
+        written = Written(first, {}) if exact is None else _as_written(unpack(exact, PACK_DEPTH, extended=True))
+        snapshot = Snapshot(written, exact is None, dict(entries), reader.read_value(), reader.read_value())
+    else:
+        raise ValueError("this is not a snapshot of a replicated class, or a newer version of oarlock has written it")
+    reader.finish()
+    if type(snapshot.time) is not int or type(snapshot.has) is not dict:
+        raise ValueError("the end of the snapshot is damaged")
+    return snapshot
+
+
+def _as_written(value: Any) -> Written:
+    if type(value) is not list or len(value) != 2 or type(value[1]) is not dict:
+        raise ValueError("the state in the snapshot is damaged")
+    return Written(*value)

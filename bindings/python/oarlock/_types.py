@@ -1,0 +1,179 @@
+"""Describes the types of a replicated class as trees, from which its codecs and its schema are derived."""
+
+from __future__ import annotations
+
+import dataclasses
+import dis
+import inspect
+import types
+import typing
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple, Optional, Union
+
+UNIONS = (Union, getattr(types, "UnionType", Union))
+SCALARS = frozenset((int, float, str, bytes, bool, type(None)))
+KEYS = (str, int, bytes)
+
+
+def go_name(name: str) -> str:
+    """Converts the name of a field or an argument to Go style: max_count becomes MaxCount."""
+    return "".join(part[:1].upper() + part[1:] for part in name.split("_"))
+
+
+class Field(NamedTuple):
+    """A field of a dataclass, or an argument of a method."""
+
+    name: str
+    key: str  # The name in calls and results.
+    stored: str  # The name in snapshots. It differs from key only if two fields, such as x and _x, share a key.
+    type: Type
+    default: Optional[Callable[[], Any]]
+    constant: bool = True  # The default is known to be the same at each use.
+    init: bool = True
+
+
+@dataclasses.dataclass(frozen=True, eq=False)
+class Type:
+    """The declared type at one position in a state, a call or a result."""
+
+    kind: str  # The name in a schema, such as "int", "dict[str]", "tuple[2]" or "object".
+    path: str  # The position in a schema. It contains no class name, so classes can be renamed.
+    where: str  # The position in messages.
+    cls: Any = None  # The class of the values; None for Any and for the arguments of a method.
+    optional: bool = False
+    key: Any = None  # The class of a dict's keys.
+    children: tuple[Type, ...] = ()  # The elements of a container: one type for all, or one for each.
+    fields: tuple[Field, ...] = ()
+    dropped: frozenset[str] = frozenset()  # The keys of fields that the program no longer has.
+    attributes: frozenset[str] = frozenset()  # Attributes that the class declares without making them fields.
+    inactive: frozenset[str] = frozenset()  # Fields and attributes that are outside the active schema.
+    constructed: bool = False  # The constructor runs code of the application.
+
+    @property
+    def fixed(self) -> bool:
+        """Whether this is a tuple with a fixed length."""
+        return self.cls is tuple and self.kind != "tuple[...]"
+
+    def walk(self) -> Iterator[Type]:
+        """Yields this type and all types inside it."""
+        yield self
+        for inner in (*self.children, *(field.type for field in self.fields)):
+            yield from inner.walk()
+
+
+ANY = Type("any", "", "")
+
+
+class Describer:
+    """Builds the types of one replicated class. ``dropped`` and ``renamed`` are the arguments of ``replicated``."""
+
+    def __init__(self, root: type, dropped: Iterable[str], renamed: Mapping[str, str]) -> None:
+        def split(name: str) -> tuple[str, str]:
+            owner, _, field = name.rpartition(".")
+            return owner or root.__name__, field
+
+        self._root = root.__name__
+        self._dropped = {split(name) for name in dropped}
+        self._former = {(split(old)[0], split(new)[1]): split(old)[1] for old, new in renamed.items()}
+        self._classes: dict[str, set[str]] = {}
+        self._open: list[type] = []
+
+    def describe(self, hint: Any, path: str, where: str) -> Type:
+        """Accepts plain types, Any, Optional, list, dict, tuple, and dataclasses of these. Raises TypeError for other
+        types, including sets, whose iteration order differs between processes."""
+        origin, parameters = typing.get_origin(hint), typing.get_args(hint)
+        if hint is Any:
+            return Type("any", path, where)
+        if hint is None or (isinstance(hint, type) and hint in SCALARS):
+            cls = type(None) if hint is None else hint
+            return Type(cls.__name__, path, where, cls)
+        if dataclasses.is_dataclass(hint) and isinstance(hint, type):
+            return self._describe_dataclass(hint, path, where)
+        if origin in UNIONS and len(parameters) == 2 and type(None) in parameters:
+            other = parameters[0] if parameters[1] is type(None) else parameters[1]
+            return dataclasses.replace(self.describe(other, path, where), optional=True)
+        if (origin is list and parameters) or (origin is tuple and parameters[1:] == (Ellipsis,)):
+            kind = "list" if origin is list else "tuple[...]"
+            return Type(kind, path, where, origin, children=(self.describe(parameters[0], path + "[]", where),))
+        if origin is tuple and parameters:
+            children = tuple(self.describe(inner, f"{path}[{i}]", where) for i, inner in enumerate(parameters))
+            return Type(f"tuple[{len(children)}]", path, where, tuple, children=children)
+        if origin is dict and parameters:
+            key = parameters[0]
+            if key not in KEYS:
+                raise TypeError(f"{where}: the keys of a dict must be str, int or bytes")
+            element = self.describe(parameters[1], path + "[]", where)
+            return Type(f"dict[{key.__name__}]", path, where, dict, key=key, children=(element,))
+        if hint in (set, frozenset) or origin in (set, frozenset):
+            raise TypeError(
+                f"{where}: the order of a set differs between servers: use dict[..., None], which preserves insertion order"
+            )
+        raise TypeError(
+            f"{where} is of type {hint!r}: it must be int, float, str, bytes, bool, list[...], dict[...], tuple[...], "
+            "Optional[...], Any, or a dataclass of these"
+        )
+
+    def _describe_dataclass(self, cls: type, path: str, where: str) -> Type:
+        if cls in self._open:
+            raise TypeError(f"{where}: {cls.__name__} contains itself: keep its instances in a dict, and refer to them by key")
+        self._open.append(cls)
+        hints, declared = typing.get_type_hints(cls), dataclasses.fields(cls)
+        names = self._classes[cls.__name__] = {field.name for field in declared}
+        former = {field.name: self._former.get((cls.__name__, field.name), field.name) for field in declared}
+        dropped = frozenset(go_name(name) for owner, name in self._dropped if owner == cls.__name__)
+        fields = []
+        for field in declared:
+            key = go_name(former[field.name])
+            rivals = [name for name in former if go_name(former[name]) == key]
+            if key in dropped or (len(rivals) > 1 and former[field.name] != field.name):
+                raise TypeError(f"{where}.{field.name}: the name of a dropped or renamed field cannot be used again")
+            stored = key if field.name == min(rivals, key=lambda name: (len(name), name)) else "_" + field.name
+            inner = self.describe(hints[field.name], f"{path}.{stored}", f"{where}.{field.name}")
+            fields.append(Field(field.name, key, stored, inner, *_default_of(field), field.init))
+        self._open.pop()
+        attributes = {name for name in unannotated(cls) if not name.isupper()} | _set_by_post_init(cls)
+        return Type(
+            "object", path, where, cls, fields=tuple(fields), dropped=dropped,
+            attributes=frozenset(attributes - names), constructed=_runs_own_code(cls),
+        )  # fmt: skip
+
+    def check_declarations(self) -> None:
+        """Raises TypeError if ``dropped`` or ``renamed`` does not fit the classes that were described."""
+        for owner, name in sorted(self._dropped):
+            if owner not in self._classes:
+                raise TypeError(f"{self._root}: dropped lists {owner}.{name}, but no class {owner} is in use")
+        for owner, name in self._former:
+            if name not in self._classes.get(owner, ()):
+                raise TypeError(f"{self._root}: renamed gives the new name {owner}.{name}, but there is no such field")
+
+
+def _default_of(field: dataclasses.Field[Any]) -> tuple[Optional[Callable[[], Any]], bool]:
+    if field.default is not dataclasses.MISSING:
+        return lambda: field.default, True
+    if field.default_factory is not dataclasses.MISSING:
+        return field.default_factory, field.default_factory in (list, dict, tuple)
+    return None, True
+
+
+def unannotated(cls: type) -> dict[str, Any]:
+    """Returns the data attributes of a class that have no annotation, and so are neither fields nor ClassVars."""
+    annotated = typing.get_type_hints(cls)
+    found = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
+    return {
+        name: value
+        for name, value in found.items()
+        if name not in annotated and not name.startswith(("__", "_abc_")) and not callable(value) and not hasattr(value, "__get__")
+    }
+
+
+def _set_by_post_init(cls: type) -> set[str]:
+    function = getattr(cls, "__post_init__", None)
+    if not inspect.isfunction(function):
+        return set()
+    return {step.argval for step in dis.get_instructions(function) if step.opname == "STORE_ATTR"}
+
+
+def _runs_own_code(cls: Any) -> bool:
+    # The module dataclasses compiles the __init__ that it generates from a string.
+    generated = getattr(getattr(cls.__init__, "__code__", None), "co_filename", "") == "<string>"
+    return hasattr(cls, "__post_init__") or not generated
