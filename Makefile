@@ -30,7 +30,7 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover soak test quick test-c test-python test-parity test-wheel test-arm64 wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak test quick test-c test-python test-parity test-wheel test-arm64 wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
@@ -53,6 +53,10 @@ demo-restart: build ## restart three servers one by one under load, and check th
 
 demo-recover: build ## lose two of three disks, then recover the data from the third disk and from a backup
 	@bin/oarlock demo recover
+
+demo-upgrade: lib ## upgrade an application in Go and one in Python from version 1 to 2, under load
+	@GO="$(GO)" sh examples/upgrade/run.sh go
+	@GO="$(GO)" sh examples/upgrade/run.sh python
 
 test: tools ## run all Go, C and Python tests, with race detector, sanitizers and cross-platform type checks
 	@GO="$(GO)" sh scripts/test.sh
