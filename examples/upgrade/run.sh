@@ -16,7 +16,7 @@ trap finish EXIT
 trap 'exit 1' INT TERM
 "${GO:-go}" build -o "$work/" ./cmd/oarlock
 case ${1:-} in
-go) "${GO:-go}" build -o "$work/" ./examples/upgrade/v1 ./examples/upgrade/v2 ;;
+go) for v in v1 v2; do "${GO:-go}" build -o "$work/$v" "./examples/upgrade/$v"; done ;;
 python)
 	export OARLOCK_LIBRARY="${OARLOCK_LIBRARY:-$root/build/lib/liboarlock.so.1}" PYTHONPATH="$root/bindings/python"
 	for v in v1 v2; do

@@ -1,0 +1,110 @@
+package main
+
+import (
+	"context"
+	enc "encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// clockCounter counts commands. If it is faulty, it adds the time at one command of 10,000.
+type clockCounter struct {
+	state             [2]uint64 // the number of commands, and the sum of the times
+	faulty            bool
+	readAt, readIndex atomic.Int64 // of the first reading of the clock
+}
+
+func (m *clockCounter) Apply(e statemachine.Entry) []byte {
+	if m.state[0]++; m.faulty && m.state[0]%10_000 == 0 {
+		now := time.Now().UnixNano()
+		m.state[1] += uint64(now)
+		m.readAt.CompareAndSwap(0, now)
+		m.readIndex.CompareAndSwap(0, int64(e.Index))
+	}
+	return nil
+}
+
+func (m *clockCounter) Query([]byte) ([]byte, error) { return nil, nil }
+func (m *clockCounter) StateHash() uint64            { return m.state[0] ^ m.state[1]<<20 }
+func (m *clockCounter) Restore(r io.Reader) error    { return enc.Read(r, enc.BigEndian, &m.state) }
+
+func (m *clockCounter) Snapshot() (statemachine.Snapshot, error) {
+	state, err := enc.Append(nil, enc.BigEndian, m.state)
+	return statemachine.Encoded(state), err
+}
+
+func TestReplicaThatReadsTheClockIsReportedSavedAndReplaced(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	oarlock(t, "init", c.path).succeeds(t)
+	faulty := &clockCounter{faulty: true}
+	for i, machine := range []*clockCounter{{}, {}, faulty} {
+		s, err := c.conf.OpenServer(raft.ServerID(i+1), machine, nil)
+		require.NoError(t, err)
+		defer func() { require.NoError(t, s.Close()) }()
+	}
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	oarlock(t, "verify", c.path).succeeds(t)
+
+	cl := c.connect()
+	ctx, stop := context.WithCancel(t.Context())
+	var load sync.WaitGroup
+	defer load.Wait()
+	defer stop()
+	for range 64 {
+		load.Go(func() {
+			for ctx.Err() == nil {
+				_, _ = cl.Propose(ctx, []byte("+")) // Only the load matters here.
+				if faulty.readAt.Load() != 0 {
+					sleep(ctx, 50*time.Millisecond) // to save the test machine's processors
+				}
+			}
+		})
+	}
+	var found client.Difference
+	eventually(t, "server 3 is quarantined", func() error {
+		g, err := c.group(3)
+		at := slices.IndexFunc(g.Checks.Differences, func(d client.Difference) bool { return d.Kind == client.DifferenceState })
+		if at < 0 || !g.Checks.Quarantined {
+			return errors.Join(err, fmt.Errorf("%+v", g.Checks))
+		}
+		found = g.Checks.Differences[at]
+		return nil
+	})
+	t.Logf("reported after %v: %s", time.Since(time.Unix(0, faulty.readAt.Load())), found.Text)
+	stop()
+	load.Wait()
+	require.Equal(t, []raft.ServerID{3}, found.Servers)
+	require.LessOrEqual(t, int64(found.First), faulty.readIndex.Load())
+	require.GreaterOrEqual(t, int64(found.Last), faulty.readIndex.Load())
+
+	e := oarlock(t, "verify", c.path)
+	require.Equal(t, exitFailed, e.code, e.stderr)
+	require.Contains(t, e.stdout, "server 3: differs, quarantined")
+	dir := t.TempDir()
+	oarlock(t, "state", "save", c.path, "--dir", dir).succeeds(t)
+	oarlock(t, "state", "release", c.path, "3", "--confirm", c.conf.Cluster.String()).succeeds(t)
+	oarlock(t, "leader", "transfer", c.path, "1").succeeds(t)
+	oarlock(t, "state", "replace", c.path, "3").succeeds(t)
+	oarlock(t, "verify", c.path).succeeds(t)
+	oarlock(t, "state", "save", c.path, "--dir", dir, "--replaced", "3").succeeds(t)
+	files, err := filepath.Glob(filepath.Join(dir, "*"))
+	require.NoError(t, err)
+	require.Len(t, files, 4)
+	for _, file := range files {
+		oarlock(t, "backup", "--check", file).succeeds(t)
+	}
+}
