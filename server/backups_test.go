@@ -290,7 +290,7 @@ func TestBackupWithHistoryOfAnUncompactedLogNeedsNoSnapshot(t *testing.T) {
 			require.NoError(t, err)
 			require.Zero(t, info.Snapshot.Index)
 			require.Equal(t, want, restoreCluster(t, taken, 0, kind).awaitSameState())
-			c := restoreCluster(t, taken, 2, kind)
+			c := restoreCluster(t, taken, 3, kind) // the leader's no-op and the upgrade entry precede the first command
 			require.Equal(t, []string{"a"}, ledgerOf(c.leader().machine).commands())
 			c.join(2, raft.StoreID{2})
 			c.mustChange(addVoter(c.members[1]))

@@ -310,6 +310,12 @@ func ledgerOf(m statemachine.StateMachine) *ledger {
 	switch m := m.(type) {
 	case *hookedRestore:
 		return &m.ledger
+	case *versionedLedger:
+		return &m.ledger
+	case *durableVersionedLedger:
+		return &m.ledger
+	case *admittingLedger:
+		return &m.ledger
 	case *ledger:
 		return m
 	case *batchLedger:

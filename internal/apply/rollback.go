@@ -99,15 +99,16 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 	if err != nil {
 		return s, err
 	}
-	from, to := backup.ActiveRules(), a.Rules()
-	if err := CheckBackupRules(from, to); err != nil {
+	to := a.Rules()
+	from, err := restoreRules(backup.ActiveRules(), to)
+	if err != nil {
 		return s, err
 	}
 	return s, a.replaceState("restore", func() error {
 		a.advanceTo(b, i)
 		receipt := []SessionImage{{Session: wire.Session{ID: u.ID, Floor: 1, UsedIndex: uint64(i), UsedTime: a.clusterTime}}}
 		at := a.appliedRecord()
-		at.Rules = backup.Rules
+		at.Rules = from
 		records := encodeRecords(at, receipt)
 		if !from.Equal(to) { // a durable machine needs a second transaction, which a crash must not skip
 			records = append(records, statemachine.Record{Key: []byte{keyMigration}, Value: wire.AppendRules(nil, to)})
@@ -249,7 +250,8 @@ func (a *Applier) openVerifiedUpload(want wire.RollbackState) (_ io.Reader, rule
 	if err := a.program.checkVersion(rules.Version); err != nil {
 		return nil, rules, fmt.Errorf("this server cannot restore the backup: %w", err)
 	}
-	return state, rules, CheckBackupRules(rules, a.Rules())
+	rules, err = restoreRules(rules, a.Rules())
+	return state, rules, err
 }
 
 // runTrialRestore restores the machine from the uploaded state, and then rebuilds the current state from the snapshot

@@ -242,3 +242,11 @@ func CheckBackupRules(backup, group wire.Rules) error {
 	}
 	return nil
 }
+
+// restoreRules returns the rules under which a rollback restores a backup's state. The version and the schema are the
+// backup's. A rollback never makes a finalized group behave as a release did, and does not change a hold.
+func restoreRules(backup, group wire.Rules) (wire.Rules, error) {
+	err := CheckBackupRules(backup, group)
+	backup.Finalized, backup.Held = group.Finalized, group.Held
+	return backup, err
+}
