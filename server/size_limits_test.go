@@ -72,13 +72,16 @@ func TestRaisedSizeLimitsReachBackupsRestoresAndRollbacks(t *testing.T) {
 
 func TestEntryAboveThePeersLimitIsReportedAndSentInASnapshot(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		old := newCluster(t, 1).start()
-		old.propose(strings.Repeat("x", 200<<10))
-		c := restoreCluster(t, old.leader().takeBackup(true), 0, withSizeLimits(64<<10))
+		c := newCluster(t, 1).start()
+		c.propose(strings.Repeat("x", 200<<10))
+		want := c.awaitSameState()
+		c.members[0].stop()
+		withSizeLimits(64 << 10)(c)
+		c.members[0].start()
 		leader := c.leader().server
 		events := leader.Events(1000)
 		c.addLearner()
-		require.True(t, old.awaitSameState() == c.awaitSameState())
+		require.True(t, want == c.awaitSameState())
 		time.Sleep(time.Second)
 		require.Empty(t, leader.Status().Troubles)
 		events.Close()
