@@ -1,5 +1,6 @@
 """The command line that both versions of the bank share: node ID | show | load | deposit | transfer."""
 
+import logging
 import signal
 import sys
 import time
@@ -11,6 +12,7 @@ def main(kind: type) -> None:
     stopped = []
     signal.signal(signal.SIGTERM, lambda *_: stopped.append(True))
     if sys.argv[1] == "node":
+        logging.basicConfig(level=logging.INFO)
         with oarlock.serve(kind, "cluster.toml", int(sys.argv[2])):
             while not stopped:
                 time.sleep(0.05)

@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"log"
 	"os"
-	"os/signal"
 	"strconv"
-	"syscall"
 	"time"
 
 	"github.com/oarlock/oarlock"
@@ -16,13 +14,11 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// Main runs the command in os.Args: "node ID", "show", "load" (deposit until SIGTERM), or an operation for propose.
-func Main(machine oarlock.StateMachine, propose func(ctx context.Context, c *client.Client, operation string) error) {
+// Main runs the command in os.Args: "node ID", "show", "load" (deposit until stopped), or an operation for propose.
+func Main(stopped context.Context, machine oarlock.StateMachine, propose func(ctx context.Context, c *client.Client, operation string) error) {
 	if len(os.Args) < 2 {
 		log.Fatal("usage: bank node ID | show | load | deposit | transfer")
 	}
-	stopped, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, os.Interrupt)
-	defer stop()
 	if os.Args[1] == "node" {
 		serve(stopped, machine, os.Args[len(os.Args)-1])
 		return
