@@ -1,6 +1,7 @@
 """The command line that both versions of the bank share: node ID | show | load | deposit | transfer."""
 
 import logging
+import os
 import signal
 import sys
 import time
@@ -22,7 +23,7 @@ def main(kind: type) -> None:
             print(getattr(bank, sys.argv[1])())
             return
         done = 0
-        while not stopped:
+        while not os.path.exists("stop"):
             bank.deposit()
             done += 1
         print(done)

@@ -30,7 +30,7 @@ PATH=$work:$PATH
 
 step() { printf '\n== %s\n' "$*"; }
 start() { "$2" node "$1" 2>>"server-$1.log" & echo $! >"server-$1.pid"; }
-stop() { kill "$(cat "$1.pid")"; wait "$(cat "$1.pid")"; rm "$1.pid"; }
+stop() { kill "$(cat "$1.pid")"; wait "$(cat "$1.pid")" || true; rm "$1.pid"; }
 ready() { oarlock member wait --timeout 2m >/dev/null; }
 upgrade() { stop "server-$1"; start "$1" v2; ready; }
 column() { oarlock status 2>/dev/null | awk -v id="$1" -v n="$2" '$1 == id { print $n }'; }
@@ -78,8 +78,8 @@ retry active 2
 v2 transfer >/dev/null
 
 step "no call has failed, no deposit is lost, and all states are equal"
-stop load-1
-stop load-2
+touch stop
+for n in 1 2; do wait "$(cat "load-$n.pid")"; rm "load-$n.pid"; done
 deposits=$((1 + $(cat load-1.count) + $(cat load-2.count)))
 echo "$deposits deposits: $(v2 show)"
 [ "$(v2 show)" = "balance $((100 * deposits - 25)), savings 25" ]

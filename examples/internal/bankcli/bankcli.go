@@ -14,13 +14,14 @@ import (
 	"github.com/oarlock/oarlock/config"
 )
 
-// Main runs the command in os.Args: "node ID", "show", "load" (deposit until stopped), or an operation for propose.
-func Main(stopped context.Context, machine oarlock.StateMachine, propose func(ctx context.Context, c *client.Client, operation string) error) {
+// Main runs the command in os.Args: "node ID", "show", "load" (deposit until the file "stop" exists), or an
+// operation for propose.
+func Main(machine oarlock.StateMachine, propose func(ctx context.Context, c *client.Client, operation string) error) {
 	if len(os.Args) < 2 {
 		log.Fatal("usage: bank node ID | show | load | deposit | transfer")
 	}
 	if os.Args[1] == "node" {
-		serve(stopped, machine, os.Args[len(os.Args)-1])
+		serve(machine, os.Args[len(os.Args)-1])
 		return
 	}
 	conf, err := config.Load("cluster.toml")
@@ -36,7 +37,7 @@ func Main(stopped context.Context, machine oarlock.StateMachine, propose func(ct
 		fmt.Println(string(text))
 	case "load":
 		done := 0
-		for ; stopped.Err() == nil; done++ {
+		for ; !exists("stop"); done++ {
 			must(propose(ctx, c, "deposit"))
 		}
 		fmt.Println(done)
@@ -46,17 +47,18 @@ func Main(stopped context.Context, machine oarlock.StateMachine, propose func(ct
 	must(c.Close())
 }
 
-func serve(stopped context.Context, machine oarlock.StateMachine, word string) {
+func serve(machine oarlock.StateMachine, word string) {
 	id, err := strconv.ParseUint(word, 10, 64)
 	must(err)
 	node, err := oarlock.Open("cluster.toml", oarlock.ServerID(id), machine)
 	must(err)
-	select {
-	case <-node.Done():
-		must(node.Err())
-	case <-stopped.Done():
-		must(node.Close())
-	}
+	<-node.Done()
+	must(node.Err())
+}
+
+func exists(path string) bool {
+	_, err := os.Stat(path)
+	return err == nil
 }
 
 func must(err error) {

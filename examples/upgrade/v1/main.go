@@ -4,8 +4,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os/signal"
-	"syscall"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
@@ -25,9 +23,7 @@ var model = oarlock.NewModel(&bank{}, apply).Named("bank")
 
 func main() {
 	model.Query = func(b *bank, _ []byte) ([]byte, error) { return fmt.Appendf(nil, "balance %d", b.Balance), nil }
-	stopped, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-	bankcli.Main(stopped, model.New(), func(ctx context.Context, c *client.Client, operation string) error {
+	bankcli.Main(model.New(), func(ctx context.Context, c *client.Client, operation string) error {
 		if operation != "deposit" {
 			return fmt.Errorf("unknown operation %q", operation)
 		}

@@ -4,8 +4,6 @@ package main
 import (
 	"context"
 	"fmt"
-	"os/signal"
-	"syscall"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
@@ -49,9 +47,7 @@ func main() {
 	model.Query = func(b *bank, _ []byte) ([]byte, error) {
 		return fmt.Appendf(nil, "balance %d, savings %d", b.Balance, b.Savings), nil
 	}
-	stopped, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
-	defer stop()
-	bankcli.Main(stopped, model.New(), func(ctx context.Context, c *client.Client, operation string) error {
+	bankcli.Main(model.New(), func(ctx context.Context, c *client.Client, operation string) error {
 		chosen, ok := map[string]command{"deposit": {Deposit: 1}, "transfer": {Transfer: 25}}[operation]
 		if !ok {
 			return fmt.Errorf("unknown operation %q", operation)
