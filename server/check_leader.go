@@ -139,7 +139,7 @@ func (r *replica) startDueRound(now time.Duration) {
 		l.dueAt = 0
 	case l.dueAt == 0:
 		l.dueAt = now + r.group.CheckInterval
-	case now >= l.dueAt:
+	case now >= l.dueAt && len(r.checks.hashes.running) == 0: // later checks must not push out one with a slow hash
 		r.startRound(now, nil, hash)
 	}
 }

@@ -65,26 +65,20 @@ func (a *Applier) Observe(hash bool) (o Observation) {
 	return o
 }
 
-// declaresHash reports whether the group's rules define this machine's state hash. A program that has dropped an item
-// of the active schema cannot hash it.
+// declaresHash reports whether the group's rules define this machine's state hash. They do not if the program lacks the
+// active version, or has dropped an item of the active schema and so cannot hash it.
 func (a *Applier) declaresHash() bool {
-	rules := a.Rules()
-	if !rules.Finalized {
+	rules, p := a.Rules(), &a.program
+	switch {
+	case !rules.Finalized || rules.Version < p.VersionMin || rules.Version > p.VersionMax:
 		return false
+	case p.typed == nil:
+		return p.versioned != nil
 	}
-	if typed, ok := a.machine.(statemachine.Typed); ok {
-		if own := slices.Sorted(slices.Values(typed.Schema())); len(own) > 0 {
-			return len(rules.Schema) > 0 && !slices.ContainsFunc(rules.Schema, func(item string) bool {
-				_, has := slices.BinarySearch(own, item)
-				return !has
-			})
-		}
-	}
-	if versioned, ok := a.machine.(statemachine.Versioned); ok {
-		_, highest := versioned.Versions()
-		return highest != 0
-	}
-	return false
+	return len(rules.Schema) > 0 && !slices.ContainsFunc(rules.Schema, func(item string) bool {
+		_, has := slices.BinarySearch(p.Schema, item)
+		return !has
+	})
 }
 
 // Refuse makes Query fail with why, or serve again if why is nil. It is safe for concurrent use.
