@@ -324,3 +324,25 @@ func TestStateChecksReportExactlyWhatWentWrong(t *testing.T) {
 		})
 	}
 }
+
+// Under load, a batch would run past the index of a check unless the replica ends it there.
+func TestEveryReplicaTakesPartInEveryCheckUnderLoad(t *testing.T) {
+	g := newCheckedGroup(t, 0)
+	g.world.Loss = 0
+	g.write()
+	g.settle()
+	var before []uint64
+	for _, s := range g.servers {
+		before = append(before, s.checks().Checks)
+	}
+	for range 6500 { // four intervals, and time for the reports of the last check
+		for _, s := range g.servers {
+			s.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: []byte{1}}, new(checkedCall))
+		}
+		g.world.Run(200 * time.Microsecond)
+	}
+	for i, s := range g.servers {
+		require.Equal(t, before[i]+4, s.checks().Checks, "server %d", s.id)
+		require.Zero(t, s.checks().Found)
+	}
+}
