@@ -74,7 +74,20 @@ func (c *Codec) treesUnder(items []string) (*trees, error) {
 }
 
 // Schema returns one item for each type and field, such as "state.Accounts[].Balance int64".
-func (c *Codec) Schema() []string { return slices.Clone(c.whole().items) }
+func (c *Codec) Schema() []string {
+	if items := c.whole().items; items != nil {
+		return slices.Clone(items)
+	}
+	return []string{noSchemaItem}
+}
+
+// activeSchema returns the items of a group's schema, or nil if they stand for none.
+func activeSchema(items []string) []string {
+	if slices.Equal(items, []string{noSchemaItem}) {
+		return nil
+	}
+	return items
+}
 
 // EncodeCommand encodes the command to which its argument points.
 func (c *Codec) EncodeCommand(command any) ([]byte, error) {

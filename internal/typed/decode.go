@@ -34,7 +34,7 @@ type decoder struct {
 	reader
 	depthMax int
 	checked  bool  // refuse numbers that do not fit
-	closed   bool  // refuse fields that are not active, structs sent as arrays, and bytes after the value
+	closed   bool  // refuse fields that are not active, and bytes after the value
 	snapshot bool  // the input is a state, and was written by a server
 	typed    bool  // the snapshot was written under a schema, so only paired methods were used
 	budget   int64 // bytes that elements may still take; 0 means no limit
@@ -375,8 +375,8 @@ func (d *decoder) positional(n *node, v reflect.Value, code byte, notMap error) 
 	case length == 0:
 		v.SetZero()
 		return nil
-	case d.closed: // Programs with the same schema may have different fields, in a different order.
-		return d.named(fmt.Errorf("%s is an array; send a map from field names to values", n.place()))
+	case d.closed && n.path != "": // Programs with the same schema may have different fields, in a different order.
+		return d.inActiveOrder(n, v, length)
 	case length != int64(len(n.flat)):
 		return errors.New("msgpack: number of fields in array-encoded struct has changed")
 	}
@@ -388,13 +388,35 @@ func (d *decoder) positional(n *node, v reflect.Value, code byte, notMap error) 
 	return nil
 }
 
-// nextField reads the name of a field. If there is no field to decode the value into, nextField skips the value and
-// returns nil.
+// inActiveOrder decodes the elements of an array into the fields that the active schema has at their positions.
+func (d *decoder) inActiveOrder(n *node, v reflect.Value, length int64) error {
+	if length != int64(len(n.order)) {
+		return d.named(fmt.Errorf("%s is an array of %d values, but the group's active schema has positions for %d fields; "+
+			"send a map from field names to values", n.path, length, len(n.order)))
+	}
+	for _, name := range n.order {
+		f, err := d.fieldNamed(n, []byte(name))
+		if f != nil {
+			err = d.value(f.node, f.allocateIn(v))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// nextField reads the name of a field, and calls fieldNamed.
 func (d *decoder) nextField(n *node) (*field, error) {
 	name, err := d.bytes()
 	if err != nil {
 		return nil, err
 	}
+	return d.fieldNamed(n, name)
+}
+
+// fieldNamed returns the field to decode the next value into. If there is none, it skips the value and returns nil.
+func (d *decoder) fieldNamed(n *node, name []byte) (*field, error) {
 	if f := n.byName[string(name)]; f != nil && f.active {
 		return f, nil
 	}

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/cespare/xxhash/v2"
@@ -20,6 +21,15 @@ const (
 // itemsMax limits the schema. It has one item for each path, and a few types that refer to each other can have millions
 // of paths. A model with more items has no schema.
 const itemsMax = 10_000
+
+// noSchemaItem is the only item that a model without a schema reports. If it reported none, the server would not tell
+// it whether its group is finalized, and old entries would get new results.
+const noSchemaItem = "too many paths"
+
+// positionMark begins the name in an item that gives a field of a command its position in an array: "command.#0 From".
+const positionMark = "#"
+
+func positionName(i int) string { return positionMark + strconv.Itoa(i) }
 
 // A node describes the values at one path, such as state.Accounts[].Balance. One Go type has a node for each path at
 // which it occurs, because a field may be active at one path and not at another.
@@ -37,6 +47,7 @@ type node struct {
 
 	stored []*field // the active fields of layout.lossless
 	listed []*field // the fields that have an item in the program's schema
+	order  []string // for a command's struct that is sent as an array: the name of the field at each position
 	// foreign holds the fields that the active schema has and the program lacks. The value is true if the program
 	// declares the field as dropped.
 	foreign map[string]bool
@@ -211,6 +222,7 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 		for _, name := range slices.Sorted(maps.Keys(n.byName)) {
 			n.listed = append(n.listed, n.byName[name])
 		}
+		r.listPositions(n)
 	default:
 		n.listed = n.lossless()
 	}
@@ -227,6 +239,17 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 		if f.node == nil {
 			f.node = r.buildPathless(f.typ)
 		}
+	}
+}
+
+// listPositions adds the order of a struct's fields to the schema, unless a name does not identify its field.
+func (r *tree) listPositions(n *node) {
+	if n.hasShadowedField() {
+		return
+	}
+	for i, f := range n.flat {
+		n.order = append(n.order, f.name)
+		r.items = append(r.items, n.path+"."+positionName(i)+" "+f.name)
 	}
 }
 
@@ -280,7 +303,9 @@ func (r *tree) describeKey(n *node, outer []*node) string {
 	for _, f := range n.stored {
 		fields = append(fields, f.name+":"+r.describeKey(f.node, outer))
 	}
-	slices.Sort(fields)
+	if r.name != commandRoot { // A caller may send a key as an array, so there the order is part of the type.
+		slices.Sort(fields)
+	}
 	return "{" + strings.Join(fields, ",") + "}"
 }
 
@@ -335,10 +360,13 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 		}
 	}
 	n.selectStored()
-	n.foreign = map[string]bool{}
+	n.order, n.foreign = nil, map[string]bool{}
+	for i := 0; theirs[positionName(i)] != ""; i++ {
+		n.order = append(n.order, theirs[positionName(i)])
+	}
 	for _, name := range slices.Sorted(maps.Keys(theirs)) {
 		switch f := n.byName[name]; {
-		case f != nil && f.active:
+		case f != nil && f.active, strings.HasPrefix(name, positionMark):
 		case slices.Contains(n.dropped, name):
 			n.foreign[name] = true
 		case f != nil && f.description != "":

@@ -76,6 +76,7 @@ func (s *State) Modify() any {
 // SetSchema sets the rules under which the state, or the next snapshot, was written. It fails, and changes nothing, if
 // the program would lose or misread a part of the state.
 func (s *State) SetSchema(legacy bool, items []string) error {
+	items = activeSchema(items)
 	t, err := s.treesFor(items)
 	if err != nil {
 		return err
@@ -104,6 +105,7 @@ func (s *State) setRules(legacy bool, items []string, t *trees) error {
 
 // ChangeSchema activates a schema. Fields that it adds get their initial values, unless it is the group's first schema.
 func (s *State) ChangeSchema(next []string) error {
+	next = activeSchema(next)
 	t, err := s.treesFor(next)
 	if err != nil {
 		return err

@@ -255,10 +255,14 @@ func (l *layout) inline(embedded *field, outer []reflect.Type) bool {
 // lossless returns the fields to write so that each one is read back. If a later field shadows a flat one, the library
 // would read both values into the later field. Embedded structs are then written under their own names.
 func (l layout) lossless() []*field {
-	if slices.ContainsFunc(l.flat, func(f *field) bool { return l.byName[f.name] != f }) {
+	if l.hasShadowedField() {
 		return l.direct
 	}
 	return l.flat
+}
+
+func (l layout) hasShadowedField() bool {
+	return slices.ContainsFunc(l.flat, func(f *field) bool { return l.byName[f.name] != f })
 }
 
 // clone returns an addressable deep copy of a part of a state.
