@@ -25,6 +25,9 @@ type Raffle struct {
 // New returns a raffle that nobody has joined.
 func New() *Raffle { return &Raffle{Tickets: map[string]int{}} }
 
+// Application implements statemachine.Identified, so that no other program opens a raffle's store.
+func (*Raffle) Application() (name, version string) { return "raffle", "1" }
+
 // Apply implements statemachine.StateMachine.
 func (r *Raffle) Apply(e statemachine.Entry) []byte {
 	if name, ok := strings.CutPrefix(string(e.Command), "join "); ok {
