@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 import os
+import random
 import signal
 import socket
 import subprocess
@@ -18,6 +19,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE))
 sql = pytest.importorskip("sql", exc_type=AttributeError, reason="sqlite3 names its errors from Python 3.11 on")
 import oarlock  # noqa: E402
+import sql_statement  # noqa: E402
 
 TIMEOUT = 120  # The timeout is in seconds. Only a failing test waits that long.
 ROWS = 10_000
@@ -157,3 +159,137 @@ def test_nondeterministic_and_invalid_statements_are_refused(cluster: Cluster):
         assert "error" in run(client, "insert or rollback into t values(3, 3), (1, 1)")
         assert "UNIQUE" in str(run(client, "insert into t values(3, 3), (1, 1)")["error"])
         assert run(client, "select v from t")["rows"] == [[1], [2]], "a refused statement changes nothing"
+
+
+FOREVER = "with recursive n(i) as (select 1 union all select i + 1 from n) "
+SCHEMA = [
+    "create table t(v)",
+    "create table keyed(id integer primary key, v)",
+    "create table copy(only integer primary key, value integer)",
+    "create table tokens(v, token default (hex(randomblob(4))))",
+    "create table stamps(v, at default (datetime('now')))",
+    "create table source(v)",
+    "create trigger forward after insert on source begin insert into tokens(v) values(new.v); end",
+    "create view dice as select random() as v",
+    "create table loop(v)",
+    f"create trigger spin after insert on loop begin select count(*) from ({FOREVER} select i from n); end",
+]
+UNSAFE = [
+    "insert into tokens(v) values(1)", "insert into stamps(v) values(1)", "insert into source values(1)",
+    "insert into t select v from dice", "create table u as select random()", "insert into t values(current_timestamp)",
+    "insert into t values(sqlite_source_id())", "insert into t select rootpage from sqlite_master",
+    "insert into t select count(*) from dbstat", "insert into t select file from pragma_database_list",
+    "alter table oarlock_index add column note", "alter table OARLOCK_INDEX rename to mine",
+    "create unique index one on oarlock_records(length(key))", "insert into copy select * from oarlock_index",
+    "create trigger stop before insert on oarlock_index begin select raise(abort, 'no'); end",
+    "create temp table scratch(v)", "create table temp.scratch(v)", "create temp view scratch as select 1",
+    "create trigger temp.scratch after insert on t begin delete from t; end",
+    "create virtual table words using fts4(v)", "analyze", "pragma foreign_keys = on", "attach ':memory:' as other",
+    "begin", "commit", "savepoint s", "release command", "insert or rollback into t values(1)",
+    "create table counted(id integer primary key autoincrement)",
+    "insert into keyed values(9223372036854775807, 1), (null, 2)",
+    FOREVER + "insert into t select i from n", "insert into loop values(1)", FOREVER + "select zeroblob(1000000) from n",
+]  # fmt: skip
+# SQLite itself rejects these.
+INVALID = ["vacuum", "explain select 1", "select zeroblob(900000000)", "alter table t add column g as (random())", "nonsense"]
+SAFE = [
+    "insert into t values(7)", "insert into keyed(v) select count(*) from t", "update t set v = v + 1",
+    "delete from t where v > 9", "insert into tokens values(1, 'given')", "insert into t select value from json_each('[1, 2]')",
+    "create table if not exists days(date primary key, time) without rowid", "create index if not exists by_v on t(v)",
+    "drop index if exists by_v", "drop table if exists days",
+]  # fmt: skip
+
+
+@pytest.fixture
+def few_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sql_statement, "STEPS_MAX", 20_000)
+
+
+def database(path: Path, version: int = 2):
+    machine = sql.Database(path)
+    machine.set_version(version)
+    for statement in SCHEMA:
+        machine.apply(entry(statement))
+    machine.commit(1, [], False)
+    return machine
+
+
+def result(machine, statement: str) -> dict[str, object]:
+    try:
+        return json.loads(machine.apply(entry(statement)))
+    except oarlock.CommandError as refusal:
+        return json.loads(refusal.payload)
+
+
+def contents(machine) -> list[str]:
+    return [line for line in machine.db.iterdump() if not line.startswith('INSERT INTO "oarlock_')]
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_refused_statements_leave_no_trace_however_replicas_batch_and_restart(tmp_path: Path, few_steps: None, seed: int):
+    rng = random.Random(seed)
+    statements = UNSAFE + INVALID + SAFE * 5
+    rng.shuffle(statements)
+    oracle, replica = database(tmp_path / "oracle.db"), database(tmp_path / "replica.db")
+    for index, statement in enumerate(statements, 2):
+        answer = result(replica, statement)
+        if statement in SAFE:  # The oracle is plain SQLite, and never sees the other statements.
+            cursor = oracle.db.execute(statement)
+            assert answer == {"rows": [], "changed": cursor.rowcount}, statement
+        else:
+            assert "error" in answer, statement
+        if rng.random() < 0.15:
+            replica.commit(index, [(b"key", b"%d" % index)], False)
+            if rng.random() < 0.5:
+                replica.db.close()
+                replica = sql.Database(tmp_path / "replica.db")
+    replica.commit(len(statements) + 2, [], False)
+    assert contents(replica) == contents(oracle)
+
+
+def test_a_runaway_statement_does_not_undo_its_batch(tmp_path: Path, few_steps: None):
+    machine = database(tmp_path / "a.db")
+    for value in 1, 2:
+        machine.apply(entry("insert into t values(?)", value))
+        assert "steps" in str(result(machine, FOREVER + "insert into t select i from n")["error"])
+    machine.commit(2, [], False)
+    assert machine.db.execute("select v from t").fetchall() == [(1,), (2,)]
+
+
+def test_no_query_writes_or_runs_for_ever(tmp_path: Path, few_steps: None):
+    machine = database(tmp_path / "a.db")
+    for statement in (
+        FOREVER + "select count(*) from n", "with one as (select 1) insert into t select * from one",
+        f"vacuum into '{tmp_path}/copy.db'", "select * from oarlock_records", "create temp table t(v)", "begin",
+    ):  # fmt: skip
+        assert "error" in json.loads(machine.query(entry(statement).command)), statement
+    assert not (tmp_path / "copy.db").exists()
+
+
+def test_the_leader_rejects_unsafe_commands_while_version_1_is_active(tmp_path: Path, few_steps: None):
+    machine = database(tmp_path / "a.db", version=1)
+    before = contents(machine)
+    for statement in UNSAFE:
+        with pytest.raises(oarlock.RejectedError):
+            machine.admit(entry(statement).command)
+            pytest.fail(statement)
+    for statement in [*SAFE, "insert into not_created_yet values(1)"]:
+        machine.admit(entry(statement).command)
+    assert contents(machine) == before and not machine.db.in_transaction
+
+
+def test_old_entries_keep_their_results_until_the_migration(tmp_path: Path):
+    machine = database(tmp_path / "a.db", version=1)
+    for statement in (
+        "create table days(date, id integer primary key autoincrement)", "insert into t values('oarlock_')",
+        "insert into stamps(v) values(1)", "alter table oarlock_index add column note",
+        "create trigger count_commits after insert on OARLOCK_INDEX begin insert into t values(0); end",
+    ):  # fmt: skip
+        assert "error" not in result(machine, statement), statement
+    assert result(machine, "select date from days") == {"error": "access to days.date is prohibited"}
+    machine.migrate(2, entry(""))
+    machine.set_version(2)
+    machine.commit(2, [], False)
+    assert result(machine, "select v from t")["rows"] == [["oarlock_"]], "the trigger is gone"
+    assert result(machine, "select date from days")["rows"] == []
+    assert "datetime()" in str(result(machine, "insert into stamps(v) values(1)")["error"])
