@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -55,7 +56,7 @@ func listFiles(t *testing.T, dir string) (all []string) {
 func TestRestoredServerHasTheStateUnderANewIdentity(t *testing.T) {
 	taken, old := makeBackup(t, true)
 	for _, kind := range []string{LogPebble, LogSegments} {
-		for until, want := range map[raft.Index]string{0: "new", 2: "lock"} {
+		for until, want := range map[raft.Index]string{0: "new", 3: "lock"} { // Entry 2 finalizes the group.
 			c := newTestConfig(t, 1)
 			c.Log.Kind, c.Log.SegmentBytes = kind, 1<<20
 			info, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{Until: until})
@@ -159,6 +160,29 @@ func TestRestoredStateStartsOnlyWithItsApplication(t *testing.T) {
 	require.ErrorContains(t, err, `start version "1" first`)
 	for _, version := range []string{"1", "2"} {
 		s, err := c.OpenServer(1, otherApplication{kv.New(), "oarlock kv", version}, nil)
+		require.NoError(t, err)
+		require.NoError(t, s.Close())
+	}
+}
+
+func TestProgramWithoutANameOpensARestoredStoreOnlyBeforeTheNamedOneHasRun(t *testing.T) {
+	taken, _ := makeBackup(t, true)
+	for _, first := range []string{"", "oarlock kv"} {
+		c := newTestConfig(t, 1)
+		_, err := c.Restore(1, bytes.NewReader(taken), RestoreOptions{})
+		require.NoError(t, err)
+		s, err := c.OpenServer(1, otherApplication{kv.New(), first, "1"}, nil)
+		require.NoError(t, err)
+		require.Eventually(t, func() bool {
+			answer, err := s.Query(t.Context(), raft.DefaultGroup, kv.Get([]byte("oar")))
+			record, _ := node.RecordedApplication(datadir.Dir(c.DataDir(c.Members[0])), raft.DefaultGroup)
+			return err == nil && bytes.Contains(answer, []byte("new")) && record != nil && record.Name == first && !record.FromBackup
+		}, time.Minute, 10*time.Millisecond)
+		require.NoError(t, s.Close())
+		if s, err = c.OpenServer(1, otherApplication{Machine: kv.New()}, nil); first != "" {
+			require.ErrorContains(t, err, "this program is an application without a name")
+			continue
+		}
 		require.NoError(t, err)
 		require.NoError(t, s.Close())
 	}

@@ -31,6 +31,9 @@ func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identit
 	if err := state.program.Check(record); err != nil {
 		return state, err
 	}
+	if record != nil && !state.program.Accepts(record.Name) {
+		record = nil // see Record.FromBackup
+	}
 	state.setRecord(record)
 	if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
 		switch _, err := records.ReadRecord(g.ID, restoredRecord); {
@@ -57,7 +60,8 @@ func (s *identityState) setRecord(record *appname.Record) {
 func writeRestoredRecords(store persistentlog.Snapshots, from backup.Info) error {
 	group := from.Snapshot.Group
 	if from.Application != "" || from.Unnamed {
-		if err := appname.Write(store, group, appname.Record{Name: from.Application, Version: from.Version}); err != nil {
+		record := appname.Record{Name: from.Application, Version: from.Version, FromBackup: true}
+		if err := appname.Write(store, group, record); err != nil {
 			return err
 		}
 	}

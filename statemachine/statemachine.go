@@ -108,7 +108,8 @@ type ConcurrentQuerier interface {
 // store nor is admitted by its peers. An application without a name may take one; to change a name, see Renamed.
 //
 // Backups also record the version. If a backup contains log entries, a server that is restored from it rejects a
-// different version, because that version might execute the entries differently.
+// different version, because that version might execute the entries differently. A state machine without a name is not
+// compared with the backup.
 type Identified interface {
 	// Application returns the state machine's name and version, which must be constant. An empty name means that the
 	// application has no name. The method may be called from any goroutine.

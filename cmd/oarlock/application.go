@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,17 +87,26 @@ func confirmedApplication(status client.Status) (name string, known bool) {
 	return g.Applications[0], true
 }
 
-// refuseIncompatible fails if a server that is to be added has another history or application than the leader. The leader
-// would abort the addition of a voter for the same reason, but it adds a learner without waiting for it.
+// refuseIncompatible fails if a server that is to be added has another history or application than the leader, or lacks
+// the active version. The leader would abort the addition of such a voter, but it adds a learner without waiting for it.
 func (g *adminCall) refuseIncompatible(status client.Status) error {
-	added, _ := findGroup(status, g.group)
-	addresses := g.conf.ClientAddresses()
-	delete(addresses, status.Server) // With a history of its own, the new server reports itself as leader.
-	search := &leaderSearch{group: g.group}
-	if search.collectAnswers(g.conf, addresses); search.leader == nil {
-		return nil // The change itself waits for a leader.
+	added, opened := findGroup(status, g.group)
+	if !opened {
+		return nil
 	}
-	leader, _ := search.leader.group(g.group)
+	search := g.searchLeaderOtherThan(status.Server)
+	if search.leader == nil {
+		if err := g.awaitLeader(); err != nil {
+			return err
+		}
+		search = g.searchLeaderOtherThan(status.Server)
+	}
+	// If this command cannot ask the leader, another member's history and application are just as good.
+	current, _ := search.mostCurrent()
+	if current = cmp.Or(search.leader, current); current == nil {
+		return nil // The file lists no other running member.
+	}
+	leader, _ := current.group(g.group)
 	if _, member := leader.Membership.Membership.Find(status.Server, status.Store); member {
 		return nil // Repeating a change that is already made succeeds.
 	}
@@ -104,11 +114,20 @@ func (g *adminCall) refuseIncompatible(status client.Status) error {
 	case added.History != "" && leader.History != "" && added.History != leader.History:
 		return fmt.Errorf("server %d has a different history than server %d, because it was created or restored separately "+
 			"under the same cluster id; nothing was changed. Back up its data if you need it, stop it, move its data directory "+
-			"away, run `oarlock join %s %d`, start it, and repeat the command", status.Server, search.leader.id, g.conf.Path(), status.Server)
+			"away, run `oarlock join %s %d`, start it, and repeat the command", status.Server, current.id, g.conf.Path(), status.Server)
 	case !appname.Match(added.Applications, leader.Applications):
 		theirs, own := added.Applications[0], leader.Applications[0]
 		return fmt.Errorf("server %d runs %s, but the cluster runs %s; nothing was changed: %s",
 			status.Server, appname.Describe(theirs), appname.Describe(own), appname.Advice(theirs, own))
 	}
-	return nil
+	return node.RefuseOtherVersion(g.ctx, g.client, status.Server, added.Upgrade)
+}
+
+// searchLeaderOtherThan leaves out a new server, because with a history of its own it reports itself as leader.
+func (g *adminCall) searchLeaderOtherThan(id raft.ServerID) *leaderSearch {
+	addresses := g.conf.ClientAddresses()
+	delete(addresses, id)
+	search := &leaderSearch{group: g.group}
+	search.collectAnswers(g.conf, addresses)
+	return search
 }

@@ -1,12 +1,16 @@
 package main
 
 import (
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -36,4 +40,55 @@ func TestCommandsRespectAnotherApplication(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "backup")
 	oarlock(t, "recover", c.dataDir(1), "--to", file, "--confirm", c.conf.Cluster.String()).succeeds(t)
 	require.Contains(t, oarlock(t, "backup", "--check", file).succeeds(t), "shop, version 3")
+}
+
+// futureMachine is a key-value store that has dropped all of today's versions.
+type futureMachine struct{ *kv.Machine }
+
+func (futureMachine) Versions() (lowest, highest uint64)       { return 90, 91 }
+func (futureMachine) SetVersion(uint64)                        {}
+func (futureMachine) Migrate(uint64, statemachine.Entry) error { return nil }
+
+func TestMemberAddRefusesAnotherApplicationOrVersion(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	c.write(c.connect(), ackedWrites{}, "before", 1, 10)
+	oarlock(t, "join", c.path, "2", "--address", fmt.Sprintf("127.0.0.1:%d", testPorts(t, 1))).succeeds(t)
+	c.reloadConfig()
+	for cause, machine := range map[string]statemachine.StateMachine{
+		`server 2 runs the application "shop", but the cluster runs the built-in key-value store`: shopMachine{kv.New()},
+		"the program of server 2 implements versions 90 to 91, but the active version is":         futureMachine{kv.New()},
+	} {
+		s, err := c.conf.OpenServer(2, machine, nil)
+		require.NoError(t, err)
+		for _, flags := range [][]string{nil, {"--learner"}, {"--learner", "--store", s.Status().Identity.Store.String()}} {
+			oarlock(t, append([]string{"member", "add", c.path, "2"}, flags...)...).fails(t, exitFailed, cause, "nothing was changed")
+		}
+		require.NoError(t, s.Close())
+		require.Equal(t, voters(1), c.roles())
+	}
+	c.start(2)
+	c.awaitAnswer(2)
+	oarlock(t, "member", "add", c.path, "2", "--learner").succeeds(t)
+}
+
+func TestMemberAddAndRecoverRefuseAnotherHistory(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	other := newTestCluster(t, 1, func(conf *config.Config) { conf.Cluster, conf.Members[0].ID = c.conf.Cluster, 2 })
+	oarlock(t, "init", other.path).succeeds(t)
+	other.start(2)
+	for id, cluster := range map[raft.ServerID]*testCluster{1: c, 2: other} {
+		require.Equal(t, id, cluster.leader())
+	}
+	oarlock(t, "member", "add", c.path, "2@"+other.member(2).Address, "--learner").
+		fails(t, exitFailed, "server 2 has a different history than server 1")
+	require.Zero(t, c.nodes[1].terminate())
+	require.Zero(t, other.nodes[2].terminate())
+
+	file := filepath.Join(t.TempDir(), "backup")
+	oarlock(t, "recover", c.dataDir(1), other.dataDir(2), "--to", file, "--confirm", c.conf.Cluster.String()).
+		fails(t, exitFailed, "have different histories", "nothing was written")
+	require.NoFileExists(t, file)
+	oarlock(t, "recover", other.dataDir(2), "--to", file, "--confirm", c.conf.Cluster.String()).succeeds(t)
 }

@@ -154,11 +154,11 @@ func (g *adminCall) resolveNewMember(n changeArg) (raft.Member, error) {
 		}
 		// With --store, the server need not run. If a different server answers at the address, however, the address is
 		// wrong.
-		status, err := askAddress(g.conf, dialAddress, min(g.flags.timeout, probeTimeout))
-		if err == nil || errors.Is(err, client.ErrCluster) {
-			return m, checkServerIdentity(n.id, dialAddress, status, err)
+		status, err := askServer(g.conf, dialAddress, g.group, min(g.flags.timeout, probeTimeout))
+		if wrong := checkServerIdentity(n.id, dialAddress, status, err); wrong != nil || status.Store != m.Store {
+			return m, wrong
 		}
-		return m, nil
+		return m, g.refuseIncompatible(status)
 	}
 	status, err := g.probeServer(n.id, m.Address, listed.ClientAddress, "give the id of its store with --store")
 	if err != nil {

@@ -53,7 +53,7 @@ func (p Program) Check(r *Record) error {
 	switch {
 	case len(p.Former) > formerNamesMax:
 		return fmt.Errorf("the state machine declares %d former names, but the maximum is %d", len(p.Former), formerNamesMax)
-	case r == nil || p.Accepts(r.Name):
+	case r == nil, p.Accepts(r.Name), r.FromBackup && p.Name == "":
 		return nil
 	}
 	return fmt.Errorf("the store belongs to %s, but this program is %s; nothing was changed: %s",
@@ -84,6 +84,9 @@ type Record struct {
 	Name string `msgpack:"name"`
 	// Version is the version of the program that ran last. A backup of the stopped server carries it.
 	Version string `msgpack:"version"`
+	// FromBackup is true from a restore until a program has run on the store. A program without a name may open such a
+	// store, as the releases have promised, and then records that it has no name.
+	FromBackup bool `msgpack:"from_backup,omitempty"`
 }
 
 const recordName = "application"

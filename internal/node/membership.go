@@ -5,11 +5,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 )
 
 var (
@@ -59,13 +62,21 @@ func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string
 // the addresses does not matter if another one has this server's history.
 //
 // An empty history stands for an initial member whose bootstrap is not complete. Its cluster must list its store.
-func (n *Node) refuseOtherHistory(ctx context.Context, self raft.Member, history string, addresses []string) (err error) {
+func (n *Node) refuseOtherHistory(ctx context.Context, self raft.Member, local server.GroupStatus, addresses []string) (err error) {
 	for i, status := range probeStatuses(ctx, n.clientOptions.Dial, addresses, n.spec.Cluster) {
 		for _, g := range status.Groups {
+			if g.Group != raft.DefaultGroup || status.Store == self.Store {
+				continue
+			}
 			_, listed := g.Membership.Membership.Find(self.ID, self.Store)
 			switch {
-			case g.Group != raft.DefaultGroup || g.History == "" || status.Store == self.Store:
-			case g.History == history, history == "" && listed:
+			case g.History == "":
+				if local.Membership.IsVoter(self.ID, self.Store) && !local.Removed && sharesNoMember(local.Membership, status, g) {
+					err = fmt.Errorf("the store in %s has no member in common with the cluster at %s: either it was created as a "+
+						"separate cluster with the same name, or all members have been replaced since; to join, use an empty "+
+						"data directory", n.spec.Self.Dir, addresses[i])
+				}
+			case g.History == local.History, local.History == "" && listed:
 				return nil
 			default:
 				err = fmt.Errorf("the store in %s has a different history than the cluster at %s, because it was created or restored "+
@@ -74,6 +85,38 @@ func (n *Node) refuseOtherHistory(ctx context.Context, self raft.Member, history
 		}
 	}
 	return err
+}
+
+// sharesNoMember recognizes a separate cluster of releases 0.1.0 and 0.2.0, which report no history. A new server that is
+// still catching up reports an old membership, which does not list it and proves nothing about the cluster.
+func sharesNoMember(local raft.Membership, other client.Status, g client.GroupStatus) bool {
+	_, current := g.Membership.Membership.Find(other.Server, other.Store)
+	return g.Born && g.Leader != 0 && current && !slices.ContainsFunc(g.Membership.Membership.Members(), func(m raft.Member) bool {
+		_, ok := local.Find(m.ID, m.Store)
+		return ok
+	})
+}
+
+// RefuseOtherVersion returns an error if a server's program cannot run the active version of the group that c addresses.
+// program is that server's own upgrade status, which is zero for releases 0.1.0 and 0.2.0.
+func RefuseOtherVersion(ctx context.Context, c *client.Client, id raft.ServerID, program client.UpgradeStatus) error {
+	group, err := c.Upgrade(ctx, client.UpgradeShow)
+	if errors.Is(err, client.ErrMalformed) { // A leader that lacks the method cannot have activated a version.
+		group = client.UpgradeStatus{Version: 1}
+	} else if err != nil {
+		return fmt.Errorf("asking for the active version: %w", err)
+	}
+	lowest, highest := max(program.VersionMin, 1), max(program.VersionMax, 1)
+	switch {
+	case program.VersionMax == 0 && group.Finalized:
+		return fmt.Errorf("server %d runs oarlock 0.2.0 or earlier, but the group is finalized; nothing was changed: upgrade the server", id)
+	case !group.Finalized && group.VersionMin > group.Version:
+		return nil // A new group has yet to choose its first version.
+	case group.Version < lowest || group.Version > highest:
+		return fmt.Errorf("the program of server %d implements %s, but the active version is %d; nothing was changed: "+
+			"start a program that implements version %d", id, apply.DescribeVersions(lowest, highest), group.Version, group.Version)
+	}
+	return nil
 }
 
 // Join makes a new server a voter and returns when it is one. For a server that has joined before, Join changes
@@ -88,7 +131,7 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 		return err
 	}
 	if local.History != "" || !joined && len(n.spec.Server.Group.Founders) > 0 {
-		if err := n.refuseOtherHistory(ctx, self, local.History, addresses); err != nil {
+		if err := n.refuseOtherHistory(ctx, self, local, addresses); err != nil {
 			return err
 		}
 	}
@@ -152,6 +195,10 @@ func (n *Node) requestVoterRole(ctx context.Context, self raft.Member, replaceDi
 			return fmt.Errorf("%w: server %d has store %s", ErrMemberExists, self.ID, existing.Store)
 		}
 		change.Kind = raft.ChangeReplace
+	}
+	local, _ := n.Server().GroupStatus(raft.DefaultGroup)
+	if err := RefuseOtherVersion(ctx, n.client, self.ID, local.Upgrade); err != nil {
+		return err
 	}
 	_, err = n.client.ChangeMembership(ctx, raft.MembershipChange{Changes: []raft.Change{change}})
 	if errors.Is(err, wire.ErrChangeOpen) || errors.Is(err, wire.ErrChangeUnsafe) {

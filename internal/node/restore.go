@@ -134,7 +134,7 @@ func (s *Spec) checkRestoredStore(machine statemachine.StateMachine) error {
 	program := appname.Of(machine)
 	name, version := program.Name, program.Version
 	switch {
-	case name == "": // The store's record refuses such a program, unless a release has restored the store.
+	case name == "": // An empty name disables the comparison with the backup.
 	case !program.Accepts(origin.Application):
 		return fmt.Errorf("%s was restored from a backup of the application %q, but this application is "+
 			"%q: start the application that made the backup", dir, origin.Application, name)
