@@ -32,14 +32,11 @@ type recordState struct {
 	nextCalls []Completion // calls that wait for the next one
 }
 
-// findingsRecord is the name of the local record that holds a wire.CheckRecord.
-const findingsRecord = "checks"
-
 // loadFindings restores the quarantine and the differences of the previous process run.
 func (r *replica) loadFindings() error {
 	c := &r.checks
 	var stored wire.CheckRecord
-	switch err := r.readRecord(findingsRecord, &stored); {
+	switch err := r.readRecord(wire.CheckRecordName, &stored); {
 	case errors.Is(err, persistentlog.ErrDamaged) || errors.Is(err, ErrMalformed):
 		// The record exists only if a check has found something, so the replica may have been quarantined.
 		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the findings of earlier state checks are lost: %w", err)})
@@ -69,7 +66,7 @@ func (r *replica) storeFindings(now time.Duration) {
 		return
 	}
 	s.dirty, s.writing, s.calls, s.nextCalls = false, true, s.nextCalls, nil
-	r.addRecordJob(queueApply, findingsRecord, r.checks.findings.CheckRecord, func(now time.Duration, err error) {
+	r.addRecordJob(queueApply, wire.CheckRecordName, r.checks.findings.CheckRecord, func(now time.Duration, err error) {
 		const text = "the findings of the state checks cannot be stored, so a restart would undo their latest change"
 		r.reportCheckFailure("record", text, err)
 		if err != nil {

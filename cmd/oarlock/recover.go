@@ -97,6 +97,10 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 			"writes that server %d lacks; make those directories readable, or accept losing those writes with --use %d",
 			len(unreadable), best.Server, best.Server)
 	}
+	if best.Quarantined && f.useServer == 0 {
+		return fmt.Errorf("nothing was written: server %d has the newest log, but its state differed from the majority's; "+
+			"accept that state with --use %d, or give another server's id and lose the newer entries", best.Server, best.Server)
+	}
 	if err := refuseLiveCluster(ctx, survivors); err != nil {
 		return err
 	}
@@ -205,13 +209,14 @@ func refuseLiveCluster(ctx context.Context, survivors []*config.Stopped) error {
 }
 
 // chooseRecoverySource returns the server given by --use, or else the server with the newest log that has not lost
-// data. That log has every acknowledged write that any of the servers still has.
+// data. That log has every acknowledged write that any of the servers still has. Among equal logs, it prefers one
+// whose replica was not quarantined.
 func chooseRecoverySource(survivors []*config.Stopped, use raft.ServerID) (best *config.Stopped, err error) {
 	for _, s := range survivors {
 		if use != 0 && s.Server == use {
 			return s, nil
 		}
-		if use == 0 && !s.Lost && (best == nil || s.NewerThan(best)) {
+		if use == 0 && !s.Lost && (best == nil || s.NewerThan(best) || best.Quarantined && !best.NewerThan(s)) {
 			best = s
 		}
 	}
@@ -233,6 +238,8 @@ func printStoppedServers(survivors []*config.Stopped, best *config.Stopped, unre
 		switch {
 		case s.Lost:
 			note = "lacks data that it had acknowledged"
+		case s.Quarantined:
+			note = "quarantined: its state may be wrong"
 		case s == best:
 			note = "selected for recovery"
 		}

@@ -36,6 +36,9 @@ type Stopped struct {
 	Last, Commit raft.Index
 	// Lost reports whether the store has lost entries that the server had acknowledged.
 	Lost bool
+	// Quarantined reports whether the replica was quarantined when the server stopped. Its log is right, but its
+	// snapshots may contain a wrong state.
+	Quarantined bool
 	// Members are the cluster's members, as known to the server when it stopped.
 	Members []raft.Member
 	// History identifies the group's bootstrap record, as in server.GroupStatus. Logs of different histories cannot be
@@ -128,6 +131,21 @@ func (s *Stopped) loadState() (err error) {
 		}
 	}
 	s.Members = m.Members()
+	return s.loadQuarantine()
+}
+
+// loadQuarantine sets Quarantined. As on a running server, a damaged record counts as a quarantine.
+func (s *Stopped) loadQuarantine() error {
+	var findings wire.CheckRecord
+	switch value, err := s.snapshots.ReadRecord(s.Group, wire.CheckRecordName); {
+	case errors.Is(err, persistentlog.ErrNoRecord):
+	case errors.Is(err, persistentlog.ErrDamaged):
+		s.Quarantined = true
+	case err != nil:
+		return fmt.Errorf("%s: %w", s.Dir, err)
+	default:
+		s.Quarantined = wire.DecodeClientValue(value, &findings) != nil || findings.Store == s.Store && findings.Quarantine != 0
+	}
 	return nil
 }
 

@@ -145,3 +145,6 @@ func ParseReplacement(result []byte) (r Replacement, err error) {
 	err = DecodeClientValue(result, &r)
 	return r, err
 }
+
+// CheckRecordName is the name of the local record that holds a CheckRecord.
+const CheckRecordName = "checks"
