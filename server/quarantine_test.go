@@ -16,6 +16,7 @@ func forHashedLedgers(t *testing.T, test func(t *testing.T, c *cluster, wrong *m
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, kind).start()
 				c.propose("kept")
+				require.Eventually(t, c.allApplied, time.Second, 10*time.Millisecond)
 				taken, wrong := c.leader().takeBackup(false), c.others(c.leader())[0]
 				wrong.spoil()
 				c.propose("later")
