@@ -89,6 +89,16 @@ var (
 	checkRollback              = &check{80, "a rollback replaces the state and closes the sessions once, at the entry that finishes a tried upload", nil}
 	checkTrial                 = &check{81, "the state of a trial restore is never read, changed or captured", nil}
 	checkRollbackEnds          = &check{82, "when nothing fails, a rollback succeeds, and every upload is closed", nil}
+	checkRules                 = &check{83, "every server executes each entry under the version and the schema of the log, and only if its program has that version", nil}
+	checkActivation            = &check{84, "a version or a schema item is activated only after every member has reported it", nil}
+	checkHold                  = &check{85, "a hold stops activations, and a group that waits for the operator does not finalize by itself", nil}
+	checkActivates             = &check{86, "when nothing fails, a new group finalizes, and a group activates what all its members have", nil}
+	checkAdmission             = &check{87, "a command is executed only if the leader has admitted it under the rules of its entry", nil}
+	checkUnfitVoter            = &check{88, "a server whose program lacks the active version does not become a voter", unfitVoter}
+	checkRival                 = &check{89, "the messages of another history or application have no effect", ignoresRival}
+	checkNoFalseReport         = &check{90, "a state check reports only real differences, and quarantines only a server that differs from a majority", nil}
+	checkDifferenceFound       = &check{91, "when nothing fails, every member reports a difference, with the server and a range that contains its entry", nil}
+	checkQuarantined           = &check{92, "a quarantined server serves nothing, even after a restart, but votes; replacing its state ends the quarantine", nil}
 )
 
 // allChecks lists all rules.
@@ -103,6 +113,8 @@ var allChecks = []*check{
 	checkDiskFullRefusal, checkFullDisksServeReads, checkLeaderHasSpace, checkResumesWithSpace, checkRepaired,
 	checkRollback, checkTrial, checkRollbackEnds,
 	checkTimerFires,
+	checkRules, checkActivation, checkHold, checkActivates, checkAdmission, checkUnfitVoter, checkRival,
+	checkNoFalseReport, checkDifferenceFound, checkQuarantined,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.

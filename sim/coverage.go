@@ -115,6 +115,15 @@ const (
 	sawUploadExpired
 	sawTrialFailed
 	sawTrialInterrupted
+	sawMigration
+	sawSchemaChanged
+	sawFinalizedLater
+	sawHoldReleased
+	sawVersionStop
+	sawRejected
+	sawOlderBackup
+	sawRivalMessage
+	sawQuarantine
 	situationCount
 )
 
@@ -178,6 +187,15 @@ var situationNames = [situationCount]string{
 	sawUploadExpired:     "an abandoned upload expired",
 	sawTrialFailed:       "a failed trial stopped a server",
 	sawTrialInterrupted:  "a state machine's storage held the state of a trial at a start",
+	sawMigration:         "a state was migrated",
+	sawSchemaChanged:     "a schema was changed",
+	sawFinalizedLater:    "a group with a state was finalized",
+	sawHoldReleased:      "a hold was released",
+	sawVersionStop:       "a replica stopped because its program lacked a version",
+	sawRejected:          "a leader rejected a command",
+	sawOlderBackup:       "a group was rolled back to a backup of an earlier version or schema",
+	sawRivalMessage:      "a message of another history or application arrived",
+	sawQuarantine:        "a server was quarantined",
 }
 
 // Coverage counts how often each situation occurred. A situation is an event that the simulator should exercise, such

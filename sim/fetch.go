@@ -124,6 +124,9 @@ func (h *host) readChunk(request transport.ChunkRequest) (transport.Chunk, error
 	if request.Offset < 0 || request.Offset >= meta.Size || request.BytesMax <= 0 {
 		return transport.Chunk{}, errors.New("the requested snapshot chunk is out of range")
 	}
+	if err := h.replicas[meta.Group-1].core.CheckServable(meta.Index); err != nil {
+		return transport.Chunk{}, err
+	}
 	file, err := h.store.files.Open(meta, request.Offset)
 	if err != nil {
 		return transport.Chunk{}, err

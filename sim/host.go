@@ -23,6 +23,9 @@ type host struct {
 
 	store *store
 
+	program      *program // the program of the next start
+	programByRun map[raft.RunID]*program
+
 	joinsLater          bool  // the server is not an initial member, and learns its membership from a leader
 	startScheduled      bool  // the server has been started, or its start is scheduled
 	retired             bool  // the operator considers the server lost
@@ -68,7 +71,8 @@ type host struct {
 
 // addHost adds a server with an empty store.
 func (w *world) addHost(id raft.ServerID) *host {
-	h := &host{world: w, id: id, number: len(w.hosts) + 1, clockRate: 1}
+	h := &host{world: w, id: id, number: len(w.hosts) + 1, clockRate: 1, programByRun: map[raft.RunID]*program{}}
+	h.program = w.plan.upgrade.initialProgram(h.number)
 	w.hosts = append(w.hosts, h)
 	for _, o := range w.oracle.groups {
 		o.logs = append(o.logs, &logModel{requested: newImage(), durable: newImage()})
@@ -170,6 +174,7 @@ func (h *host) startProcess() {
 	w := h.world
 	h.incarnation++
 	h.run = raft.RunID(uint64(h.number)<<32 + uint64(h.incarnation))
+	h.programByRun[h.run] = h.program
 	h.up, h.restartPending, h.pausedUntil, h.crashCountdown, h.killOnly = true, false, 0, 0, false
 	h.expectedDiskError = h.store.injectStartError(h.startError, h.startErrorOnce)
 	h.clockBase, h.clockSince = startTime+randomDuration(w.jobRand, 1000*time.Hour), w.now
@@ -234,12 +239,16 @@ func (h *host) openReplicas() error {
 		}
 		r := &replica{host: h, group: group, oracle: h.world.oracle.groups[g], pendingCalls: map[*serverCall]bool{}}
 		r.log = r.oracle.logs[h.number-1]
-		r.machine = newMachine(r.oracle, h.id)
+		r.machine = newMachine(r.oracle, h.id, h.program)
 		o := server.GroupOptions{
 			ID: group, StateMachine: r.machine, Founders: h.initialMembers(), Limits: p.Limits, ElectionTimeoutMin: p.ElectionTimeoutMin,
 			ElectionTimeoutMax: p.ElectionTimeoutMax, HeartbeatInterval: p.HeartbeatInterval,
 			JoinTimeout: p.JoinTimeout, Priority: p.priority(h.number), ClockDriftPPM: p.ClockDriftPPM,
 			SnapshotReplayTime: p.SnapshotReplayTime, SnapshotLogBytes: p.SnapshotLogBytes, SnapshotKeepBytes: p.SnapshotKeepBytes,
+			ManualFinalize: p.upgrade.manualFinalize || h.program.oldServer, CheckInterval: p.checkInterval(),
+		}
+		if h.program.oldServer {
+			o.CheckInterval = -1
 		}
 		switch {
 		case p.Durable:
@@ -360,6 +369,7 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	case errors.Is(why, errDisk) && h.expectedDiskError != nil, errors.Is(why, errPower):
 		w.countSituation(sawDiskFailed)
 	case errors.Is(why, errStopped):
+	case h.handleVersionStop(r, why):
 	case errors.Is(why, errUnrestorable):
 		w.countSituation(sawTrialFailed)
 	case h.snapshotCorrupted && w.plan.Servers == 1 && damaged:

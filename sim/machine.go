@@ -6,6 +6,7 @@ import (
 	"io"
 
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -83,6 +84,11 @@ type machine struct {
 	user   *userMachine // the user's state machine under test; nil if there is none
 	// executing is true in a step that executes entries. It tells the restore of a rollback from that of a trial.
 	executing bool
+
+	program    *program
+	told       machineRules
+	toldLegacy bool
+	admitted   map[uint32]admission // the latest verdict on each command, by its number
 }
 
 // machineState is the part of a machine that snapshots and its own storage hold. A rollback replaces the cells and the
@@ -95,7 +101,9 @@ type machineState struct {
 	cellHashes  [keysMax]uint64 // the hash of each cell
 	cellHashSum uint64          // the sum of cellHashes
 	due         int64
-	onTrial     bool // the state is that of a trial restore
+	rules       machineRules // the rules that the state follows
+	flaw        uint64       // not zero after a defect has changed the state; only StateHash depends on it
+	onTrial     bool         // the state is that of a trial restore
 }
 
 // The delay of a timer, and how late the timer may fire when nothing fails. Both are in cluster time.
@@ -107,19 +115,16 @@ const (
 // restoredDescription describes a state machine after Restore, in failure messages.
 const restoredDescription = "is restored from a snapshot"
 
-func newMachine(o *groupOracle, who raft.ServerID) *machine {
-	m := &machine{oracle: o, server: who}
-	if o.world.userOracle != nil {
-		m.user = o.world.userOracle.newMachine(who)
+func newMachine(o *groupOracle, who raft.ServerID, p *program) *machine {
+	m := &machine{oracle: o, server: who, program: p, admitted: map[uint32]admission{}}
+	if m.rules.version = p.lowest; o.world.userOracle != nil {
+		m.user = o.world.userOracle.newMachine(who, p)
 	}
 	return m
 }
 
 // hash returns a hash of the whole state.
 func (m *machine) hash() uint64 { return mixHash(m.historyHash, m.cellHashSum+uint64(m.due)) }
-
-// StateHash implements statemachine.Hasher.
-func (m *machine) StateHash() uint64 { return m.hash() }
 
 // Apply implements statemachine.StateMachine.
 func (m *machine) Apply(e statemachine.Entry) []byte {
@@ -131,6 +136,7 @@ func (m *machine) Apply(e statemachine.Entry) []byte {
 }
 
 func (m *machine) apply(e statemachine.Entry) []byte {
+	m.checkRulesAt(e.Index)
 	c := decodeCommand(e.Command)
 	cell := &m.cells[c.key%keysMax]
 	was := cell.register
@@ -165,7 +171,7 @@ func (m *machine) apply(e statemachine.Entry) []byte {
 	m.cellHashSum += m.cellHashes[k]
 	m.recordChange(e.Index, uint64(c.number)<<8|uint64(c.kind))
 	m.oracle.recordExecution(m, c, e, result)
-	return result
+	return m.applyDefect(c, e.Index, result)
 }
 
 func (m *machine) recordChange(index, what uint64) {
@@ -188,6 +194,7 @@ func (m *machine) NextDue() (int64, bool) {
 // Expire implements statemachine.Scheduled.
 func (m *machine) Expire(index uint64, nanos int64) {
 	m.oracle.world.countSituation(sawClockEntry)
+	m.checkRulesAt(index)
 	due := m.due != 0 && m.due <= nanos
 	if !due && !m.user.isScheduled() {
 		return
@@ -206,6 +213,7 @@ func (m *machine) Expire(index uint64, nanos int64) {
 // Query implements statemachine.StateMachine. It returns the change count, and the register and list of one key.
 func (m *machine) Query(q []byte) ([]byte, error) {
 	m.checkNotOnTrial("answers a query")
+	m.checkTold("answers a query")
 	if m.user != nil && len(q) > 0 {
 		m.user.query(m.count, q[1:])
 		q = q[:1]
@@ -225,8 +233,9 @@ func (m *machine) Query(q []byte) ([]byte, error) {
 // Snapshot implements statemachine.StateMachine.
 func (m *machine) Snapshot() (statemachine.Snapshot, error) {
 	m.oracle.checkMachineState(m, "captures a snapshot")
+	m.checkTold("captures a snapshot")
 	var b []byte
-	for _, v := range [...]uint64{m.index, m.count, m.historyHash, uint64(m.due)} {
+	for _, v := range [...]uint64{m.index, m.count, m.historyHash, uint64(m.due), m.rules.version, m.rules.schema, m.flaw} {
 		b = binary.BigEndian.AppendUint64(b, v)
 	}
 	for k := range m.cells {
@@ -266,6 +275,11 @@ func (m *machine) Restore(r io.Reader) error {
 		return err
 	}
 	m.oracle.checkMachineState(m, restoredDescription)
+	m.checkTold(restoredDescription)
+	m.told = machineRules{} // A real machine may keep the rules in the part that Restore replaces.
+	if m.activeDefect(server.DifferenceRestore) != nil {
+		m.flaw = 1
+	}
 	if mark != 0 {
 		return m.restoreBackup(m.oracle.world.rollbacks[mark-1], &before)
 	}
@@ -275,11 +289,11 @@ func (m *machine) Restore(r io.Reader) error {
 
 // readState replaces the machine's own state, and returns the mark at the end of the snapshot.
 func (m *machine) readState(r io.Reader) (mark uint32, err error) {
-	var head [4]uint64
+	var head [7]uint64
 	if err := binary.Read(r, binary.BigEndian, head[:]); err != nil {
 		return 0, err
 	}
-	m.machineState = machineState{index: head[0], count: head[1], historyHash: head[2], due: int64(head[3])}
+	m.machineState = machineState{index: head[0], count: head[1], historyHash: head[2], due: int64(head[3]), rules: machineRules{head[4], head[5]}, flaw: head[6]}
 	for k := range m.cells {
 		var two [2]uint32
 		if err := binary.Read(r, binary.BigEndian, two[:]); err != nil {

@@ -54,12 +54,21 @@ func (n *network) send(from *host, m *raft.Message) {
 	w := n.world
 	w.addToDigest(uint64(m.Type)<<56 ^ uint64(m.From)<<48 ^ uint64(m.To)<<40 ^ uint64(m.Term)<<20 ^ uint64(m.Next+m.Match))
 	to := w.findHost(m.To, m.ToStore)
+	// A notice may name no store. A real transport sends it to the address that the sender's membership has for the id.
+	if m.Type == raft.MessageNotice && m.ToStore.IsZero() {
+		if member, ok := from.replicas[m.Group-1].seen.membership.Member(m.To); ok {
+			to = w.findHost(member.ID, member.Store)
+		}
+	}
 	lost := to != nil && n.isLost(from.number, to.number)
 	if w.fullTrace != nil {
 		w.traceFull("%d to %d: group %d %s", m.From, m.To, m.Group, describeMessage(m, lost))
 	}
 	m.FromStore, m.FromRun = from.identity.Store, from.run
-	if to == nil {
+	if w.onSend != nil {
+		w.onSend(*m)
+	}
+	if to == nil || !from.encodes(m) {
 		return
 	}
 	if lost {
@@ -123,9 +132,24 @@ func (h *host) receive(m raft.Message) {
 	if m.Group < 1 || int(m.Group) > len(h.replicas) || !m.ToStore.IsZero() && m.ToStore != h.identity.Store {
 		return
 	}
-	r := h.replicas[m.Group-1]
-	r.inputs.Messages = append(r.inputs.Messages, m)
-	r.scheduleTurn()
+	h.replicas[m.Group-1].enqueue(m)
+}
+
+func (r *replica) enqueue(m raft.Message) {
+	if r.host.encodes(&m) {
+		r.inputs.Messages = append(r.inputs.Messages, m)
+		r.scheduleTurn()
+	}
+}
+
+// encodes reports whether the protocol of the server's current process has a message. For an old server, it also
+// removes the fields that its protocol lacks.
+func (h *host) encodes(m *raft.Message) bool {
+	if !h.programByRun[h.run].oldServer {
+		return true
+	}
+	m.KindMax, m.History, m.Application = min(m.KindMax, raft.KindRollback), 0, ""
+	return m.Type != raft.MessageNotice && m.Refusal != raft.RefusalIncompatible
 }
 
 // misroute delivers a message to the wrong server or group. A correct transport drops a message for another server,
@@ -143,9 +167,7 @@ func (n *network) misroute(m raft.Message, meant *host) {
 	w.after(n.delay(), func() {
 		to.after(0, func() {
 			if int(group) <= len(to.replicas) && (to != meant || group != m.Group) {
-				r := to.replicas[group-1]
-				r.inputs.Messages = append(r.inputs.Messages, m)
-				r.scheduleTurn()
+				to.replicas[group-1].enqueue(m)
 			}
 		})
 	})

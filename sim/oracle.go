@@ -53,6 +53,14 @@ type groupOracle struct {
 
 	upload    wire.Upload // the upload that the committed entries leave open
 	rollbacks []*rollback // the rollbacks whose last entry is committed, in order
+	// sessionsFirstUsed holds the first committed command of each session.
+	sessionsFirstUsed map[uint64]raft.Index
+
+	rules           []rulesAt // the committed upgrade entries, in order
+	versionAppended uint64    // the highest version in any upgrade entry, committed or not
+	actionsSent     [len(actionNames)]bool
+
+	defect *defect // nil until a defect is injected
 }
 
 type voterTerm struct {
@@ -84,12 +92,13 @@ type entryID struct {
 }
 
 type entryInfo struct {
-	chain   uint64
-	kind    raft.Kind
-	time    int64
-	number  uint32 // the number of the command; 0 for other entries
-	session uint64 // the session of the command; 0 if it has none
-	body    []byte // nil for a command
+	chain     uint64
+	kind      raft.Kind
+	time      int64
+	number    uint32    // the number of the command; 0 for other entries
+	session   uint64    // the session of the command; 0 if it has none
+	body      []byte    // nil for a command
+	admission admission // zero unless the leader that appended the command has an admission check
 }
 
 // replicaState is the part of a replica's status that the checks use.
@@ -143,7 +152,7 @@ func newOracle(w *world) *oracle {
 			world: w, group: raft.GroupID(g + 1), resultMax: int(w.plan.Limits.ResultBytesMax), chainCache: map[*byte][]uint64{},
 			leaders: map[raft.Term]int{}, votes: map[voterTerm]storeRef{}, votesCast: map[castVote]bool{}, transferTargets: map[castVote]bool{}, entries: map[entryID]entryInfo{},
 			committedChains: make([]uint64, 1, 512), commitByTerm: map[raft.Term]raft.Index{}, commandIndexes: map[uint32]raft.Index{},
-			snapshots: map[raft.Index]raft.SnapshotMeta{}, offers: map[snapshotOffer]bool{},
+			snapshots: map[raft.Index]raft.SnapshotMeta{}, offers: map[snapshotOffer]bool{}, sessionsFirstUsed: map[uint64]raft.Index{},
 		}
 		o.groups = append(o.groups, og)
 	}
@@ -220,6 +229,7 @@ func (o *groupOracle) recordIncomingMessages(r *replica) {
 	r.seen.verifiedIndex = 0
 	for i := range r.inputs.Messages {
 		m := &r.inputs.Messages[i]
+		r.recordContact(m)
 		switch m.Type {
 		case raft.MessageAppendRequest:
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.Next-1)
@@ -323,6 +333,7 @@ func (o *groupOracle) checkAppendedBlock(r *replica, st *replicaState, b *raft.B
 			}
 			info := bodies[at.index-b.First()]
 			info.chain = chain
+			o.checkNewEntry(r, st, &info)
 			o.entries[at] = info
 		}
 		at.index++
@@ -353,6 +364,10 @@ func (o *groupOracle) recordCommit(i raft.Index, term raft.Term, chain uint64) {
 	o.commitMax = max(o.commitMax, i)
 	e := o.entries[entryID{i, term}]
 	o.modelUpload(i, &e)
+	o.modelRules(i, &e)
+	if o.sessionsFirstUsed[e.session] == 0 {
+		o.sessionsFirstUsed[e.session] = i
+	}
 	if n := e.number; n != 0 {
 		if _, twice := o.commandIndexes[n]; twice {
 			o.world.countSituation(sawDuplicateCaught)
@@ -367,7 +382,7 @@ func (o *groupOracle) checkSnapshotMeta(r *replica, s *raft.SnapshotMeta) {
 	if s.Index < raft.Index(len(o.committedChains)) && o.committedChains[s.Index] != 0 && o.committedChains[s.Index] != s.Chain {
 		o.world.fail(checkSnapshot, "server %v group %d: the snapshot at %d is not the state of the committed entries", r.host, o.group, s.Index)
 	}
-	if was, ok := o.snapshots[s.Index]; ok && !was.Same(*s) && o.world.plan.user == nil {
+	if was, ok := o.snapshots[s.Index]; ok && !was.Same(*s) && o.world.plan.user == nil && o.defect == nil {
 		o.world.fail(checkSnapshot, "server %v group %d: the snapshot at %d has %d bytes with checksum %08x, but on another server %d with %08x",
 			r.host, o.group, s.Index, s.Size, s.Checksum, was.Size, was.Checksum)
 	}

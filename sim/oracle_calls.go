@@ -61,6 +61,7 @@ type op struct {
 	executedAt          time.Duration
 	ended               bool
 	refused             bool
+	skipsUser           bool // see userMachine.admit
 	err                 error
 	result              []byte
 }
@@ -91,6 +92,7 @@ func (o *groupOracle) recordExecution(m *machine, c command, e statemachine.Entr
 		return
 	}
 	o.checkAfterRollbacks(m, entryID{raft.Index(e.Index), raft.Term(e.Term)})
+	o.checkAdmitted(entryID{raft.Index(e.Index), raft.Term(e.Term)})
 	k := w.oracle.ops[c.number-1]
 	switch {
 	case k.changeNumber != 0:

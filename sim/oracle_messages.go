@@ -141,6 +141,8 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 			if w.faultsEnded {
 				r.snapshotsTaken++
 			}
+		case server.EventDifference, server.EventQuarantine:
+			o.checkFinding(r, e)
 		case server.EventCompacted:
 			w.countSituation(sawCompaction)
 			if newest := r.log.durable.snapshot.Index; e.Index >= newest {

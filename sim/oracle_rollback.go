@@ -64,7 +64,9 @@ func (m *machine) restoreBackup(b *rollback, before *machineState) error {
 	m.index, m.count, m.historyHash = before.index, before.count+1, before.historyHash
 	m.recordChange(uint64(b.index), uint64(b.number))
 	if o.recordChange(m, change{index: m.index, hash: m.hash()}) {
-		o.recordRollback(b, m.count)
+		if o.recordRollback(b, m.count); m.rules != before.rules {
+			w.countSituation(sawOlderBackup)
+		}
 	}
 	return nil
 }
@@ -90,7 +92,7 @@ func (o *groupOracle) checkAfterRollbacks(m *machine, at entryID) {
 		case b.index > at.index:
 		case b.changeNumber == 0:
 			o.world.fail(checkRollback, "server %d group %d executes entry %d, but was not rolled back at entry %d", m.server, o.group, at.index, b.index)
-		case session != 0 && session < uint64(b.index):
+		case session != 0 && o.sessionsFirstUsed[session] < b.index:
 			o.world.fail(checkRollback, "server %d group %d executes entry %d of session %d, which the rollback at entry %d has closed", m.server, o.group, at.index, session, b.index)
 		}
 	}

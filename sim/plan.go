@@ -66,8 +66,11 @@ type Plan struct {
 	Faults  []Fault        // sorted by time
 	Orders  []AdminRequest // admin requests, sorted by time
 
-	rollbacks []rollbackPlan // sorted by time
-	user      *userPlan      // the user's state machine under test; nil if there is none
+	rollbacks   []rollbackPlan // sorted by time
+	upgrade     upgradePlan
+	application string // the name of the application; may be empty
+	rival       rivalKind
+	user        *userPlan // the user's state machine under test; nil if there is none
 }
 
 // ClientPlan is one client.
@@ -157,6 +160,8 @@ func NewPlan(seed uint64) *Plan {
 	p.addApplyHangs(rand.New(rand.NewPCG(seed, 8)))
 	p.addRepairs(rand.New(rand.NewPCG(seed, 9)))
 	p.addRollbacks(rand.New(rand.NewPCG(seed, 30)))
+	p.addUpgrades(rand.New(rand.NewPCG(seed, 31)))
+	p.addRival(rand.New(rand.NewPCG(seed, 32)))
 	sortBy(p.Faults, func(f *Fault) time.Duration { return f.At })
 	sortBy(p.Calls, func(c *Call) time.Duration { return c.At })
 	return p
@@ -337,6 +342,15 @@ func (p *Plan) String() string {
 	}
 	for i := range p.rollbacks {
 		fmt.Fprintf(&b, "  %v\n", &p.rollbacks[i])
+	}
+	if u := &p.upgrade; len(u.programs) > 0 {
+		fmt.Fprintf(&b, "  programs %+v, at first %v, finalized manually %t\n", u.programs, u.initial, u.manualFinalize)
+	}
+	for i := range p.upgrade.steps {
+		fmt.Fprintf(&b, "  %v\n", &p.upgrade.steps[i])
+	}
+	if p.rival != rivalNone {
+		fmt.Fprintf(&b, "  a RIVAL cluster has another %s\n", rivalNames[p.rival])
 	}
 	return b.String()
 }

@@ -25,6 +25,7 @@ func (w *world) runRecoveryPhase() {
 	w.traceUser("the simulator itself now sends commands and queries, to check that all servers converge")
 	w.faultsEnded = true
 	w.net.endFaults()
+	w.replaceUnfitPrograms()
 	for _, h := range w.hosts {
 		if h.endFaults(); w.failure != nil {
 			return
@@ -64,11 +65,14 @@ func (w *world) runRecoveryPhase() {
 	w.waitForDelayedSteps(within)
 	w.checkIdlePeriod(6 * timeout)
 	w.checkSnapshotsAndMembership()
+	w.checkCalmUpgrade()
 	w.checkCalmRollback()
 	w.checkSingleFault()
 	w.checkHungMachines()
 	w.checkFullDisks()
 	w.checkTimerAcrossRestarts()
+	w.waitFor(within, checkConverges, w.convergenceCondition())
+	w.checkDefectIsFound()
 	// Messages that arrived out of order are resent only after a few heartbeats.
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkFinalState()

@@ -90,12 +90,13 @@ func (w *world) waitForProbes(calls []*op) {
 }
 
 // checkMessageCount limits the messages that a group sends in d. It allows a request and a response per heartbeat and
-// peer, and a few messages per entry and peer. It also allows the repeated requests of servers that are refused or have
-// lost their log.
+// peer, and a few messages per peer for each entry and state check. It also allows the repeated requests of servers
+// that are refused or have lost their log.
 func (w *world) checkMessageCount(o *groupOracle, sent, entries int, d time.Duration) {
 	peers := len(w.hosts) - 1
 	beats := int(d/w.plan.HeartbeatInterval) + 2
-	most := peers * (2*beats + 6*(entries+1))
+	stateChecks := int(d/w.plan.checkInterval()) + 1
+	most := peers * (2*beats + 6*(entries+1) + 5*stateChecks)
 	for _, h := range w.hosts {
 		if !h.hasIntactStore() || !w.isMember(int(o.group-1), h) {
 			most += 4 * peers * beats

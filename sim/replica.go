@@ -18,6 +18,7 @@ type replica struct {
 	log                *logModel
 	seen               observedState
 	previousMembership raft.Membership // the membership before the last turn
+	contacts           []contact
 
 	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
 	pendingWrites int                  // number of unanswered requests that wait for a log entry
@@ -67,7 +68,7 @@ func (r *replica) runTurn() {
 		h.handleReplicaStop(r, work.Fenced, work.StoreFailed)
 	}
 	r.oracle.checkTurn(r, work)
-	if w.failure != nil || h.countEffect() {
+	if w.failure != nil || r.stopOldServer() || h.countEffect() {
 		return
 	}
 	for _, j := range work.Jobs {

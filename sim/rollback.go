@@ -150,6 +150,7 @@ func (b *rollback) copySnapshot(r *replica) bool {
 	binary.BigEndian.PutUint32(b.stream[len(b.stream)-backupMarkBytes:], b.number)
 	b.description, err = wire.EncodeClientValue(wire.RollbackState{
 		Index: uint64(b.meta.Index), Term: uint64(b.meta.Term), Time: b.meta.Time, Bytes: uint64(len(b.stream)),
+		Version:  wire.SnapshotRules(b.stream).Version,
 		Checksum: crc32.Checksum(b.stream, crc32.MakeTable(crc32.Castagnoli)),
 	})
 	return err == nil

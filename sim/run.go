@@ -95,6 +95,8 @@ func (w *world) schedulePlan() {
 		w.at(startTime+o.At, func() { w.operator.submit(o) })
 	}
 	w.scheduleRollbacks()
+	w.scheduleUpgrades()
+	w.startRival()
 }
 
 func (w *world) result() *Result {

@@ -21,6 +21,7 @@ func shrink(p *Plan, r *Result, runs int, stop *atomic.Bool) (*Plan, *Result) {
 		s.removeFaults()
 		s.removeAdminRequests()
 		removeElements(s, func(p *Plan) *[]rollbackPlan { return &p.rollbacks })
+		removeElements(s, func(p *Plan) *[]upgradeStep { return &p.upgrade.steps })
 		s.removeCalls()
 		s.removeServers()
 		s.removeGroups()
@@ -57,7 +58,7 @@ func (s *shrinker) try(p *Plan) bool {
 func (p *Plan) clone() *Plan {
 	c := *p
 	c.Clients, c.Calls, c.Faults, c.Orders = slices.Clone(p.Clients), slices.Clone(p.Calls), slices.Clone(p.Faults), slices.Clone(p.Orders)
-	c.rollbacks = slices.Clone(p.rollbacks)
+	c.rollbacks, c.upgrade.steps = slices.Clone(p.rollbacks), slices.Clone(p.upgrade.steps)
 	return &c
 }
 

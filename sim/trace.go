@@ -94,6 +94,9 @@ func (w *world) traceUserEvent(h *host, e *server.Event) {
 
 // traceUserChange adds an executed command or a fired timer to the user trace.
 func (g *userOracle) traceUserChange(who *userMachine, e *userEntry, result []byte, now userChange) {
+	if e.skipped {
+		return
+	}
 	what := fmt.Sprintf("fires the timers that are due by time %d, at index %d", e.Time, e.Index)
 	if !e.expire {
 		what = fmt.Sprintf("executes the command at index %d, %s, with the result %s", e.Index, formatText(e.Command), formatText(result))

@@ -145,8 +145,8 @@ func CheckMachine(factory func() statemachine.StateMachine, options smtest.Optio
 }
 
 // CheckClusters is like CheckMachine, but skips the smtest checks. It stops at the first finding. It uses the options
-// that generate commands and queries, as well as SnapshotsVary, Inline and Timeout. Here, Timeout limits the real time
-// that one cluster may take.
+// that generate commands and queries, as well as Previous, SnapshotsVary, Inline and Timeout. Here, Timeout limits the
+// real time that one cluster may take.
 func CheckClusters(factory func() statemachine.StateMachine, options smtest.Options, clusters Clusters) (*MachineReport, error) {
 	if err := errors.Join(options.Validate(), clusters.Validate()); err != nil {
 		return nil, err
@@ -197,6 +197,7 @@ type machineChecker struct {
 	command, query func(*rand.Rand) []byte
 	timeout        time.Duration
 	batches        bool
+	programs       []program // the previous program, if there is one, and the one under test
 	watchdog       callWatchdog
 	report         *MachineReport
 	failedQueries  int   // number of queries that returned an error
@@ -210,11 +211,22 @@ func (c *machineChecker) probeMachine() bool {
 	probe := &Plan{Seed: 1, Groups: 0, user: c.newUserPlan()}
 	w := newWorld(probe)
 	defer w.userOracle.close()
+	var machines []statemachine.StateMachine
+	for k := range probe.user.factories {
+		m := w.userOracle.newMachine(0, &program{number: k})
+		w.userOracle.callMachine(m, 0, nil, "Versions or Schema", func() { c.programs = append(c.programs, describeProgram(k, m.machine)) })
+		machines = append(machines, m.machine)
+	}
+	if w.failure == nil && len(machines) > 1 {
+		if err := parts.CheckSuccessor(machines[0], machines[1]); err != nil {
+			w.fail(checkUserActivation, "%v", err)
+		}
+	}
 	if w.failure != nil {
 		c.report.Findings = append(c.report.Findings, smtest.Finding{Check: w.failure.Name, Text: w.failure.Text})
 		return false
 	}
-	machine := w.userOracle.newMachine(0).machine
+	machine := machines[len(machines)-1]
 	if _, durable := machine.(statemachine.Durable); durable {
 		c.report.addUnchecked("clusters of a machine with storage of its own (statemachine.Durable): the simulator gives machines no disk; " +
 			"package smtest tests its crash recovery")
@@ -229,7 +241,11 @@ func (c *machineChecker) probeMachine() bool {
 }
 
 func (c *machineChecker) newUserPlan() *userPlan {
-	return &userPlan{factory: c.factory, batches: c.batches, snapshotsVary: c.options.SnapshotsVary, watchdog: &c.watchdog}
+	factories := []func() statemachine.StateMachine{c.factory}
+	if c.options.Previous != nil {
+		factories = []func() statemachine.StateMachine{c.options.Previous, c.factory}
+	}
+	return &userPlan{factories: factories, batches: c.batches, snapshotsVary: c.options.SnapshotsVary, watchdog: &c.watchdog}
 }
 
 // runSeed runs the cluster of one seed. It returns nil if no rule was broken.
@@ -305,6 +321,7 @@ func (c *machineChecker) buildPlan(seed uint64) *Plan {
 	p := NewPlan(seed)
 	p.Lossy, p.Durable, p.Groups, p.Batches, p.user = false, false, 1, c.batches, c.newUserPlan()
 	p.Spares, p.Orders, p.Priorities, p.rollbacks = 0, nil, nil, nil
+	p.upgrade, p.rival = newUserUpgrade(p, c.programs, rand.New(rand.NewPCG(seed, 23))), rivalNone
 	for i := range p.Clients {
 		p.Clients[i].Group = raft.DefaultGroup
 	}

@@ -73,7 +73,7 @@ func flattenError(err error) error {
 
 // runSeed runs the cluster of one seed with failing disks.
 func (t *failingDiskWorld) runSeed(seed uint64) *Failure {
-	c := &machineChecker{options: counterOptions()}
+	c := &machineChecker{options: counterOptions(), programs: []program{plainProgram}}
 	c.factory = func() statemachine.StateMachine { return errorFlatteningMachine{hashedCounters{newCounters("")}, t} }
 	c.command, c.query = c.options.Generators()
 	p := c.buildPlan(seed)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"hash/fnv"
 	"io"
+	"slices"
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -19,6 +20,8 @@ type userMachine struct {
 	oracle           *userOracle
 	server           raft.ServerID
 	machine          statemachine.StateMachine
+	program          *program
+	rules            userRules
 	batcher          statemachine.BatchApplier
 	scheduled        statemachine.Scheduled
 	refusedSnapshots int   // number of snapshots refused in a row
@@ -54,6 +57,10 @@ func poisonBytes(b []byte) {
 
 // apply executes a command. count is the number of this change in the simulator's state machine.
 func (g *userMachine) apply(count uint64, e statemachine.Entry) {
+	if g.skips(e) {
+		g.oracle.recordChange(g, count, &userEntry{Entry: statemachine.Entry{Index: e.Index, Time: e.Time}, expire: true, skipped: true}, nil, true)
+		return
+	}
 	if g.batcher != nil {
 		g.applyBatch(count, []statemachine.Entry{e})
 		return
@@ -71,7 +78,7 @@ func (g *userMachine) apply(count uint64, e statemachine.Entry) {
 // applyBatch executes a batch of commands, starting with change number first. The state can only be checked after the
 // last one.
 func (g *userMachine) applyBatch(first uint64, entries []statemachine.Entry) {
-	if g.batcher == nil {
+	if g.batcher == nil || slices.ContainsFunc(entries, g.skips) {
 		for i := range entries {
 			g.apply(first+uint64(i), entries[i])
 		}
@@ -160,7 +167,7 @@ func (g *userMachine) query(count uint64, q []byte) {
 
 // snapshot captures the user's state. The snapshot stores it after own, the state of the simulator's state machine.
 func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot, error) {
-	s := &userSnapshot{machine: g, count: count, simPart: own}
+	s := &userSnapshot{machine: g, count: count, rules: g.rules, simPart: own}
 	s.state = g.oracle.fingerprint(g)
 	var err error
 	if !g.oracle.callMachine(g, count, nil, "Snapshot", func() { s.userPart, err = parts.TakeSnapshot(g.machine) }) {
@@ -184,7 +191,7 @@ func (g *userMachine) snapshot(count uint64, own []byte) (statemachine.Snapshot,
 	g.oracle.world.traceFull("server %d captures its state after change %d", g.server, count)
 	g.oracle.world.traceUser("server %d takes a snapshot; it %s", g.server, g.oracle.describeIndex(count))
 	if s.state.known {
-		g.oracle.recordState(count, s.state)
+		g.oracle.recordState(g, count, s.state)
 	}
 	return s, nil
 }
@@ -198,6 +205,7 @@ var errUserMachine = fmt.Errorf("sim: the state machine has failed")
 type userSnapshot struct {
 	machine  *userMachine
 	count    uint64
+	rules    userRules
 	simPart  []byte
 	userPart statemachine.Snapshot
 	state    userState // the user's state when the snapshot was captured
@@ -235,10 +243,13 @@ func (s *userSnapshot) WriteTo(w io.Writer) (int64, error) {
 // capture.
 func (s *userSnapshot) checkRestore(stream []byte) {
 	g := s.machine
-	fresh := g.oracle.newMachine(g.server)
-	var err error
-	if !g.oracle.callMachine(fresh, s.count, nil, "Restore", func() { err = fresh.machine.Restore(bytes.NewReader(stream)) }) {
+	fresh := g.oracle.newMachine(g.server, g.program)
+	err := fresh.tell(s.rules)
+	if err != nil || !g.oracle.callMachine(fresh, s.count, nil, "Restore", func() { err = fresh.machine.Restore(bytes.NewReader(stream)) }) {
 		return
+	}
+	if err == nil {
+		err = fresh.tell(s.rules)
 	}
 	if err != nil {
 		g.oracle.fail(checkUserSnapshot, g, s.count, nil, nil, "the snapshot of server %d, which %s, cannot be restored: %v", g.server, g.oracle.describePosition(s.count), err)
@@ -305,6 +316,9 @@ func (g *userMachine) restore(r io.Reader) error {
 		g.oracle.fail(checkUserSnapshot, g, 0, nil, nil, "server %d cannot restore a snapshot: %v", g.server, err)
 		return errUserMachine
 	}
+	if err := g.tell(g.rules); err != nil { // The server does that only after checkState has looked at the state.
+		return err
+	}
 	g.oracle.restores++
 	g.oracle.world.traceBoth("server %d restores a snapshot", g.server)
 	return nil
@@ -327,7 +341,7 @@ func (f *recordingReader) Read(b []byte) (int, error) {
 
 // checkState compares the instance's state with the expected state after change number count.
 func (g *userMachine) checkState(count uint64, what string) {
-	want := g.oracle.stateAt(count)
+	want := g.oracle.states[g.pointAt(count)].userState
 	if !want.known {
 		return
 	}

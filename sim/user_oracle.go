@@ -12,20 +12,21 @@ import (
 
 // The rules for a user's state machine. They are not listed in allChecks, which holds the rules for the library.
 var (
-	checkUserState    = &check{101, "the same state after the same entries", nil}
-	checkUserResults  = &check{102, "the same results of the same commands", nil}
-	checkUserSnapshot = &check{103, "a snapshot is the state when it was captured, and restores to it", nil}
-	checkUserQuery    = &check{104, "Query changes nothing, and answers the same in the same state", nil}
-	checkUserExpiry   = &check{105, "Expire clears every timer that is due", nil}
-	checkUserNoPanic  = &check{106, "every command is executed", nil}
-	checkUserReturns  = &check{107, parts.PromiseReturns, nil}
-	checkUserFactory  = &check{108, parts.PromiseFactory, nil}
-	checkUserCapture  = &check{109, parts.PromiseSnapshot, nil}
+	checkUserState      = &check{101, "the same state after the same entries", nil}
+	checkUserResults    = &check{102, "the same results of the same commands", nil}
+	checkUserSnapshot   = &check{103, "a snapshot is the state when it was captured, and restores to it", nil}
+	checkUserQuery      = &check{104, "Query changes nothing, and answers the same in the same state", nil}
+	checkUserExpiry     = &check{105, "Expire clears every timer that is due", nil}
+	checkUserNoPanic    = &check{106, "every command is executed", nil}
+	checkUserReturns    = &check{107, parts.PromiseReturns, nil}
+	checkUserFactory    = &check{108, parts.PromiseFactory, nil}
+	checkUserCapture    = &check{109, parts.PromiseSnapshot, nil}
+	checkUserActivation = &check{110, parts.PromiseActivation, nil}
 )
 
 // userPlan is the part of a plan that describes the user's state machine.
 type userPlan struct {
-	factory       func() statemachine.StateMachine
+	factories     []func() statemachine.StateMachine // one for each program
 	batches       bool
 	snapshotsVary bool // equal states may have different snapshots
 	watchdog      *callWatchdog
@@ -60,9 +61,9 @@ type userOracle struct {
 	changes           []userChange // changes[0] is change number 1
 	answers           map[string]userAnswer
 	closers           []io.Closer
-	emptyState        userState // the state of a new instance
-	hasHasher         bool      // the state machine implements statemachine.Hasher
-	checksEveryChange bool      // check the state after every change, even if that requires a snapshot
+	states            map[statePoint]firstState
+	hasHasher         bool // the state machine implements statemachine.Hasher
+	checksEveryChange bool // check the state after every change, even if that requires a snapshot
 	snapshots         int
 	restores          int
 	queries           int
@@ -74,11 +75,15 @@ type userOracle struct {
 // userEntry is the input of one change: a command, or a call of Expire.
 type userEntry struct {
 	statemachine.Entry
-	expire bool
+	expire  bool
+	skipped bool // the entry did not reach the state machine; expire is set too
 }
 
 // String describes the change in one line.
 func (e *userEntry) String() string {
+	if e.skipped {
+		return fmt.Sprintf("a command of the simulator at index %d", e.Index)
+	}
 	if e.expire {
 		return fmt.Sprintf("Expire at index %d, time %d", e.Index, e.Time)
 	}
@@ -91,6 +96,12 @@ type userChange struct {
 	server raft.ServerID
 	result []byte
 	state  userState // the state after the change
+}
+
+// firstState is a state as recorded on the first server that showed it.
+type firstState struct {
+	userState
+	server raft.ServerID
 }
 
 // userAnswer is an answer to a query.
@@ -113,9 +124,12 @@ const stateCheckInterval = 16
 
 func newUserOracle(w *world) *userOracle {
 	g := &userOracle{world: w, plan: w.plan.user, answers: map[string]userAnswer{}, checksEveryChange: w.plan.Seed%2 == 1}
-	fresh := g.newMachine(0)
+	g.states = map[statePoint]firstState{}
+	fresh := g.newMachine(0, w.plan.upgrade.initialProgram(1))
 	_, g.hasHasher = fresh.machine.(statemachine.Hasher)
-	g.emptyState = g.fingerprint(fresh)
+	if fresh.program.highest == 0 && fresh.program.schema == nil && len(w.plan.upgrade.programs) > 0 {
+		g.recordState(fresh, 0, g.fingerprint(fresh))
+	}
 	return g
 }
 
@@ -123,10 +137,10 @@ func newUserOracle(w *world) *userOracle {
 const factoryCallName = "the factory"
 
 // newMachine creates an empty instance of the user's state machine for a server.
-func (g *userOracle) newMachine(who raft.ServerID) *userMachine {
-	copied := &userMachine{oracle: g, server: who}
+func (g *userOracle) newMachine(who raft.ServerID, p *program) *userMachine {
+	copied := &userMachine{oracle: g, server: who, program: p}
 	var failed error
-	g.callMachine(copied, 0, nil, factoryCallName, func() { copied.machine, failed = parts.Made(g.plan.factory) })
+	g.callMachine(copied, 0, nil, factoryCallName, func() { copied.machine, failed = parts.Made(g.plan.factories[p.number]) })
 	if copied.machine == nil {
 		g.fail(checkUserFactory, copied, 0, nil, nil, "%v", failed)
 		copied.machine = placeholderMachine{}
@@ -193,7 +207,7 @@ func (g *userOracle) fail(c *check, _ *userMachine, count uint64, e *userEntry, 
 	}
 	g.failure = &userFailure{count: count, hashes: sums}
 	if e != nil {
-		kept := userEntry{Entry: e.cloneEntry(), expire: e.expire}
+		kept := userEntry{Entry: e.cloneEntry(), expire: e.expire, skipped: e.skipped}
 		g.failure.entry = &kept
 	}
 	g.world.fail(c, format, args...)
@@ -213,44 +227,30 @@ func (g *userOracle) recordChange(who *userMachine, count uint64, e *userEntry, 
 		g.world.traceFull("server %d makes change %d: %s: result %s, hash %016x", who.server, count, e, formatBytes(result), now.state.hash)
 		g.traceUserChange(who, e, result, now)
 	}
+	first := g.states[who.pointAt(count)]
+	g.recordState(who, count, now.state)
 	if count == uint64(len(g.changes))+1 {
-		now.entry, now.result = userEntry{Entry: e.cloneEntry(), expire: e.expire}, bytes.Clone(result)
+		now.entry, now.result = userEntry{Entry: e.cloneEntry(), expire: e.expire, skipped: e.skipped}, bytes.Clone(result)
 		g.changes = append(g.changes, now)
 		return
 	}
 	was := &g.changes[count-1]
-	sums := was.state.differingHashes(now.state)
+	sums := first.differingHashes(now.state)
 	switch {
 	case !bytes.Equal(was.result, result):
 		g.fail(checkUserResults, who, count, e, sums, "%s returned %s on server %d, but returned %s on server %d",
 			e, formatBytes(was.result), was.server, formatBytes(result), who.server)
 	case sums != nil:
 		g.fail(checkUserState, who, count, e, sums, "first difference after %s: hash %016x on server %d, and %016x on server %d%s",
-			e, sums[0], was.server, sums[1], who.server, was.state.describeDifference(now.state))
-	case now.state.known:
-		was.state = now.state
+			e, sums[0], first.server, sums[1], who.server, first.describeDifference(now.state))
 	}
 }
 
 // recordState records the state after a change, unless that state is already known.
-func (g *userOracle) recordState(count uint64, state userState) {
-	if count == 0 || count > uint64(len(g.changes)) {
-		return
+func (g *userOracle) recordState(who *userMachine, count uint64, state userState) {
+	if at := who.pointAt(count); state.known && !g.states[at].known {
+		g.states[at] = firstState{state, who.server}
 	}
-	if was := &g.changes[count-1]; !was.state.known {
-		was.state = state
-	}
-}
-
-// stateAt returns the state after a change. The state may be unknown.
-func (g *userOracle) stateAt(count uint64) userState {
-	switch {
-	case g.plan.snapshotsVary && !g.hasHasher, count > uint64(len(g.changes)):
-		return userState{}
-	case count == 0:
-		return g.emptyState
-	}
-	return g.changes[count-1].state
 }
 
 // describePosition describes the last change that an instance has executed, for use in messages.
@@ -264,7 +264,7 @@ func (g *userOracle) describePosition(count uint64) string {
 // recordAnswer compares an answer with the first answer to the same query in the same state.
 func (g *userOracle) recordAnswer(who *userMachine, count uint64, q []byte, a userAnswer) {
 	g.queries++
-	key := fmt.Sprintf("%d %x", count, q)
+	key := fmt.Sprintf("%v %x", who.pointAt(count), q)
 	was, asked := g.answers[key]
 	if !asked {
 		g.answers[key] = a

@@ -31,7 +31,8 @@ type world struct {
 	fullTrace   *strings.Builder // nil if the run is not traced
 	userTrace   *strings.Builder // nil unless a run of a user's state machine is traced
 	failure     *Failure
-	userOracle  *userOracle // nil unless the run tests a user's state machine
+	onSend      func(raft.Message) // receives a copy of every message if this world is a rival; otherwise nil
+	userOracle  *userOracle        // nil unless the run tests a user's state machine
 
 	// delayedUntil is the time at which the last save, apply or query that a fault has delayed completes.
 	delayedUntil time.Duration

@@ -1,0 +1,161 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// program is one release of the simulated application.
+type program struct {
+	number          int    // its position in upgradePlan.programs
+	lowest, highest uint64 // zero if it declares no versions
+	schema          []string
+	admits          bool
+	// oldServer stands for oarlock 0.2.0: the server exchanges no notices, and cannot execute an upgrade entry.
+	oldServer bool
+}
+
+func (p *program) implements(version uint64) bool {
+	return max(p.lowest, 1) <= version && version <= max(p.highest, 1)
+}
+
+// machineRules are the version and the schema that a machine was told, or that its state follows.
+type machineRules struct {
+	version uint64 // 0 if the program declares no versions
+	schema  uint64 // a hash of the items; 0 if there are none
+}
+
+func hashSchema(items []string) (h uint64) {
+	for _, item := range items {
+		h = mixHash(h, uint64(len(item)))
+		for i := range len(item) {
+			h = mixHash(h, uint64(item[i]))
+		}
+	}
+	return h
+}
+
+// view returns the part of a group's rules that the program is told.
+func (p *program) view(r wire.Rules) (v machineRules) {
+	if p.highest > 0 {
+		v.version = r.Version
+	}
+	if len(p.schema) > 0 {
+		v.schema = hashSchema(r.Schema)
+	}
+	return v
+}
+
+// Versions implements statemachine.Versioned.
+func (m *machine) Versions() (lowest, highest uint64) { return m.program.lowest, m.program.highest }
+
+// SetVersion implements statemachine.Versioned.
+func (m *machine) SetVersion(active uint64) {
+	if m.told.version = active; !m.program.implements(active) {
+		m.failRules("is told version %d, which its program lacks", active)
+	}
+	if m.user != nil {
+		m.user.setVersion(active)
+	}
+}
+
+// Migrate implements statemachine.Versioned.
+func (m *machine) Migrate(to uint64, e statemachine.Entry) error {
+	if active := m.oracle.rulesAfter(raft.Index(e.Index)).Version; to != m.rules.version+1 || to > active {
+		m.failRules("migrates a state of version %d to version %d at entry %d, where the active version is %d", m.rules.version, to, e.Index, active)
+	}
+	if m.rules.version = to; m.count > 0 {
+		m.oracle.world.countSituation(sawMigration)
+	}
+	if m.user != nil {
+		return m.user.migrate(m.count, to, e)
+	}
+	return nil
+}
+
+// Schema implements statemachine.Typed.
+func (m *machine) Schema() []string { return m.program.schema }
+
+// SetSchema implements statemachine.Typed.
+func (m *machine) SetSchema(active statemachine.Schema) error {
+	m.told.schema, m.toldLegacy = hashSchema(active.Items), active.Legacy
+	if m.user != nil {
+		return m.user.setSchema(active)
+	}
+	return nil
+}
+
+// ChangeSchema implements statemachine.Typed.
+func (m *machine) ChangeSchema(next []string) error {
+	if m.rules.schema = hashSchema(next); m.user != nil {
+		return m.user.changeSchema(m.count, next)
+	}
+	return nil
+}
+
+func (m *machine) failRules(format string, args ...any) {
+	m.oracle.world.fail(checkRules, "server %d group %d %s", m.server, m.oracle.group, fmt.Sprintf(format, args...))
+}
+
+// checkTold checks that the machine was told the rules that its state follows.
+func (m *machine) checkTold(what string) {
+	if m.told != m.rules {
+		m.failRules("%s with a state of the rules %+v, but was told %+v", what, m.rules, m.told)
+	}
+}
+
+// checkRulesAt checks that the machine executes an entry under the rules of the committed log.
+func (m *machine) checkRulesAt(index uint64) {
+	m.checkTold("executes an entry")
+	want := m.oracle.rulesAfter(raft.Index(index))
+	if m.rules != m.program.view(want) || len(m.program.schema) > 0 && m.toldLegacy == want.Finalized {
+		m.failRules("executes entry %d under the rules %+v (legacy: %t), but the log has %+v", index, m.rules, m.toldLegacy, want)
+	}
+}
+
+// admission is the verdict of a leader's state machine on a command.
+type admission struct {
+	program  *program
+	rules    machineRules
+	rejected bool
+}
+
+var errNotAdmitted = errors.New("sim: the program rejects this command")
+
+// AdmitsCommands implements apply.BatchAdmitter, with which each program can decide whether it has an admission check.
+func (m *machine) AdmitsCommands() bool { return m.program.admits }
+
+// AdmitBatch implements apply.BatchAdmitter. Each release rejects other commands. Probes always pass, because the checks
+// of the recovery phase need their log entries.
+func (m *machine) AdmitBatch(commands [][]byte, refusals []error) {
+	w := m.oracle.world
+	m.checkNotOnTrial("admits a command")
+	for i, body := range commands {
+		k := w.oracle.ops[decodeCommand(body).number-1]
+		if m.user != nil {
+			refusals[i] = m.user.admit(m.count, k, body[commandBytes:])
+		} else if k.client != nil && int(k.number)%16 <= m.program.number/2 {
+			refusals[i] = errNotAdmitted
+		}
+		if refusals[i] != nil {
+			w.countSituation(sawRejected)
+		}
+		m.admitted[k.number] = admission{m.program, m.told, refusals[i] != nil}
+	}
+}
+
+// Application implements statemachine.Identified.
+func (m *machine) Application() (name, version string) { return m.oracle.world.plan.application, "" }
+
+// supports reports whether a server with this program would let a group go from one set of rules to the next.
+func (p *program) supports(was, next wire.Rules) bool {
+	has := func(item string) bool { return slices.Contains(p.schema, item) }
+	lacksAdded := slices.ContainsFunc(next.Schema, func(item string) bool { return !has(item) && !slices.Contains(was.Schema, item) })
+	hasRemoved := slices.ContainsFunc(was.Schema, func(item string) bool { return has(item) && !slices.Contains(next.Schema, item) })
+	return !p.oldServer && p.implements(next.Version) && !lacksAdded && !hasRemoved
+}

@@ -1,0 +1,286 @@
+package sim
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// The servers' own state checks run in every plan, and must never report anything by mistake. At the end of some runs,
+// one server of the first group gets a defect, which they must find. The defect changes only what the servers compare,
+// so all other rules still apply.
+
+// defect makes the state machine of one host differ from the others.
+type defect struct {
+	kind  server.DifferenceKind
+	host  *host
+	call  uint32     // the command that triggers a defect of the state or of a result
+	index raft.Index // the entry of that command, or of the restored snapshot; 0 until it has had its effect
+	cured bool
+	// quarantines is true if a majority of the voters can outvote the defective server.
+	quarantines bool
+}
+
+// StateHash implements statemachine.Hasher. A program that declares neither versions nor a schema may change its hash
+// function, and every release does.
+func (m *machine) StateHash() uint64 {
+	h := mixHash(m.hash(), m.flaw)
+	if m.program.highest == 0 && len(m.program.schema) == 0 {
+		h += uint64(m.program.number)
+	}
+	return h
+}
+
+// Build implements statemachine.Built.
+func (m *machine) Build() uint64 { return uint64(m.program.number) + 1 }
+
+// activeDefect returns the machine's defect if it has the given kind, and otherwise nil.
+func (m *machine) activeDefect(kind server.DifferenceKind) *defect {
+	if d := m.oracle.defect; d != nil && d.kind == kind && !d.cured && d.host.up && d.host.replicas[0].machine == m {
+		return d
+	}
+	return nil
+}
+
+// applyDefect returns the result that the server gets for a command.
+func (m *machine) applyDefect(c command, index uint64, result []byte) []byte {
+	if d := m.activeDefect(server.DifferenceState); d != nil && d.call == c.number {
+		d.index, m.flaw = raft.Index(index), 1
+	}
+	if d := m.activeDefect(server.DifferenceResults); d != nil && d.call == c.number {
+		d.index, d.cured = raft.Index(index), true
+		return append(slices.Clip(result), 1)
+	}
+	return result
+}
+
+// checkFinding checks an event that reports a difference or a quarantine.
+func (o *groupOracle) checkFinding(r *replica, e *server.Event) {
+	switch d := o.defect; {
+	case e.Err == nil:
+	case d == nil && e.Kind == server.EventQuarantine && r.host.snapshotCorrupted: // The record of the findings is damaged.
+	case d == nil:
+		o.world.fail(checkNoFalseReport, "server %v group %d reports, although all replicas agree: %s", r.host, o.group, firstLine(e.Err))
+	case e.Kind == server.EventQuarantine && (r.host != d.host || !d.quarantines):
+		o.world.fail(checkNoFalseReport, "server %v group %d is quarantined, although no majority of the voters has another state", r.host, o.group)
+	}
+}
+
+// checkDefectIsFound gives one voter of the first group a defect, in half of the runs whose members are all healthy.
+func (w *world) checkDefectIsFound() {
+	o, choice := w.oracle.groups[0], mixHash(w.plan.Seed, 33)
+	if w.failure != nil || w.userOracle != nil || choice%2 == 0 || !w.allMembersHealthy(0) || w.leaderOf(0) == nil {
+		return
+	}
+	leader, membership := w.leaderOf(0).host, o.committedMembership().Membership
+	if slices.ContainsFunc(membership.Members(), func(m raft.Member) bool { return w.hostOf(m).program != leader.program }) {
+		return
+	}
+	var followers []*host
+	for _, v := range membership.Voters {
+		if h := w.hostOf(v); h != leader {
+			followers = append(followers, h)
+		}
+	}
+	if len(followers) < 2 || leader.program.oldServer {
+		return
+	}
+	d := &defect{kind: server.DifferenceState, host: followers[0]}
+	o.defect = d
+	switch choice / 2 % 8 {
+	case 0:
+		d.kind = server.DifferenceResults
+		w.triggerDefect(d)
+	case 1:
+		d.kind = server.DifferenceRestore
+		w.checkLossyRestore(d)
+	case 2: // Only a bare majority runs, so the servers that agree are no majority.
+		for _, h := range followers[len(membership.Voters)/2:] {
+			h.kill(time.Hour)
+		}
+		w.triggerDefect(d)
+		d.quarantines = true
+		for _, h := range followers {
+			h.start()
+		}
+	case 3, 4:
+		d.host = leader
+		fallthrough
+	default:
+		d.quarantines = true
+		w.triggerDefect(d)
+		w.checkQuarantine(d)
+	}
+}
+
+// hashPauseMax is the longest pause after a hash, in steps: 125 times its duration for each of three groups.
+const hashPauseMax = 3 * 125
+
+// defectTimeout is the time in which a difference must be reported.
+func (w *world) defectTimeout() time.Duration {
+	return 2*w.plan.checkInterval() + hashPauseMax*w.plan.StepMax + reactionTimeouts*w.plan.ElectionTimeoutMax
+}
+
+// checkInterval returns the time between two automatic state checks.
+func (p *Plan) checkInterval() time.Duration {
+	return [...]time.Duration{2 * p.HeartbeatInterval, p.ElectionTimeoutMax, 2 * time.Second}[p.Seed/7%3]
+}
+
+// triggerDefect executes the command that makes the defective server differ, and waits for the reports.
+func (w *world) triggerDefect(d *defect) {
+	// Results are compared only between two checks in which the same processes took part.
+	w.probeGroup(0, CallAppend)
+	w.runUntil(w.now + w.plan.checkInterval() + 3*w.plan.ElectionTimeoutMax)
+	w.waitFor(convergenceTimeout, checkLeaderElected, w.missingLeader)
+	if w.failure != nil {
+		return
+	}
+	w.traceBoth("the next command changes the %s of server %v", d.kind, d.host)
+	d.call = w.probeGroup(0, CallAppend).number
+	w.waitFor(w.defectTimeout(), checkDifferenceFound, func() string {
+		for _, h := range w.hosts {
+			if h.up && w.isMember(0, h) && !h.reports(d) {
+				return sprintf("server %v does not report that the %s of server %v differs at entry %d: %+v", h, d.kind, d.host, d.index, h.replicas[0].core.Status().Checks.Differences)
+			}
+		}
+		return ""
+	})
+}
+
+// reports returns whether the server's status names the defective server, and a range that contains the defect's entry.
+func (h *host) reports(d *defect) bool {
+	return slices.ContainsFunc(h.replicas[0].core.Status().Checks.Differences, func(found server.Difference) bool {
+		return found.Kind == d.kind && slices.Contains(found.Servers, d.host.id) && found.First <= d.index && d.index <= found.Last
+	})
+}
+
+// checkLossyRestore restarts a server from a snapshot, from which it restores another state than it has captured.
+func (w *world) checkLossyRestore(d *defect) {
+	if w.plan.Durable { // Such a machine starts from its own storage.
+		w.oracle.groups[0].defect = nil
+		return
+	}
+	r := d.host.replicas[0]
+	w.awaitRequest(r, checkConverges, func(done server.Completion) { r.inputs.TakeSnapshot(done) })
+	w.runUntil(w.now + w.plan.ElectionTimeoutMax)
+	w.waitFor(convergenceTimeout, checkConverges, w.pendingSaves)
+	w.traceBoth("server %v loses a part of its state in Restore", d.host)
+	d.index, d.quarantines = r.log.durable.snapshot.Index, true
+	d.host.kill(0)
+	w.waitFor(w.defectTimeout(), checkDifferenceFound, func() string {
+		if !d.host.up || !d.host.reports(d) {
+			return sprintf("server %v does not report that its snapshot at %d was restored to another state", d.host, d.index)
+		}
+		return ""
+	})
+}
+
+// awaitRequest submits a request to a replica, and returns its error. The rule c is broken if no answer arrives.
+func (w *world) awaitRequest(r *replica, c *check, submit func(done server.Completion)) (err error) {
+	missing := sprintf("server %v does not answer a request", r.host)
+	submit(w.completeLater(func(_ []byte, failed error) { missing, err = "", failed }))
+	r.scheduleTurn()
+	w.waitFor(convergenceTimeout, c, func() string { return missing })
+	return err
+}
+
+// checkQuarantine checks that the defective server serves nothing, also after a restart, but keeps its vote. Then it
+// replaces the server's state, which must end the quarantine.
+func (w *world) checkQuarantine(d *defect) {
+	h, timeout := d.host, w.plan.ElectionTimeoutMax
+	w.waitFor(reactionTimeouts*timeout, checkQuarantined, func() string {
+		if r := w.leaderOf(0); !h.replicas[0].core.Status().Checks.Quarantined || r == nil || r.host == h {
+			return sprintf("server %v differs from the majority, but is not quarantined, or no other server leads", h)
+		}
+		return ""
+	})
+	w.checkServesNothing(h)
+	w.runUntil(w.now + timeout)
+	h.crash(0)
+	w.runUntil(w.now + time.Millisecond)
+	w.checkServesNothing(h)
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+	w.checkServesNothing(h)
+	if w.failure != nil {
+		return
+	}
+	w.countSituation(sawQuarantine)
+	w.traceBoth("so many servers crash that the group needs the vote of the quarantined server")
+	voters, leader := w.oracle.groups[0].committedMembership().Membership.Voters, w.leaderOf(0).host
+	down := []*host{leader}
+	for _, v := range voters {
+		if other := w.hostOf(v); other != h && other != leader {
+			down = append(down, other)
+		}
+	}
+	for _, other := range down[:(len(voters)-1)/2] {
+		other.crash((leaderWaitTimeouts + 1) * timeout)
+	}
+	w.waitFor(leaderWaitTimeouts*timeout, checkQuarantined, func() string {
+		if r := w.leaderOf(0); r == nil || r.host == h || r.seen.commit < r.seen.next-1 {
+			return sprintf("group 1 commits nothing, although a majority runs that includes the quarantined server %v", h)
+		}
+		return ""
+	})
+	w.checkCure(d)
+}
+
+// checkServesNothing asks a quarantined server for a read, a snapshot and a chunk of a snapshot.
+func (w *world) checkServesNothing(h *host) {
+	if w.failure != nil {
+		return
+	}
+	r := h.replicas[0]
+	refusals := map[string]error{"a chunk of a snapshot": r.core.CheckServable(r.seen.snapshot)}
+	if r.machine.flaw != 0 {
+		refusals["a linearizable read"] = w.awaitRequest(r, checkAnswered, func(done server.Completion) {
+			r.inputs.Query([]byte{0}, raft.Consistency{}, false, done)
+		})
+		refusals["a local read"] = w.awaitRequest(r, checkAnswered, func(done server.Completion) {
+			if j, ok := r.core.QueryLocal([]byte{0}, done); ok {
+				r.startJob(j)
+			} else {
+				done.Complete(nil, server.ErrNotReady)
+			}
+		})
+		refusals["a snapshot"] = w.awaitRequest(r, checkAnswered, func(done server.Completion) { r.inputs.TakeSnapshot(done) })
+	}
+	for _, what := range []string{"a chunk of a snapshot", "a linearizable read", "a local read", "a snapshot"} {
+		if err, asked := refusals[what]; asked && err == nil {
+			w.fail(checkQuarantined, "server %v must be quarantined, but serves %s", h, what)
+		}
+	}
+}
+
+// checkCure replaces the state of the defective server. After the next check, no server may report anything.
+func (w *world) checkCure(d *defect) {
+	d.cured = true
+	err := errors.New("not tried")
+	for try := 0; err != nil && w.failure == nil; try++ {
+		if try == adminTriesMax {
+			w.fail(checkQuarantined, "the state of server %v cannot be replaced: %s", d.host, firstLine(err))
+		}
+		w.runUntil(w.now + w.plan.ElectionTimeoutMax)
+		w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+		if leader := w.leaderOf(0); leader != nil && try > 0 { // A restarted server must first take part in a check.
+			_ = w.awaitRequest(leader, checkQuarantined, func(done server.Completion) { leader.inputs.Check(server.CheckNow, done) }) // The next try repeats it.
+		}
+		r := d.host.replicas[0]
+		err = w.awaitRequest(r, checkQuarantined, func(done server.Completion) { r.inputs.ReplaceState(false, done) })
+	}
+	w.waitFor(w.defectTimeout(), checkQuarantined, func() string {
+		for _, h := range w.hosts {
+			if !w.isMember(0, h) {
+				continue
+			}
+			if r := h.replicas[0]; r.machine.flaw != 0 || r.core.Status().Checks.Quarantined || h.reports(d) {
+				return fmt.Sprintf("the state of server %v was replaced, but server %v reports %+v", d.host, h, r.core.Status().Checks)
+			}
+		}
+		return ""
+	})
+}

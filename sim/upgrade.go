@@ -1,0 +1,273 @@
+package sim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/oarlock/oarlock/server"
+)
+
+// upgradePlan lists the releases of the application, and when the operator installs them.
+type upgradePlan struct {
+	programs       []program // oldest first; empty if all servers run plainProgram
+	initial        []int     // the first program of each server; further servers repeat the list
+	complete       int       // the program with which the recovery phase completes the upgrade
+	manualFinalize bool
+	steps          []upgradeStep // sorted by time
+}
+
+// plainProgram has no versions, no schema and no admission check.
+var plainProgram = program{}
+
+// upgradeStep restarts a server with another program or, if action is set, sends that action to a group.
+type upgradeStep struct {
+	at, downFor     time.Duration
+	server, program int // from 0
+	action          server.UpgradeAction
+	group           int // from 0
+}
+
+var actionNames = [...]string{
+	server.UpgradeFinalize: "finalize", server.UpgradeFinalizeHeld: "finalize and hold", server.UpgradeHold: "hold", server.UpgradeRelease: "release",
+}
+
+// String describes the step in one line.
+func (s *upgradeStep) String() string {
+	if s.action != server.UpgradeShow {
+		return fmt.Sprintf("at %v: UPGRADE action for group %d: %s", s.at, s.group+1, actionNames[s.action])
+	}
+	return fmt.Sprintf("at %v: UPGRADE of server %d to program %d, down for %v", s.at, s.server+1, s.program, s.downFor)
+}
+
+// addUpgrades gives a third of the plans several releases, rolling upgrades, downgrades and upgrade actions.
+func (p *Plan) addUpgrades(r *rand.Rand) {
+	if r.IntN(3) != 0 {
+		return
+	}
+	u := &p.upgrade
+	u.programs, u.complete, u.manualFinalize = newReleases(r), 3, r.IntN(4) == 0
+	first := pick(r, 0, 1, 1, 1, 2, 3)
+	for range p.Servers + p.Spares {
+		u.initial = append(u.initial, first+r.IntN(4)/3)
+	}
+	last, at := min(first+1+r.IntN(3), len(u.programs)-1), randomDuration(r, p.Trouble/4)
+	gap := p.Trouble * 3 / 2 / time.Duration((last-first)*len(u.initial)+1)
+	install := func(server, program int) {
+		at += randomDuration(r, gap)
+		down := randomDuration(r, pick(r, 1, p.HeartbeatInterval, 3*p.ElectionTimeoutMax))
+		u.steps = append(u.steps, upgradeStep{at: at, downFor: down, server: server, program: program})
+	}
+	for next := first + 1; next <= last; next++ {
+		order := r.Perm(len(u.initial))
+		for k, server := range order {
+			if install(server, next); r.IntN(5) == 0 { // One server goes back, before or after the activation.
+				install(order[r.IntN(k+1)], next-1)
+			}
+		}
+	}
+	for range 1 + r.IntN(6) {
+		action := pick(r, server.UpgradeFinalize, server.UpgradeFinalize, server.UpgradeFinalizeHeld, server.UpgradeHold, server.UpgradeRelease)
+		u.steps = append(u.steps, upgradeStep{at: randomDuration(r, p.Trouble), action: action, group: r.IntN(p.Groups)})
+	}
+	sortBy(u.steps, func(s *upgradeStep) time.Duration { return s.at })
+}
+
+// newReleases returns five releases. The first runs on an old server, and the last no longer implements version 1.
+func newReleases(r *rand.Rand) []program {
+	list := []program{
+		{lowest: 1, highest: 1, schema: []string{"a", "b"}, oldServer: true},
+		{lowest: 1, highest: 1, schema: []string{"a", "b"}},
+		{lowest: 1, highest: 2, schema: []string{"a", "b", "c"}},
+		{lowest: 1, highest: 3, schema: []string{"a", "c", "d"}},
+		{lowest: 2, highest: 3, schema: []string{"a", "c", "d"}},
+	}
+	versioned, typed, admits := r.IntN(4) > 0, r.IntN(2) == 0, r.IntN(3) > 0
+	for i := range list {
+		p := &list[i]
+		if p.number, p.admits = i, admits && !p.oldServer; !versioned {
+			p.lowest, p.highest = 0, 0
+		}
+		if !typed {
+			p.schema = nil
+		}
+	}
+	return list
+}
+
+// initialProgram returns the first program of the host with the given number.
+func (u *upgradePlan) initialProgram(number int) *program {
+	if len(u.programs) == 0 {
+		return &plainProgram
+	}
+	return &u.programs[u.initial[(number-1)%len(u.initial)]]
+}
+
+func (w *world) scheduleUpgrades() {
+	for i := range w.plan.upgrade.steps {
+		s := &w.plan.upgrade.steps[i]
+		w.at(startTime+s.at, func() {
+			switch {
+			case w.faultsEnded:
+			case s.action != server.UpgradeShow:
+				w.sendUpgradeAction(s.group%w.plan.Groups, s.action, 0)
+			case w.userOracle == nil || w.userOracle.mayUpgrade():
+				w.installStep(s)
+			}
+		})
+	}
+}
+
+// installStep installs a program on a server, and on the servers that have replaced it.
+func (w *world) installStep(s *upgradeStep) {
+	for h := w.hosts[s.server%len(w.hosts)]; h != nil; h = h.replacement {
+		h.install(&w.plan.upgrade.programs[s.program], min(s.downFor, startTime+w.plan.Trouble-w.now))
+	}
+}
+
+// install replaces the server's program, and restarts the server if it is running.
+func (h *host) install(p *program, downFor time.Duration) {
+	h.world.traceBoth("UPGRADE: server %v gets program %d", h, p.number)
+	h.program = p
+	h.kill(downFor)
+}
+
+// sendUpgradeAction sends an action to the leader, and checks that a successful one has been committed.
+func (w *world) sendUpgradeAction(g int, action server.UpgradeAction, tries int) {
+	o, r := w.oracle.groups[g], w.claimedLeader(g)
+	retry := func() {
+		if tries < adminTriesMax && !w.faultsEnded {
+			w.after(w.plan.ElectionTimeoutMin, func() { w.sendUpgradeAction(g, action, tries+1) })
+		}
+	}
+	if r == nil || r.machine.program.oldServer || w.faultsEnded && tries > 0 {
+		retry()
+		return
+	}
+	w.traceBoth("UPGRADE action to server %v: %s group %d", r.host, actionNames[action], o.group)
+	o.actionsSent[action] = true
+	known := len(o.rules)
+	r.inputs.Upgrade(action, w.completeLater(func(_ []byte, err error) {
+		w.traceFull("UPGRADE action answered: %s", firstLine(err))
+		if err != nil {
+			retry()
+			return
+		}
+		done := func(at rulesAt) bool {
+			return action == server.UpgradeFinalize || at.Held == (action != server.UpgradeRelease)
+		}
+		if !slices.ContainsFunc(o.rules[known:], done) && (known > 0 || action != server.UpgradeRelease) {
+			w.fail(checkHold, "group %d reports the action %q as done, but has committed no entry for it", o.group, actionNames[action])
+		}
+	}))
+	r.scheduleTurn()
+}
+
+var neededVersionPattern = regexp.MustCompile(`start a program that implements version (\d+)`)
+
+// handleVersionStop reports whether a replica has rightly stopped because its program lacks a version. The operator then
+// installs a program that has it.
+func (h *host) handleVersionStop(r *replica, why error) bool {
+	w, u := h.world, &h.world.plan.upgrade
+	found := neededVersionPattern.FindStringSubmatch(firstLine(why))
+	if found == nil {
+		return false
+	}
+	needed, err := strconv.ParseUint(found[1], 10, 64)
+	if err != nil || r.machine.program.implements(needed) || needed > r.oracle.activeRules().Version {
+		return false
+	}
+	w.countSituation(sawVersionStop)
+	if h.program = &u.programs[u.complete]; w.faultsEnded {
+		h.after(0, func() { h.kill(0) })
+	}
+	return true
+}
+
+// stopOldServer ends an old server that has reached an upgrade entry. It runs today's code, which does not stop by itself.
+func (r *replica) stopOldServer() (stopped bool) {
+	if !r.machine.program.oldServer || !r.core.Status().Upgrade.Finalized {
+		return false
+	}
+	r.host.install(&r.host.world.plan.upgrade.programs[1], 0)
+	return true
+}
+
+// replaceUnfitPrograms starts the recovery phase. It replaces every program that may be unable to execute its log.
+func (w *world) replaceUnfitPrograms() {
+	u := &w.plan.upgrade
+	for _, h := range w.hosts {
+		unfit := func(o *groupOracle) bool {
+			p, active := h.program, o.activeRules()
+			if p.lowest > 1 && (!h.up || h.replicas[o.group-1].seen.needsSnapshot || h.replicas[o.group-1].machine.count == 0) {
+				return true
+			}
+			return !p.implements(active.Version) || !p.implements(max(o.versionAppended, 1)) || p.oldServer && o.versionAppended > 0
+		}
+		if len(u.programs) > 0 && h.program.number != u.complete && slices.ContainsFunc(w.oracle.groups, unfit) {
+			h.install(&u.programs[u.complete], 0)
+		}
+	}
+}
+
+// pendingActivation names a group that lacks a version or a schema item that all its members have, or returns "".
+func (w *world) pendingActivation() string {
+	for g, o := range w.oracle.groups {
+		active := o.activeRules()
+		if !active.Finalized || active.Held || !w.allMembersHealthy(g) {
+			continue
+		}
+		members := o.committedMembership().Membership.Members()
+		all := func(ok func(*program) bool) bool {
+			for _, m := range members {
+				if p := w.hostOf(m).program; p.oldServer || !ok(p) {
+					return false
+				}
+			}
+			return true
+		}
+		if all(func(p *program) bool { return p.implements(active.Version + 1) }) {
+			return sprintf("group %d stays in version %d, although all members have the next one", o.group, active.Version)
+		}
+		schema := w.hostOf(members[0]).program.schema
+		if len(schema) > 0 && all(func(p *program) bool { return slices.Equal(p.schema, schema) }) && !slices.Equal(schema, active.Schema) {
+			return sprintf("group %d keeps the schema %q, although all members have %q", o.group, active.Schema, schema)
+		}
+	}
+	return ""
+}
+
+// checkCalmUpgrade completes the upgrade of the first group while nothing fails.
+func (w *world) checkCalmUpgrade() {
+	u, o, within := &w.plan.upgrade, w.oracle.groups[0], leaderWaitTimeouts*w.plan.ElectionTimeoutMax
+	w.waitFor(within, checkActivates, w.pendingActivation)
+	if w.failure != nil || len(u.programs) == 0 || !w.allMembersHealthy(0) || w.userOracle != nil && !w.userOracle.mayUpgrade() {
+		return
+	}
+	for _, m := range o.committedMembership().Membership.Members() {
+		if h := w.hostOf(m); h.program.number < u.complete && w.failure == nil {
+			h.install(&u.programs[u.complete], 0)
+			w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+		}
+	}
+	w.waitFor(within, checkActivates, w.pendingActivation)
+	retryAt := w.now
+	w.waitFor(2*within, checkActivates, func() string {
+		action := server.UpgradeFinalize
+		if active := o.activeRules(); active.Held {
+			action = server.UpgradeRelease
+		} else if active.Finalized {
+			return w.pendingActivation()
+		}
+		if w.now >= retryAt {
+			retryAt = w.now + 2*w.plan.ElectionTimeoutMax
+			w.sendUpgradeAction(0, action, 0)
+		}
+		return sprintf("the action %q has no effect on group 1, although all members are upgraded", actionNames[action])
+	})
+	w.waitFor(convergenceTimeout, checkPriority, w.wrongLeaderPriority)
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+}

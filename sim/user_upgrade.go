@@ -1,0 +1,122 @@
+package sim
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/smtest/parts"
+)
+
+// userRules are the version and the schema that a user's state machine was told.
+type userRules struct {
+	version uint64
+	schema  statemachine.Schema
+}
+
+// statePoint identifies the instances that must have equal states. Different programs may encode and hash the same state
+// differently, and an activation changes the state between two changes.
+type statePoint struct {
+	count   uint64
+	program int
+	rules   machineRules
+	legacy  bool
+}
+
+func (g *userMachine) pointAt(count uint64) statePoint {
+	return statePoint{count, g.program.number, machineRules{g.rules.version, hashSchema(g.rules.schema.Items)}, g.rules.schema.Legacy}
+}
+
+// describeProgram returns the program of a user's state machine.
+func describeProgram(number int, m statemachine.StateMachine) program {
+	p := program{number: number, schema: parts.Schema(m)}
+	if lowest, highest, declared := parts.Versions(m); declared {
+		p.lowest, p.highest = lowest, highest
+	}
+	_, p.admits = m.(statemachine.Admitter)
+	return p
+}
+
+// newUserUpgrade starts all servers with the first program, and replaces it with the second one, if there is one.
+func newUserUpgrade(p *Plan, programs []program, r *rand.Rand) upgradePlan {
+	u := upgradePlan{programs: programs, initial: []int{0}, complete: len(programs) - 1}
+	at := p.Trouble / 8
+	// A fault may have kept the new group from finalizing by itself.
+	u.steps = []upgradeStep{{at: at, action: server.UpgradeFinalize}}
+	for _, k := range r.Perm(p.Servers * u.complete) {
+		at += randomDuration(r, p.Trouble/time.Duration(p.Servers+1))
+		u.steps = append(u.steps, upgradeStep{at: at, server: k, program: 1, downFor: randomDuration(r, 3*p.ElectionTimeoutMax)})
+	}
+	return u
+}
+
+// mayUpgrade reports whether the group is finalized, and has never run a version that the new program lacks.
+func (g *userOracle) mayUpgrade() bool {
+	u, rules := &g.world.plan.upgrade, g.world.oracle.groups[0].rules
+	next := &u.programs[u.complete]
+	return len(rules) > 0 && next.implements(rules[0].Version) && (next.implements(1) || rules[0].index <= 2)
+}
+
+func (g *userMachine) setVersion(active uint64) {
+	g.rules.version = active
+	g.oracle.callMachine(g, 0, nil, "SetVersion", func() { g.machine.(statemachine.Versioned).SetVersion(active) })
+}
+
+func (g *userMachine) setSchema(active statemachine.Schema) error {
+	g.rules.schema, active.Items = active, slices.Clone(active.Items)
+	return g.callUnderRules(0, "SetSchema", func() error { return g.machine.(statemachine.Typed).SetSchema(active) })
+}
+
+// tell gives the instance the rules of another one.
+func (g *userMachine) tell(rules userRules) (err error) {
+	if len(g.program.schema) > 0 {
+		err = g.setSchema(rules.schema)
+	}
+	if g.program.highest > 0 {
+		g.setVersion(rules.version)
+	}
+	return err
+}
+
+func (g *userMachine) changeSchema(count uint64, next []string) error {
+	g.oracle.world.traceUser("server %d activates a schema of %d items", g.server, len(next))
+	return g.callUnderRules(count, "ChangeSchema", func() error { return g.machine.(statemachine.Typed).ChangeSchema(slices.Clone(next)) })
+}
+
+func (g *userMachine) migrate(count, to uint64, e statemachine.Entry) error {
+	g.oracle.world.traceUser("server %d migrates to version %d at index %d", g.server, to, e.Index)
+	return g.callUnderRules(count, fmt.Sprintf("Migrate to version %d", to), func() error { return g.machine.(statemachine.Versioned).Migrate(to, e) })
+}
+
+// callUnderRules makes a call whose error would stop a replica.
+func (g *userMachine) callUnderRules(count uint64, what string, call func() error) error {
+	var err error
+	if !g.oracle.callMachine(g, count, nil, what, func() { err = call() }) {
+		return errUserMachine
+	}
+	if err != nil {
+		g.oracle.fail(checkUserActivation, g, count, nil, nil, "%s returned an error on server %d, which would stop it: %v", what, g.server, err)
+	}
+	return err
+}
+
+// admit returns the machine's reason to reject the command of call k. A probe must enter the log, so a rejected probe is
+// admitted, and later skips the user's state machine.
+func (g *userMachine) admit(count uint64, k *op, command []byte) (refusal error) {
+	lent := bytes.Clone(command)
+	g.oracle.callMachine(g, count, nil, "Admit of "+formatBytes(command), func() { refusal = g.machine.(statemachine.Admitter).Admit(lent) })
+	poisonBytes(lent)
+	if k.client == nil {
+		k.skipsUser, refusal = refusal != nil, nil
+	}
+	return refusal
+}
+
+// skips reports whether an entry is a probe that the user's state machine has rejected.
+func (g *userMachine) skips(e statemachine.Entry) bool {
+	return g.oracle.world.oracle.ops[decodeCommand(e.Command).number-1].skipsUser
+}
