@@ -15,6 +15,9 @@ var (
 	ErrBusy = wire.ErrBusy
 	// ErrTooLarge reports a command or query larger than sizes.command_bytes_max (default 2 MiB). Nothing was executed.
 	ErrTooLarge = wire.ErrTooLarge
+	// ErrRejected reports that the state machine did not admit a command; the message gives its reason. Nothing was
+	// executed.
+	ErrRejected = wire.ErrRejected
 	// ErrClosed reports a call on a node that was closed.
 	ErrClosed = wire.ErrClosed
 	// ErrStopped reports that this node stopped because its disk or its state machine failed; the message gives the

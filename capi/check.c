@@ -39,6 +39,8 @@ static oar_status check_options(const oar_check_options *o) {
         return oar_failed(OAR_ERR_FLAGS, "oar_check_options.flags (%#x) contains an unknown flag", o->flags);
     if (o->machine == NULL || o->machine_new == NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options.%s is NULL", o->machine == NULL ? "machine" : "machine_new");
+    if ((o->previous == NULL) != (o->previous_new == NULL))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options has only one of previous and previous_new: set both or neither");
     if (o->commands > 1000000 || o->clusters > 1000000)
         return oar_failed(OAR_ERR_ARGUMENT, "too many commands (%u) or clusters (%u): the maximum is a million of each", o->commands, o->clusters);
     if (o->clusters_from > UINT64_MAX - 1000000) /* the seeds count up from it and must not overflow */
@@ -62,17 +64,20 @@ static oar_status run_check(const oar_check_options *options, char **report, boo
     if (report == NULL) report = &discarded;
     *report = NULL;
     oar_check_options o;
-    struct oar_check c;
+    struct oar_check c, previous;
     memset(&c, 0, sizeof c);
-    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_check_options", sizeof o));
+    memset(&previous, 0, sizeof previous);
+    OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_check_options", OAR_SIZE_BEFORE(oar_check_options, previous)));
     OAR_TRY(check_options(&o));
     OAR_TRY(copy_vtable(&c, o.machine));
+    if (o.previous != NULL) OAR_TRY(copy_vtable(&previous, o.previous));
     OAR_TRY(oar_check_may_wait());
     c.machine_new = o.machine_new;
     c.command = o.command;
     c.query = o.query;
-    c.user_data = o.user_data;
-    oar_status status = OAR_GO(oargo_check(&c, &o, clusters, report));
+    c.user_data = previous.user_data = o.user_data;
+    previous.machine_new = o.previous_new;
+    oar_status status = OAR_GO(oargo_check(&c, &previous, &o, clusters, report));
     free(discarded);
     return status;
 }

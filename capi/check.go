@@ -24,6 +24,7 @@ var errCheckFailed = errors.New("the state machine failed the check")
 // and therefore on the caller's thread.
 type checkRun struct {
 	c               *C.struct_oar_check
+	previous        *C.struct_oar_check     // the program before an upgrade; its factory is nil if there is none
 	machinesCreated uint64                  // the number of state machines created so far
 	openMachines    map[*checkHost]struct{} // the state machines that have not been closed
 	threads         *checkThreads           // nil if callbacks run on the calling thread
@@ -49,9 +50,9 @@ func (r *checkRun) panicIfAborted() {
 }
 
 //export oargo_check
-func oargo_check(c *C.struct_oar_check, o *C.oar_check_options, clusters C.bool, out **C.char) (status C.oar_status) {
+func oargo_check(c, previous *C.struct_oar_check, o *C.oar_check_options, clusters C.bool, out **C.char) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	r := &checkRun{c: c, openMachines: make(map[*checkHost]struct{})}
+	r := &checkRun{c: c, previous: previous, openMachines: make(map[*checkHost]struct{})}
 	report, failed := r.check(o, bool(clusters))
 	for h := range r.openMachines {
 		h.release()
@@ -79,6 +80,9 @@ func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, e
 	}
 	if o.command != nil {
 		options.Command = func(random *rand.Rand) []byte { return r.generate(false, random) }
+	}
+	if o.previous != nil {
+		options.Previous = func() statemachine.StateMachine { return r.newMachineOf(r.previous) }
 	}
 	if o.query != nil {
 		options.Query = func(random *rand.Rand) []byte { return r.generate(true, random) }
@@ -118,13 +122,16 @@ func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, e
 // defaultClusters is the number of simulated clusters if the options specify none.
 const defaultClusters = 20
 
-// newMachine is the factory that the checks use. If the host's factory fails, the run is aborted.
-func (r *checkRun) newMachine() statemachine.StateMachine {
+// newMachine is the factory that the checks use.
+func (r *checkRun) newMachine() statemachine.StateMachine { return r.newMachineOf(r.c) }
+
+// newMachineOf creates a state machine of one program. If the host's factory fails, the run is aborted.
+func (r *checkRun) newMachineOf(program *C.struct_oar_check) statemachine.StateMachine {
 	r.panicIfAborted()
 	h := &checkHost{run: r, openSnapshots: make(map[*checkSnapshot]struct{})}
 	r.machinesCreated++
 	var text *C.char
-	if err := takeCallbackError(C.oar_check_new_machine(r.c, C.uint64_t(r.machinesCreated), &h.m, &text), text); err != nil {
+	if err := takeCallbackError(C.oar_check_new_machine(program, C.uint64_t(r.machinesCreated), &h.m, &text), text); err != nil {
 		if !errors.Is(err, errCancelled) {
 			err = &statemachine.Broken{Err: err}
 		}
@@ -133,7 +140,7 @@ func (r *checkRun) newMachine() statemachine.StateMachine {
 	}
 	h.push = &pushHost{m: h.m}
 	r.openMachines[h] = struct{}{}
-	v := &r.c.vtable
+	v := &program.vtable
 	return newStateMachine(h, machineFeatures{
 		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0,
 		admits: v.admit != nil, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,

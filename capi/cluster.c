@@ -57,6 +57,7 @@ static oar_status check_options(oar_cluster_options *o) {
         return oar_failed(OAR_ERR_ARGUMENT, "oar_cluster_options.%s is required unless OAR_CLUSTER_PULL is set", o->machine == NULL ? "machine" : "machine_new");
     if (!pull && o->pull_declaration != NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "pull_declaration requires OAR_CLUSTER_PULL; use oar_state_machine.declaration");
+    OAR_TRY(oar_check_former_names(o->former_names, o->former_name_count));
     return oar_check_declaration(o->pull_declaration);
 }
 
@@ -81,7 +82,8 @@ static void free_cluster(struct oar_cluster_object *c) {
 
 /* Selects the state machine of the servers that start from now on. */
 static void set_machine(struct oar_cluster_object *c, const oar_cluster_options *o, const oar_state_machine *vtable) {
-    OAR_GO(oargo_cluster_declare(c->go, (oar_declaration *)(uintptr_t)(c->pull ? o->pull_declaration : vtable->declaration)));
+    OAR_GO(oargo_cluster_declare(c->go, (oar_cluster_options *)(uintptr_t)o,
+                                 (oar_declaration *)(uintptr_t)(c->pull ? o->pull_declaration : vtable->declaration)));
     c->vtable = *vtable;
     c->vtable.declaration = NULL;
     c->pull_flags = o->pull_flags;

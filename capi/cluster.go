@@ -26,8 +26,7 @@ type clusterBinding struct {
 	*memoryCluster
 	freeing     chan struct{} // closed when oar_cluster_free begins, to wake waiting calls
 	freeingOnce sync.Once
-	declared    declaration // of the servers that start next; the C object's mutex guards it
-	build       uint64      // counts the programs, because the code of the process is the same for all of them
+	declared    machineMetadata // of the servers that start next; the C object's mutex guards it
 }
 
 // These timeouts apply if the cluster has no configuration. They are short, because tests wait for elections.
@@ -64,10 +63,12 @@ func oargo_cluster_new(conf C.uintptr_t, servers C.uint32_t, out *C.uintptr_t) (
 }
 
 //export oargo_cluster_declare
-func oargo_cluster_declare(h C.uintptr_t, d *C.oar_declaration) {
+func oargo_cluster_declare(h C.uintptr_t, o *C.oar_cluster_options, d *C.oar_declaration) {
 	b := clusterOf(h)
-	b.declared = declarationFromC(d)
-	b.build++
+	b.declared = machineMetadata{
+		declaration: declarationFromC(d), application: C.GoString(o.application), formerNames: stringsFromC(o.former_names, o.former_name_count),
+		build: b.declared.build + 1, // It counts the programs, because the code of the process is the same for all of them.
+	}
 }
 
 // oargo_cluster_open creates the Go side of a member's server. The C object must already have its state machine or work
@@ -83,7 +84,7 @@ func oargo_cluster_open(
 	if err != nil {
 		return fail(err, C.OAR_ERR_NOT_FOUND)
 	}
-	s := newServerBinding(object, pullFlags, nil, machineMetadata{declaration: b.declared, build: b.build})
+	s := newServerBinding(object, pullFlags, nil, b.declared)
 	s.startNode, s.closeTimeout = m.open, b.closeTimeout
 	*out = s.newHandle()
 	m.mu.Lock()

@@ -372,6 +372,7 @@ struct oar_machine {
 oar_status oar_machine_new(const oar_state_machine *vtable, void *user_data, struct oar_machine **machine);
 /* Validates a declaration, which may be NULL. Go copies it before the public function returns. */
 oar_status oar_check_declaration(const oar_declaration *declaration);
+oar_status oar_check_former_names(const char *const *names, size_t count);
 void oar_machine_free(struct oar_machine *m);
 void oar_machine_destroy(struct oar_machine *m);
 /* Sets *text to the error message of the callback named `what`, or to NULL for OAR_OK. It takes ownership of `message`,

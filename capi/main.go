@@ -18,6 +18,7 @@
 //	group.c, group.go                      additional groups
 //	events.go, log.go                      events and log lines
 //	client.c, client.go, backup.*          clients, backups and restores
+//	operate.c, operate.go                  a client's calls for upgrades and state checks
 //	machine.c, machine.go, push.go         state machines in push mode
 //	work.c, pull.go                        state machines in pull mode
 //	features.go, durable.go                optional features of state machines

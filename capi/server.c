@@ -82,14 +82,19 @@ void oar_server_object_free(struct oar_server_object *s) {
     oar_release(s, sizeof *s);
 }
 
+oar_status oar_check_former_names(const char *const *names, size_t count) {
+    if (count > 8) return oar_failed(OAR_ERR_ARGUMENT, "former_name_count is %zu, but the maximum is 8", count);
+    for (size_t i = 0; i < count; i++)
+        if (names == NULL || names[i] == NULL) return oar_failed(OAR_ERR_ARGUMENT, "former_names[%zu] is NULL", i);
+    return OAR_OK;
+}
+
 static oar_status check_options(const oar_server_options *o) {
     if (o->flags & ~OAR_SERVER_PULL || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "oar_server_options: unknown bit in flags (%#x) or pull_flags (%#x), or reserved is not 0", o->flags, o->pull_flags);
     if (o->application_version != NULL && *o->application_version != 0 && (o->application == NULL || *o->application == 0))
         return oar_failed(OAR_ERR_ARGUMENT, "application_version is set without application: set the name too");
-    if (o->former_name_count > 8) return oar_failed(OAR_ERR_ARGUMENT, "former_name_count is %zu, but the maximum is 8", o->former_name_count);
-    for (size_t i = 0; i < o->former_name_count; i++)
-        if (o->former_names == NULL || o->former_names[i] == NULL) return oar_failed(OAR_ERR_ARGUMENT, "former_names[%zu] is NULL", i);
+    OAR_TRY(oar_check_former_names(o->former_names, o->former_name_count));
     if (o->flags & OAR_SERVER_PULL)
         return o->machine == NULL ? oar_check_declaration(o->pull_declaration) : oar_failed(OAR_ERR_ARGUMENT, "machine must be NULL with OAR_SERVER_PULL");
     if (o->machine == NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_server_options.machine is required unless OAR_SERVER_PULL is set");

@@ -2,6 +2,7 @@ package parity
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -20,11 +21,42 @@ import (
 type counter struct {
 	server oarlock.ServerID
 	value  uint64
+	program
+}
+
+// program holds the settings that select one of several programs. Their keys begin with "program.".
+type program struct {
+	name, formerName string
+	version          uint64 // the highest version
+}
+
+func (c *counter) Application() (name, version string) { return c.name, "" }
+func (c *counter) FormerNames() []string               { return strings.Fields(c.formerName) }
+func (c *counter) Versions() (lowest, highest uint64)  { return 1, c.version }
+func (c *counter) SetVersion(uint64)                   {}
+func (c *counter) StateHash() uint64                   { return c.value }
+
+func (c *counter) Migrate(uint64, oarlock.Entry) error {
+	c.value *= 100
+	return nil
+}
+
+func (c *counter) Admit(command []byte) error {
+	if string(command) == "13" {
+		return errors.New("an unlucky number")
+	}
+	return nil
 }
 
 func (c *counter) Apply(entry oarlock.Entry) []byte {
 	if string(entry.Command) == fmt.Sprintf("break %d", c.server) {
 		panic("broken on request")
+	}
+	if bytes.HasPrefix(entry.Command, []byte("skew ")) {
+		if string(entry.Command) == fmt.Sprintf("skew %d", c.server) {
+			c.value += 1000
+		}
+		return []byte("0")
 	}
 	if number, err := strconv.ParseUint(string(entry.Command), 10, 64); err == nil {
 		c.value += number
@@ -50,6 +82,7 @@ func (c *counter) Restore(snapshot io.Reader) error {
 // goMember is the Go member program. The test binary runs it when it starts itself as a member.
 type goMember struct {
 	options  oarlock.Options
+	program  program
 	node     *oarlock.Node
 	workTerm atomic.Uint64 // the term of the running work, or 0
 	workRuns atomic.Uint64
@@ -61,18 +94,22 @@ func runGoMember(args []string) error {
 		Cluster: args[0], ID: parseID(args[1]), Dir: args[2], Address: args[3], ClientAddress: args[4],
 		Settings: map[string]string{},
 	}}
-	tlsFiles := map[string]*string{
+	m.program.name = "counter"
+	version := "1"
+	fields := map[string]*string{
 		"tls.certificate": &m.options.TLS.Certificate, "tls.key": &m.options.TLS.Key,
 		"tls.authorities": &m.options.TLS.Authorities,
+		"program.name":    &m.program.name, "program.former_name": &m.program.formerName, "program.version": &version,
 	}
 	for _, pair := range args[5:] {
 		key, value, _ := strings.Cut(pair, "=")
-		if file, ok := tlsFiles[key]; ok {
-			*file = value
+		if field, ok := fields[key]; ok {
+			*field = value
 		} else {
 			m.options.Settings[key] = value
 		}
 	}
+	m.program.version = parseNumber(version)
 	requests := bufio.NewScanner(os.Stdin)
 	for requests.Scan() {
 		words := strings.Fields(requests.Text())
@@ -102,8 +139,10 @@ func parseID(word string) oarlock.ServerID { return oarlock.ServerID(parseNumber
 
 func errorKind(request string, err error) string {
 	switch {
-	case (request == "add" || request == "break") && !oarlock.NotApplied(err):
+	case (request == "add" || request == "break" || request == "skew") && !oarlock.NotApplied(err):
 		return "unknown"
+	case errors.Is(err, oarlock.ErrRejected):
+		return "rejected"
 	case errors.Is(err, oarlock.ErrStoreExists):
 		return "exists"
 	case errors.Is(err, oarlock.ErrNoStore):
@@ -116,7 +155,7 @@ func errorKind(request string, err error) string {
 
 func (m *goMember) optionsWithNewMachine() oarlock.Options {
 	options := m.options
-	options.Machine = &counter{server: options.ID}
+	options.Machine = &counter{server: options.ID, program: m.program}
 	return options
 }
 
@@ -138,6 +177,9 @@ func (m *goMember) handle(request string, args []string) (answer string, err err
 			status.Role = "other"
 		}
 		answer = fmt.Sprint(status.Role, " ", status.Term)
+	case "rules":
+		status := m.node.Status()
+		answer = fmt.Sprint(status.Version, status.Finalized, status.Held, status.Quarantined)
 	case "problems":
 		problems := m.node.Status().Problems
 		answer = fmt.Sprint(len(problems), " ", strings.Join(problems, "; "))
@@ -169,8 +211,16 @@ func (m *goMember) handleWithTimeout(ctx context.Context, request string, args [
 		return m.waitStopped(ctx)
 	case "add":
 		result, err = m.node.Propose(ctx, []byte(args[0]))
-	case "break":
-		result, err = m.node.Propose(ctx, []byte("break "+args[0]))
+	case "break", "skew":
+		result, err = m.node.Propose(ctx, []byte(request+" "+args[0]))
+	case "upgrade":
+		return m.upgrade(ctx, oarlock.UpgradeAction(parseNumber(args[0])))
+	case "verify":
+		return m.verify(ctx)
+	case "replace":
+		_, err = m.node.ReplaceState(ctx, parseID(args[0]))
+	case "release":
+		err = m.node.ReleaseQuarantine(ctx, parseID(args[0]))
 	case "get":
 		result, err = m.node.Query(ctx, nil)
 	case "voters":
@@ -207,6 +257,22 @@ func (m *goMember) voters(ctx context.Context) (string, error) {
 	}
 	slices.Sort(ids)
 	return joinIDs(ids), err
+}
+
+func (m *goMember) upgrade(ctx context.Context, action oarlock.UpgradeAction) (string, error) {
+	status, err := m.node.Upgrade(ctx, action)
+	return fmt.Sprint(status.Version, status.Finalized, status.Held, len(status.Blockers)), err
+}
+
+func (m *goMember) verify(ctx context.Context) (string, error) {
+	result, err := m.node.Verify(ctx)
+	switch {
+	case result.Agrees():
+		return "equal", err
+	case len(result.Differences) > 0:
+		return "different", err
+	}
+	return "incomplete", err
 }
 
 func (m *goMember) work(ctx context.Context, term uint64) error {

@@ -25,6 +25,12 @@ var scenarios = []struct {
 	{"AProgramLearnsWhyItsServerStopped", waitUntilStopped, 0},
 	{"AnExpiringCertificateIsAProblem", listCertificateProblem, 2 * time.Hour},
 	{"WorkRunsOnlyOnTheLeader", moveWorkWithLeadership, 0},
+	{"ARollingUpgradeMigratesAfterTheHold", upgradeWithHold, 0},
+	{"AnOperatorFinalizesTheGroup", finalizeByHand, year},
+	{"ARepairMigratesOnce", repairAfterMigration, 0},
+	{"ARejectedCommandIsNotApplied", rejectCommand, 0},
+	{"AStoreOpensOnlyForItsApplication", renameApplication, 0},
+	{"AReplicaThatDiffersIsQuarantined", quarantineAndReplace, 0},
 }
 
 func TestEveryLanguagePassesEveryScenario(t *testing.T) {

@@ -127,7 +127,8 @@ static oar_status restore(void *machine, oar_reader *reader) {
 static void destroy(void *machine) { free(machine); }
 
 static const oar_state_machine machine = {
-    sizeof machine, 0, apply, query, snapshot_prepare, snapshot_write, snapshot_release, restore, NULL, NULL, NULL, destroy, NULL, NULL,
+    .struct_size = sizeof machine, .apply = apply, .query = query, .snapshot_prepare = snapshot_prepare,
+    .snapshot_write = snapshot_write, .snapshot_release = snapshot_release, .restore = restore, .destroy = destroy,
 };
 
 /* ---- The check ---- */

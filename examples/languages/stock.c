@@ -199,6 +199,7 @@ int main(void) {
     machine.apply = apply, machine.query = query, machine.restore = restore, machine.destroy = destroy;
     machine.snapshot_prepare = prepare, machine.snapshot_write = write_snapshot, machine.snapshot_release = release;
     options.machine = &machine, options.machine_new = create;
+    options.application = "stock";
     check(oar_cluster_new(&options, &cluster), "create cluster");
     check(oar_cluster_start(cluster, 0), "start");
     check(oar_cluster_client(cluster, NULL, &client), "open client");

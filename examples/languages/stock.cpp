@@ -82,7 +82,7 @@ static std::string run_line(oarlock::testing::Cluster &cluster, oarlock::Client 
 }
 
 int main() try {
-    oarlock::testing::Cluster cluster([] { return std::make_unique<Stock>(); });
+    oarlock::testing::Cluster cluster([] { return std::make_unique<Stock>(); }, 3, {"stock"});
     oarlock::Client client = cluster.client();
     for (std::string line; std::getline(std::cin, line);)
         if (!line.empty() && line[0] != '#') std::cout << line << ": " << run_line(cluster, client, line) << "\n";

@@ -81,7 +81,7 @@ def play(cluster: Cluster[Stock], line: str) -> str:
 
 
 if __name__ == "__main__":
-    with Cluster(Stock) as cluster:
+    with Cluster(Stock, application="stock") as cluster:
         for line in sys.stdin.read().splitlines():
             if line and line[0] != "#":
                 print(f"{line}: {play(cluster, line)}")

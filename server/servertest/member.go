@@ -206,11 +206,12 @@ func (m *member) open() error {
 	if err := m.claimMachine(machine); err != nil {
 		return errors.Join(err, m.files.Close())
 	}
-	s, err := server.Open(m.buildOptions(machine))
+	options := m.buildOptions(machine)
+	s, err := server.Open(options)
 	if err != nil {
 		m.claimedMachine.Store(0)
 		m.reopen()
-		return errors.Join(err, m.files.Close())
+		return errors.Join(err, options.Transport.Close(), m.files.Close())
 	}
 	listener, err := m.cluster.network.Listen(m.id)
 	if err != nil {

@@ -419,7 +419,7 @@ typedef struct oar_state_machine {
 
     /* Optional. Returns a hash of the state. Servers that have executed the same entries must return the same hash.
      * Running servers compare their hashes every few seconds, and quarantine a replica that differs from the majority
-     * (see docs/divergence.md). Commands are blocked until this callback returns. */
+     * (see docs/state-checks.md). Commands are blocked until this callback returns. */
     uint64_t (*state_hash)(void *user_data);
 
     /* Optional. Releases user_data. Called exactly once, after all other callbacks, during the successful call to
@@ -1333,6 +1333,61 @@ typedef struct oar_backup_options {
 OAR_API oar_status oar_client_backup_with(oar_client *client, const oar_backup_options *options, const char *path,
                                           int64_t timeout, oar_backup_info *info);
 
+#define OAR_UPGRADE_SHOW 0u          /* change nothing */
+#define OAR_UPGRADE_FINALIZE 1u      /* let a group that oarlock 0.2.0 or 0.1.0 has created use versions and schemas.
+                                      * Afterwards, no member can go back to those releases */
+#define OAR_UPGRADE_FINALIZE_HELD 2u /* FINALIZE and HOLD in one step */
+#define OAR_UPGRADE_HOLD 3u          /* stop the activation of new versions and schemas */
+#define OAR_UPGRADE_RELEASE 4u       /* end a hold */
+
+/* The state of a group's upgrade, as the leader sees it. */
+typedef struct oar_upgrade_info {
+    uint32_t struct_size;
+    uint32_t flags;        /* OAR_GROUP_FINALIZED and OAR_GROUP_HELD */
+    uint64_t version;      /* the active version */
+    uint64_t version_min;  /* the versions that the leader's state machine implements */
+    uint64_t version_max;
+    uint32_t can_finalize; /* 1 if the group is not finalized, and every member is ready for that */
+    uint32_t blockers;     /* the number of entries in the report's "blockers" */
+} oar_upgrade_info;
+
+/* Since ABI 1.4, like the next three functions. These functions cover one group, so in a cluster with several groups
+ * they require oar_client_options.group. They wait up to 15 s for a leader, even if the timeout is longer.
+ *
+ * Has the leader perform an OAR_UPGRADE_ action (see docs/upgrades.md), and describes the group afterwards. Every
+ * action is safe to repeat. *report is a JSON object that names the members that prevent the next step, as
+ * "blockers": [{"server", "reason"}]. Release it with oar_free. info and report may be NULL. Errors:
+ *   - OAR_ERR_UPGRADE: the leader has refused the action.
+ *   - OAR_ERR_UNKNOWN: the action may have been performed. */
+OAR_API oar_status oar_client_upgrade(oar_client *client, uint32_t action, int64_t timeout, oar_upgrade_info *info,
+                                      char **report);
+
+#define OAR_VERIFY_DISMISS 1u /* first end the reports of different results and restores, which no check can end */
+
+#define OAR_VERDICT_EQUAL 1u      /* every member was compared, and nothing differs */
+#define OAR_VERDICT_DIFFERENT 2u  /* replicas differ, or a replica is quarantined */
+#define OAR_VERDICT_INCOMPLETE 3u /* no difference was found, but some member was not compared */
+
+/* Compares the replicas now (see docs/state-checks.md). `flags` is OAR_VERIFY_DISMISS or 0. Neither a difference nor an
+ * unreachable member is an error: check *verdict, which is an OAR_VERDICT_ value, or 0 if the call fails. `report` may
+ * be NULL. Otherwise, release *report with oar_free. It is a JSON object with these keys:
+ *   - "index": the entry after which the replicas were compared.
+ *   - "replicas": [{"server", "voter", "outcome", "reason", "quarantined"}]. The outcome is "agrees", "differs",
+ *     "not_compared" or "no_answer".
+ *   - "differences": [{"kind", "servers", "others", "first", "last", "text"}]. The kind is "state", "results" or
+ *     "restore". The difference arose in one of the entries from "first" to "last". */
+OAR_API oar_status oar_client_verify(oar_client *client, uint32_t flags, int64_t timeout, uint32_t *verdict,
+                                     char **report);
+
+/* Replaces the state of a server that differs with the leader's. The latest check must have shown that a majority has
+ * the leader's state. The server keeps a copy of its old state. Call oar_client_verify afterwards: it ends the
+ * quarantine. After OAR_ERR_UNKNOWN, the state may have been replaced. */
+OAR_API oar_status oar_client_replace_state(oar_client *client, uint64_t server_id, int64_t timeout);
+
+/* Makes a quarantined server serve again, although its state differs from the majority's. That state can then spread to
+ * other servers through snapshots. Does nothing if the server is not quarantined. */
+OAR_API oar_status oar_client_release_quarantine(oar_client *client, uint64_t server_id, int64_t timeout);
+
 /* Closes the client. Pending calls fail with OAR_ERR_CLOSED, except that a proposal or a change of members or leader
  * fails with OAR_ERR_UNKNOWN if it was already sent. Does nothing if the client is already closed. */
 OAR_API oar_status oar_client_close(oar_client *client);
@@ -1606,6 +1661,9 @@ typedef struct oar_cluster_options {
     oar_config *config;                /* supplies the timing, snapshot, limit, size and priority settings; NULL selects
                                         * the defaults, with short timeouts */
     const oar_declaration *pull_declaration; /* since ABI 1.4; as in oar_server_options; requires OAR_CLUSTER_PULL */
+    const char *application;           /* since ABI 1.4, like the next two; as in oar_server_options */
+    const char *const *former_names;
+    size_t former_name_count;
 } oar_cluster_options;
 
 #define OAR_CLUSTER_PULL 1u /* pull mode: application threads run the state machines; see oar_work_next */
@@ -1705,6 +1763,11 @@ typedef struct oar_check_options {
     uint32_t clusters;                 /* number of clusters that oar_sim_run simulates. Default: 20 */
     uint64_t clusters_from;            /* seed for the first cluster in oar_sim_run, incremented for each further
                                         * cluster. Default: 1 */
+    /* Since ABI 1.4. Optional; set both or neither. The callbacks and the factory of the program that runs before an
+     * upgrade. The checks then also take a group from that program to `machine`. Both programs get the same commands,
+     * and previous_new receives user_data. */
+    const oar_state_machine *previous;
+    oar_machine_factory previous_new;
 } oar_check_options;
 
 #define OAR_CHECK_SNAPSHOTS_VARY 1u      /* do not compare snapshots, because equal states may be encoded differently */

@@ -142,9 +142,9 @@ static void tally_destroy(void *machine) {
 }
 
 static const oar_state_machine tally = {
-    sizeof tally, 0,           tally_apply,   tally_query,    tally_prepare, tally_write,
-    tally_release, tally_restore, tally_next_due, tally_expire, tally_hash,    tally_destroy,
-    NULL,          NULL,
+    .struct_size = sizeof tally, .apply = tally_apply, .query = tally_query, .snapshot_prepare = tally_prepare,
+    .snapshot_write = tally_write, .snapshot_release = tally_release, .restore = tally_restore,
+    .next_due = tally_next_due, .expire = tally_expire, .state_hash = tally_hash, .destroy = tally_destroy,
 };
 
 static oar_status command(void *user_data, uint64_t random, oar_buf *made) {
@@ -422,7 +422,10 @@ static oar_status other_restore(void *machine, oar_reader *reader) {
 }
 static void *check_thread(void *unused) {
     pthread_t self = pthread_self();
-    oar_state_machine m = {sizeof m, 0, other_apply, other_query, other_prepare, other_write, NULL, other_restore, NULL, NULL, NULL, free, NULL, NULL};
+    oar_state_machine m = {
+        .struct_size = sizeof m, .apply = other_apply, .query = other_query, .snapshot_prepare = other_prepare,
+        .snapshot_write = other_write, .restore = other_restore, .destroy = free,
+    };
     oar_check_options o;
     (void)unused;
     OAR_INIT(&o);
@@ -455,7 +458,10 @@ static oar_status apply_differently(void *machine, const oar_entry *entries, siz
 
 static void thread_bound_state_is_detected(void) {
     pthread_t self = pthread_self();
-    const oar_state_machine good = {sizeof good, 0, other_apply, other_query, other_prepare, other_write, NULL, other_restore, NULL, NULL, NULL, free, NULL, NULL};
+    const oar_state_machine good = {
+        .struct_size = sizeof good, .apply = other_apply, .query = other_query, .snapshot_prepare = other_prepare,
+        .snapshot_write = other_write, .restore = other_restore, .destroy = free,
+    };
     oar_state_machine bound[] = {good, good, good};
     const char *const says[] = {"no connection on this thread", "no file on this thread", "on the calling thread"};
     oar_check_options o;

@@ -134,9 +134,13 @@ static oar_status restore(void *user_data, oar_reader *reader) {
 
 static void destroy(void *user_data) { ADD(((struct machine *)user_data)->destroyed); }
 
-const oar_state_machine machine_plain = {sizeof machine_plain, 0, apply, query, NULL, NULL, NULL, NULL, NULL, NULL, NULL, destroy, NULL, NULL};
-const oar_state_machine machine_full = {sizeof machine_full, 0,    apply, query, prepare, write_snapshot,
-                                        release,             restore, NULL,  NULL,  NULL,    destroy, NULL, NULL};
+const oar_state_machine machine_plain = {
+    .struct_size = sizeof machine_plain, .apply = apply, .query = query, .destroy = destroy,
+};
+const oar_state_machine machine_full = {
+    .struct_size = sizeof machine_full, .apply = apply, .query = query, .snapshot_prepare = prepare,
+    .snapshot_write = write_snapshot, .snapshot_release = release, .restore = restore, .destroy = destroy,
+};
 
 void machine_init(struct machine *m) {
     memset(m, 0, sizeof *m);

@@ -56,6 +56,7 @@ AREA(signals);
 AREA(single);
 AREA(structs);
 AREA(three_servers);
+AREA(upgrades);
 
 /* ---- Assertions ---- */
 

@@ -93,10 +93,10 @@ static void input_structs_accept_older_and_newer_sizes(void) {
     CHECK_GROWN_INPUT(take_server, options, program);
     OAR_INIT(&in_memory);
     in_memory.machine = &machine_full, in_memory.machine_new = no_machine;
-    CHECK_INPUT(take_cluster, in_memory);
+    CHECK_GROWN_INPUT(take_cluster, in_memory, pull_declaration);
     OAR_INIT(&checked);
     checked.machine = &machine_full, checked.machine_new = no_check;
-    CHECK_INPUT(take_check, checked);
+    CHECK_GROWN_INPUT(take_check, checked, previous);
     struct machine another;
     machine_init(&another);
     oar_state_machine m = machine_full;

@@ -274,6 +274,9 @@ class Ledger : public oarlock::StateMachine, public oarlock::Durable, public oar
         std::filesystem::rename("ledger.new", "ledger");
     }
 
+  protected:
+    long sum = 0;
+
   private:
     static std::string hex(Bytes bytes) {
         std::string text = "x"; /* keeps the pointer valid even for an empty value */
@@ -286,7 +289,6 @@ class Ledger : public oarlock::StateMachine, public oarlock::Durable, public oar
         return bytes;
     }
 
-    long sum = 0;
     std::optional<std::chrono::nanoseconds> due;
     std::map<std::string, std::string> records;
 };
@@ -428,6 +430,117 @@ static void work_runs_once_in_each_term() {
     CHECK(has(failing.problems().at(0), "the word is throw"));
 }
 
+/* ---- Upgrades and state checks ------------------------------------------------------------------------------------- */
+
+template <class F> static void wait_while(F &&condition) {
+    const auto end = std::chrono::steady_clock::now() + wait_max;
+    for (; condition(); std::this_thread::sleep_for(5ms)) CHECK(std::chrono::steady_clock::now() < end);
+}
+
+/* Version 2 doubles every count. */
+class NewWords : public Words, public oarlock::Versioned, public oarlock::Typed, public oarlock::Admitter {
+    std::pair<std::uint64_t, std::uint64_t> versions() const override { return {1, 2}; }
+    void set_version(std::uint64_t active) override { version = active; }
+    void migrate(std::uint64_t, const oarlock::Entry &) override {
+        for (auto &pair : counts) pair.second *= 2;
+    }
+    std::vector<std::string> schema() const override { return {"words", "counts"}; }
+    void set_schema(const std::optional<std::vector<std::string>> &active, bool) override { items = active; }
+    void change_schema(const std::vector<std::string> &next) override { items = next; }
+    void admit(Bytes command) const override {
+        if (command == "throw") throw std::runtime_error("that word is forbidden");
+    }
+    std::string query(Bytes word) override {
+        return word != "?" ? Words::query(word) : std::to_string(version) + " " + (items ? items->at(0) : "no schema");
+    }
+
+    std::uint64_t version = 0;
+    std::optional<std::vector<std::string>> items;
+};
+
+static oarlock::Machine new_words() { return std::make_unique<NewWords>(); }
+
+static void rolling_upgrade_migrates_and_renames() {
+    oarlock::testing::Cluster cluster(words, 3, {"words"});
+    oarlock::Client client = cluster.client();
+    CHECK(client.propose("a", wait_max) == "1" && (client.upgrade(OAR_UPGRADE_HOLD, wait_max).flags & OAR_GROUP_HELD) != 0);
+    cluster.stop(1);
+    cluster.set_machine(new_words, oarlock::testing::Names{"tally"});
+    CHECK(has(expect_error([&] { cluster.start(1); }, OAR_ERR_CONFIG).what(), "\"words\""));
+    cluster.set_machine(new_words, oarlock::testing::Names{"tally", {"words"}});
+    cluster.start(1);
+    for (std::uint64_t id = 2; id <= 3; id++) cluster.settle(wait_max), cluster.stop(id), cluster.start(id);
+    CHECK(client.query("?", wait_max) == "1 no schema");
+    const auto rejected = expect_error([&] { (void)client.propose("throw", wait_max); }, OAR_ERR_REJECTED);
+    CHECK(has(rejected.what(), "that word is forbidden") && !rejected.maybe_committed());
+    wait_while([&] { return client.upgrade(OAR_UPGRADE_RELEASE, wait_max).version != 2; }); /* until all have reported */
+    CHECK(client.query("?", wait_max) == "2 counts" && client.propose("a", wait_max) == "3");
+    CHECK(client.upgrade().report == R"({"blockers":[]})");
+}
+
+class CentLedger : public Ledger, public oarlock::Versioned {
+    std::pair<std::uint64_t, std::uint64_t> versions() const override { return {1, 2}; }
+    void set_version(std::uint64_t) override {}
+    void migrate(std::uint64_t, const oarlock::Entry &) override { sum *= 100; }
+};
+
+static void durable_machine_migrates_once() {
+    const oarlock::Config config = single_server_config();
+    {
+        oarlock::Server server(config, 1, std::make_unique<Ledger>());
+        CHECK(server.client().propose("5", wait_max) == "5");
+        wait_while([&] { return server.query("", wait_max) != "1005"; }); /* wait for the timer */
+    }
+    for (int run = 0; run < 2; run++) {
+        oarlock::Server server(config, 1, std::make_unique<CentLedger>());
+        oarlock::Client client = server.client();
+        wait_while([&] { return client.upgrade(OAR_UPGRADE_SHOW, wait_max).version != 2; });
+        CHECK(client.query("", wait_max) == "100500");
+    }
+    oarlock::Server old(config, 1, std::make_unique<Ledger>());
+    CHECK(has(expect_error([&] { old.wait_stopped(wait_max); }, OAR_ERR_FENCED).what(), "version 2"));
+}
+
+struct HashedWords : Words, oarlock::Hashed {
+    std::uint64_t state_hash() const noexcept override { return counts.size() + skew; }
+    void restore(oarlock::Reader &from) override { Words::restore(from), skew = 0; }
+    std::atomic<std::uint64_t> skew{0};
+};
+
+static void replica_that_differs_is_replaced() {
+    std::vector<std::shared_ptr<HashedWords>> machines;
+    oarlock::testing::Cluster cluster([&] { return machines.emplace_back(std::make_shared<HashedWords>()); });
+    oarlock::Client client = cluster.client();
+    CHECK(client.propose("a", wait_max) == "1");
+    wait_while([&] { return !client.verify(wait_max).agrees(); });
+    machines.back()->skew = 7; /* server 3 */
+    oarlock::CheckResult found;
+    wait_while([&] { return (found = client.verify(wait_max)).verdict != OAR_VERDICT_DIFFERENT; });
+    CHECK(has(found.report, R"("servers":[3])"));
+    wait_while([&] { return cluster.leader(wait_max) == 3; });
+    wait_while([&] { return client.verify(wait_max).verdict != OAR_VERDICT_DIFFERENT; });
+    client.release_quarantine(1, wait_max);
+    client.replace_state(3, wait_max);
+    wait_while([&] { return !client.verify(wait_max).agrees(); });
+    CHECK(machines.back()->skew == 0);
+}
+
+/* Its version 1 is not the old program's. */
+class ChangedWords : public NewWords {
+    std::string apply(const oarlock::Entry &entry) override { return Words::apply(entry) + "!"; }
+};
+
+static void checks_compare_two_programs() {
+    const auto word = [](std::uint64_t random) { return std::string(1, static_cast<char>('a' + random % 5)); };
+    oarlock::testing::CheckOptions options;
+    options.flags = OAR_CHECK_SNAPSHOTS_UNCHECKED, options.clusters = 1, options.commands = 50;
+    const auto changed = [] { return oarlock::Machine(std::make_unique<ChangedWords>()); };
+    CHECK(has(oarlock::testing::simulate_upgrade(words, new_words, word, word, options), "\"final\""));
+    CHECK(has(oarlock::testing::check_state_machine(changed, word, word, options), "\"final\""));
+    expect_error([&] { (void)oarlock::testing::simulate_upgrade(words, changed, word, word, options); }, OAR_ERR_CHECK_FAILED);
+    CHECK(Words::alive == 0);
+}
+
 #define TEST(run) {#run, run}
 
 int main(int argc, char **argv) {
@@ -445,6 +558,10 @@ int main(int argc, char **argv) {
         TEST(custom_database_and_network_work),
         TEST(cluster_grows_and_shrinks),
         TEST(work_runs_once_in_each_term),
+        TEST(rolling_upgrade_migrates_and_renames),
+        TEST(durable_machine_migrates_once),
+        TEST(replica_that_differs_is_replaced),
+        TEST(checks_compare_two_programs),
     };
     int failed = 0;
     std::setbuf(stdout, nullptr);

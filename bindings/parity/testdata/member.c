@@ -16,6 +16,7 @@ static oar_client *client;
 /* ---- The state machine: a counter ---- */
 
 static uint64_t value;
+static const char *name = "counter", *former_name, *version = "1"; /* the settings whose keys begin with "program." */
 
 static size_t format_value(char *text) { return (size_t)snprintf(text, NUMBER_MAX, "%" PRIu64, value); }
 
@@ -24,12 +25,15 @@ static oar_status apply(void *unused, const oar_entry *entries, size_t count, oa
     for (size_t i = 0; i < count; i++) {
         char text[NUMBER_MAX] = "";
         if (entries[i].command_len > 0 && entries[i].command_len < sizeof text) memcpy(text, entries[i].command, entries[i].command_len);
-        if (strncmp(text, "break ", 6) != 0) {
+        bool skew = strncmp(text, "skew ", 5) == 0;
+        if (skew) {
+            if (strtoull(text + 5, NULL, 10) == node.id) value += 1000;
+        } else if (strncmp(text, "break ", 6) != 0) {
             value += strtoull(text, NULL, 10);
         } else if (strtoull(text + 6, NULL, 10) == node.id) {
             return oar_fail("broken on request");
         }
-        oar_status status = oar_results_add(results, text, format_value(text));
+        oar_status status = skew ? oar_results_add(results, "0", 1) : oar_results_add(results, text, format_value(text));
         if (status != OAR_OK) return status;
     }
     return OAR_OK;
@@ -63,6 +67,20 @@ static oar_status restore(void *unused, oar_reader *reader) {
     if (end == text || strcmp(end, ".") != 0) return oar_fail("the snapshot is not a number and a full stop");
     value = restored;
     return OAR_OK;
+}
+
+static uint64_t state_hash(void *unused) { return (void)unused, value; }
+static oar_status set_version(void *unused, uint64_t active) { return (void)unused, (void)active, OAR_OK; }
+
+static oar_status migrate(void *unused, uint64_t to, const oar_entry *entry) {
+    (void)unused, (void)to, (void)entry;
+    value *= 100;
+    return OAR_OK;
+}
+
+static oar_status admit(void *unused, const void *command, size_t len) {
+    (void)unused;
+    return len == 2 && memcmp(command, "13", 2) == 0 ? oar_fail("an unlucky number") : OAR_OK;
 }
 
 static void write_log(void *unused, const oar_log_record *record) {
@@ -110,6 +128,7 @@ static bool report(oar_status status, bool is_command) {
     if (status == OAR_OK) return fputs("ok", stdout), true;
     if (oar_last_error_detail(&detail) != OAR_OK) abort();
     const char *kind = is_command && (detail.class_bits & OAR_CLASS_MAYBE_COMMITTED) ? "unknown"
+                       : status == OAR_ERR_REJECTED                                  ? "rejected"
                        : status == OAR_ERR_FORMATTED                                 ? "exists"
                        : status == OAR_ERR_NOT_FORMATTED                             ? "nostore"
                        : status == OAR_ERR_TIMEOUT || detail.cause == OAR_ERR_TIMEOUT ? "timeout"
@@ -149,7 +168,12 @@ static oar_status start(void) { return oar_server_start(server); }
 static void open_and_run(oar_status (*run)(void)) {
     oar_state_machine machine;
     oar_server_options options;
-    OAR_INIT(&machine), OAR_INIT(&options);
+    oar_declaration declaration;
+    OAR_INIT(&machine), OAR_INIT(&options), OAR_INIT(&declaration);
+    declaration.version_min = 1, declaration.version_max = strtoull(version, NULL, 10);
+    machine.declaration = &declaration, machine.set_version = set_version, machine.migrate = migrate;
+    machine.state_hash = state_hash, machine.admit = admit;
+    options.application = name, options.former_names = &former_name, options.former_name_count = former_name != NULL;
     machine.apply = apply, machine.query = query, machine.restore = restore;
     machine.snapshot_prepare = snapshot_prepare, machine.snapshot_write = snapshot_write;
     options.machine = &machine, options.log = write_log;
@@ -197,6 +221,28 @@ static void role(void) {
         printf(" %s %" PRIu64, info.role == OAR_ROLE_LEADER && !info.fenced ? "leader" : "other", info.term);
 }
 
+static const char *flag(uint32_t flags, uint32_t bit) { return flags & bit ? "true" : "false"; }
+
+static void rules(void) {
+    oar_group_info i;
+    OAR_INIT(&i);
+    if (!report(oar_server_group_info(server, 0, &i), false)) return;
+    printf(" %" PRIu64 " %s %s %s", i.version, flag(i.flags, OAR_GROUP_FINALIZED), flag(i.flags, OAR_GROUP_HELD), flag(i.flags, OAR_GROUP_QUARANTINED));
+}
+
+static void upgrade(void) {
+    oar_upgrade_info i;
+    OAR_INIT(&i);
+    if (!report(oar_client_upgrade(client, (uint32_t)number(2), timeout(), &i, NULL), false)) return;
+    printf(" %" PRIu64 " %s %s %" PRIu32, i.version, flag(i.flags, OAR_GROUP_FINALIZED), flag(i.flags, OAR_GROUP_HELD), i.blockers);
+}
+
+static void verify(void) {
+    uint32_t verdict;
+    if (report(oar_client_verify(client, 0, timeout(), &verdict, NULL), false))
+        fputs(verdict == OAR_VERDICT_EQUAL ? " equal" : verdict == OAR_VERDICT_DIFFERENT ? " different" : " incomplete", stdout);
+}
+
 static void voters(void) {
     void *result;
     size_t len;
@@ -241,7 +287,7 @@ static void working(void) {
 /* The client would outlive its server and use the other members, so it is closed together with the server. */
 static oar_status close_client_after(oar_status status) { return status == OAR_OK ? oar_client_close(client) : status; }
 
-static bool is(const char *name) { return word_count > 0 && strcmp(words[0], name) == 0; }
+static bool is(const char *request) { return word_count > 0 && strcmp(words[0], request) == 0; }
 
 static void answer(void) {
     if (is("create")) open_and_run(create);
@@ -251,6 +297,12 @@ static void answer(void) {
     else if (is("stopped")) stopped();
     else if (is("add")) propose("");
     else if (is("break")) propose("break ");
+    else if (is("skew")) propose("skew ");
+    else if (is("rules")) rules();
+    else if (is("upgrade")) upgrade();
+    else if (is("verify")) verify();
+    else if (is("replace")) (void)report(oar_client_replace_state(client, number(2), timeout()), false);
+    else if (is("release")) (void)report(oar_client_release_quarantine(client, number(2), timeout()), false);
     else if (is("get")) call(NULL);
     else if (is("role")) role();
     else if (is("voters")) voters();
@@ -270,7 +322,13 @@ int main(int argc, char **argv) {
     OAR_INIT(&node);
     node.cluster = argv[1], node.id = strtoull(argv[2], NULL, 10), node.data_dir = argv[3];
     node.address = argv[4], node.client_address = argv[5];
-    node.settings = (const char *const *)argv + 6, node.setting_count = (size_t)argc - 6;
+    node.settings = (const char *const *)argv + 6;
+    for (int i = 6; i < argc; i++) {
+        if (strncmp(argv[i], "program.name=", 13) == 0) name = argv[i] + 13;
+        else if (strncmp(argv[i], "program.former_name=", 20) == 0) former_name = argv[i] + 20;
+        else if (strncmp(argv[i], "program.version=", 16) == 0) version = argv[i] + 16;
+        else argv[6 + node.setting_count++] = argv[i];
+    }
     while (fgets(line, sizeof line, stdin) != NULL) {
         word_count = 0;
         for (char *word = strtok(line, " \n"); word != NULL && word_count < WORDS_MAX; word = strtok(NULL, " \n")) words[word_count++] = word;

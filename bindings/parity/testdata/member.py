@@ -11,13 +11,32 @@ from typing import BinaryIO
 import oarlock
 
 
-class Counter(oarlock.StateMachine):
-    def __init__(self, server_id: int) -> None:
-        self.server_id, self.value = server_id, 0
+class Counter(oarlock.StateMachine, oarlock.Versioned, oarlock.Admitter):
+    def __init__(self, server_id: int, version: int) -> None:
+        self.server_id, self.version, self.value = server_id, version, 0
+
+    def versions(self) -> tuple[int, int]:
+        return 1, self.version
+
+    def set_version(self, active: int) -> None:
+        pass
+
+    def migrate(self, to: int, entry: oarlock.Entry) -> None:
+        self.value *= 100
+
+    def admit(self, command: bytes) -> None:
+        if command == b"13":
+            raise oarlock.RejectedError("an unlucky number")
+
+    def state_hash(self) -> int:
+        return self.value
 
     def apply(self, entry: oarlock.Entry) -> bytes:
         if entry.command == b"break %d" % self.server_id:
             raise RuntimeError("broken on request")
+        if entry.command.startswith(b"skew "):
+            self.value += 1000 * (int(entry.command[5:]) == self.server_id)
+            return b"0"
         if entry.command.isdigit():
             self.value += int(entry.command)
         return b"%d" % self.value
@@ -43,6 +62,8 @@ class Program:
 
     def __init__(self, cluster: str, server_id: str, data_dir: str, address: str, client_address: str, *pairs: str):
         settings = dict(pair.split("=", 1) for pair in pairs)
+        self.name, self.version = settings.pop("program.name", "counter"), int(settings.pop("program.version", 1))
+        self.former_names = settings.pop("program.former_name", "").split()
         files = [settings.pop(f"tls.{key}") for key in oarlock.TLS._fields if f"tls.{key}" in settings]
         self.options = oarlock.NodeOptions(
             data_dir, cluster=cluster, address=address, client_address=client_address,
@@ -52,7 +73,8 @@ class Program:
         self.work_state = 0, 0  # The pair holds the term of the running work and the number of starts.
 
     def new_node(self) -> oarlock.Node:
-        self.node = oarlock.Node(self.options, self.id, Counter(self.id))
+        machine = Counter(self.id, self.version)
+        self.node = oarlock.Node(self.options, self.id, machine, application=self.name, former_names=self.former_names)
         return self.node
 
     def do_create(self, *members: str) -> None:
@@ -82,6 +104,27 @@ class Program:
 
     def do_break(self, timeout: str, server_id: str) -> str:
         return self.node.propose(f"break {server_id}".encode(), seconds(timeout)).decode()
+
+    def do_skew(self, timeout: str, server_id: str) -> str:
+        return self.node.propose(f"skew {server_id}".encode(), seconds(timeout)).decode()
+
+    def do_rules(self) -> str:
+        info = self.node.server.group_info()
+        return f"{info.version} {info.finalized} {info.held} {info.quarantined}".lower()
+
+    def do_upgrade(self, timeout: str, action: str) -> str:
+        status = self.node.upgrade(oarlock.UpgradeAction(int(action)), seconds(timeout))
+        return f"{status.version} {status.finalized} {status.held} {len(status.blockers)}".lower()
+
+    def do_verify(self, timeout: str) -> str:
+        result = self.node.verify(seconds(timeout))
+        return "equal" if result.agrees else "different" if result.differences else "incomplete"
+
+    def do_replace(self, timeout: str, server_id: str) -> None:
+        self.node.replace_state(int(server_id), seconds(timeout))
+
+    def do_release(self, timeout: str, server_id: str) -> None:
+        self.node.release_quarantine(int(server_id), seconds(timeout))
 
     def do_get(self, timeout: str) -> str:
         return self.node.server.query(b"", seconds(timeout)).decode()
@@ -127,9 +170,12 @@ class Program:
 
 
 def error_kind(request: str, error: oarlock.Error) -> str:
-    if request in ("add", "break") and error.maybe_committed:
+    if request in ("add", "break", "skew") and error.maybe_committed:
         return "unknown"
-    kinds = {oarlock.AlreadyFormatted: "exists", oarlock.NotFormatted: "nostore", oarlock.TimeoutError: "timeout"}
+    kinds = {
+        oarlock.RejectedError: "rejected", oarlock.AlreadyFormatted: "exists", oarlock.NotFormatted: "nostore",
+        oarlock.TimeoutError: "timeout",
+    }  # fmt: skip
     return next((kind for exception, kind in kinds.items() if isinstance(error, exception)), "failed")
 
 

@@ -73,6 +73,7 @@ from ._events import Event, Events
 from ._machine import Admitter, CommandError, Durable, Entry, StateMachine, Typed, Versioned
 from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember
 from ._node import Node
+from ._operate import CheckResult, Difference, ReplicaCheck, UpgradeAction, UpgradeBlocker, UpgradeStatus
 from ._proxy import connect, node_of, serve
 from ._replica import Replica
 from ._replicated import active_version, cluster_time, command, log_index, migration, query, replicated
@@ -98,5 +99,6 @@ __all__ = [
     "TransferTarget", "UnknownOutcome", "Unsupported", "UsageError", "WouldDeadlock", "__version__", "active_version",
     "cluster_time", "command", "connect", "debug_counts", "format", "format_joining", "log_index", "migration",
     "node_of", "query", "replicated", "restore", "runtime_configure", "serve", "version",
-    "Admitter", "RejectedError", "Typed", "UpgradeError", "Versioned",
+    "Admitter", "CheckResult", "Difference", "RejectedError", "ReplicaCheck", "Typed", "UpgradeAction",
+    "UpgradeBlocker", "UpgradeError", "UpgradeStatus", "Versioned",
 ]  # fmt: skip

@@ -12,7 +12,7 @@ from ctypes import byref as byref
 from ctypes import string_at as string_at
 from typing import Any, Optional
 
-from . import _abi_admin, _abi_backup, _abi_node, _abi_testing
+from . import _abi_admin, _abi_backup, _abi_node, _abi_operate, _abi_testing
 from ._abi_types import BYTES_OUT, HANDLE, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, SizedStruct, struct_fields
 from ._abi_types import RECORD as RECORD
 from ._abi_types import ClientOptions as ClientOptions
@@ -230,6 +230,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_events_next": (c_int32, (HANDLE, c_int64, POINTER(EventStruct))),
     "oar_events_free": (c_int32, (HANDLE,)),
     **_abi_backup.FUNCTIONS,
+    **_abi_operate.FUNCTIONS,
     **_abi_admin.FUNCTIONS,
     **_abi_node.FUNCTIONS,
     **_abi_testing.FUNCTIONS,

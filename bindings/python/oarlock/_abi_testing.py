@@ -18,14 +18,15 @@ CHECK_SERVER_THREADS = 4
 class ClusterOptions(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, servers u32, pull_flags u32, machine pointer, machine_new pointer, "
-        "machine_new_user_data pointer, config pointer, pull_declaration declaration"
+        "machine_new_user_data pointer, config pointer, pull_declaration declaration, application text, "
+        "former_names texts, former_name_count size"
     )
 
 
 class CheckOptions(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, machine pointer, machine_new pointer, command pointer, query pointer, user_data pointer, "
-        "seed u64, commands u32, clusters u32, clusters_from u64"
+        "seed u64, commands u32, clusters u32, clusters_from u64, previous pointer, previous_new pointer"
     )
 
 
@@ -59,16 +60,19 @@ class Vtable(SizedStruct):
     _fields_ = [("struct_size", c_uint32), ("flags", c_uint32), *CALLBACKS.items()]
 
 
+def new_vtable(callbacks: dict[str, Callable[..., Any]], declaration: Any) -> Vtable:
+    """Returns an oar_state_machine, which keeps its function pointers alive."""
+    return Vtable(declaration=declaration, **{name: CALLBACKS[name](call) for name, call in callbacks.items()})
+
+
 def run_check(
-    function: Any, callbacks: dict[str, Callable[..., Any]], declaration: Any, factories: dict[str, Callable[..., Any]], settings: dict[str, int]
+    function: Any, vtables: dict[str, Vtable], factories: dict[str, Callable[..., Any]], settings: dict[str, int]
 ) -> tuple[int, Any]:
-    """Calls a C function that checks a state machine, and returns its status and a pointer to the report. ``callbacks``
-    supplies the function pointers of oar_state_machine, and ``factories`` supplies those of oar_check_options."""
-    vtable = Vtable(declaration=declaration, **{name: CALLBACKS[name](call) for name, call in callbacks.items()})
-    functions = {name: (FACTORY if name == "machine_new" else GENERATOR)(call) for name, call in factories.items()}
-    options = CheckOptions(
-        machine=cast(byref(vtable), c_void_p), **{name: cast(pointer, c_void_p) for name, pointer in functions.items()}, **settings
-    )
+    """Calls a C function that checks a state machine, and returns its status and a pointer to the report. The keys of
+    the dictionaries are fields of oar_check_options."""
+    functions = {name: (FACTORY if name.endswith("_new") else GENERATOR)(call) for name, call in factories.items()}
+    pointers = {**{name: byref(vtable) for name, vtable in vtables.items()}, **functions}
+    options = CheckOptions(**{name: cast(pointer, c_void_p) for name, pointer in pointers.items()}, **settings)
     report = c_void_p()
     status: int = function(byref(options), byref(report))
     return status, report

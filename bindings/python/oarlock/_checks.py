@@ -41,8 +41,6 @@ class _CheckRun:
     """The state of one check run: its state machines, their captured snapshots, and any exception that aborts it."""
 
     def __init__(self, factory: Callable[[], StateMachine], command: Optional[Examples], query: Optional[Examples]) -> None:
-        self._factory = factory
-        self._flags: Optional[int] = None
         self._machines: dict[int, StateMachine] = {}
         self._captures: dict[int, Any] = {}
         self._ids = itertools.count(1)
@@ -53,30 +51,46 @@ class _CheckRun:
         self.interrupted = False
         self.in_user_code = False  # Ctrl-C may raise KeyboardInterrupt only while this is true.
         self.lib = _abi.library()
-        self._unused_machine: Optional[StateMachine] = make_machine(factory)
-        flags = pull_flags(self._unused_machine)
-        self._flags, self.declared = flags, declaration(self._unused_machine)
-        self.factories: dict[str, Callable[..., Any]] = {"machine_new": self._new_machine}
-        self.callbacks: dict[str, Callable[..., Any]] = {
-            "apply": self._apply, "query": self._query, "snapshot_prepare": self._prepare_snapshot,
-            "snapshot_write": self._write_snapshot, "snapshot_release": self._release_snapshot, "restore": self._restore, "destroy": self._destroy,
-        }  # fmt: skip
-        if flags & _abi.PULL_NO_SNAPSHOTS:
-            raise TypeError(f"{type(self._unused_machine).__name__} takes no snapshots, but the check needs them to compare states: implement snapshot and restore")
-        if flags & _abi.PULL_SCHEDULED:
-            self.callbacks.update(next_due=self._next_due, expire=self._expire)
-        if flags & _abi.PULL_STATE_HASH:
-            self.callbacks["state_hash"] = self._state_hash
-        if flags & _abi.PULL_ADMIT:
-            self.callbacks["admit"] = self._admit
-        if self.declared.version_max:
-            self.callbacks.update(set_version=self._set_version, migrate=self._migrate)
-        if self.declared.schema:
-            self.callbacks.update(set_schema=self._set_schema, change_schema=self._change_schema)
+        self.vtables: dict[str, _abi_testing.Vtable] = {}
+        self.factories: dict[str, Callable[..., Any]] = {}
+        self.add_program("machine", factory)
         if command is not None:
             self.factories["command"] = self._generator_callback(command, "a command")
         if query is not None:
             self.factories["query"] = self._generator_callback(query, "a query")
+
+    def add_program(self, field: str, factory: Callable[[], StateMachine]) -> None:
+        """Creates the callbacks and the factory of one program. ``field`` is "machine" or "previous"."""
+        unused = [make_machine(factory)]
+        flags, declared = pull_flags(unused[0]), declaration(unused[0])
+        callbacks: dict[str, Callable[..., Any]] = {
+            "apply": self._apply, "query": self._query, "snapshot_prepare": self._prepare_snapshot,
+            "snapshot_write": self._write_snapshot, "snapshot_release": self._release_snapshot, "restore": self._restore, "destroy": self._destroy,
+        }  # fmt: skip
+        if flags & _abi.PULL_NO_SNAPSHOTS:
+            raise TypeError(f"{type(unused[0]).__name__} takes no snapshots, but the check needs them to compare states: implement snapshot and restore")
+        if flags & _abi.PULL_SCHEDULED:
+            callbacks.update(next_due=self._next_due, expire=self._expire)
+        if flags & _abi.PULL_STATE_HASH:
+            callbacks["state_hash"] = self._state_hash
+        if flags & _abi.PULL_ADMIT:
+            callbacks["admit"] = self._admit
+        if declared.version_max:
+            callbacks.update(set_version=self._set_version, migrate=self._migrate)
+        if declared.schema:
+            callbacks.update(set_schema=self._set_schema, change_schema=self._change_schema)
+
+        def new_machine(machine: Any) -> None:
+            fresh = unused.pop() if unused else make_machine(factory)
+            if declaration(fresh) != declared:
+                raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different versions or schemas")
+            if pull_flags(fresh) != flags:
+                raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different optional methods")
+            machine[0] = number = next(self._ids)
+            self._machines[number] = fresh
+
+        self.vtables[field] = _abi_testing.new_vtable(callbacks, declared.pointer())
+        self.factories[f"{field}_new"] = lambda _, __, machine: self._run_guarded(lambda: new_machine(machine), test_code=True)
 
     # ---- Converting exceptions to statuses ----
 
@@ -121,18 +135,6 @@ class _CheckRun:
         return generate
 
     # ---- The callbacks ----
-
-    def _new_machine(self, _: Any, __: int, machine: Any) -> int:
-        def run() -> None:
-            fresh, self._unused_machine = self._unused_machine or make_machine(self._factory), None
-            if declaration(fresh) != self.declared:
-                raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different versions or schemas")
-            if pull_flags(fresh) != self._flags:
-                raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different optional methods")
-            machine[0] = number = next(self._ids)
-            self._machines[number] = fresh
-
-        return self._run_guarded(run, test_code=True)
 
     def _destroy(self, machine: int) -> None:
         self._machines.pop(machine, None)
@@ -296,6 +298,7 @@ def run_checks(
     query: Optional[Examples],
     settings: dict[str, int],
     server_threads: bool,
+    previous: Optional[Callable[[], StateMachine]],
 ) -> Report:
     """Calls the library's check function. Raises an exception unless the state machine has passed."""
     forbid_on_machine_thread("checking a state machine")
@@ -306,11 +309,13 @@ def run_checks(
         if name != "flags":
             _abi.checked_int(value, name, 1, 2**64 - 1 if name in ("seed", "clusters_from") else COUNT_MAX)
     check = _CheckRun(factory, command, query)
+    if previous is not None:
+        check.add_program("previous", previous)
     lib, thread = _abi.library(), threading.get_ident()
     machine_threads.add(thread)
     try:
         with check.interruptible():
-            status, pointer = _abi_testing.run_check(getattr(lib, function), check.callbacks, check.declared.pointer(), check.factories, settings)
+            status, pointer = _abi_testing.run_check(getattr(lib, function), check.vtables, check.factories, settings)
     finally:
         machine_threads.discard(thread)
     if check.abort_error is not None:

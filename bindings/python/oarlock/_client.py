@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Optional, TypeVar, Union
 
-from . import _abi, _lifecycle
+from . import _abi, _lifecycle, _operate
 from ._abi_backup import BACKUP_HISTORY, BackupOptions
 from ._admin import AdminCaller
 from ._backup import BackupInfo, call_for_backup_info
@@ -16,6 +16,7 @@ from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, t
 from ._calls import CallFuture, call_functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
+from ._operate import CheckResult, UpgradeAction, UpgradeStatus
 from ._status import ReadFrom
 
 T = TypeVar("T")
@@ -76,8 +77,8 @@ class Client(AdminCaller):
 
     ``read_from`` selects which servers answer queries. Durations are in seconds; None selects the default.
 
-    The client calls group 1 unless you set ``group``. In a cluster with several groups, backups and membership changes
-    raise UsageError unless ``group`` is set, because they cover only one group.
+    The client calls group 1 unless you set ``group``. In a cluster with several groups, backups, membership changes,
+    upgrades and state checks raise UsageError unless ``group`` is set, because they cover only one group.
     """
 
     def __init__(
@@ -159,6 +160,32 @@ class Client(AdminCaller):
         options = BackupOptions(flags=BACKUP_HISTORY if history else 0, server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)
         return self._run_blocking(lambda: call_for_backup_info(function, self._handle.number, options, name, to_nanoseconds(timeout)))
+
+    def upgrade(self, action: UpgradeAction = UpgradeAction.SHOW, timeout: Optional[float] = None) -> UpgradeStatus:
+        """Has the leader perform an action, and returns the group's status afterwards. Every action is safe to repeat.
+        Raises UpgradeError if the leader refuses the action. Like the next three methods, it waits up to 15 s for a
+        leader."""
+        return self._run_blocking(lambda: _operate.upgrade(self._handle.number, action, to_nanoseconds(timeout)))
+
+    def verify(self, timeout: Optional[float] = None, *, dismiss: bool = False) -> CheckResult:
+        """Compares the replicas now. Neither a difference nor an unreachable member is an error: check
+        ``CheckResult.agrees``. ``dismiss`` first ends the reports of different results and restores, which no check can
+        end."""
+        return self._run_blocking(lambda: _operate.verify(self._handle.number, dismiss, to_nanoseconds(timeout)))
+
+    def replace_state(self, server_id: int, timeout: Optional[float] = None) -> None:
+        """Replaces the state of a server that differs with the leader's, which a majority must share. The server keeps
+        a copy of its old state. Call ``verify`` afterwards: it ends the quarantine."""
+        self._call_about_server(_abi.library().client_replace_state, server_id, timeout)
+
+    def release_quarantine(self, server_id: int, timeout: Optional[float] = None) -> None:
+        """Makes a quarantined server serve again, although its state differs from the majority's. That state can then
+        spread to other servers through snapshots."""
+        self._call_about_server(_abi.library().client_release_quarantine, server_id, timeout)
+
+    def _call_about_server(self, function: Any, server_id: int, timeout: Optional[float]) -> None:
+        server, nanos = _abi.checked_int(server_id, "server_id", 1), to_nanoseconds(timeout)
+        self._run_blocking(lambda: _abi.check(function(self._handle.number, server, nanos)))
 
     def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the status of the server that the client is connected to."""

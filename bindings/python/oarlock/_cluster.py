@@ -5,10 +5,10 @@ from __future__ import annotations
 import logging
 import threading
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Generic, Optional, Union, cast
 
-from . import _abi, _abi_admin, _abi_testing, _lifecycle
+from . import _abi, _abi_admin, _abi_node, _abi_testing, _lifecycle
 from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, wait_in_intervals
 from ._calls import CallFuture
 from ._client import Client, client_flags
@@ -91,6 +91,15 @@ class _ServerRun:
                 thread.join(join_timeout)
 
 
+def _name_fields(application: str, former_names: Sequence[str]) -> dict[str, Any]:
+    """Returns the fields of oar_cluster_options that name the application."""
+    if isinstance(former_names, str):
+        raise TypeError("former_names must be a list of names, not a str")
+    former = [_abi.checked_text(name, "a former name") for name in former_names]
+    name = _abi.checked_text(application, "application")
+    return {"application": name, "former_names": _abi_node.string_array(former), "former_name_count": len(former)}
+
+
 def _cluster_options(machine: StateMachine, **others: Any) -> _abi_testing.ClusterOptions:
     return _abi_testing.ClusterOptions(
         flags=_abi_testing.CLUSTER_PULL, pull_flags=pull_flags(machine), pull_declaration=declaration(machine).pointer(), **others
@@ -100,11 +109,11 @@ def _cluster_options(machine: StateMachine, **others: Any) -> _abi_testing.Clust
 class _ClusterCore:
     """State shared with server threads, kept separate so that the Cluster can be garbage-collected while they run."""
 
-    def __init__(self, factory: Callable[[], StateMachine], servers: int, config: Optional[Config]) -> None:
-        self._factory = factory
+    def __init__(self, factory: Callable[[], StateMachine], servers: int, config: Optional[Config], names: dict[str, Any]) -> None:
+        self._factory, self._names = factory, names
         self._unused_machine: Optional[StateMachine] = self._new_machine()
         self._features = pull_flags(self._unused_machine), declaration(self._unused_machine)
-        options = _cluster_options(self._unused_machine, servers=servers, config=None if config is None else config.handle)
+        options = _cluster_options(self._unused_machine, servers=servers, config=None if config is None else config.handle, **names)
         self.handle = _lifecycle.Handle(_abi.call_for_handle(_abi.library().cluster_new, _abi.byref(options)), "cluster")
         self.runs: dict[int, _ServerRun] = {}
         self.failures: list[BaseException] = []
@@ -118,12 +127,13 @@ class _ClusterCore:
         pull_flags(machine)  # This raises TypeError if a required method is missing.
         return machine
 
-    def set_machine(self, factory: Callable[[], StateMachine]) -> None:
+    def set_machine(self, factory: Callable[[], StateMachine], names: Optional[dict[str, Any]]) -> None:
         forbid_on_machine_thread("replacing the state machine")
         _lifecycle.forbid_after_fork()
         with self._lock:
-            machine = make_machine(factory)
-            _abi.check(_abi.library().cluster_set_machine(self.handle.number, _abi.byref(_cluster_options(machine))))
+            machine, names = make_machine(factory), names or self._names
+            _abi.check(_abi.library().cluster_set_machine(self.handle.number, _abi.byref(_cluster_options(machine, **names))))
+            self._names = names
             self._factory, self._unused_machine, self._features = factory, machine, (pull_flags(machine), declaration(machine))
 
     def record_failure(self, error: BaseException) -> None:
@@ -221,16 +231,18 @@ class Cluster(Generic[Machine]):
 
     These are real servers that use threads and real time, but no ports or files. ``machine`` is called to create a
     state machine each time a server starts. ``config`` sets timing, snapshots, limits and sizes; the default has short
-    timeouts. Entering the ``with`` block or calling ``start`` starts all servers.
+    timeouts. Entering the ``with`` block or calling ``start`` starts all servers. ``application`` is as in ``Server``.
 
     If a state machine raises an exception, its replica stops, as in production. ``failures()`` returns these
     exceptions. If the test neither calls ``failures()`` nor receives the failure from another method, leaving the
     ``with`` block raises the first exception.
     """
 
-    def __init__(self, machine: Callable[[], Machine], servers: int = 3, *, config: Optional[Config] = None) -> None:
+    def __init__(
+        self, machine: Callable[[], Machine], servers: int = 3, *, config: Optional[Config] = None, application: str = ""
+    ) -> None:
         self._servers = _abi.checked_int(servers, "servers", 1, 9)
-        self._core = _ClusterCore(machine, servers, config)
+        self._core = _ClusterCore(machine, servers, config, _name_fields(application, ()))
         self._client: Optional[Client] = None
         self._client_lock = threading.Lock()
 
@@ -250,10 +262,15 @@ class Cluster(Generic[Machine]):
             if run is None or run.handle.closed:
                 self._core.start(server_id)
 
-    def set_machine(self, machine: Callable[[], StateMachine]) -> None:
+    def set_machine(
+        self, machine: Callable[[], StateMachine], *, application: Optional[str] = None, former_names: Sequence[str] = ()
+    ) -> None:
         """Replaces the state machine for every server that starts after this call; running servers keep theirs. To test
-        a rolling upgrade, call it and then restart the servers one at a time."""
-        self._core.set_machine(machine)
+        a rolling upgrade, call it and then restart the servers one at a time. Without ``application``, the application
+        keeps its names."""
+        if application is None and former_names:
+            raise UsageError("former_names is set without application: pass the new name too")
+        self._core.set_machine(machine, None if application is None else _name_fields(application, former_names))
 
     def stop(self, server: Optional[ServerOrId] = None) -> None:
         """Stops a server cleanly. Without an argument, stops all servers."""

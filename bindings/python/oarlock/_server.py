@@ -78,6 +78,16 @@ class GroupInfo(NamedTuple):
     """The priority of this server. Leadership moves to a server with a higher priority."""
     apply_hung: bool = False
     """Whether the state machine is hung: it has finished no pending entry within an election timeout."""
+    version: int = 1
+    """The active version of the application."""
+    finalized: bool = False
+    """Whether the group uses versions and schemas."""
+    held: bool = False
+    """Whether an operator holds the activation of new versions and schemas."""
+    differs: bool = False
+    """Whether some replicas of the group differ. ``Server.problems`` names them."""
+    quarantined: bool = False
+    """Whether this replica differs from the majority, and therefore serves no reads."""
 
 
 LOG_JOIN_SECONDS = 2.0  # A closing server waits this long for the log handlers to finish.
@@ -457,7 +467,8 @@ class Server(AdminCaller):
             i.sessions, i.commands, i.voters, i.learners, bool(i.fenced), bool(i.refused), i.membership_index,
             bool(i.flags & _abi.GROUP_CHANGING), bool(i.flags & _abi.GROUP_REMOVED), bool(i.flags & _abi.GROUP_TRANSFERRING), i.successor,
             bool(i.flags & _abi.GROUP_LEASE), bool(i.flags & _abi.GROUP_STORAGE_HUNG), i.priority,
-            bool(i.flags & _abi.GROUP_APPLY_HUNG),
+            bool(i.flags & _abi.GROUP_APPLY_HUNG), i.version, bool(i.flags & _abi.GROUP_FINALIZED), bool(i.flags & _abi.GROUP_HELD),
+            bool(i.flags & _abi.GROUP_DIFFERS), bool(i.flags & _abi.GROUP_QUARANTINED),
         )  # fmt: skip
 
     def events(self, log_levels: Optional[str] = None, room: int = 0) -> Events:

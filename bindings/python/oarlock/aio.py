@@ -27,6 +27,7 @@ from ._config import Path
 from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, UnknownOutcome, UsageError
 from ._members import Change, Member, Membership, MembershipPlan
+from ._operate import CheckResult, UpgradeAction, UpgradeStatus
 from ._server import Leadership, Server
 
 T = TypeVar("T")
@@ -202,6 +203,22 @@ class Client:
     ) -> BackupInfo:
         """Writes a backup of the cluster to a file: see ``oarlock.Client``."""
         return await _run_in_thread(partial(self._client.backup, path, timeout, history=history, server=server))
+
+    async def upgrade(self, action: UpgradeAction = UpgradeAction.SHOW, timeout: Optional[float] = None) -> UpgradeStatus:
+        """Has the leader perform an action of an upgrade: see ``oarlock.Client``."""
+        return await _run_in_thread(partial(self._client.upgrade, action, timeout))
+
+    async def verify(self, timeout: Optional[float] = None, *, dismiss: bool = False) -> CheckResult:
+        """Compares the replicas now: see ``oarlock.Client``."""
+        return await _run_in_thread(partial(self._client.verify, timeout, dismiss=dismiss))
+
+    async def replace_state(self, server_id: int, timeout: Optional[float] = None) -> None:
+        """Replaces the state of a server that differs with the leader's: see ``oarlock.Client``."""
+        await _run_in_thread(partial(self._client.replace_state, server_id, timeout))
+
+    async def release_quarantine(self, server_id: int, timeout: Optional[float] = None) -> None:
+        """Makes a quarantined server serve again, although its state differs: see ``oarlock.Client``."""
+        await _run_in_thread(partial(self._client.release_quarantine, server_id, timeout))
 
     async def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the status of the server that the client is connected to."""

@@ -28,6 +28,7 @@ def check_state_machine(
     snapshots_vary: bool = False,
     snapshots_unchecked: bool = False,
     server_threads: bool = True,
+    previous: Optional[Callable[[], StateMachine]] = None,
 ) -> Report:
     """Checks that a state machine follows the rules of StateMachine, and raises CheckFailed (an AssertionError) if it
     does not. The check takes about a second, so run it after every change::
@@ -43,6 +44,9 @@ def check_state_machine(
     ``seed`` (1 or greater) determines the commands, the queries and the corruption. ``commands`` is the number of
     commands to run.
 
+    ``previous`` creates a state machine of the program that runs before an upgrade. If it is set, the checks also take
+    a group from that program to ``machine``. Both programs get the same commands.
+
     States are compared by ``state_hash`` or by their snapshots. Set ``snapshots_vary`` if equal states may produce
     different snapshots. Set ``snapshots_unchecked`` if ``restore`` does not detect corrupted bytes; ``restore`` must
     still reject a truncated snapshot.
@@ -56,7 +60,7 @@ def check_state_machine(
     Pass ``server_threads=False`` to skip it.
     """
     flags = _check_flags(snapshots_vary, snapshots_unchecked)
-    return run_checks("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads)
+    return run_checks("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads, previous)
 
 
 def simulate(
@@ -71,6 +75,7 @@ def simulate(
     snapshots_vary: bool = False,
     snapshots_unchecked: bool = False,
     server_threads: bool = True,
+    previous: Optional[Callable[[], StateMachine]] = None,
 ) -> Report:
     """Runs ``check_state_machine`` and, if it passes, runs the state machine in simulated clusters, where servers
     crash, restart and restore snapshots while clients retry commands. This takes several seconds; run it before a
@@ -80,4 +85,4 @@ def simulate(
     seed always reproduces the same run.
     """
     settings = {"seed": seed, "commands": commands, "clusters": clusters, "clusters_from": clusters_from}
-    return run_checks("sim_run", machine, command, query, {"flags": _check_flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads)
+    return run_checks("sim_run", machine, command, query, {"flags": _check_flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads, previous)

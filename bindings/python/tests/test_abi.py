@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 import oarlock.testing
-from oarlock import _abi, _abi_admin, _abi_backup, _abi_node, _abi_testing, _abi_types, _errors, _status
+from oarlock import _abi, _abi_admin, _abi_backup, _abi_node, _abi_operate, _abi_testing, _abi_types, _errors, _status
 
 # These parts of the header are not bound in Python. The values give the reasons.
 BUILT_IN_PARTS = "a server in Python has one group, a built-in log and TCP"
@@ -74,6 +74,7 @@ STRUCTS = {
     "oar_backup_options": _abi_backup.BackupOptions,
     "oar_restore_options": _abi_backup.RestoreOptions,
     "oar_backup_info": _abi_backup.InfoStruct,
+    "oar_upgrade_info": _abi_operate.UpgradeInfoStruct,
     "oar_node_options": _abi_node.NodeOptionsStruct,
     "oar_identity": _abi_admin.IdentityStruct,
     "oar_change": _abi_admin.ChangeStruct,
@@ -99,6 +100,7 @@ C_TYPES = {
     "char **": ctypes.POINTER(ctypes.c_void_p),
     "void **": ctypes.POINTER(ctypes.c_void_p),
     "int *": ctypes.POINTER(ctypes.c_int),
+    "uint32_t *": ctypes.POINTER(ctypes.c_uint32),
     "uint64_t *": ctypes.POINTER(ctypes.c_uint64),
     "size_t *": ctypes.POINTER(ctypes.c_size_t),
     **{f"oar_{h} *": ctypes.c_void_p for h in HANDLES},
@@ -177,12 +179,13 @@ def test_status_names_and_class_bits_match_the_library():
 
 
 def test_constants_match_the_header():
-    constants = [item for module in (_abi, _abi_admin, _abi_backup, _abi_node, _abi_testing) for item in vars(module).items()]
+    constants = [item for module in (_abi, _abi_admin, _abi_backup, _abi_node, _abi_operate, _abi_testing) for item in vars(module).items()]
     in_python = {f"OAR_{name}": value for name, value in constants if name.isupper() and isinstance(value, int)}
     in_python.update({f"OAR_{name}": value for name, value in vars(_status).items() if name.startswith("CLASS_") and name != "CLASS_BITS"})
     in_python.update({f"OAR_ROLE_{role.name}": role.value for role in oarlock.Role})
     in_python.update({f"OAR_{level.name}": level.value for level in oarlock.Level})
     in_python.update({f"OAR_CHANGE_{kind.name}": kind.value for kind in oarlock.ChangeKind})
+    in_python.update({f"OAR_UPGRADE_{action.name}": action.value for action in oarlock.UpgradeAction})
     in_python.update({f"OAR_EVENT_{name}": kind.value for name, kind in oarlock.EventKind.__members__.items()})
     del in_python["OAR_FOREVER"]
     in_c = header.numbers()

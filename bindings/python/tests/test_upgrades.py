@@ -1,12 +1,16 @@
-"""Versions, schemas and admission of a plain state machine."""
+"""Versions, schemas, admission and state checks of a plain state machine."""
 
 from __future__ import annotations
 
+import asyncio
 import json
 
 import pytest
+from conftest import STABLE_LEADER, TIMEOUT, wait_until
+from test_durable import Ledger
 
 import oarlock
+import oarlock.aio
 import oarlock.testing
 
 
@@ -102,3 +106,84 @@ def test_an_impossible_range_of_versions_is_refused():
 
     with pytest.raises(oarlock.UsageError, match="highest version"):
         oarlock.testing.Cluster(Backwards)
+
+
+def test_the_check_compares_two_programs():
+    class Changed(Cents):
+        def apply(self, entry):
+            return super().apply(entry) + b" euros"
+
+    options = {"commands": 30, "snapshots_unchecked": True}
+    oarlock.testing.simulate(Cents, [b"1", b"20"], previous=Euros, clusters=1, **options)
+    oarlock.testing.check_state_machine(Changed, [b"1", b"20"], **options)
+    with pytest.raises(oarlock.testing.CheckFailed, match="euros"):
+        oarlock.testing.check_state_machine(Changed, [b"1", b"20"], previous=Euros, **options)
+
+
+def test_the_status_names_the_server_that_prevents_a_version():
+    with oarlock.testing.Cluster(Euros, 2, application="cash") as cluster:
+        client = cluster.client()
+        assert client.propose(b"5", TIMEOUT) == b"5"
+        cluster.stop(1)
+        cluster.set_machine(Cents, application="till")
+        with pytest.raises(oarlock.ConfigError, match='"cash"'):
+            cluster.start(1)
+        cluster.set_machine(Cents, application="till", former_names=["cash"])
+        cluster.start(1)
+        wait_until(lambda: [b.server for b in client.upgrade(timeout=TIMEOUT).blockers if "version" in b.reason] == [2])
+        assert client.upgrade(oarlock.UpgradeAction.HOLD, TIMEOUT)[:3] == (True, True, 1)
+        with pytest.raises(oarlock.UsageError, match="UpgradeAction"):
+            client.upgrade(10)
+
+
+class CentLedger(Ledger, oarlock.Versioned):
+    def versions(self):
+        return 1, 2
+
+    def set_version(self, active):
+        self.active = active
+
+    def migrate(self, to, entry):
+        self.value *= 100
+
+
+def test_a_durable_machine_migrates_once(make_config, tmp_path):
+    config, path = make_config(kind="segments"), tmp_path / "ledger"
+    with oarlock.Node(config, 1, Ledger(path)) as node:
+        assert node.propose(b"5", TIMEOUT) == b"5"
+
+    async def run_new_program():
+        ledger = CentLedger(path)
+        async with oarlock.aio.Node(config, 1, ledger) as node:
+            assert (await node.upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)).version == 2
+            assert (await node.verify(TIMEOUT)).agrees
+        assert (ledger.active, ledger.applied, json.loads(path.read_text())[1]) == (2, 0, 500)
+
+    asyncio.run(run_new_program())
+    asyncio.run(run_new_program())
+
+
+def test_a_replica_that_differs_is_reported_and_serves_no_reads():
+    class Hashed(Euros):
+        def state_hash(self):
+            return self.total
+
+    config = oarlock.Config()
+    for key, value in STABLE_LEADER.items():
+        config[key] = value
+    with oarlock.testing.Cluster(Hashed, config=config) as cluster:
+        client = cluster.client()
+        assert client.propose(b"5", TIMEOUT) == b"5"
+        wait_until(lambda: client.verify(TIMEOUT))
+        wrong = cluster.leader().server_id % 3 + 1
+        cluster.machine(wrong).total += 1
+        result = client.verify(TIMEOUT)
+        assert not result and [r.server for r in result.replicas if r.outcome == "differs"] == [wrong]
+        assert [(d.kind, d.servers, len(d.others)) for d in result.differences] == [("state", (wrong,), 2)]
+        server = cluster.server(wrong)
+        wait_until(lambda: server.group_info().quarantined and server.group_info().differs)
+        with pytest.raises(oarlock.Behind, match="quarantined"):
+            server.query(b"", TIMEOUT, consistency=oarlock.Consistency.stale())
+        client.replace_state(wrong, TIMEOUT)
+        wait_until(lambda: client.verify(TIMEOUT) and not server.group_info().quarantined)
+        assert server.query(b"", TIMEOUT) == b"5"

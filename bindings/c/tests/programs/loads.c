@@ -38,7 +38,9 @@ static oar_status query(void *sum, const void *question, size_t question_len, oa
 }
 
 static int used(void) {
-    oar_state_machine machine = {sizeof machine, 0, apply, query, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL};
+    oar_state_machine machine = {
+        .struct_size = sizeof machine, .apply = apply, .query = query,
+    };
     oar_server_options options;
     oar_config *config;
     oar_server *server;

@@ -226,6 +226,20 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
     }
 };
 
+/* The result of Client::upgrade. oar_client_upgrade describes the JSON report. */
+struct UpgradeInfo : Defaults<oar_upgrade_info> {
+    std::string report;
+};
+
+/* The result of Client::verify. oar_client_verify describes the JSON report. */
+struct CheckResult {
+    std::uint32_t verdict = 0; /* an OAR_VERDICT_ value */
+    std::string report;
+
+    /* Every member was compared, and nothing differs. */
+    bool agrees() const noexcept { return verdict == OAR_VERDICT_EQUAL; }
+};
+
 /* A cluster client. It connects on first use. */
 class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_client_propose_async, oar_client_query_async, oar_client_order_start> {
   public:
@@ -249,6 +263,24 @@ class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_cl
         Defaults<oar_backup_info> info;
         check(oar_client_backup_with(handle(), &options, path.c_str(), timeout.count(), &info));
         return info;
+    }
+    /* Has the leader perform an OAR_UPGRADE_ action, and describes the group afterwards. */
+    UpgradeInfo upgrade(std::uint32_t action = OAR_UPGRADE_SHOW, Timeout timeout = forever) {
+        UpgradeInfo info;
+        info.report = text_of([&](char **text) { return oar_client_upgrade(handle(), action, timeout.count(), &info, text); });
+        return info;
+    }
+    /* Compares the replicas now. Neither a difference nor an unreachable member is an error: check the result. */
+    [[nodiscard]] CheckResult verify(Timeout timeout = forever, std::uint32_t flags = 0) {
+        CheckResult result;
+        result.report = text_of([&](char **text) { return oar_client_verify(handle(), flags, timeout.count(), &result.verdict, text); });
+        return result;
+    }
+    /* Replaces the state of a server that differs with the leader's. Call verify afterwards: it ends the quarantine. */
+    void replace_state(std::uint64_t server_id, Timeout timeout = forever) { check(oar_client_replace_state(handle(), server_id, timeout.count())); }
+    /* Makes a quarantined server serve again, although its state differs. That state can then spread. */
+    void release_quarantine(std::uint64_t server_id, Timeout timeout = forever) {
+        check(oar_client_release_quarantine(handle(), server_id, timeout.count()));
     }
     /* Closes the client. All pending calls fail. */
     void close() { check(oar_client_close(handle())); }

@@ -23,12 +23,19 @@ inline oar_status machine_new(void *factory, std::uint64_t, void **machine) noex
     }
 }
 
+/* The names of the application in a Cluster; see oar_server_options. */
+struct Names {
+    std::string application{};
+    std::vector<std::string> former_names{};
+};
+
 /* An in-process cluster of real servers with in-memory disks and networking. Server ids are 1, 2, 3 and so on. */
 class Cluster {
   public:
     /* Starts the servers. `factory` creates a new state machine each time a server starts. */
-    explicit Cluster(Factory factory, std::uint32_t servers = 3) : factory_(std::make_unique<Factory>(std::move(factory))) {
-        with_options(*factory_, [&](oar_cluster_options &o) {
+    explicit Cluster(Factory factory, std::uint32_t servers = 3, Names names = {})
+        : factory_(std::make_unique<Factory>(std::move(factory))), names_(std::move(names)) {
+        with_options(*factory_, names_, [&](oar_cluster_options &o) {
             o.servers = servers;
             return oar_cluster_new(&o, cluster_.out());
         });
@@ -36,11 +43,12 @@ class Cluster {
     }
 
     /* Replaces the factory for every server that starts after this call. To test a rolling upgrade, call it and then
-     * restart the servers one at a time. */
-    void set_machine(Factory factory) {
+     * restart the servers one at a time. Without `names`, the application keeps its names. */
+    void set_machine(Factory factory, const std::optional<Names> &names = {}) {
         auto next = std::make_unique<Factory>(std::move(factory));
-        with_options(*next, [&](oar_cluster_options &o) { return oar_cluster_set_machine(handle(), &o); });
+        with_options(*next, names.value_or(names_), [&](oar_cluster_options &o) { return oar_cluster_set_machine(handle(), &o); });
         factory_ = std::move(next);
+        if (names) names_ = *names;
     }
 
     /* Starts a server from the data on its disk. If server_id is 0, starts every server that is not running. */
@@ -80,15 +88,19 @@ class Cluster {
     oar_cluster *handle() const noexcept { return cluster_.get(); }
 
   private:
-    template <class F> static void with_options(Factory &factory, F &&call) {
+    template <class F> static void with_options(Factory &factory, const Names &names, F &&call) {
         const Host sample(factory());
         const auto callbacks = sample.callbacks();
         Defaults<oar_cluster_options> o;
         o.machine = &callbacks, o.machine_new = machine_new, o.machine_new_user_data = &factory;
+        std::vector<const char *> former_names;
+        for (const std::string &name : names.former_names) former_names.push_back(name.c_str());
+        o.application = names.application.c_str(), o.former_names = former_names.data(), o.former_name_count = former_names.size();
         check(call(o));
     }
 
     std::unique_ptr<Factory> factory_; /* outlives the cluster */
+    Names names_;
     Handle<oar_cluster, oar_cluster_free> cluster_;
 };
 
@@ -100,9 +112,10 @@ using Generator = std::function<std::string(std::uint64_t random)>;
 using CheckOptions = Defaults<oar_check_options>;
 
 /* Shared implementation of check_state_machine and simulate. */
-template <class F> std::string run_check(F run, const Factory &factory, const Generator &command, const Generator &query, CheckOptions options) {
+template <class F> std::string run_check(F run, const Factory &factory, const Generator &command, const Generator &query, CheckOptions options,
+                                         const Factory &previous = {}) {
     struct Made {
-        const Factory &factory;
+        const Factory &factory, &previous;
         const Generator &command, &query;
         static oar_status generated(const Generator &generator, std::uint64_t random, oar_buf *made) noexcept {
             try {
@@ -114,13 +127,22 @@ template <class F> std::string run_check(F run, const Factory &factory, const Ge
                 return oar_fail("the callback threw an exception that is not a std::exception");
             }
         }
-    } made{factory, command, query};
+    } made{factory, previous, command, query};
     const Host sample(factory());
     const auto callbacks = sample.callbacks();
     options.machine = &callbacks, options.user_data = &made;
     options.machine_new = [](void *m, std::uint64_t number, void **machine) noexcept {
         return machine_new(const_cast<Factory *>(&static_cast<Made *>(m)->factory), number, machine);
     };
+    std::optional<Host> previous_sample;
+    Defaults<oar_state_machine> previous_callbacks;
+    if (made.previous) {
+        previous_callbacks = previous_sample.emplace(made.previous()).callbacks();
+        options.previous = &previous_callbacks;
+        options.previous_new = [](void *m, std::uint64_t number, void **machine) noexcept {
+            return machine_new(const_cast<Factory *>(&static_cast<Made *>(m)->previous), number, machine);
+        };
+    }
     if (command) options.command = [](void *m, std::uint64_t random, oar_buf *to) noexcept {
         return Made::generated(static_cast<Made *>(m)->command, random, to);
     };
@@ -140,6 +162,12 @@ inline std::string check_state_machine(const Factory &factory, const Generator &
 /* Runs check_state_machine, and then runs the state machine in simulated clusters whose servers crash and restart. */
 inline std::string simulate(const Factory &factory, const Generator &command = {}, const Generator &query = {}, const CheckOptions &options = {}) {
     return run_check(oar_sim_run, factory, command, query, options);
+}
+
+/* Like simulate, but the checks also upgrade a group from the program `previous` to the program `factory`. */
+inline std::string simulate_upgrade(const Factory &previous, const Factory &factory, const Generator &command = {}, const Generator &query = {},
+                                    const CheckOptions &options = {}) {
+    return run_check(oar_sim_run, factory, command, query, options, previous);
 }
 
 /* Runs oar_database_check. Set can_fail if the database overrides fail_next_write. */

@@ -1,0 +1,114 @@
+"""The results of upgrade requests and state checks."""
+
+from __future__ import annotations
+
+import enum
+import json
+from typing import NamedTuple
+
+from . import _abi, _abi_operate
+from ._errors import UsageError
+
+
+class UpgradeAction(enum.IntEnum):
+    """What ``Client.upgrade`` does. docs/upgrades.md describes the procedures."""
+
+    SHOW = 0
+    """Changes nothing."""
+    FINALIZE = 1
+    """Lets a cluster that oarlock 0.2.0 or 0.1.0 has created use versions and schemas. Afterwards, no server can go
+    back to those releases. Every member must be reachable and upgraded."""
+    FINALIZE_HELD = 2
+    """FINALIZE and HOLD in one step."""
+    HOLD = 3
+    """Stops the activation of new versions and schemas, so that servers can go back to the previous program."""
+    RELEASE = 4
+    """Ends a hold."""
+
+
+class UpgradeBlocker(NamedTuple):
+    """A member that prevents the next step of an upgrade."""
+
+    server: int
+    reason: str
+
+
+class UpgradeStatus(NamedTuple):
+    """The state of a group's upgrade, as the leader sees it."""
+
+    finalized: bool
+    held: bool
+    version: int
+    """The active version."""
+    version_min: int
+    """With ``version_max``, the versions that the leader's state machine implements."""
+    version_max: int
+    can_finalize: bool
+    """Whether the group is not finalized, and every member is ready for that."""
+    blockers: tuple[UpgradeBlocker, ...]
+
+
+class ReplicaCheck(NamedTuple):
+    """One replica's part in a ``CheckResult``."""
+
+    server: int
+    voter: bool
+    outcome: str
+    """One of "agrees", "differs", "not_compared" and "no_answer"."""
+    reason: str
+    """Why the replica was not compared or did not answer."""
+    quarantined: bool
+
+
+class Difference(NamedTuple):
+    """A difference between replicas."""
+
+    kind: str
+    """One of "state", "results" and "restore"."""
+    servers: tuple[int, ...]
+    """The servers that differ from ``others``. If no server stands out, it lists all, and ``others`` is empty."""
+    others: tuple[int, ...]
+    first: int
+    """The difference arose in one of the entries from ``first`` to ``last``, both included."""
+    last: int
+    text: str
+    """A description for the operator, with the next step."""
+
+
+class CheckResult(NamedTuple):
+    """The result of ``Client.verify``."""
+
+    agrees: bool
+    """Whether every member was compared and nothing differs."""
+    index: int  # type: ignore[assignment]  # The field deliberately hides tuple.index.
+    """The entry after which the replicas were compared."""
+    replicas: tuple[ReplicaCheck, ...]
+    differences: tuple[Difference, ...]
+    """All current differences, including those found earlier."""
+
+    def __bool__(self) -> bool:
+        """Returns ``agrees``. Otherwise, ``assert client.verify()`` could never fail."""
+        return self.agrees
+
+
+def upgrade(client: int, action: UpgradeAction, nanos: int) -> UpgradeStatus:
+    """Calls oar_client_upgrade."""
+    if not isinstance(action, UpgradeAction):
+        raise UsageError(f"action is {action!r}: it must be an UpgradeAction, such as UpgradeAction.HOLD")
+    i = _abi_operate.UpgradeInfoStruct()
+    report = json.loads(_abi.call_for_text(_abi.library().client_upgrade, client, action, nanos, _abi.byref(i)))
+    blockers = tuple(UpgradeBlocker(b["server"], b["reason"]) for b in report["blockers"])
+    finalized, held = bool(i.flags & _abi.GROUP_FINALIZED), bool(i.flags & _abi.GROUP_HELD)
+    return UpgradeStatus(finalized, held, i.version, i.version_min, i.version_max, bool(i.can_finalize), blockers)
+
+
+def verify(client: int, dismiss: bool, nanos: int) -> CheckResult:
+    """Calls oar_client_verify."""
+    verdict, reference = _abi_operate.new_verdict()
+    flags = _abi_operate.VERIFY_DISMISS if dismiss else 0
+    report = json.loads(_abi.call_for_text(_abi.library().client_verify, client, flags, nanos, reference))
+    replicas = tuple(ReplicaCheck(*(r[key] for key in ReplicaCheck._fields)) for r in report["replicas"])
+    differences = tuple(
+        Difference(d["kind"], tuple(d["servers"]), tuple(d["others"]), d["first"], d["last"], d["text"]) for d in report["differences"]
+    )
+    return CheckResult(verdict.value == _abi_operate.VERDICT_EQUAL, report["index"], replicas, differences)
