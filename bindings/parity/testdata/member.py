@@ -11,7 +11,7 @@ from typing import BinaryIO
 import oarlock
 
 
-class Counter(oarlock.StateMachine, oarlock.Versioned, oarlock.Admitter):
+class Counter(oarlock.Versioned, oarlock.Admitter):
     def __init__(self, server_id: int, version: int) -> None:
         self.server_id, self.version, self.value = server_id, version, 0
 
