@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections.abc import Callable
 from typing import Any, BinaryIO, Optional
 
@@ -14,11 +15,13 @@ from ._machine import Admitter, CommandError, Entry, Typed, Versioned
 from ._msgpack import pack, unpack
 from ._replicated import Method, Model, get_model, running
 from ._schema import ProgramMismatch, Schema
-from ._snapshots import decode_snapshot, encode_legacy_snapshot, encode_snapshot
+from ._snapshots import decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._state_hash import hash_state
 from ._types import Field
 
 log = logging.getLogger("oarlock")
+
+WARNINGS_MAX = 100  # A warning can quote a value, so there may be any number of different ones.
 
 # These texts can be part of a replicated result: do not reword them.
 NOTHING_ACTIVE = "no command is active yet"  # A group returns this refusal until its first versions are activated.
@@ -116,6 +119,8 @@ class Replica(Versioned, Typed, Admitter):
         self.active: dict[str, int] = {}  # The version of each command that the group executes.
         self.has: dict[int, dict[str, int]] = {}  # The newest versions that each server supports.
         self._warned: set[str] = set()
+        self._probe_at = 0.0  # When a command is next followed by a test whether a snapshot would work.
+        self._awaits_first_schema = False
         self._use_schema(Schema(self.model.items))
 
     # ---- Versions and schemas ----
@@ -144,11 +149,12 @@ class Replica(Versioned, Typed, Admitter):
     def set_schema(self, items: Optional[list[str]], legacy: bool) -> None:
         """Selects the rules. Raises an exception if the class cannot hold the state of a group with this schema."""
         self._use_schema(None if legacy else Schema(items or self.model.items))
+        self._awaits_first_schema = legacy or not items
 
     def change_schema(self, items: list[str]) -> None:
         """Activates a schema. Each field that it adds gets its initial value, unless it is the group's first schema."""
-        first, before = self._schema is None, self._fields
-        self._use_schema(Schema(items))
+        first, before = self._awaits_first_schema, self._fields
+        self.set_schema(items, legacy=False)
         if not first and {t.path: t.inactive for t in before.walk()} != {t.path: t.inactive for t in self._fields.walk()}:
             # This is what a replica gets that restores a snapshot just before this entry. Changing the objects in place
             # would also change constants of the program that a command has stored.
@@ -199,14 +205,18 @@ class Replica(Versioned, Typed, Admitter):
             return pack(["", None])
         self._time = entry.time
         if self._schema is not None:
-            return self._execute(entry.index, self._call_active, self._schema, "command", name, sent)
-        if name == "":
+            result = self._execute(entry.index, self._call_active, self._schema, "command", name, sent)
+        elif name == "":
             return self._apply_versions(sent)
-        if not self.active:
+        elif not self.active:
             return pack([NOTHING_ACTIVE, None])
-        if name not in self.active:
+        elif name not in self.active:
             return pack(["AttributeError: " + NOT_ACTIVE.format(name), None])
-        return self._execute(entry.index, self.model.commands[name, self.active[name]].execute, self.state, sent)
+        else:
+            result = self._execute(entry.index, self.model.commands[name, self.active[name]].execute, self.state, sent)
+        if time.monotonic() >= self._probe_at:
+            self._probe_snapshot(entry.index)
+        return result
 
     def query(self, request: bytes) -> bytes:
         """Executes a query method. If the method name is empty, returns what callers need to know about the group."""
@@ -280,23 +290,48 @@ class Replica(Versioned, Typed, Admitter):
     # ---- Snapshots ----
 
     def state_hash(self) -> int:
-        """Returns a hash of the fields of the active schema."""
+        """Returns a hash of the fields of the active schema. Raises TypeError, which names the field, if a snapshot
+        would fail. The state checks then show a problem in the status, long before the next snapshot is due."""
+        self._require_storable()
         return hash_state(self._fields, self.state, [self._time, self.active, self.has] if self._schema is None else self._time)
 
     def snapshot(self, writer: BinaryIO) -> None:
         """Writes the fields of the active schema. Raises TypeError, which names the field, if a value cannot be stored."""
+        written, tagged = self._write_state()
         if self._schema is not None:
-            writer.write(encode_snapshot(self._write_state()[0], self._time))
-            return
+            writer.write(encode_snapshot(written, self._time))
+        else:
+            writer.write(encode_legacy_snapshot(self.model, self.state, written, tagged, self.active, self.has, self._time))
+
+    def _require_storable(self) -> None:
+        written, tagged = self._write_state()
+        if self._schema is None and tagged:
+            require_legacy_types(self.model, self.state, written)
+
+    def _probe_snapshot(self, index: int) -> None:
+        """Logs a value that cannot be stored. A single server makes no state checks, and that is where programs are
+        developed. The probe takes 1% of the time while the state is small, and 0.01% once it would delay calls."""
+        started = time.thread_time()
         try:
-            written, tagged = self._write_state()
-        except _state.Unstorable as error:
-            # Earlier releases take this snapshot and lose the value. A program that works with them must still work.
-            self._warn_once(f"a restart from this snapshot changes the state: {error}")
-            written, tagged = None, True
-        writer.write(encode_legacy_snapshot(self.model, self.state, written, tagged, self.active, self.has, self._time))
+            self._require_storable()
+        except Exception as error:  # The probe runs at different entries on each server, so it must never stop one.
+            self._warn_once(f"snapshots and backups fail: {error}", f" (noticed after entry {index})")
+        took = time.thread_time() - started
+        self._probe_at = time.monotonic() + took * (100 if took < 0.01 else 10_000)
 
     def _write_state(self) -> tuple[Any, bool]:
+        """Returns the state as plain values, and whether they contain tags. In a group that is not finalized, the
+        state is None if it cannot be written exactly."""
+        try:
+            return self._write_exact_state()
+        except _state.Unstorable as error:
+            if self._schema is not None:
+                raise
+            # Earlier releases may take this snapshot and lose the value. A program that works with them must still work.
+            self._warn_once(f"a restart from a snapshot cannot bring back the exact state: {error}")
+            return None, True
+
+    def _write_exact_state(self) -> tuple[_state.Written, bool]:
         changed = self.model.changed_class_attribute()
         if changed is not None:
             raise _state.Unstorable(
@@ -309,10 +344,10 @@ class Replica(Versioned, Typed, Admitter):
             self._warn_once(f"a snapshot cannot store {where}, which is not a field: a restore runs the constructor to create it")
         return written, writer.tagged
 
-    def _warn_once(self, text: str) -> None:
-        if text not in self._warned:
+    def _warn_once(self, text: str, detail: str = "") -> None:
+        if text not in self._warned and len(self._warned) < WARNINGS_MAX:
             self._warned.add(text)
-            log.warning("%s", text)
+            log.warning("%s%s", text, detail)
 
     def restore(self, reader: BinaryIO) -> None:
         """Restores a snapshot. Raises TypeError, which names the field, if the class cannot hold its state."""

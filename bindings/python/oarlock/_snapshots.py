@@ -19,6 +19,7 @@ from ._state import EXTRA_DEPTH, PACK_DEPTH, Unstorable, Written
 from ._types import Type
 
 FORMAT = 2
+_ENCODING_ERRORS = (TypeError, ValueError, AttributeError, OverflowError, RecursionError)
 
 
 class Snapshot(NamedTuple):
@@ -43,15 +44,27 @@ def encode_legacy_snapshot(
     state, and ``tagged`` is false if the older format can hold it as it is."""
     try:
         fields = pack(model.encode_state(state) if written is None or tagged else written.state, EXTRA_DEPTH - 1)
-    except (TypeError, ValueError, AttributeError, OverflowError, RecursionError) as error:
-        advice = "replace the value" if written is None else "replace the value, or run `oarlock upgrade finalize`"
-        raise Unstorable(f"{_find_culprit(model.state, state)} cannot be stored ({error}): {advice}") from None
+    except _ENCODING_ERRORS as error:
+        raise _unstorable(model, state, written, error) from None
     entries = list(active.items())
     if written is not None and tagged and entries:  # Without an active command, the state is still the initial one.
         exact: Any = pack(tuple(written), PACK_DEPTH, extended=True)
         entries.insert(0, (entries[0][0], exact))
     table = b"".join(pack(part) for entry in entries for part in entry)
     return b"".join((pack_header("list", 4), fields, pack_header("dict", len(entries)), table, pack(has), pack(time)))
+
+
+def require_legacy_types(model: Model, state: Any, written: Optional[Written]) -> None:
+    """Raises Unstorable if a value has a type that the older format cannot hold at its position."""
+    try:
+        model.encode_state(state)
+    except _ENCODING_ERRORS as error:
+        raise _unstorable(model, state, written, error) from None
+
+
+def _unstorable(model: Model, state: Any, written: Optional[Written], error: Exception) -> Unstorable:
+    advice = "replace the value" if written is None else "replace the value, or run `oarlock upgrade finalize`"
+    return Unstorable(f"{_find_culprit(model.state, state)} cannot be stored in a snapshot ({error}): {advice}")
 
 
 def _find_culprit(t: Type, value: Any) -> str:
@@ -66,7 +79,7 @@ def _find_culprit(t: Type, value: Any) -> str:
     for inner, item in parts:
         try:
             pack(encoders[inner](item), EXTRA_DEPTH - 2)
-        except (TypeError, ValueError, AttributeError, OverflowError, RecursionError):
+        except _ENCODING_ERRORS:
             return _find_culprit(inner, item)
     return t.where
 

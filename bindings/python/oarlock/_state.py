@@ -8,8 +8,8 @@ written as a Tagged list:
     dict, Counter, OrderedDict    followed by keys and values in turn; defaultdict has the name of its factory first
     Decimal, date, ...            followed by the value in the form that VALUES gives
     object FIELDS ATTRIBUTES      a dataclass instance with attributes that are not fields
-    at PATH VALUE                 an instance of the dataclass that the state declares at PATH
-    enum CLASS NAME
+    at PATHS NAME VALUE           an instance of the dataclass declared at one of PATHS, or else of the one called NAME
+    enum CLASS VALUE
     instance CLASS BASE ATTRIBUTES  another dataclass, or a subclass of a built-in type whose contents are BASE
     shared NUMBER                 a value with several references, which is in the table of shared values
     initial                       an attribute that still has its value from the initial state
@@ -84,7 +84,8 @@ class Written(NamedTuple):
     """A state as plain values."""
 
     state: Any
-    shared: dict[int, list[Any]]  # For each number, the path of the declared type and the value.
+    # Shared values are written as if declared as Any, because a later program may drop any field that refers to them.
+    shared: dict[int, Any]
 
 
 def classes_in(root: Type) -> dict[type, Type]:
@@ -117,9 +118,10 @@ class Writer:
 
     def __init__(self, root: Type, initial: dict[str, bytes], copying: bool = False) -> None:
         self._root, self._classes, self._initial, self._copying = root, classes_in(root), initial, copying
+        self._paths = {cls: [t.path for t in root.walk() if t.cls is cls] for cls in self._classes}
         self._seen: dict[int, Any] = {}  # It holds the objects, so that their ids are not reused.
         self._numbers: dict[int, int] = {}  # The ids of values with several references.
-        self._shared: dict[int, list[Any]] = {}
+        self._shared: dict[int, Any] = {}
         self._top: Any = None
         self.tagged = False  # The result contains a Tagged.
         self.recreated: set[str] = set()  # The attributes that were left to their constructors.
@@ -151,10 +153,9 @@ class Writer:
             return self._tag("shared", self._numbers.setdefault(identity, len(self._numbers)))
         self._seen[identity] = value
         number = self._numbers.get(identity)
-        plain = self._contents(t, value, cls, where, depth)
         if number is None:
-            return plain
-        self._shared[number] = [t.path, plain]
+            return self._contents(t, value, cls, where, depth)
+        self._shared[number] = self._contents(ANY, value, cls, where, depth)
         return self._tag("shared", number)
 
     def _contents(self, t: Type, value: Any, cls: Any, where: str, depth: int) -> Any:
@@ -167,7 +168,7 @@ class Writer:
         if cls in VALUES and (plain := VALUES[cls][0](value)) is not None:
             return self._tag(cls.__name__, plain)
         if cls in self._classes:
-            return self._tag("at", self._classes[cls].path, self._object(self._classes[cls], value, where, depth + 1))
+            return self._tag("at", self._paths[cls], cls.__name__, self._object(self._classes[cls], value, where, depth + 1))
         name, base = f"{cls.__module__}:{cls.__qualname__}", _base_of(cls)
         if _find_class(name) is cls:
             if isinstance(value, enum.Enum):
@@ -279,8 +280,8 @@ class Reader:
 
     def __init__(self, root: Type, initial: Any, legacy: bool) -> None:
         self._root, self._initial, self._legacy = root, initial, legacy
-        self._types = {t.path: t for t in root.walk()}
-        self._types[ANY.path] = ANY
+        self._paths = {t.path: t for t in root.walk() if t.kind == "object"}
+        self._names = {cls.__name__: t for cls, t in classes_in(root).items()}
         self._shared: dict[int, Any] = {}
         self._built: dict[int, Any] = {}
         self._unconstructed: list[tuple[Type, Any, dict[str, Any], list[Field]]] = []
@@ -340,12 +341,14 @@ class Reader:
         if tag == "shared":
             if items[0] in self._built:
                 return self._built[items[0]]
-            path, plain = self._shared[items[0]]
-            return self._value(self._types.get(path, t), plain, initial, items[0])
+            return self._value(ANY, self._shared[items[0]], initial, items[0])
         if tag == "object" and t.kind == "object":
             return self._object(t, items[0], items[1], initial, number)
-        if tag == "at" and items[0] in self._types:
-            return self._value(self._types[items[0]], items[1], None, number)
+        if tag == "at":
+            declared = next((self._paths[path] for path in items[0] if path in self._paths), self._names.get(items[1]))
+            if declared is None:
+                raise TypeError(f"the snapshot has an instance of {items[1]}: keep a field that declares this class")
+            return self._value(declared, items[2], initial, number)
         if tag in ("enum", "instance"):
             return self._instance(t, tag, items, number)
         cls = _CLASSES.get(tag)

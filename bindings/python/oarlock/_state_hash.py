@@ -3,7 +3,8 @@
 A hash that differs can quarantine a replica, so it ignores differences that programs usually do not notice: the order
 of dicts and sets, an int for a float, a tuple for a list, subclasses of containers, and which values are shared.
 Replicas that restored a snapshot of oarlock 0.2.0 have such differences. It also ignores attributes that are not
-fields, which are often caches.
+fields, which are often caches, and each top-level field that contains a cycle: without regard to sharing, the number of
+paths through such a field can be exponential.
 """
 
 from __future__ import annotations
@@ -28,8 +29,12 @@ def _encode(value: Any) -> bytes:
 def hash_state(root: Type, state: Any, rest: Any) -> int:
     """Returns a 64-bit hash of the fields in ``root``, and of the plain value ``rest``. It accepts every state."""
     hasher = _Hasher(root)
-    data = _encode([hasher.normalize(root, state, 0), hasher.normalize(ANY, rest, 0)])
+    data = _encode([hasher.normalize_state(root, state), hasher.normalize(ANY, rest, 0)])
     return int.from_bytes(hashlib.sha256(data).digest()[:8], "big")
+
+
+class _Cycle(Exception):
+    """A value contains itself, or is nested too deeply to tell."""
 
 
 class _Hasher:
@@ -39,12 +44,22 @@ class _Hasher:
         self._fields = {t: [(f.name, f.type) for f in sorted(t.fields, key=lambda f: f.stored)] for t in root.walk()}
         self._open: set[int] = set()
 
+    def normalize_state(self, root: Type, state: Any) -> list[Any]:
+        fields = []
+        for name, t in self._fields[root]:
+            self._open = {id(state)}
+            try:
+                fields.append(self.normalize(t, getattr(state, name, None), 1))
+            except _Cycle:
+                fields.append(...)
+        return fields
+
     def normalize(self, t: Type, value: Any, depth: int) -> Any:
         cls = type(value)
         if cls in SCALARS:
             return float(value) if cls is int and t.cls is float and value.bit_length() < 1024 else value
         if depth > DEPTH_MAX + EXTRA_DEPTH or id(value) in self._open:
-            return ...
+            raise _Cycle
         self._open.add(id(value))
         normal = self._contents(t, value, cls, depth + 1)
         self._open.remove(id(value))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import collections
 import io
 import random
+import re
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -86,6 +87,25 @@ def test_only_an_os_error_that_the_application_raises_is_a_result():
     assert call(oarlock.Replica(Old), "fail", Own=True) == ["PermissionError: not yours", None]
     with pytest.raises(FileNotFoundError):
         call(oarlock.Replica(Old), "fail", Own=False)
+
+
+@pytest.mark.parametrize("legacy", [False, True])
+def test_a_value_that_cannot_be_stored_is_logged_after_a_command(legacy, caplog):
+    replica = replica_of(Old, None if legacy else oarlock.Replica(Old).schema())
+    call(replica, "", Versions=replica.model.newest)
+    replica.state.items["f"] = print
+    assert call(replica, "put", 7, Key="a", Seed=1) == ["", None]
+    assert re.search(r"snapshots and backups fail: Old\.items .*entry 7", caplog.text)
+
+
+def test_the_first_schema_of_a_group_resets_nothing():
+    replica = replica_of(New, None)
+    call(replica, "", Versions=replica.model.newest)
+    call(replica, "put", Key="a", Seed=1)
+    replica.set_schema(None, legacy=False)  # A server announces this just before the first schema.
+    before = replica.state
+    replica.change_schema(oarlock.Replica(Old).schema())
+    assert replica.state is before and replica.state.calls == 101
 
 
 def test_a_lock_fences_with_the_index_only_after_finalizing():
