@@ -59,6 +59,9 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 	case meta.Group != c.group():
 		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrRollback, meta.Group, c.group())
 	}
+	if buffered, ok := state.(*bufio.Reader); o.DryRun && (!ok || buffered.Size() < wire.AppliedBytesMax) {
+		state = nil // the caller may pass the same reader again, so a dry run must not consume any of it
+	}
 	version, state := peekVersion(state)
 	description, err := wire.EncodeClientValue(wire.RollbackState{
 		Version:     version,

@@ -90,3 +90,20 @@ func TestBackupAndRollbackReportTheirTrueOutcomeWhenResponsesAreLost(t *testing.
 	require.Positive(t, done)
 	require.Positive(t, lost)
 }
+
+func TestRollbackDryRunLeavesTheStateForTheRealRun(t *testing.T) {
+	withCluster(t, func(t *testing.T, h *testCluster) {
+		c := h.client(client.Options{})
+		_, err := c.Propose(t.Context(), []byte("x"))
+		require.NoError(t, err)
+		var file bytes.Buffer
+		_, err = c.Backup(t.Context(), &file, client.BackupOptions{})
+		require.NoError(t, err)
+		state, err := backup.NewReader(&file)
+		require.NoError(t, err)
+		for _, dryRun := range []bool{true, false} {
+			_, err = c.Rollback(t.Context(), state.Info(), state, client.RollbackOptions{DryRun: dryRun})
+			require.NoError(t, err)
+		}
+	})
+}

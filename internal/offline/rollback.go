@@ -1,6 +1,7 @@
 package offline
 
 import (
+	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -42,11 +44,13 @@ func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOpti
 		return 0, err
 	}
 	defer file.Close() //nolint:errcheck // The file was only read.
-	info, state, err := o.extractState(file)
+	info, extracted, err := o.extractState(file)
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", path, err)
 	}
-	defer state.Close() //nolint:errcheck // An error here must not hide a completed rollback.
+	defer extracted.Close() //nolint:errcheck // An error here must not hide a completed rollback.
+	// With this buffer, a dry run can check the backup's version without consuming the state.
+	state := bufio.NewReaderSize(extracted, wire.AppliedBytesMax)
 	if o.Confirm != nil {
 		if _, err := c.Rollback(ctx, info, state, client.RollbackOptions{DryRun: true, OtherCluster: o.OtherCluster}); err != nil {
 			return 0, err
