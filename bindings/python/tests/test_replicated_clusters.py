@@ -216,7 +216,6 @@ def test_a_value_that_cannot_be_stored_is_reported_before_any_snapshot(cluster_o
     stock.assign("bolt", kind)
     wait_until(lambda: "StateHash fails" in "".join(node.problems()))
     wait_until(lambda: any("StateHash fails" in text and "First.items" in text for text in caplog.messages))
-    print(caplog.messages)
     with pytest.raises(oarlock.Error, match="First.items"):
         node.backup(backup, TIMEOUT)
     stock.assign("bolt", "number" if legacy else "none")
