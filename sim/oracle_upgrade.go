@@ -104,7 +104,8 @@ func (o *groupOracle) modelRules(i raft.Index, e *entryInfo) {
 		w.fail(checkActivation, "group %d goes from %+v to %+v at entry %d", o.group, was, next, i)
 	case was.Held && next.Held && activates, was.Held && !next.Held && !sent[server.UpgradeRelease]:
 		w.fail(checkHold, "group %d is held, but goes from %+v to %+v at entry %d", o.group, was, next, i)
-	case !was.Finalized && w.plan.upgrade.manualFinalize && !sent[server.UpgradeFinalize] && !sent[server.UpgradeFinalizeHeld]:
+	// A program without version 1 cannot run in a group that is not finalized, so it does not wait for the operator.
+	case !was.Finalized && next.Version == 1 && w.plan.upgrade.manualFinalize && !sent[server.UpgradeFinalize] && !sent[server.UpgradeFinalizeHeld]:
 		w.fail(checkHold, "group %d is finalized at entry %d, although no operator has asked for that", o.group, i)
 	case !was.Finalized && len(o.changes) > 0:
 		w.countSituation(sawFinalizedLater)
