@@ -36,7 +36,7 @@ func (r *replica) sendNotice(to raft.Member, topic noticeTopic, value any) {
 
 // handleNotice passes a notice to the handler of its topic.
 func (r *replica) handleNotice(now time.Duration, m *raft.Message) {
-	if len(m.Notice) == 0 || m.To != r.shared.identity.Server {
+	if len(m.Notice) == 0 || m.To != r.shared.identity.Server || m.Group != r.group.ID {
 		return
 	}
 	var err error
