@@ -37,7 +37,7 @@ func describeProgram(number int, m statemachine.StateMachine) program {
 	if lowest, highest, declared := parts.Versions(m); declared {
 		p.lowest, p.highest = lowest, highest
 	}
-	_, p.admits = m.(statemachine.Admitter)
+	p.admits = parts.Admitter(m) != nil
 	return p
 }
 
@@ -108,7 +108,7 @@ func (g *userMachine) callUnderRules(count uint64, what string, call func() erro
 // admitted, and later skips the user's state machine.
 func (g *userMachine) admit(count uint64, k *op, command []byte) (refusal error) {
 	lent := bytes.Clone(command)
-	g.oracle.callMachine(g, count, nil, "Admit of "+formatBytes(command), func() { refusal = g.machine.(statemachine.Admitter).Admit(lent) })
+	g.oracle.callMachine(g, count, nil, "Admit of "+formatBytes(command), func() { refusal = parts.Admitter(g.machine)(lent) })
 	poisonBytes(lent)
 	if k.client == nil {
 		k.skipsUser, refusal = refusal != nil, nil

@@ -122,14 +122,14 @@ func (m *subject) resume(index uint64) (uint64, error) {
 
 // admits reports whether a leader with this state machine would append the command.
 func (m *subject) admits(st step) (bool, error) {
-	admitter, ok := m.machine.(statemachine.Admitter)
-	if !ok {
+	admit := parts.Admitter(m.machine)
+	if admit == nil {
 		return true, nil
 	}
 	what, lent := "Admit of "+st.String(), slices.Clone(st.entry.Command)
 	m.suite.recordCall(what)
 	var refusal error
-	err := catchPanic(what, func() { refusal = admitter.Admit(lent) })
+	err := catchPanic(what, func() { refusal = admit(lent) })
 	if err == nil && !slices.Equal(lent, st.entry.Command) {
 		err = withRule(ruleByteOwnership, fmt.Errorf("%s changed the bytes of the command", what))
 	}
@@ -153,7 +153,7 @@ func (s *suite) checkAdmission() error {
 		return err
 	}
 	defer m.close()
-	if _, ok := m.machine.(statemachine.Admitter); !ok {
+	if parts.Admitter(m.machine) == nil {
 		return nil
 	}
 	for i, st := range s.script {

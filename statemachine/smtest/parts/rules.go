@@ -26,6 +26,26 @@ func Schema(machine statemachine.StateMachine) []string {
 	return nil
 }
 
+// Admitter returns the admission check of a state machine, or nil if it has none. Like a server, it also knows the
+// batched form that the C library uses.
+func Admitter(machine statemachine.StateMachine) func(command []byte) error {
+	batches, ok := machine.(interface {
+		AdmitsCommands() bool
+		AdmitBatch(commands [][]byte, refusals []error)
+	})
+	if ok && batches.AdmitsCommands() {
+		return func(command []byte) error {
+			refusals := make([]error, 1)
+			batches.AdmitBatch([][]byte{command}, refusals)
+			return refusals[0]
+		}
+	}
+	if one, is := machine.(statemachine.Admitter); is && !ok {
+		return one.Admit
+	}
+	return nil
+}
+
 // CheckSuccessor returns an error unless a group can go from the previous program to the next in a rolling upgrade.
 func CheckSuccessor(previous, next statemachine.StateMachine) error {
 	_, active, _ := Versions(previous)
