@@ -156,8 +156,12 @@ func (r *replica) exchangeReports(now time.Duration, m *raft.Message) (deliver b
 
 // requestReport asks the sender of a response for its report, unless the leader has it or the sender cannot send one.
 func (r *replica) requestReport(now time.Duration, m *raft.Message, p *peerProgram) {
-	if m.Type == raft.MessageHeartbeatResponse && !p.answered {
-		p.answered, p.old, r.upgrade.changed = true, m.KindMax < raft.KindUpgrade, true
+	// A response that was queued before its connection was up lacks KindMax, like one from 0.1.0. A missing value
+	// therefore counts only after a while, and a later response can correct it.
+	if m.Type == raft.MessageHeartbeatResponse && (m.KindMax != 0 || now-p.firstAt >= r.group.ElectionTimeoutMax) {
+		if old := m.KindMax < raft.KindUpgrade; !p.answered || p.old && !old {
+			p.answered, p.old, r.upgrade.changed = true, old, true
+		}
 	}
 	if p.report == nil && !p.old && now >= p.askAt {
 		p.askAt = now + r.group.HeartbeatInterval
