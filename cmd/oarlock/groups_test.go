@@ -269,6 +269,7 @@ func TestCommandsFindAllGroupsInAClusterWithAnOldServer(t *testing.T) {
 	}
 	require.NoError(t, os.WriteFile(oldConfig, []byte(text), 0o600))
 	runToEnd(t, nil, old, "init", oldConfig).succeeds(t)
+	c.conf.Upgrade.ManualFinalize = true // so that server 1 can go back to the release
 	t.Cleanup(c.closeAll)
 	c.open(1, 2)
 	c.open(2, 2)

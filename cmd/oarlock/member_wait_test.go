@@ -93,6 +93,8 @@ type gatedMachine struct {
 	open chan struct{}
 }
 
+func (gatedMachine) Application() (name, version string) { return kv.New().Application() }
+
 func (g gatedMachine) Apply(e statemachine.Entry) []byte {
 	<-g.open
 	return g.StateMachine.Apply(e)
