@@ -71,7 +71,7 @@ def run_check(
     """Calls a C function that checks a state machine, and returns its status and a pointer to the report. The keys of
     the dictionaries are fields of oar_check_options."""
     functions = {name: (FACTORY if name.endswith("_new") else GENERATOR)(call) for name, call in factories.items()}
-    pointers = {**{name: byref(vtable) for name, vtable in vtables.items()}, **functions}
+    pointers: dict[str, Any] = {**{name: byref(vtable) for name, vtable in vtables.items()}, **functions}
     options = CheckOptions(**{name: cast(pointer, c_void_p) for name, pointer in pointers.items()}, **settings)
     report = c_void_p()
     status: int = function(byref(options), byref(report))

@@ -3,8 +3,8 @@
 A hash that differs can quarantine a replica, so it ignores differences that programs usually do not notice: the order
 of dicts and sets, an int for a float, a tuple for a list, subclasses of containers, and which values are shared.
 Replicas that restored a snapshot of oarlock 0.2.0 have such differences. It also ignores attributes that are not
-fields, which are often caches, and each top-level field that contains a cycle: without regard to sharing, the number of
-paths through such a field can be exponential.
+fields, which are often caches, and each top-level field that contains a cycle: without regard to sharing, the number
+of paths through such a field can be exponential.
 """
 
 from __future__ import annotations
