@@ -167,6 +167,32 @@ func TestNewMemberWithoutAnOldVersionStartsFromASnapshot(t *testing.T) {
 	})
 }
 
+// The new member executes the entry that opens the session before it finds that it needs a snapshot.
+func TestDurableMemberWithoutAnOldVersionKeepsTheSessionsOfItsSnapshot(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		ctx, installed := t.Context(), releases{0: releaseOne, 2: releaseTwoAlone}
+		c := newCluster(t, 1, withReleases(installed, true))
+		c.options = func(o *server.Options) { o.Group.SnapshotKeepBytes, o.Group.ManualFinalize = 1<<30, true }
+		closed, err := c.start().leader().server.OpenSession(ctx, group)
+		require.NoError(t, err)
+		c.propose("first")
+		require.NoError(t, c.leader().server.CloseSession(ctx, group, closed))
+		installed.install(c.members[0], releaseTwo)
+		c.mustUpgrade(server.UpgradeFinalize)
+		added := c.join(2, raft.StoreID{2})
+		c.mustChange(addVoter(added))
+		c.propose("second")
+		want := c.agreedCommands()
+
+		added.stop()
+		added.start()
+		late := server.Proposal{Group: group, Kind: raft.KindCommand, Session: closed, Sequence: 1, Floor: 1, Command: []byte("late")}
+		_, err = c.leader().server.ProposeIn(ctx, late)
+		require.ErrorIs(t, err, server.ErrSessionExpired)
+		require.Equal(t, want, c.agreedCommands())
+	})
+}
+
 func TestRollbackIsRefusedIfAMemberLacksTheVersionOfTheBackup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		installed := releases{0: releaseOne}

@@ -146,6 +146,7 @@ func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 	if err := a.restoreMachine(r, at.ActiveRules(), meta.Index, a.durableRecords(at, images)); err != nil {
 		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
 	}
+	a.recordChanges.records = nil // changes that waited for the first version refer to records that the restore has replaced
 	a.setRules(at.ActiveRules())
 	a.setUpload(wire.Upload{})
 	a.awaitsRestore = false
