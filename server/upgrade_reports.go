@@ -237,6 +237,11 @@ func (r *replica) memberPrograms() (all []memberProgram, complete bool) {
 // initialPrograms returns the reports that all members sent during the bootstrap. If some are missing, the result is
 // nil, and mayArrive reports whether waiting for them can help.
 func (r *replica) initialPrograms() (all []memberProgram, mayArrive bool) {
+	for _, m := range r.node.Bootstrap().Membership.Members() {
+		if _, member := r.membership.Find(m.ID, m.Store); !member {
+			return nil, false // the removed member may have been the reason why the group was not finalized
+		}
+	}
 	missing := false
 	for _, m := range r.membership.Members() {
 		switch p := r.upgrade.findProgram(m.ID, m.Store); {

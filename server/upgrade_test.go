@@ -193,6 +193,23 @@ func TestDurableMemberWithoutAnOldVersionKeepsTheSessionsOfItsSnapshot(t *testin
 	})
 }
 
+func TestRemovingAnInitialMemberDoesNotFinalizeTheGroup(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 3, withReleases(releases{0: releaseOne}, false))
+		c.members[0].start()
+		c.members[1].start()
+		manualFinalize(c)
+		c.members[2].start()
+		c.propose("first")
+		require.False(t, c.mustUpgrade(server.UpgradeShow).Finalized)
+		c.members[2].stop()
+		c.mustChange(removeMember(c.members[2]))
+		status := c.mustUpgrade(server.UpgradeShow)
+		require.False(t, status.Finalized)
+		require.True(t, status.CanFinalize)
+	})
+}
+
 func TestRollbackIsRefusedIfAMemberLacksTheVersionOfTheBackup(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		installed := releases{0: releaseOne}
