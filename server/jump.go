@@ -80,6 +80,9 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 			return err
 		}
 	}
+	if batch.Retired != nil { // the only voter cannot fetch a later snapshot
+		return batch.Retired
+	}
 	image, err := a.CaptureAtJump(w.index, stored.Bootstrap.Membership)
 	if err != nil {
 		w.machineErr = err

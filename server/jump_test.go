@@ -195,3 +195,22 @@ func TestRestoredMachineThatCannotTakeASnapshotRunsAndIsReported(t *testing.T) {
 		require.Contains(t, strings.Join(c.leader().server.Status().Troubles, "\n"), "do not use indexes as fencing tokens")
 	})
 }
+
+func TestRestoredGroupStillJumpsAfterAStartWithoutTheVersionOfItsBackup(t *testing.T) {
+	forMemoryAndDurable(t, func(t *testing.T, durable bool) {
+		old := newCluster(t, 1, withReleases(releases{0: releaseOne}, durable)).start()
+		old.propose("x")
+		installed := releases{0: releaseTwoAlone}
+		c := newCluster(t, 1, withReleases(installed, durable))
+		m := c.members[0]
+		require.NoError(t, m.restore(old.members[0].takeBackup(true), 0))
+		m.start()
+		<-m.server.Done()
+		require.ErrorContains(t, m.server.Err(), "it needs version 1 of the application")
+		require.NotContains(t, m.problems(), "continues at the index of its backup")
+		m.abandon()
+
+		installed.install(m, releaseTwo)
+		require.Greater(t, c.leader().status().Commit, raft.Index(1<<48))
+	})
+}
