@@ -183,9 +183,9 @@ func (s metricSink) collectApplication(g *server.GroupStatus, id string) {
 func (s metricSink) collectFollowers(g *server.GroupStatus, id string) {
 	for _, p := range followerProgress(g) {
 		follower := strconv.FormatUint(uint64(p.ID), 10)
-		s.send(followerLag, entriesBetween(g.Next-1, p.Match), id, follower)
+		s.send(followerLag, entriesBehind(g, g.Next-1, p.Match), id, follower)
 		if p.Applied != 0 { // servers of old versions do not report it
-			s.send(followerApplyLag, entriesBetween(g.Commit, p.Applied), id, follower)
+			s.send(followerApplyLag, entriesBehind(g, g.Commit, p.Applied), id, follower)
 		}
 		silence := p.Silent.Seconds()
 		if p.Silent == raft.Never {
@@ -207,8 +207,12 @@ func followerProgress(g *server.GroupStatus) map[raft.ServerID]raft.ProgressStat
 	return all
 }
 
-// entriesBetween returns to minus from, or 0 if that would be negative.
-func entriesBetween(to, from raft.Index) float64 {
+// entriesBehind returns to minus from, or 0 if that would be negative. A follower that has no position yet reports 0 or
+// 1. It is counted from the start of the log, because the indexes of a restored group do not begin at 1.
+func entriesBehind(g *server.GroupStatus, to, from raft.Index) float64 {
+	if from <= 1 && g.First > 1 {
+		from = g.First - 1
+	}
 	if from >= to {
 		return 0
 	}

@@ -1,6 +1,7 @@
 package raft
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -31,7 +32,7 @@ type PlanMember struct {
 	Heard               bool // Heard is true if the server has responded within an election timeout.
 	Silent              time.Duration
 	// Behind is the number of entries that the server is known to lack. It is zero if the server does not receive the
-	// log yet.
+	// log yet. Until the server has acknowledged an entry, only the entries in the leader's log count.
 	Behind Index
 }
 
@@ -115,7 +116,8 @@ func (n *Node) addMembersToPlan(plan *MembershipPlan, end Membership) {
 			if q.responded {
 				p.Silent = n.clock.now - q.respondedAt
 			}
-			p.Behind = max(n.sendLimit(q)-1, q.match) - q.match
+			has := cmp.Or(q.match, n.terms.first-1) // The indexes of a restored group do not begin at 1.
+			p.Behind = max(n.sendLimit(q)-1, has) - has
 		}
 		plan.Members = append(plan.Members, p)
 	}

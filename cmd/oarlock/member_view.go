@@ -147,6 +147,8 @@ func (at *leaderReport) describeMember(m raft.Member) string {
 		return fmt.Sprintf("unreachable for %v", roundDuration(p.Silent))
 	case p.State == raft.ProgressSnapshot.String():
 		return "receives a snapshot"
+	case p.Match == 0: // The indexes of a restored group do not begin at 1, so the distance would mean nothing.
+		return "follows, has not acknowledged an entry yet"
 	case behind > 0:
 		return fmt.Sprintf("follows, %d entries behind", behind)
 	case p.Executing:

@@ -9,6 +9,9 @@ const byId = (id) => document.getElementById(id);
 const count = new Intl.NumberFormat("en", { maximumFractionDigits: 1, notation: "compact" });
 const number = (n) => count.format(n);
 
+// A server that has no position yet is counted from the start of the log: a restored group's indexes do not begin at 1.
+const entriesBehind = (group, to, from) => Math.max(0, to - (from || group.first - 1));
+
 function duration(seconds) {
   if (seconds === 0) return "0";
   for (const [limit, unit, factor] of [[1e-3, "µs", 1e6], [1, "ms", 1e3], [120, "s", 1], [7200, "min", 1 / 60], [172800, "h", 1 / 3600]]) {
@@ -74,10 +77,10 @@ function showMembers(status, group) {
       const p = progress.get(m.id), peer = peers.get(m.id);
       let behind = "", state = "", bad = false;
       if (m.id === self) {
-        behind = number(Math.max(0, group.commit - group.applied));
+        behind = number(entriesBehind(group, group.commit, group.applied));
         state = "this server";
       } else if (leads && p) {
-        behind = number(Math.max(0, group.next - 1 - p.match));
+        behind = number(entriesBehind(group, group.next - 1, p.match));
         bad = p.silent > 3e9;
         state = p.silent > never ? "has not answered" : bad ? `silent for ${duration(p.silent / 1e9)}` : p.state === "snapshot" ? "fetches a snapshot" : "follows";
       } else if (peer) {
@@ -122,8 +125,8 @@ function mean(now, then) {
 }
 
 function addPoints(status, group, at) {
-  const lag = { "this server": Math.max(0, group.commit - group.applied) };
-  if (group.role === "leader") for (const p of group.progress ?? []) if (!p.left) lag[`server ${p.id}`] = Math.max(0, group.next - 1 - p.match);
+  const lag = { "this server": entriesBehind(group, group.commit, group.applied) };
+  if (group.role === "leader") for (const p of group.progress ?? []) if (!p.left) lag[`server ${p.id}`] = entriesBehind(group, group.next - 1, p.match);
   points.lag.push({ at, values: lag });
   const old = before?.groups.find((g) => g.group === group.group);
   const seconds = (at - before?.at) / 1000;
