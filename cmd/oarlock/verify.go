@@ -132,8 +132,10 @@ func newState() *cobra.Command {
 	var dir, confirm string
 	var replaced uint64
 	var force bool
-	save := newStateCommand("save [CONFIG]", "Write every replica's state at one entry to a backup file", groupFilterHelp,
+	save := newStateCommand("save [CONFIG]", "Write every replica's state at one entry to files", groupFilterHelp,
 		func(g *adminCall, _ []string) error { return g.saveStates(dir, raft.ServerID(replaced)) })
+	save.Long = "Writes every replica's state at one entry. NAME.backup is a backup, and NAME.state has only the bytes of the\n" +
+		"state machine's snapshot. If those are MessagePack, NAME.txt has one line for each value; compare them with diff."
 	save.Flags().StringVar(&dir, "dir", "states", "directory for the files")
 	save.Flags().Uint64Var(&replaced, "replaced", 0, "instead fetch the old state that server `ID` kept when its state was replaced")
 	release := newStateCommand("release [CONFIG] ID", "Let a quarantined server serve again, although its state differs", groupRequiredHelp,
@@ -175,6 +177,7 @@ func (g *adminCall) saveStates(dir string, replaced raft.ServerID) error {
 		for _, one := range r.value.check.Replicas {
 			if path, ok := r.value.files[one.Server]; ok {
 				fmt.Printf("wrote %s (%s)\n", path, one.Outcome)
+				err = errors.Join(err, extractState(path))
 			}
 		}
 	}
@@ -190,10 +193,11 @@ func (g *adminCall) saveReplacedState(dir string, id raft.ServerID) error {
 		_, err := g.client.SavedState(g.ctx, id, 0, to)
 		return err
 	})
-	if err == nil {
-		fmt.Println("wrote " + path)
+	if err != nil {
+		return err
 	}
-	return err
+	fmt.Println("wrote " + path)
+	return extractState(path)
 }
 
 // chosenReplica returns the server that a command on one replica names. CONFIG need not list it.

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -101,10 +103,14 @@ func TestReplicaThatReadsTheClockIsReportedSavedAndReplaced(t *testing.T) {
 	oarlock(t, "state", "replace", c.path, "3").succeeds(t)
 	oarlock(t, "verify", c.path).succeeds(t)
 	oarlock(t, "state", "save", c.path, "--dir", dir, "--replaced", "3").succeeds(t)
-	files, err := filepath.Glob(filepath.Join(dir, "*"))
+	files, err := filepath.Glob(filepath.Join(dir, "*.backup"))
 	require.NoError(t, err)
 	require.Len(t, files, 4)
-	for _, file := range files {
+	for i, file := range files { // Servers 1, 2 and 3, and then the replaced state of server 3.
 		oarlock(t, "backup", "--check", file).succeeds(t)
+		state, err := os.ReadFile(strings.TrimSuffix(file, ".backup") + ".state")
+		require.NoError(t, err)
+		require.Len(t, state, 16)
+		require.Equal(t, i >= 2, enc.BigEndian.Uint64(state[8:]) != 0, "whether %s has read the clock", file)
 	}
 }
