@@ -80,7 +80,7 @@ func runBlocks(t *testing.T, blocks [][]string) {
 		for line := range strings.Lines(b[2]) {
 			// The other ports have five digits, so that columns are wider than the page's.
 			pattern := strings.ReplaceAll(strings.Join(strings.Fields(regexp.QuoteMeta(line)), " +"), "…", ".*")
-			at := regexp.MustCompile("(?m)^" + pattern + " *$").FindStringIndex(printed)
+			at := regexp.MustCompile("(?m)^ *" + pattern + " *$").FindStringIndex(printed)
 			require.NotNil(t, at, "block %d does not print %q but\n%s%s", i, line, printed, e.stderr)
 			printed = printed[at[1]:]
 		}

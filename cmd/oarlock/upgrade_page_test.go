@@ -1,0 +1,33 @@
+package main
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// bankCluster starts the cluster that upgrades.md assumes: version 1 of the bank, not finalized, with one euro.
+const bankCluster = `oarlock init cluster.toml >/dev/null --port $port
+sed 's/^# manual_finalize.*/manual_finalize = true/' cluster.toml >edited && mv edited cluster.toml
+for id in 1 2 3; do bank-v1 node $id 2>>server-$id.log & echo $! >server-$id.pid; done
+oarlock member wait cluster.toml
+bank-v1 deposit
+`
+
+func TestCommandsOfTheUpgradePagePrintWhatThePageShows(t *testing.T) {
+	t.Parallel()
+	skipIfShort(t)
+	programs, port := t.TempDir(), testPorts(t, 3)
+	for _, version := range []string{"v1", "v2"} {
+		runToEnd(t, nil, "go", "build", "-o", filepath.Join(programs, "bank-"+version), "../../examples/upgrade/"+version).succeeds(t)
+	}
+	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "upgrades", port), -1)
+	require.NotEmpty(t, blocks)
+	start := fmt.Sprintf("PATH='%s':$PATH port=%d\n%s", programs, port, bankCluster)
+	// The bank is a Model, so its saved state must also be readable as text.
+	save := []string{"", "oarlock state save cluster.toml\ncat states/*-server-3.txt\n", `state["Balance"] = 75`}
+	runBlocks(t, slices.Concat([][]string{{"", start, ""}}, blocks, [][]string{save}))
+}
