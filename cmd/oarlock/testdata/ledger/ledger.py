@@ -1,6 +1,8 @@
 """An application that runs on the Python package of 0.2.0 and on the current one. One command changes the state before
 it raises an exception, which 0.2.0 tolerated. Usage: ledger.py node CONFIG ID"""
 
+import logging
+import os
 import signal
 import sys
 from dataclasses import dataclass, field
@@ -39,6 +41,16 @@ class Ledger:
         return repr((self.balances, self.rate, self.attempts))
 
 
+class ExitOnError(logging.StreamHandler):
+    """Ends the process at the first error. In 0.2.0, ``serve`` reports a stopped replica only in the log."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        super().emit(record)
+        if record.levelno >= logging.ERROR:
+            os._exit(1)
+
+
+logging.basicConfig(level=logging.INFO, handlers=[ExitOnError()])
 signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
 with oarlock.serve(Ledger, sys.argv[2], int(sys.argv[3])):
     while True:
