@@ -33,9 +33,9 @@ type groupCluster struct {
 var groupMembers = map[raft.GroupID][]raft.ServerID{2: {1, 2, 3}, 3: {2, 3}}
 
 // startGroupCluster starts the servers and writes some keys to each of the three groups.
-func startGroupCluster(t *testing.T) *groupCluster {
+func startGroupCluster(t *testing.T, edits ...func(*config.Config)) *groupCluster {
 	t.Helper()
-	c := &groupCluster{newTestCluster(t, 3), make(map[raft.ServerID]*config.Server), make(map[raft.GroupID]ackedWrites)}
+	c := &groupCluster{newTestCluster(t, 3, edits...), make(map[raft.ServerID]*config.Server), make(map[raft.GroupID]ackedWrites)}
 	oarlock(t, "init", c.path).succeeds(t)
 	t.Cleanup(c.closeAll)
 	c.open(1, 2)

@@ -40,8 +40,8 @@ func newSigner(t *testing.T) *signer {
 	return s
 }
 
-// sign writes a certificate and its key to NAME.crt and NAME.key. The first certificate becomes the authority. uri is
-// set only for a server's certificate.
+// sign writes a certificate and its key to NAME.crt and NAME.key. The first certificate becomes the authority. A server's
+// certificate needs uri, and so does that of a client that [rights] names.
 func (s *signer) sign(name, uri string) config.TLS {
 	s.t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
