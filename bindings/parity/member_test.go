@@ -21,6 +21,7 @@ import (
 type counter struct {
 	server oarlock.ServerID
 	value  uint64
+	active uint64 // the active version
 	program
 }
 
@@ -33,11 +34,13 @@ type program struct {
 func (c *counter) Application() (name, version string) { return c.name, "" }
 func (c *counter) FormerNames() []string               { return strings.Fields(c.formerName) }
 func (c *counter) Versions() (lowest, highest uint64)  { return 1, c.version }
-func (c *counter) SetVersion(uint64)                   {}
+func (c *counter) SetVersion(active uint64)            { c.active = active }
 func (c *counter) StateHash() uint64                   { return c.value }
 
-func (c *counter) Migrate(uint64, oarlock.Entry) error {
-	c.value *= 100
+func (c *counter) Migrate(to uint64, _ oarlock.Entry) error {
+	if to == 2 {
+		c.value *= 100
+	}
 	return nil
 }
 
@@ -67,7 +70,7 @@ func (c *counter) Apply(entry oarlock.Entry) []byte {
 func (c *counter) Query([]byte) ([]byte, error) { return strconv.AppendUint(nil, c.value, 10), nil }
 
 func (c *counter) Snapshot() (oarlock.Snapshot, error) {
-	return oarlock.Encoded(fmt.Appendf(nil, "%d.", c.value)), nil
+	return oarlock.Encoded(fmt.Appendf(nil, "%d.%d", c.value, c.active)), nil
 }
 
 func (c *counter) Restore(snapshot io.Reader) error {
@@ -75,7 +78,7 @@ func (c *counter) Restore(snapshot io.Reader) error {
 	if err != nil {
 		return err
 	}
-	c.value, err = strconv.ParseUint(strings.TrimSuffix(string(text), "."), 10, 64)
+	c.value, err = strconv.ParseUint(strings.TrimSuffix(string(text), fmt.Sprint(".", c.active)), 10, 64)
 	return err
 }
 

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/oarlock/oarlock"
 )
 
 var (
@@ -55,6 +57,11 @@ type randomRun struct {
 	voters  []int
 	lastID  int
 	working map[*process]bool // the processes that have received the request `work`
+
+	deployed uint64              // the highest version of the processes that start now
+	highest  map[*process]uint64 // the highest version of each process
+	active   uint64              // the version that the group must have
+	held     bool
 }
 
 func TestRandomOperationsOnMixedLanguagesKeepTheCounter(t *testing.T) {
@@ -62,17 +69,20 @@ func TestRandomOperationsOnMixedLanguagesKeepTheCounter(t *testing.T) {
 	t.Logf("-seed=%d", seed)
 	r := &randomRun{
 		random: rand.New(rand.NewPCG(seed, 0)), oracle: counterOracle{t: t}, voters: []int{1, 2, 3}, lastID: 3,
-		working: map[*process]bool{},
+		working: map[*process]bool{}, highest: map[*process]uint64{}, deployed: 2, active: 2,
 	}
 	// The languages take turns, so a restarted server often opens a store that another language has written.
 	launches := r.random.IntN(len(languages))
 	r.cluster = newCluster(t, func() string { launches++; return languages[launches%len(languages)] })
 	// Frequent snapshots make servers restore snapshots that another language has written.
-	r.settings = []string{"log.repair=true", "snapshots.log_bytes=1KiB", "snapshots.keep_bytes=1KiB"}
+	r.settings = []string{"log.repair=true", "snapshots.log_bytes=1KiB", "snapshots.keep_bytes=1KiB", "program.version=2"}
 	r.create(3)
+	r.checkVersionsAndStates()
 	for range *stepsFlag {
+		r.deployOrHold()
 		r.step()
 		r.checkAllVoters()
+		r.checkVersionsAndStates()
 	}
 }
 
@@ -175,4 +185,42 @@ func (r *randomRun) checkAllVoters() {
 		}
 	}
 	r.awaitWorkOnlyOnLeader(r.voters...)
+}
+
+// deployOrHold sometimes deploys the next version, which a server runs after its next start, or toggles the hold.
+func (r *randomRun) deployOrHold() {
+	switch choice := r.random.IntN(8); {
+	case choice < 4 && r.deployed < 9:
+		r.deployed++
+		r.settings = append(r.settings, fmt.Sprint("program.version=", r.deployed))
+	case choice == 4 || choice == 5 && r.held:
+		action := oarlock.UpgradeHold
+		if r.held {
+			action = oarlock.UpgradeRelease
+		}
+		r.held = !r.held
+		r.servers[r.voters[0]].await(upgradeRequest(action), "ok .*")
+	}
+}
+
+// checkVersionsAndStates checks that the group has the highest version that all voters implement, unless it is held,
+// and that the state checks report no difference between the languages.
+func (r *randomRun) checkVersionsAndStates() {
+	common := r.deployed
+	for _, id := range r.voters {
+		server := r.servers[id]
+		r.highest[server] = cmp.Or(r.highest[server], r.deployed)
+		common = min(common, r.highest[server])
+	}
+	if !r.held {
+		r.active = common
+	}
+	r.t.Logf("version %d, held: %t", r.active, r.held)
+	for _, id := range r.voters {
+		r.servers[id].await("rules", fmt.Sprintf("ok %d true %t false", r.active, r.held))
+	}
+	server := r.servers[r.voters[0]]
+	if server.await("verify MS", "ok (equal|different)") != "ok equal" {
+		r.t.Fatalf("the replicas differ: %s", server.ask("problems"))
+	}
 }

@@ -15,7 +15,7 @@ static oar_client *client;
 
 /* ---- The state machine: a counter ---- */
 
-static uint64_t value;
+static uint64_t value, active_version;
 static const char *name = "counter", *former_name, *version = "1"; /* the settings whose keys begin with "program." */
 
 static size_t format_value(char *text) { return (size_t)snprintf(text, NUMBER_MAX, "%" PRIu64, value); }
@@ -47,14 +47,15 @@ static oar_status query(void *unused, const void *request, size_t request_len, o
 
 static oar_status snapshot_prepare(void *unused, void **snapshot) {
     (void)unused;
-    *snapshot = (void *)(uintptr_t)value;
+    *snapshot = (void *)(uintptr_t)(value * 10 + active_version);
     return OAR_OK;
 }
 
 static oar_status snapshot_write(void *unused, void *snapshot, oar_writer *writer) {
     char text[NUMBER_MAX];
     (void)unused;
-    return oar_writer_write(writer, text, (size_t)snprintf(text, sizeof text, "%" PRIuPTR ".", (uintptr_t)snapshot));
+    const uintptr_t captured = (uintptr_t)snapshot;
+    return oar_writer_write(writer, text, (size_t)snprintf(text, sizeof text, "%" PRIuPTR ".%" PRIuPTR, captured / 10, captured % 10));
 }
 
 static oar_status restore(void *unused, oar_reader *reader) {
@@ -64,17 +65,18 @@ static oar_status restore(void *unused, oar_reader *reader) {
     oar_status status = oar_reader_read(reader, text, sizeof text - 1, &got);
     if (status != OAR_OK) return status;
     uint64_t restored = strtoull(text, &end, 10);
-    if (end == text || strcmp(end, ".") != 0) return oar_fail("the snapshot is not a number and a full stop");
+    if (end == text || *end != '.' || strtoull(end + 1, NULL, 10) != active_version)
+        return oar_fail("the snapshot is not a number, a full stop and the active version");
     value = restored;
     return OAR_OK;
 }
 
 static uint64_t state_hash(void *unused) { return (void)unused, value; }
-static oar_status set_version(void *unused, uint64_t active) { return (void)unused, (void)active, OAR_OK; }
+static oar_status set_version(void *unused, uint64_t active) { return (void)unused, active_version = active, OAR_OK; }
 
 static oar_status migrate(void *unused, uint64_t to, const oar_entry *entry) {
-    (void)unused, (void)to, (void)entry;
-    value *= 100;
+    (void)unused, (void)entry;
+    if (to == 2) value *= 100;
     return OAR_OK;
 }
 

@@ -19,10 +19,10 @@ class Counter(oarlock.Versioned, oarlock.Admitter):
         return 1, self.version
 
     def set_version(self, active: int) -> None:
-        pass
+        self.active = active
 
     def migrate(self, to: int, entry: oarlock.Entry) -> None:
-        self.value *= 100
+        self.value *= 100 if to == 2 else 1
 
     def admit(self, command: bytes) -> None:
         if command == b"13":
@@ -45,10 +45,10 @@ class Counter(oarlock.Versioned, oarlock.Admitter):
         return b"%d" % self.value
 
     def snapshot(self, writer: BinaryIO) -> None:
-        writer.write(b"%d." % self.value)
+        writer.write(b"%d.%d" % (self.value, self.active))
 
     def restore(self, reader: BinaryIO) -> None:
-        self.value = int(reader.read().removesuffix(b"."))
+        self.value = int(reader.read().removesuffix(b".%d" % self.active))
 
 
 def seconds(milliseconds: str) -> float:
