@@ -75,7 +75,7 @@ def test_a_restore_leaves_out_the_entries_after_an_index(history):
         with pytest.raises(oarlock.UsageError, match=text):
             oarlock.restore(config, 1, path, until=limit)
     assert oarlock.restore(config, 1, path, until=index) == info._replace(last_index=index)
-    assert value_at_start(config) == b"41"
+    assert value_at_start(config, application="sums", application_version="1") == b"41"
 
 
 def test_a_restore_refuses_a_time_outside_the_backup(history):
