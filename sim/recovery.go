@@ -72,6 +72,7 @@ func (w *world) runRecoveryPhase() {
 	w.checkFullDisks()
 	w.checkTimerAcrossRestarts()
 	w.waitFor(within, checkConverges, w.convergenceCondition())
+	w.checkUnfitServerIsRefused()
 	w.checkDefectIsFound()
 	// Messages that arrived out of order are resent only after a few heartbeats.
 	w.waitFor(within, checkConverges, w.convergenceCondition())

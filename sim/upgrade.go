@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -242,32 +243,85 @@ func (w *world) pendingActivation() string {
 
 // checkCalmUpgrade completes the upgrade of the first group while nothing fails.
 func (w *world) checkCalmUpgrade() {
-	u, o, within := &w.plan.upgrade, w.oracle.groups[0], leaderWaitTimeouts*w.plan.ElectionTimeoutMax
-	w.waitFor(within, checkActivates, w.pendingActivation)
+	u, o, timeout := &w.plan.upgrade, w.oracle.groups[0], w.plan.ElectionTimeoutMax
+	w.waitFor(leaderWaitTimeouts*timeout, checkActivates, w.pendingActivation)
 	if w.failure != nil || len(u.programs) == 0 || !w.allMembersHealthy(0) || w.userOracle != nil && !w.userOracle.mayUpgrade() {
 		return
 	}
-	for _, m := range o.committedMembership().Membership.Members() {
-		if h := w.hostOf(m); h.program.number < u.complete && w.failure == nil {
+	membership := o.committedMembership().Membership
+	voters, variant := membership.Voters, mixHash(w.plan.Seed, 34)%3
+	holds := variant == 0 && len(voters) > 2 && o.activeRules().Finalized
+	if holds {
+		w.repeatAction(server.UpgradeHold, func() bool { return o.activeRules().Held })
+	}
+	var leftOut *host // This member is removed instead of upgraded.
+	if variant == 1 && len(voters) > 3 && w.userOracle == nil {
+		leftOut = w.hostOf(voters[0])
+	}
+	for _, m := range membership.Members() {
+		if h := w.hostOf(m); h.program.number < u.complete && h != leftOut && w.failure == nil {
 			h.install(&u.programs[u.complete], 0)
 			w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 		}
 	}
-	w.waitFor(within, checkActivates, w.pendingActivation)
-	retryAt := w.now
-	w.waitFor(2*within, checkActivates, func() string {
-		action := server.UpgradeFinalize
-		if active := o.activeRules(); active.Held {
-			action = server.UpgradeRelease
-		} else if active.Finalized {
-			return w.pendingActivation()
-		}
-		if w.now >= retryAt {
-			retryAt = w.now + 2*w.plan.ElectionTimeoutMax
-			w.sendUpgradeAction(0, action, 0)
-		}
-		return sprintf("the action %q has no effect on group 1, although all members are upgraded", actionNames[action])
-	})
+	w.runUntil(w.now + 2*timeout)
+	if leftOut != nil && w.changeCalmly(raft.Change{Kind: raft.ChangeRemove, Member: leftOut.member()}) != nil {
+		return
+	}
+	if r := w.leaderOf(0); holds && r != nil { // The hold ends while a follower is down, whose report is then too old.
+		w.hostOf(voters[slices.IndexFunc(voters, func(v raft.Member) bool { return !r.host.isMember(v) })]).kill(4 * timeout)
+		w.runUntil(w.now + 2*timeout)
+	}
+	w.waitFor(leaderWaitTimeouts*timeout, checkActivates, w.pendingActivation)
+	w.repeatAction(server.UpgradeFinalize, func() bool { return o.activeRules().Finalized })
+	w.repeatAction(server.UpgradeRelease, func() bool { return !o.activeRules().Held })
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+	w.waitFor(leaderWaitTimeouts*timeout, checkActivates, w.pendingActivation)
 	w.waitFor(convergenceTimeout, checkPriority, w.wrongLeaderPriority)
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+}
+
+// repeatAction sends an action to the first group until it has had its effect.
+func (w *world) repeatAction(action server.UpgradeAction, done func() bool) {
+	retryAt, timeout := w.now, w.plan.ElectionTimeoutMax
+	w.waitFor(2*leaderWaitTimeouts*timeout, checkActivates, func() string {
+		if done() {
+			return ""
+		}
+		if w.now >= retryAt {
+			retryAt = w.now + 2*timeout
+			w.sendUpgradeAction(0, action, 0)
+		}
+		return sprintf("the action %q has no effect on group 1", actionNames[action])
+	})
+}
+
+// changeCalmly asks the leader of the first group for a membership change, and returns the outcome.
+func (w *world) changeCalmly(c raft.Change) error {
+	r := w.leaderOf(0)
+	if r == nil || w.failure != nil {
+		return server.ErrNoLeader
+	}
+	w.traceBoth("ORDER to server %v: group 1,%s", r.host, describeChanges([]raft.Change{c}))
+	err := w.awaitRequest(r, checkChangeCompletes, func(done server.Completion) {
+		r.inputs.ChangeMembership(raft.MembershipChange{Changes: []raft.Change{c}}, done)
+	})
+	w.waitFor(convergenceTimeout, checkChangeCompletes, w.pendingChange)
+	w.waitFor(convergenceTimeout, checkPriority, w.wrongLeaderPriority)
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+	return err
+}
+
+// checkUnfitServerIsRefused tries to add a voter to the first group whose program lacks the active version.
+func (w *world) checkUnfitServerIsRefused() {
+	u, o := &w.plan.upgrade, w.oracle.groups[0]
+	if w.failure != nil || w.userOracle != nil || o.activeRules().Version == 1 || len(w.hosts) >= hostsMax || !w.allMembersHealthy(0) {
+		return
+	}
+	h := w.addHost(hostsMax + 1)
+	h.joinsLater, h.program = true, &u.programs[1]
+	h.start()
+	if w.changeCalmly(raft.Change{Kind: raft.ChangeAddVoter, Member: h.member()}) == nil {
+		w.fail(checkUnfitVoter, "group 1 runs version %d, but adds server %v, which has started with only version 1", o.activeRules().Version, h)
+	}
 }
