@@ -18,6 +18,7 @@ type replica struct {
 	log                *logModel
 	seen               observedState
 	previousMembership raft.Membership // the membership before the last turn
+	noticeSent         bool
 	contacts           []contact
 
 	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
@@ -78,6 +79,7 @@ func (r *replica) runTurn() {
 	}
 	for i := range work.Sends {
 		r.oracle.checkSentMessage(r, &work.Sends[i])
+		r.raceFirstReport(&work.Sends[i])
 		w.net.send(h, &work.Sends[i])
 		if h.countEffect() {
 			w.countSituation(sawCrashInTurn)

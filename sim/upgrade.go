@@ -167,6 +167,18 @@ func (w *world) sendUpgradeAction(g int, action server.UpgradeAction, tries int)
 	r.scheduleTurn()
 }
 
+// raceFirstReport gives the leader a command while the first notice of a restarted server is on its way. The report in
+// that notice may then make an activation due during the command's admission.
+func (r *replica) raceFirstReport(m *raft.Message) {
+	if m.Type != raft.MessageNotice || r.noticeSent {
+		return
+	}
+	r.noticeSent = true
+	if leader := r.host.world.claimedLeader(int(r.group - 1)); leader != nil && leader.machine.program.admits && r.host.incarnation > 1 {
+		leader.proposeLocally()
+	}
+}
+
 var neededVersionPattern = regexp.MustCompile(`start a program that implements version (\d+)`)
 
 // handleVersionStop reports whether a replica has rightly stopped because its program lacks a version. The operator then
