@@ -1,6 +1,7 @@
 package typed
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"reflect"
@@ -116,6 +117,15 @@ func (s *State) ChangeSchema(next []string) error {
 		if err := s.reload(); err != nil {
 			return fmt.Errorf("cannot give the new fields their initial values: %w", err)
 		}
+	}
+	if s.items == nil && s.used {
+		// The first schema gives an empty state the values that 0.2.0's encoding has lost. Whether the state is empty must
+		// follow from its content, because only some replicas may have restored it from a snapshot.
+		empty, err := s.codec.NewState()
+		if err = cmp.Or(err, empty.SetSchema(true, nil)); err != nil {
+			return err
+		}
+		s.used = hashOf(t.state.root, s.root) != hashOf(t.state.root, empty.root)
 	}
 	return s.setRules(false, next, t)
 }
