@@ -40,7 +40,7 @@ func TestNoClientIsMisledAfterTheDisksGoBackToAnImage(t *testing.T) {
 	for run := range 8 {
 		seed := rand.Uint64()
 		t.Log("seed", seed)
-		withCluster(t, func(t *testing.T, h *testCluster) { runDiskImages(h, rand.New(rand.NewPCG(seed, 0))) },
+		withCluster(t, func(_ *testing.T, h *testCluster) { runDiskImages(h, rand.New(rand.NewPCG(seed, 0))) },
 			func(h *testCluster) { h.manualFinalize = run%2 == 0 })
 	}
 }

@@ -95,12 +95,8 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 			r.drawSessionID(now, &ps[0])
 			bytes += entrySize(len(ps[0].body()))
 		}
-		if err := r.rivalError(); err != nil && ps[0].Kind == raft.KindCommand {
+		if err := r.checkProposable(&ps[0]); err != nil {
 			r.refuseProposals(in, n, err)
-			continue
-		}
-		if ps[0].needsDiskSpace() && r.node.ReadOnly() {
-			r.refuseProposals(in, n, r.diskFullError())
 			continue
 		}
 		first, err := r.proposeBlock(now, ps[0].Kind, n, bytes)
@@ -116,6 +112,17 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 		r.buildBlock(first, ps[:n], bytes)
 		turn += bytes
 	}
+}
+
+// checkProposable returns why the group accepts no proposals of this kind now, or nil.
+func (r *replica) checkProposable(p *proposal) error {
+	if err := r.rivalError(); err != nil && p.Kind == raft.KindCommand {
+		return err
+	}
+	if p.needsDiskSpace() && r.node.ReadOnly() {
+		return r.diskFullError()
+	}
+	return nil
 }
 
 // refuseProposals fails the next n proposals, which have not been appended.

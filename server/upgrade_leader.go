@@ -98,6 +98,7 @@ func (r *replica) startUpgradeRequest(o adminRequest) {
 	case len(l.requests) >= adminRequestsMax:
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for an upgrade of this group", ErrBusy, adminRequestsMax))
 	default:
+		o.deadline = r.now + r.group.ElectionTimeoutMax
 		l.requests = append(l.requests, o)
 	}
 }
@@ -157,7 +158,7 @@ func (r *replica) planFirstRules(now time.Duration, programs []memberProgram, co
 // that changes nothing gets an entry, because this server may have been deposed and not know the current rules.
 func (r *replica) planAction(now time.Duration, active wire.Rules, programs []memberProgram, complete bool) {
 	l := &r.upgrade.leader
-	action, next := l.requests[0].action, active
+	action, deadline, next := l.requests[0].action, l.requests[0].deadline, active
 	switch {
 	case active.Finalized:
 	case action == UpgradeRelease:
@@ -169,6 +170,10 @@ func (r *replica) planAction(now time.Duration, active wire.Rules, programs []me
 		return
 	case !complete && now < l.waitUntil:
 		l.waiting = true
+		return
+	case now <= deadline && !r.allRespondedSince(deadline-r.group.ElectionTimeoutMax):
+		// Finalizing cannot be undone, and a member that was stopped a moment ago still counts as reachable.
+		l.waiting, l.waitUntil = true, max(l.waitUntil, deadline+1)
 		return
 	default:
 		if blockers := upgradeBlockers(active, programs); len(blockers) > 0 {

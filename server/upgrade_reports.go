@@ -234,6 +234,14 @@ func (r *replica) memberPrograms() (all []memberProgram, complete bool) {
 	return all, complete
 }
 
+// allRespondedSince reports whether a response of every other member has arrived after the given time.
+func (r *replica) allRespondedSince(at time.Duration) bool {
+	return !slices.ContainsFunc(r.membership.Members(), func(m raft.Member) bool {
+		p := r.upgrade.findProgram(m.ID, m.Store)
+		return !r.isSelf(m) && (p == nil || p.lastAt <= at)
+	})
+}
+
 // initialPrograms returns the reports that all members sent during the bootstrap. If some are missing, the result is
 // nil, and mayArrive reports whether waiting for them can help.
 func (r *replica) initialPrograms() (all []memberProgram, mayArrive bool) {

@@ -126,9 +126,11 @@ func TestExistingGroupIsFinalizedOnlyOnRequest(t *testing.T) {
 		_, err := c.upgrade(server.UpgradeHold)
 		require.ErrorIs(t, err, server.ErrUpgrade)
 
-		down := c.others(c.leader())[0]
+		leader := c.leader()
+		down := c.others(leader)[0]
+		time.Sleep(10 * time.Millisecond) // its last responses arrive
 		down.stop()
-		_, err = c.upgrade(server.UpgradeFinalize)
+		_, err = leader.server.Upgrade(t.Context(), group, server.UpgradeFinalize) // the member still counts as reachable
 		require.ErrorIs(t, err, server.ErrUpgrade)
 		require.ErrorContains(t, err, fmt.Sprintf("server %d: it is unreachable", down.id))
 		down.start()
