@@ -183,7 +183,7 @@ def test_a_replica_that_differs_is_reported_and_serves_no_reads():
         server = cluster.server(wrong)
         wait_until(lambda: server.group_info().quarantined and server.group_info().differs)
         with pytest.raises(oarlock.Behind, match="quarantined"):
-            server.query(b"", TIMEOUT, consistency=oarlock.Consistency.stale())
+            server.query(b"", TIMEOUT, consistency=oarlock.Consistency.STALE)
         client.replace_state(wrong, TIMEOUT)
         wait_until(lambda: client.verify(TIMEOUT) and not server.group_info().quarantined)
         assert server.query(b"", TIMEOUT) == b"5"
