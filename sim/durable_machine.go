@@ -88,6 +88,7 @@ func (v *machineStore) open(m *machine) raft.Index {
 		if m.machineState = v.durable.machine.clone(); m.onTrial {
 			m.oracle.world.countSituation(sawTrialInterrupted)
 		}
+		m.rules.version = m.program.viewVersion(m.rules.version)
 	}
 	return raft.Index(v.durable.index)
 }

@@ -293,7 +293,7 @@ func (m *machine) readState(r io.Reader) (mark uint32, err error) {
 	if err := binary.Read(r, binary.BigEndian, head[:]); err != nil {
 		return 0, err
 	}
-	m.machineState = machineState{index: head[0], count: head[1], historyHash: head[2], due: int64(head[3]), rules: machineRules{head[4], head[5]}, flaw: head[6]}
+	m.machineState = machineState{index: head[0], count: head[1], historyHash: head[2], due: int64(head[3]), rules: machineRules{m.program.viewVersion(head[4]), head[5]}, flaw: head[6]}
 	for k := range m.cells {
 		var two [2]uint32
 		if err := binary.Read(r, binary.BigEndian, two[:]); err != nil {

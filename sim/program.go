@@ -51,6 +51,15 @@ func (p *program) view(r wire.Rules) (v machineRules) {
 	return v
 }
 
+// viewVersion returns the version of a state that another program may have written. A program that declares no
+// versions calls version 1 zero.
+func (p *program) viewVersion(version uint64) uint64 {
+	if version > 1 {
+		return version
+	}
+	return min(p.highest, 1)
+}
+
 // Versions implements statemachine.Versioned.
 func (m *machine) Versions() (lowest, highest uint64) { return m.program.lowest, m.program.highest }
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p, cast
+from ctypes import CFUNCTYPE, POINTER, addressof, byref, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p, cast
 from typing import Any
 
 from ._abi_types import C_TYPES, HANDLE, HANDLE_OUT, TEXT_OUT, ClientOptions, SizedStruct, struct_fields
@@ -71,8 +71,9 @@ def run_check(
     """Calls a C function that checks a state machine, and returns its status and a pointer to the report. The keys of
     the dictionaries are fields of oar_check_options."""
     functions = {name: (FACTORY if name.endswith("_new") else GENERATOR)(call) for name, call in factories.items()}
-    pointers: dict[str, Any] = {**{name: byref(vtable) for name, vtable in vtables.items()}, **functions}
-    options = CheckOptions(**{name: cast(pointer, c_void_p) for name, pointer in pointers.items()}, **settings)
+    # A traceback can keep this frame alive, and the garbage collector cannot free a cycle through a byref object.
+    addresses = {name: addressof(vtable) for name, vtable in vtables.items()}
+    options = CheckOptions(**addresses, **{name: cast(pointer, c_void_p) for name, pointer in functions.items()}, **settings)
     report = c_void_p()
     status: int = function(byref(options), byref(report))
     return status, report

@@ -34,7 +34,7 @@ def sign(directory: Path, by: str, name: str, extensions: str) -> None:
 
 
 def test_a_client_reconnects_with_renewed_certificates_and_a_new_authority(tmp_path: Path) -> None:
-    config = new_config(tmp_path, **STABLE_LEADER)
+    config = new_config(tmp_path, kind="segments", **STABLE_LEADER)
     port = free_ports(2)
     config["member.1.address"], config["member.1.client_address"] = f"127.0.0.1:{port}", f"127.0.0.1:{port + 1}"
     server_names = f"subjectAltName=IP:127.0.0.1,URI:oarlock://{config['cluster.id']}/server"
@@ -62,7 +62,7 @@ def test_a_client_reconnects_with_renewed_certificates_and_a_new_authority(tmp_p
         use_certificate("server")
         with oarlock.Server(config, 1, Counter()) as restarted:
             restarted.wait_ready(timeout=TIMEOUT)
-            assert client.query(b"", timeout=TIMEOUT) == b"0"
+            assert client.query(b"", timeout=TIMEOUT) == b"1"
 
 
 def test_serve_uses_the_certificate_of_each_member(tmp_path: Path) -> None:
