@@ -158,7 +158,7 @@ func TestTransferToAReplayingServerIsRefused(t *testing.T) {
 		began := time.Now()
 		err := leader.server.TransferLeadership(t.Context(), group, to.id)
 		require.ErrorIs(t, err, server.ErrTransferFailed)
-		require.ErrorContains(t, err, "still executing")
+		require.ErrorContains(t, err, "still executing its log or is quarantined")
 		require.Less(t, time.Since(began), time.Second)
 		require.Less(t, r.timeWrite(), lessThanAnElection)
 		require.Same(t, leader, r.leader())

@@ -158,8 +158,8 @@ func (r *replica) refuseUnreadyTarget(o adminRequest) bool {
 	if o.kind != adminTransfer || id == 0 || ready || !r.node.CanServe() {
 		return false
 	}
-	r.answer(o.done, nil, fmt.Errorf("%w: server %d is still executing its log, so it cannot answer clients; "+
-		"server %d stays leader; try again when server %d has caught up", ErrTransferFailed, id, r.shared.identity.Server, id))
+	r.answer(o.done, nil, fmt.Errorf("%w: server %d is still executing its log or is quarantined, so it cannot answer clients; "+
+		"server %d stays leader; try again when `oarlock member wait` reports server %d as ready", ErrTransferFailed, id, r.shared.identity.Server, id))
 	return true
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
@@ -36,4 +37,25 @@ SERVER  LAST TERM  LAST ENTRY  ELECTION
 4       0          8           not reported by this version
 a leader needs the votes of 3 of 4 servers; available: [1 2 4]
 `, text)
+}
+
+// Each leader in turn has stopped at the same entry, and still reports the role and the leader that it knew then.
+func TestStatusOfReplicasThatHaveAllStopped(t *testing.T) {
+	voters := []raft.Member{{ID: 1, Store: raft.StoreID{1}}, {ID: 2, Store: raft.StoreID{2}}}
+	var answers []memberAnswer
+	for _, m := range voters {
+		a := newAnswer(m.ID, m.Store[0], raft.RoleLeader, raft.Term(m.ID), 0, voters...)
+		g := &a.status.Groups[0]
+		g.Leader, g.LastTerm, g.Next, g.Fenced = m.ID, g.Term, 9, "Traceback:\n\tline 29\r\nValueError: bad"
+		answers = append(answers, a)
+	}
+	require.Empty(t, findConflicts(answers))
+	view := newStatusView(answers, nil)
+	text, err := captureOutput(t, &cobra.Command{RunE: func(*cobra.Command, []string) error {
+		return errors.Join(view.print(), printElections(answers, raft.DefaultGroup))
+	}})
+	require.NoError(t, err)
+	require.Equal(t, 2, strings.Count(text, "  stopped: Traceback: line 29 ValueError: bad\n"), text)
+	require.Equal(t, 2, strings.Count(text, "  starts no election: it has stopped after a failure\n"), text)
+	require.Contains(t, view.Servers[0].Groups[0].Stopped, "\n\tline 29", "JSON keeps the lines")
 }

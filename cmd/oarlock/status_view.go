@@ -157,19 +157,23 @@ func (v statusView) leaderlessGroups() (all, leaderless []raft.GroupID) {
 	return all, slices.DeleteFunc(slices.Clone(all), func(id raft.GroupID) bool { return led[id] })
 }
 
+// tableCell puts a text on one line. The error of a state machine can contain a stack trace with line breaks and tabs.
+func tableCell(text string) string { return strings.Join(strings.Fields(text), " ") }
+
 func (v statusView) print() error {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SERVER\tADDRESS\tGROUP\tROLE\tTERM\tLEADER\tFIRST\tNEXT\tCOMMIT\tAPPLIED\tVERSION\tNOTE")
 	for _, s := range v.Servers {
 		printEmptyRow := func(group any, note string) {
-			fmt.Fprintf(w, "%d\t%s\t%v\t-\t-\t-\t-\t-\t-\t-\t%s\t%s\n", s.ID, s.Address, group, cmp.Or(s.Version, "-"), note)
+			fmt.Fprintf(w, "%d\t%s\t%v\t-\t-\t-\t-\t-\t-\t-\t%s\t%s\n", s.ID, s.Address, group, cmp.Or(s.Version, "-"), tableCell(note))
 		}
 		if len(s.Groups) == 0 && (len(s.Unopened) == 0 || len(s.Notes) > 0) {
 			printEmptyRow("-", cmp.Or(s.Error, strings.Join(s.Notes, "; ")))
 		}
 		for _, g := range s.Groups {
 			fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%s\t%s\n",
-				s.ID, s.Address, g.Group, g.Role, g.Term, g.Leader, g.First, g.Next, g.Commit, g.Applied, cmp.Or(s.Version, "-"), strings.Join(g.Notes, "; "))
+				s.ID, s.Address, g.Group, g.Role, g.Term, g.Leader, g.First, g.Next, g.Commit, g.Applied, cmp.Or(s.Version, "-"),
+				tableCell(strings.Join(g.Notes, "; ")))
 		}
 		for _, id := range s.Unopened {
 			printEmptyRow(id, "not open: the application must open this group after every start")

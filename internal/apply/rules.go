@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -105,10 +106,18 @@ func (p *Program) migrate(from, to wire.Rules, at statemachine.Entry) error {
 		if err := p.announce(current); err != nil || current.Version >= to.Version {
 			return err
 		}
-		if err := p.versioned.Migrate(current.Version+1, at); err != nil {
-			return fmt.Errorf("cannot migrate to version %d: %w", current.Version+1, err)
+		if err := p.callMigrate(current.Version+1, at); err != nil {
+			// The advice comes first, because the cause may end with a stack trace.
+			return fmt.Errorf("cannot migrate to version %d (the log is intact: start a program whose migration is corrected): %w",
+				current.Version+1, err)
 		}
 	}
+}
+
+// callMigrate turns a panic of the migration into an error.
+func (p *Program) callMigrate(to uint64, at statemachine.Entry) (err error) {
+	defer panics.Recover(func() string { return "Migrate" }, &err)
+	return p.versioned.Migrate(to, at)
 }
 
 // Program returns what the state machine implements. It is safe for concurrent use.

@@ -383,8 +383,9 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 }
 
 func (n *node) missingFieldError(subject, name string) error {
-	return fmt.Errorf("%s the field %s.%s, which %s lacks; run a program that has the field. If you renamed it, tag the field "+
-		"`oarlock:\"was=%s\"`. To discard its values, add the field %s", subject, n.place(), name, n.typ, name, droppedField(name))
+	return fmt.Errorf("%s the field %s.%s, which %s lacks; this is probably an older program: start the newer one, which has the field. "+
+		"If you renamed the field, tag it `oarlock:\"was=%s\"`. Only to discard the field's data for good, add the field %s",
+		subject, n.place(), name, n.typ, name, droppedField(name))
 }
 
 // place names a node in errors. The name is the same in all programs that share a schema.

@@ -271,7 +271,8 @@ def replicated(kind: Optional[type[T]] = None, **options: Any) -> Union[type[T],
     - ``application`` is the name that stores, peers and backups compare, so that another program cannot take the place
       of this one. A server uses it unless it is given a name itself.
     - ``version`` is the highest version that the class implements. Its ``migration`` methods determine the lowest.
-    - ``dropped`` lists former fields whose data is to be discarded: ``["total", "Shelf.colour"]``.
+    - ``dropped`` lists former fields whose data is discarded for good, even while upgrades are held:
+      ``["total", "Shelf.colour"]``. First release a version whose migration resets the field.
     - ``renamed`` maps the first name of a field to its present one: ``{"total": "sum", "Shelf.room": "number"}``. The
       field is still stored and sent under the first name.
 

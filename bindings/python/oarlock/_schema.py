@@ -227,10 +227,12 @@ def unknown_argument(method: str, version: int, key: object) -> TypeError:
 def lacks_field(source: str, t: Type, key: str) -> str:
     """Explains that ``source`` has a field or an argument that the program lacks."""
     name = "".join("_" + letter.lower() if letter.isupper() else letter for letter in key).lstrip("_")
+    advice = "this is probably an older program: start the newer one, which has it"
     if t.cls is None:
-        return f"{source} has the argument {name}, which {t.where} lacks: start the server with a program that has it"
+        return f"{source} has the argument {name}, which {t.where} lacks; {advice}"
     declared = name if t.path == "state" else f"{t.cls.__name__}.{name}"
     return (
-        f"{source} has the field {name}, which {t.where} lacks: start the server with a program that has it, or pass "
-        f'dropped=["{declared}"] or renamed={{"{declared}": "new_name"}} to @oarlock.replicated'
+        f"{source} has the field {name}, which {t.where} lacks; {advice}. If you renamed the field, pass "
+        f'renamed={{"{declared}": "new_name"}} to @oarlock.replicated. '
+        f'Only to discard its data for good, pass dropped=["{declared}"]'
     )
