@@ -165,7 +165,11 @@ func (w *world) checkLossyRestore(d *defect) {
 		return
 	}
 	r := d.host.replicas[0]
-	w.awaitRequest(r, checkConverges, func(done server.Completion) { r.inputs.TakeSnapshot(done) })
+	err := w.awaitRequest(r, checkConverges, func(done server.Completion) { r.inputs.TakeSnapshot(done) })
+	if err != nil {
+		w.fail(checkConverges, "server %v is healthy, but takes no snapshot: %s", d.host, firstLine(err))
+		return
+	}
 	w.runUntil(w.now + w.plan.ElectionTimeoutMax)
 	w.waitFor(convergenceTimeout, checkConverges, w.pendingSaves)
 	w.traceBoth("server %v loses a part of its state in Restore", d.host)
