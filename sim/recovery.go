@@ -74,6 +74,9 @@ func (w *world) runRecoveryPhase() {
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkUnfitServerIsRefused()
 	w.checkDefectIsFound()
+	// The final states can be compared only if no write is under way. The last raced command must reach the log first.
+	w.racesEnded = true
+	w.runUntil(w.now + timeout)
 	// Messages that arrived out of order are resent only after a few heartbeats.
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkFinalState()

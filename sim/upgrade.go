@@ -170,7 +170,7 @@ func (w *world) sendUpgradeAction(g int, action server.UpgradeAction, tries int)
 // raceFirstReport gives the leader a command while the first notice of a restarted server is on its way. The report in
 // that notice may then make an activation due during the command's admission.
 func (r *replica) raceFirstReport(m *raft.Message) {
-	if m.Type != raft.MessageNotice || r.noticeSent {
+	if m.Type != raft.MessageNotice || r.noticeSent || r.host.world.racesEnded {
 		return
 	}
 	r.noticeSent = true

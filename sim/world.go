@@ -26,6 +26,7 @@ type world struct {
 	operator    operator
 	adminCounts [adminKinds]int // number of admin requests sent, by kind
 	faultsEnded bool            // the recovery phase has begun
+	racesEnded  bool            // true once a restart no longer causes a command; see raceFirstReport
 	faults      int             // number of faults that were injected
 	counts      eventCounts
 	fullTrace   *strings.Builder // nil if the run is not traced
