@@ -30,6 +30,7 @@ var (
 	ErrSnapshot = wire.ErrSnapshot
 	// ErrRejected means that the state machine did not admit the command (see statemachine.Admitter). The message
 	// includes its reason.
+	// ReplaceState also returns it for a replacement that it refuses.
 	ErrRejected = wire.ErrRejected
 	// ErrUpgrade means that the leader has refused to finalize or hold the group. The message gives the reason.
 	ErrUpgrade = wire.ErrUpgrade

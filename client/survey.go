@@ -17,6 +17,7 @@ type backupSource struct {
 	address       string
 	server        raft.ServerID
 	cluster       raft.ClusterID
+	history       string // empty if the server has none, or was removed
 	isLeader      bool
 	quarantined   bool
 	unfitReason   string // why the server cannot make a backup; empty if its status shows no problem
@@ -66,12 +67,17 @@ func findServer(found []backupSource, id raft.ServerID) (address string, err err
 	case len(failures) > 0:
 		return "", fmt.Errorf("%w: the server is unreachable: %w", ErrNotSent, errors.Join(failures...))
 	}
-	return "", fmt.Errorf("%w: the cluster has no server %d", ErrMalformed, id)
+	return "", wire.Reword(ErrMalformed, "the cluster has no server %d", id)
 }
 
 // backupSources returns the servers that can make a backup, most suitable first.
 func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]backupSource, error) {
 	found := c.surveyCluster(ctx)
+	if wanted == 0 {
+		if err := markStrayServers(found); err != nil {
+			return nil, err
+		}
+	}
 	var fit []backupSource
 	for _, s := range found {
 		known := slices.ContainsFunc(fit, func(o backupSource) bool { return o.server == s.server })
@@ -86,6 +92,26 @@ func (c *Client) backupSources(ctx context.Context, wanted raft.ServerID) ([]bac
 		return nil, noSourceError(found, wanted)
 	}
 	return fit, checkSameCluster(fit)
+}
+
+// markStrayServers marks the servers as unfit that run another history than the cluster. It fails if it cannot tell
+// which history is the cluster's.
+func markStrayServers(found []backupSource) error {
+	running := slices.DeleteFunc(slices.Clone(found), func(s backupSource) bool { return s.history == "" })
+	if err := checkSameCluster(running); err != nil {
+		return err
+	}
+	histories := make(map[raft.ServerID]string)
+	for _, s := range running {
+		histories[s.server] = s.history
+	}
+	chosen, err := wire.ChooseHistory(histories)
+	for i, s := range found {
+		if s.history != "" && s.history != chosen {
+			found[i].unfitReason = "runs a different history than most servers"
+		}
+	}
+	return err
 }
 
 // rank sorts the leader after the followers, because followers are less busy. A quarantined server comes last: it
@@ -161,6 +187,9 @@ func (c *Client) surveyServer(ctx context.Context, s *backupSource) error {
 	}
 	for _, g := range status.Groups {
 		s.isLeader, s.applied = raft.ServerID(g.Leader) == s.server, g.Applied
+		if !g.Removed {
+			s.history = g.History
+		}
 		s.quarantined = g.Checks != nil && g.Checks.Quarantined
 		switch {
 		case g.Fenced != "":

@@ -137,7 +137,7 @@ func TestWrongLeaderIsQuarantinedUntilItsStateIsReplaced(t *testing.T) {
 
 				for _, m := range c.others(wrong) {
 					_, err = m.server.ReplaceState(ctx, group, false)
-					require.ErrorIs(t, err, server.ErrMalformed, "the majority's state is never replaced without force")
+					require.ErrorIs(t, err, server.ErrRejected, "the majority's state is never replaced without force")
 				}
 				_, err = wrong.server.ReplaceState(ctx, group, false)
 				require.NoError(t, err)

@@ -72,6 +72,7 @@ var (
 
 	// ErrRejected means that the state machine did not admit the command (see statemachine.Admitter). The message
 	// includes its reason.
+	// ReplaceState also returns it for a replacement that it refuses.
 	ErrRejected = wire.ErrRejected
 	// ErrUpgrade means that the leader has refused a call of Upgrade. The message gives the reason.
 	ErrUpgrade = wire.ErrUpgrade

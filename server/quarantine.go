@@ -132,8 +132,8 @@ func (r *replica) updateRefusal() {
 		c.refusal = fmt.Errorf("%w while its state is replaced with that of server %d", ErrQuarantined, c.replacement.from)
 	case c.findings.Quarantine != 0:
 		c.refusal = fmt.Errorf("%w: the state of server %d differed from the majority's at entry %d; use another server, and run "+
-			"`oarlock state replace %d` if the majority is right, or `oarlock state release %d` if it is not",
-			ErrQuarantined, id, c.findings.Quarantine, id, id)
+			"`oarlock state replace %d` if the majority is right; if it is not, follow the steps in `oarlock state --help`",
+			ErrQuarantined, id, c.findings.Quarantine, id)
 	default:
 		c.refusal = nil
 	}

@@ -46,6 +46,23 @@ func TestRollbackEndsAQuarantine(t *testing.T) {
 	})
 }
 
+func TestReplacementAsksForAMissingVoterBeforeForce(t *testing.T) {
+	forHashedLedgers(t, func(t *testing.T, c *cluster, wrong *member, _ []byte) {
+		leader := c.leader()
+		for _, m := range c.others(wrong) {
+			if m != leader {
+				m.stop()
+			}
+		}
+		_, err := leader.server.Check(t.Context(), group, server.CheckNow)
+		require.NoError(t, err)
+		time.Sleep(time.Second)
+		_, err = wrong.server.ReplaceState(t.Context(), group, false)
+		require.ErrorIs(t, err, server.ErrRejected)
+		require.ErrorContains(t, err, "start every voter, run `oarlock verify`")
+	})
+}
+
 func TestStateOfAMinorityThatIsRightCanReplaceTheOthers(t *testing.T) {
 	forHashedLedgers(t, func(t *testing.T, c *cluster, right *member, _ []byte) {
 		require.NoError(t, right.server.ReleaseQuarantine(t.Context(), group))

@@ -52,7 +52,7 @@ func (r *replica) checkReplaceable(force bool) error {
 	switch st := r.node.Status(); {
 	case st.Role == raft.RoleLeader && c.refusal == nil:
 		return fmt.Errorf("%w: server %d is the leader, whose state replaces that of others: first transfer leadership to a server "+
-			"with the right state", ErrMalformed, c.self.Server)
+			"with the right state", ErrRejected, c.self.Server)
 	case st.Role != raft.RoleFollower || r.leader == 0 || st.Term != r.term:
 		return fmt.Errorf("%w: a state can be replaced only while another server is the leader", ErrBusy)
 	case c.replacement != nil || !r.restored || !r.restoring.IsZero() || st.Candidacy == raft.CandidacyRestoring || r.fetch != nil || r.snapshot.running:
@@ -66,12 +66,23 @@ func (r *replica) checkReplaceable(force bool) error {
 	switch {
 	case own == nil || source == nil || !source.Hashed:
 		return fmt.Errorf("%w: no check has compared the state hash of server %d with the leader's: run `oarlock verify` first, or force "+
-			"the replacement", ErrMalformed, c.self.Server)
+			"the replacement", ErrRejected, c.self.Server)
 	case sameState(own, source):
-		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrMalformed, c.self.Server)
+		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrRejected, c.self.Server)
 	case !isMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return sameState(one, source) }):
+		var missing []raft.ServerID
+		for _, v := range slices.Concat(last.membership.Voters, last.membership.Outgoing) {
+			if one := reportOf(last.reports, replicaOf(v)); (one == nil || !one.Hashed) && !slices.Contains(missing, v.ID) {
+				missing = append(missing, v.ID)
+			}
+		}
+		if len(missing) > 0 {
+			return fmt.Errorf("%w: the latest check lacks the state of %s, so it shows no majority for the leader's state: start every "+
+				"voter, run `oarlock verify`, and repeat the replacement; force it only if a voter cannot come back",
+				ErrRejected, serversText(missing))
+		}
 		return fmt.Errorf("%w: no majority of the voters had the state of the leader, server %d: transfer leadership to a server with "+
-			"the right state, and force the replacement", ErrMalformed, r.leader)
+			"the right state, and force the replacement", ErrRejected, r.leader)
 	}
 	return nil
 }

@@ -31,6 +31,14 @@ func startAdvice(servers, configPath string, id any) string {
 	}
 }
 
+// describeApplication names an application, with its version if it declares one.
+func describeApplication(name, version string) string {
+	if version == "" {
+		return name
+	}
+	return name + ", version " + version
+}
+
 // localApplication returns the application that the cluster's stores on this machine have recorded, or nil. The result
 // only selects advice, so a file that cannot be read counts as having no record.
 func localApplication(configPath string) *appname.Record {

@@ -40,6 +40,10 @@ func TestCommandsRespectAnotherApplication(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "backup")
 	oarlock(t, "recover", c.dataDir(1), "--to", file, "--confirm", c.conf.Cluster.String()).succeeds(t)
 	require.Contains(t, oarlock(t, "backup", "--check", file).succeeds(t), "shop, version 3")
+	restored := newTestCluster(t, 1)
+	oarlock(t, "init", restored.path, "--member", "1", "--from-backup", file).succeeds(t)
+	oarlock(t, "node", restored.path, "1").fails(t, exitServerConfig, `a backup of the application "shop"`)
+	require.Equal(t, "shop", describeApplication("shop", ""))
 }
 
 // futureMachine is a key-value store that has dropped all of today's versions.

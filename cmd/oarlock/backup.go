@@ -190,7 +190,7 @@ func describeBackup(path string, whole bool) error {
 	}
 	fmt.Fprintf(w, "taken\t%s from server %d\n", info.Taken.Format(time.RFC3339), info.Server)
 	if info.Application != "" {
-		fmt.Fprintf(w, "application\t%s, version %s\n", info.Application, info.Version)
+		fmt.Fprintf(w, "application\t%s\n", describeApplication(info.Application, info.Version))
 	} else if info.Unnamed {
 		fmt.Fprintln(w, "application\thas no name")
 	}

@@ -52,9 +52,13 @@ func (f groupFlag) orDefault() raft.GroupID { return cmp.Or(f.id, raft.DefaultGr
 const statusBytesMax = 64 << 20
 
 // newAdminClient returns a client for admin requests. group is 0 unless the user has chosen one.
-func newAdminClient(conf *config.Config, group raft.GroupID) (*client.Client, error) {
+func newAdminClient(conf *config.Config, group raft.GroupID, without ...raft.ServerID) (*client.Client, error) {
+	addresses := conf.ClientAddresses()
+	for _, id := range without {
+		delete(addresses, id)
+	}
 	return newClientWith(conf, client.Options{
-		Addresses: conf.ClientAddresses(), Group: group, Sessionless: true, ResponseBytesMax: statusBytesMax,
+		Addresses: addresses, Group: group, Sessionless: true, ResponseBytesMax: statusBytesMax,
 	})
 }
 

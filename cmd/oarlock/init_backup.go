@@ -88,7 +88,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	fmt.Printf("restored server %d in %s: the state of cluster %s after entry %d\n",
 		m.ID, conf.DataDir(m), info.Cluster, info.Last)
 	if info.Application != "" {
-		fmt.Printf("application: %s, version %s\n", info.Application, info.Version)
+		fmt.Printf("application: %s\n", describeApplication(info.Application, info.Version))
 	}
 	fmt.Println(startAdvice("the server", path, m.ID))
 	fmt.Printf("then, for each other server: oarlock join %s ID\n", path)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -11,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -66,18 +68,59 @@ type leaderSearch struct {
 	group   raft.GroupID
 	answers []memberAnswer
 	leader  *memberAnswer
+	// strays are the servers that run another history than the cluster. They are not in answers. If it is unclear which
+	// history is the cluster's, all servers with a history are strays, and conflict says so.
+	strays   []raft.ServerID
+	conflict error
 }
 
+// nonMemberWait is how long a search that has found the leader still waits for configured servers that are not members.
+const nonMemberWait = 500 * time.Millisecond
+
 func (o *leaderSearch) collectAnswers(conf *config.Config, addresses map[raft.ServerID]string) {
-	answers := askMembers(conf, addresses, o.group, statusTimeout)
-	for range addresses {
-		a := <-answers
-		o.answers = append(o.answers, a)
-		if a.isLeader(o.group) {
-			o.leader = &a
-			return
+	answers, pending := askMembers(conf, addresses, o.group, statusTimeout), maps.Clone(addresses)
+	var enough <-chan time.Time
+	vouched := make(map[raft.ServerID]string)
+	for len(pending) > 0 {
+		select {
+		case <-enough:
+			clear(pending)
+		case a := <-answers:
+			o.answers = append(o.answers, a)
+			delete(pending, a.id)
+			// A leader of most of the servers that reports no problem vouches for its members, one of which may hang.
+			g, _ := a.group(o.group)
+			if members := g.Membership.Membership.Members(); a.isLeader(o.group) && len(members) > len(addresses)/2 &&
+				g.Refusal == "" && len(a.status.Troubles) == 0 {
+				for _, m := range members {
+					delete(pending, m.ID)
+					vouched[m.ID] = g.History
+				}
+				enough = time.After(nonMemberWait)
+			}
 		}
 	}
+	o.dropStrays(vouched)
+	if i := slices.IndexFunc(o.answers, func(a memberAnswer) bool { return a.isLeader(o.group) }); i >= 0 {
+		o.leader = &o.answers[i]
+	}
+}
+
+// dropStrays compares the histories in the answers, and the given ones of servers that have not answered.
+func (o *leaderSearch) dropStrays(histories map[raft.ServerID]string) {
+	for _, a := range o.answers {
+		if g, ok := a.group(o.group); ok && !g.Removed {
+			histories[a.id] = g.History
+		}
+	}
+	var chosen string
+	chosen, o.conflict = wire.ChooseHistory(histories)
+	for id, history := range histories {
+		if history != "" && history != chosen {
+			o.strays = append(o.strays, id)
+		}
+	}
+	o.answers = slices.DeleteFunc(o.answers, func(a memberAnswer) bool { return slices.Contains(o.strays, a.id) })
 }
 
 // searchLeader asks the members in the configuration file. If none of them is leader, it also asks the members that
@@ -86,7 +129,7 @@ func searchLeader(conf *config.Config, group raft.GroupID) *leaderSearch {
 	o := &leaderSearch{group: group}
 	o.collectAnswers(conf, conf.ClientAddresses())
 	others := make(map[raft.ServerID]string)
-	if known, _ := o.mostCurrent(); o.leader == nil && known != nil {
+	if known, _ := o.mostCurrent(); o.leader == nil && o.conflict == nil && known != nil {
 		g, _ := known.group(o.group)
 		for _, m := range g.Membership.Membership.Members() {
 			others[m.ID] = m.Address
@@ -126,6 +169,9 @@ func (e *noLeaderError) Error() string { return e.text }
 
 // explainNoLeader returns an error that says, as far as the answers show, why there is no leader.
 func (o *leaderSearch) explainNoLeader(path string) error {
+	if o.conflict != nil {
+		return o.conflict
+	}
 	var unreachable []raft.ServerID
 	for _, a := range o.answers {
 		if a.err != nil {
@@ -194,7 +240,7 @@ func (g *adminCall) findLeader(waitMax time.Duration) (*leaderSearch, error) {
 		if o.leader != nil {
 			return o, nil
 		}
-		if time.Since(began) >= waitMax || g.ctx.Err() != nil {
+		if o.conflict != nil || time.Since(began) >= waitMax || g.ctx.Err() != nil {
 			return o, o.explainNoLeader(g.conf.Path())
 		}
 		sleep(g.ctx, retryPause)
@@ -214,15 +260,32 @@ func (g *adminCall) prepareChange() error {
 // succeeds if the members name a leader that this command cannot ask, because the client may still be redirected to it.
 func (g *adminCall) awaitLeader() error {
 	o, err := g.findLeader(g.electionTime())
-	if err == nil || g.ctx.Err() != nil {
+	if err != nil && (o.conflict != nil || g.ctx.Err() != nil) {
 		return err
 	}
-	if _, reportedLeader := o.mostCurrent(); reportedLeader != 0 {
-		return nil
+	if _, reportedLeader := o.mostCurrent(); err == nil || reportedLeader != 0 {
+		return g.avoidServers(o.strays)
 	}
 	fmt.Fprintf(os.Stderr, "%v; waiting up to %v for a leader\n", err, g.flags.timeout)
-	_, err = g.findLeader(g.flags.timeout)
-	return err
+	if o, err = g.findLeader(g.flags.timeout); err != nil {
+		return err
+	}
+	return g.avoidServers(o.strays)
+}
+
+// avoidServers replaces the command's client with one that does not start at the given servers. A stray server would
+// accept a change as the leader of its own history.
+func (g *adminCall) avoidServers(ids []raft.ServerID) error {
+	if len(ids) == 0 {
+		return nil
+	}
+	c, err := newAdminClient(g.conf, g.flags.group.id, ids...)
+	if err != nil {
+		return err
+	}
+	old := g.client
+	g.client = c
+	return old.Close()
 }
 
 // explainTimeout adds to a timeout error that there is no leader, if that is the case.

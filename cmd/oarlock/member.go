@@ -45,12 +45,12 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		if err != nil {
 			return err
 		}
-		defer cl.Close() //nolint:errcheck // The client has no session to close.
 		ctx, stop := signalContext(c.Context())
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
 		defer cancel()
 		g := &adminCall{flags: f, conf: conf, client: cl, ctx: ctx, group: f.group.orDefault()}
+		defer func() { _ = g.client.Close() }() // The client has no session to close.
 		return g.explainTimeout(run(g, words))
 	})
 	f.isSet = func(flag string) bool { return c.Flags().Changed(flag) }

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"text/tabwriter"
 	"time"
 
@@ -81,7 +83,7 @@ func newMemberList() *cobra.Command {
 		at, search, err := g.askLeader(min(g.electionTime(), g.flags.timeout), time.Now())
 		if err == nil {
 			defer g.mentionOtherGroups()
-			return g.printMembership(at.members, at.status.Server, at.describeMember)
+			return g.printMembership(at.members, at.status.Server, g.describeWithQuarantine(&at))
 		}
 		current, _ := search.mostCurrent()
 		if current == nil {
@@ -155,6 +157,32 @@ func (at *leaderReport) describeMember(m raft.Member) string {
 		return fmt.Sprintf("follows, is executing its log: entry %d of %d", p.Applied, at.group.Commit)
 	}
 	return "follows"
+}
+
+// describeWithQuarantine is like describeMember, but also asks the members that follow whether they are quarantined.
+func (g *adminCall) describeWithQuarantine(at *leaderReport) func(raft.Member) string {
+	following := make(map[raft.ServerID]string)
+	for _, m := range at.members.Membership.Members() {
+		if strings.HasPrefix(at.describeMember(m), "follows") {
+			following[m.ID] = cmp.Or(g.conf.ClientAddresses()[m.ID], m.Address)
+		}
+	}
+	quarantined := map[raft.StoreID]bool{at.status.Store: at.group.Checks.Quarantined}
+	answers := askMembers(g.conf, following, g.group, statusTimeout)
+	for range following {
+		a := <-answers
+		if group, ok := a.group(g.group); ok {
+			quarantined[a.status.Store] = group.Checks.Quarantined
+		}
+	}
+	return func(m raft.Member) string {
+		state := at.describeMember(m)
+		if quarantined[m.Store] {
+			role, _, _ := strings.Cut(state, ",")
+			return role + ", quarantined"
+		}
+		return state
+	}
 }
 
 // roundDuration rounds a duration for display.

@@ -126,8 +126,10 @@ func newState() *cobra.Command {
 	c := &cobra.Command{
 		Use:   "state",
 		Short: "Save, replace or release the state of a replica that differs",
-		Long:  "Nothing is overwritten automatically, because the minority may be right. Save and compare the states first.",
-		Args:  rejectUnknownSubcommand, RunE: showHelp,
+		Long: "Nothing is overwritten automatically, because the minority may be right. Save and compare the states first.\n\n" +
+			"If the majority is right, replace the state of each server that differs. If the minority is right, release\n" +
+			"it, transfer leadership to it, and replace the state of each other server with --force.",
+		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	var dir, confirm string
 	var replaced uint64
@@ -213,15 +215,41 @@ func (g *adminCall) releaseQuarantine(word, confirm string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(os.Stderr, "server %d will serve its own state again, and may pass it on to other servers in a snapshot\n", id)
+	fmt.Fprintln(os.Stderr, "warning: the state of a released server can spread to other servers through snapshots")
 	if err := g.confirmCluster(confirm); err != nil {
 		return err
 	}
+	before, known := g.replicaStatus(id)
 	if err := g.client.ReleaseQuarantine(g.ctx, id); err != nil {
 		return err
 	}
-	fmt.Printf("server %d is not quarantined\n", id)
+	switch {
+	case !known:
+		fmt.Printf("server %d is not quarantined now; this command could not ask whether it was before\n", id)
+	case before.Checks.Quarantined:
+		fmt.Printf("server %d was released from quarantine, and serves its own state again\n", id)
+	default:
+		fmt.Printf("server %d was not quarantined\n", id)
+	}
 	return nil
+}
+
+// replicaStatus asks a server for the status of its replica. CONFIG need not list the server.
+func (g *adminCall) replicaStatus(id raft.ServerID) (client.GroupStatus, bool) {
+	address := g.conf.ClientAddresses()[id]
+	if address == "" {
+		if current, _ := searchLeader(g.conf, g.group).mostCurrent(); current != nil {
+			group, _ := current.group(g.group)
+			m, _ := group.Membership.Membership.Member(id)
+			address = m.Address
+		}
+	}
+	if address == "" {
+		return client.GroupStatus{}, false
+	}
+	status, err := askServer(g.conf, address, g.group, statusTimeout)
+	group, ok := findGroup(status, g.group)
+	return group, ok && err == nil && status.Server == id
 }
 
 // replaceState replaces a state, and then runs the check that ends the quarantine.

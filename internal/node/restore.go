@@ -136,10 +136,10 @@ func (s *Spec) checkRestoredStore(machine statemachine.StateMachine) error {
 	switch {
 	case name == "": // An empty name disables the comparison with the backup.
 	case !program.Accepts(origin.Application):
-		return fmt.Errorf("%s was restored from a backup of the application %q, but this application is "+
+		return s.invalidDir("%s was restored from a backup of the application %q, but this application is "+
 			"%q: start the application that made the backup", dir, origin.Application, name)
 	case version != origin.Version && origin.Entries:
-		return fmt.Errorf("%s was restored from a backup of %s version %q; the backup has log entries, "+
+		return s.invalidDir("%s was restored from a backup of %s version %q; the backup has log entries, "+
 			"and version %q may execute them differently: "+
 			"start version %q first; you can upgrade afterwards", dir, name, origin.Version, version, origin.Version)
 	}

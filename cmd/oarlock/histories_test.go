@@ -1,0 +1,58 @@
+package main
+
+import (
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/config"
+)
+
+func TestCommandsDoNotGuessBetweenHistories(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 3)
+	// startApart starts some of the servers in c's file as a history of their own.
+	startApart := func(members ...config.Member) *testCluster {
+		part := newTestCluster(t, 1, func(conf *config.Config) { conf.Cluster, conf.Members = c.conf.Cluster, members })
+		oarlock(t, "init", part.path).succeeds(t)
+		for _, m := range members {
+			part.start(m.ID)
+		}
+		part.leader()
+		return part
+	}
+	startApart(c.member(1))
+	pair := startApart(c.member(2), c.member(3))
+	file := filepath.Join(t.TempDir(), "backup")
+
+	// One stray server neither stops the others nor is taken for the cluster.
+	oarlock(t, "leader", "transfer", c.path, "2").succeeds(t)
+	require.Contains(t, oarlock(t, "leader", "show", c.path).succeeds(t), "server 2 is leader")
+	require.NotContains(t, oarlock(t, "verify", c.path).succeeds(t), "server 1")
+	oarlock(t, "backup", c.path, file).succeeds(t)
+	require.NotContains(t, oarlock(t, "backup", "--info", file).succeeds(t), "from server 1")
+
+	for _, n := range pair.nodes {
+		n.kill()
+	}
+	startApart(c.member(2))
+	startApart(c.member(3))
+	for _, words := range [][]string{
+		{"backup", c.path, file},
+		{"backup", c.path, file, "--group", "1"},
+		{"rollback", c.path, file, "--confirm", c.conf.Cluster.String()},
+		{"verify", c.path},
+		{"upgrade", "hold", c.path},
+		{"member", "list", c.path},
+		{"member", "remove", c.path, "3"},
+		{"member", "add", c.path, "2", "3"},
+		{"leader", "show", c.path},
+	} {
+		e := oarlock(t, words...)
+		require.NotZero(t, e.code, words)
+		require.Contains(t, e.stderr, "servers [1] and [2] and [3] run different histories", words)
+	}
+	oarlock(t, "backup", c.path, file, "--server", "1").succeeds(t)
+	require.Contains(t, oarlock(t, "backup", "--info", file).succeeds(t), "from server 1")
+}

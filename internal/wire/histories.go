@@ -1,0 +1,52 @@
+package wire
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ChooseHistory decides which history of a group is the cluster, given the history that each server reports. A server
+// without one does not count. The result is the history of more than half of the servers, or "" if no server has one.
+// If there is no such majority, the error matches ErrCluster.
+func ChooseHistory(histories map[raft.ServerID]string) (string, error) {
+	servers, total := make(map[string][]raft.ServerID), 0
+	for _, id := range slices.Sorted(maps.Keys(histories)) {
+		if history := histories[id]; history != "" {
+			servers[history] = append(servers[history], id)
+			total++
+		}
+	}
+	var sets []string
+	for history, ids := range servers {
+		if len(ids) > total/2 {
+			return history, nil
+		}
+		sets = append(sets, fmt.Sprint(ids))
+	}
+	if total == 0 {
+		return "", nil
+	}
+	slices.Sort(sets)
+	return "", Reword(ErrCluster, "servers %s run different histories, because they were created or restored separately under "+
+		"the same cluster id. Start any server that is down. Save each history with `oarlock backup --server ID`; then keep "+
+		"one, stop the servers of the others, and let them join it with empty data directories", strings.Join(sets, " and "))
+}
+
+// Reword returns an error that matches class, but has only the given text. It must not be sent over a connection, where
+// the text of class would be added again.
+func Reword(class error, format string, args ...any) error {
+	return &rewordedError{class, fmt.Sprintf(format, args...)}
+}
+
+type rewordedError struct {
+	class error
+	text  string
+}
+
+func (e *rewordedError) Error() string { return e.text }
+
+func (e *rewordedError) Is(target error) bool { return target == e.class }
