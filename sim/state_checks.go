@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -165,13 +167,9 @@ func (w *world) checkLossyRestore(d *defect) {
 		return
 	}
 	r := d.host.replicas[0]
-	err := w.awaitRequest(r, checkConverges, func(done server.Completion) { r.inputs.TakeSnapshot(done) })
-	if err != nil {
-		w.fail(checkConverges, "server %v is healthy, but takes no snapshot: %s", d.host, firstLine(err))
+	if w.takeHashedSnapshot(r); w.failure != nil {
 		return
 	}
-	w.runUntil(w.now + w.plan.ElectionTimeoutMax)
-	w.waitFor(convergenceTimeout, checkConverges, w.pendingSaves)
 	w.traceBoth("server %v loses a part of its state in Restore", d.host)
 	d.index, d.quarantines = r.log.durable.snapshot.Index, true
 	d.host.kill(0)
@@ -181,6 +179,47 @@ func (w *world) checkLossyRestore(d *defect) {
 		}
 		return ""
 	})
+}
+
+// snapshotHashPauseMax is like hashPauseMax, for the hashes of snapshots.
+const snapshotHashPauseMax = 3 * 500
+
+// takeHashedSnapshot takes snapshots until the newest one has a stored state hash. Only such a snapshot is compared
+// after a restart, and the time budget of StateHash lets a server skip the hash for a limited time.
+func (w *world) takeHashedSnapshot(r *replica) {
+	old, timeout := r.log.durable.snapshot.Index, w.plan.ElectionTimeoutMax
+	within := 2*snapshotHashPauseMax*w.plan.StepMax + reactionTimeouts*timeout
+	for end := w.now + within; w.failure == nil; {
+		if w.now >= end {
+			w.fail(checkDifferenceFound, "server %v has stored no state hash with its snapshots for %v", r.host, within)
+		}
+		if w.leaderOf(0) != nil {
+			w.probeGroup(0, CallAppend)
+		}
+		w.runUntil(w.now + timeout)
+		err := w.awaitRequest(r, checkConverges, func(done server.Completion) { r.inputs.TakeSnapshot(done) })
+		if err != nil {
+			w.fail(checkConverges, "server %v is healthy, but takes no snapshot: %s", r.host, firstLine(err))
+		}
+		for next := w.now + timeout; w.failure == nil && w.now < next; w.runUntil(w.now + 20*time.Millisecond) {
+			if index := r.log.durable.snapshot.Index; index > old && r.savesInFlight == 0 && r.hasSnapshotHash(index) {
+				return
+			}
+		}
+	}
+}
+
+// hasSnapshotHash reports whether the server has stored the state hash of its snapshot at the given index.
+func (r *replica) hasSnapshotHash(index raft.Index) bool {
+	var hashes []wire.SnapshotHash
+	record, err := r.host.store.files.ReadRecord(r.group, "snapshot_hashes")
+	if err == nil {
+		err = wire.DecodeClientValue(record, &hashes)
+	}
+	if err != nil && !errors.Is(err, persistentlog.ErrNoRecord) {
+		r.host.world.fail(checkDifferenceFound, "the state hashes of server %v cannot be read: %s", r.host, firstLine(err))
+	}
+	return slices.ContainsFunc(hashes, func(h wire.SnapshotHash) bool { return h.Index == index })
 }
 
 // awaitRequest submits a request to a replica, and returns its error. The rule c is broken if no answer arrives.
