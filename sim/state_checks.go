@@ -78,6 +78,9 @@ func (w *world) checkDefectIsFound() {
 	if w.failure != nil || w.userOracle != nil || choice%2 == 0 || !w.allMembersHealthy(0) || w.leaderOf(0) == nil {
 		return
 	}
+	if w.endHashPauses(); w.failure != nil {
+		return
+	}
 	leader, membership := w.leaderOf(0).host, o.committedMembership().Membership
 	if slices.ContainsFunc(membership.Members(), func(m raft.Member) bool { return w.hostOf(m).program != leader.program }) {
 		return
@@ -117,6 +120,21 @@ func (w *world) checkDefectIsFound() {
 		w.triggerDefect(d)
 		w.checkQuarantine(d)
 	}
+}
+
+// endHashPauses restarts the first group's members if a fault has recently made a state hash slow. A server cannot tell
+// that from a large state, so its time budget may rightly suspend the group's hashes for many minutes.
+func (w *world) endHashPauses() {
+	if w.now >= w.hashesPausedUntil {
+		return
+	}
+	w.traceBoth("all members of group 1 restart, to end the pause after a slow state hash")
+	for _, m := range w.oracle.groups[0].committedMembership().Membership.Members() {
+		w.hostOf(m).kill(0)
+	}
+	w.runUntil(w.now + w.plan.ElectionTimeoutMax)
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+	w.waitFor(convergenceTimeout, checkPriority, w.wrongLeaderPriority)
 }
 
 // hashPauseMax is the longest pause after a hash, in steps: 125 times its duration for each of three groups.

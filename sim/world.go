@@ -27,13 +27,16 @@ type world struct {
 	adminCounts [adminKinds]int // number of admin requests sent, by kind
 	faultsEnded bool            // the recovery phase has begun
 	racesEnded  bool            // true once a restart no longer causes a command; see raceFirstReport
-	faults      int             // number of faults that were injected
-	counts      eventCounts
-	fullTrace   *strings.Builder // nil if the run is not traced
-	userTrace   *strings.Builder // nil unless a run of a user's state machine is traced
-	failure     *Failure
-	onSend      func(raft.Message) // receives a copy of every message if this world is a rival; otherwise nil
-	userOracle  *userOracle        // nil unless the run tests a user's state machine
+
+	hashesPausedUntil time.Duration // the latest time at which the pause after a slow state hash can end
+
+	faults     int // number of faults that were injected
+	counts     eventCounts
+	fullTrace  *strings.Builder // nil if the run is not traced
+	userTrace  *strings.Builder // nil unless a run of a user's state machine is traced
+	failure    *Failure
+	onSend     func(raft.Message) // receives a copy of every message if this world is a rival; otherwise nil
+	userOracle *userOracle        // nil unless the run tests a user's state machine
 
 	// delayedUntil is the time at which the last save, apply or query that a fault has delayed completes.
 	delayedUntil time.Duration
