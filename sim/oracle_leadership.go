@@ -214,8 +214,10 @@ func (w *world) wrongRemovalStatus() string {
 			}
 			st := h.replicas[g].core.Status()
 			asks := slices.Concat(st.Status.Membership.Voters, st.Status.Membership.Outgoing)
-			if !slices.ContainsFunc(asks, func(v raft.Member) bool { return w.isMember(g, w.hostOf(v)) }) {
-				// All voters known to this server were removed too, and they may know only about their own removal.
+			canTell := func(v raft.Member) bool { return w.isMember(g, w.hostOf(v)) && w.hostOf(v).formatCount == 1 }
+			if !slices.ContainsFunc(asks, canTell) {
+				// All voters known to this server were removed too, and may know only about their own removal, or they
+				// were wiped, and know no membership.
 				continue
 			}
 			switch st.Refused.Reason {
