@@ -155,7 +155,8 @@ func (w *world) triggerDefect(d *defect) {
 	// Results are compared only between two checks in which the same processes took part.
 	w.probeGroup(0, CallAppend)
 	w.runUntil(w.now + w.plan.checkInterval() + 3*w.plan.ElectionTimeoutMax)
-	w.waitFor(convergenceTimeout, checkLeaderElected, w.missingLeader)
+	// The servers that were stopped for this check may be the majority of another group.
+	w.waitFor(convergenceTimeout, checkLeaderElected, func() string { return w.missingWorkingLeader() })
 	if w.failure != nil {
 		return
 	}
