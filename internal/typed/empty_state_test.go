@@ -8,6 +8,8 @@ import (
 )
 
 type ShadowedPart struct{ N int }
+
+// shadowingState has an initial value that the encoding of 0.2.0 loses.
 type shadowingState struct {
 	ShadowedPart
 	N int
