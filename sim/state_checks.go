@@ -160,6 +160,11 @@ func (w *world) triggerDefect(d *defect) {
 	if w.failure != nil {
 		return
 	}
+	// Leadership may have moved to the chosen server, and the caller must get the right result.
+	if leader := w.leaderOf(0); d.kind == server.DifferenceResults && leader.host == d.host {
+		voters := leader.seen.membership.Voters
+		d.host = w.hostOf(voters[slices.IndexFunc(voters, func(v raft.Member) bool { return w.hostOf(v) != d.host })])
+	}
 	w.traceBoth("the next command changes the %s of server %v", d.kind, d.host)
 	d.call = w.probeGroup(0, CallAppend).number
 	w.waitFor(w.defectTimeout(), checkDifferenceFound, func() string {
