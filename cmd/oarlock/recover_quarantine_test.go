@@ -21,7 +21,6 @@ func TestRecoverUsesAQuarantinedServerOnlyOnRequest(t *testing.T) {
 		require.NoError(t, err)
 		servers = append(servers, s)
 	}
-	oarlock(t, "member", "wait", c.path).succeeds(t)
 	eventually(t, "server 1 is quarantined", func() error {
 		oarlock(t, "verify", c.path)
 		if g, err := c.group(1); err != nil || !g.Checks.Quarantined {

@@ -207,6 +207,7 @@ func upgradeOneByOne(t *testing.T, old string) {
 func (m *mixedCluster) downgradeEveryServer() {
 	m.t.Helper()
 	m.awaitFinalizingDue()
+	oarlock(m.t, "member", "wait", m.path).succeeds(m.t) // a server that has executed nothing cannot take a snapshot
 	oarlock(m.t, "snapshot", m.path).succeeds(m.t)
 	for _, member := range m.conf.Members {
 		m.restartAs(member.ID, m.old)
