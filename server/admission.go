@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -59,6 +60,7 @@ func (r *replica) takeProposals(now time.Duration, in *inputs) {
 		r.appendProposals(now, in)
 		return
 	}
+	a.ready.firstProposalAt = cmp.Or(a.ready.firstProposalAt, in.firstProposalAt)
 	for in.proposalsHandled < len(in.proposals) {
 		if p, ok := r.keepProposal(in); ok {
 			a.waiting = append(a.waiting, p)
@@ -76,6 +78,11 @@ func (r *replica) takeProposals(now time.Duration, in *inputs) {
 		a.readyBytes += proposalSize(len(a.ready.proposals[i].Command))
 	}
 	r.addParkedBytes(a.readyBytes)
+	if len(a.waiting) == 0 && !a.hasAdmitted() {
+		a.ready.firstProposalAt = 0
+	} else if len(r.builtBlocks) > 0 {
+		a.ready.firstProposalAt = now // the arrival of the remaining proposals is not recorded
+	}
 }
 
 // appendProposals appends proposals to the log, unless they should wait for a larger batch.

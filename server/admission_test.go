@@ -53,6 +53,10 @@ func TestRejectedCommandIsNotAppliedAndStopsNothing(t *testing.T) {
 		_, err := cl.Propose(t.Context(), []byte("good"))
 		require.NoError(t, err)
 		require.Equal(t, []string{"good"}, c.agreedCommands())
+		leader := c.leader().server
+		before := leader.Status().Latency.Queue.Count
+		c.propose("timed")
+		require.Equal(t, before+1, leader.Status().Latency.Queue.Count, "an admitted command has a queue latency")
 	})
 }
 

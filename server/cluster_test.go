@@ -213,6 +213,9 @@ func (c *cluster) leader() *member {
 				// The barrier succeeds only if the server can still reach a quorum.
 				ctx, cancel := context.WithTimeout(c.t.Context(), 300*time.Millisecond)
 				err := m.server.Barrier(ctx, group)
+				if err == nil && !st.Upgrade.Finalized { // a new group still has its upgrade entry to execute
+					_, err = m.server.Upgrade(ctx, group, server.UpgradeShow)
+				}
 				cancel()
 				// it may have become a follower meanwhile
 				if st, _ = m.server.GroupStatus(group); err == nil && st.Role == raft.RoleLeader {

@@ -91,6 +91,8 @@ func newSmallTailCluster(t *testing.T) (m *member, log *gatedLog, clock *countin
 		for m.server.Barrier(t.Context(), id+1) != nil {
 			time.Sleep(10 * time.Millisecond)
 		}
+		_, err := m.server.Upgrade(t.Context(), id+1, server.UpgradeShow) // commands wait until a new group is finalized
+		require.NoError(t, err)
 	}
 	return m, log, clock
 }
