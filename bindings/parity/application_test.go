@@ -101,7 +101,7 @@ func quarantineAndReplace(c *cluster) {
 	c.servers[2].await("problems", "ok [1-9] .*server 3.*")
 	c.servers[3].await("verify MS", "ok different")
 	c.servers[3].expect("get 2000", "error .*|ok 5") // The C member reads through its client, which asks the leader.
-	c.servers[2].expect("replace MS 1", "error failed .*")
+	c.servers[2].expect("replace MS 1", "error rejected .*is the leader.*")
 	c.servers[2].expect("release MS 3", "ok")
 	c.servers[3].await("rules", "ok 1 true false false")
 	c.servers[2].await("verify MS", "ok different")
