@@ -96,7 +96,7 @@ func TestFailedSaveStopsEveryGroupOfTheStore(t *testing.T) {
 		c := newCluster(t, 1).start()
 		s := c.leader().server
 		require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: c.initialMembers()}))
-		require.Eventually(t, func() bool { return s.Barrier(t.Context(), 2) == nil }, 10*time.Second, 50*time.Millisecond)
+		awaitFinalized(t, s, 2)
 		c.members[0].log.Fail(memlog.CallSave, 1, errDisk)
 		_, err := s.Propose(t.Context(), 2, []byte("x"))
 		require.ErrorIs(t, err, server.ErrUnknown)
@@ -161,7 +161,7 @@ func TestPanicInApplyStopsOnlyItsReplica(t *testing.T) {
 				c := newCluster(t, 1, func(c *cluster) { c.machine = machine }).start()
 				s := c.leader().server
 				require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: new(ledger), Founders: c.initialMembers()}))
-				require.Eventually(t, func() bool { return s.Barrier(t.Context(), 2) == nil }, 10*time.Second, 50*time.Millisecond)
+				awaitFinalized(t, s, 2)
 				var wg sync.WaitGroup
 				for _, command := range []string{"a", "panic", "b"} {
 					wg.Go(func() {

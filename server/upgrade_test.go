@@ -356,3 +356,13 @@ func runRandomUpgrades(t *testing.T, seed uint64, durable bool) {
 	}
 	require.Equal(t, o.ledger, c.agreedCommands())
 }
+
+// awaitFinalized waits until the only member of a new group has executed its upgrade entry, so that a command goes
+// straight into the log.
+func awaitFinalized(t *testing.T, s *server.Server, id raft.GroupID) {
+	t.Helper()
+	require.Eventually(t, func() bool {
+		status, err := s.Upgrade(t.Context(), id, server.UpgradeShow)
+		return err == nil && status.Finalized
+	}, 10*time.Second, 50*time.Millisecond)
+}

@@ -66,7 +66,7 @@ func TestStateMachineThatWaitsForItselfIsReported(t *testing.T) {
 				machine.call = func() { test.call(ctx, s, operator) }
 				otherGroup := &reentrant{call: func() { <-ctx.Done() }}
 				require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: otherGroup, Founders: c.initialMembers()}))
-				require.Eventually(t, func() bool { return s.Barrier(ctx, 2) == nil }, 10*time.Second, 50*time.Millisecond)
+				awaitFinalized(t, s, 2)
 				s.SubmitQuery(2, []byte("call"), make(resultChannel, 1))
 				done := make(resultChannel, 1)
 				if test.inQuery {
