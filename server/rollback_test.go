@@ -306,6 +306,7 @@ func TestBackupWithHistoryAndSalvageCanSpanARollback(t *testing.T) {
 		before, m := c.awaitSameState(), c.leader()
 		index, err := c.rollBack(taken, func() { disks[1].failSpend(errors.New("no snapshot, so that a recovery needs the log")) })
 		require.NoError(t, err)
+		synctest.Wait() // a compaction that is still running would remove entries while the backup reads them
 		var salvaged bytes.Buffer
 		_, err = server.Salvage(m.log, m.files, group, &salvaged)
 		require.NoError(t, err)
