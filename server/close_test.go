@@ -200,6 +200,9 @@ func TestProposalsDuringCloseAreCompleted(t *testing.T) {
 				executed++
 			case errors.Is(err, server.ErrClosed):
 				<-closed
+				if errors.Is(err, server.ErrUnknown) {
+					refused++ // the server closed after it had appended the command, so the others may execute it
+				}
 				c.awaitSameState()
 				commands := ledgerOf(c.leader().machine).commands()
 				require.GreaterOrEqual(t, len(commands), 1+executed)
