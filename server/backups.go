@@ -25,8 +25,6 @@ const (
 	backupsMax = 8
 	// backupIdleTimeout is how long a backup stays open without being read.
 	backupIdleTimeout = time.Minute
-	// backupPollInterval is how often a starting backup checks whether the log has saved its last entry.
-	backupPollInterval = 20 * time.Millisecond
 	// backupPartBytes is the length of the parts in which a backup is read.
 	backupPartBytes = 1 << 20
 )
@@ -108,7 +106,7 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 	status := s.group(group).status()
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
 	if history {
-		if err := s.awaitSaved(group, last); err != nil {
+		if err := s.awaitSaved(s.group(group), last); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 	}
@@ -148,28 +146,6 @@ func (e barrierCompletion) CompleteAt(index raft.Index, _ []byte, err error) {
 		index raft.Index
 		err   error
 	}{index, err}
-}
-
-// awaitSaved waits until the local log contains an executed entry. The entry can be missing, because a quorum of other
-// servers may have saved it first.
-func (s *Server) awaitSaved(group raft.GroupID, index raft.Index) error {
-	for range int(backupIdleTimeout / backupPollInterval) {
-		_, err := s.options.Log.Blocks(group, index, index+1, 1)
-		if !errors.Is(err, persistentlog.ErrUnavailable) {
-			if errors.Is(err, persistentlog.ErrCompacted) {
-				err = nil // a snapshot covers the entry
-			}
-			return err
-		}
-		timer, stop := s.clock.NewTimer(backupPollInterval)
-		select {
-		case <-timer:
-		case <-s.group(group).stopped:
-			stop()
-			return ErrClosed
-		}
-	}
-	return fmt.Errorf("entry %d was executed, but the backup timed out waiting for it to be saved to this server's log", index)
 }
 
 // backupWholeLog opens a backup of a log that was never compacted. Such a backup needs no snapshot.

@@ -1,0 +1,45 @@
+package server
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+const (
+	// savedPollInterval is how often awaitSaved checks the progress of the log.
+	savedPollInterval = 20 * time.Millisecond
+	// savedWaitMax is how long awaitSaved waits.
+	savedWaitMax = time.Minute
+)
+
+// savedCommit returns the last index up to which Options.Log holds only committed entries. Code outside the replica's
+// turns must not read the log beyond it.
+//
+// The commit index is not such a bound. A follower executes committed entries from memory before it has saved them.
+// Until that save ends, a former leader's log still holds its discarded entries at the same indexes. They continue the
+// chain hash correctly, so no later check can detect them.
+func (g *group) savedCommit() raft.Index {
+	g.turnMu.Lock()
+	defer g.turnMu.Unlock()
+	r := g.replica
+	return min(r.commit, max(r.tail.savedEnd, 1)-1)
+}
+
+// awaitSaved waits until savedCommit has reached the index of a committed entry.
+func (s *Server) awaitSaved(g *group, index raft.Index) error {
+	for deadline := s.clock.Now() + savedWaitMax; g.savedCommit() < index; {
+		if s.clock.Now() >= deadline {
+			return fmt.Errorf("entry %d is committed, but this server has not saved it within %v: check its disk", index, savedWaitMax)
+		}
+		timer, stop := s.clock.NewTimer(savedPollInterval)
+		select {
+		case <-timer:
+		case <-g.stopped:
+			stop()
+			return g.stopCause()
+		}
+	}
+	return nil
+}
