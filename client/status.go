@@ -100,6 +100,9 @@ type GroupStatus struct {
 	// too old to report it. ApplicationRecorded is true once the server's store has recorded the first name.
 	Applications        []string
 	ApplicationRecorded bool
+	// LastBackup is the time of the last good backup (see Client.RecordBackup). It is zero if none was reported, and if
+	// the server's version is too old to report it.
+	LastBackup time.Time
 }
 
 // Progress is the leader's view of a member's replication progress.
@@ -167,6 +170,9 @@ func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
 	}
 	if g.Upgrade != nil {
 		s.Upgrade = *g.Upgrade
+	}
+	if g.LastBackup != 0 {
+		s.LastBackup = time.Unix(0, g.LastBackup).UTC()
 	}
 	if g.Checks != nil {
 		s.Checks = *g.Checks

@@ -41,6 +41,7 @@ type backupRegistry struct {
 // read it again after losing its connection.
 type openBackup struct {
 	group      raft.GroupID
+	began      time.Time  // the backup has every write that was acknowledged before this time
 	mu         sync.Mutex // held while a part is produced
 	file       io.ReadCloser
 	writer     *backup.Writer
@@ -94,6 +95,7 @@ func (s *Server) submitBackup(done Completion, begin func() (*openBackup, error)
 func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, err error) {
 	defer panics.Recover(func() string { return "begin a backup" }, &err)
 	ctx := context.Background() // closing the server ends the calls below
+	began := time.Now()
 	executed := make(barrierCompletion, 1)
 	s.SubmitBarrier(group, executed)
 	barrier := <-executed
@@ -111,7 +113,7 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 		}
 	}
 	if history && status.First == 1 {
-		return s.backupWholeLog(group, last)
+		return s.backupWholeLog(group, last, began)
 	}
 	if !history {
 		if err := s.TakeSnapshot(ctx, group); err != nil {
@@ -122,7 +124,7 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 	if err != nil {
 		return nil, err
 	}
-	b = &openBackup{group: group, file: file, next: meta.Index + 1, last: max(last, meta.Index)}
+	b = &openBackup{group: group, began: began, file: file, next: meta.Index + 1, last: max(last, meta.Index)}
 	b.copyBuffer = make([]byte, backupPartBytes/4)
 	if err := s.writeBackupHeader(b, meta); err != nil {
 		return nil, errors.Join(err, file.Close())
@@ -149,12 +151,12 @@ func (e barrierCompletion) CompleteAt(index raft.Index, _ []byte, err error) {
 }
 
 // backupWholeLog opens a backup of a log that was never compacted. Such a backup needs no snapshot.
-func (s *Server) backupWholeLog(group raft.GroupID, applied raft.Index) (*openBackup, error) {
+func (s *Server) backupWholeLog(group raft.GroupID, applied raft.Index, began time.Time) (*openBackup, error) {
 	loaded, err := s.options.Log.Load(group)
 	if err != nil {
 		return nil, err
 	}
-	b := &openBackup{group: group, next: 1, last: applied}
+	b := &openBackup{group: group, began: began, next: 1, last: applied}
 	if err := s.writeBackupHeader(b, emptyStateMeta(group, loaded.Birth)); err != nil {
 		return nil, err
 	}
@@ -169,7 +171,7 @@ func emptyStateMeta(group raft.GroupID, bootstrap raft.Birth) raft.SnapshotMeta 
 // writeBackupHeader creates the backup's writer, which writes the header.
 func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta) (err error) {
 	id := s.shared.identity
-	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: time.Now(), Snapshot: meta, Last: b.last}
+	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last}
 	info.Application, info.Version = apply.Application(s.group(b.group).replica.group.StateMachine)
 	info.Unnamed = info.Application == ""
 	if times := s.backups.times.Load(); times != nil && b.last > meta.Index {

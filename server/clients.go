@@ -108,8 +108,11 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 		b.SubmitTransfer(r.Group, r.To, c)
 	case wire.MethodStepDown:
 		b.SubmitStepDown(r.Group, c)
-	case wire.MethodBackupOpen:
+	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced:
 		b.SubmitBackup(r.Group, r.History, c)
+	case wire.MethodBackupRecord:
+		group, mark := r.Group, backupMark{Index: r.BackupIndex, Time: r.BackupTime} // capturing r would move every request to the heap
+		b.pool.run(func() { c.Complete(nil, b.recordBackup(group, mark)) })
 	case wire.MethodRollback:
 		b.Submit(Proposal{Group: r.Group, Kind: raft.KindRollback, Command: r.Body}, c)
 	case wire.MethodSnapshot:
@@ -202,6 +205,9 @@ func (b clientBackend) clientGroup(id raft.GroupID, st GroupStatus) wire.ClientG
 	g.LastTerm, g.Election = uint64(st.LastTerm), electionText(st)
 	for _, p := range st.Progress {
 		g.Progress = append(g.Progress, clientProgress(p))
+	}
+	if !st.LastBackup.IsZero() {
+		g.LastBackup = st.LastBackup.UnixNano()
 	}
 	if st.NoSnapshot != nil {
 		g.NoSnapshot = st.NoSnapshot.Error()

@@ -29,7 +29,7 @@ const (
 	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob, captureJob,
 	// rollbackJob and admitJob.
 	queueApply laneID = 1
-	// queueFill is for fillJob.
+	// queueFill is for fillJob, and for the job that stores the time of the last backup.
 	queueFill laneID = 2
 	// queueSnapshot is for writeJob, compactJob, measureJob and identityJob.
 	queueSnapshot laneID = 3

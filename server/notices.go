@@ -19,6 +19,7 @@ const (
 	topicProgram        noticeTopic = 2  // a programReport
 	topicCheck          noticeTopic = 8  // a wire.CheckNotice
 	topicProbe          noticeTopic = 16 // no value and no handler; only the sender's history and application matter
+	topicLastBackup     noticeTopic = 24 // a backupMark
 )
 
 // sendNotice sends a notice to the server with the id and the store of `to`.
@@ -45,6 +46,8 @@ func (r *replica) handleNotice(now time.Duration, m *raft.Message) {
 		r.sendProgramReport(senderOf(m))
 	case topicProgram:
 		err = r.receiveProgramReport(now, m, body)
+	case topicLastBackup:
+		err = r.receiveLastBackup(m, body)
 	case topicCheck:
 		err = r.receiveCheckNotice(now, m, body)
 	}

@@ -125,6 +125,8 @@ type replica struct {
 	identity  identityState
 	checks    checkState
 
+	lastBackup lastBackupState
+
 	oversized        oversizedEntries
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
 
@@ -206,6 +208,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 		r.cancelJobs(err)
 		return nil, err
 	}
+	r.loadLastBackup()
 	s.tailBudget.replicas.Add(1)
 	r.updateMemberships(true)
 	r.snapshot.newestIndex, r.snapshot.logSizes.unmeasuredFrom, r.snapshot.logSizes.unmeasuredTo = state.Snapshot.Index, state.First, state.Next

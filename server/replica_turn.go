@@ -59,6 +59,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	r.reportApplyProgress(now)
 	r.expireReads(now)
 	r.reportReadOnly()
+	r.sendLastBackup(now)
 	r.clearOversized()
 	r.startSnapshot(now)
 	r.tail.evict()

@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -51,7 +52,7 @@ func (s *Server) openSavedState(group raft.GroupID, index raft.Index) (b *openBa
 		err = store.Remove(meta) // the file stays until it is closed
 	}
 	meta.Group = group
-	b = &openBackup{group: group, file: file, next: meta.Index + 1, last: meta.Index, savedState: true}
+	b = &openBackup{group: group, began: time.Now(), file: file, next: meta.Index + 1, last: meta.Index, savedState: true}
 	b.copyBuffer = make([]byte, backupPartBytes/4)
 	if err = errors.Join(err, s.writeBackupHeader(b, meta)); err != nil {
 		return nil, errors.Join(err, file.Close())

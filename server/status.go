@@ -59,6 +59,9 @@ type GroupStatus struct {
 
 	SnapshotBytes int64         // size of the newest snapshot
 	SnapshotTook  time.Duration // time taken to capture and write the last snapshot
+	// LastBackup is the time of the last good backup: a verified, stored backup or archive has every write that was
+	// acknowledged before it. It is zero if none was reported (see client.Client.RecordBackup).
+	LastBackup time.Time
 
 	// Lost is the number of peer messages that were dropped because the inbox was full.
 	Lost uint64
@@ -140,6 +143,7 @@ func (r *replica) Status() GroupStatus {
 	}
 	st.QueryPanics = r.applier.QueryPanics()
 	st.Checks = r.checkStatus()
+	st.LastBackup = r.lastBackup.time()
 	// A leader that is being removed must first commit the change and transfer leadership.
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving

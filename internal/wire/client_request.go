@@ -44,10 +44,13 @@ const (
 	MethodSavedStateOpen    Method = 22 // group, index
 	MethodReleaseQuarantine Method = 23 // group
 	MethodReplaceState      Method = 24 // group, force
+
+	MethodBackupOpenPaced Method = 27 // as MethodBackupOpen
+	MethodBackupRecord    Method = 28 // group, index, time
 )
 
 // MethodLast is the highest method.
-const MethodLast = MethodReplaceState
+const MethodLast = MethodBackupRecord
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -58,6 +61,7 @@ var methodNames = [...]string{
 	MethodBackupOpen: "backup_open", MethodBackupRead: "backup_read", MethodSnapshot: "snapshot",
 	MethodRollback: "set_back", MethodUpgradeStatus: "upgrade_status", MethodUpgrade: "upgrade", MethodCheck: "check",
 	MethodSavedStateOpen: "saved_state_open", MethodReleaseQuarantine: "release_quarantine", MethodReplaceState: "replace_state",
+	MethodBackupOpenPaced: "backup_open_paced", MethodBackupRecord: "backup_record",
 }
 
 // methodParams is how many parameters each method takes.
@@ -67,6 +71,7 @@ var methodParams = [...]int{
 	MethodChangeMembership: 5, MethodPlanMembership: 5, MethodTransferLeadership: 2, MethodStepDown: 1,
 	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodRollback: 2,
 	MethodUpgradeStatus: 1, MethodUpgrade: 2, MethodCheck: 2, MethodSavedStateOpen: 2, MethodReleaseQuarantine: 1, MethodReplaceState: 2,
+	MethodBackupOpenPaced: 2, MethodBackupRecord: 3,
 }
 
 // String returns the method's name on the wire.
@@ -79,7 +84,7 @@ func (m Method) String() string {
 
 func methodOf(name []byte) (Method, bool) {
 	for m := MethodHello; m <= MethodLast; m++ {
-		if string(name) == methodNames[m] {
+		if len(name) > 0 && string(name) == methodNames[m] {
 			return m, true
 		}
 	}
@@ -118,6 +123,9 @@ type ClientRequest struct {
 	History bool
 	Backup  uint64 // the number of an open backup
 	Offset  uint64 // offset in the backup of the part to read
+	// BackupIndex is the last entry of a stored backup, and BackupTime is its time in nanoseconds since 1970.
+	BackupIndex raft.Index
+	BackupTime  int64
 
 	Upgrade UpgradeAction
 	Check   CheckAction
@@ -186,8 +194,10 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 		return appendUint(buf, uint64(r.Group))
 	case MethodRollback:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)
-	case MethodBackupOpen:
+	case MethodBackupOpen, MethodBackupOpenPaced:
 		return appendBool(appendUint(buf, uint64(r.Group)), r.History)
+	case MethodBackupRecord:
+		return appendUint(appendUint(appendUint(buf, uint64(r.Group)), uint64(r.BackupIndex)), uint64(r.BackupTime))
 	case MethodBackupRead:
 		return appendUint(appendUint(appendUint(buf, uint64(r.Group)), r.Backup), r.Offset)
 	case MethodUpgrade:
@@ -285,10 +295,14 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		r.Session = c.uint()
 	case MethodTransferLeadership:
 		r.To = raft.ServerID(c.uint())
-	case MethodBackupOpen:
+	case MethodBackupOpen, MethodBackupOpenPaced:
 		r.History = c.bool()
 	case MethodRollback:
 		r.Body = c.bytes()
+	case MethodBackupRecord:
+		if r.BackupIndex, r.BackupTime = raft.Index(c.uint()), int64(c.uint()); !c.failed && (r.BackupIndex == 0 || r.BackupTime <= 0) {
+			return fmt.Errorf("%w: the index and the time of a backup must be positive", ErrMalformed)
+		}
 	case MethodBackupRead:
 		r.Backup, r.Offset = c.uint(), c.uint()
 	case MethodUpgrade:

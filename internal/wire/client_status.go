@@ -87,6 +87,7 @@ type ClientGroup struct {
 	History             string   `msgpack:"history,omitempty"`
 	Applications        []string `msgpack:"applications,omitempty"`
 	ApplicationRecorded bool     `msgpack:"application_recorded,omitempty"`
+	LastBackup          int64    `msgpack:"last_backup,omitempty"` // nanoseconds since 1970
 }
 
 // ClientProgress is a leader's view of one other server.

@@ -37,7 +37,7 @@ var methodRights = [MethodLast + 1]Right{
 	MethodChangeMembership: RightAdmin, MethodTransferLeadership: RightAdmin, MethodStepDown: RightAdmin,
 	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodRollback: RightAdmin,
 	MethodUpgrade: RightAdmin, MethodCheck: RightAdmin, MethodSavedStateOpen: RightAdmin, MethodReleaseQuarantine: RightAdmin,
-	MethodReplaceState: RightAdmin,
+	MethodReplaceState: RightAdmin, MethodBackupOpenPaced: RightAdmin, MethodBackupRecord: RightAdmin,
 }
 
 // Right returns the right that a client needs for the method.

@@ -70,7 +70,7 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 		f.respondIfLeader(wire.CheckResult{Index: 8, Replicas: []wire.ReplicaCheck{only}}, done)
 	case wire.MethodReplaceState:
 		done.Complete(wire.EncodeClientValue(wire.Replacement{From: 2, Index: 9, KeptIndex: 8}))
-	case wire.MethodBackupOpen, wire.MethodSavedStateOpen:
+	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced, wire.MethodSavedStateOpen:
 		done.Complete(wire.EncodeClientValue(wire.ClientBackup{Backup: 5}))
 	case wire.MethodBackupRead: // the backup is three bytes long
 		if r.Backup != 5 {

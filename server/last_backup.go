@@ -1,0 +1,138 @@
+package server
+
+import (
+	"cmp"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A client reports each backup that it has stored to the servers that it can reach. The leader and its followers
+// exchange the newest report regularly, so a server that was down or has just joined learns it too. The report is not
+// part of the replicated state (decision 65).
+
+const (
+	// lastBackupRecord is the name of the local record that holds a backupMark.
+	lastBackupRecord = "last_backup"
+	// lastBackupInterval is how often a replica sends its mark.
+	lastBackupInterval = 10 * time.Second
+)
+
+// backupMark describes a stored backup.
+type backupMark struct {
+	Index raft.Index `msgpack:"index"` // the backup's last entry
+	Time  int64      `msgpack:"time"`  // it has all writes acknowledged before this time, in nanoseconds since 1970
+}
+
+// follows compares the index first, so that a time from a wrong clock lasts only until the next backup of a later entry.
+func (m backupMark) follows(other backupMark) bool {
+	return cmp.Or(cmp.Compare(m.Index, other.Index), cmp.Compare(m.Time, other.Time)) > 0
+}
+
+// lastBackupState is a replica's knowledge of the group's last good backup.
+type lastBackupState struct {
+	storeMu sync.Mutex                 // held while the record is written; a turn never takes it
+	stored  atomic.Pointer[backupMark] // nil if there is none
+
+	// Only turns use these fields.
+	sendAt  time.Duration
+	storing bool
+}
+
+func (l *lastBackupState) mark() backupMark { return *cmp.Or(l.stored.Load(), &backupMark{}) }
+
+func (l *lastBackupState) time() time.Time {
+	if m := l.stored.Load(); m != nil {
+		return time.Unix(0, m.Time).UTC()
+	}
+	return time.Time{}
+}
+
+// store makes a mark durable, unless a later one is known. records may be nil.
+func (l *lastBackupState) store(records persistentlog.Records, group raft.GroupID, m backupMark) error {
+	l.storeMu.Lock()
+	defer l.storeMu.Unlock()
+	if !m.follows(l.mark()) {
+		return nil
+	}
+	value, err := wire.EncodeClientValue(m)
+	if err == nil && records != nil {
+		err = records.WriteRecord(group, lastBackupRecord, value)
+	}
+	if err != nil {
+		return fmt.Errorf("cannot store the time of the last backup; check the disk that holds the snapshots: %w", err)
+	}
+	l.stored.Store(&m)
+	return nil
+}
+
+// loadLastBackup reads the record. An unreadable record stops nothing, because the other members send the mark again.
+func (r *replica) loadLastBackup() {
+	var m backupMark
+	if err := r.readRecord(lastBackupRecord, &m); err != nil {
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the time of the last backup is unknown until another server reports it: %w", err)})
+	} else if m.Index != 0 {
+		r.lastBackup.stored.Store(&m)
+	}
+}
+
+// sendLastBackup sends the mark from a leader to all members, and from a follower to the leader. It needs no timer,
+// because both have a turn at every heartbeat.
+func (r *replica) sendLastBackup(now time.Duration) {
+	l := &r.lastBackup
+	m := l.stored.Load()
+	if m == nil || now < l.sendAt || r.leader == 0 {
+		return
+	}
+	l.sendAt = now + lastBackupInterval
+	for _, member := range r.membership.Members() {
+		if member.ID != r.shared.identity.Server && (r.role == raft.RoleLeader || member.ID == r.leader) {
+			r.sendNotice(member, topicLastBackup, m)
+		}
+	}
+}
+
+func (r *replica) receiveLastBackup(from *raft.Message, body []byte) error {
+	var m backupMark
+	if err := wire.DecodeClientValue(body, &m); err != nil {
+		return err
+	}
+	l, records, group := &r.lastBackup, r.records(), r.group.ID
+	if _, member := r.membership.Find(from.From, from.FromStore); !member || l.storing || !m.follows(l.mark()) {
+		return nil
+	}
+	l.storing = true
+	r.addJob(&checkJob{
+		lane: queueFill, // in the other queues, the write would delay commands or wait for a snapshot
+		run:  func() error { return l.store(records, group, m) },
+		finish: func(_ time.Duration, j *checkJob) {
+			if l.storing = false; j.failure != nil {
+				r.emitEvent(Event{Kind: EventProblem, Err: j.failure})
+			}
+		},
+	})
+	return nil
+}
+
+// recordBackup stores a client's report of a backup.
+func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
+	defer panics.Recover(func() string { return "record a backup" }, &err)
+	g, err := s.findGroup(group)
+	if err != nil {
+		return err
+	}
+	// A mark with an index that the log never reaches would hide all later backups.
+	if next := g.status().Next; m.Index >= next {
+		return fmt.Errorf("%w: the backup ends at entry %d, but this server's log ends at entry %d", ErrBackup, m.Index, next-1)
+	}
+	if err := g.replica.lastBackup.store(g.replica.records(), group, m); err != nil {
+		return fmt.Errorf("%w: %w", ErrBackup, err)
+	}
+	return nil
+}
