@@ -43,6 +43,8 @@ var (
 	// ErrCut reports that the backup is truncated because writing or copying it was interrupted. It also matches
 	// ErrDamaged.
 	ErrCut = fmt.Errorf("%w: it ends too early", ErrDamaged)
+	// ErrExists reports that a file was not replaced, because it is not an older backup of the same cluster and group.
+	ErrExists = errors.New("backup: the file was not overwritten")
 	// ErrFormat reports that the file is not an oarlock backup.
 	ErrFormat = errors.New("backup: not a backup of oarlock")
 	// ErrVersion reports that the backup was written by a newer version of oarlock. Read it with that version.

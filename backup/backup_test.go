@@ -186,8 +186,9 @@ func TestCreateFileIsAtomic(t *testing.T) {
 		}
 		return all
 	}
+	yesterday := encodeBackup(t, []byte("yesterday"))
 	require.NoError(t, CreateFile(path, func(to io.Writer) error {
-		_, err := to.Write([]byte("oarbkup of yesterday"))
+		_, err := to.Write(yesterday)
 		require.NotContains(t, names(), "daily.backup")
 		return err
 	}))
@@ -204,7 +205,7 @@ func TestCreateFileIsAtomic(t *testing.T) {
 	require.Equal(t, []string{"daily.backup"}, names(), "nothing is left of the second one")
 	content, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, "oarbkup of yesterday", string(content))
+	require.Equal(t, yesterday, content)
 	require.ErrorContains(t, CreateFile(dir, nil), "not a regular file")
 	config := filepath.Join(dir, "cluster.toml")
 	for _, other := range []string{"[cluster]", "17\n"} {

@@ -60,17 +60,35 @@ func withPathAndAdvice(path string, err error) error {
 }
 
 // CreateFile calls write to fill a new file that only its owner can read. The file appears at path only after write has
-// succeeded and the data is durable. CreateFile replaces an existing backup at path, but refuses to overwrite any other
-// kind of file. After an error, no partial file remains.
-func CreateFile(path string, write func(to io.Writer) error) (err error) {
-	dir, name := filepath.Split(path)
-	if err := checkReplaceable(path); err != nil {
+// succeeded and the data is durable. After an error, no partial file remains. If the process is killed, the next call
+// for the same path removes its partial file.
+//
+// CreateFile replaces only an empty file, or a backup of the same cluster and group that is not newer than the one
+// written. Otherwise the error matches ErrExists, and the file is unchanged.
+func CreateFile(path string, write func(to io.Writer) error) error {
+	if _, err := readExisting(path); err != nil {
 		return err
 	}
-	file, err := os.CreateTemp(filepath.Clean(dir+"."), "."+name+".*.partial")
+	// The comparison comes last, because another backup may replace the file while this one is written.
+	return writeFile(path, write, func(written string) error { return checkReplaceWithFile(path, written) })
+}
+
+// ReplaceFile is like CreateFile, but replaces any regular file.
+func ReplaceFile(path string, write func(to io.Writer) error) error {
+	if _, err := hasContent(path); err != nil {
+		return err
+	}
+	return writeFile(path, write, func(string) error { return nil })
+}
+
+// writeFile fills a partial file, and renames it to path if accept returns nil.
+func writeFile(path string, write func(to io.Writer) error, accept func(written string) error) (err error) {
+	removeAbandonedPartials(path)
+	file, unlock, err := createPartial(path)
 	if err != nil {
 		return fmt.Errorf("backup: %w", err)
 	}
+	defer unlock()
 	made := file.Name()
 	defer func() {
 		if err != nil {
@@ -88,6 +106,9 @@ func CreateFile(path string, write func(to io.Writer) error) (err error) {
 		if errors.Is(err, syscall.ENOSPC) {
 			err = fmt.Errorf("%w. %s was not changed. Free some space on its disk, or write the backup to another disk", err, path)
 		}
+		return err
+	}
+	if err = accept(made); err != nil {
 		return err
 	}
 	if err = os.Rename(made, path); err != nil {
@@ -112,35 +133,6 @@ func (f *syncingFile) Write(p []byte) (int, error) {
 		f.unsynced, err = 0, f.file.Sync()
 	}
 	return n, err
-}
-
-// checkReplaceable fails if path holds a file that is not a backup, because the user has probably mistyped the path.
-func checkReplaceable(path string) error {
-	stat, err := os.Stat(path)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("backup: %w", err)
-	}
-	if !stat.Mode().IsRegular() {
-		return fmt.Errorf("backup: %s is not a regular file: choose a different path, or use a pipe", path)
-	}
-	err = WithFile(path, func(from io.Reader) error {
-		var head [len(magic)]byte
-		n, err := io.ReadFull(from, head[:])
-		if err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
-			return err
-		}
-		if string(head[:n]) != magic[:n] { // an empty file, such as one from mktemp, may be replaced
-			return ErrFormat
-		}
-		return nil
-	})
-	if errors.Is(err, ErrFormat) {
-		return fmt.Errorf("backup: %s exists and is not a backup, so it was not overwritten; choose a different path", path)
-	}
-	return err
 }
 
 func ignoreMissing(err error) error {

@@ -1,0 +1,140 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// CheckReplace returns an error if CreateFile would not replace the file at path with the described backup. Call it to
+// fail before expensive work; CreateFile checks again. It uses only info.Cluster, info.Snapshot.Group and info.Last.
+func CheckReplace(path string, info Info) error {
+	old, err := readExisting(path)
+	if old == nil {
+		return err
+	}
+	return checkOlder(path, *old, info)
+}
+
+// checkOlder compares the indexes and not the times: `oarlock recover` writes old data with a new time.
+func checkOlder(path string, old, info Info) error {
+	switch {
+	case old.Cluster != info.Cluster:
+		return refusal(path, "holds a backup of cluster %s, not of cluster %s", old.Cluster, info.Cluster)
+	case old.Snapshot.Group != info.Snapshot.Group:
+		return refusal(path, "holds a backup of group %d, not of group %d (use one file for each group)", old.Snapshot.Group, info.Snapshot.Group)
+	case old.Last > info.Last:
+		return refusal(path, "holds a newer backup: it ends at entry %d (taken %s), and the new one at entry %d",
+			old.Last, old.Taken.Format(time.RFC3339), info.Last)
+	}
+	return nil
+}
+
+func refusal(path, format string, args ...any) error {
+	return fmt.Errorf("%w: %s %s; choose a different path", ErrExists, path, fmt.Sprintf(format, args...))
+}
+
+// checkReplaceWithFile returns an error unless the file `written` may replace the one at path.
+func checkReplaceWithFile(path, written string) error {
+	old, err := readExisting(path)
+	if old == nil {
+		return err
+	}
+	info, err := readInfo(written)
+	if isUnreadable(err) {
+		return refusal(path, "holds a backup, and the new content is not one")
+	} else if err != nil {
+		return err
+	}
+	if err := checkOlder(path, *old, info); err != nil || info.Snapshot.Index >= old.Last {
+		return err
+	}
+	// A backup of a stopped server ends with entries that may have been discarded. As in an election, the longer log is
+	// the older one if its last term is lower.
+	oldTerm, err := lastTerm(path, *old)
+	if err != nil && !errors.Is(err, ErrDamaged) { // the entries before the damage still count
+		return err
+	}
+	term, err := lastTerm(written, info)
+	if err == nil && oldTerm > term {
+		return refusal(path, "holds a newer backup: it ends in term %d (taken %s), and the new one in term %d",
+			oldTerm, old.Taken.Format(time.RFC3339), term)
+	}
+	return err
+}
+
+// readExisting describes the backup at path. It returns nil and no error if there is nothing to lose: no file, an empty
+// one such as mktemp makes, or a backup that ends before its data begins.
+func readExisting(path string) (*Info, error) {
+	if exists, err := hasContent(path); !exists {
+		return nil, err
+	}
+	info, err := readInfo(path)
+	switch {
+	case err == nil:
+		return &info, nil
+	case errors.Is(err, ErrCut):
+		return nil, nil
+	case errors.Is(err, ErrFormat):
+		return nil, refusal(path, "exists and is not a backup")
+	case errors.Is(err, ErrVersion):
+		return nil, refusal(path, "holds a backup from a newer version of oarlock")
+	case errors.Is(err, ErrDamaged):
+		return nil, refusal(path, "holds a backup whose description is damaged")
+	}
+	return nil, err
+}
+
+// hasContent reports whether path is a file with content. It fails for a directory, a pipe or a device.
+func hasContent(path string) (bool, error) {
+	stat, err := os.Stat(path)
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return false, nil
+	case err != nil:
+		return false, fmt.Errorf("backup: %w", err)
+	case !stat.Mode().IsRegular():
+		return false, fmt.Errorf("backup: %s is not a regular file: choose a different path, or use a pipe", path)
+	}
+	return stat.Size() > 0, nil
+}
+
+func isUnreadable(err error) bool {
+	return errors.Is(err, ErrFormat) || errors.Is(err, ErrVersion) || errors.Is(err, ErrDamaged)
+}
+
+func readInfo(path string) (info Info, err error) {
+	err = WithFile(path, func(from io.Reader) error {
+		r, err := NewReader(from)
+		if err == nil {
+			info = r.Info()
+		}
+		return err
+	})
+	return info, err
+}
+
+// lastTerm returns the term of a backup's last entry. With an error, it returns the last term that it has read.
+func lastTerm(path string, info Info) (term raft.Term, err error) {
+	if term = info.Snapshot.Term; info.Last == info.Snapshot.Index {
+		return term, nil
+	}
+	err = WithFile(path, func(from io.Reader) error {
+		r, err := NewReader(from)
+		for err == nil {
+			var b raft.Block
+			if b, err = r.Next(); err == nil {
+				term = b.Term()
+			}
+		}
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		return err
+	})
+	return term, err
+}
