@@ -1,10 +1,9 @@
 package main
 
 import (
-	"errors"
+	"bufio"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strconv"
 	"time"
 
@@ -22,7 +21,7 @@ type restoreFlags struct {
 }
 
 func (f *restoreFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file")
+	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file (-: standard input)")
 	c.Flags().StringVar(&f.until, "until", "",
 		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
 }
@@ -62,20 +61,16 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 			return err
 		}
 	}
-	parent := filepath.Dir(conf.DataDir(m))
-	hadParent := pathExists(parent)
 	o, err := f.parseUntil()
-	if err == nil {
-		err = os.MkdirAll(parent, 0o700)
-	}
 	var info backup.Info
-	if err == nil {
+	switch {
+	case err != nil:
+	case f.from == stdioName:
+		info, err = conf.Restore(m.ID, bufio.NewReader(os.Stdin), o)
+	default:
 		info, err = conf.RestoreFile(m.ID, f.from, o)
 	}
 	if err != nil {
-		if !hadParent && pathExists(parent) {
-			err = errors.Join(err, os.Remove(parent))
-		}
 		if fresh {
 			if removeErr := os.Remove(path); removeErr != nil {
 				err = fmt.Errorf("%w (cannot remove %s, which this command wrote: %w)", err, path, removeErr)

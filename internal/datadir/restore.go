@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -46,6 +47,20 @@ func (d Dir) RequireNoStoreFiles() error {
 	return nil
 }
 
+// MissingDirs returns the directories that a restore would create, each before its parent.
+func (d Dir) MissingDirs() (missing []string) {
+	paths := []string{d.Log(), d.Snapshots()}
+	for dir := filepath.Clean(string(d)); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		paths = append(paths, dir)
+	}
+	for _, path := range paths {
+		if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
+			missing = append(missing, path)
+		}
+	}
+	return missing
+}
+
 // BeginRestore marks the directory as being restored, and deletes the files of an interrupted restore.
 func (d Dir) BeginRestore(origin Origin) error {
 	if err := d.Create(); err != nil {
@@ -62,15 +77,24 @@ func (d Dir) BeginRestore(origin Origin) error {
 }
 
 // UndoRestore deletes the partly restored store. The markers are removed last, because a partial store without them
-// could bootstrap an empty cluster.
-func (d Dir) UndoRestore() error {
+// could bootstrap an empty cluster. UndoRestore then removes the directories that MissingDirs returned before the restore.
+func (d Dir) UndoRestore(created ...string) error {
 	if err := d.deleteStoreFiles(); err != nil {
 		return fmt.Errorf("%s holds an unfinished restore: repeat the restore: %w", d, err)
 	}
 	if err := d.remove(JoinedName); err != nil {
 		return err
 	}
-	return d.remove(RestoringName)
+	if err := d.remove(RestoringName); err != nil {
+		return err
+	}
+	for _, dir := range created {
+		// ErrExist means that the directory is not empty: another member's directory may have been created in it.
+		if err := ignoreMissing(os.Remove(dir)); err != nil && !errors.Is(err, os.ErrExist) {
+			return err
+		}
+	}
+	return nil
 }
 
 // deleteStoreFiles empties the log and snapshot directories. It keeps the directories, which may be mount points.

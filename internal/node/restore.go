@@ -45,6 +45,7 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (info backup.Info, err e
 		return info, err
 	}
 	origin := datadir.Origin{Application: header.Application, Version: header.Version, Entries: header.Last > header.Snapshot.Index}
+	missing := dir.MissingDirs()
 	if err = dir.BeginRestore(origin); err == nil {
 		err = s.writeRestoredStore(r, o.Until)
 	}
@@ -52,7 +53,7 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (info backup.Info, err e
 		err = o.BeforeFinish()
 	}
 	if err != nil {
-		return info, errors.Join(err, dir.UndoRestore())
+		return info, errors.Join(err, dir.UndoRestore(missing...))
 	}
 	if info = r.Info(); o.Until != 0 {
 		info.Last = o.Until
