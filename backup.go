@@ -11,17 +11,26 @@ import (
 )
 
 // Backup writes a backup of the cluster to a writer. The backup contains all writes acknowledged before the call. The
-// cluster continues to serve. To write a file that appears only when it is complete, use backup.CreateFile:
-//
-//	err := backup.CreateFile("daily.backup", func(to io.Writer) error {
-//		_, err := node.Backup(ctx, to)
-//		return err
-//	})
+// cluster continues to serve, and the backup yields to its commands. To write a file, use BackupFile. If you store the
+// output in another way, report that with client.Client.RecordBackup.
 func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
 	if err := n.Client().RequireSingleGroup(ctx); err != nil {
 		return backup.Info{}, withGroupAdvice(err)
 	}
 	return n.Client().Backup(ctx, to, client.BackupOptions{})
+}
+
+// BackupOptions configures Node.BackupFile. The zero value suits most callers.
+type BackupOptions = client.BackupOptions
+
+// BackupFile writes a backup of the cluster to a file, and records it as the cluster's last good backup. The file appears
+// only when it is complete and durable. It replaces only an older backup of the same cluster, unless o.Force is set;
+// otherwise the error matches backup.ErrExists.
+func (n *Node) BackupFile(ctx context.Context, path string, o BackupOptions) (backup.Info, error) {
+	if err := n.Client().RequireSingleGroup(ctx); err != nil {
+		return backup.Info{}, withGroupAdvice(err)
+	}
+	return n.Client().BackupFile(ctx, path, o)
 }
 
 // Restore starts the first server of a new cluster from a backup file; the other servers then call Join. Use a new

@@ -5,13 +5,11 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"runtime/debug"
 	"time"
 
-	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/bench/rivals"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
@@ -22,24 +20,34 @@ import (
 // backupBenchmark measures backups under load, and a restore.
 func backupBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	state := f.Int64("state", 2048, "size of the state, in MiB")
-	limits := f.String("rates", "0,8", "comma-separated backup rate limits, in MiB per second (0 means no limit)")
+	limits := f.String("rates", "", "comma-separated rate limits for further backups, in MiB per second")
 	around := f.Duration("around", 15*time.Second, "how long writes are counted before and after each backup")
 	return func(e *environment) (_ report, err error) {
-		rates, err := parseNumbers("-rates", *limits, 0)
-		if err != nil {
-			return report{}, err
+		variants := []backupVariant{
+			{name: "default backup"},
+			{name: "backup with --full-speed", options: client.BackupOptions{FullSpeed: true}},
 		}
-		if *state < 1 || *around <= 0 || len(rates) == 0 {
-			return report{}, fmt.Errorf("-state (%d) and -around (%s) must be positive, and -rates (%q) must not be empty",
-				*state, *around, *limits)
+		if *limits != "" {
+			rates, err := parseNumbers("-rates", *limits, 1)
+			if err != nil {
+				return report{}, err
+			}
+			for _, rate := range rates {
+				options := client.BackupOptions{BytesPerSecondMax: int64(rate) << 20}
+				variants = append(variants, backupVariant{name: fmt.Sprintf("backup with --max-rate %d", rate), options: options})
+			}
+		}
+		if *state < 1 || *around <= 0 {
+			return report{}, fmt.Errorf("-state (%d) and -around (%s) must be positive", *state, *around)
 		}
 		t := &backupTrial{stateBytes: *state << 20, idleDuration: *around}
 		if t.dir, err = os.MkdirTemp(e.dir, "oarlock-bench-"); err != nil {
 			return report{}, err
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(t.dir)) }()
-		for _, rate := range rates {
-			if err := t.backUp(rate); err != nil {
+		for _, v := range append(variants, backupVariant{name: "default backup, idle cluster", idle: true}) {
+			e.logf("  %s\n", v.name)
+			if err := t.backUp(v); err != nil {
 				return report{}, err
 			}
 		}
@@ -49,6 +57,12 @@ func backupBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 		columns := []string{"state of " + formatWholeMiB(float64(t.stateBytes)), "time", "extra memory", "writes/s before", "during", "after", "during ÷ without"}
 		return report{text: textTable(columns, t.rows, 1), markdown: markdownTable(columns, t.rows, 1)}, nil
 	}
+}
+
+type backupVariant struct {
+	name    string
+	options client.BackupOptions
+	idle    bool // no client writes during the backup
 }
 
 type backupTrial struct {
@@ -61,8 +75,8 @@ type backupTrial struct {
 
 func (t *backupTrial) file() string { return filepath.Join(t.dir, "backup") }
 
-// backUp takes one backup of a new cluster. The rate limit is in MiB per second.
-func (t *backupTrial) backUp(rate int) (err error) {
+// backUp takes one backup of a new cluster.
+func (t *backupTrial) backUp(v backupVariant) (err error) {
 	dir := filepath.Join(t.dir, "cluster")
 	started, err := startOarlock(config.LogSegments, dir, rivals.Options{StateBytes: t.stateBytes, KeepLog: true})
 	if err != nil {
@@ -77,34 +91,33 @@ func (t *backupTrial) backUp(rate int) (err error) {
 		return err
 	}
 	t.executedBefore = maxApplied(s)
-	during, err = writesDuring(s, func() (err error) {
-		spent, err = measureCost(func() error { return t.writeBackup(s.config, rate) })
+	measure := func() (err error) {
+		spent, err = measureCost(func() error { return t.writeBackup(s.config, v.options) })
 		return err
-	})
-	if err != nil {
+	}
+	if v.idle {
+		err = measure()
+		t.addRow(v.name, spent, "", "", "", "")
+		return err
+	}
+	if during, err = writesDuring(s, measure); err != nil {
 		return err
 	}
 	if after, err = writesDuring(s, wait); err != nil {
 		return err
 	}
-	name := "backup"
-	if rate > 0 {
-		name = fmt.Sprintf("backup with --max-rate %d", rate)
-	}
-	t.addRow(name, spent, formatCount(before), formatCount(during), formatCount(after), fmt.Sprintf("%.2f", 2*during/(before+after)))
+	t.addRow(v.name, spent, formatCount(before), formatCount(during), formatCount(after), fmt.Sprintf("%.2f", 2*during/(before+after)))
 	return nil
 }
 
 // writeBackup writes a backup file in the same way as `oarlock backup`.
-func (t *backupTrial) writeBackup(of *config.Config, rate int) error {
+func (t *backupTrial) writeBackup(of *config.Config, o client.BackupOptions) error {
 	c, err := client.New(client.Options{Addresses: of.ClientAddresses(), Cluster: of.Cluster})
 	if err != nil {
 		return err
 	}
-	err = backup.CreateFile(t.file(), func(to io.Writer) error {
-		_, err := c.Backup(context.Background(), to, client.BackupOptions{BytesPerSecondMax: int64(rate) << 20})
-		return err
-	})
+	o.Force = true // the previous file is from another cluster
+	_, err = c.BackupFile(context.Background(), t.file(), o)
 	return errors.Join(err, c.Close())
 }
 

@@ -15,7 +15,8 @@ static oar_status write_backup(oar_client *client, const oar_backup_options *opt
     oar_backup_info made = {.struct_size = sizeof made};
     OAR_TRY(copy_info_out(info, &made));
     if (options != NULL) OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_backup_options", sizeof o));
-    if (o.flags & ~OAR_BACKUP_HISTORY) return oar_failed(OAR_ERR_FLAGS, "oar_backup_options.flags (%#x) contains an unknown flag", o.flags);
+    if (o.flags & ~(OAR_BACKUP_HISTORY | OAR_BACKUP_FULL_SPEED | OAR_BACKUP_FORCE))
+        return oar_failed(OAR_ERR_FLAGS, "oar_backup_options.flags (%#x) contains an unknown flag", o.flags);
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());

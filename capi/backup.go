@@ -8,7 +8,6 @@ package main
 import "C"
 
 import (
-	"io"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -24,15 +23,16 @@ func oargo_client_backup(
 	runInBackground(task, func() C.oar_status {
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
-		options := client.BackupOptions{Server: raft.ServerID(o.server), History: o.flags&C.OAR_BACKUP_HISTORY != 0}
+		options := client.BackupOptions{
+			Server: raft.ServerID(o.server), History: o.flags&C.OAR_BACKUP_HISTORY != 0,
+			FullSpeed: o.flags&C.OAR_BACKUP_FULL_SPEED != 0, Force: o.flags&C.OAR_BACKUP_FORCE != 0,
+		}
 		b := clientOf(h)
 		err := b.requireSingleGroup(ctx)
 		if err == nil {
-			err = backup.CreateFile(C.GoString(path), func(to io.Writer) error {
-				info, err := b.client.Backup(ctx, to, options)
-				describeBackup(out, info)
-				return err
-			})
+			var info backup.Info
+			info, err = b.client.BackupFile(ctx, C.GoString(path), options)
+			describeBackup(out, info)
 		}
 		if err != nil {
 			return asReadFailure(newFailure(err, C.OAR_ERR_IO)).setLastError()

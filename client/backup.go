@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -21,16 +22,34 @@ type BackupOptions struct {
 	// two snapshots. With History, the backup contains the older one and all log entries after it, instead of a new
 	// snapshot.
 	History bool
-	// BytesPerSecondMax limits how fast the backup is read, to reduce the load on the cluster. 0 means no limit. Any
+	// BytesPerSecondMax limits how fast the backup is read, for example to spare a network link. 0 means no limit. Any
 	// other value must be at least 64 KiB per second, because the server aborts the backup if the client reads nothing
 	// for a minute.
 	BytesPerSecondMax int64
 	// Progress, if not nil, is called after each chunk with the number of bytes written so far and the estimated total.
 	// It runs on the goroutine that called Backup.
 	Progress func(done, total int64)
+	// FullSpeed makes the backup as fast as possible, at the expense of other requests. By default, a backup works for at
+	// most a sixteenth of the time while its server executes commands, and at full speed while the server is idle.
+	FullSpeed bool
+	// Force lets BackupFile replace any regular file, as backup.ReplaceFile does.
+	Force bool
+	// Notice, if not nil, receives messages for a person: what the backup is waiting for, and problems that do not make
+	// it fail. It runs on the goroutine that called Backup.
+	Notice func(message string)
+}
+
+func (o BackupOptions) notify(format string, args ...any) {
+	if o.Notice != nil {
+		o.Notice(fmt.Sprintf(format, args...))
+	}
 }
 
 const (
+	// backupNoticeInterval is how often Backup reports that it is waiting for a server.
+	backupNoticeInterval = 15 * time.Second
+	// backupPartMax is how long Backup waits for one part from a server that still answers pings.
+	backupPartMax = 2 * time.Minute
 	// backupLeaderMax is how long Backup waits for a leader.
 	backupLeaderMax = 10 * time.Second
 	// backupResumeMax is how long Backup tries to reconnect. The server keeps an unread backup open for a minute.
@@ -43,20 +62,53 @@ const (
 
 // Backup streams a backup of the group to the given writer while the cluster keeps serving requests. The backup
 // contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB
-// of memory.
+// of memory. It yields to commands, so it can take 16 times as long on a busy cluster (see BackupOptions.FullSpeed). If
+// a server's snapshot makes no progress for a few minutes, Backup asks the next server.
 //
 // If the connection is lost, Backup spends up to 45 s trying to reconnect, and then resumes where it stopped. If Backup
 // returns an error, the output is incomplete and you must start a new backup. To abort a backup, cancel ctx; closing
 // the Client does not abort it.
 //
-// Use backup.CreateFile to write the backup to a file safely, and config.Config.Restore to initialize the first server
+// Use BackupFile to write the backup to a file safely, and config.Config.Restore to initialize the first server
 // of a new cluster from it.
 func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (backup.Info, error) {
+	return c.backup(ctx, to, o, func(raft.ClusterID) error { return nil })
+}
+
+// BackupFile is like Backup, but writes a file with backup.CreateFile. The file appears only when it is complete and
+// durable. It replaces only an older backup of the same cluster and group, unless o.Force is set; otherwise the error
+// matches backup.ErrExists.
+//
+// BackupFile then calls RecordBackup. If that fails, the backup is still good, so the failure goes to o.Notice.
+func (c *Client) BackupFile(ctx context.Context, path string, o BackupOptions) (info backup.Info, err error) {
+	create := backup.ReplaceFile
+	accept := func(raft.ClusterID) error { return nil }
+	if !o.Force {
+		create = backup.CreateFile
+		accept = func(cluster raft.ClusterID) error { // the backup's last entry is not known yet
+			return backup.CheckReplace(path, backup.Info{Cluster: cluster, Snapshot: raft.SnapshotMeta{Group: c.group()}, Last: math.MaxUint64})
+		}
+	}
+	err = create(path, func(to io.Writer) (err error) {
+		info, err = c.backup(ctx, to, o, accept)
+		return err
+	})
+	if err != nil {
+		return backup.Info{}, err
+	}
+	if err := c.RecordBackup(ctx, info); err != nil {
+		o.notify("the backup is complete, but the servers will not show it as the last good backup: %v", err)
+	}
+	return info, nil
+}
+
+// backup implements Backup. accept can refuse the cluster before any server does work for the backup.
+func (c *Client) backup(ctx context.Context, to io.Writer, o BackupOptions, accept func(raft.ClusterID) error) (backup.Info, error) {
 	if rate := o.BytesPerSecondMax; rate != 0 && rate < backupRateMin {
 		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)
 	}
 	for began := time.Now(); ; {
-		download, err := c.openBackup(ctx, o)
+		download, err := c.openBackup(ctx, o, accept)
 		if err == nil {
 			defer download.stream.close()
 			return download.copyTo(to)
@@ -69,15 +121,18 @@ func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (bac
 }
 
 // openBackup starts a backup on the most suitable server, and tries the other servers if that fails.
-func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupDownload, error) {
+func (c *Client) openBackup(ctx context.Context, o BackupOptions, accept func(raft.ClusterID) error) (*backupDownload, error) {
 	sources, err := c.backupSources(ctx, o.Server)
+	if err == nil {
+		err = accept(sources[0].cluster)
+	}
 	if err != nil {
 		return nil, err
 	}
 	var refused []error
-	for _, s := range sources {
-		download := &backupDownload{ctx: ctx, stream: &stream{client: c, address: s.address}, options: o}
-		err := download.open()
+	for i, s := range sources {
+		download := &backupDownload{ctx: ctx, stream: &stream{client: c, address: s.address, cluster: s.cluster}, options: o}
+		err := download.open(s.server)
 		if err == nil {
 			return download, nil
 		}
@@ -85,6 +140,9 @@ func (c *Client) openBackup(ctx context.Context, o BackupOptions) (*backupDownlo
 		refused = append(refused, fmt.Errorf("server %d at %s: %w", s.server, s.address, err))
 		if ctx.Err() != nil {
 			break
+		}
+		if i+1 < len(sources) && !errors.Is(err, ErrNoLeader) {
+			o.notify("asking server %d, because the backup failed on %v", sources[i+1].server, refused[i])
 		}
 	}
 	return nil, fmt.Errorf("client: the backup failed on every server: %w", errors.Join(refused...))
@@ -105,15 +163,38 @@ type backupDownload struct {
 }
 
 // open asks the server to start a backup. This takes as long as taking a snapshot.
-func (d *backupDownload) open() error {
-	request := wire.ClientRequest{Method: wire.MethodBackupOpen, Group: d.stream.client.group(), History: d.options.History}
-	var opened wire.ClientBackup
-	err := d.stream.callAndDecode(d.ctx, request, &opened)
+func (d *backupDownload) open(server raft.ServerID) error {
+	if !d.options.FullSpeed {
+		if err := d.openWith(wire.MethodBackupOpenPaced, server); !isUnknownMethod(err) {
+			return err
+		}
+		d.options.notify("server %d makes the backup at full speed, because its version cannot yield to commands", server)
+	}
+	err := d.openWith(wire.MethodBackupOpen, server)
 	if isUnknownMethod(err) {
 		return fmt.Errorf("the server's version does not support backups; update it or choose a different server: %w", err)
 	}
-	d.id = opened.Backup
 	return err
+}
+
+func (d *backupDownload) openWith(method wire.Method, server raft.ServerID) error {
+	request := wire.ClientRequest{Method: method, Group: d.stream.client.group(), History: d.options.History}
+	var opened wire.ClientBackup
+	ended := make(chan error, 1)
+	go func() { ended <- d.stream.callAndDecode(d.ctx, request, &opened) }()
+	what := "take a snapshot"
+	if d.options.History {
+		what = "execute and save the acknowledged writes"
+	}
+	for waited := backupNoticeInterval; ; waited += backupNoticeInterval {
+		select {
+		case err := <-ended:
+			d.id = opened.Backup
+			return err
+		case <-time.After(backupNoticeInterval):
+			d.options.notify("waiting for server %d to %s (%v so far)", server, what, waited)
+		}
+	}
 }
 
 // copyTo writes the backup to the writer and verifies it at the same time.
@@ -190,14 +271,19 @@ func (d *backupDownload) fetchPart() ([]byte, error) {
 	request := wire.ClientRequest{
 		Method: wire.MethodBackupRead, Group: d.stream.client.group(), Backup: d.id, Offset: uint64(d.offset),
 	}
-	for began := time.Now(); ; sleep(d.ctx, backupRetryPause) {
-		response, err := d.stream.call(d.ctx, request)
+	ctx, cancel := context.WithTimeout(d.ctx, backupPartMax)
+	defer cancel()
+	for began := time.Now(); ; sleep(ctx, backupRetryPause) {
+		response, err := d.stream.call(ctx, request)
 		var remote *wire.RemoteError
 		switch {
 		case err == nil:
 			return response.ClientBytes()
 		case d.ctx.Err() != nil:
 			return nil, context.Cause(d.ctx)
+		case ctx.Err() != nil:
+			return nil, fmt.Errorf("%w: after %d bytes, the server has sent nothing for %v: check its disk, or choose another server",
+				ErrBackup, d.offset, backupPartMax)
 		case errors.As(err, &remote), errors.Is(err, ErrResultTooLarge), errors.Is(err, ErrCluster):
 			return nil, err
 		case time.Since(began) >= backupResumeMax:

@@ -8,6 +8,7 @@ import (
 	"hash/crc32"
 	"io"
 	"net"
+	"path/filepath"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -31,6 +32,7 @@ type fakeBackupServer struct {
 	bootstrapReports       int   // how often the status reports that the cluster is not bootstrapped
 	restartsAfterFirstPart bool
 	stopsAfterFirstPart    bool
+	hangsAfterFirstPart    bool // the server answers only pings
 
 	mu          sync.Mutex
 	partsServed int
@@ -53,6 +55,8 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		group := wire.ClientGroup{Group: 1, Leader: s.leader, Born: s.bootstrapReports <= 0, Applied: s.id}
 		s.bootstrapReports--
 		return value(wire.ClientStatus{Server: s.id, Groups: []wire.ClientGroup{group}}), nil
+	case wire.MethodBackupOpenPaced, wire.MethodBackupRecord: // as in release 0.2.0
+		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", ErrMalformed, r.Method)), nil
 	case wire.MethodBackupOpen:
 		if s.lacksBackups {
 			return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", ErrMalformed, "backup_open")), nil
@@ -62,7 +66,13 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		}
 		return value(wire.ClientBackup{Backup: 9}), nil
 	}
+	if r.Method == wire.MethodPing {
+		return wire.AppendClientTrue(nil, r.ID), nil
+	}
 	s.partsServed++
+	if s.hangsAfterFirstPart && s.partsServed > 1 {
+		return []byte{}, nil
+	}
 	if s.restartsAfterFirstPart && s.partsServed > 1 {
 		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: backup 9 is not open here", ErrBackup)), nil
 	}
@@ -124,7 +134,7 @@ func backupClient(t *testing.T, sources ...*fakeBackupServer) *Client {
 
 func exampleBackup(t *testing.T) []byte {
 	state := bytes.Repeat([]byte("state"), 100)
-	info := backup.Info{Cluster: raft.ClusterID{7}, Server: 2, Taken: time.Unix(1, 0), Last: 4, Snapshot: raft.SnapshotMeta{
+	info := backup.Info{Cluster: raft.ClusterID(bytes.Repeat([]byte{7}, 16)), Server: 2, Taken: time.Unix(1, 0), Last: 4, Snapshot: raft.SnapshotMeta{
 		Group: 1, Index: 4, Term: 1, Size: int64(len(state)),
 		Checksum: crc32.Checksum(state, crc32.MakeTable(crc32.Castagnoli)),
 	}}
@@ -177,7 +187,7 @@ func TestBackupPrefersAFollowerThatCanMakeOne(t *testing.T) {
 	require.ErrorIs(t, err, ErrBackup)
 	require.ErrorContains(t, err, "no room for a snapshot")
 	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 5})
-	require.ErrorContains(t, err, "server 5 cannot be reached")
+	require.ErrorContains(t, err, "the cluster has no server 5")
 }
 
 var errFull = errors.New("full")
@@ -242,4 +252,25 @@ func TestBackupWaitsForAClusterThatIsBeingBootstrapped(t *testing.T) {
 		_, err := backupClient(t, s).Backup(t.Context(), io.Discard, BackupOptions{})
 		require.NoError(t, err)
 	})
+}
+
+func TestBackupFailsIfTheServerSendsNoMoreParts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := backupClient(t, &fakeBackupServer{id: 2, content: exampleBackup(t), hangsAfterFirstPart: true})
+		_, err := c.Backup(t.Context(), io.Discard, BackupOptions{})
+		require.ErrorIs(t, err, ErrBackup)
+		require.ErrorContains(t, err, "after 100 bytes, the server has sent nothing")
+	})
+}
+
+func TestBackupOfAnOldServerSucceedsAndReportsWhatItLacks(t *testing.T) {
+	c := backupClient(t, &fakeBackupServer{id: 2, content: exampleBackup(t)})
+	var notices []string
+	o := BackupOptions{Notice: func(message string) { notices = append(notices, message) }}
+	info, err := c.BackupFile(t.Context(), filepath.Join(t.TempDir(), "daily"), o)
+	require.NoError(t, err)
+	require.Len(t, notices, 2)
+	require.Contains(t, notices[0], "at full speed")
+	require.Contains(t, notices[1], "upgrade them")
+	require.ErrorIs(t, c.RecordBackup(t.Context(), info), errors.ErrUnsupported)
 }

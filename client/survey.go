@@ -151,6 +151,9 @@ func noSourceError(found []backupSource, wanted raft.ServerID) error {
 			why = append(why, fmt.Errorf("server %d at %s %s", s.server, s.address, s.unfitReason))
 		}
 	}
+	if wanted != 0 && len(why) == 0 {
+		return fmt.Errorf("client: the cluster has no server %d; choose one of its members", wanted)
+	}
 	if wanted != 0 {
 		return fmt.Errorf("client: server %d cannot be reached for a backup: %w", wanted, errors.Join(why...))
 	}

@@ -2,7 +2,6 @@ package server
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -35,14 +34,18 @@ type backupRegistry struct {
 	open   map[uint64]*openBackup // the value is nil while the backup is starting
 	times  atomic.Pointer[BackupTimes]
 	closed bool
+	pacer  backupPacer
 }
 
 // openBackup produces a backup part by part, as the client reads it. The latest part is kept, so that the client can
 // read it again after losing its connection.
 type openBackup struct {
-	group      raft.GroupID
-	began      time.Time  // the backup has every write that was acknowledged before this time
-	mu         sync.Mutex // held while a part is produced
+	group raft.GroupID
+	began time.Time // the backup has every write that was acknowledged before this time
+	// busy is held while a part is produced. A request pauses with it held, and waiters get it in order. A request from a
+	// lost connection therefore cannot fall behind those of the next connection.
+	busy       chan struct{}
+	pace       *readPace // nil at full speed
 	file       io.ReadCloser
 	writer     *backup.Writer
 	copyBuffer []byte // used to copy from the snapshot file
@@ -66,21 +69,44 @@ func (s *Server) SetBackupTimes(times BackupTimes) { s.backups.times.Store(&time
 // SubmitBackup starts a backup of a group asynchronously; done receives an encoded wire.ClientBackup. The backup
 // contains every write that was acknowledged before the call. If history is true, the backup consists of a snapshot and
 // all log entries after it; the server retains two snapshots and uses the older one.
+//
+// The backup runs at full speed. client.Client.Backup makes one that yields to commands.
 func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion) {
-	s.submitBackup(done, func() (*openBackup, error) { return s.beginBackup(group, history) })
+	s.submitNewBackup(group, history, false, done)
+}
+
+func (s *Server) submitNewBackup(group raft.GroupID, history, paced bool, done Completion) {
+	s.submitBackup(group, done, func(w *backupWatch) (*openBackup, error) {
+		b, err := s.beginBackup(group, history, paced, w)
+		if err == nil && paced {
+			b.pace = s.group(group).newReadPace(b)
+		}
+		return b, err
+	})
 }
 
 // submitBackup calls begin in the background, registers the backup, and passes its number to done.
-func (s *Server) submitBackup(done Completion, begin func() (*openBackup, error)) {
-	number, err := s.backups.reserve()
+func (s *Server) submitBackup(group raft.GroupID, done Completion, begin func(*backupWatch) (*openBackup, error)) {
+	g, err := s.findGroup(group)
+	var number uint64
+	if err == nil {
+		number, err = s.backups.reserve()
+	}
 	if err != nil {
 		done.Complete(nil, err)
 		return
 	}
 	s.pool.run(func() {
-		b, err := begin()
+		watch, finished := new(backupWatch), make(chan struct{})
+		s.pool.run(func() { watch.run(g, finished, done) })
+		b, err := begin(watch)
+		close(finished)
 		if !s.backups.register(number, b) {
 			err = ErrClosed
+		}
+		if !watch.claim() {
+			s.backups.remove(number)
+			return
 		}
 		var answer []byte
 		if err == nil {
@@ -90,15 +116,30 @@ func (s *Server) submitBackup(done Completion, begin func() (*openBackup, error)
 	})
 }
 
+// takeBackupSnapshot is like TakeSnapshot, but the snapshot can be paced.
+func (g *group) takeBackupSnapshot(paced bool) error {
+	taken := make(barrierCompletion, 1)
+	var done Completion = taken
+	if paced {
+		done = pacedCall{taken}
+	}
+	if err := g.inbox.addSnapshotRequest(done); err != nil {
+		return err
+	}
+	g.wake()
+	return (<-taken).err
+}
+
 // beginBackup opens a backup. It first waits until this server has executed everything that the leader had committed,
-// because the backup must contain all acknowledged writes.
-func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, err error) {
+// because the backup must contain all acknowledged writes. Closing the server ends the waits.
+func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *backupWatch) (b *openBackup, err error) {
 	defer panics.Recover(func() string { return "begin a backup" }, &err)
-	ctx := context.Background() // closing the server ends the calls below
+	watch.enter(stageExecute)
 	began := time.Now()
 	executed := make(barrierCompletion, 1)
 	s.SubmitBarrier(group, executed)
 	barrier := <-executed
+	watch.enter(stageDisk)
 	if errors.Is(barrier.err, ErrQuarantined) {
 		return nil, fmt.Errorf("%w: %w", ErrBackup, barrier.err)
 	}
@@ -116,9 +157,11 @@ func (s *Server) beginBackup(group raft.GroupID, history bool) (b *openBackup, e
 		return s.backupWholeLog(group, last, began)
 	}
 	if !history {
-		if err := s.TakeSnapshot(ctx, group); err != nil {
+		watch.enter(stageSnapshot)
+		if err := s.group(group).takeBackupSnapshot(paced); err != nil {
 			return nil, fmt.Errorf("%w: taking a snapshot: %w", ErrBackup, err)
 		}
+		watch.enter(stageDisk)
 	}
 	meta, file, err := s.openBackupSnapshot(group, last, history)
 	if err != nil {
@@ -215,8 +258,8 @@ func (b *openBackup) close() {
 	if b.idleTimer != nil {
 		b.idleTimer.Stop()
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
+	b.busy <- struct{}{}
+	defer func() { <-b.busy }()
 	if b.file != nil {
 		_ = b.file.Close() // the file was only read, so a failure loses nothing
 		b.file = nil
@@ -254,11 +297,11 @@ func (b *backupRegistry) reserve() (uint64, error) {
 func (b *backupRegistry) register(number uint64, opened *openBackup) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	switch {
-	case opened == nil:
+	if opened == nil {
 		delete(b.open, number)
 		return true
-	case b.closed:
+	}
+	if opened.busy = make(chan struct{}, 1); b.closed {
 		opened.close()
 		return false
 	}
@@ -319,12 +362,20 @@ func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use f
 		return
 	}
 	s.pool.run(func() {
-		b.mu.Lock()
-		part, err := s.readBackup(b, int64(offset))
-		if err == nil {
-			use(part, nil)
+		var err error
+		produce := func() {
+			var part []byte
+			if part, err = s.readBackup(b, int64(offset)); err == nil {
+				use(part, nil)
+			}
 		}
-		b.mu.Unlock()
+		b.busy <- struct{}{}
+		if b.pace != nil && !b.ended {
+			b.pace.produce(produce)
+		} else {
+			produce()
+		}
+		<-b.busy
 		if err != nil {
 			s.backups.remove(number)
 			use(nil, err)
@@ -340,7 +391,7 @@ func (b *backupBufferWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// readBackup returns the part at offset. The caller holds b.mu.
+// readBackup returns the part at offset. The caller holds b.busy.
 func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error) {
 	defer panics.Recover(func() string { return "read a backup" }, &err)
 	if err := s.group(b.group).replica.applier.Refusal(); err != nil && !b.savedState {
@@ -383,6 +434,10 @@ func (s *Server) extendBackup(b *openBackup) error {
 		return err
 	case b.next <= b.last:
 		blocks, err := s.options.Log.Blocks(b.group, b.next, b.last+1, backupPartBytes/4)
+		if errors.Is(err, persistentlog.ErrCompacted) {
+			return fmt.Errorf("this server has deleted entry %d from its log before the backup read it; "+
+				"repeat the backup at full speed and without a rate limit, or without history: %w", b.next, err)
+		}
 		for _, block := range blocks {
 			if err = b.writer.WriteBlock(block); err != nil {
 				return err

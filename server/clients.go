@@ -109,7 +109,7 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 	case wire.MethodStepDown:
 		b.SubmitStepDown(r.Group, c)
 	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced:
-		b.SubmitBackup(r.Group, r.History, c)
+		b.submitNewBackup(r.Group, r.History, r.Method == wire.MethodBackupOpenPaced, c)
 	case wire.MethodBackupRecord:
 		group, mark := r.Group, backupMark{Index: r.BackupIndex, Time: r.BackupTime} // capturing r would move every request to the heap
 		b.pool.run(func() { c.Complete(nil, b.recordBackup(group, mark)) })

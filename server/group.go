@@ -13,19 +13,20 @@ import (
 
 // group runs one replica inside a Server. It owns the replica's inbox, its scheduler state and its job queues.
 type group struct {
-	s             *Server
-	id            raft.GroupID
-	inbox         *inbox
-	state         atomic.Int32
-	deadlineDue   atomic.Bool // the replica's deadline has passed
-	trimRequested atomic.Bool // other groups need the memory that this group's tail uses
-	callers       concurrencyTracker
-	replica       *replica
-	turnMu        sync.Mutex // held during a turn, and while the status is read
-	applyQueue    jobQueue
-	snapshotQueue jobQueue
-	peers         []raft.Member // guarded by Server.peersMu
-	fetchDone     chan struct{} // closed when the latest fetchJob has ended; used only in turns
+	s              *Server
+	id             raft.GroupID
+	inbox          *inbox
+	state          atomic.Int32
+	deadlineDue    atomic.Bool // the replica's deadline has passed
+	trimRequested  atomic.Bool // other groups need the memory that this group's tail uses
+	callers        concurrencyTracker
+	replica        *replica
+	turnMu         sync.Mutex // held during a turn, and while the status is read
+	applyQueue     jobQueue
+	snapshotQueue  jobQueue
+	snapshotCounts snapshotQueueCounts
+	peers          []raft.Member // guarded by Server.peersMu
+	fetchDone      chan struct{} // closed when the latest fetchJob has ended; used only in turns
 
 	// logWriter.mu guards this field.
 	saves []*saveJob
@@ -171,6 +172,7 @@ func (g *group) startJob(j job) {
 	case queueApply:
 		g.applyQueue.push(j)
 	case queueSnapshot:
+		g.prepareSnapshotJob(j)
 		g.snapshotQueue.push(j)
 	case queueFill:
 		g.s.fills.push(g, j)

@@ -41,6 +41,7 @@ func (j *captureJob) Drop(why error) { j.err = why }
 type writeJob struct {
 	jobResult
 	stepTimer
+	jobPace
 	ctx          context.Context
 	snapshots    persistentlog.Snapshots
 	image        *apply.Image
@@ -79,7 +80,7 @@ func (j *writeJob) writeFile() (meta raft.SnapshotMeta, err error) {
 			err = errors.Join(err, file.Abort(false))
 		}
 	}()
-	if err := j.image.Write(j.ctx, spaceLimitedWriter{file, j.space}); err != nil {
+	if err := j.image.Write(j.ctx, pacedWriter{spaceLimitedWriter{file, j.space}, &j.jobPace}); err != nil {
 		return meta, err
 	}
 	committed = true
@@ -102,6 +103,7 @@ func (j *writeJob) Drop(why error) {
 // compactJob deletes the log entries and snapshots that are no longer needed.
 type compactJob struct {
 	jobResult
+	jobPace
 	ctx              context.Context
 	log              persistentlog.PersistentLog
 	snapshots        persistentlog.Snapshots
@@ -165,7 +167,7 @@ func (j *compactJob) selectSnapshots(list []raft.SnapshotMeta) (kept, drop []raf
 		case len(kept) == snapshotsKept:
 			drop = append(drop, meta)
 		default:
-			if err := apply.VerifySnapshot(j.ctx, j.snapshots, meta); err != nil {
+			if err := apply.VerifySnapshot(j.ctx, pacedSnapshots{j.snapshots, &j.jobPace}, meta); err != nil {
 				j.retryableErr = errors.Join(j.retryableErr, fmt.Errorf("snapshot at %d is damaged: %w", meta.Index, err))
 				if errors.Is(err, persistentlog.ErrDamaged) {
 					drop = append(drop, meta)
@@ -201,12 +203,12 @@ func (r *replica) finishCapture(j *captureJob) {
 	}
 	r.addJob(&writeJob{
 		ctx: r.ctx, snapshots: r.shared.options.Snapshots, image: j.image, newestIndex: r.snapshot.newestIndex, newestBytes: r.snapshot.bytes,
-		space: r.shared.space,
+		space: r.shared.space, jobPace: jobPace{paced: r.snapshot.paced},
 	})
 }
 
 func (r *replica) finishWrite(j *writeJob) {
-	r.snapshot.duration += j.elapsed
+	r.snapshot.duration += j.elapsed - j.paused
 	switch {
 	case j.err != nil:
 		r.fail(j.err)
@@ -253,7 +255,7 @@ func (j *writeJob) makeSpace() error {
 		switch {
 		case meta.Index > j.newestIndex: // a fetched snapshot that is not installed yet
 		case !sound:
-			if err := apply.VerifySnapshot(j.ctx, j.snapshots, meta); err != nil {
+			if err := apply.VerifySnapshot(j.ctx, pacedSnapshots{j.snapshots, &j.jobPace}, meta); err != nil {
 				return fmt.Errorf("there is no disk space for a third snapshot, and the older snapshot must be kept because the newest cannot be read: %w", err)
 			}
 			sound = true

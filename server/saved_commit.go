@@ -33,11 +33,7 @@ func (s *Server) awaitSaved(g *group, index raft.Index) error {
 		if s.clock.Now() >= deadline {
 			return fmt.Errorf("entry %d is committed, but this server has not saved it within %v: check its disk", index, savedWaitMax)
 		}
-		timer, stop := s.clock.NewTimer(savedPollInterval)
-		select {
-		case <-timer:
-		case <-g.stopped:
-			stop()
+		if !g.sleep(savedPollInterval) {
 			return g.stopCause()
 		}
 	}

@@ -25,9 +25,9 @@ func keptGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<62 }
 // The index is that of a CheckResult of CheckSave. Such a state can be opened once, and is then deleted. If index is 0,
 // the call opens the latest state that a replacement has kept. Errors match ErrBackup.
 func (s *Server) SubmitSavedState(group raft.GroupID, index raft.Index, done Completion) {
-	s.submitBackup(done, func() (*openBackup, error) {
+	s.submitBackup(group, done, func(*backupWatch) (*openBackup, error) {
 		b, err := s.openSavedState(group, index)
-		if err != nil && !errors.Is(err, ErrNoGroup) {
+		if err != nil {
 			err = fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 		return b, err
@@ -36,9 +36,6 @@ func (s *Server) SubmitSavedState(group raft.GroupID, index raft.Index, done Com
 
 func (s *Server) openSavedState(group raft.GroupID, index raft.Index) (b *openBackup, err error) {
 	defer panics.Recover(func() string { return "open a saved state" }, &err)
-	if _, err := s.findGroup(group); err != nil {
-		return nil, err
-	}
 	store := s.options.Snapshots
 	meta, err := findSavedState(store, group, index)
 	if err != nil {

@@ -23,6 +23,7 @@ type snapshotState struct {
 	duration          time.Duration // how long capturing and writing the last snapshot took
 	wanted            bool
 	running           bool
+	paced             bool               // only paced backups have asked for the running snapshot
 	failed            bool               // the last snapshot failed
 	written           *raft.SnapshotMeta // a written snapshot that waits for the log to save its entries
 	offeredIndex      raft.Index         // the snapshot that was passed to the Node in this turn
@@ -75,6 +76,7 @@ func (r *replica) startSnapshot(now time.Duration) {
 		r.answerSnapshots(nil) // the newest snapshot is up to date
 		return
 	}
+	s.paced = !s.wanted && now < r.nextSnapshotTime() && allPaced(s.nextCalls)
 	s.currentCalls, s.nextCalls = s.nextCalls, nil
 	s.running, s.wanted, s.startedAt = true, false, now
 	r.measureLog()
@@ -96,7 +98,7 @@ func (r *replica) nextSnapshotTime() time.Duration {
 	switch {
 	case r.applied <= s.newestIndex, r.isUploading(), r.mayBeWrongProgram():
 		return raft.Never
-	case s.wanted, s.logBytes >= max(r.group.SnapshotLogBytes, r.group.SnapshotKeepBytes):
+	case s.wanted, s.logBytes >= r.logBytesPerSnapshot():
 		return 0 // start at once, because the log must not grow without limit
 	case s.logBytes >= r.group.SnapshotLogBytes:
 		return rested
@@ -174,7 +176,8 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	r.setSnapshotProblem(nil)
 	r.checks.pointer = meta
 	r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
-	s.running, s.failed = false, false
+	paced := s.paced
+	s.running, s.failed, s.paced = false, false, false
 	r.answerSnapshots(nil)
 	if !r.restored {
 		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.
@@ -187,6 +190,7 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	r.addJob(&compactJob{
 		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: meta.Index,
 		compactLimit: r.compactionLimit(now, alive, meta.Index), offered: r.node.Offered(now, alive),
+		jobPace: jobPace{paced: paced},
 	})
 }
 

@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 	"text/tabwriter"
 	"time"
 
@@ -22,12 +24,15 @@ import (
 const stdioName = "-"
 
 type backupFlags struct {
-	server  uint64
-	rate    uint32 // in MiB per second
-	history bool
-	check   bool
-	info    bool
-	group   groupFlag
+	server    uint64
+	rate      uint32 // in MiB per second
+	history   bool
+	fullSpeed bool
+	force     bool
+	record    bool
+	check     bool
+	info      bool
+	group     groupFlag
 }
 
 func newBackup() *cobra.Command {
@@ -37,7 +42,11 @@ func newBackup() *cobra.Command {
 		Short: "Back up a running cluster, or verify a backup",
 		Long: "Writes a backup of the running cluster to FILE, or to standard output if FILE is -. The backup contains\n" +
 			"every write that was acknowledged before the command began. FILE is created or replaced only after the\n" +
-			"backup is complete and durable. Progress is printed on standard error.\n\n" +
+			"backup is complete and durable. Progress is printed on standard error. Without --force, the backup\n" +
+			"replaces only an older backup of the same cluster and group.\n\n" +
+			"The backup yields to writes, so it can take 16 times as long on a busy cluster. --full-speed turns that off.\n\n" +
+			"The servers show the time of the last backup that was written to a file. A backup to standard output counts\n" +
+			"only with --record, because the command cannot know whether the output was stored.\n\n" +
 			"A backup holds one group. If the cluster has several groups, back up each to its own FILE with --group.\n\n" +
 			"A backup contains all of the group's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
@@ -59,6 +68,9 @@ func newBackup() *cobra.Command {
 	c.Flags().Uint64Var(&f.server, "server", 0, "id of the server to take the backup from (default: a follower)")
 	c.Flags().BoolVar(&f.history, "history", false, "include the log, so that earlier states can be restored")
 	c.Flags().Uint32Var(&f.rate, "max-rate", 0, "read at most this many `MiB` per second (default: no limit)")
+	c.Flags().BoolVar(&f.fullSpeed, "full-speed", false, "finish as fast as possible, even if writes slow down")
+	c.Flags().BoolVar(&f.force, "force", false, forceBackupHelp)
+	c.Flags().BoolVar(&f.record, "record", false, "count a backup to standard output as the last good backup")
 	c.Flags().BoolVar(&f.check, "check", false, "verify all of an existing FILE instead of taking a backup; needs no cluster")
 	c.Flags().BoolVar(&f.info, "info", false, "describe an existing FILE, without verifying all of it")
 	f.group.addTo(c, groupRequiredHelp)
@@ -72,11 +84,6 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	if err != nil {
 		return err
 	}
-	if path != stdioName {
-		if err := refuseOtherGroupsBackup(path, f.group.orDefault()); err != nil {
-			return err
-		}
-	}
 	c, err := newAdminClient(conf, f.group.id)
 	if err != nil {
 		return err
@@ -84,26 +91,27 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	defer func() { err = errors.Join(err, c.Close()) }()
 	ctx, stop := signalContext(ctx)
 	defer stop()
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
+		var stopHangups context.CancelFunc
+		ctx, stopHangups = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stopHangups()
+	}
 	if err := requireSingleGroup(ctx, c); err != nil {
 		return err
 	}
-	var info backup.Info
-	write := func(to io.Writer) (err error) {
-		progress := &backupProgress{next: time.Now().Add(progressInterval)}
-		info, err = c.Backup(ctx, to, client.BackupOptions{
-			Server: raft.ServerID(f.server), History: f.history, BytesPerSecondMax: int64(f.rate) << 20, Progress: progress.show,
-		})
-		return err
+	progress := &backupProgress{next: time.Now().Add(progressInterval)}
+	o := client.BackupOptions{
+		Server: raft.ServerID(f.server), History: f.history, BytesPerSecondMax: int64(f.rate) << 20, Progress: progress.show,
+		FullSpeed: f.fullSpeed, Force: f.force, Notice: func(message string) { fmt.Fprintln(os.Stderr, message) },
 	}
+	var info backup.Info
 	if path == stdioName {
-		out := bufio.NewWriter(os.Stdout)
-		err = write(out)
-		err = errors.Join(err, out.Flush())
+		info, err = backupToOutput(ctx, c, o, f.record)
 	} else {
-		err = backup.CreateFile(path, write)
+		info, err = c.BackupFile(ctx, path, o)
 	}
 	if err != nil {
-		return err
+		return withForceAdvice(err)
 	}
 	what := "everything"
 	if f.group.id != 0 {
@@ -114,25 +122,33 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	return nil
 }
 
-// refuseOtherGroupsBackup fails if the file holds a backup of another group. A user who repeats the command for each
-// group with the same file name would otherwise keep only the last backup.
-func refuseOtherGroupsBackup(path string, group raft.GroupID) error {
-	held := group
-	if stat, err := os.Stat(path); err == nil && stat.Mode().IsRegular() {
-		// backup.CreateFile decides later whether it may replace a file that is not a readable backup.
-		_ = backup.WithFile(path, func(from io.Reader) error {
-			r, err := backup.NewReader(from)
-			if err == nil {
-				held = r.Info().Snapshot.Group
-			}
-			return err
-		})
+func backupToOutput(ctx context.Context, c *client.Client, o client.BackupOptions, record bool) (backup.Info, error) {
+	out := bufio.NewWriter(os.Stdout)
+	info, err := c.Backup(ctx, out, o)
+	if err = errors.Join(err, out.Flush()); err != nil || !record {
+		return info, err
 	}
-	if held != group {
-		return fmt.Errorf("%s holds a backup of group %d, not of group %d; nothing was written; use one file for each group",
-			path, held, group)
+	if err := c.RecordBackup(ctx, info); err != nil {
+		o.Notice("the backup is complete, but the servers will not show it as the last good backup: " + err.Error())
 	}
-	return nil
+	return info, nil
+}
+
+const forceBackupHelp = "overwrite the file even if it is not an older backup of the same cluster and group"
+
+// createBackupFile writes a backup file for a command that has the flag --force.
+func createBackupFile(path string, force bool, write func(to io.Writer) error) error {
+	if force {
+		return backup.ReplaceFile(path, write)
+	}
+	return withForceAdvice(backup.CreateFile(path, write))
+}
+
+func withForceAdvice(err error) error {
+	if errors.Is(err, backup.ErrExists) {
+		return fmt.Errorf("%w, or overwrite the file with --force", err)
+	}
+	return err
 }
 
 // progressInterval is the minimum time between two progress lines.

@@ -84,7 +84,7 @@ func TestBackupToStdoutUsesTheChosenServer(t *testing.T) {
 		require.Contains(t, string(out), "from server "+formatID(m.ID))
 		require.Contains(t, string(out), c.conf.Cluster.String())
 	}
-	oarlock(t, "backup", c.path, "-", "--server", "7").fails(t, exitFailed, "server 7 cannot be reached for a backup")
+	oarlock(t, "backup", c.path, "-", "--server", "7").fails(t, exitFailed, "the cluster has no server 7")
 
 	leader := c.leader()
 	for _, id := range c.followers() {
@@ -166,7 +166,7 @@ func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {
 		oarlock(t, "backup", "--check", path).fails(t, exitFailed, path, words)
 		oarlock(t, "init", fresh, "--from-backup", path).fails(t, exitFailed, path, words, "nothing was changed")
 		require.NoFileExists(t, fresh)
-		require.NoFileExists(t, filepath.Join(dir, "data", "1", "log", "identity"))
+		require.NoDirExists(t, filepath.Join(dir, "data"))
 	}
 	oarlock(t, "init", old.path, "--from-backup", file).fails(t, exitFailed, "is the id of the cluster that was backed up",
 		"nothing was changed")

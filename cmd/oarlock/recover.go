@@ -27,6 +27,7 @@ type recoverFlags struct {
 	scratch    string
 	useServer  uint64
 	confirm    string
+	force      bool
 	group      groupFlag
 }
 
@@ -60,6 +61,7 @@ func newRecover() *cobra.Command {
 	c.Flags().Uint64Var(&f.useServer, "use",
 		0, "recover from the server with this id, even if its log is not the newest or it has lost data")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id; skips the confirmation prompt")
+	c.Flags().BoolVar(&f.force, "force", false, forceBackupHelp)
 	f.group.addTo(c, groupRequiredHelp)
 	return c
 }
@@ -70,9 +72,6 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	if f.outputFile != "" {
 		f.scratch = cmp.Or(f.scratch, filepath.Dir(f.outputFile))
-		if err := refuseOtherGroupsBackup(f.outputFile, f.group.orDefault()); err != nil {
-			return err
-		}
 	}
 	var survivors []*config.Stopped
 	defer func() {
@@ -101,6 +100,9 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		return fmt.Errorf("nothing was written: server %d has the newest log, but its state differed from the majority's; "+
 			"accept that state with --use %d, or give another server's id and lose the newer entries", best.Server, best.Server)
 	}
+	if err := f.checkOutputFile(best); err != nil {
+		return err
+	}
 	if err := refuseLiveCluster(ctx, survivors); err != nil {
 		return err
 	}
@@ -108,7 +110,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		return err
 	}
 	var info backup.Info
-	if err := backup.CreateFile(f.outputFile, func(to io.Writer) (err error) {
+	if err := createBackupFile(f.outputFile, f.force, func(to io.Writer) (err error) {
 		info, err = best.Backup(to)
 		return err
 	}); err != nil {
@@ -126,6 +128,15 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", f.group.id)
 	}
 	return nil
+}
+
+// checkOutputFile refuses a file that must not be replaced, before the user is asked for a confirmation.
+func (f recoverFlags) checkOutputFile(from *config.Stopped) error {
+	if f.force {
+		return nil
+	}
+	planned := backup.Info{Cluster: from.Cluster, Snapshot: raft.SnapshotMeta{Group: f.group.orDefault()}, Last: from.Last}
+	return withForceAdvice(backup.CheckReplace(f.outputFile, planned))
 }
 
 // refuseRepeatedDirs fails if two arguments name the same directory. Opening a directory twice would fail with the

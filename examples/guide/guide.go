@@ -9,7 +9,6 @@ import (
 	"strconv"
 
 	"github.com/oarlock/oarlock"
-	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 )
 
@@ -57,8 +56,6 @@ func addRemotely(ctx context.Context, servers ...string) ([]byte, error) {
 }
 
 func backUp(ctx context.Context, node *oarlock.Node, path string) error {
-	return backup.CreateFile(path, func(to io.Writer) error {
-		_, err := node.Backup(ctx, to)
-		return err
-	})
+	_, err := node.BackupFile(ctx, path, oarlock.BackupOptions{})
+	return err
 }

@@ -1314,8 +1314,9 @@ OAR_API oar_status oar_client_status_json(oar_client *client, int64_t timeout, c
 OAR_API oar_status oar_client_members_json(oar_client *client, int64_t timeout, char **json);
 
 /* Writes a backup of the cluster to a file. The backup includes every write that was acknowledged before the call. The
- * file appears at `path` only once it is complete and durable. An existing backup at `path` is replaced; if `path` is
- * any other kind of file, the call fails. The cluster keeps serving requests during the backup. */
+ * file appears at `path` only once it is complete and durable, and the servers then show it as the last good backup.
+ * It replaces only an older backup of the same cluster and group; for any other file, the call returns OAR_ERR_IO. The
+ * cluster keeps serving requests. The backup yields to them, so it can take 16 times as long on a busy cluster. */
 OAR_API oar_status oar_client_backup(oar_client *client, const char *path, int64_t timeout);
 
 typedef struct oar_backup_options {
@@ -1327,6 +1328,10 @@ typedef struct oar_backup_options {
 /* Makes a backup that supports point-in-time restore. Each server keeps two snapshots. With this flag, the backup
  * contains the older one and all later log entries, so you can restore to any point since that snapshot. */
 #define OAR_BACKUP_HISTORY 1u
+/* Since ABI 1.4. Makes the backup as fast as possible, even if writes slow down. */
+#define OAR_BACKUP_FULL_SPEED 2u
+/* Since ABI 1.4. Overwrites the file even if it is not an older backup of the same cluster and group. */
+#define OAR_BACKUP_FORCE 4u
 
 /* Since ABI 1.2. Like oar_client_backup, but takes options and describes the backup in *info. options and info may be
  * NULL. */

@@ -75,9 +75,9 @@ static uint64_t write_history_backup(oar_config *config) {
     CHECK(access("history.backup", F_OK) != 0);
     OAR_INIT(&info);
     OAR_INIT(&options);
-    options.flags = 2;
+    options.flags = 8;
     IS(oar_client_backup_with(client, &options, "history.backup", WAIT_MAX, &info), OAR_ERR_FLAGS);
-    options.flags = OAR_BACKUP_HISTORY;
+    options.flags = OAR_BACKUP_HISTORY | OAR_BACKUP_FULL_SPEED | OAR_BACKUP_FORCE;
     OK(oar_client_backup_with(client, &options, "history.backup", WAIT_MAX, &info));
     CHECK(info.server == 1 && info.first_index < index && index < info.last_index && info.taken > 0);
     OK(oar_client_free(client));

@@ -8,6 +8,8 @@ from typing import Any
 from ._abi_types import HANDLE, SizedStruct, struct_fields
 
 BACKUP_HISTORY = 1
+BACKUP_FULL_SPEED = 2
+BACKUP_FORCE = 4
 
 
 class BackupOptions(SizedStruct):

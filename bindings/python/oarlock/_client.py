@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Optional, TypeVar, Union
 
 from . import _abi, _lifecycle, _operate
-from ._abi_backup import BACKUP_HISTORY, BackupOptions
+from ._abi_backup import BACKUP_FORCE, BACKUP_FULL_SPEED, BACKUP_HISTORY, BackupOptions
 from ._admin import AdminCaller
 from ._backup import BackupInfo, call_for_backup_info
 from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, to_nanoseconds
@@ -147,7 +147,14 @@ class Client(AdminCaller):
         self._run_blocking(lambda: _abi.check(_abi.library().client_barrier(self._handle.number, to_nanoseconds(timeout))))
 
     def backup(
-        self, path: Path, timeout: Optional[float] = None, *, history: bool = False, server: int = 0
+        self,
+        path: Path,
+        timeout: Optional[float] = None,
+        *,
+        history: bool = False,
+        server: int = 0,
+        full_speed: bool = False,
+        force: bool = False,
     ) -> BackupInfo:
         """Writes a backup of the cluster to a file. The backup includes every write acknowledged before the call. The
         file appears at ``path`` only once it is complete and durable. Pass it to ``oarlock.restore`` to create the
@@ -156,8 +163,12 @@ class Client(AdminCaller):
         ``server`` is the id of the server to copy from; the default is the most up-to-date follower. Each server keeps
         two snapshots. With ``history``, the backup contains the older one and all later log entries, so you can restore
         any state since that snapshot.
+
+        The backup yields to writes, so it can take 16 times as long on a busy cluster; ``full_speed`` turns that off.
+        It replaces only an older backup of the same cluster and group, unless ``force`` is true.
         """
-        options = BackupOptions(flags=BACKUP_HISTORY if history else 0, server=server)
+        flags = (BACKUP_HISTORY if history else 0) | (BACKUP_FULL_SPEED if full_speed else 0) | (BACKUP_FORCE if force else 0)
+        options = BackupOptions(flags=flags, server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)
         return self._run_blocking(lambda: call_for_backup_info(function, self._handle.number, options, name, to_nanoseconds(timeout)))
 

@@ -199,10 +199,18 @@ class Client:
         await _run_in_thread(self._client.barrier, timeout)
 
     async def backup(
-        self, path: Path, timeout: Optional[float] = None, *, history: bool = False, server: int = 0
+        self,
+        path: Path,
+        timeout: Optional[float] = None,
+        *,
+        history: bool = False,
+        server: int = 0,
+        full_speed: bool = False,
+        force: bool = False,
     ) -> BackupInfo:
         """Writes a backup of the cluster to a file: see ``oarlock.Client``."""
-        return await _run_in_thread(partial(self._client.backup, path, timeout, history=history, server=server))
+        call = partial(self._client.backup, path, timeout, history=history, server=server, full_speed=full_speed, force=force)
+        return await _run_in_thread(call)
 
     async def upgrade(self, action: UpgradeAction = UpgradeAction.SHOW, timeout: Optional[float] = None) -> UpgradeStatus:
         """Has the leader perform an action of an upgrade: see ``oarlock.Client``."""

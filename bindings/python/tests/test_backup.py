@@ -20,7 +20,10 @@ def test_a_new_cluster_is_restored_from_a_backup(make_config, tmp_path):
         server.wait_ready(TIMEOUT)
         with oarlock.Client(config) as client:
             client.propose(b"41", TIMEOUT)
-            client.backup(path, TIMEOUT)
+            path.write_text("notes")
+            with pytest.raises(oarlock.Error, match="is not a backup"):
+                client.backup(path, TIMEOUT, full_speed=True)
+            client.backup(path, TIMEOUT, force=True)
             client.propose(b"1", TIMEOUT)
             with pytest.raises(oarlock.Error):
                 client.backup(tmp_path / "none" / "one.backup", TIMEOUT)

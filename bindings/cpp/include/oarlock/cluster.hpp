@@ -258,7 +258,7 @@ class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_cl
     void barrier(Timeout timeout = forever) { check(oar_client_barrier(handle(), timeout.count())); }
     /* Writes a backup of the cluster to a file. */
     void backup(const std::string &path, Timeout timeout = forever) { check(oar_client_backup(handle(), path.c_str(), timeout.count())); }
-    /* Writes a backup, with options to include history or choose the source server. */
+    /* Writes a backup, with options for its source server, history, speed and overwriting. */
     Defaults<oar_backup_info> backup(const std::string &path, const oar_backup_options &options, Timeout timeout = forever) {
         Defaults<oar_backup_info> info;
         check(oar_client_backup_with(handle(), &options, path.c_str(), timeout.count(), &info));

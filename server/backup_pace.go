@@ -1,0 +1,255 @@
+package server
+
+import (
+	"io"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// While a server executes commands, the work for its paced backups takes at most one part in paceShare of the time.
+// Even if commands stood still during that work, they would lose no more than that part (decision 65). The work consists
+// of writing a snapshot, verifying the previous one, reading the parts, and the client's time between two parts.
+const (
+	paceShare = 16
+	// paceSlice is how long a snapshot job works between two pauses.
+	paceSlice = 10 * time.Millisecond
+	// paceQuiet is the time without a command after which the server counts as idle. A pause then ends.
+	paceQuiet = 200 * time.Millisecond
+	// pacePollInterval is how often a pause checks whether it is still needed.
+	pacePollInterval = 50 * time.Millisecond
+	// pacePauseMax limits one pause, so that a stall of the disk does not suspend the backup for minutes.
+	pacePauseMax = 10 * time.Second
+	// paceBlockedMax is the number of consecutive pauses that may block Apply. The state machine then evidently holds a
+	// lock while it writes its snapshot, and more pauses would only make the commands wait longer.
+	paceBlockedMax = 3
+	// A client's time counts as work up to clientWorkPerPart for each part, of which it can save up clientWorkMax for a
+	// sync of its file. A client that takes longer is waiting for its network, its pipe or its rate limit.
+	clientWorkPerPart = 20 * time.Millisecond
+	clientWorkMax     = 16 * clientWorkPerPart
+)
+
+// backupPacer is the time budget that all paced backups of a server share.
+type backupPacer struct {
+	mu        sync.Mutex
+	commands  uint64        // the number of executed commands at the latest check
+	busyUntil time.Duration // paceQuiet after that number last changed
+	resumeAt  time.Duration // when the pauses have made up for all work so far
+}
+
+// isBusy reports whether any group has executed a command recently. Reads do not count: probes and readers of the
+// log would make an idle server look busy.
+func (s *Server) isBusy() bool {
+	p := &s.backups.pacer
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	var commands uint64
+	for _, g := range *s.groups.Load() {
+		commands += g.replica.applier.Commands()
+	}
+	now := s.clock.Now()
+	if commands != p.commands {
+		p.commands, p.busyUntil = commands, now+paceQuiet
+	}
+	if now >= p.busyUntil {
+		p.resumeAt = 0
+	}
+	return now < p.busyUntil
+}
+
+// pause makes up for work that began at the given time. It returns early if the server becomes idle, if the replica
+// stops, or if urgent returns true. urgent is called with turnMu held.
+func (g *group) pause(began, worked time.Duration, urgent func() bool) {
+	s, p := g.s, &g.s.backups.pacer
+	needed := func() bool {
+		if !s.isBusy() {
+			return false
+		}
+		g.turnMu.Lock()
+		defer g.turnMu.Unlock()
+		return !urgent()
+	}
+	if !needed() {
+		return
+	}
+	p.mu.Lock()
+	p.resumeAt = min(max(p.resumeAt, began)+paceShare*worked, s.clock.Now()+pacePauseMax)
+	until := p.resumeAt
+	p.mu.Unlock()
+	for left := until - s.clock.Now(); left > 0; left = until - s.clock.Now() {
+		if !g.sleep(min(left, pacePollInterval)) || !needed() {
+			return
+		}
+	}
+}
+
+// sleep waits for d. It returns false if the replica stops first.
+func (g *group) sleep(d time.Duration) bool {
+	timer, stop := g.s.clock.NewTimer(d)
+	defer stop()
+	select {
+	case <-timer:
+		return true
+	case <-g.stopped:
+		return false
+	}
+}
+
+// logBytesPerSnapshot is the growth of the log that forces a snapshot.
+func (r *replica) logBytesPerSnapshot() int64 {
+	return max(r.group.SnapshotLogBytes, r.group.SnapshotKeepBytes)
+}
+
+// pacedCall is the Completion of a call that requests a snapshot for a paced backup.
+type pacedCall struct{ Completion }
+
+func allPaced(calls []Completion) bool {
+	return !slices.ContainsFunc(calls, func(c Completion) bool { _, paced := c.(pacedCall); return !paced })
+}
+
+// needsSnapshotQueue reports whether a paced snapshot job must finish at full speed, because something other than a paced
+// backup depends on it. By the time that the log is the reason, the job has replaced two regular snapshots.
+func (r *replica) needsSnapshotQueue() bool {
+	s := &r.snapshot
+	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
+		r.fetch != nil || !r.restoring.IsZero() || r.isUploading() || r.holdsSnapshots()
+}
+
+// snapshotQueueCounts describes the activity of a group's snapshot queue.
+type snapshotQueueCounts struct {
+	steps   atomic.Uint64 // reads and writes of snapshot files; they show a starting backup that there is progress
+	unpaced atomic.Uint64 // jobs that were queued and are not paced
+}
+
+// jobPace is embedded in the jobs that write or read a whole snapshot.
+type jobPace struct {
+	paced  bool          // only paced backups need the job
+	paused time.Duration // the total length of its pauses
+
+	g          *group        // nil if the replica runs without a Server
+	unpaced    uint64        // snapshotQueueCounts.unpaced when the job was queued
+	sliceBegan time.Duration // zero before the first step
+	blocked    int           // the number of consecutive pauses during which the state machine was stuck
+}
+
+func (p *jobPace) pace() *jobPace { return p }
+
+// prepareSnapshotJob is called for each job that enters the snapshot queue.
+func (g *group) prepareSnapshotJob(j job) {
+	long, ok := j.(interface{ pace() *jobPace })
+	if !ok || !long.pace().paced {
+		g.snapshotCounts.unpaced.Add(1)
+	}
+	if ok {
+		long.pace().g, long.pace().unpaced = g, g.snapshotCounts.unpaced.Load()
+	}
+}
+
+// step is called before each read or write of the job.
+func (p *jobPace) step() {
+	g := p.g
+	if g == nil {
+		return
+	}
+	if g.snapshotCounts.steps.Add(1); !p.paced || p.blocked >= paceBlockedMax {
+		return
+	}
+	switch now := g.s.clock.Now(); {
+	case p.sliceBegan == 0:
+		p.sliceBegan = now
+	case now-p.sliceBegan >= paceSlice:
+		applied := g.replica.applier.Applied()
+		g.pause(p.sliceBegan, now-p.sliceBegan, func() bool {
+			return g.snapshotCounts.unpaced.Load() != p.unpaced || g.replica.needsSnapshotQueue()
+		})
+		p.sliceBegan = g.s.clock.Now()
+		p.paused += p.sliceBegan - now
+		if g.replica.applier.Applied() != applied {
+			p.blocked = 0
+		} else if p.sliceBegan-now >= pacePollInterval && g.applyQueue.isRunning() {
+			p.blocked++
+		}
+	}
+}
+
+type pacedWriter struct {
+	to   io.Writer
+	pace *jobPace
+}
+
+// Write implements io.Writer. It splits p, because a state machine may write its whole state in one call.
+func (w pacedWriter) Write(p []byte) (written int, err error) {
+	for piece := range slices.Chunk(p, backupPartBytes/4) {
+		w.pace.step()
+		n, err := w.to.Write(piece)
+		if written += n; err != nil {
+			return written, err
+		}
+	}
+	return written, nil
+}
+
+// pacedSnapshots paces the reading of snapshots.
+type pacedSnapshots struct {
+	persistentlog.Snapshots
+	pace *jobPace
+}
+
+// Open implements persistentlog.Snapshots.
+func (s pacedSnapshots) Open(meta raft.SnapshotMeta, offset int64) (io.ReadCloser, error) {
+	file, err := s.Snapshots.Open(meta, offset)
+	if err != nil {
+		return nil, err
+	}
+	return pacedReader{file, s.pace}, nil
+}
+
+type pacedReader struct {
+	io.ReadCloser
+	pace *jobPace
+}
+
+// Read implements io.Reader.
+func (r pacedReader) Read(p []byte) (int, error) {
+	r.pace.step()
+	return r.ReadCloser.Read(p)
+}
+
+// readPace paces the parts of one backup.
+type readPace struct {
+	g *group
+	// urgentAt is the size of the log at which the backup stops pausing, or zero if it needs no entries. The server keeps
+	// the entries for a backup only while the log grows by a limited amount.
+	urgentAt     int64
+	began, ended time.Duration // when the latest part was produced; zero before the first one
+	clientCredit time.Duration // how much of the client's time can still count as work
+}
+
+func (g *group) newReadPace(b *openBackup) *readPace {
+	p := &readPace{g: g, clientCredit: clientWorkMax}
+	if b.next <= b.last {
+		g.turnMu.Lock()
+		defer g.turnMu.Unlock()
+		p.urgentAt = g.replica.snapshot.logSizes.totalBytes + min(g.replica.logBytesPerSnapshot(), 1<<62)
+	}
+	return p
+}
+
+// produce pauses for the previous part and for the client's handling of it, and then calls next.
+func (p *readPace) produce(next func()) {
+	clock, r := p.g.s.clock, p.g.replica
+	if p.began != 0 {
+		client := min(clock.Now()-p.ended, p.clientCredit)
+		p.clientCredit = min(p.clientCredit-client+clientWorkPerPart, clientWorkMax)
+		p.g.pause(p.began, p.ended-p.began+client, func() bool {
+			return p.urgentAt != 0 && (r.snapshot.logSizes.totalBytes >= p.urgentAt || r.space.Low || r.space.Full)
+		})
+	}
+	p.began = clock.Now()
+	next()
+	p.ended = clock.Now()
+}
