@@ -17,11 +17,16 @@ func TestEveryMethodsRightMatchesTheDocumentation(t *testing.T) {
 		named[string(row[1])] = string(row[2])
 	}
 	words := map[Right]string{RightNone: "none", RightRead: "read", RightWrite: "write", RightAdmin: "admin"}
+	used := 0
 	for m := MethodHello; m <= MethodLast; m++ {
+		if methodNames[m] == "" {
+			continue
+		}
+		used++
 		require.NotZero(t, methodRights[m], "%s needs no right: add it to methodRights", m)
 		require.Equal(t, words[m.Right()], named[m.String()], "%s, on the page", m)
 	}
-	require.Len(t, named, int(MethodLast))
+	require.Len(t, named, used)
 	require.Equal(t, RightAdmin, Method(0).Right(), "an unknown method")
 	require.Equal(t, RightAdmin, (MethodLast + 1).Right(), "an unknown method")
 }

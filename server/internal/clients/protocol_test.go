@@ -33,7 +33,9 @@ func TestDocumentedExchangesMatchTheServer(t *testing.T) {
 		}
 	}
 	for m := wire.MethodHello; m <= wire.MethodLast; m++ {
-		require.Positive(t, methods[m], "%s has no example", m)
+		if m.String() != "" { // not every number is in use
+			require.Positive(t, methods[m], "%s has no example", m)
+		}
 	}
 	if *rewriteDocs {
 		require.NoError(t, os.WriteFile(clientProtocol, []byte(strings.Join(lines, "\n")), 0o644))
