@@ -90,6 +90,8 @@ func run(args []string) error {
 		return runMember(args)
 	case workerCommand:
 		return runWorker(args)
+	case tableCommand:
+		return runTableCluster(args)
 	case counterCommand:
 		return runCounter(args)
 	}
