@@ -158,7 +158,7 @@ func Default() *Config {
 		Log:       Log{Kind: LogSegments, MemtableBytes: 64 * mib, CacheBytes: 8 * mib, OpenFilesMax: 256, SegmentBytes: 64 * mib},
 		Logging:   Logging{Format: LogText},
 		Snapshots: Snapshots{ReplayTime: time.Second, LogBytes: 256 * mib, KeepBytes: 1024 * mib},
-		Checks:    Checks{Interval: 2 * time.Second},
+		Checks:    Checks{Interval: 4 * time.Second},
 		Limits: raft.GroupLimits{
 			SessionsMax: 10_000, SessionResultsMax: 256, SessionResultBytes: 32 * mib,
 			SessionExpiryNanos: int64(time.Hour), ResultBytesMax: 2 * mib,

@@ -143,7 +143,7 @@ type GroupOptions struct {
 
 	// CheckInterval is the time between two state checks while commands arrive. An idle group makes no checks. A
 	// negative value turns the automatic checks off on this server; Server.Check then still compares state hashes.
-	// Default: 2 s.
+	// Default: 4 s.
 	CheckInterval time.Duration
 }
 
@@ -249,7 +249,7 @@ func (g GroupOptions) withDefaults() GroupOptions {
 	setDefault(&g.SnapshotReplayTime, time.Second)
 	setDefault(&g.SnapshotLogBytes, 256<<20)
 	setDefault(&g.SnapshotKeepBytes, 1<<30)
-	setDefault(&g.CheckInterval, 2*time.Second)
+	setDefault(&g.CheckInterval, 4*time.Second)
 	// This limit also bounds batches: a batch takes only as many commands of one session as their results could fit.
 	setDefault(&g.Limits.SessionResultBytes, 32<<20)
 	g.Limits = apply.LimitsWithDefaults(g.Limits)
