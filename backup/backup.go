@@ -29,8 +29,8 @@ type Info struct {
 	// Last is the index of the last log entry in the backup. It equals Snapshot.Index unless log entries follow the
 	// snapshot. Every state from Snapshot.Index to Last can be restored.
 	Last raft.Index
-	// Moments records when entries were committed. It is set only if the backup includes log entries and the server
-	// recorded their commit times. See IndexAt.
+	// Moments links log indexes to wall times, in log order. It is set only if the backup includes log entries. See
+	// IndexAt.
 	Moments []Moment
 	// Bytes is the size of the backup. It is set once the backup has been completely written or read.
 	Bytes int64
@@ -83,7 +83,8 @@ type descriptionFrame struct {
 	Unnamed     bool       `msgpack:"unnamed,omitempty"`
 	Snapshot    []byte     `msgpack:"snapshot"` // a snapshot description, as in docs/format.md
 	Last        uint64     `msgpack:"last"`
-	Times       [][2]int64 `msgpack:"times,omitempty"` // index, and nanoseconds since 1970, UTC
+	Times       [][2]int64 `msgpack:"times,omitempty"`   // index, and nanoseconds since 1970, UTC
+	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; replaces Times for the readers that know it
 }
 
 // endFrame is the body of the last frame.
@@ -92,10 +93,11 @@ type endFrame struct {
 }
 
 func (i Info) encode() ([]byte, error) {
+	times, moments := encodeTimes(i.Moments)
 	return wire.EncodeClientValue(descriptionFrame{
 		Cluster: i.Cluster[:], Server: uint64(i.Server), Taken: i.Taken.UnixNano(), Application: i.Application,
 		Version: i.Version, Snapshot: wire.AppendSnapshotMeta(nil, i.Snapshot), Last: uint64(i.Last),
-		Times: encodeMoments(i.Moments), Unnamed: i.Unnamed,
+		Times: times, Moments: moments, Unnamed: i.Unnamed,
 	})
 }
 
@@ -114,9 +116,13 @@ func decodeInfo(body []byte) (Info, error) {
 		snapshot.Index == 0 && snapshot.Size != 0 {
 		return Info{}, fmt.Errorf("%w: the metadata is invalid", ErrDamaged)
 	}
+	moments, err := decodeTimes(d.Times, d.Moments)
+	if err != nil {
+		return Info{}, err
+	}
 	return Info{
 		Cluster: raft.ClusterID(d.Cluster), Server: raft.ServerID(d.Server), Taken: time.Unix(0, d.Taken).UTC(),
-		Application: d.Application, Version: d.Version, Snapshot: snapshot, Last: last, Moments: decodeMoments(d.Times),
+		Application: d.Application, Version: d.Version, Snapshot: snapshot, Last: last, Moments: moments,
 		Unnamed: d.Unnamed,
 	}, nil
 }

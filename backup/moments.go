@@ -1,63 +1,126 @@
 package backup
 
 import (
+	"encoding/binary"
 	"fmt"
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A Moment records that the log was committed up to Index at Time. Time comes from the clock of the server that made
-// the backup.
+// A Moment links a log index to wall time. Every write up to Index began at or before Time. No later write was
+// acknowledged more than a second before Until. Use Info.IndexAt to turn a time into an index.
 type Moment struct {
 	Index raft.Index
 	Time  time.Time
+	// Until is zero if release 0.2.0 recorded the Moment.
+	Until time.Time `json:",omitzero" msgpack:",omitempty"`
 }
 
-// Reach returns the earliest and latest times to which the state can be restored. ok is false if the backup cannot be
-// restored by time.
-func (i Info) Reach() (first, last time.Time, ok bool) {
-	if len(i.Moments) == 0 {
-		return first, last, false
-	}
-	return i.Moments[0].Time, i.Taken, true
-}
+// Accuracy is how much older than the requested time a restored state can be. It is never newer.
+const Accuracy = time.Second
 
-// IndexAt returns the index of the latest Moment at or before t. Entries that were committed between that Moment and t
-// are not included.
-func (i Info) IndexAt(t time.Time) (raft.Index, error) {
-	first, last, ok := i.Reach()
-	switch {
-	case !ok:
-		return 0, fmt.Errorf("backup: this backup does not record the times of its entries: specify the last entry "+
-			"to restore instead, from %d to %d",
-			i.Snapshot.Index, i.Last)
-	case t.Before(first) || t.After(last):
-		return 0, fmt.Errorf("backup: this backup covers the period from %s to %s, which does not include %s: use another backup",
-			first.Format(time.RFC3339), last.Format(time.RFC3339), t.Format(time.RFC3339))
-	}
-	var index raft.Index
-	for _, m := range i.Moments {
-		if !m.Time.After(t) {
-			index = max(index, m.Index)
+// momentOverlap is how far neighbouring Moments overlap after MergeMoments. It is the part of Accuracy that is left for
+// differences between the clocks of servers and clients.
+const momentOverlap = 400 * time.Millisecond
+
+// MergeMoments appends more to all, as append does. Both must be in log order, and more must not begin before the end
+// of all. MergeMoments leaves out the Moments that Accuracy does not need, so that about two remain for each second with
+// writes. It may overwrite the last element of all.
+func MergeMoments(all []Moment, more ...Moment) []Moment {
+	for _, m := range more {
+		switch n := len(all); {
+		case n > 0 && all[n-1].Index == m.Index:
+			all[n-1].Until = m.Until
+		case n > 1 && isRedundant(all[n-2], all[n-1], m):
+			all[n-1] = m
+		default:
+			all = append(all, m)
 		}
 	}
-	return index, nil
+	return all
 }
 
-// encodeMoments returns pairs of index and nanoseconds since 1970.
-func encodeMoments(all []Moment) [][2]int64 {
-	var pairs [][2]int64
+// isRedundant reports whether the neighbours of m cover its times. A Moment at which a clock went back is never
+// redundant, because it shows which times are ambiguous.
+func isRedundant(before, m, after Moment) bool {
+	return !after.Time.Add(momentOverlap).After(before.Until) &&
+		!m.Time.After(after.Time) && !before.Until.After(m.Until) && !m.Until.After(after.Until)
+}
+
+// EncodeMoments encodes Moments in about six bytes each. It rounds Time up and Until down to milliseconds.
+func EncodeMoments(all []Moment) []byte {
+	var b []byte
+	var index raft.Index
+	var previous int64
 	for _, m := range all {
-		pairs = append(pairs, [2]int64{int64(m.Index), m.Time.UnixNano()})
+		at := roundUp(m.Time).UnixMilli()
+		b = binary.AppendUvarint(b, uint64(m.Index-index))
+		b = binary.AppendVarint(b, at-previous)
+		var length int64 // 0 stands for a zero Until, so the other lengths that are not negative are stored plus 1
+		if !m.Until.IsZero() {
+			if length = m.Until.UnixMilli() - at; length >= 0 {
+				length++
+			}
+		}
+		b = binary.AppendVarint(b, length)
+		index, previous = m.Index, at
 	}
-	return pairs
+	return b
 }
 
-func decodeMoments(pairs [][2]int64) []Moment {
+// DecodeMoments decodes the output of EncodeMoments. Its errors match ErrDamaged.
+func DecodeMoments(b []byte) ([]Moment, error) {
 	var all []Moment
-	for _, p := range pairs {
+	var index raft.Index
+	var at int64
+	for len(b) > 0 {
+		step, i := binary.Uvarint(b)
+		elapsed, j := binary.Varint(b[max(i, 0):])
+		length, k := binary.Varint(b[max(i, 0)+max(j, 0):])
+		if i <= 0 || j <= 0 || k <= 0 || index+raft.Index(step) < index {
+			return nil, fmt.Errorf("%w: the times after entry %d are invalid", ErrDamaged, index)
+		}
+		b, index, at = b[i+j+k:], index+raft.Index(step), at+elapsed
+		m := Moment{Index: index, Time: time.UnixMilli(at).UTC()}
+		if length != 0 {
+			m.Until = time.UnixMilli(at + min(length, max(length-1, 0))).UTC()
+		}
+		all = append(all, m)
+	}
+	return all, nil
+}
+
+// roundUp rounds a time up to a whole millisecond.
+func roundUp(t time.Time) time.Time { return t.Add(time.Millisecond - 1).Truncate(time.Millisecond) }
+
+// coarseInterval is the time between two Moments of release 0.2.0, and the accuracy that its readers promise.
+const coarseInterval = 10 * time.Second
+
+// encodeTimes returns the Moments in both forms of the description. Release 0.2.0 reads only the coarse form: pairs of
+// index and nanoseconds since 1970.
+func encodeTimes(all []Moment) (coarse [][2]int64, exact []byte) {
+	hasExact := false
+	for k, m := range all {
+		hasExact = hasExact || !m.Until.IsZero()
+		inner := k > 0 && k+1 < len(all) && !m.Until.IsZero()
+		if !inner || !all[k+1].Time.Truncate(coarseInterval).Equal(m.Time.Truncate(coarseInterval)) {
+			coarse = append(coarse, [2]int64{int64(m.Index), m.Time.UnixNano()})
+		}
+	}
+	if hasExact {
+		exact = EncodeMoments(all)
+	}
+	return coarse, exact
+}
+
+func decodeTimes(coarse [][2]int64, exact []byte) ([]Moment, error) {
+	if len(exact) > 0 {
+		return DecodeMoments(exact)
+	}
+	var all []Moment
+	for _, p := range coarse {
 		all = append(all, Moment{Index: raft.Index(p[0]), Time: time.Unix(0, p[1]).UTC()})
 	}
-	return all
+	return all, nil
 }

@@ -18,9 +18,8 @@ type BackupOptions struct {
 	// Server is the server that makes the backup. If it is 0, the client selects the most up-to-date follower, or the
 	// leader if there is no follower.
 	Server raft.ServerID
-	// History requests a backup from which earlier states can be restored as well as the current one. Each server keeps
-	// two snapshots. With History, the backup contains the older one and all log entries after it, instead of a new
-	// snapshot.
+	// History requests a backup from which earlier states can be restored as well as the current one. The backup
+	// then contains the server's oldest usable snapshot and all log entries after it, instead of a new snapshot.
 	History bool
 	// BytesPerSecondMax limits how fast the backup is read, for example to spare a network link. 0 means no limit. Any
 	// other value must be at least 64 KiB per second, because the server aborts the backup if the client reads nothing

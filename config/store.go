@@ -51,7 +51,7 @@ type RestoreOptions struct {
 	// Until is the index of the last log entry to restore; 0 restores everything. Restoring an earlier state requires a
 	// backup with history, that is, one that includes the log.
 	Until raft.Index
-	// UntilTime excludes log entries committed after this time. It is accurate to within ten seconds.
+	// UntilTime selects the state at this time. That state is at most a second older, and never newer.
 	UntilTime time.Time
 	// File, if set, is the path to which Restore writes the configuration before the restore completes. The path must
 	// be in the data directory.

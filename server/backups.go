@@ -46,6 +46,7 @@ type openBackup struct {
 	// lost connection therefore cannot fall behind those of the next connection.
 	busy       chan struct{}
 	pace       *readPace // nil at full speed
+	hold       *logHold  // nil without history
 	file       io.ReadCloser
 	writer     *backup.Writer
 	copyBuffer []byte // used to copy from the snapshot file
@@ -63,12 +64,13 @@ type openBackup struct {
 // BackupTimes is a function that returns the commit times, where known, of the log entries in the range [first, last].
 type BackupTimes func(first, last raft.Index) ([]backup.Moment, error)
 
-// SetBackupTimes sets the source of the commit times that are recorded in backups with history.
+// SetBackupTimes sets a source of times for the entries of the default group that release 0.2.0 has written. Later
+// entries have their times in the log.
 func (s *Server) SetBackupTimes(times BackupTimes) { s.backups.times.Store(&times) }
 
 // SubmitBackup starts a backup of a group asynchronously; done receives an encoded wire.ClientBackup. The backup
 // contains every write that was acknowledged before the call. If history is true, the backup consists of a snapshot and
-// all log entries after it; the server retains two snapshots and uses the older one.
+// all log entries after it; the server uses the oldest snapshot from which its log continues.
 //
 // The backup runs at full speed. client.Client.Backup makes one that yields to commands.
 func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion) {
@@ -135,7 +137,7 @@ func (g *group) takeBackupSnapshot(paced bool) error {
 func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *backupWatch) (b *openBackup, err error) {
 	defer panics.Recover(func() string { return "begin a backup" }, &err)
 	watch.enter(stageExecute)
-	began := time.Now()
+	began := s.now()
 	executed := make(barrierCompletion, 1)
 	s.SubmitBarrier(group, executed)
 	barrier := <-executed
@@ -149,27 +151,23 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	status := s.group(group).status()
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
 	if history {
-		if err := s.awaitSaved(s.group(group), last); err != nil {
+		if b, err = s.beginHistoryBackup(s.group(group), last, began); err != nil {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
+		return b, nil
 	}
-	if history && status.First == 1 {
-		return s.backupWholeLog(group, last, began)
+	watch.enter(stageSnapshot)
+	if err := s.group(group).takeBackupSnapshot(paced); err != nil {
+		return nil, fmt.Errorf("%w: taking a snapshot: %w", ErrBackup, err)
 	}
-	if !history {
-		watch.enter(stageSnapshot)
-		if err := s.group(group).takeBackupSnapshot(paced); err != nil {
-			return nil, fmt.Errorf("%w: taking a snapshot: %w", ErrBackup, err)
-		}
-		watch.enter(stageDisk)
-	}
-	meta, file, err := s.openBackupSnapshot(group, last, history)
+	watch.enter(stageDisk)
+	meta, file, err := s.openBackupSnapshot(group, last)
 	if err != nil {
 		return nil, err
 	}
 	b = &openBackup{group: group, began: began, file: file, next: meta.Index + 1, last: max(last, meta.Index)}
 	b.copyBuffer = make([]byte, backupPartBytes/4)
-	if err := s.writeBackupHeader(b, meta); err != nil {
+	if err := s.writeBackupHeader(b, meta, nil); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return b, nil
@@ -193,17 +191,29 @@ func (e barrierCompletion) CompleteAt(index raft.Index, _ []byte, err error) {
 	}{index, err}
 }
 
-// backupWholeLog opens a backup of a log that was never compacted. Such a backup needs no snapshot.
-func (s *Server) backupWholeLog(group raft.GroupID, applied raft.Index, began time.Time) (*openBackup, error) {
-	loaded, err := s.options.Log.Load(group)
-	if err != nil {
+// beginHistoryBackup opens a backup with as much of the log up to last as this server can provide.
+func (s *Server) beginHistoryBackup(g *group, last raft.Index, began time.Time) (_ *openBackup, err error) {
+	if err := s.awaitSaved(g, last, savedWaitMax); err != nil {
 		return nil, err
 	}
-	b := &openBackup{group: group, began: began, next: 1, last: applied}
-	if err := s.writeBackupHeader(b, emptyStateMeta(group, loaded.Birth)); err != nil {
+	b := &openBackup{group: g.id, began: began, hold: g.holdLog(), copyBuffer: make([]byte, backupPartBytes/4)}
+	defer func() {
+		if b.writer == nil {
+			b.release()
+		}
+	}()
+	var base raft.SnapshotMeta
+	if base, b.file, err = g.openHistoryBase(b.hold); err != nil {
 		return nil, err
 	}
-	return b, nil
+	b.next, b.last = base.Index+1, max(last, base.Index)
+	var moments []backup.Moment
+	if base.Index <= last {
+		if moments, err = g.backupMoments(base, last, began); err != nil {
+			return nil, err
+		}
+	}
+	return b, s.writeBackupHeader(b, base, moments)
 }
 
 // emptyStateMeta describes the state before the first entry.
@@ -212,47 +222,33 @@ func emptyStateMeta(group raft.GroupID, bootstrap raft.Birth) raft.SnapshotMeta 
 }
 
 // writeBackupHeader creates the backup's writer, which writes the header.
-func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta) (err error) {
+func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moments []backup.Moment) (err error) {
 	id := s.shared.identity
-	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last}
+	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last, Moments: moments}
 	info.Application, info.Version = apply.Application(s.group(b.group).replica.group.StateMachine)
 	info.Unnamed = info.Application == ""
-	if times := s.backups.times.Load(); times != nil && b.last > meta.Index {
-		if info.Moments, err = (*times)(meta.Index, b.last); err != nil {
-			return err
-		}
-	}
 	b.writer, err = backup.NewWriter((*backupBufferWriter)(b), info)
 	return err
 }
 
-// openBackupSnapshot opens the newest snapshot. For a backup with history, it opens the oldest snapshot from which the
-// log continues.
-func (s *Server) openBackupSnapshot(
-	group raft.GroupID, applied raft.Index, history bool,
-) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
+// openBackupSnapshot opens the newest snapshot, which must include the entry applied.
+func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
 	for range 3 { // compaction may remove the chosen snapshot before it is opened
 		list, listErr := s.options.Snapshots.List(group)
-		first := s.group(group).status().First
-		at := -1
-		for i, one := range list {
-			if i == 0 || history && one.Index+1 >= first {
-				at = i
-			}
+		if len(list) == 0 || list[0].Index < applied {
+			return meta, nil, errors.Join(fmt.Errorf("%w: %w", ErrBackup, errNoBackupSnapshot), listErr)
 		}
-		if at < 0 || !history && list[at].Index < applied {
-			return meta, nil, errors.Join(fmt.Errorf("%w: this server has no snapshot on which to base the backup",
-				ErrBackup), listErr)
-		}
-		if err := s.group(group).replica.CheckServable(list[at].Index); err != nil {
+		if err := s.group(group).replica.CheckServable(list[0].Index); err != nil {
 			return meta, nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
-		if file, err = s.options.Snapshots.Open(list[at], 0); !errors.Is(err, persistentlog.ErrNoSnapshot) {
-			return list[at], file, err
+		if file, err = s.options.Snapshots.Open(list[0], 0); !errors.Is(err, persistentlog.ErrNoSnapshot) {
+			return list[0], file, err
 		}
 	}
 	return meta, nil, err
 }
+
+var errNoBackupSnapshot = errors.New("this server has no snapshot on which to base the backup")
 
 func (b *openBackup) close() {
 	if b.idleTimer != nil {
@@ -260,6 +256,12 @@ func (b *openBackup) close() {
 	}
 	b.busy <- struct{}{}
 	defer func() { <-b.busy }()
+	b.release()
+}
+
+// release closes the snapshot file and ends the hold of the log.
+func (b *openBackup) release() {
+	b.hold.release()
 	if b.file != nil {
 		_ = b.file.Close() // the file was only read, so a failure loses nothing
 		b.file = nil
@@ -447,6 +449,7 @@ func (s *Server) extendBackup(b *openBackup) error {
 		return err
 	}
 	b.ended = true
+	b.release()
 	_, err := b.writer.Close()
 	return err
 }

@@ -119,6 +119,8 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 		b.SubmitSnapshot(r.Group, c)
 	case wire.MethodBackupRead:
 		b.lendBackupPart(r.Group, r.Backup, r.Offset, c.Complete) // Complete copies the part
+	case wire.MethodLogRead:
+		b.submitLogRead(r.Group, r.Cursor, c)
 	case wire.MethodUpgradeStatus:
 		b.SubmitUpgrade(r.Group, UpgradeShow, c)
 	case wire.MethodUpgrade:

@@ -116,6 +116,7 @@ func (g *group) runTurn() {
 	defer g.turnMu.Unlock()
 	g.callers.recordTurn(len(in.proposals) + len(in.queries) + in.sharedRead.extraCallers())
 	g.replica.readCounts.levels[raft.Linearizable].Add(uint64(in.sharedRead.extraCallers()))
+	in.wall = g.s.wallTime()
 	work := g.turnWithRecover(in)
 	g.publishLag()
 	if g.inbox.setHoldsReads(g.replica.awaitsReadQuorum()) {

@@ -362,6 +362,7 @@ type inputs struct {
 	adminHandled     int  // the number of admin requests that the turn has handled
 
 	firstProposalAt time.Duration // when the first proposal arrived; zero if unknown
+	wall            int64         // the wall time after all inputs arrived, in nanoseconds since 1970; zero if unknown
 }
 
 // fetched reports how much of a snapshot another server has fetched from this one.

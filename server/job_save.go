@@ -173,7 +173,7 @@ func (r *replica) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block
 			return raft.NewBlock(meta, raft.AppendEntry(make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+5+len(body)), body)), nil
 		}
 	case raft.KindNoOp, raft.KindClock:
-		return raft.NewBlock(meta, raft.AppendEntry(make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+2), nil)), nil
+		return r.buildAnchor(meta), nil
 	}
 	return b, fmt.Errorf("the consensus module appended a %s entry at index %d without a matching proposal", meta.Kind, meta.First)
 }

@@ -112,6 +112,7 @@ type compactJob struct {
 	compactLimit     raft.Index   // later entries are kept for followers
 	compactedThrough raft.Index   // the last entry that the job deleted
 	offered          []raft.Index // snapshots that reachable followers are fetching or were offered
+	bases            basePolicy
 	retryableErr     error
 }
 
@@ -142,7 +143,7 @@ func (j *compactJob) Step() (done bool) {
 		}
 		j.compactedThrough = through
 	}
-	for _, meta := range drop {
+	for _, meta := range j.bases.withoutBases(drop, j.compactedThrough, kept[1].Index) {
 		if err := j.snapshots.Remove(meta); err != nil {
 			j.retryableErr = errors.Join(j.retryableErr, fmt.Errorf("cannot remove snapshot at %d: %w", meta.Index, err))
 		}
@@ -222,6 +223,9 @@ func (r *replica) finishWrite(j *writeJob) {
 }
 
 func (r *replica) finishCompact(now time.Duration, j *compactJob) {
+	if r.snapshot.compactions--; r.snapshot.compactions == 0 {
+		r.snapshot.compactingThrough = 0
+	}
 	if j.retryableErr != nil {
 		r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
 	}

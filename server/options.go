@@ -48,6 +48,9 @@ type Options struct {
 	Answering func(group raft.GroupID, begins bool)
 	// Clock, if not nil, replaces the system's monotonic clock. It is intended for tests.
 	Clock Clock
+	// WallClock, if not nil, replaces time.Now as the source of the times that a restore to a point in time uses. It is
+	// intended for tests. If only Clock is set, the server writes no wall times into its log.
+	WallClock func() time.Time
 	// Seed determines the random election timeouts. If Seed is 0, a random seed is used.
 	Seed  uint64
 	runID uint64 // chosen by Open; distinguishes process runs that use the same Seed

@@ -141,6 +141,9 @@ func (r *replica) proposeBlock(now time.Duration, kind raft.Kind, entries, bytes
 			return 0, raft.ErrUncommittedFull
 		}
 	}
+	if err := r.anchorProposal(now, bytes); err != nil {
+		return 0, err
+	}
 	return r.node.Propose(now, kind, uint32(entries), bytes)
 }
 

@@ -124,6 +124,7 @@ type replica struct {
 	admission admissionState
 	identity  identityState
 	checks    checkState
+	anchors   anchorState
 
 	lastBackup lastBackupState
 

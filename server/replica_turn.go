@@ -13,7 +13,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	if r.started {
 		r.work.reset()
 	}
-	r.started, r.now = true, now
+	r.started, r.now, r.anchors.wall = true, now, in.wall
 	r.reportApplyProgress(now)
 	for i := range in.Messages {
 		r.stepMessage(now, &in.Messages[i])
@@ -84,6 +84,7 @@ func (r *replica) reportPeerUpdates(now time.Duration, in *inputs) {
 	for i := range in.Fetched {
 		f := &in.Fetched[i]
 		r.node.Fetched(now, f.By.ID, f.By.Store, f.Snapshot, f.Offset)
+		r.anchors.wanted = true
 	}
 }
 

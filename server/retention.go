@@ -58,6 +58,16 @@ func (l *logSizeIndex) compactionIndex(index raft.Index, keep int64) raft.Index 
 	return 0
 }
 
+// bytesBefore returns the approximate size of the log below an index, on the scale of the marks.
+func (l *logSizeIndex) bytesBefore(index raft.Index) (bytes int64) {
+	for k, m := range l.marks {
+		if k == 0 || m.index <= index {
+			bytes = m.bytes
+		}
+	}
+	return bytes
+}
+
 func (l *logSizeIndex) dropThrough(through raft.Index) {
 	k := 0
 	for k < len(l.marks) && l.marks[k].index <= through {
@@ -75,6 +85,8 @@ func (r *replica) compactionLimit(now, alive time.Duration, index raft.Index) ra
 		return index
 	case r.space.Low:
 		return max(through, r.node.KeepFrom(now, alive)-1)
+	case r.isLogHeld():
+		return 0
 	}
 	return through
 }

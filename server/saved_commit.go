@@ -10,7 +10,7 @@ import (
 const (
 	// savedPollInterval is how often awaitSaved checks the progress of the log.
 	savedPollInterval = 20 * time.Millisecond
-	// savedWaitMax is how long awaitSaved waits.
+	// savedWaitMax is how long a backup waits in awaitSaved.
 	savedWaitMax = time.Minute
 )
 
@@ -28,10 +28,10 @@ func (g *group) savedCommit() raft.Index {
 }
 
 // awaitSaved waits until savedCommit has reached the index of a committed entry.
-func (s *Server) awaitSaved(g *group, index raft.Index) error {
-	for deadline := s.clock.Now() + savedWaitMax; g.savedCommit() < index; {
+func (s *Server) awaitSaved(g *group, index raft.Index, timeout time.Duration) error {
+	for deadline := s.clock.Now() + timeout; g.savedCommit() < index; {
 		if s.clock.Now() >= deadline {
-			return fmt.Errorf("entry %d is committed, but this server has not saved it within %v: check its disk", index, savedWaitMax)
+			return fmt.Errorf("entry %d is committed, but this server has not saved it within %v: check its disk", index, timeout)
 		}
 		if !g.sleep(savedPollInterval) {
 			return g.stopCause()

@@ -51,7 +51,7 @@ func (s *Server) openSavedState(group raft.GroupID, index raft.Index) (b *openBa
 	meta.Group = group
 	b = &openBackup{group: group, began: time.Now(), file: file, next: meta.Index + 1, last: meta.Index, savedState: true}
 	b.copyBuffer = make([]byte, backupPartBytes/4)
-	if err = errors.Join(err, s.writeBackupHeader(b, meta)); err != nil {
+	if err = errors.Join(err, s.writeBackupHeader(b, meta, nil)); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	return b, nil

@@ -51,6 +51,7 @@ type Server struct {
 	fills      fillPool
 	chunks     chunkReaders
 	backups    backupRegistry
+	logReads   atomic.Int32 // the calls of log_read that are reading
 	hub        eventHub
 	expiries   expiries
 	stacks     stackSampler
@@ -73,6 +74,9 @@ func Open(o Options) (*Server, error) {
 		o.Seed = rand.Uint64()
 	}
 	o.runID, o.processBuild = rand.Uint64(), apply.ProcessBuild
+	if o.WallClock == nil && o.Clock == nil {
+		o.WallClock = time.Now
+	}
 	shared, err := newShared(o)
 	if err != nil {
 		return nil, err

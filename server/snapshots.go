@@ -31,6 +31,9 @@ type snapshotState struct {
 	nextCalls         []Completion       // TakeSnapshot calls that need the next snapshot
 	lastForFollowerAt time.Duration      // when a follower last caused a snapshot
 	logSizes          logSizeIndex
+	holds             []*logHold
+	compactingThrough raft.Index // no running compaction deletes later entries
+	compactions       int        // the number of running compactions
 }
 
 // queueSnapshotCalls queues this turn's TakeSnapshot calls for the next snapshot.
@@ -187,9 +190,11 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 		return // a quarantined replica keeps its whole log
 	}
 	alive := 10 * r.group.ElectionTimeoutMax
+	limit := r.compactionLimit(now, alive, meta.Index)
+	s.compactingThrough, s.compactions = max(s.compactingThrough, limit), s.compactions+1
 	r.addJob(&compactJob{
 		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: meta.Index,
-		compactLimit: r.compactionLimit(now, alive, meta.Index), offered: r.node.Offered(now, alive),
+		compactLimit: limit, offered: r.node.Offered(now, alive), bases: r.basePolicy(),
 		jobPace: jobPace{paced: paced},
 	})
 }

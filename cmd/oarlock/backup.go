@@ -217,8 +217,8 @@ func describeBackup(path string, whole bool) error {
 	fmt.Fprintf(w, "voters\t%s\n", strings.Join(members, ", "))
 	if info.Last > info.Snapshot.Index {
 		fmt.Fprintf(w, "entries\t%d to %d: the state at any of them can be restored\n", info.Snapshot.Index, info.Last)
-		if first, last, ok := info.Reach(); ok {
-			fmt.Fprintf(w, "times\t%s to %s\n", first.Format(time.RFC3339), last.Format(time.RFC3339))
+		for _, period := range info.Periods() {
+			fmt.Fprintf(w, "times\t%s\n", period)
 		}
 	} else {
 		fmt.Fprintf(w, "entry\t%d\n", info.Last)

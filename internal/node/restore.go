@@ -181,22 +181,3 @@ func (s *Server) watchOldCluster(ctx context.Context) {
 		}
 	}
 }
-
-// recordCommitTimes records the commit index periodically, for point-in-time restores. A failure only makes such
-// restores less accurate, so it is logged and retried.
-func (s *Server) recordCommitTimes(ctx context.Context, times *datadir.CommitTimes) {
-	for failing := false; ; {
-		pause := time.Second // The first record is written soon after the first commit.
-		if status, ok := s.GroupStatus(raft.DefaultGroup); ok && status.Commit > 0 {
-			pause = datadir.TimesInterval
-			err := times.Record(status.Commit, time.Now())
-			if err != nil && !failing {
-				s.logger.Warn("cannot record commit times for backups", "error", err)
-			}
-			failing = err != nil
-		}
-		if !sleep(ctx, pause) {
-			return
-		}
-	}
-}

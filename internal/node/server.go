@@ -232,9 +232,7 @@ func (s *Server) startTasks(options server.Options) {
 	if s.spec.Log.Kind == LogMemory {
 		return
 	}
-	times := dir.CommitTimes()
-	s.SetBackupTimes(times.Between)
-	s.tasks.Go(func() { s.recordCommitTimes(ctx, times) })
+	s.SetBackupTimes(dir.CommitTimes)
 	s.tasks.Go(func() { s.watchOldCluster(ctx) })
 	s.tasks.Go(func() { s.watchJoin(ctx) })
 	if book, ok := options.Transport.(*addressBook); ok {

@@ -45,8 +45,9 @@ const (
 	MethodReleaseQuarantine Method = 23 // group
 	MethodReplaceState      Method = 24 // group, force
 
-	MethodBackupOpenPaced Method = 27 // as MethodBackupOpen
-	MethodBackupRecord    Method = 28 // group, index, time
+	MethodLogRead         Method = 25 // group, and the fields of LogCursor
+	MethodBackupOpenPaced Method = 26 // as MethodBackupOpen
+	MethodBackupRecord    Method = 27 // group, index, time
 )
 
 // MethodLast is the highest method.
@@ -62,6 +63,7 @@ var methodNames = [...]string{
 	MethodRollback: "set_back", MethodUpgradeStatus: "upgrade_status", MethodUpgrade: "upgrade", MethodCheck: "check",
 	MethodSavedStateOpen: "saved_state_open", MethodReleaseQuarantine: "release_quarantine", MethodReplaceState: "replace_state",
 	MethodBackupOpenPaced: "backup_open_paced", MethodBackupRecord: "backup_record",
+	MethodLogRead: "log_read",
 }
 
 // methodParams is how many parameters each method takes.
@@ -72,6 +74,7 @@ var methodParams = [...]int{
 	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodRollback: 2,
 	MethodUpgradeStatus: 1, MethodUpgrade: 2, MethodCheck: 2, MethodSavedStateOpen: 2, MethodReleaseQuarantine: 1, MethodReplaceState: 2,
 	MethodBackupOpenPaced: 2, MethodBackupRecord: 3,
+	MethodLogRead: 5,
 }
 
 // String returns the method's name on the wire.
@@ -126,6 +129,7 @@ type ClientRequest struct {
 	// BackupIndex is the last entry of a stored backup, and BackupTime is its time in nanoseconds since 1970.
 	BackupIndex raft.Index
 	BackupTime  int64
+	Cursor      LogCursor
 
 	Upgrade UpgradeAction
 	Check   CheckAction
@@ -200,6 +204,9 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 		return appendUint(appendUint(appendUint(buf, uint64(r.Group)), uint64(r.BackupIndex)), uint64(r.BackupTime))
 	case MethodBackupRead:
 		return appendUint(appendUint(appendUint(buf, uint64(r.Group)), r.Backup), r.Offset)
+	case MethodLogRead:
+		buf = appendUint(appendUint(buf, uint64(r.Group)), uint64(r.Cursor.Index))
+		return appendUint(appendUint(appendUint(buf, uint64(r.Cursor.Term)), r.Cursor.Chain), r.Cursor.Epoch)
 	case MethodUpgrade:
 		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.Upgrade))
 	case MethodCheck:
@@ -305,6 +312,8 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		}
 	case MethodBackupRead:
 		r.Backup, r.Offset = c.uint(), c.uint()
+	case MethodLogRead:
+		r.Cursor = LogCursor{Index: raft.Index(c.uint()), Term: raft.Term(c.uint()), Chain: c.uint(), Epoch: c.uint()}
 	case MethodUpgrade:
 		action := c.uint()
 		if action > uint64(UpgradeRelease) {

@@ -1325,8 +1325,8 @@ typedef struct oar_backup_options {
     uint64_t server; /* server to back up; 0 selects the most up-to-date follower, or the leader if there is none */
 } oar_backup_options;
 
-/* Makes a backup that supports point-in-time restore. Each server keeps two snapshots. With this flag, the backup
- * contains the older one and all later log entries, so you can restore to any point since that snapshot. */
+/* Makes a backup that supports point-in-time restore. With this flag, the backup contains the server's oldest usable
+ * snapshot and all later log entries, so you can restore to any point since that snapshot. */
 #define OAR_BACKUP_HISTORY 1u
 /* Since ABI 1.4. Makes the backup as fast as possible, even if writes slow down. */
 #define OAR_BACKUP_FULL_SPEED 2u

@@ -160,9 +160,9 @@ class Client(AdminCaller):
         file appears at ``path`` only once it is complete and durable. Pass it to ``oarlock.restore`` to create the
         first server of a new cluster.
 
-        ``server`` is the id of the server to copy from; the default is the most up-to-date follower. Each server keeps
-        two snapshots. With ``history``, the backup contains the older one and all later log entries, so you can restore
-        any state since that snapshot.
+        ``server`` is the id of the server to copy from; the default is the most up-to-date follower. With
+        ``history``, the backup contains the server's oldest usable snapshot and all later log entries, so you can
+        restore any state since that snapshot.
 
         The backup yields to writes, so it can take 16 times as long on a busy cluster; ``full_speed`` turns that off.
         It replaces only an older backup of the same cluster and group, unless ``force`` is true.

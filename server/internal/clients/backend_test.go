@@ -80,6 +80,8 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 		done.Complete([]byte("oar")[min(r.Offset, 3):], nil)
 	case wire.MethodRollback:
 		done.Complete(wire.AppendRollbackResult(nil, 3), nil)
+	case wire.MethodLogRead:
+		done.Complete(wire.EncodeClientValue(wire.ClientLog{First: 9}))
 	case wire.MethodSnapshot:
 		done.Complete(wire.EncodeClientValue(wire.ClientSnapshot{Index: 8}))
 	default:

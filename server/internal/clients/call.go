@@ -104,7 +104,7 @@ func droppedResponseError(m wire.Method, limit int) error {
 		"its unread responses would exceed %d bytes (ClientOptions.UnreadBytesMax)", wire.ErrBusy, limit)
 	switch m {
 	case wire.MethodQuery, wire.MethodMembers, wire.MethodPlanMembership, wire.MethodBackupOpen, wire.MethodBackupRead, wire.MethodUpgradeStatus,
-		wire.MethodBackupOpenPaced:
+		wire.MethodBackupOpenPaced, wire.MethodLogRead:
 		return err
 	}
 	// The request was executed. If the client retries a command in its session, it receives the stored result.
@@ -126,7 +126,7 @@ func (c *Call) appendResponse(out, result []byte, err error) []byte {
 		return wire.AppendClientBytes(out, c.id, result)
 	case wire.MethodBackupRead:
 		return wire.AppendClientBytes(out, c.id, result)
-	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced, wire.MethodSnapshot, wire.MethodRollback,
+	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced, wire.MethodSnapshot, wire.MethodRollback, wire.MethodLogRead,
 		wire.MethodUpgradeStatus, wire.MethodUpgrade, wire.MethodCheck, wire.MethodSavedStateOpen, wire.MethodReplaceState,
 		wire.MethodMembers, wire.MethodChangeMembership, wire.MethodPlanMembership:
 		return wire.AppendClientEncoded(out, c.id, result)

@@ -1,0 +1,164 @@
+package backup
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A Period is a range of times to which the state can be restored. It includes both ends.
+type Period struct{ From, To time.Time }
+
+// String returns both ends, rounded to milliseconds that are within the Period.
+func (p Period) String() string { return formatTime(roundUp(p.From)) + " to " + formatTime(p.To) }
+
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
+
+// statePeriod is the Period for which the state after one entry is right.
+type statePeriod struct {
+	Period
+	index raft.Index
+}
+
+// statePeriods returns the states that are right for some time. Their indexes and both ends of their Periods ascend.
+//
+// A state includes all earlier entries and lacks all later ones, so the other Moments limit its Period as well. That
+// matters only if a clock was set back. The times that the clock showed twice are then left without a state.
+func (i Info) statePeriods() []statePeriod {
+	all := make([]statePeriod, len(i.Moments))
+	var from time.Time
+	for k, m := range i.Moments {
+		if m.Time.After(from) {
+			from = m.Time
+		}
+		all[k].From = from
+	}
+	to := i.Taken
+	for k, m := range slices.Backward(i.Moments) {
+		until := i.until(k)
+		if until.IsZero() {
+			continue // To stays zero, which empties the Period
+		}
+		if last := until.Add(-1); last.Before(to) {
+			to = last
+		}
+		all[k].To, all[k].index = to, m.Index
+	}
+	return slices.DeleteFunc(all, func(s statePeriod) bool {
+		return s.To.Before(s.From) || s.index < max(i.Snapshot.Index, 1) || s.index > i.Last
+	})
+}
+
+// until returns the Until of the k-th Moment, or zero if the Moment cannot be trusted.
+//
+// Release 0.2.0 recorded a server's own commit index every coarseInterval. It recorded only the default group, but put
+// the records into the backups of all groups. A server's first record after a start can be arbitrarily out of date.
+func (i Info) until(k int) time.Time {
+	m := i.Moments[k]
+	switch {
+	case !m.Until.IsZero():
+		return m.Until
+	case i.Snapshot.Group != raft.DefaultGroup:
+		return time.Time{}
+	case m.Index == i.Last:
+		return i.Taken.Add(1)
+	case k > 0:
+		if late := m.Time.Sub(i.Moments[k-1].Time) - coarseInterval; late >= 0 && late <= momentOverlap {
+			return m.Time.Add(Accuracy - momentOverlap)
+		}
+	}
+	return time.Time{}
+}
+
+// Periods returns the times to which the state can be restored, in ascending order. There are several Periods if the
+// times of some entries are unknown, or if a clock was set back.
+func (i Info) Periods() []Period { return joinPeriods(i.statePeriods()) }
+
+func joinPeriods(states []statePeriod) (all []Period) {
+	for _, s := range states {
+		if n := len(all); n > 0 && !s.From.After(all[n-1].To.Add(1)) {
+			all[n-1].To = s.To
+		} else {
+			all = append(all, s.Period)
+		}
+	}
+	return all
+}
+
+// Reach returns the earliest and latest times to which the state can be restored. ok is false if the backup cannot be
+// restored by time. Periods also shows the gaps between the two.
+func (i Info) Reach() (first, last time.Time, ok bool) {
+	all := i.statePeriods()
+	if len(all) == 0 {
+		return first, last, false
+	}
+	return all[0].From, all[len(all)-1].To, true
+}
+
+// IndexAt returns the index of the state at time t. That state has no write that began after t, and every write that was
+// acknowledged at least Accuracy before t. If the backup cannot tell which state that is, the error is a *TimeError.
+func (i Info) IndexAt(t time.Time) (raft.Index, error) {
+	states := i.statePeriods()
+	for _, s := range slices.Backward(states) {
+		if !t.Before(s.From) && !t.After(s.To) {
+			return s.index, nil
+		}
+	}
+	e := &TimeError{Asked: t, first: i.Snapshot.Index, last: i.Last}
+	for _, p := range joinPeriods(states) {
+		from, to := roundUp(p.From), p.To.Truncate(time.Millisecond) // the message must name times that work
+		if to.Before(from) {
+			continue
+		}
+		if e.reach.To = to; e.reach.From.IsZero() {
+			e.reach.From = from
+		}
+		if to.Before(t) {
+			e.Before = to
+		} else if e.After.IsZero() {
+			e.After = from
+		}
+	}
+	for _, m := range i.Moments {
+		known := i.Snapshot.Group == raft.DefaultGroup && m.Index >= i.Snapshot.Index && m.Index <= i.Last
+		if known && m.Until.IsZero() && !m.Time.After(t) && t.Before(i.Taken) {
+			e.coarse = m
+		}
+	}
+	return 0, e
+}
+
+// TimeError reports that a backup cannot be restored to the requested time.
+type TimeError struct {
+	Asked time.Time
+	// Before and After are the nearest times to which the backup can be restored. Each is zero if there is none.
+	Before, After time.Time
+
+	reach       Period
+	first, last raft.Index
+	coarse      Moment // the latest Moment of release 0.2.0 before Asked
+}
+
+// Error names the nearest times, and the entries that can be restored.
+func (e *TimeError) Error() string {
+	var b strings.Builder
+	asked := formatTime(e.Asked)
+	switch {
+	case e.Before.IsZero() && e.After.IsZero():
+		b.WriteString("backup: this backup does not record the times of its entries: ")
+	case e.Before.IsZero() || e.After.IsZero():
+		fmt.Fprintf(&b, "backup: this backup covers the period from %s to %s, which does not include %s: use another backup, or ",
+			formatTime(e.reach.From), formatTime(e.reach.To), asked)
+	default:
+		fmt.Fprintf(&b, "backup: this backup cannot tell the state at %s: the nearest times that it can restore are %s and %s; "+
+			"use one of them, or ", asked, formatTime(e.Before), formatTime(e.After))
+	}
+	fmt.Fprintf(&b, "specify the last entry to restore instead, from %d to %d", e.first, e.last)
+	if e.coarse.Index != 0 {
+		fmt.Fprintf(&b, " (oarlock 0.2.0 recorded only that entry %d was committed before %s)", e.coarse.Index, formatTime(e.coarse.Time))
+	}
+	return b.String()
+}

@@ -1,0 +1,120 @@
+package server
+
+import (
+	"errors"
+	"io"
+	"slices"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A backup with history begins at a snapshot, its *base*. The retained log is useless for it before the oldest base, so
+// compaction keeps a few older snapshots, spread over that log.
+
+// basesPerLog is the number of bases for SnapshotKeepBytes of log. When compaction passes the oldest one, the history
+// loses at most this fraction of the log.
+const basesPerLog = 4
+
+// basePolicy decides which older snapshots stay as bases. The zero value keeps none.
+type basePolicy struct {
+	keepBytes int64 // limits the total size of the bases
+	first     raft.Index
+	sizes     logSizeIndex
+}
+
+// basePolicy returns the policy for the next compaction. Bases are the first thing to go if disk space is low.
+func (r *replica) basePolicy() basePolicy {
+	if r.space.Low || r.space.Full {
+		return basePolicy{}
+	}
+	sizes := logSizeIndex{marks: slices.Clone(r.snapshot.logSizes.marks)}
+	return basePolicy{keepBytes: r.group.SnapshotKeepBytes, first: r.node.Status().First, sizes: sizes}
+}
+
+// withoutBases returns the obsolete snapshots, newest first, that need not stay as bases. The log was just compacted
+// through the given index, and the snapshot at fallback stays anyway.
+func (p basePolicy) withoutBases(obsolete []raft.SnapshotMeta, through, fallback raft.Index) (drop []raft.SnapshotMeta) {
+	first, budget := max(p.first, through+1), p.keepBytes
+	previous, hasPrevious := p.sizes.bytesBefore(first), first == 1 // a complete log needs no snapshot before it
+	for _, meta := range slices.Backward(obsolete) {
+		at := p.sizes.bytesBefore(meta.Index + 1)
+		tooClose := hasPrevious && at-previous < max(p.keepBytes/basesPerLog, meta.Size)
+		if meta.Index+1 < first || meta.Index >= fallback || meta.Size >= budget || tooClose {
+			drop = append(drop, meta)
+			continue
+		}
+		previous, hasPrevious, budget = at, true, budget-meta.Size
+	}
+	return drop
+}
+
+// logHold keeps the log for a backup with history. It ends by itself if the log grows too much or disk space is low, so
+// that a slow client cannot fill the disk.
+type logHold struct {
+	first      raft.Index // the log is certain to keep the entries from here on
+	totalBytes int64      // logSizeIndex.totalBytes when the hold began
+	released   atomic.Bool
+}
+
+// holdLog stops the compaction of the group's log until the hold is released.
+func (g *group) holdLog() *logHold {
+	g.turnMu.Lock()
+	defer g.turnMu.Unlock()
+	r := g.replica
+	s := &r.snapshot
+	h := &logHold{first: max(r.node.Status().First, s.compactingThrough+1), totalBytes: s.logSizes.totalBytes}
+	s.holds = append(slices.DeleteFunc(s.holds, r.hasEnded), h)
+	return h
+}
+
+// release ends the hold. It does nothing if h is nil.
+func (h *logHold) release() {
+	if h != nil {
+		h.released.Store(true)
+	}
+}
+
+func (r *replica) hasEnded(h *logHold) bool {
+	grown := r.snapshot.logSizes.totalBytes - h.totalBytes
+	return h.released.Load() || grown/2 >= r.logBytesPerSnapshot()
+}
+
+// isLogHeld reports whether a backup with history needs the log.
+func (r *replica) isLogHeld() bool {
+	r.snapshot.holds = slices.DeleteFunc(r.snapshot.holds, r.hasEnded)
+	return len(r.snapshot.holds) > 0
+}
+
+// openHistoryBase opens the oldest usable snapshot from which the held log continues. If the log is complete, it returns
+// the empty state and no file.
+func (g *group) openHistoryBase(h *logHold) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
+	o := &g.s.options
+	if h.first == 1 {
+		loaded, err := o.Log.Load(g.id)
+		return emptyStateMeta(g.id, loaded.Birth), nil, err
+	}
+	first := g.logScanner().first
+	list, refused := o.Snapshots.List(g.id)
+	for k, meta := range slices.Backward(list) {
+		// A running compaction may stop short of h.first, because it never passes the snapshots that it keeps.
+		if k > 0 && (meta.Index+1 < first || k >= snapshotsKept && meta.Index+1 < h.first) {
+			continue
+		}
+		err := g.replica.CheckServable(meta.Index)
+		if err == nil && k >= snapshotsKept { // nothing else reads a base, so it may have been damaged for long
+			err = apply.VerifySnapshot(g.replica.ctx, o.Snapshots, meta)
+		}
+		if err == nil {
+			if file, err = o.Snapshots.Open(meta, 0); err == nil {
+				return meta, file, nil
+			}
+		}
+		if !errors.Is(err, persistentlog.ErrNoSnapshot) { // compaction has just removed it
+			refused = errors.Join(refused, err)
+		}
+	}
+	return meta, nil, errors.Join(errNoBackupSnapshot, refused)
+}
