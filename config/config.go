@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -183,9 +182,9 @@ const (
 
 // Load reads and validates a configuration file. The error matches fs.ErrNotExist if there is no such file.
 func Load(path string) (*Config, error) {
-	content, err := os.ReadFile(path)
+	content, err := readFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("config: %w", err)
+		return nil, err
 	}
 	return Parse(path, content)
 }
@@ -195,11 +194,12 @@ func Load(path string) (*Config, error) {
 func Parse(path string, content []byte) (*Config, error) {
 	c := Default()
 	c.path = path
-	if err := c.read(content); err != nil {
-		return nil, err
+	err := c.read(content)
+	if err == nil {
+		err = c.Validate()
 	}
-	if err := c.Validate(); err != nil {
-		return nil, err
+	if err != nil {
+		return nil, shorten(path, err)
 	}
 	return c, nil
 }

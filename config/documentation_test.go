@@ -35,7 +35,7 @@ var tableDocs = map[string]string{
 		"With TLS, a member's `address` accepts only other servers, and clients must connect to its `client_address`.\n" +
 		"`oarlock node` therefore requires at least one member to have a `client_address`.\n\n" +
 		"[A cluster with TLS](tls.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
-		"renew certificates.",
+		"renew certificates. To shut out a leaked certificate, [revoke it](tls.md#revoke-a-certificate).",
 	"rights": "These lists grant access to clients based on the names in their certificates. **If all lists are empty, every client has\n" +
 		"full access.** Otherwise, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n\n" +
 		"A listed name must match one of the certificate's subject alternative names (`DNS`, `URI`, `email`, `IP`) in full. The\n" +
@@ -61,7 +61,7 @@ One TOML file describes a cluster. ` + "`oarlock init`" + ` writes it, and every
 | duration | a number with a unit, such as ` + "`\"300ms\"`" + ` |
 
 An unknown key causes an error that suggests the closest valid key. If two settings conflict, the error shows both,
-with their values and line numbers.
+with their values and line numbers. An error lists at most ten problems. A file may have 1 MiB and 1,000 members.
 
 The environment variable ` + "`OARLOCK_LOG`" + ` sets [what is logged](logging.md).
 

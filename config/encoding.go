@@ -18,6 +18,8 @@ func asUTF8(content []byte) ([]byte, *Error) {
 		return nil, &Error{Text: "the file is in UTF-32" + way}
 	case bytes.HasPrefix(content, []byte("\xff\xfe")) || bytes.HasPrefix(content, []byte("\xfe\xff")) || everyOtherByteIsZero(content):
 		return nil, &Error{Text: "the file is in UTF-16" + way}
+	case !utf8.Valid(content) && bytes.ContainsFunc(content, func(r rune) bool { return r < '\t' }):
+		return nil, &Error{Text: "the file is not text; give the cluster's configuration file, and check the order of the arguments"}
 	}
 	for line, rest := 1, content; len(rest) > 0; line++ {
 		text, after, _ := bytes.Cut(rest, []byte("\n"))

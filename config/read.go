@@ -35,7 +35,10 @@ func (p keyValue) plainValue() string {
 
 // read fills in c from the contents of a file. The error lists every problem that it found.
 func (c *Config) read(content []byte) error {
-	content, mistake := asUTF8(content)
+	mistake := refuseOtherFile(content)
+	if mistake == nil {
+		content, mistake = asUTF8(content)
+	}
 	if mistake != nil {
 		mistake.File = c.path
 		return mistake
@@ -53,6 +56,9 @@ func (c *Config) read(content []byte) error {
 	top, members, err := c.collectPairs(content)
 	if err != nil {
 		return err
+	}
+	if len(members) > membersMax {
+		return tooManyMembers(c.path, len(members))
 	}
 	var wrong []error
 	for _, p := range top {

@@ -132,6 +132,9 @@ func (c *Config) checkMembers() []error {
 	if len(c.Members) == 0 {
 		found = append(found, c.invalid("member", "the file has no [[member]]"))
 	}
+	if len(c.Members) > membersMax {
+		return append(found, tooManyMembers(c.path, len(c.Members)))
+	}
 	ids := make(map[raft.ServerID]bool)
 	owners := make(map[string]string) // For each address, the key that uses it.
 	for _, m := range c.Members {

@@ -104,12 +104,12 @@ func (c *Config) AddMember(m Member) error {
 	if c.path != "" {
 		var b strings.Builder
 		next.encodeMember(&b, len(next.Members)-1)
-		if err := c.checkAppend(b.String()); err != nil {
-			return err
-		}
-		file, err := os.OpenFile(c.path, os.O_WRONLY|os.O_APPEND, 0)
+		file, err := os.OpenFile(c.path, os.O_RDWR|os.O_APPEND, 0)
 		if err != nil {
 			return fmt.Errorf("config: %w", err)
+		}
+		if err := c.checkAppend(file, b.String()); err != nil {
+			return errors.Join(err, file.Close())
 		}
 		_, err = file.WriteString(b.String())
 		if err = errors.Join(err, file.Sync(), file.Close()); err != nil {
@@ -120,9 +120,10 @@ func (c *Config) AddMember(m Member) error {
 	return nil
 }
 
-// checkAppend returns an error if appending the text would make the file invalid.
-func (c *Config) checkAppend(addition string) error {
-	content, err := os.ReadFile(c.path)
+// checkAppend returns an error if appending the text would make the file invalid. It reads the open file, because the
+// path could meanwhile have become a link to a file that is not a configuration.
+func (c *Config) checkAppend(file io.Reader, addition string) error {
+	content, err := io.ReadAll(io.LimitReader(file, fileBytesMax))
 	if err != nil {
 		return fmt.Errorf("config: %w", err)
 	}

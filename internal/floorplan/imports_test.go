@@ -27,6 +27,7 @@ var plan = []importRule{
 	{path: "internal/descriptors", floor: 2},
 	{path: "internal/units", floor: 1},
 	{path: "internal/spelling", floor: 1},
+	{path: "internal/smallfile", floor: 2, may: []string{"internal/units"}},
 	{path: "internal/loglevels", floor: 2, may: []string{"internal/spelling"}},
 	{path: "internal/storefile", floor: 2, may: []string{"raft"}},
 	{path: "internal/apply", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname"}},
@@ -66,8 +67,8 @@ var plan = []importRule{
 	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
 	{path: "internal/health", floor: 5, may: []string{"server", "raft"}},
 	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health"}},
-	{path: "internal/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/storefile"}},
-	{path: "internal/certs", floor: 5, may: []string{"raft", "server", "internal/units"}},
+	{path: "internal/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/storefile", "internal/smallfile"}},
+	{path: "internal/certs", floor: 5, may: []string{"raft", "server", "internal/units", "internal/smallfile"}},
 	{path: "internal/node", floor: 5, may: []string{
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
 		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health", "internal/loglevels",
@@ -80,6 +81,7 @@ var plan = []importRule{
 	{path: "config", floor: 5, may: []string{
 		"monitor", "backup", "server", "client", "raft", "statemachine", "persistentlog/seglog", "persistentlog/dblog", "transport", "transport/tcp",
 		"internal/node/...", "internal/datadir", "internal/certs", "internal/offline", "internal/units", "internal/spelling", "internal/loglevels",
+		"internal/smallfile",
 	}},
 	{path: "internal/launch", floor: 5, may: []string{"config", "raft", "persistentlog", "internal/node", "internal/datadir"}},
 	{path: "slim", floor: 5, may: []string{"server", "raft", "persistentlog/seglog", "internal/node", "internal/datadir"}},
