@@ -29,9 +29,23 @@ func (f *Files) listenerConfig(pick func(*credentials) *tls.Config) *tls.Config 
 		return nil
 	}
 	return &tls.Config{
-		MinVersion:         tls.VersionTLS13,
-		GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return pick(f.latest()), nil },
+		MinVersion: tls.VersionTLS13,
+		GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+			if conn, ok := hello.Conn.(*revocableConn); ok {
+				return conn.watchHandshake(pick(f.latest())), nil
+			}
+			return pick(f.latest()), nil
+		},
 	}
+}
+
+// Listen adds TLS to a listener, with the settings of ForServers or ForClients. A connection is closed when the peer's
+// certificate is revoked. If f is nil, Listen returns plain.
+func (f *Files) Listen(plain net.Listener, settings *tls.Config) net.Listener {
+	if f == nil {
+		return plain
+	}
+	return tls.NewListener(revocableListener{plain, f.revoked}, settings)
 }
 
 // Configs returns settings for callers that make their own connections. The settings follow renewals of the
@@ -46,6 +60,11 @@ func (f *Files) withRenewals(settings *tls.Config) *tls.Config {
 	settings = settings.Clone()
 	// crypto/tls prefers Certificates to GetCertificate if the peer sends no server name.
 	settings.Certificates = nil
+	verify := settings.VerifyConnection
+	settings.VerifyConnection = func(state tls.ConnectionState) error {
+		f.revoked.tryReload() // A client verifies the server before it is asked for its own certificate.
+		return verify(state)
+	}
 	settings.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) {
 		return &f.latest().pair.certificate, nil
 	}
@@ -61,7 +80,7 @@ func (f *Files) Over(plain Dial) Dial {
 		return plain
 	}
 	return func(ctx context.Context, address string) (net.Conn, error) {
-		conn, err := dialTLS(ctx, plain, address, f.latest().dial)
+		conn, err := dialTLS(ctx, plain, address, f.latest().dial, f.revoked)
 		if err == nil {
 			return conn, nil
 		}
@@ -76,7 +95,8 @@ func (f *Files) Over(plain Dial) Dial {
 }
 
 // dialTLS connects and completes the handshake. The server's certificate must be valid for the host in address.
-func dialTLS(ctx context.Context, dial Dial, address string, settings *tls.Config) (_ net.Conn, err error) {
+// revoked may be nil.
+func dialTLS(ctx context.Context, dial Dial, address string, settings *tls.Config, revoked *revocations) (_ net.Conn, err error) {
 	settings = settings.Clone()
 	if settings.ServerName, _, err = net.SplitHostPort(address); err != nil {
 		return nil, err
@@ -84,6 +104,10 @@ func dialTLS(ctx context.Context, dial Dial, address string, settings *tls.Confi
 	plain, err := dial(ctx, address)
 	if err != nil {
 		return nil, err
+	}
+	if revoked != nil {
+		revocable := &revocableConn{Conn: plain, revoked: revoked}
+		plain, settings = revocable, revocable.watchHandshake(settings)
 	}
 	conn := tls.Client(plain, settings)
 	if err := conn.HandshakeContext(ctx); err != nil {
@@ -105,7 +129,7 @@ func PresentsServerCertificate(ctx context.Context, dial Dial, address string, c
 			presented = verifyPeer(state, cluster) == nil
 			return nil
 		},
-	})
+	}, nil)
 	if err == nil {
 		_ = conn.Close() // No data was sent, so a failed close loses nothing.
 	}

@@ -4,17 +4,22 @@ package certs
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/oarlock/oarlock/internal/smallfile"
 )
+
+// fileBytesMax limits each TLS file. The bundle of all public authorities has about 200 KiB.
+const fileBytesMax = 4 << 20
 
 // Paths names the PEM files of one server or client.
 type Paths struct{ Certificate, Key, Authorities string }
@@ -51,7 +56,8 @@ type Files struct {
 	owner Owner
 	now   func() time.Time
 
-	active atomic.Pointer[credentials]
+	active  atomic.Pointer[credentials]
+	revoked *revocations
 
 	readMu      sync.Mutex // held while the files are read; guards the fields below
 	pairFiles   fileSet
@@ -64,7 +70,7 @@ type Files struct {
 // the unusable file.
 func Open(paths Paths, owner Owner, wrap func(key string, err error) error) (*Files, error) {
 	f := &Files{
-		paths: paths, owner: owner, now: time.Now,
+		paths: paths, owner: owner, now: time.Now, revoked: newRevocations(paths.Authorities + RevokedSuffix),
 		pairFiles:  fileSet{configKey: "tls.certificate", paths: []string{paths.Certificate, paths.Key}},
 		trustFiles: fileSet{configKey: "tls.authorities", paths: []string{paths.Authorities}},
 	}
@@ -74,6 +80,10 @@ func Open(paths Paths, owner Owner, wrap func(key string, err error) error) (*Fi
 		if set.fault != nil {
 			failed = errors.Join(failed, wrap(set.configKey, set.fault))
 		}
+	}
+	// Starting without the list would let a leaked certificate in again.
+	if err := f.revoked.reload(); err != nil && failed == nil {
+		failed = wrap(f.trustFiles.configKey, err)
 	}
 	if failed != nil {
 		return nil, failed
@@ -89,6 +99,7 @@ func (f *Files) latest() *credentials {
 		defer f.readMu.Unlock()
 		f.reload()
 	}
+	f.revoked.tryReload()
 	return f.active.Load()
 }
 
@@ -168,10 +179,13 @@ func (f *Files) activate(pair *keyPair, trust *authorities) {
 		ClientAuth:   tls.RequireAndVerifyClientCert,
 		// A resumed session would skip the checks for an expired certificate and for a removed authority.
 		SessionTicketsDisabled: true,
+		VerifyConnection:       func(state tls.ConnectionState) error { return f.revoked.check(state.PeerCertificates) },
 	}
 	c.acceptServers, c.dial = c.acceptClients.Clone(), c.acceptClients.Clone()
 	if f.owner.isServer() {
-		verify := func(state tls.ConnectionState) error { return verifyPeer(state, f.owner.Cluster) }
+		verify := func(state tls.ConnectionState) error {
+			return cmp.Or(verifyPeer(state, f.owner.Cluster), f.revoked.check(state.PeerCertificates))
+		}
 		c.acceptServers.VerifyConnection, c.dial.VerifyConnection = verify, verify
 	}
 	f.active.Store(c)
@@ -192,7 +206,7 @@ func (s *fileSet) readIfChanged(now time.Time) (contents [][]byte, changed bool)
 	var failed error
 	readError := ""
 	for _, path := range s.paths {
-		content, err := os.ReadFile(path)
+		content, err := smallfile.Read(path, fileBytesMax)
 		if err != nil && failed == nil {
 			failed, readError = err, err.Error()
 		}
@@ -223,7 +237,7 @@ func parseAuthorities(path string, content []byte) (*authorities, error) {
 		}
 		cert, err := x509.ParseCertificate(block.Bytes)
 		if err != nil {
-			invalid = errors.Join(invalid, err)
+			invalid = errors.New(smallfile.Excerpt(err.Error())) // The error may quote the file.
 			continue
 		}
 		a.certs = append(a.certs, cert)

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/smallfile"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -46,7 +47,9 @@ func verifyServerURI(certificate *x509.Certificate, cluster raft.ClusterID) erro
 func (o Owner) parsePair(paths Paths, contents [][]byte) (*keyPair, error) {
 	certificate, err := tls.X509KeyPair(contents[0], contents[1])
 	if err != nil {
-		return nil, fmt.Errorf("certificate %s with key %s: %w", paths.Certificate, paths.Key, err)
+		// The error may list the type of every block in the files.
+		return nil, fmt.Errorf("certificate %s with key %s: %s", paths.Certificate, paths.Key,
+			smallfile.FirstLine(err.Error(), 2*smallfile.ExcerptBytesMax))
 	}
 	p := &keyPair{certificate: certificate}
 	for _, der := range certificate.Certificate {

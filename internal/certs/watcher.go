@@ -66,6 +66,7 @@ func (w *Watcher) Check() {
 	w.SetExpiry("tls.certificate", expires)
 	w.SetExpiry("tls.authorities", firstToExpire(trusted).NotAfter)
 	w.SetProblem("tls.client_address", f.owner.NoClients)
+	w.SetProblem("tls.revoked", f.revoked.report(w.Logger, active.pair.chain))
 	w.SetProblem("tls.files", errors.Join(rejected...))
 	faults := f.owner.faults(active.pair, active.trust, now)
 	for i, err := range faults {

@@ -65,11 +65,11 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	if own, ok := spec.Network.(Listening); ok {
 		options.Dial = own.DialFunc
 	}
-	if options.Listener, err = s.listen(cmp.Or(spec.Self.Listen, spec.Self.Address), files.ForServers()); err != nil {
+	if options.Listener, err = s.listen(cmp.Or(spec.Self.Listen, spec.Self.Address), files, files.ForServers()); err != nil {
 		return nil, err
 	}
 	if spec.Self.ClientAddress != "" {
-		if s.clientListener, err = s.listen(spec.Self.ClientAddress, files.ForClients()); err != nil {
+		if s.clientListener, err = s.listen(spec.Self.ClientAddress, files, files.ForClients()); err != nil {
 			return nil, err
 		}
 	}
@@ -90,16 +90,13 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	return book, nil
 }
 
-func (s *Server) listen(address string, settings *tls.Config) (net.Listener, error) {
+func (s *Server) listen(address string, files *certs.Files, settings *tls.Config) (net.Listener, error) {
 	listener, err := s.spec.network().Listen(address)
 	if err != nil {
 		return nil, fmt.Errorf("server %d: %w", s.spec.Self.ID, err)
 	}
 	s.components = append(s.components, func() error { return CloseListener(listener) })
-	if settings != nil {
-		return tls.NewListener(listener, settings), nil
-	}
-	return listener, nil
+	return files.Listen(listener, settings), nil
 }
 
 // CloseListener closes a listener that may be closed already.

@@ -1,0 +1,201 @@
+package certs
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+)
+
+// echo accepts connections and returns their bytes.
+func echo(t *testing.T, files *Files, forServers bool) (address string) {
+	plain, err := net.Listen("tcp", "127.0.0.1:0")
+	require.NoError(t, err)
+	settings := files.ForClients()
+	if forServers {
+		settings = files.ForServers()
+	}
+	listener := files.Listen(plain, settings)
+	t.Cleanup(func() { listener.Close() })
+	go func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			go func() {
+				defer conn.Close()
+				io.Copy(conn, conn)
+			}()
+		}
+	}()
+	return plain.Addr().String()
+}
+
+func echoes(conn net.Conn) bool {
+	if conn == nil {
+		return false
+	}
+	_, err := conn.Write([]byte{1})
+	if err == nil {
+		_, err = conn.Read([]byte{0})
+	}
+	return err == nil
+}
+
+// party is a server or client with its own files, and the lines that revoke its certificate.
+type party struct {
+	*serverFixture
+	files   *Files
+	lines   []string
+	revokes map[*party]bool
+}
+
+func newParty(t *testing.T, ca *signedPair, name string, owner Owner) *party {
+	p := &party{serverFixture: newServerFixture(t)}
+	p.ca = ca
+	p.write(p.names.Authorities, ca.pem)
+	pair := p.sign(func(c *x509.Certificate) {
+		c.Subject.CommonName, c.DNSNames, c.EmailAddresses = "The "+name, []string{name + ".example"}, []string{name + "@example"}
+	})
+	p.installPair(pair)
+	p.lines = []string{
+		"The " + name, "subject=CN = The " + name, name + ".example", "  DNS:" + strings.ToUpper(name) + ".example # leaked",
+		`"` + name + `@example"`, fmt.Sprintf("serial=00%X", pair.cert.SerialNumber),
+	}
+	var err error
+	p.files, err = Open(p.names, owner, keepError)
+	require.NoError(t, err)
+	return p
+}
+
+func (p *party) dial(address string) net.Conn {
+	conn, _ := p.files.Over(func(ctx context.Context, address string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", address)
+	})(p.t.Context(), address)
+	return conn
+}
+
+// The lists change at random. A connection works exactly if neither end has listed the other since it was opened.
+func TestConnectionWorksExactlyUntilOneEndRevokesTheOther(t *testing.T) {
+	ca := signPair(t, nil, nil)
+	parties := []*party{
+		newParty(t, ca, "one", Owner{Cluster: testCluster}), newParty(t, ca, "one1", Owner{Cluster: testCluster}), newParty(t, ca, "app", Owner{}),
+	}
+	type link struct {
+		from, to *party
+		address  string
+		conn     net.Conn
+	}
+	var routes []link
+	for _, to := range parties[:2] {
+		for _, address := range []string{echo(t, to.files, true), echo(t, to.files, false)} {
+			for _, from := range parties {
+				routes = append(routes, link{from: from, to: to, address: address})
+			}
+		}
+	}
+	rapid.Check(t, func(t *rapid.T) {
+		var open []link
+		for range 2 {
+			for _, p := range parties {
+				p.revokes = make(map[*party]bool)
+				lines := []string{"\ufeff# revoked", "", "on", "example"}
+				for _, other := range parties {
+					if p.revokes[other] = rapid.IntRange(0, 4).Draw(t, "revoke") == 4; p.revokes[other] {
+						lines = append(lines, rapid.SampledFrom(other.lines).Draw(t, "line"))
+					}
+				}
+				end := rapid.SampledFrom([]string{"\n", "\r\n"}).Draw(t, "line end")
+				p.write(p.names.Authorities+RevokedSuffix, []byte(strings.Join(lines, end)))
+				require.NoError(t, p.files.revoked.reload())
+			}
+			fresh := routes[rapid.IntRange(0, len(routes)-1).Draw(t, "route")]
+			if fresh.conn = fresh.from.dial(fresh.address); fresh.conn != nil {
+				defer fresh.conn.Close()
+			}
+			open = slices.DeleteFunc(append(open, fresh), func(l link) bool {
+				revoked := l.from.revokes[l.to] || l.to.revokes[l.from]
+				require.Equal(t, !revoked, echoes(l.conn))
+				return revoked
+			})
+		}
+	})
+}
+
+func TestIdleConnectionIsClosedWithoutAHandshakeOrASignal(t *testing.T) {
+	ca := signPair(t, nil, nil)
+	for _, byServer := range []bool{true, false} {
+		server, client := newParty(t, ca, "one", Owner{Cluster: testCluster}), newParty(t, ca, "app", Owner{})
+		server.files.revoked.interval, client.files.revoked.interval = time.Millisecond, time.Millisecond
+		conn := client.dial(echo(t, server.files, false))
+		require.True(t, echoes(conn))
+		if byServer {
+			server.write(server.names.Authorities+RevokedSuffix, []byte(client.lines[0]))
+		} else {
+			client.write(client.names.Authorities+RevokedSuffix, []byte(server.lines[0]))
+		}
+		_, err := conn.Read([]byte{0})
+		require.Error(t, err)
+		conn.Close()
+		client.files.revoked.mu.Lock()
+		require.Nil(t, client.files.revoked.timer, "the file is read only while there are connections")
+		client.files.revoked.mu.Unlock()
+	}
+}
+
+func TestSettingsForOwnConnectionsRefuseARevokedPeer(t *testing.T) {
+	s := newServerFixture(t)
+	accept, dial, clients := s.open().Configs()
+	other := s.newPeer(s.ca).settings
+	for _, sides := range [][2]*tls.Config{{other, dial}, {accept, other}, {clients, other}} {
+		s.write(s.names.Authorities+RevokedSuffix, []byte("server"))
+		require.ErrorContains(t, errors.Join(handshake(sides[0], sides[1])), `the certificate "server" is revoked`)
+		require.NoError(t, os.Remove(s.names.Authorities+RevokedSuffix))
+		require.NoError(t, errors.Join(handshake(sides[0], sides[1])))
+	}
+}
+
+func TestFaultyListOfRevokedNamesIsReportedAndLetsNobodyBackIn(t *testing.T) {
+	s := newServerFixture(t)
+	w, path := s.newWatcher(), s.names.Authorities+RevokedSuffix
+	leaked := []*x509.Certificate{s.sign(func(c *x509.Certificate) { c.Subject.CommonName = "leaked" }).cert}
+	for _, c := range []struct{ content, problem string }{
+		{"leaked\nserver", "this server uses it"},
+		{"serial=xyz\nleaked", ".revoked:1: the line revokes nothing: write the serial number in hexadecimal"},
+		{"leaked\nURI:" + ServerURI(testCluster), "would shut out every server"},
+		{"leaked\nDNS:a, DNS:b", "one name or serial number on each line"},
+		{"leaked\n" + string(s.ca.pem), "one name or serial number on each line"},
+		{"\xff\xfeo\x00", "is not text in UTF-8"},
+	} {
+		s.write(path, []byte(c.content))
+		s.checkAfter(w, 0)
+		require.Contains(t, w.reported["tls.revoked"], c.problem)
+		require.Error(t, w.Files.revoked.check(leaked))
+	}
+	_, err := Open(s.names, Owner{}, keepError)
+	require.ErrorContains(t, err, "cannot read the revoked names")
+	require.NoError(t, os.Remove(path))
+	s.checkAfter(w, 0)
+	require.Empty(t, w.reported)
+	require.NoError(t, w.Files.revoked.check(leaked))
+}
+
+func TestErrorForAnyTLSFileIsShort(t *testing.T) {
+	s := newServerFixture(t)
+	block := "-----BEGIN " + strings.Repeat("X", 100) + "-----\nAAAA\n-----END " + strings.Repeat("X", 100) + "-----\n"
+	broken := "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"
+	for _, content := range []string{strings.Repeat(block, 100), strings.Repeat(broken, 100), strings.Repeat("x", fileBytesMax+1)} {
+		s.write(s.names.Key, []byte(content))
+		_, err := Open(Paths{s.names.Key, s.names.Key, s.names.Key}, Owner{}, keepError)
+		require.Error(t, err)
+		require.Less(t, len(strings.ReplaceAll(err.Error(), s.names.Key, "")), 600)
+	}
+}
