@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"fmt"
 	"net"
+	"sync"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
 )
@@ -30,8 +32,55 @@ func (k *connection) checkRight(m wire.Method) error {
 		}
 	}
 	if need := m.Right(); k.client.Right < need {
+		k.logDenied(m)
 		return fmt.Errorf("%w: %s needs the right %s; %s has only the right %s", wire.ErrDenied, m, need,
 			cmp.Or(k.client.Name, "this client"), k.client.Right)
 	}
 	return nil
+}
+
+func (k *connection) logDenied(m wire.Method) {
+	c := k.service
+	if c.log == nil {
+		return
+	}
+	ok, missed := c.denials.allow(k.client.Name, time.Now())
+	if !ok {
+		return
+	}
+	args := []any{
+		"client", k.client.Name, "remote", k.conn.RemoteAddr().String(), "request", m.String(),
+		"needs", m.Right().String(), "has", k.client.Right.String(),
+	}
+	if missed > 0 {
+		args = append(args, "not_logged", missed)
+	}
+	c.log.Warn("request denied", args...)
+}
+
+// deniedClientsMax is how many clients' denied requests are logged in a minute.
+const deniedClientsMax = 100
+
+// denialLimiter allows one log line per client and minute, so that a client that keeps retrying cannot hide another.
+type denialLimiter struct {
+	mu          sync.Mutex
+	windowStart time.Time
+	logged      map[string]bool
+	suppressed  int
+}
+
+// allow reports whether to log a denial, and how many denials of all clients were not logged since the last line.
+func (l *denialLimiter) allow(name string, now time.Time) (ok bool, missed int) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.logged == nil || now.Sub(l.windowStart) >= time.Minute {
+		l.windowStart, l.logged = now, make(map[string]bool)
+	}
+	if l.logged[name] || len(l.logged) == deniedClientsMax {
+		l.suppressed++
+		return false, 0
+	}
+	l.logged[name] = true
+	missed, l.suppressed = l.suppressed, 0
+	return true, missed
 }

@@ -1,8 +1,12 @@
 package clients
 
 import (
+	"fmt"
+	"log/slog"
 	"net"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -50,4 +54,32 @@ func TestEveryClientMayDoEverythingWithoutAnAuthorizer(t *testing.T) {
 	c := New(newFakeBackend(), Options{}, nil)
 	defer c.Close()
 	require.NoError(t, connectClient(t, c).roundTrip(wire.ClientRequest{Method: wire.MethodStepDown, Group: 1}).Err)
+}
+
+func TestDeniedRequestIsLoggedOnceWithTheClientsName(t *testing.T) {
+	var log strings.Builder
+	c := New(newFakeBackend(), Options{Authorizer: fixedRightAuthorizer(wire.RightRead)}, slog.New(slog.NewTextHandler(&log, nil)))
+	v := connectClient(t, c)
+	for range 3 {
+		require.ErrorIs(t, v.roundTrip(wire.ClientRequest{Method: wire.MethodStepDown, Group: 1}).Err, wire.ErrDenied)
+	}
+	c.Close()
+	require.Equal(t, 1, strings.Count(log.String(), `msg="request denied" client=dashboard`), log.String())
+	require.Contains(t, log.String(), "request="+wire.MethodStepDown.String())
+}
+
+func TestRetryingClientDoesNotHideTheDenialsOfOthers(t *testing.T) {
+	var l denialLimiter
+	now, lines := time.Now(), 0
+	for i := range 3 * deniedClientsMax {
+		noisy, _ := l.allow("noisy", now)
+		require.Equal(t, i == 0, noisy)
+		if ok, _ := l.allow(fmt.Sprint(i), now); ok {
+			lines++
+		}
+	}
+	require.Equal(t, deniedClientsMax-1, lines)
+	ok, missed := l.allow("noisy", now.Add(time.Minute))
+	require.True(t, ok)
+	require.Equal(t, 2*(2*deniedClientsMax+1), missed)
 }

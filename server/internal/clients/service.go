@@ -37,6 +37,7 @@ type Service struct {
 	options    Options      // with defaults
 	log        *slog.Logger // nil disables logging
 	logLimiter logRateLimiter
+	denials    denialLimiter
 
 	mu                 sync.Mutex
 	conns              map[*connection]struct{}
