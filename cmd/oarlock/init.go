@@ -98,7 +98,7 @@ func loadOrGenerate(c *cobra.Command, path string, members int, data string, por
 	if conf, err = config.Generate(members, data, port); err != nil {
 		return nil, false, withCode(exitUsage, err)
 	}
-	if err := conf.Write(path); err != nil {
+	if err := writeConfig(conf, conf.Members[0], path); err != nil {
 		return nil, false, err
 	}
 	fmt.Printf("wrote %s: cluster %s, %d members on 127.0.0.1 from port %d\n", path, conf.Cluster, members, port)
@@ -111,10 +111,13 @@ func formatMembers(c *config.Config, members []config.Member, advice string) err
 	order := slices.Clone(members)
 	slices.SortStableFunc(order, func(a, b config.Member) int { return cmp.Compare(emptyDirRank(c, a), emptyDirRank(c, b)) })
 	for _, m := range order {
-		if err := os.MkdirAll(filepath.Dir(c.DataDir(m)), 0o700); err != nil {
-			return err
-		}
-		if err := c.Format(m.ID); err != nil {
+		err := asService(c, m, func() error {
+			if err := os.MkdirAll(filepath.Dir(c.DataDir(m)), 0o700); err != nil {
+				return err
+			}
+			return c.Format(m.ID)
+		})
+		if err != nil {
 			if errors.Is(err, persistentlog.ErrFormatted) {
 				return fmt.Errorf("server %d: %w; %s", m.ID, err, advice)
 			}

@@ -88,7 +88,7 @@ func runJoin(path, word string, f joinFlags) error {
 
 // formatJoining formats the store of a joining server, and adds advice if the directory already has a store.
 func formatJoining(conf *config.Config, m config.Member) error {
-	err := conf.FormatJoining(m.ID)
+	err := asService(conf, m, func() error { return conf.FormatJoining(m.ID) })
 	if errors.Is(err, persistentlog.ErrFormatted) {
 		err = fmt.Errorf("%w; nothing was changed. If the directory contains the store that you are replacing, move "+
 			"the directory away; if it belongs to another server, choose a different data directory", err)
@@ -249,7 +249,7 @@ func createJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Confi
 	if err := conf.Validate(); err != nil {
 		return nil, file, withCode(exitUsage, err)
 	}
-	if err := conf.Write(path); err != nil {
+	if err := writeConfig(conf, m, path); err != nil {
 		return nil, file, err
 	}
 	file.description = fmt.Sprintf("wrote %s: cluster %s, %d members", path, conf.Cluster, len(conf.Members))

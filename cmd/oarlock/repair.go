@@ -36,7 +36,7 @@ func newRepair() *cobra.Command {
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		if err := conf.Repair(ctx, m.ID); err != nil {
+		if err := asService(conf, m, func() error { return conf.Repair(ctx, m.ID) }); err != nil {
 			return fmt.Errorf("server %d: %w", m.ID, err)
 		}
 		fmt.Printf("moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))

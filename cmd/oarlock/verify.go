@@ -135,7 +135,9 @@ func newState() *cobra.Command {
 	var replaced uint64
 	var force bool
 	save := newStateCommand("save [CONFIG]", "Write every replica's state at one entry to files", groupFilterHelp,
-		func(g *adminCall, _ []string) error { return g.saveStates(dir, raft.ServerID(replaced)) })
+		func(g *adminCall, _ []string) error {
+			return asServiceIn(g.conf, dir, func() error { return g.saveStates(dir, raft.ServerID(replaced)) })
+		})
 	save.Long = "Writes every replica's state at one entry. NAME.backup is a backup, and NAME.state has only the bytes of the\n" +
 		"state machine's snapshot. If those are MessagePack, NAME.txt has one line for each value; compare them with diff."
 	save.Flags().StringVar(&dir, "dir", "states", "directory for the files")

@@ -11,8 +11,10 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"sync"
 
+	"github.com/oarlock/oarlock/internal/smallfile"
 	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -33,6 +35,13 @@ const (
 	RestoringName   = "restoring"    // a restore has not finished, so the store is unusable
 	RestoredName    = "restored"     // the restored server has not started yet
 	ReplacedName    = "replaced"     // the cluster whose backup this server was restored from
+)
+
+const (
+	// markerBytesMax limits the size of the files that are read as a whole. The largest lists the members' addresses.
+	markerBytesMax = 1 << 20
+	// damageBytesMax is how much of a recorded damage is reported.
+	damageBytesMax = 1000
 )
 
 // Dir is the path of a data directory.
@@ -109,12 +118,17 @@ func (d Dir) MarkSeveralGroups() error {
 }
 
 // RecordDamage saves a description of damage for the next start, because a damaged store may open without an error.
-func (d Dir) RecordDamage(damage error) error { return d.write(DamageName, damage.Error()+"\n") }
+func (d Dir) RecordDamage(damage error) error {
+	return d.write(DamageName, strings.ReplaceAll(damage.Error(), "\n", "; ")+"\n")
+}
 
 // RecordedDamage returns the description saved by RecordDamage.
 func (d Dir) RecordedDamage() (description string, found bool, err error) {
-	text, err := os.ReadFile(d.Path(DamageName))
-	return string(bytes.TrimSpace(text)), err == nil, ignoreMissing(err)
+	text, err := smallfile.Read(d.Path(DamageName), markerBytesMax)
+	if errors.Is(err, smallfile.ErrTooLarge) {
+		err = nil
+	}
+	return smallfile.FirstLine(string(bytes.TrimSpace(text)), damageBytesMax), err == nil, ignoreMissing(err)
 }
 
 // ForgetDamage removes the description saved by RecordDamage, if there is one.
@@ -147,12 +161,12 @@ func (d Dir) writeJSON(name string, value any) error {
 }
 
 func (d Dir) readJSON(name string, value any) (found bool, err error) {
-	text, err := os.ReadFile(d.Path(name))
+	text, err := smallfile.Read(d.Path(name), markerBytesMax)
 	if err != nil {
 		return false, ignoreMissing(err)
 	}
 	if err := json.Unmarshal(text, value); err != nil {
-		return false, fmt.Errorf("%s: %w", d.Path(name), err)
+		return false, fmt.Errorf("%s: %s", d.Path(name), smallfile.Excerpt(err.Error())) // The error may quote the file.
 	}
 	return true, nil
 }

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 
+	"github.com/oarlock/oarlock/internal/smallfile"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -34,7 +35,7 @@ func (d Dir) PendingRepair() (damaged, replacement raft.StoreID, pending bool, e
 	damaged, oldErr := raft.ParseStoreID(record.Old)
 	replacement, newErr := raft.ParseStoreID(record.New)
 	if err := errors.Join(oldErr, newErr); err != nil {
-		return damaged, replacement, false, fmt.Errorf("%s: %w", d.Path(RepairName), err)
+		return damaged, replacement, false, fmt.Errorf("%s: %s", d.Path(RepairName), smallfile.Excerpt(err.Error()))
 	}
 	return damaged, replacement, true, nil
 }
