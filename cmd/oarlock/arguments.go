@@ -107,3 +107,52 @@ func isFile(path string) bool {
 	info, err := os.Stat(path)
 	return err == nil && !info.IsDir()
 }
+
+// negativeNumber matches a word that begins like a negative number. No flag has such a name.
+var negativeNumber = regexp.MustCompile(`^-[.,]?[0-9]`)
+
+// protectNegativeNumbers moves a command's arguments after "--" if one of them is a negative number, which would
+// otherwise be taken for a flag.
+func protectNegativeNumbers(root *cobra.Command, words []string) []string {
+	c, rest, err := root.Find(words)
+	if err != nil || c.HasSubCommands() {
+		return words
+	}
+	var flags, arguments []string
+	for i := 0; i < len(rest); i++ {
+		switch word := rest[i]; {
+		case word == "--":
+			arguments, i = append(arguments, rest[i+1:]...), len(rest)
+		case len(word) < 2 || word[0] != '-' || negativeNumber.MatchString(word):
+			arguments = append(arguments, word)
+		case !takesValue(c, word):
+			flags = append(flags, word)
+		case i+1 == len(rest):
+			return append(strings.Fields(c.CommandPath())[1:], word) // The parser reports that the value is missing.
+		default:
+			flags, i = append(flags, word, rest[i+1]), i+1
+		}
+	}
+	if !slices.ContainsFunc(arguments, negativeNumber.MatchString) {
+		return words
+	}
+	return slices.Concat(strings.Fields(c.CommandPath())[1:], flags, []string{"--"}, arguments)
+}
+
+// takesValue reports whether word is a flag whose value is the next word.
+func takesValue(c *cobra.Command, word string) bool {
+	c.InheritedFlags() // This adds the flags of the parents to c.Flags.
+	flag := c.Flags().Lookup(strings.TrimPrefix(word, "--"))
+	if len(word) == 2 {
+		flag = c.Flags().ShorthandLookup(word[1:])
+	}
+	return flag != nil && flag.NoOptDefVal == ""
+}
+
+// explainDash adds to the error for an unknown flag how to pass the word as a key or value.
+func explainDash(c *cobra.Command, err error) error {
+	if strings.HasPrefix(err.Error(), "unknown ") || strings.HasPrefix(err.Error(), "bad flag syntax") {
+		err = fmt.Errorf("%w; if it is a key or value, write the flags first and then --: %s [flags] -- ...", err, c.CommandPath())
+	}
+	return withCode(exitUsage, err)
+}

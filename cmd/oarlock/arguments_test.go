@@ -2,11 +2,15 @@ package main
 
 import (
 	"os"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/spf13/cobra"
 	"github.com/stretchr/testify/require"
+	"pgregory.net/rapid"
+
+	"github.com/oarlock/oarlock/config"
 )
 
 // findCommand returns the command that a command line names, and the command's arguments.
@@ -86,4 +90,45 @@ func TestHelpOfEveryCommandNamesTheDefaultConfig(t *testing.T) {
 		return count
 	}
 	require.Greater(t, check(newRoot()), 12)
+}
+
+func TestNegativeNumbersAreArgumentsWhereverTheFlagsStand(t *testing.T) {
+	defer func(before config.TLS) { clientTLS = before }(clientTLS)
+	rapid.Check(t, func(t *rapid.T) {
+		word := rapid.SampledFrom([]string{"k", "-5", "-0.5", "-.5", "-1e9", "-10", "-", "", "put", "kv", "-5 degrees"})
+		want := rapid.SliceOfN(word, 2, 2).Draw(t, "arguments")
+		parts := [][]string{{"kv"}, {"cas"}, want[:1], want[1:]}
+		file := rapid.SampledFrom([]string{"-1", "c.toml", "cas"}).Draw(t, "file")
+		for _, flag := range [][]string{
+			rapid.SampledFrom([][]string{{"-c", file}, {"-c" + file}, {"--config", file}, {"--config=" + file}}).Draw(t, "form"),
+			{"--tls-key", "-2"},
+			{"--absent"},
+		} {
+			first := 1
+			if flag[0] == "--absent" { // A flag without a value must follow the command that has it.
+				first += slices.IndexFunc(parts, func(p []string) bool { return p[0] == "cas" })
+			}
+			parts = slices.Insert(parts, rapid.IntRange(first, len(parts)).Draw(t, "place"), flag)
+		}
+		if rapid.Bool().Draw(t, "dashes") {
+			parts, want = append(parts, []string{"--", "--absent"}), append(want, "--absent")
+		}
+		root := newRoot()
+		cas, _, err := root.Find([]string{"kv", "cas"})
+		require.NoError(t, err)
+		var got []string
+		cas.Args, cas.RunE = nil, func(_ *cobra.Command, given []string) error { got = given; return nil }
+		root.SetArgs(protectNegativeNumbers(root, slices.Concat(parts...)))
+		require.NoError(t, root.Execute())
+		require.Equal(t, want, got)
+		for name, value := range map[string]string{"config": file, "tls-key": "-2", "absent": "true"} {
+			require.Equal(t, value, cas.Flag(name).Value.String())
+		}
+	})
+}
+
+func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
+	t.Parallel()
+	oarlock(t, "kv", "put", "k", "-v").fails(t, exitUsage, "unknown shorthand flag", "oarlock kv put [flags] -- ...")
+	oarlock(t, "kv", "put", "k", "-5", "--ttl").fails(t, exitUsage, "flag needs an argument: --ttl")
 }

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"errors"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -55,4 +57,31 @@ func TestCommandsDoNotGuessBetweenHistories(t *testing.T) {
 	}
 	oarlock(t, "backup", c.path, file, "--server", "1").succeeds(t)
 	require.Contains(t, oarlock(t, "backup", "--info", file).succeeds(t), "from server 1")
+}
+
+// Neither of two single servers has a majority, so only the operator knows which one is the cluster.
+func TestErrorLeadsOutOfATieBetweenTwoHistories(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 2, func(conf *config.Config) { conf.Members[1].Founder = false })
+	stray := newTestCluster(t, 1, func(conf *config.Config) {
+		conf.Cluster, conf.Members[0].ID, conf.Members[0].Address = c.conf.Cluster, 2, c.member(2).Address
+	})
+	oarlock(t, "init", c.path, "--member", "1", "--force").succeeds(t)
+	oarlock(t, "init", stray.path).succeeds(t)
+	c.start(1)
+	stray.start(2)
+	stray.leader()
+	eventually(t, "both servers report their histories", func() error {
+		if e := oarlock(t, "member", "list", c.path); !strings.Contains(e.stderr, "servers [1] and [2] run different histories") {
+			return errors.New(e.stdout + e.stderr)
+		}
+		return nil
+	})
+	oarlock(t, "leader", "show", c.path).fails(t, exitFailed, "`oarlock backup --server ID`", "stop the servers", "`oarlock join`")
+
+	oarlock(t, "backup", c.path, filepath.Join(t.TempDir(), "stray"), "--server", "2").succeeds(t)
+	stray.nodes[2].kill()
+	oarlock(t, "join", c.path, "2").succeeds(t)
+	c.start(2).awaitLog("server 2 of cluster")
+	oarlock(t, "member", "add", c.path, "2").succeeds(t)
 }

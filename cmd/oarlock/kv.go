@@ -30,12 +30,14 @@ func newKV() *cobra.Command {
 		Short: "Read and write the cluster's key-value store",
 		Long: "Reads and writes the key-value store that `oarlock node` serves. Reads are linearizable by default. A\n" +
 			"write is executed at most once, even if servers fail during the request.\n\n" +
+			"Write -- before a key or value that begins with a dash and is not a number: oarlock kv put -- k -v\n\n" +
 			"Exit status 1: there is no such key (get, delete), or the comparison failed (cas).\n" +
 			"Exit status 2: the arguments are wrong, or the cluster runs another application.\n" +
 			"Exit status 5: there was no result within --timeout, or the request was refused. This status does not\n" +
 			"mean that the key is missing, and a write may have been executed despite the error.",
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
+	c.SetFlagErrorFunc(explainDash)
 	c.PersistentFlags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
 	c.PersistentFlags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	c.PersistentFlags().BoolVar(&f.anyApplication, "any-application", false, "continue even if the cluster runs another application")
@@ -57,7 +59,7 @@ func newKV() *cobra.Command {
 		}
 		length, err := kv.DecodeAppend(result)
 		if err == nil {
-			_, err = fmt.Println(length)
+			_, err = fmt.Fprintln(dataOut, length)
 		}
 		return err
 	})

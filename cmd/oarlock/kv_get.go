@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -84,8 +83,8 @@ func (g *getFlags) printValue(ctx context.Context, c *client.Client, key string,
 	case !found:
 		return errNoKey(key)
 	}
-	if _, err = fmt.Fprintf(os.Stdout, "%s\n", value); err == nil && g.showIndex {
-		_, err = fmt.Fprintf(os.Stdout, "%d\n", c.Seen())
+	if _, err = fmt.Fprintf(dataOut, "%s\n", value); err == nil && g.showIndex {
+		_, err = fmt.Fprintf(dataOut, "%d\n", c.Seen())
 	}
 	return err
 }

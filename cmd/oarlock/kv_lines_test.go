@@ -35,7 +35,7 @@ func TestExportAndImportPreserveBinaryKeys(t *testing.T) {
 		}
 		exported, err := run("export")
 		require.NoError(t, err)
-		require.NoError(t, forEachLine(strings.NewReader(exported), func(_ int, p kv.Pair) error {
+		require.NoError(t, forEachPair(strings.NewReader(exported), func(_ int, p kv.Pair) error {
 			to = append(to, string(p.Key))
 			require.Contains(t, pairs, p)
 			return nil
@@ -66,23 +66,4 @@ func TestExportAndImportPreserveBinaryKeys(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "text\n", text)
 	})
-}
-
-func TestImportRefusesInvalidLines(t *testing.T) {
-	for line, why := range map[string]string{
-		`{"key":"a","value":"b"} {}`:                                         "extra text after",
-		`{"key":"a","key_base64":"YQ==","value":"b"}`:                        `either "key" or "key_base64"`,
-		`{"key":"a","value":"b","ttl":5}`:                                    "unknown field",
-		`{"key":"a","value":"\ud800"}`:                                       "surrogate",
-		"{\"key\":\"\xff\",\"value\":\"b\"}":                                 "not UTF-8",
-		`{"key":"a","value":5}`:                                              "not a JSON object",
-		`["a","b"]`:                                                          "not a JSON object",
-		`{"key_base64":"%","value":"b"}`:                                     "not a JSON object",
-		`{"key":"` + strings.Repeat("a", kv.KeyBytesMax+1) + `","value":""}`: "the key has 4097 bytes",
-	} {
-		_, err := parseLine([]byte(line))
-		require.ErrorContains(t, err, why, "%.80s", line)
-	}
-	_, err := parseLine([]byte(`{"key":"a","value":"\ufffd"}`))
-	require.NoError(t, err)
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 	"unicode"
@@ -61,7 +60,7 @@ func optionalArgs(names ...string) cobra.PositionalArgs {
 }
 
 func (s *scanFlags) printKeys(ctx context.Context, f *kvFlags, c *client.Client, a []string, after string) (err error) {
-	out := bufio.NewWriter(os.Stdout)
+	out := bufio.NewWriter(dataOut)
 	defer func() { err = errors.Join(err, out.Flush()) }()
 	p := &keyScanner{flags: f, client: c, limit: s.limit}
 	p.restrictToPrefix(a)
@@ -79,7 +78,7 @@ func (s *scanFlags) printKeys(ctx context.Context, f *kvFlags, c *client.Client,
 		return err
 	})
 	if err == nil && p.hasMore {
-		fmt.Fprintf(os.Stderr, "there are more keys: --after %s\n", quoteForShell(last))
+		fmt.Fprintf(stderr, "there are more keys: --after %s\n", quoteForShell(last))
 	}
 	return err
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -167,10 +168,35 @@ type noLeaderError struct{ text string }
 
 func (e *noLeaderError) Error() string { return e.text }
 
+// refusal returns the error of a server that does not accept this client, or nil if there is none. That server may be the
+// leader.
+func (o *leaderSearch) refusal() error {
+	for _, a := range o.answers {
+		if refusesClient(a.err) {
+			return fmt.Errorf("server %d refuses this client: %w; use a certificate that the server accepts", a.id, a.err)
+		}
+	}
+	return nil
+}
+
+// refusesAll reports whether every server that answers refuses this client, so that waiting does not help.
+func (o *leaderSearch) refusesAll() bool {
+	return o.refusal() != nil && !slices.ContainsFunc(o.answers, func(a memberAnswer) bool { return a.err == nil })
+}
+
+// refusesClient reports whether err means that a running server denies a request, or rejects the client's certificate.
+func refusesClient(err error) bool {
+	var alert *net.OpError
+	return errors.Is(err, client.ErrDenied) || errors.As(err, &alert) && alert.Op == "remote error"
+}
+
 // explainNoLeader returns an error that says, as far as the answers show, why there is no leader.
 func (o *leaderSearch) explainNoLeader(path string) error {
 	if o.conflict != nil {
 		return o.conflict
+	}
+	if refusal := o.refusal(); refusal != nil {
+		return refusal
 	}
 	var unreachable []raft.ServerID
 	for _, a := range o.answers {
@@ -240,7 +266,7 @@ func (g *adminCall) findLeader(waitMax time.Duration) (*leaderSearch, error) {
 		if o.leader != nil {
 			return o, nil
 		}
-		if o.conflict != nil || time.Since(began) >= waitMax || g.ctx.Err() != nil {
+		if o.conflict != nil || o.refusesAll() || time.Since(began) >= waitMax || g.ctx.Err() != nil {
 			return o, o.explainNoLeader(g.conf.Path())
 		}
 		sleep(g.ctx, retryPause)
@@ -260,7 +286,7 @@ func (g *adminCall) prepareChange() error {
 // succeeds if the members name a leader that this command cannot ask, because the client may still be redirected to it.
 func (g *adminCall) awaitLeader() error {
 	o, err := g.findLeader(g.electionTime())
-	if err != nil && (o.conflict != nil || g.ctx.Err() != nil) {
+	if err != nil && (o.conflict != nil || o.refusesAll() || g.ctx.Err() != nil) {
 		return err
 	}
 	if _, reportedLeader := o.mostCurrent(); err == nil || reportedLeader != 0 {

@@ -17,9 +17,10 @@ import (
 
 func main() {
 	root := newRoot()
+	root.SetArgs(protectNegativeNumbers(root, os.Args[1:]))
 	if c, err := root.ExecuteC(); err != nil {
 		// Errors of the root package already have this prefix, which must not appear twice.
-		printWithin(os.Stderr, exitMessageWait, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
+		printWithin(stderr, exitMessageWait, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
 		os.Exit(exitStatus(c.CommandPath(), err))
 	}
 }

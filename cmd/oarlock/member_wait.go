@@ -183,8 +183,8 @@ func (g *adminCall) groupsToCheck() ([]raft.GroupID, *notReadyError) {
 		return groups, nil
 	}
 	// The search for a leader gives the more helpful message: it names the servers that do not answer.
-	if _, _, noLeader := g.askLeader(0, time.Time{}); noLeader != nil {
-		err = noLeader
+	if _, search, noLeader := g.askLeader(0, time.Time{}); noLeader != nil {
+		return nil, &notReadyError{reason: noLeader.Error(), permanent: search.refusesAll()}
 	}
 	return nil, &notReadyError{reason: cmp.Or(err, errors.New("no server has opened a group")).Error()}
 }
@@ -192,9 +192,9 @@ func (g *adminCall) groupsToCheck() ([]raft.GroupID, *notReadyError) {
 // checkGroup checks one group. It gets the members from the leader, checks each selected member, and finally confirms
 // that the leader can reach them.
 func (g *adminCall) checkGroup(ids []raft.ServerID) (ready []readyMember, why *notReadyError) {
-	at, _, err := g.askLeader(0, time.Time{})
+	at, search, err := g.askLeader(0, time.Time{})
 	if err != nil {
-		return nil, &notReadyError{reason: err.Error()}
+		return nil, &notReadyError{reason: err.Error(), permanent: search.refusesAll()}
 	}
 	members := at.members.Membership.Members()
 	if len(ids) > 0 {
@@ -241,6 +241,9 @@ func (g *adminCall) checkMember(at *leaderReport, m raft.Member) (one readyMembe
 		status, err := askServer(g.conf, address, g.group, statusTimeout)
 		if errors.Is(err, client.ErrCluster) || err == nil && status.Server != m.ID {
 			return notReady("is not running", ": %v", checkServerIdentity(m.ID, address, status, err))
+		}
+		if refusesClient(err) {
+			return notReady("refuses this client", ": %v", err)
 		}
 		if err != nil {
 			return notReady("does not answer", " at %s: %v", address, err)

@@ -1,0 +1,67 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"sync"
+	"unicode"
+	"unicode/utf8"
+)
+
+// All output of the commands passes through these writers. Keys, values, names and errors come from clients and
+// applications, and a control character in them could clear the screen or overwrite the line before.
+var (
+	// stdout and stderr take text for people. They escape even in a pipe or a file, whose text ends up in a terminal too.
+	stdout io.Writer = &escapingWriter{to: func() io.Writer { return os.Stdout }}
+	stderr io.Writer = &escapingWriter{to: func() io.Writer { return os.Stderr }}
+	// dataOut takes what programs read: values, JSON and backups. It escapes only in a terminal.
+	dataOut io.Writer = dataWriter{}
+)
+
+type dataWriter struct{}
+
+// Write implements io.Writer.
+func (dataWriter) Write(p []byte) (int, error) {
+	if isTerminal(os.Stdout) {
+		return stdout.Write(p)
+	}
+	return os.Stdout.Write(p)
+}
+
+func isTerminal(f *os.File) bool {
+	info, err := f.Stat()
+	return err == nil && info.Mode()&os.ModeCharDevice != 0
+}
+
+// escapingWriter replaces the characters that a terminal would execute, and the bytes that are not UTF-8.
+type escapingWriter struct {
+	to      func() io.Writer // a function, because tests replace os.Stdout
+	mu      sync.Mutex
+	pending []byte // the start of a character that the next Write completes; all output ends with a line break
+}
+
+// Write implements io.Writer.
+func (w *escapingWriter) Write(p []byte) (int, error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	rest := append(w.pending, p...)
+	text := make([]byte, 0, len(rest))
+	for len(rest) > 0 && utf8.FullRune(rest) {
+		r, size := utf8.DecodeRune(rest)
+		switch {
+		case r == utf8.RuneError && size == 1, r < ' ' && r != '\n' && r != '\t':
+			text = fmt.Appendf(text, `\x%02x`, rest[0])
+		case r >= 0x7f && unicode.In(r, unicode.Cc, unicode.Bidi_Control, unicode.Zl, unicode.Zp):
+			text = fmt.Appendf(text, `\u%04x`, r) // JSON can contain these unescaped, and keeps its meaning in this form.
+		default:
+			text = append(text, rest[:size]...)
+		}
+		rest = rest[size:]
+	}
+	w.pending = append([]byte(nil), rest...)
+	if _, err := w.to().Write(text); err != nil {
+		return 0, err
+	}
+	return len(p), nil
+}
