@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/persistentlog/dblog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -36,6 +37,7 @@ type Config struct {
 	Rights    Rights
 	Upgrade   Upgrade
 	Checks    Checks
+	Archive   Archive
 
 	path  string         // The path of the file; empty if the Config did not come from one.
 	lines map[string]int // The line on which each key is set; 0 if it was set with Set.
@@ -158,6 +160,7 @@ func Default() *Config {
 		Logging:   Logging{Format: LogText},
 		Snapshots: Snapshots{ReplayTime: time.Second, LogBytes: 256 * mib, KeepBytes: 1024 * mib},
 		Checks:    Checks{Interval: 4 * time.Second},
+		Archive:   Archive{Retention: archive.DefaultRetention, FullInterval: archive.DefaultFullInterval, Interval: archive.DefaultInterval},
 		Limits: raft.GroupLimits{
 			SessionsMax: 10_000, SessionResultsMax: 256, SessionResultBytes: 32 * mib,
 			SessionExpiryNanos: int64(time.Hour), ResultBytesMax: 2 * mib,

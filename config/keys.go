@@ -97,6 +97,11 @@ var settings = []setting{
 	{name: "sizes.unapplied_bytes_max", kind: Size, doc: "Maximum total size of committed entries and queries waiting to be executed, per group.", field: func(c *Config) any { return &c.Sizes.UnappliedBytesMax }},
 	{name: "sizes.unapplied_server_bytes_max", kind: Size, doc: "Maximum total size of committed entries and queries waiting to be executed, across all groups on a server.", field: func(c *Config) any { return &c.Sizes.UnappliedServerBytesMax }},
 
+	{name: "archive.directory", kind: Text, doc: "The directory in which the server keeps an [archive](archive.md). If it is empty, the server does not archive. `{cluster}` is replaced with the cluster id. A relative path is resolved against the directory of the configuration file.", field: func(c *Config) any { return &c.Archive.Directory }},
+	{name: "archive.retention", kind: Duration, doc: "How far back every state can be restored from the archive.", field: func(c *Config) any { return &c.Archive.Retention }},
+	{name: "archive.full_interval", kind: Duration, doc: "Time between two full backups. A restore executes the entries of up to this period.", field: func(c *Config) any { return &c.Archive.FullInterval }},
+	{name: "archive.interval", kind: Duration, doc: "Time between two writes of new entries. If the whole cluster is lost, the archive lacks the writes of about this period.", field: func(c *Config) any { return &c.Archive.Interval }},
+
 	{name: "tls.certificate", kind: Text, doc: "Path to the server's certificate chain (PEM). `{id}` is replaced with the member id.", field: func(c *Config) any { return &c.TLS.Certificate }},
 	{name: "tls.key", kind: Text, doc: "Path to the certificate's private key (PEM). `{id}` is replaced with the member id.", field: func(c *Config) any { return &c.TLS.Key }},
 	{name: "tls.authorities", kind: Text, doc: "Path to the CA certificates used to verify servers and clients (PEM).", field: func(c *Config) any { return &c.TLS.Authorities }},

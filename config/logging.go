@@ -38,7 +38,7 @@ func (c *Config) checkLogging() error {
 // LevelsVariable names the environment variable that LevelsFromEnvironment reads.
 const LevelsVariable = loglevels.LevelsVariable
 
-// ComponentKey is the log attribute that identifies the component: "raft", "server", "tcp", "pebble" or "seglog".
+// ComponentKey is the log attribute that identifies the component, such as "raft", "server", "tcp" or "seglog".
 const ComponentKey = loglevels.ComponentKey
 
 // LevelOff disables logging. It is higher than every other level.

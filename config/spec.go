@@ -95,6 +95,7 @@ func (c *Config) spec(m Member) *node.Spec {
 	for _, other := range c.Members {
 		s.Members = append(s.Members, describe(other))
 	}
+	s.Archive = c.archiver()
 	if c.TLS.Enabled() {
 		s.ServerTLS = func() (*certs.Files, error) { return c.openServerTLS(m) }
 		s.ClientTLS = func() (*certs.Files, error) { return openClientTLS(c.TLSFor(m)) }

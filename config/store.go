@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node"
@@ -82,12 +83,20 @@ func (c *Config) Restore(id raft.ServerID, from io.Reader, o RestoreOptions) (in
 	return info, err
 }
 
-// RestoreFile is like Restore but reads the backup from a file. Errors include the file's path.
+// RestoreFile is like Restore but reads the backup from a file, or from the directory of an archive. Errors include the
+// path.
 func (c *Config) RestoreFile(id raft.ServerID, path string, o RestoreOptions) (info backup.Info, err error) {
-	err = backup.WithFile(path, func(from io.Reader) error {
+	restore := func(from io.Reader) (err error) {
 		info, err = c.Restore(id, from, o)
 		return err
-	})
+	}
+	if archive.IsDirectory(path) {
+		at := archive.Point{Index: o.Until, Time: o.UntilTime}
+		o.Until, o.UntilTime = 0, time.Time{}
+		err = archive.Read(context.Background(), archive.Directory(path), at, restore)
+	} else {
+		err = backup.WithFile(path, restore)
+	}
 	return info, err
 }
 
@@ -120,7 +129,7 @@ type RollbackOptions struct {
 
 // Rollback replaces the state of a running cluster with the state in a backup file, using the client c. It returns the
 // index of the log entry that replaced the state. It verifies the whole file first. For the effects and the errors, see
-// client.Client.Rollback.
+// client.Client.Rollback. path can also be the directory of an archive; the selected state is then copied to Scratch.
 func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
 	return offline.Rollback(ctx, c, path, offline.RollbackOptions(o))
 }

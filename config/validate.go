@@ -24,7 +24,7 @@ const (
 // Validate automatically; call it yourself after Set.
 func (c *Config) Validate() error {
 	return errors.Join(errors.Join(c.checkRanges()...), errors.Join(c.checkConflicts()...), errors.Join(c.checkMembers()...), errors.Join(c.checkSecurity()...), errors.Join(c.checkRights()...),
-		c.checkMetrics(), c.checkLogging())
+		c.checkArchive(), c.checkMetrics(), c.checkLogging())
 }
 
 // invalid returns an *Error that blames a key of this configuration.

@@ -32,6 +32,8 @@ type backupFlags struct {
 	record    bool
 	check     bool
 	info      bool
+	archive   string
+	until     string
 	group     groupFlag
 }
 
@@ -50,16 +52,24 @@ func newBackup() *cobra.Command {
 			"A backup holds one group. If the cluster has several groups, back up each to its own FILE with --group.\n\n" +
 			"A backup contains all of the group's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
+			"With --info and --check, FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"`oarlock init CONFIG --from-backup FILE` creates the first server of a new cluster from the backup.",
 		Args: func(c *cobra.Command, given []string) error {
-			if (f.check || f.info) && len(given) > 1 {
+			if (f.check || f.info || f.archive != "") && len(given) > 1 {
 				return exactArgs("FILE")(c, given)
 			}
 			return configAndFileArgs(c, given)
 		},
 		RunE: func(c *cobra.Command, a []string) error {
 			path, file := configAndFile(a)
-			if f.check || f.info {
+			switch {
+			case f.archive != "":
+				return exportArchive(c.Context(), file, f)
+			case (f.check || f.info) && isArchive(file):
+				return describeArchive(c.Context(), file, f)
+			case f.until != "":
+				return withCode(exitUsage, errors.New("--until needs --from-archive, or --info or --check with an archive"))
+			case f.check || f.info:
 				return describeBackup(file, f.check)
 			}
 			return takeBackup(c.Context(), path, file, f)
@@ -73,8 +83,13 @@ func newBackup() *cobra.Command {
 	c.Flags().BoolVar(&f.record, "record", false, "count a backup to standard output as the last good backup")
 	c.Flags().BoolVar(&f.check, "check", false, "verify all of an existing FILE instead of taking a backup; needs no cluster")
 	c.Flags().BoolVar(&f.info, "info", false, "describe an existing FILE, without verifying all of it")
+	c.Flags().StringVar(&f.archive, "from-archive", "", "write FILE from this `ARCHIVE` instead of from a cluster")
+	c.Flags().StringVar(&f.until, "until", "", "choose the archive's state as of this log index or time (default: the newest)")
 	f.group.addTo(c, groupRequiredHelp)
-	c.MarkFlagsMutuallyExclusive("check", "info")
+	c.MarkFlagsMutuallyExclusive("check", "info", "from-archive")
+	for _, name := range []string{"server", "history", "max-rate", "full-speed", "record"} {
+		c.MarkFlagsMutuallyExclusive("from-archive", name)
+	}
 	return c
 }
 
@@ -199,6 +214,11 @@ func describeBackup(path string, whole bool) error {
 	if err != nil {
 		return err
 	}
+	return printBackup(info, whole)
+}
+
+// printBackup prints the metadata of a backup. whole says that all of it was verified.
+func printBackup(info backup.Info, whole bool) error {
 	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
 	if group := info.Snapshot.Group; group > raft.DefaultGroup {

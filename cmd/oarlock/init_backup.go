@@ -21,7 +21,7 @@ type restoreFlags struct {
 }
 
 func (f *restoreFlags) addFlags(c *cobra.Command) {
-	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file (-: standard input)")
+	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file or archive (-: standard input)")
 	c.Flags().StringVar(&f.until, "until", "",
 		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
 }
@@ -67,6 +67,8 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	case err != nil:
 	case f.from == stdioName:
 		info, err = conf.Restore(m.ID, bufio.NewReader(os.Stdin), o)
+	case isArchive(f.from):
+		info, err = f.restoreFromArchive(conf, m.ID)
 	default:
 		info, err = conf.RestoreFile(m.ID, f.from, o)
 	}

@@ -14,7 +14,7 @@ import (
 )
 
 // logComponents are the parts of a server that OARLOCK_LOG and logging.levels may name.
-var logComponents = []string{"raft", "server", "tcp", "pebble", "seglog"}
+var logComponents = []string{"raft", "server", "tcp", "pebble", "seglog", "archive"}
 
 // serverLog is the logger of the servers in this process. Its levels can be changed while they run.
 type serverLog struct {

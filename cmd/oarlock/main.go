@@ -38,7 +38,7 @@ func newRoot() *cobra.Command {
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return withCode(exitUsage, err) })
 	addTLSFlags(root)
 	root.AddCommand(newInit(), newJoin(), newNode(), newCluster(), newStatus(), newBackup(), newRecover(), newMember(), newLeader(), newKV(), newDemo())
-	root.AddCommand(newSnapshot(), newLog(), newRepair(), newRollback(), newUpgrade(), newVerify(), newState())
+	root.AddCommand(newArchive(), newSnapshot(), newLog(), newRepair(), newRollback(), newUpgrade(), newVerify(), newState())
 	describeConfig(root)
 	return root
 }

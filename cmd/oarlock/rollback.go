@@ -41,6 +41,7 @@ func newRollback() *cobra.Command {
 			"before it changes anything.\n\n" +
 			"One server restores the backup first, as a test. If its state machine fails, that server stops, and the\n" +
 			"cluster keeps its current state. In that case, restart the stopped server.\n\n" +
+			"FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"A backup holds one group. If the cluster has several groups, roll back each of them with --group.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
@@ -74,7 +75,8 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	}
 	o := f.options
 	o.Until, o.UntilTime = until.Until, until.UntilTime
-	if o.Machine, err = machineForBackup(path); err != nil {
+	roll, err := prepareRollback(path, f.until)
+	if err != nil {
 		return err
 	}
 	c, err := newAdminClient(conf, f.group.id)
@@ -97,7 +99,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		context.AfterFunc(signalled, func() { stop(); cancel() })
 		return nil
 	}
-	index, err := config.Rollback(ctx, c, path, o)
+	index, err := roll(ctx, c, o)
 	switch {
 	case errors.Is(err, client.ErrUnknown):
 		return withCode(exitNoResult, err)

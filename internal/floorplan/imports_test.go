@@ -59,6 +59,7 @@ var plan = []importRule{
 		"server", "client", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "persistentlog/vfsdir", "transport", "transport/memnet",
 	}},
 	{path: "client", floor: 4, may: []string{"backup", "raft", "transport", "internal/wire"}},
+	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "internal/wire"}},
 	{path: "sim", floor: 5, may: []string{
 		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",
 		"persistentlog/memlog", "persistentlog/seglog", "persistentlog/vfsdir", "transport/memnet", "internal/wire",
@@ -76,9 +77,11 @@ var plan = []importRule{
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{
+		"archive",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "internal/wire", "internal/datadir", "internal/node",
 	}},
 	{path: "config", floor: 5, may: []string{
+		"archive",
 		"monitor", "backup", "server", "client", "raft", "statemachine", "persistentlog/seglog", "persistentlog/dblog", "transport", "transport/tcp",
 		"internal/node/...", "internal/datadir", "internal/certs", "internal/offline", "internal/units", "internal/spelling", "internal/loglevels",
 		"internal/smallfile",

@@ -16,7 +16,7 @@ import (
 // LevelsVariable names the environment variable that LevelsFromEnvironment reads.
 const LevelsVariable = "OARLOCK_LOG"
 
-// ComponentKey is the log attribute that identifies the component: "raft", "server", "tcp", "pebble" or "seglog".
+// ComponentKey is the log attribute that identifies the component, such as "raft", "server", "tcp" or "seglog".
 const ComponentKey = "component"
 
 // LevelOff disables logging. It is higher than every other level.

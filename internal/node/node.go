@@ -121,23 +121,29 @@ func Adopt(s *server.Server, closeServer func() error, others client.Options) (*
 // ownAddress is the address by which a node's client reaches the node's own server. No host has such a name.
 const ownAddress = "(this server)"
 
-// begin creates the node's client and starts to supervise the first server.
-func (n *Node) begin(first *serverRun, o client.Options) (err error) {
-	n.current.Store(first)
+// withOwnServer adds a server of this process to the options of a client.
+func withOwnServer(o client.Options, id raft.ServerID, own func() *server.Server) client.Options {
 	dialOthers := o.Dial
 	o.Servers = append([]string{ownAddress}, o.Servers...)
 	byID := map[raft.ServerID]string{}
 	maps.Copy(byID, o.Addresses)
-	byID[n.id] = ownAddress
+	byID[id] = ownAddress
 	o.Addresses = byID
 	o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 		if address != ownAddress {
 			return dialOthers(ctx, address)
 		}
 		clientEnd, serverEnd := net.Pipe()
-		go n.Server().ServeConn(serverEnd)
+		go own().ServeConn(serverEnd)
 		return clientEnd, nil
 	}
+	return o
+}
+
+// begin creates the node's client and starts to supervise the first server.
+func (n *Node) begin(first *serverRun, o client.Options) (err error) {
+	n.current.Store(first)
+	o = withOwnServer(o, n.id, n.Server)
 	n.clientOptions = o
 	if n.options.DefaultGroupOnly {
 		o.Group = raft.DefaultGroup

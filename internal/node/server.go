@@ -120,7 +120,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 		return nil, err
 	}
 	close(s.opened)
-	s.startTasks(options)
+	s.startArchiver(s.startTasks(options), o, logger)
 	return s, nil
 }
 
@@ -196,8 +196,8 @@ func (s *Spec) checkIdentity(log persistentlog.PersistentLog) error {
 		s.Self.Dir, found.Server, found.Cluster, s.Self.ID, s.Cluster)
 }
 
-// startTasks starts everything that runs alongside the server.
-func (s *Server) startTasks(options server.Options) {
+// startTasks starts everything that runs alongside the server. The returned context ends when the server stops.
+func (s *Server) startTasks(options server.Options) context.Context {
 	dir := s.spec.Self.Dir
 	if err := dir.ForgetOrigin(); err != nil {
 		s.logger.Warn("cannot clear the restore marker; the next start will again check that the application matches the backup", "error", err)
@@ -230,7 +230,7 @@ func (s *Server) startTasks(options server.Options) {
 		}()
 	}
 	if s.spec.Log.Kind == LogMemory {
-		return
+		return ctx
 	}
 	s.SetBackupTimes(dir.CommitTimes)
 	s.tasks.Go(func() { s.watchOldCluster(ctx) })
@@ -239,6 +239,7 @@ func (s *Server) startTasks(options server.Options) {
 		s.tasks.Go(func() { s.recordPeers(ctx, book) })
 	}
 	s.startRepairTasks(ctx, options.Log, options.Group.StateMachine)
+	return ctx
 }
 
 // CheckCertificates reloads the TLS files now and reports their problems. Without TLS it does nothing.

@@ -37,6 +37,7 @@ type Spec struct {
 	ServerTLS, ClientTLS func() (*certs.Files, error)
 	// Monitor opens the monitoring port of a running server. It may be nil.
 	Monitor func(*server.Server, *slog.Logger) (io.Closer, error)
+	Archive Archiver // runs alongside the server; it may be nil
 
 	// File is the path of the configuration file, for advice in errors. It may be empty.
 	File string

@@ -10,6 +10,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -33,6 +34,9 @@ type RollbackOptions struct {
 // Rollback verifies a backup file, extracts the selected state from it, and replaces the state of a running cluster with
 // that state. It returns the index of the log entry that replaced the state.
 func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
+	if archive.IsDirectory(path) {
+		return RollbackToArchive(ctx, c, archive.Directory(path), archive.Point{Index: o.Until, Time: o.UntilTime}, o, nil)
+	}
 	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
 		return 0, fmt.Errorf("%s is not a regular file: the backup must be read twice, so save it to a regular file first", path)
 	}
@@ -44,6 +48,11 @@ func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOpti
 		return 0, err
 	}
 	defer file.Close() //nolint:errcheck // The file was only read.
+	return o.rollbackToFile(ctx, c, file, path)
+}
+
+// rollbackToFile does the work of Rollback for a verified backup. path names it in errors.
+func (o RollbackOptions) rollbackToFile(ctx context.Context, c *client.Client, file *os.File, path string) (raft.Index, error) {
 	info, extracted, err := o.extractState(file)
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", path, err)

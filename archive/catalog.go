@@ -1,0 +1,169 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// catalog is one listing of an archive.
+type catalog struct {
+	owner owner // zero if there are no objects
+	// fulls and segments are the usable objects, in log order. all also has those that were found to be unusable.
+	fulls, segments, all []object
+	runs                 []span // the parts of the log that have no gap, in ascending order
+	otherFile            string // the name of some object that is not part of an archive, if there is one
+}
+
+// span is a range of states: those after the entries from first to last, including both.
+type span struct{ first, last raft.Index }
+
+func (s span) contains(index raft.Index) bool { return s.first <= index && index <= s.last }
+
+// readCatalog lists an archive. unusable holds the names of the objects that must not be relied on.
+func readCatalog(ctx context.Context, store Store, unusable map[string]error) (*catalog, error) {
+	listed, err := listConsistently(ctx, store)
+	if ignoreMissing(err) != nil {
+		return nil, fmt.Errorf("archive: cannot list %s: %w", store, err)
+	}
+	c := &catalog{}
+	for _, stored := range listed {
+		o, ok := parseName(stored)
+		switch {
+		case !ok:
+			c.otherFile = stored.Name
+			continue
+		case len(c.all) > 0 && o.owner != c.owner:
+			return nil, fmt.Errorf("%w: %s has objects of %s and of %s; their names end with the cluster id and the group: "+
+				"move those of one group elsewhere", ErrForeign, store, c.owner, o.owner)
+		}
+		c.owner, c.all = o.owner, append(c.all, o)
+	}
+	slices.SortFunc(c.all, compareObjects)
+	for _, o := range c.all {
+		switch {
+		case len(unusable) > 0 && unusable[o.name()] != nil:
+		case o.kind == kindFull:
+			c.fulls = append(c.fulls, o)
+		default:
+			c.addSegment(o)
+		}
+	}
+	return c, nil
+}
+
+func compareObjects(a, b object) int {
+	return cmp.Or(cmp.Compare(a.after, b.after), cmp.Compare(a.last, b.last), a.to.Compare(b.to),
+		cmp.Compare(a.writer, b.writer), cmp.Compare(a.number, b.number))
+}
+
+func (c *catalog) addSegment(o object) {
+	c.segments = append(c.segments, o)
+	if n := len(c.runs); n > 0 && o.after <= c.runs[n-1].last {
+		c.runs[n-1].last = max(c.runs[n-1].last, o.last)
+	} else {
+		c.runs = append(c.runs, span{o.after, o.last})
+	}
+}
+
+// listConsistently lists a store so that a running archiver causes no false gap. A single listing may miss a new tail
+// and show the next one, or miss both a tail and the log that has replaced it. Therefore the first listing only sets
+// the end, the second finds all tails up to there, and the third finds the logs of the tails that were deleted before.
+func listConsistently(ctx context.Context, store Store) ([]Object, error) {
+	listed, err := store.List(ctx, kindTail)
+	if err != nil {
+		return nil, err
+	}
+	var end raft.Index
+	for _, stored := range listed {
+		if o, ok := parseName(stored); ok {
+			end = max(end, o.last)
+		}
+	}
+	tails, err := store.List(ctx, kindTail)
+	if err != nil {
+		return nil, err
+	}
+	tails = slices.DeleteFunc(tails, func(stored Object) bool {
+		o, ok := parseName(stored)
+		return ok && o.last > end
+	})
+	others, err := store.List(ctx, "")
+	others = slices.DeleteFunc(others, func(stored Object) bool { return strings.HasPrefix(stored.Name, kindTail) })
+	return append(others, tails...), err
+}
+
+// end returns the highest index that any object has, usable or not.
+func (c *catalog) end() (end raft.Index) {
+	for _, o := range c.all {
+		end = max(end, o.last)
+	}
+	return end
+}
+
+// reach returns the last entry to which the log continues from the given one.
+func (c *catalog) reach(index raft.Index) raft.Index {
+	for _, run := range c.runs {
+		if run.contains(index) {
+			return run.last
+		}
+	}
+	return index
+}
+
+// restorable returns the states that can be restored, in ascending order.
+func (c *catalog) restorable() (all []span) {
+	for _, full := range c.fulls {
+		if n := len(all); n == 0 || full.last > all[n-1].last {
+			all = append(all, span{full.last, c.reach(full.last)})
+		}
+	}
+	return all
+}
+
+// baseFor returns the newest full backup from which the log reaches the given entry.
+func (c *catalog) baseFor(index raft.Index) (object, bool) {
+	for _, full := range slices.Backward(c.fulls) {
+		if full.last <= index {
+			return full, c.reach(full.last) >= index
+		}
+	}
+	return object{}, false
+}
+
+// segmentAfter returns the segment that continues the log furthest after the given entry.
+func (c *catalog) segmentAfter(index raft.Index) (best object, ok bool) {
+	for _, o := range c.segments {
+		if o.after > index {
+			break
+		}
+		if o.last > max(index, best.last) {
+			best, ok = o, true
+		}
+	}
+	return best, ok
+}
+
+// segmentsOf returns the segments that can have the times of some states.
+func (c *catalog) segmentsOf(states ...span) (found []object) {
+	for _, o := range c.segments {
+		if slices.ContainsFunc(states, func(s span) bool { return o.last >= s.first && o.after <= s.last }) {
+			found = append(found, o)
+		}
+	}
+	return found
+}
+
+// newestSegment returns the segment at which the log ends.
+func (c *catalog) newestSegment() (object, bool) {
+	if len(c.segments) == 0 {
+		return object{}, false
+	}
+	return slices.MaxFunc(c.segments, compareEnds), true
+}
+
+func compareEnds(a, b object) int { return cmp.Or(cmp.Compare(a.last, b.last), a.to.Compare(b.to)) }

@@ -1,0 +1,305 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Point selects one state of an archive. The zero value selects the newest one.
+type Point struct {
+	// Index is the last entry of the state.
+	Index raft.Index
+	// Time, if not zero, is used instead of Index. backup.Info.IndexAt says what the state then holds.
+	Time time.Time
+	// Skipped, if not nil, is called for each unreadable object that was not needed because the archive has another way
+	// to the state.
+	Skipped func(error)
+}
+
+// Export writes an ordinary backup that ends at the given point: a full backup and the entries after it. It reads and
+// verifies the necessary objects before it writes the first byte, and then reads them again. If a full backup is
+// damaged, it uses an older one from which the log continues. An archiver may be running meanwhile.
+//
+// Export never substitutes another state: the error then matches ErrUnreachable. After an error, discard the output.
+func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Info, error) {
+	r, err := openReader(ctx, from)
+	if err != nil {
+		return backup.Info{}, err
+	}
+	for {
+		base, info, err := r.prepare(ctx, at)
+		if err != nil {
+			return backup.Info{}, err
+		}
+		info, began, err := r.write(ctx, base, info, to)
+		if err != nil && !began && r.skip(ctx, err) == nil {
+			continue // the retention has deleted the full backup
+		}
+		if err == nil && at.Skipped != nil {
+			for _, failure := range r.failures {
+				at.Skipped(failure)
+			}
+		}
+		return info, err
+	}
+}
+
+// Read is like Export, but passes the backup to use as a stream. It calls use only after the verification.
+func Read(ctx context.Context, from Store, at Point, use func(io.Reader) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, to := io.Pipe()
+	exported := make(chan error, 1)
+	go func() {
+		_, err := Export(ctx, from, at, to)
+		exported <- err
+		to.CloseWithError(err)
+	}()
+	var first [1]byte
+	_, err := io.ReadFull(stream, first[:])
+	if err == nil {
+		err = use(io.MultiReader(strings.NewReader(string(first[:])), stream))
+	}
+	cancel()
+	stream.CloseWithError(context.Canceled)
+	if cause := <-exported; err != nil && cause != nil && !errors.Is(cause, context.Canceled) {
+		return cause
+	}
+	return err
+}
+
+// reader reads an archive that may be damaged, and that an archiver may be changing.
+type reader struct {
+	objectReader
+	catalog  *catalog
+	end      raft.Index       // the archive's highest index when the reader was opened
+	unusable map[string]error // by the name of the object
+	failures []error          // why objects that still exist are unusable
+}
+
+func openReader(ctx context.Context, from Store) (r *reader, err error) {
+	r = &reader{objectReader: objectReader{store: from}, unusable: map[string]error{}}
+	if r.catalog, err = readCatalog(ctx, from, nil); err != nil {
+		return nil, err
+	}
+	if len(r.catalog.all) == 0 {
+		return nil, fmt.Errorf("%w: %s holds no archive; specify the destination that `oarlock archive` writes to", ErrEmpty, from)
+	}
+	r.end = r.catalog.end()
+	return r, nil
+}
+
+// skip stops the use of the object that err is about, and lists the archive again, because another object may have
+// replaced it. It returns any other error.
+func (r *reader) skip(ctx context.Context, err error) error {
+	var failure *objectError
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	if !errors.As(err, &failure) || errors.Is(err, backup.ErrVersion) {
+		return err
+	}
+	r.unusable[failure.name] = failure
+	if !isMissing(failure) {
+		r.failures = append(r.failures, failure)
+	}
+	listed, err := readCatalog(ctx, r.store, r.unusable)
+	if err == nil {
+		r.catalog = listed
+	}
+	return err
+}
+
+// prepare finds and verifies the objects for a point. It returns the full backup and the description of the export.
+func (r *reader) prepare(ctx context.Context, at Point) (object, backup.Info, error) {
+	for {
+		base, info, err := r.tryPrepare(ctx, at)
+		if err == nil {
+			return base, info, nil
+		}
+		if errors.Is(err, errLogEnds) {
+			continue // the catalog now shows the gap, so the next attempt names it
+		}
+		if err := r.skip(ctx, err); err != nil {
+			return base, info, err
+		}
+	}
+}
+
+func (r *reader) tryPrepare(ctx context.Context, at Point) (base object, info backup.Info, err error) {
+	index := cmp.Or(at.Index, r.end)
+	var times timeTable
+	if !at.Time.IsZero() {
+		if index, times, err = r.indexAt(ctx, at.Time); err != nil {
+			return base, info, err
+		}
+	}
+	base, ok := r.catalog.baseFor(index)
+	if !ok {
+		return base, info, r.unreachableIndex(index)
+	}
+	if info, err = r.verifyFull(ctx, base); err != nil {
+		return base, info, err
+	}
+	chain := info.Snapshot.Chain
+	err = r.readLog(ctx, span{base.last, index}, func(p *piece, blocks []raft.Block) error {
+		if blocks[0].Chain() != chain {
+			return fmt.Errorf("%w: %s holds two different histories, which meet at entry %d: restore an earlier entry",
+				ErrForeign, r.store, blocks[0].First())
+		}
+		chain = blocks[len(blocks)-1].ChainAfter()
+		times.add(p)
+		// The program that served the last entry is the one that must be able to execute all of them.
+		info.Application, info.Version, info.Unnamed = p.application, p.version, p.application == ""
+		return nil
+	})
+	if err != nil {
+		return base, info, err
+	}
+	// An idle group stays in its last state through many segments. The latest one says for how long.
+	if segments := r.catalog.segmentsOf(span{index, index}); at.Time.IsZero() && len(segments) > 0 {
+		if err := r.addTimes(ctx, &times, slices.MaxFunc(segments, compareEnds)); err != nil {
+			return base, info, err
+		}
+	}
+	info.Last, info.Moments = index, times.within(span{base.last, index})
+	if n := len(info.Moments); !at.Time.IsZero() {
+		info.Taken = at.Time.UTC()
+	} else if n > 0 {
+		last := info.Moments[n-1]
+		info.Taken = slices.MaxFunc([]time.Time{last.Time, last.Until.Add(-backup.Accuracy)}, time.Time.Compare)
+	}
+	return base, info, nil
+}
+
+// errLogEnds means that a segment was unusable, and that no other segment has its entries.
+var errLogEnds = errors.New("the log ends")
+
+// readLog passes the entries after states.first, up to and including states.last, to use.
+func (r *reader) readLog(ctx context.Context, states span, use func(*piece, []raft.Block) error) error {
+	for at := states.first; at < states.last; {
+		segment, ok := r.catalog.segmentAfter(at)
+		if !ok {
+			return errLogEnds
+		}
+		err := r.readSegment(ctx, segment, func(p *piece) error {
+			var blocks []raft.Block
+			for _, b := range p.blocks {
+				if b = b.Clip(at+1, states.last+1); !b.IsBlank() {
+					blocks, at = append(blocks, b), b.Next()-1
+				}
+			}
+			if len(blocks) == 0 {
+				return nil
+			}
+			return use(p, blocks)
+		})
+		if err != nil {
+			if err := r.skip(ctx, err); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// write writes the backup that prepare has described. began reports whether it has written anything.
+func (r *reader) write(ctx context.Context, base object, info backup.Info, to io.Writer) (_ backup.Info, began bool, err error) {
+	var w *backup.Writer
+	err = r.openFull(ctx, base, func(full *backup.Reader) (err error) {
+		began = true
+		if w, err = backup.NewWriter(to, info); err != nil {
+			return pass(err)
+		}
+		_, err = io.CopyBuffer(passingWriter{w}, full, make([]byte, min(info.Snapshot.Size+1, 256<<10)))
+		return err
+	})
+	if err != nil {
+		return info, began, err
+	}
+	err = r.readLog(ctx, span{base.last, info.Last}, func(_ *piece, blocks []raft.Block) error {
+		for _, b := range blocks {
+			if err := w.WriteBlock(b); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if errors.Is(err, errLogEnds) {
+		err = r.unreachableIndex(info.Last)
+	}
+	if err == nil {
+		info, err = w.Close()
+	}
+	return info, true, err
+}
+
+// passingWriter marks the errors of a destination.
+type passingWriter struct{ to io.Writer }
+
+func (w passingWriter) Write(p []byte) (int, error) {
+	n, err := w.to.Write(p)
+	return n, pass(err)
+}
+
+// unreachableError matches ErrUnreachable and its causes. Errors of single objects are hidden from errors.As, so that
+// reader.skip does not act on them again.
+type unreachableError struct {
+	text     string
+	time     *backup.TimeError
+	failures []error
+}
+
+func (e *unreachableError) Error() string {
+	text := ErrUnreachable.Error() + ": " + e.text
+	if len(e.failures) > 0 {
+		text += fmt.Sprintf("; unreadable objects: %d, such as %v", len(e.failures), e.failures[0])
+	}
+	return text
+}
+
+func (e *unreachableError) Is(target error) bool {
+	return target == ErrUnreachable || errors.Is(errors.Join(e.failures...), target)
+}
+
+func (e *unreachableError) Unwrap() error {
+	if e.time == nil {
+		return nil
+	}
+	return e.time
+}
+
+func (r *reader) unreachableIndex(index raft.Index) error {
+	var before, after string
+	for _, s := range r.catalog.restorable() {
+		if s.last < index {
+			before = fmt.Sprint(s.last)
+		} else if after == "" {
+			after = fmt.Sprint(s.first)
+		}
+	}
+	text := fmt.Sprintf("%s cannot restore entry %d: %s", r.store, index, describeNearest("entry", "entries", before, after))
+	return &unreachableError{text: text, failures: r.failures}
+}
+
+// describeNearest names the states before and after a requested one. Each is empty if there is none.
+func describeNearest(one, many, before, after string) string {
+	switch {
+	case before == "" && after == "":
+		return fmt.Sprintf("it has no full backup that leads to any %s", one)
+	case before == "":
+		return fmt.Sprintf("the earliest %s that it can restore is %s", one, after)
+	case after == "":
+		return fmt.Sprintf("the latest %s that it can restore is %s", one, before)
+	}
+	return fmt.Sprintf("it has a gap there; the nearest %s that it can restore are %s and %s", many, before, after)
+}

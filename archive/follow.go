@@ -1,0 +1,233 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+const (
+	// pieceBytes is the size of the entries at which a piece is stored without waiting for the end of the Interval. It
+	// bounds the memory while the store is unavailable.
+	pieceBytes = 4 << 20
+	// finalWriteTimeout is how long a stopping archiver tries to store the entries that it has read.
+	finalWriteTimeout = 4 * time.Second
+)
+
+// logWriter turns the batches of a follower into tails.
+type logWriter struct {
+	*session
+	encoder *zstd.Encoder
+
+	pending  piece // what was read since the latest tail
+	batches  int
+	bytes    int
+	caughtUp bool      // the latest batch had all acknowledged writes
+	from, to time.Time // the bounds of the pending piece's times
+	flushed  time.Time // when the latest tail was stored, by this machine's monotonic clock
+	// sealed is the encoded form of pending, once a Put has been tried. A failed Put may have stored it, so a retry must
+	// write the same bytes under the same name.
+	sealed     []byte
+	sealedName object
+}
+
+// followLog stores the log from the end of the archive on.
+func (s *session) followLog(ctx context.Context, start resumption) error {
+	encoder, err := newEncoder()
+	if err != nil {
+		return err
+	}
+	w := &logWriter{session: s, encoder: encoder}
+	w.pending.application, w.pending.version = start.application, start.version
+	w.begin(start.position, start.reach)
+	for position := start.position; ; {
+		if position.Index != 0 {
+			if err = w.follow(ctx); !errors.Is(err, client.ErrLogCompacted) {
+				break
+			}
+			w.reportGap()
+		}
+		if position, err = s.awaitFullAfter(ctx, w.pending.end.Index); err != nil {
+			break
+		}
+		w.begin(position, time.Time{})
+	}
+	if isFinal(err) || w.batches == 0 {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), finalWriteTimeout)
+	defer cancel()
+	if failed := w.flush(ctx); failed != nil && len(w.pending.blocks) > 0 {
+		return fmt.Errorf("archive: the entries after %d are not stored yet; the next run reads them again: %w", w.pending.start.Index, failed)
+	}
+	return err
+}
+
+// begin starts a new piece. reach is that of the previous piece, or zero if the log begins here.
+func (w *logWriter) begin(after client.LogPosition, reach time.Time) {
+	w.pending = piece{
+		owner: w.owner, start: after, end: after, reach: reach, application: w.pending.application, version: w.pending.version,
+	}
+	w.batches, w.bytes, w.from, w.to, w.sealed = 0, 0, reach, reach, nil
+}
+
+func (w *logWriter) reportGap() {
+	after := fmt.Sprintf("entry %d", w.pending.end.Index)
+	if !w.pending.reach.IsZero() {
+		after += fmt.Sprintf(" (%s)", formatTime(w.pending.reach))
+	}
+	w.change(func(state *sessionState) { state.fullDue = max(state.fullDue, w.pending.end.Index+1) })
+	w.problems.set(gapProblem, fmt.Errorf("the archive %s has a gap after %s, because the cluster has deleted entries that were not "+
+		"archived yet; the archive continues at the next full backup; if this happens again, raise snapshots.keep_bytes", w.store, after))
+}
+
+// awaitFullAfter returns the position of a full backup that has a higher index. The backup need not be complete: the
+// entries after it could be gone by then.
+func (s *session) awaitFullAfter(ctx context.Context, index raft.Index) (client.LogPosition, error) {
+	for s.requireFull(index + 1); ; {
+		if start := s.load().newestStart; start.Index > index {
+			s.change(func(state *sessionState) { state.runStart = max(state.runStart, start.Index) })
+			s.requireFull(start.Index)
+			return start, nil
+		}
+		select {
+		case <-s.fullBegun:
+		case <-ctx.Done():
+			return client.LogPosition{}, errStopped
+		}
+	}
+}
+
+// follow reads and stores entries until it is stopped, an error is final, or the log no longer reaches back.
+func (w *logWriter) follow(ctx context.Context) error {
+	const task = "read the cluster's log"
+	f := w.source.follow(w.pending.end)
+	defer f.Close()
+	for {
+		batch, readErr := f.Next(ctx)
+		if readErr == nil {
+			if err := w.checkOwner(w.owner, owner{batch.Cluster, w.owner.group}); err != nil {
+				return err
+			}
+			w.add(batch)
+		}
+		if ctx.Err() != nil {
+			return errStopped
+		}
+		// After a failure, the cluster may be gone for good. What was read must not wait in memory.
+		if w.batches > 0 && (readErr != nil || w.isDue()) {
+			if err := w.retry(ctx, "store entries", func() error { return w.flush(ctx) }); err != nil {
+				return err
+			}
+		}
+		if errors.Is(readErr, client.ErrLogCompacted) {
+			w.problems.note(task, nil)
+			return readErr
+		}
+		if err := w.checkHistory(ctx, readErr); err != nil {
+			return err
+		}
+		if w.problems.note(task, readErr); readErr != nil && !sleep(ctx, w.Interval) {
+			return errStopped
+		}
+	}
+}
+
+// checkHistory returns a final error if a failed read shows that the cluster does not continue the archive.
+func (w *logWriter) checkHistory(ctx context.Context, readErr error) error {
+	if errors.Is(readErr, client.ErrCluster) {
+		if cluster, group, err := w.source.Identity(ctx); err == nil { // otherwise readErr is reported
+			return w.checkOwner(w.owner, owner{cluster, group})
+		}
+	}
+	if !errors.Is(readErr, client.ErrOtherLog) {
+		return nil
+	}
+	return w.otherHistoryError(w.pending.end.Index)
+}
+
+func (a *archiver) otherHistoryError(index raft.Index) error {
+	return fmt.Errorf("%w: entry %d of %s is not in the cluster's log: the cluster was created again with the same id, or runs "+
+		"from old disks; keep this archive, because it may hold writes that the cluster has lost, and choose another destination",
+		ErrForeign, index, a.store)
+}
+
+func (w *logWriter) add(batch client.LogBatch) {
+	p := &w.pending
+	// Entries should be executed by the program that first executed them, and a newer one may be unable to begin at an
+	// older state.
+	changed := (batch.Application != p.application || batch.Version != p.version) && !p.reach.IsZero()
+	for _, b := range batch.Blocks {
+		w.bytes, changed = w.bytes+b.Size(), changed || b.Kind() == raft.KindUpgrade
+	}
+	if changed {
+		w.requireFull(batch.End.Index)
+	}
+	for _, m := range batch.Moments {
+		if m.Index > p.start.Index || w.from.IsZero() {
+			w.cover(m.Time)
+		}
+	}
+	reach := batch.Through
+	if n := len(batch.Moments); reach.IsZero() && n > 0 {
+		reach = batch.Moments[n-1].Until.Add(-backup.Accuracy)
+	}
+	if !reach.IsZero() {
+		p.reach = reach
+		w.cover(reach)
+	}
+	p.blocks, p.moments = append(p.blocks, batch.Blocks...), backup.MergeMoments(p.moments, batch.Moments...)
+	p.end, p.application, p.version = batch.End, batch.Application, batch.Version
+	w.batches, w.caughtUp = w.batches+1, !batch.Through.IsZero()
+}
+
+func (w *logWriter) cover(t time.Time) {
+	if w.from.IsZero() || t.Before(w.from) {
+		w.from = t
+	}
+	if t.After(w.to) {
+		w.to = t
+	}
+}
+
+func (w *logWriter) isDue() bool {
+	period := w.Interval
+	if len(w.pending.blocks) == 0 {
+		period *= idleIntervals
+	}
+	return w.bytes >= pieceBytes || w.flushed.IsZero() || time.Since(w.flushed) >= period
+}
+
+// flush stores the pending piece as a tail.
+func (w *logWriter) flush(ctx context.Context) error {
+	p, began := &w.pending, time.Now()
+	if w.sealed == nil {
+		p.fullDue = w.load().fullDue
+		encoded, err := p.encode()
+		if err != nil {
+			return err
+		}
+		w.tails++
+		w.sealed, w.sealedName = w.encoder.EncodeAll(encoded, nil), object{
+			kind: kindTail, after: p.start.Index, last: p.end.Index, from: w.from, to: w.to,
+			writer: w.writer, number: w.tails, count: 1, owner: w.owner,
+		}
+	}
+	if err := w.store.Put(ctx, w.sealedName.name(), bytes.NewReader(w.sealed), int64(len(w.sealed))); err != nil {
+		return fmt.Errorf("%s: %w", w.store, err)
+	}
+	if w.caughtUp {
+		w.change(func(state *sessionState) { state.stored, state.through = w.sealedName, p.reach })
+	}
+	w.flushed = began
+	w.begin(p.end, p.reach)
+	return nil
+}

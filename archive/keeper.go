@@ -1,0 +1,263 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// keeper takes the full backups, merges tails and applies the retention. Each round starts from a new listing, so a
+// crash at any step leaves nothing that the next round does not handle.
+type keeper struct {
+	*session
+	objects  objectReader
+	damaged  map[string]error // by name
+	lastFull time.Time        // when this session last stored a full backup, by this machine's monotonic clock
+}
+
+func (s *session) keep(ctx context.Context, damaged map[string]error) error {
+	k := &keeper{session: s, objects: objectReader{store: s.store}, damaged: damaged}
+	for pause := s.Interval; ; {
+		again, err := k.round(ctx)
+		if isFinal(err) {
+			return err
+		}
+		if ctx.Err() != nil {
+			return errStopped
+		}
+		if err != nil { // each attempt can cost the cluster a snapshot, so a signal does not shorten this pause
+			if !sleep(ctx, pause) {
+				return errStopped
+			}
+			pause = min(2*pause, retryIntervals*s.Interval)
+			continue
+		}
+		if pause = s.Interval; again {
+			continue
+		}
+		timer := time.NewTimer(min(upkeepIntervals*s.Interval, max(s.FullInterval/4, s.Interval)))
+		select {
+		case <-timer.C:
+		case <-s.wakeKeeper:
+		case <-ctx.Done():
+		}
+		if timer.Stop(); ctx.Err() != nil {
+			return errStopped
+		}
+	}
+}
+
+// round does all that is due. again means that the archive has changed in a way that needs another round at once.
+func (k *keeper) round(ctx context.Context) (again bool, err error) {
+	step := func(task string, err error) error {
+		if ctx.Err() == nil && !isFinal(err) {
+			k.problems.note(task, err)
+		}
+		return err
+	}
+	c, err := k.list(ctx, k.damaged)
+	if step("list the archive", err) != nil {
+		return false, err
+	}
+	k.forgetDeleted(c)
+	known := len(k.damaged)
+	if n := len(c.runs); n > 0 {
+		k.change(func(state *sessionState) { state.runStart = max(state.runStart, c.runs[n-1].first) })
+	}
+	verifyErr := step("verify the newest full backup", k.verifyNewest(ctx, c))
+	// Deleting comes first, because it may free the space that the other steps need. Like merging, it is not urgent
+	// enough for an early retry: step reports a failure, and the next round tries again.
+	_ = step("delete old objects", errors.Join(k.prune(ctx, c), k.store.Sweep(ctx)))
+	if len(k.damaged) > known {
+		return true, verifyErr
+	}
+	var fullErr error
+	if again = k.isFullDue(c); again {
+		fullErr = k.takeFull(ctx, c)
+	}
+	fullErr = step("take a full backup", fullErr)
+	_ = step("merge small objects", k.merge(ctx, c))
+	if !again {
+		k.checkGroups(ctx)
+	}
+	return again || len(k.damaged) > known, errors.Join(verifyErr, fullErr)
+}
+
+// forgetDeleted keeps the set of damaged objects from growing for ever.
+func (k *keeper) forgetDeleted(c *catalog) {
+	maps.DeleteFunc(k.damaged, func(name string, _ error) bool {
+		return !slices.ContainsFunc(c.all, func(o object) bool { return o.name() == name })
+	})
+}
+
+// checkGroups reports the groups that the archive would be expected to cover, but does not.
+func (k *keeper) checkGroups(ctx context.Context) {
+	switch err := k.source.RequireSingleGroup(ctx); {
+	case err == nil:
+		k.problems.set("groups", nil)
+	case errors.Is(err, client.ErrSeveralGroups): // other errors mean an unreachable cluster, which followLog reports
+		k.problems.set("groups", fmt.Errorf("%w, and %s covers only group %d: archive each group to its own destination "+
+			"with `oarlock archive --group N`", client.ErrSeveralGroups, k.store, k.owner.group))
+	}
+}
+
+// verifyNewest reads the newest full backup back, unless this session has done so, and makes it the base.
+func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
+	var newest object
+	if n := len(c.fulls); n > 0 {
+		newest = c.fulls[n-1]
+	}
+	if newest.name() == k.load().base.name() {
+		if newest.last == 0 {
+			return nil
+		}
+		if _, err := k.objects.describeFull(ctx, newest); !isDamaged(err) {
+			return ignoreMissing(err)
+		}
+	}
+	k.change(func(state *sessionState) { state.base = object{} })
+	if newest.last == 0 {
+		return nil
+	}
+	info, err := k.objects.verifyFull(ctx, newest)
+	if err != nil {
+		if k.noteDamage(k.damaged, err) {
+			return nil
+		}
+		return ignoreMissing(err)
+	}
+	k.noteFull(info.Snapshot)
+	k.change(func(state *sessionState) { state.base = newest })
+	return nil
+}
+
+// isFullDue reports whether the archive needs a new full backup. It also reports or ends a gap.
+func (k *keeper) isFullDue(c *catalog) bool {
+	state := k.load()
+	if len(c.fulls) == 0 {
+		return true
+	}
+	newest := c.fulls[len(c.fulls)-1]
+	if newest.last < state.runStart {
+		if newest.last < state.fullDue { // followLog has reported the gap
+			return true
+		}
+		k.problems.set(gapProblem, fmt.Errorf("the archive %s has a gap after entry %d, because an object is missing or damaged; "+
+			"the archive continues at the next full backup", k.store, c.reach(newest.last)))
+		return true
+	}
+	if newest.last >= state.fullDue && k.problems.set(gapProblem, nil) {
+		k.Logger.Info("the gap has ended: the archive can restore new states again", "from", uint64(newest.last))
+	}
+	// Both times come from servers. The distance counts in both directions, because a clock may have been set back. The
+	// second condition keeps servers whose clocks disagree from causing one full backup after another.
+	scheduled := !state.through.IsZero() && state.through.Sub(newest.to).Abs() >= k.FullInterval &&
+		(k.lastFull.IsZero() || time.Since(k.lastFull) >= k.FullInterval/2)
+	return scheduled || newest.last < state.fullDue
+}
+
+// takeFull streams a backup into the store, and reads it back.
+func (k *keeper) takeFull(ctx context.Context, c *catalog) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	stream, to := io.Pipe()
+	received := make(chan struct{})
+	go func() {
+		defer close(received)
+		_, err := k.source.Backup(ctx, to, client.BackupOptions{})
+		to.CloseWithError(err)
+	}()
+	full, info, err := k.storeFull(ctx, stream, c.end())
+	stream.CloseWithError(errStopped)
+	if err != nil {
+		cancel()
+	}
+	if <-received; err != nil {
+		return err
+	}
+	if _, err := k.objects.verifyFull(ctx, full); isDamaged(err) {
+		return errors.Join(err, k.store.Delete(ctx, full.name()))
+	} else if err != nil {
+		return err
+	}
+	k.lastFull = time.Now()
+	k.change(func(state *sessionState) { state.base = full })
+	k.Logger.Info("stored a full backup", "entry", uint64(full.last), "state_bytes", info.Snapshot.Size)
+	if err := k.record(ctx, full.last, info.Taken); err != nil {
+		k.Logger.Warn("cannot record the full backup in the cluster", "error", err)
+	}
+	return nil
+}
+
+// storeFull compresses a backup into an object, whose name it takes from the beginning of the backup. end is the
+// highest index that the archive had before the backup began.
+func (k *keeper) storeFull(ctx context.Context, from io.Reader, end raft.Index) (full object, info backup.Info, err error) {
+	var beginning bytes.Buffer
+	r, err := backup.NewReader(io.TeeReader(from, &beginning))
+	if err != nil {
+		return full, info, err
+	}
+	info = r.Info()
+	if err := k.checkOwner(k.owner, owner{info.Cluster, info.Snapshot.Group}); err != nil {
+		return full, info, err
+	}
+	if info.Last < end {
+		return full, info, k.otherHistoryError(end)
+	}
+	k.noteFull(info.Snapshot)
+	k.fulls++
+	taken := info.Taken.Truncate(time.Millisecond)
+	full = object{
+		kind: kindFull, after: info.Snapshot.Index, last: info.Snapshot.Index, from: taken, to: taken,
+		writer: k.writer, number: k.fulls, count: 1, owner: k.owner,
+	}
+	encoder, err := newEncoder()
+	if err != nil {
+		return full, info, err
+	}
+	compressed := &compressingReader{from: io.MultiReader(&beginning, from), encoder: encoder}
+	encoder.Reset(&compressed.ready)
+	if err := k.store.Put(ctx, full.name(), compressed, info.Snapshot.Size+info.Snapshot.Size/64+1<<20); err != nil {
+		return full, info, fmt.Errorf("%s: %w", k.store, err)
+	}
+	return full, info, nil
+}
+
+// compressingReader yields the compressed form of a stream.
+type compressingReader struct {
+	from    io.Reader
+	encoder *zstd.Encoder // writes to ready
+	ready   bytes.Buffer
+	err     error // io.EOF once ready has the end
+	chunk   [32 << 10]byte
+}
+
+func (c *compressingReader) Read(p []byte) (int, error) {
+	for c.ready.Len() == 0 && c.err == nil {
+		n, err := c.from.Read(c.chunk[:])
+		if _, c.err = c.encoder.Write(c.chunk[:n]); c.err != nil || err == nil {
+			continue
+		}
+		if err != io.EOF { //nolint:errorlint // Only io.EOF itself is the regular end.
+			// A store must not take a lost connection for the end of the backup.
+			c.err = errors.New("the backup failed: " + err.Error())
+		} else if c.err = c.encoder.Close(); c.err == nil {
+			c.err = io.EOF
+		}
+	}
+	if c.ready.Len() > 0 {
+		return c.ready.Read(p)
+	}
+	return 0, c.err
+}

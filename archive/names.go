@@ -1,0 +1,82 @@
+package archive
+
+import (
+	"fmt"
+	"regexp"
+	"strconv"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// The kinds of objects. Each is the beginning of a name.
+const (
+	kindFull = "full" // a full backup
+	kindTail = "tail" // one piece of the log
+	kindLog  = "log"  // consecutive tails, concatenated
+)
+
+// owner identifies the group that an archive belongs to.
+type owner struct {
+	cluster raft.ClusterID
+	group   raft.GroupID
+}
+
+func (o owner) String() string { return fmt.Sprintf("group %d of cluster %s", o.group, o.cluster) }
+
+// object is all that the name of an object says. Tails and logs are both called *segments*.
+type object struct {
+	kind string
+	// A segment holds the entries after `after`, up to and including last. A full backup has after == last.
+	after, last raft.Index
+	// from and to bound the times that a segment can resolve, in whole milliseconds. For a full backup, both are the time
+	// at which it began.
+	from, to time.Time
+	// writer identifies one run of an archiver. An earlier run has a lower value, unless a clock is wrong.
+	writer string
+	// A writer numbers its tails and its full backups. A log consists of count tails, of which the first has the number.
+	number, count uint64
+	owner
+
+	bytes int64 // the stored size; not part of the name
+}
+
+const nameTimeLayout = "20060102T150405.000Z"
+
+func (o object) name() string {
+	return fmt.Sprintf("%s-%020d-%020d-%s-%s-%s-%d-%d-%s-%d.zst", o.kind, o.after, o.last,
+		o.from.UTC().Format(nameTimeLayout), o.to.UTC().Format(nameTimeLayout), o.writer, o.number, o.count, o.cluster, o.group)
+}
+
+const namePattern = `^(full|tail|log)-(\d{20})-(\d{20})-([0-9T.]{19}Z)-([0-9T.]{19}Z)-([0-9a-f]{20})-(\d+)-(\d+)-([0-9a-f-]{36})-(\d+)\.zst`
+
+var nameRegexp = regexp.MustCompile(namePattern)
+
+// IsObjectName reports whether a name begins with the name of an archive's object. Store.Sweep uses it to leave the
+// files of other programs alone.
+func IsObjectName(name string) bool { return nameRegexp.MatchString(name) }
+
+// parseName is the inverse of object.name.
+func parseName(stored Object) (object, bool) {
+	m := nameRegexp.FindStringSubmatch(stored.Name)
+	if m == nil {
+		return object{}, false
+	}
+	// A field that cannot be parsed gets a different value, so the comparison at the end rejects the name.
+	number := func(text string) uint64 {
+		n, _ := strconv.ParseUint(text, 10, 64)
+		return n
+	}
+	o := object{
+		kind: m[1], after: raft.Index(number(m[2])), last: raft.Index(number(m[3])), writer: m[6],
+		number: number(m[7]), count: number(m[8]), bytes: stored.Bytes,
+	}
+	o.from, _ = time.Parse(nameTimeLayout, m[4])
+	o.to, _ = time.Parse(nameTimeLayout, m[5])
+	o.cluster, _ = raft.ParseClusterID(m[9])
+	o.group = raft.GroupID(number(m[10]))
+	return o, o.name() == stored.Name && o.after <= o.last
+}
+
+// formatTime formats a time so that `--until` accepts it.
+func formatTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }

@@ -1,0 +1,185 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+
+	"github.com/klauspost/compress/zstd"
+
+	"github.com/oarlock/oarlock/backup"
+)
+
+const (
+	// windowBytes is the compression window, which determines the memory of writers and readers.
+	windowBytes = 1 << 20
+	// windowBytesMax keeps a damaged frame header from demanding much memory.
+	windowBytesMax = 16 << 20
+)
+
+// newEncoder returns a compressor that starts no goroutines. Its level is the fastest, because it may run in a server.
+func newEncoder() (*zstd.Encoder, error) {
+	return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest),
+		zstd.WithWindowSize(windowBytes), zstd.WithLowerEncoderMem(true))
+}
+
+// objectError reports that one object could not be read. It matches backup.ErrDamaged if the store has returned wrong
+// bytes, and fs.ErrNotExist if the object is gone.
+type objectError struct {
+	store Store
+	name  string
+	err   error
+}
+
+func (e *objectError) Error() string { return fmt.Sprintf("%s in %s: %v", e.name, e.store, e.err) }
+
+func (e *objectError) Unwrap() error { return e.err }
+
+// objectReader reads and verifies objects, one at a time.
+type objectReader struct {
+	store   Store
+	decoder *zstd.Decoder // starts no goroutines, so it needs no Close
+	// copyTo, if set, receives the stored bytes of the objects that are read.
+	copyTo io.Writer
+}
+
+// storedStream remembers a failure of the store, which must not be taken for damage.
+type storedStream struct {
+	ctx  context.Context
+	from io.Reader
+	err  error
+}
+
+func (s *storedStream) Read(p []byte) (n int, err error) {
+	if err = context.Cause(s.ctx); err == nil {
+		n, err = s.from.Read(p)
+	}
+	if err != nil && err != io.EOF { //nolint:errorlint // Only io.EOF itself is the regular end.
+		s.err = err
+	}
+	return n, err
+}
+
+// passedError carries an error of a callback through objectReader.read, because it says nothing about the object.
+type passedError struct{ error }
+
+func pass(err error) error {
+	if err == nil {
+		return nil
+	}
+	return passedError{err}
+}
+
+// read calls use with the decompressed contents of an object. Unless use returns a passedError, a failure is an
+// *objectError.
+func (r *objectReader) read(ctx context.Context, o object, use func(io.Reader) error) (err error) {
+	if r.decoder == nil {
+		r.decoder, err = zstd.NewReader(nil, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(windowBytesMax))
+		if err != nil {
+			return err
+		}
+	}
+	file, err := r.store.Get(ctx, o.name())
+	if err != nil {
+		return &objectError{r.store, o.name(), err}
+	}
+	defer file.Close() //nolint:errcheck // The object was only read.
+	stored := &storedStream{ctx: ctx, from: file}
+	if r.copyTo != nil {
+		stored.from = io.TeeReader(file, r.copyTo)
+	}
+	if err = r.decoder.Reset(stored); err == nil {
+		err = use(r.decoder)
+	}
+	var passed passedError
+	switch {
+	case err == nil:
+		return nil
+	case errors.As(err, &passed):
+		return passed.error
+	case stored.err != nil:
+		err = stored.err
+	case !errors.Is(err, backup.ErrDamaged) && !errors.Is(err, backup.ErrVersion):
+		err = fmt.Errorf("%w: %s", backup.ErrDamaged, err.Error())
+	}
+	return &objectError{r.store, o.name(), err}
+}
+
+var errNotAsNamed = errors.New("its contents do not match its name")
+
+// readSegment verifies a segment, and passes its pieces to use. An error of use ends the reading.
+func (r *objectReader) readSegment(ctx context.Context, o object, use func(*piece) error) error {
+	return r.read(ctx, o, func(from io.Reader) error {
+		var previous *piece
+		for count := uint64(0); ; count++ {
+			p, err := readPiece(from)
+			switch {
+			case err == io.EOF: //nolint:errorlint // Only io.EOF itself is the regular end.
+				if previous == nil || count != o.count || previous.end.Index != o.last {
+					return errNotAsNamed
+				}
+				return nil
+			case err != nil:
+				return err
+			case p.owner != o.owner || previous == nil && p.start.Index != o.after || previous != nil && p.start != previous.end:
+				return errNotAsNamed
+			}
+			if err := use(p); err != nil {
+				return pass(err)
+			}
+			previous = p
+		}
+	})
+}
+
+func (r *objectReader) verifySegment(ctx context.Context, o object) error {
+	return r.readSegment(ctx, o, func(*piece) error { return nil })
+}
+
+// openFull passes the reader of a full backup to use, which must wrap its own errors with pass.
+func (r *objectReader) openFull(ctx context.Context, o object, use func(*backup.Reader) error) error {
+	return r.read(ctx, o, func(from io.Reader) error {
+		full, err := backup.NewReader(from)
+		if err != nil {
+			return err
+		}
+		if info := full.Info(); (owner{info.Cluster, info.Snapshot.Group}) != o.owner || info.Snapshot.Index != o.last {
+			return errNotAsNamed
+		}
+		return use(full)
+	})
+}
+
+// describeFull reads only the description of a full backup.
+func (r *objectReader) describeFull(ctx context.Context, o object) (info backup.Info, err error) {
+	err = r.openFull(ctx, o, func(full *backup.Reader) error {
+		info = full.Info()
+		return nil
+	})
+	return info, err
+}
+
+// verifyFull reads a full backup to its end.
+func (r *objectReader) verifyFull(ctx context.Context, o object) (info backup.Info, err error) {
+	err = r.openFull(ctx, o, func(full *backup.Reader) error {
+		info = full.Info()
+		return readToEnd(full)
+	})
+	return info, err
+}
+
+func readToEnd(full *backup.Reader) error {
+	for {
+		if _, err := full.Next(); err == io.EOF { //nolint:errorlint // Only io.EOF itself is the regular end.
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+func isMissing(err error) bool { return errors.Is(err, fs.ErrNotExist) }
+
+func isDamaged(err error) bool { return errors.Is(err, backup.ErrDamaged) }

@@ -1,0 +1,87 @@
+package archive
+
+import (
+	"context"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// cut says which part of an archive the retention needs.
+type cut struct {
+	time  time.Time  // every state from this time on
+	index raft.Index // the earliest of those states is at or after this entry
+}
+
+// findCut applies a retention to the usable objects. No single wrong clock can move the cut forwards: the present is
+// the earlier of this machine's time and the time at which the archive ends. An archive that has stopped growing
+// therefore stops losing objects.
+func (c *catalog) findCut(now time.Time, retention time.Duration) (cut, bool) {
+	newest, ok := c.newestSegment()
+	if !ok {
+		return cut{}, false
+	}
+	clocks := []time.Time{now, newest.to}
+	found := cut{time: slices.MinFunc(clocks, time.Time.Compare).Add(-retention - timeMargin), index: math.MaxUint64}
+	// An object from a clock that was once far ahead would otherwise stop the retention until that time has come.
+	impossible := slices.MaxFunc(clocks, time.Time.Compare).Add(retention)
+	for _, o := range c.all {
+		if !o.to.Before(found.time) && !o.to.After(impossible) {
+			found.index = min(found.index, o.after)
+		}
+	}
+	return found, true
+}
+
+// obsolete returns the objects that are not needed if base is good, in the order in which they can be deleted. The
+// full backups come first, so that a crash in between leaves none that has lost its log.
+func (c *catalog) obsolete(base object, at cut) []object {
+	var fulls, segments []object
+	for _, o := range c.all {
+		switch {
+		case o.kind == kindFull && compareObjects(o, base) < 0:
+			fulls = append(fulls, o)
+		case o.kind != kindFull && (o.last < base.last || o.last == base.last && o.to.Before(at.time)):
+			segments = append(segments, o)
+		}
+	}
+	return append(fulls, segments...)
+}
+
+// prune deletes what no restore within the retention needs.
+func (k *keeper) prune(ctx context.Context, c *catalog) error {
+	at, ok := c.findCut(time.Now(), k.Retention)
+	if !ok {
+		return nil
+	}
+	// If all clocks jump ahead together, every object looks old. The number of full backups does not depend on a clock.
+	kept := max(int64(k.Retention/k.FullInterval), 1)
+	for i := int64(len(c.fulls)) - kept; i >= 0; i-- {
+		base := c.fulls[i]
+		if base.last > at.index {
+			continue
+		}
+		obsolete := c.obsolete(base, at)
+		// Older objects are the only way around a damaged base, so it is verified just before they go.
+		if slices.ContainsFunc(obsolete, func(o object) bool { return o.after < base.last || o.kind == kindFull }) {
+			if _, err := k.objects.verifyFull(ctx, base); k.noteDamage(k.damaged, err) {
+				continue
+			} else if err != nil {
+				return ignoreMissing(err)
+			}
+		}
+		return k.delete(ctx, obsolete)
+	}
+	return nil
+}
+
+func (k *keeper) delete(ctx context.Context, objects []object) error {
+	for _, o := range objects {
+		if err := k.store.Delete(ctx, o.name()); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,260 @@
+package archive
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// The defaults of Options.
+const (
+	DefaultRetention    = 7 * 24 * time.Hour
+	DefaultFullInterval = 24 * time.Hour
+	DefaultInterval     = time.Second
+)
+
+// Options are the settings of Run. The zero value suits most callers.
+type Options struct {
+	// Retention is how far back every state can be restored. Older objects are deleted, except those that such a restore
+	// needs, and except the newest good full backup.
+	Retention time.Duration
+	// FullInterval is the time between two full backups. A restore executes the entries of up to this period.
+	FullInterval time.Duration
+	// Interval is the time between two writes of new entries. If the whole cluster is lost, the archive lacks the writes
+	// of about this period. The archiver's other periods, such as the pause before a retry, are multiples of it.
+	Interval time.Duration
+	// Logger receives the archiver's progress and its problems. If it is nil, nothing is logged.
+	Logger *slog.Logger
+	// Problem, if not nil, is called when the archiver's problems change: with an error that describes all of them, or
+	// with nil if none is left. A failure that ends within 30 Intervals is only logged. Calls do not overlap.
+	Problem func(error)
+}
+
+// The archiver's periods, as multiples of Options.Interval.
+const (
+	idleIntervals    = 5   // between two pieces without entries
+	watchIntervals   = 10  // between two looks for another archiver, and two reports to the cluster
+	problemIntervals = 30  // before a failure becomes a problem
+	retryIntervals   = 60  // the longest pause after a failed full backup
+	upkeepIntervals  = 300 // between two rounds of merging and deleting
+)
+
+// Run archives the client's group until ctx is done. It needs the admin right. It keeps retrying while the cluster or
+// the store is unavailable, and continues an existing archive where it ends. If the cluster has deleted entries that
+// are not archived yet, Run reports the gap and takes a new full backup.
+//
+// Any number of archivers may share a store. The one that started first does the work, and the others stand by.
+//
+// When ctx is done, Run stores the entries that it has read and returns nil, or an error if it cannot store them. It
+// returns earlier only if the store holds something else (ErrForeign), or has a newer format (backup.ErrVersion).
+func Run(ctx context.Context, c *client.Client, to Store, o Options) error {
+	return run(ctx, clientSource{c}, to, o)
+}
+
+// source is the part of a client that an archiver uses.
+type source interface {
+	Identity(context.Context) (raft.ClusterID, raft.GroupID, error)
+	RequireSingleGroup(context.Context) error
+	Backup(context.Context, io.Writer, client.BackupOptions) (backup.Info, error)
+	RecordBackup(context.Context, backup.Info) error
+	follow(after client.LogPosition) follower
+}
+
+type follower interface {
+	Next(context.Context) (client.LogBatch, error)
+	Close()
+}
+
+type clientSource struct{ *client.Client }
+
+func (c clientSource) follow(after client.LogPosition) follower {
+	return c.FollowLog(after, client.FollowOptions{})
+}
+
+// archiver is one call of Run.
+type archiver struct {
+	Options
+	source   source
+	store    Store
+	owner    owner
+	writer   string
+	problems *problems
+	// tails and fulls count the objects that were begun. Each is used by one task of a session.
+	tails, fulls uint64
+}
+
+func run(ctx context.Context, from source, to Store, o Options) error {
+	if o.Retention < 0 || o.FullInterval < 0 || o.Interval < 0 {
+		return errors.New("archive: Options.Retention, FullInterval and Interval must not be negative")
+	}
+	o.Retention, o.FullInterval = cmp.Or(o.Retention, DefaultRetention), cmp.Or(o.FullInterval, DefaultFullInterval)
+	o.Interval, o.Logger = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	var random [4]byte
+	_, _ = rand.Read(random[:]) // rand.Read never returns an error.
+	a := &archiver{
+		Options: o, source: from, store: to, problems: newProblems(o),
+		writer: fmt.Sprintf("%012x%x", uint64(max(time.Now().UnixMilli(), 0))%(1<<48), random),
+	}
+	err := a.retry(ctx, "reach the cluster", func() (err error) {
+		a.owner.cluster, a.owner.group, err = a.source.Identity(ctx)
+		return err
+	})
+	for err == nil {
+		if err = a.work(ctx); errors.Is(err, errStandBy) {
+			err = a.standBy(ctx)
+		}
+	}
+	if errors.Is(err, errStopped) {
+		return nil
+	}
+	return err
+}
+
+var (
+	errStopped = errors.New("archive: stopped")
+	errStandBy = errors.New("archive: another archiver is working")
+)
+
+// isFinal reports whether only an operator can remove the cause of an error.
+func isFinal(err error) bool { return errors.Is(err, ErrForeign) || errors.Is(err, backup.ErrVersion) }
+
+// retry calls do until it succeeds or fails with a final error. If ctx ends first, it returns errStopped.
+func (a *archiver) retry(ctx context.Context, task string, do func() error) error {
+	for {
+		err := do()
+		if isFinal(err) {
+			return err
+		}
+		if err != nil && ctx.Err() != nil {
+			return errStopped
+		}
+		if a.problems.note(task, err); err == nil {
+			return nil
+		}
+		if !sleep(ctx, a.Interval) {
+			return errStopped
+		}
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) bool {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+		return ctx.Err() == nil
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// list reads the catalog, and checks that the store may be written.
+func (a *archiver) list(ctx context.Context, unusable map[string]error) (*catalog, error) {
+	c, err := readCatalog(ctx, a.store, unusable)
+	switch {
+	case err != nil:
+		return nil, err
+	case len(c.all) == 0 && c.otherFile != "":
+		return nil, fmt.Errorf("%w: %s is not an archive, and it contains %q; choose a new or empty destination", ErrForeign, a.store, c.otherFile)
+	case len(c.all) > 0:
+		return c, a.checkOwner(c.owner, a.owner)
+	}
+	return c, nil
+}
+
+func (a *archiver) checkOwner(stored, running owner) error {
+	if stored == running {
+		return nil
+	}
+	return fmt.Errorf("%w: %s is the archive of %s, but this is %s; choose another destination (a restored cluster needs "+
+		"a new one: {cluster} in a destination stands for the cluster id)", ErrForeign, a.store, stored, running)
+}
+
+// work archives until ctx is done, an error is final, or an older archiver is found.
+func (a *archiver) work(ctx context.Context) error {
+	s := &session{archiver: a, wakeKeeper: make(chan struct{}, 1), fullBegun: make(chan struct{}, 1)}
+	var start resumption
+	err := a.retry(ctx, "open the archive", func() (err error) {
+		start, err = s.resume(ctx)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	a.Logger.Info("archiving", "destination", a.store.String(), "after", uint64(start.position.Index))
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	tasks := []func(context.Context) error{
+		func(ctx context.Context) error { return s.followLog(ctx, start) },
+		func(ctx context.Context) error { return s.keep(ctx, start.damaged) },
+		func(ctx context.Context) error { return s.watch(ctx, start.tails) },
+	}
+	results := make([]error, len(tasks))
+	var running sync.WaitGroup
+	for i, task := range tasks {
+		running.Go(func() {
+			defer cancel()
+			results[i] = task(ctx)
+		})
+	}
+	running.Wait()
+	for _, wanted := range []func(error) bool{
+		isFinal,
+		func(err error) bool { return errors.Is(err, errStandBy) },
+		func(err error) bool { return !errors.Is(err, errStopped) },
+	} {
+		for _, err := range results {
+			if wanted(err) {
+				return err
+			}
+		}
+	}
+	return errStopped
+}
+
+// standBy returns when no other archiver has written for two periods.
+func (a *archiver) standBy(ctx context.Context) error {
+	a.Logger.Info("another archiver is writing to the destination; standing by", "destination", a.store.String())
+	a.problems.clear()
+	var seen tailSet
+	for silent := 0; silent < 2; {
+		if !sleep(ctx, watchIntervals*a.Interval) {
+			return errStopped
+		}
+		writers, err := seen.update(ctx, a.store)
+		if silent++; err == nil && len(writers) > 0 {
+			silent = 0
+		} // after an error, work reports the problem
+	}
+	return nil
+}
+
+// tailSet holds the names of the tails of the previous listing.
+type tailSet map[string]bool
+
+// update lists the tails, and returns the writers of the new ones.
+func (s *tailSet) update(ctx context.Context, store Store) (writers []string, err error) {
+	listed, err := store.List(ctx, kindTail)
+	if ignoreMissing(err) != nil {
+		return nil, err
+	}
+	now := tailSet{}
+	for _, stored := range listed {
+		now[stored.Name] = true
+		if o, ok := parseName(stored); ok && !(*s)[stored.Name] {
+			writers = append(writers, o.writer)
+		}
+	}
+	*s = now
+	return writers, nil
+}

@@ -1,0 +1,194 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// session is a period in which an archiver does not stand by. Three tasks run in it: followLog stores the log, keep
+// takes full backups and deletes objects, and watch talks to the outside. None of them waits for a full backup to end,
+// because the cluster does not hold its log meanwhile.
+type session struct {
+	*archiver
+	wakeKeeper chan struct{} // signalled when a full backup may be due
+	fullBegun  chan struct{} // signalled when newestStart changes
+
+	mu    sync.Mutex
+	state sessionState
+}
+
+// sessionState is what the tasks of a session share.
+type sessionState struct {
+	// fullDue is the lowest index that the newest full backup should have: after a gap or a change of the program.
+	fullDue raft.Index
+	// runStart is an entry from which the archived log has no gap.
+	runStart raft.Index
+	// newestStart is the position of the newest full backup that was stored or has begun.
+	newestStart client.LogPosition
+	// base is the newest full backup, once it has been verified. Otherwise it is zero.
+	base object
+	// stored is the latest tail that had all acknowledged writes, and through is the time for which that is true.
+	stored  object
+	through time.Time
+}
+
+func (s *session) load() sessionState {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state
+}
+
+func (s *session) change(do func(*sessionState)) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	do(&s.state)
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// requireFull asks for a full backup at or after an index.
+func (s *session) requireFull(index raft.Index) {
+	s.change(func(state *sessionState) { state.fullDue = max(state.fullDue, index) })
+	signal(s.wakeKeeper)
+}
+
+// noteFull tells followLog where it can continue after a gap.
+func (s *session) noteFull(snapshot raft.SnapshotMeta) {
+	s.change(func(state *sessionState) {
+		if snapshot.Index > state.newestStart.Index {
+			state.newestStart = positionOf(snapshot)
+		}
+	})
+	signal(s.fullBegun)
+}
+
+func positionOf(snapshot raft.SnapshotMeta) client.LogPosition {
+	return client.LogPosition{Index: snapshot.Index, Term: snapshot.Term, Chain: snapshot.Chain}
+}
+
+// resumption is what a session finds in the archive.
+type resumption struct {
+	position             client.LogPosition // where the log ends; zero if the archive is empty
+	reach                time.Time
+	application, version string
+	tails                tailSet
+	damaged              map[string]error
+}
+
+// resume finds the end of the archive. If the last segment is damaged, the session reads its entries again.
+func (s *session) resume(ctx context.Context) (resumption, error) {
+	objects := objectReader{store: s.store}
+	for start := (resumption{damaged: map[string]error{}, tails: tailSet{}}); ; {
+		c, err := s.list(ctx, start.damaged)
+		if err != nil {
+			return start, err
+		}
+		for _, o := range c.all {
+			if o.kind == kindTail {
+				start.tails[o.name()] = true
+			}
+		}
+		if err = s.readEnd(ctx, c, &objects, &start); !s.noteDamage(start.damaged, err) {
+			return start, err
+		}
+	}
+}
+
+func (s *session) readEnd(ctx context.Context, c *catalog, objects *objectReader, start *resumption) error {
+	if n := len(c.fulls); n > 0 {
+		info, err := objects.describeFull(ctx, c.fulls[n-1])
+		if err != nil {
+			return err
+		}
+		s.noteFull(info.Snapshot)
+	}
+	newest, ok := c.newestSegment()
+	if !ok {
+		return nil
+	}
+	var last *piece
+	err := objects.readSegment(ctx, newest, func(p *piece) error {
+		last = p
+		return nil
+	})
+	if err == nil {
+		start.position, start.reach, start.application, start.version = last.end, last.reach, last.application, last.version
+		s.change(func(state *sessionState) { state.fullDue, state.runStart = last.fullDue, c.runs[len(c.runs)-1].first })
+	}
+	return err
+}
+
+// noteDamage reports whether err is about a damaged object. It then adds the object to damaged.
+func (s *session) noteDamage(damaged map[string]error, err error) bool {
+	var failure *objectError
+	if !errors.As(err, &failure) || !isDamaged(failure) {
+		return false
+	}
+	damaged[failure.name] = failure
+	s.Logger.Error("an object of the archive is damaged; `oarlock backup --check` shows what can still be restored", "error", err)
+	return true
+}
+
+// watch looks for an older archiver, and reports the archive's progress to the cluster.
+func (s *session) watch(ctx context.Context, seen tailSet) error {
+	objects := objectReader{store: s.store}
+	var reported time.Time
+	for sleep(ctx, watchIntervals*s.Interval) {
+		writers, err := seen.update(ctx, s.store)
+		if slices.ContainsFunc(writers, func(writer string) bool { return writer < s.writer }) {
+			return errStandBy
+		}
+		if state := s.load(); err == nil && !state.through.Equal(reported) {
+			var done bool
+			if done, err = s.reportProgress(ctx, &objects, state); done {
+				reported = state.through
+			}
+		}
+		if ctx.Err() == nil {
+			s.problems.note("record its progress in the cluster", err)
+		}
+	}
+	return errStopped
+}
+
+// reportProgress tells the cluster about the latest tail, if that can be read back and a full backup leads to it.
+func (s *session) reportProgress(ctx context.Context, objects *objectReader, state sessionState) (done bool, err error) {
+	if state.base.last == 0 || state.base.last < state.runStart || state.base.last > state.stored.last {
+		return false, nil
+	}
+	_, err = objects.describeFull(ctx, state.base)
+	if err == nil {
+		if err = objects.verifySegment(ctx, state.stored); isMissing(err) {
+			return false, nil // it was just merged
+		}
+	}
+	if isMissing(err) || isDamaged(err) {
+		signal(s.wakeKeeper)
+	}
+	if err != nil {
+		return false, err
+	}
+	return true, s.record(ctx, state.stored.last, state.through)
+}
+
+// record tells the cluster that all writes up to a time are archived.
+func (s *session) record(ctx context.Context, last raft.Index, through time.Time) error {
+	info := backup.Info{Cluster: s.owner.cluster, Snapshot: raft.SnapshotMeta{Group: s.owner.group}, Last: last, Taken: through}
+	if err := s.source.RecordBackup(ctx, info); err != nil {
+		return fmt.Errorf("entry %d is archived, but the cluster does not show that: %w", last, err)
+	}
+	return nil
+}

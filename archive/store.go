@@ -1,0 +1,194 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Store holds the objects of one archive. Names consist of letters, digits, '-' and '.', and are shorter than 200 bytes.
+//
+// Several goroutines and several processes call these methods at the same time. A call should return when ctx is done.
+// After an error, the archive repeats the call later; it does not assume that a failed Put or Delete had no effect.
+type Store interface {
+	// Put stores all bytes of from under a name, and replaces an object with that name. The object must appear as a
+	// whole or not at all, and be durable when Put returns nil. If reading fails, Put returns that error and stores
+	// nothing. sizeHint is an estimate of the most bytes that from yields.
+	Put(ctx context.Context, name string, from io.Reader, sizeHint int64) error
+	// Get opens an object. If there is none, the error matches fs.ErrNotExist.
+	Get(ctx context.Context, name string) (io.ReadCloser, error)
+	// List returns, in any order, the objects whose names begin with prefix. It includes every object that exists
+	// during the whole call. If the place of the archive does not exist, the error matches fs.ErrNotExist.
+	List(ctx context.Context, prefix string) ([]Object, error)
+	// Delete removes an object. Removing a missing object is not an error.
+	Delete(ctx context.Context, name string) error
+	// Sweep frees the space of Put calls whose process has crashed. A Put that is disturbed by it must fail.
+	Sweep(ctx context.Context) error
+	// String names the store in errors and log lines. It must not contain a secret.
+	String() string
+}
+
+// Object describes one object of a Store.
+type Object struct {
+	Name  string
+	Bytes int64
+}
+
+// Directory returns the Store that keeps each object as a file in a directory. The first Put creates the directory, but
+// not its parent, so that a missing mount is noticed. Only their owner can read the files.
+func Directory(path string) Store { return directory(path) }
+
+// IsDirectory reports whether a path that can name a backup file names a directory, and therefore an archive.
+func IsDirectory(path string) bool {
+	stat, err := os.Stat(path)
+	return err == nil && stat.IsDir()
+}
+
+// Expand replaces "{cluster}" in the location of an archive by a cluster id. A restored cluster has a new id, so it
+// then gets its own archive without a change to its configuration.
+func Expand(location string, cluster raft.ClusterID) string {
+	return strings.ReplaceAll(location, "{cluster}", cluster.String())
+}
+
+type directory string
+
+const (
+	partialSuffix = ".partial"
+	// partialIdleMax is how long a partial file may stay unchanged before Sweep assumes that its writer has crashed.
+	partialIdleMax = 10 * time.Minute
+	// syncBytes is how much data is written between two syncs. One sync of gigabytes would stall a log on the same disk.
+	syncBytes = 8 << 20
+)
+
+func (d directory) String() string { return string(d) }
+
+func (d directory) path(name string) string { return filepath.Join(string(d), name) }
+
+func (d directory) Put(ctx context.Context, name string, from io.Reader, _ int64) (err error) {
+	file, err := d.createPartial(name)
+	if err != nil {
+		return err
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, ignoreMissing(os.Remove(file.Name())))
+		}
+	}()
+	if err := errors.Join(copyAndSync(ctx, file, from), file.Close()); err != nil {
+		return err
+	}
+	if err := os.Rename(file.Name(), d.path(name)); err != nil {
+		return err
+	}
+	return syncDir(string(d))
+}
+
+func (d directory) createPartial(name string) (*os.File, error) {
+	pattern := "." + name + ".*" + partialSuffix
+	file, err := os.CreateTemp(string(d), pattern)
+	if !errors.Is(err, fs.ErrNotExist) {
+		return file, err
+	}
+	if err := os.Mkdir(string(d), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	if err := syncDir(filepath.Dir(filepath.Clean(string(d)))); err != nil {
+		return nil, err
+	}
+	return os.CreateTemp(string(d), pattern)
+}
+
+func copyAndSync(ctx context.Context, file *os.File, from io.Reader) error {
+	for ctx.Err() == nil {
+		n, err := io.Copy(file, io.LimitReader(from, syncBytes))
+		if err == nil {
+			err = file.Sync()
+		}
+		if err != nil || n < syncBytes {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
+func syncDir(path string) error {
+	if runtime.GOOS == "windows" { // Windows cannot sync a directory, and journals renames itself
+		return nil
+	}
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
+	file, err := os.Open(d.path(name))
+	if err != nil {
+		return nil, err
+	}
+	return file, nil
+}
+
+func (d directory) List(_ context.Context, prefix string) (objects []Object, err error) {
+	err = d.eachFile(prefix, func(file fs.FileInfo) error {
+		if !strings.HasPrefix(file.Name(), ".") {
+			objects = append(objects, Object{Name: file.Name(), Bytes: file.Size()})
+		}
+		return nil
+	})
+	return objects, err
+}
+
+func (d directory) eachFile(prefix string, use func(fs.FileInfo) error) error {
+	entries, err := os.ReadDir(string(d))
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if entry.IsDir() || !strings.HasPrefix(entry.Name(), prefix) {
+			continue
+		}
+		file, err := entry.Info()
+		if err == nil {
+			err = use(file)
+		}
+		if ignoreMissing(err) != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d directory) Delete(_ context.Context, name string) error {
+	return ignoreMissing(os.Remove(d.path(name)))
+}
+
+func (d directory) Sweep(context.Context) error {
+	return ignoreMissing(d.eachFile(".", func(file fs.FileInfo) error {
+		name := file.Name()
+		if !strings.HasSuffix(name, partialSuffix) || !IsObjectName(name[1:]) || time.Since(file.ModTime()) < partialIdleMax {
+			return nil
+		}
+		if err := os.Remove(d.path(name)); err != nil {
+			return fmt.Errorf("cannot remove a partial file: %w", err)
+		}
+		return nil
+	}))
+}
+
+func ignoreMissing(err error) error {
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	return err
+}

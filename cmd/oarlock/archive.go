@@ -1,0 +1,129 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+)
+
+func newArchive() *cobra.Command {
+	var o archive.Options
+	var group groupFlag
+	c := &cobra.Command{
+		Use:   "archive [CONFIG] DESTINATION",
+		Short: "Archive a running cluster, so that any second can be restored",
+		Long: "Follows the cluster until it is stopped, and keeps full backups and the log between them in DESTINATION:\n" +
+			"a directory or s3://BUCKET/PREFIX. {cluster} in DESTINATION stands for the cluster id. The command\n" +
+			"continues an existing archive, and keeps retrying while the cluster or DESTINATION is unavailable.\n\n" +
+			"An archive holds one group of one cluster, unencrypted. These commands read it:\n" +
+			"  oarlock backup --info DESTINATION\n" +
+			"  oarlock init CONFIG --from-backup DESTINATION --until TIME\n" +
+			"  oarlock rollback CONFIG DESTINATION --until TIME\n" +
+			"  oarlock backup --from-archive DESTINATION --until TIME FILE\n\n" +
+			"For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use ~/.aws/credentials. Set AWS_ENDPOINT_URL for a\n" +
+			"service other than Amazon's, and AWS_REGION for Amazon's.",
+		Args: func(c *cobra.Command, given []string) error {
+			if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
+				return exactArgs("DESTINATION")(c, nil)
+			}
+			return configAndFileArgs(c, given)
+		},
+		RunE: func(c *cobra.Command, a []string) error {
+			path, destination := configAndFile(a)
+			conf, err := loadConfig(path)
+			if err != nil {
+				return err
+			}
+			if err := applyArchiveDefaults(c, conf, &o); err != nil {
+				return withCode(exitUsage, err)
+			}
+			return runArchive(c.Context(), conf, destination, group, o)
+		},
+	}
+	c.Flags().DurationVar(&o.Retention, "retention", 0, "how far back states can be restored (default: archive.retention, 168h)")
+	c.Flags().DurationVar(&o.FullInterval, "full-interval", 0, "time between full backups (default: archive.full_interval, 24h)")
+	c.Flags().DurationVar(&o.Interval, "interval", 0, "time between writes of new entries (default: archive.interval, 1s)")
+	group.addTo(c, groupRequiredHelp)
+	return c
+}
+
+// applyArchiveDefaults takes the values of the flags that were not given from the configuration.
+func applyArchiveDefaults(c *cobra.Command, conf *config.Config, o *archive.Options) error {
+	for _, f := range []struct {
+		name       string
+		value      *time.Duration
+		configured time.Duration
+	}{
+		{"retention", &o.Retention, conf.Archive.Retention},
+		{"full-interval", &o.FullInterval, conf.Archive.FullInterval},
+		{"interval", &o.Interval, conf.Archive.Interval},
+	} {
+		if !c.Flags().Changed(f.name) {
+			*f.value = f.configured
+		} else if *f.value <= 0 {
+			return fmt.Errorf("--%s is %v; use a positive duration", f.name, *f.value)
+		}
+	}
+	return nil
+}
+
+func runArchive(ctx context.Context, conf *config.Config, destination string, group groupFlag, o archive.Options) (err error) {
+	if _, err := openStore(destination); err != nil { // report a mistake before waiting for the cluster
+		return err
+	}
+	log, err := openLog(conf, os.Stderr)
+	if err != nil {
+		return err
+	}
+	o.Logger = log.With(config.ComponentKey, "archive")
+	c, err := newAdminClient(conf, group.id)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.Close()) }()
+	ctx, stop := signalContext(ctx)
+	defer stop()
+	if destination, err = awaitCluster(ctx, c, destination, o.Logger); err != nil || ctx.Err() != nil {
+		return err
+	}
+	store, err := openStore(destination)
+	if err != nil {
+		return err
+	}
+	return archive.Run(ctx, c, store, o)
+}
+
+// awaitCluster waits until a server answers, and returns the destination with the cluster's id filled in. It returns no
+// error if ctx ends first.
+func awaitCluster(ctx context.Context, c *client.Client, destination string, log *slog.Logger) (string, error) {
+	for logged := false; ; logged = true {
+		err := requireSingleGroup(ctx, c)
+		if errors.Is(err, client.ErrSeveralGroups) {
+			return "", err
+		}
+		if err == nil {
+			cluster, _, failure := c.Identity(ctx)
+			if err = failure; err == nil {
+				return archive.Expand(destination, cluster), nil
+			}
+		}
+		if !logged && ctx.Err() == nil {
+			log.Warn("the archiver cannot reach the cluster; it will try again", "error", err)
+		}
+		select {
+		case <-time.After(time.Second):
+		case <-ctx.Done():
+			return "", nil
+		}
+	}
+}

@@ -1,0 +1,189 @@
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/offline"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+// isArchive reports whether an argument that can name a backup file names an archive instead.
+func isArchive(location string) bool {
+	return strings.Contains(location, "://") || location != stdioName && archive.IsDirectory(location)
+}
+
+// openStore returns the store at a location. It contacts nothing.
+func openStore(location string) (archive.Store, error) {
+	switch {
+	case strings.HasPrefix(location, s3store.Scheme):
+		store, err := s3store.Open(location, os.Getenv)
+		return store, withCode(exitUsage, err)
+	case strings.Contains(location, "://") || location == stdioName || location == "":
+		// The location is not quoted: a URL can contain a password.
+		return nil, withCode(exitUsage, errors.New("an archive is a directory or s3://BUCKET/PREFIX"))
+	case isFile(location):
+		return nil, withCode(exitUsage, fmt.Errorf("%s is a file, but an archive is a directory or s3://BUCKET/PREFIX", location))
+	}
+	return archive.Directory(location), nil
+}
+
+// openPoint returns the store at a location, and the point that the value of --until selects.
+func openPoint(location, until string) (archive.Store, archive.Point, error) {
+	o, err := (&restoreFlags{until: until}).parseUntil()
+	if err != nil {
+		return nil, archive.Point{}, err
+	}
+	store, err := openStore(location)
+	return store, archive.Point{Index: o.Until, Time: o.UntilTime, Skipped: func(err error) {
+		fmt.Fprintf(os.Stderr, "warning: used other objects instead of %v\n", err)
+	}}, err
+}
+
+// restoreFromArchive creates a member's data directory from an archive.
+func (f *restoreFlags) restoreFromArchive(conf *config.Config, id raft.ServerID) (info backup.Info, err error) {
+	store, at, err := openPoint(f.from, f.until)
+	if err != nil {
+		return info, err
+	}
+	err = archive.Read(context.Background(), store, at, func(from io.Reader) error {
+		info, err = conf.Restore(id, from, config.RestoreOptions{})
+		return err
+	})
+	return info, err
+}
+
+// rollbackFunc rolls a cluster back to a backup that was chosen before.
+type rollbackFunc func(context.Context, *client.Client, config.RollbackOptions) (raft.Index, error)
+
+// prepareRollback returns the rollback to a backup file or to one state of an archive.
+func prepareRollback(location, until string) (rollbackFunc, error) {
+	if !isArchive(location) {
+		machine, err := machineForBackup(location)
+		return func(ctx context.Context, c *client.Client, o config.RollbackOptions) (raft.Index, error) {
+			o.Machine = machine
+			return config.Rollback(ctx, c, location, o)
+		}, err
+	}
+	store, at, err := openPoint(location, until)
+	return func(ctx context.Context, c *client.Client, o config.RollbackOptions) (raft.Index, error) {
+		return offline.RollbackToArchive(ctx, c, store, at, offline.RollbackOptions(o), func(info backup.Info, o *offline.RollbackOptions) {
+			machine := kv.New()
+			if name, _ := machine.Application(); info.Application == name {
+				o.Machine = machine
+			}
+		})
+	}, err
+}
+
+// exportArchive writes one state of an archive to a backup file, or to standard output.
+func exportArchive(ctx context.Context, path string, f backupFlags) error {
+	store, at, err := openPoint(f.archive, f.until)
+	if err != nil {
+		return err
+	}
+	ctx, stop := signalContext(ctx)
+	defer stop()
+	var info backup.Info
+	write := func(to io.Writer) (err error) {
+		info, err = archive.Export(ctx, store, at, to)
+		return err
+	}
+	if path == stdioName {
+		out := bufio.NewWriter(os.Stdout)
+		err = write(out)
+		err = errors.Join(err, out.Flush())
+	} else {
+		err = createBackupFile(path, f.force, write)
+	}
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(os.Stderr, "wrote the state after entry %d, as of %s: %s\n", info.Last, formatExactTime(info.Taken), formatBytes(info.Bytes))
+	return nil
+}
+
+// describeArchive prints what an archive can restore. With --until, it describes that one state as a backup.
+func describeArchive(ctx context.Context, location string, f backupFlags) error {
+	store, at, err := openPoint(location, f.until)
+	if err != nil {
+		return err
+	}
+	if f.until != "" {
+		info, err := archive.Export(ctx, store, at, io.Discard)
+		if err != nil {
+			return err
+		}
+		return printBackup(info, f.check)
+	}
+	describe := archive.Describe
+	if f.check {
+		describe = archive.Check
+	}
+	info, err := describe(ctx, store)
+	if info.Objects == 0 {
+		return err
+	}
+	return errors.Join(printArchive(info, f.check && err == nil), err)
+}
+
+func printArchive(info archive.Info, verified bool) error {
+	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
+	if info.Group != raft.DefaultGroup {
+		fmt.Fprintf(w, "group\t%d\n", info.Group)
+	}
+	if info.Application != "" {
+		fmt.Fprintf(w, "application\t%s\n", describeApplication(info.Application, info.Version))
+	}
+	var previous archive.Range
+	for i, r := range info.Ranges {
+		if i > 0 {
+			fmt.Fprintf(w, "gap\tnothing can be restored between entry %d%s and entry %d%s\n",
+				previous.Last, timeInParentheses(previous.To), r.First, timeInParentheses(r.From))
+		}
+		fmt.Fprintf(w, "entries\t%d to %d: the state at any of them can be restored\n", r.First, r.Last)
+		if previous = r; !r.To.IsZero() {
+			fmt.Fprintf(w, "times\t%s to %s\n", formatExactTime(r.From), formatExactTime(r.To))
+		}
+	}
+	if previous.Last < info.Last {
+		fmt.Fprintf(w, "gap\tthe entries after %d%s cannot be restored: no full backup leads to them\n",
+			previous.Last, timeInParentheses(previous.To))
+	}
+	if n := len(info.Fulls); n > 0 {
+		newest := info.Fulls[n-1]
+		fmt.Fprintf(w, "full backups\t%d, the newest at entry %d%s\n", n, newest.Index, timeInParentheses(newest.Taken))
+	}
+	fmt.Fprintf(w, "stored\t%s in %d objects\n", formatBytes(info.Bytes), info.Objects)
+	for _, err := range info.Unreadable {
+		fmt.Fprintf(w, "unreadable\t%v\n", err)
+	}
+	if verified {
+		fmt.Fprintln(w, "verified\tall checksums match")
+	}
+	return w.Flush()
+}
+
+// formatExactTime formats a time with milliseconds, so that --until accepts the ends of a range.
+func formatExactTime(t time.Time) string { return t.UTC().Format("2006-01-02T15:04:05.999Z07:00") }
+
+func timeInParentheses(t time.Time) string {
+	if t.IsZero() {
+		return ""
+	}
+	return " (" + formatExactTime(t) + ")"
+}
