@@ -28,10 +28,15 @@ func TestRequestIsDeniedExactlyIfTheClientLacksItsRight(t *testing.T) {
 		c := New(f, Options{Authorizer: fixedRightAuthorizer(has)}, nil)
 		v := connectClient(t, c)
 		for m := wire.MethodHello; m <= wire.MethodLast; m++ {
+			if m.String() == "" { // not every number is in use
+				continue
+			}
 			r := wire.ClientRequest{ID: uint32(m), Method: m, Version: wire.ClientVersion, Group: 1, Body: []byte("x"), Check: wire.CheckNow}
 			switch m {
 			case wire.MethodSessionKeep, wire.MethodSessionClose:
 				r.Session = 77
+			case wire.MethodBackupRecord:
+				r.BackupIndex, r.BackupTime = 1, 1
 			case wire.MethodChangeMembership, wire.MethodPlanMembership:
 				r.Body = wire.AppendClientChange(nil, change)
 			}
