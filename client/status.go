@@ -66,6 +66,9 @@ type GroupStatus struct {
 	Removed bool
 	// StorageHung is true if writes to the server's disk are pending and none has completed for an election timeout.
 	StorageHung bool
+	// DiskFull is true if the server's disk has no space left except the reserve. ApplyHung is true if its state machine
+	// has work but has executed nothing for an election timeout. Servers older than 0.3.0 report neither.
+	DiskFull, ApplyHung bool
 	// Transferring is true while this server is transferring leadership. Successor is the target of the transfer, or 0
 	// if no target has been chosen yet.
 	Transferring bool
@@ -165,7 +168,7 @@ func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
 		Applied: raft.Index(g.Applied), Born: g.Born, Fenced: g.Fenced, Refusal: g.Refusal,
 		NoSnapshot: g.NoSnapshot, Removed: g.Removed, LostData: g.LostData, StorageHung: g.StorageHung, Transferring: g.Transferring,
 		Successor: raft.ServerID(g.Successor), Priority: uint8(min(g.Priority, math.MaxUint8)),
-		LastTerm: raft.Term(g.LastTerm), Election: g.Election,
+		LastTerm: raft.Term(g.LastTerm), Election: g.Election, DiskFull: g.DiskFull, ApplyHung: g.ApplyHung,
 		History: g.History, Applications: g.Applications, ApplicationRecorded: g.ApplicationRecorded,
 	}
 	if g.Upgrade != nil {

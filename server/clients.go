@@ -204,6 +204,7 @@ func (b clientBackend) clientGroup(id raft.GroupID, st GroupStatus) wire.ClientG
 	g.Membership = wire.ClientMembershipOf(raft.MembershipAt{Index: st.MembershipIndex, Membership: st.Membership})
 	g.StorageHung, g.Transferring, g.Successor, g.Priority = st.StorageHung, st.Transferring, uint64(st.Successor), uint64(st.Priority)
 	g.History, g.Applications, g.ApplicationRecorded = st.History, st.Applications, st.ApplicationRecorded
+	g.DiskFull, g.ApplyHung = st.Full, st.ApplyHung > 0
 	g.LastTerm, g.Election = uint64(st.LastTerm), electionText(st)
 	for _, p := range st.Progress {
 		g.Progress = append(g.Progress, clientProgress(p))

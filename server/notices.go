@@ -20,19 +20,28 @@ const (
 	topicCheck          noticeTopic = 8  // a wire.CheckNotice
 	topicProbe          noticeTopic = 16 // no value and no handler; only the sender's history and application matter
 	topicLastBackup     noticeTopic = 24 // a backupMark
+	topicSurvey         noticeTopic = 32 // a wire.SurveyRequest; the server handles it, not the replica
+	topicReport         noticeTopic = 33 // a wire.SurveyResponse; likewise
 )
 
 // sendNotice sends a notice to the server with the id and the store of `to`.
 func (r *replica) sendNotice(to raft.Member, topic noticeTopic, value any) {
-	body, err := wire.EncodeClientValue(value)
+	m, err := newNotice(r.group.ID, r.shared.identity.Server, to, topic, value)
 	if err != nil {
-		r.fail(fmt.Errorf("cannot encode a notice with topic %d: %w", topic, err))
+		r.fail(err)
 		return
 	}
-	r.work.Sends = append(r.work.Sends, raft.Message{
-		Type: raft.MessageNotice, Group: r.group.ID, From: r.shared.identity.Server, To: to.ID, ToStore: to.Store,
-		Notice: append([]byte{byte(topic)}, body...),
-	})
+	r.work.Sends = append(r.work.Sends, m)
+}
+
+func newNotice(group raft.GroupID, from raft.ServerID, to raft.Member, topic noticeTopic, value any) (raft.Message, error) {
+	body, err := wire.EncodeClientValue(value)
+	if err != nil {
+		return raft.Message{}, fmt.Errorf("cannot encode a notice with topic %d: %w", topic, err)
+	}
+	return raft.Message{
+		Type: raft.MessageNotice, Group: group, From: from, To: to.ID, ToStore: to.Store, Notice: append([]byte{byte(topic)}, body...),
+	}, nil
 }
 
 // handleNotice passes a notice to the handler of its topic.

@@ -154,8 +154,9 @@ func (s *Server) unopenedGroups() (unopened []raft.GroupID) {
 
 // expiries holds the expiry times that SetExpiry has recorded, by name.
 type expiries struct {
-	mu     sync.Mutex
-	byName map[string]time.Time
+	mu        sync.Mutex
+	byName    map[string]time.Time
+	lifetimes map[string]time.Duration
 }
 
 // SetExpiry records the expiry time of a resource that the server depends on, such as a certificate. Status and the
@@ -167,6 +168,7 @@ func (s *Server) SetExpiry(name string, at time.Time) {
 	defer e.mu.Unlock()
 	if at.IsZero() {
 		delete(e.byName, name)
+		delete(e.lifetimes, name)
 		return
 	}
 	if e.byName == nil {
@@ -175,8 +177,20 @@ func (s *Server) SetExpiry(name string, at time.Time) {
 	e.byName[name] = at
 }
 
-func (e *expiries) status() map[string]time.Time {
+// SetLifetime records the whole period of validity of a resource that SetExpiry has named, so that an alert can wait
+// longer for a short-lived one. It is safe for concurrent use.
+func (s *Server) SetLifetime(name string, lifetime time.Duration) {
+	e := &s.expiries
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return maps.Clone(e.byName)
+	if e.lifetimes == nil {
+		e.lifetimes = make(map[string]time.Duration)
+	}
+	e.lifetimes[name] = lifetime
+}
+
+func (e *expiries) status() (map[string]time.Time, map[string]time.Duration) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return maps.Clone(e.byName), maps.Clone(e.lifetimes)
 }

@@ -54,6 +54,7 @@ type Server struct {
 	logReads   atomic.Int32 // the calls of log_read that are reading
 	hub        eventHub
 	expiries   expiries
+	surveys    surveyState
 	stacks     stackSampler
 	callPool   sync.Pool
 	loggerDone chan struct{}
@@ -298,6 +299,10 @@ func (s *Server) trimTails(except *group) {
 func (s *Server) Receive(messages []raft.Message) {
 	var last *group
 	for i := range messages {
+		if isSurveyNotice(&messages[i]) {
+			s.handleSurveyNotice(&messages[i])
+			continue
+		}
 		g := s.group(messages[i].Group)
 		if g == nil {
 			s.strayMessages.Add(1)

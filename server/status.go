@@ -39,6 +39,7 @@ type Status struct {
 	Events    map[EventKind]uint64      // number of events of each kind, except EventTrace and EventDroppedEvents
 	Elections uint64                    // elections that this server has started
 	Expiries  map[string]time.Time      // when certificates expire (see SetExpiry)
+	Lifetimes map[string]time.Duration  // their whole periods of validity (see SetLifetime)
 	Room      *persistentlog.SpaceState // disk space on the log's file system, or nil if unknown
 }
 
@@ -74,7 +75,8 @@ type GroupStatus struct {
 	LostData bool
 	// NoSnapshot is the error that prevents the state machine from being restored from local storage, or nil.
 	NoSnapshot error
-	// Fenced is the error that stopped the replica, or nil if the replica is running.
+	// Fenced is the error that stopped the replica, or nil if the replica is running. A stopped replica reports
+	// itself as a follower that knows no leader.
 	Fenced error
 
 	// History identifies the group's bootstrap record; it is empty until the bootstrap is complete. Servers with
@@ -106,8 +108,9 @@ func (s *Server) Status() Status {
 		StrayMessages: s.strayMessages.Load(), Transport: s.options.Transport.Status(),
 		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.shared.problems.messages(),
 		Version: version(), Stopping: s.isStopping(), Latency: s.shared.latency.status(),
-		Expiries: s.expiries.status(), Events: s.hub.counts.status(), Elections: s.hub.counts.elections.Load(),
+		Events: s.hub.counts.status(), Elections: s.hub.counts.elections.Load(),
 	}
+	st.Expiries, st.Lifetimes = s.expiries.status()
 	if s.shared.space != nil {
 		st.Room = s.shared.space.lastState.Load()
 	}
@@ -140,6 +143,10 @@ func (r *replica) Status() GroupStatus {
 		Commands: r.applier.Commands(), TailBytes: r.tail.bytes, Inbox: r.bounds.inbox.Status(),
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
 		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration, Upgrade: r.upgradeStatus(),
+	}
+	if r.stopErr != nil { // The Node gets no more inputs, so it would report its last role for ever.
+		st.Role, st.Leader, st.Progress, st.Votes = raft.RoleFollower, 0, nil, nil
+		st.Lease, st.LeaseEnd, st.Transferring, st.Successor, st.ReadOnly = false, 0, false, 0, false
 	}
 	st.QueryPanics = r.applier.QueryPanics()
 	st.Checks = r.checkStatus()

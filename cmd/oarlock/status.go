@@ -27,6 +27,7 @@ func newStatus() *cobra.Command {
 		Short: "Show the state of every server",
 		Long: "Asks every server in CONFIG for the state of all its groups. The NOTE column is empty for a healthy server;\n" +
 			"otherwise it describes the problem and what to do. The command works without a majority.\n\n" +
+			"A verdict follows on standard error, such as \"2 of 3 servers up; one more failure stops the cluster\".\n\n" +
 			"The table also shows members that CONFIG does not list, but they do not affect the exit status. With TLS\n" +
 			"or --json, they are only named on standard error.\n\n" +
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
@@ -134,9 +135,10 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	view := newStatusView(answers, conflicts)
 	groups, leaderless := view.leaderlessGroups()
 	onlyDefault := len(withoutDefaultGroup(groups)) == 0
+	all := answers
 	show := func() error {
-		others := askUnlistedMembers(conf, answers, group, timeout)
-		err := newStatusView(sortAnswers(slices.Concat(answers, others)), conflicts).print()
+		all = sortAnswers(slices.Concat(answers, askUnlistedMembers(conf, answers, group, timeout)))
+		err := newStatusView(all, conflicts).print()
 		printUpgradeNotes(view)
 		for _, id := range leaderless {
 			if !onlyDefault {
@@ -159,6 +161,9 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	}
 	if denied := slices.IndexFunc(answers, func(a memberAnswer) bool { return errors.Is(a.err, client.ErrDenied) }); denied >= 0 {
 		return answers[denied].err
+	}
+	if len(conflicts) == 0 { // A count of servers would describe only one of the histories.
+		printVerdict(all, conf.Timing.ElectionTimeoutMax)
 	}
 	switch {
 	case !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.err == nil }):

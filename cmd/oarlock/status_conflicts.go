@@ -44,7 +44,7 @@ func noteTwoLeaders(replicas []replicaAnswer, notes map[replicaKey][]string) {
 	var leaders []replicaKey
 	var named []string
 	for _, r := range replicas {
-		// A stopped replica keeps reporting the role that it had when it stopped.
+		// In older versions, a stopped replica keeps reporting the role that it had when it stopped.
 		if r.status.Role == raft.RoleLeader.String() && r.status.Fenced == "" {
 			leaders = append(leaders, r.replicaKey)
 			named = append(named, fmt.Sprintf("server %d in term %d", r.server, r.status.Term))

@@ -57,5 +57,7 @@ func TestStatusOfReplicasThatHaveAllStopped(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, 2, strings.Count(text, "  stopped: Traceback: line 29 ValueError: bad\n"), text)
 	require.Equal(t, 2, strings.Count(text, "  starts no election: it has stopped after a failure\n"), text)
+	require.NotContains(t, text, " leader  ", "neither leads any more")
+	require.Equal(t, "stopped", view.Servers[0].Groups[0].Role)
 	require.Contains(t, view.Servers[0].Groups[0].Stopped, "\n\tline 29", "JSON keeps the lines")
 }

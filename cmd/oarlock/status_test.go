@@ -2,7 +2,9 @@ package main
 
 import (
 	"encoding/json"
+	"fmt"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,4 +43,23 @@ func TestJoinRequiresTheDirectoryOfANewFile(t *testing.T) {
 	c := newTestCluster(t, 1)
 	path := filepath.Join(t.TempDir(), "missing", "cluster.toml")
 	oarlock(t, "join", path, "2", "--from", c.member(1).Address).fails(t, exitUsage, "create its directory first")
+}
+
+func TestStatusPrintsTheVerdictOnStandardError(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 3)
+	prints := func(want string, code int, flags ...string) {
+		eventually(t, want, func() error {
+			e := oarlock(t, append([]string{"status", c.path}, flags...)...)
+			if e.code != code || !strings.Contains(e.stderr, want) || strings.Contains(e.stdout, " of 3 servers ") && code == 0 {
+				return fmt.Errorf("exit status %d: %s%s", e.code, e.stdout, e.stderr)
+			}
+			return nil
+		})
+	}
+	prints("3 of 3 servers up; the cluster survives one failure\n", 0, "--json")
+	c.nodes[3].kill()
+	prints("2 of 3 servers up; one more failure stops the cluster\n  server 3 is silent: it does not answer the leader\n", 0)
+	c.nodes[2].kill()
+	prints("1 of 3 servers reachable from here; the cluster is stopped, unless the others have a leader\n", exitFailed)
 }

@@ -26,7 +26,8 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  notes         the server's problems if it has no open group; otherwise they are in its first group\n\n" +
 	"Each group has:\n\n" +
 	"  group, role, term, leader, first, next, commit, applied\n" +
-	"                the columns of the table; leader is 0 if the server knows of no leader\n" +
+	"                the columns of the table; leader is 0 if the server knows of no leader; role is\n" +
+	"                leader, follower, pre-candidate, candidate or stopped\n" +
 	"  bootstrapped  false: the server is waiting for other initial members, or to be added\n" +
 	"  removed       true: the server is no longer a member\n" +
 	"  stopped       why the server's replica has stopped after a failure; empty if it is running\n" +
@@ -102,6 +103,9 @@ func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) st
 			if i == 0 { // The server's own problems are shown once, with its first group.
 				notes = append(notes, a.status.Troubles...)
 			}
+			if g.Fenced != "" { // Older servers keep reporting the role and the leader that they had when they stopped.
+				g.Role, g.Leader = "stopped", 0
+			}
 			s.Groups = append(s.Groups, groupView{
 				Group: g.Group, Role: g.Role, Term: g.Term, Leader: g.Leader, First: g.First, Next: g.Next, Commit: g.Commit, Applied: g.Applied,
 				Born: g.Born, Removed: g.Removed, Stopped: g.Fenced, Notes: notes,
@@ -118,7 +122,7 @@ func groupsByMember(answers []memberAnswer) map[raft.ServerID][]raft.GroupID {
 	groups := make(map[raft.ServerID][]raft.GroupID)
 	for _, a := range answers {
 		for _, g := range a.status.Groups {
-			if g.Role != raft.RoleLeader.String() {
+			if g.Role != raft.RoleLeader.String() || g.Fenced != "" {
 				continue
 			}
 			for _, m := range g.Membership.Membership.Members() {
@@ -149,7 +153,7 @@ func (v statusView) leaderlessGroups() (all, leaderless []raft.GroupID) {
 		all = append(all, s.Unopened...)
 		for _, g := range s.Groups {
 			all = append(all, g.Group)
-			led[g.Group] = led[g.Group] || g.Leader != 0 && g.Stopped == ""
+			led[g.Group] = led[g.Group] || g.Leader != 0
 		}
 	}
 	slices.Sort(all)

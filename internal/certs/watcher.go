@@ -27,7 +27,9 @@ type Watcher struct {
 	SetProblem func(name string, problem error)
 	// SetExpiry receives the expiry times of the certificate and of the authorities.
 	SetExpiry func(name string, at time.Time)
-	Logger    *slog.Logger
+	// SetLifetime receives their periods of validity. It may be nil.
+	SetLifetime func(name string, lifetime time.Duration)
+	Logger      *slog.Logger
 
 	mu     sync.Mutex
 	logged *credentials // the credentials that were last written to the log
@@ -63,8 +65,8 @@ func (w *Watcher) Check() {
 		w.logged = active
 	}
 	trusted := withoutSuperseded(active.trust.certs)
-	w.SetExpiry("tls.certificate", expires)
-	w.SetExpiry("tls.authorities", firstToExpire(trusted).NotAfter)
+	w.reportValidity("tls.certificate", firstToExpire(active.pair.chain))
+	w.reportValidity("tls.authorities", firstToExpire(trusted))
 	w.SetProblem("tls.client_address", f.owner.NoClients)
 	w.SetProblem("tls.revoked", f.revoked.report(w.Logger, active.pair.chain))
 	w.SetProblem("tls.files", errors.Join(rejected...))
@@ -82,6 +84,13 @@ func (w *Watcher) Check() {
 	w.SetProblem("tls.authorities.end", expiryWarning(f.paths.Authorities, trusted, now,
 		"add a new authority to the file on all servers and clients, then sign certificates with it; or remove "+
 			"this authority if no certificate needs it"))
+}
+
+func (w *Watcher) reportValidity(name string, c *x509.Certificate) {
+	if w.SetLifetime != nil {
+		w.SetLifetime(name, c.NotAfter.Sub(c.NotBefore))
+	}
+	w.SetExpiry(name, c.NotAfter)
 }
 
 // expiryThresholds are the remaining times at which an expiry is reported. A threshold is the shorter of before and the

@@ -66,8 +66,8 @@ var plan = []importRule{
 		"server/replicacore", "client/clientcore",
 	}},
 	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
-	{path: "internal/health", floor: 5, may: []string{"server", "raft"}},
-	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health"}},
+	{path: "internal/health", floor: 5, may: []string{"server", "raft", "internal/wire"}},
+	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health", "internal/wire"}},
 	{path: "internal/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/storefile", "internal/smallfile"}},
 	{path: "internal/certs", floor: 5, may: []string{"raft", "server", "internal/units", "internal/smallfile"}},
 	{path: "internal/node", floor: 5, may: []string{

@@ -1,5 +1,5 @@
-// Package health defines what counts as a problem of a server, and when a server is ready. The node, the monitoring
-// port and the oarlock command all use these definitions, so that they give the same answers.
+// Package health defines what counts as a problem of a server, when a server is ready, and how a cluster is judged. The
+// node, the monitoring port and the oarlock command all use these definitions, so that they give the same answers.
 package health
 
 import (

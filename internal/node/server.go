@@ -222,7 +222,7 @@ func (s *Server) startTasks(options server.Options) context.Context {
 		}
 	}
 	if s.certificates != nil {
-		s.certificates.SetProblem, s.certificates.SetExpiry = s.SetProblem, s.SetExpiry
+		s.certificates.SetProblem, s.certificates.SetExpiry, s.certificates.SetLifetime = s.SetProblem, s.SetExpiry, s.SetLifetime
 		s.watcherDone = make(chan struct{})
 		go func() {
 			defer close(s.watcherDone)

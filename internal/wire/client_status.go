@@ -79,6 +79,8 @@ type ClientGroup struct {
 	Progress     []ClientProgress `msgpack:"progress"`            // a leader's view of the others
 	LastTerm     uint64           `msgpack:"last_term,omitempty"` // the term of the log's last entry
 	Election     string           `msgpack:"election,omitempty"`  // election state; empty if there is a leader
+	DiskFull     bool             `msgpack:"disk_full,omitempty"`
+	ApplyHung    bool             `msgpack:"apply_hung,omitempty"`
 	// Old servers omit Upgrade and Checks.
 	Upgrade *UpgradeStatus `msgpack:"upgrade,omitempty"`
 	Checks  *CheckStatus   `msgpack:"checks,omitempty"`

@@ -1,0 +1,56 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// printVerdict prints the judgement of the cluster on standard error, because scripts read the table. It prints nothing
+// if no server has reported a group.
+func printVerdict(answers []memberAnswer, electionTimeout time.Duration) {
+	v := health.Judge(replicaReports(answers, electionTimeout))
+	if len(v.Groups) == 0 {
+		return
+	}
+	fmt.Fprintln(os.Stderr, v.Text)
+	for _, note := range v.Notes {
+		fmt.Fprintln(os.Stderr, "  "+note)
+	}
+}
+
+// replicaReports translates the answers into the reports that package health judges.
+func replicaReports(answers []memberAnswer, electionTimeout time.Duration) (reports []wire.ReplicaReport) {
+	memberOf := groupsByMember(answers)
+	for _, a := range answers {
+		if a.err != nil {
+			continue
+		}
+		for _, g := range a.status.Groups {
+			reports = append(reports, replicaReport(a.status, g, electionTimeout))
+		}
+		for _, id := range unopenedGroups(a.status, memberOf[a.id]) {
+			reports = append(reports, wire.ReplicaReport{Group: id, Server: a.status.Server, Store: a.status.Store, NotOpen: true})
+		}
+	}
+	return reports
+}
+
+func replicaReport(s client.Status, g client.GroupStatus, electionTimeout time.Duration) wire.ReplicaReport {
+	r := wire.ReplicaReport{
+		Group: g.Group, Server: s.Server, Store: s.Store, Membership: g.Membership, Term: uint64(g.Term), Leader: uint64(g.Leader),
+		Stopped: g.Fenced != "", LostData: g.LostData, StorageHung: g.StorageHung, DiskFull: g.DiskFull, ApplyHung: g.ApplyHung,
+		NoSnapshot: g.NoSnapshot != "", Quarantined: g.Checks.Quarantined || g.Checks.Replacing,
+	}
+	for _, p := range g.Progress {
+		r.Followers = append(r.Followers, wire.FollowerReport{
+			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= electionTimeout, Fetching: p.State == raft.ProgressSnapshot.String(),
+		})
+	}
+	return r
+}

@@ -1,0 +1,217 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A survey asks the other members for the state of their replicas, so that every server can judge the cluster (decision
+// 70). The server answers, not the replica, because a replica that has stopped or is not open handles no message.
+
+const (
+	// surveyTimeout is how long a survey waits for a server whose connection seems to work.
+	surveyTimeout = time.Second
+	// surveyGroupsMax is the number of groups that a survey asks about at once. The responses share a queue with
+	// heartbeats, and must not fill it.
+	surveyGroupsMax = 32
+)
+
+// surveyState holds a server's running surveys.
+type surveyState struct {
+	running sync.Map // from a survey's id to its chan wire.ReplicaReport
+	page    atomic.Pointer[string]
+}
+
+// storeKey identifies a server by its id and its store.
+type storeKey struct {
+	id    raft.ServerID
+	store raft.StoreID
+}
+
+// InternalSetPage records the address of this server's monitoring port, which surveys report. It exists for package
+// monitor, and is not covered by the compatibility guarantees.
+func (s *Server) InternalSetPage(address string) { s.surveys.page.Store(&address) }
+
+// InternalSurvey returns the reports of this server's replicas, and of the other members of their groups that answer.
+// It fails only if ctx ends. It exists for package monitor, and is not covered by the compatibility guarantees.
+func (s *Server) InternalSurvey(ctx context.Context) ([]wire.ReplicaReport, error) {
+	v := survey{s: s, skipped: make(map[storeKey]bool), hostAsked: make(map[storeKey]bool)}
+	for _, p := range s.options.Transport.Status().Peers {
+		v.skipped[storeKey{p.ID, p.Store}] = !p.Connected && !p.Visitor
+	}
+	for groups := range slices.Chunk(s.sortedGroups(), surveyGroupsMax) {
+		if err := v.ask(ctx, groups); err != nil {
+			return nil, err
+		}
+	}
+	return v.reports, nil
+}
+
+// survey is the state of one call of InternalSurvey.
+type survey struct {
+	s         *Server
+	skipped   map[storeKey]bool // servers that are not connected, or have not answered about earlier groups
+	hostAsked map[storeKey]bool
+	reports   []wire.ReplicaReport
+}
+
+// ask collects the reports about some groups.
+func (v *survey) ask(ctx context.Context, groups []*group) error {
+	id := rand.Uint64()
+	var requests []raft.Message
+	for _, g := range groups {
+		own := g.report()
+		if len(v.reports) == 0 {
+			own.Host = v.s.hostReport()
+		}
+		v.reports = append(v.reports, own)
+		if errors.Is(g.stopCause(), ErrClosed) {
+			continue
+		}
+		for _, m := range own.Membership.Membership.Members() {
+			if to := (storeKey{m.ID, m.Store}); m.ID != own.Server && !v.skipped[to] {
+				request := wire.SurveyRequest{Survey: id, Host: !v.hostAsked[to]}
+				requests, v.hostAsked[to] = v.s.appendNotice(requests, g.id, m, topicSurvey, &request), true
+			}
+		}
+	}
+	if len(requests) == 0 {
+		return nil
+	}
+	responses := make(chan wire.ReplicaReport, 2*len(requests)) // The network may duplicate a response.
+	v.s.surveys.running.Store(id, responses)
+	defer v.s.surveys.running.Delete(id)
+	v.s.options.Transport.Send(slices.Clone(requests))
+	timer := time.NewTimer(surveyTimeout)
+	defer timer.Stop()
+	for len(requests) > 0 {
+		select {
+		case r := <-responses:
+			asked := func(m raft.Message) bool { return m.Group == r.Group && m.To == r.Server && m.ToStore == r.Store }
+			if i := slices.IndexFunc(requests, asked); i >= 0 {
+				requests, v.reports = slices.Delete(requests, i, i+1), append(v.reports, r)
+			}
+		case <-timer.C:
+			for _, m := range requests {
+				v.skipped[storeKey{m.To, m.ToStore}] = true
+			}
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return nil
+}
+
+// appendNotice appends a notice from the server itself. If the value cannot be encoded, that is reported as an event.
+func (s *Server) appendNotice(to []raft.Message, group raft.GroupID, peer raft.Member, topic noticeTopic, value any) []raft.Message {
+	m, err := newNotice(group, s.shared.identity.Server, peer, topic, value)
+	if err != nil {
+		s.hub.publish([]Event{{Kind: EventProblem, Group: group, Err: err}})
+		return to
+	}
+	return append(to, m)
+}
+
+func isSurveyNotice(m *raft.Message) bool {
+	return m.Type == raft.MessageNotice && len(m.Notice) > 0 &&
+		(noticeTopic(m.Notice[0]) == topicSurvey || noticeTopic(m.Notice[0]) == topicReport)
+}
+
+// handleSurveyNotice answers a request, or passes a response to its survey.
+func (s *Server) handleSurveyNotice(m *raft.Message) {
+	if m.To != s.shared.identity.Server {
+		return
+	}
+	handle := s.receiveReport
+	if noticeTopic(m.Notice[0]) == topicSurvey {
+		handle = s.answerSurvey
+	}
+	if err := handle(m); err != nil {
+		err = fmt.Errorf("notice with topic %d: %w", m.Notice[0], err)
+		s.hub.publish([]Event{{Kind: EventDropped, Group: m.Group, Server: m.From, Err: err}})
+	}
+}
+
+func (s *Server) answerSurvey(m *raft.Message) error {
+	var request wire.SurveyRequest
+	if err := wire.DecodeClientValue(m.Notice[1:], &request); err != nil {
+		return err
+	}
+	response := wire.SurveyResponse{Survey: request.Survey, Report: wire.ReplicaReport{NotOpen: true}}
+	if g := s.group(m.Group); g != nil {
+		response.Report = g.report()
+	}
+	if raft.ServerID(response.Report.Leader) == m.To {
+		response.Membership = new(wire.ClientMembershipOf(response.Report.Membership))
+	}
+	if request.Host {
+		response.Report.Host = s.hostReport()
+	}
+	s.options.Transport.Send(s.appendNotice(nil, m.Group, senderOf(m), topicReport, &response))
+	return nil
+}
+
+func (s *Server) receiveReport(m *raft.Message) error {
+	var response wire.SurveyResponse
+	err := wire.DecodeClientValue(m.Notice[1:], &response)
+	report := response.Report
+	report.Group, report.Server, report.Store = m.Group, m.From, m.FromStore
+	if err == nil && response.Membership != nil {
+		report.Membership, err = response.Membership.MembershipAt()
+	}
+	if err != nil {
+		return err
+	}
+	if responses, running := s.surveys.running.Load(response.Survey); running {
+		select {
+		case responses.(chan wire.ReplicaReport) <- report:
+		default: // Notices may be lost.
+		}
+	}
+	return nil
+}
+
+func (s *Server) hostReport() *wire.HostReport {
+	h := &wire.HostReport{Version: version(), Problems: len(s.shared.problems.messages())}
+	if page := s.surveys.page.Load(); page != nil {
+		h.Page = *page
+	}
+	return h
+}
+
+func (g *group) report() wire.ReplicaReport {
+	g.turnMu.Lock()
+	defer g.turnMu.Unlock()
+	r := g.replica
+	st := r.Status()
+	report := wire.ReplicaReport{
+		Group: g.id, Server: r.shared.identity.Server, Store: r.shared.identity.Store,
+		Membership: raft.MembershipAt{Index: st.MembershipIndex, Membership: st.Membership},
+		Term:       uint64(st.Term), Leader: uint64(st.Leader),
+		Stopped: st.Fenced != nil, LostData: st.LostData, StorageHung: st.StorageHung, DiskFull: st.Full,
+		ApplyHung: st.ApplyHung > 0, NoSnapshot: st.NoSnapshot != nil, Quarantined: st.Checks.Quarantined || st.Checks.Replacing,
+	}
+	for _, p := range st.Progress {
+		program := r.upgrade.findProgram(p.ID, p.Store)
+		match := p.Match
+		if match <= 1 && st.First > 1 { // It has no position yet, and the indexes of a restored group do not begin at 1.
+			match = st.First - 1
+		}
+		report.Followers = append(report.Followers, wire.FollowerReport{
+			Server: uint64(p.ID), Store: p.Store, Silent: p.Silent >= r.group.ElectionTimeoutMax,
+			Fetching: p.State == raft.ProgressSnapshot, LostData: p.LostLog, DiskFull: p.Full,
+			Old: program != nil && program.old, Behind: uint64(max(st.Next-1, match) - match),
+		})
+	}
+	return report
+}
