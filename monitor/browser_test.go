@@ -2,17 +2,20 @@ package monitor_test
 
 import (
 	"context"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"os/exec"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/monitor"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -49,35 +52,52 @@ func renderPage(t *testing.T, chromium, address string) string {
 // maliciousAddress is a member address that attempts cross-site scripting.
 const maliciousAddress = "<script>document.title='owned'</script><img src=x onerror=document.title='owned'>:1"
 
+// recordResponses returns what server 1 answers on the page's routes, one minute after server 3 has crashed.
+func recordResponses(t *testing.T) (responses map[string]*httptest.ResponseRecorder) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		require.NoError(t, c.Settle(t.Context()))
+		h := monitor.Handler(c.Server(1), monitor.Options{})
+		time.Sleep(calmTime)
+		require.NoError(t, c.Crash(3))
+		for range 60 {
+			_, err := c.Propose(t.Context(), kv.Put([]byte("key"), []byte("value")))
+			require.NoError(t, err)
+			time.Sleep(time.Second)
+		}
+		responses = make(map[string]*httptest.ResponseRecorder)
+		for _, path := range []string{"/", "/page.js", "/plot.js", "/page.css", "/verdict", "/status", "/events", "/samples"} {
+			responses[path] = httptest.NewRecorder()
+			h.ServeHTTP(responses[path], httptest.NewRequest("GET", path+"?group=1", nil))
+		}
+	})
+	return responses
+}
+
 func TestPageShowsTheClusterAndEscapesHTML(t *testing.T) {
 	t.Parallel()
 	chromium := findChromium(t)
-	c := startCluster(t)
-	leader, err := c.Leader(t.Context())
-	require.NoError(t, err)
-	h := monitor.Handler(c.Server(leader), monitor.Options{})
+	responses := recordResponses(t)
 	web := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path != "/status" {
-			h.ServeHTTP(w, r)
+		recorded := responses[r.URL.Path]
+		if recorded == nil || r.FormValue("after") != "" {
+			_, _ = w.Write([]byte("[]"))
 			return
 		}
-		// The in-memory network rejects such an address, so the test inserts it into the status.
-		_, err := c.Propose(r.Context(), kv.Put([]byte("key"), []byte("value")))
-		if err != nil {
-			http.Error(w, err.Error(), http.StatusInternalServerError)
-			return
-		}
-		_, body := sendRequest(h, "GET", "/status")
-		_, _ = w.Write([]byte(strings.ReplaceAll(body, `"memnet:2"`, `"`+maliciousAddress+`"`)))
+		maps.Copy(w.Header(), recorded.Header())
+		// The in-memory network rejects such an address, so the test inserts it into the response.
+		_, _ = w.Write([]byte(strings.ReplaceAll(recorded.Body.String(), `"memnet:2"`, `"`+maliciousAddress+`"`)))
 	}))
 	defer web.Close()
 	document := renderPage(t, chromium, web.URL)
 	require.NotContains(t, document, "owned</title>")
 	require.NotContains(t, document, "<img")
 	require.Contains(t, document, "&lt;script&gt;document.title='owned'&lt;/script&gt;", "the address is there to read")
-	require.Contains(t, document, "<title>Server ", "the script of the page itself runs")
-	require.Contains(t, document, "No problems on this server.")
-	require.Contains(t, document, "memnet:3")
-	require.Contains(t, document, "replication</span>", "the plots are drawn")
-	require.Regexp(t, `<path class="s2" d="M[^"]*L`, document, "with a line")
+	require.Contains(t, document, "<title>Server 1<", "the script of the page itself runs")
+	require.Contains(t, document, `<section id="health" class="degraded">`)
+	require.Contains(t, document, ">2 of 3 servers up; one more failure stops the cluster<")
+	require.Contains(t, document, ">No backup is recorded.<")
+	require.Contains(t, document, `<span class="bad-text">Server 3 is silent: `, "as an event")
+	require.Contains(t, document, "<td>memnet:3</td><td>"+server.Version()+"</td>", "its last version is remembered")
+	require.Regexp(t, `id="p99"><svg[^>]*>(<[^p][^<]*)*<path class="s0"[^<]*</path><path class="s1" d="M[^"]*L`, document, "the past is plotted")
 }

@@ -81,6 +81,9 @@ func (s metricSink) collectServer(st *server.Status) {
 	for name, at := range st.Expiries {
 		s.send(certificateExpiry, float64(at.Unix()), name)
 	}
+	for name, lifetime := range st.Lifetimes {
+		s.send(certificateLifetime, lifetime.Seconds(), name)
+	}
 	t := &st.Transport
 	s.send(sentMessages, float64(t.SentMessages))
 	s.send(sentBytes, float64(t.SentBytes))
@@ -142,6 +145,7 @@ func (s metricSink) collectGroup(g *server.GroupStatus) {
 	s.send(snapshotIndex, float64(g.Snapshot), id)
 	s.send(snapshotBytes, float64(g.SnapshotBytes), id)
 	s.send(snapshotSeconds, g.SnapshotTook.Seconds(), id)
+	s.send(lastBackup, float64(max(g.LastBackup.Unix(), 0)), id)
 	s.send(commands, float64(g.Commands), id)
 	s.send(sessions, float64(g.Sessions), id)
 	s.send(members, float64(len(g.Membership.Voters)), id, "voter")

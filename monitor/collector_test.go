@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
@@ -57,12 +58,15 @@ func metricLines(t *testing.T, s *server.Server) []string {
 func TestLeaderAndFollowerReportTheirMetrics(t *testing.T) {
 	withCluster(t, func(t *testing.T, leader *server.Server, followers []*server.Server) {
 		leader.SetProblem("test", os.ErrDeadlineExceeded)
+		leader.SetLifetime("tls.certificate", time.Hour)
 		id := fmt.Sprint(leader.Status().Identity.Server)
 		of := func(name, labels string) string { return name + `{` + strings.ReplaceAll(labels, "ID", id) + `}` }
 		got := metricLines(t, leader)
 		for _, want := range []string{
 			of("oarlock_leader", `group="1",server="ID"`) + " 1",
 			of("oarlock_commands_total", `group="1",server="ID"`) + " 10",
+			of("oarlock_last_backup_timestamp_seconds", `group="1",server="ID"`) + " 0",
+			of("oarlock_lifetime_seconds", `name="tls.certificate",server="ID"`) + " 3600",
 			of("oarlock_troubles", `server="ID"`) + " 1",
 			of("oarlock_members", `group="1",role="voter",server="ID"`) + " 3",
 		} {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"strconv"
 	"strings"
 	"time"
 
@@ -13,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
@@ -24,12 +26,15 @@ type Options struct {
 }
 
 // Handler serves a server's monitoring page, metrics, status and health checks. It is read-only and requires neither
-// TLS nor a password, so anyone who can reach it can see the cluster's addresses and errors. The handler stays
-// subscribed to the server's events until the server stops.
+// TLS nor a password, so anyone who can reach it can see the cluster's addresses and errors. Until the server
+// stops, the handler records its events, and asks the other members for their state every few seconds.
 func Handler(s *server.Server, o Options) http.Handler {
 	registry := prometheus.NewRegistry()
 	registry.MustRegister(Collector(s), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	h := &handler{server: s, history: recordEvents(s), readiness: readinessChecker{server: s}}
+	h.judge = newJudge(s, h.history)
+	h.samples.before, h.samples.beforeAt = s.Status(), time.Now()
+	go h.observe()
 	routes := http.NewServeMux()
 	for route, file := range pageRoutes {
 		routes.Handle(route, file)
@@ -39,6 +44,8 @@ func Handler(s *server.Server, o Options) http.Handler {
 	routes.HandleFunc("/readyz", h.serveReadiness)
 	routes.HandleFunc("/status", h.serveStatus)
 	routes.HandleFunc("/events", h.serveEvents)
+	routes.HandleFunc("/verdict", h.serveVerdict)
+	routes.HandleFunc("/samples", h.serveSamples)
 	if o.Profiles {
 		routes.HandleFunc(profilesRoute, serveProfiles)
 	} else {
@@ -47,7 +54,7 @@ func Handler(s *server.Server, o Options) http.Handler {
 		})
 	}
 	routes.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		http.Error(w, fmt.Sprintf("no page %q; the pages are /, /metrics, /livez, /readyz, /status and /events", r.URL.Path), http.StatusNotFound)
+		http.Error(w, fmt.Sprintf("no page %q; the pages are /, /metrics, /livez, /readyz, /status, /verdict and /events", r.URL.Path), http.StatusNotFound)
 	})
 	return readOnlyRoutes(routes)
 }
@@ -77,6 +84,58 @@ type handler struct {
 	server    *server.Server
 	history   *eventHistory
 	readiness readinessChecker
+	judge     *judge
+	samples   sampleHistory
+}
+
+// surveysPerSample makes the handler notice a server that is silent for less than a sampleInterval.
+const surveysPerSample = 2
+
+// observe judges the cluster and takes samples until the server stops, so that a page has a past when it is opened.
+func (h *handler) observe() {
+	ctx, cancel := context.WithCancel(context.Background())
+	go func() {
+		<-h.server.Done()
+		cancel()
+	}()
+	ticker := time.NewTicker(sampleInterval / surveysPerSample)
+	defer ticker.Stop()
+	for surveys := 1; ; surveys++ {
+		select {
+		case <-ticker.C:
+		case <-ctx.Done():
+			return
+		}
+		view, err := h.judge.view(ctx)
+		if err != nil {
+			return // The server has stopped.
+		}
+		if surveys%surveysPerSample == 0 {
+			h.samples.add(time.Now(), h.server.Status(), view.Verdict)
+		}
+	}
+}
+
+func (h *handler) serveVerdict(w http.ResponseWriter, r *http.Request) {
+	view, err := h.judge.view(r.Context())
+	if err != nil {
+		http.Error(w, "no verdict: "+err.Error(), http.StatusServiceUnavailable)
+		return
+	}
+	writeJSON(w, view)
+}
+
+func (h *handler) serveSamples(w http.ResponseWriter, r *http.Request) {
+	group, err := strconv.ParseUint(r.FormValue("group"), 10, 64)
+	var after time.Time
+	if text := r.FormValue("after"); err == nil && text != "" {
+		after, err = time.Parse(time.RFC3339Nano, text)
+	}
+	if err != nil {
+		http.Error(w, fmt.Sprintf("%v; use /samples?group=ID, and optionally &after=TIME", err), http.StatusBadRequest)
+		return
+	}
+	writeJSON(w, h.samples.points(raft.GroupID(group), after))
 }
 
 // serveLiveness fails only if the server has stopped, because only then does a restart of the process help.

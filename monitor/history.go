@@ -1,10 +1,12 @@
 package monitor
 
 import (
+	"fmt"
 	"slices"
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -31,24 +33,27 @@ type eventRecord struct {
 	Role   string
 	Server raft.ServerID // the other server that the event concerns
 	Text   string        // the event's error message
+	// Sentence describes the whole event for people.
+	Sentence string
 }
 
 // recordEvents returns a history that receives the server's events until the server stops.
 func recordEvents(s *server.Server) *eventHistory {
 	h := new(eventHistory)
-	events := s.Events(eventBufferSize)
+	events, self := s.Events(eventBufferSize), s.Status().Identity.Server
 	go func() {
 		for e := range events.Events() {
 			if e.Kind != server.EventTrace {
-				h.add(newEventRecord(e, time.Now()))
+				h.add(newEventRecord(e, self, time.Now()))
 			}
 		}
 	}()
 	return h
 }
 
-func newEventRecord(e server.Event, at time.Time) eventRecord {
+func newEventRecord(e server.Event, self raft.ServerID, at time.Time) eventRecord {
 	n := eventRecord{Time: at, Kind: e.Kind.String(), Group: e.Group, Term: e.Term, Index: e.Index, Server: e.Server}
+	n.Sentence = describeEvent(e, self)
 	if e.Kind == server.EventRole {
 		n.Role = e.Role.String()
 	}
@@ -56,6 +61,14 @@ func newEventRecord(e server.Event, at time.Time) eventRecord {
 		n.Text = e.Err.Error()
 	}
 	return n
+}
+
+// newMemberRecord returns the event that another server has gone down or returned.
+func newMemberRecord(m health.Member, at time.Time) eventRecord {
+	if m.Up {
+		return eventRecord{Time: at, Kind: "server up", Server: m.ID, Sentence: fmt.Sprintf("Server %d is up again.", m.ID)}
+	}
+	return eventRecord{Time: at, Kind: "server down", Server: m.ID, Sentence: sentence(m.Note())}
 }
 
 func (h *eventHistory) add(n eventRecord) {

@@ -40,13 +40,14 @@ var (
 		name: "oarlock_stage_seconds", labels: []string{"stage"},
 		help: "Latency of commands by stage. The leader measures queue (arrival to append), replication (append to commit, including the disk write) and apply (commit to result). Every server measures disk (one synced write to the log).",
 	})
-	saves             = counter("saves", "Batches of Raft updates, such as entries and votes, saved to disk. Several batches can share one sync.")
-	syncs             = counter("syncs", "Writes to the Raft log, with one sync each.")
-	savedBytes        = counter("saved_bytes", "Bytes of log entries saved to disk.")
-	elections         = counter("elections", "Elections that this server has started.")
-	events            = counter("events", "Events by kind, such as leader, snapshot and trouble.", "kind")
-	certificateExpiry = gauge("expiry_timestamp_seconds", "When a certificate expires, in Unix time. The name label is tls.certificate for this server's certificate chain, and tls.authorities for the CA certificates.", "name")
-	logLinesLost      = counter("log_lines_lost", "Log lines that were dropped because the log output was too slow or could not be written.")
+	saves               = counter("saves", "Batches of Raft updates, such as entries and votes, saved to disk. Several batches can share one sync.")
+	syncs               = counter("syncs", "Writes to the Raft log, with one sync each.")
+	savedBytes          = counter("saved_bytes", "Bytes of log entries saved to disk.")
+	elections           = counter("elections", "Elections that this server has started.")
+	events              = counter("events", "Events by kind, such as leader, snapshot and trouble.", "kind")
+	certificateExpiry   = gauge("expiry_timestamp_seconds", "When a certificate expires, in Unix time. The name label is tls.certificate for this server's certificate chain, and tls.authorities for the CA certificates.", "name")
+	certificateLifetime = gauge("lifetime_seconds", "The whole period of validity of the certificate in oarlock_expiry_timestamp_seconds.", "name")
+	logLinesLost        = counter("log_lines_lost", "Log lines that were dropped because the log output was too slow or could not be written.")
 )
 
 // Metrics of the disk that the log is on.
@@ -103,6 +104,7 @@ var (
 	snapshotIndex   = gauge("snapshot_index", "Index of the last entry in the newest snapshot.", "group")
 	snapshotBytes   = gauge("snapshot_bytes", "Size of the newest snapshot.", "group")
 	snapshotSeconds = gauge("snapshot_seconds", "How long the last snapshot took.", "group")
+	lastBackup      = gauge("last_backup_timestamp_seconds", "The last good backup or archive holds every write that was acknowledged before this Unix time; 0 if there is none.", "group")
 	commands        = counter("commands", "Commands that the state machine has executed.", "group")
 	reads           = counter("reads", "Queries by consistency level.", "group", "consistency")
 	sessions        = gauge("sessions", "Open client sessions.", "group")

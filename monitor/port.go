@@ -70,7 +70,8 @@ func OpenPort(s *server.Server, address string, h http.Handler, logger *slog.Log
 	p := &Port{server: s, logger: cmp.Or(logger, slog.New(slog.DiscardHandler)), stop: stop}
 	p.httpServer = &http.Server{
 		Handler: h, ReadHeaderTimeout: 5 * time.Second, IdleTimeout: time.Minute, MaxHeaderBytes: 16 << 10,
-		ErrorLog: slog.NewLogLogger(p.logger.Handler(), slog.LevelDebug),
+		ConnState: (&connectionTable{open: make(map[net.Conn]connectionState)}).setState,
+		ErrorLog:  slog.NewLogLogger(p.logger.Handler(), slog.LevelDebug),
 	}
 	listener := p.listen(address)
 	p.running.Go(func() {
@@ -97,6 +98,7 @@ func (p *Port) listen(address string) net.Listener {
 		return nil
 	}
 	p.server.SetProblem(problemName, nil)
+	p.server.InternalSetPage(listener.Addr().String())
 	p.mu.Lock()
 	p.listenAddress = listener.Addr()
 	p.mu.Unlock()

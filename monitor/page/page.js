@@ -1,16 +1,14 @@
-// This script shows the status of one server, and fetches it again every two seconds. Strings from the cluster are
-// always inserted as text, never as HTML, because a member's address could contain a script.
+// This script shows the verdict on the cluster and the status of one server, and fetches them again every two seconds.
+// Strings from the cluster are always inserted as text, never as HTML, because a member's address could contain a script.
 import { Plot } from "./plot.js";
 
-const interval = 2000, span = 300000;
-const never = 9e18; // a duration of this many nanoseconds means "not at all"
+const interval = 2000, span = 900000;
 const byId = (id) => document.getElementById(id);
 
 const count = new Intl.NumberFormat("en", { maximumFractionDigits: 1, notation: "compact" });
 const number = (n) => count.format(n);
 
-// A server that has no position yet is counted from the start of the log: a restored group's indexes do not begin at 1.
-const entriesBehind = (group, to, from) => Math.max(0, to - (from || group.first - 1));
+const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
 function duration(seconds) {
   if (seconds === 0) return "0";
@@ -32,13 +30,14 @@ function element(name, text, className) {
   return node;
 }
 
+const stages = ["queue", "disk", "replication", "apply"];
 const plots = {
-  latency: new Plot(byId("latency"), duration),
+  median: new Plot(byId("median"), duration),
+  p99: new Plot(byId("p99"), duration),
   throughput: new Plot(byId("throughput"), number),
   lag: new Plot(byId("lag"), number),
 };
-const points = { latency: [], throughput: [], lag: [] };
-let before = null;
+let samples = { group: null, list: [] };
 
 // roleOf returns the server's role in a group, for display.
 function roleOf(status, group) {
@@ -48,51 +47,59 @@ function roleOf(status, group) {
   return group.role;
 }
 
-// waitingNotes describes what a group waits for. The server does not list these passing states among its problems.
-function waitingNotes(group) {
-  if (!group.born) return ["Not bootstrapped yet: this server waits for the other initial members, or to be added."];
-  if (!group.leader && !group.removed) return ["No leader is known: writes and linearizable reads are unavailable here."];
-  return [];
+// showHealth shows a verdict and the notes below it. An unchanged text is left alone, so that a screen reader does not
+// repeat it.
+function showHealth(level, verdict, notes) {
+  byId("health").className = level;
+  const lines = [element("p", capital(verdict), "verdict"), ...notes.map((text) => element("p", text))];
+  if (byId("findings").textContent !== lines.map((p) => p.textContent).join("")) byId("findings").replaceChildren(...lines);
 }
 
-function showHealth(list) {
-  const section = byId("health");
-  section.className = list.length ? "bad" : "";
-  section.replaceChildren(...(list.length ? list : ["No problems on this server."]).map((text) => element("p", text)));
+function showVerdict(status, cluster) {
+  const problems = status.problems.map((text) => `This server: ${text}`);
+  for (const s of cluster.servers) {
+    if (s.problems && s.id !== status.identity.server) {
+      problems.push(`Server ${s.id} reports ${s.problems === 1 ? "a problem" : `${s.problems} problems`}; see its page or \`oarlock status\`.`);
+    }
+  }
+  if (status.groups.some((g) => !g.born)) problems.push("This server waits for the other initial members, or to be added.");
+  const level = cluster.level === "ok" && problems.length ? "degraded" : cluster.level;
+  showHealth(level, cluster.text, [...cluster.notes.map((text) => `${capital(text)}.`), ...problems]);
 }
 
-function showMembers(status, group) {
-  const self = status.identity.server, leads = group.role === "leader";
-  const progress = new Map();
-  for (const p of group.progress ?? []) if (!p.left && !(progress.get(p.id)?.silent < p.silent)) progress.set(p.id, p);
-  const peers = new Map((status.transport.peers ?? []).filter((p) => !p.visitor).map((p) => [p.id, p]));
-  byId("view").textContent = leads ? "As this server sees them, which is the leader." :
-    `As this server sees them.${group.leader ? ` The leader, server ${group.leader}, knows how far each of them is.` : ""}`;
-  const seen = new Set();
-  const rows = [["voter", group.membership.voters], ["voter", group.membership.outgoing], ["learner", group.membership.learners]]
-    .flatMap(([role, list]) => (list ?? []).map((m) => [role, m]))
-    .filter(([, m]) => !seen.has(m.id) && seen.add(m.id))
-    .sort((a, b) => a[1].id - b[1].id)
-    .map(([role, m]) => {
-      const p = progress.get(m.id), peer = peers.get(m.id);
-      let behind = "", state = "", bad = false;
-      if (m.id === self) {
-        behind = number(entriesBehind(group, group.commit, group.applied));
-        state = "this server";
-      } else if (leads && p) {
-        behind = number(entriesBehind(group, group.next - 1, p.match));
-        bad = p.silent > 3e9;
-        state = p.silent > never ? "has not answered" : bad ? `silent for ${duration(p.silent / 1e9)}` : p.state === "snapshot" ? "fetches a snapshot" : "follows";
-      } else if (peer) {
-        bad = !peer.connected;
-        state = peer.connected ? "connected" : `not connected${peer.error ? `: ${peer.error}` : ""}`;
-      }
-      const row = element("tr");
-      row.append(element("td", m.id), element("td", m.id === group.leader ? "leader" : role), element("td", m.address),
-        element("td", behind, "number"), element("td", state, bad ? "bad-text" : ""));
-      return row;
-    });
-  byId("members").replaceChildren(...rows);
+// showBackup shows the oldest of the groups' last backups. now is the server's time, because the browser's may be wrong.
+function showBackup(groups, now) {
+  const oldest = groups.reduce((a, b) => new Date(b.last_backup) < new Date(a.last_backup) ? b : a);
+  const at = new Date(oldest.last_backup), of = groups.length > 1 ? ` of group ${oldest.group}` : "";
+  byId("backup").textContent = at > 0 ?
+    `Last good backup${of}: ${duration(Math.max(1, Math.round((now - at) / 1000)))} ago, ${at.toLocaleString("en-GB", { dateStyle: "medium", timeStyle: "medium" })}.` :
+    `No backup${of} is recorded.`;
+}
+
+function memberRow(member, server, self) {
+  const name = element("td"), row = element("tr");
+  if (member.id !== self && server?.page) {
+    const link = element("a", `Server ${member.id}`);
+    link.href = server.page;
+    name.append(link);
+  } else {
+    name.textContent = `Server ${member.id}`;
+  }
+  if (member.id === self) name.append(" ", element("small", "(this one)"));
+  const state = member.defect.replace(/^is /, "") || "up";
+  row.append(name, element("td", member.role), element("td", member.address),
+    element("td", member.old ? "0.2.0 or earlier" : server?.version ?? "unknown"),
+    element("td", member.behind === null ? "" : number(member.behind), "number"),
+    element("td", state, !member.defect ? "good-text" : member.up || member.unknown ? "warn-text" : "bad-text"));
+  return row;
+}
+
+function showMembers(status, cluster, group) {
+  const judged = cluster.groups.find((g) => g.group === group.group);
+  byId("view").hidden = status.groups.length < 2;
+  byId("view").textContent = `Group ${group.group}: ${judged?.text ?? "this server is not a member"}.`;
+  byId("members").replaceChildren(...(judged?.members ?? []).map((m) =>
+    memberRow(m, cluster.servers.find((s) => s.id === m.id), status.identity.server)));
 }
 
 function showFacts(status, group) {
@@ -118,31 +125,16 @@ function showFacts(status, group) {
   }));
 }
 
-// mean returns the average of the durations measured since the previous status, or null if there were none.
-function mean(now, then) {
-  const n = now.count - then.count;
-  return n > 0 ? (now.sum - then.sum) / n / 1e9 : null;
-}
-
-function addPoints(status, group, at) {
-  const lag = { "this server": entriesBehind(group, group.commit, group.applied) };
-  if (group.role === "leader") for (const p of group.progress ?? []) if (!p.left) lag[`server ${p.id}`] = entriesBehind(group, group.next - 1, p.match);
-  points.lag.push({ at, values: lag });
-  const old = before?.groups.find((g) => g.group === group.group);
-  const seconds = (at - before?.at) / 1000;
-  if (old && status.elections >= before.elections && group.commands >= old.commands && seconds > 0) { // else it was started again
-    const latency = {}, reads = (g) => g.reads.linearizable + g.reads.lease + g.reads.bounded + g.reads.stale;
-    for (const stage of ["queue", "disk", "replication", "apply"]) latency[stage] = mean(status.latency[stage], before.latency[stage]);
-    points.latency.push({ at, values: latency });
-    points.throughput.push({ at, values: {
-      "commands/s": (group.commands - old.commands) / seconds, "queries/s": (reads(group) - reads(old)) / seconds,
-      "syncs/s": (status.save_calls - before.save_calls) / seconds } });
-  }
-  before = { ...status, at };
-  for (const name in points) {
-    points[name] = points[name].filter((p) => at - p.at <= span);
-    plots[name].show([...new Set(points[name].flatMap((p) => Object.keys(p.values)))], points[name], span);
-  }
+// showPlots adds the samples that the server has taken since the last call.
+async function showPlots(group, now) {
+  if (samples.group !== group) samples = { group, list: [] };
+  const mine = samples, last = mine.list.at(-1);
+  const fresh = await get(`samples?group=${group}${last ? `&after=${encodeURIComponent(last.time)}` : ""}`);
+  if (mine !== samples || mine.list.at(-1) !== last) return; // another call was faster
+  mine.list = [...mine.list, ...fresh].filter((s) => now - new Date(s.time) <= span);
+  const lagging = [...new Set(mine.list.flatMap((s) => Object.keys(s.lag)))].sort((a, b) => a.localeCompare(b, "en", { numeric: true }));
+  const lines = { median: stages, p99: stages, throughput: ["commands", "queries", "syncs"], lag: lagging };
+  for (const name in plots) plots[name].show(lines[name], mine.list.map((s) => ({ at: +new Date(s.time), values: s[name] })), span, +now);
 }
 
 function chooseGroup(groups) {
@@ -153,16 +145,13 @@ function chooseGroup(groups) {
   return groups.find((g) => g.group === chosen) ?? groups[0];
 }
 
-function showEvents(events) {
+function showEvents(events, now, severalGroups) {
   byId("events").replaceChildren(...events.map((e) => {
-    const item = element("li"), text = [e.kind];
-    if (e.role) text.push(`now ${e.role}`);
-    if (e.server) text.push(`server ${e.server}`);
-    if (e.term) text.push(`term ${e.term}`);
-    if (e.index) text.push(`entry ${e.index}`);
-    const time = element("time", new Date(e.time).toLocaleTimeString("en-GB"));
+    const item = element("li"), at = new Date(e.time);
+    const day = at.toDateString() === now.toDateString() ? "" : `${at.toLocaleDateString("en-GB", { day: "numeric", month: "short" })} `;
+    const time = element("time", day + at.toLocaleTimeString("en-GB"));
     time.dateTime = e.time;
-    item.append(time, element("span", text.join(", ") + (e.text ? `: ${e.text}` : "")));
+    item.append(time, element("span", (severalGroups && e.group ? `Group ${e.group}: ` : "") + e.sentence, e.kind === "server down" ? "bad-text" : ""));
     return item;
   }));
   if (!events.length) byId("events").append(element("li", "None yet."));
@@ -176,33 +165,28 @@ async function get(path) {
 
 async function refresh() {
   try {
+    const cluster = await get("verdict"), now = new Date(cluster.time); // first, because it can add an event
     const [status, events] = await Promise.all([get("status"), get("events")]);
     byId("name").textContent = document.title = `Server ${status.identity.server}`;
     byId("about").textContent = `oarlock ${status.version}, cluster ${status.identity.cluster}`;
-    showEvents(events);
-    if (!status.groups?.length) {
-      showHealth([...status.problems, "This server has no group yet."]);
-      return;
-    }
+    showVerdict(status, cluster);
+    showEvents(events, now, status.groups.length > 1);
+    if (!status.groups.length) return;
     const group = chooseGroup(status.groups), role = roleOf(status, group);
     byId("role").textContent = role;
     byId("role").className = `role ${role}`;
-    showHealth([...status.problems, ...waitingNotes(group)]);
-    showMembers(status, group);
+    showBackup(status.groups, now);
+    showMembers(status, cluster, group);
     showFacts(status, group);
-    addPoints(status, group, Date.now());
+    await showPlots(group.group, now);
   } catch (error) {
     byId("role").textContent = "unreachable";
     byId("role").className = "role unreachable";
-    showHealth([`The server does not answer: ${error.message}. What you see below is old.`]);
+    showHealth("unknown", "this server does not answer, so the state of the cluster is unknown", [`What you see below is old (${error.message}).`]);
   }
 }
 
-byId("group").addEventListener("change", () => {
-  for (const name in points) points[name] = [];
-  before = null;
-  refresh();
-});
+byId("group").addEventListener("change", refresh);
 
 for (;;) {
   await refresh();

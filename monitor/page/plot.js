@@ -1,7 +1,7 @@
 // This script draws line charts over time as SVG. The colours come from page.css, so they follow the colour scheme.
 
 const space = "http://www.w3.org/2000/svg";
-const edge = { left: 46, right: 6, top: 8, bottom: 18 };
+const edge = { left: 52, right: 6, top: 8, bottom: 18 };
 
 function shape(name, attributes, text) {
   const node = document.createElementNS(space, name);
@@ -33,19 +33,18 @@ export class Plot {
     new ResizeObserver(() => this.draw()).observe(this.svg);
   }
 
-  show(names, points, span) {
-    [this.names, this.points, this.span] = [names, points, span];
+  // show draws the points of the span of milliseconds that ends at end.
+  show(names, points, span, end) {
+    [this.names, this.points, this.span, this.end] = [names, points, span, end];
     this.draw();
   }
 
   point(event) {
     const box = this.svg.getBoundingClientRect();
     const share = (event.clientX - box.left - edge.left) / (box.width - edge.left - edge.right);
-    this.cursor = this.end() - (1 - Math.min(1, Math.max(0, share))) * this.span;
+    this.cursor = this.end - (1 - Math.min(1, Math.max(0, share))) * this.span;
     this.draw();
   }
-
-  end() { return this.points.length ? this.points[this.points.length - 1].at : 0; }
 
   // read returns the point whose values the legend shows.
   read() {
@@ -55,11 +54,11 @@ export class Plot {
 
   draw() {
     const width = this.svg.clientWidth, height = this.svg.clientHeight;
-    if (!width || !height) return;
+    if (!width || !height || !this.span) return;
     this.svg.setAttribute("viewBox", `0 0 ${width} ${height}`);
     const inner = { width: width - edge.left - edge.right, height: height - edge.top - edge.bottom };
     const top = ceiling(Math.max(0, ...this.points.flatMap((p) => Object.values(p.values)).filter((v) => v !== null)));
-    const x = (at) => edge.left + inner.width * (1 - (this.end() - at) / this.span);
+    const x = (at) => edge.left + inner.width * (1 - (this.end - at) / this.span);
     const y = (value) => edge.top + inner.height * (1 - value / top);
     const parts = [];
     for (const share of [0, 0.5, 1]) {
@@ -73,7 +72,7 @@ export class Plot {
       let path = "", drawing = false;
       for (const p of this.points) {
         const value = p.values[name] ?? null;
-        if (value !== null) path += `${drawing ? "L" : "M"}${x(p.at).toFixed(1)} ${y(value).toFixed(1)}`;
+        if (value !== null) path += `${drawing ? "L" : "M"}${x(p.at).toFixed(1)} ${y(value).toFixed(1)}${drawing ? "" : "h0"}`; // h0 draws a lone point
         drawing = value !== null;
       }
       parts.push(shape("path", { class: `s${place % 5}`, d: path || "M0 0" }));
@@ -91,7 +90,7 @@ export class Plot {
     this.legend.replaceChildren(...this.names.flatMap((name, place) => {
       const mark = document.createElement("b"), label = document.createElement("span"), value = document.createElement("span");
       mark.className = `s${place % 5}`;
-      label.textContent = name;
+      label.textContent = name.replace("_", " ");
       value.className = "number";
       const now = read?.values[name] ?? null;
       value.textContent = now === null ? "–" : this.format(now);

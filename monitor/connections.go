@@ -1,0 +1,74 @@
+package monitor
+
+import (
+	"net"
+	"net/http"
+	"sync"
+	"time"
+)
+
+// evictAfter is how long a connection may stay in a state before it must give up its place. A client opens a new
+// connection if an idle one is gone. A new connection needs time to send its request, and /readyz to answer it.
+var evictAfter = map[http.ConnState]time.Duration{
+	http.StateIdle: 0, http.StateNew: 250 * time.Millisecond, http.StateActive: time.Second,
+}
+
+// connectionTable keeps one of a port's connectionsMax places free. Otherwise clients that merely stay connected would
+// lock out the health checks, and a supervisor would restart a healthy server.
+type connectionTable struct {
+	mu    sync.Mutex
+	open  map[net.Conn]connectionState
+	retry *time.Timer
+}
+
+type connectionState struct {
+	evictAt time.Time // from when the connection may be closed
+	active  bool
+}
+
+// precedes reports whether c must be closed before o. A running request, such as a profile, is the last resort.
+func (c connectionState) precedes(o connectionState) bool {
+	if c.active != o.active {
+		return o.active
+	}
+	return c.evictAt.Before(o.evictAt)
+}
+
+// setState is the http.Server's ConnState.
+func (t *connectionTable) setState(conn net.Conn, state http.ConnState) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	_, known := t.open[conn]
+	if grace, open := evictAfter[state]; !open {
+		delete(t.open, conn)
+	} else if known || state == http.StateNew { // An evicted connection can still report a state.
+		t.open[conn] = connectionState{time.Now().Add(grace), state == http.StateActive}
+	}
+	t.evict()
+}
+
+// evict closes one connection if the port is full. The caller holds t.mu.
+func (t *connectionTable) evict() {
+	if t.retry != nil {
+		t.retry.Stop()
+	}
+	if len(t.open) < connectionsMax {
+		return
+	}
+	var first net.Conn
+	for conn, c := range t.open {
+		if first == nil || c.precedes(t.open[first]) {
+			first = conn
+		}
+	}
+	if wait := time.Until(t.open[first].evictAt); wait > 0 {
+		t.retry = time.AfterFunc(wait, func() {
+			t.mu.Lock()
+			defer t.mu.Unlock()
+			t.evict()
+		})
+		return
+	}
+	delete(t.open, first)
+	_ = first.Close() // It fails only if the connection has just been closed.
+}

@@ -1,0 +1,156 @@
+package monitor
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"net"
+	"net/netip"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// verdictAgeMax is how long a verdict is reused, so that many open pages cause no more surveys than one.
+const verdictAgeMax = time.Second
+
+// clusterView is the response of /verdict.
+type clusterView struct {
+	health.Verdict
+	Time    time.Time
+	Servers []serverView
+}
+
+// serverView describes a server that has reported since this one started.
+type serverView struct {
+	ID       raft.ServerID
+	Version  string // as last reported
+	Page     string // the URL of its page, or empty if none is known
+	Problems int    // 0 while it sends no report
+}
+
+// judge surveys the cluster for one server, and records an event when another server goes down or returns.
+type judge struct {
+	server *server.Server
+	self   raft.ServerID
+	events *eventHistory
+
+	turn    chan struct{} // a semaphore that guards the fields below; unlike a mutex, a request can stop waiting for it
+	latest  clusterView
+	servers map[raft.ServerID]serverView
+	wasUp   map[raft.ServerID]bool // has no key for a server that was never seen up
+}
+
+func newJudge(s *server.Server, events *eventHistory) *judge {
+	return &judge{
+		server: s, self: s.Status().Identity.Server, events: events, turn: make(chan struct{}, 1),
+		servers: make(map[raft.ServerID]serverView), wasUp: make(map[raft.ServerID]bool),
+	}
+}
+
+// view returns a current verdict. It fails only if ctx ends.
+func (j *judge) view(ctx context.Context) (clusterView, error) {
+	select {
+	case j.turn <- struct{}{}:
+		defer func() { <-j.turn }()
+	case <-ctx.Done():
+		return clusterView{}, ctx.Err()
+	}
+	if time.Since(j.latest.Time) < verdictAgeMax {
+		return j.latest, nil
+	}
+	reports, err := j.server.InternalSurvey(ctx)
+	if err != nil {
+		return clusterView{}, err
+	}
+	verdict := health.Judge(withoutFormerGroups(j.server, reports))
+	members := membersByID(verdict)
+	j.updateServers(members, reports)
+	j.recordChanges(members)
+	j.latest = clusterView{Verdict: verdict, Time: time.Now(), Servers: slices.SortedFunc(maps.Values(j.servers),
+		func(a, b serverView) int { return cmp.Compare(a.ID, b.ID) })}
+	return j.latest, nil
+}
+
+// withoutFormerGroups leaves out the groups that the server was removed from, unless it is in no other group. Its
+// membership of such a group is out of date.
+func withoutFormerGroups(s *server.Server, reports []wire.ReplicaReport) []wire.ReplicaReport {
+	kept := slices.DeleteFunc(slices.Clone(reports), func(r wire.ReplicaReport) bool {
+		g, _ := s.GroupStatus(r.Group)
+		return g.Removed
+	})
+	if len(kept) == 0 {
+		return reports
+	}
+	return kept
+}
+
+// membersByID returns one judgement for each server. A server counts as up if it is up in any group.
+func membersByID(v health.Verdict) map[raft.ServerID]health.Member {
+	members := make(map[raft.ServerID]health.Member)
+	for _, g := range v.Groups {
+		for _, m := range g.Members {
+			if other, seen := members[m.ID]; !seen || m.Up && !other.Up {
+				members[m.ID] = m
+			}
+		}
+	}
+	return members
+}
+
+func (j *judge) updateServers(members map[raft.ServerID]health.Member, reports []wire.ReplicaReport) {
+	for id, s := range j.servers {
+		s.Problems = 0
+		j.servers[id] = s
+		if m, member := members[id]; !member || m.Old {
+			delete(j.servers, id)
+		}
+	}
+	for _, r := range reports {
+		if h := r.Host; h != nil {
+			j.servers[r.Server] = serverView{r.Server, h.Version, pageURL(h.Page, members[r.Server].Address), h.Problems}
+		}
+	}
+}
+
+func (j *judge) recordChanges(members map[raft.ServerID]health.Member) {
+	maps.DeleteFunc(j.wasUp, func(id raft.ServerID, _ bool) bool { return members[id].ID == 0 })
+	for _, id := range slices.Sorted(maps.Keys(members)) {
+		m := members[id]
+		wasUp, seen := j.wasUp[id]
+		_, reports := j.servers[id]
+		switch {
+		case id == j.self, m.Up == wasUp:
+			continue
+		case m.Unknown && !reports: // An old server never reports, so its silence means nothing.
+			continue
+		case seen:
+			j.events.add(newMemberRecord(m, time.Now()))
+		}
+		j.wasUp[id] = m.Up
+	}
+}
+
+// pageURL returns the URL of the page of a server that has the given address for Raft traffic, and whose monitoring
+// port listens on listen. It is empty if that port is only for the loopback interface of another machine.
+func pageURL(listen, address string) string {
+	port, err := netip.ParseAddrPort(listen)
+	if err != nil {
+		return ""
+	}
+	host, _, err := net.SplitHostPort(address)
+	ip, _ := netip.ParseAddr(host) // A name leaves ip invalid.
+	switch {
+	case port.Addr().IsUnspecified() && err == nil:
+		_, number, _ := net.SplitHostPort(listen)
+		listen = net.JoinHostPort(host, number)
+	case port.Addr().IsUnspecified(), port.Addr().IsLoopback() && !ip.IsLoopback() && host != "localhost":
+		return ""
+	}
+	return (&url.URL{Scheme: "http", Host: listen, Path: "/"}).String()
+}
