@@ -1,8 +1,15 @@
 # Alerts for oarlock clusters. Every alert has a test in alerts_test.yml. The scrape job is called "oarlock"; give each
-# cluster a job of its own if you have several, and change the first rule.
+# cluster a job of its own if you have several, and repeat the first two rules for each job.
 groups:
   - name: oarlock
     rules:
+      # Without a server that answers, no other metric exists. Targets can also vanish, as pods do.
+      - alert: OarlockClusterDown
+        expr: max by (job) (up{job="oarlock"}) == 0 or absent(up{job="oarlock"})
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No server of {{ $labels.job }} answers: the cluster is down, or Prometheus cannot reach it."
       - alert: OarlockServerDown
         expr: up{job="oarlock"} == 0
         for: 1m
@@ -81,11 +88,28 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Server {{ $labels.server }} refuses requests, because its queue {{ $labels.queue }} is full."
+      # A short-lived certificate is due in the last quarter of its lifetime. Older servers do not report the lifetime,
+      # so one day is assumed.
       - alert: OarlockCertificateExpires
-        expr: oarlock_expiry_timestamp_seconds - time() < 7 * 86400
+        expr: >-
+          oarlock_expiry_timestamp_seconds - time()
+          < clamp_max((oarlock_lifetime_seconds or oarlock_expiry_timestamp_seconds * 0 + 86400) / 4, 7 * 86400)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.name }} of server {{ $labels.server }} expires in {{ $value | humanizeDuration }}."
+      # These two fit a daily backup. With an archive, lower both limits to the loss that you accept.
+      - alert: OarlockBackupOld
+        expr: time() - max by (job, group) (oarlock_last_backup_timestamp_seconds > 0) > 26 * 3600
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The last good backup of group {{ $labels.group }} is {{ $value | humanizeDuration }} old."
+      - alert: OarlockNoBackup
+        expr: max by (job, group) (oarlock_last_backup_timestamp_seconds) == 0
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: "Group {{ $labels.group }} has no backup. Run `oarlock backup` or `oarlock archive`."
       - alert: OarlockLogLinesLost
         expr: increase(oarlock_log_lines_lost_total[10m]) > 0
         labels: {severity: warning}

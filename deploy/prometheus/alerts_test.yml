@@ -1,6 +1,21 @@
 # One test for each alert: it fires with these series. `sh scripts/deploy.sh` runs them.
 rule_files: [alerts.yml]
 tests:
+  - name: OarlockClusterDown
+    interval: 1m
+    input_series: # One server fails, then the other; later both targets vanish.
+      - {series: 'up{job="oarlock", instance="a:7190"}', values: '1 0x9 stale'}
+      - {series: 'up{job="oarlock", instance="b:7190"}', values: '1x4 0x5 stale'}
+      - {series: 'up{job="other", instance="c:7190"}', values: '1x30'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: OarlockClusterDown, exp_alerts: []}
+      - eval_time: 7m
+        alertname: OarlockClusterDown
+        exp_alerts: &cluster-down
+          - exp_labels: {job: "oarlock", severity: "critical"}
+            exp_annotations: {summary: "No server of oarlock answers: the cluster is down, or Prometheus cannot reach it."}
+      - {eval_time: 11m, alertname: OarlockClusterDown, exp_alerts: *cluster-down}
+      - {eval_time: 30m, alertname: OarlockClusterDown, exp_alerts: *cluster-down}
   - name: OarlockServerDown
     interval: 1m
     input_series:
@@ -151,12 +166,60 @@ tests:
     interval: 1m
     input_series:
       - {series: 'oarlock_expiry_timestamp_seconds{name="tls.certificate", server="1"}', values: '86460x10'}
+      - {series: 'oarlock_lifetime_seconds{name="tls.certificate", server="1"}', values: '31536000x10'}
+      - {series: 'oarlock_expiry_timestamp_seconds{name="tls.authorities", server="1"}', values: '691200x10'}
+      - {series: 'oarlock_lifetime_seconds{name="tls.authorities", server="1"}', values: '31536000x10'}
     alert_rule_test:
       - eval_time: 1m
         alertname: OarlockCertificateExpires
         exp_alerts:
           - exp_labels: {name: "tls.certificate", server: "1", severity: "warning"}
             exp_annotations: {summary: "tls.certificate of server 1 expires in 1d 0h 0m 0s."}
+  - name: a short-lived certificate is due in its last quarter
+    interval: 1m
+    input_series: # Server 1 has a certificate for two hours. Server 2 is old, and has one for a day.
+      - {series: 'oarlock_expiry_timestamp_seconds{name="tls.certificate", server="1"}', values: '7200x100'}
+      - {series: 'oarlock_lifetime_seconds{name="tls.certificate", server="1"}', values: '7200x100'}
+      - {series: 'oarlock_expiry_timestamp_seconds{name="tls.certificate", server="2"}', values: '86400x1200'}
+    alert_rule_test:
+      - {eval_time: 89m, alertname: OarlockCertificateExpires, exp_alerts: []}
+      - eval_time: 91m
+        alertname: OarlockCertificateExpires
+        exp_alerts:
+          - exp_labels: {name: "tls.certificate", server: "1", severity: "warning"}
+            exp_annotations: {summary: "tls.certificate of server 1 expires in 29m 0s."}
+      - {eval_time: 17h, alertname: OarlockCertificateExpires, exp_alerts: []}
+      - eval_time: 19h
+        alertname: OarlockCertificateExpires
+        exp_alerts:
+          - exp_labels: {name: "tls.certificate", server: "2", severity: "warning"}
+            exp_annotations: {summary: "tls.certificate of server 2 expires in 5h 0m 0s."}
+  - name: OarlockBackupOld
+    interval: 5m
+    input_series: # The newest time on any server counts.
+      - {series: 'oarlock_last_backup_timestamp_seconds{job="oarlock", group="1", server="1"}', values: '3600x340'}
+      - {series: 'oarlock_last_backup_timestamp_seconds{job="oarlock", group="1", server="2"}', values: '1x340'}
+      - {series: 'oarlock_last_backup_timestamp_seconds{job="oarlock", group="2", server="1"}', values: '0x340'}
+    alert_rule_test:
+      - {eval_time: 27h, alertname: OarlockBackupOld, exp_alerts: []}
+      - eval_time: 28h
+        alertname: OarlockBackupOld
+        exp_alerts:
+          - exp_labels: {job: "oarlock", group: "1", severity: "warning"}
+            exp_annotations: {summary: "The last good backup of group 1 is 1d 3h 0m 0s old."}
+  - name: OarlockNoBackup
+    interval: 5m
+    input_series:
+      - {series: 'oarlock_last_backup_timestamp_seconds{job="oarlock", group="1", server="1"}', values: '0x330'}
+      - {series: 'oarlock_last_backup_timestamp_seconds{job="oarlock", group="2", server="1"}', values: '0x330'}
+      - {series: 'oarlock_last_backup_timestamp_seconds{job="oarlock", group="2", server="2"}', values: '60x330'}
+    alert_rule_test:
+      - {eval_time: 25h, alertname: OarlockNoBackup, exp_alerts: []}
+      - eval_time: 27h
+        alertname: OarlockNoBackup
+        exp_alerts:
+          - exp_labels: {job: "oarlock", group: "1", severity: "warning"}
+            exp_annotations: {summary: "Group 1 has no backup. Run `oarlock backup` or `oarlock archive`."}
   - name: OarlockLogLinesLost
     interval: 1m
     input_series:
@@ -209,9 +272,13 @@ tests:
       - {series: 'oarlock_expiry_timestamp_seconds{name="tls.certificate", server="1"}', values: '8640000x2000'}
       - {series: 'oarlock_log_lines_lost_total{server="1"}', values: '3x2000'}
       - {series: 'oarlock_troubles{server="1"}', values: '0x2000'}
+      - {series: 'oarlock_last_backup_timestamp_seconds{job="oarlock", group="1", server="1"}', values: '0+60x2000'}
       - {series: 'oarlock_info{job="oarlock", server="1", version="0.1.0"}', values: '1x2000'}
       - {series: 'oarlock_info{job="oarlock", server="2", version="0.1.0"}', values: '1x2000'}
     alert_rule_test:
+      - {eval_time: 30h, alertname: OarlockClusterDown, exp_alerts: []}
+      - {eval_time: 30h, alertname: OarlockBackupOld, exp_alerts: []}
+      - {eval_time: 30h, alertname: OarlockNoBackup, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockServerDown, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockNoLeader, exp_alerts: []}
       - {eval_time: 30h, alertname: OarlockServerStopped, exp_alerts: []}
