@@ -59,7 +59,7 @@ function showVerdict(status, cluster) {
   const problems = status.problems.map((text) => `This server: ${text}`);
   for (const s of cluster.servers) {
     if (s.problems && s.id !== status.identity.server) {
-      problems.push(`Server ${s.id} reports ${s.problems === 1 ? "a problem" : `${s.problems} problems`}; see its page or \`oarlock status\`.`);
+      problems.push(`Server ${s.id} reports ${s.problems === 1 ? "a problem" : `${s.problems} problems`} on its page.`);
     }
   }
   if (status.groups.some((g) => !g.born)) problems.push("This server waits for the other initial members, or to be added.");
@@ -169,17 +169,20 @@ async function refresh() {
     const [status, events] = await Promise.all([get("status"), get("events")]);
     byId("name").textContent = document.title = `Server ${status.identity.server}`;
     byId("about").textContent = `oarlock ${status.version}, cluster ${status.identity.cluster}`;
+    document.body.classList.remove("stale");
     showVerdict(status, cluster);
     showEvents(events, now, status.groups.length > 1);
     if (!status.groups.length) return;
     const group = chooseGroup(status.groups), role = roleOf(status, group);
     byId("role").textContent = role;
     byId("role").className = `role ${role}`;
+    byId("stages").hidden = role === "leader";
     showBackup(status.groups, now);
     showMembers(status, cluster, group);
     showFacts(status, group);
     await showPlots(group.group, now);
   } catch (error) {
+    document.body.classList.add("stale");
     byId("role").textContent = "unreachable";
     byId("role").className = "role unreachable";
     showHealth("unknown", "this server does not answer, so the state of the cluster is unknown", [`What you see below is old (${error.message}).`]);
