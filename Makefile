@@ -30,12 +30,12 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak test quick test-c test-python test-parity test-wheel test-arm64 wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak test quick test-c test-python test-parity test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
 	@echo
-	@awk 'BEGIN { FS = ":.*## " } /^[a-z0-9-]+:.*## / { printf "  make %-14s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
+	@awk 'BEGIN { FS = ":.*## " } /^[a-z0-9-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
 
 tools:
 	@sh scripts/tools.sh
@@ -78,6 +78,12 @@ test-wheel: lib ## test the wheel, including failover, in fresh environments for
 
 test-arm64: wheel-arm64 ## test the arm64 wheel under emulation (needs Debian with qemu-user)
 	@sh scripts/wheel-test.sh arm64
+
+test-kubernetes: tools ## run the procedures of docs/kubernetes.md on a real kubelet, as root; ONLY=a,b selects steps
+	@GO="$(GO)" ONLY="$(ONLY)" bash scripts/deployment/kubernetes.sh
+
+test-systemd: tools ## run the unit of docs/deployment.md under a real systemd, as root
+	@GO="$(GO)" bash scripts/deployment/systemd.sh
 
 check: tools ## check formatting, import rules and documentation, and run vet and the linters; changes no files
 	@GO="$(GO)" LINT="$(LINT)" sh scripts/check.sh

@@ -35,6 +35,9 @@ func withGroupAdvice(err error) error {
 }
 
 // Open reads a cluster file and starts the server that has the given id. It calls Load, sets Machine, and calls Start.
+//
+// If the file has a [pod] table, pass the id 0. Open then waits for a cluster while the pod's volume is empty. To be
+// able to cancel that wait, call Load and Join instead. See docs/kubernetes.md.
 func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 	o, err := Load(file, id)
 	if err != nil {

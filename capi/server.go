@@ -184,7 +184,7 @@ func (s *serverBinding) start(startNode nodeStarter) error {
 	}
 	o := s.options
 	o.Node = s.nodeOptions()
-	o.Prepare = s.prepare
+	o.Node.Context, o.Prepare = s.closing, s.prepare
 	n, err := startNode(o)
 	if errors.Is(err, server.ErrStuck) {
 		s.abandoned = err
@@ -238,7 +238,7 @@ func oargo_server_close(h C.uintptr_t, task *C.struct_oar_task) {
 
 // close stops the server and waits for all callbacks to return. After a timeout, it may be called again.
 func (s *serverBinding) close() error {
-	s.beginClose() // A join holds mu until this cancels it.
+	s.beginClose() // A start or a join holds mu until this cancels it.
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {

@@ -38,9 +38,12 @@ type Config struct {
 	Upgrade   Upgrade
 	Checks    Checks
 	Archive   Archive
+	Pod       Pod
 
 	path  string         // The path of the file; empty if the Config did not come from one.
 	lines map[string]int // The line on which each key is set; 0 if it was set with Set.
+
+	pod podState
 
 	database dblog.Opener // If nil, log.kind selects the log.
 	network  Network      // If nil, connections use TCP.
@@ -199,6 +202,9 @@ func Parse(path string, content []byte) (*Config, error) {
 	c.path = path
 	err := c.read(content)
 	if err == nil {
+		err = c.loadPod()
+	}
+	if err == nil {
 		err = c.Validate()
 	}
 	if err != nil {
@@ -219,8 +225,10 @@ func (c *Config) Clone() *Config {
 // Path returns the path of the configuration file; it is empty for a Config that did not come from a file.
 func (c *Config) Path() string { return c.path }
 
-// Member returns the member with the given id. If there is none, the error lists the existing ids.
+// Member returns the member with the given id. If there is none, the error lists the existing ids. With [Pod], the
+// id 0 selects the server of this pod.
 func (c *Config) Member(id raft.ServerID) (Member, error) {
+	id = cmp.Or(id, c.pod.id)
 	known := make([]string, 0, len(c.Members))
 	for _, m := range c.Members {
 		if m.ID == id {

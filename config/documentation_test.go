@@ -46,6 +46,9 @@ var tableDocs = map[string]string{
 		"**Update the configuration file on every server,** because each server enforces the rights in its own copy. Then restart\n" +
 		"the servers one by one. Versions that do not support `[rights]` reject a file that lists any names here, so upgrade all\n" +
 		"servers and clients first.",
+	"pod": "This table replaces the `[[member]]` tables for servers that [run as pods](kubernetes.md). The pod NAME-0 runs server 1,\n" +
+		"and so on. The name is `OARLOCK_NAME`, or else the host name. `OARLOCK_METRICS` overrides `metrics.listen`. Without TLS,\n" +
+		"`cluster.id` is optional: the first pod generates it, and the others ask for it.",
 	"member": "Add one `[[member]]` table for each server.",
 }
 

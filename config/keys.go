@@ -110,6 +110,12 @@ var settings = []setting{
 	{name: "rights.write", kind: List, doc: "Clients with read and write access.", field: func(c *Config) any { return &c.Rights.Write }},
 	{name: "rights.admin", kind: List, doc: "Clients with full access. Besides reading and writing, they can change the membership, transfer leadership, take snapshots and backups, control upgrades, and verify and replace states.", field: func(c *Config) any { return &c.Rights.Admin }},
 
+	{name: "pod.volume", kind: Text, doc: "The directory in which the pod keeps its store. `OARLOCK_VOLUME` overrides this key.", field: func(c *Config) any { return &c.Pod.Volume }},
+	{name: "pod.address", kind: Text, doc: "The host and port that other servers use to connect to a pod. `{name}` is replaced with the pod's name, and `{id}` with its server id. `OARLOCK_ADDRESS` overrides this key.", field: func(c *Config) any { return &c.Pod.Address }},
+	{name: "pod.listen", kind: Text, doc: "The local address to bind to. Its host also applies to `client_address`. `OARLOCK_LISTEN` overrides this key.", field: func(c *Config) any { return &c.Pod.Listen }},
+	{name: "pod.client_address", kind: Text, doc: "The host and port that clients use to connect to a pod. It must contain `{name}` or `{id}`. Required with TLS.", field: func(c *Config) any { return &c.Pod.ClientAddress }},
+	{name: "pod.join", kind: Text, doc: "A client address of any running server, such as a Service. A pod with an empty volume looks for the cluster there and at the first three pods. `OARLOCK_CLUSTER` overrides this key.", field: func(c *Config) any { return &c.Pod.Join }},
+
 	{name: "member.id", kind: Count, doc: "The server id, an integer of 1 or more. **Never reuse an id for a different server.**"},
 	{name: "member.address", kind: Text, doc: "The host and port that other servers use to connect to this server.", memberField: func(m *Member) any { return &m.Address }},
 	{name: "member.listen", kind: Text, doc: "The local address to bind to, if different from `address`; for example, `\"0.0.0.0:7101\"` in a container.", memberField: func(m *Member) any { return &m.Listen }},

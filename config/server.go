@@ -41,6 +41,9 @@ func (c *Config) OpenServerWith(
 	if err != nil {
 		return nil, err
 	}
+	if c.inPod() {
+		return nil, c.invalid("pod", "needs a node, which joins the cluster by itself: start the server with oarlock.Open")
+	}
 	s, err := node.OpenServer(context.Background(), c.spec(m), node.Options{Machine: machine, Logger: logger, Tune: tune})
 	if err != nil {
 		return nil, err

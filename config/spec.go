@@ -96,6 +96,7 @@ func (c *Config) spec(m Member) *node.Spec {
 		s.Members = append(s.Members, describe(other))
 	}
 	s.Archive = c.archiver()
+	c.describePod(s)
 	if c.TLS.Enabled() {
 		s.ServerTLS = func() (*certs.Files, error) { return c.openServerTLS(m) }
 		s.ClientTLS = func() (*certs.Files, error) { return openClientTLS(c.TLSFor(m)) }

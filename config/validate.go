@@ -24,7 +24,7 @@ const (
 // Validate automatically; call it yourself after Set.
 func (c *Config) Validate() error {
 	return errors.Join(errors.Join(c.checkRanges()...), errors.Join(c.checkConflicts()...), errors.Join(c.checkMembers()...), errors.Join(c.checkSecurity()...), errors.Join(c.checkRights()...),
-		c.checkArchive(), c.checkMetrics(), c.checkLogging())
+		c.checkArchive(), c.checkPod(), c.checkMetrics(), c.checkLogging())
 }
 
 // invalid returns an *Error that blames a key of this configuration.
@@ -126,7 +126,7 @@ func (c *Config) checkConflicts() []error {
 // checkMembers validates the cluster id and the list of members.
 func (c *Config) checkMembers() []error {
 	var found []error
-	if c.Cluster.IsZero() {
+	if c.Cluster.IsZero() && !c.inPod() {
 		found = append(found, c.invalid("cluster.id", "is missing; `oarlock init` writes a file with a new id"))
 	}
 	if len(c.Members) == 0 {

@@ -82,7 +82,9 @@ func (c *Config) Encode(w io.Writer) error {
 		fmt.Fprintf(&b, "%s%s = %s\n", mark, key, tomlLiteral(s.kind, value))
 	}
 	for i := range c.Members {
-		c.encodeMember(&b, i)
+		if !c.inPod() { // A pod finds the members on its volume.
+			c.encodeMember(&b, i)
+		}
 	}
 	_, err := io.WriteString(w, b.String())
 	return err

@@ -55,7 +55,7 @@ if command -v systemd-analyze >/dev/null 2>&1; then
 else
 	skip "systemd: no systemd-analyze (Debian: apt install systemd)"
 fi
-for script in deploy/container/start.sh deploy/kubernetes/found.sh; do
+for script in deploy/container/start.sh deploy/kubernetes/*.sh; do
 	part "shell: $script can be parsed" sh -n "$script"
 done
 validator=$PWD/build/kubernetes-validate

@@ -53,6 +53,20 @@ func notFormattedError(conf *config.Config, m config.Member) error {
 		err, join, replace, conf.Path(), m.ID)
 }
 
+// checkPodFormat lets only a restore format a pod's store, and only under a cluster id that the other pods know.
+func checkPodFormat(conf *config.Config, m config.Member, restores bool) error {
+	switch {
+	case !restores:
+		return fmt.Errorf("%s has a [pod] table, so the server formats its own store; to bootstrap a cluster, create the "+
+			"file %s on the volume of one pod, as deploy/kubernetes/found.sh does", conf.Path(), datadir.FoundName)
+	case m.ID != conf.Members[0].ID:
+		return fmt.Errorf("this pod runs server %d, not server %d; leave out --member", conf.Members[0].ID, m.ID)
+	case conf.Cluster.IsZero():
+		return fmt.Errorf("%s names no cluster; set cluster.id to a new id, so that the old servers cannot start again", conf.Path())
+	}
+	return nil
+}
+
 // refuseSecondBootstrap refuses to format an initial member of a cluster that has already run, because that member must
 // have lost its disk. force overrides the evidence in the file, but never the answer of a running server.
 func refuseSecondBootstrap(conf *config.Config, members []config.Member, force bool) error {
@@ -62,6 +76,11 @@ func refuseSecondBootstrap(conf *config.Config, members []config.Member, force b
 		return nil
 	}
 	m := members[0]
+	if conf.Pod != (config.Pod{}) {
+		if err := checkPodFormat(conf, m, force); err != nil {
+			return err
+		}
+	}
 	advice := fmt.Sprintf("if the disk of server %d is lost: run `oarlock join %s %d`, start the server, "+
 		"then run `oarlock member replace %s %d`", m.ID, conf.Path(), m.ID, conf.Path(), m.ID)
 	if i := slices.IndexFunc(members, func(m config.Member) bool { return !m.Founder }); i >= 0 && !force {

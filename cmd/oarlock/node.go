@@ -31,6 +31,7 @@ func newNode() *cobra.Command {
 		Short: "Run one server of the key-value store",
 		Long: "Runs server ID of the key-value store until SIGINT or SIGTERM. To replicate your own state machine, run\n" +
 			"your application on every server instead of this command.\n\n" +
+			"If CONFIG has a [pod] table, pass the ID 0: the server takes its id from the name of the pod.\n\n" +
 			"On SIGHUP, the server immediately checks whether its TLS files have been renewed. The signal is\n" +
 			"optional: the server also detects renewed files by itself.\n\n" +
 			"Exit status 3: the store or the state machine failed; read the server's log output before you restart\n" +
@@ -118,12 +119,13 @@ func notifyHangups() (hangups chan os.Signal, ignore func()) {
 }
 
 // startMember starts one server of the key-value store.
-func startMember(conf *config.Config, m config.Member, logger *slog.Logger) (*node.Node, error) {
+func startMember(ctx context.Context, conf *config.Config, m config.Member, logger *slog.Logger) (*node.Node, error) {
 	n, err := launch.Open(conf, m.ID, node.Options{
-		Machine: kv.New(), Logger: logger,
+		Machine: kv.New(), Logger: logger, Context: ctx,
 		Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil },
-		Started: func(*server.Server) {
-			printWithin(os.Stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, conf.Cluster, m.Address, conf.DataDir(m)))
+		Started: func(s *server.Server) {
+			cluster := s.Status().Identity.Cluster // A pod may have learned it only now.
+			printWithin(os.Stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, cluster, m.Address, conf.DataDir(m)))
 		},
 	})
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
@@ -164,7 +166,11 @@ func runMembers(ctx context.Context, conf *config.Config, members []config.Membe
 	}()
 	stopped := make(chan *node.Node, len(members))
 	for _, m := range members {
-		n, err := startMember(conf, m, log.Logger)
+		n, err := startMember(ctx, conf, m, log.Logger)
+		if err != nil && ctx.Err() != nil {
+			log.Info("stopped before the server had started", config.ComponentKey, "server", "reason", err)
+			return nil
+		}
 		if err != nil {
 			return err
 		}
@@ -173,6 +179,9 @@ func runMembers(ctx context.Context, conf *config.Config, members []config.Membe
 			<-n.Done()
 			stopped <- n
 		}()
+	}
+	if err := node.NotifyStarted(); err != nil {
+		log.Error("the service manager does not know that the server has started", config.ComponentKey, "server", "error", err)
 	}
 	for {
 		select {

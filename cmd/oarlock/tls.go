@@ -25,7 +25,11 @@ func addTLSFlags(c *cobra.Command) {
 
 // newDialer returns the function with which clients connect to the servers of conf: plain TCP, or TLS with clientTLS.
 func newDialer(conf *config.Config) (func(context.Context, string) (net.Conn, error), error) {
-	dial, err := config.ClientDial(clientTLS)
+	files := clientTLS
+	if files == (config.TLS{}) && conf.Pod != (config.Pod{}) {
+		files = conf.TLSFor(conf.Members[0]) // A command in a pod uses the files that are mounted there.
+	}
+	dial, err := config.ClientDial(files)
 	switch {
 	case err != nil:
 		return nil, withCode(exitUsage, err)

@@ -1,5 +1,35 @@
 # A cluster of three servers. An empty volume joins the cluster by itself. To bootstrap it, run found.sh once.
-# The servers trust everybody who reaches port 4501, which the NetworkPolicy restricts. docs/deployment.md has the rest.
+# Without TLS, the servers trust everybody whom the NetworkPolicy admits. docs/kubernetes.md has the procedures.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: oarlock
+  labels: {app: oarlock}
+data:
+  # docs/configuration.md lists all settings. For TLS, remove "insecure" and each "#tls ", and use port 4502 in "join".
+  cluster.toml: |
+    [cluster]
+    # id = "required for TLS and for a restore"
+    insecure = true
+
+    [pod]
+    volume = "/data"
+    address = "{name}.oarlock:4501"
+    listen = "0.0.0.0:4501"
+    join = "oarlock-ready:4501"
+    #tls client_address = "{name}.oarlock:4502"
+
+    [log]
+    repair = true
+
+    [metrics]
+    listen = "0.0.0.0:7190"
+
+    [tls]
+    #tls certificate = "/etc/oarlock-tls/tls.crt"
+    #tls key = "/etc/oarlock-tls/tls.key"
+    #tls authorities = "/etc/oarlock-tls/ca.crt"
+---
 apiVersion: v1
 kind: Service
 metadata:
@@ -11,6 +41,7 @@ spec:
   selector: {app: oarlock}
   ports:
     - {name: servers, port: 4501}
+    - {name: clients, port: 4502} # only with TLS
     - {name: metrics, port: 7190}
 ---
 apiVersion: v1
@@ -22,6 +53,7 @@ spec:
   selector: {app: oarlock}
   ports:
     - {name: servers, port: 4501}
+    - {name: clients, port: 4502} # only with TLS
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -41,7 +73,7 @@ spec:
     matchLabels: {app: oarlock}
   policyTypes: [Ingress]
   ingress:
-    - ports: [{port: 4501}]
+    - ports: [{port: 4501}, {port: 4502}]
       from:
         - podSelector:
             matchLabels: {app: oarlock}
@@ -65,6 +97,7 @@ spec:
       labels: {app: oarlock}
     spec:
       terminationGracePeriodSeconds: 30 # a leader first transfers leadership
+      shareProcessNamespace: true # as process 1, a program without a handler would ignore SIGTERM
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -80,13 +113,14 @@ spec:
             matchLabels: {app: oarlock}
       containers:
         - name: oarlock
-          image: oarlock:latest # built with deploy/container/Containerfile; name a version
+          image: oarlock:latest # built with deploy/container/Containerfile, or your application; name a version
           env:
             - name: OARLOCK_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
           ports:
             - {name: servers, containerPort: 4501}
+            - {name: clients, containerPort: 4502}
             - {name: metrics, containerPort: 7190}
           # There is no liveness probe: a failed server exits by itself, and killing a slow server only adds a log replay.
           readinessProbe:
@@ -102,6 +136,13 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /data}
+            - {name: settings, mountPath: /etc/oarlock, readOnly: true}
+            - {name: tls, mountPath: /etc/oarlock-tls, readOnly: true}
+      volumes:
+        - name: settings
+          configMap: {name: oarlock}
+        - name: tls
+          secret: {secretName: oarlock-tls, optional: true, defaultMode: 288} # 0440
   volumeClaimTemplates:
     - metadata:
         name: data

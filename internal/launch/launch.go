@@ -37,6 +37,9 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 	if err != nil {
 		return nil, err
 	}
+	if c.Pod != (config.Pod{}) && spec.Pod == nil {
+		return nil, spec.Invalid("pod", "this pod runs server %d, not server %d: pass the id 0", c.Members[0].ID, o.ID)
+	}
 	if o.ReuseMachine && o.Node.Renew == nil && c.Log.Repair {
 		o.Node.Renew = node.RenewFromSnapshot(o.Node.Machine)
 	}
@@ -106,6 +109,9 @@ func Restore(o Options, file string) (*node.Node, error) {
 // Join starts a server, formatting it if necessary, and returns when it is a member of the cluster that has servers at
 // the given client addresses.
 func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, error) {
+	if o.inPod() {
+		return joinAsPod(ctx, o)
+	}
 	if err := o.validate(true); err != nil {
 		return nil, err
 	}
@@ -127,6 +133,19 @@ func Join(ctx context.Context, o Options, addresses ...string) (*node.Node, erro
 		return nil, err
 	}
 	if err := n.Join(ctx, addresses, o.ReplaceDisk); err != nil {
+		return nil, errors.Join(fmt.Errorf("oarlock: join: %w", err), n.Close())
+	}
+	return n, nil
+}
+
+// joinAsPod is like Start, but ctx can end the wait for a cluster, and it returns only when the server is a member.
+func joinAsPod(ctx context.Context, o Options) (*node.Node, error) {
+	o.Node.Context = ctx
+	n, err := Start(o)
+	if err != nil {
+		return nil, err
+	}
+	if err := n.WaitJoined(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("oarlock: join: %w", err), n.Close())
 	}
 	return n, nil

@@ -47,13 +47,15 @@ func FromConfig(c *config.Config, id raft.ServerID) (Options, error) {
 		return Options{}, err
 	}
 	return Options{
-		Cluster: c.Cluster.String(), ID: id, Dir: c.DataDir(m), Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress,
+		Cluster: c.Cluster.String(), ID: m.ID, Dir: c.DataDir(m), Address: m.Address, Listen: m.Listen, ClientAddress: m.ClientAddress,
 		TLS: c.TLSFor(m), Insecure: c.Insecure, Base: c,
 	}, nil
 }
 
 // LogDir returns the directory of the server's log.
 func (o Options) LogDir() string { return o.dir().Log() }
+
+func (o Options) inPod() bool { return o.Base != nil && o.Base.Pod != (config.Pod{}) }
 
 func (o Options) dir() datadir.Dir { return datadir.Dir(o.Dir) }
 
@@ -70,6 +72,8 @@ func clusterID(name string) raft.ClusterID {
 func (o Options) validate(creates bool) error {
 	missing := func(name string) error { return fmt.Errorf("oarlock: Options.%s is required", name) }
 	switch {
+	case creates && o.inPod():
+		return errors.New("oarlock: a pod cannot create or restore a cluster in code; call Start, and see docs/kubernetes.md")
 	case o.Node.Machine == nil:
 		return missing("Machine")
 	case o.ID == 0:

@@ -52,6 +52,8 @@ type Node struct {
 	done      chan struct{}
 	stopErr   error // set before done is closed
 
+	pod podTasks
+
 	closeMu  sync.Mutex
 	closed   bool
 	closeErr error
@@ -82,13 +84,22 @@ func newServerRun(s *server.Server, opened *Server, closeServer func() error) *s
 }
 
 // Start opens the member's server from its existing store. It does not wait for a leader. The node's client also tries
-// the given client addresses, in addition to those in spec.
-func Start(spec *Spec, o Options, addresses ...string) (*Node, error) {
+// the given client addresses, in addition to those in spec. A pod first waits until its volume has a store.
+func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
+	ctx := o.Context
+	if ctx == nil {
+		ctx = context.Background()
+	}
+	if spec.Pod != nil {
+		if spec, err = spec.awaitStore(ctx, cmp.Or(o.Logger, discardLogger)); err != nil {
+			return nil, err
+		}
+	}
 	dial, err := spec.clientDial()
 	if err != nil {
 		return nil, err
 	}
-	s, err := OpenServer(context.Background(), spec, o)
+	s, err := OpenServer(ctx, spec, o)
 	if err != nil {
 		return nil, err
 	}
@@ -101,6 +112,11 @@ func Start(spec *Spec, o Options, addresses ...string) (*Node, error) {
 	n := &Node{id: spec.Self.ID, spec: spec, options: o}
 	if err := n.begin(newServerRun(s.Server, s, s.Close), client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial}); err != nil {
 		return nil, errors.Join(err, s.Close())
+	}
+	if spec.Pod != nil {
+		if err := n.startPodTasks(); err != nil {
+			return nil, errors.Join(err, n.Close())
+		}
 	}
 	return n, nil
 }
@@ -301,6 +317,9 @@ func (n *Node) Problems() []string {
 // WaitReady waits until the node follows a leader and has applied what that leader had committed. Group 0 means all
 // groups. The wait continues across a repair. For the errors, see health.WaitReady.
 func (n *Node) WaitReady(ctx context.Context, group raft.GroupID) error {
+	if err := n.WaitJoined(ctx); err != nil {
+		return err
+	}
 	for {
 		run := n.current.Load()
 		err := run.lastingRefusal(group)
@@ -354,6 +373,7 @@ func (n *Node) Close() error {
 		return err
 	}
 	<-n.done
+	n.pod.running.Wait()
 	n.closed, n.closeErr = true, err
 	return err
 }

@@ -28,6 +28,9 @@ func (s *Spec) otherClientAddresses() (addresses []string) {
 			addresses = append(addresses, s.clientAddress(m))
 		}
 	}
+	if s.Pod != nil {
+		addresses = append(addresses, s.Pod.Join)
+	}
 	// The saved addresses are only hints. If the file is unreadable, recordPeers replaces it.
 	saved, _ := s.Self.Dir.Peers()
 	addresses = slices.AppendSeq(addresses, maps.Values(saved))

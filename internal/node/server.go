@@ -30,6 +30,8 @@ type Options struct {
 
 	// The remaining fields apply only to a Node.
 
+	// Context ends the waits of Start: for a cluster to join, and for the permission to repair. It may be nil.
+	Context context.Context
 	// Started is called after every start, including the restart after a repair. It may be nil.
 	Started func(*server.Server)
 	// Renew supplies the state machine for the restart after a repair. If Renew is nil or fails, the node stops instead,
@@ -121,6 +123,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	}
 	close(s.opened)
 	s.startArchiver(s.startTasks(options), o, logger)
+	s.notifyIfRequested()
 	return s, nil
 }
 

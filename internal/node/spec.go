@@ -39,6 +39,9 @@ type Spec struct {
 	Monitor func(*server.Server, *slog.Logger) (io.Closer, error)
 	Archive Archiver // runs alongside the server; it may be nil
 
+	// Pod is nil unless the member prepares its own volume and joins by itself.
+	Pod *Pod
+
 	// File is the path of the configuration file, for advice in errors. It may be empty.
 	File string
 	// UsualDir is where `oarlock init` would have put the member's data directory. It may be empty.
@@ -53,6 +56,7 @@ type Member struct {
 	Address       string // where other servers reach this one
 	Listen        string // empty means Address
 	ClientAddress string // empty means that clients use Address
+	ClientListen  string // empty means ClientAddress
 	Dir           datadir.Dir
 }
 

@@ -69,7 +69,8 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 		return nil, err
 	}
 	if spec.Self.ClientAddress != "" {
-		if s.clientListener, err = s.listen(spec.Self.ClientAddress, files, files.ForClients()); err != nil {
+		address := cmp.Or(spec.Self.ClientListen, spec.Self.ClientAddress)
+		if s.clientListener, err = s.listen(address, files, files.ForClients()); err != nil {
 			return nil, err
 		}
 	}

@@ -614,7 +614,10 @@ OAR_API oar_status oar_server_restore_with(oar_config *config, uint64_t server_i
                                            const char *path, oar_backup_info *info);
 
 /* Creates a server for the member `server_id`. The configuration is validated and copied. No files or ports are opened
- * until oar_server_start. */
+ * until oar_server_start.
+ *
+ * Since ABI 1.4: if the configuration has a [pod] table, pass 0 as `server_id`. oar_server_start then waits for a
+ * cluster while the pod's volume is empty, and oar_server_close ends that wait. See docs/kubernetes.md. */
 OAR_API oar_status oar_server_open(oar_config *config, uint64_t server_id, const oar_server_options *options,
                                    oar_server **server);
 

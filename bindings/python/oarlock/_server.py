@@ -23,7 +23,7 @@ from ._blocking import (
 )
 from ._calls import CallFuture, call_functions, query_options
 from ._client import Client, client_flags
-from ._config import Config, NodeOptions, Path, open_server
+from ._config import Config, NodeOptions, Path, as_config, open_server
 from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, WouldDeadlock
 from ._events import Events, LogThread
@@ -299,6 +299,10 @@ class Server(AdminCaller):
         former = [_abi.checked_text(name, "a former name") for name in former_names]
         application = application or getattr(machine, "_replicated_name", "")
         names = _abi.checked_text(application, "application"), _abi.checked_text(application_version, "application_version")
+        if server_id == 0 and not isinstance(config, NodeOptions):
+            config = as_config(config)
+            if config["pod.volume"]:
+                server_id = config.members[0]  # A pod lists its own server first.
         self._attach(_ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former), server_id)
 
     def _attach(self, core: ServerLifecycle, server_id: int) -> None:

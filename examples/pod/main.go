@@ -1,0 +1,68 @@
+// Command pod counts words that it receives over HTTP. It runs in the manifests of deploy/kubernetes.
+package main
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"log"
+	"maps"
+	"net/http"
+	"os"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/oarlock/oarlock"
+)
+
+var words = oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
+	counts[word]++
+	return counts[word], nil
+}).Named("words")
+
+func main() {
+	file := flag.String("config", "/etc/oarlock/cluster.toml", "the cluster's configuration file")
+	id := flag.Uint64("id", 0, "this server's id; 0 in a pod")
+	listen := flag.String("listen", ":8080", "address of the HTTP server")
+	flag.Parse()
+	// Open waits while the volume is empty and no cluster answers. Until it returns, SIGTERM simply ends the process.
+	node, err := oarlock.Open(*file, oarlock.ServerID(*id), words.New())
+	if err != nil {
+		log.Fatal(err)
+	}
+	stop, failed := make(chan os.Signal, 1), make(chan error, 1)
+	signal.Notify(stop, os.Interrupt, syscall.SIGTERM)
+	go func() { failed <- http.ListenAndServe(*listen, http.TimeoutHandler(routes(node), 10*time.Second, "")) }()
+	select {
+	case <-stop:
+	case err = <-failed:
+	case <-node.Done():
+		err = node.Err()
+	}
+	if err = errors.Join(err, node.Close()); err != nil { // Close transfers leadership.
+		log.Fatal(err)
+	}
+}
+
+func routes(node *oarlock.Node) http.Handler {
+	mux := http.NewServeMux()
+	mux.HandleFunc("POST /words/{word}", func(w http.ResponseWriter, r *http.Request) {
+		count, err := words.Propose(r.Context(), node, r.PathValue("word"))
+		respond(w, count, err)
+	})
+	mux.HandleFunc("GET /words", func(w http.ResponseWriter, r *http.Request) {
+		var counts map[string]int
+		err := words.Read(r.Context(), node, func(state map[string]int) { counts = maps.Clone(state) })
+		respond(w, counts, err)
+	})
+	return mux
+}
+
+func respond(w http.ResponseWriter, value any, err error) {
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusServiceUnavailable)
+	} else if err := json.NewEncoder(w).Encode(value); err != nil {
+		log.Print(err)
+	}
+}

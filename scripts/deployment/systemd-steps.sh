@@ -1,0 +1,72 @@
+#!/bin/bash
+# Follows docs/deployment.md inside the container of systemd.sh, and checks how the unit reacts to failures.
+set -euo pipefail
+. "$(dirname "$0")/common.sh"
+[ "$(systemd-detect-virt --container)" = systemd-nspawn ] || fail "run this script only through make test-systemd"
+config=/etc/oarlock/cluster.toml
+exec 3>&1 >/root/commands 2>&1
+trap '[ -e passed ] || { tail -n 20 /root/commands; journalctl --unit "oarlock@*" --lines 30 --output cat; } >&3' EXIT
+
+ok() { echo "ok: $1" >&3; }
+as_service() { runuser -u oarlock -- "$@"; }
+shows() { [ "$(systemctl show "oarlock@$1" --property "$2" --value)" = "$3" ]; }
+has_logged() { journalctl --unit "oarlock@$1" --output cat | grep "$2"; }
+
+# start_fails SERVER STATUS: checks that the start fails with an exit status after which systemd does not try again.
+start_fails() {
+	if systemctl start "oarlock@$1"; then fail "the start of server $1 has succeeded"; fi
+	shows "$1" ExecMainStatus "$2" && shows "$1" ActiveState failed || fail "$(systemctl status "oarlock@$1")"
+}
+
+healthy() {
+	oarlock member wait $config --timeout 2m
+	[ "$(oarlock kv -c $config get greeting)" = hello ] || fail "the write is lost"
+}
+
+bin/oarlock init cluster.toml --data /root/unused
+sed -i 's|/root/unused|/var/lib/oarlock|' cluster.toml
+commands=$(documented deployment.md systemd)
+bash -euxc "$commands"
+shows 1 ActiveState active || fail "server 1 is not active"
+ok "the commands of the page start a server, without waiting for a leader"
+
+start_fails 2 78
+start_fails 9 64
+ok "a start without a store, or with a wrong id, fails"
+
+for id in 2 3; do
+	as_service oarlock init $config --member $id
+	systemctl start oarlock@$id
+done
+oarlock kv -c $config --timeout 2m put greeting hello
+systemctl restart oarlock@2
+systemctl reload oarlock@2
+soon 60 has_logged 2 'log levels were reloaded'
+healthy
+ok "a reload directly after a restart reaches the server"
+
+systemctl kill --signal KILL oarlock@2
+soon 60 shows 2 NRestarts 1
+healthy
+ok "a killed server is restarted"
+
+systemctl stop oarlock@3
+for segment in /var/lib/oarlock/3/log/segments/*; do printf damage | dd of="$segment" bs=1 seek=16 conv=notrunc; done
+start_fails 3 3
+as_service oarlock repair $config 3
+systemctl start oarlock@3
+healthy
+ok "a start on a damaged store fails, and succeeds after a repair"
+
+systemctl stop oarlock@{1,2,3}
+rm -r /var/lib/oarlock/*
+install bin/pod /usr/local/bin/words
+sed -i "s|^ExecStart=.*|ExecStart=/usr/local/bin/words -config $config -id %i -listen 127.0.0.1:808%i|" /etc/systemd/system/oarlock@.service
+systemctl daemon-reload
+if systemctl start oarlock@1; then fail "an application without a store has started"; fi
+systemctl stop oarlock@1
+as_service oarlock init $config --member 1
+timeout 120 systemctl start oarlock@1
+shows 1 ActiveState active || fail "the application is not active"
+ok "an application reports its start, and a failed start fails"
+touch passed
