@@ -161,18 +161,20 @@ func (c *Config) withOthers(members []raft.Member) []Member {
 func (c *Config) readSavedFile() (saved *Config, unreadable, err error) {
 	saved = Default()
 	saved.path = c.volume().ClusterFile()
-	content, err := os.ReadFile(saved.path)
-	if errors.Is(err, fs.ErrNotExist) {
+	content, err := readFile(saved.path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
 		return nil, nil, nil
+	case errors.Is(err, fs.ErrPermission):
+		return nil, nil, err
+	case err == nil:
+		err = saved.read(content)
+	}
+	if err == nil {
+		err = errors.Join(saved.checkMembers()...)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("config: %w", err)
-	}
-	if err := saved.read(content); err != nil {
-		return nil, err, nil
-	}
-	if err := errors.Join(saved.checkMembers()...); err != nil {
-		return nil, err, nil
+		return nil, shorten(saved.path, err), nil
 	}
 	return saved, nil, nil
 }
