@@ -220,3 +220,18 @@ func TestSlowSnapshotThatMakesProgressIsNotAbandoned(t *testing.T) {
 		require.NoError(t, err)
 	})
 }
+
+func TestPacedBackupWithHistoryFinishesBeforeItsEntriesAreDeleted(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		w := &workMeter{store: 80 * time.Millisecond} // 5 s with pauses, in which the log is due for five snapshots
+		c := w.startCluster(t, 1, func(o *server.Options) { o.Group.SnapshotLogBytes = 100 << 10 })
+		defer keepWriting(c, strings.Repeat("a", 5<<10))()
+		for c.members[0].status().First == 1 {
+			time.Sleep(100 * time.Millisecond)
+		}
+		info, err := newBackupClient(c).Backup(t.Context(), w, client.BackupOptions{History: true})
+		require.NoError(t, err)
+		require.Positive(t, info.Snapshot.Size)
+		require.Greater(t, info.Last, info.Snapshot.Index)
+	})
+}
