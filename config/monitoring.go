@@ -1,6 +1,7 @@
 package config
 
 import (
+	"slices"
 	"strconv"
 	"strings"
 
@@ -26,18 +27,19 @@ func (c *Config) metricsAddress(m Member) (string, error) {
 
 // checkMetrics validates the [metrics] table.
 func (c *Config) checkMetrics() error {
+	keys := make(map[string]string) // for each address of a member, the first key that has it
+	for _, m := range slices.Backward(c.Members) {
+		keys[m.ClientAddress] = memberKey(m.ID, "client_address")
+		keys[m.Listen] = memberKey(m.ID, "listen")
+		keys[m.Address] = memberKey(m.ID, "address")
+	}
 	for _, m := range c.Members {
 		address, err := c.metricsAddress(m)
 		if err != nil {
 			return c.invalid("metrics.listen", "for member %d: %v", m.ID, err)
 		}
-		for _, other := range c.Members {
-			for _, name := range []string{"address", "listen", "client_address"} {
-				key := memberKey(other.ID, name)
-				if taken, err := c.Value(key); err == nil && address != "" && taken == address {
-					return c.invalid("metrics.listen", "%q is already used by %s", address, c.describeKey(key))
-				}
-			}
+		if key, taken := keys[address]; taken && address != "" {
+			return c.invalid("metrics.listen", "%q is already used by %s", address, c.describeKey(key))
 		}
 	}
 	return nil
