@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/datadir"
 )
 
 func newArchive() *cobra.Command {
@@ -100,7 +101,11 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 	if err != nil {
 		return err
 	}
-	return archive.Run(ctx, c, store, o)
+	var owner datadir.Owner
+	if !strings.Contains(destination, "://") {
+		owner = outputOwner(conf, destination)
+	}
+	return owner.Run(func() error { return archive.Run(ctx, c, store, o) })
 }
 
 // awaitCluster waits until a server answers, and returns the destination with the cluster's id filled in. It returns no

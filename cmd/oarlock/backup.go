@@ -123,7 +123,10 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	if path == stdioName {
 		info, err = backupToOutput(ctx, c, o, f.record)
 	} else {
-		info, err = c.BackupFile(ctx, path, o)
+		err = createAsService(conf, path, func() (err error) {
+			info, err = c.BackupFile(ctx, path, o)
+			return err
+		})
 	}
 	if err != nil {
 		return withForceAdvice(err)

@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"fmt"
+	"io"
 	"os"
 	"strconv"
 	"time"
@@ -63,14 +64,23 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	}
 	o, err := f.parseUntil()
 	var info backup.Info
+	restoreFrom := func(from io.Reader) error {
+		return asService(conf, m, func() (err error) {
+			info, err = conf.Restore(m.ID, from, o)
+			return err
+		})
+	}
 	switch {
 	case err != nil:
 	case f.from == stdioName:
-		info, err = conf.Restore(m.ID, bufio.NewReader(os.Stdin), o)
+		err = restoreFrom(bufio.NewReader(os.Stdin))
 	case isArchive(f.from):
-		info, err = f.restoreFromArchive(conf, m.ID)
+		err = asServiceWithArchive(conf, m, f.from, func() (err error) {
+			info, err = f.restoreFromArchive(conf, m.ID)
+			return err
+		})
 	default:
-		info, err = conf.RestoreFile(m.ID, f.from, o)
+		err = backup.WithFile(f.from, restoreFrom) // Root opens the file, which the service's user may be unable to read.
 	}
 	if err != nil {
 		if fresh {

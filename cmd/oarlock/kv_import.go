@@ -158,6 +158,8 @@ func (s *objectScanner) readObject() ([]byte, error) {
 			quoted, escaped = r != '"', r == '\\'
 		case r == '"':
 			quoted = true
+		case r == '}' && bytes.HasSuffix(bytes.TrimSpace(object), []byte(",")):
+			return nil, errors.New("remove the comma before the closing }")
 		case r == '}':
 			return append(object, '}'), nil
 		case (r == '{' || r == '[') && bytes.HasSuffix(bytes.TrimSpace(object), []byte(":")):

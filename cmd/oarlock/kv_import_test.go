@@ -93,6 +93,7 @@ func TestImportErrorsNameTheLineAndTheCorrection(t *testing.T) {
 		`{"key":"a","value":"C:\data"}`:               `write a backslash as \\`,
 		`{"key":"a","value":"b}`:                      `closing quotation mark is missing`,
 		`{"key":"a","value":"b"`:                      `no closing }`,
+		`{"key":"a","value":"b", }`:                   `remove the comma`,
 		`{"key":"a" "value":"b"}`:                     `not valid JSON`,
 		`{“key”:“a”}`:                                 `plain double quotation marks`,
 		`{"key_base64":"%","value":"b"}`:              `"key_base64" is not valid base64`,

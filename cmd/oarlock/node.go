@@ -55,7 +55,8 @@ func newNode() *cobra.Command {
 		}
 		ctx, stop := signalContext(c.Context())
 		defer stop()
-		return runMembers(ctx, conf, []config.Member{m})
+		members := []config.Member{m}
+		return serveAsService(conf, members, func() error { return runMembers(ctx, conf, members) })
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directory first; fails if it already contains a store")
 	return c
@@ -86,7 +87,7 @@ func newCluster() *cobra.Command {
 		}
 		ctx, stop := signalContext(c.Context())
 		defer stop()
-		return runMembers(ctx, conf, conf.Members[:n])
+		return serveAsService(conf, conf.Members[:n], func() error { return runMembers(ctx, conf, conf.Members[:n]) })
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directories first; fails if any already contains a store")
 	return c

@@ -8,7 +8,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 
+	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/certs"
 	"github.com/oarlock/oarlock/internal/datadir"
@@ -35,14 +37,29 @@ func asService(conf *config.Config, m config.Member, write func() error, inputs 
 	return serviceUser(conf, m).Run(write, inputs...)
 }
 
+// asServiceWithArchive is like asService for a function that also uses an archive. Root stays root for an archive that is
+// not the service's, and for S3, whose credentials are root's.
+func asServiceWithArchive(conf *config.Config, m config.Member, location string, write func() error) error {
+	if service := serviceUser(conf, m); strings.Contains(location, "://") || !datadir.OwnerOf(location).Is(service) {
+		return service.RunAsRoot(write)
+	}
+	return asService(conf, m, write, location, conf.Path())
+}
+
 // serveAsService is like asService for a function that runs the members' servers.
 func serveAsService(conf *config.Config, members []config.Member, serve func() error) error {
 	privileged := slices.ContainsFunc(members, needsPrivilegedPort)
+	archived := archive.Expand(conf.Archive.Directory, conf.Cluster)
+	if !filepath.IsAbs(archived) {
+		archived = filepath.Join(filepath.Dir(conf.Path()), archived)
+	}
 	for _, m := range members {
-		inner := serve
-		if privileged {
+		switch inner := serve; {
+		case privileged:
 			serve = func() error { return serviceUser(conf, m).RunAsRoot(inner) }
-		} else {
+		case conf.Archive.Directory != "":
+			serve = func() error { return asServiceWithArchive(conf, m, archived, inner) }
+		default:
 			serve = func() error { return asService(conf, m, inner, conf.Path()) }
 		}
 	}
@@ -57,14 +74,23 @@ func needsPrivilegedPort(m config.Member) bool {
 	})
 }
 
-// asServiceIn calls write, which writes files such as backups into dir, as the service's user if dir belongs to that
-// user. The files stay root's in the directory of any other user, who must not get the cluster's data.
-func asServiceIn(conf *config.Config, dir string, write func() error, inputs ...string) error {
+// outputOwner returns the owner for files such as backups in dir: the service's user if dir belongs to that user. The
+// files stay root's in the directory of any other user, who must not get the cluster's data.
+func outputOwner(conf *config.Config, dir string) datadir.Owner {
 	owner := datadir.OwnerOf(dir)
 	if !slices.ContainsFunc(conf.Members, func(m config.Member) bool { return serviceUser(conf, m).Is(owner) }) {
-		return write()
+		return datadir.Owner{}
 	}
-	return owner.Run(write, inputs...)
+	return owner
+}
+
+// createAsService calls create, which creates or replaces the file at path, and leaves the file to its outputOwner.
+func createAsService(conf *config.Config, path string, create func() error) error {
+	owner := outputOwner(conf, filepath.Dir(path))
+	if err := owner.Run(create, path); err != nil {
+		return err
+	}
+	return owner.Give(path) // Only root could read the file that was replaced.
 }
 
 // writeConfig creates a configuration file that the server of member m can read.

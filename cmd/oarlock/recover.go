@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -114,6 +115,9 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		info, err = best.Backup(to)
 		return err
 	}); err != nil {
+		return err
+	}
+	if err := datadir.Dir(best.Dir).Owner().Give(f.outputFile); err != nil {
 		return err
 	}
 	fmt.Printf("wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.outputFile)

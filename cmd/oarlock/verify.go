@@ -136,7 +136,8 @@ func newState() *cobra.Command {
 	var force bool
 	save := newStateCommand("save [CONFIG]", "Write every replica's state at one entry to files", groupFilterHelp,
 		func(g *adminCall, _ []string) error {
-			return asServiceIn(g.conf, dir, func() error { return g.saveStates(dir, raft.ServerID(replaced)) })
+			return outputOwner(g.conf, dir).Run(func() error { return g.saveStates(dir, raft.ServerID(replaced)) },
+				clientTLS.Certificate, clientTLS.Key, clientTLS.Authorities)
 		})
 	save.Long = "Writes every replica's state at one entry. NAME.backup is a backup, and NAME.state has only the bytes of the\n" +
 		"state machine's snapshot. If those are MessagePack, NAME.txt has one line for each value; compare them with diff."

@@ -104,6 +104,9 @@ func (o Owner) reachedAs() string {
 // barredFrom reports whether the permissions of another user's file keep the owner from reading path. The owner's own
 // files do not count, or the owner could force root to write with all its powers.
 func (o Owner) barredFrom(path string) bool {
+	if path == "" {
+		return false
+	}
 	parts := prefixes(path)
 	for i, part := range parts {
 		mode := uint32(unix.X_OK)
