@@ -44,7 +44,10 @@ func TestCommandWaitsForThePreviousBatchOnlyIfTheDiskIsTheBottleneck(t *testing.
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {
 				c := newCluster(t, 3, func(c *cluster) {
-					c.options = func(o *server.Options) { o.Log = fixedDelayLog{o.Log} }
+					c.options = func(o *server.Options) {
+						o.Log = fixedDelayLog{o.Log}
+						o.Group.SnapshotKeepBytes = 1 << 30 // the leader then adds no anchors between these commands
+					}
 				}).start()
 				require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: trial.delay, DelayMax: trial.delay}))
 				leader := c.leader()

@@ -48,6 +48,7 @@ func (p basePolicy) withoutBases(obsolete []raft.SnapshotMeta, through, fallback
 		}
 		previous, hasPrevious, budget = at, true, budget-meta.Size
 	}
+	slices.Reverse(drop)
 	return drop
 }
 

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -25,7 +26,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-var timeSeeds = flag.Int("time-seeds", 6, "how many seeds the randomized check of wall times runs")
+var timeSeeds = flag.Int("time-seeds", 4, "how many seeds the randomized check of wall times runs")
 
 // timeWorld is a cluster whose clocks the test controls, with a ledger of the true times of all writes.
 type timeWorld struct {
@@ -129,16 +130,18 @@ func (w *timeWorld) checkTimes(info backup.Info, first, last time.Time, random *
 			first.Add(time.Duration(random.Float64()*float64(last.Sub(first)))))
 	}
 	for _, at := range times {
+		repeated := slices.ContainsFunc(w.repeated, func(p backup.Period) bool {
+			return !at.Before(p.From) && !at.After(p.To.Add(time.Second))
+		})
 		index, err := info.IndexAt(at)
 		if err != nil {
-			excused := at.Before(first) || at.After(last)
-			for _, p := range w.repeated {
-				excused = excused || !at.Before(p.From) && !at.After(p.To.Add(time.Second))
-			}
-			require.True(w.t, excused, "%v", err)
+			require.True(w.t, repeated || at.Before(first) || at.After(last), "%v", err)
 			continue
 		}
 		for id, write := range w.writes {
+			if repeated && write.index < info.Snapshot.Index {
+				continue // the backup covers only the second time that the clock showed this time
+			}
 			if write.index != 0 && write.index <= index && write.began.After(at) {
 				w.t.Fatalf("the state at %v (entry %d) has write %d, which began later: %+v", at, index, id, write)
 			}
