@@ -539,6 +539,16 @@ func TestMessagesFromAnUnrecognizedStoreAreRefused(t *testing.T) {
 	}
 }
 
+func TestRefusalOfTheStoreEndsWhenAnotherLeaderAcceptsIt(t *testing.T) {
+	p := startFollower(t, 3, 1, 2)
+	term := p.h.node.Status().Term
+	p.receive(2, Message{Type: MessageRefusal, Refusal: RefusalUnrecognizedStore})
+	p.receive(3, Message{Type: MessageHeartbeatRequest, Term: term - 1, Round: 1})
+	require.Equal(t, Refused{By: 2, Reason: RefusalUnrecognizedStore}, p.h.node.Status().Refused, "that leader was deposed")
+	p.receive(3, Message{Type: MessageHeartbeatRequest, Term: term + 1, Round: 1})
+	require.Zero(t, p.h.node.Status().Refused)
+}
+
 // 3.6: A new leader assumes nothing about its followers' logs. A follower counts only after it has acknowledged
 // entries, even if it has just voted for this leader (Truxify#10682).
 func TestNewLeaderCountsOnlyFollowersThatHaveResponded(t *testing.T) {

@@ -52,6 +52,9 @@ func (n *Node) Step(now time.Duration, m *Message) {
 	if n.refusal.By == m.From && n.refusal.Reason != RefusalLostLog {
 		n.refusal = Refused{} // The peer accepts this server's messages again. Only a lost log is permanent.
 	}
+	if n.refusal.Reason == RefusalUnrecognizedStore && m.Type == MessageHeartbeatRequest && m.Term >= n.hardState.Term {
+		n.refusal = Refused{} // A leader knows this store. The one that refused it may be a follower now, and send nothing.
+	}
 	n.dispatch(now, m)
 }
 

@@ -214,3 +214,58 @@ func TestRestoredGroupStillJumpsAfterAStartWithoutTheVersionOfItsBackup(t *testi
 		require.Greater(t, c.leader().status().Commit, raft.Index(1<<48))
 	})
 }
+
+// The storage of a durable machine survives a recovery, and matches every entry of the restored log.
+func TestRestoredGroupIgnoresTheMembersInTheOldStorageOfADurableMachine(t *testing.T) {
+	for _, withSnapshot := range []bool{false, true} {
+		for _, jumps := range []bool{true, false} {
+			inBubble(t, func(t *testing.T) {
+				old := newCluster(t, 3, withDurableLedgers).start()
+				old.propose("x")
+				old.awaitSameState()
+				survivor := old.members[0]
+				if withSnapshot {
+					require.NoError(t, survivor.server.TakeSnapshot(t.Context(), group))
+				}
+				old.propose("y")
+				old.awaitSameState()
+				for _, m := range old.members {
+					m.crash(0)
+				}
+				files, err := persistentlog.OpenFiles(survivor.dir, persistentlog.FilesOptions{})
+				require.NoError(t, err)
+				var file bytes.Buffer
+				_, err = server.Salvage(survivor.log, files, group, &file)
+				require.NoError(t, errors.Join(err, files.Close()))
+
+				c := newCluster(t, 1)
+				m := c.members[0]
+				c.machine = func(*member) statemachine.StateMachine {
+					return &snapshotRefuser{durableLedger{disk: &survivor.disk}, !jumps && m.runs == 1}
+				}
+				require.NoError(t, m.restore(file.Bytes(), 0))
+				c.start()
+				require.Equal(t, "3", c.propose("z"))
+				m.stop()
+				m.start()
+				require.NoError(t, c.leader().server.TakeSnapshot(t.Context(), group))
+				m.stop()
+				m.start()
+				require.Len(t, c.leader().status().Membership.Voters, 1)
+			})
+		}
+	}
+}
+
+// snapshotRefuser is a durable ledger that can commit transactions while it refuses snapshots.
+type snapshotRefuser struct {
+	durableLedger
+	refuses bool
+}
+
+func (r *snapshotRefuser) Snapshot() (statemachine.Snapshot, error) {
+	if r.refuses {
+		return nil, errors.New("no encoding")
+	}
+	return r.durableLedger.Snapshot()
+}

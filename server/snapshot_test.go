@@ -263,6 +263,27 @@ func TestSnapshotErrorDoesNotStopTheReplica(t *testing.T) {
 	})
 }
 
+func TestFailedSnapshotLeavesTheStatusOfAnIdleServerOnceItsCauseIsGone(t *testing.T) {
+	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
+		c := newCluster(t, 1, kind).start()
+		c.propose("a")
+		m := c.members[0]
+		fail := func(why error) {
+			l := ledgerOf(m.machine)
+			l.mu.Lock()
+			defer l.mu.Unlock()
+			l.snapshotErr = why
+		}
+		fail(errors.New("not now"))
+		require.Error(t, m.server.TakeSnapshot(t.Context(), group))
+		time.Sleep(2 * time.Minute)
+		require.Contains(t, m.problems(), "not now")
+		fail(nil)
+		time.Sleep(2 * time.Minute)
+		require.Empty(t, m.problems())
+	})
+}
+
 // requestSnapshot asks for a snapshot as a client does, and returns its index.
 func (m *member) requestSnapshot() (raft.Index, error) {
 	raw, err := awaitOutcome(func(done server.Completion) { m.server.SubmitSnapshot(group, done) })

@@ -24,7 +24,7 @@ type snapshotState struct {
 	wanted            bool
 	running           bool
 	paced             bool               // only paced backups have asked for the running snapshot
-	failed            bool               // the last snapshot failed
+	failures          int                // the number of failed snapshots since the last successful one
 	written           *raft.SnapshotMeta // a written snapshot that waits for the log to save its entries
 	offeredIndex      raft.Index         // the snapshot that was passed to the Node in this turn
 	currentCalls      []Completion       // TakeSnapshot calls that the running snapshot satisfies
@@ -91,8 +91,12 @@ func (r *replica) startSnapshot(now time.Duration) {
 // Snapshots therefore take at most a tenth of the time.
 const snapshotIntervalFactor = 10
 
-// snapshotRetryDelay is the minimum delay after a failed snapshot, if only SnapshotReplayTime calls for the next one.
-const snapshotRetryDelay = time.Minute
+// snapshotRetryDelay is the delay after a failed snapshot, unless the log's size calls for the next one. It doubles with
+// each failure, at most snapshotRetryDoublings times.
+const (
+	snapshotRetryDelay     = time.Minute
+	snapshotRetryDoublings = 4
+)
 
 // nextSnapshotTime returns when the next snapshot is due, or raft.Never.
 func (r *replica) nextSnapshotTime() time.Duration {
@@ -105,10 +109,9 @@ func (r *replica) nextSnapshotTime() time.Duration {
 		return 0 // start at once, because the log must not grow without limit
 	case s.logBytes >= r.group.SnapshotLogBytes:
 		return rested
+	case s.failures > 0: // only a successful snapshot removes the failure from the status
+		return max(rested, s.startedAt+snapshotRetryDelay<<min(s.failures-1, snapshotRetryDoublings))
 	case !r.applier.Durable() && s.replayTime >= r.group.SnapshotReplayTime:
-		if s.failed {
-			rested = max(rested, s.startedAt+snapshotRetryDelay)
-		}
 		return rested
 	}
 	return raft.Never
@@ -137,7 +140,8 @@ func (r *replica) answerSnapshots(err error) {
 }
 
 func (r *replica) failSnapshot(err error) {
-	r.snapshot.running, r.snapshot.failed = false, true
+	r.snapshot.running = false
+	r.snapshot.failures++
 	r.emitEvent(Event{Kind: EventProblem, Err: err})
 	r.setSnapshotProblem(err)
 	r.answerSnapshots(err)
@@ -180,7 +184,7 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	r.checks.pointer = meta
 	r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
 	paced := s.paced
-	s.running, s.failed, s.paced = false, false, false
+	s.running, s.failures, s.paced = false, 0, false
 	r.answerSnapshots(nil)
 	if !r.restored {
 		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.

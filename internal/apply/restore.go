@@ -246,12 +246,26 @@ func (s *startup) adoptStoredState(stored *storedState) error {
 	a.sessions.restore(stored.sessions)
 	a.setUpload(stored.upload)
 	a.index, a.term, a.clusterTime, a.chain = stored.index, raft.Term(stored.applied.Term), stored.applied.Time, stored.applied.Chain
-	a.membership = raft.MembershipAt{Index: raft.Index(stored.applied.MembershipIndex), Membership: stored.membership}
+	a.membership = s.membershipAt(stored)
 	if !stored.target.Equal(stored.rules) {
 		return a.finishMigration(stored.rules, stored.target)
 	}
 	a.publishApplied()
 	return nil
+}
+
+// membershipAt returns the membership at a durable machine's index. The log's own record wins over the machine's copy:
+// after a restore, the machine's storage can match all entries of the log, but list the members of the old cluster.
+func (s *startup) membershipAt(stored *storedState) raft.MembershipAt {
+	at := raft.Index(stored.applied.MembershipIndex)
+	switch {
+	case at > s.Snapshot.Index || stored.index < s.Snapshot.Index:
+	case !s.Snapshot.IsZero():
+		return raft.MembershipAt{Index: s.Snapshot.MembershipIndex, Membership: s.Snapshot.Membership}
+	case s.Bootstrap != nil:
+		return raft.MembershipAt{Membership: s.Bootstrap.Membership}
+	}
+	return raft.MembershipAt{Index: at, Membership: stored.membership}
 }
 
 // replaceState calls replace while no query runs. If replace fails or panics, all later queries fail.

@@ -44,7 +44,13 @@ func (s *Server) openOrRepairStore(
 			damage, spec.fileName(), spec.Self.ID)
 	}
 	s.logger.Warn("the store is damaged; asking the leader whether it may be replaced", "error", damage)
-	failed := spec.repairAtStart(ctx, machine)
+	var failed error
+	if errors.Is(damage, errPartialDamage) {
+		failed = spec.refuseHopelessRepair(ctx)
+	}
+	if failed == nil {
+		failed = spec.repairAtStart(ctx, machine)
+	}
 	if failed == nil {
 		s.logger.Warn("the damaged store was replaced; the new store will receive its data from the other servers", "data", string(dir))
 		return s.openStore(false, logger)
@@ -113,7 +119,7 @@ func (s *Server) startRepairTasks(ctx context.Context, log persistentlog.Persist
 	if !s.spec.Log.Repair {
 		return
 	}
-	s.scrubber = startScrubber(log, s.reportScrubDamage)
+	s.scrubber = startScrubber(log, s.firstIndex, s.reportScrubDamage)
 	if !hasOwnStorage(machine) {
 		s.damaged = make(chan struct{})
 		s.tasks.Go(func() { s.watchDamage(ctx) })
@@ -176,26 +182,11 @@ func (s *Server) Damaged() <-chan struct{} { return s.damaged }
 func (s *Server) watchDamage(ctx context.Context) {
 	for sleep(ctx, s.damageInterval) {
 		status, ok := s.GroupStatus(raft.DefaultGroup)
-		if ok && status.Leader != 0 && (status.LostData || s.scrubFoundDamage.Load()) && s.canBeSpared(status.Membership) {
+		if ok && status.Leader != 0 && (status.LostData || s.scrubFoundDamage.Load()) && s.canBeSpared(ctx, status) {
 			close(s.damaged)
 			return
 		}
 	}
-}
-
-// canBeSpared reports whether a repair can succeed now: the other voters form a majority without this server, and no
-// earlier repair blocks it. Otherwise, closing the server would only make the cluster unavailable.
-func (s *Server) canBeSpared(m raft.Membership) bool {
-	if kept, err := s.spec.Self.Dir.KeepsDamagedStore(); kept || err != nil || m.Changing() {
-		return false
-	}
-	reachable := 0
-	for _, p := range s.Status().Transport.Peers {
-		if p.Connected && m.IsVoter(p.ID, p.Store) {
-			reachable++
-		}
-	}
-	return reachable > len(m.Voters)/2
 }
 
 // recordDamage tells the next start that the store must be replaced, even if it opens without an error.
@@ -205,9 +196,31 @@ func (s *Server) recordDamage(damage error) {
 	}
 }
 
-// reportScrubDamage handles damage in an old entry, which has not stopped the server.
+// damageProblem begins the problem of a server whose scrubber has found damage. Other servers look for it.
+const damageProblem = "the store is damaged; the server replaces it at its next start"
+
+// reportScrubDamage handles damage in an old entry, which has not stopped the server. A nil error means that the log no
+// longer has the damaged entry.
 func (s *Server) reportScrubDamage(damage error) {
-	s.recordDamage(damage)
-	s.SetProblem("damage", fmt.Errorf("the store is damaged; the server replaces it at its next start: %w", damage))
-	s.scrubFoundDamage.Store(true)
+	if damage != nil {
+		s.recordDamage(damage)
+		s.SetProblem("damage", fmt.Errorf("%s: %w", damageProblem, damage))
+		s.scrubFoundDamage.Store(true)
+		return
+	}
+	if s.Err() != nil {
+		return // The marker may describe the failure that has stopped the server.
+	}
+	s.scrubFoundDamage.Store(false)
+	err := s.spec.Self.Dir.ForgetDamage()
+	if err != nil {
+		err = fmt.Errorf("the log is intact again, but the next start replaces the store: %w; remove that file", err)
+	}
+	s.SetProblem("damage", err)
+	s.logger.Warn("the damaged entries were compacted, so the store needs no repair; check the disk", "data", string(s.spec.Self.Dir))
+}
+
+func (s *Server) firstIndex() raft.Index {
+	status, _ := s.GroupStatus(raft.DefaultGroup)
+	return status.First
 }

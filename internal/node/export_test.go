@@ -1,6 +1,10 @@
 package node
 
-import "github.com/oarlock/oarlock/raft"
+import (
+	"context"
+
+	"github.com/oarlock/oarlock/raft"
+)
 
 // DamageCheckInterval is exported for tests.
 const DamageCheckInterval = damageCheckInterval
@@ -15,8 +19,13 @@ func (n *Node) Scrubbed() bool {
 func (n *Node) CanBeSpared() bool {
 	s := n.current.Load().opened
 	status, _ := s.GroupStatus(raft.DefaultGroup)
-	return s.canBeSpared(status.Membership)
+	return s.canBeSpared(context.Background(), status)
 }
 
-// InjectDamage acts as if the scrubber had found damage.
+// InjectDamage acts as if the scrubber had found damage or, with nil, had found it gone.
 func (n *Node) InjectDamage(damage error) { n.current.Load().opened.reportScrubDamage(damage) }
+
+// RefuseHopelessRepair makes the check with which a damaged server begins its start.
+func (n *Node) RefuseHopelessRepair(ctx context.Context) error {
+	return n.spec.refuseHopelessRepair(ctx)
+}

@@ -340,6 +340,78 @@ func TestDamagedServerKeepsRunningWhileTheClusterNeedsIt(t *testing.T) {
 	require.DirExists(t, kept)
 }
 
+// loseEndOfLog makes a server run on an old copy of its log. It cannot repair itself, because a damaged store is kept.
+func (r *repairCluster) loseEndOfLog(id raft.ServerID) {
+	segments, older := filepath.Join(r.dir(id).Log(), "segments"), filepath.Join(r.t.TempDir(), "older")
+	r.close(id)
+	require.NoError(r.t, os.CopyFS(older, os.DirFS(segments)))
+	require.NoError(r.t, r.open(id))
+	r.write(2)
+	r.awaitHealthy(id, "a restart")
+	r.close(id)
+	require.NoError(r.t, os.RemoveAll(segments))
+	require.NoError(r.t, os.Mkdir(segments, 0o700))
+	copies, err := os.ReadDir(older)
+	require.NoError(r.t, err)
+	for _, file := range copies {
+		content, err := os.ReadFile(filepath.Join(older, file.Name()))
+		require.NoError(r.t, err)
+		require.NoError(r.t, os.WriteFile(filepath.Join(segments, file.Name()), content, 0o600))
+	}
+	require.NoError(r.t, r.dir(id).Damaged().Create())
+	require.NoError(r.t, r.open(id))
+	require.Eventually(r.t, func() bool {
+		status, _ := r.nodes[id].Server().GroupStatus(raft.DefaultGroup)
+		return status.LostData && status.Leader != 0
+	}, time.Minute, time.Millisecond)
+}
+
+func TestServerThatHasLostDataDoesNotStandInForADamagedOne(t *testing.T) {
+	t.Parallel()
+	r := newRepairCluster(t)
+	require.Eventually(t, r.nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
+	r.loseEndOfLog(2)
+	r.write(1)
+	require.False(t, r.nodes[3].CanBeSpared())
+
+	r.nodes[3].InjectDamage(persistentlog.ErrDamaged)
+	r.close(3)
+	require.ErrorContains(t, r.nodes[1].RefuseHopelessRepair(t.Context()), "the servers [2] have lost data")
+	require.NoError(t, r.open(3))
+	r.write(1)
+	require.NoDirExists(t, string(r.dir(3).Damaged()))
+}
+
+func TestTwoDamagedServersAreNotSparedTogether(t *testing.T) {
+	t.Parallel()
+	r := newRepairCluster(t)
+	require.Eventually(t, r.nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
+	require.NoError(t, r.dir(2).Damaged().Create()) // This keeps server 2 running.
+	r.nodes[2].InjectDamage(persistentlog.ErrDamaged)
+	require.False(t, r.nodes[3].CanBeSpared())
+	require.Eventually(t, r.nodes[1].CanBeSpared, time.Minute, 10*time.Millisecond, "the lower id goes first")
+}
+
+func TestSolvedProblemsOfAStoreDisappear(t *testing.T) {
+	t.Parallel()
+	c := newConfig(t, 1)
+	c.Log.Repair = true
+	require.NoError(t, c.Format(1))
+	dir := datadir.Dir(c.DataDir(c.Members[0]))
+	require.NoError(t, dir.Damaged().Create())
+	n, err := launch.Open(c, 1, node.Options{Machine: kv.New()})
+	require.NoError(t, err)
+	defer func() { require.NoError(t, n.Close()) }()
+	n.InjectDamage(persistentlog.ErrDamaged)
+	require.Len(t, n.Problems(), 2)
+	require.FileExists(t, dir.Path(datadir.DamageName))
+
+	require.NoError(t, os.Remove(string(dir.Damaged())))
+	n.InjectDamage(nil)
+	require.Eventually(t, func() bool { return len(n.Problems()) == 0 }, time.Minute, time.Millisecond)
+	require.NoFileExists(t, dir.Path(datadir.DamageName))
+}
+
 // A log directory that is a mount point cannot be moved. The test uses an immutable directory for the same effect.
 func TestStoreIsMovedAsAWholeOrNotAtAll(t *testing.T) {
 	r := newRepairCluster(t)

@@ -30,21 +30,26 @@ type scrubber struct {
 	cleanPasses atomic.Int64 // passes that found no damage
 }
 
-// startScrubber starts a scrubber, which calls report and ends if it finds damage.
-func startScrubber(log persistentlog.PersistentLog, report func(damage error)) *scrubber {
+// startScrubber starts a scrubber, which calls report if it finds damage. It then reads the log again whenever the result
+// of first has changed, and reports nil once a compaction has removed the damage.
+func startScrubber(log persistentlog.PersistentLog, first func() raft.Index, report func(damage error)) *scrubber {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &scrubber{cancel: cancel, done: make(chan struct{})}
 	go func() {
 		defer close(s.done)
-		for {
-			if err := readWholeLog(ctx, log); errors.Is(err, persistentlog.ErrDamaged) {
+		for damaged := false; ctx.Err() == nil; {
+			from, err := first(), readWholeLog(ctx, log)
+			if found := errors.Is(err, persistentlog.ErrDamaged); found != damaged && (found || err == nil) {
+				damaged = found
 				report(err)
-				return
-			} else if err == nil {
+			}
+			if err == nil {
 				s.cleanPasses.Add(1)
 			}
-			if !sleep(ctx, scrubInterval) {
-				return
+			if !damaged {
+				sleep(ctx, scrubInterval)
+			}
+			for damaged && sleep(ctx, damageCheckInterval) && first() == from { //nolint:revive // The condition does all the work.
 			}
 		}
 	}()

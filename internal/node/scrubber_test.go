@@ -1,0 +1,51 @@
+package node
+
+import (
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// flawedLog has the entries from first to 9, of which entry 5 is damaged.
+type flawedLog struct {
+	persistentlog.PersistentLog
+	first, reads atomic.Uint64
+}
+
+func (l *flawedLog) firstIndex() raft.Index { return raft.Index(l.first.Load()) }
+
+func (l *flawedLog) Load(raft.GroupID) (persistentlog.State, error) {
+	return persistentlog.State{First: l.firstIndex(), Next: 10}, nil
+}
+
+func (l *flawedLog) Blocks(_ raft.GroupID, from, _ raft.Index, _ int) ([]raft.Block, error) {
+	if l.reads.Add(1); from == 5 {
+		return nil, persistentlog.ErrDamaged
+	}
+	return []raft.Block{raft.Blank(raft.BlockMeta{First: from, Count: 1})}, nil
+}
+
+func TestScrubberReportsWhenTheDamagedEntryIsCompacted(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		log, reports := new(flawedLog), make(chan error, 8)
+		log.first.Store(1)
+		s := startScrubber(log, log.firstIndex, func(damage error) { reports <- damage })
+		defer func() { require.NoError(t, s.stop()) }()
+		require.ErrorIs(t, <-reports, persistentlog.ErrDamaged)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 5, log.reads.Load(), "an unchanged log is not read again")
+		log.first.Store(5)
+		time.Sleep(time.Minute)
+		require.Empty(t, reports)
+		log.first.Store(6)
+		time.Sleep(time.Minute)
+		require.Len(t, reports, 1)
+		require.NoError(t, <-reports)
+	})
+}
