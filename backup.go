@@ -41,15 +41,15 @@ func Restore(o Options, file string) (*Node, error) {
 	return newNode(launch.Restore(o.forLaunch(), file))
 }
 
-// RollbackOptions configures Node.Rollback. The zero value works for a file written by Node.Backup.
+// RollbackOptions configures Node.Rollback. The zero value restores the newest state in the backup.
 type RollbackOptions = config.RollbackOptions
 
 // Rollback replaces the state of the running cluster with the state in a backup file. All writes that are not in the
 // backup are lost. The membership does not change, and all members must be reachable.
 //
-// Before the cluster's state is replaced, one server restores the backup as a test. If its state machine cannot restore
-// the backup, that server stops and must be restarted. After an error the cluster's state is unchanged, unless the
-// error matches client.ErrUnknown.
+// Before the cluster's state is replaced, one server executes the backup's log entries, if there are any, and restores
+// the result as a test. If its state machine fails, that server stops and must be restarted. After an error the
+// cluster's state is unchanged, unless the error matches client.ErrUnknown.
 func (n *Node) Rollback(ctx context.Context, file string, o RollbackOptions) error {
 	if err := n.Client().RequireSingleGroup(ctx); err != nil {
 		return withGroupAdvice(err)

@@ -25,7 +25,7 @@ type RollbackOptions struct {
 	// recovery changed the id after the backup was taken.
 	OtherCluster bool
 	// Progress, if not nil, is called after each chunk with the number of bytes sent so far and the total. It runs on
-	// the goroutine that called Rollback.
+	// the goroutine that called Rollback. If a server executes entries, it counts the backup first, and then the state.
 	Progress func(done, total int64)
 }
 
@@ -44,8 +44,8 @@ const (
 // and log indexes, terms and cluster time keep increasing. All members must be reachable.
 //
 // For the state argument, pass a backup.Reader; for info, pass the result of the reader's Info method. For a backup
-// made with BackupOptions.History, obtain both arguments from server.Replay. To restore directly from a file, use
-// config.Rollback.
+// with log entries, use RollbackToEntry, or obtain both arguments from server.Replay. To restore directly from a file,
+// use config.Rollback.
 //
 // Rollback first runs a trial restore on one server. If the state machine fails to restore the backup, that server
 // stops and must be restarted. If Rollback returns an error that does not match ErrUnknown, the group's state is
@@ -53,25 +53,27 @@ const (
 // the Client does not abort it.
 func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader, o RollbackOptions) (raft.Index, error) {
 	meta := info.Snapshot
-	switch {
-	case info.Last != meta.Index || meta.Size <= 0:
-		return 0, fmt.Errorf("%w: the backup has log entries that must be executed first: use server.Replay", ErrRollback)
-	case meta.Group != c.group():
-		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrRollback, meta.Group, c.group())
+	if info.Last != meta.Index || meta.Size <= 0 {
+		return 0, fmt.Errorf("%w: the backup has log entries that must be executed first: use RollbackToEntry", ErrRollback)
 	}
 	if buffered, ok := state.(*bufio.Reader); o.DryRun && (!ok || buffered.Size() < wire.AppliedBytesMax) {
 		state = nil // the caller may pass the same reader again, so a dry run must not consume any of it
 	}
 	version, state := peekVersion(state)
-	description, err := wire.EncodeClientValue(wire.RollbackState{
+	s := &rollback{client: c, options: o, state: state, wanted: wire.RollbackState{
 		Version:     version,
 		Application: info.Application, Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time,
 		Bytes: uint64(meta.Size), Checksum: meta.Checksum,
-	})
-	if err != nil {
-		return 0, err
+	}}
+	return s.run(ctx, info)
+}
+
+func (s *rollback) run(ctx context.Context, info backup.Info) (raft.Index, error) {
+	c, o := s.client, s.options
+	if group := info.Snapshot.Group; group != c.group() {
+		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrRollback, group, c.group())
 	}
-	s := &rollback{client: c, options: o, leader: stream{client: c, toLeader: true}, description: description, totalBytes: meta.Size}
+	s.leader = stream{client: c, toLeader: true}
 	defer s.leader.close()
 	if err := s.checkWithLeader(ctx); err != nil {
 		return 0, withStateUnchanged(err)
@@ -80,10 +82,17 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 		return 0, fmt.Errorf("%w: the backup belongs to cluster %s, but this is cluster %s: if that is intended, "+
 			"allow it with --other-cluster, or OtherCluster in Go", ErrRollback, info.Cluster, s.leader.cluster)
 	}
+	if o.DryRun && s.entries == nil {
+		return 0, nil
+	}
+	trier, err := s.chooseTrialServer(ctx)
+	if err != nil {
+		return 0, withStateUnchanged(err)
+	}
 	if o.DryRun {
 		return 0, nil
 	}
-	hash, err := s.uploadAndTry(ctx, state)
+	hash, err := s.uploadAndTry(ctx, trier)
 	if err != nil {
 		return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
 	}
@@ -129,73 +138,96 @@ func withStateUnchanged(err error) error {
 	return fmt.Errorf("%w; the cluster's state was not changed", err)
 }
 
-// rollback holds the state of one call to Client.Rollback.
+// rollback holds the state of one call to Client.Rollback or Client.RollbackToEntry.
 type rollback struct {
-	client      *Client
-	options     RollbackOptions
-	leader      stream
-	description []byte
-	totalBytes  int64
-	uploadID    uint64
+	client   *Client
+	options  RollbackOptions
+	leader   stream
+	wanted   wire.RollbackState
+	state    io.Reader      // the snapshot stream that wanted describes; nil until a server has executed the entries
+	entries  *backupEntries // nil if the backup has none to execute
+	uploadID uint64
+}
+
+// describedStep sends a step whose data is the description of the state.
+func (s *rollback) describedStep(ctx context.Context, to *stream, retryFor time.Duration, step wire.Rollback) (_ uint64, err error) {
+	if step.Data, err = wire.EncodeClientValue(s.wanted); err != nil {
+		return 0, err
+	}
+	return to.runStep(ctx, retryFor, step)
 }
 
 func (s *rollback) checkWithLeader(ctx context.Context) error {
-	_, err := s.leader.runStep(ctx, stepRetryMax, wire.Rollback{Op: wire.RollbackCheck, Upload: s.uploadID, Data: s.description})
+	_, err := s.describedStep(ctx, &s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackCheck, Upload: s.uploadID})
 	return err
 }
 
 // uploadAndTry uploads the state, runs the trial restore, and returns the hash that the trial computed.
-func (s *rollback) uploadAndTry(ctx context.Context, state io.Reader) (hash uint64, err error) {
-	trier, err := s.prepareTrialServer(ctx)
-	if err != nil {
+func (s *rollback) uploadAndTry(ctx context.Context, trier backupSource) (hash uint64, err error) {
+	if err := s.prepareTrialServer(ctx, trier); err != nil {
 		return 0, err
 	}
-	begin := wire.Rollback{Op: wire.RollbackBegin, Hash: rand.Uint64(), Data: s.description}
-	if s.uploadID, err = s.leader.runStep(ctx, stepRetryMax, begin); err != nil {
+	if s.uploadID, err = s.describedStep(ctx, &s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackBegin, Hash: rand.Uint64()}); err != nil {
 		return 0, err
 	}
 	defer s.keepUploadOpen(ctx)()
-	if err := s.uploadState(ctx, state); err != nil {
+	link := s.linkTo(trier)
+	defer link.close()
+	if s.entries != nil {
+		if err := s.replayOn(ctx, link, trier.server); err != nil {
+			return 0, err
+		}
+	}
+	if err := s.sendParts(ctx, &s.leader, wire.RollbackPart, s.state, int64(s.wanted.Bytes)); err != nil {
 		return 0, err
 	}
 	// The trial may stop a server. Check again that no other server has failed during the upload.
 	if err := s.checkWithLeader(ctx); err != nil {
 		return 0, err
 	}
-	link := stream{client: s.client, cluster: s.leader.cluster, address: trier.address}
-	defer link.close()
-	if hash, err = link.runStep(ctx, restoreRetryMax, wire.Rollback{Op: wire.RollbackTry, Upload: s.uploadID, Data: s.description}); err != nil {
+	if hash, err = s.describedStep(ctx, link, restoreRetryMax, wire.Rollback{Op: wire.RollbackTry, Upload: s.uploadID}); err != nil {
 		return 0, fmt.Errorf("the trial restore on server %d failed (if that server has stopped, start it again): %w", trier.server, err)
 	}
 	return hash, nil
 }
 
-// prepareTrialServer chooses the server for the trial restore and makes it take a snapshot. The server needs that
-// snapshot to return to the current state after the trial.
-func (s *rollback) prepareTrialServer(ctx context.Context) (backupSource, error) {
+func (s *rollback) linkTo(server backupSource) *stream {
+	return &stream{client: s.client, cluster: s.leader.cluster, address: server.address}
+}
+
+// chooseTrialServer returns the server for the trial restore, which also executes the backup's entries.
+func (s *rollback) chooseTrialServer(ctx context.Context) (backupSource, error) {
 	servers, err := s.client.workingServers(ctx)
 	if err != nil {
 		return backupSource{}, err
 	}
+	if s.entries != nil {
+		return s.chooseReplayServer(ctx, servers)
+	}
+	return servers[0], nil
+}
+
+// prepareTrialServer makes a server take the snapshot from which it returns to the current state after the trial.
+func (s *rollback) prepareTrialServer(ctx context.Context, trier backupSource) error {
 	// The snapshot is retried for a second, because a follower refuses it until it has executed the end of an earlier
 	// upload.
 	for began := time.Now(); ; {
-		_, err := s.client.TakeSnapshot(ctx, servers[0].address)
+		_, err := s.client.TakeSnapshot(ctx, trier.address)
 		if !errors.Is(err, ErrSnapshot) || time.Since(began) >= time.Second || !sleep(ctx, stepPause) {
-			return servers[0], err
+			return err
 		}
 	}
 }
 
-func (s *rollback) uploadState(ctx context.Context, state io.Reader) error {
+// sendParts sends total bytes in steps of the given kind.
+func (s *rollback) sendParts(ctx context.Context, to *stream, op wire.RollbackOp, from io.Reader, total int64) error {
 	buf := make([]byte, max(1, min(rollbackPartBytes, s.leader.hello.CommandBytesMax-wire.RollbackOverhead)))
-	for sent := int64(0); sent < s.totalBytes; {
-		part := buf[:min(int64(len(buf)), s.totalBytes-sent)]
-		if _, err := io.ReadFull(state, part); err != nil {
-			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, s.totalBytes, err)
+	for sent := int64(0); sent < total; {
+		part := buf[:min(int64(len(buf)), total-sent)]
+		if _, err := io.ReadFull(from, part); err != nil {
+			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, total, err)
 		}
-		step := wire.Rollback{Op: wire.RollbackPart, Upload: s.uploadID, Offset: uint64(sent), Data: part}
-		have, err := s.leader.runStep(ctx, stepRetryMax, step)
+		have, err := to.runStep(ctx, stepRetryMax, wire.Rollback{Op: op, Upload: s.uploadID, Offset: uint64(sent), Data: part})
 		if err != nil {
 			return err
 		}
@@ -203,7 +235,7 @@ func (s *rollback) uploadState(ctx context.Context, state io.Reader) error {
 			return fmt.Errorf("size mismatch in backup upload %d: the cluster received %d bytes, but this client sent %d", s.uploadID, have, sent)
 		}
 		if s.options.Progress != nil {
-			s.options.Progress(sent, s.totalBytes)
+			s.options.Progress(sent, total)
 		}
 	}
 	return nil
@@ -248,31 +280,37 @@ func (s *rollback) cancelUpload(ctx context.Context) error {
 // runStep sends one step of a rollback, and retries until the step has a result or has kept failing for retryFor.
 // Afterwards, maybeExecuted reports whether any of the attempts may have been executed.
 func (s *stream) runStep(ctx context.Context, retryFor time.Duration, step wire.Rollback) (result uint64, err error) {
+	err = s.runStepInto(ctx, retryFor, step, &result)
+	return result, err
+}
+
+// runStepInto is like runStep for a result of any type.
+func (s *stream) runStepInto(ctx context.Context, retryFor time.Duration, step wire.Rollback, result any) error {
 	s.maybeExecuted = false
 	request := wire.ClientRequest{Method: wire.MethodRollback, Group: s.client.group(), Body: wire.AppendRollback(nil, step)}
 	var firstFailure time.Time
 	for {
-		err = s.callAndDecode(ctx, request, &result)
+		err := s.callAndDecode(ctx, request, result)
 		if firstFailure.IsZero() {
 			firstFailure = time.Now()
 		}
 		busy := errors.Is(err, ErrBusy)
 		switch code := wire.CodeOf(err); {
 		case err == nil:
-			return result, nil
+			return nil
 		case isUnknownMethod(err):
-			return 0, fmt.Errorf("a server's version does not support restoring a backup into a running cluster; upgrade all servers: %w", err)
+			return fmt.Errorf("a server's version does not support restoring a backup into a running cluster; upgrade all servers: %w", err)
 		case code.Class() == wire.ClassUsage, code.Lasts(), time.Since(firstFailure) >= retryFor:
-			return 0, err
+			return err
 		case ctx.Err() != nil && errors.Is(err, context.Cause(ctx)):
-			return 0, err
+			return err
 		case !s.toLeader && !busy: // the trial restore may have stopped the server, so it must not be repeated
-			return 0, errors.Join(context.Cause(ctx), err)
+			return errors.Join(context.Cause(ctx), err)
 		case !busy:
 			s.close() // the next attempt looks for the leader again
 		}
 		if !sleep(ctx, stepPause) {
-			return 0, fmt.Errorf("%w: %w", context.Cause(ctx), err)
+			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
 }

@@ -65,7 +65,7 @@ func (s *stream) call(ctx context.Context, request wire.ClientRequest) (response
 	response, err = s.exchange(ctx, request)
 	refused := response.Err != nil && !response.Notification && wire.ClassOf(response.Err) != wire.ClassUnknown
 	s.maybeExecuted = s.maybeExecuted || !refused
-	// The result of a rollback step is one integer. Rejecting it would hide that the step was executed.
+	// Rejecting the result of a rollback step would hide that the step was executed.
 	if err == nil && request.Method != wire.MethodRollback {
 		err = checkResultSize(&response, s.client.options.ResponseBytesMax, false)
 	}

@@ -100,21 +100,20 @@ func (c *Config) RestoreFile(id raft.ServerID, path string, o RestoreOptions) (i
 	return info, err
 }
 
-// RollbackOptions configures Rollback. The zero value works for a backup without history, that is, one that contains no
-// log entries.
+// RollbackOptions configures Rollback. The zero value restores the newest state in the backup.
 type RollbackOptions struct {
 	// Until and UntilTime restore the state as of an earlier log index or time, as in RestoreOptions. This requires a
 	// backup that includes the log.
 	Until     raft.Index
 	UntilTime time.Time
-	// Machine is the state machine on which Rollback executes the backup's log entries, if there are any. It must be a
-	// new, empty instance that no server is using.
+	// Machine, if set, is the state machine on which Rollback executes the backup's log entries. It must be a new, empty
+	// instance that no server is using. Without it, one server of the cluster executes them.
 	Machine statemachine.StateMachine
 	// Scratch is the directory for a temporary file that stores the state of Machine. Default: the system's temporary
 	// directory.
 	Scratch string
-	// DryRun verifies the file, executes its log entries on Machine and checks that the leader would accept the backup.
-	// It does not change the cluster.
+	// DryRun verifies the file, executes its log entries if Machine is set, and checks that the cluster would accept the
+	// backup. It does not change the cluster.
 	DryRun bool
 	// OtherCluster allows a backup that has a different cluster id. For example, a recovery gives the cluster a new id,
 	// so backups taken before the recovery need this option.

@@ -177,6 +177,9 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	c.wait(runAsync(s.pool.done.Wait), func() []error { return describeRunningJobs(groups) })
 	for _, g := range groups {
 		c.waitFor(runAsync(g.replica.applier.EndQueries), "the state machine of group %d is still running a query or a restore", g.id)
+		if !c.timedOut { // otherwise a job may still use the files
+			c.waitFor(runAsync(g.replica.applier.DiscardReplay), "group %d is still removing the files of a rollback", g.id)
+		}
 	}
 	s.deadlines.close()
 	c.waitFor(runAsync(s.scheduler.close), "a worker is still processing events")

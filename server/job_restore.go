@@ -40,6 +40,8 @@ func (j *restoreJob) Step() (done bool) {
 		j.err = j.applier.Restore(j.stored.Snapshot)
 	}
 	if j.err == nil && j.recovery.Lost == nil && j.jump != nil {
+		j.recovery.Empty.Store() // the jump takes a snapshot
+		j.recovery.Empty = nil
 		j.err = j.jump.run(j.applier, j.stored)
 	}
 	if j.err == nil && j.recovery.Lost == nil {

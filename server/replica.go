@@ -23,6 +23,8 @@ type shared struct {
 	problems   problemSet
 	latency    stageLatencies
 	hashWeight atomic.Int64 // divides the time for state hashes among the groups; see chargeHash
+	// prepareReplay is set by Open. The state machines of simulators get no snapshot call that their runs did not ask for.
+	prepareReplay bool
 }
 
 // newShared creates the state shared by all replicas of one server. Open does this automatically, so only programs that
@@ -217,7 +219,9 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	node.Restoring()
 	r.addJob(&restoreJob{
 		applier: r.applier, atStartup: true, jump: r.newJumpWork(state),
-		stored: apply.Stored{Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next},
+		stored: apply.Stored{
+			Bootstrap: r.bootstrap, Snapshot: state.Snapshot, First: state.First, Next: state.Next, PrepareReplay: s.prepareReplay,
+		},
 	})
 	r.work.Members = r.peerAddresses()
 	return r, nil

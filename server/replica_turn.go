@@ -176,7 +176,10 @@ func (r *replica) finishJob(now time.Duration, j job) {
 		if r.stopErr == nil {
 			r.finishFill(now, j)
 		}
+	case *emptyStateJob:
+		r.snapshot.running = false
 	case *restoreJob:
+		r.startEmptyStateJob(j.recovery.Empty)
 		if r.stopErr == nil {
 			r.finishRestore(now, j)
 		}

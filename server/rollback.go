@@ -2,6 +2,7 @@ package server
 
 import (
 	"fmt"
+	"io"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -13,7 +14,7 @@ import (
 type rollbackState struct {
 	lastAppended  raft.Index // the latest rollback entry in the log
 	lastReported  raft.Index // the latest entry for which EventRollback was emitted
-	runningTrials int        // the number of trial restores in the apply queue
+	runningTrials int        // the number of trial restores and replays in the apply queue
 	deferredFetch *fetchJob  // a finished fetch that is installed once the log is unpinned
 }
 
@@ -23,53 +24,65 @@ func (r *replica) isUploading() bool { return r.applier.OpenUpload() != 0 }
 // consumes the proposal, and either completes it or starts a job that does.
 func (r *replica) admitRollbackStep(in *inputs) bool {
 	p := &in.proposals[in.proposalsHandled]
-	s, state, err := decodeRollbackStep(p.Command)
+	request, err := decodeRollbackStep(p.Command)
+	s := request.Step
 	if err == nil {
-		err = r.checkRollbackStep(s, state)
+		err = r.checkRollbackStep(s, request.State)
 	}
 	switch {
 	case err != nil, s.Op == wire.RollbackCheck:
 		result, err := apply.RollbackResult(uint64(r.commit), err)
 		r.answer(p.done, result, err)
-	case s.Op == wire.RollbackBegin, s.Op != wire.RollbackTry && s.Upload == r.applier.OpenUpload():
+	case s.Op == wire.RollbackBegin, s.Op < wire.RollbackTry && s.Upload == r.applier.OpenUpload():
 		return true
 	default:
-		if s.Data = nil; s.Op == wire.RollbackTry {
+		if borrowsMachine(s.Op) {
 			r.rollback.runningTrials++
 		}
-		r.addJob(&rollbackJob{
-			applier: r.applier, request: apply.RollbackRequest{Step: s, State: state, Snapshot: r.snapshot.newestIndex}, done: p.done,
-		})
+		space := r.shared.space
+		request.Snapshot, request.Limit = r.snapshot.newestIndex, func(w io.Writer) io.Writer { return spaceLimitedWriter{w, space} }
+		r.addJob(&rollbackJob{applier: r.applier, request: request, done: p.done})
 	}
 	in.proposalsHandled++
 	return false
 }
 
-func decodeRollbackStep(body []byte) (s wire.Rollback, state wire.RollbackState, err error) {
-	if s, err = wire.DecodeRollback(body); err != nil {
-		return s, state, err
+// borrowsMachine reports whether the state machine holds a backup's state during a step.
+func borrowsMachine(op wire.RollbackOp) bool {
+	return op == wire.RollbackTry || op == wire.RollbackReplay
+}
+
+func decodeRollbackStep(body []byte) (r apply.RollbackRequest, err error) {
+	if r.Step, err = wire.DecodeRollback(body); err != nil {
+		return r, err
 	}
-	first := s.Op == wire.RollbackBegin || s.Op == wire.RollbackCheck
-	if !first && s.Upload == 0 {
-		return s, state, fmt.Errorf("%w: set_back step %s requires an upload id", ErrMalformed, s.Op)
+	op := r.Step.Op
+	first := op == wire.RollbackBegin || op == wire.RollbackCheck
+	switch {
+	case op == wire.RollbackCanReplay:
+		err = wire.DecodeClientValue(r.Step.Data, &r.Needs)
+	case !first && r.Step.Upload == 0:
+		return r, fmt.Errorf("%w: set_back step %s requires an upload id", ErrMalformed, op)
+	case first || op == wire.RollbackTry:
+		err = wire.DecodeClientValue(r.Step.Data, &r.State)
 	}
-	if first || s.Op == wire.RollbackTry {
-		if err := wire.DecodeClientValue(s.Data, &state); err != nil {
-			return s, state, fmt.Errorf("%w: decoding the backup's metadata: %s", ErrMalformed, err.Error())
-		}
+	if err != nil {
+		return r, fmt.Errorf("%w: decoding the backup's metadata: %s", ErrMalformed, err.Error())
 	}
-	return s, state, nil
+	return r, nil
 }
 
 // checkRollbackStep returns why this server refuses a step now.
 func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) error {
 	switch open := r.applier.OpenUpload(); {
-	case s.Op == wire.RollbackTry:
+	case borrowsMachine(s.Op):
 		// A trial restore returns to the current state through the newest snapshot and the saved log, so both must be
 		// ready.
-		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.nextToApply > r.tail.savedEnd {
+		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.checks.saving || r.nextToApply > r.tail.savedEnd {
 			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
 		}
+		return nil
+	case s.Op > wire.RollbackTry: // every server answers the steps of a replay
 		return nil
 	case r.role != raft.RoleLeader:
 		return r.notLeaderError()
@@ -88,7 +101,7 @@ func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) e
 	}
 	// If the upload filled the disk, commands would be refused until two more snapshots had removed its parts from the
 	// log.
-	if space := r.shared.space.lastKnown(); s.Upload == 0 && space != nil && uint64(max(space.Free, 0))/2 < state.Bytes {
+	if space := r.shared.space.lastKnown(); (s.Upload == 0 || state.Replayed) && space != nil && uint64(max(space.Free, 0))/2 < state.Bytes {
 		return fmt.Errorf("%w: the backup's state is %d bytes and each server needs twice that much disk space, but %s has only %d bytes available: free disk space first",
 			ErrRollback, state.Bytes, space.Path, space.Free)
 	}
@@ -108,12 +121,16 @@ func (r *replica) checkBackupFits(state wire.RollbackState) error {
 	if err := r.checkBackupVersion(state); err != nil {
 		return err
 	}
-	if now := r.node.Status(); state.Index >= uint64(now.Next) || state.Term > uint64(now.Term) || state.Time > now.ClusterTime {
-		return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (entry %d, term %d, cluster time %v): "+
-			"make a new cluster from the backup with `oarlock init --from-backup`",
-			state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime))
+	now, advice := r.node.Status(), "make a new cluster from the backup with `oarlock init --from-backup`"
+	switch {
+	case state.Index >= uint64(now.Next) || state.Term > uint64(now.Term):
+	case state.Time > now.ClusterTime:
+		advice = fmt.Sprintf("try again in %v, or %s", time.Duration(state.Time-now.ClusterTime).Truncate(time.Second)+time.Second, advice)
+	default:
+		return nil
 	}
-	return nil
+	return fmt.Errorf("the backup (entry %d, term %d, cluster time %v) is ahead of the cluster (entry %d, term %d, cluster time %v): %s",
+		state.Index, state.Term, time.Duration(state.Time), now.Next-1, now.Term, time.Duration(now.ClusterTime), advice)
 }
 
 // checkBackupVersion returns an error if the group or one of its members cannot migrate the backup's state. The trial
@@ -147,7 +164,7 @@ func (r *replica) updateRollback(now time.Duration) {
 	}
 }
 
-// rollbackJob answers a step of a rollback that is not a log entry: a trial restore, or a step for a closed upload.
+// rollbackJob answers a step of a rollback that is not a log entry.
 type rollbackJob struct {
 	jobResult
 	applier *apply.Applier
@@ -171,10 +188,36 @@ func (j *rollbackJob) Drop(why error) {
 }
 
 func (r *replica) finishRollback(j *rollbackJob) {
-	if j.request.Step.Op == wire.RollbackTry {
+	if borrowsMachine(j.request.Step.Op) {
 		r.rollback.runningTrials--
 	}
 	if j.err != nil {
 		r.failRead(j.err)
+	}
+}
+
+// emptyStateJob stores the empty state that a replica has captured at its first start. Like a snapshot, it is written
+// while commands are executed.
+type emptyStateJob struct {
+	jobResult
+	state *apply.EmptyState
+}
+
+// Lane implements job.
+func (j *emptyStateJob) Lane() laneID { return queueSnapshot }
+
+// Step implements job.
+func (j *emptyStateJob) Step() (done bool) {
+	j.state.Store()
+	return true
+}
+
+// Drop implements job.
+func (j *emptyStateJob) Drop(error) { j.state.Close() }
+
+func (r *replica) startEmptyStateJob(state *apply.EmptyState) {
+	if state != nil {
+		r.snapshot.running = true // a state machine never has two open snapshots
+		r.addJob(&emptyStateJob{state: state})
 	}
 }

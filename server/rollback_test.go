@@ -265,7 +265,10 @@ func TestRollbackIsRefusedWhileALearnerRunsAnOlderVersion(t *testing.T) {
 		require.NoError(t, err)
 		_, err = c.rollBack(taken, func() {})
 		require.ErrorContains(t, err, "server 2 has not reported that it supports set-back entries")
-		for op := range wire.RollbackTry + 2 {
+		for op := range wire.RollbackRead + 2 {
+			if op == wire.RollbackCanReplay { // this step only asks one server a question
+				continue
+			}
 			for upload := range uint64(2) {
 				_, err = c.leader().submitRollbackStep(wire.Rollback{Op: op, Upload: upload, Data: []byte{0x80}})
 				require.Error(t, err, op)

@@ -82,6 +82,7 @@ func Open(o Options) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	shared.prepareReplay = true
 	s := &Server{shared: shared, options: shared.options, clock: o.Clock, done: make(chan struct{}), loggerDone: make(chan struct{}), opening: make(chan struct{}, 1)}
 	if s.clock == nil {
 		// The clock starts at one hour, because a time of zero means "not set".

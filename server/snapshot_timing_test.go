@@ -97,7 +97,7 @@ func TestSnapshotsTakeAtMostATenthOfTheTime(t *testing.T) {
 		for k := range 5000 { // both the replay time and the log size would trigger snapshots more often
 			c.propose(fmt.Sprint(k))
 		}
-		times := taken.times()
+		times := taken.times()[1:] // the first one has captured the empty state
 		require.Greater(t, len(times), 3)
 		for k := range len(times) - 1 {
 			require.GreaterOrEqual(t, times[k+1].Sub(times[k]), 10*time.Second)
@@ -112,12 +112,12 @@ func TestPostponedSnapshotIsTakenWithoutMoreCommands(t *testing.T) {
 		for k := range 350 {
 			c.propose(fmt.Sprint(k))
 		}
-		require.Len(t, taken.times(), 1)
+		require.Len(t, taken.times(), 2, "the empty state, and one snapshot")
 		time.Sleep(12 * time.Second)
-		require.Len(t, taken.times(), 2)
+		require.Len(t, taken.times(), 3)
 		require.Equal(t, c.members[0].status().Applied, c.members[0].status().Snapshot)
 		time.Sleep(time.Minute)
-		require.Len(t, taken.times(), 2, "nothing was executed since")
+		require.Len(t, taken.times(), 3, "nothing was executed since")
 	})
 }
 

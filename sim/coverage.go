@@ -124,6 +124,7 @@ const (
 	sawOlderBackup
 	sawRivalMessage
 	sawQuarantine
+	sawReplay
 	situationCount
 )
 
@@ -181,6 +182,7 @@ var situationNames = [situationCount]string{
 	sawFullLeader:      "a leader with a full disk transferred leadership", sawFullGroup: "a group with full disks refused a command",
 	sawRepaired:   "a server replaced its own damaged store",
 	sawNoMajority: "a group had no majority for a while", sawHistoryChecked: "a history was checked", sawCheckUnfinished: "a history was too long to be checked",
+	sawReplay:            "a server executed the entries of a backup",
 	sawTrial:             "a server tried a backup",
 	sawRollback:          "a group was rolled back to a backup",
 	sawRollbackCancelled: "a rollback was cancelled",

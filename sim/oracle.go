@@ -34,6 +34,7 @@ type groupOracle struct {
 	committedChains []uint64 // the chain hash at each index that any server has committed; 0 if unknown
 	commitMax       raft.Index
 	commitByTerm    map[raft.Term]raft.Index // the highest index that the leader of each term has committed
+	committedTerms  []raft.Term              // by index
 	commandIndexes  map[uint32]raft.Index    // the log index of each committed command, by command number
 
 	snapshots map[raft.Index]raft.SnapshotMeta // the snapshots that logs have pointed to, by index
@@ -98,6 +99,7 @@ type entryInfo struct {
 	number    uint32    // the number of the command; 0 for other entries
 	session   uint64    // the session of the command; 0 if it has none
 	body      []byte    // nil for a command
+	encoded   []byte    // the entry as it is in the log
 	admission admission // zero unless the leader that appended the command has an admission check
 }
 
@@ -344,7 +346,7 @@ func (o *groupOracle) checkAppendedBlock(r *replica, st *replicaState, b *raft.B
 func describeEntries(b *raft.Block) []entryInfo {
 	list := make([]entryInfo, 0, b.Meta().Count)
 	for body := range b.Entries() {
-		e := entryInfo{kind: b.Kind(), time: b.Time()}
+		e := entryInfo{kind: b.Kind(), time: b.Time(), encoded: body}
 		if e.kind != raft.KindCommand {
 			e.body = body
 		} else if c, err := wire.DecodeCommand(body); err == nil && len(c.Command) >= commandBytes {
@@ -360,7 +362,10 @@ func (o *groupOracle) recordCommit(i raft.Index, term raft.Term, chain uint64) {
 	for raft.Index(len(o.committedChains)) <= i {
 		o.committedChains = append(o.committedChains, 0)
 	}
-	o.committedChains[i] = chain
+	for raft.Index(len(o.committedTerms)) <= i {
+		o.committedTerms = append(o.committedTerms, 0)
+	}
+	o.committedChains[i], o.committedTerms[i] = chain, term
 	o.commitMax = max(o.commitMax, i)
 	e := o.entries[entryID{i, term}]
 	o.modelUpload(i, &e)

@@ -8,6 +8,7 @@ import (
 	"hash/crc32"
 	"io"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -20,7 +21,7 @@ import (
 type rollbackPlan struct {
 	backupAt, at time.Duration // when the backup is taken, and when the rollback starts
 	group        int           // from 0
-	server       int           // selects the member that runs the trial restore
+	server       int           // selects the member that runs the trial restore, and whether the backup has entries
 	course       rollbackCourse
 	// fault is injected after the first answer to the step faultAfter. If its Server is not leaderServer, it hits the
 	// server that runs the trial.
@@ -47,6 +48,9 @@ var courseNames = [...]string{
 // String describes the rollback in one line.
 func (p *rollbackPlan) String() string {
 	s := fmt.Sprintf("at %v: ROLLBACK of group %d to a backup from %v, %s", p.at, p.group+1, p.backupAt, courseNames[p.course])
+	if p.hasEntries() {
+		s += ", with entries"
+	}
 	if p.faultAfter != 0 {
 		s += fmt.Sprintf("; after the step %s, %v", p.faultAfter, &p.fault)
 	}
@@ -85,6 +89,7 @@ type rollback struct {
 
 	meta                raft.SnapshotMeta // of the backup
 	stream, description []byte
+	unmarked            []byte // the snapshot as the server has written it
 	trialHost           *host
 	upload              uint64
 	attempts            int // numbers the attempts, so that only the answer to the latest one is used
@@ -147,6 +152,13 @@ func (b *rollback) copySnapshot(r *replica) bool {
 	if errors.Join(err, file.Close()) != nil {
 		return false
 	}
+	b.unmarked = slices.Clone(b.stream)
+	return b.markStream()
+}
+
+// markStream writes the rollback's number into the state that b.meta describes.
+func (b *rollback) markStream() bool {
+	var err error
 	binary.BigEndian.PutUint32(b.stream[len(b.stream)-backupMarkBytes:], b.number)
 	b.description, err = wire.EncodeClientValue(wire.RollbackState{
 		Index: uint64(b.meta.Index), Term: uint64(b.meta.Term), Time: b.meta.Time, Bytes: uint64(len(b.stream)),
@@ -174,8 +186,12 @@ func (b *rollback) prepareTrial() {
 			b.cancel()
 			return
 		}
+		file := b.addEntries()
 		b.step(wire.Rollback{Op: wire.RollbackBegin, Hash: uint64(b.number), Data: b.description}, func(id uint64) {
-			b.upload = id
+			if b.upload = id; file != nil {
+				b.store(file, 0)
+				return
+			}
 			b.sendPart(0)
 		})
 	})
@@ -268,19 +284,23 @@ func (b *rollback) step(s wire.Rollback, next func(result uint64)) {
 			b.cancel()
 			return
 		}
-		if f := b.fault; s.Op == b.faultAfter && !b.faultInjected {
-			if b.faultInjected = true; f.Server != leaderServer {
-				f.Server = b.trialHost.number - 1
-			}
-			b.world.injectFault(&f)
-		}
+		b.injectFaultAfter(s.Op)
 		next(result)
 	})
 }
 
+func (b *rollback) injectFaultAfter(op wire.RollbackOp) {
+	if f := b.fault; op == b.faultAfter && !b.faultInjected {
+		if b.faultInjected = true; f.Server != leaderServer {
+			f.Server = b.trialHost.number - 1
+		}
+		b.world.injectFault(&f)
+	}
+}
+
 func (b *rollback) send(s wire.Rollback, then func([]byte, error)) {
 	target, body := b.leader, wire.AppendRollback(nil, s)
-	if s.Op == wire.RollbackTry {
+	if s.Op >= wire.RollbackTry {
 		target = b.trialReplica
 	}
 	b.request(target, 0, func(r *replica, done server.Completion) {

@@ -39,8 +39,9 @@ func newRollback() *cobra.Command {
 			"in FILE are lost, so first back up the current state to a different file. The cluster keeps its id and\n" +
 			"its members, which must all be reachable. The command verifies FILE, and asks for the cluster's id\n" +
 			"before it changes anything.\n\n" +
-			"One server restores the backup first, as a test. If its state machine fails, that server stops, and the\n" +
-			"cluster keeps its current state. In that case, restart the stopped server.\n\n" +
+			"One server first executes the log entries in FILE, if there are any, and restores the result as a test.\n" +
+			"If its state machine fails, that server stops, and the cluster keeps its current state. In that case,\n" +
+			"restart the stopped server.\n\n" +
 			"FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"A backup holds one group. If the cluster has several groups, roll back each of them with --group.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
@@ -116,7 +117,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 }
 
 // machineForBackup returns a state machine that can apply the backup's entries, or nil if the backup belongs to another
-// application.
+// application. A server executes them then.
 func machineForBackup(path string) (machine statemachine.StateMachine, err error) {
 	err = backup.WithFile(path, func(from io.Reader) error {
 		r, err := backup.NewReader(from)
@@ -132,7 +133,12 @@ func machineForBackup(path string) (machine statemachine.StateMachine, err error
 // askConfirmation describes the rollback, and requires the user to confirm it with the cluster's id.
 func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info) error {
 	fmt.Printf("backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
-	fmt.Printf("each server needs %s of disk space for its log, and the same amount for a snapshot\n", formatBytes(info.Snapshot.Size))
+	if first := info.Snapshot.Index + 1; first <= info.Last {
+		fmt.Printf("one server will execute the entries %d to %d, and serves no requests meanwhile\n", first, info.Last)
+		fmt.Println("that server needs disk space for the backup, and each server for two copies of the resulting state")
+	} else {
+		fmt.Printf("each server needs %s of disk space for its log, and the same amount for a snapshot\n", formatBytes(info.Snapshot.Size))
+	}
 	writes, action := "all writes", "To confirm"
 	if f.group.id != 0 {
 		writes = fmt.Sprintf("all writes to group %d", f.group.id)

@@ -43,6 +43,8 @@ type Applier struct {
 	executed      raft.Index // the last entry that the machine has executed
 	awaitsRestore bool       // a snapshot has replaced the entries after index, and Restore has not run yet
 	upload        uploadState
+	replay        replayFiles
+	emptyStateErr atomic.Pointer[error] // why this process run could not save the empty state
 	checks        checkState
 	termStart     termStart
 
@@ -80,7 +82,7 @@ type Config struct {
 	Group     raft.GroupID
 	Machine   statemachine.StateMachine
 	Log       persistentlog.PersistentLog // the Applier only reads the log
-	Snapshots persistentlog.Snapshots     // the Applier only reads snapshots
+	Snapshots persistentlog.Snapshots     // the Applier only reads the group's snapshots
 }
 
 // New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.

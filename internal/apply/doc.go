@@ -11,6 +11,7 @@
 //	Applier.Query                    read from the machine                  applier.go
 //	Applier.Capture, Image.Write     produce a snapshot                     snapshot.go, records.go
 //	Applier.AnswerRollback, Replay   roll back to a backup                  rollback.go, upload.go, replay.go
+//	EmptyState                       execute a backup's entries for that    replay_steps.go, empty_state.go
 //	ResultCheck                      compare the results of a replay        result_check.go
 //
 // The server calls the methods of an Applier one at a time, from the replica's apply queue. A method that may be

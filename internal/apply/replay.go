@@ -26,28 +26,21 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	if until == 0 || until < info.Snapshot.Index || until > info.Last {
 		return info, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d", until, info.Snapshot.Index, info.Last)
 	}
-	name, version := Application(machine)
-	if info.Application != "" && (!appname.Of(machine).Accepts(info.Application) || version != info.Version) {
-		return info, fmt.Errorf("the backup's entries are for %q version %q, but the state machine is %q version %q: use the program that made the backup",
-			info.Application, info.Version, name, version)
+	if err := checkReplayApplication(machine, info.Application, info.Version); err != nil {
+		return info, err
 	}
 	a := New(context.Background(), Config{Group: info.Snapshot.Group, Machine: machine})
 	a.upload.history = backupHistory(from)
-	if err := a.beginReplay(r); err != nil {
+	if err := a.requireEmpty(); err != nil {
 		return info, err
 	}
-	for a.index < until {
-		b, err := r.Next()
-		if err == nil {
-			err = a.applyBlock(b, b.ChainAfter(), until+1, new(Batch))
-		}
-		if err == nil {
-			err = a.flushBatch()
-		}
-		if err != nil {
-			return info, err
-		}
+	if err := a.executeBackupUntil(r, until); err != nil {
+		return info, err
 	}
+	if a.awaitsFirstVersion() {
+		return info, errNoStateYet(until)
+	}
+	name, version := Application(machine)
 	var sum checksumWriter
 	err = a.writeState(io.MultiWriter(to, &sum))
 	meta := &info.Snapshot
@@ -59,8 +52,23 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 	return info, err
 }
 
+// errNoStateYet is the error for an entry before the first version of a group whose program lacks version 1.
+func errNoStateYet(index raft.Index) error {
+	return fmt.Errorf("the group had no state yet at entry %d: choose a later entry", index)
+}
+
+// checkReplayApplication returns an error if the machine may execute the entries of an application differently.
+func checkReplayApplication(machine statemachine.StateMachine, application, applicationVersion string) error {
+	name, version := Application(machine)
+	if application != "" && (!appname.Of(machine).Accepts(application) || version != applicationVersion) {
+		return fmt.Errorf("the backup's entries are for %q version %q, but the state machine is %q version %q: use the program that made the backup",
+			application, applicationVersion, name, version)
+	}
+	return nil
+}
+
 func readBackupAt(from io.ReaderAt) (*backup.Reader, error) {
-	return backup.NewReader(bufio.NewReaderSize(io.NewSectionReader(from, 0, math.MaxInt64), BufferBytes))
+	return backup.NewReader(bufio.NewReaderSize(io.NewSectionReader(from, 0, math.MaxInt64), LogReadBytes))
 }
 
 // backupHistory returns a historyReader for the entries of a backup. Replay needs one if the entries contain a
@@ -77,8 +85,8 @@ func backupHistory(file io.ReaderAt) historyReader {
 	}
 }
 
-// beginReplay loads the initial state of a backup into a new Applier.
-func (a *Applier) beginReplay(r *backup.Reader) error {
+// requireEmpty starts a machine that no server uses, and fails if it has a state.
+func (a *Applier) requireEmpty() error {
 	if err := errors.Join(a.program.Validate(), a.program.AnnounceEmpty()); err != nil {
 		return err
 	}
@@ -91,12 +99,34 @@ func (a *Applier) beginReplay(r *backup.Reader) error {
 			return fmt.Errorf("the state machine is already at entry %d: use one with new, empty storage", index)
 		}
 	}
-	meta := r.Info().Snapshot
-	if meta.Index == 0 {
+	return nil
+}
+
+// executeBackupUntil restores a backup's state in a new Applier, and executes its entries. If the backup begins at the
+// empty state, the machine must be empty.
+func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
+	if meta := r.Info().Snapshot; meta.Index == 0 {
 		a.initFromBootstrap(&raft.Birth{Membership: meta.Membership, Limits: meta.Limits})
-		return nil
+	} else if err := a.restoreStream(r, meta); err != nil {
+		return err
 	}
-	return a.restoreStream(r, meta)
+	for pending := 0; a.index < until; {
+		b, err := r.Next()
+		if err != nil {
+			return err
+		}
+		if err := a.applyBlock(b, b.ChainAfter(), until+1, new(Batch)); err != nil {
+			return err
+		}
+		// A durable machine would otherwise need a transaction for each block.
+		if pending += b.Size(); pending >= LogReadBytes {
+			if err := a.flushBatch(); err != nil {
+				return err
+			}
+			pending = 0
+		}
+	}
+	return a.flushBatch()
 }
 
 // writeState writes a snapshot stream without sessions.

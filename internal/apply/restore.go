@@ -20,12 +20,17 @@ type Stored struct {
 	Bootstrap   *raft.Birth       // nil if the group is not bootstrapped yet
 	Snapshot    raft.SnapshotMeta // the newest snapshot that the log refers to; zero if there is none
 	First, Next raft.Index        // the range of entries in the log, which excludes Next
+	// PrepareReplay makes Start capture the empty state if needed, and remove the files of an interrupted replay.
+	PrepareReplay bool
 }
 
-// Recovery reports the damage that Start has found. Both fields are nil after a normal start.
+// Recovery reports what Start has found. Both errors are nil after a normal start.
 type Recovery struct {
 	Damaged error // why the newest snapshot could not be used
 	Lost    error // why no older state could be used either; only a snapshot from the leader can help
+	// Empty is set at the first start of a store, even if Start fails. The caller must store or close it, and take no
+	// snapshot until then.
+	Empty *EmptyState
 }
 
 // Start brings the state machine to the newest state from which the log continues: the state that a durable machine
@@ -62,6 +67,8 @@ func (s *startup) recoverState() error {
 	if err := s.a.program.AnnounceEmpty(); err != nil {
 		return err
 	}
+	s.a.replay.used = s.PrepareReplay
+	s.a.DiscardReplay()
 	var stored *storedState
 	if s.a.durable != nil {
 		var err error
@@ -70,6 +77,12 @@ func (s *startup) recoverState() error {
 		}
 		if stored != nil && stored.index >= s.Snapshot.Index {
 			return s.adoptStoredState(stored)
+		}
+	}
+	if s.PrepareReplay && stored == nil && !s.hasTrialState {
+		if s.Empty = s.captureEmptyState(); !s.Snapshot.IsZero() {
+			s.Empty.Store() // the machine may be unable to restore while a snapshot is open
+			s.Empty = nil
 		}
 	}
 	if s.Snapshot.IsZero() {

@@ -129,6 +129,9 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 }
 
 func (a *Applier) setUpload(u wire.Upload) {
+	if u.ID != a.upload.ID {
+		a.DiscardReplay()
+	}
 	a.upload.Upload = u
 	a.upload.openID.Store(u.ID)
 }
@@ -165,22 +168,36 @@ func takeUploadRecords(all []statemachine.Record) (rest []statemachine.Record, u
 	return rest, u, trial, err
 }
 
-// RollbackRequest is a step of a rollback that is not written to the log: a trial restore, or a step for a closed upload.
+// RollbackRequest is a step of a rollback that is not written to the log: a trial restore, a step of a replay, or a step
+// for a closed upload.
 type RollbackRequest struct {
 	Step     wire.Rollback
 	State    wire.RollbackState // the client's description of the uploaded state
 	Snapshot raft.Index         // this server's newest snapshot, from which a trial returns to the current state
+	Needs    wire.ReplayNeeds   // the client's description of a backup with entries
+	// Limit wraps the writers of temporary files, so that they fail before the disk is full.
+	Limit func(io.Writer) io.Writer
 }
 
 // AnswerRollback performs a request and passes the outcome to done. After an error the replica must stop.
 func (a *Applier) AnswerRollback(r RollbackRequest, done Completion) (err error) {
 	defer panics.Recover(func() string { return "a Completion" }, &err)
-	result, refused := a.runRollbackRequest(r, &err)
-	if err != nil {
-		refused = StoppedError(err)
+	var result []byte
+	var refused error
+	if r.Step.Op >= wire.RollbackCanReplay {
+		result, refused = a.runReplayStep(r, &err)
+	} else {
+		result, refused = RollbackResult(a.runRollbackRequest(r, &err))
 	}
-	done.Complete(RollbackResult(result, refused))
+	if err != nil {
+		result, refused = nil, StoppedError(err)
+	}
+	done.Complete(result, refused)
 	return err
+}
+
+func uploadBehindError(id uint64) error {
+	return fmt.Errorf("%w: this server has not yet applied all log entries of backup upload %d", wire.ErrBusy, id)
 }
 
 func (a *Applier) runRollbackRequest(r RollbackRequest, failure *error) (result uint64, refused error) {
@@ -192,7 +209,7 @@ func (a *Applier) runRollbackRequest(r RollbackRequest, failure *error) (result 
 	case u.ID != r.Step.Upload && uint64(a.index) >= r.Step.Upload:
 		return a.answerClosedUpload(r.Step)
 	case u.ID != r.Step.Upload || r.Step.Op != wire.RollbackTry || u.Bytes < r.State.Bytes || !a.upload.pin.acquire(a.index):
-		return 0, fmt.Errorf("%w: this server has not yet applied all log entries of backup upload %d", wire.ErrBusy, r.Step.Upload)
+		return 0, uploadBehindError(r.Step.Upload)
 	}
 	defer a.upload.pin.release()
 	own, err := a.verifyCurrentState(r.Snapshot)
@@ -254,8 +271,7 @@ func (a *Applier) openVerifiedUpload(want wire.RollbackState) (_ io.Reader, rule
 	return state, rules, err
 }
 
-// runTrialRestore restores the machine from the uploaded state, and then rebuilds the current state from the snapshot
-// own and the log. A second Applier does the rebuilding, so that this one keeps its position, sessions and counters.
+// runTrialRestore restores the machine from the uploaded state, and then rebuilds the current state.
 func (a *Applier) runTrialRestore(state io.Reader, rules wire.Rules, own raft.SnapshotMeta) error {
 	if err := a.restoreMachine(state, rules, own.Index, []statemachine.Record{{Key: []byte{keyTrial}, Value: []byte{1}}}); err != nil {
 		return fmt.Errorf("the state machine cannot restore the backup: %w", err)
@@ -263,6 +279,12 @@ func (a *Applier) runTrialRestore(state io.Reader, rules wire.Rules, own raft.Sn
 	if err := a.runTrialMigration(rules, own.Index); err != nil {
 		return fmt.Errorf("the state machine cannot migrate the backup: %w", err)
 	}
+	return a.rebuildCurrentState(own)
+}
+
+// rebuildCurrentState restores the snapshot own, and executes the log after it. A second Applier does that, so that this
+// one keeps its position, sessions and counters.
+func (a *Applier) rebuildCurrentState(own raft.SnapshotMeta) error {
 	rebuilder := New(a.ctx, Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
 	if err := rebuilder.restoreFile(own); err != nil {
 		return err

@@ -63,7 +63,7 @@ var plan = []importRule{
 	{path: "sim", floor: 5, may: []string{
 		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",
 		"persistentlog/memlog", "persistentlog/seglog", "persistentlog/vfsdir", "transport/memnet", "internal/wire",
-		"server/replicacore", "client/clientcore",
+		"server/replicacore", "client/clientcore", "backup",
 	}},
 	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
 	{path: "internal/health", floor: 5, may: []string{"server", "raft", "internal/wire"}},

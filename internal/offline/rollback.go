@@ -53,60 +53,64 @@ func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOpti
 
 // rollbackToFile does the work of Rollback for a verified backup. path names it in errors.
 func (o RollbackOptions) rollbackToFile(ctx context.Context, c *client.Client, file *os.File, path string) (raft.Index, error) {
-	info, extracted, err := o.extractState(file)
+	info, err := o.chooseEntry(file)
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", path, err)
 	}
-	defer extracted.Close() //nolint:errcheck // An error here must not hide a completed rollback.
-	// With this buffer, a dry run can check the backup's version without consuming the state.
-	state := bufio.NewReaderSize(extracted, wire.AppliedBytesMax)
+	roll := func(o client.RollbackOptions) (raft.Index, error) { return c.RollbackToEntry(ctx, file, info.Last, o) }
+	if o.Machine != nil && info.Last > info.Snapshot.Index {
+		var scratch scratchFile
+		if info, scratch, err = o.replay(file, info.Last); err != nil {
+			return 0, fmt.Errorf("%s: %w", path, err)
+		}
+		defer scratch.Close() //nolint:errcheck // An error here must not hide a completed rollback.
+		// With this buffer, a dry run can check the backup's version without consuming the state.
+		state := bufio.NewReaderSize(scratch, wire.AppliedBytesMax)
+		roll = func(o client.RollbackOptions) (raft.Index, error) { return c.Rollback(ctx, info, state, o) }
+	}
 	if o.Confirm != nil {
-		if _, err := c.Rollback(ctx, info, state, client.RollbackOptions{DryRun: true, OtherCluster: o.OtherCluster}); err != nil {
+		if _, err := roll(client.RollbackOptions{DryRun: true, OtherCluster: o.OtherCluster}); err != nil {
 			return 0, err
 		}
 		if err := o.Confirm(info); err != nil {
 			return 0, err
 		}
 	}
-	return c.Rollback(ctx, info, state, client.RollbackOptions{DryRun: o.DryRun, OtherCluster: o.OtherCluster, Progress: o.Progress})
+	return roll(client.RollbackOptions{DryRun: o.DryRun, OtherCluster: o.OtherCluster, Progress: o.Progress})
 }
 
-// extractState returns the selected state of a backup as a snapshot stream.
-func (o RollbackOptions) extractState(file *os.File) (info backup.Info, state io.ReadCloser, err error) {
+// chooseEntry returns the backup's metadata, with Last set to the selected entry.
+func (o RollbackOptions) chooseEntry(file io.Reader) (info backup.Info, err error) {
 	r, err := backup.NewReader(file)
 	if err != nil {
-		return info, nil, err
+		return info, err
 	}
 	info = r.Info()
 	until := cmp.Or(o.Until, info.Last)
 	if !o.UntilTime.IsZero() {
 		if until, err = info.IndexAt(o.UntilTime); err != nil {
-			return info, nil, err
+			return info, err
 		}
 	}
-	switch first := info.Snapshot.Index; {
-	case until < max(first, 1) || until > info.Last:
-		return info, nil, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup",
-			until, max(first, 1), info.Last)
-	case until == first:
-		info.Last = until
-		return info, io.NopCloser(r), nil
-	case o.Machine == nil:
-		return info, nil, errors.New("the backup has log entries, which only the application's state machine can execute: set " +
-			"RollbackOptions.Machine, or create a temporary cluster with `oarlock init --from-backup`, back up " +
-			"that cluster without --history, and roll back to the new backup")
+	if first := max(info.Snapshot.Index, 1); until < first || until > info.Last {
+		return info, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup", until, first, info.Last)
 	}
-	scratch, err := newScratchFile(o.Scratch)
-	if err != nil {
-		return info, nil, err
+	info.Last = until
+	return info, nil
+}
+
+// replay executes the backup's entries on o.Machine, and returns the resulting state as a snapshot stream.
+func (o RollbackOptions) replay(file io.ReaderAt, until raft.Index) (info backup.Info, scratch scratchFile, err error) {
+	if scratch, err = newScratchFile(o.Scratch); err != nil {
+		return info, scratch, err
 	}
 	if info, err = server.Replay(file, until, o.Machine, scratch); err == nil {
 		_, err = scratch.Seek(0, io.SeekStart)
 	}
 	if err != nil {
-		return info, nil, errors.Join(err, scratch.Close())
+		err = errors.Join(err, scratch.Close())
 	}
-	return info, scratch, nil
+	return info, scratch, err
 }
 
 // scratchFile is a temporary file. It is unlinked at once, so that a killed process leaves no copy of the data. On

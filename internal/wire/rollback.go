@@ -16,14 +16,21 @@ const (
 	RollbackCancel RollbackOp = 4 // Upload; in a log entry, 0 means the upload that is open
 	RollbackCheck  RollbackOp = 5 // Upload: the caller's, or 0; Data: a RollbackState
 	RollbackTry    RollbackOp = 6 // Upload; Data: a RollbackState
+
+	// With the remaining steps, one server turns a backup with entries into a state (decision 68).
+
+	RollbackCanReplay RollbackOp = 7  // Data: a ReplayNeeds
+	RollbackStore     RollbackOp = 8  // Upload, Offset, Data: a part of the backup
+	RollbackReplay    RollbackOp = 9  // Upload; Offset: the size of the backup. The result is a RollbackState
+	RollbackRead      RollbackOp = 10 // Upload, Offset. The result is a part of that state
 )
 
 // String returns the step's name.
 func (o RollbackOp) String() string {
-	if o < RollbackBegin || o > RollbackTry {
+	if o < RollbackBegin || o > RollbackRead {
 		return fmt.Sprintf("step-%d", uint8(o))
 	}
-	return [...]string{"begin", "part", "finish", "cancel", "check", "try"}[o-1]
+	return [...]string{"begin", "part", "finish", "cancel", "check", "try", "can-replay", "store", "replay", "read"}[o-1]
 }
 
 const (
@@ -58,7 +65,7 @@ func DecodeRollback(b []byte) (Rollback, error) {
 	c := cursor{b: b}
 	c.array(5)
 	s := Rollback{Op: RollbackOp(c.byte()), Upload: c.uint(), Offset: c.uint(), Hash: c.uint(), Data: c.bin()}
-	if s.Op < RollbackBegin || s.Op > RollbackTry {
+	if s.Op < RollbackBegin || s.Op > RollbackRead {
 		c.fail("unknown step")
 	}
 	if err := c.finish("set-back step"); err != nil {
@@ -77,6 +84,8 @@ type RollbackState struct {
 	Checksum    uint32 `msgpack:"checksum"` // CRC32C
 	// Version is the application's version in a state of a finalized group. It is 0 for other states and old clients.
 	Version uint64 `msgpack:"version,omitempty"`
+	// Replayed is true in the check after a replay, which is the first one that knows the size of the state.
+	Replayed bool `msgpack:"replayed,omitempty"`
 }
 
 // AppendRollbackResult appends the result of a step, which is one integer.

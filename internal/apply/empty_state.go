@@ -1,0 +1,139 @@
+package apply
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// The entries of a backup may begin at the empty state. A running server cannot create an empty state machine, so it
+// keeps a snapshot of the one with which it has started (decision 68).
+
+// emptyStateRecord names the record with that snapshot. Its value is a key, a byte that is 1 if the state fits into a
+// record, and the state machine's bytes.
+const emptyStateRecord = "empty_state"
+
+// emptyStateKey identifies the programs whose empty states are the same.
+func (a *Applier) emptyStateKey() []byte {
+	sum := sha256.Sum256(wire.AppendRules(nil, wire.Rules{Version: a.program.VersionMin, Schema: a.program.Schema}))
+	return sum[:8:8]
+}
+
+var errEmptyStateTooLarge = fmt.Errorf("the snapshot of its empty state machine exceeds %d bytes", persistentlog.RecordBytesMax)
+
+// readEmptyState returns the state machine's bytes from the record.
+func (a *Applier) readEmptyState() ([]byte, error) {
+	records, ok := a.snapshots.(persistentlog.Records)
+	if !ok {
+		return nil, errors.New("its snapshot store does not implement persistentlog.Records")
+	}
+	if failure := a.emptyStateErr.Load(); failure != nil {
+		return nil, *failure
+	}
+	value, err := records.ReadRecord(a.group, emptyStateRecord)
+	if err != nil && !errors.Is(err, persistentlog.ErrNoRecord) {
+		return nil, fmt.Errorf("its record cannot be read: %s", err.Error()) // the store as a whole is not damaged
+	}
+	switch rest, found := bytes.CutPrefix(value, a.emptyStateKey()); {
+	case !found || len(rest) == 0:
+		return nil, errors.New("this program has never started there with an empty state machine")
+	case rest[0] != 1:
+		return nil, errEmptyStateTooLarge
+	default:
+		return rest[1:], nil
+	}
+}
+
+// EmptyState is a captured empty state. Call either Store or Close. Both may run while the Applier executes commands.
+//
+// A failure stops nothing, because few servers ever need the record. A rollback that needs it reports the cause.
+type EmptyState struct {
+	a     *Applier
+	state statemachine.Snapshot
+}
+
+// captureEmptyState must be called while the machine is empty. It returns nil if the record is up to date. A store
+// without entries is not tied to a program yet, so its record does not count.
+func (s *startup) captureEmptyState() *EmptyState {
+	a := s.a
+	if _, ok := a.snapshots.(persistentlog.Records); !ok {
+		return nil
+	}
+	if _, err := a.readEmptyState(); (err == nil || errors.Is(err, errEmptyStateTooLarge)) && s.Next > 1 {
+		return nil
+	}
+	e := &EmptyState{a: a}
+	e.run(func() error {
+		state, err := a.machine.Snapshot()
+		if err == nil {
+			e.state = state
+		}
+		return err
+	})
+	if e.state == nil {
+		return nil
+	}
+	return e
+}
+
+// Store writes the record. It does nothing on a nil EmptyState.
+func (e *EmptyState) Store() {
+	if e == nil {
+		return
+	}
+	key := e.a.emptyStateKey()
+	value := recordBuffer{bytes: append(key, 1)} //nolint:gocritic // The key has no spare capacity.
+	written := e.run(func() error {
+		if _, err := e.state.WriteTo(cancellableWriter{e.a.ctx, &value}); !value.exceeded {
+			return err
+		}
+		value.bytes = append(key, 0) //nolint:gocritic // The same.
+		return nil
+	})
+	e.Close()
+	if records, ok := e.a.snapshots.(persistentlog.Records); ok && written {
+		e.run(func() error { return records.WriteRecord(e.a.group, emptyStateRecord, value.bytes) })
+	}
+}
+
+// Close releases the state machine's snapshot. It does nothing on a nil EmptyState.
+func (e *EmptyState) Close() {
+	if e != nil && e.state != nil {
+		e.run(e.state.Close)
+		e.state = nil
+	}
+}
+
+// run calls step, and keeps its error or panic for readEmptyState. It reports whether the step has succeeded.
+func (e *EmptyState) run(step func() error) bool {
+	err := func() (err error) {
+		defer panics.Recover(func() string { return "save the empty state" }, &err)
+		return step()
+	}()
+	if err != nil {
+		err = fmt.Errorf("it could not save its empty state machine at its start: %s", err.Error())
+		e.a.emptyStateErr.CompareAndSwap(nil, &err)
+	}
+	return err == nil
+}
+
+// recordBuffer collects the value of a record.
+type recordBuffer struct {
+	bytes    []byte
+	exceeded bool
+}
+
+// Write implements io.Writer.
+func (b *recordBuffer) Write(p []byte) (int, error) {
+	if b.exceeded = b.exceeded || len(b.bytes)+len(p) > persistentlog.RecordBytesMax; b.exceeded {
+		return 0, errEmptyStateTooLarge
+	}
+	b.bytes = append(b.bytes, p...)
+	return len(p), nil
+}

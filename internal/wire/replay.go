@@ -1,0 +1,91 @@
+package wire
+
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ReplayNeeds describes what a program needs in order to execute a backup's entries. It is the Data of the step
+// RollbackCanReplay. Call Start for the backup's state, and then Add for each block.
+type ReplayNeeds struct {
+	Application        string `msgpack:"application"`
+	ApplicationVersion string `msgpack:"application_version"`
+	// Empty is true if the entries begin at the empty state instead of a snapshot.
+	Empty bool `msgpack:"empty"`
+	// VersionMin and VersionMax are the range of versions under which a state is restored or an entry is executed. Both
+	// are 0 if nothing reaches the state machine.
+	VersionMin uint64 `msgpack:"version_min"`
+	VersionMax uint64 `msgpack:"version_max"`
+
+	active  uint64            // 0 while the group is not finalized
+	uploads map[uint64]uint64 // the versions of the states that earlier rollbacks have uploaded, by upload id
+}
+
+// Start notes the state at which the entries begin. The argument is the beginning of its snapshot stream, as for
+// SnapshotRules, and is empty for the empty state.
+func (n *ReplayNeeds) Start(head []byte) {
+	if n.Empty = len(head) == 0; !n.Empty {
+		n.active = SnapshotRules(head).Version
+		n.need(n.active)
+	}
+}
+
+// Add notes the next block of entries.
+func (n *ReplayNeeds) Add(b raft.Block) error {
+	if kind := b.Kind(); kind == raft.KindCommand || kind == raft.KindClock {
+		n.need(n.active)
+		return nil
+	}
+	for body := range b.Entries() {
+		var err error
+		if b.Kind() == raft.KindUpgrade {
+			err = n.addUpgrade(body)
+		} else if b.Kind() == raft.KindRollback {
+			err = n.addRollbackStep(uint64(b.First()), body)
+		}
+		if err != nil {
+			return fmt.Errorf("entry %d: %w", b.First(), err)
+		}
+	}
+	return nil
+}
+
+func (n *ReplayNeeds) addUpgrade(body []byte) error {
+	rules, err := DecodeRules(body)
+	if err == nil {
+		n.active = rules.Version
+		n.need(n.active)
+	}
+	return err
+}
+
+func (n *ReplayNeeds) addRollbackStep(index uint64, body []byte) error {
+	s, err := DecodeRollback(body)
+	if version, begun := n.uploads[s.Upload]; err == nil && s.Op == RollbackFinish && begun {
+		n.need(version)
+	}
+	if err != nil || s.Op != RollbackBegin {
+		return err
+	}
+	var state RollbackState
+	if err := DecodeClientValue(s.Data, &state); err != nil {
+		return err
+	}
+	if n.uploads == nil {
+		n.uploads = make(map[uint64]uint64)
+	}
+	n.uploads[index] = state.Version
+	return nil
+}
+
+func (n *ReplayNeeds) need(version uint64) {
+	version = max(version, 1)
+	if n.VersionMin == 0 || version < n.VersionMin {
+		n.VersionMin = version
+	}
+	n.VersionMax = max(n.VersionMax, version)
+}
+
+// ActiveVersion returns the version after the last block, in the form of RollbackState.Version.
+func (n *ReplayNeeds) ActiveVersion() uint64 { return n.active }
