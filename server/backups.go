@@ -203,7 +203,7 @@ func (s *Server) beginHistoryBackup(g *group, last raft.Index, began time.Time) 
 		}
 	}()
 	var base raft.SnapshotMeta
-	if base, b.file, err = g.openHistoryBase(b.hold); err != nil {
+	if base, b.file, err = g.openHistoryBase(b.hold, last); err != nil {
 		return nil, err
 	}
 	b.next, b.last = base.Index+1, max(last, base.Index)

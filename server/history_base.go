@@ -90,10 +90,10 @@ func (r *replica) isLogHeld() bool {
 }
 
 // openHistoryBase opens the oldest usable snapshot from which the held log continues. If the log is complete, it returns
-// the empty state and no file.
-func (g *group) openHistoryBase(h *logHold) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
+// the empty state and no file. A base is usable only if this program can execute the entries from there to last.
+func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
 	o := &g.s.options
-	if h.first == 1 {
+	if h.first == 1 && g.replica.applier.CheckHistory(raft.SnapshotMeta{}, last) == nil {
 		loaded, err := o.Log.Load(g.id)
 		return emptyStateMeta(g.id, loaded.Birth), nil, err
 	}
@@ -105,6 +105,9 @@ func (g *group) openHistoryBase(h *logHold) (meta raft.SnapshotMeta, file io.Rea
 			continue
 		}
 		err := g.replica.CheckServable(meta.Index)
+		if err == nil {
+			err = g.replica.applier.CheckHistory(meta, last)
+		}
 		if err == nil && k >= snapshotsKept { // nothing else reads a base, so it may have been damaged for long
 			err = apply.VerifySnapshot(g.replica.ctx, o.Snapshots, meta)
 		}

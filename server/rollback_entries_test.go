@@ -292,6 +292,9 @@ func TestRollbackReachesAnyEntryOfARandomHistoryDespiteCrashes(t *testing.T) {
 		})
 	}
 	t.Log(counts)
+	for _, what := range []string{"from the empty state", "from a snapshot", "session", "upgrade", "set-back"} {
+		require.NotZero(t, counts[what], "no rollback has executed entries of this kind: %s", what)
+	}
 }
 
 func (c *cluster) rollBackTo(file []byte, until raft.Index, o client.RollbackOptions) error {
@@ -460,5 +463,46 @@ func TestLargeEmptyStateIsCapturedOnlyOnce(t *testing.T) {
 		c.start().leader()
 		require.Len(t, taken.times(), 1)
 		require.ErrorContains(t, c.rollBackTo(file, 0, client.RollbackOptions{}), "its empty state machine exceeds")
+	})
+}
+
+func TestBackupWithHistoryBeginsWhereItsProgramCanExecuteIt(t *testing.T) {
+	forMemoryAndDurable(t, func(t *testing.T, durable bool) {
+		installed := releases{0: {lowest: 1, highest: 1}}
+		c := newCluster(t, 1, withReleases(installed, durable), func(c *cluster) {
+			c.options = func(o *server.Options) { o.Group.SnapshotKeepBytes = 1 << 20 }
+		}).start()
+		m := c.members[0]
+		c.propose("one")
+		first := m.takeBackup(false)
+		installed.install(m, release{lowest: 1, highest: 2})
+		time.Sleep(5 * time.Second)
+		c.propose("two")
+		whole := m.takeBackup(true)
+		_, err := c.rollBack(first, func() {}) // the log now also has a state of version 1 after the migration
+		require.NoError(t, err)
+		time.Sleep(5 * time.Second)
+
+		installed.install(m, release{lowest: 2, highest: 2})
+		c.propose("kept")
+		file, want := m.takeBackup(true), c.awaitSameState()
+		require.Equal(t, want, restoreCluster(t, file, 0, withReleases(releases{0: installed[1]}, durable)).awaitSameState())
+		c.propose("mistake")
+		require.ErrorContains(t, c.rollBackTo(whole, 0, client.RollbackOptions{DryRun: true}), "it needs version 1 of the application")
+		require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+		require.Equal(t, want, c.awaitSameState())
+	})
+}
+
+func TestGroupThatNeverHadVersionOneRollsBackFromItsFirstEntry(t *testing.T) {
+	forMemoryAndDurable(t, func(t *testing.T, durable bool) {
+		c := newCluster(t, 3, withReleases(releases{0: releaseTwoAlone}, durable)).start()
+		c.propose("kept")
+		file, want := c.leader().takeBackup(true), c.awaitSameState()
+		info, _ := openBackupState(t, file)
+		require.Zero(t, info.Snapshot.Index)
+		c.propose("mistake")
+		require.NoError(t, c.rollBackTo(file, 0, client.RollbackOptions{}))
+		require.Equal(t, want, c.awaitSameState())
 	})
 }

@@ -100,7 +100,7 @@ func TestSnapshotsTakeAtMostATenthOfTheTime(t *testing.T) {
 		times := taken.times()[1:] // the first one has captured the empty state
 		require.Greater(t, len(times), 3)
 		for k := range len(times) - 1 {
-			require.GreaterOrEqual(t, times[k+1].Sub(times[k]), 10*time.Second)
+			require.GreaterOrEqual(t, times[k+1].Sub(times[k]), 10*time.Second-10*time.Millisecond) // a capture may wait for a command
 		}
 	})
 }

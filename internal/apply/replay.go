@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -138,4 +139,33 @@ func (a *Applier) writeState(to io.Writer) (err error) {
 	image := &Image{applied: a.snapshotRecord(), state: state}
 	defer func() { err = errors.Join(err, image.Close()) }()
 	return image.Write(a.ctx, to)
+}
+
+// CheckHistory returns an error if the program could not restore a backup of the snapshot base and the log up to last,
+// because it no longer implements one of their versions. A zero base is the empty state. It is safe for concurrent use.
+func (a *Applier) CheckHistory(base raft.SnapshotMeta, last raft.Index) error {
+	if a.program.VersionMin == 1 {
+		return nil
+	}
+	var head []byte
+	if base.Index != 0 {
+		var err error
+		if head, err = io.ReadAll(io.NewSectionReader(storedFile{a.snapshots, base}, 0, wire.AppliedBytesMax)); err != nil {
+			return err
+		}
+	}
+	var needs wire.ReplayNeeds
+	needs.Start(head)
+	next := logHistory(a.ctx, a.log, a.group)(base.Index+1, last+1)
+	for index := base.Index; index < last && a.program.checkReplay(&needs) == nil; {
+		b, err := next()
+		if err == nil {
+			err = needs.Add(b)
+		}
+		if err != nil {
+			return err
+		}
+		index = b.Next() - 1
+	}
+	return a.program.checkReplay(&needs)
 }

@@ -101,7 +101,7 @@ func (a *Applier) checkReplay(needs *wire.ReplayNeeds) (empty []byte, err error)
 	if err := checkReplayApplication(a.machine, needs.Application, needs.ApplicationVersion); err != nil {
 		return nil, err
 	}
-	if err := a.program.CheckReplay(needs); err != nil {
+	if err := a.program.checkReplay(needs); err != nil {
 		return nil, err
 	}
 	if !needs.Empty {
@@ -113,8 +113,8 @@ func (a *Applier) checkReplay(needs *wire.ReplayNeeds) (empty []byte, err error)
 	return empty, nil
 }
 
-// CheckReplay returns an error if the program lacks a version that a backup needs.
-func (p *Program) CheckReplay(needs *wire.ReplayNeeds) error {
+// checkReplay returns an error if the program lacks a version that a backup needs.
+func (p *Program) checkReplay(needs *wire.ReplayNeeds) error {
 	for _, version := range [...]uint64{needs.VersionMin, needs.VersionMax} {
 		if err := p.checkVersion(version); version != 0 && err != nil {
 			return fmt.Errorf("the backup cannot be executed: %w", err)
@@ -193,10 +193,14 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 	}
 	err = a.replaceState("execute a backup's entries", func() error {
 		replayer, err := a.executeBackup(source, empty)
-		if err != nil {
+		switch {
+		case errors.Is(err, errVersionRetired): // the entry has not reached the machine
+			refused = err
+		case err != nil:
 			return err
+		default:
+			refused = a.saveReplayResult(replayer, r.Limit)
 		}
-		refused = a.saveReplayResult(replayer, r.Limit)
 		return a.rebuildCurrentState(own)
 	})
 	if err != nil {

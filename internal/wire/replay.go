@@ -33,16 +33,17 @@ func (n *ReplayNeeds) Start(head []byte) {
 
 // Add notes the next block of entries.
 func (n *ReplayNeeds) Add(b raft.Block) error {
-	if kind := b.Kind(); kind == raft.KindCommand || kind == raft.KindClock {
-		n.need(n.active)
-		return nil
-	}
 	for body := range b.Entries() {
 		var err error
-		if b.Kind() == raft.KindUpgrade {
+		switch b.Kind() {
+		case raft.KindCommand:
+			n.need(n.active)
+			return nil
+		case raft.KindUpgrade:
 			err = n.addUpgrade(body)
-		} else if b.Kind() == raft.KindRollback {
+		case raft.KindRollback:
 			err = n.addRollbackStep(uint64(b.First()), body)
+		default:
 		}
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", b.First(), err)
