@@ -1,4 +1,4 @@
-package server_test
+package servertest_test
 
 import (
 	"context"
