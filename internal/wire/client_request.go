@@ -270,16 +270,7 @@ func ParseClientRequest(raw []byte) (r ClientRequest, answerable bool, err error
 func (r *ClientRequest) parseParams(c *rpcCursor) error {
 	switch r.Method {
 	case MethodHello:
-		r.Version = c.uint()
-		if c.skipNil() {
-			return nil
-		}
-		id := c.bytes()
-		if !c.failed && len(id) != len(r.Cluster) {
-			return fmt.Errorf("%w: a cluster id must have %d bytes, not %d", ErrMalformed, len(r.Cluster), len(id))
-		}
-		copy(r.Cluster[:], id)
-		return nil
+		return r.parseHello(c)
 	case MethodStatus:
 		if c.skipNil() {
 			return nil
@@ -336,6 +327,19 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		}
 		r.Body, r.Change = whole[:len(whole)-len(c.b):len(whole)-len(c.b)], &change
 	}
+	return nil
+}
+
+func (r *ClientRequest) parseHello(c *rpcCursor) error {
+	r.Version = c.uint()
+	if c.skipNil() {
+		return nil
+	}
+	id := c.bytes()
+	if !c.failed && len(id) != len(r.Cluster) {
+		return fmt.Errorf("%w: a cluster id must have %d bytes, not %d", ErrMalformed, len(r.Cluster), len(id))
+	}
+	copy(r.Cluster[:], id)
 	return nil
 }
 
