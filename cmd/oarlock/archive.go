@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"strings"
 	"time"
 
@@ -82,7 +81,7 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 	if _, err := openStore(destination); err != nil { // report a mistake before waiting for the cluster
 		return err
 	}
-	log, err := openLog(conf, os.Stderr)
+	log, err := openLog(conf, stderr)
 	if err != nil {
 		return err
 	}

@@ -49,7 +49,7 @@ func openPoint(location, until string) (archive.Store, archive.Point, error) {
 	}
 	store, err := openStore(location)
 	return store, archive.Point{Index: o.Until, Time: o.UntilTime, Skipped: func(err error) {
-		fmt.Fprintf(os.Stderr, "warning: used other objects instead of %v\n", err)
+		fmt.Fprintf(stderr, "warning: used other objects instead of %v\n", err)
 	}}, err
 }
 
@@ -103,7 +103,7 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 		return err
 	}
 	if path == stdioName {
-		out := bufio.NewWriter(os.Stdout)
+		out := bufio.NewWriter(dataOut)
 		err = write(out)
 		err = errors.Join(err, out.Flush())
 	} else {
@@ -112,7 +112,7 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintf(os.Stderr, "wrote the state after entry %d, as of %s: %s\n", info.Last, formatExactTime(info.Taken), formatBytes(info.Bytes))
+	fmt.Fprintf(stderr, "wrote the state after entry %d, as of %s: %s\n", info.Last, formatExactTime(info.Taken), formatBytes(info.Bytes))
 	return nil
 }
 
@@ -141,7 +141,7 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 }
 
 func printArchive(info archive.Info, verified bool) error {
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
 	if info.Group != raft.DefaultGroup {
 		fmt.Fprintf(w, "group\t%d\n", info.Group)

@@ -117,7 +117,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	progress := &backupProgress{next: time.Now().Add(progressInterval)}
 	o := client.BackupOptions{
 		Server: raft.ServerID(f.server), History: f.history, BytesPerSecondMax: int64(f.rate) << 20, Progress: progress.show,
-		FullSpeed: f.fullSpeed, Force: f.force, Notice: func(message string) { fmt.Fprintln(os.Stderr, message) },
+		FullSpeed: f.fullSpeed, Force: f.force, Notice: func(message string) { fmt.Fprintln(stderr, message) },
 	}
 	var info backup.Info
 	if path == stdioName {
@@ -135,13 +135,13 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	if f.group.id != 0 {
 		what = fmt.Sprintf("group %d", f.group.id)
 	}
-	fmt.Fprintf(os.Stderr, "backed up %s up to entry %d, from server %d: %s\n",
+	fmt.Fprintf(stderr, "backed up %s up to entry %d, from server %d: %s\n",
 		what, info.Last, info.Server, formatBytes(info.Bytes))
 	return nil
 }
 
 func backupToOutput(ctx context.Context, c *client.Client, o client.BackupOptions, record bool) (backup.Info, error) {
-	out := bufio.NewWriter(os.Stdout)
+	out := bufio.NewWriter(dataOut)
 	info, err := c.Backup(ctx, out, o)
 	if err = errors.Join(err, out.Flush()); err != nil || !record {
 		return info, err
@@ -177,7 +177,7 @@ type backupProgress struct{ next time.Time }
 func (p *backupProgress) show(done, total int64) {
 	if now := time.Now(); now.After(p.next) {
 		p.next = now.Add(progressInterval)
-		fmt.Fprintf(os.Stderr, "%s of about %s\n", formatBytes(done), formatBytes(total))
+		fmt.Fprintf(stderr, "%s of about %s\n", formatBytes(done), formatBytes(total))
 	}
 }
 
@@ -222,7 +222,7 @@ func describeBackup(path string, whole bool) error {
 
 // printBackup prints the metadata of a backup. whole says that all of it was verified.
 func printBackup(info backup.Info, whole bool) error {
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
 	if group := info.Snapshot.Group; group > raft.DefaultGroup {
 		fmt.Fprintf(w, "group\t%d\n", group)

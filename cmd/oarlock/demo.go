@@ -73,7 +73,7 @@ func runDemo(ctx context.Context, o demoOptions, scenario func(*demo, context.Co
 		v.clearProgress()
 		switch {
 		case err != nil:
-			fmt.Printf("\n  the servers' data and logs are in %s\n", dir)
+			fmt.Fprintf(stdout, "\n  the servers' data and logs are in %s\n", dir)
 		case made && !o.keep:
 			err = os.RemoveAll(dir)
 		}

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 	"sync"
@@ -98,9 +97,9 @@ func (g *adminCall) mentionOtherGroups() {
 	}
 	groups, err := g.client.Groups(g.ctx)
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "this is group %d, and there may be others: %v\n", g.group, err)
+		fmt.Fprintf(stderr, "this is group %d, and there may be others: %v\n", g.group, err)
 	} else if others := withoutDefaultGroup(groups); len(others) > 0 {
-		fmt.Fprintf(os.Stderr, "this is group %d; the cluster also has groups %v: show one with --group N\n", g.group, others)
+		fmt.Fprintf(stderr, "this is group %d; the cluster also has groups %v: show one with --group N\n", g.group, others)
 	}
 }
 

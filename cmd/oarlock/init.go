@@ -67,9 +67,9 @@ func newInit() *cobra.Command {
 			return err
 		}
 		for _, m := range chosen {
-			fmt.Printf("formatted server %d in %s\n", m.ID, conf.DataDir(m))
+			fmt.Fprintf(stdout, "formatted server %d in %s\n", m.ID, conf.DataDir(m))
 		}
-		fmt.Println(startAdvice("each server", path, chosen[0].ID))
+		fmt.Fprintln(stdout, startAdvice("each server", path, chosen[0].ID))
 		return nil
 	})
 	backup.addFlags(c)
@@ -101,7 +101,7 @@ func loadOrGenerate(c *cobra.Command, path string, members int, data string, por
 	if err := writeConfig(conf, conf.Members[0], path); err != nil {
 		return nil, false, err
 	}
-	fmt.Printf("wrote %s: cluster %s, %d members on 127.0.0.1 from port %d\n", path, conf.Cluster, members, port)
+	fmt.Fprintf(stdout, "wrote %s: cluster %s, %d members on 127.0.0.1 from port %d\n", path, conf.Cluster, members, port)
 	return conf, true, nil
 }
 

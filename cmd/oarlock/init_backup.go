@@ -92,13 +92,13 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		}
 		return fmt.Errorf("server %d: %w; nothing was changed", m.ID, err)
 	}
-	fmt.Printf("restored server %d in %s: the state of cluster %s after entry %d\n",
+	fmt.Fprintf(stdout, "restored server %d in %s: the state of cluster %s after entry %d\n",
 		m.ID, conf.DataDir(m), info.Cluster, info.Last)
 	if info.Application != "" {
-		fmt.Printf("application: %s\n", describeApplication(info.Application, info.Version))
+		fmt.Fprintf(stdout, "application: %s\n", describeApplication(info.Application, info.Version))
 	}
-	fmt.Println(startAdvice("the server", path, m.ID))
-	fmt.Printf("then, for each other server: oarlock join %s ID\n", path)
-	fmt.Println("never start a server of the old cluster again")
+	fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
+	fmt.Fprintf(stdout, "then, for each other server: oarlock join %s ID\n", path)
+	fmt.Fprintln(stdout, "never start a server of the old cluster again")
 	return nil
 }

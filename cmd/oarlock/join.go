@@ -72,17 +72,17 @@ func runJoin(path, word string, f joinFlags) error {
 		return err
 	}
 	if file.description != "" {
-		fmt.Println(file.description)
+		fmt.Fprintln(stdout, file.description)
 	}
-	fmt.Printf("formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
-	fmt.Println(startAdvice("the server", path, m.ID))
+	fmt.Fprintf(stdout, "formatted server %d in %s; it is not a member yet\n", m.ID, conf.DataDir(m))
+	fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
 	if file.alreadyListed {
-		fmt.Printf("then replace its lost store: oarlock member replace %s %d\n", path, m.ID)
-		fmt.Printf("or, if it was never a member, add it: oarlock member add %s %d\n", path, m.ID)
+		fmt.Fprintf(stdout, "then replace its lost store: oarlock member replace %s %d\n", path, m.ID)
+		fmt.Fprintf(stdout, "or, if it was never a member, add it: oarlock member add %s %d\n", path, m.ID)
 	} else {
-		fmt.Printf("then add it: oarlock member add %s %d\n", path, m.ID)
+		fmt.Fprintf(stdout, "then add it: oarlock member add %s %d\n", path, m.ID)
 	}
-	fmt.Printf("on a machine whose configuration file does not list this server, write %d@%s instead of %d\n", m.ID, m.Address, m.ID)
+	fmt.Fprintf(stdout, "on a machine whose configuration file does not list this server, write %d@%s instead of %d\n", m.ID, m.Address, m.ID)
 	return nil
 }
 

@@ -79,6 +79,6 @@ func (g *adminCall) printLeader(prefix string, waitMax time.Duration) error {
 	if g.flags.json {
 		return printJSON(l)
 	}
-	fmt.Printf("%sserver %d is leader in term %d, at %s\n", prefix, l.Leader, l.Term, l.Address)
+	fmt.Fprintf(stdout, "%sserver %d is leader in term %d, at %s\n", prefix, l.Leader, l.Term, l.Address)
 	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"net"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -292,7 +291,7 @@ func (g *adminCall) awaitLeader() error {
 	if _, reportedLeader := o.mostCurrent(); err == nil || reportedLeader != 0 {
 		return g.avoidServers(o.strays)
 	}
-	fmt.Fprintf(os.Stderr, "%v; waiting up to %v for a leader\n", err, g.flags.timeout)
+	fmt.Fprintf(stderr, "%v; waiting up to %v for a leader\n", err, g.flags.timeout)
 	if o, err = g.findLeader(g.flags.timeout); err != nil {
 		return err
 	}

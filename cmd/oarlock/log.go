@@ -97,7 +97,7 @@ func verifyStopped(s *config.Stopped) error {
 			result = err.Error()
 			wrong = append(wrong, err)
 		}
-		fmt.Printf("%s: %s\n", what, result)
+		fmt.Fprintf(stdout, "%s: %s\n", what, result)
 	}
 	first, err := s.First()
 	if err != nil {

@@ -34,21 +34,21 @@ func diffLogs(a, b *config.Stopped) error {
 	case err != nil:
 		return err
 	case before:
-		fmt.Printf("the logs differ before entry %d, the first entry that both still contain\n", from)
+		fmt.Fprintf(stdout, "the logs differ before entry %d, the first entry that both still contain\n", from)
 	case at == 0:
-		fmt.Printf("entries %d to %d are equal\n", from, last)
+		fmt.Fprintf(stdout, "entries %d to %d are equal\n", from, last)
 		for _, s := range []*config.Stopped{a, b} {
 			if s.Last > last {
-				fmt.Printf("%s continues up to entry %d\n", s.Dir, s.Last)
+				fmt.Fprintf(stdout, "%s continues up to entry %d\n", s.Dir, s.Last)
 			}
 		}
 		return nil
 	default:
-		fmt.Printf("entry %d is the first that differs\n", at)
+		fmt.Fprintf(stdout, "entry %d is the first that differs\n", at)
 		for _, s := range []*config.Stopped{a, b} {
 			err := s.Blocks(at, at+1, func(block raft.Block) error {
 				return viewEntries(block, func(e entryView) error {
-					_, err := fmt.Printf("%s: term %d, %s, cluster time %d, %d bytes: %s\n", s.Dir, e.Term, e.Kind, e.Time, e.bytes, e.summary())
+					_, err := fmt.Fprintf(stdout, "%s: term %d, %s, cluster time %d, %d bytes: %s\n", s.Dir, e.Term, e.Kind, e.Time, e.bytes, e.summary())
 					return err
 				})
 			})

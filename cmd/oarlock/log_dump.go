@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/oarlock/oarlock/config"
@@ -180,7 +179,10 @@ func dumpLog(s *config.Stopped, f logFlags) (err error) {
 	if f.to != 0 && f.to < f.from {
 		return withCode(exitUsage, fmt.Errorf("--to %d is before --from %d", f.to, f.from))
 	}
-	out := bufio.NewWriter(os.Stdout)
+	out := bufio.NewWriter(stdout)
+	if f.asJSON {
+		out.Reset(dataOut)
+	}
 	defer func() { err = errors.Join(err, out.Flush()) }()
 	lines := json.NewEncoder(out)
 	lines.SetEscapeHTML(false)

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -247,7 +246,7 @@ func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 	}
 	for _, one := range c.Changes {
 		if one.Kind == raft.ChangeAddVoter && !g.flags.json {
-			fmt.Fprintf(os.Stderr, "if the change is accepted, server %d receives the log first and starts voting "+
+			fmt.Fprintf(stderr, "if the change is accepted, server %d receives the log first and starts voting "+
 				"once it has caught up\n", one.Member.ID)
 		}
 	}

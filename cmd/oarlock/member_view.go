@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -116,8 +115,8 @@ func (g *adminCall) printMembership(at raft.MembershipAt, leader raft.ServerID, 
 	if g.flags.json {
 		return printJSON(table)
 	}
-	fmt.Printf("membership of entry %d, %s\n", table.Index, table.Stage)
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintf(stdout, "membership of entry %d, %s\n", table.Index, table.Stage)
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	head := "SERVER\tROLE\tADDRESS\tSTORE"
 	if state != nil {
 		head += "\tSTATE"
@@ -335,7 +334,7 @@ func describeQuorum(m raft.Membership) string {
 }
 
 func printPlan(p raft.MembershipPlan, v planView) error {
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SERVER\tNOW\tTHEN\tREACHABLE\tBEHIND\tADDRESS\tSTORE")
 	for _, m := range v.Members {
 		address := m.Address
@@ -347,16 +346,16 @@ func printPlan(p raft.MembershipPlan, v planView) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
-	fmt.Printf("now: %s\n", describeQuorum(p.From.Membership))
+	fmt.Fprintf(stdout, "now: %s\n", describeQuorum(p.From.Membership))
 	for i, s := range v.Stages {
-		fmt.Printf("step %d: %s\n", i+1, s)
+		fmt.Fprintf(stdout, "step %d: %s\n", i+1, s)
 	}
 	if len(p.Stages) == 0 && p.Refused == nil {
-		fmt.Println("nothing to do: the change has already been made")
+		fmt.Fprintln(stdout, "nothing to do: the change has already been made")
 	}
-	fmt.Println(describeFaultTolerance("before", p.Before))
-	fmt.Println(describeFaultTolerance("during", p.During))
-	fmt.Println(describeFaultTolerance("after", p.After))
+	fmt.Fprintln(stdout, describeFaultTolerance("before", p.Before))
+	fmt.Fprintln(stdout, describeFaultTolerance("during", p.During))
+	fmt.Fprintln(stdout, describeFaultTolerance("after", p.After))
 	return nil
 }
 
@@ -373,7 +372,7 @@ func describeFaultTolerance(when string, n int) string {
 }
 
 func printJSON(value any) error {
-	enc := json.NewEncoder(os.Stdout)
+	enc := json.NewEncoder(dataOut)
 	enc.SetIndent("", "  ")
 	return enc.Encode(value)
 }

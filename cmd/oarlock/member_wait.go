@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -87,7 +86,7 @@ func (g *adminCall) waitReady(ids []raft.ServerID) error {
 			why = cmp.Or(last, why)
 			return fmt.Errorf("not ready after %v: %w; do not restart another server until all are ready", time.Since(began).Round(time.Second), why)
 		case time.Since(began) > waitQuietTime && (why.server != printed.server || why.group != printed.group || why.reason != printed.reason):
-			fmt.Fprintf(os.Stderr, "waiting: %v\n", why)
+			fmt.Fprintf(stderr, "waiting: %v\n", why)
 			printed = *why
 		}
 		last = why
@@ -111,9 +110,9 @@ func (g *adminCall) printReady(ready []readyMember) error {
 	}
 	for _, m := range ready {
 		if len(m.Groups) > 0 {
-			fmt.Printf("server %d is ready: in groups %v\n", m.ID, m.Groups)
+			fmt.Fprintf(stdout, "server %d is ready: in groups %v\n", m.ID, m.Groups)
 		} else {
-			fmt.Printf("server %d is ready: %s, entry %d executed\n", m.ID, m.Role, m.Applied)
+			fmt.Fprintf(stdout, "server %d is ready: %s, entry %d executed\n", m.ID, m.Role, m.Applied)
 		}
 	}
 	return nil

@@ -126,7 +126,7 @@ func startMember(ctx context.Context, conf *config.Config, m config.Member, logg
 		Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil },
 		Started: func(s *server.Server) {
 			cluster := s.Status().Identity.Cluster // A pod may have learned it only now.
-			printWithin(os.Stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, cluster, m.Address, conf.DataDir(m)))
+			printWithin(stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, cluster, m.Address, conf.DataDir(m)))
 		},
 	})
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
@@ -150,7 +150,7 @@ func stopError(n *node.Node) error {
 
 // runMembers runs servers until ctx is done or one of them stops by itself.
 func runMembers(ctx context.Context, conf *config.Config, members []config.Member) (err error) {
-	log, err := openLog(conf, os.Stderr)
+	log, err := openLog(conf, stderr)
 	if err != nil {
 		return err
 	}

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
@@ -89,7 +88,7 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		return errors.Join(err, e)
 	}
 	if f.outputFile == "" {
-		fmt.Println("nothing was changed; to write a backup of the selected server, add --to FILE")
+		fmt.Fprintln(stdout, "nothing was changed; to write a backup of the selected server, add --to FILE")
 		return nil
 	}
 	if len(unreadable) > 0 && f.useServer == 0 {
@@ -120,15 +119,15 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	if err := datadir.Dir(best.Dir).Owner().Give(f.outputFile); err != nil {
 		return err
 	}
-	fmt.Printf("wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.outputFile)
+	fmt.Fprintf(stdout, "wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.outputFile)
 	if groups := storedGroups(survivors); len(withoutDefaultGroup(groups)) > 0 {
-		fmt.Printf("the file holds only group %d; recover each of the groups %v, and keep the data directories until then\n",
+		fmt.Fprintf(stdout, "the file holds only group %d; recover each of the groups %v, and keep the data directories until then\n",
 			f.group.orDefault(), groups)
 	}
 	if f.group.orDefault() == raft.DefaultGroup {
-		fmt.Printf("create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.outputFile)
+		fmt.Fprintf(stdout, "create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.outputFile)
 	} else {
-		fmt.Printf("`oarlock init --from-backup` restores only group 1; the application must read the state of group %d "+
+		fmt.Fprintf(stdout, "`oarlock init --from-backup` restores only group 1; the application must read the state of group %d "+
 			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", f.group.id)
 	}
 	return nil
@@ -185,7 +184,7 @@ func openSurvivors(dirs []string, f recoverFlags) (opened []*config.Stopped, unr
 		return opened, nil, err
 	}
 	for _, text := range skipped {
-		fmt.Println("skipped:", text)
+		fmt.Fprintln(stdout, "skipped:", text)
 	}
 	return opened, unreadable, f.group.requireSingleStoredGroup(opened)
 }
@@ -245,7 +244,7 @@ func chooseRecoverySource(survivors []*config.Stopped, use raft.ServerID) (best 
 }
 
 func printStoppedServers(survivors []*config.Stopped, best *config.Stopped, unreadable []string) error {
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SERVER\tLAST TERM\tLAST ENTRY\tCOMMITTED\tDIRECTORY\tNOTE")
 	var commit raft.Index
 	for _, s := range survivors {
@@ -265,10 +264,10 @@ func printStoppedServers(survivors []*config.Stopped, best *config.Stopped, unre
 		return err
 	}
 	for _, text := range unreadable {
-		fmt.Println("cannot be read:", text)
+		fmt.Fprintln(stdout, "cannot be read:", text)
 	}
 	if best != nil && best.Last > commit {
-		fmt.Printf("entries %d to %d are not known to be committed. They are kept, and may contain writes that were never "+
+		fmt.Fprintf(stdout, "entries %d to %d are not known to be committed. They are kept, and may contain writes that were never "+
 			"acknowledged\n", commit+1, best.Last)
 	}
 	return nil
@@ -286,15 +285,15 @@ func confirmShutdown(survivors []*config.Stopped, given string, from io.Reader) 
 		}
 	}
 	slices.SortFunc(members, func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
-	fmt.Println("These servers must never start again. If they did, there would be two clusters with different data:")
+	fmt.Fprintln(stdout, "These servers must never start again. If they did, there would be two clusters with different data:")
 	for _, m := range members {
-		fmt.Printf("  server %d at %s: remove it from its supervisor, and move its data directory away\n",
+		fmt.Fprintf(stdout, "  server %d at %s: remove it from its supervisor, and move its data directory away\n",
 			m.ID, m.Address)
 	}
 	cluster := survivors[0].Cluster.String()
 	if given == "" {
-		fmt.Printf("To confirm, type the id of the old cluster, %s: ", cluster)
-		line, err := bufio.NewReader(from).ReadString('\n')
+		fmt.Fprintf(stdout, "To confirm, type the id of the old cluster, %s: ", cluster)
+		line, err := readAnswer(from)
 		if err != nil && line == "" {
 			return withCode(exitUsage, errors.New("not confirmed, so nothing was written; in a script, use --confirm"))
 		}

@@ -39,9 +39,9 @@ func newRepair() *cobra.Command {
 		if err := asService(conf, m, func() error { return conf.Repair(ctx, m.ID) }); err != nil {
 			return fmt.Errorf("server %d: %w", m.ID, err)
 		}
-		fmt.Printf("moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
-		fmt.Println("if the state machine has its own storage, clear that storage before you start the server")
-		fmt.Println(startAdvice("the server", path, m.ID))
+		fmt.Fprintf(stdout, "moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
+		fmt.Fprintln(stdout, "if the state machine has its own storage, clear that storage before you start the server")
+		fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
 		return nil
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the leader to allow the repair")

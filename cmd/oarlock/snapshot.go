@@ -82,9 +82,9 @@ func takeSnapshots(ctx context.Context, conf *config.Config, ids []raft.ServerID
 	for i, id := range ids {
 		for _, s := range taken[i] {
 			if len(taken[i]) == 1 && s.group == raft.DefaultGroup {
-				fmt.Printf("server %d: the newest snapshot includes entry %d\n", id, s.index)
+				fmt.Fprintf(stdout, "server %d: the newest snapshot includes entry %d\n", id, s.index)
 			} else {
-				fmt.Printf("server %d, group %d: the newest snapshot includes entry %d\n", id, s.group, s.index)
+				fmt.Fprintf(stdout, "server %d, group %d: the newest snapshot includes entry %d\n", id, s.group, s.index)
 			}
 		}
 		if errors.Is(failed[i], errNotHosted) && group != 0 && hosted && !named {

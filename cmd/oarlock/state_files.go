@@ -64,7 +64,7 @@ func convertFile(source, target string, convert func(from *bufio.Reader, to io.W
 	if err = errors.Join(err, to.Close()); err != nil {
 		return errors.Join(fmt.Errorf("writing %s: %w", target, err), os.Remove(target))
 	}
-	fmt.Println("wrote " + target)
+	fmt.Fprintln(stdout, "wrote "+target)
 	return nil
 }
 

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"time"
 
@@ -111,7 +110,7 @@ func askUnlistedMembers(conf *config.Config, listed []memberAnswer, group raft.G
 }
 
 func reportUnlisted(conf *config.Config, m raft.Member, advice string) {
-	fmt.Fprintf(os.Stderr, "%s does not list member %d at %s; %s\n", conf.Path(), m.ID, m.Address, advice)
+	fmt.Fprintf(stderr, "%s does not list member %d at %s; %s\n", conf.Path(), m.ID, m.Address, advice)
 }
 
 // noAnswerError returns the error of a status command that no server has answered.
@@ -142,7 +141,7 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 		printUpgradeNotes(view)
 		for _, id := range leaderless {
 			if !onlyDefault {
-				fmt.Printf("\ngroup %d has no leader:", id)
+				fmt.Fprintf(stdout, "\ngroup %d has no leader:", id)
 			}
 			err = errors.Join(err, printElections(answers, id))
 		}

@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -17,7 +16,7 @@ func printElections(answers []memberAnswer, group raft.GroupID) error {
 	if !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.err == nil }) {
 		return nil // The status table already shows that no server answers.
 	}
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "\nSERVER\tLAST TERM\tLAST ENTRY\tELECTION")
 	for i := range answers {
 		a := &answers[i]
@@ -39,7 +38,7 @@ func printElections(answers []memberAnswer, group raft.GroupID) error {
 		return nil
 	}
 	alive, voters := o.availableVoters(current)
-	_, err := fmt.Printf("a leader needs the votes of %d of %d servers; available: %v\n", voters/2+1, voters, alive)
+	_, err := fmt.Fprintf(stdout, "a leader needs the votes of %d of %d servers; available: %v\n", voters/2+1, voters, alive)
 	return err
 }
 

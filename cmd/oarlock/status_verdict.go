@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"os"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -18,9 +17,9 @@ func printVerdict(answers []memberAnswer, electionTimeout time.Duration) {
 	if len(v.Groups) == 0 {
 		return
 	}
-	fmt.Fprintln(os.Stderr, v.Text)
+	fmt.Fprintln(stderr, v.Text)
 	for _, note := range v.Notes {
-		fmt.Fprintln(os.Stderr, "  "+note)
+		fmt.Fprintln(stderr, "  "+note)
 	}
 }
 

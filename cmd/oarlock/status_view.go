@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"os"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -165,7 +164,7 @@ func (v statusView) leaderlessGroups() (all, leaderless []raft.GroupID) {
 func tableCell(text string) string { return strings.Join(strings.Fields(text), " ") }
 
 func (v statusView) print() error {
-	w := tabwriter.NewWriter(os.Stdout, 0, 0, 2, ' ', 0)
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "SERVER\tADDRESS\tGROUP\tROLE\tTERM\tLEADER\tFIRST\tNEXT\tCOMMIT\tAPPLIED\tVERSION\tNOTE")
 	for _, s := range v.Servers {
 		printEmptyRow := func(group any, note string) {

@@ -1,12 +1,17 @@
 package main
 
 import (
+	"bufio"
 	"fmt"
 	"io"
 	"os"
 	"sync"
 	"unicode"
 	"unicode/utf8"
+
+	"golang.org/x/term"
+
+	"github.com/oarlock/oarlock/internal/smallfile"
 )
 
 // All output of the commands passes through these writers. Keys, values, names and errors come from clients and
@@ -29,9 +34,12 @@ func (dataWriter) Write(p []byte) (int, error) {
 	return os.Stdout.Write(p)
 }
 
-func isTerminal(f *os.File) bool {
-	info, err := f.Stat()
-	return err == nil && info.Mode()&os.ModeCharDevice != 0
+// isTerminal is false for other devices, such as a tape that receives a backup.
+func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
+
+// readAnswer returns the line with which the user answers a prompt. It reads little, because the input may be a file.
+func readAnswer(from io.Reader) (string, error) {
+	return bufio.NewReader(io.LimitReader(from, smallfile.ExcerptBytesMax)).ReadString('\n')
 }
 
 // escapingWriter replaces the characters that a terminal would execute, and the bytes that are not UTF-8.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -40,7 +39,7 @@ func newFinalize() *cobra.Command {
 	var hold bool
 	c := new(memberFlags).newAdminCommand("finalize [CONFIG]", "End the upgrade from oarlock 0.2.0 or 0.1.0", groupFilterHelp,
 		func(g *adminCall, _ []string) error {
-			fmt.Fprintln(os.Stderr, "after finalizing, no server can go back to oarlock 0.2.0 or 0.1.0; this cannot be undone")
+			fmt.Fprintln(stderr, "after finalizing, no server can go back to oarlock 0.2.0 or 0.1.0; this cannot be undone")
 			if err := g.confirmCluster(confirm); err != nil {
 				return err
 			}
@@ -61,10 +60,10 @@ const confirmHelp = "the cluster's id (cluster.id in CONFIG); skips the confirma
 // confirmCluster requires the cluster's id, and asks for it unless it is given.
 func (g *adminCall) confirmCluster(given string) error {
 	if given == "" {
-		fmt.Fprintf(os.Stderr, "To confirm, type the id of the cluster, %s: ", g.conf.Cluster)
+		fmt.Fprintf(stderr, "To confirm, type the id of the cluster, %s: ", g.conf.Cluster)
 		typed := make(chan string, 1)
 		go func() {
-			line, _ := bufio.NewReader(os.Stdin).ReadString('\n') // After an error, the line is compared like any other.
+			line, _ := readAnswer(os.Stdin) // After an error, the line is compared like any other.
 			typed <- strings.TrimSpace(line)
 		}()
 		select {
@@ -173,7 +172,7 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 		return errors.Join(err, printJSON(views))
 	}
 	for _, v := range views {
-		fmt.Println(v)
+		fmt.Fprintln(stdout, v)
 	}
 	return err
 }
@@ -184,7 +183,7 @@ func printUpgradeNotes(view statusView) {
 	for _, s := range view.Servers {
 		for _, g := range s.Groups {
 			if u := g.Upgrade; u != nil && g.Leader == s.ID && (!u.Finalized || u.Held || u.Version > 1 || len(u.Blockers) > 0) {
-				fmt.Fprintln(os.Stderr, u)
+				fmt.Fprintln(stderr, u)
 			}
 		}
 	}

@@ -82,7 +82,7 @@ func newCheckView(group raft.GroupID, r client.CheckResult) checkView {
 }
 
 func (v checkView) print() {
-	fmt.Printf("group %d, entry %d:\n", v.Group, v.Index)
+	fmt.Fprintf(stdout, "group %d, entry %d:\n", v.Group, v.Index)
 	for _, r := range v.Replicas {
 		line := fmt.Sprintf("  server %d: %s", r.Server, r.Outcome)
 		if r.Quarantined {
@@ -91,10 +91,10 @@ func (v checkView) print() {
 		if r.Reason != "" {
 			line += ": " + r.Reason
 		}
-		fmt.Println(line)
+		fmt.Fprintln(stdout, line)
 	}
 	for _, d := range v.Differences {
-		fmt.Println("  " + d.Text)
+		fmt.Fprintln(stdout, "  "+d.Text)
 	}
 }
 
@@ -181,7 +181,7 @@ func (g *adminCall) saveStates(dir string, replaced raft.ServerID) error {
 		err = errors.Join(err, r.err)
 		for _, one := range r.value.check.Replicas {
 			if path, ok := r.value.files[one.Server]; ok {
-				fmt.Printf("wrote %s (%s)\n", path, one.Outcome)
+				fmt.Fprintf(stdout, "wrote %s (%s)\n", path, one.Outcome)
 				err = errors.Join(err, extractState(path))
 			}
 		}
@@ -201,7 +201,7 @@ func (g *adminCall) saveReplacedState(dir string, id raft.ServerID) error {
 	if err != nil {
 		return err
 	}
-	fmt.Println("wrote " + path)
+	fmt.Fprintln(stdout, "wrote "+path)
 	return extractState(path)
 }
 
@@ -218,7 +218,7 @@ func (g *adminCall) releaseQuarantine(word, confirm string) error {
 	if err != nil {
 		return err
 	}
-	fmt.Fprintln(os.Stderr, "warning: the state of a released server can spread to other servers through snapshots")
+	fmt.Fprintln(stderr, "warning: the state of a released server can spread to other servers through snapshots")
 	if err := g.confirmCluster(confirm); err != nil {
 		return err
 	}
@@ -228,11 +228,11 @@ func (g *adminCall) releaseQuarantine(word, confirm string) error {
 	}
 	switch {
 	case !known:
-		fmt.Printf("server %d is not quarantined now; this command could not ask whether it was before\n", id)
+		fmt.Fprintf(stdout, "server %d is not quarantined now; this command could not ask whether it was before\n", id)
 	case before.Checks.Quarantined:
-		fmt.Printf("server %d was released from quarantine, and serves its own state again\n", id)
+		fmt.Fprintf(stdout, "server %d was released from quarantine, and serves its own state again\n", id)
 	default:
-		fmt.Printf("server %d was not quarantined\n", id)
+		fmt.Fprintf(stdout, "server %d was not quarantined\n", id)
 	}
 	return nil
 }
@@ -265,7 +265,7 @@ func (g *adminCall) replaceState(word string, force bool) error {
 	if err != nil {
 		return err
 	}
-	fmt.Printf("server %d now has the state of server %d; `oarlock state save %s --replaced %d` fetches its old state\n",
+	fmt.Fprintf(stdout, "server %d now has the state of server %d; `oarlock state save %s --replaced %d` fetches its old state\n",
 		id, done.From, g.targetArgs(), id)
 	result, err := g.client.Check(g.ctx, client.CheckNow)
 	if err != nil {

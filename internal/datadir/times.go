@@ -3,15 +3,18 @@ package datadir
 import (
 	"encoding/binary"
 	"hash/crc32"
-	"os"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/smallfile"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // timeRecordBytes is the size of a record: an index, nanoseconds since 1970, and the CRC-32C of both.
 const timeRecordBytes = 20
+
+// timesBytesMax limits the file, which that release kept below 60,000 records.
+const timesBytesMax = 4 << 20
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
@@ -19,7 +22,7 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // wrote the commit index of the default group and the wall time into a file every ten seconds. The log now has the
 // times, so the file is only read.
 func (d Dir) CommitTimes(first, last raft.Index) (found []backup.Moment, err error) {
-	content, err := os.ReadFile(d.Path(TimesName))
+	content, err := smallfile.Read(d.Path(TimesName), timesBytesMax)
 	for ; len(content) >= timeRecordBytes; content = content[timeRecordBytes:] {
 		index, nanos := raft.Index(binary.BigEndian.Uint64(content)), int64(binary.BigEndian.Uint64(content[8:]))
 		if crc32.Checksum(content[:16], castagnoli) == binary.BigEndian.Uint32(content[16:]) && index >= first && index <= last {
