@@ -74,6 +74,46 @@ func queryPrometheus(address, query string) (string, error) {
 	return fmt.Sprint(body.Data.Result[0].Value[1]), nil
 }
 
+// Server 1 is dead, server 2 is a deposed leader that has not noticed it yet, and server 3 leads.
+func TestLeaderTileShowsOnlyThePresentLeader(t *testing.T) {
+	t.Parallel()
+	content, err := os.ReadFile("../deploy/grafana/oarlock.json")
+	require.NoError(t, err)
+	var dashboard struct {
+		Panels []struct {
+			Title, Type string
+			Targets     []struct {
+				Expr    string
+				Instant bool
+			}
+		}
+	}
+	require.NoError(t, json.Unmarshal(content, &dashboard))
+	query := ""
+	for _, p := range dashboard.Panels {
+		require.Equal(t, p.Type == "stat", p.Targets[0].Instant, "%s: a tile with a range query also shows series that have ended", p.Title)
+		if p.Title == "Leader" {
+			query = strings.NewReplacer("$job", ".*", "$group", ".*").Replace(p.Targets[0].Expr)
+		}
+	}
+	command, err := exec.LookPath("promtool")
+	if err != nil {
+		t.Skip("no promtool in PATH; install it (Debian: apt install prometheus)")
+	}
+	var series []string
+	for i, values := range [][2]string{{"1 stale", "1 stale"}, {"0 1 1", "1 2 2"}, {"0 0 1", "1 2 3"}} {
+		for k, name := range []string{"oarlock_leader", "oarlock_term"} {
+			series = append(series, fmt.Sprintf(`{series: '%s{job="a", group="1", server="%d"}', values: %s}`, name, i+1, values[k]))
+		}
+	}
+	file := filepath.Join(t.TempDir(), "test.yml")
+	require.NoError(t, os.WriteFile(file, fmt.Appendf(nil, `tests: [{interval: 1m, input_series: [%s], promql_expr_test: [`+
+		`{expr: %q, eval_time: 2m, exp_samples: [{labels: 'oarlock_leader{job="a", group="1", server="3"}', value: 1}]}]}]`,
+		strings.Join(series, ", "), query), 0o600))
+	output, err := exec.CommandContext(t.Context(), command, "test", "rules", file).CombinedOutput()
+	require.NoError(t, err, "%s", output)
+}
+
 func TestPrometheusScrapesACluster(t *testing.T) {
 	t.Parallel()
 	c := startCluster(t)
