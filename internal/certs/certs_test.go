@@ -348,7 +348,10 @@ func TestCertificateExpiryIsReportedAtEachThreshold(t *testing.T) {
 			end := s.clock.at.Add(c.life)
 			s.installPair(s.sign(func(x *x509.Certificate) { x.NotBefore, x.NotAfter = s.clock.at, end }))
 			w := s.newWatcher()
+			lifetimes := make(map[string]time.Duration)
+			w.SetLifetime = func(name string, lifetime time.Duration) { lifetimes[name] = lifetime }
 			require.Empty(t, s.checkAfter(w, 0))
+			require.Equal(t, c.life, lifetimes["tls.certificate"])
 			for i, mark := range c.marks {
 				require.Empty(t, s.checkAfter(w, end.Add(-mark-time.Second).Sub(s.clock.at)), "%s before the end", mark)
 				reported := s.checkAfter(w, time.Second)
