@@ -22,6 +22,9 @@ QUIET ?=
 # LONG is the duration of `make soak`. ONLY restricts the soak to the faults whose names contain its value.
 LONG ?= 5m
 
+# APP restricts `make drill` to one application: kv, model or python. LONG, SEED and ONLY work as for the soak.
+APP ?=
+
 # ONLY selects the known bugs for `make mutants`, as comma-separated shell patterns. PAGE is the page to rewrite.
 ONLY ?=
 PAGE ?=
@@ -30,7 +33,7 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak test quick test-c test-python test-parity test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak drill drill-bugs drill-archive test quick test-c test-python test-parity test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
@@ -103,6 +106,22 @@ soak: tools ## inject faults into real servers under load for LONG (5m); SEED=n 
 	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
 	OARLOCK_SOAK=$(LONG) OARLOCK_SOAK_SEED=$(filter-out 0,$(SEED)) OARLOCK_SOAK_ONLY="$(ONLY)" \
 	  $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run 'TestSoak$$' -v -exec "sh '$(CURDIR)/scripts/alone.sh'"
+
+drill: tools ## back up, restore, roll back, repair and recover real servers during faults for LONG (5m); APP=kv|model|python
+	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
+	$(if $(filter kv model,$(APP)),,@GO="$(GO)" sh scripts/lib.sh shared)
+	OARLOCK_DRILL=$(LONG) OARLOCK_DRILL_SEED=$(filter-out 0,$(SEED)) OARLOCK_DRILL_APP="$(APP)" OARLOCK_DRILL_ONLY="$(ONLY)" \
+	  OARLOCK_LIBRARY="$(CURDIR)/build/lib/liboarlock.so.1" $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run 'TestDrill$$' -v
+
+drill-bugs: tools ## check that the drill finds each of its known bugs within LONG (5m); ONLY=pattern selects bugs
+	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
+	OARLOCK_DRILL_SEED=$(filter-out 0,$(SEED)) $(GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" -drill=$(LONG)
+
+drill-archive: LONG = 10m
+drill-archive: tools ## archive 5,000 writes a second for LONG (10m), kill two leaders, and restore ten random times
+	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
+	OARLOCK_DRILL_ARCHIVE=$(LONG) OARLOCK_DRILL_SEED=$(filter-out 0,$(SEED)) \
+	  $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run TestArchiveRestoresAnyTimeOfABusyCluster -v
 
 mutants: RUNS = 2000
 mutants: tools ## check that the simulator finds each known bug within RUNS (2000) seeds; ONLY=pattern selects bugs

@@ -38,6 +38,8 @@ type testCluster struct {
 	conf  *config.Config
 	path  string
 	nodes map[raft.ServerID]*testNode
+	// launch, if set, starts the process of a server instead of Cmd.Start.
+	launch func(raft.ServerID, *exec.Cmd) error
 }
 
 // testNode is one `oarlock node` process.
@@ -155,15 +157,35 @@ func (c *testCluster) startWith(id raft.ServerID, cmd *exec.Cmd) *testNode {
 	if old := c.nodes[id]; old != nil {
 		old.kill()
 	}
-	n := &testNode{t: c.t, cmd: cmd, log: new(logBuffer), exited: make(chan struct{})}
+	start := cmd.Start
+	if c.launch != nil {
+		start = func() error { return c.launch(id, cmd) }
+	}
+	c.nodes[id] = runInBackground(c.t, cmd, start)
+	return c.nodes[id]
+}
+
+// runInBackground starts a command with the given function, and collects its output.
+func runInBackground(t *testing.T, cmd *exec.Cmd, start func() error) *testNode {
+	t.Helper()
+	n := &testNode{t: t, cmd: cmd, log: new(logBuffer), exited: make(chan struct{})}
 	cmd.Env, cmd.Stdout, cmd.Stderr = cleanEnvironment(), n.log, n.log
-	require.NoError(c.t, cmd.Start())
+	require.NoError(t, start())
 	go func() {
 		_ = cmd.Wait() // ProcessState holds the result.
 		close(n.exited)
 	}()
-	c.nodes[id] = n
 	return n
+}
+
+// hasExited reports whether the process has ended.
+func (n *testNode) hasExited() bool {
+	select {
+	case <-n.exited:
+		return true
+	default:
+		return false
+	}
 }
 
 // kill sends SIGKILL and waits for the process to exit. The process may have exited already.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os/exec"
+	"slices"
 
 	"github.com/stretchr/testify/require"
 
@@ -97,7 +98,7 @@ func (s *soak) requireEqualStates() {
 // start runs a member as a process.
 func (s *soak) start(id raft.ServerID) {
 	s.t.Helper()
-	s.startWith(id, exec.Command(binary, "node", s.path, formatID(id)))
+	s.startWith(id, exec.Command(s.program, "node", s.path, formatID(id)))
 }
 
 // startWith starts a member with the given command, which must exec `oarlock node`.
@@ -110,11 +111,15 @@ func (s *soak) startWith(id raft.ServerID, cmd *exec.Cmd) {
 // join formats a server that the configuration already lists.
 func (s *soak) join(id raft.ServerID) {
 	s.t.Helper()
-	args := []string{"join", s.path, formatID(id)}
-	if s.certificates != nil {
-		files := s.certificates.clients
-		args = append(args, "--tls-certificate", files.Certificate, "--tls-key", files.Key,
-			"--tls-authorities", files.Authorities)
+	oarlock(s.t, s.withTLSFlags("join", s.path, formatID(id))...).succeeds(s.t)
+}
+
+// withTLSFlags appends the flags that name the clients' certificate to the arguments of a command.
+func (s *soak) withTLSFlags(args ...string) []string {
+	if s.certificates == nil {
+		return args
 	}
-	oarlock(s.t, args...).succeeds(s.t)
+	files := s.certificates.clients
+	return append(slices.Clip(args), "--tls-certificate", files.Certificate, "--tls-key", files.Key,
+		"--tls-authorities", files.Authorities)
 }

@@ -132,14 +132,6 @@ func (n *soakNet) forward(g *soakProxy, c net.Conn, target string) {
 	defer cancel()
 	defer c.Close() //nolint:errcheck // The connection is finished.
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
-	var from raft.ServerID // stays 0 for a client
-	r := io.Reader(c)
-	if target == g.peerTarget {
-		var err error
-		if from, r, err = n.identifyDialer(c); err != nil {
-			return
-		}
-	}
 	server, err := new(net.Dialer).DialContext(ctx, "tcp", target)
 	if err != nil { // reset the connection, as a closed port would
 		_ = c.(*net.TCPConn).SetLinger(0)
@@ -147,6 +139,13 @@ func (n *soakNet) forward(g *soakProxy, c net.Conn, target string) {
 	}
 	defer server.Close() //nolint:errcheck // The connection is finished.
 	defer context.AfterFunc(ctx, func() { _ = server.Close() })()
+	var from raft.ServerID // stays 0 for a client
+	r := io.Reader(c)
+	if target == g.peerTarget {
+		if from, r, err = n.identifyDialer(c); err != nil {
+			return
+		}
+	}
 	var back sync.WaitGroup
 	back.Go(func() { defer cancel(); n.copyOverLink(ctx, soakLink{g.id, from}, c, server) })
 	n.copyOverLink(ctx, soakLink{from, g.id}, server, r)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -67,6 +68,7 @@ func soakKinds() []soakKind {
 type soak struct {
 	*testCluster
 	seed        uint64
+	program     string        // the servers run as `program node CONFIG ID`
 	callTimeout time.Duration // how long a client waits for an answer
 	cluster     raft.ClusterID
 	// certificates is nil in a cluster without TLS.
@@ -88,23 +90,27 @@ type soak struct {
 	configFileCount int           // the number of configuration files written so far
 }
 
-func newSoak(t *testing.T, callMax time.Duration) *soak {
+// seedFrom returns the seed in an environment variable, or a random one.
+func seedFrom(t *testing.T, variable string) uint64 {
 	seed := rand.Uint64()
-	if text := os.Getenv(soakSeedVariable); text != "" {
+	if text := os.Getenv(variable); text != "" {
 		_, err := fmt.Sscan(text, &seed)
 		require.NoError(t, err)
 	}
-	t.Logf("%s=%d", soakSeedVariable, seed)
-	s := &soak{seed: seed, callTimeout: callMax, nextID: 4, pauses: new(pauseTracker)}
-	s.report = soakReport{rows: make(map[string]*soakRow), skipped: make(map[string]string)}
+	t.Logf("%s=%d", variable, seed)
+	return seed
+}
+
+// newSoakCluster writes the configuration and the certificates of a cluster, and opens its proxies. It neither formats
+// nor starts a server.
+func newSoakCluster(t *testing.T, seed uint64, servers int, edit func(*config.Config)) *soak {
+	s := &soak{seed: seed, program: binary, nextID: raft.ServerID(servers + 1)}
 	s.net = newSoakNet(t, seed)
 	s.net.dialServer = s.dialDirect
-	s.testCluster = newTestCluster(t, 3, func(c *config.Config) {
-		defaults := config.Default()
-		c.Timing = defaults.Timing
-		c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 256<<10, 64<<10
+	s.testCluster = newTestCluster(t, servers, func(c *config.Config) {
+		c.Timing = config.Default().Timing
 		c.Log.SegmentBytes = 4 << 20 // small segments let a store fit on a small disk, and are replaced often
-	})
+	}, edit)
 	for i := range s.conf.Members {
 		id := s.conf.Members[i].ID
 		s.conf.Members[i] = s.placeServer(id)
@@ -117,6 +123,15 @@ func newSoak(t *testing.T, callMax time.Duration) *soak {
 		s.conf.TLS = s.certificates.servers
 	}
 	s.writeConfig()
+	return s
+}
+
+func newSoak(t *testing.T, callMax time.Duration) *soak {
+	s := newSoakCluster(t, seedFrom(t, soakSeedVariable), 3, func(c *config.Config) {
+		c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 256<<10, 64<<10
+	})
+	s.callTimeout, s.pauses = callMax, new(pauseTracker)
+	s.report = soakReport{rows: make(map[string]*soakRow), skipped: make(map[string]string)}
 	oarlock(t, "init", s.path).succeeds(t)
 	for _, id := range s.members {
 		s.start(id)
@@ -199,9 +214,13 @@ func (s *soak) finish() {
 // awaitMember waits until a member runs, is accepted by its peers and has caught up.
 func (s *soak) awaitMember(id raft.ServerID) {
 	s.t.Helper()
-	leader := s.awaitLeader()
-	at, err := s.group(leader)
-	require.NoError(s.t, err)
+	var leader raft.ServerID
+	var at client.GroupStatus
+	eventually(s.t, "the leader reports its commit index", func() (err error) {
+		leader = s.awaitLeader()
+		at, err = s.group(leader)
+		return err
+	})
 	eventually(s.t, fmt.Sprintf("server %d has caught up with server %d", id, leader), func() error {
 		g, err := s.group(id)
 		switch {

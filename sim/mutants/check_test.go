@@ -81,6 +81,9 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 	bugs, err := readBugs(filepath.Join(root, bugsDir))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(bugs), 45)
+	ofDrill, err := readBugs(filepath.Join(root, drillBugsDir))
+	require.NoError(t, err)
+	bugs = append(bugs, ofDrill...)
 	byDir, byPath := listPackages(t, root)
 	for i := range bugs {
 		b := &bugs[i]

@@ -1,7 +1,7 @@
 // Command mutants tests the simulator by inserting known bugs into oarlock, one at a time. It searches for each bug
 // several times, from different starting seeds, and every search must find the bug within a limited number of seeds.
 // The unchanged code must then pass with the same seeds. `make mutants` runs the command, and docs/mutants.md describes
-// it.
+// it. With -drill, it tests the drill of cmd/oarlock instead, with other bugs.
 package main
 
 import (
@@ -15,6 +15,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 )
 
 const (
@@ -33,6 +34,7 @@ type options struct {
 	goTool   string
 	markdown string
 	keep     bool
+	drill    time.Duration
 }
 
 func main() {
@@ -44,6 +46,7 @@ func main() {
 	flag.StringVar(&o.goTool, "go", "go", "the go command")
 	flag.StringVar(&o.markdown, "markdown", "", "page whose table is rewritten after all bugs were found")
 	flag.BoolVar(&o.keep, "keep", false, "keep the test programs in "+buildDir)
+	flag.DurationVar(&o.drill, "drill", 0, "search for each bug of "+drillBugsDir+" with the drill, for at most this long")
 	flag.Parse()
 	if err := run(o); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -59,13 +62,17 @@ func run(o options) error {
 	if err != nil {
 		return err
 	}
-	bugs, err := readBugs(filepath.Join(root, bugsDir))
+	from := bugsDir
+	if o.drill > 0 {
+		from = drillBugsDir
+	}
+	bugs, err := readBugs(filepath.Join(root, from))
 	if err != nil {
 		return err
 	}
 	bugs = slices.DeleteFunc(bugs, func(b bug) bool { return !matchesAny(o.only, b.name) })
 	if len(bugs) == 0 {
-		return fmt.Errorf("no bug in %s matches %q", bugsDir, o.only)
+		return fmt.Errorf("no bug in %s matches %q", from, o.only)
 	}
 	dir := filepath.Join(root, buildDir)
 	if err := os.RemoveAll(dir); err != nil {
@@ -74,7 +81,11 @@ func run(o options) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	h := newSearch(o, builder{goTool: o.goTool, root: root, dir: dir}, bugs)
+	b := builder{goTool: o.goTool, root: root, dir: dir}
+	if o.drill > 0 {
+		return errors.Join(searchWithDrill(o, b, bugs), os.RemoveAll(dir))
+	}
+	h := newSearch(o, b, bugs)
 	err = h.run()
 	h.printReport(os.Stdout)
 	if err == nil && o.markdown != "" && o.only == "" {
