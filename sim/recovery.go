@@ -200,6 +200,15 @@ func (w *world) pendingChange() string {
 	return ""
 }
 
+// priorityDelayTimeoutsMax is the longest delay of a transfer to a server with a higher priority, in election timeouts.
+const priorityDelayTimeoutsMax = 5 << 4
+
+// waitForPreferredLeaders waits for the transfers that priorities cause after a scenario. Scenarios move leadership
+// back and forth, and each quick return doubles a leader's delay.
+func (w *world) waitForPreferredLeaders() {
+	w.waitFor(convergenceTimeout+priorityDelayTimeoutsMax*w.plan.ElectionTimeoutMax, checkPriority, w.wrongLeaderPriority)
+}
+
 // wrongLeaderPriority names a group whose leader does not have the highest priority, or returns "".
 func (w *world) wrongLeaderPriority() string {
 	for g, o := range w.oracle.groups {

@@ -134,7 +134,7 @@ func (w *world) endHashPauses() {
 	}
 	w.runUntil(w.now + w.plan.ElectionTimeoutMax)
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
-	w.waitFor(convergenceTimeout, checkPriority, w.wrongLeaderPriority)
+	w.waitForPreferredLeaders()
 }
 
 // hashPauseMax is the longest pause after a hash, in steps: 125 times its duration for each of three groups.

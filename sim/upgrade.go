@@ -289,7 +289,7 @@ func (w *world) checkCalmUpgrade() {
 	w.repeatAction(server.UpgradeRelease, func() bool { return !o.activeRules().Held })
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 	w.waitFor(leaderWaitTimeouts*timeout, checkActivates, w.pendingActivation)
-	w.waitFor(convergenceTimeout, checkPriority, w.wrongLeaderPriority)
+	w.waitForPreferredLeaders()
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 }
 
@@ -319,7 +319,7 @@ func (w *world) changeCalmly(c raft.Change) error {
 		r.inputs.ChangeMembership(raft.MembershipChange{Changes: []raft.Change{c}}, done)
 	})
 	w.waitFor(convergenceTimeout, checkChangeCompletes, w.pendingChange)
-	w.waitFor(convergenceTimeout, checkPriority, w.wrongLeaderPriority)
+	w.waitForPreferredLeaders()
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 	return err
 }
