@@ -33,7 +33,7 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak drill drill-bugs drill-archive test quick test-c test-python test-parity test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak drill drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
@@ -75,6 +75,9 @@ test-python: lib ## type-check and test only the Python package
 
 test-parity: lib ## run the same scenarios on Go, C and Python servers, and on a cluster that mixes them
 	@GO="$(GO)" sh scripts/parity.sh
+
+test-s3: tools ## test archives against a real S3 server; installs SeaweedFS with micromamba if it is missing
+	@GO="$(GO)" sh scripts/s3.sh
 
 test-wheel: lib ## test the wheel, including failover, in fresh environments for PYTHONS (default 3.9 to 3.13)
 	@sh scripts/wheel-test.sh $(PYTHONS)

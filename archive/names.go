@@ -52,9 +52,12 @@ const namePattern = `^(full|tail|log)-(\d{20})-(\d{20})-([0-9T.]{19}Z)-([0-9T.]{
 
 var nameRegexp = regexp.MustCompile(namePattern)
 
-// IsObjectName reports whether a name begins with the name of an archive's object. Store.Sweep uses it to leave the
-// files of other programs alone.
-func IsObjectName(name string) bool { return nameRegexp.MatchString(name) }
+// NameTime returns the time, by a server's clock, at which the data of an object ends. ok is false unless name begins
+// with the name of an archive's object. Store.Sweep can use it to leave the files of other programs alone.
+func NameTime(name string) (t time.Time, ok bool) {
+	o, ok := parseName(Object{Name: nameRegexp.FindString(name)})
+	return o.to, ok
+}
 
 // parseName is the inverse of object.name.
 func parseName(stored Object) (object, bool) {

@@ -176,7 +176,7 @@ func (d directory) Delete(_ context.Context, name string) error {
 func (d directory) Sweep(context.Context) error {
 	return ignoreMissing(d.eachFile(".", func(file fs.FileInfo) error {
 		name := file.Name()
-		if !strings.HasSuffix(name, partialSuffix) || !IsObjectName(name[1:]) || time.Since(file.ModTime()) < partialIdleMax {
+		if _, ours := NameTime(name[1:]); !ours || !strings.HasSuffix(name, partialSuffix) || time.Since(file.ModTime()) < partialIdleMax {
 			return nil
 		}
 		if err := os.Remove(d.path(name)); err != nil {

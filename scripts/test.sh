@@ -41,11 +41,12 @@ every_package() {
 # The race detector runs on the packages that use goroutines. It skips slow tests that use a single goroutine, such as
 # package replicatest; `make race` includes them. The slowest packages start first, so that no core is idle at the end.
 race() {
-	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... \
+	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... ./archive \
 		./persistentlog/... | grep -v '/replicatest$') || return 1
 	one='TestRandomFaultsCauseNoSilentDataLoss|TestEveryFlippedBit|TestEveryCorruptByte|TestAnyFailedFileSystemCall|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"
 	one="$one|TestSegmentLogMatchesTheMemoryLogOnRandomCalls|TestSuiteFailsALogThatHidesDamage|TestTortureFindsEveryKindOfBug"
+	one="$one|TestEveryReachableStateIsRestored"
 	one="$one|TestLeaderThatFallsSilentCosts|/(RandomCallsAgreeWithAPlainModel|BlocksOfAnySizeComeBack)\$"
 	# Pebble links these packages, but the tests hardly run them. They compile faster without inlining.
 	flags=$lean
@@ -78,5 +79,6 @@ grep '^skipped: ' "$log" | sed 's/^/    /'
 # A passing phase prints nothing, so list the checks that were skipped.
 grep '^skipped: ' "$logs/deploy.log" | sed 's/^/    /'
 command -v chromium >/dev/null 2>&1 || echo "    skipped: the page in a browser: no chromium (Debian: apt install chromium)"
+command -v weed >/dev/null 2>&1 || echo "    skipped: an archive in an S3 bucket: no SeaweedFS (make test-s3 installs it)"
 command -v prometheus >/dev/null 2>&1 || echo "    skipped: a scrape of a cluster: no prometheus (Debian: apt install prometheus)"
 finish

@@ -29,7 +29,7 @@ func TestCommandsOfTheOperatorPagesPrintWhatThePagesShow(t *testing.T) {
 	t.Parallel()
 	skipIfShort(t)
 	port := testPorts(t, 12)
-	for _, name := range []string{"operations", "membership", "lost-disk", "backup", "recovery", "tls", "scripting", "logging"} {
+	for _, name := range []string{"operations", "membership", "lost-disk", "backup", "archive", "recovery", "tls", "scripting", "logging"} {
 		t.Run(name, func(t *testing.T) {
 			page := readPage(t, name, port)
 			blocks := shellBlock.FindAllStringSubmatch(page, -1)

@@ -278,7 +278,11 @@ func (s *store) sweep(ctx context.Context, before time.Time) error {
 			return describe(err)
 		}
 		for _, u := range page.Uploads {
-			if archive.IsObjectName(strings.TrimPrefix(u.Key, s.prefix)) && !u.Initiated.IsZero() && u.Initiated.Before(before) {
+			began, ours := archive.NameTime(strings.TrimPrefix(u.Key, s.prefix))
+			if !u.Initiated.IsZero() { // some servers do not report it
+				began = u.Initiated
+			}
+			if ours && began.Before(before) {
 				if err := s.abort(ctx, u.Key, u.UploadID); err != nil {
 					return err
 				}

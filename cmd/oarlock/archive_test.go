@@ -1,0 +1,90 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/archive"
+)
+
+func TestArchiveSurvivesKillsAndEveryCommandReadsIt(t *testing.T) {
+	t.Parallel()
+	skipIfShort(t)
+	const archiverID = 99 // the test cluster stops this process like a server
+	c, dir := startedCluster(t, 3), t.TempDir()
+	destination := filepath.Join(dir, c.conf.Cluster.String())
+	startArchiver := func() *testNode {
+		return c.startWith(archiverID, exec.Command(binary, "archive", c.path, filepath.Join(dir, "{cluster}"), "--interval", "100ms"))
+	}
+	awaitArchived := func(at time.Time) (end archive.Range) {
+		eventually(t, "the archive reaches the present", func() error {
+			info, err := archive.Describe(t.Context(), archive.Directory(destination))
+			if n := len(info.Ranges); n > 0 && info.Ranges[n-1].To.After(at) {
+				end = info.Ranges[n-1]
+				return nil
+			}
+			return fmt.Errorf("%+v, %w", info, err)
+		})
+		return end
+	}
+	startArchiver()
+	awaitArchived(time.Now())
+	cl, early := c.connect(), ackedWrites{}
+	c.write(cl, early, "early", 5, 10)
+	until := formatExactTime(awaitArchived(time.Now().Add(time.Second)).To)
+
+	leader := c.leader()
+	c.nodes[leader].kill()
+	archiver := startArchiver() // this kills the first one
+	c.write(cl, ackedWrites{}, "late", 5, 10)
+	c.start(leader)
+	end := awaitArchived(time.Now())
+	require.Zero(t, archiver.terminate(), "%s", archiver.log)
+	delete(c.nodes, archiverID)
+
+	out := oarlock(t, "backup", "--check", destination).succeeds(t)
+	require.Contains(t, out, "all checksums match")
+	require.NotContains(t, out, "gap")
+	oarlock(t, "backup", "--info", destination, "--until", "2020-01-01T00:00:00Z").fails(t, 1, "the earliest time that it can restore is")
+	file := filepath.Join(dir, "exported.backup")
+	oarlock(t, "backup", "--from-archive", destination, "--until", strconv.FormatUint(uint64(end.Last), 10), file).succeeds(t)
+	require.Contains(t, oarlock(t, "backup", "--check", file).succeeds(t), fmt.Sprint(end.Last))
+
+	restored := restoredCluster(t, destination, "--until", until)
+	c.awaitCaughtUp(leader, c.leader())
+	oarlock(t, "rollback", c.path, destination, "--until", until, "--confirm", c.conf.Cluster.String()).succeeds(t)
+	for _, one := range []*testCluster{restored, c} {
+		one.requireKept(one.connect(), early)
+		require.NotZero(t, oarlock(t, "kv", "-c", one.path, "get", "late/0").code)
+	}
+	oarlock(t, "archive", restored.path, destination).fails(t, 1, "is the archive of group 1 of cluster "+c.conf.Cluster.String())
+
+	fulls, err := filepath.Glob(filepath.Join(destination, "full-*"))
+	require.NoError(t, err)
+	require.NoError(t, os.Truncate(fulls[0], 20))
+	damaged := oarlock(t, "backup", "--check", destination)
+	damaged.fails(t, 1, "objects are unreadable", filepath.Base(fulls[0]))
+	require.NotContains(t, damaged.stdout, "all checksums match")
+}
+
+func TestArchiveExplainsWrongArgumentsWithoutPrintingAPassword(t *testing.T) {
+	t.Parallel()
+	c := newTestCluster(t, 1)
+	oarlock(t, "archive", c.path).fails(t, exitUsage, "DESTINATION is missing")
+	oarlock(t, "archive", c.path, c.path).fails(t, exitUsage, "is a file")
+	oarlock(t, "archive", c.path, t.TempDir(), "--retention", "0s").fails(t, exitUsage, "use a positive duration")
+	oarlock(t, "backup", "--info", t.TempDir()).fails(t, 1, "holds no archive")
+	oarlock(t, "backup", c.path, "file", "--until", "7").fails(t, exitUsage, "--until needs --from-archive")
+	for _, location := range []string{"s3://me:hunter2@bucket/prefix", "ftp://me:hunter2@127.0.0.1/prefix"} {
+		e := oarlock(t, "archive", c.path, location)
+		e.fails(t, exitUsage, "s3://BUCKET/PREFIX")
+		require.NotContains(t, e.stderr, "hunter2")
+	}
+}
