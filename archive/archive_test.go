@@ -237,6 +237,17 @@ func TestArchiverLeavesAnotherClustersOrHistorysArchiveUnchanged(t *testing.T) {
 	}
 }
 
+// A server runs its archiver again after a wrong destination, and shows that error until the archiver ends it.
+func TestWorkingArchiverReportsThatItHasNoProblem(t *testing.T) {
+	play(t, func(s scene) {
+		ctx, cancel := context.WithTimeout(s.Context(), 3*time.Second)
+		defer cancel()
+		shown := ErrForeign
+		require.NoError(s, run(ctx, s.cluster, s.store, Options{Problem: func(err error) { shown = err }}))
+		require.NoError(s, shown)
+	})
+}
+
 func TestDirectoryWithOtherFilesIsRefused(t *testing.T) {
 	dir := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "cluster.toml"), nil, 0o600))

@@ -227,6 +227,7 @@ func (w *logWriter) flush(ctx context.Context) error {
 	if w.caughtUp {
 		w.change(func(state *sessionState) { state.stored, state.through = w.sealedName, p.reach })
 	}
+	w.problems.confirm()
 	w.flushed = began
 	w.begin(p.end, p.reach)
 	return nil

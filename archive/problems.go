@@ -12,8 +12,9 @@ import (
 type problems struct {
 	options Options
 
-	mu      sync.Mutex
-	failing map[string]*failure // by task
+	mu        sync.Mutex
+	failing   map[string]*failure // by task
+	confirmed bool
 }
 
 type failure struct {
@@ -73,6 +74,16 @@ func (p *problems) set(name string, err error) (changed bool) {
 	}
 	p.report()
 	return true
+}
+
+// confirm is called after entries were stored. The first call ends a problem that an earlier Run has left with the caller.
+func (p *problems) confirm() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.confirmed {
+		p.confirmed = true
+		p.report()
+	}
 }
 
 func (p *problems) clear() {

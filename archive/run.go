@@ -36,7 +36,8 @@ type Options struct {
 	// Logger receives the archiver's progress and its problems. If it is nil, nothing is logged.
 	Logger *slog.Logger
 	// Problem, if not nil, is called when the archiver's problems change: with an error that describes all of them, or
-	// with nil if none is left. A failure that ends within 30 Intervals is only logged. Calls do not overlap.
+	// with nil if none is left. It is also called after the first write. A failure that ends within 30 Intervals is only
+	// logged. Calls do not overlap.
 	Problem func(error)
 }
 
@@ -232,9 +233,9 @@ func (a *archiver) standBy(ctx context.Context) error {
 			return errStopped
 		}
 		writers, err := seen.update(ctx, a.store)
-		if silent++; err == nil && len(writers) > 0 {
+		if silent++; err == nil && len(writers) > 0 { // if listing keeps failing, work reports that
 			silent = 0
-		} // after an error, work reports the problem
+		}
 	}
 	return nil
 }
