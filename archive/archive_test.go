@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -108,14 +109,14 @@ func TestGapAfterAnHourWithoutTheStoreIsReportedRefusedAndHealed(t *testing.T) {
 		s.cluster.write(time.Minute, time.Hour)
 		require.ErrorContains(s, p.currentProblem(), "cannot store entries: memory: no space left")
 		missed := s.ago(30 * time.Minute)
-		s.cluster.with(func() {
-			require.Greater(s, s.cluster.now().Sub(s.cluster.recorded.Taken), 59*time.Minute)
-			s.cluster.backupTime = time.Minute
-		})
+		s.cluster.with(func() { s.cluster.backupTime = time.Minute })
 		s.cluster.compact()
 		p.with(func() { p.full = false })
 		s.cluster.write(time.Second, 30*time.Second)
 		require.ErrorContains(s, p.currentProblem(), "has a gap after entry")
+		s.cluster.with(func() {
+			require.Greater(s, s.cluster.now().Sub(s.cluster.recorded.Taken), time.Hour, "entries after a gap are not backed up")
+		})
 		_, err := s.cluster.restore(s.T, s.store, Point{})
 		require.ErrorIs(s, err, ErrUnreachable, "an older state must not pass for the newest")
 
@@ -245,6 +246,35 @@ func TestWorkingArchiverReportsThatItHasNoProblem(t *testing.T) {
 		shown := ErrForeign
 		require.NoError(s, run(ctx, s.cluster, s.store, Options{Problem: func(err error) { shown = err }}))
 		require.NoError(s, shown)
+	})
+}
+
+func TestListingShowsNoGapWhileTailsAreWrittenAndMerged(t *testing.T) {
+	play(t, func(s scene) {
+		s.archive(Options{}, 4*time.Second)
+		s.store.latency = 600 * time.Millisecond
+		p := s.start(Options{FullInterval: 3 * time.Minute})
+		var writer sync.WaitGroup
+		writer.Go(func() { s.cluster.write(time.Second, 8*time.Minute) })
+		defer p.stop()
+		defer writer.Wait()
+		for began := time.Now(); time.Since(began) < 8*time.Minute; {
+			c, err := readCatalog(s.Context(), s.store, nil)
+			require.NoError(s, err)
+			require.Len(s, c.runs, 1)
+		}
+	})
+}
+
+func TestLostConnectionIsNotTakenForDamage(t *testing.T) {
+	play(t, func(s scene) {
+		s.archive(Options{}, 4*time.Second)
+		objects := objectReader{store: &process{Store: s.store, crashed: true}}
+		_, err := objects.verifyFull(s.Context(), s.store.named(kindFull)[0])
+		for _, err := range []error{err, objects.verifySegment(s.Context(), s.store.named(kindTail)[0])} {
+			require.ErrorIs(s, err, io.ErrUnexpectedEOF)
+			require.NotErrorIs(s, err, backup.ErrDamaged)
+		}
 	})
 }
 

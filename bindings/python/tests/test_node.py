@@ -90,6 +90,22 @@ def test_a_node_is_created_from_a_backup(options, tmp_path):
         assert node.propose(b"1", TIMEOUT) == b"42"
 
 
+def test_a_node_is_created_from_the_archive_that_another_node_wrote(options, tmp_path):
+    archive = tmp_path / "archive"
+
+    def archived_index() -> int:
+        return max((int(path.name.split("-")[2]) for path in archive.glob("[flt]*.zst")), default=0)
+
+    settings = {"archive.directory": str(archive), "archive.interval": "50ms"}
+    with oarlock.Node(options(1, settings=settings), 1, Counter()).create() as node:
+        wait_until(lambda: any(archive.glob("full-*")))
+        node.propose(b"41", TIMEOUT)
+        committed = node.server.group_info().commit_index
+        wait_until(lambda: archived_index() >= committed)
+    with oarlock.Node(options(2, cluster="new shop"), 2, Counter()).create_from_backup(archive) as node:
+        assert node.propose(b"1", TIMEOUT) == b"42"
+
+
 JOINING = """
 import sys, oarlock
 from conftest import Counter
