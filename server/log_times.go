@@ -25,13 +25,17 @@ const (
 type timeline struct {
 	anchor  anchor
 	index   raft.Index // the latest entry
-	at      time.Time  // its wall time, or zero if that is unknown
+	at      time.Time  // it was appended no later than this; zero if unknown
 	moments []backup.Moment
 }
 
 // newTimeline returns a timeline whose latest entry has the given index, term and cluster time.
 func newTimeline(a anchor, index raft.Index, term raft.Term, clusterTime int64) *timeline {
-	return &timeline{anchor: a, index: index, at: a.wallTime(term, clusterTime)}
+	t := &timeline{anchor: a, index: index}
+	if at := a.wallTime(term, clusterTime); !at.IsZero() {
+		t.at = at.Add(anchorTolerance)
+	}
+	return t
 }
 
 // wallTime returns the time at which the leader appended an entry, to within anchorTolerance. It returns zero if the
@@ -56,16 +60,19 @@ func (t *timeline) add(b raft.Block) {
 	t.anchor = t.anchor.after(b)
 	at := t.anchor.wallTime(b.Term(), b.Time())
 	if !t.at.IsZero() && !at.IsZero() {
-		t.addMoment(t.at.Add(anchorTolerance), at)
+		t.addMoment(t.at, at)
 	}
 	t.index, t.at = b.Next()-1, at
+	if _, exact := wire.WallTimeOf(b); !exact && !at.IsZero() {
+		t.at = at.Add(anchorTolerance)
+	}
 }
 
 // finish records that no later entry was acknowledged before the time through. The latest entry existed at the time
 // seen, which is all that is known about an entry of a leader that writes no anchors.
 func (t *timeline) finish(through, seen time.Time) {
 	if !t.at.IsZero() {
-		seen = t.at.Add(anchorTolerance)
+		seen = t.at
 	}
 	t.addMoment(seen, through)
 }

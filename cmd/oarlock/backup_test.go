@@ -111,10 +111,6 @@ func TestBackupWithHistoryRestoresAnEarlierEntry(t *testing.T) {
 	good, err := old.group(1)
 	require.NoError(t, err)
 	oarlock(t, "kv", "-c", old.path, "put", "k", "mistake").succeeds(t)
-	eventually(t, "the server notes the time", func() error {
-		_, err := os.Stat(filepath.Join(old.dataDir(1), "times"))
-		return err
-	})
 	oarlock(t, "backup", old.path, file, "--history").succeeds(t)
 	require.Contains(t, oarlock(t, "backup", "--info", file).succeeds(t), "the state at any of them can be restored")
 	for until, want := range map[uint64]string{uint64(good.Commit): "good\n", 0: "mistake\n"} {

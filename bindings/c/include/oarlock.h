@@ -603,8 +603,8 @@ typedef struct oar_restore_options {
     uint32_t struct_size;
     uint32_t flags;       /* must be 0 */
     uint64_t until_index; /* restore entries up to and including this index */
-    int64_t until_time;   /* restore entries committed up to this time, in nanoseconds since the Unix epoch; accurate to
-                           * within 10 s */
+    int64_t until_time;   /* restore the state at this time, in nanoseconds since the Unix epoch; that state is at most a
+                           * second older, and never newer */
 } oar_restore_options;
 
 /* Since ABI 1.2. Like oar_server_restore, but can restore to an earlier point, and describes the backup in *info.

@@ -58,7 +58,7 @@ def restore(
     If the restore fails, the data directory is left unchanged.
 
     If the backup was made with ``history=True``, ``until`` selects an earlier state. Pass either the index of the last
-    entry to restore or a timezone-aware datetime; a restore by time is accurate to within 10 seconds. Raises UsageError
+    entry to restore or a timezone-aware datetime; a restore by time is at most a second too early. Raises UsageError
     if the backup does not contain the requested state.
     """
     loaded, member = as_config(config), _abi.checked_int(server_id, "server_id")

@@ -51,9 +51,8 @@ def history(make_config, tmp_path):
     config, path = make_config(kind="segments"), tmp_path / "history.backup"
     with oarlock.Server(config, 1, Counter(), application="sums", application_version="1"), oarlock.Client(config) as client:
         client.propose(b"41", TIMEOUT)
-        times = tmp_path / "data" / "1" / "times"
-        # Wait until the server has recorded its first timestamp.
-        wait_until(lambda: times.exists() and times.stat().st_size)
+        written = datetime.now(timezone.utc)
+        wait_until(lambda: datetime.now(timezone.utc) > written + timedelta(milliseconds=1))  # a backup's resolution
         index, time = client.seen, datetime.now(timezone.utc)
         client.propose(b"1", TIMEOUT)
         with pytest.raises(oarlock.Error, match="server 7"):
