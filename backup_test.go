@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -64,6 +65,41 @@ func TestApplicationIsRestoredFromItsBackup(t *testing.T) {
 	count, err = m.Propose(ctx, again, "hello")
 	require.NoError(t, err)
 	require.Equal(t, 5, count)
+}
+
+func TestModelIsRolledBackToAnEntryWithAndWithoutASpareMachine(t *testing.T) {
+	t.Parallel()
+	type state struct {
+		Sum   int
+		Calls map[int]bool
+	}
+	add := func(s *state, _ oarlock.Entry, n int) (int, error) {
+		s.Sum, s.Calls[n] = s.Sum+n, true
+		return s.Sum + len(s.Calls), nil
+	}
+	for _, since := range []uint64{1, 2} {
+		ctx, dir, m := t.Context(), t.TempDir(), oarlock.NewModel(&state{1000, map[int]bool{}}, add).Since(since)
+		node, err := oarlock.Create(testOptions(t, dir, 1, freeAddress(t), m.New()))
+		require.NoError(t, err)
+		closeAtCleanup(t, node)
+		_, err = m.Propose(ctx, node, 10)
+		require.NoError(t, err)
+		first, err := node.Client().Backup(ctx, io.Discard, client.BackupOptions{History: true})
+		require.NoError(t, err)
+		_, err = m.Propose(ctx, node, 20)
+		require.NoError(t, err)
+		file := filepath.Join(dir, "history.backup")
+		require.NoError(t, backup.CreateFile(file, func(to io.Writer) error {
+			_, err := node.Client().Backup(ctx, to, client.BackupOptions{History: true})
+			return err
+		}))
+		for _, spare := range []oarlock.StateMachine{nil, m.New()} {
+			require.NoError(t, node.Rollback(ctx, file, oarlock.RollbackOptions{Until: first.Last, Machine: spare}))
+			got, err := m.Propose(ctx, node, 100)
+			require.NoError(t, err)
+			require.Equal(t, 1112, got)
+		}
+	}
 }
 
 // randomStateMachine generates a snapshot of randomStateBytes without holding it in memory.

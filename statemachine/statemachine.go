@@ -38,12 +38,14 @@ type StateMachine interface {
 
 	// Snapshot captures the current state. It blocks commands while it runs, so it should return quickly: use
 	// copy-on-write, a persistent data structure, a database snapshot or, if the state is small, a full copy. If
-	// Snapshot returns an error, the server retries later.
+	// Snapshot returns an error, the server retries later. At the first start of a store, the server also takes a
+	// snapshot of the empty state, which a rollback to a backup with all log entries needs.
 	Snapshot() (Snapshot, error)
 
 	// Restore replaces the state with the contents of a snapshot. It may be the first call on a new state machine. The
 	// snapshot may be older than the current state, as happens when a cluster is rolled back to a backup. Commands that
-	// follow the snapshot may be delivered again, as they are after a restart.
+	// follow the snapshot may be delivered again, as they are after a restart. During a rollback, they may also be those
+	// of the backup; the server then restores the current state.
 	//
 	// If Restore returns an error, the replica stops and no longer uses the state machine. If the error leaves the
 	// state partly restored, all later calls to Snapshot must fail.

@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from conftest import TIMEOUT, Counter
+from conftest import HERE, TIMEOUT, Counter
 
 import oarlock
 
@@ -63,6 +63,30 @@ def test_a_durable_machine_resumes_from_its_own_storage(make_config, tmp_path):
             assert server.propose(b"1", TIMEOUT) == b"%d" % (2 * run + 2)
             server.snapshot(TIMEOUT)
         assert ledger.applied == 2
+
+
+def test_the_command_rolls_a_durable_machine_back_to_an_entry(make_config, tmp_path):
+    config, path = make_config(kind="segments"), tmp_path / "ledger"
+    config.write(tmp_path / "cluster.toml")
+
+    def run(*arguments):
+        command = [HERE.parents[2] / "build" / "bin" / "oarlock", *arguments]
+        done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=TIMEOUT)
+        assert done.returncode == 0, done.stdout + done.stderr
+
+    with oarlock.Server(config, 1, Ledger(path)) as server:
+        server.wait_ready(TIMEOUT)
+        server.propose(b"1", TIMEOUT)
+        until = json.loads(path.read_text())[0]
+        server.propose(b"20", TIMEOUT)
+    with oarlock.Server(config, 1, Ledger(path)) as server:  # This run never has an empty state machine.
+        server.wait_ready(TIMEOUT)
+        run("backup", "history.backup", "--history")
+        run("rollback", "history.backup", f"--until={until}", "--confirm", config["cluster.id"])
+        assert server.propose(b"300", TIMEOUT) == b"301"
+    with oarlock.Server(config, 1, Ledger(path)) as server:
+        server.wait_ready(TIMEOUT)
+        assert server.query(b"", TIMEOUT) == b"301"
 
 
 def test_a_commit_that_fails_stops_the_replica(make_config, tmp_path):

@@ -101,8 +101,8 @@ class Members:
         wait_until(lambda: done.append(self.run("verify")) or done[-1].returncode != 5)
         assert done[-1].returncode == 0, done[-1].stdout + done[-1].stderr
 
-    def roll_back(self, backup):
-        self.must_run("rollback", backup, "--confirm", self.config["cluster.id"])
+    def roll_back(self, backup, *flags):
+        self.must_run("rollback", backup, "--confirm", self.config["cluster.id"], *flags)
 
 
 @pytest.fixture
@@ -181,6 +181,19 @@ def test_a_rollback_migrates_the_state_of_an_older_backup(cluster_of, legacy):
     members.verify()
     members.start(Second, 1, 2)
     assert members.calls[1].get("total") == 1007 and members.calls[1].version() == 2
+    members.verify()
+
+
+@pytest.mark.parametrize("legacy", [False, True])
+def test_a_server_executes_the_entries_of_a_backup_for_a_rollback(cluster_of, legacy):
+    members = cluster_of(2, upgrade_manual_finalize=legacy)
+    members.start(Second if not legacy else First, 1, 2)
+    members.calls[1].add("bolt", 5)
+    members.must_run("backup", "history.backup", "--history")
+    assert members.calls[1].add("bolt", 10) == 15
+    members.roll_back("history.backup")
+    assert members.calls[2].add("bolt") == 6
+    assert legacy or members.calls[2].get("total") == 1006
     members.verify()
 
 
