@@ -31,6 +31,11 @@ func (c resultCheckingHost) apply(entries []statemachine.Entry, results [][]byte
 	return c.check.Compare(entries, results)
 }
 
+func (c resultCheckingHost) restore(snapshot io.Reader) error {
+	c.check.Restoring()
+	return c.host.restore(snapshot)
+}
+
 // machineReset wraps a host so that its state machine can be emptied for a repair. It takes a snapshot just before the
 // first change of the state, the version or the schema. Taking the snapshot in oar_server_start would block a program
 // in pull mode that starts its worker threads only afterwards.
@@ -61,6 +66,12 @@ func (r *machineReset) restoreEmptyState(executed bool) error {
 func (r *machineReset) apply(entries []statemachine.Entry, results [][]byte) error {
 	r.captureEmptyState()
 	return r.host.apply(entries, results)
+}
+
+// prepare captures the empty state first, because a command may follow while the caller's snapshot is still open.
+func (r *machineReset) prepare() (statemachine.Snapshot, error) {
+	r.captureEmptyState()
+	return r.host.prepare()
 }
 
 func (r *machineReset) restore(snapshot io.Reader) error {

@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"io"
 	"runtime/cgo"
+	"sync"
 	"unsafe"
 
 	"github.com/oarlock/oarlock/statemachine"
@@ -21,6 +22,9 @@ type pullHost struct {
 	group       C.uint64_t
 	entries     *entryBuffer
 	noSnapshots bool // the state machine does not support snapshots
+
+	firstItem  sync.Once
+	awaitFirst func() error // waits for the first item, if that is a capture for which prepare has not waited
 }
 
 func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuffer, flags C.uint32_t) (host, machineFeatures) {
@@ -56,6 +60,9 @@ func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.
 
 // submitAndWait queues a work item, waits until the host has completed it, and returns the item's id.
 func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(data []byte)) (id C.uint64_t, err error) {
+	if p.firstItem.Do(func() {}); p.awaitFirst != nil {
+		_ = p.awaitFirst() // The snapshot's WriteTo returns this error.
+	}
 	w := &pendingWork{copyOutput: copyOutput, done: make(chan error, 1)}
 	h := cgo.NewHandle(w)
 	defer h.Delete()
@@ -64,6 +71,23 @@ func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(d
 		return 0, callbackError(C.OAR_ERR_NO_MEMORY, "")
 	}
 	return id, <-w.done
+}
+
+// prepareWithoutWaiting queues the capture of a state, and makes all later items wait for it.
+func (p *pullHost) prepareWithoutWaiting() *pullSnapshot {
+	w := &pendingWork{done: make(chan error, 1)}
+	h := cgo.NewHandle(w)
+	item := p.newItem(C.OAR_WORK_SNAPSHOT_PREPARE)
+	item._go = C.uintptr_t(h)
+	id := C.oar_work_push(p.queue, item)
+	if id == 0 {
+		w.done <- callbackError(C.OAR_ERR_NO_MEMORY, "")
+	}
+	p.awaitFirst = sync.OnceValue(func() error {
+		defer h.Delete()
+		return <-w.done
+	})
+	return &pullSnapshot{host: p, id: id, await: p.awaitFirst}
 }
 
 func (p *pullHost) newItem(kind C.uint32_t) *C.struct_oar_work_item {
@@ -109,21 +133,30 @@ func (p *pullHost) prepare() (statemachine.Snapshot, error) {
 	if p.noSnapshots {
 		return nil, errNoSnapshots
 	}
+	// A new store captures its empty state before its first election, and a program may fetch no work until it is ready.
+	var first *pullSnapshot
+	if p.firstItem.Do(func() { first = p.prepareWithoutWaiting() }); first != nil {
+		return first, nil
+	}
 	id, err := p.submitAndWait(p.newItem(C.OAR_WORK_SNAPSHOT_PREPARE), nil)
 	if err != nil {
 		return nil, err
 	}
-	return &pullSnapshot{host: p, id: id}, nil
+	return &pullSnapshot{host: p, id: id, await: func() error { return nil }}, nil
 }
 
 // pullSnapshot is a captured state. The host identifies it by the id of the work item that captured it.
 type pullSnapshot struct {
-	host *pullHost
-	id   C.uint64_t
+	host  *pullHost
+	id    C.uint64_t
+	await func() error // waits for the capture, and returns its error
 }
 
 // WriteTo implements statemachine.Snapshot.
 func (s *pullSnapshot) WriteTo(w io.Writer) (int64, error) {
+	if err := s.await(); err != nil {
+		return 0, snapshotError(err)
+	}
 	to := &snapshotWriter{w: w}
 	h := cgo.NewHandle(to)
 	defer h.Delete()
@@ -135,6 +168,9 @@ func (s *pullSnapshot) WriteTo(w io.Writer) (int64, error) {
 
 // Close implements statemachine.Snapshot. It does not wait for the host to release the state.
 func (s *pullSnapshot) Close() error {
+	if s.await() != nil {
+		return nil //nolint:nilerr // Nothing was captured, and WriteTo has the error.
+	}
 	item := s.host.newItem(C.OAR_WORK_SNAPSHOT_RELEASE)
 	item.work.snapshot = s.id
 	if C.oar_work_push(s.host.queue, item) == 0 {

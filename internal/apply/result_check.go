@@ -25,6 +25,7 @@ type ResultCheck struct {
 	saved    savedResults      // the content of the next save
 	timer    *time.Timer       // not nil while a save is pending
 	stopped  bool              // no further saves happen
+	used     bool              // the state machine has executed an entry or restored a state since Load
 }
 
 // savedResults is the content of the file.
@@ -68,7 +69,7 @@ func (c *ResultCheck) Load() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.stopSaving()
-	c.previous, c.saved, c.timer = make(map[uint64]uint32), savedResults{}, nil
+	c.previous, c.saved, c.timer, c.used = make(map[uint64]uint32), savedResults{}, nil, false
 	identity, err := os.ReadFile(filepath.Join(c.logDir, "identity"))
 	if c.stopped = err != nil; c.stopped {
 		return
@@ -85,10 +86,22 @@ func (c *ResultCheck) Load() {
 
 func (c *ResultCheck) path() string { return filepath.Join(c.logDir, c.file) }
 
+// Restoring must be called before each restore. Any restore but that of the start ends the comparisons, because a
+// rollback may then execute another cluster's entries, which have the same indexes.
+func (c *ResultCheck) Restoring() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.used {
+		c.previous = nil
+	}
+	c.used = true
+}
+
 // Compare records the results of a batch. It returns an error if a result differs from that of the previous run.
 func (c *ResultCheck) Compare(entries []statemachine.Entry, results [][]byte) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	c.used = true
 	for i := range entries {
 		index, sum := entries[i].Index, crc32.Checksum(results[i], castagnoli)
 		if was, known := c.previous[index]; known && was != sum {

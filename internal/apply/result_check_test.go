@@ -50,3 +50,20 @@ func TestResultCheckRejectsAChangedResultOnlyForTheSameStoreAndProgram(t *testin
 		})
 	}
 }
+
+func TestResultCheckIgnoresEntriesAfterALaterRestore(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "identity"), []byte("one"), 0o600))
+	run := func(restores int, result string) error {
+		check := NewResultCheck(dir, 7)
+		check.Load()
+		defer check.Close()
+		for range restores {
+			check.Restoring()
+		}
+		return check.Compare([]statemachine.Entry{{Index: 3}}, [][]byte{[]byte(result)})
+	}
+	require.NoError(t, run(0, "own"))
+	require.NoError(t, run(2, "from another cluster's backup"))
+	require.Error(t, run(1, "changed"), "the restore of a start keeps the check")
+}

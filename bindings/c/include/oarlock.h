@@ -384,7 +384,7 @@ typedef struct oar_state_machine {
 
     /* Optional. Captures a point-in-time view of the state in *snapshot, which the library then passes to
      * snapshot_write and snapshot_release. Commands are blocked until this callback returns, so it must be quick. If it
-     * fails, the server tries again later.
+     * fails, the server tries again later. At the first start of a store, the server also captures the empty state.
      *
      * If snapshot_prepare is NULL, nothing is captured, and snapshot_write receives a NULL `snapshot`. This is rarely
      * correct: commands keep running during snapshot_write, and their changes must not appear in the snapshot. */

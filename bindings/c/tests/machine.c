@@ -149,10 +149,11 @@ static void failed_snapshot_keeps_the_server_running(void) {
     OK(oar_server_start(server));
     OK(oar_server_wait_ready(server, WAIT_MAX));
     add(server, 1, 1);
+    EVENTUALLY(GET(machine.released) == 1); /* the snapshot of the empty state */
     machine.prepare_fails = "no paper";
     FAILS_WITH(oar_server_snapshot(server, 0, WAIT_MAX), OAR_ERR_SNAPSHOT, "no paper");
     expect_event(events, OAR_EVENT_TROUBLE, "no paper");
-    CHECK(GET(machine.prepared) == 0 && GET(machine.released) == 0);
+    CHECK(GET(machine.prepared) == 1 && GET(machine.released) == 1);
     machine.prepare_fails = NULL;
     machine.write_fails = "no ink";
     FAILS_WITH(oar_server_snapshot(server, 0, WAIT_MAX), OAR_ERR_SNAPSHOT, "no ink");
@@ -161,7 +162,7 @@ static void failed_snapshot_keeps_the_server_running(void) {
     add(server, 1, 2); /* the server keeps running */
     machine.write_fails = NULL;
     OK(oar_server_snapshot(server, 0, WAIT_MAX));
-    CHECK(GET(machine.written) == 1);
+    CHECK(GET(machine.written) == 2);
     OK(oar_events_free(events));
     tear_down();
     CHECK(machine.released == machine.prepared);

@@ -137,6 +137,11 @@ static void set_up(uint32_t flags) {
     OK(oar_server_start(server));
     OK(oar_config_free(config));
     while (info_of(server).role != OAR_ROLE_LEADER) pause_a_little();
+    if (!(flags & OAR_PULL_NO_SNAPSHOTS)) { /* the election has not waited for the snapshot of the empty state */
+        const uint32_t kinds[] = {OAR_WORK_SNAPSHOT_PREPARE, OAR_WORK_SNAPSHOT_WRITE, OAR_WORK_SNAPSHOT_RELEASE};
+        OK(oar_server_wait_ready(server, WAIT_MAX));
+        for (int i = 0; i < 3; i++) w = fetch_item(kinds[i]), perform_work(&w);
+    }
     proposer = spawn(propose_thread, "+1");
 }
 
@@ -295,6 +300,17 @@ static void release_can_be_completed_after_free(void) {
     join(last);
 }
 
+/* The snapshot of the empty state is still queued. */
+static void server_closes_without_any_fetched_item(void) {
+    oar_config *config = cluster_config(1, true);
+    open_pull(config, 0);
+    OK(oar_config_free(config));
+    OK(oar_server_start(server));
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    OK(oar_server_close(server));
+    OK(oar_server_free(server));
+}
+
 const struct test pull_tests[] = {
     TEST(pull, one_worker_does_all_work),
     TEST(pull, second_worker_writes_snapshots),
@@ -302,6 +318,7 @@ const struct test pull_tests[] = {
     TEST(pull, invalid_output_is_rejected),
     TEST(pull, failed_item_stops_the_replica),
     TEST(pull, close_discards_unfetched_items),
+    TEST(pull, server_closes_without_any_fetched_item),
     TEST(pull, close_waits_for_fetched_items),
     TEST(pull, abandon_fails_fetched_items),
     TEST(pull, release_can_be_completed_after_free),

@@ -175,10 +175,10 @@ static void restart_restores_the_snapshot(void) {
     OK(oar_server_wait_ready(server, WAIT_MAX));
     for (long i = 1; i <= 10; i++) add(server, 1, i);
     OK(oar_server_snapshot(server, 0, OAR_FOREVER));
-    CHECK(info_of(server).snapshot_index > 0 && GET(machine.written) == 1);
-    EVENTUALLY(GET(machine.released) == 1);
+    CHECK(info_of(server).snapshot_index > 0 && GET(machine.written) == 2); /* the first was of the empty state */
+    EVENTUALLY(GET(machine.released) == 2);
     OK(oar_server_snapshot(server, 0, OAR_FOREVER)); /* the state has not changed */
-    CHECK(GET(machine.written) == 1);
+    CHECK(GET(machine.written) == 2);
     for (long i = 11; i <= 13; i++) add(server, 1, i);
     int applied = GET(machine.applied);
     CHECK(applied == 13);
