@@ -3,9 +3,11 @@ package archive
 import (
 	"bytes"
 	"context"
+	"encoding/base64"
 	"flag"
 	"io"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"strings"
@@ -276,6 +278,15 @@ func TestLostConnectionIsNotTakenForDamage(t *testing.T) {
 			require.NotErrorIs(s, err, backup.ErrDamaged)
 		}
 	})
+}
+
+func TestTextWithoutRepetitionsIsCompressed(t *testing.T) {
+	random := make([]byte, 48<<10)
+	rand.NewChaCha8([32]byte{}).Read(random)
+	text := base64.StdEncoding.AppendEncode(nil, random)
+	encoder, err := newEncoder()
+	require.NoError(t, err)
+	require.Less(t, len(encoder.EncodeAll(text, nil)), len(text)*4/5)
 }
 
 func TestDirectoryWithOtherFilesIsRefused(t *testing.T) {

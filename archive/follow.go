@@ -33,8 +33,8 @@ type logWriter struct {
 	caughtUp bool      // the latest batch had all acknowledged writes
 	from, to time.Time // the bounds of the pending piece's times
 	flushed  time.Time // when the latest tail was stored, by this machine's monotonic clock
-	// sealed is the encoded form of pending, once a Put has been tried. A failed Put may have stored it, so a retry must
-	// write the same bytes under the same name.
+	// sealed is the encoded form of pending, once a Put has been tried. A failed Put may have stored it, so a retry
+	// must write the same bytes under the same name.
 	sealed     []byte
 	sealedName object
 }

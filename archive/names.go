@@ -29,12 +29,13 @@ type object struct {
 	kind string
 	// A segment holds the entries after `after`, up to and including last. A full backup has after == last.
 	after, last raft.Index
-	// from and to bound the times that a segment can resolve, in whole milliseconds. For a full backup, both are the time
-	// at which it began.
+	// from and to bound the times that a segment can resolve, in whole milliseconds. For a full backup, both are the
+	// time at which it began.
 	from, to time.Time
 	// writer identifies one run of an archiver. An earlier run has a lower value, unless a clock is wrong.
 	writer string
-	// A writer numbers its tails and its full backups. A log consists of count tails, of which the first has the number.
+	// A writer numbers its tails and its full backups. A log consists of count tails, of which the first has the
+	// number.
 	number, count uint64
 	owner
 

@@ -22,7 +22,8 @@ const (
 // newEncoder returns a compressor that starts no goroutines. Its level is the fastest, because it may run in a server.
 func newEncoder() (*zstd.Encoder, error) {
 	return zstd.NewWriter(nil, zstd.WithEncoderConcurrency(1), zstd.WithEncoderLevel(zstd.SpeedFastest),
-		zstd.WithWindowSize(windowBytes), zstd.WithLowerEncoderMem(true))
+		zstd.WithWindowSize(windowBytes), zstd.WithLowerEncoderMem(true),
+		zstd.WithAllLitEntropyCompression(true)) // otherwise this level stores text without repetitions unchanged
 }
 
 // objectError reports that one object could not be read. It matches backup.ErrDamaged if the store has returned wrong

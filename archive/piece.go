@@ -23,8 +23,8 @@ type piece struct {
 	moments              []backup.Moment
 	reach                time.Time // every write that was acknowledged before this time is at or before end; may be zero
 	application, version string    // the program of the server that was read
-	// fullDue is the lowest index that the newest full backup should have. It is carried from piece to piece, so that it
-	// survives a restart.
+	// fullDue is the lowest index that the newest full backup should have. It is carried from piece to piece, so that
+	// it survives a restart.
 	fullDue raft.Index
 }
 

@@ -25,19 +25,19 @@ const (
 
 // Options are the settings of Run. The zero value suits most callers.
 type Options struct {
-	// Retention is how far back every state can be restored. Older objects are deleted, except those that such a restore
-	// needs, and except the newest good full backup.
+	// Retention is how far back every state can be restored. Older objects are deleted, except those that such a
+	// restore needs, and except the newest good full backup.
 	Retention time.Duration
 	// FullInterval is the time between two full backups. A restore executes the entries of up to this period.
 	FullInterval time.Duration
-	// Interval is the time between two writes of new entries. If the whole cluster is lost, the archive lacks the writes
-	// of about this period. The archiver's other periods, such as the pause before a retry, are multiples of it.
+	// Interval is the time between two writes of new entries. If the whole cluster is lost, the archive lacks the
+	// writes of about this period. The archiver's other periods, such as the pause before a retry, are multiples of it.
 	Interval time.Duration
 	// Logger receives the archiver's progress and its problems. If it is nil, nothing is logged.
 	Logger *slog.Logger
 	// Problem, if not nil, is called when the archiver's problems change: with an error that describes all of them, or
-	// with nil if none is left. It is also called after the first write. A failure that ends within 30 Intervals is only
-	// logged. Calls do not overlap.
+	// with nil if none is left. It is also called after the first write. A failure that ends within 30 Intervals is
+	// only logged. Calls do not overlap.
 	Problem func(error)
 }
 

@@ -15,7 +15,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Store holds the objects of one archive. Names consist of letters, digits, '-' and '.', and are shorter than 200 bytes.
+// Store holds the objects of one archive. Names consist of letters, digits, '-' and '.', and are shorter than 200
+// bytes.
 //
 // Several goroutines and several processes call these methods at the same time. A call should return when ctx is done.
 // After an error, the archive repeats the call later; it does not assume that a failed Put or Delete had no effect.
@@ -65,7 +66,8 @@ const (
 	partialSuffix = ".partial"
 	// partialIdleMax is how long a partial file may stay unchanged before Sweep assumes that its writer has crashed.
 	partialIdleMax = 10 * time.Minute
-	// syncBytes is how much data is written between two syncs. One sync of gigabytes would stall a log on the same disk.
+	// syncBytes is how much data is written between two syncs. One sync of gigabytes would stall a log on the same
+	// disk.
 	syncBytes = 8 << 20
 )
 

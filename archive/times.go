@@ -34,8 +34,8 @@ func (t *timeTable) add(p *piece) {
 	}
 }
 
-// within returns the Moments of some states, in log order. Several pieces can describe one state; all of them are right,
-// so the longest period counts.
+// within returns the Moments of some states, in log order. Several pieces can describe one state; all of them are
+// right, so the longest period counts.
 func (t *timeTable) within(states ...span) (all []backup.Moment) {
 	slices.SortStableFunc(t.moments, func(a, b backup.Moment) int { return cmp.Compare(a.Index, b.Index) })
 	for _, m := range t.moments {
