@@ -142,7 +142,8 @@ func TestDamagedFullBackupIsBypassedAndItsPredecessorIsKept(t *testing.T) {
 		fulls := s.store.named(kindFull)
 		require.Len(s, fulls, 3)
 		s.store.flip(fulls[1], 0.9)
-		s.archive(shortOptions, 120*time.Second) // the retention now begins after the damaged backup
+		// At the end, the retention begins shortly before the third backup, and long after the damaged one.
+		s.archive(shortOptions, time.Until(fulls[2].to.Add(shortOptions.Retention-2*time.Second)))
 		at := Point{Index: fulls[2].last - 1}
 		var skipped error
 		at.Skipped = func(err error) { skipped = err }
