@@ -62,10 +62,11 @@ func TestTimeThatTheClockShowedTwiceIsRefused(t *testing.T) {
 }
 
 func TestTimesOfAnOldBackupResolveOnlyWhereTheyAreRight(t *testing.T) {
+	// The server was down after its second record.
 	info := timedInfo(Moment{Index: 40, Time: atSecond(0)}, Moment{Index: 41, Time: atSecond(10.002)},
 		Moment{Index: 42, Time: atSecond(45)}, Moment{Index: 43, Time: atSecond(60)})
-	requireIndexes(t, info, map[float64]raft.Index{0: 0, 10.1: 41, 15: 0, 45: 0, 60: 43, 100: 43, 101: 0})
-	_, err := info.IndexAt(atSecond(15))
+	requireIndexes(t, info, map[float64]raft.Index{0: 40, 10: 40, 10.1: 41, 20: 41, 21: 0, 45: 0, 60: 43, 100: 43, 101: 0})
+	_, err := info.IndexAt(atSecond(25))
 	require.ErrorContains(t, err, "oarlock 0.2.0 recorded only that entry 41 was committed before 2027-01-15T08:00:10.002Z")
 	body, err := info.encode()
 	require.NoError(t, err)

@@ -55,7 +55,8 @@ func (i Info) statePeriods() []statePeriod {
 // until returns the Until of the k-th Moment, or zero if the Moment cannot be trusted.
 //
 // Release 0.2.0 recorded a server's own commit index every coarseInterval. It recorded only the default group, but put
-// the records into the backups of all groups. A server's first record after a start can be arbitrarily out of date.
+// the records into the backups of all groups. Such a record keeps the accuracy that the release promised, and lasts for
+// one interval. A record that is out of step with the previous one follows a restart, and can be arbitrarily out of date.
 func (i Info) until(k int) time.Time {
 	m := i.Moments[k]
 	switch {
@@ -65,12 +66,15 @@ func (i Info) until(k int) time.Time {
 		return time.Time{}
 	case m.Index == i.Last:
 		return i.Taken.Add(1)
-	case k > 0:
-		if late := m.Time.Sub(i.Moments[k-1].Time) - coarseInterval; late >= 0 && late <= momentOverlap {
-			return m.Time.Add(Accuracy - momentOverlap)
-		}
+	case k == 0 || isWholeIntervals(m.Time.Sub(i.Moments[k-1].Time)):
+		return m.Time.Add(coarseInterval + momentOverlap)
 	}
 	return time.Time{}
+}
+
+func isWholeIntervals(d time.Duration) bool {
+	whole := d.Round(coarseInterval)
+	return whole > 0 && (d-whole).Abs() <= momentOverlap
 }
 
 // Periods returns the times to which the state can be restored, in ascending order. There are several Periods if the
@@ -100,6 +104,7 @@ func (i Info) Reach() (first, last time.Time, ok bool) {
 
 // IndexAt returns the index of the state at time t. That state has no write that began after t, and every write that was
 // acknowledged at least Accuracy before t. If the backup cannot tell which state that is, the error is a *TimeError.
+// Times that release 0.2.0 recorded are accurate only to ten seconds.
 func (i Info) IndexAt(t time.Time) (raft.Index, error) {
 	states := i.statePeriods()
 	for _, s := range slices.Backward(states) {
