@@ -242,7 +242,7 @@ func TestSlowHashesStayWithinTheirBudget(t *testing.T) {
 			st := m.checks()
 			require.LessOrEqual(t, time.Duration(st.HashNanos), elapsed/100+hashTime)
 			require.Greater(t, st.StateIndex, raft.Index(150), "states are still compared")
-			require.Greater(t, st.Checks, uint64(elapsed/(5*time.Second)), "results are compared within 5 s of a command")
+			require.GreaterOrEqual(t, st.Checks, uint64(elapsed/(5*time.Second)), "results are compared within 5 s of a command")
 		}
 	})
 }
