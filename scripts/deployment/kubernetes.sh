@@ -103,6 +103,7 @@ enter() {
 	kubectl config set-context --current --namespace "$1"
 	cp -r "$repo/deploy/kubernetes" "$work/$1"
 	cd "$work/$1"
+	sed -i 's/cpu: [0-9]*m/cpu: 10m/' ./*.yaml # The one node has to hold all pods.
 	install -D -m 666 /dev/null "$ledger"
 }
 
@@ -210,7 +211,7 @@ step_restore() {
 	soon 300 kubectl exec deploy/oarlock-archive -- oarlock backup --check "/archive/$(cluster_id)"
 }
 
-# The application runs without TLS and without a chosen cluster id, so the manifests are unchanged but for the images.
+# The application runs without TLS and without a chosen cluster id, as the manifests are shipped.
 step_application() {
 	if [ -d "$work/kv" ]; then kubectl delete statefulset,deployment,pod --all; fi
 	enter words
@@ -218,7 +219,9 @@ step_application() {
 	sed -i 's|image: oarlock:latest|image: localhost/words:test|' oarlock.yaml
 	image=localhost/oarlock:test follow "Name the image"
 	follow "Start a new cluster"
-	start_writer 'wget -q -T 15 -O /dev/null --post-data "" http://oarlock-$((RANDOM % 3)).oarlock:8080/words/$key'
+	kubectl expose pod oarlock-0 --name words --selector app=oarlock --port 8080
+	# The writer uses the Service's address, because a static busybox cannot resolve names.
+	start_writer 'wget -q -O /dev/null --post-data x "http://$WORDS_SERVICE_HOST:8080/words/$key"'
 	step="application, found" verify 3
 	step="application, lose" step_lose
 	step="application, damage" step_damage

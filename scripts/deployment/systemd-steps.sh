@@ -31,7 +31,7 @@ shows 1 ActiveState active || fail "server 1 is not active"
 ok "the commands of the page start a server, without waiting for a leader"
 
 start_fails 2 78
-start_fails 9 64
+start_fails one 64
 ok "a start without a store, or with a wrong id, fails"
 
 for id in 2 3; do
