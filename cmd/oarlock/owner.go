@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"errors"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -48,7 +47,7 @@ func asServiceWithArchive(conf *config.Config, m config.Member, location string,
 
 // serveAsService is like asService for a function that runs the members' servers.
 func serveAsService(conf *config.Config, members []config.Member, serve func() error) error {
-	privileged := slices.ContainsFunc(members, needsPrivilegedPort)
+	privileged := slices.ContainsFunc(members, func(m config.Member) bool { return needsPrivilegedPort(conf, m) })
 	archived := archive.Expand(conf.Archive.Directory, conf.Cluster)
 	if !filepath.IsAbs(archived) {
 		archived = filepath.Join(filepath.Dir(conf.Path()), archived)
@@ -66,11 +65,11 @@ func serveAsService(conf *config.Config, members []config.Member, serve func() e
 	return serve()
 }
 
-func needsPrivilegedPort(m config.Member) bool {
-	return slices.ContainsFunc([]string{cmp.Or(m.Listen, m.Address), m.ClientAddress}, func(address string) bool {
-		_, port, _ := net.SplitHostPort(address) // The configuration was validated; an address may be empty.
-		number, err := strconv.Atoi(port)
-		return err == nil && number < 1024
+func needsPrivilegedPort(conf *config.Config, m config.Member) bool {
+	metrics := strings.ReplaceAll(conf.Metrics.Listen, "{id}", strconv.FormatUint(uint64(m.ID), 10))
+	return slices.ContainsFunc([]string{cmp.Or(m.Listen, m.Address), m.ClientAddress, metrics}, func(address string) bool {
+		port, err := strconv.Atoi(address[strings.LastIndex(address, ":")+1:])
+		return err == nil && port < 1024
 	})
 }
 

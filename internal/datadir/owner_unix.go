@@ -181,20 +181,21 @@ func (o Owner) linkError(path string) error {
 		"the command as user %d", fs.ErrPermission, path, o.user)
 }
 
-// checkLinks returns the names in the data directory, or an error if the directory contains a link of another user.
+// checkLinks returns an error if the data directory contains a link of another user. Otherwise it returns the names of
+// the subdirectories and of root's files. Any other name that later belongs to root was created or replaced by root.
 func (o Owner) checkLinks() (names []string, err error) {
 	err = fs.WalkDir(os.DirFS(string(o.data)), ".", func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || path == "." {
 			return ignoreMissing(err)
-		}
-		if path == entry.Name() {
-			names = append(names, path)
 		}
 		info, err := entry.Info()
 		if err != nil {
 			return ignoreMissing(err)
 		}
 		stat := info.Sys().(*syscall.Stat_t)
+		if path == entry.Name() && (stat.Uid == 0 || info.IsDir()) {
+			names = append(names, path)
+		}
 		if info.Mode()&fs.ModeSymlink != 0 && stat.Uid != 0 || info.Mode().IsRegular() && stat.Nlink > 1 && int(stat.Uid) != o.user {
 			return o.linkError(o.data.Path(path))
 		}

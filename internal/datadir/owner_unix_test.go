@@ -3,6 +3,7 @@
 package datadir
 
 import (
+	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -116,7 +117,10 @@ func TestRootKeepsItsOwnStoreAndItsOtherFiles(t *testing.T) {
 	require.NoError(t, os.Chown(string(d), serviceUser, serviceUser))
 	key := d.Path("root.key")
 	require.NoError(t, os.WriteFile(key, nil, 0o600))
-	require.NoError(t, d.Owner().Run(func() error { return writeLikeACommand(d) }, key))
+	replaced := d.Path(ClusterFileName)
+	require.NoError(t, errors.Join(os.WriteFile(replaced, nil, 0o600), os.Chown(replaced, serviceUser, serviceUser)))
+	require.NoError(t, d.Owner().Run(func() error { return errors.Join(writeLikeACommand(d), d.write(ClusterFileName, "")) }, key))
+	require.Equal(t, serviceUser, userOf(t, replaced))
 	require.NoError(t, os.Link(key, filepath.Join(d.Log(), "second name")))
 	require.NoError(t, d.Owner().Run(func() error { return nil }))
 	require.Zero(t, userOf(t, key))
