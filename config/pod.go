@@ -258,7 +258,7 @@ func (c *Config) savePodFile(cluster raft.ClusterID, members []raft.Member, foun
 	if err := saved.Encode(&text); err != nil {
 		return err
 	}
-	if old, err := os.ReadFile(path); err == nil && string(old) == text.String() {
+	if old, err := readFile(path); err == nil && string(old) == text.String() {
 		return nil // A pod with a full disk must be able to start.
 	}
 	return c.volume().SaveClusterFile(text.String())

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -107,11 +106,11 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	case err != nil:
 		return err
 	case o.DryRun:
-		fmt.Println("dry run: nothing was changed")
+		fmt.Fprintln(stdout, "dry run: nothing was changed")
 	case f.group.id != 0:
-		fmt.Printf("group %d was %s by entry %d\n", f.group.id, f.doneVerb, index)
+		fmt.Fprintf(stdout, "group %d was %s by entry %d\n", f.group.id, f.doneVerb, index)
 	default:
-		fmt.Printf("the cluster was %s by entry %d\n", f.doneVerb, index)
+		fmt.Fprintf(stdout, "the cluster was %s by entry %d\n", f.doneVerb, index)
 	}
 	return nil
 }
@@ -132,26 +131,26 @@ func machineForBackup(path string) (machine statemachine.StateMachine, err error
 
 // askConfirmation describes the rollback, and requires the user to confirm it with the cluster's id.
 func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info) error {
-	fmt.Printf("backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
+	fmt.Fprintf(stdout, "backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
 	if first := info.Snapshot.Index + 1; first <= info.Last {
-		fmt.Printf("one server will execute the entries %d to %d, and serves no requests meanwhile\n", first, info.Last)
-		fmt.Println("that server needs disk space for the backup, and each server for two copies of the resulting state")
+		fmt.Fprintf(stdout, "one server will execute the entries %d to %d, and serves no requests meanwhile\n", first, info.Last)
+		fmt.Fprintln(stdout, "that server needs disk space for the backup, and each server for two copies of the resulting state")
 	} else {
-		fmt.Printf("each server needs %s of disk space for its log, and the same amount for a snapshot\n", formatBytes(info.Snapshot.Size))
+		fmt.Fprintf(stdout, "each server needs %s of disk space for its log, and the same amount for a snapshot\n", formatBytes(info.Snapshot.Size))
 	}
 	writes, action := "all writes", "To confirm"
 	if f.group.id != 0 {
 		writes = fmt.Sprintf("all writes to group %d", f.group.id)
 		action = fmt.Sprintf("To confirm the rollback of group %d", f.group.id)
 	}
-	fmt.Printf("%s that are not in this state will be lost\n", writes)
+	fmt.Fprintf(stdout, "%s that are not in this state will be lost\n", writes)
 	given := f.confirm
 	if given == "" && f.options.DryRun {
 		return nil
 	}
 	if given == "" {
-		fmt.Printf("%s, type the id of the cluster, %s: ", action, cluster)
-		line, err := bufio.NewReader(os.Stdin).ReadString('\n')
+		fmt.Fprintf(stdout, "%s, type the id of the cluster, %s: ", action, cluster)
+		line, err := readAnswer(os.Stdin)
 		if err != nil && line == "" {
 			return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))
 		}

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/smallfile"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -43,7 +44,9 @@ type resultChecksum struct {
 
 const (
 	savedResultsMax = 256
-	saveDelay       = time.Second // the longest time before a new checksum is written to the file
+	// resultsFileBytesMax limits the files that Load reads. They have a few kilobytes.
+	resultsFileBytesMax = 1 << 20
+	saveDelay           = time.Second // the longest time before a new checksum is written to the file
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -70,12 +73,12 @@ func (c *ResultCheck) Load() {
 	defer c.mu.Unlock()
 	c.stopSaving()
 	c.previous, c.saved, c.timer, c.used = make(map[uint64]uint32), savedResults{}, nil, false
-	identity, err := os.ReadFile(filepath.Join(c.logDir, "identity"))
+	identity, err := smallfile.Read(filepath.Join(c.logDir, "identity"), resultsFileBytesMax)
 	if c.stopped = err != nil; c.stopped {
 		return
 	}
 	store := crc32.Checksum(identity, castagnoli)
-	text, err := os.ReadFile(c.path())
+	text, err := smallfile.Read(c.path(), resultsFileBytesMax)
 	if err != nil || json.Unmarshal(text, &c.saved) != nil || c.saved.Store != store || c.saved.Program != c.program {
 		c.saved = savedResults{Store: store, Program: c.program}
 	}

@@ -2,9 +2,11 @@ package datadir
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/smallfile"
 	"github.com/oarlock/oarlock/internal/storefile"
 )
 
@@ -54,7 +56,10 @@ func (v Volume) AdoptJoin() error {
 
 // IntactStore is like Store, but finds nothing unless the checksum of the identity file matches.
 func (d Dir) IntactStore() (storefile.Info, error) {
-	text, err := os.ReadFile(d.IdentityFile())
+	text, err := smallfile.Read(d.IdentityFile(), storefile.IdentityBytesMax)
+	if errors.Is(err, smallfile.ErrTooLarge) {
+		return storefile.Info{}, nil
+	}
 	if err != nil {
 		return storefile.Info{}, ignoreMissing(err)
 	}

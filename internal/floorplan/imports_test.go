@@ -30,7 +30,7 @@ var plan = []importRule{
 	{path: "internal/smallfile", floor: 2, may: []string{"internal/units"}},
 	{path: "internal/loglevels", floor: 2, may: []string{"internal/spelling"}},
 	{path: "internal/storefile", floor: 2, may: []string{"raft"}},
-	{path: "internal/apply", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname"}},
+	{path: "internal/apply", floor: 3, may: []string{"internal/smallfile", "raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname"}},
 	{path: "internal/appname", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "internal/wire"}},
 	{path: "internal/panics", floor: 2, may: []string{"statemachine"}},
 	{path: "backup", floor: 3, may: []string{"raft", "internal/wire"}},
