@@ -17,9 +17,9 @@ import (
 // RollbackToEntry is like Rollback, but takes a whole backup, and rolls the group back to the state after its entry
 // `until`. Zero selects the backup's last entry. A dry run reads the backup, but executes nothing.
 //
-// One server, preferably a follower, executes the backup's log entries on its own state machine, and then returns to the
-// current state. It serves no requests meanwhile, and needs disk space for the backup and the resulting state. If its
-// state machine fails, that server stops and must be restarted.
+// One server, preferably a follower, executes the backup's log entries on its own state machine, and then returns to
+// the current state. It serves no requests meanwhile, and needs disk space for the backup and the resulting state. If
+// its state machine fails, that server stops and must be restarted.
 func (c *Client) RollbackToEntry(ctx context.Context, file io.ReaderAt, until raft.Index, o RollbackOptions) (raft.Index, error) {
 	e := &backupEntries{file: file}
 	r, err := e.open()

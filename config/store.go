@@ -106,14 +106,14 @@ type RollbackOptions struct {
 	// backup that includes the log.
 	Until     raft.Index
 	UntilTime time.Time
-	// Machine, if set, is the state machine on which Rollback executes the backup's log entries. It must be a new, empty
-	// instance that no server is using. Without it, one server of the cluster executes them.
+	// Machine, if set, is the state machine on which Rollback executes the backup's log entries. It must be a new,
+	// empty instance that no server is using. Without it, one server of the cluster executes them.
 	Machine statemachine.StateMachine
 	// Scratch is the directory for a temporary file that stores the state of Machine. Default: the system's temporary
 	// directory.
 	Scratch string
-	// DryRun verifies the file, executes its log entries if Machine is set, and checks that the cluster would accept the
-	// backup. It does not change the cluster.
+	// DryRun verifies the file, executes its log entries if Machine is set, and checks that the cluster would accept
+	// the backup. It does not change the cluster.
 	DryRun bool
 	// OtherCluster allows a backup that has a different cluster id. For example, a recovery gives the cluster a new id,
 	// so backups taken before the recovery need this option.

@@ -89,8 +89,9 @@ func (r *replica) isLogHeld() bool {
 	return len(r.snapshot.holds) > 0
 }
 
-// openHistoryBase opens the oldest usable snapshot from which the held log continues. If the log is complete, it returns
-// the empty state and no file. A base is usable only if this program can execute the entries from there to last.
+// openHistoryBase opens the oldest usable snapshot from which the held log continues. If the log is complete, it
+// returns the empty state and no file. A base is usable only if this program can execute the entries from there to
+// last.
 func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
 	o := &g.s.options
 	if h.first == 1 && g.replica.applier.CheckHistory(raft.SnapshotMeta{}, last) == nil {

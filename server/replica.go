@@ -23,7 +23,8 @@ type shared struct {
 	problems   problemSet
 	latency    stageLatencies
 	hashWeight atomic.Int64 // divides the time for state hashes among the groups; see chargeHash
-	// prepareReplay is set by Open. The state machines of simulators get no snapshot call that their runs did not ask for.
+	// prepareReplay is set by Open. The state machines of simulators get no snapshot call that their runs did not ask
+	// for.
 	prepareReplay bool
 }
 

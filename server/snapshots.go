@@ -91,8 +91,8 @@ func (r *replica) startSnapshot(now time.Duration) {
 // Snapshots therefore take at most a tenth of the time.
 const snapshotIntervalFactor = 10
 
-// snapshotRetryDelay is the delay after a failed snapshot, unless the log's size calls for the next one. It doubles with
-// each failure, at most snapshotRetryDoublings times.
+// snapshotRetryDelay is the delay after a failed snapshot, unless the log's size calls for the next one. It doubles
+// with each failure, at most snapshotRetryDoublings times.
 const (
 	snapshotRetryDelay     = time.Minute
 	snapshotRetryDoublings = 4

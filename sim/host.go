@@ -366,7 +366,8 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	case w.plan.Durable && (h.losesWrites || h.logCorrupted) && strings.Contains(firstLine(why), "the log was replaced with an older copy"):
 		w.countSituation(sawMachineAhead)
 		h.damage = fmt.Errorf("%w: %w", persistentlog.ErrDamaged, why)
-	// The log has lost its pointer to the snapshot that was to undo a trial restore or a replay, so no right state is left.
+	// The log has lost its pointer to the snapshot that was to undo a trial restore or a replay, so no right state is
+	// left.
 	case w.plan.Durable && h.losesWrites && strings.Contains(firstLine(why), "has no snapshot from which to recover"):
 		h.damage = fmt.Errorf("%w: %w", persistentlog.ErrDamaged, why)
 	case errors.Is(why, errDisk) && h.expectedDiskError != nil, errors.Is(why, errPower):

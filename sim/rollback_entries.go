@@ -9,16 +9,17 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// In half of the rollbacks, the backup also has the entries that were committed after its snapshot, and a server executes
-// them (decision 68). The oracle compares each of those changes with its first execution, as it does after a restart.
+// In half of the rollbacks, the backup also has the entries that were committed after its snapshot, and a server
+// executes them (decision 68). The oracle compares each of those changes with its first execution, as it does after a
+// restart.
 
 // backupEntriesMax limits the entries of a backup.
 const backupEntriesMax = 200
 
 func (p *rollbackPlan) hasEntries() bool { return p.server&8 != 0 }
 
-// addEntries returns a backup file with entries, and makes b describe the state after them. It returns nil if the backup
-// has no entries.
+// addEntries returns a backup file with entries, and makes b describe the state after them. It returns nil if the
+// backup has no entries.
 func (b *rollback) addEntries() []byte {
 	o, base := b.oracle, b.meta
 	if !b.hasEntries() || o.commitMax <= base.Index {

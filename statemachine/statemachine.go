@@ -44,8 +44,8 @@ type StateMachine interface {
 
 	// Restore replaces the state with the contents of a snapshot. It may be the first call on a new state machine. The
 	// snapshot may be older than the current state, as happens when a cluster is rolled back to a backup. Commands that
-	// follow the snapshot may be delivered again, as they are after a restart. During a rollback, they may also be those
-	// of the backup; the server then restores the current state.
+	// follow the snapshot may be delivered again, as they are after a restart. During a rollback, they may also be
+	// those of the backup; the server then restores the current state.
 	//
 	// If Restore returns an error, the replica stops and no longer uses the state machine. If the error leaves the
 	// state partly restored, all later calls to Snapshot must fail.

@@ -168,8 +168,8 @@ func takeUploadRecords(all []statemachine.Record) (rest []statemachine.Record, u
 	return rest, u, trial, err
 }
 
-// RollbackRequest is a step of a rollback that is not written to the log: a trial restore, a step of a replay, or a step
-// for a closed upload.
+// RollbackRequest is a step of a rollback that is not written to the log: a trial restore, a step of a replay, or a
+// step for a closed upload.
 type RollbackRequest struct {
 	Step     wire.Rollback
 	State    wire.RollbackState // the client's description of the uploaded state
@@ -282,8 +282,8 @@ func (a *Applier) runTrialRestore(state io.Reader, rules wire.Rules, own raft.Sn
 	return a.rebuildCurrentState(own)
 }
 
-// rebuildCurrentState restores the snapshot own, and executes the log after it. A second Applier does that, so that this
-// one keeps its position, sessions and counters.
+// rebuildCurrentState restores the snapshot own, and executes the log after it. A second Applier does that, so that
+// this one keeps its position, sessions and counters.
 func (a *Applier) rebuildCurrentState(own raft.SnapshotMeta) error {
 	rebuilder := New(a.ctx, Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
 	if err := rebuilder.restoreFile(own); err != nil {

@@ -30,8 +30,8 @@ type scrubber struct {
 	cleanPasses atomic.Int64 // passes that found no damage
 }
 
-// startScrubber starts a scrubber, which calls report if it finds damage. It then reads the log again whenever the result
-// of first has changed, and reports nil once a compaction has removed the damage.
+// startScrubber starts a scrubber, which calls report if it finds damage. It then reads the log again whenever the
+// result of first has changed, and reports nil once a compaction has removed the damage.
 func startScrubber(log persistentlog.PersistentLog, first func() raft.Index, report func(damage error)) *scrubber {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &scrubber{cancel: cancel, done: make(chan struct{})}
