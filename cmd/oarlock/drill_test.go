@@ -88,6 +88,8 @@ type drill struct {
 	began   time.Time
 	ledger  *ledger
 	tally   drillTally
+	// durations has the time that each command last took, so that faults and signals can hit any of its stages.
+	durations map[string]time.Duration
 
 	operations, faults *soakPlan
 	steps              uint64
@@ -112,7 +114,7 @@ func drillOperation(d *drill, name string, heavy bool, run func()) soakKind {
 func newDrill(t *testing.T, seed uint64, app drillApplication, program string, tally drillTally, short bool) *drill {
 	skipIfShort(t)
 	d := &drill{t: t, app: app, program: program, short: short, ledger: newLedger(), tally: tally, began: time.Now()}
-	d.random = rand.New(rand.NewPCG(seed, 0))
+	d.random, d.durations = rand.New(rand.NewPCG(seed, 0)), make(map[string]time.Duration)
 	operations := []soakKind{
 		drillOperation(d, "backup", false, func() { d.backUp(false) }),
 		drillOperation(d, "backup with history", false, func() { d.backUp(true) }),
@@ -328,6 +330,9 @@ func (d *drill) begin(s *soak, args ...string) (p *testNode, await func() drillR
 	return p, func() drillResult {
 		r := drillResult{code: p.awaitExit(), output: p.log.String(), during: cut{from: from, to: time.Now()}}
 		require.NotEqual(d.t, exitUsage, r.code, "oarlock %q: %s", args, r.output) // A crash has this status too.
+		if r.code == 0 {
+			d.durations[args[0]] = min(r.during.to.Sub(from), time.Second)
+		}
 		return r
 	}
 }
@@ -347,7 +352,8 @@ func (d *drill) mustRun(args ...string) drillResult {
 
 // runDuringFault runs a command that begins just before or during the step's fault. It interrupts or kills some commands.
 func (d *drill) runDuringFault(args ...string) drillResult {
-	f, lead, signalAfter := d.fault, d.between(d.fault.duration), d.between(150*time.Millisecond)
+	usual := cmp.Or(d.durations[args[0]], 200*time.Millisecond)
+	f, lead, signalAfter := d.fault, d.between(d.fault.duration), d.between(usual)
 	signal := []os.Signal{os.Kill, syscall.SIGTERM, nil, nil, nil, nil, nil, nil}[d.random.IntN(8)]
 	var p *testNode
 	var await func() drillResult
@@ -358,7 +364,7 @@ func (d *drill) runDuringFault(args ...string) drillResult {
 	}
 	if d.random.IntN(2) == 0 {
 		begin()
-		sleep(d.t.Context(), d.between(100*time.Millisecond))
+		sleep(d.t.Context(), d.between(usual))
 	}
 	d.notes = nil
 	heal := f.kind.inject(d.soak, f)
