@@ -3,14 +3,17 @@ package archive
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
@@ -97,6 +100,39 @@ func TestEveryStateOfARealClusterIsRestoredAcrossLeaderChangesAndARollback(t *te
 			}
 		}
 		require.Equal(t, " 0 1 2 3 4 5 6 7 2 8 9 10 11", strings.Join(values, " "))
+	})
+}
+
+// Once the new cluster has compacted its log past the archive's end, no chain hash can be compared.
+func TestClusterCreatedAgainWithTheSameIDIsRefusedAfterItHasOvertakenTheArchive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, store, file := t.Context(), newMemoryStore(1), filepath.Join(t.TempDir(), "state.backup")
+		// The stores of a test cluster have fixed ids, so its size makes the bootstrap record differ.
+		live := func(servers, writes int) (archiveErr, fileErr error) {
+			cluster := servertest.Start(t, servertest.Options{
+				Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+				Servers: servers,
+				Configure: func(_ raft.ServerID, o *server.Options) {
+					o.Group.SnapshotLogBytes, o.Group.SnapshotKeepBytes = 64<<10, 64<<10
+				},
+			})
+			c := cluster.Client()
+			for range writes {
+				_, err := c.Propose(ctx, kv.Put([]byte("key"), make([]byte, 8<<10)))
+				require.NoError(t, err)
+			}
+			require.NoError(t, cluster.Settle(ctx))
+			_, fileErr = c.BackupFile(ctx, file, client.BackupOptions{})
+			running, stop := context.WithTimeout(ctx, 5*time.Second)
+			defer stop()
+			return Run(running, c, store, Options{}), fileErr
+		}
+		require.NoError(t, errors.Join(live(1, 1)))
+		before := store.named("")
+		archiveErr, fileErr := live(2, 100)
+		assert.ErrorIs(t, archiveErr, ErrForeign)
+		assert.Equal(t, before, store.named(""))
+		assert.ErrorContains(t, fileErr, "created with the same id")
 	})
 }
 

@@ -137,7 +137,7 @@ func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 		}
 		return ignoreMissing(err)
 	}
-	k.noteFull(info.Snapshot)
+	k.noteFull(info)
 	k.change(func(state *sessionState) { state.base = newest })
 	return nil
 }
@@ -212,10 +212,11 @@ func (k *keeper) storeFull(ctx context.Context, from io.Reader, end raft.Index) 
 	if err := k.checkOwner(k.owner, owner{info.Cluster, info.Snapshot.Group}); err != nil {
 		return full, info, err
 	}
-	if info.Last < end {
+	// After a gap, no chain hash links this backup to the archive.
+	if history := k.load().history; info.Last < end || history != "" && info.History != "" && info.History != history {
 		return full, info, k.otherHistoryError(end)
 	}
-	k.noteFull(info.Snapshot)
+	k.noteFull(info)
 	k.fulls++
 	taken := info.Taken.Truncate(time.Millisecond)
 	full = object{

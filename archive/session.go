@@ -1,6 +1,7 @@
 package archive
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,6 +34,8 @@ type sessionState struct {
 	runStart raft.Index
 	// newestStart is the position of the newest full backup that was stored or has begun.
 	newestStart client.LogPosition
+	// history is the backup.Info.History of the archive's full backups. It is empty while none has recorded one.
+	history string
 	// base is the newest full backup, once it has been verified. Otherwise it is zero.
 	base object
 	// stored is the latest tail that had all acknowledged writes, and through is the time for which that is true.
@@ -66,11 +69,12 @@ func (s *session) requireFull(index raft.Index) {
 }
 
 // noteFull tells followLog where it can continue after a gap.
-func (s *session) noteFull(snapshot raft.SnapshotMeta) {
+func (s *session) noteFull(full backup.Info) {
 	s.change(func(state *sessionState) {
-		if snapshot.Index > state.newestStart.Index {
-			state.newestStart = positionOf(snapshot)
+		if full.Snapshot.Index > state.newestStart.Index {
+			state.newestStart = positionOf(full.Snapshot)
 		}
+		state.history = cmp.Or(state.history, full.History)
 	})
 	signal(s.fullBegun)
 }
@@ -113,7 +117,7 @@ func (s *session) readEnd(ctx context.Context, c *catalog, objects *objectReader
 		if err != nil {
 			return err
 		}
-		s.noteFull(info.Snapshot)
+		s.noteFull(info)
 	}
 	newest, ok := c.newestSegment()
 	if !ok {

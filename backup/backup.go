@@ -17,6 +17,9 @@ type Info struct {
 	Cluster raft.ClusterID
 	Server  raft.ServerID // the server from which the backup was taken
 	Taken   time.Time     // when the backup started, by that server's clock
+	// History tells apart clusters that were created separately with the same id, as client.GroupStatus.History does.
+	// It is empty if it was not recorded.
+	History string `json:",omitempty" msgpack:",omitempty"`
 	// Application and Version name the program that was backed up. They are empty unless its state machine implements
 	// statemachine.Identified.
 	Application, Version string
@@ -78,6 +81,7 @@ type descriptionFrame struct {
 	Cluster     []byte     `msgpack:"cluster"`
 	Server      uint64     `msgpack:"server"`
 	Taken       int64      `msgpack:"taken"` // nanoseconds since 1970, UTC
+	History     string     `msgpack:"history,omitempty"`
 	Application string     `msgpack:"application,omitempty"`
 	Version     string     `msgpack:"version,omitempty"`
 	Unnamed     bool       `msgpack:"unnamed,omitempty"`
@@ -97,7 +101,7 @@ func (i Info) encode() ([]byte, error) {
 	return wire.EncodeClientValue(descriptionFrame{
 		Cluster: i.Cluster[:], Server: uint64(i.Server), Taken: i.Taken.UnixNano(), Application: i.Application,
 		Version: i.Version, Snapshot: wire.AppendSnapshotMeta(nil, i.Snapshot), Last: uint64(i.Last),
-		Times: times, Moments: moments, Unnamed: i.Unnamed,
+		Times: times, Moments: moments, Unnamed: i.Unnamed, History: i.History,
 	})
 }
 
@@ -123,6 +127,6 @@ func decodeInfo(body []byte) (Info, error) {
 	return Info{
 		Cluster: raft.ClusterID(d.Cluster), Server: raft.ServerID(d.Server), Taken: time.Unix(0, d.Taken).UTC(),
 		Application: d.Application, Version: d.Version, Snapshot: snapshot, Last: last, Moments: moments,
-		Unnamed: d.Unnamed,
+		Unnamed: d.Unnamed, History: d.History,
 	}, nil
 }

@@ -11,7 +11,7 @@ import (
 )
 
 // CheckReplace returns an error if CreateFile would not replace the file at path with the described backup. Call it to
-// fail before expensive work; CreateFile checks again. It uses only info.Cluster, info.Snapshot.Group and info.Last.
+// fail before expensive work; CreateFile checks again. It uses only the Cluster, History, Snapshot.Group and Last of info.
 func CheckReplace(path string, info Info) error {
 	old, err := readExisting(path)
 	if old == nil {
@@ -27,6 +27,8 @@ func checkOlder(path string, old, info Info) error {
 		return refusal(path, "holds a backup of cluster %s, not of cluster %s", old.Cluster, info.Cluster)
 	case old.Snapshot.Group != info.Snapshot.Group:
 		return refusal(path, "holds a backup of group %d, not of group %d (use one file for each group)", old.Snapshot.Group, info.Snapshot.Group)
+	case old.History != "" && info.History != "" && old.History != info.History:
+		return refusal(path, "holds a backup of another cluster that was created with the same id, %s", old.Cluster)
 	case old.Last > info.Last:
 		return refusal(path, "holds a newer backup: it ends at entry %d (taken %s), and the new one at entry %d",
 			old.Last, old.Taken.Format(time.RFC3339), info.Last)

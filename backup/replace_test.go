@@ -18,6 +18,7 @@ import (
 // backupShape describes a backup with an empty state. Its entries after the snapshot have the given term.
 type backupShape struct {
 	cluster        byte
+	history        string
 	group          raft.GroupID
 	snapshot, last raft.Index
 	term           raft.Term
@@ -26,7 +27,7 @@ type backupShape struct {
 func (s backupShape) encode(t *testing.T) []byte {
 	var out bytes.Buffer
 	w, err := NewWriter(&out, Info{
-		Cluster: raft.ClusterID{s.cluster}, Taken: time.Now(), Last: s.last,
+		Cluster: raft.ClusterID{s.cluster}, History: s.history, Taken: time.Now(), Last: s.last,
 		Snapshot: raft.SnapshotMeta{Group: s.group, Index: s.snapshot, Term: 1},
 	})
 	require.NoError(t, err)
@@ -66,6 +67,7 @@ func TestRandomBackupsReplaceOnlyOlderOnesOfTheSameGroup(t *testing.T) {
 	path := filepath.Join(dir, "daily")
 	draw := func() backupShape {
 		s := backupShape{cluster: byte(1 + random.IntN(8)/7), group: raft.GroupID(1 + random.IntN(8)/7), term: 1}
+		s.history = []string{"", "a", "a", "b"}[random.IntN(4)]
 		s.snapshot = raft.Index(1 + random.IntN(3))
 		if s.last = s.snapshot + raft.Index(random.IntN(4)); s.last > s.snapshot {
 			s.term += raft.Term(random.IntN(2))
@@ -83,6 +85,8 @@ func TestRandomBackupsReplaceOnlyOlderOnesOfTheSameGroup(t *testing.T) {
 			outcome = "not of cluster"
 		case old.group != next.group:
 			outcome = "not of group"
+		case len(old.history+next.history) == 2 && old.history != next.history:
+			outcome = "created with the same id"
 		case old.last > next.last:
 			outcome = "newer backup: it ends at entry"
 		case old.term > next.term && next.snapshot < old.last: // a snapshot is committed, so it is never the discarded branch
@@ -102,7 +106,7 @@ func TestRandomBackupsReplaceOnlyOlderOnesOfTheSameGroup(t *testing.T) {
 		require.Equal(t, want, got, story)
 		requireFiles(t, dir, "daily")
 	}
-	require.Len(t, outcomes, 5)
+	require.Len(t, outcomes, 6)
 }
 
 func TestOnlyReplaceFileOverwritesAFileThatCannotBeCompared(t *testing.T) {

@@ -238,6 +238,9 @@ func Salvage(
 	}
 	last := max(loaded.Next-1, meta.Index)
 	info = backup.Info{Cluster: identity.Cluster, Server: identity.Server, Taken: time.Now(), Snapshot: meta, Last: last}
+	if loaded.Birth.Complete {
+		info.History = wire.HistoryText(wire.HistoryOf(loaded.Birth))
+	}
 	if err := nameSalvagedBackup(&info, snapshots); err != nil {
 		return info, err
 	}

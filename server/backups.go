@@ -226,7 +226,7 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moment
 	id := s.shared.identity
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last, Moments: moments}
 	info.Application, info.Version = apply.Application(s.group(b.group).replica.group.StateMachine)
-	info.Unnamed = info.Application == ""
+	info.Unnamed, info.History = info.Application == "", s.group(b.group).status().History
 	b.writer, err = backup.NewWriter((*backupBufferWriter)(b), info)
 	return err
 }
