@@ -168,7 +168,7 @@ func (d *drill) verify(p drillPoint, c cut) drillResult {
 
 var restoredEntry = regexp.MustCompile(`after entry (\d+)`)
 
-// restoreAlone restores a point into the scratch cluster and sets its state. index is the entry that the command reports.
+// restoreAlone restores a point into the scratch cluster and sets its state. index is the reported entry.
 func (d *drill) restoreAlone(p *drillPoint) (r drillResult, index raft.Index) {
 	s := d.scratch
 	_, await := d.begin(s, append([]string{"init", s.path, "--from-backup"}, p.args()...)...)
@@ -186,8 +186,8 @@ func (d *drill) restoreAlone(p *drillPoint) (r drillResult, index raft.Index) {
 	return r, raft.Index(number)
 }
 
-// deposedWrites is the number of writes that a leader receives while it is cut off. It exceeds the number that the other
-// servers commit meanwhile.
+// deposedWrites is the number of writes that a leader receives while it is cut off. It exceeds the number that the
+// other servers commit meanwhile.
 const deposedWrites = 600
 
 // backUpFromDeposedLeader takes a backup from a server that has executed the new leader's entries, while its slow disk

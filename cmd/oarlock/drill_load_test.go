@@ -51,7 +51,7 @@ var drillModel = drillApplication{
 		runToEnd(t, nil, "go", "build", "-o", path, "./testdata/drill").succeeds(t)
 		return path
 	},
-	command: func(word []byte) []byte { return append([]byte{0xa0 | wordBytes}, word...) }, // a short MessagePack string
+	command: func(word []byte) []byte { return append([]byte{0xa0 | wordBytes}, word...) }, // a MessagePack string
 	length: func(result []byte) (int, error) {
 		var answer struct {
 			Refusal string

@@ -109,8 +109,8 @@ func (d *drill) continueFrom(p drillPoint) {
 	d.awaitArchive()
 }
 
-// recoverCluster loses a majority for good, and continues from what is left. One server stops early, so that each of the
-// other two has every acknowledged write. One of those two survives, and sometimes the early one does too.
+// recoverCluster loses a majority for good, and continues from what is left. One server stops early, so that each of
+// the other two has every acknowledged write. One of those two survives, and sometimes the early one does too.
 func (d *drill) recoverCluster() {
 	early, survivor := d.chooseServers(d.fault)
 	if d.random.IntN(2) == 0 { // A leader that is cut off collects entries that are never committed.
@@ -183,7 +183,8 @@ func (d *drill) replaceDisk() {
 	d.join(id)
 	d.start(id)
 	d.asMember(id)
-	eventually(d.t, "the lost store is replaced", func() error { // The leader refuses while the lost store counts as reachable.
+	// The leader refuses while the lost store counts as reachable.
+	eventually(d.t, "the lost store is replaced", func() error {
 		if r := d.run("member", "replace", d.path, formatID(id)); r.code != 0 {
 			return fmt.Errorf("%s", r.output)
 		}

@@ -23,8 +23,8 @@ import (
 
 const (
 	archiveDrillVariable = "OARLOCK_DRILL_ARCHIVE"
-	// archiveDrillRate is the number of writes a second that must be acknowledged. The writer sends 1% more, because the
-	// last writes are acknowledged after the end.
+	// archiveDrillRate is the number of writes a second that must be acknowledged. The writer sends 1% more, because
+	// the last writes are acknowledged after the end.
 	archiveDrillRate    = 5000
 	archiveDrillSent    = archiveDrillRate * 101 / 100
 	archiveDrillRestore = 10
@@ -126,8 +126,8 @@ func (l *steadyLoad) run(ctx context.Context, cl *client.Client) {
 	l.pending.Wait()
 }
 
-// verify checks a state that was restored to a time, and prints its age: the time since the first acknowledgement that it
-// lacks.
+// verify checks a state that was restored to a time, and prints its age: the time since the first acknowledgement that
+// it lacks.
 func (l *steadyLoad) verify(t *testing.T, at time.Duration, has []bool) {
 	var age time.Duration
 	count := 0

@@ -350,7 +350,7 @@ func (d *drill) mustRun(args ...string) drillResult {
 	return r
 }
 
-// runDuringFault runs a command that begins just before or during the step's fault. It interrupts or kills some commands.
+// runDuringFault runs a command that begins just before or during the step's fault. Some commands get a signal.
 func (d *drill) runDuringFault(args ...string) drillResult {
 	usual := cmp.Or(d.durations[args[0]], 200*time.Millisecond)
 	f, lead, signalAfter := d.fault, d.between(d.fault.duration), d.between(usual)
@@ -386,8 +386,8 @@ func (d *drill) runDuringFault(args ...string) drillResult {
 // drillAttemptsMax is how often a command may fail in a row on a cluster without faults.
 const drillAttemptsMax = 10
 
-// repeatUntilDone takes the result of a command that ran during a fault. While the command fails, it calls failed, which
-// checks that nothing was left half done, and repeats the command without a fault.
+// repeatUntilDone takes the result of a command that ran during a fault. While the command fails, it calls failed,
+// which checks that nothing was left half done, and repeats the command without a fault.
 func (d *drill) repeatUntilDone(r drillResult, args []string, failed func(drillResult)) drillResult {
 	d.t.Helper()
 	if r.code == 0 || r.signal == nil {

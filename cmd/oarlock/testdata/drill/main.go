@@ -1,4 +1,4 @@
-// Command drill is the Model application of the drill. It appends each command to its state, and returns the new length.
+// Command drill is the Model application of the drill. It appends each command to its state, and returns the length.
 //
 // Usage: drill node CONFIG ID
 package main
