@@ -136,7 +136,7 @@ func hasPlaceholder(pattern string) bool {
 	return strings.Contains(pattern, "{name}") || strings.Contains(pattern, "{id}")
 }
 
-// podMember describes the server of another pod. Its data directory is on another volume, so Data names none that exists.
+// podMember describes the server of another pod. Its data is on another volume, so Data names no existing directory.
 func (c *Config) podMember(id raft.ServerID) Member {
 	return Member{
 		ID: id, Address: c.expand(c.Pod.Address, id), ClientAddress: c.expand(c.Pod.ClientAddress, id),

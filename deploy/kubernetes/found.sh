@@ -1,7 +1,7 @@
 #!/bin/sh
-# Bootstraps the cluster of oarlock.yaml: the first server begins with an empty state, and the others join it. This happens
-# once. The ConfigMap oarlock-founded records it outside the volumes, so that a cluster whose volumes are missing is not
-# replaced by an empty one. Arguments go to kubectl: sh found.sh --namespace NAME
+# Bootstraps the cluster of oarlock.yaml: the first server begins with an empty state, and the others join it. This
+# happens once. The ConfigMap oarlock-founded records it outside the volumes, so that a cluster whose volumes are
+# missing is not replaced by an empty one. Arguments go to kubectl: sh found.sh --namespace NAME
 set -eu
 fail() {
 	echo "$1" >&2

@@ -138,7 +138,7 @@ func hostInterference(s *source, virtual bool) []string {
 		bad := false
 		switch {
 		case pkg == "os/signal":
-			bad = !fits("cmd/...", s.pkg) && !s.test
+			bad = !program && !s.test
 		case pkg == "fmt" && strings.HasPrefix(name, "Print"), full == "os.Stdout", full == "os.Exit", pkg == "log":
 			bad = !program && !s.test
 		case full == "time.Sleep":
@@ -149,7 +149,7 @@ func hostInterference(s *source, virtual bool) []string {
 		}
 	})
 	for name, at := range s.imports() {
-		if name == "os/signal" && !fits("cmd/...", s.pkg) && !s.test {
+		if name == "os/signal" && !program && !s.test {
 			found = append(found, at+": imports os/signal")
 		}
 	}

@@ -42,8 +42,8 @@ func (n *Node) startPodTasks() error {
 	return nil
 }
 
-// joinAsPod asks the leader to add this server, or to replace its lost store. The leader refuses a replacement while the
-// old store is reachable, and commits it only with a majority of the old members.
+// joinAsPod asks the leader to add this server, or to replace its lost store. The leader refuses a replacement while
+// the old store is reachable, and commits it only with a majority of the old members.
 func (n *Node) joinAsPod(ctx context.Context) {
 	for {
 		attempt, cancel := context.WithTimeout(ctx, joinAttemptTimeout)
