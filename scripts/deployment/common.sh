@@ -40,8 +40,8 @@ documented() {
 }
 
 # sandboxed COMMAND...: runs a command in its own namespaces, whose network has no link to the outside. Its cgroups are
-# below those of the caller, whose limits therefore still apply. When the command ends, the kernel ends all processes of
-# the sandbox and drops its mounts. The directory $work exists for the time of the command.
+# below those of the caller, whose limits therefore still apply. When the command ends, the kernel ends all processes
+# of the sandbox and drops its mounts. The directory $work exists for the time of the command.
 sandboxed() {
 	local controller path file
 	work=$(mktemp -d) cgroups=() sandbox=

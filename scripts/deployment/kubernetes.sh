@@ -1,6 +1,6 @@
 #!/bin/bash
-# Runs the commands of docs/kubernetes.md on a real kubelet. A writer keeps a ledger of its writes, and after each step the
-# cluster must have all that were acknowledged. ONLY=a,b selects steps; a step first runs those that it needs.
+# Runs the commands of docs/kubernetes.md on a real kubelet. A writer keeps a ledger of its writes, and after each step
+# the cluster must have all that were acknowledged. ONLY=a,b selects steps; a step first runs those that it needs.
 set -euo pipefail
 . "$(dirname "$0")/common.sh"
 all_steps=(roll lose damage grow shrink recover restore application)
