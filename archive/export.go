@@ -92,7 +92,11 @@ func openReader(ctx context.Context, from Store) (r *reader, err error) {
 		return nil, err
 	}
 	if len(r.catalog.all) == 0 {
-		return nil, fmt.Errorf("%w: %s holds no archive; specify the destination that `oarlock archive` writes to", ErrEmpty, from)
+		var other string
+		if name := r.catalog.otherFile; name != "" {
+			other = fmt.Sprintf(", but it contains %q", name)
+		}
+		return nil, fmt.Errorf("%w: %s holds no archive%s; specify the destination that `oarlock archive` writes to", ErrEmpty, from, other)
 	}
 	r.end = r.catalog.end()
 	return r, nil

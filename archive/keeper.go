@@ -24,6 +24,10 @@ type keeper struct {
 	objects  objectReader
 	damaged  map[string]error // by name
 	lastFull time.Time        // when this session last stored a full backup, by this machine's monotonic clock
+
+	rereading rereading
+	lost      object // a full backup that has vanished; zero if there is no such problem
+	lostAt    time.Time
 }
 
 func (s *session) keep(ctx context.Context, damaged map[string]error) error {
@@ -71,6 +75,7 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 		return false, err
 	}
 	k.forgetDeleted(c)
+	k.checkLoss(c)
 	known := len(k.damaged)
 	if n := len(c.runs); n > 0 {
 		k.change(func(state *sessionState) { state.runStart = max(state.runStart, c.runs[n-1].first) })
@@ -90,6 +95,7 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 	_ = step("merge small objects", k.merge(ctx, c))
 	if !again {
 		k.checkGroups(ctx)
+		_ = step("read its objects again", k.reread(ctx, c))
 	}
 	return again || len(k.damaged) > known, errors.Join(verifyErr, fullErr)
 }

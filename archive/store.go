@@ -100,7 +100,9 @@ func (d directory) createPartial(name string) (*os.File, error) {
 	if !errors.Is(err, fs.ErrNotExist) {
 		return file, err
 	}
-	if err := os.Mkdir(string(d), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+	if err := os.Mkdir(string(d), 0o700); errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("%w; mount or create the parent directory", err)
+	} else if err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
 	if err := syncDir(filepath.Dir(filepath.Clean(string(d)))); err != nil {
@@ -143,7 +145,11 @@ func (d directory) Get(_ context.Context, name string) (io.ReadCloser, error) {
 
 func (d directory) List(_ context.Context, prefix string) (objects []Object, err error) {
 	err = d.eachFile(prefix, func(file fs.FileInfo) error {
-		if !strings.HasPrefix(file.Name(), ".") {
+		switch {
+		case strings.HasPrefix(file.Name(), "."), file.Name() == "lost+found":
+		case file.IsDir(): // not an object, but it shows that the directory has another use
+			objects = append(objects, Object{Name: file.Name() + "/"})
+		default:
 			objects = append(objects, Object{Name: file.Name(), Bytes: file.Size()})
 		}
 		return nil
@@ -157,7 +163,7 @@ func (d directory) eachFile(prefix string, use func(fs.FileInfo) error) error {
 		return err
 	}
 	for _, entry := range entries {
-		if entry.IsDir() || !strings.HasPrefix(entry.Name(), prefix) {
+		if !strings.HasPrefix(entry.Name(), prefix) {
 			continue
 		}
 		file, err := entry.Info()

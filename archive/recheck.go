@@ -1,0 +1,89 @@
+package archive
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"time"
+)
+
+const (
+	// rereadBytes is how much is read again for each Interval: about 10 GiB a day with the default. Buckets charge for it.
+	rereadBytes = 128 << 10
+	// requestBytes is what opening an object counts for, so that small objects do not cause many requests.
+	requestBytes = 1 << 20
+)
+
+// rereading is the progress of keeper.reread.
+type rereading struct {
+	base object    // the full backup at which the cycle begins
+	last object    // the object that was read last
+	due  time.Time // when the next object may be read
+}
+
+// reread verifies, in a cycle and at a limited rate, the objects that the newest state needs. Otherwise the cluster
+// would show a fresh backup that cannot be restored. Tails are left out, because merging verifies them.
+func (k *keeper) reread(ctx context.Context, c *catalog) error {
+	r, base, now := &k.rereading, k.load().base, time.Now()
+	if base.last == 0 {
+		return nil
+	}
+	if base.name() != r.base.name() { // a new base has just been verified
+		*r = rereading{base: base, last: base, due: now}
+		return nil
+	}
+	var done, ahead []object
+	for _, o := range c.all {
+		switch {
+		case o.name() != base.name() && (o.kind != kindLog || o.last <= base.last), k.damaged[o.name()] != nil:
+		case compareObjects(o, r.last) <= 0:
+			done = append(done, o)
+		default:
+			ahead = append(ahead, o)
+		}
+	}
+	if earliest := now.Add(-upkeepIntervals * k.Interval); r.due.Before(earliest) {
+		r.due = earliest
+	}
+	for _, o := range append(ahead, done...) {
+		if r.due.After(now) {
+			break
+		}
+		r.last, r.due = o, r.due.Add(time.Duration((o.bytes+requestBytes)/rereadBytes)*k.Interval)
+		var err error
+		if o.kind == kindFull {
+			_, err = k.objects.verifyFull(ctx, o)
+		} else {
+			err = k.objects.verifySegment(ctx, o)
+		}
+		if !k.noteDamage(k.damaged, err) && ignoreMissing(err) != nil {
+			return err
+		}
+		if isDamaged(err) && o.kind == kindFull {
+			k.requireFull(o.last)
+		}
+	}
+	return nil
+}
+
+// lossProblem is the name of the problem that the destination has lost its contents.
+const lossProblem = "loss"
+
+// checkLoss reports that the newest full backup has vanished. The archiver then begins again, which would hide that a
+// disk was unmounted. The problem ends when that backup is back, or after a FullInterval.
+func (k *keeper) checkLoss(c *catalog) {
+	base := k.load().base
+	switch {
+	case k.lost.last != 0:
+		back := slices.ContainsFunc(c.all, func(o object) bool { return o.name() == k.lost.name() })
+		if back || time.Since(k.lostAt) >= k.FullInterval {
+			k.lost = object{}
+			k.problems.set(lossProblem, nil)
+		}
+	case base.last != 0 && !slices.ContainsFunc(c.all, func(o object) bool { return o.kind == kindFull && o.last >= base.last }):
+		k.lost, k.lostAt = base, time.Now()
+		k.problems.set(lossProblem, fmt.Errorf("objects have vanished from the archive %s, among them the full backup of %s; the "+
+			"archiver takes a new one, but earlier states may be lost; check that the right disk is mounted there, and that "+
+			"nothing else deletes objects", k.store, formatTime(base.to)))
+	}
+}

@@ -1,0 +1,59 @@
+package archive
+
+import (
+	"maps"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestLaterDamageStopsTheLastGoodBackupUntilAFullBackupHealsIt(t *testing.T) {
+	for _, kind := range []string{kindFull, kindLog} {
+		t.Run(kind, func(t *testing.T) {
+			play(t, func(s scene) {
+				p := s.start(Options{})
+				defer p.stop()
+				s.cluster.write(10*time.Second, 11*time.Minute)
+				s.store.flip(s.store.named(kind)[0], 0.9)
+				s.cluster.with(func() { s.cluster.backupTime = 10 * time.Minute })
+				s.cluster.write(10*time.Second, 8*time.Minute)
+				s.cluster.with(func() { require.Greater(s, s.cluster.now().Sub(s.cluster.recorded.Taken), 3*time.Minute) })
+				s.cluster.write(10*time.Second, 7*time.Minute)
+				require.Equal(s, s.cluster.end(), s.mustRestore(Point{}).Last)
+				s.cluster.with(func() { require.Less(s, s.cluster.now().Sub(s.cluster.recorded.Taken), time.Minute) })
+			})
+		})
+	}
+}
+
+func TestUnmountedDestinationIsAProblemUntilItIsBack(t *testing.T) {
+	play(t, func(s scene) {
+		p := s.start(Options{})
+		defer p.stop()
+		s.cluster.write(2*time.Second, 30*time.Second)
+		var disk map[string][]byte
+		s.store.with(func() { disk = maps.Clone(s.store.objects); clear(s.store.objects) })
+		s.cluster.write(10*time.Second, 6*time.Minute)
+		require.ErrorContains(s, p.currentProblem(), "objects have vanished")
+		s.store.with(func() { s.store.objects = disk })
+		s.cluster.write(2*time.Second, time.Minute)
+		require.NoError(s, p.currentProblem())
+		require.Equal(s, s.cluster.end(), s.mustRestore(Point{}).Last)
+	})
+}
+
+func TestDirectoryOfDirectoriesIsNoArchiveButAnEmptyFileSystemIs(t *testing.T) {
+	dir := t.TempDir()
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "lost+found"), 0o700))
+	listed, err := Directory(dir).List(t.Context(), "")
+	require.NoError(t, err)
+	require.Empty(t, listed)
+
+	require.NoError(t, os.Mkdir(filepath.Join(dir, "inner"), 0o700))
+	_, err = Describe(t.Context(), Directory(dir))
+	require.ErrorContains(t, err, `but it contains "inner/"`)
+	require.ErrorIs(t, run(t.Context(), newFakeCluster(), Directory(dir), Options{}), ErrForeign)
+}
