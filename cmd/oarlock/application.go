@@ -33,6 +33,7 @@ func startAdvice(servers, configPath string, id any) string {
 
 // describeApplication names an application, with its version if it declares one.
 func describeApplication(name, version string) string {
+	name, version = quoteKey([]byte(name)), quoteKey([]byte(version))
 	if version == "" {
 		return name
 	}

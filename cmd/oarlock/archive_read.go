@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -23,7 +24,26 @@ import (
 
 // isArchive reports whether an argument that can name a backup file names an archive instead.
 func isArchive(location string) bool {
-	return strings.Contains(location, "://") || location != stdioName && archive.IsDirectory(location)
+	return strings.Contains(location, "://") || location != stdioName && archive.IsDirectory(location) || hasPlaceholder(location)
+}
+
+const clusterPlaceholder = "{cluster}"
+
+func hasPlaceholder(location string) bool {
+	if !strings.Contains(location, clusterPlaceholder) {
+		return false
+	}
+	_, err := os.Stat(location)
+	return err != nil
+}
+
+// placeholderError asks for the id. The configuration cannot supply it, because a restored cluster has a new one.
+func placeholderError(location string) error {
+	advice := "replace " + clusterPlaceholder + " by the id of the cluster that was archived"
+	if found, _ := filepath.Glob(strings.ReplaceAll(location, clusterPlaceholder, "*")); len(found) > 0 {
+		advice += "; found: " + strings.Join(found[:min(len(found), 10)], ", ")
+	}
+	return withCode(exitUsage, errors.New(advice))
 }
 
 // openStore returns the store at a location. It contacts nothing.
@@ -42,10 +62,9 @@ func openStore(location string) (archive.Store, error) {
 }
 
 // openPoint returns the store at a location, and the point that the value of --until selects.
-func openPoint(location, until string) (archive.Store, archive.Point, error) {
-	o, err := (&restoreFlags{until: until}).parseUntil()
-	if err != nil {
-		return nil, archive.Point{}, err
+func openPoint(location string, o config.RestoreOptions) (archive.Store, archive.Point, error) {
+	if hasPlaceholder(location) {
+		return nil, archive.Point{}, placeholderError(location)
 	}
 	store, err := openStore(location)
 	return store, archive.Point{Index: o.Until, Time: o.UntilTime, Skipped: func(err error) {
@@ -54,8 +73,8 @@ func openPoint(location, until string) (archive.Store, archive.Point, error) {
 }
 
 // restoreFromArchive creates a member's data directory from an archive.
-func (f *restoreFlags) restoreFromArchive(conf *config.Config, id raft.ServerID) (info backup.Info, err error) {
-	store, at, err := openPoint(f.from, f.until)
+func restoreFromArchive(conf *config.Config, id raft.ServerID, location string, until config.RestoreOptions) (info backup.Info, err error) {
+	store, at, err := openPoint(location, until)
 	if err != nil {
 		return info, err
 	}
@@ -70,7 +89,7 @@ func (f *restoreFlags) restoreFromArchive(conf *config.Config, id raft.ServerID)
 type rollbackFunc func(context.Context, *client.Client, config.RollbackOptions) (raft.Index, error)
 
 // prepareRollback returns the rollback to a backup file or to one state of an archive.
-func prepareRollback(location, until string) (rollbackFunc, error) {
+func prepareRollback(location string, until config.RestoreOptions) (rollbackFunc, error) {
 	if !isArchive(location) {
 		machine, err := machineForBackup(location)
 		return func(ctx context.Context, c *client.Client, o config.RollbackOptions) (raft.Index, error) {
@@ -91,7 +110,11 @@ func prepareRollback(location, until string) (rollbackFunc, error) {
 
 // exportArchive writes one state of an archive to a backup file, or to standard output.
 func exportArchive(ctx context.Context, path string, f backupFlags) error {
-	store, at, err := openPoint(f.archive, f.until)
+	until, err := parseUntil(f.until)
+	if err != nil {
+		return err
+	}
+	store, at, err := openPoint(f.archive, until)
 	if err != nil {
 		return err
 	}
@@ -107,7 +130,7 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 		err = write(out)
 		err = errors.Join(err, out.Flush())
 	} else {
-		err = createBackupFile(path, f.force, write)
+		err = createAs(exportOwner(f.archive, path), path, func() error { return createBackupFile(path, f.force, write) }, f.archive)
 	}
 	if err != nil {
 		return err
@@ -118,7 +141,11 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 
 // describeArchive prints what an archive can restore. With --until, it describes that one state as a backup.
 func describeArchive(ctx context.Context, location string, f backupFlags) error {
-	store, at, err := openPoint(location, f.until)
+	until, err := parseUntil(f.until)
+	if err != nil {
+		return err
+	}
+	store, at, err := openPoint(location, until)
 	if err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -87,4 +88,29 @@ func TestArchiveExplainsWrongArgumentsWithoutPrintingAPassword(t *testing.T) {
 		e.fails(t, exitUsage, "s3://BUCKET/PREFIX")
 		require.NotContains(t, e.stderr, "hunter2")
 	}
+}
+
+func TestEachGroupIsArchivedAndRolledBackOnItsOwn(t *testing.T) {
+	t.Parallel()
+	skipIfShort(t)
+	const archiverID = 99
+	c, dir := startGroupCluster(t), t.TempDir()
+	confirm := "--confirm=" + c.conf.Cluster.String()
+	oarlock(t, "archive", c.path, dir).fails(t, exitFailed, "would miss groups [2 3]", "--group N")
+	archiver := c.startWith(archiverID, exec.Command(binary, "archive", c.path, dir, "--group", "3", "--interval", "50ms"))
+	eventually(t, "the cluster shows the backup", func() error {
+		if g, _ := c.servers[2].GroupStatus(3); g.LastBackup.IsZero() {
+			return errors.New("not yet")
+		}
+		return nil
+	})
+	require.Zero(t, archiver.terminate(), "%s", archiver.log)
+	delete(c.nodes, archiverID)
+	other, _ := c.servers[2].GroupStatus(2)
+	require.Zero(t, other.LastBackup)
+
+	oarlock(t, "archive", c.path, dir, "--group", "2").fails(t, exitFailed, "is the archive of group 3")
+	oarlock(t, "rollback", c.path, dir, confirm, "--group", "2").fails(t, exitFailed, "belongs to group 3")
+	oarlock(t, "rollback", c.path, dir, confirm, "--group", "3").succeeds(t)
+	c.requireKept(c.connectTo(3), c.written[3])
 }

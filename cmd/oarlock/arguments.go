@@ -46,6 +46,9 @@ func configAndFileArgs(c *cobra.Command, given []string) error {
 	if len(given) == 0 || len(given) == 1 && strings.HasSuffix(given[0], ".toml") {
 		return exactArgs("FILE")(c, nil)
 	}
+	if len(given) == 2 && !isFile(given[0]) && isFile(given[1]) && strings.HasSuffix(given[1], ".toml") {
+		return withCode(exitUsage, fmt.Errorf("CONFIG must come first: %s %s %s", c.CommandPath(), given[1], given[0]))
+	}
 	return exactArgs([]string{"CONFIG", "FILE"}[:min(len(given), 2)]...)(c, given)
 }
 

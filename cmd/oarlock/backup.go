@@ -87,7 +87,7 @@ func newBackup() *cobra.Command {
 	c.Flags().StringVar(&f.until, "until", "", "choose the archive's state as of this log index or time (default: the newest)")
 	f.group.addTo(c, groupRequiredHelp)
 	c.MarkFlagsMutuallyExclusive("check", "info", "from-archive")
-	for _, name := range []string{"server", "history", "max-rate", "full-speed", "record"} {
+	for _, name := range []string{"server", "history", "max-rate", "full-speed", "record", "group"} {
 		c.MarkFlagsMutuallyExclusive("from-archive", name)
 	}
 	return c
@@ -235,7 +235,7 @@ func printBackup(info backup.Info, whole bool) error {
 	}
 	var members []string
 	for _, m := range info.Snapshot.Membership.Voters {
-		members = append(members, fmt.Sprintf("%d at %s", m.ID, m.Address))
+		members = append(members, fmt.Sprintf("%d at %s", m.ID, quoteKey([]byte(m.Address))))
 	}
 	fmt.Fprintf(w, "voters\t%s\n", strings.Join(members, ", "))
 	if info.Last > info.Snapshot.Index {

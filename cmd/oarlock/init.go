@@ -87,7 +87,7 @@ func loadOrGenerate(c *cobra.Command, path string, members int, data string, por
 	if !errors.Is(err, os.ErrNotExist) {
 		for _, name := range []string{"members", "port", "data"} {
 			if err == nil && c.Flags().Changed(name) {
-				err = fmt.Errorf("%s exists; --%s applies only when creating a new file", path, name)
+				err = fmt.Errorf("%s exists; --%s applies only when creating a new file; leave it out to use this file", path, name)
 			}
 		}
 		return conf, false, withCode(exitUsage, err)

@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"strconv"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -27,24 +25,6 @@ func (f *restoreFlags) addFlags(c *cobra.Command) {
 		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
 }
 
-// parseUntil parses --until, which is a log index or a time.
-func (f *restoreFlags) parseUntil() (o config.RestoreOptions, err error) {
-	if f.until == "" {
-		return o, nil
-	}
-	if index, err := strconv.ParseUint(f.until, 10, 64); err == nil && index > 0 {
-		o.Until = raft.Index(index)
-		return o, nil
-	}
-	for _, form := range []string{time.RFC3339, "2006-01-02 15:04:05", "2006-01-02T15:04:05", "2006-01-02 15:04"} {
-		if o.UntilTime, err = time.ParseInLocation(form, f.until, time.Local); err == nil {
-			return o, nil
-		}
-	}
-	return o, withCode(exitUsage, fmt.Errorf("--until %q is neither an entry index nor a time such as 2026-01-31T14:05:00Z",
-		f.until))
-}
-
 // restore creates the first server of a new cluster from the backup. If it fails and fresh is true, it deletes the
 // configuration file that the command has just written.
 func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, only uint64) error {
@@ -62,7 +42,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 			return err
 		}
 	}
-	o, err := f.parseUntil()
+	o, err := parseUntil(f.until)
 	var info backup.Info
 	restoreFrom := func(from io.Reader) error {
 		return asService(conf, m, func() (err error) {
@@ -76,7 +56,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		err = restoreFrom(bufio.NewReader(os.Stdin))
 	case isArchive(f.from):
 		err = asServiceWithArchive(conf, m, f.from, func() (err error) {
-			info, err = f.restoreFromArchive(conf, m.ID)
+			info, err = restoreFromArchive(conf, m.ID, f.from, o)
 			return err
 		})
 	default:

@@ -123,7 +123,7 @@ func (g *adminCall) printMembership(at raft.MembershipAt, leader raft.ServerID, 
 	}
 	fmt.Fprintln(w, head)
 	for _, r := range table.Members {
-		fmt.Fprintf(w, "%d\t%s\t%s\t%s", r.ID, r.Role, r.Address, r.Store)
+		fmt.Fprintf(w, "%d\t%s\t%s\t%s", r.ID, r.Role, quoteKey([]byte(r.Address)), r.Store)
 		if state != nil {
 			fmt.Fprintf(w, "\t%s", r.State)
 		}

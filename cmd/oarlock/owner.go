@@ -85,8 +85,20 @@ func outputOwner(conf *config.Config, dir string) datadir.Owner {
 
 // createAsService calls create, which creates or replaces the file at path, and leaves the file to its outputOwner.
 func createAsService(conf *config.Config, path string, create func() error) error {
-	owner := outputOwner(conf, filepath.Dir(path))
-	if err := owner.Run(create, path); err != nil {
+	return createAs(outputOwner(conf, filepath.Dir(path)), path, create)
+}
+
+// exportOwner returns the owner for a backup from an archive: the user of its directory, if the archive is that user's too.
+func exportOwner(location, path string) datadir.Owner {
+	owner := datadir.OwnerOf(filepath.Dir(path))
+	if !archive.IsDirectory(location) || !datadir.OwnerOf(location).Is(owner) {
+		return datadir.Owner{}
+	}
+	return owner
+}
+
+func createAs(owner datadir.Owner, path string, create func() error, inputs ...string) error {
+	if err := owner.Run(create, append(inputs, path)...); err != nil {
 		return err
 	}
 	return owner.Give(path) // Only root could read the file that was replaced.

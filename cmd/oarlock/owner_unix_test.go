@@ -45,6 +45,7 @@ func TestCommandsOfRootLeaveTheServicesFiles(t *testing.T) {
 		return nil
 	})
 	require.Zero(t, archiver.terminate())
+	oarlock(t, "backup", "--from-archive", at("archive"), at("exported")).succeeds(t)
 	oarlock(t, "join", c.path, "2", "--address", "127.0.0.1:"+port).succeeds(t)
 	// The configuration is in a directory of root, as /etc/oarlock is.
 	joined := filepath.Join(roots, "joined.toml")

@@ -65,7 +65,7 @@ func newRollback() *cobra.Command {
 }
 
 func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) (err error) {
-	until, err := (&restoreFlags{until: f.until}).parseUntil()
+	until, err := parseUntil(f.until)
 	if err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	}
 	o := f.options
 	o.Until, o.UntilTime = until.Until, until.UntilTime
-	roll, err := prepareRollback(path, f.until)
+	roll, err := prepareRollback(path, until)
 	if err != nil {
 		return err
 	}

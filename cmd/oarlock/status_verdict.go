@@ -19,7 +19,7 @@ func printVerdict(answers []memberAnswer, electionTimeout time.Duration) {
 	}
 	fmt.Fprintln(stderr, v.Text)
 	for _, note := range v.Notes {
-		fmt.Fprintln(stderr, "  "+note)
+		fmt.Fprintln(stderr, "  "+tableCell(note))
 	}
 }
 

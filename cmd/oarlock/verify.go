@@ -89,12 +89,12 @@ func (v checkView) print() {
 			line += ", quarantined"
 		}
 		if r.Reason != "" {
-			line += ": " + r.Reason
+			line += ": " + tableCell(r.Reason)
 		}
 		fmt.Fprintln(stdout, line)
 	}
 	for _, d := range v.Differences {
-		fmt.Fprintln(stdout, "  "+d.Text)
+		fmt.Fprintln(stdout, "  "+tableCell(d.Text))
 	}
 }
 
