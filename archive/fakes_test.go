@@ -35,6 +35,7 @@ type fakeCluster struct {
 	first      raft.Index  // earlier entries were compacted
 	offset     time.Duration
 	version    string
+	padding    []byte // the end of every state
 	down       bool
 	backupTime time.Duration // how long a backup takes
 	cutBackups int           // how many of the next backups fail halfway
@@ -93,7 +94,7 @@ func (c *fakeCluster) write(period, total time.Duration) {
 func (c *fakeCluster) compact() { c.with(func() { c.first = raft.Index(len(c.times)) + 1 }) }
 
 func (c *fakeCluster) stateAfter(index raft.Index) []byte {
-	return bytes.Repeat(fmt.Appendf(nil, "%d %x;", index, c.chainAfter(index)), 20)
+	return append(bytes.Repeat(fmt.Appendf(nil, "%d %x;", index, c.chainAfter(index)), 20), c.padding...)
 }
 
 func (c *fakeCluster) Identity(context.Context) (raft.ClusterID, raft.GroupID, error) {

@@ -2,6 +2,7 @@ package archive
 
 import (
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
@@ -14,6 +15,8 @@ func TestLaterDamageStopsTheLastGoodBackupUntilAFullBackupHealsIt(t *testing.T) 
 	for _, kind := range []string{kindFull, kindLog} {
 		t.Run(kind, func(t *testing.T) {
 			play(t, func(s scene) {
+				s.cluster.padding = make([]byte, 512<<10) // so that reading the description does not reach the damage
+				rand.NewChaCha8([32]byte{}).Read(s.cluster.padding)
 				p := s.start(Options{})
 				defer p.stop()
 				s.cluster.write(10*time.Second, 11*time.Minute)
