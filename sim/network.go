@@ -152,6 +152,9 @@ func (h *host) encodes(m *raft.Message) bool {
 	return m.Type != raft.MessageNotice && m.Refusal != raft.RefusalIncompatible
 }
 
+// invalidMessagePack is the only byte that begins no MessagePack value.
+const invalidMessagePack = 0xc1
+
 // misroute delivers a message to the wrong server or group. A correct transport drops a message for another server,
 // because it compares the message with its connection, but the replica must drop the message too.
 func (n *network) misroute(m raft.Message, meant *host) {
@@ -163,6 +166,10 @@ func (n *network) misroute(m raft.Message, meant *host) {
 	group := raft.GroupID(1 + w.netRand.IntN(w.plan.Groups))
 	if to.id == m.To && group == m.Group {
 		group = raft.GroupID(1 + int(m.Group)%w.plan.Groups)
+	}
+	// A valid notice seldom does visible harm. A replica that reads this one reports that it cannot decode it.
+	if m.Type == raft.MessageNotice && len(m.Notice) > 0 && w.plan.Seed%2 == 0 {
+		m.Notice = []byte{m.Notice[0], invalidMessagePack}
 	}
 	w.after(n.delay(), func() {
 		to.after(0, func() {

@@ -150,6 +150,9 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 			}
 		case server.EventDropped:
 			w.countSituation(sawRefusedMessage)
+			if strings.HasPrefix(firstLine(e.Err), "notice with topic") {
+				w.fail(checkWellFormed, "server %v group %d reads a notice that is invalid or meant for another replica: %v", r.host, o.group, e.Err)
+			}
 			o.checkDroppedMessage(r, e.Server, firstLine(e.Err))
 		case server.EventProblem:
 			if strings.Contains(firstLine(e.Err), "so the older one") {
