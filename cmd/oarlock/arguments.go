@@ -155,7 +155,7 @@ func takesValue(c *cobra.Command, word string) bool {
 // explainDash adds to the error for an unknown flag how to pass the word as a key or value.
 func explainDash(c *cobra.Command, err error) error {
 	if strings.HasPrefix(err.Error(), "unknown ") || strings.HasPrefix(err.Error(), "bad flag syntax") {
-		err = fmt.Errorf("%w; if it is a key or value, write the flags first and then --: %s [flags] -- ...", err, c.CommandPath())
+		err = fmt.Errorf("%w; if it is a key or value, write the flags first and then --: %s [flags] -- ARGUMENTS", err, c.CommandPath())
 	}
 	return withCode(exitUsage, err)
 }

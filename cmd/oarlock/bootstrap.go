@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 
 	"github.com/oarlock/oarlock/config"
@@ -18,11 +17,6 @@ import (
 func hasStore(conf *config.Config, m config.Member) bool {
 	formatted, _ := datadir.Dir(conf.DataDir(m)).HasStore()
 	return formatted
-}
-
-func pathExists(path string) bool {
-	_, err := os.Lstat(path)
-	return err == nil
 }
 
 // hasAddedMembers reports whether the file lists a member that was added after bootstrap, which shows that the cluster
