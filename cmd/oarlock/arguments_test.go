@@ -129,6 +129,6 @@ func TestNegativeNumbersAreArgumentsWhereverTheFlagsStand(t *testing.T) {
 
 func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 	t.Parallel()
-	oarlock(t, "kv", "put", "k", "-v").fails(t, exitUsage, "unknown shorthand flag", "oarlock kv put [flags] -- ...")
+	oarlock(t, "kv", "put", "k", "-v").fails(t, exitUsage, "unknown shorthand flag", "oarlock kv put [flags] -- ARGUMENTS")
 	oarlock(t, "kv", "put", "k", "-5", "--ttl").fails(t, exitUsage, "flag needs an argument: --ttl")
 }
