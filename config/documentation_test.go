@@ -62,7 +62,7 @@ One TOML file describes a cluster. ` + "`oarlock init`" + ` writes it, and every
 | Value | Notation |
 |---|---|
 | size | an integer with a binary unit, such as ` + "`\"64 MiB\"`" + `; a number without a unit is in bytes |
-| duration | a number with a unit, such as ` + "`\"300ms\"`" + ` |
+| duration | a number with a unit, such as ` + "`\"300ms\"`, `\"12h\"` or `\"7d\"`" + ` |
 
 An unknown key causes an error that suggests the closest valid key. If two settings conflict, the error shows both,
 with their values and line numbers. An error lists at most ten problems. A file may have 1 MiB and 1,000 members.

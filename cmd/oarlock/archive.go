@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/units"
 )
 
 func newArchive() *cobra.Command {
@@ -50,11 +51,29 @@ func newArchive() *cobra.Command {
 			return runArchive(c.Context(), conf, destination, group, o)
 		},
 	}
-	c.Flags().DurationVar(&o.Retention, "retention", 0, "how far back states can be restored (default: archive.retention, 168h)")
-	c.Flags().DurationVar(&o.FullInterval, "full-interval", 0, "time between full backups (default: archive.full_interval, 24h)")
-	c.Flags().DurationVar(&o.Interval, "interval", 0, "time between writes of new entries (default: archive.interval, 1s)")
+	c.Flags().Var((*durationFlag)(&o.Retention), "retention", "how far back states can be restored (default: archive.retention, 7d)")
+	c.Flags().Var((*durationFlag)(&o.FullInterval), "full-interval", "time between full backups (default: archive.full_interval, 24h)")
+	c.Flags().Var((*durationFlag)(&o.Interval), "interval", "time between writes of new entries (default: archive.interval, 1s)")
 	group.addTo(c, groupRequiredHelp)
 	return c
+}
+
+// durationFlag accepts the durations of the configuration file, which include days.
+type durationFlag time.Duration
+
+func (d *durationFlag) Type() string { return "duration" }
+
+func (d *durationFlag) String() string {
+	if *d == 0 {
+		return "" // the help then shows no default
+	}
+	return units.FormatDuration(time.Duration(*d))
+}
+
+func (d *durationFlag) Set(text string) error {
+	parsed, err := units.ParseDuration(text)
+	*d = durationFlag(parsed)
+	return err
 }
 
 // applyArchiveDefaults takes the values of the flags that were not given from the configuration.

@@ -81,6 +81,8 @@ func TestArchiveExplainsWrongArgumentsWithoutPrintingAPassword(t *testing.T) {
 	oarlock(t, "archive", c.path).fails(t, exitUsage, "DESTINATION is missing")
 	oarlock(t, "archive", c.path, c.path).fails(t, exitUsage, "is a file")
 	oarlock(t, "archive", c.path, t.TempDir(), "--retention", "0s").fails(t, exitUsage, "use a positive duration")
+	oarlock(t, "archive", c.path, t.TempDir(), "--retention", "30d", "--interval", "0d").fails(t, exitUsage, "--interval is 0s")
+	oarlock(t, "backup", c.path, "s3://bucket/daily.backup").fails(t, exitUsage, "use `oarlock archive`")
 	oarlock(t, "backup", "--info", t.TempDir()).fails(t, 1, "holds no archive")
 	oarlock(t, "backup", c.path, "file", "--until", "7").fails(t, exitUsage, "--until needs --from-archive")
 	for _, location := range []string{"s3://me:hunter2@bucket/prefix", "ftp://me:hunter2@127.0.0.1/prefix"} {

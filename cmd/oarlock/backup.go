@@ -63,6 +63,9 @@ func newBackup() *cobra.Command {
 		RunE: func(c *cobra.Command, a []string) error {
 			path, file := configAndFile(a)
 			switch {
+			case !f.check && !f.info && strings.Contains(file, "://"):
+				return withCode(exitUsage, errors.New("a backup is written to a local file, or to standard output with -; "+
+					"to keep backups in a bucket, use `oarlock archive`"))
 			case f.archive != "":
 				return exportArchive(c.Context(), file, f)
 			case (f.check || f.info) && isArchive(file):

@@ -54,7 +54,7 @@ func FormatSize(n int64) string {
 	return strconv.FormatInt(n, 10) + " B"
 }
 
-var errDuration = errors.New("write a number followed by ns, us, ms, s, m or h, like \"300ms\"")
+var errDuration = errors.New("write a number followed by ns, us, ms, s, m, h or d, like \"300ms\"")
 
 // removeUnitSpaces removes the spaces between numbers and units, as in "300 ms" and "1 h 30 m".
 func removeUnitSpaces(text string) string {
@@ -69,13 +69,14 @@ func removeUnitSpaces(text string) string {
 	return whole
 }
 
-// ParseDuration is like time.ParseDuration, but also accepts spaces, as ParseSize does. A number must have a unit.
+// ParseDuration is like time.ParseDuration, but also accepts spaces, as ParseSize does, and whole days of 24 hours at
+// the start, as in "7d" or "1d12h". A number must have a unit.
 func ParseDuration(text string) (time.Duration, error) {
 	text = strings.TrimSpace(text)
 	if _, err := strconv.ParseFloat(text, 64); err == nil {
 		return 0, fmt.Errorf("%q has no unit: %w", text, errDuration)
 	}
-	d, err := time.ParseDuration(removeUnitSpaces(text))
+	d, err := time.ParseDuration(daysToHours(removeUnitSpaces(text)))
 	if err != nil {
 		return 0, fmt.Errorf("%q is not a duration: %w", text, errDuration)
 	}
@@ -83,6 +84,16 @@ func ParseDuration(text string) (time.Duration, error) {
 		return 0, fmt.Errorf("%q is negative", text)
 	}
 	return d, nil
+}
+
+// daysToHours rewrites a leading number of days, for which package time has no unit.
+func daysToHours(text string) string {
+	number, rest, found := strings.Cut(text, "d")
+	days, err := strconv.ParseUint(number, 10, 32)
+	if !found || err != nil {
+		return text
+	}
+	return strconv.FormatUint(days*24, 10) + "h" + rest
 }
 
 // FormatDuration formats a duration without the trailing zero units of time.Duration.String: "1h", not "1h0m0s".
