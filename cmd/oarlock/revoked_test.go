@@ -41,6 +41,7 @@ func TestRunningServersShutOutLeakedCertificatesAndAcceptTheNewOnes(t *testing.T
 	one.awaitLog("revoked names in use")
 	two.awaitLog("revoked names in use")
 	wait(unlisted).fails(t, exitFailed, "refuses this client", "bad certificate")
+	oarlock(t, append(unlisted, "status", c.path)...).fails(t, exitFailed, "refuses this client", "bad certificate")
 
 	require.NoError(t, os.WriteFile(revoked, []byte("guest\n2\n"), 0o600))
 	one.awaitLog("closing the connection of a revoked certificate")

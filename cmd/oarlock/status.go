@@ -26,7 +26,8 @@ func newStatus() *cobra.Command {
 		Short: "Show the state of every server",
 		Long: "Asks every server in CONFIG for the state of all its groups. The NOTE column is empty for a healthy server;\n" +
 			"otherwise it describes the problem and what to do. The command works without a majority.\n\n" +
-			"A verdict follows on standard error, such as \"2 of 3 servers up; one more failure stops the cluster\".\n\n" +
+			"A verdict follows on standard error, such as \"2 of 3 servers up; one more failure stops the cluster\",\n" +
+			"and then the time of the last good backup, if there is one.\n\n" +
 			"The table also shows members that CONFIG does not list, but they do not affect the exit status. With TLS\n" +
 			"or --json, they are only named on standard error.\n\n" +
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
@@ -114,9 +115,12 @@ func reportUnlisted(conf *config.Config, m raft.Member, advice string) {
 }
 
 // noAnswerError returns the error of a status command that no server has answered.
-func noAnswerError(conf *config.Config) error {
+func noAnswerError(conf *config.Config, answers []memberAnswer) error {
 	if _, err := newDialer(conf); err != nil {
 		return errors.New("no server was asked: " + err.Error()) // Wrapping err would change the exit status.
+	}
+	if err := (&leaderSearch{answers: answers}).refusal(); err != nil {
+		return err
 	}
 	return fmt.Errorf("no server of %s answers; the NOTE column says why. If they are stopped, %s",
 		conf.Path(), startAdvice("them", conf.Path(), "ID"))
@@ -163,10 +167,11 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	}
 	if len(conflicts) == 0 { // A count of servers would describe only one of the histories.
 		printVerdict(all, conf.Timing.ElectionTimeoutMax)
+		printLastBackups(stderr, all, time.Now())
 	}
 	switch {
 	case !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.err == nil }):
-		return noAnswerError(conf)
+		return noAnswerError(conf, answers)
 	case len(groups) == 0:
 		return fmt.Errorf("no server of %s that answers has group %d", conf.Path(), cmp.Or(group, raft.DefaultGroup))
 	case len(leaderless) > 0 && onlyDefault:

@@ -2,10 +2,14 @@ package main
 
 import (
 	"fmt"
+	"io"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/units"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -20,6 +24,28 @@ func printVerdict(answers []memberAnswer, electionTimeout time.Duration) {
 	fmt.Fprintln(stderr, v.Text)
 	for _, note := range v.Notes {
 		fmt.Fprintln(stderr, "  "+tableCell(note))
+	}
+}
+
+// printLastBackups prints the newest backup time that any server knows, for each group that has one.
+func printLastBackups(to io.Writer, answers []memberAnswer, now time.Time) {
+	newest := make(map[raft.GroupID]time.Time)
+	for _, a := range answers {
+		for _, g := range a.status.Groups {
+			if !g.LastBackup.Before(newest[g.Group]) {
+				newest[g.Group] = g.LastBackup
+			}
+		}
+	}
+	for _, group := range slices.Sorted(maps.Keys(newest)) {
+		at, of := newest[group], ""
+		if len(newest) > 1 || group != raft.DefaultGroup {
+			of = fmt.Sprintf(" of group %d", group)
+		}
+		if !at.IsZero() {
+			age := max(now.Sub(at), 0).Round(time.Second)
+			fmt.Fprintf(to, "last good backup%s: %s, %s ago\n", of, at.UTC().Format(time.RFC3339), units.FormatDuration(age))
+		}
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
@@ -33,6 +34,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 	"  notes         the messages in the NOTE column, as human-readable text\n" +
 	"  upgrade       finalized, can_finalize, held, version and blockers, as in `oarlock upgrade status --json`\n" +
 	"  quarantined   true: the server's state differs from the majority's; otherwise absent\n" +
+	"  last_backup   the time of the last good backup, in UTC; absent if there is none\n" +
 	"  last_term     the term of the last log entry (index next - 1); absent if the log is empty\n" +
 	"  election      if there is no leader: which servers voted for this one, or why it does not start an election"
 
@@ -77,6 +79,7 @@ type groupView struct {
 	// Upgrade is nil for an old server.
 	Upgrade     *upgradeView `json:"upgrade,omitempty"`
 	Quarantined bool         `json:"quarantined,omitempty"`
+	LastBackup  time.Time    `json:"last_backup,omitzero"`
 }
 
 func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) statusView {
@@ -109,6 +112,7 @@ func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) st
 				Group: g.Group, Role: g.Role, Term: g.Term, Leader: g.Leader, First: g.First, Next: g.Next, Commit: g.Commit, Applied: g.Applied,
 				Born: g.Born, Removed: g.Removed, Stopped: g.Fenced, Notes: notes,
 				LastTerm: g.LastTerm, Election: g.Election, Upgrade: newUpgradeView(g.Group, g.Upgrade), Quarantined: g.Checks.Quarantined,
+				LastBackup: g.LastBackup,
 			})
 		}
 		view.Servers = append(view.Servers, s)
