@@ -251,6 +251,6 @@ func TestRestoredServerReportsThatTheOldClusterRuns(t *testing.T) {
 		<-events.Events()
 	}
 	require.Contains(t, s.Status().Troubles[0], "the old cluster "+old.Cluster.String()+" still runs")
-	require.Contains(t, s.Status().Troubles[0], "stop server 1 at "+old.Members[0].Address)
+	require.Contains(t, s.Status().Troubles[0], "unless this cluster is only a test copy, stop server 1 at "+old.Members[0].Address)
 	require.False(t, node.ServesCluster(t.Context(), node.TCP{}, c.Members[0].Address, old.Cluster, false), "the new server is none of the old ones")
 }

@@ -79,6 +79,6 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	}
 	fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
 	fmt.Fprintf(stdout, "then, for each other server: oarlock join %s ID\n", path)
-	fmt.Fprintln(stdout, "never start a server of the old cluster again")
+	fmt.Fprintln(stdout, "unless this is only a test copy, never start a server of the old cluster again")
 	return nil
 }

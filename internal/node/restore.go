@@ -173,7 +173,8 @@ func (s *Server) watchOldCluster(ctx context.Context) {
 		var problem error
 		if slices.Sort(running); len(running) > 0 {
 			problem = fmt.Errorf("the old cluster %s still runs, and its data differs from this cluster's: "+
-				"stop %s, and move the old data directories elsewhere", cluster, strings.Join(running, " and "))
+				"unless this cluster is only a test copy, stop %s, and move the old data directories elsewhere",
+				cluster, strings.Join(running, " and "))
 		}
 		s.SetProblem("old cluster", problem)
 		if !sleep(ctx, oldClusterInterval) {
