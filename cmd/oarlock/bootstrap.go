@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/internal/node"
@@ -45,6 +46,15 @@ func notFormattedError(conf *config.Config, m config.Member) error {
 	return fmt.Errorf("%w; if the cluster has run before, this server has lost its disk: run %s, start the server, "+
 		"then run %s; only if the cluster has never run: `oarlock init %s --member %d` creates a new, empty store",
 		err, join, replace, conf.Path(), m.ID)
+}
+
+// learnClusterID sets the cluster id of a pod that has it neither in its configuration nor on a volume. A command needs
+// the id before it asks the user to confirm it.
+func learnClusterID(ctx context.Context, conf *config.Config, c *client.Client) (err error) {
+	if conf.Cluster.IsZero() {
+		conf.Cluster, _, err = c.Identity(ctx)
+	}
+	return err
 }
 
 // checkPodFormat lets only a restore format a pod's store, and only under a cluster id that the other pods know.

@@ -89,6 +89,9 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	if err := requireSingleGroup(ctx, c); err != nil {
 		return err
 	}
+	if err := learnClusterID(ctx, conf, c); err != nil {
+		return err
+	}
 	o.Progress = (&backupProgress{next: time.Now().Add(progressInterval)}).show
 	o.Confirm = func(info backup.Info) error {
 		if err := f.askConfirmation(conf.Cluster, info); err != nil {

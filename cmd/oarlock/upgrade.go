@@ -59,6 +59,9 @@ const confirmHelp = "the cluster's id (cluster.id in CONFIG); skips the confirma
 
 // confirmCluster requires the cluster's id, and asks for it unless it is given.
 func (g *adminCall) confirmCluster(given string) error {
+	if err := learnClusterID(g.ctx, g.conf, g.client); err != nil {
+		return err
+	}
 	if given == "" {
 		fmt.Fprintf(stderr, "To confirm, type the id of the cluster, %s: ", g.conf.Cluster)
 		typed := make(chan string, 1)

@@ -73,7 +73,7 @@ start_writer() {
 			env: [{name: "OARLOCK_NAME", value: "oarlock-0"}], volumeMounts: [{name: "ledger", mountPath: "/ledger"},
 			{name: "settings", mountPath: "/etc/oarlock"}, {name: "tls", mountPath: "/etc/oarlock-tls"}]}],
 		volumes: [{name: "ledger", hostPath: {path: $ledger}}, {name: "settings", configMap: {name: "oarlock"}},
-			{name: "tls", secret: {secretName: "oarlock-tls", optional: true}}]}}' | kubectl create -f -
+			{name: "tls", secret: {secretName: "oarlock-client", optional: true}}]}}' | kubectl create -f -
 	await_writes 3
 }
 start_kv_writer() { start_writer "oarlock kv -c $config put \$key v"; }
@@ -115,6 +115,7 @@ step_found() {
 	follow "Choose a cluster id"
 	follow "Issue the certificate"
 	follow "Start a new cluster"
+	follow "Connect a client"
 	if sh found.sh; then fail "found.sh ran a second time"; fi
 	start_kv_writer
 	verify 3
@@ -187,28 +188,53 @@ step_recover() {
 is_archived() { kubectl exec deploy/oarlock-archive -- oarlock backup --info "/archive/$1" --until "$2"; }
 has_write_after() { awk -v time="$1" '$1 > time && $2 != "-" { found = 1 } END { exit !found }' "$ledger"; }
 
-step_restore() {
-	local old moment until newer
-	if grep -q 'replicas: 5' oarlock.yaml; then step=shrink step_shrink; fi
-	old=$(cluster_id)
-	soon 300 kubectl exec deploy/oarlock-archive -- oarlock backup --info "/archive/$old"
+# choose_moment ID: sets moment and until to an archived time with writes before and after it, and stops the writer.
+choose_moment() {
+	soon 300 kubectl exec deploy/oarlock-archive -- oarlock backup --info "/archive/$1"
 	await_writes 6
-	moment=$(date +%s) until=$(date -u -d "@$moment" +%FT%TZ)
+	moment=$(date +%s)
+	until=$(date -u -d "@$moment" +%FT%TZ)
 	soon 300 has_write_after "$moment"
-	soon 300 is_archived "$old" "$until"
+	soon 300 is_archived "$1" "$until"
 	stop_writer
-	stop_old_cluster
-	old=$old until=$until follow "Take a backup from the archive"
-	follow "Restore a backup"
-	# The ledger has whole seconds. A write within a second or two of the moment may be on either side.
-	stored_by_kv | sort >"$work/stored"
+}
+
+# expect_state_of_moment checks that the later writes are gone, and leaves those in the ledger that must be there. The
+# ledger has whole seconds, so a write within a second or two of the moment may be on either side.
+expect_state_of_moment() {
+	local newer
+	$stored | sort >"$work/stored"
 	newer=$(awk -v time="$moment" '$1 > time { print $3 }' "$ledger" | sort | comm -12 - "$work/stored")
 	[ -z "$newer" ] || fail "the state at $until has later writes: $newer"
 	awk -v time="$moment" '$2 != "-" && $2 <= time - 2' "$ledger" >"$work/kept"
 	cat "$work/kept" >"$ledger"
+}
+
+step_restore() {
+	local old
+	if grep -q 'replicas: 5' oarlock.yaml; then step=shrink step_shrink; fi
+	old=$(cluster_id)
+	choose_moment "$old"
+	stop_old_cluster
+	old=$old until=$until follow "Take a backup from the archive"
+	follow "Restore a backup"
+	expect_state_of_moment
 	start_kv_writer
 	verify 3
 	soon 300 kubectl exec deploy/oarlock-archive -- oarlock backup --check "/archive/$(cluster_id)"
+}
+
+# The writer uses the Service's address, because a static busybox cannot resolve names.
+start_application_writer() { start_writer 'wget -q -O /dev/null --post-data x "http://$WORDS_SERVICE_HOST:8080/words/$key"'; }
+
+roll_back_application() {
+	local cluster
+	cluster=$(kubectl exec deploy/oarlock-archive -- ls /archive)
+	choose_moment "$cluster"
+	echo "$cluster" | cluster=$cluster until=$until follow "Roll back to an earlier time"
+	expect_state_of_moment
+	start_application_writer
+	verify 3
 }
 
 # The application runs without TLS and without a chosen cluster id, as the manifests are shipped.
@@ -220,11 +246,11 @@ step_application() {
 	image=localhost/oarlock:test follow "Name the image"
 	follow "Start a new cluster"
 	kubectl expose pod oarlock-0 --name words --selector app=oarlock --port 8080
-	# The writer uses the Service's address, because a static busybox cannot resolve names.
-	start_writer 'wget -q -O /dev/null --post-data x "http://$WORDS_SERVICE_HOST:8080/words/$key"'
+	start_application_writer
 	step="application, found" verify 3
 	step="application, lose" step_lose
 	step="application, damage" step_damage
+	step="application, rollback" roll_back_application
 	soon 300 kubectl exec deploy/oarlock-archive -- sh -c 'oarlock backup --check /archive/*'
 }
 
