@@ -168,7 +168,7 @@ func (n *network) misroute(m raft.Message, meant *host) {
 		group = raft.GroupID(1 + int(m.Group)%w.plan.Groups)
 	}
 	// A valid notice seldom does visible harm. A replica that reads this one reports that it cannot decode it.
-	if m.Type == raft.MessageNotice && len(m.Notice) > 0 && w.plan.Seed%2 == 0 {
+	if m.Type == raft.MessageNotice && len(m.Notice) > 0 && (to.id != m.To || group != m.Group) && w.plan.Seed%2 == 0 {
 		m.Notice = []byte{m.Notice[0], invalidMessagePack}
 	}
 	w.after(n.delay(), func() {

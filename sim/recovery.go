@@ -49,7 +49,7 @@ func (w *world) runRecoveryPhase() {
 			within = snapshotRecoveryTimeout
 		}
 	}
-	w.waitFor(within+2*wire.UploadIdle, checkRollbackEnds, w.pendingRollback)
+	w.waitForRollbacks(within + 2*wire.UploadIdle)
 	w.waitFor(within+w.plan.JoinTimeout, checkRepaired, w.pendingRepair)
 	w.checkRepairsReplacedOwnStore()
 	w.waitFor(within+w.plan.JoinTimeout, checkChangeCompletes, w.pendingChange)

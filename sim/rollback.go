@@ -91,6 +91,7 @@ type rollback struct {
 	stream, description []byte
 	unmarked            []byte // the snapshot as the server has written it
 	trialHost           *host
+	steppedAt           time.Duration // when a request last succeeded
 	upload              uint64
 	attempts            int // numbers the attempts, so that only the answer to the latest one is used
 	faultInjected       bool
@@ -324,7 +325,9 @@ func (b *rollback) request(target func() *replica, tries int, submit func(*repli
 			return
 		}
 		b.attempts++
-		b.lastErr = cmp.Or(err, b.lastErr)
+		if b.lastErr = cmp.Or(err, b.lastErr); err == nil {
+			b.steppedAt = w.now
+		}
 		w.traceFull("ROLLBACK %d answered: %x %s", b.number, result, firstLine(err))
 		if err == nil || errors.Is(err, server.ErrRollback) || errors.Is(err, errUnrestorable) || tries == rollbackTriesMax {
 			then(result, err)
@@ -360,6 +363,17 @@ func (w *world) completeLater(then func(result []byte, err error)) server.Comple
 	})
 }
 
+// waitForRollbacks waits for all rollbacks to end. A large state in small parts takes long, so the time limit counts
+// from the latest successful step, up to a bound.
+func (w *world) waitForRollbacks(within time.Duration) {
+	began := w.now
+	isAdvancing := func(b *rollback) bool { return w.now < max(began, b.steppedAt)+within/2 }
+	for w.failure == nil && w.now < began+10*within && w.pendingRollback() != "" && slices.ContainsFunc(w.rollbacks, isAdvancing) {
+		w.runUntil(w.now + 20*time.Millisecond)
+	}
+	w.waitFor(within, checkRollbackEnds, w.pendingRollback)
+}
+
 // pendingRollback names a rollback that has not ended or an upload that is open, or returns "".
 func (w *world) pendingRollback() string {
 	for _, b := range w.rollbacks {
@@ -382,7 +396,7 @@ func (w *world) checkCalmRollback() {
 	}
 	b := w.newRollback(&rollbackPlan{server: int(w.plan.Seed % 8)})
 	b.takeBackup()
-	w.waitFor(convergenceTimeout, checkRollbackEnds, w.pendingRollback)
+	w.waitForRollbacks(convergenceTimeout)
 	if w.failure == nil && b.acknowledgedAt == 0 {
 		w.fail(checkRollbackEnds, "a rollback of group 1 failed, although nothing else did: %s", firstLine(b.lastErr))
 	}
