@@ -55,7 +55,7 @@ func TestCommandsDoNotGuessBetweenHistories(t *testing.T) {
 		require.NotZero(t, e.code, words)
 		require.Contains(t, e.stderr, "servers [1] and [2] and [3] run different histories", words)
 	}
-	oarlock(t, "backup", c.path, file, "--server", "1").succeeds(t)
+	oarlock(t, "backup", c.path, file, "--server", "1", "--force").succeeds(t) // the file holds another history
 	require.Contains(t, oarlock(t, "backup", "--info", file).succeeds(t), "from server 1")
 }
 

@@ -194,7 +194,7 @@ func TestNodeRefusesInvalidLogLevels(t *testing.T) {
 		"raft=debug,,":    {"has an empty item"},
 		"=debug":          {"has no component before \"=\""},
 		"info,warn":       {`"warn": the level is already set`},
-		"rafft=debug":     {`OARLOCK_LOG: unknown component "rafft" (raft, server, tcp, pebble, seglog)`, `did you mean "raft"?`},
+		"rafft=debug":     {`OARLOCK_LOG: unknown component "rafft" (raft, server, tcp, pebble, seglog, archive)`, `did you mean "raft"?`},
 	} {
 		oarlockWith(t, []string{"OARLOCK_LOG=" + value}, "node", path, "1").fails(t, exitServerUsage, words...)
 	}
