@@ -150,9 +150,6 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 			}
 		case server.EventDropped:
 			w.countSituation(sawRefusedMessage)
-			if strings.HasPrefix(firstLine(e.Err), "notice with topic") {
-				w.fail(checkWellFormed, "server %v group %d reads a notice that is invalid or meant for another replica: %v", r.host, o.group, e.Err)
-			}
 			o.checkDroppedMessage(r, e.Server, firstLine(e.Err))
 		case server.EventProblem:
 			if strings.Contains(firstLine(e.Err), "so the older one") {
@@ -167,8 +164,11 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 }
 
 // checkDroppedMessage handles a message that was dropped as malformed. Unless a fault has corrupted or misrouted
-// messages, the sender is at fault and the run fails.
+// messages, the sender is at fault and the run fails. Only notices for another replica are corrupted, so none is read.
 func (o *groupOracle) checkDroppedMessage(r *replica, from raft.ServerID, why string) {
+	if strings.HasPrefix(why, "notice with topic") {
+		o.world.fail(checkWellFormed, "server %v group %d reads a notice that is invalid or meant for another replica: %s", r.host, o.group, why)
+	}
 	if w := o.world; w.counts.faults[FaultGarbage] == 0 && w.counts.faults[FaultMisroute] == 0 {
 		w.fail(checkWellFormed, "server %v group %d drops a message of server %d: %s", r.host, o.group, from, why)
 	}

@@ -394,6 +394,8 @@ func (w *world) checkCalmRollback() {
 	if w.failure != nil || len(w.plan.rollbacks) == 0 || !w.allMembersHealthy(0) {
 		return
 	}
+	// A begin step with an unknown outcome may have been committed after the faults. Its upload must expire first.
+	w.waitForRollbacks(convergenceTimeout + 2*wire.UploadIdle)
 	b := w.newRollback(&rollbackPlan{server: int(w.plan.Seed % 8)})
 	b.takeBackup()
 	w.waitForRollbacks(convergenceTimeout)
