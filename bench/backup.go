@@ -8,6 +8,9 @@ import (
 	"os"
 	"path/filepath"
 	"runtime/debug"
+	"strconv"
+	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/bench/rivals"
@@ -21,7 +24,6 @@ import (
 func backupBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	state := f.Int64("state", 2048, "size of the state, in MiB")
 	limits := f.String("rates", "", "comma-separated rate limits for further backups, in MiB per second")
-	around := f.Duration("around", 15*time.Second, "how long writes are counted before and after each backup")
 	return func(e *environment) (_ report, err error) {
 		variants := []backupVariant{
 			{name: "default backup"},
@@ -37,24 +39,27 @@ func backupBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 				variants = append(variants, backupVariant{name: fmt.Sprintf("backup with --max-rate %d", rate), options: options})
 			}
 		}
-		if *state < 1 || *around <= 0 {
-			return report{}, fmt.Errorf("-state (%d) and -around (%s) must be positive", *state, *around)
+		if *state < 1 {
+			return report{}, fmt.Errorf("-state (%d) must be positive", *state)
 		}
-		t := &backupTrial{stateBytes: *state << 20, idleDuration: *around}
+		t := &backupTrial{stateBytes: *state << 20}
 		if t.dir, err = os.MkdirTemp(e.dir, "oarlock-bench-"); err != nil {
 			return report{}, err
 		}
 		defer func() { err = errors.Join(err, os.RemoveAll(t.dir)) }()
-		for _, v := range append(variants, backupVariant{name: "default backup, idle cluster", idle: true}) {
-			e.logf("  %s\n", v.name)
-			if err := t.backUp(v); err != nil {
+		for _, v := range variants {
+			if err := t.backUpUnderLoad(v); err != nil {
 				return report{}, err
 			}
+			e.logf("  %s\n", strings.Join(t.rows[len(t.rows)-1], "  "))
+		}
+		if err := t.backUpIdle(); err != nil {
+			return report{}, err
 		}
 		if err := t.restore(); err != nil {
 			return report{}, err
 		}
-		columns := []string{"state of " + formatWholeMiB(float64(t.stateBytes)), "time", "extra memory", "writes/s before", "during", "after", "during ÷ without"}
+		columns := []string{"state of " + formatWholeMiB(float64(t.stateBytes)), "time", "extra memory", "writes/s", "without a backup", "ratio"}
 		return report{text: textTable(columns, t.rows, 1), markdown: markdownTable(columns, t.rows, 1)}, nil
 	}
 }
@@ -62,52 +67,89 @@ func backupBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 type backupVariant struct {
 	name    string
 	options client.BackupOptions
-	idle    bool // no client writes during the backup
 }
 
 type backupTrial struct {
 	dir            string
 	stateBytes     int64
-	idleDuration   time.Duration
 	executedBefore uint64 // number of commands that were executed before the latest backup began
 	rows           [][]string
 }
 
 func (t *backupTrial) file() string { return filepath.Join(t.dir, "backup") }
 
-// backUp takes one backup of a new cluster.
-func (t *backupTrial) backUp(v backupVariant) (err error) {
-	dir := filepath.Join(t.dir, "cluster")
-	started, err := startOarlock(config.LogSegments, dir, rivals.Options{StateBytes: t.stateBytes, KeepLog: true})
+// backupCommand is the hidden subcommand that runs one cluster of the backup benchmark.
+const backupCommand = "backup-cluster"
+
+// noBackup is the argument of backupCommand for the cluster that takes no backup.
+const noBackup = "none"
+
+// backUpUnderLoad runs a cluster that takes a backup in turns with one that does not.
+func (t *backupTrial) backUpUnderLoad(v backupVariant) error {
+	size, speed := strconv.FormatInt(t.stateBytes, 10), strconv.FormatInt(v.options.BytesPerSecondMax, 10)
+	if v.options.FullSpeed {
+		speed = "full"
+	}
+	with := &turnProcess{command: backupCommand, args: []string{size, speed}}
+	without := &turnProcess{command: backupCommand, args: []string{size, noBackup}}
+	if err := runInTurns(t.dir, func() bool { return with.counts.Ended }, with, without); err != nil {
+		return err
+	}
+	t.addRow(v.name, cost{took: with.ran, memory: with.counts.Memory},
+		formatCount(with.rate()), formatCount(without.rate()), fmt.Sprintf("%.2f", with.rate()/without.rate()))
+	return nil
+}
+
+// runBackupCluster runs three servers and their clients in turns. The speed is noBackup, "full", or a rate limit.
+func runBackupCluster(args []string) error {
+	if len(args) != 3 {
+		return fmt.Errorf("usage: %s DIRECTORY BYTES SPEED", backupCommand)
+	}
+	t, speed := &backupTrial{dir: args[0]}, args[2]
+	var err error
+	if t.stateBytes, err = strconv.ParseInt(args[1], 10, 64); err != nil {
+		return err
+	}
+	s, err := t.startCluster()
 	if err != nil {
 		return err
 	}
-	s := started.(*oarlockSystem)
-	defer func() { err = errors.Join(err, s.Close(), os.RemoveAll(dir)) }()
-	var before, during, after float64
-	var spent cost
-	wait := func() error { time.Sleep(t.idleDuration); return nil }
-	if before, err = writesDuring(s, wait); err != nil {
+	if speed == noBackup {
+		return serveTurns(s, new(atomic.Int64), nil)
+	}
+	o := client.BackupOptions{FullSpeed: speed == "full"}
+	if !o.FullSpeed {
+		if o.BytesPerSecondMax, err = strconv.ParseInt(speed, 10, 64); err != nil {
+			return err
+		}
+		o.BytesPerSecondMax = (o.BytesPerSecondMax + 1) / 2 // The cluster runs half of the time, but its clock runs all the time.
+	}
+	return serveTurns(s, new(atomic.Int64), func() error { return t.writeBackup(s.config, o) })
+}
+
+func (t *backupTrial) startCluster() (*oarlockSystem, error) {
+	options := rivals.Options{StateBytes: t.stateBytes, KeepLog: true, Election: turnElectionTimeout}
+	started, err := startOarlock(config.LogSegments, filepath.Join(t.dir, "cluster"), options)
+	if err != nil {
+		return nil, err
+	}
+	return started.(*oarlockSystem), nil
+}
+
+// backUpIdle takes the backup that restore uses.
+func (t *backupTrial) backUpIdle() (err error) {
+	s, err := t.startCluster()
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, s.Close()) }()
+	if _, err := runClients(load{Bytes: 128, Clients: 256}, time.Second, s.Propose); err != nil {
 		return err
 	}
 	t.executedBefore = maxApplied(s)
-	measure := func() (err error) {
-		spent, err = measureCost(func() error { return t.writeBackup(s.config, v.options) })
-		return err
-	}
-	if v.idle {
-		err = measure()
-		t.addRow(v.name, spent, "", "", "", "")
-		return err
-	}
-	if during, err = writesDuring(s, measure); err != nil {
-		return err
-	}
-	if after, err = writesDuring(s, wait); err != nil {
-		return err
-	}
-	t.addRow(v.name, spent, formatCount(before), formatCount(during), formatCount(after), fmt.Sprintf("%.2f", 2*during/(before+after)))
-	return nil
+	spent, err := measureCost(func() error { return t.writeBackup(s.config, client.BackupOptions{}) })
+	t.addRow("default backup, idle cluster", spent, "", "", "")
+	return err
 }
 
 // writeBackup writes a backup file in the same way as `oarlock backup`.
@@ -116,7 +158,6 @@ func (t *backupTrial) writeBackup(of *config.Config, o client.BackupOptions) err
 	if err != nil {
 		return err
 	}
-	o.Force = true // the previous file is from another cluster
 	_, err = c.BackupFile(context.Background(), t.file(), o)
 	return errors.Join(err, c.Close())
 }
@@ -149,36 +190,13 @@ func (t *backupTrial) restore() error {
 	if machine.Count() < t.executedBefore {
 		return fmt.Errorf("only %d commands were restored, but %d were executed before the backup", machine.Count(), t.executedBefore)
 	}
-	t.addRow("restore", spent, "", "", "", "")
+	t.addRow("restore", spent, "", "", "")
 	return nil
 }
 
 func (t *backupTrial) addRow(name string, spent cost, writes ...string) {
 	memory := formatWholeMiB(float64(spent.memory))
 	t.rows = append(t.rows, append([]string{name, fmt.Sprintf("%.1f s", spent.took.Seconds()), memory}, writes...))
-}
-
-// writesDuring runs writing clients until do returns, and returns the writes per second.
-func writesDuring(s System, do func() error) (float64, error) {
-	ctx, stop := context.WithCancel(context.Background())
-	ended := make(chan error, 1)
-	go func() {
-		_, err := runClients(load{Bytes: 128, Clients: 256}, 24*time.Hour, func(command []byte) error {
-			if err := ctx.Err(); err != nil {
-				return err
-			}
-			return s.Propose(command)
-		})
-		ended <- err
-	}()
-	began, first := time.Now(), maxApplied(s)
-	err := do()
-	rate := float64(maxApplied(s)-first) / time.Since(began).Seconds()
-	stop()
-	if failed := <-ended; !errors.Is(failed, context.Canceled) {
-		err = errors.Join(err, failed)
-	}
-	return rate, err
 }
 
 // cost is the duration of an operation, and the peak growth of this process's resident memory during it.

@@ -92,6 +92,8 @@ func run(args []string) error {
 		return runWorker(args)
 	case tableCommand:
 		return runTableCluster(args)
+	case backupCommand:
+		return runBackupCluster(args)
 	case counterCommand:
 		return runCounter(args)
 	}

@@ -1,18 +1,13 @@
 package main
 
 import (
-	"bufio"
 	"bytes"
 	"encoding/binary"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"io"
-	"os"
 	"strconv"
 	"sync/atomic"
-	"time"
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/statemachine"
@@ -21,49 +16,20 @@ import (
 // tableCommand is the hidden subcommand that runs one cluster of the checks benchmark.
 const tableCommand = "table-cluster"
 
-const tableClients = 256
-
-// tableCounts is what a cluster has done since its clients started.
-type tableCounts struct {
-	Writes int64
-	Hashes int64 // calls of StateHash on the leader
-}
-
-// runTableCluster runs three servers and their clients. It prints empty counts when it is ready, starts the clients at
-// the first line of its input, and prints their counts at the second. It runs until its input ends.
+// runTableCluster runs three servers and their clients in turns.
 func runTableCluster(args []string) error {
 	if len(args) != 3 {
-		return fmt.Errorf("usage: %s DIRECTORY BYTES CHECKS", tableCommand)
+		return fmt.Errorf("usage: %s DIRECTORY BYTES on|off", tableCommand)
 	}
 	stateBytes, err := strconv.Atoi(args[1])
 	if err != nil {
 		return err
 	}
-	s, leader, err := openTableCluster(args[0], stateBytes, args[2] == "true")
+	s, leader, err := openTableCluster(args[0], stateBytes, args[2] == "on")
 	if err != nil {
 		return err
 	}
-	input, output := bufio.NewScanner(os.Stdin), json.NewEncoder(os.Stdout)
-	if err := output.Encode(tableCounts{}); err != nil || !input.Scan() {
-		return err
-	}
-	var writes atomic.Int64
-	hashes, ended := leader.hashes.Load(), make(chan error, 2)
-	go func() {
-		_, err := runClients(load{Bytes: tableRowBytes, Clients: tableClients}, 24*time.Hour, func(command []byte) error {
-			defer writes.Add(1)
-			return s.Propose(command)
-		})
-		ended <- err
-	}()
-	go func() {
-		var err error
-		for err == nil && input.Scan() {
-			err = output.Encode(tableCounts{Writes: writes.Load(), Hashes: leader.hashes.Load() - hashes})
-		}
-		ended <- errors.Join(err, input.Err())
-	}()
-	return <-ended
+	return serveTurns(s, &leader.hashes, nil)
 }
 
 // openTableCluster starts three servers, which run until the process ends, and returns the leader's state machine.
@@ -73,8 +39,7 @@ func openTableCluster(dir string, stateBytes int, checks bool) (*oarlockSystem, 
 		if !checks {
 			c.Checks.Interval = 0
 		}
-		// The pauses between the cluster's turns must not cause elections.
-		c.Timing.ElectionTimeoutMin, c.Timing.ElectionTimeoutMax = time.Second, 2*time.Second
+		c.Timing.ElectionTimeoutMin, c.Timing.ElectionTimeoutMax = turnElectionTimeout, 2*turnElectionTimeout
 	})
 	if err != nil {
 		return nil, nil, err
