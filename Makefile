@@ -137,7 +137,7 @@ torture: tools ## test each log with disk errors, power loss and corruption: RUN
 	@echo "To repeat these runs: make torture RUNS=$(RUNS) FROM=$(FROM)"
 	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestRandomFaultsCauseNoSilentDataLoss -v -tortures=$(RUNS) -seed=$(FROM)
 
-bench: tools ## compare speed and memory with etcd and other libraries (25 min); rewrites docs/performance.md
+bench: tools ## compare speed and memory with etcd and other libraries (over 30 min); rewrites docs/performance.md
 	cd bench && $(GO) run . -markdown ../docs/performance.md
 
 bench-bindings: lib ## benchmark the same counter in Go, C, C++ and Python; rewrites that part of docs/performance.md
