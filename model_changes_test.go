@@ -274,7 +274,16 @@ func TestRollbackToALegacyBackupInitializesNewFields(t *testing.T) {
 	_, err = after.Propose(ctx, node, 40)
 	require.NoError(t, err)
 	require.True(t, node.Status().Finalized)
-	require.NoError(t, node.Rollback(ctx, file, oarlock.RollbackOptions{}))
+	// The first cluster may have run for longer than this one. Its backup is refused until this cluster's time is as late.
+	for {
+		err = node.Rollback(ctx, file, oarlock.RollbackOptions{})
+		if err == nil || !strings.Contains(err.Error(), "is ahead of the cluster") {
+			break
+		}
+		_, err = after.Propose(ctx, node, 40)
+		require.NoError(t, err)
+	}
+	require.NoError(t, err)
 	got, err := after.Propose(ctx, node, 1)
 	require.NoError(t, err)
 	require.Equal(t, "{map[a:{6 map[1:true]}] map[add:101]}", got)
