@@ -80,6 +80,7 @@ from ._replicated import active_version, cluster_time, command, log_index, migra
 from ._server import GroupInfo, Leadership, Server
 from ._session import Session
 from ._status import EventKind, Level, ReadFrom, Role, Status
+from ._topics import NotYet, changed
 from ._version import VERSION as __version__
 
 # A library must not print. This handler discards log messages unless the program installs a handler of its own.
@@ -101,4 +102,5 @@ __all__ = [
     "node_of", "query", "replicated", "restore", "runtime_configure", "serve", "version",
     "Admitter", "CheckResult", "Difference", "RejectedError", "ReplicaCheck", "Typed", "UpgradeAction",
     "UpgradeBlocker", "UpgradeError", "UpgradeStatus", "Versioned",
+    "NotYet", "changed",
 ]  # fmt: skip
