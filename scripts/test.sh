@@ -42,7 +42,7 @@ every_package() {
 # package replicatest; `make race` includes them. The slowest packages start first, so that no core is idle at the end.
 race() {
 	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... ./archive \
-		./persistentlog/... | grep -v '/replicatest$') || return 1
+		./persistentlog/... ./internal/storedir ./internal/owndir | grep -v '/replicatest$') || return 1
 	one='TestRandomFaultsCauseNoSilentDataLoss|TestEveryFlippedBit|TestEveryCorruptByte|TestAnyFailedFileSystemCall|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"
 	one="$one|TestSegmentLogMatchesTheMemoryLogOnRandomCalls|TestSuiteFailsALogThatHidesDamage|TestTortureFindsEveryKindOfBug"

@@ -12,9 +12,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
-	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
-	"github.com/oarlock/oarlock/persistentlog/internal/storetest"
 	"github.com/oarlock/oarlock/persistentlog/logtest"
 )
 

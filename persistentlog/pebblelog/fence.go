@@ -10,8 +10,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
-	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
 // retryPause delays operations that Pebble retries in a loop after the store has failed.

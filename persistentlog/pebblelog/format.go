@@ -7,9 +7,9 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 
+	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
-	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
 // FormatVersion is the version of the format on disk. A store with a newer version is refused.

@@ -4,7 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
+	"github.com/oarlock/oarlock/internal/storedir"
 )
 
 // walSuffix is the suffix of every write-ahead log (WAL) file.

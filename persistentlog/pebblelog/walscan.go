@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
-	"github.com/oarlock/oarlock/persistentlog/internal/storedir"
 )
 
 // Pebble divides a write-ahead log file into blocks of walBlockSize, and no chunk crosses a block boundary. A record is

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
-	"github.com/oarlock/oarlock/persistentlog/internal/storetest"
+	"github.com/oarlock/oarlock/internal/owndir"
+	"github.com/oarlock/oarlock/internal/storetest"
 )
 
 // groupWritableDir creates a directory with a subdirectory and a file, all of them group-writable.

@@ -5,7 +5,7 @@ package owndir
 import (
 	"golang.org/x/sys/unix"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
+	"github.com/oarlock/oarlock/internal/eintr"
 )
 
 // SyncUnreadable stands in for a sync of ancestor, a directory above dir that this process has no permission to open.

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
+	"github.com/oarlock/oarlock/internal/eintr"
 )
 
 // lockFile creates the file if necessary and locks it against other processes. Every kind of lock used here conflicts

@@ -6,7 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
+	"github.com/oarlock/oarlock/internal/eintr"
 )
 
 // IsCommonLocalFS reports whether the open file is on ext4, XFS, btrfs or tmpfs. These file systems have two properties

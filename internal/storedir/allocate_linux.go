@@ -4,8 +4,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
-	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
+	"github.com/oarlock/oarlock/internal/eintr"
+	"github.com/oarlock/oarlock/internal/owndir"
 )
 
 // allocate asks the file system for size bytes of blocks without writing them. Some file systems, such as ZFS, report

@@ -9,8 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
-	"github.com/oarlock/oarlock/persistentlog/internal/storetest"
+	"github.com/oarlock/oarlock/internal/owndir"
+	"github.com/oarlock/oarlock/internal/storetest"
 )
 
 // requireInUse checks that Acquire refuses the directory, and returns the error that identifies the holder.

@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
+	"github.com/oarlock/oarlock/internal/eintr"
 )
 
 // lockOpenFile locks file with flock. On macOS and the BSDs such a lock conflicts with POSIX locks, and it stays in

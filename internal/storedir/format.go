@@ -10,8 +10,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/owndir"
 	"github.com/oarlock/oarlock/persistentlog"
-	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
 )
 
 // Claim creates the directory for a new store if necessary, and locks it. It fails if the directory contains a store,

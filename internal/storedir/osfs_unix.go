@@ -12,8 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/oarlock/oarlock/persistentlog/internal/eintr"
-	"github.com/oarlock/oarlock/persistentlog/internal/owndir"
+	"github.com/oarlock/oarlock/internal/eintr"
+	"github.com/oarlock/oarlock/internal/owndir"
 )
 
 // Permissions for the files and directories that a store creates. Only the owner has access.
