@@ -8,7 +8,7 @@ cd "$(dirname "$0")/.." || exit 1
 python=${PYTHON:-python3}
 library=$PWD/build/lib/liboarlock.so.1
 venv=$PWD/build/venv
-wanted="pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 setuptools==80.9.0" # the last versions for Python 3.9
+wanted="pytest==8.4.2 pytest-xdist==3.8.0 mypy==1.18.2 setuptools==80.9.0 gunicorn==23.0.0" # the last versions for Python 3.9
 missing=0
 
 need() { # need WHAT HOW

@@ -483,6 +483,11 @@ BY_CAUSE: dict[tuple[int, int], type[Error]] = {
 }
 
 
+FORK_ADVICE = (
+    "create the first Config, Client or Node after the fork, or start the process with exec or multiprocessing's "
+    "'spawn' method"
+)
+
 # The library's messages give advice in terms of C. Each pattern is replaced with the Python equivalent.
 _PYTHON_ADVICE = {
     r"and name the group( \(oar_[^)]*\))?": "and open a client with group=N to name the group",
@@ -490,11 +495,12 @@ _PYTHON_ADVICE = {
     r"\boar_server_(create|create_from_backup|join|start)\b": r"\1()",
     r"\boar_server_(format|format_joining|restore)\b": r"oarlock.\1()",
     r"\bOAR_JOIN_REPLACE_DISK\b": "replace_disk=True",
+    r"use exec or posix_spawn": FORK_ADVICE,
 }
 
 
 def _translate_advice(text: str) -> str:
-    if "oar_" in text.lower() or "name the group" in text:  # Most messages need no change, and some are frequent.
+    if "oar_" in text.lower() or "name the group" in text or "posix_spawn" in text:  # Most messages need no change.
         for pattern, replacement in _PYTHON_ADVICE.items():
             text = re.sub(pattern, replacement, text)
     return text

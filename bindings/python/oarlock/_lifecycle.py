@@ -8,7 +8,7 @@ import os
 from typing import Optional, Protocol
 
 from . import _abi
-from ._errors import Closed, Error, ForkedError, UsageError
+from ._errors import FORK_ADVICE, Closed, Error, ForkedError, UsageError
 from ._status import Status
 
 log = logging.getLogger("oarlock")
@@ -47,7 +47,7 @@ def forbid_after_fork() -> None:
     """Raises ForkedError in a forked child. Call this before taking any lock, because another thread may have held the
     lock at the time of the fork."""
     if _forked:
-        raise ForkedError("oarlock does not work in a forked child; start the process with exec or multiprocessing's 'spawn' method")
+        raise ForkedError(f"oarlock does not work in a forked child; {FORK_ADVICE}")
 
 
 @atexit.register

@@ -1,0 +1,66 @@
+"""The README's recipe for web workers, under gunicorn."""
+
+from __future__ import annotations
+
+import contextlib
+import http.client
+import os
+import re
+import socket
+import subprocess
+import sys
+import textwrap
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+from conftest import TIMEOUT, new_config
+
+PACKAGE = Path(__file__).resolve().parents[1]
+
+
+@pytest.fixture
+def start(tmp_path: Path):
+    """Writes the files of the recipe, and starts Python processes beside them."""
+    files = re.findall(r"^    # (\w+\.py)\n((?:    .*\n|\n)+)", (PACKAGE / "README.md").read_text(), flags=re.M)
+    assert [name for name, _ in files] == ["node.py", "web.py"]
+    for name, text in files:  # The recipe's timeout is too short for a busy test machine.
+        (tmp_path / name).write_text(textwrap.dedent(text).replace("timeout=10", f"timeout={TIMEOUT}"))
+    new_config(tmp_path).write(tmp_path / "cluster.toml")
+    with contextlib.ExitStack() as stack:
+
+        def run(*arguments: str, **options) -> None:
+            environment = {**os.environ, "PYTHONPATH": str(PACKAGE)}
+            process = stack.enter_context(subprocess.Popen([sys.executable, *arguments], cwd=tmp_path, env=environment, **options))
+            stack.callback(process.terminate)
+
+        yield run
+
+
+def start_gunicorn(start, *options: str) -> int:
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        fd = listener.fileno()
+        start("-m", "gunicorn", "--preload", f"--bind=fd://{fd}", f"--timeout={TIMEOUT}", *options, "web:app", pass_fds=[fd])
+        return listener.getsockname()[1]
+
+
+def get(port: int) -> tuple[int, str]:
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT)) as connection:
+        connection.request("GET", "/")
+        response = connection.getresponse()
+        return response.status, response.read().decode()
+
+
+def test_each_request_counts_once_while_workers_are_replaced(start):
+    start("node.py", "1")
+    port = start_gunicorn(start, "--workers=2", "--max-requests=8")
+    with ThreadPoolExecutor(4) as pool:
+        answers = list(pool.map(get, [port] * 30))
+    assert sorted((status, int(body)) for status, body in answers) == [(200, number) for number in range(1, 31)]
+
+
+def test_a_client_that_is_opened_before_the_fork_is_an_error_with_advice(start, tmp_path: Path):
+    with open(tmp_path / "web.py", "a") as file:
+        file.write("visits()\n")
+    status, body = get(start_gunicorn(start))
+    assert status == 503 and "after the fork" in body
