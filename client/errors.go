@@ -20,6 +20,9 @@ var (
 	ErrNoLeader = wire.ErrNoLeader
 	// ErrBusy means that a queue is full or that a membership change cannot start yet. Try again later.
 	ErrBusy = wire.ErrBusy
+	// ErrTooManyWaiters means that a query would have to wait, but its connection or the server has reached its limit
+	// on waiting queries. The message names the setting.
+	ErrTooManyWaiters = wire.ErrTooManyWaiters
 	// ErrDiskFull means that too few servers have the disk space to commit new commands. Reads still work.
 	ErrDiskFull = wire.ErrDiskFull
 	// ErrBehind means that the server is too far behind to answer the query. Try a different server.

@@ -33,7 +33,8 @@ type StateMachine interface {
 
 	// Query reads from the state and must not change it. The query argument is valid until Query returns. The caller
 	// owns the result. An error is returned to the client and has no other effect. So is a panic, which the server also
-	// logs and counts; release locks with defer. Only a panic with a *Broken stops the replica.
+	// logs and counts; release locks with defer. Only a panic with a *Broken stops the replica. To make the caller
+	// wait until there is an answer, return NotYet.
 	Query(query []byte) (result []byte, err error)
 
 	// Snapshot captures the current state. It blocks commands while it runs, so it should return quickly: use

@@ -20,7 +20,8 @@ type importRule struct {
 // and .golangci.yml has the rows that matter most to an editor. The first row that fits a package counts.
 var plan = []importRule{
 	{path: "raft", floor: 1},
-	{path: "statemachine", floor: 1},
+	{path: "statemachine", floor: 1, may: []string{"internal/topics"}},
+	{path: "internal/topics", floor: 1},
 	{path: "internal/wire", floor: 2, may: []string{"raft"}},
 	{path: "internal/typed", floor: 2},
 	{path: "internal/logqueue", floor: 2},
@@ -30,7 +31,7 @@ var plan = []importRule{
 	{path: "internal/smallfile", floor: 2, may: []string{"internal/units"}},
 	{path: "internal/loglevels", floor: 2, may: []string{"internal/spelling"}},
 	{path: "internal/storefile", floor: 2, may: []string{"raft"}},
-	{path: "internal/apply", floor: 3, may: []string{"internal/smallfile", "raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname"}},
+	{path: "internal/apply", floor: 3, may: []string{"internal/topics", "internal/smallfile", "raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname"}},
 	{path: "internal/appname", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "internal/wire"}},
 	{path: "internal/eintr", floor: 1},
 	{path: "internal/owndir", floor: 3, may: []string{"internal/eintr", "internal/storefile"}},
@@ -48,7 +49,7 @@ var plan = []importRule{
 	{path: "transport", floor: 3, may: []string{"raft"}},
 	{path: "transport/tcp", floor: 3, may: []string{"raft", "transport", "internal/wire", "internal/logqueue", "internal/descriptors"}},
 	{path: "transport/memnet", floor: 3, may: []string{"raft", "transport", "internal/wire"}},
-	{path: "statemachine/smtest", floor: 3, may: []string{"statemachine", "statemachine/smtest/parts"}, never: []string{"testing"}},
+	{path: "statemachine/smtest", floor: 3, may: []string{"statemachine", "statemachine/smtest/parts", "internal/topics"}, never: []string{"testing"}},
 	{path: "statemachine/smtest/parts", floor: 3, may: []string{"statemachine"}, never: []string{"testing"}},
 	{path: "statemachine/kv", floor: 3, may: []string{"statemachine"}},
 	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/descriptors"}},

@@ -55,6 +55,9 @@ var (
 	// ErrSnapshot: the server could not take a snapshot; the text says why. The server keeps running.
 	ErrSnapshot = errors.New("oarlock: no snapshot was taken")
 
+	// ErrTooManyWaiters: the query would have to wait, but its connection or the server has too many waiting queries.
+	ErrTooManyWaiters = errors.New("oarlock: too many waiting queries")
+
 	// ErrNotSent: the caller's context ended, and the request had no effect: either it was never sent, or every attempt
 	// was refused. The error also matches the context's error.
 	ErrNotSent = errors.New("oarlock: not sent")
@@ -157,6 +160,7 @@ const (
 	CodeDiskFull       Code = 117
 	CodeBackup         Code = 118
 	CodeSnapshot       Code = 119
+	CodeTooManyWaiters Code = 120
 	CodeUnknown        Code = 200
 	CodeTooLarge       Code = 300
 	CodeMalformed      Code = 301
@@ -190,6 +194,7 @@ var sentinels = [...]struct {
 	{CodeNoLeader, ErrNoLeader},
 	{CodeDiskFull, ErrDiskFull},
 	{CodeSnapshot, ErrSnapshot},
+	{CodeTooManyWaiters, ErrTooManyWaiters},
 	{CodeBusy, ErrBusy},
 	{CodeBackup, ErrBackup},
 	{CodeBehind, ErrBehind},
