@@ -36,6 +36,7 @@ var plan = []importRule{
 	{path: "internal/eintr", floor: 1},
 	{path: "internal/owndir", floor: 3, may: []string{"internal/eintr", "internal/storefile"}},
 	{path: "internal/storedir", floor: 3, may: []string{"raft", "persistentlog", "internal/wire", "internal/storefile", "internal/owndir", "internal/eintr"}},
+	{path: "internal/pebblefence", floor: 3, may: []string{"persistentlog", "internal/storedir"}},
 	{path: "internal/storetest", floor: 3, may: []string{"raft", "persistentlog", "internal/storedir"}},
 	{path: "internal/panics", floor: 2, may: []string{"statemachine"}},
 	{path: "backup", floor: 3, may: []string{"raft", "internal/wire"}},

@@ -79,7 +79,7 @@ func openWarmStore(b *testing.B, prepared bool) *Log {
 		return l
 	}
 	l, dir := openBenchStore(b, Options{})
-	for !l.fs.preparer.hasFileLargerThan(0) {
+	for !l.wal.preparer.hasFileLargerThan(0) {
 		runtime.Gosched()
 	}
 	require.NoError(b, l.Close())

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/oarlock/oarlock/internal/pebblefence"
 	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/internal/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -98,7 +99,7 @@ func editFile(f vfs.FS, dir, name string, edit func([]byte) []byte) error {
 
 func removeRecord(f vfs.FS, rng *rand.Rand) error {
 	options := testOptions(f).withDefaults()
-	db, err := pebble.Open(f.PathJoin(testDir, pebbleDirName), options.pebbleOptions(f, newFence(options.Logger)))
+	db, err := pebble.Open(f.PathJoin(testDir, pebbleDirName), options.pebbleOptions(f, pebblefence.New(storeKind, options.Logger)))
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,7 @@
 // # Failed writes
 //
 // On its own, Pebble reacts to a failed write by terminating the process, or by continuing and reporting success. This
-// package therefore gives Pebble a file system wrapper (fenceFS) that blocks all changes, including file removals,
+// package therefore gives Pebble a file system wrapper (package pebblefence) that blocks all changes, including file removals,
 // after the first failure. The directory remains as a crash at that moment would have left it, and every Save returns
 // persistentlog.ErrFenced with the cause.
 package pebblelog

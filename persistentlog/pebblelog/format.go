@@ -6,7 +6,9 @@ import (
 	"io/fs"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/pebblefence"
 	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/internal/storefile"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -32,15 +34,15 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 		return err
 	}
 	options.WALPrepareBytes = 0
-	fence := newFence(options.Logger)
-	f := newFenceFS(options.FS, fence)
-	defer close(fence.closing)
+	fence := pebblefence.New(storeKind, options.Logger)
+	f := fence.Guard(options.FS)
+	defer fence.EndDelays()
 	lock, err := storeKind.Claim(options.FS, dir, pebbleDirName, storedir.SyncMarkerName)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	if err := writeNewStore(f, dir, identity, options); err != nil {
+	if err := writeNewStore(f, fence, dir, identity, options); err != nil {
 		return fmt.Errorf("pebblelog: cannot format %s: %w", dir, err)
 	}
 	if err := fence.Check(); err != nil {
@@ -51,7 +53,7 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 
 // writeNewStore creates the files of an empty store. The identity file gets its name last, because a directory without
 // that file is not a store.
-func writeNewStore(f *fenceFS, dir string, identity persistentlog.Identity, options Options) error {
+func writeNewStore(f vfs.FS, fence *pebblefence.Fence, dir string, identity persistentlog.Identity, options Options) error {
 	text := storeKind.EncodeIdentity(identity)
 	if err := storedir.WriteFile(f, dir, storedir.IdentityTempName, text); err != nil {
 		return err
@@ -63,14 +65,14 @@ func writeNewStore(f *fenceFS, dir string, identity persistentlog.Identity, opti
 	// Pebble creates a database in its oldest format and then upgrades it. The first write-ahead log keeps the old
 	// format, in which damage looks like the end of the log. Opening the database a second time starts a new
 	// write-ahead log.
-	db, err := openPebble(&damageLocator{fs: f, dir: path}, options.pebbleOptions(f, f.fence))
+	db, err := openPebble(&damageLocator{fs: f, dir: path}, options.pebbleOptions(f, fence))
 	if err != nil {
 		return err
 	}
 	if err := db.Close(); err != nil {
 		return err
 	}
-	if db, err = openPebble(&damageLocator{fs: f, dir: path}, options.pebbleOptions(f, f.fence)); err != nil {
+	if db, err = openPebble(&damageLocator{fs: f, dir: path}, options.pebbleOptions(f, fence)); err != nil {
 		return err
 	}
 	if err := errors.Join(writeStoreRecord(db, text), db.Close()); err != nil {
@@ -79,7 +81,7 @@ func writeNewStore(f *fenceFS, dir string, identity persistentlog.Identity, opti
 	if err := storedir.CreateSyncMarker(f, dir, identity.Store, 1, 0); err != nil {
 		return err
 	}
-	// If a write above failed, fenceFS skips this step, and Format reports the failure.
+	// If a write above failed, the fence skips this step, and Format reports the failure.
 	return storedir.FinishFormat(f, dir)
 }
 

@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/pebblefence"
 	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 )
@@ -41,7 +42,7 @@ type damageLocator struct {
 func (s *damageLocator) checkManifest() error {
 	names, err := s.fs.List(s.dir)
 	if err != nil {
-		return fmt.Errorf("pebblelog: %s: %w", s.dir, mapPebbleError(err))
+		return fmt.Errorf("pebblelog: %s: %w", s.dir, pebblefence.MapError(err))
 	}
 	name := ""
 	slices.Sort(names)
@@ -155,22 +156,12 @@ func (s *damageLocator) isOptionsFileError(name string, err error) bool {
 	return readErr == nil && new(pebble.Options).Parse(string(b), nil) != nil
 }
 
-// firstLineError shortens a Pebble error to its first line. The other lines contain only machine-readable markers.
-type firstLineError struct{ error }
-
-func (e firstLineError) Error() string {
-	line, _, _ := strings.Cut(e.error.Error(), "\n")
-	return line
-}
-
-func (e firstLineError) Unwrap() error { return e.error }
-
 // wrapOpenError adds a path to an error from opening the database: the damaged file if the error indicates damage, and
 // otherwise the directory.
 func (s *damageLocator) wrapOpenError(err error) error {
-	mapped := mapPebbleError(err)
+	mapped := pebblefence.MapError(err)
 	if errors.Is(mapped, persistentlog.ErrDamaged) {
-		return fmt.Errorf("pebblelog: %s: %w%s", s.locateFile(err), firstLineError{mapped}, recoveryAdvice(err))
+		return fmt.Errorf("pebblelog: %s: %w%s", s.locateFile(err), pebblefence.FirstLine(mapped), recoveryAdvice(err))
 	}
 	return fmt.Errorf("pebblelog: %s: %w", s.dir, mapped)
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/pebblefence"
 	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/internal/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -193,7 +194,7 @@ func TestNothingIsWrittenAfterTheFirstFailure(t *testing.T) {
 func TestFatalPebbleErrorsStopTheStoreButNotTheProcess(t *testing.T) {
 	l := mustOpen(t, newFormattedDisk(t))
 	l.db.Metrics() // The database is still open.
-	(&pebbleLogger{fence: l.fence, logger: l.options.Logger}).Fatalf("commit %d: %v", 7, errDisk)
+	l.options.pebbleOptions(l.fs, l.fence).Logger.Fatalf("commit %d: %v", 7, errDisk)
 	err := l.Save([]persistentlog.Update{newWriter(1).Update(1, 1)})
 	require.ErrorIs(t, err, persistentlog.ErrFenced)
 	require.ErrorContains(t, err, "commit 7")
@@ -235,7 +236,7 @@ func TestWALUsesPreparedFiles(t *testing.T) {
 	for run := range 2 {
 		l, err := Open(testDir, options)
 		require.NoError(t, err)
-		for !l.fs.preparer.hasFileLargerThan(0) {
+		for !l.wal.preparer.hasFileLargerThan(0) {
 			runtime.Gosched()
 		}
 		size, _, err := walSize(mem)
@@ -294,7 +295,7 @@ func TestFilePreparationResumesWhenSpaceIsFreed(t *testing.T) {
 	others := mem.PathJoin(storetest.Dir, "others")
 	require.NoError(t, storedir.WriteZeros(mem, others, 9<<20, nil))
 	disk := storetest.NewSmallDisk(mem, 9<<20+1000, 1)
-	s := startWALPreparer(newFenceFS(disk, newFence(slog.New(slog.NewTextHandler(logged, nil)))), storetest.Dir, 1<<20)
+	s := startWALPreparer(&walFS{FS: disk, fence: pebblefence.New(storeKind, slog.New(slog.NewTextHandler(logged, nil)))}, storetest.Dir, 1<<20)
 	defer s.close()
 	require.Contains(t, <-logged, "cannot preallocate")
 	require.NoError(t, mem.Remove(others))

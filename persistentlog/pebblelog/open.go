@@ -5,15 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/pebblefence"
 	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -24,8 +23,9 @@ type Log struct {
 	dir      string
 	options  Options
 	identity persistentlog.Identity
-	fence    *fence
-	fs       *fenceFS
+	fence    *pebblefence.Fence
+	wal      *walFS
+	fs       vfs.FS            // wal, guarded by the fence
 	reserve  *storedir.Reserve // nil if the file system does not report free space
 	db       *pebble.DB
 	lock     io.Closer
@@ -67,11 +67,11 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	}
 	private := options.FS == nil
 	options = options.withDefaults()
-	fence := newFence(options.Logger)
+	fence := pebblefence.New(storeKind, options.Logger)
 	reserve := storedir.NewReserve(options.FS, dir, options.backgroundBytes())
+	wal := &walFS{FS: storedir.WithReserve(options.FS, reserve, fence.Fence), fence: fence}
 	l := &Log{
-		dir: dir, options: options, fence: fence, reserve: reserve,
-		fs:     newFenceFS(storedir.WithReserve(options.FS, reserve, fence.Fence), fence),
+		dir: dir, options: options, fence: fence, reserve: reserve, wal: wal, fs: fence.Guard(wal),
 		groups: make(map[raft.GroupID]*groupState), pendingCompactions: make(map[raft.GroupID]compaction),
 	}
 	if err := storeKind.CheckFormatted(l.fs, dir); err != nil {
@@ -87,8 +87,8 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	}
 	if err := l.openLocked(); err != nil {
 		l.closed.Store(true)
-		close(fence.closing)
-		return nil, errors.Join(fence.rootCause(err), l.closeWithTimeout())
+		fence.EndDelays()
+		return nil, errors.Join(fence.RootCause(err), l.closeWithTimeout())
 	}
 	l.opened = true
 	return l, nil
@@ -118,10 +118,10 @@ func (l *Log) openLocked() error {
 		return err
 	}
 	if l.options.WALPrepareBytes > 0 {
-		l.fs.preparer = startWALPreparer(l.fs, path, int64(l.options.WALPrepareBytes))
-		l.fs.sizer = newReserveSizer(l.fs, path, l.reserve, l.options.backgroundBytes())
+		l.wal.preparer = startWALPreparer(l.wal, path, int64(l.options.WALPrepareBytes))
+		l.wal.sizer = newReserveSizer(l.fs, path, l.reserve, l.options.backgroundBytes())
 	}
-	l.fs.guard = new(walGuard)
+	l.wal.guard = new(walGuard)
 	pebbleOptions := l.options.pebbleOptions(l.fs, l.fence)
 	pebbleOptions.ErrorIfNotExists = true // Never replace a missing database with an empty one.
 	if l.db, err = openPebble(l.locator, pebbleOptions); err != nil {
@@ -229,59 +229,19 @@ func (l *Log) SaveNumber() uint64 { return l.lastSaveNumber.Load() }
 
 // openPebble opens the database. Some kinds of damage make Pebble panic, and openPebble converts such a panic to an
 // error.
-func openPebble(s *damageLocator, options *pebble.Options) (db *pebble.DB, err error) {
-	defer func() {
-		if r := recover(); r != nil {
-			err = s.wrapOpenError(fmt.Errorf("%w: pebble panicked: %v", persistentlog.ErrDamaged, r))
-		}
-	}()
-	db, err = pebble.Open(s.dir, options)
+func openPebble(s *damageLocator, options *pebble.Options) (*pebble.DB, error) {
+	db, err := pebblefence.Open(s.dir, options)
 	if err != nil {
 		return nil, s.wrapOpenError(err)
-	}
-	if compactions, ok := options.Experimental.CompactionScheduler.(*compactionScheduler); ok {
-		compactions.enable()
 	}
 	return db, nil
 }
 
 func recoveryAdvice(err error) string {
-	if errors.Is(mapPebbleError(err), persistentlog.ErrDamaged) {
+	if errors.Is(pebblefence.MapError(err), persistentlog.ErrDamaged) {
 		return storedir.DamagedAdvice
 	}
 	return ""
-}
-
-// mapPebbleError wraps ErrDamaged around Pebble's errors about corrupt, missing or invalid files. It leaves errors from
-// the operating system unchanged, because missing permissions, a full disk or an I/O error may be temporary.
-func mapPebbleError(err error) error {
-	var errno syscall.Errno
-	refused := errors.As(err, &errno) && !errors.Is(err, fs.ErrNotExist)
-	switch {
-	case errors.Is(err, persistentlog.ErrDamaged) || errors.Is(err, persistentlog.ErrFenced):
-		return err
-	case strings.Contains(err.Error(), "unknown format major version"):
-		return fmt.Errorf("%w: %w", persistentlog.ErrFormatVersion, err)
-	case pebble.IsCorruptionError(err), !refused && errors.Is(err, fs.ErrNotExist), isUnmarkedCorruption(err):
-		return fmt.Errorf("%w: %w", persistentlog.ErrDamaged, err)
-	}
-	return err
-}
-
-// isUnmarkedCorruption reports whether err indicates a damaged database, although Pebble does not mark it as
-// corruption.
-func isUnmarkedCorruption(err error) bool {
-	var elsewhere pebble.ErrMissingWALRecoveryDir
-	switch {
-	// The marker file that names the manifest is missing.
-	case errors.Is(err, pebble.ErrDBDoesNotExist), errors.Is(err, pebble.ErrDBNotPristine):
-	// The OPTIONS file contains settings that this package never writes.
-	case errors.As(err, &elsewhere), strings.Contains(err.Error(), "name from file"):
-	case strings.Contains(err.Error(), "object size mismatch"): // A table is truncated.
-	default:
-		return false
-	}
-	return true
 }
 
 // damageLocation returns the path for an error about the whole database: the manifest if it is damaged, and otherwise
@@ -296,16 +256,16 @@ func (l *Log) damageLocation() string {
 // damagedError returns an ErrDamaged that includes the group and index (if nonzero), the location and recovery advice.
 // If the store has already stopped after a disk failure, it returns that failure instead.
 func (l *Log) damagedError(g raft.GroupID, index raft.Index, format string, args ...any) error {
-	return l.fence.rootCause(storedir.Damaged(l.damageLocation(), g, index, format, args...))
+	return l.fence.RootCause(storedir.Damaged(l.damageLocation(), g, index, format, args...))
 }
 
 // readError wraps an error that Pebble returned from a read.
 func (l *Log) readError(g raft.GroupID, index raft.Index, err error) error {
-	mapped := mapPebbleError(err)
+	mapped := pebblefence.MapError(err)
 	if errors.Is(mapped, persistentlog.ErrDamaged) {
-		return l.fence.rootCause(storedir.Damaged(l.locator.locateFile(err), g, index, "%w", firstLineError{err}))
+		return l.fence.RootCause(storedir.Damaged(l.locator.locateFile(err), g, index, "%w", pebblefence.FirstLine(err)))
 	}
-	return l.fence.rootCause(fmt.Errorf("pebblelog: group %d index %d in %s: %w", g, index, l.dir, err))
+	return l.fence.RootCause(fmt.Errorf("pebblelog: group %d index %d in %s: %w", g, index, l.dir, err))
 }
 
 // Close implements persistentlog.PersistentLog. It waits at most Options.CloseTimeout for the disk. On timeout, the
@@ -329,12 +289,7 @@ func (l *Log) closeFiles() error {
 		// The fence records any error, and is checked below.
 		_ = l.writeBatch(l.lastSaveNumber.Load()+1, nil)
 	}
-	select {
-	case <-l.fence.closing:
-	default:
-		close(l.fence.closing)
-	}
-	l.fs.preparer.close()
+	l.wal.preparer.close()
 	errs := []error{l.closePebble()}
 	if l.marker != nil {
 		errs = append(errs, l.marker.Close(healthy))
@@ -350,17 +305,8 @@ func (l *Log) closePebble() (err error) {
 	if l.db == nil {
 		return nil
 	}
-	defer func() {
-		if r := recover(); r != nil {
-			err = fmt.Errorf("pebble panicked: %v", r)
-		}
-	}()
 	if l.batch != nil {
 		err = l.batch.Close()
 	}
-	closed := l.db.Close()
-	if !l.fence.Failed() {
-		err = errors.Join(err, closed)
-	}
-	return err
+	return errors.Join(err, l.fence.Close(l.db))
 }

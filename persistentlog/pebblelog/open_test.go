@@ -296,7 +296,7 @@ func TestHealthyStoreLogsOnlyDebugMessages(t *testing.T) {
 	require.Empty(t, out.String())
 }
 
-// Each modifying call fails once during Open. fenceFS hides the failure from Pebble, which then finds data missing.
+// Each modifying call fails once during Open. The fence hides the failure from Pebble, which then finds data missing.
 // Open must report the disk's error, and not damage.
 func TestWriteErrorDuringOpenIsNotReportedAsDamage(t *testing.T) {
 	mem := newFormattedDisk(t)

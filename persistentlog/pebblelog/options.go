@@ -10,6 +10,7 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/pebblefence"
 	"github.com/oarlock/oarlock/internal/storedir"
 )
 
@@ -102,7 +103,7 @@ func (o Options) Validate() error {
 // pebbleOptions tunes Pebble for a log. Memtables are large, and tables rarely overlap. Compression is off, because
 // most entries are compacted before anyone reads them. Level 0 may hold many tables, so that a burst does not stall a
 // Save.
-func (o Options) pebbleOptions(fs vfs.FS, f *fence) *pebble.Options {
+func (o Options) pebbleOptions(fs vfs.FS, f *pebblefence.Fence) *pebble.Options {
 	p := &pebble.Options{
 		FS:                          fs,
 		FormatMajorVersion:          diskFormat,
@@ -116,10 +117,8 @@ func (o Options) pebbleOptions(fs vfs.FS, f *fence) *pebble.Options {
 		FlushSplitBytes:             16 << 20,
 		CompactionConcurrencyRange:  func() (int, int) { return 1, 2 },
 		Merger:                      saveRangeMerger,
-		Logger:                      &pebbleLogger{fence: f, logger: o.Logger},
-		EventListener:               &pebble.EventListener{BackgroundError: f.onBackgroundError, DataCorruption: f.onCorruption},
 	}
-	p.Experimental.CompactionScheduler = &compactionScheduler{fence: f}
+	f.Attach(p)
 	for i := range p.TargetFileSizes {
 		p.TargetFileSizes[i] = 16 << 20
 	}

@@ -87,7 +87,7 @@ func (l *Log) finishBatch(number uint64, buildErr error) error {
 	if err := l.fence.Check(); err != nil {
 		return err
 	}
-	if err := errors.Join(l.marker.Record(number, l.salt), l.fs.guard.afterSave()); err != nil {
+	if err := errors.Join(l.marker.Record(number, l.salt), l.wal.guard.afterSave()); err != nil {
 		l.fence.Fail("record the save in", l.marker.Path(), err)
 	}
 	if err := l.fence.Check(); err != nil {

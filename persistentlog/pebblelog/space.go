@@ -20,7 +20,7 @@ func (o Options) backgroundBytes() int64 { return 3 * int64(o.MemtableBytes) }
 func (l *Log) Room() persistentlog.SpaceManager {
 	space := l.reserve.Room()
 	if space != nil {
-		l.fs.space.Store(&space)
+		l.wal.space.Store(&space)
 	}
 	return space
 }

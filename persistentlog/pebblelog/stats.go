@@ -23,7 +23,7 @@ type Stats struct {
 // Stats returns counters and sizes of the store. It may be called from any goroutine.
 func (l *Log) Stats() Stats {
 	s := Stats{
-		Saves: l.saves.Load(), Syncs: l.fs.syncs.Load(), SaveNumber: l.lastSaveNumber.Load(), BytesSaved: l.savedBytes.Load(),
+		Saves: l.saves.Load(), Syncs: l.wal.syncs.Load(), SaveNumber: l.lastSaveNumber.Load(), BytesSaved: l.savedBytes.Load(),
 		BytesRead: l.readBytes.Load(), Fenced: l.fence.Check(),
 		FromReserve: l.reserve.FullDiskWrites(),
 	}

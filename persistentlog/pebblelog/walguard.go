@@ -4,6 +4,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/pebblefence"
 	"github.com/oarlock/oarlock/internal/storedir"
 )
 
@@ -31,7 +32,7 @@ type walGuard struct {
 
 // mustKeep reports whether a WAL file must not be deleted or reused. During Open, it defers the removal. Afterwards it
 // syncs the sync marker, and keeps the file if that fails.
-func (u *walGuard) mustKeep(path string, fence *fence) (bool, error) {
+func (u *walGuard) mustKeep(path string, fence *pebblefence.Fence) (bool, error) {
 	if u == nil {
 		return false, nil
 	}
@@ -88,7 +89,7 @@ func (u *walGuard) activate(marker *storedir.SyncMarker) (kept []string) {
 // removeDeferredWALs removes the WAL files that were kept during Open. The sync marker must already record the newest
 // save.
 func (l *Log) removeDeferredWALs() error {
-	for _, path := range l.fs.guard.activate(l.marker) {
+	for _, path := range l.wal.guard.activate(l.marker) {
 		if err := l.fs.Remove(path); err != nil {
 			return err
 		}

@@ -23,7 +23,7 @@ const (
 // (median for 500 bytes on an idle ext4: 82 µs instead of 153 µs). Pebble recycles its old files for the same reason,
 // but it has none at startup and its first ones are small.
 type walPreparer struct {
-	fs       *fenceFS
+	fs       *walFS
 	dir      string
 	bytesMax int64         // the maximum size of a prepared file
 	requests chan struct{} // signals that a file is needed; has a buffer of one
@@ -46,7 +46,7 @@ const unpacedBytesMax = 1 << 20
 
 // startWALPreparer adopts a prepared file that an earlier process left in dir, and starts the goroutine that prepares
 // new ones.
-func startWALPreparer(f *fenceFS, dir string, bytes int64) *walPreparer {
+func startWALPreparer(f *walFS, dir string, bytes int64) *walPreparer {
 	s := &walPreparer{
 		fs: f, dir: dir, bytesMax: bytes, nextSize: min(bytes, walFileBytes(firstMemtableBytes)),
 		requests: make(chan struct{}, 1), done: make(chan struct{}), stop: make(chan struct{}), pace: storedir.NewPacer(),
@@ -81,7 +81,7 @@ func (s *walPreparer) prepareInBackground() {
 				}
 				// The store can continue without prepared files, only with slower syncs. In particular, a full disk
 				// must not stop the store here.
-				s.fs.fence.logger.Warn("pebblelog: cannot preallocate a write-ahead log file", "dir", s.dir, "error", err)
+				s.fs.fence.Logger().Warn("pebblelog: cannot preallocate a write-ahead log file", "dir", s.dir, "error", err)
 				continue
 			}
 			s.mu.Lock()
@@ -91,7 +91,7 @@ func (s *walPreparer) prepareInBackground() {
 	}
 }
 
-// prepareFile writes a spare file. It deliberately bypasses fenceFS: the file is not part of the store until takeFile
+// prepareFile writes a spare file. It deliberately bypasses the fence: the file is not part of the store until takeFile
 // renames it, so a failure here must not stop the store.
 func (s *walPreparer) prepareFile(size int64) (err error) {
 	inner := storedir.WithoutReserve(s.fs.FS)
@@ -126,9 +126,9 @@ func (s *walPreparer) takeFile(name string) (file vfs.File, ok bool) {
 	file, err := inner.ReuseForWrite(inner.PathJoin(s.dir, spareName), name, walCategory)
 	if err != nil {
 		// The caller falls back to creating an ordinary file, and the store stops only if that fails too.
-		s.fs.fence.logger.Warn("pebblelog: cannot use the preallocated write-ahead log file", "dir", s.dir, "error", err)
+		s.fs.fence.Logger().Warn("pebblelog: cannot use the preallocated write-ahead log file", "dir", s.dir, "error", err)
 		if removed := inner.Remove(name); removed != nil && !errors.Is(removed, fs.ErrNotExist) {
-			s.fs.fence.logger.Warn("pebblelog: cannot remove the preallocated write-ahead log file", "path", name, "error", removed)
+			s.fs.fence.Logger().Warn("pebblelog: cannot remove the preallocated write-ahead log file", "path", name, "error", removed)
 		}
 	}
 	s.requestFile()

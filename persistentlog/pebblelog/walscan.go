@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/oarlock/oarlock/internal/pebblefence"
 	"github.com/oarlock/oarlock/internal/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 )
@@ -102,7 +103,7 @@ func checkWALTail(f vfs.FS, dir string, salt uint32) (err error) {
 func newestWAL(f vfs.FS, dir string) (name string, number uint64, err error) {
 	names, err := f.List(dir)
 	if err != nil {
-		return "", 0, fmt.Errorf("pebblelog: %s: %w", dir, mapPebbleError(err))
+		return "", 0, fmt.Errorf("pebblelog: %s: %w", dir, pebblefence.MapError(err))
 	}
 	for _, n := range names {
 		digits, ok := strings.CutSuffix(n, walSuffix)

@@ -1,4 +1,4 @@
-package pebblelog
+package pebblefence
 
 import (
 	"sync"
@@ -12,7 +12,7 @@ import (
 //   - It starts no compaction after the store has failed, because Pebble would retry that compaction forever.
 //   - It does not wake up ten times a second in an idle store, and leaves no goroutine behind if Open fails.
 type compactionScheduler struct {
-	fence *fence
+	fence *Fence
 
 	startMu sync.Mutex // held while starting compactions; lock it before mu
 	mu      sync.Mutex // never held during a call that takes Pebble's locks
@@ -50,7 +50,7 @@ func (s *compactionScheduler) enable() {
 }
 
 // TrySchedule is called when Pebble wants to start a compaction. After a refusal, Pebble does not ask again but waits
-// for a call to Schedule. Every refusal must therefore lead to a later grant, or level 0 would fill up until every Save
+// for a call to Schedule. Every refusal must therefore lead to a later grant, or level 0 would fill up until every write
 // hangs.
 func (s *compactionScheduler) TrySchedule() (bool, pebble.CompactionGrantHandle) {
 	s.mu.Lock()

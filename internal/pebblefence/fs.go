@@ -1,4 +1,4 @@
-package pebblelog
+package pebblefence
 
 import (
 	"errors"
@@ -6,17 +6,12 @@ import (
 	"io/fs"
 	"os"
 	"strings"
-	"sync/atomic"
 	"time"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/oarlock/oarlock/internal/storedir"
-	"github.com/oarlock/oarlock/persistentlog"
 )
-
-// walCategory is the category that Pebble passes when it creates a write-ahead log file.
-const walCategory vfs.DiskWriteCategory = "pebble-wal"
 
 // fenceFS is the file system that Pebble uses. The first modification that fails stops the store, and all later
 // modifications are skipped.
@@ -24,20 +19,15 @@ const walCategory vfs.DiskWriteCategory = "pebble-wal"
 // fenceFS reports success to Pebble in both cases, because Pebble cannot handle these errors. If creating or closing a
 // write-ahead log file fails, Pebble panics in a way that makes the Go runtime terminate the process. It retries a
 // failed flush forever, even during Open. After a failed manifest write, its memory no longer matches the disk. Unaware
-// of the failure, Pebble keeps running and can be closed. No caller is misled, because Log checks the fence before it
+// of the failure, Pebble keeps running and can be closed. No caller is misled, because the store checks the fence before it
 // reports success.
 type fenceFS struct {
 	vfs.FS
-	fence           *fence
-	preparer        *walPreparer // nil if write-ahead log files are not prepared in advance
-	guard           *walGuard
-	sizer           *reserveSizer // nil if the reserve has its full size from the start
-	syncs           atomic.Uint64
-	walBytesWritten atomic.Int64                               // the bytes written to the newest write-ahead log file
-	space           atomic.Pointer[persistentlog.SpaceManager] // is notified of every write; nil until Log.Room is called
+	fence *Fence
 }
 
-func newFenceFS(inner vfs.FS, f *fence) *fenceFS { return &fenceFS{FS: inner, fence: f} }
+// Guard returns the file system to give to Pebble instead of inner.
+func (f *Fence) Guard(inner vfs.FS) vfs.FS { return &fenceFS{FS: inner, fence: f} }
 
 // Unwrap returns the underlying file system, as vfs.FS requires.
 func (f *fenceFS) Unwrap() vfs.FS { return f.FS }
@@ -66,7 +56,7 @@ func (f *fenceFS) modify(op, path string, do func() error) error {
 const opRemove = "remove"
 
 // openForWrite runs a modification that returns a file. After a failure, it returns a discardFile.
-func (f *fenceFS) openForWrite(op, path string, category vfs.DiskWriteCategory, do func() (vfs.File, error)) (vfs.File, error) {
+func (f *fenceFS) openForWrite(op, path string, do func() (vfs.File, error)) (vfs.File, error) {
 	var file vfs.File
 	err := f.modify(op, path, func() (err error) {
 		file, err = do()
@@ -75,7 +65,7 @@ func (f *fenceFS) openForWrite(op, path string, category vfs.DiskWriteCategory, 
 	if err != nil || file == nil {
 		return discardFile{path}, nil
 	}
-	return &fenceFile{File: file, fs: f, path: path, isWAL: category == walCategory}, nil
+	return &fenceFile{File: file, fs: f, path: path}, nil
 }
 
 // Open opens a file for reading. If Open fails in a store that has already failed, it delays the error, because Pebble
@@ -88,62 +78,26 @@ func (f *fenceFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
 	return file, err
 }
 
-// onNewWAL is called before a write-ahead log file is started.
-func (f *fenceFS) onNewWAL() {
-	written := f.walBytesWritten.Swap(0)
-	f.preparer.growNextSize(written)
-	f.sizer.addWritten(written)
-}
-
 // Create creates a file. It syncs the directory before creating one of Pebble's marker files, which point to the
 // current manifest. Pebble syncs the directory only once for both the marker and the file that it names, so a crash
 // could otherwise keep the marker and lose the file.
 func (f *fenceFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.openForWrite("create", name, category, func() (vfs.File, error) {
+	return f.openForWrite("create", name, func() (vfs.File, error) {
 		if strings.HasPrefix(f.PathBase(name), "marker.") {
 			if err := storedir.SyncDir(f.FS, f.PathDir(name)); err != nil {
 				return nil, err
-			}
-		}
-		if category == walCategory {
-			if err := f.guard.beforeNewFile(); err != nil || f.fence.Failed() {
-				return nil, err
-			}
-			f.onNewWAL()
-			if file, ok := f.preparer.takeFile(name); ok {
-				return file, nil
 			}
 		}
 		return f.FS.Create(name, category)
 	})
 }
 
-// ReuseForWrite recycles an old write-ahead log file. If a larger prepared file is ready, it uses that one instead,
-// because the old file would have to grow.
 func (f *fenceFS) ReuseForWrite(oldname, newname string, category vfs.DiskWriteCategory) (vfs.File, error) {
-	return f.openForWrite("reuse", newname, category, func() (vfs.File, error) {
-		stays, err := f.guard.mustKeep(oldname, f.fence)
-		if err != nil || f.fence.Failed() {
-			return nil, err
-		}
-		f.onNewWAL()
-		if stays {
-			return f.FS.Create(newname, category)
-		}
-		if info, err := f.FS.Stat(oldname); err == nil && f.preparer.hasFileLargerThan(info.Size()) {
-			if file, ok := f.preparer.takeFile(newname); ok {
-				if err := f.FS.Remove(oldname); err != nil {
-					return nil, errors.Join(err, file.Close())
-				}
-				return file, nil
-			}
-		}
-		return f.FS.ReuseForWrite(oldname, newname, category)
-	})
+	return f.openForWrite("reuse", newname, func() (vfs.File, error) { return f.FS.ReuseForWrite(oldname, newname, category) })
 }
 
 func (f *fenceFS) OpenReadWrite(name string, category vfs.DiskWriteCategory, opts ...vfs.OpenOption) (vfs.File, error) {
-	return f.openForWrite("open", name, category, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
+	return f.openForWrite("open", name, func() (vfs.File, error) { return f.FS.OpenReadWrite(name, category, opts...) })
 }
 
 func (f *fenceFS) OpenDir(name string) (vfs.File, error) {
@@ -159,14 +113,7 @@ func (f *fenceFS) Link(oldname, newname string) error {
 }
 
 func (f *fenceFS) Remove(name string) error {
-	return f.modify(opRemove, name, func() error {
-		if strings.HasSuffix(name, walSuffix) {
-			if stays, err := f.guard.mustKeep(name, f.fence); stays || err != nil {
-				return err
-			}
-		}
-		return f.FS.Remove(name)
-	})
+	return f.modify(opRemove, name, func() error { return f.FS.Remove(name) })
 }
 
 func (f *fenceFS) RemoveAll(name string) error {
@@ -184,10 +131,8 @@ func (f *fenceFS) MkdirAll(dir string, perm os.FileMode) error {
 // fenceFile is a directory or a writable file opened through fenceFS.
 type fenceFile struct {
 	vfs.File
-	fs             *fenceFS
-	path           string
-	isWAL          bool
-	allocatedBytes int64 // for a write-ahead log file, the size that is known to be allocated
+	fs   *fenceFS
+	path string
 }
 
 // modify runs one modification of the file, unless the store has failed.
@@ -206,13 +151,6 @@ func (f *fenceFile) modify(op string, do func() error) {
 
 func (f *fenceFile) Write(p []byte) (int, error) {
 	size := len(p)
-	if f.isWAL {
-		f.allocateAhead(f.fs.walBytesWritten.Add(int64(size)))
-		f.fs.preparer.recordWrite(int64(size))
-	}
-	if space := f.fs.space.Load(); space != nil {
-		_ = (*space).Spend(int64(size)) // The log's own writes proceed even if Spend returns an error.
-	}
 	f.modify("write", func() error {
 		n, err := f.File.Write(p)
 		if err == nil && n != size {
@@ -223,30 +161,7 @@ func (f *fenceFile) Write(p []byte) (int, error) {
 	return size, nil
 }
 
-// These constants bound how far ahead of the writes a growing write-ahead log file is allocated.
-const (
-	allocateAheadMin = 256 << 10
-	allocateAheadMax = 8 << 20
-)
-
-// allocateAhead allocates disk blocks up to offset end and beyond, roughly doubling the file, so that syncs do not have
-// to allocate. It ignores errors, because the following write reports a full disk.
-func (f *fenceFile) allocateAhead(end int64) {
-	if f.allocatedBytes == 0 {
-		if info, err := f.File.Stat(); err == nil {
-			f.allocatedBytes = info.Size()
-		}
-	}
-	if end <= f.allocatedBytes {
-		return
-	}
-	more := end - f.allocatedBytes + min(max(f.allocatedBytes, allocateAheadMin), allocateAheadMax)
-	_ = f.File.Preallocate(f.allocatedBytes, more)
-	f.allocatedBytes += more
-}
-
 // Preallocate does nothing, because Pebble would allocate the size of the largest memtable for every file.
-// allocateAhead is used instead.
 func (f *fenceFile) Preallocate(int64, int64) error { return nil }
 
 func (f *fenceFile) WriteAt(p []byte, at int64) (int, error) {
@@ -263,9 +178,6 @@ func (f *fenceFile) Sync() error {
 }
 
 func (f *fenceFile) SyncData() error {
-	if f.isWAL {
-		f.fs.syncs.Add(1)
-	}
 	f.modify("sync", f.File.SyncData)
 	return nil
 }

@@ -1,4 +1,4 @@
-package pebblelog
+package pebblefence
 
 import (
 	"log/slog"
@@ -7,6 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/storedir"
 )
 
 // fakeCompactingDB requests compactions in the same way as pebble.DB: after a refusal, it makes no further request
@@ -66,7 +68,7 @@ func (d *fakeCompactingDB) Schedule(grant pebble.CompactionGrantHandle) bool {
 }
 
 func newFakeCompactingDB() *fakeCompactingDB {
-	d := &fakeCompactingDB{scheduler: &compactionScheduler{fence: newFence(slog.New(slog.DiscardHandler))}, allowed: 1}
+	d := &fakeCompactingDB{scheduler: &compactionScheduler{fence: New(storedir.Kind{Name: "test"}, slog.New(slog.DiscardHandler))}, allowed: 1}
 	d.scheduler.Register(1, d)
 	return d
 }
