@@ -371,7 +371,7 @@ func (f failingReadWriter) Write([]byte) (int, error) { return 0, f.err }
 
 func TestRestoreRejectsASnapshotOfANewerVersion(t *testing.T) {
 	stream := snapshotBytes(t, New())
-	stream[0] = snapshotVersion + 1
+	stream[0] = 2
 	require.ErrorContains(t, New().Restore(bytes.NewReader(stream)), "use a newer program")
 }
 

@@ -1,14 +1,15 @@
 package kv
 
 import (
-	"math/bits"
+	"iter"
 	"strings"
 	"sync"
+	"unsafe"
 
-	"github.com/cespare/xxhash/v2"
 	"github.com/tidwall/btree"
 
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/internal/items"
 )
 
 // treeDegree gives the B-trees up to 31 items per node. The first write to a node after a snapshot copies the whole
@@ -81,6 +82,26 @@ func (m *Machine) Application() (name, version string) { return "oarlock kv", "1
 
 // ConcurrentQuery declares that Query may run at the same time as Apply and other queries.
 func (m *Machine) ConcurrentQuery() {}
+
+// Query executes the queries that this package encodes. Errors match ErrBadQuery.
+func (m *Machine) Query(encoded []byte) ([]byte, error) {
+	q, err := parseQuery(encoded)
+	if err != nil {
+		return nil, err
+	}
+	if q.visitsRange() { // A long iteration uses a clone, so that it does not block commands.
+		return q.answer(&state{items: m.cloneItems()})
+	}
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	return q.answer(m.state)
+}
+
+func (m *Machine) cloneItems() *btree.BTreeG[item] {
+	m.mu.Lock() // Copy modifies the original tree, which queries may be reading.
+	defer m.mu.Unlock()
+	return m.state.items.Copy()
+}
 
 // Len returns the number of keys.
 func (m *Machine) Len() int {
@@ -161,83 +182,52 @@ func (s *state) expire(now int64) {
 
 func (s *state) execute(entry statemachine.Entry) (Code, uint64) {
 	s.expire(entry.Time)
-	c, code := parseCommand(entry.Command)
-	if code != CodeOK {
-		return code, 0
-	}
-	switch c.op {
-	case opPut:
-		return CodeOK, boolToUint(s.set(c.key, c.value, expiryTime(entry.Time, c.ttl)))
-	case opAppend:
-		return s.append(c)
-	case opCompareAndSet:
-		old, ok := s.items.Get(item{key: string(c.key)})
-		if ok != (c.expected != nil) || ok && old.value != string(c.expected) {
-			return CodeOK, 0
-		}
-		s.set(c.key, c.value, expiryTime(entry.Time, c.ttl))
-		return CodeOK, 1
-	case opDelete:
-		return CodeOK, boolToUint(s.remove(string(c.key)))
-	case opCompareAndDelete:
-		old, ok := s.items.Get(item{key: string(c.key)})
-		if !ok || old.value != string(c.expected) {
-			return CodeOK, 0
-		}
-		return CodeOK, boolToUint(s.remove(old.key))
-	}
-	return CodeUnknownCommand, 0
+	return execute(s, entry)
 }
 
-func boolToUint(b bool) uint64 {
-	if b {
-		return 1
-	}
-	return 0
+// Get implements View. The value shares the item's memory.
+func (s *state) Get(key []byte) (value []byte, found bool) {
+	it, found := s.items.Get(item{key: string(key)})
+	return readOnly(it.value), found
 }
 
-func (s *state) append(c command) (Code, uint64) {
-	old, ok := s.items.Get(item{key: string(c.key)})
-	if !ok {
-		s.set(c.key, c.value, 0)
-		return CodeOK, uint64(len(c.value))
-	}
-	length := len(old.value) + len(c.value)
-	if length > ValueBytesMax {
-		return CodeTooLarge, 0
-	}
-	s.put(newItem(concat(c.key, old.value, c.value), len(c.key), old.expiry))
-	return CodeOK, uint64(length)
+// Due implements View.
+func (s *state) Due(key []byte) int64 {
+	it, _ := s.items.Get(item{key: string(key)})
+	return it.expiry
 }
 
-// set stores a value. The key and the value belong to the command, so set copies them, into a single string.
-func (s *state) set(key, value []byte, due int64) (existed bool) {
-	return s.put(newItem(concat(key, "", value), len(key), due))
+// Scan implements View.
+func (s *state) Scan(from, to []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		s.items.Ascend(item{key: string(from)}, func(it item) bool {
+			return (to == nil || it.key < string(to)) && yield(readOnly(it.key), readOnly(it.value))
+		})
+	}
 }
 
-func concat(key []byte, old string, more []byte) string {
+// Len implements View.
+func (s *state) Len() int { return s.items.Len() }
+
+// Hash implements View.
+func (s *state) Hash() uint64 { return s.hash }
+
+// SetExpiring implements Transaction. It copies key and value into a single string.
+func (s *state) SetExpiring(key, value []byte, due int64) (existed bool) {
 	var b strings.Builder
-	b.Grow(len(key) + len(old) + len(more))
+	b.Grow(len(key) + len(value))
 	b.Write(key)
-	b.WriteString(old)
-	b.Write(more)
-	return b.String()
+	b.Write(value)
+	both := b.String()
+	hash := items.Item{Key: key, Value: value, Due: due}.Hash()
+	return s.put(item{key: both[:len(key)], value: both[len(key):], expiry: due, hash: hash})
 }
 
-// newItem creates an item from a string that holds the key followed by the value.
-func newItem(both string, keyLength int, due int64) item {
-	it := item{key: both[:keyLength], value: both[keyLength:], expiry: due}
-	it.hash = mixBits(xxhash.Sum64String(it.key) + mixBits(xxhash.Sum64String(it.value)^mixBits(uint64(due))))
-	return it
-}
+// Delete implements Transaction.
+func (s *state) Delete(key []byte) (existed bool) { return s.remove(string(key)) }
 
-// mixBits is based on the finalizer of MurmurHash3. It spreads each input bit over the whole result, so that the hashes
-// of key, value and expiry cannot cancel out, within an item or in the sum over all items.
-func mixBits(h uint64) uint64 {
-	h = (h ^ h>>33) * 0xff51afd7ed558ccd
-	h = (h ^ h>>33) * 0xc4ceb9fe1a85ec53
-	return bits.RotateLeft64(h^h>>33, 29) + 0x9e3779b97f4a7c15
-}
+// readOnly returns the bytes of s without copying them. Only this package receives them, and it never modifies them.
+func readOnly(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s)) }
 
 func (s *state) put(it item) (existed bool) {
 	old, existed := s.items.Set(it)

@@ -3,6 +3,8 @@ package kv
 import (
 	"encoding/binary"
 	"math"
+
+	"github.com/oarlock/oarlock/statemachine/internal/items"
 )
 
 // This package encodes and decodes MessagePack without a library. Every server decodes every command, and a reader that
@@ -21,19 +23,7 @@ func appendArray(b []byte, n int) []byte {
 	return binary.BigEndian.AppendUint32(append(b, 0xdd), uint32(n))
 }
 
-func appendUint(b []byte, v uint64) []byte {
-	switch {
-	case v < 1<<7:
-		return append(b, byte(v))
-	case v < 1<<8:
-		return append(b, 0xcc, byte(v))
-	case v < 1<<16:
-		return binary.BigEndian.AppendUint16(append(b, 0xcd), uint16(v))
-	case v < 1<<32:
-		return binary.BigEndian.AppendUint32(append(b, 0xce), uint32(v))
-	}
-	return binary.BigEndian.AppendUint64(append(b, 0xcf), v)
-}
+func appendUint(b []byte, v uint64) []byte { return items.AppendUint(b, v) }
 
 func appendInt(b []byte, v int64) []byte {
 	if v >= 0 {
@@ -49,18 +39,8 @@ func appendBool(b []byte, v bool) []byte {
 	return append(b, tagFalse)
 }
 
-func appendBinHeader(b []byte, n int) []byte {
-	switch {
-	case n < 1<<8:
-		return append(b, 0xc4, byte(n))
-	case n < 1<<16:
-		return binary.BigEndian.AppendUint16(append(b, 0xc5), uint16(n))
-	}
-	return binary.BigEndian.AppendUint32(append(b, 0xc6), uint32(n))
-}
-
 func appendBin[S ~string | ~[]byte](b []byte, v S) []byte {
-	return append(appendBinHeader(b, len(v)), v...)
+	return append(items.AppendBinHeader(b, len(v)), v...)
 }
 
 // appendBinOrNil encodes a nil slice as nil, which means "no value", and an empty slice as an empty bin.

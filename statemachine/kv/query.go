@@ -3,96 +3,92 @@ package kv
 import (
 	"encoding/binary"
 	"fmt"
-
-	"github.com/tidwall/btree"
 )
 
-// Query executes the queries that Get, Scan, Count and HashOf encode. Errors match ErrBadQuery.
-func (m *Machine) Query(query []byte) ([]byte, error) {
-	r := msgpackReader{rest: query}
-	n, kind := r.readArrayLen(), r.readInt()
-	switch {
-	case r.failed:
-	case kind == queryGet && n == 2:
-		if key := r.readBytes(); r.consumedAll() {
-			return m.get(key), nil
-		}
-	case kind == queryScan && n == 4:
-		from, to, limit := r.readBytes(), r.readBytesOrNil(), r.readInt()
-		if r.consumedAll() && limit > 0 {
-			return m.scan(from, to, int(min(limit, ScanLimitMax))), nil
-		}
-	case kind == queryCount && n == 3:
-		if from, to := r.readBytes(), r.readBytesOrNil(); r.consumedAll() {
-			return appendUint([]byte{0x92, byte(CodeOK)}, uint64(m.count(from, to))), nil
-		}
-	case kind == queryHash && n == 1:
-		if r.consumedAll() {
-			m.mu.RLock()
-			defer m.mu.RUnlock()
-			hash := binary.BigEndian.AppendUint64(nil, m.state.hash)
-			return appendUint(appendBin([]byte{0x93, byte(CodeOK)}, hash), uint64(m.state.items.Len())), nil
-		}
+// Answer is like Machine.Query, but reads from other storage.
+func Answer(view View, encoded []byte) ([]byte, error) {
+	q, err := parseQuery(encoded)
+	if err != nil {
+		return nil, err
 	}
-	return nil, fmt.Errorf("%w: % x", ErrBadQuery, truncateForError(query))
+	return q.answer(view)
 }
 
-func (m *Machine) get(key []byte) []byte {
-	m.mu.RLock()
-	it, ok := m.state.items.Get(item{key: string(key)})
-	m.mu.RUnlock()
-	if !ok {
-		return []byte{0x92, byte(CodeNotFound), tagNil}
-	}
-	// The item is a copy and its strings never change, so the lock need not be held while they are copied.
-	b := make([]byte, 0, 7+len(it.value))
-	return appendBin(append(b, 0x92, byte(CodeOK)), it.value)
+// query is a decoded query. Its slices share memory with the encoded query.
+type query struct {
+	kind     int64
+	key      []byte
+	from, to []byte
+	limit    int64
 }
 
-func (m *Machine) scan(from, to []byte, limit int) []byte {
-	var found []item
-	more, size := false, 0
-	m.mu.RLock()
-	ascend(m.state.items, from, to, func(it item) bool {
-		grown := size + len(it.key) + len(it.value)
-		if len(found) == limit || len(found) > 0 && grown > ScanBytesMax {
-			more = true
-			return false
-		}
-		found, size = append(found, it), grown
-		return true
-	})
-	m.mu.RUnlock()
-	b := make([]byte, 0, 8+size+10*len(found))
-	b = append(b, 0x93, byte(CodeOK))
-	b = appendBool(b, more)
-	b = appendArray(b, 2*len(found))
-	for _, it := range found {
-		b = appendBin(b, it.key)
-		b = appendBin(b, it.value)
+func parseQuery(encoded []byte) (q query, err error) {
+	r := msgpackReader{rest: encoded}
+	n := r.readArrayLen()
+	valid := true
+	switch q.kind = r.readInt(); {
+	case q.kind == queryGet && n == 2:
+		q.key = r.readBytes()
+	case q.kind == queryScan && n == 4:
+		q.from, q.to, q.limit = r.readBytes(), r.readBytesOrNil(), r.readInt()
+		valid = q.limit > 0
+	case q.kind == queryCount && n == 3:
+		q.from, q.to = r.readBytes(), r.readBytesOrNil()
+	case q.kind == queryHash && n == 1:
+	default:
+		valid = false
 	}
+	if !valid || !r.consumedAll() {
+		return q, fmt.Errorf("%w: % x", ErrBadQuery, truncateForError(encoded))
+	}
+	return q, nil
+}
+
+// visitsRange reports whether the query counts keys one by one, which has no limit.
+func (q query) visitsRange() bool { return q.kind == queryCount && (len(q.from) > 0 || q.to != nil) }
+
+func (q query) answer(view View) ([]byte, error) {
+	switch q.kind {
+	case queryGet:
+		value, ok := view.Get(q.key)
+		if !ok {
+			return []byte{0x92, byte(CodeNotFound), tagNil}, nil
+		}
+		return appendBin(append(make([]byte, 0, 7+len(value)), 0x92, byte(CodeOK)), value), nil
+	case queryScan:
+		return q.scan(view), nil
+	case queryCount:
+		return appendUint([]byte{0x92, byte(CodeOK)}, uint64(q.count(view))), nil
+	default:
+		hash := binary.BigEndian.AppendUint64(nil, view.Hash())
+		return appendUint(appendBin([]byte{0x93, byte(CodeOK)}, hash), uint64(view.Len())), nil
+	}
+}
+
+func (q query) scan(view View) []byte {
+	const headerBytesMax = 8 // The header depends on the number of pairs, so it is filled in last.
+	b := make([]byte, headerBytesMax, 512)
+	found, size, more := 0, 0, false
+	for key, value := range view.Scan(q.from, q.to) {
+		size += len(key) + len(value)
+		if more = found == int(min(q.limit, ScanLimitMax)) || found > 0 && size > ScanBytesMax; more {
+			break
+		}
+		b = appendBin(appendBin(b, key), value)
+		found++
+	}
+	header := appendArray(appendBool([]byte{0x93, byte(CodeOK)}, more), 2*found)
+	b = b[headerBytesMax-len(header):]
+	copy(b, header)
 	return b
 }
 
-// count counts the keys in a range. It iterates over a clone, so that a long iteration does not block commands.
-func (m *Machine) count(from, to []byte) int {
-	if len(from) == 0 && to == nil {
-		return m.Len()
+func (q query) count(view View) (n int) {
+	if !q.visitsRange() {
+		return view.Len()
 	}
-	m.mu.Lock() // Copy modifies the original tree, so it needs the write lock.
-	items := m.state.items.Copy()
-	m.mu.Unlock()
-	n := 0
-	ascend(items, from, to, func(item) bool { n++; return true })
+	for range view.Scan(q.from, q.to) {
+		n++
+	}
 	return n
-}
-
-func ascend(items *btree.BTreeG[item], from, to []byte, each func(item) bool) {
-	first := item{key: string(from)}
-	if to == nil {
-		items.Ascend(first, each)
-		return
-	}
-	end := string(to)
-	items.Ascend(first, func(it item) bool { return it.key < end && each(it) })
 }
