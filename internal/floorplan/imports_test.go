@@ -52,7 +52,11 @@ var plan = []importRule{
 	{path: "transport/memnet", floor: 3, may: []string{"raft", "transport", "internal/wire"}},
 	{path: "statemachine/smtest", floor: 3, may: []string{"statemachine", "statemachine/smtest/parts", "internal/topics"}, never: []string{"testing"}},
 	{path: "statemachine/smtest/parts", floor: 3, may: []string{"statemachine"}, never: []string{"testing"}},
-	{path: "statemachine/kv", floor: 3, may: []string{"statemachine"}},
+	{path: "statemachine/internal/items", floor: 3},
+	{path: "statemachine/kv", floor: 3, may: []string{"statemachine", "statemachine/internal/items"}},
+	{path: "statemachine/pebblestate", floor: 3, may: []string{
+		"statemachine", "statemachine/internal/items", "persistentlog", "internal/storedir", "internal/pebblefence",
+	}},
 	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/descriptors"}},
 	{path: "server", floor: 4, may: []string{
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/logqueue", "internal/descriptors",

@@ -57,18 +57,27 @@ func (f *Fence) Fail(op, path string, err error) {
 // Failed reports whether the store has failed.
 func (f *Fence) Failed() bool { return f.failed.Load() }
 
-// Check returns nil if the store has not failed. Otherwise the error matches both ErrFenced and the first failure.
-func (f *Fence) Check() error {
+// Cause returns the first failure, or nil.
+func (f *Fence) Cause() error {
 	if !f.failed.Load() {
 		return nil
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	return f.cause
+}
+
+// Check returns nil if the store has not failed. Otherwise the error matches both ErrFenced and the first failure.
+func (f *Fence) Check() error {
+	cause := f.Cause()
+	if cause == nil {
+		return nil
+	}
 	advice := "check the disk"
-	if errors.Is(f.cause, syscall.ENOSPC) {
+	if errors.Is(cause, syscall.ENOSPC) {
 		advice = "free space on the file system of that path"
 	}
-	return fmt.Errorf("%w: %w (%s, then start the server again)", persistentlog.ErrFenced, f.cause, advice)
+	return fmt.Errorf("%w: %w (%s, then start the server again)", persistentlog.ErrFenced, cause, advice)
 }
 
 // Begin records the start of a file system call. Pass the result to End when the call returns.

@@ -1,0 +1,234 @@
+package pebblestate
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/bloom"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/internal/pebblefence"
+	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/persistentlog"
+)
+
+// ErrDamaged means that files of the database are damaged or missing. The server's log is not affected.
+var ErrDamaged = errors.New("the database is damaged")
+
+var errHashDiffers = fmt.Errorf("%w: the keys do not have the hash that was stored with them", persistentlog.ErrDamaged)
+
+var kind = storedir.Kind{Name: "pebblestate"}
+
+const (
+	// formatName is an empty file that marks the directory as a database of this package, in format 1.
+	formatName = "oarlock-state.1"
+	// databaseName is the directory of Pebble's files.
+	databaseName = "pebble"
+	// diskFormat is pinned, so that a newer Pebble does not convert a database that the previous program must open.
+	diskFormat = pebble.FormatValueSeparation
+
+	cacheBytesDefault    = 64 << 20
+	cacheBytesMin        = 1 << 20
+	memtableBytesDefault = 32 << 20
+	openFilesMax         = 256
+
+	// Commits wait while level 0 has more than sublevelsMax overlapping tables, so that reads stay fast and compactions
+	// free space as fast as it is used.
+	sublevelsMax    = 12
+	backlogInterval = 10 * time.Millisecond
+)
+
+// database is an open Pebble database whose first failure is final.
+type database struct {
+	*pebble.DB
+	dir     string
+	fence   *pebblefence.Fence
+	lock    io.Closer
+	closing atomic.Bool
+
+	memtableBytes  int
+	uncheckedBytes int // committed since the last look at level 0
+}
+
+func openDatabase(dir string, o Options) (*database, error) {
+	logger, disk := cmp.Or(o.Logger, slog.New(slog.DiscardHandler)), o.FS
+	if disk == nil {
+		disk = storedir.PrivateFS(vfs.Default)
+	}
+	d := &database{dir: dir, fence: pebblefence.New(kind, logger), memtableBytes: cmp.Or(o.memtableBytes, memtableBytesDefault)}
+	var err error
+	if d.lock, err = claimDir(disk, dir); err != nil {
+		return nil, err
+	}
+	options := d.pebbleOptions(d.fence.Guard(disk), cmp.Or(o.CacheBytes, cacheBytesDefault))
+	if d.DB, err = pebblefence.Open(disk.PathJoin(dir, databaseName), options); err != nil {
+		return nil, errors.Join(d.fail(err), d.lock.Close())
+	}
+	// Pebble does not make the name of its own directory durable on every path.
+	if err := storedir.SyncDir(disk, dir); err != nil {
+		return nil, errors.Join(d.fail(err), d.close())
+	}
+	return d, nil
+}
+
+// claimDir creates and locks the directory. It refuses one that holds anything but a database of this package.
+func claimDir(disk vfs.FS, dir string) (io.Closer, error) {
+	if err := createDir(disk, dir); err != nil {
+		return nil, fmt.Errorf("pebblestate: cannot create %s: %w", dir, err)
+	}
+	names, err := disk.List(dir)
+	if err != nil {
+		return nil, fmt.Errorf("pebblestate: %w", err)
+	}
+	names = slices.DeleteFunc(names, func(name string) bool { return name == storedir.LockName || name == "lost+found" })
+	known := slices.Contains(names, formatName)
+	if len(names) > 0 && !known {
+		return nil, fmt.Errorf("pebblestate: %s contains %q, but not the file %s: it belongs to another program or to a "+
+			"newer version of oarlock; use an empty directory", dir, slices.Min(names), formatName)
+	}
+	lock, err := kind.Lock(disk, dir)
+	if err != nil || known {
+		return lock, err
+	}
+	if err := storedir.WriteFile(disk, dir, formatName, nil); err != nil {
+		return nil, errors.Join(fmt.Errorf("pebblestate: cannot create a database in %s: %w", dir, err), lock.Close())
+	}
+	return lock, nil
+}
+
+// createDir creates a directory and its parents, and makes their names durable.
+func createDir(disk vfs.FS, dir string) error {
+	exists, err := storedir.Exists(disk, dir)
+	parent := disk.PathDir(dir)
+	if exists || err != nil || parent == dir {
+		return err
+	}
+	if err := createDir(disk, parent); err != nil {
+		return err
+	}
+	if err := disk.MkdirAll(dir, storedir.DirMode); err != nil {
+		return err
+	}
+	return storedir.SyncDir(disk, parent)
+}
+
+func (d *database) pebbleOptions(disk vfs.FS, cacheBytes int) *pebble.Options {
+	p := &pebble.Options{
+		FS:                          disk,
+		FormatMajorVersion:          diskFormat,
+		CacheSize:                   int64(cacheBytes) + 2*int64(d.memtableBytes), // Pebble takes memtables out of the cache.
+		MemTableSize:                uint64(d.memtableBytes),
+		MemTableStopWritesThreshold: 2,
+		MaxOpenFiles:                openFilesMax,
+		L0CompactionThreshold:       4,
+		// Pebble would wait for ever if the disk failed while it stalls a write. awaitCompactions waits instead.
+		L0StopWritesThreshold:      1 << 20,
+		LBaseMaxBytes:              4 * int64(d.memtableBytes),
+		CompactionConcurrencyRange: func() (int, int) { return 1, 2 },
+		WALBytesPerSync:            1 << 20,     // leaves little to write for SyncDurable, which delays commands
+		FlushDelayDeleteRange:      time.Second, // frees the space of a replaced state, even if no command follows
+	}
+	d.fence.Attach(p)
+	// Every transaction changes the meta and some records. Tables that ended there would overlap all items.
+	p.Experimental.SpanPolicyFunc = func(start []byte) (pebble.SpanPolicy, []byte, error) {
+		for _, space := range []byte{spaceItems, spaceMeta} {
+			if len(start) == 0 || start[0] < space {
+				return pebble.SpanPolicy{}, []byte{space}, nil
+			}
+		}
+		return pebble.SpanPolicy{}, nil, nil
+	}
+	for i := range p.Levels {
+		p.TargetFileSizes[i] = int64(d.memtableBytes) / 2
+		p.Levels[i].BlockSize, p.Levels[i].IndexBlockSize = 8<<10, 64<<10
+		p.Levels[i].FilterPolicy = bloom.FilterPolicy(10) // Every write looks its key up first, also a new key.
+	}
+	return p
+}
+
+// fail stops the database, and returns the error that describes its first failure.
+func (d *database) fail(err error) error {
+	d.fence.Fail("use", d.dir, pebblefence.FirstLine(pebblefence.MapError(err)))
+	return d.err()
+}
+
+// err returns nil unless the database has failed. The error does not match the errors of package persistentlog, because
+// a node would then repair its log.
+func (d *database) err() error {
+	cause := d.fence.Cause()
+	switch {
+	case cause == nil:
+		return nil
+	case errors.Is(cause, persistentlog.ErrDamaged):
+		return fmt.Errorf("pebblestate: %w: %s; stop the server, move the directory %s away, and start the server again: "+
+			"it then gets its state from another member (a server without one needs a backup)", ErrDamaged, cause.Error(), d.dir)
+	}
+	return fmt.Errorf("pebblestate: %w; check the disk and its free space, then start the server again", cause)
+}
+
+// commit writes a batch with the given meta, without waiting for the disk.
+func (d *database) commit(batch *pebble.Batch, m meta) error {
+	encoded, err := binary.Append(nil, binary.BigEndian, m)
+	if err == nil {
+		err = batch.Set(metaKey, encoded, nil)
+	}
+	if err != nil {
+		return d.fail(err)
+	}
+	return d.write(batch)
+}
+
+// write commits a batch, and empties it.
+func (d *database) write(batch *pebble.Batch) error {
+	if d.uncheckedBytes += batch.Len(); d.uncheckedBytes > d.memtableBytes/8 {
+		d.uncheckedBytes = 0
+		d.awaitCompactions()
+	}
+	if err := d.err(); err != nil {
+		return err
+	}
+	if err := batch.Commit(pebble.NoSync); err != nil {
+		return d.fail(err)
+	}
+	batch.Reset()
+	return d.err()
+}
+
+func (d *database) awaitCompactions() {
+	for !d.fence.Failed() && !d.closing.Load() && d.Metrics().Levels[0].Sublevels > sublevelsMax {
+		time.Sleep(backlogInterval)
+	}
+}
+
+// readMeta returns the zero meta for a new database.
+func (d *database) readMeta(from pebble.Reader) (m meta, err error) {
+	encoded, closer, err := from.Get(metaKey)
+	if errors.Is(err, pebble.ErrNotFound) {
+		return m, nil
+	}
+	if err == nil {
+		_, err = binary.Decode(encoded, binary.BigEndian, &m)
+		err = errors.Join(err, closer.Close())
+	}
+	if err != nil {
+		return m, d.fail(err)
+	}
+	return m, nil
+}
+
+func (d *database) close() error {
+	healthy := !d.fence.Failed()
+	err := errors.Join(d.fence.Close(d.DB), d.lock.Close())
+	if healthy {
+		err = errors.Join(err, d.err())
+	}
+	return d.fence.WrapCloseError(d.dir, err)
+}

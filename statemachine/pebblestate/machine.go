@@ -1,0 +1,298 @@
+package pebblestate
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+
+	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Options describes the application and its database.
+type Options struct {
+	// Name is the application's name. A server with another name cannot open the store or join the cluster.
+	Name string
+	// Apply executes a command and returns its result. It must be deterministic, like statemachine.StateMachine.Apply,
+	// and must keep all of its state in tx.
+	Apply func(tx *Tx, entry statemachine.Entry) (result []byte)
+	// Query answers a query. It runs on several goroutines, also while Apply runs. To wait until a key is written,
+	// deleted or expires, return statemachine.NotYet(string(key)): every key is a topic.
+	Query func(view *View, query []byte) (result []byte, err error)
+	// Migrations lets a later release of the application change its data or its behaviour (docs/upgrades.md). The first
+	// function converts version 1 to version 2, and so on. Each runs once, as one transaction, after all servers have
+	// it. An error stops the replica. Never remove a function from the list.
+	Migrations []func(tx *Tx) error
+
+	// CacheBytes is the memory for caching the database's files. The machine needs about 100 MiB more for recent
+	// writes. Default: 64 MiB. Minimum: 1 MiB.
+	CacheBytes int
+	// Logger receives the database's log lines. Default: nothing is logged.
+	Logger *slog.Logger
+	// FS overrides the file system, for tests. Default: the operating system's file system.
+	FS vfs.FS
+
+	memtableBytes int // tests use a small size, to reach flushes and compactions
+}
+
+// Machine is a state machine with its own database. Pass it to one node; the node calls its methods.
+type Machine struct {
+	options Options
+	db      *database
+	tx      Tx // used only by the methods that the server calls one at a time
+	topics  statemachine.Topics
+
+	// inUse is read-locked by every method that uses the database, and write-locked by Close.
+	inUse  sync.RWMutex
+	closed bool
+
+	mu        sync.Mutex
+	snapshots map[*pebble.Snapshot]struct{} // those that Snapshot has returned, and that are still open
+}
+
+// Machine implements these interfaces.
+var (
+	_ statemachine.StateMachine      = (*Machine)(nil)
+	_ statemachine.Durable           = (*Machine)(nil)
+	_ statemachine.DurableSyncer     = (*Machine)(nil)
+	_ statemachine.Scheduled         = (*Machine)(nil)
+	_ statemachine.ConcurrentQuerier = (*Machine)(nil)
+	_ statemachine.TopicMarker       = (*Machine)(nil)
+	_ statemachine.Hasher            = (*Machine)(nil)
+	_ statemachine.Identified        = (*Machine)(nil)
+	_ statemachine.Versioned         = (*Machine)(nil)
+)
+
+var errClosed = errors.New("pebblestate: the machine is closed: close the node first")
+
+// Open opens the database in dir, or creates an empty one. Each server needs its own directory, and must always use it
+// with the same store. If the database is damaged, the error matches ErrDamaged.
+func Open(dir string, o Options) (*Machine, error) {
+	switch {
+	case dir == "":
+		return nil, errors.New("pebblestate: the directory is empty: name one for the database")
+	case o.Apply == nil || o.Query == nil:
+		return nil, errors.New("pebblestate: Options.Apply and Options.Query must be set")
+	case o.CacheBytes != 0 && o.CacheBytes < cacheBytesMin:
+		return nil, fmt.Errorf("pebblestate: CacheBytes is %d, must be at least %d", o.CacheBytes, cacheBytesMin)
+	}
+	db, err := openDatabase(dir, o)
+	if err != nil {
+		return nil, err
+	}
+	m := &Machine{options: o, db: db, snapshots: make(map[*pebble.Snapshot]struct{})}
+	stored, err := db.readMeta(db)
+	if err == nil {
+		m.resetTx(stored)
+		err = m.use(m.dropUnfinishedRestore)
+	}
+	if err != nil {
+		return nil, errors.Join(err, db.close())
+	}
+	return m, nil
+}
+
+// resetTx prepares the transaction for a state that was loaded or restored.
+func (m *Machine) resetTx(stored meta) {
+	batch := m.db.NewIndexedBatch()
+	m.tx = Tx{View: View{db: m.db, reader: batch, meta: stored}, batch: batch, topics: &m.topics}
+}
+
+// Close closes the database. Close the node first. A second Close does nothing.
+func (m *Machine) Close() error {
+	m.db.closing.Store(true)
+	m.inUse.Lock()
+	defer m.inUse.Unlock()
+	if m.closed {
+		return nil
+	}
+	m.closed = true
+	var errs []error
+	for s := range m.snapshots {
+		errs = append(errs, s.Close())
+	}
+	return errors.Join(append(errs, m.db.close())...)
+}
+
+// use runs work while the database is open and has not failed. It returns the failure that work has caused or met.
+func (m *Machine) use(work func() error) (err error) {
+	m.inUse.RLock()
+	defer m.inUse.RUnlock()
+	if m.closed {
+		return errClosed
+	}
+	if err := m.db.err(); err != nil {
+		return err
+	}
+	defer func() {
+		if failure := m.db.err(); failure != nil {
+			_ = recover() // The panic of View.check reports the same failure.
+			err = failure
+		}
+	}()
+	return work()
+}
+
+// mustUse is like use, for the methods that cannot return an error.
+func (m *Machine) mustUse(work func()) {
+	if err := m.use(func() error { work(); return nil }); err != nil {
+		panic(&statemachine.Broken{Err: err})
+	}
+}
+
+// execute runs one command in the open transaction.
+func (m *Machine) execute(entry statemachine.Entry) []byte {
+	m.tx.expire(entry.Time)
+	defer m.tx.forgetUndo()
+	return m.options.Apply(&m.tx, entry)
+}
+
+// Fill changes the state without a server, in one transaction. Use it to load existing data, a few MiB a call, and then
+// write a backup from the machine (docs/moving-in.md). A server refuses a database that was changed in this way, because
+// the other servers would lack the changes. If fill returns an error, nothing is changed.
+func (m *Machine) Fill(fill func(tx *Tx) error) error {
+	return m.use(func() error {
+		defer m.tx.Rollback()
+		if err := fill(&m.tx); err != nil {
+			return err
+		}
+		m.tx.forgetUndo()
+		return m.commitFilled()
+	})
+}
+
+func (m *Machine) commitFilled() error {
+	m.tx.meta.Filled = true
+	return m.db.commit(m.tx.batch, m.tx.meta)
+}
+
+// Apply executes a command without a server, like Fill. A server calls ApplyDurable instead.
+func (m *Machine) Apply(entry statemachine.Entry) (result []byte) {
+	m.mustUse(func() {
+		result = m.execute(entry)
+		m.tx.check(m.commitFilled())
+	})
+	return result
+}
+
+// Load implements statemachine.Durable.
+func (m *Machine) Load() (index uint64, records []statemachine.Record, err error) {
+	err = m.use(func() error {
+		if m.tx.meta.Filled {
+			return fmt.Errorf("pebblestate: the database in %s was filled without a server, so other servers would not get "+
+				"its data: write a backup from it, and restore a cluster from that backup with an empty directory", m.db.dir)
+		}
+		g := m.tx.meta.Generation
+		m.tx.scanStored(g.key(nil, spaceRecords, nil), g.end(spaceRecords), func(key, value []byte) bool {
+			records = append(records, statemachine.Record{Key: bytes.Clone(key[prefixBytes:]), Value: append([]byte{}, value...)})
+			return true
+		})
+		return nil
+	})
+	if err != nil {
+		return 0, nil, err
+	}
+	return m.tx.meta.Index, records, nil
+}
+
+// ApplyDurable implements statemachine.Durable.
+func (m *Machine) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
+	return m.use(func() error {
+		for i, entry := range entries {
+			results[i] = m.execute(entry)
+		}
+		m.tx.check(writeRecords(m.tx.batch, m.tx.meta.Generation, changes()))
+		m.tx.meta.Index = through
+		return m.db.commit(m.tx.batch, m.tx.meta)
+	})
+}
+
+func writeRecords(batch *pebble.Batch, g generation, records []statemachine.Record) (err error) {
+	var key []byte
+	for _, r := range records {
+		if key = g.key(key[:0], spaceRecords, r.Key); r.Value == nil {
+			err = batch.Delete(key, nil)
+		} else {
+			err = batch.Set(key, r.Value, nil)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SyncDurable implements statemachine.DurableSyncer. Opening the database has made the transactions of earlier runs
+// durable.
+func (m *Machine) SyncDurable(uint64) error {
+	return m.use(func() error {
+		m.tx.check(m.db.LogData(nil, pebble.Sync))
+		return nil
+	})
+}
+
+// Query calls Options.Query with the state of the last transaction.
+func (m *Machine) Query(query []byte) (result []byte, err error) {
+	m.mustUse(func() {
+		snapshot, view := m.capture()
+		defer func() { view.check(snapshot.Close()) }()
+		result, err = m.options.Query(view, query)
+	})
+	return result, err
+}
+
+// capture returns a view of the committed state, which is valid until the snapshot is closed.
+func (m *Machine) capture() (*pebble.Snapshot, *View) {
+	snapshot := m.db.NewSnapshot()
+	view := &View{db: m.db, reader: snapshot}
+	var err error
+	if view.meta, err = m.db.readMeta(snapshot); err != nil {
+		view.check(errors.Join(err, snapshot.Close()))
+	}
+	return snapshot, view
+}
+
+// ConcurrentQuery implements statemachine.ConcurrentQuerier.
+func (m *Machine) ConcurrentQuery() {}
+
+// MarkedTopics implements statemachine.TopicMarker.
+func (m *Machine) MarkedTopics() *statemachine.Topics { return &m.topics }
+
+// NextDue implements statemachine.Scheduled.
+func (m *Machine) NextDue() (nanos int64, ok bool) {
+	m.mustUse(func() { nanos, ok = m.tx.nextDue() })
+	return nanos, ok
+}
+
+// Expire implements statemachine.Scheduled.
+func (m *Machine) Expire(_ uint64, nanos int64) { m.mustUse(func() { m.tx.expire(nanos) }) }
+
+// StateHash implements statemachine.Hasher, in constant time.
+func (m *Machine) StateHash() uint64 { return m.tx.meta.Hash }
+
+// Application implements statemachine.Identified.
+func (m *Machine) Application() (name, version string) { return m.options.Name, "" }
+
+// Versions implements statemachine.Versioned.
+func (m *Machine) Versions() (lowest, highest uint64) {
+	if len(m.options.Migrations) == 0 {
+		return 0, 0
+	}
+	return 1, 1 + uint64(len(m.options.Migrations))
+}
+
+// SetVersion implements statemachine.Versioned.
+func (m *Machine) SetVersion(active uint64) { m.tx.meta.Version = active }
+
+// Migrate implements statemachine.Versioned.
+func (m *Machine) Migrate(to uint64, entry statemachine.Entry) error {
+	return m.use(func() error {
+		m.tx.expire(entry.Time)
+		defer m.tx.forgetUndo()
+		return m.options.Migrations[to-2](&m.tx)
+	})
+}

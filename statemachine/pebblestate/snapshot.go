@@ -1,0 +1,150 @@
+package pebblestate
+
+import (
+	"errors"
+	"io"
+	"math"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/internal/items"
+)
+
+// Snapshot captures the state in constant time. Until the snapshot is closed, the database keeps the old values of the
+// keys that change.
+func (m *Machine) Snapshot() (statemachine.Snapshot, error) {
+	s := &snapshot{machine: m}
+	err := m.use(func() error {
+		s.state, s.view = m.capture()
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.snapshots[s.state] = struct{}{}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return s, nil
+}
+
+type snapshot struct {
+	machine *Machine
+	state   *pebble.Snapshot // nil after Close
+	view    *View
+}
+
+// WriteTo implements statemachine.Snapshot. It also compares the items with the stored hash, so that a replica never
+// passes on a state that has changed on its disk.
+func (s *snapshot) WriteTo(w io.Writer) (written int64, err error) {
+	if s.state == nil {
+		return 0, errors.New("pebblestate: WriteTo was called on a closed snapshot")
+	}
+	err = s.machine.use(func() (err error) {
+		written, err = items.WriteSnapshot(w, s.view.Len(), s.checkedItems)
+		if err != nil && s.machine.db.closing.Load() {
+			return errClosed
+		}
+		return err
+	})
+	return written, err
+}
+
+func (s *snapshot) checkedItems(yield func(items.Item) bool) {
+	var hash uint64
+	for it := range s.view.scanItems(nil, nil) {
+		if hash += it.Hash(); s.machine.db.closing.Load() || !yield(it) {
+			return
+		}
+	}
+	if hash != s.view.Hash() {
+		s.view.check(errHashDiffers)
+	}
+}
+
+// Close implements statemachine.Snapshot.
+func (s *snapshot) Close() error {
+	m, state := s.machine, s.state
+	m.inUse.RLock()
+	defer m.inUse.RUnlock()
+	if s.state = nil; state == nil || m.closed {
+		return nil
+	}
+	m.mu.Lock()
+	delete(m.snapshots, state)
+	m.mu.Unlock()
+	return state.Close()
+}
+
+// Restore replaces the state without a server, like Fill. A server calls RestoreDurable instead.
+func (m *Machine) Restore(snapshot io.Reader) error {
+	return m.use(func() error { return m.restore(snapshot, meta{Filled: true}, nil) })
+}
+
+// RestoreDurable implements statemachine.Durable. The database holds both states until it returns. After an error the
+// state is unchanged.
+func (m *Machine) RestoreDurable(snapshot io.Reader, index uint64, records []statemachine.Record) error {
+	return m.use(func() error { return m.restore(snapshot, meta{Index: index}, records) })
+}
+
+// restoreBatchBytes is the size of the transactions that fill the next generation.
+const restoreBatchBytes = 512 << 10
+
+func (m *Machine) restore(snapshot io.Reader, next meta, records []statemachine.Record) error {
+	previous := m.tx.meta.Generation
+	next.Generation, next.Version = previous+1, m.tx.meta.Version
+	batch := m.db.NewBatch()
+	var key, value []byte
+	err := items.ReadSnapshot(snapshot, items.Limits{KeyBytesMax: math.MaxInt32, ValueBytesMax: math.MaxInt32}, func(it items.Item) error {
+		next.Count++
+		next.Hash += it.Hash()
+		key, value = next.Generation.key(key[:0], spaceItems, it.Key), appendStored(value[:0], it)
+		m.tx.check(batch.Set(key, value, nil))
+		if it.Due != 0 {
+			key = next.Generation.deadlineKey(key[:0], it.Due, it.Key)
+			m.tx.check(batch.Set(key, nil, nil))
+		}
+		if batch.Len() < restoreBatchBytes {
+			return nil
+		}
+		return m.db.write(batch)
+	})
+	if err != nil {
+		return errors.Join(err, m.dropUnfinishedRestore())
+	}
+	m.tx.check(writeRecords(batch, next.Generation, records))
+	m.tx.check(deleteGeneration(batch, previous))
+	if err := m.db.commit(batch, next); err != nil {
+		return err
+	}
+	m.resetTx(next)
+	return nil
+}
+
+var generationSpaces = []byte{spaceDeadlines, spaceItems, spaceRecords}
+
+func deleteGeneration(batch *pebble.Batch, g generation) error {
+	for _, space := range generationSpaces {
+		if err := batch.DeleteRange(g.key(nil, space, nil), g.end(space), nil); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// dropUnfinishedRestore deletes what a failed or interrupted restore has written into the next generation.
+func (m *Machine) dropUnfinishedRestore() error {
+	next, found := m.tx.meta.Generation+1, false
+	for _, space := range generationSpaces {
+		m.tx.scanStored(next.key(nil, space, nil), next.end(space), func(_, _ []byte) bool {
+			found = true
+			return false
+		})
+	}
+	if !found {
+		return nil
+	}
+	batch := m.db.NewBatch()
+	m.tx.check(deleteGeneration(batch, next))
+	return m.db.write(batch)
+}

@@ -1,0 +1,113 @@
+package pebblestate
+
+import (
+	"bytes"
+	"errors"
+	"iter"
+
+	"github.com/cockroachdb/pebble/v2"
+
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/internal/items"
+)
+
+// A View reads one consistent state. It is valid until the function that received it returns, and only on its goroutine.
+type View struct {
+	db     *database
+	reader pebble.Reader
+	meta   meta
+
+	// The last key that was looked up. A command usually reads a key and then writes it, which needs the old item again.
+	lastKey, lastStored []byte
+	lastFound           bool
+}
+
+// Get returns the value of a key. The caller owns the value.
+func (v *View) Get(key []byte) (value []byte, found bool) {
+	it, found := v.lookUp(key)
+	return bytes.Clone(it.Value), found
+}
+
+// Due returns the cluster time at which a key expires. It returns 0 if the key does not exist or never expires.
+func (v *View) Due(key []byte) int64 {
+	it, _ := v.lookUp(key)
+	return it.Due
+}
+
+// Scan iterates over the keys in the range [from, to) and their values, in bytewise order. A nil upper bound means that
+// the range is unbounded. Do not modify the key and the value; they are valid only during their round of the loop. A
+// transaction may write during the loop, which does not see those writes.
+func (v *View) Scan(from, to []byte) iter.Seq2[[]byte, []byte] {
+	return func(yield func(key, value []byte) bool) {
+		for it := range v.scanItems(from, to) {
+			if !yield(it.Key, it.Value) {
+				return
+			}
+		}
+	}
+}
+
+// Len returns the number of keys, in constant time.
+func (v *View) Len() int { return int(v.meta.Count) }
+
+// Hash returns a hash of all keys, values and expiry times, in constant time.
+func (v *View) Hash() uint64 { return v.meta.Hash }
+
+// Version returns the group's active version: 1, plus the number of Options.Migrations that have run.
+func (v *View) Version() uint64 { return max(v.meta.Version, 1) }
+
+// lookUp returns an item that is valid until the next use of the view.
+func (v *View) lookUp(key []byte) (it items.Item, found bool) {
+	if len(v.lastKey) == 0 || !bytes.Equal(v.lastKey[prefixBytes:], key) {
+		v.lastKey = v.meta.Generation.key(v.lastKey[:0], spaceItems, key)
+		stored, closer, err := v.reader.Get(v.lastKey)
+		if v.lastFound = err == nil; v.lastFound {
+			v.lastStored = append(v.lastStored[:0], stored...)
+			err = closer.Close()
+		}
+		if !errors.Is(err, pebble.ErrNotFound) {
+			v.check(err)
+		}
+	}
+	if !v.lastFound {
+		return it, false
+	}
+	return parseStored(key, v.lastStored), true
+}
+
+func (v *View) scanItems(from, to []byte) iter.Seq[items.Item] {
+	g := v.meta.Generation
+	lower, upper := g.key(nil, spaceItems, from), g.end(spaceItems)
+	if to != nil {
+		upper = g.key(nil, spaceItems, to)
+	}
+	return func(yield func(items.Item) bool) {
+		v.scanStored(lower, upper, func(key, stored []byte) bool { return yield(parseStored(key[prefixBytes:], stored)) })
+	}
+}
+
+// scanStored calls each for the database keys in the range [lower, upper), until it returns false.
+func (v *View) scanStored(lower, upper []byte, each func(key, value []byte) bool) {
+	if bytes.Compare(lower, upper) >= 0 {
+		return
+	}
+	cursor, err := v.reader.NewIter(&pebble.IterOptions{LowerBound: lower, UpperBound: upper})
+	v.check(err)
+	defer func() { v.check(cursor.Close()) }() // Close returns the error that ended the loop, if any.
+	for valid := cursor.First(); valid; valid = cursor.Next() {
+		value, err := cursor.ValueAndErr()
+		v.check(err)
+		key := cursor.Key()
+		if !each(key[:len(key):len(key)], value[:len(value):len(value)]) { // An append must not write into Pebble's cache.
+			return
+		}
+	}
+}
+
+// check stops the replica after an error of the database. The failure is recorded first, so it has its effect even if
+// the application recovers from the panic.
+func (v *View) check(err error) {
+	if err != nil {
+		panic(&statemachine.Broken{Err: v.db.fail(err)})
+	}
+}
