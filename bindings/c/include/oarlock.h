@@ -11,17 +11,17 @@
  *   - Errors: a function that can fail returns an oar_status; OAR_OK is 0. oar_last_error() and oar_last_error_detail()
  *     describe the last failure on the calling thread. Output parameters come last. On failure, output pointers and
  *     handles are set to NULL, and output lengths to 0.
- *   - Handles: pointers to oar_config, oar_server, oar_client, oar_call, oar_queue, oar_events and oar_cluster are
- *     opaque handles, not memory addresses. If a handle is NULL, already freed or of the wrong type, the function
- *     returns OAR_ERR_HANDLE instead of crashing. If another thread frees a handle while a call is using it, the call
- *     fails before the free function returns. All other pointers must be valid.
+ *   - Handles: pointers to oar_config, oar_server, oar_client, oar_call, oar_queue, oar_events, oar_feed and
+ *     oar_cluster are opaque handles, not memory addresses. If a handle is NULL, already freed or of the wrong type,
+ *     the function returns OAR_ERR_HANDLE instead of crashing. If another thread frees a handle while a call is using
+ *     it, the call fails before the free function returns. All other pointers must be valid.
  *   - Buffers: a buffer is passed as a pointer and a length. If the length is 0, the pointer may be NULL. The library
  *     does not access an input buffer after the function returns. Call oar_free on buffers that the library returns
  *     through `void **` or `char **`. To discard a result or an answer, pass NULL for both its pointer and its length.
  *   - Structs: initialise every struct with OAR_INIT(&options), including structs that the library fills in. OAR_INIT
  *     sets struct_size and zeroes all other fields; 0 selects a field's default. Reserved fields and undefined flag
  *     bits must be 0, or the function returns OAR_ERR_FLAGS. Later versions only append fields to a struct. oar_entry,
- *     oar_record and oar_key_range have no struct_size and never change.
+ *     oar_record, oar_key_range and oar_feed_item have no struct_size and never change.
  *   - Time: durations are in nanoseconds. A timeout of OAR_FOREVER waits indefinitely, and a timeout of 0 does not
  *     wait. A negative timeout other than OAR_FOREVER is rejected with OAR_ERR_ARGUMENT.
  *   - Callbacks: the first argument of a callback is your user_data. A callback must not exit through a C++ exception
@@ -110,6 +110,7 @@ extern "C" {
     X(OAR_ERR_INTERRUPTED, 105, 1u, "interrupted by a signal")                                                         \
     X(OAR_ERR_PENDING, 106, 2u, "the operation is still in progress: wait again instead of resubmitting it")           \
     X(OAR_ERR_CANCELLED, 107, 0u, "cancelled by the caller")                                                           \
+    X(OAR_ERR_TOO_MANY_WAITERS, 108, 1u, "too many queries are waiting on this server or connection")                  \
     X(OAR_ERR_NOT_LEADER, 200, 5u, "another server is leader")                                                         \
     X(OAR_ERR_NO_LEADER, 201, 1u, "there is no leader at the moment")                                                  \
     X(OAR_ERR_NOT_READY, 202, 1u, "the server is not ready yet")                                                       \
@@ -133,6 +134,9 @@ extern "C" {
     X(OAR_ERR_DENIED, 220, 0u, "the client's certificate lacks the required permission")                               \
     X(OAR_ERR_MEMBER_EXISTS, 221, 0u, "the id belongs to a member with a different store")                             \
     X(OAR_ERR_UPGRADE, 222, 0u, "the group is not ready for this step of an upgrade; nothing was changed")             \
+    X(OAR_ERR_FEED_GONE, 223, 0u, "the log no longer has the feed's next index")                                       \
+    X(OAR_ERR_FEED_AHEAD, 224, 0u, "the feed's index is beyond the end of the log")                                    \
+    X(OAR_ERR_FEED_HISTORY, 225, 0u, "the feed's position belongs to a history that the group does not have")          \
     X(OAR_ERR_STORAGE, 300, 8u, "the log or its disk failed")                                                          \
     X(OAR_ERR_NOT_FORMATTED, 301, 0u, "there is no store in the directory: check that its disk is mounted")            \
     X(OAR_ERR_FORMATTED, 302, 0u, "there is already a store in the directory")                                         \
@@ -148,6 +152,7 @@ extern "C" {
     X(OAR_ERR_SNAPSHOT, 405, 1u, "the state machine could not take a snapshot; the replica keeps running")             \
     X(OAR_ERR_CHECK_FAILED, 406, 0u, "the check failed; the error message and report identify the violated rule")      \
     X(OAR_ERR_REJECTED, 407, 0u, "the state machine rejected the command before it entered the log")                   \
+    X(OAR_ERR_NOT_YET, 408, 0u, "the query has no answer yet; only a state machine returns this status")               \
     X(OAR_ERR_INTERNAL, 500, 2u, "internal library error; please report it along with the error message")
 
 /* A status code: OAR_OK or one of the OAR_ERR_ values in OAR_STATUS_LIST. */
@@ -168,6 +173,7 @@ typedef struct oar_client oar_client; /* a client of a cluster */
 typedef struct oar_call oar_call;     /* an asynchronous proposal, query or admin request */
 typedef struct oar_queue oar_queue;   /* a queue that delivers call results to an application thread */
 typedef struct oar_events oar_events; /* a subscription that delivers server events to an application thread */
+typedef struct oar_feed oar_feed;     /* a reader of the commands that a group has executed */
 typedef struct oar_cluster oar_cluster; /* an in-memory cluster for tests */
 
 /* The next five types are ordinary pointers, not handles. Each is valid only during the callback or work item that it
@@ -257,6 +263,7 @@ typedef struct oar_counts {
     uint64_t bytes;       /* C memory allocated by the library, excluding buffers that the caller must free */
     uint32_t clusters;    /* open oar_cluster handles; their servers are included in `servers` */
     uint32_t reserved;
+    uint64_t feeds;       /* since ABI 1.4 */
 } oar_counts;
 
 /* Reports the number of open handles and the memory in use, so that tests can detect leaks. */
@@ -379,7 +386,8 @@ typedef struct oar_state_machine {
     oar_status (*apply)(void *user_data, const oar_entry *entries, size_t count, oar_results *results);
 
     /* Required. Reads the state without changing it, and writes the answer with oar_buf_append. If this callback fails,
-     * the caller receives OAR_ERR_QUERY with your error message. */
+     * the caller receives OAR_ERR_QUERY with your error message. To make the caller wait for a later state instead,
+     * return OAR_ERR_NOT_YET; see oar_wait_for. */
     oar_status (*query)(void *user_data, const void *query, size_t query_len, oar_buf *answer);
 
     /* Optional. Captures a point-in-time view of the state in *snapshot, which the library then passes to
@@ -474,6 +482,12 @@ typedef struct oar_state_machine {
      * must not change the state, which may not reflect all earlier commands yet. A leader that runs an older program
      * admits other commands, so apply must still handle any command. */
     oar_status (*admit)(void *user_data, const void *command, size_t command_len);
+
+    /* Since ABI 1.4. Optional; requires load, commit and snapshots. Makes every commit up to `index` survive a power
+     * failure, including the state that load has found. With this callback, the server cuts its log behind that index,
+     * and takes a snapshot only when a member or a backup needs one (see docs/large-states.md). If it fails, the
+     * replica stops. */
+    oar_status (*sync)(void *user_data, uint64_t index);
 } oar_state_machine;
 
 #define OAR_SCHEMA_LEGACY 1u /* the group is not finalized: execute commands as the program did before ABI 1.4 */
@@ -501,6 +515,20 @@ OAR_API oar_status oar_results_end(oar_results *results);
 /* Appends bytes to an answer. */
 OAR_API oar_status oar_buf_append(oar_buf *buf, const void *bytes, size_t bytes_len);
 
+/* Since ABI 1.4. Waiting queries (see docs/waiting.md). A query that has no answer yet calls oar_wait_for once for each
+ * topic that its answer depends on, and returns OAR_ERR_NOT_YET. The server holds the query, and runs it again after a
+ * batch that has marked one of those topics with oar_changed. A query without topics runs again after every batch. All
+ * queries run again after a restore or a migration. A topic is any sequence of bytes, and is not part of the state.
+ *
+ * Call these functions on the thread that runs the callback or, in pull mode, between oar_work_next and oar_work_done.
+ * Elsewhere they return OAR_ERR_ORDER. They only copy the topic. If one of them fails, fail the callback too.
+ *
+ * Call oar_changed from apply, expire or commit. In other callbacks it does nothing, so they can share code with apply.
+ * oar_changed_batch marks `count` topics, which are concatenated in one buffer. */
+OAR_API oar_status oar_wait_for(const void *topic, size_t topic_len);
+OAR_API oar_status oar_changed(const void *topic, size_t topic_len);
+OAR_API oar_status oar_changed_batch(const void *topics, const size_t *lengths, size_t count);
+
 /* Passes one stored record to the library. Call it from oar_state_machine.load or oar_database.read. */
 OAR_API oar_status oar_records_add(oar_records *records, const void *key, size_t key_len, const void *value, size_t value_len);
 
@@ -520,6 +548,8 @@ typedef struct oar_log_record {
     const char *component;   /* source of the message, such as "server", "raft" or "tcp" */
     const char *text;        /* the message and its attributes, in one line */
 } oar_log_record;
+
+struct oar_network;
 
 typedef struct oar_server_options {
     uint32_t struct_size;
@@ -564,9 +594,15 @@ typedef struct oar_server_options {
      * program. If it is 0, the library hashes the executable and its libraries. Set it if the code lives elsewhere,
      * such as in scripts. Unlike `program`, it must be equal on all servers that run the same code. */
     uint64_t build;
+    /* Since ABI 1.4. Optional. Makes this server's connections to other servers, for example through the application's
+     * own protocol. The callbacks are copied, and `listen` must be NULL. destroy is not called if opening fails. */
+    const struct oar_network *dialer;
+    void *dialer_user_data;
 } oar_server_options;
 
 #define OAR_SERVER_PULL 1u /* pull mode: application threads run the state machine; see oar_work_next */
+/* Since ABI 1.4. The application listens on the server's address, and passes connections to oar_server_accept. */
+#define OAR_SERVER_SHARED_PORT 2u
 
 /* Creates the store for an initial member of a new cluster, in that member's data directory. Call it once for each
  * member. If a store already exists, returns OAR_ERR_FORMATTED and leaves the store unchanged.
@@ -612,6 +648,26 @@ typedef struct oar_restore_options {
  * message gives the range that it covers. */
 OAR_API oar_status oar_server_restore_with(oar_config *config, uint64_t server_id, const oar_restore_options *options,
                                            const char *path, oar_backup_info *info);
+
+/* Since ABI 1.4. Describes a state machine that holds existing data. */
+typedef struct oar_backup_source {
+    uint32_t struct_size;
+    uint32_t flags;                   /* must be 0 */
+    const oar_state_machine *machine; /* the callbacks, which must support snapshots */
+    void *machine_user_data;
+    const char *application;          /* this and the next are as in oar_server_options */
+    const char *application_version;
+    uint64_t index;                   /* optional: the last index that the data has used; new entries come after it */
+    uint64_t version;                 /* the version that the state is in. Default: the highest declared version */
+} oar_backup_source;
+
+/* Since ABI 1.4. Writes the state of a state machine to a new backup file, without a server. This is how existing data
+ * enters a cluster: pass the file to oar_server_create_from_backup or oar_server_restore (see docs/moving-in.md).
+ *
+ * The function calls load, set_schema, set_version and the snapshot callbacks on this thread. It does not call destroy.
+ * The file appears only once it is complete and durable. Returns OAR_ERR_EXISTS rather than overwriting a file. info may
+ * be NULL. */
+OAR_API oar_status oar_backup_machine(const oar_backup_source *source, const char *path, oar_backup_info *info);
 
 /* Creates a server for the member `server_id`. The configuration is validated and copied. No files or ports are opened
  * until oar_server_start.
@@ -787,7 +843,16 @@ typedef struct oar_query_options {
 OAR_API oar_status oar_propose(oar_server *server, const oar_propose_options *options, const void *command,
                                size_t command_len, int64_t timeout, void **result, size_t *result_len);
 
-/* Runs a read-only query on the state machine. Returns OAR_ERR_TIMEOUT if the timeout expires. options may be NULL. */
+/* Since ABI 1.4. Like oar_propose, but also returns the command's log index, as oar_completion.index does. */
+OAR_API oar_status oar_propose_indexed(oar_server *server, const oar_propose_options *options, const void *command,
+                                       size_t command_len, int64_t timeout, void **result, size_t *result_len,
+                                       uint64_t *index);
+
+/* Runs a read-only query on the state machine. Returns OAR_ERR_TIMEOUT if the timeout expires. options may be NULL.
+ *
+ * If the state machine has no answer yet (see oar_wait_for), every form of query waits until it has one, the timeout
+ * expires, or the call is cancelled. A server that loses its leader fails its waiting queries with a retryable status.
+ * A client, such as the one from oar_server_client, asks another server by itself. */
 OAR_API oar_status oar_query(oar_server *server, const oar_query_options *options, const void *query, size_t query_len,
                              int64_t timeout, void **answer, size_t *answer_len);
 
@@ -859,6 +924,9 @@ OAR_API oar_status oar_query_start(oar_server *server, const oar_query_options *
  * OAR_ERR_TIMEOUT), or a signal handler installed without SA_RESTART ran on this thread (cause OAR_ERR_INTERRUPTED). */
 OAR_API oar_status oar_call_wait(oar_call *call, int64_t timeout, void **result, size_t *result_len);
 
+/* Since ABI 1.4. Returns the oar_completion.index of a completed call, or OAR_ERR_ORDER if the call is pending. */
+OAR_API oar_status oar_call_index(oar_call *call, uint64_t *index);
+
 /* Cancels a call, unless it has already completed. The call fails with OAR_ERR_UNKNOWN if it may have changed something
  * or still may, and with OAR_ERR_NOT_SENT otherwise. In both cases, the cause is OAR_ERR_CANCELLED. */
 OAR_API oar_status oar_call_cancel(oar_call *call);
@@ -882,12 +950,16 @@ OAR_API oar_status oar_queue_next(oar_queue *queue, int64_t timeout, oar_complet
  * watching it before you call oar_queue_free. */
 OAR_API oar_status oar_queue_fd(oar_queue *queue, int *fd);
 
+/* Since ABI 1.4. Cancels the pending queries that have this tag, as oar_call_cancel does. Each still produces exactly one
+ * completion. Does nothing if there is no such query. Proposals and admin requests are not cancelled. */
+OAR_API oar_status oar_queue_cancel(oar_queue *queue, uint64_t tag);
+
 /* Closes the queue to new calls. Once all pending calls have completed and their completions have been retrieved,
  * oar_queue_next returns OAR_ERR_CLOSED. */
 OAR_API oar_status oar_queue_close(oar_queue *queue);
 
-/* Releases the queue. Make sure that no thread is still using completions taken from it. Completions that arrive later
- * are dropped. NULL is allowed. */
+/* Releases the queue. Make sure that no thread is still using completions taken from it. Pending queries are
+ * cancelled, and completions that arrive later are dropped. NULL is allowed. */
 OAR_API oar_status oar_queue_free(oar_queue *queue);
 
 /* ---- Work (pull) ------------------------------------------------------------------------------------------------- */
@@ -904,7 +976,7 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
  * In the comments below, names in backquotes are oar_work fields, and "return X" means "pass X as the data argument of
  * oar_work_done". */
 #define OAR_WORK_APPLY 1u             /* execute `entries`; return their results (see oar_work_done) */
-#define OAR_WORK_QUERY 2u             /* run the query in `data`; return the answer */
+#define OAR_WORK_QUERY 2u             /* run the query in `data`; return the answer, or the status OAR_ERR_NOT_YET */
 #define OAR_WORK_SNAPSHOT_PREPARE 4u  /* capture the state and keep it under this item's `id` */
 #define OAR_WORK_SNAPSHOT_WRITE 8u    /* write the state kept under the id `snapshot` to `writer` */
 #define OAR_WORK_SNAPSHOT_RELEASE 16u /* release the state kept under the id `snapshot` */
@@ -919,7 +991,8 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_WORK_SET_SCHEMA 8192u     /* `schema` is the active schema; check `flags` for OAR_SCHEMA_LEGACY */
 #define OAR_WORK_CHANGE_SCHEMA 16384u /* `schema` becomes active: set the added fields to their initial values */
 #define OAR_WORK_ADMIT 32768u         /* check the commands in `entries`; return the rejections (see oar_work_done) */
-#define OAR_WORK_ALL 65535u
+#define OAR_WORK_SYNC 65536u          /* since ABI 1.4: make every commit up to `index` survive a power failure */
+#define OAR_WORK_ALL 131071u
 #define OAR_WORK_CLOSED 0x80000000u   /* there is no more work; do not call oar_work_done for this item */
 
 #define OAR_PULL_CONCURRENT_QUERIES 1u /* queries may run on several threads while other work is in progress */
@@ -930,6 +1003,7 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_PULL_RESULTS_REPEAT 32u    /* stop the replica if a command returns a different result when replayed after a
                                         * restart (the opposite of OAR_MACHINE_RESULTS_VARY) */
 #define OAR_PULL_ADMIT 64u             /* since ABI 1.4: the state machine checks commands; enables ADMIT work */
+#define OAR_PULL_SYNC 128u             /* since ABI 1.4: enables SYNC work; see oar_state_machine.sync */
 
 /* A work item. Each field's comment begins with the OAR_WORK_ kinds that use the field. */
 typedef struct oar_work {
@@ -947,7 +1021,8 @@ typedef struct oar_work {
     oar_writer *writer;        /* SNAPSHOT_WRITE: the output stream, valid until oar_work_done */
     oar_reader *reader;        /* RESTORE: the input stream, valid until oar_work_done */
     uint64_t index;            /* EXPIRE: index of the entry that advanced cluster time.
-                                * COMMIT: the index to store, which a later LOAD must return */
+                                * COMMIT: the index to store, which a later LOAD must return
+                                * SYNC: the index to make durable */
     int64_t time;              /* EXPIRE: cluster time */
     const oar_record *records; /* COMMIT: the records to store. This and the following fields require ABI 1.2 */
     size_t record_count;
@@ -1164,6 +1239,11 @@ typedef struct oar_node_options {
     const char *tls_authorities;
     const char *const *settings; /* other keys of the configuration, each as "key=value": "log.repair=true" */
     size_t setting_count;
+    /* Since ABI 1.4. The server's name and its tags, each as "key=value"; see oar_profile. The data directory stores
+     * them. If `name` or `tags` is NULL, the stored value stays. */
+    const char *name;
+    const char *const *tags;
+    size_t tag_count;
 } oar_node_options;
 
 #define OAR_NODE_INSECURE 1u /* accept connections from other machines without TLS */
@@ -1264,6 +1344,9 @@ OAR_API oar_status oar_server_client(oar_server *server, const oar_client_option
  * timeout, consistency, max_age and min_index. */
 OAR_API oar_status oar_client_propose(oar_client *client, const oar_propose_options *options, const void *command,
                                       size_t command_len, int64_t timeout, void **result, size_t *result_len);
+OAR_API oar_status oar_client_propose_indexed(oar_client *client, const oar_propose_options *options, const void *command,
+                                              size_t command_len, int64_t timeout, void **result, size_t *result_len,
+                                              uint64_t *index); /* since ABI 1.4 */
 OAR_API oar_status oar_client_query(oar_client *client, const oar_query_options *options, const void *query,
                                     size_t query_len, int64_t timeout, void **answer, size_t *answer_len);
 OAR_API oar_status oar_client_barrier(oar_client *client, int64_t timeout);
@@ -1403,6 +1486,126 @@ OAR_API oar_status oar_client_close(oar_client *client);
 /* Closes the client if necessary, and releases the handle. NULL is allowed. */
 OAR_API oar_status oar_client_free(oar_client *client);
 
+/* ---- The feed ---------------------------------------------------------------------------------------------------- */
+
+/* Since ABI 1.4, like this whole section. A feed delivers the commands that a group's state machine has executed, in
+ * order, from a given index (see docs/feed.md). It omits retries and other entries that were not executed, so indexes
+ * have gaps. A feed that is not read holds at most two batches, and delays nothing. */
+typedef struct oar_feed_options {
+    uint32_t struct_size;
+    uint32_t flags;  /* OAR_FEED_WITH_SNAPSHOTS or 0 */
+    uint64_t group;  /* must be 0 for a client */
+    uint64_t from;   /* the first index to deliver, or OAR_FEED_NOW; 0 is the same as 1 */
+    uint64_t chain;  /* the `chain` that was saved with `from`, or 0. It detects a cluster with a different history */
+} oar_feed_options;
+
+/* Starts after the commands that have been executed when the feed reaches a server, which is before the first
+ * oar_feed_next succeeds. With OAR_FEED_WITH_SNAPSHOTS, the feed begins with the current state. */
+#define OAR_FEED_NOW (~(uint64_t)0)
+/* Delivers a snapshot instead of OAR_ERR_FEED_GONE, and after each rollback. */
+#define OAR_FEED_WITH_SNAPSHOTS 1u
+
+/* The layout of this struct will never change, because the library returns arrays of it. */
+typedef struct oar_feed_item {
+    uint64_t index;    /* this and the next two are as in oar_entry */
+    uint64_t term;
+    int64_t time;
+    const void *data;  /* the command, or a piece of a snapshot; NULL if it is empty */
+    size_t data_len;
+    uint64_t chain;    /* to resume after a COMMAND, ROLLBACK or SNAPSHOT_END, open a feed with index + 1 and this */
+    uint32_t kind;     /* an OAR_ITEM_ value */
+    uint32_t reserved;
+} oar_feed_item;
+
+#define OAR_ITEM_COMMAND 1u
+#define OAR_ITEM_ROLLBACK 2u /* the state was replaced at `index`: discard what you have derived from earlier items */
+/* A snapshot of the state after `index` arrives as BEGIN, any number of DATA items, and END. Together, their data is
+ * what the state machine's restore callback reads. If another kind of item or a second BEGIN arrives before END, the
+ * transfer has failed: discard the pieces and continue with that item. */
+#define OAR_ITEM_SNAPSHOT_BEGIN 3u
+#define OAR_ITEM_SNAPSHOT_DATA 4u
+#define OAR_ITEM_SNAPSHOT_END 5u
+
+typedef struct oar_feed_batch {
+    uint32_t struct_size;
+    uint32_t reserved;
+    const oar_feed_item *items; /* in memory, the array is directly followed by the data of all its items, in order */
+    size_t count;               /* 0 if only the position has moved */
+    size_t bytes;               /* the size of the array and the data */
+    uint64_t from;              /* this and the next are the options with which a feed resumes after this batch */
+    uint64_t chain;
+    uint64_t first;             /* after OAR_ERR_FEED_GONE: the first index that is still available */
+} oar_feed_batch;
+
+/* These functions open a feed, without waiting. A server's feed reads that server's log. A client's feed moves to
+ * another server after a failure, with no gap and no repeat. options may be NULL. Free the feed with oar_feed_free,
+ * either before or after freeing its server or client. */
+OAR_API oar_status oar_server_feed(oar_server *server, const oar_feed_options *options, oar_feed **feed);
+OAR_API oar_status oar_client_feed(oar_client *client, const oar_feed_options *options, oar_feed **feed);
+
+/* Waits for the next batch, which is valid until the next oar_feed_next or oar_feed_free call on this feed. Only one
+ * thread at a time may read a feed. After OAR_ERR_TIMEOUT, nothing is lost: call it again. These errors end the feed,
+ * and every later call repeats them:
+ *   - OAR_ERR_FEED_GONE: the reader is too late. Open a feed at batch->first, or with OAR_FEED_WITH_SNAPSHOTS.
+ *   - OAR_ERR_FEED_AHEAD, OAR_ERR_FEED_HISTORY: the position does not come from this group's history.
+ *   - OAR_ERR_CLOSED: the feed, or its server or client, was closed.
+ *   - OAR_ERR_DENIED, OAR_ERR_NO_GROUP, OAR_ERR_UNSUPPORTED and others; see the error message. */
+OAR_API oar_status oar_feed_next(oar_feed *feed, int64_t timeout, oar_feed_batch *batch);
+
+/* Returns a file descriptor for an event loop. It is readable whenever oar_feed_next would not block. The feed owns the
+ * descriptor: do not read, write or close it, and stop watching it before you call oar_feed_free. */
+OAR_API oar_status oar_feed_fd(oar_feed *feed, int *fd);
+
+/* Ends the feed, and wakes a thread that waits in oar_feed_next. The last batch stays valid. */
+OAR_API oar_status oar_feed_close(oar_feed *feed);
+
+/* Closes the feed if necessary, and releases the handle. NULL is allowed. */
+OAR_API oar_status oar_feed_free(oar_feed *feed);
+
+/* ---- Names and tags ---------------------------------------------------------------------------------------------- */
+
+/* Since ABI 1.4, like this whole section. The name and the tags of a member, such as the address of the application's
+ * own API. Set them in oar_node_options, or with the configuration keys "member.2.name" and "member.2.tags.api".
+ * The library allocates the struct and its strings in one block: release it with oar_free. */
+typedef struct oar_profile {
+    uint32_t struct_size;
+    uint32_t reserved;
+    uint64_t id;
+    const char *name;        /* empty if the member has none */
+    const char *const *tags; /* each as "key=value", sorted by key */
+    size_t tag_count;
+} oar_profile;
+
+/* These functions return the profile of a member, or of the leader if member_id is 0. A server answers from memory; a
+ * client asks the server that it is connected to. Errors include:
+ *   - OAR_ERR_NO_LEADER: member_id is 0, and the server knows no leader.
+ *   - OAR_ERR_NOT_FOUND: the server has no profile for this id. */
+OAR_API oar_status oar_server_profile(oar_server *server, uint64_t group, uint64_t member_id, oar_profile **profile);
+OAR_API oar_status oar_client_profile(oar_client *client, uint64_t member_id, int64_t timeout, oar_profile **profile);
+
+/* Returns the value of a tag, which points into the profile, or NULL if there is no such tag or an argument is NULL.
+ * May be called in a forked child. */
+OAR_API const char *oar_profile_tag(const oar_profile *profile, const char *key);
+
+/* ---- Sharing the application's port ------------------------------------------------------------------------------ */
+
+/* Since ABI 1.4, like this whole section. With OAR_SERVER_SHARED_PORT, the application accepts every connection, reads
+ * or peeks at its first bytes, and passes those of oarlock to the server (see docs/moving-in.md). */
+#define OAR_OWNER_UNDECIDED 0u   /* more bytes are needed */
+#define OAR_OWNER_OARLOCK 1u
+#define OAR_OWNER_APPLICATION 2u
+#define OAR_HEAD_BYTES_MAX 16389u /* this many bytes always decide */
+
+/* Sets *owner to the OAR_OWNER_ value of a connection that begins with these bytes. It also recognizes oarlock's TLS
+ * connections, before their handshake. */
+OAR_API oar_status oar_recognize(const void *head, size_t head_len, uint32_t *owner);
+
+/* Passes an accepted SOCK_STREAM socket to a server, without waiting. `head` holds the bytes that you have already read
+ * from it, if any. The library duplicates the descriptor and makes it non-blocking: close yours afterwards, whatever the
+ * status, but do not call shutdown() on it. A connection that arrives while the server is not running may be closed;
+ * its peer tries again. Returns OAR_ERR_ORDER if the server was opened without OAR_SERVER_SHARED_PORT. */
+OAR_API oar_status oar_server_accept(oar_server *server, int fd, const void *head, size_t head_len);
+
 /* ---- Events ------------------------------------------------------------------------------------------------------ */
 
 /* All event kinds, as X(name, number, text). See oar_event for the fields that each kind uses. The less obvious kinds:
@@ -1411,7 +1614,8 @@ OAR_API oar_status oar_client_free(oar_client *client);
  *   - FENCED: the replica has stopped after a failure.
  *   - SET_BACK: the state was rolled back to a backup.
  *   - DIFFERENCE, QUARANTINE: replicas differ, or this replica is quarantined. If `text` is empty, that has ended.
- *   - UPGRADE: the group was finalized, or activated a version or a schema; see oar_group_info.version. */
+ *   - UPGRADE: the group was finalized, or activated a version or a schema; see oar_group_info.version.
+ *   - PROFILE: the name or the tags of a member have changed; see oar_server_profile. */
 #define OAR_EVENT_LIST(X)                                                                                              \
     X(OAR_EVENT_LOG, 1, "log")                                                                                         \
     X(OAR_EVENT_ROLE, 2, "role")                                                                                       \
@@ -1433,7 +1637,8 @@ OAR_API oar_status oar_client_free(oar_client *client);
     X(OAR_EVENT_SET_BACK, 18, "set back to a backup")                                                                  \
     X(OAR_EVENT_DIFFERENCE, 19, "difference")                                                                          \
     X(OAR_EVENT_QUARANTINE, 20, "quarantine")                                                                          \
-    X(OAR_EVENT_UPGRADE, 21, "upgrade")
+    X(OAR_EVENT_UPGRADE, 21, "upgrade")                                                                                \
+    X(OAR_EVENT_PROFILE, 22, "profile")
 
 enum oar_event_number {
 #define OAR_EVENT_MEMBER_(name, number, text) name = number,
@@ -1750,7 +1955,7 @@ OAR_API oar_status oar_cluster_free(oar_cluster *cluster);
  * OAR_ERR_ARGUMENT if the state machine lacks snapshot_write and restore.
  *
  * If a callback returns OAR_ERR_CANCELLED, the check stops and returns that status. If a callback returns any other
- * error, the check fails. The exception is the query callback, which may reject a query. */
+ * error, the check fails. The exception is the query callback, which may reject a query or return OAR_ERR_NOT_YET. */
 
 /* Generates a command or a query, and writes it to `made` with oar_buf_append. The output must depend only on `random`,
  * so that a check can be reproduced from its seed: do not use rand(), a clock or a static variable. If the generator
