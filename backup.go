@@ -8,6 +8,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/server"
 )
 
 // Backup writes a backup of the cluster to a writer. The backup contains all writes acknowledged before the call. The
@@ -31,6 +32,16 @@ func (n *Node) BackupFile(ctx context.Context, path string, o BackupOptions) (ba
 		return backup.Info{}, withGroupAdvice(err)
 	}
 	return n.Client().BackupFile(ctx, path, o)
+}
+
+// MachineBackupOptions configures BackupMachine. The zero value suits most callers.
+type MachineBackupOptions = server.MachineBackupOptions
+
+// BackupMachine writes the state of a state machine to a new backup file. This is how existing data enters a cluster: fill
+// a machine that no node uses, call BackupMachine, and pass the file to Restore with a new, empty machine. The file appears
+// only when it is complete, verified and durable. See docs/moving-in.md.
+func BackupMachine(ctx context.Context, path string, machine StateMachine, o MachineBackupOptions) (backup.Info, error) {
+	return server.BackupMachine(ctx, path, machine, o)
 }
 
 // Restore starts the first server of a new cluster from a backup file; the other servers then call Join. Use a new

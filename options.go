@@ -2,7 +2,9 @@ package oarlock
 
 import (
 	"cmp"
+	"context"
 	"log/slog"
+	"net"
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
@@ -19,10 +21,22 @@ type Options struct {
 	Machine StateMachine // each node needs a new instance
 
 	Listen        string       // address to listen on, if different from Address
-	ClientAddress string       // host:port where clients connect instead of Address; required with TLS
+	ClientAddress string       // host:port where clients connect instead of Address; with TLS, required unless Listener is set
 	TLS           TLS          // the zero value means plain TCP
 	Insecure      bool         // accept connections from other machines without TLS
 	Logger        *slog.Logger // slog.Default() if nil; slog.New(slog.DiscardHandler) silences it
+
+	// Name and Tags describe this server to all members and clients; see Status.Profiles. Together they may have 1,024
+	// bytes. If Name is empty or Tags is nil, the value from the cluster file or from the previous start applies.
+	Name string
+	Tags map[string]string
+
+	// Listener replaces the node's own listener on Address; package sharedport splits one off the application's port.
+	// The node never closes it, so it can serve the next start too. Until you close it, connections that arrive while
+	// no node uses it are closed. Dial replaces TCP for all of the node's connections to other servers, and must return
+	// when ctx is done. The node adds TLS to both, if configured.
+	Listener net.Listener
+	Dial     func(ctx context.Context, address string) (net.Conn, error)
 
 	// ReplaceDisk lets Join create a new store even though the cluster already has a member with this id and a
 	// different store. Set it only if the old disk is lost, not if it is merely unmounted: the old store must never be
@@ -62,6 +76,7 @@ func (o Options) forLaunch() launch.Options {
 	return launch.Options{
 		Cluster: o.Cluster, ID: o.ID, Dir: o.Dir, Address: o.Address, Listen: o.Listen, ClientAddress: o.ClientAddress,
 		TLS: config.TLS(o.TLS), Insecure: o.Insecure, ReplaceDisk: o.ReplaceDisk, Settings: o.Settings, Base: o.file, ReuseMachine: true,
+		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial,
 		Node: node.Options{Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly},
 	}
 }

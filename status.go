@@ -23,7 +23,13 @@ type Status struct {
 	Finalized   bool   `json:"finalized"`   // see UpgradeFinalize
 	Held        bool   `json:"held"`        // see UpgradeHold
 	Quarantined bool   `json:"quarantined"` // this node's state differs from the majority's, so it serves no reads
+
+	// Profiles has the members' names and tags. Profiles[Leader].Tags are the leader's, or nil if they are not known.
+	Profiles map[ServerID]Profile `json:"profiles,omitempty" msgpack:",omitempty"`
 }
+
+// A Profile holds the Name and the Tags that a member has set in its Options or its cluster file.
+type Profile = server.Profile
 
 // Status returns this node's current view of the cluster. It does not block.
 func (n *Node) Status() Status {
@@ -36,6 +42,9 @@ func (n *Node) Status() Status {
 	s.Version, s.Finalized, s.Held, s.Quarantined = g.Upgrade.Version, g.Upgrade.Finalized, g.Upgrade.Held, g.Checks.Quarantined
 	for _, m := range g.Membership.Members() {
 		s.Members[m.ID] = m.Address
+	}
+	if profiles := n.Server().Profiles(raft.DefaultGroup); len(profiles) > 0 {
+		s.Profiles = profiles
 	}
 	if n.node.Repairing() {
 		s.Role = "repairing"
@@ -63,8 +72,9 @@ func roleName(id ServerID, g server.GroupStatus) string {
 	return "follower"
 }
 
-// Watch returns a channel that receives the current Status, then a new one whenever the leader, members, version or
-// health change. A slow reader gets only the latest Status. The channel is closed when ctx is done or the node stops.
+// Watch returns a channel that receives the current Status, then a new one whenever the leader, members, profiles,
+// version or health change. A slow reader gets only the latest Status. The channel is closed when ctx is done or the
+// node stops.
 func (n *Node) Watch(ctx context.Context) <-chan Status {
 	out := make(chan Status)
 	changes := n.node.Changes(ctx)

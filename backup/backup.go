@@ -89,6 +89,7 @@ type descriptionFrame struct {
 	Last        uint64     `msgpack:"last"`
 	Times       [][2]int64 `msgpack:"times,omitempty"`   // index, and nanoseconds since 1970, UTC
 	Moments     []byte     `msgpack:"moments,omitempty"` // see EncodeMoments; replaces Times for the readers that know it
+	Padding     []byte     `msgpack:"padding,omitempty"` // fills the space that CreateFileFromState has reserved
 }
 
 // endFrame is the body of the last frame.
@@ -96,13 +97,15 @@ type endFrame struct {
 	Checksum uint32 `msgpack:"checksum"` // the checksum over the checksums of all earlier frames
 }
 
-func (i Info) encode() ([]byte, error) {
+func (i Info) encode() ([]byte, error) { return wire.EncodeClientValue(i.description()) }
+
+func (i Info) description() descriptionFrame {
 	times, moments := encodeTimes(i.Moments)
-	return wire.EncodeClientValue(descriptionFrame{
+	return descriptionFrame{
 		Cluster: i.Cluster[:], Server: uint64(i.Server), Taken: i.Taken.UnixNano(), Application: i.Application,
 		Version: i.Version, Snapshot: wire.AppendSnapshotMeta(nil, i.Snapshot), Last: uint64(i.Last),
 		Times: times, Moments: moments, Unnamed: i.Unnamed, History: i.History,
-	})
+	}
 }
 
 func decodeInfo(body []byte) (Info, error) {

@@ -31,7 +31,13 @@ type Status struct {
 	Stopping bool
 	// Version is the oarlock version that the server runs, or empty if that version is too old to report it.
 	Version string
+	// Profiles has the names and tags of the server and of the members of Groups; that of the leader is
+	// Profiles[Groups[0].Leader]. Members that have announced none are left out. Servers older than 0.3.0 report none.
+	Profiles map[raft.ServerID]Profile `json:",omitempty" msgpack:",omitempty"`
 }
+
+// Profile is the name and the tags that a member announces. See server.Profile.
+type Profile = wire.Profile
 
 // GroupStatus is what one server knows about one group. On a server that is not the leader, it may be out of date.
 type GroupStatus struct {
@@ -150,6 +156,12 @@ func parseStatus(raw []byte) (Status, error) {
 	copy(s.Store[:], answer.Store)
 	for _, id := range answer.Unopened {
 		s.UnopenedGroups = append(s.UnopenedGroups, raft.GroupID(id))
+	}
+	if len(answer.Profiles) > 0 {
+		s.Profiles = make(map[raft.ServerID]Profile)
+	}
+	for _, p := range answer.Profiles {
+		s.Profiles[raft.ServerID(p.ID)] = p.Profile
 	}
 	for _, g := range answer.Groups {
 		status, err := groupStatus(g)

@@ -43,7 +43,8 @@ type Config struct {
 	path  string         // The path of the file; empty if the Config did not come from one.
 	lines map[string]int // The line on which each key is set; 0 if it was set with Set.
 
-	pod podState
+	pod      podState
+	profiles map[raft.ServerID]Profile // Neither this map nor its tags are ever modified.
 
 	database dblog.Opener // If nil, log.kind selects the log.
 	network  Network      // If nil, connections use TCP.
@@ -58,7 +59,7 @@ type Member struct {
 	// Listen is the address that the server listens on, if it differs from Address.
 	Listen string
 	// ClientAddress is the host and port at which clients reach this server. If it is empty, clients use Address. With
-	// TLS, clients can connect only if ClientAddress is set.
+	// TLS, clients can connect only if ClientAddress is set; it may be equal to Address.
 	ClientAddress string
 	// Data is the data directory. A relative path is resolved against the directory of the configuration file.
 	Data string

@@ -115,14 +115,18 @@ var settings = []setting{
 	{name: "pod.listen", kind: Text, doc: "The local address to bind to. Its host also applies to `client_address`. `OARLOCK_LISTEN` overrides this key.", field: func(c *Config) any { return &c.Pod.Listen }},
 	{name: "pod.client_address", kind: Text, doc: "The host and port that clients use to connect to a pod. It must contain `{name}` or `{id}`. Required with TLS.", field: func(c *Config) any { return &c.Pod.ClientAddress }},
 	{name: "pod.join", kind: Text, doc: "A client address of any running server, such as a Service. A pod with an empty volume looks for the cluster there and at the first three pods. `OARLOCK_CLUSTER` overrides this key.", field: func(c *Config) any { return &c.Pod.Join }},
+	{name: "pod.name", kind: Text, doc: "Like `member.name`. It must contain `{name}` or `{id}`."},
+	{name: "pod.tags", kind: Text, doc: "Like `member.tags`. `{name}` and `{id}` are replaced in the values."},
 
 	{name: "member.id", kind: Count, doc: "The server id, an integer of 1 or more. **Never reuse an id for a different server.**"},
 	{name: "member.address", kind: Text, doc: "The host and port that other servers use to connect to this server.", memberField: func(m *Member) any { return &m.Address }},
 	{name: "member.listen", kind: Text, doc: "The local address to bind to, if different from `address`; for example, `\"0.0.0.0:7101\"` in a container.", memberField: func(m *Member) any { return &m.Listen }},
-	{name: "member.client_address", kind: Text, doc: "The host and port that clients use to connect to this server. If this key is not set, clients use `address`, which works only without TLS.", memberField: func(m *Member) any { return &m.ClientAddress }},
+	{name: "member.client_address", kind: Text, doc: "The host and port that clients use to connect to this server. If this key is not set, clients use `address`, which works only without TLS. To serve clients and servers on one port with TLS, set it to the value of `address`.", memberField: func(m *Member) any { return &m.ClientAddress }},
 	{name: "member.data", kind: Text, doc: "The data directory. A relative path is resolved against the directory of the configuration file.", memberField: func(m *Member) any { return &m.Data }},
 	{name: "member.founder", kind: Flag, doc: "`true` for the initial members of the cluster, `false` for a server that was added later.", memberField: func(m *Member) any { return &m.Founder }},
 	{name: "member.priority", kind: Count, allowsZero: true, doc: "Leadership priority, from 0 to 255. A leader transfers leadership to a voter with a higher priority once that voter has caught up. Priority does not affect elections.", memberField: func(m *Member) any { return &m.Priority }},
+	{name: "member.name", kind: Text, doc: "A [name](moving-in.md#names-and-tags) for the server, which all members and clients can read."},
+	{name: "member.tags", kind: Text, doc: "A table of strings that all members and clients can read, such as `{ api = \"10.0.0.7:8080\" }`."},
 }
 
 var settingsByName = func() map[string]setting {
@@ -174,6 +178,9 @@ func (c *Config) Set(key, value string) error {
 
 // set implements Set. It returns an error message, or "" on success.
 func (c *Config) set(key, value string) (wrong string) {
+	if k, ok := parseProfileKey(key); ok {
+		return c.setProfile(k, value)
+	}
 	members := len(c.Members)
 	s, target, wrong := c.findField(key, true)
 	if wrong == "" {
@@ -187,6 +194,9 @@ func (c *Config) set(key, value string) (wrong string) {
 
 // Value returns the value of a setting, as text that Set accepts.
 func (c *Config) Value(key string) (string, error) {
+	if k, ok := parseProfileKey(key); ok {
+		return c.profileValue(k)
+	}
 	s, target, wrong := c.findField(key, false)
 	if wrong != "" {
 		return "", &Error{Key: key, Text: wrong}

@@ -93,7 +93,7 @@ func (c *Config) collectPairs(content []byte) (top []keyValue, members []memberT
 		key, offset := joinKey(node.Key())
 		switch node.Kind {
 		case unstable.Table:
-			table, inMember = key+".", false
+			table, inMember = key+".", key == "member.tags" && len(members) > 0
 		case unstable.ArrayTable:
 			table, inMember = key+".", true
 			if key != "member" {
@@ -232,6 +232,9 @@ func memberKey(id raft.ServerID, name string) string {
 
 // setFromFile checks the type of a value and then sets the key. It returns an error message, or "" on success.
 func (c *Config) setFromFile(key string, p keyValue) (wrong string) {
+	if k, ok := parseProfileKey(key); ok {
+		return c.setProfileFromFile(key, k, p)
+	}
 	s, _, wrong := c.findField(key, true)
 	if wrong != "" {
 		return wrong

@@ -24,7 +24,7 @@ const (
 // Validate automatically; call it yourself after Set.
 func (c *Config) Validate() error {
 	return errors.Join(errors.Join(c.checkRanges()...), errors.Join(c.checkConflicts()...), errors.Join(c.checkMembers()...), errors.Join(c.checkSecurity()...), errors.Join(c.checkRights()...),
-		c.checkArchive(), c.checkPod(), c.checkMetrics(), c.checkLogging())
+		errors.Join(c.checkProfiles()...), c.checkArchive(), c.checkPod(), c.checkMetrics(), c.checkLogging())
 }
 
 // invalid returns an *Error that blames a key of this configuration.
@@ -160,7 +160,7 @@ func (c *Config) checkAddresses(m Member, owners map[string]string) []error {
 	}{
 		{name: "address", value: m.Address, mine: true},
 		{name: "listen", value: m.Listen, optional: true, wildcard: true},
-		{name: "client_address", value: m.ClientAddress, optional: true, wildcard: true, mine: true},
+		{name: "client_address", value: m.ClientAddress, optional: true, wildcard: true, mine: m.ClientAddress != m.Address},
 	} {
 		key := memberKey(m.ID, a.name)
 		if a.value == "" {

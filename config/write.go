@@ -81,6 +81,7 @@ func (c *Config) Encode(w io.Writer) error {
 		}
 		fmt.Fprintf(&b, "%s%s = %s\n", mark, key, tomlLiteral(s.kind, value))
 	}
+	c.encodeProfile(&b, podProfile) // [pod] is the last table.
 	for i := range c.Members {
 		if !c.inPod() { // A pod finds the members on its volume.
 			c.encodeMember(&b, i)
@@ -150,6 +151,7 @@ func (c *Config) encodeMember(b *strings.Builder, i int) {
 			fmt.Fprintf(b, "%s = %s\n", strings.TrimPrefix(s.name, "member."), tomlLiteral(s.kind, value))
 		}
 	}
+	c.encodeProfile(b, c.Members[i].ID)
 }
 
 // tomlLiteral formats a value as TOML.

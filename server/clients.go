@@ -180,6 +180,7 @@ func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
 	if id != 0 && len(st.Groups) == 0 {
 		return st, fmt.Errorf("%w: %d", ErrNoGroup, id)
 	}
+	st.Profiles = b.clientProfiles(st.Groups)
 	return st, nil
 }
 

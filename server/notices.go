@@ -22,6 +22,7 @@ const (
 	topicLastBackup     noticeTopic = 24 // a backupMark
 	topicSurvey         noticeTopic = 32 // a wire.SurveyRequest; the server handles it, not the replica
 	topicReport         noticeTopic = 33 // a wire.SurveyResponse; likewise
+	topicProfile        noticeTopic = 40 // a profileNotice; likewise
 )
 
 // sendNotice sends a notice to the server with the id and the store of `to`.

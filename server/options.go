@@ -27,6 +27,9 @@ type Options struct {
 	// The map may be nil.
 	Addresses map[raft.ServerID]string
 
+	// Profile is the name and the tags that this server announces to the others. See Server.Profiles.
+	Profile Profile
+
 	// Group is the group to open at startup. If Group.ID is 0, no group is opened. Use OpenGroup to add more groups.
 	Group GroupOptions
 	// AdmitGroup, if not nil, is called before each group is opened. If it returns an error, Open or OpenGroup fails
@@ -235,6 +238,9 @@ func (o Options) Validate() error {
 	if o.InflightMessagesMax < 1 || o.TailBytesMax < 0 || o.Workers < 0 || o.CloseTimeout < 0 {
 		return fmt.Errorf("server: InflightMessagesMax (%d) must be positive; TailBytesMax (%d), Workers (%d) and CloseTimeout (%v) must not be negative",
 			o.InflightMessagesMax, o.TailBytesMax, o.Workers, o.CloseTimeout)
+	}
+	if err := o.Profile.Validate(); err != nil {
+		return fmt.Errorf("server: Options.Profile: %w", err)
 	}
 	if err := o.Clients.Validate(); err != nil {
 		return err

@@ -55,6 +55,7 @@ type Server struct {
 	hub        eventHub
 	expiries   expiries
 	surveys    surveyState
+	profiles   profileState
 	stacks     stackSampler
 	callPool   sync.Pool
 	loggerDone chan struct{}
@@ -106,6 +107,7 @@ func Open(o Options) (*Server, error) {
 		s.hub.add(o.Subscription)
 	}
 	s.startLogger()
+	s.loadProfiles()
 	if err := s.options.Transport.Start(peerHandler{s}); err != nil {
 		return nil, errors.Join(fmt.Errorf("server: %w", err), s.close(false, false))
 	}
@@ -282,6 +284,7 @@ func (s *Server) updateTransportPeers() {
 	})
 	if !slices.Equal(peers, s.peers) {
 		s.peers = peers
+		s.profiles.table.setMembers(slices.Clone(peers))
 		s.options.Transport.SetPeers(peers)
 	}
 }
@@ -304,12 +307,18 @@ func (s *Server) Receive(messages []raft.Message) {
 			s.handleSurveyNotice(&messages[i])
 			continue
 		}
+		if isProfileNotice(&messages[i]) {
+			s.handleProfileNotice(&messages[i])
+			continue
+		}
 		g := s.group(messages[i].Group)
 		if g == nil {
 			s.strayMessages.Add(1)
 			continue
 		}
-		if last != nil && last != g {
+		if last == nil {
+			s.offerProfiles(&messages[i])
+		} else if last != g {
 			last.wake()
 		}
 		last = g

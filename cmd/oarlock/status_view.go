@@ -16,6 +16,7 @@ import (
 // statusJSONHelp is the help text for the fields of statusView.
 const statusJSONHelp = "--json prints an object with the list \"servers\". Each server has:\n\n" +
 	"  id, address   the server's id and client address, from CONFIG\n" +
+	"  name, tags    what the server has announced, also if it is down; absent if there is nothing\n" +
 	"  error         why the server does not answer; empty if it does\n" +
 	"  store         the id of the store that the server runs on\n" +
 	"  stopping      true: the server is shutting down\n" +
@@ -49,6 +50,7 @@ type serverView struct {
 	Address string        `json:"address"` // the client address
 	Error   string        `json:"error"`   // why the server does not answer; empty if it does
 	Store   string        `json:"store"`
+	client.Profile
 	// Stopping is true while the server shuts down.
 	Stopping bool        `json:"stopping"`
 	Version  string      `json:"version"` // empty if the server is too old to report it
@@ -86,7 +88,7 @@ func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) st
 	view := statusView{Servers: []serverView{}}
 	memberOf := groupsByMember(answers)
 	for _, a := range answers {
-		s := serverView{ID: a.id, Address: a.address, Groups: []groupView{}}
+		s := serverView{ID: a.id, Address: a.address, Profile: profileOf(a, answers), Groups: []groupView{}}
 		if a.err != nil {
 			s.Error = a.err.Error()
 			view.Servers = append(view.Servers, s)
@@ -186,5 +188,8 @@ func (v statusView) print() error {
 			printEmptyRow(id, "not open: the application must open this group after every start")
 		}
 	}
-	return w.Flush()
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	return v.printProfiles()
 }

@@ -77,6 +77,6 @@ func requireClientAddress(conf *config.Config) error {
 		return nil
 	}
 	const text = "is missing: with [tls], clients can connect only to this address; add client_address = " +
-		"\"HOST:PORT\" to each [[member]], with a separate port"
+		"\"HOST:PORT\" to each [[member]], with a separate port or equal to address"
 	return withCode(exitUsage, &config.Error{File: conf.Path(), Key: "member.client_address", Text: text})
 }

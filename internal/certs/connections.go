@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -98,6 +99,7 @@ func (f *Files) Over(plain Dial) Dial {
 // revoked may be nil.
 func dialTLS(ctx context.Context, dial Dial, address string, settings *tls.Config, revoked *revocations) (_ net.Conn, err error) {
 	settings = settings.Clone()
+	settings.NextProtos = []string{wire.ALPN}
 	if settings.ServerName, _, err = net.SplitHostPort(address); err != nil {
 		return nil, err
 	}
@@ -134,6 +136,29 @@ func PresentsServerCertificate(ctx context.Context, dial Dial, address string, c
 		_ = conn.Close() // No data was sent, so a failed close loses nothing.
 	}
 	return presented
+}
+
+// RequireServer returns an error unless a connection of Listen comes from one of the cluster's servers.
+func (f *Files) RequireServer(conn net.Conn) error {
+	secure := findTLS(conn)
+	if secure == nil {
+		return errors.New("the connection does not use TLS")
+	}
+	return verifyPeer(secure.ConnectionState(), f.owner.Cluster)
+}
+
+// findTLS returns the outermost TLS layer of a connection, or nil. The transport wraps the connections of clients.
+func findTLS(conn net.Conn) *tls.Conn {
+	for {
+		switch c := conn.(type) {
+		case *tls.Conn:
+			return c
+		case interface{ NetConn() net.Conn }:
+			conn = c.NetConn()
+		default:
+			return nil
+		}
+	}
 }
 
 // verifyPeer returns an error unless the peer has presented the certificate of one of the cluster's servers.

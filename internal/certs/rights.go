@@ -1,7 +1,6 @@
 package certs
 
 import (
-	"crypto/tls"
 	"crypto/x509"
 	"net"
 	"slices"
@@ -23,8 +22,8 @@ type Authorizer struct {
 // Authorize implements server.Authorizer. Rights can only be configured together with TLS, so a connection without TLS
 // comes from the server's own process and has full access.
 func (a *Authorizer) Authorize(conn net.Conn) server.Client {
-	secure, ok := conn.(*tls.Conn)
-	if !ok {
+	secure := findTLS(conn)
+	if secure == nil {
 		return server.Client{Right: server.RightAdmin}
 	}
 	chain := secure.ConnectionState().PeerCertificates

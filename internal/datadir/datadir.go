@@ -26,6 +26,7 @@ const (
 	ClusterFileName = "cluster.toml" // the configuration of a server that was created in code
 	TimesName       = "times"        // see CommitTimes
 	PeersName       = "peers"        // client addresses of members that the configuration does not list
+	ProfileName     = "profile"      // the name and the tags of a server that was created in code
 	JoinedName      = "joined"       // the store must never bootstrap a group
 	JoiningName     = "joining"      // the server has asked to be added in code, and has not been a voter yet
 	GroupsName      = "groups"       // the store has several groups

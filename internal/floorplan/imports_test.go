@@ -39,6 +39,7 @@ var plan = []importRule{
 	{path: "internal/pebblefence", floor: 3, may: []string{"persistentlog", "internal/storedir"}},
 	{path: "internal/storetest", floor: 3, may: []string{"raft", "persistentlog", "internal/storedir"}},
 	{path: "internal/panics", floor: 2, may: []string{"statemachine"}},
+	{path: "sharedport", floor: 3, may: []string{"internal/wire", "internal/descriptors"}},
 	{path: "backup", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "persistentlog/logtest", floor: 3, may: []string{"raft", "persistentlog", "internal/wire"}, never: []string{"testing"}},
 	{path: "persistentlog/dblog/dbtest", floor: 3, never: []string{"testing"}, may: []string{
@@ -79,11 +80,11 @@ var plan = []importRule{
 	{path: "internal/health", floor: 5, may: []string{"server", "raft", "internal/wire"}},
 	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health", "internal/wire"}},
 	{path: "internal/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/storefile", "internal/smallfile"}},
-	{path: "internal/certs", floor: 5, may: []string{"raft", "server", "internal/units", "internal/smallfile"}},
+	{path: "internal/certs", floor: 5, may: []string{"raft", "server", "internal/wire", "internal/units", "internal/smallfile"}},
 	{path: "internal/node", floor: 5, may: []string{
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
 		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health", "internal/loglevels",
-		"internal/appname",
+		"internal/appname", "internal/descriptors", "sharedport",
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{
@@ -105,7 +106,7 @@ var plan = []importRule{
 	{path: "capi/...", floor: 6, may: []string{"..."}},
 	{path: "cmd/...", floor: 6, may: []string{"..."}},
 	{path: "examples/...", floor: 6, may: []string{
-		".", "backup", "examples/internal/...",
+		".", "backup", "sharedport", "examples/internal/...",
 		"raft", "statemachine/...", "persistentlog/...", "transport/...", "server", "server/servertest", "client", "sim", "config",
 	}},
 	{path: "internal/compat", floor: 6},

@@ -33,7 +33,7 @@ func Start(o Options) (*node.Node, error) {
 }
 
 func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error) {
-	spec, err := c.InternalSpec(o.ID)
+	spec, err := o.spec(c)
 	if err != nil {
 		return nil, err
 	}
@@ -43,10 +43,18 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 	if o.ReuseMachine && o.Node.Renew == nil && c.Log.Repair {
 		o.Node.Renew = node.RenewFromSnapshot(o.Node.Machine)
 	}
-	if o.Prepare != nil {
+	profile, err := o.profile(c, spec.Self.ID)
+	if err != nil {
+		return nil, err
+	}
+	if o.Node.Profile = &profile; o.Prepare != nil {
 		o.Prepare(c, &o.Node)
 	}
-	return node.Start(spec, o.Node, addresses...)
+	n, err := node.Start(spec, o.Node, addresses...)
+	if err == nil && c.Log.Kind != config.LogMemory {
+		n.Server().SetProblem("profile", o.saveProfile(profile)) // A server with a full disk must be able to start.
+	}
+	return n, err
 }
 
 // Create formats and starts an initial member of a new cluster. After a failure, either Create can be repeated or the
@@ -64,7 +72,7 @@ func Create(o Options, members ...raft.Member) (*node.Node, error) {
 	} else if formatted {
 		return nil, fmt.Errorf("%w: %s: call Start to use the existing store", persistentlog.ErrFormatted, filepath.Clean(o.Dir))
 	}
-	spec, err := c.InternalSpec(o.ID)
+	spec, err := o.spec(c)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +165,7 @@ func (o Options) formatForJoin(ctx context.Context, addresses []string) (*config
 	if err != nil {
 		return nil, err
 	}
-	spec, err := alone.InternalSpec(o.ID)
+	spec, err := o.spec(alone)
 	if err != nil {
 		return nil, err
 	}

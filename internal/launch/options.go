@@ -5,11 +5,13 @@ package launch
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io/fs"
 	"maps"
+	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -30,6 +32,10 @@ type Options struct {
 	TLS                                 config.TLS
 	Insecure, ReplaceDisk               bool
 	Settings                            map[string]string
+	Name                                string
+	Tags                                map[string]string
+	Listener                            net.Listener
+	Dial                                func(ctx context.Context, address string) (net.Conn, error)
 
 	// Base supplies all other settings. If it is nil, they come from the defaults or from the data directory.
 	Base *config.Config
@@ -85,7 +91,7 @@ func (o Options) validate(creates bool) error {
 	case creates && o.Address == "":
 		return missing("Address")
 	}
-	return nil
+	return o.checkProfile()
 }
 
 // checkInitialMembers requires that the list includes this server, because it must be the same on all initial members.
@@ -176,7 +182,11 @@ func (o Options) apply(c *config.Config) error {
 			return fmt.Errorf("oarlock: Options.Settings: %w", err)
 		}
 	}
-	return c.Validate()
+	// Set may have moved the members.
+	if m := &c.Members[at]; o.Listener != nil && c.TLS.Enabled() && m.ClientAddress == "" {
+		m.ClientAddress = m.Address
+	}
+	return errors.Join(c.Validate(), o.checkListener(c))
 }
 
 // absolutePaths makes the paths absolute. The configuration file would resolve relative ones against the data directory.

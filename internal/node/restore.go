@@ -35,6 +35,7 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (info backup.Info, err e
 	if err != nil {
 		return info, err
 	}
+	r.DefaultLimits(s.Server.Group.Limits)
 	if !o.UntilTime.IsZero() {
 		if o.Until, err = r.Info().IndexAt(o.UntilTime); err != nil {
 			return info, err

@@ -25,6 +25,8 @@ import (
 type Options struct {
 	Machine statemachine.StateMachine
 	Logger  *slog.Logger // nil discards the log
+	// Profile replaces the name and the tags in the Spec. It may be nil.
+	Profile *server.Profile
 	// Tune adjusts the server's options before every start, including the restart after a repair. It may be nil.
 	Tune func(*server.Options)
 
@@ -131,6 +133,9 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 func (s *Spec) serverOptions(o Options, logger *slog.Logger) (server.Options, error) {
 	options := s.Server
 	options.Group.StateMachine = o.Machine
+	if o.Profile != nil {
+		options.Profile = *o.Profile
+	}
 	joined, err := s.Self.Dir.Joined()
 	if joined {
 		options.Group.Founders = nil
@@ -215,6 +220,9 @@ func (s *Server) startTasks(options server.Options) context.Context {
 	})
 	if s.clientListener != nil {
 		s.tasks.Go(s.acceptClients)
+	}
+	if s.spec.lent != nil {
+		s.spec.lent.reportFailure(func(err error) { s.SetProblem("listener", err) })
 	}
 	if s.spec.Monitor != nil {
 		// A monitoring port that cannot be opened is a problem, but no reason to stop the server.

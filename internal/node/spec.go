@@ -32,7 +32,8 @@ type Spec struct {
 	Server server.Options
 	Log    LogSpec
 
-	Network Network // nil means TCP
+	Network Network       // nil means TCP
+	lent    *lentListener // replaces the Network's listener for the peer address; see UsePort
 	// ServerTLS and ClientTLS read the member's TLS files for use as a server and as a client. Both are nil without TLS.
 	ServerTLS, ClientTLS func() (*certs.Files, error)
 	// Monitor opens the monitoring port of a running server. It may be nil.
@@ -55,7 +56,7 @@ type Member struct {
 	ID            raft.ServerID
 	Address       string // where other servers reach this one
 	Listen        string // empty means Address
-	ClientAddress string // empty means that clients use Address
+	ClientAddress string // empty means that clients use Address, which TLS allows only if both are equal
 	ClientListen  string // empty means ClientAddress
 	Dir           datadir.Dir
 }

@@ -59,18 +59,22 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 		}
 		s.certificates = &certs.Watcher{Files: files, Logger: s.logger}
 	}
+	settings, onePort := files.ForServers(), spec.Self.ClientAddress == spec.Self.Address
+	if files != nil && onePort { // The handshake then accepts every client, so the transport must check for a server.
+		settings, options.Clients, options.AdmitServer = files.ForClients(), s.serveClient, files.RequireServer
+	}
 	if files != nil || spec.Network != nil {
 		options.Dial = files.Over(spec.network().Dial)
 	}
 	if own, ok := spec.Network.(Listening); ok {
 		options.Dial = own.DialFunc
 	}
-	if options.Listener, err = s.listen(cmp.Or(spec.Self.Listen, spec.Self.Address), files, files.ForServers()); err != nil {
+	if options.Listener, err = s.listen(spec.lent, cmp.Or(spec.Self.Listen, spec.Self.Address), files, settings); err != nil {
 		return nil, err
 	}
-	if spec.Self.ClientAddress != "" {
+	if spec.Self.ClientAddress != "" && !onePort {
 		address := cmp.Or(spec.Self.ClientListen, spec.Self.ClientAddress)
-		if s.clientListener, err = s.listen(address, files, files.ForClients()); err != nil {
+		if s.clientListener, err = s.listen(nil, address, files, files.ForClients()); err != nil {
 			return nil, err
 		}
 	}
@@ -91,8 +95,13 @@ func (s *Server) openTransport(log persistentlog.PersistentLog, logger *slog.Log
 	return book, nil
 }
 
-func (s *Server) listen(address string, files *certs.Files, settings *tls.Config) (net.Listener, error) {
-	listener, err := s.spec.network().Listen(address)
+// listen opens a listener on address, unless the program has lent one.
+func (s *Server) listen(lent *lentListener, address string, files *certs.Files, settings *tls.Config) (listener net.Listener, err error) {
+	if lent != nil {
+		listener, err = lent.borrow()
+	} else {
+		listener, err = s.spec.network().Listen(address)
+	}
 	if err != nil {
 		return nil, fmt.Errorf("server %d: %w", s.spec.Self.ID, err)
 	}

@@ -50,6 +50,8 @@ type ClientStatus struct {
 	Stopping bool     `msgpack:"stopping,omitempty"` // shutting down, but serving until another server can lead
 	// Unopened lists the groups that are in the server's store but not open; omitted if empty, and by old servers.
 	Unopened []uint64 `msgpack:"unopened,omitempty"`
+	// Profiles has the names and tags of this server and of the members of Groups; omitted if empty, and by old servers.
+	Profiles []ClientProfile `msgpack:"profiles,omitempty"`
 }
 
 // ClientGroup is one replica's part of ClientStatus.

@@ -135,6 +135,11 @@ func (t *Transport) acceptHandshake(conn net.Conn, first []byte) (*inboundConn, 
 	if string(magic) != wire.PeerMagic {
 		return nil, fmt.Errorf("%w: the first bytes, % x, are not a server's handshake", wire.ErrMalformed, magic)
 	}
+	if admit := t.options.AdmitServer; admit != nil {
+		if err := admit(conn); err != nil {
+			return nil, err
+		}
+	}
 	reader := &switchReader{r: conn}
 	frames := wire.NewFrameReader(reader, wire.HandshakeBytesMax)
 	f, err := frames.Next()

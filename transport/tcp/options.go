@@ -27,6 +27,9 @@ type Options struct {
 	// read the stream from its very first byte. It must close the connection; closing the Transport does not. A client
 	// must send its first byte within HandshakeTimeout. If Clients is nil (the default), client connections are closed.
 	Clients func(conn net.Conn)
+	// AdmitServer, if not nil, is called with each accepted connection that begins a server's handshake. An error
+	// refuses the connection. Use it to check the certificate if one TLS listener accepts both servers and clients.
+	AdmitServer func(conn net.Conn) error
 
 	// ControlBytesMax, EntriesBytesMax and ChunksBytesMax limit the size of the send queues for the three connections
 	// to each peer. Messages that do not fit are dropped. Defaults: 8 MiB, 64 MiB and 1 MiB, respectively.

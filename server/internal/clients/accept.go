@@ -5,10 +5,9 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"slices"
-	"syscall"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/descriptors"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -40,7 +39,7 @@ func (c *Service) Serve(listener net.Listener) error {
 			continue
 		case c.isClosed():
 			return wire.ErrClosed
-		case !isTemporaryAcceptError(err):
+		case !descriptors.IsTemporary(err):
 			return fmt.Errorf("server: accepting clients: %w", err)
 		}
 		c.warnWithAddress("cannot accept client connections, retrying", "listener", listener.Addr, err)
@@ -52,22 +51,6 @@ func (c *Service) Serve(listener net.Listener) error {
 		}
 		pause = min(2*pause, pauseMax)
 	}
-}
-
-// fatalAcceptErrors are the errors of accept(2) that mean that the listener itself is unusable.
-var fatalAcceptErrors = []error{syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK, syscall.EFAULT}
-
-// isTemporaryAcceptError reports whether a later Accept may succeed: for example, the connection was already gone, a
-// firewall rejected it, or a resource ran out. Linux also passes arbitrary network errors through accept(2), so every
-// system error counts as temporary unless it is in fatalAcceptErrors. Any other error is temporary only if it declares
-// so.
-func isTemporaryAcceptError(err error) bool {
-	var number syscall.Errno
-	if errors.As(err, &number) {
-		return !slices.ContainsFunc(fatalAcceptErrors, func(e error) bool { return errors.Is(number, e) })
-	}
-	var says interface{ Temporary() bool }
-	return isTimeout(err) || errors.As(err, &says) && says.Temporary()
 }
 
 const (

@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/descriptors"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -527,10 +528,10 @@ func TestOnlyABrokenListenerEndsServe(t *testing.T) {
 		syscall.EPROTO, syscall.ENETDOWN, syscall.EHOSTUNREACH, syscall.ENETUNREACH, syscall.EPERM, syscall.ENOPROTOOPT, syscall.EHOSTDOWN,
 		syscall.EOPNOTSUPP, syscall.ETIMEDOUT, syscall.EMFILE, syscall.ENFILE, syscall.ENOBUFS, syscall.ENOMEM, syscall.ECONNABORTED, syscall.EINTR,
 	} {
-		require.True(t, isTemporaryAcceptError(of(err)), err)
+		require.True(t, descriptors.IsTemporary(of(err)), err)
 	}
 	for _, err := range []error{syscall.EBADF, syscall.EINVAL, syscall.ENOTSOCK, net.ErrClosed, io.EOF} {
-		require.False(t, isTemporaryAcceptError(of(err)), err)
+		require.False(t, descriptors.IsTemporary(of(err)), err)
 	}
 }
 

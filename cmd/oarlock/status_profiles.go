@@ -1,0 +1,43 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/oarlock/oarlock/client"
+)
+
+// profileOf returns a server's name and tags. If the server does not answer, they come from the other servers.
+func profileOf(server memberAnswer, all []memberAnswer) client.Profile {
+	if server.err == nil {
+		return server.status.Profiles[server.id]
+	}
+	for _, other := range all {
+		if p, known := other.status.Profiles[server.id]; known {
+			return p
+		}
+	}
+	return client.Profile{}
+}
+
+// printProfiles prints a table of the servers that have a name or tags, if there are any.
+func (v statusView) printProfiles() error {
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	header := "\nSERVER\tNAME\tTAGS\n"
+	for _, s := range v.Servers {
+		if s.IsZero() {
+			continue
+		}
+		var tags []string
+		for _, key := range slices.Sorted(maps.Keys(s.Tags)) {
+			tags = append(tags, key+"="+s.Tags[key])
+		}
+		fmt.Fprintf(w, "%s%d\t%s\t%s\n", header, s.ID, cmp.Or(tableCell(s.Name), "-"), cmp.Or(tableCell(strings.Join(tags, " ")), "-"))
+		header = ""
+	}
+	return w.Flush()
+}

@@ -1,0 +1,100 @@
+package apply
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// BackupMachine implements server.BackupMachine. The index and the version may be 0.
+func BackupMachine(ctx context.Context, path string, machine statemachine.StateMachine, index, version uint64) (info backup.Info, err error) {
+	defer panics.Recover(func() string { return "back up the state machine" }, &err)
+	at, err := describeMachine(machine, index, version)
+	if err != nil {
+		return info, err
+	}
+	// A snapshot needs a membership, which a restore replaces. No server has this store.
+	members := raft.Membership{Voters: []raft.Member{{ID: 1}}}
+	_, _ = rand.Read(members.Voters[0].Store[:]) // rand.Read never returns an error.
+	_, _ = rand.Read(info.Cluster[:])
+	at.Membership = wire.AppendMembership(nil, members)
+	info.Taken = time.Now()
+	info.Application, info.Version = Application(machine)
+	info.Unnamed = info.Application == ""
+	info.Snapshot = raft.SnapshotMeta{
+		Group: raft.DefaultGroup, Index: raft.Index(at.Index), Term: raft.Term(at.Term), Time: at.Time, Membership: members,
+	}
+	return backup.CreateFileFromState(path, info, func(to io.Writer) (err error) {
+		// Recovering here lets the caller remove its partial file.
+		defer panics.Recover(func() string { return "write the state machine's snapshot" }, &err)
+		state, err := machine.Snapshot()
+		if err != nil {
+			return fmt.Errorf("the state machine cannot take a snapshot: %w", err)
+		}
+		image := &Image{applied: at, state: state}
+		defer func() { err = errors.Join(err, image.Close()) }()
+		return image.Write(ctx, to)
+	})
+}
+
+// describeMachine returns the first record of a snapshot of a machine that no server uses, without its membership. It
+// announces the record's rules to the machine.
+func describeMachine(machine statemachine.StateMachine, index, version uint64) (wire.Applied, error) {
+	program := ProgramOf(machine)
+	if err := program.Validate(); err != nil {
+		return wire.Applied{}, err
+	}
+	at := wire.Applied{
+		Index: max(index, 1), Term: 1,
+		Rules: wire.Rules{Finalized: true, Version: cmp.Or(version, program.VersionMax), Schema: program.Schema},
+	}
+	if durable, ok := machine.(statemachine.Durable); ok {
+		if err := adoptStoredPosition(durable, &at); err != nil {
+			return at, fmt.Errorf("cannot load the state machine: %w", err)
+		}
+	}
+	if version != 0 && version != at.Rules.Version {
+		return at, fmt.Errorf("the state machine's storage records version %d, not version %d: leave the version unset", at.Rules.Version, version)
+	}
+	if err := program.checkVersion(at.Rules.Version); err != nil {
+		return at, fmt.Errorf("cannot back up the state: %w", err)
+	}
+	if size := len(wire.AppendRules(nil, at.Rules)); size > statemachine.SchemaBytesMax {
+		return at, fmt.Errorf("the schema has %d bytes, but the maximum is %d: use fewer types", size, statemachine.SchemaBytesMax)
+	}
+	return at, program.announce(at.Rules)
+}
+
+// adoptStoredPosition loads a durable machine. If a server has used its storage, the stored records say which version,
+// index and cluster time the state has.
+func adoptStoredPosition(durable statemachine.Durable, at *wire.Applied) error {
+	index, records, err := durable.Load()
+	if at.Index = max(at.Index, index); err != nil || len(records) == 0 {
+		return err
+	}
+	records, _, tried, err := takeUploadRecords(records)
+	if err != nil {
+		return err
+	}
+	records, rules, target, err := takeRuleRecords(records)
+	if err != nil {
+		return err
+	}
+	if tried || !target.Equal(rules) {
+		return errors.New("its storage is in the middle of a rollback: start its server once, and stop it again")
+	}
+	stored, _, err := decodeRecords(records)
+	rules.Held = false
+	at.Term, at.Time, at.Rules = max(stored.Term, 1), stored.Time, rules
+	return err
+}

@@ -1,0 +1,76 @@
+package launch
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// spec describes this server, with the program's listener and dial function.
+func (o Options) spec(c *config.Config) (*node.Spec, error) {
+	spec, err := c.InternalSpec(o.ID)
+	if err != nil {
+		return nil, err
+	}
+	if err := o.checkListener(c); err != nil {
+		return nil, err
+	}
+	return spec, spec.UsePort(o.Listener, o.Dial)
+}
+
+// checkListener applies the configuration's rule for listeners without TLS to the program's listener.
+func (o Options) checkListener(c *config.Config) error {
+	if o.Listener == nil || c.TLS.Enabled() || c.Insecure {
+		return nil
+	}
+	if address, ok := o.Listener.Addr().(*net.TCPAddr); ok && !address.IP.IsLoopback() {
+		return fmt.Errorf("oarlock: other machines can reach Options.Listener at %s, but there is no TLS: configure TLS, or set "+
+			"Options.Insecure if everyone on that network is allowed to read and write all data", address)
+	}
+	return nil
+}
+
+// checkProfile validates Name and Tags.
+func (o Options) checkProfile() error {
+	if err := (config.Profile{Name: o.Name, Tags: o.Tags}).Validate(); err != nil {
+		return fmt.Errorf("oarlock: Options.Name and Options.Tags: %w", err)
+	}
+	return nil
+}
+
+// profile returns the profile for this start. Name and Tags override the configuration. A server that was created in code
+// keeps them in a file of their own, because the releases would refuse them in its configuration file.
+func (o Options) profile(c *config.Config, id raft.ServerID) (p config.Profile, err error) {
+	p = c.Profile(id)
+	var stored config.Profile
+	if o.Base == nil {
+		if err := o.dir().Profile(&stored); err != nil && (o.Name == "" || o.Tags == nil) {
+			return p, fmt.Errorf("oarlock: %w; delete the file, and pass Options.Name and Options.Tags again", err)
+		}
+		if p.Name = cmp.Or(p.Name, stored.Name); p.Tags == nil {
+			p.Tags = stored.Tags
+		}
+	}
+	if p.Name = cmp.Or(o.Name, p.Name); o.Tags != nil {
+		p.Tags = o.Tags
+	}
+	if err := p.Validate(); err != nil {
+		return p, fmt.Errorf("oarlock: Options.Name and Options.Tags: %w", err)
+	}
+	return p.Clone(), nil
+}
+
+// saveProfile stores the profile of a server that has started, so that later starts need not repeat it.
+func (o Options) saveProfile(p config.Profile) error {
+	if o.Base != nil || o.Name == "" && o.Tags == nil {
+		return nil
+	}
+	if err := o.dir().SaveProfile(p); err != nil {
+		return fmt.Errorf("cannot store the server's name and tags, so the next start must pass them again: %w", err)
+	}
+	return nil
+}

@@ -1,0 +1,131 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"reflect"
+	"sync"
+
+	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/descriptors"
+	"github.com/oarlock/oarlock/sharedport"
+)
+
+// A program's listener outlives the servers that use it: a repair opens a new server, and a failed Join is repeated. A
+// blocked Accept can be ended only by closing the listener. So one goroutine accepts for as long as the listener is
+// open, and each server gets its connections through an inbox of its own (decision 77).
+
+// lentListeners maps each listener of the program that is still open to its *lentListener.
+var lentListeners sync.Map
+
+// lentListener passes the connections of a program's listener to the server that currently uses it.
+type lentListener struct {
+	listener net.Listener
+
+	mu      sync.Mutex
+	inbox   *sharedport.Inbox // nil while no server uses the listener
+	failed  error             // why the listener accepts nothing any more
+	onError func(error)       // reports failed to the current server
+}
+
+// UsePort makes the member accept on a listener of the program, and connect with its dial function. Either may be nil.
+// The listener is never closed. From now on, connections that arrive while no server uses it are closed.
+func (s *Spec) UsePort(listener net.Listener, dial certs.Dial) error {
+	if dial != nil {
+		s.Network = dialingNetwork{s.network(), dial}
+	}
+	if listener != nil {
+		if !reflect.ValueOf(listener).Comparable() {
+			return fmt.Errorf("oarlock: Options.Listener has the type %T, whose values cannot be compared: pass a pointer", listener)
+		}
+		stored, known := lentListeners.LoadOrStore(listener, &lentListener{listener: listener})
+		if s.lent = stored.(*lentListener); !known {
+			go s.lent.acceptAll()
+		}
+	}
+	if s.Pod != nil && (listener != nil || dial != nil) {
+		reload := s.Pod.Reload
+		s.Pod.Reload = func() (*Spec, error) {
+			next, err := reload()
+			if err != nil {
+				return nil, err
+			}
+			return next, next.UsePort(listener, dial)
+		}
+	}
+	return nil
+}
+
+func (l *lentListener) acceptAll() {
+	err := descriptors.AcceptAll(l.listener, func(conn net.Conn) {
+		l.mu.Lock()
+		inbox := l.inbox
+		l.mu.Unlock()
+		// A closed connection makes its sender try again, or try another server.
+		if inbox == nil {
+			_ = conn.Close()
+		} else {
+			_ = inbox.Hand(conn, nil)
+		}
+	})
+	lentListeners.Delete(l.listener)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.failed = fmt.Errorf("the program's listener at %s accepts no connections any more: %w; start the node with an open listener",
+		l.listener.Addr(), err)
+	if l.onError != nil {
+		l.onError(l.failed)
+	}
+}
+
+// borrow returns a listener for one server. Closing it leaves the program's listener open.
+func (l *lentListener) borrow() (net.Listener, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch {
+	case l.failed != nil:
+		return nil, l.failed
+	case l.inbox != nil:
+		return nil, errors.New("another node uses Options.Listener: close that node, or give each node its own listener")
+	}
+	l.inbox = sharedport.NewInbox(l.listener.Addr())
+	return borrowedListener{l.inbox, l}, nil
+}
+
+// reportFailure has report called if the program's listener ends before the current server returns it.
+func (l *lentListener) reportFailure(report func(error)) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.onError = report; l.failed != nil {
+		report(l.failed)
+	}
+}
+
+// borrowedListener is one server's use of a lentListener.
+type borrowedListener struct {
+	*sharedport.Inbox
+	lender *lentListener
+}
+
+// Close implements net.Listener.
+func (b borrowedListener) Close() error {
+	b.lender.mu.Lock()
+	if b.lender.inbox == b.Inbox {
+		b.lender.inbox, b.lender.onError = nil, nil
+	}
+	b.lender.mu.Unlock()
+	return b.Inbox.Close()
+}
+
+// dialingNetwork is a Network with another dial function.
+type dialingNetwork struct {
+	Network
+	dial certs.Dial
+}
+
+// Dial implements Network.
+func (n dialingNetwork) Dial(ctx context.Context, address string) (net.Conn, error) {
+	return n.dial(ctx, address)
+}
