@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/server"
@@ -76,6 +78,19 @@ func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
 // whether it is safe to propose the command again.
 func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return n.node.Propose(ctx, command)
+}
+
+// ProposeIndexed is like Propose, but also returns the command's Entry.Index, even if the node had to retry. The index is
+// 0 after an error, and in rare cases before the group is finalized (see docs/feed.md).
+func (n *Node) ProposeIndexed(ctx context.Context, command []byte) (result []byte, index uint64, err error) {
+	return n.node.ProposeIndexed(ctx, command)
+}
+
+// Feed returns the commands that the state machine has executed, from an index on, and waits for further ones. It reads
+// from this server, and from another one if this one cannot continue, with no gap and no repeat. The iteration ends
+// with an error, for example when ctx is done or the log no longer has the index. See package feed.
+func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[feed.Item, error] {
+	return n.node.Feed(ctx, from, o)
 }
 
 // Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless you

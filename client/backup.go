@@ -152,6 +152,7 @@ type backupDownload struct {
 	ctx     context.Context
 	stream  *stream
 	options BackupOptions
+	forFeed bool // this is the snapshot of a feed, which another server can replace
 
 	id         uint64    // the server's id for this backup
 	offset     int64     // bytes received so far
@@ -270,6 +271,10 @@ func (d *backupDownload) fetchPart() ([]byte, error) {
 	request := wire.ClientRequest{
 		Method: wire.MethodBackupRead, Group: d.stream.client.group(), Backup: d.id, Offset: uint64(d.offset),
 	}
+	resumeMax := backupResumeMax
+	if d.forFeed {
+		request.Method, resumeMax = wire.MethodFeedSnapshotRead, d.stream.client.dialTimeout()
+	}
 	ctx, cancel := context.WithTimeout(d.ctx, backupPartMax)
 	defer cancel()
 	for began := time.Now(); ; sleep(ctx, backupRetryPause) {
@@ -285,7 +290,7 @@ func (d *backupDownload) fetchPart() ([]byte, error) {
 				ErrBackup, d.offset, backupPartMax)
 		case errors.As(err, &remote), errors.Is(err, ErrResultTooLarge), errors.Is(err, ErrCluster):
 			return nil, err
-		case time.Since(began) >= backupResumeMax:
+		case time.Since(began) >= resumeMax:
 			return nil, fmt.Errorf("the connection was lost after %d bytes, and reconnecting failed: %w", d.offset, err)
 		}
 	}

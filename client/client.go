@@ -3,6 +3,7 @@
 //
 //   - [New] creates a [Client] from [Options], and [Client.Close] closes it.
 //   - [Client.Propose] executes a command, and [Client.Query] reads from the state machine.
+//   - [Client.Feed] reads the executed commands from an index on.
 //   - [Client.Submit] starts a call without waiting for its result.
 //   - [Client.Status], [Client.Members], [Client.ChangeMembership] and [Client.Backup] are for administration.
 //
@@ -130,6 +131,8 @@ func (o Options) checkAddresses() error {
 type Client struct {
 	options Options
 	start   time.Time
+	open    context.Context // ends the feeds when the client is closed
+	endOpen context.CancelCauseFunc
 
 	mu          sync.Mutex
 	core        *core
@@ -170,6 +173,7 @@ func New(o Options) (*Client, error) {
 		return nil, err
 	}
 	c := &Client{options: o, start: time.Now(), core: core, conns: make(map[connID]*conn), timerAt: never}
+	c.open, c.endOpen = context.WithCancelCause(context.Background())
 	c.waiters.New = func() any { return &waiter{done: make(chan struct{}, 1)} }
 	c.timer = time.AfterFunc(time.Hour, c.tick)
 	c.timer.Stop()
@@ -222,17 +226,23 @@ func (c *Client) Barrier(ctx context.Context) error {
 type waiter struct {
 	done   chan struct{} // has capacity 1
 	result []byte
+	index  uint64
 	err    error
 }
 
-func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Consistency) (result []byte, err error) {
+func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Consistency) ([]byte, error) {
+	result, _, err := c.callIndexed(ctx, op, body, consistency...)
+	return result, err
+}
+
+func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistency ...Consistency) (result []byte, index uint64, err error) {
 	if err := ctx.Err(); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
+		return nil, 0, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
 	}
 	w := c.waiters.Get().(*waiter)
 	h, err := c.startCall(op, body, w, consistency)
 	if err != nil {
-		return nil, err // the core may still refer to w, so w does not return to the pool
+		return nil, 0, err // the core may still refer to w, so w does not return to the pool
 	}
 	if done := ctx.Done(); done == nil {
 		<-w.done
@@ -241,15 +251,15 @@ func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Co
 		case <-w.done:
 		case <-done:
 			if err := c.cancel(h, context.Cause(ctx)); err != nil {
-				return nil, err
+				return nil, 0, err
 			}
 			<-w.done
 		}
 	}
-	result, err = w.result, w.err
+	result, index, err = w.result, w.index, w.err
 	w.result, w.err = nil, nil
 	c.waiters.Put(w)
-	return result, err
+	return result, index, err
 }
 
 func (c *Client) startCall(op Op, body []byte, w *waiter, consistency []Consistency) (h Handle, err error) {
@@ -332,10 +342,10 @@ func (c *Client) performActions() {
 		}
 		switch tag := d.Tag.(type) {
 		case *waiter:
-			tag.result, tag.err = result, d.Err
+			tag.result, tag.index, tag.err = result, d.Index, d.Err
 			tag.done <- struct{}{} // this cannot block, because each call completes only once
 		case Completion:
-			c.completions = append(c.completions, pendingCompletion{done: tag, result: result, err: d.Err})
+			c.completions = append(c.completions, pendingCompletion{done: tag, result: result, index: d.Index, err: d.Err})
 		}
 	}
 	// The timer is only ever moved to an earlier time. A timer that fires too early costs one idle tick, which is
@@ -350,6 +360,7 @@ func (c *Client) performActions() {
 // ErrClosed otherwise. If a connection does not shut down within CloseTimeout, Close returns an error that matches
 // ErrStuck. Calling Close again only waits for any remaining connections.
 func (c *Client) Close() error {
+	c.endOpen(ErrClosed)
 	err := c.runEvent(func() {
 		if c.closed {
 			return

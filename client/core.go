@@ -105,7 +105,7 @@ func (o coreOptions) withDefaults() coreOptions {
 	orDefault(&o.OutstandingMax, 1024)
 	orDefault(&o.OutstandingBytesMax, 12<<20)
 	orDefault(&o.DialTimeout, 3*time.Second)
-	orDefault(&o.SilenceMax, 3*time.Second)
+	orDefault(&o.SilenceMax, defaultSilenceMax)
 	orDefault(&o.BackoffMin, 10*time.Millisecond)
 	orDefault(&o.BackoffMax, max(250*time.Millisecond, o.BackoffMin))
 	return o
@@ -332,7 +332,7 @@ func (c *core) completeCall(k *call, result []byte, err error) {
 		c.window.remove(k)
 	}
 	if !k.op.isInternal() {
-		c.actions.Dones = append(c.actions.Dones, done{Tag: k.tag, Result: result, Err: err})
+		c.actions.Dones = append(c.actions.Dones, done{Tag: k.tag, Result: result, Err: err, Index: k.resultIndex})
 	}
 	k.body, k.tag, k.link, k.lastError, k.state = nil, nil, nil, nil, callFree
 	c.freeCalls.push(k)
@@ -408,4 +408,6 @@ type done struct {
 	// message passed to core.Received, so copy it before you reuse the message's buffer.
 	Result []byte
 	Err    error
+	// Index is as in IndexedCompletion.
+	Index uint64
 }

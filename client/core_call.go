@@ -116,6 +116,7 @@ type call struct {
 	consistency Consistency
 	indexed     bool       // the response will include a log index
 	seenIndex   raft.Index // core.seenIndex when the call was sent
+	resultIndex uint64     // done.Index, once the call has succeeded
 	losses      uint32     // historyState.losses at that time
 
 	session  uint64 // the session that sequence belongs to, or 0 if there is none

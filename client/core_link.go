@@ -24,6 +24,7 @@ type link struct {
 	drainDeadline  time.Duration
 
 	checksHistory  bool // the server can check what the client has seen
+	exactIndexes   bool // the server answers a retry with the index of the execution
 	historyPending bool // such a check is in flight
 	historyChecked bool // the link may carry proposals
 

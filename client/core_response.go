@@ -55,6 +55,7 @@ func (c *core) handleResponse(l *link, k *call, r *wire.ClientResponse) {
 		return
 	}
 	result := r.Result
+	var exact uint64
 	if r.DroppedBytes > 0 && k.indexed {
 		c.seenIndex = max(c.seenIndex, r.Index)
 	}
@@ -74,12 +75,14 @@ func (c *core) handleResponse(l *link, k *call, r *wire.ClientResponse) {
 			return
 		}
 		c.seenIndex = max(c.seenIndex, index)
+		exact = k.exactIndex(index, k.indexed && r.ClientInexact())
 	}
 	c.recordSuccess(k)
 	if err := checkResultSize(r, c.options.ResponseBytesMax, k.op.hasEffect()); err != nil {
 		c.completeCall(k, nil, err)
 		return
 	}
+	k.resultIndex = exact
 	c.completeCall(k, result, nil)
 }
 
@@ -347,7 +350,7 @@ func (c *core) handleHello(l *link, r *wire.ClientResponse) {
 		return
 	}
 	l.ready, l.reportsIndexes, l.server = true, hello.Indexes, raft.ServerID(hello.Server)
-	l.checksHistory = hello.History
+	l.checksHistory, l.exactIndexes = hello.History, hello.Feed
 	delete(c.failedAt, l.address)
 	c.rememberAddress(l.server, l.address)
 	c.recordMembers(hello.Members)

@@ -16,6 +16,7 @@ import (
 
 const (
 	defaultDialTimeout = 3 * time.Second
+	defaultSilenceMax  = 3 * time.Second
 	// streamSilenceMax is how long a stream waits for a silent server before it sends a ping. If the server stays
 	// silent for the same time again, the call fails.
 	streamSilenceMax = 5 * time.Second
@@ -35,6 +36,7 @@ type stream struct {
 	cluster  raft.ClusterID // the cluster of every connection; if zero, the first connection sets it
 	// atMostOnce stops callRepeatedly once an attempt may have been executed.
 	atMostOnce bool
+	silenceMax time.Duration // replaces streamSilenceMax for reads if it is not 0
 
 	hello wire.ClientHello // the server's response to hello on the latest connection
 	// maybeExecuted is set when a request was sent and the server did not refuse it. Only the owner clears it.
@@ -186,7 +188,7 @@ func (s *stream) receive(id uint32) (wire.ClientResponse, error) {
 		if ok {
 			continue // this was the response to a ping
 		}
-		if err := s.conn.SetReadDeadline(time.Now().Add(streamSilenceMax)); err != nil {
+		if err := s.conn.SetReadDeadline(time.Now().Add(cmp.Or(s.silenceMax, streamSilenceMax))); err != nil {
 			return response, err
 		}
 		switch err = s.responses.Fill(); {

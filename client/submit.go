@@ -53,9 +53,12 @@ type submission struct {
 }
 
 // Complete implements Completion.
-func (s *submission) Complete(result []byte, err error) {
+func (s *submission) Complete(result []byte, err error) { s.CompleteIndexed(0, result, err) }
+
+// CompleteIndexed implements IndexedCompletion.
+func (s *submission) CompleteIndexed(index uint64, result []byte, err error) {
 	s.pendingBytes.Add(-s.bytes)
-	s.done.Complete(result, err)
+	completeIndexed(s.done, index, result, err)
 }
 
 // Cancel ends a pending call, which then completes with an error that matches cause. The error also matches ErrUnknown
@@ -66,6 +69,7 @@ func (c *Client) Cancel(h Handle, cause error) error { return c.cancel(h, cause)
 type pendingCompletion struct {
 	done   Completion
 	result []byte
+	index  uint64
 	err    error
 }
 
@@ -76,7 +80,7 @@ func runCompletions(all []pendingCompletion) {
 		func() {
 			// a library must not end the process for a bug in the application's callback
 			defer func() { _ = recover() }()
-			all[i].done.Complete(all[i].result, all[i].err)
+			completeIndexed(all[i].done, all[i].index, all[i].result, all[i].err)
 		}()
 	}
 }

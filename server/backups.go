@@ -59,6 +59,7 @@ type openBackup struct {
 	savedState bool        // the backup is a saved state, which a quarantined replica may serve
 	fullyRead  atomic.Bool // the backup stays open, because the last response may have been lost
 	idleTimer  *time.Timer
+	feed       *wire.FeedSnapshot // set if this is the snapshot of a feed, which has no writer
 }
 
 // BackupTimes is a function that returns the commit times, where known, of the log entries in the range [first, last].
@@ -89,10 +90,15 @@ func (s *Server) submitNewBackup(group raft.GroupID, history, paced bool, done C
 
 // submitBackup calls begin in the background, registers the backup, and passes its number to done.
 func (s *Server) submitBackup(group raft.GroupID, done Completion, begin func(*backupWatch) (*openBackup, error)) {
+	s.submitDownload(&s.backups, group, done, begin)
+}
+
+// submitDownload is submitBackup for any registry.
+func (s *Server) submitDownload(registry *backupRegistry, group raft.GroupID, done Completion, begin func(*backupWatch) (*openBackup, error)) {
 	g, err := s.findGroup(group)
 	var number uint64
 	if err == nil {
-		number, err = s.backups.reserve()
+		number, err = registry.reserve()
 	}
 	if err != nil {
 		done.Complete(nil, err)
@@ -103,15 +109,18 @@ func (s *Server) submitBackup(group raft.GroupID, done Completion, begin func(*b
 		s.pool.run(func() { watch.run(g, finished, done) })
 		b, err := begin(watch)
 		close(finished)
-		if !s.backups.register(number, b) {
+		if !registry.register(number, b) {
 			err = ErrClosed
 		}
 		if !watch.claim() {
-			s.backups.remove(number)
+			registry.remove(number)
 			return
 		}
 		var answer []byte
-		if err == nil {
+		if err == nil && b.feed != nil {
+			b.feed.Snapshot = number
+			answer, err = wire.EncodeClientValue(b.feed)
+		} else if err == nil {
 			answer, err = wire.EncodeClientValue(wire.ClientBackup{Backup: number})
 		}
 		done.Complete(answer, err)
@@ -350,13 +359,13 @@ func (b *backupRegistry) close() {
 // the chunk to done. Chunks must be read in order, but the most recent chunk may be requested again. An empty chunk
 // marks the end of the backup.
 func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, done Completion) {
-	s.lendBackupPart(group, number, offset, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
+	s.lendBackupPart(&s.backups, group, number, offset, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
 }
 
 // lendBackupPart is like SubmitBackupRead, but the part is valid only until use returns. Allocating each part would
 // create as much garbage as the state is large, and with a large heap the collector would let all of it accumulate.
-func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use func(part []byte, err error)) {
-	b := s.backups.lookup(number)
+func (s *Server) lendBackupPart(registry *backupRegistry, group raft.GroupID, number, offset uint64, use func(part []byte, err error)) {
+	b := registry.lookup(number)
 	if b == nil || b.group != group {
 		use(nil, fmt.Errorf("%w: backup %d is not open here: the server was restarted, or the backup expired after being idle for %v; "+
 			"begin a new backup",
@@ -379,7 +388,7 @@ func (s *Server) lendBackupPart(group raft.GroupID, number, offset uint64, use f
 		}
 		<-b.busy
 		if err != nil {
-			s.backups.remove(number)
+			registry.remove(number)
 			use(nil, err)
 		}
 	})
@@ -423,6 +432,8 @@ func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error
 // extendBackup appends the next piece of a backup to its buffer: some of the state, some entries, or the trailer.
 func (s *Server) extendBackup(b *openBackup) error {
 	switch {
+	case b.feed != nil:
+		return b.extendFeedSnapshot()
 	case b.file != nil:
 		n, err := io.ReadFull(b.file, b.copyBuffer)
 		if _, writeErr := b.writer.Write(b.copyBuffer[:n]); writeErr != nil {

@@ -36,7 +36,7 @@ func (b clientBackend) Hello() wire.ClientHello {
 	id := b.shared.identity
 	return wire.ClientHello{
 		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.memberAddresses(),
-		History: true,
+		History: true, Feed: true,
 	}
 }
 
@@ -118,7 +118,13 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 	case wire.MethodSnapshot:
 		b.SubmitSnapshot(r.Group, c)
 	case wire.MethodBackupRead:
-		b.lendBackupPart(r.Group, r.Backup, r.Offset, c.Complete) // Complete copies the part
+		b.lendBackupPart(&b.backups, r.Group, r.Backup, r.Offset, c.Complete) // Complete copies the part
+	case wire.MethodFeedRead:
+		b.submitFeedRead(r.Group, r.Feed, c)
+	case wire.MethodFeedSnapshot:
+		b.submitFeedSnapshot(r.Group, r.Feed.From, c)
+	case wire.MethodFeedSnapshotRead:
+		b.lendBackupPart(&b.feedSnapshots, r.Group, r.Backup, r.Offset, c.Complete)
 	case wire.MethodLogRead:
 		b.submitLogRead(r.Group, r.Cursor, c)
 	case wire.MethodUpgradeStatus:
@@ -273,7 +279,7 @@ type Right = wire.Right
 // Client access levels, in increasing order. Each level includes all lower levels.
 const (
 	RightNone  = wire.RightNone  // may only connect and discover server addresses
-	RightRead  = wire.RightRead  // may run queries and read server status and membership
+	RightRead  = wire.RightRead  // may run queries, and read feeds, server status and membership
 	RightWrite = wire.RightWrite // may propose commands
 	RightAdmin = wire.RightAdmin // may change members, leader and version, take snapshots and backups, and check states
 )

@@ -173,6 +173,7 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	}
 	s.writer.drain()
 	c.waitFor(s.writer.done, "a write to the Raft log has not returned")
+	c.waitFor(runAsync(s.feeds.awaitReads), "a feed is still reading the Raft log")
 	s.pool.close()
 	c.wait(runAsync(s.pool.done.Wait), func() []error { return describeRunningJobs(groups) })
 	for _, g := range groups {
@@ -185,6 +186,7 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 	c.waitFor(runAsync(s.scheduler.close), "a worker is still processing events")
 	s.chunks.close()
 	s.backups.close()
+	s.feedSnapshots.close()
 	s.hub.close()
 	c.waitFor(s.loggerDone, "a call to the logger has not returned")
 	c.waitFor(runAsync(func() { s.opening <- struct{}{}; <-s.opening }), "a group that is being opened is still blocked reading the Raft log")

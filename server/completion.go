@@ -23,8 +23,9 @@ type Completion interface {
 type IndexCompletion interface {
 	Completion
 	// CompleteAt is called instead of Complete if the command or query was executed. If err is not nil, it matches
-	// ErrResultTooLarge or ErrQuery. For a command, index is its log index; for a query, it is the last index applied
-	// to the state that was read. A Bounded query with MinIndex set to index sees a state that is at least as recent.
+	// ErrResultTooLarge or ErrQuery. For a command, index is its log index. For a retry, that is the index of the
+	// execution, or the retry's own if the server no longer knows it. For a query, it is the last index applied to the
+	// state that was read. A Bounded query with MinIndex set to index sees a state that is at least as recent.
 	CompleteAt(index raft.Index, result []byte, err error)
 }
 

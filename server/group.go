@@ -119,6 +119,7 @@ func (g *group) runTurn() {
 	in.wall = g.s.wallTime()
 	work := g.turnWithRecover(in)
 	g.publishLag()
+	g.replica.wakeFeedReaders()
 	if g.inbox.setHoldsReads(g.replica.awaitsReadQuorum()) {
 		g.wake()
 	}

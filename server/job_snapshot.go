@@ -45,6 +45,7 @@ type writeJob struct {
 	ctx          context.Context
 	snapshots    persistentlog.Snapshots
 	image        *apply.Image
+	applier      *apply.Applier    // saves the feed's record for the snapshot; nil for a saved state
 	meta         raft.SnapshotMeta // the written snapshot, including its size and checksum
 	newestIndex  raft.Index        // the newest snapshot that the log points to
 	newestBytes  int64             // the size of that snapshot
@@ -62,6 +63,8 @@ func (j *writeJob) Step() (done bool) {
 	defer j.closeImage()
 	if j.meta, j.retryableErr = j.writeFile(); j.retryableErr != nil {
 		j.retryableErr = fmt.Errorf("cannot write snapshot at %d: %w", j.image.Meta.Index, j.retryableErr)
+	} else if j.applier != nil {
+		j.applier.SaveFeedRecord()
 	}
 	return done
 }
@@ -203,7 +206,7 @@ func (r *replica) finishCapture(j *captureJob) {
 		return
 	}
 	r.addJob(&writeJob{
-		ctx: r.ctx, snapshots: r.shared.options.Snapshots, image: j.image, newestIndex: r.snapshot.newestIndex, newestBytes: r.snapshot.bytes,
+		ctx: r.ctx, snapshots: r.shared.options.Snapshots, image: j.image, applier: r.applier, newestIndex: r.snapshot.newestIndex, newestBytes: r.snapshot.bytes,
 		space: r.shared.space, jobPace: jobPace{paced: r.snapshot.paced},
 	})
 }
@@ -236,6 +239,7 @@ func (r *replica) finishCompact(now time.Duration, j *compactJob) {
 	if j.compactedThrough > 0 {
 		r.node.Compacted(now, j.compactedThrough)
 		r.snapshot.logSizes.dropThrough(j.compactedThrough)
+		r.applier.TrimFeed(j.compactedThrough + 1)
 		r.emitEvent(Event{Kind: EventCompacted, Index: j.compactedThrough})
 	}
 }

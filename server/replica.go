@@ -129,7 +129,8 @@ type replica struct {
 	checks    checkState
 	anchors   anchorState
 
-	lastBackup lastBackupState
+	lastBackup  lastBackupState
+	feedWaiters feedWaiters
 
 	oversized        oversizedEntries
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
@@ -194,7 +195,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	}
 	r := &replica{shared: s, group: g, node: node, identity: identity}
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
-	r.applier = apply.New(r.ctx, apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots})
+	r.applier = apply.New(r.ctx, apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store})
 	r.upgrade.own = r.ownReport(len(g.Founders) > 0 && !state.Birth.Complete && !g.ManualFinalize)
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }

@@ -68,6 +68,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		return r.finishStoppedTurn()
 	}
 	r.updateRecords(now)
+	r.reportFeedProblem()
 	r.stampSends()
 	r.work.Deadline = r.Deadline()
 	if r.needsImmediateTurn() {

@@ -44,23 +44,25 @@ type Server struct {
 	closeErr        error          // the errors of components that failed to close
 	unfinishedSteps []shutdownStep // the steps that were still running when the last Close timed out
 
-	scheduler  *scheduler
-	deadlines  *deadlineTimer
-	writer     *logWriter
-	pool       workerPool
-	fills      fillPool
-	chunks     chunkReaders
-	backups    backupRegistry
-	logReads   atomic.Int32 // the calls of log_read that are reading
-	hub        eventHub
-	expiries   expiries
-	surveys    surveyState
-	profiles   profileState
-	stacks     stackSampler
-	callPool   sync.Pool
-	loggerDone chan struct{}
-	logQueue   *logqueue.Queue // the queue in front of Options.Logger; nil if the caller owns it or there is no logger
-	clients    *clients.Service
+	scheduler     *scheduler
+	deadlines     *deadlineTimer
+	writer        *logWriter
+	pool          workerPool
+	fills         fillPool
+	chunks        chunkReaders
+	backups       backupRegistry
+	feeds         feedLimits
+	feedSnapshots backupRegistry
+	logReads      atomic.Int32 // the calls of log_read that are reading
+	hub           eventHub
+	expiries      expiries
+	surveys       surveyState
+	profiles      profileState
+	stacks        stackSampler
+	callPool      sync.Pool
+	loggerDone    chan struct{}
+	logQueue      *logqueue.Queue // the queue in front of Options.Logger; nil if the caller owns it or there is no logger
+	clients       *clients.Service
 
 	peersMu       sync.Mutex
 	peers         []raft.Member
@@ -91,7 +93,8 @@ func Open(o Options) (*Server, error) {
 	}
 	s.groups.Store(&map[raft.GroupID]*group{})
 	s.fills.s, s.chunks = s, chunkReaders{s: s, byPeer: make(map[chunkReaderKey]*openSnapshot)}
-	s.backups.open = make(map[uint64]*openBackup)
+	s.backups.open, s.feedSnapshots.open = make(map[uint64]*openBackup), make(map[uint64]*openBackup)
+	s.feeds.reading = make(chan struct{}, logReadsMax)
 	workers := s.options.Workers
 	if workers == 0 {
 		workers = runtime.GOMAXPROCS(0)

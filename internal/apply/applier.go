@@ -47,6 +47,7 @@ type Applier struct {
 	emptyStateErr atomic.Pointer[error] // why this process run could not save the empty state
 	checks        checkState
 	termStart     termStart
+	feed          feedState
 
 	// These fields hold the pending batch: commands that are accepted but not yet executed.
 	entries       []statemachine.Entry
@@ -82,7 +83,8 @@ type Config struct {
 	Group     raft.GroupID
 	Machine   statemachine.StateMachine
 	Log       persistentlog.PersistentLog // the Applier only reads the log
-	Snapshots persistentlog.Snapshots     // the Applier only reads the group's snapshots
+	Snapshots persistentlog.Snapshots     // the Applier only reads the group's snapshots, and writes the feed's record
+	Store     raft.StoreID                // the store to which that record belongs
 }
 
 // New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.
@@ -97,6 +99,8 @@ func New(ctx context.Context, c Config) *Applier {
 	}
 	a.program, a.admitter = ProgramOf(m), admitterOf(m)
 	a.setRules(wire.LegacyRules())
+	a.feed.coverage.store = c.Store
+	a.feed.records, _ = c.Snapshots.(persistentlog.Records)
 	a.upload.history = logHistory(ctx, c.Log, c.Group)
 	a.batcher, _ = m.(statemachine.BatchApplier)
 	a.scheduled, _ = m.(statemachine.Scheduled)
@@ -227,13 +231,12 @@ func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Wa
 		var kept *wire.Result
 		s, kept, err = a.sessions.admit(c, i, b.Time())
 		if err != nil || kept != nil {
+			a.markEntry(i)
 			a.advanceTo(b, i)
-			if done != nil {
-				var result []byte
-				if kept != nil {
-					result, err = cachedOutcome(kept)
-				}
-				done.completeAt(i, result, err)
+			if done != nil && kept != nil {
+				done.completeRetry(i, kept)
+			} else if done != nil {
+				done.Complete(nil, err)
 			}
 			return nil
 		}
@@ -270,7 +273,7 @@ func (a *Applier) finishCommand(c pendingCommand, result []byte) {
 	a.sumResult(c.index, result)
 	result, err := a.limitResult(result)
 	if c.session != nil {
-		a.sessions.storeResult(c.session, c.sequence, result, err)
+		a.sessions.storeResult(c.session, c.sequence, c.index, result, err)
 	}
 	a.commandCount.Add(1)
 	if c.done != nil {

@@ -9,6 +9,7 @@
 //	Applier.Rules, Program           follow the active version and schema   rules.go
 //	Applier.Admit                    check commands on the leader           admission.go
 //	Applier.Query                    read from the machine                  applier.go
+//	Applier.FeedView                 tell executed from dropped commands    feed.go
 //	Applier.Capture, Image.Write     produce a snapshot                     snapshot.go, records.go
 //	Applier.AnswerRollback, Replay   roll back to a backup                  rollback.go, upload.go, replay.go
 //	EmptyState                       execute a backup's entries for that    replay_steps.go, empty_state.go

@@ -43,6 +43,7 @@ func (a *Applier) commitDurable() error {
 func (a *Applier) runTransaction() error {
 	a.results = append(a.results[:0], make([][]byte, len(a.entries))...)
 	a.transaction.collected = false
+	a.secureFeedMarks()
 	err := a.durable.ApplyDurable(a.entries, a.results, uint64(a.index), a.transaction.collect)
 	if err == nil && !a.transaction.collected {
 		err = errChangesNotCalled
@@ -79,10 +80,10 @@ func (a *Applier) collectRecords() []statemachine.Record {
 		result, err := a.limitResult(a.results[k])
 		b.outcomes = append(b.outcomes, outcome{result, err})
 		if c.session != nil {
-			a.sessions.storeResult(c.session, c.sequence, result, err)
+			a.sessions.storeResult(c.session, c.sequence, c.index, result, err)
 		}
 	}
-	a.recordChanges.put([]byte{keyApplied}, wire.AppendApplied(nil, a.appliedRecord()))
+	a.recordChanges.put([]byte{keyApplied}, wire.AppendApplied(nil, a.stampedRecord()))
 	b.records = a.recordChanges.latestByKey()
 	return b.records
 }

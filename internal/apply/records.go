@@ -44,10 +44,18 @@ func (c *recordChanges) deleteSession(id uint64) {
 	}
 }
 
-func (c *recordChanges) putResult(id uint64, r wire.Result) {
+func (c *recordChanges) putResult(id uint64, r wire.Result, finalized bool) {
 	if c != nil {
-		c.put(resultKey(id, r.Sequence), wire.AppendResult(nil, r))
+		c.put(resultKey(id, r.Sequence), appendResult(nil, r, finalized))
 	}
+}
+
+// appendResult omits the index of a result unless the group is finalized, because releases cannot read it.
+func appendResult(dst []byte, r wire.Result, finalized bool) []byte {
+	if !finalized {
+		r.Index = 0
+	}
+	return wire.AppendResult(dst, r)
 }
 
 func (c *recordChanges) deleteResult(id, sequence uint64) {
@@ -121,7 +129,8 @@ func decodeRecords(records []statemachine.Record) (at wire.Applied, images []Ses
 // decodeRecords.
 func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record {
 	var c recordChanges
-	if at.Rules.Finalized {
+	finalized := at.Rules.Finalized
+	if finalized {
 		c.put([]byte{keyRules}, wire.AppendRules(nil, at.Rules))
 		at.Rules = wire.Rules{}
 	}
@@ -129,7 +138,7 @@ func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record
 	for _, s := range images {
 		c.putSession(s.Session)
 		for _, r := range s.results {
-			c.putResult(s.ID, r)
+			c.putResult(s.ID, r, finalized)
 		}
 	}
 	return c.records
@@ -164,7 +173,7 @@ func WriteHeader(w io.Writer, at wire.Applied, images []SessionImage) error {
 			return err
 		}
 		for _, r := range s.results {
-			record = wire.AppendResult(record[:0], r)
+			record = appendResult(record[:0], r, at.Rules.Finalized)
 			if err := put(record); err != nil {
 				return err
 			}

@@ -38,6 +38,9 @@ type Recovery struct {
 func (a *Applier) Start(stored Stored) (Recovery, error) {
 	s := &startup{a: a, Stored: stored}
 	err := a.replaceState(fmt.Sprintf("restore at %d", stored.Snapshot.Index), s.recoverState)
+	if !a.feed.marking {
+		a.startFeed(a.index, stored.First, 0)
+	}
 	return s.Recovery, err
 }
 
@@ -45,6 +48,7 @@ func (a *Applier) Start(stored Stored) (Recovery, error) {
 // ErrSnapshotUnusable, the state is unchanged. After any other error the replica must stop.
 func (a *Applier) Restore(meta raft.SnapshotMeta) (err error) {
 	var unusable error
+	a.restartFeed(meta.Index)
 	err = a.replaceState(fmt.Sprintf("restore at %d", meta.Index), func() error {
 		err := a.restoreFile(meta)
 		if errors.Is(err, ErrSnapshotUnusable) {
@@ -260,6 +264,7 @@ func (s *startup) adoptStoredState(stored *storedState) error {
 	a.setUpload(stored.upload)
 	a.index, a.term, a.clusterTime, a.chain = stored.index, raft.Term(stored.applied.Term), stored.applied.Time, stored.applied.Chain
 	a.membership = s.membershipAt(stored)
+	a.startFeed(stored.index, s.First, stored.applied.Sessions)
 	if !stored.target.Equal(stored.rules) {
 		return a.finishMigration(stored.rules, stored.target)
 	}

@@ -105,9 +105,11 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		return s, err
 	}
 	return s, a.replaceState("restore", func() error {
+		a.markEntry(i)
+		a.secureFeedMarks()
 		a.advanceTo(b, i)
 		receipt := []SessionImage{{Session: wire.Session{ID: u.ID, Floor: 1, UsedIndex: uint64(i), UsedTime: a.clusterTime}}}
-		at := a.appliedRecord()
+		at := a.stampedRecord()
 		at.Rules = from
 		records := encodeRecords(at, receipt)
 		if !from.Equal(to) { // a durable machine needs a second transaction, which a crash must not skip
@@ -286,6 +288,7 @@ func (a *Applier) runTrialRestore(state io.Reader, rules wire.Rules, own raft.Sn
 // this one keeps its position, sessions and counters.
 func (a *Applier) rebuildCurrentState(own raft.SnapshotMeta) error {
 	rebuilder := New(a.ctx, Config{Group: a.group, Machine: a.machine, Log: a.log, Snapshots: a.snapshots})
+	rebuilder.feed.stamp, rebuilder.feed.offered = a.feed.stamp, a.feed.stamp
 	if err := rebuilder.restoreFile(own); err != nil {
 		return err
 	}

@@ -126,7 +126,10 @@ func (a *Applier) Program() *Program { return &a.program }
 // Rules returns the rules of the next entry. It is safe for concurrent use.
 func (a *Applier) Rules() wire.Rules { return *a.rules.Load() }
 
-func (a *Applier) setRules(r wire.Rules) { a.rules.Store(&r) }
+func (a *Applier) setRules(r wire.Rules) {
+	a.rules.Store(&r)
+	a.sessions.finalized = r.Finalized
+}
 
 // Untouched reports whether the state machine still has the state with which the program created it. It is safe for
 // concurrent use.

@@ -25,6 +25,8 @@ type sessionTable struct {
 	// changes collects the records for a durable machine. It is nil for other machines.
 	changes *recordChanges
 	tokens  sessionTokens
+	// finalized is set if stored results may include their index.
+	finalized bool
 }
 
 // session is the state of one client. It caches the results from its floor upwards, sorted by sequence number.
@@ -101,8 +103,8 @@ func (s *session) findResult(sequence uint64) (int, bool) {
 }
 
 // storeResult caches the result of an executed command.
-func (t *sessionTable) storeResult(s *session, sequence uint64, result []byte, err error) {
-	r := wire.Result{Sequence: sequence, Result: result}
+func (t *sessionTable) storeResult(s *session, sequence uint64, index raft.Index, result []byte, err error) {
+	r := wire.Result{Sequence: sequence, Result: result, Index: uint64(index)}
 	if err != nil {
 		r.Code, r.Result = wire.CodeOf(err), nil
 	}
@@ -116,7 +118,7 @@ func (t *sessionTable) storeResult(s *session, sequence uint64, result []byte, e
 	k, _ := s.findResult(sequence)
 	s.results = slices.Insert(s.results, k, r)
 	s.bytes += len(r.Result)
-	t.changes.putResult(s.ID, r)
+	t.changes.putResult(s.ID, r, t.finalized)
 }
 
 // cachedOutcome converts a cached result into the outcome that the client receives.

@@ -1,6 +1,7 @@
 package apply
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync/atomic"
@@ -79,4 +80,20 @@ func (w *Waiter) completeAt(index raft.Index, result []byte, err error) {
 	if w.claim() {
 		CompleteAt(w.Done, index, result, err)
 	}
+}
+
+// inexactIndexMarker is an optional method of a Completion that must know whether an index is that of the execution.
+type inexactIndexMarker interface{ MarkIndexInexact() }
+
+// completeRetry passes a cached outcome with the index of its execution. If the session does not have that index, the
+// retry's own takes its place, because a read at that index also sees the command.
+func (w *Waiter) completeRetry(retry raft.Index, kept *wire.Result) {
+	if !w.claim() {
+		return
+	}
+	if marker, ok := w.Done.(inexactIndexMarker); ok && kept.Index == 0 {
+		marker.MarkIndexInexact()
+	}
+	result, err := cachedOutcome(kept)
+	CompleteAt(w.Done, cmp.Or(raft.Index(kept.Index), retry), result, err)
 }

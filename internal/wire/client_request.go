@@ -48,10 +48,14 @@ const (
 	MethodLogRead         Method = 25 // group, and the fields of LogCursor
 	MethodBackupOpenPaced Method = 26 // as MethodBackupOpen
 	MethodBackupRecord    Method = 27 // group, index, time
+
+	MethodFeedRead         Method = 30 // group, and the fields of FeedRequest
+	MethodFeedSnapshot     Method = 31 // group, lowest index
+	MethodFeedSnapshotRead Method = 32 // as MethodBackupRead
 )
 
 // MethodLast is the highest method.
-const MethodLast = MethodBackupRecord
+const MethodLast = MethodFeedSnapshotRead
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -63,7 +67,8 @@ var methodNames = [...]string{
 	MethodRollback: "set_back", MethodUpgradeStatus: "upgrade_status", MethodUpgrade: "upgrade", MethodCheck: "check",
 	MethodSavedStateOpen: "saved_state_open", MethodReleaseQuarantine: "release_quarantine", MethodReplaceState: "replace_state",
 	MethodBackupOpenPaced: "backup_open_paced", MethodBackupRecord: "backup_record",
-	MethodLogRead: "log_read",
+	MethodLogRead:  "log_read",
+	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
 }
 
 // methodParams is how many parameters each method takes.
@@ -74,7 +79,8 @@ var methodParams = [...]int{
 	MethodBackupOpen: 2, MethodBackupRead: 3, MethodSnapshot: 1, MethodRollback: 2,
 	MethodUpgradeStatus: 1, MethodUpgrade: 2, MethodCheck: 2, MethodSavedStateOpen: 2, MethodReleaseQuarantine: 1, MethodReplaceState: 2,
 	MethodBackupOpenPaced: 2, MethodBackupRecord: 3,
-	MethodLogRead: 5,
+	MethodLogRead:  5,
+	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
 }
 
 // String returns the method's name on the wire.
@@ -130,6 +136,7 @@ type ClientRequest struct {
 	BackupIndex raft.Index
 	BackupTime  int64
 	Cursor      LogCursor
+	Feed        FeedRequest
 
 	Upgrade UpgradeAction
 	Check   CheckAction
@@ -202,7 +209,11 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 		return appendBool(appendUint(buf, uint64(r.Group)), r.History)
 	case MethodBackupRecord:
 		return appendUint(appendUint(appendUint(buf, uint64(r.Group)), uint64(r.BackupIndex)), uint64(r.BackupTime))
-	case MethodBackupRead:
+	case MethodFeedRead:
+		return appendBool(appendUint(appendUint(appendUint(buf, uint64(r.Group)), r.Feed.From), r.Feed.Chain), r.Feed.Wait)
+	case MethodFeedSnapshot:
+		return appendUint(appendUint(buf, uint64(r.Group)), r.Feed.From)
+	case MethodBackupRead, MethodFeedSnapshotRead:
 		return appendUint(appendUint(appendUint(buf, uint64(r.Group)), r.Backup), r.Offset)
 	case MethodLogRead:
 		buf = appendUint(appendUint(buf, uint64(r.Group)), uint64(r.Cursor.Index))
@@ -301,7 +312,11 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		if r.BackupIndex, r.BackupTime = raft.Index(c.uint()), int64(c.uint()); !c.failed && (r.BackupIndex == 0 || r.BackupTime <= 0) {
 			return fmt.Errorf("%w: the index and the time of a backup must be positive", ErrMalformed)
 		}
-	case MethodBackupRead:
+	case MethodFeedRead:
+		r.Feed = FeedRequest{From: c.uint(), Chain: c.uint(), Wait: c.bool()}
+	case MethodFeedSnapshot:
+		r.Feed.From = c.uint()
+	case MethodBackupRead, MethodFeedSnapshotRead:
 		r.Backup, r.Offset = c.uint(), c.uint()
 	case MethodLogRead:
 		r.Cursor = LogCursor{Index: raft.Index(c.uint()), Term: raft.Term(c.uint()), Chain: c.uint(), Epoch: c.uint()}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -12,7 +13,7 @@ import (
 type ClientResponse struct {
 	ID           uint32
 	Notification bool
-	// Err is nil, a *NotLeaderError or a *RemoteError.
+	// Err is nil, a *NotLeaderError, a *feed.GoneError or a *RemoteError.
 	Err error
 	// Index is the log index that an error of ClassResult reflects, or 0 if the server did not report one.
 	Index raft.Index
@@ -48,6 +49,22 @@ func AppendClientIndexed(buf []byte, id uint32, index raft.Index, result []byte)
 // AppendClientIndexedHead appends what AppendClientIndexed puts in front of a result of size bytes, which is to follow.
 func AppendClientIndexedHead(buf []byte, id uint32, index raft.Index, size int) []byte {
 	return raft.AppendEntryHeader(appendUint(appendArray(appendResponseHead(buf, id), 2), uint64(index)), size)
+}
+
+// AppendClientInexact is like AppendClientIndexed, for a retry whose execution was at an unknown earlier index.
+func AppendClientInexact(buf []byte, id uint32, index raft.Index, result []byte) []byte {
+	return appendBool(rpcAppendBytes(appendUint(appendArray(appendResponseHead(buf, id), 3), uint64(index)), result), false)
+}
+
+// ClientInexact reports whether the response was written by AppendClientInexact.
+func (r *ClientResponse) ClientInexact() bool {
+	c := rpcCursor{b: r.Result}
+	if c.array() < 3 {
+		return false
+	}
+	c.skip()
+	c.skip()
+	return !c.bool() && !c.failed
 }
 
 // AppendClientTrue appends a response that only reports success: barrier, ping, session_close, session_keep.
@@ -104,6 +121,9 @@ func AppendClientNotice(buf []byte, err error) []byte {
 func appendError(buf []byte, err error) []byte {
 	buf = appendUint(appendArray(buf, 3), uint64(CodeOf(err)))
 	buf = rpcAppendText(buf, err.Error())
+	if gone := (*feed.GoneError)(nil); errors.As(err, &gone) {
+		return appendUint(appendStr(append(buf, 0x81), "index"), gone.First)
+	}
 	var hint *NotLeaderError
 	if !errors.As(err, &hint) || hint.Leader == 0 {
 		return append(buf, rpcNil)
@@ -178,6 +198,9 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 	}
 	if Code(code) == CodeNotLeader {
 		return 0, &hint
+	}
+	if Code(code) == CodeFeedGone {
+		return 0, &feed.GoneError{First: uint64(index)}
 	}
 	if Code(code).Class() != ClassResult {
 		index = 0

@@ -27,6 +27,8 @@ type ClientHello struct {
 	Indexes bool `msgpack:"indexes"`
 	// History is true if a barrier may carry the fields of Seen.
 	History bool `msgpack:"history,omitempty"`
+	// Feed is true if the server has feeds, and answers a retried command with the index of its execution.
+	Feed bool `msgpack:"feed,omitempty"`
 	// Members lists the members of all groups known to this server, including itself; omitted if empty. A client
 	// remembers them, so that it can still find the cluster after all the servers in its configuration are gone.
 	Members []ClientAddress `msgpack:"members,omitempty"`

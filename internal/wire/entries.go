@@ -275,23 +275,34 @@ type Result struct {
 	Sequence uint64
 	Code     Code
 	Result   []byte
+	// Index is the entry that executed the command, or 0 if that is unknown. Only a finalized group stores it.
+	Index uint64
 }
 
 // AppendResult appends the record of r.
 func AppendResult(dst []byte, r Result) []byte {
-	dst = appendArray(dst, 3)
+	dst = appendArray(dst, 3+int(min(r.Index, 1)))
 	dst = appendUint(dst, r.Sequence)
 	dst = appendUint(dst, uint64(r.Code))
-	return appendBin(dst, r.Result)
+	if dst = appendBin(dst, r.Result); r.Index != 0 {
+		dst = appendUint(dst, r.Index)
+	}
+	return dst
 }
 
 // DecodeResult reads what AppendResult wrote. Result refers to b. An error matches ErrMalformed.
 func DecodeResult(b []byte) (Result, error) {
 	c := cursor{b: b}
-	c.array(3)
+	values := c.arrayUpTo(4)
 	r := Result{Sequence: c.uint()}
 	code := c.uint()
 	r.Code, r.Result = Code(code), c.bin()
+	if values == 4 {
+		r.Index = c.uint()
+	}
+	if values < 3 || values == 4 && r.Index == 0 {
+		c.fail("wrong number of values")
+	}
 	if code > 1<<16-1 {
 		c.fail("code is too large")
 	}

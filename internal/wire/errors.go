@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -174,6 +175,8 @@ const (
 	CodeRejected       Code = 309
 	CodeUpgrade        Code = 310
 	CodeHistoryLost    Code = 320
+	CodeFeedGone       Code = 321
+	CodeFeedAhead      Code = 322
 	CodeResultTooLarge Code = 400
 	CodeQuery          Code = 401
 )
@@ -217,6 +220,8 @@ var sentinels = [...]struct {
 	{CodeVersion, ErrVersion},
 	{CodeCluster, ErrCluster},
 	{CodeHistoryLost, ErrHistoryLost},
+	{CodeFeedGone, feed.ErrGone},
+	{CodeFeedAhead, feed.ErrAhead},
 	{CodeResultTooLarge, ErrResultTooLarge},
 	{CodeQuery, ErrQuery},
 }

@@ -8,7 +8,7 @@ type Right uint8
 // The rights of clients.
 const (
 	RightNone  Right = 1 // only connect: MethodHello and MethodPing
-	RightRead  Right = 2 // queries, status and the list of members
+	RightRead  Right = 2 // queries, feeds, status and the list of members
 	RightWrite Right = 3 // commands
 	RightAdmin Right = 4 // members, leadership, snapshots, backups, upgrades and state checks
 )
@@ -38,7 +38,8 @@ var methodRights = [MethodLast + 1]Right{
 	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodRollback: RightAdmin,
 	MethodUpgrade: RightAdmin, MethodCheck: RightAdmin, MethodSavedStateOpen: RightAdmin, MethodReleaseQuarantine: RightAdmin,
 	MethodReplaceState: RightAdmin, MethodBackupOpenPaced: RightAdmin, MethodBackupRecord: RightAdmin,
-	MethodLogRead: RightAdmin,
+	MethodLogRead:  RightAdmin,
+	MethodFeedRead: RightRead, MethodFeedSnapshot: RightRead, MethodFeedSnapshotRead: RightRead,
 }
 
 // Right returns the right that a client needs for the method.

@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"context"
 	"fmt"
 	"sync"
 
@@ -17,6 +18,7 @@ type Call struct {
 	isNotification bool // the client expects no response
 	wantsIndex     bool // the response must include the log index
 	index          raft.Index
+	inexact        bool // index is that of a retry
 	requestBytes   int
 	limits         raft.GroupLimits // the group's limits, for session_open; zero if unknown
 	sessionToken   uint64
@@ -46,6 +48,12 @@ func (c *Call) Complete(result []byte, err error) {
 
 // SetSessionToken adds a token to the response of session_open. Call it before Complete.
 func (c *Call) SetSessionToken(token uint64) { c.sessionToken = token }
+
+// Context returns a context that ends when the connection no longer reads requests. Call it before Complete.
+func (c *Call) Context() context.Context { return c.conn.ctx }
+
+// MarkIndexInexact notes that the index passed to CompleteAt is that of a retry, not that of the execution.
+func (c *Call) MarkIndexInexact() { c.inexact = true }
 
 // CompleteAt is like Complete but also reports the last log index that the result reflects.
 func (c *Call) CompleteAt(index raft.Index, result []byte, err error) {
@@ -79,7 +87,12 @@ func (c *Call) writeResponse(o *outbox, result []byte, err error) {
 	if err != nil {
 		result = nil
 	}
-	if len(result) >= zeroCopyBytesMin && (c.method == wire.MethodPropose || c.method == wire.MethodQuery || c.method == wire.MethodBackupRead) {
+	if len(result) >= zeroCopyBytesMin && c.method == wire.MethodFeedRead {
+		o.commit(wire.AppendClientFeedHead(o.reserve(requestOverhead), c.id))
+		o.addWithoutCopy(result)
+		return
+	}
+	if len(result) >= zeroCopyBytesMin && !c.inexact && (c.method == wire.MethodPropose || c.method == wire.MethodQuery || c.method == wire.MethodBackupRead) {
 		head := o.reserve(requestOverhead)
 		if c.wantsIndex {
 			head = wire.AppendClientIndexedHead(head, c.id, c.index, len(result))
@@ -104,7 +117,7 @@ func droppedResponseError(m wire.Method, limit int) error {
 		"its unread responses would exceed %d bytes (ClientOptions.UnreadBytesMax)", wire.ErrBusy, limit)
 	switch m {
 	case wire.MethodQuery, wire.MethodMembers, wire.MethodPlanMembership, wire.MethodBackupOpen, wire.MethodBackupRead, wire.MethodUpgradeStatus,
-		wire.MethodBackupOpenPaced, wire.MethodLogRead:
+		wire.MethodBackupOpenPaced, wire.MethodFeedRead, wire.MethodFeedSnapshot, wire.MethodFeedSnapshotRead, wire.MethodLogRead:
 		return err
 	}
 	// The request was executed. If the client retries a command in its session, it receives the stored result.
@@ -120,15 +133,20 @@ func (c *Call) appendResponse(out, result []byte, err error) []byte {
 	}
 	switch c.method {
 	case wire.MethodPropose, wire.MethodQuery:
+		if c.wantsIndex && c.inexact {
+			return wire.AppendClientInexact(out, c.id, c.index, result)
+		}
 		if c.wantsIndex {
 			return wire.AppendClientIndexed(out, c.id, c.index, result)
 		}
 		return wire.AppendClientBytes(out, c.id, result)
-	case wire.MethodBackupRead:
+	case wire.MethodFeedRead:
+		return append(wire.AppendClientFeedHead(out, c.id), result...)
+	case wire.MethodBackupRead, wire.MethodFeedSnapshotRead:
 		return wire.AppendClientBytes(out, c.id, result)
 	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced, wire.MethodSnapshot, wire.MethodRollback, wire.MethodLogRead,
 		wire.MethodUpgradeStatus, wire.MethodUpgrade, wire.MethodCheck, wire.MethodSavedStateOpen, wire.MethodReplaceState,
-		wire.MethodMembers, wire.MethodChangeMembership, wire.MethodPlanMembership:
+		wire.MethodFeedSnapshot, wire.MethodMembers, wire.MethodChangeMembership, wire.MethodPlanMembership:
 		return wire.AppendClientEncoded(out, c.id, result)
 	case wire.MethodSessionOpen:
 		session, err := wire.DecodeSessionID(result)

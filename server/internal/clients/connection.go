@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -31,7 +32,9 @@ const (
 type connection struct {
 	service *Service
 	conn    net.Conn
-	wake    chan struct{} // signals the writer; has capacity 1
+	wake    chan struct{}   // signals the writer; has capacity 1
+	ctx     context.Context // see Call.Context
+	endCtx  context.CancelFunc
 
 	mu sync.Mutex
 	// signalled when the pending requests, the unread bytes or the shutdown flags change
@@ -55,6 +58,7 @@ type connection struct {
 func newConnection(c *Service, conn net.Conn) *connection {
 	k := &connection{service: c, conn: conn, wake: make(chan struct{}, 1)}
 	k.changed = sync.NewCond(&k.mu)
+	k.ctx, k.endCtx = context.WithCancel(context.Background())
 	return k
 }
 
@@ -66,6 +70,7 @@ func (k *connection) serve() error {
 		k.writeLoop()
 	}()
 	err := k.readLoop()
+	k.endCtx()
 	if errors.Is(err, io.EOF) {
 		// The client has closed its sending side, but may still be waiting for responses.
 		k.awaitResponses()
@@ -313,6 +318,7 @@ func (k *connection) drainInput() {
 
 // abort closes the connection immediately. Later responses are discarded.
 func (k *connection) abort() {
+	k.endCtx()
 	k.mu.Lock()
 	first := !k.closed
 	k.closed, k.out = true, outbox{}

@@ -1,0 +1,192 @@
+package client
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/feedread"
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// Feed returns the commands that the state machine has executed, from an index on, and waits for further ones. It reads
+// from the first server in Options.Servers that can serve it, on a connection of its own. After a failure it continues on
+// another server, with no gap and no repeat. It needs the right to read.
+//
+// The iteration ends with an error: when ctx is done or the client is closed, or one that retries cannot overcome, such
+// as feed.ErrGone, feed.ErrAhead, ErrHistoryLost or ErrDenied. The error matches errors.ErrUnsupported if all servers
+// run a version without feeds.
+func (c *Client) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[feed.Item, error] {
+	return feedread.All(ctx, func() *feedread.Reader { return c.newFeedReader(from, o) })
+}
+
+// OpenFeed is like Feed, but returns a reader of batches. It connects on the first call of Next. You must close it.
+func (c *Client) OpenFeed(from uint64, o feed.Options) feed.Reader { return c.newFeedReader(from, o) }
+
+func (c *Client) newFeedReader(from uint64, o feed.Options) *feedread.Reader {
+	source := &remoteFeed{client: c, stream: stream{client: c, silenceMax: cmp.Or(c.options.SilenceMax, defaultSilenceMax) / 2}}
+	source.learn(c.options.Servers...)
+	for _, id := range slices.Sorted(maps.Keys(c.options.Addresses)) {
+		source.learn(c.options.Addresses[id])
+	}
+	return feedread.New(c.open, source, from, o)
+}
+
+// remoteFeed is a feedread.Source that stays with one server until it fails, and then asks the others in turn.
+type remoteFeed struct {
+	client    *Client
+	stream    stream
+	addresses []string
+	current   int       // the position in addresses of the server to ask first
+	goneSince time.Time // when a server first reported that the position is gone; zero after a success
+}
+
+// feedAddressesMax limits the addresses that a feed remembers. The oldest ones are forgotten.
+const feedAddressesMax = 256
+
+func (f *remoteFeed) learn(addresses ...string) {
+	for _, address := range addresses {
+		if address != "" && !slices.Contains(f.addresses, address) {
+			f.addresses = append(f.addresses, address)
+		}
+	}
+}
+
+func (f *remoteFeed) learnMembers() {
+	for _, m := range f.stream.hello.Members {
+		f.learn(m.Address)
+	}
+	f.stream.hello.Members = nil
+}
+
+// Close implements feedread.Source.
+func (f *remoteFeed) Close() { f.stream.close() }
+
+// Read implements feedread.Source.
+func (f *remoteFeed) Read(ctx context.Context, r wire.FeedRequest) (batch wire.FeedBatch, err error) {
+	err = f.callAny(ctx, func() error {
+		response, err := f.stream.call(ctx, wire.ClientRequest{Method: wire.MethodFeedRead, Group: f.client.group(), Feed: r})
+		if err == nil {
+			batch, err = wire.DecodeFeedBatch(bytes.Clone(response.Result), r.From)
+		}
+		return err
+	})
+	if err == nil && batch.Members {
+		// If this fails, the next connection reports the members.
+		if f.stream.callAndDecode(ctx, wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion}, &f.stream.hello) == nil {
+			f.learnMembers()
+		}
+	}
+	return batch, err
+}
+
+// Snapshot implements feedread.Source.
+func (f *remoteFeed) Snapshot(ctx context.Context, indexMin uint64) (feed.Item, error) {
+	var opened wire.FeedSnapshot
+	request := wire.ClientRequest{Method: wire.MethodFeedSnapshot, Group: f.client.group(), Feed: wire.FeedRequest{From: indexMin}}
+	err := f.callAny(ctx, func() error { return f.stream.callAndDecode(ctx, request, &opened) })
+	item := opened.Item()
+	item.State = &feedDownload{source: f, backupDownload: backupDownload{ctx: ctx, stream: &f.stream, id: opened.Snapshot, forFeed: true}}
+	return item, err
+}
+
+// feedDownload is the state of a snapshot. After a failure, another server gets the first request for the next one.
+type feedDownload struct {
+	backupDownload
+	source *remoteFeed
+}
+
+// Read implements io.Reader.
+func (d *feedDownload) Read(p []byte) (int, error) {
+	n, err := d.backupDownload.Read(p)
+	if d.err != nil {
+		d.source.leaveServer()
+	}
+	return n, err
+}
+
+func (f *remoteFeed) leaveServer() {
+	f.stream.close()
+	f.current++
+}
+
+// callAny makes a call on each server in turn, until one succeeds.
+func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
+	if excess := len(f.addresses) - feedAddressesMax; excess > 0 && f.stream.conn == nil {
+		f.addresses = slices.Delete(f.addresses, 0, excess)
+	}
+	var failures feedFailures
+	for asked := make(map[string]bool); len(asked) < len(f.addresses) && ctx.Err() == nil; f.leaveServer() {
+		f.current %= len(f.addresses)
+		if f.stream.address = f.addresses[f.current]; asked[f.stream.address] {
+			continue
+		}
+		reused := f.stream.conn != nil
+		began := time.Now()
+		err := call()
+		if reused && f.stream.conn == nil && time.Since(began) < f.stream.silenceMax {
+			err = call() // the server closes a connection that was idle for long
+		}
+		f.learnMembers()
+		if err == nil {
+			f.goneSince = time.Time{}
+			return nil
+		}
+		asked[f.stream.address] = true
+		if final := failures.add(f.stream.address, err); final != nil {
+			return final
+		}
+	}
+	if failures.gone != nil && f.goneSince.IsZero() {
+		f.goneSince = time.Now()
+	}
+	return failures.verdict(time.Since(f.goneSince) >= f.client.dialTimeout())
+}
+
+// feedFailures collects the errors of one round over all servers.
+type feedFailures struct {
+	gone      *feed.GoneError // the one that reaches back farthest
+	lasting   []error         // of servers that will refuse again
+	temporary []error
+}
+
+// add records a server's error. It returns an error if no other server needs to be asked.
+func (f *feedFailures) add(address string, err error) (final error) {
+	var gone *feed.GoneError
+	if isUnknownMethod(err) {
+		err = wire.Reword(errors.ErrUnsupported, "the server's version has no feeds; upgrade the server")
+	}
+	err = fmt.Errorf("%s: %w", address, err)
+	switch code := wire.CodeOf(err); {
+	case errors.As(err, &gone):
+		if f.gone == nil || gone.First < f.gone.First {
+			f.gone = gone
+		}
+	case code == wire.CodeFeedAhead, code == wire.CodeHistoryLost, code == wire.CodeDenied, code == wire.CodeResultTooLarge:
+		return fmt.Errorf("client: cannot read the feed: %w", err)
+	case code == wire.CodeNoGroup, code.Class() == wire.ClassUsage, errors.Is(err, errors.ErrUnsupported):
+		f.lasting = append(f.lasting, err)
+	default:
+		f.temporary = append(f.temporary, err)
+	}
+	return nil
+}
+
+// verdict returns the error of the round. A server that has failed may reach back farther than the others, but it may
+// also be down for ever, so it delays feed.ErrGone only until the caller has waited.
+func (f *feedFailures) verdict(waited bool) error {
+	switch {
+	case f.gone != nil && (waited || len(f.temporary) == 0):
+		return f.gone
+	case len(f.temporary) == 0 && len(f.lasting) > 0:
+		return fmt.Errorf("client: no server can serve the feed: %w", errors.Join(f.lasting...))
+	}
+	return feedread.Temporary{Err: cmp.Or(errors.Join(slices.Concat(f.temporary, f.lasting)...), ErrClosed)}
+}

@@ -1,0 +1,278 @@
+package apply
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// The log does not show which commands the session table dropped, or which step of a rollback replaced the state. The
+// Applier marks those entries, and stores the marks in a local record (decision 73). Executing an entry again makes its
+// mark again, so the record is needed only for the entries before the state from which a replica starts.
+
+const (
+	// feedRecordName is the name of the local record.
+	feedRecordName    = "feed"
+	feedRecordVersion = 1
+	// feedMarksMax limits the marks of a replica to 800 KB of memory. Beyond it, the feed begins later.
+	feedMarksMax = 100_000
+)
+
+// feedCoverage says which entries are marked. All marks from first on are known.
+type feedCoverage struct {
+	store  raft.StoreID
+	origin raft.Index   // where the coverage began; unlike first, it does not follow the compaction of the log
+	first  raft.Index   // the first covered entry
+	latest raft.Index   // the latest mark, even if it is before first
+	marks  []raft.Index // ascending; elements never change, so readers share them
+}
+
+// stamp identifies the origin and the marks. A durable machine stores it in each transaction, in a field that releases
+// ignore and overwrite with a number of sessions. If the record has the same stamp, it lacks no mark up to that
+// transaction, however long ago it was written.
+func (c *feedCoverage) stamp() uint32 {
+	b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(c.store[:], uint64(c.origin)), uint64(c.latest))
+	return crc32.Checksum(b, castagnoli) | 1<<31
+}
+
+// restart forgets everything, and covers the entries after index.
+func (c *feedCoverage) restart(index raft.Index) {
+	*c = feedCoverage{store: c.store, origin: index + 1, first: index + 1}
+}
+
+func (c *feedCoverage) trim(first raft.Index) {
+	c.first = max(c.first, first)
+	k, _ := slices.BinarySearch(c.marks, c.first)
+	if c.marks = c.marks[k:]; len(c.marks) == 0 {
+		c.marks = nil
+	}
+}
+
+// encode returns the record for the entries up to through: the version, the store, and then varints.
+func (c *feedCoverage) encode(through raft.Index) []byte {
+	b := append([]byte{feedRecordVersion}, c.store[:]...)
+	for _, v := range [...]raft.Index{c.origin, c.first, through, c.latest} {
+		b = binary.AppendUvarint(b, uint64(v))
+	}
+	previous := c.first
+	for _, mark := range c.marks {
+		b, previous = binary.AppendUvarint(b, uint64(mark-previous)), mark
+	}
+	return b
+}
+
+func decodeFeedRecord(b []byte) (c feedCoverage, through raft.Index, err error) {
+	if len(b) < 1+len(c.store) || b[0] != feedRecordVersion {
+		return c, 0, fmt.Errorf("%w: it does not have version %d", wire.ErrMalformed, feedRecordVersion)
+	}
+	b = b[1+copy(c.store[:], b[1:]):]
+	var values []raft.Index
+	for len(b) > 0 {
+		v, n := binary.Uvarint(b)
+		if n <= 0 {
+			break
+		}
+		values, b = append(values, raft.Index(v)), b[n:]
+	}
+	if len(b) > 0 || len(values) < 4 {
+		return c, 0, fmt.Errorf("%w: it is incomplete", wire.ErrMalformed)
+	}
+	c.origin, c.first, through, c.latest, c.marks = values[0], values[1], values[2], values[3], values[4:]
+	previous := c.first
+	for k := range c.marks {
+		c.marks[k] += previous
+		previous = c.marks[k]
+	}
+	return c, through, nil
+}
+
+// feedState is the Applier's part in the feed.
+type feedState struct {
+	records persistentlog.Records // nil if the marks are not stored
+	saveMu  sync.Mutex            // held while the record is written
+
+	// Only the apply queue uses these fields.
+	marking bool   // set by Start; an Applier for a replay marks nothing
+	stamp   uint32 // the stamp of the coverage
+	offered uint32 // the stamp that the record has, or would have if the latest attempt had not failed
+
+	mu       sync.Mutex // never held during I/O
+	coverage feedCoverage
+
+	problem atomic.Pointer[error] // why the record could not be read or written, until TakeFeedProblem
+}
+
+func (f *feedState) change(change func(*feedCoverage)) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	change(&f.coverage)
+	f.stamp = f.coverage.stamp()
+}
+
+func (f *feedState) setProblem(err error) { f.problem.Store(&err) }
+
+// markEntry records that a command did not reach the machine, or that a step of a rollback replaced the state.
+func (a *Applier) markEntry(i raft.Index) {
+	if !a.feed.marking {
+		return
+	}
+	a.feed.change(func(c *feedCoverage) {
+		c.marks, c.latest = append(c.marks, i), i
+		if len(c.marks) > feedMarksMax {
+			c.trim(c.marks[0] + 1)
+		}
+	})
+}
+
+// startFeed takes over what the record knows about the entries up to the state from which the replica starts. stamp is
+// that of a durable machine's stored state, or 0.
+func (a *Applier) startFeed(index, logFirst raft.Index, stamp uint32) {
+	c, through := a.readFeedRecord()
+	a.feed.marking, a.feed.offered = true, c.stamp()
+	if index > through && stamp != c.stamp() || index+1 < c.first {
+		c.restart(index)
+	}
+	if c.latest > index {
+		k, _ := slices.BinarySearch(c.marks, index+1)
+		if c.marks, c.latest = c.marks[:k], c.first-1; k > 0 {
+			c.latest = c.marks[k-1]
+		}
+	}
+	c.trim(logFirst)
+	a.feed.change(func(to *feedCoverage) { *to = c })
+}
+
+// readFeedRecord returns the stored coverage and its last entry. Without a record, that is the one of a new group.
+func (a *Applier) readFeedRecord() (feedCoverage, raft.Index) {
+	none := feedCoverage{store: a.feed.coverage.store, origin: 1, first: 1}
+	if a.feed.records == nil {
+		return none, 0
+	}
+	value, err := a.feed.records.ReadRecord(a.group, feedRecordName)
+	if err == nil {
+		var c feedCoverage
+		var through raft.Index
+		if c, through, err = decodeFeedRecord(value); err == nil && c.store == none.store {
+			return c, through
+		}
+	}
+	if err != nil && !errors.Is(err, persistentlog.ErrNoRecord) {
+		a.feed.setProblem(fmt.Errorf("this server's feed may begin later than its log, because its record cannot be read: %w", err))
+	}
+	return none, 0
+}
+
+// restartFeed runs when a snapshot at index has replaced the log.
+func (a *Applier) restartFeed(index raft.Index) {
+	a.feed.change(func(c *feedCoverage) { c.restart(index) })
+}
+
+// secureFeedMarks makes new marks durable before a durable machine passes their entries. After a failure the stamps of
+// the machine and the record differ, so the next start knows that the record is incomplete.
+func (a *Applier) secureFeedMarks() {
+	if f := &a.feed; a.durable != nil && f.offered != f.stamp {
+		f.offered = f.stamp
+		a.SaveFeedRecord()
+	}
+}
+
+// stampedRecord is appliedRecord for a durable machine's own storage.
+func (a *Applier) stampedRecord() wire.Applied {
+	at := a.appliedRecord()
+	at.Sessions = a.feed.stamp
+	return at
+}
+
+// SaveFeedRecord stores the marks of all executed entries. Call it before the log points to a new snapshot. A failure
+// costs only coverage, and TakeFeedProblem reports it. It is safe for concurrent use.
+func (a *Applier) SaveFeedRecord() {
+	f := &a.feed
+	if f.records == nil {
+		return
+	}
+	f.saveMu.Lock()
+	defer f.saveMu.Unlock()
+	through := a.Applied() // read first, so that the coverage has all marks up to it
+	f.mu.Lock()
+	c := f.coverage
+	f.mu.Unlock()
+	if err := f.records.WriteRecord(a.group, feedRecordName, c.encode(max(through, c.latest, c.first-1))); err != nil {
+		f.setProblem(fmt.Errorf("after a restart, this server's feed may begin later than its log; check the disk that holds the snapshots: %w", err))
+	}
+}
+
+// TakeFeedProblem returns a failure to read or write the record, once. It is safe for concurrent use.
+func (a *Applier) TakeFeedProblem() error {
+	if err := a.feed.problem.Load(); err != nil && a.feed.problem.CompareAndSwap(err, nil) {
+		return *err
+	}
+	return nil
+}
+
+// TrimFeed forgets the marks before the log's first entry. It is safe for concurrent use.
+func (a *Applier) TrimFeed(first raft.Index) {
+	a.feed.mu.Lock()
+	defer a.feed.mu.Unlock()
+	a.feed.coverage.trim(first)
+}
+
+// FeedView can turn the entries from First up to, but not including, Next into items.
+type FeedView struct {
+	First, Next raft.Index
+	marks       []raft.Index
+}
+
+// FeedView returns the view of the executed entries. Call it only after Start. It is safe for concurrent use.
+func (a *Applier) FeedView() FeedView {
+	next := a.Applied() + 1 // read first, so that the coverage has all marks before it
+	a.feed.mu.Lock()
+	defer a.feed.mu.Unlock()
+	return FeedView{First: a.feed.coverage.first, Next: next, marks: a.feed.coverage.marks}
+}
+
+// Batch returns the items of consecutive blocks, which must be in the view. It ends after about bytesMax bytes of
+// encoded items. The commands refer to the blocks.
+func (v FeedView) Batch(blocks []raft.Block, bytesMax int) (batch wire.FeedBatch, err error) {
+	i, chain := blocks[0].First(), blocks[0].Chain()
+	k, _ := slices.BinarySearch(v.marks, i)
+	marks := v.marks[k:]
+	for _, b := range blocks {
+		batch.Members = batch.Members || b.Kind() == raft.KindMembership
+		for body := range b.Entries() {
+			marked := len(marks) > 0 && marks[0] == i
+			if marked {
+				marks = marks[1:]
+			}
+			item := feed.Item{Chain: raft.ChainNext(chain, b.Term(), b.Kind(), b.Time(), body)}
+			item.Index, item.Term, item.Time = uint64(i), uint64(b.Term()), b.Time()
+			switch {
+			case b.Kind() == raft.KindCommand && !marked:
+				c, err := wire.DecodeCommand(body)
+				if err != nil {
+					return batch, fmt.Errorf("entry %d: %w", i, err)
+				}
+				item.Kind, item.Command = feed.KindCommand, c.Command
+			case b.Kind() == raft.KindRollback && marked:
+				item.Kind = feed.KindRollback
+			}
+			if item.Kind != 0 {
+				if bytesMax -= wire.FeedItemOverhead + len(item.Command); bytesMax < 0 && len(batch.Items) > 0 {
+					return batch, nil
+				}
+				batch.Items = append(batch.Items, item)
+			}
+			i, chain = i+1, item.Chain
+			batch.Next, batch.Chain = uint64(i), chain
+		}
+	}
+	return batch, nil
+}

@@ -1,0 +1,245 @@
+// Package feedread implements feed.Reader for servers and clients: the position, retries, and the switch to a snapshot.
+package feedread
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"iter"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// Source is where a Reader gets its items. Calls never overlap, and return soon after ctx is done. All calls get the
+// same ctx, which ends when the Reader is closed. The Reader repeats a call whose error is a Temporary.
+type Source interface {
+	// Read waits until the feed has advanced beyond the request's position.
+	Read(ctx context.Context, r wire.FeedRequest) (wire.FeedBatch, error)
+	// Snapshot opens a snapshot at or after an index, which may be feed.Now. It releases the previous one.
+	Snapshot(ctx context.Context, indexMin uint64) (feed.Item, error)
+	// Close is the last call.
+	Close()
+}
+
+// Temporary marks an error that may end by itself.
+type Temporary struct{ Err error }
+
+// Error returns the text of Err.
+func (t Temporary) Error() string { return t.Err.Error() }
+
+// The bounds of the delay after a Temporary.
+const (
+	retryDelayMin = 5 * time.Millisecond
+	retryDelayMax = 250 * time.Millisecond
+)
+
+// position is what a reader needs next.
+type position struct {
+	from, chain uint64
+	snapshotMin uint64 // if not 0, the next item is a snapshot at or after this index
+}
+
+// outcome is the result of one attempt.
+type outcome struct {
+	items []feed.Item
+	next  position
+	err   error
+}
+
+// Reader implements feed.Reader. Each attempt runs on a goroutine of its own and outlives the call of Next that began
+// it, so that a short timeout neither drops the connection nor keeps a slow attempt from ever finishing.
+type Reader struct {
+	source    Source
+	snapshots bool
+	ctx       context.Context
+	cancel    context.CancelCauseFunc
+	sourceMu  sync.Mutex // held during each use of the source
+
+	position position
+	state    *stateReader // the State of the latest batch, or nil
+	attempt  chan outcome // receives the outcome of the running attempt; nil if there is none
+	delay    time.Duration
+	failure  error // the latest Temporary since the last success
+}
+
+var errClosed = fmt.Errorf("%w: the feed was closed", wire.ErrClosed)
+
+// New returns a Reader that also ends when owner is done, with that context's cause.
+func New(owner context.Context, source Source, from uint64, o feed.Options) *Reader {
+	r := &Reader{source: source, snapshots: o.Snapshot, position: position{from: max(from, 1), chain: o.Chain}}
+	if from == feed.Now && o.Snapshot {
+		r.position.snapshotMin = feed.Now
+	}
+	r.ctx, r.cancel = context.WithCancelCause(owner)
+	context.AfterFunc(r.ctx, func() {
+		r.sourceMu.Lock()
+		defer r.sourceMu.Unlock()
+		source.Close()
+	})
+	return r
+}
+
+// Close implements feed.Reader.
+func (r *Reader) Close() { r.cancel(errClosed) }
+
+// Position implements feed.Reader.
+func (r *Reader) Position() (from, chain uint64) {
+	p := r.position
+	if r.state != nil && r.state.err != nil {
+		p = r.state.retry
+	}
+	return p.from, p.chain
+}
+
+// Next implements feed.Reader.
+func (r *Reader) Next(ctx context.Context) ([]feed.Item, error) {
+	if state := r.state; state != nil {
+		if state.err != nil {
+			r.position = state.retry
+		}
+		state.err, r.state = errStateExpired, nil
+	}
+	for r.ctx.Err() == nil {
+		if r.attempt == nil {
+			r.attempt = make(chan outcome, 1)
+			go r.runAttempt(r.position, r.delay, r.attempt)
+		}
+		select {
+		case o := <-r.attempt:
+			r.attempt = nil
+			var temporary Temporary
+			if errors.As(o.err, &temporary) {
+				r.failure, r.delay = temporary.Err, min(max(2*r.delay, retryDelayMin), retryDelayMax)
+			} else if r.ctx.Err() == nil {
+				return r.accept(o)
+			}
+		case <-ctx.Done():
+			return nil, r.cancellationError(ctx)
+		case <-r.ctx.Done():
+		}
+	}
+	return nil, context.Cause(r.ctx)
+}
+
+func (r *Reader) cancellationError(ctx context.Context) error {
+	if r.failure != nil {
+		return fmt.Errorf("%w: %w (the feed's last failure: %s)", wire.ErrNotSent, context.Cause(ctx), r.failure.Error())
+	}
+	return fmt.Errorf("%w: %w", wire.ErrNotSent, context.Cause(ctx))
+}
+
+func (r *Reader) accept(o outcome) ([]feed.Item, error) {
+	r.failure, r.delay = nil, 0
+	if o.err != nil {
+		return nil, o.err
+	}
+	if len(o.items) == 1 && o.items[0].Kind == feed.KindSnapshot {
+		r.state = &stateReader{reader: r, from: o.items[0].State, retry: r.position}
+		r.state.retry.snapshotMin = o.items[0].Index
+		o.items[0].State = r.state
+	}
+	r.position = o.next
+	return o.items, nil
+}
+
+func (r *Reader) runAttempt(p position, delay time.Duration, result chan<- outcome) {
+	var o outcome
+	defer func() {
+		if cause := recover(); cause != nil {
+			o = outcome{err: fmt.Errorf("cannot read the feed: panic: %v", cause)}
+		}
+		result <- o
+	}()
+	if delay > 0 {
+		select {
+		case <-time.After(delay):
+		case <-r.ctx.Done():
+		}
+	}
+	r.sourceMu.Lock()
+	defer r.sourceMu.Unlock()
+	if o.err = context.Cause(r.ctx); o.err == nil {
+		o = r.fetch(p)
+	}
+}
+
+func (r *Reader) fetch(p position) outcome {
+	if p.snapshotMin == 0 {
+		batch, err := r.source.Read(r.ctx, wire.FeedRequest{From: p.from, Chain: p.chain, Wait: true})
+		if !r.snapshots || !errors.Is(err, feed.ErrGone) {
+			return r.batchOutcome(batch, err)
+		}
+		p.snapshotMin = p.from
+	}
+	item, err := r.source.Snapshot(r.ctx, p.snapshotMin)
+	return outcome{items: []feed.Item{item}, next: position{from: item.Index + 1, chain: item.Chain}, err: err}
+}
+
+// batchOutcome ends a batch at its first rollback if a snapshot must follow.
+func (r *Reader) batchOutcome(batch wire.FeedBatch, err error) outcome {
+	for k := 0; r.snapshots && k < len(batch.Items); k++ {
+		if item := &batch.Items[k]; item.Kind == feed.KindRollback {
+			// The position stays before the rollback, so that a feed that resumes there gets the snapshot too.
+			return outcome{items: batch.Items[:k+1], next: position{from: item.Index, snapshotMin: item.Index}, err: err}
+		}
+	}
+	return outcome{items: batch.Items, next: position{from: batch.Next, chain: batch.Chain}, err: err}
+}
+
+var errStateExpired = errors.New("oarlock: the state of a feed's snapshot must be read before the next item")
+
+// stateReader is the State of a snapshot. It remembers a failure, after which the snapshot must be repeated.
+type stateReader struct {
+	reader *Reader
+	from   io.Reader
+	retry  position
+	err    error
+}
+
+// Read implements io.Reader.
+func (s *stateReader) Read(p []byte) (n int, err error) {
+	if s.err != nil {
+		return 0, s.err
+	}
+	s.reader.sourceMu.Lock()
+	defer s.reader.sourceMu.Unlock()
+	if err = context.Cause(s.reader.ctx); err == nil {
+		n, err = s.from.Read(p)
+	}
+	if err == nil || err == io.EOF { //nolint:errorlint // A wrapped io.EOF is a lost connection, not the end of the state.
+		return n, err
+	}
+	if errors.Is(err, io.EOF) {
+		err = io.ErrUnexpectedEOF
+	}
+	s.err = fmt.Errorf("cannot read the feed's snapshot: %w", err)
+	return n, s.err
+}
+
+// All returns an iterator over the items of a Reader that open returns. It ends after the first error.
+func All(ctx context.Context, open func() *Reader) iter.Seq2[feed.Item, error] {
+	return func(yield func(feed.Item, error) bool) {
+		r := open()
+		defer r.Close()
+		defer context.AfterFunc(ctx, r.Close)() // this also ends a Read of a snapshot's state
+		for {
+			items, err := r.Next(ctx)
+			for k := 0; k < len(items) && ctx.Err() == nil; k++ {
+				if !yield(items[k], nil) {
+					return
+				}
+			}
+			if ctx.Err() != nil {
+				err = r.cancellationError(ctx)
+			}
+			if err != nil {
+				yield(feed.Item{}, err)
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,22 @@
+package node
+
+import (
+	"context"
+	"iter"
+
+	"github.com/oarlock/oarlock/feed"
+)
+
+// ProposeIndexed is like Propose, but also returns the index at which the command was executed, or 0.
+func (n *Node) ProposeIndexed(ctx context.Context, command []byte) (result []byte, index uint64, err error) {
+	return n.client.ProposeIndexed(ctx, command)
+}
+
+// Feed returns the executed commands from an index on. The node's client asks this server first, and the others while
+// this one is being repaired, is cut off, or does not reach back to the index.
+func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[feed.Item, error] {
+	return n.client.Feed(ctx, from, o)
+}
+
+// OpenFeed is like Feed, but returns a reader of batches.
+func (n *Node) OpenFeed(from uint64, o feed.Options) feed.Reader { return n.client.OpenFeed(from, o) }

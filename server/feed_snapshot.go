@@ -1,0 +1,84 @@
+package server
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// The snapshot of a feed is sent like a backup, but has only the state machine's own bytes. It needs only the right to
+// read, so it omits the sessions, and has a limit of its own: readers must not keep a backup from starting.
+
+// submitFeedSnapshot serves a client's feed_snapshot.
+func (s *Server) submitFeedSnapshot(group raft.GroupID, indexMin uint64, done Completion) {
+	s.submitDownload(&s.feedSnapshots, group, done, func(w *backupWatch) (*openBackup, error) {
+		return s.openFeedSnapshot(group, indexMin, w)
+	})
+}
+
+// openFeedSnapshot opens a snapshot at or after indexMin from which this server's feed continues. It takes a new one only
+// if there is none. Closing the server ends the waits.
+func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backupWatch) (_ *openBackup, err error) {
+	defer panics.Recover(func() string { return "open a snapshot for a feed" }, &err)
+	watch.enter(stageExecute)
+	if err := s.Barrier(context.Background(), id); err != nil {
+		return nil, err
+	}
+	g := s.group(id)
+	view, _, err := g.viewFeed(0, false)
+	if err != nil {
+		return nil, err
+	}
+	if indexMin == feed.Now {
+		indexMin = uint64(view.Next - 1)
+	}
+	if indexMin >= uint64(view.Next) {
+		return nil, fmt.Errorf("%w: it was asked for a snapshot at entry %d, but the group's next entry is %d", feed.ErrAhead, indexMin, view.Next)
+	}
+	index := max(raft.Index(indexMin), view.First-1)
+	watch.enter(stageDisk)
+	meta, file, err := s.openBackupSnapshot(id, index)
+	if err != nil {
+		watch.enter(stageSnapshot)
+		if err = g.takeBackupSnapshot(false); errors.Is(err, apply.ErrUploading) {
+			return nil, fmt.Errorf("%w: %w", ErrBusy, err)
+		} else if err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrSnapshot, err)
+		}
+		watch.enter(stageDisk)
+		if meta, file, err = s.openBackupSnapshot(id, index); err != nil {
+			return nil, err
+		}
+	}
+	state := bufio.NewReaderSize(file, apply.BufferBytes)
+	if _, _, err := apply.ReadHeader(state); err != nil {
+		return nil, errors.Join(fmt.Errorf("%w: cannot read the snapshot at entry %d: %s", ErrSnapshot, meta.Index, err.Error()), file.Close())
+	}
+	return &openBackup{
+		group: id,
+		file: struct {
+			io.Reader
+			io.Closer
+		}{state, file},
+		feed: &wire.FeedSnapshot{Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time, Chain: meta.Chain},
+	}, nil
+}
+
+// extendFeedSnapshot is extendBackup for the snapshot of a feed.
+func (b *openBackup) extendFeedSnapshot() error {
+	_, err := io.CopyN((*backupBufferWriter)(b), b.file, backupPartBytes/4)
+	if err == io.EOF { //nolint:errorlint // A wrapped io.EOF is a truncated file.
+		b.ended = true
+		b.release()
+		return nil
+	}
+	return err
+}

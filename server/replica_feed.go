@@ -1,0 +1,153 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// feedWaiters are the readers that wait for a replica's next entry. They share one channel, so that a turn does the same
+// work for any number of them.
+type feedWaiters struct {
+	changed chan struct{} // nil while no reader waits
+	next    raft.Index    // the entry that the first of them waits for
+	count   atomic.Int32
+}
+
+// wakeFeedReaders runs at the end of each turn.
+func (r *replica) wakeFeedReaders() {
+	w := &r.feedWaiters
+	if w.changed != nil && (r.applier.Applied() >= w.next || r.feedRefusal() != nil || r.feedStallError() != nil) {
+		close(w.changed)
+		w.changed = nil
+	}
+}
+
+// feedRefusal returns why the replica serves no feed, or nil. A quarantined replica may have dropped other commands
+// than the majority, because the session table depends on the sizes of results.
+func (r *replica) feedRefusal() error {
+	switch {
+	case r.stopErr != nil:
+		return apply.StoppedError(r.stopErr)
+	case !r.restored || !r.restoring.IsZero():
+		return fmt.Errorf("%w: this server is restoring the state of group %d", ErrNotReady, r.group.ID)
+	}
+	return r.applier.Refusal()
+}
+
+// feedStallError returns why a reader should wait for new entries on another server, or nil.
+func (r *replica) feedStallError() error {
+	switch {
+	case r.leader == 0:
+		return fmt.Errorf("%w: this server receives no new entries", ErrNoLeader)
+	case r.fetch != nil:
+		return fmt.Errorf("%w: it is fetching a snapshot", ErrBehind)
+	}
+	return r.checkReachable(r.applier.Applied() + 1)
+}
+
+// viewFeed returns the range of entries that the replica can serve to a reader at the given index.
+func (r *replica) viewFeed(from raft.Index) (apply.FeedView, error) {
+	if err := r.feedRefusal(); err != nil {
+		return apply.FeedView{}, err
+	}
+	view := r.applier.FeedView()
+	if from < view.First || from < r.tail.first() {
+		view.First = max(view.First, r.node.Status().First)
+	}
+	return view, nil
+}
+
+// feedRead is the part of a read that runs outside the turn's lock.
+type feedRead struct {
+	view     apply.FeedView
+	from, to raft.Index
+	cached   []raft.Block // the blocks that hold the range; if empty, the range is in the log
+	log      persistentlog.PersistentLog
+	group    raft.GroupID
+}
+
+// feedBlocksMax limits the blocks that a reader takes from the tail while turns wait.
+const feedBlocksMax = 1024
+
+// errFeedCompacted means that the log was compacted during a read. The next attempt finds out what is left.
+var errFeedCompacted = fmt.Errorf("%w: the log is being compacted", ErrBusy)
+
+// planFeedRead prepares to read executed entries. Those that the tail lacks are durable, so the log has them.
+func (r *replica) planFeedRead(from raft.Index) (*feedRead, error) {
+	view, err := r.viewFeed(from)
+	if err != nil {
+		return nil, err
+	}
+	if from < view.First {
+		return nil, errFeedCompacted
+	}
+	read := &feedRead{view: view, from: from, to: view.Next, log: r.shared.options.Log, group: r.group.ID}
+	k := r.tail.find(from)
+	if k < 0 {
+		read.to = min(read.to, r.tail.first())
+		return read, nil
+	}
+	bytes := 0
+	for _, b := range r.tail.blocks[k:min(k+feedBlocksMax, len(r.tail.blocks))] {
+		if b.Block.First() >= read.to || bytes >= logReadBytes {
+			break
+		}
+		read.cached, bytes = append(read.cached, b.Block), bytes+b.Block.Size()
+	}
+	return read, nil
+}
+
+// run returns the batch. chain is the reader's hash of the entries before it, or 0.
+func (f *feedRead) run(chain uint64) (batch wire.FeedBatch, err error) {
+	blocks := f.cached
+	for k := range blocks {
+		blocks[k] = blocks[k].Clip(f.from, f.to)
+	}
+	if len(blocks) == 0 {
+		blocks, err = f.log.Blocks(f.group, f.from, f.to, logReadBytes)
+	}
+	switch {
+	case errors.Is(err, persistentlog.ErrCompacted):
+		return batch, errFeedCompacted
+	case err != nil:
+		return batch, fmt.Errorf("cannot read the log from entry %d: %w", f.from, err)
+	case chain != 0 && blocks[0].Chain() != chain:
+		return batch, fmt.Errorf("%w: entry %d is not the one that the feed's reader has seen: %s", ErrHistoryLost, f.from-1, wire.HistoryLostAdvice)
+	}
+	return f.view.Batch(blocks, logReadBytes)
+}
+
+// ReadFeed returns the next items from an index, and the index and chain hash at which to continue. It reads the log, and
+// neither waits nor contacts the leader. Only programs that drive a replica directly need it. With a Server, use Feed.
+func (r *replica) ReadFeed(from, chain uint64) (items []feed.Item, next, nextChain uint64, err error) {
+	view, err := r.viewFeed(raft.Index(from))
+	switch {
+	case err != nil || raft.Index(from) >= view.Next:
+		return nil, from, chain, err
+	case raft.Index(from) < view.First:
+		return nil, from, chain, &feed.GoneError{First: uint64(view.First)}
+	}
+	read, err := r.planFeedRead(raft.Index(from))
+	if err != nil {
+		return nil, from, chain, err
+	}
+	batch, err := read.run(chain)
+	if err != nil {
+		return nil, from, chain, err
+	}
+	return batch.Items, batch.Next, batch.Chain, nil
+}
+
+// reportFeedProblem emits a failure to read or write the feed's record.
+func (r *replica) reportFeedProblem() {
+	if err := r.applier.TakeFeedProblem(); err != nil {
+		r.emitEvent(Event{Kind: EventProblem, Err: err})
+	}
+}
