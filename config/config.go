@@ -38,6 +38,7 @@ type Config struct {
 	Upgrade   Upgrade
 	Checks    Checks
 	Archive   Archive
+	KV        KV
 	Pod       Pod
 
 	path  string         // The path of the file; empty if the Config did not come from one.
@@ -163,6 +164,7 @@ func Default() *Config {
 		Log:       Log{Kind: LogSegments, MemtableBytes: 64 * mib, CacheBytes: 8 * mib, OpenFilesMax: 256, SegmentBytes: 64 * mib},
 		Logging:   Logging{Format: LogText},
 		Snapshots: Snapshots{ReplayTime: time.Second, LogBytes: 256 * mib, KeepBytes: 1024 * mib},
+		KV:        KV{Storage: KVMemory, CacheBytes: 64 * mib},
 		Checks:    Checks{Interval: 4 * time.Second},
 		Archive:   Archive{Retention: archive.DefaultRetention, FullInterval: archive.DefaultFullInterval, Interval: archive.DefaultInterval},
 		Limits: raft.GroupLimits{

@@ -24,6 +24,7 @@ var tableDocs = map[string]string{
 		"status, and keeps retrying. **Anyone who can connect to the port can read the cluster's addresses, errors and metrics,**\n" +
 		"but not its data.",
 	"snapshots": "",
+	"kv":        "The key-value store of `oarlock node`. Other applications ignore this table.",
 	"archive":   "`oarlock archive` also uses these keys, except `directory`, unless its flags override them.",
 	"limits": "**Changing these settings has no effect on an existing cluster.** All servers must apply the same limits, so the values\n" +
 		"are fixed at bootstrap. They are taken from the initial member with the lowest id.",

@@ -97,6 +97,9 @@ var settings = []setting{
 	{name: "sizes.unapplied_bytes_max", kind: Size, doc: "Maximum total size of committed entries and queries waiting to be executed, per group.", field: func(c *Config) any { return &c.Sizes.UnappliedBytesMax }},
 	{name: "sizes.unapplied_server_bytes_max", kind: Size, doc: "Maximum total size of committed entries and queries waiting to be executed, across all groups on a server.", field: func(c *Config) any { return &c.Sizes.UnappliedServerBytesMax }},
 
+	{name: "kv.storage", kind: Text, doc: "Where `oarlock node` keeps keys and values: in `memory`, or on `disk` for [states that are larger than memory](large-states.md#the-key-value-store-on-disk). The servers of a cluster may differ.", field: func(c *Config) any { return &c.KV.Storage }},
+	{name: "kv.cache_bytes", kind: Size, doc: "For `disk`: the size of the cache for the database's files.", field: func(c *Config) any { return &c.KV.CacheBytes }},
+
 	{name: "archive.directory", kind: Text, doc: "The directory in which the server keeps an [archive](archive.md). If it is empty, the server does not archive. `{cluster}` is replaced with the cluster id. A relative path is resolved against the directory of the configuration file.", field: func(c *Config) any { return &c.Archive.Directory }},
 	{name: "archive.retention", kind: Duration, doc: "How far back every state can be restored from the archive.", field: func(c *Config) any { return &c.Archive.Retention }},
 	{name: "archive.full_interval", kind: Duration, doc: "Time between two full backups. A restore executes the entries of up to this period.", field: func(c *Config) any { return &c.Archive.FullInterval }},

@@ -17,8 +17,6 @@ import (
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/server"
-	"github.com/oarlock/oarlock/statemachine"
-	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // leaveOutInitAdvice is the advice for a user who passes --init although the store exists.
@@ -121,14 +119,16 @@ func notifyHangups() (hangups chan os.Signal, ignore func()) {
 
 // startMember starts one server of the key-value store.
 func startMember(ctx context.Context, conf *config.Config, m config.Member, logger *slog.Logger) (*node.Node, error) {
-	n, err := launch.Open(conf, m.ID, node.Options{
-		Machine: kv.New(), Logger: logger, Context: ctx,
-		Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil },
-		Started: func(s *server.Server) {
-			cluster := s.Status().Identity.Cluster // A pod may have learned it only now.
-			printWithin(stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, cluster, m.Address, conf.DataDir(m)))
-		},
-	})
+	o, err := storeOptions(conf, m)
+	if err != nil {
+		return nil, err
+	}
+	o.Logger, o.Context = logger, ctx
+	o.Started = func(s *server.Server) {
+		cluster := s.Status().Identity.Cluster // A pod may have learned it only now.
+		printWithin(stdout, startMessageWait, fmt.Sprintf("server %d of cluster %s at %s, data in %s", m.ID, cluster, m.Address, conf.DataDir(m)))
+	}
+	n, err := launch.Open(conf, m.ID, o)
 	if errors.Is(err, persistentlog.ErrNotFormatted) {
 		err = notFormattedError(conf, m)
 	}

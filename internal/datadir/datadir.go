@@ -24,6 +24,7 @@ const (
 	LogName         = "log"
 	SnapshotsName   = "snapshots"
 	ClusterFileName = "cluster.toml" // the configuration of a server that was created in code
+	StateName       = "kv-state"     // the database of a state machine that the node opens itself
 	TimesName       = "times"        // see CommitTimes
 	PeersName       = "peers"        // client addresses of members that the configuration does not list
 	ProfileName     = "profile"      // the name and the tags of a server that was created in code
@@ -56,6 +57,12 @@ func (d Dir) Log() string { return d.Path(LogName) }
 
 // Snapshots returns the path of the snapshot directory.
 func (d Dir) Snapshots() string { return d.Path(SnapshotsName) }
+
+// State returns the path of the state machine's database.
+func (d Dir) State() string { return d.Path(StateName) }
+
+// HasState reports whether that database exists.
+func (d Dir) HasState() (bool, error) { return exists(d.State()) }
 
 // ClusterFile returns the path of the configuration file that a server created in code keeps in its directory.
 func (d Dir) ClusterFile() string { return d.Path(ClusterFileName) }

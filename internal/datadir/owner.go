@@ -26,6 +26,6 @@ func (o Owner) Is(other Owner) bool { return o.user == other.user }
 
 // ownNames are the entries of a data directory that belong to the server. The directory may hold other files too.
 var ownNames = []string{
-	LogName, SnapshotsName, DamagedName, TimesName, PeersName, JoinedName, JoiningName, GroupsName, DamageName,
+	LogName, SnapshotsName, StateName, DamagedName, TimesName, PeersName, JoinedName, JoiningName, GroupsName, DamageName,
 	RepairName, RestoringName, RestoredName, ReplacedName,
 }

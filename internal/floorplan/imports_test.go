@@ -57,6 +57,7 @@ var plan = []importRule{
 	{path: "statemachine/smtest/parts", floor: 3, may: []string{"statemachine"}, never: []string{"testing"}},
 	{path: "statemachine/internal/items", floor: 3},
 	{path: "statemachine/kv", floor: 3, may: []string{"statemachine", "statemachine/internal/items"}},
+	{path: "statemachine/kv/diskkv", floor: 3, may: []string{"statemachine", "statemachine/kv", "statemachine/pebblestate"}},
 	{path: "statemachine/pebblestate", floor: 3, may: []string{
 		"statemachine", "statemachine/internal/items", "persistentlog", "internal/storedir", "internal/pebblefence",
 	}},

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -27,6 +28,9 @@ type Options struct {
 	Logger  *slog.Logger // nil discards the log
 	// Profile replaces the name and the tags in the Spec. It may be nil.
 	Profile *server.Profile
+	// OpenMachine opens a state machine whose storage is a part of the store, so that a repair replaces both. The server
+	// closes it. Machine then only names the application. It may be nil.
+	OpenMachine func(dir string, logger *slog.Logger) (StoredMachine, error)
 	// Tune adjusts the server's options before every start, including the restart after a repair. It may be nil.
 	Tune func(*server.Options)
 
@@ -41,6 +45,12 @@ type Options struct {
 	Renew Renew
 	// DefaultGroupOnly lets Join, Remove and Leave change only the default group of a cluster that has several groups.
 	DefaultGroupOnly bool
+}
+
+// StoredMachine is a state machine with storage that must be closed.
+type StoredMachine interface {
+	statemachine.StateMachine
+	io.Closer
 }
 
 // Server is a running server together with the store, listeners and background tasks that OpenServer started for it.
@@ -117,6 +127,13 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 		return nil, err
 	}
 	options.Log, options.Snapshots = log, snapshots
+	if o.OpenMachine != nil {
+		machine, err := o.OpenMachine(spec.Self.Dir.State(), s.logger)
+		if err != nil {
+			return nil, err
+		}
+		options.Group.StateMachine, s.resources = machine, append(s.resources, machine.Close)
+	}
 	if options.Transport, err = s.openTransport(log, logger); err != nil {
 		return nil, err
 	}
@@ -124,7 +141,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 		return nil, err
 	}
 	close(s.opened)
-	s.startArchiver(s.startTasks(options), o, logger)
+	s.startArchiver(s.startTasks(options, o.Machine), o, logger)
 	s.notifyIfRequested()
 	return s, nil
 }
@@ -205,7 +222,7 @@ func (s *Spec) checkIdentity(log persistentlog.PersistentLog) error {
 }
 
 // startTasks starts everything that runs alongside the server. The returned context ends when the server stops.
-func (s *Server) startTasks(options server.Options) context.Context {
+func (s *Server) startTasks(options server.Options, machine statemachine.StateMachine) context.Context {
 	dir := s.spec.Self.Dir
 	if err := dir.ForgetOrigin(); err != nil {
 		s.logger.Warn("cannot clear the restore marker; the next start will again check that the application matches the backup", "error", err)
@@ -249,7 +266,7 @@ func (s *Server) startTasks(options server.Options) context.Context {
 	if book, ok := options.Transport.(*addressBook); ok {
 		s.tasks.Go(func() { s.recordPeers(ctx, book) })
 	}
-	s.startRepairTasks(ctx, options.Log, options.Group.StateMachine)
+	s.startRepairTasks(ctx, options.Log, machine)
 	return ctx
 }
 

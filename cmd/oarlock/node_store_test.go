@@ -1,0 +1,57 @@
+package main
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/raft"
+)
+
+func keysOnDisk(c *config.Config) { c.KV.Storage = config.KVDisk }
+
+func (c *testCluster) stateDir(id raft.ServerID) string { return datadir.Dir(c.dataDir(id)).State() }
+
+func TestServersMoveTheirKeysToDiskOneByOne(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 3)
+	cl, acked := c.connect(), ackedWrites{}
+	c.write(cl, acked, "in memory", 20, 100)
+	inMemory, err := os.ReadFile(c.path)
+	require.NoError(t, err)
+	require.NoError(t, os.WriteFile(c.path, bytes.Replace(inMemory, []byte(`# storage = "memory"`), []byte(`storage = "disk"`), 1), 0o600))
+	for _, m := range c.conf.Members {
+		require.Zero(t, c.nodes[m.ID].terminate())
+		c.start(m.ID)
+		c.write(cl, acked, fmt.Sprint("after ", m.ID), 5, 100)
+		c.awaitCaughtUp(m.ID, c.leader())
+		require.DirExists(t, c.stateDir(m.ID))
+		oarlock(t, "verify", c.path, "--timeout", testTimeout.String()).succeeds(t)
+	}
+	c.requireKept(cl, acked)
+
+	c.nodes[1].kill()
+	require.NoError(t, os.WriteFile(c.path, inMemory, 0o600))
+	oarlock(t, "node", c.path, "1").fails(t, exitServerConfig, `set kv.storage = "disk"`, c.stateDir(1))
+}
+
+func TestKeysOnDiskSurviveCrashesAndADeletedDatabase(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 3, keysOnDisk)
+	cl, acked := c.connect(), ackedWrites{}
+	c.write(cl, acked, "first", 50, 1000)
+	c.stop()
+	require.NoError(t, os.RemoveAll(c.stateDir(2)))
+	for _, m := range c.conf.Members {
+		c.start(m.ID)
+	}
+	c.write(cl, acked, "second", 5, 100)
+	c.awaitCaughtUp(2, c.leader())
+	oarlock(t, "verify", c.path, "--timeout", testTimeout.String()).succeeds(t)
+	c.requireKept(cl, acked)
+}

@@ -1,0 +1,156 @@
+package pebblestate
+
+import (
+	"bytes"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"sync"
+	"syscall"
+	"testing"
+	"testing/iotest"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/internal/items"
+)
+
+var crashes = flag.Int("crashes", 40, "the number of crashes in TestEveryCrashLeavesAStateAtOrAfterTheLastSync")
+
+// failingDisk fails every write after a number of them, as a full disk does.
+type failingDisk struct {
+	mu   sync.Mutex
+	left int
+}
+
+func (d *failingDisk) String() string { return "failing disk" }
+
+func (d *failingDisk) MaybeError(op errorfs.Op) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if op.Kind.ReadOrWrite() == errorfs.OpIsWrite && op.Kind != errorfs.OpFileClose {
+		if d.left--; d.left < 0 {
+			return syscall.ENOSPC
+		}
+	}
+	return nil
+}
+
+// crashRun drives a machine and records every state that it may have after a crash.
+type crashRun struct {
+	t      *testing.T
+	r      *rand.Rand
+	time   int64
+	states []*oracle // from the last synced state to the newest one
+}
+
+func (c *crashRun) newest() *oracle { return c.states[len(c.states)-1] }
+
+func (c *crashRun) applyBatch(m *Machine) error {
+	next := c.newest().clone()
+	entries := make([]statemachine.Entry, c.r.IntN(8))
+	want, got := make([][]byte, len(entries)), make([][]byte, len(entries))
+	for i := range entries {
+		c.time += c.r.Int64N(10)
+		entries[i] = statemachine.Entry{Time: c.time, Command: randomProgram(c.r)}
+		want[i] = next.apply(entries[i])
+	}
+	next.index++
+	change := statemachine.Record{Key: []byte{byte(c.r.IntN(4))}}
+	if delete(next.records, string(change.Key)); c.r.IntN(3) > 0 {
+		change.Value = make([]byte, c.r.IntN(3))
+		next.records[string(change.Key)] = string(change.Value)
+	}
+	c.states = append(c.states, next)
+	if err := m.ApplyDurable(entries, got, next.index, func() []statemachine.Record { return []statemachine.Record{change} }); err != nil {
+		return err
+	}
+	require.Equal(c.t, want, got)
+	return nil
+}
+
+// restore replaces the state with one that takes several transactions to load. Half of the attempts break off.
+func (c *crashRun) restore(m *Machine) error {
+	next := newOracle()
+	next.index, next.records["restored"] = c.newest().index+1, "yes"
+	for i := range 3 {
+		key := fmt.Append(nil, c.r.IntN(9), i)
+		next.items[string(key)] = items.Item{Key: key, Value: make([]byte, restoreBatchBytes/2), Due: c.time + 1 + c.r.Int64N(99)}
+	}
+	stream := next.snapshot(c.t)
+	if c.r.IntN(2) == 0 {
+		errBrokeOff := errors.New("broke off")
+		err := m.RestoreDurable(io.MultiReader(bytes.NewReader(stream[:len(stream)-9]), iotest.ErrReader(errBrokeOff)), next.index, nil)
+		if require.Error(c.t, err); errors.Is(err, errBrokeOff) {
+			return nil
+		}
+		return err
+	}
+	c.states = append(c.states, next)
+	return m.RestoreDurable(bytes.NewReader(stream), next.index, next.recordList())
+}
+
+func (c *crashRun) step(m *Machine) error {
+	switch c.r.IntN(60) {
+	case 0:
+		return c.restore(m)
+	case 1, 2, 3, 4:
+		err := m.SyncDurable(c.newest().index)
+		if err == nil {
+			c.states = c.states[len(c.states)-1:]
+		}
+		return err
+	}
+	return c.applyBatch(m)
+}
+
+// runUntilCrash returns the disk after a power cut or after the end of the process. The disk may have failed before.
+func (c *crashRun) runUntilCrash(disk *vfs.MemFS) *vfs.MemFS {
+	failing := &failingDisk{left: c.r.IntN(600)}
+	m, err := Open(testDir, testOptions(errorfs.Wrap(disk, failing)))
+	for steps := c.r.IntN(60); err == nil && steps > 0; steps-- {
+		err = c.step(m)
+	}
+	if err != nil {
+		require.ErrorIs(c.t, err, syscall.ENOSPC)
+		require.NotErrorIs(c.t, err, persistentlog.ErrDamaged)
+	}
+	after := disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50 * c.r.IntN(3), RNG: c.r})
+	if m != nil {
+		if err := m.Close(); err != nil {
+			require.ErrorIs(c.t, err, syscall.ENOSPC)
+		}
+	}
+	return after
+}
+
+func TestEveryCrashLeavesAStateAtOrAfterTheLastSync(t *testing.T) {
+	t.Parallel()
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	c := &crashRun{t: t, r: rand.New(rand.NewPCG(seed, 0)), states: []*oracle{newOracle()}}
+	disk := vfs.NewCrashableMem()
+	for range *crashes {
+		disk = c.runUntilCrash(disk)
+		m := mustOpen(t, testOptions(disk))
+		index, _, err := m.Load()
+		require.NoError(t, err)
+		require.GreaterOrEqual(t, index, c.states[0].index, "a synced transaction was lost")
+		state := c.states[index-c.states[0].index]
+		state.requireHeldBy(t, m)
+		c.states = []*oracle{state}
+		for range 5 {
+			require.NoError(t, c.applyBatch(m))
+			c.newest().requireNextDue(t, m)
+		}
+		// Close makes everything durable, so the next run starts from a known state.
+		require.NoError(t, m.Close())
+		c.states = c.states[len(c.states)-1:]
+	}
+}

@@ -1,0 +1,144 @@
+package pebblestate
+
+import (
+	"bytes"
+	"errors"
+	"io"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/smtest"
+)
+
+func noRecords() []statemachine.Record { return nil }
+
+func put(t *testing.T, m *Machine, index uint64, keys ...byte) {
+	t.Helper()
+	var program []byte
+	for _, key := range keys {
+		program = append(program, 4, key, 200)
+	}
+	require.NoError(t, m.ApplyDurable([]statemachine.Entry{{Index: index, Command: program}}, make([][]byte, 1), index, noRecords))
+}
+
+func TestMachinePassesTheConformanceSuite(t *testing.T) {
+	t.Parallel()
+	smtest.Run(t, func() statemachine.StateMachine { return mustOpen(t, testOptions(vfs.NewCrashableMem())) }, smtest.Options{
+		Command: randomProgram, Query: func(r *rand.Rand) []byte { return []byte{byte(r.IntN(32))} }, Commands: 100,
+		Reopen: func(machine statemachine.StateMachine) (statemachine.StateMachine, error) {
+			m := machine.(*Machine)
+			disk := m.options.FS.(*vfs.MemFS).CrashClone(vfs.CrashCloneCfg{})
+			require.NoError(t, m.Close())
+			return Open(testDir, testOptions(disk))
+		},
+	})
+}
+
+func TestServerCannotUseADatabaseThatWasFilledByHand(t *testing.T) {
+	options := testOptions(vfs.NewMem())
+	m := mustOpen(t, options)
+	errRefused := errors.New("refused")
+	require.ErrorIs(t, m.Fill(func(tx *Tx) error { tx.Set([]byte("a"), nil); return errRefused }), errRefused)
+	newOracle().requireHeldBy(t, m)
+	require.NoError(t, m.Fill(func(tx *Tx) error { tx.Set([]byte("b"), nil); return nil }))
+	require.NoError(t, m.Close())
+
+	m = mustOpen(t, options)
+	answer, err := m.Query(nil)
+	require.NoError(t, err)
+	require.Equal(t, "[98] 0 0", string(answer))
+	_, _, err = m.Load()
+	require.ErrorContains(t, err, "was filled without a server")
+	require.NoError(t, m.Close())
+}
+
+func TestOpenRefusesADirectoryThatIsInUseOrNotItsOwn(t *testing.T) {
+	dir := t.TempDir()
+	m, err := Open(filepath.Join(dir, "state"), testOptions(nil))
+	require.NoError(t, err)
+	_, err = Open(filepath.Join(dir, "state"), testOptions(nil))
+	require.ErrorIs(t, err, persistentlog.ErrInUse)
+	_, err = Open(dir, testOptions(nil))
+	require.ErrorContains(t, err, `contains "state"`)
+	require.NoError(t, m.Close())
+}
+
+func TestDamagedTableStopsTheReplicaEvenIfTheApplicationRecovers(t *testing.T) {
+	dir := t.TempDir()
+	options := testOptions(nil)
+	m, err := Open(dir, options)
+	require.NoError(t, err)
+	put(t, m, 1, 1, 2, 3)
+	require.NoError(t, m.db.Flush())
+	require.NoError(t, m.Close())
+	tables, err := filepath.Glob(filepath.Join(dir, databaseName, "*.sst"))
+	require.NoError(t, err)
+	for _, path := range tables {
+		if table, err := os.ReadFile(path); len(table) > 5000 { // the table of the items
+			require.NoError(t, err)
+			table[100] ^= 1
+			require.NoError(t, os.WriteFile(path, table, 0o600))
+		}
+	}
+
+	options.Apply = func(tx *Tx, _ statemachine.Entry) []byte {
+		defer func() { _ = recover() }()
+		value, _ := tx.Get([]byte{1})
+		return value
+	}
+	m, err = Open(dir, options)
+	require.NoError(t, err)
+	err = m.ApplyDurable(make([]statemachine.Entry, 1), make([][]byte, 1), 2, noRecords)
+	require.ErrorIs(t, err, ErrDamaged)
+	require.NotErrorIs(t, err, persistentlog.ErrDamaged, "a node would replace its intact log")
+	require.ErrorContains(t, err, "move the directory "+dir+" away")
+	require.NoError(t, m.Close())
+}
+
+func TestCloseEndsOpenSnapshots(t *testing.T) {
+	m := mustOpen(t, testOptions(vfs.NewMem()))
+	snapshot, err := m.Snapshot()
+	require.NoError(t, err)
+	require.NoError(t, m.Close())
+	_, err = snapshot.WriteTo(io.Discard)
+	require.ErrorIs(t, err, errClosed)
+	require.NoError(t, snapshot.Close())
+	require.ErrorIs(t, m.SyncDurable(0), errClosed)
+	require.NoError(t, m.Close())
+}
+
+func TestQueriesSeeAMigrationAndItsVersionTogether(t *testing.T) {
+	options := testOptions(vfs.NewMem())
+	options.Migrations = []func(*Tx) error{func(tx *Tx) error {
+		for key, value := range tx.Scan(nil, nil) {
+			tx.Set(append(key, '+'), value)
+		}
+		return nil
+	}}
+	options.Query = func(view *View, _ []byte) ([]byte, error) { return []byte{byte(view.Version()), byte(view.Len())}, nil }
+	m := mustOpen(t, options)
+	requireAnswer := func(version, keys byte) {
+		answer, err := m.Query(nil)
+		require.NoError(t, err)
+		require.Equal(t, []byte{version, keys}, answer)
+	}
+	m.SetVersion(1)
+	put(t, m, 1, 1, 2)
+	require.NoError(t, m.Migrate(2, statemachine.Entry{Index: 2}))
+	m.SetVersion(2)
+	requireAnswer(1, 2)
+	require.NoError(t, m.ApplyDurable(nil, nil, 2, noRecords))
+	requireAnswer(2, 4)
+
+	m.SetVersion(1)
+	require.NoError(t, m.RestoreDurable(bytes.NewReader(newOracle().snapshot(t)), 3, nil))
+	requireAnswer(1, 0)
+	require.NoError(t, m.Close())
+}
