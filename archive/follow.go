@@ -24,7 +24,7 @@ const (
 
 // logWriter turns the batches of a follower into tails.
 type logWriter struct {
-	*session
+	*shift
 	encoder *zstd.Encoder
 
 	pending  piece // what was read since the latest tail
@@ -40,12 +40,12 @@ type logWriter struct {
 }
 
 // followLog stores the log from the end of the archive on.
-func (s *session) followLog(ctx context.Context, start resumption) error {
+func (s *shift) followLog(ctx context.Context, start resumption) error {
 	encoder, err := newEncoder()
 	if err != nil {
 		return err
 	}
-	w := &logWriter{session: s, encoder: encoder}
+	w := &logWriter{shift: s, encoder: encoder}
 	w.pending.application, w.pending.version = start.application, start.version
 	w.begin(start.position, start.reach)
 	for position := start.position; ; {
@@ -84,17 +84,17 @@ func (w *logWriter) reportGap() {
 	if !w.pending.reach.IsZero() {
 		after += fmt.Sprintf(" (%s)", formatTime(w.pending.reach))
 	}
-	w.change(func(state *sessionState) { state.fullDue = max(state.fullDue, w.pending.end.Index+1) })
+	w.change(func(state *shiftState) { state.fullDue = max(state.fullDue, w.pending.end.Index+1) })
 	w.problems.set(gapProblem, fmt.Errorf("the archive %s has a gap after %s, because the cluster has deleted entries that were not "+
 		"archived yet; the archive continues at the next full backup; if this happens again, raise snapshots.keep_bytes", w.store, after))
 }
 
 // awaitFullAfter returns the position of a full backup that has a higher index. The backup need not be complete: the
 // entries after it could be gone by then.
-func (s *session) awaitFullAfter(ctx context.Context, index raft.Index) (client.LogPosition, error) {
+func (s *shift) awaitFullAfter(ctx context.Context, index raft.Index) (client.LogPosition, error) {
 	for s.requireFull(index + 1); ; {
 		if start := s.load().newestStart; start.Index > index {
-			s.change(func(state *sessionState) { state.runStart = max(state.runStart, start.Index) })
+			s.change(func(state *shiftState) { state.runStart = max(state.runStart, start.Index) })
 			s.requireFull(start.Index)
 			return start, nil
 		}
@@ -225,7 +225,7 @@ func (w *logWriter) flush(ctx context.Context) error {
 		return fmt.Errorf("%s: %w", w.store, err)
 	}
 	if w.caughtUp {
-		w.change(func(state *sessionState) { state.stored, state.through = w.sealedName, p.reach })
+		w.change(func(state *shiftState) { state.stored, state.through = w.sealedName, p.reach })
 	}
 	w.problems.confirm()
 	w.flushed = began

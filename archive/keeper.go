@@ -20,18 +20,18 @@ import (
 // keeper takes the full backups, merges tails and applies the retention. Each round starts from a new listing, so a
 // crash at any step leaves nothing that the next round does not handle.
 type keeper struct {
-	*session
+	*shift
 	objects  objectReader
 	damaged  map[string]error // by name
-	lastFull time.Time        // when this session last stored a full backup, by this machine's monotonic clock
+	lastFull time.Time        // when this shift last stored a full backup, by this machine's monotonic clock
 
 	rereading rereading
 	lost      object // a full backup that has vanished; zero if there is no such problem
 	lostAt    time.Time
 }
 
-func (s *session) keep(ctx context.Context, damaged map[string]error) error {
-	k := &keeper{session: s, objects: objectReader{store: s.store}, damaged: damaged}
+func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
+	k := &keeper{shift: s, objects: objectReader{store: s.store}, damaged: damaged}
 	for pause := s.Interval; ; {
 		again, err := k.round(ctx)
 		if isFinal(err) {
@@ -78,7 +78,7 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 	k.checkLoss(c)
 	known := len(k.damaged)
 	if n := len(c.runs); n > 0 {
-		k.change(func(state *sessionState) { state.runStart = max(state.runStart, c.runs[n-1].first) })
+		k.change(func(state *shiftState) { state.runStart = max(state.runStart, c.runs[n-1].first) })
 	}
 	verifyErr := step("verify the newest full backup", k.verifyNewest(ctx, c))
 	// Deleting comes first, because it may free the space that the other steps need. Like merging, it is not urgent
@@ -118,7 +118,7 @@ func (k *keeper) checkGroups(ctx context.Context) {
 	}
 }
 
-// verifyNewest reads the newest full backup back, unless this session has done so, and makes it the base.
+// verifyNewest reads the newest full backup back, unless this shift has done so, and makes it the base.
 func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 	var newest object
 	if n := len(c.fulls); n > 0 {
@@ -132,7 +132,7 @@ func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 			return ignoreMissing(err)
 		}
 	}
-	k.change(func(state *sessionState) { state.base = object{} })
+	k.change(func(state *shiftState) { state.base = object{} })
 	if newest.last == 0 {
 		return nil
 	}
@@ -144,7 +144,7 @@ func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 		return ignoreMissing(err)
 	}
 	k.noteFull(info)
-	k.change(func(state *sessionState) { state.base = newest })
+	k.change(func(state *shiftState) { state.base = newest })
 	return nil
 }
 
@@ -198,7 +198,7 @@ func (k *keeper) takeFull(ctx context.Context, c *catalog) error {
 		return err
 	}
 	k.lastFull = time.Now()
-	k.change(func(state *sessionState) { state.base = full })
+	k.change(func(state *shiftState) { state.base = full })
 	k.Logger.Info("stored a full backup", "entry", uint64(full.last), "state_bytes", info.Snapshot.Size)
 	if err := k.record(ctx, full.last, info.Taken); err != nil {
 		k.Logger.Warn("cannot record the full backup in the cluster", "error", err)

@@ -90,7 +90,7 @@ type archiver struct {
 	owner    owner
 	writer   string
 	problems *problems
-	// tails and fulls count the objects that were begun. Each is used by one task of a session.
+	// tails and fulls count the objects that were begun. Each is used by one task of a shift.
 	tails, fulls uint64
 }
 
@@ -183,7 +183,7 @@ func (a *archiver) checkOwner(stored, running owner) error {
 
 // work archives until ctx is done, an error is final, or an older archiver is found.
 func (a *archiver) work(ctx context.Context) error {
-	s := &session{archiver: a, wakeKeeper: make(chan struct{}, 1), fullBegun: make(chan struct{}, 1)}
+	s := &shift{archiver: a, wakeKeeper: make(chan struct{}, 1), fullBegun: make(chan struct{}, 1)}
 	var start resumption
 	err := a.retry(ctx, "open the archive", func() (err error) {
 		start, err = s.resume(ctx)

@@ -14,20 +14,20 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// session is a period in which an archiver does not stand by. Three tasks run in it: followLog stores the log, keep
+// shift is a period in which an archiver does not stand by. Three tasks run in it: followLog stores the log, keep
 // takes full backups and deletes objects, and watch talks to the outside. None of them waits for a full backup to end,
 // because the cluster does not hold its log meanwhile.
-type session struct {
+type shift struct {
 	*archiver
 	wakeKeeper chan struct{} // signalled when a full backup may be due
 	fullBegun  chan struct{} // signalled when newestStart changes
 
 	mu    sync.Mutex
-	state sessionState
+	state shiftState
 }
 
-// sessionState is what the tasks of a session share.
-type sessionState struct {
+// shiftState is what the tasks of a shift share.
+type shiftState struct {
 	// fullDue is the lowest index that the newest full backup should have: after a gap or a change of the program.
 	fullDue raft.Index
 	// runStart is an entry from which the archived log has no gap.
@@ -43,13 +43,13 @@ type sessionState struct {
 	through time.Time
 }
 
-func (s *session) load() sessionState {
+func (s *shift) load() shiftState {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.state
 }
 
-func (s *session) change(do func(*sessionState)) {
+func (s *shift) change(do func(*shiftState)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	do(&s.state)
@@ -63,14 +63,14 @@ func signal(c chan struct{}) {
 }
 
 // requireFull asks for a full backup at or after an index.
-func (s *session) requireFull(index raft.Index) {
-	s.change(func(state *sessionState) { state.fullDue = max(state.fullDue, index) })
+func (s *shift) requireFull(index raft.Index) {
+	s.change(func(state *shiftState) { state.fullDue = max(state.fullDue, index) })
 	signal(s.wakeKeeper)
 }
 
 // noteFull tells followLog where it can continue after a gap.
-func (s *session) noteFull(full backup.Info) {
-	s.change(func(state *sessionState) {
+func (s *shift) noteFull(full backup.Info) {
+	s.change(func(state *shiftState) {
 		if full.Snapshot.Index > state.newestStart.Index {
 			state.newestStart = positionOf(full.Snapshot)
 		}
@@ -83,7 +83,7 @@ func positionOf(snapshot raft.SnapshotMeta) client.LogPosition {
 	return client.LogPosition{Index: snapshot.Index, Term: snapshot.Term, Chain: snapshot.Chain}
 }
 
-// resumption is what a session finds in the archive.
+// resumption is what a shift finds in the archive.
 type resumption struct {
 	position             client.LogPosition // where the log ends; zero if the archive is empty
 	reach                time.Time
@@ -92,8 +92,8 @@ type resumption struct {
 	damaged              map[string]error
 }
 
-// resume finds the end of the archive. If the last segment is damaged, the session reads its entries again.
-func (s *session) resume(ctx context.Context) (resumption, error) {
+// resume finds the end of the archive. If the last segment is damaged, the shift reads its entries again.
+func (s *shift) resume(ctx context.Context) (resumption, error) {
 	objects := objectReader{store: s.store}
 	for start := (resumption{damaged: map[string]error{}, tails: tailSet{}}); ; {
 		c, err := s.list(ctx, start.damaged)
@@ -111,7 +111,7 @@ func (s *session) resume(ctx context.Context) (resumption, error) {
 	}
 }
 
-func (s *session) readEnd(ctx context.Context, c *catalog, objects *objectReader, start *resumption) error {
+func (s *shift) readEnd(ctx context.Context, c *catalog, objects *objectReader, start *resumption) error {
 	if n := len(c.fulls); n > 0 {
 		info, err := objects.describeFull(ctx, c.fulls[n-1])
 		if err != nil {
@@ -130,13 +130,13 @@ func (s *session) readEnd(ctx context.Context, c *catalog, objects *objectReader
 	})
 	if err == nil {
 		start.position, start.reach, start.application, start.version = last.end, last.reach, last.application, last.version
-		s.change(func(state *sessionState) { state.fullDue, state.runStart = last.fullDue, c.runs[len(c.runs)-1].first })
+		s.change(func(state *shiftState) { state.fullDue, state.runStart = last.fullDue, c.runs[len(c.runs)-1].first })
 	}
 	return err
 }
 
 // noteDamage reports whether err is about a damaged object. It then adds the object to damaged.
-func (s *session) noteDamage(damaged map[string]error, err error) bool {
+func (s *shift) noteDamage(damaged map[string]error, err error) bool {
 	var failure *objectError
 	if !errors.As(err, &failure) || !isDamaged(failure) {
 		return false
@@ -147,7 +147,7 @@ func (s *session) noteDamage(damaged map[string]error, err error) bool {
 }
 
 // watch looks for an older archiver, and reports the archive's progress to the cluster.
-func (s *session) watch(ctx context.Context, seen tailSet) error {
+func (s *shift) watch(ctx context.Context, seen tailSet) error {
 	objects := objectReader{store: s.store}
 	var reported time.Time
 	for sleep(ctx, watchIntervals*s.Interval) {
@@ -169,7 +169,7 @@ func (s *session) watch(ctx context.Context, seen tailSet) error {
 }
 
 // reportProgress tells the cluster about the latest tail, if that can be read back and a full backup leads to it.
-func (s *session) reportProgress(ctx context.Context, objects *objectReader, state sessionState) (done bool, err error) {
+func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state shiftState) (done bool, err error) {
 	if state.base.last == 0 || state.base.last < state.runStart || state.base.last > state.stored.last {
 		return false, nil
 	}
@@ -189,7 +189,7 @@ func (s *session) reportProgress(ctx context.Context, objects *objectReader, sta
 }
 
 // record tells the cluster that all writes up to a time are archived.
-func (s *session) record(ctx context.Context, last raft.Index, through time.Time) error {
+func (s *shift) record(ctx context.Context, last raft.Index, through time.Time) error {
 	info := backup.Info{Cluster: s.owner.cluster, Snapshot: raft.SnapshotMeta{Group: s.owner.group}, Last: last, Taken: through}
 	if err := s.source.RecordBackup(ctx, info); err != nil {
 		return fmt.Errorf("entry %d is archived, but the cluster does not show that: %w", last, err)
