@@ -3,12 +3,14 @@ package pebblestate
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
@@ -140,5 +142,27 @@ func TestQueriesSeeAMigrationAndItsVersionTogether(t *testing.T) {
 	m.SetVersion(1)
 	require.NoError(t, m.RestoreDurable(bytes.NewReader(newOracle().snapshot(t)), 3, nil))
 	requireAnswer(1, 0)
+	require.NoError(t, m.Close())
+}
+
+// Changing these bytes makes existing databases unreadable; see docs/format.md.
+func TestDatabaseHasFormat1(t *testing.T) {
+	m := mustOpen(t, testOptions(vfs.NewMem()))
+	entry := statemachine.Entry{Index: 7, Time: 100, Command: []byte{3, 1, 99}}
+	require.NoError(t, m.ApplyDurable([]statemachine.Entry{entry}, make([][]byte, 1), 7, func() []statemachine.Record {
+		return []statemachine.Record{{Key: []byte{0xaa}, Value: []byte{0xbb}}}
+	}))
+	var stored []string
+	m.tx.scanStored([]byte{0}, []byte{0xff}, func(key, value []byte) bool {
+		stored = append(stored, fmt.Sprintf("%c %x = %x", key[0], key[1:], value))
+		return true
+	})
+	require.Equal(t, []string{
+		"d 0000000000000000000000c801 = ",
+		"i 0000000001 = c801030163",
+		fmt.Sprintf("m  = 00000000%016x%016x%016x%016x00", 7, 1, m.StateHash(), 0),
+		"r 00000000aa = bb",
+	}, stored)
+	require.Equal(t, pebble.FormatMajorVersion(24), m.db.FormatMajorVersion())
 	require.NoError(t, m.Close())
 }
