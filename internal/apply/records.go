@@ -44,18 +44,10 @@ func (c *recordChanges) deleteSession(id uint64) {
 	}
 }
 
-func (c *recordChanges) putResult(id uint64, r wire.Result, finalized bool) {
+func (c *recordChanges) putResult(id uint64, r wire.Result) {
 	if c != nil {
-		c.put(resultKey(id, r.Sequence), appendResult(nil, r, finalized))
+		c.put(resultKey(id, r.Sequence), wire.AppendResult(nil, r))
 	}
-}
-
-// appendResult omits the index of a result unless the group is finalized, because releases cannot read it.
-func appendResult(dst []byte, r wire.Result, finalized bool) []byte {
-	if !finalized {
-		r.Index = 0
-	}
-	return wire.AppendResult(dst, r)
 }
 
 func (c *recordChanges) deleteResult(id, sequence uint64) {
@@ -129,8 +121,7 @@ func decodeRecords(records []statemachine.Record) (at wire.Applied, images []Ses
 // decodeRecords.
 func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record {
 	var c recordChanges
-	finalized := at.Rules.Finalized
-	if finalized {
+	if at.Rules.Finalized {
 		c.put([]byte{keyRules}, wire.AppendRules(nil, at.Rules))
 		at.Rules = wire.Rules{}
 	}
@@ -138,7 +129,7 @@ func encodeRecords(at wire.Applied, images []SessionImage) []statemachine.Record
 	for _, s := range images {
 		c.putSession(s.Session)
 		for _, r := range s.results {
-			c.putResult(s.ID, r, finalized)
+			c.putResult(s.ID, r)
 		}
 	}
 	return c.records
@@ -173,7 +164,7 @@ func WriteHeader(w io.Writer, at wire.Applied, images []SessionImage) error {
 			return err
 		}
 		for _, r := range s.results {
-			record = appendResult(record[:0], r, at.Rules.Finalized)
+			record = wire.AppendResult(record[:0], r)
 			if err := put(record); err != nil {
 				return err
 			}

@@ -25,7 +25,7 @@ type sessionTable struct {
 	// changes collects the records for a durable machine. It is nil for other machines.
 	changes *recordChanges
 	tokens  sessionTokens
-	// finalized is set if stored results may include their index.
+	// finalized is set if new results are stored with their index.
 	finalized bool
 }
 
@@ -104,7 +104,10 @@ func (s *session) findResult(sequence uint64) (int, bool) {
 
 // storeResult caches the result of an executed command.
 func (t *sessionTable) storeResult(s *session, sequence uint64, index raft.Index, result []byte, err error) {
-	r := wire.Result{Sequence: sequence, Result: result, Index: uint64(index)}
+	r := wire.Result{Sequence: sequence, Result: result, LocalIndex: uint64(index)}
+	if t.finalized {
+		r.Index, r.LocalIndex = r.LocalIndex, 0
+	}
 	if err != nil {
 		r.Code, r.Result = wire.CodeOf(err), nil
 	}
@@ -118,7 +121,7 @@ func (t *sessionTable) storeResult(s *session, sequence uint64, index raft.Index
 	k, _ := s.findResult(sequence)
 	s.results = slices.Insert(s.results, k, r)
 	s.bytes += len(r.Result)
-	t.changes.putResult(s.ID, r, t.finalized)
+	t.changes.putResult(s.ID, r)
 }
 
 // cachedOutcome converts a cached result into the outcome that the client receives.

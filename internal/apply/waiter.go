@@ -91,9 +91,10 @@ func (w *Waiter) completeRetry(retry raft.Index, kept *wire.Result) {
 	if !w.claim() {
 		return
 	}
-	if marker, ok := w.Done.(inexactIndexMarker); ok && kept.Index == 0 {
+	executed := raft.Index(cmp.Or(kept.Index, kept.LocalIndex))
+	if marker, ok := w.Done.(inexactIndexMarker); ok && executed == 0 {
 		marker.MarkIndexInexact()
 	}
 	result, err := cachedOutcome(kept)
-	CompleteAt(w.Done, cmp.Or(raft.Index(kept.Index), retry), result, err)
+	CompleteAt(w.Done, cmp.Or(executed, retry), result, err)
 }

@@ -275,8 +275,10 @@ type Result struct {
 	Sequence uint64
 	Code     Code
 	Result   []byte
-	// Index is the entry that executed the command, or 0 if that is unknown. Only a finalized group stores it.
-	Index uint64
+	// Index is the entry that executed the command, if the group was finalized then. Otherwise it is 0, because releases
+	// cannot read it, and a server that has executed the entry in this process run has it in LocalIndex.
+	Index      uint64
+	LocalIndex uint64 // not encoded
 }
 
 // AppendResult appends the record of r.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -72,7 +73,7 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 		done.Complete(wire.EncodeClientValue(wire.Replacement{From: 2, Index: 9, KeptIndex: 8}))
 	case wire.MethodBackupOpen, wire.MethodBackupOpenPaced, wire.MethodSavedStateOpen:
 		done.Complete(wire.EncodeClientValue(wire.ClientBackup{Backup: 5}))
-	case wire.MethodBackupRead: // the backup is three bytes long
+	case wire.MethodBackupRead, wire.MethodFeedSnapshotRead: // the backup is three bytes long
 		if r.Backup != 5 {
 			done.Complete(nil, fmt.Errorf("%w: backup %d is not open", wire.ErrBackup, r.Backup))
 			return
@@ -80,6 +81,16 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 		done.Complete([]byte("oar")[min(r.Offset, 3):], nil)
 	case wire.MethodRollback:
 		done.Complete(wire.AppendRollbackResult(nil, 3), nil)
+	case wire.MethodFeedRead:
+		if r.Feed.From < 8 {
+			done.Complete(nil, &feed.GoneError{First: 8})
+			return
+		}
+		item := feed.Item{Kind: feed.KindCommand, Chain: 33}
+		item.Index, item.Term, item.Time, item.Command = 8, 2, 100, []byte("set x 3")
+		done.Complete(wire.EncodeFeedBatch(&wire.FeedBatch{Next: 10, Chain: 44, Items: []feed.Item{item}}), nil)
+	case wire.MethodFeedSnapshot:
+		done.Complete(wire.EncodeClientValue(wire.FeedSnapshot{Snapshot: 5, Index: 8, Term: 2, Time: 100, Chain: 33}))
 	case wire.MethodLogRead:
 		done.Complete(wire.EncodeClientValue(wire.ClientLog{First: 9}))
 	case wire.MethodSnapshot:
