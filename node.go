@@ -95,7 +95,7 @@ func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[
 
 // Query reads from this node's state machine. The answer includes all writes acknowledged before the call, unless you
 // pass a weaker Consistency. If there is no leader, Query waits for one until ctx is done. A failed query is always
-// safe to retry.
+// safe to retry. If the state machine returns NotYet, Query waits until it has an answer (see docs/waiting.md).
 //
 // The error matches ErrBehind if this node's disk is full or its state machine has fallen far behind. Client().Query
 // sends the query to the leader instead.

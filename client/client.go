@@ -193,7 +193,9 @@ func (c *Client) Propose(ctx context.Context, command []byte) ([]byte, error) {
 // call. To accept an older result, pass a Consistency (at most one). A Bounded query never returns an older state than
 // this client has already seen.
 //
-// Query retries until ctx is done. If the state machine returns an error, Query's error matches ErrQuery.
+// Query retries until ctx is done. If the state machine returns an error, Query's error matches ErrQuery. If it
+// returns statemachine.NotYet, Query waits until there is an answer, through any failure of servers, and never reads an
+// older state meanwhile. Such a query does not count towards OutstandingMax. See docs/waiting.md.
 func (c *Client) Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error) {
 	return c.call(ctx, OpQuery, query, consistency...)
 }

@@ -217,6 +217,7 @@ func (c *core) Cancel(now time.Duration, h Handle, cause error) {
 	if k == nil || k.generation != h.generation || k.state == callFree {
 		return
 	}
+	c.cancelWait(k)
 	c.completeCall(k, nil, c.cancellationError(k, cause))
 	c.sendPending()
 }
@@ -258,6 +259,9 @@ func (c *core) failAllCalls(why error) {
 				end(k)
 			}
 			k = after
+		}
+		for l.parked.first != nil {
+			end(l.parked.first)
 		}
 	}
 	for s := c.window.floor; s < c.window.next; s++ {
@@ -345,6 +349,9 @@ func (c *core) unlinkCall(k *call) {
 		c.queueOf(k).remove(k)
 	case callDelayed:
 		c.routeOf(k).delayed.remove(k)
+	case callParked:
+		k.link.parked.remove(k)
+		delete(k.link.callsByID, k.requestID)
 	case callAwaitingResend:
 		c.window.resendCount--
 		c.proposalBytes -= len(k.body)

@@ -73,6 +73,9 @@ func (k *call) isUnsafeToRetry() bool {
 // transferToAnyVoter is the body of a leadership transfer that lets the leader choose the target.
 var transferToAnyVoter = string(AppendTransfer(nil, 0))
 
+// acceptsAnyServer reports whether the caller has asked for a stale read.
+func (k *call) acceptsAnyServer() bool { return k.anyServer || k.consistency.Level == Stale }
+
 // isQuery reports whether the operation reads from the state machine.
 func (o Op) isQuery() bool { return o == OpQuery || o == OpQueryLocal }
 
@@ -102,6 +105,7 @@ const (
 	callAwaitingResend                  // a proposal in the window, waiting to be resent with the same sequence number
 	callInFlight                        // in link.inFlight
 	callDelayed                         // in route.delayed, waiting for its backoff to expire
+	callParked                          // in link.parked: a query that waits on the server for a change
 )
 
 // call is one request, from Start until its outcome is reported.
@@ -114,6 +118,7 @@ type call struct {
 	tag           any
 
 	consistency Consistency
+	anyServer   bool       // the query began as a stale one, so it does not need the leader
 	indexed     bool       // the response will include a log index
 	seenIndex   raft.Index // core.seenIndex when the call was sent
 	resultIndex uint64     // done.Index, once the call has succeeded
@@ -168,11 +173,16 @@ func (l *callList) insert(after, k *call) {
 
 // insertByArrival inserts k in order of arrival, so that a refused call is retried before newer calls are sent.
 func (l *callList) insertByArrival(k *call) {
-	var after *call
-	for at := l.first; at != nil && at.arrivalNumber < k.arrivalNumber; at = at.next {
-		after = at
+	// The search runs from both ends, because thousands of waiting queries may return to the queue in their order.
+	front, back := l.first, l.last
+	for back != nil && back.arrivalNumber > k.arrivalNumber {
+		if front.arrivalNumber > k.arrivalNumber {
+			l.insert(front.prev, k)
+			return
+		}
+		front, back = front.next, back.prev
 	}
-	l.insert(after, k)
+	l.insert(back, k)
 }
 
 func (l *callList) remove(k *call) {

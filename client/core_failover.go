@@ -138,7 +138,7 @@ func (c *core) linkTo(r *route, address string) *link {
 func (c *core) moveStaleQueries(l *link) {
 	for k := l.route.active.inFlight.first; k != nil; {
 		after := k.next
-		if k.op.isQuery() && k.consistency.Level == Stale && l.otherCallCount < c.options.OutstandingMax {
+		if k.op.isQuery() && k.acceptsAnyServer() && l.otherCallCount < c.options.OutstandingMax {
 			c.unlinkCall(k)
 			l.otherCallCount++
 			c.send(l, k)

@@ -90,6 +90,7 @@ func (c *core) reportLoss(why error) {
 	c.failQueuedProposals(why)
 	for _, l := range c.links {
 		c.failQueries(&l.inFlight, why)
+		c.failQueries(&l.parked, why)
 	}
 	for _, r := range c.routes() {
 		c.failQueries(&r.queued, why)
@@ -107,6 +108,7 @@ func (c *core) failQueries(list *callList, why error) {
 	for k := list.first; k != nil; {
 		next := k.next
 		if k.op.isQuery() {
+			c.cancelWait(k)
 			c.completeCall(k, nil, why)
 		}
 		k = next

@@ -31,6 +31,7 @@ type link struct {
 	lastRequestID  uint32
 	callsByID      map[uint32]*call
 	inFlight       callList // requests that were sent and await a response, oldest first
+	parked         callList // queries that wait on the server for a change
 	otherCallCount int      // in-flight calls that are neither proposals nor internal requests
 	output         []byte
 	lastActivityAt time.Duration // when bytes last moved, or when the idle link sent a request
@@ -109,7 +110,7 @@ func (c *core) hangUp(l *link) {
 // handleLinkLoss retries or fails the in-flight calls of a connection that has ended, and selects the next server.
 func (c *core) handleLinkLoss(l *link, why error) {
 	r := l.route
-	wasActive, idle := r.active == l, l.ready && l.inFlight.length == 0
+	wasActive, idle := r.active == l, l.ready && l.inFlight.length+l.parked.length == 0
 	c.removeLink(l)
 	if c.closed {
 		return
@@ -138,6 +139,7 @@ func (c *core) handleLinkLoss(l *link, why error) {
 			c.markForResend(k)
 		}
 	}
+	c.unparkCalls(l)
 	if !l.ready {
 		c.markUnreachable(l.address)
 	}
@@ -187,6 +189,8 @@ func (c *core) linkDeadline(l *link) time.Duration {
 		default:
 			d = min(d, c.silenceDeadline(l))
 		}
+	} else if l.parked.length > 0 { // the ping also shows the server that this client is alive
+		d = min(d, l.lastActivityAt+min(pingIntervalMax, c.options.SilenceMax/3))
 	}
 	return d
 }
@@ -209,11 +213,11 @@ func (c *core) checkLinks() {
 			why = errDialTimeout
 		case l.draining && c.now >= l.drainDeadline:
 			why = errDrainTimeout
-		case !l.ready, l.pingPending:
+		case !l.ready, l.pingPending && l.inFlight.length > 0:
 			why = errServerSilent
 		default:
-			l.pingPending, l.pingedAt = true, c.now
 			c.sendInternal(l, opPing)
+			l.pingPending, l.pingedAt = true, c.now
 			continue
 		}
 		c.actions.Hangups = append(c.actions.Hangups, l.id)
@@ -226,6 +230,7 @@ func (c *core) checkLinks() {
 func (c *core) startDraining(l *link) {
 	l.route.active, l.route.pausedUntil = nil, 0
 	l.draining, l.drainDeadline = true, c.now+c.options.SilenceMax
+	c.unparkCalls(l)
 }
 
 // leaveServer moves the route from a server that cannot serve it now to the next server. It also forgets which id was

@@ -47,9 +47,12 @@ func (c *core) abortLink(l *link, why error) {
 func (c *core) handleResponse(l *link, k *call, r *wire.ClientResponse) {
 	if r.Err != nil {
 		c.seenIndex = max(c.seenIndex, r.Index) // an error can be the result of an executed request
-		if k.op == OpPropose {
+		switch {
+		case k.op == OpPropose:
 			c.handleProposalError(l, k, r.Err)
-		} else {
+		case k.state == callParked && wire.ClassOf(r.Err) == wire.ClassRefused:
+			c.handleReturnedWait(l, k, r.Err)
+		case !c.handleNotYet(l, k, r.Err):
 			c.handleRequestError(l, k, r.Err)
 		}
 		return
@@ -71,7 +74,7 @@ func (c *core) handleResponse(l *link, k *call, r *wire.ClientResponse) {
 			c.abortLink(l, err)
 			return
 		}
-		if k.indexed && k.op.isQuery() && !c.acceptQueryIndex(k, index) {
+		if k.indexed && k.op.isQuery() && k.state != callParked && !c.acceptQueryIndex(k, index) {
 			return
 		}
 		c.seenIndex = max(c.seenIndex, index)
@@ -195,6 +198,8 @@ func (c *core) cancellationError(k *call, cause error) error {
 		outcome = ErrUnknown
 	}
 	switch {
+	case k.state == callParked:
+		return fmt.Errorf("%w: %w (the query had no answer yet)", outcome, cause)
 	case k.lastError != nil && (errors.Is(outcome, ErrUnknown) || wire.ClassOf(k.lastError) == wire.ClassRefused):
 		return fmt.Errorf("%w: %w (%w)", outcome, cause, k.lastError)
 	case r.lastError != nil:
@@ -426,7 +431,7 @@ func (c *core) handleBehindError(l *link, k *call) {
 	switch {
 	case l != r.active: // the route has already moved to another server
 		c.requeue(k)
-	case r.anyServer, k.consistency.Level == Stale:
+	case r.anyServer, k.acceptsAnyServer():
 		c.requeue(k)
 		r.lastError = k.lastError
 		c.leaveServer(l)

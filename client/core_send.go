@@ -159,12 +159,10 @@ func (c *core) sendInternal(l *link, op Op) {
 
 // send appends the request of an unlinked call to the link's output, and marks the call as in flight.
 func (c *core) send(l *link, k *call) {
-	for l.lastRequestID++; l.callsByID[l.lastRequestID] != nil; l.lastRequestID++ {
-	}
-	if l.inFlight.length == 0 {
+	if l.inFlight.length+l.parked.length == 0 {
 		l.lastActivityAt, l.pingPending = c.now, false // the link was idle, so its silence until now does not count
 	}
-	k.state, k.link, k.requestID, k.sentAt = callInFlight, l, l.lastRequestID, c.now
+	k.state, k.link, k.requestID, k.sentAt = callInFlight, l, l.newRequestID(), c.now
 	k.seenIndex, k.losses = c.seenIndex, c.history.losses
 	l.inFlight.push(k)
 	l.callsByID[k.requestID] = k
@@ -182,10 +180,21 @@ func (c *core) send(l *link, k *call) {
 		request.To = decodeTransferTarget(k.body)
 	}
 	c.setConsistency(k, l, &request)
+	c.write(l, &request)
+}
+
+func (l *link) newRequestID() uint32 {
+	for l.lastRequestID++; l.callsByID[l.lastRequestID] != nil; l.lastRequestID++ {
+	}
+	return l.lastRequestID
+}
+
+// write appends a request to the link's output.
+func (c *core) write(l *link, request *wire.ClientRequest) {
 	if len(l.output) == 0 {
 		c.actions.Writable = append(c.actions.Writable, l.id)
 	}
-	l.output = wire.AppendClientRequest(l.output, &request)
+	l.output = wire.AppendClientRequest(l.output, request)
 }
 
 // setConsistency fills in the request's consistency level. An old server knows only stale and linearizable reads, so it
@@ -200,7 +209,7 @@ func (c *core) setConsistency(k *call, l *link, request *wire.ClientRequest) {
 	if !k.op.isQuery() {
 		return
 	}
-	request.Any = l.route.anyServer
+	request.Any = l.route.anyServer || k.anyServer
 	request.Consistency = k.consistency
 	switch {
 	case !l.reportsIndexes && k.consistency.Level != Stale:

@@ -56,7 +56,7 @@ func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) serv
 			ManualFinalize: c.Upgrade.ManualFinalize, CheckInterval: cmp.Or(c.Checks.Interval, -1), // for the server, 0 is the default
 		},
 		CommandBytesMax: z.CommandBytesMax, BlockBytesMax: z.BlockBytesMax, FrameBytesMax: z.FrameBytesMax,
-		InflightBytesMax: z.InflightBytesMax, InflightMessagesMax: z.InflightMessagesMax, TailBytesMax: z.TailBytesMax,
+		InflightBytesMax: z.InflightBytesMax, InflightMessagesMax: z.InflightMessagesMax, TailBytesMax: z.TailBytesMax, WaitersMax: z.WaitersMax,
 		InboxBytesMax: z.InboxBytesMax, InboxServerBytesMax: z.InboxServerBytesMax,
 		UncommittedBytesMax: z.UncommittedBytesMax, UncommittedServerBytesMax: z.UncommittedServerBytesMax,
 		UnappliedBytesMax: z.UnappliedBytesMax, UnappliedServerBytesMax: z.UnappliedServerBytesMax,

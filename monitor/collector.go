@@ -166,6 +166,10 @@ func (s metricSink) collectGroup(g *server.GroupStatus) {
 }
 
 func (s metricSink) collectApplication(g *server.GroupStatus, id string) {
+	s.send(waiters, float64(g.Waiters.Waiting), id)
+	s.send(waiterWakeups, float64(g.Waiters.Wakeups), id)
+	s.send(waitersReturned, float64(g.Waiters.Returned), id)
+	s.send(waitersRefused, float64(g.Waiters.Refused), id)
 	s.send(queryPanics, float64(g.QueryPanics), id)
 	s.send(activeVersion, float64(g.Upgrade.Version), id)
 	s.sendFlag(finalized, g.Upgrade.Finalized, id)

@@ -114,16 +114,20 @@ var (
 
 // Metrics of the application in each group.
 var (
-	queryPanics    = counter("query_panics", "Queries at which the state machine panicked.", "group")
-	activeVersion  = gauge("application_version", "Active version of the application.", "group")
-	finalized      = gauge("finalized", "1 if the group is finalized, so that no server can go back to oarlock 0.2.0.", "group")
-	finalizeDue    = gauge("finalize_due", "1 on the leader if the group is not finalized, although every member is ready for that.", "group")
-	upgradeHeld    = gauge("upgrade_held", "1 if an operator holds the activation of new versions and schemas.", "group")
-	upgradeBlocked = gauge("upgrade_blocked", "1 for each member that prevents finalizing or the next activation. Only the leader reports it.", "group", "member")
-	stateChecks    = counter("state_checks", "State checks in which this server has taken part.", "group")
-	hashSeconds    = counter("state_hash_seconds", "Time spent hashing the state.", "group")
-	differences    = gauge("differences", "Current differences between any replicas of the group.", "group")
-	quarantined    = gauge("quarantined", "1 if this server's state differs from the majority's, so that it serves no reads.", "group")
+	waiters         = gauge("waiters", "Queries that wait for a change.", "group")
+	waiterWakeups   = counter("waiter_wakeups", "Times that a change has made a waiting query run again.", "group")
+	waitersReturned = counter("waiters_returned", "Waiting queries given back because the server could not follow the group.", "group")
+	waitersRefused  = counter("waiters_refused", "Queries refused because of sizes.waiters_max.", "group")
+	queryPanics     = counter("query_panics", "Queries at which the state machine panicked.", "group")
+	activeVersion   = gauge("application_version", "Active version of the application.", "group")
+	finalized       = gauge("finalized", "1 if the group is finalized, so that no server can go back to oarlock 0.2.0.", "group")
+	finalizeDue     = gauge("finalize_due", "1 on the leader if the group is not finalized, although every member is ready for that.", "group")
+	upgradeHeld     = gauge("upgrade_held", "1 if an operator holds the activation of new versions and schemas.", "group")
+	upgradeBlocked  = gauge("upgrade_blocked", "1 for each member that prevents finalizing or the next activation. Only the leader reports it.", "group", "member")
+	stateChecks     = counter("state_checks", "State checks in which this server has taken part.", "group")
+	hashSeconds     = counter("state_hash_seconds", "Time spent hashing the state.", "group")
+	differences     = gauge("differences", "Current differences between any replicas of the group.", "group")
+	quarantined     = gauge("quarantined", "1 if this server's state differs from the majority's, so that it serves no reads.", "group")
 )
 
 // Metrics of each follower. Only the leader reports them.

@@ -65,6 +65,18 @@ func (n *Node) commitTo(index Index) {
 	}
 }
 
+// Committed reports that the entry with this index and term is committed, as a leader has announced outside Raft. The
+// call has no effect unless this server is a follower and has that entry. All earlier entries then match too (Log
+// Matching).
+func (n *Node) Committed(now time.Duration, index Index, term Term) {
+	if !n.beginInput(now) || n.role != RoleFollower || n.hardState.Lost || index <= n.commit {
+		return
+	}
+	if own, ok := n.terms.termAt(index); ok && own == term {
+		n.commitTo(index)
+	}
+}
+
 // handleAppendRequest implements AppendEntries (dissertation 3.5). Matching entries are kept, so that a duplicated or
 // delayed message never truncates entries that were acknowledged after it was sent.
 func (n *Node) handleAppendRequest(now time.Duration, m *Message) {

@@ -69,7 +69,8 @@ func (s *Server) tooLargeError(what string, body []byte) error {
 	return fmt.Errorf("%w: %s of %d bytes exceeds sizes.command_bytes_max (%d)", ErrTooLarge, what, len(body), s.options.CommandBytesMax)
 }
 
-// SubmitQuery is the asynchronous form of Query. Do not modify q until done has received the result.
+// SubmitQuery is like SubmitQueryContext, but never waits for a change: if the state machine has no answer yet, the error
+// matches ErrQuery. Do not modify q until done has received the result.
 func (s *Server) SubmitQuery(group raft.GroupID, q []byte, done Completion, consistency ...Consistency) {
 	c, err := parseConsistency(consistency)
 	switch {
@@ -172,9 +173,17 @@ func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 // before the call: a follower asks the leader for the read index and executes the log up to that index before it
 // answers. To accept an older result, pass a Consistency (at most one).
 //
+// If the state machine returns statemachine.NotYet, Query waits until it has an answer. The wait fails if this server
+// loses its leader or falls behind, or with ErrTooManyWaiters.
+//
 // A failed query has no effect. If the error matches ErrNoLeader, ErrNotLeader or ErrBehind, the query may succeed on a
 // different server. If ctx is done first, the error matches ErrNotSent and ctx.Err().
 func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consistency ...Consistency) ([]byte, error) {
+	result, err := s.queryOnce(ctx, group, q, consistency)
+	return s.awaitAnswer(ctx, group, q, result, err)
+}
+
+func (s *Server) queryOnce(ctx context.Context, group raft.GroupID, q []byte, consistency []Consistency) ([]byte, error) {
 	c, err := parseConsistency(consistency)
 	if err != nil {
 		return nil, err
@@ -198,7 +207,7 @@ func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consis
 	return g.queryInline(q)
 }
 
-// SubmitLocal is the asynchronous form of QueryLocal. Do not modify q until done has received the result. The error
+// SubmitLocal is SubmitQuery with the consistency Stale. Do not modify q until done has received the result. The error
 // matches ErrNotReady if the server has not restored its state yet.
 func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
 	g, err := s.findLocalReadGroup(group, q)
@@ -239,7 +248,8 @@ func (r *replica) newLocalQueryJob(q []byte, done Completion) *queryJob {
 // QueryLocal reads this server's local state, which may be arbitrarily stale. It works without a leader. On a server
 // that is not the leader, it fails with ErrBehind while the state machine is too far behind to get to the query.
 func (s *Server) QueryLocal(ctx context.Context, group raft.GroupID, q []byte) ([]byte, error) {
-	return s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitLocal(group, w.copyIfCancellable(ctx, q), w) })
+	result, err := s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitLocal(group, w.copyIfCancellable(ctx, q), w) })
+	return s.awaitAnswer(ctx, group, q, result, err)
 }
 
 // findLocalReadGroup returns the group for a stale read, or the reason why the read is refused.

@@ -92,6 +92,8 @@ func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 		b.Submit(Proposal{Group: r.Group, Kind: raft.KindCommand, Session: r.Session, Sequence: r.Sequence, Floor: r.Floor, Command: r.Body}, c)
 	case wire.MethodQuery:
 		b.submitClientQuery(r, c)
+	case wire.MethodWait:
+		b.submitClientWait(&r, c)
 	case wire.MethodBarrier:
 		b.submitClientBarrier(r.Group, r.Seen, c)
 	case wire.MethodSessionOpen:
@@ -262,6 +264,9 @@ type ClientOptions struct {
 	FilesReserved int
 	// Authorizer determines each client's access rights. If it is nil, all clients have full access.
 	Authorizer Authorizer
+	// WaitersMax limits the queries of one connection that wait for a change. They do not count as pending requests. A
+	// query counts once more for each KiB of its size. Default: 20,000.
+	WaitersMax int
 }
 
 // Authorizer determines the access rights of clients. Its only method, Authorize(conn net.Conn) Client, is called on

@@ -193,17 +193,18 @@ func (g *group) returnJob(j job) {
 	}
 }
 
-// needsWake reports whether a finished job needs a turn at once. A successful query can wait for the next turn.
+// needsWake reports whether a finished job needs a turn at once. A successful query can wait for the next turn,
+// unless it concerns waiting queries.
 func needsWake(j job) bool {
 	q, ok := j.(*queryJob)
-	return !ok || q.hasFailure()
+	return !ok || q.hasFailure() || q.parked || q.wakes > 0
 }
 
 // returnsToReplica reports whether the replica must see a finished job. A successful stale read is not returned. Such
 // reads would accumulate in the inbox of a group that has no turns, for example on a removed server.
 func returnsToReplica(j job) bool {
 	q, ok := j.(*queryJob)
-	return !ok || q.hasFailure() || q.allQueries != nil
+	return !ok || q.hasFailure() || q.allQueries != nil || q.wakes > 0
 }
 
 // handleStop closes the inbox and the job queues of a replica that has stopped.

@@ -16,6 +16,7 @@ import (
 // queryJob runs queries against the state machine once their consistency requirements are met.
 type queryJob struct {
 	jobResult
+	stepTimer
 	ctx        context.Context
 	applier    *apply.Applier
 	answering  func(begins bool) // Options.Answering for this group, or nil
@@ -24,6 +25,9 @@ type queryJob struct {
 	allQueries []query   // all queries, including completed ones; nil for a stale read
 	bytes      int64     // the size of the queries
 	limits     [2]*bound // the job releases bytes here itself, because no turn may follow
+
+	wakes  int  // how many waiting queries the job may run again
+	parked bool // one of the queries may have begun to wait
 
 	panicked error // the first panic of a query that did not stop the replica
 
@@ -57,11 +61,15 @@ func (j *queryJob) Step() (done bool) {
 		q := &j.queries[0]
 		var result []byte
 		var err error
+		waiting, waits := q.done.(*apply.WaitingQuery)
 		switch {
 		case atomic.LoadUint32(&q.claimed) != 0: // the query was refused while it was queued
 		case applied < j.readIndex:
 			// A snapshot has replaced the entries up to the read index, and has not been restored yet.
 			err = behindError(j.readIndex, applied)
+		case waits:
+			j.parked = true
+			j.runWaiting(q, waiting)
 		case !q.barrierOnly:
 			result, err = j.applier.Query(q.query)
 		}
@@ -75,6 +83,7 @@ func (j *queryJob) Step() (done bool) {
 		}
 	}
 	j.queries = nil
+	j.runDue()
 	return done
 }
 
@@ -124,6 +133,9 @@ const panicLogInterval = time.Second
 func (r *replica) finishQuery(j *queryJob) {
 	if k := slices.Index(r.backlog.queries, j); k >= 0 {
 		r.backlog.queries = slices.Delete(r.backlog.queries, k, k+1)
+	}
+	if j.wakes > 0 {
+		r.finishWakes(j)
 	}
 	if r.stopErr != nil {
 		return

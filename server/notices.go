@@ -22,6 +22,8 @@ const (
 	topicLastBackup     noticeTopic = 24 // a backupMark
 	topicSurvey         noticeTopic = 32 // a wire.SurveyRequest; the server handles it, not the replica
 	topicReport         noticeTopic = 33 // a wire.SurveyResponse; likewise
+	topicCommitRequest  noticeTopic = 34 // no value; asks the leader for topicCommit
+	topicCommit         noticeTopic = 35 // a commitNotice
 	topicProfile        noticeTopic = 40 // a profileNotice; likewise
 )
 
@@ -58,6 +60,10 @@ func (r *replica) handleNotice(now time.Duration, m *raft.Message) {
 		err = r.receiveProgramReport(now, m, body)
 	case topicLastBackup:
 		err = r.receiveLastBackup(m, body)
+	case topicCommitRequest:
+		r.receiveCommitRequest(now, m)
+	case topicCommit:
+		err = r.receiveCommitNotice(m, body)
 	case topicCheck:
 		err = r.receiveCheckNotice(now, m, body)
 	}

@@ -85,6 +85,10 @@ type Options struct {
 	UnappliedBytesMax         int // commands and queries that wait for the state machine
 	UnappliedServerBytesMax   int
 
+	// WaitersMax limits the queries that wait for a change, in all groups. A query counts once more for each KiB of its
+	// size, and for each 8 of its topics. Default: 100,000.
+	WaitersMax int
+
 	// Clients limits the resources that clients can use.
 	Clients ClientOptions
 
@@ -189,6 +193,7 @@ func (o Options) withDefaults() Options {
 	for _, all := range []*int{&o.InboxServerBytesMax, &o.UncommittedServerBytesMax, &o.UnappliedServerBytesMax} {
 		setDefault(all, 256<<20)
 	}
+	setDefault(&o.WaitersMax, 100_000)
 	setDefault(&o.CloseTimeout, 10*time.Second)
 	setDefault(&o.SlowApplyMin, 250*time.Millisecond)
 	return o
@@ -241,6 +246,9 @@ func (o Options) Validate() error {
 	}
 	if err := o.Profile.Validate(); err != nil {
 		return fmt.Errorf("server: Options.Profile: %w", err)
+	}
+	if o.WaitersMax < 0 {
+		return fmt.Errorf("server: WaitersMax (%d) must not be negative", o.WaitersMax)
 	}
 	if err := o.Clients.Validate(); err != nil {
 		return err

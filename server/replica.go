@@ -22,6 +22,7 @@ type shared struct {
 	bounds     queueLimits
 	problems   problemSet
 	latency    stageLatencies
+	waiters    apply.WaiterLimit
 	hashWeight atomic.Int64 // divides the time for state hashes among the groups; see chargeHash
 	// prepareReplay is set by Open. The state machines of simulators get no snapshot call that their runs did not ask
 	// for.
@@ -41,6 +42,7 @@ func newShared(o Options) (*shared, error) {
 	}
 	s := &shared{options: o, identity: identity, space: newDiskSpace(&o)}
 	s.tailBudget.max = int64(o.TailBytesMax)
+	s.waiters.Max = int64(o.WaitersMax)
 	s.bounds.inbox.Max = int64(o.InboxServerBytesMax)
 	s.bounds.uncommitted.Max = int64(o.UncommittedServerBytesMax)
 	s.bounds.unapplied.Max = int64(o.UnappliedServerBytesMax)
@@ -117,6 +119,8 @@ type replica struct {
 	lastConfirmed    confirmedIndex // the most recent read index, for bounded reads
 	readCounts       readCounters
 	lag              lagState
+	waiting          waitingState
+	commitNotices    commitNoticeState
 	nextPanicLogAt   time.Duration // the earliest time at which another panic of a query is logged
 
 	snapshot  snapshotState
@@ -195,7 +199,9 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	}
 	r := &replica{shared: s, group: g, node: node, identity: identity}
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
-	r.applier = apply.New(r.ctx, apply.Config{Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store})
+	r.applier = apply.New(r.ctx, apply.Config{
+		Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store, Waiters: &s.waiters,
+	})
 	r.upgrade.own = r.ownReport(len(g.Founders) > 0 && !state.Birth.Complete && !g.ManualFinalize)
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }
@@ -283,7 +289,7 @@ func (r *replica) Deadline() time.Duration {
 		return raft.Never
 	}
 	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline(),
-		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline(), r.checksDeadline())
+		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline(), r.checksDeadline(), r.waitersDeadline(), r.commitNoticeDeadline())
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.

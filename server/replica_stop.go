@@ -76,6 +76,7 @@ func (r *replica) finishStoppedTurn() *work {
 		}
 	}
 	r.unconfirmedReads, r.confirmedReads, r.heldSends = nil, nil, nil
+	r.closeWaiters(why)
 	r.answerSnapshots(why)
 	r.failAdminRequests(why)
 	r.failCheckRequests(why)

@@ -28,6 +28,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.refuseInputs(in)
 		return r.finishStoppedTurn()
 	}
+	r.applyCommitNotice(now)
 	r.updateIdentity(now)
 	r.updateRollback(now)
 	r.updateSpace(now, in.space)
@@ -58,6 +59,8 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	r.dispatchCommitted()
 	r.reportApplyProgress(now)
 	r.expireReads(now)
+	r.updateWaiters(now)
+	r.exchangeCommitNotices(now)
 	r.reportReadOnly()
 	r.sendLastBackup(now)
 	r.clearOversized()
@@ -115,6 +118,9 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 	}
 	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse || m.PrevIndex >= r.snapshot.newestIndex) {
 		r.requestSnapshotForFollower(now)
+	}
+	if m.Type == raft.MessageHeartbeatRequest {
+		r.noteHeartbeat(now, m)
 	}
 	r.node.Step(now, m)
 }

@@ -54,6 +54,7 @@ type GroupStatus struct {
 	Uncommitted BoundStatus
 	Unapplied   BoundStatus
 	Reads       ReadCounts
+	Waiters     WaiterCounts
 	Checks      CheckStatus // the state checks, and whether the replica is quarantined
 	QueryPanics uint64      // queries at which the state machine has panicked since the server started
 	Upgrade     UpgradeStatus
@@ -148,6 +149,7 @@ func (r *replica) Status() GroupStatus {
 		st.Role, st.Leader, st.Progress, st.Votes = raft.RoleFollower, 0, nil, nil
 		st.Lease, st.LeaseEnd, st.Transferring, st.Successor, st.ReadOnly = false, 0, false, 0, false
 	}
+	st.Waiters = WaiterCounts(r.applier.Waiting().Counts())
 	st.QueryPanics = r.applier.QueryPanics()
 	st.Checks = r.checkStatus()
 	st.LastBackup = r.lastBackup.time()

@@ -2,6 +2,7 @@ package apply
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"sync"
@@ -48,6 +49,7 @@ type Applier struct {
 	checks        checkState
 	termStart     termStart
 	feed          feedState
+	waiting       WaitList
 
 	// These fields hold the pending batch: commands that are accepted but not yet executed.
 	entries       []statemachine.Entry
@@ -85,6 +87,7 @@ type Config struct {
 	Log       persistentlog.PersistentLog // the Applier only reads the log
 	Snapshots persistentlog.Snapshots     // the Applier only reads the group's snapshots, and writes the feed's record
 	Store     raft.StoreID                // the store to which that record belongs
+	Waiters   *WaiterLimit                // needed only for RunWaiting
 }
 
 // New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.
@@ -101,6 +104,7 @@ func New(ctx context.Context, c Config) *Applier {
 	a.setRules(wire.LegacyRules())
 	a.feed.coverage.store = c.Store
 	a.feed.records, _ = c.Snapshots.(persistentlog.Records)
+	a.waiting.limit = c.Waiters
 	a.upload.history = logHistory(ctx, c.Log, c.Group)
 	a.batcher, _ = m.(statemachine.BatchApplier)
 	a.scheduled, _ = m.(statemachine.Scheduled)
@@ -389,9 +393,17 @@ func (a *Applier) applyClockEntry(b raft.Block, i raft.Index) error {
 	return nil
 }
 
-// Query runs one query. If the machine panics, the error is a *QueryPanic. If ConcurrentQueries is true, Query is safe
-// for concurrent use.
+// Query runs one query. If the machine panics, the error is a *QueryPanic. If it has no answer yet, the error is a
+// *wire.NotYetError. If ConcurrentQueries is true, Query is safe for concurrent use.
 func (a *Applier) Query(q []byte) ([]byte, error) {
+	result, err := a.runQuery(q)
+	if err != nil && errors.As(err, new(*statemachine.NotYetError)) {
+		return nil, &wire.NotYetError{Index: a.Applied()}
+	}
+	return result, err
+}
+
+func (a *Applier) runQuery(q []byte) ([]byte, error) {
 	a.stateMu.RLock()
 	defer a.stateMu.RUnlock()
 	if a.queriesEnded {

@@ -52,6 +52,7 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 		return true, a.restoreErr
 	}
 	a.initFromBootstrap(batch.Bootstrap)
+	hasWaiters := a.beginMarks()
 	done, err = a.executeStep(batch)
 	if errors.Is(err, errVersionRetired) {
 		batch.Retired, err = err, errSuperseded
@@ -61,6 +62,9 @@ func (a *Applier) Execute(batch *Batch) (done bool, err error) {
 	}
 	if err == nil {
 		err = a.flushBatch()
+	}
+	if hasWaiters && err == nil {
+		a.wakeMarked()
 	}
 	if done && err == nil {
 		batch.FailWaiters(nil) // any remaining waiter's entry was covered by a snapshot that was restored meanwhile

@@ -286,8 +286,10 @@ func (s *startup) membershipAt(stored *storedState) raft.MembershipAt {
 	return raft.MembershipAt{Index: at, Membership: stored.membership}
 }
 
-// replaceState calls replace while no query runs. If replace fails or panics, all later queries fail.
+// replaceState calls replace while no query runs. If replace fails or panics, all later queries fail. All waiting
+// queries run again afterwards.
 func (a *Applier) replaceState(action string, replace func() error) (err error) {
+	a.waiting.wakeAll()
 	a.stateMu.Lock()
 	defer a.stateMu.Unlock()
 	defer func() { a.restoreErr = cmp.Or(a.restoreErr, err) }()

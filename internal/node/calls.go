@@ -26,6 +26,9 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 	err = retry(ctx, func() (err error) {
 		run := n.current.Load()
 		result, err = run.Query(ctx, raft.DefaultGroup, query, consistency...)
+		if err != nil && len(consistency) == 1 {
+			consistency = []raft.Consistency{wire.ResumeAfter(consistency[0], err)}
+		}
 		switch {
 		case err == nil && (len(consistency) == 0 || consistency[0].Level == raft.Linearizable):
 			run.markCaughtUp()

@@ -49,6 +49,9 @@ const (
 	MethodBackupOpenPaced Method = 26 // as MethodBackupOpen
 	MethodBackupRecord    Method = 27 // group, index, time
 
+	MethodWait       Method = 28 // as MethodQuery
+	MethodWaitCancel Method = 29 // the id of a wait request
+
 	MethodFeedRead         Method = 30 // group, and the fields of FeedRequest
 	MethodFeedSnapshot     Method = 31 // group, lowest index
 	MethodFeedSnapshotRead Method = 32 // as MethodBackupRead
@@ -69,6 +72,7 @@ var methodNames = [...]string{
 	MethodBackupOpenPaced: "backup_open_paced", MethodBackupRecord: "backup_record",
 	MethodLogRead:  "log_read",
 	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
+	MethodWait: "wait", MethodWaitCancel: "wait_cancel",
 }
 
 // methodParams is how many parameters each method takes.
@@ -81,6 +85,7 @@ var methodParams = [...]int{
 	MethodBackupOpenPaced: 2, MethodBackupRecord: 3,
 	MethodLogRead:  5,
 	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
+	MethodWait: 3, MethodWaitCancel: 1,
 }
 
 // String returns the method's name on the wire.
@@ -125,7 +130,8 @@ type ClientRequest struct {
 	// Indexed asks for the log index along with the result of propose or query. It also selects the array form of a
 	// query's consistency. The integer form can express only Linearizable and Stale, and cannot express Any.
 	Indexed bool
-	Seen    Seen // for a barrier
+	Seen    Seen   // for a barrier
+	WaitID  uint32 // the wait request to cancel
 	Version uint64
 	Cluster raft.ClusterID // zero: the client does not care
 	// History asks for a backup from which earlier states can be restored as well.
@@ -181,7 +187,9 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 			buf = appendBool(buf, true)
 		}
 		return buf
-	case MethodQuery:
+	case MethodWaitCancel:
+		return appendUint(buf, uint64(r.WaitID))
+	case MethodQuery, MethodWait:
 		buf = appendUint(buf, uint64(r.Group))
 		buf = rpcAppendBytes(buf, r.Body)
 		if !r.Indexed {
@@ -288,6 +296,9 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		}
 	case MethodPing:
 		return nil
+	case MethodWaitCancel:
+		r.WaitID = c.uint32()
+		return nil
 	}
 	r.Group = raft.GroupID(c.uint())
 	switch r.Method {
@@ -297,7 +308,7 @@ func (r *ClientRequest) parseParams(c *rpcCursor) error {
 		if r.Indexed && !c.bool() && !c.failed {
 			return fmt.Errorf("%w: the sixth parameter of propose must be true or omitted", ErrMalformed)
 		}
-	case MethodQuery:
+	case MethodQuery, MethodWait:
 		r.Body = c.bytes()
 		return r.parseConsistency(c)
 	case MethodSessionClose, MethodSessionKeep:

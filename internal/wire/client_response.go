@@ -13,7 +13,7 @@ import (
 type ClientResponse struct {
 	ID           uint32
 	Notification bool
-	// Err is nil, a *NotLeaderError, a *feed.GoneError or a *RemoteError.
+	// Err is nil, a *NotLeaderError, a *NotYetError, a *feed.GoneError or a *RemoteError.
 	Err error
 	// Index is the log index that an error of ClassResult reflects, or 0 if the server did not report one.
 	Index raft.Index
@@ -107,8 +107,12 @@ func AppendClientError(buf []byte, id uint32, err error) []byte {
 func AppendClientErrorAt(buf []byte, id uint32, index raft.Index, err error) []byte {
 	buf = appendUint(append(buf, 0x94, 0x01), uint64(id))
 	buf = rpcAppendText(appendUint(appendArray(buf, 3), uint64(CodeOf(err))), err.Error())
-	buf = appendUint(appendStr(append(buf, 0x81), "index"), uint64(index))
-	return append(buf, rpcNil)
+	if errors.As(err, new(*NotYetError)) {
+		buf = appendBool(appendStr(append(buf, 0x82), "not_yet"), true)
+	} else {
+		buf = append(buf, 0x81)
+	}
+	return append(appendUint(appendStr(buf, "index"), uint64(index)), rpcNil)
 }
 
 // AppendClientNotice appends the notification that a server sends before it closes a connection that broke the
@@ -175,6 +179,7 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 		return 0, nil
 	}
 	var hint NotLeaderError
+	notYet := false
 	for i := 2; i < n && !c.failed; i++ {
 		if i > 2 || c.peekToken().kind != rpcMap {
 			c.skip()
@@ -188,6 +193,8 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 				hint.Address = string(c.bytes())
 			case "index":
 				index = raft.Index(c.uint())
+			case "not_yet":
+				notYet = c.bool()
 			default:
 				c.skip()
 			}
@@ -201,6 +208,9 @@ func (c *rpcCursor) error() (index raft.Index, err error) {
 	}
 	if Code(code) == CodeFeedGone {
 		return 0, &feed.GoneError{First: uint64(index)}
+	}
+	if Code(code) == CodeQuery && notYet {
+		return index, &NotYetError{Index: index}
 	}
 	if Code(code).Class() != ClassResult {
 		index = 0

@@ -32,7 +32,7 @@ func (r Right) String() string {
 var methodRights = [MethodLast + 1]Right{
 	MethodHello: RightNone, MethodPing: RightNone,
 	MethodQuery: RightRead, MethodBarrier: RightRead, MethodStatus: RightRead, MethodMembers: RightRead,
-	MethodPlanMembership: RightRead, MethodUpgradeStatus: RightRead,
+	MethodPlanMembership: RightRead, MethodUpgradeStatus: RightRead, MethodWait: RightRead, MethodWaitCancel: RightRead,
 	MethodPropose: RightWrite, MethodSessionOpen: RightWrite, MethodSessionKeep: RightWrite, MethodSessionClose: RightWrite,
 	MethodChangeMembership: RightAdmin, MethodTransferLeadership: RightAdmin, MethodStepDown: RightAdmin,
 	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodRollback: RightAdmin,

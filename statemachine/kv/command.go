@@ -29,6 +29,9 @@ const (
 	queryScan  = 2
 	queryCount = 3
 	queryHash  = 4
+
+	queryGetChanged = 5
+	queryGetMissing = 6
 )
 
 // command is a decoded command. Its slices share memory with the encoded command.

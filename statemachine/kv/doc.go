@@ -17,6 +17,8 @@
 //	Scan              [2, from, to, limit]             [0, more, [key, value, key, value, ...]]
 //	Count             [3, from, to]                    [0, count]
 //	HashOf            [4]                              [0, hash (8 bytes), count]
+//	GetChanged        [5, key, known]                  as Get, once the value differs from known; nil: once the key exists
+//	GetMissing        [6, key]                         as Get, once the key does not exist
 //
 // The result of a command is always [code, number]. If the code is CodeBadCommand, CodeUnknownCommand or CodeTooLarge,
 // the command had no effect. Scan and Count cover the range [from, to); a nil upper bound means that the range is

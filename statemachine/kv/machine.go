@@ -54,6 +54,7 @@ type state struct {
 	deadlines *btree.BTreeG[deadline]
 	hash      uint64 // the sum of the items' hashes, which does not depend on the order of writes
 	bytes     int64
+	topics    statemachine.Topics
 }
 
 // Machine implements these interfaces.
@@ -63,6 +64,7 @@ var (
 	_ statemachine.Scheduled         = (*Machine)(nil)
 	_ statemachine.ConcurrentQuerier = (*Machine)(nil)
 	_ statemachine.Hasher            = (*Machine)(nil)
+	_ statemachine.TopicMarker       = (*Machine)(nil)
 	_ statemachine.Identified        = (*Machine)(nil)
 )
 
@@ -231,6 +233,7 @@ func readOnly(s string) []byte { return unsafe.Slice(unsafe.StringData(s), len(s
 
 func (s *state) put(it item) (existed bool) {
 	old, existed := s.items.Set(it)
+	s.topics.Changed(it.key)
 	if existed {
 		s.removeDerivedState(old)
 	}
@@ -245,6 +248,7 @@ func (s *state) put(it item) (existed bool) {
 func (s *state) remove(key string) (existed bool) {
 	old, existed := s.items.Delete(item{key: key})
 	if existed {
+		s.topics.Changed(old.key)
 		s.removeDerivedState(old)
 	}
 	return existed

@@ -3,6 +3,8 @@ package kv
 import (
 	"encoding/binary"
 	"fmt"
+
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // Answer is like Machine.Query, but reads from other storage.
@@ -18,6 +20,7 @@ func Answer(view View, encoded []byte) ([]byte, error) {
 type query struct {
 	kind     int64
 	key      []byte
+	known    []byte
 	from, to []byte
 	limit    int64
 }
@@ -27,8 +30,10 @@ func parseQuery(encoded []byte) (q query, err error) {
 	n := r.readArrayLen()
 	valid := true
 	switch q.kind = r.readInt(); {
-	case q.kind == queryGet && n == 2:
+	case (q.kind == queryGet || q.kind == queryGetMissing) && n == 2:
 		q.key = r.readBytes()
+	case q.kind == queryGetChanged && n == 3:
+		q.key, q.known = r.readBytes(), r.readBytesOrNil()
 	case q.kind == queryScan && n == 4:
 		q.from, q.to, q.limit = r.readBytes(), r.readBytesOrNil(), r.readInt()
 		valid = q.limit > 0
@@ -49,8 +54,11 @@ func (q query) visitsRange() bool { return q.kind == queryCount && (len(q.from) 
 
 func (q query) answer(view View) ([]byte, error) {
 	switch q.kind {
-	case queryGet:
+	case queryGet, queryGetChanged, queryGetMissing:
 		value, ok := view.Get(q.key)
+		if q.mustWait(value, ok) {
+			return nil, statemachine.NotYet(string(q.key))
+		}
 		if !ok {
 			return []byte{0x92, byte(CodeNotFound), tagNil}, nil
 		}

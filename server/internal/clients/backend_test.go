@@ -48,8 +48,15 @@ func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 	switch r.Method {
 	case wire.MethodPropose, wire.MethodSessionOpen, wire.MethodSessionKeep, wire.MethodSessionClose:
 		f.submit(r, done)
-	case wire.MethodQuery:
-		f.query(r, done)
+	case wire.MethodQuery, wire.MethodWait:
+		switch {
+		case string(r.Body) != "later":
+			f.query(r, done)
+		case r.Method == wire.MethodQuery:
+			done.CompleteAt(8, nil, &wire.NotYetError{Index: 8})
+		default:
+			done.SetCancel(func(why error) { done.Complete(nil, why) })
+		}
 	case wire.MethodMembers:
 		f.respondIfLeader(wire.ClientMembershipOf(fakeMembers()), done)
 	case wire.MethodChangeMembership:

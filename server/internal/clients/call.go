@@ -17,6 +17,7 @@ type Call struct {
 	method         wire.Method
 	isNotification bool // the client expects no response
 	wantsIndex     bool // the response must include the log index
+	waits          bool // the request is a wait, which is answered as a query is
 	index          raft.Index
 	inexact        bool // index is that of a retry
 	requestBytes   int
@@ -65,8 +66,12 @@ func (c *Call) queueResponse(result []byte, err error) {
 	k := c.conn
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.outstanding--
-	k.outstandingBytes -= c.requestBytes
+	if c.waits {
+		k.removeWait(c.id)
+	} else {
+		k.outstanding--
+		k.outstandingBytes -= c.requestBytes
+	}
 	if !k.closed && !c.isNotification {
 		k.updateResponseEstimate(len(result))
 		c.writeResponse(&k.out, result, err)
@@ -190,8 +195,16 @@ func (k *connection) handleRequest(raw []byte) error {
 		k.queueReply(&r, func(out []byte) []byte { return wire.AppendClientError(out, r.ID, err) })
 		return nil
 	}
+	if r.Method == wire.MethodWait {
+		k.startWait(&r) // the backend copies the query
+		return nil
+	}
 	r.Body = k.requests.Keep(r.Body)
 	switch r.Method {
+	case wire.MethodWaitCancel:
+		k.cancelWait(r.WaitID)
+		k.queueReply(&r, func(out []byte) []byte { return wire.AppendClientTrue(out, r.ID) })
+		return nil
 	case wire.MethodHello, wire.MethodStatus, wire.MethodPing:
 		return k.handleLocalRequest(&r)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:

@@ -49,6 +49,9 @@ type connection struct {
 	serverClosing         bool // Service.Close has been called
 	closed                bool // the connection is closed, and further responses are discarded
 
+	waits       map[uint32]pendingWait // by request id
+	waitsWeight int
+
 	// Only the reader goroutine uses the following fields.
 	requests          *wire.ClientReader
 	closeReasonQueued bool // the last queued message explains why the connection is closing
@@ -71,6 +74,7 @@ func (k *connection) serve() error {
 	}()
 	err := k.readLoop()
 	k.endCtx()
+	k.cancelWaits()
 	if errors.Is(err, io.EOF) {
 		// The client has closed its sending side, but may still be waiting for responses.
 		k.awaitResponses()
@@ -98,6 +102,7 @@ func (k *connection) readLoop() error {
 	r := wire.NewClientReader(k.conn, k.service.helloResponse().RequestBytesMax, true)
 	k.requests = r
 	requests, begun, pieces := 0, -1, 0
+	var timeout time.Duration // the latest idle timeout
 	for {
 		raw, err := r.Buffered()
 		if err != nil {
@@ -116,7 +121,8 @@ func (k *connection) readLoop() error {
 		switch n := r.Partial() / progressBytes; {
 		case r.Partial() == 0 && requests > 0:
 			begun = -1
-			err = k.setReadTimeout(o.IdleTimeout)
+			timeout = k.idleTimeout()
+			err = k.setReadTimeout(timeout)
 		case begun != requests || pieces != n:
 			begun, pieces = requests, n
 			err = k.setReadTimeout(o.RequestTimeout)
@@ -125,7 +131,7 @@ func (k *connection) readLoop() error {
 			err = r.Fill()
 		}
 		if err != nil && requests > 0 && r.Partial() == 0 && isTimeout(err) {
-			if k.hasPendingRequests() {
+			if k.hasPendingRequests() || k.waitsHaveEnded(timeout) {
 				continue // a client that waits for a response is not idle
 			}
 			return nil

@@ -19,6 +19,7 @@ type Options struct {
 	WriteTimeout        time.Duration
 	FilesReserved       int
 	Authorizer          Authorizer
+	WaitersMax          int
 }
 
 func (o Options) withDefaults() Options {
@@ -30,6 +31,7 @@ func (o Options) withDefaults() Options {
 	o.IdleTimeout = cmp.Or(o.IdleTimeout, 10*time.Minute)
 	o.WriteTimeout = cmp.Or(o.WriteTimeout, 10*time.Second)
 	o.FilesReserved = cmp.Or(o.FilesReserved, descriptors.Default)
+	o.WaitersMax = cmp.Or(o.WaitersMax, 20_000)
 	return o
 }
 
@@ -39,6 +41,9 @@ func (o Options) Validate() error {
 	if o.ConnectionsMax < 1 || o.OutstandingMax < 1 || o.OutstandingBytesMax < 1 || o.UnreadBytesMax < 1 {
 		return fmt.Errorf("server: ConnectionsMax (%d), OutstandingMax (%d), OutstandingBytesMax (%d) and UnreadBytesMax (%d) must be positive",
 			o.ConnectionsMax, o.OutstandingMax, o.OutstandingBytesMax, o.UnreadBytesMax)
+	}
+	if o.WaitersMax < 0 {
+		return fmt.Errorf("server: Clients.WaitersMax (%d) must not be negative", o.WaitersMax)
 	}
 	if o.FilesReserved < 0 {
 		return fmt.Errorf("server: FilesReserved (%d) must not be negative", o.FilesReserved)

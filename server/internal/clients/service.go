@@ -22,7 +22,7 @@ type Backend interface {
 	// later call to Do may decide differently.
 	Refuses(group raft.GroupID, bytes int) error
 	// Do starts a request that is addressed to a group. It must not block, and must complete c exactly once, on any
-	// goroutine. It may retain the request's bytes.
+	// goroutine. It may retain the request's bytes, except those of a wait request.
 	Do(r wire.ClientRequest, c *Call)
 	// Limits returns a group's limits, or the zero value if they are unknown.
 	Limits(group raft.GroupID) raft.GroupLimits
@@ -150,6 +150,7 @@ func (c *Service) ServeConn(conn net.Conn) {
 		if r := recover(); r != nil {
 			c.warn("client dropped", conn, fmt.Errorf("panic: %v\n%s", r, debug.Stack()))
 			k.abort()
+			k.cancelWaits()
 		}
 	}()
 	if err := k.serve(); err != nil {

@@ -1,0 +1,321 @@
+package apply
+
+import (
+	"container/list"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/internal/topics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// A query that may wait always runs in the apply queue, even on a ConcurrentQuerier. No batch can therefore run between
+// its answer "not yet" and its registration (decision 72).
+
+// WaiterLimit bounds the waiting queries of all groups of a server. It is safe for concurrent use.
+type WaiterLimit struct {
+	Max  int64
+	used atomic.Int64
+}
+
+// take changes the use by weight, which may be negative. It fails if that would exceed the limit.
+func (l *WaiterLimit) take(weight int64) error {
+	if l.used.Add(weight) <= l.Max || weight <= 0 {
+		return nil
+	}
+	l.used.Add(-weight)
+	return fmt.Errorf("%w: this server has reached its limit of %d (sizes.waiters_max); wait on another server, "+
+		"or raise the limit", wire.ErrTooManyWaiters, l.Max)
+}
+
+// WaitingQuery is a query that waits until the state machine has an answer. It is the Completion of its own first run.
+type WaitingQuery struct {
+	owner *WaitList
+	query []byte
+	done  Completion
+
+	// owner.mu guards these fields.
+	ended  bool
+	index  raft.Index    // the newest state that has answered "not yet"
+	weight int64         // its share of the WaiterLimit; 0 until it waits for the first time
+	queue  *list.List    // owner.parked, owner.due or nil
+	place  *list.Element // its element in queue
+	links  []topicLink   // its elements in owner.byTopic, while it is parked
+}
+
+type topicLink struct {
+	key   topics.Key
+	place *list.Element
+}
+
+// everyBatch is the topic of the queries that name none.
+const everyBatch topics.Key = 0
+
+// WaitList holds the waiting queries of one Applier. Its methods are safe for concurrent use.
+type WaitList struct {
+	limit *WaiterLimit
+	count atomic.Int64 // the queries that have had to wait, and have not ended
+
+	mu      sync.Mutex
+	parked  list.List // queries that wait for a change, oldest first
+	due     list.List // queries that must run again, in the order in which they were woken
+	running *WaitingQuery
+	byTopic map[topics.Key]*list.List
+	closed  error
+	counts  WaitCounts
+}
+
+// WaitCounts describes the waiting queries of a replica.
+type WaitCounts struct {
+	Waiting  int64
+	Wakeups  uint64
+	Returned uint64
+	Refused  uint64
+}
+
+// Waiting returns the Applier's waiting queries. It is safe for concurrent use.
+func (a *Applier) Waiting() *WaitList { return &a.waiting }
+
+// NewQuery returns a query for RunWaiting. Do not modify query afterwards. done is called exactly once.
+func (l *WaitList) NewQuery(query []byte, done Completion) *WaitingQuery {
+	return &WaitingQuery{owner: l, query: query, done: done}
+}
+
+// Query returns the bytes of the query.
+func (w *WaitingQuery) Query() []byte { return w.query }
+
+// Complete ends the query with the given outcome, unless it has ended. It is safe for concurrent use.
+func (w *WaitingQuery) Complete(result []byte, err error) {
+	if w.end() {
+		w.done.Complete(result, err)
+	}
+}
+
+// end removes the query from its list, and reports whether the caller must complete it.
+func (w *WaitingQuery) end() bool {
+	w.owner.mu.Lock()
+	defer w.owner.mu.Unlock()
+	return w.owner.endLocked(w)
+}
+
+func (l *WaitList) endLocked(w *WaitingQuery) bool {
+	if w.ended {
+		return false
+	}
+	w.ended = true
+	l.move(w, nil)
+	if l.running == w {
+		l.running = nil
+	}
+	if w.weight > 0 {
+		l.limit.used.Add(-w.weight)
+		if l.count.Add(-1) == 0 {
+			l.byTopic = nil // a map never shrinks
+		}
+	}
+	return true
+}
+
+// move takes a query off its topics and its queue, and appends it to another queue unless that is nil.
+func (l *WaitList) move(w *WaitingQuery, to *list.List) {
+	for _, link := range w.links {
+		others := l.byTopic[link.key]
+		if others.Remove(link.place); others.Len() == 0 {
+			delete(l.byTopic, link.key)
+		}
+	}
+	w.links = nil
+	if w.queue != nil {
+		w.queue.Remove(w.place)
+	}
+	if w.queue, w.place = to, nil; to != nil {
+		w.place = to.PushBack(w)
+	}
+}
+
+// park registers a query that has read the state at index. After an error, the caller must end the query.
+func (l *WaitList) park(w *WaitingQuery, index raft.Index, names []string) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if w.ended {
+		return nil
+	}
+	if l.closed != nil {
+		return &wire.ReturnedError{Cause: l.closed, Index: index}
+	}
+	weight := int64(wire.WaiterWeight(len(w.query), len(names)))
+	if err := l.limit.take(weight - w.weight); err != nil {
+		l.counts.Refused++
+		return err
+	}
+	if w.weight == 0 {
+		l.count.Add(1)
+	}
+	w.weight, w.index, l.running = weight, index, nil
+	l.move(w, &l.parked)
+	for _, name := range names {
+		l.link(w, topics.KeyOf(name))
+	}
+	if len(names) == 0 {
+		l.link(w, everyBatch)
+	}
+	return nil
+}
+
+func (l *WaitList) link(w *WaitingQuery, key topics.Key) {
+	if l.byTopic == nil {
+		l.byTopic = make(map[topics.Key]*list.List)
+	}
+	others := l.byTopic[key]
+	if others == nil {
+		others = list.New()
+		l.byTopic[key] = others
+	}
+	w.links = append(w.links, topicLink{key, others.PushBack(w)})
+}
+
+// wakeTopics makes the queries due that wait for one of the topics or for every batch.
+func (l *WaitList) wakeTopics(keys []topics.Key) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, key := range keys {
+		l.wakeList(l.byTopic[key])
+	}
+	l.wakeList(l.byTopic[everyBatch])
+}
+
+func (l *WaitList) wakeAll() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.wakeList(&l.parked)
+}
+
+func (l *WaitList) wakeList(queries *list.List) {
+	for queries != nil && queries.Len() > 0 {
+		l.move(queries.Front().Value.(*WaitingQuery), &l.due)
+		l.counts.Wakeups++
+	}
+}
+
+// Any reports whether a query waits.
+func (l *WaitList) Any() bool { return l.count.Load() > 0 }
+
+// Due returns the number of queries that must run again.
+func (l *WaitList) Due() int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.due.Len()
+}
+
+// NextDue returns the query that has been due for the longest time, or nil. The caller must pass it to RunWaiting.
+func (l *WaitList) NextDue() *WaitingQuery {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.due.Len() == 0 {
+		return nil
+	}
+	w := l.due.Front().Value.(*WaitingQuery)
+	l.move(w, nil)
+	l.running = w // GiveBack must find the query if the state machine hangs in it
+	return w
+}
+
+// GiveBack ends one waiting query for the reason why. The caller must complete done with err. If no query waits, done
+// is nil.
+func (l *WaitList) GiveBack(why error) (done Completion, err error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	w := l.running
+	for _, queue := range [...]*list.List{&l.parked, &l.due} {
+		if queue.Len() > 0 {
+			w = queue.Front().Value.(*WaitingQuery)
+		}
+	}
+	if w == nil {
+		return nil, nil
+	}
+	l.endLocked(w)
+	l.counts.Returned++
+	return w.done, &wire.ReturnedError{Cause: why, Index: w.index}
+}
+
+// Close makes every query fail with why that would have to wait from now on.
+func (l *WaitList) Close(why error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.closed = why
+}
+
+// Counts returns the current counters.
+func (l *WaitList) Counts() WaitCounts {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	counts := l.counts
+	counts.Waiting = l.count.Load()
+	return counts
+}
+
+// RunWaiting runs a query, and either completes it or makes it wait. It returns the error of the query, if any.
+func (a *Applier) RunWaiting(w *WaitingQuery) error {
+	l, applied := &a.waiting, a.Applied()
+	l.mu.Lock()
+	ended, seen := w.ended, w.index
+	l.mu.Unlock()
+	if ended {
+		return nil
+	}
+	result, err := []byte(nil), errStateOlder
+	if applied >= seen {
+		result, err = a.runQuery(w.query)
+	}
+	var notYet *statemachine.NotYetError
+	switch {
+	case errors.As(err, &notYet):
+		if err = l.park(w, applied, notYet.Topics); err == nil {
+			return nil
+		}
+	case err != nil && wire.ClassOf(err) == wire.ClassRefused:
+		err = &wire.ReturnedError{Cause: err, Index: seen}
+	}
+	if w.end() {
+		CompleteAt(w.done, applied, result, err)
+	}
+	return err
+}
+
+// errStateOlder is possible after `oarlock state replace`, whose snapshot may be older than the state that it replaces.
+var errStateOlder = fmt.Errorf("%w: its state was replaced with an older one", wire.ErrBehind)
+
+// markedTopics returns the machine's marks, or nil if it makes none.
+func (a *Applier) markedTopics() *topics.Set {
+	if marker, ok := a.machine.(statemachine.TopicMarker); ok {
+		return (*topics.Set)(marker.MarkedTopics())
+	}
+	return nil
+}
+
+// beginMarks makes the machine record its marks if any query waits, and reports whether one does.
+func (a *Applier) beginMarks() bool {
+	if !a.waiting.Any() {
+		return false
+	}
+	if marks := a.markedTopics(); marks != nil {
+		marks.Begin()
+	}
+	return true
+}
+
+// wakeMarked wakes the queries whose topics were marked since beginMarks.
+func (a *Applier) wakeMarked() {
+	if marks := a.markedTopics(); marks != nil {
+		if keys, all := marks.End(); !all {
+			a.waiting.wakeTopics(keys)
+			return
+		}
+	}
+	a.waiting.wakeAll()
+}

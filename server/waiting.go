@@ -1,0 +1,301 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/clients"
+)
+
+// A query first runs as any other, so that waiting costs the other queries nothing. If the answer is "not yet", it is
+// submitted again as a waiting query, which needs only the state that the first run has read (decision 72).
+
+// WaiterCounts describes the queries that wait on a replica (see statemachine.NotYet).
+type WaiterCounts struct {
+	Waiting  int64  // queries that wait now
+	Wakeups  uint64 // times that a change has made a query run again
+	Returned uint64 // queries that were given back because this server could no longer follow the group
+	Refused  uint64 // queries that were refused because of Options.WaitersMax
+}
+
+// SubmitQueryContext is the asynchronous form of Query. While the query waits, it needs no goroutine, and ends when ctx
+// is done. Do not modify q until done has received the outcome.
+func (s *Server) SubmitQueryContext(ctx context.Context, group raft.GroupID, q []byte, done Completion, consistency ...Consistency) {
+	s.SubmitQuery(group, q, &firstRun{s: s, ctx: ctx, group: group, query: q, done: done}, consistency...)
+}
+
+// firstRun is the Completion of a query that goes on to wait if it has no answer yet.
+type firstRun struct {
+	s     *Server
+	ctx   context.Context
+	group raft.GroupID
+	query []byte
+	done  Completion
+}
+
+// Complete implements Completion.
+func (f *firstRun) Complete(result []byte, err error) { f.done.Complete(result, err) }
+
+// CompleteAt implements IndexCompletion.
+func (f *firstRun) CompleteAt(index raft.Index, result []byte, err error) {
+	if notYet := asNotYet(err); notYet != nil {
+		f.s.waitUntilDone(f.ctx, f.group, f.query, notYet.Index, f.done)
+		return
+	}
+	apply.CompleteAt(f.done, index, result, err)
+}
+
+func asNotYet(err error) *wire.NotYetError {
+	if err == nil {
+		return nil
+	}
+	var notYet *wire.NotYetError
+	errors.As(err, &notYet)
+	return notYet
+}
+
+// awaitAnswer returns the outcome of a query's first run, unless that is "not yet". Then it waits for the answer.
+func (s *Server) awaitAnswer(ctx context.Context, group raft.GroupID, q, result []byte, err error) ([]byte, error) {
+	notYet := asNotYet(err)
+	if notYet == nil {
+		return result, err
+	}
+	w := s.newBlockingCall()
+	s.waitUntilDone(ctx, group, q, notYet.Index, w)
+	return w.wait(context.Background(), nil)
+}
+
+// waitUntilDone submits a query that has had no answer in the state at index. The query ends when ctx is done.
+func (s *Server) waitUntilDone(ctx context.Context, group raft.GroupID, q []byte, index raft.Index, done Completion) {
+	call := &contextCall{done: done, index: index}
+	w := s.newWaitingQuery(group, q, call)
+	if w == nil {
+		return
+	}
+	call.mu.Lock()
+	call.stop = context.AfterFunc(ctx, func() {
+		apply.FailCall(w, fmt.Errorf("%w: %w (the query had no answer yet)", ErrNotSent, context.Cause(ctx)))
+	})
+	call.mu.Unlock()
+	s.submitQuery(group, waitingRead(w, Consistency{Level: Bounded, MinIndex: max(index, 1)}, false))
+}
+
+// contextCall is the Completion of a waiting query that watches a context.
+type contextCall struct {
+	done  Completion
+	index raft.Index // the state that the first run has read
+	mu    sync.Mutex
+	stop  func() bool // stops watching the context; nil until that has begun
+}
+
+func (c *contextCall) stopWatching() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.stop != nil {
+		c.stop()
+	}
+}
+
+// Complete implements Completion.
+func (c *contextCall) Complete(result []byte, err error) {
+	c.stopWatching()
+	if returned := new(*wire.ReturnedError); err != nil && !errors.As(err, returned) {
+		err = &wire.ReturnedError{Cause: err, Index: c.index}
+	}
+	c.done.Complete(result, err)
+}
+
+// CompleteAt implements IndexCompletion.
+func (c *contextCall) CompleteAt(index raft.Index, result []byte, err error) {
+	c.stopWatching()
+	apply.CompleteAt(c.done, index, result, err)
+}
+
+// newWaitingQuery returns a waiting query with a copy of q, which may be part of a much larger buffer. If the query is
+// invalid, it completes done and returns nil.
+func (s *Server) newWaitingQuery(group raft.GroupID, q []byte, done Completion) *apply.WaitingQuery {
+	g, err := s.findGroup(group)
+	if err == nil && len(q) > s.options.CommandBytesMax {
+		err = s.tooLargeError("a query", q)
+	}
+	if err != nil {
+		done.Complete(nil, err)
+		return nil
+	}
+	return g.replica.applier.Waiting().NewQuery(bytes.Clone(q), done)
+}
+
+// waitingRead returns the read that takes a waiting query to its first run.
+func waitingRead(w *apply.WaitingQuery, c Consistency, leaderOnly bool) query {
+	if c.Level == Stale { // a server that has executed nothing serves no stale read
+		c, leaderOnly = Consistency{Level: Bounded, MinIndex: 1}, false
+	}
+	return query{query: w.Query(), consistency: c, leaderOnly: leaderOnly, done: w}
+}
+
+// submitClientWait submits a client's waiting query.
+func (b clientBackend) submitClientWait(r *wire.ClientRequest, c *clients.Call) {
+	if w := b.newWaitingQuery(r.Group, r.Body, c); w != nil {
+		c.SetCancel(func(why error) { w.Complete(nil, why) })
+		b.submitQuery(r.Group, waitingRead(w, r.Consistency, !r.Any))
+	}
+}
+
+// Wait queues a query like inputs.Query, but the query waits until it has an answer. Calling cancel ends it with the
+// given error. Only programs that drive a replica directly need this method.
+func (r *replica) Wait(in *inputs, q []byte, c Consistency, leader bool, done Completion) (cancel func(why error)) {
+	w := r.applier.Waiting().NewQuery(q, done)
+	in.queries = append(in.queries, waitingRead(w, c, leader))
+	return func(why error) { w.Complete(nil, why) }
+}
+
+// waitingState is the replica's part in waiting queries.
+type waitingState struct {
+	jobQueued bool // a job that runs due queries is in the apply queue
+	sliceSize int  // how many queries that job may run
+	returning bool // more queries must be given back in the next turn
+
+	heardAt time.Duration // when the latest heartbeat arrived
+	// confirmed is the commit index of that heartbeat. It never exceeds what the leader knows this server to have.
+	confirmed raft.Index
+	commit    raft.Index    // this server's commit index at that time
+	soundAt   time.Duration // the latest heartbeat that showed progress, or that there was nothing to do
+}
+
+const (
+	// Due queries run in slices of about wakeSliceTime. Entries that were committed meanwhile run between two slices.
+	wakeSliceTime = 500 * time.Microsecond
+	wakeSliceMin  = 1
+	wakeSliceMax  = 1024
+	// returnsPerTurn keeps the event loop responsive while it gives back many queries.
+	returnsPerTurn = 1024
+)
+
+// noteHeartbeat records what a heartbeat shows about this server's replication.
+func (r *replica) noteHeartbeat(now time.Duration, m *raft.Message) {
+	w := &r.waiting
+	if m.Term < r.term {
+		return
+	}
+	if m.Commit != w.confirmed || r.commit != w.commit || m.Commit == r.tail.next-1 {
+		w.soundAt = now
+	}
+	w.heardAt, w.confirmed, w.commit = now, m.Commit, r.commit
+}
+
+var (
+	errLeaderSilent = fmt.Errorf("%w: this server has lost contact with the leader", ErrNoLeader)
+	errNotFollowing = fmt.Errorf("%w: it does not receive the leader's new entries", ErrBehind)
+	errNoWaiters    = fmt.Errorf("%w: its state machine is unresponsive or needs a snapshot", ErrBehind)
+)
+
+// waitingRefusal returns why this replica might not see the next change in time, or nil.
+func (r *replica) waitingRefusal(now time.Duration) error {
+	switch {
+	case r.checks.refusal != nil:
+		return r.applier.Refusal()
+	case r.role == raft.RoleLeader:
+		return nil
+	case r.leader == 0 || r.admin.removalReported:
+		return ErrNoLeader
+	case now >= r.leaderSilentAt():
+		return errLeaderSilent
+	case r.lag.err != nil:
+		return r.lag.err
+	case r.space.Full:
+		return errDiskFullBehind
+	case r.backlog.callsFailed || !r.restored:
+		return errNoWaiters
+	case r.fetch != nil || r.waiting.heardAt-r.waiting.soundAt >= r.lagLimit():
+		return errNotFollowing
+	}
+	return nil
+}
+
+// leaderSilentAt returns when the leader counts as lost. A server that starts no elections would not notice otherwise.
+func (r *replica) leaderSilentAt() time.Duration {
+	return r.waiting.heardAt + r.group.ElectionTimeoutMax
+}
+
+// updateWaiters gives the waiting queries back if this replica cannot serve them, and otherwise runs those that are due.
+func (r *replica) updateWaiters(now time.Duration) {
+	w, waiting := &r.waiting, r.applier.Waiting()
+	w.returning = false
+	if !waiting.Any() {
+		return
+	}
+	if why := r.waitingRefusal(now); why != nil {
+		for range returnsPerTurn {
+			if w.returning = r.returnWaiter(why); !w.returning {
+				break
+			}
+		}
+		return
+	}
+	if due := waiting.Due(); due > 0 && !w.jobQueued {
+		w.jobQueued, w.sliceSize = true, max(w.sliceSize, wakeSliceMin)
+		r.addJob(&queryJob{
+			ctx: r.ctx, applier: r.applier, answering: r.answering, wakes: min(due, w.sliceSize),
+			limits: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied},
+		})
+	}
+}
+
+// returnWaiter gives one waiting query back, and reports whether there was one.
+func (r *replica) returnWaiter(why error) bool {
+	done, err := r.applier.Waiting().GiveBack(why)
+	if done != nil {
+		r.answer(done, nil, err)
+	}
+	return done != nil
+}
+
+// closeWaiters gives back all waiting queries of a replica that has stopped.
+func (r *replica) closeWaiters(why error) {
+	r.applier.Waiting().Close(why)
+	for r.returnWaiter(why) {
+	}
+}
+
+// finishWakes adapts the size of the next slice to the time that this one took.
+func (r *replica) finishWakes(j *queryJob) {
+	w := &r.waiting
+	w.jobQueued = false
+	fits := int(time.Duration(j.wakes) * wakeSliceTime / max(j.elapsed, 1))
+	w.sliceSize = min(fits, 2*w.sliceSize, wakeSliceMax)
+}
+
+// waitersDeadline returns when updateWaiters must run even if no input arrives.
+func (r *replica) waitersDeadline() time.Duration {
+	if r.waiting.returning {
+		return r.now
+	}
+	if at := r.leaderSilentAt(); r.role != raft.RoleLeader && at > r.now && r.applier.Waiting().Any() {
+		return at
+	}
+	return raft.Never
+}
+
+// runWaiting runs a waiting query for the first time. The applier then completes it, so the job must not.
+func (j *queryJob) runWaiting(q *query, w *apply.WaitingQuery) {
+	j.notePanic(j.applier.RunWaiting(w))
+	claimAnswer(&q.claimed)
+}
+
+// runDue runs the job's share of the queries that are due.
+func (j *queryJob) runDue() {
+	for n := 0; n < j.wakes && j.err == nil && j.ctx.Err() == nil; n++ {
+		w := j.applier.Waiting().NextDue()
+		if w == nil {
+			return
+		}
+		j.notePanic(j.applier.RunWaiting(w))
+	}
+}

@@ -1,0 +1,29 @@
+package kv
+
+import (
+	"bytes"
+
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// GetChanged encodes a query that waits until the value of key differs from known. Pass nil as known to wait until the
+// key exists. Decode the result with DecodeGet. A change that is undone at once may go unnoticed.
+func GetChanged(key, known []byte) []byte {
+	return appendBinOrNil(appendBin(appendUint(appendArray(nil, 3), queryGetChanged), key), known)
+}
+
+// GetMissing encodes a query that waits until key does not exist. Decode the result with DecodeGet.
+func GetMissing(key []byte) []byte {
+	return appendBin(appendUint(appendArray(nil, 2), queryGetMissing), key)
+}
+
+// MarkedTopics implements statemachine.TopicMarker. Each key is a topic.
+func (m *Machine) MarkedTopics() *statemachine.Topics { return &m.state.topics }
+
+// mustWait reports whether the query has no answer while its key has this value.
+func (q query) mustWait(value []byte, exists bool) bool {
+	if q.kind == queryGetChanged {
+		return exists == (q.known != nil) && bytes.Equal(value, q.known)
+	}
+	return q.kind == queryGetMissing && exists
+}
