@@ -2,36 +2,54 @@ package oarlock
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/binary"
+	"errors"
 	"fmt"
 	"reflect"
-	"sync"
+	"slices"
 
 	"github.com/oarlock/oarlock/internal/typed"
 )
 
 // A Model builds a state machine from a Go state of type S, commands of type C and results of type R. All three are
 // encoded as MessagePack, keyed by exported field name, so programs in other languages can propose commands too.
+// NewCommand and NewQuery add commands and queries with other types.
 //
-// In a finalized group, you can add fields to all three types in a rolling upgrade. docs/go.md describes other changes.
+// In a finalized group, you can add fields and commands in a rolling upgrade. docs/go.md describes other changes.
 type Model[S, C, R any] struct {
-	// Query handles queries sent with Node.Query or through the client package. It is optional: a program that has a
-	// Node can call Model.Read instead.
+	// Query handles the queries that do not come from Read, Wait or a named query. It is optional.
 	Query func(state S, query []byte) ([]byte, error)
 
-	codec       *typed.Codec
+	core        *modelCore[S]
+	unnamed     *Command[S, C, R]
+	onlyNamed   bool // the model comes from ModelOf
 	name        string
 	formerNames []string
-	lowest      uint64                  // 0 unless the program declares versions
-	versions    []modelVersion[S, C, R] // from the lowest to the highest
+	onTimer     []func(S, Entry, string) // by position in Codec.TimersFields
+	reads       localReads[S]
+}
 
-	// reads holds the functions of pending Read calls. Each call sends a query that begins with the random readToken,
-	// which a remote client cannot guess.
-	readToken [16]byte
-	mu        sync.Mutex
-	reads     map[uint64]func(S)
-	readSeq   uint64
+// modelTypes is what a caller needs to know about a model.
+type modelTypes struct {
+	codec  *typed.Codec
+	errors []error // the declared ones
+}
+
+// modelCore is the part of a model that does not depend on the types of its unnamed command.
+type modelCore[S any] struct {
+	modelTypes
+	lowest     uint64                 // 0 unless the program declares versions
+	migrations []func(S, Entry) error // to each version above the lowest; an element may be nil
+	commands   map[typed.Call]func(state *typed.State, version uint64, entry Entry) []byte
+	queries    map[typed.Call]func(state *typed.State, query []byte) ([]byte, error)
+}
+
+func (c *modelCore[S]) highest() uint64 { return c.lowest + uint64(len(c.migrations)) }
+
+// requireUnused panics if a declaration comes so late that running machines would differ by it.
+func (c *modelCore[S]) requireUnused(declaration string) {
+	if c.codec.InUse() {
+		panic("oarlock: " + declaration + ": the model is already in use; complete it before you call New or Propose")
+	}
 }
 
 // NewModel returns a model. S must be a pointer or a map; each node starts with a copy of the first argument as its
@@ -39,15 +57,45 @@ type Model[S, C, R any] struct {
 // proposer receives a *Refused.
 //
 // NewModel panics if S, C or R contains anything that a snapshot would lose: unexported fields, interfaces, functions
-// or channels. It also panics if there is a pointer inside S.
+// or channels. It also panics if there is a pointer inside S. A time.Time is allowed, and is decoded in UTC.
 func NewModel[S, C, R any](empty S, apply func(state S, entry Entry, command C) (R, error)) *Model[S, C, R] {
 	codec, err := typed.NewCodec(reflect.ValueOf(&empty).Elem(), reflect.TypeFor[C](), reflect.TypeFor[R]())
 	if err != nil {
 		panic("oarlock: NewModel: " + err.Error())
 	}
-	m := &Model[S, C, R]{codec: codec, versions: []modelVersion[S, C, R]{{apply: apply}}, reads: map[uint64]func(S){}}
-	if _, err := rand.Read(m.readToken[:]); err != nil {
-		panic("oarlock: NewModel: cannot read random bytes: " + err.Error())
+	core := &modelCore[S]{
+		modelTypes: modelTypes{codec: codec},
+		commands:   map[typed.Call]func(*typed.State, uint64, Entry) []byte{},
+		queries:    map[typed.Call]func(*typed.State, []byte) ([]byte, error){},
+	}
+	return &Model[S, C, R]{
+		core: core, unnamed: newCommand(core, typed.Unnamed, apply),
+		onTimer: make([]func(S, Entry, string), len(codec.TimersFields())),
+	}
+}
+
+// ModelOf is like NewModel, but the model has only the commands that you add with NewCommand.
+func ModelOf[S any](empty S) *Model[S, struct{}, struct{}] {
+	m := NewModel(empty, func(S, Entry, struct{}) (none struct{}, _ error) { return none, errOnlyNamed })
+	m.onlyNamed = true
+	return m
+}
+
+var errOnlyNamed = errors.New("the command has no name, but this model has only named commands")
+
+// Errors declares errors that callers can test for with errors.Is, also if a command or query wraps them. The text of an
+// error identifies it between programs, so keep it. Errors returns m. Call it before New. It panics if two errors have
+// the same text.
+func (m *Model[S, C, R]) Errors(errs ...error) *Model[S, C, R] {
+	m.core.requireUnused("Model.Errors")
+	for _, err := range errs {
+		if err == nil {
+			panic("oarlock: Model.Errors: an error is nil; create the errors before the model")
+		}
+		if slices.ContainsFunc(m.core.errors, func(other error) bool { return other.Error() == err.Error() }) {
+			panic(fmt.Sprintf("oarlock: Model.Errors: two errors have the text %q; give each error its own text", err))
+		}
+		m.core.errors = append(m.core.errors, err)
 	}
 	return m
 }
@@ -62,40 +110,55 @@ func (m *Model[S, C, R]) Named(name string, formerNames ...string) *Model[S, C, 
 // Version declares the next version of the application; the arguments of NewModel are version 1. Once every member has
 // the version, all replicas call migrate at the same log entry, and execute later commands with apply. A nil migrate
 // leaves the state as it is, and a nil apply keeps the previous function. An error from migrate stops the replica.
+// For a named command, see Command.Version.
 //
 // Version returns m. Call it before New. It panics if the number does not follow the previous one.
 func (m *Model[S, C, R]) Version(version uint64, migrate func(state S, entry Entry) error,
 	apply func(state S, entry Entry, command C) (R, error),
 ) *Model[S, C, R] {
-	m.lowest = max(m.lowest, 1)
-	if next := m.lowest + uint64(len(m.versions)); version != next {
+	m.core.lowest = max(m.core.lowest, 1)
+	if next := m.core.highest() + 1; version != next {
 		panic(fmt.Sprintf("oarlock: Model.Version: the next version is %d, not %d; declare every version, or call Since first", next, version))
 	}
-	if apply == nil {
-		apply = m.versions[len(m.versions)-1].apply
+	m.core.migrations = append(m.core.migrations, migrate)
+	if apply != nil {
+		m.unnamed.versions = append(m.unnamed.versions, commandVersion[S, C, R]{version, apply})
 	}
-	m.versions = append(m.versions, modelVersion[S, C, R]{migrate, apply})
 	return m
 }
 
 // Since declares that the arguments of NewModel are the given version, and that the program implements no earlier one.
 // It returns m. Call it before Version and New.
 func (m *Model[S, C, R]) Since(version uint64) *Model[S, C, R] {
-	if version == 0 || m.lowest != 0 {
+	if version == 0 || m.core.lowest != 0 {
 		panic("oarlock: Model.Since: call it once, before Version, with a version of at least 1")
 	}
-	m.lowest = version
+	m.core.lowest = version
 	return m
 }
 
 // New returns a state machine for one node. In tests, pass m.New, without calling it, as the factory for smtest.Run or
 // sim.Check: smtest.Run(t, m.New, …). Without a server, the machine runs the highest version.
-func (m *Model[S, C, R]) New() StateMachine {
-	state, err := m.codec.NewState()
+func (m *Model[S, C, R]) New() StateMachine { return m.NewWith(nil) }
+
+// NewWith is like New, but passes the empty state, in the highest version, to fill. Use it to make a backup from existing
+// data with BackupMachine. Never start a node with the result: the other servers would not have the data.
+func (m *Model[S, C, R]) NewWith(fill func(state S)) StateMachine {
+	if i := slices.IndexFunc(m.onTimer, func(fire func(S, Entry, string)) bool { return fire == nil }); i >= 0 {
+		panic(fmt.Sprintf("oarlock: Model.New: no function fires the timers in the field %s; call OnTimer", m.core.codec.TimersFields()[i]))
+	}
+	state, err := m.core.codec.NewState()
 	if err != nil {
 		panic("oarlock: Model.New: " + err.Error())
 	}
-	return &modelMachine[S, C, R]{model: m, state: state}
+	machine := &modelMachine[S, C, R]{model: m, state: state}
+	if fill != nil {
+		fill(machine.ready().Modify().(S))
+	}
+	if len(m.onTimer) > 0 {
+		return timedMachine[S, C, R]{machine}
+	}
+	return machine
 }
 
 // Propose executes a command on the cluster. The second argument is a *Node, a *client.Client or a *servertest.Cluster.
@@ -103,68 +166,21 @@ func (m *Model[S, C, R]) Propose(ctx context.Context, to interface {
 	Propose(ctx context.Context, command []byte) ([]byte, error)
 }, command C,
 ) (result R, err error) {
-	encoded, err := m.codec.EncodeCommand(&command)
-	if err != nil {
-		return result, fmt.Errorf("%w: the command cannot be encoded: %w", errNotProposed, err)
-	}
-	answer, err := to.Propose(ctx, encoded)
-	if err != nil {
-		return result, err
-	}
-	var decoded R
-	refusal, err := m.codec.DecodeAnswer(answer, &decoded)
-	if err != nil {
-		return result, fmt.Errorf("oarlock: the command was executed, but its result cannot be decoded as a result of this model: %w", err)
-	}
-	if refusal != "" {
-		return result, &Refused{Reason: refusal}
-	}
-	return decoded, nil
+	return m.unnamed.Propose(ctx, to, command)
 }
 
-// Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while
-// the function runs. Copy the data you need; do not modify the state or keep references to it. The function
-// must not call Propose, Query or Read: such a call waits for itself, and the node reports it as a problem.
-//
-// The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
-func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
-	finished := make(chan struct{})
-	m.mu.Lock()
-	m.readSeq++
-	id := m.readSeq
-	m.reads[id] = func(state S) {
-		defer close(finished)
-		read(state)
-	}
-	m.mu.Unlock()
-	defer func() {
-		m.mu.Lock()
-		_, waiting := m.reads[id]
-		delete(m.reads, id)
-		m.mu.Unlock()
-		if !waiting { // The state machine has taken the function, which may be writing to the caller's variables.
-			<-finished
-		}
-	}()
-	_, err := node.Query(ctx, binary.BigEndian.AppendUint64(m.readToken[:len(m.readToken):len(m.readToken)], id), consistency...)
-	return err
+// ProposeIndexed is like Propose, but also returns the index of the command's entry. See Command.ProposeIndexed.
+func (m *Model[S, C, R]) ProposeIndexed(ctx context.Context, to interface {
+	ProposeIndexed(ctx context.Context, command []byte) ([]byte, uint64, error)
+}, command C,
+) (result R, index uint64, err error) {
+	return m.unnamed.ProposeIndexed(ctx, to, command)
 }
 
-// takeRead reports whether a query comes from Read. It removes and returns the function of that call.
-func (m *Model[S, C, R]) takeRead(query []byte) (read func(S), ok bool) {
-	if len(query) != len(m.readToken)+8 || [16]byte(query) != m.readToken {
-		return nil, false
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	read = m.reads[binary.BigEndian.Uint64(query[len(m.readToken):])]
-	delete(m.reads, binary.BigEndian.Uint64(query[len(m.readToken):]))
-	return read, true
+// Encode returns the bytes that Propose sends. See Command.Encode.
+func (m *Model[S, C, R]) Encode(command C) []byte { return m.unnamed.Encode(command) }
+
+// Decode is the inverse of Encode. ok is false for a named command. See Command.Decode.
+func (m *Model[S, C, R]) Decode(encoded []byte) (command C, ok bool, err error) {
+	return m.unnamed.Decode(encoded)
 }
-
-// Refused reports that a model's apply function returned an error. The command was executed. The model does not undo
-// changes that apply made before it returned the error; package smtest reports them.
-type Refused struct{ Reason string }
-
-// Error returns the reason why the command was refused.
-func (r *Refused) Error() string { return r.Reason }

@@ -29,15 +29,29 @@ type builtMachine struct {
 
 func (m builtMachine) Build() uint64 { return m.build }
 
+// builtTimedMachine is a builtMachine with timers.
+type builtTimedMachine struct {
+	builtMachine
+	statemachine.Scheduled
+}
+
+func withBuild(machine oarlock.StateMachine, build uint64) oarlock.StateMachine {
+	built := builtMachine{machine.(modelMachine), build}
+	if scheduled, ok := machine.(statemachine.Scheduled); ok {
+		return builtTimedMachine{built, scheduled}
+	}
+	return built
+}
+
 // rollOut starts a cluster of one program, and replaces it with another on one server after the other. It calls step
 // at the beginning, and after each server once the group has had time to activate the program.
 func rollOut(t *testing.T, before, after func() oarlock.StateMachine, step func(cluster *servertest.Cluster, upgraded int)) {
 	var upgraded atomic.Uint64
 	cluster := servertest.Start(t, servertest.Options{Machine: func(id oarlock.ServerID) oarlock.StateMachine {
 		if uint64(id) <= upgraded.Load() {
-			return builtMachine{after().(modelMachine), 2}
+			return withBuild(after(), 2)
 		}
-		return builtMachine{before().(modelMachine), 1}
+		return withBuild(before(), 1)
 	}})
 	step(cluster, 0)
 	for _, id := range cluster.IDs() {

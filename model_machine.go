@@ -1,7 +1,6 @@
 package oarlock
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -9,12 +8,6 @@ import (
 	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/statemachine"
 )
-
-// modelVersion holds the functions of one version of a model.
-type modelVersion[S, C, R any] struct {
-	migrate func(S, Entry) error // from the previous version; may be nil
-	apply   func(S, Entry, C) (R, error)
-}
 
 // modelMachine is a model's state machine on one node.
 type modelMachine[S, C, R any] struct {
@@ -37,42 +30,32 @@ func (m *modelMachine[S, C, R]) ready() *typed.State {
 
 // Apply implements StateMachine.
 func (m *modelMachine[S, C, R]) Apply(entry Entry) []byte {
-	var command C
-	var result R
-	err := m.ready().DecodeCommand(entry.Command, &command)
-	if lack, ok := errors.AsType[*typed.LackError](err); ok {
-		panic(&statemachine.Broken{Err: fmt.Errorf("oarlock: entry %d: %w", entry.Index, lack)})
-	} else if err != nil {
-		err = fmt.Errorf("the command cannot be decoded as %T: %w", command, err)
-	} else {
-		result, err = m.model.versions[m.active-m.model.lowest].apply(m.state.Modify().(S), entry, command)
-	}
-	refusal := ""
+	call, err := m.ready().CommandOf(entry.Command)
 	if err != nil {
-		var none R
-		result, refusal = none, cmp.Or(err.Error(), "refused")
+		panic(brokenAt(entry, err))
 	}
-	answer, err := m.state.EncodeAnswer(refusal, &result)
-	if err != nil {
-		panic(fmt.Errorf("oarlock: the result of entry %d cannot be encoded: %w", entry.Index, err))
-	}
-	return answer
+	return m.model.core.commands[call](m.state, m.active, entry)
 }
 
 // Query implements StateMachine.
 func (m *modelMachine[S, C, R]) Query(query []byte) ([]byte, error) {
 	state := m.ready().Read().(S)
-	if read, ok := m.model.takeRead(query); ok {
-		if read != nil { // The function is nil if its Read call has already returned.
-			read(state)
-		}
-		return nil, nil
+	if local, err := m.model.reads.answer(query, state); local {
+		return nil, err
 	}
-	if m.model.Query == nil {
-		return nil, errors.New("this model has no Query function")
+	switch call, name, known := m.model.core.codec.QueryOf(query); {
+	case known:
+		return m.model.core.queries[call](m.state, query)
+	case m.model.Query != nil:
+		return m.model.Query(state, query)
+	case name != nil:
+		return nil, fmt.Errorf("this server's program has no query %.100q; check the name, or upgrade the server", name)
 	}
-	return m.model.Query(state, query)
+	return nil, errors.New("this model has no Query function")
 }
+
+// MarkedTopics implements statemachine.TopicMarker.
+func (m *modelMachine[S, C, R]) MarkedTopics() *Topics { return m.state.Topics() }
 
 // Snapshot implements StateMachine.
 func (m *modelMachine[S, C, R]) Snapshot() (Snapshot, error) {
@@ -106,26 +89,26 @@ func (m *modelMachine[S, C, R]) FormerNames() []string { return m.model.formerNa
 
 // Versions implements statemachine.Versioned.
 func (m *modelMachine[S, C, R]) Versions() (lowest, highest uint64) {
-	return m.model.lowest, m.model.lowest + uint64(len(m.model.versions)) - 1
+	return m.model.core.lowest, m.model.core.highest()
 }
 
 // SetVersion implements statemachine.Versioned.
 func (m *modelMachine[S, C, R]) SetVersion(active uint64) {
-	if m.model.lowest != 0 {
+	if m.model.core.lowest != 0 {
 		m.active = active
 	}
 }
 
 // Migrate implements statemachine.Versioned.
 func (m *modelMachine[S, C, R]) Migrate(to uint64, entry Entry) error {
-	if migrate := m.model.versions[to-m.model.lowest].migrate; migrate != nil {
+	if migrate := m.model.core.migrations[to-m.model.core.lowest-1]; migrate != nil {
 		return migrate(m.state.Modify().(S), entry)
 	}
 	return nil
 }
 
 // Schema implements statemachine.Typed.
-func (m *modelMachine[S, C, R]) Schema() []string { return m.model.codec.Schema() }
+func (m *modelMachine[S, C, R]) Schema() []string { return m.model.core.codec.Schema() }
 
 // SetSchema implements statemachine.Typed.
 func (m *modelMachine[S, C, R]) SetSchema(active statemachine.Schema) error {
@@ -137,11 +120,23 @@ func (m *modelMachine[S, C, R]) ChangeSchema(next []string) error { return m.sta
 
 // Admit implements statemachine.Admitter.
 func (m *modelMachine[S, C, R]) Admit(command []byte) error {
-	if err := m.state.Admit(command); err != nil {
-		return fmt.Errorf("the command cannot be decoded as %T: %w", *new(C), err)
+	call, err := m.state.AdmitName(command)
+	switch {
+	case err != nil:
+		return err
+	case call == typed.Unnamed && m.model.onlyNamed:
+		return errOnlyNamed
+	}
+	if err = m.state.Admit(call, command); err != nil && call == typed.Unnamed {
+		return undecodableError[C](err)
+	} else if err != nil {
+		return fmt.Errorf("the command cannot be decoded: %w", err)
 	}
 	return nil
 }
 
 // Refusal returns the reason for which a result refuses its command, or "". Package smtest calls it.
-func (m *modelMachine[S, C, R]) Refusal(result []byte) (string, error) { return typed.Refusal(result) }
+func (m *modelMachine[S, C, R]) Refusal(result []byte) (string, error) { return typed.Reason(result) }
+
+// CheckSnapshotKeepsState returns an error if a snapshot would change a time in the state. Package smtest calls it.
+func (m *modelMachine[S, C, R]) CheckSnapshotKeepsState() error { return m.ready().CheckTimes() }

@@ -25,7 +25,7 @@ var plan = []importRule{
 	{path: "feed", floor: 2, may: []string{"statemachine"}},
 	{path: "internal/feedread", floor: 3, may: []string{"feed", "internal/wire"}},
 	{path: "internal/wire", floor: 2, may: []string{"feed", "raft"}},
-	{path: "internal/typed", floor: 2},
+	{path: "internal/typed", floor: 2, may: []string{"statemachine"}},
 	{path: "internal/logqueue", floor: 2},
 	{path: "internal/descriptors", floor: 2},
 	{path: "internal/units", floor: 1},

@@ -1,33 +1,38 @@
 package typed
 
 import (
-	"errors"
 	"fmt"
 	"reflect"
 	"slices"
+	"strings"
 	"sync"
-
-	"github.com/vmihailenco/msgpack/v5/msgpcode"
+	"sync/atomic"
 )
 
-// A Codec describes the state, command and result types of a model. It is safe for concurrent use.
+// A Codec describes the types of a model: its state, commands and queries. Once all calls are declared, it is safe for
+// concurrent use.
 type Codec struct {
-	state, command, result reflect.Type
-	empty                  reflect.Value // a copy of the empty state, without the pointer to it
+	state  reflect.Type
+	empty  reflect.Value // a copy of the empty state, without the pointer to it
+	calls  []signature   // by Call
+	timers []timersField
 	// whole has every field active. It is built at its first use, because a model in a package variable is created
 	// before the program can register encoders with the library.
 	whole func() *trees
+	inUse atomic.Bool // whole has been called
 }
 
-// trees holds the three trees of a model under one schema.
+// trees holds the trees of a model under one schema.
 type trees struct {
-	state, command, result *tree
-	items                  []string // the program's own schema, sorted; nil if it is too large
+	state   *tree
+	calls   []callTrees     // by Call
+	foreign map[string]bool // the commands that the active schema has and the program lacks
+	items   []string        // the program's own schema, sorted; nil if it is too large
 }
 
 // NewCodec returns the codec of a model, or an error if a type contains something that cannot be encoded.
 func NewCodec(empty reflect.Value, command, result reflect.Type) (*Codec, error) {
-	c := &Codec{state: empty.Type(), command: command, result: result}
+	c := &Codec{state: empty.Type(), calls: []signature{{commandRoot, "", command, result}}}
 	root := c.state
 	if root.Kind() == reflect.Pointer {
 		root = root.Elem()
@@ -42,30 +47,58 @@ func NewCodec(empty reflect.Value, command, result reflect.Type) (*Codec, error)
 	if empty.IsNil() {
 		return nil, fmt.Errorf("the empty state is a nil %s; pass a non-nil value that apply can modify", c.state)
 	}
+	if c.timers = timersFields(root); c.timers != nil && methodsOf(root).any() {
+		return nil, fmt.Errorf("%s has timers and its own encoding methods, which would leave the timers out of snapshots; remove the methods", root)
+	}
 	c.empty, c.whole = clone(reflect.Indirect(empty)), sync.OnceValue(c.newTrees)
 	return c, nil
 }
 
+// InUse reports whether it is too late to declare calls.
+func (c *Codec) InUse() bool { return c.inUse.Load() }
+
 func (c *Codec) newTrees() *trees {
-	t := &trees{
-		state:   newTree(stateRoot, c.empty.Type(), c.empty),
-		command: newTree(commandRoot, c.command, reflect.Value{}),
-		result:  newTree(resultRoot, c.result, reflect.Value{}),
+	c.inUse.Store(true)
+	t := &trees{state: newTree(stateRoot, c.empty.Type(), c.empty)}
+	items := slices.Clone(t.state.items)
+	for _, s := range c.calls {
+		call := callTrees{newTree(s.root(s.kind), s.argument, reflect.Value{}), newTree(s.root(resultRoot), s.result, reflect.Value{}), true}
+		if t.calls = append(t.calls, call); s.kind == commandRoot {
+			items = slices.Concat(items, call.argument.items, call.result.items)
+		}
 	}
-	if items := slices.Concat(t.state.items, t.command.items, t.result.items); len(items) <= itemsMax {
+	if len(items) <= itemsMax {
 		slices.Sort(items)
 		t.items = items
 	}
 	return t
 }
 
+var errTooManyPaths = fmt.Errorf("the types of this program have more than %d paths to fields, which is too many for a schema; use fewer", itemsMax)
+
 // treesUnder returns the trees in which exactly the given items are active.
 func (c *Codec) treesUnder(items []string) (*trees, error) {
 	t, active := c.newTrees(), parseItems(items)
 	if t.items == nil {
-		return nil, fmt.Errorf("the types of this program have more than %d paths to fields, which is too many for a schema; use fewer", itemsMax)
+		return nil, errTooManyPaths
 	}
-	for _, r := range []*tree{t.state, t.command, t.result} {
+	// Members that add a command with different types may agree on only one of its two roots.
+	t.foreign = map[string]bool{}
+	for root := range active[""] {
+		if name, ok := strings.CutPrefix(root, commandRoot+rootSeparator); ok && active[""][resultRoot+rootSeparator+name] != "" {
+			t.foreign[name] = true
+		}
+	}
+	activated := []*tree{t.state}
+	for i, s := range c.calls {
+		if call := &t.calls[i]; s.kind == commandRoot {
+			if call.active = s.name == "" || t.foreign[s.name]; call.active {
+				activated = append(activated, call.argument, call.result)
+				delete(t.foreign, s.name)
+			}
+		}
+	}
+	for _, r := range activated {
 		if err := r.activate(active); err != nil {
 			return nil, err
 		}
@@ -88,41 +121,3 @@ func activeSchema(items []string) []string {
 	}
 	return items
 }
-
-// EncodeCommand encodes the command to which its argument points.
-func (c *Codec) EncodeCommand(command any) ([]byte, error) {
-	return encode(commandFormat, c.whole().command.root, reflect.ValueOf(command).Elem())
-}
-
-// answerCode begins an answer, which is an array of the reason for a refusal and the result.
-const answerCode = 0x92
-
-// DecodeAnswer decodes an answer into the result to which its second argument points. refusal is empty unless the
-// command was refused.
-func (c *Codec) DecodeAnswer(answer []byte, result any) (refusal string, err error) {
-	d := decoder{reader: reader{data: answer}, depthMax: stackDepthMax, checked: true}
-	if refusal, err = d.refusal(); err != nil || refusal != "" {
-		return refusal, err
-	}
-	return "", d.explain(d.decode(c.whole().result.root, reflect.ValueOf(result).Elem()))
-}
-
-// Refusal returns the reason for which an answer refuses its command, or "".
-func Refusal(answer []byte) (string, error) { return (&reader{data: answer}).refusal() }
-
-func (r *reader) refusal() (string, error) {
-	code, err := r.code()
-	if err != nil {
-		return "", err
-	}
-	if !isArray(code) {
-		return "", errNoAnswer
-	}
-	if length, err := r.arrayLength(code); err != nil || length != int64(answerCode&msgpcode.FixedArrayMask) {
-		return "", errNoAnswer
-	}
-	reason, err := r.bytes()
-	return string(reason), err
-}
-
-var errNoAnswer = errors.New("it is not an array of a refusal and a result")

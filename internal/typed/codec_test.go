@@ -65,13 +65,13 @@ func TestRegisteredFunctionsAreUsedEverywhere(t *testing.T) {
 		s, err := c.NewState()
 		require.NoError(t, err)
 		require.NoError(t, s.SetSchema(items == nil, items))
-		command, err := c.EncodeCommand(&value)
+		command, err := c.Encode(Unnamed, &value)
 		require.NoError(t, err)
 		require.Equal(t, encoded, string(command))
-		require.NoError(t, s.Admit(command))
-		require.Error(t, s.Admit([]byte("\x81\xa4Cash\x91\xa3all")))
-		require.NoError(t, s.DecodeCommand(command, s.Modify()))
-		answer, err := s.EncodeAnswer("", s.Read())
+		require.NoError(t, s.Admit(Unnamed, command))
+		require.Error(t, s.Admit(Unnamed, []byte("\x81\xa4Cash\x91\xa3all")))
+		require.NoError(t, s.DecodeCommand(Unnamed, command, s.Modify()))
+		answer, err := s.EncodeAnswer(Unnamed, Refusal{}, s.Read())
 		require.NoError(t, err)
 		require.Equal(t, "\x92\xa0"+encoded, string(answer))
 		snapshot, err := s.Snapshot()
@@ -95,8 +95,8 @@ func TestTypeWithStreamMethodsKeepsItsEncoding(t *testing.T) {
 		if legacy {
 			require.NoError(t, s.SetSchema(true, nil))
 		}
-		require.NoError(t, s.Admit(released))
-		require.NoError(t, s.DecodeCommand(released, s.Modify()))
+		require.NoError(t, s.Admit(Unnamed, released))
+		require.NoError(t, s.DecodeCommand(Unnamed, released, s.Modify()))
 		require.Equal(t, &value, s.Read())
 		s.Modify().(*booking).When.Length = 3
 		transfer(t, s, restored) // The cache does not count towards the hash.
@@ -104,8 +104,8 @@ func TestTypeWithStreamMethodsKeepsItsEncoding(t *testing.T) {
 		restored.Modify().(*booking).When.To++
 		require.NotEqual(t, s.Hash(), restored.Hash())
 
-		require.ErrorContains(t, s.DecodeCommand([]byte("\x81\xa4When\xa0\xff"), new(booking)), "panicked: negative")
-		require.ErrorContains(t, s.DecodeCommand([]byte("\x81\xa4When\xdb\xff\xff\xff\xff"), new(booking)), "EOF")
+		require.ErrorContains(t, s.DecodeCommand(Unnamed, []byte("\x81\xa4When\xa0\xff"), new(booking)), "panicked: negative")
+		require.ErrorContains(t, s.DecodeCommand(Unnamed, []byte("\x81\xa4When\xdb\xff\xff\xff\xff"), new(booking)), "EOF")
 	}
 }
 
@@ -120,7 +120,7 @@ func TestMapsInResultsAreSortedUnlessTheyEncodeThemselves(t *testing.T) {
 	for _, items := range [][]string{nil, s.codec.Schema()} {
 		require.NoError(t, s.SetSchema(items == nil, items))
 		for range 50 {
-			answer, err := s.EncodeAnswer("", &value)
+			answer, err := s.EncodeAnswer(Unnamed, Refusal{}, &value)
 			require.NoError(t, err)
 			require.Equal(t, want, string(answer))
 		}
@@ -131,16 +131,16 @@ func TestDepthLimitDoesNotReachBackToLegacyEntries(t *testing.T) {
 	nested := func(depth int) []byte { return append(bytes.Repeat([]byte("\x81\xa4Next"), depth), 0xc0) }
 	finalized, legacy := newState(t, reflect.ValueOf(map[int]int{}), reflect.TypeFor[request]()), legacyState(t)
 	for _, s := range []*State{finalized, legacy} {
-		require.NoError(t, s.Admit(nested(commandDepthMax)))
-		require.NoError(t, s.DecodeCommand(nested(commandDepthMax), new(request)))
-		require.ErrorIs(t, s.Admit(nested(commandDepthMax+1)), errTooDeep)
+		require.NoError(t, s.Admit(Unnamed, nested(commandDepthMax)))
+		require.NoError(t, s.DecodeCommand(Unnamed, nested(commandDepthMax), new(request)))
+		require.ErrorIs(t, s.Admit(Unnamed, nested(commandDepthMax+1)), errTooDeep)
 	}
-	require.ErrorIs(t, finalized.DecodeCommand(nested(commandDepthMax+1), new(request)), errTooDeep)
-	require.NoError(t, legacy.DecodeCommand(nested(commandDepthMax+1), new(request)))
+	require.ErrorIs(t, finalized.DecodeCommand(Unnamed, nested(commandDepthMax+1), new(request)), errTooDeep)
+	require.NoError(t, legacy.DecodeCommand(Unnamed, nested(commandDepthMax+1), new(request)))
 
 	unknown := append([]byte("\x81\xa5Other"), nested(commandDepthMax)...)
-	require.ErrorIs(t, legacy.Admit(unknown), errTooDeep)
-	require.NoError(t, legacy.DecodeCommand(unknown, new(request)))
+	require.ErrorIs(t, legacy.Admit(Unnamed, unknown), errTooDeep)
+	require.NoError(t, legacy.DecodeCommand(Unnamed, unknown, new(request)))
 }
 
 func TestAdmissionLimitsTheMemoryOfACommand(t *testing.T) {
@@ -148,8 +148,8 @@ func TestAdmissionLimitsTheMemoryOfACommand(t *testing.T) {
 	// Each nil stands for a whole page.
 	pages := func(n int) []byte { return append(appendLength(nil, n, arrayCodes), bytes.Repeat([]byte{0xc0}, n)...) }
 	s := newState(t, reflect.ValueOf(map[int]int{}), reflect.TypeFor[[]page]())
-	require.NoError(t, s.Admit(pages(1)))
-	require.ErrorIs(t, s.Admit(pages(2)), errTooLarge)
+	require.NoError(t, s.Admit(Unnamed, pages(1)))
+	require.ErrorIs(t, s.Admit(Unnamed, pages(2)), errTooLarge)
 
 	for _, c := range []struct {
 		into    any
@@ -190,9 +190,9 @@ func TestArraysFillTheFieldsOfTheActiveSchema(t *testing.T) {
 		var answers [2][]byte
 		var refusals [2]error
 		for i, s := range []*State{old, upgraded} {
-			into := reflect.New(s.codec.command).Interface()
-			refusals[i] = s.DecodeCommand(command, into)
-			answers[i], _ = s.EncodeAnswer("", into)
+			into := reflect.New(s.codec.calls[Unnamed].argument).Interface()
+			refusals[i] = s.DecodeCommand(Unnamed, command, into)
+			answers[i], _ = s.EncodeAnswer(Unnamed, Refusal{}, into)
 		}
 		require.Equal(t, refusals[0], refusals[1], "seed %d", seed)
 		require.Equal(t, answers[0], answers[1], "seed %d", seed)
@@ -200,7 +200,7 @@ func TestArraysFillTheFieldsOfTheActiveSchema(t *testing.T) {
 		released := reflect.New(before).Interface()
 		if err := msgpack.Unmarshal(command, released); err == nil && !strings.Contains(before.String(), "shadowed") {
 			require.NoError(t, refusals[0], "seed %d", seed)
-			want, err := old.EncodeAnswer("", released)
+			want, err := old.EncodeAnswer(Unnamed, Refusal{}, released)
 			require.NoError(t, err)
 			require.Equal(t, want, answers[0], "seed %d", seed)
 		}
@@ -213,15 +213,15 @@ func TestArraysThatCouldBeMisreadAreRefused(t *testing.T) {
 	}
 	type pair struct{ A, B int }
 	s := stateOf(pair{})
-	require.NoError(t, s.Admit([]byte{0x92, 1, 2}))
-	require.ErrorContains(t, s.Admit([]byte{0x91, 1}), "send a map")
-	require.ErrorContains(t, s.Admit([]byte("\x81\xa2#0\x01")), `no field "#0"`)
-	require.ErrorContains(t, stateOf(shadowed{}).Admit([]byte{0x93, 1, 2, 3}), "send a map")
-	require.ErrorAs(t, stateOf(struct{ B int }{}, s.items...).DecodeCommand([]byte{0x92, 1, 2}, new(struct{ B int })), new(*LackError))
+	require.NoError(t, s.Admit(Unnamed, []byte{0x92, 1, 2}))
+	require.ErrorContains(t, s.Admit(Unnamed, []byte{0x91, 1}), "send a map")
+	require.ErrorContains(t, s.Admit(Unnamed, []byte("\x81\xa2#0\x01")), `no field "#0"`)
+	require.ErrorContains(t, stateOf(shadowed{}).Admit(Unnamed, []byte{0x93, 1, 2, 3}), "send a map")
+	require.ErrorAs(t, stateOf(struct{ B int }{}, s.items...).DecodeCommand(Unnamed, []byte{0x92, 1, 2}, new(struct{ B int })), new(*LackError))
 
 	keyed := stateOf(map[pair]int{})
 	var command map[pair]int
-	require.NoError(t, keyed.DecodeCommand([]byte{0x81, 0x92, 1, 2, 3}, &command))
+	require.NoError(t, keyed.DecodeCommand(Unnamed, []byte{0x81, 0x92, 1, 2, 3}, &command))
 	require.Equal(t, map[pair]int{{1, 2}: 3}, command)
 	require.ErrorContains(t, stateOf(map[struct{ B, A int }]int{}).SetSchema(false, keyed.items), "the command has type")
 }
@@ -237,11 +237,11 @@ func TestModelWithTooManyPathsStillFollowsTheRulesOfItsGroup(t *testing.T) {
 	schema, wraps := s.codec.Schema(), []byte{0xcc, 200}
 	require.Len(t, schema, 1, "a server calls SetSchema only if there is an item")
 	require.NoError(t, s.SetSchema(true, nil))
-	require.NoError(t, s.DecodeCommand(wraps, new(int8)))
+	require.NoError(t, s.DecodeCommand(Unnamed, wraps, new(int8)))
 	require.NoError(t, s.SetSchema(false, nil))
 	require.NoError(t, s.ChangeSchema(schema))
 	require.NoError(t, s.SetSchema(false, schema))
-	require.ErrorContains(t, s.DecodeCommand(wraps, new(int8)), "out of range")
+	require.ErrorContains(t, s.DecodeCommand(Unnamed, wraps, new(int8)), "out of range")
 
 	small := newState(t, reflect.ValueOf(&level1{}), reflect.TypeFor[int8]())
 	require.ErrorContains(t, s.SetSchema(false, small.items), "more than 10000 paths")

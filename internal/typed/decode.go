@@ -37,6 +37,7 @@ type decoder struct {
 	closed   bool  // refuse fields that are not active, and bytes after the value
 	snapshot bool  // the input is a state, and was written by a server
 	typed    bool  // the snapshot was written under a schema, so only paired methods were used
+	query    bool  // the input is a query, so the program's fields take the place of the schema
 	budget   int64 // bytes that elements may still take; 0 means no limit
 
 	depth     int
@@ -99,6 +100,8 @@ func (d *decoder) value(n *node, v reflect.Value) (err error) {
 	switch {
 	case n.paired || n.decoder != noMethod && !d.typed:
 		err = d.callLibrary(n, v)
+	case n.kind == timeKind:
+		err = d.time(v)
 	case n.bytes:
 		err = d.byteSequence(n, v)
 	case n.kind != reflect.Struct && n.elem == nil:
@@ -428,6 +431,8 @@ func (d *decoder) fieldNamed(n *node, name []byte) (*field, error) {
 		return nil, d.named(n.missingFieldError("it has", string(name)))
 	case d.skipNil():
 		return nil, nil
+	case d.query:
+		return nil, d.named(fmt.Errorf("%s has no field %.100q in this server's program; upgrade the server", n.place(), name))
 	case foreign:
 		return nil, d.named(&LackError{n.missingFieldError("the command uses", string(name))})
 	}

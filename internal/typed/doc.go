@@ -1,7 +1,7 @@
 // Package typed holds the part of oarlock.Model that depends on Go types: the MessagePack codec, the schema and the
-// state hash. Decision 62 gives the reasons for its rules.
+// state hash. Decisions 62 and 74 give the reasons for its rules.
 //
-// A Codec describes the three types of a model. A State is one replica's value of the state type, together with the
+// A Codec describes the types of a model. A State is one replica's value of the state type, together with the
 // schema that is active in its group.
 //
 // oarlock 0.2.0 passed all values to github.com/vmihailenco/msgpack/v5 v5.4.1, which the comments call "the library".

@@ -3,6 +3,7 @@ package typed
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"math"
 	"reflect"
@@ -30,10 +31,11 @@ const (
 
 // encoder appends values to out.
 type encoder struct {
-	format  format
-	out     []byte
-	depth   int
-	library *msgpack.Encoder
+	format      format
+	out         []byte
+	depth       int
+	library     *msgpack.Encoder
+	requiresUTC bool // refuse a time that decoding would change
 }
 
 func encode(f format, n *node, v reflect.Value) ([]byte, error) {
@@ -86,6 +88,8 @@ func (e *encoder) value(n *node, v reflect.Value) (err error) {
 	case (n.kind == reflect.Pointer || n.kind == reflect.Map || n.kind == reflect.Slice) && v.IsNil():
 		e.out = append(e.out, msgpcode.Nil)
 		return nil
+	case n.kind == timeKind:
+		return e.time(n, v)
 	case n.bytes:
 		e.out = append(appendLength(e.out, v.Len(), binCodes), v.Bytes()...)
 		return nil
@@ -173,7 +177,7 @@ func (e *encoder) mapping(n *node, v reflect.Value) error {
 		}
 		key.SetIterKey(entries)
 		value.SetIterValue(entries)
-		if err := e.value(n.key, key); err != nil {
+		if err := e.key(n, key); err != nil {
 			return err
 		}
 		if err := e.value(n.elem, value); err != nil {
@@ -184,6 +188,18 @@ func (e *encoder) mapping(n *node, v reflect.Value) error {
 		e.sortEntries(starts)
 	}
 	return nil
+}
+
+// key appends a key of the map n. A time in another zone is another key, so a snapshot must not change it: lookups would
+// fail after a restore, or two entries would merge.
+func (e *encoder) key(n *node, key reflect.Value) error {
+	before := e.requiresUTC
+	e.requiresUTC = before || e.format == typedState || e.format == untypedState
+	err := e.value(n.key, key)
+	if e.requiresUTC = before; errors.Is(err, errNotUTC) {
+		return fmt.Errorf("a key of %s: %w", n.place(), err)
+	}
+	return err
 }
 
 // sortEntries sorts the encoded entries of a map, which end the output, by their bytes.

@@ -46,6 +46,8 @@ func (h *hasher) value(n *node, v reflect.Value) uint64 {
 			return 0
 		}
 		return xxhash.Sum64String(v.String())
+	case timeKind:
+		return hashTime(timeOf(v))
 	case reflect.Slice, reflect.Array:
 		return h.sequence(n, v)
 	case reflect.Map:

@@ -16,6 +16,9 @@ const (
 	stateRoot   = "state"
 	commandRoot = "command"
 	resultRoot  = "result"
+	queryRoot   = "query" // only in errors
+
+	rootSeparator = ":" // between a root and the name of a call: "command:acquire.Owner string"
 )
 
 // itemsMax limits the schema. It has one item for each path, and a few types that refer to each other can have millions
@@ -59,6 +62,7 @@ type field struct {
 	nameHash      uint64
 	index         []int
 	behindPointer bool // index leads through an embedded pointer
+	timers        bool // the field holds Timers, and typ is the type of their map
 	typ           reflect.Type
 	node          *node
 	description   string // the type, as the schema names it
@@ -75,6 +79,14 @@ func (f *field) of(v reflect.Value) reflect.Value {
 		}
 		v = v.Field(i)
 	}
+	return f.storedPart(v)
+}
+
+// storedPart returns what the codec encodes of the field's value.
+func (f *field) storedPart(v reflect.Value) reflect.Value {
+	if f.timers {
+		return reflect.ValueOf(&timersIn(v).content().due).Elem()
+	}
 	return v
 }
 
@@ -86,7 +98,7 @@ func (f *field) allocateIn(v reflect.Value) reflect.Value {
 		}
 		v = reflect.Indirect(v).Field(i)
 	}
-	return v
+	return f.storedPart(v)
 }
 
 // initialize gives the field, which is zero in the struct v, its initial value.
@@ -117,9 +129,11 @@ func makeMaps(v reflect.Value) {
 	}
 }
 
-// A tree holds the nodes of the state, the command or the result.
+// A tree holds the nodes of the state, or of a call's argument or result.
 type tree struct {
 	name        string
+	role        string // stateRoot, commandRoot or resultRoot
+	hasTime     bool
 	root        *node
 	description string
 	items       []string
@@ -131,21 +145,28 @@ type tree struct {
 // newTree builds the tree of a type. empty is the empty state, or invalid for other trees.
 func newTree(name string, t reflect.Type, empty reflect.Value) *tree {
 	r := &tree{name: name, pathless: map[reflect.Type]*node{}}
+	if r.role, _, _ = strings.Cut(name, rootSeparator); r.role == queryRoot {
+		r.role = commandRoot
+	}
 	r.root, r.description = r.build(t, name, empty)
 	r.items = append(r.items, name+" "+r.description)
 	return r
 }
 
-func newNode(t reflect.Type, path string) *node {
+func (r *tree) newNode(t reflect.Type, path string) *node {
+	if t == timeType {
+		r.hasTime = true
+		return &node{typ: t, kind: timeKind, path: path}
+	}
 	return &node{methods: methodsOf(t), typ: t, kind: t.Kind(), bytes: isBytes(t), path: path}
 }
 
 // ownEncoding returns the method that defines a node's encoding under a schema.
 func (r *tree) ownEncoding(n *node) method {
 	switch {
-	case r.name == resultRoot:
+	case r.role == resultRoot:
 		return n.encoder
-	case r.name == commandRoot || n.paired:
+	case r.role == commandRoot || n.paired:
 		return n.decoder
 	}
 	return noMethod
@@ -154,7 +175,7 @@ func (r *tree) ownEncoding(n *node) method {
 // build returns the node at a path, and the description of its type. Descriptions contain neither the names of Go
 // types nor pointers, because neither is encoded.
 func (r *tree) build(t reflect.Type, path string, initial reflect.Value) (n *node, description string) {
-	n = newNode(t, path)
+	n = r.newNode(t, path)
 	if own := r.ownEncoding(n); own != noMethod || len(r.items) > itemsMax {
 		return r.buildPathless(t), string(own)
 	}
@@ -199,7 +220,7 @@ func (r *tree) buildPathless(t reflect.Type) *node {
 	if n := r.pathless[t]; n != nil {
 		return n
 	}
-	n := newNode(t, "")
+	n := r.newNode(t, "")
 	r.pathless[t] = n
 	switch n.kind {
 	case reflect.Struct:
@@ -218,7 +239,7 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 	n.selectStored()
 	switch {
 	case n.path == "":
-	case r.name == commandRoot: // Callers in other languages may use every name that the library accepted.
+	case r.role == commandRoot: // Callers in other languages may use every name that the library accepted.
 		for _, name := range slices.Sorted(maps.Keys(n.byName)) {
 			n.listed = append(n.listed, n.byName[name])
 		}
@@ -232,6 +253,9 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 		}
 		path := n.path + "." + f.name
 		f.node, f.description = r.build(f.typ, path, f.initial)
+		if f.timers { // A program must not take them for an ordinary map.
+			f.description = "timers"
+		}
 		r.items = append(r.items, path+" "+f.description)
 	}
 	for _, f := range slices.Concat(n.flat, n.direct) {
@@ -272,6 +296,8 @@ func (r *tree) describe(n *node, outer []*node) string {
 	switch n.kind {
 	case reflect.Pointer:
 		return ""
+	case timeKind:
+		return "time"
 	case reflect.Map:
 		return "map[" + r.describeKey(n.key, outer) + "]"
 	case reflect.Slice:
@@ -303,7 +329,7 @@ func (r *tree) describeKey(n *node, outer []*node) string {
 	for _, f := range n.stored {
 		fields = append(fields, f.name+":"+r.describeKey(f.node, outer))
 	}
-	if r.name != commandRoot { // A caller may send a key as an array, so there the order is part of the type.
+	if r.role != commandRoot { // A caller may send a key as an array, so there the order is part of the type.
 		slices.Sort(fields)
 	}
 	return "{" + strings.Join(fields, ",") + "}"
@@ -372,7 +398,7 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 		case f != nil && f.description != "":
 			return fmt.Errorf("field %s.%s has type %s in the group, but %s in this program; restore the type, add a field with the new type, "+
 				"and fill it in a migration", n.path, name, theirs[name], f.description)
-		case r.name == stateRoot:
+		case r.role == stateRoot:
 			// Waiting for a snapshot with the field would be too late: a replay of the log loses the field without one.
 			return n.missingFieldError("the group's state has", name)
 		default:

@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
+
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // A State is one replica's state, with the rules of its group. It is not safe for concurrent use.
@@ -20,11 +22,17 @@ type State struct {
 	root  reflect.Value // addressable
 	value any           // root as the application's type
 	used  bool          // root may differ from the empty state
+
+	timers []*Timers            // in root, by their position in Codec.timers
+	topics *statemachine.Topics // in root, or nil
 }
 
 // NewState returns an empty state. Until SetSchema is called, its group counts as finalized, and every field as active.
 func (c *Codec) NewState() (*State, error) {
 	s := &State{codec: c, trees: c.whole(), items: c.whole().items}
+	if s.items == nil && slices.ContainsFunc(c.calls[1:], func(s signature) bool { return s.kind == commandRoot }) {
+		return nil, errTooManyPaths // A named command would never become active.
+	}
 	return s, s.makeEmpty()
 }
 
@@ -49,7 +57,13 @@ func (s *State) makeEmpty() error {
 }
 
 func (s *State) setRoot(root reflect.Value) {
-	s.root = root
+	s.root, s.timers = root, nil
+	for _, f := range s.codec.timers {
+		s.timers = append(s.timers, timersIn(root.Field(f.index)))
+	}
+	if i := topicsField(root.Type()); i >= 0 {
+		s.topics = root.Field(i).Addr().Interface().(*statemachine.Topics)
+	}
 	if s.codec.state.Kind() == reflect.Pointer {
 		root = root.Addr().Convert(s.codec.state)
 	}
@@ -67,6 +81,9 @@ func (s *State) reload() error {
 
 // Read returns the state as a value of the model's state type. The caller must not change it.
 func (s *State) Read() any { return s.value }
+
+// Topics returns the topics that the state holds, or nil.
+func (s *State) Topics() *statemachine.Topics { return s.topics }
 
 // Modify is like Read, but the caller may change the state.
 func (s *State) Modify() any {
@@ -171,8 +188,8 @@ func (s *State) Restore(snapshot []byte) error {
 // Hash returns a hash of the active fields of the state.
 func (s *State) Hash() uint64 { return hashOf(s.trees.state.root, s.root) }
 
-func (s *State) commandDecoder(command []byte) decoder {
-	return decoder{reader: reader{data: command}, depthMax: commandDepthMax, checked: true, closed: s.items != nil}
+func (s *State) commandDecoder(call Call, command []byte) decoder {
+	return decoder{reader: reader{data: argumentOf(call, command)}, depthMax: commandDepthMax, checked: true, closed: s.items != nil}
 }
 
 // A decoded command may take memoryBytesBase, plus memoryBytesPerByte for each byte of its encoding.
@@ -181,31 +198,22 @@ const (
 	memoryBytesPerByte = 64
 )
 
-// Admit returns an error if a command should not enter the log.
-func (s *State) Admit(command []byte) error {
-	d := s.commandDecoder(command)
+func memoryBudget(data []byte) int64 { return memoryBytesBase + memoryBytesPerByte*int64(len(data)) }
+
+// Admit returns an error if a command, whose call AdmitName has returned, should not enter the log.
+func (s *State) Admit(call Call, command []byte) error {
+	d := s.commandDecoder(call, command)
 	// The sizes of types differ between builds, so only admission may depend on them.
-	d.budget = memoryBytesBase + memoryBytesPerByte*int64(len(command))
-	return d.explain(d.decode(s.trees.command.root, reflect.New(s.codec.command).Elem()))
+	d.budget = memoryBudget(command)
+	return d.explain(d.decode(s.trees.calls[call].argument.root, reflect.New(s.codec.calls[call].argument).Elem()))
 }
 
-// DecodeCommand decodes a committed command into the zero value to which its second argument points. Every replica
+// DecodeCommand decodes a committed command into the zero value to which its last argument points. Every replica
 // gets the same error, unless it is a *LackError.
-func (s *State) DecodeCommand(command []byte, into any) error {
-	d := s.commandDecoder(command)
+func (s *State) DecodeCommand(call Call, command []byte, into any) error {
+	d := s.commandDecoder(call, command)
 	if s.legacy {
 		d.depthMax, d.checked = stackDepthMax, false
 	}
-	return d.decode(s.trees.command.root, reflect.ValueOf(into).Elem())
-}
-
-// EncodeAnswer encodes the reason for a refusal, which may be empty, and the result to which its second argument
-// points.
-func (s *State) EncodeAnswer(refusal string, result any) ([]byte, error) {
-	e := encoder{format: resultFormat, out: appendString(append(make([]byte, 0, 32), answerCode), refusal)}
-	if s.items == nil {
-		e.format = releaseFormat
-	}
-	err := e.value(s.trees.result.root, reflect.ValueOf(result).Elem())
-	return e.out, err
+	return d.decode(s.trees.calls[call].argument.root, reflect.ValueOf(into).Elem())
 }

@@ -145,15 +145,15 @@ type request struct {
 // compareWithLibrary checks that a group that is not finalized decodes a command as 0.2.0 did.
 func compareWithLibrary(t *testing.T, s *State, data []byte) {
 	var ours, theirs request
-	err := s.DecodeCommand(data, &ours)
+	err := s.DecodeCommand(Unnamed, data, &ours)
 	if slices.ContainsFunc(data, func(b byte) bool { return b == 0xc6 || b == 0xdd || b == 0xdf }) {
 		return // The library may allocate gigabytes.
 	}
 	require.Equal(t, fmt.Sprint(msgpack.Unmarshal(data, &theirs)), fmt.Sprint(err), "%x", data)
 	if err == nil {
-		a, err := s.EncodeAnswer("", &ours)
+		a, err := s.EncodeAnswer(Unnamed, Refusal{}, &ours)
 		require.NoError(t, err)
-		b, err := s.EncodeAnswer("", &theirs)
+		b, err := s.EncodeAnswer(Unnamed, Refusal{}, &theirs)
 		require.NoError(t, err)
 		require.Equal(t, b, a, "%x", data)
 	}
@@ -179,7 +179,7 @@ func TestLegacyEncodingAndDecodingMatchTheLibrary(t *testing.T) {
 		v.Counts = map[int8][]bool{1: {true}} // The library orders larger maps at random.
 		data, err := msgpack.Marshal(&v)
 		require.NoError(t, err)
-		answer, err := s.EncodeAnswer("", &v)
+		answer, err := s.EncodeAnswer(Unnamed, Refusal{}, &v)
 		require.NoError(t, err)
 		require.Equal(t, data, answer[2:])
 		for range 10 {
@@ -199,7 +199,7 @@ func TestAdmissionNamesTheCause(t *testing.T) {
 		"\x81\xa5Other\x00":                 `no field "Other"`,
 		string(bytes.Repeat([]byte("\x81\xa4Next"), commandDepthMax+1)): "too deeply",
 	} {
-		require.ErrorContains(t, s.Admit([]byte(command)), want)
+		require.ErrorContains(t, s.Admit(Unnamed, []byte(command)), want)
 	}
 }
 

@@ -10,21 +10,27 @@ import (
 
 	"github.com/vmihailenco/msgpack/v5"
 	"github.com/vmihailenco/msgpack/v5/msgpcode"
+
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // typeChecker rejects types that MessagePack would silently encode only in part.
 type typeChecker struct {
 	allowsPointers bool // Whether nested pointers are allowed. They are in commands, but not in the state.
 	seen           map[reflect.Type]bool
+	root           reflect.Type
 }
 
 func checkType(t reflect.Type, allowsPointers bool) error {
-	return typeChecker{allowsPointers, map[reflect.Type]bool{}}.check(t, t.String())
+	return typeChecker{allowsPointers, map[reflect.Type]bool{}, t}.check(t, t.String())
 }
 
 func (s typeChecker) check(t reflect.Type, path string) error {
-	if s.seen[t] {
+	if s.seen[t] || t == timeType {
 		return nil
+	}
+	if t == topicsType || isTimers(t) {
+		return fmt.Errorf("%s has the type %s, which works only as a field of the state's outermost struct; move it there", path, t)
 	}
 	s.seen[t] = true
 	switch t.Kind() {
@@ -63,15 +69,37 @@ func (s typeChecker) checkFields(t reflect.Type, path string) error {
 			return fmt.Errorf("%s.%s is not exported, so a snapshot would lose it; export it, or use a type with only exported fields", path, f.Name)
 		case f.Tag.Get("msgpack") != "":
 			return fmt.Errorf("%s.%s has a msgpack tag, which could leave it out of snapshots; remove the tag", path, f.Name)
+		case f.Anonymous && (f.Type == timeType || f.Type == reflect.PointerTo(timeType)):
+			return fmt.Errorf("%s embeds time.Time, whose methods would encode the struct without its other fields; give the field a name", path)
+		case f.Type == topicsType && topicsField(t) != f.Index[0]:
+			return fmt.Errorf("%s has two fields of type Topics; remove %s", path, f.Name)
 		case owners[name] != "":
 			return fmt.Errorf("%s.%s and %s.%s are both stored as %s; give the newer field another name", path, owners[name], path, f.Name, name)
 		}
 		owners[name] = f.Name
+		if t == s.root && !s.allowsPointers && (f.Type == topicsType || isTimers(f.Type)) {
+			continue
+		}
 		if err := s.check(f.Type, path+"."+f.Name); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// Topics are local to a replica, so the codec leaves them out.
+var topicsType = reflect.TypeFor[statemachine.Topics]()
+
+// topicsField returns the index of the state's field that holds its topics, or -1.
+func topicsField(root reflect.Type) int {
+	if root.Kind() == reflect.Struct {
+		for f := range root.Fields() {
+			if f.Type == topicsType {
+				return f.Index[0]
+			}
+		}
+	}
+	return -1
 }
 
 const tagKey = "oarlock"
@@ -221,7 +249,13 @@ func layoutOf(t reflect.Type, outer ...reflect.Type) layout {
 			l.dropped = append(l.dropped, names...)
 			continue
 		}
-		f := &field{name: storedName(sf), index: sf.Index, typ: sf.Type, active: true}
+		if sf.Type == topicsType {
+			continue
+		}
+		f := &field{name: storedName(sf), index: sf.Index, typ: sf.Type, active: true, timers: isTimers(sf.Type)}
+		if f.timers {
+			f.typ = reflect.TypeFor[map[string]int64]()
+		}
 		if !sf.Anonymous || !l.inline(f, outer) {
 			l.flat = append(l.flat, f)
 		}
@@ -281,7 +315,10 @@ func clone(v reflect.Value) reflect.Value {
 		for i := range v.Len() {
 			c.Index(i).Set(clone(v.Index(i)))
 		}
-	case kind == reflect.Struct:
+	case isTimers(v.Type()):
+		c.Set(v)
+		*timersIn(c) = timersIn(c).clone()
+	case kind == reflect.Struct && v.Type() != timeType:
 		for i := range v.NumField() {
 			if c.Field(i).CanSet() {
 				c.Field(i).Set(clone(v.Field(i)))

@@ -1,13 +1,17 @@
 package smtest
 
-import "fmt"
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/statemachine"
+)
 
 // refuser is a state machine whose results show whether it has refused a command, such as that of an oarlock.Model.
 type refuser interface {
 	Refusal(result []byte) (reason string, err error)
 }
 
-// checkRefusals looks in the reference run for a refused command that has changed the state.
+// checkRefusals looks for a refused command that changes the state.
 func (s *suite) checkRefusals() error {
 	m, err := s.newSubject()
 	if err != nil {
@@ -18,16 +22,40 @@ func (s *suite) checkRefusals() error {
 	if !ok {
 		return nil
 	}
-	before := s.emptyState
-	for i, after := range s.reference.states {
+	for i, st := range s.script {
 		reason, err := machine.Refusal(s.reference.results[i])
-		if err == nil && reason != "" && after.hash != before.hash {
-			err = fmt.Errorf("%s was refused (%q), but changed the state; return the error before the first change", s.script[i], reason)
+		switch {
+		case err != nil:
+		case reason == "":
+			_, err = m.execute(st)
+		default:
+			err = m.executeRefused(st, reason)
 		}
 		if err != nil {
-			return s.script[i].wrapError(err)
+			return st.wrapError(err)
 		}
-		before = after
 	}
 	return nil
+}
+
+// executeRefused executes a command that must not change the state. A model fires its due timers before a command, so
+// they are fired here first.
+func (m *subject) executeRefused(st step, reason string) error {
+	if scheduled, ok := m.machine.(statemachine.Scheduled); ok {
+		if err := m.expire(scheduled, st.entry.Index, st.entry.Time); err != nil {
+			return err
+		}
+	}
+	before, err := m.stepState()
+	if err != nil {
+		return err
+	}
+	if _, err := m.execute(st); err != nil {
+		return err
+	}
+	after, err := m.stepState()
+	if err == nil && after.hash != before.hash {
+		err = fmt.Errorf("%s was refused (%q), but changed the state; return the error before the first change", st, reason)
+	}
+	return err
 }

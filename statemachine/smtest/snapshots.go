@@ -32,6 +32,9 @@ func (s *suite) checkRestore() error {
 			return err
 		}
 	}
+	if err := s.checkStorable(); err != nil {
+		return err
+	}
 	r := rand.New(rand.NewPCG(s.options.Seed, 5))
 	for _, at := range []int{0, len(s.script) / 3, r.IntN(len(s.script) + 1), len(s.script)} {
 		if err := s.restoreOver(at, 0, len(s.script)/2); err != nil {
@@ -46,6 +49,28 @@ func (s *suite) checkRestore() error {
 		return nil
 	}
 	return s.restoreDamaged()
+}
+
+// checkStorable asks a model after each command whether a snapshot would change its state in a way that its hash hides.
+func (s *suite) checkStorable() error {
+	m, err := s.newSubject()
+	if err != nil {
+		return err
+	}
+	defer m.close()
+	model, ok := m.machine.(interface{ CheckSnapshotKeepsState() error })
+	if !ok {
+		return nil
+	}
+	for _, st := range s.script {
+		if _, err := m.execute(st); err != nil {
+			return err
+		}
+		if err := model.CheckSnapshotKeepsState(); err != nil {
+			return st.wrapError(fmt.Errorf("after %s: %w", st, err))
+		}
+	}
+	return nil
 }
 
 // restoreOver restores the state after at commands into several state machines. over lists how many commands each of

@@ -1,0 +1,230 @@
+package typed
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"regexp"
+	"slices"
+
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
+)
+
+// A Call identifies a command or query of a model. Calls are numbered in the order of their declaration.
+type Call int
+
+// Unnamed is the command whose types were passed to NewCodec.
+const Unnamed Call = 0
+
+// namedCode begins a named command or query; the name and the argument follow. No MessagePack value begins with this
+// byte, so a program that does not know named calls refuses them.
+const namedCode = 0xc1
+
+// signature describes a call.
+type signature struct {
+	kind, name       string // kind is commandRoot or queryRoot
+	argument, result reflect.Type
+}
+
+// root returns the path in the schema at which one of the call's types begins.
+func (s signature) root(base string) string {
+	if s.name == "" {
+		return base
+	}
+	return base + rootSeparator + s.name
+}
+
+// callTrees holds the trees of a call under one schema.
+type callTrees struct {
+	argument, result *tree
+	active           bool
+}
+
+var validName = regexp.MustCompile(`^[A-Za-z0-9_-]{1,64}$`)
+
+// AddCommand declares a named command.
+func (c *Codec) AddCommand(name string, argument, result reflect.Type) (Call, error) {
+	return c.add(signature{commandRoot, name, argument, result})
+}
+
+// AddQuery declares a named query. Queries are not in the schema, because they have no replicated effect.
+func (c *Codec) AddQuery(name string, argument, result reflect.Type) (Call, error) {
+	return c.add(signature{queryRoot, name, argument, result})
+}
+
+func (c *Codec) add(s signature) (Call, error) {
+	switch _, taken := c.find(s.kind, []byte(s.name)); {
+	case c.InUse():
+		return 0, fmt.Errorf("the %s %q is declared after the model's first use; declare it together with the model", s.kind, s.name)
+	case !validName.MatchString(s.name):
+		return 0, fmt.Errorf("%q is not a valid name for a %s; use 1 to 64 letters, digits, - or _", s.name, s.kind)
+	case taken:
+		return 0, fmt.Errorf("the model already has a %s %q; choose another name", s.kind, s.name)
+	}
+	if err := errors.Join(checkType(s.argument, true), checkType(s.result, true)); err != nil {
+		return 0, err
+	}
+	c.calls = append(c.calls, s)
+	return Call(len(c.calls) - 1), nil
+}
+
+// find returns a named call.
+func (c *Codec) find(kind string, name []byte) (_ Call, ok bool) {
+	i := slices.IndexFunc(c.calls, func(s signature) bool { return s.name == string(name) && s.kind == kind })
+	return Call(i), i > 0
+}
+
+// cutName splits a named command or query into its name and its argument.
+func cutName(data []byte) (name, argument []byte, ok bool) {
+	if len(data) == 0 || data[0] != namedCode {
+		return nil, data, false
+	}
+	r := reader{data: data, at: 1}
+	name, err := r.bytes()
+	if err != nil || len(name) == 0 {
+		return nil, data, false
+	}
+	return name, data[r.at:], true
+}
+
+// argumentOf returns the argument in the bytes of a call.
+func argumentOf(call Call, data []byte) []byte {
+	if call != Unnamed {
+		_, data, _ = cutName(data)
+	}
+	return data
+}
+
+// Encode encodes a call with the argument to which its second parameter points.
+func (c *Codec) Encode(call Call, argument any) ([]byte, error) {
+	e := encoder{format: commandFormat}
+	if call != Unnamed {
+		e.out = appendString([]byte{namedCode}, c.calls[call].name)
+	}
+	err := e.value(c.whole().calls[call].argument.root, reflect.ValueOf(argument).Elem())
+	return e.out, err
+}
+
+// Decode decodes a command outside a replica, if it belongs to the call. It ignores fields that the program lacks.
+func (c *Codec) Decode(call Call, command []byte, into any) (belongs bool, err error) {
+	name, argument, _ := cutName(command)
+	if string(name) != c.calls[call].name {
+		return false, nil
+	}
+	d := decoder{reader: reader{data: argument}, depthMax: stackDepthMax, checked: true}
+	return true, d.explain(d.decode(c.whole().calls[call].argument.root, reflect.ValueOf(into).Elem()))
+}
+
+// CommandOf returns the call that a committed command makes. A name counts only once it is in the active schema. Until
+// then its bytes are a malformed value for the unnamed command, as they are for a program that lacks the name. The only
+// error is a *LackError.
+func (s *State) CommandOf(command []byte) (Call, error) {
+	name, _, named := cutName(command)
+	if !named || s.items == nil {
+		return Unnamed, nil
+	}
+	switch call, known := s.codec.find(commandRoot, name); {
+	case known && s.trees.calls[call].active:
+		return call, nil
+	case s.trees.foreign[string(name)]:
+		return Unnamed, &LackError{fmt.Errorf("the group has the command %q, which this program lacks; "+
+			"this is probably an older program: start one that has the command", name)}
+	}
+	return Unnamed, nil
+}
+
+// AdmitName is like CommandOf, but returns an error for every name that is not active.
+func (s *State) AdmitName(command []byte) (Call, error) {
+	call, err := s.CommandOf(command)
+	name, _, named := cutName(command)
+	switch _, known := s.codec.find(commandRoot, name); {
+	case err != nil, !named, call != Unnamed:
+		return call, err
+	case !known:
+		return call, fmt.Errorf("the leader's program has no command %.100q; check the name, or upgrade the servers", name)
+	case s.legacy:
+		return call, fmt.Errorf("the command %q needs a finalized group: run `oarlock upgrade finalize`", name)
+	}
+	return call, fmt.Errorf("the command %q is not in the group's active schema; a new command becomes active when every member has it", name)
+}
+
+// QueryOf returns the call that a query makes. name is empty unless the query has the form of a named one.
+func (c *Codec) QueryOf(query []byte) (_ Call, name []byte, known bool) {
+	name, _, _ = cutName(query)
+	call, known := c.find(queryRoot, name)
+	return call, name, known
+}
+
+// DecodeQuery decodes the argument of a named query. It refuses unknown fields, so that an older server does not
+// answer another question than the caller's.
+func (c *Codec) DecodeQuery(call Call, query []byte, into any) error {
+	d := decoder{reader: reader{data: argumentOf(call, query)}, depthMax: commandDepthMax, checked: true, closed: true, query: true}
+	d.budget = memoryBudget(query)
+	return d.explain(d.decode(c.whole().calls[call].argument.root, reflect.ValueOf(into).Elem()))
+}
+
+// answerCode begins an answer, which is an array of the reason for a refusal and the result.
+const answerCode = 0x92
+
+// A Refusal is the error of a command or query.
+type Refusal struct {
+	Reason string // empty unless the call was refused
+	// Matches holds the texts of the declared errors that the error matches. They follow the array of the answer, whose
+	// result is then nil. A third element would make the answer unreadable for 0.2.0.
+	Matches []string
+}
+
+// EncodeAnswer encodes a refusal, which may be empty, and the result to which its last argument points.
+func (s *State) EncodeAnswer(call Call, refusal Refusal, result any) ([]byte, error) {
+	e := encoder{format: resultFormat, out: appendString(append(make([]byte, 0, 32), answerCode), refusal.Reason)}
+	if len(refusal.Matches) > 0 {
+		e.out = append(e.out, msgpcode.Nil)
+		for _, text := range refusal.Matches {
+			e.out = appendString(e.out, text)
+		}
+		return e.out, nil
+	}
+	if s.items == nil && call == Unnamed {
+		e.format = releaseFormat
+	}
+	err := e.value(s.trees.calls[call].result.root, reflect.ValueOf(result).Elem())
+	return e.out, err
+}
+
+// DecodeAnswer decodes an answer into the result to which its last argument points, unless it is a refusal.
+func (c *Codec) DecodeAnswer(call Call, answer []byte, result any) (refusal Refusal, err error) {
+	d := decoder{reader: reader{data: answer}, depthMax: stackDepthMax, checked: true}
+	if refusal.Reason, err = d.reason(); err != nil {
+		return refusal, err
+	}
+	if refusal.Reason == "" {
+		return refusal, d.explain(d.decode(c.whole().calls[call].result.root, reflect.ValueOf(result).Elem()))
+	}
+	for more := d.skipNil(); more && d.remaining() > 0; {
+		text, err := d.bytes()
+		if more = err == nil; more { // Other values are the rest of a result that encodes itself.
+			refusal.Matches = append(refusal.Matches, string(text))
+		}
+	}
+	return refusal, nil
+}
+
+// Reason returns the reason for which an answer refuses its command, or "".
+func Reason(answer []byte) (string, error) { return (&reader{data: answer}).reason() }
+
+func (r *reader) reason() (string, error) {
+	code, err := r.code()
+	if err != nil {
+		return "", err
+	}
+	if !isArray(code) {
+		return "", errNoAnswer
+	}
+	if length, err := r.arrayLength(code); err != nil || length != int64(answerCode&msgpcode.FixedArrayMask) {
+		return "", errNoAnswer
+	}
+	reason, err := r.bytes()
+	return string(reason), err
+}
+
+var errNoAnswer = errors.New("it is not an array of a refusal and a result")

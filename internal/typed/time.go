@@ -1,0 +1,114 @@
+package typed
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"reflect"
+	"time"
+
+	"github.com/vmihailenco/msgpack/v5/msgpcode"
+)
+
+// A time.Time is encoded as a MessagePack timestamp, which is an instant. It is always decoded in UTC and without a
+// monotonic reading, because the local zone and the monotonic clock differ between servers.
+
+var timeType = reflect.TypeFor[time.Time]()
+
+// timeKind is the kind of a node for time.Time. The codec treats it as a scalar.
+const timeKind = reflect.UnsafePointer + 1
+
+const (
+	timestampExtension = 0xff // -1
+	secondsBits        = 34   // in a timestamp of 8 bytes
+)
+
+var errNotUTC = errors.New("a time is not in UTC, and a snapshot would lose its zone; store t.UTC()")
+
+func timeOf(v reflect.Value) time.Time {
+	t, _ := reflect.TypeAssert[time.Time](v)
+	return t
+}
+
+func (e *encoder) time(n *node, v reflect.Value) error {
+	t := timeOf(v)
+	if e.requiresUTC && t != t.UTC() { //nolint:staticcheck // A map compares its keys with ==, not with Equal.
+		return n.inPlace(errNotUTC)
+	}
+	switch seconds, nanos := uint64(t.Unix()), uint64(t.Nanosecond()); {
+	case seconds>>32 == 0 && nanos == 0:
+		e.out = binary.BigEndian.AppendUint32(append(e.out, msgpcode.FixExt4, timestampExtension), uint32(seconds))
+	case seconds>>secondsBits == 0:
+		e.out = binary.BigEndian.AppendUint64(append(e.out, msgpcode.FixExt8, timestampExtension), nanos<<secondsBits|seconds)
+	default:
+		e.out = binary.BigEndian.AppendUint32(append(e.out, msgpcode.Ext8, 12, timestampExtension), uint32(nanos))
+		e.out = binary.BigEndian.AppendUint64(e.out, seconds)
+	}
+	return nil
+}
+
+// inPlace adds the node's path to an error, if it has one.
+func (n *node) inPlace(err error) error {
+	if n.path == "" {
+		return err
+	}
+	return fmt.Errorf("%s: %w", n.path, err)
+}
+
+var errNoTimestamp = errors.New("a time must be a MessagePack timestamp (extension -1)")
+
+func (d *decoder) time(v reflect.Value) error {
+	if d.skipNil() {
+		v.SetZero()
+		return nil
+	}
+	start := d.at
+	if _, err := d.skipToken(); err != nil {
+		return err
+	}
+	token := d.data[start:d.at]
+	if !msgpcode.IsExt(token[0]) {
+		return errNoTimestamp
+	}
+	body := token[1+extLengthSize(token[0]):]
+	var seconds, nanos uint64
+	switch extension, b := body[0], body[1:]; {
+	case extension != timestampExtension:
+		return errNoTimestamp
+	case len(b) == 4:
+		seconds = uint64(binary.BigEndian.Uint32(b))
+	case len(b) == 8:
+		both := binary.BigEndian.Uint64(b)
+		seconds, nanos = both&(1<<secondsBits-1), both>>secondsBits
+	case len(b) == 12:
+		seconds, nanos = binary.BigEndian.Uint64(b[4:]), uint64(binary.BigEndian.Uint32(b))
+	default:
+		return errNoTimestamp
+	}
+	if nanos >= uint64(time.Second) {
+		return fmt.Errorf("a timestamp has %d nanoseconds, which is more than a second", nanos)
+	}
+	v.Set(reflect.ValueOf(time.Unix(int64(seconds), int64(nanos)).UTC()))
+	return nil
+}
+
+// hashTime hashes the instant, which is all that a snapshot keeps.
+func hashTime(t time.Time) uint64 {
+	if t.IsZero() {
+		return 0
+	}
+	return combine(uint64(t.Unix()), uint64(t.Nanosecond()))
+}
+
+// CheckTimes returns an error if a time in the state would come back from a snapshot with another zone, or without its
+// monotonic reading.
+func (s *State) CheckTimes() error {
+	if !s.trees.state.hasTime {
+		return nil
+	}
+	e := encoder{format: typedState, requiresUTC: true}
+	if err := e.value(s.trees.state.root, s.root); errors.Is(err, errNotUTC) {
+		return err
+	}
+	return nil // Snapshot reports other errors.
+}

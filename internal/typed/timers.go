@@ -1,0 +1,192 @@
+package typed
+
+import (
+	"cmp"
+	"container/heap"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+)
+
+// Timers is the underlying type of oarlock.Timers. The codec stores it as a map from keys to cluster times. Copies share
+// their content, as those of a map do.
+type Timers struct{ queue *timerQueue }
+
+var timersType = reflect.TypeFor[Timers]()
+
+func isTimers(t reflect.Type) bool { return t.Kind() == reflect.Struct && t.ConvertibleTo(timersType) }
+
+// timersIn returns the timers in an addressable value.
+func timersIn(v reflect.Value) *Timers {
+	return v.Addr().Convert(reflect.PointerTo(timersType)).Interface().(*Timers)
+}
+
+type timerQueue struct {
+	due map[string]int64
+	// order is an index that is built at its first use. It has every timer of due, and some that were stopped or moved.
+	order timerHeap
+}
+
+type timer struct {
+	due int64
+	key string
+	set int // the position in State.timers
+}
+
+func compareTimers(a, b timer) int {
+	return cmp.Or(cmp.Compare(a.due, b.due), cmp.Compare(a.set, b.set), strings.Compare(a.key, b.key))
+}
+
+type timerHeap []timer
+
+func (h timerHeap) Len() int           { return len(h) }
+func (h timerHeap) Less(i, j int) bool { return h[i].due < h[j].due }
+func (h timerHeap) Swap(i, j int)      { h[i], h[j] = h[j], h[i] }
+func (h *timerHeap) Push(t any)        { *h = append(*h, t.(timer)) }
+
+func (h *timerHeap) Pop() any {
+	last := len(*h) - 1
+	(*h)[last], *h = timer{}, (*h)[:last]
+	return nil
+}
+
+// content returns the queue, which it creates if necessary.
+func (t *Timers) content() *timerQueue {
+	if t.queue == nil {
+		t.queue = &timerQueue{}
+	}
+	return t.queue
+}
+
+func (t *Timers) clone() Timers {
+	if t.queue == nil {
+		return Timers{&timerQueue{}}
+	}
+	return Timers{&timerQueue{due: maps.Clone(t.queue.due)}}
+}
+
+// Set starts a timer, or moves it.
+func (t *Timers) Set(key string, due int64) {
+	q := t.content()
+	if q.due == nil {
+		q.due = map[string]int64{}
+	}
+	q.due[key] = due
+	if len(q.order) > 2*len(q.due)+16 { // Otherwise the index would grow with every renewal of a long lease.
+		q.order = nil
+	} else if q.order != nil {
+		heap.Push(&q.order, timer{due: due, key: key})
+	}
+}
+
+// Stop removes a timer, if it exists.
+func (t *Timers) Stop(key string) { delete(t.content().due, key) }
+
+// Due returns the cluster time of a timer.
+func (t *Timers) Due(key string) (due int64, ok bool) {
+	due, ok = t.content().due[key]
+	return due, ok
+}
+
+func (t *Timers) has(x timer) bool {
+	due, ok := t.Due(x.key)
+	return ok && due == x.due
+}
+
+// earliest returns a timer with the lowest time. It is then the top of the index.
+func (t *Timers) earliest() (_ timer, ok bool) {
+	q := t.content()
+	if len(q.due) == 0 {
+		q.order = nil
+		return timer{}, false
+	}
+	if q.order == nil {
+		for key, due := range q.due {
+			q.order = append(q.order, timer{due: due, key: key})
+		}
+		heap.Init(&q.order)
+	}
+	for !t.has(q.order[0]) {
+		heap.Pop(&q.order)
+	}
+	return q.order[0], true
+}
+
+// A timersField is a field of the state whose type is Timers.
+type timersField struct {
+	name, stored string
+	index        int
+}
+
+// timersFields returns the timers of a state. Their order is the same in programs that reorder or rename fields.
+func timersFields(root reflect.Type) (fields []timersField) {
+	if root.Kind() != reflect.Struct {
+		return nil
+	}
+	for f := range root.Fields() {
+		if isTimers(f.Type) {
+			fields = append(fields, timersField{f.Name, storedName(f), f.Index[0]})
+		}
+	}
+	slices.SortFunc(fields, func(a, b timersField) int { return strings.Compare(a.stored, b.stored) })
+	return fields
+}
+
+// TimersFields returns the Go names of the state's fields that hold timers.
+func (c *Codec) TimersFields() (names []string) {
+	for _, f := range c.timers {
+		names = append(names, f.name)
+	}
+	return names
+}
+
+// activeTimers yields the timers that every replica has. A field outside the schema is missing in snapshots.
+func (s *State) activeTimers(yield func(int, *Timers) bool) {
+	for i, f := range s.codec.timers {
+		if s.trees.state.root.byName[f.stored].active && !yield(i, s.timers[i]) {
+			return
+		}
+	}
+}
+
+// NextDue returns the cluster time of the next timer.
+func (s *State) NextDue() (due int64, ok bool) {
+	for _, t := range s.activeTimers {
+		if first, has := t.earliest(); has && (!ok || first.due < due) {
+			due, ok = first.due, true
+		}
+	}
+	return due, ok
+}
+
+// Expire removes the timers that are due, and calls fire for each. The first argument of fire is a position in
+// TimersFields. A timer that fire sets waits for a later time, so Expire always ends.
+func (s *State) Expire(now int64, fire func(field int, key string)) {
+	var due []timer
+	for i, t := range s.activeTimers {
+		for first, ok := t.earliest(); ok && first.due <= now; first, ok = t.earliest() {
+			due = append(due, timer{first.due, first.key, i})
+			t.Stop(first.key)
+		}
+	}
+	for _, x := range due { // Until a timer fires, the functions of earlier ones can see, move or stop it.
+		s.timers[x.set].Set(x.key, x.due)
+	}
+	slices.SortFunc(due, compareTimers)
+	for _, x := range due {
+		if t := s.timers[x.set]; t.has(x) {
+			s.used = true
+			t.Stop(x.key)
+			fire(x.set, x.key)
+		}
+	}
+	if due == nil {
+		return
+	}
+	for _, t := range s.activeTimers {
+		for first, ok := t.earliest(); ok && first.due <= now; first, ok = t.earliest() {
+			t.Set(first.key, now+1)
+		}
+	}
+}

@@ -1,0 +1,264 @@
+package oarlock
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/typed"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// A Command is one kind of command of a model whose state has the type S. Its argument has the type C, and its result
+// the type R.
+type Command[S, C, R any] struct {
+	model    *modelCore[S]
+	call     typed.Call
+	versions []commandVersion[S, C, R] // from the lowest to the highest
+}
+
+// commandVersion holds the function that executes a command from a version on.
+type commandVersion[S, C, R any] struct {
+	since uint64
+	apply func(S, Entry, C) (R, error)
+}
+
+// NewCommand adds a named command to a model. The apply function follows the rules of NewModel. Call NewCommand before
+// the model's first use, typically in a package variable. It panics if the name is taken or a type cannot be encoded.
+//
+// The name is stored in the log, so it cannot change. The leader rejects the command with ErrRejected until the group
+// is finalized and every member has the command.
+func NewCommand[S, C, R, C0, R0 any](model *Model[S, C0, R0], name string,
+	apply func(state S, entry Entry, command C) (R, error),
+) *Command[S, C, R] {
+	call, err := model.core.codec.AddCommand(name, reflect.TypeFor[C](), reflect.TypeFor[R]())
+	if err != nil {
+		panic("oarlock: NewCommand: " + err.Error())
+	}
+	return newCommand(model.core, call, apply)
+}
+
+func newCommand[S, C, R any](model *modelCore[S], call typed.Call, apply func(S, Entry, C) (R, error)) *Command[S, C, R] {
+	c := &Command[S, C, R]{model, call, []commandVersion[S, C, R]{{0, apply}}}
+	model.commands[call] = c.execute
+	return c
+}
+
+// Version replaces the apply function from the given version of the application on. Declare that version with
+// Model.Version first. Version returns c.
+func (c *Command[S, C, R]) Version(version uint64, apply func(state S, entry Entry, command C) (R, error)) *Command[S, C, R] {
+	c.model.requireUnused("Command.Version")
+	if version <= max(c.model.lowest, c.versions[len(c.versions)-1].since) || version > c.model.highest() {
+		panic(fmt.Sprintf("oarlock: Command.Version: cannot add version %d; declare it with Model.Version first, "+
+			"and add a command's versions in ascending order", version))
+	}
+	c.versions = append(c.versions, commandVersion[S, C, R]{version, apply})
+	return c
+}
+
+// Propose executes the command on the cluster. The second argument is a *Node, a *client.Client or a
+// *servertest.Cluster. If apply returns an error, the error of Propose matches *Refused.
+func (c *Command[S, C, R]) Propose(ctx context.Context, to interface {
+	Propose(ctx context.Context, command []byte) ([]byte, error)
+}, command C,
+) (result R, err error) {
+	encoded, err := c.encode(&command)
+	if err != nil {
+		return result, err
+	}
+	answer, err := to.Propose(ctx, encoded)
+	if err != nil {
+		return result, err
+	}
+	return c.resultOf(answer)
+}
+
+// ProposeIndexed is like Propose, but also returns the index of the command's entry, as Node.ProposeIndexed does. A
+// refused command has an index too.
+func (c *Command[S, C, R]) ProposeIndexed(ctx context.Context, to interface {
+	ProposeIndexed(ctx context.Context, command []byte) ([]byte, uint64, error)
+}, command C,
+) (result R, index uint64, err error) {
+	encoded, err := c.encode(&command)
+	if err != nil {
+		return result, 0, err
+	}
+	answer, index, err := to.ProposeIndexed(ctx, encoded)
+	if err == nil {
+		result, err = c.resultOf(answer)
+	}
+	return result, index, err
+}
+
+func (c *Command[S, C, R]) encode(command *C) ([]byte, error) {
+	encoded, err := c.model.codec.Encode(c.call, command)
+	if err != nil {
+		return nil, fmt.Errorf("%w: the command cannot be encoded: %w", errNotProposed, err)
+	}
+	return encoded, nil
+}
+
+func (c *Command[S, C, R]) resultOf(answer []byte) (R, error) {
+	return decodeAnswer[R](&c.model.modelTypes, c.call, answer, "the command was executed")
+}
+
+// Encode returns the bytes that Propose sends, for example for smtest.Options.Command. It panics if an encoding method
+// of the argument fails.
+func (c *Command[S, C, R]) Encode(command C) []byte {
+	encoded, err := c.encode(&command)
+	if err != nil {
+		panic(err)
+	}
+	return encoded
+}
+
+// Decode returns the argument in the bytes of a command, such as those of a feed item. ok is false if the bytes belong
+// to another command. Decode ignores fields that C lacks. It cannot tell whether apply has refused the command.
+func (c *Command[S, C, R]) Decode(encoded []byte) (command C, ok bool, err error) {
+	var decoded C
+	if ok, err = c.model.codec.Decode(c.call, encoded, &decoded); err != nil {
+		return command, false, fmt.Errorf("oarlock: %w", undecodableError[C](err))
+	}
+	return decoded, ok, nil
+}
+
+func undecodableError[C any](cause error) error {
+	return fmt.Errorf("the command cannot be decoded as %T: %w", *new(C), cause)
+}
+
+// execute executes a committed command under the active version, and returns its answer.
+func (c *Command[S, C, R]) execute(state *typed.State, version uint64, entry Entry) []byte {
+	var command C
+	var result R
+	err := state.DecodeCommand(c.call, entry.Command, &command)
+	if lack, ok := errors.AsType[*typed.LackError](err); ok {
+		panic(brokenAt(entry, lack))
+	} else if err != nil {
+		err = undecodableError[C](err)
+	} else {
+		i := len(c.versions) - 1
+		for c.versions[i].since > version {
+			i--
+		}
+		result, err = c.versions[i].apply(state.Modify().(S), entry, command)
+	}
+	answer, err := encodeAnswer(&c.model.modelTypes, state, c.call, result, err)
+	if err != nil {
+		panic(fmt.Errorf("oarlock: the result of entry %d cannot be encoded: %w", entry.Index, err))
+	}
+	return answer
+}
+
+func brokenAt(entry Entry, cause error) *statemachine.Broken {
+	return &statemachine.Broken{Err: fmt.Errorf("oarlock: entry %d: %w", entry.Index, cause)}
+}
+
+// A Query is one kind of query of a model. Its argument has the type Q, and its answer the type A.
+type Query[Q, A any] struct {
+	model *modelTypes
+	call  typed.Call
+}
+
+// NewQuery adds a named query to a model. Unlike Model.Read, it also serves remote clients. The answer function must
+// not change the state, but its result may refer to the state. If it returns NotYet, the caller waits. Any other error
+// reaches the caller as the error of a command does.
+//
+// Call NewQuery before the model's first use. It panics if the name is taken or a type cannot be encoded.
+func NewQuery[S, Q, A, C0, R0 any](model *Model[S, C0, R0], name string, answer func(state S, query Q) (A, error)) *Query[Q, A] {
+	types := &model.core.modelTypes
+	call, err := types.codec.AddQuery(name, reflect.TypeFor[Q](), reflect.TypeFor[A]())
+	if err != nil {
+		panic("oarlock: NewQuery: " + err.Error())
+	}
+	model.core.queries[call] = func(state *typed.State, encoded []byte) ([]byte, error) {
+		var query Q
+		if err := types.codec.DecodeQuery(call, encoded, &query); err != nil {
+			return nil, fmt.Errorf("the query cannot be decoded as %T: %w", query, err)
+		}
+		result, err := answer(state.Read().(S), query)
+		if errors.As(err, new(*statemachine.NotYetError)) {
+			return nil, err
+		}
+		return encodeAnswer(types, state, call, result, err)
+	}
+	return &Query[Q, A]{types, call}
+}
+
+// Ask sends the query to a *Node or a *client.Client. It waits until the query has an answer or ctx is done.
+// Consistency works as in Node.Query.
+func (q *Query[Q, A]) Ask(ctx context.Context, of interface {
+	Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error)
+}, query Q, consistency ...Consistency,
+) (answer A, err error) {
+	encoded, err := q.model.codec.Encode(q.call, &query)
+	if err != nil {
+		return answer, fmt.Errorf("oarlock: the query cannot be encoded: %w", err)
+	}
+	if encoded, err = of.Query(ctx, encoded, consistency...); err != nil {
+		return answer, err
+	}
+	return decodeAnswer[A](q.model, q.call, encoded, "the query was answered")
+}
+
+// Encode returns the bytes that Ask sends, for example for smtest.Options.Query. It panics if an encoding method of the
+// argument fails.
+func (q *Query[Q, A]) Encode(query Q) []byte {
+	encoded, err := q.model.codec.Encode(q.call, &query)
+	if err != nil {
+		panic(fmt.Errorf("oarlock: the query cannot be encoded: %w", err))
+	}
+	return encoded
+}
+
+// Refused reports that a model's function returned an error. A refused command was executed. The model does not undo
+// changes that apply made before it returned the error; package smtest reports them. To test for a certain error with
+// errors.Is, declare it with Model.Errors.
+type Refused struct{ Reason string }
+
+// Error returns the reason why the command was refused.
+func (r *Refused) Error() string { return r.Reason }
+
+// matchedRefusal holds a *Refused, followed by the declared errors that it matches.
+type matchedRefusal struct{ errs []error }
+
+func (m *matchedRefusal) Error() string   { return m.errs[0].Error() }
+func (m *matchedRefusal) Unwrap() []error { return m.errs }
+
+// encodeAnswer encodes what a model's function has returned.
+func encodeAnswer[R any](model *modelTypes, state *typed.State, call typed.Call, result R, failure error) ([]byte, error) {
+	var refusal typed.Refusal
+	if failure != nil {
+		result, refusal.Reason = *new(R), cmp.Or(failure.Error(), "refused")
+		for _, declared := range model.errors {
+			if errors.Is(failure, declared) {
+				refusal.Matches = append(refusal.Matches, declared.Error())
+			}
+		}
+	}
+	return state.EncodeAnswer(call, refusal, &result)
+}
+
+// decodeAnswer is the inverse of encodeAnswer. outcome says what has happened to the call.
+func decodeAnswer[R any](model *modelTypes, call typed.Call, answer []byte, outcome string) (none R, err error) {
+	var result R
+	refusal, err := model.codec.DecodeAnswer(call, answer, &result)
+	if err != nil {
+		return none, fmt.Errorf("oarlock: %s, but its result cannot be decoded as a result of this model: %w", outcome, err)
+	}
+	if refusal.Reason == "" {
+		return result, nil
+	}
+	errs := []error{&Refused{Reason: refusal.Reason}}
+	for _, declared := range model.errors {
+		if slices.Contains(refusal.Matches, declared.Error()) {
+			errs = append(errs, declared)
+		}
+	}
+	if len(errs) == 1 {
+		return none, errs[0]
+	}
+	return none, &matchedRefusal{errs}
+}

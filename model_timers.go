@@ -1,0 +1,61 @@
+package oarlock
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/typed"
+)
+
+// Timers is a set of replicated timers, each with a key. Make it a field of a model's state, and pass the field's name
+// to Model.OnTimer. The zero value has no timers. Timers count cluster time (see Entry).
+type Timers typed.Timers
+
+// Set starts the timer with the given key, or moves it. The timer is due at the given time after the entry.
+func (t *Timers) Set(entry Entry, key string, after time.Duration) {
+	(*typed.Timers)(t).Set(key, entry.Time+min(int64(after), math.MaxInt64-max(entry.Time, 0)))
+}
+
+// Stop removes the timer with the given key, if there is one.
+func (t *Timers) Stop(key string) { (*typed.Timers)(t).Stop(key) }
+
+// Due returns the cluster time at which a timer fires. ok is false if it has fired, or was stopped or never set.
+func (t *Timers) Due(key string) (nanos int64, ok bool) { return (*typed.Timers)(t).Due(key) }
+
+// OnTimer sets the function that fires the Timers in the named field of the state. It must be as deterministic as
+// apply. Its entry has only an Index and a Time. OnTimer returns m. Call it before New, once for each such field.
+//
+// Timers fire in the order of their times, and before any command of the same or a later time. So apply never sees
+// a lease that has run out. A query may see one until the leader has appended the next entry.
+func (m *Model[S, C, R]) OnTimer(field string, fire func(state S, entry Entry, key string)) *Model[S, C, R] {
+	m.core.requireUnused("Model.OnTimer")
+	fields := m.core.codec.TimersFields()
+	i := slices.Index(fields, field)
+	if i < 0 {
+		panic(fmt.Sprintf("oarlock: Model.OnTimer: the state has no field %q of type oarlock.Timers; it has %q", field, fields))
+	}
+	m.onTimer[i] = fire
+	return m
+}
+
+// timedMachine is the state machine of a model that has timers. Other models must not implement Scheduled, because
+// the server would then count a clock entry as a use of their state.
+type timedMachine[S, C, R any] struct{ *modelMachine[S, C, R] }
+
+// Apply implements StateMachine.
+func (m timedMachine[S, C, R]) Apply(entry Entry) []byte {
+	m.Expire(entry.Index, entry.Time)
+	return m.modelMachine.Apply(entry)
+}
+
+// NextDue implements statemachine.Scheduled.
+func (m timedMachine[S, C, R]) NextDue() (nanos int64, ok bool) { return m.ready().NextDue() }
+
+// Expire implements statemachine.Scheduled.
+func (m timedMachine[S, C, R]) Expire(index uint64, nanos int64) {
+	m.ready().Expire(nanos, func(field int, key string) {
+		m.model.onTimer[field](m.state.Modify().(S), Entry{Index: index, Time: nanos}, key)
+	})
+}

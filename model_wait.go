@@ -1,0 +1,95 @@
+package oarlock
+
+import (
+	"context"
+	"crypto/rand"
+	"sync"
+
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Topics lets a state machine wake only the queries that wait for what it has changed. Embed it in a model's state or
+// in your own state machine, and call its method Changed(topic) whenever you change something that a query may wait
+// for. Topics is not stored. Without it, every waiting query runs again after every batch of commands.
+type Topics = statemachine.Topics
+
+// NotYet returns the error with which a query waits. The server runs the query again after one of the topics has
+// changed. Without topics, it does so after every batch of commands.
+func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
+
+// Read calls the given function with the node's state. Consistency works as in Node.Query. Commands are blocked while
+// the function runs. Copy the data you need; do not modify the state or keep references to it. The function
+// must not call Propose, Query or Read: such a call waits for itself, and the node reports it as a problem.
+//
+// The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
+func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
+	return m.reads.run(ctx, node, consistency, func(state S) error {
+		read(state)
+		return nil
+	})
+}
+
+// Wait calls ready with the node's state until it returns true: first as a linearizable Read, and again whenever one of
+// the topics has changed (see Topics). The rules of Read apply. A condition that holds only in the middle of a batch of
+// commands may go unnoticed, so wait for something that lasts, such as a version number above one that you have seen.
+func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state S) bool, topics ...string) error {
+	notYet := NotYet(topics...)
+	return m.reads.run(ctx, node, nil, func(state S) error {
+		if ready(state) {
+			return nil
+		}
+		return notYet
+	})
+}
+
+// localReads holds the functions of pending calls of Read and Wait. Each call sends a random key as its query, so it
+// also reaches a machine that another one wraps, and a remote client cannot guess it.
+type localReads[S any] struct {
+	pending sync.Map // from readKey to *localRead[S]
+}
+
+// A readKey is localReadMark, followed by random bytes.
+type readKey [len(localReadMark) + 16]byte
+
+// localReadMark has the form of a named query without a name.
+const localReadMark = "\xc1\xa0local"
+
+type localRead[S any] struct {
+	mu   sync.Mutex    // held while read runs, because it may write to the caller's variables
+	read func(S) error // nil once it has succeeded, or its call has returned
+}
+
+func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consistency, read func(S) error) error {
+	var key readKey
+	_, _ = rand.Read(key[copy(key[:], localReadMark):]) // It never fails.
+	r := &localRead[S]{read: read}
+	l.pending.Store(key, r)
+	defer func() {
+		l.pending.Delete(key)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.read = nil
+	}()
+	_, err := node.Query(ctx, key[:], consistency...)
+	return err
+}
+
+// answer runs the function that a query stands for. local is false if the query does not come from Read or Wait.
+func (l *localReads[S]) answer(query []byte, state S) (local bool, err error) {
+	if len(query) != len(readKey{}) || string(query[:len(localReadMark)]) != localReadMark {
+		return false, nil
+	}
+	found, ok := l.pending.Load(readKey(query))
+	if !ok { // The call has returned.
+		return true, nil
+	}
+	r := found.(*localRead[S])
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.read != nil {
+		if err = r.read(state); err == nil {
+			r.read = nil
+		}
+	}
+	return true, err
+}
