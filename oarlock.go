@@ -13,7 +13,8 @@
 //
 // # State machines
 //
-// Use [NewModel] for a state of up to about 100 MiB. Otherwise, implement the four methods of [StateMachine]:
+// Use [NewModel], or [ModelOf] with [NewCommand] and [NewQuery], for a state of up to about 100 MiB. Otherwise,
+// implement the four methods of [StateMachine]:
 //
 //	Apply(entry Entry) (result []byte)             // execute a command
 //	Query(query []byte) (result []byte, err error) // read, change nothing

@@ -1,0 +1,101 @@
+package main
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock"
+)
+
+type (
+	state struct {
+		oarlock.Topics
+		Locks   map[string]lock
+		Leases  oarlock.Timers    // by the name of the lock
+		Values  map[string]change // the latest change of each key
+		Outbox  []change          // the changes that the leader has yet to deliver
+		Changes uint64
+	}
+	lock struct {
+		Name, Owner string
+		Token       uint64 // higher than that of every earlier holder
+	}
+	lease struct {
+		Name, Owner string
+		Seconds     uint32
+	}
+	change struct {
+		Key, Value string
+		Lock       lock   // if set, the change is made only while this lock is held
+		Number     uint64 // set by put: 1, 2, 3 and so on
+	}
+	cursor struct {
+		Key   string
+		After uint64
+	}
+)
+
+var (
+	errHeld = errors.New("the lock has another owner")
+	errLost = errors.New("the lock is no longer held")
+
+	service = oarlock.ModelOf(&state{Locks: map[string]lock{}, Values: map[string]change{}}).
+		Named("coordinator").Errors(errHeld, errLost).OnTimer("Leases", (*state).unlock)
+	acquire   = oarlock.NewCommand(service, "acquire", (*state).acquire)
+	release   = oarlock.NewCommand(service, "release", (*state).release)
+	put       = oarlock.NewCommand(service, "put", (*state).put)
+	delivered = oarlock.NewCommand(service, "delivered", (*state).delivered)
+	watch     = oarlock.NewQuery(service, "watch", (*state).watch)
+)
+
+// acquire takes a lock, or renews its owner's lease.
+func (s *state) acquire(e oarlock.Entry, l lease) (lock, error) {
+	if current, held := s.Locks[l.Name]; !held {
+		s.Locks[l.Name] = lock{l.Name, l.Owner, e.Index}
+	} else if current.Owner != l.Owner {
+		return lock{}, errHeld
+	}
+	s.Leases.Set(e, l.Name, time.Duration(l.Seconds)*time.Second)
+	return s.Locks[l.Name], nil
+}
+
+func (s *state) release(e oarlock.Entry, l lock) (struct{}, error) {
+	if s.Locks[l.Name] != l {
+		return struct{}{}, errLost
+	}
+	s.unlock(e, l.Name)
+	return struct{}{}, nil
+}
+
+func (s *state) unlock(_ oarlock.Entry, name string) {
+	delete(s.Locks, name)
+	s.Leases.Stop(name)
+	s.Changed("lock/" + name)
+}
+
+func (s *state) put(_ oarlock.Entry, c change) (change, error) {
+	if c.Lock != (lock{}) && s.Locks[c.Lock.Name] != c.Lock {
+		return change{}, errLost
+	}
+	s.Changes++
+	c.Number = s.Changes
+	s.Values[c.Key], s.Outbox = c, append(s.Outbox, c)
+	s.Changed("key/" + c.Key)
+	s.Changed("outbox")
+	return c, nil
+}
+
+// delivered removes the changes up to a number from the outbox, and returns how many remain.
+func (s *state) delivered(_ oarlock.Entry, number uint64) (int, error) {
+	s.Outbox = slices.DeleteFunc(s.Outbox, func(c change) bool { return c.Number <= number })
+	return len(s.Outbox), nil
+}
+
+// watch returns the latest change of a key, as soon as there is one after the cursor.
+func (s *state) watch(c cursor) (change, error) {
+	if latest := s.Values[c.Key]; latest.Number > c.After {
+		return latest, nil
+	}
+	return change{}, oarlock.NotYet("key/" + c.Key)
+}

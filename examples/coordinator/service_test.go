@@ -1,0 +1,32 @@
+package main
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/oarlock/oarlock/examples/internal/exampletest"
+	"github.com/oarlock/oarlock/sim"
+	"github.com/oarlock/oarlock/statemachine/smtest"
+)
+
+func TestPageShowsThisCode(t *testing.T) {
+	exampletest.RequirePageShows(t, "../../docs/models.md", "service.go", "main.go")
+}
+
+func TestServiceIsDeterministic(t *testing.T) {
+	sim.Check(t, service.New, smtest.Options{
+		Command: func(r *rand.Rand) []byte {
+			l := lock{Name: fmt.Sprint(r.IntN(3)), Owner: fmt.Sprint(r.IntN(2)), Token: r.Uint64N(20)}
+			return [][]byte{
+				acquire.Encode(lease{l.Name, l.Owner, r.Uint32N(3)}),
+				release.Encode(l),
+				put.Encode(change{Key: l.Name, Value: l.Owner}),
+				put.Encode(change{Key: l.Name, Lock: l}),
+				delivered.Encode(l.Token),
+			}[r.IntN(5)]
+		},
+		Query:              func(r *rand.Rand) []byte { return watch.Encode(cursor{fmt.Sprint(r.IntN(3)), r.Uint64N(9)}) },
+		SnapshotsUnchecked: true, // A model's snapshots have no checksum; the server adds one.
+	}, sim.Clusters{Runs: 4})
+}
