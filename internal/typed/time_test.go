@@ -1,6 +1,7 @@
 package typed
 
 import (
+	"bytes"
 	"math/rand/v2"
 	"reflect"
 	"testing"
@@ -8,8 +9,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/vmihailenco/msgpack/v5"
-
-	"github.com/oarlock/oarlock/statemachine/smtest/parts"
 )
 
 // randomTime returns an instant of any of the three encoded sizes, in any zone, and sometimes with a monotonic reading.
@@ -54,7 +53,9 @@ func TestTimeIsAnInstantInUTC(t *testing.T) {
 			require.NoError(t, original.DecodeCommand(Unnamed, command, &got))
 			require.Equal(t, want, got)
 		}
-		if damaged, _ := parts.Damage(r, ours); original.Admit(Unnamed, damaged) == nil {
+		damaged := bytes.Clone(ours)
+		damaged[r.IntN(len(damaged))] = byte(r.Int())
+		if original.Admit(Unnamed, damaged) == nil {
 			*other.Modify().(*diary) = diary{}
 			require.NoError(t, other.DecodeCommand(Unnamed, damaged, other.Modify()))
 			require.NoError(t, other.CheckTimes(), "%x", damaged)
