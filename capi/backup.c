@@ -66,3 +66,20 @@ oar_status oar_server_restore_with(oar_config *config, uint64_t server_id, const
     OAR_ENTER();
     return restore_store(config, server_id, options, path, info);
 }
+
+oar_status oar_backup_machine(const oar_backup_source *source, const char *path, oar_backup_info *info) {
+    OAR_ENTER();
+    oar_backup_source s;
+    oar_backup_info made = {.struct_size = sizeof made};
+    struct oar_machine *m;
+    OAR_TRY(copy_info_out(info, &made));
+    OAR_TRY(oar_struct_copy_in(&s, sizeof s, source, "oar_backup_source", sizeof s));
+    if (s.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_backup_source.flags (%#x) contains an unknown flag", s.flags);
+    if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
+    OAR_TRY(oar_check_application(s.application, s.application_version));
+    OAR_TRY(oar_check_may_wait());
+    OAR_TRY(oar_machine_new(s.machine, s.machine_user_data, &m));
+    oar_status status = OAR_GO(oargo_backup_machine(m, &s, (char *)(uintptr_t)path, &made));
+    oar_machine_free(m);
+    return status == OAR_OK ? copy_info_out(info, &made) : status;
+}

@@ -8,12 +8,15 @@ package main
 import "C"
 
 import (
+	"context"
+	"errors"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 )
 
 //export oargo_client_backup
@@ -76,4 +79,24 @@ func restoreMember(c *config.Config, id raft.ServerID, path string, o config.Res
 		return backup.Info{}, err
 	}
 	return c.RestoreFile(id, path, o)
+}
+
+// oargo_backup_machine runs on the caller's thread, and so do the callbacks. The state machine may be bound to it.
+//
+//export oargo_backup_machine
+func oargo_backup_machine(m *C.struct_oar_machine, source *C.oar_backup_source, path *C.char, out *C.oar_backup_info) (status C.oar_status) {
+	defer recoverAsStatus(&status)
+	entries := new(entryBuffer)
+	defer entries.free()
+	h, features := newPushHost(m, entries)
+	features.machineMetadata = machineMetadata{
+		application: C.GoString(source.application), version: C.GoString(source.application_version), declaration: declarationOf(m, nil),
+	}
+	options := server.MachineBackupOptions{Index: uint64(source.index), Version: uint64(source.version)}
+	info, err := server.BackupMachine(context.Background(), C.GoString(path), newStateMachine(h, features), options)
+	if errors.Is(err, backup.ErrExists) {
+		return fail(err, C.OAR_ERR_EXISTS)
+	}
+	describeBackup(out, info)
+	return fail(err, C.OAR_ERR_ARGUMENT)
 }

@@ -25,7 +25,7 @@ static oar_status new_calls(const void *bodies, const size_t *lengths, size_t co
             *calls = NULL;
             return status;
         }
-        call->completion.tag = tag + i;
+        call->tag = tag + i;
         *end = call;
         end = &call->next;
         at += lengths[i];

@@ -145,25 +145,37 @@ oar_status oar_call_result(struct oar_call_object *call, void **result, size_t *
     return OAR_OK;
 }
 
-/* Returns the error for a server's call whose timeout has expired. The call continues without its caller. */
+void oar_call_abandon(struct oar_call_object *call, oar_status cause) {
+    int none = 0;
+    if (!atomic_compare_exchange_strong(&call->abandoned_with, &none, cause)) return;
+    if (call->owner_type == OAR_CLIENT) {
+        OAR_GO(oargo_client_cancel(call->owner, call));
+    } else if (call->request.op == OAR_OP_QUERY) {
+        OAR_GO(oargo_server_cancel(call->owner, call));
+    }
+}
+
+/* Returns the error for a server's call whose timeout has expired. A proposal continues without its caller. */
 static oar_status timeout_error(const struct oar_call_object *call) {
     if (!call->changes_state) return oar_failed(OAR_ERR_TIMEOUT, "timed out before the answer arrived");
     return oar_failed_because(OAR_ERR_UNKNOWN, OAR_ERR_TIMEOUT, "timed out before the result arrived; the request may "
                                                            "have been executed, or may still be");
 }
 
-oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void **result, size_t *result_len) {
+oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void **result, size_t *result_len, uint64_t *index) {
     struct timespec deadline = oar_deadline(timeout);
     bool interrupted = false;
     oar_status status;
-    if (oar_call_await(call, &deadline, false, &interrupted)) {
-        status = oar_call_result(call, result, result_len);
-    } else if (call->client != 0) {
+    bool completed = oar_call_await(call, &deadline, false, &interrupted);
+    if (!completed) oar_call_abandon(call, OAR_ERR_TIMEOUT);
+    if (!completed && call->owner_type == OAR_CLIENT) {
         /* A client completes a cancelled call at once, and only the client knows whether the request was sent. */
-        OAR_GO(oargo_client_cancel(call->client, call, true));
         deadline = oar_deadline(-1);
-        (void)oar_call_await(call, &deadline, false, &interrupted);
+        completed = oar_call_await(call, &deadline, false, &interrupted);
+    }
+    if (completed) {
         status = oar_call_result(call, result, result_len);
+        *index = call->completion.index;
     } else {
         status = timeout_error(call);
     }
@@ -176,11 +188,10 @@ oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void *
 /* Cancels a call and wakes the threads that wait for it. */
 static void cancel_call(struct oar_call_object *call) {
     if (atomic_load(&call->completed)) return;
-    if (call->client != 0) {
-        OAR_GO(oargo_client_cancel(call->client, call, false)); /* the client completes the call at once */
-    } else if (!atomic_exchange(&call->cancelled, true)) {
+    oar_call_abandon(call, OAR_ERR_CANCELLED);
+    /* A client completes every cancelled call, but a server does not. */
+    if (call->owner_type == OAR_SERVER && !atomic_load(&call->completed) && !atomic_exchange(&call->cancelled, true))
         oar_semaphore_post(&call->done);
-    }
 }
 
 /* Returns the error for a server's call that was cancelled. */
@@ -215,6 +226,18 @@ oar_status oar_call_wait(oar_call *handle, int64_t timeout, void **result, size_
     }
     oar_handle_leave(handle);
     return status;
+}
+
+oar_status oar_call_index(oar_call *handle, uint64_t *index) {
+    OAR_ENTER();
+    if (index == NULL) return oar_failed(OAR_ERR_ARGUMENT, "index is NULL");
+    *index = 0;
+    struct oar_call_object *call = oar_handle_enter(handle, OAR_CALL);
+    if (call == NULL) return OAR_ERR_HANDLE;
+    bool completed = atomic_load(&call->completed);
+    if (completed) *index = call->completion.index;
+    oar_handle_leave(handle);
+    return completed ? OAR_OK : oar_failed(OAR_ERR_ORDER, "the call has not completed: call oar_call_wait first");
 }
 
 oar_status oar_call_cancel(oar_call *handle) {

@@ -196,8 +196,11 @@ func (s *checkSnapshot) release() error {
 	return s.host.run.threads.run(s.captured.Close)
 }
 
-// load and commit are never called, because a check always starts a state machine empty or from a snapshot.
+func (h *checkHost) markedTopics() *statemachine.Topics { return h.push.markedTopics() }
+
+// load, commit and sync are never called, because a check always starts a state machine empty or from a snapshot.
 func (h *checkHost) load() (uint64, []statemachine.Record, error)     { return 0, nil, errNoStorage }
 func (h *checkHost) commit(uint64, []statemachine.Record, bool) error { return errNoStorage }
+func (h *checkHost) sync(uint64) error                                { return errNoStorage }
 
 var errNoStorage = errors.New("storage is not available during a check")

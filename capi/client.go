@@ -6,6 +6,7 @@ package main
 import "C"
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -33,7 +34,7 @@ type clientBinding struct {
 	results *deliverer
 	parts   hostParts
 
-	groupChecks *taskGroup // membership changes that are waiting for requireSingleGroup
+	tasks *taskGroup // feeds, and membership changes that are waiting for requireSingleGroup
 
 	mu    sync.Mutex
 	calls map[*C.struct_oar_call_object]*clientCall
@@ -55,7 +56,10 @@ type clientCall struct {
 }
 
 // Complete implements client.Completion.
-func (k *clientCall) Complete(result []byte, err error) {
+func (k *clientCall) Complete(result []byte, err error) { k.CompleteIndexed(0, result, err) }
+
+// CompleteIndexed implements client.IndexedCompletion.
+func (k *clientCall) CompleteIndexed(index uint64, result []byte, err error) {
 	k.owner.mu.Lock()
 	delete(k.owner.calls, k.call)
 	k.owner.mu.Unlock()
@@ -65,13 +69,13 @@ func (k *clientCall) Complete(result []byte, err error) {
 	if err == nil {
 		result, err = encodeAdminResult(k.op, result)
 	}
-	a := callResult{call: k.call, result: result}
+	a := callResult{call: k.call, result: result, index: raft.Index(index)}
 	if err != nil {
 		f := newFailure(err, C.OAR_ERR_UNKNOWN)
 		if isReadOnly(k.op) {
 			f = asReadFailure(f)
 		}
-		a.failure = &f
+		f.index, a.failure = a.index, &f
 	}
 	k.owner.results.add(a)
 }
@@ -119,10 +123,11 @@ func (b *clientBinding) acceptCall(call *C.struct_oar_call_object) {
 	}
 	b.mu.Lock()
 	b.calls[call] = k
+	k.cancelled = cmp.Or(k.cancelled, abandonedWith(call))
 	b.mu.Unlock()
 	if r.op != C.OAR_OP_CHANGE {
 		b.submitCall(k)
-	} else if !b.groupChecks.start(func(ctx context.Context) { b.changeIfSingleGroup(ctx, k) }) {
+	} else if !b.tasks.start(func(ctx context.Context) { b.changeIfSingleGroup(ctx, k) }) {
 		k.Complete(nil, server.ErrClosed)
 	}
 }
@@ -148,7 +153,7 @@ func (b *clientBinding) changeIfSingleGroup(ctx context.Context, k *clientCall) 
 func (b *clientBinding) requireSingleGroup(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(b.groupChecks.ctx, func() { cancel(server.ErrClosed) })()
+	defer context.AfterFunc(b.tasks.ctx, func() { cancel(server.ErrClosed) })()
 	return requireSingleGroup(ctx, b.client)
 }
 
@@ -188,19 +193,15 @@ func (b *clientBinding) submitRequest(r *C.struct_oar_request, k *clientCall) (c
 }
 
 //export oargo_client_cancel
-func oargo_client_cancel(h C.uintptr_t, call *C.struct_oar_call_object, late C.bool) {
+func oargo_client_cancel(h C.uintptr_t, call *C.struct_oar_call_object) {
 	// clientOf panics if the client was freed. All its calls have completed by then, so there is nothing to cancel.
 	defer func() { _ = recover() }()
 	b := clientOf(h)
 	b.mu.Lock()
 	k := b.calls[call]
 	b.mu.Unlock()
-	switch {
-	case k == nil: // the call has already completed
-	case bool(late):
-		k.cancel(context.DeadlineExceeded)
-	default:
-		k.cancel(errCancelled)
+	if k != nil { // Otherwise the call has completed, or acceptCall has yet to see it.
+		k.cancel(abandonedWith(call))
 	}
 }
 
@@ -251,7 +252,7 @@ func openClient(
 	}
 	binding := &clientBinding{
 		client: c, closeTimeout: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall),
-		results: newDeliverer(&object.inbox, C.OAR_CLIENT), groupChecks: newTaskGroup(),
+		results: newDeliverer(&object.inbox, C.OAR_CLIENT), tasks: newTaskGroup(),
 	}
 	registerOpen(binding)
 	*out = C.uintptr_t(cgo.NewHandle(binding))
@@ -347,7 +348,7 @@ func (b *clientBinding) close() error {
 	expired := time.After(b.closeTimeout)
 	err := b.client.Close()
 	switch {
-	case !b.groupChecks.stop(expired) || !b.results.stop(expired):
+	case !b.tasks.stop(expired) || !b.results.stop(expired):
 		return errors.Join(fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck), err)
 	case errors.Is(err, client.ErrStuck):
 		return err

@@ -49,6 +49,7 @@ static oar_status check_options(oar_cluster_options *o) {
     if (o->servers == 0) o->servers = 3;
     if (o->servers > SERVERS_FIRST_MAX)
         return oar_failed(OAR_ERR_ARGUMENT, "cannot create a cluster of %u servers: the number must be from 1 to %d", o->servers, SERVERS_FIRST_MAX);
+    OAR_TRY(oar_check_pull_flags(o->pull_flags));
     bool pull = (o->flags & OAR_CLUSTER_PULL) != 0;
     if (pull && (o->machine != NULL || o->machine_new != NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "machine and machine_new must be NULL with OAR_CLUSTER_PULL");

@@ -41,6 +41,12 @@ func (d durableMachine) RestoreDurable(snapshot io.Reader, index uint64, records
 	return asBroken(d.host.commit(index, records, true))
 }
 
+// syncingMachine is a durable state machine that has opted in to snapshots on demand.
+type syncingMachine struct{ durableMachine }
+
+// SyncDurable implements statemachine.DurableSyncer.
+func (s syncingMachine) SyncDurable(through uint64) error { return asBroken(s.host.sync(through)) }
+
 // asBroken wraps an error of the host's storage, so that it is reported as a failure of the state machine.
 func asBroken(err error) error {
 	if err == nil {

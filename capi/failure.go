@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -32,6 +33,7 @@ var (
 	errWrongState    = errors.New("not allowed in this state")
 	errPending       = errors.New("still in progress")
 	errArgument      = errors.New("invalid argument")
+	errNoMemory      = errors.New("out of memory")
 	errTimeout       = errors.New("timeout")
 	errUnknownServer = errors.New("there is no such server")
 	errSnapshot      = errors.New("the state machine failed to take a snapshot")
@@ -71,6 +73,10 @@ var statuses = []statusMapping{
 	{server.ErrNotLeader, C.OAR_ERR_NOT_LEADER},
 	{server.ErrNoLeader, C.OAR_ERR_NO_LEADER},
 	{server.ErrDiskFull, C.OAR_ERR_DISK_FULL},
+	{server.ErrTooManyWaiters, C.OAR_ERR_TOO_MANY_WAITERS},
+	{feed.ErrGone, C.OAR_ERR_FEED_GONE},
+	{feed.ErrAhead, C.OAR_ERR_FEED_AHEAD},
+	{errNoMemory, C.OAR_ERR_NO_MEMORY},
 	{server.ErrBusy, C.OAR_ERR_BUSY},
 	{server.ErrBehind, C.OAR_ERR_BEHIND},
 	{server.ErrSnapshot, C.OAR_ERR_SNAPSHOT},

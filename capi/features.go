@@ -11,6 +11,7 @@ import (
 // machineFeatures lists the optional interfaces that a host's state machine implements.
 type machineFeatures struct {
 	snapshots, scheduled, hashed, concurrent, durable bool
+	syncs                                             bool // the host makes its commits durable on request
 	admits                                            bool // the host checks commands before they enter the log
 	resultsRepeat                                     bool // a replayed command must return the same result
 	machineMetadata
@@ -87,6 +88,8 @@ func newStateMachine(h host, has machineFeatures) statemachine.StateMachine {
 	m, x, c := hostMachine{h, has.scheduled, has.admits, !has.resultsRepeat, has.machineMetadata}, withStateHash{h}, withConcurrentQuery{}
 	d := durableMachine{m}
 	switch {
+	case has.syncs:
+		return newSyncingMachine(syncingMachine{d}, has)
 	case has.durable && has.hashed && has.concurrent:
 		return struct {
 			durableMachine
@@ -121,4 +124,26 @@ func newStateMachine(h host, has machineFeatures) statemachine.StateMachine {
 		}{m, c}
 	}
 	return m
+}
+
+func newSyncingMachine(s syncingMachine, has machineFeatures) statemachine.StateMachine {
+	x, c := withStateHash{s.host}, withConcurrentQuery{}
+	switch {
+	case has.hashed && has.concurrent:
+		return struct {
+			syncingMachine
+			withHashAndConcurrentQuery
+		}{s, withHashAndConcurrentQuery{x, c}}
+	case has.hashed:
+		return struct {
+			syncingMachine
+			withStateHash
+		}{s, x}
+	case has.concurrent:
+		return struct {
+			syncingMachine
+			withConcurrentQuery
+		}{s, c}
+	}
+	return s
 }

@@ -14,6 +14,7 @@ static oar_status check_options(const struct oar_server_object *s, const oar_gro
     if (o->machine != NULL && o->pull_flags != 0) return oar_failed(OAR_ERR_FLAGS, "pull_flags requires OAR_SERVER_PULL");
     if (o->machine != NULL && o->pull_declaration != NULL)
         return oar_failed(OAR_ERR_ARGUMENT, "pull_declaration requires OAR_SERVER_PULL; use oar_state_machine.declaration");
+    OAR_TRY(oar_check_pull_flags(o->pull_flags));
     return oar_check_declaration(o->pull_declaration);
 }
 

@@ -15,6 +15,27 @@
 
 #define OAR_VERSION "0.3.0-dev"
 
+/* A growable buffer (machine.c). Go reads these fields. */
+struct oar_bytes {
+    unsigned char *at;
+    size_t len;
+    size_t cap;
+};
+
+oar_status oar_bytes_append(struct oar_bytes *b, const void *piece, size_t piece_len);
+void oar_bytes_free(struct oar_bytes *b);
+
+/* ---- Topics (topics.c) ---- */
+
+/* The lists to which oar_changed and oar_wait_for add topics, each as a 32-bit length and the bytes. A list is NULL if
+ * the current callback has none. */
+struct oar_topic_target {
+    struct oar_bytes *changed, *awaited;
+};
+
+/* Sets this thread's lists, and returns the previous ones. */
+struct oar_topic_target oar_topics_collect(struct oar_topic_target target);
+
 /* ---- The calling thread (thread.c) ---- */
 
 /* The library's state for one thread. It is on the heap, and the thread's only thread-local variable points to it. */
@@ -27,6 +48,8 @@ struct oar_thread {
     char *address; /* the leader's address from the last failure */
     size_t address_cap;
     char *fail_text; /* the message from oar_fail, kept until its callback returns */
+    struct oar_topic_target topics;
+    struct oar_bytes work_topics; /* the topics of the fetched work item, which may be abandoned while it runs */
     /* While this thread delivers a batch of results, the calls that callbacks submit to deferred_inbox are collected
      * here, newest first. They are added to the inbox together. */
     const struct oar_inbox *deferred_inbox;
@@ -169,7 +192,7 @@ int oar_semaphore_wait(struct oar_semaphore *s, const struct timespec *deadline)
 
 /* ---- Handles (handle.c) ---- */
 
-enum oar_type { OAR_CONFIG = 1, OAR_SERVER, OAR_CLIENT, OAR_CALL, OAR_QUEUE, OAR_EVENTS, OAR_CLUSTER, OAR_TYPES };
+enum oar_type { OAR_CONFIG = 1, OAR_SERVER, OAR_CLIENT, OAR_CALL, OAR_QUEUE, OAR_EVENTS, OAR_CLUSTER, OAR_FEED, OAR_TYPES };
 
 /* Creates a handle for an object. Returns NULL if memory runs out. */
 void *oar_handle_new(enum oar_type type, void *object);
@@ -241,15 +264,23 @@ struct oar_call_object {
     bool changes_state; /* the request changes something, so a timeout leaves its outcome unknown */
     bool taken;    /* the result has been returned to the caller */
     atomic_bool completed;
-    atomic_bool cancelled;
+    atomic_bool cancelled; /* for a server's call handle: waits fail, although the call has not completed */
+    /* OAR_ERR_TIMEOUT or OAR_ERR_CANCELLED once the caller has given up. Go checks it when it accepts the call, because
+     * it cannot cancel a call that is still in the inbox. */
+    atomic_int abandoned_with;
     struct oar_semaphore done; /* for OAR_WAITED: posted when the call completes or is cancelled */
     oar_completion_callback callback;
     void *user_data;
     struct oar_queue_object *queue;
+    uint64_t tag;
     struct oar_call_object *next; /* links the call in the inbox, and later in the queue */
     struct oar_request request;
     oar_completion completion;    /* owns its result and messages; unused for OAR_CALLED_BACK */
-    uintptr_t client;             /* the client's Go handle, for oargo_client_cancel; 0 for a server's call */
+    /* These two link a pending read in its queue's table of tags. same_bucket_link points to the pointer to this call,
+     * and is NULL if the call is not in the table. */
+    struct oar_call_object *same_bucket, **same_bucket_link;
+    enum oar_type owner_type; /* OAR_SERVER or OAR_CLIENT */
+    uintptr_t owner;          /* the Go handle of the server or client */
     atomic_ullong *size_counter;       /* the counter that includes `size` until the call completes, or NULL */
     size_t body_len;
     size_t size; /* the size of this allocation */
@@ -266,6 +297,9 @@ void oar_call_unref(struct oar_call_object *call);
  * release the library's reference. */
 void oar_call_succeed(struct oar_call_object *call, const void *result, size_t result_len, uint64_t index);
 void oar_call_fail(struct oar_call_object *call, const struct oar_failure *failure);
+/* Asks Go to complete a pending call at once, with the cause OAR_ERR_TIMEOUT or OAR_ERR_CANCELLED. A server does that
+ * only for queries. The caller must hold a reference. */
+void oar_call_abandon(struct oar_call_object *call, oar_status cause);
 /* Waits for a call. Returns false if the deadline passes, or if `interruptible` is set and a signal handler runs;
  * *interrupted tells which. */
 bool oar_call_await(struct oar_call_object *call, const struct timespec *deadline, bool interruptible, bool *interrupted);
@@ -286,7 +320,7 @@ void oar_calls_succeed(const struct oar_answer *answers, size_t count, struct oa
 oar_status oar_call_result(struct oar_call_object *call, void **result, size_t *result_len);
 /* Waits for a call, returns its result, and releases the caller's reference. If the timeout expires, a request that
  * changes something has an unknown outcome. */
-oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void **result, size_t *result_len);
+oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void **result, size_t *result_len, uint64_t *index);
 
 /* Between these two calls, the calls that this thread submits to the inbox are deferred, so that they are added
  * together. */
@@ -304,6 +338,9 @@ oar_status oar_request_queued(const void *handle, enum oar_type type, const stru
 oar_status oar_request_start(const void *handle, enum oar_type type, const struct oar_request *request, oar_call **call);
 oar_status oar_request_wait(const void *handle, enum oar_type type, const struct oar_request *request, int64_t timeout,
                             void **result, size_t *result_len);
+/* Like oar_request_wait, but if the call completes, sets *index to the index of its completion. */
+oar_status oar_request_wait_indexed(const void *handle, enum oar_type type, const struct oar_request *request, int64_t timeout,
+                                    void **result, size_t *result_len, uint64_t *index);
 
 /* Submits a call. On failure, the call never completes, and the caller must release both references. */
 oar_status oar_request_submit(void *object, enum oar_type type, const struct oar_request *request,
@@ -316,20 +353,26 @@ oar_status oar_client_query_request(struct oar_request *r, const oar_query_optio
 
 /* Registers a call whose completion the queue will receive. The queue stays alive until then. */
 oar_status oar_queue_add_pending(oar_queue *queue, struct oar_call_object *call);
+/* Lets oar_queue_cancel find a registered call, until the call completes. */
+void oar_queue_allow_cancel(struct oar_call_object *call);
 void oar_queue_put(struct oar_queue_object *queue, struct oar_call_object *call);
 void oar_queue_remove_pending(struct oar_call_object *call);
 
+/* These two functions manage an eventfd for event loops. The first creates it if *fd is negative. The second does
+ * nothing for a negative fd; *is_readable remembers the descriptor's state. */
+oar_status oar_eventfd_open(int *fd);
+void oar_eventfd_set(int fd, bool *is_readable, bool readable);
+
+/* ---- Feeds (feed.c) ---- */
+
+struct oar_feed_object;
+
+/* Go offers a batch, once the previous one was taken. The feed takes ownership of `items`. */
+void oar_feed_put(struct oar_feed_object *f, oar_feed_item *items, size_t count, size_t bytes, uint64_t from, uint64_t chain);
+/* Go reports the error that follows the last batch. The feed takes ownership of `text`. */
+void oar_feed_end(struct oar_feed_object *f, oar_status status, char *text, uint64_t first);
+
 /* ---- State machines (machine.c, work.c) ---- */
-
-/* A growable buffer. Go reads these fields. */
-struct oar_bytes {
-    unsigned char *at;
-    size_t len;
-    size_t cap;
-};
-
-oar_status oar_bytes_append(struct oar_bytes *b, const void *piece, size_t piece_len);
-void oar_bytes_free(struct oar_bytes *b);
 
 struct oar_results {
     struct oar_bytes bytes;
@@ -364,6 +407,7 @@ struct oar_machine {
     oar_state_machine vtable;
     void *user_data;
     struct oar_results results; /* reused by every batch */
+    struct oar_bytes changed;   /* the topics that Go has not taken yet */
     struct oar_machine *next;   /* links the machines of a server's additional groups */
 };
 
@@ -373,6 +417,7 @@ oar_status oar_machine_new(const oar_state_machine *vtable, void *user_data, str
 /* Validates a declaration, which may be NULL. Go copies it before the public function returns. */
 oar_status oar_check_declaration(const oar_declaration *declaration);
 oar_status oar_check_former_names(const char *const *names, size_t count);
+oar_status oar_check_application(const char *name, const char *version);
 void oar_machine_free(struct oar_machine *m);
 void oar_machine_destroy(struct oar_machine *m);
 /* Sets *text to the error message of the callback named `what`, or to NULL for OAR_OK. It takes ownership of `message`,
@@ -385,7 +430,8 @@ oar_status oar_call_factory(oar_machine_factory factory, void *user_data, uint64
  * frees, or to NULL. `snapshot` points to the host's pointer, because that pointer may be any number and Go must not
  * hold it. */
 oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text);
-oar_status oar_machine_query(struct oar_machine *m, const void *query, size_t query_len, struct oar_buf *answer, char **text);
+oar_status oar_machine_query(struct oar_machine *m, const void *query, size_t query_len, struct oar_buf *answer,
+                             struct oar_bytes *awaited, char **text);
 oar_status oar_machine_prepare(struct oar_machine *m, void **snapshot, char **text);
 oar_status oar_machine_write(struct oar_machine *m, void **snapshot, uintptr_t go, char **text);
 void oar_machine_release(struct oar_machine *m, void **snapshot);
@@ -395,6 +441,7 @@ oar_status oar_machine_expire(struct oar_machine *m, uint64_t index, int64_t tim
 uint64_t oar_machine_hash(struct oar_machine *m);
 oar_status oar_machine_load(struct oar_machine *m, uint64_t *index, struct oar_records *records, char **text);
 oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t flags, const oar_record *records, size_t count, char **text);
+oar_status oar_machine_sync(struct oar_machine *m, uint64_t index, char **text);
 oar_status oar_machine_set_version(struct oar_machine *m, uint64_t active, char **text);
 oar_status oar_machine_migrate(struct oar_machine *m, uint64_t to, const oar_entry *entry, char **text);
 oar_status oar_machine_set_schema(struct oar_machine *m, const char *const *items, size_t count, uint32_t flags, char **text);
@@ -434,7 +481,10 @@ void oar_work_close(struct oar_work_queue *q);
 
 #define OAR_PULL_ALL                                                                                                   \
     (OAR_PULL_CONCURRENT_QUERIES | OAR_PULL_NO_SNAPSHOTS | OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED | OAR_PULL_DURABLE | \
-     OAR_PULL_RESULTS_REPEAT | OAR_PULL_ADMIT)
+     OAR_PULL_RESULTS_REPEAT | OAR_PULL_ADMIT | OAR_PULL_SYNC)
+
+/* Checks that each of the OAR_PULL_ flags has the others that it requires. */
+oar_status oar_check_pull_flags(uint32_t flags);
 
 /* ---- Memberships and plans (membership.c) ---- */
 
@@ -468,6 +518,9 @@ struct oar_part {
     void *user_data;
 };
 
+/* Validates and copies a network that only connects. */
+oar_status oar_dialer_new(const oar_network *network, void *user_data, struct oar_part **dialer);
+
 /* Each of these functions calls the callback of the same name, and sets *text as oar_machine_apply does.
  * oar_part_destroy also frees the part. */
 oar_status oar_part_open(struct oar_part *p, const char *directory, const char *name, uint32_t flags, uintptr_t *db, char **text);
@@ -496,6 +549,7 @@ struct oar_server_object {
     void (*log)(void *log_user_data, const oar_log_record *record);
     void *log_user_data;
     void (*log_destroy)(void *log_user_data);
+    struct oar_part *dialer; /* set until Go takes ownership of it */
     bool in_cluster; /* only its oar_cluster may start and stop the server */
 };
 

@@ -64,8 +64,9 @@ oar_status oar_debug_counts(oar_counts *counts) {
     now.queues = oar_handle_count(OAR_QUEUE);
     now.events = oar_handle_count(OAR_EVENTS);
     now.clusters = oar_handle_count(OAR_CLUSTER);
+    now.feeds = oar_handle_count(OAR_FEED);
     now.bytes = atomic_load(&oar_bytes_allocated);
-    return oar_struct_copy_out(counts, &now, sizeof now, "oar_counts", sizeof now);
+    return oar_struct_copy_out(counts, &now, sizeof now, "oar_counts", OAR_SIZE_BEFORE(oar_counts, feeds));
 }
 
 oar_status oar_shutdown(int64_t timeout) {

@@ -109,6 +109,17 @@ void oar_callback_message(char **text, char *message, oar_status status, const c
     *text = message;
 }
 
+/* Calls a callback that may add topics to the given lists, and evaluates to its status. Sets *text to its message. */
+#define CALL_WITH_TOPICS(name, changed, awaited, call)                                                                 \
+    ({                                                                                                                 \
+        struct oar_topic_target outer_ = oar_topics_collect((struct oar_topic_target){changed, awaited});              \
+        oar_callback_enter();                                                                                          \
+        oar_status status_ = (call);                                                                                   \
+        oar_callback_message(text, oar_callback_leave(), status_, name);                                               \
+        (void)oar_topics_collect(outer_);                                                                              \
+        status_;                                                                                                       \
+    })
+
 /* Empties `r` for a batch of `count` entries. */
 static oar_status begin_results(struct oar_results *r, size_t count, char **text) {
     if (count > r->cap) {
@@ -128,19 +139,15 @@ static oar_status begin_results(struct oar_results *r, size_t count, char **text
 oar_status oar_machine_apply(struct oar_machine *m, const oar_entry *entries, size_t count, char **text) {
     struct oar_results *r = &m->results;
     OAR_TRY(begin_results(r, count, text));
-    oar_callback_enter();
-    oar_status status = m->vtable.apply(m->user_data, entries, count, r);
-    oar_callback_message(text, oar_callback_leave(), status, "apply");
+    oar_status status = CALL_WITH_TOPICS("apply", &m->changed, NULL, m->vtable.apply(m->user_data, entries, count, r));
     /* the callback left its last result open */
     if (status == OAR_OK && r->bytes.len > r->current_start) (void)oar_results_end(r);
     return status;
 }
 
-oar_status oar_machine_query(struct oar_machine *m, const void *query, size_t query_len, struct oar_buf *answer, char **text) {
-    oar_callback_enter();
-    oar_status status = m->vtable.query(m->user_data, query, query_len, answer);
-    oar_callback_message(text, oar_callback_leave(), status, "query");
-    return status;
+oar_status oar_machine_query(struct oar_machine *m, const void *query, size_t query_len, struct oar_buf *answer,
+                             struct oar_bytes *awaited, char **text) {
+    return CALL_WITH_TOPICS("query", NULL, awaited, m->vtable.query(m->user_data, query, query_len, answer));
 }
 
 oar_status oar_machine_prepare(struct oar_machine *m, void **snapshot, char **text) {
@@ -186,10 +193,7 @@ int oar_machine_next_due(struct oar_machine *m, int64_t *time) {
 }
 
 oar_status oar_machine_expire(struct oar_machine *m, uint64_t index, int64_t time, char **text) {
-    oar_callback_enter();
-    oar_status status = m->vtable.expire(m->user_data, index, time);
-    oar_callback_message(text, oar_callback_leave(), status, "expire");
-    return status;
+    return CALL_WITH_TOPICS("expire", &m->changed, NULL, m->vtable.expire(m->user_data, index, time));
 }
 
 uint64_t oar_machine_hash(struct oar_machine *m) {
@@ -207,9 +211,13 @@ oar_status oar_machine_load(struct oar_machine *m, uint64_t *index, struct oar_r
 }
 
 oar_status oar_machine_commit(struct oar_machine *m, uint64_t index, uint32_t flags, const oar_record *records, size_t count, char **text) {
+    return CALL_WITH_TOPICS("commit", &m->changed, NULL, m->vtable.commit(m->user_data, index, flags, records, count));
+}
+
+oar_status oar_machine_sync(struct oar_machine *m, uint64_t index, char **text) {
     oar_callback_enter();
-    oar_status status = m->vtable.commit(m->user_data, index, flags, records, count);
-    oar_callback_message(text, oar_callback_leave(), status, "commit");
+    oar_status status = m->vtable.sync(m->user_data, index);
+    oar_callback_message(text, oar_callback_leave(), status, "sync");
     return status;
 }
 
@@ -225,10 +233,7 @@ oar_status oar_machine_set_version(struct oar_machine *m, uint64_t active, char 
 oar_status oar_machine_migrate(struct oar_machine *m, uint64_t to, const oar_entry *entry, char **text) {
     *text = NULL;
     if (m->vtable.migrate == NULL) return OAR_OK;
-    oar_callback_enter();
-    oar_status status = m->vtable.migrate(m->user_data, to, entry);
-    oar_callback_message(text, oar_callback_leave(), status, "migrate");
-    return status;
+    return CALL_WITH_TOPICS("migrate", &m->changed, NULL, m->vtable.migrate(m->user_data, to, entry));
 }
 
 oar_status oar_machine_set_schema(struct oar_machine *m, const char *const *items, size_t count, uint32_t flags, char **text) {
@@ -239,10 +244,7 @@ oar_status oar_machine_set_schema(struct oar_machine *m, const char *const *item
 }
 
 oar_status oar_machine_change_schema(struct oar_machine *m, const char *const *items, size_t count, char **text) {
-    oar_callback_enter();
-    oar_status status = m->vtable.change_schema(m->user_data, items, count);
-    oar_callback_message(text, oar_callback_leave(), status, "change_schema");
-    return status;
+    return CALL_WITH_TOPICS("change_schema", &m->changed, NULL, m->vtable.change_schema(m->user_data, items, count));
 }
 
 oar_status oar_machine_admit(struct oar_machine *m, const oar_entry *commands, size_t count, char **text) {

@@ -27,6 +27,9 @@ type host interface {
 	hash() (uint64, error)
 	load() (index uint64, records []statemachine.Record, err error)
 	commit(index uint64, records []statemachine.Record, all bool) error
+	sync(index uint64) error
+	// markedTopics returns the topics to which the methods that change the state add the host's marks.
+	markedTopics() *statemachine.Topics
 	setVersion(active uint64) error
 	migrate(to uint64, entry statemachine.Entry) error
 	setSchema(active statemachine.Schema) error
@@ -111,7 +114,7 @@ func callbackError(status C.oar_status, text string) error {
 	switch {
 	case status == C.OAR_ERR_CANCELLED:
 		return fmt.Errorf("%w: %s", errCancelled, text)
-	case status == C.OAR_ERR_ARGUMENT || C.oar_status_name(status) == C.oar_status_name(invalidStatus):
+	case status == C.OAR_ERR_ARGUMENT || status == C.OAR_ERR_NOT_YET || C.oar_status_name(status) == C.oar_status_name(invalidStatus):
 		return &misuseError{text}
 	}
 	return errors.New(text)

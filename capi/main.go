@@ -12,9 +12,12 @@
 //	signals.c, background.go               signal masks; long operations on library threads
 //	request.c, batch.c, submit.go          submitting proposals and queries
 //	call.c, queue.c, deliver.go            pending calls and the delivery of their results
+//	query.go, topics.c, topics.go          cancelling a server's queries; the topics of waiting queries
+//	feed.c, feed.go                        feeds
 //	admin.c, admin.go, membership.c        membership changes and leadership transfers
 //	server.c, server.go, status.go         opening, starting, inspecting and closing servers
 //	node.c, node.go                        creating, joining and leaving a cluster
+//	port.c, port.go, profile.*             sharing the application's port; names and tags of members
 //	group.c, group.go                      additional groups
 //	events.go, log.go                      events and log lines
 //	client.c, client.go, backup.*          clients, backups and restores

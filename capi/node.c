@@ -3,22 +3,28 @@
 
 #include "_cgo_export.h"
 
-enum { MEMBERS_MAX = 256, SETTINGS_MAX = 4096 };
+enum { MEMBERS_MAX = 256, PAIRS_MAX = 4096 };
 
 /* ---- Opening and starting ---- */
+
+/* Checks the settings or the tags of oar_node_options. */
+static oar_status check_pairs(const char *const *pairs, size_t count, const char *what) {
+    if (count > PAIRS_MAX || (pairs == NULL && count > 0))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.%s_count is %zu: either that exceeds the maximum of %d, or %ss is NULL",
+                          what, count, PAIRS_MAX, what);
+    for (size_t i = 0; i < count; i++)
+        if (pairs[i] == NULL || strchr(pairs[i], '=') == NULL)
+            return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.%ss[%zu] must have the form key=value", what, i);
+    return OAR_OK;
+}
 
 static oar_status check_node_options(const oar_node_options *n) {
     if (n->flags & ~(OAR_NODE_INSECURE | OAR_NODE_DEFAULT_GROUP_ONLY))
         return oar_failed(OAR_ERR_FLAGS, "oar_node_options.flags (%#x) contains an unknown flag", n->flags);
     if (n->id == 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.id is required");
     if (n->data_dir == NULL || *n->data_dir == 0) return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.data_dir is required");
-    if (n->setting_count > SETTINGS_MAX || (n->settings == NULL && n->setting_count > 0))
-        return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.setting_count is %zu: either that exceeds the maximum of %d, or settings is NULL",
-                          n->setting_count, SETTINGS_MAX);
-    for (size_t i = 0; i < n->setting_count; i++)
-        if (n->settings[i] == NULL || strchr(n->settings[i], '=') == NULL)
-            return oar_failed(OAR_ERR_ARGUMENT, "oar_node_options.settings[%zu] must have the form key=value", i);
-    return OAR_OK;
+    OAR_TRY(check_pairs(n->settings, n->setting_count, "setting"));
+    return check_pairs(n->tags, n->tag_count, "tag");
 }
 
 oar_status oar_server_open_node(const oar_node_options *node, const oar_server_options *options, oar_server **server) {
@@ -28,7 +34,7 @@ oar_status oar_server_open_node(const oar_node_options *node, const oar_server_o
     oar_node_options n;
     oar_server_options o;
     struct oar_server_object *s;
-    OAR_TRY(oar_struct_copy_in(&n, sizeof n, node, "oar_node_options", sizeof n));
+    OAR_TRY(oar_struct_copy_in(&n, sizeof n, node, "oar_node_options", OAR_SIZE_BEFORE(oar_node_options, name)));
     OAR_TRY(check_node_options(&n));
     OAR_TRY(oar_server_copy_options(&o, options));
     oar_status status = oar_server_object_new(&o, &s);

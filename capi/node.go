@@ -70,11 +70,22 @@ func oargo_server_open_node(
 		key, value, _ := strings.Cut(C.GoString(setting), "=")
 		member.Settings[key] = value
 	}
+	if member.Name = C.GoString(n.name); n.tags != nil {
+		member.Tags = make(map[string]string)
+	}
+	for _, tag := range stringsFromC(n.tags, n.tag_count) {
+		key, value, _ := strings.Cut(tag, "=")
+		if _, repeated := member.Tags[key]; repeated {
+			return fail(fmt.Errorf("oar_node_options.tags has the key %q twice", key), C.OAR_ERR_ARGUMENT)
+		}
+		member.Tags[key] = value
+	}
 	s, err := openServer(object, o, member)
 	if err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
 	s.startNode, s.closeTimeout = launch.Start, config.Default().Timing.CloseTimeout
+	s.usePort(o)
 	registerOpen(s)
 	*out = s.newHandle()
 	return C.OAR_OK
@@ -200,6 +211,8 @@ var cAdvice = strings.NewReplacer(
 	"Options.ReplaceDisk", "OAR_JOIN_REPLACE_DISK",
 	"Options.Cluster", "oar_node_options.cluster",
 	"Options.Settings", "oar_node_options.settings",
+	"Options.Name", "oar_node_options.name",
+	"Options.Tags", "oar_node_options.tags",
 	"Open in Go", "oar_server_open",
 )
 

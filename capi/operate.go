@@ -26,8 +26,8 @@ func runOperation(
 		defer stop()
 		ctx, cancel := context.WithCancelCause(limited)
 		defer cancel(nil)
-		defer context.AfterFunc(b.groupChecks.ctx, func() { cancel(server.ErrClosed) })()
-		if b.groupChecks.ctx.Err() != nil {
+		defer context.AfterFunc(b.tasks.ctx, func() { cancel(server.ErrClosed) })()
+		if b.tasks.ctx.Err() != nil {
 			return fail(server.ErrClosed, C.OAR_ERR_CLOSED)
 		}
 		if err := requireSingleGroup(ctx, b.client); err != nil {

@@ -18,6 +18,16 @@ static oar_status copy_network(struct oar_part *p, const oar_network *network) {
     return n->connect != NULL ? OAR_OK : oar_failed(OAR_ERR_ARGUMENT, "oar_network.connect is NULL");
 }
 
+oar_status oar_dialer_new(const oar_network *network, void *user_data, struct oar_part **dialer) {
+    struct oar_part part = {.user_data = user_data};
+    OAR_TRY(copy_network(&part, network));
+    if (part.network.listen != NULL)
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_server_options.dialer must not have `listen`: use OAR_SERVER_SHARED_PORT or oar_config_use_network");
+    if ((*dialer = oar_alloc(sizeof part)) == NULL) return OAR_ERR_NO_MEMORY;
+    **dialer = part;
+    return OAR_OK;
+}
+
 static oar_status attach_part(oar_config *config, const struct oar_part *part) {
     uintptr_t conf = (uintptr_t)oar_handle_enter(config, OAR_CONFIG);
     if (conf == 0) return OAR_ERR_HANDLE;

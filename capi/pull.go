@@ -22,6 +22,7 @@ type pullHost struct {
 	group       C.uint64_t
 	entries     *entryBuffer
 	noSnapshots bool // the state machine does not support snapshots
+	topics      statemachine.Topics
 
 	firstItem  sync.Once
 	awaitFirst func() error // waits for the first item, if that is a capture for which prepare has not waited
@@ -31,7 +32,7 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 	features := machineFeatures{
 		snapshots: flags&C.OAR_PULL_NO_SNAPSHOTS == 0, scheduled: flags&C.OAR_PULL_SCHEDULED != 0, hashed: flags&C.OAR_PULL_STATE_HASH != 0,
 		concurrent: flags&C.OAR_PULL_CONCURRENT_QUERIES != 0, durable: flags&C.OAR_PULL_DURABLE != 0,
-		resultsRepeat: flags&C.OAR_PULL_RESULTS_REPEAT != 0, admits: flags&C.OAR_PULL_ADMIT != 0,
+		resultsRepeat: flags&C.OAR_PULL_RESULTS_REPEAT != 0, admits: flags&C.OAR_PULL_ADMIT != 0, syncs: flags&C.OAR_PULL_SYNC != 0,
 	}
 	return &pullHost{queue: q, group: group, entries: entries, noSnapshots: !features.snapshots}, features
 }
@@ -39,17 +40,26 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 // pendingWork is a work item whose completion a goroutine is waiting for.
 type pendingWork struct {
 	copyOutput func(data []byte) // copies the item's output, which is in C memory
-	done       chan error        // capacity 1
+	query      bool              // the item's topics are awaited, not changed
+	changed    *statemachine.Topics
+	done       chan error // capacity 1
 }
 
 //export oargo_work_done
-func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.size_t) (status C.oar_status) {
+func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.size_t, topics *C.struct_oar_bytes) (status C.oar_status) {
 	defer recoverAsStatus(&status)
 	w := cgo.Handle(h).Value().(*pendingWork)
 	answer := unsafe.Slice((*byte)(data), int(n))
+	if with == C.OAR_ERR_NOT_YET && w.query && topics != nil {
+		w.done <- notYet(topics)
+		return C.OAR_OK
+	}
 	if with != C.OAR_OK {
 		w.done <- callbackError(with, string(answer))
 		return C.OAR_OK
+	}
+	if !w.query && topics != nil {
+		takeChanged(topics, w.changed)
 	}
 	if w.copyOutput != nil {
 		w.copyOutput(answer)
@@ -63,7 +73,7 @@ func (p *pullHost) submitAndWait(item *C.struct_oar_work_item, copyOutput func(d
 	if p.firstItem.Do(func() {}); p.awaitFirst != nil {
 		_ = p.awaitFirst() // The snapshot's WriteTo returns this error.
 	}
-	w := &pendingWork{copyOutput: copyOutput, done: make(chan error, 1)}
+	w := &pendingWork{copyOutput: copyOutput, query: item.work.kind == C.OAR_WORK_QUERY, changed: &p.topics, done: make(chan error, 1)}
 	h := cgo.NewHandle(w)
 	defer h.Delete()
 	item._go = C.uintptr_t(h)
@@ -228,6 +238,15 @@ func (p *pullHost) commit(index uint64, records []statemachine.Record, all bool)
 	_, err := p.submitAndWait(item, nil)
 	return err
 }
+
+func (p *pullHost) sync(index uint64) error {
+	item := p.newItem(C.OAR_WORK_SYNC)
+	item.work.index = C.uint64_t(index)
+	_, err := p.submitAndWait(item, nil)
+	return err
+}
+
+func (p *pullHost) markedTopics() *statemachine.Topics { return &p.topics }
 
 func (p *pullHost) setVersion(active uint64) error {
 	item := p.newItem(C.OAR_WORK_SET_VERSION)

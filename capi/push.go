@@ -18,6 +18,7 @@ import (
 type pushHost struct {
 	m       *C.struct_oar_machine
 	entries *entryBuffer
+	topics  statemachine.Topics
 }
 
 func newPushHost(m *C.struct_oar_machine, entries *entryBuffer) (host, machineFeatures) {
@@ -25,7 +26,7 @@ func newPushHost(m *C.struct_oar_machine, entries *entryBuffer) (host, machineFe
 	return &pushHost{m: m, entries: entries}, machineFeatures{
 		snapshots: v.snapshot_write != nil, scheduled: v.next_due != nil, hashed: v.state_hash != nil, durable: v.load != nil,
 		concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
-		admits: v.admit != nil,
+		admits: v.admit != nil, syncs: v.sync != nil,
 	}
 }
 
@@ -39,6 +40,7 @@ func takeCallbackError(status C.oar_status, text *C.char) error {
 }
 
 func (p *pushHost) apply(entries []statemachine.Entry, results [][]byte) error {
+	defer takeChanged(&p.m.changed, &p.topics)
 	at, _ := p.entries.fill(entries)
 	var text *C.char
 	if err := takeCallbackError(C.oar_machine_apply(p.m, at, C.size_t(len(entries)), &text), text); err != nil {
@@ -59,14 +61,25 @@ func (p *pushHost) takeResults(results [][]byte) {
 }
 
 func (p *pushHost) query(query []byte) ([]byte, error) {
-	var text *C.char
-	var answer C.struct_oar_buf
-	defer C.oar_bytes_free(&answer.bytes)
-	status := C.oar_machine_query(p.m, unsafe.Pointer(unsafe.SliceData(query)), C.size_t(len(query)), &answer, &text)
-	if err := takeCallbackError(status, text); err != nil {
+	var out struct {
+		answer  C.struct_oar_buf
+		awaited C.struct_oar_bytes
+		text    *C.char
+	}
+	defer func() {
+		if C.oar_bytes_free(&out.answer.bytes); out.awaited.at != nil {
+			C.oar_bytes_free(&out.awaited)
+		}
+	}()
+	status := C.oar_machine_query(p.m, unsafe.Pointer(unsafe.SliceData(query)), C.size_t(len(query)), &out.answer, &out.awaited, &out.text)
+	if status == C.OAR_ERR_NOT_YET {
+		C.free(unsafe.Pointer(out.text))
+		return nil, notYet(&out.awaited)
+	}
+	if err := takeCallbackError(status, out.text); err != nil {
 		return nil, err
 	}
-	return append([]byte(nil), unsafe.Slice((*byte)(answer.bytes.at), int(answer.bytes.len))...), nil
+	return append([]byte(nil), unsafe.Slice((*byte)(out.answer.bytes.at), int(out.answer.bytes.len))...), nil
 }
 
 func (p *pushHost) prepare() (statemachine.Snapshot, error) {
@@ -132,6 +145,7 @@ func (p *pushHost) nextDue() (int64, bool, error) {
 }
 
 func (p *pushHost) expire(index uint64, nanos int64) error {
+	defer takeChanged(&p.m.changed, &p.topics)
 	var text *C.char
 	err := takeCallbackError(C.oar_machine_expire(p.m, C.uint64_t(index), C.int64_t(nanos), &text), text)
 	if err != nil {
@@ -154,11 +168,19 @@ func (p *pushHost) load() (uint64, []statemachine.Record, error) {
 }
 
 func (p *pushHost) commit(index uint64, records []statemachine.Record, all bool) error {
+	defer takeChanged(&p.m.changed, &p.topics)
 	at := recordsToC(records)
 	defer C.free(unsafe.Pointer(at))
 	var text *C.char
 	return takeCallbackError(C.oar_machine_commit(p.m, C.uint64_t(index), commitFlags(all), at, C.size_t(len(records)), &text), text)
 }
+
+func (p *pushHost) sync(index uint64) error {
+	var text *C.char
+	return takeCallbackError(C.oar_machine_sync(p.m, C.uint64_t(index), &text), text)
+}
+
+func (p *pushHost) markedTopics() *statemachine.Topics { return &p.topics }
 
 func (p *pushHost) setVersion(active uint64) error {
 	var text *C.char
@@ -166,6 +188,7 @@ func (p *pushHost) setVersion(active uint64) error {
 }
 
 func (p *pushHost) migrate(to uint64, entry statemachine.Entry) error {
+	defer takeChanged(&p.m.changed, &p.topics)
 	at, _ := p.entries.fill([]statemachine.Entry{entry})
 	var text *C.char
 	return takeCallbackError(C.oar_machine_migrate(p.m, C.uint64_t(to), at, &text), text)
@@ -179,6 +202,7 @@ func (p *pushHost) setSchema(active statemachine.Schema) error {
 }
 
 func (p *pushHost) changeSchema(next []string) error {
+	defer takeChanged(&p.m.changed, &p.topics)
 	return withSchemaInC(next, func(items **C.char, count C.size_t) error {
 		var text *C.char
 		return takeCallbackError(C.oar_machine_change_schema(p.m, items, count, &text), text)

@@ -11,6 +11,10 @@ struct oar_queue_object {
     struct oar_call_object *first, *last; /* completed calls, oldest first */
     struct oar_call_object *taken;        /* the calls that the last oar_queue_next returned */
     size_t pending;                      /* the number of pending calls */
+    /* The pending reads by their tags: a hash table with 2^bucket_bits chains. */
+    struct oar_call_object **buckets;
+    unsigned bucket_bits;
+    size_t reads;
     unsigned waiting;
     int fd;     /* for event loops; -1 until oar_queue_fd is called */
     bool fd_readable; /* fd is readable */
@@ -21,14 +25,84 @@ struct oar_queue_object {
 /* Reports whether oar_queue_next would return at once. */
 static bool is_readable(const struct oar_queue_object *q) { return q->first != NULL || (q->closed && q->pending == 0); }
 
-/* Keeps fd readable exactly while oar_queue_next would return at once. The caller holds the mutex. The counter of the
- * eventfd is always 0 or 1, so reading and writing it can neither block nor fail. */
-static void update_fd(struct oar_queue_object *q) {
+oar_status oar_eventfd_open(int *fd) {
+    if (*fd >= 0 || (*fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) >= 0) return OAR_OK;
+    return oar_failed_with(&(struct oar_failure){.status = OAR_ERR_IO, .cause = OAR_ERR_IO, .system_error = errno});
+}
+
+/* The counter of the eventfd is always 0 or 1, so reading and writing it can neither block nor fail. */
+void oar_eventfd_set(int fd, bool *is_readable, bool readable) {
     eventfd_t one;
-    bool readable = is_readable(q);
-    if (q->fd < 0 || q->fd_readable == readable) return;
-    (void)(readable ? eventfd_write(q->fd, 1) : eventfd_read(q->fd, &one));
-    q->fd_readable = readable;
+    if (fd < 0 || *is_readable == readable) return;
+    (void)(readable ? eventfd_write(fd, 1) : eventfd_read(fd, &one));
+    *is_readable = readable;
+}
+
+/* Keeps fd readable exactly while oar_queue_next would return at once. The caller holds the mutex. */
+static void update_fd(struct oar_queue_object *q) { oar_eventfd_set(q->fd, &q->fd_readable, is_readable(q)); }
+
+/* ---- The table of pending reads. The caller of these functions holds the mutex. ---- */
+
+enum { BUCKET_BITS_MIN = 4 };
+
+static struct oar_call_object **bucket_of(const struct oar_queue_object *q, uint64_t tag) {
+    return &q->buckets[tag * 0x9e3779b97f4a7c15u >> (64 - q->bucket_bits)]; /* tags are often counters or addresses */
+}
+
+static void link_read(struct oar_queue_object *q, struct oar_call_object *call) {
+    struct oar_call_object **bucket = bucket_of(q, call->tag);
+    if ((call->same_bucket = *bucket) != NULL) call->same_bucket->same_bucket_link = &call->same_bucket;
+    call->same_bucket_link = bucket;
+    *bucket = call;
+}
+
+static void unlink_read(struct oar_queue_object *q, struct oar_call_object *call) {
+    if (call->same_bucket_link == NULL) return;
+    if ((*call->same_bucket_link = call->same_bucket) != NULL) call->same_bucket->same_bucket_link = call->same_bucket_link;
+    call->same_bucket_link = NULL;
+    q->reads--;
+}
+
+/* Doubles the table. Without memory for that, the table still works, with longer chains. */
+static void grow_table(struct oar_queue_object *q) {
+    size_t count = (size_t)1 << q->bucket_bits;
+    struct oar_call_object **old = q->buckets, **larger = calloc(2 * count, sizeof *larger);
+    if (larger == NULL) return;
+    q->buckets = larger;
+    q->bucket_bits++;
+    for (size_t i = 0; i < count; i++)
+        for (struct oar_call_object *call = old[i], *next; call != NULL; call = next) {
+            next = call->same_bucket;
+            link_read(q, call);
+        }
+    free(old);
+}
+
+/* Moves a pending read from the table to the front of a list, and takes a reference to it. */
+static void take_read(struct oar_queue_object *q, struct oar_call_object *call, struct oar_call_object **list) {
+    unlink_read(q, call);
+    atomic_fetch_add(&call->refs, 1);
+    call->same_bucket = *list;
+    *list = call;
+}
+
+/* ---- Queues ---- */
+
+/* Cancels the calls that take_read has listed. The caller must not hold the mutex, because the calls complete. */
+static void cancel_reads(struct oar_call_object *list) {
+    while (list != NULL) {
+        struct oar_call_object *next = list->same_bucket;
+        oar_call_abandon(list, OAR_ERR_CANCELLED);
+        oar_call_unref(list);
+        list = next;
+    }
+}
+
+static void destroy_queue(struct oar_queue_object *q) {
+    (void)pthread_cond_destroy(&q->changed);
+    (void)pthread_mutex_destroy(&q->mutex);
+    free(q->buckets);
+    oar_release(q, sizeof *q);
 }
 
 oar_status oar_queue_new(oar_queue **handle) {
@@ -40,10 +114,12 @@ oar_status oar_queue_new(oar_queue **handle) {
     q->fd = -1;
     (void)pthread_mutex_init(&q->mutex, NULL);
     oar_cond_init(&q->changed);
-    void *h = oar_handle_new(OAR_QUEUE, q);
+    q->bucket_bits = BUCKET_BITS_MIN;
+    q->buckets = calloc((size_t)1 << q->bucket_bits, sizeof *q->buckets);
+    void *h = q->buckets == NULL ? NULL : oar_handle_new(OAR_QUEUE, q);
     if (h == NULL) {
-        oar_release(q, sizeof *q);
-        return OAR_ERR_NO_MEMORY;
+        destroy_queue(q);
+        return oar_failed(OAR_ERR_NO_MEMORY, NULL);
     }
     *handle = h;
     return OAR_OK;
@@ -55,22 +131,13 @@ oar_status oar_queue_fd(oar_queue *handle, int *fd) {
     *fd = -1;
     struct oar_queue_object *q = oar_handle_enter(handle, OAR_QUEUE);
     if (q == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_OK;
     pthread_mutex_lock(&q->mutex);
-    if (q->fd < 0 && (q->fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK)) < 0) {
-        status = oar_failed_with(&(struct oar_failure){.status = OAR_ERR_IO, .cause = OAR_ERR_IO, .system_error = errno});
-    }
+    oar_status status = oar_eventfd_open(&q->fd);
     update_fd(q);
     *fd = q->fd;
     pthread_mutex_unlock(&q->mutex);
     oar_handle_leave(handle);
     return status;
-}
-
-static void destroy_queue(struct oar_queue_object *q) {
-    (void)pthread_cond_destroy(&q->changed);
-    (void)pthread_mutex_destroy(&q->mutex);
-    oar_release(q, sizeof *q);
 }
 
 static void release_calls(struct oar_call_object *list) {
@@ -93,6 +160,31 @@ oar_status oar_queue_add_pending(oar_queue *handle, struct oar_call_object *call
     return closed ? oar_failed(OAR_ERR_CLOSED, "the queue is closed") : OAR_OK;
 }
 
+void oar_queue_allow_cancel(struct oar_call_object *call) {
+    struct oar_queue_object *q = call->queue;
+    pthread_mutex_lock(&q->mutex);
+    if (++q->reads > (size_t)1 << q->bucket_bits) grow_table(q);
+    link_read(q, call);
+    if (q->freed) atomic_store(&call->abandoned_with, OAR_ERR_CANCELLED); /* oar_queue_free has missed this call */
+    pthread_mutex_unlock(&q->mutex);
+}
+
+oar_status oar_queue_cancel(oar_queue *handle, uint64_t tag) {
+    OAR_ENTER();
+    struct oar_queue_object *q = oar_handle_enter(handle, OAR_QUEUE);
+    if (q == NULL) return OAR_ERR_HANDLE;
+    struct oar_call_object *found = NULL;
+    pthread_mutex_lock(&q->mutex);
+    for (struct oar_call_object *call = *bucket_of(q, tag), *next; call != NULL; call = next) {
+        next = call->same_bucket;
+        if (call->tag == tag) take_read(q, call, &found);
+    }
+    pthread_mutex_unlock(&q->mutex);
+    oar_handle_leave(handle);
+    cancel_reads(found);
+    return OAR_OK;
+}
+
 /* Decrements the number of pending calls. Returns true if the caller must now destroy the queue. */
 static bool drop_pending(struct oar_queue_object *q) {
     q->pending--;
@@ -102,6 +194,7 @@ static bool drop_pending(struct oar_queue_object *q) {
 void oar_queue_remove_pending(struct oar_call_object *call) {
     struct oar_queue_object *q = call->queue;
     pthread_mutex_lock(&q->mutex);
+    unlink_read(q, call);
     bool last = drop_pending(q);
     if (q->closed) pthread_cond_broadcast(&q->changed);
     update_fd(q);
@@ -111,6 +204,7 @@ void oar_queue_remove_pending(struct oar_call_object *call) {
 
 void oar_queue_put(struct oar_queue_object *q, struct oar_call_object *call) {
     pthread_mutex_lock(&q->mutex);
+    unlink_read(q, call);
     bool last = drop_pending(q), freed = q->freed, wake = q->waiting > 0;
     if (!freed) {
         call->next = NULL;
@@ -137,6 +231,7 @@ static void copy_completions(struct oar_queue_object *q, unsigned char *at, size
         if (c.text == NULL) c.text = c.status == OAR_OK ? "" : oar_status_text(c.status);
         if (c.leader_address == NULL) c.leader_address = "";
         c.struct_size = (uint32_t)size;
+        c.tag = call->tag;
         memset(at, 0, size);
         memcpy(at, &c, size < sizeof c ? size : sizeof c);
     }
@@ -208,8 +303,12 @@ oar_status oar_queue_free(oar_queue *handle) {
     q->fd = -1;
     struct oar_call_object *taken = q->taken, *completed = q->first;
     q->taken = q->first = NULL;
+    struct oar_call_object *reads = NULL; /* they could wait for ever, and nobody would receive their results */
+    for (size_t i = 0; i < (size_t)1 << q->bucket_bits; i++)
+        while (q->buckets[i] != NULL) take_read(q, q->buckets[i], &reads);
     bool last = drop_pending(q);
     pthread_mutex_unlock(&q->mutex);
+    cancel_reads(reads);
     release_calls(taken);
     release_calls(completed);
     if (last) destroy_queue(q);

@@ -83,9 +83,11 @@ oar_status oar_request_submit(void *object, enum oar_type type, const struct oar
     call->request = *request;
     call->request.body = call->body;
     call->changes_state = changes_state(request->op);
+    call->owner_type = type;
+    call->owner = type == OAR_CLIENT ? ((struct oar_client_object *)object)->go : ((struct oar_server_object *)object)->go;
+    if (call->mode == OAR_QUEUED && request->op == OAR_OP_QUERY) oar_queue_allow_cancel(call);
     if (type == OAR_CLIENT) {
         struct oar_client_object *c = object;
-        call->client = c->go;
         if (!waits) OAR_TRY(count_waiting_bytes(c, call));
         enqueue_call(&c->inbox, type, c->go, call);
         return OAR_OK;
@@ -112,7 +114,14 @@ static struct oar_call_object *new_call(const struct oar_request *request, enum 
 
 oar_status oar_request_wait(const void *handle, enum oar_type type, const struct oar_request *request, int64_t timeout,
                             void **result, size_t *result_len) {
+    uint64_t index = 0;
+    return oar_request_wait_indexed(handle, type, request, timeout, result, result_len, &index);
+}
+
+oar_status oar_request_wait_indexed(const void *handle, enum oar_type type, const struct oar_request *request, int64_t timeout,
+                                    void **result, size_t *result_len, uint64_t *index) {
     OAR_TRY(oar_clear_result(result, result_len));
+    if (index == NULL) return oar_failed(OAR_ERR_ARGUMENT, "index is NULL");
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());
     struct oar_request waited = *request;
@@ -128,7 +137,7 @@ oar_status oar_request_wait(const void *handle, enum oar_type type, const struct
     if (call != NULL && (status = oar_request_submit(object, type, &waited, call, true)) != OAR_OK) {
         discard_call(call);
     } else if (call != NULL) {
-        status = oar_call_finish(call, timeout, result, result_len);
+        status = oar_call_finish(call, timeout, result, result_len, index);
     }
     oar_handle_leave(handle);
     return status;
@@ -159,7 +168,7 @@ oar_status oar_request_queued(const void *handle, enum oar_type type, const stru
     oar_status status;
     struct oar_call_object *call = new_call(request, OAR_QUEUED, &status);
     if (call != NULL) {
-        call->completion.tag = tag;
+        call->tag = tag;
         if ((status = oar_queue_add_pending(queue, call)) == OAR_OK && (status = oar_request_submit(object, type, request, call, false)) != OAR_OK)
             oar_queue_remove_pending(call);
         oar_call_unref(call);
@@ -279,6 +288,15 @@ oar_status oar_propose(oar_server *server, const oar_propose_options *options, c
     return oar_request_wait(server, OAR_SERVER, &r, timeout, result, result_len);
 }
 
+oar_status oar_propose_indexed(oar_server *server, const oar_propose_options *options, const void *command,
+                               size_t command_len, int64_t timeout, void **result, size_t *result_len, uint64_t *index) {
+    struct oar_request r;
+    OAR_ENTER();
+    if (index != NULL) *index = 0;
+    OAR_TRY(propose_request(&r, options, command, command_len));
+    return oar_request_wait_indexed(server, OAR_SERVER, &r, timeout, result, result_len, index);
+}
+
 oar_status oar_propose_async(oar_server *server, const oar_propose_options *options, const void *command,
                              size_t command_len, oar_completion_callback callback, void *user_data) {
     struct oar_request r;
@@ -388,6 +406,15 @@ oar_status oar_client_propose(oar_client *client, const oar_propose_options *opt
     OAR_ENTER();
     OAR_TRY(oar_client_propose_request(&r, options, command, command_len));
     return oar_request_wait(client, OAR_CLIENT, &r, timeout, result, result_len);
+}
+
+oar_status oar_client_propose_indexed(oar_client *client, const oar_propose_options *options, const void *command,
+                                      size_t command_len, int64_t timeout, void **result, size_t *result_len, uint64_t *index) {
+    struct oar_request r;
+    OAR_ENTER();
+    if (index != NULL) *index = 0;
+    OAR_TRY(oar_client_propose_request(&r, options, command, command_len));
+    return oar_request_wait_indexed(client, OAR_CLIENT, &r, timeout, result, result_len, index);
 }
 
 oar_status oar_client_propose_async(oar_client *client, const oar_propose_options *options, const void *command,

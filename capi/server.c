@@ -45,6 +45,8 @@ static oar_status check_machine(const oar_state_machine *m) {
         return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set both next_due and expire, or neither");
     if ((m->load == NULL) != (m->commit == NULL))
         return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: set both load and commit, or neither");
+    if (m->sync != NULL && (m->load == NULL || m->restore == NULL))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_state_machine: sync requires load, commit, snapshot_write and restore");
     return check_declared_callbacks(m);
 }
 
@@ -66,6 +68,7 @@ oar_status oar_machine_new(const oar_state_machine *vtable, void *user_data, str
 void oar_machine_free(struct oar_machine *m) {
     if (m == NULL) return;
     oar_bytes_free(&m->results.bytes);
+    oar_bytes_free(&m->changed);
     free(m->results.lengths);
     oar_release(m, sizeof *m);
 }
@@ -79,6 +82,7 @@ void oar_machine_destroy(struct oar_machine *m) {
 void oar_server_object_free(struct oar_server_object *s) {
     oar_machine_free(s->machine);
     oar_work_queue_free(s->work);
+    oar_release(s->dialer, sizeof *s->dialer);
     oar_release(s, sizeof *s);
 }
 
@@ -89,12 +93,17 @@ oar_status oar_check_former_names(const char *const *names, size_t count) {
     return OAR_OK;
 }
 
+oar_status oar_check_application(const char *name, const char *version) {
+    if (version == NULL || *version == 0 || (name != NULL && *name != 0)) return OAR_OK;
+    return oar_failed(OAR_ERR_ARGUMENT, "application_version is set without application: set the name too");
+}
+
 static oar_status check_options(const oar_server_options *o) {
-    if (o->flags & ~OAR_SERVER_PULL || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
+    if (o->flags & ~(OAR_SERVER_PULL | OAR_SERVER_SHARED_PORT) || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "oar_server_options: unknown bit in flags (%#x) or pull_flags (%#x), or reserved is not 0", o->flags, o->pull_flags);
-    if (o->application_version != NULL && *o->application_version != 0 && (o->application == NULL || *o->application == 0))
-        return oar_failed(OAR_ERR_ARGUMENT, "application_version is set without application: set the name too");
+    OAR_TRY(oar_check_application(o->application, o->application_version));
     OAR_TRY(oar_check_former_names(o->former_names, o->former_name_count));
+    OAR_TRY(oar_check_pull_flags(o->pull_flags));
     if (o->flags & OAR_SERVER_PULL)
         return o->machine == NULL ? oar_check_declaration(o->pull_declaration) : oar_failed(OAR_ERR_ARGUMENT, "machine must be NULL with OAR_SERVER_PULL");
     if (o->machine == NULL) return oar_failed(OAR_ERR_ARGUMENT, "oar_server_options.machine is required unless OAR_SERVER_PULL is set");
@@ -114,6 +123,7 @@ oar_status oar_server_object_new(const oar_server_options *o, struct oar_server_
     s->log = o->log;
     s->log_user_data = o->log_user_data;
     s->log_destroy = o->log_destroy;
+    if (o->dialer != NULL) OAR_TRY(oar_dialer_new(o->dialer, o->dialer_user_data, &s->dialer));
     if (o->flags & OAR_SERVER_PULL) {
         s->work = oar_work_queue_new();
         return s->work == NULL ? OAR_ERR_NO_MEMORY : OAR_OK;

@@ -41,13 +41,15 @@ type serverBinding struct {
 	entries       *entryBuffer       // of the default group
 	resultCheck   *apply.ResultCheck // nil in an oar_cluster
 	parts         hostParts
+	port          *sharedPort              // nil without OAR_SERVER_SHARED_PORT
 	log           *logForwarder            // nil without a log callback
 	addresses     map[raft.ServerID]string // the client addresses; nil if they equal the peer addresses
 
-	inboxMu     sync.Mutex          // held by the goroutine that drains the inbox
-	batch       []server.Submission // proposals from the inbox that have not been submitted yet
-	results     *deliverer
-	groupChecks *taskGroup // membership changes that are waiting for requireSingleGroup
+	inboxMu sync.Mutex          // held by the goroutine that drains the inbox
+	batch   []server.Submission // proposals from the inbox that have not been submitted yet
+	results *deliverer
+	queries pendingQueries
+	tasks   *taskGroup // feeds, and membership changes that are waiting for requireSingleGroup
 
 	node       atomic.Pointer[node.Node] // nil until the server has started
 	closing    context.Context           // cancelled when the first close begins
@@ -71,9 +73,10 @@ func newServerBinding(
 	object *C.struct_oar_server_object, pullFlags C.uint32_t, check *apply.ResultCheck, metadata machineMetadata,
 ) *serverBinding {
 	s := &serverBinding{
-		object: object, metadata: metadata, entries: new(entryBuffer), resultCheck: check, groupChecks: newTaskGroup(),
+		object: object, metadata: metadata, entries: new(entryBuffer), resultCheck: check, tasks: newTaskGroup(),
 		events: make(map[*eventQueue]struct{}), results: newDeliverer(&object.inbox, C.OAR_SERVER),
 	}
+	s.queries.byCall = make(map[*C.struct_oar_call_object]*pendingQuery)
 	s.closing, s.beginClose = context.WithCancel(context.Background())
 	var h host
 	var features machineFeatures
@@ -126,6 +129,7 @@ func oargo_server_open(
 	}
 	s.startNode, s.parts = launch.StartFromBase, configOf(conf).retainParts()
 	s.useConfig(c)
+	s.usePort(o)
 	registerOpen(s)
 	*out = s.newHandle()
 	return C.OAR_OK
@@ -220,6 +224,7 @@ func (s *serverBinding) nodeOptions() node.Options {
 // prepare receives the final configuration just before the node starts.
 func (s *serverBinding) prepare(c *config.Config, o *node.Options) {
 	s.useConfig(c)
+	s.port.configure(c)
 	s.repairEnabled = c.Log.Repair
 	if !c.Log.Repair || s.reset == nil {
 		return
@@ -258,9 +263,10 @@ func (s *serverBinding) close() error {
 			return closeErr
 		}
 	}
+	s.port.close()
 	s.forwarders.Wait()
 	s.closeResultChecks()
-	if !s.groupChecks.stop(expired) || !s.results.stop(expired) {
+	if !s.tasks.stop(expired) || !s.results.stop(expired) {
 		return fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck)
 	}
 	s.closeEventQueues()

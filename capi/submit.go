@@ -197,6 +197,12 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 		done.Complete(nil, err)
 		return
 	}
+	if r.op == C.OAR_OP_QUERY {
+		submitted = true
+		s.submitProposals()
+		s.submitQuery(n.Server(), call)
+		return
+	}
 	body := unsafe.Slice((*byte)(r.body), int(r.body_len))
 	if r.timeout > 0 {
 		// C frees the body when the call times out, but the server may still be using it then.
@@ -225,7 +231,7 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 // timeout frees the call's C memory.
 func (s *serverBinding) changeIfSingleGroup(n *node.Node, r C.struct_oar_request, body []byte, done server.Completion) {
 	r.body = nil
-	started := s.groupChecks.start(func(ctx context.Context) {
+	started := s.tasks.start(func(ctx context.Context) {
 		if err := requireSingleGroup(ctx, n.Client()); err != nil {
 			done.Complete(nil, err)
 			return
@@ -255,15 +261,9 @@ func toProposal(r *C.struct_oar_request, body []byte) (p server.Proposal, ok boo
 }
 
 func submitOther(s *server.Server, r *C.struct_oar_request, body []byte, done server.Completion) {
-	group := raft.GroupID(r.group)
-	switch {
-	case r.op == C.OAR_OP_QUERY && r.consistency == C.OAR_LINEARIZABLE:
-		s.SubmitQuery(group, body, done)
-	case r.op == C.OAR_OP_QUERY:
-		s.SubmitQuery(group, body, done, consistencyOf(r))
-	case r.op == C.OAR_OP_BARRIER:
-		s.SubmitBarrier(group, done, consistencyOf(r))
-	default:
+	if r.op == C.OAR_OP_BARRIER {
+		s.SubmitBarrier(raft.GroupID(r.group), done, consistencyOf(r))
+	} else {
 		submitAdminRequest(s, r, body, done)
 	}
 }

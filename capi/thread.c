@@ -20,6 +20,7 @@ static void free_thread_state(void *at) {
     free(t->text);
     free(t->address);
     free(t->fail_text);
+    oar_bytes_free(&t->work_topics);
     free(t);
 }
 

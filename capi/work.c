@@ -23,6 +23,12 @@ void oar_work_queue_free(struct oar_work_queue *q) {
     oar_release(q, sizeof *q);
 }
 
+oar_status oar_check_pull_flags(uint32_t flags) {
+    if ((flags & OAR_PULL_SYNC) && (flags & (OAR_PULL_DURABLE | OAR_PULL_NO_SNAPSHOTS)) != OAR_PULL_DURABLE)
+        return oar_failed(OAR_ERR_FLAGS, "OAR_PULL_SYNC requires OAR_PULL_DURABLE and snapshots");
+    return OAR_OK;
+}
+
 static oar_status not_pull_mode_error(void) {
     return oar_failed(OAR_ERR_ORDER, "this function requires OAR_SERVER_PULL, but the server was opened with callbacks");
 }
@@ -52,7 +58,7 @@ uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *ite
     }
     pthread_mutex_unlock(&q->mutex);
     if (!rejected) return id;
-    if (queued->go != 0) OAR_GO(oargo_work_done(queued->go, OAR_ERR_CLOSED, NULL, 0));
+    if (queued->go != 0) OAR_GO(oargo_work_done(queued->go, OAR_ERR_CLOSED, NULL, 0, NULL));
     oar_release(queued, sizeof *queued);
     return id;
 }
@@ -76,7 +82,7 @@ static void fail_rejected_items(struct oar_work_queue *q, bool fetched) {
     pthread_mutex_unlock(&q->mutex);
     while (out != NULL) {
         struct oar_work_item *next = out->next;
-        if (out->go != 0) OAR_GO(oargo_work_done(out->go, OAR_ERR_CLOSED, NULL, 0));
+        if (out->go != 0) OAR_GO(oargo_work_done(out->go, OAR_ERR_CLOSED, NULL, 0, NULL));
         oar_release(out, sizeof *out);
         out = next;
     }
@@ -139,6 +145,17 @@ static oar_status wait_for_item(struct oar_work_queue *q, uint32_t kinds, int64_
     return OAR_OK;
 }
 
+/* Records that this thread has fetched an item, and lets it add the topics that the item's kind has. */
+static void enter_work_item(const oar_server *server, uint32_t kind) {
+    const uint32_t changing = OAR_WORK_APPLY | OAR_WORK_EXPIRE | OAR_WORK_COMMIT | OAR_WORK_MIGRATE | OAR_WORK_CHANGE_SCHEMA;
+    struct oar_thread *t = oar_current_thread();
+    if (t == NULL) return;
+    t->work_server = server;
+    t->work_topics.len = 0;
+    t->topics.changed = kind & changing ? &t->work_topics : NULL;
+    t->topics.awaited = kind == OAR_WORK_QUERY ? &t->work_topics : NULL;
+}
+
 oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oar_work *out) {
     OAR_ENTER();
     oar_work work;
@@ -152,7 +169,7 @@ oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oa
     if (s == NULL) return OAR_ERR_HANDLE;
     oar_status status = s->work == NULL ? not_pull_mode_error() : wait_for_item(s->work, kinds, timeout, &work);
     if (status == OAR_OK) (void)oar_struct_copy_out(out, &work, sizeof work, "oar_work", OAR_SIZE_BEFORE(oar_work, records));
-    if (status == OAR_OK && work.kind != OAR_WORK_CLOSED && oar_current_thread() != NULL) oar_current_thread()->work_server = server;
+    if (status == OAR_OK && work.kind != OAR_WORK_CLOSED) enter_work_item(server, work.kind);
     oar_handle_leave(server);
     return status;
 }
@@ -222,6 +239,7 @@ static void leave_work_item(const oar_server *server) {
     struct oar_thread *t = oar_current_thread();
     if (t == NULL || t->work_server != server) return;
     t->work_server = NULL;
+    t->topics = (struct oar_topic_target){0};
     free(oar_callback_leave());
 }
 
@@ -235,7 +253,9 @@ static oar_status complete_item(const oar_server *server, struct oar_work_queue 
     }
     leave_work_item(server);
     if (status == OAR_OK && item->writer.failed != OAR_OK) status = item->writer.failed;
-    if (item->go != 0) outcome = OAR_GO(oargo_work_done(item->go, status, (void *)(uintptr_t)data, data_len));
+    struct oar_thread *t = oar_current_thread();
+    struct oar_bytes *topics = t == NULL ? NULL : &t->work_topics;
+    if (item->go != 0) outcome = OAR_GO(oargo_work_done(item->go, status, (void *)(uintptr_t)data, data_len, topics));
     oar_release(item, sizeof *item);
     return outcome;
 }

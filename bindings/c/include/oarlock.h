@@ -665,8 +665,8 @@ typedef struct oar_backup_source {
  * enters a cluster: pass the file to oar_server_create_from_backup or oar_server_restore (see docs/moving-in.md).
  *
  * The function calls load, set_schema, set_version and the snapshot callbacks on this thread. It does not call destroy.
- * The file appears only once it is complete and durable. Returns OAR_ERR_EXISTS rather than overwriting a file. info may
- * be NULL. */
+ * The file appears only once it is complete and durable. Returns OAR_ERR_EXISTS rather than overwriting a file. info
+ * may be NULL. */
 OAR_API oar_status oar_backup_machine(const oar_backup_source *source, const char *path, oar_backup_info *info);
 
 /* Creates a server for the member `server_id`. The configuration is validated and copied. No files or ports are opened
@@ -950,8 +950,8 @@ OAR_API oar_status oar_queue_next(oar_queue *queue, int64_t timeout, oar_complet
  * watching it before you call oar_queue_free. */
 OAR_API oar_status oar_queue_fd(oar_queue *queue, int *fd);
 
-/* Since ABI 1.4. Cancels the pending queries that have this tag, as oar_call_cancel does. Each still produces exactly one
- * completion. Does nothing if there is no such query. Proposals and admin requests are not cancelled. */
+/* Since ABI 1.4. Cancels the pending queries that have this tag, as oar_call_cancel does. Each still produces exactly
+ * one completion. Does nothing if there is no such query. Other kinds of calls are not cancelled. */
 OAR_API oar_status oar_queue_cancel(oar_queue *queue, uint64_t tag);
 
 /* Closes the queue to new calls. Once all pending calls have completed and their completions have been retrieved,
@@ -1537,9 +1537,9 @@ typedef struct oar_feed_batch {
     uint64_t first;             /* after OAR_ERR_FEED_GONE: the first index that is still available */
 } oar_feed_batch;
 
-/* These functions open a feed, without waiting. A server's feed reads that server's log. A client's feed moves to
- * another server after a failure, with no gap and no repeat. options may be NULL. Free the feed with oar_feed_free,
- * either before or after freeing its server or client. */
+/* These functions open a feed, without waiting. After a failure, a feed continues on another server, with no gap and no
+ * repeat. Only a server's feed of an additional group stays with that server. options may be NULL. Free the feed with
+ * oar_feed_free, either before or after freeing its server or client. */
 OAR_API oar_status oar_server_feed(oar_server *server, const oar_feed_options *options, oar_feed **feed);
 OAR_API oar_status oar_client_feed(oar_client *client, const oar_feed_options *options, oar_feed **feed);
 
@@ -1577,9 +1577,10 @@ typedef struct oar_profile {
 } oar_profile;
 
 /* These functions return the profile of a member, or of the leader if member_id is 0. A server answers from memory; a
- * client asks the server that it is connected to. Errors include:
+ * client asks the server that it is connected to. The profile is empty if that server has not received one from the
+ * member yet. Errors include:
  *   - OAR_ERR_NO_LEADER: member_id is 0, and the server knows no leader.
- *   - OAR_ERR_NOT_FOUND: the server has no profile for this id. */
+ *   - OAR_ERR_NOT_FOUND: no member has this id. */
 OAR_API oar_status oar_server_profile(oar_server *server, uint64_t group, uint64_t member_id, oar_profile **profile);
 OAR_API oar_status oar_client_profile(oar_client *client, uint64_t member_id, int64_t timeout, oar_profile **profile);
 
@@ -1601,9 +1602,11 @@ OAR_API const char *oar_profile_tag(const oar_profile *profile, const char *key)
 OAR_API oar_status oar_recognize(const void *head, size_t head_len, uint32_t *owner);
 
 /* Passes an accepted SOCK_STREAM socket to a server, without waiting. `head` holds the bytes that you have already read
- * from it, if any. The library duplicates the descriptor and makes it non-blocking: close yours afterwards, whatever the
- * status, but do not call shutdown() on it. A connection that arrives while the server is not running may be closed;
- * its peer tries again. Returns OAR_ERR_ORDER if the server was opened without OAR_SERVER_SHARED_PORT. */
+ * from it, if any. The library duplicates the descriptor and makes the socket non-blocking. Close yours afterwards,
+ * whatever the status, but do not call shutdown() on it. A connection that arrives before the server has started is
+ * closed; its peer tries again. Errors include:
+ *   - OAR_ERR_ORDER: the server was opened without OAR_SERVER_SHARED_PORT.
+ *   - OAR_ERR_DENIED: the socket is not on a loopback address, and the server has neither TLS nor `insecure`. */
 OAR_API oar_status oar_server_accept(oar_server *server, int fd, const void *head, size_t head_len);
 
 /* ---- Events ------------------------------------------------------------------------------------------------------ */
@@ -1614,8 +1617,7 @@ OAR_API oar_status oar_server_accept(oar_server *server, int fd, const void *hea
  *   - FENCED: the replica has stopped after a failure.
  *   - SET_BACK: the state was rolled back to a backup.
  *   - DIFFERENCE, QUARANTINE: replicas differ, or this replica is quarantined. If `text` is empty, that has ended.
- *   - UPGRADE: the group was finalized, or activated a version or a schema; see oar_group_info.version.
- *   - PROFILE: the name or the tags of a member have changed; see oar_server_profile. */
+ *   - UPGRADE: the group was finalized, or activated a version or a schema; see oar_group_info.version. */
 #define OAR_EVENT_LIST(X)                                                                                              \
     X(OAR_EVENT_LOG, 1, "log")                                                                                         \
     X(OAR_EVENT_ROLE, 2, "role")                                                                                       \
@@ -1637,8 +1639,7 @@ OAR_API oar_status oar_server_accept(oar_server *server, int fd, const void *hea
     X(OAR_EVENT_SET_BACK, 18, "set back to a backup")                                                                  \
     X(OAR_EVENT_DIFFERENCE, 19, "difference")                                                                          \
     X(OAR_EVENT_QUARANTINE, 20, "quarantine")                                                                          \
-    X(OAR_EVENT_UPGRADE, 21, "upgrade")                                                                                \
-    X(OAR_EVENT_PROFILE, 22, "profile")
+    X(OAR_EVENT_UPGRADE, 21, "upgrade")
 
 enum oar_event_number {
 #define OAR_EVENT_MEMBER_(name, number, text) name = number,

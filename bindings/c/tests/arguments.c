@@ -119,7 +119,12 @@ static oar_status server_client(void *h) { return oar_server_client(h, NULL, (oa
 static oar_status server_problems(void *h) { return oar_server_problems(h, &out.text); }
 static oar_status server_leading(void *h) { return oar_server_wait_leading(h, 0, &out.session); }
 static oar_status server_deposed(void *h) { return oar_server_wait_deposed(h, 1, 0); }
+static oar_status server_indexed(void *h) { return oar_propose_indexed(h, NULL, "+1", 2, OAR_SECOND, ANSWER, &out.session); }
+static oar_status server_feed(void *h) { return oar_server_feed(h, NULL, (oar_feed **)&out.result); }
+static oar_status server_profile(void *h) { return oar_server_profile(h, 0, 0, (oar_profile **)&out.result); }
+static oar_status server_accept(void *h) { return oar_server_accept(h, -1, NULL, 0); }
 static const handle_function server_functions[] = {
+    server_indexed, server_feed, server_profile, server_accept,
     server_create, server_from_backup, server_join, server_leave, server_client, server_problems, server_leading,
     server_deposed, server_identity, server_barrier_at, server_change, server_plan, server_members, server_transfer,
     server_step, server_admin_async, server_admin_queued, server_admin_start, server_start, server_ready,
@@ -167,7 +172,11 @@ static oar_status client_admin_start(void *h) {
     oar_order o = admin_request(OAR_ORDER_PLAN);
     return oar_client_order_start(h, &o, &out.call);
 }
+static oar_status client_indexed(void *h) { return oar_client_propose_indexed(h, NULL, "+1", 2, OAR_SECOND, ANSWER, &out.session); }
+static oar_status client_feed(void *h) { return oar_client_feed(h, NULL, (oar_feed **)&out.result); }
+static oar_status client_profile(void *h) { return oar_client_profile(h, 0, OAR_SECOND, (oar_profile **)&out.result); }
 static const handle_function client_functions[] = {
+    client_indexed, client_feed, client_profile,
     client_seen, client_change, client_plan, client_membership, client_transfer, client_step, client_admin_async,
     client_admin_queued, client_admin_start, client_propose, client_query, client_barrier, client_propose_async,
     client_query_async, client_propose_queued, client_query_queued, client_propose_start, client_query_start,
@@ -177,8 +186,9 @@ static const handle_function client_functions[] = {
 static oar_status call_wait(void *h) { return oar_call_wait(h, 0, ANSWER); }
 static oar_status call_cancel(void *h) { return oar_call_cancel(h); }
 static oar_status call_free(void *h) { return oar_call_free(h); }
+static oar_status call_index(void *h) { return oar_call_index(h, &out.session); }
 static const handle_function call_functions[] = {
-    call_wait, call_cancel, call_free, NULL,
+    call_index, call_wait, call_cancel, call_free, NULL,
 };
 
 static oar_status queue_next(void *h) {
@@ -187,8 +197,9 @@ static oar_status queue_next(void *h) {
 }
 static oar_status queue_close(void *h) { return oar_queue_close(h); }
 static oar_status queue_free(void *h) { return oar_queue_free(h); }
+static oar_status queue_cancel(void *h) { return oar_queue_cancel(h, 0); }
 static const handle_function queue_functions[] = {
-    queue_next, queue_close, queue_free, NULL,
+    queue_cancel, queue_next, queue_close, queue_free, NULL,
 };
 
 static oar_status events_next(void *h) {
@@ -201,11 +212,26 @@ static const handle_function events_functions[] = {
     events_next, events_free, NULL,
 };
 
-enum { TYPES = 6 };
-static const handle_function *const functions[TYPES] = {config_functions, server_functions, client_functions, call_functions, queue_functions, events_functions};
+static oar_status feed_next(void *h) {
+    oar_feed_batch batch;
+    OAR_INIT(&batch);
+    return oar_feed_next(h, 0, &batch);
+}
+static oar_status feed_fd(void *h) {
+    int fd;
+    return oar_feed_fd(h, &fd);
+}
+static oar_status feed_close(void *h) { return oar_feed_close(h); }
+static oar_status feed_free(void *h) { return oar_feed_free(h); }
+static const handle_function feed_functions[] = {
+    feed_next, feed_fd, feed_close, feed_free, NULL,
+};
+
+enum { TYPES = 7 };
+static const handle_function *const functions[TYPES] = {config_functions, server_functions, client_functions, call_functions, queue_functions, events_functions, feed_functions};
 static void *live[TYPES], *freed[TYPES];
 
-static bool is_free_function(handle_function f) { return f == config_free || f == server_free || f == client_free || f == call_free || f == queue_free || f == events_free; }
+static bool is_free_function(handle_function f) { return f == config_free || f == server_free || f == client_free || f == call_free || f == queue_free || f == events_free || f == feed_free; }
 
 static void check_all_reject(int type, void *handle) {
     for (int i = 0; functions[type][i] != NULL; i++) {
@@ -233,9 +259,11 @@ static void open_all(void **handles) {
     OK(oar_propose_start(server, NULL, "+1", 2, (oar_call **)&handles[3]));
     OK(oar_queue_new((oar_queue **)&handles[4]));
     OK(oar_events_open(server, NULL, (oar_events **)&handles[5]));
+    OK(oar_server_feed(server, NULL, (oar_feed **)&handles[6]));
 }
 
 static void free_all(void **handles) {
+    OK(oar_feed_free(handles[6]));
     OK(oar_events_free(handles[5]));
     OK(oar_queue_free(handles[4]));
     OK(oar_call_free(handles[3]));

@@ -108,7 +108,7 @@ static const struct test *const areas[] = {
     arguments_tests, structs_tests, errors_tests, config_tests, single_tests, sessions_tests, three_servers_tests, async_tests, event_loops_tests, calls_tests,
     machine_tests, hung_tests, deadlock_tests, signals_tests, durable_tests, events_tests, pull_tests, closing_tests,
     fork_tests, damage_tests, cluster_tests, members_tests, reads_tests, check_tests, leaks_tests, backup_tests,
-    groups_tests, database_tests, network_tests, node_tests, upgrades_tests,
+    groups_tests, database_tests, network_tests, node_tests, upgrades_tests, waiting_tests, feed_tests, moving_in_tests,
 };
 
 enum { AREAS = sizeof areas / sizeof areas[0], TEST_SECONDS = 300 };
@@ -122,10 +122,10 @@ static int run_test(const struct test *p) {
     int64_t until = now() + WAIT_MAX;
     for (;;) {
         oar_counts c = counts();
-        if (c.configs + c.servers + c.clients + c.calls + c.queues + c.events + c.clusters == 0 && c.bytes == 0 && c.goroutines <= before.goroutines) break;
+        if (c.configs + c.servers + c.clients + c.calls + c.queues + c.events + c.clusters + c.feeds == 0 && c.bytes == 0 && c.goroutines <= before.goroutines) break;
         if (now() > until)
-            fail_at(__FILE__, __LINE__, "left behind: %u clusters, %u configs, %u servers, %u clients, %u calls, %u queues, %u events, %llu bytes, %u goroutines",
-                    c.clusters, c.configs, c.servers, c.clients, c.calls, c.queues, c.events, (unsigned long long)c.bytes, c.goroutines - before.goroutines);
+            fail_at(__FILE__, __LINE__, "left behind: %u clusters, %u configs, %u servers, %u clients, %u calls, %u queues, %u events, %u feeds, %llu bytes, %u goroutines",
+                    c.clusters, c.configs, c.servers, c.clients, c.calls, c.queues, c.events, (unsigned)c.feeds, (unsigned long long)c.bytes, c.goroutines - before.goroutines);
         pause_a_little();
     }
     return 0;

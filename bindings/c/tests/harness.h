@@ -41,12 +41,14 @@ AREA(durable);
 AREA(errors);
 AREA(event_loops);
 AREA(events);
+AREA(feed);
 AREA(fork);
 AREA(groups);
 AREA(hung);
 AREA(leaks);
 AREA(machine);
 AREA(members);
+AREA(moving_in);
 AREA(network);
 AREA(node);
 AREA(pull);
@@ -57,6 +59,7 @@ AREA(single);
 AREA(structs);
 AREA(three_servers);
 AREA(upgrades);
+AREA(waiting);
 
 /* ---- Assertions ---- */
 

@@ -196,7 +196,7 @@ static void output_structs_accept_older_and_newer_sizes(void) {
     OK(oar_server_close(pulled));
 #define CHECK_OUTPUT(give, type) check_output_sizes((give), sizeof(type), sizeof(type))
     CHECK_OUTPUT(give_detail, oar_error_detail);
-    CHECK_OUTPUT(give_counts, oar_counts);
+    check_output_sizes(give_counts, offsetof(oar_counts, feeds), sizeof(oar_counts));
     check_output_sizes(give_info, offsetof(oar_group_info, membership_index), sizeof(oar_group_info));
     CHECK_OUTPUT(give_identity, oar_identity);
     CHECK_OUTPUT(give_event, oar_event);

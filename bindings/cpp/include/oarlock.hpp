@@ -20,9 +20,11 @@
 #ifndef OARLOCK_HPP
 #define OARLOCK_HPP
 
-#include <oarlock/basics.hpp>  // IWYU pragma: export
-#include <oarlock/machine.hpp> // IWYU pragma: export
-#include <oarlock/parts.hpp>   // IWYU pragma: export
-#include <oarlock/cluster.hpp> // IWYU pragma: export
+#include <oarlock/basics.hpp>    // IWYU pragma: export
+#include <oarlock/machine.hpp>   // IWYU pragma: export
+#include <oarlock/parts.hpp>     // IWYU pragma: export
+#include <oarlock/feed.hpp>      // IWYU pragma: export
+#include <oarlock/moving_in.hpp> // IWYU pragma: export
+#include <oarlock/cluster.hpp>   // IWYU pragma: export
 
 #endif

@@ -2,7 +2,9 @@
 #ifndef OARLOCK_CLUSTER_HPP
 #define OARLOCK_CLUSTER_HPP
 
+#include <oarlock/feed.hpp>
 #include <oarlock/machine.hpp>
+#include <oarlock/moving_in.hpp>
 #include <oarlock/parts.hpp>
 
 #include <future>
@@ -122,18 +124,53 @@ struct Member {
     std::string address;
 };
 
+/* The result of a command, and the log index at which it was executed; see oar_completion.index. */
+struct Indexed {
+    std::string result;
+    std::uint64_t index;
+};
+
+/* A query in progress. Destroying it cancels the query. */
+class PendingQuery {
+  public:
+    explicit PendingQuery(oar_call *call) noexcept : call_(call) {}
+
+    /* Returns the answer, or std::nullopt if the query is still pending after the timeout or after a signal. Throws if
+     * the query has failed. The answer can be taken only once. */
+    std::optional<std::string> wait(Timeout timeout = forever) {
+        Returned answer;
+        const oar_status status = oar_call_wait(handle(), timeout.count(), &answer.data, &answer.len);
+        if (status == OAR_ERR_PENDING) return std::nullopt;
+        check(status);
+        return answer.str();
+    }
+    /* Makes wait throw OAR_ERR_NOT_SENT, unless the query has completed. Any thread may call it. */
+    void cancel() { check(oar_call_cancel(handle())); }
+
+    oar_call *handle() const noexcept { return call_.get(); }
+
+  private:
+    Handle<oar_call, oar_call_free> call_;
+};
+
 /* The operations shared by Server and Client. */
-template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync, auto AdminStart> class Calls {
+template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync, auto QueryStart, auto AdminStart, auto OpenFeed> class Calls {
   public:
     /* Executes a command, and returns its result. A Client finds the leader and retries until the timeout expires. A
      * Server makes a single attempt, which fails with OAR_ERR_NOT_LEADER if it is not the leader; use
      * Server::client to propose from any server. */
     std::string propose(Bytes command, Timeout timeout = forever, const ProposeOptions &options = {}) {
-        Returned result;
-        check(Propose(self(), &options, command.data(), command.size(), timeout.count(), &result.data, &result.len));
-        return result.str();
+        return propose_indexed(command, timeout, options).result;
     }
-    /* Queries the state machine. The read is linearizable unless options.consistency selects a different level. */
+    /* Like propose, but also returns the command's log index. */
+    Indexed propose_indexed(Bytes command, Timeout timeout = forever, const ProposeOptions &options = {}) {
+        Returned result;
+        std::uint64_t index = 0;
+        check(Propose(self(), &options, command.data(), command.size(), timeout.count(), &result.data, &result.len, &index));
+        return {result.str(), index};
+    }
+    /* Queries the state machine. The read is linearizable unless options.consistency selects a different level. If the
+     * state machine throws NotYet, every form of query waits for an answer. */
     std::string query(Bytes query, Timeout timeout = forever, const QueryOptions &options = {}) {
         Returned answer;
         check(Query(self(), &options, query.data(), query.size(), timeout.count(), &answer.data, &answer.len));
@@ -157,6 +194,22 @@ template <class T, auto Propose, auto Query, auto ProposeAsync, auto QueryAsync,
     }
     std::future<std::string> query_future(Bytes query, const QueryOptions &options = {}) {
         return future_of([&](Done done) { query_async(query, std::move(done), options); });
+    }
+
+    /* Starts a query that can be cancelled. */
+    PendingQuery query_start(Bytes query, const QueryOptions &options = {}) {
+        oar_call *call = nullptr;
+        check(QueryStart(self(), &options, query.data(), query.size(), &call));
+        return PendingQuery(call);
+    }
+
+    /* Opens a feed of the executed commands. It may outlive this object. */
+    Feed feed(const FeedOptions &options = {}) {
+        Defaults<oar_feed_options> o;
+        o.from = options.from, o.chain = options.chain, o.group = options.group, o.flags = options.snapshots ? OAR_FEED_WITH_SNAPSHOTS : 0;
+        oar_feed *opened = nullptr;
+        check(OpenFeed(self(), &o, &opened));
+        return Feed(opened);
     }
 
     /* Returns the committed membership. */
@@ -241,7 +294,8 @@ struct CheckResult {
 };
 
 /* A cluster client. It connects on first use. */
-class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_client_propose_async, oar_client_query_async, oar_client_order_start> {
+class Client : public Calls<Client, oar_client_propose_indexed, oar_client_query, oar_client_propose_async, oar_client_query_async,
+                            oar_client_query_start, oar_client_order_start, oar_client_feed> {
   public:
     explicit Client(const Config &config, const ClientOptions &options = {}) {
         check(oar_client_open(config.handle(), &options, client_.out()));
@@ -282,6 +336,10 @@ class Client : public Calls<Client, oar_client_propose, oar_client_query, oar_cl
     void release_quarantine(std::uint64_t server_id, Timeout timeout = forever) {
         check(oar_client_release_quarantine(handle(), server_id, timeout.count()));
     }
+    /* Returns the name and the tags of a member, or of the leader if member_id is 0. */
+    Profile profile(std::uint64_t member_id = 0, Timeout timeout = forever) {
+        return Profile::from([&](oar_profile **out) { return oar_client_profile(handle(), member_id, timeout.count(), out); });
+    }
     /* Closes the client. All pending calls fail. */
     void close() { check(oar_client_close(handle())); }
 
@@ -300,6 +358,8 @@ struct ServerOptions {
     std::uint64_t program = 0; /* as in oar_server_options */
     std::string application{}, application_version{}; /* as in oar_server_options */
     std::vector<std::string> former_names{};          /* earlier values of `application` */
+    std::shared_ptr<SharedPort> shared_port{};        /* if set, the application listens on the server's address */
+    Dial dial{};                                      /* if set, makes the connections to other servers */
 };
 
 /* Describes one server without a configuration file. See oar_node_options for the fields; an empty string means not
@@ -313,6 +373,8 @@ struct NodeOptions {
     bool default_group_only = false;               /* see OAR_NODE_DEFAULT_GROUP_ONLY */
     bool replace_disk = false;                     /* for Server::join; see OAR_JOIN_REPLACE_DISK */
     std::map<std::string, std::string> settings{}; /* other keys of the configuration, such as {"log.repair", "true"} */
+    std::string name{};                            /* this and the next are the server's Profile */
+    std::optional<std::map<std::string, std::string>> tags{}; /* std::nullopt keeps the stored tags */
 };
 
 /* One term in which a server is the leader. Server::while_leader passes it to the work. */
@@ -335,7 +397,8 @@ class Leadership {
 };
 
 /* A server in this process. It starts on construction and runs until it is closed or destroyed. */
-class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, oar_query_async, oar_order_start> {
+class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_async, oar_query_async, oar_query_start, oar_order_start,
+                            oar_server_feed> {
   public:
     /* Opens the data directory and the ports, and starts the server. It does not wait for the state machine to be
      * restored. `machine` is a std::unique_ptr or std::shared_ptr, which the server holds for its own lifetime. */
@@ -415,6 +478,11 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
         return lines;
     }
 
+    /* Returns the name and the tags of a member, or of the leader if member_id is 0. */
+    Profile profile(std::uint64_t member_id = 0, std::uint64_t group = 0) const {
+        return Profile::from([&](oar_profile **out) { return oar_server_profile(handle(), group, member_id, out); });
+    }
+
     /* Opens an additional group. `initial` lists its initial voters. See oar_group_options for details and flags. */
     void open_group(std::uint64_t group, Machine machine, const std::vector<std::uint64_t> &initial, std::uint32_t flags = 0) {
         auto host = std::make_unique<Host>(std::move(machine));
@@ -481,23 +549,46 @@ class Server : public Calls<Server, oar_propose, oar_query, oar_propose_async, o
             o.log_user_data = log.get();
             if (!options.log_levels.empty()) o.log_levels = options.log_levels.c_str();
         }
+        auto dial = std::make_unique<Dial>(std::move(options.dial));
+        Defaults<oar_network> dialer;
+        dialer.connect = [](void *with, const char *address, int cancel_fd, int *fd) noexcept {
+            return Host::guarded([&] { *fd = (*static_cast<Dial *>(with))(address, cancel_fd); });
+        };
+        dialer.destroy = [](void *with) noexcept { delete static_cast<Dial *>(with); };
+        if (*dial != nullptr) o.dialer = &dialer, o.dialer_user_data = dial.get();
+        if (options.shared_port != nullptr) o.flags |= OAR_SERVER_SHARED_PORT;
         check(open_handle(o));
-        (void)host.release(); /* the server now owns host and log */
+        (void)host.release(); /* the server now owns host, log and dial */
         if (o.log != nullptr) (void)log.release();
+        if (o.dialer != nullptr) (void)dial.release();
+        if (options.shared_port != nullptr) options.shared_port->server_ = handle();
     }
 
-    void open_node(const NodeOptions &node, Machine machine, ServerOptions options) {
-        std::vector<std::string> settings;
+    /* A map as a C array of "key=value" strings. The array is not null even if the map is empty. */
+    struct Pairs {
+        explicit Pairs(const std::map<std::string, std::string> &map) {
+            for (const auto &[key, value] : map) {
+                texts.push_back(key + "=" + value);
+                if (key.find('=') != std::string::npos || texts.back().find('\0') != std::string::npos)
+                    throw std::invalid_argument("oarlock: a key contains '=', or a key or value contains a zero byte: " + key);
+            }
+            for (const std::string &text : texts) pointers.push_back(text.c_str());
+            pointers.push_back(nullptr);
+        }
+        std::vector<std::string> texts;
         std::vector<const char *> pointers;
-        for (const auto &[key, value] : node.settings) settings.push_back(key + "=" + value);
-        for (const std::string &setting : settings) pointers.push_back(setting.c_str());
+    };
+
+    void open_node(const NodeOptions &node, Machine machine, ServerOptions options) {
+        const Pairs settings(node.settings), tags(node.tags.value_or(std::map<std::string, std::string>()));
         Defaults<oar_node_options> n;
         n.flags = (node.insecure ? OAR_NODE_INSECURE : 0) | (node.default_group_only ? OAR_NODE_DEFAULT_GROUP_ONLY : 0);
         n.id = node.id, n.cluster = node.cluster.c_str();
         n.data_dir = node.data_dir.c_str(), n.address = node.address.c_str(), n.listen = node.listen.c_str();
         n.client_address = node.client_address.c_str(), n.tls_certificate = node.tls_certificate.c_str();
         n.tls_key = node.tls_key.c_str(), n.tls_authorities = node.tls_authorities.c_str();
-        n.settings = pointers.data(), n.setting_count = pointers.size();
+        n.settings = settings.pointers.data(), n.setting_count = settings.texts.size(), n.name = node.name.c_str();
+        if (node.tags) n.tags = tags.pointers.data(), n.tag_count = tags.texts.size();
         open(std::move(machine), std::move(options), [&](const oar_server_options &o) { return oar_server_open_node(&n, &o, server_.out()); });
     }
 

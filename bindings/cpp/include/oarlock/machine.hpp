@@ -65,6 +65,23 @@ class Reader {
 /* A function that writes the state captured by StateMachine::snapshot. */
 using Snapshot = std::function<void(Writer &)>;
 
+/* A query throws this to make its caller wait: `throw oarlock::NotYet{key}`. The server runs the query again after a
+ * command has passed one of the topics to mark_changed, or after every batch if there are none. See docs/waiting.md. */
+class NotYet : public std::exception {
+  public:
+    NotYet() = default;
+    NotYet(std::initializer_list<Bytes> list) : topics(list.begin(), list.end()) {}
+    const char *what() const noexcept override { return "the query has no answer yet"; }
+
+    std::vector<std::string> topics;
+};
+
+/* Wakes the queries that wait for a topic. Call it on the thread of apply, expire or commit. Elsewhere it does nothing,
+ * so a unit test can call apply directly. */
+inline void mark_changed(Bytes topic) {
+    if (const oar_status status = oar_changed(topic.data(), topic.size()); status != OAR_ERR_ORDER) check(status);
+}
+
 /* Base class for the application's state machine.
  *
  * The state machine must be deterministic: the same commands must produce the same state and the same results on every
@@ -86,7 +103,7 @@ class StateMachine {
     virtual std::string apply(const Entry &entry) = 0;
 
     /* Reads the state without changing it. If query throws, the caller receives OAR_ERR_QUERY with the exception's
-     * message. */
+     * message. Only NotYet makes the caller wait instead. */
     virtual std::string query(Bytes query) = 0;
 
     /* Captures the current state, and returns a function that will write it later on a separate thread. Capture the
@@ -209,6 +226,15 @@ class Durable {
     virtual void commit(std::uint64_t index, const Records &records, bool all) = 0;
 };
 
+/* A Durable state machine whose state is too large to be copied regularly. The server cuts its log after each sync, and
+ * takes a snapshot only when a member or a backup needs one. See docs/large-states.md. */
+class DurableSyncer : public Durable {
+  public:
+    /* Makes every commit up to `index` survive a power failure, including the state that load has found. If it throws,
+     * the replica stops. */
+    virtual void sync(std::uint64_t index) = 0;
+};
+
 /* Holds a state machine. Converts implicitly from a std::unique_ptr or std::shared_ptr. */
 class Machine {
   public:
@@ -248,6 +274,7 @@ class Host {
         if (timers_ != nullptr) m.next_due = next_due, m.expire = expire;
         if (hashed_ != nullptr) m.state_hash = state_hash;
         if (durable_ != nullptr) m.load = load, m.commit = commit;
+        if (dynamic_cast<DurableSyncer *>(durable_) != nullptr) m.sync = sync;
         if (versioned_ != nullptr) m.set_version = set_version, m.migrate = migrate;
         if (!declared_->items.empty()) m.set_schema = set_schema, m.change_schema = change_schema;
         if (admitter_ != nullptr) m.admit = admit;
@@ -298,10 +325,17 @@ class Host {
         });
     }
     static oar_status query(void *host, const void *query, std::size_t len, oar_buf *answer) noexcept {
-        return guarded([&] {
-            const std::string text = of(host).machine_->query(Bytes(query, len));
-            check(oar_buf_append(answer, text.data(), text.size()));
+        bool waits = false;
+        const oar_status status = guarded([&] {
+            try {
+                const std::string text = of(host).machine_->query(Bytes(query, len));
+                check(oar_buf_append(answer, text.data(), text.size()));
+            } catch (const NotYet &e) {
+                for (const std::string &topic : e.topics) check(oar_wait_for(topic.data(), topic.size()));
+                waits = true;
+            }
         });
+        return waits ? OAR_ERR_NOT_YET : status;
     }
     static oar_status prepare(void *host, void **snapshot) noexcept {
         return guarded([&] {
@@ -339,6 +373,9 @@ class Host {
     }
     static oar_status commit(void *host, std::uint64_t index, std::uint32_t flags, const oar_record *records, std::size_t count) noexcept {
         return guarded([&] { of(host).durable_->commit(index, Records(records, count), (flags & OAR_COMMIT_ALL) != 0); });
+    }
+    static oar_status sync(void *host, std::uint64_t index) noexcept {
+        return guarded([&] { static_cast<DurableSyncer *>(of(host).durable_)->sync(index); });
     }
     static oar_status set_version(void *host, std::uint64_t active) noexcept {
         return guarded([&] { of(host).versioned_->set_version(active); });

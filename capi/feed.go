@@ -1,0 +1,198 @@
+package main
+
+/*
+#include "internal.h"
+*/
+import "C"
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"runtime/cgo"
+	"unsafe"
+
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// feedBinding is the Go side of an oar_feed. Its goroutine reads a batch, puts it into C memory, and waits until the
+// application has taken it.
+type feedBinding struct {
+	object *C.struct_oar_feed_object
+	reader feed.Reader
+	stop   context.CancelFunc
+	taken  chan struct{} // capacity 1
+	ended  chan struct{} // closed when the goroutine no longer uses object
+}
+
+// snapshotPieceBytes is the size of the pieces in which a feed delivers a snapshot.
+const snapshotPieceBytes = 1 << 20
+
+func feedOf(h C.uintptr_t) *feedBinding { return cgo.Handle(h).Value().(*feedBinding) }
+
+func feedOptions(o *C.oar_feed_options) feed.Options {
+	return feed.Options{Chain: uint64(o.chain), Snapshot: o.flags&C.OAR_FEED_WITH_SNAPSHOTS != 0}
+}
+
+//export oargo_client_feed
+func oargo_client_feed(h C.uintptr_t, o *C.oar_feed_options, object *C.struct_oar_feed_object, out *C.uintptr_t) (status C.oar_status) {
+	defer recoverAsStatus(&status)
+	b := clientOf(h)
+	return startFeed(b.tasks, b.client.OpenFeed(uint64(o.from), feedOptions(o)), object, out)
+}
+
+//export oargo_server_feed
+func oargo_server_feed(h C.uintptr_t, o *C.oar_feed_options, object *C.struct_oar_feed_object, out *C.uintptr_t) (status C.oar_status) {
+	defer recoverAsStatus(&status)
+	s := serverOf(h)
+	n, err := s.startedNode()
+	switch {
+	case err != nil:
+		return fail(err, C.OAR_ERR_ORDER)
+	case raft.GroupID(o.group) == raft.DefaultGroup: // The node's feed outlives a repair, which other groups do not have.
+		return startFeed(s.tasks, n.OpenFeed(uint64(o.from), feedOptions(o)), object, out)
+	}
+	return startFeed(s.tasks, n.Server().OpenFeed(raft.GroupID(o.group), uint64(o.from), feedOptions(o)), object, out)
+}
+
+// startFeed starts a feed's goroutine. It is a task of the server or client, so it ends before they release the host's
+// network, whether or not the application reads the feed.
+func startFeed(tasks *taskGroup, reader feed.Reader, object *C.struct_oar_feed_object, out *C.uintptr_t) C.oar_status {
+	ctx, stop := context.WithCancel(tasks.ctx)
+	f := &feedBinding{object: object, reader: reader, stop: stop, taken: make(chan struct{}, 1), ended: make(chan struct{})}
+	if !tasks.start(func(context.Context) { f.run(ctx) }) {
+		stop()
+		reader.Close()
+		return fail(server.ErrClosed, C.OAR_ERR_CLOSED)
+	}
+	*out = C.uintptr_t(cgo.NewHandle(f))
+	return C.OAR_OK
+}
+
+func (f *feedBinding) run(ctx context.Context) {
+	defer close(f.ended)
+	defer f.reader.Close()
+	defer context.AfterFunc(ctx, f.reader.Close)() // This also ends the reading of a snapshot.
+	defer func() {
+		if r := recover(); r != nil {
+			f.end(panicError(r))
+		}
+	}()
+	err := f.deliver(ctx)
+	if ctx.Err() != nil {
+		err = server.ErrClosed
+	}
+	f.end(err)
+}
+
+// deliver passes batches to C until the feed fails.
+func (f *feedBinding) deliver(ctx context.Context) error {
+	for {
+		from, chain := f.reader.Position()
+		items, err := f.reader.Next(ctx)
+		switch {
+		case err != nil:
+		case len(items) == 1 && items[0].Kind == feed.KindSnapshot:
+			err = f.deliverSnapshot(ctx, items[0], from, chain)
+		default:
+			from, chain = f.reader.Position()
+			err = f.put(ctx, items, from, chain)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// deliverSnapshot passes a snapshot to C in pieces. Until its end, the feed's position stays at from and chain.
+func (f *feedBinding) deliverSnapshot(ctx context.Context, snapshot feed.Item, from, chain uint64) error {
+	part := func(kind feed.Kind, data []byte) []feed.Item {
+		item := snapshot
+		item.Kind, item.Command = kind, data
+		return []feed.Item{item}
+	}
+	err := f.put(ctx, part(C.OAR_ITEM_SNAPSHOT_BEGIN, nil), from, chain)
+	state, piece := snapshotReader{r: snapshot.State}, make([]byte, snapshotPieceBytes)
+	for n := len(piece); err == nil && n == len(piece); {
+		var readErr error
+		if n, readErr = state.readFull(piece); readErr != nil {
+			return nil //nolint:nilerr // The next call of Next starts the snapshot again, or returns a lasting error.
+		}
+		if n > 0 {
+			err = f.put(ctx, part(C.OAR_ITEM_SNAPSHOT_DATA, piece[:n]), from, chain)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	from, chain = f.reader.Position()
+	return f.put(ctx, part(C.OAR_ITEM_SNAPSHOT_END, nil), from, chain)
+}
+
+// put copies a batch into one block of C memory, and waits until the application has taken it. The kinds of commands
+// and rollbacks have the same numbers in C and Go.
+func (f *feedBinding) put(ctx context.Context, items []feed.Item, from, chain uint64) error {
+	head := uintptr(len(items)) * unsafe.Sizeof(C.oar_feed_item{})
+	size := head
+	for i := range items {
+		size += uintptr(len(items[i].Command))
+	}
+	// The block is zeroed, because the garbage collector may read the old value of a pointer.
+	block := C.calloc(1, C.size_t(size+1))
+	if block == nil {
+		return fmt.Errorf("%w for a batch of %d bytes", errNoMemory, size)
+	}
+	list, data := unsafe.Slice((*C.oar_feed_item)(block), len(items)), unsafe.Slice((*byte)(block), size)
+	for i := range items {
+		e := &items[i]
+		list[i] = C.oar_feed_item{
+			index: C.uint64_t(e.Index), term: C.uint64_t(e.Term), time: C.int64_t(e.Time), data_len: C.size_t(len(e.Command)),
+			chain: C.uint64_t(e.Chain), kind: C.uint32_t(e.Kind),
+		}
+		if len(e.Command) > 0 {
+			list[i].data = unsafe.Pointer(&data[head])
+			head += uintptr(copy(data[head:], e.Command))
+		}
+	}
+	C.oar_feed_put(f.object, (*C.oar_feed_item)(block), C.size_t(len(items)), C.size_t(size), C.uint64_t(from), C.uint64_t(chain))
+	select {
+	case <-f.taken:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// end reports the error that ends the feed.
+func (f *feedBinding) end(err error) {
+	failed := asReadFailure(newFailure(err, C.OAR_ERR_IO))
+	var first uint64
+	switch gone := (*feed.GoneError)(nil); {
+	case errors.As(err, &gone):
+		first = gone.First
+	case errors.Is(err, server.ErrHistoryLost):
+		failed.status = C.OAR_ERR_FEED_HISTORY
+	case errors.Is(err, errors.ErrUnsupported):
+		failed.status = C.OAR_ERR_UNSUPPORTED
+	}
+	C.oar_feed_end(f.object, failed.status, C.CString(cAdvice.Replace(failed.text)), C.uint64_t(first))
+}
+
+//export oargo_feed_taken
+func oargo_feed_taken(h C.uintptr_t) { feedOf(h).taken <- struct{}{} }
+
+//export oargo_feed_close
+func oargo_feed_close(h C.uintptr_t) { feedOf(h).stop() }
+
+//export oargo_feed_free
+func oargo_feed_free(h C.uintptr_t, task *C.struct_oar_task) {
+	runInBackground(task, func() C.oar_status {
+		f := feedOf(h)
+		f.stop()
+		<-f.ended
+		cgo.Handle(h).Delete()
+		return C.OAR_OK
+	})
+}

@@ -1,0 +1,124 @@
+package main
+
+/*
+#include "internal.h"
+*/
+import "C"
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"sync/atomic"
+	"syscall"
+	"unsafe"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/sharedport"
+)
+
+// sharedPort receives the connections that the application has accepted for a server.
+type sharedPort struct {
+	inbox *sharedport.Inbox
+	// allowsRemote reports whether other machines may connect. It is nil until the server's configuration is final.
+	allowsRemote atomic.Pointer[bool]
+}
+
+// usePort gives the server the application's port and dialer, if the options ask for them. Opening the server
+// must not fail afterwards, because the server takes ownership of the dialer.
+func (s *serverBinding) usePort(o *C.oar_server_options) {
+	if o.flags&C.OAR_SERVER_SHARED_PORT != 0 {
+		s.port = &sharedPort{inbox: sharedport.NewInbox(nil)}
+		s.options.Listener = s.port.inbox
+	}
+	if s.object.dialer != nil {
+		dialer := &hostPart{c: s.object.dialer}
+		s.object.dialer, s.options.Dial = nil, hostNetwork{dialer.c}.Dial
+		s.parts = append(s.parts, hostParts{dialer}.retain()...)
+	}
+}
+
+// configure starts to accept connections. p may be nil.
+func (p *sharedPort) configure(c *config.Config) {
+	if p != nil {
+		allowed := c.TLS.Enabled() || c.Insecure
+		p.allowsRemote.Store(&allowed)
+	}
+}
+
+// close closes the connections that no server has taken. p may be nil.
+func (p *sharedPort) close() {
+	if p != nil {
+		_ = p.inbox.Close() // It cannot fail.
+	}
+}
+
+// accept passes a duplicate of a socket to the server.
+func (p *sharedPort) accept(fd int, head []byte) error {
+	conn, err := duplicateConn(fd)
+	if err != nil {
+		return err
+	}
+	allowsRemote := p.allowsRemote.Load()
+	if allowsRemote == nil {
+		return conn.Close() // The server is not running, and the peer tries again.
+	}
+	// A server refuses to listen on such an address, but it cannot know where the application listens.
+	if local, isTCP := conn.LocalAddr().(*net.TCPAddr); isTCP && !local.IP.IsLoopback() && !*allowsRemote {
+		return errors.Join(fmt.Errorf("%w: the connection has arrived at %s, which other machines can reach, but there is no TLS: "+
+			"configure TLS, or set OAR_NODE_INSECURE if everyone on that network may read and write all data", server.ErrDenied, local), conn.Close())
+	}
+	switch err := p.inbox.Hand(conn, head); {
+	case errors.Is(err, net.ErrClosed):
+		return server.ErrClosed
+	case err != nil:
+		return fmt.Errorf("%w: %w", server.ErrBusy, err)
+	}
+	return nil
+}
+
+// duplicateConn returns a connection for a stream socket of the host, whose descriptor stays open.
+func duplicateConn(fd int) (net.Conn, error) {
+	kind, err := syscall.GetsockoptInt(fd, syscall.SOL_SOCKET, syscall.SO_TYPE)
+	if err == nil {
+		_, err = syscall.Getpeername(fd)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%w: file descriptor %d is not a connected socket: %w", errArgument, fd, err)
+	}
+	if kind != syscall.SOCK_STREAM {
+		return nil, fmt.Errorf("%w: the type of socket %d is not SOCK_STREAM", errArgument, fd)
+	}
+	// An os.File would close the host's descriptor, so it gets a duplicate.
+	duplicate, _, errno := syscall.Syscall(syscall.SYS_FCNTL, uintptr(fd), syscall.F_DUPFD_CLOEXEC, 0)
+	if errno != 0 {
+		return nil, fmt.Errorf("cannot duplicate socket %d: %w", fd, errno)
+	}
+	file := os.NewFile(duplicate, "accepted socket")
+	defer file.Close() //nolint:errcheck // nothing was written to it
+	return net.FileConn(file)
+}
+
+//export oargo_server_accept
+func oargo_server_accept(h C.uintptr_t, fd C.int, head unsafe.Pointer, n C.size_t) (status C.oar_status) {
+	defer recoverAsStatus(&status)
+	port := serverOf(h).port
+	if port == nil {
+		return fail(errors.New("the server was opened without OAR_SERVER_SHARED_PORT"), C.OAR_ERR_ORDER)
+	}
+	return fail(port.accept(int(fd), unsafe.Slice((*byte)(head), int(n))), C.OAR_ERR_IO)
+}
+
+// oargo_recognize relies on the owners having the same numbers in C and Go.
+//
+//export oargo_recognize
+func oargo_recognize(head unsafe.Pointer, n C.size_t, owner *C.uint32_t) (status C.oar_status) {
+	defer recoverAsStatus(&status)
+	*owner = C.uint32_t(sharedport.Recognize(unsafe.Slice((*byte)(head), int(min(n, sharedport.HeadBytesMax)))))
+	return C.OAR_OK
+}
+
+// This fails to compile unless the two constants are equal.
+var _ = [1]struct{}{}[C.OAR_HEAD_BYTES_MAX-sharedport.HeadBytesMax]
