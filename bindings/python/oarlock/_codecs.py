@@ -3,12 +3,14 @@ TypeError for a value of the wrong type."""
 
 from __future__ import annotations
 
+import decimal
 import enum
 from collections.abc import Callable
 from typing import Any
 
+from ._forms import Form
 from ._objects import Undo, set_attribute
-from ._types import KEYS, SCALARS, Field, Type
+from ._types import KEYS, SCALARS, Field, SentAsInt, Type
 
 Convert = Callable[[Any], Any]
 
@@ -39,6 +41,8 @@ def encoder(t: Type) -> Convert:
         return _encode_any
     if t.kind == "object":
         return _or_none(t, _object_encoder(t))
+    if t.form is not None:
+        return _or_none(t, _form_encoder(t.cls, t.form))
     return _or_none(t, _converter(t, [encoder(child) for child in t.children], decoding=False))
 
 
@@ -48,6 +52,8 @@ def decoder(t: Type, rules: Rules) -> Convert:
         return lambda value: value
     if t.kind == "object":
         return _or_none(t, _object_decoder(t, rules))
+    if t.form is not None:
+        return _or_none(t, form_decoder(t.cls.__name__, t.form))
     return _or_none(t, _converter(t, [decoder(child, rules) for child in t.children], decoding=True))
 
 
@@ -61,6 +67,8 @@ def _empty_value(t: Type) -> Any:
         return None
     if t.kind == "object":
         return decoder(t, Rules.CALL)({})
+    if t.form is not None:
+        return t.form.empty
     return tuple(map(_empty_value, t.children)) if t.fixed else t.cls()
 
 
@@ -76,10 +84,43 @@ def _encode_any(value: Any) -> Any:
         return [_encode_any(element) for element in value]
     if type(value) is dict and all(type(key) in KEYS for key in value):
         return {key: _encode_any(element) for key, element in value.items()}
+    if isinstance(value, SentAsInt):
+        return int(value)
     raise type_mismatch(value, "a plain value")
 
 
+def _form_encoder(cls: type, form: Form) -> Convert:
+    def encode(value: Any) -> Any:
+        if cls is decimal.Decimal and type(value) is int:
+            value = decimal.Decimal(value)
+        try:
+            if type(value) is cls:
+                return form.write(value)
+        except ValueError:
+            # This text can be part of a replicated result: do not reword it.
+            raise TypeError(f"this {cls.__name__} cannot be sent: {value!r:.100}") from None
+        raise type_mismatch(value, cls.__name__)
+
+    return encode
+
+
+def form_decoder(name: str, form: Form) -> Convert:
+    """Returns a function that reads the written values of the class ``name``."""
+
+    def decode(value: Any) -> Any:
+        try:
+            if type(value) is form.plain:
+                return form.read(value)
+        except ValueError:
+            pass  # Its text depends on the version of Python.
+        raise type_mismatch(value, name)
+
+    return decode
+
+
 def _converter(t: Type, children: list[Convert], decoding: bool) -> Convert:
+    if t.key_type is not None:
+        return dict_converter(decoder(t.key_type, Rules.CALL) if decoding else encoder(t.key_type), children[0])
     if t.cls is dict:
         return dict_converter(scalar_converter(t.key), children[0])
     if t.fixed:
@@ -97,6 +138,8 @@ def scalar_converter(cls: type) -> Convert:
             return value
         if cls is float and type(value) is int:
             return float(value)
+        if cls is int and isinstance(value, SentAsInt):
+            return int(value)
         raise type_mismatch(value, cls.__name__)
 
     return convert

@@ -176,7 +176,7 @@ class Model:
                 self._check_successor(name, version)
         roots = [self.state, *(t for method in self.methods.values() for t in (method.call, method.result))]
         self.items = sorted({item for root in roots for item in items_of(root)})
-        self.labels = {t.path: t.cls.__name__ if t.cls else t.where for root in roots for t in root.walk() if t.kind == "object"}
+        self.labels = {t.path: t.cls.__name__ if t.cls else t.where for root in roots for t in root.walk() if t.kind == "object" or t.members}
         classes = {t.cls for t in self.state.walk() if t.kind == "object"}
         self.packages = frozenset(base.__module__.partition(".")[0] for cls in classes for base in cls.__mro__[:-1])
         self._class_containers = [

@@ -6,6 +6,9 @@ An item is a path, a space and a fact. Snapshots and logs contain the items, so 
     state.Items dict[str]                 its type
     state.Items[] int                     the type of its elements
     state.Items[] optional                an element may also be None
+    state.Colour enum                     an Enum; "flag" for a Flag
+    state.Colour member=RED               one of its members
+    state.Owners[key] UUID                the keys of a dict, unless they are str, int or bytes
     state attribute=cache                 an attribute that is not a field
     command add/1 object                  version 1 of the command add, whose arguments are described like fields
     command add/1.Count default=01        the default as MessagePack; "own" if each program supplies it
@@ -23,17 +26,20 @@ from ._codecs import (
     Convert,
     dict_converter,
     encoder,
+    form_decoder,
     scalar_converter,
     sequence_converter,
     tuple_converter,
     type_mismatch,
     unknown_field,
 )
+from ._forms import FORMS, member_names
 from ._msgpack import pack, unpack
 from ._types import SCALARS, Field, Type
 
 DEFAULT_BYTES_MAX = 64  # A longer default is not copied into the schema.
 _CLASSES = {cls.__name__: cls for cls in SCALARS}
+_FORMS = {cls.__name__: form for cls, form in FORMS.items()}
 
 
 class ProgramMismatch(RuntimeError):
@@ -47,6 +53,7 @@ def items_of(t: Type) -> Iterator[str]:
         yield f"{inner.path} {inner.kind}"
         if inner.optional:
             yield f"{inner.path} optional"
+        yield from (f"{inner.path} member={name}" for name in inner.members)
         if root == "state":
             yield from (f"{inner.path} attribute={name}" for name in inner.attributes)
         for field in inner.fields:
@@ -125,7 +132,10 @@ class Schema:
         for key in self._values(t.path, "field"):
             if key not in own_keys:
                 raise ProgramMismatch(lacks_field("the group's state", t, key))
-        for inner in (*t.children, *(field.type for field in t.fields)):
+        for name in self._values(t.path, "member"):
+            if name not in t.members | t.dropped:
+                raise ProgramMismatch(lacks_member("the group's state", t, name))
+        for inner in (*t.children, *(field.type for field in t.fields), *filter(None, [t.key_type])):
             self.require_state(inner)
 
     def checker(self, path: str, labels: dict[str, str]) -> Convert:
@@ -137,6 +147,10 @@ class Schema:
             return lambda value: value
         if kind in _CLASSES:
             convert = scalar_converter(_CLASSES[kind])
+        elif kind in _FORMS:
+            convert = _keeping(form_decoder(kind, _FORMS[kind]))
+        elif kind in ("enum", "flag"):
+            convert = _member_checker(kind, labels.get(path, "an enum"), set(self._values(path, "member")))
         elif kind == "object":
             convert = self._object_checker(path, labels)
         elif kind in ("list", "tuple[...]"):
@@ -144,7 +158,8 @@ class Schema:
         elif kind is not None and kind.startswith("tuple["):
             convert = tuple_converter([self.checker(f"{path}[{i}]", labels) for i in range(int(kind[6:-1]))], list)
         elif kind is not None and kind.startswith("dict["):
-            convert = dict_converter(scalar_converter(_CLASSES[kind[5:-1]]), self.checker(path + "[]", labels))
+            key = scalar_converter(_CLASSES[kind[5:-1]]) if kind[5:-1] in _CLASSES else self.checker(path + "[key]", labels)
+            convert = dict_converter(key, self.checker(path + "[]", labels))
         return (lambda value: None if value is None else convert(value)) if self._optional(path) else convert
 
     def _default(self, path: str) -> Optional[bytes]:
@@ -185,6 +200,9 @@ class Schema:
                 f"the call has {type(value).__name__} for {t.where}, whose type has changed in this program: keep the "
                 "old type, and add a method or an argument with a new name"
             )
+        for name in member_names(t.kind, value) if t.members else ():
+            if name not in t.members:
+                raise ProgramMismatch(lacks_member("the call", t, name))
         if t.kind == "object":
             for key in value.keys() - t.dropped - {field.key for field in t.fields}:
                 if pack(value.pop(key)) != self._default(f"{t.path}.{key}"):
@@ -209,9 +227,32 @@ def _parts(t: Type, value: Any) -> Iterable[tuple[Type, Any]]:
     """Returns the plain values directly inside a plain value, with their types."""
     if t.kind == "object":
         return [(field.type, value[field.key]) for field in t.fields if field.stored == field.key and field.key in value]
+    if t.key_type is not None:
+        return [pair for key, item in value.items() for pair in ((t.key_type, key), (t.children[0], item))]
     if t.fixed or not t.children:
         return zip(t.children, value if t.children else ())
     return ((t.children[0], item) for item in (value.values() if t.cls is dict else value))
+
+
+def _keeping(check: Convert) -> Convert:
+    def keep(value: Any) -> Any:
+        check(value)
+        return value
+
+    return keep
+
+
+def _member_checker(kind: str, label: str, members: set[str]) -> Convert:
+    def check(value: Any) -> Any:
+        if type(value) is not str:
+            raise type_mismatch(value, label)
+        for name in member_names(kind, value):
+            if name not in members:
+                # This text can be part of a replicated result: do not reword it.
+                raise TypeError(f"{label} has no member {name!r:.100} in this cluster")
+        return value
+
+    return check
 
 
 def _refuse_disputed(value: Any) -> Any:
@@ -222,6 +263,15 @@ def unknown_argument(method: str, version: int, key: object) -> TypeError:
     """Returns the error for an argument that the active version of a method lacks."""
     # This text can be part of a replicated result: do not reword it.
     return TypeError(f"{method} has version {version} in this cluster, which has no argument {key}")
+
+
+def lacks_member(source: str, t: Type, name: str) -> str:
+    """Explains that ``source`` has a member of an enum that the program lacks."""
+    declared = f"{t.cls.__name__}.{name}"
+    return (
+        f"{source} has the member {declared} for {t.where}, which this program lacks: start the program that has it. "
+        f'Once neither the state nor the log holds that member, you can pass dropped=["{declared}"] to @oarlock.replicated'
+    )
 
 
 def lacks_field(source: str, t: Type, key: str) -> str:

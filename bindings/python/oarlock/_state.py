@@ -8,7 +8,7 @@ written as a Tagged list:
     dict, Counter, OrderedDict    followed by keys and values in turn; defaultdict has the name of its factory first
     Decimal, date, ...            followed by the value in the form that VALUES gives
     object FIELDS ATTRIBUTES      a dataclass instance with attributes that are not fields
-    at PATHS NAME VALUE           an instance of the dataclass declared at one of PATHS, or else of the one called NAME
+    at PATHS NAME VALUE           an instance of the dataclass or enum declared at one of PATHS, or else called NAME
     enum CLASS VALUE
     instance CLASS BASE ATTRIBUTES  another dataclass, or a subclass of a built-in type whose contents are BASE
     shared NUMBER                 a value with several references, which is in the table of shared values
@@ -34,11 +34,12 @@ import uuid
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, Optional
 
-from ._codecs import initial_value, type_mismatch
+from ._codecs import form_decoder, initial_value, type_mismatch
 from ._failures import LOCAL_FAILURES
+from ._forms import FORMS, member_names, write_exactly
 from ._msgpack import DEPTH_MAX, Tagged, pack
 from ._objects import Undo, attributes_of, set_attribute
-from ._schema import lacks_field
+from ._schema import lacks_field, lacks_member
 from ._types import ANY, KEYS, SCALARS, Field, Type, go_name
 
 log = logging.getLogger("oarlock")
@@ -65,6 +66,7 @@ VALUES: dict[type, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
     complex: (lambda value: [value.real, value.imag], lambda parts: complex(*parts)),
     datetime.date: (datetime.date.isoformat, datetime.date.fromisoformat),
     datetime.datetime: (_datetime_text, datetime.datetime.fromisoformat),
+    datetime.time: (lambda value: write_exactly(FORMS[datetime.time], value), FORMS[datetime.time].read),
     datetime.timedelta: (lambda value: [value.days, value.seconds, value.microseconds], lambda parts: datetime.timedelta(*parts)),
     decimal.Decimal: (str, decimal.Decimal),
     random.Random: (random.Random.getstate, _new_random),
@@ -89,8 +91,8 @@ class Written(NamedTuple):
 
 
 def classes_in(root: Type) -> dict[type, Type]:
-    """Returns the first position of each dataclass in a type."""
-    return {t.cls: t for t in reversed(list(root.walk())) if t.kind == "object"}
+    """Returns the first position of each dataclass and enum in a type."""
+    return {t.cls: t for t in reversed(list(root.walk())) if t.kind == "object" or t.members}
 
 
 def element_types(t: Type, mapping: bool, count: int) -> Iterable[Type]:
@@ -146,6 +148,8 @@ class Writer:
             return self._refuse(value, f"{where} has more than {depth - 1} levels of nesting")
         if cls in SCALARS:
             return value if cls is t.cls or t.kind == "any" or (value is None and t.optional) else self._tag("is", value)
+        if cls is t.cls and t.form is not None and (plain := write_exactly(t.form, value)) is not None:
+            return plain
         if cls is tuple:  # It cannot change, so a copy is as good.
             return self._contents(t, value, cls, where, depth)
         identity = id(value)
@@ -167,8 +171,10 @@ class Writer:
             return self._mapping(t, value, cls, where, depth)
         if cls in VALUES and (plain := VALUES[cls][0](value)) is not None:
             return self._tag(cls.__name__, plain)
-        if cls in self._classes:
-            return self._tag("at", self._paths[cls], cls.__name__, self._object(self._classes[cls], value, where, depth + 1))
+        if (declared := self._classes.get(cls)) is not None:
+            plain = write_exactly(declared.form, value) if declared.form else self._object(declared, value, where, depth + 1)
+            if plain is not None:
+                return self._tag("at", self._paths[cls], cls.__name__, plain)
         name, base = f"{cls.__module__}:{cls.__qualname__}", _base_of(cls)
         if _find_class(name) is cls:
             if isinstance(value, enum.Enum):
@@ -201,7 +207,12 @@ class Writer:
     def _mapping(self, t: Type, value: Any, cls: Any, where: str, depth: int) -> Any:
         inner = t.children[0] if t.cls is dict else ANY
         keys = (t.key,) if t.cls is dict else KEYS if t.kind == "any" else None
-        if cls is dict and keys is not None and set(map(type, value)).issubset(keys):
+        if cls is dict and t.key_type is not None:
+            form = t.key_type.form
+            written = [write_exactly(form, key) if form and type(key) is t.key else None for key in value]
+            if None not in written:
+                return {key: self._value(inner, item, where, depth + 1) for key, item in zip(written, value.values())}
+        elif cls is dict and keys is not None and set(map(type, value)).issubset(keys):
             if inner.cls in SCALARS and set(map(type, value.values())) <= {inner.cls}:
                 return dict(value)
             return {key: self._value(inner, item, where, depth + 1) for key, item in value.items()}
@@ -280,7 +291,7 @@ class Reader:
 
     def __init__(self, root: Type, initial: Any, legacy: bool) -> None:
         self._root, self._initial, self._legacy = root, initial, legacy
-        self._paths = {t.path: t for t in root.walk() if t.kind == "object"}
+        self._paths = {t.path: t for t in root.walk() if t.kind == "object" or t.members}
         self._names = {cls.__name__: t for cls, t in classes_in(root).items()}
         self._shared: dict[int, Any] = {}
         self._built: dict[int, Any] = {}
@@ -311,12 +322,21 @@ class Reader:
                 return plain
             if cls is int and t.cls is float:
                 return float(plain)
+            if t.form is not None and cls is t.form.plain:
+                for name in member_names(t.kind, plain) if t.members else ():
+                    if name not in t.members:
+                        raise TypeError(lacks_member("the snapshot", t, name))
+                return self._keep(form_decoder(t.where, t.form)(plain), number)
         elif cls is list and (t.cls is list or t.kind == "any"):
             return self._sequence(t, list, list, plain, number)
         elif cls is list and t.cls is tuple and (not t.fixed or len(plain) == len(t.children)):
             return self._sequence(t, tuple, tuple, plain, number)
         elif cls is dict and t.kind == "object":
             return self._object(t, plain, {}, initial, number)
+        elif cls is dict and t.key_type is not None:
+            mapping = self._keep({}, number)
+            mapping.update([(self._value(t.key_type, key), self._value(t.children[0], item)) for key, item in plain.items()])
+            return mapping
         elif cls is dict and (t.kind == "any" or (t.cls is dict and set(map(type, plain)) <= {t.key})):
             inner, mapping = t.children[0] if t.children else ANY, self._keep({}, number)
             if inner.cls in SCALARS and set(map(type, plain.values())) <= {inner.cls}:

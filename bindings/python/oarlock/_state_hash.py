@@ -11,11 +11,13 @@ from __future__ import annotations
 
 import collections
 import dataclasses
+import decimal
 import enum
 import hashlib
 import marshal
 from typing import Any
 
+from ._forms import write_exactly
 from ._msgpack import DEPTH_MAX
 from ._state import EXTRA_DEPTH, VALUES, classes_in, element_types
 from ._types import ANY, KEYS, SCALARS, Type
@@ -56,6 +58,8 @@ class _Hasher:
 
     def normalize(self, t: Type, value: Any, depth: int) -> Any:
         cls = type(value)
+        if cls is int and t.cls is decimal.Decimal:
+            cls, value = decimal.Decimal, decimal.Decimal(value)
         if cls in SCALARS:
             return float(value) if cls is int and t.cls is float and value.bit_length() < 1024 else value
         if depth > DEPTH_MAX + EXTRA_DEPTH or id(value) in self._open:
@@ -66,11 +70,14 @@ class _Hasher:
         return normal
 
     def _contents(self, t: Type, value: Any, cls: Any, depth: int) -> Any:
-        if cls in self._classes:
+        declared = self._classes.get(cls)
+        if declared is not None and declared.form is not None:
+            return "member", write_exactly(declared.form, value) or self.normalize(ANY, value.value, depth)
+        if declared is not None:
             return [
                 item if type(item := getattr(value, name, None)) is inner.cls and inner.cls in SCALARS
                 else self.normalize(inner, item, depth)
-                for name, inner in self._fields[t if cls is t.cls else self._classes[cls]]
+                for name, inner in self._fields[t if cls is t.cls else declared]
             ]  # fmt: skip
         if isinstance(value, dict):
             inner, kinds = t.children[0] if t.cls is dict else ANY, set(map(type, value))

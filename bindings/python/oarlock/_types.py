@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import dataclasses
 import dis
+import enum
 import inspect
 import types
 import typing
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, NamedTuple, Optional, Union
 
+from ._forms import FORMS, Form, enum_form, enum_members
+
 UNIONS = (Union, getattr(types, "UnionType", Union))
 SCALARS = frozenset((int, float, str, bytes, bool, type(None)))
 KEYS = (str, int, bytes)
+
+
+class SentAsInt(int):
+    """An int with more attributes, which a call accepts in place of an int."""
 
 
 def go_name(name: str) -> str:
@@ -42,9 +49,12 @@ class Type:
     cls: Any = None  # The class of the values; None for Any and for the arguments of a method.
     optional: bool = False
     key: Any = None  # The class of a dict's keys.
+    key_type: Optional[Type] = None  # The type of a dict's keys, if they have a form.
+    form: Optional[Form] = None  # How the values are written, if the class is an enum or is in FORMS.
+    members: frozenset[str] = frozenset()  # The names of an enum's members.
     children: tuple[Type, ...] = ()  # The elements of a container: one type for all, or one for each.
     fields: tuple[Field, ...] = ()
-    dropped: frozenset[str] = frozenset()  # The keys of fields that the program no longer has.
+    dropped: frozenset[str] = frozenset()  # The keys of fields, or the members, that the program no longer has.
     attributes: frozenset[str] = frozenset()  # Attributes that the class declares without making them fields.
     inactive: frozenset[str] = frozenset()  # Fields and attributes that are outside the active schema.
     constructed: bool = False  # The constructor runs code of the application.
@@ -57,36 +67,52 @@ class Type:
     def walk(self) -> Iterator[Type]:
         """Yields this type and all types inside it."""
         yield self
+        if self.key_type is not None:
+            yield self.key_type
         for inner in (*self.children, *(field.type for field in self.fields)):
             yield from inner.walk()
 
 
 ANY = Type("any", "", "")
+_FORM_NAMES = ", ".join(["an Enum", *(cls.__name__ for cls in FORMS)])
+
+
+def _has_form(hint: Any) -> bool:
+    return isinstance(hint, enum.EnumMeta) or (type(hint) is type and hint in FORMS)
 
 
 class Describer:
     """Builds the types of one replicated class. ``dropped`` and ``renamed`` are the arguments of ``replicated``."""
 
     def __init__(self, root: type, dropped: Iterable[str], renamed: Mapping[str, str]) -> None:
-        def split(name: str) -> tuple[str, str]:
-            owner, _, field = name.rpartition(".")
-            return owner or root.__name__, field
-
         self._root = root.__name__
-        self._dropped = {split(name) for name in dropped}
-        self._former = {(split(old)[0], split(new)[1]): split(old)[1] for old, new in renamed.items()}
+        self._dropped: set[tuple[str, str]] = set()
+        self._former: dict[tuple[str, str], str] = {}
         self._classes: dict[str, set[str]] = {}
         self._open: list[type] = []
+        self.declare(root, dropped, renamed)
+
+    def declare(self, cls: type, dropped: Iterable[str], renamed: Mapping[str, str]) -> None:
+        """Adds the arguments of ``replicated`` for one class. Call it before ``describe``."""
+
+        def split(name: str) -> tuple[str, str]:
+            owner, _, field = name.rpartition(".")
+            return owner or cls.__name__, field
+
+        self._dropped.update(split(name) for name in dropped)
+        self._former.update({(split(old)[0], split(new)[1]): split(old)[1] for old, new in renamed.items()})
 
     def describe(self, hint: Any, path: str, where: str) -> Type:
-        """Accepts plain types, Any, Optional, list, dict, tuple, and dataclasses of these. Raises TypeError for other
-        types, including sets, whose iteration order differs between processes."""
+        """Accepts plain types, enums, FORMS, Any, Optional, list, dict, tuple, and dataclasses of these. Raises
+        TypeError for other types, including sets, whose iteration order differs between processes."""
         origin, parameters = typing.get_origin(hint), typing.get_args(hint)
         if hint is Any:
             return Type("any", path, where)
         if hint is None or (isinstance(hint, type) and hint in SCALARS):
             cls = type(None) if hint is None else hint
             return Type(cls.__name__, path, where, cls)
+        if _has_form(hint):
+            return self._describe_form(hint, path, where)
         if dataclasses.is_dataclass(hint) and isinstance(hint, type):
             return self._describe_dataclass(hint, path, where)
         if origin in UNIONS and len(parameters) == 2 and type(None) in parameters:
@@ -100,18 +126,31 @@ class Describer:
             return Type(f"tuple[{len(children)}]", path, where, tuple, children=children)
         if origin is dict and parameters:
             key = parameters[0]
-            if key not in KEYS:
-                raise TypeError(f"{where}: the keys of a dict must be str, int or bytes")
+            key_type = self._describe_form(key, path + "[key]", where) if _has_form(key) else None
+            if key not in KEYS and key_type is None:
+                raise TypeError(f"{where}: the keys of a dict must be str, int, bytes, {_FORM_NAMES}")
             element = self.describe(parameters[1], path + "[]", where)
-            return Type(f"dict[{key.__name__}]", path, where, dict, key=key, children=(element,))
+            kind = f"dict[{key.__name__ if key_type is None else key_type.kind}]"
+            return Type(kind, path, where, dict, key=key, key_type=key_type, children=(element,))
         if hint in (set, frozenset) or origin in (set, frozenset):
             raise TypeError(
                 f"{where}: the order of a set differs between servers: use dict[..., None], which preserves insertion order"
             )
         raise TypeError(
             f"{where} is of type {hint!r}: it must be int, float, str, bytes, bool, list[...], dict[...], tuple[...], "
-            "Optional[...], Any, or a dataclass of these"
+            f"Optional[...], Any, {_FORM_NAMES}, or a dataclass of these"
         )
+
+    def _describe_form(self, cls: type, path: str, where: str) -> Type:
+        if not issubclass(cls, enum.Enum):
+            return Type(cls.__name__, path, where, cls, form=FORMS[cls])
+        members = frozenset(enum_members(cls))
+        if not members or not all(name.isidentifier() for name in members):
+            raise TypeError(f"{where}: {cls.__name__} needs at least one member, and each name must be an identifier")
+        self._classes.setdefault(cls.__name__, set())
+        dropped = frozenset(name for owner, name in self._dropped if owner == cls.__name__)
+        kind = "flag" if issubclass(cls, enum.Flag) else "enum"
+        return Type(kind, path, where, cls, form=enum_form(cls), members=members, dropped=dropped)
 
     def _describe_dataclass(self, cls: type, path: str, where: str) -> Type:
         if cls in self._open:

@@ -1,0 +1,142 @@
+"""The classes that calls and snapshots hold as one string or number: enums, dates, times, Decimal and UUID.
+
+Every server must accept the same values, and the parsers of the standard library accept more with each version of
+Python. So a pattern decides what is valid here. Logs contain these forms, so they must not change.
+"""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import enum
+import functools
+import operator
+import re
+import uuid
+from collections.abc import Callable
+from typing import Any, NamedTuple, Optional
+
+_DATE = r"([0-9]{4})-([0-9]{2})-([0-9]{2})"
+_TIME = r"([0-9]{2}):([0-9]{2}):([0-9]{2})(?:\.([0-9]{1,9}))?(Z|[+-][0-9]{2}:[0-5][0-9](?::[0-5][0-9])?)?"
+_DECIMAL = r"-?(?:[0-9]+(?:\.[0-9]+)?(?:[Ee][+-]?[0-9]{1,9})?|Infinity)"
+_UUID = r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
+_MICROSECOND = datetime.timedelta(microseconds=1)
+
+
+class Form(NamedTuple):
+    """How the values of a class are written. Both functions raise ValueError for a value that has no such form."""
+
+    plain: type  # The class of the written value.
+    write: Callable[[Any], Any]
+    read: Callable[[Any], Any]
+    empty: Any  # The initial value of a field without a default.
+
+
+def _groups(pattern: str, text: str) -> tuple[Any, ...]:
+    found = re.fullmatch(pattern, text)
+    if found is None:
+        raise ValueError(text)
+    return found.groups()
+
+
+def _write_time(value: Any) -> str:
+    """Replaces a time zone with its offset, because the zone databases of the servers may differ."""
+    offset = value.utcoffset()
+    if (offset is None and value.tzinfo is not None) or (offset is not None and offset.microseconds):
+        raise ValueError(value)
+    return str(value.isoformat())
+
+
+def _read_time(text: str) -> datetime.time:
+    hour, minute, second, fraction, offset = _groups(_TIME, text)
+    zone = None
+    if offset is not None:
+        seconds = sum(int(part) * unit for part, unit in zip(re.findall("[0-9]+", offset), (3600, 60, 1)))
+        zone = datetime.timezone(datetime.timedelta(seconds=-seconds if offset[0] == "-" else seconds))
+    return datetime.time(int(hour), int(minute), int(second), int((fraction or "").ljust(6, "0")[:6]), zone)
+
+
+def _read_date(text: str) -> datetime.date:
+    return datetime.date(*map(int, _groups(_DATE, text)))
+
+
+def _read_datetime(text: str) -> datetime.datetime:
+    date, _, time = text.partition("T")
+    return datetime.datetime.combine(_read_date(date), _read_time(time))
+
+
+def _read_timedelta(nanoseconds: int) -> datetime.timedelta:
+    if not datetime.timedelta.min // _MICROSECOND <= nanoseconds // 1000 <= datetime.timedelta.max // _MICROSECOND:
+        raise ValueError("out of range")
+    return nanoseconds // 1000 * _MICROSECOND
+
+
+def _write_decimal(value: decimal.Decimal) -> str:
+    text = str(value).replace("e", "E")  # The case of the letter depends on the context of the thread.
+    _groups(_DECIMAL, text)
+    return text
+
+
+def _read_decimal(text: str) -> decimal.Decimal:
+    _groups(_DECIMAL, text)
+    return decimal.Decimal(text)
+
+
+def _read_uuid(text: str) -> uuid.UUID:
+    _groups(_UUID, text)
+    return uuid.UUID(text)
+
+
+FORMS: dict[type, Form] = {
+    datetime.date: Form(str, datetime.date.isoformat, _read_date, datetime.date.min),
+    datetime.datetime: Form(str, _write_time, _read_datetime, datetime.datetime.min),
+    datetime.time: Form(str, _write_time, _read_time, datetime.time()),
+    datetime.timedelta: Form(int, lambda value: value // _MICROSECOND * 1000, _read_timedelta, datetime.timedelta()),
+    decimal.Decimal: Form(str, _write_decimal, _read_decimal, decimal.Decimal()),
+    uuid.UUID: Form(str, str, _read_uuid, uuid.UUID(int=0)),
+}
+
+
+def member_names(kind: str, text: str) -> list[str]:
+    """Returns the names of the members in the written value of an "enum" or a "flag"."""
+    return [text] if kind == "enum" else text.split("|") if text else []
+
+
+def enum_members(cls: type[enum.Enum]) -> dict[str, Any]:
+    """Returns the members that can be written. For a Flag these are its single bits."""
+    members = dict(cls.__members__)
+    if issubclass(cls, enum.Flag):
+        return {name: member for name, member in members.items() if member.value > 0 and not member.value & (member.value - 1)}
+    return members
+
+
+def enum_form(cls: type[enum.Enum]) -> Form:
+    """Returns the form of an enum. It holds names, because adding a member may change the values that auto() gives."""
+    members, is_flag = enum_members(cls), issubclass(cls, enum.Flag)
+
+    def write(value: Any) -> str:
+        if not is_flag and members.get(value.name) is value:
+            return str(value.name)
+        bits = {member.name: member.value for member in members.values() if is_flag and member.value & value.value}
+        if not is_flag or sum(bits.values()) != value.value:
+            raise ValueError(value)
+        return "|".join(sorted(bits))
+
+    def read(text: str) -> Any:
+        names = member_names("flag" if is_flag else "enum", text)
+        if not members.keys() >= set(names):
+            raise ValueError(text)
+        return functools.reduce(operator.or_, map(members.__getitem__, names), cls(0)) if is_flag else members[text]
+
+    return Form(str, write, read, cls(0) if is_flag else next(iter(members.values())))
+
+
+def write_exactly(form: Form, value: Any) -> Optional[Any]:
+    """Returns the written value, or None if reading it would not give the same value back."""
+    if isinstance(value, (datetime.datetime, datetime.time)):
+        if value.fold or not (value.tzinfo is None or type(value.tzinfo) is datetime.timezone):
+            return None
+    try:
+        return form.write(value)
+    except ValueError:
+        return None
