@@ -9,6 +9,7 @@ from ._client import Client
 from ._config import TLS, Config, NodeOptions, format, format_joining
 from ._consistency import Consistency
 from ._debug import Counts, debug_counts, runtime_configure, version
+from ._decoded_calls import Call, decode_call
 from ._errors import (
     AbiError,
     AddressError,
@@ -74,9 +75,9 @@ from ._machine import Admitter, CommandError, Durable, Entry, StateMachine, Type
 from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember
 from ._node import Node
 from ._operate import CheckResult, Difference, ReplicaCheck, UpgradeAction, UpgradeBlocker, UpgradeStatus
-from ._proxy import connect, node_of, serve
+from ._proxy import connect, node_of, serve, using
 from ._replica import Replica
-from ._replicated import active_version, cluster_time, command, log_index, migration, query, replicated
+from ._replicated import active_version, cluster_time, command, log_index, migration, part, query, replicated
 from ._server import GroupInfo, Leadership, Server
 from ._session import Session
 from ._status import EventKind, Level, ReadFrom, Role, Status
@@ -102,5 +103,6 @@ __all__ = [
     "node_of", "query", "replicated", "restore", "runtime_configure", "serve", "version",
     "Admitter", "CheckResult", "Difference", "RejectedError", "ReplicaCheck", "Typed", "UpgradeAction",
     "UpgradeBlocker", "UpgradeError", "UpgradeStatus", "Versioned",
+    "Call", "decode_call", "part", "using",
     "NotYet", "changed",
 ]  # fmt: skip

@@ -2,159 +2,158 @@
 
 from __future__ import annotations
 
+import inspect
+import keyword
 import logging
-import re
 import threading
-import time
+from collections import abc
+from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from collections.abc import Callable, Iterator
-from typing import Any, Optional, TypeVar, Union
+from typing import Any, NoReturn, Optional, TypeVar, Union
 
+from ._blocking import to_nanoseconds
+from ._calls import query_options
 from ._client import Client
 from ._config import Config, NodeOptions, Path, as_config
-from ._errors import Error, RejectedError, UsageError
+from ._connection import Connection, Target
+from ._consistency import Consistency
+from ._errors import Error, UsageError
+from ._links import BlockingRequests, run
 from ._machine import CommandError
-from ._msgpack import pack
 from ._node import Node
-from ._replica import NOTHING_ACTIVE, Replica
-from ._replicated import Method, Model, decode_answer, get_model
-from ._schema import Schema
+from ._replica import Replica
+from ._replicated import Method, Model, Part, get_model
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
 
 RETRY_SECONDS = 0.5  # The pause between checks whether this server must report its method versions.
-SCHEMA_SECONDS = 1.0  # A caller uses a schema for this long before it sends every value again.
+_UNCHANGED: Any = object()
+
+# Python uses the results of other special methods at once, so they cannot be coroutines.
+_AWAITABLE_SYNTAX = ("__getitem__", "__call__")
 
 
-class RejectedMethod(RejectedError, AttributeError):
-    """The leader rejected a call of a method that is not active."""
-
-
-class RejectedArguments(RejectedError, TypeError):
-    """The leader rejected a call whose arguments do not fit the active schema."""
-
-
-class RejectedNumber(RejectedError, OverflowError):
-    """The leader rejected a call with a number that is out of range."""
-
-
-# A caller gets the same built-in exception whether the leader rejects a call or the replicas refuse it.
-_REJECTIONS = {"AttributeError": RejectedMethod, "TypeError": RejectedArguments, "OverflowError": RejectedNumber}
-_REJECTION = re.compile(f"({'|'.join(_REJECTIONS)}): (.*)", re.DOTALL)
-
-
-class Connection:
-    """Sends the method calls of a replicated class to its group."""
-
-    def __init__(self, model: Model, client: Client, timeout: Optional[float]) -> None:
-        self.model, self.client, self.timeout = model, client, timeout
-        self._schema: Optional[Schema] = None  # It is known only after the group has refused a call.
-        self._schema_expires = 0.0
-
-    def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any]) -> Any:
-        """Executes a command or a query, and returns its result."""
-        if self._schema is not None and time.monotonic() >= self._schema_expires:
-            self._schema = None
-        sent = self._encode(method, arguments, named, self._schema)
-        while True:
-            try:
-                result = self._send(method, sent)
-            except TypeError as error:
-                # The call may contain a default that is not active yet. It can be repeated only if it had no effect.
-                if method.kind == "command" and not isinstance(error, RejectedError):
-                    raise
-                refused, sent = sent, self._encode(method, arguments, named, self._query_schema())
-                if len(sent) >= len(refused):
-                    raise
-            else:
-                return method.decode_result(result)
-
-    @staticmethod
-    def _encode(method: Method, arguments: tuple[Any, ...], named: dict[str, Any], schema: Optional[Schema]) -> bytes:
-        sent = method.encode_arguments(arguments, named)
-        if schema is not None:
-            version = schema.versions.get((method.kind, method.name))
-            schema.omit_defaults(method.call, sent, f"{method.kind} {method.name}/{version}")
-        return method.pack_call(sent)
-
-    def _send(self, method: Method, sent: bytes) -> Any:
-        if method.kind == "query":
-            return decode_answer(self.client.query(sent, self.timeout))
-        try:
-            return self._propose(sent)
-        except CommandError as refusal:
-            if refusal.payload != NOTHING_ACTIVE.encode():
-                raise
-        # A new group that is not finalized has no active versions, so its first caller activates them. A leader of an
-        # older release does not report its own.
-        theirs = self._query_group().get("Newest", self.model.newest)
-        common = {name: min(version, theirs[name]) for name, version in self.model.newest.items() if name in theirs}
-        self._propose_versions({"Versions": common})
-        return self._propose(sent)
-
-    def _propose(self, command: bytes) -> Any:
-        try:
-            return decode_answer(self.client.propose(command, self.timeout))
-        except RejectedError as error:
-            found = _REJECTION.search(str(error))
-            if found is None:
-                raise
-            raise _REJECTIONS[found[1]](found[2]) from None
-
-    def _query_group(self) -> dict[str, Any]:
-        known: dict[str, Any] = decode_answer(self.client.query(pack({"Method": "", "Schema": True}), self.timeout))
-        return known
-
-    def _query_schema(self) -> Optional[Schema]:
-        items = self._query_group().get("Schema")
-        schema = None if items is None else Schema(items)
-        self._schema, self._schema_expires = schema, time.monotonic() + SCHEMA_SECONDS
-        return schema
-
-    def query_versions(self) -> tuple[dict[str, int], dict[int, dict[str, int]]]:
-        """Returns the active method versions, and the newest versions that each server supports."""
-        known = decode_answer(self.client.query(pack({"Method": ""}), self.timeout))
-        return known["Active"], known["Has"]
-
-    def sync_versions(self, server_id: int) -> None:
-        """Makes one attempt to report a server's method versions and to activate those that all members support.
-        Appends nothing to the log if nothing has changed, or if the group is finalized."""
-        own, known = self.model.newest, self._query_group()
-        if known.get("Schema") is not None:
-            return
-        active, supported = known["Active"], known["Has"]
-        if supported.get(server_id) != own:
-            self._propose_versions({"Server": server_id, "Versions": own})
-            active, supported = self.query_versions()
-        membership = self.client.members(self.timeout)
-        members = [member.id for member in (*membership.voters, *membership.learners)]
-        if not all(member in supported for member in members):
-            return  # The last member to report its versions activates the new ones.
-        common = {name: min(supported[member].get(name, 0) for member in members) for name in own}
-        newer = {name: version for name, version in common.items() if version > active.get(name, 0)}
-        if newer:
-            self._propose_versions({"Versions": newer, "Switch": True})
-
-    def _propose_versions(self, arguments: dict[str, Any]) -> None:
-        self._propose(pack({"Method": "", "Args": arguments}))
-
-
-def _new_proxy(connection: Connection) -> Any:
-    """Returns an object with the methods of the replicated class. Its only other attribute is ``__oarlock__``, which
-    holds the connection, so the class may use any name for a method."""
-
-    def proxy_method(method: Method) -> Any:
-        def call(self: Any, /, *arguments: Any, **named: Any) -> Any:
-            return self.__oarlock__.call(method, arguments, named)
-
-        call.__name__, call.__doc__ = method.function.__name__, method.function.__doc__
-        return call
-
-    methods = {attribute: proxy_method(method) for attribute, method in connection.model.methods.items()}
-    proxy = type(f"Replicated{connection.model.kind.__name__}", (), methods)()
-    proxy.__oarlock__ = connection
+def new_proxy(target: Target) -> Any:
+    """Returns an object with the methods and parts of a replicated class. Its only other attribute is ``__oarlock__``,
+    which holds the target, so the class may use any name for a method."""
+    classes, is_async = target.part.proxy_classes, target.link.is_async
+    if is_async not in classes:
+        classes[is_async] = _proxy_class(target.part, is_async)
+    proxy = classes[is_async]()
+    proxy.__oarlock__ = target
     return proxy
+
+
+def _proxy_class(owner: Part, is_async: bool) -> type:
+    procedures = {**{name: _single_call(method) for name, method in owner.methods.items()}, **owner.procedures}
+    members: dict[str, Any] = {}
+    for name, procedure in procedures.items():
+        members[name] = _proxy_method(procedure, is_async)
+        members[name].__name__, members[name].__doc__ = name, getattr(owner.kind, name).__doc__
+    if is_async:
+        _replace_syntax(members)
+    members.update((name, _part_property(name, inner)) for name, inner in owner.parts.items())
+    members.setdefault("__hash__", object.__hash__)
+    cls = type(f"Replicated{owner.kind.__name__}", (), members)
+    protocol: Any
+    for protocol in (abc.MutableMapping, abc.MutableSet, abc.MutableSequence):
+        if not is_async and owner.procedures and issubclass(owner.kind, protocol):
+            protocol.register(cls)
+    return cls
+
+
+def _single_call(method: Method) -> Callable[..., Any]:
+    async def call(target: Target, /, *arguments: Any, **named: Any) -> Any:
+        return await target.connection.call(method, arguments, named, target.options)
+
+    return call
+
+
+def _proxy_method(procedure: Callable[..., Any], is_async: bool) -> Callable[..., Any]:
+    def direct(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        return procedure(self.__oarlock__, *arguments, **named)
+
+    def blocking(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        result = run(procedure(self.__oarlock__, *arguments, **named))
+        return self if result is self.__oarlock__ else result  # An operator such as += returns its target.
+
+    async def coroutine(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        result = await procedure(self.__oarlock__, *arguments, **named)
+        return self if result is self.__oarlock__ else result
+
+    return direct if not inspect.iscoroutinefunction(procedure) else coroutine if is_async else blocking
+
+
+def _replace_syntax(members: dict[str, Any]) -> None:
+    """Gives each special method a plain name, and makes its syntax fail: ``d[k] = v`` would otherwise do nothing."""
+
+    def refusal(advice: str) -> Callable[..., NoReturn]:
+        def refuse(self: Any, *_: Any) -> NoReturn:
+            raise TypeError(f"{type(self).__name__} is for asyncio, and Python cannot await this operation: {advice}")
+
+        return refuse
+
+    async def iterate(self: Any) -> AsyncIterator[Any]:
+        for item in await special["__iter__"](self):
+            yield item
+
+    special = {name: members.pop(name) for name in list(members) if name.startswith("__") and name.endswith("__")}
+    for name, method in special.items():
+        plain = name.strip("_")
+        while plain in members or keyword.iskeyword(plain):
+            plain += "_"
+        members[plain] = method
+        if name != "__eq__":
+            members[name] = method if name in _AWAITABLE_SYNTAX else refusal(f"await its method {plain} instead")
+    members["__iter__"] = refusal("use `async for`" if "__iter__" in special else "it cannot be iterated")
+    if "__iter__" in special:
+        members["__aiter__"] = iterate
+
+
+def _part_property(name: str, inner: Part) -> property:
+    def get(self: Any) -> Any:
+        return new_proxy(self.__oarlock__._replace(part=inner))
+
+    def assign(self: Any, value: Any) -> None:
+        # After `shop.tags |= ...`, Python assigns the part to itself.
+        if getattr(value, "__oarlock__", None) != get(self).__oarlock__:
+            raise AttributeError(f"the part {name} cannot be replaced: call its methods")
+
+    return property(get, assign, doc=inner.kind.__doc__)
+
+
+def target_of(proxy: object) -> Target:
+    """Returns the target of an object from ``serve`` or ``connect``. Raises TypeError for any other object."""
+    target = getattr(proxy, "__oarlock__", None)
+    if not isinstance(target, Target):
+        raise TypeError(f"this {type(proxy).__name__} is not in a cluster: pass the object that `serve` or `connect` gives")
+    return target
+
+
+def using(
+    proxy: T, *, timeout: Optional[float] = _UNCHANGED, consistency: Consistency = _UNCHANGED, local: bool = _UNCHANGED
+) -> T:
+    """Returns the same replicated object with other options for its calls::
+
+        oarlock.using(stock, timeout=1, consistency=oarlock.Consistency.STALE).count("bolt")
+
+    ``timeout`` is in seconds, and None waits forever. ``consistency`` applies to queries. With ``local``, this member
+    answers them instead of the leader; it needs an object from ``serve``. Options that you omit keep their values.
+    """
+    target = target_of(proxy)
+    given = {"timeout": timeout, "consistency": consistency, "local": local}
+    options = target.options._replace(**{name: value for name, value in given.items() if value is not _UNCHANGED})  # type: ignore[arg-type]
+    query_options(options.consistency, to_nanoseconds(options.timeout))  # Both raise UsageError for an invalid value.
+    if options.local and not isinstance(target.connection.client, Node):
+        raise UsageError("local=True needs a member of the cluster: use serve instead of connect")
+    changed: T = new_proxy(target._replace(options=options))
+    return changed
+
+
+def root_proxy(connection: Connection) -> Any:
+    """Returns the proxy that ``serve`` or ``connect`` gives."""
+    return new_proxy(Target(connection, connection.model.root, connection.options))
 
 
 def connect(
@@ -174,7 +173,11 @@ def connect(
 def _connection(model: Model, to: Union[Client, Config, Path], timeout: Optional[float]) -> Iterator[Any]:
     with ExitStack() as stack:
         client = to if isinstance(to, Client) else stack.enter_context(Client(to))
-        yield _new_proxy(Connection(model, client, timeout))
+        connection = Connection(model, BlockingRequests(client), timeout)
+        try:
+            yield root_proxy(connection)
+        finally:
+            run(connection.requests.link.finish(timeout))
 
 
 def serve(
@@ -205,45 +208,73 @@ def serve(
         with oarlock.serve(Stock, node) as stock:
             stock.add("bolt", 3)
     """
-    model = get_model(kind)
+    options = {"log": log, "application": application, "application_version": application_version}
     if isinstance(config, Node):
         node = config
-        if not isinstance(node.machine, Replica) or node.machine.model is not model:
-            raise UsageError(f"the state machine of the node must be oarlock.Replica({kind.__name__})")
-        if (server_id, log, application, application_version) != (None, "info", "", ""):
-            raise UsageError("pass server_id, log, application and application_version to the Node, not to serve")
-        return _serving(model, lambda: node, timeout)
+        check_node(kind, node, server_id, options)
+        return _serving(get_model(kind), lambda: node, timeout)
+    return _serving(get_model(kind), node_factory(Node, kind, config, server_id, options), timeout)
+
+
+def check_node(kind: type, node: Node, server_id: Optional[int], options: dict[str, Any]) -> None:
+    """Checks the arguments of a ``serve`` that is given a node."""
+    model = get_model(kind)
+    if not isinstance(node.machine, Replica) or node.machine.model is not model:
+        raise UsageError(f"the state machine of the node must be oarlock.Replica({kind.__name__})")
+    if server_id is not None or options != {"log": "info", "application": "", "application_version": ""}:
+        raise UsageError("pass server_id, log, application and application_version to the Node, not to serve")
+
+
+def node_factory(
+    cls: Callable[..., T], kind: type, config: Union[Config, NodeOptions, Path], server_id: Optional[int], options: dict[str, Any]
+) -> Callable[[], T]:
+    """Checks the arguments of a ``serve`` that is given a configuration, and returns a function that makes its node."""
     if server_id is None:
         raise TypeError("serve needs a server_id, unless you pass a Node")
     loaded = config if isinstance(config, NodeOptions) else as_config(config)
-    options: dict[str, Any] = {"log": log, "application": application, "application_version": application_version}
-    return _serving(model, lambda: Node(loaded, server_id, Replica(kind), **options), timeout)
+    return lambda: cls(loaded, server_id, Replica(kind), **options)
 
 
 def node_of(served: object) -> Node:
     """Returns the Node behind an object from ``serve``. The node's ``server`` attribute is its Server. This is a
     function and not an attribute, so it cannot clash with a name in your class."""
-    connection = getattr(served, "__oarlock__", None)
-    if not isinstance(connection, Connection) or not isinstance(connection.client, Node):
+    target = getattr(served, "__oarlock__", None)
+    if isinstance(target, Target) and target.link.is_async:
+        raise TypeError(f"this {type(served).__name__} is for asyncio: call oarlock.aio.node_of")
+    if not isinstance(target, Target) or not isinstance(target.connection.client, Node):
         raise TypeError(f"this {type(served).__name__} has no node: pass the object that `with oarlock.serve(...)` gives")
-    return connection.client
+    return target.connection.client
 
 
 @contextmanager
 def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional[float]) -> Iterator[Any]:
     with get_node() as node:
-        connection, ended, server_id = Connection(model, node, timeout), threading.Event(), node.server.server_id
-        thread = threading.Thread(
-            target=_keep_versions_in_sync, args=(connection, node.machine, server_id, ended),
-            name=f"oarlock versions {server_id}", daemon=True,
-        )  # fmt: skip
-        thread.start()
+        connection, close = Connection(model, BlockingRequests(node), timeout), report_versions(model, node, timeout)
         try:
-            yield _new_proxy(connection)
+            yield root_proxy(connection)
         finally:
-            ended.set()
-            node.close()  # Closing fails the call that the thread may be waiting for.
-            thread.join()
+            try:
+                run(connection.requests.link.finish(timeout))
+            finally:
+                close()
+
+
+def report_versions(model: Model, node: Node, timeout: Optional[float]) -> Callable[[], None]:
+    """Starts the thread that reports a member's method versions. Returns a function that closes the node and ends the
+    thread."""
+    connection, ended, server_id = Connection(model, BlockingRequests(node), timeout), threading.Event(), node.server.server_id
+    thread = threading.Thread(
+        target=_keep_versions_in_sync, args=(connection, node.machine, server_id, ended),
+        name=f"oarlock versions {server_id}", daemon=True,
+    )  # fmt: skip
+    thread.start()
+
+    def close() -> None:
+        ended.set()
+        node.close()  # Closing fails the call that the thread may be waiting for.
+        thread.join()
+
+    return close
 
 
 def _keep_versions_in_sync(connection: Connection, replica: Replica, server_id: int, ended: threading.Event) -> None:
@@ -252,7 +283,7 @@ def _keep_versions_in_sync(connection: Connection, replica: Replica, server_id: 
     while not ended.is_set():
         try:
             if replica.lacks_own_versions(server_id):
-                connection.sync_versions(server_id)
+                run(connection.sync_versions(server_id))
         except (Error, CommandError) as error:
             log.debug("server %d could not report its method versions: %s", server_id, error)
         ended.wait(RETRY_SECONDS)

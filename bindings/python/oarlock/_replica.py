@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import logging
 import time
 from collections.abc import Callable
@@ -13,11 +14,13 @@ from ._errors import RejectedError
 from ._failures import is_local_failure
 from ._machine import Admitter, CommandError, Entry, Typed, Versioned
 from ._msgpack import pack, unpack
+from ._pages import HeldAnswers
 from ._replicated import Method, Model, get_model, running
 from ._schema import ProgramMismatch, Schema
 from ._snapshots import decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._state_hash import hash_state
-from ._types import Field
+from ._topics import NotYet
+from ._types import Field, Type
 
 log = logging.getLogger("oarlock")
 
@@ -28,8 +31,11 @@ NOTHING_ACTIVE = "no command is active yet"  # A group returns this refusal unti
 NOT_A_CALL = "this is not a call of a method"
 NOT_ACTIVE = "{} is not active: it becomes so when every member of the group has it"
 
+_schema_of = functools.lru_cache(maxsize=16)(Schema)  # The replicas of one class share their schemas.
 
-def _parse_call(command: bytes) -> Optional[tuple[str, dict[str, Any]]]:
+
+def parse_call(command: bytes) -> Optional[tuple[str, dict[str, Any]]]:
+    """Returns the name and the plain arguments of a call, or None if the command is not a call."""
     try:
         call = unpack(command)
         name, sent = call["Method"], call["Args"]
@@ -80,7 +86,7 @@ class _ActiveMethod:
         arguments = {decoders[key][0]: decoders[key][1](value) for key, value in checked.items()}
         if len(arguments) < len(decoders):
             arguments.update((field.name, _copy_default(field)) for field in method.call.fields if field.key not in checked)
-        return self._encode_result(method.function(state, **arguments))
+        return self._encode_result(method.function(method.owner.find(state), **arguments))
 
 
 def _copy_default(field: Field) -> Any:
@@ -121,7 +127,8 @@ class Replica(Versioned, Typed, Admitter):
         self._warned: set[str] = set()
         self._probe_at = 0.0  # When a command is next followed by a test whether a snapshot would work.
         self._awaits_first_schema = False
-        self._use_schema(Schema(self.model.items))
+        self._answers = HeldAnswers()
+        self._use_schema(_schema_of(tuple(self.model.items)))
 
     # ---- Versions and schemas ----
 
@@ -136,11 +143,11 @@ class Replica(Versioned, Typed, Admitter):
     def migrate(self, to: int, entry: Entry) -> None:
         """Runs the class's migration to a version."""
         self._time, self._version = entry.time, to
-        running.now = entry.time, entry.index, to
+        running.now, running.root = (entry.time, entry.index, to), (self.model, self.state)
         try:
             self.model.migrations[to](self.state)
         finally:
-            running.now = None
+            running.now = running.root = None
 
     def schema(self) -> list[str]:
         """Returns the items that describe the fields and methods of the class."""
@@ -148,7 +155,7 @@ class Replica(Versioned, Typed, Admitter):
 
     def set_schema(self, items: Optional[list[str]], legacy: bool) -> None:
         """Selects the rules. Raises an exception if the class cannot hold the state of a group with this schema."""
-        self._use_schema(None if legacy else Schema(items or self.model.items))
+        self._use_schema(None if legacy else _schema_of(tuple(items or self.model.items)))
         self._awaits_first_schema = legacy or not items
 
     def change_schema(self, items: list[str]) -> None:
@@ -164,7 +171,7 @@ class Replica(Versioned, Typed, Admitter):
         if schema is not None:
             schema.require_state(self.model.state)
         self._schema = schema  # It is None while the group is not finalized.
-        self._fields = self.model.state if schema is None else schema.restrict(self.model.state)
+        self._fields: Type = self.model.state if schema is None else schema.restrict(self.model.state)
         self._methods: dict[tuple[str, str], _ActiveMethod] = {}
 
     def _active_method(self, schema: Schema, kind: str, name: str) -> _ActiveMethod:
@@ -180,7 +187,7 @@ class Replica(Versioned, Typed, Admitter):
     def admit(self, command: bytes) -> None:
         """Rejects a command that is malformed, is outside the active schema, or would stop this server. It runs no code
         of the application."""
-        call = _parse_call(command)
+        call = parse_call(command)
         if call is None:
             raise RejectedError(NOT_A_CALL)
         name, sent = call
@@ -197,7 +204,7 @@ class Replica(Versioned, Typed, Admitter):
 
     def apply(self, entry: Entry) -> bytes:
         """Executes a method call. If the method raises an exception, the exception is encoded as the result."""
-        call = _parse_call(entry.command)
+        call = parse_call(entry.command)
         if call is None:
             return pack([NOT_A_CALL, None])
         name, sent = call
@@ -216,11 +223,17 @@ class Replica(Versioned, Typed, Admitter):
             result = self._execute(entry.index, self.model.commands[name, self.active[name]].execute, self.state, sent)
         if time.monotonic() >= self._probe_at:
             self._probe_snapshot(entry.index)
+            self._answers.drop_abandoned()
         return result
 
     def query(self, request: bytes) -> bytes:
         """Executes a query method. If the method name is empty, returns what callers need to know about the group."""
         call = unpack(request)
+        if "Answer" in call:
+            return self._answers.next_page(call)
+        return self._answers.first_page(self._answer(call), call)
+
+    def _answer(self, call: dict[str, Any]) -> bytes:
         name = call["Method"]
         if name == "":
             known: dict[str, Any] = {"Active": self.active, "Has": self.has}
@@ -233,22 +246,25 @@ class Replica(Versioned, Typed, Admitter):
         if method is None or method.kind != "query":
             return pack([f"AttributeError: {self.model.kind.__name__} on this server has no query {name}", None])
         if self._schema is not None:
-            return self._execute(0, self._call_active, self._schema, "query", name, call["Args"])
-        return self._execute(0, method.execute, self.state, call["Args"])
+            return self._execute(None, self._call_active, self._schema, "query", name, call["Args"])
+        return self._execute(None, method.execute, self.state, call["Args"])
 
     def _call_active(self, schema: Schema, kind: str, name: str, sent: dict[str, Any]) -> Any:
         return self._active_method(schema, kind, name).execute(self.state, sent)
 
-    def _execute(self, index: int, function: Callable[..., Any], *arguments: Any) -> bytes:
-        running.now = self._time, index, self._version
+    def _execute(self, index: Optional[int], function: Callable[..., Any], *arguments: Any) -> bytes:
+        """Runs a command, or a query if ``index`` is None."""
+        running.now, running.root = (self._time, index or 0, self._version), (self.model, self.state)
         try:
             return pack(["", function(*arguments)])
         except Exception as error:
             if isinstance(error, ProgramMismatch) or is_local_failure(error, self.model.packages):
                 raise
+            if index is None and isinstance(error, NotYet):
+                raise
             return pack([_refusal_text(error), None])
         finally:
-            running.now = None
+            running.now = running.root = None
 
     # ---- Method versions in a group that is not finalized ----
 

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import builtins
 import dataclasses
+import functools
 import inspect
+import operator
 import threading
 import time
 import typing
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 
-from ._codecs import Rules, decoder, encoder
+from ._codecs import Convert, Rules, decoder, encoder, initial_value
 from ._machine import CommandError
 from ._msgpack import pack, unpack
 from ._schema import items_of, unknown_argument
@@ -56,7 +58,11 @@ def command(method: Optional[F] = None, *, replaces: Optional[str] = None, versi
 
 
 def query(method: F) -> F:
-    """Marks a method of a ``replicated`` class as a linearizable query. The method must not change the state."""
+    """Marks a method of a ``replicated`` class as a query, which is linearizable unless the caller chooses another
+    consistency with ``using``. The method must not change the state.
+
+    To make the caller wait, raise ``NotYet(topic)``. The method runs again after a command has called ``changed(topic)``.
+    """
     method.__dict__["__oarlock__"] = _MethodMark("query", None, 1)
     return method
 
@@ -79,19 +85,83 @@ def migration(*, to: int) -> Callable[[F], F]:
 
 
 def after_finalizing(method: F) -> F:
-    """Keeps a new version of one of this package's own commands inactive until the group is finalized. Upgrading the
-    package would otherwise activate it, and servers could no longer return to the previous release."""
+    """Keeps a new command of one of this package's own classes, or a new version, inactive until the group is finalized.
+    Upgrading the package would otherwise activate it, and servers could no longer return to the previous release."""
     method.__dict__["__oarlock__"] = method.__dict__["__oarlock__"]._replace(legacy=False)
     return method
+
+
+def sent_as(plain: Any) -> Callable[[F], F]:
+    """For a method of this package whose arguments cannot be sent: its calls have the arguments of ``plain``, and
+    servers execute ``plain``. The class's table ``__oarlock_remote__`` must have a function that makes such a call."""
+
+    def mark(method: F) -> F:
+        # The error for a missing argument contains one of these names, and can be a replicated result.
+        plain.__qualname__, plain.__code__ = method.__qualname__, plain.__code__.replace(co_name=method.__name__)
+        method.__dict__["__oarlock_sent_as__"] = plain
+        return method
+
+    return mark
+
+
+_PART = "oarlock.part"  # The key in the metadata of a field.
+
+
+def part(kind: type[T]) -> T:
+    """Declares a field that holds another ``replicated`` object, whose methods callers can use::
+
+        @oarlock.replicated
+        @dataclass
+        class Shop:
+            orders: Queue = oarlock.part(Queue)
+            locks: Lock = oarlock.part(Lock)
+
+        shop.orders.put("bolt")
+
+    A command of the outer class can change several parts atomically, by calling their methods.
+    """
+    if get_model(kind).versions != (1, 1):
+        raise TypeError(f"{kind.__name__} has a version, so it cannot be a part: give the version and migrations to the outer class")
+    declared: T = dataclasses.field(default_factory=kind, metadata={_PART: kind})
+    return declared
+
+
+class Part:
+    """What callers can use of a replicated object or of one of its parts. The keys of the tables are attribute names."""
+
+    def __init__(self, kind: type, prefix: str, attributes: tuple[str, ...]) -> None:
+        self.kind, self.attributes = kind, attributes  # The attributes lead from the state to the object.
+        self.prefix = prefix  # The names of its methods in calls begin with this, such as "orders.".
+        self.find: Callable[[Any], Any] = operator.attrgetter(".".join(attributes)) if attributes else lambda state: state
+        self.methods: dict[str, Method] = {}
+        self.parts: dict[str, Part] = {}
+        self.proxy_classes: dict[bool, type] = {}  # The key is true for asyncio.
+        # A proxy runs these functions of the collections in place of one call, unless a subclass has its own method.
+        self.procedures: dict[str, Callable[..., Any]] = {
+            name: procedure
+            for base in reversed(kind.__mro__)
+            for name, procedure in vars(base).get("__oarlock_remote__", {}).items()
+            if getattr(kind, name) is getattr(base, name)
+        }
+
+
+def _parts_of(kind: type) -> dict[str, type]:
+    parts = {field.name: field.metadata[_PART] for field in dataclasses.fields(kind) if _PART in field.metadata}
+    for name, inner in parts.items():
+        if typing.get_type_hints(kind)[name] is not inner:
+            raise TypeError(f"{kind.__name__}.{name} is a part of type {inner.__name__}, and must be annotated as {inner.__name__}")
+    return parts
 
 
 class Method:
     """A method decorated with ``command`` or ``query``, and the types of its arguments and result."""
 
-    def __init__(self, owner: type, attribute: str, function: Any, mark: _MethodMark, types: Describer) -> None:
-        self.kind, self.version, self.name, self.legacy = mark.kind, mark.version, mark.name or attribute, mark.legacy
-        self.function, self.signature = function, inspect.signature(function)
-        where, hints = f"{owner.__name__}.{attribute}", typing.get_type_hints(function)
+    def __init__(self, owner: Part, attribute: str, function: Any, mark: _MethodMark, types: Describer) -> None:
+        self.kind, self.version, self.legacy = mark.kind, mark.version, mark.legacy
+        self.name, self.owner = owner.prefix + (mark.name or attribute), owner
+        self.function = function = getattr(function, "__oarlock_sent_as__", function)
+        self.signature = inspect.signature(function)
+        where, hints = f"{owner.kind.__name__}.{attribute}", typing.get_type_hints(function)
         path = f"{self.kind} {self.name}/{self.version}"
         self.arguments: dict[str, Field] = {}
         for parameter in list(self.signature.parameters.values())[1:]:
@@ -128,13 +198,26 @@ class Method:
         """Encodes a call."""
         return self.pack_call(self.encode_arguments(arguments, named))
 
+    def decode_arguments(self, sent: dict[str, Any]) -> dict[str, Any]:
+        """Returns the arguments of a logged call for a reader, with defaults for those that the call omits."""
+        arguments = {}
+        for key, field, decode in self._readers:
+            if key not in sent and field.default is None:
+                raise TypeError(f"it lacks the argument {field.name}")
+            arguments[field.name] = decode(sent[key]) if key in sent else initial_value(field)
+        return arguments
+
+    @functools.cached_property
+    def _readers(self) -> list[tuple[str, Field, Convert]]:
+        return [(field.key, field, decoder(field.type, Rules.RESULT)) for field in self.call.fields]
+
     def execute(self, state: Any, sent: dict[str, Any]) -> Any:
         """Calls the method under the rules of a group that is not finalized, and returns the result as a plain value."""
         unknown = [key for key in sent if key not in self._decoders]
         if unknown:
             raise unknown_argument(self.name, self.version, unknown[0])
         arguments = {self._decoders[key][0]: self._decoders[key][1](value) for key, value in sent.items()}
-        return self._encode_result(self.function(state, **arguments))
+        return self._encode_result(self.function(self.owner.find(state), **arguments))
 
 
 def _default_of(parameter: inspect.Parameter) -> Optional[Callable[[], Any]]:
@@ -153,24 +236,29 @@ class _Options(NamedTuple):
 class Model:
     """The description of a ``replicated`` class: its state, its methods and their versions."""
 
+    options: _Options
+    versions: tuple[int, int]
+
     def __init__(self, kind: type, options: _Options) -> None:
         if not dataclasses.is_dataclass(kind):
             raise TypeError(f"{kind.__name__} must be a dataclass, whose fields are its state: put @dataclass below @oarlock.replicated")
         types = Describer(kind, options.dropped, options.renamed)
+        pending = [kind]
+        while pending:
+            for inner in _parts_of(pending.pop()).values():
+                types.declare(inner, get_model(inner).options.dropped, get_model(inner).options.renamed)
+                pending.append(inner)
         self.kind, self.options, self.state = kind, options, types.describe(kind, "state", kind.__name__)
-        self.methods: dict[str, Method] = {}  # The keys are attribute names.
+        self.methods: dict[str, Method] = {}  # The keys are attribute names, after the prefix of a part.
         self.commands: dict[tuple[str, int], Method] = {}
         self.migrations: dict[int, Callable[[Any], object]] = {}
-        for attribute, function in inspect.getmembers(kind, inspect.isfunction):
-            mark = getattr(function, "__oarlock__", None)
-            if mark is not None and mark.kind == "migration":
-                self._add_migration(mark.version, function)
-            elif mark is not None:
-                self._add_method(attribute, Method(kind, attribute, function, mark, types))
+        self.parts: list[Part] = []
+        self.root = self._add_part(Part(kind, "", ()), types)
         types.check_declarations()
         self.versions = self._version_range()
         legacy = sorted(key for key, method in self.commands.items() if method.legacy)
         self.newest = {name: max(v for n, v in legacy if n == name) for name, _ in self.commands if name in dict(legacy)}
+        self.newest_commands = {name: self.commands[name, version] for name, version in sorted(self.commands)}
         for name, version in self.commands:
             if version > 1:
                 self._check_successor(name, version)
@@ -203,6 +291,20 @@ class Model:
     def changed_class_attribute(self) -> Optional[str]:
         """Returns the name of a container that has changed although it belongs to a class, and not to the state."""
         return next((name for name, value, first in self._class_containers if Writer(ANY, {}).fingerprint(value) != first), None)
+
+    def _add_part(self, owner: Part, types: Describer) -> Part:
+        self.parts.append(owner)
+        for attribute, function in inspect.getmembers(owner.kind, inspect.isfunction):
+            mark = getattr(function, "__oarlock__", None)
+            if mark is not None and mark.kind == "migration":
+                self._add_migration(mark.version, function)
+            elif mark is not None:
+                owner.methods[attribute] = Method(owner, attribute, function, mark, types)
+                self._add_method(owner.prefix + attribute, owner.methods[attribute])
+        for name, inner in _parts_of(owner.kind).items():
+            prefix = f"{owner.prefix}{types.first_name(owner.kind, name)}."
+            owner.parts[name] = self._add_part(Part(inner, prefix, (*owner.attributes, name)), types)
+        return owner
 
     def _add_migration(self, to: int, function: Any) -> None:
         if self.migrations.setdefault(to, function) is not function:
@@ -303,9 +405,18 @@ class _Running(threading.local):
     """``now`` holds the cluster time, the log index and the active version while this thread executes a method."""
 
     now: Optional[tuple[int, int, int]] = None
+    root: Optional[tuple[Model, Any]] = None  # The model and the state, during the same time.
 
 
 running = _Running()
+
+
+def topic_of(instance: object, name: str) -> str:
+    """Returns a topic that other parts of the running object do not share."""
+    if running.root is None:
+        return name
+    model, state = running.root
+    return next((f"oarlock {owner.prefix}{name}" for owner in model.parts if owner.find(state) is instance), name)
 
 
 def cluster_time() -> float:

@@ -102,6 +102,10 @@ class Describer:
         self._dropped.update(split(name) for name in dropped)
         self._former.update({(split(old)[0], split(new)[1]): split(old)[1] for old, new in renamed.items()})
 
+    def first_name(self, cls: type, field: str) -> str:
+        """Returns the name that a field had before it was renamed."""
+        return self._former.get((cls.__name__, field), field)
+
     def describe(self, hint: Any, path: str, where: str) -> Type:
         """Accepts plain types, enums, FORMS, Any, Optional, list, dict, tuple, and dataclasses of these. Raises
         TypeError for other types, including sets, whose iteration order differs between processes."""
@@ -158,7 +162,7 @@ class Describer:
         self._open.append(cls)
         hints, declared = typing.get_type_hints(cls), dataclasses.fields(cls)
         names = self._classes[cls.__name__] = {field.name for field in declared}
-        former = {field.name: self._former.get((cls.__name__, field.name), field.name) for field in declared}
+        former = {field.name: self.first_name(cls, field.name) for field in declared}
         dropped = frozenset(go_name(name) for owner, name in self._dropped if owner == cls.__name__)
         fields = []
         for field in declared:

@@ -20,6 +20,9 @@ from typing import Any, Optional, TypeVar, Union
 
 from . import _abi, _client, _lifecycle, _node
 from ._abi_queue import Completion, CompletionReader, length_array
+from ._aio_proxy import connect as connect
+from ._aio_proxy import node_of as node_of
+from ._aio_proxy import serve as serve
 from ._backup import BackupInfo
 from ._blocking import BytesLike, as_bytes, start_thread, to_nanoseconds
 from ._calls import query_options

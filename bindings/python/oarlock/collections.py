@@ -1,26 +1,51 @@
-"""Ready-made replicated classes, for ``oarlock.serve`` and ``oarlock.connect``::
+"""Ready-made replicated classes, for ``oarlock.serve``, ``oarlock.connect`` and ``oarlock.part``::
 
     with oarlock.serve(oarlock.collections.Dict, "cluster.toml", 1) as words:
         words["greeting"] = "hello"
 
-Keys are strings. Values can be None, bool, int, float, str, bytes, or lists and dicts of these. Methods return copies.
-To use several collections together, define your own ``replicated`` class.
+Keys are strings. Values can be None, bool, int, float, str, bytes, or lists and dicts of these. In a cluster, each method
+is atomic and returns copies, and an iteration runs over a copy of the collection from the moment when it began.
 """
 
 from __future__ import annotations
 
+import functools
+import heapq
+import itertools
+import math
+import operator
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping, MutableSequence, MutableSet
 from dataclasses import dataclass, field
-from typing import Any, Optional
+from typing import Any, Optional, TypeVar, Union
 
-from ._replicated import after_finalizing, cluster_time, command, log_index, query, replicated
+from . import _collection_calls
+from ._collection_calls import NO_WAIT, Empty
+from ._errors import UsageError
+from ._hold import Hold, LocalCalls, LockLost, Token
+from ._replicated import after_finalizing, cluster_time, command, log_index, query, replicated, running, sent_as, topic_of
+from ._topics import NotYet, changed
+
+__all__ = ["Counter", "Dict", "Empty", "List", "Lock", "LockLost", "PriorityQueue", "Queue", "Set", "Token"]
+
+_F = TypeVar("_F", bound=Callable[..., Any])
+_Bounds = tuple[Optional[int], Optional[int], Optional[int]]
+
+# The fields of Dict, Set, Queue, Counter and Lock are what oarlock 0.2.0 reads from a snapshot, so they must not change.
+# For the same reason each new command of these classes needs after_finalizing.
+
+
+def _update_dict(self: Any, other: dict[str, Any]) -> None:
+    self.entries.update(other)
 
 
 @replicated
-@dataclass
-class Dict:
+@dataclass(eq=False)
+class Dict(MutableMapping[str, Any]):
     """A replicated dict with string keys."""
 
     entries: dict[str, Any] = field(default_factory=dict)
+    __oarlock_remote__ = _collection_calls.DICT
 
     @command
     def __setitem__(self, key: str, value: Any) -> None:
@@ -30,10 +55,11 @@ class Dict:
     def __delitem__(self, key: str) -> None:
         del self.entries[key]
 
+    @sent_as(_update_dict)
     @command
-    def update(self, other: dict[str, Any]) -> None:
+    def update(self, other: Union[Mapping[str, Any], Iterable[tuple[str, Any]]] = (), **more: Any) -> None:  # type: ignore[override]
         """Sets several keys at once."""
-        self.entries.update(other)
+        self.entries.update(other, **more)
 
     @command
     def setdefault(self, key: str, default: Any = None) -> Any:
@@ -42,8 +68,14 @@ class Dict:
 
     @command
     def pop(self, key: str, default: Any = None) -> Any:
-        """Removes a key and returns its value."""
+        """Removes a key and returns its value. Unlike a dict, returns None for a missing key without a default."""
         return self.entries.pop(key, default)
+
+    @after_finalizing
+    @command
+    def popitem(self) -> tuple[str, Any]:
+        """Removes and returns the key that was added last, and its value."""
+        return self.entries.popitem()
 
     @command
     def replace(self, key: str, expected: Any, value: Any) -> bool:
@@ -64,7 +96,7 @@ class Dict:
         return self.entries[key]
 
     @query
-    def __contains__(self, key: str) -> bool:
+    def __contains__(self, key: str) -> bool:  # type: ignore[override]
         return key in self.entries
 
     @query
@@ -81,27 +113,88 @@ class Dict:
         """Returns a dict with all keys and values."""
         return self.entries
 
+    @query
+    def _list_keys(self) -> list[str]:
+        return list(self.entries)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.entries)
+
+    def __reversed__(self) -> Iterator[str]:
+        return reversed(self.entries)
+
+    def __or__(self, other: Mapping[str, Any]) -> dict[str, Any]:
+        return {**self.entries, **other}
+
+    def __ror__(self, other: Mapping[str, Any]) -> dict[str, Any]:
+        return {**other, **self.entries}
+
+    def __ior__(self, other: Mapping[str, Any]) -> Dict:
+        self.update(other)
+        return self
+
+
+def _sent_as_members(method: _F) -> _F:
+    """Makes a command of a method that takes iterables of members."""
+
+    def with_list(self: Any, members: list[str]) -> None:
+        method(self, members)
+
+    return sent_as(with_list)(after_finalizing(command(method)))
+
 
 @replicated
-@dataclass
-class Set:
+@dataclass(eq=False)
+class Set(MutableSet[str]):
     """A set of strings, in the order in which they were added."""
 
     members: dict[str, None] = field(default_factory=dict)
+    __oarlock_remote__ = _collection_calls.SET
 
     @command
-    def add(self, member: str) -> bool:
+    def add(self, member: str) -> bool:  # type: ignore[override]
         """Adds ``member`` to the set. Returns False if it was already there."""
         new = member not in self.members
         self.members[member] = None
         return new
 
     @command
-    def discard(self, member: str) -> bool:
+    def discard(self, member: str) -> bool:  # type: ignore[override]
         """Removes ``member`` from the set. Returns False if it was not there."""
         there = member in self.members
         self.members.pop(member, None)
         return there
+
+    @after_finalizing
+    @command
+    def pop(self) -> str:
+        """Removes and returns the member that was added last."""
+        if not self.members:
+            raise KeyError("the set is empty")
+        return self.members.popitem()[0]
+
+    @_sent_as_members
+    def update(self, *others: Iterable[str]) -> None:
+        """Adds the members of the others."""
+        self.members.update(dict.fromkeys(itertools.chain(*others)))
+
+    @_sent_as_members
+    def difference_update(self, *others: Iterable[str]) -> None:
+        """Removes the members of the others."""
+        for member in list(itertools.chain(*others)):
+            self.members.pop(member, None)
+
+    @_sent_as_members
+    def intersection_update(self, other: Iterable[str], *others: Iterable[str]) -> None:
+        """Keeps only the members that all the others have too."""
+        self.difference_update(self.members.keys() - set(other).intersection(*others))
+
+    @_sent_as_members
+    def symmetric_difference_update(self, other: Iterable[str]) -> None:
+        """Removes the members that ``other`` has too, and adds its remaining ones."""
+        for member in dict.fromkeys(other):
+            if not self.discard(member):
+                self.add(member)
 
     @command
     def clear(self) -> None:
@@ -109,7 +202,7 @@ class Set:
         self.members.clear()
 
     @query
-    def __contains__(self, member: str) -> bool:
+    def __contains__(self, member: str) -> bool:  # type: ignore[override]
         return member in self.members
 
     @query
@@ -121,38 +214,341 @@ class Set:
         """Returns the contents of the set as a list."""
         return list(self.members)
 
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.members)
+
+    @classmethod
+    def _from_iterable(cls, members: Iterable[Any]) -> Any:
+        return Set(dict.fromkeys(members))  # A command could not rely on the order of a built-in set.
+
+    def issubset(self, other: Iterable[str]) -> bool:
+        """Reports whether ``other`` has every member."""
+        return self.members.keys() <= set(other)
+
+    def issuperset(self, other: Iterable[str]) -> bool:
+        """Reports whether every item of ``other`` is a member."""
+        return self.members.keys() >= set(other)
+
+    def union(self, *others: Iterable[str]) -> MutableSet[str]:
+        """Returns a new set with the members of this one and of the others."""
+        return self._changed_copy(Set.update, others)
+
+    def intersection(self, *others: Iterable[str]) -> MutableSet[str]:
+        """Returns a new set with the members that all the others have too."""
+        return self._changed_copy(Set.intersection_update, (self, *others))
+
+    def difference(self, *others: Iterable[str]) -> MutableSet[str]:
+        """Returns a new set with the members that the others lack."""
+        return self._changed_copy(Set.difference_update, others)
+
+    def symmetric_difference(self, other: Iterable[str]) -> MutableSet[str]:
+        """Returns a new set with the members that are in exactly one of the two."""
+        return self._changed_copy(Set.symmetric_difference_update, (other,))
+
+    def _changed_copy(self, change: Callable[..., None], others: tuple[Iterable[str], ...]) -> Set:
+        result = Set(dict(self.members))
+        change(result, *others)
+        return result
+
+
+def _get_item(self: Any, index: int) -> Any:
+    return self.items[index]
+
+
+def _set_item(self: Any, index: int, value: Any) -> None:
+    self.items[index] = value
+
+
+def _delete_item(self: Any, index: int) -> None:
+    del self.items[index]
+
+
+def _extend(self: Any, values: list[Any]) -> None:
+    self.items.extend(values)
+
+
+def _contains_nan(value: Any) -> bool:
+    return any(map(_contains_nan, value)) if isinstance(value, (list, tuple)) else isinstance(value, float) and math.isnan(value)
+
+
+@replicated
+@dataclass(eq=False)
+class List(MutableSequence[Any]):
+    """A replicated list."""
+
+    items: list[Any] = field(default_factory=list)
+    __oarlock_remote__ = _collection_calls.LIST
+
+    @sent_as(_set_item)
+    @command
+    def __setitem__(self, index: Union[int, slice], value: Any) -> None:
+        self.items[index] = value
+
+    @sent_as(_delete_item)
+    @command
+    def __delitem__(self, index: Union[int, slice]) -> None:
+        del self.items[index]
+
+    @command
+    def _set_slice(self, bounds: _Bounds, values: list[Any]) -> None:
+        self.items[slice(*bounds)] = values
+
+    @command
+    def _delete_slice(self, bounds: _Bounds) -> None:
+        del self.items[slice(*bounds)]
+
+    @command
+    def append(self, value: Any) -> None:
+        """Adds an item at the end."""
+        self.items.append(value)
+
+    @sent_as(_extend)
+    @command
+    def extend(self, values: Iterable[Any]) -> None:
+        """Adds several items at the end."""
+        self.items.extend(list(values))
+
+    @command
+    def insert(self, index: int, value: Any) -> None:
+        """Inserts an item before ``index``."""
+        self.items.insert(index, value)
+
+    @command
+    def pop(self, index: int = -1) -> Any:
+        """Removes and returns an item."""
+        return self.items.pop(index)
+
+    @command
+    def remove(self, value: Any) -> None:
+        """Removes the first item that equals ``value``."""
+        self.items.remove(value)
+
+    @command
+    def reverse(self) -> None:
+        """Reverses the order of the items."""
+        self.items.reverse()
+
+    @command
+    def sort(self, *, reverse: bool = False) -> None:
+        """Sorts the items. If they cannot be compared, the list stays as it is."""
+        # Both the place of a NaN and what a failed sort leaves behind depend on the version of Python.
+        if _contains_nan(self.items):
+            raise ValueError("a list that contains NaN has no order")
+        self.items[:] = sorted(self.items, reverse=reverse)
+
+    @command
+    def clear(self) -> None:
+        """Removes all items."""
+        self.items.clear()
+
+    @sent_as(_get_item)
+    @query
+    def __getitem__(self, index: Union[int, slice]) -> Any:
+        return self.items[index]
+
+    @query
+    def _get_slice(self, bounds: _Bounds) -> list[Any]:
+        return self.items[slice(*bounds)]
+
+    @query
+    def __contains__(self, value: Any) -> bool:
+        return value in self.items
+
+    @query
+    def __len__(self) -> int:
+        return len(self.items)
+
+    @query
+    def index(self, value: Any, start: int = 0, stop: int = sys.maxsize) -> int:
+        """Returns the position of the first item that equals ``value``."""
+        return self.items.index(value, start, stop)
+
+    @query
+    def count(self, value: Any) -> int:
+        """Returns the number of items that equal ``value``."""
+        return self.items.count(value)
+
+    @query
+    def copy(self) -> list[Any]:
+        """Returns a list with all items."""
+        return list(self.items)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.items)
+
+    def __eq__(self, other: object) -> bool:
+        return self.items == list(other) if isinstance(other, (list, List)) else NotImplemented
+
+    def __add__(self, other: Iterable[Any]) -> list[Any]:
+        return [*self.items, *other]
+
+
+def _get_first(self: Any) -> Any:
+    entry = self._take_entry()
+    if entry is None:
+        # This text can be part of a replicated result: do not reword it.
+        raise IndexError("the queue is empty")
+    return entry[-1]
+
+
+class _QueueMethods:
+    """What Queue and PriorityQueue share. An entry is a tuple of an item's position and the item."""
+
+    __oarlock_remote__ = _collection_calls.QUEUE
+
+    @sent_as(_get_first)
+    @command
+    def get(self, *, timeout: Optional[float] = NO_WAIT) -> Any:
+        """Removes and returns the first item. Without ``timeout``, raises IndexError if the queue is empty.
+
+        With ``timeout``, waits for an item for that many seconds, or forever if it is None, and then raises Empty. If
+        such a call times out or is cancelled just as it takes an item, the item is put back. Outside a cluster, and
+        inside a command, ``get`` never waits.
+        """
+        if timeout is not NO_WAIT and len(self) == 0:
+            raise Empty("the queue is empty")
+        return _get_first(self)
+
+    @query
+    def _wait_for_item(self) -> bool:
+        if len(self) == 0:
+            raise NotYet(topic_of(self, "items"))
+        return True
+
+    def __len__(self) -> int:
+        raise NotImplementedError
+
+    def copy(self) -> list[Any]:
+        raise NotImplementedError
+
+    def empty(self) -> bool:
+        """Reports whether the queue has no items."""
+        return len(self) == 0
+
+    def qsize(self) -> int:
+        """Returns the number of items."""
+        return len(self)
+
+    def __iter__(self) -> Iterator[Any]:
+        return iter(self.copy())
+
 
 @replicated
 @dataclass
-class Queue:
+class Queue(_QueueMethods):
     """A first-in, first-out queue. ``get`` removes the item immediately, so it is lost if the consumer then crashes."""
 
     # The items are keyed by sequence number, so removing the first one does not shift the others.
     items: dict[int, Any] = field(default_factory=dict)
     last: int = 0
 
+    @functools.cached_property
+    def _expected(self) -> tuple[object, int]:
+        """The dict from which an item was last taken, and the next number. Snapshots omit a cached property."""
+        return None, 0
+
+    def _first_number(self) -> int:
+        # An iterator has to skip every slot that a removed item has left, so it is only the last resort.
+        items, number = self._expected
+        return number if items is self.items and number in self.items and number - 1 not in self.items else next(iter(self.items))
+
     @command
     def put(self, item: Any) -> int:
         """Adds an item, and returns the new length of the queue."""
         self.last += 1
         self.items[self.last] = item
+        changed(topic_of(self, "items"))
         return len(self.items)
 
+    @after_finalizing
     @command
-    def get(self) -> Any:
-        """Removes and returns the first item. Raises IndexError if the queue is empty."""
+    def _take_entry(self) -> Optional[tuple[int, Any]]:
         if not self.items:
-            raise IndexError("the queue is empty")
-        return self.items.pop(next(iter(self.items)))
+            return None
+        number = self._first_number()
+        self._expected = self.items, number + 1
+        return number, self.items.pop(number)
+
+    @after_finalizing
+    @command
+    def _put_back(self, entry: tuple[int, Any]) -> None:
+        if entry[0] in self.items or entry[0] > self.last:  # The group was rolled back.
+            self.put(entry[1])
+        else:
+            self.items = dict(sorted([entry, *self.items.items()], key=operator.itemgetter(0)))
+            changed(topic_of(self, "items"))
+
+    @after_finalizing
+    @command
+    def clear(self) -> None:
+        """Removes all items."""
+        self.items.clear()
 
     @query
     def peek(self) -> Any:
         """Returns the first item, or None."""
-        return next(iter(self.items.values()), None)
+        return self.items[self._first_number()] if self.items else None
 
     @query
     def __len__(self) -> int:
         return len(self.items)
+
+    @query
+    def copy(self) -> list[Any]:
+        """Returns a list with all items, in the order in which ``get`` would return them."""
+        return list(self.items.values())
+
+
+@replicated
+@dataclass
+class PriorityQueue(_QueueMethods):
+    """A queue whose first item is the one with the lowest priority. Items with equal priorities keep their order."""
+
+    heap: list[tuple[float, int, Any]] = field(default_factory=list)  # The priority, a sequence number and the item.
+    last: int = 0
+
+    @command
+    def put(self, item: Any, priority: float) -> int:
+        """Adds an item, and returns the new length of the queue."""
+        self._push((priority, self.last + 1, item))
+        self.last += 1
+        return len(self.heap)
+
+    def _push(self, entry: tuple[float, int, Any]) -> None:
+        if math.isnan(entry[0]):
+            raise ValueError("a priority cannot be NaN")
+        heapq.heappush(self.heap, entry)
+        changed(topic_of(self, "items"))
+
+    @command
+    def _take_entry(self) -> Optional[tuple[float, int, Any]]:
+        return heapq.heappop(self.heap) if self.heap else None
+
+    @command
+    def _put_back(self, entry: tuple[float, int, Any]) -> None:
+        if entry[1] > self.last or any(other[1] == entry[1] for other in self.heap):  # The group was rolled back.
+            self.put(entry[2], entry[0])
+        else:
+            self._push(entry)
+
+    @command
+    def clear(self) -> None:
+        """Removes all items."""
+        self.heap.clear()
+
+    @query
+    def peek(self) -> Any:
+        """Returns the first item, or None."""
+        return self.heap[0][2] if self.heap else None
+
+    @query
+    def __len__(self) -> int:
+        return len(self.heap)
+
+    @query
+    def copy(self) -> list[Any]:
+        """Returns a list with all items, in the order in which ``get`` would return them."""
+        return [entry[2] for entry in sorted(self.heap)]
 
 
 @replicated
@@ -190,6 +586,23 @@ class Lock:
     # Each value holds the owner, the expiry time and the fencing token.
     held: dict[str, tuple[str, float, int]] = field(default_factory=dict)
     last: int = 0
+    __oarlock_remote__ = _collection_calls.LOCK
+
+    def hold(self, name: str, seconds: float = 10, *, timeout: Optional[float] = None) -> Hold:
+        """Waits for a lock, and holds it during a ``with`` or ``async with`` block::
+
+            with locks.hold("report") as token:
+                storage.write(report, fence=token)
+
+        ``seconds`` is the lease, which is renewed in the background: if this process dies, the lock is free after that
+        time. ``timeout`` limits the wait for another owner; then ``oarlock.TimeoutError`` is raised. The lock is not
+        reentrant, and waiters get it in no particular order.
+
+        If the lock is lost, the Token reports it, asyncio cancels the block, and the end of the block raises LockLost.
+        """
+        if running.now is not None:
+            raise UsageError("a method of a replicated class cannot wait for a lock: call acquire instead of hold")
+        return Hold(LocalCalls(self), name, seconds, timeout)
 
     @command
     def acquire(self, name: str, owner: str, seconds: float) -> int:
@@ -215,6 +628,7 @@ class Lock:
         else:
             number = holder[2]
         self.held[name] = (owner, now + seconds, number)
+        changed(topic_of(self, f"lock {name}"))
         return number
 
     @command
@@ -224,6 +638,7 @@ class Lock:
         if holder is None or holder[0] != owner:
             return False
         del self.held[name]
+        changed(topic_of(self, f"lock {name}"))
         return holder[1] > cluster_time()
 
     @query
@@ -231,3 +646,13 @@ class Lock:
         """Returns the lock's owner as of the most recent command, or None if the lock was free."""
         holder = self.held.get(name)
         return holder[0] if holder is not None and holder[1] > cluster_time() else None
+
+    @query
+    def _watch_lease(self, name: str, expiry: Optional[float]) -> Optional[tuple[float, float]]:
+        """Waits while the lease ends at ``expiry``. Returns its end and the time left, or None if the lock is free."""
+        holder = self.held.get(name)
+        if holder is None or not holder[1] > cluster_time():
+            return None
+        if holder[1] == expiry:
+            raise NotYet(topic_of(self, f"lock {name}"))
+        return holder[1], holder[1] - cluster_time()

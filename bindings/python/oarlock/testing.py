@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable
-from typing import Optional
+from typing import Optional, TypeVar
 
 from . import _abi_testing
 from ._checks import Examples, run_checks
 from ._cluster import Cluster
 from ._machine import StateMachine
+from ._replica import Replica
+from ._replicated import get_model
 from ._report import CheckFailed, Command, Finding, Report
+from ._simulated_calls import CheckedReplica, call_generator, describe_calls
 
-__all__ = ["CheckFailed", "Cluster", "Command", "Finding", "Report", "check_state_machine", "simulate"]
+__all__ = ["CheckFailed", "Cluster", "Command", "Finding", "Report", "check_state_machine", "simulate", "simulate_calls"]
+
+_T = TypeVar("_T")
 
 
 def _check_flags(snapshots_vary: bool, snapshots_unchecked: bool) -> int:
@@ -86,3 +92,40 @@ def simulate(
     """
     settings = {"seed": seed, "commands": commands, "clusters": clusters, "clusters_from": clusters_from}
     return run_checks("sim_run", machine, command, query, {"flags": _check_flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads, previous)
+
+
+def simulate_calls(
+    kind: type[_T],
+    command: Optional[Callable[[_T, random.Random], object]] = None,
+    query: Optional[Callable[[_T, random.Random], object]] = None,
+    *,
+    invariant: Optional[Callable[[_T], object]] = None,
+    previous: Optional[type] = None,
+    clusters: int = 20,
+    clusters_from: int = 1,
+    seed: int = 1,
+    commands: int = 300,
+) -> Report:
+    """Runs ``simulate`` on a ``replicated`` class::
+
+        oarlock.testing.simulate_calls(Stock, lambda stock, rng: stock.add(rng.choice("abc"), rng.randrange(9)))
+
+    ``command`` and ``query`` each make one call of their first argument. The call is recorded and not executed, and it
+    ends the function. Without a function, the methods are called with random arguments of the declared types.
+
+    ``invariant`` receives the object after each command. It fails the check if it raises an exception, or returns a
+    false value other than None. ``previous`` is the class before an upgrade. With ``clusters=0``, only
+    ``check_state_machine`` runs.
+    """
+    model = get_model(kind)
+    calls = call_generator(model, "command", command), call_generator(model, "query", query)
+    older = None if previous is None else lambda: Replica(previous)
+    settings = {"flags": _check_flags(False, True), "seed": seed, "commands": commands}
+    if clusters != 0:
+        settings.update(clusters=clusters, clusters_from=clusters_from)
+    try:
+        function = "state_machine_check" if clusters == 0 else "sim_run"
+        return run_checks(function, lambda: CheckedReplica(kind, invariant), *calls, settings, True, older)
+    except CheckFailed as failure:
+        failure.args = (f"{failure}{describe_calls(kind, failure.report.findings)}",)
+        raise

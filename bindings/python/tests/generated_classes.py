@@ -57,7 +57,15 @@ class Stranger:
 SCALARS = {
     int: [0, 1, -33, 255, 1 << 63, -(1 << 80)], float: [0.0, -0.0, 1.5, float("inf"), float("nan")], bool: [False, True],
     str: ["", "a", "shared", "é" * 40], bytes: [b"", b"\xc1", b"x" * 300],
+    Colour: list(Colour), Access: [Access(0), Access.WRITE, Access.READ | Access.WRITE],
+    datetime.date: [datetime.date.min, datetime.date(2024, 2, 29)],
+    datetime.datetime: [datetime.datetime.max, datetime.datetime(1, 1, 2, tzinfo=datetime.timezone(-datetime.timedelta(seconds=3661)))],
+    datetime.time: [datetime.time(0, 0, 0, 1), datetime.time(23, 59, tzinfo=datetime.timezone.utc)],
+    datetime.timedelta: [datetime.timedelta.min, datetime.timedelta.max, datetime.timedelta(microseconds=-1)],
+    decimal.Decimal: [decimal.Decimal(text) for text in ("-0", "1.50", "1E+40", "-Infinity", "0." + "3" * 50)],
+    uuid.UUID: [uuid.UUID(int=0), uuid.UUID(int=2**128 - 1)],
 }  # fmt: skip
+PLAIN = [int, float, bool, str, bytes]
 
 
 def labelled(value, note):
@@ -119,7 +127,7 @@ def random_root(rng: random.Random, generations: int) -> Record:
             return Record(f"Class{next(numbers)}", members(depth - 1, added), options, rng.random() < 0.3)
         if kind is None:
             return rng.choice([*SCALARS, Any])
-        first = rng.choice([str, int, bytes]) if kind == "dict" else shape(depth - 1, added)
+        first = rng.choice([str, int, bytes, rng.choice([t for t in SCALARS if t not in PLAIN])]) if kind == "dict" else shape(depth - 1, added)
         return (kind, first, shape(depth - 1, added)) if kind in ("dict", "pair") else (kind, first)
 
     def members(depth, since):
@@ -186,7 +194,7 @@ class Program:
         if rng.random() < rare:
             return rng.choice(RARE)(self.value(Any, key + "r", rare))
         if shape is Any:
-            return self.value(rng.choice([*SCALARS, ("list", Any), ("dict", str, Any)]), key + "a", rare)
+            return self.value(rng.choice([*PLAIN, ("list", Any), ("dict", str, Any)]), key + "a", rare)
         if isinstance(shape, Record):
             values = {m.name(self.generation): self.value(m.shape, key + m.first_name, rare) for m in self.members(shape)}
             return self.classes[shape](**values)

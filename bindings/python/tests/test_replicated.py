@@ -13,7 +13,8 @@ from conftest import TIMEOUT, new_config
 import oarlock
 from oarlock import _msgpack
 from oarlock import collections
-from oarlock.testing import Cluster, simulate
+from oarlock._links import run
+from oarlock.testing import Cluster
 
 
 @dataclass
@@ -176,12 +177,12 @@ def test_a_new_version_becomes_active_when_every_member_has_it(tmp_path):
             with pytest.raises(AttributeError, match="clear is not active"):
                 second.clear()
             # serve does this in the background. The direct call ensures that it has happened.
-            second.__oarlock__.sync_versions(2)
+            run(second.__oarlock__.connection.sync_versions(2))
             assert first.add("bolt") == 10
             # Next, server 1 also restarts with the new program.
     with oarlock.serve(new, config, 1, timeout=TIMEOUT) as first, oarlock.serve(new, config, 2, timeout=TIMEOUT) as second:
         for server, calls in ((1, first), (2, second)):
-            calls.__oarlock__.sync_versions(server)
+            run(calls.__oarlock__.connection.sync_versions(server))
         assert first.add("bolt") == 5 and second.add_limited("bolt", limit=3) == 3
         second.clear()
         assert first.count("bolt") == 0
@@ -194,7 +195,7 @@ def test_serve_activates_new_method_versions_automatically(tmp_path):
     with oarlock.serve(Stock, config, 1, timeout=TIMEOUT) as stock:
         assert stock.add("bolt", 9) == 9
     with oarlock.serve(new, config, 1, timeout=TIMEOUT) as stock:
-        while stock.__oarlock__.query_versions()[0].get("add") != 2:
+        while run(stock.__oarlock__.connection.query_versions())[0].get("add") != 2:
             pass
         assert stock.add("bolt") == 5
 
@@ -228,21 +229,6 @@ def test_the_decorator_refuses_invalid_classes():
         oarlock.command(version=2)
     with pytest.raises(TypeError, match="not a class with"):
         oarlock.Replica(int)
-
-
-@pytest.mark.parametrize("kind", [collections.Dict, collections.Set, collections.Queue, collections.Counter, collections.Lock])
-def test_collections_pass_the_state_machine_checks(kind):
-    def calls(rng):
-        if rng.random() < 0.05:
-            return _msgpack.pack({"Method": "", "Args": {"Versions": model.newest}})
-        name, version = rng.choice(sorted(model.commands))
-        values = {"str": rng.choice("abc"), "int": rng.randrange(9), "float": 1.5, "Any": rng.randrange(3), "dict": {"a": 1}}
-        method = model.commands[name, version]
-        types = {p.name: str(p.annotation).partition("[")[0] for p in method.signature.parameters.values()}
-        return method.encode_call((), {name: values[types[name]] for name in method.arguments})
-
-    model = oarlock.Replica(kind).model
-    simulate(lambda: oarlock.Replica(kind), calls, snapshots_unchecked=True, clusters=3)
 
 
 def test_collections_work_in_a_cluster():

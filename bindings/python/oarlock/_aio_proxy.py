@@ -1,0 +1,124 @@
+"""``serve`` and ``connect`` for asyncio. Applications import them from oarlock.aio, which imports this module."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
+from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union
+
+from . import _client
+from ._blocking import start_thread
+from ._config import Config, NodeOptions, Path
+from ._connection import Connection
+from ._consistency import Consistency
+from ._links import Job, Link
+from ._proxy import check_node, node_factory, report_versions, root_proxy, target_of
+from ._replicated import Model, get_model
+from ._server import Server
+
+if TYPE_CHECKING:
+    from .aio import Client, Node
+
+T = TypeVar("T")
+
+
+class AsyncLink(Link):
+    """Waits in the running event loop, and runs jobs as tasks."""
+
+    is_async = True
+
+    def start(self, steps: Coroutine[Any, Any, T]) -> Job[T]:
+        return asyncio.ensure_future(steps)
+
+    def new_signal(self) -> Job[None]:
+        return asyncio.get_running_loop().create_future()
+
+    async def wait(self, job: Any, timeout: Optional[float]) -> bool:
+        await asyncio.wait([job], timeout=timeout)
+        return bool(job.done())
+
+
+class AsyncRequests:
+    """Sends requests through a client of oarlock.aio."""
+
+    def __init__(self, client: Client) -> None:
+        self.aio_client, self.client, self.link = client, client._client, AsyncLink()
+
+    async def propose(self, command: bytes, timeout: Optional[float]) -> bytes:
+        return await self.aio_client.propose(command, timeout)
+
+    async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
+        """Asks ``server``, or the client if it is None."""
+        if server is None:
+            return await self.aio_client.query(request, timeout, consistency)
+        answer: bytes = await asyncio.wrap_future(server.query_future(request, timeout, consistency))
+        return answer
+
+
+def connect(kind: type, to: Union[Client, Config, Path], *, timeout: Optional[float] = 10) -> AbstractAsyncContextManager[Any]:
+    """Like ``oarlock.connect``, but the methods are coroutines::
+
+        async with oarlock.aio.connect(Stock, "cluster.toml") as stock:
+            await stock.add("bolt", 3)
+
+    Python cannot await ``len(d)``, ``key in d`` or ``d[key] = value``, so special methods have plain names too:
+    ``await d.len()``, ``await d.contains(key)``, ``await d.setitem(key, value)``. Cancelling a call only stops the wait;
+    its command may still be executed.
+    """
+    if isinstance(to, _client.Client):
+        raise TypeError("oarlock.aio.connect needs an oarlock.aio.Client or a configuration, not an oarlock.Client")
+    return _connection(get_model(kind), to, timeout)
+
+
+@asynccontextmanager
+async def _connection(model: Model, to: Union[Client, Config, Path], timeout: Optional[float]) -> AsyncIterator[Any]:
+    from .aio import Client
+
+    async with AsyncExitStack() as stack:
+        requests = AsyncRequests(to if isinstance(to, Client) else await stack.enter_async_context(Client(to)))
+        stack.push_async_callback(requests.link.finish, timeout)
+        yield root_proxy(Connection(model, requests, timeout))
+
+
+def serve(
+    kind: type,
+    config: Union[Config, NodeOptions, Path, Node],
+    server_id: Optional[int] = None,
+    *,
+    timeout: Optional[float] = 10,
+    log: Optional[str] = "info",
+    application: str = "",
+    application_version: str = "",
+) -> AbstractAsyncContextManager[Any]:
+    """Like ``oarlock.serve``, but the methods are coroutines, as with ``connect``. The class itself still runs on the
+    thread of the state machine."""
+    from .aio import Node
+
+    options = {"log": log, "application": application, "application_version": application_version}
+    if isinstance(config, _client.Client):
+        raise TypeError("oarlock.aio.serve needs an oarlock.aio.Node or a configuration, not an oarlock.Node")
+    if isinstance(config, Node):
+        node = config
+        check_node(kind, node._client, server_id, options)
+        return _serving(get_model(kind), lambda: node, timeout)
+    return _serving(get_model(kind), node_factory(Node, kind, config, server_id, options), timeout)
+
+
+@asynccontextmanager
+async def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional[float]) -> AsyncIterator[Any]:
+    node = get_node()
+    async with node, AsyncExitStack() as stack:
+        close = report_versions(model, node._client, timeout)
+        stack.push_async_callback(lambda: asyncio.wrap_future(start_thread(close)))
+        yield await stack.enter_async_context(_connection(model, node, timeout))
+
+
+def node_of(served: object) -> Node:
+    """Returns the Node behind an object from ``oarlock.aio.serve``."""
+    from .aio import Node
+
+    requests = target_of(served).connection.requests
+    if not isinstance(requests, AsyncRequests) or not isinstance(requests.aio_client, Node):
+        raise TypeError(f"this {type(served).__name__} has no node: pass the object that `async with oarlock.aio.serve(...)` gives")
+    return requests.aio_client

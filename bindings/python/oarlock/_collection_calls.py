@@ -1,0 +1,229 @@
+"""What the proxy of a collection does for the methods that are not exactly one call.
+
+Each table maps method names to functions that take a Target. Where they can, these functions use the calls of oarlock
+0.2.0, so that they work during a rolling upgrade.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import operator
+import queue
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Optional
+
+from ._connection import Target
+from ._errors import TimeoutError
+from ._hold import RETRY_SECONDS, Hold
+from ._links import Deadline
+
+Procedures = dict[str, Callable[..., Any]]
+
+NO_WAIT: Any = object()  # The default timeout of a queue's get.
+
+
+class Empty(IndexError, queue.Empty):
+    """The timeout of a queue's ``get`` expired before there was an item."""
+
+
+def _on_copy(convert: Callable[[Any], Any], names: str) -> Procedures:
+    """Returns procedures that fetch a copy of the collection, convert it, and call its method of the same name."""
+
+    def procedure(name: str) -> Callable[..., Any]:
+        async def call(target: Target, *arguments: Any) -> Any:
+            # The methods of the built-in types do not accept another proxy as an operand.
+            operands = [convert(other) if _is_like(other, target) else other for other in arguments]
+            if name == "__eq__" and convert(()).__eq__(*operands) is NotImplemented:
+                return NotImplemented  # A comparison with None, for example, needs no copy.
+            return getattr(convert(await target.call("copy")), name)(*operands)
+
+        return call
+
+    return {name: procedure(name) for name in names.split()}
+
+
+def _is_like(other: object, target: Target) -> bool:
+    theirs = getattr(other, "__oarlock__", None)
+    kind = theirs.part.kind if isinstance(theirs, Target) else type(other)
+    return getattr(kind, "__oarlock_remote__", None) is getattr(target.part.kind, "__oarlock_remote__", ...)
+
+
+def _in_place(procedure: Callable[..., Any]) -> Callable[..., Any]:
+    async def call(target: Target, other: Any) -> Target:
+        await procedure(target, other)
+        return target
+
+    return call
+
+
+# ---- Dict ----
+
+
+async def _keys(target: Target) -> Any:
+    try:
+        return dict.fromkeys(await target.call("_list_keys")).keys()
+    except AttributeError:  # The group has a member with an older version of this package.
+        return (await target.call("copy")).keys()
+
+
+async def _iterate_keys(target: Target) -> Iterator[str]:
+    return iter(await _keys(target))
+
+
+def _as_dict(other: Any) -> dict[str, Any]:
+    return dict(other.items() if hasattr(other, "items") else other)  # dict(proxy) would make one call for each key.
+
+
+async def _update_dict(target: Target, /, other: Any = (), **more: Any) -> None:
+    await target.call("update", {**_as_dict(other), **more})
+
+
+DICT: Procedures = {
+    **_on_copy(_as_dict, "values items __reversed__ __eq__ __or__ __ror__"),
+    "keys": _keys, "__iter__": _iterate_keys, "update": _update_dict, "__ior__": _in_place(_update_dict),
+}  # fmt: skip
+
+
+# ---- Set ----
+
+
+async def _remove_member(target: Target, value: str) -> None:
+    if not await target.call("discard", value):
+        raise KeyError(value)
+
+
+def _with_members(name: str) -> Callable[..., Any]:
+    async def call(target: Target, *others: Iterable[str]) -> None:
+        await target.call(name, list(itertools.chain(*others)))
+
+    return call
+
+
+async def _intersect(target: Target, other: Iterable[str], *others: Iterable[str]) -> None:
+    await target.call("intersection_update", list(set(other).intersection(*others)))
+
+
+async def _toggle(target: Target, other: Iterable[str]) -> None:
+    await target.call("symmetric_difference_update", list(other))
+
+
+SET: Procedures = {
+    **_on_copy(set, "__eq__ __le__ __lt__ __ge__ __gt__ __and__ __or__ __sub__ __xor__ __rand__ __ror__ __rsub__ __rxor__"),
+    **_on_copy(set, "isdisjoint issubset issuperset union intersection difference symmetric_difference"),
+    **_on_copy(list, "__iter__"),
+    "remove": _remove_member,
+    "update": _with_members("update"), "__ior__": _in_place(_with_members("update")),
+    "difference_update": _with_members("difference_update"), "__isub__": _in_place(_with_members("difference_update")),
+    "intersection_update": _intersect, "__iand__": _in_place(_intersect),
+    "symmetric_difference_update": _toggle, "__ixor__": _in_place(_toggle),
+}  # fmt: skip
+
+
+# ---- List ----
+
+
+def _bounds(index: slice) -> tuple[Optional[int], ...]:
+    return tuple(None if bound is None else operator.index(bound) for bound in (index.start, index.stop, index.step))
+
+
+async def _get_item(target: Target, index: Any) -> Any:
+    if isinstance(index, slice):
+        return await target.call("_get_slice", _bounds(index))
+    return await target.call("__getitem__", operator.index(index))
+
+
+async def _set_item(target: Target, index: Any, value: Any) -> None:
+    if isinstance(index, slice):
+        await target.call("_set_slice", _bounds(index), list(value))
+    else:
+        await target.call("__setitem__", operator.index(index), value)
+
+
+async def _delete_item(target: Target, index: Any) -> None:
+    if isinstance(index, slice):
+        await target.call("_delete_slice", _bounds(index))
+    else:
+        await target.call("__delitem__", operator.index(index))
+
+
+async def _extend(target: Target, values: Iterable[Any]) -> None:
+    await target.call("extend", list(values))
+
+
+LIST: Procedures = {
+    **_on_copy(list, "__iter__ __reversed__ __eq__ __add__"),
+    "__getitem__": _get_item, "__setitem__": _set_item, "__delitem__": _delete_item,
+    "extend": _extend, "__iadd__": _in_place(_extend),
+}  # fmt: skip
+
+
+# ---- Queue and PriorityQueue ----
+
+
+async def _get(target: Target, *, timeout: Optional[float] = NO_WAIT) -> Any:
+    if timeout is NO_WAIT:
+        return await target.call("get")
+
+    async def put_back(entry: Optional[tuple[Any, ...]]) -> None:
+        if entry is not None and len(entry) == 1:
+            await target.call_within(None, "put", entry[0])
+        elif entry is not None:
+            await target.call_within(None, "_put_back", entry)
+
+    # Waiting is a query, which takes nothing, so it can end at any moment. Only the command needs to be undone.
+    deadline = Deadline(timeout)
+    filled = await target.call_within(deadline.at_least(target.timeout), "__len__") > 0
+    while filled or await _wait_for_item(target, deadline):
+        entry = await target.link.take("an item of a queue", _take(target), put_back, deadline.at_least(target.timeout))
+        if entry is not None:
+            return entry[-1]
+        filled = False
+    raise Empty(f"the queue had no item within {timeout} s")
+
+
+async def _wait_for_item(target: Target, deadline: Deadline) -> bool:
+    while deadline.left() != 0:
+        try:
+            try:
+                return bool(await target.call_within(deadline.left(), "_wait_for_item"))
+            except AttributeError:  # The group has a member with an older version of this package.
+                if await target.call_within(deadline.left(), "__len__") > 0:
+                    return True
+                await target.link.sleep(deadline.left(RETRY_SECONDS))
+        except TimeoutError:
+            break
+    return False
+
+
+async def _take(target: Target) -> Optional[tuple[Any, ...]]:
+    """Removes the first item. Returns it after its position, or alone if the group cannot tell the position."""
+    if target.connection.model.newest_commands[target.part.prefix + "get"].version == 1:  # A subclass may replace get.
+        with contextlib.suppress(AttributeError):  # The group is not finalized.
+            entry: Optional[tuple[Any, ...]] = await target.call_within(None, "_take_entry")
+            return entry
+    try:
+        return (await target.call_within(None, "get"),)
+    except IndexError:
+        return None
+
+
+async def _is_empty(target: Target) -> bool:
+    return bool(await target.call("__len__") == 0)
+
+
+async def _size(target: Target) -> int:
+    return int(await target.call("__len__"))
+
+
+QUEUE: Procedures = {**_on_copy(list, "__iter__"), "get": _get, "empty": _is_empty, "qsize": _size}
+
+
+# ---- Lock ----
+
+
+def _hold(target: Target, name: str, seconds: float = 10, *, timeout: Optional[float] = None) -> Hold:
+    return Hold(target, name, seconds, timeout)
+
+
+LOCK: Procedures = {"hold": _hold}

@@ -1,0 +1,246 @@
+"""Sends the method calls of a replicated class to its group."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+import time
+from typing import Any, NamedTuple, Optional
+
+from ._consistency import Consistency
+from ._errors import AnswerTooLarge, Busy, Error, NotSentTimeout, RejectedError, TimeoutError
+from ._links import Deadline, Link, Requests, StopIterationResult
+from ._machine import CommandError
+from ._msgpack import pack
+from ._node import Node
+from ._pages import PAGE_BYTES_MAX, PAGE_BYTES_MIN, as_page
+from ._replica import NOT_ACTIVE, NOTHING_ACTIVE
+from ._replicated import Method, Model, Part, decode_answer
+from ._schema import Schema
+from ._status import Level
+
+SCHEMA_SECONDS = 1.0  # A caller uses a schema for this long before it sends every value again.
+LOCAL_RETRY_SECONDS = 0.02  # The pause before a local query is repeated, for example while there is no leader.
+PAGED_ATTEMPTS = 10  # An answer in pages is started this many times at most.
+
+
+class RejectedMethod(RejectedError, AttributeError):
+    """The leader rejected a call of a method that is not active."""
+
+
+class RejectedArguments(RejectedError, TypeError):
+    """The leader rejected a call whose arguments do not fit the active schema."""
+
+
+class RejectedNumber(RejectedError, OverflowError):
+    """The leader rejected a call with a number that is out of range."""
+
+
+# A caller gets the same built-in exception whether the leader rejects a call or the replicas refuse it.
+_REJECTIONS = {"AttributeError": RejectedMethod, "TypeError": RejectedArguments, "OverflowError": RejectedNumber}
+_REJECTION = re.compile(f"({'|'.join(_REJECTIONS)}): (.*)", re.DOTALL)
+
+
+class Options(NamedTuple):
+    """The arguments of ``using``."""
+
+    timeout: Optional[float]
+    consistency: Consistency = Consistency.LINEARIZABLE
+    local: bool = False
+
+
+def _decode(answer: bytes) -> Any:
+    try:
+        return decode_answer(answer)
+    except StopIteration as error:
+        raise StopIterationResult(f"the method raised {error!r}") from error
+
+
+class Connection:
+    """What all proxies of one ``connect`` or ``serve`` share."""
+
+    def __init__(self, model: Model, requests: Requests, timeout: Optional[float]) -> None:
+        self.model, self.requests, self.client, self.options = model, requests, requests.client, Options(timeout)
+        self._schema: Optional[Schema] = None  # It is known only after the group has refused a call.
+        self._schema_expires = 0.0
+        self._page_bytes = PAGE_BYTES_MAX
+
+    async def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> Any:
+        """Executes a command or a query, and returns its result."""
+        if self._schema is not None and time.monotonic() >= self._schema_expires:
+            self._schema = None
+        sent = self._encode(method, arguments, named, self._schema)
+        while True:
+            try:
+                if method.kind == "query":
+                    result = await self._query({"Method": method.name, "Args": sent}, options)
+                else:
+                    result = await self._command(method, method.pack_call(sent), options)
+            except TypeError as error:
+                # The call may contain a default that is not active yet. It can be repeated only if it had no effect.
+                if method.kind == "command" and not isinstance(error, RejectedError):
+                    raise
+                refused_bytes = len(pack(sent))
+                sent = self._encode(method, arguments, named, await self._query_schema(options))
+                if len(pack(sent)) >= refused_bytes:
+                    raise
+            else:
+                return method.decode_result(result)
+
+    @staticmethod
+    def _encode(method: Method, arguments: tuple[Any, ...], named: dict[str, Any], schema: Optional[Schema]) -> dict[str, Any]:
+        sent = method.encode_arguments(arguments, named)
+        if schema is not None:
+            version = schema.versions.get((method.kind, method.name))
+            schema.omit_defaults(method.call, sent, f"{method.kind} {method.name}/{version}")
+        return sent
+
+    # ---- Commands ----
+
+    async def _command(self, method: Method, command: bytes, options: Options) -> Any:
+        try:
+            return await self._propose_activating(command, options)
+        except AttributeError as error:
+            if not method.legacy and str(error) == NOT_ACTIVE.format(method.name):
+                error.args = (f"{error}, and `oarlock upgrade finalize` has been run",)
+            raise
+
+    async def _propose_activating(self, command: bytes, options: Options) -> Any:
+        try:
+            return await self._propose(command, options)
+        except CommandError as refusal:
+            if refusal.payload != NOTHING_ACTIVE.encode():
+                raise
+        # A new group that is not finalized has no active versions, so its first caller activates them. A leader of an
+        # older release does not report its own.
+        theirs = (await self._query_group(Options(options.timeout))).get("Newest", self.model.newest)
+        common = {name: min(version, theirs[name]) for name, version in self.model.newest.items() if name in theirs}
+        await self._propose_versions({"Versions": common}, options)
+        return await self._propose(command, options)
+
+    async def _propose(self, command: bytes, options: Options) -> Any:
+        try:
+            return _decode(await self.requests.propose(command, options.timeout))
+        except RejectedError as error:
+            found = _REJECTION.search(str(error))
+            if found is None:
+                raise
+            raise _REJECTIONS[found[1]](found[2]) from None
+
+    # ---- Queries ----
+
+    async def _query(self, call: dict[str, Any], options: Options) -> Any:
+        size, attempts = self._page_bytes, 0
+        while attempts < PAGED_ATTEMPTS:
+            try:
+                answer = await self._query_pages(call, size, options)
+            except AnswerTooLarge:
+                if size == PAGE_BYTES_MIN:
+                    raise
+                size = max(PAGE_BYTES_MIN, size // 8)  # The limit may be below its default.
+                continue
+            if answer is not None:
+                self._page_bytes = size
+                return _decode(answer)
+            attempts += 1
+        raise Busy(
+            f"the answer of {call['Method']} was dropped {attempts} times before all its pages were read: "
+            "run fewer large queries at a time"
+        )
+
+    async def _query_pages(self, call: dict[str, Any], size: int, options: Options) -> Optional[bytes]:
+        """Returns None if the server has changed, or has dropped the answer."""
+        answer = await self._query_once(pack({**call, "Page": size}), options)
+        first = as_page(answer)
+        if first is None:
+            return answer
+        data = bytearray(first.data)
+        while len(data) < first.length:
+            request = pack({"Method": "", "Answer": first.digest, "Offset": len(data), "Page": size})
+            page = as_page(await self._query_once(request, options))
+            if page is None:
+                return None
+            data += page.data
+        return bytes(data)
+
+    async def _query_once(self, request: bytes, options: Options) -> bytes:
+        consistency = options.consistency
+        if not options.local or not isinstance(self.client, Node):
+            return await self.requests.query(None, request, options.timeout, consistency)
+        if consistency.level == Level.BOUNDED:  # As through a client, the caller sees its own writes.
+            consistency = dataclasses.replace(consistency, min_index=max(consistency.min_index, self.client.seen))
+        deadline = Deadline(options.timeout)
+        while True:
+            try:
+                return await self.requests.query(self.client.server, request, deadline.left(), consistency)
+            except Error as error:
+                if isinstance(error, TimeoutError) or not error.retryable:
+                    raise
+                await self.requests.link.sleep(deadline.left(LOCAL_RETRY_SECONDS))
+                if deadline.left() == 0:
+                    raise NotSentTimeout(f"this member could not answer the query in time: {error}") from error
+
+    async def _query_group(self, options: Options) -> dict[str, Any]:
+        known: dict[str, Any] = await self._query({"Method": "", "Schema": True}, options)
+        return known
+
+    async def _query_schema(self, options: Options) -> Optional[Schema]:
+        items = (await self._query_group(options)).get("Schema")
+        schema = None if items is None else Schema(items)
+        self._schema, self._schema_expires = schema, time.monotonic() + SCHEMA_SECONDS
+        return schema
+
+    # ---- Method versions in a group that is not finalized ----
+
+    async def query_versions(self) -> tuple[dict[str, int], dict[int, dict[str, int]]]:
+        """Returns the active method versions, and the newest versions that each server supports."""
+        known = await self._query({"Method": ""}, self.options)
+        return known["Active"], known["Has"]
+
+    async def sync_versions(self, server_id: int) -> None:
+        """Makes one attempt to report a server's method versions and to activate those that all members support.
+        Appends nothing to the log if nothing has changed, or if the group is finalized. It blocks its thread."""
+        own, known = self.model.newest, await self._query_group(self.options)
+        if known.get("Schema") is not None:
+            return
+        active, supported = known["Active"], known["Has"]
+        if supported.get(server_id) != own:
+            await self._propose_versions({"Server": server_id, "Versions": own}, self.options)
+            active, supported = await self.query_versions()
+        membership = self.client.members(self.options.timeout)
+        members = [member.id for member in (*membership.voters, *membership.learners)]
+        if not all(member in supported for member in members):
+            return  # The last member to report its versions activates the new ones.
+        common = {name: min(supported[member].get(name, 0) for member in members) for name in own}
+        newer = {name: version for name, version in common.items() if version > active.get(name, 0)}
+        if newer:
+            await self._propose_versions({"Versions": newer, "Switch": True}, self.options)
+
+    async def _propose_versions(self, arguments: dict[str, Any], options: Options) -> None:
+        await self._propose(pack({"Method": "", "Args": arguments}), options)
+
+
+class Target(NamedTuple):
+    """What one proxy calls: an object or one of its parts, with options."""
+
+    connection: Connection
+    part: Part
+    options: Options
+
+    @property
+    def link(self) -> Link:
+        """How the calls wait."""
+        return self.connection.requests.link
+
+    @property
+    def timeout(self) -> Optional[float]:
+        """The timeout of each request."""
+        return self.options.timeout
+
+    async def call(self, attribute: str, /, *arguments: Any) -> Any:
+        """Executes one command or query."""
+        return await self.connection.call(self.part.methods[attribute], arguments, {}, self.options)
+
+    async def call_within(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any:
+        """Like ``call``, but with another timeout, and always linearizable."""
+        return await self._replace(options=Options(timeout, local=self.options.local)).call(attribute, *arguments)

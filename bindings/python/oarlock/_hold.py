@@ -1,0 +1,252 @@
+"""``Lock.hold``: waits for a lock, renews it, and reports its loss."""
+
+from __future__ import annotations
+
+import logging
+import math
+import os
+import socket
+import threading
+import time
+import uuid
+from typing import TYPE_CHECKING, Any, Optional, Protocol
+
+from ._errors import NotSentTimeout, TimeoutError, UsageError
+from ._links import BlockingLink, Deadline, Job, Link, run
+from ._topics import NotYet
+from ._types import SentAsInt
+
+if TYPE_CHECKING:
+    import asyncio
+
+log = logging.getLogger("oarlock")
+
+RENEW_AFTER = 1 / 3  # The holder renews after this share of the lease.
+TRUSTED = 0.9  # It relies on this share only, because the leader's clock may run faster than its own.
+RETRY_SECONDS = 0.1  # The pause after a failed renewal, and between polls of a server on which queries cannot wait.
+
+
+def _clock() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)  # Unlike time.monotonic, it advances while the machine is suspended.
+
+
+class LockLost(Exception):
+    """The lock of a ``hold`` block was lost, so another owner may have held it while the block was running."""
+
+
+class Token(SentAsInt):
+    """The fencing token of a lock that ``hold`` has acquired. It is an int, and also reports the loss of the lock."""
+
+    _name: str
+    _expires: float  # The time of _clock until which the lock is certainly held.
+    _reason: Optional[str]  # Why the lock was lost.
+    _mutex: threading.RLock
+    _ended: threading.Event  # The lock was lost, or the block has ended.
+
+    @classmethod
+    def _new(cls, number: int, name: str, expires: float) -> Token:
+        token = cls(number)
+        token._name, token._expires, token._reason = name, expires, None
+        token._mutex, token._ended = threading.RLock(), threading.Event()
+        return token
+
+    @property
+    def lost(self) -> bool:
+        """Whether the lock is lost. It reads the clock, so it is correct even just after the process was paused."""
+        with self._mutex:
+            if _clock() >= self._expires:
+                self._end("it could not be renewed in time")
+            return self._reason is not None
+
+    def check(self) -> None:
+        """Raises LockLost if the lock is lost."""
+        if self.lost:
+            raise LockLost(f"the lock {self._name!r} with the token {self:d} was lost: {self._reason}")
+
+    def wait_lost(self, timeout: Optional[float] = None) -> bool:
+        """Blocks until the lock is lost, the ``hold`` block ends or the timeout expires. Returns ``lost``."""
+        self._ended.wait(timeout)
+        return self.lost
+
+    def _extend(self, expires: float) -> None:
+        with self._mutex:
+            if not self.lost:
+                self._expires = expires
+
+    def _end(self, reason: Optional[str]) -> None:
+        with self._mutex:
+            if not self._ended.is_set():
+                self._reason = reason
+                self._ended.set()
+
+    def _taken_away(self) -> None:
+        """Records the group's report that the holder does not have the lock. After the block has ended, the report
+        counts only if the lease cannot have run out meanwhile."""
+        with self._mutex:
+            if not self.lost and _clock() < self._expires:
+                self._reason = "another caller has released it, or the group was rolled back"
+                self._ended.set()
+
+    def __reduce__(self) -> Any:
+        return int, (int(self),)
+
+
+class LockCalls(Protocol):
+    """The calls of one Lock. A Target has these members."""
+
+    @property
+    def link(self) -> Link: ...
+    @property
+    def timeout(self) -> Optional[float]: ...
+    async def call_within(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any: ...
+
+
+class LocalCalls:
+    """Calls a Lock that is not in a cluster, as in a unit test."""
+
+    _mutex = threading.Lock()
+    timeout = None
+
+    def __init__(self, lock: object) -> None:
+        self._lock, self.link = lock, BlockingLink()
+
+    async def call_within(self, timeout: Optional[float], attribute: str, /, *arguments: Any) -> Any:
+        try:
+            with self._mutex:
+                return getattr(self._lock, attribute)(*arguments)
+        except NotYet:
+            raise AttributeError("outside a cluster, queries cannot wait") from None
+
+
+class Hold:
+    """The context manager that ``Lock.hold`` returns. It can be entered once."""
+
+    _token: Token
+    _stop: Job[None]
+    _renewing: Job[None]
+
+    def __init__(self, calls: LockCalls, name: str, seconds: float, timeout: Optional[float]) -> None:
+        if not 0 < seconds < math.inf:
+            raise UsageError(f"the lease of the lock {name!r} is {seconds} seconds: it must be finite and greater than 0")
+        self._calls, self._link, self._name, self._seconds, self._timeout = calls, calls.link, name, seconds, timeout
+        self._owner = f"{socket.gethostname()} {os.getpid()} {uuid.uuid4().hex}"
+        self._entered = False
+        self._task: Optional[asyncio.Task[Any]] = None  # In asyncio, the task that is inside the block.
+        self._cancelled = False  # The loss has cancelled that task.
+        self._cancelling = 0  # The number of its pending cancellations when it entered the block.
+
+    def __enter__(self) -> Token:
+        if self._link.is_async:
+            raise TypeError("this lock is for asyncio: use `async with`")
+        return run(self._enter())
+
+    def __exit__(self, kind: object, *_: object) -> None:
+        run(self._exit(report=kind is None))
+
+    async def __aenter__(self) -> Token:
+        import asyncio
+
+        if not self._link.is_async:
+            raise TypeError("this lock would block the event loop: get it from oarlock.aio.connect or oarlock.aio.serve")
+        token = await self._enter()
+        self._task = asyncio.current_task()
+        self._cancelling = getattr(self._task, "cancelling", int)()  # Python 3.11 has added cancelling and uncancel.
+        return token
+
+    async def __aexit__(self, kind: object, *_: object) -> None:
+        import asyncio
+
+        task, self._task = self._task, None
+        only_by_loss = self._cancelled and getattr(task, "uncancel", int)() <= self._cancelling
+        await self._exit(report=kind is None or (only_by_loss and kind is asyncio.CancelledError))
+
+    async def _enter(self) -> Token:
+        if self._entered:
+            raise UsageError(f"this hold of the lock {self._name!r} was used already: call hold again")
+        self._entered = True
+        deadline, was_late = Deadline(self._timeout), False
+        while True:
+            sent, limit = _clock(), deadline.at_least(self._calls.timeout)
+            number = await self._link.take(f"the lock {self._name!r}", self._acquire(None), self._give_back, limit)
+            if number == 0:
+                was_late = False
+                await self._wait_until_free(deadline)
+            elif not was_late and _clock() > sent + self._seconds * RENEW_AFTER:
+                was_late = True  # Much of the lease may be over, for example after an election. Renew it first.
+            else:
+                break
+        self._token = Token._new(number, self._name, sent + self._seconds * TRUSTED)
+        if self._token.lost:
+            await self._link.wait(self._link.clean_up(self._release()), None)
+            raise LockLost(f"the lease of the lock {self._name!r} ended before it was confirmed: pass more than {self._seconds} seconds")
+        self._stop = self._link.new_signal()
+        self._renewing = self._link.start(self._renew(sent))
+        return self._token
+
+    async def _acquire(self, timeout: Optional[float]) -> int:
+        number: int = await self._calls.call_within(timeout, "acquire", self._name, self._owner, self._seconds)
+        return number
+
+    async def _give_back(self, number: int) -> None:
+        if number != 0:
+            await self._release()
+
+    async def _wait_until_free(self, deadline: Deadline) -> None:
+        """Returns when the lock was released, or when its lease may have ended. Only a command can tell that: queries
+        see the cluster time of the last command."""
+        expiry, remaining = None, math.inf
+        while deadline.left() != 0:
+            try:
+                lease = await self._calls.call_within(deadline.left(remaining), "_watch_lease", self._name, expiry)
+            except AttributeError:  # The group has a member with an older version of this package.
+                await self._link.sleep(deadline.left(RETRY_SECONDS))
+                lease = None
+            except TimeoutError:
+                if deadline.left() == 0:
+                    break
+                lease = None
+            if lease is None:
+                return
+            expiry, remaining = lease
+        raise NotSentTimeout(f"another owner still held the lock {self._name!r} after {self._timeout} s")
+
+    async def _renew(self, sent: float) -> None:
+        token, due = self._token, sent + self._seconds * RENEW_AFTER
+        while not await self._link.wait(self._stop, max(0.0, min(due, token._expires) - _clock())) and not token.lost:
+            sent = _clock()
+            try:
+                number = await self._acquire(max(0.0, token._expires - sent))
+            except Exception as error:
+                log.warning("could not renew the lock %r: %s", self._name, error)
+                due = _clock() + RETRY_SECONDS
+                continue
+            if number != token:
+                token._taken_away()
+                break
+            token._extend(sent + self._seconds * TRUSTED)
+            due = sent + self._seconds * RENEW_AFTER
+        if self._task is not None:
+            self._cancelled = self._task.cancel()
+
+    async def _exit(self, report: bool) -> None:
+        token = self._token
+        if not token.lost:
+            token._end(None)
+        self._stop.set_result(None)
+        releasing = self._link.clean_up(self._release(after=self._renewing))
+        await self._link.wait(releasing, None)
+        if releasing.result() is False:
+            token._taken_away()
+        if report:
+            token.check()
+
+    async def _release(self, after: Optional[Job[None]] = None) -> Optional[bool]:
+        """Returns whether the lock was still held, or None if that is unknown."""
+        if after is not None:
+            await self._link.wait(after, None)  # A renewal after the release would acquire the lock again.
+        try:
+            timeout = Deadline(self._calls.timeout).left(self._seconds)
+            return bool(await self._calls.call_within(timeout, "release", self._name, self._owner))
+        except Exception as error:
+            log.warning("could not release the lock %r, which stays held until its lease ends: %s", self._name, error)
+            return None

@@ -1,0 +1,119 @@
+"""Runs the state machine checks on a replicated class, with method calls in place of bytes."""
+
+from __future__ import annotations
+
+import datetime
+import decimal
+import random
+import uuid
+from collections.abc import Callable, Iterable
+from typing import Any, NoReturn, Optional, cast
+
+from ._connection import Connection, Options, Target
+from ._decoded_calls import decode_call
+from ._links import BlockingRequests
+from ._machine import Entry
+from ._proxy import new_proxy
+from ._replica import Replica
+from ._replicated import Method, Model
+from ._report import Finding
+from ._types import Type
+
+MakeCall = Callable[[Any, random.Random], object]
+
+# The values are few, so that calls often concern the same key.
+_VALUES: dict[Any, list[Any]] = {
+    type(None): [None], bool: [False, True], int: [0, 1, 1, 2, 3, -1, 100], float: [0.0, 0.5, 1.0, 30.0, -1.0],
+    str: ["", "a", "b", "c", "é"], bytes: [b"", b"a", b"\xff"],
+    datetime.date: [datetime.date(2024, 2, 29), datetime.date(2025, 1, 1)],
+    datetime.datetime: [datetime.datetime(2025, 1, day, 12, tzinfo=datetime.timezone.utc) for day in (1, 2, 31)],
+    datetime.time: [datetime.time(0), datetime.time(23, 59, 59)],
+    datetime.timedelta: [datetime.timedelta(seconds=seconds) for seconds in (0, 1.5, 86400, -1)],
+    decimal.Decimal: [decimal.Decimal(text) for text in ("0", "0.10", "19.99", "-1")],
+    uuid.UUID: [uuid.UUID(int=number) for number in (1, 2, 3)],
+}  # fmt: skip
+
+
+def _random_plain(t: Type, rng: random.Random) -> Any:
+    """Returns a plain value of a type. It runs no constructor, which could refuse the value."""
+    if t.optional and rng.random() < 0.25:
+        return None
+    if t.kind == "any":
+        return rng.choice([None, 0, 1, 1.5, "a", "b", [1, "a"], {"a": 1}])
+    if t.kind == "object":
+        return {field.key: _random_plain(field.type, rng) for field in t.fields}
+    if t.members:
+        return rng.choice(sorted(t.members))
+    if t.form is not None:
+        return t.form.write(rng.choice(_VALUES[t.cls]))
+    if t.fixed:
+        return [_random_plain(inner, rng) for inner in t.children]
+    if not t.children:
+        return rng.choice(_VALUES[t.cls])
+    items = [_random_plain(t.children[0], rng) for _ in range(rng.randrange(4))]
+    if t.cls is not dict:
+        return items
+    return {_random_plain(t.key_type, rng) if t.key_type else rng.choice(_VALUES[t.key]): item for item in items}
+
+
+class _Recorded(BaseException):
+    """Ends a test's function at its first call. The arguments are the Method and the encoded call."""
+
+
+class _Recorder:
+    """Takes the place of a Connection."""
+
+    requests, client = BlockingRequests(cast(Any, None)), None
+
+    async def call(self, method: Method, arguments: tuple[Any, ...], named: dict[str, Any], options: Options) -> NoReturn:
+        raise _Recorded(method, method.encode_call(arguments, named))
+
+
+def call_generator(model: Model, kind: str, make_call: Optional[MakeCall]) -> Optional[Callable[[random.Random], bytes]]:
+    """Returns a function that encodes a random "command" or "query", or None if the class has no such method."""
+    methods = [method for _, method in sorted(model.methods.items()) if method.kind == kind]
+    proxy = new_proxy(Target(cast(Connection, _Recorder()), model.root, Options(None)))
+
+    def generate(rng: random.Random) -> bytes:
+        if make_call is None:
+            method = rng.choice(methods)
+            return method.pack_call(_random_plain(method.call, rng))
+        try:
+            make_call(proxy, rng)
+        except _Recorded as recorded:
+            method, call = recorded.args
+            if method.kind != kind:
+                raise TypeError(f"the function passed as {kind} called {method.name}, which is a {method.kind}") from None
+            return bytes(call)
+        raise TypeError(f"the function passed as {kind} must call a {kind} of its first argument")
+
+    return generate if methods or make_call else None
+
+
+class CheckedReplica(Replica):
+    """A Replica that fails if its object breaks an invariant."""
+
+    def __init__(self, kind: type, invariant: Optional[Callable[[Any], object]]) -> None:
+        super().__init__(kind)
+        self._invariant = invariant
+
+    def apply(self, entry: Entry) -> bytes:
+        result = super().apply(entry)
+        held = None if self._invariant is None else self._invariant(self.state)
+        if held is not None and not held:
+            raise AssertionError(f"the invariant does not hold for {self.state!r:.1000}")
+        return result
+
+
+def describe_calls(kind: type, findings: Iterable[Finding]) -> str:
+    """Returns the commands of findings as method calls."""
+
+    def describe(command: bytes) -> str:
+        try:
+            return str(decode_call(kind, command) or command)
+        except Exception:  # The check has damaged the command, or a constructor refuses an argument.
+            return str(command)
+
+    scripts = [finding.script or ([finding.command] if finding.command else []) for finding in findings]
+    blocks = ["".join(f"\n    {describe(step.command):.300}" for step in script) for script in scripts if script]
+    return "".join(f"\nThe commands as calls:{block}" for block in dict.fromkeys(blocks))

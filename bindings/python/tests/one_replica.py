@@ -1,0 +1,89 @@
+"""A stand-in for a client that calls one Replica directly, so that a test decides the order of all events."""
+
+from __future__ import annotations
+
+import io
+import threading
+
+import oarlock
+from oarlock._msgpack import pack, unpack
+from oarlock._topics import collecting
+
+# The commands and queries of the collections in oarlock 0.2.0.
+RELEASED = {
+    "Dict": ("__setitem__ __delitem__ update setdefault pop replace clear", "__getitem__ __contains__ __len__ get copy"),
+    "Set": ("add discard clear", "__contains__ __len__ copy"),
+    "Queue": ("put get", "peek __len__"),
+    "Counter": ("add", "value"),
+    "Lock": ("acquire release", "owner"),
+}
+
+
+class OneReplica(oarlock.Client):
+    """``rules`` is "finalized", "legacy", or "released" for a server that has only the queries of oarlock 0.2.0. A
+    waiting query runs again only after one of its topics was marked, so a missing mark blocks it."""
+
+    def __init__(self, kind, rules="finalized", answer_bytes_max=1 << 21):
+        self.kind, self.rules, self.answer_bytes_max = kind, rules, answer_bytes_max
+        self.commands, self.time, self.waiters = [], 0, []
+        self.before_command = self.before_query = lambda call: None
+        self._lock = threading.RLock()
+        self.replica = self._new_replica()
+
+    def _new_replica(self):
+        replica = oarlock.Replica(self.kind)
+        replica.set_schema(replica.schema() if self.rules == "finalized" else None, self.rules != "finalized")
+        return replica
+
+    def snapshot(self):
+        data = io.BytesIO()
+        self.replica.snapshot(data)
+        return data.getvalue()
+
+    def restart(self, snapshot=None):
+        """Replaces the replica with one that has restored a snapshot."""
+        with self._lock:
+            replica = self._new_replica()
+            replica.restore(io.BytesIO(snapshot or self.snapshot()))
+            assert snapshot or replica.state_hash() == self.replica.state_hash()
+            self.replica = replica
+            for _, woken in self.waiters:
+                woken.set()
+
+    def propose(self, command, timeout=None):
+        self.before_command(unpack(command))
+        with self._lock, collecting() as marked:
+            self.replica.admit(command)
+            self.commands.append(command)
+            result = self.replica.apply(oarlock.Entry(len(self.commands), 1, self.time, command))
+            for topics, woken in self.waiters:
+                if marked.intersection(topics):
+                    woken.set()
+            return result
+
+    def query(self, request, timeout=None, consistency=None):
+        call = unpack(request)
+        self.before_query(call)
+        if self.rules == "released":
+            if call["Method"] not in ("", *RELEASED[self.kind.__name__][1].split()):
+                return pack([f"AttributeError: this server has no query {call['Method']}", None])
+            request = pack({key: value for key, value in call.items() if key in ("Method", "Args")})
+        while True:
+            with self._lock:
+                try:
+                    answer = self.replica.query(request)
+                    break
+                except oarlock.NotYet as not_yet:
+                    waiter = not_yet.topics, threading.Event()
+                    self.waiters.append(waiter)
+            woken = waiter[1].wait(timeout)
+            with self._lock:
+                self.waiters.remove(waiter)
+            if not woken:
+                raise oarlock.NotSentTimeout("the query is still waiting")
+        if len(answer) > self.answer_bytes_max:
+            raise oarlock.AnswerTooLarge("the answer is too large")
+        return answer
+
+    def connect(self, timeout=None):
+        return oarlock.connect(self.kind, self, timeout=timeout)
