@@ -6,6 +6,9 @@ import asyncio
 import datetime
 import enum
 import random
+import re
+import sys
+import types
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, make_dataclass
 from decimal import Decimal
@@ -13,7 +16,7 @@ from typing import Any, Optional
 from uuid import UUID
 
 import pytest
-from conftest import STABLE_LEADER, TIMEOUT, wait_until
+from conftest import HERE, STABLE_LEADER, TIMEOUT, wait_until
 from one_replica import OneReplica
 
 import oarlock
@@ -372,3 +375,28 @@ def test_simulation_finds_a_clock_and_an_upgrade_that_changes_results():
     for kind, previous in ((Clocked, None), (Doubled, Counter)):
         with pytest.raises(CheckFailed):
             simulate_calls(kind, previous=previous, clusters=0)
+
+
+# ---- The guides ----
+
+
+def examples_of(page, monkeypatch):
+    module = types.ModuleType("guide")
+    monkeypatch.setitem(sys.modules, "guide", module)
+    for block in re.findall(r"```python\n(.*?)```", (HERE.parents[2] / "docs" / page).read_text(), flags=re.S):
+        exec(block, vars(module))
+    return module
+
+
+def test_the_examples_of_the_guides_work(monkeypatch):
+    classes = examples_of("python-classes.md", monkeypatch)
+    classes.test_amounts_stay_positive()
+    with OneReplica(classes.Shop).connect() as shop:
+        shop.billing.bill("17", Decimal("9.90"))
+        shop.settle("17")
+        assert shop.billing.paid("17").amount == Decimal("9.90") and shop.parcels.get(timeout=5) == "17"
+    collections = examples_of("python-collections.md", monkeypatch)
+    with OneReplica(collections.Mailer).connect() as mailer:
+        mailer.jobs.put("a")
+        collections.work(mailer)
+        assert mailer.sent["a"] > 0
