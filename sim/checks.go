@@ -99,6 +99,9 @@ var (
 	checkNoFalseReport         = &check{90, "a state check reports only real differences, and quarantines only a server that differs from a majority", nil}
 	checkDifferenceFound       = &check{91, "when nothing fails, every member reports a difference, with the server and a range that contains its entry", nil}
 	checkQuarantined           = &check{92, "a quarantined server serves nothing, even after a restart, but votes; replacing its state ends the quarantine", nil}
+	checkFeed                  = &check{96, "every server's feed equals the commands and rollbacks that the state machines have executed", nil}
+	checkFeedCoverage          = &check{97, "a feed reaches back as far as the log, even after a power cut, unless the disk has failed or a release has used it", nil}
+	checkProposalIndex         = &check{98, "a command is answered with the index of its execution, or with none if its group was not finalized", nil}
 )
 
 // allChecks lists all rules.
@@ -115,6 +118,7 @@ var allChecks = []*check{
 	checkTimerFires,
 	checkRules, checkActivation, checkHold, checkActivates, checkAdmission, checkUnfitVoter, checkRival,
 	checkNoFalseReport, checkDifferenceFound, checkQuarantined,
+	checkFeed, checkFeedCoverage, checkProposalIndex,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.

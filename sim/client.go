@@ -135,6 +135,7 @@ func (c *simClient) runActions() {
 	}
 	for _, d := range a.Dones {
 		d.Tag.(*op).finish(d.Result, d.Err)
+		d.Tag.(*op).checkIndex(d.Index)
 	}
 	if at := c.core.Deadline(); at != clientcore.Never && (c.alarmAt == 0 || at < c.alarmAt) {
 		c.alarmAt = at

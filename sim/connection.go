@@ -119,7 +119,7 @@ func (c *conn) handleRequest(r *wire.ClientRequest) {
 		id := h.identity
 		raw, err := wire.AppendClientValue(nil, r.ID, wire.ClientHello{
 			Version: wire.ClientVersion, Cluster: id.Cluster[:], Server: uint64(h.id), CommandBytesMax: p.CommandBytesMax,
-			RequestBytesMax: p.CommandBytesMax + 128, OutstandingMax: 64, Indexes: true,
+			RequestBytesMax: p.CommandBytesMax + 128, OutstandingMax: 64, Indexes: true, Feed: true,
 		})
 		if err != nil {
 			c.world.fail(checkAnswered, "hello: %v", err)
@@ -239,6 +239,7 @@ type serverCall struct {
 	group       raft.GroupID
 	consistency raft.Consistency
 	indexed     bool       // the client has asked for the log index that the answer reflects
+	inexact     bool       // index is that of a retry
 	index       raft.Index // the log index that the answer reflects; 0 if the replica did not report one
 }
 
@@ -284,6 +285,8 @@ func (d *serverCall) Complete(result []byte, err error) {
 		c.respond(wire.AppendClientErrorAt(nil, d.id, d.index, err))
 	case err != nil:
 		c.respond(wire.AppendClientError(nil, d.id, err))
+	case d.indexed && d.inexact:
+		c.respond(wire.AppendClientInexact(nil, d.id, d.index, result))
 	case d.indexed && d.index > 0 && (d.method == wire.MethodPropose || d.method == wire.MethodQuery):
 		c.respond(wire.AppendClientIndexed(nil, d.id, d.index, result))
 	case d.method == wire.MethodPropose || d.method == wire.MethodQuery:

@@ -16,6 +16,8 @@ type machineStore struct {
 	durable storedState
 	pending []transaction
 	rand    *rand.Rand
+	// lacksFeed is set during a process run that stands for a release; see host.lacksFeed.
+	lacksFeed bool
 }
 
 // storedState is the data that a durable state machine keeps in its own storage.
@@ -53,6 +55,9 @@ func (s *storedState) apply(t *transaction) {
 func (v *machineStore) commit(t transaction) {
 	for i := range t.records {
 		t.records[i].Key, t.records[i].Value = slices.Clone(t.records[i].Key), slices.Clone(t.records[i].Value)
+	}
+	if v.lacksFeed {
+		removeFeedStamp(t.records)
 	}
 	t.machine = t.machine.clone()
 	v.pending = append(v.pending, t)

@@ -21,7 +21,8 @@ type host struct {
 	identity    persistentlog.Identity
 	formatCount int // number of times that the store was formatted
 
-	store *store
+	store     *store
+	feedModel feedRecordModel
 
 	program      *program // the program of the next start
 	programByRun map[raft.RunID]*program
@@ -223,7 +224,7 @@ func (h *host) openReplicas() error {
 		return err
 	}
 	h.shared, err = replicacore.NewShared(server.Options{
-		Log: h.store.log(), Snapshots: h.store.files, Transport: noTransport{}, Seed: p.Seed<<8 ^ uint64(h.number)<<4 ^ uint64(h.incarnation)<<20,
+		Log: h.store.log(), Snapshots: h.snapshotFiles(), Transport: noTransport{}, Seed: p.Seed<<8 ^ uint64(h.number)<<4 ^ uint64(h.incarnation)<<20,
 		CommandBytesMax: p.CommandBytesMax, BlockBytesMax: p.BlockBytesMax, FrameBytesMax: p.frameBytesMax(),
 		InflightBytesMax: p.InflightBytesMax, InflightMessagesMax: p.InflightMessagesMax, TailBytesMax: p.TailBytesMax,
 		UncommittedBytesMax: p.UncommittedBytesMax, UnappliedBytesMax: p.UnappliedBytesMax,
@@ -252,6 +253,7 @@ func (h *host) openReplicas() error {
 		}
 		switch {
 		case p.Durable:
+			h.store.machineStores[g].lacksFeed = h.lacksFeed()
 			r.machineStoreIndex = h.store.machineStores[g].open(r.machine)
 			o.StateMachine = durableMachine{r.machine, h.store.machineStores[g]}
 		case p.Batches:
@@ -323,6 +325,7 @@ func (h *host) kill(downFor time.Duration) {
 func (h *host) endProcess(downFor time.Duration) {
 	w := h.world
 	h.countInterruptedChanges()
+	h.feedRecords()
 	h.up, h.crashCountdown = false, 0
 	for _, c := range h.conns {
 		c.disconnect()

@@ -238,6 +238,7 @@ func (o *groupOracle) recordIncomingMessages(r *replica) {
 		case raft.MessageHeartbeatRequest:
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.PrevIndex)
 		case raft.MessageSnapshotOffer:
+			r.host.feedRecords().recordCut(o.group, m.Snapshot.Index+1)
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.Snapshot.Index)
 		}
 	}
@@ -266,6 +267,7 @@ func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 	}
 	o.observeTurn(r, &st, work)
 	o.checkLeadershipEvents(r, &st, work)
+	o.checkFeed(r, &st, work)
 	cut, asked := r.seen.truncated, r.seen.observedFetch
 	r.previousMembership = r.seen.membership
 	r.seen = observedState{replicaState: st, truncated: cut, observedFetch: asked}

@@ -20,6 +20,7 @@ type replica struct {
 	previousMembership raft.Membership // the membership before the last turn
 	noticeSent         bool
 	contacts           []contact
+	feed               feedReader
 
 	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
 	pendingWrites int                  // number of unanswered requests that wait for a log entry
