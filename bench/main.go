@@ -10,6 +10,7 @@
 //	go run . memory -default-bounds
 //	go run . backup -state 256
 //	go run . checks -state 100
+//	go run . feed -seconds 3
 //	go run . large -state 512
 //	go run . bindings -clients 1,256     after make lib
 //	go run . -markdown ../docs/performance.md    also write the tables into the page
@@ -42,6 +43,7 @@ var benchmarks = []benchmark{
 	{"memory", "queues and memory of an overloaded leader", memoryBenchmark},
 	{"backup", "cost of backing up and restoring a large state", backupBenchmark},
 	{"checks", "writes per second with a large state, with and without state checks", checksBenchmark},
+	{"feed", "writes per second with and without a reader of the feed, and how far the reader falls behind", feedBenchmark},
 	{"large", "memory, disk space, restart and a new member with a key-value store on disk", largeStateBenchmark},
 	{"bindings", "the same replicated counter in Go, C, C++ and Python", bindingsBenchmark},
 }
@@ -94,6 +96,8 @@ func run(args []string) error {
 		return runWorker(args)
 	case tableCommand:
 		return runTableCluster(args)
+	case feedCommand:
+		return runFeedCluster(args)
 	case backupCommand:
 		return runBackupCluster(args)
 	case counterCommand:

@@ -42,7 +42,7 @@ type commitListener struct {
 }
 
 // wantsCommits reports whether a caller on this server waits for new entries.
-func (r *replica) wantsCommits() bool { return r.applier.Waiting().Any() }
+func (r *replica) wantsCommits() bool { return r.applier.Waiting().Any() || r.hasFeedReaders() }
 
 // requestCommitNotices runs on a follower at the end of each turn.
 func (r *replica) requestCommitNotices(now time.Duration) {

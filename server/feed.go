@@ -126,7 +126,7 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 		case err != nil:
 			return err
 		case changed != nil:
-			err = g.awaitFeedChange(ctx, changed)
+			err = awaitFeedChange(ctx, changed)
 		case from >= view.First && from < view.Next:
 			return g.readFeedBatch(ctx, from, request.Chain, use)
 		case from == view.Next:
@@ -159,19 +159,21 @@ func (g *group) viewFeed(from raft.Index, wait bool) (view apply.FeedView, chang
 	if view, err = r.viewFeed(from); err != nil || from != view.Next || !wait {
 		return view, nil, err
 	}
-	if err := r.feedStallError(); err != nil {
+	if err := r.waitingRefusal(r.now); err != nil {
 		return view, nil, err
+	}
+	if !r.hasFeedReaders() { // the latest turn did not reckon with a reader
+		g.deadlineDue.Store(true)
+		g.wake()
 	}
 	w := &r.feedWaiters
 	if w.changed == nil {
 		w.changed, w.next = make(chan struct{}), from
 	}
-	w.count.Add(1)
 	return view, w.changed, nil
 }
 
-func (g *group) awaitFeedChange(ctx context.Context, changed <-chan struct{}) error {
-	defer g.replica.feedWaiters.count.Add(-1)
+func awaitFeedChange(ctx context.Context, changed <-chan struct{}) error {
 	select {
 	case <-changed:
 		return nil

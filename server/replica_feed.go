@@ -3,7 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
-	"sync/atomic"
+	"time"
 
 	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/apply"
@@ -17,16 +17,22 @@ import (
 type feedWaiters struct {
 	changed chan struct{} // nil while no reader waits
 	next    raft.Index    // the entry that the first of them waits for
-	count   atomic.Int32
+	// expectedUntil is the time until which the readers that were woken count as waiting, because they come back.
+	expectedUntil time.Duration
 }
 
 // wakeFeedReaders runs at the end of each turn.
 func (r *replica) wakeFeedReaders() {
 	w := &r.feedWaiters
-	if w.changed != nil && (r.applier.Applied() >= w.next || r.feedRefusal() != nil || r.feedStallError() != nil) {
+	if w.changed != nil && (r.applier.Applied() >= w.next || r.feedRefusal() != nil || r.waitingRefusal(r.now) != nil) {
 		close(w.changed)
-		w.changed = nil
+		w.changed, w.expectedUntil = nil, r.now+commitRequestInterval
 	}
+}
+
+// hasFeedReaders reports whether the replica must learn of commits at once, and must notice a silent leader.
+func (r *replica) hasFeedReaders() bool {
+	return r.feedWaiters.changed != nil || r.now < r.feedWaiters.expectedUntil
 }
 
 // feedRefusal returns why the replica serves no feed, or nil. A quarantined replica may have dropped other commands
@@ -39,17 +45,6 @@ func (r *replica) feedRefusal() error {
 		return fmt.Errorf("%w: this server is restoring the state of group %d", ErrNotReady, r.group.ID)
 	}
 	return r.applier.Refusal()
-}
-
-// feedStallError returns why a reader should wait for new entries on another server, or nil.
-func (r *replica) feedStallError() error {
-	switch {
-	case r.leader == 0:
-		return fmt.Errorf("%w: this server receives no new entries", ErrNoLeader)
-	case r.fetch != nil:
-		return fmt.Errorf("%w: it is fetching a snapshot", ErrBehind)
-	}
-	return r.checkReachable(r.applier.Applied() + 1)
 }
 
 // viewFeed returns the range of entries that the replica can serve to a reader at the given index.

@@ -277,7 +277,7 @@ func (r *replica) waitersDeadline() time.Duration {
 	if r.waiting.returning {
 		return r.now
 	}
-	if at := r.leaderSilentAt(); r.role != raft.RoleLeader && at > r.now && r.applier.Waiting().Any() {
+	if at := r.leaderSilentAt(); r.role != raft.RoleLeader && at > r.now && r.wantsCommits() {
 		return at
 	}
 	return raft.Never

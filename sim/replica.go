@@ -208,6 +208,9 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 		_, r.machine.executing = j.(*replicacore.ApplyJob)
 		done := j.Step()
 		if h.store.lostPower() { // The power failed during the step.
+			if j.Lane() == replicacore.LaneApply { // Unlike a real machine, the simulator's has committed after that.
+				h.feedRecords().incomplete = true
+			}
 			h.crash(h.downtime)
 			return
 		}

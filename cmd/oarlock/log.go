@@ -24,8 +24,9 @@ type logFlags struct {
 func newLog() *cobra.Command {
 	var f logFlags
 	c := &cobra.Command{
-		Use: "log", Short: "Inspect the log of a stopped server", Args: rejectUnknownSubcommand, RunE: showHelp,
-		Long: "Shows, verifies or compares the logs of stopped servers.\n\n" + serverMustBeStoppedHelp,
+		Use: "log", Short: "Inspect the log of a stopped server, or follow a running cluster", Args: rejectUnknownSubcommand, RunE: showHelp,
+		Long: "dump, verify and diff read the logs of stopped servers, and change no file in their data directories.\n" +
+			"tail prints the commands that a running cluster executes.",
 	}
 	c.PersistentFlags().StringVar(&f.scratch, "scratch", "", "directory for copies of the logs (default: the system's temporary directory)")
 	f.group.addTo(c, groupRequiredHelp)
@@ -63,7 +64,7 @@ func newLog() *cobra.Command {
 			return f.withStopped(a, func(s []*config.Stopped) error { return diffLogs(s[0], s[1]) })
 		},
 	}
-	c.AddCommand(dump, verify, diff)
+	c.AddCommand(dump, verify, diff, newTail(&f.group))
 	return c
 }
 

@@ -1,0 +1,74 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+func TestTailPrintsEachCommandOnceAcrossAFailover(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 3, func(c *config.Config) { c.Snapshots.KeepBytes = 1 })
+	cl := c.connect()
+	var want []string
+	put := func(value string) uint64 {
+		command := kv.Put([]byte("key"), []byte(value))
+		_, index, err := cl.ProposeIndexed(t.Context(), command)
+		require.NoError(t, err)
+		want = append(want, fmt.Sprint(index, command))
+		return index
+	}
+	printed := func(from string) (items []string) {
+		for text := range strings.Lines(oarlock(t, "log", "tail", c.path, "--from", from, "--no-follow", "--json").succeeds(t)) {
+			var line feedLine
+			require.NoError(t, json.Unmarshal([]byte(text), &line))
+			items = append(items, fmt.Sprint(line.Index, *line.Command))
+		}
+		return items
+	}
+	put("before")
+	cmd := exec.Command(binary, "log", "tail", c.path)
+	var out logBuffer
+	cmd.Stdout = &out
+	tail := runInBackground(t, cmd, cmd.Start)
+	tail.awaitLog("waiting for commands")
+	second := put("\x1b[2Jone")
+	require.Equal(t, want, printed("first"))
+	require.Equal(t, want[1:], printed(fmt.Sprint(second)))
+	c.nodes[1].kill() // the command reads from the server with the lowest id
+	put("two")
+	eventually(t, "the last command is printed", func() error {
+		if !strings.Contains(out.String(), "two") {
+			return fmt.Errorf("the output is %q", out.String())
+		}
+		return nil
+	})
+	require.Equal(t, 0, tail.terminate())
+	require.Regexp(t, `^\d+ +\d+ +command +\d+ .*\\x1b\[2Jone.*\n\d+ .*two.*\n$`, out.String())
+
+	c.start(1)
+	for range 3 {
+		c.awaitCaughtUp(1, c.leader())
+		oarlock(t, "snapshot", c.path).succeeds(t)
+		put(strings.Repeat("x", 100))
+	}
+	eventually(t, "the first entries are gone", func() error {
+		if len(printed("first")) == len(want) {
+			return fmt.Errorf("all %d commands are printed", len(want))
+		}
+		return nil
+	})
+	oarlock(t, "log", "tail", c.path, "--from=1").fails(t, exitFailed, "entry 1 is no longer available", "--from first")
+	oarlock(t, "log", "tail", c.path, "--from=1000000", "--no-follow").fails(t, exitFailed, "has not reached the index")
+	oarlock(t, "log", "tail", c.path, "--from=soon").fails(t, exitUsage, "is not an index")
+	oarlock(t, "log", "tail", c.path, "--no-follow").fails(t, exitUsage, "would print nothing")
+	c.stop()
+	oarlock(t, "log", "tail", c.path, "--timeout=100ms").fails(t, exitNoResult)
+}
