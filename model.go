@@ -83,9 +83,9 @@ func ModelOf[S any](empty S) *Model[S, struct{}, struct{}] {
 
 var errOnlyNamed = errors.New("the command has no name, but this model has only named commands")
 
-// Errors declares errors that callers can test for with errors.Is, also if a command or query wraps them. The text of an
-// error identifies it between programs, so keep it. Errors returns m. Call it before New. It panics if two errors have
-// the same text.
+// Errors declares errors that callers can test for with errors.Is, also if a command or query wraps them. The text of
+// an error identifies it between programs, so keep it. Errors returns m. Call it before New. It panics if two errors
+// have the same text.
 func (m *Model[S, C, R]) Errors(errs ...error) *Model[S, C, R] {
 	m.core.requireUnused("Model.Errors")
 	for _, err := range errs {
@@ -141,8 +141,8 @@ func (m *Model[S, C, R]) Since(version uint64) *Model[S, C, R] {
 // sim.Check: smtest.Run(t, m.New, …). Without a server, the machine runs the highest version.
 func (m *Model[S, C, R]) New() StateMachine { return m.NewWith(nil) }
 
-// NewWith is like New, but passes the empty state, in the highest version, to fill. Use it to make a backup from existing
-// data with BackupMachine. Never start a node with the result: the other servers would not have the data.
+// NewWith is like New, but passes the empty state, in the highest version, to fill. Use it to make a backup from
+// existing data with BackupMachine. Never start a node with the result: the other servers would not have the data.
 func (m *Model[S, C, R]) NewWith(fill func(state S)) StateMachine {
 	if i := slices.IndexFunc(m.onTimer, func(fire func(S, Entry, string)) bool { return fire == nil }); i >= 0 {
 		panic(fmt.Sprintf("oarlock: Model.New: no function fires the timers in the field %s; call OnTimer", m.core.codec.TimersFields()[i]))

@@ -190,8 +190,8 @@ func (e *encoder) mapping(n *node, v reflect.Value) error {
 	return nil
 }
 
-// key appends a key of the map n. A time in another zone is another key, so a snapshot must not change it: lookups would
-// fail after a restore, or two entries would merge.
+// key appends a key of the map n. A time in another zone is another key, so a snapshot must not change it: lookups
+// would fail after a restore, or two entries would merge.
 func (e *encoder) key(n *node, key reflect.Value) error {
 	before := e.requiresUTC
 	e.requiresUTC = before || e.format == typedState || e.format == untypedState

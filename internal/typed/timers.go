@@ -9,8 +9,8 @@ import (
 	"strings"
 )
 
-// Timers is the underlying type of oarlock.Timers. The codec stores it as a map from keys to cluster times. Copies share
-// their content, as those of a map do.
+// Timers is the underlying type of oarlock.Timers. The codec stores it as a map from keys to cluster times. Copies
+// share their content, as those of a map do.
 type Timers struct{ queue *timerQueue }
 
 var timersType = reflect.TypeFor[Timers]()
