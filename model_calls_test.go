@@ -212,6 +212,12 @@ func TestNamedCallsHaveTheDocumentedEncoding(t *testing.T) {
 	require.Equal(t, "\x92\xa0\x01", apply(call("supply", map[string]any{"Item": "nail", "Count": 1})))
 	require.Equal(t, "\x92\xa0\x82\xa4Left\x00\xa2At\xd6\xff\x00\x00\x00\x07", apply(call("sell", []any{"nail", time.Unix(7, 0)})))
 	require.Equal(t, "\x92\xa8sold out\xc0\xa8sold out", apply(call("sell", map[string]any{"Item": "nail"})))
+	var released struct { // how 0.2.0 reads an answer
+		Refused string
+		Result  receipt
+	}
+	require.NoError(t, msgpack.Unmarshal([]byte(apply(sell.Encode(sale{Item: "nail"}))), &released))
+	require.Equal(t, "sold out", released.Refused)
 	require.Subset(t, machine.(statemachine.Typed).Schema(), []string{"command:sell struct", "command:sell.At time", "result:supply int"})
 
 	for want, command := range map[string][]byte{
