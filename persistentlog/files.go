@@ -238,10 +238,29 @@ func (f *Files) List(group raft.GroupID) ([]raft.SnapshotMeta, error) {
 
 // Remove deletes a snapshot's files. If a file is open for reading, deletion is deferred until it is closed. A file
 // that is still being written is not deleted.
+//
+// A sync point has no file. For it, Remove deletes the files up to its index that List does not return: unfinished
+// transfers, and files with a damaged header.
 func (f *Files) Remove(meta raft.SnapshotMeta) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if meta.IsSyncPoint() {
+		return f.removeUnlisted(meta)
+	}
 	return f.removeExcept(meta, "")
+}
+
+func (f *Files) removeUnlisted(point raft.SnapshotMeta) error {
+	files, err := f.listFiles(point.Group)
+	for _, s := range files {
+		if s.index > point.Index || f.writers[snapshotKey{point.Group, s.index}] {
+			continue
+		}
+		if s.suffix == suffixTransfer || s.suffix == suffixCommitted && errors.Is(f.loadHeader(&s, point.Group), ErrDamaged) {
+			err = errors.Join(err, f.removeFile(s.name))
+		}
+	}
+	return err
 }
 
 // removeExcept deletes all files of a snapshot except the one named keep. It also deletes files with the same index

@@ -101,7 +101,7 @@ type Update struct {
 	// installed, the log starts at the snapshot's index + 1.
 	Blocks []raft.Block
 	// Snapshot replaces the snapshot pointer, which is the metadata of the newest snapshot. The snapshot file is
-	// already durable.
+	// already durable. A sync point (SnapshotMeta.IsSyncPoint) has no file, and is stored like any other pointer.
 	Snapshot *raft.SnapshotMeta
 	// Installed is true if Snapshot was received from another server. Save must then discard the group's entire log as
 	// part of the same atomic change. The log restarts at Snapshot.Index + 1. If the update contains Blocks, they begin

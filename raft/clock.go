@@ -192,7 +192,10 @@ func (n *Node) Tick(now time.Duration) {
 		if !n.delayCampaignIfBehind(now) {
 			n.startPreVote(now)
 		}
+	case n.mayCampaignStateless():
+		n.startPreVote(now)
 	case n.needsRemovalProbe():
+		n.election.leaderlessTimeouts++
 		n.sendRemovalProbe(now)
 	}
 }
@@ -201,6 +204,10 @@ func (n *Node) tickLeader(now time.Duration) {
 	l := &n.leadership
 	if now-l.quorumContactAt >= n.config.ElectionTimeoutMax && !n.isOnlyMember() {
 		n.stepDown(now, "no quorum answered for an election timeout")
+		return
+	}
+	if n.isStatelessLeaderStuck(now) {
+		n.stepDown(now, "it has no state, and cannot commit")
 		return
 	}
 	if now >= l.nextHeartbeatAt {

@@ -49,6 +49,10 @@ type Config struct {
 	InflightMessagesMax int // unacknowledged messages per follower. Default: 256
 	UncommittedBytesMax int // uncommitted bytes in the leader's log. Default: 64 MiB
 
+	// SnapshotsOnDemand allows sync points as snapshot pointers (SnapshotMeta.IsSyncPoint). A leader's server must then
+	// follow Node.SnapshotDemand. A server that cannot restore its state may be elected if no other server is.
+	SnapshotsOnDemand bool
+
 	// Seed is the seed of the random election timeouts. Give each server a different one.
 	Seed uint64
 }

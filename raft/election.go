@@ -14,6 +14,9 @@ type electionState struct {
 	quarantined  bool // quarantined is true if the state machine differs from the majority's.
 	// installedIndex is the index of the snapshot that was installed after needSnapshot was set, or zero.
 	installedIndex Index
+	// leaderlessTimeouts counts the election timeouts of a server that cannot campaign, since it last knew a leader
+	// with a quorum.
+	leaderlessTimeouts int
 
 	// leaderConfirmedAt is when the leader last reported a newly confirmed round, which proves that it has a quorum.
 	// For ElectionTimeoutMin after that, this server grants no vote or pre-vote (dissertation 4.2.3 and 9.6). A leader
@@ -271,7 +274,7 @@ func (n *Node) handlePreVoteResponse(now time.Duration, m *Message) {
 
 func (n *Node) countPreVotes(now time.Duration) {
 	if n.quorum().isReached(func(v Member) bool { return n.election.hasVoted(v, true) }) {
-		if !n.canCampaign() { // The server has become ineligible since it sent the pre-vote requests.
+		if !n.canCampaign() && !n.mayCampaignStateless() { // The server has become ineligible since it sent the pre-vote requests.
 			n.becomeFollower(now, n.hardState.Term, peer{})
 			return
 		}

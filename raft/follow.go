@@ -24,6 +24,7 @@ func (n *Node) acceptLeaderMessage(now time.Duration, m *Message) bool {
 	n.restartElectionTimer(now)
 	n.election.campaignDelayed, n.election.leaderCommit = false, max(n.election.leaderCommit, m.Commit)
 	if m.Confirmed > n.election.confirmedRound {
+		n.election.leaderlessTimeouts = 0
 		n.election.confirmedRound = m.Confirmed
 		n.election.leaderConfirmed, n.election.leaderConfirmedAt = true, now
 		n.election.promised, n.election.promisedAt = true, now
@@ -43,7 +44,7 @@ func (n *Node) handleHeartbeatRequest(now time.Duration, m *Message) {
 	}
 	response := Message{
 		Type: MessageHeartbeatResponse, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Round: m.Round,
-		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), WantSnapshot: n.election.needSnapshot, Promise: n.promiseDuration(),
+		LastIndex: n.terms.last(), LastTerm: n.terms.lastTerm(), WantSnapshot: n.asksForSnapshot(), Promise: n.promiseDuration(),
 		Applied: n.reportedExecutedIndex(), Full: n.diskFull, KindMax: kindMax,
 	}
 	if n.canCampaign() {

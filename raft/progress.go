@@ -32,6 +32,7 @@ type progress struct {
 
 	offeredSnapshot SnapshotMeta // offeredSnapshot is the snapshot on offer in the Snapshot state.
 	offeredAt       time.Duration
+	need            snapshotNeed
 
 	confirmedRound Round // confirmedRound is the latest round that the member has answered.
 	priority       uint8

@@ -118,10 +118,11 @@ func (n *Node) handleHeartbeatResponse(now time.Duration, m *Message) {
 	if m.Match > p.match || p.state == ProgressProbe && m.Match+1 >= p.next && m.Match > 0 {
 		n.updateMatch(now, p, m) // The response to an append was lost or has not arrived yet.
 	}
+	n.recordSnapshotRequest(p, m)
 	if m.WantSnapshot && p.state != ProgressSnapshot && !n.snapshot.IsZero() {
 		// The leader offers the snapshot and also keeps sending entries. The follower acknowledges entries as usual,
 		// and this snapshot may be useless to it because it is older than the follower's damaged one.
-		n.sendOffer(p, n.snapshot)
+		n.sendOffer(p, n.requestedSnapshot(p))
 	}
 	switch {
 	case p.state == ProgressSnapshot:

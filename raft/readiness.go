@@ -143,6 +143,8 @@ func (n *Node) transferIfApplyLags() {
 		return
 	case n.election.quarantined: // Another quarantined server reports entry 1 as executed.
 		past, reason = max(l.noopIndex, min(n.commit, 2)), "it is quarantined"
+	case n.isStateless():
+		past, reason = l.noopIndex, "its state machine has no state"
 	case hangs:
 	case n.executedIndex() >= l.noopIndex || now-l.electedAt < n.applyLagTimeout():
 		return

@@ -75,7 +75,7 @@ func (n *Node) becomeLeader(now time.Duration) {
 		fillSeq: fills, electedAt: now, quorumContactAt: now, heartbeatDue: true, nextHeartbeatAt: now, firstRoundAfterPause: 1,
 		nextPriorityTransferAt: now + n.priorityTransferDelay(), commitSamples: commitSamples{older: n.commit, newer: n.commit, newerAt: now},
 	}
-	n.election.campaignDelayed = false
+	n.election.campaignDelayed, n.election.leaderlessTimeouts = false, 0
 	n.clock.startClusterTime(now)
 	for _, member := range n.membership().Members() {
 		if !n.isSelf(member) {

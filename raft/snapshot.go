@@ -4,9 +4,9 @@ import "time"
 
 // Snapshotted reports that the server has taken a snapshot itself and that its file is durable. The next save contains
 // the pointer to it, unless a newer snapshot was installed meanwhile: the pointer never goes back (hashicorp/raft#248).
-// After that save the log may be compacted.
+// After that save the log may be compacted. With Config.SnapshotsOnDemand, meta may be a sync point.
 func (n *Node) Snapshotted(now time.Duration, meta SnapshotMeta) {
-	if !n.beginInput(now) || meta.Index <= n.snapshot.Index {
+	if !n.beginInput(now) || meta.Index <= n.snapshot.Index && !n.replacesPointer(meta) {
 		return
 	}
 	term, ok := n.terms.termAt(meta.Index)
@@ -16,6 +16,7 @@ func (n *Node) Snapshotted(now time.Duration, meta SnapshotMeta) {
 	}
 	n.snapshot = meta
 	n.openSave.Snapshot, n.openSave.Installed = &meta, false
+	n.updateOffers()
 }
 
 // Compacted reports that the log dropped the entries up to and including through.
@@ -63,7 +64,7 @@ func (n *Node) offerSnapshot(p *progress, meta SnapshotMeta) {
 }
 
 func (n *Node) sendOffer(p *progress, meta SnapshotMeta) {
-	if n.election.quarantined {
+	if n.election.quarantined || meta.IsSyncPoint() {
 		return
 	}
 	n.queueMessage(Message{
@@ -79,6 +80,7 @@ func (n *Node) Fetched(now time.Duration, peer ServerID, store StoreID, meta Sna
 		return
 	}
 	p := n.leadership.progressOf(peer, store)
+	n.recordDownload(p, meta, offset)
 	if p != nil && p.state == ProgressSnapshot && p.offeredSnapshot.Same(meta) && offset > p.snapshotBytesFetched {
 		p.snapshotBytesFetched, p.advancedAt = offset, n.clock.now
 	}
@@ -180,6 +182,8 @@ func (n *Node) Offered(now, alive time.Duration) (indexes []Index) {
 	for _, p := range n.leadership.progress {
 		if p.state == ProgressSnapshot && p.responded && now-p.respondedAt <= alive && !p.lostLog {
 			indexes = append(indexes, p.offeredSnapshot.Index)
+		} else if p.need.index != 0 && n.isDownloading(p) {
+			indexes = append(indexes, p.need.snapshot.Index)
 		}
 	}
 	return indexes

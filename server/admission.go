@@ -54,6 +54,7 @@ func (j *admitJob) Drop(why error) { j.err = why }
 func (r *replica) takeProposals(now time.Duration, in *inputs) {
 	a := &r.admission
 	r.refuseProposalsInQuarantine(in)
+	r.refuseProposalsWithoutState(in)
 	blocked := r.awaitsRules()
 	direct := !r.applier.Admits() && !blocked && len(a.waiting) == 0 && len(a.ready.proposals) == 0 && !r.lacksActiveVersion()
 	if r.node.Role() != raft.RoleLeader || direct {

@@ -325,7 +325,8 @@ func (s *Server) CloseSession(ctx context.Context, group raft.GroupID, session u
 }
 
 // TakeSnapshot takes a snapshot of this server's state, and returns when the snapshot is durable. If the newest
-// snapshot is up to date, the call does nothing.
+// snapshot is up to date, the call does nothing. The file of a statemachine.DurableSyncer is removed again after at
+// most ten minutes, unless the group has no leader.
 func (s *Server) TakeSnapshot(ctx context.Context, group raft.GroupID) error {
 	_, err := s.await(ctx, nil, func(w *blockingCall) {
 		g, err := s.findGroup(group)

@@ -116,7 +116,8 @@ func allPaced(calls []Completion) bool {
 func (r *replica) needsSnapshotQueue() bool {
 	s := &r.snapshot
 	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
-		r.fetch != nil || !r.restoring.IsZero() || r.isUploading() || r.holdsSnapshots()
+		r.fetch != nil || !r.restoring.IsZero() || r.isUploading() || r.holdsSnapshots() ||
+		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && r.snapshotsOnDemand()
 }
 
 // snapshotQueueCounts describes the activity of a group's snapshot queue.

@@ -218,6 +218,8 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 // Salvage writes a backup of a group from a stopped server's log and snapshots. The backup extends to the end of the
 // log. It includes entries that this server did not know to be committed, because the leader may already have
 // acknowledged them to clients.
+//
+// The store of a statemachine.DurableSyncer normally has no snapshot. Call TakeSnapshot before you stop such a server.
 func Salvage(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, group raft.GroupID, to io.Writer,
 ) (info backup.Info, err error) {
@@ -229,7 +231,7 @@ func Salvage(
 	if err != nil {
 		return info, err
 	}
-	meta, file, err := openSalvageSnapshot(loaded, snapshots, group)
+	meta, file, err := openSalvageSnapshot(log, loaded, snapshots, group)
 	if err != nil {
 		return info, err
 	}
@@ -271,18 +273,16 @@ func Salvage(
 // openSalvageSnapshot opens the newest intact snapshot from which the log continues. If there is none but the log is
 // complete, the returned file is nil.
 func openSalvageSnapshot(
-	loaded persistentlog.State, snapshots persistentlog.Snapshots, group raft.GroupID,
+	log persistentlog.PersistentLog, loaded persistentlog.State, snapshots persistentlog.Snapshots, group raft.GroupID,
 ) (raft.SnapshotMeta, io.ReadCloser, error) {
-	list, all := snapshots.List(group)
+	list, all := apply.SalvageSnapshots(log, snapshots, group, loaded)
 	for _, meta := range list {
-		if meta.Index+1 < loaded.First || meta.Index > loaded.Snapshot.Index {
-			continue
-		}
 		if err := apply.VerifySnapshot(context.Background(), snapshots, meta); err != nil {
 			all = errors.Join(all, err)
 			continue
 		}
 		file, err := snapshots.Open(meta, 0)
+		meta.Group = group // the file may be stored under apply.RecoveryGroup
 		return meta, file, err
 	}
 	if loaded.First == 1 && loaded.Next > 1 {
@@ -290,6 +290,9 @@ func openSalvageSnapshot(
 	}
 	if loaded.First == 1 {
 		return raft.SnapshotMeta{}, nil, fmt.Errorf("%w: the store is empty", ErrBackup)
+	}
+	if loaded.Snapshot.IsSyncPoint() {
+		return raft.SnapshotMeta{}, nil, errors.Join(fmt.Errorf("%w: the store has no snapshot: %s", ErrBackup, apply.SnapshotAdvice), all)
 	}
 	return raft.SnapshotMeta{}, nil, errors.Join(fmt.Errorf(
 		"%w: the log begins at entry %d, but no readable snapshot covers the earlier entries", ErrBackup, loaded.First), all,

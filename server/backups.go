@@ -159,11 +159,15 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	}
 	status := s.group(group).status()
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
+	defer s.group(group).pinSnapshot()()
 	if history {
-		if b, err = s.beginHistoryBackup(s.group(group), last, began); err != nil {
+		// With snapshots on demand, there may be no earlier state. The history then begins at a new snapshot.
+		b, err = s.beginHistoryBackup(s.group(group), last, began)
+		if err == nil {
+			return b, nil
+		} else if !errors.Is(err, errNoBackupSnapshot) || !s.group(group).replica.snapshotsOnDemand() {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
-		return b, nil
 	}
 	watch.enter(stageSnapshot)
 	if err := s.group(group).takeBackupSnapshot(paced); err != nil {

@@ -195,7 +195,7 @@ func (r *replica) handleCheckWanted(w *wire.CheckWanted) {
 	case w.Snapshot == 0:
 		r.checks.leader.wanted, r.checks.leader.hashWanted = true, true
 	case s.newestIndex < w.Snapshot && r.applied >= w.Snapshot && !s.running:
-		s.wanted = true
+		r.wantNewerSnapshot()
 	}
 }
 

@@ -325,6 +325,8 @@ func ledgerOf(m statemachine.StateMachine) *ledger {
 		return &m.ledger
 	case *concurrentLedger:
 		return &m.ledger
+	case *syncingLedger:
+		return &m.ledger
 	case *durableLedger:
 		return &m.ledger
 	case *pausingLedger:

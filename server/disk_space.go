@@ -292,16 +292,16 @@ func (r *replica) reportReadOnly() {
 
 // setSnapshotSize records the size of the group's newest snapshot, which is the estimate for the next one.
 func (r *replica) setSnapshotSize(bytes int64) {
-	if r.shared.space != nil {
-		r.shared.space.snapshotBytes.Add(bytes - r.snapshot.bytes)
-	}
 	r.snapshot.bytes = bytes
+	r.updateSnapshotReserve()
 }
 
 // setSnapshotProblem lists a failed snapshot in the server's status. A nil error removes the entry.
 func (r *replica) setSnapshotProblem(err error) {
 	r.space.snapshotFailed = err != nil
-	if err != nil {
+	if err != nil && r.snapshotsOnDemand() {
+		err = fmt.Errorf("group %d cannot take the snapshot that a member or a backup needs: %w", r.group.ID, err)
+	} else if err != nil {
 		err = fmt.Errorf("group %d has no new snapshot, so its log grows: %w", r.group.ID, err)
 	}
 	r.shared.problems.set(fmt.Sprintf("snapshot %d", r.group.ID), err)

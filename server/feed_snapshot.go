@@ -44,6 +44,7 @@ func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backu
 		return nil, fmt.Errorf("%w: it was asked for a snapshot at entry %d, but the group's next entry is %d", feed.ErrAhead, indexMin, view.Next)
 	}
 	index := max(raft.Index(indexMin), view.First-1)
+	defer g.pinSnapshot()()
 	watch.enter(stageDisk)
 	meta, file, err := s.openBackupSnapshot(id, index)
 	if err != nil {

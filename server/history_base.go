@@ -102,7 +102,7 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 	list, refused := o.Snapshots.List(g.id)
 	for k, meta := range slices.Backward(list) {
 		// A running compaction may stop short of h.first, because it never passes the snapshots that it keeps.
-		if k > 0 && (meta.Index+1 < first || k >= snapshotsKept && meta.Index+1 < h.first) {
+		if (k > 0 || g.replica.snapshotsOnDemand()) && (meta.Index+1 < first || k >= snapshotsKept && meta.Index+1 < h.first) {
 			continue
 		}
 		err := g.replica.CheckServable(meta.Index)

@@ -67,6 +67,11 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	case j.err != nil:
 		r.fail(j.err)
 		return
+	case errors.Is(j.recovery.Lost, apply.ErrStateMissing) && r.isOnlyVoter():
+		// The store is not damaged, and must not be marked for a repair.
+		r.fail(fmt.Errorf("%w; this server is the group's only voter, so no leader can send it the state: put the state machine's "+
+			"storage back, or create a new cluster from a backup", j.recovery.Lost))
+		return
 	case j.recovery.Lost != nil && r.isOnlyVoter():
 		r.fail(fmt.Errorf("%w: %w; this server is the group's only voter, so it cannot fetch a snapshot from a leader: restore the snapshot file from a copy", persistentlog.ErrDamaged, j.recovery.Lost))
 		return
@@ -80,6 +85,9 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("a snapshot is damaged, so the older one at entry %d was restored: %w", j.restoredIndex, j.recovery.Damaged)})
 		r.snapshot.wanted = true // replace the damaged snapshot as soon as the log is applied
 	}
+	if j.recovery.Behind != nil {
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%w; the server executes its log again from entry %d", j.recovery.Behind, j.restoredIndex+1)})
+	}
 	if r.restoreErr != nil {
 		r.restoreErr = nil
 		r.node.NeedSnapshot(now, false)
@@ -92,6 +100,7 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	}
 	r.restored = true
 	r.nextToApply, r.applied = max(r.nextToApply, j.restoredIndex+1), max(r.applied, j.restoredIndex)
+	r.updateSnapshotReserve()
 	r.failCoveredWaiters()
 	r.restartChecks(now, j)
 	r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)

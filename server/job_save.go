@@ -189,7 +189,7 @@ func (r *replica) finishSave(now time.Duration, j *saveJob) {
 	for ; k < len(r.saves.pending) && r.saves.pending[k].seq <= j.seq; k++ {
 		p := r.saves.pending[k]
 		r.tail.savedEnd = max(r.tail.savedEnd, min(p.next, r.tail.next))
-		if p.snapshot != nil {
+		if p.snapshot != nil && !r.finishOnDemand(now, *p.snapshot, p.restore) {
 			r.finishSnapshot(now, *p.snapshot)
 		}
 		if p.restore {

@@ -18,6 +18,7 @@ type captureJob struct {
 	jobResult
 	stepTimer
 	applier      *apply.Applier
+	syncFirst    bool // the log is compacted up to the snapshot, and a restart must not need its file
 	image        *apply.Image
 	retryableErr error // why no image was captured; the replica keeps running
 }
@@ -29,6 +30,11 @@ func (j *captureJob) Lane() laneID { return queueApply }
 func (j *captureJob) Step() (done bool) {
 	done = true
 	defer panics.Recover(func() string { return fmt.Sprintf("snapshot after entry %d", j.applier.Applied()) }, &j.err)
+	if j.syncFirst {
+		if _, j.err = j.applier.Sync(); j.err != nil {
+			return done
+		}
+	}
 	j.image, j.retryableErr = j.applier.Capture()
 	return done
 }
@@ -116,6 +122,7 @@ type compactJob struct {
 	compactedThrough raft.Index   // the last entry that the job deleted
 	offered          []raft.Index // snapshots that reachable followers are fetching or were offered
 	bases            basePolicy
+	synced           raft.SnapshotMeta // the pointer, if the state machine has made its index durable
 	retryableErr     error
 }
 
@@ -131,6 +138,10 @@ func (j *compactJob) Lane() laneID { return queueSnapshot }
 func (j *compactJob) Step() (done bool) {
 	done = true
 	defer panics.Recover(func() string { return "compact" }, &j.err)
+	if !j.synced.IsZero() {
+		j.compactSynced()
+		return done
+	}
 	list, err := j.snapshots.List(j.group)
 	if err != nil {
 		j.retryableErr = fmt.Errorf("list snapshots: %w", err)

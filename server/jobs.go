@@ -26,7 +26,7 @@ type laneID uint8
 const (
 	// queueSave is for saveJob. Several jobs, even from different replicas, may share one PersistentLog.Save call.
 	queueSave laneID = 0
-	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob, captureJob,
+	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob, captureJob, syncJob,
 	// rollbackJob and admitJob.
 	queueApply laneID = 1
 	// queueFill is for fillJob, and for the job that stores the time of the last backup.

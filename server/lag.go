@@ -49,9 +49,11 @@ func (r *replica) updateLag(now time.Duration) {
 	if restoring := !r.restoring.IsZero(); restoring != r.lag.restoring {
 		r.lag.restoring, r.lag.restoringSince = restoring, now
 	}
-	switch wrong := r.wrongProgramError(); {
+	switch wrong, missing := r.wrongProgramError(), r.missingStateError(); {
 	case wrong != nil:
 		r.lag.err = fmt.Errorf("%w: %w", wire.ErrLagging, wrong)
+	case missing != nil:
+		r.lag.err = missing
 	case now < r.lagDeadline():
 		r.lag.err = nil
 		return

@@ -18,6 +18,10 @@ func (r *replica) startChange(now time.Duration, o adminRequest) {
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for a membership change in this group", ErrBusy, adminRequestsMax))
 		return
 	}
+	if r.restoreErr != nil && r.role == raft.RoleLeader { // it does not know which version a new member needs
+		r.answer(o.done, nil, r.statelessLeaderError())
+		return
+	}
 	if err := r.checkChangeAddresses(o.change); err != nil {
 		r.answer(o.done, nil, err)
 		return

@@ -193,6 +193,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 		HeartbeatInterval: g.HeartbeatInterval, MessageBytesMax: o.BlockBytesMax, InflightBytesMax: o.InflightBytesMax,
 		InflightMessagesMax: o.InflightMessagesMax, UncommittedBytesMax: o.UncommittedBytesMax, Seed: o.Seed,
 		Run: raft.RunID(o.runID ^ o.Seed ^ uint64(now)*0x9e3779b97f4a7c15), Priority: g.Priority, ClockDriftPPM: g.ClockDriftPPM, JoinTimeout: g.JoinTimeout,
+		SnapshotsOnDemand: apply.Syncs(g.StateMachine) || state.Snapshot.IsSyncPoint(),
 	}, state, now)
 	if err != nil {
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
@@ -222,8 +223,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.loadLastBackup()
 	s.tailBudget.replicas.Add(1)
 	r.updateMemberships(true)
-	r.snapshot.newestIndex, r.snapshot.logSizes.unmeasuredFrom, r.snapshot.logSizes.unmeasuredTo = state.Snapshot.Index, state.First, state.Next
-	r.setSnapshotSize(state.Snapshot.Size)
+	r.initSnapshots(state)
 	node.Restoring()
 	r.addJob(&restoreJob{
 		applier: r.applier, atStartup: true, jump: r.newJumpWork(state),

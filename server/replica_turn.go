@@ -116,7 +116,7 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 			return
 		}
 	}
-	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse || m.PrevIndex >= r.snapshot.newestIndex) {
+	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse && !r.snapshotsOnDemand() || m.PrevIndex >= r.snapshot.newestIndex) {
 		r.requestSnapshotForFollower(now)
 	}
 	if m.Type == raft.MessageHeartbeatRequest {
@@ -173,6 +173,8 @@ func (r *replica) finishJob(now time.Duration, j job) {
 		}
 	case *checkJob:
 		r.finishCheckJob(now, j)
+	case *syncJob:
+		r.finishSync(now, j)
 	case *captureJob:
 		r.finishCapture(j)
 	case *measureJob:

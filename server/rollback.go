@@ -41,6 +41,9 @@ func (r *replica) admitRollbackStep(in *inputs) bool {
 		}
 		space := r.shared.space
 		request.Snapshot, request.Limit = r.snapshot.newestIndex, func(w io.Writer) io.Writer { return spaceLimitedWriter{w, space} }
+		if r.snapshot.demand.pointer.IsSyncPoint() {
+			request.Snapshot = 0 // a file at that index is about to be removed
+		}
 		r.addJob(&rollbackJob{applier: r.applier, request: request, done: p.done})
 	}
 	in.proposalsHandled++
@@ -95,6 +98,9 @@ func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) e
 	}
 	if !r.isCaughtUpLeader() {
 		return fmt.Errorf("%w: the leader has not executed its log yet", ErrBusy)
+	}
+	if err := r.checkNoMemberNeedsSnapshot(); err != nil {
+		return err
 	}
 	if err := r.checkBackupFits(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrRollback, err)
@@ -160,6 +166,7 @@ func (r *replica) updateRollback(now time.Duration) {
 	if at := r.applier.LastRollback(); at > s.lastReported {
 		// Without a new snapshot, a restart would first restore the old state and then repeat the rollback.
 		s.lastReported, r.snapshot.wanted = at, true
+		r.snapshot.demand.keepUntil = 0 // the trial's snapshot has served its purpose
 		r.emitEvent(Event{Kind: EventRollback, Index: at})
 	}
 }

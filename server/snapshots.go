@@ -17,6 +17,7 @@ import (
 type snapshotState struct {
 	newestIndex       raft.Index    // the newest snapshot whose pointer is durable
 	bytes             int64         // the size of that snapshot
+	reservedBytes     int64         // how much of that size the disk's reserve includes
 	logBytes          int64         // the size of the entries executed since the last capture
 	replayTime        time.Duration // the time that executing those entries took
 	startedAt         time.Duration // when the last snapshot was started
@@ -34,6 +35,15 @@ type snapshotState struct {
 	holds             []*logHold
 	compactingThrough raft.Index // no running compaction deletes later entries
 	compactions       int        // the number of running compactions
+	demand            onDemandState
+}
+
+// initSnapshots continues from the stored pointer. A crash may have left files, which the first sync point removes.
+func (r *replica) initSnapshots(state raft.State) {
+	s, syncs := &r.snapshot, apply.Syncs(r.group.StateMachine)
+	s.newestIndex, s.logSizes.unmeasuredFrom, s.logSizes.unmeasuredTo = state.Snapshot.Index, state.First, state.Next
+	s.demand.syncs, s.demand.syncDue, s.demand.pointer = syncs, syncs, state.Snapshot
+	r.setSnapshotSize(state.Snapshot.Size)
 }
 
 // queueSnapshotCalls queues this turn's TakeSnapshot calls for the next snapshot.
@@ -57,7 +67,8 @@ const followerSnapshotInterval = time.Minute
 // nothing was executed since the last snapshot, the new one is taken after the next entry.
 func (r *replica) requestSnapshotForFollower(now time.Duration) {
 	if s := &r.snapshot; r.role == raft.RoleLeader && (s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= followerSnapshotInterval) {
-		s.lastForFollowerAt, s.wanted = now, true
+		s.lastForFollowerAt = now
+		r.wantNewerSnapshot()
 	}
 }
 
@@ -67,7 +78,14 @@ func (r *replica) startSnapshot(now time.Duration) {
 	if !r.restoring.IsZero() {
 		s.logBytes, s.replayTime = 0, 0 // a restart would replay only the entries after the installed snapshot
 	}
+	if s.demand.syncs {
+		r.trackDemand(now)
+	}
 	if s.running || !r.restored || !r.restoring.IsZero() || r.holdsSnapshots() {
+		return
+	}
+	if r.schedulesOnDemand() {
+		r.startOnDemand(now)
 		return
 	}
 	if now < r.nextSnapshotTime() && len(s.nextCalls) == 0 {
@@ -82,6 +100,7 @@ func (r *replica) startSnapshot(now time.Duration) {
 	s.paced = !s.wanted && now < r.nextSnapshotTime() && allPaced(s.nextCalls)
 	s.currentCalls, s.nextCalls = s.nextCalls, nil
 	s.running, s.wanted, s.startedAt = true, false, now
+	s.demand.running = false
 	r.measureLog()
 	r.hashCapturedState(now)
 	r.addJob(&captureJob{applier: r.applier})
@@ -121,6 +140,9 @@ func (r *replica) nextSnapshotTime() time.Duration {
 func (r *replica) snapshotDeadline() time.Duration {
 	if r.snapshot.running || !r.restored || !r.restoring.IsZero() || r.holdsSnapshots() {
 		return raft.Never
+	}
+	if r.schedulesOnDemand() {
+		return r.onDemandDeadline()
 	}
 	return r.nextSnapshotTime()
 }
@@ -170,7 +192,7 @@ func (r *replica) checkOfferedSnapshot(save *raft.Save) {
 	}
 	if save.Snapshot == nil || save.Snapshot.Index < s.offeredIndex {
 		s.running = false
-		r.answerSnapshots(nil)
+		r.answerOnDemand(r.now)
 	}
 	s.offeredIndex = 0
 }
@@ -193,7 +215,7 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	if r.checks.refusal != nil {
 		return // a quarantined replica keeps its whole log
 	}
-	alive := 10 * r.group.ElectionTimeoutMax
+	alive := r.memberTimeout()
 	limit := r.compactionLimit(now, alive, meta.Index)
 	s.compactingThrough, s.compactions = max(s.compactingThrough, limit), s.compactions+1
 	r.addJob(&compactJob{
@@ -213,6 +235,9 @@ func (s *Server) SubmitSnapshot(group raft.GroupID, done Completion) {
 
 func (s *Server) takeSnapshotForClient(group raft.GroupID) (answer []byte, err error) {
 	defer panics.Recover(func() string { return "take a snapshot" }, &err)
+	if g := s.group(group); g != nil {
+		defer g.pinSnapshot()()
+	}
 	if err := s.TakeSnapshot(context.Background(), group); err != nil { // closing the server ends the call
 		if wire.CodeOf(err) == wire.CodeUnknown {
 			err = fmt.Errorf("%w: %s", ErrSnapshot, err.Error())
@@ -220,6 +245,9 @@ func (s *Server) takeSnapshotForClient(group raft.GroupID) (answer []byte, err e
 		return nil, err
 	}
 	list, err := s.options.Snapshots.List(group)
+	if len(list) == 0 && err == nil {
+		list, err = s.options.Snapshots.List(apply.RecoveryGroup(group))
+	}
 	if len(list) == 0 {
 		return nil, fmt.Errorf("%w: %w", ErrSnapshot, cmp.Or(err, apply.ErrNothingApplied))
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -57,6 +58,8 @@ func (r *replica) checkReplaceable(force bool) error {
 		return fmt.Errorf("%w: a state can be replaced only while another server is the leader", ErrBusy)
 	case c.replacement != nil || !r.restored || !r.restoring.IsZero() || st.Candidacy == raft.CandidacyRestoring || r.fetch != nil || r.snapshot.running:
 		return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
+	case r.snapshot.compactions > 0 && r.snapshotsOnDemand(): // it would remove a fetched file at the sync point's index
+		return fmt.Errorf("%w: this server is compacting its log", ErrBusy)
 	case force:
 		return nil
 	}
@@ -210,7 +213,10 @@ func (r *replica) saveState(under raft.GroupID, finish func(now time.Duration, i
 		c.saving = false
 		finish(now, write.meta.Index, j.failure)
 	}}
-	replacesOlder := under == savedGroup(r.group.ID)
+	replacesOlder, capture := under != keptGroup(r.group.ID), applier.Capture
+	if under == apply.RecoveryGroup(r.group.ID) {
+		capture = applier.CaptureWithoutUpload
+	}
 	writing.run = func() error {
 		defer abandon()
 		groups, err := log.Groups()
@@ -231,7 +237,7 @@ func (r *replica) saveState(under raft.GroupID, finish func(now time.Duration, i
 	r.addJob(&checkJob{
 		lane: queueApply, abandon: abandon,
 		run: func() (err error) {
-			write.image, err = applier.Capture()
+			write.image, err = capture()
 			return err
 		},
 		finish: func(now time.Duration, j *checkJob) {

@@ -102,6 +102,11 @@ var (
 	checkFeed                  = &check{96, "every server's feed equals the commands and rollbacks that the state machines have executed", nil}
 	checkFeedCoverage          = &check{97, "a feed reaches back as far as the log, even after a power cut, unless the disk has failed or a release has used it", nil}
 	checkProposalIndex         = &check{98, "a command is answered with the index of its execution, or with none if its group was not finalized", nil}
+
+	checkSynced        = &check{100, "a log is compacted, and its last snapshot removed, only behind a state that the machine has made durable", nil}
+	checkOnDemand      = &check{101, "a machine with snapshots on demand is not copied unless somebody needs a snapshot", nil}
+	checkFilesRemoved  = &check{102, "snapshots on demand are removed when nobody needs them", nil}
+	checkStateRegained = &check{103, "a machine that has lost its storage serves nothing, and regains its state if one voter has it", nil}
 )
 
 // allChecks lists all rules.
@@ -119,6 +124,7 @@ var allChecks = []*check{
 	checkRules, checkActivation, checkHold, checkActivates, checkAdmission, checkUnfitVoter, checkRival,
 	checkNoFalseReport, checkDifferenceFound, checkQuarantined,
 	checkFeed, checkFeedCoverage, checkProposalIndex,
+	checkSynced, checkOnDemand, checkFilesRemoved, checkStateRegained,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.

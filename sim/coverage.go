@@ -125,6 +125,8 @@ const (
 	sawRivalMessage
 	sawQuarantine
 	sawReplay
+	sawSyncPoint
+	sawStateMissing
 	situationCount
 )
 
@@ -197,6 +199,8 @@ var situationNames = [situationCount]string{
 	sawRejected:          "a leader rejected a command",
 	sawOlderBackup:       "a group was rolled back to a backup of an earlier version or schema",
 	sawRivalMessage:      "a message of another history or application arrived",
+	sawSyncPoint:         "a server saved a sync point",
+	sawStateMissing:      "a state machine was behind the sync point of its log",
 	sawQuarantine:        "a server was quarantined",
 }
 

@@ -18,6 +18,9 @@ type machineStore struct {
 	rand    *rand.Rand
 	// lacksFeed is set during a process run that stands for a release; see host.lacksFeed.
 	lacksFeed bool
+	lazy      bool // transactions rarely become durable without SyncDurable
+	// syncPointAtStart is the index of the log's sync point at the start of the process, or 0.
+	syncPointAtStart uint64
 }
 
 // storedState is the data that a durable state machine keeps in its own storage.
@@ -35,7 +38,9 @@ type transaction struct {
 	records         []statemachine.Record
 }
 
-func newMachineStore(r *rand.Rand) *machineStore { return &machineStore{rand: r} }
+func (w *world) newMachineStore() *machineStore {
+	return &machineStore{rand: w.diskRand, lazy: w.plan.syncs != syncNever}
+}
 
 func (s *storedState) apply(t *transaction) {
 	if t.replacesRecords || s.records == nil {
@@ -62,7 +67,7 @@ func (v *machineStore) commit(t transaction) {
 	t.machine = t.machine.clone()
 	v.pending = append(v.pending, t)
 	// The state of a trial stays the durable one for longer, so that a start finds it more often.
-	if t.machine.onTrial || chance(v.rand, 0.2) && (!v.durable.machine.onTrial || chance(v.rand, 0.05)) {
+	if t.machine.onTrial || chance(v.rand, 0.2) && (!v.durable.machine.onTrial && !v.lazy || chance(v.rand, 0.05)) {
 		v.sync(len(v.pending))
 	}
 }
@@ -77,7 +82,7 @@ func (v *machineStore) sync(n int) {
 
 // crash returns the storage after a power cut: the durable transactions, and a random prefix of the pending ones.
 func (v *machineStore) crash() *machineStore {
-	c := &machineStore{durable: v.durable, pending: slices.Clone(v.pending), rand: v.rand}
+	c := &machineStore{durable: v.durable, pending: slices.Clone(v.pending), rand: v.rand, lazy: v.lazy}
 	c.durable.records = maps.Clone(c.durable.records)
 	if !v.durable.machine.onTrial || chance(v.rand, 0.5) {
 		c.sync(v.rand.IntN(len(c.pending) + 1))
@@ -88,14 +93,15 @@ func (v *machineStore) crash() *machineStore {
 
 // open loads the stored state into m, and returns the index of that state.
 func (v *machineStore) open(m *machine) raft.Index {
-	if v.durable.index != 0 {
+	stored := v.latest()
+	if stored.index != 0 {
 		m.oracle.world.countSituation(sawMachineResumed)
-		if m.machineState = v.durable.machine.clone(); m.onTrial {
+		if m.machineState = stored.machine.clone(); m.onTrial {
 			m.oracle.world.countSituation(sawTrialInterrupted)
 		}
 		m.rules.version = m.program.viewVersion(m.rules.version)
 	}
-	return raft.Index(v.durable.index)
+	return raft.Index(stored.index)
 }
 
 // clone returns a copy of the state that later changes do not affect.
@@ -117,7 +123,7 @@ var _ statemachine.Durable = durableMachine{}
 
 // Load implements statemachine.Durable.
 func (m durableMachine) Load() (index uint64, records []statemachine.Record, err error) {
-	s := &m.store.durable
+	s := m.store.latest()
 	for _, key := range slices.Sorted(maps.Keys(s.records)) {
 		records = append(records, statemachine.Record{Key: []byte(key), Value: s.records[key]})
 	}

@@ -56,6 +56,7 @@ const (
 	FaultSleep       // client N is paused
 	FaultSnapshot    // Server takes a snapshot
 	FaultHungApply   // the state machine of Server hangs, or those of all servers if N is a multiple of 4
+	FaultLostState   // the own storage of the state machines of Server is deleted, or replaced by a copy of age For if N is odd
 	faultKinds
 )
 
@@ -70,7 +71,7 @@ var faultNames = [faultKinds]string{
 	FaultRotSnapshot: "bit rot in a snapshot", FaultWipe: "wiped store", FaultRollback: "store rolled back",
 	FaultTail: "log older than its witness", FaultFakeSync: "faked syncs", FaultLostWrite: "lost write", FaultStrayWrite: "misdirected write",
 	FaultSlowApply: "slow apply", FaultBreak: "broken connections", FaultStall: "stalled connections", FaultSleep: "client asleep",
-	FaultSnapshot: "snapshot on demand", FaultHungApply: "hung apply",
+	FaultSnapshot: "snapshot on demand", FaultHungApply: "hung apply", FaultLostState: "lost storage of a state machine",
 }
 
 // String returns the kind's name.

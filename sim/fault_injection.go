@@ -93,7 +93,8 @@ func (w *world) applyFault(f *Fault, h *host) bool {
 		return true
 	case FaultBreak, FaultStall, FaultSleep:
 		return w.injectClientFault(f)
-	case FaultWipe, FaultRotLog, FaultRotSyncMarker, FaultRotIdentity, FaultRotSnapshot, FaultRollback, FaultTail, FaultFakeSync, FaultLostWrite, FaultStrayWrite:
+	case FaultWipe, FaultRotLog, FaultRotSyncMarker, FaultRotIdentity, FaultRotSnapshot, FaultRollback, FaultTail, FaultFakeSync, FaultLostWrite, FaultStrayWrite,
+		FaultLostState:
 		if !h.canDamageStore() || h.damage != nil || h.losesWrites || h.formatCount > 1 || !h.injectStoreFault(f) {
 			return false
 		}

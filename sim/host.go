@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -44,6 +45,7 @@ type host struct {
 
 	damage             error      // the error with which the store was found permanently damaged
 	logCorrupted       bool       // a bit of the log was flipped, which the server will detect eventually
+	lostState          bool       // the storage of its state machines was deleted, or replaced by an old copy
 	snapshotCorrupted  bool       // a bit of a snapshot was flipped, so the server may need the leader's snapshot
 	damageExpected     bool       // an injected fault would explain a damaged store
 	losesWrites        bool       // the store has lost durable writes, or is about to
@@ -255,7 +257,7 @@ func (h *host) openReplicas() error {
 		case p.Durable:
 			h.store.machineStores[g].lacksFeed = h.lacksFeed()
 			r.machineStoreIndex = h.store.machineStores[g].open(r.machine)
-			o.StateMachine = durableMachine{r.machine, h.store.machineStores[g]}
+			o.StateMachine = r.durableMachineFor(h.store.machineStores[g])
 		case p.Batches:
 			o.StateMachine = batchMachine{r.machine}
 		}
@@ -371,7 +373,7 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 		h.damage = fmt.Errorf("%w: %w", persistentlog.ErrDamaged, why)
 	// The log has lost its pointer to the snapshot that was to undo a trial restore or a replay, so no right state is
 	// left.
-	case w.plan.Durable && h.losesWrites && strings.Contains(firstLine(why), "has no snapshot from which to recover"):
+	case w.plan.Durable && h.mayLackState() && strings.Contains(firstLine(why), "has no snapshot from which to recover"):
 		h.damage = fmt.Errorf("%w: %w", persistentlog.ErrDamaged, why)
 	case errors.Is(why, errDisk) && h.expectedDiskError != nil, errors.Is(why, errPower):
 		w.countSituation(sawDiskFailed)
@@ -380,6 +382,7 @@ func (h *host) handleReplicaStop(r *replica, why error, store bool) {
 	case errors.Is(why, errUnrestorable):
 		w.countSituation(sawTrialFailed)
 	case h.snapshotCorrupted && w.plan.Servers == 1 && damaged:
+	case h.mayLackState() && errors.Is(why, apply.ErrStateMissing): // The only voter has no state to start from.
 	// The snapshot was corrupted between its fetch and its restore.
 	case h.snapshotCorrupted && damaged && strings.Contains(firstLine(why), "snapshot cannot be used"):
 	default:

@@ -206,7 +206,8 @@ func (o *oracle) checkStoreAtStart(h *host, group raft.GroupID) error {
 // matches reports whether the state loaded from a store agrees with the image.
 func (m *logImage) matches(st *persistentlog.State) bool {
 	_, chain, _ := m.entryAt(m.next() - 1)
-	return m.hard == st.Hard && m.next() == st.Next && chain == st.Chain && m.snapshot.Index == st.Snapshot.Index && m.bootstrapped == !st.Birth.IsZero()
+	return m.hard == st.Hard && m.next() == st.Next && chain == st.Chain && m.snapshot.Index == st.Snapshot.Index && m.snapshot.IsSyncPoint() == st.Snapshot.IsSyncPoint() &&
+		m.bootstrapped == !st.Birth.IsZero()
 }
 
 // writeSaves writes a batch of saves with one call of Save, and records them as pending in the log models.
@@ -388,6 +389,10 @@ func (o *groupOracle) checkSnapshotMeta(r *replica, s *raft.SnapshotMeta) {
 	o.checkSnapshotMembership(r, s)
 	if s.Index < raft.Index(len(o.committedChains)) && o.committedChains[s.Index] != 0 && o.committedChains[s.Index] != s.Chain {
 		o.world.fail(checkSnapshot, "server %v group %d: the snapshot at %d is not the state of the committed entries", r.host, o.group, s.Index)
+	}
+	if s.IsSyncPoint() {
+		o.checkSyncPoint(r, s)
+		return
 	}
 	if was, ok := o.snapshots[s.Index]; ok && !was.Same(*s) && o.world.plan.user == nil && o.defect == nil {
 		o.world.fail(checkSnapshot, "server %v group %d: the snapshot at %d has %d bytes with checksum %08x, but on another server %d with %08x",

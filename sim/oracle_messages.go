@@ -145,7 +145,7 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 			o.checkFinding(r, e)
 		case server.EventCompacted:
 			w.countSituation(sawCompaction)
-			if newest := r.log.durable.snapshot.Index; e.Index >= newest {
+			if newest := r.log.durable.snapshot.Index; e.Index > newest || e.Index == newest && !r.syncs {
 				w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", r.host, o.group, e.Index, newest)
 			}
 		case server.EventDropped:
@@ -156,6 +156,7 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 				w.countSituation(sawSnapshotFallback)
 			}
 			o.checkReportedProblem(r, e.Err)
+			o.checkMissingState(r, e.Err)
 			if strings.Contains(firstLine(e.Err), "fetch snapshot") {
 				w.countSituation(sawTransferFailed)
 			}

@@ -70,6 +70,7 @@ type Plan struct {
 	upgrade     upgradePlan
 	application string // the name of the application; may be empty
 	rival       rivalKind
+	syncs       syncMode
 	user        *userPlan // the user's state machine under test; nil if there is none
 }
 
@@ -162,6 +163,7 @@ func NewPlan(seed uint64) *Plan {
 	p.addRollbacks(rand.New(rand.NewPCG(seed, 30)))
 	p.addUpgrades(rand.New(rand.NewPCG(seed, 31)))
 	p.addRival(rand.New(rand.NewPCG(seed, 32)))
+	p.addSyncs(rand.New(rand.NewPCG(seed, 100)))
 	sortBy(p.Faults, func(f *Fault) time.Duration { return f.At })
 	sortBy(p.Calls, func(c *Call) time.Duration { return c.At })
 	return p
@@ -322,6 +324,9 @@ func (p *Plan) String() string {
 	fmt.Fprintf(&b, "seed %d: %d servers, %d groups, %d clients, %d calls, %d faults in %v", p.Seed, p.Servers, p.Groups, len(p.Clients), len(p.Calls), len(p.Faults), p.Trouble)
 	if p.Lossy {
 		b.WriteString(", lossy")
+	}
+	if p.syncs != syncNever {
+		b.WriteString(", snapshots on demand")
 	}
 	if p.Shape != ShapeNone {
 		fmt.Fprintf(&b, ", biased towards %s", p.Shape)

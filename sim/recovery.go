@@ -71,6 +71,7 @@ func (w *world) runRecoveryPhase() {
 	w.checkHungMachines()
 	w.checkFullDisks()
 	w.checkTimerAcrossRestarts()
+	w.checkSnapshotsOnDemand()
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkUnfitServerIsRefused()
 	w.checkDefectIsFound()

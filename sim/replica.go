@@ -19,6 +19,7 @@ type replica struct {
 	seen               observedState
 	previousMembership raft.Membership // the membership before the last turn
 	noticeSent         bool
+	syncs              bool // its state machine has opted in to snapshots on demand
 	contacts           []contact
 	feed               feedReader
 
@@ -251,6 +252,7 @@ func (r *replica) returnJob(j replicacore.Job) {
 		r.pendingRestores--
 	}
 	r.oracle.observeFinishedJob(r, j)
+	r.oracle.checkRecoverable(r, j)
 	r.inputs.Finished = append(r.inputs.Finished, j)
 	r.scheduleTurn()
 }

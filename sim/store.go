@@ -41,7 +41,7 @@ func (w *world) formatStore(identity persistentlog.Identity) *store {
 	s := &store{world: w, identity: identity, disk: newDisk()}
 	for range w.plan.Groups {
 		if w.plan.Durable {
-			s.machineStores = append(s.machineStores, newMachineStore(w.diskRand))
+			s.machineStores = append(s.machineStores, w.newMachineStore())
 		}
 	}
 	if !w.plan.Segments {
@@ -139,7 +139,7 @@ func (s *store) kill() *store {
 	c.disk.clearFaults()
 	c.disk.full = full
 	for _, v := range s.machineStores {
-		c.machineStores = append(c.machineStores, v.crash())
+		c.machineStores = append(c.machineStores, v.kill())
 	}
 	return c
 }

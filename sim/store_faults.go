@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/persistentlog"
@@ -35,6 +34,8 @@ func (h *host) injectStoreFault(f *Fault) bool {
 		return running && h.corruptLog(f)
 	case FaultRotSnapshot:
 		return h.corruptSnapshots(f)
+	case FaultLostState:
+		return h.loseState(f)
 	case FaultRollback:
 		if running {
 			since, copied := h.durableImages(), h.store.crash()
@@ -93,7 +94,7 @@ func (h *host) corruptLog(f *Fault) bool {
 
 func (h *host) corruptSnapshots(f *Fault) bool {
 	w := h.world
-	if slices.ContainsFunc(w.oracle.groups, func(o *groupOracle) bool { return len(o.liveMemberships()) > 1 || o.liveMemberships()[0].Changing() }) {
+	if !w.hasSettledMemberships() {
 		return false
 	}
 	names := h.store.filesIn(snapshotsDir)

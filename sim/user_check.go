@@ -320,7 +320,7 @@ func (c *machineChecker) buildFinding(p *Plan, r *Result) *smtest.Finding {
 func (c *machineChecker) buildPlan(seed uint64) *Plan {
 	p := NewPlan(seed)
 	p.Lossy, p.Durable, p.Groups, p.Batches, p.user = false, false, 1, c.batches, c.newUserPlan()
-	p.Spares, p.Orders, p.Priorities, p.rollbacks = 0, nil, nil, nil
+	p.Spares, p.Orders, p.Priorities, p.rollbacks, p.syncs = 0, nil, nil, nil, syncNever
 	p.upgrade, p.rival = newUserUpgrade(p, c.programs, rand.New(rand.NewPCG(seed, 23))), rivalNone
 	for i := range p.Clients {
 		p.Clients[i].Group = raft.DefaultGroup

@@ -13,7 +13,7 @@ type DurableSyncer interface {
 	// nil result, Load must return at least that state, even after a power failure.
 	//
 	// Like the other methods, SyncDurable is never called concurrently with ApplyDurable, so commands wait for it. The
-	// server calls it after about 16 MiB of commands, which keeps each call short. A snapshot may be open during the
+	// server calls it after about 16 MiB of commands, which keeps each call short. No snapshot is open during the
 	// call. If SyncDurable returns an error, the replica stops and keeps its log.
 	SyncDurable(through uint64) error
 }

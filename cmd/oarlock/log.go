@@ -122,7 +122,9 @@ func verifyStopped(s *config.Stopped) error {
 		report(fmt.Sprintf("snapshot of entry %d", meta.Index), err)
 		usable = usable || err == nil && meta.Index+1 >= first
 	}
-	if !usable {
+	if s.SyncPoint != 0 {
+		fmt.Fprintf(stdout, "the state up to entry %d: not checked, because it is in the state machine's own storage\n", s.SyncPoint)
+	} else if !usable {
 		report("the state", fmt.Errorf("the log begins with entry %d, but no usable snapshot covers the earlier "+
 			"entries; the server needs a snapshot from another server", first))
 	}

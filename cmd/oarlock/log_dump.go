@@ -216,6 +216,9 @@ func describeStopped(out *bufio.Writer, s *config.Stopped, first raft.Index) err
 	if err != nil {
 		fmt.Fprintf(out, "a snapshot is damaged: %v\n", err)
 	}
+	if s.SyncPoint != 0 {
+		fmt.Fprintf(out, "sync point at entry %d: the state is in the state machine's own storage\n", s.SyncPoint)
+	}
 	if s.Lost {
 		fmt.Fprintln(out, "the store has lost data that the server had acknowledged")
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -86,6 +87,9 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	best, err := chooseRecoverySource(survivors, raft.ServerID(f.useServer))
 	if e := printStoppedServers(survivors, best, unreadable); e != nil || err != nil {
 		return errors.Join(err, e)
+	}
+	if best.NeedsSnapshot {
+		return fmt.Errorf("nothing was written: server %d has no snapshot: %s", best.Server, apply.SnapshotAdvice)
 	}
 	if f.outputFile == "" {
 		fmt.Fprintln(stdout, "nothing was changed; to write a backup of the selected server, add --to FILE")
@@ -224,13 +228,14 @@ func refuseLiveCluster(ctx context.Context, survivors []*config.Stopped) error {
 
 // chooseRecoverySource returns the server given by --use, or else the server with the newest log that has not lost
 // data. That log has every acknowledged write that any of the servers still has. Among equal logs, it prefers one
-// whose replica was not quarantined.
+// whose replica was not quarantined, and then one that has a snapshot.
 func chooseRecoverySource(survivors []*config.Stopped, use raft.ServerID) (best *config.Stopped, err error) {
 	for _, s := range survivors {
 		if use != 0 && s.Server == use {
 			return s, nil
 		}
-		if use == 0 && !s.Lost && (best == nil || s.NewerThan(best) || best.Quarantined && !best.NewerThan(s)) {
+		if use == 0 && !s.Lost && (best == nil || s.NewerThan(best) || best.Quarantined && !best.NewerThan(s) ||
+			best.NeedsSnapshot && !s.NeedsSnapshot && !s.Quarantined && !best.NewerThan(s)) {
 			best = s
 		}
 	}

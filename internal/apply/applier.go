@@ -61,6 +61,7 @@ type Applier struct {
 	// stateMu keeps concurrent queries out while the state is replaced. Queries hold it shared, and a restore holds it
 	// exclusively.
 	stateMu        sync.RWMutex
+	syncedBefore   raft.Index    // the sync point that a machine with lost storage must reach before it is read; guarded by stateMu
 	queriesEnded   bool          // set by EndQueries; guarded by stateMu
 	restoreErr     error         // set if a restore failed and left the machine unusable; guarded by stateMu
 	publishedIndex atomic.Uint64 // a copy of executed for other goroutines
@@ -411,6 +412,9 @@ func (a *Applier) runQuery(q []byte) ([]byte, error) {
 	}
 	if a.restoreErr != nil {
 		return nil, StoppedError(a.restoreErr)
+	}
+	if a.Applied() < a.syncedBefore {
+		return nil, ErrRebuildingState
 	}
 	if err := a.Refusal(); err != nil {
 		return nil, err

@@ -11,6 +11,8 @@
 //	Applier.Query                    read from the machine                  applier.go
 //	Applier.FeedView                 tell executed from dropped commands    feed.go
 //	Applier.Capture, Image.Write     produce a snapshot                     snapshot.go, records.go
+//	Applier.Sync                     make a Durable machine's state durable sync.go
+//	SalvageSnapshots                 find the state of a stopped server     recovery.go
 //	Applier.AnswerRollback, Replay   roll back to a backup                  rollback.go, upload.go, replay.go
 //	EmptyState                       execute a backup's entries for that    replay_steps.go, empty_state.go
 //	ResultCheck                      compare the results of a replay        result_check.go

@@ -9,10 +9,7 @@ import (
 // restored group. The image has no sessions and no upload, because those belong to clients of the old cluster. The
 // Applier itself does not change.
 func (a *Applier) CaptureAtJump(jump raft.Index, members raft.Membership) (*Image, error) {
-	open := a.upload.Upload
-	a.upload.Upload = wire.Upload{}
-	defer func() { a.upload.Upload = open }()
-	image, err := a.Capture()
+	image, err := a.CaptureWithoutUpload()
 	if err != nil {
 		return nil, err
 	}

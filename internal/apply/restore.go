@@ -24,10 +24,11 @@ type Stored struct {
 	PrepareReplay bool
 }
 
-// Recovery reports what Start has found. Both errors are nil after a normal start.
+// Recovery reports what Start has found. All errors are nil after a normal start.
 type Recovery struct {
 	Damaged error // why the newest snapshot could not be used
 	Lost    error // why no older state could be used either; only a snapshot from the leader can help
+	Behind  error // the machine had lost the state at the log's sync point
 	// Empty is set at the first start of a store, even if Start fails. The caller must store or close it, and take no
 	// snapshot until then.
 	Empty *EmptyState
@@ -99,6 +100,9 @@ func (s *startup) recoverState() error {
 		}
 		return nil
 	}
+	if s.Snapshot.IsSyncPoint() {
+		return s.recoverBehindSyncPoint(stored)
+	}
 	err := s.a.restoreFile(s.Snapshot)
 	if err == nil || !errors.Is(err, ErrSnapshotUnusable) {
 		return err
@@ -115,7 +119,7 @@ func (s *startup) fallBack(stored *storedState) error {
 	}
 	older, listErr := s.a.snapshots.List(s.a.group)
 	for _, meta := range older {
-		if meta.Index >= s.Snapshot.Index || meta.Index+1 < s.First {
+		if meta.Index > s.Snapshot.Index || meta.Index == s.Snapshot.Index && !s.Snapshot.IsSyncPoint() || meta.Index+1 < s.First {
 			continue
 		}
 		if err := s.a.restoreFile(meta); err == nil || !errors.Is(err, ErrSnapshotUnusable) {

@@ -45,11 +45,16 @@ func (a *Applier) Capture() (*Image, error) {
 		return nil, fmt.Errorf("snapshot after entry %d: %w", a.index, err)
 	}
 	image := &Image{applied: a.snapshotRecord(), sessions: a.sessions.capture(), state: state}
-	image.Meta = raft.SnapshotMeta{
+	image.Meta = a.position()
+	return image, nil
+}
+
+// position describes the state after the last accepted entry, without a size and a checksum.
+func (a *Applier) position() raft.SnapshotMeta {
+	return raft.SnapshotMeta{
 		Group: a.group, Index: a.index, Term: a.term, Time: a.clusterTime, Chain: a.chain, Membership: a.membership.Membership,
 		MembershipIndex: a.membership.Index, Limits: a.sessions.limits,
 	}
-	return image, nil
 }
 
 // snapshotRecord returns the first record of a snapshot of the current state.

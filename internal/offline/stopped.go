@@ -13,6 +13,7 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -39,6 +40,10 @@ type Stopped struct {
 	// Quarantined reports whether the replica was quarantined when the server stopped. Its log is right, but its
 	// snapshots may contain a wrong state.
 	Quarantined bool
+	// SyncPoint is not zero if the state up to that entry is in the state machine's own storage instead of a snapshot.
+	// NeedsSnapshot reports whether Backup is then impossible until the application has taken a snapshot.
+	SyncPoint     raft.Index
+	NeedsSnapshot bool
 	// Members are the cluster's members, as known to the server when it stopped.
 	Members []raft.Member
 	// History identifies the group's bootstrap record, as in server.GroupStatus. Logs of different histories cannot be
@@ -131,6 +136,10 @@ func (s *Stopped) loadState() (err error) {
 		}
 	}
 	s.Members = m.Members()
+	if loaded.Snapshot.IsSyncPoint() {
+		files, unusable := apply.SalvageSnapshots(s.log, s.snapshots, s.Group, loaded) // Backup reports the unusable files.
+		s.SyncPoint, s.NeedsSnapshot = loaded.Snapshot.Index, loaded.First > 1 && len(files) == 0 && unusable == nil
+	}
 	return s.loadQuarantine()
 }
 

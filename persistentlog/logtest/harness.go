@@ -130,6 +130,10 @@ func (s *harness) localSnapshot(id raft.GroupID, index raft.Index) *raft.Snapsho
 	m := s.modelOf(id)
 	meta := snapshotMeta(id, index, m.termAt(index))
 	meta.Chain, meta.Time = m.chainBefore(index+1), m.entryAt(index).time
+	// A sync point and a snapshot replace each other at the same index.
+	if index == m.snapshot.Index && !m.snapshot.IsSyncPoint() || index != m.snapshot.Index && index%3 == 0 {
+		meta = meta.AsSyncPoint()
+	}
 	return &meta
 }
 

@@ -129,8 +129,32 @@ func (s *suite) checkDurable() error {
 			return err
 		}
 		line = append(line, next)
+		if _, syncs := m.machine.(statemachine.DurableSyncer); syncs && r.IntN(4) == 0 {
+			if err := m.syncDurable(next); err != nil {
+				return err
+			}
+		}
 	}
 	return s.reference.final.compare(line[len(line)-1].state, "the final state differs after five crashes")
+}
+
+// syncDurable calls SyncDurable at a boundary, and checks that the call leaves the state unchanged.
+func (m *subject) syncDurable(at transactionBoundary) error {
+	what := fmt.Sprintf("SyncDurable through index %d", at.through)
+	m.suite.recordCall(what)
+	var failed error
+	if err := catchPanic(what, func() { failed = m.machine.(statemachine.DurableSyncer).SyncDurable(at.through) }); err != nil {
+		return err
+	}
+	if failed != nil {
+		return fmt.Errorf("%s: %w", what, failed)
+	}
+	m.synced = at.through
+	got, err := m.captureState()
+	if err != nil {
+		return err
+	}
+	return at.state.compare(got, "%s has changed the state", what)
 }
 
 // clockPending reports whether the next entry after a boundary is a clock entry in the reference run.
@@ -229,6 +253,9 @@ func (m *subject) crash(line []transactionBoundary, floor uint64) ([]transaction
 	if err != nil {
 		return nil, err
 	}
+	if index < m.synced {
+		return nil, fmt.Errorf("Load returned index %d, but SyncDurable had made index %d durable: the server may have deleted the entries between them", index, m.synced)
+	}
 	if index < floor {
 		return nil, fmt.Errorf("Load returned index %d, but it returned the higher index %d at an earlier start: a completed transaction was lost", index, floor)
 	}
@@ -277,19 +304,24 @@ func (s *suite) checkRestoreDurable() error {
 	}
 	index := s.indexAfter(len(s.script) / 3)
 	snapshotAt := transactionBoundary{through: index, records: map[string]string{"of the snapshot": "1"}, state: snapped}
-	if err := s.restoreAndCrash(stream, snapshotAt, true); err != nil {
+	if err := s.restoreAndCrash(stream, snapshotAt, true, false); err != nil {
 		return err
+	}
+	if _, syncs := from.machine.(statemachine.DurableSyncer); syncs {
+		if err := s.restoreAndCrash(stream, snapshotAt, true, true); err != nil {
+			return err
+		}
 	}
 	if len(stream) == 0 {
 		return nil
 	}
-	if err := s.restoreAndCrash(stream[:len(stream)/2], snapshotAt, false); err != nil {
+	if err := s.restoreAndCrash(stream[:len(stream)/2], snapshotAt, false, false); err != nil {
 		return fmt.Errorf("restoring from a truncated stream: %w", err)
 	}
 	return nil
 }
 
-func (s *suite) restoreAndCrash(stream []byte, to transactionBoundary, good bool) error {
+func (s *suite) restoreAndCrash(stream []byte, to transactionBoundary, good, sync bool) error {
 	m, err := s.newSubject()
 	if err != nil {
 		return err
@@ -321,6 +353,11 @@ func (s *suite) restoreAndCrash(stream []byte, to transactionBoundary, good bool
 	line := []transactionBoundary{{records: map[string]string{}, state: empty}, old}
 	if good {
 		line = append(line, to)
+	}
+	if sync {
+		if err := m.syncDurable(to); err != nil {
+			return err
+		}
 	}
 	_, err = m.crash(line, 0)
 	return err

@@ -55,7 +55,8 @@ type Options struct {
 	// have Pass sleep for a day.
 	Pass func()
 	// Reopen is required for a Durable state machine. It simulates a crash of machine, without calling Close, and
-	// returns a new state machine on the same storage.
+	// returns a new state machine on the same storage. To test a statemachine.DurableSyncer, it should also discard the
+	// writes that were not synced, as a power failure does.
 	Reopen func(machine statemachine.StateMachine) (statemachine.StateMachine, error)
 	// Previous returns a new, empty state machine of the program that runs before an upgrade. If it is set, the checks
 	// also take a group from that program to the one under test. Both programs get the commands of Command.

@@ -24,6 +24,7 @@ type subject struct {
 	now                 int64
 	versioned, typed    bool       // the machine has declared versions, or a schema
 	rules               groupRules // the active version and schema
+	synced              uint64     // the index that SyncDurable has made durable
 }
 
 // retainedResult is a result that the state machine has returned, with a copy of its original bytes.

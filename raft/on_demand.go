@@ -1,0 +1,163 @@
+package raft
+
+import (
+	"math"
+	"time"
+)
+
+// A server whose state machine has its own storage need not keep snapshots (decision 76). Its snapshot pointer is then
+// a sync point: it shows that the state machine has made an index durable, and names no bytes. As leader, such a server
+// takes a snapshot only when a member needs one.
+
+// syncPointChecksum marks a sync point, together with a size of zero. The checksum of an empty stream is zero, so no
+// snapshot has this combination.
+const syncPointChecksum = math.MaxUint32
+
+// AsSyncPoint returns the sync point at the index of m.
+func (m SnapshotMeta) AsSyncPoint() SnapshotMeta {
+	m.Size, m.Checksum = 0, syncPointChecksum
+	return m
+}
+
+// IsSyncPoint reports whether m describes a state that exists only in the state machine's own storage. The log may be
+// compacted up to a sync point, but there is no file to read or to offer.
+func (m SnapshotMeta) IsSyncPoint() bool { return m.Size == 0 && m.Checksum == syncPointChecksum }
+
+// snapshotNeed is what a leader with Config.SnapshotsOnDemand knows about a member's need for a snapshot.
+type snapshotNeed struct {
+	// index is zero unless the member has asked for a snapshot. It can use every snapshot from that index on.
+	index Index
+	// snapshot is the one that the member has last read from, and offset is how far it has ever come.
+	snapshot   SnapshotMeta
+	offset     int64
+	advancedAt time.Duration
+}
+
+// downloadStallTimeouts is the number of election timeouts after which a download without progress counts as stalled.
+const downloadStallTimeouts = 10
+
+func (n *Node) isDownloading(p *progress) bool {
+	return !p.need.snapshot.IsZero() && n.clock.now-p.need.advancedAt <= downloadStallTimeouts*n.config.ElectionTimeoutMax
+}
+
+// SnapshotDemand describes the members for which a leader must take or keep a snapshot.
+type SnapshotDemand struct {
+	// Behind is true if a member needs entries that are no longer in the log. Any snapshot helps it.
+	Behind bool
+	// Index is not zero if a member has lost its state. That member may be unable to use a snapshot below Index.
+	Index Index
+	// Downloading is the oldest snapshot whose download makes progress, or zero.
+	Downloading Index
+}
+
+// SnapshotDemand returns what the members of a leader with Config.SnapshotsOnDemand need. Members that have not answered
+// for longer than alive are ignored, so a server that is down causes no snapshot.
+func (n *Node) SnapshotDemand(now, alive time.Duration) (d SnapshotDemand) {
+	for _, p := range n.leadership.progress {
+		if !p.needsSnapshot() || !p.responded || now-p.respondedAt > alive || p.lostLog {
+			continue
+		}
+		d.Behind, d.Index = d.Behind || p.state == ProgressSnapshot, max(d.Index, p.need.index)
+		if at := p.need.snapshot.Index; n.isDownloading(p) && (d.Downloading == 0 || at < d.Downloading) {
+			d.Downloading = at
+		}
+	}
+	return d
+}
+
+func (p *progress) needsSnapshot() bool { return p.state == ProgressSnapshot || p.need.index != 0 }
+
+// TakingSnapshot tells a leader that its server is writing a snapshot. That counts as progress of the members that wait
+// for one, so it does not abort the change that adds them.
+func (n *Node) TakingSnapshot() {
+	for _, p := range n.leadership.progress {
+		if p.state == ProgressSnapshot && p.offeredSnapshot.IsSyncPoint() {
+			p.advancedAt = n.clock.now
+		}
+	}
+}
+
+// recordSnapshotRequest records whether a heartbeat response asks for a snapshot.
+func (n *Node) recordSnapshotRequest(p *progress, m *Message) {
+	switch {
+	case !n.config.SnapshotsOnDemand || m.Round < p.confirmedRound:
+	case !m.WantSnapshot:
+		p.need.index = 0
+	case p.need.index == 0:
+		// The member refuses a snapshot below its own pointer. That pointer is committed, in this term or an earlier one.
+		p.need = snapshotNeed{index: max(n.commit, n.leadership.noopIndex)}
+	}
+}
+
+// recordDownload records that a member has read a snapshot up to offset. A download that restarts and fails at the same
+// offset makes no progress.
+func (n *Node) recordDownload(p *progress, meta SnapshotMeta, offset int64) {
+	if !n.config.SnapshotsOnDemand || p == nil || n.snapshot.IsSyncPoint() { // A sync point has withdrawn the offer.
+		return
+	}
+	if !p.need.snapshot.Same(meta) || offset > p.need.offset {
+		p.need.snapshot, p.need.offset, p.need.advancedAt = meta, offset, n.clock.now
+	}
+}
+
+// requestedSnapshot returns the snapshot for a member that has lost its state. A newer one, perhaps taken for a backup,
+// must not restart the member's download.
+func (n *Node) requestedSnapshot(p *progress) SnapshotMeta {
+	if n.isDownloading(p) && p.need.offset < p.need.snapshot.Size {
+		return p.need.snapshot
+	}
+	return n.snapshot
+}
+
+// replacesPointer reports whether meta replaces a pointer with the same index. The state of an idle group alternates
+// between a sync point and a snapshot without any new entry.
+func (n *Node) replacesPointer(meta SnapshotMeta) bool {
+	return n.config.SnapshotsOnDemand && meta.Index == n.snapshot.Index && !meta.Same(n.snapshot) && !n.election.restoring
+}
+
+// updateOffers runs after the pointer has changed. Members that wait for a snapshot get the new one. A sync point
+// withdraws all offers, because the server removes its files next.
+func (n *Node) updateOffers() {
+	for _, p := range n.leadership.progress {
+		if n.snapshot.IsSyncPoint() {
+			p.need = snapshotNeed{index: p.need.index}
+		}
+		offered := p.offeredSnapshot
+		if p.state == ProgressSnapshot && (n.snapshot.IsSyncPoint() || offered.IsSyncPoint() || offered.Index == n.snapshot.Index) {
+			p.snapshotBytesFetched = 0
+			n.offerSnapshot(p, n.snapshot)
+		}
+	}
+}
+
+// asksForSnapshot reports whether heartbeat responses must ask for a snapshot. A large state takes long to restore, and a
+// leader would keep or even take a snapshot for all that time.
+func (n *Node) asksForSnapshot() bool {
+	return n.election.needSnapshot && (!n.config.SnapshotsOnDemand || n.election.installedIndex == 0)
+}
+
+// A server that has lost its state may have the only complete log. It would then refuse its vote to every server that
+// could give it a snapshot. So it campaigns as a last resort, replicates its log, and gives leadership away.
+const (
+	// statelessCampaignTimeouts is the number of election timeouts without a leader before such a campaign.
+	statelessCampaignTimeouts = 4
+	// statelessLeadTimeouts is how long such a leader waits for its first commit. If that fails, other servers may need a
+	// snapshot, and one that has received the log meanwhile can provide it.
+	statelessLeadTimeouts = 10
+)
+
+// isStateless reports whether the state machine has had no state since the start, and no snapshot is being restored.
+func (n *Node) isStateless() bool {
+	return n.config.SnapshotsOnDemand && n.election.restoring && n.asksForSnapshot()
+}
+
+// mayCampaignStateless reports whether a server without a state has waited long enough for others to be elected.
+func (n *Node) mayCampaignStateless() bool {
+	return n.isStateless() && n.election.leaderlessTimeouts >= statelessCampaignTimeouts &&
+		n.candidacy() == CandidacyRestoring && !n.isStorageHung()
+}
+
+// isStatelessLeaderStuck reports whether a leader without a state must step down.
+func (n *Node) isStatelessLeaderStuck(now time.Duration) bool {
+	return n.isStateless() && !n.ownTermCommitted() && now-n.leadership.electedAt >= statelessLeadTimeouts*n.config.ElectionTimeoutMax
+}

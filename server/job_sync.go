@@ -1,0 +1,73 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// syncJob calls the state machine's SyncDurable method. No commands are executed while the job runs.
+type syncJob struct {
+	jobResult
+	applier *apply.Applier
+	point   raft.SnapshotMeta // zero if an upload is open
+}
+
+// Lane implements job.
+func (j *syncJob) Lane() laneID { return queueApply }
+
+// Step implements job.
+func (j *syncJob) Step() (done bool) {
+	done = true
+	defer panics.Recover(func() string { return fmt.Sprintf("sync the state after entry %d", j.applier.Applied()) }, &j.err)
+	j.point, j.err = j.applier.Sync()
+	return done
+}
+
+// Drop implements job.
+func (j *syncJob) Drop(why error) { j.err = why }
+
+func (r *replica) finishSync(now time.Duration, j *syncJob) {
+	s := &r.snapshot
+	switch r.fail(j.err); {
+	case r.stopErr != nil:
+	case j.point.IsZero():
+		s.running, s.wanted = false, true
+	case s.demand.hasFile() && now < r.nextSyncTime(now): // somebody has asked for the file meanwhile
+		s.running = false
+	case j.point.Same(s.demand.pointer):
+		s.logBytes = 0
+		r.finishOnDemand(now, j.point, false)
+	default:
+		s.logBytes, s.written = 0, &j.point
+	}
+}
+
+// compactSynced is the step of a compactJob after the state machine has made j.synced durable. It removes the files
+// first, so that every snapshot that can be listed is followed by the log.
+func (j *compactJob) compactSynced() {
+	j.retryableErr = j.snapshots.Remove(j.synced.AsSyncPoint()) // abandoned transfers and unreadable files
+	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, j.group, func(meta raft.SnapshotMeta) bool {
+		// A later file is being installed, or was never used. A later compaction removes it.
+		return meta.Index <= j.synced.Index && !meta.Same(j.synced) && (meta.Index == j.synced.Index || !slices.Contains(j.offered, meta.Index))
+	}))
+	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, apply.RecoveryGroup(j.group), func(meta raft.SnapshotMeta) bool {
+		return meta.Index <= j.synced.Index
+	}))
+	if j.retryableErr != nil {
+		j.retryableErr = fmt.Errorf("cannot remove the snapshots that are no longer needed: %w", j.retryableErr)
+	}
+	if j.compactLimit == 0 {
+		return
+	}
+	if err := j.log.Compact(j.group, j.compactLimit); err != nil {
+		j.err = fmt.Errorf("compact through %d: %w", j.compactLimit, err)
+		return
+	}
+	j.compactedThrough = j.compactLimit
+}

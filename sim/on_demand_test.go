@@ -1,0 +1,32 @@
+package sim
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"testing"
+	"time"
+)
+
+var onDemandRuns = flag.Uint64("sim.ondemand", 6, "number of seeds, from -sim.from on, in which every state machine has snapshots on demand")
+
+// Only one seed in eight opts in by itself. With -sim.seed, the test prints the trace of that seed.
+func TestSnapshotsOnDemandBreakNoRule(t *testing.T) {
+	from, runs := *simFrom, *onDemandRuns
+	if *simSeed != 0 {
+		from, runs = *simSeed, 1
+	}
+	for seed := from; seed < from+runs; seed++ {
+		plan := NewPlan(seed)
+		if plan.syncs == syncNever {
+			plan.optIn(rand.New(rand.NewPCG(seed, 100)))
+			sortBy(plan.Faults, func(f *Fault) time.Duration { return f.At })
+		}
+		r := Run(plan, RunOptions{Story: *simSeed != 0})
+		fmt.Fprint(os.Stdout, r.Story)
+		if r.Failure != nil {
+			t.Errorf("seed %d: %v", seed, r.Failure)
+		}
+	}
+}
