@@ -118,7 +118,9 @@ type tortureRun struct {
 
 // await repeats attempt until it succeeds. It fails if a server stops.
 func (c *tortureRun) await(what string, attempt func(ctx context.Context) error) {
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(5 * time.Millisecond) {
+	retries := time.NewTicker(5 * time.Millisecond)
+	defer retries.Stop()
+	for deadline := time.Now().Add(time.Minute); ; <-retries.C {
 		ctx, cancel := context.WithTimeout(c.t.Context(), time.Second)
 		err := attempt(ctx)
 		if cancel(); err == nil {
