@@ -4,6 +4,7 @@ import logging
 
 from . import collections
 from ._backup import BackupInfo, restore
+from ._backup_machine import backup_machine
 from ._calls import CallFuture, OrderFuture
 from ._client import Client
 from ._config import TLS, Config, NodeOptions, format, format_joining
@@ -31,6 +32,9 @@ from ._errors import (
     DiskFull,
     Error,
     Exists,
+    FeedAhead,
+    FeedGone,
+    FeedHistoryLost,
     Fenced,
     ForkedError,
     Incompatible,
@@ -60,6 +64,7 @@ from ._errors import (
     StorageError,
     TimeoutError,
     TooLarge,
+    TooManyWaiters,
     TransferError,
     TransferFailed,
     TransferOpen,
@@ -71,8 +76,9 @@ from ._errors import (
     WouldDeadlock,
 )
 from ._events import Event, Events
-from ._machine import Admitter, CommandError, Durable, Entry, StateMachine, Typed, Versioned
-from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember
+from ._feed import Feed, FeedItem, FeedKind
+from ._machine import Admitter, CommandError, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned
+from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember, Profile
 from ._node import Node
 from ._operate import CheckResult, Difference, ReplicaCheck, UpgradeAction, UpgradeBlocker, UpgradeStatus
 from ._proxy import connect, node_of, serve, using
@@ -104,5 +110,6 @@ __all__ = [
     "Admitter", "CheckResult", "Difference", "RejectedError", "ReplicaCheck", "Typed", "UpgradeAction",
     "UpgradeBlocker", "UpgradeError", "UpgradeStatus", "Versioned",
     "Call", "decode_call", "part", "using",
-    "NotYet", "changed",
+    "DurableSyncer", "Feed", "FeedAhead", "FeedGone", "FeedHistoryLost", "FeedItem", "FeedKind", "NotYet", "Profile",
+    "TooManyWaiters", "backup_machine", "changed",
 ]  # fmt: skip

@@ -7,12 +7,13 @@ import ctypes
 import os
 import struct
 from collections.abc import Iterator
-from ctypes import POINTER, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint16, c_uint32, c_uint64, c_void_p, sizeof
+from ctypes import POINTER, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint16, c_uint32, c_uint64, c_void_p
+from ctypes import addressof as addressof
 from ctypes import byref as byref
 from ctypes import string_at as string_at
 from typing import Any, Optional
 
-from . import _abi_admin, _abi_backup, _abi_node, _abi_operate, _abi_testing
+from . import _abi_admin, _abi_backup, _abi_feed, _abi_node, _abi_operate, _abi_testing
 from ._abi_types import BYTES_OUT, HANDLE, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, SizedStruct, struct_fields
 from ._abi_types import RECORD as RECORD
 from ._abi_types import ClientOptions as ClientOptions
@@ -28,6 +29,7 @@ ABI_MAJOR = 1
 ABI_MINOR = 4
 FOREVER = -1
 SERVER_PULL = 1
+SERVER_SHARED_PORT = 2
 CLIENT_SESSIONLESS = 1
 CLIENT_READ_ANY = 2
 
@@ -58,7 +60,8 @@ WORK_MIGRATE = 4096
 WORK_SET_SCHEMA = 8192
 WORK_CHANGE_SCHEMA = 16384
 WORK_ADMIT = 32768
-WORK_ALL = 65535
+WORK_SYNC = 65536
+WORK_ALL = 131071
 WORK_CLOSED = 0x80000000
 
 PULL_NO_SNAPSHOTS = 2
@@ -67,6 +70,7 @@ PULL_SCHEDULED = 8
 PULL_DURABLE = 16
 PULL_RESULTS_REPEAT = 32
 PULL_ADMIT = 64
+PULL_SYNC = 128
 
 COMMIT_ALL = 1
 SCHEMA_LEGACY = 1
@@ -88,7 +92,7 @@ class RuntimeOptions(SizedStruct):
 class Counts(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, goroutines u32, configs u32, servers u32, clients u32, calls u32, queues u32, events u32, "
-        "bytes u64, clusters u32, reserved u32"
+        "bytes u64, clusters u32, reserved u32, feeds u64"
     )
 
 
@@ -179,6 +183,8 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_config_free": (c_int32, (HANDLE,)),
     "oar_writer_write": (c_int32, (c_void_p, *DATA)),
     "oar_reader_read": (c_int32, (c_void_p, *DATA, LENGTH_OUT)),
+    "oar_wait_for": (c_int32, DATA),
+    "oar_changed_batch": (c_int32, (c_void_p, LENGTH_OUT, c_size_t)),
     "oar_server_format": (c_int32, (HANDLE, c_uint64)),
     "oar_server_format_joining": (c_int32, (HANDLE, c_uint64)),
     "oar_server_open": (c_int32, (HANDLE, c_uint64, POINTER(ServerOptions), HANDLE_OUT)),
@@ -202,11 +208,13 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_propose_start": (c_int32, (*PROPOSAL, HANDLE_OUT)),
     "oar_query_start": (c_int32, (*QUERY, HANDLE_OUT)),
     "oar_call_wait": (c_int32, (HANDLE, c_int64, *ANSWER)),
+    "oar_call_index": (c_int32, (HANDLE, POINTER(c_uint64))),
     "oar_call_cancel": (c_int32, (HANDLE,)),
     "oar_call_free": (c_int32, (HANDLE,)),
     "oar_queue_new": (c_int32, (HANDLE_OUT,)),
     "oar_queue_next": (c_int32, (HANDLE, c_int64, POINTER(CompletionStruct), c_size_t, c_size_t, LENGTH_OUT)),
     "oar_queue_fd": (c_int32, (HANDLE, POINTER(c_int))),
+    "oar_queue_cancel": (c_int32, (HANDLE, c_uint64)),
     "oar_queue_close": (c_int32, (HANDLE,)),
     "oar_queue_free": (c_int32, (HANDLE,)),
     "oar_work_next": (c_int32, (HANDLE, c_uint32, c_int64, POINTER(Work))),
@@ -230,6 +238,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_events_next": (c_int32, (HANDLE, c_int64, POINTER(EventStruct))),
     "oar_events_free": (c_int32, (HANDLE,)),
     **_abi_backup.FUNCTIONS,
+    **_abi_feed.FUNCTIONS,
     **_abi_operate.FUNCTIONS,
     **_abi_admin.FUNCTIONS,
     **_abi_node.FUNCTIONS,
@@ -241,7 +250,8 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
 NON_BLOCKING = frozenset({
     "oar_last_error", "oar_last_error_detail", "oar_free", "oar_propose_queued", "oar_query_queued", "oar_client_propose_queued",
     "oar_client_query_queued", "oar_propose_start", "oar_query_start", "oar_work_done", "oar_fail",
-    "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen", *_abi_admin.NON_BLOCKING,
+    "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen",
+    "oar_wait_for", "oar_changed_batch", "oar_call_index", *_abi_admin.NON_BLOCKING,
 })  # fmt: skip
 
 # ---- Loading ----
@@ -381,9 +391,10 @@ def take_bytes(pointer: Any, length: int) -> bytes:
     return result
 
 
-def start_and_wait(start: Any, arguments: tuple[Any, ...], interval: int) -> bytes:
+def start_and_wait(start: Any, arguments: tuple[Any, ...], interval: int, index: Any = None) -> bytes:
     """Starts a call with one of the _start functions, and returns its result. Python handles signals between waits of
-    ``interval`` nanoseconds. A KeyboardInterrupt abandons the call and frees it."""
+    ``interval`` nanoseconds. A KeyboardInterrupt abandons the call and frees it. ``index``, from ``new_uint64``,
+    receives the call's log index."""
     lib, call, result, length = library(), c_void_p(), c_void_p(), c_size_t()
     try:
         # The library writes the handle into `call`, so an interrupt right after the C function cannot lose it.
@@ -391,6 +402,8 @@ def start_and_wait(start: Any, arguments: tuple[Any, ...], interval: int) -> byt
         while (status := lib.call_wait(call, interval, byref(result), byref(length))) == Status.ERR_PENDING:
             pass
         check(status, lib)
+        if index is not None:
+            check(lib.call_index(call, byref(index)), lib)
         return string_at(result, length.value) if result else b""
     finally:
         if call:

@@ -24,7 +24,15 @@ class InfoStruct(SizedStruct):
     _fields_ = struct_fields("struct_size u32, reserved u32, server u64, first_index u64, last_index u64, taken i64")
 
 
+class SourceStruct(SizedStruct):
+    _fields_ = struct_fields(
+        "struct_size u32, flags u32, machine pointer, machine_user_data pointer, application text, "
+        "application_version text, index u64, version u64"
+    )
+
+
 FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_client_backup_with": (c_int32, (HANDLE, POINTER(BackupOptions), c_char_p, c_int64, POINTER(InfoStruct))),
+    "oar_backup_machine": (c_int32, (POINTER(SourceStruct), c_char_p, POINTER(InfoStruct))),
     "oar_server_restore_with": (c_int32, (HANDLE, c_uint64, POINTER(RestoreOptions), c_char_p, POINTER(InfoStruct))),
 }

@@ -1,8 +1,8 @@
-"""ctypes declarations for the functions of oarlock.h that create, join, leave and watch a server."""
+"""ctypes declarations for the functions of oarlock.h that create, join, leave, connect and watch a server."""
 
 from __future__ import annotations
 
-from ctypes import POINTER, c_char_p, c_int32, c_int64, c_size_t, c_uint32, c_uint64
+from ctypes import CFUNCTYPE, POINTER, byref, c_char_p, c_int, c_int32, c_int64, c_size_t, c_uint32, c_uint64, c_void_p
 from typing import Any
 
 from ._abi_admin import MemberStruct
@@ -12,6 +12,11 @@ NODE_INSECURE = 1
 NODE_DEFAULT_GROUP_ONLY = 2
 JOIN_REPLACE_DISK = 1
 
+OWNER_UNDECIDED = 0
+OWNER_OARLOCK = 1
+OWNER_APPLICATION = 2
+HEAD_BYTES_MAX = 16389
+
 
 class NodeOptionsStruct(SizedStruct):
     _fields_ = [
@@ -20,8 +25,25 @@ class NodeOptionsStruct(SizedStruct):
             "client_address text, tls_certificate text, tls_key text, tls_authorities text"
         ),
         ("settings", POINTER(c_char_p)),
-        ("setting_count", c_size_t),
+        *struct_fields("setting_count size, name text, tags texts, tag_count size"),
     ]
+
+
+class ProfileStruct(SizedStruct):
+    _fields_ = struct_fields("struct_size u32, reserved u32, id u64, name text, tags texts, tag_count size")
+
+
+CONNECT = CFUNCTYPE(c_int32, c_void_p, c_char_p, c_int, POINTER(c_int))
+
+
+class NetworkStruct(SizedStruct):
+    _fields_ = [*struct_fields("struct_size u32, flags u32, listen pointer"), ("connect", CONNECT), ("destroy", c_void_p)]
+
+
+def new_owner() -> tuple[Any, Any]:
+    """Returns an output parameter for an OWNER_ value, and a reference to it."""
+    owner = c_uint32()
+    return owner, byref(owner)
 
 
 FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
@@ -34,6 +56,10 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_server_problems": (c_int32, (HANDLE, TEXT_OUT)),
     "oar_server_wait_leading": (c_int32, (HANDLE, c_int64, POINTER(c_uint64))),
     "oar_server_wait_deposed": (c_int32, (HANDLE, c_uint64, c_int64)),
+    "oar_server_profile": (c_int32, (HANDLE, c_uint64, c_uint64, HANDLE_OUT)),
+    "oar_client_profile": (c_int32, (HANDLE, c_uint64, c_int64, HANDLE_OUT)),
+    "oar_recognize": (c_int32, (c_void_p, c_size_t, POINTER(c_uint32))),
+    "oar_server_accept": (c_int32, (HANDLE, c_int, c_void_p, c_size_t)),
 }
 
 

@@ -53,6 +53,7 @@ CALLBACKS: dict[str, Any] = {
     "set_schema": CFUNCTYPE(c_int32, c_void_p, POINTER(c_char_p), c_size_t, c_uint32),
     "change_schema": CFUNCTYPE(c_int32, c_void_p, POINTER(c_char_p), c_size_t),
     "admit": CFUNCTYPE(c_int32, c_void_p, c_void_p, c_size_t),
+    "sync": CFUNCTYPE(c_int32, c_void_p, c_uint64),
 }
 
 
@@ -95,6 +96,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_cluster_free": (c_int32, (HANDLE,)),
     "oar_fail": (c_int32, (c_char_p,)),
     "oar_results_add": (c_int32, (c_void_p, c_void_p, c_size_t)),
+    "oar_records_add": (c_int32, (c_void_p, c_void_p, c_size_t, c_void_p, c_size_t)),
     "oar_buf_append": (c_int32, (c_void_p, c_void_p, c_size_t)),
     "oar_state_machine_check": (c_int32, (POINTER(CheckOptions), TEXT_OUT)),
     "oar_sim_run": (c_int32, (POINTER(CheckOptions), TEXT_OUT)),

@@ -88,7 +88,7 @@ class ServerOptions(SizedStruct):
         "struct_size u32, flags u32, machine pointer, machine_user_data pointer, pull_flags u32, reserved u32, "
         "log pointer, log_user_data pointer, log_destroy pointer, log_levels text, program u64, "
         "result_bytes_max u64, application text, application_version text, pull_declaration declaration, "
-        "former_names texts, former_name_count size, build u64"
+        "former_names texts, former_name_count size, build u64, dialer pointer, dialer_user_data pointer"
     )
 
 

@@ -45,13 +45,14 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need 
     decode: Optional[Callable[[bytes], Any]] = None
     # A pending future keeps its server or client alive, because garbage collection would close it and fail the call.
     caller: Optional[Caller] = None
+    _tag = 0
 
     def __init__(self) -> None:
         super().__init__()
         self._condition.__class__ = _InterruptSafeCondition
 
     def cancel(self) -> bool:
-        """Returns False: a command that was proposed cannot be cancelled."""
+        """Returns False for a proposal, which cannot be cancelled. A query can, until it has completed."""
         return False
 
     def result(self, timeout: Optional[float] = None) -> bytes:
@@ -71,6 +72,19 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need 
             forbid_on_machine_thread("waiting for a future")
             if _completer is not None and _completer.is_current_thread():
                 raise WouldDeadlock("cannot wait for a future in a future's callback: callbacks run on the thread that completes futures")
+
+
+class _QueryFuture(CallFuture):
+    """A future for the answer to a query, which can be cancelled."""
+
+    def cancel(self) -> bool:
+        """Cancels the query unless it has completed, and reports whether it is cancelled."""
+        _lifecycle.forbid_after_fork()
+        try:
+            return Future.cancel(self)
+        finally:
+            if self.cancelled():
+                completer().cancel(self._tag)
 
 
 class OrderFuture(CallFuture):
@@ -100,7 +114,7 @@ class Completer:
     def submit(self, function: Any, caller: Caller, arguments: tuple[Any, ...], future: CallFuture) -> CallFuture:
         """Starts a call. Raises an exception if the library rejects the call immediately."""
         tag = next(self._tags)
-        future.caller = caller
+        future.caller, future._tag = caller, tag
         try:
             # The future is registered first, because the call may complete before the C function returns.
             self._futures[tag] = future
@@ -108,8 +122,13 @@ class Completer:
         except BaseException:
             # A KeyboardInterrupt can arrive after the library has accepted the call, and even after it has completed.
             self._futures.pop(tag, None)
+            self.cancel(tag)
             raise
         return future
+
+    def cancel(self, tag: int) -> None:
+        """Ends a call if it is a pending query, which might otherwise wait on its server forever."""
+        _abi.library().queue_cancel(self._queue, tag)  # It fails only in a forked child, where no query is pending.
 
     def is_current_thread(self) -> bool:
         """Returns whether the caller is running on the thread that completes futures."""
@@ -129,6 +148,8 @@ class Completer:
                 future.caller = None
                 future.index = index
                 try:
+                    if type(future) is _QueryFuture and not future.set_running_or_notify_cancel():
+                        continue
                     if isinstance(result, bytes):
                         future.set_result(result if future.decode is None else future.decode(result))
                     else:
@@ -195,28 +216,35 @@ class Caller:
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> bytes:
         """Runs a query on the state machine and returns the answer. ``consistency`` specifies how recent the state must
-        be. By default, a server that is not the leader first asks the leader for the read index."""
+        be. By default, a server that is not the leader first asks the leader for the read index.
+
+        If the state machine raises ``NotYet``, the call waits for an answer until ``timeout`` expires. A Client waits
+        through elections; a Server that loses its leader raises a retryable error."""
         start = query_options(consistency, max(0, to_nanoseconds(timeout)))
         return self._call(self._functions.query, self._functions.query_start, start, as_bytes(request, "a request"), timeout)
 
     def query_future(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> CallFuture:
-        """Like ``query``, but returns a future."""
+        """Like ``query``, but returns a future. Cancel the future to end a query that waits."""
         options = query_options(consistency, self._async_timeout(timeout))
-        return self._submit(self._functions.query_queued, options, as_bytes(request, "a request"))
+        return self._submit(self._functions.query_queued, options, as_bytes(request, "a request"), _QueryFuture())
 
-    def _propose(self, command: BytesLike, timeout: Optional[float], **session: int) -> bytes:
+    def _propose(self, command: BytesLike, timeout: Optional[float], index: Any = None, **session: int) -> bytes:
         data, options = as_bytes(command, "a command"), None
         if timeout is not None or session:
             options = _abi.ProposeOptions(timeout=max(0, to_nanoseconds(timeout)), **session)
-        return self._call(self._functions.propose, self._functions.propose_start, options, data, timeout)
+        return self._call(self._functions.propose, self._functions.propose_start, options, data, timeout, index)
+
+    def _propose_indexed(self, command: BytesLike, timeout: Optional[float], **session: int) -> tuple[bytes, int]:
+        index = _abi.new_uint64()
+        return self._propose(command, timeout, index, **session), index.value
 
     def _propose_future(self, command: BytesLike, timeout: Optional[float], **session: int) -> CallFuture:
         data, options = as_bytes(command, "a command"), None
         if timeout is not None or session:
             options = _abi.ProposeOptions(timeout=self._async_timeout(timeout), **session)
-        return self._submit(self._functions.propose_queued, options, data)
+        return self._submit(self._functions.propose_queued, options, data, CallFuture())
 
     @staticmethod
     def _async_timeout(timeout: Optional[float]) -> int:
@@ -224,17 +252,17 @@ class Caller:
         becomes 0 and a zero timeout becomes 1."""
         return 0 if timeout is None else max(1, to_nanoseconds(timeout))
 
-    def _call(self, blocking: Any, start: Any, options: Any, data: bytes, timeout: Optional[float]) -> bytes:
+    def _call(self, blocking: Any, start: Any, options: Any, data: bytes, timeout: Optional[float], index: Any = None) -> bytes:
         forbid_on_machine_thread("waiting for a proposal or query")
         try:
             if timeout == 0:  # With a timeout of 0, the blocking function sends nothing and reports the right error.
                 return _abi.call_for_bytes(blocking, self._handle.number, options, data, len(data), 0)
-            return _abi.start_and_wait(start, (self._handle.number, options, data, len(data)), INTERVAL_NANOS)
+            return _abi.start_and_wait(start, (self._handle.number, options, data, len(data)), INTERVAL_NANOS, index)
         except Error as error:
             raise self._handle.translate_error(error)
 
-    def _submit(self, function: Any, options: Any, data: bytes) -> CallFuture:
+    def _submit(self, function: Any, options: Any, data: bytes, future: CallFuture) -> CallFuture:
         try:
-            return completer().submit(function, self, (options, data, len(data)), CallFuture())
+            return completer().submit(function, self, (options, data, len(data)), future)
         except Error as error:
             raise self._handle.translate_error(error)

@@ -16,6 +16,8 @@ from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, t
 from ._calls import CallFuture, call_functions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import Error, UsageError
+from ._feed import Feed, FeedReader
+from ._members import Profile, call_for_profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
 from ._status import ReadFrom
 
@@ -141,6 +143,35 @@ class Client(AdminCaller):
     def propose_future(self, command: BytesLike, timeout: Optional[float] = None) -> CallFuture:
         """Like ``propose``, but returns a future."""
         return self._propose_future(command, timeout)
+
+    def propose_indexed(self, command: BytesLike, timeout: Optional[float] = None) -> tuple[bytes, int]:
+        """Like ``propose``, but returns the result and the log index at which a feed delivers the command. In rare
+        cases the index of a retried command is not known, and is 0; see docs/feed.md."""
+        return self._propose_indexed(command, timeout)
+
+    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
+        """Returns an iterator over the executed commands from the log index ``start``, or from ``Feed.NOW``. It waits
+        for new commands, and moves to another server after a failure, with no gap and no repeat::
+
+            for item in client.feed(last_handled + 1):
+                handle(item)
+
+        ``timeout`` limits the wait for each item. Pass the ``chain`` of the last handled item to get FeedHistoryLost if
+        the group has lost that item.
+
+        Servers do not keep their log for a reader: a reader that is too late gets FeedGone. With ``snapshots``, it gets
+        the whole state instead, and also after a rollback and as the first item from ``Feed.NOW``.
+        """
+        return Feed(self._feed_reader(start, chain, snapshots), timeout)
+
+    def _feed_reader(self, start: int, chain: int, snapshots: bool) -> FeedReader:
+        return FeedReader(self, _abi.library().client_feed, start, chain, snapshots)
+
+    def profile(self, server_id: int = 0, timeout: Optional[float] = None) -> Profile:
+        """Returns the name and the tags of a member, or of the leader if ``server_id`` is 0. Raises NoLeader if no
+        leader is known, and NotFound if no member has the id."""
+        function, member = _abi.library().client_profile, _abi.checked_int(server_id, "server_id")
+        return self._run_blocking(lambda: call_for_profile(function, self._handle.number, member, to_nanoseconds(timeout)))
 
     def barrier(self, timeout: Optional[float] = None) -> None:
         """Waits until the leader has executed everything that was acknowledged before the call."""

@@ -162,6 +162,17 @@ class NodeOptions:
     """Values for other keys of the cluster file, such as ``{"log.repair": True}``."""
     default_group_only: bool = False
     """Whether ``join`` and ``leave`` may change only the default group of a cluster that has several groups."""
+    name: Optional[str] = None
+    """A name for people. Any server can tell it; see ``Node.profile``. None keeps the name of the last start."""
+    tags: Optional[Mapping[str, str]] = None
+    """Short texts that any server can tell, such as ``{"api": "https://10.0.0.7"}``. None keeps the last ones."""
+
+
+def _tag_text(key: str, value: str) -> bytes:
+    encoded = _abi.checked_text(key, "the key of a tag")
+    if "=" in key:
+        raise UsageError(f"the key of a tag must not contain an equals sign: {key!r}")
+    return encoded + b"=" + _abi.checked_text(value, f"the tag {key}")
 
 
 def open_server(config: Union[Config, NodeOptions, Path], server_id: int, options: _abi.ServerOptions) -> int:
@@ -182,6 +193,11 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
         id=server_id, data_dir=path_bytes(config.data_dir),
         settings=_abi_node.string_array(settings), setting_count=len(settings), **texts,
     )  # fmt: skip
+    if config.name is not None:
+        node.name = _abi.checked_text(config.name, "name")
+    if config.tags is not None:
+        tags = [_tag_text(key, value) for key, value in config.tags.items()]
+        node.tags, node.tag_count = _abi_node.string_array([*tags, b""]), len(tags)  # Only NULL keeps the stored tags.
     return _abi.call_for_handle(_abi.library().server_open_node, _abi.byref(node), _abi.byref(options))
 
 

@@ -222,6 +222,12 @@ class Busy(Error):
     status = Status.ERR_BUSY
 
 
+class TooManyWaiters(Error):
+    """The query would have to wait, but too many queries are already waiting on this server or connection."""
+
+    status = Status.ERR_TOO_MANY_WAITERS
+
+
 class Closed(Error):
     """The server, client or other object was closed."""
 
@@ -311,6 +317,27 @@ class UpgradeError(Error):
     """The group is not ready for this step of an upgrade. Nothing was changed, and the message gives the reason."""
 
     status = Status.ERR_UPGRADE
+
+
+class FeedGone(Error):
+    """The log no longer has the feed's next index. Start at ``first``, or pass ``snapshots=True``."""
+
+    status = Status.ERR_FEED_GONE
+
+    first: int = 0
+    """The lowest index at which a feed can start."""
+
+
+class FeedAhead(Error):
+    """The feed's start is beyond the group's next entry."""
+
+    status = Status.ERR_FEED_AHEAD
+
+
+class FeedHistoryLost(Error):
+    """The feed's position belongs to entries that the group does not have: it has lost them, or is another group."""
+
+    status = Status.ERR_FEED_HISTORY
 
 
 class ChangeError(Error):
@@ -461,6 +488,7 @@ BY_STATUS: dict[int, type[Error]] = {
     Status.ERR_MALFORMED: UsageError,
     Status.ERR_SEQUENCE: SessionError,
     Status.ERR_CLUSTER: Incompatible,
+    Status.ERR_NOT_YET: QueryError,
     Status.ERR_FORMAT_VERSION: StorageError,
     **{
         kind.status: kind
@@ -471,6 +499,7 @@ BY_STATUS: dict[int, type[Error]] = {
             NotFormatted, AlreadyFormatted, InUse, Damaged, Fenced, StateMachineError, QueryError,
             SnapshotError, InternalError, Behind, ChangeImpossible, ChangeOpen, ChangeMoved, ChangeUnsafe, ChangeGivenUp,
             TransferTarget, TransferOpen, TransferFailed, DiskFull, Denied, MemberExists, RejectedError, UpgradeError,
+            TooManyWaiters, FeedGone, FeedAhead, FeedHistoryLost,
         )
     },
 }  # fmt: skip
@@ -495,6 +524,8 @@ _PYTHON_ADVICE = {
     r"\boar_server_(create|create_from_backup|join|start)\b": r"\1()",
     r"\boar_server_(format|format_joining|restore)\b": r"oarlock.\1()",
     r"\bOAR_JOIN_REPLACE_DISK\b": "replace_disk=True",
+    r"\bOAR_FEED_WITH_SNAPSHOTS\b": "snapshots=True",
+    r"\bOAR_SERVER_SHARED_PORT\b": "shared_port=True",
     r"use exec or posix_spawn": FORK_ADVICE,
 }
 

@@ -85,7 +85,8 @@ class StateMachine:
 
     def query(self, request: bytes) -> Optional[bytes]:
         """Answers a query. Must not change the state. Any exception reaches the caller as a QueryError. Raise
-        QueryError yourself to send just your message, without an exception type or source location."""
+        QueryError yourself to send just your message, without an exception type or source location. Raise ``NotYet`` to
+        make the caller wait for a change."""
         raise NotImplementedError(f"{type(self).__name__} does not implement query")
 
     def snapshot(self, writer: BinaryIO) -> None:
@@ -168,6 +169,21 @@ class Durable(StateMachine):
         raise NotImplementedError
 
 
+class DurableSyncer(Durable):
+    """A ``Durable`` whose storage replaces the server's regular snapshots. The server calls ``sync`` and then discards
+    the log up to that index. It takes a snapshot only when another member, a backup or a rollback needs one, so the
+    state may be much larger than memory. See docs/large-states.md.
+
+    If the storage is lost, the server fetches the state from another member. It never starts with an empty state.
+    """
+
+    def sync(self, index: int) -> None:
+        """Makes every ``commit`` up to ``index`` survive a power cut, including those that ``load`` found. **If this
+        method returns too early, a power cut loses data that the log no longer has.** An exception stops the replica.
+        """
+        raise NotImplementedError(f"{type(self).__name__} does not implement sync")
+
+
 class Versioned(StateMachine):
     """A state machine whose program can be upgraded one server at a time. The group has one active version. The leader
     raises it by one, with a log entry, when every member implements the next version. A state machine that does not
@@ -239,6 +255,11 @@ def make_machine(factory: Callable[[], StateMachine]) -> StateMachine:
     return machine
 
 
+_REQUIRED_METHODS: dict[type, list[str]] = {
+    DurableSyncer: ["sync"], Versioned: ["versions"], Typed: ["schema", "set_schema", "change_schema"], Admitter: ["admit"],
+}  # fmt: skip
+
+
 def pull_flags(machine: StateMachine) -> int:
     """Returns flags for the optional methods that a state machine implements. Raises TypeError if it is not a
     StateMachine or lacks a required method."""
@@ -267,7 +288,7 @@ def pull_flags(machine: StateMachine) -> int:
         raise TypeError(f"{kind.__name__} lacks {', and '.join(missing)}")
     if isinstance(machine, Durable) and any(getattr(kind, name) is getattr(Durable, name) for name in ("load", "commit")):
         raise TypeError(f"{kind.__name__} lacks load or commit: a Durable needs both")
-    for base, names in ((Versioned, ["versions"]), (Typed, ["schema", "set_schema", "change_schema"]), (Admitter, ["admit"])):
+    for base, names in _REQUIRED_METHODS.items():
         if isinstance(machine, base) and (missing := [name for name in names if getattr(kind, name) is getattr(base, name)]):
             raise TypeError(f"{kind.__name__} derives from {base.__name__}, but lacks {' and '.join(missing)}")
     flags = 0 if overrides("restore") else _abi.PULL_NO_SNAPSHOTS
@@ -275,6 +296,10 @@ def pull_flags(machine: StateMachine) -> int:
         flags |= _abi.PULL_DURABLE
     elif not machine.results_vary:
         flags |= _abi.PULL_RESULTS_REPEAT
+    if isinstance(machine, DurableSyncer):
+        if not overrides("restore"):
+            raise TypeError(f"{kind.__name__} lacks snapshot and restore, which a DurableSyncer needs for other members and backups")
+        flags |= _abi.PULL_SYNC
     if overrides("state_hash"):
         flags |= _abi.PULL_STATE_HASH
     if overrides("next_due"):

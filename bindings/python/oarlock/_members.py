@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable
-from typing import NamedTuple, Optional, Union
+from typing import Any, NamedTuple, Optional, Union
 
-from . import _abi, _abi_admin
+from . import _abi, _abi_admin, _abi_node
 from ._errors import Error, Failure, UsageError, error_from_failure
 from ._status import Status
 
@@ -20,6 +20,25 @@ class Member(NamedTuple):
     store: bytes = b""
     """The 16-byte id of the server's store; ``store.hex()`` gives its text form. To get the store id of a running
     server, call ``Server.member``."""
+
+
+class Profile(NamedTuple):
+    """The name and the tags of a member. Both are empty if it has none, or if they have not arrived from it yet."""
+
+    id: int
+    name: str
+    tags: dict[str, str]
+
+
+def call_for_profile(function: Any, *arguments: Any) -> Profile:
+    """Calls a C function that outputs an oar_profile, and returns the profile."""
+    address = _abi.call_for_handle(function, *arguments)
+    try:
+        p = _abi_node.ProfileStruct.from_address(address)
+        pairs = (tag.partition("=") for tag in _abi.decode_schema(p.tags, p.tag_count) or [])
+        return Profile(p.id, p.name.decode(), {key: value for key, _, value in pairs})
+    finally:
+        _abi.library().free(address)
 
 
 class Membership(NamedTuple):

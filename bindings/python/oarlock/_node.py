@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import socket
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from typing import Any, Optional, Union, cast
 
-from . import _abi, _abi_node, _lifecycle
-from ._blocking import forbid_on_machine_thread, run_interruptibly, to_nanoseconds
+from . import _abi, _abi_node, _lifecycle, _shared_port
+from ._blocking import forbid_on_machine_thread, to_nanoseconds
 from ._calls import call_functions
 from ._client import Client
 from ._config import Config, NodeOptions, Path, path_bytes
 from ._errors import Closed, UsageError
 from ._machine import StateMachine
-from ._members import Member
+from ._members import Member, Profile
 from ._server import Leadership, Server, _ServerCore
 
 
@@ -63,10 +64,12 @@ class Node(Client):
         application: str = "",
         application_version: str = "",
         former_names: Sequence[str] = (),
+        shared_port: bool = False,
+        dial: Optional[Callable[[str], socket.socket]] = None,
     ) -> None:
         self.server = Server(
             config, server_id, machine, log=log, application=application, application_version=application_version,
-            former_names=former_names,
+            former_names=former_names, shared_port=shared_port, dial=dial,
         )
         self.machine = machine
         self._functions = call_functions("client_")
@@ -165,6 +168,15 @@ class Node(Client):
     def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the status of this node's own server. It does not wait, so ``timeout`` has no effect."""
         return self.server.status()
+
+    def profile(self, server_id: int = 0, timeout: Optional[float] = None) -> Profile:
+        """Returns the name and the tags of a member, or of the leader, as this node's own server knows them. It does
+        not wait, so ``timeout`` has no effect. See ``Client.profile``."""
+        return self.server.profile(server_id)
+
+    def claim(self, connection: socket.socket, timeout: float = _shared_port.CLAIM_SECONDS) -> bool:
+        """Takes a connection from the application's port if it belongs to oarlock. See ``Server.claim``."""
+        return self.server.claim(connection, timeout)
 
     def close(self) -> None:
         """Ends pending calls and stops the server, which remains a member. See ``Server.close``."""

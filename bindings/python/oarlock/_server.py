@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
+import socket
 import threading
 import warnings
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from typing import Any, NamedTuple, Optional, Protocol, TypeVar, Union
 
-from . import _abi, _abi_admin, _abi_node, _lifecycle
+from . import _abi, _abi_admin, _abi_node, _lifecycle, _shared_port
 from ._admin import AdminCaller
 from ._blocking import (
     BytesLike,
+    as_bytes,
     forbid_on_machine_thread,
     on_machine_thread,
     run_interruptibly,
@@ -27,9 +30,10 @@ from ._config import Config, NodeOptions, Path, as_config, open_server
 from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, WouldDeadlock
 from ._events import Events, LogThread
+from ._feed import Feed, FeedReader
 from ._fingerprint import build_hash, program_fingerprint
 from ._machine import StateMachine, declaration, pull_flags
-from ._members import Member
+from ._members import Member, Profile, call_for_profile
 from ._session import Session
 from ._status import ReadFrom, Role, Status
 from ._worker import MAIN_WORK, SNAPSHOT_WORK, Worker
@@ -104,6 +108,8 @@ class _ServerCore:
         log_levels: Optional[str],
         application: tuple[bytes, bytes],
         former_names: list[bytes],
+        shared_port: bool,
+        dial: Optional[_shared_port.Dial],
     ) -> None:
         flags, version = pull_flags(machine), program_fingerprint()
         if version is None:
@@ -112,6 +118,11 @@ class _ServerCore:
         options.application, options.application_version = application
         options.former_names, options.former_name_count = _abi_node.string_array(former_names), len(former_names)
         options.build = build_hash()
+        if shared_port:
+            options.flags |= _abi.SERVER_SHARED_PORT
+        if dial is not None:
+            self._dialer = _shared_port.new_dialer(dial)
+            options.dialer = _abi.addressof(self._dialer)
         if machine.result_bytes_max is not None:
             options.result_bytes_max = max(1, machine.result_bytes_max)
         number = open_server(config, server_id, options)
@@ -281,6 +292,10 @@ class Server(AdminCaller):
     ``application`` and ``application_version`` are recorded in backups. A server restored from such a backup refuses to
     start if its application name differs from the backup's. If the server must replay log entries from the backup, the
     version must match too. To rename the application one server at a time, list its old name in ``former_names``.
+
+    With ``shared_port``, the server does not listen. The application listens on the server's address, and passes each
+    connection to ``claim``. ``dial`` replaces the way in which the server connects to other servers: it takes an
+    address, returns a connected socket, and may run on several threads at once. Give it a timeout.
     """
 
     def __init__(
@@ -293,6 +308,8 @@ class Server(AdminCaller):
         application: str = "",
         application_version: str = "",
         former_names: Sequence[str] = (),
+        shared_port: bool = False,
+        dial: Optional[Callable[[str], socket.socket]] = None,
     ) -> None:
         if isinstance(former_names, str):
             raise TypeError("former_names must be a list of names, not a str")
@@ -303,7 +320,8 @@ class Server(AdminCaller):
             config = as_config(config)
             if config["pod.volume"]:
                 server_id = config.members[0]  # A pod lists its own server first.
-        self._attach(_ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former), server_id)
+        core = _ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former, shared_port, dial)
+        self._attach(core, server_id)
 
     def _attach(self, core: ServerLifecycle, server_id: int) -> None:
         self._functions = call_functions("")
@@ -417,6 +435,42 @@ class Server(AdminCaller):
         if session or sequence or floor:
             return self._propose_future(command, timeout, session=session, sequence=sequence, floor=floor)
         return self._propose_future(command, timeout)
+
+    def propose_indexed(
+        self, command: BytesLike, timeout: Optional[float] = None, *, session: int = 0, sequence: int = 0, floor: int = 0
+    ) -> tuple[bytes, int]:
+        """Like ``propose``, but returns the result and the command's log index. See ``Client.propose_indexed``."""
+        return self._propose_indexed(command, timeout, session=session, sequence=sequence, floor=floor)
+
+    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
+        """Like ``Client.feed``, but reads only this server's log."""
+        return Feed(FeedReader(self, _abi.library().server_feed, start, chain, snapshots), timeout)
+
+    def profile(self, server_id: int = 0) -> Profile:
+        """Like ``Client.profile``, but answers from this server's memory."""
+        function, member = _abi.library().server_profile, _abi.checked_int(server_id, "server_id")
+        return self._translate_errors(lambda: call_for_profile(function, self._handle.number, 0, member))
+
+    def claim(self, connection: socket.socket, timeout: float = _shared_port.CLAIM_SECONDS) -> bool:
+        """Peeks at the first bytes of an accepted connection. If it comes from a server or a client of oarlock, passes
+        it to ``accept`` and returns True. Otherwise returns False, and the application can read it from the beginning.
+        A connection that is still undecided after ``timeout`` belongs to the application.
+
+        Call it on the connection's own thread, so that a silent peer does not delay the others.
+        """
+        if not _shared_port.belongs_to_oarlock(connection, timeout):
+            return False
+        self.accept(connection)
+        return True
+
+    def accept(self, connection: socket.socket, head: BytesLike = b"") -> None:
+        """Takes an accepted connection, without waiting, and closes the socket object. Requires ``shared_port``.
+        ``head`` holds any bytes of oarlock's protocol that you have already read. If the server is not running, the
+        connection is dropped, and its peer tries again."""
+        _shared_port.require_plain_socket(connection)
+        data, function = as_bytes(head, "head"), _abi.library().server_accept
+        with connection, contextlib.suppress(Closed):
+            self._translate_errors(lambda: _abi.check(function(self._handle.number, connection.fileno(), data, len(data))))
 
     def barrier(self, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE) -> None:
         """Waits until this server's state is recent enough for a query with the given consistency. By default, that

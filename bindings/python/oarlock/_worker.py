@@ -15,10 +15,12 @@ from itertools import repeat
 from typing import Any, BinaryIO, Optional, cast
 
 from . import _abi
+from ._abi_queue import length_array
 from ._blocking import machine_threads
 from ._errors import Error, QueryError, RejectedError
-from ._machine import Admitter, Durable, Entry, StateMachine, Typed, Versioned
+from ._machine import Admitter, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned
 from ._status import Status
+from ._topics import NotYet, collecting
 
 log = logging.getLogger("oarlock.machine")
 
@@ -154,6 +156,19 @@ def rejection_reason(error: BaseException) -> bytes:
     return text.encode(errors="replace")
 
 
+def report_changed(marked: set[bytes]) -> None:
+    """Passes the topics that a batch has marked to the library, and empties the set."""
+    topics = list(marked)
+    marked.clear()
+    _abi.check(_abi.library().changed_batch(b"".join(topics), length_array(topics), len(topics)))
+
+
+def report_not_yet(answer: NotYet) -> None:
+    """Passes the topics that a query waits for to the library."""
+    for topic in answer.topics:
+        _abi.check(_abi.library().wait_for(topic, len(topic)))
+
+
 def encode_results(results: list[bytes]) -> bytes:
     """Encodes the output of a batch: the lengths of the results, followed by the results."""
     return array("I", map(len, results)).tobytes() + b"".join(results)
@@ -173,11 +188,11 @@ def decode_entries(work: _abi.Work) -> list[Entry]:
 RECORD_LENGTHS = struct.Struct("=II")  # A record begins with the lengths of its key and its value.
 
 
-def decode_records(work: _abi.Work) -> list[tuple[bytes, Optional[bytes]]]:
+def decode_records(records: int, count: int) -> list[tuple[bytes, Optional[bytes]]]:
     """Decodes the records of a commit. A NULL value becomes None, which deletes the key."""
-    if not work.record_count:
+    if not count:
         return []
-    head = _abi.string_at(work.records, work.record_count * _abi.RECORD.size)
+    head = _abi.string_at(records, count * _abi.RECORD.size)
     return [
         (_abi.string_at(key, key_len), _abi.string_at(value, value_len) if value else None)
         for key, key_len, value, value_len, _ in _abi.RECORD.iter_unpack(head)
@@ -211,19 +226,21 @@ class Worker(threading.Thread):
             _abi.WORK_SET_SCHEMA: self._set_schema,
             _abi.WORK_CHANGE_SCHEMA: self._change_schema,
             _abi.WORK_ADMIT: self._admit,
+            _abi.WORK_SYNC: self._sync,
         }
 
     def run(self) -> None:
         machine_threads.add(threading.get_ident())
         try:
-            self._work_loop()
+            with collecting() as marked:
+                self._work_loop(marked)
         except BaseException:
             log.critical("a state machine thread failed; its server can no longer run the state machine", exc_info=True)
             _abi.library().work_abandon(self._server)
         finally:
             machine_threads.discard(threading.get_ident())
 
-    def _work_loop(self) -> None:
+    def _work_loop(self, marked: set[bytes]) -> None:
         lib, work = _abi.library(), _abi.Work()
         work_next, work_done, pointer, server, kinds = lib.work_next, lib.work_done, _abi.byref(work), self._server, self._kinds
         while True:
@@ -232,18 +249,27 @@ class Worker(threading.Thread):
                 continue
             if status != Status.OK or work.kind == _abi.WORK_CLOSED:
                 return
-            status, data = self._execute(work)
+            status, data = self._execute(work, marked)
             if work_done(server, work.id, status, data, len(data)) == Status.ERR_ARGUMENT:
                 # The library rejected the response, which is a bug in this package. The work item is still open, so
                 # report it as failed.
                 text = lib.last_error()
                 work_done(server, work.id, Status.ERR_STATE_MACHINE, text, len(text))
 
-    def _execute(self, work: _abi.Work) -> tuple[int, bytes]:
+    def _execute(self, work: _abi.Work, marked: set[bytes]) -> tuple[int, bytes]:
         """Executes one work item. Every exception counts as a state machine failure, including SystemExit and
         KeyboardInterrupt: treating those as a request to exit would skip the entry on this server only."""
         try:
-            return Status.OK, self._handlers[work.kind](work)
+            try:
+                data = self._handlers[work.kind](work)
+            except NotYet as answer:
+                if work.kind != _abi.WORK_QUERY:
+                    raise
+                report_not_yet(answer)
+                return Status.ERR_NOT_YET, b""
+            if marked:
+                report_changed(marked)
+            return Status.OK, data
         except QueryError as error:
             text = str(error) if work.kind == _abi.WORK_QUERY else format_traceback(error)
             return Status.ERR_STATE_MACHINE, text.encode(errors="replace")
@@ -304,7 +330,11 @@ class Worker(threading.Thread):
         return b"".join(frame)
 
     def _commit(self, work: _abi.Work) -> bytes:
-        cast(Durable, self._machine).commit(work.index, decode_records(work), bool(work.flags & _abi.COMMIT_ALL))
+        cast(Durable, self._machine).commit(work.index, decode_records(work.records, work.record_count), bool(work.flags & _abi.COMMIT_ALL))
+        return b""
+
+    def _sync(self, work: _abi.Work) -> bytes:
+        cast(DurableSyncer, self._machine).sync(work.index)
         return b""
 
     def _set_version(self, work: _abi.Work) -> bytes:

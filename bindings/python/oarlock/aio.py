@@ -12,24 +12,27 @@ from __future__ import annotations
 
 import asyncio
 import copy
+import socket
 import time
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Any, Optional, TypeVar, Union
 
-from . import _abi, _client, _lifecycle, _node
+from . import _abi, _abi_node, _client, _lifecycle, _node, _shared_port
 from ._abi_queue import Completion, CompletionReader, length_array
 from ._aio_proxy import connect as connect
 from ._aio_proxy import node_of as node_of
 from ._aio_proxy import serve as serve
+from ._aio_feed import Feed as Feed
+from ._aio_feed import wait_readable
 from ._backup import BackupInfo
 from ._blocking import BytesLike, as_bytes, start_thread, to_nanoseconds
 from ._calls import query_options
 from ._config import Path
 from ._consistency import Consistency
 from ._errors import Closed, Error, TimeoutError, UnknownOutcome, UsageError
-from ._members import Change, Member, Membership, MembershipPlan
+from ._members import Change, Member, Membership, MembershipPlan, Profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
 from ._server import Leadership, Server
 
@@ -58,6 +61,12 @@ async def _wait_in_thread(wait: Callable[[float], T], timeout: Optional[float]) 
                 raise
 
 
+class _IndexedFuture(asyncio.Future[bytes]):
+    """A future that also receives the log index of its call."""
+
+    index = 0
+
+
 class _LoopQueue:
     """Delivers completed calls to the event loop, waking the loop once per batch."""
 
@@ -84,6 +93,11 @@ class _LoopQueue:
             if not future.done():
                 future.set_exception(copy.copy(error))
 
+    def cancel(self, tag: int) -> None:
+        """Ends a query that is pending, and might otherwise wait on its server forever."""
+        if tag in self._waiting:
+            _abi.check(_abi.library().queue_cancel(self.handle, tag))
+
     def drain_and_free(self) -> None:
         """Drains and frees the queue after the client has completed every call."""
         try:
@@ -103,10 +117,12 @@ class _LoopQueue:
 
     def _resolve(self, completions: list[Completion]) -> None:
         pop_future = self._waiting.pop
-        for tag, result, _ in completions:
+        for tag, result, index in completions:
             future = pop_future(tag, None)
             if future is None or future.done():
                 continue  # The call has already failed, or its task was cancelled.
+            if type(future) is _IndexedFuture:
+                future.index = index
             if isinstance(result, bytes):
                 future.set_result(result)
             else:
@@ -121,19 +137,32 @@ class _Batch:
         self._create_future, self._call_soon = queue.loop.create_future, queue.loop.call_soon
         self._futures: list[asyncio.Future[bytes]] = []
         self._bodies: list[bytes] = []
+        self._first_tag: list[int] = []  # Sending appends the tag of the first call, and begins a new list.
 
-    def add(self, body: bytes) -> asyncio.Future[bytes]:
+    def add(self, body: bytes, future: Optional[asyncio.Future[bytes]] = None) -> asyncio.Future[bytes]:
         if not self._futures:
             self._call_soon(self._send)
-        future = self._create_future()
+        if future is None:
+            future = self._create_future()
         self._futures.append(future)
         self._bodies.append(body)
         return future
+
+    async def query(self, body: bytes) -> bytes:
+        first_tag, offset = self._first_tag, len(self._futures)
+        try:
+            return await self.add(body)
+        except asyncio.CancelledError:
+            if first_tag:  # The loop runs _send before it resumes a task that was cancelled after `add`.
+                self._queue.cancel(first_tag[0] + offset)
+            raise
 
     def _send(self) -> None:
         futures, bodies = self._futures, self._bodies
         self._futures, self._bodies = [], []
         first = self._queue.register(futures)
+        self._first_tag.append(first)
+        self._first_tag = []
         try:
             data, sizes = b"".join(bodies), length_array(bodies)
             client, queue = self._handle.number, self._queue.handle  # The client may have been closed since `add`.
@@ -156,7 +185,7 @@ def _cache_batch(batches: dict[Any, _Batch], key: Any, batch: _Batch) -> None:
 class Client:
     """A cluster client bound to one event loop. It takes the same arguments as ``oarlock.Client``.
 
-    Cancelling a coroutine only stops the wait; its command may still be executed.
+    Cancelling a query ends it. Cancelling any other coroutine only stops the wait: a command may still be executed.
     """
 
     def __init__(self, *arguments: Any, **options: Any) -> None:
@@ -180,22 +209,41 @@ class Client:
         if queue is None or queue.loop is not asyncio.get_running_loop():
             queue = self._queue_for_running_loop()
         if batch is None:
-            options = None if timeout is None else _abi.ProposeOptions(timeout=max(1, to_nanoseconds(timeout)))
-            batch = _Batch(queue, self._handle, _abi.library().client_propose_batch, options)
-            _cache_batch(self._proposals, timeout, batch)
+            batch = self._new_proposal_batch(queue, timeout)
         return await batch.add(command if type(command) is bytes else as_bytes(command, "a command"))
+
+    async def propose_indexed(self, command: BytesLike, timeout: Optional[float] = None) -> tuple[bytes, int]:
+        """Like ``propose``, but returns the result and the command's log index: see ``oarlock.Client``."""
+        queue, future = self._queue_for_running_loop(), _IndexedFuture()
+        batch = self._proposals.get(timeout) or self._new_proposal_batch(queue, timeout)
+        return await batch.add(as_bytes(command, "a command"), future), future.index
+
+    def _new_proposal_batch(self, queue: _LoopQueue, timeout: Optional[float]) -> _Batch:
+        options = None if timeout is None else _abi.ProposeOptions(timeout=max(1, to_nanoseconds(timeout)))
+        batch = _Batch(queue, self._handle, _abi.library().client_propose_batch, options)
+        _cache_batch(self._proposals, timeout, batch)
+        return batch
 
     async def query(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
     ) -> bytes:
-        """Reads from the state machine. ``consistency`` sets how recent the state must be."""
+        """Reads from the state machine. ``consistency`` sets how recent the state must be. If the state machine
+        raises ``NotYet``, the call waits for an answer."""
         queue = self._queue_for_running_loop()
         batch = self._queries.get((timeout, consistency))
         if batch is None:
             options = query_options(consistency, 0 if timeout is None else max(1, to_nanoseconds(timeout)))
             batch = _Batch(queue, self._handle, _abi.library().client_query_batch, options)
             _cache_batch(self._queries, (timeout, consistency), batch)
-        return await batch.add(as_bytes(request, "a request"))
+        return await batch.query(as_bytes(request, "a request"))
+
+    def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
+        """Returns an iterator over the executed commands, for ``async for``: see ``oarlock.Client``."""
+        return Feed(self._client._feed_reader(start, chain, snapshots), timeout)
+
+    async def profile(self, server_id: int = 0, timeout: Optional[float] = None) -> Profile:
+        """Returns the name and the tags of a member, or of the leader if ``server_id`` is 0."""
+        return await _run_in_thread(self._client.profile, server_id, timeout)
 
     async def barrier(self, timeout: Optional[float] = None) -> None:
         """Waits until the leader has executed everything that was acknowledged before the call."""
@@ -389,6 +437,23 @@ class Node(Client):
     async def problems(self) -> list[str]:
         """Returns this server's problems that need an operator, with advice."""
         return await _run_in_thread(self._client.problems)
+
+    async def claim(self, connection: socket.socket, timeout: float = _shared_port.CLAIM_SECONDS) -> bool:
+        """Takes a connection from ``loop.sock_accept`` if it belongs to oarlock. See ``oarlock.Server.claim``. Pass any
+        other connection to ``loop.connect_accepted_socket``."""
+        _shared_port.require_plain_socket(connection)
+        to_nanoseconds(timeout)  # This raises UsageError for an invalid timeout.
+        deadline = time.monotonic() + timeout
+        while True:
+            await wait_readable(connection.fileno(), deadline - time.monotonic())
+            readable = _shared_port.is_readable(connection, 0)
+            owner = _shared_port.peek_owner(connection) if readable else _abi_node.OWNER_UNDECIDED
+            if owner == _abi_node.OWNER_OARLOCK:
+                self.server.accept(connection)
+                return True
+            if owner == _abi_node.OWNER_APPLICATION or time.monotonic() >= deadline:
+                return False
+            await asyncio.sleep(_shared_port.PEEK_AGAIN_SECONDS)
 
     async def while_leader(self, work: Callable[[int], Awaitable[object]]) -> None:
         """Runs ``work(term)`` as a task each time this node becomes leader and has executed all earlier writes. Cancels

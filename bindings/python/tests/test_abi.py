@@ -12,7 +12,7 @@ import pytest
 
 import oarlock
 import oarlock.testing
-from oarlock import _abi, _abi_admin, _abi_backup, _abi_node, _abi_operate, _abi_testing, _abi_types, _errors, _status
+from oarlock import _abi, _abi_admin, _abi_backup, _abi_feed, _abi_node, _abi_operate, _abi_testing, _abi_types, _errors, _status
 
 # These parts of the header are not bound in Python. The values give the reasons.
 BUILT_IN_PARTS = "a server in Python has one group, a built-in log and TCP"
@@ -31,14 +31,16 @@ FUNCTIONS_LEFT_OUT = {
          "oar_config_use_network", "oar_network_check"),
         BUILT_IN_PARTS,
     ),
-    "oar_records_add": "only for state machines that the library calls back",
+    "oar_changed": "oar_changed_batch marks all topics of a batch in one call",
+    **dict.fromkeys(("oar_propose_indexed", "oar_client_propose_indexed"), "a call handle can be interrupted, and has the index too"),
+    "oar_profile_tag": "the tags come as a dict",
     "oar_client_backup": "oar_client_backup_with without options is the same",
     "oar_server_restore": "oar_server_restore_with without options is the same",
     "oar_barrier": "oar_barrier_at without options is the same",
     "oar_client_members_json": "the members come as a Membership",
 }
 STRUCTS_LEFT_OUT = {
-    **dict.fromkeys(("oar_group_options", "oar_key_range", "oar_database", "oar_network"), BUILT_IN_PARTS),
+    **dict.fromkeys(("oar_group_options", "oar_key_range", "oar_database"), BUILT_IN_PARTS),
     "oar_log_record": "for a log callback; Python takes log lines as events",
 }
 NUMBERS_LEFT_OUT = {
@@ -74,6 +76,12 @@ STRUCTS = {
     "oar_backup_options": _abi_backup.BackupOptions,
     "oar_restore_options": _abi_backup.RestoreOptions,
     "oar_backup_info": _abi_backup.InfoStruct,
+    "oar_backup_source": _abi_backup.SourceStruct,
+    "oar_feed_options": _abi_feed.FeedOptions,
+    "oar_feed_item": _abi_feed.ItemStruct,
+    "oar_feed_batch": _abi_feed.BatchStruct,
+    "oar_profile": _abi_node.ProfileStruct,
+    "oar_network": _abi_node.NetworkStruct,
     "oar_upgrade_info": _abi_operate.UpgradeInfoStruct,
     "oar_node_options": _abi_node.NodeOptionsStruct,
     "oar_identity": _abi_admin.IdentityStruct,
@@ -84,10 +92,11 @@ STRUCTS = {
     "oar_plan": _abi_admin.PlanStruct,
     "oar_plan_member": _abi_admin.PlanMemberStruct,
 }
-HANDLES = ("config", "server", "client", "call", "queue", "events", "writer", "reader", "cluster", "results", "records", "buf")
+HANDLES = ("config", "server", "client", "call", "queue", "events", "writer", "reader", "cluster", "results", "records", "buf", "feed")
 C_TYPES = {
     "void": None,
     "oar_status": ctypes.c_int32,
+    "int": ctypes.c_int,
     "int32_t": ctypes.c_int32,
     "int64_t": ctypes.c_int64,
     "uint16_t": ctypes.c_uint16,
@@ -99,6 +108,7 @@ C_TYPES = {
     # The caller must free this memory, and a c_char_p would lose its address.
     "char **": ctypes.POINTER(ctypes.c_void_p),
     "void **": ctypes.POINTER(ctypes.c_void_p),
+    "oar_profile **": ctypes.POINTER(ctypes.c_void_p),
     "int *": ctypes.POINTER(ctypes.c_int),
     "uint32_t *": ctypes.POINTER(ctypes.c_uint32),
     "uint64_t *": ctypes.POINTER(ctypes.c_uint64),
@@ -153,7 +163,7 @@ def test_struct_offsets_and_sizes_match_the_c_compiler(tmp_path: Path):
 def test_struct_formats_match_the_ctypes_layouts():
     completion = _abi.CompletionStruct(status=1, tag=2, result=3, result_len=4, index=5)
     assert _abi.COMPLETION.unpack(bytes(completion)) == (1, 2, 3, 4, 5)
-    for packed, struct in ((_abi.ENTRY, _abi.EntryStruct), (_abi.RECORD, _abi.RecordStruct)):
+    for packed, struct in ((_abi.ENTRY, _abi.EntryStruct), (_abi.RECORD, _abi.RecordStruct), (_abi_feed.ITEM, _abi_feed.ItemStruct)):
         assert packed.size == ctypes.sizeof(struct)
         filled = struct()
         for i, (name, kind) in enumerate(struct._fields_):
@@ -179,7 +189,7 @@ def test_status_names_and_class_bits_match_the_library():
 
 
 def test_constants_match_the_header():
-    constants = [item for module in (_abi, _abi_admin, _abi_backup, _abi_node, _abi_operate, _abi_testing) for item in vars(module).items()]
+    constants = [item for module in (_abi, _abi_admin, _abi_backup, _abi_feed, _abi_node, _abi_operate, _abi_testing) for item in vars(module).items()]
     in_python = {f"OAR_{name}": value for name, value in constants if name.isupper() and isinstance(value, int)}
     in_python.update({f"OAR_{name}": value for name, value in vars(_status).items() if name.startswith("CLASS_") and name != "CLASS_BITS"})
     in_python.update({f"OAR_ROLE_{role.name}": role.value for role in oarlock.Role})

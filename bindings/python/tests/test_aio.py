@@ -19,7 +19,7 @@ def test_aio_client_has_every_client_method_as_a_coroutine():
         if name.startswith("_") or name.endswith("_future"):
             continue
         other = getattr(Client, name)
-        assert inspect.iscoroutinefunction(other), name
+        assert inspect.iscoroutinefunction(other) == (name != "feed"), name  # A feed is read with `async for`.
         assert list(inspect.signature(other).parameters) == list(inspect.signature(method).parameters), name
     assert isinstance(Client.seen, property)
 

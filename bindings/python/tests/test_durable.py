@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import subprocess
 import sys
 
 import pytest
-from conftest import HERE, TIMEOUT, Counter
+from conftest import HERE, TIMEOUT, Counter, wait_until
+from test_feed import first_index
 
 import oarlock
 
@@ -63,6 +65,55 @@ def test_a_durable_machine_resumes_from_its_own_storage(make_config, tmp_path):
             assert server.propose(b"1", TIMEOUT) == b"%d" % (2 * run + 2)
             server.snapshot(TIMEOUT)
         assert ledger.applied == 2
+
+
+class SyncedLedger(Ledger, oarlock.DurableSyncer):
+    """A Ledger that keeps a copy of what it has synced, and counts its snapshots."""
+
+    snapshots = 0
+
+    def sync(self, index):
+        text = self.path.read_text()
+        assert json.loads(text)[0] >= index
+        self.path.with_suffix(".synced").write_text(text)
+
+    def snapshot(self, writer):
+        self.snapshots += 1
+        super().snapshot(writer)
+
+    def lose_power(self):
+        self.path.write_text(self.path.with_suffix(".synced").read_text())
+
+
+SMALL_LOG = {"snapshots.log_bytes": "4KiB", "snapshots.keep_bytes": "1KiB"}
+LONG_ONE = b" " * 1000 + b"1"
+
+
+def test_a_syncing_machine_takes_no_snapshots_survives_power_cuts_and_never_starts_empty(make_config, tmp_path):
+    config, path, rng, value = make_config(kind="pebble", **SMALL_LOG), tmp_path / "ledger", random.Random(1), 0
+    for _ in range(4):
+        with oarlock.Node(config, 1, ledger := SyncedLedger(path)) as node:
+            for value in range(value + 1, value + rng.randrange(20, 40)):
+                assert node.propose(LONG_ONE, TIMEOUT) == b"%d" % value
+            wait_until(lambda: first_index(node.server) > value - 15)
+        assert ledger.snapshots == 0
+        ledger.lose_power()
+    path.unlink()
+    with pytest.raises(oarlock.Error, match="state machine") as refusal, oarlock.Node(config, 1, SyncedLedger(path)) as node:
+        node.wait_ready(TIMEOUT)
+    assert refusal.value.fatal
+
+
+def test_a_failed_sync_stops_the_replica(make_config, tmp_path):
+    class Fails(SyncedLedger):
+        def sync(self, index):
+            raise OSError("the disk is gone")
+
+    with pytest.raises(oarlock.Fenced, match="the disk is gone"):
+        with oarlock.Node(make_config(kind="pebble", **SMALL_LOG), 1, Fails(tmp_path / "ledger")) as node:
+            for _ in range(20):
+                node.propose_future(LONG_ONE)
+            node.wait_stopped(TIMEOUT)
 
 
 def test_the_command_rolls_a_durable_machine_back_to_an_entry(make_config, tmp_path):

@@ -8,6 +8,7 @@ import pickle
 import pytest
 
 import oarlock
+import oarlock.testing  # This defines the exception of one status.
 from oarlock import Status
 from oarlock._errors import Failure, error_from_failure
 from oarlock._status import CLASS_BITS
