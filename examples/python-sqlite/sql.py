@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
+import shutil
 import sqlite3
 import sys
 from collections.abc import Iterable
@@ -22,12 +24,13 @@ TABLES = """create table if not exists oarlock_index(only integer primary key, v
             create table if not exists oarlock_records(key blob primary key, value blob)"""
 
 
-class Database(oarlock.Durable, oarlock.Versioned, oarlock.Admitter):
+class Database(oarlock.DurableSyncer, oarlock.Versioned, oarlock.Admitter):
     """Each command is an SQL statement with its parameters. A batch runs in one transaction, ended by ``commit``."""
 
     def __init__(self, path: Path) -> None:
         self.path, self.version = path, 2
         self.db = self.open(path)
+        self.file = path.stat()
         # Between restore and commit, `replaced` holds the previous database.
         self.replaced: Optional[sqlite3.Connection] = None
         self.batch: list[bytes] = []  # the commands that have succeeded since the last commit
@@ -37,6 +40,7 @@ class Database(oarlock.Durable, oarlock.Versioned, oarlock.Admitter):
         db = sqlite3.connect(path, isolation_level=None, check_same_thread=False, cached_statements=0)
         # With these settings, a commit does not wait for the disk.
         db.executescript("pragma journal_mode = wal; pragma synchronous = normal;" + TABLES)
+        db.execute(f"pragma journal_size_limit = {16 << 20}")  # The -wal file shrinks after a restore or a snapshot.
         for clock in "current_date", "current_time", "current_timestamp":
             db.create_function(clock, 0, None)  # Calling the function now fails, even as the default value of a column.
         return db
@@ -105,15 +109,45 @@ class Database(oarlock.Durable, oarlock.Versioned, oarlock.Admitter):
             restored.close()
             self.remove_restore_files()
 
-    def prepare_snapshot(self) -> bytes:
-        return self.db.serialize()
+    def sync(self, index: int) -> None:
+        """A commit is in the -wal file until SQLite has copied it to the database file and synced that file."""
+        self.require_file()
+        # Do not open the database file here: closing it would release SQLite's locks.
+        for name in f"{self.path}-wal", self.path.parent:
+            descriptor = os.open(name, os.O_RDONLY)
+            try:
+                os.fsync(descriptor)
+            finally:
+                os.close(descriptor)
 
-    def write_snapshot(self, prepared: bytes, writer: BinaryIO) -> None:
-        writer.write(prepared)
+    def require_file(self) -> None:
+        """SQLite keeps writing to a deleted file, whose contents the next start will not find."""
+        if not self.path.exists() or not os.path.samestat(self.path.stat(), self.file):
+            raise OSError(f"{self.path} was deleted or replaced: remove it with its -wal and -shm files, and restart the server")
+
+    def prepare_snapshot(self) -> sqlite3.Connection:
+        """Begins a read transaction, which does not see later commits."""
+        self.require_file()
+        view = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
+        view.executescript("begin; select * from oarlock_index")
+        return view
+
+    def write_snapshot(self, prepared: sqlite3.Connection, writer: BinaryIO) -> None:
+        copy = Path(f"{self.path}.copy")
+        copy.unlink(missing_ok=True)  # A killed server may have left one.
+        try:
+            with contextlib.closing(prepared), contextlib.closing(sqlite3.connect(copy)) as target:
+                target.executescript("pragma journal_mode = off; pragma synchronous = off")
+                prepared.backup(target)
+            with copy.open("rb") as file:
+                shutil.copyfileobj(file, writer)
+        finally:
+            copy.unlink(missing_ok=True)
 
     def restore(self, reader: BinaryIO) -> None:
         new = self.remove_restore_files()  # SQLite would apply the -wal of an interrupted restore to this database
-        new.write_bytes(reader.read())
+        with new.open("wb") as file:
+            shutil.copyfileobj(reader, file)
         self.replaced, self.db, self.batch = self.db, self.open(new), []
 
     def remove_restore_files(self) -> Path:

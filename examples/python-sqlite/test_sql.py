@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import json
 import os
 import random
+import shutil
 import signal
 import socket
 import subprocess
@@ -119,6 +121,58 @@ def entry(statement: str, *values: object) -> oarlock.Entry:
     return oarlock.Entry(1, 1, 0, json.dumps([statement, values]).encode())
 
 
+def written(machine, prepared) -> io.BytesIO:
+    stream = io.BytesIO()
+    machine.write_snapshot(prepared, stream)
+    stream.seek(0)
+    return stream
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_syncs_and_snapshots_hold_the_state_of_their_index(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int):
+    """Each commit adds one row. The power cut keeps only those parts of the -wal file that the example has synced."""
+    rng, path, synced = random.Random(seed), tmp_path / "a.db", set()
+    monkeypatch.setattr(os, "fsync", lambda fd: synced.add(os.readlink(f"/proc/self/fd/{fd}")))
+    machine, pending = sql.Database(path), []
+    machine.apply(entry("create table t(v)"))
+
+    def state(database) -> tuple[int, int]:
+        with contextlib.closing(database.db):
+            return database.db.execute("select value, (select count(*) from t) from oarlock_index").fetchone()
+
+    for index in range(1, 60):
+        machine.apply(entry("insert into t values(zeroblob(?))", rng.choice([1, 1, 1, 500_000])))
+        machine.commit(index, [], False)
+        folder = tmp_path / str(index)
+        folder.mkdir()
+        action = rng.randrange(8)
+        if action == 0:
+            synced.clear()
+            machine.sync(index)
+            assert str(tmp_path) in synced
+            # Another process copies the files, because closing them here would release SQLite's locks.
+            subprocess.run(["cp", path, *(name for name in synced if os.path.isfile(name)), folder], check=True)
+            assert state(sql.Database(folder / "a.db")) == (index, index)
+        elif action == 1:
+            pending.append((index, machine.prepare_snapshot()))
+        elif action == 2 and pending:
+            captured, prepared = pending.pop(0)
+            (folder / "b.db").write_bytes(written(machine, prepared).read())
+            assert state(sql.Database(folder / "b.db")) == (captured, captured)
+        shutil.rmtree(folder)
+    assert not list(tmp_path.glob("*.copy*"))
+
+
+def test_a_database_that_is_deleted_while_it_is_open_is_neither_synced_nor_copied(tmp_path: Path):
+    machine = sql.Database(tmp_path / "a.db")
+    machine.commit(1, [], False)
+    for damage in (tmp_path / "a.db").unlink, (tmp_path / "a.db").touch:
+        damage()
+        for call in lambda: machine.sync(1), machine.prepare_snapshot:
+            with pytest.raises(OSError, match="a.db was deleted or replaced"):
+                call()
+
+
 def test_an_interrupted_restore_can_be_repeated(tmp_path: Path):
     leader, path = sql.Database(tmp_path / "leader.db"), tmp_path / "follower.db"
     leader.apply(entry("create table t(v)"))
@@ -128,7 +182,7 @@ def test_an_interrupted_restore_can_be_repeated(tmp_path: Path):
         leader.commit(index, [(b"key", b"%d" % index)], False)
         follower = sql.Database(path)
         assert follower.load() == (0, []), "an interrupted restore changes nothing"
-        follower.restore(io.BytesIO(leader.prepare_snapshot()))
+        follower.restore(written(leader, leader.prepare_snapshot()))
         if index == 1:  # Simulate a kill during the commit, which leaves the new files behind.
             follower.db.execute("create table half(v)")
             leftovers = {end: Path(f"{path}{end}").read_bytes() for end in (".new", ".new-wal", ".new-shm")}
