@@ -42,9 +42,9 @@ export PYTHONPYCACHEPREFIX="$venv/bytecode"
 export OARLOCK_LIBRARY="$library" PYTHONPATH="$PWD/bindings/python" MYPYPATH="$PWD/bindings/python"
 types() {
 	cd bindings/python && "$venv/bin/mypy" --cache-dir "$venv/mypy" oarlock tests/test_typed.py \
-		../../examples/python-kv/kv.py ../../examples/python-broken/raffles.py ../../examples/languages/stock.py &&
+		../../examples/python-jobs/jobs.py ../../examples/python-broken/raffles.py ../../examples/languages/stock.py &&
 		"$venv/bin/mypy" --cache-dir "$venv/mypy" --python-version 3.11 ../../examples/python-sqlite/sql.py
 }
 (types) || exit 1
 cd bindings/python && exec "$venv/bin/python" -m pytest -q -p no:cacheprovider -n "${TEST_JOBS:-4}" --dist worksteal \
-	tests ../../examples/python-kv ../../examples/python-broken ../../examples/python-sqlite "$@"
+	tests ../../examples/python-jobs ../../examples/python-broken ../../examples/python-sqlite "$@"
