@@ -34,7 +34,13 @@ func randomCommand(r *rand.Rand) []byte {
 }
 
 func randomQuery(r *rand.Rand) []byte {
-	switch r.IntN(3) {
+	switch r.IntN(6) {
+	case 2:
+		return GetChanged(randomKey(r), nil)
+	case 3:
+		return GetChanged(randomKey(r), []byte{})
+	case 4:
+		return GetMissing(randomKey(r))
 	case 0:
 		return Scan(randomKey(r), nil, 1+r.IntN(20))
 	case 1:

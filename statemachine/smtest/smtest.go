@@ -135,6 +135,7 @@ var checks = []check{
 	{"a damaged snapshot is an error", false, (*suite).checkDamagedSnapshots, false},
 	{"Query changes nothing", false, (*suite).checkQuery, false},
 	{"Expire clears every timer that is due", false, (*suite).checkSchedule, false},
+	{"a change marks the topics of the queries that wait for it", false, (*suite).checkTopics, false},
 	{"ApplyBatch equals Apply", false, (*suite).checkBatch, false},
 	{"Query runs beside Apply", false, (*suite).checkConcurrentQuery, false},
 	{"storage keeps index, records and state together", false, (*suite).checkDurable, false},
