@@ -125,6 +125,7 @@ var allChecks = []*check{
 	checkNoFalseReport, checkDifferenceFound, checkQuarantined,
 	checkFeed, checkFeedCoverage, checkProposalIndex,
 	checkSynced, checkOnDemand, checkFilesRemoved, checkStateRegained,
+	checkWakeUp, checkWaiterForward, checkWaiterLeaves,
 }
 
 // turnChecks lists the rules that are checked after every turn of a replica.
@@ -242,7 +243,7 @@ func (r *replica) isOnMajority(i raft.Index, chain uint64) bool {
 // replica that was leader at the start of the turn may also have committed entries as leader before it stepped down.
 func followerCommitBounded(r *replica, st *replicaState) error {
 	led := r.seen.role == raft.RoleLeader
-	if led && st.role == raft.RoleLeader || st.commit <= max(r.seen.commit, r.seen.verifiedIndex, r.machineStoreIndex) {
+	if led && st.role == raft.RoleLeader || st.commit <= max(r.seen.commit, r.seen.verifiedIndex, r.machineStoreIndex) || r.hasCommitNotice(st.commit) {
 		return nil
 	}
 	if term, chain, ok := r.log.requested.entryAt(st.commit); led && ok && term == r.seen.term && r.isOnMajority(st.commit, chain) {

@@ -71,6 +71,7 @@ func (c *simClient) whenAwake(what func()) {
 // startCall starts a call of the plan.
 func (c *simClient) startCall(p *Call) {
 	w := c.world
+	c.maybeStartWaiter(p)
 	k := w.newOp(p.Kind, p.Key, c.group)
 	k.client, k.clientSeenAtStart = c, c.changesSeen
 	body := []byte{k.key}

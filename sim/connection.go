@@ -126,6 +126,9 @@ func (c *conn) handleRequest(r *wire.ClientRequest) {
 		}
 		c.respond(raw)
 		return
+	case wire.MethodWaitCancel:
+		c.cancelWait(r.WaitID)
+		return
 	case wire.MethodPing:
 		c.respond(wire.AppendClientTrue(nil, r.ID))
 		return
@@ -212,6 +215,8 @@ func (c *conn) submit(rep *replica, r *wire.ClientRequest, call *serverCall) {
 			return
 		}
 		rep.inputs.Query(r.Body, r.Consistency, !r.Any, call)
+	case wire.MethodWait:
+		c.submitWait(rep, r, call)
 	case wire.MethodBarrier:
 		rep.inputs.Barrier(call)
 	case wire.MethodSessionOpen:

@@ -127,6 +127,8 @@ const (
 	sawReplay
 	sawSyncPoint
 	sawStateMissing
+	sawWaiter
+	sawWaiterAnswered
 	situationCount
 )
 
@@ -201,6 +203,8 @@ var situationNames = [situationCount]string{
 	sawRivalMessage:      "a message of another history or application arrived",
 	sawSyncPoint:         "a server saved a sync point",
 	sawStateMissing:      "a state machine was behind the sync point of its log",
+	sawWaiter:            "a server held a waiting query",
+	sawWaiterAnswered:    "a query was answered after it had waited",
 	sawQuarantine:        "a server was quarantined",
 }
 

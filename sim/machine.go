@@ -84,6 +84,7 @@ type machine struct {
 	user   *userMachine // the user's state machine under test; nil if there is none
 	// executing is true in a step that executes entries. It tells the restore of a rollback from that of a trial.
 	executing bool
+	topics    statemachine.Topics
 
 	program    *program
 	told       machineRules
@@ -166,6 +167,7 @@ func (m *machine) apply(e statemachine.Entry) []byte {
 		result = make([]byte, m.oracle.resultMax+1)
 	}
 	k := int(c.key % keysMax)
+	m.topics.Changed(topicOf(uint8(k)))
 	m.cellHashSum -= m.cellHashes[k]
 	m.cellHashes[k] = cell.hash(k)
 	m.cellHashSum += m.cellHashes[k]
@@ -216,6 +218,12 @@ func (m *machine) Query(q []byte) ([]byte, error) {
 	m.checkTold("answers a query")
 	if m.user != nil && len(q) > 0 {
 		m.user.query(m.count, q[1:])
+		q = q[:1]
+	}
+	if len(q) > waitQueryBytes {
+		if err := m.notYet(decodeWaitCondition(q)); err != nil {
+			return nil, err
+		}
 		q = q[:1]
 	}
 	if len(q) != 1 || q[0] >= keysMax {

@@ -238,6 +238,8 @@ func (o *groupOracle) recordIncomingMessages(r *replica) {
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.Next-1)
 		case raft.MessageHeartbeatRequest:
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.PrevIndex)
+		case raft.MessageNotice:
+			r.recordCommitNotice(m)
 		case raft.MessageSnapshotOffer:
 			r.host.feedRecords().recordCut(o.group, m.Snapshot.Index+1)
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.Snapshot.Index)

@@ -61,7 +61,8 @@ type op struct {
 	executedAt          time.Duration
 	ended               bool
 	refused             bool
-	skipsUser           bool // see userMachine.admit
+	waiter              *waiter // nil unless the call is a waiting query
+	skipsUser           bool    // see userMachine.admit
 	err                 error
 	result              []byte
 }
@@ -157,6 +158,9 @@ func (k *op) finish(result []byte, err error) {
 	w.addToDigest(uint64(k.number)<<32 ^ k.changeNumber)
 	w.traceFull("call %d, %s of key %d in group %d, ends: %x %s", k.number, k.kind, k.key, o.group, k.result, firstLine(err))
 	k.traceUserEnd()
+	if k.waiter != nil {
+		k.waiter.checkAnswer(result, err)
+	}
 	if known := k.changesRevealed(); k.client != nil {
 		k.client.changesSeen = max(k.client.changesSeen, known)
 	}

@@ -59,6 +59,7 @@ func (w *world) runRecoveryPhase() {
 	}
 	probes := w.probeAllGroups()
 	w.waitForProbes(probes)
+	w.finishWaiters()
 	w.waitFor(w.answerTimeout(), checkAnswered, func() string { return describeUnanswered(w.oracle.ops) })
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.waitFor(within, checkRemovalKnown, w.wrongRemovalStatus)
@@ -68,6 +69,7 @@ func (w *world) runRecoveryPhase() {
 	w.checkCalmUpgrade()
 	w.checkCalmRollback()
 	w.checkSingleFault()
+	w.checkWaiterOnMutedFollower()
 	w.checkHungMachines()
 	w.checkFullDisks()
 	w.checkTimerAcrossRestarts()

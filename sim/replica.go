@@ -26,6 +26,10 @@ type replica struct {
 	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
 	pendingWrites int                  // number of unanswered requests that wait for a log entry
 
+	waits         []heldWait
+	directWaits   int       // waiting queries that are not in waits
+	commitNotices []entryID // the entries that notices have reported as committed
+
 	inputs            replicacore.Inputs
 	machineStoreIndex raft.Index // the index that the state machine's own storage had reached at the start
 	queuedBytes       int64      // total size of the requests that have arrived since the last turn
@@ -91,6 +95,7 @@ func (r *replica) runTurn() {
 	for _, j := range work.Jobs {
 		r.startJob(j)
 	}
+	r.checkWaits()
 	r.setAlarm(work.Deadline)
 }
 

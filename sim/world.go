@@ -11,22 +11,24 @@ import (
 
 // world is one simulated cluster, with its clients and their shared virtual time. It runs on a single goroutine.
 type world struct {
-	plan        *Plan
-	now         time.Duration // the true time; the servers' clocks may differ from it
-	events      eventHeap
-	eventCount  uint64
-	digest      uint64 // a hash of all events so far, in order
-	steps       uint64
-	hosts       []*host // hosts[0] is host 1; the initial members come first
-	clients     []*simClient
-	repairs     []*repair
-	rollbacks   []*rollback
-	net         *network
-	oracle      *oracle
-	operator    operator
-	adminCounts [adminKinds]int // number of admin requests sent, by kind
-	faultsEnded bool            // the recovery phase has begun
-	racesEnded  bool            // true once a restart no longer causes a command; see raceFirstReport
+	plan         *Plan
+	now          time.Duration // the true time; the servers' clocks may differ from it
+	events       eventHeap
+	eventCount   uint64
+	digest       uint64 // a hash of all events so far, in order
+	steps        uint64
+	hosts        []*host // hosts[0] is host 1; the initial members come first
+	clients      []*simClient
+	repairs      []*repair
+	rollbacks    []*rollback
+	waiters      []*waiter
+	waitersEnded bool // no more waiting queries start
+	net          *network
+	oracle       *oracle
+	operator     operator
+	adminCounts  [adminKinds]int // number of admin requests sent, by kind
+	faultsEnded  bool            // the recovery phase has begun
+	racesEnded   bool            // true once a restart no longer causes a command; see raceFirstReport
 
 	hashesPausedUntil time.Duration // the latest time at which the pause after a slow state hash can end
 
@@ -43,7 +45,7 @@ type world struct {
 
 	// Each part of the simulation has its own random stream, so that removing a fault from one part changes the other
 	// parts as little as possible.
-	jobRand, diskRand, netRand, clientRand *rand.Rand
+	jobRand, diskRand, netRand, clientRand, waitRand *rand.Rand
 }
 
 // startTime is the virtual time at which a run starts. It is not zero, because a zero time means "not set".
@@ -53,6 +55,7 @@ func newWorld(p *Plan) *world {
 	stream := func(n uint64) *rand.Rand { return rand.New(rand.NewPCG(p.Seed, n)) }
 	w := &world{
 		plan: p, now: startTime, digest: p.Seed, jobRand: stream(11), diskRand: stream(12), netRand: stream(13), clientRand: stream(14),
+		waitRand: stream(93),
 	}
 	w.net = &network{world: w}
 	w.oracle = newOracle(w)
