@@ -10,6 +10,7 @@
 //	Applier.Admit                    check commands on the leader           admission.go
 //	Applier.Query                    read from the machine                  applier.go
 //	Applier.FeedView                 tell executed from dropped commands    feed.go
+//	Applier.RunWaiting, WaitList     hold queries until they have an answer waiting.go
 //	Applier.Capture, Image.Write     produce a snapshot                     snapshot.go, records.go
 //	Applier.Sync                     make a Durable machine's state durable sync.go
 //	SalvageSnapshots                 find the state of a stopped server     recovery.go
