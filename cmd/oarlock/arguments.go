@@ -118,7 +118,7 @@ var negativeNumber = regexp.MustCompile(`^-[.,]?[0-9]`)
 // otherwise be taken for a flag.
 func protectNegativeNumbers(root *cobra.Command, words []string) []string {
 	c, rest, err := root.Find(words)
-	if err != nil || c.HasSubCommands() {
+	if err != nil || c.HasSubCommands() || strings.Contains(c.Use, " -- ") { // there, the position of -- matters
 		return words
 	}
 	var flags, arguments []string

@@ -19,12 +19,21 @@ const (
 	exitLost     = 4 // the demo found a lost write
 	exitNoResult = 5 // kv, rollback, verify: the cluster gave no result, or only a part of it
 
+	// The lock command exits with the status of the command that it runs, so its own are those of timeout(1) and shells.
+	exitLockBusy  = 124
+	exitLockLost  = 125
+	exitCannotRun = 126
+	exitNotFound  = 127
+
 	// The Go runtime exits with status 2 when a process crashes. A supervisor must restart a crashed server, but not a
 	// misconfigured one. The node and cluster commands therefore use these statuses from sysexits(3) instead of
 	// exitUsage.
 	exitServerUsage  = 64 // invalid arguments
 	exitServerConfig = 78 // the config, a file that it names, or the data directory cannot be used
 )
+
+// errReported ends the program without a message, because another program has reported the failure.
+var errReported = errors.New("the command has failed")
 
 // exitError carries the exit status of an error.
 type exitError struct {

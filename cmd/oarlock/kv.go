@@ -63,7 +63,7 @@ func newKV() *cobra.Command {
 		}
 		return err
 	})
-	c.AddCommand(newGet(f), put, app, newDelete(f), newCompareAndSet(f), newScan(f), newExport(f), newImport(f))
+	c.AddCommand(newGet(f), newWatch(f), put, app, newDelete(f), newCompareAndSet(f), newScan(f), newExport(f), newImport(f))
 	return c
 }
 

@@ -20,7 +20,9 @@ func main() {
 	root.SetArgs(protectNegativeNumbers(root, os.Args[1:]))
 	if c, err := root.ExecuteC(); err != nil {
 		// Errors of the root package already have this prefix, which must not appear twice.
-		printWithin(stderr, exitMessageWait, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
+		if !errors.Is(err, errReported) {
+			printWithin(stderr, exitMessageWait, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
+		}
 		os.Exit(exitStatus(c.CommandPath(), err))
 	}
 }
@@ -37,7 +39,7 @@ func newRoot() *cobra.Command {
 	}
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return withCode(exitUsage, err) })
 	addTLSFlags(root)
-	root.AddCommand(newInit(), newJoin(), newNode(), newCluster(), newStatus(), newBackup(), newRecover(), newMember(), newLeader(), newKV(), newDemo())
+	root.AddCommand(newInit(), newJoin(), newNode(), newCluster(), newStatus(), newBackup(), newRecover(), newMember(), newLeader(), newKV(), newLock(), newDemo())
 	root.AddCommand(newArchive(), newSnapshot(), newLog(), newRepair(), newRollback(), newUpgrade(), newVerify(), newState())
 	describeConfig(root)
 	return root

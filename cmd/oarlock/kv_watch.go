@@ -1,0 +1,99 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+// watchFlags are the flags of kv watch.
+type watchFlags struct {
+	*kvFlags
+	count         uint
+	json          bool
+	fromAnyServer bool
+}
+
+// watchLine is one line of kv watch --json.
+type watchLine struct {
+	kvLine
+	Exists bool   `json:"exists"`
+	Index  uint64 `json:"index"`
+}
+
+func newWatch(f *kvFlags) *cobra.Command {
+	w := &watchFlags{kvFlags: f}
+	c := &cobra.Command{
+		Use: "watch KEY", Short: "Print the value of a key, and again whenever it changes", Args: exactArgs("KEY"),
+		Long: "Prints the value of KEY, and then each new value, until it is interrupted. If the key does not exist, a\n" +
+			"note goes to standard error instead. The command continues when servers fail, and never goes back to an\n" +
+			"older value. Of several changes in quick succession, it may print only the last.\n\n" +
+			"With --json, each line is an object with \"key\", \"exists\", \"index\" and, if the key exists, \"value\". Keys\n" +
+			"and values that are not UTF-8 are base64-encoded in \"key_base64\" and \"value_base64\".\n\n" +
+			"--timeout applies only to the first value.",
+	}
+	c.Flags().UintVar(&w.count, "count", 0, "exit after this many changes (0: never)")
+	c.Flags().BoolVar(&w.json, "json", false, "print one JSON object for each value")
+	c.Flags().BoolVar(&w.fromAnyServer, "any", false, "wait on any server, not only on the leader")
+	c.RunE = func(cmd *cobra.Command, a []string) error {
+		if w.fromAnyServer {
+			f.readFrom = client.ReadAny
+		}
+		return f.runWithClient(w.watch)(cmd, a)
+	}
+	return c
+}
+
+func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) error {
+	key := []byte(a[0])
+	first, cancel := context.WithTimeout(ctx, w.timeout)
+	defer cancel()
+	value, err := queryValue(first, c, kv.Get(key))
+	for changes := uint(0); err == nil; changes++ {
+		if err = w.print(key, value, uint64(c.Seen())); err != nil || w.count > 0 && changes == w.count {
+			return withCode(exitFailed, err)
+		}
+		if value, err = queryValue(ctx, c, kv.GetChanged(key, value)); ctx.Err() != nil {
+			return nil // an interrupt is the normal end
+		}
+	}
+	return err
+}
+
+func (w *watchFlags) print(key, value []byte, index uint64) (err error) {
+	switch {
+	case w.json:
+		line := watchLine{kvLine: encodeLine(kv.Pair{Key: key, Value: value}), Exists: value != nil, Index: index}
+		if value == nil {
+			line.Value = nil
+		}
+		lines := json.NewEncoder(dataOut)
+		lines.SetEscapeHTML(false)
+		err = lines.Encode(line)
+	case value == nil:
+		_, err = fmt.Fprintf(stderr, "there is no key %q\n", key)
+	default:
+		_, err = fmt.Fprintf(dataOut, "%s\n", value)
+	}
+	return err
+}
+
+// queryValue runs a query whose result is that of kv.Get. The value is nil if the key does not exist.
+func queryValue(ctx context.Context, c *client.Client, query []byte) ([]byte, error) {
+	result, err := c.Query(ctx, query)
+	if errors.Is(err, client.ErrQuery) && strings.Contains(err.Error(), kv.ErrBadQuery.Error()) {
+		return nil, fmt.Errorf("a server is too old to wait for the change of a key; upgrade all servers: %w", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	value, _, err := kv.DecodeGet(result)
+	return value, err
+}
