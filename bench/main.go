@@ -12,6 +12,7 @@
 //	go run . checks -state 100
 //	go run . feed -seconds 3
 //	go run . large -state 512
+//	go run . waiters -waiters 10000
 //	go run . bindings -clients 1,256     after make lib
 //	go run . -markdown ../docs/performance.md    also write the tables into the page
 package main
@@ -45,6 +46,7 @@ var benchmarks = []benchmark{
 	{"checks", "writes per second with a large state, with and without state checks", checksBenchmark},
 	{"feed", "writes per second with and without a reader of the feed, and how far the reader falls behind", feedBenchmark},
 	{"large", "memory, disk space, restart and a new member with a key-value store on disk", largeStateBenchmark},
+	{"waiters", "writes per second beside idle waiters, and the time from a write to a waiter on a follower", waitersBenchmark},
 	{"bindings", "the same replicated counter in Go, C, C++ and Python", bindingsBenchmark},
 }
 
