@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	"encoding/binary"
+	bytecodec "encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -50,7 +50,7 @@ func runGuard() error {
 	timer := time.AfterFunc(time.Minute, kill)
 	for ready := false; ; ready = true {
 		var deadline time.Duration
-		if err := binary.Read(os.Stdin, binary.BigEndian, &deadline); err != nil {
+		if err := bytecodec.Read(os.Stdin, bytecodec.BigEndian, &deadline); err != nil {
 			return err
 		}
 		now, err := sharedClock()
@@ -103,7 +103,7 @@ func (g *guard) postpone(deadline time.Time) error {
 	if err != nil {
 		return err
 	}
-	return binary.Write(g.deadlines, binary.BigEndian, now+time.Until(deadline))
+	return bytecodec.Write(g.deadlines, bytecodec.BigEndian, now+time.Until(deadline))
 }
 
 // signal sends a signal to the group. Its id cannot be reused before close, so an error only means that it is empty.
