@@ -61,6 +61,9 @@ func (l *ledger) Query(q []byte) ([]byte, error) {
 	if string(q) == "broken" {
 		panic(&statemachine.Broken{Err: fmt.Errorf("the ledger lost a page: %w", wire.ErrBusy)})
 	}
+	if gone, ok := strings.CutPrefix(string(q), "without "); ok && strings.Contains(l.dump(), gone) {
+		return nil, statemachine.NotYet(gone)
+	}
 	if string(q) == "error" {
 		return nil, errors.New("the ledger has no answer")
 	}
