@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 import oarlock
 import oarlock.testing
+from oarlock.collections import Lock, Queue
 
 
 class Counter(oarlock.StateMachine):
@@ -36,3 +38,19 @@ def test_a_cluster_is_generic_in_its_machine_type() -> None:
         # Strict mypy reports an unused ignore comment, so the next line proves that the attribute is rejected.
         if TYPE_CHECKING:
             cluster.machine(1).volume  # type: ignore[attr-defined]
+
+
+@oarlock.replicated
+@dataclass
+class Office:
+    jobs: Queue = oarlock.part(Queue)
+    locks: Lock = oarlock.part(Lock)
+
+
+def test_parts_and_options_keep_their_types() -> None:
+    with oarlock.testing.Cluster(lambda: oarlock.Replica(Office), servers=1) as cluster:
+        with oarlock.connect(Office, cluster.client(), timeout=None) as office, office.locks.hold("door", 3600) as token:
+            length: int = oarlock.using(office, timeout=None).jobs.put(token)
+            assert length == 1 and office.jobs.get(timeout=None) == token and not token.lost
+            if TYPE_CHECKING:
+                oarlock.using(office).jobs.take()  # type: ignore[attr-defined]
