@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import datetime
 import enum
+import itertools
 import random
 import re
 import sys
@@ -342,6 +343,20 @@ def test_logged_commands_are_decoded_into_calls():
             oarlock.decode_call(Ledger, pack({"Method": name, "Args": sent}))
 
 
+def test_the_calls_in_a_feed_rebuild_the_object():
+    rng, rebuilt = random.Random(1), Ledger()
+    with Cluster(lambda: oarlock.Replica(Ledger)) as cluster, oarlock.connect(Ledger, cluster.client(), timeout=TIMEOUT) as ledger:
+        for count in range(10):
+            number = UUID(int=rng.randrange(4))
+            ledger.put(number, Invoice(Decimal(count) / 8, INVOICE.due))
+            ledger.mark(number, rng.choice(list(State)))
+        cluster.settle(TIMEOUT)
+        with cluster.client().feed(1, TIMEOUT) as items:
+            for call in itertools.islice(filter(None, (oarlock.decode_call(Ledger, item.command) for item in items)), 20):
+                getattr(rebuilt, call.method)(**call.arguments)
+        assert repr(rebuilt) == repr(cluster.machine(1).state)
+
+
 def test_random_calls_of_every_type_pass_the_checks():
     seen = set()
     report = simulate_calls(Branch, invariant=lambda branch: seen.update(branch.ledger.invoices), clusters=0, commands=60)
@@ -374,7 +389,7 @@ def test_simulation_finds_a_clock_and_an_upgrade_that_changes_results():
 
     for kind, previous in ((Clocked, None), (Doubled, Counter)):
         with pytest.raises(CheckFailed):
-            simulate_calls(kind, previous=previous, clusters=0)
+            simulate_calls(kind, previous=previous, clusters=0, commands=30)
 
 
 # ---- The guides ----
