@@ -18,6 +18,22 @@ oar_status oar_check_new_machine(struct oar_check *c, uint64_t number, struct oa
     return status;
 }
 
+oar_status oar_check_reopen(struct oar_check *c, struct oar_machine *crashed, struct oar_check *next, struct oar_machine **machine,
+                            char **text) {
+    *text = NULL;
+    oar_status status = oar_machine_new(&next->vtable, NULL, machine);
+    if (status != OAR_OK) return oar_check_release(crashed), status;
+    oar_callback_enter();
+    status = c->reopen(c->user_data, crashed->user_data, &(*machine)->user_data);
+    oar_callback_message(text, oar_callback_leave(), status, "reopen");
+    oar_machine_free(crashed);
+    if (status != OAR_OK) {
+        oar_machine_free(*machine);
+        *machine = NULL;
+    }
+    return status;
+}
+
 void oar_check_release(struct oar_machine *m) {
     oar_callback_enter();
     oar_machine_destroy(m);
@@ -71,7 +87,12 @@ static oar_status run_check(const oar_check_options *options, char **report, boo
     OAR_TRY(check_options(&o));
     OAR_TRY(copy_vtable(&c, o.machine));
     if (o.previous != NULL) OAR_TRY(copy_vtable(&previous, o.previous));
+    if ((o.reopen != NULL && c.vtable.load == NULL) || (o.previous_reopen != NULL && (o.reopen == NULL || previous.vtable.load == NULL)))
+        return oar_failed(OAR_ERR_ARGUMENT, "oar_check_options: reopen requires a machine with load and commit, and previous_reopen "
+                                            "requires reopen and such a previous machine");
     OAR_TRY(oar_check_may_wait());
+    c.reopen = o.reopen;
+    previous.reopen = o.previous_reopen;
     c.machine_new = o.machine_new;
     c.command = o.command;
     c.query = o.query;

@@ -28,6 +28,7 @@ type checkRun struct {
 	machinesCreated uint64                  // the number of state machines created so far
 	openMachines    map[*checkHost]struct{} // the state machines that have not been closed
 	threads         *checkThreads           // nil if callbacks run on the calling thread
+	withStorage     bool                    // state machines that can be reopened are Durable; simulated clusters have no storage for them
 	abortErr        error                   // why the host aborted the run; once set, no callback is called
 }
 
@@ -87,6 +88,12 @@ func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, e
 	if o.query != nil {
 		options.Query = func(random *rand.Rand) []byte { return r.generate(true, random) }
 	}
+	if r.withStorage = o.reopen != nil; r.withStorage {
+		options.Reopen = r.reopen
+	}
+	if o.previous_reopen != nil {
+		options.ReopenPrevious = r.reopen
+	}
 	report := &checkReport{Findings: []checkFinding{}, Unchecked: []string{}}
 	alone, err := smtest.Check(r.newMachine, options)
 	if err != nil {
@@ -105,6 +112,7 @@ func (r *checkRun) check(o *C.oar_check_options, clusters bool) (*checkReport, e
 		report.addUnchecked("simulated clusters, because the state machine already failed the standalone check")
 		return report, nil
 	}
+	r.withStorage, options.Reopen, options.ReopenPrevious = false, nil, nil
 	from, runs := max(uint64(o.clusters_from), 1), uint64(o.clusters)
 	if runs == 0 {
 		runs = defaultClusters
@@ -128,20 +136,42 @@ func (r *checkRun) newMachine() statemachine.StateMachine { return r.newMachineO
 // newMachineOf creates a state machine of one program. If the host's factory fails, the run is aborted.
 func (r *checkRun) newMachineOf(program *C.struct_oar_check) statemachine.StateMachine {
 	r.panicIfAborted()
-	h := &checkHost{run: r, openSnapshots: make(map[*checkSnapshot]struct{})}
 	r.machinesCreated++
+	var m *C.struct_oar_machine
 	var text *C.char
-	if err := takeCallbackError(C.oar_check_new_machine(program, C.uint64_t(r.machinesCreated), &h.m, &text), text); err != nil {
+	if err := takeCallbackError(C.oar_check_new_machine(program, C.uint64_t(r.machinesCreated), &m, &text), text); err != nil {
 		if !errors.Is(err, errCancelled) {
 			err = &statemachine.Broken{Err: err}
 		}
 		r.abort(err)
 		return nil
 	}
-	h.push = &pushHost{m: h.m}
+	return r.adopt(program, m)
+}
+
+// reopen crashes a state machine of either program, and returns one of the new program on the same storage.
+func (r *checkRun) reopen(machine statemachine.StateMachine) (statemachine.StateMachine, error) {
+	r.panicIfAborted()
+	crashed := machine.(interface{ hostOf() host }).hostOf().(*checkHost)
+	crashed.detach()
+	var m *C.struct_oar_machine
+	var text *C.char
+	if err := takeCallbackError(C.oar_check_reopen(crashed.program, crashed.m, r.c, &m, &text), text); err != nil {
+		if errors.Is(err, errCancelled) {
+			r.abort(err)
+		}
+		return nil, &verbatimError{err}
+	}
+	return r.adopt(r.c, m), nil
+}
+
+// adopt makes the run responsible for a new state machine.
+func (r *checkRun) adopt(program *C.struct_oar_check, m *C.struct_oar_machine) statemachine.StateMachine {
+	h := &checkHost{run: r, program: program, m: m, push: &pushHost{m: m}, openSnapshots: make(map[*checkSnapshot]struct{})}
 	r.openMachines[h] = struct{}{}
-	v := &program.vtable
+	v, durable := &program.vtable, r.withStorage && program.reopen != nil
 	return newStateMachine(h, machineFeatures{
+		durable: durable, syncs: durable && v.sync != nil,
 		scheduled: v.next_due != nil, hashed: v.state_hash != nil, concurrent: v.flags&C.OAR_MACHINE_CONCURRENT_QUERIES != 0,
 		admits: v.admit != nil, resultsRepeat: v.flags&C.OAR_MACHINE_RESULTS_VARY == 0,
 		machineMetadata: machineMetadata{declaration: declarationFromC(v.declaration)},

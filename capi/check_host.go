@@ -16,6 +16,7 @@ import (
 // checkHost is a state machine that a check has created.
 type checkHost struct {
 	run           *checkRun
+	program       *C.struct_oar_check
 	m             *C.struct_oar_machine
 	push          *pushHost
 	openSnapshots map[*checkSnapshot]struct{} // snapshots that have not been closed
@@ -26,9 +27,14 @@ type checkHost struct {
 
 // release closes the state machine's open snapshots and destroys it. Further calls do nothing.
 func (h *checkHost) release() {
-	if _, is := h.run.openMachines[h]; !is {
-		return
+	if _, is := h.run.openMachines[h]; is {
+		h.detach()
+		C.oar_check_release(h.m)
 	}
+}
+
+// detach releases everything but the state machine itself, for which the caller becomes responsible.
+func (h *checkHost) detach() {
 	delete(h.run.openMachines, h)
 	for s := range h.openSnapshots {
 		_ = s.release() // releasing a snapshot cannot fail
@@ -36,7 +42,6 @@ func (h *checkHost) release() {
 	for _, l := range h.retained {
 		l.buffer.free()
 	}
-	C.oar_check_release(h.m)
 }
 
 // callHost runs f, which calls one of the host's callbacks. If the callback returns OAR_ERR_CANCELLED, the run is
@@ -198,9 +203,15 @@ func (s *checkSnapshot) release() error {
 
 func (h *checkHost) markedTopics() *statemachine.Topics { return h.push.markedTopics() }
 
-// load, commit and sync are never called, because a check always starts a state machine empty or from a snapshot.
-func (h *checkHost) load() (uint64, []statemachine.Record, error)     { return 0, nil, errNoStorage }
-func (h *checkHost) commit(uint64, []statemachine.Record, bool) error { return errNoStorage }
-func (h *checkHost) sync(uint64) error                                { return errNoStorage }
+func (h *checkHost) load() (index uint64, records []statemachine.Record, err error) {
+	err = h.callHost(func() (err error) { index, records, err = h.push.load(); return err })
+	return index, records, err
+}
 
-var errNoStorage = errors.New("storage is not available during a check")
+func (h *checkHost) commit(index uint64, records []statemachine.Record, all bool) error {
+	return h.callHost(func() error { return h.push.commit(index, records, all) })
+}
+
+func (h *checkHost) sync(index uint64) error {
+	return h.callHost(func() error { return h.push.sync(index) })
+}

@@ -28,6 +28,8 @@ var cNames = map[string]string{
 	"SetVersion": "set_version", "Migrate": "migrate", "SetSchema": "set_schema", "ChangeSchema": "change_schema", "Admit": "admit",
 	"NextDue": "next_due", "StateHash": "state_hash", "Hash": "state_hash", "Entry.Command": "a command",
 	"Snapshot": "capturing a snapshot", "Snapshot.WriteTo": "writing a snapshot", "Snapshot.Close": "releasing a snapshot",
+	"Load": "load", "ApplyDurable": "apply and commit", "RestoreDurable": "restore and commit", "SyncDurable": "sync",
+	"Options.Reopen": "reopen", "Options.ReopenPrevious": "previous_reopen",
 	"WriteTo": "writing it", "panicked": "failed",
 	"Options.SnapshotsVary": "OAR_CHECK_SNAPSHOTS_VARY", "SnapshotsVary": "OAR_CHECK_SNAPSHOTS_VARY",
 	"Options.SnapshotsUnchecked": "OAR_CHECK_SNAPSHOTS_UNCHECKED", "SnapshotsUnchecked": "OAR_CHECK_SNAPSHOTS_UNCHECKED",

@@ -30,6 +30,12 @@ type feedBinding struct {
 // snapshotPieceBytes is the size of the pieces in which a feed delivers a snapshot.
 const snapshotPieceBytes = 1 << 20
 
+// These fail to compile unless the kinds of commands and rollbacks have the same numbers in C and Go.
+var (
+	_ = [1]struct{}{}[C.OAR_ITEM_COMMAND-feed.KindCommand]
+	_ = [1]struct{}{}[C.OAR_ITEM_ROLLBACK-feed.KindRollback]
+)
+
 func feedOf(h C.uintptr_t) *feedBinding { return cgo.Handle(h).Value().(*feedBinding) }
 
 func feedOptions(o *C.oar_feed_options) feed.Options {
@@ -131,8 +137,7 @@ func (f *feedBinding) deliverSnapshot(ctx context.Context, snapshot feed.Item, f
 	return f.put(ctx, part(C.OAR_ITEM_SNAPSHOT_END, nil), from, chain)
 }
 
-// put copies a batch into one block of C memory, and waits until the application has taken it. The kinds of commands
-// and rollbacks have the same numbers in C and Go.
+// put copies a batch into one block of C memory, and waits until the application has taken it.
 func (f *feedBinding) put(ctx context.Context, items []feed.Item, from, chain uint64) error {
 	head := uintptr(len(items)) * unsafe.Sizeof(C.oar_feed_item{})
 	size := head

@@ -498,12 +498,16 @@ oar_status oar_check_pull_flags(uint32_t flags);
 struct oar_check {
     oar_state_machine vtable;
     oar_machine_factory machine_new;
+    oar_machine_reopener reopen; /* receives a state machine of this program, and returns one of the new program */
     oar_generator command, query;
     void *user_data;
 };
 
 /* Creates a state machine. *text is set to the factory's error message, which the caller frees, or to NULL. */
 oar_status oar_check_new_machine(struct oar_check *c, uint64_t number, struct oar_machine **machine, char **text);
+/* Crashes and frees a state machine of the program `c`, and creates one of the program `next` on its storage. */
+oar_status oar_check_reopen(struct oar_check *c, struct oar_machine *crashed, struct oar_check *next, struct oar_machine **machine,
+                            char **text);
 /* Destroys a state machine and frees it. */
 void oar_check_release(struct oar_machine *m);
 /* Calls the host's generator of commands or of queries. */

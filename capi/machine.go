@@ -49,6 +49,8 @@ type hostMachine struct {
 	machineMetadata
 }
 
+func (m hostMachine) hostOf() host { return m.host }
+
 func panicIfFailed(err error) {
 	if err != nil {
 		panic(&statemachine.Broken{Err: err})

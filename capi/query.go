@@ -32,7 +32,7 @@ type pendingQuery struct {
 	result    queryCompletion
 	stop      context.CancelFunc
 	timer     *time.Timer // nil without a timeout; guarded by pendingQueries.mu
-	completed atomic.Bool
+	completed sync.Once
 }
 
 // submitQuery passes a query to the server. It does not use the call's C memory once the query can be cancelled.
@@ -58,11 +58,13 @@ func (s *serverBinding) submitQuery(to *server.Server, call *C.struct_oar_call_o
 // Complete implements server.Completion.
 func (q *pendingQuery) Complete(result []byte, err error) { q.CompleteAt(0, result, err) }
 
-// CompleteAt implements server.IndexCompletion.
+// CompleteAt implements server.IndexCompletion. It waits for a cancellation that is in progress, so that no result is
+// added after the server has closed.
 func (q *pendingQuery) CompleteAt(index raft.Index, result []byte, err error) {
-	if !q.completed.CompareAndSwap(false, true) {
-		return
-	}
+	q.completed.Do(func() { q.deliver(index, result, err) })
+}
+
+func (q *pendingQuery) deliver(index raft.Index, result []byte, err error) {
 	all := &q.result.owner.queries
 	all.mu.Lock()
 	delete(all.byCall, q.result.call)

@@ -31,6 +31,9 @@ func topicsIn(list *C.struct_oar_bytes) iter.Seq[[]byte] {
 
 // takeChanged marks the topics of a list as changed, and empties the list.
 func takeChanged(list *C.struct_oar_bytes, to *statemachine.Topics) {
+	if list.len == 0 {
+		return
+	}
 	for topic := range topicsIn(list) {
 		to.ChangedBytes(topic)
 	}

@@ -1490,7 +1490,8 @@ OAR_API oar_status oar_client_free(oar_client *client);
 
 /* Since ABI 1.4, like this whole section. A feed delivers the commands that a group's state machine has executed, in
  * order, from a given index (see docs/feed.md). It omits retries and other entries that were not executed, so indexes
- * have gaps. A feed that is not read holds at most two batches, and delays nothing. */
+ * have gaps. A feed that is not read holds at most two batches, and delays nothing. A callback may not
+ * open, read or free a feed. */
 typedef struct oar_feed_options {
     uint32_t struct_size;
     uint32_t flags;  /* OAR_FEED_WITH_SNAPSHOTS or 0 */
@@ -1963,6 +1964,11 @@ OAR_API oar_status oar_cluster_free(oar_cluster *cluster);
  * fails with oar_fail, the check returns that error. */
 typedef oar_status (*oar_generator)(void *user_data, uint64_t random, oar_buf *made);
 
+/* Since ABI 1.4. Simulates a power failure of a state machine that has load and commit, and creates a new one on the
+ * same storage. Discard the commits that could be lost, which are those since the last sync. The callback must release
+ * `crashed` even if it fails, because destroy is not called for it. It runs on the calling thread. */
+typedef oar_status (*oar_machine_reopener)(void *user_data, void *crashed, void **machine_user_data);
+
 typedef struct oar_check_options {
     uint32_t struct_size;
     uint32_t flags;                    /* OAR_CHECK_ bits */
@@ -1982,6 +1988,11 @@ typedef struct oar_check_options {
      * and previous_new receives user_data. */
     const oar_state_machine *previous;
     oar_machine_factory previous_new;
+    /* Since ABI 1.4. Optional. With `reopen`, the check also calls load, commit and sync, and verifies the state after
+     * crashes; each call of machine_new must then create new storage. previous_reopen requires it: it receives a state
+     * machine of the previous program, and opens that storage with `machine`. */
+    oar_machine_reopener reopen;
+    oar_machine_reopener previous_reopen;
 } oar_check_options;
 
 #define OAR_CHECK_SNAPSHOTS_VARY 1u      /* do not compare snapshots, because equal states may be encoded differently */

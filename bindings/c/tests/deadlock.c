@@ -55,6 +55,12 @@ static void check_blocking_calls_fail(oar_server *s) {
     REFUSED(oar_server_problems(s, &json));
     REFUSED(oar_server_wait_leading(s, 0, &session));
     REFUSED(oar_server_wait_deposed(s, 1, 0));
+    oar_feed *feed;
+    oar_profile *profile;
+    REFUSED(oar_server_feed(s, NULL, &feed));
+    REFUSED(oar_server_profile(s, 0, 0, &profile));
+    REFUSED(oar_propose_indexed(s, NULL, "+1", 2, OAR_FOREVER, NULL, NULL, &session));
+    OK(oar_changed("topic", 5));
     REFUSED(oar_server_close(s));
     REFUSED(oar_server_free(s));
     REFUSED(oar_server_wait_ready(s, 0));

@@ -7,7 +7,8 @@ struct ledger {
     const char *path;
     long sum;
     uint64_t index;
-    int applied, commits, restored;
+    int applied, commits, restored, written;
+    uint64_t synced;
     struct kept {
         unsigned char key[40], value[300];
         size_t key_len, value_len;
@@ -31,7 +32,7 @@ static oar_status ledger_query(void *at, const void *query, size_t len, oar_buf 
 static oar_status ledger_prepare(void *at, void **snapshot) { return *snapshot = (void *)((struct ledger *)at)->sum, OAR_OK; }
 static oar_status ledger_write(void *at, void *snapshot, oar_writer *writer) {
     long sum = (long)snapshot;
-    return (void)at, oar_writer_write(writer, &sum, sizeof sum);
+    return ADD(((struct ledger *)at)->written), oar_writer_write(writer, &sum, sizeof sum);
 }
 static oar_status ledger_restore(void *at, oar_reader *reader) {
     struct ledger *l = at;
@@ -267,11 +268,105 @@ static void new_executable_may_change_results(void) {
     OK(oar_config_free(config));
 }
 
+/* ---- Snapshots on demand ---- */
+
+static oar_status ledger_sync(void *at, uint64_t index) {
+    struct ledger *l = at;
+    CHECK(index == l->index);
+    PUT(l->synced, index);
+    return OAR_OK;
+}
+
+/* Runs the ledger of the first server in pull mode. */
+static void *ledger_worker(void *server) {
+    static const uint32_t empty[1024];
+    oar_work w;
+    for (OAR_INIT(&w);;) {
+        OK(oar_work_next(server, OAR_WORK_ALL, OAR_FOREVER, &w));
+        if (w.kind == OAR_WORK_CLOSED) return NULL;
+        if (w.kind == OAR_WORK_COMMIT) OK(ledger_commit(&ledger, w.index, w.flags, w.records, w.record_count));
+        if (w.kind == OAR_WORK_SYNC) OK(ledger_sync(&ledger, w.index));
+        if (w.kind == OAR_WORK_SNAPSHOT_WRITE) OK(ledger_write(&ledger, NULL, w.writer));
+        OK(oar_work_done(server, w.id, OAR_OK, empty, w.kind == OAR_WORK_LOAD ? sizeof(uint64_t) : w.entry_count * sizeof empty[0]));
+    }
+}
+
+static bool log_is_cut(oar_server *server) {
+    oar_feed_batch batch;
+    oar_feed *feed;
+    OAR_INIT(&batch);
+    OK(oar_server_feed(server, NULL, &feed));
+    oar_status status = oar_feed_next(feed, WAIT_MAX, &batch);
+    OK(oar_feed_free(feed));
+    return status == OAR_ERR_FEED_GONE;
+}
+
+/* Proposes until the server has cut its log, which must have taken a sync and no snapshot. */
+static void check_log_is_cut_without_snapshot(oar_server *server) {
+    static char large[16 << 10];
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    EVENTUALLY(info_of(server).flags & OAR_GROUP_FINALIZED);
+    int written = GET(ledger.written);
+    EVENTUALLY(oar_propose(server, NULL, large, sizeof large, WAIT_MAX, NULL, NULL) == OAR_OK && log_is_cut(server));
+    CHECK(GET(ledger.synced) > 0 && GET(ledger.written) == written);
+}
+
+static oar_config *config_with_short_log(void) {
+    oar_config *config = cluster_config(1, false);
+    set(config, "snapshots.log_bytes", "64KiB");
+    set(config, "snapshots.keep_bytes", "1KiB");
+    return config;
+}
+
+static void machine_that_syncs_is_not_copied_and_never_starts_empty(void) {
+    oar_state_machine v = ledger_callbacks(true);
+    oar_config *config = config_with_short_log();
+    v.sync = ledger_sync;
+    oar_server *server = start_with_new_ledger(config, &v);
+    check_log_is_cut_without_snapshot(server);
+    long sum = propose_for_sum(server, NULL, "x");
+    OK(oar_server_free(server));
+    server = start_with_new_ledger(config, &v);
+    OK(oar_server_wait_ready(server, WAIT_MAX));
+    CHECK(propose_for_sum(server, NULL, "x") == sum + 1);
+    OK(oar_server_free(server));
+
+    CHECK(remove("ledger") == 0);
+    server = start_with_new_ledger(config, &v);
+    IS(oar_server_wait_stopped(server, WAIT_MAX), OAR_ERR_FENCED);
+    CHECK(ledger.applied == 0);
+    OK(oar_server_free(server));
+    OK(oar_config_free(config));
+}
+
+static void machine_syncs_in_pull_mode(void) {
+    oar_config *config = config_with_short_log();
+    oar_state_machine volatile_machine = ledger_callbacks(false);
+    oar_server_options o;
+    oar_server *server;
+    OAR_INIT(&o);
+    volatile_machine.sync = ledger_sync, o.machine = &volatile_machine;
+    FAILS_WITH(oar_server_open(config, 1, &o, &server), OAR_ERR_ARGUMENT, "sync requires");
+    o.machine = NULL, o.flags = OAR_SERVER_PULL, o.pull_flags = OAR_PULL_SYNC;
+    FAILS_WITH(oar_server_open(config, 1, &o, &server), OAR_ERR_FLAGS, "OAR_PULL_DURABLE");
+    o.pull_flags |= OAR_PULL_DURABLE, ledger.path = "ledger";
+    OK(oar_server_open(config, 1, &o, &server));
+    pthread_t worker = spawn(ledger_worker, server);
+    OK(oar_server_start(server));
+    check_log_is_cut_without_snapshot(server);
+    OK(oar_server_close(server));
+    join(worker);
+    OK(oar_server_free(server));
+    OK(oar_config_free(config));
+}
+
 const struct test durable_tests[] = {
     TEST(durable, durable_machine_resumes_after_restart),
     TEST(durable, durable_machine_stores_what_it_caught_up),
     TEST(durable, undeclared_persistence_stops_the_server),
     TEST(durable, new_program_version_may_change_results),
     TEST(durable, new_executable_may_change_results),
+    TEST(durable, machine_that_syncs_is_not_copied_and_never_starts_empty),
+    TEST(durable, machine_syncs_in_pull_mode),
     {NULL, NULL},
 };

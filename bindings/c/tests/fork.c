@@ -123,6 +123,17 @@ static void call_other_functions(void) {
     FORKED(oar_queue_new(&q));
     FORKED(oar_queue_next(queue, OAR_FOREVER, &c, sizeof c, 1, &len));
     FORKED(oar_queue_close(queue));
+    FORKED(oar_queue_cancel(queue, 0));
+    FORKED(oar_changed("topic", 5));
+    FORKED(oar_wait_for("topic", 5));
+    FORKED(oar_server_feed(server, NULL, NULL));
+    FORKED(oar_client_feed(client, NULL, NULL));
+    FORKED(oar_feed_next(NULL, 0, NULL));
+    FORKED(oar_feed_free(NULL));
+    FORKED(oar_server_profile(server, 0, 0, NULL));
+    FORKED(oar_server_accept(server, -1, NULL, 0));
+    FORKED(oar_recognize(NULL, 0, NULL));
+    FORKED(oar_backup_machine(NULL, NULL, NULL));
     FORKED(oar_queue_free(queue));
     FORKED(oar_client_open(config, NULL, &k));
     FORKED(oar_client_propose(client, NULL, "+1", 2, OAR_FOREVER, &result, &len));

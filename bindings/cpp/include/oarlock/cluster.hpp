@@ -374,7 +374,7 @@ struct NodeOptions {
     bool replace_disk = false;                     /* for Server::join; see OAR_JOIN_REPLACE_DISK */
     std::map<std::string, std::string> settings{}; /* other keys of the configuration, such as {"log.repair", "true"} */
     std::string name{};                            /* this and the next are the server's Profile */
-    std::optional<std::map<std::string, std::string>> tags{}; /* std::nullopt keeps the stored tags */
+    std::map<std::string, std::string> tags{};     /* if empty, the tags of the last start stay */
 };
 
 /* One term in which a server is the leader. Server::while_leader passes it to the work. */
@@ -564,7 +564,7 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
         if (options.shared_port != nullptr) options.shared_port->server_ = handle();
     }
 
-    /* A map as a C array of "key=value" strings. The array is not null even if the map is empty. */
+    /* A map as a C array of "key=value" strings. */
     struct Pairs {
         explicit Pairs(const std::map<std::string, std::string> &map) {
             for (const auto &[key, value] : map) {
@@ -573,14 +573,13 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
                     throw std::invalid_argument("oarlock: a key contains '=', or a key or value contains a zero byte: " + key);
             }
             for (const std::string &text : texts) pointers.push_back(text.c_str());
-            pointers.push_back(nullptr);
         }
         std::vector<std::string> texts;
         std::vector<const char *> pointers;
     };
 
     void open_node(const NodeOptions &node, Machine machine, ServerOptions options) {
-        const Pairs settings(node.settings), tags(node.tags.value_or(std::map<std::string, std::string>()));
+        const Pairs settings(node.settings), tags(node.tags);
         Defaults<oar_node_options> n;
         n.flags = (node.insecure ? OAR_NODE_INSECURE : 0) | (node.default_group_only ? OAR_NODE_DEFAULT_GROUP_ONLY : 0);
         n.id = node.id, n.cluster = node.cluster.c_str();
@@ -588,7 +587,7 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
         n.client_address = node.client_address.c_str(), n.tls_certificate = node.tls_certificate.c_str();
         n.tls_key = node.tls_key.c_str(), n.tls_authorities = node.tls_authorities.c_str();
         n.settings = settings.pointers.data(), n.setting_count = settings.texts.size(), n.name = node.name.c_str();
-        if (node.tags) n.tags = tags.pointers.data(), n.tag_count = tags.texts.size();
+        if (!node.tags.empty()) n.tags = tags.pointers.data(), n.tag_count = tags.texts.size();
         open(std::move(machine), std::move(options), [&](const oar_server_options &o) { return oar_server_open_node(&n, &o, server_.out()); });
     }
 

@@ -283,6 +283,9 @@ class Host {
         return m;
     }
 
+    /* Gives up the state machine. The Host must not be used afterwards. */
+    std::shared_ptr<StateMachine> take() noexcept { return std::move(machine_); }
+
     /* Runs application code, and converts any exception into a failure status with the exception's message. */
     template <class F> static oar_status guarded(F &&run) noexcept {
         try {

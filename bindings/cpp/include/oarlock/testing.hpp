@@ -111,12 +111,17 @@ using Generator = std::function<std::string(std::uint64_t random)>;
 /* Options for a check, such as seed, commands and clusters. See oar_check_options in oarlock.h. */
 using CheckOptions = Defaults<oar_check_options>;
 
+/* Simulates a power failure of a Durable state machine, and returns a new one on the same storage. It receives the last
+ * reference to the crashed one; see oar_machine_reopener. */
+using Reopen = std::function<Machine(std::shared_ptr<StateMachine> crashed)>;
+
 /* Shared implementation of check_state_machine and simulate. */
 template <class F> std::string run_check(F run, const Factory &factory, const Generator &command, const Generator &query, CheckOptions options,
-                                         const Factory &previous = {}) {
+                                         const Factory &previous = {}, const Reopen &reopen = {}) {
     struct Made {
         const Factory &factory, &previous;
         const Generator &command, &query;
+        const Reopen &reopen;
         static oar_status generated(const Generator &generator, std::uint64_t random, oar_buf *made) noexcept {
             try {
                 const std::string bytes = generator(random);
@@ -127,7 +132,7 @@ template <class F> std::string run_check(F run, const Factory &factory, const Ge
                 return oar_fail("the callback threw an exception that is not a std::exception");
             }
         }
-    } made{factory, previous, command, query};
+    } made{factory, previous, command, query, reopen};
     const Host sample(factory());
     const auto callbacks = sample.callbacks();
     options.machine = &callbacks, options.user_data = &made;
@@ -143,6 +148,10 @@ template <class F> std::string run_check(F run, const Factory &factory, const Ge
             return machine_new(const_cast<Factory *>(&static_cast<Made *>(m)->previous), number, machine);
         };
     }
+    if (reopen) options.reopen = [](void *m, void *crashed, void **machine) noexcept {
+        const std::unique_ptr<Host> old(static_cast<Host *>(crashed));
+        return Host::guarded([&] { *machine = new Host(static_cast<Made *>(m)->reopen(old->take())); });
+    };
     if (command) options.command = [](void *m, std::uint64_t random, oar_buf *to) noexcept {
         return Made::generated(static_cast<Made *>(m)->command, random, to);
     };
@@ -157,6 +166,13 @@ template <class F> std::string run_check(F run, const Factory &factory, const Ge
  * message identifies the violated rule and the commands involved. */
 inline std::string check_state_machine(const Factory &factory, const Generator &command = {}, const Generator &query = {}, const CheckOptions &options = {}) {
     return run_check(oar_state_machine_check, factory, command, query, options);
+}
+
+/* Like check_state_machine, but also checks load, commit and sync through crashes. Each state machine from `factory`
+ * must have new storage. */
+inline std::string check_durable(const Factory &factory, const Reopen &reopen, const Generator &command = {}, const Generator &query = {},
+                                 const CheckOptions &options = {}) {
+    return run_check(oar_state_machine_check, factory, command, query, options, {}, reopen);
 }
 
 /* Runs check_state_machine, and then runs the state machine in simulated clusters whose servers crash and restart. */
