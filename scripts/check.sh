@@ -2,7 +2,10 @@
 # Runs the static checks, and changes no files. With warm caches, it takes less than a minute.
 . scripts/phases.sh
 
-tidy() { "$GO" mod tidy -diff && (cd bench && "$GO" mod tidy -diff); }
+tidy() { "$GO" mod tidy -diff && (cd bench && "$GO" mod tidy -diff) && (cd hashicorp && "$GO" mod tidy -diff); }
+
+# shellcheck disable=SC2086
+lint_hashicorp() { (cd hashicorp && $LINT run ./...); }
 
 echo "oarlock: make check"
 echo
@@ -10,8 +13,10 @@ phase "format: gofmt would change nothing" formatted
 phase "modules: go.mod names what is imported, and no more" tidy
 phase "vet" "$GO" vet ./...
 phase "vet: the benchmark module" "$GO" -C bench vet ./...
+phase "vet: the module for hashicorp/raft" "$GO" -C hashicorp vet ./...
 phase "rules: imports, sizes, documents, other platforms" "$GO" test ./internal/floorplan
 # shellcheck disable=SC2086
 phase "programs: the Go API of each release is still there" env GO="$GO" sh scripts/compatible.sh
 phase "linters: .golangci.yml" $LINT run ./...
+phase "linters: the module for hashicorp/raft" lint_hashicorp
 finish

@@ -41,7 +41,7 @@ every_package() {
 # The race detector runs on the packages that use goroutines. It skips slow tests that use a single goroutine, such as
 # package replicatest; `make race` includes them. The slowest packages start first, so that no core is idle at the end.
 race() {
-	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... ./archive \
+	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... ./archive ./sharedport \
 		./persistentlog/... ./internal/storedir ./internal/owndir | grep -v '/replicatest$') || return 1
 	one='TestRandomFaultsCauseNoSilentDataLoss|TestEveryFlippedBit|TestEveryCorruptByte|TestAnyFailedFileSystemCall|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"
@@ -67,6 +67,7 @@ phase "build: every package" compile
 begin library nice -n 19 sh -c 'sh scripts/lib.sh && sh scripts/lib.sh asan'
 phase "rules: imports, sizes, documents, other platforms" with_memory test -vet=off ./internal/floorplan
 phase "tests: every package" every_package
+phase "tests: the module for hashicorp/raft" env GOGC=400 "$GO" -C hashicorp test -vet=off -timeout 5m ./...
 phase "race: what has goroutines, under the race detector" race
 await deploy "deploy: alerts and units, checked by their own tools" # it also makes the venv that Python's tests use
 await library "library: liboarlock, shared and static"
