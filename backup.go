@@ -2,13 +2,16 @@ package oarlock
 
 import (
 	"context"
+	"errors"
 	"io"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // Backup writes a backup of the cluster to a writer. The backup contains all writes acknowledged before the call. The
@@ -24,9 +27,9 @@ func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
 // BackupOptions configures Node.BackupFile. The zero value suits most callers.
 type BackupOptions = client.BackupOptions
 
-// BackupFile writes a backup of the cluster to a file, and records it as the cluster's last good backup. The file appears
-// only when it is complete and durable. It replaces only an older backup of the same cluster, unless o.Force is set;
-// otherwise the error matches backup.ErrExists.
+// BackupFile writes a backup of the cluster to a file, and records it as the cluster's last good backup. The file
+// appears only when it is complete and durable. It replaces only an older backup of the same cluster, unless o.Force is
+// set; otherwise the error matches backup.ErrExists.
 func (n *Node) BackupFile(ctx context.Context, path string, o BackupOptions) (backup.Info, error) {
 	if err := n.Client().RequireSingleGroup(ctx); err != nil {
 		return backup.Info{}, withGroupAdvice(err)
@@ -37,10 +40,16 @@ func (n *Node) BackupFile(ctx context.Context, path string, o BackupOptions) (ba
 // MachineBackupOptions configures BackupMachine. The zero value suits most callers.
 type MachineBackupOptions = server.MachineBackupOptions
 
-// BackupMachine writes the state of a state machine to a new backup file. This is how existing data enters a cluster: fill
-// a machine that no node uses, call BackupMachine, and pass the file to Restore with a new, empty machine. The file appears
-// only when it is complete, verified and durable. See docs/moving-in.md.
+// BackupMachine writes the state of a state machine to a new backup file. This is how existing data enters a cluster:
+// fill a machine that no node uses, call BackupMachine, and pass the file to Restore with a new, empty machine. The
+// file appears only when it is complete, verified and durable. See docs/moving-in.md.
 func BackupMachine(ctx context.Context, path string, machine StateMachine, o MachineBackupOptions) (backup.Info, error) {
+	if model, ok := machine.(interface{ ready() *typed.State }); ok {
+		if _, highest := machine.(statemachine.Versioned).Versions(); o.Version != 0 && o.Version != max(highest, 1) {
+			return backup.Info{}, errors.New("oarlock: a Model without a node is in its highest version: leave the version unset")
+		}
+		model.ready() // An unused machine has yet to migrate its empty state.
+	}
 	return server.BackupMachine(ctx, path, machine, o)
 }
 

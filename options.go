@@ -44,7 +44,8 @@ type Options struct {
 	ReplaceDisk bool
 
 	// DefaultGroupOnly matters only if the servers have opened additional groups. Calls that manage the cluster, such as
-	// Join, Backup and Upgrade, cover only the default group, so they then fail with ErrSeveralGroups unless this field is set.
+	// Join, Backup and Upgrade, cover only the default group, so they then fail with ErrSeveralGroups unless this field is
+	// set.
 	DefaultGroupOnly bool
 
 	// Settings holds values for other keys of the cluster file, such as "timing.heartbeat_interval": "60ms". See

@@ -16,8 +16,8 @@ import (
 )
 
 // CreateFileFromState is like CreateFile, for a backup without log entries whose size and checksum are not known in
-// advance. It calls write once for the bytes of the snapshot, and sets Last and the snapshot's size and checksum itself.
-// It reads the whole file back before the file appears at path.
+// advance. It calls write once for the bytes of the snapshot, and sets Last and the snapshot's size and checksum
+// itself. It reads the whole file back before the file appears at path.
 func CreateFileFromState(path string, info Info, write func(state io.Writer) error) (written Info, err error) {
 	info.Last = info.Snapshot.Index
 	if err := CheckReplace(path, info); err != nil {

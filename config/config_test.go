@@ -167,6 +167,8 @@ func TestEveryKeyCanBeSetReadAndWritten(t *testing.T) {
 			continue
 		case "cluster.id":
 			value = "00000000-0000-0000-0000-00000000000a"
+		case "member.tags", "pod.tags":
+			value = `{ api = "a \"quoted\" text", "k8s.zone" = "west" }`
 		case "member.founder":
 			value = "false"
 		}

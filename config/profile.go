@@ -1,12 +1,14 @@
 package config
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/pelletier/go-toml/v2"
 	"github.com/pelletier/go-toml/v2/unstable"
 
 	"github.com/oarlock/oarlock/raft"
@@ -50,7 +52,7 @@ func parseProfileKey(key string) (k profileKey, ok bool) {
 	return k, ok && (k.field == "name" || k.field == "tags" || strings.HasPrefix(k.field, "tags."))
 }
 
-const tagsAdvice = `must be a table of strings, like tags = { api = "10.0.0.7:8080" }; in code, set one tag at a time, like "member.1.tags.api"`
+const tagsAdvice = `must be a table of strings, like { api = "10.0.0.7:8080" }`
 
 // setProfile is Config.set for a profileKey. It never modifies a map, because clones share them.
 func (c *Config) setProfile(k profileKey, value string) (wrong string) {
@@ -58,10 +60,12 @@ func (c *Config) setProfile(k profileKey, value string) (wrong string) {
 	switch tag, isTag := strings.CutPrefix(k.field, "tags."); {
 	case k.field == "name":
 		p.Name = value
-	case !isTag && value != "":
-		return tagsAdvice
 	case !isTag:
-		p.Tags = nil
+		var parsed map[string]map[string]string
+		if err := toml.Unmarshal([]byte("tags = "+cmp.Or(value, "{}")), &parsed); err != nil || len(parsed) != 1 {
+			return tagsAdvice
+		}
+		p.Tags = parsed["tags"]
 	case value == "":
 		delete(p.Tags, tag)
 	case p.Tags == nil:

@@ -9,6 +9,7 @@ import (
 	"net"
 	"path/filepath"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -186,7 +187,7 @@ func TestFailedOpenReleasesEverything(t *testing.T) {
 	require.ErrorContains(t, err, "server 1")
 	require.NoError(t, taken.Close())
 
-	c.Members[0].ClientAddress = c.Members[0].Address
+	c.Members[0].ClientAddress = strings.Replace(c.Members[0].Address, "127.0.0.1", "localhost", 1)
 	_, err = c.OpenServer(1, kv.New(), nil)
 	require.ErrorContains(t, err, "address already in use", "the clients' listener fails after the store and the servers' listener are open")
 	c.Members[0].ClientAddress = ""

@@ -20,15 +20,15 @@ type MachineBackupOptions struct {
 	Version uint64
 }
 
-// BackupMachine writes the state of a state machine to a backup file, from which a new cluster can be restored. Fill the
-// machine with the existing data first. No server may be using it. The backup records the application's name, version
-// and schema.
+// BackupMachine writes the state of a state machine to a backup file, from which a new cluster can be restored. Fill
+// the machine with the existing data first. No server may be using it. The backup records the application's name,
+// version and schema.
 //
 // The snapshot is streamed to the file and read back. The file appears only when it is complete and durable. If path
 // already has content, the error matches backup.ErrExists. Cancelling ctx fails the writer of Snapshot.WriteTo.
 //
-// BackupMachine calls Load on a statemachine.Durable. If a server has used that storage, the backup takes the version and
-// the cluster time from it.
+// BackupMachine calls Load on a statemachine.Durable. If a server has used that storage, the backup takes the version
+// and the cluster time from it.
 func BackupMachine(ctx context.Context, path string, machine statemachine.StateMachine, o MachineBackupOptions) (backup.Info, error) {
 	switch {
 	case machine == nil:

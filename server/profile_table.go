@@ -12,9 +12,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Profiles are not in the log, so they work before a group is finalized and without a quorum (decision 77). Every server
-// passes the entries that it knows to the servers from which it receives messages, until they confirm them. Of two
-// entries for one store, the one with the higher revision wins. Only that store's server raises the revision.
+// Profiles are not in the log, so they work before a group is finalized and without a quorum (decision 77). Every
+// server passes the entries that it knows to the servers from which it receives messages, until they confirm them. Of
+// two entries for one store, the one with the higher revision wins. Only that store's server raises the revision.
 
 const (
 	// profileEntriesMax keeps the table within persistentlog.RecordBytesMax.

@@ -55,7 +55,8 @@ func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientPr
 	return list
 }
 
-// loadProfiles reads the record. An unreadable record stops nothing, because the other servers send their entries again.
+// loadProfiles reads the record. An unreadable record stops nothing, because the other servers send their entries
+// again.
 func (s *Server) loadProfiles() {
 	var stored []profileEntry
 	if records, ok := s.options.Snapshots.(persistentlog.Records); ok {

@@ -33,8 +33,9 @@ func NewInbox(address net.Addr) *Inbox {
 	return &Inbox{address: address, waiting: make(chan net.Conn, backlogMax), done: make(chan struct{})}
 }
 
-// Hand passes a connection to Accept, and never blocks. head holds the bytes that were already read from the connection;
-// Hand copies them. If Hand fails, it closes the connection, and the error matches net.ErrClosed or ErrBacklog.
+// Hand passes a connection to Accept, and never blocks. head holds the bytes that were already read from the
+// connection; Hand copies them. If Hand fails, it closes the connection, and the error matches net.ErrClosed or
+// ErrBacklog.
 func (b *Inbox) Hand(conn net.Conn, head []byte) error {
 	if len(head) > 0 {
 		conn = &replayingConn{Conn: conn, head: bytes.Clone(head)}

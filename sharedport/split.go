@@ -15,8 +15,8 @@ import (
 const headTimeout = 2 * time.Second
 
 // Split accepts the connections of port, and passes each to one of two listeners. Use the first as
-// oarlock.Options.Listener, and serve the application's protocol on the second. If the application uses TLS, add it to the
-// second listener and not to port.
+// oarlock.Options.Listener, and serve the application's protocol on the second. If the application uses TLS, add it to
+// the second listener and not to port.
 //
 // A connection that is still undecided after 2 s goes to the application, whose own timeouts then apply. Protocols in
 // which the server sends first therefore work, with that delay.
@@ -71,7 +71,8 @@ func readHead(conn net.Conn) (head []byte, owner Owner, err error) {
 	if len(head) == 0 && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return nil, Undecided, err
 	}
-	return head, owner, conn.SetReadDeadline(time.Time{})
+	_ = conn.SetReadDeadline(time.Time{}) // This fails only if the connection has ended. Its owner still gets the head.
+	return head, owner, nil
 }
 
 // side is one of the two listeners of Split.

@@ -79,6 +79,9 @@ func describeMachine(machine statemachine.StateMachine, index, version uint64) (
 // index and cluster time the state has.
 func adoptStoredPosition(durable statemachine.Durable, at *wire.Applied) error {
 	index, records, err := durable.Load()
+	if errors.Is(err, statemachine.ErrFilled) {
+		return nil
+	}
 	if at.Index = max(at.Index, index); err != nil || len(records) == 0 {
 		return err
 	}

@@ -42,8 +42,8 @@ func (o Options) checkProfile() error {
 	return nil
 }
 
-// profile returns the profile for this start. Name and Tags override the configuration. A server that was created in code
-// keeps them in a file of their own, because the releases would refuse them in its configuration file.
+// profile returns the profile for this start. Name and Tags override the configuration. A server that was created in
+// code keeps them in a file of their own, because the releases would refuse them in its configuration file.
 func (o Options) profile(c *config.Config, id raft.ServerID) (p config.Profile, err error) {
 	p = c.Profile(id)
 	var stored config.Profile

@@ -33,7 +33,8 @@ func RefuseRunningCluster(ctx context.Context, s *Spec, dial certs.Dial) (err er
 		}
 	}
 	addresses := s.otherClientAddresses()
-	if own := s.clientAddress(s.Self); own != "" { // The member itself may be running on another data directory.
+	// The member itself may be running on another data directory, unless this program holds its port.
+	if own := s.clientAddress(s.Self); own != "" && s.lent == nil {
 		addresses = append(addresses, own)
 	}
 	for i, status := range probeStatuses(ctx, dial, addresses, s.Cluster) {

@@ -11,8 +11,8 @@ import (
 // for the start of a client request. HTTP and TLS do not start with that byte either.
 const PeerMagic = "\xc1oarlock"
 
-// ALPN is the application protocol that servers and clients offer in a TLS handshake, so that a shared port can recognize
-// them. No server selects it.
+// ALPN is the application protocol that servers and clients offer in a TLS handshake, so that a shared port can
+// recognize them. No server selects it.
 const ALPN = "oarlock"
 
 // PeerVersionMin and PeerVersionMax bound the supported versions of the protocol between servers. A connection uses the

@@ -183,8 +183,8 @@ func (m *Machine) Apply(entry statemachine.Entry) (result []byte) {
 func (m *Machine) Load() (index uint64, records []statemachine.Record, err error) {
 	err = m.use(func() error {
 		if m.tx.meta.Filled {
-			return fmt.Errorf("pebblestate: the database in %s was filled without a server, so other servers would not get "+
-				"its data: write a backup from it, and restore a cluster from that backup with an empty directory", m.db.dir)
+			return fmt.Errorf("pebblestate: %s: %w, so other servers would not get "+
+				"its data: write a backup from it, and restore a cluster from that backup with an empty directory", m.db.dir, statemachine.ErrFilled)
 		}
 		g := m.tx.meta.Generation
 		m.tx.scanStored(g.key(nil, spaceRecords, nil), g.end(spaceRecords), func(key, value []byte) bool {

@@ -1,0 +1,174 @@
+package server
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// profileWorld is servers that exchange profiles over a network that loses, repeats and reorders notices.
+type profileWorld struct {
+	random   *rand.Rand
+	now      time.Duration
+	members  []raft.Member
+	tables   []*profileTable
+	own      []Profile
+	runs     []raft.RunID
+	inFlight []profileMessage
+}
+
+type profileMessage struct {
+	from   storeKey
+	run    raft.RunID
+	to     int
+	notice profileNotice
+}
+
+func (w *profileWorld) restart(i int, stored []profileEntry) {
+	w.tables[i], w.runs[i] = new(profileTable), raft.RunID(w.random.Uint64())
+	w.tables[i].start(storeKey{w.members[i].ID, w.members[i].Store}, w.own[i], stored)
+	for _, t := range w.tables {
+		if t != nil {
+			t.setMembers(slices.Clone(w.members))
+		}
+	}
+}
+
+func (w *profileWorld) send(from, to int, notices []profileNotice) {
+	for _, n := range notices {
+		w.inFlight = append(w.inFlight, profileMessage{w.tables[from].self, w.runs[from], to, n})
+	}
+}
+
+// heartbeat lets a Raft message of one server arrive at another.
+func (w *profileWorld) heartbeat(from, to int) {
+	if t := w.tables[to]; from != to && t.used.Load() {
+		w.send(to, from, t.offers(w.now, w.tables[from].self, w.runs[from]))
+	}
+}
+
+func (w *profileWorld) deliver(m profileMessage) {
+	replies, _ := w.tables[m.to].receive(m.from, m.run, m.notice)
+	w.send(m.to, int(m.from.id-1), replies)
+}
+
+func (w *profileWorld) step() {
+	w.now += time.Duration(w.random.IntN(50)) * time.Millisecond
+	i, j := w.random.IntN(len(w.members)), w.random.IntN(len(w.members))
+	switch n := w.random.IntN(30); {
+	case n < 4:
+		if w.own[i] = (Profile{}); w.random.IntN(4) > 0 {
+			w.own[i] = Profile{Name: fmt.Sprint(w.random.IntN(3)), Tags: map[string]string{"api": fmt.Sprint(w.random.IntN(3))}}
+		}
+		stored := w.tables[i].all()
+		if n == 0 {
+			w.members[i].Store[0]++
+		}
+		if n <= 1 { // The store was replaced, or its record was lost.
+			stored = nil
+		}
+		w.restart(i, stored)
+	case n < 15 || len(w.inFlight) == 0:
+		w.heartbeat(i, j)
+	default:
+		k := w.random.IntN(len(w.inFlight))
+		m := w.inFlight[k]
+		if n > 17 {
+			w.inFlight = slices.Delete(w.inFlight, k, k+1)
+		}
+		if n < 27 {
+			w.deliver(m)
+		}
+	}
+}
+
+// calmRound lets one leader exchange messages with all others, and returns the number of notices.
+func (w *profileWorld) calmRound(leader int) (notices int) {
+	w.now += profileRetryMax
+	for i := range w.members {
+		w.heartbeat(leader, i)
+		w.heartbeat(i, leader)
+	}
+	for ; len(w.inFlight) > 0; notices++ {
+		m := w.inFlight[0]
+		w.inFlight = w.inFlight[1:]
+		w.deliver(m)
+	}
+	return notices
+}
+
+func TestProfilesConvergeAndThenCauseNoTraffic(t *testing.T) {
+	first := rand.Uint64()
+	for seed := first; seed < first+300; seed++ {
+		w := &profileWorld{random: rand.New(rand.NewPCG(seed, 0))}
+		n := 2 + w.random.IntN(4)
+		w.tables, w.own, w.runs = make([]*profileTable, n), make([]Profile, n), make([]raft.RunID, n)
+		for i := range n {
+			w.members = append(w.members, raft.Member{ID: raft.ServerID(i + 1), Store: raft.StoreID{1, byte(i)}})
+		}
+		for i := range n {
+			w.restart(i, nil)
+		}
+		for range w.random.IntN(200) {
+			w.step()
+		}
+		leader, want := w.random.IntN(n), map[raft.ServerID]Profile{}
+		for range 10 {
+			w.calmRound(leader)
+		}
+		require.Zero(t, w.calmRound(leader), "seed %d", seed)
+		for i, p := range w.own {
+			if !p.IsZero() {
+				want[w.members[i].ID] = p
+			}
+		}
+		for _, table := range w.tables {
+			got := map[raft.ServerID]Profile{}
+			table.collect(raft.Membership{Voters: w.members}, got)
+			require.Equal(t, want, got, "seed %d", seed)
+		}
+	}
+}
+
+func TestServerThatConfirmsNothingGetsFewOffers(t *testing.T) {
+	var table profileTable
+	table.start(storeKey{id: 1}, Profile{Name: "one"}, nil)
+	offers := 0
+	for now := time.Duration(0); now < time.Minute; now += time.Millisecond {
+		offers += len(table.offers(now, storeKey{id: 2}, 1))
+	}
+	require.InDelta(t, 15, offers, 3)
+
+	table.receive(storeKey{id: 2}, 1, profileNotice{Entry: table.all()[0], Reply: true})
+	require.Empty(t, table.offers(time.Hour, storeKey{id: 2}, 1))
+	require.Zero(t, testing.AllocsPerRun(10, func() { table.offers(2*time.Hour, storeKey{id: 2}, 1) }))
+}
+
+func TestFullProfileTableForgetsFormerMembersAndFitsIntoARecord(t *testing.T) {
+	largest := Profile{Tags: map[string]string{}}
+	for i := range 32 {
+		largest.Tags[fmt.Sprintf("%032d", i)] = ""
+	}
+	require.NoError(t, largest.Validate())
+	var table profileTable
+	table.start(storeKey{id: 1}, largest, nil)
+	table.setMembers([]raft.Member{{ID: 2}})
+	for id := raft.ServerID(2); id < 3*profileEntriesMax; id++ {
+		table.receive(storeKey{id: id}, 1, profileNotice{Entry: profileEntry{Server: id, Revision: 1, Profile: largest}})
+		require.LessOrEqual(t, max(len(table.entries), len(table.peers)), profileEntriesMax)
+		if id == profileEntriesMax {
+			record, err := wire.EncodeClientValue(table.all())
+			require.NoError(t, err)
+			require.Less(t, len(record), 1<<20)
+		}
+	}
+	require.Contains(t, table.entries, storeKey{id: 1})
+	require.Contains(t, table.entries, storeKey{id: 2})
+}
