@@ -664,6 +664,8 @@ typedef struct oar_backup_source {
 /* Since ABI 1.4. Writes the state of a state machine to a new backup file, without a server. This is how existing data
  * enters a cluster: pass the file to oar_server_create_from_backup or oar_server_restore (see docs/moving-in.md).
  *
+ * Never start a server with the filled state machine or its storage: the other servers would not get the data.
+ *
  * The function calls load, set_schema, set_version and the snapshot callbacks on this thread. It does not call destroy.
  * The file appears only once it is complete and durable. Returns OAR_ERR_EXISTS rather than overwriting a file. info
  * may be NULL. */

@@ -377,7 +377,7 @@ static void unknown_flags_and_bad_fields_are_rejected(void) {
     oar_work w;
     OAR_INIT(&w);
     IS(oar_work_next(server, 0, 0, &w), OAR_ERR_FLAGS);
-    IS(oar_work_next(server, 65536, 0, &w), OAR_ERR_FLAGS);
+    IS(oar_work_next(server, OAR_WORK_ALL + 1, 0, &w), OAR_ERR_FLAGS);
     IS(oar_work_next(server, OAR_WORK_CLOSED, 0, &w), OAR_ERR_FLAGS);
     OK(oar_server_free(server));
     OK(oar_config_free(config));
