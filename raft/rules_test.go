@@ -154,6 +154,18 @@ func TestFollowerCommitsOnlyEntriesThatTheMessageVerified(t *testing.T) {
 	require.EqualValues(t, 2, p.h.node.commit)
 }
 
+// A commit that is announced outside an append counts only for the very entry that it names.
+func TestAnnouncedCommitNeedsTheSameEntry(t *testing.T) {
+	p := startFollower(t, 3, 1, 1, 2, 2)
+	n := p.h.node
+	before := n.commit
+	n.Committed(n.clock.now, 3, 3)
+	n.Committed(n.clock.now, 5, 2)
+	require.Equal(t, before, n.commit)
+	n.Committed(n.clock.now, 3, 2)
+	require.EqualValues(t, 3, n.commit)
+}
+
 // 3.6.1: A candidate whose log is behind gets no vote. Logs are compared by last term, then by length.
 func TestCandidateWithAnOutdatedLogGetsNoVote(t *testing.T) {
 	for _, c := range []struct {

@@ -53,6 +53,11 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}
+	return r.finishTurn(now)
+}
+
+// finishTurn does the work that follows the Node's actions.
+func (r *replica) finishTurn(now time.Duration) *work {
 	r.reportHang(now)
 	r.finishShutdownTransfers()
 	r.updateChecks(now)

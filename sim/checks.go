@@ -99,6 +99,9 @@ var (
 	checkNoFalseReport         = &check{90, "a state check reports only real differences, and quarantines only a server that differs from a majority", nil}
 	checkDifferenceFound       = &check{91, "when nothing fails, every member reports a difference, with the server and a range that contains its entry", nil}
 	checkQuarantined           = &check{92, "a quarantined server serves nothing, even after a restart, but votes; replacing its state ends the quarantine", nil}
+	checkWakeUp                = &check{93, "a server holds a waiting query only while its state has no answer, and its caller is there", nil}
+	checkWaiterForward         = &check{94, "a waiting query is never answered from an older state than it has read", nil}
+	checkWaiterLeaves          = &check{95, "a server that cannot follow its group gives waiting queries back, and clients get their answers elsewhere", nil}
 	checkFeed                  = &check{96, "every server's feed equals the commands and rollbacks that the state machines have executed", nil}
 	checkFeedCoverage          = &check{97, "a feed reaches back as far as the log, even after a power cut, unless the disk has failed or a release has used it", nil}
 	checkProposalIndex         = &check{98, "a command is answered with the index of its execution, or with none if its group was not finalized", nil}

@@ -19,12 +19,6 @@ import (
 
 // In half of the runs, some reads of the plan are joined by a query that waits until their key changes.
 
-var (
-	checkWakeUp        = &check{93, "a server holds a waiting query only while its state has no answer, and its caller is there", nil}
-	checkWaiterForward = &check{94, "a waiting query is never answered from an older state than it has read", nil}
-	checkWaiterLeaves  = &check{95, "a server that cannot follow its group gives waiting queries back, and clients get their answers elsewhere", nil}
-)
-
 // waitCondition is true once a key's value differs from the given one. It is also true for older values.
 type waitCondition struct {
 	key      uint8

@@ -118,10 +118,10 @@ func (g *guard) close() {
 // start starts the command in the guard's group. An interactive command gets the terminal until restore is called.
 func (g *guard) start(argv []string, token uint64) (_ *exec.Cmd, restore func(), _ error) {
 	command := exec.Command(argv[0], argv[1:]...)
-	command.Stdin, command.Stdout, command.Stderr = os.Stdin, os.Stdout, os.Stderr
+	outputIsTerminal := shareStreams(command)
 	command.Env = append(os.Environ(), "OARLOCK_TOKEN="+strconv.FormatUint(token, 10))
 	foreground, err := unix.IoctlGetInt(unix.Stdin, unix.TIOCGPGRP)
-	interactive := err == nil && foreground == unix.Getpgrp() && isTerminal(os.Stdout)
+	interactive := err == nil && foreground == unix.Getpgrp() && outputIsTerminal
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pgid: g.process.Process.Pid, Foreground: interactive, Ctty: unix.Stdin}
 	return command, func() {
 		if interactive {

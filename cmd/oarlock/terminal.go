@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"os/exec"
 	"sync"
 	"unicode"
 	"unicode/utf8"
@@ -36,6 +37,12 @@ func (dataWriter) Write(p []byte) (int, error) {
 
 // isTerminal is false for other devices, such as a tape that receives a backup.
 func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
+
+// shareStreams gives a child process the standard streams. Its output is its own, so nothing is escaped.
+func shareStreams(child *exec.Cmd) (outputIsTerminal bool) {
+	child.Stdin, child.Stdout, child.Stderr = os.Stdin, os.Stdout, os.Stderr
+	return isTerminal(os.Stdout)
+}
 
 // readAnswer returns the line with which the user answers a prompt. It reads little, because the input may be a file.
 func readAnswer(from io.Reader) (string, error) {
