@@ -171,7 +171,7 @@ func (f *feedFailures) add(address string, err error) (final error) {
 		}
 	case code == wire.CodeFeedAhead, code == wire.CodeHistoryLost, code == wire.CodeDenied, code == wire.CodeResultTooLarge:
 		return fmt.Errorf("client: cannot read the feed: %w", err)
-	case code == wire.CodeNoGroup, code.Class() == wire.ClassUsage, errors.Is(err, errors.ErrUnsupported):
+	case code == wire.CodeNoGroup, code == wire.CodeSnapshot, code.Class() == wire.ClassUsage, errors.Is(err, errors.ErrUnsupported):
 		f.lasting = append(f.lasting, err)
 	default:
 		f.temporary = append(f.temporary, err)

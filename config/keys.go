@@ -110,7 +110,7 @@ var settings = []setting{
 	{name: "tls.key", kind: Text, doc: "Path to the certificate's private key (PEM). `{id}` is replaced with the member id.", field: func(c *Config) any { return &c.TLS.Key }},
 	{name: "tls.authorities", kind: Text, doc: "Path to the CA certificates used to verify servers and clients (PEM).", field: func(c *Config) any { return &c.TLS.Authorities }},
 
-	{name: "rights.read", kind: List, doc: "Clients with read-only access. They can run queries and read the status of servers and members.", field: func(c *Config) any { return &c.Rights.Read }},
+	{name: "rights.read", kind: List, doc: "Clients with read-only access. They can run queries, read the feed, and read the status of servers and members.", field: func(c *Config) any { return &c.Rights.Read }},
 	{name: "rights.write", kind: List, doc: "Clients with read and write access.", field: func(c *Config) any { return &c.Rights.Write }},
 	{name: "rights.admin", kind: List, doc: "Clients with full access. Besides reading and writing, they can change the membership, transfer leadership, take snapshots and backups, control upgrades, and verify and replace states.", field: func(c *Config) any { return &c.Rights.Admin }},
 
