@@ -35,8 +35,6 @@ func TestTailPrintsEachCommandOnceAcrossAFailover(t *testing.T) {
 	}
 	put("before")
 	cmd := exec.Command(binary, "log", "tail", c.path)
-	var out logBuffer
-	cmd.Stdout = &out
 	tail := runInBackground(t, cmd, cmd.Start)
 	tail.awaitLog("waiting for commands")
 	second := put("\x1b[2Jone")
@@ -44,14 +42,9 @@ func TestTailPrintsEachCommandOnceAcrossAFailover(t *testing.T) {
 	require.Equal(t, want[1:], printed(fmt.Sprint(second)))
 	c.nodes[1].kill() // the command reads from the server with the lowest id
 	put("two")
-	eventually(t, "the last command is printed", func() error {
-		if !strings.Contains(out.String(), "two") {
-			return fmt.Errorf("the output is %q", out.String())
-		}
-		return nil
-	})
+	tail.awaitLog("two")
 	require.Equal(t, 0, tail.terminate())
-	require.Regexp(t, `^\d+ +\d+ +command +\d+ .*\\x1b\[2Jone.*\n\d+ .*two.*\n$`, out.String())
+	require.Regexp(t, `^waiting.*\n\d+ +\d+ +command +\d+ .*\\x1b\[2Jone.*\n\d+ .*two.*\n$`, tail.log.String())
 
 	c.start(1)
 	for range 3 {
