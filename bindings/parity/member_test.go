@@ -3,26 +3,33 @@ package parity
 import (
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/sharedport"
 )
 
 // counter is the state machine of the Go member program.
 type counter struct {
 	server oarlock.ServerID
 	value  uint64
-	active uint64 // the active version
+	active uint64        // the active version
+	notYet atomic.Uint64 // how often a query had no answer
 	program
+	oarlock.Topics
 }
 
 // program holds the settings that select one of several programs. Their keys begin with "program.".
@@ -61,13 +68,20 @@ func (c *counter) Apply(entry oarlock.Entry) []byte {
 		}
 		return []byte("0")
 	}
-	if number, err := strconv.ParseUint(string(entry.Command), 10, 64); err == nil {
+	if number, err := strconv.ParseUint(string(entry.Command), 10, 64); err == nil && number > 0 {
 		c.value += number
+		c.Changed("value")
 	}
 	return strconv.AppendUint(nil, c.value, 10)
 }
 
-func (c *counter) Query([]byte) ([]byte, error) { return strconv.AppendUint(nil, c.value, 10), nil }
+func (c *counter) Query(query []byte) ([]byte, error) {
+	if len(query) > 0 && c.value < parseNumber(string(query)) {
+		c.notYet.Add(1)
+		return nil, oarlock.NotYet("value")
+	}
+	return strconv.AppendUint(nil, c.value, 10), nil
+}
 
 func (c *counter) Snapshot() (oarlock.Snapshot, error) {
 	return oarlock.Encoded(fmt.Appendf(nil, "%d.%d", c.value, c.active)), nil
@@ -89,6 +103,12 @@ type goMember struct {
 	node     *oarlock.Node
 	workTerm atomic.Uint64 // the term of the running work, or 0
 	workRuns atomic.Uint64
+	machine  *counter
+
+	watched     func() ([]byte, error) // waits for the outcome of the last `watch`
+	feed        feed.Reader
+	feedTimeout time.Duration
+	items       []feed.Item // what the feed has delivered and `next` has not
 }
 
 // runGoMember answers the requests on standard input. README.md describes the arguments and the protocol.
@@ -98,11 +118,12 @@ func runGoMember(args []string) error {
 		Settings: map[string]string{},
 	}}
 	m.program.name = "counter"
-	version := "1"
+	version, tag, sharedPort := "1", "", ""
 	fields := map[string]*string{
 		"tls.certificate": &m.options.TLS.Certificate, "tls.key": &m.options.TLS.Key,
 		"tls.authorities": &m.options.TLS.Authorities,
 		"program.name":    &m.program.name, "program.former_name": &m.program.formerName, "program.version": &version,
+		"program.tag": &tag, "program.shared_port": &sharedPort,
 	}
 	for _, pair := range args[5:] {
 		key, value, _ := strings.Cut(pair, "=")
@@ -113,6 +134,14 @@ func runGoMember(args []string) error {
 		}
 	}
 	m.program.version = parseNumber(version)
+	if tag != "" {
+		m.options.Name, m.options.Tags = "node-"+args[1], map[string]string{"api": tag}
+	}
+	if sharedPort == "true" {
+		if err := m.sharePort(); err != nil {
+			return err
+		}
+	}
 	requests := bufio.NewScanner(os.Stdin)
 	for requests.Scan() {
 		words := strings.Fields(requests.Text())
@@ -138,11 +167,15 @@ func parseNumber(word string) uint64 {
 	return number
 }
 
+func parseTimeout(word string) time.Duration {
+	return time.Duration(parseNumber(word)) * time.Millisecond
+}
+
 func parseID(word string) oarlock.ServerID { return oarlock.ServerID(parseNumber(word)) }
 
 func errorKind(request string, err error) string {
 	switch {
-	case (request == "add" || request == "break" || request == "skew") && !oarlock.NotApplied(err):
+	case slices.Contains([]string{"add", "append", "break", "skew"}, request) && !oarlock.NotApplied(err):
 		return "unknown"
 	case errors.Is(err, oarlock.ErrRejected):
 		return "rejected"
@@ -158,7 +191,8 @@ func errorKind(request string, err error) string {
 
 func (m *goMember) optionsWithNewMachine() oarlock.Options {
 	options := m.options
-	options.Machine = &counter{server: options.ID, program: m.program}
+	m.machine = &counter{server: options.ID, program: m.program}
+	options.Machine = m.machine
 	return options
 }
 
@@ -174,6 +208,24 @@ func (m *goMember) handle(request string, args []string) (answer string, err err
 		m.node, err = oarlock.Create(m.optionsWithNewMachine(), members...)
 	case "start":
 		m.node, err = oarlock.Start(m.optionsWithNewMachine())
+	case "restore":
+		m.node, err = oarlock.Restore(m.optionsWithNewMachine(), args[0])
+	case "export":
+		machine := &counter{value: parseNumber(args[1]), program: m.program}
+		_, err = oarlock.BackupMachine(context.Background(), args[0], machine, oarlock.MachineBackupOptions{Index: parseNumber(args[2])})
+	case "profile":
+		return m.profile(parseID(args[0]))
+	case "watch":
+		m.watch(parseTimeout(args[0]), args[1])
+	case "watched":
+		result, err := m.watched()
+		return string(result), err
+	case "notyet":
+		answer = fmt.Sprint(m.machine.notYet.Load())
+	case "follow":
+		m.follow(parseTimeout(args[0]), parseNumber(args[1]))
+	case "next":
+		return m.next()
 	case "role":
 		status := m.node.Status()
 		if status.Role != "leader" {
@@ -194,7 +246,7 @@ func (m *goMember) handle(request string, args []string) (answer string, err err
 	case "close":
 		err = m.node.Close()
 	default:
-		ctx, cancel := context.WithTimeout(context.Background(), time.Duration(parseNumber(args[0]))*time.Millisecond)
+		ctx, cancel := context.WithTimeout(context.Background(), parseTimeout(args[0]))
 		defer cancel()
 		return m.handleWithTimeout(ctx, request, args[1:])
 	}
@@ -214,6 +266,9 @@ func (m *goMember) handleWithTimeout(ctx context.Context, request string, args [
 		return m.waitStopped(ctx)
 	case "add":
 		result, err = m.node.Propose(ctx, []byte(args[0]))
+	case "append":
+		result, index, err := m.node.ProposeIndexed(ctx, []byte(args[0]))
+		return fmt.Sprintf("%s %d", result, index), err
 	case "break", "skew":
 		result, err = m.node.Propose(ctx, []byte(request+" "+args[0]))
 	case "upgrade":
@@ -284,4 +339,67 @@ func (m *goMember) work(ctx context.Context, term uint64) error {
 	<-ctx.Done()
 	m.workTerm.Store(0)
 	return nil
+}
+
+// sharePort listens on the member's address. A connection that is not oarlock's gets its first byte back.
+func (m *goMember) sharePort() error {
+	port, err := net.Listen("tcp", m.options.Address)
+	if err != nil {
+		return err
+	}
+	var own net.Listener
+	m.options.Listener, own = sharedport.Split(port)
+	go func() {
+		for conn, err := own.Accept(); err == nil; conn, err = own.Accept() {
+			_, _ = io.CopyN(conn, conn, 1) // The sender notices a failure.
+			_ = conn.Close()
+		}
+	}()
+	return nil
+}
+
+func (m *goMember) profile(id oarlock.ServerID) (string, error) {
+	status := m.node.Status()
+	if id = cmp.Or(id, status.Leader); id == 0 {
+		return "", errors.New("no leader")
+	}
+	return fmt.Sprintf("%d %s %s", id, status.Profiles[id].Name, status.Profiles[id].Tags["api"]), nil
+}
+
+func (m *goMember) watch(timeout time.Duration, value string) {
+	node := m.node
+	query := sync.OnceValues(func() ([]byte, error) {
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		defer cancel()
+		return node.Query(ctx, []byte(value))
+	})
+	m.watched = query
+	go func() { _, _ = query() }() // The request `watched` gets the outcome.
+}
+
+func (m *goMember) follow(timeout time.Duration, from uint64) {
+	if m.feed != nil {
+		m.feed.Close()
+	}
+	m.feed, m.feedTimeout, m.items = m.node.Client().OpenFeed(from, feed.Options{}), timeout, nil
+}
+
+func (m *goMember) next() (answer string, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), m.feedTimeout)
+	defer cancel()
+	for len(m.items) == 0 && err == nil {
+		m.items, err = m.feed.Next(ctx)
+	}
+	var gone *feed.GoneError
+	switch {
+	case errors.As(err, &gone):
+		return fmt.Sprint("gone ", gone.First), nil
+	case errors.Is(err, feed.ErrAhead):
+		return "ahead", nil
+	case err != nil:
+		return "", err
+	}
+	item := m.items[0]
+	m.items = m.items[1:]
+	return fmt.Sprintf("%d %s", item.Index, item.Command), nil
 }

@@ -75,7 +75,7 @@ func TestRandomOperationsOnMixedLanguagesKeepTheCounter(t *testing.T) {
 	launches := r.random.IntN(len(languages))
 	r.cluster = newCluster(t, func() string { launches++; return languages[launches%len(languages)] })
 	// Frequent snapshots make servers restore snapshots that another language has written.
-	r.settings = []string{"log.repair=true", "snapshots.log_bytes=1KiB", "snapshots.keep_bytes=1KiB", "program.version=2"}
+	r.settings = []string{"log.repair=true", "snapshots.log_bytes=1KiB", "snapshots.keep_bytes=8KiB", "program.version=2"}
 	r.create(3)
 	r.checkVersionsAndStates()
 	for range *stepsFlag {
@@ -113,10 +113,46 @@ func (r *randomRun) step() {
 	if operation == "kill" && r.random.IntN(2) == 0 {
 		writer = r.servers[target]
 	}
+	checkFeedAndWaiter := r.followAndWatch(r.servers[other])
 	answers := r.writeInBackground(writer)
 	r.apply(operation, target, other)
 	for answer := range answers {
 		r.oracle.recordAdd(writer.name, answer)
+	}
+	checkFeedAndWaiter()
+}
+
+// followAndWatch opens a feed and starts a waiting query. The returned function checks that the query is answered, and
+// that the feed has as many commands as the counter has gained in the meantime.
+func (r *randomRun) followAndWatch(server *process) (check func()) {
+	mark := func() (value, index uint64) {
+		words := strings.Fields(server.await("append MS 0", "ok .*"))
+		return parseNumber(words[1]), parseNumber(words[2])
+	}
+	value, index := mark()
+	server.expect(fmt.Sprint("follow MS ", index+1), "ok")
+	server.expect(fmt.Sprint("watch MS ", value+1), "ok")
+	return func() {
+		r.oracle.recordAdd(server.name, server.expect("add MS 1", "ok .*"))
+		watched := lastNumber(server.expect("watched", "ok .*"))
+		endValue, endIndex := mark()
+		if watched <= value || watched > endValue {
+			r.t.Fatalf("%s waited for more than %d and got %d; the value is %d", server.name, value, watched, endValue)
+		}
+		for index < endIndex {
+			words := strings.Fields(server.expect("next", "ok (gone|[0-9]+) [0-9]+"))
+			if words[1] == "gone" {
+				r.t.Log("the log was cut before the feed was read")
+				return
+			}
+			if parseNumber(words[1]) <= index {
+				r.t.Fatalf("the feed of %s has index %s after %d", server.name, words[1], index)
+			}
+			index, value = parseNumber(words[1]), value+parseNumber(words[2])
+		}
+		if index != endIndex || value != endValue {
+			r.t.Fatalf("the feed of %s sums to %d at index %d, want %d at %d", server.name, value, index, endValue, endIndex)
+		}
 	}
 }
 

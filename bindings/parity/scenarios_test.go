@@ -31,6 +31,11 @@ var scenarios = []struct {
 	{"ARejectedCommandIsNotApplied", rejectCommand, 0},
 	{"AStoreOpensOnlyForItsApplication", renameApplication, 0},
 	{"AReplicaThatDiffersIsQuarantined", quarantineAndReplace, 0},
+	{"AQueryWaitsForItsTopic", waitForTopic, 0},
+	{"AWaiterAndAFeedOutliveTheLeader", waitAndFollowThroughFailover, year},
+	{"AFeedReportsAnIndexThatTheLogLacks", followMissingIndex, 0},
+	{"AStateMachineBecomesACluster", moveIn, 0},
+	{"MembersShareTheirPortsAndTellTheirTags", sharePortsAndTags, 0},
 }
 
 func TestEveryLanguagePassesEveryScenario(t *testing.T) {

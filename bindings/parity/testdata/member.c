@@ -1,11 +1,15 @@
 /* One member of a cluster in C, controlled by one request a line on stdin. README.md describes the protocol. */
 #define _POSIX_C_SOURCE 200809L
+#include <arpa/inet.h>
 #include <inttypes.h>
 #include <oarlock.h>
 #include <pthread.h>
+#include <stdatomic.h>
 #include <stdbool.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <sys/socket.h>
+#include <unistd.h>
 
 enum { WORDS_MAX = 32, NUMBER_MAX = 32 };
 
@@ -17,6 +21,8 @@ static oar_client *client;
 
 static uint64_t value, active_version;
 static const char *name = "counter", *former_name, *version = "1"; /* the settings whose keys begin with "program." */
+static bool shared_port;
+static _Atomic uint64_t not_yet; /* how often a query had no answer */
 
 static size_t format_value(char *text) { return (size_t)snprintf(text, NUMBER_MAX, "%" PRIu64, value); }
 
@@ -29,7 +35,9 @@ static oar_status apply(void *unused, const oar_entry *entries, size_t count, oa
         if (skew) {
             if (strtoull(text + 5, NULL, 10) == node.id) value += 1000;
         } else if (strncmp(text, "break ", 6) != 0) {
-            value += strtoull(text, NULL, 10);
+            const uint64_t added = strtoull(text, NULL, 10);
+            value += added;
+            if (added > 0 && oar_changed("value", 5) != OAR_OK) return OAR_ERR_NO_MEMORY;
         } else if (strtoull(text + 6, NULL, 10) == node.id) {
             return oar_fail("broken on request");
         }
@@ -40,8 +48,10 @@ static oar_status apply(void *unused, const oar_entry *entries, size_t count, oa
 }
 
 static oar_status query(void *unused, const void *request, size_t request_len, oar_buf *answer) {
-    char text[NUMBER_MAX];
-    (void)unused, (void)request, (void)request_len;
+    char text[NUMBER_MAX] = "";
+    (void)unused;
+    if (request_len > 0 && request_len < sizeof text) memcpy(text, request, request_len);
+    if (value < strtoull(text, NULL, 10)) return (void)not_yet++, oar_wait_for("value", 5) == OAR_OK ? OAR_ERR_NOT_YET : OAR_ERR_NO_MEMORY;
     return oar_buf_append(answer, text, format_value(text));
 }
 
@@ -112,6 +122,41 @@ static void *work_while_leader(void *unused) {
     return unused;
 }
 
+/* ---- A port that the program shares with its server ---- */
+
+/* Passes a connection to the server, or returns its first byte to the sender. */
+static void *route(void *connection) {
+    const int fd = (int)(intptr_t)connection;
+    char head[OAR_HEAD_BYTES_MAX];
+    size_t len = 0;
+    uint32_t owner = OAR_OWNER_UNDECIDED;
+    for (ssize_t got; owner == OAR_OWNER_UNDECIDED && (got = read(fd, head + len, sizeof head - len)) > 0;)
+        if (oar_recognize(head, len += (size_t)got, &owner) != OAR_OK) abort();
+    if (owner == OAR_OWNER_OARLOCK && oar_server_accept(server, fd, head, len) != OAR_OK) fprintf(stderr, "%s\n", oar_last_error());
+    if (owner == OAR_OWNER_APPLICATION) (void)send(fd, head, 1, MSG_NOSIGNAL);
+    close(fd);
+    return NULL;
+}
+
+static void start_thread(void *(*run)(void *), int fd) {
+    pthread_t thread;
+    if (pthread_create(&thread, NULL, run, (void *)(intptr_t)fd) != 0 || pthread_detach(thread) != 0) abort();
+}
+
+static void *accept_all(void *listener) {
+    for (int fd; (fd = accept((int)(intptr_t)listener, NULL, NULL)) >= 0;) start_thread(route, fd);
+    abort();
+}
+
+static void listen_on_shared_port(void) {
+    struct sockaddr_in address = {.sin_family = AF_INET, .sin_addr.s_addr = htonl(INADDR_LOOPBACK)};
+    address.sin_port = htons((uint16_t)atoi(strchr(node.address, ':') + 1));
+    const int fd = socket(AF_INET, SOCK_STREAM, 0), on = 1;
+    if (setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof on) != 0 || bind(fd, (struct sockaddr *)&address, sizeof address) != 0 || listen(fd, 64) != 0)
+        abort();
+    start_thread(accept_all, fd);
+}
+
 /* ---- Answers ---- */
 
 static void print_on_one_line(const char *text, const char *for_newline) {
@@ -166,21 +211,37 @@ static oar_status join(void) {
 
 static oar_status start(void) { return oar_server_start(server); }
 
-/* Opens a new server for each attempt, because a failed join closes the server. */
-static void open_and_run(oar_status (*run)(void)) {
-    oar_state_machine machine;
-    oar_server_options options;
-    oar_declaration declaration;
-    OAR_INIT(&machine), OAR_INIT(&options), OAR_INIT(&declaration);
+static oar_status create_from_backup(void) { return oar_server_create_from_backup(server, words[1]); }
+
+static const oar_state_machine *callbacks(void) {
+    static oar_state_machine machine;
+    static oar_declaration declaration;
+    OAR_INIT(&machine), OAR_INIT(&declaration);
     declaration.version_min = 1, declaration.version_max = strtoull(version, NULL, 10);
     machine.declaration = &declaration, machine.set_version = set_version, machine.migrate = migrate;
     machine.state_hash = state_hash, machine.admit = admit;
-    options.application = name, options.former_names = &former_name, options.former_name_count = former_name != NULL;
     machine.apply = apply, machine.query = query, machine.restore = restore;
     machine.snapshot_prepare = snapshot_prepare, machine.snapshot_write = snapshot_write;
-    options.machine = &machine, options.log = write_log;
+    return &machine;
+}
+
+static oar_status export(void) {
+    oar_backup_source source;
+    OAR_INIT(&source);
+    source.machine = callbacks(), source.application = name, source.index = number(3);
+    value = number(2);
+    return oar_backup_machine(&source, words[1], NULL);
+}
+
+/* Opens a new server for each attempt, because a failed join closes the server. */
+static void open_and_run(oar_status (*run)(void)) {
+    oar_server_options options;
+    OAR_INIT(&options);
+    options.application = name, options.former_names = &former_name, options.former_name_count = former_name != NULL;
+    options.machine = callbacks(), options.log = write_log, options.flags = shared_port ? OAR_SERVER_SHARED_PORT : 0;
     value = 0;
     oar_status status = oar_server_open_node(&node, &options, &server);
+    if (status == OAR_OK && shared_port) listen_on_shared_port();
     if (status == OAR_OK) status = run();
     if (status == OAR_OK) status = oar_server_client(server, NULL, &client);
     if (report(status, false)) return;
@@ -214,6 +275,66 @@ static void propose(const char *prefix) {
     char command[NUMBER_MAX];
     (void)snprintf(command, sizeof command, "%s%" PRIu64, prefix, number(2));
     call(command);
+}
+
+static void append(void) {
+    void *result;
+    size_t len;
+    uint64_t index;
+    if (report(oar_client_propose_indexed(client, NULL, words[2], strlen(words[2]), timeout(), &result, &len, &index), true))
+        printf(" %.*s %" PRIu64, (int)len, (char *)result, index);
+    oar_free(result);
+}
+
+static oar_call *watch_call;
+
+static oar_status watch(void) {
+    oar_query_options options;
+    OAR_INIT(&options);
+    options.timeout = timeout();
+    if (oar_call_free(watch_call) != OAR_OK) abort();
+    return oar_client_query_start(client, &options, words[2], strlen(words[2]), &watch_call);
+}
+
+static void watched(void) {
+    void *result;
+    size_t len;
+    if (report(oar_call_wait(watch_call, OAR_FOREVER, &result, &len), false)) printf(" %.*s", (int)len, (char *)result);
+    oar_free(result);
+}
+
+static oar_feed *feed;
+static oar_feed_batch batch;
+static size_t batch_taken;
+static int64_t feed_timeout;
+
+static oar_status follow(void) {
+    oar_feed_options options;
+    OAR_INIT(&options), OAR_INIT(&batch);
+    options.from = number(2), batch_taken = 0, feed_timeout = timeout();
+    if (oar_feed_free(feed) != OAR_OK) abort();
+    return oar_client_feed(client, &options, &feed);
+}
+
+static void next_item(void) {
+    oar_status status = OAR_OK;
+    while (status == OAR_OK && batch_taken == batch.count) batch_taken = 0, status = oar_feed_next(feed, feed_timeout, &batch);
+    if (status == OAR_ERR_FEED_GONE) {
+        printf("ok gone %" PRIu64, batch.first);
+    } else if (status == OAR_ERR_FEED_AHEAD) {
+        fputs("ok ahead", stdout);
+    } else if (report(status, false)) {
+        const oar_feed_item *item = &batch.items[batch_taken++];
+        printf(" %" PRIu64 " %.*s", item->index, (int)item->data_len, (const char *)item->data);
+    }
+}
+
+static void profile(void) {
+    oar_profile *found;
+    if (!report(oar_server_profile(server, 0, number(1), &found), false)) return;
+    const char *api = oar_profile_tag(found, "api");
+    printf(" %" PRIu64 " %s %s", found->id, found->name, api != NULL ? api : "");
+    oar_free(found);
 }
 
 static void role(void) {
@@ -295,6 +416,15 @@ static void answer(void) {
     if (is("create")) open_and_run(create);
     else if (is("join")) open_and_run(join);
     else if (is("start")) open_and_run(start);
+    else if (is("restore")) open_and_run(create_from_backup);
+    else if (is("export")) (void)report(export(), false);
+    else if (is("append")) append();
+    else if (is("watch")) (void)report(watch(), false);
+    else if (is("watched")) watched();
+    else if (is("notyet")) printf("ok %" PRIu64, (uint64_t)not_yet);
+    else if (is("follow")) (void)report(follow(), false);
+    else if (is("next")) next_item();
+    else if (is("profile")) profile();
     else if (is("ready")) (void)report(oar_server_wait_ready(server, timeout()), false);
     else if (is("stopped")) stopped();
     else if (is("add")) propose("");
@@ -318,6 +448,14 @@ static void answer(void) {
     else fputs("error failed unknown request", stdout);
 }
 
+static void set_profile(const char *api) {
+    static char node_name[NUMBER_MAX], tag[256];
+    static const char *const tags[] = {tag};
+    (void)snprintf(node_name, sizeof node_name, "node-%" PRIu64, node.id);
+    (void)snprintf(tag, sizeof tag, "api=%s", api);
+    node.name = node_name, node.tags = tags, node.tag_count = 1;
+}
+
 int main(int argc, char **argv) {
     char line[4096];
     if (argc < 6) return fputs("usage: member CLUSTER ID DIR ADDRESS CLIENT_ADDRESS [KEY=VALUE]...\n", stderr), 2;
@@ -329,6 +467,8 @@ int main(int argc, char **argv) {
         if (strncmp(argv[i], "program.name=", 13) == 0) name = argv[i] + 13;
         else if (strncmp(argv[i], "program.former_name=", 20) == 0) former_name = argv[i] + 20;
         else if (strncmp(argv[i], "program.version=", 16) == 0) version = argv[i] + 16;
+        else if (strcmp(argv[i], "program.shared_port=true") == 0) shared_port = true;
+        else if (strncmp(argv[i], "program.tag=", 12) == 0) set_profile(argv[i] + 12);
         else argv[6 + node.setting_count++] = argv[i];
     }
     while (fgets(line, sizeof line, stdin) != NULL) {
@@ -340,5 +480,6 @@ int main(int argc, char **argv) {
     }
     if (server != NULL && oar_server_close(server) != OAR_OK) return fprintf(stderr, "%s\n", oar_last_error()), 1;
     if (has_worker && pthread_join(worker, NULL) != 0) return 1;
+    if (oar_feed_free(feed) != OAR_OK || oar_call_free(watch_call) != OAR_OK) return 1;
     return oar_client_free(client) != OAR_OK || oar_server_free(server) != OAR_OK;
 }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import socket
 import sys
 import threading
 from typing import BinaryIO
@@ -14,6 +15,7 @@ import oarlock
 class Counter(oarlock.Versioned, oarlock.Admitter):
     def __init__(self, server_id: int, version: int) -> None:
         self.server_id, self.version, self.value = server_id, version, 0
+        self.not_yet = 0  # how often a query had no answer
 
     def versions(self) -> tuple[int, int]:
         return 1, self.version
@@ -37,11 +39,15 @@ class Counter(oarlock.Versioned, oarlock.Admitter):
         if entry.command.startswith(b"skew "):
             self.value += 1000 * (int(entry.command[5:]) == self.server_id)
             return b"0"
-        if entry.command.isdigit():
+        if entry.command.isdigit() and int(entry.command) > 0:
             self.value += int(entry.command)
+            oarlock.changed("value")
         return b"%d" % self.value
 
     def query(self, request: bytes) -> bytes:
+        if self.value < int(request or 0):
+            self.not_yet += 1
+            raise oarlock.NotYet("value")
         return b"%d" % self.value
 
     def snapshot(self, writer: BinaryIO) -> None:
@@ -64,18 +70,71 @@ class Program:
         settings = dict(pair.split("=", 1) for pair in pairs)
         self.name, self.version = settings.pop("program.name", "counter"), int(settings.pop("program.version", 1))
         self.former_names = settings.pop("program.former_name", "").split()
+        self.shared_port, tag = settings.pop("program.shared_port", "") == "true", settings.pop("program.tag", None)
         files = [settings.pop(f"tls.{key}") for key in oarlock.TLS._fields if f"tls.{key}" in settings]
         self.options = oarlock.NodeOptions(
             data_dir, cluster=cluster, address=address, client_address=client_address,
             tls=oarlock.TLS(*files) if files else None, settings=settings,
+            name=tag and f"node-{server_id}", tags=tag and {"api": tag},
         )  # fmt: skip
         self.id = int(server_id)
         self.work_state = 0, 0  # The pair holds the term of the running work and the number of starts.
 
     def new_node(self) -> oarlock.Node:
         machine = Counter(self.id, self.version)
-        self.node = oarlock.Node(self.options, self.id, machine, application=self.name, former_names=self.former_names)
+        self.node = oarlock.Node(
+            self.options, self.id, machine, application=self.name, former_names=self.former_names, shared_port=self.shared_port
+        )
+        if self.shared_port:
+            host, port = self.options.address.split(":")
+            threading.Thread(target=self.accept_all, args=(socket.create_server((host, int(port))),), daemon=True).start()
         return self.node
+
+    def accept_all(self, listener: socket.socket) -> None:
+        while True:
+            threading.Thread(target=self.route, args=(listener.accept()[0],), daemon=True).start()
+
+    def route(self, connection: socket.socket) -> None:
+        with connection:
+            if not self.node.claim(connection):
+                connection.sendall(connection.recv(1))
+
+    def do_export(self, file: str, value: str, index: str) -> None:
+        machine = Counter(self.id, self.version)
+        machine.value = int(value)
+        oarlock.backup_machine(file, machine, index=int(index), application=self.name)
+
+    def do_restore(self, file: str) -> None:
+        self.new_node().create_from_backup(file)
+
+    def do_profile(self, server_id: str) -> str:
+        profile = self.node.profile(int(server_id))
+        return f"{profile.id} {profile.name} {profile.tags.get('api', '')}"
+
+    def do_watch(self, timeout: str, value: str) -> None:
+        self.watch = self.node.query_future(value.encode(), seconds(timeout))
+
+    def do_watched(self) -> str:
+        return self.watch.result().decode()
+
+    def do_notyet(self) -> str:
+        return str(self.node.machine.not_yet)
+
+    def do_append(self, timeout: str, number: str) -> str:
+        value, index = self.node.propose_indexed(number.encode(), seconds(timeout))
+        return f"{value.decode()} {index}"
+
+    def do_follow(self, timeout: str, start: str) -> None:
+        self.feed = self.node.feed(int(start), seconds(timeout))
+
+    def do_next(self) -> str:
+        try:
+            item = next(self.feed)
+        except oarlock.FeedGone as gone:
+            return f"gone {gone.first}"
+        except oarlock.FeedAhead:
+            return "ahead"
+        return f"{item.index} {item.command.decode()}"
 
     def do_create(self, *members: str) -> None:
         pairs = (member.split("=") for member in members)
@@ -170,7 +229,7 @@ class Program:
 
 
 def error_kind(request: str, error: oarlock.Error) -> str:
-    if request in ("add", "break", "skew") and error.maybe_committed:
+    if request in ("add", "append", "break", "skew") and error.maybe_committed:
         return "unknown"
     kinds = {
         oarlock.RejectedError: "rejected", oarlock.AlreadyFormatted: "exists", oarlock.NotFormatted: "nostore",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import enum
 import io
 import math
+import os
 import tempfile
 import threading
 from collections import deque
@@ -43,10 +44,18 @@ class FeedItem(NamedTuple):
     """For SNAPSHOT: a complete temporary file with the bytes that the state machine's ``restore`` takes."""
 
 
+class _RawStateFile(io.FileIO):
+    __del__ = io.FileIO.close
+
+
 class _StateFile(io.BufferedRandom):
-    """A temporary file that the reader need not close."""
+    """A temporary file that the reader need not close: neither of its layers warns when it is garbage-collected."""
 
     __del__ = io.BufferedRandom.close
+
+    def __init__(self) -> None:
+        with tempfile.TemporaryFile(buffering=0) as file:
+            super().__init__(_RawStateFile(os.dup(file.fileno()), "r+"))
 
 
 class FeedReader:
@@ -96,7 +105,7 @@ class FeedReader:
                 snapshot = None  # Its transfer has failed.
                 continue
             if kind == _abi_feed.ITEM_SNAPSHOT_BEGIN or snapshot is None:
-                snapshot = _StateFile(tempfile.TemporaryFile(buffering=0)), 0
+                snapshot = _StateFile(), 0
             file, size = snapshot
             file.seek(size)
             snapshot = file, size + file.write(data)

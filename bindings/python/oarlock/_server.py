@@ -443,7 +443,7 @@ class Server(AdminCaller):
         return self._propose_indexed(command, timeout, session=session, sequence=sequence, floor=floor)
 
     def feed(self, start: int, timeout: Optional[float] = None, *, chain: int = 0, snapshots: bool = False) -> Feed:
-        """Like ``Client.feed``, but reads only this server's log."""
+        """Like ``Client.feed``, but prefers this server's log, and ends when this server is closed."""
         return Feed(FeedReader(self, _abi.library().server_feed, start, chain, snapshots), timeout)
 
     def profile(self, server_id: int = 0) -> Profile:
