@@ -117,6 +117,51 @@ def wait_for_rows(cluster: Cluster, member: int, expected: list[list[int]]) -> N
         time.sleep(0.05)
 
 
+def test_a_deleted_database_is_fetched_again_and_the_last_server_can_be_recovered(tmp_path: Path):
+    file, config = tmp_path / "cluster.toml", oarlock.Config.generate(3, tmp_path / "data", free_ports(3))
+    config["log.kind"], config["snapshots.log_bytes"], config["snapshots.keep_bytes"] = "pebble", "4KiB", "4KiB"
+    config.write(file)
+    expected, command = [[100, 100, 4950]], HERE.parents[1] / "build" / "bin" / "oarlock"
+
+    def node(settings: object, member: int, database: str) -> oarlock.Node:
+        return stack.enter_context(contextlib.closing(oarlock.Node(settings, member, sql.Database(tmp_path / database))))
+
+    def local_rows(node: oarlock.Node) -> object:
+        return json.loads(node.server.query(entry(ALL).command, TIMEOUT, oarlock.Consistency.STALE)).get("rows")
+
+    with contextlib.ExitStack() as stack:
+        for member in config.members:
+            oarlock.format(config, member)
+        nodes = {member: node(config, member, f"{member}.db").start() for member in config.members}
+        run(nodes[1], "create table t(v, padding)")
+        for row in range(100):
+            run(nodes[1], "insert into t values(?, ?)", row, "x" * 1000)
+        wait_until(lambda: local_rows(nodes[3]) == expected)
+        wait_until(lambda: nodes[3].server.group_info().snapshot_index > 50)  # The log loses the first rows.
+        nodes[3].close()
+        nodes[3].machine.db.close()
+        (tmp_path / "3.db").unlink()
+        nodes[3] = node(config, 3, "3.db").start()
+        nodes[3].wait_ready(TIMEOUT)
+        assert local_rows(nodes[3]) == expected
+
+        nodes[1].close()
+        nodes[3].close()
+        subprocess.run([command, "snapshot", file, "2"], check=True, timeout=TIMEOUT)
+        nodes[2].close()
+        recover = [command, "recover", tmp_path / "data" / "2", "--to", tmp_path / "left.backup", "--confirm", config["cluster.id"]]
+        subprocess.run(recover, check=True, timeout=TIMEOUT)
+        options = oarlock.NodeOptions(tmp_path / "new", "recovered", f"127.0.0.1:{free_ports(1)}")
+        assert run(node(options, 1, "new.db").create_from_backup(tmp_path / "left.backup"), ALL)["rows"] == expected
+
+
+def wait_until(condition) -> None:
+    end = time.monotonic() + TIMEOUT
+    while not condition():
+        assert time.monotonic() < end
+        time.sleep(0.02)
+
+
 def entry(statement: str, *values: object) -> oarlock.Entry:
     return oarlock.Entry(1, 1, 0, json.dumps([statement, values]).encode())
 
@@ -161,6 +206,14 @@ def test_syncs_and_snapshots_hold_the_state_of_their_index(tmp_path: Path, monke
             assert state(sql.Database(folder / "b.db")) == (captured, captured)
         shutil.rmtree(folder)
     assert not list(tmp_path.glob("*.copy*"))
+
+
+def test_a_snapshot_without_a_commit_has_the_whole_state(tmp_path: Path):
+    machines = [sql.Database(tmp_path / name) for name in "abc"]
+    machines[0].apply(entry("create table t as select 7 as v"))
+    for source, target in zip(machines, machines[1:]):
+        target.restore(written(source, source.prepare_snapshot()))
+    assert result(machines[2], "select v from t")["rows"] == [[7]]
 
 
 def test_a_database_that_is_deleted_while_it_is_open_is_neither_synced_nor_copied(tmp_path: Path):

@@ -53,9 +53,10 @@ class _StateFile(io.BufferedRandom):
 
     __del__ = io.BufferedRandom.close
 
-    def __init__(self) -> None:
-        with tempfile.TemporaryFile(buffering=0) as file:
-            super().__init__(_RawStateFile(os.dup(file.fileno()), "r+"))
+
+def _new_state_file() -> _StateFile:
+    with tempfile.TemporaryFile(buffering=0) as file:
+        return _StateFile(_RawStateFile(os.dup(file.fileno()), "r+"))
 
 
 class FeedReader:
@@ -105,7 +106,7 @@ class FeedReader:
                 snapshot = None  # Its transfer has failed.
                 continue
             if kind == _abi_feed.ITEM_SNAPSHOT_BEGIN or snapshot is None:
-                snapshot = _StateFile(), 0
+                snapshot = _new_state_file(), 0
             file, size = snapshot
             file.seek(size)
             snapshot = file, size + file.write(data)

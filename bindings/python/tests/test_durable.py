@@ -78,7 +78,7 @@ class SyncedLedger(Ledger, oarlock.DurableSyncer):
         self.path.with_suffix(".synced").write_text(text)
 
     def snapshot(self, writer):
-        self.snapshots += 1
+        self.snapshots += self.value > 0  # A server keeps a snapshot of the empty state.
         super().snapshot(writer)
 
     def lose_power(self):
