@@ -443,20 +443,29 @@ class Queue(_QueueMethods):
     last: int = 0
 
     @functools.cached_property
-    def _expected(self) -> tuple[object, int]:
-        """The dict from which an item was last taken, and the next number. Snapshots omit a cached property."""
-        return None, 0
+    def _gapless(self) -> Optional[tuple[object, int, int]]:
+        """The dict, its length and ``last``, from when the numbers were known to have no gaps. It no longer matches
+        after a subclass has changed the fields. Snapshots omit a cached property."""
+        return None
+
+    def _has_no_gaps(self) -> bool:
+        known = self._gapless
+        return known is not None and known[0] is self.items and known[1:] == (len(self.items), self.last)
+
+    def _record_gaps(self, gapless: bool) -> None:
+        self._gapless = (self.items, len(self.items), self.last) if gapless else None
 
     def _first_number(self) -> int:
         # An iterator has to skip every slot that a removed item has left, so it is only the last resort.
-        items, number = self._expected
-        return number if items is self.items and number in self.items and number - 1 not in self.items else next(iter(self.items))
+        return self.last - len(self.items) + 1 if self._has_no_gaps() else next(iter(self.items))
 
     @command
     def put(self, item: Any) -> int:
         """Adds an item, and returns the new length of the queue."""
+        gapless = self._has_no_gaps()
         self.last += 1
         self.items[self.last] = item
+        self._record_gaps(gapless)
         changed(topic_of(self, "items"))
         return len(self.items)
 
@@ -466,8 +475,9 @@ class Queue(_QueueMethods):
         if not self.items:
             return None
         number = self._first_number()
-        self._expected = self.items, number + 1
-        return number, self.items.pop(number)
+        item = self.items.pop(number)
+        self._record_gaps(number + len(self.items) == self.last)
+        return number, item
 
     @after_finalizing
     @command

@@ -212,7 +212,7 @@ def test_a_queue_does_not_search_for_its_first_item():
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_queue_keeps_its_order_if_a_subclass_removes_items(seed):
     rng, jobs = random.Random(seed), Queue()
-    for job in range(1000):
+    for job in range(5000):
         action = rng.random()
         if action < 0.55 or not jobs.items:
             jobs.put(job)
