@@ -128,7 +128,7 @@ class Database(oarlock.DurableSyncer, oarlock.Versioned, oarlock.Admitter):
     def prepare_snapshot(self) -> sqlite3.Connection | bytes:
         """Begins a read transaction, which does not see later commits."""
         if self.db.in_transaction or self.replaced is not None:
-            return self.db.serialize()  # Unlike a server, the checks of oarlock.testing never call commit.
+            return self.db.serialize()  # Without `reopen`, the checks of oarlock.testing do not call commit.
         self.require_file()
         view = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False)
         view.executescript("begin; select * from oarlock_index")

@@ -26,13 +26,15 @@ class ClusterOptions(SizedStruct):
 class CheckOptions(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, machine pointer, machine_new pointer, command pointer, query pointer, user_data pointer, "
-        "seed u64, commands u32, clusters u32, clusters_from u64, previous pointer, previous_new pointer"
+        "seed u64, commands u32, clusters u32, clusters_from u64, previous pointer, previous_new pointer, reopen pointer, "
+        "previous_reopen pointer"
     )
 
 
 # ---- Callbacks, which the library runs on the calling thread ----
 
 FACTORY = CFUNCTYPE(c_int32, c_void_p, c_uint64, POINTER(c_void_p))
+REOPENER = CFUNCTYPE(c_int32, c_void_p, c_void_p, POINTER(c_void_p))
 GENERATOR = CFUNCTYPE(c_int32, c_void_p, c_uint64, c_void_p)
 CALLBACKS: dict[str, Any] = {
     "apply": CFUNCTYPE(c_int32, c_void_p, c_void_p, c_size_t, c_void_p),
@@ -71,7 +73,8 @@ def run_check(
 ) -> tuple[int, Any]:
     """Calls a C function that checks a state machine, and returns its status and a pointer to the report. The keys of
     the dictionaries are fields of oar_check_options."""
-    functions = {name: (FACTORY if name.endswith("_new") else GENERATOR)(call) for name, call in factories.items()}
+    kinds = {"new": FACTORY, "reopen": REOPENER, "command": GENERATOR, "query": GENERATOR}
+    functions = {name: kinds[name.rpartition("_")[2]](call) for name, call in factories.items()}
     # A traceback can keep this frame alive, and the garbage collector cannot free a cycle through a byref object.
     addresses = {name: addressof(vtable) for name, vtable in vtables.items()}
     options = CheckOptions(**addresses, **{name: cast(pointer, c_void_p) for name, pointer in functions.items()}, **settings)

@@ -28,7 +28,8 @@ def backup_machine(
     higher ones. ``version`` is the version that the state is in, by default the machine's highest. No migration runs.
     ``application`` and ``application_version`` are those that you will pass to ``Node``.
 
-    The file appears only once it is complete and durable. Raises Exists rather than overwriting a file.
+    The file appears only once it is complete and durable. Raises Exists rather than overwriting a file. Cluster time
+    starts at 0 in the new cluster. Never start a server with ``machine`` or its storage: the others would lack its data.
     """
     if not isinstance(machine, StateMachine):
         if isinstance(machine, type) or "__oarlock_model__" not in vars(type(machine)):

@@ -13,7 +13,7 @@ from typing import Any, BinaryIO, Optional, cast
 from . import _abi, _abi_testing
 from ._check_threads import MACHINE_FAILURES
 from ._errors import Error, StateMachineError
-from ._machine import Admitter, Declaration, Durable, Entry, StateMachine, Typed, Versioned
+from ._machine import Admitter, Declaration, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned
 from ._status import Status
 from ._topics import NotYet, collecting
 from ._worker import (
@@ -73,6 +73,8 @@ class Callbacks:
             callbacks.update(set_schema=self._set_schema, change_schema=self._change_schema)
         if flags & _abi.PULL_DURABLE:
             callbacks.update(load=self._load, commit=self._commit)
+            if flags & _abi.PULL_SYNC:
+                callbacks["sync"] = self._sync
         return _abi_testing.new_vtable(callbacks, declared.pointer())
 
     # ---- Converting exceptions to statuses ----
@@ -187,6 +189,9 @@ class Callbacks:
     def _commit(self, machine: int, index: int, flags: int, records: int, count: int) -> int:
         replace = bool(flags & _abi.COMMIT_ALL)
         return self._run_guarded(lambda: cast(Durable, self._machines[machine]).commit(index, decode_records(records, count), replace))
+
+    def _sync(self, machine: int, index: int) -> int:
+        return self._run_guarded(lambda: cast(DurableSyncer, self._machines[machine]).sync(index))
 
     def _set_version(self, machine: int, active: int) -> int:
         return self._run_guarded(lambda: cast(Versioned, self._machines[machine]).set_version(active))

@@ -6,6 +6,7 @@ import json
 import random
 import threading
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any, Optional, Union
 
 from . import _abi, _abi_testing, _lifecycle
@@ -17,6 +18,7 @@ from ._report import CheckFailed, Report, decode_report, translate_option_names
 from ._status import Status
 
 Examples = Union[Callable[[random.Random], bytes], Sequence[bytes]]
+Reopen = Callable[[Any], StateMachine]
 
 COUNT_MAX = 1000000  # The limit applies to both commands and clusters.
 
@@ -24,8 +26,11 @@ COUNT_MAX = 1000000  # The limit applies to both commands and clusters.
 class _CheckRun(Callbacks):
     """One check run, with the factories of its state machines, commands and queries."""
 
-    def __init__(self, factory: Callable[[], StateMachine], command: Optional[Examples], query: Optional[Examples]) -> None:
+    def __init__(
+        self, factory: Callable[[], StateMachine], command: Optional[Examples], query: Optional[Examples], reopen: Optional[Reopen]
+    ) -> None:
         super().__init__()
+        self._reopen = reopen
         self.vtables: dict[str, _abi_testing.Vtable] = {}
         self.factories: dict[str, Callable[..., Any]] = {}
         self.add_program("machine", factory)
@@ -49,8 +54,22 @@ class _CheckRun(Callbacks):
                 raise TypeError(f"this {type(fresh).__name__} and an earlier state machine from the same factory have different optional methods")
             machine[0] = self.add(fresh)
 
-        self.vtables[field] = self.vtable(flags & ~_abi.PULL_DURABLE, declared)
+        if self._reopen is None:
+            self.vtables[field] = self.vtable(flags & ~_abi.PULL_DURABLE, declared)
+        elif flags & _abi.PULL_DURABLE:
+            self.vtables[field] = self.vtable(flags, declared)
+            self.factories["reopen" if field == "machine" else "previous_reopen"] = partial(self._reopen_after_crash, self._reopen)
+        else:
+            raise TypeError(f"reopen needs a Durable state machine, but {type(unused[0]).__name__} is not one")
         self.factories[f"{field}_new"] = lambda _, __, machine: self._run_guarded(lambda: new_machine(machine), test_code=True)
+
+    def _reopen_after_crash(self, reopen: Reopen, _: Any, number: int, machine: Any) -> int:
+        crashed = self._machines.pop(number)
+
+        def run() -> None:
+            machine[0] = self.add(make_machine(lambda: reopen(crashed)))
+
+        return self._run_guarded(run, test_code=True)
 
     def _generator_callback(self, source: Examples, what: str) -> Callable[[Any, int, int], int]:
         generate_bytes = _as_generator(source, what)
@@ -84,6 +103,7 @@ def run_checks(
     settings: dict[str, int],
     server_threads: bool,
     previous: Optional[Callable[[], StateMachine]],
+    reopen: Optional[Reopen] = None,
 ) -> Report:
     """Calls the library's check function. Raises an exception unless the state machine has passed."""
     forbid_on_machine_thread("checking a state machine")
@@ -93,7 +113,7 @@ def run_checks(
         # not request.
         if name != "flags":
             _abi.checked_int(value, name, 1, 2**64 - 1 if name in ("seed", "clusters_from") else COUNT_MAX)
-    check = _CheckRun(factory, command, query)
+    check = _CheckRun(factory, command, query, reopen)
     if previous is not None:
         check.add_program("previous", previous)
     lib, thread = _abi.library(), threading.get_ident()

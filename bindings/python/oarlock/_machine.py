@@ -149,7 +149,7 @@ class Durable(StateMachine):
             index, = self.db.execute("select coalesce(max(value), 0) from applied").fetchone()
             return index, self.db.execute("select key, value from records")
 
-    ``oarlock.testing.check_state_machine`` and ``simulate`` call neither ``load`` nor ``commit``.
+    The checks of ``oarlock.testing`` call ``load`` and ``commit`` only if you pass ``reopen``.
     """
 
     def load(self) -> tuple[int, Iterable[tuple[bytes, bytes]]]:

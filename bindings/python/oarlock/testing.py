@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Optional, TypeVar
 
 from . import _abi_testing
-from ._checks import Examples, run_checks
+from ._checks import Examples, Reopen, run_checks
 from ._cluster import Cluster
 from ._machine import StateMachine
 from ._replica import Replica
@@ -35,6 +35,7 @@ def check_state_machine(
     snapshots_unchecked: bool = False,
     server_threads: bool = True,
     previous: Optional[Callable[[], StateMachine]] = None,
+    reopen: Optional[Reopen] = None,
 ) -> Report:
     """Checks that a state machine follows the rules of StateMachine, and raises CheckFailed (an AssertionError) if it
     does not. The check takes about a second, so run it after every change::
@@ -53,6 +54,10 @@ def check_state_machine(
     ``previous`` creates a state machine of the program that runs before an upgrade. If it is set, the checks also take
     a group from that program to ``machine``. Both programs get the same commands.
 
+    With ``reopen``, the check also calls ``load``, ``commit`` and ``sync`` of a ``Durable``, and verifies its state
+    after crashes. ``machine`` must then create new storage each time. ``reopen`` receives a crashed state machine,
+    discards what a power cut could lose, and returns a state machine of the new program on the same storage.
+
     States are compared by ``state_hash`` or by their snapshots. Set ``snapshots_vary`` if equal states may produce
     different snapshots. Set ``snapshots_unchecked`` if ``restore`` does not detect corrupted bytes; ``restore`` must
     still reject a truncated snapshot.
@@ -66,7 +71,7 @@ def check_state_machine(
     Pass ``server_threads=False`` to skip it.
     """
     flags = _check_flags(snapshots_vary, snapshots_unchecked)
-    return run_checks("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads, previous)
+    return run_checks("state_machine_check", machine, command, query, {"flags": flags, "seed": seed, "commands": commands}, server_threads, previous, reopen)
 
 
 def simulate(
@@ -82,6 +87,7 @@ def simulate(
     snapshots_unchecked: bool = False,
     server_threads: bool = True,
     previous: Optional[Callable[[], StateMachine]] = None,
+    reopen: Optional[Reopen] = None,
 ) -> Report:
     """Runs ``check_state_machine`` and, if it passes, runs the state machine in simulated clusters, where servers
     crash, restart and restore snapshots while clients retry commands. This takes several seconds; run it before a
@@ -91,7 +97,7 @@ def simulate(
     seed always reproduces the same run.
     """
     settings = {"seed": seed, "commands": commands, "clusters": clusters, "clusters_from": clusters_from}
-    return run_checks("sim_run", machine, command, query, {"flags": _check_flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads, previous)
+    return run_checks("sim_run", machine, command, query, {"flags": _check_flags(snapshots_vary, snapshots_unchecked), **settings}, server_threads, previous, reopen)
 
 
 def simulate_calls(

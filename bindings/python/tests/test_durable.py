@@ -13,6 +13,7 @@ from conftest import HERE, TIMEOUT, Counter, wait_until
 from test_feed import first_index
 
 import oarlock
+import oarlock.testing
 
 
 class Ledger(oarlock.Durable):
@@ -102,6 +103,40 @@ def test_a_syncing_machine_takes_no_snapshots_survives_power_cuts_and_never_star
     with pytest.raises(oarlock.Error, match="state machine") as refusal, oarlock.Node(config, 1, SyncedLedger(path)) as node:
         node.wait_ready(TIMEOUT)
     assert refusal.value.fatal
+
+
+@pytest.mark.parametrize("syncs", [True, False])
+def test_the_check_finds_a_sync_that_does_nothing(syncs):
+    class InMemory(oarlock.DurableSyncer, Counter):
+        def __init__(self, stored=(0, 0, {})):
+            self.committed = self.synced = stored
+            self.value = stored[1]
+
+        def apply(self, entry):
+            self.value += len(entry.command)
+
+        def snapshot(self, writer):
+            writer.write(b"%d." % self.value)
+
+        def restore(self, reader):
+            digits, _ = reader.read().split(b".")
+            self.value = int(digits)
+
+        def load(self):
+            return self.committed[0], self.committed[2].items()
+
+        def commit(self, index, records, replace):
+            merged = {**({} if replace else self.committed[2]), **dict(records)}
+            self.committed = index, self.value, {key: value for key, value in merged.items() if value is not None}
+
+        def sync(self, index):
+            self.synced = self.committed if syncs else self.synced
+
+    def check(machine=InMemory):
+        oarlock.testing.check_state_machine(machine, commands=60, snapshots_unchecked=True, reopen=lambda old: InMemory(old.synced))
+
+    check() if syncs else pytest.raises(oarlock.testing.CheckFailed, check).match("(?i)sync")
+    pytest.raises(TypeError, check, Counter).match("needs a Durable")
 
 
 def test_a_failed_sync_stops_the_replica(make_config, tmp_path):

@@ -219,3 +219,13 @@ def test_topics_are_text_or_bytes_and_need_no_server():
 
 def test_the_checks_accept_a_query_that_waits():
     oarlock.testing.simulate(Tally, [b"a", b"b"], [b"a 3", b"b 1000000", b"any 1"], commands=50, clusters=1, snapshots_unchecked=True)
+
+
+def test_the_checks_find_a_forgotten_mark():
+    class Forgets(Tally):
+        def apply(self, entry):
+            self.counts[entry.command.decode("latin-1")] += 1
+            oarlock.changed("another")
+
+    with pytest.raises(oarlock.testing.CheckFailed, match="topic"):
+        oarlock.testing.check_state_machine(Forgets, [b"a"], [b"a 3", b"a 9"], commands=50, snapshots_unchecked=True)
