@@ -26,13 +26,15 @@ class ClusterOptions(SizedStruct):
 class CheckOptions(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, flags u32, machine pointer, machine_new pointer, command pointer, query pointer, user_data pointer, "
-        "seed u64, commands u32, clusters u32, clusters_from u64, previous pointer, previous_new pointer"
+        "seed u64, commands u32, clusters u32, clusters_from u64, previous pointer, previous_new pointer, reopen pointer, "
+        "previous_reopen pointer"
     )
 
 
 # ---- Callbacks, which the library runs on the calling thread ----
 
 FACTORY = CFUNCTYPE(c_int32, c_void_p, c_uint64, POINTER(c_void_p))
+REOPENER = CFUNCTYPE(c_int32, c_void_p, c_void_p, POINTER(c_void_p))
 GENERATOR = CFUNCTYPE(c_int32, c_void_p, c_uint64, c_void_p)
 CALLBACKS: dict[str, Any] = {
     "apply": CFUNCTYPE(c_int32, c_void_p, c_void_p, c_size_t, c_void_p),
@@ -53,6 +55,7 @@ CALLBACKS: dict[str, Any] = {
     "set_schema": CFUNCTYPE(c_int32, c_void_p, POINTER(c_char_p), c_size_t, c_uint32),
     "change_schema": CFUNCTYPE(c_int32, c_void_p, POINTER(c_char_p), c_size_t),
     "admit": CFUNCTYPE(c_int32, c_void_p, c_void_p, c_size_t),
+    "sync": CFUNCTYPE(c_int32, c_void_p, c_uint64),
 }
 
 
@@ -70,7 +73,8 @@ def run_check(
 ) -> tuple[int, Any]:
     """Calls a C function that checks a state machine, and returns its status and a pointer to the report. The keys of
     the dictionaries are fields of oar_check_options."""
-    functions = {name: (FACTORY if name.endswith("_new") else GENERATOR)(call) for name, call in factories.items()}
+    kinds = {"new": FACTORY, "reopen": REOPENER, "command": GENERATOR, "query": GENERATOR}
+    functions = {name: kinds[name.rpartition("_")[2]](call) for name, call in factories.items()}
     # A traceback can keep this frame alive, and the garbage collector cannot free a cycle through a byref object.
     addresses = {name: addressof(vtable) for name, vtable in vtables.items()}
     options = CheckOptions(**addresses, **{name: cast(pointer, c_void_p) for name, pointer in functions.items()}, **settings)
@@ -95,6 +99,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     "oar_cluster_free": (c_int32, (HANDLE,)),
     "oar_fail": (c_int32, (c_char_p,)),
     "oar_results_add": (c_int32, (c_void_p, c_void_p, c_size_t)),
+    "oar_records_add": (c_int32, (c_void_p, c_void_p, c_size_t, c_void_p, c_size_t)),
     "oar_buf_append": (c_int32, (c_void_p, c_void_p, c_size_t)),
     "oar_state_machine_check": (c_int32, (POINTER(CheckOptions), TEXT_OUT)),
     "oar_sim_run": (c_int32, (POINTER(CheckOptions), TEXT_OUT)),

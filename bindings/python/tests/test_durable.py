@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import json
 import os
+import random
 import subprocess
 import sys
 
 import pytest
-from conftest import HERE, TIMEOUT, Counter
+from conftest import HERE, TIMEOUT, Counter, wait_until
+from test_feed import first_index
 
 import oarlock
+import oarlock.testing
 
 
 class Ledger(oarlock.Durable):
@@ -63,6 +66,89 @@ def test_a_durable_machine_resumes_from_its_own_storage(make_config, tmp_path):
             assert server.propose(b"1", TIMEOUT) == b"%d" % (2 * run + 2)
             server.snapshot(TIMEOUT)
         assert ledger.applied == 2
+
+
+class SyncedLedger(Ledger, oarlock.DurableSyncer):
+    """A Ledger that keeps a copy of what it has synced, and counts its snapshots."""
+
+    snapshots = 0
+
+    def sync(self, index):
+        text = self.path.read_text()
+        assert json.loads(text)[0] >= index
+        self.path.with_suffix(".synced").write_text(text)
+
+    def snapshot(self, writer):
+        self.snapshots += self.value > 0  # A server keeps a snapshot of the empty state.
+        super().snapshot(writer)
+
+    def lose_power(self):
+        self.path.write_text(self.path.with_suffix(".synced").read_text())
+
+
+SMALL_LOG = {"snapshots.log_bytes": "4KiB", "snapshots.keep_bytes": "1KiB"}
+LONG_ONE = b" " * 1000 + b"1"
+
+
+def test_a_syncing_machine_takes_no_snapshots_survives_power_cuts_and_never_starts_empty(make_config, tmp_path):
+    config, path, rng, value = make_config(kind="pebble", **SMALL_LOG), tmp_path / "ledger", random.Random(1), 0
+    for _ in range(4):
+        with oarlock.Node(config, 1, ledger := SyncedLedger(path)) as node:
+            for value in range(value + 1, value + rng.randrange(20, 40)):
+                assert node.propose(LONG_ONE, TIMEOUT) == b"%d" % value
+            wait_until(lambda: first_index(node.server) > value - 15)
+        assert ledger.snapshots == 0
+        ledger.lose_power()
+    path.unlink()
+    with pytest.raises(oarlock.Error, match="state machine") as refusal, oarlock.Node(config, 1, SyncedLedger(path)) as node:
+        node.wait_ready(TIMEOUT)
+    assert refusal.value.fatal
+
+
+@pytest.mark.parametrize("syncs", [True, False])
+def test_the_check_finds_a_sync_that_does_nothing(syncs):
+    class InMemory(oarlock.DurableSyncer, Counter):
+        def __init__(self, stored=(0, 0, {})):
+            self.committed = self.synced = stored
+            self.value = stored[1]
+
+        def apply(self, entry):
+            self.value += len(entry.command)
+
+        def snapshot(self, writer):
+            writer.write(b"%d." % self.value)
+
+        def restore(self, reader):
+            digits, _ = reader.read().split(b".")
+            self.value = int(digits)
+
+        def load(self):
+            return self.committed[0], self.committed[2].items()
+
+        def commit(self, index, records, replace):
+            merged = {**({} if replace else self.committed[2]), **dict(records)}
+            self.committed = index, self.value, {key: value for key, value in merged.items() if value is not None}
+
+        def sync(self, index):
+            self.synced = self.committed if syncs else self.synced
+
+    def check(machine=InMemory):
+        oarlock.testing.check_state_machine(machine, commands=60, snapshots_unchecked=True, reopen=lambda old: InMemory(old.synced))
+
+    check() if syncs else pytest.raises(oarlock.testing.CheckFailed, check).match("(?i)sync")
+    pytest.raises(TypeError, check, Counter).match("needs a Durable")
+
+
+def test_a_failed_sync_stops_the_replica(make_config, tmp_path):
+    class Fails(SyncedLedger):
+        def sync(self, index):
+            raise OSError("the disk is gone")
+
+    with pytest.raises(oarlock.Fenced, match="the disk is gone"):
+        with oarlock.Node(make_config(kind="pebble", **SMALL_LOG), 1, Fails(tmp_path / "ledger")) as node:
+            for _ in range(20):
+                node.propose_future(LONG_ONE)
+            node.wait_stopped(TIMEOUT)
 
 
 def test_the_command_rolls_a_durable_machine_back_to_an_entry(make_config, tmp_path):
