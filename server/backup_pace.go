@@ -47,11 +47,7 @@ func (s *Server) isBusy() bool {
 	p := &s.backups.pacer
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	var commands uint64
-	for _, g := range *s.groups.Load() {
-		commands += g.replica.applier.Commands()
-	}
-	now := s.clock.Now()
+	commands, now := s.shared.commands.Load(), s.clock.Now()
 	if commands != p.commands {
 		p.commands, p.busyUntil = commands, now+paceQuiet
 	}

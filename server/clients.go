@@ -45,12 +45,10 @@ func (b clientBackend) memberAddresses() (all []wire.ClientAddress) {
 	connected := b.connectedAddresses()
 	b.peersMu.Lock()
 	defer b.peersMu.Unlock()
-	for _, g := range b.sortedGroups() {
-		for _, m := range g.peers {
-			one := wire.ClientAddress{ID: uint64(m.ID), Address: cmp.Or(b.clientAddress(m.ID), connected[m.ID], m.Address)}
-			if !slices.Contains(all, one) {
-				all = append(all, one)
-			}
+	for m := range b.peerUses {
+		one := wire.ClientAddress{ID: uint64(m.ID), Address: cmp.Or(b.clientAddress(m.ID), connected[m.ID], m.Address)}
+		if !slices.Contains(all, one) {
+			all = append(all, one)
 		}
 	}
 	slices.SortFunc(all, func(a, b wire.ClientAddress) int {

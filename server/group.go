@@ -19,6 +19,7 @@ type group struct {
 	state          atomic.Int32
 	deadlineDue    atomic.Bool // the replica's deadline has passed
 	trimRequested  atomic.Bool // other groups need the memory that this group's tail uses
+	tailListed     atomic.Bool // the group is in Server.largeTails
 	callers        concurrencyTracker
 	replica        *replica
 	turnMu         sync.Mutex // held during a turn, and while the status is read
@@ -150,6 +151,7 @@ func (g *group) runTurn() {
 	if arrived && g.s.shared.tailBudget.exceeded() {
 		g.s.trimTails(g)
 	}
+	g.s.noteTail(g)
 }
 
 // turnWithRecover calls Turn. A panic there is a bug in oarlock or in a plug-in. It stops the replica but not the
@@ -217,6 +219,7 @@ func (g *group) handleStop(work *work) {
 	g.stopErr.Store(&cause)
 	g.applyQueue.close(why)
 	g.snapshotQueue.close(why)
+	g.s.groups.running.Add(-1)
 	close(g.stopped)
 	if work.StoreFailed {
 		g.s.stopAfterStoreFailure(cause)

@@ -23,7 +23,8 @@ type shared struct {
 	problems   problemSet
 	latency    stageLatencies
 	waiters    apply.WaiterLimit
-	hashWeight atomic.Int64 // divides the time for state hashes among the groups; see chargeHash
+	commands   atomic.Uint64 // the commands that all groups have executed
+	hashWeight atomic.Int64  // divides the time for state hashes among the groups; see chargeHash
 	// prepareReplay is set by Open. The state machines of simulators get no snapshot call that their runs did not ask
 	// for.
 	prepareReplay bool
@@ -202,6 +203,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
 	r.applier = apply.New(r.ctx, apply.Config{
 		Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store, Waiters: &s.waiters,
+		Commands: &s.commands,
 	})
 	r.upgrade.own = r.ownReport(len(g.Founders) > 0 && !state.Birth.Complete && !g.ManualFinalize)
 	if o.Answering != nil {

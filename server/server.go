@@ -1,14 +1,10 @@
 package server
 
 import (
-	"bytes"
-	"cmp"
 	"errors"
 	"fmt"
-	"maps"
 	"math/rand/v2"
 	"runtime"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,7 +27,7 @@ type Server struct {
 	options Options
 	clock   Clock
 
-	groups          atomic.Pointer[map[raft.GroupID]*group]
+	groups          groupTable
 	storedGroups    []raft.GroupID // the groups that the log held when the server was opened
 	opening         chan struct{}  // a semaphore that lets one OpenGroup at a time read the log
 	mu              sync.Mutex     // guards closing, storeErr and changes to groups; never held while blocking
@@ -49,6 +45,7 @@ type Server struct {
 	writer        *logWriter
 	pool          workerPool
 	fills         fillPool
+	largeTails    largeTails
 	chunks        chunkReaders
 	backups       backupRegistry
 	feeds         feedLimits
@@ -66,7 +63,8 @@ type Server struct {
 
 	peersMu       sync.Mutex
 	peers         []raft.Member
-	strayMessages atomic.Uint64 // messages for groups that this server does not host
+	peerUses      map[raft.Member]int // how often each member is listed in group.peers
+	strayMessages atomic.Uint64       // messages for groups that this server does not host
 }
 
 var _ transport.Handler = (*Server)(nil)
@@ -91,7 +89,6 @@ func Open(o Options) (*Server, error) {
 		// The clock starts at one hour, because a time of zero means "not set".
 		s.clock = systemClock{start: time.Now().Add(-time.Hour)}
 	}
-	s.groups.Store(&map[raft.GroupID]*group{})
 	s.fills.s, s.chunks = s, chunkReaders{s: s, byPeer: make(map[chunkReaderKey]*openSnapshot)}
 	s.backups.open, s.feedSnapshots.open = make(map[uint64]*openBackup), make(map[uint64]*openBackup)
 	s.feeds.reading = make(chan struct{}, logReadsMax)
@@ -152,6 +149,7 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	}
 	opened.deadlineDue.Store(true)
 	opened.wake()
+	s.noteSmallerShares()
 	return nil
 }
 
@@ -175,19 +173,8 @@ func (s *Server) registerGroup(g *group) error {
 	if err := s.checkCanOpen(g.id); err != nil {
 		return err
 	}
-	next := maps.Clone(*s.groups.Load())
-	next[g.id] = g
-	s.groups.Store(&next)
+	s.groups.add(g)
 	return nil
-}
-
-func (s *Server) group(id raft.GroupID) *group { return (*s.groups.Load())[id] }
-
-// sortedGroups returns the open groups, sorted by id.
-func (s *Server) sortedGroups() []*group {
-	all := slices.Collect(maps.Values(*s.groups.Load()))
-	slices.SortFunc(all, func(a, b *group) int { return cmp.Compare(a.id, b.id) })
-	return all
 }
 
 func (g *group) stopCause() error {
@@ -215,13 +202,7 @@ func (s *Server) stopAfterStoreFailure(why error) {
 
 // closeDoneIfAllStopped closes the Done channel if no replica is running any more.
 func (s *Server) closeDoneIfAllStopped() {
-	all := *s.groups.Load()
-	for _, g := range all {
-		if g.stopCause() == nil {
-			return
-		}
-	}
-	if len(all) > 0 || s.Err() != nil {
+	if s.groups.running.Load() == 0 && (s.groups.open.Load() > 0 || s.Err() != nil) {
 		s.doneOnce.Do(func() { close(s.done) })
 	}
 }
@@ -260,48 +241,6 @@ func (s *Server) GroupErr(id raft.GroupID) error {
 	return g.stopCause()
 }
 
-// setPeers records a group's new peers. The transport is updated in the background, because a turn must not wait for
-// the network.
-func (s *Server) setPeers(g *group, members []raft.Member) {
-	s.peersMu.Lock()
-	g.peers = members
-	s.peersMu.Unlock()
-	s.pool.run(s.updateTransportPeers)
-}
-
-// updateTransportPeers passes the peers of all groups to the transport, with every address that any group has for them.
-func (s *Server) updateTransportPeers() {
-	s.peersMu.Lock()
-	defer s.peersMu.Unlock()
-	all := make(map[raft.Member]struct{})
-	for _, other := range s.sortedGroups() {
-		for _, m := range other.peers {
-			all[m] = struct{}{}
-		}
-	}
-	maps.DeleteFunc(all, func(m raft.Member, _ struct{}) bool {
-		return m.ID == s.shared.identity.Server && (m.Store.IsZero() || m.Store == s.shared.identity.Store)
-	})
-	peers := slices.SortedFunc(maps.Keys(all), func(a, b raft.Member) int {
-		return cmp.Or(cmp.Compare(a.ID, b.ID), bytes.Compare(a.Store[:], b.Store[:]), cmp.Compare(a.Address, b.Address))
-	})
-	if !slices.Equal(peers, s.peers) {
-		s.peers = peers
-		s.profiles.table.setMembers(slices.Clone(peers))
-		s.options.Transport.SetPeers(peers)
-	}
-}
-
-// trimTails wakes the other groups whose tails exceed their share of the cache, so that they evict blocks.
-func (s *Server) trimTails(except *group) {
-	share := s.shared.tailBudget.bytesPerReplica()
-	for _, g := range *s.groups.Load() {
-		if g != except && g.replica.tail.publishedBytes.Load() > share && !g.trimRequested.Swap(true) {
-			g.wake()
-		}
-	}
-}
-
 // Receive implements transport.Handler.
 func (s *Server) Receive(messages []raft.Message) {
 	var last *group
@@ -337,7 +276,7 @@ func (s *Server) Receive(messages []raft.Message) {
 
 // Unreachable implements transport.Handler.
 func (s *Server) Unreachable(peer raft.ServerID, store raft.StoreID) {
-	for _, g := range *s.groups.Load() {
+	for _, g := range s.sortedGroups() {
 		g.inbox.addUnreachable(raft.Member{ID: peer, Store: store})
 		g.wake()
 	}

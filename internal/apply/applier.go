@@ -61,12 +61,13 @@ type Applier struct {
 	// stateMu keeps concurrent queries out while the state is replaced. Queries hold it shared, and a restore holds it
 	// exclusively.
 	stateMu        sync.RWMutex
-	syncedBefore   raft.Index    // the sync point that a machine with lost storage must reach before it is read; guarded by stateMu
-	queriesEnded   bool          // set by EndQueries; guarded by stateMu
-	restoreErr     error         // set if a restore failed and left the machine unusable; guarded by stateMu
-	publishedIndex atomic.Uint64 // a copy of executed for other goroutines
-	sessionCount   atomic.Int64  // the number of open sessions
-	commandCount   atomic.Uint64 // the number of executed commands
+	syncedBefore   raft.Index     // the sync point that a machine with lost storage must reach before it is read; guarded by stateMu
+	queriesEnded   bool           // set by EndQueries; guarded by stateMu
+	restoreErr     error          // set if a restore failed and left the machine unusable; guarded by stateMu
+	publishedIndex atomic.Uint64  // a copy of executed for other goroutines
+	sessionCount   atomic.Int64   // the number of open sessions
+	commandCount   atomic.Uint64  // the number of executed commands
+	allCommands    *atomic.Uint64 // Config.Commands
 	queryPanics    atomic.Uint64
 }
 
@@ -89,6 +90,7 @@ type Config struct {
 	Snapshots persistentlog.Snapshots     // the Applier only reads the group's snapshots, and writes the feed's record
 	Store     raft.StoreID                // the store to which that record belongs
 	Waiters   *WaiterLimit                // needed only for RunWaiting
+	Commands  *atomic.Uint64              // if not nil, it also counts the executed commands
 }
 
 // New returns an Applier that has executed nothing. It calls no method that reads or changes the machine's state.
@@ -105,7 +107,7 @@ func New(ctx context.Context, c Config) *Applier {
 	a.setRules(wire.LegacyRules())
 	a.feed.coverage.store = c.Store
 	a.feed.records, _ = c.Snapshots.(persistentlog.Records)
-	a.waiting.limit = c.Waiters
+	a.waiting.limit, a.allCommands = c.Waiters, c.Commands
 	a.upload.history = logHistory(ctx, c.Log, c.Group)
 	a.batcher, _ = m.(statemachine.BatchApplier)
 	a.scheduled, _ = m.(statemachine.Scheduled)
@@ -280,7 +282,7 @@ func (a *Applier) finishCommand(c pendingCommand, result []byte) {
 	if c.session != nil {
 		a.sessions.storeResult(c.session, c.sequence, c.index, result, err)
 	}
-	a.commandCount.Add(1)
+	a.countCommands(1)
 	if c.done != nil {
 		c.done.completeAt(c.index, result, err)
 	}
@@ -448,6 +450,13 @@ func (a *Applier) Applied() raft.Index { return raft.Index(a.publishedIndex.Load
 
 // Sessions returns the number of open sessions. It is safe for concurrent use.
 func (a *Applier) Sessions() int64 { return a.sessionCount.Load() }
+
+func (a *Applier) countCommands(n uint64) {
+	a.commandCount.Add(n)
+	if a.allCommands != nil {
+		a.allCommands.Add(n)
+	}
+}
 
 // Commands returns the number of commands executed since New. It is safe for concurrent use.
 func (a *Applier) Commands() uint64 { return a.commandCount.Load() }

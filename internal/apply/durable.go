@@ -56,7 +56,7 @@ func (a *Applier) runTransaction() error {
 	calls := a.pending
 	for k := range calls {
 		a.pending = calls[k+1:] // if a Completion panics, failPending must not complete it a second time
-		a.commandCount.Add(1)
+		a.countCommands(1)
 		if done := calls[k].done; done != nil {
 			done.completeAt(calls[k].index, a.transaction.outcomes[k].result, a.transaction.outcomes[k].err)
 		}

@@ -1,0 +1,149 @@
+package server
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// groupTable holds the open groups of a server. Finding, adding and removing one takes the same time however many are
+// open. Its methods may be called from any goroutine.
+type groupTable struct {
+	byID    sync.Map // from raft.GroupID to *group
+	first   atomic.Pointer[group]
+	open    atomic.Int64
+	running atomic.Int64 // the open groups whose replicas have not stopped
+
+	mu    sync.Mutex
+	order []*group // nil after a change
+}
+
+// get returns an open group, or nil.
+func (t *groupTable) get(id raft.GroupID) *group {
+	if g := t.first.Load(); g != nil && g.id == id { // most servers have one group, and then need no hash
+		return g
+	}
+	found, _ := t.byID.Load(id)
+	g, _ := found.(*group)
+	return g
+}
+
+// add enters a group whose id is not in the table, before its first turn.
+func (t *groupTable) add(g *group) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.running.Add(1)
+	t.open.Add(1)
+	t.byID.Store(g.id, g)
+	t.first.CompareAndSwap(nil, g)
+	t.order = nil
+}
+
+// sorted returns the open groups, sorted by id. Callers share the slice, and must not change it.
+func (t *groupTable) sorted() []*group {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.order == nil {
+		t.order = make([]*group, 0, t.open.Load())
+		for _, g := range t.byID.Range {
+			t.order = append(t.order, g.(*group))
+		}
+		slices.SortFunc(t.order, func(a, b *group) int { return cmp.Compare(a.id, b.id) })
+	}
+	return t.order
+}
+
+func (s *Server) group(id raft.GroupID) *group { return s.groups.get(id) }
+
+// sortedGroups returns the open groups, sorted by id. The caller must not change the slice.
+func (s *Server) sortedGroups() []*group { return s.groups.sorted() }
+
+// setPeers records a group's new peers. The transport is updated in the background, because a turn must not wait for
+// the network.
+func (s *Server) setPeers(g *group, members []raft.Member) {
+	s.peersMu.Lock()
+	defer s.peersMu.Unlock()
+	if s.peerUses == nil {
+		s.peerUses = make(map[raft.Member]int)
+	}
+	changed := false
+	for _, m := range members {
+		s.peerUses[m]++
+		changed = changed || s.peerUses[m] == 1
+	}
+	for _, m := range g.peers {
+		if s.peerUses[m]--; s.peerUses[m] == 0 {
+			delete(s.peerUses, m)
+			changed = true
+		}
+	}
+	if g.peers = members; changed {
+		s.pool.run(s.updateTransportPeers)
+	}
+}
+
+// updateTransportPeers passes the peers of all groups to the transport, with every address that any group has for them.
+func (s *Server) updateTransportPeers() {
+	s.peersMu.Lock()
+	defer s.peersMu.Unlock()
+	peers := slices.SortedFunc(maps.Keys(s.peerUses), func(a, b raft.Member) int {
+		return cmp.Or(cmp.Compare(a.ID, b.ID), bytes.Compare(a.Store[:], b.Store[:]), cmp.Compare(a.Address, b.Address))
+	})
+	peers = slices.DeleteFunc(peers, func(m raft.Member) bool {
+		return m.ID == s.shared.identity.Server && (m.Store.IsZero() || m.Store == s.shared.identity.Store)
+	})
+	if !slices.Equal(peers, s.peers) {
+		s.peers = peers
+		s.profiles.table.setMembers(slices.Clone(peers))
+		s.options.Transport.SetPeers(peers)
+	}
+}
+
+// largeTails lists the groups whose tails exceeded their share of the cache after their latest turn, oldest first.
+type largeTails struct {
+	mu     sync.Mutex
+	groups []*group
+}
+
+// noteTail lists the group if its tail exceeds its share. It is safe for concurrent use.
+func (s *Server) noteTail(g *group) {
+	if g.replica.tail.publishedBytes.Load() > s.shared.tailBudget.bytesPerReplica() && !g.tailListed.Load() && !g.tailListed.Swap(true) {
+		s.largeTails.mu.Lock()
+		defer s.largeTails.mu.Unlock()
+		s.largeTails.groups = append(s.largeTails.groups, g)
+	}
+}
+
+// noteSmallerShares runs after a group was opened. The tail of an idle group may now exceed its share. Looking only when
+// the number of groups has doubled keeps the cost for each group constant.
+func (s *Server) noteSmallerShares() {
+	if n := s.groups.open.Load(); n&(n-1) == 0 {
+		for _, g := range s.sortedGroups() {
+			s.noteTail(g)
+		}
+	}
+}
+
+// trimTails wakes as many groups with large tails as must evict blocks for the cache to fit its limit.
+func (s *Server) trimTails(except *group) {
+	budget, l := &s.shared.tailBudget, &s.largeTails
+	excess, share := budget.bytes.Load()-budget.max, budget.bytesPerReplica()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for excess > 0 && len(l.groups) > 0 {
+		g := l.groups[0]
+		l.groups[0], l.groups = nil, l.groups[1:]
+		g.tailListed.Store(false)
+		if over := g.replica.tail.publishedBytes.Load() - share; over > 0 && g != except {
+			excess -= over
+			if !g.trimRequested.Swap(true) {
+				g.wake()
+			}
+		}
+	}
+}
