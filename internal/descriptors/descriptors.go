@@ -6,7 +6,11 @@
 // number keeps a reserve free without any counting.
 package descriptors
 
-import "net"
+import (
+	"errors"
+	"net"
+	"syscall"
+)
 
 // Default is the default number of reserved descriptors.
 const Default = 512
@@ -24,4 +28,10 @@ func Reserved(conn net.Conn, want int) bool {
 	}
 	n, ok := descriptorNumber(conn)
 	return ok && n >= most-min(want, most/2)
+}
+
+// Exhausted reports whether err means that the process or the system has run out of descriptors. Such an error says
+// nothing about the file.
+func Exhausted(err error) bool {
+	return errors.Is(err, syscall.EMFILE) || errors.Is(err, syscall.ENFILE)
 }

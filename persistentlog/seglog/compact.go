@@ -5,6 +5,7 @@ import (
 	"io"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/descriptors"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -54,6 +55,7 @@ func (l *Log) addCompactions() {
 func (l *Log) recycleSegments() error {
 	for {
 		l.mu.Lock()
+		l.cleaner.publishUnreadable(l)
 		oldest := l.segments[0]
 		if len(l.segments) == 1 || oldest.liveBlocks > 0 || oldest.readers > 0 {
 			l.cleaner.chooseVictim(l)
@@ -76,7 +78,9 @@ func (l *Log) recycleSegments() error {
 type cleaner struct {
 	victim          *segment // the segment being emptied, or nil
 	remainingGroups []raft.GroupID
-	unreadable      *segment // a segment with an unreadable block; it is kept, so that readers of the block get an error
+
+	unreadable        map[raft.GroupID]persistentlog.Unreadable // each group's last unreadable block in the oldest segment
+	unreadableChanged bool
 }
 
 const (
@@ -93,7 +97,8 @@ func (c *cleaner) chooseVictim(l *Log) {
 		live += seg.liveBytes
 	}
 	oldest := l.segments[0]
-	if used <= 2*live+2*int64(l.options.SegmentBytes) || oldest == c.unreadable || len(l.segments) < 3 {
+	segmentBytes := max(int64(l.options.SegmentBytes), l.newestSegment().bytesMin())
+	if used <= 2*live+2*segmentBytes || len(l.segments) < 3 {
 		c.victim = nil
 		return
 	}
@@ -102,7 +107,7 @@ func (c *cleaner) chooseVictim(l *Log) {
 	}
 	c.victim, c.remainingGroups = oldest, c.remainingGroups[:0]
 	for id, g := range l.groups {
-		if slices.ContainsFunc(g.index.runs, func(p blockRun) bool { return p.seg == oldest }) {
+		if g.index.usesSegment(oldest) {
 			c.remainingGroups = append(c.remainingGroups, id)
 		}
 	}
@@ -126,15 +131,13 @@ func (l *Log) addMovedBlocks(updates []persistentlog.Update) {
 	wanted := c.selectBlocks(l, min(max(bytes, movedBytesMin), movedBytesMax))
 	l.mu.Unlock()
 	for _, w := range wanted {
-		record := make([]byte, w.size)
-		if err := l.readAt(w.seg, record, w.offset); err != nil {
-			c.giveUpOnSegment(l, w, err)
+		record, err := l.readBlockToMove(w)
+		if descriptors.Exhausted(err) {
+			c.victim = nil // nothing is damaged, so the next save starts over
 			return
-		}
-		b, err := persistentlog.OpenBlock(record)
-		if err != nil || b.Group() != w.id || b.First() != w.first {
-			c.giveUpOnSegment(l, w, fmt.Errorf("invalid or unexpected block (group %d index %d): %w", b.Group(), b.First(), err))
-			return
+		} else if err != nil {
+			c.noteUnreadable(l, w, err)
+			continue
 		}
 		offset := o.addItem(itemMovedBlock, w.id, record)
 		at := blockPos{entryCount: uint32(w.next - w.first), offset: uint32(offset), size: uint32(w.size)}
@@ -142,10 +145,16 @@ func (l *Log) addMovedBlocks(updates []persistentlog.Update) {
 	}
 }
 
-func (c *cleaner) giveUpOnSegment(l *Log, w blockToMove, err error) {
-	l.options.Logger.Error("seglog: cannot read a block, so its segment is kept", "path", w.seg.path, "offset", w.offset,
-		"group", uint64(w.id), "index", uint64(w.first), "error", err)
-	c.unreadable, c.victim = w.seg, nil
+func (l *Log) readBlockToMove(w blockToMove) ([]byte, error) {
+	record := make([]byte, w.size)
+	if err := l.readAt(w.seg, record, w.offset); err != nil {
+		return nil, err
+	}
+	b, err := raft.ParseBlock(record)
+	if err == nil && (b.Group() != w.id || b.First() != w.first) {
+		err = fmt.Errorf("found the wrong block (group %d, index %d)", b.Group(), b.First())
+	}
+	return record, err
 }
 
 // blockToMove is a block that the cleaner has selected for copying.
@@ -166,6 +175,9 @@ func (c *cleaner) selectBlocks(l *Log, budget int) (wanted []blockToMove) {
 			g.index.forEachInSegment(c.victim, next, func(f blockRef) bool {
 				if f.validEnd <= first {
 					return true // The block was compacted, and the current batch records that.
+				}
+				if f.first <= c.unreadable[id].Last {
+					return true // The group must be compacted past this block anyway.
 				}
 				if budget <= 0 {
 					more = true

@@ -24,7 +24,7 @@
 // The oldest segment is recycled once it contains no live blocks. Segments are recycled strictly in order, because
 // blocks in a later segment may supersede blocks in an earlier one. A group that does not compact its log can therefore
 // keep old segments in use. If that happens and most of the stored data is garbage, each Save copies some of that
-// group's blocks to the newest segment.
+// group's blocks to the newest segment. Log.UnreadableEntries reports the blocks that cannot be copied.
 //
 // # Failed writes
 //

@@ -39,6 +39,7 @@ type Log struct {
 	savedBytes     atomic.Uint64
 	movedBytes     atomic.Uint64
 	readBytes      atomic.Uint64
+	unreadable     atomic.Pointer[[]persistentlog.Unreadable] // what the cleaner has published
 	closed         atomic.Bool
 	opened         bool // true once Open has succeeded
 

@@ -15,7 +15,8 @@ import (
 
 // Options configures a store. Fields left at zero use their defaults.
 type Options struct {
-	// SegmentBytes is the size of a segment file. A segment exceeds this size if a single save would not otherwise fit.
+	// SegmentBytes is the size of a segment file. A segment exceeds this size if a single save would not otherwise fit,
+	// or if the metadata of all groups takes more than a fifth of it.
 	// If PrepareSegments is enabled, the first segment is 1/32 of this size, and each new segment doubles until the
 	// full size is reached. Default: 64 MiB. Range: 64 KiB to 1 GiB.
 	SegmentBytes int

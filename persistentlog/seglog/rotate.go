@@ -45,7 +45,7 @@ func (l *Log) rotate() error {
 		err = l.appendAndSync(old, seal)
 	}
 	seg.firstSaveOffset, seg.usedBytes = int64(len(first)), int64(len(first))
-	l.reserve.SetBackgroundBytes(backgroundBytes(seg.capacity))
+	l.reserve.SetBackgroundBytes(backgroundBytes(seg.limit()))
 	old.usedBytes += int64(len(seal))
 	// Add the segment even after an error, so that Close closes its file.
 	l.mu.Lock()

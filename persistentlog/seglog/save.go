@@ -160,7 +160,7 @@ func (l *Log) commitBatch() (at int64, err error) {
 	o.buf = padBatch(o.buf, 0)
 	size := int64(len(o.buf))
 	head := l.newestSegment()
-	if head.usedBytes+size > head.capacity && head.usedBytes > head.firstSaveOffset {
+	if head.usedBytes+size > head.limit() && head.usedBytes > head.firstSaveOffset {
 		if err := l.rotate(); err != nil {
 			return 0, err
 		}

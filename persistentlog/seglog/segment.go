@@ -36,6 +36,16 @@ type segment struct {
 	file   vfs.File // nil until the file is opened
 }
 
+// savesPerCheckpoint is how many times the size of its checkpoint a segment takes in saves before it ends. Otherwise the
+// metadata of many groups could fill a segment, and every save would write all of it again.
+const savesPerCheckpoint = 4
+
+// bytesMin returns the size below which the newest segment does not end, whatever its capacity.
+func (s *segment) bytesMin() int64 { return (1 + savesPerCheckpoint) * s.firstSaveOffset }
+
+// limit returns the size at which the newest segment ends.
+func (s *segment) limit() int64 { return max(s.capacity, s.bytesMin()) }
+
 func segmentName(number uint64) string { return fmt.Sprintf("%016x%s", number, segmentSuffix) }
 
 // parseSegmentName returns the number in a segment's name.

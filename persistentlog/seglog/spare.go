@@ -48,7 +48,7 @@ func (l *Log) startSparePool(names []string) (err error) {
 	if head.capacity, err = l.capacityOf(head); err != nil {
 		return err
 	}
-	l.reserve.SetBackgroundBytes(backgroundBytes(head.capacity))
+	l.reserve.SetBackgroundBytes(backgroundBytes(head.limit()))
 	l.spares = newSparePool(l, names)
 	if head.usedBytes >= l.options.prepareThreshold(head.capacity) {
 		l.spares.requestSpare()
