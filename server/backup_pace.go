@@ -161,7 +161,7 @@ func (p *jobPace) step() {
 	case now-p.sliceBegan >= paceSlice:
 		applied := g.replica.applier.Applied()
 		g.pause(p.sliceBegan, now-p.sliceBegan, func() bool {
-			return g.snapshotCounts.unpaced.Load() != p.unpaced || g.replica.needsSnapshotQueue()
+			return g.snapshotCounts.unpaced.Load() != p.unpaced || g.s.jobSlots.snapshots.hasWaiters() || g.replica.needsSnapshotQueue()
 		})
 		p.sliceBegan = g.s.clock.Now()
 		p.paused += p.sliceBegan - now

@@ -57,6 +57,7 @@ func (p basePolicy) withoutBases(obsolete []raft.SnapshotMeta, through, fallback
 type logHold struct {
 	first      raft.Index // the log is certain to keep the entries from here on
 	totalBytes int64      // logSizeIndex.totalBytes when the hold began
+	exact      bool       // the entries before first are deleted even if an older snapshot needs them
 	released   atomic.Bool
 }
 
@@ -66,7 +67,7 @@ func (g *group) holdLog() *logHold {
 	defer g.turnMu.Unlock()
 	r := g.replica
 	s := &r.snapshot
-	h := &logHold{first: max(r.node.Status().First, s.compactingThrough+1), totalBytes: s.logSizes.totalBytes}
+	h := &logHold{first: max(r.node.Status().First, s.compactingThrough+1), totalBytes: s.logSizes.totalBytes, exact: s.passesFallback}
 	s.holds = append(slices.DeleteFunc(s.holds, r.hasEnded), h)
 	return h
 }
@@ -102,7 +103,7 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 	list, refused := o.Snapshots.List(g.id)
 	for k, meta := range slices.Backward(list) {
 		// A running compaction may stop short of h.first, because it never passes the snapshots that it keeps.
-		if (k > 0 || g.replica.snapshotsOnDemand()) && (meta.Index+1 < first || k >= snapshotsKept && meta.Index+1 < h.first) {
+		if (k > 0 || g.replica.snapshotsOnDemand()) && (meta.Index+1 < first || (k >= snapshotsKept || h.exact) && meta.Index+1 < h.first) {
 			continue
 		}
 		err := g.replica.CheckServable(meta.Index)

@@ -11,13 +11,14 @@ import (
 )
 
 // measureJob estimates the size of the log that was already on disk when the server started. It runs once, before the
-// first snapshot after startup.
+// first snapshot after startup, or as soon as the server has several groups.
 type measureJob struct {
 	jobResult
 	log      persistentlog.PersistentLog
 	group    raft.GroupID
 	from, to raft.Index // the range of entries, which excludes to
 	marks    []logMark
+	failedAt raft.Index // the last entry of the range that could not be read
 }
 
 // The job samples the log at measureSamples positions, and reads measureSampleBytes at each. It assumes that the
@@ -44,7 +45,8 @@ func (j *measureJob) Step() (done bool) {
 		}
 		if err != nil {
 			j.err = fmt.Errorf("cannot measure the log size from entry %d: %w", first, err)
-			return done
+			j.failedAt = next - 1
+			break
 		}
 		var read, entries int64
 		for _, b := range blocks {
@@ -71,7 +73,12 @@ func (r *replica) measureLog() {
 }
 
 func (r *replica) finishMeasure(j *measureJob) {
-	if j.err != nil {
+	switch {
+	case errors.Is(j.err, persistentlog.ErrDamaged) && r.shared.logBudget.several.Load():
+		// Every group is measured at the start. Old entries that nobody needs must not stop all of them.
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the server removes damaged entries as soon as its snapshots cover them: %w", j.err)})
+		r.reclaim.unreadable.CompareAndSwap(0, uint64(j.failedAt))
+	case j.err != nil:
 		r.failRead(j.err)
 		return
 	}

@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -19,6 +20,8 @@ type jobQueue struct {
 	running bool
 	closed  error
 	runFunc func()
+
+	wait *slotWait // not nil while the first job waits for a slot, without a goroutine
 
 	steps    uint64    // the number of steps that have begun
 	watchdog *watchdog // nil unless this is the apply queue
@@ -51,11 +54,21 @@ func (l *jobQueue) push(j job) {
 }
 
 func (l *jobQueue) run() {
+	l.mu.Lock()
+	var held *slots // granted for the first job
+	if l.wait != nil {
+		held, l.wait = l.wait.slots, nil
+		if l.closed == nil && l.watchdog != nil && !l.watchdog.armed {
+			l.armWatchdog()
+		}
+	}
 	for {
-		l.mu.Lock()
 		if len(l.jobs) == 0 {
 			l.running = false
 			l.mu.Unlock()
+			if held != nil { // the queue was closed meanwhile
+				held.release()
+			}
 			return
 		}
 		jobs := l.jobs
@@ -63,7 +76,20 @@ func (l *jobQueue) run() {
 		l.mu.Unlock()
 		turn := false
 		for i, j := range jobs {
+			if held == nil {
+				var ok bool
+				if held, ok = l.takeSlot(jobs[i:]); !ok {
+					if turn {
+						l.g.wake()
+					}
+					return
+				}
+			}
 			l.runJob(j)
+			if held != nil {
+				held.release()
+				held = nil
+			}
 			if a, ok := j.(*applyJob); ok && len(a.batch.Waiters) > 1 && len(a.batch.Waiters) <= smallBatchEntries {
 				runtime.Gosched() // the callers that were just answered may have more commands for the next batch
 			}
@@ -79,7 +105,28 @@ func (l *jobQueue) run() {
 		if turn {
 			l.g.runInline()
 		}
+		l.mu.Lock()
 	}
+}
+
+// takeSlot takes the slot that the first of the jobs needs, if any. If none is free, it puts the jobs back and returns
+// false. The queue then continues on another goroutine once it has the slot.
+func (l *jobQueue) takeSlot(jobs []job) (held *slots, ok bool) {
+	held, limit := l.g.s.jobSlots.forJob(jobs[0])
+	if held == nil {
+		return nil, true
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.closed != nil {
+		return nil, true // runJob drops the job
+	}
+	if l.wait = held.acquire(limit, func() { l.g.s.pool.run(l.runFunc) }); l.wait == nil {
+		return held, true
+	}
+	l.jobs = slices.Concat(jobs, l.jobs)
+	l.stopWatchdog()
+	return nil, false
 }
 
 // runJob runs a job to its end, or drops it if the queue is closed.
@@ -145,6 +192,9 @@ func (l *jobQueue) close(why error) {
 	}
 	jobs := l.jobs
 	l.jobs = nil
+	if l.wait != nil && l.wait.cancel() {
+		l.wait, l.running = nil, false
+	}
 	l.stopWatchdog()
 	l.mu.Unlock()
 	for _, j := range jobs {

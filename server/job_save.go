@@ -115,6 +115,7 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 		r.tail.reset(s.Snapshot.Index+1, s.Snapshot.Chain)
 		r.tail.savedEnd = 0
 		r.installedIndex = s.Snapshot.Index
+		r.noteShorterLog(s.Snapshot.Index)
 		p.next = s.Snapshot.Index + 1
 	}
 	if p.restore {
@@ -136,7 +137,7 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 			r.fail(fmt.Errorf("entries starting at index %d do not follow the local log (next index %d): the logs have diverged although index and term match", b.First(), r.tail.next))
 			return
 		}
-		r.snapshot.logSizes.recordBlock(b, r.group.SnapshotKeepBytes)
+		r.snapshot.logSizes.recordBlock(b, r.markDistance())
 		if b.Size() > r.shared.options.BlockBytesMax {
 			r.oversized.next = b.Next()
 		}

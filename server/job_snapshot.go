@@ -123,6 +123,7 @@ type compactJob struct {
 	offered          []raft.Index // snapshots that reachable followers are fetching or were offered
 	bases            basePolicy
 	synced           raft.SnapshotMeta // the pointer, if the state machine has made its index durable
+	only             raft.SnapshotMeta // the pointer, if the job keeps no older snapshot
 	retryableErr     error
 }
 
@@ -140,6 +141,10 @@ func (j *compactJob) Step() (done bool) {
 	defer panics.Recover(func() string { return "compact" }, &j.err)
 	if !j.synced.IsZero() {
 		j.compactSynced()
+		return done
+	}
+	if !j.only.IsZero() {
+		j.compactBehindOnly()
 		return done
 	}
 	list, err := j.snapshots.List(j.group)
@@ -183,7 +188,7 @@ func (j *compactJob) selectSnapshots(list []raft.SnapshotMeta) (kept, drop []raf
 			drop = append(drop, meta)
 		default:
 			if err := apply.VerifySnapshot(j.ctx, pacedSnapshots{j.snapshots, &j.jobPace}, meta); err != nil {
-				j.retryableErr = errors.Join(j.retryableErr, fmt.Errorf("snapshot at %d is damaged: %w", meta.Index, err))
+				j.retryableErr = errors.Join(j.retryableErr, verificationError(meta, err))
 				if errors.Is(err, persistentlog.ErrDamaged) {
 					drop = append(drop, meta)
 				}
@@ -238,7 +243,7 @@ func (r *replica) finishWrite(j *writeJob) {
 
 func (r *replica) finishCompact(now time.Duration, j *compactJob) {
 	if r.snapshot.compactions--; r.snapshot.compactions == 0 {
-		r.snapshot.compactingThrough = 0
+		r.snapshot.compactingThrough, r.snapshot.passesFallback = 0, false
 	}
 	if j.retryableErr != nil {
 		r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
@@ -247,6 +252,7 @@ func (r *replica) finishCompact(now time.Duration, j *compactJob) {
 		r.failStore(fmt.Errorf("compact: %w", j.err))
 		return
 	}
+	r.noteCompaction(now, j)
 	if j.compactedThrough > 0 {
 		r.node.Compacted(now, j.compactedThrough)
 		r.snapshot.logSizes.dropThrough(j.compactedThrough)

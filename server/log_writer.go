@@ -13,6 +13,7 @@ import (
 // them durable with one call and one sync. Saves that arrive while the disk is busy form the next batch.
 type logWriter struct {
 	log          persistentlog.PersistentLog
+	onSaved      func()      // called after each successful save
 	onFailure    func(error) // called for the first failed save; no later save is attempted
 	mu           sync.Mutex
 	nonEmpty     *sync.Cond
@@ -36,8 +37,8 @@ type savedJob struct {
 	job   *saveJob
 }
 
-func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram, fail func(error)) *logWriter {
-	w := &logWriter{log: log, clock: clock, saveLatency: took, onFailure: fail, done: make(chan struct{})}
+func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram, saved func(), fail func(error)) *logWriter {
+	w := &logWriter{log: log, clock: clock, saveLatency: took, onSaved: saved, onFailure: fail, done: make(chan struct{})}
 	w.nonEmpty = sync.NewCond(&w.mu)
 	go w.run()
 	return w
@@ -97,6 +98,7 @@ func (w *logWriter) save() (err error) {
 	err = w.log.Save(w.updates)
 	if err == nil {
 		w.saveLatency.add(w.clock.Now() - began)
+		w.onSaved()
 		w.calls.Add(1)
 		w.saves.Add(uint64(len(w.jobs)))
 	} else {

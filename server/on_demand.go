@@ -127,7 +127,7 @@ func (r *replica) nextSyncTime(now time.Duration) time.Duration {
 		return raft.Never // heartbeats cause the turn that notices the end
 	case !needed && now >= d.keepUntil:
 		return 0
-	case s.logBytes >= r.logBytesPerSnapshot(): // an unused file must not hold the log without limit
+	case s.logBytes >= r.logBytesPerSnapshot() || r.mustFreeLog(): // an unused file must not hold the log without limit
 		return d.writtenAt + r.memberTimeout()
 	case needed:
 		return raft.Never
@@ -243,7 +243,7 @@ func (r *replica) compactOnDemand(now time.Duration) {
 	case needed < through && !r.space.Full:
 		// A member that misses one entry costs a copy of the whole state, so a reachable one may lag further.
 		lagMax := r.group.SnapshotKeepBytes + r.logBytesPerSnapshot() + d.catchUpBytes
-		through = min(through, max(needed, s.logSizes.compactionIndex(d.pointer.Index, lagMax)))
+		through = min(through, max(needed, s.logSizes.compactionIndex(d.pointer.Index, lagMax), r.reclaimLimit(now)))
 	}
 	s.compactingThrough, s.compactions = max(s.compactingThrough, through), s.compactions+1
 	j := &compactJob{

@@ -149,6 +149,10 @@ type GroupOptions struct {
 	SnapshotLogBytes int64
 	// SnapshotKeepBytes is how much of the log before the latest snapshot is retained, so that lagging followers can
 	// catch up without fetching a snapshot. Default: 1 GiB.
+	//
+	// On a server with several groups, SnapshotLogBytes plus SnapshotKeepBytes is also the budget for all logs together.
+	// Above it, the groups with the largest logs take snapshots and compact. If groups have different values, the
+	// largest ones count.
 	SnapshotKeepBytes int64
 
 	// CheckInterval is the time between two state checks while commands arrive. An idle group makes no checks. A

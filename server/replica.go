@@ -18,6 +18,7 @@ type shared struct {
 	options    Options
 	identity   persistentlog.Identity
 	tailBudget tailBudget
+	logBudget  logBudget
 	space      *diskSpace // nil if the log does not report its free space
 	bounds     queueLimits
 	problems   problemSet
@@ -125,6 +126,7 @@ type replica struct {
 	nextPanicLogAt   time.Duration // the earliest time at which another panic of a query is logged
 
 	snapshot  snapshotState
+	reclaim   reclaimState
 	fetch     *fetchJob
 	space     spaceState
 	rollback  rollbackState
@@ -223,7 +225,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 		return nil, err
 	}
 	r.loadLastBackup()
-	s.tailBudget.replicas.Add(1)
+	r.joinBudgets(state.First)
 	r.updateMemberships(true)
 	r.initSnapshots(state)
 	node.Restoring()
@@ -290,7 +292,7 @@ func (r *replica) Deadline() time.Duration {
 	if r.stopErr != nil {
 		return raft.Never
 	}
-	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline(),
+	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline(), r.reclaimDeadline(),
 		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline(), r.checksDeadline(), r.waitersDeadline(), r.commitNoticeDeadline())
 }
 

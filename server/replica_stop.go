@@ -88,7 +88,7 @@ func (r *replica) finishStoppedTurn() *work {
 	}
 	r.addUncommittedBytes(-r.uncommittedBytes)
 	r.tail.reset(r.tail.next, r.tail.chain)
-	r.shared.tailBudget.replicas.Add(-1)
+	r.leaveBudgets()
 	return &r.work
 }
 

@@ -42,6 +42,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	r.planUpgrade(now)
 	r.takeProposals(now, in)
 	r.appendDueRules(now)
+	r.reclaimLog(now)
 	in.queriesHandled = true
 	r.handleReads(now, in.queries)
 	r.startAdminRequests(now, in)
@@ -70,6 +71,7 @@ func (r *replica) finishTurn(now time.Duration) *work {
 	r.sendLastBackup(now)
 	r.clearOversized()
 	r.startSnapshot(now)
+	r.reportLogSize()
 	r.tail.evict()
 	r.tail.dropUnneeded(min(r.nextToApply, r.node.KeepFrom(now, r.group.ElectionTimeoutMax)))
 	if r.stopErr != nil {

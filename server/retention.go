@@ -28,9 +28,9 @@ type logSizeIndex struct {
 // markBytesMax is the maximum distance between two marks. A small retention limit gets closer marks, to stay accurate.
 const markBytesMax = 1 << 20
 
-// recordBlock adds the size of an appended block.
-func (l *logSizeIndex) recordBlock(b raft.Block, keep int64) {
-	if n := len(l.marks); n == 0 || l.totalBytes-l.marks[n-1].bytes >= min(markBytesMax, keep/64) {
+// recordBlock adds the size of an appended block, and a mark if the last one is at least distance bytes away.
+func (l *logSizeIndex) recordBlock(b raft.Block, distance int64) {
+	if n := len(l.marks); n == 0 || l.totalBytes-l.marks[n-1].bytes >= distance {
 		l.marks = append(l.marks, logMark{index: b.First(), bytes: l.totalBytes})
 	}
 	l.totalBytes += int64(b.Size())
@@ -79,7 +79,7 @@ func (l *logSizeIndex) dropThrough(through raft.Index) {
 // compactionLimit returns the last entry that may be deleted after the snapshot at index. If disk space is low, only
 // the entries that reachable followers need are retained. If the disk is full, none are.
 func (r *replica) compactionLimit(now, alive time.Duration, index raft.Index) raft.Index {
-	through := r.snapshot.logSizes.compactionIndex(index, r.group.SnapshotKeepBytes)
+	through := max(r.snapshot.logSizes.compactionIndex(index, r.group.SnapshotKeepBytes), min(index, r.reclaimLimit(now)))
 	switch {
 	case r.space.Full:
 		return index

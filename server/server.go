@@ -45,6 +45,7 @@ type Server struct {
 	writer        *logWriter
 	pool          workerPool
 	fills         fillPool
+	jobSlots      jobSlots
 	largeTails    largeTails
 	chunks        chunkReaders
 	backups       backupRegistry
@@ -98,7 +99,8 @@ func Open(o Options) (*Server, error) {
 	}
 	s.scheduler = newScheduler(workers)
 	s.deadlines = newDeadlineTimer(s.clock)
-	s.writer = newLogWriter(s.options.Log, s.clock, &s.shared.latency.disk, s.stopAfterStoreFailure)
+	s.writer = newLogWriter(s.options.Log, s.clock, &s.shared.latency.disk, s.watchUnreadable(), s.stopAfterStoreFailure)
+	shared.OnWake(s.wakeGroup)
 	s.wrapLoggers()
 	s.listStoredGroups()
 	s.shared.problems.detect = s.detectProblems
@@ -144,7 +146,7 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	opened.snapshotQueue.init(opened)
 	opened.applyQueue.watchdog = new(watchdog)
 	if err := s.registerGroup(opened); err != nil {
-		s.shared.tailBudget.replicas.Add(-1)
+		r.leaveBudgets()
 		return err
 	}
 	opened.deadlineDue.Store(true)

@@ -24,16 +24,34 @@ func (s *Server) startFetch(g *group, j *fetchJob) {
 	before, ended := g.fetchDone, make(chan struct{})
 	g.fetchDone = ended
 	if before == nil {
-		s.startFetchWorkers(g, j, ended)
+		s.queueFetch(g, j, ended)
 		return
 	}
 	s.pool.run(func() {
 		<-before
-		s.startFetchWorkers(g, j, ended)
+		s.queueFetch(g, j, ended)
 	})
 }
 
-// startFetchWorkers runs a fetchJob on several goroutines, so that several requests are in flight.
+// queueFetch runs a fetchJob as soon as fewer than downloadsMax are running. A job that is cancelled leaves the line.
+func (s *Server) queueFetch(g *group, j *fetchJob, ended chan<- struct{}) {
+	start := func() { s.startFetchWorkers(g, j, ended) }
+	wait := s.jobSlots.downloads.acquire(downloadsMax, start)
+	if wait == nil {
+		start()
+		return
+	}
+	context.AfterFunc(j.ctx, func() { // the end of every job cancels its context
+		if wait.cancel() {
+			j.Drop(j.ctx.Err())
+			close(ended)
+			g.returnJob(j)
+		}
+	})
+}
+
+// startFetchWorkers runs a fetchJob on several goroutines, so that several requests are in flight. It releases the
+// job's slot at the end.
 func (s *Server) startFetchWorkers(g *group, j *fetchJob, ended chan<- struct{}) {
 	left := new(atomic.Int32)
 	left.Store(fetchOutstandingMax)
@@ -42,6 +60,7 @@ func (s *Server) startFetchWorkers(g *group, j *fetchJob, ended chan<- struct{})
 			s.runFetchWorker(j)
 			if left.Add(-1) == 0 {
 				j.cancel()
+				s.jobSlots.downloads.release()
 				close(ended)
 				g.returnJob(j)
 			}

@@ -35,6 +35,7 @@ type snapshotState struct {
 	holds             []*logHold
 	compactingThrough raft.Index // no running compaction deletes later entries
 	compactions       int        // the number of running compactions
+	passesFallback    bool       // one of them keeps only the newest snapshot
 	demand            onDemandState
 }
 
@@ -200,7 +201,9 @@ func (r *replica) checkOfferedSnapshot(save *raft.Save) {
 // finishSnapshot runs when a snapshot pointer is durable. It completes the waiting calls and starts a compaction.
 func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	s := &r.snapshot
-	s.newestIndex = max(s.newestIndex, meta.Index)
+	if meta.Index > s.newestIndex {
+		r.reclaim.fallback, s.newestIndex = s.newestIndex, meta.Index
+	}
 	r.setSnapshotSize(meta.Size)
 	r.setSnapshotProblem(nil)
 	r.checks.pointer = meta
@@ -215,11 +218,16 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	if r.checks.refusal != nil {
 		return // a quarantined replica keeps its whole log
 	}
-	alive := r.memberTimeout()
-	limit := r.compactionLimit(now, alive, meta.Index)
+	r.startCompaction(now, meta.Index, paced)
+}
+
+// startCompaction deletes the entries and snapshots that the snapshot at newest has made unnecessary.
+func (r *replica) startCompaction(now time.Duration, newest raft.Index, paced bool) {
+	s, alive := &r.snapshot, r.memberTimeout()
+	limit := r.compactionLimit(now, alive, newest)
 	s.compactingThrough, s.compactions = max(s.compactingThrough, limit), s.compactions+1
 	r.addJob(&compactJob{
-		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: meta.Index,
+		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: newest,
 		compactLimit: limit, offered: r.node.Offered(now, alive), bases: r.basePolicy(),
 		jobPace: jobPace{paced: paced},
 	})

@@ -58,7 +58,7 @@ func (l *jobQueue) stopWatchdog() {
 func (l *jobQueue) checkProgress() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if !l.running || l.closed != nil {
+	if !l.running || l.wait != nil || l.closed != nil {
 		l.stopWatchdog()
 		return
 	}

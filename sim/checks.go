@@ -71,7 +71,7 @@ var (
 	checkStopHasCause          = &check{43, "a replica stops only after a disk failure, and reports it", nil}
 	checkDurable               = &check{44, "after a crash, a store has every completed save, and no partial update", nil}
 	checkStoppedSendsNothing   = &check{45, "a replica that has stopped sends nothing", nil}
-	checkCompact               = &check{46, "the log keeps all entries after the older of two snapshots", nil}
+	checkCompact               = &check{46, "the log keeps all entries after the older of two snapshots, unless a budget needs the space and other servers have the state", nil}
 	checkLostLogAbstains       = &check{50, "a server whose store has lost log entries does not vote or acknowledge entries", nil}
 	checkSyncMarker            = &check{60, "a server detects that acknowledged saves are missing at the end of its log", nil}
 	checkLostLog               = &check{59, "a server reports lost log entries only if a fault has removed some", nil}
@@ -110,6 +110,8 @@ var (
 	checkOnDemand      = &check{101, "a machine with snapshots on demand is not copied unless somebody needs a snapshot", nil}
 	checkFilesRemoved  = &check{102, "snapshots on demand are removed when nobody needs them", nil}
 	checkStateRegained = &check{103, "a machine that has lost its storage serves nothing, and regains its state if one voter has it", nil}
+
+	checkLogBudget = &check{120, "when nothing fails, the logs of a server with several groups fit one budget", nil}
 )
 
 // allChecks lists all rules.
@@ -128,6 +130,7 @@ var allChecks = []*check{
 	checkNoFalseReport, checkDifferenceFound, checkQuarantined,
 	checkFeed, checkFeedCoverage, checkProposalIndex,
 	checkSynced, checkOnDemand, checkFilesRemoved, checkStateRegained,
+	checkLogBudget,
 	checkWakeUp, checkWaiterForward, checkWaiterLeaves,
 }
 

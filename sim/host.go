@@ -235,6 +235,7 @@ func (h *host) openReplicas() error {
 	if err != nil {
 		return err
 	}
+	h.shared.OnWake(func(group raft.GroupID) { h.replicas[group-1].scheduleTurn() })
 	for g := range p.Groups {
 		group := raft.GroupID(g + 1)
 		if err := h.world.oracle.checkStoreAtStart(h, group); err != nil {

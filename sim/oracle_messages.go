@@ -145,9 +145,7 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 			o.checkFinding(r, e)
 		case server.EventCompacted:
 			w.countSituation(sawCompaction)
-			if newest := r.log.durable.snapshot.Index; e.Index > newest || e.Index == newest && !r.syncs {
-				w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", r.host, o.group, e.Index, newest)
-			}
+			o.checkCompaction(r, e.Index)
 		case server.EventDropped:
 			w.countSituation(sawRefusedMessage)
 			o.checkDroppedMessage(r, e.Server, firstLine(e.Err))
@@ -155,6 +153,7 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 			if strings.Contains(firstLine(e.Err), "so the older one") {
 				w.countSituation(sawSnapshotFallback)
 			}
+			r.snapshotFailed = r.snapshotFailed || strings.Contains(firstLine(e.Err), "snapshot")
 			o.checkReportedProblem(r, e.Err)
 			o.checkMissingState(r, e.Err)
 			if strings.Contains(firstLine(e.Err), "fetch snapshot") {

@@ -75,6 +75,7 @@ func (w *world) runRecoveryPhase() {
 	w.checkTimerAcrossRestarts()
 	w.checkSnapshotsOnDemand()
 	w.waitFor(within, checkConverges, w.convergenceCondition())
+	w.checkLogBudgets()
 	w.checkUnfitServerIsRefused()
 	w.checkDefectIsFound()
 	// The final states can be compared only if no write is under way. The last raced command must reach the log first.

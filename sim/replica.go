@@ -20,6 +20,7 @@ type replica struct {
 	previousMembership raft.Membership // the membership before the last turn
 	noticeSent         bool
 	syncs              bool // its state machine has opted in to snapshots on demand
+	snapshotFailed     bool // it has reported a problem with a snapshot, and may wait long before the next one
 	contacts           []contact
 	feed               feedReader
 

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/oarlock/oarlock/internal/descriptors"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -118,6 +119,9 @@ func (s *startup) fallBack(stored *storedState) error {
 		return s.adoptStoredState(stored)
 	}
 	older, listErr := s.a.snapshots.List(s.a.group)
+	if descriptors.Exhausted(listErr) {
+		return unusableSnapshotError(s.Snapshot, listErr)
+	}
 	for _, meta := range older {
 		if meta.Index > s.Snapshot.Index || meta.Index == s.Snapshot.Index && !s.Snapshot.IsSyncPoint() || meta.Index+1 < s.First {
 			continue
@@ -144,14 +148,23 @@ func (a *Applier) restoreFile(meta raft.SnapshotMeta) error {
 	if err := VerifySnapshot(a.ctx, a.snapshots, meta); a.ctx.Err() != nil {
 		return context.Cause(a.ctx) // the snapshot is not damaged, so Start must not fall back to an older one
 	} else if err != nil {
-		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
+		return unusableSnapshotError(meta, err)
 	}
 	file, err := a.snapshots.Open(meta, 0)
 	if err != nil {
-		return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
+		return unusableSnapshotError(meta, err)
 	}
 	defer func() { _ = file.Close() }() // the file was only read, so a failure loses nothing
 	return a.restoreStream(file, meta)
+}
+
+// unusableSnapshotError describes a failure to read a snapshot. A lack of descriptors says nothing about the file, so it
+// must not make the server give up its state.
+func unusableSnapshotError(meta raft.SnapshotMeta, err error) error {
+	if descriptors.Exhausted(err) {
+		return fmt.Errorf("cannot open the snapshot at %d: %w; raise the limit on open files, and start the server again", meta.Index, err)
+	}
+	return fmt.Errorf("%w: index %d: %w", ErrSnapshotUnusable, meta.Index, err)
 }
 
 // restoreStream restores the machine from a snapshot stream.

@@ -1,0 +1,92 @@
+package server
+
+import (
+	"container/list"
+	"sync"
+)
+
+// A server limits how many of its groups use files at the same time. Otherwise all groups would restore at once after a
+// restart, and the process would run out of file descriptors (decision 83). One group never reaches these limits.
+const (
+	restoresMax       = 8
+	snapshotWritesMax = 8 // this includes the verification before a compaction
+	downloadsMax      = 4
+	recordWritesMax   = 16 // records are small, so they do not wait for snapshots
+)
+
+// jobSlots holds the slots for each kind of job.
+type jobSlots struct{ restores, snapshots, downloads, records slots }
+
+// forJob returns the slots of which a job in a jobQueue needs one, and their number. The result is nil if it needs none.
+func (s *jobSlots) forJob(j job) (*slots, int) {
+	switch j.(type) {
+	case *restoreJob:
+		return &s.restores, restoresMax
+	case *identityJob, *emptyStateJob:
+		return &s.records, recordWritesMax
+	}
+	if j.Lane() == queueSnapshot {
+		return &s.snapshots, snapshotWritesMax
+	}
+	return nil, 0
+}
+
+// slots is a semaphore whose waiters need no goroutine. It serves them in order.
+type slots struct {
+	mu      sync.Mutex
+	taken   int
+	waiting list.List // of *slotWait
+}
+
+// slotWait is a place in the line for a slot.
+type slotWait struct {
+	slots   *slots
+	granted func()
+	place   *list.Element // nil once the wait has ended; guarded by slots.mu
+}
+
+// acquire takes a slot and returns nil if fewer than limit are taken. Otherwise a later release passes its slot on by
+// calling granted, which must not block.
+func (s *slots) acquire(limit int, granted func()) *slotWait {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.taken < limit {
+		s.taken++
+		return nil
+	}
+	w := &slotWait{slots: s, granted: granted}
+	w.place = s.waiting.PushBack(w)
+	return w
+}
+
+func (s *slots) release() {
+	s.mu.Lock()
+	first := s.waiting.Front()
+	if first == nil {
+		s.taken--
+		s.mu.Unlock()
+		return
+	}
+	w := s.waiting.Remove(first).(*slotWait)
+	w.place = nil
+	s.mu.Unlock()
+	w.granted()
+}
+
+func (s *slots) hasWaiters() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.waiting.Len() > 0
+}
+
+// cancel leaves the line. It returns false if the slot was already granted.
+func (w *slotWait) cancel() bool {
+	w.slots.mu.Lock()
+	defer w.slots.mu.Unlock()
+	if w.place == nil {
+		return false
+	}
+	w.slots.waiting.Remove(w.place)
+	w.place = nil
+	return true
+}

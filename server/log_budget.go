@@ -1,0 +1,127 @@
+package server
+
+import (
+	"container/heap"
+	"math"
+	"sync"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// logBudget limits the total size of the logs of a server with several groups (decision 83). It only chooses the groups
+// that must shrink, and reclaim.go shrinks them. Entries that a group was asked to give up no longer count. A group that
+// cannot compact, for example in a quarantine, therefore takes nothing from the others.
+type logBudget struct {
+	several atomic.Bool  // more than one replica is running
+	limit   atomic.Int64 // the largest SnapshotLogBytes plus the largest SnapshotKeepBytes
+	stored  atomic.Int64 // the size of all logs
+	wake    func(raft.GroupID)
+
+	mu                  sync.Mutex
+	logBytes, keepBytes int64
+	counted             int64 // the sum of logShare.counted
+	shares              shareHeap
+}
+
+// logShare is one replica's part of a logBudget, whose mutex guards it.
+type logShare struct {
+	group     raft.GroupID
+	stored    int64
+	counted   int64       // the part of stored that the replica was not asked to give up
+	asked     atomic.Bool // the budget has lowered counted, and the replica has not seen that yet
+	heapIndex int
+}
+
+// shareBytesMin is the size below which a log is never asked to shrink. The entry that a single voter appends for its
+// second snapshot then cannot cause the next snapshot.
+const shareBytesMin = 512
+
+// OnWake sets the function that schedules a turn for a replica because of something that another replica has done. It
+// is called during turns. Only programs that drive replicas directly need this method.
+func (s *shared) OnWake(wake func(raft.GroupID)) { s.logBudget.wake = wake }
+
+func (b *logBudget) join(share *logShare, g *GroupOptions) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	const settingMax = math.MaxInt64 / 8 // sums must not overflow
+	b.logBytes, b.keepBytes = max(b.logBytes, min(g.SnapshotLogBytes, settingMax)), max(b.keepBytes, min(g.SnapshotKeepBytes, settingMax))
+	b.limit.Store(b.logBytes + b.keepBytes)
+	b.several.Store(len(b.shares) > 0)
+	if len(b.shares) == 1 && b.wake != nil {
+		b.wake(b.shares[0].group) // a single replica does not report its size
+	}
+	share.group = g.ID
+	heap.Push(&b.shares, share)
+}
+
+func (b *logBudget) leave(share *logShare) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.counted -= share.counted
+	b.stored.Add(-share.stored)
+	heap.Remove(&b.shares, share.heapIndex)
+	b.several.Store(len(b.shares) > 1)
+}
+
+// report records the size of a replica's log. While the total exceeds the limit, it asks the largest logs to shrink.
+func (b *logBudget) report(share *logShare, stored, counted int64) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.stored.Add(stored - share.stored)
+	if share.stored = stored; !share.asked.Load() {
+		b.count(share, counted)
+	}
+	// A log keeps the fraction that one group would keep. But it frees at least half, because each snapshot costs syncs.
+	kept := min(0.5, float64(b.keepBytes)/float64(b.limit.Load()))
+	for b.counted > b.limit.Load() && b.shares[0].counted >= shareBytesMin {
+		largest := b.shares[0]
+		b.count(largest, int64(kept*float64(largest.counted)))
+		if !largest.asked.Swap(true) && b.wake != nil {
+			b.wake(largest.group)
+		}
+	}
+}
+
+func (b *logBudget) count(share *logShare, bytes int64) {
+	b.counted += bytes - share.counted
+	share.counted = bytes
+	heap.Fix(&b.shares, share.heapIndex)
+}
+
+// takeRequest returns how many bytes a replica may keep, after logShare.asked was set.
+func (b *logBudget) takeRequest(share *logShare) int64 {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	share.asked.Store(false)
+	return share.counted
+}
+
+// overdrawn reports whether the logs are so large that they no longer wait for lagging members.
+func (b *logBudget) overdrawn() bool { return b.stored.Load() > 2*b.limit.Load() }
+
+// shareHeap has the largest share first.
+type shareHeap []*logShare
+
+func (h shareHeap) Len() int           { return len(h) }
+func (h shareHeap) Less(i, j int) bool { return h[i].counted > h[j].counted }
+func (h shareHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].heapIndex, h[j].heapIndex = i, j
+}
+
+// Push implements heap.Interface.
+func (h *shareHeap) Push(x any) {
+	share := x.(*logShare)
+	share.heapIndex = len(*h)
+	*h = append(*h, share)
+}
+
+// Pop implements heap.Interface.
+func (h *shareHeap) Pop() any {
+	old := *h
+	share := old[len(old)-1]
+	old[len(old)-1] = nil
+	*h = old[:len(old)-1]
+	return share
+}

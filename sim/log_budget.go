@@ -1,0 +1,63 @@
+package sim
+
+import (
+	"math"
+	"slices"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// logSlackBytes is how much each log may hold beyond the budget. Small logs are never compacted for it.
+const logSlackBytes = 1024
+
+// checkCompaction runs when a replica has compacted its log through an index.
+func (o *groupOracle) checkCompaction(r *replica, through raft.Index) {
+	w, h := o.world, r.host
+	// Only the budget of several groups lets a replica pass its older snapshot, and only if other servers have the state.
+	needsTwo := !r.syncs && (w.plan.Groups == 1 || len(w.hosts) == 1)
+	if newest := r.log.durable.snapshot.Index; through > newest || through == newest && needsTwo {
+		w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", h, o.group, through, newest)
+	}
+}
+
+// checkLogBudgets waits until the logs of each server fit their budget.
+func (w *world) checkLogBudgets() {
+	if w.plan.Groups > 1 {
+		w.waitFor(convergenceTimeout, checkLogBudget, w.exceededLogBudget)
+	}
+}
+
+// exceededLogBudget names a server whose logs are too large, or returns "".
+func (w *world) exceededLogBudget() string {
+	for _, h := range w.hosts {
+		if !h.up || !h.hasIntactStore() || h.snapshotCorrupted {
+			continue
+		}
+		most := (w.plan.SnapshotLogBytes + w.plan.SnapshotKeepBytes) * 5 / 4 // sizes are estimates
+		if slices.ContainsFunc(h.replicas, func(r *replica) bool { return r.syncs }) {
+			most *= 2 // a snapshot that somebody has asked for holds the log for a while
+		}
+		var bytes int64
+		for g, r := range h.replicas {
+			if st := r.core.Status(); w.isMember(g, h) && r.core.Err() == nil && r.core.CheckServable(math.MaxInt64) == nil && !r.snapshotFailed {
+				bytes, most = bytes+r.logBytes(st.First, st.Next), most+logSlackBytes
+			}
+		}
+		if bytes > most {
+			return sprintf("the logs of server %v have %d bytes, but their budget allows %d", h, bytes, most)
+		}
+	}
+	return ""
+}
+
+// logBytes returns the size of the stored entries in the range [first, next).
+func (r *replica) logBytes(first, next raft.Index) (bytes int64) {
+	blocks, err := r.host.store.log().Blocks(r.group, first, next, math.MaxInt32)
+	if err != nil {
+		return 0 // the log is empty, or was just compacted
+	}
+	for _, b := range blocks {
+		bytes += int64(b.Size())
+	}
+	return bytes
+}
