@@ -153,7 +153,8 @@ func (r *replica) reclaimLog(now time.Duration) {
 		r.compactToNewest(now, through)
 	case r.node.Role() == raft.RoleLeader && r.tail.next == r.applied+1:
 		// Only a second snapshot allows the compaction, and it needs an entry. After a refusal, the next step tries again.
-		_, _ = r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(wire.WallTimeBytes))
+		_, err := r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(wire.WallTimeBytes))
+		s.wanted = s.wanted || err == nil
 	}
 }
 

@@ -202,7 +202,7 @@ func (r *replica) checkOfferedSnapshot(save *raft.Save) {
 func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	s := &r.snapshot
 	if meta.Index > s.newestIndex {
-		r.reclaim.fallback, s.newestIndex = s.newestIndex, meta.Index
+		r.reclaim.fallback, r.reclaim.retryAt, s.newestIndex = s.newestIndex, 0, meta.Index
 	}
 	r.setSnapshotSize(meta.Size)
 	r.setSnapshotProblem(nil)
