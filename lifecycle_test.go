@@ -379,7 +379,7 @@ func TestCallsThatCoverOneGroupFailUnlessAllowed(t *testing.T) {
 	require.NoError(t, n.WaitReady(ctx))
 	_, backupErr := n.Backup(ctx, io.Discard)
 	_, joinErr := oarlock.Join(ctx, testOptions(t, dir, 2, freeAddress(t), &counter{}), o.Address)
-	for _, err := range []error{backupErr, joinErr, n.Rollback(ctx, "unread", oarlock.RollbackOptions{}), n.Remove(ctx, 2), n.Leave(ctx)} {
+	for _, err := range []error{backupErr, joinErr, n.Rollback(ctx, "unread", oarlock.RollbackOptions{})} {
 		require.ErrorIs(t, err, oarlock.ErrSeveralGroups)
 		require.ErrorContains(t, err, "[7]")
 		require.ErrorContains(t, err, "DefaultGroupOnly")

@@ -114,7 +114,7 @@ func (n *Node) TransferLeadership(ctx context.Context, to ServerID) error {
 	return n.node.Client().TransferLeadership(ctx, to)
 }
 
-// Remove permanently removes a server from the cluster. It fails if the removal could leave the cluster without a
+// Remove permanently removes a server from all groups. It fails if the removal could leave a group without a
 // quorum, for example because too many of the remaining servers are unreachable.
 func (n *Node) Remove(ctx context.Context, id ServerID) error {
 	return withGroupAdvice(n.node.Remove(ctx, id))

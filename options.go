@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // Options configures a node. Machine is always required. Create and Join also require Cluster, ID, Dir and Address.
@@ -43,9 +44,13 @@ type Options struct {
 	// used again.
 	ReplaceDisk bool
 
-	// DefaultGroupOnly matters only if the servers have opened additional groups. Calls that manage the cluster, such as
-	// Join, Backup and Upgrade, cover only the default group, so they then fail with ErrSeveralGroups unless this field is
-	// set.
+	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/groups.md.
+	// Call open once for each group. Its last argument lists the group's initial members, and has no effect on a server
+	// that has joined.
+	OpenGroups func(open func(group uint64, machine StateMachine, initial ...ServerID) error) error
+
+	// DefaultGroupOnly limits the calls that manage the cluster to the default group. Otherwise they cover all groups,
+	// or fail with ErrSeveralGroups.
 	DefaultGroupOnly bool
 
 	// Settings holds values for other keys of the cluster file, such as "timing.heartbeat_interval": "60ms". See
@@ -78,6 +83,19 @@ func (o Options) forLaunch() launch.Options {
 		Cluster: o.Cluster, ID: o.ID, Dir: o.Dir, Address: o.Address, Listen: o.Listen, ClientAddress: o.ClientAddress,
 		TLS: config.TLS(o.TLS), Insecure: o.Insecure, ReplaceDisk: o.ReplaceDisk, Settings: o.Settings, Base: o.file, ReuseMachine: true,
 		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial,
-		Node: node.Options{Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly},
+		Node: node.Options{
+			Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly, OpenGroups: o.groupOpener(),
+		},
+	}
+}
+
+func (o Options) groupOpener() func(*node.Node) error {
+	if o.OpenGroups == nil {
+		return nil
+	}
+	return func(n *node.Node) error {
+		return o.OpenGroups(func(group uint64, machine StateMachine, initial ...ServerID) error {
+			return n.OpenGroup(node.Group{ID: raft.GroupID(group), StateMachine: machine, Founders: initial})
+		})
 	}
 }

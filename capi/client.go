@@ -127,14 +127,14 @@ func (b *clientBinding) acceptCall(call *C.struct_oar_call_object) {
 	b.mu.Unlock()
 	if r.op != C.OAR_OP_CHANGE {
 		b.submitCall(k)
-	} else if !b.tasks.start(func(ctx context.Context) { b.changeIfSingleGroup(ctx, k) }) {
+	} else if !b.tasks.start(func(ctx context.Context) { b.changeEveryGroup(ctx, k) }) {
 		k.Complete(nil, server.ErrClosed)
 	}
 }
 
-// changeIfSingleGroup submits a membership change, unless it would miss some of the cluster's groups. Finding that out
+// changeEveryGroup makes a membership change in all groups that it concerns. Finding the groups
 // takes a request to each server, so the function runs on its own goroutine.
-func (b *clientBinding) changeIfSingleGroup(ctx context.Context, k *clientCall) {
+func (b *clientBinding) changeEveryGroup(ctx context.Context, k *clientCall) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	b.mu.Lock()
@@ -142,11 +142,15 @@ func (b *clientBinding) changeIfSingleGroup(ctx context.Context, k *clientCall) 
 		cancel(k.cancelled)
 	}
 	b.mu.Unlock()
-	if err := requireSingleGroup(ctx, b.client); err != nil {
+	switch err := requireSingleGroup(ctx, b.client); {
+	case errors.Is(err, client.ErrSeveralGroups):
+		r := &k.call.request
+		k.Complete(changeAllGroups(ctx, b.client, unsafe.Slice((*byte)(r.body), int(r.body_len))))
+	case err != nil:
 		k.Complete(nil, err)
-		return
+	default:
+		b.submitCall(k)
 	}
-	b.submitCall(k)
 }
 
 // requireSingleGroup is like the function of the same name, but also ends when the client is closed.

@@ -5,7 +5,7 @@
 
 static oar_status check_options(const struct oar_server_object *s, const oar_group_options *o) {
     if (s->in_cluster) return oar_failed(OAR_ERR_UNSUPPORTED, "an oar_cluster supports only one group: for more, use oar_server_open with log.kind set to memory");
-    if (o->flags & ~OAR_OPEN_NEW_GROUP || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
+    if (o->flags & ~(OAR_OPEN_NEW_GROUP | OAR_OPEN_AT_START) || o->pull_flags & ~OAR_PULL_ALL || o->reserved != 0)
         return oar_failed(OAR_ERR_FLAGS, "oar_group_options: unknown bit in flags (%#x) or pull_flags (%#x), or reserved is not 0", o->flags, o->pull_flags);
     if (o->member_count > 256 || (o->members == NULL && o->member_count > 0))
         return oar_failed(OAR_ERR_ARGUMENT, "oar_group_options.member_count is %zu: either that exceeds the maximum of 256, or members is NULL", o->member_count);

@@ -9,11 +9,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"unsafe"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -38,12 +40,20 @@ func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.
 	if s.closing.Err() != nil {
 		return server.ErrClosed
 	}
+	atStart := o.flags&C.OAR_OPEN_AT_START != 0
 	n, err := s.startedNode()
-	if err != nil {
-		return err
-	}
-	if _, open := n.Server().GroupStatus(id); open {
+	switch {
+	case atStart && err == nil:
+		return fmt.Errorf("%w: OAR_OPEN_AT_START is set, but the server was already started", errWrongState)
+	case atStart && (id == raft.DefaultGroup || slices.ContainsFunc(s.groupsAtStart, func(g pendingGroup) bool { return g.ID == id })):
 		return fmt.Errorf("%w: group %d is already open", errWrongState, id)
+	case atStart:
+	case err != nil:
+		return err
+	default:
+		if _, open := n.Server().GroupStatus(id); open {
+			return fmt.Errorf("%w: group %d is already open", errWrongState, id)
+		}
 	}
 	extra := extraGroup{entries: new(entryBuffer), resultCheck: s.resultCheck.ForGroup(uint64(id))}
 	var h host
@@ -62,12 +72,68 @@ func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.
 	for _, member := range unsafe.Slice(o.members, o.member_count) {
 		g.Founders = append(g.Founders, raft.ServerID(member))
 	}
-	extra.resultCheck.Load()
-	if err := n.OpenGroup(g); err != nil {
+	if pending := (pendingGroup{g, extra.resultCheck}); atStart {
+		s.groupsAtStart = append(s.groupsAtStart, pending)
+	} else if err := pending.open(n); err != nil {
 		return err
 	}
 	s.extraGroups = append(s.extraGroups, extra)
 	return nil
+}
+
+// pendingGroup is a group that is about to be opened.
+type pendingGroup struct {
+	node.Group
+	resultCheck *apply.ResultCheck
+}
+
+func (g pendingGroup) open(n *node.Node) error {
+	g.resultCheck.Load()
+	return n.OpenGroup(g.Group)
+}
+
+// groupOpener returns the function that opens the groups with OAR_OPEN_AT_START, or nil if there are none.
+func (s *serverBinding) groupOpener() func(*node.Node) error {
+	groups := s.groupsAtStart
+	if len(groups) == 0 {
+		return nil
+	}
+	return func(n *node.Node) error {
+		for _, g := range groups {
+			if err := g.open(n); err != nil {
+				s.beginClose() // State machines may have executed commands, and another start would execute them again.
+				return err
+			}
+		}
+		return nil
+	}
+}
+
+// changeAllGroups makes an encoded membership change in all groups. Its result is that of client.OpChangeMembership for
+// the first group that the change concerns.
+func changeAllGroups(ctx context.Context, c *client.Client, body []byte) ([]byte, error) {
+	change, err := decodeChange(body)
+	if err != nil {
+		return nil, err
+	}
+	parts, err := c.ChangeAllGroups(ctx, change, client.AllGroupsOptions{})
+	if errors.Is(err, client.ErrSeveralGroups) && !errors.Is(err, client.ErrUnknown) {
+		err = withGroupFields(err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	var at raft.MembershipAt
+	if len(parts) > 0 {
+		at = parts[0].Members
+	} else if at, err = c.Members(ctx); err != nil {
+		return nil, err
+	}
+	return wire.EncodeClientValue(wire.ClientMembershipOf(at))
+}
+
+func withGroupFields(err error) error {
+	return fmt.Errorf("%w (oar_client_options.group for a client, oar_order.group for a server)", err)
 }
 
 // requireSingleGroup fails if the caller has named no group and the cluster has several. Like every other call of a
@@ -81,7 +147,7 @@ func requireSingleGroup(ctx context.Context, c *client.Client) error {
 		case errors.Is(context.Cause(ctx), server.ErrClosed):
 			return server.ErrClosed
 		case errors.Is(err, client.ErrSeveralGroups):
-			return fmt.Errorf("%w (oar_client_options.group for a client, oar_order.group for a server)", err)
+			return withGroupFields(err)
 		case ctx.Err() != nil || !errors.Is(err, client.ErrNotSent):
 			return err
 		}

@@ -55,11 +55,12 @@ type serverBinding struct {
 	closing    context.Context           // cancelled when the first close begins
 	beginClose context.CancelFunc
 
-	mu          sync.Mutex // held while the server is started or closed
-	closed      bool
-	abandoned   error // not nil if a failed join could not stop its node, which may therefore still call the host
-	extraGroups []extraGroup
-	forwarders  sync.WaitGroup // the goroutines that run forwardEvents
+	mu            sync.Mutex // held while the server is started or closed
+	closed        bool
+	abandoned     error // not nil if a failed join could not stop its node, which may therefore still call the host
+	extraGroups   []extraGroup
+	groupsAtStart []pendingGroup
+	forwarders    sync.WaitGroup // the goroutines that run forwardEvents
 
 	eventsMu sync.Mutex
 	events   map[*eventQueue]struct{}
@@ -206,6 +207,7 @@ func (s *serverBinding) nodeOptions() node.Options {
 	var events *server.Subscription
 	return node.Options{
 		Machine: s.machine, Logger: slog.New(s.logHandler()), DefaultGroupOnly: s.options.Node.DefaultGroupOnly,
+		OpenGroups: s.groupOpener(),
 		Tune: func(o *server.Options) {
 			events = server.NewSubscription(eventBufferSize)
 			o.Subscription = events

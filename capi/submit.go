@@ -8,6 +8,7 @@ import "C"
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"runtime/cgo"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"time"
 	"unsafe"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -220,23 +222,31 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 	}
 	s.submitProposals()
 	if r.op == C.OAR_OP_CHANGE && !r.group_named {
-		s.changeIfSingleGroup(n, *r, body, done)
+		s.changeEveryGroup(n, *r, body, done)
 		return
 	}
 	submitOther(n.Server(), r, body, done)
 }
 
-// changeIfSingleGroup submits a membership change that names no group, provided that the cluster has only one. Finding
-// that out takes a request to each server, so it must not block the inbox. The request is passed by value, because a
+// changeEveryGroup makes a membership change that names no group in all groups that it concerns. Finding
+// the groups takes a request to each server, so it must not block the inbox. The request is passed by value, because a
 // timeout frees the call's C memory.
-func (s *serverBinding) changeIfSingleGroup(n *node.Node, r C.struct_oar_request, body []byte, done server.Completion) {
+func (s *serverBinding) changeEveryGroup(n *node.Node, r C.struct_oar_request, body []byte, done server.Completion) {
 	r.body = nil
 	started := s.tasks.start(func(ctx context.Context) {
-		if err := requireSingleGroup(ctx, n.Client()); err != nil {
-			done.Complete(nil, err)
-			return
+		if r.timeout > 0 { // No further group may be changed after the call has ended.
+			var cancel context.CancelFunc
+			ctx, cancel = context.WithTimeout(ctx, time.Duration(r.timeout))
+			defer cancel()
 		}
-		submitAdminRequest(n.Server(), &r, body, done)
+		switch err := requireSingleGroup(ctx, n.Client()); {
+		case errors.Is(err, client.ErrSeveralGroups):
+			membershipCompletion{done}.Complete(changeAllGroups(ctx, n.Client(), body))
+		case err != nil:
+			done.Complete(nil, err)
+		default:
+			submitAdminRequest(n.Server(), &r, body, done)
+		}
 	})
 	if !started {
 		done.Complete(nil, server.ErrClosed)

@@ -41,8 +41,8 @@ func (c *Client) RequireSingleGroup(ctx context.Context) error {
 	if len(missed) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%w: this operation covers only group %d and would miss groups %v; nothing was done; "+
-		"repeat it for each group, and name the group", ErrSeveralGroups, raft.DefaultGroup, missed)
+	return fmt.Errorf("%w: this operation covers only group %d and would miss groups %s; nothing was done; "+
+		"repeat it for each group, and name the group", ErrSeveralGroups, raft.DefaultGroup, nameGroups(missed))
 }
 
 // Groups returns the ids of the cluster's groups in ascending order, including groups that a server has stored but not
@@ -51,18 +51,30 @@ func (c *Client) RequireSingleGroup(ctx context.Context) error {
 //
 // If no server answers, Groups retries for up to 10 s or until ctx is done. The error then matches ErrNotSent.
 func (c *Client) Groups(ctx context.Context) ([]raft.GroupID, error) {
+	census, err := c.takeCensus(ctx)
+	return census.groups, err
+}
+
+// groupCensus is what the servers that answer have reported about their groups.
+type groupCensus struct {
+	groups []raft.GroupID // in ascending order
+	opened map[raft.StoreID]map[raft.GroupID]bool
+}
+
+func (c *Client) takeCensus(ctx context.Context) (groupCensus, error) {
 	for began := time.Now(); ; {
-		groups, unreachable, err := c.collectGroups(ctx)
-		if err != nil || unreachable == nil {
-			return groups, err
+		census := groupCensus{opened: make(map[raft.StoreID]map[raft.GroupID]bool)}
+		groups, unreachable, err := c.collectGroups(ctx, census.opened)
+		if census.groups = groups; err != nil || unreachable == nil {
+			return census, err
 		}
 		if time.Since(began) >= groupsWaitMax {
-			return nil, fmt.Errorf("%w: cannot list the cluster's groups: %w", ErrNotSent, unreachable)
+			return census, fmt.Errorf("%w: cannot list the cluster's groups: %w", ErrNotSent, unreachable)
 		}
 		select {
 		case <-time.After(groupsRetryPause):
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: %w (cannot list the cluster's groups: %w)", ErrNotSent, context.Cause(ctx), unreachable)
+			return census, fmt.Errorf("%w: %w (cannot list the cluster's groups: %w)", ErrNotSent, context.Cause(ctx), unreachable)
 		}
 	}
 }
@@ -102,8 +114,10 @@ func (s *groupSurvey) ask(ctx context.Context, address string) {
 }
 
 // collectGroups asks each server once. If no server answers, or ctx ends first, unreachable says why, and another
-// attempt may succeed. Another attempt does not help after err.
-func (c *Client) collectGroups(ctx context.Context) (groups []raft.GroupID, unreachable, err error) {
+// attempt may succeed. Another attempt does not help after err. It enters each server's open groups in opened.
+func (c *Client) collectGroups(
+	ctx context.Context, opened map[raft.StoreID]map[raft.GroupID]bool,
+) (groups []raft.GroupID, unreachable, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s := &groupSurvey{client: c, answers: make(chan surveyAnswer), asked: make(map[string]bool)}
@@ -137,7 +151,7 @@ func (c *Client) collectGroups(ctx context.Context) (groups []raft.GroupID, unre
 			failures = append(failures, fmt.Errorf("%s: %w", a.address, a.err))
 			continue
 		}
-		answered = true
+		answered, opened[a.status.Store] = true, a.status.openedGroups()
 		if leads := a.status.addGroupsTo(found); leads && enough == nil {
 			enough = time.After(slowServerWaitWithin(ctx))
 		}
@@ -160,6 +174,15 @@ func (s *Status) addGroupsTo(set map[raft.GroupID]bool) (leads bool) {
 		leads = leads || g.Leader == s.Server
 	}
 	return leads
+}
+
+// openedGroups returns the groups whose replicas run on the server.
+func (s *Status) openedGroups() map[raft.GroupID]bool {
+	set := make(map[raft.GroupID]bool, len(s.Groups))
+	for i := range s.Groups {
+		set[s.Groups[i].Group] = s.Groups[i].Fenced == ""
+	}
+	return set
 }
 
 // noServerAnswered returns the results of collectGroups for a survey in which every request has failed.

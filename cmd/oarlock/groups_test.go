@@ -95,11 +95,6 @@ func TestSingleGroupCommandsRefuseSeveralGroupsUnlessOneIsChosen(t *testing.T) {
 		{"backup", c.path, file + ".all"},
 		{"rollback", c.path, file, confirm},
 		{"restore", c.path, file, confirm},
-		{"leader", "transfer", c.path},
-		{"leader", "step-down", c.path},
-		{"member", "remove", c.path, "3"},
-		{"member", "plan", c.path, "remove", "3"},
-		{"member", "cancel", c.path},
 	} {
 		oarlock(t, args...).fails(t, exitFailed, "would miss groups [2 3]", "--group N")
 	}
@@ -188,7 +183,7 @@ func TestWaitFailsUntilANewDiskIsInEveryGroup(t *testing.T) {
 	require.NoError(t, os.RemoveAll(c.dataDir(1)))
 	oarlock(t, "join", c.path, "1").succeeds(t)
 	c.open(1)
-	oarlock(t, "member", "replace", c.path, "1").fails(t, exitFailed, "would miss groups [2 3]")
+	oarlock(t, "member", "replace", c.path, "1").fails(t, exitFailed, "group 2: ", "server 1 has not opened", "no group was changed")
 	oarlock(t, "member", "replace", c.path, "1", "--group", "1").succeeds(t)
 	oarlock(t, "member", "wait", c.path, "1", "--group", "1").succeeds(t)
 	oarlock(t, "member", "wait", c.path, "1", "--timeout", "10s").fails(t, exitFailed, "group 2: server 1 ", "member replace "+c.path+" --group 2 1")
@@ -283,5 +278,5 @@ func TestCommandsFindAllGroupsInAClusterWithAnOldServer(t *testing.T) {
 	oarlock(t, "member", "wait", c.path, "1", "--timeout", "10s").fails(t, exitFailed, "group 2: server 1 has not opened the group")
 	require.Regexp(t, `(?m)^1 +\S+ +2 .* not open: `, oarlock(t, "status", c.path).succeeds(t))
 	oarlock(t, "leader", "transfer", c.path, "1", "--group", "1").succeeds(t)
-	oarlock(t, "member", "remove", c.path, "3").fails(t, exitFailed, "would miss groups [2]")
+	oarlock(t, "member", "remove", c.path, "3").fails(t, exitFailed, "group 2: ", "server 1 is unreachable", "no group was changed")
 }

@@ -24,7 +24,9 @@ func newLeader() *cobra.Command {
 		Use: "leader", Short: "Show the leader, or transfer leadership",
 		Long: "If the leader fails, the other servers elect a new one. Transfer leadership before you stop the leader,\n" +
 			"so that clients do not have to wait for an election. A server that receives SIGTERM transfers leadership\n" +
-			"automatically.",
+			"automatically.\n\n" +
+			"With several groups, `transfer ID` covers every group in which that server is a voter. Without ID, the\n" +
+			"leader of group 1, or the server that --from names, gives up every group that it leads.",
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	show, transfer, down := &memberFlags{}, &memberFlags{}, &memberFlags{}
@@ -36,7 +38,7 @@ func newLeader() *cobra.Command {
 			g.mentionOtherGroups()
 			return nil
 		}),
-		transfer.newAdminCommand("transfer [CONFIG] [ID]", "Transfer leadership to server ID, or to the most suitable other voter", groupRequiredHelp, func(g *adminCall, words []string) error {
+		transfer.newAdminCommand("transfer [CONFIG] [ID]", "Transfer leadership to server ID, or to the most suitable other voter", groupFilterHelp, func(g *adminCall, words []string) error {
 			var to raft.ServerID
 			if len(words) > 0 {
 				id, err := parseServerID(words[0])
@@ -45,21 +47,33 @@ func newLeader() *cobra.Command {
 				}
 				to = id
 			}
-			return g.changeLeader(func() error { return g.client.TransferLeadership(g.ctx, to) })
+			return g.changeLeader(to, false)
 		}),
-		down.newAdminCommand("step-down [CONFIG]", "Make the leader step down, even if no other server can take over", groupRequiredHelp, func(g *adminCall, _ []string) error {
-			return g.changeLeader(func() error { return g.client.StepDown(g.ctx) })
+		down.newAdminCommand("step-down [CONFIG]", "Make the leader step down, even if no other server can take over", groupFilterHelp, func(g *adminCall, _ []string) error {
+			return g.changeLeader(0, true)
 		}),
 	)
+	for _, sub := range c.Commands() {
+		if f := map[string]*memberFlags{"transfer": transfer, "step-down": down}[sub.Name()]; f != nil {
+			sub.Flags().Uint64Var(&f.leader, "from", 0, "move only the groups that server `ID` leads")
+		}
+	}
 	return c
 }
 
 // changeLeader sends a request that moves leadership, and then prints the new leader.
-func (g *adminCall) changeLeader(request func() error) error {
-	if err := g.prepareChange(); err != nil {
+func (g *adminCall) changeLeader(to raft.ServerID, stepDown bool) error {
+	several, err := g.prepareChange()
+	switch {
+	case err != nil:
 		return err
+	case several || g.flags.leader != 0:
+		return g.transferAllGroups(to, stepDown)
+	case stepDown:
+		err = g.client.StepDown(g.ctx)
+	default:
+		err = g.client.TransferLeadership(g.ctx, to)
 	}
-	err := request()
 	if errors.Is(err, client.ErrUnknown) {
 		return fmt.Errorf("%w; leadership may have been transferred: see `oarlock leader show %s`", err, g.targetArgs())
 	}

@@ -272,13 +272,16 @@ func (g *adminCall) findLeader(waitMax time.Duration) (*leaderSearch, error) {
 	}
 }
 
-// prepareChange waits for a leader, and then checks that a change would not leave out other groups.
-func (g *adminCall) prepareChange() error {
+// prepareChange waits for a leader, and then reports whether a change must cover several groups.
+func (g *adminCall) prepareChange() (several bool, err error) {
 	if err := g.awaitLeader(); err != nil {
-		return err
+		return false, err
 	}
 	// The groups are listed only now, so that servers which have started during the wait are asked too.
-	return requireSingleGroup(g.ctx, g.client)
+	if err := g.client.RequireSingleGroup(g.ctx); !errors.Is(err, client.ErrSeveralGroups) {
+		return false, err
+	}
+	return true, nil
 }
 
 // awaitLeader waits up to --timeout for a leader, and tells the user if that takes longer than an election. It also

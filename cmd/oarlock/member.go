@@ -23,6 +23,7 @@ type memberFlags struct {
 	force   bool
 	learner bool
 	from    uint64
+	leader  uint64 // --from of the leader commands
 	isSet   func(flag string) bool // reports whether the user has set a flag
 	store   string
 	address string
@@ -93,8 +94,8 @@ func newMember() *cobra.Command {
 			"up. If it does not catch up, the membership stays unchanged. It is safe to repeat a command: if the\n" +
 			"whole change has already been made, the command does nothing and succeeds. Use `oarlock member plan` to\n" +
 			"preview a change.\n\n" +
-			"Each group has its own members. If the cluster has several groups, repeat a change for each of them with\n" +
-			"--group.\n\n" + severalChangesHelp,
+			"Each group has its own members. A change covers every group that has the server as a member, and adds a\n" +
+			"server to the groups that it has opened. If it is interrupted, repeat it.\n\n" + severalChangesHelp,
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	c.AddCommand(newMemberList(), newMemberWait(), newMemberPlan(), newMemberCancel())
@@ -164,7 +165,7 @@ const severalChangesHelp = "To make several changes atomically, list them in one
 
 func newMemberChange(v memberVerb) *cobra.Command {
 	f := &memberFlags{}
-	c := f.newAdminCommand(v.use, v.short, groupRequiredHelp, func(g *adminCall, words []string) error {
+	c := f.newAdminCommand(v.use, v.short, groupFilterHelp, func(g *adminCall, words []string) error {
 		changes, err := g.resolveChanges(append([]string{v.word}, words...))
 		if err != nil {
 			return err
@@ -181,7 +182,7 @@ func newMemberChange(v memberVerb) *cobra.Command {
 
 func newMemberPlan() *cobra.Command {
 	f := &memberFlags{}
-	c := f.newAdminCommand("plan [CONFIG] CHANGE...", "Show what a change would do, without making it", groupRequiredHelp, func(g *adminCall, words []string) error {
+	c := f.newAdminCommand("plan [CONFIG] CHANGE...", "Show what a change would do, without making it", groupFilterHelp, func(g *adminCall, words []string) error {
 		changes, err := g.resolveChanges(words)
 		if err != nil {
 			return err
@@ -216,7 +217,7 @@ func (f *memberFlags) addChangeFlags(c *cobra.Command, verbs ...memberVerb) {
 
 func newMemberCancel() *cobra.Command {
 	f := &memberFlags{}
-	return f.newAdminCommand("cancel [CONFIG]", "Cancel a change while its new servers are catching up", groupRequiredHelp, func(g *adminCall, _ []string) error {
+	return f.newAdminCommand("cancel [CONFIG]", "Cancel a change while its new servers are catching up", groupFilterHelp, func(g *adminCall, _ []string) error {
 		return g.changeMembership(raft.MembershipChange{Cancel: true})
 	})
 }
@@ -241,7 +242,8 @@ func (g *adminCall) retryWhile(temporary error, ask func() error) error {
 
 // changeMembership makes the change and prints the new membership.
 func (g *adminCall) changeMembership(c raft.MembershipChange) error {
-	if err := g.prepareChange(); err != nil {
+	several, err := g.prepareChange()
+	if err != nil {
 		return err
 	}
 	for _, one := range c.Changes {
@@ -250,10 +252,13 @@ func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 				"once it has caught up\n", one.Member.ID)
 		}
 	}
+	if several {
+		return g.changeAllGroups(c)
+	}
 	var at raft.MembershipAt
 	// For up to an election timeout, the leader may consider a restarted server unreachable, or a stopped one
 	// reachable. The change can look unsafe during that time.
-	err := g.retryWhile(client.ErrChangeUnsafe, func() (err error) {
+	err = g.retryWhile(client.ErrChangeUnsafe, func() (err error) {
 		at, err = g.client.ChangeMembership(g.ctx, c)
 		return err
 	})

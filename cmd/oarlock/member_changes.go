@@ -217,7 +217,7 @@ func (g *adminCall) probeServer(id raft.ServerID, address, clientAddress, advice
 // checkNewAddress checks that no other member has a server's new address. Without --force, it also checks that the
 // server answers there.
 func (g *adminCall) checkNewAddress(n changeArg) error {
-	if err := g.prepareChange(); err != nil {
+	if err := g.awaitLeader(); err != nil {
 		return err
 	}
 	at, err := g.client.Members(g.ctx)

@@ -234,8 +234,10 @@ type planMember struct {
 
 // planChange prints what a change would do, without making it.
 func (g *adminCall) planChange(c raft.MembershipChange) error {
-	if err := g.prepareChange(); err != nil {
+	if several, err := g.prepareChange(); err != nil {
 		return err
+	} else if several {
+		return g.planAllGroups(c)
 	}
 	var p raft.MembershipPlan
 	var failed error

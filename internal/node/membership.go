@@ -43,8 +43,12 @@ func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string
 		return nil, fmt.Errorf("oarlock: join: asking %v for the members: %w; check that those servers run, and that the cluster's "+
 			"name and the use of TLS are the same as theirs (with TLS, pass their client addresses)", addresses, err)
 	}
-	if err := c.RequireSingleGroup(ctx); err != nil {
-		return nil, fmt.Errorf("oarlock: join: %w", err)
+	if o.OpenGroups == nil {
+		if err := c.RequireSingleGroup(ctx); errors.Is(err, client.ErrSeveralGroups) {
+			return nil, fmt.Errorf("oarlock: join: %w; to join all groups, open them with Options.OpenGroups", err)
+		} else if err != nil {
+			return nil, fmt.Errorf("oarlock: join: %w", err)
+		}
 	}
 	for _, m := range at.Membership.Members() {
 		if m.ID != spec.Self.ID {
@@ -119,7 +123,7 @@ func RefuseOtherVersion(ctx context.Context, c *client.Client, id raft.ServerID,
 	return nil
 }
 
-// Join makes a new server a voter and returns when it is one. For a server that has joined before, Join changes
+// Join makes a new server a voter of all its groups, and returns then. For a server that has joined before, Join changes
 // nothing: adding it again would undo an operator's decision to remove or demote it. With replaceDisk, the server's
 // store replaces that of a member with the same id.
 func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) error {
@@ -153,9 +157,6 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 		if err := dir.BeginJoin(); err != nil {
 			return err
 		}
-	}
-	if err := n.client.RequireSingleGroup(ctx); err != nil {
-		return err
 	}
 	if err := retry(ctx, func() error { return n.requestVoterRole(ctx, self, replaceDisk) }); err != nil {
 		if ctx.Err() != nil {
@@ -200,7 +201,7 @@ func (n *Node) requestVoterRole(ctx context.Context, self raft.Member, replaceDi
 	if err := RefuseOtherVersion(ctx, n.client, self.ID, local.Upgrade); err != nil {
 		return err
 	}
-	_, err = n.client.ChangeMembership(ctx, raft.MembershipChange{Changes: []raft.Change{change}})
+	err = n.changeAllGroups(ctx, change)
 	if errors.Is(err, wire.ErrChangeOpen) || errors.Is(err, wire.ErrChangeUnsafe) {
 		// Both are temporary here: another server is joining, or this server has only just connected to the leader.
 		return fmt.Errorf("%w: %w", wire.ErrBusy, err)
@@ -233,14 +234,37 @@ func (s *Server) watchJoin(ctx context.Context) {
 	}
 }
 
-// Remove permanently removes a server from the cluster.
+// Remove permanently removes a server from all groups of the cluster.
 func (n *Node) Remove(ctx context.Context, id raft.ServerID) error {
-	if err := n.client.RequireSingleGroup(ctx); err != nil {
+	return n.changeAllGroups(ctx, raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}})
+}
+
+// progressLogInterval is the time between two log lines about a change that covers several groups.
+const progressLogInterval = 5 * time.Second
+
+// changeAllGroups makes a change in every group that it concerns. The default group comes last, so its membership shows
+// whether an interrupted change must be repeated.
+func (n *Node) changeAllGroups(ctx context.Context, c raft.Change) error {
+	change := raft.MembershipChange{Changes: []raft.Change{c}}
+	err := n.client.RequireSingleGroup(ctx)
+	if err == nil {
+		_, err = n.client.ChangeMembership(ctx, change)
+		return err
+	} else if !errors.Is(err, client.ErrSeveralGroups) {
 		return err
 	}
-	_, err := n.client.ChangeMembership(ctx, raft.MembershipChange{
-		Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}}},
-	})
+	logged := time.Now()
+	o := client.AllGroupsOptions{Progress: func(done, total int) {
+		if time.Since(logged) >= progressLogInterval {
+			logged = time.Now()
+			cmp.Or(n.options.Logger, discardLogger).Info("changing the members of all groups",
+				"change", c.Kind.String(), "member", c.Member.ID, "done", done, "groups", total)
+		}
+	}}
+	if n.spec != nil {
+		o.RetryTime = 2 * n.spec.Server.Group.ElectionTimeoutMax
+	}
+	_, err = n.client.ChangeAllGroups(ctx, change, o)
 	return err
 }
 

@@ -113,6 +113,11 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 	if err := n.begin(newServerRun(s.Server, s, s.Close), client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial}); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
+	if o.OpenGroups != nil {
+		if err := o.OpenGroups(n); err != nil {
+			return nil, errors.Join(err, n.Close())
+		}
+	}
 	if spec.Pod != nil {
 		if err := n.startPodTasks(); err != nil {
 			return nil, errors.Join(err, n.Close())

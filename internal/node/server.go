@@ -43,6 +43,8 @@ type Options struct {
 	// Renew supplies the state machine for the restart after a repair. If Renew is nil or fails, the node stops instead,
 	// and the store is repaired at the next start.
 	Renew Renew
+	// OpenGroups opens the groups other than the default group at the node's start, before it joins. It may be nil.
+	OpenGroups func(*Node) error
 	// DefaultGroupOnly lets Join, Remove and Leave change only the default group of a cluster that has several groups.
 	DefaultGroupOnly bool
 }

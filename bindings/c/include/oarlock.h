@@ -1123,7 +1123,9 @@ typedef struct oar_order {
  *   - OAR_ERR_CHANGE_IMPOSSIBLE, OAR_ERR_CHANGE_OPEN, OAR_ERR_CHANGE_MOVED, OAR_ERR_CHANGE_UNSAFE: the request was
  *     rejected, and nothing was changed.
  *   - OAR_ERR_BUSY: nothing was changed. Try again shortly.
- *   - OAR_ERR_ARGUMENT: order->group is 0, but the cluster has several groups. Repeat the call for each group. */
+ *   - OAR_ERR_ARGUMENT: order->group is 0, and a new server has not opened a group that needs it.
+ * If order->group is 0 and the cluster has several groups, the change is made in every group that it concerns, through
+ * any server. *result then describes the one with the lowest id. */
 OAR_API oar_status oar_change_membership(oar_server *server, const oar_order *order, int64_t timeout, void **result,
                                          size_t *result_len);
 
@@ -1249,8 +1251,7 @@ typedef struct oar_node_options {
 } oar_node_options;
 
 #define OAR_NODE_INSECURE 1u /* accept connections from other machines without TLS */
-/* oar_server_join and oar_server_leave change only OAR_GROUP_DEFAULT. If the cluster has several groups, they fail with
- * OAR_ERR_ARGUMENT unless this flag is set. Change the other groups with oar_client_change_membership. */
+/* oar_server_join and oar_server_leave change only OAR_GROUP_DEFAULT, instead of all groups. */
 #define OAR_NODE_DEFAULT_GROUP_ONLY 2u
 
 /* Since ABI 1.3. Like oar_server_open, but takes no configuration. No files or ports are opened until you start the
@@ -1292,8 +1293,8 @@ OAR_API oar_status oar_server_join(oar_server *server, const char *servers, uint
 /* Since ABI 1.3. Removes this server from the cluster, and closes it. Its data directory cannot be used again. If the
  * removal fails, the server keeps running; the errors are those of oar_client_change_membership.
  *
- * If the cluster has several groups, joining and leaving fail with OAR_ERR_ARGUMENT. Change the members of each group
- * with oar_change_membership instead. */
+ * The server leaves all its groups. To join several groups, open them with OAR_OPEN_AT_START first; otherwise
+ * oar_server_join fails with OAR_ERR_ARGUMENT. */
 OAR_API oar_status oar_server_leave(oar_server *server, int64_t timeout);
 
 /* ---- Client ------------------------------------------------------------------------------------------------------ */
@@ -1302,8 +1303,8 @@ typedef struct oar_client_options {
     uint32_t struct_size;
     uint32_t flags;                  /* OAR_CLIENT_ bits */
     const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
-    uint64_t group;                  /* if the cluster has several groups, backups and membership changes fail with
-                                      * OAR_ERR_ARGUMENT unless this field is set */
+    uint64_t group;                  /* if the cluster has several groups, backups fail with OAR_ERR_ARGUMENT and
+                                      * membership changes cover all groups, unless this field is set */
     uint32_t outstanding_max;        /* maximum number of queries in flight; further queries wait. Default: 1024.
                                       * Proposals have a separate limit of 256. With OAR_CLIENT_SESSIONLESS, this field
                                       * sets the limit for proposals too */
@@ -1728,6 +1729,9 @@ typedef struct oar_group_options {
  * the replacement for a lost disk, so the server cannot tell a new group from one whose data it has lost. Without the
  * flag, the server waits to be added to the group, even if it is listed in `members`. */
 #define OAR_OPEN_NEW_GROUP 1u
+/* Since ABI 1.4. Only for a server that has not started yet: the call that starts the server opens the group, and
+ * returns its errors. oar_server_join then adds the server to this group too, or replaces its disk there. */
+#define OAR_OPEN_AT_START 2u
 
 /* Opens an additional group, whose id must be greater than OAR_GROUP_DEFAULT. Groups are not reopened automatically, so
  * call this function after every oar_server_start. The group runs until the server is closed. If this call fails, the

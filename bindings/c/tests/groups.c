@@ -156,7 +156,7 @@ static void invalid_arguments_are_rejected(void) {
     IS(oar_server_open_group(server, 2, &o), OAR_ERR_ARGUMENT);
     o = good, o.machine = NULL;
     IS(oar_server_open_group(server, 2, &o), OAR_ERR_ARGUMENT);
-    o.flags = 2;
+    o.flags = 4;
     IS(oar_server_open_group(server, 2, &o), OAR_ERR_FLAGS);
     OK(oar_server_close(server));
     IS(oar_server_open_group(server, 2, &good), OAR_ERR_CLOSED);
@@ -218,7 +218,7 @@ static void rejection_does_not_wait_for_a_hung_group(void) {
     OK(oar_server_free(server));
 }
 
-/* A backup or a membership change that names no group would cover group 1 only, so it must fail. */
+/* A backup that names no group would cover group 1 only, so it must fail. A membership change covers all groups. */
 static void unnamed_group_is_rejected(void) {
     oar_client_options options;
     oar_client *unnamed, *named;
@@ -234,10 +234,16 @@ static void unnamed_group_is_rejected(void) {
     change.kind = OAR_CHANGE_ADDRESS, change.id = 1, change.address = "127.0.0.1:1";
     request.changes = &change, request.change_count = 1;
     FAILS_WITH(oar_client_backup(unnamed, "one.backup", WAIT_MAX), OAR_ERR_ARGUMENT, "[2 3]");
-    FAILS_WITH(oar_client_change_membership(unnamed, &request, WAIT_MAX, NULL, NULL), OAR_ERR_ARGUMENT, "[2 3]");
-    FAILS_WITH(oar_change_membership(server, &request, WAIT_MAX, NULL, NULL), OAR_ERR_ARGUMENT, "[2 3]");
-    FAILS_WITH(oar_server_leave(server, WAIT_MAX), OAR_ERR_ARGUMENT, "[2 3]");
+    FAILS_WITH(oar_server_leave(server, WAIT_MAX), OAR_ERR_CHANGE_IMPOSSIBLE, "no group was changed");
     CHECK(access("one.backup", F_OK) != 0 && info_of(server).membership_index == 0);
+    oar_group_info before, after;
+    OAR_INIT(&before), OAR_INIT(&after);
+    OK(oar_client_change_membership(unnamed, &request, WAIT_MAX, NULL, NULL));
+    OK(oar_server_group_info(server, 3, &before));
+    change.address = "127.0.0.1:2";
+    OK(oar_change_membership(server, &request, WAIT_MAX, NULL, NULL));
+    OK(oar_server_group_info(server, 3, &after));
+    CHECK(0 < before.membership_index && before.membership_index < after.membership_index);
     OK(oar_client_backup(named, "one.backup", WAIT_MAX));
     OK(oar_client_change_membership(named, &request, WAIT_MAX, NULL, NULL));
     request.group = 1;

@@ -205,6 +205,17 @@ static void joining_one_of_several_groups_needs_a_flag(void) {
     OK(oar_server_open_group(members[0].server, 2, &group));
     FAILS_WITH(oar_server_join(open_member(1), members[0].address, 0, WAIT_MAX), OAR_ERR_ARGUMENT, "several groups");
     free_member(1);
+    static struct machine joining;
+    oar_group_info info;
+    OAR_INIT(&info);
+    machine_init(&joining);
+    group.flags = OAR_OPEN_AT_START, group.machine_user_data = &joining;
+    OK(oar_server_open_group(open_member(2), 2, &group));
+    OK(oar_server_join(members[2].server, members[0].address, 0, WAIT_MAX));
+    OK(oar_server_group_info(members[0].server, 2, &info));
+    CHECK(info.voters == 2);
+    OK(oar_server_leave(members[2].server, WAIT_MAX));
+    EVENTUALLY(oar_server_group_info(members[0].server, 2, &info) == OAR_OK && info.voters == 1);
     oar_node_options n = node_options(1);
     n.flags = OAR_NODE_DEFAULT_GROUP_ONLY;
     OK(oar_server_join(open_with(1, n, &machine_full), members[0].address, 0, WAIT_MAX));

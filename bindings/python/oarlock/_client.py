@@ -79,8 +79,8 @@ class Client(AdminCaller):
 
     ``read_from`` selects which servers answer queries. Durations are in seconds; None selects the default.
 
-    The client calls group 1 unless you set ``group``. In a cluster with several groups, backups, membership changes,
-    upgrades and state checks raise UsageError unless ``group`` is set, because they cover only one group.
+    The client calls group 1 unless you set ``group``. In a cluster with several groups, membership changes then cover
+    all groups. Backups, upgrades and state checks raise UsageError instead, because they cover only one group.
     """
 
     def __init__(

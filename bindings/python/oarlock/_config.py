@@ -161,7 +161,7 @@ class NodeOptions:
     settings: Mapping[str, Union[str, int, bool]] = field(default_factory=dict)
     """Values for other keys of the cluster file, such as ``{"log.repair": True}``."""
     default_group_only: bool = False
-    """Whether ``join`` and ``leave`` may change only the default group of a cluster that has several groups."""
+    """Whether ``join`` and ``leave`` change only the default group of a cluster that has several groups."""
     name: Optional[str] = None
     """A name for people. Any server can tell it; see ``Node.profile``. None keeps the name of the last start."""
     tags: Optional[Mapping[str, str]] = None

@@ -119,7 +119,7 @@ def open_second_group(server: oarlock.Server) -> None:
     _abi.check(open_group(ctypes.c_void_p(server._handle.number), ctypes.c_uint64(2), ctypes.byref(options)))
 
 
-def test_with_several_groups_backups_and_membership_changes_must_name_a_group(make_config, tmp_path):
+def test_with_several_groups_only_backups_must_name_a_group(make_config, tmp_path):
     config, path = make_config(kind="segments"), tmp_path / "backup"
     changes = [oarlock.Change.address(1, config["member.1.address"])]
     with oarlock.Node(config, 1, Counter()) as node, oarlock.Client(config) as client:
@@ -128,13 +128,12 @@ def test_with_several_groups_backups_and_membership_changes_must_name_a_group(ma
         for call in (
             lambda: client.backup(path, TIMEOUT),
             lambda: node.backup(path, TIMEOUT),
-            lambda: client.change_membership(changes, TIMEOUT),
-            lambda: client.change_membership_future(changes, TIMEOUT).result(TIMEOUT),
-            lambda: node.server.change_membership(changes, TIMEOUT),
-            lambda: node.leave(TIMEOUT),
         ):
             with pytest.raises(oarlock.UsageError, match=r"miss groups \[2\].*open a client with group=N"):
                 call()
         assert not path.exists()
+        assert client.change_membership(changes, TIMEOUT) and node.server.change_membership(changes, TIMEOUT)
+        with pytest.raises(oarlock.Error, match="group 2: .*no group was changed"):
+            node.leave(TIMEOUT)
         with oarlock.Client(config, group=1) as remote, node.server.client(group=1) as local:
             assert remote.backup(path, TIMEOUT).last_index > 0 and local.change_membership(changes, TIMEOUT)

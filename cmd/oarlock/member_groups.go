@@ -1,0 +1,130 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// groupProgressInterval is the time between two lines about the progress of a command that covers several groups.
+const groupProgressInterval = 2 * time.Second
+
+func (g *adminCall) allGroupsOptions() client.AllGroupsOptions {
+	printed := time.Now()
+	return client.AllGroupsOptions{RetryTime: 2 * g.conf.Timing.ElectionTimeoutMax, Progress: func(done, total int) {
+		if time.Since(printed) >= groupProgressInterval {
+			printed = time.Now()
+			fmt.Fprintf(stderr, "%d of %d groups are done\n", done, total)
+		}
+	}}
+}
+
+// withGroupFlag adds the flag to an error that tells the user to name a group.
+func withGroupFlag(err error) error {
+	if errors.Is(err, client.ErrSeveralGroups) {
+		return fmt.Errorf("%w (--group N names a group)", err)
+	}
+	return err
+}
+
+// groupsView is the output of a command that has changed several groups.
+type groupsView struct {
+	Groups []raft.GroupID `json:"groups"`
+}
+
+// groupsPrintedMax is the largest number of groups that a line lists.
+const groupsPrintedMax = 20
+
+// describeGroups lists a few groups, and counts many.
+func describeGroups(groups []raft.GroupID) string {
+	if len(groups) == 0 || len(groups) > groupsPrintedMax {
+		return fmt.Sprintf("%d groups", len(groups))
+	}
+	return fmt.Sprintf("groups %v", groups)
+}
+
+func (g *adminCall) printGroups(what string, groups []raft.GroupID) error {
+	if g.flags.json {
+		return printJSON(groupsView{Groups: append([]raft.GroupID{}, groups...)})
+	}
+	fmt.Fprintf(stdout, "%s %s\n", what, describeGroups(groups))
+	return nil
+}
+
+// changeAllGroups makes a membership change in every group that it concerns.
+func (g *adminCall) changeAllGroups(c raft.MembershipChange) error {
+	parts, err := g.client.ChangeAllGroups(g.ctx, c, g.allGroupsOptions())
+	if err != nil {
+		return withGroupFlag(err)
+	}
+	var groups []raft.GroupID
+	for _, p := range parts {
+		groups = append(groups, p.Group)
+	}
+	if c.Cancel {
+		return g.printGroups("cancelled the change in", groups)
+	}
+	return g.printGroups("the change is complete in", groups)
+}
+
+// groupPlanView is one group's part of the output of `member plan`.
+type groupPlanView struct {
+	Group raft.GroupID `json:"group"`
+	Plan  planView     `json:"plan"`
+}
+
+// planAllGroups prints the plan of every group that a change concerns.
+func (g *adminCall) planAllGroups(c raft.MembershipChange) error {
+	parts, err := g.client.PlanAllGroups(g.ctx, c, g.allGroupsOptions())
+	if err != nil {
+		return withGroupFlag(err)
+	}
+	views := []groupPlanView{}
+	var refused []raft.GroupID
+	var reason error
+	for _, p := range parts {
+		view := groupPlanView{Group: p.Group, Plan: newPlanView(p.Plan)}
+		views = append(views, view)
+		if p.Plan.Refused != nil {
+			refused, reason = append(refused, p.Group), fmt.Errorf("group %d: %w", p.Group, p.Plan.Refused)
+		}
+		if !g.flags.json && len(parts) <= groupsPrintedMax {
+			fmt.Fprintf(stdout, "group %d:\n", p.Group)
+			if err := printPlan(p.Plan, view.Plan); err != nil {
+				return err
+			}
+		}
+	}
+	if !g.flags.json {
+		fmt.Fprintf(stdout, "the change concerns %d groups; --group N shows the plan of one\n", len(parts))
+	} else if err := printJSON(map[string]any{"groups": views}); err != nil {
+		return err
+	}
+	if reason != nil {
+		return fmt.Errorf("the change would be refused in %s: %w", describeGroups(refused), reason)
+	}
+	return nil
+}
+
+// transferAllGroups moves leadership in every group that the request concerns.
+func (g *adminCall) transferAllGroups(to raft.ServerID, stepDown bool) error {
+	from := raft.ServerID(g.flags.leader)
+	if from == 0 && to == 0 {
+		at, _, err := g.askLeader(g.flags.timeout, time.Time{})
+		if err != nil {
+			return err
+		}
+		from = at.status.Server
+	}
+	groups, err := g.client.TransferAllGroups(g.ctx, from, to, stepDown, g.allGroupsOptions())
+	switch {
+	case err != nil:
+		return err
+	case to != 0:
+		return g.printGroups(fmt.Sprintf("transferred leadership to server %d in", to), groups)
+	}
+	return g.printGroups(fmt.Sprintf("server %d gave up leadership in", from), groups)
+}
