@@ -29,7 +29,8 @@ type Files struct {
 	openReaders    map[string]int       // the number of open readers, by file name
 	pendingRemoval map[string]bool      // the files to remove when their last reader closes
 
-	recordsMu sync.Mutex // serializes the methods of Records
+	recordLocks [16]sync.Mutex // see lockRecords
+	packs       sync.Map       // from raft.GroupID to *pack
 }
 
 var _ Snapshots = (*Files)(nil)

@@ -76,10 +76,27 @@ func (f *Files) listRecord(group raft.GroupID, name string) ([]uint64, error) {
 	return generations, nil
 }
 
+// lockRecords serializes the use of a group's record files. The groups share a few locks, which also limits the number
+// of open files.
+func (f *Files) lockRecords(group raft.GroupID) (unlock func()) {
+	mu := &f.recordLocks[uint64(group)%uint64(len(f.recordLocks))]
+	mu.Lock()
+	return mu.Unlock
+}
+
 // ReadRecord implements Records.
 func (f *Files) ReadRecord(group raft.GroupID, name string) ([]byte, error) {
-	f.recordsMu.Lock()
-	defer f.recordsMu.Unlock()
+	if isPacked(group, name) {
+		if value, err := f.packOf(group).read(packKey(group, name)); value != nil || err != nil {
+			return value, err
+		}
+	}
+	defer f.lockRecords(group)()
+	return f.readOwnFile(group, name)
+}
+
+// readOwnFile reads a record that is not in a pack.
+func (f *Files) readOwnFile(group raft.GroupID, name string) ([]byte, error) {
 	generations, err := f.listRecord(group, name)
 	if err != nil {
 		return nil, err
@@ -124,8 +141,18 @@ func (f *Files) WriteRecord(group raft.GroupID, name string, value []byte) error
 	if len(value) > RecordBytesMax {
 		return fmt.Errorf("persistentlog: record %s of group %d has %d bytes, the maximum is %d", name, group, len(value), RecordBytesMax)
 	}
-	f.recordsMu.Lock()
-	defer f.recordsMu.Unlock()
+	packed := isPacked(group, name)
+	if packed && len(value) <= packValueMax {
+		return f.packOf(group).write(packKey(group, name), append([]byte{}, value...))
+	}
+	defer f.lockRecords(group)()
+	if err := f.writeOwnFile(group, name, value); err != nil || !packed {
+		return err
+	}
+	return f.packOf(group).write(packKey(group, name), nil)
+}
+
+func (f *Files) writeOwnFile(group raft.GroupID, name string, value []byte) error {
 	generations, err := f.listRecord(group, name)
 	if err != nil {
 		return err
@@ -169,8 +196,15 @@ func (f *Files) writeRecordFile(path string, b []byte) (err error) {
 
 // DeleteRecord implements Records.
 func (f *Files) DeleteRecord(group raft.GroupID, name string) error {
-	f.recordsMu.Lock()
-	defer f.recordsMu.Unlock()
+	defer f.lockRecords(group)()
+	// The file goes first. Otherwise a crash could uncover an older value.
+	if err := f.deleteOwnFile(group, name); err != nil || !isPacked(group, name) {
+		return err
+	}
+	return f.packOf(group).write(packKey(group, name), nil)
+}
+
+func (f *Files) deleteOwnFile(group raft.GroupID, name string) error {
 	generations, err := f.listRecord(group, name)
 	if err != nil {
 		return err

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
+	"sync"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -13,14 +15,15 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // recordOn returns the value of the test's record, or "" if it does not exist.
-func recordOn(t *testing.T, disk vfs.FS) string {
+func recordOn(t *testing.T, disk vfs.FS, name string) string {
 	t.Helper()
 	f, err := openVFS(disk)
 	require.NoError(t, err)
-	value, err := f.ReadRecord(7, "note")
+	value, err := f.ReadRecord(7, name)
 	if !errors.Is(err, persistentlog.ErrNoRecord) {
 		require.NoError(t, err)
 	}
@@ -30,11 +33,11 @@ func recordOn(t *testing.T, disk vfs.FS) string {
 func TestRecordHasAnAllowedValueAfterAnyCrashOrError(t *testing.T) {
 	for seed := range uint64(20) {
 		random := rand.New(rand.NewPCG(seed, 0))
-		disk := vfs.NewCrashableMem()
-		allowed, running := []string{""}, false // the last value that succeeded, and all that were tried since
+		disk, name := vfs.NewCrashableMem(), []string{"note", "empty_state"}[seed%2] // the second one is packed
+		allowed, running := []string{""}, false                                      // the last value that succeeded, and all that were tried since
 		crash := func() {
 			clone := disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50 * random.IntN(3), RNG: random})
-			require.Contains(t, allowed, recordOn(t, clone), "seed %d", seed)
+			require.Contains(t, allowed, recordOn(t, clone, name), "seed %d", seed)
 		}
 		f, err := openVFS(errorfs.Wrap(disk, errorfs.InjectorFunc(func(errorfs.Op) error {
 			if crash(); running && random.IntN(25) == 0 {
@@ -47,19 +50,19 @@ func TestRecordHasAnAllowedValueAfterAnyCrashOrError(t *testing.T) {
 		for step := range 20 {
 			value := ""
 			if random.IntN(3) > 0 {
-				value = fmt.Sprint("value ", step)
+				value = fmt.Sprint("value ", step, strings.Repeat(".", 2000*random.IntN(2)))
 			}
 			if allowed = append(allowed, value); value == "" {
-				err = f.DeleteRecord(7, "note")
+				err = f.DeleteRecord(7, name)
 			} else {
-				err = f.WriteRecord(7, "note", []byte(value))
+				err = f.WriteRecord(7, name, []byte(value))
 			}
 			if err == nil {
 				allowed = []string{value}
 			} else {
 				require.ErrorIs(t, err, errorfs.ErrInjected)
 			}
-			require.Contains(t, allowed, recordOn(t, disk), "seed %d", seed)
+			require.Contains(t, allowed, recordOn(t, disk, name), "seed %d", seed)
 			crash()
 		}
 	}
@@ -96,4 +99,41 @@ func TestRecordsAreSeparateAndDetectDamage(t *testing.T) {
 	value, err := f.ReadRecord(7, "a_b")
 	require.NoError(t, err)
 	require.Empty(t, value)
+}
+
+func TestFirstRecordsOfManyGroupsShareAFewFiles(t *testing.T) {
+	dir := t.TempDir()
+	f := openFiles(t, dir)
+	var all sync.WaitGroup
+	for id := range raft.GroupID(300) {
+		all.Go(func() {
+			if err := errors.Join(f.WriteRecord(id+2, "application", fmt.Append(nil, id+2)), f.WriteRecord(id+2, "empty_state", nil)); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	all.Wait()
+	require.NoError(t, f.Close())
+	paths, err := filepath.Glob(filepath.Join(dir, "*", "*"))
+	require.NoError(t, err)
+	require.Len(t, paths, 2)
+	require.Equal(t, "f7fffffffffffffe", filepath.Base(filepath.Dir(paths[0])))
+	require.NoError(t, os.Truncate(paths[0], 100))
+
+	f = openFiles(t, dir)
+	for id := raft.GroupID(2); id < 256; id++ {
+		value, err := f.ReadRecord(id, "application")
+		require.NoError(t, err)
+		require.Equal(t, fmt.Sprint(id), string(value))
+		_, err = f.ReadRecord(id, "empty_state")
+		require.NoError(t, err, "an empty value exists")
+	}
+	_, err = f.ReadRecord(256, "application")
+	require.ErrorIs(t, err, persistentlog.ErrDamaged)
+	_, err = f.ReadRecord(256, "note")
+	require.ErrorIs(t, err, persistentlog.ErrNoRecord, "the damage hides no other record")
+	require.NoError(t, f.WriteRecord(256, "application", []byte("again")))
+	value, err := f.ReadRecord(256, "application")
+	require.NoError(t, err)
+	require.Equal(t, "again", string(value))
 }

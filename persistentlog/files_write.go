@@ -52,13 +52,6 @@ func (f *Files) Create(meta raft.SnapshotMeta) (SnapshotWriter, error) {
 
 // newWriter registers a writer for the snapshot's group and index, and chooses the name of its file.
 func (f *Files) newWriter(meta raft.SnapshotMeta) (*fileWriter, error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	place := snapshotKey{meta.Group, meta.Index}
-	if f.writers[place] {
-		return nil, fmt.Errorf("persistentlog: cannot create snapshot of group %d at index %d: another writer is already "+
-			"open for this snapshot; abort that writer first", meta.Group, meta.Index)
-	}
 	dir := groupDir(meta.Group)
 	if err := f.fs.Mkdir(dir); err != nil {
 		return nil, f.wrapError("create the directory for", dir, err)
@@ -66,6 +59,14 @@ func (f *Files) newWriter(meta raft.SnapshotMeta) (*fileWriter, error) {
 	// Sync even if the directory already existed: the process that created it may have crashed before syncing.
 	if err := f.fs.SyncDir("."); err != nil {
 		return nil, f.wrapError("sync the parent directory of", dir, err)
+	}
+	f.mu.Lock() // only now, so that other groups do not wait for the sync
+
+	defer f.mu.Unlock()
+	place := snapshotKey{meta.Group, meta.Index}
+	if f.writers[place] {
+		return nil, fmt.Errorf("persistentlog: cannot create snapshot of group %d at index %d: another writer is already "+
+			"open for this snapshot; abort that writer first", meta.Group, meta.Index)
 	}
 	files, err := f.listFiles(meta.Group)
 	if err != nil {

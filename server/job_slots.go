@@ -11,7 +11,7 @@ const (
 	restoresMax       = 8
 	snapshotWritesMax = 8 // this includes the verification before a compaction
 	downloadsMax      = 4
-	recordWritesMax   = 16 // records are small, so they do not wait for snapshots
+	recordWritesMax   = 256 // the records of a first start share their files and syncs
 )
 
 // jobSlots holds the slots for each kind of job.
