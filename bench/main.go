@@ -13,6 +13,7 @@
 //	go run . feed -seconds 3
 //	go run . large -state 512
 //	go run . waiters -waiters 10000
+//	go run . groups -groups 100,1000
 //	go run . bindings -clients 1,256     after make lib
 //	go run . -markdown ../docs/performance.md    also write the tables into the page
 package main
@@ -47,6 +48,7 @@ var benchmarks = []benchmark{
 	{"feed", "writes per second with and without a reader of the feed, and how far the reader falls behind", feedBenchmark},
 	{"large", "memory, disk space, restart and a new member with a key-value store on disk", largeStateBenchmark},
 	{"waiters", "writes per second beside idle waiters, and the time from a write to a waiter on a follower", waitersBenchmark},
+	{"groups", "idle cost, failover, restart and writes with thousands of groups, compared with dragonboat", groupsBenchmark},
 	{"bindings", "the same replicated counter in Go, C, C++ and Python", bindingsBenchmark},
 }
 
@@ -102,6 +104,8 @@ func run(args []string) error {
 		return runFeedCluster(args)
 	case backupCommand:
 		return runBackupCluster(args)
+	case groupsCommand:
+		return runGroupsServer(args)
 	case counterCommand:
 		return runCounter(args)
 	}

@@ -127,7 +127,7 @@ func (n *Node) countBootstrapConfirmation(id ServerID) {
 	n.completeBootstrap()
 }
 
-// completeBootstrap marks the bootstrap as complete and notifies the other voters. The server that proposed the record
+// completeBootstrap marks the bootstrap as complete and notifies the other voters. The server with the highest rank
 // starts an election immediately, so that the group does not wait an election timeout for its first leader.
 func (n *Node) completeBootstrap() {
 	if n.bootstrapped {
@@ -148,7 +148,7 @@ func (n *Node) completeBootstrap() {
 			n.queueMessage(Message{Type: MessageBootstrapResponse, To: v.ID, Birth: n.bootstrap.record}, 0)
 		}
 	}
-	if voters[0].ID == n.config.ID {
+	if n.firstLeader(voters) == n.config.ID {
 		n.election.timeoutAt = now
 	}
 }

@@ -138,6 +138,10 @@ func (n *Node) Deadline() time.Duration {
 // roleDeadline returns the time at which the next timer of the server's current role expires.
 func (n *Node) roleDeadline() time.Duration {
 	switch {
+	case n.quiet.on:
+		return n.quietDeadline()
+	case n.election.held:
+		return n.forwardDeadline()
 	case !n.bootstrapped:
 		if n.bootstrap.record.IsZero() && len(n.config.Founders) == 0 {
 			return n.forwardDeadline() // A joining server waits until a leader contacts it.
@@ -165,6 +169,12 @@ func (n *Node) roleDeadline() time.Duration {
 			at = n.clock.now + n.config.ElectionTimeoutMin
 		}
 	}
+	return min(at, n.expiryDeadline())
+}
+
+// expiryDeadline returns when a leader must append a clock entry, or Never.
+func (n *Node) expiryDeadline() time.Duration {
+	l, at := &n.leadership, Never
 	if n.clock.hasExpiry && l.pendingClockEntry == 0 && !n.isTransferringLeadership() && n.ownTermCommitted() {
 		wait := max(0, n.clock.nextExpiry-n.clock.clusterTimeAt(n.clock.now))
 		if wait < int64(Never-n.clock.now) {
@@ -180,7 +190,11 @@ func (n *Node) Tick(now time.Duration) {
 		return
 	}
 	now = n.clock.now
+	if n.quiet.on && n.role == RoleLeader && now >= n.expiryDeadline() {
+		n.wake()
+	}
 	switch {
+	case n.quiet.on || n.election.held:
 	case !n.bootstrapped:
 		if now >= n.bootstrap.retryAt {
 			n.requestBootstrap(now)

@@ -6,6 +6,7 @@ import "time"
 type electionState struct {
 	randomState uint64
 	timeoutAt   time.Duration // timeoutAt is the time at which the election timer expires.
+	held        bool          // held is true while the server postpones the campaign that is due.
 	// pauseGraceUsed is true if a pause restarted the timer, and nothing else has restarted it since.
 	pauseGraceUsed bool
 	// restoring is true while the state machine is being restored from a snapshot and cannot serve clients.
@@ -100,7 +101,7 @@ func (n *Node) isOnlyMember() bool {
 // quorum.
 func (n *Node) hasActiveLeader(now time.Duration) bool {
 	if n.role == RoleLeader {
-		return n.hasRecentQuorum(now)
+		return n.hasRecentQuorum(now) || n.hadQuietQuorum(now)
 	}
 	return n.election.leaderConfirmed && now-n.election.leaderConfirmedAt < n.config.ElectionTimeoutMin
 }
@@ -113,6 +114,7 @@ func (n *Node) isLogUpToDate(lastIndex Index, lastTerm Term) bool {
 // becomeFollower makes this server a follower in term, which may be the current term. It discards the state of the
 // previous role.
 func (n *Node) becomeFollower(now time.Duration, term Term, leader peer) {
+	n.quiet.on = false
 	if n.role == RoleLeader {
 		n.endLeadership(term)
 	}

@@ -18,6 +18,9 @@ func (n *Node) Lease(now time.Duration) (Index, bool) {
 	if !n.beginInput(now) {
 		return 0, false
 	}
+	if n.role == RoleLeader {
+		n.wake()
+	}
 	return n.currentLease()
 }
 

@@ -44,6 +44,7 @@ type Node struct {
 	transferBackoff transferBackoff
 	diskFull        bool // diskFull is true if this server's disk has no space left except the reserve.
 	execution       applyProgress
+	quiet           quietState
 
 	openSave       Save // openSave collects the changes that this turn must save.
 	hardStateDirty bool
@@ -154,7 +155,7 @@ func (n *Node) Actions() *Actions {
 }
 
 func (n *Node) finishTurn() {
-	if n.role == RoleLeader {
+	if n.role == RoleLeader && !n.quiet.on {
 		n.finishLeaderTurn()
 	}
 	n.sendForwardedReads()
@@ -309,6 +310,7 @@ func (n *Node) beginInput(now time.Duration) bool {
 
 // appendAsLeader appends a blank block of new entries in the leader's term.
 func (n *Node) appendAsLeader(kind Kind, count uint32, bytes int) {
+	n.wake()
 	meta := BlockMeta{
 		Group: n.config.Group, First: n.terms.next, Count: count, Term: n.hardState.Term, Kind: kind, Time: n.clock.takeTimestamp(),
 	}

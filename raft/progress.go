@@ -43,6 +43,7 @@ type progress struct {
 	kindMax Kind
 	run     RunID         // run identifies the member's process that sent these reports.
 	promise time.Duration // promise is the duration of the member's latest lease promise, or zero (lease.go).
+	asleep  bool          // asleep is true if the member has gone quiet with this leader. Only a quiet leader uses it.
 	lostLog bool          // lostLog is true if the member has lost entries that it had acknowledged.
 
 	addedAt    time.Duration // addedAt is when this leader started to replicate to the member.

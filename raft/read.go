@@ -35,6 +35,7 @@ func (n *Node) ReadIndex(now time.Duration, id ReadID) error {
 		n.forwardRead(id)
 		return nil
 	}
+	n.wake()
 	n.leadership.reads = append(n.leadership.reads, pendingRead{id: id})
 	return nil
 }

@@ -115,6 +115,7 @@ func (n *Node) handleReadIndexRequest(now time.Duration, m *Message) {
 	if n.leadership.progressOf(m.From, m.FromStore) == nil {
 		return
 	}
+	n.wake()
 	question := pendingRead{requester: m.sender(), run: m.Run, requestNumber: m.Round}
 	count, oldest := 0, -1
 	for k, r := range n.leadership.reads {

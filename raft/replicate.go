@@ -42,6 +42,7 @@ type leaderState struct {
 	nextHeartbeatAt time.Duration
 	heartbeatDue    bool // heartbeatDue is true if this turn must start a heartbeat round.
 	reads           []pendingRead
+	idle            idleState
 }
 
 // progressOf returns the progress of a member, or nil if no member has this id and store.

@@ -6,6 +6,8 @@ import "time"
 // sequence number that is never reused, rather than by term and index. An entry can be truncated and received again,
 // and the completion of its first save must not acknowledge the second copy.
 type saveTracker struct {
+	othersHung bool // othersHung is true while a write of another group does not return.
+
 	lastIssued    SaveSeq // lastIssued is the latest save given to the server. The open save has the next number.
 	lastCompleted SaveSeq // lastCompleted is the latest save that was reported as durable.
 	// durableEnd is the index after the last entry of the current log that is known to be on disk.

@@ -23,6 +23,9 @@ func (n *Node) Step(now time.Duration, m *Message) {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: err.Error()})
 		return
 	}
+	if n.quiet.on {
+		n.wakeForMessage(m)
+	}
 	if m.Type == MessageRefusal {
 		n.handleRefusal(now, m)
 		return

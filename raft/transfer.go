@@ -173,6 +173,8 @@ func (n *Node) isBetterSuccessor(a, b *progress) bool {
 		return a.applied > b.applied
 	case level(a) && a.priority != b.priority:
 		return a.priority > b.priority
+	case a.match == b.match:
+		return n.rank(a.member.ID) > n.rank(b.member.ID)
 	}
 	return a.match > b.match
 }
@@ -187,6 +189,7 @@ func containsMember(list []peer, m Member) bool {
 }
 
 func (n *Node) beginTransfer(t transfer) {
+	n.wake()
 	t.startedAt = n.clock.now
 	n.leadership.transfer = &t
 	// Voters grant the successor's requests despite their promises, so confirmed rounds no longer guarantee leadership.
@@ -349,5 +352,5 @@ func (n *Node) handleTransferRequest(now time.Duration, m *Message) {
 // isStorageHung reports whether saves are pending and none has completed for an election timeout.
 func (n *Node) isStorageHung() bool {
 	s := &n.saves
-	return s.lastIssued > s.lastCompleted && n.clock.now-s.progressedAt >= n.config.ElectionTimeoutMax
+	return s.othersHung || s.lastIssued > s.lastCompleted && n.clock.now-s.progressedAt >= n.config.ElectionTimeoutMax
 }

@@ -12,7 +12,8 @@ import (
 // The leader names the last entry of its log as the index of a check. No replica can have executed a later one, so
 // each can stop there. The leader collects the reports and sends all of them to every member (decision 58).
 //
-// The checks have no timers. A leader with other members has a turn at every heartbeat, and so has a follower.
+// The checks have timers only while the group is quiet. Otherwise a leader with other members has a turn at every
+// heartbeat, and so has a follower.
 
 // checkLeader is the leader's part in the checks. It is reset when the term ends.
 type checkLeader struct {
@@ -128,6 +129,28 @@ func (r *replica) checksDeadline() time.Duration {
 		at = min(at, p.heardAt+r.replacementTimeout())
 	}
 	return at
+}
+
+// eachCheckDeadline calls f with the times at which the checks of a quiet replica may have work. Some are in the past.
+func (r *replica) eachCheckDeadline(f func(time.Duration)) {
+	c, l := &r.checks, &r.checks.leader
+	f(c.askAt)
+	f(c.record.retryAt)
+	f(l.dueAt)
+	if l.hashWanted || l.hashedIndex < r.tail.next-1 {
+		f(l.hashAt)
+	}
+	for _, round := range l.rounds {
+		f(round.resendAt)
+		if len(round.reports) > len(round.request.Reports) {
+			f(round.startedAt + r.publishDelay())
+		}
+	}
+}
+
+// hasCalls reports whether a call of Check is pending.
+func (l *checkLeader) hasCalls() bool {
+	return len(l.calls) > 0 || slices.ContainsFunc(l.rounds, func(round *checkRound) bool { return round.call != nil })
 }
 
 func (r *replica) startDueRound(now time.Duration) {

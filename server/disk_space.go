@@ -106,9 +106,8 @@ func (r *diskSpace) recordWrite(bytes int64) (err error) {
 // spaceMonitor measures the free space and notifies the replicas. It has its own goroutine, because event loops must
 // not wait for the disk.
 type spaceMonitor struct {
-	s        *Server
-	last     persistentlog.SpaceState
-	notified map[*group]persistentlog.SpaceState
+	s    *Server
+	last persistentlog.SpaceState
 }
 
 // startSpaceMonitor starts the monitor at the server's first turn, before which nothing is written. The monitor runs
@@ -119,7 +118,7 @@ func (s *Server) startSpaceMonitor() {
 		return
 	}
 	s.writer.space.Store(space)
-	w := &spaceMonitor{s: s, notified: make(map[*group]persistentlog.SpaceState)}
+	w := &spaceMonitor{s: s}
 	s.pool.run(func() {
 		for {
 			w.checkSpace()
@@ -159,13 +158,23 @@ func (w *spaceMonitor) checkSpace() {
 	case changed && (state.Full != before.Full || state.Low != before.Low):
 		s.hub.publish([]Event{{Kind: EventProblem, Err: text}})
 	}
+	// A replica starts with the assumption that there is enough space. Only a full disk's errors name the amount.
+	if text == nil && before.Full == state.Full && before.Low == state.Low {
+		return
+	}
 	for _, g := range s.sortedGroups() {
-		if notified, ok := w.notified[g]; !ok || notified.Full != state.Full || notified.Low != state.Low || text != nil && notified.Missing != state.Missing {
-			w.notified[g] = state
+		if told := &g.spaceTold; told.Full != state.Full || told.Low != state.Low || state.Full && told.Missing != state.Missing {
+			*told = spaceLevel{state.Full, state.Low, state.Missing}
 			g.inbox.setSpace(state)
 			g.wake()
 		}
 	}
+}
+
+// spaceLevel is the part of a measurement that a replica acts on.
+type spaceLevel struct {
+	Full, Low bool
+	Missing   int64
 }
 
 // spaceProblem returns an error that says how much space to free, or nil if there is enough space.

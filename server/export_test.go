@@ -9,3 +9,11 @@ func FinishedJobs(s *Server, id raft.GroupID) int {
 	defer g.inbox.mu.Unlock()
 	return len(g.inbox.pending.Finished)
 }
+
+// CountTurns returns the number of turns that all groups of a server have had.
+func CountTurns(s *Server) (n uint64) {
+	for _, g := range s.sortedGroups() {
+		n += g.turns.Load()
+	}
+	return n
+}

@@ -20,6 +20,9 @@ type group struct {
 	deadlineDue    atomic.Bool // the replica's deadline has passed
 	trimRequested  atomic.Bool // other groups need the memory that this group's tail uses
 	tailListed     atomic.Bool // the group is in Server.largeTails
+	quiet          atomic.Bool // the replica was quiet after its last turn
+	spaceTold      spaceLevel  // used only by the space monitor
+	turns          atomic.Uint64
 	callers        concurrencyTracker
 	replica        *replica
 	turnMu         sync.Mutex // held during a turn, and while the status is read
@@ -52,6 +55,7 @@ const (
 
 // wake schedules a turn. It never blocks.
 func (g *group) wake() {
+	defer g.watchIfQuiet()
 	for {
 		switch g.state.Load() {
 		case groupIdle:
@@ -74,6 +78,7 @@ func (g *group) wake() {
 // worker. The caller must hold no lock and must not be in a turn.
 func (g *group) runInline() {
 	if g.state.CompareAndSwap(groupIdle, groupRunning) {
+		g.watchIfQuiet()
 		g.run()
 		return
 	}
@@ -96,9 +101,11 @@ func (g *group) runForBlockedCaller() {
 func (g *group) run() {
 	g.state.Store(groupRunning)
 	g.runTurn()
+	g.s.flushSends()
 	if !g.state.CompareAndSwap(groupRunning, groupIdle) {
 		g.state.Store(groupQueued)
 		g.s.scheduler.push(g) // queue behind the other groups, so that a busy group does not starve them
+		g.watchIfQuiet()
 	}
 }
 
@@ -132,9 +139,7 @@ func (g *group) runTurn() {
 			g.s.writer.push(g, save)
 		}
 	}
-	if len(work.Sends) > 0 {
-		g.s.options.Transport.Send(work.Sends)
-	}
+	g.s.send(work.Sends)
 	for _, j := range work.Jobs {
 		g.startJob(j)
 	}
@@ -146,6 +151,7 @@ func (g *group) runTurn() {
 		g.handleStop(work)
 	}
 	g.s.deadlines.setDeadline(g, work.Deadline)
+	g.s.afterTurn(g)
 	// Only new input makes a tail grow, so only such a turn asks other groups to trim. Otherwise groups whose tails are
 	// all unsaved, and cannot shrink, would wake each other forever.
 	if arrived && g.s.shared.tailBudget.exceeded() {

@@ -42,6 +42,7 @@ type lastBackupState struct {
 
 	// Only turns use these fields.
 	sendAt  time.Duration
+	sent    *backupMark // nil if a member may lack the mark that was sent last
 	storing bool
 }
 
@@ -83,14 +84,19 @@ func (r *replica) loadLastBackup() {
 }
 
 // sendLastBackup sends the mark from a leader to all members, and from a follower to the leader. It needs no timer,
-// because both have a turn at every heartbeat.
+// because both have a turn at every heartbeat. A group that can go quiet does not wait with a new mark or for a member
+// that has returned, because it may have no later turn.
 func (r *replica) sendLastBackup(now time.Duration) {
 	l := &r.lastBackup
 	m := l.stored.Load()
-	if m == nil || now < l.sendAt || r.leader == 0 {
+	if m == nil || r.leader == 0 {
+		l.sent = nil
 		return
 	}
-	l.sendAt = now + lastBackupInterval
+	if now < l.sendAt && (m == l.sent || !r.hasLinks()) {
+		return
+	}
+	l.sendAt, l.sent = now+lastBackupInterval, m
 	for _, member := range r.membership.Members() {
 		if member.ID != r.shared.identity.Server && (r.role == raft.RoleLeader || member.ID == r.leader) {
 			r.sendNotice(member, topicLastBackup, m)
@@ -133,6 +139,10 @@ func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
 	}
 	if err := g.replica.lastBackup.store(g.replica.records(), group, m); err != nil {
 		return fmt.Errorf("%w: %w", ErrBackup, err)
+	}
+	if g.quiet.Load() {
+		g.deadlineDue.Store(true)
+		g.wake()
 	}
 	return nil
 }

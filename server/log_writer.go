@@ -27,6 +27,7 @@ type logWriter struct {
 	batchBytes int                       // the size of the blocks in updates
 
 	saves, calls, bytes atomic.Uint64
+	running             atomic.Uint64 // the number of the running call to Save, or zero
 
 	clock       Clock
 	saveLatency *histogram // the duration of each call to Save
@@ -95,6 +96,8 @@ func (w *logWriter) save() (err error) {
 		_ = space.recordWrite(int64(w.batchBytes)) // the error only stops snapshots; log writes may use the reserve
 	}
 	began := w.clock.Now()
+	w.running.Store(w.calls.Load() + 1)
+	defer w.running.Store(0)
 	err = w.log.Save(w.updates)
 	if err == nil {
 		w.saveLatency.add(w.clock.Now() - began)

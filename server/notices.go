@@ -25,6 +25,7 @@ const (
 	topicCommitRequest  noticeTopic = 34 // no value; asks the leader for topicCommit
 	topicCommit         noticeTopic = 35 // a commitNotice
 	topicProfile        noticeTopic = 40 // a profileNotice; likewise
+	topicBeat           noticeTopic = 48 // a wire.Beat; the server handles it
 )
 
 // sendNotice sends a notice to the server with the id and the store of `to`.

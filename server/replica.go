@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/links"
 )
 
 // shared is the state that all replicas of one server share.
@@ -22,6 +23,7 @@ type shared struct {
 	space      *diskSpace // nil if the log does not report its free space
 	bounds     queueLimits
 	problems   problemSet
+	links      *links.Table // nil if the replicas never go quiet
 	latency    stageLatencies
 	waiters    apply.WaiterLimit
 	commands   atomic.Uint64 // the commands that all groups have executed
@@ -135,6 +137,7 @@ type replica struct {
 	identity  identityState
 	checks    checkState
 	anchors   anchorState
+	quiet     quietState
 
 	lastBackup  lastBackupState
 	feedWaiters feedWaiters
@@ -293,7 +296,8 @@ func (r *replica) Deadline() time.Duration {
 		return raft.Never
 	}
 	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline(), r.reclaimDeadline(),
-		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline(), r.checksDeadline(), r.waitersDeadline(), r.commitNoticeDeadline())
+		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline(), r.checksDeadline(), r.waitersDeadline(), r.commitNoticeDeadline(),
+		r.quietDeadline())
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.

@@ -62,6 +62,7 @@ func (r *replica) finishStoppedTurn() *work {
 	r.clearOversized()
 	r.clearHang()
 	r.clearConflicts()
+	r.leaveLinks()
 	r.work.Fenced = r.stopErr
 	r.emitEvent(Event{Kind: EventFenced, Err: r.stopErr})
 	r.waiters = append(r.waiters, r.newWaiters...)

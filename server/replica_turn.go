@@ -14,6 +14,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.work.reset()
 	}
 	r.started, r.now, r.anchors.wall = true, now, in.wall
+	r.beginQuietTurn(now, in)
 	r.reportApplyProgress(now)
 	for i := range in.Messages {
 		r.stepMessage(now, &in.Messages[i])
@@ -34,6 +35,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	r.updateSpace(now, in.space)
 	r.offerWrittenSnapshot(now)
 	r.reportPeerUpdates(now, in)
+	r.pace(now, in)
 	if now >= r.node.Deadline() {
 		r.node.Tick(now)
 	}
@@ -54,11 +56,11 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}
-	return r.finishTurn(now)
+	return r.finishTurn(now, in)
 }
 
 // finishTurn does the work that follows the Node's actions.
-func (r *replica) finishTurn(now time.Duration) *work {
+func (r *replica) finishTurn(now time.Duration, in *inputs) *work {
 	r.reportHang(now)
 	r.finishShutdownTransfers()
 	r.updateChecks(now)
@@ -79,6 +81,7 @@ func (r *replica) finishTurn(now time.Duration) *work {
 	}
 	r.updateRecords(now)
 	r.reportFeedProblem()
+	r.endQuietTurn(now, in)
 	r.stampSends()
 	r.work.Deadline = r.Deadline()
 	if r.needsImmediateTurn() {

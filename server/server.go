@@ -42,6 +42,8 @@ type Server struct {
 
 	scheduler     *scheduler
 	deadlines     *deadlineTimer
+	beats         beatLoop
+	sends         sendQueue
 	writer        *logWriter
 	pool          workerPool
 	fills         fillPool
@@ -85,6 +87,7 @@ func Open(o Options) (*Server, error) {
 		return nil, err
 	}
 	shared.prepareReplay = true
+	shared.UseLinks(slotsMax)
 	s := &Server{shared: shared, options: shared.options, clock: o.Clock, done: make(chan struct{}), loggerDone: make(chan struct{}), opening: make(chan struct{}, 1)}
 	if s.clock == nil {
 		// The clock starts at one hour, because a time of zero means "not set".
@@ -247,6 +250,10 @@ func (s *Server) GroupErr(id raft.GroupID) error {
 func (s *Server) Receive(messages []raft.Message) {
 	var last *group
 	for i := range messages {
+		if isBeat(&messages[i]) {
+			s.handleBeat(&messages[i])
+			continue
+		}
 		if isSurveyNotice(&messages[i]) {
 			s.handleSurveyNotice(&messages[i])
 			continue
@@ -278,6 +285,10 @@ func (s *Server) Receive(messages []raft.Message) {
 
 // Unreachable implements transport.Handler.
 func (s *Server) Unreachable(peer raft.ServerID, store raft.StoreID) {
+	if s.shared.LinksActive() {
+		s.shared.MessagesLost(raft.Member{ID: peer, Store: store})
+		return
+	}
 	for _, g := range s.sortedGroups() {
 		g.inbox.addUnreachable(raft.Member{ID: peer, Store: store})
 		g.wake()

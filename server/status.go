@@ -65,6 +65,9 @@ type GroupStatus struct {
 	// acknowledged before it. It is zero if none was reported (see client.Client.RecordBackup).
 	LastBackup time.Time
 
+	// Quiet is true while the group is idle and sends no heartbeats. Only a server with several groups has quiet replicas.
+	Quiet bool `json:",omitempty"`
+
 	// Lost is the number of peer messages that were dropped because the inbox was full.
 	Lost uint64
 	// Refusal explains why a peer is rejecting this server's messages and how to fix that. It is normally empty.
@@ -161,6 +164,7 @@ func (r *replica) Status() GroupStatus {
 	}
 	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap
 	r.addIdentityStatus(&st)
+	r.addQuietStatus(&st)
 	return st
 }
 

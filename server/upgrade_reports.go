@@ -92,6 +92,7 @@ func (r *replica) senderProgram(now time.Duration, m *raft.Message) *peerProgram
 	}
 	if now-p.lastAt > r.group.ElectionTimeoutMax {
 		u.changed = true // the server was unreachable, which may have prevented an activation
+		r.lastBackup.sent = nil
 	}
 	p.lastAt = now
 	return p

@@ -221,6 +221,9 @@ func (r *replica) waitingRefusal(now time.Duration) error {
 
 // leaderSilentAt returns when the leader counts as lost. A server that starts no elections would not notice otherwise.
 func (r *replica) leaderSilentAt() time.Duration {
+	if r.node.Quiet() { // The replica wakes if its leader's beats stop.
+		return raft.Never
+	}
 	return r.waiting.heardAt + r.group.ElectionTimeoutMax
 }
 

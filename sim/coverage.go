@@ -127,6 +127,7 @@ const (
 	sawReplay
 	sawSyncPoint
 	sawStateMissing
+	sawQuiet
 	sawWaiter
 	sawWaiterAnswered
 	situationCount
@@ -205,6 +206,7 @@ var situationNames = [situationCount]string{
 	sawStateMissing:      "a state machine was behind the sync point of its log",
 	sawWaiter:            "a server held a waiting query",
 	sawWaiterAnswered:    "a query was answered after it had waited",
+	sawQuiet:             "a replica went quiet",
 	sawQuarantine:        "a server was quarantined",
 }
 

@@ -65,6 +65,7 @@ type host struct {
 	shared     *replicacore.Shared
 	replicas   []*replica // replicas[0] belongs to group 1
 	writer     logWriter
+	beats      beatLoop
 	conns      []*conn
 	localCalls []*op // calls made from within the server's process
 
@@ -236,6 +237,7 @@ func (h *host) openReplicas() error {
 		return err
 	}
 	h.shared.OnWake(func(group raft.GroupID) { h.replicas[group-1].scheduleTurn() })
+	h.useLinks()
 	for g := range p.Groups {
 		group := raft.GroupID(g + 1)
 		if err := h.world.oracle.checkStoreAtStart(h, group); err != nil {

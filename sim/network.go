@@ -120,6 +120,10 @@ func (n *network) reportUnreachable(from *host, m *raft.Message) {
 		if group < 1 || int(group) > len(from.replicas) {
 			return
 		}
+		if from.linksActive() {
+			from.shared.MessagesLost(peer)
+			return
+		}
 		r := from.replicas[group-1]
 		r.inputs.Unreachable = append(r.inputs.Unreachable, peer)
 		r.scheduleTurn()
@@ -136,7 +140,7 @@ func (h *host) receive(m raft.Message) {
 }
 
 func (r *replica) enqueue(m raft.Message) {
-	if r.host.encodes(&m) {
+	if r.host.encodes(&m) && !r.host.receiveBeat(&m) {
 		r.inputs.Messages = append(r.inputs.Messages, m)
 		r.scheduleTurn()
 	}

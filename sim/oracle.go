@@ -118,7 +118,7 @@ type replicaState struct {
 	born, needsSnapshot bool
 	membership          raft.Membership
 	membershipIndex     raft.Index
-	lease               bool
+	lease, quiet        bool
 	leaseEnd            time.Duration
 }
 
@@ -128,7 +128,7 @@ func (r *replica) currentState() replicaState {
 		role: st.Role, term: st.Term, leader: st.Leader, commit: st.Commit, applied: st.Status.Applied, first: st.First, next: st.Next,
 		snapshot: st.Snapshot, time: st.ClusterTime, uncommitted: st.Uncommitted.Bytes, unapplied: st.Unapplied.Bytes,
 		born: st.Born, needsSnapshot: st.NoSnapshot != nil, tail: st.TailBytes, membership: st.Status.Membership, membershipIndex: st.Status.MembershipIndex, lease: st.Lease,
-		leaseEnd: st.LeaseEnd,
+		leaseEnd: st.LeaseEnd, quiet: st.Quiet,
 	}
 	for k := range st.Progress {
 		l.inflight = max(l.inflight, int64(st.Progress[k].InflightBytes))
@@ -233,6 +233,7 @@ func (o *groupOracle) recordIncomingMessages(r *replica) {
 	for i := range r.inputs.Messages {
 		m := &r.inputs.Messages[i]
 		r.recordContact(m)
+		r.recordOldAnswer(m)
 		switch m.Type {
 		case raft.MessageAppendRequest:
 			r.seen.verifiedIndex = max(r.seen.verifiedIndex, m.Next-1)
@@ -270,6 +271,7 @@ func (o *groupOracle) checkTurn(r *replica, work *replicacore.Work) {
 	}
 	o.observeTurn(r, &st, work)
 	o.checkLeadershipEvents(r, &st, work)
+	r.observeQuiet(&st)
 	o.checkFeed(r, &st, work)
 	cut, asked := r.seen.truncated, r.seen.observedFetch
 	r.previousMembership = r.seen.membership

@@ -140,6 +140,7 @@ func NewPlan(seed uint64) *Plan {
 	more := rand.New(rand.NewPCG(seed, 3))
 	p.Durable, p.ServerBytesFactor = more.IntN(4) == 0, pick(more, 1, 2, 50)
 	p.chooseShape(more)
+	p.chooseManyGroups(rand.New(rand.NewPCG(seed, 110)))
 	orders := rand.New(rand.NewPCG(seed, 4))
 	p.chooseOperator(orders)
 	p.Trouble = 18*time.Second + randomDuration(r, 14*time.Second)

@@ -66,6 +66,7 @@ func (w *world) runRecoveryPhase() {
 	w.waitForDelayedSteps(within)
 	w.checkIdlePeriod(6 * timeout)
 	w.checkSnapshotsAndMembership()
+	w.checkQuietGroups()
 	w.checkCalmUpgrade()
 	w.checkCalmRollback()
 	w.checkSingleFault()

@@ -23,6 +23,7 @@ type replica struct {
 	snapshotFailed     bool // it has reported a problem with a snapshot, and may wait long before the next one
 	contacts           []contact
 	feed               feedReader
+	quiet              quietWatch
 
 	pendingCalls  map[*serverCall]bool // client requests that are not answered yet
 	pendingWrites int                  // number of unanswered requests that wait for a log entry
@@ -98,6 +99,7 @@ func (r *replica) runTurn() {
 	}
 	r.checkWaits()
 	r.setAlarm(work.Deadline)
+	h.serveLinks()
 }
 
 // setAlarm schedules a turn for the replica's deadline. A timer that fires too early is set again.
@@ -268,6 +270,7 @@ type logWriter struct {
 	host     *host
 	queue    []queuedSave
 	inFlight []queuedSave
+	batches  uint64
 }
 
 type queuedSave struct {
@@ -316,7 +319,7 @@ func (x *logWriter) gatherBatch() {
 		taken[g], plain[g] = true, plain[g] || !blocks
 		call = append(call, q)
 	}
-	x.queue, x.inFlight = rest, call
+	x.queue, x.inFlight, x.batches = rest, call, x.batches+1
 	if batched {
 		w.countSituation(sawBatchedSave)
 	}

@@ -62,8 +62,9 @@ var plan = []importRule{
 		"statemachine", "statemachine/internal/items", "persistentlog", "internal/storedir", "internal/pebblefence",
 	}},
 	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/descriptors"}},
+	{path: "server/internal/links", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "server", floor: 4, may: []string{
-		"feed", "internal/feedread",
+		"feed", "internal/feedread", "server/internal/links",
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/logqueue", "internal/descriptors",
 		"internal/apply", "internal/panics", "internal/appname",
 	}},

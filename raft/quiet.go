@@ -1,0 +1,304 @@
+package raft
+
+import "time"
+
+// An idle group can go quiet (decision 82): its leader sends no heartbeats, and its followers run no election timers.
+// The server then watches the other servers for all its groups together, and reports what it sees through KeepQuiet.
+// Those reports only postpone elections. No vote, commit, read or lease depends on them.
+
+// LinkState is what a server knows about its exchange of beats with another server.
+type LinkState uint8
+
+// The values of LinkState.
+const (
+	LinkNone LinkState = 0 // The peer has sent no beats, perhaps because its version has none.
+	LinkDown LinkState = 1 // Its beats have stopped.
+	LinkUp   LinkState = 2
+)
+
+// Sleep tells one follower that its leader has gone quiet.
+type Sleep struct {
+	// Peer has the id and the store of the follower in the result of Node.Sleep, and of the leader in Node.FollowSleep.
+	Peer  Member
+	Term  Term
+	Round Round // the leader's last round
+	Index Index // the follower's last entry, which it has executed
+	Full  bool  // the follower has reported a full disk
+}
+
+// Contact is the latest sign of life from a server that has gone quiet together with this one.
+type Contact struct {
+	Peer  Member // ID and Store
+	At    time.Duration
+	Ended bool // the peer may be awake, and there will be no further reports about it
+}
+
+// quietState is the part of the Node that a quiet replica of either role uses.
+type quietState struct {
+	on    bool
+	sleep Sleep // On a leader, only Round is set.
+}
+
+// idleState tells a leader when it may go quiet.
+type idleState struct {
+	workAt time.Duration // workAt is when the leader last had work.
+	round  Round         // round is the first round after that work.
+	// quorumAt is when a quiet leader last had contact with a quorum, or zero.
+	quorumAt time.Duration
+	// learnerAt is when a quiet leader looks for a learner that may not know the group yet, or Never.
+	learnerAt time.Duration
+}
+
+// learnerRetryTimeouts is the number of election timeouts between two such attempts.
+const learnerRetryTimeouts = 10
+
+// Quiet reports whether the Node is quiet.
+func (n *Node) Quiet() bool { return n.quiet.on }
+
+// Wake ends the quiet state. A leader also stays awake for at least one more round. Messages, proposals, reads and
+// transfers wake the Node without this call.
+func (n *Node) Wake(now time.Duration) {
+	if n.beginInput(now) {
+		n.wake()
+	}
+}
+
+func (n *Node) wake() {
+	now, l, was := n.clock.now, &n.leadership, n.quiet.on
+	n.quiet.on = false
+	switch {
+	case n.role == RoleLeader:
+		l.idle.workAt, l.idle.round = now, l.round+1
+		if was {
+			l.heartbeatDue, l.nextHeartbeatAt, l.quorumContactAt = true, now, now
+			n.forgetConfirmations()
+		}
+	case was:
+		n.restartElectionTimer(now)
+	}
+}
+
+// forgetConfirmations ends the lease. A quiet leader cannot notice a pause, so its earlier rounds prove nothing.
+func (n *Node) forgetConfirmations() {
+	l := &n.leadership
+	l.firstRoundAfterPause, l.confirmedAt, l.leaseEnd = l.round+1, 0, 0
+	for k := range l.unconfirmedRounds {
+		l.unconfirmedRounds[k].leaseStart = 0
+	}
+}
+
+// wakeForMessage wakes a quiet Node, unless m belongs to the rounds before it went quiet.
+func (n *Node) wakeForMessage(m *Message) {
+	leftover := m.Term == n.hardState.Term && m.Round <= n.quiet.sleep.Round && !m.Reject
+	switch m.Type {
+	case MessageHeartbeatRequest, MessageAppendRequest:
+		leftover = leftover && m.sender() == n.leader
+	case MessageHeartbeatResponse, MessageAppendResponse:
+		p := n.leadership.progressOf(m.From, m.FromStore)
+		leftover = leftover && p != nil && p.asleep
+	default:
+		leftover = false
+	}
+	if !leftover {
+		n.wake()
+	}
+}
+
+// IdleAt returns when this leader will have been without work for long enough to go quiet, or Never.
+func (n *Node) IdleAt() time.Duration {
+	if n.role != RoleLeader || n.quiet.on {
+		return Never
+	}
+	return n.leadership.idle.workAt + n.config.HeartbeatInterval
+}
+
+// Sleep makes an idle leader quiet, and reports whether it did. Call it after Actions. The server must deliver each
+// Sleep to its follower or report the contact as ended, and must tell those followers when this Node is awake again.
+func (n *Node) Sleep(now time.Duration, link func(Member) LinkState) (sleeps []Sleep, quiet bool) {
+	l := &n.leadership
+	if !n.beginInput(now) || now < n.IdleAt() || n.saves.lastIssued > n.saves.lastCompleted || !n.isLeaderSettled() {
+		return nil, false
+	}
+	l.idle.learnerAt = Never
+	for _, p := range l.progress {
+		state := link(p.member)
+		p.asleep = state == LinkUp && p.confirmedRound >= l.idle.round && n.isMemberSettled(p)
+		switch {
+		case p.asleep:
+		case !n.isAbsent(p, state):
+			return nil, false
+		case p.respondedAt < p.addedAt && !n.membership().IsVoter(p.member.ID, p.member.Store):
+			// Any other member asks for pre-votes when it returns.
+			l.idle.learnerAt = now + learnerRetryTimeouts*n.config.ElectionTimeoutMax
+		}
+	}
+	if !n.isQuorumAsleep() {
+		return nil, false
+	}
+	for _, p := range l.progress {
+		if p.asleep {
+			sleeps = append(sleeps, Sleep{Peer: p.member, Term: n.hardState.Term, Round: l.round, Index: p.match, Full: p.diskFull})
+		}
+	}
+	n.quiet = quietState{on: true, sleep: Sleep{Round: l.round}}
+	n.forgetConfirmations()
+	return sleeps, true
+}
+
+// isLeaderSettled reports whether this leader has nothing to do that needs a message.
+func (n *Node) isLeaderSettled() bool {
+	l, at := &n.leadership, &n.memberships[len(n.memberships)-1]
+	switch {
+	case n.commit < n.terms.last() || n.executedIndex() < n.commit || len(l.reads) > 0:
+		return false
+	case at.Membership.Changing() || l.reportedChangeIndex != at.Index || l.repeatChangeReport:
+		return false
+	}
+	return !n.isTransferringLeadership() && !n.isStorageHung() && (!n.diskFull || n.successorWithFreeSpace() == nil)
+}
+
+// isMemberSettled reports whether a member has saved and executed everything that it will be sent.
+func (n *Node) isMemberSettled(p *progress) bool {
+	complete := p.match == n.terms.last() || p.match > 0 && p.diskFull && n.withholdsEntries(p)
+	// A member without a usable state reports entry 1 as executed.
+	return complete && p.applied >= p.match && !p.needsSnapshot() && !p.lostLog && p.removalIndex == 0
+}
+
+// isAbsent reports whether the leader may go quiet without a member. A member that has no link but answers needs its
+// heartbeats, and a removed one is still being told of its removal.
+func (n *Node) isAbsent(p *progress, link LinkState) bool {
+	switch now := n.clock.now; {
+	case link == LinkUp || p.removalIndex != 0:
+		return false
+	case link == LinkDown:
+		return !p.responded || now-p.respondedAt >= n.config.ElectionTimeoutMin
+	default:
+		return now-max(p.respondedAt, p.addedAt) >= n.config.ElectionTimeoutMax
+	}
+}
+
+func (n *Node) isQuorumAsleep() bool {
+	return n.quorum().isReached(func(m Member) bool {
+		p := n.leadership.progressOf(m.ID, m.Store)
+		return n.isSelf(m) || p != nil && p.asleep
+	})
+}
+
+// FollowSleep makes a follower quiet if it is in the state that its leader assumes, and reports whether it did.
+// Otherwise the Node is awake, and the server must tell the leader.
+func (n *Node) FollowSleep(now time.Duration, s Sleep) bool {
+	if !n.beginInput(now) {
+		return false
+	}
+	if !n.matchesSleep(&s) {
+		n.wake()
+		return false
+	}
+	n.quiet = quietState{on: true, sleep: s}
+	return true
+}
+
+func (n *Node) matchesSleep(s *Sleep) bool {
+	if n.role != RoleFollower || s.Term != n.hardState.Term || n.leader != (peer{s.Peer.ID, s.Peer.Store}) {
+		return false
+	}
+	return s.Index == n.terms.last() && n.executedIndex() >= s.Index && s.Full == n.diskFull && !n.hardState.Lost
+}
+
+// KeepQuiet must be the first input in each turn of a quiet Node. clusterTime is the leader's cluster time when it went
+// quiet, plus the time for which its server is known to have run since. A follower wakes if its contact has ended.
+func (n *Node) KeepQuiet(now time.Duration, clusterTime int64, contacts []Contact) {
+	c := &n.clock
+	if n.fault != nil || !n.quiet.on {
+		return
+	}
+	c.now, c.expectedWakeAt = max(c.now, now), 0 // The server has already left out any pause.
+	c.observeClusterTime(clusterTime)
+	if n.role == RoleLeader {
+		c.startClusterTime(c.now)
+		n.recordContacts(contacts)
+		return
+	}
+	for _, contact := range contacts {
+		e := &n.election
+		e.leaderConfirmed, e.leaderConfirmedAt = true, max(e.leaderConfirmedAt, contact.At)
+		if contact.Ended {
+			n.quiet.on = false
+			n.restartElectionTimer(contact.At)
+		}
+	}
+}
+
+func (n *Node) recordContacts(contacts []Contact) {
+	l := &n.leadership
+	for _, contact := range contacts {
+		if p := l.progressOf(contact.Peer.ID, contact.Peer.Store); p != nil {
+			p.respondedAt, p.asleep = max(p.respondedAt, contact.At), !contact.Ended
+		}
+	}
+	l.idle.quorumAt = time.Duration(n.quorum().majorityValue(func(m Member) uint64 {
+		if n.isSelf(m) {
+			return uint64(n.clock.now)
+		}
+		if p := l.progressOf(m.ID, m.Store); p != nil && p.asleep {
+			return uint64(p.respondedAt)
+		}
+		return 0
+	}))
+}
+
+// hadQuietQuorum reports whether this leader was quiet, and in contact with a quorum, within ElectionTimeoutMin.
+func (n *Node) hadQuietQuorum(now time.Duration) bool {
+	at := n.leadership.idle.quorumAt
+	return at != 0 && now-at < n.config.ElectionTimeoutMin
+}
+
+// Restless reports whether a quiet Node has a reason to wake that no caller waits for. The server must call Wake soon.
+// It may delay that, so that not all its groups wake together.
+func (n *Node) Restless() bool {
+	switch l := &n.leadership; {
+	case !n.quiet.on:
+		return false
+	case n.role != RoleLeader:
+		return !n.matchesSleep(&n.quiet.sleep)
+	case !n.isLeaderSettled() || !n.isQuorumAsleep() || n.clock.now >= min(l.idle.learnerAt, n.priorityTransferAt()):
+		return true
+	}
+	for _, p := range n.leadership.progress {
+		if p.asleep && !n.isMemberSettled(p) {
+			return true
+		}
+	}
+	return false
+}
+
+// priorityTransferAt returns when a quiet leader must wake to transfer leadership to a preferred server, or Never.
+func (n *Node) priorityTransferAt() time.Duration {
+	for _, p := range n.leadership.progress {
+		if p.asleep && p.priority > n.config.Priority && !p.diskFull && n.isEligibleSuccessor(p) {
+			return n.leadership.nextPriorityTransferAt
+		}
+	}
+	return Never
+}
+
+// quietDeadline is roleDeadline for a quiet Node.
+func (n *Node) quietDeadline() time.Duration {
+	if n.role != RoleLeader {
+		return n.forwardDeadline()
+	}
+	now, at := n.clock.now, n.expiryDeadline()
+	consider := func(due time.Duration) {
+		if due > now {
+			at = min(at, due)
+		}
+	}
+	consider(n.leadership.idle.learnerAt)
+	consider(n.priorityTransferAt())
+	for _, p := range n.leadership.progress {
+		if !p.asleep && p.responded { // The status changes when the member becomes unreachable.
+			consider(p.respondedAt + n.config.ElectionTimeoutMax + 1)
+		}
+	}
+	return at
+}

@@ -1,0 +1,191 @@
+package links
+
+import (
+	"errors"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// link is the exchange of beats with one peer. It exists while a group has that peer as a member.
+type link struct {
+	peer     Peer
+	users    int    // the number of such groups
+	lastLoss uint64 // the latest call of Table.Lost for this peer
+
+	epoch     uint64
+	newest    wire.Beat // the newest beat of the peer, without its items; zero if there is none
+	up, wasUp bool
+	goodAt    time.Duration // the running time at which the last good beat arrived
+	goodTime  time.Duration // the peer's running time in that beat
+
+	// A reset clears these fields.
+	items    []wire.BeatItem // the items that the peer has not acknowledged
+	acked    uint64          // the number of items before them
+	received uint64          // the number of items from the peer
+	bonds    map[raft.GroupID]*bond
+}
+
+// bond exists while a leader and one follower may both be quiet.
+type bond struct {
+	seat *Seat
+	link *link
+	item wire.BeatItem // the sleep item
+
+	ended bool
+	// goodAt and goodTime are the link's values when the bond ended.
+	goodAt, goodTime time.Duration
+}
+
+// useLink returns the link to a peer, and counts one more user.
+func (t *Table) useLink(p Peer) *link {
+	l := t.links[p]
+	if l == nil {
+		l = &link{peer: p, epoch: t.newEpoch(), bonds: make(map[raft.GroupID]*bond)}
+		t.links[p], t.ordered = l, append(t.ordered, l)
+	}
+	l.users++
+	return l
+}
+
+func (t *Table) dropLink(l *link) {
+	if l.users--; l.users == 0 {
+		t.reset(l)
+		delete(t.links, l.peer)
+		t.ordered = slices.DeleteFunc(t.ordered, func(other *link) bool { return other == l })
+	}
+}
+
+// newEpoch returns a number that no link of this server has had, in this run or an earlier one.
+func (t *Table) newEpoch() uint64 {
+	t.serial++
+	return t.config.Run + t.serial
+}
+
+// timeout is the longer of both servers' timeouts, because a peer whose groups are all slow beats slowly.
+func (t *Table) timeout(l *link) time.Duration { return max(t.timing.Timeout, l.newest.Timeout) }
+
+func (t *Table) expiry(l *link) time.Duration { return l.goodAt + t.timeout(l) }
+
+// takeDown resets a link. The new epoch makes the peer reset it too, and invalidates the beats that are under way.
+func (t *Table) takeDown(l *link) {
+	l.up, l.epoch = false, t.newEpoch()
+	t.reset(l)
+}
+
+// reset ends all bonds of a link. It needs no wake items, because both servers do it.
+func (t *Table) reset(l *link) {
+	for _, b := range l.bonds {
+		b.end()
+		t.markDue(b.seat)
+	}
+	l.items, l.acked, l.received = nil, 0, 0
+}
+
+func (b *bond) end() {
+	b.ended, b.goodAt, b.goodTime = true, b.link.goodAt, b.link.goodTime
+	delete(b.link.bonds, b.item.Group)
+}
+
+// endAndTell ends a bond on both servers.
+func (b *bond) endAndTell() {
+	if b != nil && !b.ended {
+		b.end()
+		b.link.sendWake(&b.item)
+	}
+}
+
+func (l *link) sendWake(sleep *wire.BeatItem) {
+	l.items = append(l.items, wire.BeatItem{Group: sleep.Group, Bond: sleep.Bond})
+}
+
+func (t *Table) nextBeat(l *link) wire.Beat {
+	b := wire.Beat{
+		Run: t.config.Run, Epoch: l.epoch, Time: t.running, Timeout: t.timing.Timeout,
+		AckEpoch: l.newest.Epoch, AckTime: l.newest.Time, AckItems: l.received, First: l.acked,
+	}
+	for i := range min(len(l.items), t.config.ItemsMax) {
+		b.Items = wire.AppendBeatItem(b.Items, &l.items[i])
+	}
+	return b
+}
+
+// timeMax is far below the maximum of a duration, so that sums cannot overflow.
+const timeMax = time.Duration(1) << 61
+
+// Receive handles a beat. It returns an error if the beat is malformed.
+func (t *Table) Receive(now time.Duration, from Peer, b wire.Beat) error {
+	items, err := wire.DecodeBeatItems(b.Items)
+	if err != nil {
+		return err
+	}
+	if min(b.Time, b.Timeout, b.AckTime) < 0 || max(b.Time, b.Timeout, b.AckTime) > timeMax {
+		return errors.New("a beat has an invalid time")
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	l := t.links[from]
+	if l == nil || !t.Active() || b.Run == l.newest.Run && b.Time <= l.newest.Time {
+		return nil
+	}
+	t.advance(now)
+	switch {
+	case l.newest.Time == 0:
+	case b.Run != l.newest.Run:
+		t.takeDown(l)
+	case b.Epoch != l.newest.Epoch:
+		t.reset(l)
+	}
+	l.newest, l.newest.Items = b, nil
+	if b.AckEpoch != l.epoch || t.running-b.AckTime >= t.timeout(l) {
+		return nil
+	}
+	if !l.up {
+		t.reconsiderHopeless()
+	}
+	l.up, l.wasUp, l.goodAt, l.goodTime = true, true, t.running, b.Time
+	return t.exchangeItems(l, &b, items)
+}
+
+// exchangeItems handles the acknowledgement and the new items of a good beat.
+func (t *Table) exchangeItems(l *link, b *wire.Beat, items []wire.BeatItem) error {
+	if b.First > l.received || b.AckItems < l.acked || b.AckItems-l.acked > uint64(len(l.items)) {
+		t.takeDown(l)
+		return errors.New("a beat skips items, or acknowledges items that were not sent")
+	}
+	if l.items, l.acked = l.items[b.AckItems-l.acked:], b.AckItems; len(l.items) == 0 {
+		l.items = nil
+	}
+	for i := l.received - b.First; i < uint64(len(items)); i++ {
+		l.received++
+		if item := &items[i]; item.Term == 0 {
+			t.receiveWake(l, item)
+		} else {
+			t.receiveSleep(l, item)
+		}
+	}
+	return nil
+}
+
+func (t *Table) receiveWake(l *link, item *wire.BeatItem) {
+	if b := l.bonds[item.Group]; b != nil && b.item.Bond == item.Bond {
+		b.end()
+		b.seat.called = b.seat.leads
+		t.markDue(b.seat)
+	}
+}
+
+func (t *Table) receiveSleep(l *link, item *wire.BeatItem) {
+	s := t.seats[item.Group]
+	if s == nil || s.leads {
+		l.sendWake(item)
+		return
+	}
+	s.endBonds()
+	s.offer = &bond{seat: s, link: l, item: *item}
+	l.bonds[item.Group] = s.offer
+	s.hasOffer.Store(true)
+	t.markDue(s)
+}

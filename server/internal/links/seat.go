@@ -1,0 +1,215 @@
+package links
+
+import (
+	"cmp"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Seat is one replica's place in a Table.
+type Seat struct {
+	table    *Table
+	group    raft.GroupID
+	hasOffer atomic.Bool
+	lossSeen atomic.Uint64
+
+	// Table.mu guards the other fields.
+	links    []*link // to the group's other members
+	bonds    []*bond // those of the replica's current quiet period
+	offer    *bond   // from a sleep item that the replica has not seen yet
+	leads    bool    // the replica is a quiet leader
+	called   bool    // one of its followers has woken
+	polledAt time.Duration
+	// A quiet leader's cluster time was clusterTime at the running time sleptAt.
+	clusterTime int64
+	sleptAt     time.Duration
+
+	slot slotRequest
+}
+
+// Join adds a replica. An earlier seat of its group must have left.
+func (t *Table) Join(group raft.GroupID, timing Timing) *Seat {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.timing = Timing{
+		Interval:    min(timing.Interval, cmp.Or(t.timing.Interval, timing.Interval)),
+		Timeout:     min(timing.Timeout, cmp.Or(t.timing.Timeout, timing.Timeout)),
+		DiskTimeout: max(timing.DiskTimeout, t.timing.DiskTimeout),
+	}
+	s := &Seat{table: t, group: group}
+	s.lossSeen.Store(t.losses.Load())
+	t.seats[group] = s
+	t.updateActive()
+	return s
+}
+
+// Leave removes the seat of a replica that has stopped. The seat must not be used afterwards.
+func (s *Seat) Leave() {
+	t := s.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	s.endBonds()
+	s.releaseSlot()
+	s.setMembers(nil)
+	delete(t.seats, s.group)
+	t.updateActive()
+}
+
+// SetMembers names the group's members. The list may include this server.
+func (s *Seat) SetMembers(members []raft.Member) {
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
+	s.setMembers(members)
+}
+
+func (s *Seat) setMembers(members []raft.Member) {
+	t, old := s.table, s.links
+	s.links = nil
+	for _, m := range members {
+		if p := peerOf(m); p != t.config.Self {
+			s.links = append(s.links, t.useLink(p))
+		}
+	}
+	for _, l := range old {
+		t.dropLink(l)
+	}
+}
+
+// Link returns the state of the link to a member. A link whose items would not fit into one beat counts as none, because
+// the follower's timer would expire before its sleep item arrives.
+func (s *Seat) Link(m raft.Member) raft.LinkState {
+	t := s.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	switch l := t.links[peerOf(m)]; {
+	case l == nil || !l.wasUp || len(l.items) >= t.config.ItemsMax:
+		return raft.LinkNone
+	case l.up:
+		return raft.LinkUp
+	}
+	return raft.LinkDown
+}
+
+// Sleep creates the bonds of a leader that has just gone quiet.
+func (s *Seat) Sleep(now time.Duration, clusterTime int64, sleeps []raft.Sleep) {
+	t := s.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.advance(now)
+	s.endBonds()
+	s.bonds, s.leads, s.called = s.bonds[:0], true, false
+	s.clusterTime, s.sleptAt, s.polledAt = clusterTime, t.running, t.running
+	for _, sleep := range sleeps {
+		t.serial++
+		b := &bond{seat: s, link: t.links[peerOf(sleep.Peer)], item: wire.BeatItem{
+			Group: s.group, Bond: t.serial, Term: sleep.Term, Round: sleep.Round, Index: sleep.Index, Full: sleep.Full,
+			ClusterTime: clusterTime, Time: t.running,
+		}}
+		s.bonds = append(s.bonds, b)
+		if b.link.up {
+			b.link.bonds[s.group], b.link.items = b, append(b.link.items, b.item)
+		} else { // The link has gone down since the leader asked.
+			b.end()
+			t.markDue(s)
+		}
+	}
+}
+
+// TakeOffer returns the sleep item that has arrived, if any. Its bond replaces the earlier ones, so the replica must go
+// quiet or call Wake.
+func (s *Seat) TakeOffer() (_ raft.Sleep, ok bool) {
+	if !s.hasOffer.Load() {
+		return raft.Sleep{}, false
+	}
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
+	b := s.offer
+	s.offer = nil
+	s.hasOffer.Store(false)
+	if b.ended {
+		return raft.Sleep{}, false
+	}
+	s.bonds = append(s.bonds[:0], b)
+	return raft.Sleep{Peer: b.link.peer.Member(), Term: b.item.Term, Round: b.item.Round, Index: b.item.Index, Full: b.item.Full}, true
+}
+
+// Wake ends the bonds of a replica that is awake.
+func (s *Seat) Wake() {
+	s.table.mu.Lock()
+	defer s.table.mu.Unlock()
+	for _, b := range s.bonds {
+		b.endAndTell()
+	}
+	clear(s.bonds)
+	s.bonds, s.leads, s.called = s.bonds[:0], false, false
+}
+
+// endBonds ends all bonds, including the one on offer. The replica finds that out in its next turn.
+func (s *Seat) endBonds() {
+	s.offer.endAndTell()
+	for _, b := range s.bonds {
+		b.endAndTell()
+	}
+}
+
+// Poll returns the arguments for raft.Node.KeepQuiet. It appends to contacts. called reports that a follower of this
+// leader has woken, and will soon need heartbeats.
+func (s *Seat) Poll(now time.Duration, contacts []raft.Contact) (clusterTime int64, _ []raft.Contact, called bool) {
+	t := s.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.advance(now)
+	s.polledAt = t.running
+	if s.leads {
+		clusterTime = s.clusterTime + int64(t.running-s.sleptAt)
+	}
+	for _, b := range s.bonds {
+		goodAt, goodTime := b.link.goodAt, b.link.goodTime
+		if b.ended {
+			goodAt, goodTime = b.goodAt, b.goodTime
+		}
+		contacts = append(contacts, raft.Contact{Peer: b.link.peer.Member(), At: now - (t.running - goodAt), Ended: b.ended})
+		if !s.leads {
+			clusterTime = b.item.ClusterTime + int64(goodTime-b.item.Time)
+		}
+	}
+	s.bonds = slices.DeleteFunc(s.bonds, func(b *bond) bool { return b.ended })
+	return clusterTime, contacts, s.called
+}
+
+// Silence returns how long a member of a quiet leader has been silent, given its silence at the last turn.
+func (s *Seat) Silence(m raft.Member, atTurn time.Duration) time.Duration {
+	t := s.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, b := range s.bonds {
+		if b.link.peer == peerOf(m) && !b.ended {
+			return t.running - b.link.goodAt
+		}
+	}
+	if atTurn == raft.Never {
+		return atTurn
+	}
+	return atTurn + t.running - s.polledAt
+}
+
+// TakeLosses appends the members to which messages were lost since the last call.
+func (s *Seat) TakeLosses(to []raft.Member) []raft.Member {
+	t := s.table
+	if s.lossSeen.Load() == t.losses.Load() {
+		return to
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	seen := s.lossSeen.Swap(t.losses.Load())
+	for _, l := range s.links {
+		if l.lastLoss > seen {
+			to = append(to, l.peer.Member())
+		}
+	}
+	return to
+}

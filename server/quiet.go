@@ -1,0 +1,314 @@
+package server
+
+import (
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/links"
+)
+
+// This file connects a replica to its server's links (decision 82). A quiet replica has a turn only when it has input or
+// a deadline. Work that otherwise relies on the turns of heartbeats must be in hasOpenWork or in quietDeadline.
+
+// quietState is a replica's part in quiet groups.
+type quietState struct {
+	seat   *links.Seat // nil if the replica's driver has no links, and before the first and after the last turn
+	bonded bool        // the seat was last told that the replica is quiet
+	called bool        // a follower of this quiet leader has woken
+	born   bool        // the group was bootstrapped before this turn
+
+	slot      slotUse
+	slotUntil time.Duration // when a slot that is in use must be released
+	retrying  bool          // a campaign has had a slot, and no leader was known since
+}
+
+// slotUse says what a replica does with one of the server's slots.
+type slotUse uint8
+
+const (
+	slotNone slotUse = iota
+	slotAwaited
+	slotCampaign
+	slotWake
+)
+
+// hasLinks reports whether the replica may go quiet.
+func (r *replica) hasLinks() bool { return r.quiet.seat != nil && r.shared.links.Active() }
+
+// beginQuietTurn runs before the Node gets any other input.
+func (r *replica) beginQuietTurn(now time.Duration, in *inputs) {
+	q, table := &r.quiet, r.shared.links
+	if table == nil || r.stopErr != nil {
+		return
+	}
+	if q.seat == nil {
+		g := &r.group
+		q.seat = table.Join(g.ID, links.Timing{Interval: g.HeartbeatInterval, Timeout: g.ElectionTimeoutMin, DiskTimeout: g.ElectionTimeoutMax})
+		q.seat.SetMembers(r.membership.Members())
+	}
+	r.node.SetStorageHung(table.DiskHung())
+	q.born = q.born || r.node.Bootstrap().Complete
+	if !r.node.Quiet() {
+		in.Unreachable = q.seat.TakeLosses(in.Unreachable)
+		return
+	}
+	q.seat.TakeLosses(nil)
+	var buffer [4]raft.Contact
+	clusterTime, contacts, called := q.seat.Poll(now, buffer[:0])
+	r.node.KeepQuiet(now, clusterTime, contacts)
+	q.called = called
+	for _, c := range contacts {
+		r.noteContact(c)
+	}
+	if !table.Active() || r.role == raft.RoleLeader && len(in.proposals)+len(in.adminRequests) > 0 {
+		r.node.Wake(now)
+	}
+}
+
+// noteContact lets a beat stand in for a heartbeat or its response.
+func (r *replica) noteContact(c raft.Contact) {
+	if w := &r.waiting; r.role != raft.RoleLeader {
+		w.heardAt = max(w.heardAt, c.At)
+		w.soundAt = w.heardAt
+	} else if p := r.upgrade.findProgram(c.Peer.ID, c.Peer.Store); p != nil {
+		p.lastAt = max(p.lastAt, c.At)
+	}
+}
+
+// pace lets a campaign or a wake-up begin once it has a slot. It runs after the turn's messages, and before the Node's
+// timers.
+func (r *replica) pace(now time.Duration, in *inputs) {
+	q := &r.quiet
+	if q.seat == nil {
+		return
+	}
+	r.node.HoldCampaign(false)
+	switch born := q.born || r.node.Bootstrap().Complete; {
+	case !r.hasLinks():
+		r.releaseSlot()
+	case r.node.Quiet() && (q.called || r.node.Restless()):
+		if r.acquireSlot(now, slotWake, r.slotClass(in, links.ClassNormal)) {
+			r.node.Wake(now)
+		}
+	case !r.node.CampaignDue(now):
+		if q.slot == slotAwaited {
+			r.releaseSlot()
+		}
+	case born != q.born: // The bootstrap has already paced the first election.
+	case !born && q.slot == slotCampaign && now < q.slotUntil: // An attempt to bootstrap takes several requests.
+	default:
+		if q.slot != slotAwaited {
+			r.releaseSlot()
+		}
+		granted := r.acquireSlot(now, slotCampaign, r.campaignClass(in))
+		q.retrying = q.retrying || granted
+		r.node.HoldCampaign(!granted)
+	}
+}
+
+func (r *replica) campaignClass(in *inputs) links.Class {
+	switch quorum, first := r.node.Prospects(r.quiet.seat.Link); {
+	case !quorum:
+		return links.ClassHopeless
+	case first && !r.quiet.retrying: // Otherwise groups that cannot be won would keep the others waiting for ever.
+		return r.slotClass(in, links.ClassRanked)
+	}
+	return r.slotClass(in, links.ClassNormal)
+}
+
+func (r *replica) slotClass(in *inputs, otherwise links.Class) links.Class {
+	if len(in.proposals)+len(in.queries)+len(in.adminRequests) > 0 || r.wantsCommits() {
+		return links.ClassUrgent
+	}
+	return otherwise
+}
+
+func (r *replica) acquireSlot(now time.Duration, use slotUse, class links.Class) bool {
+	q := &r.quiet
+	if !q.seat.AcquireSlot(class) {
+		q.slot = slotAwaited
+		return false
+	}
+	q.slot, q.slotUntil = use, now+r.group.ElectionTimeoutMax
+	return true
+}
+
+func (r *replica) releaseSlot() {
+	if q := &r.quiet; q.slot != slotNone {
+		q.slot = slotNone
+		q.seat.ReleaseSlot()
+	}
+}
+
+// endQuietTurn lets the replica go quiet or wake, and tells the seat. It runs after the turn's other work.
+func (r *replica) endQuietTurn(now time.Duration, in *inputs) {
+	q := &r.quiet
+	if q.seat == nil {
+		return
+	}
+	if r.work.Members != nil {
+		q.seat.SetMembers(r.membership.Members())
+	}
+	if r.hasLinks() && r.hasOpenWork(in) {
+		r.node.Wake(now)
+	}
+	if sleep, ok := q.seat.TakeOffer(); ok {
+		if q.bonded = true; r.node.FollowSleep(now, sleep) {
+			r.wentQuiet()
+		}
+	}
+	if q.bonded && !r.node.Quiet() {
+		q.bonded, q.called = false, false
+		q.seat.Wake()
+	}
+	if r.hasLinks() && now >= r.node.IdleAt() {
+		if sleeps, ok := r.node.Sleep(now, q.seat.Link); ok {
+			q.bonded = true
+			q.seat.Sleep(now, r.node.ClusterTime(now), sleeps)
+			r.wentQuiet()
+		}
+	}
+	q.retrying = q.retrying && r.leader == 0
+	if q.slot > slotAwaited && now >= q.slotUntil || q.slot == slotCampaign && !r.node.Campaigning() {
+		r.releaseSlot()
+	}
+}
+
+// wentQuiet runs at the end of the turn in which the replica goes quiet.
+func (r *replica) wentQuiet() {
+	r.releaseSlot()
+}
+
+// hasOpenWork reports whether the replica needs heartbeats for a reason that the Node does not know.
+func (r *replica) hasOpenWork(in *inputs) bool {
+	if r.role != raft.RoleLeader {
+		return r.checks.replacement != nil
+	}
+	a, u := &r.admin, &r.upgrade.leader
+	switch {
+	case len(in.proposals)+len(r.parked)+len(r.admission.waiting)+len(r.admission.checking) > 0:
+	case len(a.changes)+len(a.transfers)+len(a.stepDowns)+len(a.awaitingSuccessor) > 0:
+	case u.waiting || u.due != nil || len(u.requests) > 0 || r.awaitsProgramReport():
+	case r.checks.refusal != nil || r.checks.leader.hasCalls():
+	default:
+		return r.identity.writing // The followers learn a recorded name from a heartbeat.
+	}
+	return true
+}
+
+// awaitsProgramReport reports whether a member answers, but has not reported its program.
+func (r *replica) awaitsProgramReport() bool {
+	for i := range r.upgrade.peers {
+		if p := &r.upgrade.peers[i]; p.report == nil && r.now-p.lastAt < r.group.ElectionTimeoutMax {
+			return true
+		}
+	}
+	return false
+}
+
+// quietDeadline returns when the replica needs a turn that no heartbeat may cause.
+func (r *replica) quietDeadline() time.Duration {
+	q, at := &r.quiet, raft.Never
+	if !r.hasLinks() {
+		return at
+	}
+	consider := func(due time.Duration) {
+		if due > r.now {
+			at = min(at, due)
+		}
+	}
+	if q.slot > slotAwaited {
+		consider(q.slotUntil)
+	}
+	if !r.node.Quiet() {
+		consider(r.node.IdleAt()) // A sole member has no heartbeats.
+		return at
+	}
+	if q.slot == slotNone && r.node.Restless() { // The reason arose after pace.
+		return r.now
+	}
+	r.eachCheckDeadline(consider)
+	return at
+}
+
+// addQuietStatus completes the status of a quiet leader, whose Node knows only the contacts before its last turn.
+func (r *replica) addQuietStatus(st *GroupStatus) {
+	if st.Quiet = r.quiet.seat != nil && r.node.Quiet(); !st.Quiet {
+		return
+	}
+	for i := range st.Progress {
+		p := &st.Progress[i]
+		p.Silent = r.quiet.seat.Silence(raft.Member{ID: p.ID, Store: p.Store}, p.Silent)
+	}
+}
+
+// leaveLinks makes the other members of a stopped replica run their timers.
+func (r *replica) leaveLinks() {
+	if seat := r.quiet.seat; seat != nil {
+		r.quiet = quietState{}
+		seat.Leave()
+	}
+}
+
+const (
+	// slotsMax is the number of groups that may campaign, bootstrap or wake without a caller at a time.
+	slotsMax = 256
+	// beatItemsMax keeps a beat small beside the limit of the transport's queue.
+	beatItemsMax = 4096
+)
+
+// UseLinks lets the replicas go quiet, with the given number of slots. Call it before the first turn. The caller must
+// then call TickLinks and ReceiveBeat, and run a turn for each group that DueGroups returns. Only programs that drive a
+// replica directly need these methods.
+func (s *shared) UseLinks(slots int) {
+	o := &s.options
+	s.links = links.New(links.Config{
+		Self: links.Peer{ID: s.identity.Server, Store: s.identity.Store}, Run: (o.runID ^ o.Seed) * 0x9e3779b97f4a7c15, Slots: slots,
+		// Every peer accepts a frame of the size of this server's largest block.
+		ItemsMax: max(1, min(beatItemsMax, (o.BlockBytesMax-wire.BeatOverheadMax)/wire.BeatItemBytesMax)),
+	})
+}
+
+// TickLinks returns the beats to send, and when to call it again. write identifies the running write to the log, and is
+// zero if there is none. Call it first when LinksActive has become true.
+func (s *shared) TickLinks(now time.Duration, write uint64) (sends []raft.Message, next time.Duration, err error) {
+	beats, next := s.links.Tick(now, write)
+	for i := range beats {
+		// A beat belongs to no group, but a message must name one.
+		m, err := newNotice(raft.DefaultGroup, s.identity.Server, beats[i].To.Member(), topicBeat, &beats[i].Beat)
+		if err != nil {
+			return nil, next, err
+		}
+		sends = append(sends, m)
+	}
+	return sends, next, nil
+}
+
+// ReceiveBeat reports whether m is a beat, and handles it if it is. The error is for a malformed one.
+func (s *shared) ReceiveBeat(now time.Duration, m *raft.Message) (bool, error) {
+	if !isBeat(m) {
+		return false, nil
+	}
+	if m.To != s.identity.Server || !s.links.Active() {
+		return true, nil
+	}
+	var beat wire.Beat
+	if err := wire.DecodeClientValue(m.Notice[1:], &beat); err != nil {
+		return true, err
+	}
+	return true, s.links.Receive(now, links.Peer{ID: m.From, Store: m.FromStore}, beat)
+}
+
+func isBeat(m *raft.Message) bool {
+	return m.Type == raft.MessageNotice && len(m.Notice) > 0 && noticeTopic(m.Notice[0]) == topicBeat
+}
+
+// LinksActive reports whether the server has several running replicas, and therefore needs beats.
+func (s *shared) LinksActive() bool { return s.links.Active() }
+
+// DueGroups returns the groups that need a turn. Call it after TickLinks, after ReceiveBeat and after every turn.
+func (s *shared) DueGroups() []raft.GroupID { return s.links.TakeDue() }
+
+// MessagesLost replaces Inputs.Unreachable while LinksActive is true.
+func (s *shared) MessagesLost(to raft.Member) { s.links.Lost(links.Peer{ID: to.ID, Store: to.Store}) }

@@ -1,0 +1,370 @@
+package sim
+
+import (
+	"errors"
+	"math/rand/v2"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// The rules of quiet groups (decision 82).
+var (
+	checkFollowerWakes = &check{110, "a quiet follower wakes within two election timeouts after its leader has ceased to be quiet", nil}
+	checkLeaderWakes   = &check{111, "a quiet leader wakes if no majority follows it", nil}
+	checkGoesQuiet     = &check{112, "an idle group goes quiet, even with a server down, unless a member needs heartbeats", nil}
+	checkQuietTime     = &check{113, "cluster time advances while a group is quiet, and the next leader continues from it", nil}
+	checkQuietStays    = &check{114, "a quiet leader stays leader when a follower restarts or loses contact with it", nil}
+	checkQuietStatus   = &check{115, "a quiet leader reports which members are reachable", nil}
+	checkQuietDisk     = &check{116, "a quiet leader whose server's disk hangs transfers leadership", nil}
+)
+
+// manyGroups is the number of groups in the runs that have the most.
+const manyGroups = 6
+
+// chooseManyGroups gives some small clusters more groups than slots. It must run before clients are added.
+func (p *Plan) chooseManyGroups(r *rand.Rand) {
+	if p.Groups == 3 && p.Servers <= 4 && r.IntN(2) == 0 {
+		p.Groups = manyGroups
+	}
+}
+
+// slots returns the number of groups that may campaign at a time on one server.
+func (p *Plan) slots() int { return [...]int{2, 256}[p.Seed/7%2] }
+
+// beatLoop takes the place of the goroutine that sends a real server's beats.
+type beatLoop struct {
+	enabled bool // the process runs a version with beats
+	started bool
+}
+
+// quietWatch is the oracle's record of a quiet replica.
+type quietWatch struct {
+	orphanedBeats int           // for how many of its server's beats it has been quiet without a reason
+	oldAnswerAt   time.Duration // the local time at which a member without beats last answered its heartbeat
+}
+
+// useLinks runs before the first turn of a process.
+func (h *host) useLinks() {
+	if h.beats = (beatLoop{enabled: !h.program.oldServer}); h.beats.enabled {
+		h.shared.UseLinks(h.world.plan.slots())
+	}
+}
+
+func (h *host) linksActive() bool { return h.beats.enabled && h.shared.LinksActive() }
+
+// serveLinks does what the links ask for after a turn or a beat.
+func (h *host) serveLinks() {
+	if !h.beats.enabled {
+		return
+	}
+	if !h.beats.started && h.linksActive() {
+		h.beats.started = true
+		h.after(0, h.tickLinks)
+	}
+	for _, group := range h.shared.DueGroups() {
+		h.replicas[group-1].scheduleTurn()
+	}
+}
+
+func (h *host) tickLinks() {
+	w := h.world
+	var write uint64
+	if h.writer.inFlight != nil {
+		write = h.writer.batches
+	}
+	sends, next, err := h.shared.TickLinks(h.localTime(), write)
+	if err != nil {
+		w.fail(checkWellFormed, "server %v cannot encode a beat: %v", h, err)
+	}
+	for i := range sends {
+		w.net.send(h, &sends[i])
+	}
+	if len(sends) > 0 {
+		h.checkWakeUps()
+	}
+	h.serveLinks()
+	h.after(h.timeUntil(next), h.tickLinks)
+}
+
+// receiveBeat reports whether m is a beat, and handles it if it is.
+func (h *host) receiveBeat(m *raft.Message) bool {
+	if !h.beats.enabled {
+		return false
+	}
+	beat, err := h.shared.ReceiveBeat(h.localTime(), m)
+	if err != nil && h.world.counts.faults[FaultMisroute] == 0 {
+		h.world.fail(checkWellFormed, "server %v drops a beat of server %d: %v", h, m.From, err)
+	}
+	if beat {
+		for _, r := range h.replicas {
+			r.recordBeat(m)
+		}
+		h.serveLinks()
+	}
+	return beat
+}
+
+// recordBeat lets a beat extend the contact that an earlier message of the same process has made.
+func (r *replica) recordBeat(m *raft.Message) {
+	from := r.host.world.hostOf(senderOf(m))
+	for k := range r.contacts {
+		if c := &r.contacts[k]; r.seen.quiet && from == c.host && c.program == from.programByRun[m.FromRun] {
+			c.lastAt = r.host.localTime()
+		}
+	}
+}
+
+// checkWakeUps checks that no wake-up is lost. It counts this server's beats and not time, so it holds during pauses,
+// clock faults and every fault of the network.
+func (h *host) checkWakeUps() {
+	w, p := h.world, h.world.plan
+	// A beat that was sent before the wake-up is good for less than one timeout, and keeps the link up for another.
+	limit := int(2*p.ElectionTimeoutMin/p.HeartbeatInterval) + 3
+	for _, r := range h.replicas {
+		if !r.seen.quiet || r.seen.stopped || r.hasReasonToBeQuiet() {
+			r.quiet.orphanedBeats = 0
+			continue
+		}
+		r.quiet.orphanedBeats++
+		// A leader must also wait for a slot, and the followers' servers for their own links to fail.
+		leaderLimit := 2*limit + p.Groups*int(p.ElectionTimeoutMax/p.HeartbeatInterval)
+		switch beats := r.quiet.orphanedBeats; {
+		case r.seen.role != raft.RoleLeader && beats > limit:
+			w.fail(checkFollowerWakes, "server %v group %d is still quiet, but for %d beats server %d has not been a quiet leader of term %d",
+				h, r.group, beats, r.seen.leader, r.seen.term)
+		case r.seen.role == raft.RoleLeader && beats > leaderLimit:
+			w.fail(checkLeaderWakes, "server %v group %d is still a quiet leader of term %d, but for %d beats no majority has followed it",
+				h, r.group, r.seen.term, beats)
+		}
+	}
+}
+
+// hasReasonToBeQuiet reports whether a follower has a quiet leader, or a leader has a majority of followers.
+func (r *replica) hasReasonToBeQuiet() bool {
+	w := r.host.world
+	inTerm := func(h *host) *replica {
+		if h == nil || !h.up || w.net.isCut(h.number, r.host.number) {
+			return nil
+		}
+		if other := h.replicas[r.group-1]; !other.seen.stopped && other.seen.term == r.seen.term {
+			return other
+		}
+		return nil
+	}
+	if r.seen.role == raft.RoleLeader {
+		return hasQuorum(r.seen.membership, func(v raft.Member) bool {
+			other := inTerm(w.hostOf(v))
+			return other != nil && other.seen.leader == r.host.id
+		})
+	}
+	number, elected := r.oracle.leaders[r.seen.term]
+	if !elected {
+		return false
+	}
+	leader := inTerm(w.hosts[number-1])
+	return leader != nil && leader.seen.role == raft.RoleLeader && leader.seen.quiet
+}
+
+// recordOldAnswer records a heartbeat response from a running member whose version has no beats.
+func (r *replica) recordOldAnswer(m *raft.Message) {
+	w := r.host.world
+	if m.Type != raft.MessageHeartbeatResponse || m.Term != r.seen.term || w.counts.faults[FaultGarbage]+w.counts.faults[FaultMisroute] > 0 {
+		return
+	}
+	if h := w.hostOf(senderOf(m)); h != nil && h.up && h.run == m.FromRun && !h.beats.enabled && h.isAmong(r.seen.membership.Members()) {
+		r.quiet.oldAnswerAt = r.host.localTime()
+	}
+}
+
+func senderOf(m *raft.Message) raft.Member { return raft.Member{ID: m.From, Store: m.FromStore} }
+
+// observeQuiet runs after each turn.
+func (r *replica) observeQuiet(st *replicaState) {
+	w := r.host.world
+	if st.term != r.seen.term || st.membershipIndex != r.seen.membershipIndex {
+		r.quiet.oldAnswerAt = 0
+	}
+	if st.quiet == r.seen.quiet {
+		return
+	}
+	r.quiet.orphanedBeats = 0
+	w.traceFull("server %v group %d: quiet %t", r.host, r.group, st.quiet)
+	if !st.quiet {
+		return
+	}
+	w.countSituation(sawQuiet)
+	if st.role == raft.RoleLeader && r.host.localTime()-r.quiet.oldAnswerAt < w.plan.HeartbeatInterval {
+		w.fail(checkGoesQuiet, "server %v group %d goes quiet, although a member without beats has just answered", r.host, r.group)
+	}
+}
+
+// quietTimeouts is how long a group may take to go quiet, in election timeouts. Clients keep waking it meanwhile.
+const quietTimeouts = 20
+
+// checkQuietGroups lets the last group go quiet, and then injects one fault whose outcome can be checked exactly.
+func (w *world) checkQuietGroups() {
+	g := w.plan.Groups - 1
+	if w.failure != nil || g == 0 {
+		return
+	}
+	w.waitForPreferredLeaders()
+	members := w.oracle.groups[g].committedMembership().Membership
+	for _, h := range w.hosts {
+		if w.isMember(g, h) && (!h.up || !h.hasIntactStore() || h.snapshotCorrupted || !h.beats.enabled) {
+			return
+		}
+	}
+	w.waitForQuiet(g)
+	leader := w.leaderOf(g)
+	if w.failure != nil || len(members.Voters) < 3 {
+		return
+	}
+	follower := w.hostOf(members.Voters[0])
+	if follower == leader.host {
+		follower = w.hostOf(members.Voters[1])
+	}
+	switch w.plan.Seed / 2 % 5 {
+	case 0:
+		w.checkQuietLeaderFails(leader, func() { leader.host.crash(time.Hour) })
+	case 1:
+		w.checkQuietLeaderFails(leader, func() {
+			leader.host.restartPending = true // The process keeps running, and so do its beats.
+			// The first beat with the wake item is lost.
+			w.after(w.plan.HeartbeatInterval, w.net.addCut(func(from, _ int) bool { return from == leader.host.number }))
+			leader.inputs.Stop(errStopped)
+			leader.scheduleTurn()
+		})
+	case 2:
+		w.checkQuietFollowerRestarts(leader, follower)
+	case 3:
+		w.checkQuietFollowerIsCutOff(leader, follower)
+	default:
+		w.checkQuietLeaderDiskHangs(leader)
+	}
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+	w.waitForPreferredLeaders()
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+}
+
+// waitForQuiet waits until a group is quiet on all members that are up.
+func (w *world) waitForQuiet(g int) {
+	w.waitFor(quietTimeouts*w.plan.ElectionTimeoutMax, checkGoesQuiet, func() string {
+		for _, h := range w.hosts {
+			if h.up && w.isMember(g, h) && (!h.replicas[g].seen.quiet || w.leaderOf(g) == nil) {
+				return sprintf("group %d is not quiet on server %v", g+1, h)
+			}
+		}
+		return ""
+	})
+}
+
+// checkQuietLeaderFails lets a group rest, and then ends its leader.
+func (w *world) checkQuietLeaderFails(leader *replica, fail func()) {
+	g, timeout := int(leader.group-1), w.plan.ElectionTimeoutMax
+	began, term, clusterTime := w.now, leader.seen.term, leader.seen.time
+	w.runUntil(w.now + cutOffTimeouts*timeout)
+	if w.failure != nil || w.leaderOf(g) != leader || leader.seen.term != term {
+		return
+	}
+	w.traceBoth("server %v, the quiet leader of group %d, fails", leader.host, leader.group)
+	least := clusterTime + int64(w.now-began-timeout)
+	fail()
+	w.waitFor(leaderWaitTimeouts*timeout, checkLeaderElected, func() string {
+		if r := w.leaderOf(g); r == nil || r == leader {
+			return sprintf("group %d has no new leader", leader.group)
+		}
+		return ""
+	})
+	if r := w.leaderOf(g); w.failure == nil && r.seen.time < least {
+		w.fail(checkQuietTime, "group %d: the new leader's cluster time is %v too early", r.group, time.Duration(least-r.seen.time))
+	}
+	leader.host.crash(time.Hour)
+	leader.host.start()
+}
+
+// checkQuietFollowerRestarts stops a follower's server for a while.
+func (w *world) checkQuietFollowerRestarts(leader *replica, follower *host) {
+	g, term, timeout := int(leader.group-1), leader.seen.term, w.plan.ElectionTimeoutMax
+	follower.crash(time.Hour)
+	w.runUntil(w.now + settleTimeouts*timeout)
+	w.probeGroup(g, CallAppend)
+	w.runUntil(w.now + timeout)
+	w.waitForQuiet(g)
+	w.runUntil(w.now + settleTimeouts*timeout)
+	leader.scheduleTurn()
+	w.runUntil(w.now + w.plan.StepMax)
+	for _, p := range leader.core.Status().Progress {
+		h := w.hostOf(raft.Member{ID: p.ID, Store: p.Store})
+		if (p.Silent >= timeout) != (h == follower) {
+			w.fail(checkQuietStatus, "group %d: only server %v is down, but server %v has been silent for %v", leader.group, follower, h, p.Silent)
+		}
+	}
+	if plan := leader.planRemovalOf(follower); w.failure == nil && plan != "" {
+		w.fail(checkQuietStatus, "group %d: the leader refuses to remove server %v, which is down: %s", leader.group, follower, plan)
+	}
+	follower.start()
+	w.waitForQuiet(g)
+	w.checkSameLeader(leader, term)
+}
+
+// planResult is the Completion of a dry run.
+type planResult struct{ unsafe string }
+
+// Complete implements server.Completion.
+func (p *planResult) Complete(result []byte, err error) {
+	if err != nil {
+		return // The rules about leaders and answers cover that.
+	}
+	if plan, err := server.ParsePlan(result); err != nil {
+		p.unsafe = err.Error()
+	} else if errors.Is(plan.Refused, server.ErrChangeUnsafe) {
+		p.unsafe = plan.Refused.Error()
+	}
+}
+
+// planRemovalOf returns why the leader would refuse to remove a server as unsafe, or "".
+func (r *replica) planRemovalOf(h *host) string {
+	var plan planResult
+	r.inputs.PlanMembership(raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: h.id}}}}, &plan)
+	r.scheduleTurn()
+	h.world.runUntil(h.world.now + h.world.plan.StepMax)
+	return plan.unsafe
+}
+
+// checkQuietFollowerIsCutOff drops all messages from the leader to one follower. That follower's requests for votes
+// wake the others.
+func (w *world) checkQuietFollowerIsCutOff(leader *replica, follower *host) {
+	term := leader.seen.term
+	end := w.net.addCut(func(from, to int) bool { return from == leader.host.number && to == follower.number })
+	w.runUntil(w.now + cutOffTimeouts*w.plan.ElectionTimeoutMax)
+	end()
+	w.waitForQuiet(int(leader.group - 1))
+	w.checkSameLeader(leader, term)
+}
+
+func (w *world) checkSameLeader(leader *replica, term raft.Term) {
+	if w.failure == nil && (w.leaderOf(int(leader.group-1)) != leader || leader.seen.term != term) {
+		w.fail(checkQuietStays, "group %d: term %d of server %v has ended", leader.group, term, leader.host)
+	}
+}
+
+// checkQuietLeaderDiskHangs lets a write of the first group hang on the server of another group's quiet leader.
+func (w *world) checkQuietLeaderDiskHangs(leader *replica) {
+	h, timeout := leader.host, w.plan.ElectionTimeoutMax
+	if !w.isMember(0, h) || w.leaderOf(0) == nil {
+		return
+	}
+	w.traceBoth("the disk of server %v hangs", h)
+	end := w.now + leaderWaitTimeouts*timeout
+	h.saveHungUntil = end
+	w.probeGroup(0, CallAppend)
+	w.waitFor(reactionTimeouts*timeout, checkQuietDisk, func() string {
+		if leader.seen.role == raft.RoleLeader {
+			return sprintf("server %v still leads group %d", h, leader.group)
+		}
+		return ""
+	})
+	w.runUntil(end + timeout)
+}
