@@ -1,6 +1,7 @@
 package seglog
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -9,6 +10,7 @@ import (
 	"github.com/oarlock/oarlock/internal/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/logtest"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // tortureTarget adapts a storetest.TortureStore to logtest.TortureStore.
@@ -17,6 +19,27 @@ type tortureTarget struct{ *storetest.TortureStore }
 func (v tortureTarget) Copy() (logtest.TortureStore, error) {
 	copied, err := v.TortureStore.Copy()
 	return tortureTarget{copied}, err
+}
+
+// These groups are idle. Their checkpoint takes more than a fifth of a segment, and the cleaner copies their blocks.
+const idleGroupsFrom, idleGroupsTo = 1000, 1200
+
+func addIdleGroups(t *testing.T, disk vfs.FS) {
+	l := mustOpen(t, disk)
+	var updates []persistentlog.Update
+	for id := raft.GroupID(idleGroupsFrom); id < idleGroupsTo; id++ {
+		updates = append(updates, storetest.NewWriter(id).Update(1, 10))
+	}
+	require.NoError(t, l.Save(updates))
+	require.NoError(t, l.Close())
+}
+
+// crowdedLog hides the idle groups, which logtest.Torture has not written.
+type crowdedLog struct{ *Log }
+
+func (l crowdedLog) Groups() ([]raft.GroupID, error) {
+	all, err := l.Log.Groups()
+	return slices.DeleteFunc(all, func(id raft.GroupID) bool { return id >= idleGroupsFrom && id < idleGroupsTo }), err
 }
 
 // See logtest.Torture for the properties that this test checks.
@@ -31,10 +54,18 @@ func TestRandomFaultsCauseNoSilentDataLoss(t *testing.T) {
 			options := testOptions(f)
 			options.PrepareSegments = int(seed % 3) // A third of the runs use files that grow.
 			options.SegmentBytes <<= seed % 3       // In the other runs, segments double in size.
-			return Open(storetest.Dir, options)
+			l, err := Open(storetest.Dir, options)
+			if err != nil {
+				return nil, err
+			}
+			return crowdedLog{l}, nil
 		}
 		one, err := logtest.Torture(func() (logtest.TortureStore, error) {
-			return tortureTarget{storetest.NewTortureStore(newFormattedDisk(t), prepared)}, nil
+			disk := newFormattedDisk(t)
+			if seed%8 == 0 {
+				addIdleGroups(t, disk)
+			}
+			return tortureTarget{storetest.NewTortureStore(disk, prepared)}, nil
 		}, seed)
 		require.NoError(t, err)
 		stats.Add(one)
