@@ -33,7 +33,7 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak drill drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak drill drill-groups drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
@@ -115,6 +115,11 @@ drill: tools ## back up, restore, roll back, repair and recover real servers dur
 	$(if $(filter kv model,$(APP)),,@GO="$(GO)" sh scripts/lib.sh shared)
 	OARLOCK_DRILL=$(LONG) OARLOCK_DRILL_SEED=$(filter-out 0,$(SEED)) OARLOCK_DRILL_APP="$(APP)" OARLOCK_DRILL_ONLY="$(ONLY)" \
 	  OARLOCK_LIBRARY="$(CURDIR)/build/lib/liboarlock.so.1" $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run 'TestDrill$$' -v
+
+drill-groups: tools ## back up, restore, roll back, repair, recover and archive clusters with several groups for LONG (5m)
+	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
+	OARLOCK_DRILL_GROUPS=$(LONG) OARLOCK_DRILL_SEED=$(filter-out 0,$(SEED)) \
+	  $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run TestDrillWithGroups -v
 
 drill-bugs: tools ## check that the drill finds each of its known bugs within LONG (5m); ONLY=pattern selects bugs
 	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)

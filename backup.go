@@ -9,19 +9,17 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/offline"
 	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// Backup writes a backup of the cluster to a writer. The backup contains all writes acknowledged before the call. The
+// Backup writes a backup of all groups to a writer. The backup contains all writes acknowledged before the call. The
 // cluster continues to serve, and the backup yields to its commands. To write a file, use BackupFile. If you store the
 // output in another way, report that with client.Client.RecordBackup.
 func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
-	if err := n.Client().RequireSingleGroup(ctx); err != nil {
-		return backup.Info{}, withGroupAdvice(err)
-	}
-	return n.Client().Backup(ctx, to, client.BackupOptions{})
+	return n.Client().Backup(ctx, to, client.BackupOptions{AllGroups: true})
 }
 
 // BackupOptions configures Node.BackupFile. The zero value suits most callers.
@@ -31,9 +29,7 @@ type BackupOptions = client.BackupOptions
 // appears only when it is complete and durable. It replaces only an older backup of the same cluster, unless o.Force is
 // set; otherwise the error matches backup.ErrExists.
 func (n *Node) BackupFile(ctx context.Context, path string, o BackupOptions) (backup.Info, error) {
-	if err := n.Client().RequireSingleGroup(ctx); err != nil {
-		return backup.Info{}, withGroupAdvice(err)
-	}
+	o.AllGroups = true
 	return n.Client().BackupFile(ctx, path, o)
 }
 
@@ -69,11 +65,10 @@ type RollbackOptions = config.RollbackOptions
 //
 // Before the cluster's state is replaced, one server executes the backup's log entries, if there are any, and restores
 // the result as a test. If its state machine fails, that server stops and must be restarted. After an error the
-// cluster's state is unchanged, unless the error matches client.ErrUnknown.
+// cluster's state is unchanged, unless the error matches client.ErrUnknown. Several groups are rolled back one after the
+// other, so that error can also mean that only some of them were.
 func (n *Node) Rollback(ctx context.Context, file string, o RollbackOptions) error {
-	if err := n.Client().RequireSingleGroup(ctx); err != nil {
-		return withGroupAdvice(err)
-	}
-	_, err := config.Rollback(ctx, n.Client(), file, o)
+	r := offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: n.Client(), WholeCluster: true}
+	_, err := r.ToPath(ctx, file)
 	return err
 }

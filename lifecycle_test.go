@@ -377,21 +377,24 @@ func TestCallsThatCoverOneGroupFailUnlessAllowed(t *testing.T) {
 		ID: 7, StateMachine: &counter{}, Founders: []oarlock.Member{{ID: 1, Address: o.Address}},
 	}))
 	require.NoError(t, n.WaitReady(ctx))
-	_, backupErr := n.Backup(ctx, io.Discard)
-	_, joinErr := oarlock.Join(ctx, testOptions(t, dir, 2, freeAddress(t), &counter{}), o.Address)
-	for _, err := range []error{backupErr, joinErr, n.Rollback(ctx, "unread", oarlock.RollbackOptions{})} {
-		require.ErrorIs(t, err, oarlock.ErrSeveralGroups)
-		require.ErrorContains(t, err, "[7]")
-		require.ErrorContains(t, err, "DefaultGroupOnly")
-	}
+	file := filepath.Join(dir, "backup")
+	info, err := n.BackupFile(ctx, file, oarlock.BackupOptions{})
+	require.NoError(t, err)
+	require.Len(t, info.Parts, 2)
+	require.NoError(t, n.Rollback(ctx, file, oarlock.RollbackOptions{}))
+	_, err = oarlock.Join(ctx, testOptions(t, dir, 2, freeAddress(t), &counter{}), o.Address)
+	require.ErrorIs(t, err, oarlock.ErrSeveralGroups)
+	require.ErrorContains(t, err, "[7]")
+	require.ErrorContains(t, err, "DefaultGroupOnly")
 	require.NoError(t, n.Close())
 
 	o.Machine, o.DefaultGroupOnly = &counter{}, true
 	n, err = oarlock.Start(o)
 	require.NoError(t, err)
 	closeAtCleanup(t, n)
-	_, err = n.Backup(ctx, io.Discard)
+	info, err = n.Backup(ctx, io.Discard)
 	require.NoError(t, err)
+	require.Empty(t, info.Parts)
 }
 
 // compactLog takes enough snapshots that the log no longer starts at its first entry.

@@ -33,7 +33,10 @@ func readCatalog(ctx context.Context, store Store, unusable map[string]error) (*
 	c := &catalog{}
 	for _, stored := range listed {
 		o, ok := parseName(stored)
+		_, ofOtherGroup := groupOfName(stored.Name)
 		switch {
+		case ofOtherGroup:
+			continue
 		case !ok:
 			c.otherFile = stored.Name
 			continue

@@ -29,6 +29,8 @@ type Info struct {
 	// Unreadable has an error for each object that could not be read. The other fields except Last, Objects and Bytes
 	// leave these objects out.
 	Unreadable []error
+	// Others describes the additional groups, if the archive has several. The fields above do not include them.
+	Others []Info
 }
 
 // Range is a part of the log in which the state after every entry can be restored.
@@ -47,6 +49,10 @@ type Full struct {
 
 // Describe returns what an archive can restore. It reads only a few objects, so it does not notice most damage.
 func Describe(ctx context.Context, from Store) (Info, error) {
+	return describeGroups(ctx, from, describeGroup)
+}
+
+func describeGroup(ctx context.Context, from Store) (Info, error) {
 	r, err := openReader(ctx, from)
 	if err != nil {
 		return Info{}, err
@@ -96,6 +102,10 @@ func (r *reader) tryDescribe(ctx context.Context) (Info, error) {
 // objects are unreadable, it returns an error, and an Info that says what can still be restored. It also fails if
 // nothing can be restored. A gap is not an error.
 func Check(ctx context.Context, from Store) (Info, error) {
+	return describeGroups(ctx, from, checkGroup)
+}
+
+func checkGroup(ctx context.Context, from Store) (Info, error) {
 	r, err := openReader(ctx, from)
 	if err != nil {
 		return Info{}, err

@@ -23,6 +23,11 @@ type Point struct {
 	// Skipped, if not nil, is called for each unreadable object that was not needed because the archive has another way
 	// to the state.
 	Skipped func(error)
+	// Group selects one group. If it is 0 and the archive has several, the result is a backup set. Index must then be 0.
+	Group raft.GroupID
+	// Partial leaves the additional groups out of such a set that lack the state, for example because they were created
+	// later. Without it, the error then also matches backup.ErrMissing.
+	Partial bool
 }
 
 // Export writes an ordinary backup that ends at the given point: a full backup and the entries after it. It reads and
@@ -31,22 +36,54 @@ type Point struct {
 //
 // Export never substitutes another state: the error then matches ErrUnreachable. After an error, discard the output.
 func Export(ctx context.Context, from Store, at Point, to io.Writer) (backup.Info, error) {
-	r, err := openReader(ctx, from)
+	groups, err := additionalGroups(ctx, from)
+	switch {
+	case err != nil:
+		return backup.Info{}, err
+	case at.Group == 0 && len(groups) > 0:
+		return exportSet(ctx, from, groups, at, to)
+	case slices.Contains(groups, at.Group):
+		from = groupStore{from, at.Group}
+	}
+	e, err := prepareExport(ctx, from, at)
 	if err != nil {
 		return backup.Info{}, err
 	}
-	for {
-		base, info, err := r.prepare(ctx, at)
-		if err != nil {
-			return backup.Info{}, err
+	return e.write(ctx, to)
+}
+
+// export is the verified state of one group.
+type export struct {
+	reader *reader
+	at     Point
+	base   object
+	info   backup.Info
+}
+
+func prepareExport(ctx context.Context, from Store, at Point) (e *export, err error) {
+	e = &export{at: at}
+	if e.reader, err = openReader(ctx, from); err != nil {
+		return nil, err
+	}
+	if held := e.reader.catalog.owner.group; at.Group != 0 && at.Group != held {
+		return nil, fmt.Errorf("%w: %s does not hold group %d; it belongs to group %d", ErrUnreachable, from, at.Group, held)
+	}
+	e.base, e.info, err = e.reader.prepare(ctx, at)
+	return e, err
+}
+
+func (e *export) write(ctx context.Context, to io.Writer) (backup.Info, error) {
+	for r := e.reader; ; {
+		info, began, err := r.write(ctx, e.base, e.info, to)
+		if err != nil && !began && r.skip(ctx, err) == nil { // the retention has deleted the full backup
+			if e.base, e.info, err = r.prepare(ctx, e.at); err != nil {
+				return backup.Info{}, err
+			}
+			continue
 		}
-		info, began, err := r.write(ctx, base, info, to)
-		if err != nil && !began && r.skip(ctx, err) == nil {
-			continue // the retention has deleted the full backup
-		}
-		if err == nil && at.Skipped != nil {
+		if err == nil && e.at.Skipped != nil {
 			for _, failure := range r.failures {
-				at.Skipped(failure)
+				e.at.Skipped(failure)
 			}
 		}
 		return info, err

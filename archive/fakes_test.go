@@ -101,8 +101,6 @@ func (c *fakeCluster) Identity(context.Context) (raft.ClusterID, raft.GroupID, e
 	return c.id, 1, nil
 }
 
-func (c *fakeCluster) RequireSingleGroup(context.Context) error { return nil }
-
 func (c *fakeCluster) RecordBackup(_ context.Context, info backup.Info) error {
 	c.with(func() { c.recorded = info })
 	return nil

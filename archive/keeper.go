@@ -94,7 +94,6 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 	fullErr = step("take a full backup", fullErr)
 	_ = step("merge small objects", k.merge(ctx, c))
 	if !again {
-		k.checkGroups(ctx)
 		_ = step("read its objects again", k.reread(ctx, c))
 	}
 	return again || len(k.damaged) > known, errors.Join(verifyErr, fullErr)
@@ -105,17 +104,6 @@ func (k *keeper) forgetDeleted(c *catalog) {
 	maps.DeleteFunc(k.damaged, func(name string, _ error) bool {
 		return !slices.ContainsFunc(c.all, func(o object) bool { return o.name() == name })
 	})
-}
-
-// checkGroups reports the groups that the archive would be expected to cover, but does not.
-func (k *keeper) checkGroups(ctx context.Context) {
-	switch err := k.source.RequireSingleGroup(ctx); {
-	case err == nil:
-		k.problems.set("groups", nil)
-	case errors.Is(err, client.ErrSeveralGroups): // other errors mean an unreachable cluster, which followLog reports
-		k.problems.set("groups", fmt.Errorf("%w, and %s covers only group %d: archive each group to its own destination "+
-			"with `oarlock archive --group N`", client.ErrSeveralGroups, k.store, k.owner.group))
-	}
 }
 
 // verifyNewest reads the newest full backup back, unless this shift has done so, and makes it the base.

@@ -56,7 +56,7 @@ var nameRegexp = regexp.MustCompile(namePattern)
 // NameTime returns the time, by a server's clock, at which the data of an object ends. ok is false unless name begins
 // with the name of an archive's object. Store.Sweep can use it to leave the files of other programs alone.
 func NameTime(name string) (t time.Time, ok bool) {
-	o, ok := parseName(Object{Name: nameRegexp.FindString(name)})
+	o, ok := parseName(Object{Name: nameRegexp.FindString(groupPrefixRegexp.ReplaceAllString(name, ""))})
 	return o.to, ok
 }
 

@@ -50,22 +50,40 @@ const (
 	upkeepIntervals  = 300 // between two rounds of merging and deleting
 )
 
-// Run archives the client's group until ctx is done. It needs the admin right. It keeps retrying while the cluster or
-// the store is unavailable, and continues an existing archive where it ends. If the cluster has deleted entries that
-// are not archived yet, Run reports the gap and takes a new full backup.
+// Run archives all groups of the cluster until ctx is done, or only the one that the client has chosen. It notices a
+// new group within 10 Intervals. Each group has its own connection, objects and full backups.
+//
+// Run needs the admin right. It keeps retrying while the cluster or the store is unavailable, and continues an existing
+// archive where it ends. If the cluster has deleted entries that are not archived yet, Run reports the gap and takes a
+// new full backup.
 //
 // Any number of archivers may share a store. The one that started first does the work, and the others stand by.
 //
 // When ctx is done, Run stores the entries that it has read and returns nil, or an error if it cannot store them. It
 // returns earlier only if the store holds something else (ErrForeign), or has a newer format (backup.ErrVersion).
 func Run(ctx context.Context, c *client.Client, to Store, o Options) error {
-	return run(ctx, clientSource{c}, to, o)
+	if c.ChosenGroup() != 0 {
+		return run(ctx, clientSource{c, nil}, to, o)
+	}
+	if err := o.complete(); err != nil {
+		return err
+	}
+	return runCluster(ctx, c, to, o)
+}
+
+// complete checks the options and fills in the defaults.
+func (o *Options) complete() error {
+	if o.Retention < 0 || o.FullInterval < 0 || o.Interval < 0 {
+		return errors.New("archive: Options.Retention, FullInterval and Interval must not be negative")
+	}
+	o.Retention, o.FullInterval = cmp.Or(o.Retention, DefaultRetention), cmp.Or(o.FullInterval, DefaultFullInterval)
+	o.Interval, o.Logger = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
+	return nil
 }
 
 // source is the part of a client that an archiver uses.
 type source interface {
 	Identity(context.Context) (raft.ClusterID, raft.GroupID, error)
-	RequireSingleGroup(context.Context) error
 	Backup(context.Context, io.Writer, client.BackupOptions) (backup.Info, error)
 	RecordBackup(context.Context, backup.Info) error
 	follow(after client.LogPosition) follower
@@ -76,7 +94,22 @@ type follower interface {
 	Close()
 }
 
-type clientSource struct{ *client.Client }
+type clientSource struct {
+	*client.Client
+	fulls chan struct{} // if not nil, it limits the concurrent backups of several groups
+}
+
+func (c clientSource) Backup(ctx context.Context, to io.Writer, o client.BackupOptions) (backup.Info, error) {
+	if c.fulls != nil {
+		select {
+		case c.fulls <- struct{}{}:
+			defer func() { <-c.fulls }()
+		case <-ctx.Done():
+			return backup.Info{}, context.Cause(ctx)
+		}
+	}
+	return c.Client.Backup(ctx, to, o)
+}
 
 func (c clientSource) follow(after client.LogPosition) follower {
 	return c.FollowLog(after, client.FollowOptions{})
@@ -95,11 +128,9 @@ type archiver struct {
 }
 
 func run(ctx context.Context, from source, to Store, o Options) error {
-	if o.Retention < 0 || o.FullInterval < 0 || o.Interval < 0 {
-		return errors.New("archive: Options.Retention, FullInterval and Interval must not be negative")
+	if err := o.complete(); err != nil {
+		return err
 	}
-	o.Retention, o.FullInterval = cmp.Or(o.Retention, DefaultRetention), cmp.Or(o.FullInterval, DefaultFullInterval)
-	o.Interval, o.Logger = cmp.Or(o.Interval, DefaultInterval), cmp.Or(o.Logger, slog.New(slog.DiscardHandler))
 	var random [4]byte
 	_, _ = rand.Read(random[:]) // rand.Read never returns an error.
 	a := &archiver{

@@ -15,7 +15,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Store holds the objects of one archive. Names consist of letters, digits, '-' and '.', and are shorter than 200
+// Store holds the objects of one archive. Names consist of letters, digits, '-' and '.', and are shorter than 230
 // bytes.
 //
 // Several goroutines and several processes call these methods at the same time. A call should return when ctx is done.

@@ -1,6 +1,7 @@
 // Package backup reads and writes backups. A backup is a single file or stream that contains one group's state and the
-// metadata that identifies it. Use client.Client.Backup to back up a running cluster, and config.Config.Restore to
-// create the first server of a new cluster from a backup. docs/format.md describes the format.
+// metadata that identifies it. A backup set contains one such backup for each of several groups. Use
+// client.Client.Backup to back up a running cluster, and config.Config.Restore to create the first server of a new
+// cluster from a backup. docs/format.md describes the format.
 package backup
 
 import (
@@ -37,6 +38,18 @@ type Info struct {
 	Moments []Moment
 	// Bytes is the size of the backup. It is set once the backup has been completely written or read.
 	Bytes int64
+	// Parts is set only for a backup set, and describes its groups in ascending order. The fields above, except Bytes,
+	// are then those of the first part. Missing lists the groups that a partial set lacks.
+	Parts   []Info    `json:",omitempty" msgpack:",omitempty"`
+	Missing []Missing `json:",omitempty" msgpack:",omitempty"`
+}
+
+// Groups describes each group that the backup holds: Parts for a set, and otherwise the backup itself.
+func (i Info) Groups() []Info {
+	if len(i.Parts) > 0 {
+		return i.Parts
+	}
+	return []Info{i}
 }
 
 // Errors of this package. Check for them with errors.Is.

@@ -133,7 +133,7 @@ func TestEveryTruncationAndFlippedByteIsDetected(t *testing.T) {
 			require.ErrorIs(t, err, ErrFormat)
 		case at == len(magic):
 			require.ErrorIs(t, err, ErrVersion)
-			require.ErrorContains(t, err, "format 17, but this version reads 1")
+			require.ErrorContains(t, err, "format 17, but this version reads up to 2")
 		default:
 			require.ErrorIs(t, err, ErrDamaged, "byte %d", at)
 		}
@@ -217,10 +217,10 @@ func TestCreateFileIsAtomic(t *testing.T) {
 func TestErrorsIncludeThePathAndAdvice(t *testing.T) {
 	taken := encodeBackup(t, []byte("the state"))
 	newer := bytes.Clone(taken)
-	newer[len(magic)]++
+	newer[len(magic)] = setVersion + 1
 	for want, content := range map[string][]byte{
-		"it ends too early, after 100 bytes; use another copy of it, or another backup": taken[:100],
-		"newer version of oarlock: format 2, but this version reads 1; update oarlock":  newer,
+		"it ends too early, after 100 bytes; use another copy of it, or another backup":      taken[:100],
+		"newer version of oarlock: format 3, but this version reads up to 2; update oarlock": newer,
 		"not a backup of oarlock": []byte("#!/bin/sh\necho hello\n"),
 	} {
 		path := filepath.Join(t.TempDir(), "x.backup")

@@ -11,9 +11,9 @@ import (
 	"syscall"
 )
 
-// Check reads a backup to its end and verifies every byte.
+// Check reads a backup or a backup set to its end and verifies every byte.
 func Check(from io.Reader) (Info, error) {
-	r, err := NewReader(from)
+	r, err := NewSetReader(from)
 	if err != nil {
 		return Info{}, err
 	}
@@ -45,6 +45,24 @@ func WithFile(path string, read func(from io.Reader) error) error {
 	return withPathAndAdvice(path, read(bufio.NewReaderSize(file, stateFrameBytesMax)))
 }
 
+// WithParts opens a file with OpenParts, and calls read with the result. An error of read is returned unchanged.
+func WithParts(path string, read func(*Parts) error) error {
+	file, err := os.Open(path)
+	if err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	defer file.Close() //nolint:errcheck // The file was only read.
+	stat, err := file.Stat()
+	if err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	parts, err := OpenParts(file, stat.Size())
+	if err != nil {
+		return withPathAndAdvice(path, err)
+	}
+	return read(parts)
+}
+
 // withPathAndAdvice adds the file's path to an error, and advice on what to do.
 func withPathAndAdvice(path string, err error) error {
 	hint := ""
@@ -64,7 +82,8 @@ func withPathAndAdvice(path string, err error) error {
 // for the same path removes its partial file.
 //
 // CreateFile replaces only an empty file, or a backup of the same cluster and group that is not newer than the one
-// written. Otherwise the error matches ErrExists, and the file is unchanged.
+// written. A backup set is replaced only if that holds for each of its groups. Otherwise the error matches ErrExists,
+// and the file is unchanged.
 func CreateFile(path string, write func(to io.Writer) error) error {
 	if _, err := readExisting(path); err != nil {
 		return err

@@ -35,9 +35,10 @@ type Reader struct {
 	pendingKind frameKind
 	pendingBody []byte
 	ended       bool
+	inSet       bool // more data follows the last frame
 }
 
-// NewReader reads a backup's metadata and returns a Reader for its contents.
+// NewReader reads a backup's metadata and returns a Reader for its contents. For a backup set, the error is ErrSet.
 func NewReader(from io.Reader) (*Reader, error) {
 	r := &Reader{from: from}
 	var head [len(magic) + 1]byte
@@ -50,8 +51,10 @@ func NewReader(from io.Reader) (*Reader, error) {
 		return nil, r.truncatedError()
 	case n < len(head) || string(head[:len(magic)]) != magic:
 		return nil, ErrFormat
-	case version > formatVersion:
-		return nil, fmt.Errorf("%w: format %d, but this version reads %d", ErrVersion, version, formatVersion)
+	case version == setVersion:
+		return nil, ErrSet
+	case version > setVersion:
+		return nil, fmt.Errorf("%w: format %d, but this version reads up to %d", ErrVersion, version, setVersion)
 	case version != formatVersion:
 		return nil, fmt.Errorf("%w: format %d does not exist", ErrDamaged, version)
 	}
@@ -154,14 +157,34 @@ func (r *Reader) checkEndFrame(body []byte) error {
 	if e.Checksum != r.previousFramesChecksum || r.lastIndex != r.info.Last {
 		return fmt.Errorf("%w: it contains parts of two backups", ErrDamaged)
 	}
+	if !r.inSet {
+		if err := r.checkNothingFollows(); err != nil {
+			return err
+		}
+	}
+	r.info.Bytes, r.ended = r.bytes, true
+	return io.EOF
+}
+
+// skipToEnd reads and verifies the rest of the backup.
+func (r *Reader) skipToEnd() (err error) {
+	for err == nil {
+		_, err = r.Next()
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+func (r *Reader) checkNothingFollows() error {
 	var more [1]byte
 	if n, err := io.ReadFull(r.from, more[:]); n > 0 {
 		return fmt.Errorf("%w: there are more bytes after the end of the backup", ErrDamaged)
 	} else if !errors.Is(err, io.EOF) {
 		return err
 	}
-	r.info.Bytes, r.ended = r.bytes, true
-	return io.EOF
+	return nil
 }
 
 // readFrame reads one frame and verifies its checksum. The body is valid until the next call.

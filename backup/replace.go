@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
 	"io"
@@ -11,7 +12,8 @@ import (
 )
 
 // CheckReplace returns an error if CreateFile would not replace the file at path with the described backup. Call it to
-// fail before expensive work; CreateFile checks again. It uses only the Cluster, History, Snapshot.Group and Last of info.
+// fail before expensive work; CreateFile checks again. It uses only the Cluster, History, Snapshot.Group and Last of
+// each of info.Groups().
 func CheckReplace(path string, info Info) error {
 	old, err := readExisting(path)
 	if old == nil {
@@ -20,8 +22,29 @@ func CheckReplace(path string, info Info) error {
 	return checkOlder(path, *old, info)
 }
 
-// checkOlder compares the indexes and not the times: `oarlock recover` writes old data with a new time.
+// checkOlder requires that the new backup has each group of the old one, and not in an older state.
 func checkOlder(path string, old, info Info) error {
+	if len(old.Parts) == 0 && len(info.Parts) == 0 {
+		return checkOlderGroup(path, old, info)
+	}
+	byGroup := make(map[raft.GroupID]Info)
+	for _, part := range info.Groups() {
+		byGroup[part.Snapshot.Group] = part
+	}
+	for _, oldPart := range old.Groups() {
+		part, ok := byGroup[oldPart.Snapshot.Group]
+		if !ok {
+			return refusal(path, "holds a backup of group %d, which the new backup lacks", oldPart.Snapshot.Group)
+		}
+		if err := checkOlderGroup(path, oldPart, part); err != nil {
+			return fmt.Errorf("group %d: %w", oldPart.Snapshot.Group, err)
+		}
+	}
+	return nil
+}
+
+// checkOlderGroup compares the indexes and not the times: `oarlock recover` writes old data with a new time.
+func checkOlderGroup(path string, old, info Info) error {
 	switch {
 	case old.Cluster != info.Cluster:
 		return refusal(path, "holds a backup of cluster %s, not of cluster %s", old.Cluster, info.Cluster)
@@ -52,16 +75,37 @@ func checkReplaceWithFile(path, written string) error {
 	} else if err != nil {
 		return err
 	}
-	if err := checkOlder(path, *old, info); err != nil || info.Snapshot.Index >= old.Last {
+	if err := checkOlder(path, *old, info); err != nil {
 		return err
 	}
-	// A backup of a stopped server ends with entries that may have been discarded. As in an election, the longer log is
-	// the older one if its last term is lower.
-	oldTerm, err := lastTerm(path, *old)
+	return WithParts(path, func(oldParts *Parts) error {
+		return WithParts(written, func(parts *Parts) error {
+			for _, oldPart := range oldParts.Info.Groups() {
+				if err := checkLastTerm(path, oldParts, parts, oldPart.Snapshot.Group); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	})
+}
+
+// checkLastTerm handles the backup of a stopped server, which ends with entries that may have been discarded. As in an
+// election, the longer log is the older one if its last term is lower.
+func checkLastTerm(path string, oldParts, parts *Parts, group raft.GroupID) error {
+	oldFile, old := oldParts.Open(group)
+	file, info := parts.Open(group)
+	if file == nil {
+		return refusal(path, "was replaced meanwhile by a backup with group %d", group)
+	}
+	if info.Snapshot.Index >= old.Last {
+		return nil
+	}
+	oldTerm, err := lastTerm(oldFile, old)
 	if err != nil && !errors.Is(err, ErrDamaged) { // the entries before the damage still count
-		return err
+		return withPathAndAdvice(path, err)
 	}
-	term, err := lastTerm(written, info)
+	term, err := lastTerm(file, info)
 	if err == nil && oldTerm > term {
 		return refusal(path, "holds a newer backup: it ends in term %d (taken %s), and the new one in term %d",
 			oldTerm, old.Taken.Format(time.RFC3339), term)
@@ -110,33 +154,27 @@ func isUnreadable(err error) bool {
 }
 
 func readInfo(path string) (info Info, err error) {
-	err = WithFile(path, func(from io.Reader) error {
-		r, err := NewReader(from)
-		if err == nil {
-			info = r.Info()
-		}
-		return err
+	err = WithParts(path, func(parts *Parts) error {
+		info = parts.Info
+		return nil
 	})
 	return info, err
 }
 
 // lastTerm returns the term of a backup's last entry. With an error, it returns the last term that it has read.
-func lastTerm(path string, info Info) (term raft.Term, err error) {
+func lastTerm(from io.Reader, info Info) (term raft.Term, err error) {
 	if term = info.Snapshot.Term; info.Last == info.Snapshot.Index {
 		return term, nil
 	}
-	err = WithFile(path, func(from io.Reader) error {
-		r, err := NewReader(from)
-		for err == nil {
-			var b raft.Block
-			if b, err = r.Next(); err == nil {
-				term = b.Term()
-			}
+	r, err := NewReader(bufio.NewReaderSize(from, stateFrameBytesMax))
+	for err == nil {
+		var b raft.Block
+		if b, err = r.Next(); err == nil {
+			term = b.Term()
 		}
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		return err
-	})
+	}
+	if errors.Is(err, io.EOF) {
+		return term, nil
+	}
 	return term, err
 }

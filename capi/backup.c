@@ -15,7 +15,7 @@ static oar_status write_backup(oar_client *client, const oar_backup_options *opt
     oar_backup_info made = {.struct_size = sizeof made};
     OAR_TRY(copy_info_out(info, &made));
     if (options != NULL) OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_backup_options", sizeof o));
-    if (o.flags & ~(OAR_BACKUP_HISTORY | OAR_BACKUP_FULL_SPEED | OAR_BACKUP_FORCE))
+    if (o.flags & ~(OAR_BACKUP_HISTORY | OAR_BACKUP_FULL_SPEED | OAR_BACKUP_FORCE | OAR_BACKUP_PARTIAL))
         return oar_failed(OAR_ERR_FLAGS, "oar_backup_options.flags (%#x) contains an unknown flag", o.flags);
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");
     OAR_TRY(oar_check_timeout(timeout));
@@ -44,7 +44,7 @@ static oar_status restore_store(oar_config *config, uint64_t server_id, const oa
     oar_backup_info restored = {.struct_size = sizeof restored};
     OAR_TRY(copy_info_out(info, &restored));
     if (options != NULL) OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_restore_options", sizeof o));
-    if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_restore_options.flags (%#x) contains an unknown flag", o.flags);
+    if (o.flags & ~OAR_RESTORE_PARTIAL) return oar_failed(OAR_ERR_FLAGS, "oar_restore_options.flags (%#x) contains an unknown flag", o.flags);
     if (o.until_index != 0 && o.until_time != 0)
         return oar_failed(OAR_ERR_ARGUMENT, "oar_restore_options has both until_index and until_time: set only one");
     if (path == NULL) return oar_failed(OAR_ERR_ARGUMENT, "path is NULL");

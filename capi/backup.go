@@ -29,9 +29,10 @@ func oargo_client_backup(
 		options := client.BackupOptions{
 			Server: raft.ServerID(o.server), History: o.flags&C.OAR_BACKUP_HISTORY != 0,
 			FullSpeed: o.flags&C.OAR_BACKUP_FULL_SPEED != 0, Force: o.flags&C.OAR_BACKUP_FORCE != 0,
+			AllGroups: true, Partial: o.flags&C.OAR_BACKUP_PARTIAL != 0,
 		}
 		b := clientOf(h)
-		err := b.requireSingleGroup(ctx)
+		err := b.awaitCluster(ctx)
 		if err == nil {
 			var info backup.Info
 			info, err = b.client.BackupFile(ctx, C.GoString(path), options)
@@ -53,7 +54,7 @@ func oargo_server_restore(
 		if err != nil {
 			return fail(err, C.OAR_ERR_CONFIG)
 		}
-		options := config.RestoreOptions{Until: raft.Index(o.until_index)}
+		options := config.RestoreOptions{Until: raft.Index(o.until_index), Partial: o.flags&C.OAR_RESTORE_PARTIAL != 0}
 		if o.until_time != 0 {
 			options.UntilTime = time.Unix(0, int64(o.until_time)).UTC()
 		}

@@ -153,12 +153,15 @@ func (b *clientBinding) changeEveryGroup(ctx context.Context, k *clientCall) {
 	}
 }
 
-// requireSingleGroup is like the function of the same name, but also ends when the client is closed.
-func (b *clientBinding) requireSingleGroup(ctx context.Context) error {
+// awaitCluster waits until a server answers, ctx is done, or the client is closed.
+func (b *clientBinding) awaitCluster(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(b.tasks.ctx, func() { cancel(server.ErrClosed) })()
-	return requireSingleGroup(ctx, b.client)
+	if err := requireSingleGroup(ctx, b.client); !errors.Is(err, client.ErrSeveralGroups) {
+		return err
+	}
+	return nil
 }
 
 // submitCall submits a registered call, and passes on a cancellation that has arrived in the meantime.

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -36,6 +35,13 @@ type BackupOptions struct {
 	// Notice, if not nil, receives messages for a person: what the backup is waiting for, and problems that do not make
 	// it fail. It runs on the goroutine that called Backup.
 	Notice func(message string)
+	// AllGroups backs up every group of the cluster, unless Options.Group is set. If there are several, the result is a
+	// backup set. It holds every write that was acknowledged before the call, but its groups show different moments.
+	// Progress and Notice then run on other goroutines, one call at a time.
+	AllGroups bool
+	// Partial lets a backup set leave out groups that cannot be backed up, except the first. Info.Missing lists them.
+	// Without it, such a group fails the backup with backup.ErrMissing.
+	Partial bool
 }
 
 func (o BackupOptions) notify(format string, args ...any) {
@@ -71,7 +77,7 @@ const (
 // Use BackupFile to write the backup to a file safely, and config.Config.Restore to initialize the first server
 // of a new cluster from it.
 func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (backup.Info, error) {
-	return c.backup(ctx, to, o, func(raft.ClusterID) error { return nil })
+	return c.backupGroups(ctx, to, o, func(backup.Info) error { return nil })
 }
 
 // BackupFile is like Backup, but writes a file with backup.CreateFile. The file appears only when it is complete and
@@ -81,15 +87,13 @@ func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (bac
 // BackupFile then calls RecordBackup. If that fails, the backup is still good, so the failure goes to o.Notice.
 func (c *Client) BackupFile(ctx context.Context, path string, o BackupOptions) (info backup.Info, err error) {
 	create := backup.ReplaceFile
-	accept := func(raft.ClusterID) error { return nil }
+	accept := func(backup.Info) error { return nil }
 	if !o.Force {
 		create = backup.CreateFile
-		accept = func(cluster raft.ClusterID) error { // the backup's last entry is not known yet
-			return backup.CheckReplace(path, backup.Info{Cluster: cluster, Snapshot: raft.SnapshotMeta{Group: c.group()}, Last: math.MaxUint64})
-		}
+		accept = func(planned backup.Info) error { return backup.CheckReplace(path, planned) }
 	}
 	err = create(path, func(to io.Writer) (err error) {
-		info, err = c.backup(ctx, to, o, accept)
+		info, err = c.backupGroups(ctx, to, o, accept)
 		return err
 	})
 	if err != nil {
@@ -101,11 +105,8 @@ func (c *Client) BackupFile(ctx context.Context, path string, o BackupOptions) (
 	return info, nil
 }
 
-// backup implements Backup. accept can refuse the cluster before any server does work for the backup.
+// backup backs up the client's group. accept can refuse the cluster before any server does work for the backup.
 func (c *Client) backup(ctx context.Context, to io.Writer, o BackupOptions, accept func(raft.ClusterID) error) (backup.Info, error) {
-	if rate := o.BytesPerSecondMax; rate != 0 && rate < backupRateMin {
-		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)
-	}
 	for began := time.Now(); ; {
 		download, err := c.openBackup(ctx, o, accept)
 		if err == nil {

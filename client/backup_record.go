@@ -14,11 +14,14 @@ import (
 // RecordBackup reports to the cluster that a backup has been verified and stored durably. Every server then shows
 // info.Taken as the time of the group's last good backup (GroupStatus.LastBackup), also after a restart. Servers ignore
 // the report if they know of a newer backup. BackupFile calls RecordBackup; call it yourself if you store the output of
-// Backup in another way.
+// Backup in another way. For a backup set, it reports each group.
 //
 // The call succeeds if at least one server has stored the report. Servers that were unreachable get it from the others.
 // The error matches errors.ErrUnsupported if all servers that responded are too old. The call is safe to retry.
 func (c *Client) RecordBackup(ctx context.Context, info backup.Info) error {
+	if len(info.Parts) > 0 {
+		return c.recordSet(ctx, info)
+	}
 	if group := info.Snapshot.Group; group != 0 && group != c.group() {
 		return fmt.Errorf("client: cannot record a backup of group %d with a client of group %d: set Options.Group", group, c.group())
 	}

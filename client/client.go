@@ -133,6 +133,7 @@ type Client struct {
 	start   time.Time
 	open    context.Context // ends the feeds when the client is closed
 	endOpen context.CancelCauseFunc
+	silent  map[string]error // addresses that surveys skip, with the reason; set before the first call
 
 	mu          sync.Mutex
 	core        *core

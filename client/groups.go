@@ -26,7 +26,7 @@ const (
 	slowServerWait = time.Second
 )
 
-// RequireSingleGroup checks that a backup, a rollback or a membership change through this client covers the whole
+// RequireSingleGroup checks that an operation on this client's group, such as a membership change, covers the whole
 // cluster. If Groups finds a group other than raft.DefaultGroup, the error matches ErrSeveralGroups. If Options.Group
 // is set, the caller has chosen one group, and RequireSingleGroup returns nil without asking any server.
 func (c *Client) RequireSingleGroup(ctx context.Context) error {

@@ -178,6 +178,9 @@ func (c *Client) surveyAddresses(ctx context.Context, addresses []string, asked 
 }
 
 func (c *Client) surveyServer(ctx context.Context, s *backupSource) error {
+	if err := c.silent[s.address]; err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, c.dialTimeout())
 	defer cancel()
 	server := stream{client: c, address: s.address}

@@ -84,8 +84,8 @@ type Group struct {
 }
 
 // GroupOptions returns the options to pass to OpenGroup on member m's server. They contain the configured timing and
-// limits. As a side effect, GroupOptions marks the data directory as containing several groups. Repair refuses to
-// repair a directory with this mark.
+// limits. As a side effect, GroupOptions records the group in the data directory, so that Repair asks the group's
+// leader too. With log.repair, it refuses a state machine that has its own storage.
 func (c *Config) GroupOptions(m Member, g Group) (server.GroupOptions, error) {
 	return node.GroupOptions(c.spec(m), node.Group(g))
 }

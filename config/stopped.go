@@ -32,6 +32,13 @@ func OpenStoppedGroup(dir, scratch string, group raft.GroupID) (*Stopped, error)
 
 func (s *Stopped) inner() *offline.Stopped { return (*offline.Stopped)(s) }
 
+// OfGroup returns another group of the same directory, without another copy of the log. The result is valid until s is
+// closed, and needs no Close. The error matches server.ErrNoGroup if the store lacks the group.
+func (s *Stopped) OfGroup(group raft.GroupID) (*Stopped, error) {
+	view, err := s.inner().OfGroup(group)
+	return (*Stopped)(view), err
+}
+
 // NewerThan reports whether this log is newer than the other one. As in an election, it compares the terms of the last
 // entries first, and then their indexes.
 func (s *Stopped) NewerThan(o *Stopped) bool { return s.inner().NewerThan(o.inner()) }

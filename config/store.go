@@ -50,24 +50,26 @@ func (c *Config) Repair(ctx context.Context, id raft.ServerID) error {
 // RestoreOptions configures Restore.
 type RestoreOptions struct {
 	// Until is the index of the last log entry to restore; 0 restores everything. Restoring an earlier state requires a
-	// backup with history, that is, one that includes the log.
+	// backup with history, that is, one that includes the log. For several groups, use UntilTime.
 	Until raft.Index
 	// UntilTime selects the state at this time. That state is at most a second older, and never newer.
 	UntilTime time.Time
 	// File, if set, is the path to which Restore writes the configuration before the restore completes. The path must
 	// be in the data directory.
 	File string
+	// Partial accepts a backup set that lacks groups. Otherwise the error for such a set matches backup.ErrMissing.
+	Partial bool
 }
 
 // Restore creates a member's data directory from a backup. The member becomes the first server of the new cluster that
 // this configuration describes. All other servers must join that cluster (see FormatJoining), even if the configuration
 // lists them as initial members. The new cluster id must differ from the one in the backup, because servers of the old
-// cluster may still be running.
+// cluster may still be running. From a backup set, Restore restores every group, with the member as its only voter.
 //
 // Restore returns the backup's Info, with Last set to the last entry restored. On error, the directory is unchanged. If
 // a restore is interrupted, the server does not start until you repeat the restore.
 func (c *Config) Restore(id raft.ServerID, from io.Reader, o RestoreOptions) (info backup.Info, err error) {
-	options := node.RestoreOptions{Until: o.Until, UntilTime: o.UntilTime}
+	options := node.RestoreOptions{Until: o.Until, UntilTime: o.UntilTime, Partial: o.Partial}
 	if o.File != "" {
 		options.BeforeFinish = func() error {
 			if err := os.Remove(o.File); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -91,7 +93,7 @@ func (c *Config) RestoreFile(id raft.ServerID, path string, o RestoreOptions) (i
 		return err
 	}
 	if archive.IsDirectory(path) {
-		at := archive.Point{Index: o.Until, Time: o.UntilTime}
+		at := archive.Point{Index: o.Until, Time: o.UntilTime, Partial: o.Partial}
 		o.Until, o.UntilTime = 0, time.Time{}
 		err = archive.Read(context.Background(), archive.Directory(path), at, restore)
 	} else {
@@ -124,11 +126,18 @@ type RollbackOptions struct {
 	Confirm func(backup.Info) error
 	// Progress, if set, is called after each uploaded chunk with the number of bytes sent so far and the total size.
 	Progress func(done, total int64)
+	// Partial rolls back the groups that are both in the backup and in the cluster, even if one of them has others.
+	// Without it, the error then matches backup.ErrMissing.
+	Partial bool
 }
 
 // Rollback replaces the state of a running cluster with the state in a backup file, using the client c. It returns the
 // index of the log entry that replaced the state. It verifies the whole file first. For the effects and the errors, see
 // client.Client.Rollback. path can also be the directory of an archive; the selected state is then copied to Scratch.
+//
+// With a backup set, Rollback covers every group, unless c has chosen one. It checks all groups first, and then rolls
+// them back one after the other; the index is that of the first. Machine is not used, and Until cannot be. If a later
+// group fails, the error matches client.ErrUnknown and says which groups were rolled back.
 func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
 	return offline.Rollback(ctx, c, path, offline.RollbackOptions(o))
 }

@@ -29,23 +29,67 @@ import (
 func Restore(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from *backup.Reader, until raft.Index,
 ) error {
-	identity, err := log.Identity()
+	identity, err := requireEmptyLog(log)
 	if err != nil {
 		return err
 	}
-	meta := from.Info().Snapshot
+	return restoreGroup(log, snapshots, raft.Member{ID: identity.Server, Store: identity.Store, Address: address}, from, until)
+}
+
+// RestoreSet is like Restore, for all groups of a backup set. It calls prepare before each group. prepare returns the
+// group's until argument, and must not consume the reader.
+func RestoreSet(
+	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from *backup.SetReader,
+	prepare func(*backup.Reader) (until raft.Index, err error),
+) error {
+	identity, err := requireEmptyLog(log)
+	if err != nil {
+		return err
+	}
+	for {
+		part, err := from.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		until, err := prepare(part)
+		if err == nil {
+			err = restoreGroup(log, snapshots, raft.Member{ID: identity.Server, Store: identity.Store, Address: address}, part, until)
+		}
+		if err != nil && from.IsSet() {
+			return fmt.Errorf("group %d: %w", part.Info().Snapshot.Group, err)
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+func requireEmptyLog(log persistentlog.PersistentLog) (persistentlog.Identity, error) {
+	identity, err := log.Identity()
+	if err != nil {
+		return identity, err
+	}
 	if groups, err := log.Groups(); err != nil || len(groups) > 0 {
-		return errors.Join(err, fmt.Errorf(
+		return identity, errors.Join(err, fmt.Errorf(
 			"server: restore: the store of server %d is not empty: it already contains groups %v", identity.Server, groups),
 		)
 	}
+	return identity, nil
+}
+
+// restoreGroup writes one group, with self as its only member.
+func restoreGroup(
+	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, self raft.Member, from *backup.Reader, until raft.Index,
+) error {
+	meta := from.Info().Snapshot
 	if last := from.Info().Last; until != 0 && (until < meta.Index || until > last) {
 		return fmt.Errorf("server: restore: entry %d is not in the backup, which covers the entries %d to %d: use another backup",
 			until, meta.Index, last)
 	}
 	r := backupRestorer{
 		log: log, snapshots: snapshots, until: until,
-		membership: raft.Membership{Voters: []raft.Member{{ID: identity.Server, Store: identity.Store, Address: address}}},
+		membership: raft.Membership{Voters: []raft.Member{self}},
 	}
 	if err := writeRestoredRecords(snapshots, from.Info()); err != nil {
 		return fmt.Errorf("server: restore: %w", err)

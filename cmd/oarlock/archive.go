@@ -26,7 +26,7 @@ func newArchive() *cobra.Command {
 		Long: "Follows the cluster until it is stopped, and keeps full backups and the log between them in DESTINATION:\n" +
 			"a directory or s3://BUCKET/PREFIX. {cluster} in DESTINATION stands for the cluster id. The command\n" +
 			"continues an existing archive, and keeps retrying while the cluster or DESTINATION is unavailable.\n\n" +
-			"An archive holds one group of one cluster, unencrypted. These commands read it:\n" +
+			"An archive holds all groups of one cluster, unencrypted. These commands read it:\n" +
 			"  oarlock backup --info DESTINATION\n" +
 			"  oarlock init CONFIG --from-backup DESTINATION --until TIME\n" +
 			"  oarlock rollback CONFIG DESTINATION --until TIME\n" +
@@ -54,7 +54,7 @@ func newArchive() *cobra.Command {
 	c.Flags().Var((*durationFlag)(&o.Retention), "retention", "how far back states can be restored (default: archive.retention, 7d)")
 	c.Flags().Var((*durationFlag)(&o.FullInterval), "full-interval", "time between full backups (default: archive.full_interval, 24h)")
 	c.Flags().Var((*durationFlag)(&o.Interval), "interval", "time between writes of new entries (default: archive.interval, 1s)")
-	group.addTo(c, groupRequiredHelp)
+	group.addTo(c, groupFilterHelp)
 	return c
 }
 
@@ -130,15 +130,9 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 // error if ctx ends first.
 func awaitCluster(ctx context.Context, c *client.Client, destination string, log *slog.Logger) (string, error) {
 	for logged := false; ; logged = true {
-		err := requireSingleGroup(ctx, c)
-		if errors.Is(err, client.ErrSeveralGroups) {
-			return "", err
-		}
+		cluster, _, err := c.Identity(ctx)
 		if err == nil {
-			cluster, _, failure := c.Identity(ctx)
-			if err = failure; err == nil {
-				return archive.Expand(destination, cluster), nil
-			}
+			return archive.Expand(destination, cluster), nil
 		}
 		if !logged && ctx.Err() == nil {
 			log.Warn("the archiver cannot reach the cluster; it will try again", "error", err)

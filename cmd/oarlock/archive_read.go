@@ -14,12 +14,10 @@ import (
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
-	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/offline"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // isArchive reports whether an argument that can name a backup file names an archive instead.
@@ -67,7 +65,7 @@ func openPoint(location string, o config.RestoreOptions) (archive.Store, archive
 		return nil, archive.Point{}, placeholderError(location)
 	}
 	store, err := openStore(location)
-	return store, archive.Point{Index: o.Until, Time: o.UntilTime, Skipped: func(err error) {
+	return store, archive.Point{Index: o.Until, Time: o.UntilTime, Partial: o.Partial, Skipped: func(err error) {
 		fmt.Fprintf(stderr, "warning: used other objects instead of %v\n", err)
 	}}, err
 }
@@ -79,33 +77,27 @@ func restoreFromArchive(conf *config.Config, id raft.ServerID, location string, 
 		return info, err
 	}
 	err = archive.Read(context.Background(), store, at, func(from io.Reader) error {
-		info, err = conf.Restore(id, from, config.RestoreOptions{})
+		info, err = conf.Restore(id, from, config.RestoreOptions{Partial: until.Partial})
 		return err
 	})
 	return info, err
 }
 
 // rollbackFunc rolls a cluster back to a backup that was chosen before.
-type rollbackFunc func(context.Context, *client.Client, config.RollbackOptions) (raft.Index, error)
+type rollbackFunc func(context.Context, *offline.Rolling) (raft.Index, error)
 
-// prepareRollback returns the rollback to a backup file or to one state of an archive.
+// prepareRollback returns the rollback to a backup file or to one state of an archive. It reports a wrong location
+// before the command waits for the cluster.
 func prepareRollback(location string, until config.RestoreOptions) (rollbackFunc, error) {
 	if !isArchive(location) {
-		machine, err := machineForBackup(location)
-		return func(ctx context.Context, c *client.Client, o config.RollbackOptions) (raft.Index, error) {
-			o.Machine = machine
-			return config.Rollback(ctx, c, location, o)
-		}, err
+		err := backup.WithFile(location, func(from io.Reader) error {
+			_, err := backup.NewSetReader(from)
+			return err
+		})
+		return func(ctx context.Context, r *offline.Rolling) (raft.Index, error) { return r.ToPath(ctx, location) }, err
 	}
 	store, at, err := openPoint(location, until)
-	return func(ctx context.Context, c *client.Client, o config.RollbackOptions) (raft.Index, error) {
-		return offline.RollbackToArchive(ctx, c, store, at, offline.RollbackOptions(o), func(info backup.Info, o *offline.RollbackOptions) {
-			machine := kv.New()
-			if name, _ := machine.Application(); info.Application == name {
-				o.Machine = machine
-			}
-		})
-	}, err
+	return func(ctx context.Context, r *offline.Rolling) (raft.Index, error) { return r.ToArchive(ctx, store, at) }, err
 }
 
 // exportArchive writes one state of an archive to a backup file, or to standard output.
@@ -118,6 +110,7 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 	if err != nil {
 		return err
 	}
+	at.Group, at.Partial = f.group.id, f.partial
 	ctx, stop := signalContext(ctx)
 	defer stop()
 	var info backup.Info
@@ -133,7 +126,12 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 		err = createAs(exportOwner(f.archive, path), path, func() error { return createBackupFile(path, f.force, write) }, f.archive)
 	}
 	if err != nil {
-		return err
+		return withPartialAdvice(err)
+	}
+	if len(info.Parts) > 0 {
+		printMissing(stderr, info.Missing)
+		fmt.Fprintf(stderr, "wrote %s, the oldest as of %s: %s\n", countGroups(info), formatExactTime(oldestMoment(info)), formatBytes(info.Bytes))
+		return nil
 	}
 	fmt.Fprintf(stderr, "wrote the state after entry %d, as of %s: %s\n", info.Last, formatExactTime(info.Taken), formatBytes(info.Bytes))
 	return nil
@@ -149,7 +147,7 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	if err != nil {
 		return err
 	}
-	if f.until != "" {
+	if at.Group, at.Partial = f.group.id, f.partial; f.until != "" {
 		info, err := archive.Export(ctx, store, at, io.Discard)
 		if err != nil {
 			return err
@@ -164,13 +162,20 @@ func describeArchive(ctx context.Context, location string, f backupFlags) error 
 	if info.Objects == 0 {
 		return err
 	}
-	return errors.Join(printArchive(info, f.check && err == nil), err)
+	verified := f.check && err == nil
+	err = errors.Join(printArchive(info, verified), err)
+	for _, other := range info.Others {
+		fmt.Fprintln(stdout)
+		other.Cluster = info.Cluster // a group without objects does not name it
+		err = errors.Join(err, printArchive(other, verified))
+	}
+	return err
 }
 
 func printArchive(info archive.Info, verified bool) error {
 	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
-	if info.Group != raft.DefaultGroup {
+	if info.Group != raft.DefaultGroup || len(info.Others) > 0 {
 		fmt.Fprintf(w, "group\t%d\n", info.Group)
 	}
 	if info.Application != "" {

@@ -30,6 +30,7 @@ type backupFlags struct {
 	fullSpeed bool
 	force     bool
 	record    bool
+	partial   bool
 	check     bool
 	info      bool
 	archive   string
@@ -49,8 +50,9 @@ func newBackup() *cobra.Command {
 			"The backup yields to writes, so it can take 16 times as long on a busy cluster. --full-speed turns that off.\n\n" +
 			"The servers show the time of the last backup that was written to a file. A backup to standard output counts\n" +
 			"only with --record, because the command cannot know whether the output was stored.\n\n" +
-			"A backup holds one group. If the cluster has several groups, back up each to its own FILE with --group.\n\n" +
-			"A backup contains all of the group's data, unencrypted. Encrypt it with a tool of your choice:\n" +
+			"If the cluster has several groups, FILE holds all of them, each as of its own moment. A group that cannot be\n" +
+			"backed up fails the command, unless you pass --partial.\n\n" +
+			"A backup contains all of the cluster's data, unencrypted. Encrypt it with a tool of your choice:\n" +
 			"  oarlock backup CONFIG - | age -r RECIPIENT >FILE\n\n" +
 			"With --info and --check, FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"`oarlock init CONFIG --from-backup FILE` creates the first server of a new cluster from the backup.",
@@ -88,9 +90,10 @@ func newBackup() *cobra.Command {
 	c.Flags().BoolVar(&f.info, "info", false, "describe an existing FILE, without verifying all of it")
 	c.Flags().StringVar(&f.archive, "from-archive", "", "write FILE from this `ARCHIVE` instead of from a cluster")
 	c.Flags().StringVar(&f.until, "until", "", "choose the archive's state as of this log index or time (default: the newest)")
-	f.group.addTo(c, groupRequiredHelp)
+	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups that cannot be backed up, instead of failing")
+	f.group.addTo(c, groupFilterHelp)
 	c.MarkFlagsMutuallyExclusive("check", "info", "from-archive")
-	for _, name := range []string{"server", "history", "max-rate", "full-speed", "record", "group"} {
+	for _, name := range []string{"server", "history", "max-rate", "full-speed", "record"} {
 		c.MarkFlagsMutuallyExclusive("from-archive", name)
 	}
 	return c
@@ -114,13 +117,11 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 		ctx, stopHangups = signal.NotifyContext(ctx, syscall.SIGHUP)
 		defer stopHangups()
 	}
-	if err := requireSingleGroup(ctx, c); err != nil {
-		return err
-	}
 	progress := &backupProgress{next: time.Now().Add(progressInterval)}
 	o := client.BackupOptions{
 		Server: raft.ServerID(f.server), History: f.history, BytesPerSecondMax: int64(f.rate) << 20, Progress: progress.show,
 		FullSpeed: f.fullSpeed, Force: f.force, Notice: func(message string) { fmt.Fprintln(stderr, message) },
+		AllGroups: true, Partial: f.partial,
 	}
 	var info backup.Info
 	if path == stdioName {
@@ -132,7 +133,12 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 		})
 	}
 	if err != nil {
-		return withForceAdvice(err)
+		return withPartialAdvice(withForceAdvice(err))
+	}
+	if len(info.Parts) > 0 {
+		printMissing(stderr, info.Missing)
+		fmt.Fprintf(stderr, "backed up %s: %s\n", countGroups(info), formatBytes(info.Bytes))
+		return nil
 	}
 	what := "everything"
 	if f.group.id != 0 {
@@ -200,22 +206,30 @@ func formatBytes(n int64) string {
 // describeBackup prints the metadata of a backup. If whole is true, it first verifies the whole file.
 func describeBackup(path string, whole bool) error {
 	var info backup.Info
-	read := func(from io.Reader) (err error) {
-		if whole {
-			info, err = backup.Check(from)
+	read := func(from io.Reader) error {
+		set, err := backup.NewSetReader(from)
+		if err != nil {
 			return err
 		}
-		r, err := backup.NewReader(from)
-		if err == nil {
-			info = r.Info()
+		for err == nil && (whole || set.IsSet()) { // a stream reaches the closing list only through all groups
+			_, err = set.Next()
+		}
+		if info = set.Info(); errors.Is(err, io.EOF) {
+			return nil
 		}
 		return err
 	}
 	var err error
-	if path == stdioName {
+	switch {
+	case path == stdioName:
 		err = read(bufio.NewReader(os.Stdin))
-	} else {
+	case whole || !isRegular(path):
 		err = backup.WithFile(path, read)
+	default:
+		err = backup.WithParts(path, func(parts *backup.Parts) error {
+			info = parts.Info
+			return nil
+		})
 	}
 	if err != nil {
 		return err
@@ -225,6 +239,9 @@ func describeBackup(path string, whole bool) error {
 
 // printBackup prints the metadata of a backup. whole says that all of it was verified.
 func printBackup(info backup.Info, whole bool) error {
+	if len(info.Parts) > 0 {
+		return printBackupSet(info, whole)
+	}
 	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
 	if group := info.Snapshot.Group; group > raft.DefaultGroup {

@@ -91,14 +91,9 @@ func TestSingleGroupCommandsRefuseSeveralGroupsUnlessOneIsChosen(t *testing.T) {
 	oarlock(t, "backup", c.path, file, "--group", "2").fails(t, exitFailed, "backup of group 3", "one file for each group")
 	require.Contains(t, oarlock(t, "rollback", c.path, file, "--dry-run", "--group", "3").succeeds(t), "all writes to group 3")
 	require.Regexp(t, `group +3\n`, oarlock(t, "backup", "--info", file).succeeds(t))
-	for _, args := range [][]string{
-		{"backup", c.path, file + ".all"},
-		{"rollback", c.path, file, confirm},
-		{"restore", c.path, file, confirm},
-	} {
-		oarlock(t, args...).fails(t, exitFailed, "would miss groups [2 3]", "--group N")
-	}
-	require.NoFileExists(t, file+".all")
+	oarlock(t, "rollback", c.path, file, confirm).fails(t, exitFailed, "belongs to group 3")
+	oarlock(t, "backup", c.path, file+".1", "--group", "1").succeeds(t)
+	oarlock(t, "rollback", c.path, file+".1", confirm).fails(t, exitFailed, "would leave out group 2 (the backup lacks it), group 3")
 	oarlock(t, "backup", c.path, file, "--group", "0").fails(t, exitUsage, "positive")
 	require.Contains(t, oarlock(t, "member", "list", c.path).stderr, "also has groups [2 3]")
 
@@ -213,8 +208,7 @@ func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
 		to := []string{"recover", "--to", filepath.Join(files, file), "--confirm", old.conf.Cluster.String()}
 		return oarlock(t, slices.Concat(to, dirs, flags)...)
 	}
-	recoverTo("all").fails(t, exitFailed, "would miss groups [2 3]", "--group N")
-	require.NoFileExists(t, filepath.Join(files, "all"))
+	require.Contains(t, recoverTo("all").succeeds(t), "wrote a backup of 3 groups")
 	for _, args := range [][]string{{"log", "dump", dirs[1]}, {"log", "verify", dirs[1]}, {"log", "diff", dirs[0], dirs[1]}} {
 		oarlock(t, args...).fails(t, exitFailed, "would miss groups [2 3]", "--group N")
 	}
@@ -224,7 +218,7 @@ func TestEveryGroupIsRecoveredFromStoppedServers(t *testing.T) {
 	oarlock(t, "log", "verify", dirs[1], "--group", "3").succeeds(t)
 	oarlock(t, "log", "verify", dirs[0], "--group", "3").fails(t, exitFailed, "has no group 3")
 
-	require.Contains(t, recoverTo("1", "--group", "1").succeeds(t), "holds only group 1; recover each of the groups [1 2 3]")
+	require.Contains(t, recoverTo("1", "--group", "1").succeeds(t), "holds only group 1; to recover all of the groups [1 2 3]")
 	recoverTo("1", "--group", "3").fails(t, exitFailed, "backup of group 1", "one file for each group")
 	oarlock(t, "recover", dirs[0], dirs[1], dirs[0]+"/.").fails(t, exitFailed, "are the same directory")
 	out := recoverTo("3", "--group", "3").succeeds(t)

@@ -33,6 +33,9 @@ func newInit() *cobra.Command {
 			"With --from-backup, the command creates only one server: the one given with --member, or else the first\n" +
 			"in CONFIG. Add the others with `oarlock join`. In this case --members defaults to 1.",
 	}, func(c *cobra.Command, path string, _ []string) error {
+		if backup.from == "" && backup.partial {
+			return withCode(exitUsage, errors.New("--partial needs --from-backup"))
+		}
 		if backup.from == "" && backup.until != "" {
 			return withCode(exitUsage, errors.New("--until needs --from-backup"))
 		}

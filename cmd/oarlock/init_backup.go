@@ -15,14 +15,16 @@ import (
 
 // restoreFlags holds the flags of `init --from-backup`.
 type restoreFlags struct {
-	from  string
-	until string
+	from    string
+	until   string
+	partial bool
 }
 
 func (f *restoreFlags) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&f.from, "from-backup", "", "create the first server of a new cluster from this backup file or archive (-: standard input)")
 	c.Flags().StringVar(&f.until, "until", "",
 		"with --from-backup: restore the state as of this log index or time (2026-01-31T14:05:00Z)")
+	c.Flags().BoolVar(&f.partial, "partial", false, "with --from-backup: accept a backup that lacks groups")
 }
 
 // restore creates the first server of a new cluster from the backup. If it fails and fresh is true, it deletes the
@@ -43,6 +45,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		}
 	}
 	o, err := parseUntil(f.until)
+	o.Partial = f.partial
 	var info backup.Info
 	restoreFrom := func(from io.Reader) error {
 		return asService(conf, m, func() (err error) {
@@ -72,8 +75,14 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 		}
 		return fmt.Errorf("server %d: %w; nothing was changed", m.ID, err)
 	}
-	fmt.Fprintf(stdout, "restored server %d in %s: the state of cluster %s after entry %d\n",
-		m.ID, conf.DataDir(m), info.Cluster, info.Last)
+	if len(info.Parts) > 0 {
+		printMissing(stdout, info.Missing)
+		fmt.Fprintf(stdout, "restored server %d in %s: %s of cluster %s, the oldest from a backup of %s\n",
+			m.ID, conf.DataDir(m), countGroups(info), info.Cluster, formatExactTime(oldestMoment(info)))
+	} else {
+		fmt.Fprintf(stdout, "restored server %d in %s: the state of cluster %s after entry %d\n",
+			m.ID, conf.DataDir(m), info.Cluster, info.Last)
+	}
 	if info.Application != "" {
 		fmt.Fprintf(stdout, "application: %s\n", describeApplication(info.Application, info.Version))
 	}

@@ -23,7 +23,7 @@ type memberFlags struct {
 	force   bool
 	learner bool
 	from    uint64
-	leader  uint64 // --from of the leader commands
+	leader  uint64                 // --from of the leader commands
 	isSet   func(flag string) bool // reports whether the user has set a flag
 	store   string
 	address string

@@ -29,6 +29,7 @@ type recoverFlags struct {
 	useServer  uint64
 	confirm    string
 	force      bool
+	partial    bool
 	group      groupFlag
 }
 
@@ -45,7 +46,9 @@ func newRecover() *cobra.Command {
 			"remaining servers to one machine, and pass them all as arguments. The command copies each log to the\n" +
 			"--scratch directory and reads the copy. It refuses to write a backup while any server of the cluster\n" +
 			"still responds.\n\n" +
-			"A backup holds one group. If the servers have several groups, recover each to its own file with --group.\n\n" +
+			"If the servers have several groups, the command takes the newest log of each group, and writes all groups to\n" +
+			"the file. It lists the groups without a usable copy, and fails for them unless you pass --partial. --use then\n" +
+			"decides only for groups whose best copy has lost data, is quarantined or cannot be read.\n\n" +
 			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
 			"the system's temporary directory.",
 		Args: func(c *cobra.Command, given []string) error {
@@ -63,7 +66,8 @@ func newRecover() *cobra.Command {
 		0, "recover from the server with this id, even if its log is not the newest or it has lost data")
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id; skips the confirmation prompt")
 	c.Flags().BoolVar(&f.force, "force", false, forceBackupHelp)
-	f.group.addTo(c, groupRequiredHelp)
+	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups without a usable copy, instead of failing")
+	f.group.addTo(c, groupFilterHelp)
 	return c
 }
 
@@ -84,6 +88,14 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	if err != nil {
 		return err
 	}
+	if f.group.id == 0 && len(withoutDefaultGroup(storedGroups(survivors))) > 0 {
+		return recoverGroups(ctx, survivors, unreadable, f)
+	}
+	return recoverGroup(ctx, survivors, unreadable, f)
+}
+
+// recoverGroup recovers the group that the survivors were opened with.
+func recoverGroup(ctx context.Context, survivors []*config.Stopped, unreadable []string, f recoverFlags) error {
 	best, err := chooseRecoverySource(survivors, raft.ServerID(f.useServer))
 	if e := printStoppedServers(survivors, best, unreadable); e != nil || err != nil {
 		return errors.Join(err, e)
@@ -125,13 +137,13 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	}
 	fmt.Fprintf(stdout, "wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.outputFile)
 	if groups := storedGroups(survivors); len(withoutDefaultGroup(groups)) > 0 {
-		fmt.Fprintf(stdout, "the file holds only group %d; recover each of the groups %v, and keep the data directories until then\n",
+		fmt.Fprintf(stdout, "the file holds only group %d; to recover all of the groups %v, repeat the command without --group\n",
 			f.group.orDefault(), groups)
 	}
 	if f.group.orDefault() == raft.DefaultGroup {
 		fmt.Fprintf(stdout, "create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.outputFile)
 	} else {
-		fmt.Fprintf(stdout, "`oarlock init --from-backup` restores only group 1; the application must read the state of group %d "+
+		fmt.Fprintf(stdout, "`oarlock init --from-backup` needs group 1; the application must read the state of group %d "+
 			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", f.group.id)
 	}
 	return nil
@@ -190,7 +202,7 @@ func openSurvivors(dirs []string, f recoverFlags) (opened []*config.Stopped, unr
 	for _, text := range skipped {
 		fmt.Fprintln(stdout, "skipped:", text)
 	}
-	return opened, unreadable, f.group.requireSingleStoredGroup(opened)
+	return opened, unreadable, nil
 }
 
 // refuseSeveralHistories fails if the stores were created or restored separately. The newest log would then not contain

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"strings"
 	"time"
@@ -14,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/offline"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -42,7 +42,8 @@ func newRollback() *cobra.Command {
 			"If its state machine fails, that server stops, and the cluster keeps its current state. In that case,\n" +
 			"restart the stopped server.\n\n" +
 			"FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
-			"A backup holds one group. If the cluster has several groups, roll back each of them with --group.\n\n" +
+			"If FILE holds several groups, the command checks all of them, and then rolls them back one after the other.\n" +
+			"If it is interrupted, it says which groups were rolled back. --group takes one group out of FILE.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
@@ -60,7 +61,8 @@ func newRollback() *cobra.Command {
 	c.Flags().BoolVar(&f.options.OtherCluster, "other-cluster", false, "accept a backup from a different cluster")
 	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a temporary copy of the backup's state (default: the "+
 		"system's temporary directory)")
-	f.group.addTo(c, groupRequiredHelp)
+	c.Flags().BoolVar(&f.options.Partial, "partial", false, "roll back the groups that FILE and the cluster share, even if one has others")
+	f.group.addTo(c, groupFilterHelp)
 	return c
 }
 
@@ -86,14 +88,13 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	defer func() { err = errors.Join(err, c.Close()) }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	if err := requireSingleGroup(ctx, c); err != nil {
-		return err
-	}
 	if err := learnClusterID(ctx, conf, c); err != nil {
 		return err
 	}
 	o.Progress = (&backupProgress{next: time.Now().Add(progressInterval)}).show
+	var confirmed backup.Info
 	o.Confirm = func(info backup.Info) error {
+		confirmed = info
 		if err := f.askConfirmation(conf.Cluster, info); err != nil {
 			return err
 		}
@@ -102,14 +103,16 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 		context.AfterFunc(signalled, func() { stop(); cancel() })
 		return nil
 	}
-	index, err := roll(ctx, c, o)
+	index, err := roll(ctx, &offline.Rolling{RollbackOptions: offline.RollbackOptions(o), Client: c, WholeCluster: true, MachineFor: machineForBackup})
 	switch {
 	case errors.Is(err, client.ErrUnknown):
 		return withCode(exitNoResult, err)
 	case err != nil:
-		return err
+		return withPartialAdvice(err)
 	case o.DryRun:
 		fmt.Fprintln(stdout, "dry run: nothing was changed")
+	case len(confirmed.Parts) > 0:
+		fmt.Fprintf(stdout, "%s were %s\n", countGroups(confirmed), f.doneVerb)
 	case f.group.id != 0:
 		fmt.Fprintf(stdout, "group %d was %s by entry %d\n", f.group.id, f.doneVerb, index)
 	default:
@@ -120,20 +123,26 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 
 // machineForBackup returns a state machine that can apply the backup's entries, or nil if the backup belongs to another
 // application. A server executes them then.
-func machineForBackup(path string) (machine statemachine.StateMachine, err error) {
-	err = backup.WithFile(path, func(from io.Reader) error {
-		r, err := backup.NewReader(from)
-		store := kv.New()
-		if name, _ := store.Application(); err == nil && r.Info().Application == name {
-			machine = store
-		}
-		return err
-	})
-	return machine, err
+func machineForBackup(info backup.Info) statemachine.StateMachine {
+	store := kv.New()
+	if name, _ := store.Application(); info.Application == name {
+		return store
+	}
+	return nil
 }
 
-// askConfirmation describes the rollback, and requires the user to confirm it with the cluster's id.
-func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info) error {
+// describeRollback says what the rollback restores, and what it needs.
+func describeRollback(info backup.Info) {
+	if len(info.Parts) > 0 {
+		for _, part := range info.Parts {
+			fmt.Fprintf(stdout, "group %d: backup of %s: the state after entry %d\n", part.Snapshot.Group, part.Taken.Format(time.RFC3339), part.Last)
+		}
+		for _, m := range info.Missing {
+			fmt.Fprintf(stdout, "group %d is left out: %s\n", m.Group, m.Reason)
+		}
+		fmt.Fprintln(stdout, "the groups are rolled back one after the other; each server needs disk space for two copies of their states")
+		return
+	}
 	fmt.Fprintf(stdout, "backup of %s: the state after entry %d\n", info.Taken.Format(time.RFC3339), info.Last)
 	if first := info.Snapshot.Index + 1; first <= info.Last {
 		fmt.Fprintf(stdout, "one server will execute the entries %d to %d, and serves no requests meanwhile\n", first, info.Last)
@@ -141,6 +150,11 @@ func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info
 	} else {
 		fmt.Fprintf(stdout, "each server needs %s of disk space for its log, and the same amount for a snapshot\n", formatBytes(info.Snapshot.Size))
 	}
+}
+
+// askConfirmation describes the rollback, and requires the user to confirm it with the cluster's id.
+func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info) error {
+	describeRollback(info)
 	writes, action := "all writes", "To confirm"
 	if f.group.id != 0 {
 		writes = fmt.Sprintf("all writes to group %d", f.group.id)

@@ -12,7 +12,6 @@ import (
 	"path/filepath"
 	"runtime"
 	"strings"
-	"sync"
 
 	"github.com/oarlock/oarlock/internal/smallfile"
 	"github.com/oarlock/oarlock/internal/storefile"
@@ -31,6 +30,7 @@ const (
 	JoinedName      = "joined"       // the store must never bootstrap a group
 	JoiningName     = "joining"      // the server has asked to be added in code, and has not been a voter yet
 	GroupsName      = "groups"       // the store has several groups
+	HostedName      = "hosted"       // a directory with an empty file for each of those groups
 	DamageName      = "damage"       // the damage that a running server found in its store
 	RepairName      = "repair"       // a repair has begun, and the new store is not a member yet
 	DamagedName     = "damaged"      // the store that a repair replaced, laid out like a data directory
@@ -108,22 +108,6 @@ func (d Dir) BeginJoin() error {
 
 // EndJoin records that the server has been a voter. If it is removed later, it must not add itself again.
 func (d Dir) EndJoin() error { return d.remove(JoiningName) }
-
-// HasSeveralGroups reports whether MarkSeveralGroups was called for the directory.
-func (d Dir) HasSeveralGroups() (bool, error) { return exists(d.Path(GroupsName)) }
-
-// groupsMarkerMu prevents groups that are opened concurrently from writing the marker at the same time.
-var groupsMarkerMu sync.Mutex
-
-// MarkSeveralGroups records that the store contains groups other than the default group.
-func (d Dir) MarkSeveralGroups() error {
-	groupsMarkerMu.Lock()
-	defer groupsMarkerMu.Unlock()
-	if marked, err := d.HasSeveralGroups(); marked || err != nil {
-		return err
-	}
-	return d.write(GroupsName, "This store has several groups. `oarlock repair` does not replace it.\n")
-}
 
 // RecordDamage saves a description of damage for the next start, because a damaged store may open without an error.
 func (d Dir) RecordDamage(damage error) error {

@@ -62,14 +62,14 @@ func (d Dir) MissingDirs() (missing []string) {
 }
 
 // BeginRestore marks the directory as being restored, and deletes the files of an interrupted restore.
-func (d Dir) BeginRestore(origin Origin) error {
+func (d Dir) BeginRestore() error {
 	if err := d.Create(); err != nil {
 		return err
 	}
-	if err := d.writeJSON(RestoringName, origin); err != nil {
+	if err := d.writeJSON(RestoringName, Origin{}); err != nil {
 		return err
 	}
-	if err := d.deleteStoreFiles(); err != nil {
+	if err := errors.Join(d.deleteStoreFiles(), d.forgetGroups()); err != nil {
 		return err
 	}
 	// A store that lacks its data must not bootstrap an empty cluster, even if an older version opens it.
@@ -79,7 +79,7 @@ func (d Dir) BeginRestore(origin Origin) error {
 // UndoRestore deletes the partly restored store. The markers are removed last, because a partial store without them
 // could bootstrap an empty cluster. UndoRestore then removes the directories that MissingDirs returned before the restore.
 func (d Dir) UndoRestore(created ...string) error {
-	if err := d.deleteStoreFiles(); err != nil {
+	if err := errors.Join(d.deleteStoreFiles(), d.forgetGroups()); err != nil {
 		return fmt.Errorf("%s holds an unfinished restore: repeat the restore: %w", d, err)
 	}
 	if err := d.remove(JoinedName); err != nil {
@@ -130,6 +130,9 @@ func (d Dir) EndRestore(origin Origin, old OldCluster) error {
 	}
 	if origin.Application == "" {
 		return d.remove(RestoringName)
+	}
+	if err := d.writeJSON(RestoringName, origin); err != nil {
+		return err
 	}
 	if err := os.Rename(d.Path(RestoringName), d.Path(RestoredName)); err != nil {
 		return err

@@ -111,6 +111,7 @@ var plan = []importRule{
 		"feed",
 		"internal/typed",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "config", "internal/wire", "internal/node", "internal/launch",
+		"internal/offline",
 	}},
 	{path: "capi/...", floor: 6, may: []string{"..."}},
 	{path: "cmd/...", floor: 6, may: []string{"..."}},

@@ -41,16 +41,26 @@ func (s *Spec) checkApplication(machine statemachine.StateMachine) error {
 	return nil
 }
 
-// keepApplication copies the application's record from a damaged store to its replacement, so that the empty store does
-// not accept a wrong program. If the record cannot be read, the new store learns the name from the leader.
-func (s *Spec) keepApplication() error {
-	record, _ := RecordedApplication(s.Self.Dir.Damaged(), raft.DefaultGroup) // The disk is known to be damaged.
-	if record == nil {
-		return nil
+// keepApplication copies the application's records from a damaged store to its replacement, so that the empty store
+// does not accept a wrong program. If a record cannot be read, the new store learns the name from the leader.
+func (s *Spec) keepApplication() (err error) {
+	groups, err := s.Self.Dir.RecordedGroups()
+	if err != nil {
+		return err
 	}
+	damaged, err := persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: s.Self.Dir.Damaged().ReadOnlySnapshots()})
+	if err != nil {
+		return nil //nolint:nilerr // The disk is known to be damaged.
+	}
+	defer damaged.Close() //nolint:errcheck // The files were only read.
 	files, err := persistentlog.OpenFiles(s.Self.Dir.Snapshots(), persistentlog.FilesOptions{})
 	if err != nil {
 		return err
 	}
-	return errors.Join(appname.Write(files, raft.DefaultGroup, *record), files.Close())
+	for _, group := range withDefaultGroup(groups) {
+		if record, _ := appname.Read(damaged, group); record != nil && err == nil {
+			err = appname.Write(files, group, *record)
+		}
+	}
+	return errors.Join(err, files.Close())
 }

@@ -6,10 +6,12 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -18,6 +20,8 @@ const (
 	repairTimeout = 30 * time.Second
 	// damageCheckInterval is how often a running server checks whether it should stop for a repair.
 	damageCheckInterval = time.Second
+	// damageCheckPerGroup lengthens that interval on a server with many groups, because a check visits each.
+	damageCheckPerGroup = 5 * time.Millisecond
 	// damageRetryInterval replaces damageCheckInterval after a start at which no leader allowed the repair.
 	damageRetryInterval = 10 * time.Minute
 )
@@ -119,7 +123,7 @@ func (s *Server) startRepairTasks(ctx context.Context, log persistentlog.Persist
 	if !s.spec.Log.Repair {
 		return
 	}
-	s.scrubber = startScrubber(log, s.firstIndex, s.reportScrubDamage)
+	s.scrubber = startScrubber(log, s.firstIndexes, s.reportScrubDamage)
 	if !hasOwnStorage(machine) {
 		s.damaged = make(chan struct{})
 		s.tasks.Go(func() { s.watchDamage(ctx) })
@@ -147,6 +151,10 @@ func (s *Server) finishRepair(ctx context.Context, r raft.Repair) {
 		return
 	}
 	defer c.Close() //nolint:errcheck // The client has no session to close.
+	// The default group comes last, as in every change of all groups: a store that is its member is one of all groups.
+	if !s.finishGroupRepairs(ctx, c, r) {
+		return
+	}
 	for {
 		at, err := c.Members(ctx)
 		if err == nil {
@@ -180,13 +188,24 @@ func (s *Server) Damaged() <-chan struct{} { return s.damaged }
 
 // watchDamage closes s.damaged when the store is damaged and the cluster can spare this server.
 func (s *Server) watchDamage(ctx context.Context) {
-	for sleep(ctx, s.damageInterval) {
-		status, ok := s.GroupStatus(raft.DefaultGroup)
-		if ok && status.Leader != 0 && (status.LostData || s.scrubFoundDamage.Load()) && s.canBeSpared(ctx, status) {
+	for pause := s.damageInterval; sleep(ctx, pause); {
+		groups := s.Status().Groups
+		if s.needsRepair(groups) && s.canBeSpared(ctx, groups) {
 			close(s.damaged)
 			return
 		}
+		pause = max(s.damageInterval, time.Duration(len(groups))*damageCheckPerGroup)
 	}
+}
+
+// needsRepair reports whether any group has found damage. A replica that has stopped for it does not stop the others.
+func (s *Server) needsRepair(groups []server.GroupStatus) bool {
+	for _, g := range groups {
+		if len(groups) > 1 && errors.Is(g.Fenced, persistentlog.ErrDamaged) && !s.scrubFoundDamage.Load() {
+			s.reportScrubDamage(g.Fenced)
+		}
+	}
+	return s.scrubFoundDamage.Load() || slices.ContainsFunc(groups, func(g server.GroupStatus) bool { return g.LostData })
 }
 
 // recordDamage tells the next start that the store must be replaced, even if it opens without an error.
@@ -220,7 +239,10 @@ func (s *Server) reportScrubDamage(damage error) {
 	s.logger.Warn("the damaged entries were compacted, so the store needs no repair; check the disk", "data", string(s.spec.Self.Dir))
 }
 
-func (s *Server) firstIndex() raft.Index {
-	status, _ := s.GroupStatus(raft.DefaultGroup)
-	return status.First
+// firstIndexes returns a number that changes when any group compacts its log.
+func (s *Server) firstIndexes() (sum raft.Index) {
+	for _, g := range s.Status().Groups {
+		sum += g.First
+	}
+	return sum
 }

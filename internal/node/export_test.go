@@ -1,10 +1,6 @@
 package node
 
-import (
-	"context"
-
-	"github.com/oarlock/oarlock/raft"
-)
+import "context"
 
 // DamageCheckInterval is exported for tests.
 const DamageCheckInterval = damageCheckInterval
@@ -18,8 +14,7 @@ func (n *Node) Scrubbed() bool {
 // CanBeSpared reports whether the node would stop its server for a repair now.
 func (n *Node) CanBeSpared() bool {
 	s := n.current.Load().opened
-	status, _ := s.GroupStatus(raft.DefaultGroup)
-	return s.canBeSpared(context.Background(), status)
+	return s.canBeSpared(context.Background(), s.Status().Groups)
 }
 
 // InjectDamage acts as if the scrubber had found damage or, with nil, had found it gone.

@@ -1,7 +1,9 @@
 package node
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -31,32 +33,36 @@ func GroupOptions(s *Spec, g Group) (server.GroupOptions, error) {
 		}
 		initial = append(initial, raft.Member{ID: id, Address: address})
 	}
+	if s.Log.Repair && g.ID != raft.DefaultGroup && hasOwnStorage(g.StateMachine) {
+		return o, s.Invalid("log.repair", "the state machine of group %d has storage of its own, which a repair cannot empty: "+
+			"set this key to false, and use `oarlock repair`", g.ID)
+	}
 	if err := AdmitGroup(s, g.ID); err != nil {
 		return o, err
 	}
 	// A joined store may replace a lost disk, so it bootstraps only groups that are declared to be new.
+	// During a repair it bootstraps none: the program may declare a group to be new at every start.
 	joined, err := s.Self.Dir.Joined()
-	if containsServer(initial, s.Self.ID) && (!joined || g.New) {
+	_, _, repairing, repairErr := s.Self.Dir.PendingRepair()
+	if containsServer(initial, s.Self.ID) && (!joined || g.New && !repairing) {
 		o.Founders = sortByID(initial)
 	}
-	return o, err
+	return o, cmp.Or(err, repairErr)
 }
 
-// AdmitGroup marks the data directory before an additional group is opened. The mark blocks repairs, which would bring
-// back only the default group.
+// AdmitGroup records an additional group in the data directory before it is opened, so that a repair knows it.
 func AdmitGroup(s *Spec, id raft.GroupID) error {
-	switch {
-	case id == raft.DefaultGroup:
-		return nil
-	case s.Log.Repair:
-		return s.Invalid("log.repair", "repair supports only the default group: set this key to false to open group %d", id)
-	case s.Log.Kind == LogMemory:
+	if s.Log.Kind == LogMemory {
 		return nil
 	}
-	return s.Self.Dir.MarkSeveralGroups()
+	return s.Self.Dir.RecordGroups(id)
 }
 
-// OpenGroup opens an additional group. Repairs are off on a node with several groups, so the server is never replaced.
+func hasAdditionalGroups(s *server.Server) bool {
+	return slices.ContainsFunc(s.Status().Groups, func(g server.GroupStatus) bool { return g.Group != raft.DefaultGroup })
+}
+
+// OpenGroup opens an additional group. A node with several groups stops for a repair, so the server is never replaced.
 func (n *Node) OpenGroup(g Group) error {
 	if n.spec == nil {
 		return fmt.Errorf("group %d: a server that was not opened from a configuration has only the default group", g.ID)

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -64,6 +65,10 @@ func (s *Spec) findDamage() error {
 
 // findPartialDamage returns an error that matches errPartialDamage if an open log is known to be damaged.
 func (s *Spec) findPartialDamage(log persistentlog.PersistentLog) error {
+	groups, err := s.recordStoredGroups(log)
+	if err != nil {
+		return err
+	}
 	description, recorded, err := s.Self.Dir.RecordedDamage()
 	if err != nil {
 		return err
@@ -71,23 +76,27 @@ func (s *Spec) findPartialDamage(log persistentlog.PersistentLog) error {
 	if recorded {
 		return fmt.Errorf("%w (detected at an earlier start): %s", errPartialDamage, description)
 	}
-	state, err := log.Load(raft.DefaultGroup)
-	if err == nil && state.Hard.Lost {
-		err = fmt.Errorf("%w: acknowledged entries are missing in %s", errPartialDamage, s.Self.Dir.Log())
+	for _, group := range withDefaultGroup(groups) {
+		if state, err := log.Load(group); err != nil {
+			return err
+		} else if state.Hard.Lost {
+			return fmt.Errorf("%w: acknowledged entries are missing in %s", errPartialDamage, s.Self.Dir.Log())
+		}
 	}
-	return err
+	return nil
 }
 
-// replaceStore gets the leader's permission, moves the damaged store aside and formats a new one.
+// withDefaultGroup adds the default group to the groups of a log. A log does not list a group that it has lost entirely.
+func withDefaultGroup(groups []raft.GroupID) []raft.GroupID {
+	if slices.Contains(groups, raft.DefaultGroup) {
+		return groups
+	}
+	return append([]raft.GroupID{raft.DefaultGroup}, groups...)
+}
+
+// replaceStore gets the permission of each group's leader, moves the damaged store aside and formats a new one.
 func (s *Spec) replaceStore(ctx context.Context) error {
 	dir := s.Self.Dir
-	if several, err := dir.HasSeveralGroups(); err != nil {
-		return err
-	} else if several {
-		return fmt.Errorf("the store in %s has several groups, but a repair checks only the default group; "+
-			"replace the store manually: confirm that every group has a majority without this server, "+
-			"then join with a new data directory and replace the member in each group", dir)
-	}
 	if kept, err := dir.KeepsDamagedStore(); err != nil {
 		return err
 	} else if kept {
@@ -100,7 +109,14 @@ func (s *Spec) replaceStore(ctx context.Context) error {
 	}
 	r := raft.Repair{Server: s.Self.ID, Address: s.Self.Address}
 	_, _ = rand.Read(r.New[:]) // rand.Read never returns an error.
-	if err := s.awaitRepairPermission(ctx, &r, stores); err != nil {
+	groups, err := s.groupsToRepair(ctx, stores)
+	if err != nil {
+		return err
+	}
+	if err := s.awaitRepairPermission(ctx, &r, stores, groups); err != nil {
+		return err
+	}
+	if err := dir.RecordGroups(groups...); err != nil { // The new store joins the recorded groups.
 		return err
 	}
 	if err := dir.BeginRepair(r.Old, r.New); err != nil {
@@ -151,20 +167,34 @@ func (s *Spec) clientOfOthers() (*client.Client, error) {
 	return client.New(client.Options{Servers: addresses, Addresses: byID, Cluster: s.Cluster, Dial: dial, Sessionless: true})
 }
 
-// awaitRepairPermission asks the leader until it allows the repair, and sets r.Old. The damaged store has one of the
-// ids in stores.
-func (s *Spec) awaitRepairPermission(ctx context.Context, r *raft.Repair, stores []raft.StoreID) error {
+// awaitRepairPermission asks the leaders of the default group and of the given ones until all allow the repair in one
+// round, and sets r.Old. The damaged store has one of the ids in stores.
+func (s *Spec) awaitRepairPermission(ctx context.Context, r *raft.Repair, stores []raft.StoreID, groups []raft.GroupID) error {
 	c, err := s.clientOfOthers()
 	if err != nil {
 		return err
 	}
-	defer c.Close() //nolint:errcheck // The client has no session to close.
+	defer c.Close()   //nolint:errcheck // The client has no session to close.
+	var refusal error // by an additional group, in the latest round that was not cut short
 	for {
 		err := askRepairPermission(ctx, c, r, stores)
+		if err == nil {
+			err = askGroupsPermission(ctx, c, groups, *r)
+			if refusal == nil || ctx.Err() == nil {
+				refusal = err
+			}
+		} else if ctx.Err() == nil {
+			refusal = nil
+		}
 		if err == nil || errors.Is(err, ErrUnknownStore) {
 			return err
 		}
 		if !sleep(ctx, repairRetryDelay) {
+			if refusal != nil {
+				return fmt.Errorf("%w: %w. Nothing was changed. Each group needs a majority without this server: start its other "+
+					"servers, or save its last copy with `oarlock recover --group N` and replace the store by hand. "+
+					"If the group no longer exists, remove its file from %s", ErrNotRepaired, refusal, s.Self.Dir.Path(datadir.HostedName))
+			}
 			return fmt.Errorf("%w: %w. Nothing was changed. A repair needs a leader among the other servers: "+
 				"make sure that they are running, then try again", ErrNotRepaired, err)
 		}

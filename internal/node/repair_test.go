@@ -392,6 +392,35 @@ func TestTwoDamagedServersAreNotSparedTogether(t *testing.T) {
 	require.Eventually(t, r.nodes[1].CanBeSpared, time.Minute, 10*time.Millisecond, "the lower id goes first")
 }
 
+func TestNodeWithSeveralGroupsStopsForARepairOnlyIfEachCanSpareIt(t *testing.T) {
+	t.Parallel()
+	r := newRepairCluster(t)
+	members := map[raft.GroupID][]raft.ServerID{2: {1, 2, 3}, 3: {1, 2}}
+	for group, ids := range members {
+		for _, id := range ids {
+			require.NoError(t, r.nodes[id].OpenGroup(node.Group{ID: group, StateMachine: kv.New(), Founders: ids}))
+		}
+	}
+	for _, n := range r.nodes {
+		require.NoError(t, n.WaitReady(t.Context(), 0))
+	}
+	require.Eventually(t, r.nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
+	require.False(t, r.nodes[2].CanBeSpared(), "group 3 has two voters")
+
+	r.nodes[3].InjectDamage(persistentlog.ErrDamaged)
+	<-r.nodes[3].Done()
+	require.ErrorContains(t, r.nodes[3].Err(), "start the server again")
+	r.close(3)
+	require.NoError(t, r.open(3))
+	require.DirExists(t, string(r.dir(3).Damaged()))
+	require.Eventually(t, func() bool {
+		return strings.Contains(strings.Join(r.nodes[3].Problems(), "\n"), "group 2: the program has not opened the group")
+	}, time.Minute, 10*time.Millisecond)
+	require.NoError(t, r.nodes[3].OpenGroup(node.Group{ID: 2, StateMachine: kv.New(), Founders: members[2], New: true}))
+	r.awaitHealthy(3, "a repair of two groups")
+	require.NoError(t, r.nodes[3].WaitReady(t.Context(), 2))
+}
+
 func TestSolvedProblemsOfAStoreDisappear(t *testing.T) {
 	t.Parallel()
 	c := newConfig(t, 1)
@@ -449,34 +478,38 @@ func TestServerWithoutOthersStartsAgainAfterItsStoreWasCorrected(t *testing.T) {
 	require.NoFileExists(t, path)
 }
 
-func TestStoreWithSeveralGroupsIsNotRepaired(t *testing.T) {
+func TestStoreWhoseGroupsAreUnknownIsNotRepaired(t *testing.T) {
 	c := newConfig(t, 3)
 	require.NoError(t, c.Format(1))
-	_, err := c.GroupOptions(c.Members[0], config.Group{ID: 2, StateMachine: kv.New(), Founders: []raft.ServerID{1}})
-	require.NoError(t, err)
 	dir := c.DataDir(c.Members[0])
+	require.NoError(t, os.WriteFile(filepath.Join(dir, datadir.GroupsName), []byte("release 0.2.0 lists no groups\n"), 0o600))
 	require.NoError(t, os.WriteFile(filepath.Join(dir, datadir.DamageName), []byte("a bit was flipped\n"), 0o600))
 	require.ErrorContains(t, c.Repair(t.Context(), 1), "has several groups")
 	require.NoDirExists(t, filepath.Join(dir, datadir.DamagedName))
 }
 
-func TestOpeningAGroupDirectlyAlsoBlocksRepairs(t *testing.T) {
+func TestGroupThatIsOpenedDirectlyIsRecordedForRepairs(t *testing.T) {
 	c := newConfig(t, 1)
+	c.Log.Repair = true
 	require.NoError(t, c.Format(1))
+	s, err := c.OpenServer(1, kv.New(), nil)
+	require.NoError(t, err)
+	defer func() { require.NoError(t, s.Close()) }()
+	dir := datadir.Dir(c.DataDir(c.Members[0]))
+	require.NoFileExists(t, dir.Path(datadir.GroupsName))
 	second := c.ServerOptions(c.Members[0], kv.New()).Group
 	second.ID = 2
-	open := func(repair bool) error {
-		c.Log.Repair = repair
-		s, err := c.OpenServer(1, kv.New(), nil)
-		require.NoError(t, err)
-		defer func() { require.NoError(t, s.Close()) }()
-		return s.OpenGroup(second)
-	}
-	marker := filepath.Join(c.DataDir(c.Members[0]), datadir.GroupsName)
-	require.ErrorContains(t, open(true), "log.repair")
-	require.NoFileExists(t, marker)
-	require.NoError(t, open(false))
-	require.FileExists(t, marker)
+	require.NoError(t, s.OpenGroup(second))
+	require.FileExists(t, dir.Path(datadir.GroupsName))
+	groups, err := dir.RecordedGroups()
+	require.NoError(t, err)
+	require.Equal(t, []raft.GroupID{2}, groups)
+
+	_, err = c.GroupOptions(s.Member, config.Group{ID: 3, StateMachine: struct {
+		statemachine.StateMachine
+		statemachine.Durable
+	}{}})
+	require.ErrorContains(t, err, "log.repair")
 }
 
 // pausedQuerier is a key-value store whose concurrent query waits until the test lets it proceed.

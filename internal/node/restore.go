@@ -1,11 +1,13 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -24,63 +26,108 @@ type RestoreOptions struct {
 	// Until and UntilTime select the last entry to restore. If both are zero, everything is restored.
 	Until     raft.Index
 	UntilTime time.Time
+	// Partial accepts a backup set that lacks groups.
+	Partial bool
 	// BeforeFinish, if set, is called when the store is complete. If it fails, the restore is undone.
 	BeforeFinish func() error
 }
 
-// Restore creates the member's store from a backup, as the only member of a new cluster. It returns the backup's Info,
-// with Last set to the last entry restored. On error, the directory is unchanged.
-func Restore(s *Spec, from io.Reader, o RestoreOptions) (info backup.Info, err error) {
-	r, err := backup.NewReader(from)
+// Restore creates the member's store from a backup or a backup set, as the only member of a new cluster. It returns the
+// backup's Info, with each Last set to the last entry restored. On error, the directory is unchanged.
+func Restore(s *Spec, from io.Reader, o RestoreOptions) (backup.Info, error) {
+	set, err := backup.NewSetReader(from)
 	if err != nil {
-		return info, err
+		return backup.Info{}, err
 	}
-	r.DefaultLimits(s.Server.Group.Limits)
-	if !o.UntilTime.IsZero() {
-		if o.Until, err = r.Info().IndexAt(o.UntilTime); err != nil {
-			return info, err
-		}
+	if set.IsSet() && o.Until != 0 {
+		return backup.Info{}, errors.New("the backup holds several groups, and each has its own indexes: choose the state by its time")
 	}
-	header, dir := r.Info(), s.Self.Dir
-	if err := s.checkRestoreTarget(header); err != nil {
-		return info, err
+	if err := s.checkRestoreTarget(set.Cluster(), set.Groups()[0]); err != nil {
+		return backup.Info{}, err
 	}
-	origin := datadir.Origin{Application: header.Application, Version: header.Version, Entries: header.Last > header.Snapshot.Index}
+	r := &restoration{spec: s, options: o, until: make(map[raft.GroupID]raft.Index)}
+	dir := s.Self.Dir
 	missing := dir.MissingDirs()
-	if err = dir.BeginRestore(origin); err == nil {
-		err = s.writeRestoredStore(r, o.Until)
+	if err = dir.BeginRestore(); err == nil {
+		err = r.writeStore(set)
+	}
+	if err == nil {
+		err = r.checkComplete(set.Info())
+	}
+	if err == nil && set.IsSet() {
+		err = dir.RecordGroups(slices.Sorted(maps.Keys(r.until))...)
 	}
 	if err == nil && o.BeforeFinish != nil {
 		err = o.BeforeFinish()
 	}
 	if err != nil {
-		return info, errors.Join(err, dir.UndoRestore(missing...))
+		return backup.Info{}, errors.Join(err, dir.UndoRestore(missing...))
 	}
-	if info = r.Info(); o.Until != 0 {
-		info.Last = o.Until
+	return r.finish(set.Info())
+}
+
+// restoration is one call of Restore.
+type restoration struct {
+	spec    *Spec
+	options RestoreOptions
+	until   map[raft.GroupID]raft.Index // the last entry of each restored group
+}
+
+// prepare returns the last entry to restore of one group.
+func (r *restoration) prepare(part *backup.Reader) (until raft.Index, err error) {
+	part.DefaultLimits(r.spec.Server.Group.Limits)
+	info := part.Info()
+	if until = r.options.Until; !r.options.UntilTime.IsZero() {
+		until, err = info.IndexAt(r.options.UntilTime)
 	}
+	r.until[info.Snapshot.Group] = cmp.Or(until, info.Last)
+	return until, err
+}
+
+// checkComplete refuses a partial set unless the caller has accepted one. A node cannot run without the default group.
+func (r *restoration) checkComplete(info backup.Info) error {
+	switch {
+	case info.Snapshot.Group != raft.DefaultGroup:
+		return fmt.Errorf("%w: the backup lacks group %d, which a new cluster needs: use another backup", backup.ErrMissing, raft.DefaultGroup)
+	case len(info.Missing) > 0 && !r.options.Partial:
+		return fmt.Errorf("%w: the backup lacks %s: use another backup, or restore the other groups with "+
+			"`oarlock init --from-backup FILE --partial` (in Go, config.RestoreOptions.Partial)", backup.ErrMissing, backup.DescribeMissing(info.Missing))
+	}
+	return nil
+}
+
+// finish allows the server to start, and describes what was restored.
+func (r *restoration) finish(info backup.Info) (backup.Info, error) {
+	origin := datadir.Origin{Application: info.Application, Version: info.Version}
 	old := datadir.OldCluster{Cluster: info.Cluster.String(), Servers: map[string]string{}}
-	for _, m := range info.Snapshot.Membership.Members() {
-		old.Servers[fmt.Sprint(uint64(m.ID))] = m.Address
+	for _, part := range slices.Backward(info.Groups()) { // backward, so that the addresses of the default group win
+		origin.Entries = origin.Entries || part.Last > part.Snapshot.Index
+		for _, m := range part.Snapshot.Membership.Members() {
+			old.Servers[fmt.Sprint(uint64(m.ID))] = m.Address
+		}
 	}
-	return info, dir.EndRestore(origin, old)
+	info.Last = r.until[info.Snapshot.Group]
+	for i, part := range info.Parts {
+		info.Parts[i].Last = r.until[part.Snapshot.Group]
+	}
+	return info, r.spec.Self.Dir.EndRestore(origin, old)
 }
 
 // checkRestoreTarget returns an error if the backup must not be restored for this member. It changes nothing.
-func (s *Spec) checkRestoreTarget(info backup.Info) error {
+func (s *Spec) checkRestoreTarget(cluster raft.ClusterID, firstGroup raft.GroupID) error {
 	if s.Log.Kind == LogMemory {
 		return s.Invalid("log.kind", "cannot restore into an in-memory log: choose %q or %q", LogPebble, LogSegments)
 	}
-	if info.Cluster == s.Cluster {
+	if cluster == s.Cluster {
 		var suggestion raft.ClusterID
 		_, _ = rand.Read(suggestion[:]) // rand.Read never returns an error.
 		return s.Invalid("cluster", "%s is the id of the cluster that was backed up, whose servers may still be "+
 			"running: a restored cluster needs a new id, for instance %s", s.Cluster, suggestion)
 	}
-	if info.Snapshot.Group != raft.DefaultGroup {
-		return fmt.Errorf("the backup contains group %d, but a new cluster can be created only from group %d: "+
-			"restore the backup with server.Restore, or roll back group %d of a running cluster",
-			info.Snapshot.Group, raft.DefaultGroup, info.Snapshot.Group)
+	if firstGroup != raft.DefaultGroup {
+		return fmt.Errorf("the backup contains group %d, but a new cluster needs group %d: use a backup of all groups, "+
+			"restore this one with server.Restore, or roll back group %d of a running cluster",
+			firstGroup, raft.DefaultGroup, firstGroup)
 	}
 	dir := s.Self.Dir
 	if interrupted, err := dir.Restoring(); err != nil || interrupted {
@@ -103,7 +150,8 @@ func (s *Spec) checkRestoreTarget(info backup.Info) error {
 	return dir.RequireNoStoreFiles()
 }
 
-func (s *Spec) writeRestoredStore(from *backup.Reader, until raft.Index) (err error) {
+func (r *restoration) writeStore(from *backup.SetReader) (err error) {
+	s := r.spec
 	if err := FormatStore(s, raft.StoreID{}); err != nil {
 		return err
 	}
@@ -117,7 +165,7 @@ func (s *Spec) writeRestoredStore(from *backup.Reader, until raft.Index) (err er
 		return err
 	}
 	defer func() { err = errors.Join(err, files.Close()) }()
-	return server.Restore(log, files, s.Self.Address, from, until)
+	return server.RestoreSet(log, files, s.Self.Address, from, r.prepare)
 }
 
 // checkRestoredStore refuses to start on a store whose restore was interrupted, or that was restored from the backup

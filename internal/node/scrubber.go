@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,17 +57,30 @@ func startScrubber(log persistentlog.PersistentLog, first func() raft.Index, rep
 	return s
 }
 
-// readWholeLog reads every entry once. The log may grow or be compacted meanwhile.
+// readWholeLog reads every entry of every group once, or up to the first damage.
 func readWholeLog(ctx context.Context, log persistentlog.PersistentLog) error {
-	state, err := log.Load(raft.DefaultGroup)
+	groups, failure := log.Groups()
+	for _, group := range withDefaultGroup(groups) {
+		err := readGroupLog(ctx, log, group)
+		if errors.Is(err, persistentlog.ErrDamaged) || ctx.Err() != nil {
+			return cmp.Or(err, ctx.Err())
+		}
+		failure = cmp.Or(failure, err) // A leader may have replaced the end of one group's log. That must not hide the others.
+	}
+	return failure
+}
+
+// readGroupLog reads every entry of a group once. The log may grow or be compacted meanwhile.
+func readGroupLog(ctx context.Context, log persistentlog.PersistentLog, group raft.GroupID) error {
+	state, err := log.Load(group)
 	for next := state.First; err == nil && next < state.Next; {
 		began := time.Now()
 		var blocks []raft.Block
-		blocks, err = log.Blocks(raft.DefaultGroup, next, state.Next, scrubReadBytes)
+		blocks, err = log.Blocks(group, next, state.Next, scrubReadBytes)
 		switch {
 		case errors.Is(err, persistentlog.ErrCompacted):
 			var compacted persistentlog.State
-			compacted, err = log.Load(raft.DefaultGroup)
+			compacted, err = log.Load(group)
 			next = max(next+1, compacted.First)
 		case err == nil:
 			next = blocks[len(blocks)-1].Next()

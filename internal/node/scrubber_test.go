@@ -12,7 +12,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// flawedLog has the entries from first to 9, of which entry 5 is damaged.
+// flawedLog has the entries from first to 9 in group 7, of which entry 5 is damaged. Group 1 is empty.
 type flawedLog struct {
 	persistentlog.PersistentLog
 	first, reads atomic.Uint64
@@ -20,7 +20,12 @@ type flawedLog struct {
 
 func (l *flawedLog) firstIndex() raft.Index { return raft.Index(l.first.Load()) }
 
-func (l *flawedLog) Load(raft.GroupID) (persistentlog.State, error) {
+func (l *flawedLog) Groups() ([]raft.GroupID, error) { return []raft.GroupID{1, 7}, nil }
+
+func (l *flawedLog) Load(group raft.GroupID) (persistentlog.State, error) {
+	if group != 7 {
+		return persistentlog.State{First: 1, Next: 1}, nil
+	}
 	return persistentlog.State{First: l.firstIndex(), Next: 10}, nil
 }
 

@@ -177,6 +177,8 @@ func (s *Server) openStore(refuseDamage bool, logger *slog.Logger) (persistentlo
 	err = s.spec.checkIdentity(log)
 	if err == nil && refuseDamage {
 		err = s.spec.findPartialDamage(log)
+	} else if err == nil {
+		_, err = s.spec.recordStoredGroups(log)
 	}
 	if err != nil {
 		return nil, nil, errors.Join(err, log.Close())

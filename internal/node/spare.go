@@ -5,78 +5,113 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
-// canBeSpared reports whether a repair can succeed now: the other voters form a majority without this server, and no
-// earlier repair blocks it. Otherwise, closing the server would only make the cluster unavailable.
-func (s *Server) canBeSpared(ctx context.Context, own server.GroupStatus) bool {
-	m := own.Membership
-	if kept, err := s.spec.Self.Dir.KeepsDamagedStore(); kept || err != nil || m.Changing() {
+// canBeSpared reports whether a repair can succeed now: in each group, the other voters form a majority without this
+// server, and no earlier repair blocks it. Otherwise, closing the server would only make the cluster unavailable.
+func (s *Server) canBeSpared(ctx context.Context, groups []server.GroupStatus) bool {
+	if kept, err := s.spec.Self.Dir.KeepsDamagedStore(); kept || err != nil {
 		return false
 	}
-	var others []raft.ServerID
-	for _, p := range s.Status().Transport.Peers {
-		if p.Connected && m.IsVoter(p.ID, p.Store) {
-			others = append(others, p.ID)
+	status := s.Status()
+	probe := sync.OnceValue(func() map[raft.GroupID][]standIn { return findStandIns(s.spec.probeOthers(ctx), s.spec.Self.ID) })
+	for _, own := range groups {
+		m := own.Membership
+		if _, member := m.Find(s.spec.Self.ID, status.Identity.Store); !member && own.Group != raft.DefaultGroup {
+			continue
+		}
+		if m.Changing() || own.Leader == 0 && own.Fenced == nil {
+			return false
+		}
+		var others []raft.ServerID
+		for _, p := range status.Transport.Peers {
+			if p.Connected && m.IsVoter(p.ID, p.Store) {
+				others = append(others, p.ID)
+			}
+		}
+		// A server that has lost data counts towards no majority, so closing it costs nothing.
+		if !own.LostData && len(others) > len(m.Voters)/2 {
+			others = slices.DeleteFunc(others, func(id raft.ServerID) bool {
+				return !slices.ContainsFunc(probe()[own.Group], func(o standIn) bool { return o.server == id && o.next > own.Commit })
+			})
+		}
+		if len(others) <= len(m.Voters)/2 {
+			return false
 		}
 	}
-	// A server that has lost data counts towards no majority, so closing it costs nothing.
-	if !own.LostData && len(others) > len(m.Voters)/2 {
-		statuses := s.spec.probeOthers(ctx)
-		others = slices.DeleteFunc(others, func(id raft.ServerID) bool {
-			return !slices.ContainsFunc(statuses, func(st client.Status) bool {
-				return st.Server == id && canStandIn(st, s.spec.Self.ID, own.Commit)
-			})
-		})
-	}
-	return len(others) > len(m.Voters)/2
+	return true
 }
 
-// canStandIn reports whether another server would help to commit entries while the server self is closed. A connection
-// does not show that. Of two damaged servers, the one with the lower id is repaired first.
-func canStandIn(other client.Status, self raft.ServerID, commit raft.Index) bool {
-	damaged := slices.ContainsFunc(other.Troubles, func(text string) bool { return strings.HasPrefix(text, damageProblem) })
-	if other.Stopping || damaged && other.Server < self {
-		return false
-	}
-	return slices.ContainsFunc(other.Groups, func(g client.GroupStatus) bool {
-		return g.Group == raft.DefaultGroup && g.Born && g.Next > commit && !g.LostData && !g.Removed && !g.StorageHung &&
-			!g.Checks.Quarantined && g.Fenced == "" && g.Refusal == "" && g.NoSnapshot == ""
-	})
+// standIn is a healthy replica on another server.
+type standIn struct {
+	server raft.ServerID
+	next   raft.Index
 }
 
-// probeOthers returns the statuses of the other members. Those of servers that do not answer are zero.
+// findStandIns returns, for each group, the replicas that would help to commit entries while the server self is closed.
+// A connection does not show that. Of two damaged servers, the one with the lower id is repaired first.
+func findStandIns(others []client.Status, self raft.ServerID) map[raft.GroupID][]standIn {
+	found := make(map[raft.GroupID][]standIn)
+	for _, other := range others {
+		damaged := slices.ContainsFunc(other.Troubles, func(text string) bool { return strings.HasPrefix(text, damageProblem) })
+		if other.Stopping || damaged && other.Server < self {
+			continue
+		}
+		for _, g := range other.Groups {
+			if g.Born && !g.LostData && !g.Removed && !g.StorageHung && !g.Checks.Quarantined && g.Fenced == "" && g.Refusal == "" && g.NoSnapshot == "" {
+				found[g.Group] = append(found[g.Group], standIn{server: other.Server, next: g.Next})
+			}
+		}
+	}
+	return found
+}
+
+// probeOthers returns the statuses of the other members, with all their groups. Those of servers that do not answer
+// are zero.
 func (s *Spec) probeOthers(ctx context.Context) []client.Status {
-	dial, err := s.clientDial()
+	c, err := s.clientOfOthers()
 	if err != nil {
-		return nil // The certificate watcher reports unreadable files.
+		return nil // There is no other server, or the certificate watcher reports unreadable files.
 	}
-	return probeStatuses(ctx, dial, s.otherClientAddresses(), s.Cluster)
+	defer c.Close() //nolint:errcheck // The client has no session to close.
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	addresses := s.otherClientAddresses()
+	statuses := make([]client.Status, len(addresses))
+	var probes sync.WaitGroup
+	for i, address := range addresses {
+		probes.Go(func() { statuses[i], _ = c.ServerStatus(ctx, address) })
+	}
+	probes.Wait()
+	return statuses
 }
 
 // refuseHopelessRepair returns an error if so many voters have lost data that the rest cannot elect a leader without
 // this server. A server that can still run must then not wait for one. Servers that do not answer may still come.
 func (s *Spec) refuseHopelessRepair(ctx context.Context) error {
-	var newest raft.MembershipAt
-	var lost []raft.ServerID
+	newest := make(map[raft.GroupID]raft.MembershipAt)
+	lostIn := make(map[raft.GroupID][]raft.ServerID)
 	for _, status := range s.probeOthers(ctx) {
 		for _, g := range status.Groups {
 			if g.LostData {
-				lost = append(lost, status.Server)
+				lostIn[g.Group] = append(lostIn[g.Group], status.Server)
 			}
-			if g.Born && g.Membership.Index >= newest.Index {
-				newest = g.Membership
+			if g.Born && g.Membership.Index >= newest[g.Group].Index {
+				newest[g.Group] = g.Membership
 			}
 		}
 	}
-	voters := newest.Membership.Voters
-	rest := slices.DeleteFunc(slices.Clone(voters), func(m raft.Member) bool { return m.ID == s.Self.ID || slices.Contains(lost, m.ID) })
-	if len(lost) == 0 || len(voters) == 0 || len(rest) > len(voters)/2 {
-		return nil
+	for group, lost := range lostIn {
+		m := newest[group].Membership
+		rest := slices.DeleteFunc(slices.Clone(m.Voters), func(m raft.Member) bool { return m.ID == s.Self.ID || slices.Contains(lost, m.ID) })
+		if _, member := m.Member(s.Self.ID); member && len(rest) <= len(m.Voters)/2 {
+			return fmt.Errorf("%w: the cluster needs this server, because the servers %v have lost data: repair those first", ErrNotRepaired, lost)
+		}
 	}
-	return fmt.Errorf("%w: the cluster needs this server, because the servers %v have lost data: repair those first", ErrNotRepaired, lost)
+	return nil
 }

@@ -29,13 +29,29 @@ type RollbackOptions struct {
 	OtherCluster bool
 	Confirm      func(backup.Info) error
 	Progress     func(done, total int64)
+	Partial      bool
 }
 
 // Rollback verifies a backup file, extracts the selected state from it, and replaces the state of a running cluster with
-// that state. It returns the index of the log entry that replaced the state.
+// that state. It returns the index of the log entry that replaced the state of the first group.
 func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOptions) (raft.Index, error) {
+	return (&Rolling{RollbackOptions: o, Client: c}).ToPath(ctx, path)
+}
+
+// Rolling is one rollback.
+type Rolling struct {
+	RollbackOptions
+	Client *client.Client
+	// WholeCluster also requires the backup of a single group to cover the cluster, unless Client has chosen a group.
+	WholeCluster bool
+	// MachineFor, if not nil, replaces Machine. It returns an empty state machine for a group's backup, or nil.
+	MachineFor func(backup.Info) statemachine.StateMachine
+}
+
+// ToPath rolls back to a backup file, or to the directory of an archive.
+func (r *Rolling) ToPath(ctx context.Context, path string) (index raft.Index, err error) {
 	if archive.IsDirectory(path) {
-		return RollbackToArchive(ctx, c, archive.Directory(path), archive.Point{Index: o.Until, Time: o.UntilTime}, o, nil)
+		return r.ToArchive(ctx, archive.Directory(path), archive.Point{Index: r.Until, Time: r.UntilTime})
 	}
 	if stat, err := os.Stat(path); err == nil && !stat.Mode().IsRegular() {
 		return 0, fmt.Errorf("%s is not a regular file: the backup must be read twice, so save it to a regular file first", path)
@@ -43,16 +59,40 @@ func Rollback(ctx context.Context, c *client.Client, path string, o RollbackOpti
 	if _, err := backup.CheckFile(path); err != nil {
 		return 0, err
 	}
-	file, err := os.Open(path)
-	if err != nil {
-		return 0, err
-	}
-	defer file.Close() //nolint:errcheck // The file was only read.
-	return o.rollbackToFile(ctx, c, file, path)
+	err = backup.WithParts(path, func(parts *backup.Parts) error {
+		index, err = r.toParts(ctx, parts, path)
+		return err
+	})
+	return index, err
 }
 
-// rollbackToFile does the work of Rollback for a verified backup. path names it in errors.
-func (o RollbackOptions) rollbackToFile(ctx context.Context, c *client.Client, file *os.File, path string) (raft.Index, error) {
+// toParts does the work of a rollback for a verified backup. path names it in errors.
+func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string) (raft.Index, error) {
+	group, isSet := r.Client.ChosenGroup(), len(parts.Info.Parts) > 0
+	if isSet && group == 0 {
+		return r.toSet(ctx, parts, path)
+	}
+	if !isSet {
+		group = parts.Info.Snapshot.Group // the client refuses another group than its own
+	}
+	if !isSet && r.WholeCluster && r.Client.ChosenGroup() == 0 {
+		if err := r.checkCoverage(ctx, parts.Info, path); err != nil {
+			return 0, err
+		}
+	}
+	file, info := parts.Open(group)
+	if file == nil {
+		return 0, fmt.Errorf("%s does not hold group %d: use another backup", path, group)
+	}
+	o := r.RollbackOptions
+	if r.MachineFor != nil {
+		o.Machine = r.MachineFor(info)
+	}
+	return o.rollbackGroup(ctx, r.Client, file, path)
+}
+
+// rollbackGroup rolls the client's group back to a verified backup of one group.
+func (o RollbackOptions) rollbackGroup(ctx context.Context, c *client.Client, file *io.SectionReader, path string) (raft.Index, error) {
 	info, err := o.chooseEntry(file)
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", path, err)

@@ -54,6 +54,7 @@ type Stopped struct {
 	log       persistentlog.PersistentLog
 	snapshots *persistentlog.Files
 	locks     []io.Closer
+	shared    bool // the fields above belong to the Stopped from which OfGroup made this one
 }
 
 // Open opens one group of a data directory, and copies the log into a new subdirectory of scratch. Opening a log may
@@ -101,6 +102,15 @@ func Open(dir datadir.Dir, scratch string, group raft.GroupID, logs node.LogSpec
 	return s, nil
 }
 
+// OfGroup returns another group of the same directory. The result shares the copy of the log, so it is valid until s
+// is closed, and needs no Close.
+func (s *Stopped) OfGroup(group raft.GroupID) (*Stopped, error) {
+	view := &Stopped{
+		Identity: s.Identity, Dir: s.Dir, Group: group, Groups: s.Groups, copyDir: s.copyDir, log: s.log, snapshots: s.snapshots, shared: true,
+	}
+	return view, view.loadGroup()
+}
+
 // loadState sets the exported fields from the log.
 func (s *Stopped) loadState() (err error) {
 	if s.Identity, err = s.log.Identity(); err != nil {
@@ -109,6 +119,10 @@ func (s *Stopped) loadState() (err error) {
 	if s.Groups, err = s.log.Groups(); err != nil {
 		return s.withOriginalPath(err)
 	}
+	return s.loadGroup()
+}
+
+func (s *Stopped) loadGroup() error {
 	if s.Group != raft.DefaultGroup && !slices.Contains(s.Groups, s.Group) {
 		return fmt.Errorf("%w: %s has no group %d; its groups are %v", server.ErrNoGroup, s.Dir, s.Group, s.Groups)
 	}
@@ -172,6 +186,9 @@ func (s *Stopped) Backup(to io.Writer) (backup.Info, error) {
 
 // Close removes the temporary copy of the log that was made for reading. Afterwards you can restart the server.
 func (s *Stopped) Close() (err error) {
+	if s.shared {
+		return nil
+	}
 	if s.log != nil {
 		err = s.log.Close()
 	}

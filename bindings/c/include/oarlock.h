@@ -623,7 +623,8 @@ OAR_API oar_status oar_server_format_joining(oar_config *config, uint64_t server
  * the data directory is left unchanged. */
 OAR_API oar_status oar_server_restore(oar_config *config, uint64_t server_id, const char *path);
 
-/* Since ABI 1.2. Describes a backup. The backup can be restored to any log index from first_index to last_index. */
+/* Since ABI 1.2. Describes a backup. The backup can be restored to any log index from first_index to last_index.
+ * If it has several groups, these are the fields of the first. */
 typedef struct oar_backup_info {
     uint32_t struct_size;
     uint32_t reserved;
@@ -637,11 +638,14 @@ typedef struct oar_backup_info {
  * until_index and until_time. */
 typedef struct oar_restore_options {
     uint32_t struct_size;
-    uint32_t flags;       /* must be 0 */
-    uint64_t until_index; /* restore entries up to and including this index */
+    uint32_t flags;       /* OAR_RESTORE_ bits */
+    uint64_t until_index; /* restore entries up to and including this index; not for a backup of several groups */
     int64_t until_time;   /* restore the state at this time, in nanoseconds since the Unix epoch; that state is at most a
                            * second older, and never newer */
 } oar_restore_options;
+
+/* Since ABI 1.4. Accepts a backup that lacks groups; see OAR_BACKUP_PARTIAL. */
+#define OAR_RESTORE_PARTIAL 1u
 
 /* Since ABI 1.2. Like oar_server_restore, but can restore to an earlier point, and describes the backup in *info.
  * options and info may be NULL. Returns OAR_ERR_ARGUMENT if the backup does not cover the requested point; the error
@@ -1303,8 +1307,8 @@ typedef struct oar_client_options {
     uint32_t struct_size;
     uint32_t flags;                  /* OAR_CLIENT_ bits */
     const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
-    uint64_t group;                  /* if the cluster has several groups, backups fail with OAR_ERR_ARGUMENT and
-                                      * membership changes cover all groups, unless this field is set */
+    uint64_t group;                  /* if the cluster has several groups, backups and membership changes cover
+                                      * all groups, unless this field is set */
     uint32_t outstanding_max;        /* maximum number of queries in flight; further queries wait. Default: 1024.
                                       * Proposals have a separate limit of 256. With OAR_CLIENT_SESSIONLESS, this field
                                       * sets the limit for proposals too */
@@ -1421,6 +1425,9 @@ typedef struct oar_backup_options {
 #define OAR_BACKUP_FULL_SPEED 2u
 /* Since ABI 1.4. Overwrites the file even if it is not an older backup of the same cluster and group. */
 #define OAR_BACKUP_FORCE 4u
+/* Since ABI 1.4. Leaves out additional groups that cannot be backed up, instead of failing. `oarlock backup --info`
+ * lists them. */
+#define OAR_BACKUP_PARTIAL 8u
 
 /* Since ABI 1.2. Like oar_client_backup, but takes options and describes the backup in *info. options and info may be
  * NULL. */

@@ -75,7 +75,7 @@ static uint64_t write_history_backup(oar_config *config) {
     CHECK(access("history.backup", F_OK) != 0);
     OAR_INIT(&info);
     OAR_INIT(&options);
-    options.flags = 8;
+    options.flags = 16;
     IS(oar_client_backup_with(client, &options, "history.backup", WAIT_MAX, &info), OAR_ERR_FLAGS);
     options.flags = OAR_BACKUP_HISTORY | OAR_BACKUP_FULL_SPEED | OAR_BACKUP_FORCE;
     OK(oar_client_backup_with(client, &options, "history.backup", WAIT_MAX, &info));
@@ -98,7 +98,7 @@ static void history_backup_restores_to_an_earlier_index(void) {
     set(config, "member.1.address", address);
     OAR_INIT(&options);
     OAR_INIT(&info);
-    options.flags = 1;
+    options.flags = 2;
     IS(oar_server_restore_with(config, 1, &options, "history.backup", NULL), OAR_ERR_FLAGS);
     options.flags = 0;
     options.until_index = index + 1000;

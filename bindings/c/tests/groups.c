@@ -161,10 +161,6 @@ static void invalid_arguments_are_rejected(void) {
     OK(oar_server_close(server));
     IS(oar_server_open_group(server, 2, &good), OAR_ERR_CLOSED);
     OK(oar_server_free(server));
-    set(config, "log.repair", "true");
-    server = start_server(config, 1, &machine_full, &machines[0][1]);
-    FAILS_WITH(oar_server_open_group(server, 2, &good), OAR_ERR_CONFIG, "log.repair");
-    OK(oar_server_free(server));
     CHECK(machines[0][2].destroyed == 0);
     OK(oar_config_free(config));
 }
@@ -218,7 +214,7 @@ static void rejection_does_not_wait_for_a_hung_group(void) {
     OK(oar_server_free(server));
 }
 
-/* A backup that names no group would cover group 1 only, so it must fail. A membership change covers all groups. */
+/* A backup or a membership change that names no group covers all groups. */
 static void unnamed_group_is_rejected(void) {
     oar_client_options options;
     oar_client *unnamed, *named;
@@ -233,9 +229,10 @@ static void unnamed_group_is_rejected(void) {
     OK(oar_client_open(config, &options, &named));
     change.kind = OAR_CHANGE_ADDRESS, change.id = 1, change.address = "127.0.0.1:1";
     request.changes = &change, request.change_count = 1;
-    FAILS_WITH(oar_client_backup(unnamed, "one.backup", WAIT_MAX), OAR_ERR_ARGUMENT, "[2 3]");
+    OK(oar_client_backup(unnamed, "all.backup", WAIT_MAX));
+    FAILS_WITH(oar_client_backup(named, "all.backup", WAIT_MAX), OAR_ERR_IO, "group 2, which the new backup lacks");
     FAILS_WITH(oar_server_leave(server, WAIT_MAX), OAR_ERR_CHANGE_IMPOSSIBLE, "no group was changed");
-    CHECK(access("one.backup", F_OK) != 0 && info_of(server).membership_index == 0);
+    CHECK(info_of(server).membership_index == 0);
     oar_group_info before, after;
     OAR_INIT(&before), OAR_INIT(&after);
     OK(oar_client_change_membership(unnamed, &request, WAIT_MAX, NULL, NULL));

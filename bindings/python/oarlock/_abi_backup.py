@@ -10,6 +10,8 @@ from ._abi_types import HANDLE, SizedStruct, struct_fields
 BACKUP_HISTORY = 1
 BACKUP_FULL_SPEED = 2
 BACKUP_FORCE = 4
+BACKUP_PARTIAL = 8
+RESTORE_PARTIAL = 1
 
 
 class BackupOptions(SizedStruct):

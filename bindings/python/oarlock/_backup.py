@@ -6,7 +6,7 @@ from datetime import datetime, timedelta, timezone
 from typing import Any, NamedTuple, Union
 
 from . import _abi
-from ._abi_backup import InfoStruct, RestoreOptions
+from ._abi_backup import RESTORE_PARTIAL, InfoStruct, RestoreOptions
 from ._config import Config, Path, as_config, path_bytes
 from ._errors import UsageError
 
@@ -51,7 +51,7 @@ def _restore_options(until: Union[int, datetime, None]) -> RestoreOptions:
 
 
 def restore(
-    config: Union[Config, Path], server_id: int, backup: Path, *, until: Union[int, datetime, None] = None
+    config: Union[Config, Path], server_id: int, backup: Path, *, until: Union[int, datetime, None] = None, partial: bool = False
 ) -> BackupInfo:
     """Creates a member's store from a file written by ``Client.backup``. The member becomes the first server of a new
     cluster, which the other servers then join. The cluster id in ``config`` must differ from the backup's cluster id.
@@ -60,6 +60,10 @@ def restore(
     If the backup was made with ``history=True``, ``until`` selects an earlier state. Pass either the index of the last
     entry to restore or a timezone-aware datetime; a restore by time is at most a second too early. Raises UsageError
     if the backup does not contain the requested state.
+
+    A backup of several groups restores all of them. If it lacks a group, the restore fails unless ``partial`` is true.
     """
     loaded, member = as_config(config), _abi.checked_int(server_id, "server_id")
-    return call_for_backup_info(_abi.library().server_restore_with, loaded.handle, member, _restore_options(until), path_bytes(backup))
+    options = _restore_options(until)
+    options.flags = RESTORE_PARTIAL if partial else 0
+    return call_for_backup_info(_abi.library().server_restore_with, loaded.handle, member, options, path_bytes(backup))

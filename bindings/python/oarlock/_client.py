@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, Optional, TypeVar, Union
 
 from . import _abi, _lifecycle, _operate
-from ._abi_backup import BACKUP_FORCE, BACKUP_FULL_SPEED, BACKUP_HISTORY, BackupOptions
+from ._abi_backup import BACKUP_FORCE, BACKUP_FULL_SPEED, BACKUP_HISTORY, BACKUP_PARTIAL, BackupOptions
 from ._admin import AdminCaller
 from ._backup import BackupInfo, call_for_backup_info
 from ._blocking import BytesLike, forbid_on_machine_thread, run_interruptibly, to_nanoseconds
@@ -79,8 +79,8 @@ class Client(AdminCaller):
 
     ``read_from`` selects which servers answer queries. Durations are in seconds; None selects the default.
 
-    The client calls group 1 unless you set ``group``. In a cluster with several groups, membership changes then cover
-    all groups. Backups, upgrades and state checks raise UsageError instead, because they cover only one group.
+    The client calls group 1 unless you set ``group``. In a cluster with several groups, membership changes and backups
+    then cover all groups. Upgrades and state checks raise UsageError instead, because they cover only one group.
     """
 
     def __init__(
@@ -186,6 +186,7 @@ class Client(AdminCaller):
         server: int = 0,
         full_speed: bool = False,
         force: bool = False,
+        partial: bool = False,
     ) -> BackupInfo:
         """Writes a backup of the cluster to a file. The backup includes every write acknowledged before the call. The
         file appears at ``path`` only once it is complete and durable. Pass it to ``oarlock.restore`` to create the
@@ -197,9 +198,12 @@ class Client(AdminCaller):
 
         The backup yields to writes, so it can take 16 times as long on a busy cluster; ``full_speed`` turns that off.
         It replaces only an older backup of the same cluster and group, unless ``force`` is true.
+
+        The backup holds every group, unless the client has chosen one. A group that cannot be backed up fails it. With
+        ``partial``, such a group is left out, and ``oarlock backup --info`` lists it.
         """
         flags = (BACKUP_HISTORY if history else 0) | (BACKUP_FULL_SPEED if full_speed else 0) | (BACKUP_FORCE if force else 0)
-        options = BackupOptions(flags=flags, server=server)
+        options = BackupOptions(flags=flags | (BACKUP_PARTIAL if partial else 0), server=server)
         function, name = _abi.library().client_backup_with, path_bytes(path)
         return self._run_blocking(lambda: call_for_backup_info(function, self._handle.number, options, name, to_nanoseconds(timeout)))
 

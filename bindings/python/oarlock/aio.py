@@ -258,10 +258,12 @@ class Client:
         server: int = 0,
         full_speed: bool = False,
         force: bool = False,
+        partial: bool = False,
     ) -> BackupInfo:
         """Writes a backup of the cluster to a file: see ``oarlock.Client``."""
-        call = partial(self._client.backup, path, timeout, history=history, server=server, full_speed=full_speed, force=force)
-        return await _run_in_thread(call)
+        return await _run_in_thread(
+            lambda: self._client.backup(path, timeout, history=history, server=server, full_speed=full_speed, force=force, partial=partial)
+        )
 
     async def upgrade(self, action: UpgradeAction = UpgradeAction.SHOW, timeout: Optional[float] = None) -> UpgradeStatus:
         """Has the leader perform an action of an upgrade: see ``oarlock.Client``."""

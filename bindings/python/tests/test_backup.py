@@ -119,21 +119,33 @@ def open_second_group(server: oarlock.Server) -> None:
     _abi.check(open_group(ctypes.c_void_p(server._handle.number), ctypes.c_uint64(2), ctypes.byref(options)))
 
 
-def test_with_several_groups_only_backups_must_name_a_group(make_config, tmp_path):
+def test_calls_that_name_no_group_cover_all_groups(make_config, tmp_path):
     config, path = make_config(kind="segments"), tmp_path / "backup"
     changes = [oarlock.Change.address(1, config["member.1.address"])]
     with oarlock.Node(config, 1, Counter()) as node, oarlock.Client(config) as client:
         node.propose(b"1", TIMEOUT)
         open_second_group(node.server)
-        for call in (
-            lambda: client.backup(path, TIMEOUT),
-            lambda: node.backup(path, TIMEOUT),
-        ):
-            with pytest.raises(oarlock.UsageError, match=r"miss groups \[2\].*open a client with group=N"):
-                call()
-        assert not path.exists()
+        for caller in (client, node):
+            caller.backup(tmp_path / "all", TIMEOUT)
+        with oarlock.Client(config, group=1) as one, pytest.raises(oarlock.Error, match="group 2, which the new backup lacks"):
+            one.backup(tmp_path / "all", TIMEOUT)
         assert client.change_membership(changes, TIMEOUT) and node.server.change_membership(changes, TIMEOUT)
         with pytest.raises(oarlock.Error, match="group 2: .*no group was changed"):
             node.leave(TIMEOUT)
         with oarlock.Client(config, group=1) as remote, node.server.client(group=1) as local:
             assert remote.backup(path, TIMEOUT).last_index > 0 and local.change_membership(changes, TIMEOUT)
+
+
+def test_a_missing_group_must_be_accepted_by_the_backup_and_by_the_restore(make_config, tmp_path):
+    config, path = make_config(kind="segments"), tmp_path / "backup"
+    with oarlock.Node(config, 1, Counter()) as node:
+        open_second_group(node.server)
+        node.backup(tmp_path / "all", TIMEOUT)
+    with oarlock.Node(config, 1, Counter()) as node:
+        with pytest.raises(oarlock.Error, match="group 2 cannot be backed up"):
+            node.backup(path, TIMEOUT)
+        node.backup(path, TIMEOUT, partial=True)
+    config["cluster.id"], config["member.1.data"] = "c1000000-0000-0000-0000-000000000001", str(tmp_path / "restored")
+    with pytest.raises(oarlock.Error, match="lacks group 2"):
+        oarlock.restore(config, 1, path)
+    assert oarlock.restore(config, 1, path, partial=True).last_index > 0

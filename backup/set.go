@@ -1,0 +1,225 @@
+package backup
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A backup set holds several groups: a head, one unchanged backup of format 1 for each group, a closing list, and the
+// position of that list (docs/format.md).
+const (
+	setVersion = 2
+
+	kindSetHead frameKind = 5
+	kindSetList frameKind = 6
+
+	setTrailerBytes = 8
+	// reasonBytesMax bounds the closing list of a set that lacks thousands of groups.
+	reasonBytesMax = 500
+)
+
+// ErrSet reports that NewReader was given a backup of several groups. Use NewSetReader or OpenParts.
+var ErrSet = errors.New("backup: it holds several groups")
+
+// ErrMissing reports that an operation on all groups was refused, because a group is missing. The message names it.
+var ErrMissing = errors.New("a group is missing")
+
+// Missing describes a group that a partial backup set lacks.
+type Missing struct {
+	Group  raft.GroupID
+	Reason string
+}
+
+// DescribeMissing names missing groups and their reasons in one line of limited length.
+func DescribeMissing(missing []Missing) string {
+	const shown = 5
+	var texts []string
+	for _, m := range missing[:min(len(missing), shown)] {
+		texts = append(texts, fmt.Sprintf("group %d (%s)", m.Group, m.Reason))
+	}
+	if len(missing) > shown {
+		texts = append(texts, fmt.Sprintf("and %d more", len(missing)-shown))
+	}
+	return strings.Join(texts, ", ")
+}
+
+// setHead is the body of a set's first frame. Fields can be added, because readers ignore unknown ones.
+type setHead struct {
+	Cluster []byte   `msgpack:"cluster"`
+	Groups  []uint64 `msgpack:"groups"` // ascending; each has a part or is listed as missing
+}
+
+// setList is the body of a set's last frame.
+type setList struct {
+	Parts   []listedPart    `msgpack:"parts"` // in the order of the file
+	Missing []listedMissing `msgpack:"missing,omitempty"`
+}
+
+type listedPart struct {
+	Group uint64 `msgpack:"group"`
+	Bytes int64  `msgpack:"bytes"`
+	// Checksum is a CRC-32 (IEEE) of the part. It has another polynomial than the checksums that it covers.
+	Checksum uint32 `msgpack:"checksum"`
+}
+
+type listedMissing struct {
+	Group  uint64 `msgpack:"group"`
+	Reason string `msgpack:"reason"`
+}
+
+// setLedger accounts for the groups of a set, so that writers and readers apply the same rules.
+type setLedger struct {
+	cluster raft.ClusterID
+	groups  []raft.GroupID
+	pending map[raft.GroupID]bool
+	parts   []Info
+	missing []Missing
+}
+
+func newSetLedger(cluster raft.ClusterID, groups []raft.GroupID) (setLedger, error) {
+	l := setLedger{cluster: cluster, groups: slices.Sorted(slices.Values(groups)), pending: make(map[raft.GroupID]bool)}
+	for _, group := range groups {
+		l.pending[group] = true
+	}
+	if len(groups) == 0 || len(l.pending) != len(groups) || l.pending[0] {
+		return l, errors.New("the list of groups is empty, or has a zero or a repeated id")
+	}
+	return l, nil
+}
+
+func (l *setLedger) settle(group raft.GroupID) error {
+	if !l.pending[group] {
+		return fmt.Errorf("group %d is not in the set's list of groups, or occurs twice", group)
+	}
+	delete(l.pending, group)
+	return nil
+}
+
+// admit accounts for the part that begins with the given description.
+func (l *setLedger) admit(part Info) error {
+	if part.Cluster != l.cluster {
+		return fmt.Errorf("group %d belongs to cluster %s, but the set to cluster %s", part.Snapshot.Group, part.Cluster, l.cluster)
+	}
+	return l.settle(part.Snapshot.Group)
+}
+
+func (l *setLedger) omit(group raft.GroupID, reason string) error {
+	l.missing = append(l.missing, Missing{Group: group, Reason: reason})
+	return l.settle(group)
+}
+
+// summary describes the whole set, which has the given size. It fails unless every group is accounted for.
+func (l *setLedger) summary(size int64) (Info, error) {
+	for _, group := range l.groups {
+		if l.pending[group] {
+			return Info{}, fmt.Errorf("group %d has no part, and is not listed as missing", group)
+		}
+	}
+	if len(l.parts) == 0 {
+		return Info{}, errors.New("the set has no part")
+	}
+	slices.SortFunc(l.parts, func(a, b Info) int { return cmp.Compare(a.Snapshot.Group, b.Snapshot.Group) })
+	slices.SortFunc(l.missing, func(a, b Missing) int { return cmp.Compare(a.Group, b.Group) })
+	info := l.parts[0]
+	info.Parts, info.Missing, info.Bytes = l.parts, l.missing, size
+	return info, nil
+}
+
+// SetWriter writes a backup set. For each group, in any order, either Write its complete backup and call EndPart, or
+// call Omit. Then call Close. After an error, discard the output. A SetWriter is not safe for concurrent use.
+type SetWriter struct {
+	frames Writer // counts the bytes of the whole set
+	ledger setLedger
+	list   setList
+	part   listedPart // what has been written since the last EndPart
+}
+
+// NewSetWriter starts a backup set of the given groups.
+func NewSetWriter(to io.Writer, cluster raft.ClusterID, groups []raft.GroupID) (*SetWriter, error) {
+	ledger, err := newSetLedger(cluster, groups)
+	if err != nil {
+		return nil, fmt.Errorf("backup: %w", err)
+	}
+	w := &SetWriter{frames: Writer{to: to}, ledger: ledger}
+	head := setHead{Cluster: cluster[:]}
+	for _, group := range ledger.groups {
+		head.Groups = append(head.Groups, uint64(group))
+	}
+	if err := w.frames.write(append([]byte(magic), setVersion)); err != nil {
+		return nil, err
+	}
+	return w, w.writeFrame(kindSetHead, head)
+}
+
+func (w *SetWriter) writeFrame(kind frameKind, value any) error {
+	body, err := wire.EncodeClientValue(value)
+	if err != nil {
+		return err
+	}
+	return w.frames.writeFrame(kind, body)
+}
+
+// Write implements io.Writer. It appends bytes of the current group's backup.
+func (w *SetWriter) Write(p []byte) (int, error) {
+	if err := w.frames.write(p); err != nil {
+		return 0, err
+	}
+	w.part.Bytes += int64(len(p))
+	w.part.Checksum = crc32.Update(w.part.Checksum, crc32.IEEETable, p)
+	return len(p), nil
+}
+
+// EndPart ends the backup of one group. info is what Writer.Close or Reader.Info has returned for it.
+func (w *SetWriter) EndPart(info Info) error {
+	if w.part.Bytes == 0 || w.part.Bytes != info.Bytes {
+		return fmt.Errorf("backup: %d bytes were written for group %d, but Info.Bytes is %d", w.part.Bytes, info.Snapshot.Group, info.Bytes)
+	}
+	if err := w.ledger.admit(info); err != nil {
+		return fmt.Errorf("backup: %w", err)
+	}
+	w.part.Group = uint64(info.Snapshot.Group)
+	w.list.Parts, w.ledger.parts, w.part = append(w.list.Parts, w.part), append(w.ledger.parts, info), listedPart{}
+	return nil
+}
+
+// Omit records that the set lacks a group, and why.
+func (w *SetWriter) Omit(group raft.GroupID, reason string) error {
+	if reason = strings.Join(strings.Fields(reason), " "); len(reason) > reasonBytesMax {
+		reason = strings.ToValidUTF8(reason[:reasonBytesMax], "") + "..."
+	}
+	w.list.Missing = append(w.list.Missing, listedMissing{Group: uint64(group), Reason: reason})
+	return w.ledger.omit(group, reason)
+}
+
+// Close completes the set and describes it. It does not close the underlying writer.
+func (w *SetWriter) Close() (Info, error) {
+	if w.part.Bytes != 0 {
+		return Info{}, errors.New("backup: the set ends in the middle of a group")
+	}
+	listAt := w.frames.info.Bytes
+	info, err := w.ledger.summary(0)
+	if err != nil {
+		return Info{}, fmt.Errorf("backup: %w", err)
+	}
+	if err := w.writeFrame(kindSetList, w.list); err != nil {
+		return Info{}, err
+	}
+	err = w.frames.write(binary.BigEndian.AppendUint64(nil, uint64(listAt)))
+	info.Bytes = w.frames.info.Bytes
+	return info, err
+}
+
+// prefixed returns a reader of head, followed by the rest.
+func prefixed(head []byte, rest io.Reader) io.Reader {
+	return io.MultiReader(bytes.NewReader(head), rest)
+}

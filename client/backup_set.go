@@ -1,0 +1,321 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+const (
+	// setGroupsAtOnce is how many groups are backed up concurrently. A server makes at most 8 backups at a time.
+	setGroupsAtOnce = 3
+	// setBufferBytes is the size up to which a group's backup is collected in memory, while other groups are written.
+	setBufferBytes = 2 << 20
+	// setOutputWaitMax is how long a larger group waits for the output. A server keeps an unread backup for a minute.
+	setOutputWaitMax = 40 * time.Second
+)
+
+// backupGroups implements Backup. accept can refuse the planned backup before any server does work for it.
+func (c *Client) backupGroups(ctx context.Context, to io.Writer, o BackupOptions, accept func(backup.Info) error) (backup.Info, error) {
+	if rate := o.BytesPerSecondMax; rate != 0 && rate < backupRateMin {
+		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)
+	}
+	groups := []raft.GroupID{c.group()}
+	if o.AllGroups && c.options.Group == 0 {
+		var err error
+		if groups, err = c.Groups(ctx); err != nil {
+			return backup.Info{}, err
+		}
+	}
+	if slices.ContainsFunc(groups, func(g raft.GroupID) bool { return g != c.group() }) {
+		return c.backupSet(ctx, to, o, groups, accept)
+	}
+	return c.backup(ctx, to, o, func(cluster raft.ClusterID) error { return accept(plannedBackup(cluster, c.group())) })
+}
+
+// plannedBackup describes the backup of a group whose last entry is not known yet.
+func plannedBackup(cluster raft.ClusterID, group raft.GroupID) backup.Info {
+	return backup.Info{Cluster: cluster, Snapshot: raft.SnapshotMeta{Group: group}, Last: math.MaxUint64}
+}
+
+// setDownload is one backup of several groups.
+type setDownload struct {
+	clients Options // for the clients of the groups
+	options BackupOptions
+	// silent holds the addresses that did not answer at the start. Waiting for them would cost seconds for each group.
+	silent map[string]error
+
+	output chan struct{} // has room for one token, which is held while set is used
+	set    *backup.SetWriter
+
+	reportMu          sync.Mutex // held while Progress or Notice runs
+	bytes             int64
+	finished, planned int64 // numbers of groups
+}
+
+func (c *Client) backupSet(
+	ctx context.Context, to io.Writer, o BackupOptions, groups []raft.GroupID, accept func(backup.Info) error,
+) (backup.Info, error) {
+	d := &setDownload{clients: c.options, options: o, silent: make(map[string]error), output: make(chan struct{}, 1), planned: int64(len(groups))}
+	cluster, err := d.survey(c.surveyCluster(ctx))
+	if err != nil {
+		return backup.Info{}, err
+	}
+	var planned backup.Info
+	for _, group := range groups {
+		planned.Parts = append(planned.Parts, plannedBackup(cluster, group))
+	}
+	if err := accept(planned); err != nil {
+		return backup.Info{}, err
+	}
+	if d.set, err = backup.NewSetWriter(to, cluster, groups); err != nil {
+		return backup.Info{}, err
+	}
+	if _, err := d.addGroup(ctx, groups[0]); err != nil { // a new cluster cannot do without the default group
+		return backup.Info{}, fmt.Errorf("group %d: %w", groups[0], err)
+	}
+	if err := d.addAll(ctx, groups[1:]); err != nil {
+		return backup.Info{}, err
+	}
+	return d.set.Close()
+}
+
+// survey finds the servers that do not answer, and returns the cluster of the others.
+func (d *setDownload) survey(found []backupSource) (raft.ClusterID, error) {
+	var answered []backupSource
+	for _, s := range found {
+		if s.server != 0 {
+			answered = append(answered, s)
+			continue
+		}
+		d.silent[s.address] = s.err
+		d.options.notify("%s does not answer; a group that no other server hosts would not be in the backup", s.address)
+	}
+	if len(answered) == 0 {
+		return raft.ClusterID{}, noSourceError(found, 0)
+	}
+	return answered[0].cluster, checkSameCluster(answered)
+}
+
+// addAll backs up the groups concurrently, and stops at the first failure that the set cannot tolerate.
+func (d *setDownload) addAll(ctx context.Context, groups []raft.GroupID) error {
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	atOnce := setGroupsAtOnce
+	if d.options.BytesPerSecondMax != 0 {
+		atOnce = 1
+	}
+	slots := make(chan struct{}, atOnce)
+	var running sync.WaitGroup
+	for _, group := range groups {
+		if slots <- struct{}{}; ctx.Err() != nil {
+			break
+		}
+		running.Go(func() {
+			defer func() { <-slots }()
+			if err := d.addOrOmit(ctx, group); err != nil {
+				fail(err)
+			}
+		})
+	}
+	running.Wait()
+	return context.Cause(ctx)
+}
+
+func (d *setDownload) addOrOmit(ctx context.Context, group raft.GroupID) (err error) {
+	defer recoverAsError(&err) // the caller's writer and callbacks run on this goroutine
+	written, err := d.addGroup(ctx, group)
+	switch {
+	case err == nil || ctx.Err() != nil:
+		return err
+	case written:
+		return fmt.Errorf("group %d: %w", group, err)
+	case !d.options.Partial:
+		return fmt.Errorf("%w: group %d cannot be backed up: %w", backup.ErrMissing, group, err)
+	}
+	part := &setPart{ctx: ctx, download: d}
+	if err := part.takeOutput(nil); err != nil {
+		return err
+	}
+	defer part.releaseOutput()
+	return d.set.Omit(group, err.Error())
+}
+
+// addGroup writes one group to the set. If it fails with written set, the set is unusable. It then keeps the output, so
+// that nothing follows the incomplete group.
+func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written bool, err error) {
+	part := &setPart{ctx: ctx, download: d}
+	began := time.Now()
+	info, err := d.download(ctx, group, part, d.silent)
+	if err != nil && !part.written && ctx.Err() == nil && !errors.Is(err, ErrNoLeader) {
+		// Another server can take over. That may be one that was silent at the start.
+		if part.buffer = nil; errors.Is(err, errOutputBusy) {
+			if err := part.takeOutput(nil); err != nil {
+				return false, err
+			}
+		}
+		info, err = d.download(ctx, group, part, nil)
+	}
+	if err == nil {
+		err = part.flush(nil)
+	}
+	if err == nil {
+		err = d.set.EndPart(info)
+	}
+	if err != nil && part.written {
+		return true, err
+	}
+	if part.releaseOutput(); err != nil {
+		return false, err
+	}
+	d.report(func() { d.finished++ })
+	if rate := d.options.BytesPerSecondMax; rate != 0 { // a download pauses only between its own requests
+		sleep(ctx, time.Until(began.Add(time.Duration(float64(info.Bytes)/float64(rate)*float64(time.Second)))))
+	}
+	return true, nil
+}
+
+func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Writer, silent map[string]error) (_ backup.Info, err error) {
+	clientOptions := d.clients
+	clientOptions.Group = group
+	c, err := New(clientOptions)
+	if err != nil {
+		return backup.Info{}, err
+	}
+	defer func() { err = errors.Join(err, c.Close()) }()
+	c.silent = silent
+	o := d.options
+	o.Progress, o.Notice = nil, func(message string) {
+		d.report(func() { d.options.notify("group %d: %s", group, message) })
+	}
+	return c.backup(ctx, to, o, func(raft.ClusterID) error { return nil })
+}
+
+func (d *setDownload) report(call func()) {
+	d.reportMu.Lock()
+	defer d.reportMu.Unlock()
+	call()
+}
+
+// errOutputBusy ends a download that would expire on its server. It starts again when it has the output.
+var errOutputBusy = errors.New("another group is being written")
+
+// setPart receives the backup of one group. It collects a small one in memory, so that groups overlap, and takes the
+// output for a large one.
+type setPart struct {
+	ctx       context.Context
+	download  *setDownload
+	buffer    []byte
+	hasOutput bool
+	written   bool // the set has received bytes of this group
+}
+
+// Write implements io.Writer.
+func (p *setPart) Write(b []byte) (int, error) {
+	if p.buffer = append(p.buffer, b...); len(p.buffer) <= setBufferBytes {
+		return len(b), nil
+	}
+	return len(b), p.flush(time.After(setOutputWaitMax))
+}
+
+func (p *setPart) flush(timeout <-chan time.Time) error {
+	if err := p.takeOutput(timeout); err != nil {
+		return err
+	}
+	d := p.download
+	n, err := d.set.Write(p.buffer)
+	if p.written, p.buffer = true, p.buffer[:0]; d.options.Progress != nil {
+		d.report(func() { // the groups so far give the estimate of the total
+			d.bytes += int64(n)
+			d.options.Progress(d.bytes, max(d.bytes, d.bytes/(d.finished+1)*d.planned))
+		})
+	}
+	return err
+}
+
+func (p *setPart) takeOutput(timeout <-chan time.Time) error {
+	if p.hasOutput {
+		return nil
+	}
+	select {
+	case p.download.output <- struct{}{}:
+		p.hasOutput = true
+		return nil
+	case <-timeout:
+		return errOutputBusy
+	case <-p.ctx.Done():
+		return context.Cause(p.ctx)
+	}
+}
+
+func (p *setPart) releaseOutput() {
+	if p.hasOutput {
+		p.hasOutput = false
+		<-p.download.output
+	}
+}
+
+// recordSet implements RecordBackup for a backup set. It uses one connection to each server for all groups.
+func (c *Client) recordSet(ctx context.Context, info backup.Info) error {
+	servers := slices.DeleteFunc(c.surveyCluster(ctx), func(s backupSource) bool { return s.server == 0 })
+	recorded, failures := make([]map[raft.GroupID]bool, len(servers)), make([]error, len(servers))
+	var running sync.WaitGroup
+	for i, s := range servers {
+		running.Go(func() { recorded[i], failures[i] = c.recordSetAt(ctx, s.address, info) })
+	}
+	running.Wait()
+	for _, part := range info.Parts {
+		group := part.Snapshot.Group
+		if slices.ContainsFunc(recorded, func(at map[raft.GroupID]bool) bool { return at[group] }) {
+			continue
+		}
+		if len(servers) > 0 && !slices.ContainsFunc(failures, func(err error) bool { return !isUnknownMethod(err) }) {
+			return fmt.Errorf("client: the servers' version cannot record the time of the last backup; upgrade them: %w", errors.ErrUnsupported)
+		}
+		return errors.Join(fmt.Errorf("client: no server has recorded the backup of group %d", group), errors.Join(failures...))
+	}
+	return nil
+}
+
+// recordSetAt returns the groups that the server has recorded, and the last failure.
+func (c *Client) recordSetAt(ctx context.Context, address string, info backup.Info) (recorded map[raft.GroupID]bool, failure error) {
+	status, _, err := c.fetchStatus(ctx, address, 0)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", address, err)
+	}
+	histories := make(map[raft.GroupID]string)
+	for _, g := range status.Groups {
+		histories[g.Group] = g.History
+	}
+	server := stream{client: c, address: address, cluster: info.Cluster}
+	defer server.close()
+	recorded = make(map[raft.GroupID]bool)
+	for _, part := range info.Parts {
+		group := part.Snapshot.Group
+		if history, hosted := histories[group]; !hosted || history != part.History {
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, c.dialTimeout()+streamSilenceMax)
+		_, err := server.call(limited, wire.ClientRequest{
+			Method: wire.MethodBackupRecord, Group: group, BackupIndex: part.Last, BackupTime: part.Taken.UnixNano(),
+		})
+		cancel()
+		if recorded[group] = err == nil; err != nil {
+			failure = fmt.Errorf("%s: %w", address, err)
+		}
+		var remote *wire.RemoteError
+		if err != nil && (!errors.As(err, &remote) || isUnknownMethod(err)) {
+			break
+		}
+	}
+	return recorded, failure
+}

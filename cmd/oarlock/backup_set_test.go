@@ -1,0 +1,188 @@
+package main
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/offline"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+func TestGroupThatCannotBeBackedUpIsNeverLeftOutSilently(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	full, partial := filepath.Join(t.TempDir(), "full"), filepath.Join(t.TempDir(), "partial")
+	require.Contains(t, oarlock(t, "backup", c.path, full).stderr, "backed up 3 groups")
+	for _, g := range c.servers[2].Status().Groups {
+		require.False(t, g.LastBackup.IsZero(), "group %d", g.Group)
+	}
+	oarlock(t, "backup", c.path, full).succeeds(t)
+	oarlock(t, "backup", c.path, full, "--group", "1").fails(t, exitFailed, "group 2, which the new backup lacks")
+	for _, id := range []raft.ServerID{2, 3} {
+		c.close(id)
+		c.open(id, 2)
+	}
+	oarlock(t, "backup", c.path, partial).fails(t, exitFailed, "group 3 cannot be backed up", "--partial")
+	require.NoFileExists(t, partial)
+	oarlock(t, "backup", c.path, full, "--partial").fails(t, exitFailed, "group 3, which the new backup lacks")
+	require.Contains(t, oarlock(t, "backup", c.path, partial, "--partial").stderr, "backed up 2 of 3 groups")
+	for _, flag := range []string{"--info", "--check"} {
+		require.Contains(t, oarlock(t, "backup", flag, partial).succeeds(t), "group 3 is missing: ")
+	}
+
+	confirm := "--confirm=" + c.conf.Cluster.String()
+	later := ackedWrites{}
+	c.write(c.connectTo(1), later, "later", 1, 10)
+	oarlock(t, "rollback", c.path, partial, confirm).fails(t, exitFailed, "group 3 (the backup lacks it)", "--partial")
+	oarlock(t, "rollback", c.path, full, confirm, "--until", "3").fails(t, exitFailed, "each has its own indexes")
+	c.requireKept(c.connectTo(1), later)
+	oarlock(t, "member", "wait", c.path, "--group", "1").succeeds(t)
+	oarlock(t, "member", "wait", c.path, "--group", "2").succeeds(t)
+	require.Contains(t, oarlock(t, "rollback", c.path, partial, confirm, "--partial").succeeds(t), "2 of 3 groups were rolled back")
+
+	restored := emptyGroupCluster(t, 1)
+	oarlock(t, "init", restored.path, "--from-backup", partial).fails(t, exitFailed, "lacks group 3", "--partial")
+	require.NoDirExists(t, restored.dataDir(1))
+	oarlock(t, "init", restored.path, "--from-backup", partial, "--partial").succeeds(t)
+	restored.open(1)
+	require.Equal(t, []raft.GroupID{2}, restored.servers[1].Status().UnopenedGroups)
+	restored.openGroup(1, config.Group{ID: 2})
+	restored.requireKept(restored.connectTo(2), c.written[2])
+}
+
+func TestReleasesRefuseABackupSet(t *testing.T) {
+	t.Parallel()
+	old := releasedBinary(t, release020)
+	c := startGroupCluster(t)
+	file := filepath.Join(t.TempDir(), "backup")
+	oarlock(t, "backup", c.path, file).succeeds(t)
+	runToEnd(t, nil, old, "backup", "--check", file).fails(t, exitFailed, "newer version of oarlock")
+}
+
+func TestRollbackOfASetChecksEveryGroupFirstAndReportsHowFarItCame(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	file := filepath.Join(t.TempDir(), "backup")
+	oarlock(t, "backup", c.path, file).succeeds(t)
+	later := ackedWrites{}
+	c.write(c.connectTo(1), later, "later", 1, 10)
+	c.write(c.connectTo(3), later, "later", 1, 10)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	calls, stopAt := 0, 3 // MachineFor is called once for each group's check, and once for its rollback
+	r := &offline.Rolling{Client: c.connect(), MachineFor: func(backup.Info) statemachine.StateMachine {
+		if calls++; calls == stopAt {
+			cancel()
+		}
+		return nil
+	}}
+	_, err := r.ToPath(ctx, file)
+	require.ErrorContains(t, err, "no group was rolled back: group 3")
+	require.NotErrorIs(t, err, client.ErrUnknown)
+	c.requireKept(c.connectTo(1), later)
+
+	ctx, cancel = context.WithCancel(t.Context())
+	defer cancel()
+	calls, stopAt = 0, 6
+	_, err = r.ToPath(ctx, file)
+	require.ErrorIs(t, err, client.ErrUnknown)
+	require.ErrorContains(t, err, "up to group 2 were rolled back")
+	c.requireKept(c.connectTo(3), later)
+}
+
+func TestRecoverListsAGroupWithoutAUsableCopy(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	c.closeAll()
+	files, err := persistentlog.OpenFiles(datadir.Dir(c.dataDir(2)).Snapshots(), persistentlog.FilesOptions{})
+	require.NoError(t, err)
+	require.NoError(t, files.WriteRecord(3, wire.CheckRecordName, []byte("a record that cannot be read counts as a quarantine")))
+	require.NoError(t, files.Close())
+	file := filepath.Join(t.TempDir(), "recovered")
+	args := []string{"recover", c.dataDir(1), c.dataDir(2), "--to", file, "--confirm", c.conf.Cluster.String()}
+	e := oarlock(t, args...)
+	e.fails(t, exitFailed, "no usable copy of group 3 (server 2 is quarantined", "--partial")
+	require.Contains(t, e.stdout, "a group that only the servers [3] hosted is not listed")
+	oarlock(t, append(args, t.TempDir(), "--partial")...).fails(t, exitFailed, "1 of the directories cannot be read")
+	require.NoFileExists(t, file)
+	require.Contains(t, oarlock(t, append(args, "--partial")...).succeeds(t), "wrote a backup of 2 of 3 groups")
+	require.Contains(t, oarlock(t, append(args, "--use", "2")...).succeeds(t), "wrote a backup of 3 groups")
+}
+
+func TestRepairNeedsAMajorityOfEveryGroup(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	c.openGroup(1, config.Group{ID: 4, Founders: []raft.ServerID{1}})
+	c.write(c.connectTo(4), ackedWrites{}, "only", 1, 10)
+	// Server 2 is one of the two voters of group 3. No other server knows of group 4, and the log that names it is unreadable.
+	for id, group := range map[raft.ServerID]string{2: "group 3: ", 1: "group 4: "} {
+		c.close(id)
+		c.write(c.connectTo(1), ackedWrites{}, "elected", 1, 10)
+		c.write(c.connectTo(2), ackedWrites{}, "elected", 1, 10)
+		segment, _ := c.newestSegment(id)
+		intact, err := os.ReadFile(segment)
+		require.NoError(t, err)
+		require.NoError(t, os.WriteFile(segment, []byte("this is not the beginning of a segment, and not its end either"), 0o600))
+		oarlock(t, "repair", c.path, formatID(id), "--timeout", "8s").fails(t, exitFailed, group, "Nothing was changed")
+		require.NoDirExists(t, string(datadir.Dir(c.dataDir(id)).Damaged()))
+		require.NoError(t, os.WriteFile(segment, intact, 0o600))
+		c.open(id, map[raft.ServerID][]raft.GroupID{1: {2}, 2: {2, 3}}[id]...)
+	}
+}
+
+func TestServerWithSeveralGroupsRepairsItselfAtItsStart(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t, func(c *config.Config) { c.Log.Repair = true })
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	old := c.servers[1].Status().Identity.Store
+	c.close(1)
+	require.NoError(t, os.WriteFile(datadir.Dir(c.dataDir(1)).Path(datadir.DamageName), []byte("a bit was flipped\n"), 0o600))
+	c.open(1, 2)
+	c.awaitRepair(1, old)
+	c.close(2)
+	c.requireKept(c.connectTo(2), c.written[2])
+}
+
+func TestArchiveTakesInANewGroupAndNeverOmitsItSilently(t *testing.T) {
+	t.Parallel()
+	c := emptyGroupCluster(t, 1)
+	oarlock(t, "init", c.path).succeeds(t)
+	c.open(1)
+	d, dir := &groupsDrill{groupCluster: c, groups: []raft.GroupID{1}}, filepath.Join(t.TempDir(), "archive")
+	ctx, stop := context.WithCancel(t.Context())
+	ended, source := make(chan error, 1), c.connect()
+	go func() {
+		ended <- archive.Run(ctx, source, archive.Directory(dir), archive.Options{Interval: 50 * time.Millisecond})
+	}()
+	d.awaitArchived(dir, time.Now())
+	before := time.Now()
+	d.awaitArchived(dir, before.Add(2*backup.Accuracy))
+	c.openGroup(1, config.Group{ID: 9, Founders: []raft.ServerID{1}})
+	d.groups = append(d.groups, 9)
+	d.awaitArchived(dir, time.Now())
+	stop()
+	require.NoError(t, <-ended)
+
+	export := func(flags ...string) commandResult {
+		return oarlock(t, append([]string{"backup", "--from-archive", dir, filepath.Join(t.TempDir(), "out")}, flags...)...)
+	}
+	require.Contains(t, export().stderr, "wrote 2 groups")
+	require.Contains(t, export("--group", "9").stderr, "wrote the state after entry")
+	export("--group", "8").fails(t, exitFailed, "does not hold group 8")
+	export("--until", "2").fails(t, exitFailed, "each has its own indexes")
+	export("--until", formatExactTime(before)).fails(t, exitFailed, "(group 9)", "--partial")
+	require.Contains(t, export("--until", formatExactTime(before), "--partial").stderr, "wrote 1 of 2 groups")
+}

@@ -1,0 +1,79 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A repair must know the groups of a store whose log cannot be opened, so they are recorded outside the log. Each has a
+// file of its own, so that recording one group does not rewrite the others.
+
+// HasSeveralGroups reports whether the store has had a group other than the default group. Release 0.2.0 has the same
+// marker, and refuses to repair such a store.
+func (d Dir) HasSeveralGroups() (bool, error) { return exists(d.Path(GroupsName)) }
+
+// groupsMu prevents groups that are opened concurrently from writing the marker at the same time.
+var groupsMu sync.Mutex
+
+// RecordGroups durably records that the store contains the given groups. It ignores the default group.
+func (d Dir) RecordGroups(groups ...raft.GroupID) error {
+	groupsMu.Lock()
+	defer groupsMu.Unlock()
+	hosted, added := Dir(d.Path(HostedName)), false
+	for _, group := range groups {
+		if group == raft.DefaultGroup {
+			continue
+		}
+		path := hosted.Path(strconv.FormatUint(uint64(group), 10))
+		if recorded, err := exists(path); err != nil {
+			return err
+		} else if recorded {
+			continue
+		}
+		if err := hosted.Create(); err != nil {
+			return err
+		}
+		if err := os.WriteFile(path, nil, 0o600); err != nil {
+			return err
+		}
+		added = true
+	}
+	if !added {
+		return nil
+	}
+	if err := hosted.Sync(); err != nil {
+		return err
+	}
+	if marked, err := d.HasSeveralGroups(); marked || err != nil {
+		return errors.Join(err, d.Sync())
+	}
+	return d.write(GroupsName, "This store has several groups. The directory `hosted` lists them.\n")
+}
+
+// RecordedGroups returns the groups that were passed to RecordGroups, in ascending order.
+func (d Dir) RecordedGroups() (groups []raft.GroupID, err error) {
+	entries, err := os.ReadDir(d.Path(HostedName))
+	for _, entry := range entries {
+		id, err := strconv.ParseUint(entry.Name(), 10, 64)
+		if err != nil || id == 0 {
+			return nil, fmt.Errorf("%s contains %q, which is not the id of a group: remove that file", d.Path(HostedName), entry.Name())
+		}
+		groups = append(groups, raft.GroupID(id))
+	}
+	slices.Sort(groups)
+	return groups, ignoreMissing(err)
+}
+
+// forgetGroups undoes RecordGroups.
+func (d Dir) forgetGroups() error {
+	if err := os.RemoveAll(d.Path(HostedName)); err != nil {
+		return err
+	}
+	return d.remove(GroupsName)
+}

@@ -1,0 +1,150 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// All groups of a server share its store, so a repair needs the permission of each, and replaces the store in each.
+
+// repairGroupsAtOnce limits how many groups a repair asks concurrently, because each needs its own connections.
+const repairGroupsAtOnce = 16
+
+// recordStoredGroups lists the log's groups outside the log, including those that the program does not open.
+func (s *Spec) recordStoredGroups(log persistentlog.PersistentLog) ([]raft.GroupID, error) {
+	groups, err := log.Groups()
+	if err != nil {
+		return nil, err
+	}
+	return groups, s.Self.Dir.RecordGroups(groups...)
+}
+
+// groupsToRepair returns the additional groups that may need the damaged store. The other servers alone cannot tell:
+// they do not know a group that only this server hosts, or whose other servers are down.
+func (s *Spec) groupsToRepair(ctx context.Context, stores []raft.StoreID) ([]raft.GroupID, error) {
+	dir := s.Self.Dir
+	groups, err := dir.RecordedGroups()
+	if err != nil {
+		return nil, err
+	}
+	if several, err := dir.HasSeveralGroups(); err != nil {
+		return nil, err
+	} else if _, listed := os.Stat(dir.Path(datadir.HostedName)); several && listed != nil {
+		return nil, fmt.Errorf("the store in %s has several groups, but an earlier version has not listed them, and its log "+
+			"does not name them; confirm that every group has a majority without this server, then replace the store by hand "+
+			"(`oarlock join`, then `oarlock member replace`)", dir)
+	}
+	for _, status := range s.probeOthers(ctx) {
+		for _, g := range status.Groups {
+			m, ok := g.Membership.Membership.Member(s.Self.ID)
+			if ok && g.Group != raft.DefaultGroup && slices.Contains(stores, m.Store) {
+				groups = append(groups, g.Group)
+			}
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups), nil
+}
+
+// forEachGroup calls do with a client of each group, and returns the errors in the order of the groups.
+func forEachGroup(c *client.Client, groups []raft.GroupID, do func(raft.GroupID, *client.Client) error) []error {
+	failures := make([]error, len(groups))
+	slots := make(chan struct{}, repairGroupsAtOnce)
+	var running sync.WaitGroup
+	for i, group := range groups {
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			own, err := c.ForGroup(group)
+			if err == nil {
+				err = errors.Join(do(group, own), own.Close())
+			}
+			failures[i] = err
+		})
+	}
+	running.Wait()
+	return failures
+}
+
+// failedGroups returns the groups that have an error, and an error that describes them.
+func failedGroups(groups []raft.GroupID, failures []error) (failed []raft.GroupID, err error) {
+	for i, failure := range failures {
+		if failure == nil {
+			continue
+		}
+		if failed = append(failed, groups[i]); err == nil {
+			err = fmt.Errorf("group %d: %w", groups[i], failure)
+		}
+	}
+	if len(failed) > 1 {
+		err = fmt.Errorf("%w (and %d more groups, such as group %d)", err, len(failed)-1, failed[1])
+	}
+	return failed, err
+}
+
+// askGroupsPermission returns nil if each group has a majority without the store r.Old, or does not have it as a member.
+func askGroupsPermission(ctx context.Context, c *client.Client, groups []raft.GroupID, r raft.Repair) error {
+	_, err := failedGroups(groups, forEachGroup(c, groups, func(_ raft.GroupID, c *client.Client) error {
+		own := r
+		if err := askRepairPermission(ctx, c, &own, []raft.StoreID{r.Old}); !errors.Is(err, ErrUnknownStore) {
+			return err
+		}
+		return nil // The group's leader has confirmed a membership without this store.
+	}))
+	return err
+}
+
+// finishGroupRepairs replaces the store in the additional groups. It returns false if ctx ends first.
+func (s *Server) finishGroupRepairs(ctx context.Context, c *client.Client, r raft.Repair) bool {
+	const problem = "repair of groups"
+	defer s.SetProblem(problem, nil)
+	pending, err := s.spec.Self.Dir.RecordedGroups()
+	if err != nil {
+		s.logger.Error("the repaired store is not a member yet", "error", err)
+		return false
+	}
+	for round := 0; ; round++ {
+		pending, err = failedGroups(pending, forEachGroup(c, pending, func(group raft.GroupID, c *client.Client) error {
+			return s.replaceInGroup(ctx, c, group, r)
+		}))
+		if err == nil || ctx.Err() != nil {
+			return err == nil
+		}
+		if round > 0 { // The program opens its groups just after the server has started.
+			s.SetProblem(problem, fmt.Errorf("the repaired store is not a member of every group yet: %w", err))
+		}
+		if !sleep(ctx, repairRetryDelay) {
+			return false
+		}
+	}
+}
+
+// replaceInGroup makes one attempt. It returns nil when the group no longer lists the damaged store.
+func (s *Server) replaceInGroup(ctx context.Context, c *client.Client, group raft.GroupID, r raft.Repair) error {
+	// The leader continues a change that has begun, so a group that is slow need not keep the others waiting.
+	ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
+	defer cancel()
+	at, err := c.Members(ctx)
+	if err != nil {
+		return err
+	}
+	if step := r.Next(at, true, nil); step == raft.RepairDone || step == raft.RepairStop {
+		return nil
+	}
+	if _, open := s.GroupStatus(group); !open {
+		return errors.New("the program has not opened the group on this server: open it, or remove the server from the group")
+	}
+	if at, err = c.ChangeMembership(ctx, r.Change(at)); err == nil && r.Next(at, true, nil) != raft.RepairDone {
+		return errors.New("the replacement is in progress")
+	}
+	return err
+}

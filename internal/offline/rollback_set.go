@@ -1,0 +1,145 @@
+package offline
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// shareGroups returns the description of a backup with only those parts whose groups the cluster has. Missing lists the
+// groups that only one of the two has.
+func (r *Rolling) shareGroups(ctx context.Context, info backup.Info) (backup.Info, error) {
+	groups, err := r.Client.Groups(ctx)
+	if err != nil {
+		return info, err
+	}
+	held, shared := make(map[raft.GroupID]bool), info
+	shared.Parts, shared.Missing = nil, nil
+	for _, part := range info.Groups() {
+		group := part.Snapshot.Group
+		if _, held[group] = slices.BinarySearch(groups, group); held[group] {
+			shared.Parts = append(shared.Parts, part)
+		} else {
+			shared.Missing = append(shared.Missing, backup.Missing{Group: group, Reason: "no server that answers has it"})
+		}
+	}
+	for _, group := range groups {
+		if !held[group] {
+			shared.Missing = append(shared.Missing, backup.Missing{Group: group, Reason: "the backup lacks it"})
+		}
+	}
+	return shared, nil
+}
+
+// checkCoverage fails if the cluster has other groups than the backup of a single group.
+func (r *Rolling) checkCoverage(ctx context.Context, info backup.Info, path string) error {
+	if r.Partial || info.Snapshot.Group != raft.DefaultGroup { // the client refuses the latter by itself
+		return nil
+	}
+	shared, err := r.shareGroups(ctx, info)
+	if err != nil {
+		return err
+	}
+	return r.requireAll(shared, path)
+}
+
+func (r *Rolling) requireAll(shared backup.Info, path string) error {
+	if len(shared.Parts) > 0 && (r.Partial || len(shared.Missing) == 0) {
+		return nil
+	}
+	return fmt.Errorf("%w: a rollback to %s would leave out %s; nothing was changed: use another backup, or name one group",
+		backup.ErrMissing, path, backup.DescribeMissing(shared.Missing))
+}
+
+// toSet rolls every group back. The groups have separate logs, so that cannot be one step. All groups are therefore
+// checked before the first one changes. A failed trial restore stops a replica, so the first failure ends the rollback.
+func (r *Rolling) toSet(ctx context.Context, parts *backup.Parts, path string) (first raft.Index, err error) {
+	if r.Until != 0 {
+		return 0, fmt.Errorf("%s holds several groups, and each has its own indexes: choose the state by its time, or name one group", path)
+	}
+	plan, err := r.shareGroups(ctx, parts.Info)
+	if err == nil {
+		err = r.requireAll(plan, path)
+	}
+	if err != nil {
+		return 0, err
+	}
+	for i, part := range plan.Parts {
+		check := r.RollbackOptions
+		check.DryRun, check.Confirm = true, func(chosen backup.Info) error {
+			plan.Parts[i].Last = chosen.Last
+			return nil
+		}
+		if _, err := r.toPart(ctx, check, parts, part.Snapshot.Group, path); err != nil {
+			return 0, fmt.Errorf("no group was rolled back: %w", err)
+		}
+	}
+	if r.Confirm != nil {
+		if err := r.Confirm(plan); err != nil {
+			return 0, err
+		}
+	}
+	if r.DryRun {
+		return 0, nil
+	}
+	o := r.RollbackOptions
+	o.Confirm = nil
+	for i, part := range plan.Parts {
+		index, err := r.toPart(ctx, o, parts, part.Snapshot.Group, path)
+		if err != nil {
+			return 0, interruptedSet(plan.Parts[:i], err)
+		}
+		if i == 0 {
+			first = index
+		}
+	}
+	return first, nil
+}
+
+func (r *Rolling) toPart(ctx context.Context, o RollbackOptions, parts *backup.Parts, group raft.GroupID, path string) (raft.Index, error) {
+	c, err := r.Client.ForGroup(group)
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close() //nolint:errcheck // A rollback opens no session.
+	file, info := parts.Open(group)
+	if o.Machine = nil; r.MachineFor != nil {
+		o.Machine = r.MachineFor(info)
+	}
+	index, err := o.rollbackGroup(ctx, c, file, path)
+	if err != nil {
+		return 0, fmt.Errorf("group %d: %w", group, err)
+	}
+	return index, nil
+}
+
+// interruptedSet describes a failure after the given groups were rolled back. Callers take any error but ErrUnknown to
+// mean that nothing has changed.
+func interruptedSet(done []backup.Info, cause error) error {
+	if len(done) == 0 {
+		return fmt.Errorf("%w; the other groups were not rolled back", cause)
+	}
+	return &partlyRolledBackError{last: done[len(done)-1].Snapshot.Group, cause: cause}
+}
+
+type partlyRolledBackError struct {
+	last  raft.GroupID
+	cause error
+}
+
+// Error implements error.
+func (e *partlyRolledBackError) Error() string {
+	return fmt.Sprintf("only the backup's groups up to group %d were rolled back: repeat the rollback, or roll the others back "+
+		"one by one; it stopped at %v", e.last, e.cause)
+}
+
+// Is matches ErrUnknown and the reasons for which a context ends. The cause itself would report an unchanged state.
+func (e *partlyRolledBackError) Is(target error) bool {
+	ended := errors.Is(target, context.Canceled) || errors.Is(target, context.DeadlineExceeded)
+	return errors.Is(client.ErrUnknown, target) || ended && errors.Is(e.cause, target)
+}
