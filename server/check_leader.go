@@ -229,6 +229,7 @@ func (r *replica) advanceRound(now time.Duration, round *checkRound) {
 	if len(round.reports) > len(round.request.Reports) && (len(round.reports) > len(round.peers) || age >= r.publishDelay()) {
 		round.request.Reports, fresh = slices.Clip(round.reports), true
 		r.concludeCheck(&round.request)
+		r.noteCompleteCheck(&round.request)
 	}
 	if fresh || now >= round.resendAt {
 		r.sendRound(now, round, fresh)

@@ -59,6 +59,7 @@ type ownCheck struct {
 	jobs       int               // the number of unfinished jobs; the report is ready when they have finished
 	report     wire.CheckReport
 	membership raft.Membership // the membership at the index
+	complete   bool            // the reports of all members were compared
 }
 
 // hashedCheck is the latest check that has compared this replica's state hash.
@@ -191,6 +192,7 @@ func (r *replica) handleCheckRequest(now time.Duration, request *wire.CheckReque
 	}
 	if len(request.Reports) > 0 {
 		r.concludeCheck(request)
+		r.noteCompleteCheck(request)
 	}
 	r.notifyLeader(wire.CheckNotice{Reply: &reply})
 }
@@ -213,6 +215,7 @@ func (r *replica) joinCheck(now time.Duration, request *wire.CheckRequest) {
 	c := &r.checks
 	own := &ownCheck{request: *request}
 	own.request.Reports = nil
+	r.forgetCompleteChecks()
 	if len(c.own) >= ownChecksMax {
 		// A requested check stays, because its caller waits. The leader has fewer of those than the limit.
 		k := max(0, slices.IndexFunc(c.own, func(old *ownCheck) bool { return old.request.Action == "" || old.dispatched && old.jobs == 0 }))

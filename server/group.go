@@ -158,6 +158,9 @@ func (g *group) runTurn() {
 		g.s.trimTails(g)
 	}
 	g.s.noteTail(g)
+	if g.replica.quiet.bonded {
+		g.releaseIdleMemory()
+	}
 }
 
 // turnWithRecover calls Turn. A panic there is a bug in oarlock or in a plug-in. It stops the replica but not the

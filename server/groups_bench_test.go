@@ -1,3 +1,5 @@
+//go:build unix
+
 package server_test
 
 import (
@@ -12,6 +14,7 @@ import (
 	"runtime/pprof"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -168,6 +171,23 @@ func BenchmarkProposeToManyGroups(b *testing.B) {
 	g := newGroupBench(b, 3)
 	g.start()
 	var next atomic.Uint64
+	cpu, turns := cpuSeconds(), g.turns()
 	runClients(b, 256, func() error { return g.write(raft.GroupID(1 + next.Add(1)%uint64(*benchGroups))) })
 	b.StopTimer()
+	b.ReportMetric((cpuSeconds()-cpu)*1e6/float64(b.N), "cpu-µs/op")
+	b.ReportMetric(float64(g.turns()-turns)/float64(b.N), "turns/op")
+}
+
+func (g *groupBench) turns() (n uint64) {
+	for _, s := range g.servers {
+		n += server.CountTurns(s)
+	}
+	return n
+}
+
+// cpuSeconds returns the processor time of this process.
+func cpuSeconds() float64 {
+	var u syscall.Rusage
+	_ = syscall.Getrusage(syscall.RUSAGE_SELF, &u) // it fails only for invalid arguments
+	return time.Duration(u.Utime.Nano() + u.Stime.Nano()).Seconds()
 }

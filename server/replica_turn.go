@@ -87,6 +87,9 @@ func (r *replica) finishTurn(now time.Duration, in *inputs) *work {
 	if r.needsImmediateTurn() {
 		r.work.Deadline = now
 	}
+	if r.quiet.bonded {
+		r.releaseIdleMemory()
+	}
 	return &r.work
 }
 

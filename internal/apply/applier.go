@@ -329,6 +329,13 @@ func (a *Applier) clearBatch(calls []pendingCommand) {
 	a.pending, a.entries, a.results = calls[:0], a.entries[:0], a.results[:0]
 }
 
+// ReleaseMemory frees the buffers of the last batch. It must not overlap with a call from the apply queue.
+func (a *Applier) ReleaseMemory() {
+	if len(a.entries) == 0 && len(a.pending) == 0 {
+		a.entries, a.results, a.pending, a.admitted = nil, nil, nil, nil
+	}
+}
+
 // failPending fails the waiters of the pending batch with ErrUnknown.
 func (a *Applier) failPending(why error) {
 	for _, c := range a.pending {

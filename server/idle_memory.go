@@ -1,0 +1,107 @@
+package server
+
+import (
+	"reflect"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A replica reuses its buffers, so each stays as large as its largest burst. A quiet replica frees them. Otherwise every
+// group of a server would keep the memory of its busiest moment (decision 83).
+
+// idleBufferBytesMax is the size up to which an empty buffer stays, so that an occasional command allocates little.
+const idleBufferBytesMax = 256
+
+func releaseBuffer[T any](s *[]T) {
+	if len(*s) == 0 && uintptr(cap(*s))*reflect.TypeFor[T]().Size() > idleBufferBytesMax {
+		*s = nil
+	}
+}
+
+// releaseIdleMemory runs at the end of each turn of a quiet replica.
+func (r *replica) releaseIdleMemory() {
+	r.node.ReleaseMemory()
+	t := &r.tail
+	for t.head < len(t.blocks) && t.dropFront(min(r.nextToApply, t.savedEnd)) {
+	}
+	if t.head == len(t.blocks) {
+		t.blocks, t.head = t.blocks[:0], 0
+	}
+	releaseBuffer(&t.blocks)
+	releaseBuffer(&r.saves.pending)
+	releaseBuffer(&r.heldSends)
+	releaseBuffer(&r.builtBlocks)
+	releaseBuffer(&r.newWaiters)
+	releaseBuffer(&r.waiters)
+	releaseBuffer(&r.uncommitted)
+	releaseBuffer(&r.parked)
+	releaseBuffer(&r.unconfirmedReads)
+	releaseBuffer(&r.confirmedReads)
+	releaseBuffer(&r.backlog.applies)
+	releaseBuffer(&r.backlog.queries)
+	releaseBuffer(&r.admission.waiting)
+	releaseBuffer(&r.admission.checking)
+	r.admission.ready.releaseBuffers()
+	r.freeApplyJobs, r.freeQuerySlices, r.admission.idleJob = nil, nil, nil
+}
+
+func (in *inputs) releaseBuffers() {
+	releaseBuffer(&in.Messages)
+	releaseBuffer(&in.Finished)
+	releaseBuffer(&in.Unreachable)
+	releaseBuffer(&in.Fetched)
+	releaseBuffer(&in.proposals)
+	releaseBuffer(&in.queries)
+	releaseBuffer(&in.snapshots)
+	releaseBuffer(&in.adminRequests)
+}
+
+// releaseIdleMemory runs after each turn of a quiet replica, once its work has been started.
+func (g *group) releaseIdleMemory() {
+	w := &g.replica.work
+	w.reset()
+	releaseBuffer(&w.Sends)
+	releaseBuffer(&w.Jobs)
+	releaseBuffer(&w.Events)
+
+	b := g.inbox
+	b.mu.Lock()
+	b.pending.releaseBuffers()
+	b.spare.releaseBuffers()
+	b.dropStartedReads()
+	releaseBuffer(&b.localReads)
+	b.mu.Unlock()
+
+	l := &g.applyQueue
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if !l.running { // no job can start while the mutex is held
+		releaseBuffer(&l.jobs)
+		releaseBuffer(&l.spare)
+		g.replica.applier.ReleaseMemory()
+	}
+}
+
+// noteCompleteCheck runs after the replica has compared the published reports of a check.
+func (r *replica) noteCompleteCheck(request *wire.CheckRequest) {
+	if own := r.findOwnCheck(request.ID); own != nil && own.dispatched && own.jobs == 0 && request.Action == "" {
+		own.complete = !slices.ContainsFunc(r.membership.Members(), func(m raft.Member) bool {
+			return reportOf(request.Reports, replicaOf(m)) == nil
+		})
+	}
+}
+
+// forgetCompleteChecks runs before a new check. The earlier ones are kept for late reports, so those with all reports
+// only take memory, and time in every turn. That adds up on a server with several groups.
+func (r *replica) forgetCompleteChecks() {
+	c, l := &r.checks, &r.checks.leader
+	if !r.shared.logBudget.several.Load() {
+		return
+	}
+	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.complete })
+	l.rounds = slices.DeleteFunc(l.rounds, func(round *checkRound) bool {
+		return round.call == nil && round.resendAt == raft.Never && len(round.request.Reports) > len(round.peers)
+	})
+}

@@ -1,0 +1,61 @@
+package server
+
+import (
+	"reflect"
+	"strings"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// MemoryOfGroup adds up the structs and slices that belong to one idle group. It also returns those of at least 1 KiB.
+func MemoryOfGroup(s *Server, id raft.GroupID) (bytes int, largest map[string]int) {
+	w := memoryWalk{seen: make(map[uintptr]bool), largest: make(map[string]int)}
+	for _, serverWide := range []any{s, s.shared, &s.shared.tailBudget, &s.shared.bounds, &s.shared.waiters, s.shared.links, s.shared.space} {
+		w.seen[reflect.ValueOf(serverWide).Pointer()] = true
+	}
+	w.walk("", reflect.ValueOf(s.group(id)))
+	return w.bytes, w.largest
+}
+
+type memoryWalk struct {
+	seen    map[uintptr]bool
+	bytes   int
+	largest map[string]int
+}
+
+func (w *memoryWalk) add(path string, at uintptr, bytes int) bool {
+	if at == 0 || w.seen[at] {
+		return false
+	}
+	if w.seen[at], w.bytes = true, w.bytes+bytes; bytes >= 1024 {
+		w.largest[path] += bytes
+	}
+	return true
+}
+
+func (w *memoryWalk) walk(path string, v reflect.Value) {
+	switch v.Kind() {
+	case reflect.Pointer:
+		// The links of a group lead to all other groups.
+		if of := v.Type().Elem(); w.add(path, v.Pointer(), int(of.Size())) && !strings.HasSuffix(of.PkgPath(), "/links") {
+			w.walk(path, v.Elem())
+		}
+	case reflect.Slice:
+		if w.add(path, v.Pointer(), v.Cap()*int(v.Type().Elem().Size())) {
+			w.walkElements(path, v)
+		}
+	case reflect.Array:
+		w.walkElements(path, v)
+	case reflect.Struct:
+		for i := range v.NumField() {
+			w.walk(path+"."+v.Type().Field(i).Name, v.Field(i))
+		}
+	default: // interfaces hold the parts of the server and of the application
+	}
+}
+
+func (w *memoryWalk) walkElements(path string, v reflect.Value) {
+	for i := range v.Len() {
+		w.walk(path, v.Index(i))
+	}
+}
