@@ -76,8 +76,11 @@ func (g *group) wake() {
 // runInline runs a turn on the caller's goroutine if the group is idle, and otherwise schedules one. A turn never
 // blocks, so a goroutine that delivers a message or a finished save can run the turn itself, which avoids waking a
 // worker. The caller must hold no lock and must not be in a turn.
+//
+// While other groups are queued, the workers are awake anyway. The group then waits too, so that more inputs share its
+// turn, and its messages share a write with those of the others.
 func (g *group) runInline() {
-	if g.state.CompareAndSwap(groupIdle, groupRunning) {
+	if !g.s.scheduler.hasBacklog.Load() && g.state.CompareAndSwap(groupIdle, groupRunning) {
 		g.watchIfQuiet()
 		g.run()
 		return
@@ -118,7 +121,7 @@ func (g *group) runTurn() {
 		if !due && !trim {
 			return
 		}
-		in = new(inputs)
+		in = g.inbox.spare // it is empty, and only turns use it
 	}
 	g.turnMu.Lock()
 	defer g.turnMu.Unlock()

@@ -14,7 +14,7 @@ import (
 // groupTable holds the open groups of a server. Finding, adding and removing one takes the same time however many are
 // open. Its methods may be called from any goroutine.
 type groupTable struct {
-	byID    sync.Map // from raft.GroupID to *group
+	byID    groupMap
 	first   atomic.Pointer[group]
 	open    atomic.Int64
 	running atomic.Int64 // the open groups whose replicas have not stopped
@@ -28,9 +28,7 @@ func (t *groupTable) get(id raft.GroupID) *group {
 	if g := t.first.Load(); g != nil && g.id == id { // most servers have one group, and then need no hash
 		return g
 	}
-	found, _ := t.byID.Load(id)
-	g, _ := found.(*group)
-	return g
+	return t.byID.Load(id)
 }
 
 // add enters a group whose id is not in the table, before its first turn.
@@ -50,12 +48,52 @@ func (t *groupTable) sorted() []*group {
 	defer t.mu.Unlock()
 	if t.order == nil {
 		t.order = make([]*group, 0, t.open.Load())
-		for _, g := range t.byID.Range {
-			t.order = append(t.order, g.(*group))
-		}
+		t.order = t.byID.AppendTo(t.order)
 		slices.SortFunc(t.order, func(a, b *group) int { return cmp.Compare(a.id, b.id) })
 	}
 	return t.order
+}
+
+// groupMap is a concurrent map of groups. Every message needs a look-up, which misses the processor's cache less often
+// than one in a sync.Map.
+type groupMap [32]struct {
+	mu     sync.RWMutex
+	groups map[raft.GroupID]*group
+	_      [32]byte // each part has a cache line of its own
+}
+
+// Load returns a group, or nil.
+func (m *groupMap) Load(id raft.GroupID) *group {
+	part := &m[id%raft.GroupID(len(m))]
+	part.mu.RLock()
+	defer part.mu.RUnlock()
+	return part.groups[id]
+}
+
+// Store sets a group, or removes it if g is nil.
+func (m *groupMap) Store(id raft.GroupID, g *group) {
+	part := &m[id%raft.GroupID(len(m))]
+	part.mu.Lock()
+	defer part.mu.Unlock()
+	if part.groups == nil {
+		part.groups = make(map[raft.GroupID]*group)
+	}
+	if part.groups[id] = g; g == nil {
+		delete(part.groups, id)
+	}
+}
+
+// Delete removes a group.
+func (m *groupMap) Delete(id raft.GroupID) { m.Store(id, nil) }
+
+// AppendTo appends all groups, in any order.
+func (m *groupMap) AppendTo(all []*group) []*group {
+	for i := range m {
+		m[i].mu.RLock()
+		all = slices.AppendSeq(all, maps.Values(m[i].groups))
+		m[i].mu.RUnlock()
+	}
+	return all
 }
 
 func (s *Server) group(id raft.GroupID) *group { return s.groups.get(id) }

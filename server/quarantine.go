@@ -233,10 +233,11 @@ func (r *replica) distrustSnapshotsBefore(index raft.Index) {
 // purgeSnapshots removes those snapshots, once the log points to a good one.
 func (r *replica) purgeSnapshots() {
 	c := &r.checks
-	from, pointer, store := raft.Index(c.trustedFrom.Load()), c.pointer, r.shared.options.Snapshots
-	if !c.purging || pointer.Index < from || !r.restoring.IsZero() {
+	from := raft.Index(c.trustedFrom.Load())
+	if !c.purging || c.pointer.Index < from || !r.restoring.IsZero() {
 		return
 	}
+	pointer, store := c.pointer, r.shared.options.Snapshots // the copy is allocated, so not in every turn
 	c.purging = false
 	r.addJob(&checkJob{
 		lane: queueSnapshot,

@@ -3,6 +3,7 @@ package server
 import (
 	"runtime"
 	"sync"
+	"sync/atomic"
 )
 
 // scheduler runs the turns of all groups on a few goroutines. Its queue holds only groups that need a turn.
@@ -11,6 +12,7 @@ type scheduler struct {
 	nonEmpty     *sync.Cond
 	queue        []*group // a ring buffer
 	head, length int
+	hasBacklog   atomic.Bool // length is not zero
 	idle         int
 	closed       bool
 	done         sync.WaitGroup
@@ -37,16 +39,22 @@ func (s *scheduler) push(g *group) {
 		s.queue, s.head = grown, 0
 	}
 	s.queue[(s.head+s.length)%len(s.queue)] = g
-	s.length++
+	if s.length++; s.length == 1 {
+		s.hasBacklog.Store(true)
+	}
 	if s.idle > 0 {
 		s.nonEmpty.Signal()
 	}
 	s.mu.Unlock()
 }
 
+// A worker yields before a turn, so that runnable callers can add their requests to it. While other groups are queued,
+// the wait in the queue has that effect, and the worker yields only after turnsPerYield turns.
+const turnsPerYield = 64
+
 func (s *scheduler) runWorker() {
 	defer s.done.Done()
-	for {
+	for turns := 0; ; turns++ {
 		s.mu.Lock()
 		for s.length == 0 && !s.closed {
 			s.idle++
@@ -61,8 +69,14 @@ func (s *scheduler) runWorker() {
 		s.queue[s.head] = nil
 		s.head = (s.head + 1) % len(s.queue)
 		s.length--
+		last := s.length == 0
+		if last {
+			s.hasBacklog.Store(false)
+		}
 		s.mu.Unlock()
-		runtime.Gosched()
+		if last || turns%turnsPerYield == 0 {
+			runtime.Gosched()
+		}
 		g.run()
 	}
 }
@@ -79,14 +93,25 @@ func (s *scheduler) close() {
 // workerPool runs functions that may block. It reuses an idle goroutine, or starts a new one. The pool has no limit of
 // its own, because its callers limit their work: one job per queue, and a few fills.
 type workerPool struct {
-	mu     sync.Mutex
-	idle   []chan func()
-	closed bool
-	done   sync.WaitGroup
+	mu        sync.Mutex
+	idle      []chan func()
+	extraIdle int // see setGroups
+	closed    bool
+	done      sync.WaitGroup
 }
 
-// idleWorkersMax is the number of idle goroutines that the pool keeps.
-const idleWorkersMax = 8
+// The pool keeps idleWorkersMin idle goroutines, and one more for each further group up to idleWorkersMax. Many groups
+// start their jobs in bursts, and a new goroutine must grow its stack first.
+const (
+	idleWorkersMin = 8
+	idleWorkersMax = 128
+)
+
+func (e *workerPool) setGroups(groups int) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.extraIdle = min(groups-1, idleWorkersMax-idleWorkersMin)
+}
 
 func (e *workerPool) run(f func()) {
 	e.mu.Lock()
@@ -109,7 +134,7 @@ func (e *workerPool) runWorker(f func()) {
 		f()
 		f = nil
 		e.mu.Lock()
-		if !e.closed && len(e.idle) < idleWorkersMax {
+		if !e.closed && len(e.idle) < idleWorkersMin+e.extraIdle {
 			if next == nil {
 				next = make(chan func(), 1)
 			}

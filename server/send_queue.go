@@ -42,7 +42,7 @@ func (s *Server) send(messages []raft.Message) {
 // behind. If all workers are blocked, the beat loop flushes.
 func (s *Server) flushSends() {
 	if s.beats.started.Load() {
-		s.sends.flush(s.options.Transport, s.scheduler.isEmpty())
+		s.sends.flush(s.options.Transport, !s.scheduler.hasBacklog.Load())
 	}
 }
 
@@ -64,10 +64,4 @@ func (q *sendQueue) flush(t transport.Transport, now bool) {
 		t.Send(q.sending)
 		clear(q.sending)
 	}
-}
-
-func (s *scheduler) isEmpty() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.length == 0
 }

@@ -155,6 +155,7 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 	opened.deadlineDue.Store(true)
 	opened.wake()
 	s.noteSmallerShares()
+	s.pool.setGroups(int(s.groups.open.Load()))
 	return nil
 }
 
