@@ -77,6 +77,7 @@ static void every_documented_key_can_be_set(void) {
         (void)sscanf(line, "## `%*[[]%31[a-z]", table);
         if (sscanf(line, "| `%63[a-z_0-9]` | %15s", name, kind) != 2 || strcmp(name, "id") == 0) continue;
         (void)snprintf(key, sizeof key, "%s.%s", strcmp(table, "member") == 0 ? "member.1" : table, name);
+        if (strcmp(name, "tags") == 0) strcat(key, ".api"); /* tags are set one at a time */
         while (i < 5 && strcmp(values[i][0], kind) != 0) i++;
         set(config, key, values[i][1]);
         check_value(config, key, values[i][1]);
