@@ -69,8 +69,8 @@ func (s *Server) tooLargeError(what string, body []byte) error {
 	return fmt.Errorf("%w: %s of %d bytes exceeds sizes.command_bytes_max (%d)", ErrTooLarge, what, len(body), s.options.CommandBytesMax)
 }
 
-// SubmitQuery is like SubmitQueryContext, but never waits for a change: if the state machine has no answer yet, the error
-// matches ErrQuery. Do not modify q until done has received the result.
+// SubmitQuery is like SubmitQueryContext, but never waits for a change: if the state machine has no answer yet, the
+// error matches ErrQuery. Do not modify q until done has received the result.
 func (s *Server) SubmitQuery(group raft.GroupID, q []byte, done Completion, consistency ...Consistency) {
 	c, err := parseConsistency(consistency)
 	switch {

@@ -224,7 +224,7 @@ func (r *replica) leaderSilentAt() time.Duration {
 	return r.waiting.heardAt + r.group.ElectionTimeoutMax
 }
 
-// updateWaiters gives the waiting queries back if this replica cannot serve them, and otherwise runs those that are due.
+// updateWaiters gives the waiting queries back if this replica cannot serve them, or else runs those that are due.
 func (r *replica) updateWaiters(now time.Duration) {
 	w, waiting := &r.waiting, r.applier.Waiting()
 	w.returning = false

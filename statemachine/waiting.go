@@ -18,8 +18,8 @@ type NotYetError struct {
 // Error implements error.
 func (e *NotYetError) Error() string { return "the query has no answer yet" }
 
-// TopicMarker is an optional interface for a state machine that reports which topics its entries change. Embed Topics to
-// implement it.
+// TopicMarker is an optional interface for a state machine that reports which topics its entries change. Embed Topics
+// to implement it.
 type TopicMarker interface {
 	// MarkedTopics returns the Topics on which the state machine calls Changed, or nil if it marks no topics. While
 	// queries wait, the server calls it before and after each batch, on the goroutine of Apply.
