@@ -46,10 +46,10 @@ func (m *member) executed() []string {
 	return append([]string(nil), l.entries...)
 }
 
-// drainFeed returns the items that a reader gets until it has waited for ten seconds, or has failed.
+// drainFeed returns the items that a reader gets until it has waited for five seconds, or has failed.
 func drainFeed(t *testing.T, r feed.Reader) (items []string, err error) {
 	for {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		batch, err := r.Next(ctx)
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -324,7 +324,7 @@ func TestFeedNoticesAnotherHistory(t *testing.T) {
 // mirror rebuilds a ledger from a feed with snapshots, until the feed is idle. It returns the kinds of the items.
 func mirror(t *testing.T, r feed.Reader, l *ledger) (kinds string) {
 	for {
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		items, err := r.Next(ctx)
 		cancel()
 		if errors.Is(err, context.DeadlineExceeded) {
@@ -443,11 +443,11 @@ func TestQuarantinedServerServesNoFeed(t *testing.T) {
 type requestCounter struct {
 	net.Conn
 	method wire.Method
-	count  *int
+	count  *atomic.Int64
 }
 
 func (c requestCounter) Write(p []byte) (int, error) {
-	*c.count += bytes.Count(p, []byte(c.method.String()))
+	c.count.Add(int64(bytes.Count(p, []byte(c.method.String()))))
 	return c.Conn.Write(p)
 }
 
@@ -458,19 +458,19 @@ func TestIdleReaderOnAFollowerWaitsWithOneRequestAndWakesAtOnce(t *testing.T) {
 			require.NoError(t, c.members[0].server.TransferLeadership(t.Context(), group, 2))
 		}
 		c.propose("a")
-		leader, requests := c.leader(), 0
-		r := c.newClient(func(conn net.Conn) net.Conn { return requestCounter{conn, wire.MethodFeedRead, &requests} }).OpenFeed(1, feed.Options{})
+		leader, requests := c.leader(), new(atomic.Int64)
+		r := c.newClient(func(conn net.Conn) net.Conn { return requestCounter{conn, wire.MethodFeedRead, requests} }).OpenFeed(1, feed.Options{})
 		defer r.Close()
 		_, err := drainFeed(t, r)
 		require.NoError(t, err)
 		synctest.Wait()
-		before := requests
+		before := requests.Load()
 		for range 3 {
 			_, err := drainFeed(t, r)
 			require.NoError(t, err)
 		}
 		synctest.Wait()
-		require.Equal(t, before, requests)
+		require.Equal(t, before, requests.Load())
 		_, err = leader.server.Propose(t.Context(), group, []byte("b"))
 		require.NoError(t, err)
 		acknowledged := time.Now()
@@ -671,5 +671,34 @@ func TestFeedLeavesASilentServer(t *testing.T) {
 		after, err := drainFeed(t, r)
 		require.NoError(t, err)
 		require.Equal(t, c.leader().executed(), append(before, after...))
+	})
+}
+
+func TestFeedOfAMachineWithSnapshotsOnDemand(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, withSyncingLedgers).start()
+		m := c.leader()
+		c.outgrowLog()
+		proposeWithRetries(t, c)
+		c.propose("last")
+		m.crash(0)
+		m.start()
+		c.leader()
+		_, err := m.readFeed(1)
+		first := requireGone(t, err)
+		require.EqualValues(t, m.status().First, first)
+		items, err := m.readFeed(first)
+		require.NoError(t, err)
+		require.GreaterOrEqual(t, len(items), 5)
+		require.Equal(t, m.executed()[len(m.executed())-len(items):], items)
+		require.Zero(t, m.syncing().captures.Load())
+
+		r := c.newClient().OpenFeed(1, feed.Options{Snapshot: true})
+		defer r.Close()
+		var l ledger
+		require.Equal(t, "s", mirror(t, r, &l))
+		c.propose("after the snapshot")
+		require.Equal(t, "c", mirror(t, r, &l))
+		require.Equal(t, c.awaitSameState(), l.dump())
 	})
 }
