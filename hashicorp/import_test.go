@@ -130,7 +130,7 @@ func TestImportOfARandomHistoryKeepsEveryAcknowledgedWrite(t *testing.T) {
 				for _, s := range old.servers {
 					executed := s.journal.current().Commands
 					require.LessOrEqual(t, len(executed), len(state.Commands))
-					require.True(t, slices.Equal(executed, state.Commands[:len(executed)]), "server %s, without %q\n%v\n%v\n%v", s.id, omitted, executed, state.Commands, old.acknowledged)
+					require.Equal(t, strings.Join(executed, "\n"), strings.Join(state.Commands[:len(executed)], "\n"), "server %s, without %q", s.id, omitted)
 				}
 			}
 			require.Equal(t, before, fingerprint(t, old.dirs))

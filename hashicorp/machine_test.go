@@ -85,9 +85,11 @@ func TestFeedGivesTheLogsThatTheFSMHasReceived(t *testing.T) {
 	var log *raft.Log
 	for item, err := range m.Feed(ctx, result.Index, feed.Options{}) {
 		require.NoError(t, err)
-		log, err = hashicorp.Decode(item.Entry)
-		require.NoError(t, err)
-		break
+		if item.Kind == feed.KindCommand {
+			log, err = hashicorp.Decode(item.Entry)
+			require.NoError(t, err)
+			break
+		}
 	}
 	require.Equal(t, result.Response.(*receipt).log, log)
 }

@@ -62,6 +62,22 @@ type oldServer struct {
 	journal   *journal
 }
 
+// strictTransport never reports a commit index beyond the entries of a request. A follower of the old library commits up
+// to the end of its own log, so it could otherwise execute an obsolete tail, and its state would be no oracle.
+type strictTransport struct{ *raft.InmemTransport }
+
+func (s strictTransport) AppendEntries(
+	id raft.ServerID, to raft.ServerAddress, request *raft.AppendEntriesRequest, response *raft.AppendEntriesResponse,
+) error {
+	limited := *request
+	limited.LeaderCommitIndex = min(request.LeaderCommitIndex, request.PrevLogEntry+uint64(len(request.Entries)))
+	return s.InmemTransport.AppendEntries(id, to, &limited, response)
+}
+
+func (strictTransport) AppendEntriesPipeline(raft.ServerID, raft.ServerAddress) (raft.AppendPipeline, error) {
+	return nil, raft.ErrPipelineReplicationNotSupported
+}
+
 type oldCluster struct {
 	t            *testing.T
 	dirs         map[raft.ServerID]string
@@ -94,7 +110,7 @@ func (c *oldCluster) start(s *oldServer) {
 	require.NoError(c.t, err)
 	s.store, s.journal = openStore(c.t, filepath.Join(c.dirs[s.id], "raft.db"), s.kind), newJournal()
 	_, s.transport = raft.NewInmemTransport(raft.ServerAddress(s.id))
-	s.Raft, err = raft.NewRaft(settings, s.journal, s.store, s.store, snapshots, s.transport)
+	s.Raft, err = raft.NewRaft(settings, s.journal, s.store, s.store, snapshots, strictTransport{s.transport})
 	require.NoError(c.t, err)
 	c.heal()
 }
