@@ -28,15 +28,15 @@ type Options struct {
 
 	// Name and Tags describe this server to all members and clients; see Status.Profiles. Together they may have 1,024
 	// bytes. If Name is empty or Tags is nil, the value from the cluster file or from the previous start applies.
-	Name string
-	Tags map[string]string
+	Name string            `json:",omitempty" msgpack:",omitempty"`
+	Tags map[string]string `json:",omitempty" msgpack:",omitempty"`
 
 	// Listener replaces the node's own listener on Address; package sharedport splits one off the application's port.
 	// The node never closes it, so it can serve the next start too. Until you close it, connections that arrive while
 	// no node uses it are closed. Dial replaces TCP for all of the node's connections to other servers, and must return
 	// when ctx is done. The node adds TLS to both, if configured.
-	Listener net.Listener
-	Dial     func(ctx context.Context, address string) (net.Conn, error)
+	Listener net.Listener                                                `json:"-" msgpack:"-"`
+	Dial     func(ctx context.Context, address string) (net.Conn, error) `json:"-" msgpack:"-"`
 
 	// ReplaceDisk lets Join create a new store even though the cluster already has a member with this id and a
 	// different store. Set it only if the old disk is lost, not if it is merely unmounted: the old store must never be
