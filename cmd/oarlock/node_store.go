@@ -9,8 +9,6 @@ import (
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
-	"github.com/oarlock/oarlock/statemachine/kv/diskkv"
-	"github.com/oarlock/oarlock/statemachine/pebblestate"
 )
 
 // storeOptions returns the options of a node that runs the key-value store, in memory or on disk.
@@ -18,7 +16,7 @@ func storeOptions(conf *config.Config, m config.Member) (node.Options, error) {
 	o := node.Options{Machine: kv.New(), Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil }}
 	if conf.KV.Storage == config.KVDisk {
 		o.OpenMachine = func(dir string, logger *slog.Logger) (node.StoredMachine, error) {
-			return diskkv.Open(dir, pebblestate.Options{CacheBytes: conf.KV.CacheBytes, Logger: logger})
+			return openDiskStore(dir, conf.KV.CacheBytes, logger)
 		}
 		return o, nil
 	}

@@ -1,0 +1,15 @@
+//go:build !nopebble
+
+package main
+
+import (
+	"log/slog"
+
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/statemachine/kv/diskkv"
+	"github.com/oarlock/oarlock/statemachine/pebblestate"
+)
+
+func openDiskStore(dir string, cacheBytes int, logger *slog.Logger) (node.StoredMachine, error) {
+	return diskkv.Open(dir, pebblestate.Options{CacheBytes: cacheBytes, Logger: logger})
+}
