@@ -136,7 +136,7 @@ torture: tools ## test each log with disk errors, power loss and corruption: RUN
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)"
 	@echo "To repeat these runs: make torture RUNS=$(RUNS) FROM=$(FROM)"
 	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestRandomFaultsCauseNoSilentDataLoss -v -tortures=$(RUNS) -seed=$(FROM)
-	$(GO) test ./statemachine/pebblestate -count=1 -timeout 0 -run TestSnapshotsOnDemandSurvivePowerCuts -v -powercuts=$$(($(RUNS) / 10)) -powercuts.seed=$(FROM)
+	$(GO) test ./internal/node -count=1 -timeout 0 -run TestSnapshotsOnDemandSurvivePowerCuts -v -powercuts=$$(($(RUNS) / 10)) -powercuts.seed=$(FROM)
 
 bench: tools ## compare speed and memory with etcd and other libraries (over 30 min); rewrites docs/performance.md
 	cd bench && $(GO) run . -markdown ../docs/performance.md

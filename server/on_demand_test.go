@@ -367,3 +367,33 @@ func TestLastSurvivorIsRecoveredThroughItsProgram(t *testing.T) {
 		})
 	}
 }
+
+func TestOldCopyIsNotReadUntilItHasReachedTheSyncPoint(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newCluster(t, 1, withSyncingLedgers, withSnapshotLimits(500, 1<<20))
+		hold, holding, machine := make(chan struct{}, 1), make(chan struct{}, 1), c.machine
+		c.machine = func(m *member) statemachine.StateMachine {
+			v := machine(m).(*syncingLedger)
+			v.hold, v.holding = hold, holding
+			return v
+		}
+		m := c.start().members[0]
+		c.propose("early")
+		oldCopy := m.disk.last()
+		hold <- struct{}{}
+		c.propose("hold")
+		<-holding
+		c.propose(strings.Repeat("x", 600))
+		want := c.awaitSameState()
+		time.Sleep(time.Second)
+		m.loseState(oldCopy)
+		m.start()
+		<-holding
+		require.ErrorIs(t, m.server.Barrier(t.Context(), group, server.Consistency{Level: raft.Stale}), server.ErrBehind)
+		_, err := m.server.QueryLocal(t.Context(), group, nil)
+		require.ErrorContains(t, err, "rebuilds the storage")
+		hold <- struct{}{}
+		c.leader()
+		require.Equal(t, want, c.awaitSameState())
+	})
+}

@@ -77,7 +77,7 @@ var plan = []importRule{
 	{path: "client", floor: 4, may: []string{"feed", "internal/feedread", "backup", "raft", "transport", "internal/wire"}},
 	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "internal/wire"}},
 	{path: "sim", floor: 5, may: []string{
-		"feed",
+		"feed", "internal/apply",
 		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",
 		"persistentlog/memlog", "persistentlog/seglog", "persistentlog/vfsdir", "transport/memnet", "internal/wire",
 		"server/replicacore", "client/clientcore", "backup",
@@ -95,7 +95,7 @@ var plan = []importRule{
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{
-		"archive",
+		"archive", "internal/apply",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "internal/wire", "internal/datadir", "internal/node",
 	}},
 	{path: "config", floor: 5, may: []string{

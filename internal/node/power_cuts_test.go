@@ -1,4 +1,4 @@
-package pebblestate_test
+package node_test
 
 import (
 	"context"
@@ -161,7 +161,7 @@ func (c *tortureRun) requireAllNumbers() {
 	}
 }
 
-// Three servers with the default log and this machine share a disk that loses power. Server 3 is often down, and
+// Three servers with the default log and the state machine on Pebble share a disk that loses power. Server 3 is often down, and
 // sometimes loses its database, so it needs snapshots while the power fails.
 func TestSnapshotsOnDemandSurvivePowerCuts(t *testing.T) {
 	t.Parallel()
