@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import copy
 import random
+import select
 import socket
 import subprocess
 import sys
@@ -67,6 +68,11 @@ with oarlock.connect(jobs.Jobs, sys.argv[1], timeout=None) as queue:
 """
 
 
+def read_line(process: subprocess.Popen[str]) -> str:
+    assert select.select([process.stdout], [], [], TIMEOUT)[0], "the process prints nothing"
+    return process.stdout.readline()
+
+
 @pytest.fixture
 def start():
     with contextlib.ExitStack() as stack:
@@ -93,7 +99,7 @@ def test_every_job_gets_the_result_of_a_living_worker_although_workers_and_the_l
         worker, killed_server = start("-c", WORKER, config), None
         for number in range(12):
             id, kill = jobs.submit(f"task {number}"), kills.get(number)
-            assert worker.stdout.readline() == f"task {number}\n"
+            assert read_line(worker) == f"task {number}\n"
             if kill in ("leader", "both"):
                 if killed_server:
                     servers[killed_server] = start("jobs.py", "serve", config, str(killed_server))
@@ -103,12 +109,12 @@ def test_every_job_gets_the_result_of_a_living_worker_although_workers_and_the_l
             if kill in ("worker", "both"):
                 worker.kill()
                 worker = start("-c", WORKER, config)
-                assert worker.stdout.readline() == f"task {number}\n", "the job runs again"
+                assert read_line(worker) == f"task {number}\n", "the job runs again"
             expected[id] = f"result {number} of {worker.pid}"
             print(expected[id], file=worker.stdin, flush=True)
             assert jobs.result(id) == expected[id]
         assert {id: jobs.result(id) for id in expected} == expected
     worker.kill()
     start("jobs.py", "work", config)
-    assert start("jobs.py", "run", config, "1000").stdout.read() == "168\n"
-    assert start("jobs.py", "run", config, "many").stdout.read().startswith("failed: ValueError")
+    assert read_line(start("jobs.py", "run", config, "1000")) == "168\n"
+    assert read_line(start("jobs.py", "run", config, "many")).startswith("failed: ValueError")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import io
+import itertools
 import json
 import os
 import random
@@ -21,6 +22,7 @@ HERE = Path(__file__).resolve().parent
 sys.path.insert(0, str(HERE))
 sql = pytest.importorskip("sql", exc_type=AttributeError, reason="sqlite3 names its errors from Python 3.11 on")
 import oarlock  # noqa: E402
+import oarlock.testing  # noqa: E402
 import sql_statement  # noqa: E402
 
 TIMEOUT = 120  # The timeout is in seconds. Only a failing test waits that long.
@@ -214,6 +216,20 @@ def test_a_snapshot_without_a_commit_has_the_whole_state(tmp_path: Path):
     for source, target in zip(machines, machines[1:]):
         target.restore(written(source, source.prepare_snapshot()))
     assert result(machines[2], "select v from t")["rows"] == [[7]]
+
+
+def test_the_example_passes_the_checks_of_a_durable_machine(tmp_path: Path):
+    paths = (tmp_path / f"{number}.db" for number in itertools.count())
+
+    def reopen(crashed):
+        crashed.db.close()
+        return sql.Database(crashed.path)
+
+    commands = [entry(statement).command for statement in ("create table t(v)", "insert into t values(7)", "update t set v = v + 1")]
+    oarlock.testing.check_state_machine(
+        lambda: sql.Database(next(paths)), commands, [entry(ALL).command], commands=30, reopen=reopen,
+        snapshots_vary=True, snapshots_unchecked=True,
+    )  # fmt: skip
 
 
 def test_a_database_that_is_deleted_while_it_is_open_is_neither_synced_nor_copied(tmp_path: Path):

@@ -55,8 +55,9 @@ class _StateFile(io.BufferedRandom):
 
 
 def _new_state_file() -> _StateFile:
-    with tempfile.TemporaryFile(buffering=0) as file:
-        return _StateFile(_RawStateFile(os.dup(file.fileno()), "r+"))
+    fd, name = tempfile.mkstemp(prefix="oarlock-feed-")
+    os.unlink(name)
+    return _StateFile(_RawStateFile(fd, "r+"))
 
 
 class FeedReader:

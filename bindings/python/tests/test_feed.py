@@ -9,6 +9,7 @@ import itertools
 import pickle
 import random
 import subprocess
+import tempfile
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -175,9 +176,10 @@ class ScriptedLibrary:
         return 0
 
 
-@pytest.mark.filterwarnings("ignore::ResourceWarning")  # An interrupt can leave a new file to the garbage collector.
 @pytest.mark.parametrize("seed", range(5))
-def test_neither_failed_snapshots_nor_interrupts_add_or_lose_an_item(serve, seed):
+def test_neither_failed_snapshots_nor_interrupts_add_or_lose_an_item(serve, seed, tmp_path, monkeypatch):
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+    tempfile.mktemp()  # The module takes a lock at its first use, which an interrupt could leave locked.
     rng, script, expected = random.Random(seed), [], []
     for index in range(1, 61):
         pieces = [rng.randbytes(rng.randrange(1, 9)) for _ in range(rng.randrange(3))]
@@ -200,7 +202,7 @@ def test_neither_failed_snapshots_nor_interrupts_add_or_lose_an_item(serve, seed
             return
 
     for count in range(len(expected)):
-        interrupt_at(rng.randrange(40), read_one)
+        interrupt_at(rng.randrange(rng.choice([20, 100])), read_one)
         if len(items) == count:
             read_one()
     gc.collect()
