@@ -152,7 +152,11 @@ class Database(oarlock.DurableSyncer, oarlock.Versioned, oarlock.Admitter):
     def restore(self, reader: BinaryIO) -> None:
         new = self.remove_restore_files()  # SQLite would apply the -wal of an interrupted restore to this database
         with new.open("wb") as file:
+            file.write(header := reader.read(100))
             shutil.copyfileobj(reader, file)
+            page_bytes, pages = int.from_bytes(header[16:18]), int.from_bytes(header[28:32])
+            if pages == 0 or file.tell() != pages * (65536 if page_bytes == 1 else page_bytes):
+                raise ValueError("the snapshot is not a whole SQLite database")
         self.replaced, self.db, self.batch = self.db, self.open(new), []
 
     def remove_restore_files(self) -> Path:

@@ -202,7 +202,7 @@ def test_aio_node_has_every_method_of_node_as_a_coroutine():
     for name, method in inspect.getmembers(oarlock.Node, inspect.isfunction):
         if not name.startswith("_") and not name.endswith("_future"):
             other = getattr(oarlock.aio.Node, name)
-            assert inspect.iscoroutinefunction(other), name
+            assert inspect.iscoroutinefunction(other) == (name != "feed"), name
             assert list(inspect.signature(other).parameters) == list(inspect.signature(method).parameters), name
 
 
