@@ -215,6 +215,14 @@ func (t *largeTrial) addMember() error {
 	if err := errors.Join(t.config.FormatJoining(id), t.start(id)); err != nil {
 		return err
 	}
+	for {
+		if _, err := t.client.ServerStatus(t.ctx, addresses[0]); err == nil {
+			break
+		} else if t.ctx.Err() != nil {
+			return err
+		}
+		time.Sleep(usageInterval)
+	}
 	add := exec.CommandContext(t.ctx, t.oarlock, "member", "add", t.config.Path(), strconv.Itoa(id), "--timeout", largeTimeout.String())
 	if out, err := add.CombinedOutput(); err != nil {
 		return fmt.Errorf("oarlock member add: %w\n%s", err, out)
