@@ -96,6 +96,9 @@ func openTortured(t *testing.T, fs vfs.FS, net *memnet.Network, id raft.ServerID
 	require.NoError(t, err)
 	files, err := persistentlog.OpenFiles("", persistentlog.FilesOptions{FS: dir, PieceBytes: 4096, SyncBytes: 8192})
 	require.NoError(t, err)
+	if id != 3 { // Another server's snapshot would hide the loss.
+		requireStateAtPointer(t, machine, log, files)
+	}
 	identity := tortureIdentity(id)
 	s, err := server.Open(server.Options{
 		Log: log, Snapshots: files, Seed: uint64(run)<<8 | uint64(id),
@@ -107,6 +110,19 @@ func openTortured(t *testing.T, fs vfs.FS, net *memnet.Network, id raft.ServerID
 	})
 	require.NoError(t, err)
 	return &torturedServer{s, files, func() error { return errors.Join(s.CloseNow(), machine.Close(), files.Close()) }}
+}
+
+// requireStateAtPointer checks that the database or a snapshot file has the state to which the log points.
+func requireStateAtPointer(t *testing.T, machine statemachine.Durable, log persistentlog.PersistentLog, files *persistentlog.Files) {
+	stored, _, err := machine.Load()
+	require.NoError(t, err)
+	loaded, err := log.Load(raft.DefaultGroup)
+	require.NoError(t, err)
+	if pointer := loaded.Snapshot; stored < uint64(pointer.Index) {
+		file, err := files.Open(pointer, 0)
+		require.NoError(t, err, "the database is at entry %d, and the log points to entry %d", stored, pointer.Index)
+		require.NoError(t, file.Close())
+	}
 }
 
 // tortureRun is one process run of a cluster whose servers all lose power at the same moment.
