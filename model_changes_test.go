@@ -311,3 +311,15 @@ func TestRollbackToALegacyBackupInitializesNewFields(t *testing.T) {
 	require.NoError(t, err)
 	require.Equal(t, "{map[a:{8 map[1:true 2:true]}] map[add:102]}", got)
 }
+
+func TestReadAndWaitFailOnANodeOfAnotherModel(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
+	defer cancel()
+	node, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), wordsModel().New()))
+	require.NoError(t, err)
+	closeAtCleanup(t, node)
+	other := wordsModel()
+	require.ErrorContains(t, other.Read(ctx, node, func(map[string]int) {}), "does not run this Model")
+	require.ErrorContains(t, other.Wait(ctx, node, func(map[string]int) bool { return false }), "does not run this Model")
+}

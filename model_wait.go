@@ -3,8 +3,10 @@ package oarlock
 import (
 	"context"
 	"crypto/rand"
+	"fmt"
 	"sync"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -70,9 +72,18 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consi
 		defer r.mu.Unlock()
 		r.read = nil
 	}()
-	_, err := node.Query(ctx, key[:], consistency...)
-	return err
+	if _, err := node.Query(ctx, key[:], consistency...); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.read != nil {
+		return errOtherModel
+	}
+	return nil
 }
+
+var errOtherModel = fmt.Errorf("%w: the node does not run this Model: call the Model whose New has made the node's state machine", wire.ErrQuery)
 
 // answer runs the function that a query stands for. local is false if the query does not come from Read or Wait.
 func (l *localReads[S]) answer(query []byte, state S) (local bool, err error) {
@@ -80,7 +91,7 @@ func (l *localReads[S]) answer(query []byte, state S) (local bool, err error) {
 		return false, nil
 	}
 	found, ok := l.pending.Load(readKey(query))
-	if !ok { // The call has returned.
+	if !ok { // The call has returned, or belongs to another Model.
 		return true, nil
 	}
 	r := found.(*localRead[S])
