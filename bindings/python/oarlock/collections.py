@@ -443,29 +443,15 @@ class Queue(_QueueMethods):
     last: int = 0
 
     @functools.cached_property
-    def _gapless(self) -> Optional[tuple[object, int, int]]:
-        """The dict, its length and ``last``, from when the numbers were known to have no gaps. It no longer matches
-        after a subclass has changed the fields. Snapshots omit a cached property."""
-        return None
-
-    def _has_no_gaps(self) -> bool:
-        known = self._gapless
-        return known is not None and known[0] is self.items and known[1:] == (len(self.items), self.last)
-
-    def _record_gaps(self, gapless: bool) -> None:
-        self._gapless = (self.items, len(self.items), self.last) if gapless else None
-
-    def _first_number(self) -> int:
-        # An iterator has to skip every slot that a removed item has left, so it is only the last resort.
-        return self.last - len(self.items) + 1 if self._has_no_gaps() else next(iter(self.items))
+    def _empty_slots(self) -> int:
+        """The number of items that were taken since the dict was rebuilt. Snapshots omit a cached property."""
+        return 0
 
     @command
     def put(self, item: Any) -> int:
         """Adds an item, and returns the new length of the queue."""
-        gapless = self._has_no_gaps()
         self.last += 1
         self.items[self.last] = item
-        self._record_gaps(gapless)
         changed(topic_of(self, "items"))
         return len(self.items)
 
@@ -474,9 +460,15 @@ class Queue(_QueueMethods):
     def _take_entry(self) -> Optional[tuple[int, Any]]:
         if not self.items:
             return None
-        number = self._first_number()
+        # The order of the dict decides, and not that of the numbers: a subclass may have moved items.
+        number = next(iter(self.items))
         item = self.items.pop(number)
-        self._record_gaps(number + len(self.items) == self.last)
+        # An iterator has to skip the slots of removed items. This limit balances that cost against that of rebuilding.
+        self._empty_slots += 1
+        if self._empty_slots**2 > 64 * (len(self.items) + 64):
+            kept, self._empty_slots = dict(self.items), 0
+            self.items.clear()
+            self.items.update(kept)
         return number, item
 
     @after_finalizing
@@ -497,7 +489,7 @@ class Queue(_QueueMethods):
     @query
     def peek(self) -> Any:
         """Returns the first item, or None."""
-        return self.items[self._first_number()] if self.items else None
+        return next(iter(self.items.values()), None)
 
     @query
     def __len__(self) -> int:

@@ -193,29 +193,37 @@ def test_an_item_that_is_put_back_after_a_rollback_replaces_no_other(kind):
         assert list(jobs) == [{"b": 1}, {"a": 1}, {"c": 1}]
 
 
-def test_a_queue_does_not_search_for_its_first_item():
-    class Unsearchable(dict):
-        searches = 0
+def test_a_queue_skips_few_empty_slots_to_find_its_first_item():
+    class Counting(dict):
+        empty_slots = rebuilt_items = 0
 
-        def __iter__(self):
-            self.searches += 1
-            return super().__iter__()
+        def pop(self, key):
+            self.empty_slots += 1
+            return super().pop(key)
 
-    jobs = Queue(Unsearchable())
-    for count in (100, 1, 50):
-        for job in range(count):
-            jobs.put(job)
-        assert [(jobs.peek(), jobs.get()) for _ in range(count)] == [(job, job) for job in range(count)]
-    assert jobs.items.searches == 2
+        def clear(self):
+            self.empty_slots, self.rebuilt_items = 0, self.rebuilt_items + len(self)
+            super().clear()
+
+    items, count = Counting(), 10_000
+    jobs = Queue(items)
+    for job in range(count):
+        jobs.put(job)
+    for job in range(count):
+        assert jobs.peek() == job == jobs.get() and items.empty_slots < count / 10
+    assert jobs.items is items and items.rebuilt_items < 20 * count
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_queue_keeps_its_order_if_a_subclass_removes_items(seed):
+def test_a_queue_keeps_its_order_if_a_subclass_removes_or_moves_items(seed):
     rng, jobs = random.Random(seed), Queue()
     for job in range(5000):
         action = rng.random()
         if action < 0.55 or not jobs.items:
             jobs.put(job)
+        elif action < 0.65:
+            moved = rng.choice(list(jobs.items))
+            jobs.items[moved] = jobs.items.pop(moved)
         elif action < 0.75:
             del jobs.items[rng.choice(list(jobs.items))]
         elif action < 0.78:
