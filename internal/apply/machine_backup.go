@@ -80,7 +80,7 @@ func describeMachine(machine statemachine.StateMachine, index, version uint64) (
 func adoptStoredPosition(durable statemachine.Durable, at *wire.Applied) error {
 	index, records, err := durable.Load()
 	if errors.Is(err, statemachine.ErrFilled) {
-		return nil
+		err = nil
 	}
 	if at.Index = max(at.Index, index); err != nil || len(records) == 0 {
 		return err

@@ -154,8 +154,14 @@ func (m *Machine) execute(entry statemachine.Entry) []byte {
 // Fill changes the state without a server, in one transaction. Use it to load existing data, a few MiB a call, and then
 // write a backup from the machine (docs/moving-in.md). A server refuses a database that was changed in this way, because
 // the other servers would lack the changes. If fill returns an error, nothing is changed.
+//
+// A new database first runs all of Options.Migrations, so write the data in the highest version. For data in version 1,
+// call SetVersion(1) before Fill, and pass that version to BackupMachine.
 func (m *Machine) Fill(fill func(tx *Tx) error) error {
 	return m.use(func() error {
+		if err := m.migrateWithoutServer(); err != nil {
+			return err
+		}
 		defer m.tx.Rollback()
 		if err := fill(&m.tx); err != nil {
 			return err
@@ -163,6 +169,23 @@ func (m *Machine) Fill(fill func(tx *Tx) error) error {
 		m.tx.forgetUndo()
 		return m.commitFilled()
 	})
+}
+
+// migrateWithoutServer brings a database whose version nobody has set to the highest one, which a backup then records.
+func (m *Machine) migrateWithoutServer() error {
+	before := m.tx.meta
+	if before.Version != 0 || before.Index != 0 {
+		return nil
+	}
+	for k, migrate := range m.options.Migrations {
+		if err := migrate(&m.tx); err != nil {
+			m.resetTx(before)
+			return fmt.Errorf("pebblestate: cannot migrate the new database to version %d: %w", k+2, err)
+		}
+		m.tx.forgetUndo()
+		m.tx.meta.Version = uint64(k + 2)
+	}
+	return nil
 }
 
 func (m *Machine) commitFilled() error {
@@ -173,6 +196,9 @@ func (m *Machine) commitFilled() error {
 // Apply executes a command without a server, like Fill. A server calls ApplyDurable instead.
 func (m *Machine) Apply(entry statemachine.Entry) (result []byte) {
 	m.mustUse(func() {
+		if err := m.migrateWithoutServer(); err != nil {
+			panic(&statemachine.Broken{Err: err})
+		}
 		result = m.execute(entry)
 		m.tx.check(m.commitFilled())
 	})
@@ -182,10 +208,13 @@ func (m *Machine) Apply(entry statemachine.Entry) (result []byte) {
 // Load implements statemachine.Durable.
 func (m *Machine) Load() (index uint64, records []statemachine.Record, err error) {
 	err = m.use(func() error {
-		if m.tx.meta.Filled {
-			return fmt.Errorf("pebblestate: %s: %w, so other servers would not get "+
-				"its data: write a backup from it, and restore a cluster from that backup with an empty directory", m.db.dir, statemachine.ErrFilled)
+		// An earlier node may have stopped in the middle of a transaction, which the next one executes again.
+		stored, err := m.db.readMeta(m.db)
+		if err != nil {
+			return err
 		}
+		stored.Version = m.tx.meta.Version
+		m.resetTx(stored)
 		g := m.tx.meta.Generation
 		m.tx.scanStored(g.key(nil, spaceRecords, nil), g.end(spaceRecords), func(key, value []byte) bool {
 			records = append(records, statemachine.Record{Key: bytes.Clone(key[prefixBytes:]), Value: append([]byte{}, value...)})
@@ -196,7 +225,11 @@ func (m *Machine) Load() (index uint64, records []statemachine.Record, err error
 	if err != nil {
 		return 0, nil, err
 	}
-	return m.tx.meta.Index, records, nil
+	if m.tx.meta.Filled {
+		err = fmt.Errorf("pebblestate: %s: %w, so other servers would not get "+
+			"its data: write a backup from it, and restore a cluster from that backup with an empty directory", m.db.dir, statemachine.ErrFilled)
+	}
+	return m.tx.meta.Index, records, err
 }
 
 // ApplyDurable implements statemachine.Durable.

@@ -14,6 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/smtest"
@@ -143,6 +145,59 @@ func TestQueriesSeeAMigrationAndItsVersionTogether(t *testing.T) {
 	require.NoError(t, m.RestoreDurable(bytes.NewReader(newOracle().snapshot(t)), 3, nil))
 	requireAnswer(1, 0)
 	require.NoError(t, m.Close())
+}
+
+func TestLoadDiscardsAnUnfinishedTransaction(t *testing.T) {
+	options := testOptions(vfs.NewMem())
+	options.Migrations = []func(*Tx) error{func(tx *Tx) error {
+		tx.Set([]byte("half"), nil)
+		return errors.New("the migration fails")
+	}}
+	m := mustOpen(t, options)
+	m.SetVersion(1)
+	put(t, m, 1, 1)
+	hash := m.StateHash()
+	require.Error(t, m.Migrate(2, statemachine.Entry{Index: 2}))
+
+	_, _, err := m.Load() // The program starts another node with the same machine.
+	require.NoError(t, err)
+	require.NoError(t, m.ApplyDurable(nil, nil, 2, noRecords))
+	require.Equal(t, hash, m.StateHash())
+	require.Equal(t, 1, m.tx.Len())
+	require.NoError(t, m.Close())
+}
+
+func TestFilledStateHasTheVersionOfItsBackup(t *testing.T) {
+	options := testOptions(nil)
+	options.Migrations = []func(*Tx) error{func(tx *Tx) error { tx.Set([]byte("migrated"), nil); return nil }}
+	stored := wire.Applied{Index: 7, Term: 3, Time: 500}
+	for name, c := range map[string]struct {
+		prepare         func(*Machine)
+		option, version uint64
+		time            int64
+	}{
+		"new":   {func(*Machine) {}, 0, 2, 0},
+		"older": {func(m *Machine) { m.SetVersion(1) }, 1, 1, 0},
+		"used by a server": {func(m *Machine) {
+			m.SetVersion(1)
+			require.NoError(t, m.ApplyDurable(nil, nil, stored.Index, func() []statemachine.Record {
+				return []statemachine.Record{{Key: []byte{'a'}, Value: wire.AppendApplied(nil, stored)}}
+			}))
+		}, 0, 1, stored.Time},
+	} {
+		options.FS = vfs.NewMem()
+		m := mustOpen(t, options)
+		c.prepare(m)
+		require.NoError(t, m.Fill(func(tx *Tx) error {
+			_, migrated := tx.Get([]byte("migrated"))
+			require.Equal(t, []any{c.version, c.version == 2}, []any{tx.Version(), migrated}, name)
+			return nil
+		}))
+		info, err := apply.BackupMachine(t.Context(), filepath.Join(t.TempDir(), "filled.backup"), m, 0, c.option)
+		require.NoError(t, err, name)
+		require.Equal(t, []any{c.version, c.time}, []any{m.tx.Version(), info.Snapshot.Time}, name) // It announces its version.
+		require.NoError(t, m.Close())
+	}
 }
 
 // Changing these bytes makes existing databases unreadable; see docs/format.md.

@@ -78,7 +78,12 @@ func (s *snapshot) Close() error {
 
 // Restore replaces the state without a server, like Fill. A server calls RestoreDurable instead.
 func (m *Machine) Restore(snapshot io.Reader) error {
-	return m.use(func() error { return m.restore(snapshot, meta{Filled: true}, nil) })
+	return m.use(func() error {
+		if err := m.migrateWithoutServer(); err != nil {
+			return err
+		}
+		return m.restore(snapshot, meta{Filled: true}, nil)
+	})
 }
 
 // RestoreDurable implements statemachine.Durable. The database holds both states until it returns. After an error the
