@@ -1,6 +1,7 @@
 package pebblestate
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"math"
@@ -52,9 +53,20 @@ func (s *snapshot) WriteTo(w io.Writer) (written int64, err error) {
 
 func (s *snapshot) checkedItems(yield func(items.Item) bool) {
 	var hash uint64
-	for it := range s.view.scanItems(nil, nil) {
-		if hash += it.Hash(); s.machine.db.closing.Load() || !yield(it) {
-			return
+	// An open iterator keeps every table that compactions replace meanwhile, which would double the database's size.
+	// So each iterator reads only a part.
+	for from, more := []byte(nil), true; more; {
+		more = false
+		partBytes := 0
+		for it := range s.view.scanItems(from, nil) {
+			if more = partBytes > s.machine.db.memtableBytes/8; more {
+				from = bytes.Clone(it.Key)
+				break
+			}
+			if hash += it.Hash(); s.machine.db.closing.Load() || !yield(it) {
+				return
+			}
+			partBytes += len(it.Key) + len(it.Value)
 		}
 	}
 	if hash != s.view.Hash() {
