@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
+	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/internal/typed"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -58,7 +59,7 @@ func BackupMachine(ctx context.Context, path string, machine StateMachine, o Mac
 // every later start. The error matches ErrStoreExists if Dir already contains a store. On error, Dir is unchanged. An
 // interrupted Restore can be repeated.
 func Restore(o Options, file string) (*Node, error) {
-	return newNode(launch.Restore(o.forLaunch(), file))
+	return newNode(o, func(l launch.Options) (*node.Node, error) { return launch.Restore(l, file) })
 }
 
 // RollbackOptions configures Node.Rollback. The zero value restores the newest state in the backup.

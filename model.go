@@ -142,7 +142,8 @@ func (m *Model[S, C, R]) Since(version uint64) *Model[S, C, R] {
 func (m *Model[S, C, R]) New() StateMachine { return m.NewWith(nil) }
 
 // NewWith is like New, but passes the empty state, in the highest version, to fill. Use it to make a backup from
-// existing data with BackupMachine. Never start a node with the result: the other servers would not have the data.
+// existing data with BackupMachine. A node refuses the result with statemachine.ErrFilled, because the other servers
+// would not have the data.
 func (m *Model[S, C, R]) NewWith(fill func(state S)) StateMachine {
 	if i := slices.IndexFunc(m.onTimer, func(fire func(S, Entry, string)) bool { return fire == nil }); i >= 0 {
 		panic(fmt.Sprintf("oarlock: Model.New: no function fires the timers in the field %s; call OnTimer", m.core.codec.TimersFields()[i]))
@@ -151,7 +152,7 @@ func (m *Model[S, C, R]) NewWith(fill func(state S)) StateMachine {
 	if err != nil {
 		panic("oarlock: Model.New: " + err.Error())
 	}
-	machine := &modelMachine[S, C, R]{model: m, state: state}
+	machine := &modelMachine[S, C, R]{model: m, state: state, filled: fill != nil}
 	if fill != nil {
 		fill(machine.ready().Modify().(S))
 	}

@@ -14,7 +14,10 @@ type modelMachine[S, C, R any] struct {
 	model  *Model[S, C, R]
 	state  *typed.State
 	active uint64 // 0 until a server sets it, or the machine is used without one
+	filled bool   // by NewWith
 }
+
+func (m *modelMachine[S, C, R]) wasFilled() bool { return m.filled }
 
 // ready returns the state. A machine without a server first migrates to the highest version.
 func (m *modelMachine[S, C, R]) ready() *typed.State {

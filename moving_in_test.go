@@ -63,6 +63,23 @@ func movedShopModel(highest int) *oarlock.Model[*movedShop, string, uint64] {
 	return m
 }
 
+func TestNodeRefusesAFilledModelBeforeItCreatesAStore(t *testing.T) {
+	t.Parallel()
+	dir := filepath.Join(t.TempDir(), "data")
+	o := testOptions(t, dir, 1, freeAddress(t), movedShopModel(2).NewWith(func(s *movedShop) { s.Stock["oar"] = 5 }))
+	for name, start := range map[string]func() (*oarlock.Node, error){
+		"Create":  func() (*oarlock.Node, error) { return oarlock.Create(o) },
+		"Start":   func() (*oarlock.Node, error) { return oarlock.Start(o) },
+		"Join":    func() (*oarlock.Node, error) { return oarlock.Join(contextOf(t), o, freeAddress(t)) },
+		"Restore": func() (*oarlock.Node, error) { return oarlock.Restore(o, "shop.backup") },
+	} {
+		_, err := start()
+		require.ErrorIs(t, err, statemachine.ErrFilled, name)
+		require.ErrorContains(t, err, "BackupMachine", name)
+		require.NoDirExists(t, dir, name)
+	}
+}
+
 func TestClusterContinuesFromTheBackupOfAModel(t *testing.T) {
 	t.Parallel()
 	ctx, file := contextOf(t), filepath.Join(t.TempDir(), "shop.backup")

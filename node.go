@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // A Node is one running server of a cluster. Its methods may be called from any goroutine, but not from the state
@@ -21,7 +22,13 @@ import (
 // replaces the store at its next start.
 type Node struct{ node *node.Node }
 
-func newNode(started *node.Node, err error) (*Node, error) {
+// newNode checks the options that only this package understands, and then calls start.
+func newNode(o Options, start func(launch.Options) (*node.Node, error)) (*Node, error) {
+	if m, ok := o.Machine.(interface{ wasFilled() bool }); ok && m.wasFilled() {
+		return nil, fmt.Errorf("oarlock: Options.Machine is from Model.NewWith: %w, so other servers would not get its data: "+
+			"pass it to BackupMachine, and call Restore with that file and a machine from Model.New", statemachine.ErrFilled)
+	}
+	started, err := start(o.forLaunch())
 	if err != nil {
 		return nil, withGroupAdvice(err)
 	}
@@ -55,12 +62,12 @@ func Open(file string, id ServerID, machine StateMachine) (*Node, error) {
 //
 // Do not call Create at every start: if the disk is lost, the call would create a second, empty cluster.
 func Create(o Options, members ...Member) (*Node, error) {
-	return newNode(launch.Create(o.forLaunch(), members...))
+	return newNode(o, func(l launch.Options) (*node.Node, error) { return launch.Create(l, members...) })
 }
 
 // Start starts a server from an existing store, created by Create, Join, Restore or `oarlock init`. It does not wait
 // for a leader. The error matches ErrNoStore if Dir contains no store.
-func Start(o Options) (*Node, error) { return newNode(launch.Start(o.forLaunch())) }
+func Start(o Options) (*Node, error) { return newNode(o, launch.Start) }
 
 // Join starts a server, adds it to a running cluster, and returns when the server has become a voter. Pass the
 // addresses of one or more existing servers. If ctx is done before the server is a voter, call Join again, with a new
@@ -70,7 +77,7 @@ func Start(o Options) (*Node, error) { return newNode(launch.Start(o.forLaunch()
 // Join is safe to call at every start. An existing member simply restarts, and a removed server stays removed: the error
 // matches ErrRemoved, or Status reports the removal as soon as the server learns of it.
 func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
-	return newNode(launch.Join(ctx, o.forLaunch(), addresses...))
+	return newNode(o, func(l launch.Options) (*node.Node, error) { return launch.Join(ctx, l, addresses...) })
 }
 
 // Propose executes a command on the cluster and returns the result of Apply. It works on every node, waits for a
