@@ -161,7 +161,9 @@ LIST: Procedures = {
 # ---- Queue and PriorityQueue ----
 
 
-async def _get(target: Target, *, timeout: Optional[float] = NO_WAIT) -> Any:
+async def _get(target: Target, *arguments: Any, timeout: Optional[float] = NO_WAIT, **named: Any) -> Any:
+    if arguments or named:  # Such as the argument `block` of queue.Queue.
+        raise TypeError("get has only the keyword argument timeout: pass seconds, 0 not to wait, or None to wait forever")
     if timeout is NO_WAIT:
         return await target.call("get")
 

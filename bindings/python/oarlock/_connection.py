@@ -103,6 +103,8 @@ class Connection:
         except AttributeError as error:
             if not method.legacy and str(error) == NOT_ACTIVE.format(method.name):
                 error.args = (f"{error}, and `oarlock upgrade finalize` has been run",)
+            elif str(error) == NOT_ACTIVE.format(method.name):
+                error.args = (f"{error}; check that the servers run the class {self.model.kind.__name__}",)
             raise
 
     async def _propose_activating(self, command: bytes, options: Options) -> Any:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import inspect
 import keyword
 import logging
@@ -54,6 +55,7 @@ def _proxy_class(owner: Part, is_async: bool) -> type:
     if is_async:
         _replace_syntax(members)
     members.update((name, _part_property(name, inner)) for name, inner in owner.parts.items())
+    _explain_missing(owner, members)
     members.setdefault("__hash__", object.__hash__)
     cls = type(f"Replicated{owner.kind.__name__}", (), members)
     protocol: Any
@@ -109,6 +111,29 @@ def _replace_syntax(members: dict[str, Any]) -> None:
     members["__iter__"] = refusal("use `async for`" if "__iter__" in special else "it cannot be iterated")
     if "__iter__" in special:
         members["__aiter__"] = iterate
+
+
+def _explain_missing(owner: Part, members: dict[str, Any]) -> None:
+    """Explains why a proxy lacks the fields and unmarked methods of its class. Assigning to a field fails too, because
+    it would change only the proxy."""
+    kind = owner.kind
+    fields = {field.name for field in dataclasses.fields(kind)} - members.keys()
+
+    def missing(self: Any, name: str) -> NoReturn:
+        advice = ""
+        if name in fields:
+            advice = ": the state is on the servers; read it with a query, change it with a command, or declare it with oarlock.part"
+        elif not name.startswith("_") and hasattr(kind, name):
+            advice = ": callers can use only the methods that are marked with @oarlock.command or @oarlock.query"
+        raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}{advice}")
+
+    def assign(self: Any, name: str, value: Any) -> None:
+        if name in fields:
+            missing(self, name)
+        object.__setattr__(self, name, value)
+
+    members.setdefault("__getattr__", missing)
+    members.setdefault("__setattr__", assign)
 
 
 def _part_property(name: str, inner: Part) -> property:

@@ -186,7 +186,12 @@ class Method:
     def encode_arguments(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> dict[str, Any]:
         """Returns all arguments as plain values. Defaults are filled in here, so a logged command keeps its meaning if
         the defaults change later."""
-        bound = self.signature.bind(None, *arguments, **named)
+        try:
+            bound = self.signature.bind(None, *arguments, **named)
+        except TypeError as error:
+            is_option = any(name in named and name not in self.arguments for name in ("timeout", "consistency", "local"))
+            advice = "; set the options of a call with oarlock.using" if is_option else ""
+            raise TypeError(f"{self.name}: {error}{advice}") from None
         bound.apply_defaults()
         return {key: encode(bound.arguments[name]) for name, (key, encode) in self._encoders.items()}
 

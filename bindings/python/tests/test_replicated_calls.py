@@ -233,7 +233,7 @@ def test_a_part_can_be_added_and_renamed_in_an_upgrade():
     with old.connect() as before, new.connect() as after:
         assert before.visits.add() == after.guests.add() == 1 and old.commands == new.commands
         assert oarlock.decode_call(Newer, old.commands[0]).method == "guests.add"
-        with pytest.raises(AttributeError, match="jobs.put is not active"):
+        with pytest.raises(AttributeError, match=r"jobs\.put is not active.*the class Newer"):
             after.jobs.put(1)
         new.replica.change_schema(new.replica.schema())
         assert after.jobs.put(1) == 1 and after.guests.value() == 1
@@ -415,3 +415,27 @@ def test_the_examples_of_the_guides_work(monkeypatch):
         mailer.jobs.put("a")
         collections.work(mailer)
         assert mailer.sent["a"] > 0
+
+
+def test_mistakes_with_a_proxy_fail_and_name_the_way_out():
+    with OneReplica(Ledger).connect() as ledger:
+        with pytest.raises(AttributeError, match="change it with a command"):
+            ledger.invoices = {}
+        with pytest.raises(AttributeError, match="read it with a query"):
+            len(ledger.invoices)
+        with pytest.raises(TypeError, match=r"paid: .*timeout.*oarlock\.using"):
+            ledger.paid(UUID(int=1), timeout=1)
+        ledger.note = "not a field"
+        assert ledger.note == "not a field" and not hasattr(ledger, "other")
+
+    @oarlock.replicated
+    @dataclass
+    class Backlog(Queue):
+        def unmarked(self) -> None: ...
+
+    with OneReplica(Backlog).connect() as backlog:
+        with pytest.raises(AttributeError, match=r"marked with @oarlock\.command"):
+            backlog.unmarked()
+        for call in (lambda: backlog.get(True, 1), lambda: backlog.get(block=False)):
+            with pytest.raises(TypeError, match="only the keyword argument timeout"):
+                call()
