@@ -18,7 +18,7 @@ import (
 func main() {
 	id := flag.Uint64("id", 1, "this server's id in cluster.toml")
 	address := flag.String("http", "127.0.0.1:8001", "address of the HTTP service")
-	hook := flag.String("hook", "http://127.0.0.1:8000", "URL that receives every change")
+	hook := flag.String("hook", "", "URL that receives every change; without it, changes stay in the outbox")
 	flag.Parse()
 	node, err := oarlock.Open("cluster.toml", oarlock.ServerID(*id), service.New())
 	if err != nil {
@@ -31,12 +31,13 @@ func main() {
 	handle(mux, "watch", func(ctx context.Context, c cursor) (change, error) { return watch.Ask(ctx, node, c) })
 	go func() { log.Fatal(http.ListenAndServe(*address, mux)) }()
 	log.Fatal(node.WhileLeader(context.Background(), func(ctx context.Context, term uint64) error {
-		for ctx.Err() == nil {
+		for *hook != "" && ctx.Err() == nil {
 			if err := deliver(ctx, node, fmt.Sprintf("%s?term=%d", *hook, term)); err != nil && ctx.Err() == nil {
 				log.Print("cannot deliver: ", err)
 				time.Sleep(time.Second)
 			}
 		}
+		<-ctx.Done()
 		return nil
 	}))
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"time"
@@ -56,7 +57,7 @@ func (s *state) acquire(e oarlock.Entry, l lease) (lock, error) {
 	} else if current.Owner != l.Owner {
 		return lock{}, errHeld
 	}
-	s.Leases.Set(e, l.Name, time.Duration(l.Seconds)*time.Second)
+	s.Leases.Set(e, l.Name, time.Duration(cmp.Or(l.Seconds, 10))*time.Second)
 	return s.Locks[l.Name], nil
 }
 

@@ -4,7 +4,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
+	"time"
 
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/examples/internal/exampletest"
 	"github.com/oarlock/oarlock/sim"
 	"github.com/oarlock/oarlock/statemachine/smtest"
@@ -29,4 +33,12 @@ func TestServiceIsDeterministic(t *testing.T) {
 		Query:              func(r *rand.Rand) []byte { return watch.Encode(cursor{fmt.Sprint(r.IntN(3)), r.Uint64N(9)}) },
 		SnapshotsUnchecked: true, // A model's snapshots have no checksum; the server adds one.
 	}, sim.Clusters{Runs: 4})
+}
+
+func TestLeaseWithoutSecondsLastsTenSeconds(t *testing.T) {
+	s := &state{Locks: map[string]lock{}}
+	_, err := s.acquire(oarlock.Entry{Index: 1}, lease{Name: "job", Owner: "ada"})
+	require.NoError(t, err)
+	due, _ := s.Leases.Due("job")
+	require.Equal(t, 10*time.Second, time.Duration(due))
 }
