@@ -50,6 +50,10 @@ type Machine struct {
 	inUse  sync.RWMutex
 	closed bool
 
+	// loading excludes Fill from Load. After a successful Load, a node may use tx at any time.
+	loading sync.Mutex
+	loaded  bool
+
 	mu        sync.Mutex
 	snapshots map[*pebble.Snapshot]struct{} // those that Snapshot has returned, and that are still open
 }
@@ -153,11 +157,18 @@ func (m *Machine) execute(entry statemachine.Entry) []byte {
 
 // Fill changes the state without a server, in one transaction. Use it to load existing data, a few MiB a call, and then
 // write a backup from the machine (docs/moving-in.md). A server refuses a database that was changed in this way, because
-// the other servers would lack the changes. If fill returns an error, nothing is changed.
+// the other servers would lack the changes. If fill returns an error, nothing is changed. Fill fails if a node has loaded
+// the machine.
 //
 // A new database first runs all of Options.Migrations, so write the data in the highest version. For data in version 1,
 // call SetVersion(1) before Fill, and pass that version to BackupMachine.
 func (m *Machine) Fill(fill func(tx *Tx) error) error {
+	m.loading.Lock()
+	defer m.loading.Unlock()
+	if m.loaded {
+		return errors.New("pebblestate: Fill: a node or a backup has loaded this machine: " +
+			"change a cluster's data with commands, or fill a machine that you have just opened")
+	}
 	return m.use(func() error {
 		if err := m.migrateWithoutServer(); err != nil {
 			return err
@@ -207,6 +218,8 @@ func (m *Machine) Apply(entry statemachine.Entry) (result []byte) {
 
 // Load implements statemachine.Durable.
 func (m *Machine) Load() (index uint64, records []statemachine.Record, err error) {
+	m.loading.Lock()
+	defer m.loading.Unlock()
 	err = m.use(func() error {
 		// An earlier node may have stopped in the middle of a transaction, which the next one executes again.
 		stored, err := m.db.readMeta(m.db)
@@ -229,6 +242,7 @@ func (m *Machine) Load() (index uint64, records []statemachine.Record, err error
 		err = fmt.Errorf("pebblestate: %s: %w, so other servers would not get "+
 			"its data: write a backup from it, and restore a cluster from that backup with an empty directory", m.db.dir, statemachine.ErrFilled)
 	}
+	m.loaded = err == nil
 	return m.tx.meta.Index, records, err
 }
 

@@ -51,6 +51,8 @@ func TestServerCannotUseADatabaseThatWasFilledByHand(t *testing.T) {
 	errRefused := errors.New("refused")
 	require.ErrorIs(t, m.Fill(func(tx *Tx) error { tx.Set([]byte("a"), nil); return errRefused }), errRefused)
 	newOracle().requireHeldBy(t, m)
+	require.NoError(t, m.Close()) // The comparison has loaded it.
+	m = mustOpen(t, options)
 	require.NoError(t, m.Fill(func(tx *Tx) error { tx.Set([]byte("b"), nil); return nil }))
 	require.NoError(t, m.Close())
 
@@ -60,6 +62,15 @@ func TestServerCannotUseADatabaseThatWasFilledByHand(t *testing.T) {
 	require.Equal(t, "[98] 0 0", string(answer))
 	_, _, err = m.Load()
 	require.ErrorContains(t, err, "was filled without a server")
+	require.NoError(t, m.Close())
+}
+
+func TestFillRefusesAMachineThatANodeHasLoaded(t *testing.T) {
+	m := mustOpen(t, testOptions(vfs.NewMem()))
+	_, _, err := m.Load()
+	require.NoError(t, err)
+	require.ErrorContains(t, m.Fill(func(tx *Tx) error { tx.Set([]byte("a"), nil); return nil }), "with commands")
+	newOracle().requireHeldBy(t, m)
 	require.NoError(t, m.Close())
 }
 
