@@ -91,7 +91,7 @@ func (t *largeTrial) run(randomWrites time.Duration) error {
 	if err := t.phase("restart after kill -9, until a local read", func() error { return t.restart(3) }); err != nil {
 		return err
 	}
-	if err := t.phase("add a member under load", func() error { return t.underLoad(largeLoadWriters, t.addMember) }); err != nil {
+	if err := t.phase("add a member under load, until a local read", func() error { return t.underLoad(largeLoadWriters, t.addMember) }); err != nil {
 		return err
 	}
 	return t.compareStates()
@@ -173,32 +173,35 @@ func (t *largeTrial) underLoad(writers int, work func() error) error {
 	return errors.Join(err, <-written)
 }
 
-// restart returns when the server answers from its own database.
 func (t *largeTrial) restart(id raft.ServerID) error {
 	if err := t.start(id); err != nil {
 		return err
 	}
-	_, err := t.queryServer(id, kv.Get(largeKey(0)), func(answer []byte) bool { return len(answer) > largeValueBytes })
-	return err
+	return t.awaitLocalRead(id)
+}
+
+// awaitLocalRead returns when the server answers from its own database.
+func (t *largeTrial) awaitLocalRead(id raft.ServerID) error {
+	return t.queryServer(id, kv.Get(largeKey(0)), func(answer []byte) bool { return len(answer) > largeValueBytes })
 }
 
 // queryServer repeats a local query until the server gives an answer that is accepted.
-func (t *largeTrial) queryServer(id raft.ServerID, query []byte, accept func([]byte) bool) ([]byte, error) {
+func (t *largeTrial) queryServer(id raft.ServerID, query []byte, accept func([]byte) bool) error {
 	for {
 		c, err := client.New(client.Options{Servers: []string{t.config.ClientAddresses()[id]}, Cluster: t.config.Cluster})
 		if err != nil {
-			return nil, err
+			return err
 		}
 		ctx, cancel := context.WithTimeout(t.ctx, 50*time.Millisecond)
 		answer, err := c.QueryLocal(ctx, query)
 		if err == nil && accept(answer) {
 			cancel()
-			return answer, c.Close()
+			return c.Close()
 		}
 		<-ctx.Done()
 		cancel()
 		if closeErr := errors.Join(c.Close(), t.ctx.Err()); closeErr != nil {
-			return nil, fmt.Errorf("server %d: %w", id, errors.Join(closeErr, err))
+			return fmt.Errorf("server %d: %w", id, errors.Join(closeErr, err))
 		}
 	}
 }
@@ -227,7 +230,7 @@ func (t *largeTrial) addMember() error {
 	if out, err := add.CombinedOutput(); err != nil {
 		return fmt.Errorf("oarlock member add: %w\n%s", err, out)
 	}
-	return nil
+	return t.awaitLocalRead(id)
 }
 
 // compareStates waits until every server has all keys, and the leader's state hash.
@@ -240,7 +243,7 @@ func (t *largeTrial) compareStates() error {
 		return errors.Join(fmt.Errorf("the store has %d keys, but %d were written", count, t.keys), err)
 	}
 	for id := range t.running {
-		if _, err := t.queryServer(id, kv.HashOf(), func(answer []byte) bool { return bytes.Equal(answer, want) }); err != nil {
+		if err := t.queryServer(id, kv.HashOf(), func(answer []byte) bool { return bytes.Equal(answer, want) }); err != nil {
 			return err
 		}
 	}
