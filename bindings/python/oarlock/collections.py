@@ -32,7 +32,8 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 _Bounds = tuple[Optional[int], Optional[int], Optional[int]]
 
 # The fields of Dict, Set, Queue, Counter and Lock are what oarlock 0.2.0 reads from a snapshot, so they must not change.
-# For the same reason each new command of these classes needs after_finalizing.
+# For the same reason each new command of these classes needs after_finalizing. Inside a command they compare as
+# dataclasses, because a subclass's old entries must keep their results.
 
 
 def _update_dict(self: Any, other: dict[str, Any]) -> None:
@@ -40,7 +41,7 @@ def _update_dict(self: Any, other: dict[str, Any]) -> None:
 
 
 @replicated
-@dataclass(eq=False)
+@dataclass
 class Dict(MutableMapping[str, Any]):
     """A replicated dict with string keys."""
 
@@ -144,7 +145,7 @@ def _sent_as_members(method: _F) -> _F:
 
 
 @replicated
-@dataclass(eq=False)
+@dataclass
 class Set(MutableSet[str]):
     """A set of strings, in the order in which they were added."""
 

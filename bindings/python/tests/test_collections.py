@@ -91,6 +91,14 @@ def pop_member(target):
     target.add(member)  # Which member it is, is not specified.
 
 
+def equal(target, other):
+    """Compares with a built-in collection. Only a connected Dict or Set does that by itself."""
+    if type(target) in (Dict, Set):
+        target = type(other)(target)
+    assert (target != other) is not (target == other)
+    return target == other
+
+
 # Each operation is a function, followed by the functions that make its arguments.
 OPERATIONS = {
     dict: [
@@ -100,12 +108,12 @@ OPERATIONS = {
         (method("get"), key), (method("pop"), key, value), (method("setdefault"), key, value), (method("popitem"),),
         (method("update"), mapping), (method("update", b=1), lambda rng: list(mapping(rng).items())), (method("update", a=2),),
         (operator.or_, mapping), (lambda d, other: other | d, mapping), (in_place(operator.ior), mapping),
-        (operator.eq, mapping), (lambda d: d == d.copy() and not d != d.copy() and d == d,), (method("clear"),),
+        (equal, mapping), (lambda d: equal(d, d.copy()) and d == d,), (method("clear"),),
     ],
     set: [
         *[(without_result("add"), key)] * 3, (without_result("discard"), key), (method("remove"), key), (pop_member,),
-        (operator.contains, key), (len,), (sorted,), (method("clear"),), (lambda s: s == set(s) and s <= s,),
-        *[(getattr(operator, name), members) for name in "eq ne le lt ge gt".split()],
+        (operator.contains, key), (len,), (sorted,), (method("clear"),), (lambda s: equal(s, set(s)) and s <= s,),
+        (equal, members), *[(getattr(operator, name), members) for name in "le lt ge gt".split()],
         *[(lambda s, other, name=name: set(getattr(operator, name)(s, other)), members) for name in "and_ or_ sub xor".split()],
         *[(lambda s, other, name=name: set(getattr(operator, name)(other, s)), members) for name in "and_ or_ sub xor".split()],
         *[(in_place(getattr(operator, name)), members) for name in "iand ior isub ixor".split()],
@@ -341,3 +349,9 @@ def test_a_dict_beyond_the_limit_of_an_answer_can_be_listed_in_a_cluster():
 @pytest.mark.parametrize("kind", [Dict, Set, List, Queue, PriorityQueue, Counter, Lock])
 def test_a_collection_passes_the_state_machine_checks(kind):
     simulate_calls(kind, clusters=1, commands=100)
+
+
+def test_commands_compare_a_dict_and_a_set_as_in_the_release():
+    assert Dict({"a": 1}) == Dict({"a": 1})
+    assert Dict({"a": 1}) != {"a": 1}
+    assert Set({"a": None}) != {"a"}
