@@ -134,7 +134,8 @@ OPERATIONS = {
 
 def outcome(function, target, arguments):
     try:
-        return function(target, *copy.deepcopy(arguments))
+        result = function(target, *copy.deepcopy(arguments))
+        return set(result) if type(result) is Set else result
     except (LookupError, ValueError, TypeError) as error:
         return type(error)
 
