@@ -3,6 +3,7 @@
 package main
 
 import (
+	"errors"
 	"log/slog"
 
 	"github.com/oarlock/oarlock/internal/node"
@@ -13,3 +14,5 @@ import (
 func openDiskStore(dir string, cacheBytes int, logger *slog.Logger) (node.StoredMachine, error) {
 	return diskkv.Open(dir, pebblestate.Options{CacheBytes: cacheBytes, Logger: logger})
 }
+
+func isDiskStoreDamage(err error) bool { return errors.Is(err, pebblestate.ErrDamaged) }

@@ -12,3 +12,5 @@ import (
 func openDiskStore(string, int, *slog.Logger) (node.StoredMachine, error) {
 	return nil, errors.New(`kv.storage = "disk" needs Pebble, but this program was built with the tag nopebble: build it without that tag`)
 }
+
+func isDiskStoreDamage(error) bool { return false }

@@ -50,7 +50,7 @@ func exitCodeForOpen(err error) int {
 	if errors.Is(err, config.ErrNotRepaired) {
 		return exitFailed // Another start succeeds once more servers are running.
 	}
-	if errors.Is(err, persistentlog.ErrDamaged) || errors.Is(err, persistentlog.ErrFenced) {
+	if errors.Is(err, persistentlog.ErrDamaged) || errors.Is(err, persistentlog.ErrFenced) || isDiskStoreDamage(err) {
 		return exitStorage
 	}
 	var mistake *config.Error

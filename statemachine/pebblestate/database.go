@@ -30,6 +30,9 @@ var kind = storedir.Kind{Name: "pebblestate"}
 const (
 	// formatName is an empty file that marks the directory as a database of this package, in format 1.
 	formatName = "oarlock-state.1"
+	// damageName is a file that describes the damage that was found. A damaged table is noticed only when it is read, so
+	// without the file a restart would make the replica look healthy.
+	damageName = "damage"
 	// databaseName is the directory of Pebble's files.
 	databaseName = "pebble"
 	// diskFormat is pinned, so that a newer Pebble does not convert a database that the previous program must open.
@@ -50,6 +53,7 @@ const (
 type database struct {
 	*pebble.DB
 	dir     string
+	disk    vfs.FS // not guarded by the fence
 	fence   *pebblefence.Fence
 	lock    io.Closer
 	closing atomic.Bool
@@ -63,7 +67,7 @@ func openDatabase(dir string, o Options) (*database, error) {
 	if disk == nil {
 		disk = storedir.PrivateFS(vfs.Default)
 	}
-	d := &database{dir: dir, fence: pebblefence.New(kind, logger), memtableBytes: cmp.Or(o.memtableBytes, memtableBytesDefault)}
+	d := &database{dir: dir, disk: disk, fence: pebblefence.New(kind, logger), memtableBytes: cmp.Or(o.memtableBytes, memtableBytesDefault)}
 	var err error
 	if d.lock, err = claimDir(disk, dir); err != nil {
 		return nil, err
@@ -93,6 +97,10 @@ func claimDir(disk vfs.FS, dir string) (io.Closer, error) {
 	if len(names) > 0 && !known {
 		return nil, fmt.Errorf("pebblestate: %s contains %q, but not the file %s: it belongs to another program or to a "+
 			"newer version of oarlock; use an empty directory", dir, slices.Min(names), formatName)
+	}
+	if slices.Contains(names, damageName) {
+		return nil, fmt.Errorf("pebblestate: %w, as the file %s describes; %s. To use what is still readable instead, delete that file",
+			ErrDamaged, disk.PathJoin(dir, damageName), damageAdvice(dir))
 	}
 	lock, err := kind.Lock(disk, dir)
 	if err != nil || known {
@@ -168,10 +176,22 @@ func (d *database) err() error {
 	case cause == nil:
 		return nil
 	case errors.Is(cause, persistentlog.ErrDamaged):
-		return fmt.Errorf("pebblestate: %w: %s; stop the server, move the directory %s away, and start the server again: "+
-			"it then gets its state from another member (a server without one needs a backup)", ErrDamaged, cause.Error(), d.dir)
+		return fmt.Errorf("pebblestate: %w: %s; %s", ErrDamaged, cause.Error(), damageAdvice(d.dir))
 	}
 	return fmt.Errorf("pebblestate: %w; check the disk and its free space, then start the server again", cause)
+}
+
+func damageAdvice(dir string) string {
+	return "stop the server, move the directory " + dir + " away, and start the server again: it then gets its state from " +
+		"another member (a server without one needs a backup)"
+}
+
+// recordDamage makes the next Open fail if damage was found.
+func (d *database) recordDamage() error {
+	if cause := d.fence.Cause(); errors.Is(cause, persistentlog.ErrDamaged) {
+		return storedir.WriteFile(d.disk, d.dir, damageName, []byte(cause.Error()+"\n"))
+	}
+	return nil
 }
 
 // commit writes a batch with the given meta, without waiting for the disk.
@@ -226,7 +246,7 @@ func (d *database) readMeta(from pebble.Reader) (m meta, err error) {
 
 func (d *database) close() error {
 	healthy := !d.fence.Failed()
-	err := errors.Join(d.fence.Close(d.DB), d.lock.Close())
+	err := errors.Join(d.fence.Close(d.DB), d.recordDamage(), d.lock.Close())
 	if healthy {
 		err = errors.Join(err, d.err())
 	}

@@ -115,6 +115,14 @@ func TestDamagedTableStopsTheReplicaEvenIfTheApplicationRecovers(t *testing.T) {
 	require.NotErrorIs(t, err, persistentlog.ErrDamaged, "a node would replace its intact log")
 	require.ErrorContains(t, err, "move the directory "+dir+" away")
 	require.NoError(t, m.Close())
+
+	_, err = Open(dir, options)
+	require.ErrorIs(t, err, ErrDamaged, "a restart must not hide the damage")
+	require.ErrorContains(t, err, "move the directory "+dir+" away")
+	require.NoError(t, os.Remove(filepath.Join(dir, damageName)))
+	m, err = Open(dir, options)
+	require.NoError(t, err)
+	require.NoError(t, m.Close())
 }
 
 func TestCloseEndsOpenSnapshots(t *testing.T) {
