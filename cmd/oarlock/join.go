@@ -88,7 +88,10 @@ func runJoin(path, word string, f joinFlags) error {
 
 // formatJoining formats the store of a joining server, and adds advice if the directory already has a store.
 func formatJoining(conf *config.Config, m config.Member) error {
-	err := asService(conf, m, func() error { return conf.FormatJoining(m.ID) })
+	err := refuseLeftoverKeys(conf, m)
+	if err == nil {
+		err = asService(conf, m, func() error { return conf.FormatJoining(m.ID) })
+	}
 	if errors.Is(err, persistentlog.ErrFormatted) {
 		err = fmt.Errorf("%w; nothing was changed. If the directory contains the store that you are replacing, move "+
 			"the directory away; if it belongs to another server, choose a different data directory", err)

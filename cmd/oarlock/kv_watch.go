@@ -52,6 +52,8 @@ func newWatch(f *kvFlags) *cobra.Command {
 }
 
 func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) error {
+	ctx, stop := untilOutputCloses(ctx)
+	defer stop()
 	key := []byte(a[0])
 	first, cancel := context.WithTimeout(ctx, w.timeout)
 	defer cancel()
@@ -60,7 +62,10 @@ func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) er
 		if err = w.print(key, value, uint64(c.Seen())); err != nil || w.count > 0 && changes == w.count {
 			return withCode(exitFailed, err)
 		}
-		if value, err = queryValue(ctx, c, kv.GetChanged(key, value)); ctx.Err() != nil {
+		if value, err = queryValue(ctx, c, kv.GetChanged(key, value)); err != nil && ctx.Err() != nil {
+			if w.count > 0 {
+				return fmt.Errorf("stopped after %d of %d changes: %w", changes, w.count, context.Cause(ctx))
+			}
 			return nil // an interrupt is the normal end
 		}
 	}

@@ -156,6 +156,7 @@ func (l *lock) try(ctx context.Context) (token uint64, err error) {
 			l.mayHold = false
 			return 0, nil
 		} else if err != nil {
+			l.mayHold = expected != nil || !errors.Is(err, client.ErrDenied) && !errors.Is(err, client.ErrNotSent)
 			return 0, err
 		}
 		value, err := queryValue(ctx, l.client, kv.Get(l.key))

@@ -21,6 +21,7 @@ import (
 type streamed struct {
 	*testNode
 	output *bufio.Reader
+	pipe   io.Closer
 }
 
 func startStreamed(t *testing.T, args ...string) *streamed {
@@ -32,7 +33,7 @@ func startStreamed(t *testing.T, args ...string) *streamed {
 	require.NoError(t, read.SetReadDeadline(time.Now().Add(2*commandTimeout)))
 	n := runInBackground(t, cmd, func() error { cmd.Stdout = write; return cmd.Start() })
 	t.Cleanup(n.kill)
-	return &streamed{n, bufio.NewReader(read)}
+	return &streamed{n, bufio.NewReader(read), read}
 }
 
 func (s *streamed) line() string {
@@ -76,6 +77,38 @@ func TestWatchPrintsEachValueThroughALeaderFailure(t *testing.T) {
 	require.Zero(t, watch.awaitExit())
 	plain.awaitLog(`there is no key "k"`)
 	require.Zero(t, plain.terminate())
+}
+
+func TestWatchAndTailEndWithTheirReaderAndReportMissingChanges(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	oarlock(t, "kv", "-c", c.path, "put", "k", "v").succeeds(t)
+	for _, args := range [][]string{{"kv", "watch", "-c", c.path, "k"}, {"log", "tail", c.path, "--from", "first"}} {
+		s := startStreamed(t, args...)
+		s.line()
+		require.NoError(t, s.pipe.Close())
+		require.Zero(t, s.awaitExit())
+	}
+	readOnly, err := os.Open(os.DevNull)
+	require.NoError(t, err)
+	defer readOnly.Close()
+	tail := exec.Command(binary, "log", "tail", c.path, "--from", "first", "--no-follow")
+	tail.Stdout = readOnly
+	require.Error(t, tail.Run())
+	require.Equal(t, exitFailed, tail.ProcessState.ExitCode(), "the servers have answered")
+	counting := startStreamed(t, "kv", "watch", "-c", c.path, "k", "--count", "1")
+	counting.line()
+	require.Equal(t, exitNoResult, counting.terminate())
+	counting.awaitLog("stopped after 0 of 1 changes")
+}
+
+func TestLockThatWasNeverRequestedIsNotReleased(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	c.stop()
+	result := oarlock(t, "lock", "-c", c.path, "--any-application", "--timeout", "100ms", "x", "--", "true")
+	result.fails(t, exitNoResult, "not sent")
+	require.NotContains(t, result.stderr, "cannot release")
 }
 
 func TestLockHoldersTakeTurnsWithRisingTokens(t *testing.T) {

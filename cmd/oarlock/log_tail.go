@@ -63,6 +63,8 @@ func newTail(group *groupFlag) *cobra.Command {
 		defer func() { err = errors.Join(err, t.client.Close()) }()
 		ctx, stop := signalContext(c.Context())
 		defer stop()
+		ctx, stopWatching := untilOutputCloses(ctx)
+		defer stopWatching()
 		if t.out = bufio.NewWriter(stdout); t.asJSON {
 			t.out.Reset(dataOut)
 		}
@@ -120,12 +122,13 @@ func (t *tailer) run(ctx context.Context, from uint64) error {
 	for {
 		next, err := t.printFeed(ctx, from, end, o)
 		var gone *feed.GoneError
+		var coded *exitError
 		switch {
 		case errors.As(err, &gone) && t.from == "first" && next == from:
 			from = gone.First
 		case gone != nil:
 			return fmt.Errorf("entry %d is no longer available: the feed begins at entry %d; use --from first to start there", next, gone.First)
-		case errors.Is(err, feed.ErrAhead), errors.Is(err, client.ErrHistoryLost):
+		case errors.Is(err, feed.ErrAhead), errors.Is(err, client.ErrHistoryLost), errors.As(err, &coded):
 			return err
 		default:
 			return withCode(exitNoResult, err)
@@ -143,7 +146,10 @@ func (t *tailer) printFeed(ctx context.Context, from, end uint64, o feed.Options
 		for i := 0; err == nil && i < len(items) && (!t.noFollow || items[i].Index < end); i++ {
 			err = t.print(&items[i])
 		}
-		if err = errors.Join(err, t.out.Flush()); err != nil {
+		if failure := t.out.Flush(); failure != nil { // It also repeats the error of an earlier write.
+			return next, withCode(exitFailed, failure)
+		}
+		if err != nil {
 			return next, err
 		}
 	}

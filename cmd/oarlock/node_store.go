@@ -3,6 +3,8 @@ package main
 import (
 	"fmt"
 	"log/slog"
+	"os"
+	"slices"
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/datadir"
@@ -20,12 +22,31 @@ func storeOptions(conf *config.Config, m config.Member) (node.Options, error) {
 		}
 		return o, nil
 	}
-	dir := datadir.Dir(conf.DataDir(m))
 	// The database may be the only copy of the state, so it must not be ignored because a line of the file is missing.
-	if onDisk, _ := dir.HasState(); onDisk { // Opening the store reports a directory that cannot be read.
+	if state, onDisk := diskStore(conf, m); onDisk {
 		return o, withCode(exitServerConfig, fmt.Errorf("server %d keeps its keys on disk, in %s: set kv.storage = %q. To keep "+
 			"them in memory instead, move that directory away, on one server at a time; the server then gets the keys "+
-			"from another member", m.ID, dir.State(), config.KVDisk))
+			"from another member. A server without one must first run `oarlock snapshot` with its keys on disk, and stop "+
+			"right afterwards", m.ID, state, config.KVDisk))
 	}
 	return o, nil
+}
+
+// diskStore returns the directory for a member's keys on disk, and whether it exists. Opening or formatting the store
+// reports a data directory that cannot be read.
+func diskStore(conf *config.Config, m config.Member) (path string, exists bool) {
+	dir := datadir.Dir(conf.DataDir(m))
+	exists, _ = dir.HasState()
+	return dir.State(), exists
+}
+
+// refuseLeftoverKeys fails if the keys of a former store are still in a data directory that is about to be formatted.
+// The server could not start with them. An empty directory may be a mount point.
+func refuseLeftoverKeys(conf *config.Config, m config.Member) error {
+	dir := datadir.Dir(conf.DataDir(m))
+	names, _ := os.ReadDir(dir.State()) // The server reports a directory that cannot be read.
+	if formatted, _ := dir.HasStore(); formatted || !slices.ContainsFunc(names, func(e os.DirEntry) bool { return e.Name() != "lost+found" }) {
+		return nil
+	}
+	return fmt.Errorf("%s holds the keys of a former store; nothing was changed. Move that directory away", dir.State())
 }

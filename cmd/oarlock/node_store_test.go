@@ -2,12 +2,15 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/raft"
@@ -54,4 +57,33 @@ func TestKeysOnDiskSurviveCrashesAndADeletedDatabase(t *testing.T) {
 	c.awaitCaughtUp(2, c.leader())
 	oarlock(t, "verify", c.path, "--timeout", testTimeout.String()).succeeds(t)
 	c.requireKept(cl, acked)
+}
+
+func TestRepairAndJoinNameTheKeysOnDisk(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1, keysOnDisk)
+	c.stop()
+	require.NoError(t, os.WriteFile(filepath.Join(c.stateDir(1), "damage"), nil, 0o600))
+	oarlock(t, "node", c.path, "1").fails(t, exitStorage, "the database is damaged")
+	oarlock(t, "repair", c.path, "1").fails(t, exitFailed, c.stateDir(1)+" were not checked")
+	dir := datadir.Dir(c.dataDir(1))
+	require.NoError(t, errors.Join(os.RemoveAll(dir.Log()), os.RemoveAll(dir.Snapshots())))
+	oarlock(t, "join", c.path, "1").fails(t, exitFailed, c.stateDir(1)+" holds the keys of a former store")
+	require.NoError(t, os.RemoveAll(dir.State()))
+	require.NoError(t, os.Mkdir(dir.State(), 0o700))
+	oarlock(t, "join", c.path, "1").succeeds(t)
+}
+
+func TestStatusOfReplicasWithoutAState(t *testing.T) {
+	t.Parallel()
+	intact := client.GroupStatus{Group: 1, Upgrade: client.UpgradeStatus{Version: 1}}
+	waiting := intact
+	waiting.NoSnapshot = "the database is missing"
+	answer := func(g client.GroupStatus) memberAnswer {
+		return memberAnswer{status: client.Status{Groups: []client.GroupStatus{g}}}
+	}
+	require.Equal(t, []raft.GroupID{1}, statelessGroups([]memberAnswer{answer(waiting), {err: os.ErrDeadlineExceeded}}))
+	require.Empty(t, statelessGroups([]memberAnswer{answer(intact), answer(waiting)}))
+	require.NotNil(t, knownUpgrade(intact))
+	require.Nil(t, knownUpgrade(waiting), "it cannot know whether the group is finalized")
 }

@@ -2,10 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node"
 )
 
 func newRepair() *cobra.Command {
@@ -37,10 +41,16 @@ func newRepair() *cobra.Command {
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
 		if err := asService(conf, m, func() error { return conf.Repair(ctx, m.ID) }); err != nil {
+			if state, onDisk := diskStore(conf, m); onDisk && errors.Is(err, node.ErrNotDamaged) {
+				err = fmt.Errorf("%w; the keys in %s were not checked: if the server has reported damage there, move that "+
+					"directory away and start the server", err, state)
+			}
 			return fmt.Errorf("server %d: %w", m.ID, err)
 		}
 		fmt.Fprintf(stdout, "moved the damaged store of server %d to %s/damaged, and formatted a new one\n", m.ID, conf.DataDir(m))
-		fmt.Fprintln(stdout, "if the state machine has its own storage, clear that storage before you start the server")
+		if conf.KV.Storage != config.KVDisk { // The repair has moved that database.
+			fmt.Fprintln(stdout, "if the state machine has its own storage, clear that storage before you start the server")
+		}
 		fmt.Fprintln(stdout, startAdvice("the server", path, m.ID))
 		return nil
 	})

@@ -33,7 +33,7 @@ func newStatus() *cobra.Command {
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
 			"elected.\n\n" +
 			"The exit status is 1 if any of these is true: a group has no leader; two servers report themselves as\n" +
-			"leader of a group; a server runs on a store that the others do not recognize.\n\n" + statusJSONHelp,
+			"leader of a group; a server runs on a store that the others do not recognize; no server has the state.\n\n" + statusJSONHelp,
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if err := checkDurationFlags(c); err != nil {
 			return err
@@ -169,11 +169,14 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 		printVerdict(all, conf.Timing.ElectionTimeoutMax)
 		printLastBackups(stderr, all, time.Now())
 	}
-	switch {
+	switch stateless := statelessGroups(all); {
 	case !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.err == nil }):
 		return noAnswerError(conf, answers)
 	case len(groups) == 0:
 		return fmt.Errorf("no server of %s that answers has group %d", conf.Path(), cmp.Or(group, raft.DefaultGroup))
+	case len(stateless) > 0:
+		return fmt.Errorf("no server of %s that answers has the state of groups %v, so they serve nothing: start a voter that "+
+			"has it, put a state machine's storage back, or restore a backup with `oarlock init --from-backup`", conf.Path(), stateless)
 	case len(leaderless) > 0 && onlyDefault:
 		return fmt.Errorf("no server of %s knows a leader: writes and linearizable reads are unavailable", conf.Path())
 	case len(leaderless) > 0:

@@ -49,6 +49,18 @@ func printLastBackups(to io.Writer, answers []memberAnswer, now time.Time) {
 	}
 }
 
+// statelessGroups returns the groups in which every replica that has answered waits for a snapshot. Such a group may
+// have a leader.
+func statelessGroups(answers []memberAnswer) (groups []raft.GroupID) {
+	hasState := make(map[raft.GroupID]bool)
+	for _, a := range answers {
+		for _, g := range a.status.Groups {
+			hasState[g.Group] = hasState[g.Group] || g.NoSnapshot == ""
+		}
+	}
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(hasState)), func(id raft.GroupID) bool { return hasState[id] })
+}
+
 // replicaReports translates the answers into the reports that package health judges.
 func replicaReports(answers []memberAnswer, electionTimeout time.Duration) (reports []wire.ReplicaReport) {
 	memberOf := groupsByMember(answers)

@@ -113,7 +113,7 @@ func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) st
 			s.Groups = append(s.Groups, groupView{
 				Group: g.Group, Role: g.Role, Term: g.Term, Leader: g.Leader, First: g.First, Next: g.Next, Commit: g.Commit, Applied: g.Applied,
 				Born: g.Born, Removed: g.Removed, Stopped: g.Fenced, Notes: notes,
-				LastTerm: g.LastTerm, Election: g.Election, Upgrade: newUpgradeView(g.Group, g.Upgrade), Quarantined: g.Checks.Quarantined,
+				LastTerm: g.LastTerm, Election: g.Election, Upgrade: knownUpgrade(g), Quarantined: g.Checks.Quarantined,
 				LastBackup: g.LastBackup,
 			})
 		}

@@ -2,14 +2,18 @@ package main
 
 import (
 	"bufio"
+	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"os/exec"
 	"sync"
+	"time"
 	"unicode"
 	"unicode/utf8"
 
+	"golang.org/x/sys/unix"
 	"golang.org/x/term"
 
 	"github.com/oarlock/oarlock/internal/smallfile"
@@ -42,6 +46,26 @@ func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 func shareStreams(child *exec.Cmd) (outputIsTerminal bool) {
 	child.Stdin, child.Stdout, child.Stderr = os.Stdin, os.Stdout, os.Stderr
 	return isTerminal(os.Stdout)
+}
+
+// outputCheckInterval is how often a command that waits looks whether its output still has a reader.
+const outputCheckInterval = 200 * time.Millisecond
+
+// untilOutputCloses returns a context that also ends when standard output is a pipe whose reader has gone. Otherwise
+// `oarlock log tail | head -1` would wait until it has something to write.
+func untilOutputCloses(ctx context.Context) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	if info, err := os.Stdout.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
+		output := []unix.PollFd{{Fd: int32(os.Stdout.Fd())}}
+		go func() {
+			for ticks := time.Tick(outputCheckInterval); ctx.Err() == nil; <-ticks {
+				if n, _ := unix.Poll(output, 0); n > 0 && output[0].Revents&(unix.POLLERR|unix.POLLHUP) != 0 {
+					cancel(errors.New("standard output was closed"))
+				}
+			}
+		}()
+	}
+	return ctx, func() { cancel(nil) }
 }
 
 // readAnswer returns the line with which the user answers a prompt. It reads little, because the input may be a file.

@@ -143,6 +143,15 @@ func newUpgradeView(group raft.GroupID, s client.UpgradeStatus) *upgradeView {
 	return v
 }
 
+// knownUpgrade returns nil for a replica that waits for its state, because only the state tells whether the group is
+// finalized.
+func knownUpgrade(g client.GroupStatus) *upgradeView {
+	if g.NoSnapshot != "" {
+		return nil
+	}
+	return newUpgradeView(g.Group, g.Upgrade)
+}
+
 // String describes the status in one line, and one more for each server that holds the group back.
 func (v *upgradeView) String() string {
 	text := fmt.Sprintf("group %d: version %d is active", v.Group, v.Version)
