@@ -91,6 +91,9 @@ linters:
             - time
         statemachine:
           files: ["**/statemachine/*.go", "!$test"]
+          list-mode: lax
+          allow:
+            - github.com/oarlock/oarlock/internal/topics # the representation of Topics, which imports nothing of oarlock
           deny:
             - pkg: github.com/oarlock/oarlock
               desc: the interface of applications knows nobody

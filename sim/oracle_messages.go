@@ -130,36 +130,41 @@ func (o *groupOracle) observeTurn(r *replica, st *replicaState, work *replicacor
 			w.traceFull("server %v group %d: %s", r.host, o.group, describeEvent(e))
 			w.traceUserEvent(r.host, e)
 		}
-		switch e.Kind {
-		case server.EventTrace:
-			w.countTrace(&e.Trace)
-			if e.Trace.Kind == raft.TraceDropped && !strings.HasPrefix(e.Trace.Reason, "a leadership transfer that has ended") {
-				o.checkDroppedMessage(r, e.Trace.Server, e.Trace.Reason)
-			}
-		case server.EventSnapshot:
-			w.countSituation(sawSnapshotTaken)
-			if w.faultsEnded {
-				r.snapshotsTaken++
-			}
-		case server.EventDifference, server.EventQuarantine:
-			o.checkFinding(r, e)
-		case server.EventCompacted:
-			w.countSituation(sawCompaction)
-			if newest := r.log.durable.snapshot.Index; e.Index > newest || e.Index == newest && !r.syncs {
-				w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", r.host, o.group, e.Index, newest)
-			}
-		case server.EventDropped:
-			w.countSituation(sawRefusedMessage)
-			o.checkDroppedMessage(r, e.Server, firstLine(e.Err))
-		case server.EventProblem:
-			if strings.Contains(firstLine(e.Err), "so the older one") {
-				w.countSituation(sawSnapshotFallback)
-			}
-			o.checkReportedProblem(r, e.Err)
-			o.checkMissingState(r, e.Err)
-			if strings.Contains(firstLine(e.Err), "fetch snapshot") {
-				w.countSituation(sawTransferFailed)
-			}
+		o.observeEvent(r, e)
+	}
+}
+
+func (o *groupOracle) observeEvent(r *replica, e *server.Event) {
+	w := o.world
+	switch e.Kind {
+	case server.EventTrace:
+		w.countTrace(&e.Trace)
+		if e.Trace.Kind == raft.TraceDropped && !strings.HasPrefix(e.Trace.Reason, "a leadership transfer that has ended") {
+			o.checkDroppedMessage(r, e.Trace.Server, e.Trace.Reason)
+		}
+	case server.EventSnapshot:
+		w.countSituation(sawSnapshotTaken)
+		if w.faultsEnded {
+			r.snapshotsTaken++
+		}
+	case server.EventDifference, server.EventQuarantine:
+		o.checkFinding(r, e)
+	case server.EventCompacted:
+		w.countSituation(sawCompaction)
+		if newest := r.log.durable.snapshot.Index; e.Index > newest || e.Index == newest && !r.syncs {
+			w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", r.host, o.group, e.Index, newest)
+		}
+	case server.EventDropped:
+		w.countSituation(sawRefusedMessage)
+		o.checkDroppedMessage(r, e.Server, firstLine(e.Err))
+	case server.EventProblem:
+		if strings.Contains(firstLine(e.Err), "so the older one") {
+			w.countSituation(sawSnapshotFallback)
+		}
+		o.checkReportedProblem(r, e.Err)
+		o.checkMissingState(r, e.Err)
+		if strings.Contains(firstLine(e.Err), "fetch snapshot") {
+			w.countSituation(sawTransferFailed)
 		}
 	}
 }

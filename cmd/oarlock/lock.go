@@ -30,6 +30,9 @@ const (
 	lockKillAt      = 90
 )
 
+// guardFlag starts the process that kills the command when the lock is lost.
+const guardFlag = "guard"
+
 // lockFlags are the flags of lock.
 type lockFlags struct {
 	kvFlags
@@ -64,6 +67,9 @@ func newLock() *cobra.Command {
 	c.Flags().BoolVar(&f.guard, guardFlag, false, "")
 	c.Flags().Lookup(guardFlag).Hidden = true
 	c.RunE = func(cmd *cobra.Command, a []string) error {
+		if !canGuard {
+			return withCode(exitUsage, errors.New("this command needs a Unix system, where it can stop the command's process group"))
+		}
 		if f.guard {
 			return runGuard()
 		}

@@ -1,3 +1,5 @@
+//go:build unix
+
 package main
 
 import (
@@ -20,7 +22,8 @@ import (
 // The command of `oarlock lock` runs in the process group of a guard: a second oarlock process that kills the group at
 // a deadline, which each renewal postpones. So the command stops in time even if the first process is paused or killed.
 
-const guardFlag = "guard"
+// canGuard reports whether this system has process groups.
+const canGuard = true
 
 // forwardedSignals are passed on to the command. The guard receives them too, and ignores them.
 var forwardedSignals = []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2}
