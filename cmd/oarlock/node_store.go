@@ -3,14 +3,14 @@ package main
 import (
 	"fmt"
 	"log/slog"
+	"os"
+	"slices"
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
-	"github.com/oarlock/oarlock/statemachine/kv/diskkv"
-	"github.com/oarlock/oarlock/statemachine/pebblestate"
 )
 
 // storeOptions returns the options of a node that runs the key-value store, in memory or on disk.
@@ -18,16 +18,35 @@ func storeOptions(conf *config.Config, m config.Member) (node.Options, error) {
 	o := node.Options{Machine: kv.New(), Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil }}
 	if conf.KV.Storage == config.KVDisk {
 		o.OpenMachine = func(dir string, logger *slog.Logger) (node.StoredMachine, error) {
-			return diskkv.Open(dir, pebblestate.Options{CacheBytes: conf.KV.CacheBytes, Logger: logger})
+			return openDiskStore(dir, conf.KV.CacheBytes, logger)
 		}
 		return o, nil
 	}
-	dir := datadir.Dir(conf.DataDir(m))
 	// The database may be the only copy of the state, so it must not be ignored because a line of the file is missing.
-	if onDisk, _ := dir.HasState(); onDisk { // Opening the store reports a directory that cannot be read.
+	if state, onDisk := diskStore(conf, m); onDisk {
 		return o, withCode(exitServerConfig, fmt.Errorf("server %d keeps its keys on disk, in %s: set kv.storage = %q. To keep "+
 			"them in memory instead, move that directory away, on one server at a time; the server then gets the keys "+
-			"from another member", m.ID, dir.State(), config.KVDisk))
+			"from another member. A server without one must first run `oarlock snapshot` with its keys on disk, and stop "+
+			"right afterwards", m.ID, state, config.KVDisk))
 	}
 	return o, nil
+}
+
+// diskStore returns the directory for a member's keys on disk, and whether it exists. Opening or formatting the store
+// reports a data directory that cannot be read.
+func diskStore(conf *config.Config, m config.Member) (path string, exists bool) {
+	dir := datadir.Dir(conf.DataDir(m))
+	exists, _ = dir.HasState()
+	return dir.State(), exists
+}
+
+// refuseLeftoverKeys fails if the keys of a former store are still in a data directory that is about to be formatted.
+// The server could not start with them. An empty directory may be a mount point.
+func refuseLeftoverKeys(conf *config.Config, m config.Member) error {
+	dir := datadir.Dir(conf.DataDir(m))
+	names, _ := os.ReadDir(dir.State()) // The server reports a directory that cannot be read.
+	if formatted, _ := dir.HasStore(); formatted || !slices.ContainsFunc(names, func(e os.DirEntry) bool { return e.Name() != "lost+found" }) {
+		return nil
+	}
+	return fmt.Errorf("%s holds the keys of a former store; nothing was changed. Move that directory away", dir.State())
 }

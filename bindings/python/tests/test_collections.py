@@ -91,6 +91,14 @@ def pop_member(target):
     target.add(member)  # Which member it is, is not specified.
 
 
+def equal(target, other):
+    """Compares with a built-in collection. Only a connected Dict or Set does that by itself."""
+    if type(target) in (Dict, Set):
+        target = type(other)(target)
+    assert (target != other) is not (target == other)
+    return target == other
+
+
 # Each operation is a function, followed by the functions that make its arguments.
 OPERATIONS = {
     dict: [
@@ -100,12 +108,12 @@ OPERATIONS = {
         (method("get"), key), (method("pop"), key, value), (method("setdefault"), key, value), (method("popitem"),),
         (method("update"), mapping), (method("update", b=1), lambda rng: list(mapping(rng).items())), (method("update", a=2),),
         (operator.or_, mapping), (lambda d, other: other | d, mapping), (in_place(operator.ior), mapping),
-        (operator.eq, mapping), (lambda d: d == d.copy() and not d != d.copy() and d == d,), (method("clear"),),
+        (equal, mapping), (lambda d: equal(d, d.copy()) and d == d,), (method("clear"),),
     ],
     set: [
         *[(without_result("add"), key)] * 3, (without_result("discard"), key), (method("remove"), key), (pop_member,),
-        (operator.contains, key), (len,), (sorted,), (method("clear"),), (lambda s: s == set(s) and s <= s,),
-        *[(getattr(operator, name), members) for name in "eq ne le lt ge gt".split()],
+        (operator.contains, key), (len,), (sorted,), (method("clear"),), (lambda s: equal(s, set(s)) and s <= s,),
+        (equal, members), *[(getattr(operator, name), members) for name in "le lt ge gt".split()],
         *[(lambda s, other, name=name: set(getattr(operator, name)(s, other)), members) for name in "and_ or_ sub xor".split()],
         *[(lambda s, other, name=name: set(getattr(operator, name)(other, s)), members) for name in "and_ or_ sub xor".split()],
         *[(in_place(getattr(operator, name)), members) for name in "iand ior isub ixor".split()],
@@ -126,7 +134,8 @@ OPERATIONS = {
 
 def outcome(function, target, arguments):
     try:
-        return function(target, *copy.deepcopy(arguments))
+        result = function(target, *copy.deepcopy(arguments))
+        return set(result) if type(result) is Set else result
     except (LookupError, ValueError, TypeError) as error:
         return type(error)
 
@@ -193,29 +202,37 @@ def test_an_item_that_is_put_back_after_a_rollback_replaces_no_other(kind):
         assert list(jobs) == [{"b": 1}, {"a": 1}, {"c": 1}]
 
 
-def test_a_queue_does_not_search_for_its_first_item():
-    class Unsearchable(dict):
-        searches = 0
+def test_a_queue_skips_few_empty_slots_to_find_its_first_item():
+    class Counting(dict):
+        empty_slots = rebuilt_items = 0
 
-        def __iter__(self):
-            self.searches += 1
-            return super().__iter__()
+        def pop(self, key):
+            self.empty_slots += 1
+            return super().pop(key)
 
-    jobs = Queue(Unsearchable())
-    for count in (100, 1, 50):
-        for job in range(count):
-            jobs.put(job)
-        assert [(jobs.peek(), jobs.get()) for _ in range(count)] == [(job, job) for job in range(count)]
-    assert jobs.items.searches == 2
+        def clear(self):
+            self.empty_slots, self.rebuilt_items = 0, self.rebuilt_items + len(self)
+            super().clear()
+
+    items, count = Counting(), 10_000
+    jobs = Queue(items)
+    for job in range(count):
+        jobs.put(job)
+    for job in range(count):
+        assert jobs.peek() == job == jobs.get() and items.empty_slots < count / 10
+    assert jobs.items is items and items.rebuilt_items < 20 * count
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_queue_keeps_its_order_if_a_subclass_removes_items(seed):
+def test_a_queue_keeps_its_order_if_a_subclass_removes_or_moves_items(seed):
     rng, jobs = random.Random(seed), Queue()
     for job in range(5000):
         action = rng.random()
         if action < 0.55 or not jobs.items:
             jobs.put(job)
+        elif action < 0.65:
+            moved = rng.choice(list(jobs.items))
+            jobs.items[moved] = jobs.items.pop(moved)
         elif action < 0.75:
             del jobs.items[rng.choice(list(jobs.items))]
         elif action < 0.78:
@@ -333,3 +350,9 @@ def test_a_dict_beyond_the_limit_of_an_answer_can_be_listed_in_a_cluster():
 @pytest.mark.parametrize("kind", [Dict, Set, List, Queue, PriorityQueue, Counter, Lock])
 def test_a_collection_passes_the_state_machine_checks(kind):
     simulate_calls(kind, clusters=1, commands=100)
+
+
+def test_commands_compare_a_dict_and_a_set_as_in_the_release():
+    assert Dict({"a": 1}) == Dict({"a": 1})
+    assert Dict({"a": 1}) != {"a": 1}
+    assert Set({"a": None}) != {"a"}
