@@ -23,6 +23,7 @@ type group struct {
 	quiet          atomic.Bool // the replica was quiet after its last turn
 	spaceTold      spaceLevel  // used only by the space monitor
 	turns          atomic.Uint64
+	lazy           lazyInputs
 	callers        concurrencyTracker
 	replica        *replica
 	turnMu         sync.Mutex // held during a turn, and while the status is read
@@ -114,6 +115,7 @@ func (g *group) run() {
 
 func (g *group) runTurn() {
 	g.s.startSpaceMonitor()
+	g.lazy.clear()
 	in := g.inbox.drain()
 	due, trim := g.deadlineDue.Swap(false), g.trimRequested.Swap(false)
 	arrived := in != nil
@@ -154,6 +156,7 @@ func (g *group) runTurn() {
 		g.handleStop(work)
 	}
 	g.s.deadlines.setDeadline(g, work.Deadline)
+	g.allowLazyInputs(work.Deadline)
 	g.s.afterTurn(g)
 	// Only new input makes a tail grow, so only such a turn asks other groups to trim. Otherwise groups whose tails are
 	// all unsaved, and cannot shrink, would wake each other forever.

@@ -96,7 +96,7 @@ func (l *jobQueue) run() {
 			if returnsToReplica(j) {
 				l.g.inbox.addFinishedJob(j)
 			}
-			turn = turn || needsWake(j)
+			turn = turn || needsWake(j) && !l.g.jobCanWait(j)
 			jobs[i] = nil
 		}
 		l.mu.Lock()

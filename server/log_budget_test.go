@@ -299,6 +299,23 @@ func TestIdleGroupIsNotCompactedBehindADamagedSnapshot(t *testing.T) {
 	})
 }
 
+func TestBudgetWaitsForABackupWithHistory(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := newGroupCluster(t, 1, 3, server.GroupOptions{SnapshotLogBytes: 40 << 10, SnapshotKeepBytes: 40 << 10}).startAll()
+		m := c.members[0]
+		c.write(1, 35, 1000)
+		release := server.HoldLog(m.server, 1)
+		c.write(2, 26, 1000)
+		c.write(3, 26, 1000)
+		time.Sleep(5 * time.Second)
+		require.Greater(t, c.logBytes(m, 1), 35_000)
+		require.Greater(t, c.logBytes(m, 2, 3), 52_000)
+		release()
+		time.Sleep(5 * time.Second)
+		require.Less(t, c.logBytes(m, 1), 22_000)
+	})
+}
+
 // unreadableLog reports the entries that a test names, until they are compacted.
 type unreadableLog struct {
 	persistentlog.PersistentLog

@@ -249,7 +249,8 @@ func (s *Server) GroupErr(id raft.GroupID) error {
 
 // Receive implements transport.Handler.
 func (s *Server) Receive(messages []raft.Message) {
-	var last *group
+	var last *group // it has new messages, and no turn was started for them yet
+	offered := false
 	for i := range messages {
 		if isBeat(&messages[i]) {
 			s.handleBeat(&messages[i])
@@ -268,15 +269,19 @@ func (s *Server) Receive(messages []raft.Message) {
 			s.strayMessages.Add(1)
 			continue
 		}
-		if last == nil {
+		if !offered {
+			offered = true
 			s.offerProfiles(&messages[i])
-		} else if last != g {
+		} else if last != nil && last != g {
 			last.wake()
+			last = nil
 		}
-		last = g
 		if !g.inbox.addMessage(messages[i], false) {
 			g.wake() // the turn frees space in the inbox
 			g.inbox.addMessage(messages[i], true)
+		}
+		if !g.messageCanWait(&messages[i]) {
+			last = g
 		}
 	}
 	if last != nil {
