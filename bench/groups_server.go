@@ -106,7 +106,7 @@ func answerGroupsRequest(host groupHost, count uint64, request *groupsRequest) (
 	}
 	if request.Inspect {
 		debug.FreeOSMemory()
-		r.Memory, err = memoryField("VmRSS")
+		r.Memory, err = memoryField("VmRSS:")
 	}
 	r.CPU = cpuTime()
 	return r, err

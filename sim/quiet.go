@@ -203,49 +203,54 @@ func (r *replica) observeQuiet(st *replicaState) {
 // quietTimeouts is how long a group may take to go quiet, in election timeouts. Clients keep waking it meanwhile.
 const quietTimeouts = 20
 
-// checkQuietGroups lets the last group go quiet, and then injects one fault whose outcome can be checked exactly.
+// checkQuietGroups lets the last group go quiet again and again, and each time injects one fault whose outcome can be
+// checked exactly.
 func (w *world) checkQuietGroups() {
 	g := w.plan.Groups - 1
 	if w.failure != nil || g == 0 {
 		return
 	}
-	w.waitForPreferredLeaders()
-	members := w.oracle.groups[g].committedMembership().Membership
 	for _, h := range w.hosts {
 		if w.isMember(g, h) && (!h.up || !h.hasIntactStore() || h.snapshotCorrupted || !h.beats.enabled) {
 			return
 		}
 	}
-	w.waitForQuiet(g)
-	leader := w.leaderOf(g)
-	if w.failure != nil || len(members.Voters) < 3 {
-		return
+	voters := w.oracle.groups[g].committedMembership().Membership.Voters
+	for k, inject := range []func(leader *replica, follower *host){
+		w.checkQuietLeaderStops, w.checkQuietLeaderDiskHangs, w.checkQuietLeaderCrashes, w.checkQuietFollowerRestarts,
+		w.checkQuietFollowerIsCutOff,
+	} {
+		if k >= 2 && uint64(k-2) != w.plan.Seed/2%3 { // Other faults cause similar situations, so one of these is enough.
+			continue
+		}
+		w.waitForPreferredLeaders()
+		w.waitForQuiet(g)
+		if w.failure != nil || len(voters) < 3 {
+			return
+		}
+		leader, follower := w.leaderOf(g), w.hostOf(voters[0])
+		if follower == leader.host {
+			follower = w.hostOf(voters[1])
+		}
+		inject(leader, follower)
+		w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 	}
-	follower := w.hostOf(members.Voters[0])
-	if follower == leader.host {
-		follower = w.hostOf(members.Voters[1])
-	}
-	switch w.plan.Seed / 2 % 5 {
-	case 0:
-		w.checkQuietLeaderFails(leader, func() { leader.host.crash(time.Hour) })
-	case 1:
-		w.checkQuietLeaderFails(leader, func() {
-			leader.host.restartPending = true // The process keeps running, and so do its beats.
-			// The first beat with the wake item is lost.
-			w.after(w.plan.HeartbeatInterval, w.net.addCut(func(from, _ int) bool { return from == leader.host.number }))
-			leader.inputs.Stop(errStopped)
-			leader.scheduleTurn()
-		})
-	case 2:
-		w.checkQuietFollowerRestarts(leader, follower)
-	case 3:
-		w.checkQuietFollowerIsCutOff(leader, follower)
-	default:
-		w.checkQuietLeaderDiskHangs(leader)
-	}
-	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
 	w.waitForPreferredLeaders()
 	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+}
+
+func (w *world) checkQuietLeaderCrashes(leader *replica, _ *host) {
+	w.checkQuietLeaderFails(leader, func() { leader.host.crash(time.Hour) })
+}
+
+// checkQuietLeaderStops stops only the leader's replica, and loses the first beat that reports it.
+func (w *world) checkQuietLeaderStops(leader *replica, _ *host) {
+	w.checkQuietLeaderFails(leader, func() {
+		leader.host.restartPending = true // The process keeps running, and so do its beats.
+		w.after(w.plan.HeartbeatInterval, w.net.addCut(func(from, _ int) bool { return from == leader.host.number }))
+		leader.inputs.Stop(errStopped)
+		leader.scheduleTurn()
+	})
 }
 
 // waitForQuiet waits until a group is quiet on all members that are up.
@@ -351,7 +356,7 @@ func (w *world) checkSameLeader(leader *replica, term raft.Term) {
 }
 
 // checkQuietLeaderDiskHangs lets a write of the first group hang on the server of another group's quiet leader.
-func (w *world) checkQuietLeaderDiskHangs(leader *replica) {
+func (w *world) checkQuietLeaderDiskHangs(leader *replica, _ *host) {
 	h, timeout := leader.host, w.plan.ElectionTimeoutMax
 	if !w.isMember(0, h) || w.leaderOf(0) == nil {
 		return
