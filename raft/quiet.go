@@ -23,7 +23,9 @@ type Sleep struct {
 	Term  Term
 	Round Round // the leader's last round
 	Index Index // the follower's last entry, which it has executed
-	Full  bool  // the follower has reported a full disk
+	// Full and Priority are from the follower's last heartbeat response.
+	Full     bool
+	Priority uint8
 }
 
 // Contact is the latest sign of life from a server that has gone quiet together with this one.
@@ -137,7 +139,9 @@ func (n *Node) Sleep(now time.Duration, link func(Member) LinkState) (sleeps []S
 	}
 	for _, p := range l.progress {
 		if p.asleep {
-			sleeps = append(sleeps, Sleep{Peer: p.member, Term: n.hardState.Term, Round: l.round, Index: p.match, Full: p.diskFull})
+			sleeps = append(sleeps, Sleep{
+				Peer: p.member, Term: n.hardState.Term, Round: l.round, Index: p.match, Full: p.diskFull, Priority: p.priority,
+			})
 		}
 	}
 	n.quiet = quietState{on: true, sleep: Sleep{Round: l.round}}
@@ -200,6 +204,9 @@ func (n *Node) FollowSleep(now time.Duration, s Sleep) bool {
 
 func (n *Node) matchesSleep(s *Sleep) bool {
 	if n.role != RoleFollower || s.Term != n.hardState.Term || n.leader != (peer{s.Peer.ID, s.Peer.Store}) {
+		return false
+	}
+	if s.Priority != n.config.Priority && n.canCampaign() { // It reports no priority while it cannot lead.
 		return false
 	}
 	return s.Index == n.terms.last() && n.executedIndex() >= s.Index && s.Full == n.diskFull && !n.hardState.Lost

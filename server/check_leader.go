@@ -248,6 +248,9 @@ func (r *replica) sendRound(now time.Duration, round *checkRound, fresh bool) {
 	round.resendAt = raft.Never
 	for _, p := range round.peers {
 		reported := reportOf(round.reports, replicaOf(p.member)) != nil
+		if !reported && r.isAbsent(p.member) {
+			continue
+		}
 		unconfirmed := p.seen < len(round.request.Reports)
 		if open && (!reported || unconfirmed) || unconfirmed && (fresh || reported && round == l.rounds[len(l.rounds)-1]) {
 			r.sendNotice(p.member, topicCheck, wire.CheckNotice{Request: &round.request})

@@ -17,6 +17,7 @@ type quietState struct {
 	bonded bool        // the seat was last told that the replica is quiet
 	called bool        // a follower of this quiet leader has woken
 	born   bool        // the group was bootstrapped before this turn
+	claim  string      // the replica's application claim after the previous turn
 
 	slot      slotUse
 	slotUntil time.Duration // when a slot that is in use must be released
@@ -153,6 +154,7 @@ func (r *replica) endQuietTurn(now time.Duration, in *inputs) {
 	if r.hasLinks() && r.hasOpenWork(in) {
 		r.node.Wake(now)
 	}
+	q.claim = r.identity.encoded
 	if sleep, ok := q.seat.TakeOffer(); ok {
 		if q.bonded = true; r.node.FollowSleep(now, sleep) {
 			r.wentQuiet()
@@ -192,7 +194,7 @@ func (r *replica) hasOpenWork(in *inputs) bool {
 	case u.waiting || u.due != nil || len(u.requests) > 0 || r.awaitsProgramReport():
 	case r.checks.refusal != nil || r.checks.leader.hasCalls():
 	default:
-		return r.identity.writing // The followers learn a recorded name from a heartbeat.
+		return r.quiet.claim != r.identity.encoded // The followers learn a recorded name from a heartbeat.
 	}
 	return true
 }
@@ -205,6 +207,11 @@ func (r *replica) awaitsProgramReport() bool {
 		}
 	}
 	return false
+}
+
+// isAbsent reports whether this leader has gone quiet without a member.
+func (r *replica) isAbsent(m raft.Member) bool {
+	return r.node.Quiet() && r.quiet.seat.Link(m) == raft.LinkDown
 }
 
 // quietDeadline returns when the replica needs a turn that no heartbeat may cause.

@@ -34,13 +34,14 @@ type BeatItem struct {
 	Round       raft.Round
 	Index       raft.Index
 	Full        bool
+	Priority    uint8
 	ClusterTime int64
 	Time        time.Duration // the sender's running time at that cluster time
 }
 
 const (
 	// BeatItemBytesMax is the largest size of an encoded BeatItem.
-	BeatItemBytesMax = 7*9 + 1
+	BeatItemBytesMax = 7*9 + 1 + 2
 	// BeatOverheadMax is the largest size of an encoded Beat without its items.
 	BeatOverheadMax = 192
 )
@@ -55,7 +56,7 @@ func AppendBeatItem(dst []byte, i *BeatItem) []byte {
 	if i.Full {
 		full = 1
 	}
-	for _, v := range [...]uint64{uint64(i.Round), uint64(i.Index), full, uint64(i.ClusterTime), uint64(i.Time)} {
+	for _, v := range [...]uint64{uint64(i.Round), uint64(i.Index), full, uint64(i.Priority), uint64(i.ClusterTime), uint64(i.Time)} {
 		dst = appendUint(dst, v)
 	}
 	return dst
@@ -68,7 +69,7 @@ func DecodeBeatItems(b []byte) (items []BeatItem, err error) {
 		i := BeatItem{Group: raft.GroupID(c.uint()), Bond: c.uint(), Term: raft.Term(c.uint())}
 		if i.Term != 0 {
 			i.Round, i.Index, i.Full = raft.Round(c.uint()), raft.Index(c.uint()), c.uint() != 0
-			i.ClusterTime, i.Time = c.nonNegativeInt64(), time.Duration(c.nonNegativeInt64())
+			i.Priority, i.ClusterTime, i.Time = uint8(c.uint()), c.nonNegativeInt64(), time.Duration(c.nonNegativeInt64())
 		}
 		items = append(items, i)
 	}

@@ -107,7 +107,7 @@ func (s *Seat) Sleep(now time.Duration, clusterTime int64, sleeps []raft.Sleep) 
 		t.serial++
 		b := &bond{seat: s, link: t.links[peerOf(sleep.Peer)], item: wire.BeatItem{
 			Group: s.group, Bond: t.serial, Term: sleep.Term, Round: sleep.Round, Index: sleep.Index, Full: sleep.Full,
-			ClusterTime: clusterTime, Time: t.running,
+			Priority: sleep.Priority, ClusterTime: clusterTime, Time: t.running,
 		}}
 		s.bonds = append(s.bonds, b)
 		if b.link.up {
@@ -134,7 +134,8 @@ func (s *Seat) TakeOffer() (_ raft.Sleep, ok bool) {
 		return raft.Sleep{}, false
 	}
 	s.bonds = append(s.bonds[:0], b)
-	return raft.Sleep{Peer: b.link.peer.Member(), Term: b.item.Term, Round: b.item.Round, Index: b.item.Index, Full: b.item.Full}, true
+	i := &b.item
+	return raft.Sleep{Peer: b.link.peer.Member(), Term: i.Term, Round: i.Round, Index: i.Index, Full: i.Full, Priority: i.Priority}, true
 }
 
 // Wake ends the bonds of a replica that is awake.
