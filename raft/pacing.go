@@ -24,6 +24,11 @@ func (n *Node) HoldCampaign(hold bool) {
 	}
 }
 
+// HasSavedBootstrap reports whether this server's bootstrap record, complete or not, is durable.
+func (n *Node) HasSavedBootstrap() bool {
+	return !n.bootstrap.record.IsZero() && n.saves.pendingSeq(n.saves.bootstrapSeq) == 0
+}
+
 // Campaigning reports whether this server still looks for a leader, or is one that has not committed an entry yet.
 func (n *Node) Campaigning() bool {
 	if n.role == RoleLeader {

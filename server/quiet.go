@@ -22,6 +22,8 @@ type quietState struct {
 	slot      slotUse
 	slotUntil time.Duration // when a slot that is in use must be released
 	retrying  bool          // a campaign has had a slot, and no leader was known since
+	// askedWithRecord is true if the latest bootstrap requests contained the record.
+	askedWithRecord bool
 }
 
 // slotUse says what a replica does with one of the server's slots.
@@ -97,13 +99,16 @@ func (r *replica) pace(now time.Duration, in *inputs) {
 			r.releaseSlot()
 		}
 	case born != q.born: // The bootstrap has already paced the first election.
-	case !born && q.slot == slotCampaign && now < q.slotUntil: // An attempt to bootstrap takes several requests.
+	case !born && q.slot == slotCampaign && now < q.slotUntil:
+		// An attempt to bootstrap takes two requests. Repetitions would only slow down a server that is busy.
+		r.node.HoldCampaign(q.askedWithRecord == r.node.HasSavedBootstrap() && q.seat.Crowded())
+		q.askedWithRecord = r.node.HasSavedBootstrap()
 	default:
 		if q.slot != slotAwaited {
 			r.releaseSlot()
 		}
 		granted := r.acquireSlot(now, slotCampaign, r.campaignClass(in))
-		q.retrying = q.retrying || granted
+		q.retrying, q.askedWithRecord = q.retrying || granted, r.node.HasSavedBootstrap()
 		r.node.HoldCampaign(!granted)
 	}
 }

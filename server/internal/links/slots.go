@@ -62,6 +62,14 @@ func (q *slots) enqueue(s *Seat, class Class) {
 	q.queues[class] = append(q.queues[class], ticket{s, q.tickets})
 }
 
+// Crowded reports whether more than half of the server's slots are in use.
+func (s *Seat) Crowded() bool {
+	t := s.table
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return 2*t.slots.free[ClassNormal.pool()] < t.config.Slots
+}
+
 // ReleaseSlot gives up the replica's slot, or its place in the queue.
 func (s *Seat) ReleaseSlot() {
 	s.table.mu.Lock()
