@@ -43,6 +43,26 @@ oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_g
     return status;
 }
 
+static oar_status close_group(oar_server *server, uint64_t group, bool erase, int64_t timeout) {
+    uintptr_t go;
+    OAR_TRY(oar_check_timeout(timeout));
+    if (group <= OAR_GROUP_DEFAULT) return oar_failed(OAR_ERR_ARGUMENT, "the default group runs until the server is closed");
+    OAR_TRY(oar_server_enter_standalone(server, &go));
+    oar_status status = OAR_IN_BACKGROUND(oargo_server_close_group(go, group, erase, timeout, &task));
+    oar_handle_leave(server);
+    return status;
+}
+
+oar_status oar_server_close_group(oar_server *server, uint64_t group, int64_t timeout) {
+    OAR_ENTER();
+    return close_group(server, group, false, timeout);
+}
+
+oar_status oar_server_erase_group(oar_server *server, uint64_t group, int64_t timeout) {
+    OAR_ENTER();
+    return close_group(server, group, true, timeout);
+}
+
 void oar_groups_destroy(struct oar_server_object *s) {
     for (struct oar_machine *m = atomic_exchange(&s->group_machines, NULL), *next; m != NULL; m = next) {
         next = m->next;

@@ -22,6 +22,9 @@ import (
 
 // extraGroup holds the resources of a group other than the default group.
 type extraGroup struct {
+	id          raft.GroupID
+	machine     *C.struct_oar_machine // nil in pull mode
+	closed      bool
 	entries     *entryBuffer
 	resultCheck *apply.ResultCheck
 }
@@ -55,7 +58,7 @@ func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.
 			return fmt.Errorf("%w: group %d is already open", errWrongState, id)
 		}
 	}
-	extra := extraGroup{entries: new(entryBuffer), resultCheck: s.resultCheck.ForGroup(uint64(id))}
+	extra := extraGroup{id: id, machine: m, entries: new(entryBuffer), resultCheck: s.resultCheck.ForGroup(uint64(id))}
 	var h host
 	var features machineFeatures
 	if m != nil {
@@ -79,6 +82,43 @@ func (s *serverBinding) openGroup(id raft.GroupID, o *C.oar_group_options, m *C.
 	}
 	s.extraGroups = append(s.extraGroups, extra)
 	return nil
+}
+
+//export oargo_server_close_group
+func oargo_server_close_group(h C.uintptr_t, group C.uint64_t, erase C.bool, timeout C.int64_t, task *C.struct_oar_task) {
+	runOnNode(h, timeout, task, C.OAR_ERR_IO, func(ctx context.Context, n *node.Node) error {
+		return serverOf(h).closeGroup(ctx, n.Server(), raft.GroupID(group), bool(erase))
+	})
+}
+
+// closeGroup closes or erases a group, and then destroys its state machine.
+func (s *serverBinding) closeGroup(ctx context.Context, running *server.Server, id raft.GroupID, erase bool) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.closing, cancel)()
+	s.mu.Lock() // No thread may open the group again before its old state machine is destroyed.
+	defer s.mu.Unlock()
+	if s.closing.Err() != nil {
+		return server.ErrClosed
+	}
+	if erase {
+		err = running.EraseGroup(ctx, id)
+	} else {
+		err = running.CloseGroup(ctx, id)
+	}
+	if _, open := running.GroupStatus(id); !open {
+		for i := range s.extraGroups {
+			if g := &s.extraGroups[i]; g.id == id && !g.closed {
+				g.closed = true
+				g.resultCheck.Close()
+				C.oar_machine_destroy(g.machine)
+			}
+		}
+	}
+	if err != nil && s.closing.Err() != nil {
+		return server.ErrClosed
+	}
+	return err
 }
 
 // pendingGroup is a group that is about to be opened.

@@ -284,7 +284,9 @@ func (s *serverBinding) closeResultChecks() {
 		s.resultCheck.Close()
 	}
 	for _, g := range s.extraGroups {
-		g.resultCheck.Close()
+		if !g.closed {
+			g.resultCheck.Close()
+		}
 	}
 }
 

@@ -148,7 +148,7 @@ const (
 
 // isStateless reports whether the state machine has had no state since the start, and no snapshot is being restored.
 func (n *Node) isStateless() bool {
-	return n.config.SnapshotsOnDemand && n.election.restoring && n.asksForSnapshot()
+	return n.config.SnapshotsOnDemand && n.election.restoring && n.asksForSnapshot() && !n.Erased()
 }
 
 // mayCampaignStateless reports whether a server without a state has waited long enough for others to be elected.

@@ -31,6 +31,7 @@ var backupStageTexts = [...]string{
 // backupWatch fails a starting backup that makes no progress, so that the client can ask another server. A hung call
 // into the state machine or the disk cannot be interrupted, so the backup keeps its place in the registry meanwhile.
 type backupWatch struct {
+	group    *group
 	stage    atomic.Int32
 	answered atomic.Bool // the caller has been claimed for a response
 }

@@ -82,7 +82,7 @@ func (s *Server) submitNewBackup(group raft.GroupID, history, paced bool, done C
 	s.submitBackup(group, done, func(w *backupWatch) (*openBackup, error) {
 		b, err := s.beginBackup(group, history, paced, w)
 		if err == nil && paced {
-			b.pace = s.group(group).newReadPace(b)
+			b.pace = w.group.newReadPace(b)
 		}
 		return b, err
 	})
@@ -105,7 +105,7 @@ func (s *Server) submitDownload(registry *backupRegistry, group raft.GroupID, do
 		return
 	}
 	s.pool.run(func() {
-		watch, finished := new(backupWatch), make(chan struct{})
+		watch, finished := &backupWatch{group: g}, make(chan struct{})
 		s.pool.run(func() { watch.run(g, finished, done) })
 		b, err := begin(watch)
 		close(finished)
@@ -157,20 +157,21 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	if barrier.err != nil {
 		return nil, fmt.Errorf("cannot start the backup: failed to learn from the leader which writes were acknowledged: %w", barrier.err)
 	}
-	status := s.group(group).status()
+	g := watch.group
+	status := g.status()
 	last := max(status.Applied, barrier.index) // the status may be older than what the state machine has executed
-	defer s.group(group).pinSnapshot()()
+	defer g.pinSnapshot()()
 	if history {
 		// With snapshots on demand, there may be no earlier state. The history then begins at a new snapshot.
-		b, err = s.beginHistoryBackup(s.group(group), last, began)
+		b, err = s.beginHistoryBackup(g, last, began)
 		if err == nil {
 			return b, nil
-		} else if !errors.Is(err, errNoBackupSnapshot) || !s.group(group).replica.snapshotsOnDemand() {
+		} else if !errors.Is(err, errNoBackupSnapshot) || !g.replica.snapshotsOnDemand() {
 			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 	}
 	watch.enter(stageSnapshot)
-	if err := s.group(group).takeBackupSnapshot(paced); err != nil {
+	if err := g.takeBackupSnapshot(paced); err != nil {
 		return nil, fmt.Errorf("%w: taking a snapshot: %w", ErrBackup, err)
 	}
 	watch.enter(stageDisk)
@@ -236,22 +237,30 @@ func emptyStateMeta(group raft.GroupID, bootstrap raft.Birth) raft.SnapshotMeta 
 
 // writeBackupHeader creates the backup's writer, which writes the header.
 func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moments []backup.Moment) (err error) {
+	g, err := s.findGroup(b.group)
+	if err != nil {
+		return err
+	}
 	id := s.shared.identity
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last, Moments: moments}
-	info.Application, info.Version = apply.Application(s.group(b.group).replica.group.StateMachine)
-	info.Unnamed, info.History = info.Application == "", s.group(b.group).status().History
+	info.Application, info.Version = apply.Application(g.replica.group.StateMachine)
+	info.Unnamed, info.History = info.Application == "", g.status().History
 	b.writer, err = backup.NewWriter((*backupBufferWriter)(b), info)
 	return err
 }
 
 // openBackupSnapshot opens the newest snapshot, which must include the entry applied.
 func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
+	g, err := s.findGroup(group)
+	if err != nil {
+		return meta, nil, err
+	}
 	for range 3 { // compaction may remove the chosen snapshot before it is opened
 		list, listErr := s.options.Snapshots.List(group)
 		if len(list) == 0 || list[0].Index < applied {
 			return meta, nil, errors.Join(fmt.Errorf("%w: %w", ErrBackup, errNoBackupSnapshot), listErr)
 		}
-		if err := s.group(group).replica.CheckServable(list[0].Index); err != nil {
+		if err := g.replica.CheckServable(list[0].Index); err != nil {
 			return meta, nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 		if file, err = s.options.Snapshots.Open(list[0], 0); !errors.Is(err, persistentlog.ErrNoSnapshot) {
@@ -409,7 +418,11 @@ func (b *backupBufferWriter) Write(p []byte) (int, error) {
 // readBackup returns the part at offset. The caller holds b.busy.
 func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error) {
 	defer panics.Recover(func() string { return "read a backup" }, &err)
-	if err := s.group(b.group).replica.applier.Refusal(); err != nil && !b.savedState {
+	g, err := s.findGroup(b.group)
+	if err != nil {
+		return nil, err
+	}
+	if err := g.replica.applier.Refusal(); err != nil && !b.savedState {
 		return nil, fmt.Errorf("%w: %w", ErrBackup, err)
 	}
 	switch offset {

@@ -180,7 +180,7 @@ func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
 	}
 	for _, g := range b.sortedGroups() {
 		if id == 0 || id == g.id {
-			st.Groups = append(st.Groups, b.clientGroup(g.id, g.status()))
+			st.Groups = append(st.Groups, b.clientGroup(g))
 		}
 	}
 	if id != 0 && len(st.Groups) == 0 {
@@ -190,10 +190,11 @@ func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
 	return st, nil
 }
 
-func (b clientBackend) clientGroup(id raft.GroupID, st GroupStatus) wire.ClientGroup {
+func (b clientBackend) clientGroup(of *group) wire.ClientGroup {
+	id, st := of.id, of.status()
 	leader, _ := st.Membership.Member(st.Leader)
 	if leader.ID = st.Leader; leader.ID != 0 {
-		leader = b.group(id).replica.withUsableAddress(leader)
+		leader = of.replica.withUsableAddress(leader)
 	}
 	g := wire.ClientGroup{
 		Group: uint64(id), Role: st.Role.String(), Term: uint64(st.Term), Leader: uint64(st.Leader),

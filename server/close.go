@@ -171,6 +171,7 @@ func (s *Server) shutDown(c *shutdownWaiter, closeParts bool) (failed error) {
 			failed = fmt.Errorf("cannot close the transport: %w", err)
 		}
 	}
+	c.waitFor(runAsync(s.reservations.Wait), "a group is still being closed or erased")
 	s.writer.drain()
 	c.waitFor(s.writer.done, "a write to the Raft log has not returned")
 	c.waitFor(runAsync(s.feeds.awaitReads), "a feed is still reading the Raft log")

@@ -42,6 +42,12 @@ type group struct {
 	inHeap       bool
 	heapIndex    int
 
+	// These fields serve CloseGroup. The group's reservation guards the last two.
+	savesPending atomic.Int32 // the saves that the log writer has not finished
+	leaving      atomic.Bool  // the replica was told to stop, and the server keeps running
+	closedCommit raft.Index
+	released     <-chan struct{} // closed when the state machine is no longer used
+
 	stopErr atomic.Pointer[error]
 	stopped chan struct{} // closed when the replica has stopped
 }

@@ -18,6 +18,7 @@ type groupTable struct {
 	first   atomic.Pointer[group]
 	open    atomic.Int64
 	running atomic.Int64 // the open groups whose replicas have not stopped
+	leaving atomic.Int64 // the open groups that CloseGroup is closing
 
 	mu    sync.Mutex
 	order []*group // nil after a change
@@ -40,6 +41,30 @@ func (t *groupTable) add(g *group) {
 	t.byID.Store(g.id, g)
 	t.first.CompareAndSwap(nil, g)
 	t.order = nil
+}
+
+// beginRemoval marks a group whose replica is about to be stopped by CloseGroup.
+func (t *groupTable) beginRemoval(g *group) {
+	t.leaving.Add(1)
+	g.leaving.Store(true)
+}
+
+// remove takes out a group that was passed to beginRemoval, and has stopped.
+func (t *groupTable) remove(g *group) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.byID.Delete(g.id)
+	t.first.CompareAndSwap(g, nil)
+	t.open.Add(-1)
+	t.leaving.Add(-1)
+	t.order = nil
+}
+
+// hasOnlyStopped reports whether no replica runs, and one has stopped for another reason than CloseGroup.
+func (t *groupTable) hasOnlyStopped() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.running.Load() == 0 && t.open.Load() > t.leaving.Load()
 }
 
 // sorted returns the open groups, sorted by id. Callers share the slice, and must not change it.

@@ -67,6 +67,10 @@ func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
 	case j.err != nil:
 		r.fail(j.err)
 		return
+	case errors.Is(j.recovery.Lost, apply.ErrErased):
+		r.restoreErr = j.recovery.Lost
+		r.node.NeedSnapshot(now, true)
+		return
 	case errors.Is(j.recovery.Lost, apply.ErrStateMissing) && r.isOnlyVoter():
 		// The store is not damaged, and must not be marked for a repair.
 		r.fail(fmt.Errorf("%w; this server is the group's only voter, so no leader can send it the state: put the state machine's "+

@@ -26,6 +26,9 @@ type logWriter struct {
 	space      atomic.Pointer[diskSpace] // nil until the space monitor has started
 	batchBytes int                       // the size of the blocks in updates
 
+	saveMu sync.Mutex // held during a call to Save
+	failed error      // the error of the first failed save; guarded by saveMu
+
 	saves, calls, bytes atomic.Uint64
 	running             atomic.Uint64 // the number of the running call to Save, or zero
 
@@ -47,6 +50,7 @@ func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram,
 
 // push queues a group's save.
 func (w *logWriter) push(g *group, j *saveJob) {
+	g.savesPending.Add(1)
 	w.mu.Lock()
 	if g.saves = append(g.saves, j); len(g.saves) == 1 {
 		w.queuedGroups = append(w.queuedGroups, g)
@@ -57,14 +61,11 @@ func (w *logWriter) push(g *group, j *saveJob) {
 
 func (w *logWriter) run() {
 	defer close(w.done)
-	var failed error
+	save := w.save
 	for w.collectBatch() {
-		if failed == nil {
-			if failed = w.save(); failed != nil {
-				w.onFailure(failed)
-			}
-		}
+		failed := w.unlessFailed(save)
 		for i := range w.jobs {
+			w.jobs[i].group.savesPending.Add(-1)
 			w.jobs[i].job.Finish(failed)
 			w.jobs[i].group.inbox.addFinishedJob(w.jobs[i].job)
 		}
@@ -73,6 +74,29 @@ func (w *logWriter) run() {
 		clear(w.updates)
 		w.jobs, w.updates = w.jobs[:0], w.updates[:0]
 	}
+}
+
+// unlessFailed runs a save, unless an earlier one has failed. It returns the first failure.
+func (w *logWriter) unlessFailed(save func() error) error {
+	w.saveMu.Lock()
+	defer w.saveMu.Unlock()
+	if w.failed == nil {
+		if w.failed = save(); w.failed != nil {
+			w.onFailure(w.failed)
+		}
+	}
+	return w.failed
+}
+
+// saveNow saves an update of a group that has no running replica, on the caller's goroutine.
+func (w *logWriter) saveNow(u persistentlog.Update) error {
+	return w.unlessFailed(func() (err error) {
+		defer panics.Recover(func() string { return "save" }, &err)
+		if err := w.log.Save([]persistentlog.Update{u}); err != nil {
+			return fmt.Errorf("save: %w", err)
+		}
+		return nil
+	})
 }
 
 // wakeSavedGroups starts a turn for each group whose save has finished. If there is only one, its turn runs on this

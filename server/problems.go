@@ -3,6 +3,7 @@ package server
 import (
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -37,6 +38,14 @@ func (t *problemSet) set(name string, problem error) bool {
 	}
 	t.byName[name] = problem
 	return true
+}
+
+// clearGroup removes the problems of a group that was closed.
+func (t *problemSet) clearGroup(id raft.GroupID) {
+	own := regexp.MustCompile(fmt.Sprintf(`^(group|checks of group|schema of group|read-only|snapshot|jump) %d\b`, id))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	maps.DeleteFunc(t.byName, func(name string, _ error) bool { return own.MatchString(name) })
 }
 
 // messages returns the recorded problems, sorted by name, followed by the detected ones.
@@ -104,14 +113,14 @@ func (s *Server) detectProblems() (all []string) {
 }
 
 // listStoredGroups reads the ids of the groups in the log. It runs once, before any group is open, so that Status never
-// waits for the disk. A group that is added later is open, and stays open until the server is closed.
+// waits for the disk.
 func (s *Server) listStoredGroups() {
 	list := func() (err error) {
 		defer panics.Recover(func() string { return "list the log's groups" }, &err)
 		all, err := s.options.Log.Groups()
-		s.storedGroups = slices.DeleteFunc(slices.Clone(all), func(id raft.GroupID) bool {
-			return id != s.options.Group.ID && s.hasLeftStoredGroup(id)
-		})
+		for _, id := range all {
+			s.unopened.set(id, id == s.options.Group.ID || !s.hasLeftStoredGroup(id))
+		}
 		return err
 	}
 	// The groups that the application opens work without the list, so a failure is reported but stops nothing.
@@ -128,28 +137,51 @@ func (s *Server) hasLeftStoredGroup(id raft.GroupID) bool {
 	if err != nil {
 		return false
 	}
+	if pointer := loaded.Snapshot; pointer.IsErased() {
+		if loaded.First <= pointer.Index { // A crash may undo a compaction, and no replica would repeat it.
+			if err := s.options.Log.Compact(id, pointer.Index); err != nil {
+				s.stopAfterStoreFailure(fmt.Errorf("compact the erased group %d: %w", id, err))
+			}
+		}
+		return true
+	}
 	state, err := nodeState(loaded)
 	if err != nil {
 		return false
 	}
 	// The newest membership need not be known as committed: a leader appends the one without this server only after the
 	// joint membership is committed, so the removal cannot be undone.
-	newest := state.Snapshot.Membership
-	if n := len(state.Memberships); n > 0 && state.Memberships[n-1].Index > state.Snapshot.Index {
-		newest = state.Memberships[n-1].Membership
-	}
-	_, member := newest.Find(s.shared.identity.Server, s.shared.identity.Store)
-	return len(newest.Voters) > 0 && !member
+	newest := membershipAt(state, state.Next-1)
+	_, member := newest.Membership.Find(s.shared.identity.Server, s.shared.identity.Store)
+	return (newest.Index > 0 || !state.Snapshot.IsZero()) && !member
 }
 
 // unopenedGroups returns the groups that are in the log but not open.
-func (s *Server) unopenedGroups() (unopened []raft.GroupID) {
-	for _, id := range s.storedGroups {
-		if s.group(id) == nil {
-			unopened = append(unopened, id)
-		}
+func (s *Server) unopenedGroups() []raft.GroupID { return s.unopened.sorted() }
+
+// groupSet is a set of group ids that may be used from any goroutine.
+type groupSet struct {
+	mu  sync.Mutex
+	ids map[raft.GroupID]bool
+}
+
+func (t *groupSet) set(id raft.GroupID, in bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.ids == nil {
+		t.ids = make(map[raft.GroupID]bool)
 	}
-	return unopened
+	if in {
+		t.ids[id] = true
+	} else {
+		delete(t.ids, id)
+	}
+}
+
+func (t *groupSet) sorted() []raft.GroupID {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return slices.Sorted(maps.Keys(t.ids))
 }
 
 // expiries holds the expiry times that SetExpiry has recorded, by name.

@@ -28,9 +28,11 @@ type Server struct {
 	clock   Clock
 
 	groups          groupTable
-	storedGroups    []raft.GroupID // the groups that the log held when the server was opened
-	opening         chan struct{}  // a semaphore that lets one OpenGroup at a time read the log
-	mu              sync.Mutex     // guards closing, storeErr and changes to groups; never held while blocking
+	unopened        groupSet              // the groups that are in the log and have this server as a member, but are not open
+	reserved        map[raft.GroupID]bool // the groups that are being closed or erased; guarded by mu
+	reservations    sync.WaitGroup
+	opening         chan struct{} // a semaphore that lets one OpenGroup at a time read the log
+	mu              sync.Mutex    // guards closing, storeErr and changes to groups; never held while blocking
 	closing         bool
 	storeErr        error // the failure of the store, or nil
 	doneOnce        sync.Once
@@ -105,6 +107,7 @@ func Open(o Options) (*Server, error) {
 	s.writer = newLogWriter(s.options.Log, s.clock, &s.shared.latency.disk, s.watchUnreadable(), s.stopAfterStoreFailure)
 	shared.OnWake(s.wakeGroup)
 	s.wrapLoggers()
+	s.reserved = make(map[raft.GroupID]bool)
 	s.listStoredGroups()
 	s.shared.problems.detect = s.detectProblems
 	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.withServerID(s.options.Logger))
@@ -125,7 +128,7 @@ func Open(o Options) (*Server, error) {
 }
 
 // OpenGroup adds a group to the server and returns once the group's log has been loaded. The state machine is restored
-// in the background, and calls to the group wait until it is ready. Each group can be opened only once per Server.
+// in the background, and calls to the group wait until it is ready. A group that is open must be closed first.
 func (s *Server) OpenGroup(g GroupOptions) error {
 	s.opening <- struct{}{}
 	defer func() { <-s.opening }()
@@ -161,13 +164,24 @@ func (s *Server) OpenGroup(g GroupOptions) error {
 
 // checkCanOpen returns an error if a group cannot be opened now. The caller holds s.mu.
 func (s *Server) checkCanOpen(id raft.GroupID) error {
+	if err := s.checkCanUse(id); err != nil {
+		return fmt.Errorf("server: open group %d: %w", id, err)
+	}
+	if s.group(id) != nil {
+		return fmt.Errorf("server: group %d is already open", id)
+	}
+	return nil
+}
+
+// checkCanUse returns an error if a group can be neither opened, closed nor erased now. The caller holds s.mu.
+func (s *Server) checkCanUse(id raft.GroupID) error {
 	switch {
 	case s.closing:
-		return fmt.Errorf("server: open group %d: %w", id, ErrClosed)
+		return ErrClosed
 	case s.storeErr != nil:
-		return fmt.Errorf("server: open group %d: %w", id, apply.StoppedError(s.storeErr))
-	case s.group(id) != nil:
-		return fmt.Errorf("server: group %d is already open", id)
+		return apply.StoppedError(s.storeErr)
+	case s.reserved[id]:
+		return fmt.Errorf("%w: another call is closing or erasing the group", ErrBusy)
 	}
 	return nil
 }
@@ -180,6 +194,7 @@ func (s *Server) registerGroup(g *group) error {
 		return err
 	}
 	s.groups.add(g)
+	s.unopened.set(g.id, false)
 	return nil
 }
 
@@ -208,7 +223,7 @@ func (s *Server) stopAfterStoreFailure(why error) {
 
 // closeDoneIfAllStopped closes the Done channel if no replica is running any more.
 func (s *Server) closeDoneIfAllStopped() {
-	if s.groups.running.Load() == 0 && (s.groups.open.Load() > 0 || s.Err() != nil) {
+	if s.groups.hasOnlyStopped() || s.groups.running.Load() == 0 && s.Err() != nil {
 		s.doneOnce.Do(func() { close(s.done) })
 	}
 }

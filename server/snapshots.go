@@ -15,28 +15,29 @@ import (
 // snapshotState tracks a replica's own snapshots. A snapshot takes five steps: capture the state in the apply queue,
 // write the file, wait until the covered entries are saved, save the pointer in the log, and compact.
 type snapshotState struct {
-	newestIndex       raft.Index    // the newest snapshot whose pointer is durable
-	bytes             int64         // the size of that snapshot
-	reservedBytes     int64         // how much of that size the disk's reserve includes
-	logBytes          int64         // the size of the entries executed since the last capture
-	replayTime        time.Duration // the time that executing those entries took
-	startedAt         time.Duration // when the last snapshot was started
-	duration          time.Duration // how long capturing and writing the last snapshot took
-	wanted            bool
-	running           bool
-	paced             bool               // only paced backups have asked for the running snapshot
-	failures          int                // the number of failed snapshots since the last successful one
-	written           *raft.SnapshotMeta // a written snapshot that waits for the log to save its entries
-	offeredIndex      raft.Index         // the snapshot that was passed to the Node in this turn
-	currentCalls      []Completion       // TakeSnapshot calls that the running snapshot satisfies
-	nextCalls         []Completion       // TakeSnapshot calls that need the next snapshot
-	lastForFollowerAt time.Duration      // when a follower last caused a snapshot
-	logSizes          logSizeIndex
-	holds             []*logHold
-	compactingThrough raft.Index // no running compaction deletes later entries
-	compactions       int        // the number of running compactions
-	passesFallback    bool       // one of them keeps only the newest snapshot
-	demand            onDemandState
+	newestIndex          raft.Index    // the newest snapshot whose pointer is durable
+	bytes                int64         // the size of that snapshot
+	reservedBytes        int64         // how much of that size the disk's reserve includes
+	logBytes             int64         // the size of the entries executed since the last capture
+	replayTime           time.Duration // the time that executing those entries took
+	startedAt            time.Duration // when the last snapshot was started
+	duration             time.Duration // how long capturing and writing the last snapshot took
+	wanted               bool
+	running              bool
+	paced                bool               // only paced backups have asked for the running snapshot
+	failures             int                // the number of failed snapshots since the last successful one
+	written              *raft.SnapshotMeta // a written snapshot that waits for the log to save its entries
+	offeredIndex         raft.Index         // the snapshot that was passed to the Node in this turn
+	currentCalls         []Completion       // TakeSnapshot calls that the running snapshot satisfies
+	nextCalls            []Completion       // TakeSnapshot calls that need the next snapshot
+	lastForFollowerAt    time.Duration      // when a follower last caused a snapshot
+	lastForFollowerIndex raft.Index         // the commit index at that time
+	logSizes             logSizeIndex
+	holds                []*logHold
+	compactingThrough    raft.Index // no running compaction deletes later entries
+	compactions          int        // the number of running compactions
+	passesFallback       bool       // one of them keeps only the newest snapshot
+	demand               onDemandState
 }
 
 // initSnapshots continues from the stored pointer. A crash may have left files, which the first sync point removes.
@@ -67,8 +68,11 @@ const followerSnapshotInterval = time.Minute
 // existing snapshot may be damaged, older than the one that the follower has lost, or older than an oversized entry. If
 // nothing was executed since the last snapshot, the new one is taken after the next entry.
 func (r *replica) requestSnapshotForFollower(now time.Duration) {
-	if s := &r.snapshot; r.role == raft.RoleLeader && (s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= followerSnapshotInterval) {
-		s.lastForFollowerAt = now
+	s := &r.snapshot
+	due := s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= followerSnapshotInterval
+	// A server that was erased and is added back can use no snapshot from before its removal.
+	if members := r.committed.Load(); r.role == raft.RoleLeader && (due || members != nil && members.Index > s.lastForFollowerIndex) {
+		s.lastForFollowerAt, s.lastForFollowerIndex = now, r.commit
 		r.wantNewerSnapshot()
 	}
 }

@@ -101,7 +101,9 @@ func (s *Server) Status() Status {
 	unopened := s.unopenedGroups()
 	var groups []GroupStatus
 	for _, g := range s.sortedGroups() {
-		groups = append(groups, g.status())
+		if !g.leaving.Load() {
+			groups = append(groups, g.status())
+		}
 	}
 	b := &s.shared.bounds
 	st := Status{
@@ -163,6 +165,12 @@ func (r *replica) Status() GroupStatus {
 		st.Refusal = refusalText(r.shared.identity.Server, by, st.Refused.Reason)
 	}
 	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap
+	if r.node.Erased() { // Its log may end before its removal, and it lacks no state that an operator must restore.
+		st.Removed, st.NoSnapshot = true, nil
+		if st.Refused.Reason == raft.RefusalRemoved {
+			st.Refusal = ""
+		}
+	}
 	r.addIdentityStatus(&st)
 	r.addQuietStatus(&st)
 	return st

@@ -81,7 +81,7 @@ func (s *startup) recoverState() error {
 		if stored, err = s.loadMachine(); err != nil {
 			return err
 		}
-		if stored != nil && stored.index >= s.Snapshot.Index {
+		if stored != nil && stored.index >= s.Snapshot.Index && !s.Snapshot.IsErased() {
 			return s.adoptStoredState(stored)
 		}
 	}
@@ -99,6 +99,10 @@ func (s *startup) recoverState() error {
 		if s.First > 1 {
 			return fmt.Errorf("%w: the log begins at index %d, but there is no snapshot of the earlier entries", persistentlog.ErrDamaged, s.First)
 		}
+		return nil
+	}
+	if s.Snapshot.IsErased() { // What an interrupted erasure has left may be incomplete.
+		s.Lost = ErrErased
 		return nil
 	}
 	if s.Snapshot.IsSyncPoint() {

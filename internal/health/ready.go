@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
@@ -55,7 +56,7 @@ const RefusalGrace = time.Second
 
 // WaitReady waits until the server knows the group's leader, and has applied all entries that were committed when it
 // learned of that leader. If group is 0, WaitReady waits for all groups, including those that are in the server's store
-// but not open yet. It checks once even if ctx is already done.
+// but not open yet. As in Confirm, groups that have removed the server do not count. It checks once even if ctx is done.
 //
 // The error matches ErrRefused, server.ErrFenced, server.ErrClosed, server.ErrNoGroup (the given group is not open),
 // ErrTimeout, or the cause with which ctx was cancelled. In the last two cases, it says why the server is not ready.
@@ -93,7 +94,11 @@ func (w groupWaits) check(s *server.Server, group raft.GroupID) (reason string, 
 		return w.of(group).check(g)
 	}
 	st := s.Status()
+	member := slices.ContainsFunc(st.Groups, func(g server.GroupStatus) bool { return !g.Removed })
 	for _, g := range st.Groups {
+		if g.Removed && member {
+			continue
+		}
 		why, err := w.of(g.Group).check(g)
 		if err != nil {
 			return "", inGroup(st, g.Group, err)

@@ -138,6 +138,12 @@ func (m *Member) ReplaceState(force bool, done server.Completion) {
 	m.scheduleTurn()
 }
 
+// ChangeMembership asks this member, which must be the leader, for a membership change.
+func (m *Member) ChangeMembership(c raft.MembershipChange, done server.Completion) {
+	m.inputs.ChangeMembership(c, done)
+	m.scheduleTurn()
+}
+
 // Run advances the simulation by d of virtual time.
 func (w *World) Run(d time.Duration) {
 	end := w.now + d

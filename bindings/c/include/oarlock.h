@@ -1741,12 +1741,24 @@ typedef struct oar_group_options {
 #define OAR_OPEN_AT_START 2u
 
 /* Opens an additional group, whose id must be greater than OAR_GROUP_DEFAULT. Groups are not reopened automatically, so
- * call this function after every oar_server_start. The group runs until the server is closed. If this call fails, the
- * state machine's destroy callback is not called. Errors:
+ * call this function after every oar_server_start. The group runs until it is closed, or the server is. If this call
+ * fails, the state machine's destroy callback is not called. Errors:
  *   - OAR_ERR_ORDER: the group is already open.
  *   - OAR_ERR_CONFIG: the member list is invalid, or log.repair is set.
  *   - OAR_ERR_UNSUPPORTED: the server belongs to an oar_cluster. */
 OAR_API oar_status oar_server_open_group(oar_server *server, uint64_t group, const oar_group_options *options);
+
+/* Since ABI 1.4. Stops this server's replica of an additional group, keeps its data, and calls the state machine's
+ * destroy callback. A leader first transfers leadership. The server stays a member, and can open the group again. In
+ * pull mode, keep handling work items until the call returns. If the group is not open, the call does nothing. After
+ * OAR_ERR_TIMEOUT, the replica may have stopped: call again. */
+OAR_API oar_status oar_server_close_group(oar_server *server, uint64_t group, int64_t timeout);
+
+/* Since ABI 1.4. Like oar_server_close_group, but also deletes this server's snapshots and committed entries of the
+ * group. If the state machine has its own storage, delete that after OAR_OK. If the call is interrupted, repeat it. The
+ * store never bootstraps the group again; to make the server a member again, open the group and add the server.
+ *   - OAR_ERR_CHANGE_UNSAFE: the server does not know that it was removed from the group. Nothing was deleted. */
+OAR_API oar_status oar_server_erase_group(oar_server *server, uint64_t group, int64_t timeout);
 
 /* Like oar_server_wait_ready, but waits for the given group instead of OAR_GROUP_DEFAULT. */
 OAR_API oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64_t timeout);

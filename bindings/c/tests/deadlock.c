@@ -51,6 +51,8 @@ static void check_blocking_calls_fail(oar_server *s) {
     REFUSED(oar_server_create_from_backup(s, "none"));
     REFUSED(oar_server_join(s, "127.0.0.1:1", 0, 0));
     REFUSED(oar_server_leave(s, 0));
+    REFUSED(oar_server_close_group(s, 2, 0));
+    REFUSED(oar_server_erase_group(s, 2, 0));
     REFUSED(oar_server_client(s, NULL, &new_client));
     REFUSED(oar_server_problems(s, &json));
     REFUSED(oar_server_wait_leading(s, 0, &session));

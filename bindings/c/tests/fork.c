@@ -101,6 +101,8 @@ static void call_server_functions(void) {
     FORKED(oar_server_create_from_backup(server, "none"));
     FORKED(oar_server_join(server, "127.0.0.1:1", 0, 0));
     FORKED(oar_server_leave(server, 0));
+    FORKED(oar_server_close_group(server, 2, 0));
+    FORKED(oar_server_erase_group(server, 2, 0));
     FORKED(oar_server_client(server, NULL, &new_client));
     FORKED(oar_server_problems(server, &text));
     FORKED(oar_server_wait_leading(server, 0, &session));

@@ -88,6 +88,53 @@ static void server_can_be_added_to_one_group(void) {
     OK(oar_config_free(config));
 }
 
+static void group_is_closed_erased_and_added_back(void) {
+    oar_client_options o;
+    oar_client *client;
+    oar_identity who;
+    oar_change change;
+    oar_order order;
+    oar_group_info info;
+    char *address;
+    OAR_INIT(&o), OAR_INIT(&who), OAR_INIT(&change), OAR_INIT(&order), OAR_INIT(&info);
+    oar_config *config = cluster_config(2, false);
+    oar_server *s[2] = {start_with_groups(config, 1, 2), start_with_groups(config, 2, 2)};
+    struct machine *m = &machines[1][2];
+    o.group = 2;
+    OK(oar_client_open(config, &o, &client));
+    OK(oar_client_propose(client, NULL, "+5", 2, WAIT_MAX, NULL, NULL));
+    IS(oar_server_close_group(s[1], OAR_GROUP_DEFAULT, WAIT_MAX), OAR_ERR_ARGUMENT);
+    IS(oar_server_erase_group(s[1], 2, WAIT_MAX), OAR_ERR_CHANGE_UNSAFE);
+    CHECK(m->destroyed == 0);
+    for (int i = 0; i < 2; i++) OK(oar_server_close_group(s[1], 2, WAIT_MAX));
+    CHECK(m->destroyed == 1);
+    oar_group_options again = group_options(m, 2);
+    OK(oar_server_open_group(s[1], 2, &again));
+    OK(oar_client_propose(client, NULL, "+1", 2, WAIT_MAX, NULL, NULL));
+    EVENTUALLY(GET(m->sum) == 6);
+
+    OK(oar_server_identity(s[1], &who));
+    OK(oar_config_value(config, "member.2.address", &address));
+    change.kind = OAR_CHANGE_REMOVE, change.id = 2;
+    order.changes = &change, order.change_count = 1;
+    EVENTUALLY(oar_client_change_membership(client, &order, WAIT_MAX, NULL, NULL) == OAR_OK);
+    EVENTUALLY(oar_server_erase_group(s[1], 2, WAIT_MAX) == OAR_OK);
+    CHECK(m->destroyed == 1);
+    IS(oar_server_group_info(s[1], 2, &info), OAR_ERR_NO_GROUP);
+    again = group_options(m, 2);
+    OK(oar_server_open_group(s[1], 2, &again));
+    change.kind = OAR_CHANGE_ADD_VOTER, change.address = address;
+    memcpy(change.store, who.store, sizeof change.store);
+    OK(oar_client_change_membership(client, &order, WAIT_MAX, NULL, NULL));
+    EVENTUALLY(GET(m->sum) == 6);
+    CHECK(GET(m->restored) == 1);
+    oar_free(address);
+    OK(oar_client_free(client));
+    for (int i = 0; i < 2; i++) OK(oar_server_free(s[i]));
+    CHECK(m->destroyed == 1);
+    OK(oar_config_free(config));
+}
+
 /* A server on a replaced disk must not bootstrap its groups again. */
 static void replaced_disk_does_not_bootstrap_groups(void) {
     oar_group_info info;
@@ -265,6 +312,7 @@ const struct test groups_tests[] = {
     TEST(groups, rejection_does_not_wait_for_a_hung_group),
     TEST(groups, groups_keep_their_state_across_restarts),
     TEST(groups, server_can_be_added_to_one_group),
+    TEST(groups, group_is_closed_erased_and_added_back),
     TEST(groups, replaced_disk_does_not_bootstrap_groups),
     TEST(groups, work_items_name_their_group),
     TEST(groups, invalid_arguments_are_rejected),

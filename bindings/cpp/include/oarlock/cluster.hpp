@@ -493,6 +493,10 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
         check(oar_server_open_group(handle(), group, &o));
         (void)host.release(); /* the server destroys it */
     }
+    /* Stops an additional group on this server, and destroys its state machine. See oar_server_close_group. */
+    void close_group(std::uint64_t group, Timeout timeout = forever) { check(oar_server_close_group(handle(), group, timeout.count())); }
+    /* Also deletes the group's data. The server must have been removed from it. See oar_server_erase_group. */
+    void erase_group(std::uint64_t group, Timeout timeout = forever) { check(oar_server_erase_group(handle(), group, timeout.count())); }
 
     /* Waits until the server knows the leader and has executed all entries that were committed at that point. */
     void wait_ready(Timeout timeout = forever, std::uint64_t group = 0) { check(oar_server_wait_group_ready(handle(), group, timeout.count())); }

@@ -1,0 +1,159 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// CloseGroup stops this server's replica of a group, and keeps its data. A leader first transfers leadership. When
+// CloseGroup returns nil, the server makes no more calls to the group's state machine, and OpenGroup can open the group
+// again with a new one. If the group is not open, CloseGroup does nothing. The default group cannot be closed.
+//
+// The server stays a member, so the group counts it as down. Pending calls fail as they do in Close, and later ones with
+// ErrNoGroup. If ctx ends first, the replica may have stopped; call CloseGroup again.
+func (s *Server) CloseGroup(ctx context.Context, id raft.GroupID) error {
+	err := s.withGroupReserved(ctx, id, func() error {
+		if g := s.group(id); g != nil {
+			_, err := s.closeGroup(ctx, g)
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		return fmt.Errorf("server: close group %d: %w", id, err)
+	}
+	return nil
+}
+
+// withGroupReserved runs work while no other call can open, close or erase the group, and Close cannot close the log.
+func (s *Server) withGroupReserved(ctx context.Context, id raft.GroupID, work func() error) error {
+	if id <= raft.DefaultGroup {
+		return fmt.Errorf("%w: the id must be greater than that of the default group, which runs until the server is closed", ErrMalformed)
+	}
+	select {
+	case s.opening <- struct{}{}: // An OpenGroup that has already read the log must finish first.
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	s.mu.Lock()
+	err := s.checkCanUse(id)
+	if err == nil {
+		s.reserved[id] = true
+		s.reservations.Add(1)
+	}
+	s.mu.Unlock()
+	<-s.opening
+	if err != nil {
+		return err
+	}
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.reserved, id)
+		s.reservations.Done()
+	}()
+	return work()
+}
+
+// closeGroup stops a replica, waits for its jobs, and takes it out of the server. It returns the replica's last status.
+func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, err error) {
+	if !g.leaving.Load() {
+		s.transferBeforeStop(ctx, g)
+		g.closedCommit = g.savedCommit() // the replica forgets the saved end of its log when it stops
+		s.groups.beginRemoval(g)
+		g.inbox.stop(ErrClosed)
+		g.wake()
+	}
+	if err := s.awaitJobs(ctx, g); err != nil {
+		return last, err
+	}
+	last = g.status()
+	// The log learns the commit index only with the next save. Without it, the log may not prove a removal.
+	if err := s.saveCommit(g.id, g.closedCommit); err != nil {
+		return last, err
+	}
+	s.unopened.set(g.id, last.Born && !last.Removed)
+	s.groups.remove(g)
+	s.setPeers(g, nil)
+	s.shared.problems.clearGroup(g.id)
+	return last, nil
+}
+
+// transferBeforeStop gives a leader two election timeouts to transfer leadership. The group is closed in any case.
+func (s *Server) transferBeforeStop(ctx context.Context, g *group) {
+	left := make(barrierCompletion, 1)
+	s.submitAdmin(g.id, adminRequest{kind: adminShutdown, done: left})
+	timer, stop := s.clock.NewTimer(2 * g.replica.group.ElectionTimeoutMax)
+	defer stop()
+	select {
+	case <-left:
+	case <-timer:
+	case <-ctx.Done():
+	}
+}
+
+// jobPollInterval is how often closeGroup checks whether the jobs of a stopped replica have ended.
+const jobPollInterval = 2 * time.Millisecond
+
+// awaitJobs waits until a replica has stopped, and nothing uses its state machine or writes to its storage.
+func (s *Server) awaitJobs(ctx context.Context, g *group) error {
+	await := func(done <-chan struct{}, what string) error {
+		select {
+		case <-done:
+			return nil
+		case <-ctx.Done():
+			return fmt.Errorf("%w: %s; call again", context.Cause(ctx), what)
+		}
+	}
+	if err := await(g.stopped, "the replica is still processing events"); err != nil {
+		return err
+	}
+	g.turnMu.Lock()
+	fetched := g.fetchDone
+	g.turnMu.Unlock()
+	if fetched != nil {
+		if err := await(fetched, "a snapshot is still being fetched"); err != nil {
+			return err
+		}
+	}
+	for g.applyQueue.isRunning() || g.snapshotQueue.isRunning() || g.savesPending.Load() > 0 {
+		timer, stop := s.clock.NewTimer(jobPollInterval)
+		select {
+		case <-timer:
+		case <-ctx.Done():
+			stop()
+			return fmt.Errorf("%w: a call to the state machine or to the disk has not returned; call again", context.Cause(ctx))
+		}
+	}
+	if g.released == nil {
+		g.released = runAsync(func() {
+			g.replica.applier.EndQueries()
+			g.replica.applier.DiscardReplay()
+		})
+	}
+	return await(g.released, "the state machine is still running a query")
+}
+
+// saveCommit raises the stored commit index of a group that has no running replica.
+func (s *Server) saveCommit(id raft.GroupID, commit raft.Index) error {
+	stored, err := s.loadGroup(id)
+	if err != nil || commit <= max(stored.Commit, stored.Snapshot.Index) || commit >= stored.Next {
+		return err
+	}
+	return s.writer.saveNow(persistentlog.Update{Group: id, Commit: commit})
+}
+
+// loadGroup reads the stored state of a group that has no running replica.
+func (s *Server) loadGroup(id raft.GroupID) (stored persistentlog.State, err error) {
+	defer panics.Recover(func() string { return "load the group" }, &err)
+	if stored, err = s.options.Log.Load(id); errors.Is(err, persistentlog.ErrDamaged) {
+		s.stopAfterStoreFailure(err)
+	}
+	return stored, err
+}

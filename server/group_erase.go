@@ -1,0 +1,188 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// EraseGroup closes a group, and deletes this server's snapshots and committed entries of it. The server must know that
+// it was removed from the group (GroupStatus.Removed). Otherwise the error matches ErrChangeUnsafe, and nothing is
+// deleted. If the call fails or the process ends, call it again. If the store has nothing of the group, it does nothing.
+//
+// If the state machine has its own storage, delete that after EraseGroup has returned nil. The server never uses that
+// state again.
+//
+// The store keeps the group's bootstrap record, its vote and the position of its log, so it never bootstraps the group
+// again, whatever GroupOptions.Founders says. To make the server a member again, open the group and add the server.
+func (s *Server) EraseGroup(ctx context.Context, id raft.GroupID) error {
+	if err := s.withGroupReserved(ctx, id, func() error { return s.eraseGroup(ctx, id) }); err != nil {
+		return fmt.Errorf("server: erase group %d: %w", id, err)
+	}
+	return nil
+}
+
+var errStillMember = wire.Reword(ErrChangeUnsafe, "this server does not know that it was removed from the group, so nothing was "+
+	"deleted; remove it, and keep the group open until its status shows the removal")
+
+func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
+	removed := false
+	if g := s.group(id); g != nil {
+		g.turnMu.Lock()
+		err := g.replica.checkErasable()
+		g.turnMu.Unlock()
+		if err != nil {
+			return err
+		}
+		// The server may be added again until the replica has stopped, so only its last status counts.
+		last, err := s.closeGroup(ctx, g)
+		if err != nil {
+			return err
+		}
+		if removed = last.Removed; last.Born && !removed {
+			return fmt.Errorf("%w; it was added again during this call, so open the group again", errStillMember)
+		}
+	}
+	err := s.shared.eraseStored(id, removed, s.writer.saveNow)
+	if failure := new(logFailure); errors.As(err, &failure) || errors.Is(err, persistentlog.ErrDamaged) {
+		s.stopAfterStoreFailure(err)
+	}
+	if err == nil {
+		s.unopened.set(id, false)
+	}
+	return err
+}
+
+// checkErasable returns an error unless the replica was removed, or has never stored anything.
+func (r *replica) checkErasable() error {
+	switch {
+	case r.bootstrap == nil:
+		return nil
+	case !r.Status().Removed:
+		return errStillMember
+	case r.commit == 0 && !r.restored:
+		// The log gets no mark if nothing is committed. A durable machine may be about to show that something is.
+		return fmt.Errorf("%w: the state machine has not started yet", ErrBusy)
+	}
+	return nil
+}
+
+// provesRemoval reports whether a stored log is erased, or ends with a committed membership that lacks this server. While
+// that membership is not committed, the group may need this server as its leader (dissertation 4.2.2).
+func (s *shared) provesRemoval(stored persistentlog.State) bool {
+	state, err := nodeState(stored)
+	if err != nil {
+		return false
+	}
+	at := membershipAt(state, state.Next-1)
+	_, member := at.Membership.Find(s.identity.Server, s.identity.Store)
+	return stored.Snapshot.IsErased() || !member && at.Index > 0 && at.Index <= max(state.Commit, state.Snapshot.Index)
+}
+
+// membershipAt returns the membership that is in force at an index, which the snapshot must not exceed.
+func membershipAt(state raft.State, index raft.Index) raft.MembershipAt {
+	at := raft.MembershipAt{Membership: state.Birth.Membership}
+	if !state.Snapshot.IsZero() {
+		at = raft.MembershipAt{Index: state.Snapshot.MembershipIndex, Membership: state.Snapshot.Membership}
+	}
+	for _, m := range state.Memberships {
+		if at.Index < m.Index && m.Index <= index {
+			at = m
+		}
+	}
+	return at
+}
+
+// logFailure is an error after which the log must not be used any more.
+type logFailure struct{ error }
+
+func (f *logFailure) Unwrap() error { return f.error }
+
+// eraseStored erases a group that has no running replica. Unless the caller knows that this server was removed, the log
+// must prove it.
+//
+// The first step is one atomic save. From then on, a replica that starts uses none of the remaining data, so the later
+// steps may be interrupted, lost in a crash, and repeated.
+func (s *shared) eraseStored(id raft.GroupID, removed bool, save func(persistentlog.Update) error) (err error) {
+	defer panics.Recover(func() string { return "erase the group" }, &err)
+	log, snapshots := s.options.Log, s.options.Snapshots
+	stored, err := log.Load(id)
+	if err != nil {
+		return err
+	}
+	if !removed && !stored.Birth.IsZero() && !s.provesRemoval(stored) {
+		return errStillMember
+	}
+	pointer, err := erasedPointer(log, id, stored)
+	if err != nil {
+		return err
+	}
+	if !pointer.IsZero() {
+		if !pointer.Same(stored.Snapshot) {
+			if err := save(persistentlog.Update{Group: id, Snapshot: &pointer}); err != nil {
+				return err
+			}
+		}
+		// Later entries stay: this server may have acknowledged them, and must not vote as if it had not.
+		if err := log.Compact(id, pointer.Index); err != nil {
+			return &logFailure{fmt.Errorf("compact: %w", err)}
+		}
+	}
+	for _, dir := range append(apply.FileGroups(id), savedGroup(id), keptGroup(id)) {
+		if err := removeAllSnapshots(snapshots, dir); err != nil {
+			return err
+		}
+	}
+	if records, ok := snapshots.(persistentlog.Records); ok {
+		// The application's name stays, because it decides who may use the remaining data.
+		for _, name := range append(apply.StateRecords(), wire.CheckRecordName, snapshotHashesRecord, lastBackupRecord) {
+			if err := records.DeleteRecord(id, name); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// erasedPointer returns the pointer that replaces all committed entries, or zero if there are none.
+func erasedPointer(log persistentlog.PersistentLog, id raft.GroupID, stored persistentlog.State) (meta raft.SnapshotMeta, err error) {
+	if stored.Commit <= stored.Snapshot.Index {
+		if stored.Snapshot.IsZero() {
+			return meta, nil
+		}
+		return stored.Snapshot.AsErased(), nil
+	}
+	state, err := nodeState(stored)
+	if err != nil {
+		return meta, err
+	}
+	blocks, err := log.Blocks(id, stored.Commit, stored.Commit+1, 1)
+	if err != nil {
+		return meta, fmt.Errorf("read entry %d: %w", stored.Commit, err)
+	}
+	last, at := blocks[0], membershipAt(state, stored.Commit)
+	return raft.SnapshotMeta{
+		Group: id, Index: stored.Commit, Term: last.Term(), Time: last.Time(), Chain: last.ChainAfter(),
+		Membership: at.Membership, MembershipIndex: at.Index, Limits: stored.Birth.Limits,
+	}.AsErased(), nil
+}
+
+// removeAllSnapshots deletes all snapshot files under a group id.
+func removeAllSnapshots(snapshots persistentlog.Snapshots, id raft.GroupID) error {
+	// This removes the files that List does not return.
+	if err := snapshots.Remove(raft.SnapshotMeta{Group: id, Index: math.MaxUint64}.AsSyncPoint()); err != nil {
+		return err
+	}
+	list, err := snapshots.List(id)
+	for _, meta := range list {
+		err = errors.Join(err, snapshots.Remove(meta))
+	}
+	return err
+}
