@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -28,8 +29,6 @@ const (
 	groupsAtOnce = 16
 	// retryTimeDefault is the default of AllGroupsOptions.RetryTime.
 	retryTimeDefault = 2 * time.Second
-	// groupsNamedMax limits the groups that an error names.
-	groupsNamedMax = 20
 )
 
 // groupStep is one group's part of a request. c works on that group, and i is the group's position in the list.
@@ -120,21 +119,13 @@ func (c *Client) changeGroups(ctx context.Context, groups []raft.GroupID, o AllG
 		// Every other error promises that nothing was changed.
 		err = partlyDoneError{err}
 	}
-	return fmt.Errorf("%w; %d of %d groups are done; repeat the request for groups %s", err, len(groups)-len(left), len(groups), nameGroups(left))
+	return fmt.Errorf("%w; %d of %d groups are done; repeat the request for groups %s", err, len(groups)-len(left), len(groups), wire.NameGroups(left))
 }
 
 // partlyDoneError is the error of a request that has changed some groups.
 type partlyDoneError struct{ error }
 
 func (e partlyDoneError) Unwrap() []error { return []error{ErrUnknown, e.error} }
-
-// nameGroups lists groups for an error message.
-func nameGroups(groups []raft.GroupID) string {
-	if len(groups) > groupsNamedMax {
-		return fmt.Sprintf("%v and %d more", groups[:groupsNamedMax], len(groups)-groupsNamedMax)
-	}
-	return fmt.Sprint(groups)
-}
 
 // repeat calls request until it succeeds, fails for a lasting reason, or RetryTime has passed.
 func (o AllGroupsOptions) repeat(ctx context.Context, request func() error) error {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -42,7 +43,7 @@ func (c *Client) RequireSingleGroup(ctx context.Context) error {
 		return nil
 	}
 	return fmt.Errorf("%w: this operation covers only group %d and would miss groups %s; nothing was done; "+
-		"repeat it for each group, and name the group", ErrSeveralGroups, raft.DefaultGroup, nameGroups(missed))
+		"repeat it for each group, and name the group", ErrSeveralGroups, raft.DefaultGroup, wire.NameGroups(missed))
 }
 
 // Groups returns the ids of the cluster's groups in ascending order, including groups that a server has stored but not
@@ -85,12 +86,14 @@ type groupSurvey struct {
 	answers chan surveyAnswer
 	asked   map[string]bool // by address
 	pending int
+	paging  atomic.Int32 // the pending servers that are sending their status in pages
 }
 
 type surveyAnswer struct {
 	address string
 	status  Status
 	members []wire.ClientAddress
+	paged   bool
 	err     error
 }
 
@@ -102,15 +105,41 @@ func (s *groupSurvey) ask(ctx context.Context, address string) {
 	s.asked[address] = true
 	s.pending++
 	go func() {
-		limited, cancel := context.WithTimeout(ctx, s.client.dialTimeout())
-		defer cancel()
+		limited, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		timer := time.AfterFunc(s.client.dialTimeout(), func() { cancel(context.DeadlineExceeded) })
+		defer timer.Stop()
 		a := surveyAnswer{address: address}
-		a.status, a.members, a.err = s.client.fetchStatus(limited, address, 0)
+		a.status, a.members, a.err = s.client.fetchStatusPages(limited, address, 0, func() {
+			if timer.Reset(s.client.dialTimeout()); !a.paged {
+				a.paged = true
+				s.paging.Add(1)
+			}
+		})
 		select {
 		case s.answers <- a:
 		case <-ctx.Done():
 		}
 	}()
+}
+
+// next returns the next answer. It fails if ctx ends, or if enough is closed and no server is still sending pages.
+func (s *groupSurvey) next(ctx context.Context, enough <-chan struct{}) (a surveyAnswer, ok bool) {
+	for {
+		select {
+		case a = <-s.answers:
+			if a.paged {
+				s.paging.Add(-1)
+			}
+			return a, true
+		case <-enough:
+			if enough = nil; s.paging.Load() == 0 {
+				return a, false
+			}
+		case <-ctx.Done():
+			return a, false
+		}
+	}
 }
 
 // collectGroups asks each server once. If no server answers, or ctx ends first, unreachable says why, and another
@@ -127,7 +156,7 @@ func (c *Client) collectGroups(
 	}
 	found := make(map[raft.GroupID]bool)
 	var failures []error
-	var enough <-chan time.Time // nil until a leader has answered
+	var enough chan struct{} // nil until a leader has answered
 	for answered := false; err == nil; s.pending-- {
 		if s.pending == 0 && !answered {
 			return noServerAnswered(failures)
@@ -135,15 +164,13 @@ func (c *Client) collectGroups(
 		if s.pending == 0 {
 			return slices.Sorted(maps.Keys(found)), nil, nil
 		}
-		var a surveyAnswer
-		select {
-		case a = <-s.answers:
-		case <-enough:
-			return slices.Sorted(maps.Keys(found)), nil, nil
-		case <-ctx.Done():
+		a, ok := s.next(ctx, enough)
+		if !ok && ctx.Err() != nil {
 			return nil, errors.Join(append(failures, errors.New("not every server has answered"))...), nil
+		} else if !ok {
+			return slices.Sorted(maps.Keys(found)), nil, nil
 		}
-		if errors.Is(a.err, ErrResultTooLarge) {
+		if errors.Is(a.err, ErrResultTooLarge) || a.err != nil && a.paged {
 			// This server runs, and probably hosts many groups. Skipping it could hide them all.
 			err = fmt.Errorf("client: cannot list the groups of %s: %w", a.address, a.err)
 		}
@@ -153,7 +180,9 @@ func (c *Client) collectGroups(
 		}
 		answered, opened[a.status.Store] = true, a.status.openedGroups()
 		if leads := a.status.addGroupsTo(found); leads && enough == nil {
-			enough = time.After(slowServerWaitWithin(ctx))
+			over := make(chan struct{})
+			enough = over
+			defer time.AfterFunc(slowServerWaitWithin(ctx), func() { close(over) }).Stop()
 		}
 		for _, m := range a.members {
 			if id := raft.ServerID(m.ID); id != a.status.Server && c.options.Addresses[id] == "" {
@@ -226,11 +255,30 @@ func (c *Client) ServerStatus(ctx context.Context, address string) (Status, erro
 // fetchStatus returns the state of a server with one group, or with all groups if group is 0. It also returns the
 // members that the server knows.
 func (c *Client) fetchStatus(ctx context.Context, address string, group raft.GroupID) (Status, []wire.ClientAddress, error) {
+	return c.fetchStatusPages(ctx, address, group, func() {})
+}
+
+// fetchStatusPages is like fetchStatus. If the server sends its groups in pages, it calls onPage before each.
+func (c *Client) fetchStatusPages(ctx context.Context, address string, group raft.GroupID, onPage func()) (Status, []wire.ClientAddress, error) {
 	server := stream{client: c, address: address}
 	defer server.close()
+	if ctx.Err() != nil {
+		return Status{}, nil, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
+	}
+	if err := server.connect(ctx); err != nil {
+		return Status{}, nil, err
+	}
+	if group == 0 && server.hello.StatusPages {
+		status, err := readStatusPages(ctx, &server, onPage)
+		return status, server.hello.Members, err
+	}
 	answer, err := server.call(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: group})
 	if errors.Is(err, ErrNoGroup) { // The caller still needs the part of the status that describes the server.
-		answer, err = server.call(ctx, wire.ClientRequest{Method: wire.MethodStatus})
+		request := wire.ClientRequest{Method: wire.MethodStatus}
+		if server.hello.StatusPages {
+			request = wire.ClientRequest{Method: wire.MethodStatusPage, Group: group}
+		}
+		answer, err = server.call(ctx, request)
 	}
 	if err != nil {
 		return Status{}, nil, err

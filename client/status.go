@@ -151,6 +151,10 @@ func parseStatus(raw []byte) (Status, error) {
 	if err := (&wire.ClientResponse{Result: raw}).ClientValue(&answer); err != nil {
 		return Status{}, err
 	}
+	return statusOf(&answer)
+}
+
+func statusOf(answer *wire.ClientStatus) (Status, error) {
 	s := Status{Server: raft.ServerID(answer.Server), Troubles: answer.Troubles, Stopping: answer.Stopping, Version: answer.Version}
 	copy(s.Cluster[:], answer.Cluster)
 	copy(s.Store[:], answer.Store)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -14,13 +15,21 @@ import (
 // Collector returns a collector of the server's metrics for your own Prometheus registry. It is safe to use while the
 // server is running. Collectors for several servers can share a registry, because every metric has a "server" label.
 // Collection never blocks on disk or network I/O.
-func Collector(s *server.Server) prometheus.Collector {
-	return &collector{server: s, id: strconv.FormatUint(uint64(s.Status().Identity.Server), 10)}
+//
+// The metrics with a "group" label cover the first 100 groups by id, and up to 100 more that need attention.
+func Collector(s *server.Server) prometheus.Collector { return newCollector(s, false) }
+
+// AllGroupsCollector is like Collector, but labels every group, however many there are.
+func AllGroupsCollector(s *server.Server) prometheus.Collector { return newCollector(s, true) }
+
+func newCollector(s *server.Server, allGroups bool) *collector {
+	return &collector{server: s, id: strconv.FormatUint(uint64(s.StatusFrom(0, 0).Identity.Server), 10), allGroups: allGroups}
 }
 
 type collector struct {
-	server *server.Server
-	id     string
+	server    *server.Server
+	id        string
+	allGroups bool
 }
 
 // Describe implements prometheus.Collector.
@@ -36,9 +45,30 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	s := metricSink{out: out, id: c.id}
 	s.collectServer(&st)
 	s.collectLatency(&st)
-	for i := range st.Groups {
-		s.collectGroup(&st.Groups[i])
+	totals, labelled := health.Summarize(&st, 0)
+	if len(st.Groups) > 1 {
+		s.collectTotals(&st, totals)
 	}
+	if c.allGroups {
+		labelled = st.Groups
+	}
+	for i := range labelled {
+		s.collectGroup(&labelled[i])
+	}
+}
+
+func (s metricSink) collectTotals(st *server.Status, totals map[health.State]int) {
+	for _, state := range health.States {
+		s.send(groupCount, float64(totals[state]), string(state))
+	}
+	s.send(groupCount, float64(len(st.UnopenedGroups)), "not_open")
+	var executed, read uint64
+	for i := range st.Groups {
+		g := &st.Groups[i]
+		executed, read = executed+g.Commands, read+g.Reads.Linearizable+g.Reads.Lease+g.Reads.Bounded+g.Reads.Stale
+	}
+	s.send(allCommands, float64(executed))
+	s.send(allReads, float64(read))
 }
 
 // metricSink sends the metrics of one server to a Prometheus registry.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -29,17 +30,16 @@ type Options struct {
 // TLS nor a password, so anyone who can reach it can see the cluster's addresses and errors. Until the server
 // stops, the handler records its events, and asks the other members for their state every few seconds.
 func Handler(s *server.Server, o Options) http.Handler {
-	registry := prometheus.NewRegistry()
-	registry.MustRegister(Collector(s), collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	h := &handler{server: s, history: recordEvents(s), readiness: readinessChecker{server: s}}
 	h.judge = newJudge(s, h.history)
-	h.samples.before, h.samples.beforeAt = s.Status(), time.Now()
+	h.samples.before, h.samples.beforeAt = s.StatusFrom(0, health.GroupsListedMax), time.Now()
 	go h.observe()
 	routes := http.NewServeMux()
 	for route, file := range pageRoutes {
 		routes.Handle(route, file)
 	}
-	routes.Handle("/metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: scrapesMax}))
+	routes.Handle("/metrics", metricsHandler(Collector(s)))
+	routes.Handle("/metrics/all", metricsHandler(AllGroupsCollector(s)))
 	routes.HandleFunc("/livez", h.serveLiveness)
 	routes.HandleFunc("/readyz", h.serveReadiness)
 	routes.HandleFunc("/status", h.serveStatus)
@@ -57,6 +57,12 @@ func Handler(s *server.Server, o Options) http.Handler {
 		http.Error(w, fmt.Sprintf("no page %q; the pages are /, /metrics, /livez, /readyz, /status, /verdict and /events", r.URL.Path), http.StatusNotFound)
 	})
 	return readOnlyRoutes(routes)
+}
+
+func metricsHandler(c prometheus.Collector) http.Handler {
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(c, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	return promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: scrapesMax})
 }
 
 // scrapesMax limits concurrent scrapes. Further requests are refused, so that monitoring cannot overload the server.
@@ -111,7 +117,7 @@ func (h *handler) observe() {
 			return // The server has stopped.
 		}
 		if surveys%surveysPerSample == 0 {
-			h.samples.add(time.Now(), h.server.Status(), view.Verdict)
+			h.samples.add(time.Now(), h.server.StatusFrom(0, health.GroupsListedMax), view.Verdict)
 		}
 	}
 }
@@ -122,7 +128,20 @@ func (h *handler) serveVerdict(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, "no verdict: "+err.Error(), http.StatusServiceUnavailable)
 		return
 	}
+	if r.URL.Query().Has("brief") && len(view.Groups) > health.GroupsListedMax {
+		chosen, all := chosenGroup(r), view.Groups
+		view.Groups = slices.Clone(all[:1])
+		if i := slices.IndexFunc(all, func(g health.GroupVerdict) bool { return g.Group == chosen }); i > 0 {
+			view.Groups = append(view.Groups, all[i])
+		}
+	}
 	writeJSON(w, view)
+}
+
+// chosenGroup returns the group that a brief answer must contain, or 0.
+func chosenGroup(r *http.Request) raft.GroupID {
+	id, _ := strconv.ParseUint(r.FormValue("brief"), 10, 64) // Any other text chooses no group.
+	return raft.GroupID(id)
 }
 
 func (h *handler) serveSamples(w http.ResponseWriter, r *http.Request) {
@@ -140,7 +159,7 @@ func (h *handler) serveSamples(w http.ResponseWriter, r *http.Request) {
 
 // serveLiveness fails only if the server has stopped, because only then does a restart of the process help.
 func (h *handler) serveLiveness(w http.ResponseWriter, _ *http.Request) {
-	if err := h.server.Err(); err != nil {
+	if err := health.Alive(h.server); err != nil {
 		http.Error(w, "stopped: "+err.Error(), http.StatusServiceUnavailable)
 		return
 	}
@@ -165,8 +184,20 @@ func (h *handler) serveReadiness(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintln(w, "ok")
 }
 
-func (h *handler) serveStatus(w http.ResponseWriter, _ *http.Request) {
+func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 	st := h.server.Status()
+	if r.URL.Query().Has("brief") && len(st.Groups) > health.GroupsListedMax {
+		var totals map[health.State]int
+		totals, st.Groups = health.Summarize(&st, chosenGroup(r))
+		st.Err = health.Alive(h.server) // the whole error has a line for every stopped group
+		writeJSON(w, struct {
+			server.Status
+			Problems []string
+			Totals   map[health.State]int
+			Time     time.Time
+		}{st, health.Problems(st), totals, time.Now()})
+		return
+	}
 	writeJSON(w, struct {
 		server.Status
 		Problems []string

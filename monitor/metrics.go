@@ -50,6 +50,13 @@ var (
 	logLinesLost        = counter("log_lines_lost", "Log lines that were dropped because the log output was too slow or could not be written.")
 )
 
+// Totals of a server with several groups.
+var (
+	groupCount  = gauge("groups", "Replicas by state: leader, follower, no_leader, problem, stopped, removed or not_open. Only with several groups.", "state")
+	allCommands = counter("groups_commands", "Commands executed by all open groups. Only with several groups.")
+	allReads    = counter("groups_reads", "Queries answered by all open groups. Only with several groups.")
+)
+
 // Metrics of the disk that the log is on.
 var (
 	diskFree    = gauge("disk_free_bytes", "Free space on the disk that holds the Raft log, not counting oarlock_disk_reserve_bytes.")

@@ -8,10 +8,11 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// readinessChecker runs health.Confirm for /readyz. Concurrent requests share one check, so that many probes cause only
+// readinessChecker runs a health.Probe for /readyz. Concurrent requests share one check, so that many probes cause only
 // one query to the leader.
 type readinessChecker struct {
 	server  *server.Server
+	probe   health.Probe // used by the running check
 	mu      sync.Mutex
 	running *readinessCheck // nil while no check is running
 }
@@ -40,7 +41,7 @@ func (r *readinessChecker) startOrJoin() *readinessCheck {
 	q := &readinessCheck{done: make(chan struct{})}
 	r.running = q
 	go func() {
-		err := health.Confirm(context.Background(), r.server)
+		err := r.probe.Check(context.Background(), r.server)
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.running, q.err = nil, err

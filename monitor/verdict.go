@@ -19,6 +19,9 @@ import (
 // verdictAgeMax is how long a verdict is reused, so that many open pages cause no more surveys than one.
 const verdictAgeMax = time.Second
 
+// verdictAgePerGroup extends that time on a server with many groups, because a survey asks about each of them.
+const verdictAgePerGroup = 6 * time.Millisecond
+
 // clusterView is the response of /verdict.
 type clusterView struct {
 	health.Verdict
@@ -48,7 +51,7 @@ type judge struct {
 
 func newJudge(s *server.Server, events *eventHistory) *judge {
 	return &judge{
-		server: s, self: s.Status().Identity.Server, events: events, turn: make(chan struct{}, 1),
+		server: s, self: s.StatusFrom(0, 0).Identity.Server, events: events, turn: make(chan struct{}, 1),
 		servers: make(map[raft.ServerID]serverView), wasUp: make(map[raft.ServerID]bool),
 	}
 }
@@ -61,7 +64,7 @@ func (j *judge) view(ctx context.Context) (clusterView, error) {
 	case <-ctx.Done():
 		return clusterView{}, ctx.Err()
 	}
-	if time.Since(j.latest.Time) < verdictAgeMax {
+	if time.Since(j.latest.Time) < max(verdictAgeMax, time.Duration(j.server.GroupCount())*verdictAgePerGroup) {
 		return j.latest, nil
 	}
 	reports, err := j.server.InternalSurvey(ctx)

@@ -36,7 +36,7 @@ func (b clientBackend) Hello() wire.ClientHello {
 	id := b.shared.identity
 	return wire.ClientHello{
 		Cluster: id.Cluster[:], Server: uint64(id.Server), CommandBytesMax: b.options.CommandBytesMax, Members: b.memberAddresses(),
-		History: true, Feed: true,
+		History: true, Feed: true, StatusPages: b.GroupCount() > statusPageGroups,
 	}
 }
 
@@ -173,24 +173,43 @@ func (b clientBackend) Limits(id raft.GroupID) raft.GroupLimits {
 }
 
 func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
-	st := wire.ClientStatus{Server: uint64(b.shared.identity.Server), Cluster: b.shared.identity.Cluster[:], Store: b.shared.identity.Store[:], Groups: []wire.ClientGroup{}}
-	st.Troubles, st.Stopping, st.Version = b.shared.problems.messages(), b.isStopping(), version()
-	for _, unopened := range b.unopenedGroups() {
-		st.Unopened = append(st.Unopened, uint64(unopened))
+	unopened := b.unopenedGroups() // first, so that a group that is being opened is in at least one list
+	if id == 0 {
+		return b.clientStatus(unopened, b.sortedGroups()), nil
 	}
-	for _, g := range b.sortedGroups() {
-		if id == 0 || id == g.id {
-			st.Groups = append(st.Groups, b.clientGroup(g))
-		}
+	if g := b.group(id); g != nil {
+		return b.clientStatus(unopened, []*group{g}), nil
 	}
-	if id != 0 && len(st.Groups) == 0 {
-		return st, fmt.Errorf("%w: %d", ErrNoGroup, id)
-	}
-	st.Profiles = b.clientProfiles(st.Groups)
-	return st, nil
+	return wire.ClientStatus{}, fmt.Errorf("%w: %d", ErrNoGroup, id)
 }
 
-func (b clientBackend) clientGroup(of *group) wire.ClientGroup {
+// statusPageGroups is the number of groups in one answer to status_page. It keeps the answer near 256 KiB.
+const statusPageGroups = 256
+
+func (b clientBackend) StatusPage(first raft.GroupID) wire.ClientStatus {
+	unopened, groups := b.unopenedGroups(), b.groupsFrom(first)
+	st := b.clientStatus(unopened, groups[:min(len(groups), statusPageGroups)])
+	if len(groups) > statusPageGroups {
+		st.Next = uint64(groups[statusPageGroups].id)
+	}
+	return st
+}
+
+func (b clientBackend) clientStatus(unopened []raft.GroupID, groups []*group) wire.ClientStatus {
+	st := wire.ClientStatus{Server: uint64(b.shared.identity.Server), Cluster: b.shared.identity.Cluster[:], Store: b.shared.identity.Store[:], Groups: []wire.ClientGroup{}}
+	st.Troubles, st.Stopping, st.Version = b.shared.problems.messages(), b.isStopping(), version()
+	for _, id := range unopened {
+		st.Unopened = append(st.Unopened, uint64(id))
+	}
+	connected := b.connectedAddresses()
+	for _, g := range groups {
+		st.Groups = append(st.Groups, b.clientGroup(g, connected))
+	}
+	st.Profiles = b.clientProfiles(st.Groups)
+	return st
+}
+
+func (b clientBackend) clientGroup(of *group, connected map[raft.ServerID]string) wire.ClientGroup {
 	id, st := of.id, of.status()
 	leader, _ := st.Membership.Member(st.Leader)
 	if leader.ID = st.Leader; leader.ID != 0 {
@@ -198,7 +217,7 @@ func (b clientBackend) clientGroup(of *group) wire.ClientGroup {
 	}
 	g := wire.ClientGroup{
 		Group: uint64(id), Role: st.Role.String(), Term: uint64(st.Term), Leader: uint64(st.Leader),
-		LeaderAddress: cmp.Or(b.clientAddress(st.Leader), b.connectedAddresses()[st.Leader], leader.Address),
+		LeaderAddress: cmp.Or(b.clientAddress(st.Leader), connected[st.Leader], leader.Address),
 		First:         uint64(st.First), Next: uint64(st.Next), Commit: uint64(st.Commit), Applied: uint64(st.Applied), Born: st.Born,
 		Missing: []uint64{}, Progress: []wire.ClientProgress{}, Upgrade: &st.Upgrade, Checks: &st.Checks,
 	}

@@ -126,6 +126,13 @@ func (s *Server) group(id raft.GroupID) *group { return s.groups.get(id) }
 // sortedGroups returns the open groups, sorted by id. The caller must not change the slice.
 func (s *Server) sortedGroups() []*group { return s.groups.sorted() }
 
+// groupsFrom is like sortedGroups, but leaves out the groups with an id below first.
+func (s *Server) groupsFrom(first raft.GroupID) []*group {
+	all := s.sortedGroups()
+	at, _ := slices.BinarySearchFunc(all, first, func(g *group, id raft.GroupID) int { return cmp.Compare(g.id, id) })
+	return all[at:]
+}
+
 // setPeers records a group's new peers. The transport is updated in the background, because a turn must not wait for
 // the network.
 func (s *Server) setPeers(g *group, members []raft.Member) {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/logqueue"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -48,6 +49,9 @@ func (t *problemSet) clearGroup(id raft.GroupID) {
 	maps.DeleteFunc(t.byName, func(name string, _ error) bool { return own.MatchString(name) })
 }
 
+// problemsListedMax keeps a status small if a problem hits each of thousands of groups.
+const problemsListedMax = 200
+
 // messages returns the recorded problems, sorted by name, followed by the detected ones.
 func (t *problemSet) messages() (all []string) {
 	if t.detect != nil {
@@ -56,6 +60,9 @@ func (t *problemSet) messages() (all []string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(t.byName)) {
+		if len(all) == problemsListedMax {
+			return append(all, fmt.Sprintf("%d more problems are not listed", len(t.byName)-len(all)))
+		}
 		all = append(all, t.byName[name].Error())
 	}
 	return all
@@ -98,8 +105,8 @@ func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 // detectProblems returns the current problems of the logger and of the connections to peers, and any unopened groups.
 func (s *Server) detectProblems() (all []string) {
 	if unopened := s.unopenedGroups(); len(unopened) > 0 {
-		all = append(all, fmt.Sprintf("groups %v are in this server's store, but not open, so this server does not count "+
-			"towards their majorities; the application must open them after every start", unopened))
+		all = append(all, fmt.Sprintf("groups %s are in this server's store, but not open, so this server does not count "+
+			"towards their majorities; the application must open them after every start", wire.NameGroups(unopened)))
 	}
 	if err := logqueue.Of(s.options.Logger).Problem(); err != nil {
 		all = append(all, err.Error())

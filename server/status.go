@@ -2,6 +2,7 @@ package server
 
 import (
 	"errors"
+	"math"
 	"strconv"
 	"strings"
 	"time"
@@ -94,13 +95,22 @@ type GroupStatus struct {
 }
 
 // Status returns the state of the server, without waiting for disk or network.
-func (s *Server) Status() Status {
+func (s *Server) Status() Status { return s.StatusFrom(0, math.MaxInt) }
+
+// GroupCount returns the number of open groups.
+func (s *Server) GroupCount() int { return int(s.groups.open.Load()) }
+
+// StatusFrom is like Status, but Status.Groups has at most count groups, whose ids are at least first.
+func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
 	// Reading a group waits for its current turn. A turn answers calls before it counts its events, so the groups come
 	// first: the counters then include the effects of every call that has returned.
 	// The unopened groups are read before that, so that a group that is being opened is in at least one of the lists.
 	unopened := s.unopenedGroups()
 	var groups []GroupStatus
-	for _, g := range s.sortedGroups() {
+	for _, g := range s.groupsFrom(first) {
+		if len(groups) >= count {
+			break
+		}
 		if !g.leaving.Load() {
 			groups = append(groups, g.status())
 		}

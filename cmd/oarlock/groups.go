@@ -99,7 +99,7 @@ func (g *adminCall) mentionOtherGroups() {
 	if err != nil {
 		fmt.Fprintf(stderr, "this is group %d, and there may be others: %v\n", g.group, err)
 	} else if others := withoutDefaultGroup(groups); len(others) > 0 {
-		fmt.Fprintf(stderr, "this is group %d; the cluster also has groups %v: show one with --group N\n", g.group, others)
+		fmt.Fprintf(stderr, "this is group %d; the cluster also has %s: show one with --group N\n", g.group, describeGroups(others))
 	}
 }
 

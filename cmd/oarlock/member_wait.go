@@ -110,7 +110,7 @@ func (g *adminCall) printReady(ready []readyMember) error {
 	}
 	for _, m := range ready {
 		if len(m.Groups) > 0 {
-			fmt.Fprintf(stdout, "server %d is ready: in groups %v\n", m.ID, m.Groups)
+			fmt.Fprintf(stdout, "server %d is ready: in %s\n", m.ID, describeGroups(m.Groups))
 		} else {
 			fmt.Fprintf(stdout, "server %d is ready: %s, entry %d executed\n", m.ID, m.Role, m.Applied)
 		}

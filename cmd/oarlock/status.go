@@ -14,18 +14,20 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func newStatus() *cobra.Command {
 	var timeout time.Duration
-	var asJSON bool
+	var asJSON, everyGroup bool
 	var group groupFlag
 	c := withConfigArg(&cobra.Command{
 		Use:   "status [CONFIG]",
 		Short: "Show the state of every server",
 		Long: "Asks every server in CONFIG for the state of all its groups. The NOTE column is empty for a healthy server;\n" +
 			"otherwise it describes the problem and what to do. The command works without a majority.\n\n" +
+			"With more than 100 groups, it shows the groups that need attention, and totals for each server.\n\n" +
 			"A verdict follows on standard error, such as \"2 of 3 servers up; one more failure stops the cluster\",\n" +
 			"and then the time of the last good backup, if there is one.\n\n" +
 			"The table also shows members that CONFIG does not list, but they do not affect the exit status. With TLS\n" +
@@ -42,10 +44,11 @@ func newStatus() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return printStatus(conf, group.id, timeout, asJSON)
+		return printStatus(conf, group.id, timeout, asJSON, everyGroup)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 2*time.Second, "how long to wait for each server")
 	c.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	c.Flags().BoolVar(&everyGroup, "all", false, "print a row for every group, even if there are more than 100")
 	group.addTo(c, groupFilterHelp)
 	return c
 }
@@ -126,7 +129,27 @@ func noAnswerError(conf *config.Config, answers []memberAnswer) error {
 		conf.Path(), startAdvice("them", conf.Path(), "ID"))
 }
 
-func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON bool) error {
+// printStatusTables prints the table of all servers, and the notes and elections of those in the configuration file.
+// Unless complete is set, totals stand for most groups.
+func printStatusTables(all, listed statusView, answers []memberAnswer, complete bool) (err error) {
+	groups, leaderless := listed.leaderlessGroups()
+	if complete {
+		err = all.print()
+	} else {
+		err = errors.Join(all.shortened().print(), all.printTotals())
+		listed, leaderless = listed.shortened(), leaderless[:min(len(leaderless), 1)]
+	}
+	printUpgradeNotes(listed)
+	for _, id := range leaderless {
+		if len(withoutDefaultGroup(groups)) > 0 {
+			fmt.Fprintf(stdout, "\ngroup %d has no leader:", id)
+		}
+		err = errors.Join(err, printElections(answers, id))
+	}
+	return err
+}
+
+func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON, everyGroup bool) error {
 	answers := askAllMembers(conf, group, timeout)
 	conflicts := findConflicts(answers)
 	if len(conflicts) > 0 {
@@ -141,15 +164,7 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	all := answers
 	show := func() error {
 		all = sortAnswers(slices.Concat(answers, askUnlistedMembers(conf, answers, group, timeout)))
-		err := newStatusView(all, conflicts).print()
-		printUpgradeNotes(view)
-		for _, id := range leaderless {
-			if !onlyDefault {
-				fmt.Fprintf(stdout, "\ngroup %d has no leader:", id)
-			}
-			err = errors.Join(err, printElections(answers, id))
-		}
-		return err
+		return printStatusTables(newStatusView(all, conflicts), view, answers, everyGroup || len(groups) <= health.GroupsListedMax)
 	}
 	if asJSON {
 		show = func() error {
@@ -180,8 +195,8 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	case len(leaderless) > 0 && onlyDefault:
 		return fmt.Errorf("no server of %s knows a leader: writes and linearizable reads are unavailable", conf.Path())
 	case len(leaderless) > 0:
-		return fmt.Errorf("no server of %s knows a leader of groups %v: their writes and linearizable reads are unavailable",
-			conf.Path(), leaderless)
+		return fmt.Errorf("no server of %s knows a leader of groups %s: their writes and linearizable reads are unavailable",
+			conf.Path(), wire.NameGroups(leaderless))
 	case len(conflicts) > 0:
 		return fmt.Errorf("the servers of %s may have diverged into two histories: see the NOTE column for what to do", conf.Path())
 	}

@@ -37,7 +37,11 @@ func printLastBackups(to io.Writer, answers []memberAnswer, now time.Time) {
 			}
 		}
 	}
-	for _, group := range slices.Sorted(maps.Keys(newest)) {
+	groups := slices.Sorted(maps.Keys(newest))
+	if len(groups) > health.GroupsListedMax { // The oldest backup stands for all.
+		groups = []raft.GroupID{slices.MinFunc(groups, func(a, b raft.GroupID) int { return newest[a].Compare(newest[b]) })}
+	}
+	for _, group := range groups {
 		at, of := newest[group], ""
 		if len(newest) > 1 || group != raft.DefaultGroup {
 			of = fmt.Sprintf(" of group %d", group)

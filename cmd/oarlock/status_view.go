@@ -82,6 +82,8 @@ type groupView struct {
 	Upgrade     *upgradeView `json:"upgrade,omitempty"`
 	Quarantined bool         `json:"quarantined,omitempty"`
 	LastBackup  time.Time    `json:"last_backup,omitzero"`
+
+	troubled bool
 }
 
 func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) statusView {
@@ -115,6 +117,8 @@ func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) st
 				Born: g.Born, Removed: g.Removed, Stopped: g.Fenced, Notes: notes,
 				LastTerm: g.LastTerm, Election: g.Election, Upgrade: knownUpgrade(g), Quarantined: g.Checks.Quarantined,
 				LastBackup: g.LastBackup,
+				troubled: len(replicaHealth(g).Problems())+len(conflicts[replicaKey{a.id, g.Group}])+len(g.Checks.Differences) > 0 ||
+					g.Checks.Quarantined || g.ApplyHung,
 			})
 		}
 		view.Servers = append(view.Servers, s)

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -62,6 +63,9 @@ const RefusalGrace = time.Second
 // ErrTimeout, or the cause with which ctx was cancelled. In the last two cases, it says why the server is not ready.
 func WaitReady(ctx context.Context, s *server.Server, group raft.GroupID) error {
 	ticker := time.NewTicker(pollInterval)
+	if group == 0 { // Each check reads every group.
+		ticker.Reset(pollInterval * time.Duration(1+s.GroupCount()/GroupsListedMax))
+	}
 	defer ticker.Stop()
 	waits := make(groupWaits)
 	for {
@@ -136,7 +140,7 @@ func inGroup(st server.Status, group raft.GroupID, err error) error {
 }
 
 func unopenedReason(st server.Status) string {
-	return fmt.Sprintf("the application has not opened these groups of the server's store yet: %v", st.UnopenedGroups)
+	return fmt.Sprintf("the application has not opened these groups of the server's store yet: %s", wire.NameGroups(st.UnopenedGroups))
 }
 
 // groupWait remembers the index that one replica must apply. The index is fixed for each leader and term, because a

@@ -55,10 +55,12 @@ const (
 	MethodFeedRead         Method = 30 // group, and the fields of FeedRequest
 	MethodFeedSnapshot     Method = 31 // group, lowest index
 	MethodFeedSnapshotRead Method = 32 // as MethodBackupRead
+
+	MethodStatusPage Method = 40 // the lowest group id
 )
 
 // MethodLast is the highest method.
-const MethodLast = MethodFeedSnapshotRead
+const MethodLast = MethodStatusPage
 
 var methodNames = [...]string{
 	MethodHello: "hello", MethodPropose: "propose", MethodQuery: "query", MethodSessionOpen: "session_open",
@@ -73,6 +75,7 @@ var methodNames = [...]string{
 	MethodLogRead:  "log_read",
 	MethodFeedRead: "feed_read", MethodFeedSnapshot: "feed_snapshot", MethodFeedSnapshotRead: "feed_snapshot_read",
 	MethodWait: "wait", MethodWaitCancel: "wait_cancel",
+	MethodStatusPage: "status_page",
 }
 
 // methodParams is how many parameters each method takes.
@@ -86,6 +89,7 @@ var methodParams = [...]int{
 	MethodLogRead:  5,
 	MethodFeedRead: 4, MethodFeedSnapshot: 2, MethodFeedSnapshotRead: 3,
 	MethodWait: 3, MethodWaitCancel: 1,
+	MethodStatusPage: 1,
 }
 
 // String returns the method's name on the wire.
@@ -209,7 +213,8 @@ func (r *ClientRequest) appendParams(buf []byte) []byte {
 		return append(appendUint(buf, uint64(r.Group)), r.Body...)
 	case MethodTransferLeadership:
 		return appendUint(appendUint(buf, uint64(r.Group)), uint64(r.To))
-	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot, MethodUpgradeStatus, MethodReleaseQuarantine:
+	case MethodSessionOpen, MethodBarrier, MethodMembers, MethodStepDown, MethodSnapshot, MethodUpgradeStatus, MethodReleaseQuarantine,
+		MethodStatusPage:
 		return appendUint(buf, uint64(r.Group))
 	case MethodRollback:
 		return rpcAppendBytes(appendUint(buf, uint64(r.Group)), r.Body)

@@ -29,6 +29,8 @@ type ClientHello struct {
 	History bool `msgpack:"history,omitempty"`
 	// Feed is true if the server has feeds, and answers a retried command with the index of its execution.
 	Feed bool `msgpack:"feed,omitempty"`
+	// StatusPages is true if the server has more groups than one answer to status_page holds.
+	StatusPages bool `msgpack:"status_pages,omitempty"`
 	// Members lists the members of all groups known to this server, including itself; omitted if empty. A client
 	// remembers them, so that it can still find the cluster after all the servers in its configuration are gone.
 	Members []ClientAddress `msgpack:"members,omitempty"`
@@ -54,6 +56,8 @@ type ClientStatus struct {
 	Unopened []uint64 `msgpack:"unopened,omitempty"`
 	// Profiles has the names and tags of this server and of the members of Groups; omitted if empty, and by old servers.
 	Profiles []ClientProfile `msgpack:"profiles,omitempty"`
+	// Next is the group with which the next page begins; omitted on the last page, and by status.
+	Next uint64 `msgpack:"next,omitempty"`
 }
 
 // ClientGroup is one replica's part of ClientStatus.

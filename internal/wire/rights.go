@@ -38,8 +38,9 @@ var methodRights = [MethodLast + 1]Right{
 	MethodBackupOpen: RightAdmin, MethodBackupRead: RightAdmin, MethodSnapshot: RightAdmin, MethodRollback: RightAdmin,
 	MethodUpgrade: RightAdmin, MethodCheck: RightAdmin, MethodSavedStateOpen: RightAdmin, MethodReleaseQuarantine: RightAdmin,
 	MethodReplaceState: RightAdmin, MethodBackupOpenPaced: RightAdmin, MethodBackupRecord: RightAdmin,
-	MethodLogRead:  RightAdmin,
-	MethodFeedRead: RightRead, MethodFeedSnapshot: RightRead, MethodFeedSnapshotRead: RightRead,
+	MethodLogRead:    RightAdmin,
+	MethodStatusPage: RightRead,
+	MethodFeedRead:   RightRead, MethodFeedSnapshot: RightRead, MethodFeedSnapshotRead: RightRead,
 }
 
 // Right returns the right that a client needs for the method.

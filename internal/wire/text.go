@@ -2,9 +2,12 @@ package wire
 
 import (
 	"encoding/binary"
+	"fmt"
 	"math"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/oarlock/oarlock/raft"
 )
 
 // A MessagePack str must hold UTF-8. On anything else, a standard decoder fails and loses its place in the stream.
@@ -41,4 +44,15 @@ func appendWithValidTexts(dst, value []byte) []byte {
 		dst = append(binary.BigEndian.AppendUint32(append(dst, 0xdb), uint32(len(text))), text...)
 	}
 	return dst
+}
+
+// groupsNamedMax limits the groups that a message names.
+const groupsNamedMax = 20
+
+// NameGroups lists groups for a message. It counts those that would make the message too long.
+func NameGroups(groups []raft.GroupID) string {
+	if len(groups) > groupsNamedMax {
+		return fmt.Sprintf("%v and %d more", groups[:groupsNamedMax], len(groups)-groupsNamedMax)
+	}
+	return fmt.Sprint(groups)
 }

@@ -137,9 +137,19 @@ async function showPlots(group, now) {
   for (const name in plots) plots[name].show(lines[name], mine.list.map((s) => ({ at: +new Date(s.time), values: s[name] })), span, +now);
 }
 
+// wantedGroup returns the id that the user has typed or selected, or "".
+const wantedGroup = () => byId("find").value || byId("group").value;
+
+// showTotals counts the replicas of a server that has too many groups to list them all.
+function showTotals(totals) {
+  byId("finder").hidden = byId("totals").hidden = !totals;
+  byId("totals").textContent = !totals ? "" :
+    `Replicas on this server: ${Object.entries(totals).map(([state, n]) => `${n.toLocaleString("en")} ${state.replace("_", " ")}`).join(", ")}.`;
+}
+
 function chooseGroup(groups) {
-  const select = byId("group"), chosen = Number(select.value) || groups[0].group;
-  if (select.options.length !== groups.length) select.replaceChildren(...groups.map((g) => element("option", g.group)));
+  const select = byId("group"), chosen = Number(wantedGroup()) || groups[0].group;
+  if ([...select.options].map((o) => o.value).join() !== groups.map((g) => g.group).join()) select.replaceChildren(...groups.map((g) => element("option", g.group)));
   select.value = chosen;
   byId("groups").hidden = groups.length < 2;
   return groups.find((g) => g.group === chosen) ?? groups[0];
@@ -165,19 +175,22 @@ async function get(path) {
 
 async function refresh() {
   try {
-    const cluster = await get("verdict"), now = new Date(cluster.time); // first, because it can add an event
-    const [status, events] = await Promise.all([get("status"), get("events")]);
+    const brief = wantedGroup() ? `?brief=${encodeURIComponent(wantedGroup())}` : "?brief";
+    const cluster = await get(`verdict${brief}`); // first, because it can add an event
+    const [status, events] = await Promise.all([get(`status${brief}`), get("events")]);
+    const now = new Date(status.time ?? cluster.time); // with many groups, the verdict is older
     byId("name").textContent = document.title = `Server ${status.identity.server}`;
     byId("about").textContent = `oarlock ${status.version}, cluster ${status.identity.cluster}`;
     document.body.classList.remove("stale");
     showVerdict(status, cluster);
+    showTotals(status.totals);
     showEvents(events, now, status.groups.length > 1);
     if (!status.groups.length) return;
     const group = chooseGroup(status.groups), role = roleOf(status, group);
     byId("role").textContent = role;
     byId("role").className = `role ${role}`;
     byId("stages").hidden = role === "leader";
-    showBackup(status.groups, now);
+    showBackup(status.totals ? [group] : status.groups, now);
     showMembers(status, cluster, group);
     showFacts(status, group);
     await showPlots(group.group, now);
@@ -189,7 +202,11 @@ async function refresh() {
   }
 }
 
-byId("group").addEventListener("change", refresh);
+byId("group").addEventListener("change", () => {
+  byId("find").value = "";
+  refresh();
+});
+byId("find").addEventListener("change", refresh);
 
 for (;;) {
   await refresh();

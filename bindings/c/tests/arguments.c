@@ -123,7 +123,10 @@ static oar_status server_indexed(void *h) { return oar_propose_indexed(h, NULL, 
 static oar_status server_feed(void *h) { return oar_server_feed(h, NULL, (oar_feed **)&out.result); }
 static oar_status server_profile(void *h) { return oar_server_profile(h, 0, 0, (oar_profile **)&out.result); }
 static oar_status server_accept(void *h) { return oar_server_accept(h, -1, NULL, 0); }
+static oar_status server_close_group(void *h) { return oar_server_close_group(h, 2, 0); }
+static oar_status server_erase_group(void *h) { return oar_server_erase_group(h, 2, 0); }
 static const handle_function server_functions[] = {
+    server_close_group, server_erase_group,
     server_indexed, server_feed, server_profile, server_accept,
     server_create, server_from_backup, server_join, server_leave, server_client, server_problems, server_leading,
     server_deposed, server_identity, server_barrier_at, server_change, server_plan, server_members, server_transfer,

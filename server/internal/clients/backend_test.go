@@ -208,6 +208,10 @@ func (f *fakeBackend) Status(group raft.GroupID) (wire.ClientStatus, error) {
 	}}}, nil
 }
 
+func (f *fakeBackend) StatusPage(raft.GroupID) wire.ClientStatus {
+	return wire.ClientStatus{Server: 1, Cluster: bytes.Repeat([]byte{0xc1}, 16), Store: bytes.Repeat([]byte{0x51}, 16), Groups: []wire.ClientGroup{}}
+}
+
 func fakeMembers() raft.MembershipAt {
 	return raft.MembershipAt{Index: 3, Membership: raft.Membership{Voters: []raft.Member{
 		{ID: 1, Store: raft.StoreID(bytes.Repeat([]byte{0x51}, 16)), Address: "one.example:7400"},

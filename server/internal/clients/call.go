@@ -205,7 +205,7 @@ func (k *connection) handleRequest(raw []byte) error {
 		k.cancelWait(r.WaitID)
 		k.queueReply(&r, func(out []byte) []byte { return wire.AppendClientTrue(out, r.ID) })
 		return nil
-	case wire.MethodHello, wire.MethodStatus, wire.MethodPing:
+	case wire.MethodHello, wire.MethodStatus, wire.MethodStatusPage, wire.MethodPing:
 		return k.handleLocalRequest(&r)
 	case wire.MethodSessionClose, wire.MethodSessionKeep:
 		if r.Session == 0 { // the backend would take session 0 as a request to open a session
@@ -238,6 +238,8 @@ func (k *connection) handleLocalRequest(r *wire.ClientRequest) error {
 		value = hello
 	case wire.MethodStatus:
 		value, refused = k.service.backend.Status(r.Group)
+	case wire.MethodStatusPage:
+		value = k.service.backend.StatusPage(r.Group)
 	case wire.MethodPing:
 		k.queueReply(r, func(out []byte) []byte { return wire.AppendClientTrue(out, r.ID) })
 		return nil

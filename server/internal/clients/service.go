@@ -27,6 +27,8 @@ type Backend interface {
 	// Limits returns a group's limits, or the zero value if they are unknown.
 	Limits(group raft.GroupID) raft.GroupLimits
 	Status(group raft.GroupID) (wire.ClientStatus, error)
+	// StatusPage is like Status, for a limited number of groups from the given id on.
+	StatusPage(first raft.GroupID) wire.ClientStatus
 	// Hint adds the leader's client address to err if err is a NotLeaderError.
 	Hint(err error) error
 }

@@ -1,0 +1,40 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"maps"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// readStatusPages returns the status of a connected server with all its groups. onPage is called before each request.
+func readStatusPages(ctx context.Context, server *stream, onPage func()) (all Status, err error) {
+	for first := uint64(0); ; {
+		onPage()
+		var answer wire.ClientStatus
+		if err := server.callAndDecode(ctx, wire.ClientRequest{Method: wire.MethodStatusPage, Group: raft.GroupID(max(first, 1))}, &answer); err != nil {
+			return Status{}, err
+		}
+		page, err := statusOf(&answer)
+		switch {
+		case err != nil:
+			return Status{}, err
+		case first == 0:
+			all = page
+		case all.Profiles == nil:
+			all.Groups, all.Profiles = append(all.Groups, page.Groups...), page.Profiles
+		default:
+			all.Groups = append(all.Groups, page.Groups...)
+			maps.Copy(all.Profiles, page.Profiles)
+		}
+		if answer.Next == 0 {
+			return all, nil
+		}
+		if answer.Next <= max(first, 1) {
+			return Status{}, fmt.Errorf("%w: the page of the status from group %d is followed by group %d", ErrMalformed, first, answer.Next)
+		}
+		first = answer.Next
+	}
+}

@@ -1,0 +1,146 @@
+package health
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// GroupsListedMax is the largest number of groups that tables, metrics and probes treat one by one (decision 84).
+const GroupsListedMax = 100
+
+// HasManyGroups reports whether a server has opened more than GroupsListedMax groups.
+func HasManyGroups(s *server.Server) bool { return s.GroupCount() > GroupsListedMax }
+
+// State is what a replica is doing, as far as totals tell replicas apart.
+type State string
+
+// The states of a replica. It is in the first one that applies.
+const (
+	StateStopped  State = "stopped"
+	StateRemoved  State = "removed"
+	StateProblem  State = "problem"
+	StateNoLeader State = "no_leader"
+	StateLeader   State = "leader"
+	StateFollower State = "follower"
+)
+
+// States lists all states.
+var States = []State{StateLeader, StateFollower, StateNoLeader, StateProblem, StateStopped, StateRemoved}
+
+// State returns the replica's state on the given server. unusual says that the caller knows of another problem.
+func (r Replica) State(self raft.ServerID, unusual bool) State {
+	switch {
+	case r.Failure != "":
+		return StateStopped
+	case r.Removed:
+		return StateRemoved
+	case unusual || len(r.Problems()) > 0:
+		return StateProblem
+	case r.Leader == 0:
+		return StateNoLeader
+	case r.Leader == self:
+		return StateLeader
+	}
+	return StateFollower
+}
+
+// NeedsAttention reports whether an operator should see a replica in this state, however many there are.
+func (s State) NeedsAttention() bool {
+	return s == StateStopped || s == StateProblem || s == StateNoLeader
+}
+
+// Summarize counts a server's replicas by state. It also returns the replicas to show: the first ones by id, as many
+// again that need attention, and the chosen one.
+func Summarize(st *server.Status, chosen raft.GroupID) (totals map[State]int, shown []server.GroupStatus) {
+	totals, troubled := make(map[State]int), 0
+	for i := range st.Groups {
+		g := &st.Groups[i]
+		state := ReplicaOf(*g).State(st.Identity.Server, g.Checks.Quarantined || len(g.Checks.Differences) > 0 || g.ApplyHung > 0 || g.ReadOnly)
+		totals[state]++
+		switch {
+		case i < GroupsListedMax || g.Group == chosen:
+		case state.NeedsAttention() && troubled < GroupsListedMax:
+			troubled++
+		default:
+			continue
+		}
+		shown = append(shown, *g)
+	}
+	return totals, shown
+}
+
+// Probe answers the readiness probes of one server. Use it from one goroutine at a time.
+type Probe struct {
+	waits    groupWaits
+	caughtUp map[raft.GroupID]bool
+	started  bool // every replica has caught up once
+}
+
+// Check is Confirm for a server with few groups. With many, a barrier in each would wake them all, and one group without
+// a leader would take every server out of service. Check then confirms only the default group. The other replicas must
+// be open, and must have caught up once since the server started.
+func (p *Probe) Check(ctx context.Context, s *server.Server) error {
+	if !HasManyGroups(s) {
+		return Confirm(ctx, s)
+	}
+	st := s.StatusFrom(0, 1)
+	switch {
+	case st.Stopping:
+		return errShuttingDown
+	case len(st.UnopenedGroups) > 0:
+		return errors.New(unopenedReason(st))
+	}
+	if !p.started {
+		if err := p.checkStart(s.Status()); err != nil {
+			return err
+		}
+		*p = Probe{started: true}
+	}
+	if !slices.ContainsFunc(st.Groups, func(g server.GroupStatus) bool { return g.Group == raft.DefaultGroup }) {
+		return nil
+	}
+	if err := barrierUnlessRemoved(ctx, s, raft.DefaultGroup); !errors.Is(err, errRemoved) {
+		return err
+	}
+	return nil
+}
+
+// checkStart returns why a replica has not caught up yet. One that has stopped or was removed never will, and is skipped.
+func (p *Probe) checkStart(st server.Status) (first error) {
+	if p.waits == nil {
+		p.waits, p.caughtUp = make(groupWaits), make(map[raft.GroupID]bool)
+	}
+	for _, g := range st.Groups {
+		if p.caughtUp[g.Group] || g.Removed || g.Fenced != nil {
+			continue
+		}
+		reason, err := p.waits.of(g.Group).check(g)
+		if reason != "" {
+			err = errors.New(reason)
+		}
+		if p.caughtUp[g.Group] = err == nil; err != nil && first == nil {
+			first = inGroup(st, g.Group, err)
+		}
+	}
+	return first
+}
+
+// Alive returns an error if only a restart helps the server. With many groups, a stopped replica other than that of the
+// default group does not count: the application can close it and open it again.
+func Alive(s *server.Server) error {
+	select {
+	case <-s.Done():
+	default:
+		if HasManyGroups(s) {
+			if err := s.GroupErr(raft.DefaultGroup); !errors.Is(err, server.ErrNoGroup) {
+				return err
+			}
+			return nil
+		}
+	}
+	return s.Err()
+}

@@ -1,0 +1,68 @@
+package monitor_test
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/monitor"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/transport/memnet"
+)
+
+type panickingStore struct{ statemachine.StateMachine }
+
+func (panickingStore) Apply(statemachine.Entry) []byte { panic("broken") }
+
+func TestManyGroupsAreCountedAndProbedWithoutReadingThem(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.Start(t, servertest.Options{
+			Servers: 1, FailuresExpected: true, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+		})
+		s, alone := c.Server(1), []raft.Member{{ID: 1, Address: memnet.Address(1)}}
+		for id := raft.GroupID(2); id <= 120; id++ {
+			require.NoError(t, s.OpenGroup(server.GroupOptions{ID: id, StateMachine: panickingStore{kv.New()}, Founders: alone}))
+		}
+		require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 500, StateMachine: kv.New()}))
+		h := monitor.Handler(s, monitor.Options{})
+		get := func(path string, want int) string {
+			t.Helper()
+			code, body := sendRequest(h, http.MethodGet, path)
+			require.Equal(t, want, code, body)
+			return body
+		}
+		time.Sleep(time.Second)
+		require.Contains(t, get("/readyz", http.StatusServiceUnavailable), "group 500")
+		require.NoError(t, s.EraseGroup(t.Context(), 500))
+		get("/readyz", http.StatusOK)
+
+		_, err := s.Propose(t.Context(), 110, []byte("x"))
+		require.Error(t, err)
+		require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 500, StateMachine: kv.New()}))
+		time.Sleep(time.Second)
+		get("/readyz", http.StatusOK)
+		get("/livez", http.StatusOK)
+		unread, _ := s.GroupStatus(2)
+		require.Zero(t, unread.Reads)
+
+		text := get("/metrics", http.StatusOK)
+		require.Contains(t, text, `oarlock_groups{server="1",state="leader"} 119`)
+		require.Contains(t, text, `oarlock_groups{server="1",state="stopped"} 1`)
+		require.Contains(t, text, `oarlock_stopped{group="110",server="1"} 1`)
+		require.Equal(t, 102, strings.Count(text, "\noarlock_term{"))
+		require.Equal(t, 121, strings.Count(get("/metrics/all", http.StatusOK), "\noarlock_term{"))
+
+		type groups struct{ Groups []struct{ Group raft.GroupID } }
+		require.Len(t, getJSON[groups](t, h, "/status").Groups, 121)
+		require.Len(t, getJSON[groups](t, h, "/status?brief=115").Groups, 103)
+		require.Equal(t, raft.GroupID(115), getJSON[groups](t, h, "/verdict?brief=115").Groups[1].Group)
+	})
+}
