@@ -9,6 +9,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -64,5 +66,35 @@ func TestManyGroupsAreCountedAndProbedWithoutReadingThem(t *testing.T) {
 		require.Len(t, getJSON[groups](t, h, "/status").Groups, 121)
 		require.Len(t, getJSON[groups](t, h, "/status?brief=115").Groups, 103)
 		require.Equal(t, raft.GroupID(115), getJSON[groups](t, h, "/verdict?brief=115").Groups[1].Group)
+	})
+}
+
+func TestRemovedAndErasedReplicasDoNotCountForReadiness(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := startCluster(t)
+		var initial []raft.Member
+		for _, id := range c.IDs() {
+			initial = append(initial, raft.Member{ID: id, Address: memnet.Address(id)})
+		}
+		for _, id := range c.IDs() {
+			require.NoError(t, c.Server(id).OpenGroup(server.GroupOptions{ID: 2, StateMachine: kv.New(), Founders: initial}))
+		}
+		second, err := c.NewClient(client.Options{Group: 2})
+		require.NoError(t, err)
+		time.Sleep(5 * time.Second)
+		_, err = second.ChangeMembership(t.Context(), raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: initial[2]}}})
+		require.NoError(t, err)
+		s := c.Server(3)
+		requireReady := func() {
+			time.Sleep(5 * time.Second)
+			require.NoError(t, health.WaitReady(t.Context(), s, 0))
+			require.NoError(t, new(health.Probe).Check(t.Context(), s))
+		}
+		requireReady()
+		require.NoError(t, s.EraseGroup(t.Context(), 2))
+		requireReady()
+		require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 2, StateMachine: kv.New(), Founders: initial}))
+		requireReady()
+		require.Empty(t, health.Problems(s.Status()))
 	})
 }

@@ -7,7 +7,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -112,7 +111,6 @@ func TestErasedInitialMembersWaitUntilTheyAreAddedBack(t *testing.T) {
 		c.proposeInSecond("a")
 		require.NoError(t, c.members[0].server.TakeSnapshot(t.Context(), secondGroup))
 		c.changeSecond(raft.ChangeRemove, 1, 2)
-		require.NoError(t, health.WaitReady(t.Context(), c.members[0].server, 0))
 		require.NoError(t, c.members[1].server.CloseGroup(t.Context(), secondGroup))
 		var machines []*ledger
 		for _, m := range c.members[:2] {
@@ -132,8 +130,8 @@ func TestErasedInitialMembersWaitUntilTheyAreAddedBack(t *testing.T) {
 		for _, m := range c.members[:2] {
 			st, _ := m.server.GroupStatus(secondGroup)
 			require.True(t, st.Removed && st.Leader == 0 && st.First == st.Next, "%+v", st)
-			require.Empty(t, health.Problems(m.server.Status()))
-			require.NoError(t, health.Confirm(t.Context(), m.server))
+			require.Empty(t, st.Refusal)
+			require.NoError(t, st.NoSnapshot)
 		}
 
 		c.changeSecond(raft.ChangeAddVoter, 1, 2)

@@ -36,7 +36,7 @@ func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
 	removed := false
 	if g := s.group(id); g != nil {
 		g.turnMu.Lock()
-		err := g.replica.checkErasable()
+		err := g.replica.CheckErasable()
 		g.turnMu.Unlock()
 		if err != nil {
 			return err
@@ -50,7 +50,7 @@ func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
 			return fmt.Errorf("%w; it was added again during this call, so open the group again", errStillMember)
 		}
 	}
-	err := s.shared.eraseStored(id, removed, s.writer.saveNow)
+	err := s.shared.EraseStored(id, removed, s.writer.saveNow)
 	if failure := new(logFailure); errors.As(err, &failure) || errors.Is(err, persistentlog.ErrDamaged) {
 		s.stopAfterStoreFailure(err)
 	}
@@ -60,8 +60,8 @@ func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
 	return err
 }
 
-// checkErasable returns an error unless the replica was removed, or has never stored anything.
-func (r *replica) checkErasable() error {
+// CheckErasable returns an error unless the replica was removed, or has never stored anything.
+func (r *replica) CheckErasable() error {
 	switch {
 	case r.bootstrap == nil:
 		return nil
@@ -105,12 +105,12 @@ type logFailure struct{ error }
 
 func (f *logFailure) Unwrap() error { return f.error }
 
-// eraseStored erases a group that has no running replica. Unless the caller knows that this server was removed, the log
+// EraseStored erases a group that has no running replica. Unless the caller knows that this server was removed, the log
 // must prove it.
 //
 // The first step is one atomic save. From then on, a replica that starts uses none of the remaining data, so the later
 // steps may be interrupted, lost in a crash, and repeated.
-func (s *shared) eraseStored(id raft.GroupID, removed bool, save func(persistentlog.Update) error) (err error) {
+func (s *shared) EraseStored(id raft.GroupID, removed bool, save func(persistentlog.Update) error) (err error) {
 	defer panics.Recover(func() string { return "erase the group" }, &err)
 	log, snapshots := s.options.Log, s.options.Snapshots
 	stored, err := log.Load(id)

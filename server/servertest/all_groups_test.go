@@ -1,4 +1,4 @@
-package client_test
+package servertest_test
 
 import (
 	"context"
@@ -68,6 +68,7 @@ func exchangeServer(t *testing.T, seed uint64) {
 	random, cluster := rand.New(rand.NewPCG(seed, 53)), startKVCluster(t, 4, seed)
 	added, err := cluster.Add()
 	require.NoError(t, err)
+	require.NoError(t, cluster.Start(added.ID))
 	old := raft.ServerID(1 + random.IntN(4))
 	before, wanted := placement{1: {1, 2, 3, 4}}, make(placement)
 	for group := raft.GroupID(2); group <= 6; group++ {

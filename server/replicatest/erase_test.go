@@ -1,4 +1,4 @@
-package server_test
+package replicatest_test
 
 import (
 	"errors"
@@ -17,22 +17,24 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
 	"github.com/oarlock/oarlock/server/replicatest"
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/transport"
 )
 
-var eraseSeeds = flag.Uint64("erase.seeds", 4, "number of seeds for the randomized check of erased replicas")
+var eraseSeeds = flag.Uint64("erase.seeds", 3, "number of seeds for the randomized check of erased replicas")
 
 // eraseRun moves a group between four servers. A server erases its replica as soon as it may, loses power at any step
 // of that, and starts with the same initial members every time.
 type eraseRun struct {
-	t       *testing.T
-	random  *rand.Rand
-	world   *replicatest.World
-	hosts   []*eraseHost
-	durable bool
-	calm    bool
-	seen    map[string]int
+	t      *testing.T
+	random *rand.Rand
+	world  *replicatest.World
+	hosts  []*eraseHost
+	kind   uint64 // selects the kind of state machine
+	calm   bool
+	seen   map[string]int
 
 	leaders   map[raft.Term]raft.ServerID
 	committed raft.MembershipAt // the newest membership that any server has known as committed
@@ -44,11 +46,23 @@ type eraseHost struct {
 	id      raft.ServerID
 	log     *memlog.Log
 	disk    *vfs.MemFS
-	storage *ledgerStorage
-	machine statemachine.StateMachine
+	storage *machineStorage
+	history *historyMachine
 	member  *replicatest.Member // nil while the server is down
 	erased  bool                // the server has begun an erasure at some time
 }
+
+// syncingHistoryMachine takes snapshots only on demand.
+type syncingHistoryMachine struct{ durableHistoryMachine }
+
+func (m *syncingHistoryMachine) SyncDurable(uint64) error {
+	m.storage.durableCount = len(m.storage.transactions)
+	return nil
+}
+
+var _ statemachine.DurableSyncer = (*syncingHistoryMachine)(nil)
+
+type unusedTransport struct{ transport.Transport }
 
 // failingDisk loses power at a step of an erasure.
 type failingDisk struct {
@@ -93,7 +107,7 @@ func (r *eraseRun) files(h *eraseHost) *persistentlog.Files {
 }
 
 func (r *eraseRun) stored(h *eraseHost) persistentlog.State {
-	stored, err := h.log.Load(group)
+	stored, err := h.log.Load(1)
 	require.NoError(r.t, err)
 	return stored
 }
@@ -103,10 +117,10 @@ func (h *eraseHost) asMember() raft.Member {
 }
 
 func (r *eraseRun) start(h *eraseHost) {
-	if h.machine = new(ledger); r.durable {
-		h.machine = &durableLedger{disk: h.storage}
-	}
-	o := server.GroupOptions{ID: group, StateMachine: h.machine, SnapshotLogBytes: 4000, SnapshotKeepBytes: 2000, JoinTimeout: 2 * time.Second}
+	syncing := &syncingHistoryMachine{durableHistoryMachine{storage: h.storage}}
+	h.history = &syncing.historyMachine
+	machine := []statemachine.StateMachine{h.history, &syncing.durableHistoryMachine, syncing}[r.kind]
+	o := server.GroupOptions{ID: 1, StateMachine: machine, SnapshotLogBytes: 4000, SnapshotKeepBytes: 2000, JoinTimeout: 2 * time.Second}
 	if h.id <= 3 {
 		o.Founders = []raft.Member{{ID: 1, Address: "1"}, {ID: 2, Address: "2"}, {ID: 3, Address: "3"}}
 	}
@@ -122,6 +136,7 @@ func (r *eraseRun) stop(h *eraseHost) {
 
 func (r *eraseRun) losePower(h *eraseHost) {
 	r.stop(h)
+	h.storage.crash(r.random.IntN(3))
 	h.log = h.log.CrashCopy(r.random.Uint64())
 	h.disk = h.disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: r.random.IntN(101), RNG: r.random})
 }
@@ -130,7 +145,7 @@ func (r *eraseRun) losePower(h *eraseHost) {
 func (r *eraseRun) erase(h *eraseHost) {
 	removed := false
 	if h.member != nil {
-		if server.CheckErasable(h.member.Replica()) != nil {
+		if h.member.Replica().CheckErasable() != nil {
 			return
 		}
 		r.observe(h)
@@ -139,7 +154,9 @@ func (r *eraseRun) erase(h *eraseHost) {
 	r.losePower(h) // ends the open files of the replica's jobs
 	before, steps := r.stored(h), r.random.IntN(1+r.random.IntN(30))
 	disk := failingDisk{h.log, r.files(h), &steps}
-	err := server.EraseStored(disk, disk, group, removed)
+	shared, err := replicacore.NewShared(server.Options{Log: disk, Snapshots: disk, Transport: unusedTransport{}})
+	require.NoError(r.t, err)
+	err = shared.EraseStored(1, removed, func(u persistentlog.Update) error { return disk.Save([]persistentlog.Update{u}) })
 	after := r.stored(h)
 	require.Equal(r.t, []any{before.Birth, before.Hard, before.Next, before.Chain}, []any{after.Birth, after.Hard, after.Next, after.Chain})
 	h.erased = h.erased || after.Snapshot.IsErased()
@@ -151,16 +168,15 @@ func (r *eraseRun) erase(h *eraseHost) {
 		r.seen["interrupted"]++
 	default:
 		require.NoError(r.t, err)
-		list, err := disk.List(group)
+		list, err := disk.List(1)
 		require.NoError(r.t, err)
 		require.Empty(r.t, list)
 		require.Greater(r.t, after.First, before.Commit)
 		// The application deletes its storage, and that may be interrupted too.
-		if last := h.storage.last(); after.Snapshot.IsErased() && last.index != 0 && r.random.IntN(2) == 0 {
-			last.state = make([]byte, 8) // the index and the records remain, but no entry
-			h.storage = &ledgerStorage{transactions: []ledgerTransaction{last}}
+		if all := h.storage.transactions; after.Snapshot.IsErased() && len(all) > 0 && r.random.IntN(2) == 0 {
+			all[len(all)-1].state = []byte("{}") // the index and the records remain, but no command
 		} else {
-			h.storage = new(ledgerStorage)
+			h.storage = new(machineStorage)
 		}
 		r.seen["erased"]++
 	}
@@ -229,7 +245,7 @@ func (r *eraseRun) tick() {
 		default:
 			require.NoError(r.t, h.member.Replica().Err())
 			if st := h.member.Replica().Status(); st.Role == raft.RoleLeader && chance(15) {
-				h.member.ChangeMembership(r.randomChange(st.Membership), completion(func([]byte, error) {}))
+				h.member.ChangeMembership(r.randomChange(st.Membership), completionFunc(func([]byte, error) {}))
 			} else if st.Role == raft.RoleLeader && chance(40) {
 				r.propose(h)
 			}
@@ -246,7 +262,7 @@ func (r *eraseRun) tick() {
 func (r *eraseRun) propose(h *eraseHost) {
 	r.proposed++
 	command := fmt.Sprintf("c%d", r.proposed)
-	h.member.Propose(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte(command)}, completion(func(_ []byte, err error) {
+	h.member.Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: []byte(command)}, completionFunc(func(_ []byte, err error) {
 		if err == nil {
 			r.acked = append(r.acked, command)
 		}
@@ -255,15 +271,15 @@ func (r *eraseRun) propose(h *eraseHost) {
 
 func runErasures(t *testing.T, seed uint64, seen map[string]int) {
 	r := &eraseRun{
-		t: t, random: rand.New(rand.NewPCG(seed, 84)), world: replicatest.New(seed), durable: seed%2 == 1, seen: seen,
+		t: t, random: rand.New(rand.NewPCG(seed, 84)), world: replicatest.New(seed), kind: seed % 3, seen: seen,
 		leaders: make(map[raft.Term]raft.ServerID),
 	}
 	r.world.Loss, r.world.Repeat, r.world.Sent = 0.1*r.random.Float64(), 0.05, r.onSend
 	r.world.DelayMax = time.Duration(2+r.random.IntN(30)) * time.Millisecond
 	for id := raft.ServerID(1); id <= 4; id++ {
 		r.hosts = append(r.hosts, &eraseHost{
-			id: id, disk: vfs.NewCrashableMem(), storage: new(ledgerStorage),
-			log: memlog.New(persistentlog.Identity{Cluster: clusterID, Server: id, Store: raft.StoreID{byte(id)}}),
+			id: id, disk: vfs.NewCrashableMem(), storage: new(machineStorage),
+			log: memlog.New(persistentlog.Identity{Cluster: raft.ClusterID{1}, Server: id, Store: raft.StoreID{byte(id)}}),
 		})
 	}
 	for range 800 {
@@ -278,7 +294,7 @@ func runErasures(t *testing.T, seed uint64, seen map[string]int) {
 	var first []string
 	for _, m := range r.committed.Membership.Members() {
 		h := r.hosts[m.ID-1]
-		entries := ledgerOf(h.machine).commands()
+		entries := h.history.Commands
 		if first == nil {
 			first = entries
 		}
