@@ -14,8 +14,9 @@ func readStatusPages(ctx context.Context, server *stream, onPage func()) (all St
 	for first := uint64(0); ; {
 		onPage()
 		var answer wire.ClientStatus
-		if err := server.callAndDecode(ctx, wire.ClientRequest{Method: wire.MethodStatusPage, Group: raft.GroupID(max(first, 1))}, &answer); err != nil {
-			return Status{}, err
+		request := wire.ClientRequest{Method: wire.MethodStatusPage, Group: raft.GroupID(max(first, 1))}
+		if err := server.callAndDecode(ctx, request, &answer); err != nil {
+			return Status{}, fmt.Errorf("%w (the server had sent %d of its many groups; it may need a longer timeout)", err, len(all.Groups))
 		}
 		page, err := statusOf(&answer)
 		switch {

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -129,8 +130,12 @@ func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 	nameGroups := len(withoutDefaultGroup(groups)) > 0
 	results, reasons := make([][]readyMember, len(groups)), make([]*notReadyError, len(groups))
 	var failed atomic.Bool // One reason is enough, and each further group could take an election timeout.
+	var proven map[raft.GroupID][]readyMember
+	if len(groups) > health.GroupsListedMax {
+		proven = g.readyByStatus(ids)
+	}
 	forEachGroup(groups, func(i int, group raft.GroupID) {
-		if failed.Load() {
+		if results[i] = proven[group]; results[i] != nil || failed.Load() {
 			return
 		}
 		call := *g
@@ -184,6 +189,9 @@ func (g *adminCall) groupsToCheck() ([]raft.GroupID, *notReadyError) {
 	// The search for a leader gives the more helpful message: it names the servers that do not answer.
 	if _, search, noLeader := g.askLeader(0, time.Time{}); noLeader != nil {
 		return nil, &notReadyError{reason: noLeader.Error(), permanent: search.refusesAll()}
+	}
+	if groups, err = g.client.Groups(g.ctx); len(groups) > 0 { // Thousands of groups can take longer.
+		return groups, nil
 	}
 	return nil, &notReadyError{reason: cmp.Or(err, errors.New("no server has opened a group")).Error()}
 }
