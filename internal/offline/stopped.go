@@ -130,6 +130,9 @@ func (s *Stopped) loadGroup() error {
 	if err != nil {
 		return s.withOriginalPath(err)
 	}
+	if loaded.Snapshot.IsErased() {
+		return fmt.Errorf("%w: %s has erased its replica of group %d", server.ErrNoGroup, s.Dir, s.Group)
+	}
 	s.Last, s.Commit, s.Lost = loaded.Next-1, max(loaded.Commit, loaded.Snapshot.Index), loaded.Hard.Lost
 	s.LastTerm = loaded.Snapshot.Term
 	if len(loaded.Trail) > 0 {
