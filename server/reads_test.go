@@ -250,7 +250,7 @@ func TestIndexCompletionReceivesTheLogIndex(t *testing.T) {
 		require.Contains(t, ledgerOf(leader.machine).dump(), fmt.Sprintf("%d a", first))
 		leader.server.Submit(p, done)
 		again := <-done.at
-		require.Greater(t, again, first, "a repetition is an entry of its own")
+		require.Equal(t, first, again, "a retry reports the entry that was executed")
 		require.Len(t, ledgerOf(leader.machine).commands(), 1)
 		for _, m := range c.others(leader) {
 			m.server.SubmitQuery(group, nil, done, server.Consistency{Level: server.Bounded, MinIndex: again})

@@ -13,7 +13,6 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"golang.org/x/sys/unix"
 	"golang.org/x/term"
 
 	"github.com/oarlock/oarlock/internal/smallfile"
@@ -56,10 +55,10 @@ const outputCheckInterval = 200 * time.Millisecond
 func untilOutputCloses(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	if info, err := os.Stdout.Stat(); err == nil && info.Mode()&os.ModeNamedPipe != 0 {
-		output := []unix.PollFd{{Fd: int32(os.Stdout.Fd())}}
+		output := os.Stdout.Fd()
 		go func() {
 			for ticks := time.Tick(outputCheckInterval); ctx.Err() == nil; <-ticks {
-				if n, _ := unix.Poll(output, 0); n > 0 && output[0].Revents&(unix.POLLERR|unix.POLLHUP) != 0 {
+				if hasLostReader(output) {
 					cancel(errors.New("standard output was closed"))
 				}
 			}
