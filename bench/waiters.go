@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"runtime/debug"
 	"strconv"
 	"time"
 
@@ -24,6 +25,9 @@ func waitersBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 		if *waiters < 1 || *rounds < 2 || *turn <= 0 || *wakeups < 1 {
 			return report{}, errors.New("-waiters, -turn and -wakeups must be positive, and -rounds at least 2")
 		}
+		// This process holds the waiters' calls, and also runs the writers. Real writers do not pay for collecting the
+		// garbage of other programs.
+		defer debug.SetGCPercent(debug.SetGCPercent(1000))
 		t := &waiterTrial{readTrial: readTrial{env: e, rounds: *rounds, runDuration: *turn}, waiters: *waiters}
 		defer func() { err = errors.Join(err, t.close()) }()
 		if err := t.start(*oarlock); err != nil {
