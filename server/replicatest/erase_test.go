@@ -23,7 +23,7 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
-var eraseSeeds = flag.Uint64("erase.seeds", 3, "number of seeds for the randomized check of erased replicas")
+var eraseSeeds = flag.Uint64("erase.seeds", 12, "number of seeds for the randomized check of erased replicas")
 
 // eraseRun moves a group between four servers. A server erases its replica as soon as it may, loses power at any step
 // of that, and starts with the same initial members every time.
@@ -159,10 +159,13 @@ func (r *eraseRun) erase(h *eraseHost) {
 	err = shared.EraseStored(1, removed, func(u persistentlog.Update) error { return disk.Save([]persistentlog.Update{u}) })
 	after := r.stored(h)
 	require.Equal(r.t, []any{before.Birth, before.Hard, before.Next, before.Chain}, []any{after.Birth, after.Hard, after.Next, after.Chain})
+	if !after.Snapshot.IsErased() {
+		require.Equal(r.t, before, after, "the mark must be the first step")
+	}
 	h.erased = h.erased || after.Snapshot.IsErased()
 	switch {
 	case errors.Is(err, server.ErrChangeUnsafe):
-		require.Equal(r.t, before, after)
+		require.False(r.t, after.Snapshot.IsErased())
 		r.seen["refused"]++
 	case errors.Is(err, errPowerLost):
 		r.seen["interrupted"]++
