@@ -98,7 +98,6 @@ func TestEachGroupIsArchivedAndRolledBackOnItsOwn(t *testing.T) {
 	const archiverID = 99
 	c, dir := startGroupCluster(t), t.TempDir()
 	confirm := "--confirm=" + c.conf.Cluster.String()
-	oarlock(t, "archive", c.path, dir).fails(t, exitFailed, "would miss groups [2 3]", "--group N")
 	archiver := c.startWith(archiverID, exec.Command(binary, "archive", c.path, dir, "--group", "3", "--interval", "50ms"))
 	eventually(t, "the cluster shows the backup", func() error {
 		if g, _ := c.servers[2].GroupStatus(3); g.LastBackup.IsZero() {

@@ -150,7 +150,7 @@ func TestRestoreRefusesDamagedBackupsAndUsedDirectories(t *testing.T) {
 	}
 	flipped, newer := bytes.Clone(content), bytes.Clone(content)
 	flipped[len(flipped)/2] ^= 1
-	newer[7]++
+	newer[7] = 3 // version 2 is a backup set
 	fresh := filepath.Join(dir, "fresh.toml")
 	for path, words := range map[string]string{
 		writeFile("cut", content[:len(content)-3]):  "it ends too early",

@@ -14,6 +14,7 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 )
 
 // groupRecovery is the choice for one group.
@@ -83,7 +84,9 @@ func chooseGroupSource(stores []*config.Stopped, group raft.GroupID, use raft.Se
 		if !slices.Contains(store.Groups, group) {
 			continue
 		}
-		if s, err := store.OfGroup(group); err != nil {
+		if s, err := store.OfGroup(group); errors.Is(err, server.ErrNoGroup) {
+			continue // the replica was erased
+		} else if err != nil {
 			problems = append(problems, fmt.Sprintf("server %d: %v", store.Server, err))
 		} else if s.Last > 0 {
 			r.copies = append(r.copies, s)
