@@ -122,6 +122,18 @@ func TestRecoverListsAGroupWithoutAUsableCopy(t *testing.T) {
 	require.Contains(t, oarlock(t, append(args, "--use", "2")...).succeeds(t), "wrote a backup of 3 groups")
 }
 
+func TestRecoverIgnoresAnErasedReplica(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	oarlock(t, "member", "remove", c.path, "1", "--group", "2").succeeds(t)
+	eventually(t, "the replica is erased", func() error { return c.servers[1].EraseGroup(t.Context(), 2) })
+	c.closeAll()
+	file := filepath.Join(t.TempDir(), "recovered")
+	out := oarlock(t, "recover", c.dataDir(1), c.dataDir(2), "--to", file, "--confirm", c.conf.Cluster.String()).succeeds(t)
+	require.Regexp(t, `\n2 +2 (?s).*wrote a backup of 3 groups`, out)
+}
+
 func TestRepairNeedsAMajorityOfEveryGroup(t *testing.T) {
 	t.Parallel()
 	c := startGroupCluster(t)

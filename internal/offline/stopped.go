@@ -131,9 +131,6 @@ func (s *Stopped) loadGroup() error {
 		return s.withOriginalPath(err)
 	}
 	if loaded.Snapshot.IsErased() {
-		if s.Group == raft.DefaultGroup && len(s.Groups) > 1 {
-			return nil // It counts as empty, because a recovery reaches the other groups through it.
-		}
 		return fmt.Errorf("%w: %s has erased its replica of group %d", server.ErrNoGroup, s.Dir, s.Group)
 	}
 	s.Last, s.Commit, s.Lost = loaded.Next-1, max(loaded.Commit, loaded.Snapshot.Index), loaded.Hard.Lost
