@@ -15,12 +15,11 @@ import (
 // Collector returns a collector of the server's metrics for your own Prometheus registry. It is safe to use while the
 // server is running. Collectors for several servers can share a registry, because every metric has a "server" label.
 // Collection never blocks on disk or network I/O.
-//
-// The metrics with a "group" label cover the first 100 groups by id, and up to 100 more that need attention.
-func Collector(s *server.Server) prometheus.Collector { return newCollector(s, false) }
+func Collector(s *server.Server) prometheus.Collector { return newCollector(s, true) }
 
-// AllGroupsCollector is like Collector, but labels every group, however many there are.
-func AllGroupsCollector(s *server.Server) prometheus.Collector { return newCollector(s, true) }
+// BriefCollector is like Collector, for a server with many groups. The metrics with a "group" label cover only the first
+// 100 groups by id, and up to 100 more that need attention.
+func BriefCollector(s *server.Server) prometheus.Collector { return newCollector(s, false) }
 
 func newCollector(s *server.Server, allGroups bool) *collector {
 	return &collector{server: s, id: strconv.FormatUint(uint64(s.StatusFrom(0, 0).Identity.Server), 10), allGroups: allGroups}

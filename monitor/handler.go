@@ -39,7 +39,7 @@ func Handler(s *server.Server, o Options) http.Handler {
 		routes.Handle(route, file)
 	}
 	routes.Handle("/metrics", metricsHandler(Collector(s)))
-	routes.Handle("/metrics/all", metricsHandler(AllGroupsCollector(s)))
+	routes.Handle("/metrics/brief", metricsHandler(BriefCollector(s)))
 	routes.HandleFunc("/livez", h.serveLiveness)
 	routes.HandleFunc("/readyz", h.serveReadiness)
 	routes.HandleFunc("/status", h.serveStatus)
@@ -159,7 +159,7 @@ func (h *handler) serveSamples(w http.ResponseWriter, r *http.Request) {
 
 // serveLiveness fails only if the server has stopped, because only then does a restart of the process help.
 func (h *handler) serveLiveness(w http.ResponseWriter, _ *http.Request) {
-	if err := health.Alive(h.server); err != nil {
+	if err := h.server.Err(); err != nil {
 		http.Error(w, "stopped: "+err.Error(), http.StatusServiceUnavailable)
 		return
 	}
@@ -189,7 +189,6 @@ func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Query().Has("brief") && len(st.Groups) > health.GroupsListedMax {
 		var totals map[health.State]int
 		totals, st.Groups = health.Summarize(&st, chosenGroup(r))
-		st.Err = health.Alive(h.server) // the whole error has a line for every stopped group
 		writeJSON(w, struct {
 			server.Status
 			Problems []string

@@ -51,18 +51,20 @@ func TestManyGroupsAreCountedAndProbedWithoutReadingThem(t *testing.T) {
 		require.NoError(t, s.OpenGroup(server.GroupOptions{ID: 500, StateMachine: kv.New()}))
 		time.Sleep(time.Second)
 		get("/readyz", http.StatusOK)
-		get("/livez", http.StatusOK)
+		get("/livez", http.StatusServiceUnavailable)
 		unread, _ := s.GroupStatus(2)
 		require.Zero(t, unread.Reads)
 
-		text := get("/metrics", http.StatusOK)
+		text := get("/metrics/brief", http.StatusOK)
 		require.Contains(t, text, `oarlock_groups{server="1",state="leader"} 119`)
 		require.Contains(t, text, `oarlock_groups{server="1",state="stopped"} 1`)
 		require.Contains(t, text, `oarlock_stopped{group="110",server="1"} 1`)
 		require.Equal(t, 102, strings.Count(text, "\noarlock_term{"))
-		require.Equal(t, 121, strings.Count(get("/metrics/all", http.StatusOK), "\noarlock_term{"))
+		require.Equal(t, 121, strings.Count(get("/metrics", http.StatusOK), "\noarlock_term{"))
 
-		type groups struct{ Groups []struct{ Group raft.GroupID } }
+		type groups struct {
+			Groups []struct{ Group raft.GroupID }
+		}
 		require.Len(t, getJSON[groups](t, h, "/status").Groups, 121)
 		require.Len(t, getJSON[groups](t, h, "/status?brief=115").Groups, 103)
 		require.Equal(t, raft.GroupID(115), getJSON[groups](t, h, "/verdict?brief=115").Groups[1].Group)

@@ -128,19 +128,3 @@ func (p *Probe) checkStart(st server.Status) (first error) {
 	}
 	return first
 }
-
-// Alive returns an error if only a restart helps the server. With many groups, a stopped replica other than that of the
-// default group does not count: the application can close it and open it again.
-func Alive(s *server.Server) error {
-	select {
-	case <-s.Done():
-	default:
-		if HasManyGroups(s) {
-			if err := s.GroupErr(raft.DefaultGroup); !errors.Is(err, server.ErrNoGroup) {
-				return err
-			}
-			return nil
-		}
-	}
-	return s.Err()
-}
