@@ -47,7 +47,7 @@ type Options struct {
 	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/groups.md.
 	// Call open once for each group. Its last argument lists the group's initial members, and has no effect on a server
 	// that has joined.
-	OpenGroups func(open func(group uint64, machine StateMachine, initial ...ServerID) error) error
+	OpenGroups func(open func(group uint64, machine StateMachine, initial ...ServerID) error) error `json:"-" msgpack:"-"`
 
 	// DefaultGroupOnly limits the calls that manage the cluster to the default group. Otherwise they cover all groups,
 	// or fail with ErrSeveralGroups.

@@ -213,7 +213,7 @@ func checkLogBudget(t *testing.T, seed uint64) {
 		machine.disk = disks[key]
 		return machine
 	}
-	c.wrap = func(m *member, o *server.Options) {
+	c.wrap = func(_ *member, o *server.Options) {
 		o.Log = compactionOracle{o.Log, t, o.Snapshots, func(id raft.GroupID) int {
 			if onDemand(id) {
 				return 0
