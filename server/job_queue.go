@@ -74,30 +74,12 @@ func (l *jobQueue) run() {
 		jobs := l.jobs
 		l.jobs, l.spare = l.spare[:0], nil
 		l.mu.Unlock()
-		turn := false
-		for i, j := range jobs {
-			if held == nil {
-				var ok bool
-				if held, ok = l.takeSlot(jobs[i:]); !ok {
-					if turn {
-						l.g.wake()
-					}
-					return
-				}
+		turn, finished := l.runJobs(jobs, held)
+		if held = nil; !finished {
+			if turn {
+				l.g.wake()
 			}
-			l.runJob(j)
-			if held != nil {
-				held.release()
-				held = nil
-			}
-			if a, ok := j.(*applyJob); ok && len(a.batch.Waiters) > 1 && len(a.batch.Waiters) <= smallBatchEntries {
-				runtime.Gosched() // the callers that were just answered may have more commands for the next batch
-			}
-			if returnsToReplica(j) {
-				l.g.inbox.addFinishedJob(j)
-			}
-			turn = turn || needsWake(j) && !l.g.jobCanWait(j)
-			jobs[i] = nil
+			return
 		}
 		l.mu.Lock()
 		l.spare = jobs[:0]
@@ -107,6 +89,33 @@ func (l *jobQueue) run() {
 		}
 		l.mu.Lock()
 	}
+}
+
+// runJobs runs jobs in order, until one must wait for a slot. held is a slot that was granted for the first job, or nil.
+// turn reports whether the replica must handle a result.
+func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
+	for i, j := range jobs {
+		if held == nil {
+			var ok bool
+			if held, ok = l.takeSlot(jobs[i:]); !ok {
+				return turn, false
+			}
+		}
+		l.runJob(j)
+		if held != nil {
+			held.release()
+			held = nil
+		}
+		if a, ok := j.(*applyJob); ok && len(a.batch.Waiters) > 1 && len(a.batch.Waiters) <= smallBatchEntries {
+			runtime.Gosched() // the callers that were just answered may have more commands for the next batch
+		}
+		if returnsToReplica(j) {
+			l.g.inbox.addFinishedJob(j)
+		}
+		turn = turn || needsWake(j) && !l.g.jobCanWait(j)
+		jobs[i] = nil
+	}
+	return turn, true
 }
 
 // takeSlot takes the slot that the first of the jobs needs, if any. If none is free, it puts the jobs back and returns

@@ -141,5 +141,5 @@ func (e *partlyRolledBackError) Error() string {
 // Is matches ErrUnknown and the reasons for which a context ends. The cause itself would report an unchanged state.
 func (e *partlyRolledBackError) Is(target error) bool {
 	ended := errors.Is(target, context.Canceled) || errors.Is(target, context.DeadlineExceeded)
-	return errors.Is(client.ErrUnknown, target) || ended && errors.Is(e.cause, target)
+	return errors.Is(target, client.ErrUnknown) || ended && errors.Is(e.cause, target)
 }
