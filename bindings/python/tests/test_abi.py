@@ -27,7 +27,8 @@ FUNCTIONS_LEFT_OUT = {
         "these functions build a result in pieces, and Python returns each result whole",
     ),
     **dict.fromkeys(
-        ("oar_server_open_group", "oar_server_wait_group_ready", "oar_config_use_database", "oar_database_check",
+        ("oar_server_open_group", "oar_server_close_group", "oar_server_erase_group",
+         "oar_server_wait_group_ready", "oar_config_use_database", "oar_database_check",
          "oar_config_use_network", "oar_network_check"),
         BUILT_IN_PARTS,
     ),
@@ -44,7 +45,7 @@ STRUCTS_LEFT_OUT = {
     "oar_log_record": "for a log callback; Python takes log lines as events",
 }
 NUMBERS_LEFT_OUT = {
-    **dict.fromkeys(("OAR_OPEN_NEW_GROUP", "OAR_DATABASE_CREATE"), BUILT_IN_PARTS),
+    **dict.fromkeys(("OAR_OPEN_NEW_GROUP", "OAR_OPEN_AT_START", "OAR_DATABASE_CREATE"), BUILT_IN_PARTS),
     "OAR_GROUP_DEFAULT": "this package passes 0, which is the same",
     **dict.fromkeys(("OAR_FROM_BIRTH", "OAR_PLAN_HEARD"), "an older name of a constant that is bound"),
     "OAR_SECOND": "Python counts in seconds",
