@@ -203,11 +203,23 @@ func (r *replica) observeQuiet(st *replicaState) {
 // quietTimeouts is how long a group may take to go quiet, in election timeouts. Clients keep waking it meanwhile.
 const quietTimeouts = 20
 
+// sessionsKeepAwake reports whether idle clients may renew their sessions so often that the group has no time to go
+// quiet. Each renews three times in a session's lifetime, and a group needs three heartbeat intervals.
+func (p *Plan) sessionsKeepAwake(group raft.GroupID) bool {
+	renewals := 0
+	for _, c := range p.Clients {
+		if c.Group == group && !c.Sessionless {
+			renewals += 3
+		}
+	}
+	return time.Duration(renewals)*3*p.HeartbeatInterval > time.Duration(p.Limits.SessionExpiryNanos)
+}
+
 // checkQuietGroups lets the last group go quiet again and again, and each time injects one fault whose outcome can be
 // checked exactly.
 func (w *world) checkQuietGroups() {
 	g := w.plan.Groups - 1
-	if w.failure != nil || g == 0 {
+	if w.failure != nil || g == 0 || w.plan.sessionsKeepAwake(raft.GroupID(g+1)) {
 		return
 	}
 	for _, h := range w.hosts {
