@@ -281,6 +281,7 @@ static void invalid_handles_are_rejected(void) {
     free_all(freed);
     open_all(live);
     queue = live[4];
+    OK(oar_call_wait(live[3], WAIT_MAX, NULL, NULL)); /* the command that open_all has started changes the sum */
     long sum = sum_of(live[1]);
     static const uint64_t made_up[] = {1, 2, 16, 0x123456789, 0x100000003, 0xffffffff, 0xfffffffffffffff0, UINT64_MAX, 1ull << 63};
     for (int type = 0; type < TYPES; type++) {
