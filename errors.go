@@ -39,6 +39,12 @@ var (
 	ErrBehind = wire.ErrBehind
 	// ErrSeveralGroups reports that a call would have covered only the default group. See Options.DefaultGroupOnly.
 	ErrSeveralGroups = client.ErrSeveralGroups
+	// ErrNoShards reports that the cluster has no shard set with that name, or that the set was deleted.
+	ErrNoShards = client.ErrNoShards
+	// ErrShardsExist reports that a shard set with that name has other options.
+	ErrShardsExist = client.ErrShardsExist
+	// ErrPlacement reports that the servers cannot hold the shards as requested; the message says why.
+	ErrPlacement = client.ErrPlacement
 )
 
 // errNotProposed reports that a command could not be encoded, so it never left this process.

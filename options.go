@@ -44,6 +44,9 @@ type Options struct {
 	// used again.
 	ReplaceDisk bool
 
+	// Kinds names the state machines that this server can run as shards. See Node.CreateShards.
+	Kinds map[string]Kind `json:"-" msgpack:"-"`
+
 	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/groups.md.
 	// Call open once for each group. Its last argument lists the group's initial members, and has no effect on a server
 	// that has joined.
@@ -85,6 +88,7 @@ func (o Options) forLaunch() launch.Options {
 		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial,
 		Node: node.Options{
 			Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly, OpenGroups: o.groupOpener(),
+			Kinds: o.Kinds,
 		},
 	}
 }

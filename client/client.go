@@ -144,6 +144,9 @@ type Client struct {
 	panicErr    error // the panic that stopped the client, if any
 	completions []pendingCompletion
 
+	groupsMu sync.Mutex
+	groups   map[raft.GroupID]*Client
+
 	submittedBytes atomic.Int64 // memory used by pending Submit calls
 
 	waiters    sync.Pool

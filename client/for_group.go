@@ -1,6 +1,7 @@
 package client
 
 import (
+	"context"
 	"maps"
 
 	"github.com/oarlock/oarlock/raft"
@@ -19,4 +20,22 @@ func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 	o := c.options
 	o.Group, o.Servers, o.Addresses, o.Seed = group, known, maps.Clone(o.Addresses), 0
 	return New(o)
+}
+
+// Group returns the client for a group of the same cluster. It belongs to c, and works until c is closed.
+func (c *Client) Group(id raft.GroupID) *Client {
+	c.groupsMu.Lock()
+	defer c.groupsMu.Unlock()
+	if c.groups[id] == nil {
+		if c.groups == nil {
+			c.groups = make(map[raft.GroupID]*Client)
+		}
+		one, err := c.ForGroup(id)
+		if err != nil {
+			return c // It is closed.
+		}
+		c.groups[id] = one
+		context.AfterFunc(c.open, func() { _ = one.Close() })
+	}
+	return c.groups[id]
 }

@@ -23,7 +23,7 @@ const (
 // isPacked reports whether a record may be in a pack. Damage to a pack affects many groups, so it holds only records that
 // a server can recreate. The default group has files of its own.
 func isPacked(group raft.GroupID, name string) bool {
-	return group != raft.DefaultGroup && (name == "application" || name == "empty_state")
+	return group != raft.DefaultGroup && (name == "application" || name == "empty_state" || name == "placement")
 }
 
 // packGroup returns the id under which a group's pack is stored.

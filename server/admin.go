@@ -131,6 +131,7 @@ type adminRequest struct {
 	check  CheckAction
 	force  bool // for adminReplace
 	action UpgradeAction
+	mark   *wire.CatalogMark // for UpgradeStartCatalog: the catalog to activate, or nil
 	done   Completion
 
 	successorTimeout time.Duration // how long to wait for a ready successor; zero means one election timeout

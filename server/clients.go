@@ -83,6 +83,10 @@ func (b clientBackend) Refuses(group raft.GroupID, bytes int) error {
 	return nil // Submit reports the unknown group
 }
 
+func (b clientBackend) IsCatalog(group raft.GroupID) bool {
+	return group == wire.CatalogGroup && b.shared.hasCatalog.Load()
+}
+
 // Do executes a request of a client.
 func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
 	switch r.Method {

@@ -147,6 +147,7 @@ type eventHub struct {
 	hasSubscribers atomic.Bool
 	closed         bool
 	counts         eventCounts
+	watcher        atomic.Pointer[func(raft.GroupID)] // see placement.Watch
 }
 
 func (h *eventHub) subscribe(size int) *Subscription {
@@ -182,6 +183,15 @@ func (h *eventHub) remove(s *Subscription) {
 
 func (h *eventHub) publish(events []Event) {
 	h.counts.add(events)
+	for i := range events {
+		switch events[i].Kind {
+		case EventRole, EventMembership, EventChangeEnded, EventChangeAborted, EventUpgrade:
+			if changed := h.watcher.Load(); changed != nil {
+				(*changed)(events[i].Group)
+			}
+		default:
+		}
+	}
 	if len(events) == 0 || !h.hasSubscribers.Load() {
 		return
 	}

@@ -17,6 +17,7 @@ type group struct {
 	id             raft.GroupID
 	inbox          *inbox
 	state          atomic.Int32
+	noSuccessor    atomic.Bool // the group is deleted, so its leader stops without a transfer
 	deadlineDue    atomic.Bool // the replica's deadline has passed
 	trimRequested  atomic.Bool // other groups need the memory that this group's tail uses
 	tailListed     atomic.Bool // the group is in Server.largeTails

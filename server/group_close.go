@@ -19,6 +19,9 @@ import (
 // ErrNoGroup. If ctx ends first, the replica may have stopped; call CloseGroup again.
 func (s *Server) CloseGroup(ctx context.Context, id raft.GroupID) error {
 	err := s.withGroupReserved(ctx, id, func() error {
+		if err := s.checkOwnID(id); err != nil {
+			return err
+		}
 		if g := s.group(id); g != nil {
 			_, err := s.closeGroup(ctx, g)
 			return err
@@ -64,7 +67,9 @@ func (s *Server) withGroupReserved(ctx context.Context, id raft.GroupID, work fu
 // closeGroup stops a replica, waits for its jobs, and takes it out of the server. It returns the replica's last status.
 func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, err error) {
 	if !g.leaving.Load() {
-		s.transferBeforeStop(ctx, g)
+		if !g.noSuccessor.Load() {
+			s.transferBeforeStop(ctx, g)
+		}
 		g.closedCommit = g.savedCommit() // the replica forgets the saved end of its log when it stops
 		s.groups.beginRemoval(g)
 		g.inbox.stop(ErrClosed)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
@@ -33,6 +34,9 @@ var errStillMember = wire.Reword(ErrChangeUnsafe, "this server does not know tha
 	"deleted; remove it, and keep the group open until its status shows the removal")
 
 func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
+	if err := s.checkOwnID(id); err != nil {
+		return err
+	}
 	removed := false
 	if g := s.group(id); g != nil {
 		g.turnMu.Lock()
@@ -50,7 +54,11 @@ func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
 			return fmt.Errorf("%w; it was added again during this call, so open the group again", errStillMember)
 		}
 	}
-	err := s.shared.EraseStored(id, removed, s.writer.saveNow)
+	return s.noteErasure(id, s.shared.EraseStored(id, removed, s.writer.saveNow))
+}
+
+// noteErasure records the outcome of erasing a stored group, and returns its error.
+func (s *Server) noteErasure(id raft.GroupID, err error) error {
 	if failure := new(logFailure); errors.As(err, &failure) || errors.Is(err, persistentlog.ErrDamaged) {
 		s.stopAfterStoreFailure(err)
 	}
@@ -112,7 +120,7 @@ func (f *logFailure) Unwrap() error { return f.error }
 // steps may be interrupted, lost in a crash, and repeated.
 func (s *shared) EraseStored(id raft.GroupID, removed bool, save func(persistentlog.Update) error) (err error) {
 	defer panics.Recover(func() string { return "erase the group" }, &err)
-	log, snapshots := s.options.Log, s.options.Snapshots
+	log := s.options.Log
 	stored, err := log.Load(id)
 	if err != nil {
 		return err
@@ -135,14 +143,20 @@ func (s *shared) EraseStored(id raft.GroupID, removed bool, save func(persistent
 			return &logFailure{fmt.Errorf("compact: %w", err)}
 		}
 	}
+	// The application's name stays, because it decides who may use the remaining data.
+	return s.removeGroupFiles(id)
+}
+
+// removeGroupFiles deletes a group's snapshots, the records that describe its state, and the given records.
+func (s *shared) removeGroupFiles(id raft.GroupID, names ...string) error {
+	snapshots := s.options.Snapshots
 	for _, dir := range append(apply.FileGroups(id), savedGroup(id), keptGroup(id)) {
 		if err := removeAllSnapshots(snapshots, dir); err != nil {
 			return err
 		}
 	}
 	if records, ok := snapshots.(persistentlog.Records); ok {
-		// The application's name stays, because it decides who may use the remaining data.
-		for _, name := range append(apply.StateRecords(), wire.CheckRecordName, snapshotHashesRecord, lastBackupRecord) {
+		for _, name := range slices.Concat(apply.StateRecords(), []string{wire.CheckRecordName, snapshotHashesRecord, lastBackupRecord}, names) {
 			if err := records.DeleteRecord(id, name); err != nil {
 				return err
 			}

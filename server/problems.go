@@ -144,6 +144,10 @@ func (s *Server) hasLeftStoredGroup(id raft.GroupID) bool {
 	if err != nil {
 		return false
 	}
+	if id == wire.CatalogGroup {
+		s.shared.storedCatalog.Store(true)
+	}
+	s.unborn.set(id, !loaded.Birth.Complete && loaded.Snapshot.IsZero())
 	if pointer := loaded.Snapshot; pointer.IsErased() {
 		if loaded.First <= pointer.Index { // A crash may undo a compaction, and no replica would repeat it.
 			if err := s.options.Log.Compact(id, pointer.Index); err != nil {
@@ -183,6 +187,12 @@ func (t *groupSet) set(id raft.GroupID, in bool) {
 	} else {
 		delete(t.ids, id)
 	}
+}
+
+func (t *groupSet) has(id raft.GroupID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.ids[id]
 }
 
 func (t *groupSet) sorted() []raft.GroupID {

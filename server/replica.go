@@ -16,18 +16,20 @@ import (
 
 // shared is the state that all replicas of one server share.
 type shared struct {
-	options    Options
-	identity   persistentlog.Identity
-	tailBudget tailBudget
-	logBudget  logBudget
-	space      *diskSpace // nil if the log does not report its free space
-	bounds     queueLimits
-	problems   problemSet
-	links      *links.Table // nil if the replicas never go quiet
-	latency    stageLatencies
-	waiters    apply.WaiterLimit
-	commands   atomic.Uint64 // the commands that all groups have executed
-	hashWeight atomic.Int64  // divides the time for state hashes among the groups; see chargeHash
+	options       Options
+	identity      persistentlog.Identity
+	tailBudget    tailBudget
+	logBudget     logBudget
+	space         *diskSpace // nil if the log does not report its free space
+	bounds        queueLimits
+	problems      problemSet
+	links         *links.Table // nil if the replicas never go quiet
+	latency       stageLatencies
+	waiters       apply.WaiterLimit
+	hasCatalog    atomic.Bool   // the ids from wire.CatalogGroup on belong to a catalog
+	storedCatalog atomic.Bool   // the log had a group with that id when the server started
+	commands      atomic.Uint64 // the commands that all groups have executed
+	hashWeight    atomic.Int64  // divides the time for state hashes among the groups; see chargeHash
 	// prepareReplay is set by Open. The state machines of simulators get no snapshot call that their runs did not ask
 	// for.
 	prepareReplay bool

@@ -78,6 +78,8 @@ func decodeRollbackStep(body []byte) (r apply.RollbackRequest, err error) {
 // checkRollbackStep returns why this server refuses a step now.
 func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) error {
 	switch open := r.applier.OpenUpload(); {
+	case r.group.ID == wire.CatalogGroup && r.shared.hasCatalog.Load():
+		return fmt.Errorf("%w: the catalog of shards cannot be rolled back, because it would give out group ids again", ErrRollback)
 	case borrowsMachine(s.Op):
 		// A trial restore returns to the current state through the newest snapshot and the saved log, so both must be
 		// ready.

@@ -29,6 +29,7 @@ type Server struct {
 
 	groups          groupTable
 	unopened        groupSet              // the groups that are in the log and have this server as a member, but are not open
+	unborn          groupSet              // those of them whose bootstrap is not complete
 	reserved        map[raft.GroupID]bool // the groups that are being closed or erased; guarded by mu
 	reservations    sync.WaitGroup
 	opening         chan struct{} // a semaphore that lets one OpenGroup at a time read the log
@@ -130,6 +131,13 @@ func Open(o Options) (*Server, error) {
 // OpenGroup adds a group to the server and returns once the group's log has been loaded. The state machine is restored
 // in the background, and calls to the group wait until it is ready. A group that is open must be closed first.
 func (s *Server) OpenGroup(g GroupOptions) error {
+	if err := s.checkOwnID(g.ID); err != nil {
+		return fmt.Errorf("server: open group %d: %w", g.ID, err)
+	}
+	return s.openGroup(g)
+}
+
+func (s *Server) openGroup(g GroupOptions) error {
 	s.opening <- struct{}{}
 	defer func() { <-s.opening }()
 	s.mu.Lock()
@@ -195,6 +203,7 @@ func (s *Server) registerGroup(g *group) error {
 	}
 	s.groups.add(g)
 	s.unopened.set(g.id, false)
+	s.unborn.set(g.id, false)
 	return nil
 }
 

@@ -37,6 +37,8 @@ const (
 //	SchemaItems int              // the size of the active schema
 //	CanFinalize bool             // only on the leader: the group is not finalized, and every member is ready for that
 //	Blockers    []UpgradeBlocker // only on the leader: the members that prevent finalizing or the next activation
+//
+// In the default group, Catalog is true if the cluster has a catalog of shards, and CatalogStarting while it creates one.
 type UpgradeStatus = wire.UpgradeStatus
 
 // UpgradeBlocker names a member that prevents the next step of an upgrade. Its fields are Server, a raft.ServerID, and

@@ -91,7 +91,7 @@ func (r *replica) updateUpgradeRole() {
 func (r *replica) startUpgradeRequest(o adminRequest) {
 	l := &r.upgrade.leader
 	switch {
-	case o.action > UpgradeRelease:
+	case o.action > wire.UpgradeStartCatalog:
 		r.answer(o.done, nil, fmt.Errorf("%w: unknown upgrade action %d", ErrMalformed, o.action))
 	case r.role != raft.RoleLeader:
 		r.answer(o.done, nil, r.notLeaderError())
@@ -160,6 +160,9 @@ func (r *replica) planAction(now time.Duration, active wire.Rules, programs []me
 	l := &r.upgrade.leader
 	action, deadline, next := l.requests[0].action, l.requests[0].deadline, active
 	switch {
+	case action == wire.UpgradeStartCatalog:
+		r.planMark(active)
+		return
 	case active.Finalized:
 	case action == UpgradeRelease:
 		r.answerUpgradeRequest(nil)
@@ -252,6 +255,9 @@ func (r *replica) upgradeStatus() UpgradeStatus {
 	s := UpgradeStatus{
 		Finalized: rules.Finalized, Held: rules.Held, Version: rules.Version, VersionMin: own.VersionMin, VersionMax: own.VersionMax,
 		SchemaItems: len(rules.Schema),
+	}
+	if mark := rules.Catalog; mark.Cluster == r.shared.identity.Cluster && !mark.IsZero() {
+		s.Catalog, s.CatalogStarting = mark.Active, !mark.Active
 	}
 	if r.isCaughtUpLeader() {
 		programs, _ := r.memberPrograms()

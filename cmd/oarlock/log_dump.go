@@ -45,6 +45,7 @@ type rulesView struct {
 	Held      bool     `json:"held"`
 	Version   uint64   `json:"version"`
 	Schema    []string `json:"schema"`
+	Catalog   string   `json:"catalog,omitempty"` // "starting" or "active"
 }
 
 type entryMember struct {
@@ -105,7 +106,12 @@ func (e *entryView) decodeBody(kind raft.Kind, index raft.Index, body []byte) er
 		return err
 	case raft.KindUpgrade:
 		rules, err := wire.DecodeRules(body)
-		e.Rules = (*rulesView)(&rules)
+		e.Rules = &rulesView{Finalized: rules.Finalized, Held: rules.Held, Version: rules.Version, Schema: rules.Schema}
+		if rules.Catalog.Active {
+			e.Rules.Catalog = "active"
+		} else if !rules.Catalog.IsZero() {
+			e.Rules.Catalog = "starting"
+		}
 		return err
 	case raft.KindMembership:
 		m, err := wire.DecodeMembership(body)

@@ -97,7 +97,7 @@ func adoptStoredPosition(durable statemachine.Durable, at *wire.Applied) error {
 		return errors.New("its storage is in the middle of a rollback: start its server once, and stop it again")
 	}
 	stored, _, err := decodeRecords(records)
-	rules.Held = false
+	rules.Held, rules.Catalog = false, wire.CatalogMark{}
 	at.Term, at.Time, at.Rules = max(stored.Term, 1), stored.Time, rules
 	return err
 }

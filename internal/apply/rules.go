@@ -256,9 +256,10 @@ func CheckBackupRules(backup, group wire.Rules) error {
 }
 
 // restoreRules returns the rules under which a rollback restores a backup's state. The version and the schema are the
-// backup's. A rollback never makes a finalized group behave as a release did, and does not change a hold.
+// backup's. A rollback never makes a finalized group behave as a release did, and changes neither a hold nor
+// the catalog.
 func restoreRules(backup, group wire.Rules) (wire.Rules, error) {
 	err := CheckBackupRules(backup, group)
-	backup.Finalized, backup.Held = group.Finalized, group.Held
+	backup.Finalized, backup.Held, backup.Catalog = group.Finalized, group.Held, group.Catalog
 	return backup, err
 }

@@ -89,7 +89,8 @@ type Record struct {
 	FromBackup bool `msgpack:"from_backup,omitempty"`
 }
 
-const recordName = "application"
+// RecordName is the name of the record that holds a group's application.
+const RecordName = "application"
 
 // Read returns a group's record, or nil if there is none. The error matches persistentlog.ErrDamaged if it is damaged.
 func Read(store persistentlog.Snapshots, group raft.GroupID) (*Record, error) {
@@ -97,7 +98,7 @@ func Read(store persistentlog.Snapshots, group raft.GroupID) (*Record, error) {
 	if !ok {
 		return nil, nil
 	}
-	value, err := records.ReadRecord(group, recordName)
+	value, err := records.ReadRecord(group, RecordName)
 	if errors.Is(err, persistentlog.ErrNoRecord) {
 		return nil, nil
 	}
@@ -121,5 +122,5 @@ func Write(store persistentlog.Snapshots, group raft.GroupID, r Record) error {
 	if err != nil {
 		return err
 	}
-	return records.WriteRecord(group, recordName, value)
+	return records.WriteRecord(group, RecordName, value)
 }

@@ -56,6 +56,13 @@ func (d Dir) RecordGroups(groups ...raft.GroupID) error {
 	return d.write(GroupsName, "This store has several groups. The directory `hosted` lists them.\n")
 }
 
+// ForgetGroup undoes RecordGroups for a group whose replica was erased.
+func (d Dir) ForgetGroup(group raft.GroupID) error {
+	groupsMu.Lock()
+	defer groupsMu.Unlock()
+	return ignoreMissing(os.Remove(Dir(d.Path(HostedName)).Path(strconv.FormatUint(uint64(group), 10))))
+}
+
 // RecordedGroups returns the groups that were passed to RecordGroups, in ascending order.
 func (d Dir) RecordedGroups() (groups []raft.GroupID, err error) {
 	entries, err := os.ReadDir(d.Path(HostedName))

@@ -26,6 +26,11 @@ var plan = []importRule{
 	{path: "internal/feedread", floor: 3, may: []string{"feed", "internal/wire"}},
 	{path: "internal/wire", floor: 2, may: []string{"feed", "raft"}},
 	{path: "internal/typed", floor: 2, may: []string{"statemachine"}},
+	{path: "internal/catalog", floor: 3, may: []string{"raft", "statemachine", "internal/wire"}},
+	{path: "internal/placement", floor: 3, may: []string{"raft", "statemachine", "internal/wire", "internal/catalog"}},
+	{path: "internal/shardhost", floor: 4, may: []string{
+		"server", "client", "raft", "statemachine", "internal/wire", "internal/catalog", "internal/placement", "internal/panics",
+	}},
 	{path: "internal/logqueue", floor: 2},
 	{path: "internal/descriptors", floor: 2},
 	{path: "internal/units", floor: 1},
@@ -75,7 +80,7 @@ var plan = []importRule{
 		"feed",
 		"server", "client", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "persistentlog/vfsdir", "transport", "transport/memnet",
 	}},
-	{path: "client", floor: 4, may: []string{"feed", "internal/feedread", "backup", "raft", "transport", "internal/wire"}},
+	{path: "client", floor: 4, may: []string{"feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog", "internal/placement"}},
 	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "internal/wire"}},
 	{path: "sim", floor: 5, may: []string{
 		"feed", "internal/apply",
@@ -92,7 +97,7 @@ var plan = []importRule{
 		"feed",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
 		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health", "internal/loglevels",
-		"internal/appname", "internal/descriptors", "sharedport",
+		"internal/appname", "internal/descriptors", "sharedport", "internal/shardhost", "internal/catalog",
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{

@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/certs"
 	"github.com/oarlock/oarlock/internal/logqueue"
+	"github.com/oarlock/oarlock/internal/shardhost"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -31,6 +32,8 @@ type Options struct {
 	// OpenMachine opens a state machine whose storage is a part of the store, so that a repair replaces both. The server
 	// closes it. Machine then only names the application. It may be nil.
 	OpenMachine func(dir string, logger *slog.Logger) (StoredMachine, error)
+	// Kinds names the state machines that the member can run as shards.
+	Kinds map[string]statemachine.Kind
 	// Tune adjusts the server's options before every start, including the restart after a repair. It may be nil.
 	Tune func(*server.Options)
 
@@ -64,6 +67,7 @@ type Server struct {
 	opened         chan struct{} // closed when OpenServer returns; Server is nil if it failed
 	clientListener net.Listener  // nil if clients use the peer address
 	certificates   *certs.Watcher
+	shards         *shardhost.Host
 	tasks          sync.WaitGroup // background tasks that end when the server stops
 	watcherDone    chan struct{}  // closed when the certificate watcher has ended; nil without TLS
 
@@ -114,6 +118,9 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 			err = errors.Join(err, s.components.close(), s.resources.close())
 		}
 	}()
+	if err := shardhost.CheckKinds(o.Kinds); err != nil {
+		return nil, err
+	}
 	if err := spec.checkRestoredStore(o.Machine); err != nil {
 		return nil, err
 	}
@@ -144,6 +151,7 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	}
 	close(s.opened)
 	s.startArchiver(s.startTasks(options, o.Machine), o, logger)
+	s.startShards(options, o, logger)
 	s.notifyIfRequested()
 	return s, nil
 }
@@ -297,7 +305,11 @@ func (s *Server) close(closeServer func() error) error {
 	if err := s.scrubber.stop(); err != nil {
 		return err
 	}
+	s.shards.Stop()
 	err := closeServer()
+	if !errors.Is(err, server.ErrStuck) {
+		err = errors.Join(err, s.closeShards())
+	}
 	if errors.Is(err, server.ErrStuck) {
 		return err
 	}

@@ -14,6 +14,8 @@ type Rules struct {
 	Held      bool     // the leader activates no version and no schema
 	Version   uint64   // the active version of the application
 	Schema    []string // the active schema, sorted; nil if there is none. The items are never modified
+	// Catalog is zero except in the default group of a cluster with shards.
+	Catalog CatalogMark
 }
 
 // LegacyRules returns the rules of a group that is not finalized.
@@ -21,16 +23,24 @@ func LegacyRules() Rules { return Rules{Version: 1} }
 
 // Equal reports whether both rules are the same.
 func (r Rules) Equal(o Rules) bool {
-	return r.Finalized == o.Finalized && r.Held == o.Held && r.Version == o.Version && slices.Equal(r.Schema, o.Schema)
+	return r.Finalized == o.Finalized && r.Held == o.Held && r.Version == o.Version && r.Catalog == o.Catalog && slices.Equal(r.Schema, o.Schema)
 }
 
 // AppendRules appends the record of r: [record version, finalized, held, version, [item...]]. The items are bin values.
+// A mark of the catalog is a sixth element: [cluster, founder, active].
 func AppendRules(dst []byte, r Rules) []byte {
-	dst = append(appendArray(dst, 5), recordVersion)
+	fields := 5
+	if !r.Catalog.IsZero() {
+		fields++
+	}
+	dst = append(appendArray(dst, fields), recordVersion)
 	dst = appendBool(appendBool(dst, r.Finalized), r.Held)
 	dst = appendArray(appendUint(dst, r.Version), len(r.Schema))
 	for _, item := range r.Schema {
 		dst = appendBin(dst, []byte(item))
+	}
+	if m := &r.Catalog; !m.IsZero() {
+		dst = appendBool(appendBin(appendBin(appendArray(dst, 3), m.Cluster[:]), m.Founder[:]), m.Active)
 	}
 	return dst
 }
@@ -46,7 +56,12 @@ func DecodeRules(b []byte) (Rules, error) {
 }
 
 func (c *cursor) rules() Rules {
-	c.recordHeader(5)
+	fields := c.arrayUpTo(6)
+	if fields < 5 {
+		c.fail("array has the wrong length")
+	} else if c.uint() != recordVersion {
+		c.fail("unsupported record version")
+	}
 	r := Rules{Finalized: c.bool(), Held: c.bool(), Version: c.uint()}
 	if r.Version == 0 {
 		c.fail("the version of the application is 0")
@@ -57,6 +72,12 @@ func (c *cursor) rules() Rules {
 			c.fail("the items of the schema are not in increasing order")
 		}
 		r.Schema = append(r.Schema, item)
+	}
+	if fields == 6 {
+		c.array(3)
+		if r.Catalog = (CatalogMark{Cluster: c.id16(), Founder: c.id16(), Active: c.bool()}); r.Catalog.IsZero() {
+			c.fail("the mark of the catalog is empty")
+		}
 	}
 	return r
 }

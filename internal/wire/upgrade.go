@@ -12,6 +12,8 @@ const (
 	UpgradeFinalizeHeld UpgradeAction = 2
 	UpgradeHold         UpgradeAction = 3
 	UpgradeRelease      UpgradeAction = 4
+	// UpgradeStartCatalog has the cluster create its catalog of shards. Repeat it until UpgradeStatus.Catalog is true.
+	UpgradeStartCatalog UpgradeAction = 5
 )
 
 // UpgradeStatus is the result of an upgrade request. Package server documents its fields.
@@ -24,6 +26,9 @@ type UpgradeStatus struct {
 	SchemaItems int              `msgpack:"schema_items"`
 	CanFinalize bool             `msgpack:"can_finalize"`
 	Blockers    []UpgradeBlocker `msgpack:"blockers,omitempty"`
+
+	Catalog         bool `json:",omitempty" msgpack:"catalog,omitempty"`
+	CatalogStarting bool `json:",omitempty" msgpack:"catalog_starting,omitempty"`
 }
 
 // UpgradeBlocker is a member that prevents the next step of an upgrade.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // Authorizer determines the access rights of clients. See its alias, server.Authorizer.
@@ -23,7 +24,7 @@ type Client struct {
 
 // checkRight returns ErrDenied if the client may not call the method. The client is identified at its first request,
 // because a TLS connection has no certificate before that.
-func (k *connection) checkRight(m wire.Method) error {
+func (k *connection) checkRight(m wire.Method, group raft.GroupID) error {
 	if k.client.Right == 0 {
 		k.client.Right = wire.RightAdmin
 		if a := k.service.options.Authorizer; a != nil {
@@ -31,15 +32,19 @@ func (k *connection) checkRight(m wire.Method) error {
 			k.client.Right = max(k.client.Right, wire.RightNone)
 		}
 	}
-	if need := m.Right(); k.client.Right < need {
-		k.logDenied(m)
+	need := m.Right()
+	if need == wire.RightWrite && group == wire.CatalogGroup && k.service.backend.IsCatalog(group) {
+		need = wire.RightAdmin
+	}
+	if k.client.Right < need {
+		k.logDenied(m, need)
 		return fmt.Errorf("%w: %s needs the right %s; %s has only the right %s", wire.ErrDenied, m, need,
 			cmp.Or(k.client.Name, "this client"), k.client.Right)
 	}
 	return nil
 }
 
-func (k *connection) logDenied(m wire.Method) {
+func (k *connection) logDenied(m wire.Method, need wire.Right) {
 	c := k.service
 	if c.log == nil {
 		return
@@ -50,7 +55,7 @@ func (k *connection) logDenied(m wire.Method) {
 	}
 	args := []any{
 		"client", k.client.Name, "remote", k.conn.RemoteAddr().String(), "request", m.String(),
-		"needs", m.Right().String(), "has", k.client.Right.String(),
+		"needs", need.String(), "has", k.client.Right.String(),
 	}
 	if missed > 0 {
 		args = append(args, "not_logged", missed)

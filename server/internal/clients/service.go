@@ -21,6 +21,8 @@ type Backend interface {
 	// Refuses returns an error if a command of the given size would currently be rejected. The result is only a hint: a
 	// later call to Do may decide differently.
 	Refuses(group raft.GroupID, bytes int) error
+	// IsCatalog reports whether a group is the catalog of shards, whose commands need the right to administer.
+	IsCatalog(group raft.GroupID) bool
 	// Do starts a request that is addressed to a group. It must not block, and must complete c exactly once, on any
 	// goroutine. It may retain the request's bytes, except those of a wait request.
 	Do(r wire.ClientRequest, c *Call)

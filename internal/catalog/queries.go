@@ -1,0 +1,176 @@
+package catalog
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Request is a query: for the Map of one set, or else for a page of the State.
+type Request struct {
+	Map string `msgpack:"map,omitempty"`
+	// From is the lowest group id of the page. Only the first page, for which it is 0, has the servers.
+	From raft.GroupID `msgpack:"from,omitempty"`
+}
+
+// Answer is the result of a Request.
+type Answer struct {
+	Revision uint64       `msgpack:"revision"`
+	Map      *Map         `msgpack:"map,omitempty"` // nil if there is no such set
+	State    *State       `msgpack:"state,omitempty"`
+	Next     raft.GroupID `msgpack:"next,omitempty"` // From for the next page, or 0 after the last one
+}
+
+// Map is what a client needs to route keys.
+type Map struct {
+	ID       raft.GroupID `msgpack:"id"`
+	Kind     string       `msgpack:"kind"`
+	Count    int          `msgpack:"count"`
+	Replicas int          `msgpack:"replicas"`
+	// Creating counts the shards that are not active yet. Shards is empty until it is 0.
+	Creating int     `msgpack:"creating"`
+	Shards   []Route `msgpack:"shards"`
+}
+
+// Route says where one shard is.
+type Route struct {
+	_msgpack struct{} `msgpack:",as_array"` //nolint:unused // The encoder reads the tag.
+
+	Group   raft.GroupID
+	Servers []raft.ServerID // the members, with the preferred leader first
+}
+
+// pageGroups keeps a page below the limit for results, although each set comes whole with the record of its first shard.
+const pageGroups = 1024
+
+func (s *State) answer(r Request) Answer {
+	a := Answer{Revision: s.Revision}
+	if r.Map != "" {
+		a.Map = s.Map(r.Map)
+		return a
+	}
+	page := *s
+	if r.From != 0 {
+		page.Servers = nil
+	}
+	at, _ := s.findRecord(r.From)
+	page.Sets, page.Groups = nil, nil
+	for weight := 0; at < len(s.Groups) && weight < pageGroups; at++ {
+		record := s.Groups[at]
+		page.Groups = append(page.Groups, record)
+		weight++
+		if set := s.Set(record.Set); set != nil && set.Groups[0] == record.ID {
+			page.Sets, weight = append(page.Sets, set), weight+len(set.Groups)/32
+		}
+	}
+	if a.State = &page; at < len(s.Groups) {
+		a.Next = s.Groups[at].ID
+	}
+	return a
+}
+
+// Map returns the map of a set, or nil.
+func (s *State) Map(name string) *Map {
+	set := s.Set(name)
+	if set == nil {
+		return nil
+	}
+	m := &Map{ID: set.ID, Kind: set.Kind, Count: len(set.Groups), Replicas: set.Replicas}
+	for _, id := range set.Groups {
+		r, route := s.Record(id), Route{Group: id}
+		if r.Phase != Active {
+			m.Creating++
+		}
+		for _, member := range r.Members {
+			at := len(route.Servers)
+			if member.Server == r.Leader {
+				at = 0
+			}
+			route.Servers = slices.Insert(route.Servers, at, member.Server)
+		}
+		m.Shards = append(m.Shards, route)
+	}
+	if m.Creating > 0 {
+		m.Shards = nil
+	}
+	return m
+}
+
+// Caller calls the catalog's group. A client for that group is one.
+type Caller interface {
+	Propose(ctx context.Context, command []byte) ([]byte, error)
+	Query(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error)
+}
+
+// Do executes a command.
+func Do(ctx context.Context, to Caller, c Command) error {
+	b, err := to.Propose(ctx, Encode(c))
+	if err != nil {
+		return err
+	}
+	var result Result
+	if err := decode(b, &result, false); err != nil {
+		return fmt.Errorf("%w: %w", wire.ErrUnknown, err)
+	}
+	return result.Err()
+}
+
+// Ask runs a query.
+func Ask(ctx context.Context, to Caller, r Request, consistency ...raft.Consistency) (a Answer, err error) {
+	b, err := to.Query(ctx, Encode(r), consistency...)
+	if err == nil {
+		err = decode(b, &a, false)
+	}
+	return a, err
+}
+
+// Load reads the whole state. Its pages may show different revisions, but every record belongs to its set.
+func Load(ctx context.Context, to Caller, consistency ...raft.Consistency) (*State, error) {
+	for {
+		state, err := loadPages(ctx, to, consistency)
+		if err != nil || state.isWhole() {
+			return state, err
+		}
+	}
+}
+
+func loadPages(ctx context.Context, to Caller, consistency []raft.Consistency) (state *State, _ error) {
+	for from := raft.GroupID(0); state == nil || from != 0; {
+		a, err := Ask(ctx, to, Request{From: from}, consistency...)
+		switch {
+		case err != nil:
+			return nil, err
+		case a.State == nil || a.Next != 0 && a.Next <= from:
+			return nil, fmt.Errorf("%w: catalog: the answer is not the requested page", wire.ErrMalformed)
+		case state == nil:
+			state = a.State
+		default:
+			state.Sets, state.Groups = append(state.Sets, a.State.Sets...), append(state.Groups, a.State.Groups...)
+		}
+		from = a.Next
+	}
+	slices.SortFunc(state.Sets, func(a, b *Set) int { return strings.Compare(a.Name, b.Name) })
+	return state, nil
+}
+
+// isWhole reports whether the sets and the records that are not deleted name each other.
+func (s *State) isWhole() bool {
+	shards := 0
+	for _, set := range s.Sets {
+		shards += len(set.Groups)
+	}
+	for _, r := range s.Groups {
+		if r.Phase == Deleted {
+			continue
+		}
+		if set := s.Set(r.Set); set == nil || r.Shard >= len(set.Groups) || set.Groups[r.Shard] != r.ID {
+			return false
+		}
+		shards--
+	}
+	return shards == 0
+}

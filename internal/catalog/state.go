@@ -1,0 +1,205 @@
+// Package catalog is the replicated record of a cluster's shard sets, and of the servers that hold each shard
+// (decision 86). It decides nothing: package placement writes the wishes, and the leaders of the shards report the facts.
+//
+// The encodings of State and Command are stored in logs and snapshots, and Request and Answer are part of the client
+// protocol. A change to what a command does needs a new version of the Machine.
+package catalog
+
+import (
+	"cmp"
+	"math/bits"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// Group is the id of the catalog's own group. The groups of shards have higher ids.
+const Group = wire.CatalogGroup
+
+// The defaults and limits of a set.
+const (
+	CountDefault    = 256
+	CountMax        = 16384 // keeps a Map below the limit for results
+	ReplicasDefault = 3
+	NameBytesMax    = 64
+)
+
+// ShardOf returns the shard of a key, from 0 to count - 1.
+func ShardOf(key []byte, count int) int {
+	shard, _ := bits.Mul64(xxhash.Sum64(key), uint64(count))
+	return int(shard)
+}
+
+// State is the catalog at one revision. Nothing that it refers to is ever modified.
+type State struct {
+	Revision uint64       `msgpack:"revision"` // counts the commands that have changed something
+	LastID   raft.GroupID `msgpack:"last_id"`  // the highest id that was given to a group
+	Paused   bool         `msgpack:"paused"`   // nothing moves merely for balance
+
+	// Servers are the members of the default group of Cluster, as of the entry ServersIndex. They are sorted by id.
+	Servers         []Server       `msgpack:"servers"`
+	Cluster         raft.ClusterID `msgpack:"cluster"`
+	ServersIndex    raft.Index     `msgpack:"servers_index"`
+	ServersRevision uint64         `msgpack:"servers_revision"` // the last change to any field of Servers
+
+	Sets   []*Set    `msgpack:"sets"`   // sorted by name
+	Groups []*Record `msgpack:"groups"` // sorted by id
+}
+
+// Store identifies one data directory of one server.
+type Store struct {
+	_msgpack struct{} `msgpack:",as_array"` //nolint:unused // The encoder reads the tag.
+
+	Server raft.ServerID
+	ID     raft.StoreID
+}
+
+// StoreOf returns the store of a member.
+func StoreOf(m raft.Member) Store { return Store{Server: m.ID, ID: m.Store} }
+
+// Server is a member of the cluster.
+type Server struct {
+	Store   Store  `msgpack:"store"`
+	Address string `msgpack:"address"`
+	Voter   bool   `msgpack:"voter"` // in the default group, and therefore in the catalog
+
+	Registered bool     `msgpack:"registered"` // the server has reported its zone and kinds
+	Zone       string   `msgpack:"zone"`       // a server without a zone counts as a zone of its own
+	Kinds      []string `msgpack:"kinds"`
+
+	Draining bool `msgpack:"draining"`
+	Down     bool `msgpack:"down"` // the catalog's leader cannot reach it
+}
+
+// Member returns the server as a member of a group.
+func (s *Server) Member() raft.Member {
+	return raft.Member{ID: s.Store.Server, Store: s.Store.ID, Address: s.Address}
+}
+
+// Accepts reports whether the server may be given a replica of a kind, now or when it is reachable again.
+func (s *Server) Accepts(kind string) bool { return !s.Draining && slices.Contains(s.Kinds, kind) }
+
+// Set is a shard set.
+type Set struct {
+	ID       raft.GroupID   `msgpack:"id"` // distinguishes it from other sets that have had its name
+	Name     string         `msgpack:"name"`
+	Kind     string         `msgpack:"kind"`
+	Replicas int            `msgpack:"replicas"`
+	Groups   []raft.GroupID `msgpack:"groups"` // the group of each shard
+}
+
+// Phase is the stage of a group's life.
+type Phase uint8
+
+// The phases.
+const (
+	// Creating means that only the stores in Members may bootstrap the group. No client learns its id, so the controller
+	// may give the group up and take a new id.
+	Creating Phase = 1
+	Active   Phase = 2
+	Deleted  Phase = 3 // the record remains until no store holds the group
+)
+
+// String returns the phase in one word.
+func (p Phase) String() string {
+	if names := [...]string{Creating: "creating", Active: "active", Deleted: "deleted"}; p > 0 && int(p) < len(names) {
+		return names[p]
+	}
+	return "unknown"
+}
+
+// Record describes the group of one shard. All its lists are sorted by server id.
+type Record struct {
+	_msgpack struct{} `msgpack:",as_array"` //nolint:unused // The encoder reads the tag.
+
+	ID       raft.GroupID
+	Set      string
+	Kind     string
+	Shard    int
+	Count    int
+	Phase    Phase
+	Revision uint64 // the last change to this record
+
+	// Wanted and Leader are the wish: the servers that should be the voters, and the one that should lead.
+	Wanted []raft.ServerID
+	Leader raft.ServerID
+
+	// Members is the fact: the group's committed membership at the position At. It was written by the entry MembersIndex.
+	Members      []Store
+	MembersIndex raft.Index
+	At           wire.Position
+
+	// Holders lists every store that may have data of the group. One that is neither wanted nor a member is a *leaver*:
+	// it must erase its replica and confirm that, and is not given the group until then.
+	Holders []Store
+}
+
+// Info returns what a state machine may know of the group.
+func (r *Record) Info() statemachine.GroupInfo {
+	return statemachine.GroupInfo{ID: uint64(r.ID), Set: r.Set, Kind: r.Kind, Shard: r.Shard, Count: r.Count}
+}
+
+// Needs reports whether a store must run a replica of the group.
+func (r *Record) Needs(s Store) bool {
+	return r.Phase != Deleted && slices.Contains(r.Holders, s) && (slices.Contains(r.Wanted, s.Server) || slices.Contains(r.Members, s))
+}
+
+// IsLeaver reports whether a store must erase its replica of the group.
+func (r *Record) IsLeaver(s Store) bool { return slices.Contains(r.Holders, s) && !r.Needs(s) }
+
+// HasLeavers reports whether any store must erase its replica of the group.
+func (r *Record) HasLeavers() bool { return slices.ContainsFunc(r.Holders, r.IsLeaver) }
+
+// Server returns a server, or nil.
+func (s *State) Server(id raft.ServerID) *Server {
+	at, found := slices.BinarySearchFunc(s.Servers, id, func(v Server, id raft.ServerID) int { return cmp.Compare(v.Store.Server, id) })
+	if !found {
+		return nil
+	}
+	return &s.Servers[at]
+}
+
+// Knows reports whether a store is the current store of a server.
+func (s *State) Knows(store Store) bool {
+	server := s.Server(store.Server)
+	return server != nil && server.Store == store
+}
+
+// Set returns a set, or nil.
+func (s *State) Set(name string) *Set {
+	if at, found := s.findSet(name); found {
+		return s.Sets[at]
+	}
+	return nil
+}
+
+func (s *State) findSet(name string) (int, bool) {
+	return slices.BinarySearchFunc(s.Sets, name, func(v *Set, name string) int { return cmp.Compare(v.Name, name) })
+}
+
+// Record returns the record of a group, or nil.
+func (s *State) Record(id raft.GroupID) *Record {
+	if at, found := s.findRecord(id); found {
+		return s.Groups[at]
+	}
+	return nil
+}
+
+func (s *State) findRecord(id raft.GroupID) (int, bool) {
+	return slices.BinarySearchFunc(s.Groups, id, func(r *Record, id raft.GroupID) int { return cmp.Compare(r.ID, id) })
+}
+
+// IsLost reports whether an active group has no recorded member that still belongs to the cluster. That is also the case
+// after a restore, until the group's leader has reported.
+func (s *State) IsLost(r *Record) bool {
+	return r.Phase == Active && !slices.ContainsFunc(r.Members, s.Knows)
+}
+
+// IsMoving reports whether the members of an active group differ from the wish.
+func (s *State) IsMoving(r *Record) bool {
+	return r.Phase == Active && !slices.EqualFunc(r.Wanted, r.Members, func(id raft.ServerID, m Store) bool { return m.Server == id && s.Knows(m) })
+}

@@ -1,0 +1,38 @@
+package node
+
+import (
+	"cmp"
+	"log/slog"
+	"path/filepath"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/shardhost"
+	"github.com/oarlock/oarlock/server"
+)
+
+// startShards makes the server follow the catalog. Every member needs that, even if its program has no kinds.
+func (s *Server) startShards(options server.Options, o Options, logger *slog.Logger) {
+	host := shardhost.Options{
+		Server: s.Server, Kinds: o.Kinds, Zone: options.Profile.Tags[shardhost.ZoneTag], Group: options.Group,
+		Logger: s.spec.componentLogger(logger, "server"),
+		Connect: func() (*client.Client, error) {
+			dial, err := s.spec.clientDial()
+			if err != nil {
+				return nil, err
+			}
+			others := client.Options{Servers: s.spec.otherClientAddresses(), Cluster: s.spec.Cluster, Dial: dial, Sessionless: true}
+			return client.New(withOwnServer(others, s.spec.Self.ID, func() *server.Server { return s.Server }))
+		},
+	}
+	if dir := s.spec.Self.Dir; s.spec.Log.Kind != LogMemory {
+		// The name of the store keeps a new store away from the state machines of the one that it has replaced.
+		host.Dir = filepath.Join(dir.Path(datadir.ShardsName), s.StatusFrom(0, 0).Identity.Store.String())
+		host.Forget = dir.ForgetGroup
+	}
+	s.shards = shardhost.Start(host)
+}
+
+func (s *Server) closeShards() error {
+	return s.shards.Close(cmp.Or(s.spec.Server.CloseTimeout, defaultCloseTimeout))
+}

@@ -1,0 +1,112 @@
+package placement
+
+import (
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// The controller's delays, in election timeouts.
+const (
+	// downAfter is how long a server must be silent to count as down. A new leader waits as long for the first answers.
+	downAfter = 5
+	// registerWithin is how long planning waits for a new server to report its kinds, so that it gets its share at once.
+	registerWithin = 10
+)
+
+// controller is the part of a Reconciler that works only on the catalog's leader.
+type controller struct {
+	mirror, write lane
+
+	term         raft.Term
+	leadingSince time.Duration
+	serversIndex raft.Index
+	serversSince time.Duration
+	planned      uint64 // the latest revision for which there was nothing to plan
+}
+
+func (r *Reconciler) control(state *catalog.State) {
+	if state == nil || state.Cluster != r.config.Cluster {
+		return
+	}
+	own, c := r.server.Replica(catalog.Group), &r.controller
+	if !isLeader(&own) {
+		return
+	}
+	r.checkAt = min(r.checkAt, r.now+r.config.Timeout) // No event reports that a server has fallen silent.
+	if c.term != own.Status.Term {
+		c.term, c.leadingSince = own.Status.Term, r.now
+	}
+	if c.serversIndex != state.ServersIndex || c.serversSince == 0 {
+		c.serversIndex, c.serversSince = state.ServersIndex, r.now
+	}
+	if !state.Knows(r.config.Self) { // This server was removed, or the list is still that of a backup.
+		r.startIn(&c.mirror, Step{Action: Transfer, Group: catalog.Group})
+		return
+	}
+	r.mirrorServers(state, &own.Status)
+	if c.write.busy {
+		return
+	}
+	if down, changed := r.downServers(state, &own.Status); changed {
+		r.startIn(&c.write, Step{Action: Propose, Group: catalog.Group, Command: catalog.Command{Reach: &catalog.Reach{Down: down}}})
+		return
+	}
+	awaited := slices.ContainsFunc(state.Servers, func(s catalog.Server) bool { return !s.Registered && !s.Down })
+	if c.planned == state.Revision || awaited && r.now < c.serversSince+registerWithin*r.config.Timeout {
+		return
+	}
+	if r.now < c.write.retry.at {
+		r.checkAt = min(r.checkAt, c.write.retry.at)
+	} else if changes := Plan(state, MovesMax); len(changes) > 0 {
+		r.startIn(&c.write, Step{Action: Propose, Group: catalog.Group, Command: catalog.Command{Place: changes}})
+	} else {
+		c.planned = state.Revision
+	}
+}
+
+// mirrorServers gives the catalog's group the members and the voters of the default group.
+func (r *Reconciler) mirrorServers(state *catalog.State, status *raft.Status) {
+	var wanted raft.Membership
+	for i := range state.Servers {
+		if s := &state.Servers[i]; s.Voter {
+			wanted.Voters = append(wanted.Voters, s.Member())
+		} else {
+			wanted.Learners = append(wanted.Learners, s.Member())
+		}
+	}
+	l := &r.controller.mirror
+	if addsUnwanted(status.Membership, wanted) {
+		r.startIn(l, Step{Action: Change, Group: catalog.Group, Change: raft.MembershipChange{Cancel: true}})
+	}
+	change := changeTowards(status, wanted)
+	if !isStable(status) || len(change.Changes) == 0 {
+		return
+	}
+	// One server that is down must not hold up the others, so after a failure each part is tried alone.
+	if turn := l.retry.attempts - 1; turn > 0 && turn%(len(change.Changes)+1) > 0 {
+		at := turn%(len(change.Changes)+1) - 1
+		change.Changes = change.Changes[at : at+1]
+	}
+	r.startIn(l, Step{Action: Change, Group: catalog.Group, Change: change})
+}
+
+// downServers returns the servers that have been silent for long, and whether the catalog lists others.
+func (r *Reconciler) downServers(state *catalog.State, status *raft.Status) (down []raft.ServerID, changed bool) {
+	limit := downAfter * r.config.Timeout
+	for i := range state.Servers {
+		s := &state.Servers[i]
+		isDown := s.Store != r.config.Self && !slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
+			return p.ID == s.Store.Server && p.Store == s.Store.ID && p.Silent < limit
+		})
+		if isDown && r.now < max(r.controller.leadingSince, r.controller.serversSince)+limit {
+			isDown = s.Down // The server has not had the time to answer this leader.
+		}
+		if changed = changed || isDown != s.Down; isDown {
+			down = append(down, s.Store.Server)
+		}
+	}
+	return down, changed
+}

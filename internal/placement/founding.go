@@ -1,0 +1,161 @@
+package placement
+
+import (
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// lane runs one step at a time, with growing pauses after failures.
+type lane struct {
+	busy  bool
+	retry retry
+}
+
+func (l *lane) end(now, timeout time.Duration, err error) {
+	if l.busy = false; err == nil {
+		l.retry.attempts = 0
+	}
+	l.retry.postpone(now, timeout) // Even after a success, the server needs a moment to see the outcome.
+}
+
+// startIn starts a step if its lane is free.
+func (r *Reconciler) startIn(l *lane, step Step) {
+	switch {
+	case l.busy:
+	case r.now < l.retry.at:
+		r.checkAt = min(r.checkAt, l.retry.at)
+	default:
+		l.busy, r.steps = true, append(r.steps, step)
+	}
+}
+
+// checkSoon asks for another look, for a change that causes no event.
+func (r *Reconciler) checkSoon() { r.checkAt = min(r.checkAt, r.now+r.config.Timeout/16) }
+
+// founding is the state of this server's way into the catalog.
+type founding struct {
+	lane
+	markCurrent bool         // this process run has seen a mark that is not from a replay
+	isFounder   bool         // this process run has opened the catalog as its initial member
+	doubted     raft.StoreID // the founder of the open replica, if the mark named another one when the last Confirm began
+	disproved   raft.StoreID // the same, after that Confirm has succeeded
+}
+
+func (r *Reconciler) endFoundingStep(step Step, err error) {
+	f := &r.founding
+	f.end(r.now, r.config.Timeout, err)
+	switch {
+	case err != nil:
+	case step.Action == Confirm && step.Group == catalog.Group:
+		r.current = true
+	case step.Action == Confirm:
+		f.markCurrent, f.disproved = true, f.doubted
+	case step.Action == Open:
+		f.isFounder = step.Founders != nil
+	case step.Action == Destroy:
+		f.doubted, f.disproved = raft.StoreID{}, raft.StoreID{}
+	}
+}
+
+// reconcileCatalog brings this server into the catalog. It returns the catalog once the server may act on it.
+func (r *Reconciler) reconcileCatalog() *catalog.State {
+	// The order matters: the mark is then at least as new as the one under which this server got its catalog.
+	own, first := r.server.Replica(catalog.Group), r.server.Replica(raft.DefaultGroup)
+	mark, f := first.Mark, &r.founding
+	switch {
+	case r.current:
+	case mark.IsZero():
+		return nil
+	case mark.Cluster != r.config.Cluster:
+		r.adoptRestored(&own, &first)
+		return nil
+	case !own.Open && !own.Stored && !f.markCurrent:
+		r.startIn(&f.lane, Step{Action: Confirm, Group: raft.DefaultGroup})
+		return nil
+	case !own.Open:
+		r.openCatalog(&own, &first)
+		return nil
+	case !mark.Active:
+		r.found(&own, &first)
+		return nil
+	default:
+		r.startIn(&f.lane, Step{Action: Confirm, Group: catalog.Group})
+		return nil
+	}
+	state := r.server.Catalog()
+	r.register(state, &first)
+	return state
+}
+
+// adoptRestored makes a catalog that came from a backup the catalog of this cluster.
+func (r *Reconciler) adoptRestored(own, first *wire.PlacedReplica) {
+	switch {
+	case !first.Mark.Active:
+	case own.Stored:
+		r.startIn(&r.founding.lane, Step{Action: Open, Group: catalog.Group})
+	case own.Open && isLeader(first):
+		mark := wire.CatalogMark{Cluster: r.config.Cluster, Founder: own.Founder, Active: true}
+		r.startIn(&r.founding.lane, Step{Action: Activate, Group: raft.DefaultGroup, Mark: mark})
+	}
+}
+
+func (r *Reconciler) openCatalog(own, first *wire.PlacedReplica) {
+	step := Step{Action: Open, Group: catalog.Group}
+	if mark := first.Mark; !mark.Active && !own.Stored && mark.Founder == r.config.Self.ID {
+		self, _ := first.Status.Membership.Member(r.config.Self.Server)
+		step.Founders = []raft.Member{{ID: r.config.Self.Server, Address: self.Address}}
+	}
+	r.startIn(&r.founding.lane, step)
+}
+
+// found grows a new catalog to the voters of the default group, and then has it marked as active. Until then the catalog
+// is empty, so a replica of an abandoned attempt can be destroyed.
+func (r *Reconciler) found(own, first *wire.PlacedReplica) {
+	mark, f := first.Mark, &r.founding
+	r.checkSoon()
+	switch {
+	case own.Status.Born && own.Founder != mark.Founder && f.disproved != own.Founder:
+		if !f.busy {
+			f.doubted = own.Founder
+		}
+		r.startIn(&f.lane, Step{Action: Confirm, Group: raft.DefaultGroup})
+	case own.Status.Born && own.Founder != mark.Founder, !own.Status.Born && mark.Founder == r.config.Self.ID && !f.isFounder && f.markCurrent:
+		r.startIn(&f.lane, Step{Action: Destroy, Group: catalog.Group})
+	case isStable(&own.Status) && isStable(&first.Status):
+		change := changeTowards(&own.Status, raft.Membership{Voters: first.Status.Membership.Voters})
+		if mark.Active = true; len(change.Changes) == 0 && isLeader(first) {
+			r.startIn(&f.lane, Step{Action: Activate, Group: raft.DefaultGroup, Mark: mark})
+		} else if len(change.Changes) > 0 && isLeader(own) {
+			r.startIn(&r.controller.mirror, Step{Action: Change, Group: catalog.Group, Change: change})
+		}
+	}
+}
+
+// register writes what this server knows best: the members if it leads the default group, and its own zone and kinds.
+func (r *Reconciler) register(state *catalog.State, first *wire.PlacedReplica) {
+	var c catalog.Command
+	status := &first.Status
+	if isLeader(first) && (state.Cluster != r.config.Cluster || state.ServersIndex < status.MembershipIndex || len(state.Servers) == 0) {
+		if isStable(status) {
+			c.Servers = &catalog.Servers{Cluster: r.config.Cluster, Index: status.MembershipIndex}
+			for _, m := range status.Membership.Members() {
+				c.Servers.Members = append(c.Servers.Members, catalog.Server{
+					Store: catalog.StoreOf(m), Address: m.Address, Voter: status.Membership.IsVoter(m.ID, m.Store),
+				})
+			}
+		} else {
+			r.checkSoon()
+		}
+	}
+	if s := state.Server(r.config.Self.Server); state.Knows(r.config.Self) &&
+		(!s.Registered || s.Zone != r.config.Zone || !slices.Equal(s.Kinds, r.config.Kinds)) {
+		c.Register = &catalog.Register{Store: r.config.Self, Zone: r.config.Zone, Kinds: r.config.Kinds}
+	}
+	if c.Servers != nil || c.Register != nil {
+		r.startIn(&r.founding.lane, Step{Action: Propose, Group: catalog.Group, Command: c})
+	}
+}

@@ -1,0 +1,309 @@
+// Package placement decides where shards belong, and what each server must do to get them there (decision 86). It does
+// no I/O, reads no clock and starts no goroutines, so that a simulator can drive it. Package shardhost runs it.
+//
+// Plan computes wishes from the catalog. A Reconciler runs on every server, compares its replicas with the catalog, and
+// returns the Steps that remove the difference. On the catalog's leader it is also the *controller*, which calls Plan.
+package placement
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// MovesMax is how many moves a server takes part in at a time. It has as many slots for snapshot downloads.
+const MovesMax = 4
+
+// batchMax limits the parts of one command.
+const batchMax = 2048
+
+// Plan returns the next changes of the wishes, with at most movesMax moves for each server.
+//
+// Shards get all their replicas first. After that, a replica or a leader moves only if that lowers the first of these
+// that it changes: a shard's replicas in one zone, a set's share of one server, and all sets' share. So the moves end.
+func Plan(state *catalog.State, movesMax int) []catalog.Placement {
+	p := newPlanner(state, movesMax)
+	for _, pass := range []func(*wish){p.complete, p.balanceReplicas, p.chooseLeader} {
+		for i := range p.wishes {
+			pass(&p.wishes[i])
+		}
+	}
+	var changes []catalog.Placement
+	for _, w := range p.wishes {
+		if r := w.record; (w.renew || w.leader != r.Leader || !slices.Equal(w.wanted, r.Wanted)) && len(changes) < batchMax {
+			changes = append(changes, catalog.Placement{Group: r.ID, Revision: r.Revision, Wanted: w.wanted, Leader: w.leader})
+		}
+	}
+	return changes
+}
+
+// wish is the plan for one group.
+type wish struct {
+	record *catalog.Record
+	set    *catalog.Set
+	wanted []raft.ServerID
+	leader raft.ServerID
+	moving bool
+	renew  bool // the bootstrap cannot complete, so the shard needs a new group
+}
+
+// share counts the replicas or the leaders of each server.
+type share struct {
+	total map[raft.ServerID]int
+	bySet map[setOnServer]int
+}
+
+type setOnServer struct {
+	set    *catalog.Set
+	server raft.ServerID
+}
+
+func (s share) add(set *catalog.Set, server raft.ServerID, n int) {
+	s.total[server] += n
+	s.bySet[setOnServer{set, server}] += n
+}
+
+func (s share) of(set *catalog.Set, server raft.ServerID) int {
+	return s.bySet[setOnServer{set, server}]
+}
+
+// gain says how much more even a move makes the set's counts and the totals. Zero means no change.
+func (s share) gain(set *catalog.Set, from, to raft.ServerID) (inSet, total int) {
+	return s.of(set, from) - s.of(set, to) - 1, s.total[from] - s.total[to] - 1
+}
+
+type planner struct {
+	state             *catalog.State
+	wishes            []wish // the group that has changed least recently comes first
+	replicas, leaders share
+	moves             map[raft.ServerID]int
+	movesMax          int
+}
+
+func newPlanner(state *catalog.State, movesMax int) *planner {
+	p := &planner{state: state, moves: make(map[raft.ServerID]int), movesMax: movesMax}
+	for _, s := range []*share{&p.replicas, &p.leaders} {
+		s.total, s.bySet = make(map[raft.ServerID]int), make(map[setOnServer]int)
+	}
+	for _, r := range state.Groups {
+		if r.Phase != catalog.Creating && r.Phase != catalog.Active || state.IsLost(r) {
+			continue
+		}
+		w := wish{record: r, set: state.Set(r.Set), wanted: r.Wanted, leader: r.Leader, moving: state.IsMoving(r)}
+		for _, id := range w.wanted {
+			p.replicas.add(w.set, id, 1)
+		}
+		p.leaders.add(w.set, w.leader, 1)
+		p.countMoves(&w, 1)
+		p.wishes = append(p.wishes, w)
+	}
+	slices.SortStableFunc(p.wishes, func(a, b wish) int { return cmp.Compare(a.record.Revision, b.record.Revision) })
+	return p
+}
+
+func (p *planner) isUp(id raft.ServerID) bool {
+	s := p.state.Server(id)
+	return s != nil && !s.Down
+}
+
+func (p *planner) isMember(w *wish, id raft.ServerID) bool {
+	s := p.state.Server(id)
+	return s != nil && slices.Contains(w.record.Members, s.Store)
+}
+
+// hasQuorum reports whether a majority of the group's members is reachable.
+func (p *planner) hasQuorum(w *wish) bool {
+	up := 0
+	for _, m := range w.record.Members {
+		if p.state.Knows(m) && p.isUp(m.Server) {
+			up++
+		}
+	}
+	return 2*up > len(w.record.Members)
+}
+
+// countMoves counts a move for the servers that it adds or removes. A group that cannot move must not block the others.
+func (p *planner) countMoves(w *wish, n int) {
+	if !w.moving || !p.hasQuorum(w) {
+		return
+	}
+	for _, id := range w.wanted {
+		if !p.isMember(w, id) {
+			p.moves[id] += n
+		}
+	}
+	for _, m := range w.record.Members {
+		if !slices.Contains(w.wanted, m.Server) {
+			p.moves[m.Server] += n
+		}
+	}
+}
+
+func (p *planner) setWanted(w *wish, wanted []raft.ServerID) {
+	p.countMoves(w, -1)
+	for _, id := range w.wanted {
+		p.replicas.add(w.set, id, -1)
+	}
+	w.wanted, w.moving = slices.Sorted(slices.Values(wanted)), w.record.Phase == catalog.Active
+	for _, id := range w.wanted {
+		p.replicas.add(w.set, id, 1)
+	}
+	p.countMoves(w, 1)
+}
+
+// canTake reports whether a server can become a member of the group now.
+func (p *planner) canTake(w *wish, s *catalog.Server) bool {
+	return !s.Down && s.Accepts(w.record.Kind) && !w.record.IsLeaver(s.Store)
+}
+
+// inZone counts the servers that share a zone with s, apart from the server `except`.
+func (p *planner) inZone(servers []raft.ServerID, s *catalog.Server, except raft.ServerID) (n int) {
+	for _, id := range servers {
+		if other := p.state.Server(id); id != except && other != nil && s.Zone != "" && other.Zone == s.Zone {
+			n++
+		}
+	}
+	return n
+}
+
+// bestAddition returns the server that a group should gain, or nil. A server that is a member already needs no copy.
+func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.Server) {
+	var bestCost [4]int
+	for i := range p.state.Servers {
+		s, id := &p.state.Servers[i], p.state.Servers[i].Store.Server
+		stays := w.record.Phase == catalog.Active && p.isMember(w, id) && !s.Draining
+		if slices.Contains(wanted, id) || !stays && !p.canTake(w, s) {
+			continue
+		}
+		cost := [4]int{1, p.inZone(wanted, s, 0), p.replicas.of(w.set, id), p.replicas.total[id]}
+		if stays {
+			cost[0] = 0
+		}
+		if best == nil || slices.Compare(cost[:], bestCost[:]) < 0 {
+			best, bestCost = s, cost
+		}
+	}
+	return best
+}
+
+// complete gives a group all its replicas, on servers that can keep them.
+func (p *planner) complete(w *wish) {
+	if w.record.Phase == catalog.Creating {
+		p.chooseInitialMembers(w)
+		return
+	}
+	// A member that is down keeps its replica, and so does a new store of that server. Only a command replaces them.
+	keeps := func(id raft.ServerID) bool {
+		s, had := p.state.Server(id), slices.ContainsFunc(w.record.Members, func(m catalog.Store) bool { return m.Server == id })
+		return s != nil && !s.Draining && (had || p.canTake(w, s))
+	}
+	wanted := slices.DeleteFunc(slices.Clone(w.wanted), func(id raft.ServerID) bool { return !keeps(id) })
+	postponed := false
+	for len(wanted) < w.set.Replicas {
+		s := p.bestAddition(w, wanted)
+		if s == nil {
+			break
+		}
+		if id := s.Store.Server; !p.isMember(w, id) && (p.moves[id] >= p.movesMax || !p.hasQuorum(w)) {
+			postponed = true
+			break
+		}
+		wanted = append(wanted, s.Store.Server)
+	}
+	for _, m := range w.record.Members { // A draining server keeps its replica until another can take it.
+		if len(wanted) < w.set.Replicas && p.state.Knows(m) && !slices.Contains(wanted, m.Server) {
+			wanted = append(wanted, m.Server)
+		}
+	}
+	if slices.Sort(wanted); postponed && !w.moving && len(wanted) < len(w.wanted) || slices.Equal(wanted, w.wanted) {
+		return
+	}
+	p.setWanted(w, wanted)
+}
+
+// chooseInitialMembers places a new group on reachable servers. They must be a majority of the servers that it can have.
+func (p *planner) chooseInitialMembers(w *wish) {
+	unusable := func(m catalog.Store) bool { return !p.state.Knows(m) || !p.canTake(w, p.state.Server(m.Server)) }
+	if len(w.record.Members) > 0 && !slices.ContainsFunc(w.record.Members, unusable) {
+		return
+	}
+	var wanted []raft.ServerID
+	for s := p.bestAddition(w, wanted); s != nil && len(wanted) < w.set.Replicas; s = p.bestAddition(w, wanted) {
+		wanted = append(wanted, s.Store.Server)
+	}
+	possible := 0
+	for i := range p.state.Servers {
+		if s := &p.state.Servers[i]; s.Accepts(w.record.Kind) || !s.Registered {
+			possible++
+		}
+	}
+	if 2*len(wanted) > min(possible, w.set.Replicas) {
+		p.setWanted(w, wanted)
+		w.renew = true
+	}
+}
+
+// isSettled reports whether a group may be changed for balance.
+func (p *planner) isSettled(w *wish) bool {
+	return !p.state.Paused && w.record.Phase == catalog.Active && !w.moving &&
+		!slices.ContainsFunc(w.wanted, func(id raft.ServerID) bool { return !p.isUp(id) })
+}
+
+// balanceReplicas makes the group's best move. If the servers of that move are busy, a worse one would only have to be
+// corrected later.
+func (p *planner) balanceReplicas(w *wish) {
+	if !p.isSettled(w) {
+		return
+	}
+	var best [4]int
+	var bestFrom, bestTo raft.ServerID
+	for _, from := range w.wanted {
+		for i := range p.state.Servers {
+			s, to := &p.state.Servers[i], p.state.Servers[i].Store.Server
+			if slices.Contains(w.wanted, to) || !p.canTake(w, s) {
+				continue
+			}
+			gain := [4]int{p.inZone(w.wanted, p.state.Server(from), from) - p.inZone(w.wanted, s, from)}
+			if gain[1], gain[2] = p.replicas.gain(w.set, from, to); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
+				continue
+			}
+			if p.moves[from] < p.movesMax && p.moves[to] < p.movesMax {
+				gain[3] = 1
+			}
+			if slices.Compare(gain[:], best[:]) > 0 {
+				best, bestFrom, bestTo = gain, from, to
+			}
+		}
+	}
+	if best[3] == 1 {
+		wanted := slices.Clone(w.wanted)
+		wanted[slices.Index(wanted, bestFrom)] = bestTo
+		p.setWanted(w, wanted)
+	}
+}
+
+// chooseLeader replaces a preferred leader that is leaving, or that leads too many groups. One that is down stays
+// preferred, so that it gets its groups back.
+func (p *planner) chooseLeader(w *wish) {
+	current := p.state.Server(w.leader)
+	leaving := current == nil || current.Draining || !slices.Contains(w.wanted, w.leader)
+	if w.record.Phase != catalog.Active || !leaving && !p.isSettled(w) {
+		return
+	}
+	var best raft.ServerID
+	var bestGain [2]int
+	for _, id := range w.wanted {
+		var gain [2]int
+		gain[0], gain[1] = p.leaders.gain(w.set, w.leader, id)
+		if s := p.state.Server(id); s != nil && !s.Down && !s.Draining && (best == 0 || slices.Compare(gain[:], bestGain[:]) > 0) {
+			best, bestGain = id, gain
+		}
+	}
+	if leaving || slices.Compare(bestGain[:], []int{0, 0}) > 0 {
+		p.leaders.add(w.set, w.leader, -1)
+		p.leaders.add(w.set, best, 1)
+		w.leader = best
+	}
+}

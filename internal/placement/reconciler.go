@@ -1,0 +1,254 @@
+package placement
+
+import (
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Config describes the server of a Reconciler.
+type Config struct {
+	Cluster raft.ClusterID
+	Self    catalog.Store
+	Zone    string
+	Kinds   []string // sorted
+	// Timeout is the maximum election timeout. All delays are multiples of it.
+	Timeout time.Duration
+}
+
+// Server is what a Reconciler can observe. Its methods do not block.
+type Server interface {
+	Replica(raft.GroupID) wire.PlacedReplica
+	// Catalog returns this server's copy of the catalog, or nil if that group is not open.
+	Catalog() *catalog.State
+}
+
+const (
+	stepsMax   = 32 // the steps for shards that run at a time
+	changesMax = 8  // the groups that this server leads through a membership change at a time
+)
+
+// Reconciler holds nothing that a new process run would miss. It is not safe for concurrent use.
+//
+// The caller reports events with Touch and Done. After those, after a change of the catalog, and at the Deadline, it
+// calls Steps and starts what that returns.
+type Reconciler struct {
+	config Config
+	server Server
+	now    time.Duration
+	steps  []Step
+
+	checkAt    time.Duration // when the catalog's own group needs another look
+	founding   founding
+	controller controller
+	// current is true once this process run has seen everything that the catalog had committed at some moment. Before
+	// that, its copy may be replaying old entries.
+	current      bool
+	seenRevision uint64
+
+	tasks    map[raft.GroupID]*task // the shards that are not known to be in order
+	queue    []*task
+	delayed  []*task
+	wakeAt   time.Duration // when the first delayed task is due
+	running  int
+	changing map[raft.GroupID]bool
+	blocked  []*task // they wait until fewer than changesMax groups are changing
+
+	outbox    catalog.Command // reports and releases that wait for the next command
+	proposing bool
+}
+
+// task is the work on one shard.
+type task struct {
+	id      raft.GroupID
+	state   taskState
+	touched bool // something has changed while a step was running
+	retry   retry
+
+	eraseRefused bool
+	transferAt   time.Duration // when this leader may give the group to the preferred one; zero if that is not planned
+}
+
+type taskState uint8
+
+const (
+	taskQueued taskState = iota + 1
+	taskDelayed
+	taskBlocked
+	taskBusy
+)
+
+// retry spaces out the attempts at one thing.
+type retry struct {
+	at       time.Duration
+	attempts int
+}
+
+func (t *retry) postpone(now, timeout time.Duration) {
+	t.at = now + min(timeout/32<<min(t.attempts, 8), 4*timeout)
+	t.attempts++
+}
+
+// NewReconciler returns a reconciler for a server whose stored replicas are open, or have failed to open.
+func NewReconciler(c Config, s Server) *Reconciler {
+	return &Reconciler{config: c, server: s, tasks: make(map[raft.GroupID]*task), changing: make(map[raft.GroupID]bool), wakeAt: raft.Never}
+}
+
+// Touch reports that the role or the membership of one of this server's replicas has changed.
+func (r *Reconciler) Touch(id raft.GroupID) {
+	if id <= catalog.Group {
+		return // Steps looks at these groups every time.
+	}
+	t := r.tasks[id]
+	if t == nil {
+		t = &task{id: id}
+		r.tasks[id] = t
+	}
+	t.retry.attempts = 0
+	switch t.state {
+	case taskBusy:
+		t.touched = true
+	case taskQueued:
+	default:
+		r.enqueue(t)
+	}
+}
+
+// enqueue may leave the task in the lists delayed and blocked, whose readers check its state.
+func (r *Reconciler) enqueue(t *task) { t.state, r.queue = taskQueued, append(r.queue, t) }
+
+func (r *Reconciler) delay(t *task) {
+	t.retry.postpone(r.now, r.config.Timeout)
+	t.state, r.delayed, r.wakeAt = taskDelayed, append(r.delayed, t), min(r.wakeAt, t.retry.at)
+}
+
+// Deadline returns when Steps must be called even if nothing happens, or raft.Never.
+func (r *Reconciler) Deadline() time.Duration {
+	return min(r.wakeAt, r.checkAt)
+}
+
+// Steps returns the steps to start. They may run concurrently, and each must end with a call to Done.
+func (r *Reconciler) Steps(now time.Duration) []Step {
+	r.now, r.steps, r.checkAt = now, nil, raft.Never
+	state := r.reconcileCatalog()
+	r.control(state)
+	if state == nil {
+		r.wakeAt = raft.Never
+		return r.steps
+	}
+	r.touchChanged(state)
+	r.enqueueDue()
+	for r.running < stepsMax {
+		if len(r.queue) == 0 && !r.unblock() {
+			break
+		}
+		t := r.queue[0]
+		r.queue = r.queue[1:]
+		r.reconcileShard(state, t)
+	}
+	if !r.proposing && len(r.outbox.Reports)+len(r.outbox.Releases) > 0 {
+		r.steps, r.proposing = append(r.steps, r.takeBatch()), true
+	}
+	return r.steps
+}
+
+// touchChanged queues the shards of this server whose records have changed. A change of the servers concerns them all.
+func (r *Reconciler) touchChanged(state *catalog.State) {
+	if state.Revision == r.seenRevision {
+		return
+	}
+	for _, record := range state.Groups {
+		if max(record.Revision, state.ServersRevision) > r.seenRevision &&
+			(slices.Contains(record.Holders, r.config.Self) || r.tasks[record.ID] != nil || state.IsLost(record)) {
+			r.Touch(record.ID)
+		}
+	}
+	r.seenRevision = state.Revision
+}
+
+func (r *Reconciler) enqueueDue() {
+	if r.now < r.wakeAt {
+		return
+	}
+	r.wakeAt = raft.Never
+	seen := make(map[*task]bool, len(r.delayed))
+	r.delayed = slices.DeleteFunc(r.delayed, func(t *task) bool {
+		if t.state == taskDelayed && t.retry.at <= r.now {
+			r.enqueue(t)
+		}
+		if t.state != taskDelayed || seen[t] {
+			return true
+		}
+		seen[t], r.wakeAt = true, min(r.wakeAt, t.retry.at)
+		return false
+	})
+	r.wakeAt = max(r.wakeAt, r.now+r.config.Timeout/32) // Thousands of delayed tasks must not cause a scan each.
+}
+
+// unblock queues one blocked task if another membership change may begin.
+func (r *Reconciler) unblock() bool {
+	for len(r.blocked) > 0 && len(r.changing) < changesMax {
+		t := r.blocked[0]
+		if r.blocked = r.blocked[1:]; t.state == taskBlocked {
+			r.enqueue(t)
+			return true
+		}
+	}
+	return false
+}
+
+// takeBatch returns a command with the oldest reports and releases.
+func (r *Reconciler) takeBatch() Step {
+	step, out := Step{Action: Propose, Group: catalog.Group}, &r.outbox
+	reports := min(len(out.Reports), batchMax)
+	releases := min(len(out.Releases), batchMax-reports)
+	step.Command.Reports, out.Reports = out.Reports[:reports:reports], out.Reports[reports:]
+	step.Command.Releases, out.Releases = out.Releases[:releases:releases], out.Releases[releases:]
+	for _, report := range step.Command.Reports {
+		step.batch = append(step.batch, report.Group)
+	}
+	for _, release := range step.Command.Releases {
+		step.batch = append(step.batch, release.Group)
+	}
+	return step
+}
+
+// Done reports the end of a step. An error makes the reconciler look at the group again later.
+func (r *Reconciler) Done(now time.Duration, step Step, err error) {
+	r.now = now
+	switch {
+	case step.batch != nil:
+		r.proposing = false
+		for _, id := range step.batch {
+			r.resume(r.tasks[id], false) // This server's copy of the catalog shows the outcome soon.
+		}
+	case step.Group > catalog.Group:
+		r.running--
+		t := r.tasks[step.Group]
+		t.eraseRefused = step.Action == Erase && err != nil
+		if err == nil && (step.Action == Erase || step.Action == Destroy) {
+			r.outbox.Releases = append(r.outbox.Releases, catalog.Release{Group: t.id, Revision: step.revision, Store: r.config.Self})
+			return
+		}
+		r.resume(t, err == nil && step.Action == Open)
+	case step.Action == Change || step.Action == Transfer:
+		r.controller.mirror.end(now, r.config.Timeout, err)
+	case step.Action == Propose && (step.Command.Reach != nil || step.Command.Place != nil):
+		r.controller.write.end(now, r.config.Timeout, err)
+	default:
+		r.endFoundingStep(step, err)
+	}
+}
+
+// resume ends the busy state of a task.
+func (r *Reconciler) resume(t *task, atOnce bool) {
+	if atOnce || t.touched {
+		r.enqueue(t)
+	} else {
+		r.delay(t)
+	}
+	t.touched = false
+}

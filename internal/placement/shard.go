@@ -1,0 +1,136 @@
+package placement
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// reconcileShard compares one replica with its record. It starts a step, makes the task wait, or ends the task.
+func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
+	record, replica, self := state.Record(t.id), r.server.Replica(t.id), r.config.Self
+	delete(r.changing, t.id)
+	t.state = 0
+	switch {
+	case record == nil: // Data that the catalog does not know is kept.
+	case record.Phase == catalog.Deleted:
+		if record.IsLeaver(self) {
+			r.start(t, Step{Action: Destroy, Info: record.Info()})
+		}
+	case record.IsLeaver(self) && !(t.eraseRefused && replica.Stored):
+		r.start(t, Step{Action: Erase, Info: record.Info(), At: record.At, revision: record.Revision})
+	case !replica.Open:
+		// A store that has refused an erasure may be a voter. A restored store has groups that the catalog has yet to learn.
+		if record.Needs(self) || replica.Stored && (t.eraseRefused || state.IsLost(record)) {
+			r.start(t, Step{Action: Open, Info: record.Info(), Founders: foundersOf(state, record, self)})
+		}
+	case isLeader(&replica):
+		r.lead(state, record, &replica, t)
+	}
+	if t.state == 0 {
+		delete(r.tasks, t.id)
+	}
+}
+
+func (r *Reconciler) start(t *task, step Step) {
+	step.Group, t.state = t.id, taskBusy
+	r.steps = append(r.steps, step)
+	r.running++
+}
+
+// foundersOf returns the initial members if this store may bootstrap the group. A new store of the same server may not:
+// the old one may have bootstrapped the group already.
+func foundersOf(state *catalog.State, record *catalog.Record, self catalog.Store) (founders []raft.Member) {
+	if record.Phase != catalog.Creating || !slices.Contains(record.Members, self) {
+		return nil
+	}
+	for _, m := range record.Members {
+		if !state.Knows(m) {
+			return nil // The controller gives the shard a new group.
+		}
+		founders = append(founders, state.Server(m.Server).Member())
+	}
+	return founders
+}
+
+// lead reports the group's members, then changes them to the wish, and then gives the group to its preferred leader.
+func (r *Reconciler) lead(state *catalog.State, record *catalog.Record, replica *wire.PlacedReplica, t *task) {
+	status := &replica.Status
+	wanted, complete := wantedMembers(state, record)
+	if status.Membership.Changing() {
+		r.changing[t.id] = true
+	}
+	switch {
+	case complete && addsUnwanted(status.Membership, wanted) && t.retry.attempts%2 == 0:
+		r.start(t, Step{Action: Change, Change: raft.MembershipChange{Cancel: true}})
+	case !isStable(status) || replica.CommitTerm != status.Term:
+		r.delay(t)
+	case needsReport(state, record, replica):
+		r.outbox.Reports, t.state = append(r.outbox.Reports, reportOf(replica)), taskBusy
+	case !complete: // The controller replaces the server that has left.
+	default:
+		// The change names the membership that the record has. So a wish from an old record cannot undo a later move.
+		switch change := changeTowards(status, wanted); {
+		case len(change.Changes) == 0:
+			r.yield(state, record, status, t)
+		case len(r.changing) >= changesMax:
+			t.state, r.blocked = taskBlocked, append(r.blocked, t)
+		default:
+			r.changing[t.id] = true
+			r.start(t, Step{Action: Change, Change: change})
+		}
+	}
+}
+
+// wantedMembers returns the wish as a membership. complete is false if it names a server that the cluster lacks.
+func wantedMembers(state *catalog.State, record *catalog.Record) (wanted raft.Membership, complete bool) {
+	for _, id := range record.Wanted {
+		s := state.Server(id)
+		if s == nil {
+			return wanted, false
+		}
+		wanted.Voters = append(wanted.Voters, s.Member())
+	}
+	return wanted, len(wanted.Voters) > 0
+}
+
+// needsReport reports whether the record lacks something that the leader knows. A leaver whose log ends with an entry that
+// was never committed needs a position in a later term to rule that entry out.
+func needsReport(state *catalog.State, record *catalog.Record, replica *wire.PlacedReplica) bool {
+	return record.Phase == catalog.Creating || record.MembersIndex != replica.Status.MembershipIndex || state.IsLost(record) ||
+		record.At.Term < replica.CommitTerm && record.HasLeavers()
+}
+
+func reportOf(replica *wire.PlacedReplica) catalog.Report {
+	s := &replica.Status
+	report := catalog.Report{Group: s.Group, Leader: s.ID, MembersIndex: s.MembershipIndex, At: wire.Position{Term: replica.CommitTerm, Index: s.Commit}}
+	for _, m := range s.Membership.Members() {
+		report.Members = append(report.Members, catalog.StoreOf(m))
+	}
+	slices.SortFunc(report.Members, func(a, b catalog.Store) int { return cmp.Compare(a.Server, b.Server) })
+	return report
+}
+
+// yield transfers leadership to the preferred leader when that is ready. It waits first, because that server may have
+// just given the group up in order to shut down.
+func (r *Reconciler) yield(state *catalog.State, record *catalog.Record, status *raft.Status, t *task) {
+	preferred := state.Server(record.Leader)
+	if preferred == nil || preferred.Down || preferred.Store == r.config.Self {
+		return
+	}
+	if t.transferAt == 0 {
+		t.transferAt = r.now + 2*r.config.Timeout
+	}
+	ready := slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
+		return p.ID == record.Leader && p.Ready && !p.Full && p.Silent < r.config.Timeout/2
+	})
+	if !ready || r.now < t.transferAt {
+		r.delay(t)
+		return
+	}
+	t.transferAt = 0
+	r.start(t, Step{Action: Transfer, To: record.Leader})
+}

@@ -1,0 +1,215 @@
+package shardhost
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/placement"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// stepTimeouts limits, in election timeouts, how long a step waits. A membership change continues after that.
+const stepTimeouts = 5
+
+func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
+	stopping := ctx
+	ctx, cancel := context.WithTimeout(ctx, stepTimeouts*h.timeout)
+	defer cancel()
+	s := h.options.Server
+	switch step.Action {
+	case placement.Open:
+		err = h.open(step.Group, step.Info, step.Founders, true)
+	case placement.Erase, placement.Destroy:
+		err = h.erase(ctx, step)
+	case placement.Change:
+		_, err = s.ChangeMembership(ctx, step.Group, step.Change)
+	case placement.Transfer:
+		err = s.TransferLeadership(ctx, step.Group, step.To)
+	case placement.Confirm:
+		err = s.Barrier(ctx, step.Group)
+	case placement.Propose:
+		err = h.propose(ctx, step.Command)
+	case placement.Activate:
+		err = s.InternalPlacement().Activate(ctx, step.Mark)
+	}
+	if stopping.Err() != nil {
+		return err
+	}
+	if err != nil {
+		h.options.Logger.Debug("a step of the placement has failed, and will be repeated", "step", step.Action.String(), "group", uint64(step.Group), "error", err)
+	}
+	if step.Action <= placement.Destroy && !errors.Is(err, server.ErrChangeUnsafe) {
+		h.noteFailure(step.Group, step.Action, err)
+	}
+	return err
+}
+
+// noteFailure keeps the server's problem with its shards up to date. A nil error ends that of the group.
+func (h *Host) noteFailure(id raft.GroupID, action placement.Action, err error) {
+	h.mu.Lock()
+	_, known := h.failures[id]
+	if delete(h.failures, id); err != nil {
+		h.failures[id] = fmt.Errorf("cannot %s group %d: %w", action, id, err)
+	}
+	var problem error
+	if known == (err != nil) {
+		h.mu.Unlock()
+		return
+	} else if len(h.failures) > 0 {
+		problem = fmt.Errorf("%w; the server keeps trying, also for other shards that fail", h.failures[slices.Min(slices.Collect(maps.Keys(h.failures)))])
+	}
+	h.mu.Unlock()
+	h.options.Server.SetProblem("shards", problem)
+}
+
+func (h *Host) propose(ctx context.Context, c catalog.Command) (err error) {
+	h.mu.Lock()
+	if h.client == nil {
+		h.client, err = h.options.Connect()
+	}
+	cluster := h.client
+	h.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	return catalog.Do(ctx, cluster.Group(catalog.Group), c)
+}
+
+// openersMax is how many stored shards are opened at a time.
+const openersMax = 8
+
+// openStored opens the replicas that this store has. That needs no catalog, so the shards work while it has no leader. A
+// group without a readable label is left to the reconciler, or else belongs to the application.
+func (h *Host) openStored(ctx context.Context) {
+	p := h.options.Server.InternalPlacement()
+	ids := make(chan raft.GroupID)
+	var openers sync.WaitGroup
+	for i, id := range p.Stored() {
+		if i < openersMax {
+			openers.Go(func() {
+				for id := range ids {
+					var info statemachine.GroupInfo
+					if label, err := p.Label(id); ctx.Err() == nil && err == nil && label != nil && msgpack.Unmarshal(label, &info) == nil {
+						h.noteFailure(id, placement.Open, h.open(id, info, nil, false))
+					}
+				}
+			})
+		}
+		ids <- id
+	}
+	close(ids)
+	openers.Wait()
+}
+
+func (h *Host) withDir(info statemachine.GroupInfo) statemachine.GroupInfo {
+	if h.options.Dir != "" {
+		info.Dir = filepath.Join(h.options.Dir, strconv.FormatUint(info.ID, 10))
+	}
+	return info
+}
+
+func (h *Host) open(id raft.GroupID, info statemachine.GroupInfo, founders []raft.Member, writeLabel bool) (err error) {
+	o := h.options.Group
+	o.ID, o.Founders, o.Priority, o.ManualFinalize = id, founders, 0, false
+	var label []byte
+	if writeLabel {
+		if label, err = msgpack.Marshal(info); err != nil {
+			return err
+		}
+	}
+	if id != catalog.Group {
+		if o.StateMachine, err = h.newMachine(id, h.withDir(info)); err != nil {
+			return err
+		}
+		if err := h.options.Server.InternalPlacement().Open(o, label); err != nil {
+			return errors.Join(err, h.closeMachine(id))
+		}
+		return nil
+	}
+	machine := catalog.NewMachine(h.wakeUp)
+	o.StateMachine, o.Limits = machine, raft.GroupLimits{}
+	if err := h.options.Server.InternalPlacement().Open(o, label); err != nil {
+		return err
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.catalog = machine
+	return nil
+}
+
+func (h *Host) newMachine(id raft.GroupID, info statemachine.GroupInfo) (m statemachine.StateMachine, err error) {
+	defer panics.Recover(func() string { return "Kind.New" }, &err)
+	kind, ok := h.options.Kinds[info.Kind]
+	if !ok {
+		return nil, fmt.Errorf("the set %q has the kind %q, which this program has not registered: start a program that has it", info.Set, info.Kind)
+	}
+	// A refused erasure has closed the replica, but not its state machine.
+	if err := h.closeMachine(id); err != nil {
+		return nil, err
+	}
+	if m, err = kind.New(info); err != nil {
+		return nil, fmt.Errorf("the kind %q: %w", info.Kind, err)
+	}
+	if _, closes := m.(io.Closer); closes {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.machines[id] = m
+	}
+	return m, nil
+}
+
+// closeMachine closes the state machine of a replica that has stopped, if it needs that.
+func (h *Host) closeMachine(id raft.GroupID) (err error) {
+	defer panics.Recover(func() string { return "Close" }, &err)
+	h.mu.Lock()
+	m, ok := h.machines[id].(io.Closer)
+	delete(h.machines, id)
+	h.mu.Unlock()
+	if !ok {
+		return nil
+	}
+	if err := m.Close(); err != nil {
+		return fmt.Errorf("close the state machine of group %d: %w", id, err)
+	}
+	return nil
+}
+
+// erase removes the server's own data first. From then on no replica uses the application's storage, so it can go too.
+func (h *Host) erase(ctx context.Context, step placement.Step) (err error) {
+	defer panics.Recover(func() string { return "Kind.Drop" }, &err)
+	if p := h.options.Server.InternalPlacement(); step.Action == placement.Destroy {
+		err = p.Destroy(ctx, step.Group)
+	} else {
+		err = p.Erase(ctx, step.Group, step.At)
+	}
+	if err != nil || step.Group == catalog.Group {
+		return err
+	}
+	if err := h.closeMachine(step.Group); err != nil {
+		return err
+	}
+	info := h.withDir(step.Info)
+	if drop := h.options.Kinds[info.Kind].Drop; drop != nil {
+		if err := drop(info); err != nil {
+			return fmt.Errorf("the kind %q: %w", info.Kind, err)
+		}
+	}
+	if err := os.RemoveAll(info.Dir); err != nil || h.options.Forget == nil {
+		return err
+	}
+	return h.options.Forget(step.Group)
+}

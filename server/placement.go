@@ -1,0 +1,224 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// placement holds the calls with which package shardhost runs the catalog and the shards on a server (decision 86).
+type placement struct{ s *Server }
+
+// placementRecord says which shard a group is, so that the server can open it without the catalog.
+const placementRecord = "placement"
+
+// InternalPlacement is for oarlock's own packages, and may change in any release.
+func (s *Server) InternalPlacement() placement { return placement{s} } //nolint:revive // Other programs must not name the type.
+
+// Watch sets a function that is called when a replica's role, membership or rules change. It must not block.
+func (p placement) Watch(changed func(raft.GroupID)) { p.s.hub.watcher.Store(&changed) }
+
+// Replica describes this server's replica of a group.
+func (p placement) Replica(id raft.GroupID) wire.PlacedReplica {
+	g := p.s.group(id)
+	if g == nil {
+		return wire.PlacedReplica{Stored: p.s.unopened.has(id) && !p.s.unborn.has(id)}
+	}
+	g.turnMu.Lock()
+	defer g.turnMu.Unlock()
+	return g.replica.Placed()
+}
+
+// Placed describes the replica for the placement of shards.
+func (r *replica) Placed() wire.PlacedReplica {
+	status := r.Status()
+	view := wire.PlacedReplica{Open: true, Stopped: status.Fenced != nil, Status: status.Status, Mark: r.applier.Rules().Catalog}
+	view.CommitTerm, _ = r.node.TermAt(status.Commit)
+	if status.Born && r.bootstrap != nil && len(r.bootstrap.Membership.Voters) > 0 {
+		view.Founder = r.bootstrap.Membership.Voters[0].Store
+	}
+	return view
+}
+
+// Stored returns the bootstrapped groups that are not open, and whose ids a catalog would own.
+func (p placement) Stored() (ids []raft.GroupID) {
+	for _, id := range p.s.unopenedGroups() {
+		if id >= wire.CatalogGroup && !p.s.unborn.has(id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// Label returns what Open has stored with a group, or nil.
+func (p placement) Label(id raft.GroupID) ([]byte, error) {
+	records, ok := p.s.options.Snapshots.(persistentlog.Records)
+	if !ok {
+		return nil, nil
+	}
+	label, err := records.ReadRecord(id, placementRecord)
+	if errors.Is(err, persistentlog.ErrNoRecord) {
+		return nil, nil
+	}
+	return label, err
+}
+
+// Open opens the catalog or a shard, and stores a label with it if that is not nil. From then on, the server refuses to
+// open, close and erase such groups for the application.
+func (p placement) Open(g GroupOptions, label []byte) error {
+	if records, ok := p.s.options.Snapshots.(persistentlog.Records); ok && label != nil {
+		if err := records.WriteRecord(g.ID, placementRecord, label); err != nil {
+			return err
+		}
+	}
+	p.s.shared.hasCatalog.Store(true)
+	return p.s.openGroup(g)
+}
+
+// checkOwnID returns an error if the catalog owns a group's id.
+func (s *Server) checkOwnID(id raft.GroupID) error {
+	if id >= wire.CatalogGroup && s.shared.hasCatalog.Load() {
+		return fmt.Errorf("%w: the ids from %d on belong to the cluster's shards, which the catalog opens and moves", ErrMalformed, wire.CatalogGroup)
+	}
+	return nil
+}
+
+// Erase is like EraseGroup. The caller knows that this store was not a member at a committed position, so the store need
+// not have learned of its removal.
+func (p placement) Erase(ctx context.Context, id raft.GroupID, absentAt wire.Position) error {
+	s := p.s
+	return s.withGroupReserved(ctx, id, func() error {
+		if g := s.group(id); g != nil {
+			g.turnMu.Lock()
+			err := g.replica.CheckAbsent(absentAt)
+			g.turnMu.Unlock()
+			if err != nil {
+				return err
+			}
+			if _, err := s.closeGroup(ctx, g); err != nil {
+				return err
+			}
+		}
+		return s.noteErasure(id, s.shared.EraseAbsent(id, absentAt, s.writer.saveNow))
+	})
+}
+
+// isOutdated reports whether the membership entry at `entry` cannot be in force after the committed position `at`.
+func isOutdated(entry, at wire.Position) bool { return entry.Index <= at.Index || entry.Term < at.Term }
+
+// CheckAbsent returns an error if the replica may have become a member after a committed position.
+func (r *replica) CheckAbsent(at wire.Position) error {
+	status := r.Status()
+	entry := wire.Position{Index: status.MembershipIndex}
+	term, known := r.node.TermAt(entry.Index)
+	if entry.Term = term; !known {
+		entry.Term = status.LastTerm
+	}
+	_, member := status.Membership.Find(r.shared.identity.Server, r.shared.identity.Store)
+	if status.Fenced == nil && member && !isOutdated(entry, at) {
+		return errStillMember
+	}
+	return nil
+}
+
+// EraseAbsent erases a group that has no running replica, unless its log may have made this store a member after a
+// committed position. A server becomes a voter only after it has saved the entry that adds it.
+func (s *shared) EraseAbsent(id raft.GroupID, at wire.Position, save func(persistentlog.Update) error) (err error) {
+	defer panics.Recover(func() string { return "erase the group" }, &err)
+	stored, err := s.options.Log.Load(id)
+	if err != nil {
+		return err
+	}
+	outdated := false
+	if state, err := nodeState(stored); err == nil && !stored.Birth.IsZero() {
+		entry := wire.Position{Index: membershipAt(state, state.Next-1).Index, Term: stored.Snapshot.Term}
+		if entry.Index > max(at.Index, stored.Snapshot.Index) {
+			blocks, err := s.options.Log.Blocks(id, entry.Index, entry.Index+1, 1)
+			if err != nil {
+				return fmt.Errorf("read entry %d: %w", entry.Index, err)
+			}
+			entry.Term = blocks[0].Term()
+		}
+		outdated = isOutdated(entry, at)
+	}
+	return s.EraseStored(id, outdated, save)
+}
+
+// Destroy closes a group and deletes everything of it, including its votes. Nobody may use the group's id again.
+func (p placement) Destroy(ctx context.Context, id raft.GroupID) error {
+	s := p.s
+	return s.withGroupReserved(ctx, id, func() error {
+		if g := s.group(id); g != nil {
+			g.noSuccessor.Store(true)
+			if _, err := s.closeGroup(ctx, g); err != nil {
+				return err
+			}
+		}
+		return s.noteErasure(id, s.shared.DestroyStored(id))
+	})
+}
+
+// DestroyStored deletes everything of a group that has no running replica. The log goes first, so that the group is not
+// opened again after a crash.
+func (s *shared) DestroyStored(id raft.GroupID) (err error) {
+	defer panics.Recover(func() string { return "destroy the group" }, &err)
+	if err := s.options.Log.Destroy(id); err != nil {
+		return &logFailure{fmt.Errorf("destroy: %w", err)}
+	}
+	return s.removeGroupFiles(id, appname.RecordName, restoredRecord, placementRecord)
+}
+
+// Activate sets the default group's mark of the catalog. It must be called on that group's leader.
+func (p placement) Activate(ctx context.Context, mark wire.CatalogMark) error {
+	_, err := p.s.await(ctx, ErrUnknown, func(w *blockingCall) {
+		p.s.submitAdmin(raft.DefaultGroup, adminRequest{kind: adminUpgrade, action: wire.UpgradeStartCatalog, mark: &mark, done: w})
+	})
+	return err
+}
+
+// ActivateCatalog queues the request of placement.Activate. Only programs that drive a replica directly need this method.
+func (in *inputs) ActivateCatalog(mark wire.CatalogMark, done Completion) {
+	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminUpgrade, action: wire.UpgradeStartCatalog, mark: &mark, done: done})
+}
+
+// planMark makes the entry for a request about the catalog due, or answers the request. A deposed leader may answer with
+// an old mark, which only makes the caller ask again.
+func (r *replica) planMark(rules wire.Rules) {
+	l := &r.upgrade.leader
+	mark, err := r.nextMark(rules, l.requests[0].mark)
+	if err != nil || mark == rules.Catalog {
+		r.answerUpgradeRequest(err)
+		return
+	}
+	rules.Catalog = mark
+	l.due, l.dueAction = &rules, true
+}
+
+// nextMark returns the default group's mark after a request to start a catalog, or to activate the one in `activate`.
+func (r *replica) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.CatalogMark, error) {
+	mark, self := rules.Catalog, r.shared.identity
+	restored := mark.Cluster != self.Cluster && mark.Active
+	founderLeft := !slices.ContainsFunc(r.node.Status().Membership.Members(), func(m raft.Member) bool { return m.Store == mark.Founder })
+	switch {
+	case r.group.ID != raft.DefaultGroup:
+		return mark, fmt.Errorf("%w: only the default group starts a catalog", ErrMalformed)
+	case !rules.Finalized:
+		return mark, fmt.Errorf("%w: shards need a finalized cluster: upgrade all servers, and run `oarlock upgrade finalize`", ErrUpgrade)
+	case activate != nil && (restored || activate.Founder == mark.Founder):
+		return *activate, nil
+	case activate != nil:
+		return mark, fmt.Errorf("%w: another catalog has replaced this one", ErrUpgrade)
+	case restored && r.shared.storedCatalog.Load():
+		return mark, fmt.Errorf("%w: the restored catalog has not started yet", ErrBusy)
+	case mark.Cluster != self.Cluster, !mark.Active && founderLeft:
+		return wire.CatalogMark{Cluster: self.Cluster, Founder: self.Store}, nil
+	}
+	return mark, nil
+}

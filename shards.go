@@ -1,0 +1,36 @@
+package oarlock
+
+import (
+	"context"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// A Kind creates the state machines of shards, with the functions New and Drop. See Options.Kinds.
+type Kind = statemachine.Kind
+
+// GroupInfo tells a Kind which shard a state machine is for: Set, Shard and Count. Dir is a place for its own storage.
+type GroupInfo = statemachine.GroupInfo
+
+// ShardOptions describe a new shard set: Kind, Count (default 256) and Replicas (3 or 5, default 3).
+type ShardOptions = client.ShardOptions
+
+// Shards routes keys to the shards of one set: users.For(key).Propose(ctx, command). See docs/shards.md.
+type Shards = client.Shards
+
+// CreateShards creates a shard set, and returns when all its shards work. It is safe to call at every start, on every
+// node. The error matches ErrShardsExist if the set exists with other options.
+func (n *Node) CreateShards(ctx context.Context, name string, o ShardOptions) (*Shards, error) {
+	return n.node.Client().CreateShards(ctx, name, o)
+}
+
+// Shards returns an existing set. The error matches ErrNoShards if there is none with that name.
+func (n *Node) Shards(ctx context.Context, name string) (*Shards, error) {
+	return n.node.Client().Shards(ctx, name)
+}
+
+// DeleteShards deletes a set with all its data, on all servers. It cannot be undone.
+func (n *Node) DeleteShards(ctx context.Context, name string) error {
+	return n.node.Client().DeleteShards(ctx, name)
+}
