@@ -67,6 +67,14 @@ test_python() {
 		"$root/build/venv/bin/python" -m pytest -q -p no:cacheprovider examples/python-*
 }
 
+# show_failure LOG prints the lines that report a failure, which the servers' log lines may have pushed far up, and the end.
+show_failure() {
+	grep -n -B 3 -A 12 -E '^ *--- FAIL|^FAIL|^panic:|^fatal error:|^E  |^Traceback|Error( Trace)?:|error:|_test\.go:[0-9]+:| failed$' "$1" |
+		head -n 300
+	echo "--- the last lines of the log:"
+	tail -n 40 "$1"
+}
+
 # The examples mostly wait for elections, so the languages run in parallel. The releases take turns, because their
 # examples use the same ports.
 jobs=
@@ -82,7 +90,7 @@ for language in $languages; do
 		if (assemble "$release" "$language" && cd "$tree" && "test_$language" "$release") >"$log" 2>&1; then
 			echo "ok     $language examples of $release $(grep 'skipped' "$log" | paste -sd ';' -)"
 		else
-			tail -n 100 "$log"
+			show_failure "$log"
 			echo "FAILED $language examples of $release"
 			exit 1
 		fi

@@ -89,13 +89,21 @@ func (b clientBackend) IsCatalog(group raft.GroupID) bool {
 
 // Do executes a request of a client.
 func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
+	if err := b.checkOpened(r.Group); err != nil {
+		c.Complete(nil, err)
+		return
+	}
+	b.dispatch(&r, c)
+}
+
+func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 	switch r.Method {
 	case wire.MethodPropose:
 		b.Submit(Proposal{Group: r.Group, Kind: raft.KindCommand, Session: r.Session, Sequence: r.Sequence, Floor: r.Floor, Command: r.Body}, c)
 	case wire.MethodQuery:
-		b.submitClientQuery(r, c)
+		b.submitClientQuery(*r, c)
 	case wire.MethodWait:
-		b.submitClientWait(&r, c)
+		b.submitClientWait(r, c)
 	case wire.MethodBarrier:
 		b.submitClientBarrier(r.Group, r.Seen, c)
 	case wire.MethodSessionOpen:

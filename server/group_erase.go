@@ -64,6 +64,7 @@ func (s *Server) noteErasure(id raft.GroupID, err error) error {
 	}
 	if err == nil {
 		s.unopened.set(id, false)
+		s.awaited.set(id, false, s.clock.Now())
 	}
 	return err
 }

@@ -127,6 +127,7 @@ func (s *Server) listStoredGroups() {
 		all, err := s.options.Log.Groups()
 		for _, id := range all {
 			s.unopened.set(id, id == s.options.Group.ID || !s.hasLeftStoredGroup(id))
+			s.awaited.set(id, s.unopened.has(id), s.clock.Now())
 		}
 		return err
 	}

@@ -28,8 +28,9 @@ type Server struct {
 	clock   Clock
 
 	groups          groupTable
-	unopened        groupSet              // the groups that are in the log and have this server as a member, but are not open
-	unborn          groupSet              // those of them whose bootstrap is not complete
+	unopened        groupSet // the groups that are in the log and have this server as a member, but are not open
+	unborn          groupSet // those of them whose bootstrap is not complete
+	awaited         awaitedGroups
 	reserved        map[raft.GroupID]bool // the groups that are being closed or erased; guarded by mu
 	reservations    sync.WaitGroup
 	opening         chan struct{} // a semaphore that lets one OpenGroup at a time read the log
@@ -204,6 +205,7 @@ func (s *Server) registerGroup(g *group) error {
 	s.groups.add(g)
 	s.unopened.set(g.id, false)
 	s.unborn.set(g.id, false)
+	s.awaited.set(g.id, false, s.clock.Now())
 	return nil
 }
 

@@ -1,0 +1,35 @@
+package server
+
+import (
+	"fmt"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// openGrace is how long a stored group may stay unopened before clients are told that the server does not have it.
+const openGrace = time.Minute
+
+// awaitedGroups are the stored groups that the application has not opened yet in this process run. A client gives up when
+// all servers answer ErrNoGroup, which must not happen only because they have all just restarted.
+type awaitedGroups struct {
+	ids   groupSet
+	until atomic.Int64 // on the server's clock, in nanoseconds
+}
+
+// set adds or removes a group. Each step of the start extends the grace, because thousands of groups take long to open.
+func (a *awaitedGroups) set(id raft.GroupID, awaited bool, now time.Duration) {
+	if awaited || a.ids.has(id) {
+		a.until.Store(int64(now + openGrace))
+		a.ids.set(id, awaited)
+	}
+}
+
+// checkOpened returns a temporary error if the server expects its application to open the group soon.
+func (s *Server) checkOpened(id raft.GroupID) error {
+	if s.group(id) == nil && s.awaited.ids.has(id) && int64(s.clock.Now()) < s.awaited.until.Load() {
+		return fmt.Errorf("%w: server %d has just started, and has not opened group %d yet", ErrNotReady, s.shared.identity.Server, id)
+	}
+	return nil
+}
