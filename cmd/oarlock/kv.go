@@ -16,6 +16,7 @@ import (
 // kvFlags are the flags of every kv command.
 type kvFlags struct {
 	config   string
+	shards   string
 	timeout  time.Duration
 	ttl      time.Duration
 	readFrom client.ReadFrom
@@ -30,15 +31,19 @@ func newKV() *cobra.Command {
 		Short: "Read and write the cluster's key-value store",
 		Long: "Reads and writes the key-value store that `oarlock node` serves. Reads are linearizable by default. A\n" +
 			"write is executed at most once, even if servers fail during the request.\n\n" +
+			"With --shards, the keys are in a shard set that `oarlock shards create` has created. Each set has its own\n" +
+			"keys, separate from those without --shards. Commands on one key have the same guarantees; scan, export and\n" +
+			"import are not atomic.\n\n" +
 			"Write -- before a key or value that begins with a dash and is not a number: oarlock kv put -- k -v\n\n" +
 			"Exit status 1: there is no such key (get, delete), or the comparison failed (cas).\n" +
-			"Exit status 2: the arguments are wrong, or the cluster runs another application.\n" +
+			"Exit status 2: the arguments are wrong, there is no such set, or the cluster runs another application.\n" +
 			"Exit status 5: there was no result within --timeout, or the request was refused. This status does not\n" +
 			"mean that the key is missing, and a write may have been executed despite the error.",
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	c.SetFlagErrorFunc(explainDash)
 	c.PersistentFlags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
+	c.PersistentFlags().StringVar(&f.shards, "shards", "", shardsFlagHelp)
 	c.PersistentFlags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	c.PersistentFlags().BoolVar(&f.anyApplication, "any-application", false, "continue even if the cluster runs another application")
 	put := &cobra.Command{Use: "put KEY VALUE", Short: "Set the value of a key", Args: exactArgs("KEY", "VALUE")}
@@ -123,7 +128,7 @@ func newCompareAndSet(f *kvFlags) *cobra.Command {
 // cluster.
 func errNoKey(key string) error { return withCode(exitFailed, fmt.Errorf("there is no key %q", key)) }
 
-// runWithTimeout returns a command function that runs call with a client, and limits the whole call to --timeout.
+// runWithTimeout is like runWithClient, and limits the whole call to --timeout.
 func (f *kvFlags) runWithTimeout(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
 	return f.runWithClient(func(ctx context.Context, c *client.Client, a []string) error {
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
@@ -132,10 +137,20 @@ func (f *kvFlags) runWithTimeout(call func(context.Context, *client.Client, []st
 	})
 }
 
-// runWithClient returns a command function that runs call with a client. call must apply --timeout to each of its
-// requests. An error that has no exit status of its own gets exitNoResult.
+// runWithClient returns a command function that runs call with the client for the key in its first argument.
 func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
+	return f.runWithKeyspace(func(ctx context.Context, k keyspace, a []string) error {
+		return k.use(k.shardOf([]byte(a[0])), func(c *client.Client) error { return call(ctx, c, a) })
+	})
+}
+
+// runWithKeyspace returns a command function that connects and runs call. call must apply --timeout to each of its
+// requests. An error that has no exit status of its own gets exitNoResult.
+func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, a []string) (err error) {
+		if f.shards == "" && cmd.Flags().Changed("shards") { // An unset variable of a script must not select other keys.
+			return withCode(exitUsage, errors.New("--shards is empty; name a set, or leave the flag out"))
+		}
 		if err := checkDurationFlags(cmd); err != nil {
 			return err
 		}
@@ -160,7 +175,11 @@ func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []str
 				return err
 			}
 		}
-		return call(ctx, c, a)
+		k, err := f.openKeyspace(ctx, c)
+		if err != nil {
+			return err
+		}
+		return call(ctx, k, a)
 	}
 }
 

@@ -31,7 +31,8 @@ func newGet(f *kvFlags) *cobra.Command {
 			"  lease         like linearizable, but a leader with a lease answers without asking the other servers;\n" +
 			"                safe only if clock drift stays within timing.clock_drift_ppm\n" +
 			"  bounded       is at most --max-age old, or includes the log entry --min-index, or both\n" +
-			"  stale         is the local value of the server that answers, with no limit on its age",
+			"  stale         is the local value of the server that answers, with no limit on its age\n\n" +
+			"Each shard has its own log, so with --shards an index applies only to the keys of the same shard.",
 	}
 	get.Flags().StringVar(&g.consistency, "consistency", client.Linearizable.String(), "linearizable, lease, bounded or stale")
 	get.Flags().DurationVar(&g.maxAge, "max-age", 0, "maximum staleness (with --consistency bounded)")

@@ -34,10 +34,11 @@ func newExport(f *kvFlags) *cobra.Command {
 		Long: "Prints keys and their values in the format that `oarlock kv import` reads. If you give PREFIX, only the\n" +
 			"keys that begin with it are printed.\n\n" + linesHelp + "\n\n" +
 			"This is not a backup. Writes during the export may be missing, and lifetimes (--ttl) are not exported.\n" +
-			"Use `oarlock backup` for a complete, consistent copy.",
+			"Use `oarlock backup` for a complete, consistent copy.\n\n" +
+			"With --shards, the shards are read at different moments. If one does not answer, the export fails.",
 	}
-	c.RunE = f.runWithClient(func(ctx context.Context, c *client.Client, a []string) error {
-		p := &keyScanner{flags: f, client: c}
+	c.RunE = f.runWithKeyspace(func(ctx context.Context, k keyspace, a []string) error {
+		p := &keyScanner{flags: f, keys: k}
 		p.restrictToPrefix(a)
 		out := bufio.NewWriter(dataOut)
 		lines := json.NewEncoder(out)
@@ -77,7 +78,8 @@ func newImport(f *kvFlags) *cobra.Command {
 		Long: "Imports keys from FILE, or from standard input if FILE is -. Other keys are not changed.\n\n" + linesHelp + "\n\n" +
 			"An object may also span several lines, and the objects may form a JSON list. The file is UTF-8 or UTF-16.\n\n" +
 			"The command first checks all lines. If a line is invalid, nothing is written. If a write fails, the\n" +
-			"error reports which lines were written. You can then import the same file again.",
+			"error reports which lines were written. You can then import the same file again.\n\n" +
+			"The import is not atomic: readers see the keys appear in any order.",
 	}
 	c.Flags().DurationVar(&f.ttl, "ttl", 0, "remove the keys after this long (0: never); the timer pauses while there is no leader")
 	c.RunE = func(cmd *cobra.Command, a []string) (err error) {
@@ -86,11 +88,11 @@ func newImport(f *kvFlags) *cobra.Command {
 			return withCode(exitUsage, err)
 		}
 		defer func() { err = errors.Join(err, done()) }()
-		return f.runWithClient(func(ctx context.Context, c *client.Client, _ []string) error {
+		return f.runWithKeyspace(func(ctx context.Context, k keyspace, _ []string) error {
 			if _, err := file.Seek(0, io.SeekStart); err != nil {
 				return err
 			}
-			im := &importer{flags: f, client: c}
+			im := &importer{flags: f, keys: k}
 			if err := forEachPair(file, func(line int, pair kv.Pair) error { return im.add(ctx, line, pair) }); err != nil {
 				return err
 			}
@@ -142,7 +144,7 @@ const (
 // contains the same key twice.
 type importer struct {
 	flags        *kvFlags
-	client       *client.Client
+	keys         keyspace
 	batchKeys    map[string]bool // the keys in the current batch
 	pairs        []kv.Pair
 	lineNumbers  []int
@@ -172,11 +174,13 @@ func (im *importer) flush(ctx context.Context) error {
 	var running sync.WaitGroup
 	for i, pair := range im.pairs {
 		running.Go(func() {
-			result, err := im.client.Propose(ctx, kv.PutExpiring(pair.Key, pair.Value, int64(im.flags.ttl)))
-			if err == nil {
-				_, err = kv.DecodePut(result)
-			}
-			failed[i] = err
+			failed[i] = im.keys.use(im.keys.shardOf(pair.Key), func(c *client.Client) error {
+				result, err := c.Propose(ctx, kv.PutExpiring(pair.Key, pair.Value, int64(im.flags.ttl)))
+				if err == nil {
+					_, err = kv.DecodePut(result)
+				}
+				return err
+			})
 		})
 	}
 	running.Wait()

@@ -2,11 +2,14 @@ package main
 
 import (
 	"bufio"
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"unicode"
 	"unicode/utf8"
 
@@ -29,7 +32,9 @@ func newScan(f *kvFlags) *cobra.Command {
 		Use: "scan [PREFIX]", Short: "List keys in order", Args: optionalArgs("PREFIX"),
 		Long: "Lists the keys that begin with PREFIX, or all keys, in byte order. If there are more keys than --limit,\n" +
 			"the last line on standard error shows the --after value to continue with. Keys are fetched in pages of\n" +
-			"up to 10000 keys or 1 MiB; each page is a separate linearizable read.\n\n" +
+			"up to 10000 keys or 1 MiB; each page is a separate linearizable read. With --shards, each shard has its\n" +
+			"own pages, so the list can show a later write without an earlier one. If a shard does not answer, the\n" +
+			"command fails.\n\n" +
 			"A key or value that is not printable text, or begins with a quotation mark, is printed as a quoted Go\n" +
 			"string: \"a\\x00b\". --after accepts a key with or without this quoting.",
 	}
@@ -44,7 +49,7 @@ func newScan(f *kvFlags) *cobra.Command {
 		case s.limit < 0:
 			return withCode(exitUsage, fmt.Errorf("--limit %d is negative", s.limit))
 		}
-		return f.runWithClient(func(ctx context.Context, c *client.Client, a []string) error { return s.printKeys(ctx, f, c, a, after) })(cmd, a)
+		return f.runWithKeyspace(func(ctx context.Context, k keyspace, a []string) error { return s.printKeys(ctx, f, k, a, after) })(cmd, a)
 	}
 	return c
 }
@@ -59,10 +64,10 @@ func optionalArgs(names ...string) cobra.PositionalArgs {
 	}
 }
 
-func (s *scanFlags) printKeys(ctx context.Context, f *kvFlags, c *client.Client, a []string, after string) (err error) {
+func (s *scanFlags) printKeys(ctx context.Context, f *kvFlags, k keyspace, a []string, after string) (err error) {
 	out := bufio.NewWriter(dataOut)
 	defer func() { err = errors.Join(err, out.Flush()) }()
-	p := &keyScanner{flags: f, client: c, limit: s.limit}
+	p := &keyScanner{flags: f, keys: k, limit: s.limit}
 	p.restrictToPrefix(a)
 	if after != "" {
 		p.from = max(p.from, after+"\x00")
@@ -83,10 +88,10 @@ func (s *scanFlags) printKeys(ctx context.Context, f *kvFlags, c *client.Client,
 	return err
 }
 
-// keyScanner reads key-value pairs in key order, one page at a time.
+// keyScanner reads key-value pairs in key order. It merges the shards, and holds one page of each.
 type keyScanner struct {
 	flags   *kvFlags
-	client  *client.Client
+	keys    keyspace
 	from    string
 	to      []byte // nil means no upper bound
 	limit   int    // 0 means no limit
@@ -101,41 +106,95 @@ func (p *keyScanner) restrictToPrefix(a []string) {
 	}
 }
 
+const (
+	scanKeysMax    = 1 << 16 // keys in the pages of all shards together
+	scanReadersMax = 32      // shards that are asked for their first page at a time
+)
+
+// shardPage is the part of a shard's keys that was fetched and not yet passed on.
+type shardPage struct {
+	shard int
+	pairs []kv.Pair
+	more  bool // the shard has keys after these
+}
+
 func (p *keyScanner) forEachPair(ctx context.Context, each func(kv.Pair) error) error {
-	for left := p.limit; ; {
-		size := kv.ScanLimitMax
-		if p.limit > 0 {
-			size = min(size, left)
+	pages, err := p.fetchFirstPages(ctx)
+	if err != nil {
+		return err
+	}
+	byFirstKey := func(a, b *shardPage) int { return bytes.Compare(a.pairs[0].Key, b.pairs[0].Key) }
+	pages = slices.DeleteFunc(pages, func(page *shardPage) bool { return len(page.pairs) == 0 })
+	slices.SortFunc(pages, byFirstKey)
+	for done := 1; len(pages) > 0; done++ {
+		page := pages[0]
+		pair := page.pairs[0]
+		if err := each(pair); err != nil {
+			return err
 		}
-		pairs, more, err := p.fetchPage(ctx, size)
+		if page.pairs = page.pairs[1:]; done == p.limit {
+			p.hasMore = len(pages) > 1 || len(page.pairs) > 0 || page.more
+			return nil
+		}
+		if len(page.pairs) == 0 && page.more {
+			if err := p.fetchPage(ctx, page, string(pair.Key)+"\x00", done); err != nil {
+				return err
+			}
+		}
+		if len(page.pairs) == 0 {
+			pages = pages[1:]
+			continue
+		}
+		place, _ := slices.BinarySearchFunc(pages[1:], page, byFirstKey)
+		copy(pages, pages[1:place+1])
+		pages[place] = page
+	}
+	return nil
+}
+
+// fetchFirstPages returns a page of every shard, or the first error.
+func (p *keyScanner) fetchFirstPages(ctx context.Context) ([]*shardPage, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	pages := make([]*shardPage, p.keys.count())
+	var readers sync.WaitGroup
+	var failed sync.Once
+	var first error
+	for reader := range min(scanReadersMax, len(pages)) {
+		readers.Go(func() {
+			for shard := reader; shard < len(pages); shard += scanReadersMax {
+				pages[shard] = &shardPage{shard: shard}
+				if err := p.fetchPage(ctx, pages[shard], p.from, 0); err != nil {
+					failed.Do(func() { first = err })
+					cancel()
+					return
+				}
+			}
+		})
+	}
+	readers.Wait()
+	return pages, first
+}
+
+// fetchPage fills a page with the shard's keys that begin at from. done is the number of keys that were passed on.
+func (p *keyScanner) fetchPage(ctx context.Context, page *shardPage, from string, done int) error {
+	size := min(kv.ScanLimitMax, scanKeysMax/p.keys.count())
+	if left := min(p.limit-done, scanKeysMax); p.limit > 0 {
+		size = min(size, left, 1+4*left/p.keys.count()) // four times its share is nearly always enough
+	}
+	ctx, cancel := context.WithTimeout(ctx, p.flags.timeout)
+	defer cancel()
+	return p.keys.use(page.shard, func(c *client.Client) error {
+		result, err := c.Query(ctx, kv.Scan([]byte(from), p.to, size))
 		if err != nil {
 			return err
 		}
-		for _, pair := range pairs {
-			if err := each(pair); err != nil {
-				return err
-			}
-			p.from = string(pair.Key) + "\x00"
+		page.pairs, page.more, err = kv.DecodeScan(result)
+		if err == nil && page.more && len(page.pairs) == 0 {
+			err = errors.New("the server returned no keys, although it reported that more remain")
 		}
-		left -= len(pairs)
-		if p.hasMore = more; !more || p.limit > 0 && left == 0 {
-			return nil
-		}
-	}
-}
-
-func (p *keyScanner) fetchPage(ctx context.Context, size int) ([]kv.Pair, bool, error) {
-	ctx, cancel := context.WithTimeout(ctx, p.flags.timeout)
-	defer cancel()
-	result, err := p.client.Query(ctx, kv.Scan([]byte(p.from), p.to, size))
-	if err != nil {
-		return nil, false, err
-	}
-	pairs, more, err := kv.DecodeScan(result)
-	if err == nil && more && len(pairs) == 0 {
-		err = errors.New("the server returned no keys, although it reported that more remain")
-	}
-	return pairs, more, err
+		return err
+	})
 }
 
 // quoteKey returns printable text unchanged, and anything else as a quoted Go string.

@@ -46,7 +46,7 @@ func newLock() *cobra.Command {
 	c := &cobra.Command{
 		Use: "lock NAME -- COMMAND [ARGUMENT...]", Short: "Run a command while holding a cluster-wide lock",
 		Long: "Waits for the lock NAME, runs COMMAND, renews the lock while the command runs, and releases it afterwards.\n" +
-			"The lock is the key " + lockPrefix + "NAME of the key-value store.\n\n" +
+			"The lock is the key " + lockPrefix + "NAME of the key-value store. Each shard set has its own locks and tokens.\n\n" +
 			"OARLOCK_TOKEN in the command's environment is a fencing token: a number that is higher for each later holder.\n" +
 			"Pass it to other systems, so that they can reject a former holder.\n\n" +
 			"The command runs in a process group of its own, which receives the signals sent to oarlock. If the lock\n" +
@@ -60,6 +60,7 @@ func newLock() *cobra.Command {
 			"  2, 5 as for `oarlock kv`; the command has not run",
 	}
 	c.Flags().StringVarP(&f.config, "config", "c", defaultConfig, "the cluster's configuration file")
+	c.Flags().StringVar(&f.shards, "shards", "", shardsFlagHelp)
 	c.Flags().DurationVar(&f.timeout, "timeout", 10*time.Second, "how long to keep retrying each request")
 	c.Flags().BoolVar(&f.anyApplication, "any-application", false, "continue even if the cluster runs another application")
 	c.Flags().DurationVar(&f.ttl, "ttl", 15*time.Second, "how long the lock outlives a holder that has failed")
@@ -77,7 +78,9 @@ func newLock() *cobra.Command {
 		if err := f.check(cmd, a); err != nil {
 			return err
 		}
-		return f.runWithClient(f.runLocked)(cmd, a)
+		return f.runWithKeyspace(func(ctx context.Context, k keyspace, a []string) error {
+			return k.use(k.shardOf([]byte(lockPrefix+a[0])), func(c *client.Client) error { return f.runLocked(ctx, c, a) })
+		})(cmd, a)
 	}
 	return c
 }
@@ -143,8 +146,12 @@ func (l *lock) acquire(ctx context.Context) (token uint64, err error) {
 		switch _, err := queryValue(waiting, l.client, kv.GetMissing(l.key)); {
 		case err == nil:
 		case ctx.Err() == nil && waiting.Err() != nil:
-			return 0, withCode(exitLockBusy, fmt.Errorf("the lock %q was not free within %v; `oarlock kv get %s` names its holder",
-				l.name, l.wait, l.key))
+			get := "get"
+			if l.shards != "" {
+				get = "--shards " + l.shards + " get"
+			}
+			return 0, withCode(exitLockBusy, fmt.Errorf("the lock %q was not free within %v; `oarlock kv %s %s` names its holder",
+				l.name, l.wait, get, l.key))
 		default:
 			return 0, err
 		}

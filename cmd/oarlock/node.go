@@ -119,7 +119,7 @@ func notifyHangups() (hangups chan os.Signal, ignore func()) {
 
 // startMember starts one server of the key-value store.
 func startMember(ctx context.Context, conf *config.Config, m config.Member, logger *slog.Logger) (*node.Node, error) {
-	o, err := storeOptions(conf, m)
+	o, err := storeOptions(conf, m, logger)
 	if err != nil {
 		return nil, err
 	}

@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
 )
 
-func openDiskStore(dir string, cacheBytes int, logger *slog.Logger) (node.StoredMachine, error) {
-	return diskkv.Open(dir, pebblestate.Options{CacheBytes: cacheBytes, Logger: logger})
+func openDiskStore(dir string, cacheBytes, share int, logger *slog.Logger) (node.StoredMachine, error) {
+	return diskkv.Open(dir, pebblestate.Options{CacheBytes: cacheBytes, Share: share, Logger: logger})
 }
 
 func isDiskStoreDamage(err error) bool { return errors.Is(err, pebblestate.ErrDamaged) }

@@ -9,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock/internal/node"
 )
 
-func openDiskStore(string, int, *slog.Logger) (node.StoredMachine, error) {
+func openDiskStore(string, int, int, *slog.Logger) (node.StoredMachine, error) {
 	return nil, errors.New(`kv.storage = "disk" needs Pebble, but this program was built with the tag nopebble: build it without that tag`)
 }
 

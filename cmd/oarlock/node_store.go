@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/oarlock/oarlock/config"
@@ -14,11 +15,14 @@ import (
 )
 
 // storeOptions returns the options of a node that runs the key-value store, in memory or on disk.
-func storeOptions(conf *config.Config, m config.Member) (node.Options, error) {
+func storeOptions(conf *config.Config, m config.Member, logger *slog.Logger) (node.Options, error) {
 	o := node.Options{Machine: kv.New(), Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil }}
+	o.Kinds = map[string]statemachine.Kind{kvKind: {New: func(info statemachine.GroupInfo) (statemachine.StateMachine, error) {
+		return openShard(conf.KV, info, logger.With("server", uint64(m.ID), "group", info.ID))
+	}}}
 	if conf.KV.Storage == config.KVDisk {
 		o.OpenMachine = func(dir string, logger *slog.Logger) (node.StoredMachine, error) {
-			return openDiskStore(dir, conf.KV.CacheBytes, logger)
+			return openDiskStore(dir, conf.KV.CacheBytes, 1, logger)
 		}
 		return o, nil
 	}
@@ -30,6 +34,18 @@ func storeOptions(conf *config.Config, m config.Member) (node.Options, error) {
 			"right afterwards", m.ID, state, config.KVDisk))
 	}
 	return o, nil
+}
+
+// openShard returns the key-value store of one shard. The shards of a set share the memory of one store on disk.
+func openShard(settings config.KV, info statemachine.GroupInfo, logger *slog.Logger) (statemachine.StateMachine, error) {
+	if settings.Storage == config.KVDisk {
+		return openDiskStore(info.Dir, settings.CacheBytes, info.Count, logger)
+	}
+	if _, err := os.Stat(info.Dir); err == nil {
+		return nil, fmt.Errorf("the shard keeps its keys on disk, in %s: set kv.storage = %q. To keep them in memory instead, "+
+			"move %s away, on one server at a time", info.Dir, config.KVDisk, filepath.Dir(info.Dir))
+	}
+	return kv.New(), nil
 }
 
 // diskStore returns the directory for a member's keys on disk, and whether it exists. Opening or formatting the store

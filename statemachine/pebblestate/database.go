@@ -43,6 +43,10 @@ const (
 	memtableBytesDefault = 32 << 20
 	openFilesMax         = 256
 
+	// The least that a machine gets, however large Options.Share is.
+	cacheShareMin    = 256 << 10
+	memtableShareMin = 1 << 20
+
 	// Commits wait while level 0 has more than sublevelsMax overlapping tables, so that reads stay fast and compactions
 	// free space as fast as it is used.
 	sublevelsMax    = 12
@@ -67,12 +71,13 @@ func openDatabase(dir string, o Options) (*database, error) {
 	if disk == nil {
 		disk = storedir.PrivateFS(vfs.Default)
 	}
-	d := &database{dir: dir, disk: disk, fence: pebblefence.New(kind, logger), memtableBytes: cmp.Or(o.memtableBytes, memtableBytesDefault)}
+	share, wholeBytes := max(o.Share, 1), cmp.Or(o.memtableBytes, memtableBytesDefault)
+	d := &database{dir: dir, disk: disk, fence: pebblefence.New(kind, logger), memtableBytes: max(wholeBytes/share, min(wholeBytes, memtableShareMin))}
 	var err error
 	if d.lock, err = claimDir(disk, dir); err != nil {
 		return nil, err
 	}
-	options := d.pebbleOptions(d.fence.Guard(disk), cmp.Or(o.CacheBytes, cacheBytesDefault))
+	options := d.pebbleOptions(d.fence.Guard(disk), max(cmp.Or(o.CacheBytes, cacheBytesDefault)/share, cacheShareMin), wholeBytes/2)
 	if d.DB, err = pebblefence.Open(disk.PathJoin(dir, databaseName), options); err != nil {
 		return nil, errors.Join(d.fail(err), d.lock.Close())
 	}
@@ -128,7 +133,8 @@ func createDir(disk vfs.FS, dir string) error {
 	return storedir.SyncDir(disk, parent)
 }
 
-func (d *database) pebbleOptions(disk vfs.FS, cacheBytes int) *pebble.Options {
+// pebbleOptions takes a size of tables that does not shrink with the memory, because each table needs a descriptor.
+func (d *database) pebbleOptions(disk vfs.FS, cacheBytes, tableBytes int) *pebble.Options {
 	p := &pebble.Options{
 		FS:                          disk,
 		FormatMajorVersion:          diskFormat,
@@ -155,7 +161,7 @@ func (d *database) pebbleOptions(disk vfs.FS, cacheBytes int) *pebble.Options {
 		return pebble.SpanPolicy{}, nil, nil
 	}
 	for i := range p.Levels {
-		p.TargetFileSizes[i] = int64(d.memtableBytes) / 2
+		p.TargetFileSizes[i] = int64(tableBytes)
 		p.Levels[i].BlockSize, p.Levels[i].IndexBlockSize = 8<<10, 64<<10
 		p.Levels[i].FilterPolicy = bloom.FilterPolicy(10) // Every write looks its key up first, also a new key.
 	}

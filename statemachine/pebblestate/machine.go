@@ -31,6 +31,9 @@ type Options struct {
 	// CacheBytes is the memory for caching the database's files. The machine needs about 100 MiB more for recent
 	// writes. Default: 64 MiB. Minimum: 1 MiB.
 	CacheBytes int
+	// Share makes the machine use only 1/Share of that memory, but at least 256 KiB of cache and up to 2 MiB for recent
+	// writes. In a shard, set it to GroupInfo.Count. It may change between runs. Default: 1.
+	Share int
 	// Logger receives the database's log lines. Default: nothing is logged.
 	Logger *slog.Logger
 	// FS overrides the file system, for tests. Default: the operating system's file system.
@@ -81,6 +84,8 @@ func Open(dir string, o Options) (*Machine, error) {
 		return nil, errors.New("pebblestate: the directory is empty: name one for the database")
 	case o.Apply == nil || o.Query == nil:
 		return nil, errors.New("pebblestate: Options.Apply and Options.Query must be set")
+	case o.Share < 0:
+		return nil, fmt.Errorf("pebblestate: Share is %d, must not be negative", o.Share)
 	case o.CacheBytes != 0 && o.CacheBytes < cacheBytesMin:
 		return nil, fmt.Errorf("pebblestate: CacheBytes is %d, must be at least %d", o.CacheBytes, cacheBytesMin)
 	}

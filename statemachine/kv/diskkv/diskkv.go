@@ -18,12 +18,12 @@ type Machine struct {
 var inMemory = kv.New()
 
 // Open opens the store in dir, or creates an empty one. It uses only the options that concern the database: CacheBytes,
-// Logger and FS.
+// Share, Logger and FS.
 func Open(dir string, o pebblestate.Options) (*Machine, error) {
 	machine, err := pebblestate.Open(dir, pebblestate.Options{
 		Apply:      func(tx *pebblestate.Tx, entry statemachine.Entry) []byte { return kv.Execute(tx, entry) },
 		Query:      func(view *pebblestate.View, query []byte) ([]byte, error) { return kv.Answer(view, query) },
-		CacheBytes: o.CacheBytes, Logger: o.Logger, FS: o.FS,
+		CacheBytes: o.CacheBytes, Share: o.Share, Logger: o.Logger, FS: o.FS,
 	})
 	if err != nil {
 		return nil, err
