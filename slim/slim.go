@@ -23,6 +23,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/seglog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 )
 
 // Options describe a server. Dir, Listener and Server.Group are required.
@@ -38,6 +39,8 @@ type Options struct {
 	Address string
 	// Dial connects to another server. It defaults to TCP.
 	Dial func(ctx context.Context, address string) (net.Conn, error)
+	// Kinds names the state machines that this server can run as shards (see docs/shards.md).
+	Kinds map[string]statemachine.Kind
 	// Server holds all other options. Open fills in the fields Log, Snapshots and Transport.
 	Server server.Options
 }
@@ -89,7 +92,7 @@ func (o Options) open() (*node.Server, error) {
 	spec.Self.Address = node.Dialable(cmp.Or(o.Address, o.Listener.Addr().String()))
 	spec.Network = node.Listening{Listener: o.Listener, DialFunc: o.Dial}
 	return node.OpenServer(context.Background(), spec, node.Options{
-		Machine: o.Server.Group.StateMachine, Logger: o.Server.Logger,
+		Machine: o.Server.Group.StateMachine, Kinds: o.Kinds, Logger: o.Server.Logger,
 		Tune: func(options *server.Options) {
 			options.Logger, options.TraceLogger = o.Server.Logger, o.Server.TraceLogger
 			if o.Server.AdmitGroup != nil {

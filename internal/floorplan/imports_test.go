@@ -77,7 +77,7 @@ var plan = []importRule{
 	{path: "client/clientcore", floor: 4, may: []string{"client"}},
 	{path: "server/replicatest", floor: 5, may: []string{"server", "server/replicacore", "raft", "statemachine", "persistentlog", "transport"}},
 	{path: "server/servertest", floor: 5, never: []string{"testing"}, may: []string{
-		"feed",
+		"feed", "internal/catalog", "internal/placement", "internal/shardhost",
 		"server", "client", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "persistentlog/vfsdir", "transport", "transport/memnet",
 	}},
 	{path: "client", floor: 4, may: []string{"feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog", "internal/placement"}},
@@ -111,7 +111,7 @@ var plan = []importRule{
 		"internal/smallfile",
 	}},
 	{path: "internal/launch", floor: 5, may: []string{"config", "raft", "persistentlog", "internal/node", "internal/datadir"}},
-	{path: "slim", floor: 5, may: []string{"server", "raft", "persistentlog/seglog", "internal/node", "internal/datadir"}},
+	{path: "slim", floor: 5, may: []string{"server", "raft", "statemachine", "persistentlog/seglog", "internal/node", "internal/datadir"}},
 	{path: ".", floor: 6, may: []string{
 		"feed",
 		"internal/typed",

@@ -81,7 +81,7 @@ func (m *member) watchFailure(s *server.Server) {
 	if err == nil || errors.Is(err, server.ErrClosed) {
 		err = s.Err() // the failure may be in an additional group that the test has opened
 	}
-	if err == nil || errors.Is(err, server.ErrClosed) || errors.Is(err, errPowerLoss) {
+	if !isFailure(err) {
 		return
 	}
 	stopped := &stoppedError{server: m.id, err: err}
@@ -89,15 +89,17 @@ func (m *member) watchFailure(s *server.Server) {
 	m.failed = stopped
 	m.mu.Unlock()
 	c := m.cluster
+	if reported := c.recordFailure(stopped); c.checkFailure() && reported {
+		c.closeClients()
+	}
+}
+
+// recordFailure adds a failure to Failures, and reports whether it has failed the test.
+func (c *Cluster) recordFailure(stopped *stoppedError) (reported bool) {
 	c.mu.Lock()
 	c.failures = append(c.failures, stopped)
 	c.mu.Unlock()
-	if reported := c.reporter.report(stopped); c.checkFailure() && reported {
-		// The test has failed. Closing the clients keeps their calls from retrying until go test times out.
-		for _, each := range c.allClients() {
-			_ = each.Close()
-		}
-	}
+	return c.reporter.report(stopped)
 }
 
 // checkFailure reports whether the group has lost its majority to failures, and then cancels the cluster's pending

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
+	"github.com/oarlock/oarlock/internal/shardhost"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/persistentlog/vfsdir"
@@ -39,7 +40,8 @@ type member struct {
 	mu      sync.Mutex // guards the fields below
 	server  *server.Server
 	machine statemachine.StateMachine
-	failed  *stoppedError // the failure that stopped the running server, or nil
+	shards  *shardhost.Host // nil without Options.Kinds
+	failed  *stoppedError   // the failure that stopped the running server, or nil
 }
 
 // Errors returned by Cluster methods when the specified server is already running, is down, or does not exist.
@@ -194,6 +196,10 @@ func (m *member) runningServer() *server.Server {
 }
 
 func (m *member) open() error {
+	kinds, err := m.kinds()
+	if err != nil {
+		return err
+	}
 	dir, err := vfsdir.New(m.disk, "snapshots")
 	if err != nil {
 		return err
@@ -221,8 +227,9 @@ func (m *member) open() error {
 		return err
 	}
 	m.serving.Go(func() { _ = s.Serve(listener) }) // Serve returns ErrClosed when the server closes
+	shards := m.startShards(s, options, kinds)
 	m.mu.Lock()
-	m.server, m.machine = s, machine
+	m.server, m.machine, m.shards = s, machine, shards
 	m.mu.Unlock()
 	m.serving.Go(func() { m.watchFailure(s) })
 	return nil
@@ -291,13 +298,19 @@ func (m *member) stop() error {
 
 // closeWith closes the server with the given method, and then its snapshot store. The caller replaces the log.
 func (m *member) closeWith(end func(*server.Server) error) error {
+	if m.shards != nil {
+		m.shards.Stop()
+	}
 	err := end(m.runningServer())
+	if m.shards != nil && !errors.Is(err, server.ErrStuck) {
+		err = errors.Join(err, m.shards.Close(shardsCloseTimeout))
+	}
 	if errors.Is(err, server.ErrStuck) {
 		return fmt.Errorf("servertest: server %d: %w", m.id, err)
 	}
 	m.serving.Wait()
 	m.mu.Lock()
-	m.server, m.failed = nil, nil
+	m.server, m.shards, m.failed = nil, nil, nil
 	m.mu.Unlock()
 	m.claimedMachine.Store(0)
 	m.cluster.checkFailure()

@@ -39,6 +39,10 @@ type T interface {
 type Options struct {
 	// Machine returns a new state machine. It is called at each start of a server.
 	Machine func(id raft.ServerID) statemachine.StateMachine
+	// Kinds returns the kinds of shards that a server can run. It is called at each start of a server. Create a set with
+	// Cluster.Client().CreateShards. GroupInfo.Dir is empty, and a server's zone is the tag "zone" of its profile. If
+	// Kinds is nil, the cluster cannot have shards.
+	Kinds func(id raft.ServerID) map[string]statemachine.Kind
 	// Servers is the number of servers. Their ids start at 1. Default: 3.
 	Servers int
 	// Seed determines the election timeouts, which messages are lost, and which unsynced data survives a crash. Runs
@@ -65,7 +69,8 @@ func (o Options) Validate() error {
 
 const serversMax = 64
 
-// Cluster is an in-process cluster with a single group, raft.DefaultGroup. It is safe for concurrent use.
+// Cluster is an in-process cluster with the group raft.DefaultGroup, and with shards if Options.Kinds is set. It is safe
+// for concurrent use.
 type Cluster struct {
 	options  Options
 	network  *memnet.Network
@@ -240,11 +245,14 @@ func (c *Cluster) NewClient(o client.Options) (*client.Client, error) {
 	return fresh, nil
 }
 
-// allClients returns the clients that have been created so far.
-func (c *Cluster) allClients() []*client.Client {
+// closeClients keeps the calls of a test that has failed from retrying until go test times out.
+func (c *Cluster) closeClients() {
 	c.mu.Lock()
-	defer c.mu.Unlock()
-	return slices.Clone(c.clients)
+	clients := slices.Clone(c.clients)
+	c.mu.Unlock()
+	for _, each := range clients {
+		_ = each.Close() // Cluster.Close reports the result.
+	}
 }
 
 // Propose executes a command at most once, and returns its result. It retries until ctx ends. The error matches

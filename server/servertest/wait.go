@@ -79,6 +79,8 @@ func (c *Cluster) findLeader(ctx context.Context) raft.ServerID {
 // Settle waits until all running members have the same log and have executed all of it. It cannot succeed while the
 // network is partitioned or commands are still being proposed. It fails immediately if a replica has stopped after a
 // failure.
+//
+// In a cluster with shards, that holds for every shard, and Settle also waits until no shard or leader is left to move.
 func (c *Cluster) Settle(ctx context.Context) error {
 	var stopped error
 	err := poll(ctx, func() error {
@@ -89,27 +91,33 @@ func (c *Cluster) Settle(ctx context.Context) error {
 					stopped = &stoppedError{server: m.id, err: err}
 					return nil
 				}
+				if stopped = m.stoppedShard(s); stopped != nil {
+					return nil
+				}
 			}
 		}
-		return c.describeDivergence(leader)
+		if err := c.describeDivergence(raft.DefaultGroup, leader); err != nil || c.options.Kinds == nil {
+			return err
+		}
+		return c.describeShards(leader)
 	})
 	return errors.Join(err, stopped)
 }
 
 // describeDivergence returns an error that names a running server that has not executed the leader's whole log, or nil.
-func (c *Cluster) describeDivergence(leader raft.ServerID) error {
+func (c *Cluster) describeDivergence(group raft.GroupID, leader raft.ServerID) error {
 	s := c.Server(leader)
 	if s == nil {
 		return errNoLeader
 	}
-	st, _ := s.GroupStatus(raft.DefaultGroup)
+	st, _ := s.GroupStatus(group)
 	end := st.Next
 	for _, m := range c.allMembers() {
 		s := m.runningServer()
 		if s == nil || !isMember(&st, m.id, s) {
 			continue
 		}
-		if st, ok := s.GroupStatus(raft.DefaultGroup); !ok || st.Next != end || st.Applied+1 != end {
+		if st, ok := s.GroupStatus(group); !ok || st.Next != end || st.Applied+1 != end {
 			return fmt.Errorf("servertest: server %d has executed %d of %d entries", m.id, st.Applied, end-1)
 		}
 	}
@@ -118,6 +126,6 @@ func (c *Cluster) describeDivergence(leader raft.ServerID) error {
 
 // isMember reports whether a server is in the leader's membership.
 func isMember(leader *server.GroupStatus, id raft.ServerID, s *server.Server) bool {
-	store := s.Status().Identity.Store
+	store := s.StatusFrom(0, 0).Identity.Store
 	return slices.ContainsFunc(leader.Membership.Members(), func(m raft.Member) bool { return m.ID == id && m.Store == store })
 }
