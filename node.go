@@ -74,6 +74,8 @@ func Start(o Options) (*Node, error) { return newNode(o, launch.Start) }
 // state machine. The error matches ErrMemberExists if a member already has this id with a different store; see
 // Options.ReplaceDisk.
 //
+// In a cluster with shards, the server becomes a learner if there are five voters. It gets its shards after Join returns.
+//
 // Join is safe to call at every start. An existing member simply restarts, and a removed server stays removed: the error
 // matches ErrRemoved, or Status reports the removal as soon as the server learns of it.
 func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
@@ -122,7 +124,7 @@ func (n *Node) TransferLeadership(ctx context.Context, to ServerID) error {
 }
 
 // Remove permanently removes a server from all groups. It fails if the removal could leave a group without a
-// quorum, for example because too many of the remaining servers are unreachable.
+// quorum, for example because too many of the remaining servers are unreachable. If the server has shards, call Drain first.
 func (n *Node) Remove(ctx context.Context, id ServerID) error {
 	return withGroupAdvice(n.node.Remove(ctx, id))
 }

@@ -34,3 +34,9 @@ func (n *Node) Shards(ctx context.Context, name string) (*Shards, error) {
 func (n *Node) DeleteShards(ctx context.Context, name string) error {
 	return n.node.Client().DeleteShards(ctx, name)
 }
+
+// Drain moves all shards away from a server, which may be dead, and returns when it can be removed. If ctx is done first,
+// the shards keep moving, and the error names those that are stuck. Client has the calls for progress and cancelling.
+func (n *Node) Drain(ctx context.Context, id ServerID) error {
+	return n.node.Client().Drain(ctx, id, client.DrainOptions{})
+}

@@ -72,9 +72,7 @@ func (c *shardCluster) any() *oarlock.Node {
 func (c *shardCluster) start(id oarlock.ServerID) { c.add(id)(oarlock.Start(c.options(id))) }
 
 func (c *shardCluster) join(id oarlock.ServerID) {
-	o := c.options(id)
-	o.DefaultGroupOnly = true
-	c.add(id)(oarlock.Join(c.ctx, o, c.addresses[c.any().Server().Status().Identity.Server]))
+	c.add(id)(oarlock.Join(c.ctx, c.options(id), c.addresses[c.any().Server().Status().Identity.Server]))
 }
 
 func (c *shardCluster) stop(id oarlock.ServerID) {

@@ -146,15 +146,17 @@ func (o AllGroupsOptions) repeat(ctx context.Context, request func() error) erro
 	}
 }
 
-// groupsToCover returns the group that the caller has chosen, or else all groups.
-func (c *Client) groupsToCover(ctx context.Context) (groupCensus, error) {
-	if c.options.Group != 0 {
-		return groupCensus{groups: []raft.GroupID{c.options.Group}}, nil
+// groupsToCover returns the group that the caller has chosen, or else all groups that no catalog owns.
+func (c *Client) groupsToCover(ctx context.Context) (census groupCensus, err error) {
+	if c.options.Group == 0 {
+		if census, err = c.takeCensus(ctx); err != nil {
+			return census, err
+		}
 	}
-	census, err := c.takeCensus(ctx)
-	if err == nil && len(census.groups) == 0 {
-		census.groups = []raft.GroupID{raft.DefaultGroup}
+	if len(census.groups) == 0 {
+		census.groups = []raft.GroupID{c.group()}
 	}
+	err = c.leaveToCatalog(ctx, &census)
 	return census, err
 }
 
@@ -165,6 +167,9 @@ func (c *Client) groupsToCover(ctx context.Context) (groupCensus, error) {
 // which that server is a voter, and makes it their leader. Otherwise each leader chooses its successor. At least one of
 // the two must be given. With stepDown, a leader steps down even if no server can take over; to must then be 0.
 //
+// The catalog chooses the leaders of shards, so they are left out. If Options.Group is a shard, to must be given, and
+// becomes its preferred leader: see MoveShard.
+//
 // All groups are checked first. If the error matches ErrUnknown, some leaders may have changed. Repeat the call then.
 func (c *Client) TransferAllGroups(ctx context.Context, from, to raft.ServerID, stepDown bool, o AllGroupsOptions) ([]raft.GroupID, error) {
 	if from == to || stepDown && to != 0 {
@@ -173,6 +178,9 @@ func (c *Client) TransferAllGroups(ctx context.Context, from, to raft.ServerID, 
 	census, err := c.groupsToCover(ctx)
 	if err != nil {
 		return nil, err
+	}
+	if census.catalog && c.options.Group > wire.CatalogGroup {
+		return c.transferShard(ctx, from, to)
 	}
 	concerned := make([]bool, len(census.groups))
 	err = c.checkGroups(ctx, census.groups, o, func(ctx context.Context, one *Client, i int) error {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -28,11 +29,16 @@ type GroupChange struct {
 // a member. A new store must have opened all groups in which it replaces an old one. MembershipChange.From needs a
 // single group.
 //
+// The catalog and the shards follow the default group, and the call waits for that; a new server gets its shards
+// afterwards. With a catalog, an added voter becomes a learner of the default group if that has five voters. Unless the
+// change is forced, a server with shards cannot be removed (see Drain), and a store is replaced only if all its shards
+// have a majority without it.
+//
 // Nothing is changed unless every leader accepts its plan. The change is atomic in each group, but not across groups.
 // The default group comes last. If the error matches ErrUnknown, some groups may have changed: repeat the call, which
 // continues the work. The other errors are those of ChangeMembership.
 func (c *Client) ChangeAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
-	parts, err := c.planGroups(ctx, change, o, true)
+	parts, hasCatalog, err := c.planGroups(ctx, change, o, true)
 	if err != nil {
 		return nil, err
 	}
@@ -46,6 +52,9 @@ func (c *Client) ChangeAllGroups(ctx context.Context, change raft.MembershipChan
 			return err
 		})
 	})
+	if err == nil && hasCatalog && len(parts) > 0 && parts[0].Group == raft.DefaultGroup {
+		err = c.awaitCatalog(ctx, change.Changes, parts[0].Members.Index, o)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -54,15 +63,36 @@ func (c *Client) ChangeAllGroups(ctx context.Context, change raft.MembershipChan
 
 // PlanAllGroups is a dry run of ChangeAllGroups. If a leader would refuse its part, the reason is in that group's plan.
 func (c *Client) PlanAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
-	return c.planGroups(ctx, change, o, false)
+	parts, _, err := c.planGroups(ctx, change, o, false)
+	return parts, err
 }
 
 // planGroups asks the leader of each group for its plan. If mustPass is set, a refusal is an error.
-func (c *Client) planGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions, mustPass bool) ([]GroupChange, error) {
+func (c *Client) planGroups(
+	ctx context.Context, change raft.MembershipChange, o AllGroupsOptions, mustPass bool,
+) (parts []GroupChange, hasCatalog bool, err error) {
 	census, err := c.groupsToCover(ctx)
-	if err != nil {
-		return nil, err
+	var refusal error
+	if err == nil && census.catalog && c.options.Group >= wire.CatalogGroup {
+		err = errCatalogOwns(c.options.Group)
+	} else if err == nil && census.catalog {
+		refusal, err = c.shardsRefusal(ctx, change, o)
 	}
+	if err == nil && mustPass {
+		err = refusal
+	}
+	if err == nil {
+		parts, err = c.planParts(ctx, census, change, o, mustPass)
+	}
+	if refusal != nil && len(parts) > 0 {
+		parts[0].Plan.Refused = refusal
+	}
+	return parts, census.catalog, err
+}
+
+func (c *Client) planParts(
+	ctx context.Context, census groupCensus, change raft.MembershipChange, o AllGroupsOptions, mustPass bool,
+) ([]GroupChange, error) {
 	d := divider{whole: change, single: len(census.groups) == 1}
 	if !d.single {
 		if err := d.prepare(ctx, c, census); err != nil {
@@ -70,7 +100,7 @@ func (c *Client) planGroups(ctx context.Context, change raft.MembershipChange, o
 		}
 	}
 	parts := make([]GroupChange, len(census.groups))
-	err = c.checkGroups(ctx, census.groups, o, func(ctx context.Context, one *Client, i int) error {
+	err := c.checkGroups(ctx, census.groups, o, func(ctx context.Context, one *Client, i int) error {
 		at, err := one.Members(ctx)
 		if err != nil {
 			return err
@@ -78,6 +108,9 @@ func (c *Client) planGroups(ctx context.Context, change raft.MembershipChange, o
 		part, concerned, err := d.partOf(census.groups[i], at.Membership)
 		if err != nil || !concerned {
 			return err
+		}
+		if census.catalog && census.groups[i] == raft.DefaultGroup {
+			part = limitVoters(part, at)
 		}
 		parts[i] = GroupChange{Group: census.groups[i], Change: part}
 		var failed error
@@ -103,7 +136,8 @@ func (c *Client) planGroups(ctx context.Context, change raft.MembershipChange, o
 func checkNothingLeftOut(whole raft.MembershipChange, parts []GroupChange) error {
 	for _, c := range whole.Changes {
 		if c.Kind != raft.ChangeRemove && !slices.ContainsFunc(parts, func(p GroupChange) bool {
-			return slices.Contains(p.Change.Changes, c) || p.Plan.From.Membership.Holds([]raft.Change{c})
+			asLearner := c.Kind == raft.ChangeAddVoter && slices.Contains(p.Change.Changes, raft.Change{Kind: raft.ChangeAddLearner, Member: c.Member})
+			return asLearner || slices.Contains(p.Change.Changes, c) || p.Plan.From.Membership.Holds([]raft.Change{c})
 		}) {
 			return fmt.Errorf("%w: %s server %d: it is not a member of any group", ErrChangeImpossible, c.Kind, c.Member.ID)
 		}

@@ -30,6 +30,8 @@ const (
 // RequireSingleGroup checks that an operation on this client's group, such as a membership change, covers the whole
 // cluster. If Groups finds a group other than raft.DefaultGroup, the error matches ErrSeveralGroups. If Options.Group
 // is set, the caller has chosen one group, and RequireSingleGroup returns nil without asking any server.
+//
+// Shards count as groups. ChangeAllGroups covers them.
 func (c *Client) RequireSingleGroup(ctx context.Context) error {
 	if c.options.Group != 0 {
 		return nil
@@ -58,14 +60,31 @@ func (c *Client) Groups(ctx context.Context) ([]raft.GroupID, error) {
 
 // groupCensus is what the servers that answer have reported about their groups.
 type groupCensus struct {
-	groups []raft.GroupID // in ascending order
-	opened map[raft.StoreID]map[raft.GroupID]bool
+	groups  []raft.GroupID // in ascending order
+	opened  map[raft.StoreID]map[raft.GroupID]bool
+	leaders map[raft.GroupID]termLeader // of the highest term that a server has reported
+	catalog bool                        // set by groupsToCover if the cluster has a catalog
+}
+
+type termLeader struct {
+	term   raft.Term
+	server raft.ServerID
+}
+
+// note records a server's answer.
+func (c groupCensus) note(s *Status) {
+	c.opened[s.Store] = s.openedGroups()
+	for i := range s.Groups {
+		if g, known := &s.Groups[i], c.leaders[s.Groups[i].Group]; g.Term > known.term || g.Term == known.term && g.Leader != 0 {
+			c.leaders[g.Group] = termLeader{g.Term, g.Leader}
+		}
+	}
 }
 
 func (c *Client) takeCensus(ctx context.Context) (groupCensus, error) {
 	for began := time.Now(); ; {
-		census := groupCensus{opened: make(map[raft.StoreID]map[raft.GroupID]bool)}
-		groups, unreachable, err := c.collectGroups(ctx, census.opened)
+		census := groupCensus{opened: make(map[raft.StoreID]map[raft.GroupID]bool), leaders: make(map[raft.GroupID]termLeader)}
+		groups, unreachable, err := c.collectGroups(ctx, census)
 		if census.groups = groups; err != nil || unreachable == nil {
 			return census, err
 		}
@@ -143,10 +162,8 @@ func (s *groupSurvey) next(ctx context.Context, enough <-chan struct{}) (a surve
 }
 
 // collectGroups asks each server once. If no server answers, or ctx ends first, unreachable says why, and another
-// attempt may succeed. Another attempt does not help after err. It enters each server's open groups in opened.
-func (c *Client) collectGroups(
-	ctx context.Context, opened map[raft.StoreID]map[raft.GroupID]bool,
-) (groups []raft.GroupID, unreachable, err error) {
+// attempt may succeed. Another attempt does not help after err. It notes each answer in census.
+func (c *Client) collectGroups(ctx context.Context, census groupCensus) (groups []raft.GroupID, unreachable, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	s := &groupSurvey{client: c, answers: make(chan surveyAnswer), asked: make(map[string]bool)}
@@ -178,7 +195,8 @@ func (c *Client) collectGroups(
 			failures = append(failures, fmt.Errorf("%s: %w", a.address, a.err))
 			continue
 		}
-		answered, opened[a.status.Store] = true, a.status.openedGroups()
+		answered = true
+		census.note(&a.status)
 		if leads := a.status.addGroupsTo(found); leads && enough == nil {
 			over := make(chan struct{})
 			enough = over

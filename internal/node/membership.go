@@ -44,7 +44,7 @@ func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string
 			"name and the use of TLS are the same as theirs (with TLS, pass their client addresses)", addresses, err)
 	}
 	if o.OpenGroups == nil {
-		if err := c.RequireSingleGroup(ctx); errors.Is(err, client.ErrSeveralGroups) {
+		if err := requireNoOpenedGroups(ctx, c); errors.Is(err, client.ErrSeveralGroups) {
 			return nil, fmt.Errorf("oarlock: join: %w; to join all groups, open them with Options.OpenGroups", err)
 		} else if err != nil {
 			return nil, fmt.Errorf("oarlock: join: %w", err)
@@ -123,9 +123,10 @@ func RefuseOtherVersion(ctx context.Context, c *client.Client, id raft.ServerID,
 	return nil
 }
 
-// Join makes a new server a voter of all its groups, and returns then. For a server that has joined before, Join changes
-// nothing: adding it again would undo an operator's decision to remove or demote it. With replaceDisk, the server's
-// store replaces that of a member with the same id.
+// Join makes a new server a voter of all its groups, and returns then. In a cluster with a catalog, the server may become
+// a learner of the default group instead. For a server that has joined before, Join changes nothing: adding it again
+// would undo an operator's decision to remove or demote it. With replaceDisk, the server's store replaces that of a
+// member with the same id.
 func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) error {
 	dir, s := n.spec.Self.Dir, n.Server()
 	self := raft.Member{ID: n.id, Store: s.Status().Identity.Store, Address: n.spec.Self.Address}
@@ -139,7 +140,9 @@ func (n *Node) Join(ctx context.Context, addresses []string, replaceDisk bool) e
 			return err
 		}
 	}
-	if local.Membership.IsVoter(self.ID, self.Store) && !local.Removed {
+	if sharded := knowsCatalog(s, local); hasJoined(local, self, sharded) && sharded {
+		return n.finishJoin(ctx, self)
+	} else if hasJoined(local, self, sharded) {
 		return dir.EndJoin()
 	}
 	if _, _, repairing, err := dir.PendingRepair(); err != nil || repairing {
@@ -202,17 +205,17 @@ func (n *Node) requestVoterRole(ctx context.Context, self raft.Member, replaceDi
 		return err
 	}
 	err = n.changeAllGroups(ctx, change)
-	if errors.Is(err, wire.ErrChangeOpen) || errors.Is(err, wire.ErrChangeUnsafe) {
-		// Both are temporary here: another server is joining, or this server has only just connected to the leader.
+	if errors.Is(err, wire.ErrChangeOpen) || errors.Is(err, wire.ErrChangeUnsafe) || errors.Is(err, wire.ErrChangeMoved) {
+		// These are temporary here: another server is joining, or this server has only just connected to the leader.
 		return fmt.Errorf("%w: %w", wire.ErrBusy, err)
 	}
 	return err
 }
 
-// joinCheckInterval is how often a server with an unfinished join checks whether it has become a voter.
+// joinCheckInterval is how often a server with an unfinished join checks whether it has joined.
 const joinCheckInterval = 100 * time.Millisecond
 
-// watchJoin ends an interrupted join once the server is a voter. The leader may complete the change even if the
+// watchJoin ends an interrupted join once the server has joined. The leader may complete the change even if the
 // program never calls Join again, and a leftover marker would let a later Join undo a removal.
 func (s *Server) watchJoin(ctx context.Context) {
 	self := s.spec.Self
@@ -220,7 +223,7 @@ func (s *Server) watchJoin(ctx context.Context) {
 	if joining {
 		store := s.Status().Identity.Store
 		for {
-			if status, _ := s.GroupStatus(raft.DefaultGroup); status.Membership.IsVoter(self.ID, store) {
+			if s.joinHasEnded(raft.Member{ID: self.ID, Store: store}) {
 				err = self.Dir.EndJoin()
 				break
 			}
@@ -247,10 +250,10 @@ const progressLogInterval = 5 * time.Second
 func (n *Node) changeAllGroups(ctx context.Context, c raft.Change) error {
 	change := raft.MembershipChange{Changes: []raft.Change{c}}
 	err := n.client.RequireSingleGroup(ctx)
-	if err == nil {
+	if err == nil && n.client.ChosenGroup() == 0 {
 		_, err = n.client.ChangeMembership(ctx, change)
 		return err
-	} else if !errors.Is(err, client.ErrSeveralGroups) {
+	} else if err != nil && !errors.Is(err, client.ErrSeveralGroups) {
 		return err
 	}
 	logged := time.Now()

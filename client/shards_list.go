@@ -1,0 +1,209 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ShardSetInfo describes a shard set, as the catalog records it.
+type ShardSetInfo struct {
+	Name, Kind      string
+	Count, Replicas int
+	// Shards has one element for each shard, in order.
+	Shards []ShardInfo
+}
+
+// ShardInfo describes one shard, as the catalog records it.
+type ShardInfo struct {
+	Set   string
+	Shard int
+	// Group is the id of the shard's group. It is 0 while the shard is being created.
+	Group raft.GroupID
+	// State is creating, active, moving or deleted.
+	State string
+	// Servers are the members of the group. Wanted differs from it while the shard moves.
+	Servers, Wanted []raft.ServerID
+	// PreferredLeader leads the group whenever it can.
+	PreferredLeader raft.ServerID
+	// Problem says why the shard cannot work or move. It is normally empty.
+	Problem string
+}
+
+// String returns the name of the shard, such as users/7.
+func (s ShardInfo) String() string { return fmt.Sprintf("%s/%d", s.Set, s.Shard) }
+
+// ListShards returns all shard sets, sorted by name. The list is empty if the cluster has never had one.
+func (c *Client) ListShards(ctx context.Context) ([]ShardSetInfo, error) {
+	state, err := c.currentCatalog(ctx)
+	if errors.Is(err, errNeverSharded) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	sets := make([]ShardSetInfo, len(state.Sets))
+	for i, set := range state.Sets {
+		sets[i] = ShardSetInfo{Name: set.Name, Kind: set.Kind, Count: len(set.Groups), Replicas: set.Replicas}
+		for _, id := range set.Groups {
+			sets[i].Shards = append(sets[i].Shards, shardInfoOf(state, state.Record(id)))
+		}
+	}
+	return sets, nil
+}
+
+func shardInfoOf(state *catalog.State, r *catalog.Record) ShardInfo {
+	info := ShardInfo{
+		Set: r.Set, Shard: r.Shard, Group: r.ID, State: r.Phase.String(), Servers: serversOf(r.Members), Wanted: r.Wanted,
+		PreferredLeader: r.Leader, Problem: obstacleOf(state, r),
+	}
+	if r.Phase == catalog.Creating {
+		info.Group = 0 // The catalog may still give this group up, so nobody may write to it.
+	} else if state.IsMoving(r) {
+		info.State = "moving"
+	}
+	return info
+}
+
+func serversOf(stores []catalog.Store) (ids []raft.ServerID) {
+	for _, s := range stores {
+		ids = append(ids, s.Server)
+	}
+	return ids
+}
+
+// obstacleOf returns why a shard cannot work or move until an operator acts, or "".
+func obstacleOf(state *catalog.State, r *catalog.Record) string {
+	if r.Phase != catalog.Active {
+		return ""
+	}
+	gone := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool { return state.Knows(m) && !state.Server(m.Server).Down })
+	if 2*len(gone) >= len(r.Members) {
+		return fmt.Sprintf("no majority: the replicas on servers %v are unreachable or lost; start those servers", serversOf(gone))
+	}
+	for _, id := range r.Wanted {
+		switch s := state.Server(id); {
+		case s == nil:
+		case s.Down && !slices.Contains(r.Members, s.Store):
+			return fmt.Sprintf("server %d is to get a replica, but is unreachable; start it", id)
+		case s.Draining && !slices.ContainsFunc(state.Servers, func(other catalog.Server) bool {
+			return !other.Down && other.Accepts(r.Kind) && !slices.Contains(r.Wanted, other.Store.Server)
+		}):
+			return fmt.Sprintf("no reachable server with the kind %q can take over from server %d; start or add one", r.Kind, id)
+		}
+	}
+	return ""
+}
+
+var errNeverSharded = fmt.Errorf("%w: the cluster has never had one", ErrNoShards)
+
+// catalogStage returns the default group's status, whose fields Catalog and CatalogStarting are current.
+func (c *Client) catalogStage(ctx context.Context) (UpgradeStatus, error) {
+	first := c.Group(raft.DefaultGroup)
+	if _, err := first.Members(ctx); errors.Is(err, ErrNoGroup) { // This also takes the client to the leader.
+		return UpgradeStatus{}, nil
+	} else if err != nil {
+		return UpgradeStatus{}, err
+	}
+	status, err := first.Status(ctx)
+	if err != nil || len(status.Groups) == 0 {
+		return UpgradeStatus{}, err
+	}
+	return status.Groups[0].Upgrade, nil
+}
+
+// currentCatalog reads the catalog, or returns errNeverSharded.
+func (c *Client) currentCatalog(ctx context.Context) (state *catalog.State, err error) {
+	if stage, err := c.catalogStage(ctx); err != nil {
+		return nil, err
+	} else if !stage.Catalog {
+		return nil, errNeverSharded
+	}
+	err = c.watchCatalog(ctx, func(s *catalog.State) (string, error) {
+		state = s
+		return "", nil
+	})
+	return state, err
+}
+
+// watchCatalog reads the catalog until check fails, or reports that nothing is pending. If ctx ends first, the error
+// says what was pending.
+func (c *Client) watchCatalog(ctx context.Context, check func(*catalog.State) (pending string, err error)) error {
+	for last := "the catalog has not answered; check `oarlock status`"; ; {
+		began, pending := time.Now(), last
+		state, err := catalog.Load(ctx, c.Group(catalog.Group))
+		if err == nil {
+			pending, err = check(state)
+		} else if errors.Is(err, ErrNoGroup) { // A server that has just started or joined has yet to open the catalog.
+			err = nil
+		}
+		switch {
+		case err == nil && pending == "":
+			return nil
+		case err == nil:
+			last = pending
+		case ctx.Err() == nil:
+			return err
+		}
+		// A large catalog takes long to read, and its leader has other work.
+		if !sleep(ctx, min(max(2*catalogPause, 4*time.Since(began)), 2*time.Second)) {
+			return fmt.Errorf("%w: %s", context.Cause(ctx), last)
+		}
+	}
+}
+
+// MoveProgress says how far a drain or a balancing has come.
+type MoveProgress struct {
+	// Left counts the shards that have yet to move, or to get their preferred leader.
+	Left int
+	// Stuck lists those among them that have a Problem.
+	Stuck []ShardInfo
+}
+
+func (p *MoveProgress) add(state *catalog.State, r *catalog.Record) {
+	if p.Left++; obstacleOf(state, r) != "" {
+		p.Stuck = append(p.Stuck, shardInfoOf(state, r))
+	}
+}
+
+// shardsNamedMax is how many shards a message names.
+const shardsNamedMax = 5
+
+// String describes the progress in one line, with the reasons of the stuck shards.
+func (p MoveProgress) String() string {
+	text := fmt.Sprintf("shards left: %d", p.Left)
+	var problems []string
+	names := make(map[string][]string)
+	for _, s := range p.Stuck {
+		if names[s.Problem] = append(names[s.Problem], s.String()); len(names[s.Problem]) == 1 {
+			problems = append(problems, s.Problem)
+		}
+	}
+	for _, problem := range problems[:min(len(problems), shardsNamedMax)] {
+		text += fmt.Sprintf("; stuck: %s (%s)", nameSome(names[problem]), problem)
+	}
+	return text
+}
+
+// report passes the progress to a function that may be nil, and returns what is pending.
+func (p MoveProgress) report(to func(MoveProgress)) (pending string) {
+	if to != nil {
+		to(p)
+	}
+	if p.Left == 0 {
+		return ""
+	}
+	return p.String()
+}
+
+func nameSome(names []string) string {
+	if len(names) <= shardsNamedMax {
+		return strings.Join(names, ", ")
+	}
+	return fmt.Sprintf("%s and %d more", strings.Join(names[:shardsNamedMax], ", "), len(names)-shardsNamedMax)
+}

@@ -1,0 +1,86 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// requireNoOpenedGroups is like RequireSingleGroup, but accepts the catalog and its shards, which need no help from the
+// application to take a new server.
+func requireNoOpenedGroups(ctx context.Context, c *client.Client) error {
+	refusal := c.RequireSingleGroup(ctx)
+	if !errors.Is(refusal, client.ErrSeveralGroups) {
+		return refusal
+	}
+	groups, err := c.Groups(ctx)
+	if err != nil {
+		return err
+	} else if !slices.Contains(groups, catalog.Group) {
+		return refusal
+	}
+	if status, err := c.Upgrade(ctx, client.UpgradeShow); err != nil || !status.Catalog && !status.CatalogStarting {
+		return errors.Join(refusal, err)
+	}
+	groups = slices.DeleteFunc(groups, func(id raft.GroupID) bool { return id == raft.DefaultGroup || id >= catalog.Group })
+	if len(groups) > 0 {
+		return fmt.Errorf("%w: the server would miss groups %s, which are not shards", client.ErrSeveralGroups, wire.NameGroups(groups))
+	}
+	return nil
+}
+
+// knowsCatalog reports whether a server has learned of a catalog. After a start, first may not show that yet.
+func knowsCatalog(s *server.Server, first server.GroupStatus) bool {
+	if first.Upgrade.Catalog {
+		return true
+	}
+	label, _ := s.InternalPlacement().Label(catalog.Group) // The host of the shards reports an unreadable label.
+	return label != nil
+}
+
+// hasJoined reports whether a server has its place in the default group, according to its own log.
+func hasJoined(first server.GroupStatus, self raft.Member, sharded bool) bool {
+	_, member := first.Membership.Find(self.ID, self.Store)
+	return !first.Removed && (first.Membership.IsVoter(self.ID, self.Store) || member && sharded && !first.Membership.Changing())
+}
+
+// finishJoin waits for the catalog and the shards, if the join of a member was interrupted before they had followed.
+func (n *Node) finishJoin(ctx context.Context, self raft.Member) error {
+	dir := n.spec.Self.Dir
+	if joining, err := dir.Joining(); err != nil || !joining {
+		return err
+	}
+	if err := n.requireMembership(ctx, self, raft.Membership{}); err != nil {
+		return err
+	}
+	// The default group has this store already, so the request only waits.
+	if err := retry(ctx, func() error { return n.changeAllGroups(ctx, raft.Change{Kind: raft.ChangeReplace, Member: self}) }); err != nil {
+		return err
+	}
+	return dir.EndJoin()
+}
+
+// joinHasEnded reports whether a repeated Join has nothing left to do, and nothing to wait for.
+func (s *Server) joinHasEnded(self raft.Member) bool {
+	first, _ := s.GroupStatus(raft.DefaultGroup)
+	if _, member := first.Membership.Find(self.ID, self.Store); !member {
+		return false
+	} else if !knowsCatalog(s.Server, first) {
+		return first.Membership.IsVoter(self.ID, self.Store)
+	}
+	state, store := s.shards.Catalog(), catalog.StoreOf(self)
+	if state == nil || !state.Knows(store) || !state.Server(self.ID).Registered {
+		return false
+	}
+	own := s.InternalPlacement().Replica(catalog.Group).Status.Membership
+	return !own.Changing() && !slices.ContainsFunc(state.Groups, func(r *catalog.Record) bool {
+		return slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return m.Server == self.ID && m != store })
+	})
+}

@@ -1,0 +1,64 @@
+package placement
+
+import (
+	"math"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+)
+
+// Forecast returns the state in which nothing is left to plan, if every move completes and no server comes or goes. The
+// controller makes fewer moves at a time, so it may choose other shards for the same counts.
+func Forecast(state *catalog.State) *catalog.State {
+	for {
+		next, _ := state.After(catalog.Command{Place: Plan(state, math.MaxInt)}) // Only an operator's request can fail.
+		if next = afterMoves(next); next == state {
+			return state
+		}
+		state = next
+	}
+}
+
+// afterMoves returns the state after every group has reached its wish, and every reachable leaver has confirmed.
+func afterMoves(state *catalog.State) *catalog.State {
+	var moved, erased catalog.Command
+	for _, r := range state.Groups {
+		wanted, complete := wantedMembers(state, r)
+		if !complete || state.IsLost(r) || r.Phase != catalog.Creating && !state.IsMoving(r) {
+			continue
+		}
+		report := catalog.Report{Group: r.ID, Leader: r.Wanted[0], At: r.At}
+		report.At.Index++
+		for _, m := range wanted.Voters {
+			report.Members = append(report.Members, catalog.StoreOf(m))
+		}
+		moved.Reports = append(moved.Reports, report)
+	}
+	state, _ = state.After(moved)
+	for _, r := range state.Groups {
+		for _, store := range ReachableLeavers(state, r) {
+			erased.Releases = append(erased.Releases, catalog.Release{Group: r.ID, Revision: r.Revision, Store: store})
+		}
+	}
+	for len(erased.Releases) > 0 { // A release changes the revision, so one command takes only one for each group.
+		state, _ = state.After(erased)
+		erased.Releases = slices.DeleteFunc(erased.Releases, func(release catalog.Release) bool {
+			r := state.Record(release.Group)
+			return r == nil || !r.IsLeaver(release.Store)
+		})
+		for i := range erased.Releases {
+			erased.Releases[i].Revision = state.Record(erased.Releases[i].Group).Revision
+		}
+	}
+	return state
+}
+
+// ReachableLeavers returns the stores that must erase their replica of a group, and can do so now.
+func ReachableLeavers(state *catalog.State, r *catalog.Record) (stores []catalog.Store) {
+	for _, s := range r.Holders {
+		if r.IsLeaver(s) && state.Knows(s) && !state.Server(s.Server).Down {
+			stores = append(stores, s)
+		}
+	}
+	return stores
+}
