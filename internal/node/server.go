@@ -150,8 +150,8 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 		return nil, err
 	}
 	close(s.opened)
+	s.startShards(options, o, logger) // first, because the tasks read the catalog
 	s.startArchiver(s.startTasks(options, o.Machine), o, logger)
-	s.startShards(options, o, logger)
 	s.notifyIfRequested()
 	return s, nil
 }
