@@ -157,7 +157,7 @@ func (n *Node) roleDeadline() time.Duration {
 		return min(n.election.timeoutAt, n.forwardDeadline())
 	}
 	l := &n.leadership
-	at := min(l.nextHeartbeatAt, l.quorumContactAt+n.config.ElectionTimeoutMax)
+	at := min(l.nextHeartbeatAt, l.quorumContactAt+n.config.ElectionTimeoutMax, n.readRoundAt())
 	if t := l.transfer; t != nil {
 		at = min(at, t.startedAt+n.config.ElectionTimeoutMax)
 	}

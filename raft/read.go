@@ -4,7 +4,15 @@ import "time"
 
 // For a linearizable read, the leader must confirm with a quorum that it was still the leader after the read arrived.
 // The state machine must then apply everything that was committed when the read arrived (dissertation 6.4). Only one
-// heartbeat round for reads is in flight at a time. All reads that arrive meanwhile share the next round.
+// heartbeat round for reads is in flight at a time, and all reads that arrive meanwhile share the next round. If the
+// servers are far apart, that wait would double the time of a read, so the rounds overlap.
+
+const (
+	// distantRoundTrip is the round trip from which rounds overlap. Below it, the extra rounds cost more than the wait.
+	distantRoundTrip = 2 * time.Millisecond
+	// roundsPerTrip is how many overlapping rounds start within one round trip.
+	roundsPerTrip = 16
+)
 
 type pendingRead struct {
 	id            ReadID
@@ -51,21 +59,31 @@ func (n *Node) hasRecentQuorum(now time.Duration) bool {
 // reads, because its commit index may be behind writes that an earlier leader acknowledged (dissertation 6.4, step 1).
 func (n *Node) ownTermCommitted() bool { return n.commit >= n.leadership.noopIndex }
 
-// startRound starts a heartbeat round if a heartbeat is due, or if reads are waiting and no round for reads is in
-// flight.
+// OverlapsReadRounds reports whether this leader starts a round for new reads before the previous one is confirmed.
+func (n *Node) OverlapsReadRounds() bool {
+	l := &n.leadership
+	return n.role == RoleLeader && l.roundTrip >= distantRoundTrip && len(l.unconfirmedRounds) < 2*roundsPerTrip
+}
+
+// readRoundAt returns when the waiting reads get a round. It is Never if there are none, or if they wait for a response.
+func (n *Node) readRoundAt() time.Duration {
+	l := &n.leadership
+	switch {
+	case len(l.reads) == 0 || l.reads[len(l.reads)-1].round != 0 || !n.ownTermCommitted():
+		return Never
+	case l.readRound <= l.confirmedRound:
+		return n.clock.now
+	case n.OverlapsReadRounds():
+		return l.readRoundSentAt + l.roundTrip/roundsPerTrip
+	}
+	return Never
+}
+
+// startRound starts a heartbeat round if a heartbeat or a round for reads is due.
 func (n *Node) startRound() {
 	l := &n.leadership
 	now := n.clock.now
-	wanted := l.heartbeatDue
-	if n.ownTermCommitted() && l.readRound <= l.confirmedRound {
-		for k := range l.reads {
-			if l.reads[k].round == 0 {
-				wanted = true
-				break
-			}
-		}
-	}
-	if !wanted {
+	if !l.heartbeatDue && now < n.readRoundAt() {
 		return
 	}
 	l.round++
@@ -74,7 +92,7 @@ func (n *Node) startRound() {
 		for k := range l.reads {
 			if l.reads[k].round == 0 {
 				l.reads[k].round, l.reads[k].index = l.round, n.commit
-				l.readRound = l.round
+				l.readRound, l.readRoundSentAt = l.round, now
 			}
 		}
 	}
@@ -173,10 +191,20 @@ func (n *Node) confirmRounds() {
 		l.quorumContactAt = max(l.quorumContactAt, l.unconfirmedRounds[k].sentAt)
 		if l.unconfirmedRounds[k].round == confirmed {
 			n.extendLease(confirmed, l.unconfirmedRounds[k].leaseStart)
+			l.recordRoundTrip(n.clock.now - l.unconfirmedRounds[k].sentAt)
 		}
 	}
 	l.unconfirmedRounds = append(l.unconfirmedRounds[:0], l.unconfirmedRounds[k:]...)
 	n.answerConfirmedReads()
+}
+
+// recordRoundTrip follows shorter times at once and longer ones slowly, so that a busy moment is not taken for distance.
+func (l *leaderState) recordRoundTrip(took time.Duration) {
+	if l.roundTrip == 0 || took < l.roundTrip {
+		l.roundTrip = max(took, 1)
+	} else {
+		l.roundTrip += min(took-l.roundTrip, l.roundTrip+distantRoundTrip) / 64
+	}
 }
 
 func (n *Node) answerConfirmedReads() {

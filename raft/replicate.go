@@ -13,7 +13,9 @@ type leaderState struct {
 	round                Round // round is the latest heartbeat round that was sent.
 	confirmedRound       Round // confirmedRound is the latest round that a quorum has answered.
 	readRound            Round // readRound is the latest round that reads are waiting for.
-	firstRoundAfterPause Round // Rounds below firstRoundAfterPause do not prove that this server is still the leader.
+	readRoundSentAt      time.Duration
+	roundTrip            time.Duration // roundTrip is about the shortest recent time to confirm a round, or zero.
+	firstRoundAfterPause Round         // Rounds below firstRoundAfterPause do not prove that this server is still the leader.
 	unconfirmedRounds    []sentRound
 	electedAt            time.Duration
 	quorumContactAt      time.Duration // quorumContactAt is when the latest confirmed round was sent.

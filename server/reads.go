@@ -70,9 +70,9 @@ func (r *replica) checkLease(now time.Duration, l *cachedLease) (raft.Index, boo
 
 // awaitsReadQuorum reports whether this leader is waiting for a heartbeat round on behalf of reads. New linearizable
 // reads need the following round, so they need not wake the group. A heartbeat response or the next heartbeat causes a
-// turn.
+// turn. That does not apply while rounds overlap.
 func (r *replica) awaitsReadQuorum() bool {
-	return r.role == raft.RoleLeader && r.stopErr == nil && len(r.unconfirmedReads) > 0
+	return r.role == raft.RoleLeader && r.stopErr == nil && len(r.unconfirmedReads) > 0 && !r.node.OverlapsReadRounds()
 }
 
 // readTimeoutFactor is the number of maximum election timeouts for which a read waits for missing entries.
