@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -26,6 +27,9 @@ const (
 	// fullsAtOnce limits the concurrent full backups of all groups. A server makes at most 8 backups at a time.
 	fullsAtOnce = 3
 )
+
+// errShards explains the marker of a catalog, which has no objects.
+var errShards = errors.New("the cluster has shards, which an archive does not hold: back them up with `oarlock backup`")
 
 var groupPrefixRegexp = regexp.MustCompile(`^g([1-9][0-9]*)\.`)
 
@@ -136,7 +140,10 @@ func (a *clusterArchiver) start(archive func() error) {
 
 // addGroups starts an archiver for each group that is not known yet.
 func (a *clusterArchiver) addGroups(ctx context.Context, known map[raft.GroupID]bool) error {
-	groups, err := a.client.Groups(ctx)
+	groups, hasCatalog, err := a.client.ApplicationGroups(ctx)
+	if hasCatalog {
+		groups = append(groups, wire.CatalogGroup)
+	}
 	if groups = slices.DeleteFunc(groups, func(g raft.GroupID) bool { return known[g] }); len(groups) == 0 {
 		return err
 	}
@@ -152,6 +159,12 @@ func (a *clusterArchiver) addGroups(ctx context.Context, known map[raft.GroupID]
 		store := groupStore{a.store, group}
 		if err := store.Put(ctx, groupMarker, strings.NewReader(""), 0); err != nil {
 			return err
+		}
+		if hasCatalog && group == wire.CatalogGroup {
+			known[group] = true
+			a.options.Logger.Error("the archive is incomplete", "error", errShards)
+			a.optionsOf(group).Problem(errShards)
+			continue
 		}
 		c, err := a.client.ForGroup(group)
 		if err != nil {
@@ -214,6 +227,9 @@ func exportSet(ctx context.Context, from Store, groups []raft.GroupID, at Point,
 	var missing []backup.Missing
 	for _, group := range groups {
 		e, err := prepareExport(ctx, groupStore{from, group}, at)
+		if group == wire.CatalogGroup && errors.Is(err, ErrEmpty) {
+			err = fmt.Errorf("%w: %w", ErrUnreachable, errShards)
+		}
 		switch {
 		case err == nil:
 			exports = append(exports, e)
@@ -256,7 +272,9 @@ func describeGroups(ctx context.Context, from Store, describe func(context.Conte
 	failure = cmp.Or(failure, err)
 	for _, group := range groups {
 		other, err := describe(ctx, groupStore{from, group})
-		other.Group = group
+		if other.Group = group; group == wire.CatalogGroup && other.Objects == 0 {
+			err = fmt.Errorf("%w: %w", ErrUnreachable, errShards)
+		}
 		info.Others, failure = append(info.Others, other), cmp.Or(failure, err)
 	}
 	return info, failure

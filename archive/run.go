@@ -51,7 +51,8 @@ const (
 )
 
 // Run archives all groups of the cluster until ctx is done, or only the one that the client has chosen. It notices a
-// new group within 10 Intervals. Each group has its own connection, objects and full backups.
+// new group within 10 Intervals. Each group has its own connection, objects and full backups. Shards are not archived:
+// Run reports that as a problem, and Export then needs Point.Partial.
 //
 // Run needs the admin right. It keeps retrying while the cluster or the store is unavailable, and continues an existing
 // archive where it ends. If the cluster has deleted entries that are not archived yet, Run reports the gap and takes a

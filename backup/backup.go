@@ -42,6 +42,11 @@ type Info struct {
 	// are then those of the first part. Missing lists the groups that a partial set lacks.
 	Parts   []Info    `json:",omitempty" msgpack:",omitempty"`
 	Missing []Missing `json:",omitempty" msgpack:",omitempty"`
+	// Catalog is true if the cluster has a catalog of shards, which is then one of the parts. Shards lists its sets.
+	// Deleted names those that were deleted during the backup; no other field mentions them.
+	Catalog bool       `json:",omitempty" msgpack:",omitempty"`
+	Shards  []ShardSet `json:",omitempty" msgpack:",omitempty"`
+	Deleted []string   `json:",omitempty" msgpack:",omitempty"`
 }
 
 // Groups describes each group that the backup holds: Parts for a set, and otherwise the backup itself.

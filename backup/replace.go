@@ -13,7 +13,7 @@ import (
 
 // CheckReplace returns an error if CreateFile would not replace the file at path with the described backup. Call it to
 // fail before expensive work; CreateFile checks again. It uses only the Cluster, History, Snapshot.Group and Last of
-// each of info.Groups().
+// each of info.Groups(), and the fields Catalog and Shards.
 func CheckReplace(path string, info Info) error {
 	old, err := readExisting(path)
 	if old == nil {
@@ -22,7 +22,8 @@ func CheckReplace(path string, info Info) error {
 	return checkOlder(path, *old, info)
 }
 
-// checkOlder requires that the new backup has each group of the old one, and not in an older state.
+// checkOlder requires that the new backup has each group of the old one, and not in an older state. The exception
+// is a shard that the newer catalog has deleted, or has recovered into a group that the new backup has.
 func checkOlder(path string, old, info Info) error {
 	if len(old.Parts) == 0 && len(info.Parts) == 0 {
 		return checkOlderGroup(path, old, info)
@@ -31,8 +32,12 @@ func checkOlder(path string, old, info Info) error {
 	for _, part := range info.Groups() {
 		byGroup[part.Snapshot.Group] = part
 	}
+	successors := info.successors(old)
 	for _, oldPart := range old.Groups() {
 		part, ok := byGroup[oldPart.Snapshot.Group]
+		if next, isShard := successors[oldPart.Snapshot.Group]; !ok && isShard && (next == 0 || byGroup[next].Last > 0) {
+			continue
+		}
 		if !ok {
 			return refusal(path, "holds a backup of group %d, which the new backup lacks", oldPart.Snapshot.Group)
 		}
@@ -81,6 +86,9 @@ func checkReplaceWithFile(path, written string) error {
 	return WithParts(path, func(oldParts *Parts) error {
 		return WithParts(written, func(parts *Parts) error {
 			for _, oldPart := range oldParts.Info.Groups() {
+				if file, _ := parts.Open(oldPart.Snapshot.Group); file == nil && old.BelongsToCatalog(oldPart.Snapshot.Group) {
+					continue // checkOlder has accepted that
+				}
 				if err := checkLastTerm(path, oldParts, parts, oldPart.Snapshot.Group); err != nil {
 					return err
 				}

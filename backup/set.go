@@ -38,6 +38,16 @@ var ErrMissing = errors.New("a group is missing")
 type Missing struct {
 	Group  raft.GroupID
 	Reason string
+	// Set is not empty, and Group is 0, if a rollback leaves out a whole shard set.
+	Set string `json:",omitempty" msgpack:",omitempty"`
+}
+
+// Name returns what is missing, in words.
+func (m Missing) Name() string {
+	if m.Set != "" {
+		return fmt.Sprintf("the shard set %q", m.Set)
+	}
+	return fmt.Sprintf("group %d", m.Group)
 }
 
 // DescribeMissing names missing groups and their reasons in one line of limited length.
@@ -45,7 +55,7 @@ func DescribeMissing(missing []Missing) string {
 	const shown = 5
 	var texts []string
 	for _, m := range missing[:min(len(missing), shown)] {
-		texts = append(texts, fmt.Sprintf("group %d (%s)", m.Group, m.Reason))
+		texts = append(texts, fmt.Sprintf("%s (%s)", m.Name(), m.Reason))
 	}
 	if len(missing) > shown {
 		texts = append(texts, fmt.Sprintf("and %d more", len(missing)-shown))
@@ -57,12 +67,16 @@ func DescribeMissing(missing []Missing) string {
 type setHead struct {
 	Cluster []byte   `msgpack:"cluster"`
 	Groups  []uint64 `msgpack:"groups"` // ascending; each has a part or is listed as missing
+
+	Catalog bool       `msgpack:"catalog,omitempty"`
+	Shards  []ShardSet `msgpack:"shards,omitempty"`
 }
 
 // setList is the body of a set's last frame.
 type setList struct {
 	Parts   []listedPart    `msgpack:"parts"` // in the order of the file
 	Missing []listedMissing `msgpack:"missing,omitempty"`
+	Deleted []string        `msgpack:"deleted,omitempty"` // shard sets
 }
 
 type listedPart struct {
@@ -84,10 +98,16 @@ type setLedger struct {
 	pending map[raft.GroupID]bool
 	parts   []Info
 	missing []Missing
+
+	catalog     bool
+	shards      []ShardSet
+	deletedSets []string
+	deleted     map[raft.GroupID]bool // the groups of deletedSets
 }
 
-func newSetLedger(cluster raft.ClusterID, groups []raft.GroupID) (setLedger, error) {
+func newSetLedger(cluster raft.ClusterID, groups []raft.GroupID, head setHead) (setLedger, error) {
 	l := setLedger{cluster: cluster, groups: slices.Sorted(slices.Values(groups)), pending: make(map[raft.GroupID]bool)}
+	l.catalog, l.shards, l.deleted = head.Catalog, head.Shards, make(map[raft.GroupID]bool)
 	for _, group := range groups {
 		l.pending[group] = true
 	}
@@ -110,6 +130,9 @@ func (l *setLedger) admit(part Info) error {
 	if part.Cluster != l.cluster {
 		return fmt.Errorf("group %d belongs to cluster %s, but the set to cluster %s", part.Snapshot.Group, part.Cluster, l.cluster)
 	}
+	if l.catalog && len(l.parts) == 0 && part.Snapshot.Group != wire.CatalogGroup {
+		return errors.New("the first part is not the catalog")
+	}
 	return l.settle(part.Snapshot.Group)
 }
 
@@ -121,10 +144,12 @@ func (l *setLedger) omit(group raft.GroupID, reason string) error {
 // summary describes the whole set, which has the given size. It fails unless every group is accounted for.
 func (l *setLedger) summary(size int64) (Info, error) {
 	for _, group := range l.groups {
-		if l.pending[group] {
+		if l.pending[group] && !l.deleted[group] {
 			return Info{}, fmt.Errorf("group %d has no part, and is not listed as missing", group)
 		}
 	}
+	l.parts = slices.DeleteFunc(l.parts, func(part Info) bool { return l.deleted[part.Snapshot.Group] })
+	l.missing = slices.DeleteFunc(l.missing, func(m Missing) bool { return l.deleted[m.Group] })
 	if len(l.parts) == 0 {
 		return Info{}, errors.New("the set has no part")
 	}
@@ -132,6 +157,7 @@ func (l *setLedger) summary(size int64) (Info, error) {
 	slices.SortFunc(l.missing, func(a, b Missing) int { return cmp.Compare(a.Group, b.Group) })
 	info := l.parts[0]
 	info.Parts, info.Missing, info.Bytes = l.parts, l.missing, size
+	info.Catalog, info.Shards, info.Deleted = l.catalog, l.shards, l.deletedSets
 	return info, nil
 }
 
@@ -146,12 +172,16 @@ type SetWriter struct {
 
 // NewSetWriter starts a backup set of the given groups.
 func NewSetWriter(to io.Writer, cluster raft.ClusterID, groups []raft.GroupID) (*SetWriter, error) {
-	ledger, err := newSetLedger(cluster, groups)
+	return newSetWriter(to, cluster, groups, setHead{})
+}
+
+func newSetWriter(to io.Writer, cluster raft.ClusterID, groups []raft.GroupID, head setHead) (*SetWriter, error) {
+	ledger, err := newSetLedger(cluster, groups, head)
 	if err != nil {
 		return nil, fmt.Errorf("backup: %w", err)
 	}
 	w := &SetWriter{frames: Writer{to: to}, ledger: ledger}
-	head := setHead{Cluster: cluster[:]}
+	head.Cluster = cluster[:]
 	for _, group := range ledger.groups {
 		head.Groups = append(head.Groups, uint64(group))
 	}

@@ -50,7 +50,7 @@ func NewSetReader(from io.Reader) (*SetReader, error) {
 	for i, id := range head.Groups {
 		groups[i] = raft.GroupID(id)
 	}
-	if s.ledger, err = newSetLedger(raft.ClusterID(head.Cluster), groups); err != nil {
+	if s.ledger, err = newSetLedger(raft.ClusterID(head.Cluster), groups, head); err != nil {
 		return nil, damaged(err)
 	}
 	return s, nil
@@ -173,6 +173,11 @@ func (s *SetReader) readList(listAt int64) (list setList, err error) {
 	}
 	for _, m := range list.Missing {
 		if err := s.ledger.omit(raft.GroupID(m.Group), m.Reason); err != nil {
+			return list, damaged(err)
+		}
+	}
+	for _, name := range list.Deleted {
+		if err := s.ledger.deleteShards(name); err != nil {
 			return list, damaged(err)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 // BackupOptions are the settings of Backup. The zero value suits most callers.
 type BackupOptions struct {
 	// Server is the server that makes the backup. If it is 0, the client selects the most up-to-date follower, or the
-	// leader if there is no follower.
+	// leader if there is no follower. It does the same for the shards that Server does not have.
 	Server raft.ServerID
 	// History requests a backup from which earlier states can be restored as well as the current one. The backup
 	// then contains the server's oldest usable snapshot and all log entries after it, instead of a new snapshot.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -29,15 +30,15 @@ func (c *Client) backupGroups(ctx context.Context, to io.Writer, o BackupOptions
 	if rate := o.BytesPerSecondMax; rate != 0 && rate < backupRateMin {
 		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)
 	}
-	groups := []raft.GroupID{c.group()}
+	groups, hasCatalog := []raft.GroupID{c.group()}, false
 	if o.AllGroups && c.options.Group == 0 {
 		var err error
-		if groups, err = c.Groups(ctx); err != nil {
+		if groups, hasCatalog, err = c.ApplicationGroups(ctx); err != nil {
 			return backup.Info{}, err
 		}
 	}
-	if slices.ContainsFunc(groups, func(g raft.GroupID) bool { return g != c.group() }) {
-		return c.backupSet(ctx, to, o, groups, accept)
+	if hasCatalog || slices.ContainsFunc(groups, func(g raft.GroupID) bool { return g != c.group() }) {
+		return c.backupSet(ctx, to, o, groups, hasCatalog, accept)
 	}
 	return c.backup(ctx, to, o, func(cluster raft.ClusterID) error { return accept(plannedBackup(cluster, c.group())) })
 }
@@ -47,10 +48,19 @@ func plannedBackup(cluster raft.ClusterID, group raft.GroupID) backup.Info {
 	return backup.Info{Cluster: cluster, Snapshot: raft.SnapshotMeta{Group: group}, Last: math.MaxUint64}
 }
 
+func plannedSet(cluster raft.ClusterID, groups []raft.GroupID) (planned backup.Info) {
+	for _, group := range groups {
+		planned.Parts = append(planned.Parts, plannedBackup(cluster, group))
+	}
+	return planned
+}
+
 // setDownload is one backup of several groups.
 type setDownload struct {
-	clients Options // for the clients of the groups
+	client  *Client
 	options BackupOptions
+	catalog *catalog.State // nil if the cluster has none
+	deleted sync.Map       // has the names of the shard sets that were deleted during the backup
 	// silent holds the addresses that did not answer at the start. Waiting for them would cost seconds for each group.
 	silent map[string]error
 
@@ -63,21 +73,19 @@ type setDownload struct {
 }
 
 func (c *Client) backupSet(
-	ctx context.Context, to io.Writer, o BackupOptions, groups []raft.GroupID, accept func(backup.Info) error,
+	ctx context.Context, to io.Writer, o BackupOptions, groups []raft.GroupID, hasCatalog bool, accept func(backup.Info) error,
 ) (backup.Info, error) {
-	d := &setDownload{clients: c.options, options: o, silent: make(map[string]error), output: make(chan struct{}, 1), planned: int64(len(groups))}
-	cluster, err := d.survey(c.surveyCluster(ctx))
+	d := &setDownload{client: c, options: o, silent: make(map[string]error), output: make(chan struct{}, 1)}
+	cluster, err := d.survey(c.surveyCluster(ctx), !hasCatalog || len(groups) > 1)
 	if err != nil {
 		return backup.Info{}, err
 	}
-	var planned backup.Info
-	for _, group := range groups {
-		planned.Parts = append(planned.Parts, plannedBackup(cluster, group))
+	if hasCatalog {
+		groups, err = d.beginShardedSet(ctx, to, cluster, groups, accept)
+	} else if err = accept(plannedSet(cluster, groups)); err == nil {
+		d.set, err = backup.NewSetWriter(to, cluster, groups)
 	}
-	if err := accept(planned); err != nil {
-		return backup.Info{}, err
-	}
-	if d.set, err = backup.NewSetWriter(to, cluster, groups); err != nil {
+	if d.planned = int64(len(groups)); err != nil {
 		return backup.Info{}, err
 	}
 	if _, err := d.addGroup(ctx, groups[0]); err != nil { // a new cluster cannot do without the default group
@@ -90,15 +98,16 @@ func (c *Client) backupSet(
 }
 
 // survey finds the servers that do not answer, and returns the cluster of the others.
-func (d *setDownload) survey(found []backupSource) (raft.ClusterID, error) {
+func (d *setDownload) survey(found []backupSource, mayMissGroups bool) (raft.ClusterID, error) {
 	var answered []backupSource
 	for _, s := range found {
 		if s.server != 0 {
 			answered = append(answered, s)
 			continue
 		}
-		d.silent[s.address] = s.err
-		d.options.notify("%s does not answer; a group that no other server hosts would not be in the backup", s.address)
+		if d.silent[s.address] = s.err; mayMissGroups {
+			d.options.notify("%s does not answer; a group that no other server hosts would not be in the backup", s.address)
+		}
 	}
 	if len(answered) == 0 {
 		return raft.ClusterID{}, noSourceError(found, 0)
@@ -133,7 +142,12 @@ func (d *setDownload) addAll(ctx context.Context, groups []raft.GroupID) error {
 
 func (d *setDownload) addOrOmit(ctx context.Context, group raft.GroupID) (err error) {
 	defer recoverAsError(&err) // the caller's writer and callbacks run on this goroutine
-	written, err := d.addGroup(ctx, group)
+	var written bool
+	if shard := d.shardOf(group); shard != nil {
+		written, err = d.addShard(ctx, shard)
+	} else {
+		written, err = d.addGroup(ctx, group)
+	}
 	switch {
 	case err == nil || ctx.Err() != nil:
 		return err
@@ -142,12 +156,16 @@ func (d *setDownload) addOrOmit(ctx context.Context, group raft.GroupID) (err er
 	case !d.options.Partial:
 		return fmt.Errorf("%w: group %d cannot be backed up: %w", backup.ErrMissing, group, err)
 	}
+	return d.withOutput(ctx, func() error { return d.set.Omit(group, err.Error()) })
+}
+
+func (d *setDownload) withOutput(ctx context.Context, use func() error) error {
 	part := &setPart{ctx: ctx, download: d}
 	if err := part.takeOutput(nil); err != nil {
 		return err
 	}
 	defer part.releaseOutput()
-	return d.set.Omit(group, err.Error())
+	return use()
 }
 
 // addGroup writes one group to the set. If it fails with written set, the set is unusable. It then keeps the output, so
@@ -185,7 +203,7 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 }
 
 func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Writer, silent map[string]error) (_ backup.Info, err error) {
-	clientOptions := d.clients
+	clientOptions := d.client.options
 	clientOptions.Group = group
 	c, err := New(clientOptions)
 	if err != nil {
@@ -194,6 +212,9 @@ func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Wr
 	defer func() { err = errors.Join(err, c.Close()) }()
 	c.silent = silent
 	o := d.options
+	if shard := d.shardOf(group); shard != nil && (!slices.Contains(shard.Wanted, o.Server) || d.catalog.IsMoving(shard)) {
+		o.Server = 0
+	}
 	o.Progress, o.Notice = nil, func(message string) {
 		d.report(func() { d.options.notify("group %d: %s", group, message) })
 	}

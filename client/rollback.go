@@ -24,6 +24,8 @@ type RollbackOptions struct {
 	// OtherCluster allows a backup whose cluster id differs from the running cluster's, for example because disaster
 	// recovery changed the id after the backup was taken.
 	OtherCluster bool
+	// OtherGroup allows the backup of another group, such as the one that a shard had before it was recovered.
+	OtherGroup bool
 	// Progress, if not nil, is called after each chunk with the number of bytes sent so far and the total. It runs on
 	// the goroutine that called Rollback. If a server executes entries, it counts the backup first, and then the state.
 	Progress func(done, total int64)
@@ -70,7 +72,7 @@ func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader
 
 func (s *rollback) run(ctx context.Context, info backup.Info) (raft.Index, error) {
 	c, o := s.client, s.options
-	if group := info.Snapshot.Group; group != c.group() {
+	if group := info.Snapshot.Group; group != c.group() && !o.OtherGroup {
 		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrRollback, group, c.group())
 	}
 	s.leader = stream{client: c, toLeader: true}

@@ -129,6 +129,8 @@ type RollbackOptions struct {
 	// Partial rolls back the groups that are both in the backup and in the cluster, even if one of them has others.
 	// Without it, the error then matches backup.ErrMissing.
 	Partial bool
+	// Shards, if set, limits the rollback to the shard set with that name.
+	Shards string
 }
 
 // Rollback replaces the state of a running cluster with the state in a backup file, using the client c. It returns the

@@ -36,10 +36,16 @@ func Restore(
 	return restoreGroup(log, snapshots, raft.Member{ID: identity.Server, Store: identity.Store, Address: address}, from, until)
 }
 
+// BackupParts yields the groups of a backup. A *backup.SetReader is one.
+type BackupParts interface {
+	Next() (*backup.Reader, error)
+	IsSet() bool
+}
+
 // RestoreSet is like Restore, for all groups of a backup set. It calls prepare before each group. prepare returns the
 // group's until argument, and must not consume the reader.
 func RestoreSet(
-	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from *backup.SetReader,
+	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from BackupParts,
 	prepare func(*backup.Reader) (until raft.Index, err error),
 ) error {
 	identity, err := requireEmptyLog(log)
@@ -88,27 +94,35 @@ func restoreGroup(
 			until, meta.Index, last)
 	}
 	r := backupRestorer{
-		log: log, snapshots: snapshots, until: until,
-		membership: raft.Membership{Voters: []raft.Member{self}},
+		group: meta.Group, snapshots: snapshots, until: until, membership: raft.Membership{Voters: []raft.Member{self}},
+		save: func(u persistentlog.Update) error { return log.Save([]persistentlog.Update{u}) },
 	}
-	if err := writeRestoredRecords(snapshots, from.Info()); err != nil {
-		return fmt.Errorf("server: restore: %w", err)
-	}
-	r.meta, r.next, r.highestTerm = meta, 1, meta.Term
-	if meta.Index > 0 {
-		if err := r.writeSnapshot(from, meta); err != nil {
-			return fmt.Errorf("server: restore: %w", err)
-		}
-	}
-	if err := r.writeLog(from); err != nil {
+	if err := r.restore(from); err != nil {
 		return fmt.Errorf("server: restore: %w", err)
 	}
 	return nil
 }
 
+// restore writes a backup under the id r.group.
+func (r *backupRestorer) restore(from *backup.Reader) error {
+	info := from.Info()
+	info.Snapshot.Group = r.group
+	if err := writeRestoredRecords(r.snapshots, info); err != nil {
+		return err
+	}
+	r.meta, r.next, r.highestTerm = info.Snapshot, 1, info.Snapshot.Term
+	if r.meta.Index > 0 {
+		if err := r.writeSnapshot(from, r.meta); err != nil {
+			return err
+		}
+	}
+	return r.writeLog(from)
+}
+
 // backupRestorer writes a backup into a log.
 type backupRestorer struct {
-	log        persistentlog.PersistentLog
+	group      raft.GroupID
+	save       func(persistentlog.Update) error
 	snapshots  persistentlog.Snapshots
 	membership raft.Membership
 	until      raft.Index
@@ -167,11 +181,10 @@ func (r *backupRestorer) writeSnapshot(from *backup.Reader, meta raft.SnapshotMe
 // writeLog writes the snapshot pointer, the backup's entries, and the new term. Only the last save marks the group as
 // bootstrapped, after the whole backup has been read.
 func (r *backupRestorer) writeLog(from *backup.Reader) error {
-	group := r.meta.Group
 	if r.meta.Index > 0 {
 		hard := raft.HardState{Term: r.term}
-		first := persistentlog.Update{Group: group, Hard: &hard, Snapshot: &r.meta, Installed: true}
-		if err := r.log.Save([]persistentlog.Update{first}); err != nil {
+		first := persistentlog.Update{Group: r.group, Hard: &hard, Snapshot: &r.meta, Installed: true}
+		if err := r.save(first); err != nil {
 			return err
 		}
 	}
@@ -194,13 +207,18 @@ func (r *backupRestorer) writeLog(from *backup.Reader) error {
 			return err
 		}
 	}
+	return r.finish(from.Info())
+}
+
+// finish writes the remaining entries, the new term and the bootstrap record.
+func (r *backupRestorer) finish(from backup.Info) error {
 	if r.next == 1 { // a state can be captured only after an entry
 		r.term = 1
 		if err := r.appendNoOp(); err != nil {
 			return err
 		}
 	}
-	jump, err := chooseJump(time.Now(), from.Info(), r.highestTerm)
+	jump, err := chooseJump(time.Now(), from, r.highestTerm)
 	if err != nil {
 		return err
 	}
@@ -209,7 +227,7 @@ func (r *backupRestorer) writeLog(from *backup.Reader) error {
 	}
 	bootstrap := raft.Birth{Membership: r.membership, Limits: r.meta.Limits, Complete: true}
 	hard := raft.HardState{Term: raft.Term(jump)}
-	return r.log.Save([]persistentlog.Update{{Group: group, Hard: &hard, Commit: r.next - 1, Birth: &bootstrap}})
+	return r.save(persistentlog.Update{Group: r.group, Hard: &hard, Commit: r.next - 1, Birth: &bootstrap})
 }
 
 // copyBlock appends a block of the backup. Membership entries name the stores of the old cluster, so they become
@@ -248,7 +266,7 @@ func (r *backupRestorer) flush() error {
 	}
 	u := persistentlog.Update{Group: r.meta.Group, Hard: &raft.HardState{Term: r.term}, Blocks: r.pending}
 	r.pending, r.bytes = nil, 0
-	return r.log.Save([]persistentlog.Update{u})
+	return r.save(u)
 }
 
 // Replay rebuilds a state from a backup with history. It restores the backup into the given state machine and executes

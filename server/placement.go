@@ -94,6 +94,9 @@ func (s *Server) checkOwnID(id raft.GroupID) error {
 // not have learned of its removal.
 func (p placement) Erase(ctx context.Context, id raft.GroupID, absentAt wire.Position) error {
 	s := p.s
+	if err := s.checkNoBackup(id); err != nil {
+		return err
+	}
 	return s.withGroupReserved(ctx, id, func() error {
 		if g := s.group(id); g != nil {
 			g.turnMu.Lock()
@@ -154,6 +157,9 @@ func (s *shared) EraseAbsent(id raft.GroupID, at wire.Position, save func(persis
 // Destroy closes a group and deletes everything of it, including its votes. Nobody may use the group's id again.
 func (p placement) Destroy(ctx context.Context, id raft.GroupID) error {
 	s := p.s
+	if err := s.checkNoBackup(id); err != nil {
+		return err
+	}
 	return s.withGroupReserved(ctx, id, func() error {
 		if g := s.group(id); g != nil {
 			g.noSuccessor.Store(true)

@@ -258,6 +258,8 @@ func (r *replica) upgradeStatus() UpgradeStatus {
 	}
 	if mark := rules.Catalog; mark.Cluster == r.shared.identity.Cluster && !mark.IsZero() {
 		s.Catalog, s.CatalogStarting = mark.Active, !mark.Active
+	} else if mark.Active { // A restored catalog is about to become this cluster's.
+		s.Catalog = r.shared.storedCatalog.Load()
 	}
 	if r.isCaughtUpLeader() {
 		programs, _ := r.memberPrograms()

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -10,10 +11,14 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // countGroups says how many groups a backup set holds.
 func countGroups(info backup.Info) string {
+	if slices.ContainsFunc(info.Missing, func(m backup.Missing) bool { return m.Set != "" }) {
+		info.Missing = nil // The number of their groups is not known.
+	}
 	if len(info.Missing) > 0 {
 		return fmt.Sprintf("%d of %d groups", len(info.Parts), len(info.Parts)+len(info.Missing))
 	}
@@ -54,6 +59,9 @@ func printBackupSet(info backup.Info, whole bool) error {
 	}
 	fmt.Fprintln(w, "\nGROUP\tTAKEN\tSERVER\tENTRIES\tSTATE\tAPPLICATION")
 	for _, part := range info.Parts {
+		if info.BelongsToCatalog(part.Snapshot.Group) {
+			continue
+		}
 		entries, application := fmt.Sprint(part.Last), "-"
 		if part.Last > part.Snapshot.Index {
 			entries = fmt.Sprintf("%d to %d", part.Snapshot.Index, part.Last)
@@ -64,6 +72,37 @@ func printBackupSet(info backup.Info, whole bool) error {
 		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%s\t%s\n",
 			part.Snapshot.Group, part.Taken.Format(time.RFC3339), part.Server, entries, formatBytes(part.Snapshot.Size), application)
 	}
+	printBackupShards(w, info)
 	printMissing(w, info.Missing)
 	return w.Flush()
+}
+
+func printBackupShards(w io.Writer, info backup.Info) {
+	if len(info.Shards) > 0 {
+		fmt.Fprintln(w, "\nSHARD SET\tKIND\tSHARDS\tOLDEST\tSTATE\tAPPLICATION")
+	}
+	for _, set := range info.Shards {
+		parts, oldest, application, size := partsOf(info, set), "-", "-", int64(0)
+		for _, part := range parts {
+			if size += part.Snapshot.Size; part.Application != "" {
+				application = describeApplication(part.Application, part.Version)
+			}
+		}
+		if len(parts) > 0 {
+			oldest = oldestMoment(backup.Info{Parts: parts}).Format(time.RFC3339)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%d of %d\t%s\t%s\t%s\n", quoteKey([]byte(set.Name)), quoteKey([]byte(set.Kind)), len(parts), len(set.Groups),
+			oldest, formatBytes(size), application)
+	}
+}
+
+// partsOf returns the parts that a backup has of a shard set.
+func partsOf(info backup.Info, set backup.ShardSet) (parts []backup.Info) {
+	for _, group := range set.Groups {
+		byGroup := func(part backup.Info, id raft.GroupID) int { return cmp.Compare(part.Snapshot.Group, id) }
+		if at, found := slices.BinarySearchFunc(info.Parts, group, byGroup); found {
+			parts = append(parts, info.Parts[at])
+		}
+	}
+	return parts
 }

@@ -77,6 +77,9 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	}
 	if len(info.Parts) > 0 {
 		printMissing(stdout, info.Missing)
+		if n := len(info.Missing); n > 0 && info.BelongsToCatalog(info.Missing[n-1].Group) {
+			fmt.Fprintf(stdout, "a missing shard is unavailable until you run: oarlock recover %s --group N, with --from-backup FILE or --empty\n", path)
+		}
 		fmt.Fprintf(stdout, "restored server %d in %s: %s of cluster %s, the oldest from a backup of %s\n",
 			m.ID, conf.DataDir(m), countGroups(info), info.Cluster, formatExactTime(oldestMoment(info)))
 	} else {

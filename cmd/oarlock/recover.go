@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -31,13 +32,17 @@ type recoverFlags struct {
 	force      bool
 	partial    bool
 	group      groupFlag
+
+	// These are for one shard of a running cluster.
+	fromBackup                   string
+	empty, discard, otherCluster bool
 }
 
 func newRecover() *cobra.Command {
 	var f recoverFlags
 	c := &cobra.Command{
 		Use:   "recover DATA_DIR... [--to FILE]",
-		Short: "Recover the data of a cluster that has lost its majority",
+		Short: "Recover the data of a cluster or a shard that has lost its majority",
 		Long: "Reads the data directories of stopped servers and shows which server has the newest log. The directories\n" +
 			"are not modified. With --to, the command writes all of that server's data to a backup file, after you\n" +
 			"have confirmed that the old servers will never start again. Then create a new cluster from the file with\n" +
@@ -50,14 +55,27 @@ func newRecover() *cobra.Command {
 			"the file. It lists the groups without a usable copy, and fails for them unless you pass --partial. --use then\n" +
 			"decides only for groups whose best copy has lost data, is quarantined or cannot be read.\n\n" +
 			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
-			"the system's temporary directory.",
+			"the system's temporary directory.\n\n" +
+			"If the cluster runs, but one shard has lost its majority for good, pass the configuration file instead:\n" +
+			"  oarlock recover CONFIG --group N\n" +
+			"The shard gets a new group with the newest copy that a running server has, or with the data that --from-backup\n" +
+			"or --empty chooses. The replicas of the old group are stopped, and kept until you delete them with --discard.",
 		Args: func(c *cobra.Command, given []string) error {
-			if len(given) == 0 {
+			if len(given) == 0 && f.group.id == 0 {
 				return exactArgs("DATA_DIR")(c, given)
 			}
 			return nil
 		},
-		RunE: func(c *cobra.Command, dirs []string) error { return recoverCluster(c.Context(), dirs, f) },
+		RunE: func(c *cobra.Command, dirs []string) error {
+			if f.isRunningRecovery(dirs) {
+				return recoverShard(c.Context(), dirs, f)
+			}
+			if f.fromBackup != "" || f.empty || f.discard || f.otherCluster {
+				return withCode(exitUsage, errors.New("--from-backup, --other-cluster, --empty and --discard are for a shard of a running "+
+					"cluster: pass CONFIG instead of data directories"))
+			}
+			return recoverCluster(c.Context(), dirs, f)
+		},
 	}
 	c.Flags().StringVar(&f.outputFile, "to", "", "write a backup to this file")
 	c.Flags().StringVar(&f.scratch, "scratch", "",
@@ -67,6 +85,11 @@ func newRecover() *cobra.Command {
 	c.Flags().StringVar(&f.confirm, "confirm", "", "the old cluster's id; skips the confirmation prompt")
 	c.Flags().BoolVar(&f.force, "force", false, forceBackupHelp)
 	c.Flags().BoolVar(&f.partial, "partial", false, "leave out groups without a usable copy, instead of failing")
+	c.Flags().StringVar(&f.fromBackup, "from-backup", "", "with CONFIG: take the shard's data from this backup `FILE`")
+	c.Flags().BoolVar(&f.otherCluster, "other-cluster", false, "with --from-backup: accept a backup from a different cluster")
+	c.Flags().BoolVar(&f.empty, "empty", false, "with CONFIG: give up the shard's data, and start it empty")
+	c.Flags().BoolVar(&f.discard, "discard", false, "with CONFIG: delete the replicas of a group that was recovered")
+	c.MarkFlagsMutuallyExclusive("from-backup", "empty", "discard")
 	f.group.addTo(c, groupFilterHelp)
 	return c
 }
@@ -119,11 +142,14 @@ func recoverGroup(ctx context.Context, survivors []*config.Stopped, unreadable [
 	if err := f.checkOutputFile(best); err != nil {
 		return err
 	}
-	if err := refuseLiveCluster(ctx, survivors); err != nil {
-		return err
-	}
-	if err := confirmShutdown(survivors, f.confirm, os.Stdin); err != nil {
-		return err
+	isShard := f.group.id > catalog.Group && hasCatalog(best) // Its file cannot become a second cluster.
+	if !isShard {
+		if err := refuseLiveCluster(ctx, survivors); err != nil {
+			return err
+		}
+		if err := confirmShutdown(survivors, f.confirm, os.Stdin); err != nil {
+			return err
+		}
 	}
 	var info backup.Info
 	if err := createBackupFile(f.outputFile, f.force, func(to io.Writer) (err error) {
@@ -136,6 +162,10 @@ func recoverGroup(ctx context.Context, survivors []*config.Stopped, unreadable [
 		return err
 	}
 	fmt.Fprintf(stdout, "wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.outputFile)
+	if isShard {
+		fmt.Fprintf(stdout, "give it to the shard in a running cluster: oarlock recover CONFIG --group N --from-backup %s\n", f.outputFile)
+		return nil
+	}
 	if groups := storedGroups(survivors); len(withoutDefaultGroup(groups)) > 0 {
 		fmt.Fprintf(stdout, "the file holds only group %d; to recover all of the groups %v, repeat the command without --group\n",
 			f.group.orDefault(), groups)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -31,23 +32,19 @@ func recoverGroups(ctx context.Context, stores []*config.Stopped, unreadable []s
 	if use != 0 && !slices.ContainsFunc(stores, func(s *config.Stopped) bool { return s.Server == use }) {
 		return fmt.Errorf("none of the directories belongs to server %d", use)
 	}
-	var plan []groupRecovery
-	for _, group := range slices.Compact(append([]raft.GroupID{raft.DefaultGroup}, storedGroups(stores)...)) {
-		choice, err := chooseGroupSource(stores, group, use)
-		if err != nil {
-			return fmt.Errorf("group %d: %w", group, err)
-		}
-		plan = append(plan, choice)
+	plan, shards, err := planRecovery(stores, use)
+	if err != nil {
+		return err
 	}
 	servers := withAllMembers(stores, plan)
-	if err := printRecoveryPlan(plan, servers, unreadable); err != nil {
+	if err := printRecoveryPlan(plan, servers, unreadable, shards != nil); err != nil {
 		return err
 	}
 	if f.outputFile == "" {
 		fmt.Fprintln(stdout, "nothing was changed; to write a backup of the selected logs, add --to FILE")
 		return nil
 	}
-	if err := f.checkRecoveryPlan(plan, unreadable); err != nil {
+	if err := f.checkRecoveryPlan(plan, shards, unreadable); err != nil {
 		return err
 	}
 	if err := refuseLiveCluster(ctx, servers[:1]); err != nil {
@@ -58,7 +55,7 @@ func recoverGroups(ctx context.Context, stores []*config.Stopped, unreadable []s
 	}
 	var info backup.Info
 	if err := createBackupFile(f.outputFile, f.force, func(to io.Writer) (err error) {
-		info, err = writeRecoveredSet(to, stores[0].Cluster, plan)
+		info, err = writeRecoveredSet(to, stores[0].Cluster, plan, shards)
 		return err
 	}); err != nil {
 		return err
@@ -75,9 +72,27 @@ func recoverGroups(ctx context.Context, stores []*config.Stopped, unreadable []s
 	return nil
 }
 
+// planRecovery returns the choice for each group in ascending order, and the catalog if the cluster has one.
+func planRecovery(stores []*config.Stopped, use raft.ServerID) (plan []groupRecovery, shards *catalog.State, err error) {
+	groups := slices.Compact(append([]raft.GroupID{raft.DefaultGroup}, storedGroups(stores)...))
+	sharded := slices.Contains(groups, catalog.Group) && slices.ContainsFunc(stores, hasCatalog)
+	for _, group := range groups {
+		if sharded && group >= catalog.Group {
+			rest, shards, err := planShards(stores, use)
+			return append(plan, rest...), shards, err
+		}
+		choice, err := chooseGroupSource(stores, group, use, nil)
+		if err != nil {
+			return nil, nil, fmt.Errorf("group %d: %w", group, err)
+		}
+		plan = append(plan, choice)
+	}
+	return plan, nil, nil
+}
+
 // chooseGroupSource selects the newest log of a group, and reads it completely. If that log is unusable and no other
-// one is as new, the group has no source unless the operator has named a server.
-func chooseGroupSource(stores []*config.Stopped, group raft.GroupID, use raft.ServerID) (groupRecovery, error) {
+// one is as new, the group has no source unless the operator has named a server. shard may be nil.
+func chooseGroupSource(stores []*config.Stopped, group raft.GroupID, use raft.ServerID, shard *catalog.Record) (groupRecovery, error) {
 	r := groupRecovery{group: group}
 	var problems []string
 	for _, store := range stores {
@@ -97,6 +112,9 @@ func chooseGroupSource(stores []*config.Stopped, group raft.GroupID, use raft.Se
 	}
 	if len(problems) == 0 { // a log that cannot be loaded may be the newest
 		r.source, problems = newestUsableCopy(r.copies)
+	}
+	if r.source != nil && hasMovedAway(r.source, shard) {
+		r.source, problems = nil, []string{fmt.Sprintf("server %d has only an outdated or incomplete copy from a move", r.source.Server)}
 	}
 	if named := slices.IndexFunc(r.copies, func(s *config.Stopped) bool { return s.Server == use }); r.source == nil && named >= 0 {
 		if _, err := r.copies[named].Backup(io.Discard); err == nil {
@@ -155,7 +173,7 @@ func withAllMembers(stores []*config.Stopped, plan []groupRecovery) (servers []*
 	return servers
 }
 
-func printRecoveryPlan(plan []groupRecovery, servers []*config.Stopped, unreadable []string) error {
+func printRecoveryPlan(plan []groupRecovery, servers []*config.Stopped, unreadable []string, sharded bool) error {
 	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "GROUP\tSERVER\tLAST TERM\tLAST ENTRY\tCOMMITTED\tCOPIES\tNOTE")
 	for _, r := range plan {
@@ -184,16 +202,23 @@ func printRecoveryPlan(plan []groupRecovery, servers []*config.Stopped, unreadab
 		}
 	}
 	if slices.Sort(absent); len(absent) > 0 {
-		fmt.Fprintf(stdout, "a group that only the servers %v hosted is not listed; it needs a backup\n", slices.Compact(absent))
+		what := "a group"
+		if sharded {
+			what = "every shard is listed, but another group"
+		}
+		fmt.Fprintf(stdout, "%s that only the servers %v hosted is not listed; it needs a backup\n", what, slices.Compact(absent))
 	}
 	return nil
 }
 
 // checkRecoveryPlan refuses to lose data that the operator has not agreed to lose, before the user is asked for a
 // confirmation.
-func (f recoverFlags) checkRecoveryPlan(plan []groupRecovery, unreadable []string) error {
+func (f recoverFlags) checkRecoveryPlan(plan []groupRecovery, shards *catalog.State, unreadable []string) error {
 	var missing []backup.Missing
 	var planned backup.Info
+	if shards != nil {
+		planned.Catalog, planned.Shards = true, shards.BackupSets()
+	}
 	for _, r := range plan {
 		if s := r.source; s == nil {
 			missing = append(missing, backup.Missing{Group: r.group, Reason: r.note})
@@ -217,12 +242,18 @@ func (f recoverFlags) checkRecoveryPlan(plan []groupRecovery, unreadable []strin
 	return withForceAdvice(backup.CheckReplace(f.outputFile, planned))
 }
 
-func writeRecoveredSet(to io.Writer, cluster raft.ClusterID, plan []groupRecovery) (backup.Info, error) {
+func writeRecoveredSet(to io.Writer, cluster raft.ClusterID, plan []groupRecovery, shards *catalog.State) (_ backup.Info, err error) {
 	groups := make([]raft.GroupID, len(plan))
 	for i, r := range plan {
 		groups[i] = r.group
 	}
-	set, err := backup.NewSetWriter(to, cluster, groups)
+	var set *backup.SetWriter
+	if at := slices.Index(groups, catalog.Group); shards != nil {
+		plan = slices.Concat(plan[at:at+1], plan[:at], plan[at+1:])
+		set, err = backup.NewShardedSetWriter(to, cluster, groups, shards.BackupSets())
+	} else {
+		set, err = backup.NewSetWriter(to, cluster, groups)
+	}
 	if err != nil {
 		return backup.Info{}, err
 	}

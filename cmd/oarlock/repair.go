@@ -23,7 +23,8 @@ func newRepair() *cobra.Command {
 			"The command first asks the leader for permission. If no leader answers, the command changes nothing,\n" +
 			"because the cluster may have lost its majority and `oarlock recover` may need the damaged store. A\n" +
 			"repair deletes nothing: it moves the old store to the `damaged` subdirectory of the data directory.\n\n" +
-			"If the server has several groups, the leader of each must agree, and the new store joins all of them.\n\n" +
+			"If the server has several groups, the leader of each must agree, and the new store joins all of them.\n" +
+			"That includes its shards, whose storage in the data directory moves with the old store.\n\n" +
 			"With log.repair = true in CONFIG, servers repair their stores automatically.",
 	}, func(c *cobra.Command, path string, rest []string) error {
 		if err := checkDurationFlags(c); err != nil {

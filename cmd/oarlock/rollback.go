@@ -4,8 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -43,7 +41,8 @@ func newRollback() *cobra.Command {
 			"restart the stopped server.\n\n" +
 			"FILE can also be an archive: a directory or s3://BUCKET/PREFIX.\n\n" +
 			"If FILE holds several groups, the command checks all of them, and then rolls them back one after the other.\n" +
-			"If it is interrupted, it says which groups were rolled back. --group takes one group out of FILE.\n\n" +
+			"If it is interrupted, it says which groups were rolled back. --group takes one group out of FILE, and\n" +
+			"--shards one shard set. A rollback neither creates nor deletes shard sets.\n\n" +
 			"If the cluster is no longer running, create a new one: `oarlock init CONFIG --from-backup FILE`.",
 		Args: configAndFileArgs,
 		RunE: func(c *cobra.Command, a []string) error {
@@ -62,7 +61,9 @@ func newRollback() *cobra.Command {
 	c.Flags().StringVar(&f.options.Scratch, "scratch", "", "directory for a temporary copy of the backup's state (default: the "+
 		"system's temporary directory)")
 	c.Flags().BoolVar(&f.options.Partial, "partial", false, "roll back the groups that FILE and the cluster share, even if one has others")
+	c.Flags().StringVar(&f.options.Shards, "shards", "", "limit the command to the shard set `NAME`")
 	f.group.addTo(c, groupFilterHelp)
+	c.MarkFlagsMutuallyExclusive("shards", "group")
 	return c
 }
 
@@ -135,10 +136,18 @@ func machineForBackup(info backup.Info) statemachine.StateMachine {
 func describeRollback(info backup.Info) {
 	if len(info.Parts) > 0 {
 		for _, part := range info.Parts {
-			fmt.Fprintf(stdout, "group %d: backup of %s: the state after entry %d\n", part.Snapshot.Group, part.Taken.Format(time.RFC3339), part.Last)
+			if !info.BelongsToCatalog(part.Snapshot.Group) {
+				fmt.Fprintf(stdout, "group %d: backup of %s: the state after entry %d\n", part.Snapshot.Group, part.Taken.Format(time.RFC3339), part.Last)
+			}
+		}
+		for _, set := range info.Shards {
+			if parts := partsOf(info, set); len(parts) > 0 {
+				fmt.Fprintf(stdout, "shard set %q: %d of %d shards, the oldest from a backup of %s\n",
+					set.Name, len(parts), len(set.Groups), oldestMoment(backup.Info{Parts: parts}).Format(time.RFC3339))
+			}
 		}
 		for _, m := range info.Missing {
-			fmt.Fprintf(stdout, "group %d is left out: %s\n", m.Group, m.Reason)
+			fmt.Fprintf(stdout, "%s is left out: %s\n", m.Name(), m.Reason)
 		}
 		fmt.Fprintln(stdout, "the groups are rolled back one after the other; each server needs disk space for two copies of their states")
 		return
@@ -159,22 +168,12 @@ func (f *rollbackFlags) askConfirmation(cluster raft.ClusterID, info backup.Info
 	if f.group.id != 0 {
 		writes = fmt.Sprintf("all writes to group %d", f.group.id)
 		action = fmt.Sprintf("To confirm the rollback of group %d", f.group.id)
+	} else if f.options.Shards != "" {
+		writes = fmt.Sprintf("all writes to the shard set %q", f.options.Shards)
 	}
 	fmt.Fprintf(stdout, "%s that are not in this state will be lost\n", writes)
-	given := f.confirm
-	if given == "" && f.options.DryRun {
+	if f.confirm == "" && f.options.DryRun {
 		return nil
 	}
-	if given == "" {
-		fmt.Fprintf(stdout, "%s, type the id of the cluster, %s: ", action, cluster)
-		line, err := readAnswer(os.Stdin)
-		if err != nil && line == "" {
-			return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))
-		}
-		given = strings.TrimSpace(line)
-	}
-	if given != cluster.String() {
-		return withCode(exitUsage, fmt.Errorf("%q is not the id of the cluster (%s), so nothing was changed", given, cluster))
-	}
-	return nil
+	return confirmWithClusterID(action, cluster, f.confirm)
 }

@@ -22,7 +22,7 @@ func (s *State) After(c Command) (*State, error) {
 	if !e.changed {
 		return s, nil
 	}
-	e.Groups = slices.DeleteFunc(e.Groups, func(r *Record) bool { return r.Phase == Deleted && len(r.Holders) == 0 })
+	e.Groups = slices.DeleteFunc(e.Groups, func(r *Record) bool { return !r.IsCurrent() && len(r.Holders) == 0 })
 	return &e.State, nil
 }
 
@@ -42,6 +42,12 @@ func (e *edit) applyRequest(c Command) error {
 		return e.drain(*c.Drain)
 	case c.Move != nil:
 		return e.move(*c.Move)
+	case c.Recover != nil:
+		return e.recover(*c.Recover)
+	case c.Publish != 0:
+		return e.publish(c.Publish)
+	case c.Discard != 0:
+		return e.discard(c.Discard)
 	case c.Pause != nil:
 		e.Paused, e.changed = *c.Pause, e.Paused != *c.Pause
 	}
@@ -151,8 +157,10 @@ func (e *edit) delete(d Delete) error {
 	if !found || e.Sets[at].ID != d.ID {
 		return fmt.Errorf("%w: %.80q", ErrNoSet, d.Name)
 	}
-	for _, id := range e.Sets[at].Groups {
-		e.deleteGroup(id)
+	for _, r := range e.Groups {
+		if r.Set == d.Name && r.Phase != Deleted {
+			e.deleteGroup(r.ID)
+		}
 	}
 	e.Sets = slices.Delete(e.Sets, at, at+1)
 	return nil
@@ -160,7 +168,7 @@ func (e *edit) delete(d Delete) error {
 
 func (e *edit) deleteGroup(id raft.GroupID) {
 	r := e.editRecord(id)
-	r.Phase, r.Wanted, r.Leader, r.Members = Deleted, nil, 0, nil
+	r.Phase, r.Wanted, r.Leader, r.Members, r.Seed = Deleted, nil, 0, nil, nil
 }
 
 func (e *edit) drain(d Drain) error {
@@ -255,16 +263,13 @@ func (e *edit) holdersOf(r *Record) []Store {
 
 func (e *edit) place(p Placement) {
 	old := e.Record(p.Group)
-	if old == nil || old.Revision != p.Revision || old.Phase == Deleted || !e.isPlaceable(old, p) {
+	if old == nil || old.Revision != p.Revision || old.Phase > Active || !e.isPlaceable(old, p) {
 		return
 	}
 	var r *Record
 	if old.Phase == Creating && len(old.Members) > 0 {
 		e.deleteGroup(old.ID)
-		at, _ := e.findSet(old.Set)
-		set := *e.Sets[at]
-		set.Groups, e.Sets[at] = slices.Clone(set.Groups), &set
-		r = e.addRecord(&set, old.Shard)
+		r = e.replaceGroup(old)
 	} else {
 		r = e.editRecord(old.ID)
 	}
@@ -288,7 +293,7 @@ func (e *edit) isPlaceable(r *Record, p Placement) bool {
 
 func (e *edit) report(c Report) {
 	old := e.Record(c.Group)
-	if old == nil || old.Phase == Deleted || len(old.Members) == 0 || !slices.ContainsFunc(c.Members, e.Knows) {
+	if old == nil || old.Phase > Active || len(old.Members) == 0 || !slices.ContainsFunc(c.Members, e.Knows) {
 		return
 	}
 	if !old.At.Before(c.At) && !e.IsLost(old) {

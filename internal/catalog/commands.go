@@ -18,6 +18,10 @@ type Command struct {
 	Move   *Move   `msgpack:"move,omitempty"`
 	Pause  *bool   `msgpack:"pause,omitempty"`
 
+	Recover *Recover     `msgpack:"recover,omitempty"`
+	Publish raft.GroupID `msgpack:"publish,omitempty"` // makes a Recovering group Active
+	Discard raft.GroupID `msgpack:"discard,omitempty"` // deletes a Retired group
+
 	// A part that is out of date is skipped. Its writer sees that in the state, and decides again.
 	Servers  *Servers    `msgpack:"servers,omitempty"`
 	Register *Register   `msgpack:"register,omitempty"`

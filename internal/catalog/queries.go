@@ -82,6 +82,10 @@ func (s *State) Map(name string) *Map {
 	m := &Map{ID: set.ID, Kind: set.Kind, Count: len(set.Groups), Replicas: set.Replicas}
 	for _, id := range set.Groups {
 		r, route := s.Record(id), Route{Group: id}
+		if r.Phase == Recovering { // The other shards stay usable. No server runs the old group.
+			m.Shards = append(m.Shards, Route{Group: r.Seed.From})
+			continue
+		}
 		if r.Phase != Active {
 			m.Creating++
 		}
@@ -157,14 +161,14 @@ func loadPages(ctx context.Context, to Caller, consistency []raft.Consistency) (
 	return state, nil
 }
 
-// isWhole reports whether the sets and the records that are not deleted name each other.
+// isWhole reports whether the sets and the records of their current groups name each other.
 func (s *State) isWhole() bool {
 	shards := 0
 	for _, set := range s.Sets {
 		shards += len(set.Groups)
 	}
 	for _, r := range s.Groups {
-		if r.Phase == Deleted {
+		if !r.IsCurrent() {
 			continue
 		}
 		if set := s.Set(r.Set); set == nil || r.Shard >= len(set.Groups) || set.Groups[r.Shard] != r.ID {

@@ -102,11 +102,14 @@ const (
 	Creating Phase = 1
 	Active   Phase = 2
 	Deleted  Phase = 3 // the record remains until no store holds the group
+	// Recovering means that the group's only member is receiving the data of a lost group. No client learns its id.
+	Recovering Phase = 4
+	Retired    Phase = 5 // a recovery has replaced the group; its replicas are stopped and kept until it is discarded
 )
 
 // String returns the phase in one word.
 func (p Phase) String() string {
-	if names := [...]string{Creating: "creating", Active: "active", Deleted: "deleted"}; p > 0 && int(p) < len(names) {
+	if names := [...]string{Creating: "creating", Active: "active", Deleted: "deleted", Recovering: "recovering", Retired: "retired"}; p > 0 && int(p) < len(names) {
 		return names[p]
 	}
 	return "unknown"
@@ -136,6 +139,8 @@ type Record struct {
 	// Holders lists every store that may have data of the group. One that is neither wanted nor a member is a *leaver*:
 	// it must erase its replica and confirm that, and is not given the group until then.
 	Holders []Store
+
+	Seed *Seed // nil unless the group is Recovering
 }
 
 // Info returns what a state machine may know of the group.
@@ -145,11 +150,13 @@ func (r *Record) Info() statemachine.GroupInfo {
 
 // Needs reports whether a store must run a replica of the group.
 func (r *Record) Needs(s Store) bool {
-	return r.Phase != Deleted && slices.Contains(r.Holders, s) && (slices.Contains(r.Wanted, s.Server) || slices.Contains(r.Members, s))
+	return r.IsCurrent() && slices.Contains(r.Holders, s) && (slices.Contains(r.Wanted, s.Server) || slices.Contains(r.Members, s))
 }
 
 // IsLeaver reports whether a store must erase its replica of the group.
-func (r *Record) IsLeaver(s Store) bool { return slices.Contains(r.Holders, s) && !r.Needs(s) }
+func (r *Record) IsLeaver(s Store) bool {
+	return r.Phase != Retired && slices.Contains(r.Holders, s) && !r.Needs(s)
+}
 
 // HasLeavers reports whether any store must erase its replica of the group.
 func (r *Record) HasLeavers() bool { return slices.ContainsFunc(r.Holders, r.IsLeaver) }

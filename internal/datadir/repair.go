@@ -51,7 +51,7 @@ func (d Dir) KeepsDamagedStore() (bool, error) { return exists(string(d.Damaged(
 
 // storeParts lists the parts of a store in the order in which they are moved. The log comes last, so that the store
 // can be identified until the move is complete.
-var storeParts = []string{StateName, SnapshotsName, TimesName, RestoredName, DamageName, LogName}
+var storeParts = []string{StateName, ShardsName, SnapshotsName, TimesName, RestoredName, DamageName, LogName}
 
 // MoveStoreAside moves the store to Damaged. An interrupted move can be repeated. If a part cannot be moved, for
 // example because it is a mount point, all parts are moved back and the repair is cancelled.

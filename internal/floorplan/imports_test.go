@@ -26,7 +26,7 @@ var plan = []importRule{
 	{path: "internal/feedread", floor: 3, may: []string{"feed", "internal/wire"}},
 	{path: "internal/wire", floor: 2, may: []string{"feed", "raft"}},
 	{path: "internal/typed", floor: 2, may: []string{"statemachine"}},
-	{path: "internal/catalog", floor: 3, may: []string{"raft", "statemachine", "internal/wire"}},
+	{path: "internal/catalog", floor: 3, may: []string{"backup", "raft", "statemachine", "internal/wire"}},
 	{path: "internal/placement", floor: 3, may: []string{"raft", "statemachine", "internal/wire", "internal/catalog"}},
 	{path: "internal/shardhost", floor: 4, may: []string{
 		"server", "client", "raft", "statemachine", "internal/wire", "internal/catalog", "internal/placement", "internal/panics",
@@ -101,7 +101,7 @@ var plan = []importRule{
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{
-		"archive", "internal/apply",
+		"archive", "internal/apply", "internal/catalog",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "internal/wire", "internal/datadir", "internal/node",
 	}},
 	{path: "config", floor: 5, may: []string{

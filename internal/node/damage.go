@@ -152,7 +152,9 @@ func (s *Server) finishRepair(ctx context.Context, r raft.Repair) {
 	}
 	defer c.Close() //nolint:errcheck // The client has no session to close.
 	// The default group comes last, as in every change of all groups: a store that is its member is one of all groups.
-	if !s.finishGroupRepairs(ctx, c, r) {
+	// The catalog follows the default group.
+	hasCatalog, ok := s.finishGroupRepairs(ctx, c, r)
+	if !ok {
 		return
 	}
 	for {
@@ -160,6 +162,9 @@ func (s *Server) finishRepair(ctx context.Context, r raft.Repair) {
 		if err == nil {
 			switch r.Next(at, true, nil) {
 			case raft.RepairDone:
+				if hasCatalog && !s.repeatRepairStep(ctx, func() error { return shardsReplaced(ctx, c, r) }) {
+					return
+				}
 				if err := s.spec.Self.Dir.EndRepair(); err != nil {
 					s.logger.Warn("cannot remove the marker file of a completed repair", "error", err)
 				}

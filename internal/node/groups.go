@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -58,8 +59,12 @@ func AdmitGroup(s *Spec, id raft.GroupID) error {
 	return s.Self.Dir.RecordGroups(id)
 }
 
-func hasAdditionalGroups(s *server.Server) bool {
-	return slices.ContainsFunc(s.Status().Groups, func(g server.GroupStatus) bool { return g.Group != raft.DefaultGroup })
+// hasAdditionalGroups reports whether the program has opened groups itself. A server opens its shards without help.
+func hasAdditionalGroups(s *Server) bool {
+	hasCatalog := s.shards.Catalog() != nil
+	return slices.ContainsFunc(s.Status().Groups, func(g server.GroupStatus) bool {
+		return g.Group != raft.DefaultGroup && (g.Group < catalog.Group || !hasCatalog)
+	})
 }
 
 // OpenGroup opens an additional group. A node with several groups stops for a repair, so the server is never replaced.

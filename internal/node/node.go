@@ -235,7 +235,7 @@ func (n *Node) reopen(old *serverRun, damage error) error {
 		logger.Warn("the server was closed with an error", "error", err)
 	}
 	const advice = "start the server again, which repairs the store"
-	if n.options.Renew == nil || hasAdditionalGroups(old.Server) { // Only the program has the other groups' state machines.
+	if n.options.Renew == nil || hasAdditionalGroups(old.opened) { // Only the program has the other groups' state machines.
 		return fmt.Errorf("%w: %w; %s", wire.ErrFenced, damage, advice)
 	}
 	options := n.options

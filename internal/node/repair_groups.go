@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -93,7 +94,11 @@ func failedGroups(groups []raft.GroupID, failures []error) (failed []raft.GroupI
 
 // askGroupsPermission returns nil if each group has a majority without the store r.Old, or does not have it as a member.
 func askGroupsPermission(ctx context.Context, c *client.Client, groups []raft.GroupID, r raft.Repair) error {
-	_, err := failedGroups(groups, forEachGroup(c, groups, func(_ raft.GroupID, c *client.Client) error {
+	groups, err := groupsThatNeed(ctx, c, groups, catalog.Store{Server: r.Server, ID: r.Old})
+	if err != nil {
+		return err
+	}
+	_, err = failedGroups(groups, forEachGroup(c, groups, func(_ raft.GroupID, c *client.Client) error {
 		own := r
 		if err := askRepairPermission(ctx, c, &own, []raft.StoreID{r.Old}); !errors.Is(err, ErrUnknownStore) {
 			return err
@@ -103,29 +108,19 @@ func askGroupsPermission(ctx context.Context, c *client.Client, groups []raft.Gr
 	return err
 }
 
-// finishGroupRepairs replaces the store in the additional groups. It returns false if ctx ends first.
-func (s *Server) finishGroupRepairs(ctx context.Context, c *client.Client, r raft.Repair) bool {
-	const problem = "repair of groups"
-	defer s.SetProblem(problem, nil)
-	pending, err := s.spec.Self.Dir.RecordedGroups()
-	if err != nil {
-		s.logger.Error("the repaired store is not a member yet", "error", err)
-		return false
-	}
-	for round := 0; ; round++ {
+// finishGroupRepairs replaces the store in the application's additional groups. ok is false if ctx ends first.
+func (s *Server) finishGroupRepairs(ctx context.Context, c *client.Client, r raft.Repair) (hasCatalog, ok bool) {
+	var pending []raft.GroupID
+	ok = s.repeatRepairStep(ctx, func() (err error) {
+		pending, hasCatalog, err = s.releaseShards(ctx, c, r)
+		return err
+	}) && s.repeatRepairStep(ctx, func() (err error) {
 		pending, err = failedGroups(pending, forEachGroup(c, pending, func(group raft.GroupID, c *client.Client) error {
 			return s.replaceInGroup(ctx, c, group, r)
 		}))
-		if err == nil || ctx.Err() != nil {
-			return err == nil
-		}
-		if round > 0 { // The program opens its groups just after the server has started.
-			s.SetProblem(problem, fmt.Errorf("the repaired store is not a member of every group yet: %w", err))
-		}
-		if !sleep(ctx, repairRetryDelay) {
-			return false
-		}
-	}
+		return err
+	})
+	return hasCatalog, ok
 }
 
 // replaceInGroup makes one attempt. It returns nil when the group no longer lists the damaged store.

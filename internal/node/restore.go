@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/appname"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -45,14 +46,15 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (backup.Info, error) {
 	if err := s.checkRestoreTarget(set.Cluster(), set.Groups()[0]); err != nil {
 		return backup.Info{}, err
 	}
-	r := &restoration{spec: s, options: o, until: make(map[raft.GroupID]raft.Index)}
+	r := &restoration{spec: s, options: o, until: make(map[raft.GroupID]raft.Index), hasCatalog: set.HasCatalog()}
 	dir := s.Self.Dir
 	missing := dir.MissingDirs()
+	var info backup.Info
 	if err = dir.BeginRestore(); err == nil {
-		err = r.writeStore(set)
+		info, err = r.writeStore(set)
 	}
 	if err == nil {
-		err = r.checkComplete(set.Info())
+		err = r.checkComplete(info)
 	}
 	if err == nil && set.IsSet() {
 		err = dir.RecordGroups(slices.Sorted(maps.Keys(r.until))...)
@@ -63,20 +65,25 @@ func Restore(s *Spec, from io.Reader, o RestoreOptions) (backup.Info, error) {
 	if err != nil {
 		return backup.Info{}, errors.Join(err, dir.UndoRestore(missing...))
 	}
-	return r.finish(set.Info())
+	return r.finish(info)
 }
 
 // restoration is one call of Restore.
 type restoration struct {
-	spec    *Spec
-	options RestoreOptions
-	until   map[raft.GroupID]raft.Index // the last entry of each restored group
+	spec       *Spec
+	options    RestoreOptions
+	until      map[raft.GroupID]raft.Index // the last entry of each restored group
+	hasCatalog bool
 }
 
 // prepare returns the last entry to restore of one group.
 func (r *restoration) prepare(part *backup.Reader) (until raft.Index, err error) {
-	part.DefaultLimits(r.spec.Server.Group.Limits)
 	info := part.Info()
+	if r.hasCatalog && info.Snapshot.Group == catalog.Group { // shardedParts has chosen its state.
+		r.until[catalog.Group] = info.Last
+		return 0, nil
+	}
+	part.DefaultLimits(r.spec.Server.Group.Limits)
 	if until = r.options.Until; !r.options.UntilTime.IsZero() {
 		until, err = info.IndexAt(r.options.UntilTime)
 	}
@@ -101,7 +108,7 @@ func (r *restoration) finish(info backup.Info) (backup.Info, error) {
 	origin := datadir.Origin{Application: info.Application, Version: info.Version}
 	old := datadir.OldCluster{Cluster: info.Cluster.String(), Servers: map[string]string{}}
 	for _, part := range slices.Backward(info.Groups()) { // backward, so that the addresses of the default group win
-		origin.Entries = origin.Entries || part.Last > part.Snapshot.Index
+		origin.Entries = origin.Entries || part.Last > part.Snapshot.Index && (!info.Catalog || part.Snapshot.Group != catalog.Group)
 		for _, m := range part.Snapshot.Membership.Members() {
 			old.Servers[fmt.Sprint(uint64(m.ID))] = m.Address
 		}
@@ -150,22 +157,36 @@ func (s *Spec) checkRestoreTarget(cluster raft.ClusterID, firstGroup raft.GroupI
 	return dir.RequireNoStoreFiles()
 }
 
-func (r *restoration) writeStore(from *backup.SetReader) (err error) {
+// writeStore returns the description of what it has restored.
+func (r *restoration) writeStore(from *backup.SetReader) (info backup.Info, err error) {
 	s := r.spec
 	if err := FormatStore(s, raft.StoreID{}); err != nil {
-		return err
+		return info, err
 	}
 	log, err := s.openLog(discardLogger)
 	if err != nil {
-		return err
+		return info, err
 	}
 	defer func() { err = errors.Join(err, log.Close()) }()
 	files, err := persistentlog.OpenFiles(s.Self.Dir.Snapshots(), persistentlog.FilesOptions{})
 	if err != nil {
-		return err
+		return info, err
 	}
 	defer func() { err = errors.Join(err, files.Close()) }()
-	return server.RestoreSet(log, files, s.Self.Address, from, r.prepare)
+	if !r.hasCatalog {
+		err = server.RestoreSet(log, files, s.Self.Address, from, r.prepare)
+		return from.Info(), err
+	}
+	identity, err := log.Identity()
+	if err != nil {
+		return info, err
+	}
+	parts := &shardedParts{SetReader: from, restoration: r, self: catalog.Store{Server: identity.Server, ID: identity.Store}}
+	if err := parts.readCatalog(); err != nil {
+		return info, fmt.Errorf("the catalog of shards: %w", err)
+	}
+	err = server.RestoreSet(log, files, s.Self.Address, parts, r.prepare)
+	return parts.describe(), err
 }
 
 // checkRestoredStore refuses to start on a store whose restore was interrupted, or that was restored from the backup

@@ -30,6 +30,7 @@ type RollbackOptions struct {
 	Confirm      func(backup.Info) error
 	Progress     func(done, total int64)
 	Partial      bool
+	Shards       string
 }
 
 // Rollback verifies a backup file, extracts the selected state from it, and replaces the state of a running cluster with
@@ -69,9 +70,17 @@ func (r *Rolling) ToPath(ctx context.Context, path string) (index raft.Index, er
 // toParts does the work of a rollback for a verified backup. path names it in errors.
 func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string) (raft.Index, error) {
 	group, isSet := r.Client.ChosenGroup(), len(parts.Info.Parts) > 0
-	if isSet && group == 0 {
+	switch {
+	case r.Shards != "" && (group != 0 || !parts.Info.Catalog):
+		return 0, fmt.Errorf("a rollback of the shard set %q needs a backup of the whole cluster with its shards, and no chosen group", r.Shards)
+	case isSet && group == 0:
 		return r.toSet(ctx, parts, path)
 	}
+	group, err := r.partFor(ctx, parts.Info, group)
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", path, err)
+	}
+	otherGroup := group != r.Client.ChosenGroup()
 	if !isSet {
 		group = parts.Info.Snapshot.Group // the client refuses another group than its own
 	}
@@ -88,11 +97,11 @@ func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string)
 	if r.MachineFor != nil {
 		o.Machine = r.MachineFor(info)
 	}
-	return o.rollbackGroup(ctx, r.Client, file, path)
+	return o.rollbackGroup(ctx, r.Client, file, path, otherGroup)
 }
 
 // rollbackGroup rolls the client's group back to a verified backup of one group.
-func (o RollbackOptions) rollbackGroup(ctx context.Context, c *client.Client, file *io.SectionReader, path string) (raft.Index, error) {
+func (o RollbackOptions) rollbackGroup(ctx context.Context, c *client.Client, file *io.SectionReader, path string, otherGroup bool) (raft.Index, error) {
 	info, err := o.chooseEntry(file)
 	if err != nil {
 		return 0, fmt.Errorf("%s: %w", path, err)
@@ -109,14 +118,14 @@ func (o RollbackOptions) rollbackGroup(ctx context.Context, c *client.Client, fi
 		roll = func(o client.RollbackOptions) (raft.Index, error) { return c.Rollback(ctx, info, state, o) }
 	}
 	if o.Confirm != nil {
-		if _, err := roll(client.RollbackOptions{DryRun: true, OtherCluster: o.OtherCluster}); err != nil {
+		if _, err := roll(client.RollbackOptions{DryRun: true, OtherCluster: o.OtherCluster, OtherGroup: otherGroup}); err != nil {
 			return 0, err
 		}
 		if err := o.Confirm(info); err != nil {
 			return 0, err
 		}
 	}
-	return roll(client.RollbackOptions{DryRun: o.DryRun, OtherCluster: o.OtherCluster, Progress: o.Progress})
+	return roll(client.RollbackOptions{DryRun: o.DryRun, OtherCluster: o.OtherCluster, OtherGroup: otherGroup, Progress: o.Progress})
 }
 
 // chooseEntry returns the backup's metadata, with Last set to the selected entry.

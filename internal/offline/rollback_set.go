@@ -8,32 +8,47 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// shareGroups returns the description of a backup with only those parts whose groups the cluster has. Missing lists the
-// groups that only one of the two has.
-func (r *Rolling) shareGroups(ctx context.Context, info backup.Info) (backup.Info, error) {
-	groups, err := r.Client.Groups(ctx)
-	if err != nil {
-		return info, err
+// rollbackPlan describes a backup with only those parts that will be used. Missing lists the groups and shard sets that
+// only the backup or only the cluster has.
+type rollbackPlan struct {
+	backup.Info
+	targets map[raft.GroupID]raft.GroupID // the cluster's group for each part
+}
+
+func (r *Rolling) shareGroups(ctx context.Context, info backup.Info) (rollbackPlan, error) {
+	plan, state := rollbackPlan{Info: info, targets: make(map[raft.GroupID]raft.GroupID)}, new(catalog.State)
+	plan.Parts, plan.Missing = nil, nil
+	groups, hasCatalog, err := r.Client.ApplicationGroups(ctx)
+	if hasCatalog {
+		state, err = catalog.Load(ctx, r.Client.Group(catalog.Group))
 	}
-	held, shared := make(map[raft.GroupID]bool), info
-	shared.Parts, shared.Missing = nil, nil
+	if err != nil {
+		return plan, err
+	}
+	r.matchShards(&plan, info, state)
 	for _, part := range info.Groups() {
 		group := part.Snapshot.Group
-		if _, held[group] = slices.BinarySearch(groups, group); held[group] {
-			shared.Parts = append(shared.Parts, part)
-		} else {
-			shared.Missing = append(shared.Missing, backup.Missing{Group: group, Reason: "no server that answers has it"})
+		if r.Shards == "" && !info.BelongsToCatalog(group) {
+			if slices.Contains(groups, group) {
+				plan.targets[group] = group
+			} else {
+				plan.Missing = append(plan.Missing, backup.Missing{Group: group, Reason: "no server that answers has it"})
+			}
+		}
+		if plan.targets[group] != 0 {
+			plan.Parts = append(plan.Parts, part)
 		}
 	}
 	for _, group := range groups {
-		if !held[group] {
-			shared.Missing = append(shared.Missing, backup.Missing{Group: group, Reason: "the backup lacks it"})
+		if r.Shards == "" && plan.targets[group] != group {
+			plan.Missing = append(plan.Missing, backup.Missing{Group: group, Reason: "the backup lacks it"})
 		}
 	}
-	return shared, nil
+	return plan, nil
 }
 
 // checkCoverage fails if the cluster has other groups than the backup of a single group.
@@ -45,15 +60,19 @@ func (r *Rolling) checkCoverage(ctx context.Context, info backup.Info, path stri
 	if err != nil {
 		return err
 	}
-	return r.requireAll(shared, path)
+	return r.requireAll(shared.Info, path)
 }
 
 func (r *Rolling) requireAll(shared backup.Info, path string) error {
 	if len(shared.Parts) > 0 && (r.Partial || len(shared.Missing) == 0) {
 		return nil
 	}
-	return fmt.Errorf("%w: a rollback to %s would leave out %s; nothing was changed: use another backup, or name one group",
-		backup.ErrMissing, path, backup.DescribeMissing(shared.Missing))
+	advice := "use another backup, or name one group"
+	if slices.ContainsFunc(shared.Missing, func(m backup.Missing) bool { return m.Set != "" }) {
+		advice = "a rollback neither creates nor deletes shard sets; do that first, or name one set or group"
+	}
+	return fmt.Errorf("%w: a rollback to %s would leave out %s; nothing was changed: %s",
+		backup.ErrMissing, path, backup.DescribeMissing(shared.Missing), advice)
 }
 
 // toSet rolls every group back. The groups have separate logs, so that cannot be one step. All groups are therefore
@@ -64,7 +83,7 @@ func (r *Rolling) toSet(ctx context.Context, parts *backup.Parts, path string) (
 	}
 	plan, err := r.shareGroups(ctx, parts.Info)
 	if err == nil {
-		err = r.requireAll(plan, path)
+		err = r.requireAll(plan.Info, path)
 	}
 	if err != nil {
 		return 0, err
@@ -75,12 +94,12 @@ func (r *Rolling) toSet(ctx context.Context, parts *backup.Parts, path string) (
 			plan.Parts[i].Last = chosen.Last
 			return nil
 		}
-		if _, err := r.toPart(ctx, check, parts, part.Snapshot.Group, path); err != nil {
+		if _, err := r.toPart(ctx, check, parts, part.Snapshot.Group, plan.targets[part.Snapshot.Group], path); err != nil {
 			return 0, fmt.Errorf("no group was rolled back: %w", err)
 		}
 	}
 	if r.Confirm != nil {
-		if err := r.Confirm(plan); err != nil {
+		if err := r.Confirm(plan.Info); err != nil {
 			return 0, err
 		}
 	}
@@ -90,7 +109,7 @@ func (r *Rolling) toSet(ctx context.Context, parts *backup.Parts, path string) (
 	o := r.RollbackOptions
 	o.Confirm = nil
 	for i, part := range plan.Parts {
-		index, err := r.toPart(ctx, o, parts, part.Snapshot.Group, path)
+		index, err := r.toPart(ctx, o, parts, part.Snapshot.Group, plan.targets[part.Snapshot.Group], path)
 		if err != nil {
 			return 0, interruptedSet(plan.Parts[:i], err)
 		}
@@ -101,17 +120,17 @@ func (r *Rolling) toSet(ctx context.Context, parts *backup.Parts, path string) (
 	return first, nil
 }
 
-func (r *Rolling) toPart(ctx context.Context, o RollbackOptions, parts *backup.Parts, group raft.GroupID, path string) (raft.Index, error) {
+func (r *Rolling) toPart(ctx context.Context, o RollbackOptions, parts *backup.Parts, part, group raft.GroupID, path string) (raft.Index, error) {
 	c, err := r.Client.ForGroup(group)
 	if err != nil {
 		return 0, err
 	}
 	defer c.Close() //nolint:errcheck // A rollback opens no session.
-	file, info := parts.Open(group)
+	file, info := parts.Open(part)
 	if o.Machine = nil; r.MachineFor != nil {
 		o.Machine = r.MachineFor(info)
 	}
-	index, err := o.rollbackGroup(ctx, c, file, path)
+	index, err := o.rollbackGroup(ctx, c, file, path, part != group)
 	if err != nil {
 		return 0, fmt.Errorf("group %d: %w", group, err)
 	}

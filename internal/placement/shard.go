@@ -20,6 +20,14 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		if record.IsLeaver(self) {
 			r.start(t, Step{Action: Destroy, Info: record.Info()})
 		}
+	case record.Phase == catalog.Retired:
+		if replica.Open || replica.Stored {
+			r.start(t, Step{Action: Retire})
+		}
+	case record.Phase == catalog.Recovering: // Its members do not change until it has its data.
+		if !replica.Open && record.Needs(self) {
+			r.seed(state, record, t)
+		}
 	case record.IsLeaver(self) && !(t.eraseRefused && replica.Stored):
 		r.start(t, Step{Action: Erase, Info: record.Info(), At: record.At, revision: record.Revision})
 	case !replica.Open:
@@ -33,6 +41,15 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 	if t.state == 0 {
 		delete(r.tasks, t.id)
 	}
+}
+
+// seed creates the replica of a recovered shard, once this server's replica of the old group has stopped.
+func (r *Reconciler) seed(state *catalog.State, record *catalog.Record, t *task) {
+	if r.server.Replica(record.Seed.From).Open {
+		r.delay(t)
+		return
+	}
+	r.start(t, Step{Action: Open, Info: record.Info(), Seed: record.Seed, Address: state.Server(r.config.Self.Server).Address})
 }
 
 func (r *Reconciler) start(t *task, step Step) {

@@ -14,7 +14,7 @@ type Action uint8
 
 // The actions, each with the fields of Step that it uses besides Group.
 const (
-	Open     Action = iota + 1 // Info, Founders: opens the replica
+	Open     Action = iota + 1 // Info, Founders, Seed, Address: opens the replica
 	Erase                      // Info, At: erases it, unless its log has a membership that is newer than At
 	Destroy                    // Info: deletes everything of a group that nobody will use again
 	Change                     // Change: starts a membership change. It need not wait for the end
@@ -22,11 +22,12 @@ const (
 	Confirm                    // waits until the replica has executed everything that is committed
 	Propose                    // Command: has the catalog's leader execute it
 	Activate                   // Mark: sets the default group's mark of the catalog
+	Retire                     // closes the replica for good, and keeps its data
 )
 
 // String returns the action as a verb.
 func (a Action) String() string {
-	return [...]string{"do nothing for", "open", "erase", "destroy", "change the members of", "transfer", "confirm", "write to", "activate"}[a]
+	return [...]string{"do nothing for", "open", "erase", "destroy", "change the members of", "transfer", "confirm", "write to", "activate", "retire"}[a]
 }
 
 // Step is one piece of work for this server. Except for Propose, it concerns the server's own replica.
@@ -40,6 +41,8 @@ type Step struct {
 	To       raft.ServerID
 	Command  catalog.Command
 	Mark     wire.CatalogMark
+	Seed     *catalog.Seed // if not nil, the replica is first written as it says, with this server at Address as its member
+	Address  string
 
 	revision uint64         // of the record that an erasure is based on
 	batch    []raft.GroupID // the groups that wait for the Command

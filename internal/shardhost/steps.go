@@ -32,7 +32,14 @@ func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
 	s := h.options.Server
 	switch step.Action {
 	case placement.Open:
-		err = h.open(step.Group, step.Info, step.Founders, true)
+		if step.Seed != nil {
+			err = h.seed(stopping, step)
+		}
+		if err == nil {
+			err = h.open(step.Group, step.Info, step.Founders, true)
+		}
+	case placement.Retire:
+		err = h.retire(ctx, step.Group)
 	case placement.Erase, placement.Destroy:
 		err = h.erase(ctx, step)
 	case placement.Change:
@@ -98,14 +105,23 @@ func (h *Host) openStored(ctx context.Context) {
 	p := h.options.Server.InternalPlacement()
 	ids := make(chan raft.GroupID)
 	var openers sync.WaitGroup
-	for i, id := range p.Stored() {
+	open := func(id raft.GroupID) {
+		var info statemachine.GroupInfo
+		if label, err := p.Label(id); ctx.Err() == nil && err == nil && label != nil && msgpack.Unmarshal(label, &info) == nil && !h.isReplaced(id) {
+			h.noteFailure(id, placement.Open, h.open(id, info, nil, false))
+		}
+	}
+	stored := p.Stored()
+	if len(stored) > 1 && stored[0] == catalog.Group {
+		open(catalog.Group)
+		h.awaitCatalog(ctx)
+		stored = stored[1:]
+	}
+	for i, id := range stored {
 		if i < openersMax {
 			openers.Go(func() {
 				for id := range ids {
-					var info statemachine.GroupInfo
-					if label, err := p.Label(id); ctx.Err() == nil && err == nil && label != nil && msgpack.Unmarshal(label, &info) == nil {
-						h.noteFailure(id, placement.Open, h.open(id, info, nil, false))
-					}
+					open(id)
 				}
 			})
 		}
@@ -190,7 +206,6 @@ func (h *Host) closeMachine(id raft.GroupID) (err error) {
 
 // erase removes the server's own data first. From then on no replica uses the application's storage, so it can go too.
 func (h *Host) erase(ctx context.Context, step placement.Step) (err error) {
-	defer panics.Recover(func() string { return "Kind.Drop" }, &err)
 	if p := h.options.Server.InternalPlacement(); step.Action == placement.Destroy {
 		err = p.Destroy(ctx, step.Group)
 	} else {
@@ -202,13 +217,10 @@ func (h *Host) erase(ctx context.Context, step placement.Step) (err error) {
 	if err := h.closeMachine(step.Group); err != nil {
 		return err
 	}
-	info := h.withDir(step.Info)
-	if drop := h.options.Kinds[info.Kind].Drop; drop != nil {
-		if err := drop(info); err != nil {
-			return fmt.Errorf("the kind %q: %w", info.Kind, err)
-		}
+	if err := h.DropStorage(step.Info); err != nil {
+		return err
 	}
-	if err := os.RemoveAll(info.Dir); err != nil || h.options.Forget == nil {
+	if err := os.RemoveAll(h.withDir(step.Info).Dir); err != nil || h.options.Forget == nil {
 		return err
 	}
 	return h.options.Forget(step.Group)

@@ -1,0 +1,346 @@
+package oarlock_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/statemachine/kv/diskkv"
+	"github.com/oarlock/oarlock/statemachine/pebblestate"
+)
+
+// withStores adds the kinds "kv", in memory, and "disk", whose state machines have their own storage.
+func withStores(o *oarlock.Options) {
+	o.Kinds["kv"] = oarlock.Kind{New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) { return kv.New(), nil }}
+	o.Kinds["disk"] = oarlock.Kind{New: func(g oarlock.GroupInfo) (oarlock.StateMachine, error) {
+		return diskkv.Open(g.Dir, pebblestate.Options{})
+	}}
+}
+
+func (c *shardCluster) createOf(kind, name string, count int) *oarlock.Shards {
+	set, err := c.any().CreateShards(c.ctx, name, oarlock.ShardOptions{Kind: kind, Count: count})
+	require.NoError(c.t, err)
+	return set
+}
+
+func (c *shardCluster) existing(name string) *oarlock.Shards {
+	set, err := c.any().Shards(c.ctx, name)
+	require.NoError(c.t, err)
+	return set
+}
+
+// putAll gives a key of every shard the value, followed by the shard's number.
+func (c *shardCluster) putAll(set *oarlock.Shards, value string) {
+	for n, shard := range set.All() {
+		_, err := shard.Propose(c.ctx, kv.Put([]byte("key"), fmt.Append(nil, value, n)))
+		require.NoError(c.t, err)
+	}
+}
+
+func (c *shardCluster) valueOf(shard *client.Client) string {
+	result, err := shard.Query(c.ctx, kv.Get([]byte("key")))
+	require.NoError(c.t, err)
+	value, _, err := kv.DecodeGet(result)
+	require.NoError(c.t, err)
+	return string(value)
+}
+
+func (c *shardCluster) requireAll(name, value string) {
+	c.t.Helper()
+	for n, shard := range c.existing(name).All() {
+		require.Equal(c.t, fmt.Sprint(value, n), c.valueOf(shard))
+	}
+}
+
+func (c *shardCluster) catalog() *catalog.State {
+	state, err := catalog.Load(c.ctx, c.any().Client().Group(catalog.Group))
+	require.NoError(c.t, err)
+	return state
+}
+
+func (c *shardCluster) waitUntil(what string, done func() bool) {
+	c.t.Helper()
+	for !done() {
+		select {
+		case <-c.ctx.Done():
+			require.FailNow(c.t, "it did not happen: "+what)
+		case <-time.After(20 * time.Millisecond):
+		}
+	}
+}
+
+func (c *shardCluster) backUpTo(file string, o oarlock.BackupOptions) backup.Info {
+	info, err := c.any().BackupFile(c.ctx, file, o)
+	require.NoError(c.t, err)
+	return info
+}
+
+// loseAll stops the cluster, and returns an empty one with the given name.
+func (c *shardCluster) loseAll(name string, tune func(*oarlock.Options)) *shardCluster {
+	for id := range c.nodes {
+		c.stop(id)
+	}
+	return newShardCluster(c.t, 0, func(o *oarlock.Options) {
+		o.Cluster = name
+		tune(o)
+	})
+}
+
+func TestShardedClusterIsBackedUpLostAndRestoredOnAnotherNumberOfServers(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 3, withStores)
+	counts := make([]int, 12)
+	c.load(c.create("users", 6), counts)()
+	c.putAll(c.createOf("disk", "files", 2), "kept ")
+	c.create("old", 1)
+	file := filepath.Join(t.TempDir(), "backup")
+	require.Len(t, c.backUpTo(file, oarlock.BackupOptions{}).Shards, 3)
+	require.NoError(t, c.any().DeleteShards(c.ctx, "old"))
+	require.Len(t, c.backUpTo(file, oarlock.BackupOptions{History: true}).Parts, 2+6+2, "the file is replaced without the deleted set")
+
+	c = c.loseAll("restored", withStores)
+	c.add(2)(oarlock.Restore(c.options(2), file))
+	c.requireAll("files", "kept ")
+	stop := c.load(c.existing("users"), counts)
+	for _, id := range []oarlock.ServerID{1, 7, 8} {
+		c.join(id)
+	}
+	require.Equal(t, map[oarlock.ServerID]int{1: 6, 2: 6, 7: 6, 8: 6}, c.settle())
+	stop()
+	c.stop(2)
+	c.load(c.existing("users"), counts)()
+	c.requireAll("files", "kept ")
+	c.load(c.create("old", 2), make([]int, 4))()
+}
+
+// The second restore returns to the cluster's first name, which group 1 has recorded together with its catalog.
+func TestClusterRestoredFromGroupOneAloneCreatesNewShards(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, nil)
+	c.load(c.create("users", 2), make([]int, 4))()
+	for _, name := range []string{"other", t.Name()} {
+		file := filepath.Join(t.TempDir(), "backup")
+		_, err := c.any().Client().BackupFile(c.ctx, file, client.BackupOptions{})
+		require.NoError(t, err)
+		c = c.loseAll(name, withStores)
+		c.add(1)(oarlock.Restore(c.options(1), file))
+	}
+	_, err := c.any().Shards(c.ctx, "users")
+	require.ErrorIs(t, err, oarlock.ErrNoShards)
+	c.load(c.create("users", 2), make([]int, 4))()
+}
+
+func TestRestoredShardsRefuseAnotherApplication(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, withStores)
+	c.putAll(c.createOf("kv", "users", 2), "kept ")
+	file := filepath.Join(t.TempDir(), "backup")
+	c.backUpTo(file, oarlock.BackupOptions{})
+	wrong := true
+	c = c.loseAll("restored", func(o *oarlock.Options) {
+		if withStores(o); wrong {
+			o.Kinds["kv"] = oarlock.Kind{New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) { return catalog.NewMachine(func() {}), nil }}
+		}
+	})
+	c.add(1)(oarlock.Restore(c.options(1), file))
+	c.waitUntil("the server reports the other application", func() bool {
+		return strings.Contains(strings.Join(c.any().Server().Status().Troubles, "\n"), catalog.Application)
+	})
+	c.stop(1)
+	wrong = false
+	c.start(1)
+	c.requireAll("users", "kept ")
+}
+
+// interruptedWriter calls a function when it has received a number of bytes.
+type interruptedWriter struct {
+	bytes.Buffer
+	after     int
+	interrupt func()
+}
+
+func (w *interruptedWriter) Write(p []byte) (int, error) {
+	if w.Len() >= w.after && w.interrupt != nil {
+		w.interrupt()
+		w.interrupt = nil
+	}
+	return w.Buffer.Write(p)
+}
+
+func TestSetThatIsDeletedDuringABackupIsLeftOutWhole(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, withStores)
+	doomed := c.createOf("kv", "doomed", 6)
+	c.putAll(c.createOf("kv", "users", 2), "kept ")
+	for i := range 10 { // The first shard is too large for the client's buffer, so it cannot be started again.
+		_, err := doomed.Shard(0).Propose(c.ctx, kv.Put(fmt.Append(nil, i), make([]byte, 500<<10)))
+		require.NoError(t, err)
+	}
+	to := &interruptedWriter{after: 1 << 20, interrupt: func() {
+		require.NoError(t, c.any().DeleteShards(c.ctx, "doomed"))
+		c.createOf("kv", "later", 1)
+		c.waitUntil("only the shard that is being read is left", func() bool { return len(c.catalog().Groups) <= 2+1+1 })
+	}}
+	info, err := c.any().Client().Backup(c.ctx, to, client.BackupOptions{AllGroups: true, BytesPerSecondMax: 1 << 30})
+	require.NoError(t, err)
+	require.Equal(t, []string{"doomed"}, info.Deleted)
+	file := filepath.Join(t.TempDir(), "backup")
+	require.NoError(t, os.WriteFile(file, to.Bytes(), 0o600))
+
+	c = c.loseAll("restored", withStores)
+	c.add(1)(oarlock.Restore(c.options(1), file))
+	c.requireAll("users", "kept ")
+	require.Equal(t, map[oarlock.ServerID]int{1: 2}, c.settle())
+	require.Len(t, c.catalog().Sets, 1)
+	require.Empty(t, c.any().Server().Status().UnopenedGroups)
+}
+
+func TestRollbackMatchesShardsByNameAndNumber(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, withStores)
+	c.putAll(c.createOf("kv", "users", 2), "old ")
+	c.putAll(c.createOf("kv", "orders", 2), "old ")
+	file := filepath.Join(t.TempDir(), "backup")
+	c.backUpTo(file, oarlock.BackupOptions{})
+	rollBack := func(set string) error { return c.any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: set}) }
+	c.putAll(c.existing("users"), "new ")
+	require.NoError(t, c.any().DeleteShards(c.ctx, "orders"))
+	c.createOf("kv", "later", 1)
+
+	err := rollBack("")
+	require.ErrorIs(t, err, backup.ErrMissing)
+	require.ErrorContains(t, err, `"orders" (only the backup has it`)
+	require.ErrorContains(t, err, `"later" (only the cluster has it`)
+	c.createOf("kv", "orders", 3)
+	require.ErrorContains(t, rollBack("orders"), `2 shards of the kind "kv" in the backup, but 3`)
+	c.requireAll("users", "new ")
+
+	require.NoError(t, c.any().DeleteShards(c.ctx, "orders"))
+	orders := c.createOf("kv", "orders", 2)
+	c.waitUntil("the new groups are ahead of the backup", func() bool {
+		c.putAll(orders, "new ")
+		err = rollBack("orders")
+		return err == nil || !strings.Contains(err.Error(), "is ahead of the cluster")
+	})
+	require.NoError(t, err)
+	c.requireAll("orders", "old ")
+	c.requireAll("users", "new ")
+	require.NoError(t, c.any().DeleteShards(c.ctx, "later"))
+	require.NoError(t, rollBack(""))
+	c.requireAll("users", "old ")
+}
+
+func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
+	t.Parallel()
+	var mu sync.Mutex
+	opened := map[raft.GroupID]int{}
+	c := newShardCluster(t, 5, func(o *oarlock.Options) {
+		withStores(o)
+		disk := o.Kinds["disk"]
+		o.Kinds["disk"] = oarlock.Kind{New: func(g oarlock.GroupInfo) (oarlock.StateMachine, error) {
+			mu.Lock()
+			defer mu.Unlock()
+			opened[raft.GroupID(g.ID)]++
+			return disk.New(g)
+		}}
+	})
+	set := c.createOf("disk", "files", 1)
+	c.settle()
+	old := c.catalog().Groups[0]
+	admin := func() *client.Client { return c.any().Client() }
+	_, err := admin().RecoverShard(c.ctx, old.ID, client.RecoverOptions{})
+	require.ErrorContains(t, err, "has not lost its majority")
+	c.stop(old.Wanted[2])
+	set = c.existing("files")
+	c.putAll(set, "kept ")
+	_, index, err := set.Shard(0).ProposeIndexed(c.ctx, kv.Put(nil, nil))
+	require.NoError(t, err)
+	c.stop(old.Wanted[1])
+	c.waitUntil("the catalog knows", func() bool { return c.catalog().Server(old.Wanted[1]).Down && c.catalog().Server(old.Wanted[2]).Down })
+
+	done, err := admin().RecoverShard(c.ctx, old.ID, client.RecoverOptions{})
+	require.NoError(t, err)
+	require.Equal(t, old.Wanted[0], done.Server)
+	c.requireAll("files", "kept ")
+	_, later, err := c.existing("files").Shard(0).ProposeIndexed(c.ctx, kv.Put(nil, nil))
+	require.NoError(t, err)
+	require.Greater(t, later, index+1<<40, "indexes jump beyond all that the lost servers may have given out")
+
+	c.start(old.Wanted[1])
+	c.start(old.Wanted[2])
+	for _, id := range old.Wanted {
+		c.waitUntil("the server has retired its replica", func() bool {
+			return !slices.Contains(c.nodes[id].Server().Status().UnopenedGroups, old.ID)
+		})
+		dirs, err := filepath.Glob(filepath.Join(c.options(id).Dir, datadir.ShardsName, "*", fmt.Sprint(old.ID)))
+		require.NoError(t, err)
+		require.Len(t, dirs, 1, "the old replica is kept")
+	}
+	mu.Lock()
+	require.Equal(t, 3, opened[old.ID], "the returning servers must not start the old group")
+	mu.Unlock()
+	require.ErrorIs(t, admin().DiscardGroup(c.ctx, done.New), client.ErrPlacement)
+	require.NoError(t, admin().DiscardGroup(c.ctx, old.ID))
+	c.settle()
+	c.requireAll("files", "kept ")
+}
+
+func TestRepairGivesEveryShardTheNewStore(t *testing.T) {
+	t.Parallel()
+	outside := t.TempDir()
+	c := newShardCluster(t, 3, func(o *oarlock.Options) {
+		withStores(o)
+		o.Settings["log.repair"] = "true"
+		dir := func(g oarlock.GroupInfo) string { return filepath.Join(outside, fmt.Sprint(o.ID, "-", g.ID)) }
+		o.Kinds["outside"] = oarlock.Kind{
+			New: func(g oarlock.GroupInfo) (oarlock.StateMachine, error) {
+				return diskkv.Open(dir(g), pebblestate.Options{})
+			},
+			Drop: func(g oarlock.GroupInfo) error { return os.RemoveAll(dir(g)) },
+		}
+	})
+	c.putAll(c.createOf("disk", "inside", 1), "kept ")
+	c.putAll(c.createOf("outside", "outside", 1), "kept ")
+	c.createOf("kv", "gone", 1)
+	c.settle()
+	dir, old := datadir.Dir(c.options(3).Dir), c.nodes[3].Server().Status().Identity.Store
+	c.stop(3)
+	require.NoError(t, c.any().DeleteShards(c.ctx, "gone")) // Its group has no leader that could allow a repair.
+	stale := filepath.Join(outside, fmt.Sprint("3-", c.catalog().Set("outside").Groups[0]), "stale")
+	require.NoError(t, os.WriteFile(stale, nil, 0o600))
+	require.NoError(t, dir.RecordDamage(context.Canceled))
+
+	c.start(3)
+	c.waitUntil("the repair has ended", func() bool {
+		_, _, pending, err := dir.PendingRepair()
+		return !pending && err == nil
+	})
+	for _, r := range c.catalog().Groups {
+		require.NotContains(t, r.Members, catalog.Store{Server: 3, ID: old})
+	}
+	require.NoFileExists(t, stale)
+	require.DirExists(t, filepath.Join(dir.Damaged().Path(datadir.ShardsName), old.String()))
+	require.NoDirExists(t, filepath.Join(dir.Path(datadir.ShardsName), old.String()))
+	hosted, err := dir.RecordedGroups()
+	require.NoError(t, err)
+	require.Len(t, hosted, 3)
+	c.stop(2)
+	c.requireAll("inside", "kept ")
+	c.requireAll("outside", "kept ")
+}

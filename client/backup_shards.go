@@ -1,0 +1,125 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ApplicationGroups is like Groups, but leaves out the catalog and the shards. It reports whether there is a catalog.
+func (c *Client) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, hasCatalog bool, err error) {
+	groups, err = c.Groups(ctx)
+	reserved, _ := slices.BinarySearch(groups, catalog.Group)
+	if err != nil || reserved == len(groups) {
+		return groups, false, err
+	}
+	switch status, err := c.Group(raft.DefaultGroup).Upgrade(ctx, UpgradeShow); {
+	case isUnknownMethod(err):
+	case err != nil:
+		return nil, false, fmt.Errorf("client: cannot learn whether the cluster has shards: %w", err)
+	case status.Catalog, status.CatalogStarting: // A catalog is empty while it starts.
+		return groups[:reserved], status.Catalog, nil
+	}
+	return groups, false, nil
+}
+
+// catalogBackup is the catalog's part of a backup set, and a state that has the same sets with the same groups.
+type catalogBackup struct {
+	state *catalog.State
+	info  backup.Info
+	file  bytes.Buffer
+}
+
+// downloadCatalog backs up the catalog between two reads. Ids are never used again, so equal sets have not changed.
+func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, err error) {
+	b = new(catalogBackup)
+	if b.state, err = catalog.Load(ctx, d.client.Group(catalog.Group)); err != nil {
+		return nil, err
+	}
+	for {
+		before := b.state
+		b.file.Reset()
+		if b.info, err = d.download(ctx, catalog.Group, &b.file, d.silent); err != nil && ctx.Err() == nil {
+			b.file.Reset()
+			b.info, err = d.download(ctx, catalog.Group, &b.file, nil)
+		}
+		if err == nil {
+			b.state, err = catalog.Load(ctx, d.client.Group(catalog.Group))
+		}
+		same := func(a, b *catalog.Set) bool { return slices.Equal(a.Groups, b.Groups) }
+		if err != nil || before.LastID == b.state.LastID && slices.EqualFunc(before.Sets, b.state.Sets, same) {
+			return b, err
+		}
+	}
+}
+
+// beginShardedSet writes the head and the catalog. It returns the groups that remain, which begin with the given ones.
+func (d *setDownload) beginShardedSet(
+	ctx context.Context, to io.Writer, cluster raft.ClusterID, groups []raft.GroupID, accept func(backup.Info) error,
+) (_ []raft.GroupID, err error) {
+	b, err := d.downloadCatalog(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("the catalog of shards: %w", err)
+	}
+	d.catalog = b.state
+	for _, r := range b.state.Groups {
+		if r.IsCurrent() && r.Phase != catalog.Creating { // No client has written to a set that is still being created.
+			groups = append(groups, r.ID)
+		}
+	}
+	all := append(slices.Clone(groups), catalog.Group)
+	planned := plannedSet(cluster, all)
+	planned.Catalog, planned.Shards = true, b.state.BackupSets()
+	if err := accept(planned); err != nil {
+		return nil, err
+	}
+	if d.set, err = backup.NewShardedSetWriter(to, cluster, all, planned.Shards); err != nil {
+		return nil, err
+	}
+	if _, err := b.file.WriteTo(d.set); err != nil {
+		return nil, err
+	}
+	return groups, d.set.EndPart(b.info)
+}
+
+// shardOf returns the record of a group, or nil if it is not a shard.
+func (d *setDownload) shardOf(group raft.GroupID) *catalog.Record {
+	if d.catalog == nil {
+		return nil
+	}
+	return d.catalog.Record(group)
+}
+
+// addShard is like addGroup. A shard whose set has been deleted meanwhile needs no part.
+func (d *setDownload) addShard(ctx context.Context, r *catalog.Record) (written bool, err error) {
+	switch _, deleted := d.deleted.Load(r.Set); {
+	case deleted:
+		return false, nil
+	case r.Phase == catalog.Recovering:
+		err = fmt.Errorf("its recovery has not ended: repeat `oarlock recover --group %d`", r.Seed.From)
+	default:
+		written, err = d.addGroup(ctx, r.ID)
+	}
+	if err == nil || ctx.Err() != nil {
+		return written, err
+	}
+	if err = fmt.Errorf("%s: %w", r.Name(), err); written {
+		return true, err
+	}
+	a, askErr := catalog.Ask(ctx, d.client.Group(catalog.Group), catalog.Request{Map: r.Set})
+	if askErr != nil || a.Map != nil && a.Map.ID == d.catalog.Set(r.Set).ID {
+		return false, errors.Join(err, askErr)
+	}
+	if _, known := d.deleted.LoadOrStore(r.Set, true); known {
+		return false, nil
+	}
+	d.report(func() { d.options.notify("the shard set %q was deleted during the backup, which leaves it out", r.Set) })
+	return true, d.withOutput(ctx, func() error { return d.set.ShardsDeleted(r.Set) })
+}

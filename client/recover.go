@@ -1,0 +1,347 @@
+package client
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// RecoverOptions are the settings of RecoverShard. The zero value takes the newest copy that a running server has.
+type RecoverOptions struct {
+	// Server, if not 0, receives the new group. Without Backup and Empty, its copy is used even if another is newer.
+	Server raft.ServerID
+	// Backup, if not nil, has the shard's data. OtherCluster allows a backup with another cluster id.
+	Backup       *backup.Parts
+	OtherCluster bool
+	// Empty gives up the shard's data.
+	Empty bool
+	// Confirm, if not nil, is called before anything changes. Its error ends the recovery.
+	Confirm func(Recovery) error
+}
+
+// Recovery describes the recovery of a shard.
+type Recovery struct {
+	Set      string
+	Shard    int
+	Old, New raft.GroupID    // New is 0 for RecoverOptions.Confirm
+	Server   raft.ServerID   // the first member of the new group
+	Last     raft.Index      // the last entry of that server's copy or of the backup; 0 if it is not known
+	Lost     []raft.ServerID // the old group's members that have no working replica
+}
+
+// RecoverShard gives a shard that has lost its majority for good a new group, and returns when the shard serves again.
+// The group then grows to the set's number of replicas. Writes that the chosen data lacks are lost, and the shard's
+// sessions are closed. The old group's replicas are stopped, and kept until DiscardGroup.
+//
+// The lost servers must be stopped: a majority that is merely cut off keeps serving the old group. After an error that
+// matches ErrUnknown, the shard is unavailable until you repeat the call. It needs the right to administer.
+func (c *Client) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverOptions) (Recovery, error) {
+	r := &recovery{client: c, options: o, catalog: c.Group(catalog.Group)}
+	err := r.plan(ctx, group)
+	if err == nil && o.Confirm != nil {
+		if err := o.Confirm(r.Recovery); err != nil {
+			return r.Recovery, err
+		}
+	}
+	if err == nil && r.source != nil && r.source.Fenced == "" { // A state machine with its own storage has no snapshot to copy.
+		_, err = c.Group(r.Old).TakeSnapshot(ctx, r.source.address)
+	}
+	if err == nil {
+		err = catalog.Do(ctx, r.catalog, catalog.Command{Recover: &r.command})
+	}
+	if err != nil {
+		return r.Recovery, fmt.Errorf("recover group %d: %w", group, err)
+	}
+	if err := r.finish(ctx); err != nil {
+		return r.Recovery, fmt.Errorf("%w: group %d is stopped, but its recovery has not ended; repeat it: %w", ErrUnknown, r.Old, err)
+	}
+	return r.Recovery, nil
+}
+
+// DiscardGroup deletes the replicas of a group that RecoverShard has replaced. It is safe to repeat.
+func (c *Client) DiscardGroup(ctx context.Context, group raft.GroupID) error {
+	return catalog.Do(ctx, c.Group(catalog.Group), catalog.Command{Discard: group})
+}
+
+// recovery is one call of RecoverShard.
+type recovery struct {
+	Recovery
+	client, catalog *Client
+	options         RecoverOptions
+	command         catalog.Recover
+	source          *shardCopy        // nil unless a running replica is copied
+	part            *io.SectionReader // nil without a backup
+	addresses       map[raft.ServerID]string
+}
+
+// shardCopy is what a running server has of a group. Its GroupStatus is zero if the replica is not open.
+type shardCopy struct {
+	GroupStatus
+	store    catalog.Store
+	address  string
+	unopened bool
+}
+
+func (s *shardCopy) hasData() bool { return s.Born && s.Next > 1 && s.NoSnapshot == "" }
+
+func (r *recovery) plan(ctx context.Context, group raft.GroupID) error {
+	if r.options.Backup != nil && r.options.Empty {
+		return fmt.Errorf("%w: choose either a backup or an empty shard", ErrMalformed)
+	}
+	state, err := catalog.Load(ctx, r.catalog)
+	if err != nil && !errors.Is(err, ErrNoGroup) {
+		return err
+	}
+	if err != nil || state.Record(group) == nil || state.Record(group).Phase == catalog.Deleted || state.Record(group).Phase == catalog.Creating {
+		if record := recoveryOf(state, group); record != nil { // No server has the old group any more.
+			group = record.ID
+		} else {
+			return fmt.Errorf("%w: it is not an active shard; other groups are recovered only with the whole cluster", ErrPlacement)
+		}
+	}
+	named := state.Record(group)
+	record := state.Record(state.Set(named.Set).Groups[named.Shard])
+	if r.Set, r.Shard, r.Old = record.Set, record.Shard, record.ID; record.Phase == catalog.Recovering {
+		r.Old = record.Seed.From
+	} else if record != named {
+		return fmt.Errorf("%w: group %d has replaced it already", ErrPlacement, record.ID)
+	}
+	copies := r.survey(ctx)
+	if record.Phase == catalog.Active {
+		if err := r.requireLostMajority(state, record, copies); err != nil {
+			return err
+		}
+	}
+	r.command = catalog.Recover{Group: record.ID, Copy: r.options.Backup == nil && !r.options.Empty}
+	if r.command.Copy {
+		err = r.chooseCopy(record, copies)
+	} else {
+		err = r.chooseHost(state, record)
+	}
+	if r.command.Server = r.Server; err == nil && r.addresses[r.Server] == "" {
+		err = fmt.Errorf("%w: server %d does not answer", ErrPlacement, r.Server)
+	}
+	if err == nil && r.options.Backup != nil {
+		err = r.readBackup(state, record)
+	}
+	return err
+}
+
+// recoveryOf returns the Recovering record that replaces a group, or nil. The state may be nil.
+func recoveryOf(state *catalog.State, group raft.GroupID) *catalog.Record {
+	for i := 0; state != nil && i < len(state.Groups); i++ {
+		if r := state.Groups[i]; r.Seed != nil && r.Seed.From == group {
+			return r
+		}
+	}
+	return nil
+}
+
+// survey returns what each server that answers has of the old group, the newest log first.
+func (r *recovery) survey(ctx context.Context) (copies []shardCopy) {
+	r.addresses = make(map[raft.ServerID]string)
+	var mu sync.Mutex
+	var asking sync.WaitGroup
+	for _, s := range r.catalog.surveyCluster(ctx) {
+		asking.Go(func() {
+			ctx, cancel := context.WithTimeout(ctx, r.client.dialTimeout())
+			defer cancel()
+			status, _, err := r.client.fetchStatus(ctx, s.address, r.Old)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil || r.addresses[status.Server] != "" {
+				return // The catalog says whether a silent server is down.
+			}
+			one := shardCopy{store: catalog.Store{Server: status.Server, ID: status.Store}, address: s.address, unopened: len(status.UnopenedGroups) > 0}
+			if len(status.Groups) > 0 {
+				one.GroupStatus = status.Groups[0]
+			}
+			r.addresses[status.Server], copies = s.address, append(copies, one)
+		})
+	}
+	asking.Wait()
+	slices.SortFunc(copies, func(a, b shardCopy) int {
+		return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.Next, a.Next), cmp.Compare(len(a.Fenced), len(b.Fenced)))
+	})
+	return copies
+}
+
+// requireLostMajority refuses a group that may elect a leader. A member counts unless it is known to be gone.
+func (r *recovery) requireLostMajority(state *catalog.State, record *catalog.Record, copies []shardCopy) error {
+	quorums := [][]catalog.Store{record.Members}
+	if len(copies) > 0 && copies[0].Membership.Index > record.MembersIndex {
+		m := copies[0].Membership.Membership
+		if quorums = [][]catalog.Store{storesOf(m.Voters)}; m.Joint() {
+			quorums = append(quorums, storesOf(m.Outgoing))
+		}
+	}
+	lost := false
+	for _, voters := range quorums {
+		working := 0
+		for _, voter := range voters {
+			works := state.Knows(voter) && !state.Server(voter.Server).Down && r.addresses[voter.Server] == ""
+			if at := slices.IndexFunc(copies, func(s shardCopy) bool { return s.store == voter }); at >= 0 {
+				works = copies[at].unopened || copies[at].Born && copies[at].Fenced == "" && !copies[at].LostData
+			}
+			if works {
+				working++
+			} else if !slices.Contains(r.Lost, voter.Server) {
+				r.Lost = append(r.Lost, voter.Server)
+			}
+		}
+		lost = lost || 2*working <= len(voters)
+	}
+	if !lost {
+		return fmt.Errorf("%w: %s has not lost its majority; the cluster notices a lost server within seconds. "+
+			"To replace the data of a working shard, use `oarlock rollback --group %d`", ErrPlacement, record.Name(), record.ID)
+	}
+	return nil
+}
+
+func storesOf(members []raft.Member) (stores []catalog.Store) {
+	for _, m := range members {
+		stores = append(stores, catalog.StoreOf(m))
+	}
+	return stores
+}
+
+func (r *recovery) chooseCopy(record *catalog.Record, copies []shardCopy) error {
+	if r.Server = r.options.Server; record.Phase == catalog.Recovering { // The old replicas are stopped, and report nothing.
+		if r.Server == 0 && record.Seed.Copy {
+			r.Server = record.Leader
+		} else if r.Server == 0 {
+			return fmt.Errorf("%w: an earlier recovery has stopped its replicas: name the server whose copy is to be used", ErrPlacement)
+		}
+		return nil
+	}
+	at := slices.IndexFunc(copies, func(s shardCopy) bool {
+		return s.store.Server == r.Server || r.Server == 0 && s.hasData() && !s.LostData
+	})
+	if at < 0 || !copies[at].hasData() && !copies[at].unopened {
+		return fmt.Errorf("%w: found no copy of %s on a running server: start a server that has one, take the data from a "+
+			"backup (--from-backup), or give it up (--empty)", ErrPlacement, record.Name())
+	}
+	best := &copies[at]
+	unknown := slices.IndexFunc(copies, func(s shardCopy) bool { return s.unopened })
+	switch {
+	case r.Server != 0:
+	case best.Checks.Quarantined:
+		return fmt.Errorf("%w: server %d has the newest copy, but its state may be wrong: name a server (--use)", ErrPlacement, best.store.Server)
+	case unknown >= 0:
+		return fmt.Errorf("%w: server %d has not opened its copy, which may be the newest: wait, or name a server (--use)",
+			ErrPlacement, copies[unknown].store.Server)
+	}
+	if r.Server = best.store.Server; !best.unopened {
+		if r.Last = best.Next - 1; !best.Checks.Quarantined {
+			r.source = best
+		}
+	}
+	return nil
+}
+
+// chooseHost selects the server for a group that begins empty. The balancer corrects a poor choice.
+func (r *recovery) chooseHost(state *catalog.State, record *catalog.Record) error {
+	r.Server = r.options.Server
+	for i := 0; r.Server == 0 && i < len(state.Servers); i++ {
+		if s := &state.Servers[(record.Shard+i)%len(state.Servers)]; s.Accepts(record.Kind) && r.addresses[s.Store.Server] != "" {
+			r.Server = s.Store.Server
+		}
+	}
+	if r.Server == 0 {
+		return fmt.Errorf("%w: no running server accepts the kind %q", ErrPlacement, record.Kind)
+	}
+	return nil
+}
+
+// readBackup verifies the shard's part. The new group must begin at its cluster time, or it would refuse the part.
+func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) error {
+	parts := r.options.Backup
+	if parts.Info.Cluster != state.Cluster && !r.options.OtherCluster {
+		return fmt.Errorf("the backup belongs to cluster %s, but this is cluster %s: if that is intended, allow it with "+
+			"--other-cluster, or OtherCluster in Go", parts.Info.Cluster, state.Cluster)
+	}
+	group, err := state.PartFor(parts.Info, record)
+	if err != nil {
+		return err
+	}
+	var info backup.Info
+	if r.part, info = parts.Open(group); r.part == nil {
+		return fmt.Errorf("the backup lacks %s: use another backup", record.Name())
+	}
+	r.Last, r.command.Time = info.Last, info.Snapshot.Time
+	from, err := backup.NewReader(bufio.NewReader(io.NewSectionReader(r.part, 0, r.part.Size())))
+	for err == nil {
+		var b raft.Block
+		if b, err = from.Next(); err == nil {
+			r.command.Time = b.Time()
+		}
+	}
+	if errors.Is(err, io.EOF) {
+		return nil
+	}
+	return err
+}
+
+// finish waits for the new group, gives it the backup, and then makes it known to clients.
+func (r *recovery) finish(ctx context.Context) error {
+	state, err := catalog.Load(ctx, r.catalog)
+	if err != nil {
+		return err
+	}
+	record := recoveryOf(state, r.Old)
+	if want := (catalog.Seed{From: r.Old, Copy: r.command.Copy, Time: r.command.Time}); record == nil || *record.Seed != want || record.Leader != r.Server {
+		return errors.New("another recovery has taken over, or the set was deleted")
+	}
+	r.New = record.ID
+	if err := r.awaitLeader(ctx); err != nil {
+		return err
+	}
+	group := r.client.Group(r.New)
+	if _, err := group.Upgrade(ctx, UpgradeFinalize); err != nil { // This also proves that the group commits.
+		return err
+	}
+	if r.part != nil {
+		if _, err := group.RollbackToEntry(ctx, r.part, 0, RollbackOptions{OtherCluster: true, OtherGroup: true}); err != nil {
+			return err
+		}
+	}
+	return catalog.Do(ctx, r.catalog, catalog.Command{Publish: r.New})
+}
+
+// recoveryPause is the time between two looks at a server that copies a shard.
+const recoveryPause = 100 * time.Millisecond
+
+func (r *recovery) awaitLeader(ctx context.Context) error {
+	for {
+		status, _, err := r.client.fetchStatus(ctx, r.addresses[r.Server], r.New)
+		if err != nil {
+			return fmt.Errorf("server %d: %w", r.Server, err)
+		}
+		for _, g := range status.Groups {
+			if g.Fenced != "" {
+				return fmt.Errorf("the new replica on server %d has stopped: %s", r.Server, g.Fenced)
+			} else if g.Leader == r.Server {
+				return nil
+			}
+		}
+		for _, problem := range status.Troubles {
+			if strings.Contains(problem, fmt.Sprintf("open group %d:", r.New)) {
+				return fmt.Errorf("server %d: %s", r.Server, problem)
+			}
+		}
+		if !sleep(ctx, recoveryPause) {
+			return context.Cause(ctx)
+		}
+	}
+}

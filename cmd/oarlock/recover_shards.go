@@ -1,0 +1,163 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/offline"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// planShards adds the catalog and its shards to a recovery. The newest catalog says which shards exist, so one without a
+// copy is listed, and the remains of a deleted one are not.
+func planShards(stores []*config.Stopped, use raft.ServerID) (plan []groupRecovery, state *catalog.State, err error) {
+	own, err := chooseGroupSource(stores, catalog.Group, use, nil)
+	if err == nil && own.source == nil {
+		err = fmt.Errorf("there is no usable copy (%s), so the shards are unknown; nothing was written: pass more directories, "+
+			"accept a server's copy with --use ID, or recover single groups with --group N", own.note)
+	}
+	if err == nil {
+		state, err = offline.CatalogOf((*offline.Stopped)(own.source))
+	}
+	if err != nil {
+		return nil, nil, fmt.Errorf("the catalog of shards: %w", err)
+	}
+	own.note = joinNotes("the catalog", own.note)
+	plan = append(plan, own)
+	for _, r := range state.Groups {
+		if !r.IsCurrent() {
+			continue
+		}
+		// A group that this catalog still creates may have served: the catalog may be older than the shards.
+		choice := groupRecovery{group: r.ID}
+		if r.Phase == catalog.Recovering {
+			choice.note = fmt.Sprintf("its recovery had not ended; its earlier group is %d", r.Seed.From)
+		} else if choice, err = chooseGroupSource(stores, r.ID, use, r); err != nil {
+			return nil, nil, fmt.Errorf("group %d: %w", r.ID, err)
+		}
+		choice.note = joinNotes(r.Name(), choice.note)
+		plan = append(plan, choice)
+	}
+	for _, group := range storedGroups(stores) {
+		if group > max(state.LastID, catalog.Group) {
+			return nil, nil, fmt.Errorf("group %d is newer than the catalog of server %d, so its shard is unknown; nothing was written: "+
+				"pass a directory with a newer catalog, or leave out those that have the group", group, own.source.Server)
+		}
+	}
+	return plan, state, nil
+}
+
+func hasCatalog(s *config.Stopped) bool { return offline.HasCatalog((*offline.Stopped)(s)) }
+
+func joinNotes(first, second string) string { return strings.TrimSuffix(first+": "+second, ": ") }
+
+// hasMovedAway reports whether a copy is what a server has kept of a shard that has since had other members.
+func hasMovedAway(s *config.Stopped, r *catalog.Record) bool {
+	return r != nil && s.Last < r.At.Index && !slices.Contains(r.Members, catalog.Store{Server: s.Server, ID: s.Store})
+}
+
+// isRunningRecovery reports whether the arguments name a configuration file instead of data directories.
+func (f recoverFlags) isRunningRecovery(given []string) bool {
+	return len(given) == 0 && f.group.id != 0 || len(given) == 1 && isRegular(given[0])
+}
+
+// recoverShard recovers one shard of a running cluster, or deletes the group that such a recovery has replaced.
+func recoverShard(ctx context.Context, given []string, f recoverFlags) (err error) {
+	if f.group.id == 0 || f.outputFile != "" || f.partial {
+		return withCode(exitUsage, errors.New("with CONFIG, the command recovers one shard of a running cluster: it needs --group N, "+
+			"and takes neither --to nor --partial; to recover a stopped cluster, pass its data directories"))
+	}
+	conf, err := loadConfig(append(given, defaultConfig)[0])
+	if err != nil {
+		return err
+	}
+	c, err := newAdminClient(conf, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, c.Close()) }()
+	if err := learnClusterID(ctx, conf, c); err != nil {
+		return err
+	}
+	if f.discard {
+		fmt.Fprintf(stdout, "all replicas of group %d will be deleted, with the writes that its successor lacks\n", f.group.id)
+		if err = f.confirmCluster(conf.Cluster); err == nil {
+			err = c.DiscardGroup(ctx, f.group.id)
+		}
+		if err == nil {
+			fmt.Fprintf(stdout, "the servers delete group %d\n", f.group.id)
+		}
+		return err
+	}
+	o := client.RecoverOptions{Server: raft.ServerID(f.useServer), Empty: f.empty, OtherCluster: f.otherCluster}
+	o.Confirm = func(r client.Recovery) error {
+		f.describeRecovery(r)
+		return f.confirmCluster(conf.Cluster)
+	}
+	var done client.Recovery
+	run := func(parts *backup.Parts) (err error) {
+		o.Backup = parts
+		done, err = c.RecoverShard(ctx, f.group.id, o)
+		return err
+	}
+	if f.fromBackup != "" {
+		err = backup.WithParts(f.fromBackup, run)
+	} else {
+		err = run(nil)
+	}
+	if errors.Is(err, client.ErrUnknown) {
+		return withCode(exitNoResult, err)
+	} else if err != nil {
+		return err
+	}
+	fmt.Fprintf(stdout, "shard %d of %q is now group %d; it has one replica, on server %d, until the cluster has added the others\n",
+		done.Shard, done.Set, done.New, done.Server)
+	fmt.Fprintf(stdout, "the replicas of group %d are stopped and kept; to delete them, repeat the command with --discard\n", done.Old)
+	return nil
+}
+
+func (f recoverFlags) describeRecovery(r client.Recovery) {
+	data := fmt.Sprintf("the copy on server %d", r.Server)
+	if f.fromBackup != "" {
+		data = f.fromBackup
+	}
+	if r.Last != 0 {
+		data += fmt.Sprintf(", up to entry %d", r.Last)
+	}
+	if f.empty {
+		fmt.Fprintf(stdout, "shard %d of %q will be empty; all its data is given up\n", r.Shard, r.Set)
+	} else {
+		fmt.Fprintf(stdout, "shard %d of %q will get the data of %s; later writes are lost\n", r.Shard, r.Set, data)
+	}
+	if len(r.Lost) > 0 {
+		fmt.Fprintf(stdout, "the servers %v must not be running group %d: if they are only cut off, stop them first\n", r.Lost, r.Old)
+	}
+}
+
+func (f recoverFlags) confirmCluster(cluster raft.ClusterID) error {
+	return confirmWithClusterID("To confirm", cluster, f.confirm)
+}
+
+// confirmWithClusterID asks for the cluster's id, unless --confirm has given it.
+func confirmWithClusterID(action string, cluster raft.ClusterID, given string) error {
+	if given == "" {
+		fmt.Fprintf(stdout, "%s, type the id of the cluster, %s: ", action, cluster)
+		line, err := readAnswer(os.Stdin)
+		if err != nil && line == "" {
+			return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))
+		}
+		given = strings.TrimSpace(line)
+	}
+	if given != cluster.String() {
+		return withCode(exitUsage, fmt.Errorf("%q is not the id of the cluster (%s), so nothing was changed", given, cluster))
+	}
+	return nil
+}

@@ -1,0 +1,154 @@
+package catalog
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Recover gives a shard that has lost its majority a new group on one server, and retires its old group (decision 89).
+// If Group is Recovering already, that attempt is given up.
+type Recover struct {
+	Group  raft.GroupID  `msgpack:"group"`
+	Server raft.ServerID `msgpack:"server"`
+	Copy   bool          `msgpack:"copy"`
+	Time   int64         `msgpack:"time"`
+}
+
+// Seed says how the only member of a Recovering group creates its replica.
+type Seed struct {
+	_msgpack struct{} `msgpack:",as_array"` //nolint:unused // The encoder reads the tag.
+
+	From raft.GroupID // the shard's retired group
+	Copy bool         // the server copies its replica of From; otherwise the group begins empty
+	Time int64        // the cluster time at which an empty group begins
+}
+
+// IsCurrent reports whether the group is the one that its set names for the shard.
+func (r *Record) IsCurrent() bool { return r.Phase != Deleted && r.Phase != Retired }
+
+// replaceGroup adds a Creating group, which takes the place of another in its set.
+func (e *edit) replaceGroup(old *Record) *Record {
+	at, _ := e.findSet(old.Set)
+	set := *e.Sets[at]
+	set.Groups, e.Sets[at] = slices.Clone(set.Groups), &set
+	return e.addRecord(&set, old.Shard)
+}
+
+func (e *edit) recover(c Recover) error {
+	old, server := e.Record(c.Group), e.Server(c.Server)
+	switch {
+	case old != nil && old.Phase == Retired:
+		return nil
+	case old == nil || old.Phase != Active && old.Phase != Recovering:
+		return fmt.Errorf("%w: group %d is not an active shard", ErrPlacement, c.Group)
+	case server == nil || !slices.Contains(server.Kinds, old.Kind):
+		return fmt.Errorf("%w: server %d must be a member that has registered the kind %q", ErrPlacement, c.Server, old.Kind)
+	}
+	seed := &Seed{From: old.ID, Copy: c.Copy, Time: c.Time}
+	if old.Phase == Recovering {
+		seed.From = old.Seed.From
+	}
+	if from := e.Record(seed.From); c.Copy && (from == nil || !slices.Contains(from.Holders, server.Store)) {
+		return fmt.Errorf("%w: server %d has no replica of group %d", ErrPlacement, c.Server, seed.From)
+	}
+	if old.Phase == Recovering {
+		e.deleteGroup(old.ID)
+	} else {
+		r := e.editRecord(old.ID)
+		r.Phase, r.Wanted, r.Leader = Retired, nil, 0
+	}
+	r := e.replaceGroup(old)
+	r.Phase, r.Seed = Recovering, seed
+	r.placeOn(server.Store)
+	return nil
+}
+
+// placeOn makes a store the only member and holder of a group whose positions begin anew.
+func (r *Record) placeOn(s Store) {
+	r.Wanted, r.Leader, r.Members, r.Holders = []raft.ServerID{s.Server}, s.Server, []Store{s}, []Store{s}
+	r.MembersIndex, r.At.Term, r.At.Index = 0, 0, 0
+}
+
+func (e *edit) publish(id raft.GroupID) error {
+	switch old := e.Record(id); {
+	case old == nil || old.Phase != Recovering && old.Phase != Active:
+		return fmt.Errorf("%w: the recovery into group %d was given up, or its set was deleted", ErrPlacement, id)
+	case old.Phase == Recovering:
+		r := e.editRecord(id)
+		r.Phase, r.Seed = Active, nil
+	}
+	return nil
+}
+
+func (e *edit) discard(id raft.GroupID) error {
+	switch old := e.Record(id); {
+	case old == nil && id > Group && id <= e.LastID, old != nil && old.Phase == Deleted:
+	case old == nil || old.Phase != Retired:
+		return fmt.Errorf("%w: group %d is not one that a recovery has replaced", ErrPlacement, id)
+	case e.Record(e.Set(old.Set).Groups[old.Shard]).Phase == Recovering:
+		return fmt.Errorf("%w: the recovery of group %d has not ended; repeat it first", ErrPlacement, id)
+	default:
+		e.deleteGroup(id)
+	}
+	return nil
+}
+
+// BackupSets describes the sets for a backup.
+func (s *State) BackupSets() []backup.ShardSet {
+	sets := make([]backup.ShardSet, len(s.Sets))
+	for i, set := range s.Sets {
+		sets[i] = backup.ShardSet{ID: set.ID, Name: set.Name, Kind: set.Kind, Replicas: set.Replicas, Groups: set.Groups}
+	}
+	return sets
+}
+
+// PartFor returns the group under which a backup has a shard. The ids differ after a recovery, and if the set was created
+// again.
+func (s *State) PartFor(info backup.Info, r *Record) (raft.GroupID, error) {
+	if len(info.Parts) == 0 {
+		if held := s.Record(info.Snapshot.Group); held == nil || held.Set != r.Set || held.Shard != r.Shard || held.Phase == Deleted {
+			return 0, fmt.Errorf("the backup holds group %d, which is not %s", info.Snapshot.Group, r.Name())
+		}
+		return info.Snapshot.Group, nil
+	}
+	set := info.ShardSet(r.Set)
+	switch {
+	case set == nil:
+		return 0, fmt.Errorf("the backup has no shard set %q", r.Set)
+	case set.Kind != r.Kind || len(set.Groups) != r.Count:
+		return 0, fmt.Errorf("the set %q has %d shards of the kind %q in the backup, but %d of the kind %q in the cluster",
+			r.Set, len(set.Groups), set.Kind, r.Count, r.Kind)
+	}
+	return set.Groups[r.Shard], nil
+}
+
+// Name returns the shard in words.
+func (r *Record) Name() string { return fmt.Sprintf("shard %d of %q", r.Shard, r.Set) }
+
+// Restored returns the catalog of a new cluster, whose only store has received the groups for which has is true. A group
+// for which served is true may have had writes, so it is active even if the catalog is too old to know that. An active
+// group that the store lacks stays lost until it is recovered. The sets named in deleted are deleted.
+func (s *State) Restored(self Store, has, served func(raft.GroupID) bool, deleted []string) *State {
+	next := &State{Revision: s.Revision + 1, LastID: s.LastID, Paused: s.Paused}
+	next.Sets = slices.DeleteFunc(slices.Clone(s.Sets), func(set *Set) bool { return slices.Contains(deleted, set.Name) })
+	for _, old := range s.Groups {
+		r := *old
+		r.Revision, r.Seed, r.Wanted, r.Leader, r.Members, r.Holders = next.Revision, nil, nil, 0, nil, nil
+		switch gone := !old.IsCurrent() || slices.Contains(deleted, r.Set); {
+		case gone && !has(r.ID):
+			continue
+		case gone:
+			r.Phase, r.Holders = Deleted, []Store{self}
+		case has(r.ID):
+			r.Phase = Active
+			r.placeOn(self)
+		case r.Phase != Creating || served(r.ID):
+			r.Phase = Active
+		}
+		next.Groups = append(next.Groups, &r)
+	}
+	return next
+}

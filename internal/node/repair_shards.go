@@ -1,0 +1,126 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A repair asks the shards for their permission like any other group. But it replaces the store only in the default
+// group, and the catalog then does that in its own group and in the shards.
+
+// loadCatalog returns the cluster's catalog, or nil if it has none. It asks nobody unless one of the store's groups may
+// belong to a catalog.
+func loadCatalog(ctx context.Context, c *client.Client, groups []raft.GroupID) (*catalog.State, error) {
+	if !slices.ContainsFunc(groups, func(id raft.GroupID) bool { return id >= catalog.Group }) {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
+	defer cancel()
+	if _, hasCatalog, err := c.ApplicationGroups(ctx); err != nil || !hasCatalog {
+		return nil, err
+	}
+	state, err := catalog.Load(ctx, c.Group(catalog.Group))
+	if err != nil {
+		return nil, fmt.Errorf("reading the catalog of shards: %w", err)
+	}
+	return state, nil
+}
+
+// groupsThatNeed corrects a store's own list of groups by the catalog, which knows the shards that have left or arrived.
+func groupsThatNeed(ctx context.Context, c *client.Client, groups []raft.GroupID, store catalog.Store) ([]raft.GroupID, error) {
+	state, err := loadCatalog(ctx, c, groups)
+	if state == nil {
+		return groups, err
+	}
+	needed := slices.DeleteFunc(slices.Clone(groups), func(id raft.GroupID) bool { return id > catalog.Group })
+	for _, r := range state.Groups {
+		if r.Phase == catalog.Active && slices.Contains(r.Holders, store) {
+			needed = append(needed, r.ID)
+		}
+	}
+	return needed, nil
+}
+
+// releaseShards deletes what the old store's shards have left outside the data directory, and returns the recorded groups
+// in which the repair must replace the store itself.
+func (s *Server) releaseShards(ctx context.Context, c *client.Client, r raft.Repair) (own []raft.GroupID, hasCatalog bool, err error) {
+	dir := s.spec.Self.Dir
+	groups, err := dir.RecordedGroups()
+	if err != nil {
+		return nil, false, err
+	}
+	state, err := loadCatalog(ctx, c, groups)
+	if state == nil {
+		return groups, false, err
+	}
+	at, _ := slices.BinarySearch(groups, catalog.Group)
+	limited, cancel := context.WithTimeout(ctx, repairRequestTimeout)
+	defer cancel()
+	members, err := c.Members(limited)
+	if _, begun := members.Membership.Find(r.Server, r.New); err != nil || begun {
+		return groups[:at], true, err // An earlier process run has done the rest, and the new store may get shards at any time.
+	}
+	old := catalog.Store{Server: r.Server, ID: r.Old}
+	for _, record := range state.Groups {
+		if slices.Contains(record.Holders, old) && record.Phase != catalog.Retired {
+			err = errors.Join(err, s.shards.DropStorage(record.Info()))
+		}
+	}
+	for _, id := range groups[at:] {
+		if id != catalog.Group {
+			err = errors.Join(err, dir.ForgetGroup(id))
+		}
+	}
+	return groups[:at], true, err
+}
+
+// shardsReplaced returns nil once neither the catalog's group nor a shard has the old store as a member.
+func shardsReplaced(ctx context.Context, c *client.Client, r raft.Repair) error {
+	ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
+	defer cancel()
+	at, err := c.Group(catalog.Group).Members(ctx)
+	if err != nil {
+		return err
+	}
+	if _, listed := at.Membership.Find(r.Server, r.Old); listed {
+		return errors.New("the catalog's group still lists the old store")
+	}
+	state, err := catalog.Load(ctx, c.Group(catalog.Group))
+	if err != nil {
+		return err
+	}
+	left := 0
+	for _, record := range state.Groups {
+		if record.Phase == catalog.Active && slices.Contains(record.Members, catalog.Store{Server: r.Server, ID: r.Old}) {
+			left++
+		}
+	}
+	if left > 0 {
+		return fmt.Errorf("%d shards still list the old store", left)
+	}
+	return nil
+}
+
+// repeatRepairStep calls step until it succeeds, and reports its failures as a problem. It returns false if ctx ends first.
+func (s *Server) repeatRepairStep(ctx context.Context, step func() error) bool {
+	const problem = "repair of groups"
+	defer s.SetProblem(problem, nil)
+	for round := 0; ; round++ {
+		err := step()
+		if err == nil || ctx.Err() != nil {
+			return err == nil
+		}
+		if round > 0 { // The program opens its groups just after the server has started.
+			s.SetProblem(problem, fmt.Errorf("the repaired store is not a member of every group yet: %w", err))
+		}
+		if !sleep(ctx, repairRetryDelay) {
+			return false
+		}
+	}
+}

@@ -1,0 +1,69 @@
+package shardhost
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/placement"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// catchUpSteps limits, in the time of a step, how long a starting server waits for a catalog that has a leader.
+const catchUpSteps = 20
+
+// awaitCatalog waits until this server's copy of the catalog is current, so that it does not start a group that a recovery
+// has replaced. It gives up if the catalog has no leader, because the shards must work without one.
+func (h *Host) awaitCatalog(ctx context.Context) {
+	step := stepTimeouts * h.timeout
+	for began := time.Now(); h.Catalog() != nil && ctx.Err() == nil && time.Since(began) < catchUpSteps*step; {
+		limited, cancel := context.WithTimeout(ctx, h.timeout)
+		err := h.options.Server.Barrier(limited, catalog.Group)
+		cancel()
+		if own := h.Replica(catalog.Group); err == nil || own.Stopped || own.Status.Leader == 0 && time.Since(began) >= step {
+			return
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(h.timeout / 32):
+		}
+	}
+}
+
+// isReplaced reports whether this server's copy of the catalog says that a group must never run again.
+func (h *Host) isReplaced(id raft.GroupID) bool {
+	state := h.Catalog()
+	return state != nil && state.Record(id) != nil && !state.Record(id).IsCurrent()
+}
+
+// seed writes the first replica of a recovered shard.
+func (h *Host) seed(ctx context.Context, step placement.Step) error {
+	o, from := h.options.Group, step.Seed.From
+	if o.ID = step.Group; !step.Seed.Copy {
+		from = 0
+	}
+	return h.options.Server.InternalPlacement().Seed(ctx, o, step.Address, from, step.Seed.Time)
+}
+
+func (h *Host) retire(ctx context.Context, id raft.GroupID) error {
+	if err := h.options.Server.InternalPlacement().Retire(ctx, id); err != nil {
+		return err
+	}
+	h.noteFailure(id, placement.Retire, nil)
+	return h.closeMachine(id)
+}
+
+// DropStorage deletes the storage that a shard's kind keeps outside the data directory. This store must not have a
+// replica of the shard.
+func (h *Host) DropStorage(info statemachine.GroupInfo) (err error) {
+	defer panics.Recover(func() string { return "Kind.Drop" }, &err)
+	if drop := h.options.Kinds[info.Kind].Drop; drop != nil {
+		if err := drop(h.withDir(info)); err != nil {
+			return fmt.Errorf("the kind %q: %w", info.Kind, err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,91 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Retire closes a group that a recovery has replaced, and keeps its data. The server does not open it again.
+func (p placement) Retire(ctx context.Context, id raft.GroupID) error {
+	s := p.s
+	return s.withGroupReserved(ctx, id, func() error {
+		if g := s.group(id); g != nil {
+			g.noSuccessor.Store(true)
+			if _, err := s.closeGroup(ctx, g); err != nil {
+				return err
+			}
+		}
+		if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
+			if err := records.DeleteRecord(id, placementRecord); err != nil {
+				return err
+			}
+		}
+		s.unopened.set(id, false)
+		return nil
+	})
+}
+
+// Seed writes a new group as Restore does, with this server at the given address as its only member. The data is a copy
+// of the closed group from. If from is 0, the group is empty, and begins at the given cluster time. Seed does nothing if
+// an earlier call has succeeded.
+func (p placement) Seed(ctx context.Context, g GroupOptions, address string, from raft.GroupID, time int64) error {
+	s := p.s
+	return s.withGroupReserved(ctx, g.ID, func() (err error) {
+		defer panics.Recover(func() string { return "write the recovered group" }, &err)
+		if stored, err := s.loadGroup(g.ID); err != nil || stored.Birth.Complete {
+			return err
+		}
+		if err := s.noteErasure(g.ID, s.shared.DestroyStored(g.ID)); err != nil { // An earlier call may have left a part.
+			return err
+		}
+		self := raft.Member{ID: s.shared.identity.Server, Store: s.shared.identity.Store, Address: address}
+		r := backupRestorer{group: g.ID, save: s.writer.saveNow, snapshots: s.options.Snapshots, membership: raft.Membership{Voters: []raft.Member{self}}}
+		if from != 0 {
+			return s.copyStored(ctx, from, &r)
+		}
+		r.meta, r.next, r.time = raft.SnapshotMeta{Group: g.ID, Limits: apply.LimitsWithDefaults(g.Limits)}, 1, time
+		return r.finish(backup.Info{})
+	})
+}
+
+// copyStored restores everything that the store has of a closed group.
+func (s *Server) copyStored(ctx context.Context, from raft.GroupID, to *backupRestorer) error {
+	stream, w := io.Pipe()
+	defer context.AfterFunc(ctx, func() { stream.CloseWithError(context.Cause(ctx)) })()
+	salvaged := runAsync(func() {
+		var err error
+		defer func() { w.CloseWithError(err) }()
+		defer panics.Recover(func() string { return "read the retired group" }, &err)
+		_, err = Salvage(s.options.Log, s.options.Snapshots, from, w)
+	})
+	r, err := backup.NewReader(stream)
+	if err == nil {
+		err = to.restore(r)
+	}
+	stream.CloseWithError(errors.New("the copy has ended"))
+	if <-salvaged; err != nil {
+		return fmt.Errorf("copy group %d: %w", from, err)
+	}
+	return nil
+}
+
+// checkNoBackup returns an error while a client reads a backup of the group. A backup set cannot start a part again.
+func (s *Server) checkNoBackup(id raft.GroupID) error {
+	s.backups.mu.Lock()
+	defer s.backups.mu.Unlock()
+	for _, b := range s.backups.open {
+		if b != nil && b.group == id && !b.fullyRead.Load() {
+			return wire.Reword(ErrChangeUnsafe, "a backup of group %d is being read", id)
+		}
+	}
+	return nil
+}
