@@ -69,12 +69,13 @@ func splitConfig(c *cobra.Command, given []string) (path string, rest []string, 
 	names := strings.Fields(c.Use)[2:]
 	many := slices.ContainsFunc(names, func(name string) bool { return strings.Contains(name, "...") })
 	optional := slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, "[") })
-	if right := suggestArgumentOrder(c, given); right != "" {
+	named := len(names) > 0 && (names[0] == "SET" || names[0] == "SHARD") // Such an argument can look like a path.
+	if right := suggestArgumentOrder(c, given); right != "" && !named {
 		return "", nil, fmt.Errorf("CONFIG must come first: %s", right)
 	}
 	complete := !many && !optional && len(given) > len(names)
 	path, rest = defaultConfig, given
-	if len(given) > 0 && (complete || !isServerOrChange(given[0]) || isFile(given[0])) {
+	if len(given) > 0 && (complete || named && strings.HasSuffix(given[0], ".toml") || !named && (!isServerOrChange(given[0]) || isFile(given[0]))) {
 		path, rest = given[0], given[1:]
 	}
 	switch {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 
 	"github.com/spf13/cobra"
@@ -18,7 +19,12 @@ import (
 
 // groupFlag is the value of --group. Its id is 0 if the flag was not given: the command must then cover all groups, or
 // refuse to run if there are several.
-type groupFlag struct{ id raft.GroupID }
+type groupFlag struct {
+	id raft.GroupID
+	// shard is SET/NUMBER. It is accepted only if the command has set resolves, and then fills in id.
+	shard    string
+	resolves bool
+}
 
 // The help texts of --group.
 const (
@@ -32,10 +38,16 @@ func (f *groupFlag) addTo(c *cobra.Command, help string) { c.PersistentFlags().V
 // Set implements pflag.Value.
 func (f *groupFlag) Set(word string) error {
 	id, err := strconv.ParseUint(word, 10, 64)
-	if err != nil || id == 0 {
+	switch named := strings.Contains(word, "/"); {
+	case named && f.resolves:
+		f.id, f.shard = 0, word
+		return nil
+	case named:
+		return fmt.Errorf("this command needs the id of the group, which `oarlock group show %s` prints", word)
+	case err != nil || id == 0:
 		return errors.New("a group id is a positive whole number")
 	}
-	f.id = raft.GroupID(id)
+	f.id, f.shard = raft.GroupID(id), ""
 	return nil
 }
 

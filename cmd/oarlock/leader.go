@@ -26,7 +26,9 @@ func newLeader() *cobra.Command {
 			"so that clients do not have to wait for an election. A server that receives SIGTERM transfers leadership\n" +
 			"automatically.\n\n" +
 			"With several groups, `transfer ID` covers every group in which that server is a voter. Without ID, the\n" +
-			"leader of group 1, or the server that --from names, gives up every group that it leads.",
+			"leader of group 1, or the server that --from names, gives up every group that it leads.\n\n" +
+			"Shards are left out, because they return to their preferred leaders. `transfer ID --group SET/NUMBER` makes\n" +
+			"a server the preferred leader of one shard.",
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
 	show, transfer, down := &memberFlags{}, &memberFlags{}, &memberFlags{}

@@ -129,8 +129,13 @@ func searchLeader(conf *config.Config, group raft.GroupID) *leaderSearch {
 	o := &leaderSearch{group: group}
 	o.collectAnswers(conf, conf.ClientAddresses())
 	others := make(map[raft.ServerID]string)
-	if known, _ := o.mostCurrent(); o.leader == nil && o.conflict == nil && known != nil {
-		g, _ := known.group(o.group)
+	known, _ := o.mostCurrent()
+	if o.leader == nil && known == nil && group > wire.CatalogGroup { // A shard may have moved to servers that the file lacks.
+		known, _ = searchLeader(conf, raft.DefaultGroup).mostCurrent()
+		group = raft.DefaultGroup
+	}
+	if o.leader == nil && o.conflict == nil && known != nil {
+		g, _ := known.group(group)
 		for _, m := range g.Membership.Membership.Members() {
 			others[m.ID] = m.Address
 		}
@@ -278,10 +283,14 @@ func (g *adminCall) prepareChange() (several bool, err error) {
 		return false, err
 	}
 	// The groups are listed only now, so that servers which have started during the wait are asked too.
-	if err := g.client.RequireSingleGroup(g.ctx); !errors.Is(err, client.ErrSeveralGroups) {
+	err = g.client.RequireSingleGroup(g.ctx)
+	if several = errors.Is(err, client.ErrSeveralGroups); err != nil && !several {
 		return false, err
 	}
-	return true, nil
+	if chosen := g.flags.group.id; several || chosen == raft.DefaultGroup || chosen >= wire.CatalogGroup {
+		g.sharded = g.hasCatalog()
+	}
+	return several || g.sharded, nil
 }
 
 // awaitLeader waits up to --timeout for a leader, and tells the user if that takes longer than an election. It also

@@ -41,6 +41,7 @@ func newRoot() *cobra.Command {
 	addTLSFlags(root)
 	root.AddCommand(newInit(), newJoin(), newNode(), newCluster(), newStatus(), newBackup(), newRecover(), newMember(), newLeader(), newKV(), newLock(), newDemo())
 	root.AddCommand(newArchive(), newSnapshot(), newLog(), newRepair(), newRollback(), newUpgrade(), newVerify(), newState())
+	root.AddCommand(newShards(), newGroup(), newBalance())
 	describeConfig(root)
 	return root
 }

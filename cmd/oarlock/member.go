@@ -31,7 +31,7 @@ type memberFlags struct {
 }
 
 // newAdminCommand returns a subcommand of `member` or `leader`. The subcommand connects to the cluster and then calls
-// run.
+// run. Without groupHelp, it has no --group.
 func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *adminCall, words []string) error) *cobra.Command {
 	c := withConfigArg(&cobra.Command{Use: use, Short: short}, func(c *cobra.Command, path string, words []string) error {
 		if err := checkDurationFlags(c); err != nil {
@@ -51,12 +51,17 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		defer cancel()
 		g := &adminCall{flags: f, conf: conf, client: cl, ctx: ctx, group: f.group.orDefault()}
 		defer func() { _ = g.client.Close() }() // The client has no session to close.
+		if err := g.chooseShard(); err != nil {
+			return g.explainTimeout(err)
+		}
 		return g.explainTimeout(run(g, words))
 	})
 	f.isSet = func(flag string) bool { return c.Flags().Changed(flag) }
 	c.Flags().DurationVar(&f.timeout, "timeout", time.Minute, "how long to wait for the result")
 	c.Flags().BoolVar(&f.json, "json", false, "print JSON")
-	f.group.addTo(c, groupHelp)
+	if f.group.resolves = true; groupHelp != "" {
+		f.group.addTo(c, groupHelp)
+	}
 	return c
 }
 
@@ -76,6 +81,8 @@ type adminCall struct {
 	client *client.Client
 	ctx    context.Context
 	group  raft.GroupID // never 0
+	// sharded is set by prepareChange if the change concerns a catalog.
+	sharded bool
 }
 
 // targetArgs returns the arguments with which another command works on the same cluster and group.
@@ -95,10 +102,12 @@ func newMember() *cobra.Command {
 			"whole change has already been made, the command does nothing and succeeds. Use `oarlock member plan` to\n" +
 			"preview a change.\n\n" +
 			"Each group has its own members. A change covers every group that has the server as a member, and adds a\n" +
-			"server to the groups that it has opened. If it is interrupted, repeat it.\n\n" + severalChangesHelp,
+			"server to the groups that it has opened. If it is interrupted, repeat it.\n\n" +
+			"Shards follow the members of group 1 by themselves. A cluster with shards adds servers as learners once it\n" +
+			"has five voters, and removes a server only after `oarlock member drain`.\n\n" + severalChangesHelp,
 		Args: rejectUnknownSubcommand, RunE: showHelp,
 	}
-	c.AddCommand(newMemberList(), newMemberWait(), newMemberPlan(), newMemberCancel())
+	c.AddCommand(newMemberList(), newMemberWait(), newMemberPlan(), newMemberCancel(), newMemberDrain())
 	for _, v := range memberVerbs {
 		c.AddCommand(newMemberChange(v))
 	}
@@ -126,8 +135,9 @@ var memberVerbs = []memberVerb{
 		word: "remove", use: "remove [CONFIG] ID...", kind: raft.ChangeRemove,
 		short: "Remove servers",
 		long: "Removes servers. The leader can remove itself: it completes the change and transfers leadership. A removed server\n" +
-			"does not exit by itself. Stop it, and keep its data directory until you are sure that it is not needed.",
-		forceHelp: "remove the servers even if the cluster could lose its majority",
+			"does not exit by itself. Stop it, and keep its data directory until you are sure that it is not needed.\n\n" +
+			"If a server has shards, run `oarlock member drain` first.",
+		forceHelp: "remove the servers even if they have shards, or if the cluster could lose its majority",
 	},
 	{
 		word: "promote", use: "promote [CONFIG] ID...", kind: raft.ChangePromote,
@@ -144,7 +154,9 @@ var memberVerbs = []memberVerb{
 			"of the one it lost.\n\n" +
 			"Before you run this command, make sure that the server is not running on its old data directory. Move\n" +
 			"that directory away, format a new store with `oarlock join`, and start the server. The command fails\n" +
-			"while the old store is reachable.",
+			"while the old store is reachable.\n\n" +
+			"With shards, it succeeds only when each of them has the new store. If it times out, repeat it. Do not stop\n" +
+			"or replace another server until it has succeeded.",
 		forceHelp: "replace the store even if the old one is reachable, and even if the cluster could lose its majority",
 	},
 	{
@@ -247,7 +259,7 @@ func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 		return err
 	}
 	for _, one := range c.Changes {
-		if one.Kind == raft.ChangeAddVoter && !g.flags.json {
+		if one.Kind == raft.ChangeAddVoter && !g.flags.json && !g.sharded {
 			fmt.Fprintf(stderr, "if the change is accepted, server %d receives the log first and starts voting "+
 				"once it has caught up\n", one.Member.ID)
 		}

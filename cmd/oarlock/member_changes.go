@@ -31,6 +31,9 @@ func (g *adminCall) resolveChanges(words []string) ([]raft.Change, error) {
 	if err != nil {
 		return nil, withCode(exitUsage, err)
 	}
+	if err := g.refuseShardChange(); err != nil {
+		return nil, err
+	}
 	var list []raft.Change
 	for _, n := range named {
 		c := raft.Change{Kind: n.verb.kind, Member: raft.Member{ID: n.id, Address: n.address}}

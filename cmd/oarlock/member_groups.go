@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -64,10 +65,18 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange) error {
 	for _, p := range parts {
 		groups = append(groups, p.Group)
 	}
+	if g.isOnlyFirstGroup(parts) {
+		return g.printMembership(parts[0].Members, 0, nil)
+	}
 	if c.Cancel {
 		return g.printGroups("cancelled the change in", groups)
 	}
 	return g.printGroups("the change is complete in", groups)
+}
+
+// isOnlyFirstGroup reports whether a change has no other parts than the catalog's. The output is then that of one group.
+func (g *adminCall) isOnlyFirstGroup(parts []client.GroupChange) bool {
+	return g.sharded && len(parts) == 1 && parts[0].Group == raft.DefaultGroup
 }
 
 // groupPlanView is one group's part of the output of `member plan`.
@@ -81,6 +90,9 @@ func (g *adminCall) planAllGroups(c raft.MembershipChange) error {
 	parts, err := g.client.PlanAllGroups(g.ctx, c, g.allGroupsOptions())
 	if err != nil {
 		return withGroupFlag(err)
+	}
+	if g.isOnlyFirstGroup(parts) {
+		return g.reportPlan(parts[0].Plan)
 	}
 	views := []groupPlanView{}
 	var refused []raft.GroupID
@@ -120,9 +132,15 @@ func (g *adminCall) transferAllGroups(to raft.ServerID, stepDown bool) error {
 		from = at.status.Server
 	}
 	groups, err := g.client.TransferAllGroups(g.ctx, from, to, stepDown, g.allGroupsOptions())
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
+	}
+	if g.sharded && g.flags.group.id == 0 {
+		fmt.Fprintln(stderr, "the leaders of shards were not moved: a server gives them up when it stops or is drained")
+	}
+	switch {
+	case g.sharded && g.flags.leader == 0 && slices.Equal(groups, []raft.GroupID{g.group}):
+		return g.printLeader("now ", g.flags.timeout)
 	case to != 0:
 		return g.printGroups(fmt.Sprintf("transferred leadership to server %d in", to), groups)
 	}

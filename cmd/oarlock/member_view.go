@@ -249,6 +249,11 @@ func (g *adminCall) planChange(c raft.MembershipChange) error {
 	if failed != nil {
 		return failed
 	}
+	return g.reportPlan(p)
+}
+
+// reportPlan prints a plan, and fails if the change would be refused.
+func (g *adminCall) reportPlan(p raft.MembershipPlan) error {
 	view := newPlanView(p)
 	if g.flags.json {
 		if err := printJSON(view); err != nil {

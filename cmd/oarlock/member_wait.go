@@ -33,6 +33,8 @@ func newMemberWait() *cobra.Command {
 	c.Long = "Waits until the given servers are ready (default: all members). A server is ready when it responds,\n" +
 		"follows the leader, and has applied the entries that the leader had committed, in every group of which\n" +
 		"it is a member. It is then safe to restart the next server.\n\n" +
+		"With shards, every replica of every shard must be ready, on whichever server, so that each shard can spare\n" +
+		"the next server. The command therefore also waits for shards that are moving.\n\n" +
 		"Exit status 1: a server was not ready within --timeout, or there is no leader. If so, do not restart\n" +
 		"another server. The error shows which server is not ready; see that server's log for the reason.\n\n" +
 		"When you restart a server, stop its old process before you run this command. Otherwise the command\n" +
@@ -127,20 +129,26 @@ func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 	if why != nil {
 		return nil, why
 	}
+	groups, shards, why := g.shardsToCheck(groups)
+	if why != nil {
+		return nil, why
+	}
 	nameGroups := len(withoutDefaultGroup(groups)) > 0
 	results, reasons := make([][]readyMember, len(groups)), make([]*notReadyError, len(groups))
 	var failed atomic.Bool // One reason is enough, and each further group could take an election timeout.
 	var proven map[raft.GroupID][]readyMember
-	if len(groups) > health.GroupsListedMax {
-		proven = g.readyByStatus(ids)
+	if len(groups) > health.GroupsListedMax || shards != nil {
+		proven = g.readyByStatus(ids, shards)
 	}
 	forEachGroup(groups, func(i int, group raft.GroupID) {
 		if results[i] = proven[group]; results[i] != nil || failed.Load() {
 			return
 		}
-		call := *g
-		call.group = group
-		if results[i], reasons[i] = call.checkGroup(ids); reasons[i] != nil {
+		call, checked := *g, ids
+		if call.group = group; shards[group].Group != 0 {
+			checked = nil
+		}
+		if results[i], reasons[i] = call.checkGroup(checked); reasons[i] != nil {
 			failed.Store(true)
 		}
 	})
@@ -153,6 +161,9 @@ func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 			return nil, why
 		}
 		for _, m := range results[i] {
+			if len(ids) > 0 && !slices.Contains(ids, m.ID) {
+				continue
+			}
 			at := indexOfServer(ready, m.ID)
 			if at < 0 {
 				at, ready = len(ready), append(ready, m)
@@ -194,6 +205,20 @@ func (g *adminCall) groupsToCheck() ([]raft.GroupID, *notReadyError) {
 		return groups, nil
 	}
 	return nil, &notReadyError{reason: cmp.Or(err, errors.New("no server has opened a group")).Error()}
+}
+
+// shardsToCheck is withShards, unless the user has chosen a group.
+func (g *adminCall) shardsToCheck(reported []raft.GroupID) ([]raft.GroupID, shardsByGroup, *notReadyError) {
+	if g.flags.group.id != 0 {
+		return reported, nil, nil
+	}
+	ctx, cancel := context.WithTimeout(g.ctx, manyGroupsStatusTimeout)
+	defer cancel()
+	groups, shards, err := g.withShards(ctx, reported)
+	if err != nil {
+		return nil, nil, &notReadyError{reason: err.Error()}
+	}
+	return groups, shards, nil
 }
 
 // checkGroup checks one group. It gets the members from the leader, checks each selected member, and finally confirms

@@ -29,12 +29,21 @@ func indexReplicas(answers []memberAnswer) replicaStates {
 }
 
 // readyByStatus judges all groups from two statuses of each server, because asking each group's leader takes about ten
-// connections and wakes the group. It returns the groups that are certainly ready. The others need checkGroup.
-func (g *adminCall) readyByStatus(ids []raft.ServerID) map[raft.GroupID][]readyMember {
+// connections and wakes the group. It returns the groups that are certainly ready. The others need checkGroup. In
+// a shard, all members must be ready.
+func (g *adminCall) readyByStatus(ids []raft.ServerID, shards shardsByGroup) map[raft.GroupID][]readyMember {
 	timeout := min(manyGroupsStatusTimeout, g.flags.timeout)
 	earlier := indexReplicas(askAllMembers(g.conf, 0, timeout))
 	sleep(g.ctx, 2*g.conf.Timing.HeartbeatInterval) // Followers need this time to learn the commit index.
-	return judgeReady(earlier, indexReplicas(askAllMembers(g.conf, 0, timeout)), ids, g.conf.Timing.ElectionTimeoutMax)
+	later := indexReplicas(askAllMembers(g.conf, 0, timeout))
+	ready := judgeReady(earlier, later, ids, g.conf.Timing.ElectionTimeoutMax)
+	if len(ids) > 0 && len(shards) > 0 {
+		whole := judgeReady(earlier, later, nil, g.conf.Timing.ElectionTimeoutMax)
+		for group := range shards {
+			ready[group] = whole[group]
+		}
+	}
+	return ready
 }
 
 // judgeReady returns the groups whose leader has stayed in its term and has a majority, and in which the given servers,

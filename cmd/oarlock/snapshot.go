@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -81,13 +82,7 @@ func takeSnapshots(ctx context.Context, conf *config.Config, ids []raft.ServerID
 	running.Wait()
 	hosted := slices.ContainsFunc(failed, func(err error) bool { return !errors.Is(err, errNotHosted) })
 	for i, id := range ids {
-		for _, s := range taken[i] {
-			if len(taken[i]) == 1 && s.group == raft.DefaultGroup {
-				fmt.Fprintf(stdout, "server %d: the newest snapshot includes entry %d\n", id, s.index)
-			} else {
-				fmt.Fprintf(stdout, "server %d, group %d: the newest snapshot includes entry %d\n", id, s.group, s.index)
-			}
-		}
+		printSnapshots(id, taken[i])
 		if errors.Is(failed[i], errNotHosted) && group != 0 && hosted && !named {
 			failed[i] = nil
 		}
@@ -95,12 +90,51 @@ func takeSnapshots(ctx context.Context, conf *config.Config, ids []raft.ServerID
 			failed[i] = fmt.Errorf("server %d: %w", id, failed[i])
 		}
 	}
+	if !named && group == 0 {
+		failed = append(failed, checkShardServersListed(conf, slices.Concat(taken...)))
+	}
 	return errors.Join(failed...)
 }
 
 type takenSnapshot struct {
-	group raft.GroupID
-	index raft.Index
+	group   raft.GroupID
+	index   raft.Index
+	isShard bool
+	// clusterServers has the members of the catalog, and is nil for other groups.
+	clusterServers []raft.Member
+}
+
+func printSnapshots(id raft.ServerID, taken []takenSnapshot) {
+	shards := 0
+	for _, s := range taken {
+		switch {
+		case s.isShard:
+			shards++
+		case len(taken) == 1 && s.group == raft.DefaultGroup:
+			fmt.Fprintf(stdout, "server %d: the newest snapshot includes entry %d\n", id, s.index)
+		default:
+			fmt.Fprintf(stdout, "server %d, group %d: the newest snapshot includes entry %d\n", id, s.group, s.index)
+		}
+	}
+	if shards > 0 {
+		fmt.Fprintf(stdout, "server %d: the snapshots of %d shards are up to date\n", id, shards)
+	}
+}
+
+// checkShardServersListed fails if the file lacks a server, because shards may be on no other.
+func checkShardServersListed(conf *config.Config, taken []takenSnapshot) error {
+	var missed []raft.ServerID
+	for _, s := range taken {
+		for _, m := range s.clusterServers {
+			if _, err := conf.Member(m.ID); err != nil && !slices.Contains(missed, m.ID) {
+				missed = append(missed, m.ID)
+			}
+		}
+	}
+	if len(missed) == 0 {
+		return nil
+	}
+	return fmt.Errorf("the shards on servers %v were missed, because %s does not list those servers; add them", missed, conf.Path())
 }
 
 var errNotHosted = errors.New("no snapshot was taken, because the server does not host the group")
@@ -122,11 +156,16 @@ func snapshotServer(ctx context.Context, conf *config.Config, address string, gr
 	case len(status.Groups) == 0:
 		return nil, errNotHosted
 	}
+	first, _ := findGroup(status, raft.DefaultGroup)
 	for _, g := range status.Groups {
+		one := takenSnapshot{group: g.Group, isShard: first.Upgrade.Catalog && g.Group > wire.CatalogGroup}
+		if first.Upgrade.Catalog && g.Group == wire.CatalogGroup {
+			one.clusterServers = g.Membership.Membership.Members()
+		}
 		index, failure := snapshotGroup(ctx, conf, address, g.Group)
-		switch {
+		switch one.index = index; {
 		case failure == nil:
-			taken = append(taken, takenSnapshot{g.Group, index})
+			taken = append(taken, one)
 		case len(status.Groups) > 1:
 			failure = fmt.Errorf("group %d: %w", g.Group, failure)
 		}

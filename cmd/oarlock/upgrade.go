@@ -62,8 +62,13 @@ func (g *adminCall) confirmCluster(given string) error {
 	if err := learnClusterID(g.ctx, g.conf, g.client); err != nil {
 		return err
 	}
+	return g.confirmWord("the id of the cluster", g.conf.Cluster.String(), given)
+}
+
+// confirmWord requires a word, and asks for it unless it is given.
+func (g *adminCall) confirmWord(what, word, given string) error {
 	if given == "" {
-		fmt.Fprintf(stderr, "To confirm, type the id of the cluster, %s: ", g.conf.Cluster)
+		fmt.Fprintf(stderr, "To confirm, type %s, %s: ", what, word)
 		typed := make(chan string, 1)
 		go func() {
 			line, _ := readAnswer(os.Stdin) // After an error, the line is compared like any other.
@@ -75,17 +80,18 @@ func (g *adminCall) confirmCluster(given string) error {
 		}
 	}
 	switch given {
-	case g.conf.Cluster.String():
+	case word:
 		return nil
 	case "":
 		return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))
 	}
-	return withCode(exitUsage, fmt.Errorf("%q is not the id of the cluster (%s), so nothing was changed", given, g.conf.Cluster))
+	return withCode(exitUsage, fmt.Errorf("%q is not %s (%s), so nothing was changed", given, what, word))
 }
 
 // groupResult is the outcome of a call for one group.
 type groupResult[T any] struct {
 	group raft.GroupID
+	set   string // of a shard, unless the user has chosen the group
 	value T
 	err   error // names the group
 }
@@ -93,8 +99,12 @@ type groupResult[T any] struct {
 // callGroups makes a call for the group that the user has chosen, or else for every group of the cluster.
 func callGroups[T any](g *adminCall, call func(context.Context, *client.Client) (T, error)) (results []groupResult[T], err error) {
 	groups := []raft.GroupID{g.group}
+	var shards shardsByGroup
 	if g.flags.group.id == 0 {
-		if groups, err = g.client.Groups(g.ctx); err != nil {
+		if groups, err = g.client.Groups(g.ctx); err == nil {
+			groups, shards, err = g.withShards(g.ctx, groups)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
@@ -105,12 +115,12 @@ func callGroups[T any](g *adminCall, call func(context.Context, *client.Client) 
 	forEachGroup(groups, func(i int, group raft.GroupID) {
 		r := &results[i]
 		c, err := newAdminClient(g.conf, group)
-		if r.group = group; err == nil {
+		if r.group, r.set = group, shards[group].Set; err == nil {
 			r.value, err = call(g.ctx, c)
 			err = errors.Join(err, c.Close())
 		}
 		if err != nil {
-			r.err = fmt.Errorf("group %d: %w", group, err)
+			r.err = fmt.Errorf("%s: %w", shards.name(group), err)
 		}
 	})
 	return results, nil
@@ -153,8 +163,10 @@ func knownUpgrade(g client.GroupStatus) *upgradeView {
 }
 
 // String describes the status in one line, and one more for each server that holds the group back.
-func (v *upgradeView) String() string {
-	text := fmt.Sprintf("group %d: version %d is active", v.Group, v.Version)
+func (v *upgradeView) String() string { return fmt.Sprintf("group %d: %s", v.Group, v.describe()) }
+
+func (v *upgradeView) describe() string {
+	text := fmt.Sprintf("version %d is active", v.Version)
 	switch {
 	case v.CanFinalize:
 		text += "; finalizing is due: run `oarlock upgrade finalize` once no server has to go back to oarlock 0.2.0"
@@ -175,8 +187,13 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 		return c.Upgrade(ctx, action)
 	})
 	views := []*upgradeView{}
+	var shards tally
 	for _, r := range results {
-		if err = errors.Join(err, r.err); r.err == nil {
+		switch err = errors.Join(err, r.err); {
+		case r.err != nil:
+		case r.set != "" && !g.flags.json:
+			shards.add(r.set + ": " + newUpgradeView(r.group, r.value).describe())
+		default:
 			views = append(views, newUpgradeView(r.group, r.value))
 		}
 	}
@@ -186,6 +203,7 @@ func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
 	for _, v := range views {
 		fmt.Fprintln(stdout, v)
 	}
+	shards.printShards()
 	return err
 }
 

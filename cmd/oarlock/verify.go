@@ -101,6 +101,7 @@ func (v checkView) print() {
 // reportChecks prints the results, and returns an error unless every replica of every group agrees.
 func (g *adminCall) reportChecks(results []groupResult[client.CheckResult]) (err error) {
 	code, views := exitNoResult, []checkView{}
+	var shards tally
 	for _, r := range results {
 		switch {
 		case r.err != nil:
@@ -110,6 +111,9 @@ func (g *adminCall) reportChecks(results []groupResult[client.CheckResult]) (err
 			code, err = exitFailed, errors.Join(err, fmt.Errorf("group %d: replicas differ", r.group))
 		case !r.value.Agrees():
 			err = errors.Join(err, fmt.Errorf("group %d: not every member was compared", r.group))
+		case r.set != "" && !g.flags.json:
+			shards.add(r.set + ": all replicas agree")
+			continue
 		}
 		views = append(views, newCheckView(r.group, r.value))
 	}
@@ -119,6 +123,7 @@ func (g *adminCall) reportChecks(results []groupResult[client.CheckResult]) (err
 	for _, v := range views {
 		v.print()
 	}
+	shards.printShards()
 	return withCode(code, err)
 }
 

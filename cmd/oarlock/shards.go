@@ -1,0 +1,185 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+func newShards() *cobra.Command {
+	c := &cobra.Command{
+		Use: "shards", Short: "Create, list and delete shard sets",
+		Long: "A shard set divides its keys among many groups, and the cluster spreads those over its servers.\n" +
+			"`oarlock group` shows and moves single shards.",
+		Args: rejectUnknownSubcommand, RunE: showHelp,
+	}
+	c.AddCommand(
+		newShardsCreate(), newShardsDelete(),
+		new(memberFlags).newAdminCommand("list [CONFIG]", "Show the shard sets", "", (*adminCall).listSets),
+		new(memberFlags).newAdminCommand("locate [CONFIG] SET KEY", "Show the shard that has a key", "", func(g *adminCall, words []string) error {
+			set, err := g.findSet(words[0])
+			if err != nil {
+				return err
+			}
+			return g.showShard(set.Shards[client.ShardOf([]byte(words[1]), set.Count)])
+		}),
+	)
+	return c
+}
+
+func newShardsCreate() *cobra.Command {
+	var o client.ShardOptions
+	c := newStateCommand("create [CONFIG] SET", "Create a shard set", "", func(g *adminCall, words []string) error {
+		if err := (catalog.Create{Name: words[0], Kind: o.Kind, Count: o.Count, Replicas: o.Replicas}).Validate(); err != nil {
+			return withCode(exitUsage, err)
+		}
+		if _, err := g.client.CreateShards(g.ctx, words[0], o); err != nil {
+			return err
+		}
+		set, err := g.findSet(words[0])
+		if err != nil {
+			return err
+		} else if g.flags.json {
+			return printJSON(newSetView(set))
+		}
+		fmt.Fprintf(stdout, "the set %s is ready: kind %s, %d shards, %d replicas\n", set.Name, set.Kind, set.Count, set.Replicas)
+		return nil
+	})
+	c.Long = "Creates a shard set, and waits until all its shards work. It is safe to repeat the command. The kind, the\n" +
+		"count and the number of replicas cannot be changed later. The first set needs all voters to be running."
+	c.Flags().StringVar(&o.Kind, "kind", kvKind, "name under which the servers have registered the state machine")
+	c.Flags().IntVar(&o.Count, "count", catalog.CountDefault, "number of shards; at least ten for each server that you may ever have")
+	c.Flags().IntVar(&o.Replicas, "replicas", catalog.ReplicasDefault, "number of servers that hold each shard: 3 or 5")
+	return c
+}
+
+func newShardsDelete() *cobra.Command {
+	var confirm string
+	c := new(memberFlags).newAdminCommand("delete [CONFIG] SET", "Delete a shard set with all its data", "", func(g *adminCall, words []string) error {
+		set, err := g.findSet(words[0])
+		if err != nil {
+			return err
+		}
+		fmt.Fprintf(stderr, "all data in the %d shards of %s will be lost; this cannot be undone\n", set.Count, set.Name)
+		if err := g.confirmWord("the name of the set", set.Name, confirm); err != nil {
+			return err
+		}
+		if err := g.client.DeleteShards(g.ctx, set.Name); err != nil {
+			return err
+		} else if g.flags.json {
+			return printJSON(newSetView(set))
+		}
+		fmt.Fprintf(stdout, "deleted the set %s; the servers erase its replicas in the background\n", set.Name)
+		return nil
+	})
+	c.Long = "Deletes a shard set on all servers. This cannot be undone, so the command asks for the name again."
+	c.Flags().StringVar(&confirm, "confirm", "", "the name of the set; skips the confirmation prompt")
+	return c
+}
+
+// setView is a shard set as JSON. Scripts rely on the names.
+type setView struct {
+	Name     string `json:"name"`
+	Kind     string `json:"kind"`
+	Count    int    `json:"count"`
+	Replicas int    `json:"replicas"`
+	Creating int    `json:"creating"`
+	Moving   int    `json:"moving"`
+	Problems int    `json:"problems"`
+}
+
+func newSetView(set client.ShardSetInfo) setView {
+	v := setView{Name: set.Name, Kind: set.Kind, Count: set.Count, Replicas: set.Replicas}
+	for _, s := range set.Shards {
+		switch s.State {
+		case "creating":
+			v.Creating++
+		case "moving":
+			v.Moving++
+		}
+		if s.Problem != "" {
+			v.Problems++
+		}
+	}
+	return v
+}
+
+func (g *adminCall) listSets([]string) error {
+	sets, err := g.client.ListShards(g.ctx)
+	if err != nil {
+		return err
+	}
+	views := []setView{}
+	for _, set := range sets {
+		views = append(views, newSetView(set))
+	}
+	if g.flags.json {
+		return printJSON(views)
+	}
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "SET\tKIND\tSHARDS\tREPLICAS\tCREATING\tMOVING\tPROBLEMS")
+	for _, v := range views {
+		fmt.Fprintf(w, "%s\t%s\t%d\t%d\t%d\t%d\t%d\n", v.Name, v.Kind, v.Count, v.Replicas, v.Creating, v.Moving, v.Problems)
+	}
+	return w.Flush()
+}
+
+func (g *adminCall) findSet(name string) (client.ShardSetInfo, error) {
+	sets, err := g.client.ListShards(g.ctx)
+	if err != nil {
+		return client.ShardSetInfo{}, err
+	}
+	at := slices.IndexFunc(sets, func(s client.ShardSetInfo) bool { return s.Name == name })
+	if at < 0 {
+		return client.ShardSetInfo{}, fmt.Errorf("%w: %q; `oarlock shards list %s` shows the sets", client.ErrNoShards, name, g.conf.Path())
+	}
+	return sets[at], nil
+}
+
+// findShard returns the shard that a word names, as SET/NUMBER or by the id of its group.
+func (g *adminCall) findShard(word string) (client.ShardInfo, error) {
+	name, digits, named := strings.Cut(word, "/")
+	if !named {
+		digits = word
+	}
+	number, err := strconv.ParseUint(digits, 10, 64)
+	if err != nil || !named && number == 0 {
+		return client.ShardInfo{}, withCode(exitUsage, fmt.Errorf("%q is neither SET/NUMBER nor the id of a group", word))
+	}
+	if named {
+		set, err := g.findSet(name)
+		if err != nil {
+			return client.ShardInfo{}, err
+		} else if number >= uint64(set.Count) {
+			return client.ShardInfo{}, fmt.Errorf("there is no shard %s: the set has the shards 0 to %d", word, set.Count-1)
+		}
+		return set.Shards[number], nil
+	}
+	sets, err := g.client.ListShards(g.ctx)
+	if err != nil {
+		return client.ShardInfo{}, err
+	}
+	for _, set := range sets {
+		if at := slices.IndexFunc(set.Shards, func(s client.ShardInfo) bool { return s.Group == raft.GroupID(number) }); at >= 0 {
+			return set.Shards[at], nil
+		}
+	}
+	return client.ShardInfo{}, fmt.Errorf("group %d is not a shard; `oarlock group list %s` shows the shards", number, g.conf.Path())
+}
+
+// findShardGroup is like findShard, but returns the shard's group, which must be active.
+func (g *adminCall) findShardGroup(word string) (raft.GroupID, error) {
+	shard, err := g.findShard(word)
+	if err == nil && shard.Group == 0 {
+		err = fmt.Errorf("the shard %s is still being created; try again later", shard)
+	}
+	return shard.Group, err
+}
