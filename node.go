@@ -114,7 +114,7 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consisten
 
 // WaitReady waits until the node knows a leader and has applied everything that was committed when it learned of that
 // leader. If ctx is done first, the error says what the node is waiting for. WaitReady fails early if the node stops,
-// or if the other servers refuse it.
+// or if the other servers refuse it. Shards count only until the stored ones have caught up once.
 func (n *Node) WaitReady(ctx context.Context) error { return n.node.WaitReady(ctx, 0) }
 
 // TransferLeadership transfers leadership to the given voter. Pass 0 to select the most suitable voter. Use it before
@@ -138,7 +138,7 @@ func (n *Node) Leave(ctx context.Context) error { return withGroupAdvice(n.node.
 func (n *Node) Close() error { return n.node.Close() }
 
 // Done returns a channel that is closed when the node stops, either because of Close or because its disk or state
-// machine failed.
+// machine failed. The failure of a shard does not stop the node: Status lists it as a problem.
 func (n *Node) Done() <-chan struct{} { return n.node.Done() }
 
 // Err returns nil while the node is running, ErrClosed after Close, and otherwise the failure that stopped it.

@@ -1,12 +1,15 @@
 package monitor
 
 import (
+	"maps"
 	"math"
+	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -14,7 +17,7 @@ import (
 
 // Collector returns a collector of the server's metrics for your own Prometheus registry. It is safe to use while the
 // server is running. Collectors for several servers can share a registry, because every metric has a "server" label.
-// Collection never blocks on disk or network I/O.
+// Collection never blocks on disk or network I/O. Shards are counted by kind and state, and have no "group" label.
 func Collector(s *server.Server) prometheus.Collector { return newCollector(s, true) }
 
 // BriefCollector is like Collector, for a server with many groups. The metrics with a "group" label cover only the first
@@ -29,6 +32,8 @@ type collector struct {
 	server    *server.Server
 	id        string
 	allGroups bool
+	allShards bool
+	shardWork shardWork
 }
 
 // Describe implements prometheus.Collector.
@@ -40,8 +45,21 @@ func (c *collector) Describe(out chan<- *prometheus.Desc) {
 
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(out chan<- prometheus.Metric) {
-	st := c.server.Status()
+	c.shardWork.mu.Lock()
+	st, state := c.server.Status(), health.Catalog(c.server)
+	var catalogs, shards []server.GroupStatus
+	if state != nil {
+		from, to := firstFrom(st.Groups, catalog.Group), firstFrom(st.Groups, catalog.Group+1)
+		st.Groups, catalogs, shards = st.Groups[:from:from], st.Groups[from:to], st.Groups[to:]
+		st.UnopenedGroups = slices.DeleteFunc(st.UnopenedGroups, func(id raft.GroupID) bool { return id >= catalog.Group })
+		c.shardWork.add(state, shards)
+	}
+	done := maps.Clone(c.shardWork.byKind)
+	c.shardWork.mu.Unlock()
 	s := metricSink{out: out, id: c.id}
+	if state != nil {
+		s.collectShards(state, storeOf(&st), shards, done)
+	}
 	s.collectServer(&st)
 	s.collectLatency(&st)
 	totals, labelled := health.Summarize(&st, 0)
@@ -51,8 +69,13 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	if c.allGroups {
 		labelled = st.Groups
 	}
-	for i := range labelled {
-		s.collectGroup(&labelled[i])
+	if !c.allShards {
+		shards = nil
+	}
+	for _, groups := range [][]server.GroupStatus{labelled, catalogs, shards} {
+		for i := range groups {
+			s.collectGroup(&groups[i])
+		}
 	}
 }
 
@@ -63,8 +86,8 @@ func (s metricSink) collectTotals(st *server.Status, totals map[health.State]int
 	s.send(groupCount, float64(len(st.UnopenedGroups)), "not_open")
 	var executed, read uint64
 	for i := range st.Groups {
-		g := &st.Groups[i]
-		executed, read = executed+g.Commands, read+g.Reads.Linearizable+g.Reads.Lease+g.Reads.Bounded+g.Reads.Stale
+		done := workOf(&st.Groups[i])
+		executed, read = executed+done.commands, read+done.reads
 	}
 	s.send(allCommands, float64(executed))
 	s.send(allReads, float64(read))

@@ -14,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -40,6 +41,10 @@ func Handler(s *server.Server, o Options) http.Handler {
 	}
 	routes.Handle("/metrics", metricsHandler(Collector(s)))
 	routes.Handle("/metrics/brief", metricsHandler(BriefCollector(s)))
+	eachShard := newCollector(s, true)
+	eachShard.allShards = true
+	routes.Handle("/metrics/shards", metricsHandler(eachShard))
+	routes.HandleFunc("/shards", h.serveShards)
 	routes.HandleFunc("/livez", h.serveLiveness)
 	routes.HandleFunc("/readyz", h.serveReadiness)
 	routes.HandleFunc("/status", h.serveStatus)
@@ -157,7 +162,8 @@ func (h *handler) serveSamples(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, h.samples.points(raft.GroupID(group), after))
 }
 
-// serveLiveness fails only if the server has stopped, because only then does a restart of the process help.
+// serveLiveness fails only if the server has stopped, because only then does a restart of the process help. The
+// failure of one shard does not count, because a restart would interrupt all the others.
 func (h *handler) serveLiveness(w http.ResponseWriter, _ *http.Request) {
 	if err := h.server.Err(); err != nil {
 		http.Error(w, "stopped: "+err.Error(), http.StatusServiceUnavailable)
@@ -185,22 +191,29 @@ func (h *handler) serveReadiness(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
-	st := h.server.Status()
-	if r.URL.Query().Has("brief") && len(st.Groups) > health.GroupsListedMax {
-		var totals map[health.State]int
-		totals, st.Groups = health.Summarize(&st, chosenGroup(r))
+	st, shards := h.server.Status(), health.Catalog(h.server) != nil
+	problems := health.Problems(st)
+	if !r.URL.Query().Has("brief") || !shards && len(st.Groups) <= health.GroupsListedMax {
 		writeJSON(w, struct {
 			server.Status
 			Problems []string
-			Totals   map[health.State]int
-			Time     time.Time
-		}{st, health.Problems(st), totals, time.Now()})
+		}{st, problems})
 		return
+	}
+	if shards { // The page gets them from /shards.
+		st.Groups, st.UnopenedGroups = st.Groups[:firstFrom(st.Groups, catalog.Group)], nil
+	}
+	var totals any
+	if len(st.Groups) > health.GroupsListedMax {
+		totals, st.Groups = health.Summarize(&st, chosenGroup(r))
 	}
 	writeJSON(w, struct {
 		server.Status
 		Problems []string
-	}{st, health.Problems(st)})
+		Totals   any
+		Time     time.Time
+		Shards   bool
+	}{st, problems, totals, time.Now(), shards})
 }
 
 func (h *handler) serveEvents(w http.ResponseWriter, _ *http.Request) { writeJSON(w, h.history.list()) }

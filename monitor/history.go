@@ -40,7 +40,7 @@ type eventRecord struct {
 // recordEvents returns a history that receives the server's events until the server stops.
 func recordEvents(s *server.Server) *eventHistory {
 	h := new(eventHistory)
-	events, self := s.Events(eventBufferSize), s.Status().Identity.Server
+	events, self := s.InternalPlacement().Events(eventBufferSize), s.StatusFrom(0, 0).Identity.Server
 	go func() {
 		for e := range events.Events() {
 			if e.Kind != server.EventTrace {

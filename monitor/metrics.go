@@ -57,6 +57,15 @@ var (
 	allReads    = counter("groups_reads", "Queries answered by all open groups. Only with several groups.")
 )
 
+// Totals of a server with shards.
+var (
+	shardCount    = gauge("shards", "Shards of the whole cluster, according to this server's catalog: settled, creating, moving, erasing (a former replica is left), deleting, degraded (a server is down) or unavailable (a majority is down).", "kind", "state")
+	shardReplicas = gauge("shard_replicas", "This server's replicas of shards by state: leader, follower, moving, no_leader, problem or stopped.", "kind", "state")
+	shardCommands = counter("shard_commands", "Commands executed by this server's replicas of shards.", "kind")
+	shardReads    = counter("shard_reads", "Queries answered by this server's replicas of shards.", "kind")
+	shardServers  = gauge("shard_servers", "Servers in the catalog by state: up, draining or down.", "state")
+)
+
 // Metrics of the disk that the log is on.
 var (
 	diskFree    = gauge("disk_free_bytes", "Free space on the disk that holds the Raft log, not counting oarlock_disk_reserve_bytes.")

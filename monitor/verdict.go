@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -45,6 +46,8 @@ type judge struct {
 
 	turn    chan struct{} // a semaphore that guards the fields below; unlike a mutex, a request can stop waiting for it
 	latest  clusterView
+	counted *catalog.State // the catalog that shards describes
+	shards  health.ShardCounts
 	servers map[raft.ServerID]serverView
 	wasUp   map[raft.ServerID]bool // has no key for a server that was never seen up
 }
@@ -64,7 +67,7 @@ func (j *judge) view(ctx context.Context) (clusterView, error) {
 	case <-ctx.Done():
 		return clusterView{}, ctx.Err()
 	}
-	if time.Since(j.latest.Time) < max(verdictAgeMax, time.Duration(j.server.GroupCount())*verdictAgePerGroup) {
+	if time.Since(j.latest.Time) < max(verdictAgeMax, time.Duration(health.OwnGroupCount(j.server))*verdictAgePerGroup) {
 		return j.latest, nil
 	}
 	reports, err := j.server.InternalSurvey(ctx)
@@ -75,6 +78,12 @@ func (j *judge) view(ctx context.Context) (clusterView, error) {
 	members := membersByID(verdict)
 	j.updateServers(members, reports)
 	j.recordChanges(members)
+	if state := health.Catalog(j.server); state != nil {
+		if state != j.counted {
+			j.counted, j.shards = state, countShards(state)
+		}
+		verdict = verdict.WithShards(j.shards)
+	}
 	j.latest = clusterView{Verdict: verdict, Time: time.Now(), Servers: slices.SortedFunc(maps.Values(j.servers),
 		func(a, b serverView) int { return cmp.Compare(a.ID, b.ID) })}
 	return j.latest, nil

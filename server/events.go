@@ -123,6 +123,7 @@ type Subscription struct {
 	dropped         atomic.Uint64
 	unreportedDrops uint64 // drops since the last EventDroppedEvents; guarded by hub.mu
 	hub             *eventHub
+	skips           func(*Event) bool // may be nil
 }
 
 // NewSubscription returns a Subscription that buffers up to size events, for use as Options.Subscription.
@@ -199,7 +200,9 @@ func (h *eventHub) publish(events []Event) {
 	defer h.mu.Unlock()
 	for _, s := range h.subs {
 		for i := range events {
-			s.deliver(events[i])
+			if s.skips == nil || !s.skips(&events[i]) {
+				s.deliver(events[i])
+			}
 		}
 	}
 }
@@ -286,26 +289,36 @@ func (s *Server) startLogger() {
 		close(s.loggerDone)
 		return
 	}
-	sub := s.hub.subscribe(logEventsMax)
 	log := s.withServerID(s.options.Logger)
 	traces := log
 	if s.options.TraceLogger != nil {
 		traces = s.withServerID(s.options.TraceLogger)
 	}
+	sub := NewSubscription(logEventsMax)
+	if !logsDebug(log) && !logsDebug(traces) {
+		sub.skips = s.isShardRoutine // Thousands of elections must not push other events out of the queue.
+	}
+	s.hub.add(sub)
 	go func() {
 		defer close(s.loggerDone)
 		for e := range sub.Events() {
 			if e.Kind == EventTrace {
-				logEvent(traces, e)
+				logEvent(traces, e, false)
 				continue
 			}
-			logEvent(log, e)
+			logEvent(log, e, s.isShardRoutine(&e))
 		}
 	}()
 }
 
-// logEvent logs one event. If the logger panics, only that line is lost.
-func logEvent(log *slog.Logger, e Event) {
+// logsDebug reports whether a logger takes debug lines. One that panics does not.
+func logsDebug(log *slog.Logger) bool {
+	defer func() { _ = recover() }()
+	return log.Enabled(context.Background(), slog.LevelDebug)
+}
+
+// logEvent logs one event, at the debug level if it is routine. If the logger panics, only that line is lost.
+func logEvent(log *slog.Logger, e Event, routine bool) {
 	defer func() { _ = recover() }()
 	level, message := slog.LevelInfo, e.Kind.String()
 	attrs := []slog.Attr{slog.Uint64("group", uint64(e.Group)), slog.Uint64("term", uint64(e.Term))}
@@ -344,6 +357,9 @@ func logEvent(log *slog.Logger, e Event) {
 		attrs = append(attrs, slog.Uint64("version", e.Version))
 	case EventDroppedEvents:
 		attrs = append(attrs, slog.Uint64("dropped", e.Dropped))
+	}
+	if routine {
+		level = slog.LevelDebug
 	}
 	if e.Err != nil {
 		attrs = append(attrs, slog.Any("error", e.Err))

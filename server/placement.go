@@ -84,7 +84,7 @@ func (p placement) Open(g GroupOptions, label []byte) error {
 
 // checkOwnID returns an error if the catalog owns a group's id.
 func (s *Server) checkOwnID(id raft.GroupID) error {
-	if id >= wire.CatalogGroup && s.shared.hasCatalog.Load() {
+	if s.shared.catalogOwns(id) {
 		return fmt.Errorf("%w: the ids from %d on belong to the cluster's shards, which the catalog opens and moves", ErrMalformed, wire.CatalogGroup)
 	}
 	return nil
@@ -151,7 +151,13 @@ func (s *shared) EraseAbsent(id raft.GroupID, at wire.Position, save func(persis
 		}
 		outdated = isOutdated(entry, at)
 	}
-	return s.EraseStored(id, outdated, save)
+	if err := s.EraseStored(id, outdated, save); err != nil {
+		return err
+	}
+	if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
+		return records.DeleteRecord(id, placementRecord) // See wasErasedEarly.
+	}
+	return nil
 }
 
 // Destroy closes a group and deletes everything of it, including its votes. Nobody may use the group's id again.

@@ -104,7 +104,11 @@ func (s *Server) sharesGroupWith(peer raft.ServerID) bool {
 
 // detectProblems returns the current problems of the logger and of the connections to peers, and any unopened groups.
 func (s *Server) detectProblems() (all []string) {
-	if unopened := s.unopenedGroups(); len(unopened) > 0 {
+	if stopped := s.stoppedShardsProblem(); stopped != "" {
+		all = append(all, stopped)
+	}
+	// The host of the shards reports those that it cannot open.
+	if unopened := slices.DeleteFunc(s.unopenedGroups(), s.shared.catalogOwns); len(unopened) > 0 {
 		all = append(all, fmt.Sprintf("groups %s are in this server's store, but not open, so this server does not count "+
 			"towards their majorities; the application must open them after every start", wire.NameGroups(unopened)))
 	}
@@ -155,6 +159,9 @@ func (s *Server) hasLeftStoredGroup(id raft.GroupID) bool {
 				s.stopAfterStoreFailure(fmt.Errorf("compact the erased group %d: %w", id, err))
 			}
 		}
+		return true
+	}
+	if loaded.Commit == 0 && loaded.Snapshot.IsZero() && s.wasErasedEarly(id) {
 		return true
 	}
 	state, err := nodeState(loaded)

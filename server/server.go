@@ -61,6 +61,7 @@ type Server struct {
 	hub           eventHub
 	expiries      expiries
 	surveys       surveyState
+	shardHost     atomic.Pointer[shardHost]
 	profiles      profileState
 	stacks        stackSampler
 	callPool      sync.Pool
@@ -234,17 +235,18 @@ func (s *Server) stopAfterStoreFailure(why error) {
 
 // closeDoneIfAllStopped closes the Done channel if no replica is running any more.
 func (s *Server) closeDoneIfAllStopped() {
-	if s.groups.hasOnlyStopped() || s.groups.running.Load() == 0 && s.Err() != nil {
+	if s.groups.hasOnlyStopped() || s.groups.running.Load() == 0 && s.Err() != nil || s.runsOnlyShards() {
 		s.doneOnce.Do(func() { close(s.done) })
 	}
 }
 
 // Done returns a channel that is closed when the server has stopped: after Close, after a failure of its store, or when
-// all its replicas have stopped.
+// all its replicas have stopped. Shards and their catalog do not count: they may still run until Close.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
 // Err returns the errors that have stopped replicas on this server, or nil if all replicas are running. After Close, it
-// returns ErrClosed unless a replica had already failed.
+// returns ErrClosed unless a replica had already failed. The failure of a shard or of the catalog is left out, because
+// the other shards keep running: Status lists it as a problem.
 func (s *Server) Err() error {
 	s.mu.Lock()
 	failed, closing := s.storeErr, s.closing
@@ -254,6 +256,9 @@ func (s *Server) Err() error {
 	}
 	var all []error
 	for _, g := range s.sortedGroups() {
+		if s.shared.catalogOwns(g.id) {
+			break
+		}
 		if err := g.stopCause(); err != nil && !errors.Is(err, ErrClosed) {
 			all = append(all, fmt.Errorf("group %d: %w", g.id, err))
 		}

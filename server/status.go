@@ -223,6 +223,9 @@ func (r *replica) reportRefusal(t *raft.Trace) {
 		// A joining server refuses messages until its leader has sent it the bootstrap record. That is not a problem.
 		return
 	}
+	if (t.Refusal == raft.RefusalRemoved || t.Refusal == raft.RefusalNotBootstrapped) && r.shared.catalogOwns(r.group.ID) {
+		return // The shard is moving.
+	}
 	if r.reportedRefusals == nil {
 		r.reportedRefusals = make(map[raft.ServerID]raft.Refusal)
 	}

@@ -42,13 +42,19 @@ type storeKey struct {
 func (s *Server) InternalSetPage(address string) { s.surveys.page.Store(&address) }
 
 // InternalSurvey returns the reports of this server's replicas, and of the other members of their groups that answer.
-// It fails only if ctx ends. It exists for package monitor, and is not covered by the compatibility guarantees.
+// It leaves out shards and their catalog, and fails only if ctx ends.
+//
+// It exists for package monitor, and is not covered by the compatibility guarantees.
 func (s *Server) InternalSurvey(ctx context.Context) ([]wire.ReplicaReport, error) {
 	v := survey{s: s, skipped: make(map[storeKey]bool), hostAsked: make(map[storeKey]bool)}
 	for _, p := range s.options.Transport.Status().Peers {
 		v.skipped[storeKey{p.ID, p.Store}] = !p.Connected && !p.Visitor
 	}
-	for groups := range slices.Chunk(s.sortedGroups(), surveyGroupsMax) {
+	all := s.sortedGroups()
+	if at := slices.IndexFunc(all, func(g *group) bool { return s.shared.catalogOwns(g.id) }); at >= 0 {
+		all = all[:at]
+	}
+	for groups := range slices.Chunk(all, surveyGroupsMax) {
 		if err := v.ask(ctx, groups); err != nil {
 			return nil, err
 		}

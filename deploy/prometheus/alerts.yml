@@ -22,6 +22,20 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Group {{ $labels.group }} has no leader: writes are unavailable. See `oarlock status`."
+      - alert: OarlockShardsUnavailable
+        expr: >-
+          max by (job, kind) (oarlock_shards{state="unavailable"}) > 0
+          or max by (job, kind) (oarlock_shard_replicas{state="no_leader"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Shards of the kind {{ $labels.kind }} have no leader, or a server cannot reach it. See `oarlock status`."
+      - alert: OarlockShardProblem
+        expr: sum by (job, server) (oarlock_shard_replicas{state=~"problem|stopped"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} replicas of shards on server {{ $labels.server }} have a problem. See `oarlock status`."
       - alert: OarlockServerStopped
         expr: oarlock_stopped == 1
         labels: {severity: critical}
@@ -77,8 +91,11 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Server {{ $labels.follower }} is {{ $value }} entries behind, and does not catch up."
+      # Every shard that is created or moved has an election, so a cluster with shards counts only those of group 1.
       - alert: OarlockManyElections
-        expr: sum by (job) (increase(oarlock_elections_total[15m])) > 5
+        expr: >-
+          (sum by (job) (increase(oarlock_elections_total[15m])) > 5 unless on (job) oarlock_shard_servers)
+          or (max by (job) (changes(oarlock_term{group="1"}[15m])) > 5 and on (job) oarlock_shard_servers)
         labels: {severity: warning}
         annotations:
           summary: "Leadership does not settle: {{ $value | humanize }} elections in 15 minutes. Check network, disks and CPU."

@@ -37,6 +37,30 @@ tests:
         exp_alerts:
           - exp_labels: {job: "oarlock", group: "1", severity: "critical"}
             exp_annotations: {summary: "Group 1 has no leader: writes are unavailable. See `oarlock status`."}
+  - name: OarlockShardsUnavailable
+    interval: 1m
+    input_series: # The catalog notices the first outage, and only a replica notices the second.
+      - {series: 'oarlock_shards{job="oarlock", kind="kv", server="1", state="unavailable"}', values: '2x3 0x10'}
+      - {series: 'oarlock_shard_replicas{job="oarlock", kind="kv", server="1", state="no_leader"}', values: '0x7 1x5'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: OarlockShardsUnavailable
+        exp_alerts: &shards-unavailable
+          - exp_labels: {job: "oarlock", kind: "kv", severity: "critical"}
+            exp_annotations: {summary: "Shards of the kind kv have no leader, or a server cannot reach it. See `oarlock status`."}
+      - {eval_time: 6m, alertname: OarlockShardsUnavailable, exp_alerts: []}
+      - {eval_time: 10m, alertname: OarlockShardsUnavailable, exp_alerts: *shards-unavailable}
+  - name: OarlockShardProblem
+    interval: 1m
+    input_series:
+      - {series: 'oarlock_shard_replicas{job="oarlock", kind="kv", server="1", state="stopped"}', values: '2x10'}
+      - {series: 'oarlock_shard_replicas{job="oarlock", kind="kv", server="1", state="moving"}', values: '5x10'}
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: OarlockShardProblem
+        exp_alerts:
+          - exp_labels: {job: "oarlock", server: "1", severity: "critical"}
+            exp_annotations: {summary: "2 replicas of shards on server 1 have a problem. See `oarlock status`."}
   - name: OarlockServerStopped
     interval: 1m
     input_series:
@@ -146,6 +170,9 @@ tests:
     interval: 1m
     input_series:
       - {series: 'oarlock_elections_total{job="oarlock", server="1"}', values: '0+1x15'}
+      - {series: 'oarlock_elections_total{job="shards", server="1"}', values: '0+100x15'}
+      - {series: 'oarlock_shard_servers{job="shards", server="1", state="up"}', values: '3x15'}
+      - {series: 'oarlock_term{job="shards", server="1", group="1"}', values: '1x15'}
     alert_rule_test:
       - eval_time: 15m
         alertname: OarlockManyElections

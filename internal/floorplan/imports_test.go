@@ -69,7 +69,7 @@ var plan = []importRule{
 	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/descriptors"}},
 	{path: "server/internal/links", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "server", floor: 4, may: []string{
-		"feed", "internal/feedread", "server/internal/links",
+		"feed", "internal/feedread", "server/internal/links", "internal/catalog",
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/logqueue", "internal/descriptors",
 		"internal/apply", "internal/panics", "internal/appname",
 	}},
@@ -89,8 +89,8 @@ var plan = []importRule{
 		"server/replicacore", "client/clientcore", "backup",
 	}},
 	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
-	{path: "internal/health", floor: 5, may: []string{"server", "raft", "internal/wire"}},
-	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health", "internal/wire"}},
+	{path: "internal/health", floor: 5, may: []string{"server", "raft", "internal/wire", "internal/catalog"}},
+	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health", "internal/wire", "internal/catalog"}},
 	{path: "internal/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/storefile", "internal/smallfile"}},
 	{path: "internal/certs", floor: 5, may: []string{"raft", "server", "internal/wire", "internal/units", "internal/smallfile"}},
 	{path: "internal/node", floor: 5, may: []string{

@@ -12,8 +12,13 @@ import (
 // GroupsListedMax is the largest number of groups that tables, metrics and probes treat one by one (decision 84).
 const GroupsListedMax = 100
 
-// HasManyGroups reports whether a server has opened more than GroupsListedMax groups.
-func HasManyGroups(s *server.Server) bool { return s.GroupCount() > GroupsListedMax }
+// OwnGroupCount returns the number of open groups, without shards and their catalog.
+func OwnGroupCount(s *server.Server) int {
+	if s.InternalPlacement().Host() == nil {
+		return s.GroupCount()
+	}
+	return len(ownStatus(s).Groups)
+}
 
 // State is what a replica is doing, as far as totals tell replicas apart.
 type State string
@@ -48,6 +53,10 @@ func (r Replica) State(self raft.ServerID, unusual bool) State {
 	return StateFollower
 }
 
+func stateOf(g *server.GroupStatus, self raft.ServerID) State {
+	return ReplicaOf(*g).State(self, g.Checks.Quarantined || len(g.Checks.Differences) > 0 || g.ApplyHung > 0 || g.ReadOnly)
+}
+
 // NeedsAttention reports whether an operator should see a replica in this state, however many there are.
 func (s State) NeedsAttention() bool {
 	return s == StateStopped || s == StateProblem || s == StateNoLeader
@@ -59,7 +68,7 @@ func Summarize(st *server.Status, chosen raft.GroupID) (totals map[State]int, sh
 	totals, troubled := make(map[State]int), 0
 	for i := range st.Groups {
 		g := &st.Groups[i]
-		state := ReplicaOf(*g).State(st.Identity.Server, g.Checks.Quarantined || len(g.Checks.Differences) > 0 || g.ApplyHung > 0 || g.ReadOnly)
+		state := stateOf(g, st.Identity.Server)
 		totals[state]++
 		switch {
 		case i < GroupsListedMax || g.Group == chosen:
@@ -82,12 +91,26 @@ type Probe struct {
 
 // Check is Confirm for a server with few groups. With many, a barrier in each would wake them all, and one group without
 // a leader would take every server out of service. Check then confirms only the default group. The other replicas must
-// be open, and must have caught up once since the server started.
+// be open, and must have caught up once since the server started. Shards are always treated that way.
 func (p *Probe) Check(ctx context.Context, s *server.Server) error {
-	if !HasManyGroups(s) {
-		return Confirm(ctx, s)
+	check := p.checkMany
+	if OwnGroupCount(s) <= GroupsListedMax {
+		check = Confirm
 	}
+	if err := check(ctx, s); err != nil {
+		return err
+	}
+	if reason := shardsStarting(s); reason != "" {
+		return errors.New(reason)
+	}
+	return nil
+}
+
+func (p *Probe) checkMany(ctx context.Context, s *server.Server) error {
 	st := s.StatusFrom(0, 1)
+	if s.InternalPlacement().Host() != nil {
+		st = ownStatus(s)
+	}
 	switch {
 	case st.Stopping:
 		return errShuttingDown
@@ -95,7 +118,7 @@ func (p *Probe) Check(ctx context.Context, s *server.Server) error {
 		return errors.New(unopenedReason(st))
 	}
 	if !p.started {
-		if err := p.checkStart(s.Status()); err != nil {
+		if err := p.checkStart(ownStatus(s)); err != nil {
 			return err
 		}
 		*p = Probe{started: true}

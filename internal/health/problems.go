@@ -84,6 +84,8 @@ func (r Replica) Waiting() string {
 // nil, if the server is healthy. Normal states that pass, such as an election or a shutdown, are not listed.
 func Problems(st server.Status) []string {
 	problems := []string{}
+	var shards []server.GroupStatus
+	st.Groups, shards = splitShards(st.Groups)
 	for _, g := range st.Groups {
 		for _, problem := range ReplicaOf(g).Problems() {
 			if len(st.Groups) > 1 || g.Group != raft.DefaultGroup {
@@ -101,7 +103,7 @@ func Problems(st server.Status) []string {
 			problems = append(problems, problem)
 		}
 	}
-	return problems
+	return append(problems, shardProblems(shards)...)
 }
 
 // shutdownNotice begins the entry of Status.Troubles with which a server announces that it is being closed.

@@ -1,6 +1,7 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,13 +59,14 @@ const RefusalGrace = time.Second
 // WaitReady waits until the server knows the group's leader, and has applied all entries that were committed when it
 // learned of that leader. If group is 0, WaitReady waits for all groups, including those that are in the server's store
 // but not open yet. As in Confirm, groups that have removed the server do not count. It checks once even if ctx is done.
+// Shards count only until the stored ones have caught up once after the start.
 //
 // The error matches ErrRefused, server.ErrFenced, server.ErrClosed, server.ErrNoGroup (the given group is not open),
 // ErrTimeout, or the cause with which ctx was cancelled. In the last two cases, it says why the server is not ready.
 func WaitReady(ctx context.Context, s *server.Server, group raft.GroupID) error {
 	ticker := time.NewTicker(pollInterval)
 	if group == 0 { // Each check reads every group.
-		ticker.Reset(pollInterval * time.Duration(1+s.GroupCount()/GroupsListedMax))
+		ticker.Reset(pollInterval * time.Duration(1+OwnGroupCount(s)/GroupsListedMax))
 	}
 	defer ticker.Stop()
 	waits := make(groupWaits)
@@ -97,7 +99,7 @@ func (w groupWaits) check(s *server.Server, group raft.GroupID) (reason string, 
 		}
 		return w.of(group).check(g)
 	}
-	st := s.Status()
+	st := ownStatus(s)
 	member := slices.ContainsFunc(st.Groups, func(g server.GroupStatus) bool { return !g.Removed })
 	for _, g := range st.Groups {
 		if g.Removed && member {
@@ -121,7 +123,7 @@ func (w groupWaits) check(s *server.Server, group raft.GroupID) (reason string, 
 	case len(st.Groups) == 0:
 		return "no group is open", nil
 	}
-	return reason, nil
+	return cmp.Or(reason, shardsStarting(s)), nil
 }
 
 func (w groupWaits) of(group raft.GroupID) *groupWait {
@@ -191,9 +193,9 @@ var errShuttingDown = errors.New("the server is shutting down")
 // the call. Unlike WaitReady, it gets each commit index from the leader, so it also detects a server that was cut off
 // and cannot tell that it is behind. It fails at once if a group is not open or has no leader.
 //
-// Confirm ignores a group that the server was removed from, unless the server is in no other group.
+// Confirm ignores a group that the server was removed from, unless the server is in no other group. It ignores shards.
 func Confirm(ctx context.Context, s *server.Server) error {
-	st := s.Status()
+	st := ownStatus(s)
 	switch {
 	case st.Stopping:
 		return errShuttingDown

@@ -29,7 +29,7 @@ func (n *Node) Changes(ctx context.Context) <-chan struct{} {
 
 // signalChanges signals the changes of one server. It reports whether that server was replaced.
 func (n *Node) signalChanges(ctx context.Context, run *serverRun, changes chan<- struct{}) (replaced bool) {
-	subscription := run.Events(changeEventsMax)
+	subscription := run.InternalPlacement().Events(changeEventsMax)
 	defer subscription.Close()
 	poll := time.NewTicker(changePollInterval)
 	defer poll.Stop()

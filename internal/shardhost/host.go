@@ -69,6 +69,7 @@ type Host struct {
 	machines map[raft.GroupID]statemachine.StateMachine // those that must be closed
 	failures map[raft.GroupID]error
 	client   *client.Client // nil until it is needed
+	starting string         // see Starting
 }
 
 type outcome struct {
@@ -87,8 +88,16 @@ func Start(o Options) *Host {
 	var ctx context.Context
 	ctx, h.stop = context.WithCancel(context.Background())
 	o.Server.InternalPlacement().Watch(h.touch)
+	stored := o.Server.InternalPlacement().Stored()
+	if len(stored) > 0 {
+		h.starting = "the stored replicas of shards are being opened"
+	}
+	o.Server.InternalPlacement().SetHost(h)
 	h.running.Go(func() {
 		h.openStored(ctx)
+		if len(stored) > 0 {
+			h.running.Go(func() { h.watchStart(ctx, stored) })
+		}
 		h.run(ctx)
 	})
 	return h

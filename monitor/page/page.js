@@ -1,6 +1,7 @@
 // This script shows the verdict on the cluster and the status of one server, and fetches them again every two seconds.
 // Strings from the cluster are always inserted as text, never as HTML, because a member's address could contain a script.
 import { Plot } from "./plot.js";
+import { showShards } from "./shards.js";
 
 const interval = 2000, span = 900000;
 const byId = (id) => document.getElementById(id);
@@ -55,13 +56,14 @@ function showHealth(level, verdict, notes) {
   if (byId("findings").textContent !== lines.map((p) => p.textContent).join("")) byId("findings").replaceChildren(...lines);
 }
 
-function showVerdict(status, cluster) {
+function showVerdict(status, cluster, shards) {
   const problems = status.problems.map((text) => `This server: ${text}`);
   for (const s of cluster.servers) {
     if (s.problems && s.id !== status.identity.server) {
       problems.push(`Server ${s.id} reports ${s.problems === 1 ? "a problem" : `${s.problems} problems`} on its page.`);
     }
   }
+  if (shards?.problems.length) problems.push("Some shards have problems; see the list below their map.");
   if (status.groups.some((g) => !g.born)) problems.push("This server waits for the other initial members, or to be added.");
   const level = cluster.level === "ok" && problems.length ? "degraded" : cluster.level;
   showHealth(level, cluster.text, [...cluster.notes.map((text) => `${capital(text)}.`), ...problems]);
@@ -178,13 +180,15 @@ async function refresh() {
     const brief = wantedGroup() ? `?brief=${encodeURIComponent(wantedGroup())}` : "?brief";
     const cluster = await get(`verdict${brief}`); // first, because it can add an event
     const [status, events] = await Promise.all([get(`status${brief}`), get("events")]);
+    const shards = status.shards ? await get(`shards?part=${byId("part").value}`) : null;
     const now = new Date(status.time ?? cluster.time); // with many groups, the verdict is older
     byId("name").textContent = document.title = `Server ${status.identity.server}`;
     byId("about").textContent = `oarlock ${status.version}, cluster ${status.identity.cluster}`;
     document.body.classList.remove("stale");
-    showVerdict(status, cluster);
+    showVerdict(status, cluster, shards);
+    showShards(shards, status.identity.server);
     showTotals(status.totals);
-    showEvents(events, now, status.groups.length > 1);
+    showEvents(events, now, status.groups.length > 1 || status.shards);
     if (!status.groups.length) return;
     const group = chooseGroup(status.groups), role = roleOf(status, group);
     byId("role").textContent = role;
@@ -207,6 +211,7 @@ byId("group").addEventListener("change", () => {
   refresh();
 });
 byId("find").addEventListener("change", refresh);
+byId("part").addEventListener("change", refresh);
 
 for (;;) {
   await refresh();

@@ -1,0 +1,148 @@
+package shardhost
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// leaderlessTimeouts is how long, in election timeouts, a start waits for replicas that know no leader, after the last one
+// that caught up. A shard that has lost its majority must not keep its remaining servers out of service.
+const leaderlessTimeouts = 10
+
+// Starting returns why the stored shards have not caught up since the start. Once it is "", it stays so.
+func (h *Host) Starting() string {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.starting
+}
+
+// start is the state of the wait for the stored replicas.
+type start struct {
+	*Host
+	self     catalog.Store
+	pending  map[raft.GroupID]raft.Index // the entry that each replica must execute; 0 until it knows a leader
+	progress time.Time
+}
+
+// watchStart keeps Starting up to date, and then reports the stored groups that the catalog does not know.
+func (h *Host) watchStart(ctx context.Context, stored []raft.GroupID) {
+	identity := h.options.Server.StatusFrom(0, 0).Identity
+	s := start{Host: h, self: catalog.Store{Server: identity.Server, ID: identity.Store}, pending: make(map[raft.GroupID]raft.Index), progress: time.Now()}
+	for _, id := range stored {
+		s.pending[id] = 0
+	}
+	for began := time.Now(); ; {
+		reason := s.check(time.Now())
+		h.mu.Lock()
+		h.starting = reason
+		h.mu.Unlock()
+		if reason == "" {
+			break
+		}
+		if !h.pause(ctx, min(h.timeout, h.timeout/32+time.Since(began)/8)) {
+			return
+		}
+	}
+	if h.Catalog() != nil {
+		h.reportUnknown(ctx, stored)
+	}
+}
+
+// pause reports whether the Host still runs after d.
+func (h *Host) pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-h.options.Server.Done():
+	case <-time.After(d):
+		return true
+	}
+	return false
+}
+
+// check returns what the start still waits for, or "".
+func (s *start) check(now time.Time) (reason string) {
+	if first, _ := s.options.Server.GroupStatus(raft.DefaultGroup); first.Leader == 0 {
+		s.progress = now // This server may be cut off, so a missing leader says nothing about a shard.
+	}
+	patient := now.Sub(s.progress) < leaderlessTimeouts*s.timeout
+	_, replaying := s.pending[catalog.Group]
+	state := s.Catalog()
+	for _, id := range slices.Sorted(maps.Keys(s.pending)) {
+		why, caughtUp := s.checkReplica(id, patient)
+		if why != "" && id != catalog.Group && state != nil && !replaying && !s.isNeeded(state, id) {
+			why = ""
+		}
+		if caughtUp {
+			s.progress = now
+		}
+		if why == "" {
+			delete(s.pending, id)
+		} else if reason == "" {
+			reason = fmt.Sprintf("group %d %s", id, why)
+		}
+	}
+	if reason == "" {
+		return ""
+	}
+	return fmt.Sprintf("%d stored replicas of shards have not caught up since the start: %s", len(s.pending), reason)
+}
+
+func (s *start) isNeeded(state *catalog.State, id raft.GroupID) bool {
+	r := state.Record(id)
+	return r != nil && r.Phase == catalog.Active && (r.Needs(s.self) || state.IsLost(r))
+}
+
+// checkReplica returns why the start must wait for a replica, or "". It does not wait for one that may never catch up.
+func (s *start) checkReplica(id raft.GroupID, patient bool) (why string, caughtUp bool) {
+	g, open := s.options.Server.GroupStatus(id)
+	switch {
+	case !open && s.Replica(id).Stored:
+		return "is not open", false
+	case !open, g.Fenced != nil, g.Removed, g.ApplyHung > 0 && !patient, g.Leader == 0 && !patient:
+		return "", false
+	case g.Leader == 0, g.Commit == 0:
+		return "knows no leader", false
+	case g.NoSnapshot != nil:
+		return "waits for the leader's snapshot", false
+	case s.pending[id] == 0: // A replica under load might never reach a commit index that keeps moving.
+		s.pending[id] = g.Commit
+	}
+	if g.Applied < s.pending[id] {
+		return fmt.Sprintf("has executed %d of %d entries", g.Applied, s.pending[id]), false
+	}
+	return "", true
+}
+
+// reportUnknown lists the stored groups that the catalog has no record of. A record is dropped only after its holders have
+// destroyed their replicas, so the catalog is read first.
+func (h *Host) reportUnknown(ctx context.Context, stored []raft.GroupID) {
+	unknown := func() []raft.GroupID {
+		state := h.Catalog()
+		return slices.DeleteFunc(slices.Clone(stored), func(id raft.GroupID) bool {
+			if id == catalog.Group || state == nil || state.Record(id) != nil {
+				return true
+			}
+			replica := h.Replica(id)
+			return !replica.Open && !replica.Stored
+		})
+	}
+	for len(unknown()) > 0 {
+		confirm, cancel := context.WithTimeout(ctx, stepTimeouts*h.timeout)
+		err := h.options.Server.Barrier(confirm, catalog.Group) // The local copy may lack the newest sets.
+		cancel()
+		if ids := unknown(); err == nil && len(ids) > 0 {
+			h.options.Server.SetProblem("unknown shards", fmt.Errorf("this store has data of groups %s, which the catalog does not know, so "+
+				"no set uses it; the data is kept; to discard it, replace the store as after a lost disk", wire.NameGroups(ids)))
+		}
+		if err == nil || !h.pause(ctx, h.timeout) {
+			return
+		}
+	}
+}

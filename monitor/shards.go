@@ -1,0 +1,271 @@
+package monitor
+
+import (
+	"fmt"
+	"math"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// countShards returns what the catalog shows of the health of the shards. It reads no replica.
+func countShards(state *catalog.State) (c health.ShardCounts) {
+	for _, r := range state.Groups {
+		if r.Phase != catalog.Active {
+			continue
+		}
+		c.Active++
+		if health.StageOf(state, r) == health.StageUnavailable {
+			c.Stopped++
+		} else if slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return !health.IsUp(state, m) }) {
+			c.Degraded++
+		}
+	}
+	return c
+}
+
+func storeOf(st *server.Status) catalog.Store {
+	return catalog.Store{Server: st.Identity.Server, ID: st.Identity.Store}
+}
+
+// firstFrom returns the position of the first group whose id is at least id.
+func firstFrom(groups []server.GroupStatus, id raft.GroupID) int {
+	if at := slices.IndexFunc(groups, func(g server.GroupStatus) bool { return g.Group >= id }); at >= 0 {
+		return at
+	}
+	return len(groups)
+}
+
+// work counts commands and queries.
+type work struct{ commands, reads uint64 }
+
+func workOf(g *server.GroupStatus) work {
+	return work{g.Commands, g.Reads.Linearizable + g.Reads.Lease + g.Reads.Bounded + g.Reads.Stale}
+}
+
+// shardWork sums up the work of shards. A plain sum would fall when a replica leaves, which Prometheus takes for a restart.
+type shardWork struct {
+	mu     sync.Mutex // held from reading the status until it is added, so that no older status follows a newer one
+	last   map[raft.GroupID]work
+	byKind map[string]work
+}
+
+func (w *shardWork) add(state *catalog.State, shards []server.GroupStatus) {
+	if w.byKind == nil {
+		w.byKind = make(map[string]work)
+	}
+	last := w.last
+	w.last = make(map[raft.GroupID]work, len(shards))
+	for i := range shards {
+		id, now := shards[i].Group, workOf(&shards[i])
+		r := state.Record(id)
+		if r == nil {
+			continue
+		}
+		before, sum := last[id], w.byKind[r.Kind]
+		if now.commands < before.commands || now.reads < before.reads { // The replica has left and returned.
+			before = work{}
+		}
+		w.last[id], w.byKind[r.Kind] = now, work{sum.commands + now.commands - before.commands, sum.reads + now.reads - before.reads}
+	}
+}
+
+// collectShards sends totals by kind. Sets are no label, because an application may have thousands.
+func (s metricSink) collectShards(state *catalog.State, self catalog.Store, shards []server.GroupStatus, done map[string]work) {
+	stages, states := make(map[string]map[health.Stage]int), make(map[string]map[health.State]int)
+	for _, r := range state.Groups {
+		if stages[r.Kind] == nil {
+			stages[r.Kind], states[r.Kind] = make(map[health.Stage]int), make(map[health.State]int)
+		}
+		stages[r.Kind][health.StageOf(state, r)]++
+	}
+	for i := range shards {
+		if r := state.Record(shards[i].Group); r != nil {
+			states[r.Kind][health.ShardState(&shards[i], self, r)]++
+		}
+	}
+	for kind := range stages {
+		for _, stage := range health.Stages {
+			s.send(shardCount, float64(stages[kind][stage]), kind, string(stage))
+		}
+		for _, is := range health.ShardStates {
+			s.send(shardReplicas, float64(states[kind][is]), kind, string(is))
+		}
+		s.send(shardCommands, float64(done[kind].commands), kind)
+		s.send(shardReads, float64(done[kind].reads), kind)
+	}
+	servers := map[string]int{"up": 0, "draining": 0, "down": 0}
+	for _, v := range state.Servers {
+		switch {
+		case v.Down:
+			servers["down"]++
+		case v.Draining:
+			servers["draining"]++
+		default:
+			servers["up"]++
+		}
+	}
+	for is, n := range servers {
+		s.send(shardServers, float64(n), is)
+	}
+}
+
+// The bounds of the map.
+const (
+	mapShardsMax   = 256
+	mapProblemsMax = 20
+)
+
+// The marks of a replica on the map.
+const (
+	markNone     = '.'
+	markFollower = 'f'
+	markLeader   = 'l'
+	markArriving = 'a'
+	markLeaving  = 'e'
+	markProblem  = 'p'
+)
+
+// shardMap is the response of /shards. The shards of all sets form one list, and the map shows one part of it.
+type shardMap struct {
+	Sets     int
+	Paused   bool
+	Stages   map[health.Stage]int
+	Servers  []mapRow
+	Parts    []string // the name of each part
+	Part     int
+	Shards   []string // the name of each shard of this part
+	Problems []string // of all parts, as far as this server knows them
+}
+
+type mapRow struct {
+	health.ServerShards
+	Marks string // one for each shard of the part
+}
+
+func (h *handler) serveShards(w http.ResponseWriter, r *http.Request) {
+	state := health.Catalog(h.server)
+	if state == nil {
+		http.Error(w, "this server has no catalog of shards", http.StatusNotFound)
+		return
+	}
+	part, _ := strconv.Atoi(r.FormValue("part")) // Any other text chooses the first part.
+	st := h.server.StatusFrom(catalog.Group+1, math.MaxInt)
+	m := mapper{state: state, self: storeOf(&st), local: make(map[raft.GroupID]*server.GroupStatus, len(st.Groups))}
+	for i := range st.Groups {
+		m.local[st.Groups[i].Group] = &st.Groups[i]
+	}
+	writeJSON(w, m.draw(part))
+}
+
+// mapper draws the map from the catalog and from this server's replicas. It asks no other server.
+type mapper struct {
+	state *catalog.State
+	self  catalog.Store
+	local map[raft.GroupID]*server.GroupStatus
+}
+
+func shardName(r *catalog.Record) string { return fmt.Sprintf("%s/%d", r.Set, r.Shard) }
+
+func (m mapper) draw(part int) shardMap {
+	view := shardMap{Sets: len(m.state.Sets), Paused: m.state.Paused, Stages: make(map[health.Stage]int)}
+	for _, r := range m.state.Groups {
+		view.Stages[health.StageOf(m.state, r)]++
+	}
+	var all []*catalog.Record
+	for _, set := range m.state.Sets {
+		for _, id := range set.Groups {
+			all = append(all, m.state.Record(id))
+		}
+	}
+	parts := slices.Collect(slices.Chunk(all, mapShardsMax))
+	for _, records := range parts {
+		view.Parts = append(view.Parts, m.describePart(records, &view.Problems))
+	}
+	if more := len(view.Problems) - mapProblemsMax; more > 0 {
+		view.Problems = append(view.Problems[:mapProblemsMax], fmt.Sprintf("%d more shards have problems", more))
+	}
+	var shown []*catalog.Record
+	if len(parts) > 0 {
+		view.Part = min(max(part, 0), len(parts)-1)
+		shown = parts[view.Part]
+	}
+	for _, r := range shown {
+		view.Shards = append(view.Shards, fmt.Sprintf("%s, group %d", shardName(r), r.ID))
+	}
+	for _, totals := range health.CountShards(m.state, m.leader) {
+		var marks strings.Builder
+		for _, r := range shown {
+			marks.WriteByte(m.mark(r, m.state.Server(totals.ID).Store))
+		}
+		view.Servers = append(view.Servers, mapRow{totals, marks.String()})
+	}
+	return view
+}
+
+// describePart returns the name of a part, and appends its problems.
+func (m mapper) describePart(records []*catalog.Record, problems *[]string) string {
+	name, before := shardName(records[0])+" to "+shardName(records[len(records)-1]), len(*problems)
+	for _, r := range records {
+		if problem := m.problem(r); problem != "" {
+			*problems = append(*problems, fmt.Sprintf("shard %s (group %d) %s", shardName(r), r.ID, problem))
+		}
+	}
+	if n := len(*problems) - before; n > 0 {
+		name += fmt.Sprintf(" (%d with problems)", n)
+	}
+	return name
+}
+
+func (m mapper) problem(r *catalog.Record) string {
+	if health.StageOf(m.state, r) == health.StageUnavailable {
+		return "is stopped: no majority of its servers is up"
+	}
+	return m.localProblem(r)
+}
+
+func (m mapper) localProblem(r *catalog.Record) string {
+	g := m.local[r.ID]
+	if g == nil {
+		return ""
+	}
+	return map[health.State]string{
+		health.StateStopped:  "has stopped on this server",
+		health.StateProblem:  "has a problem on this server",
+		health.StateNoLeader: "knows no leader on this server",
+	}[health.ShardState(g, m.self, r)]
+}
+
+// leader returns the leader that this server's replica knows. For other shards it is the preferred leader, if that is up.
+func (m mapper) leader(r *catalog.Record) raft.ServerID {
+	if g := m.local[r.ID]; g != nil && g.Fenced == nil && slices.Contains(r.Members, m.self) {
+		return g.Leader
+	}
+	if s := m.state.Server(r.Leader); s != nil && !s.Down && slices.Contains(r.Members, s.Store) {
+		return r.Leader
+	}
+	return 0
+}
+
+func (m mapper) mark(r *catalog.Record, store catalog.Store) byte {
+	switch {
+	case !slices.Contains(r.Holders, store):
+		return markNone
+	case !slices.Contains(r.Wanted, store.Server):
+		return markLeaving
+	case r.Phase == catalog.Creating || !slices.Contains(r.Members, store):
+		return markArriving
+	case !health.IsUp(m.state, store), store == m.self && m.localProblem(r) != "":
+		return markProblem
+	case m.leader(r) == store.Server:
+		return markLeader
+	}
+	return markFollower
+}

@@ -1,0 +1,119 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Shards come and go, and a server has thousands. So no single one decides whether the server is ready or has failed,
+// and its routine events are not logged (decision 93).
+
+// shardHost is the part of package shardhost that health checks and monitoring read.
+type shardHost interface {
+	// Catalog returns this server's copy of the catalog, which may be out of date, or nil.
+	Catalog() *catalog.State
+	// Starting returns why the stored shards have not caught up since the start. Once it is "", it stays so.
+	Starting() string
+}
+
+// SetHost makes the host of the shards known to Host.
+func (p placement) SetHost(h shardHost) { p.s.shardHost.Store(&h) }
+
+// Host returns the host of the shards, or nil if the server has no catalog.
+func (p placement) Host() shardHost { //nolint:revive // Other programs must not name the type.
+	if h := p.s.shardHost.Load(); h != nil && p.s.shared.hasCatalog.Load() {
+		return *h
+	}
+	return nil
+}
+
+// Events is like Server.Events, but leaves out the routine events of shards.
+func (p placement) Events(size int) *Subscription {
+	sub := NewSubscription(size)
+	sub.skips = p.s.isShardRoutine
+	p.s.hub.add(sub)
+	return sub
+}
+
+// catalogOwns reports whether a group is the catalog or a shard.
+func (s *shared) catalogOwns(id raft.GroupID) bool {
+	return id >= wire.CatalogGroup && s.hasCatalog.Load()
+}
+
+// isShardRoutine reports whether an event belongs to the normal life of a shard.
+func (s *Server) isShardRoutine(e *Event) bool {
+	if e.Group == wire.CatalogGroup || !s.shared.catalogOwns(e.Group) {
+		return false
+	}
+	switch e.Kind {
+	case EventProblem, EventDropped, EventSlowApply, EventDifference, EventQuarantine:
+		return false
+	case EventFenced:
+		return errors.Is(e.Err, ErrClosed)
+	default:
+		return true
+	}
+}
+
+// runsOnlyShards reports whether the default group and all the application's own groups have stopped, while shards may
+// still run. Such a server can no longer follow the members of its cluster, so its program must learn of the failure.
+func (s *Server) runsOnlyShards() bool {
+	first := s.group(raft.DefaultGroup)
+	if first == nil || first.stopCause() == nil || !s.shared.hasCatalog.Load() {
+		return false
+	}
+	s.mu.Lock()
+	allStop := s.closing || s.storeErr != nil
+	s.mu.Unlock()
+	if allStop {
+		return false
+	}
+	for _, g := range s.sortedGroups() {
+		if g.id < wire.CatalogGroup && g.stopCause() == nil {
+			return false
+		}
+	}
+	return true
+}
+
+// stoppedShardsProblem describes the replicas of shards and of the catalog that have failed, or returns "".
+func (s *Server) stoppedShardsProblem() string {
+	if !s.shared.hasCatalog.Load() || s.groups.running.Load() >= s.groups.open.Load() {
+		return ""
+	}
+	s.mu.Lock()
+	storeFailed := s.storeErr != nil
+	s.mu.Unlock()
+	var ids []raft.GroupID
+	var first error
+	for _, g := range s.groupsFrom(wire.CatalogGroup) {
+		if err := g.stopCause(); err != nil && !errors.Is(err, ErrClosed) && !g.leaving.Load() {
+			if ids = append(ids, g.id); first == nil {
+				first = err
+			}
+		}
+	}
+	if first == nil || storeFailed {
+		return ""
+	}
+	return fmt.Sprintf("the replicas of groups %s have stopped after a failure, and the other shards keep running; fix the cause and "+
+		"restart this server, or move them to another server with `oarlock group move`; group %d: %v", wire.NameGroups(ids), ids[0], first)
+}
+
+// wasErasedEarly reports whether a stored group without a commit is what an erasure has left of a shard. Such a log gets
+// no mark, but the label is gone.
+func (s *Server) wasErasedEarly(id raft.GroupID) bool {
+	if id <= wire.CatalogGroup {
+		return false
+	}
+	p := s.InternalPlacement()
+	if label, err := p.Label(id); err != nil || label != nil {
+		return false
+	}
+	label, err := p.Label(wire.CatalogGroup)
+	return err == nil && label != nil
+}
