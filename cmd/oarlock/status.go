@@ -13,6 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -28,14 +29,17 @@ func newStatus() *cobra.Command {
 		Long: "Asks every server in CONFIG for the state of all its groups. The NOTE column is empty for a healthy server;\n" +
 			"otherwise it describes the problem and what to do. The command works without a majority.\n\n" +
 			"With more than 100 groups, it shows the groups that need attention, and totals for each server.\n\n" +
+			"In a cluster with shards, further tables show the sets, the replicas and leaders of each server, the moves,\n" +
+			"and the shards that have problems. No shard is woken.\n\n" +
 			"A verdict follows on standard error, such as \"2 of 3 servers up; one more failure stops the cluster\",\n" +
 			"and then the time of the last good backup, if there is one.\n\n" +
 			"The table also shows members that CONFIG does not list, but they do not affect the exit status. With TLS\n" +
 			"or --json, they are only named on standard error.\n\n" +
 			"If there is no leader, a second table shows each server's last log entry and why the server has not been\n" +
 			"elected.\n\n" +
-			"The exit status is 1 if any of these is true: a group has no leader; two servers report themselves as\n" +
-			"leader of a group; a server runs on a store that the others do not recognize; no server has the state.\n\n" + statusJSONHelp,
+			"The exit status is 1 if any of these is true: a group or a shard has no leader; two servers report\n" +
+			"themselves as leader of a group; a server runs on a store that the others do not recognize; no server has\n" +
+			"the state.\n\n" + statusJSONHelp + shardsJSONHelp,
 	}, func(c *cobra.Command, path string, _ []string) error {
 		if err := checkDurationFlags(c); err != nil {
 			return err
@@ -91,14 +95,11 @@ func unlistedMembers(answers []memberAnswer) []raft.Member {
 	return slices.SortedFunc(maps.Values(members), func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
 }
 
-// askUnlistedMembers returns the answers of the members that the configuration file lacks. It names the members that
-// it cannot ask on standard error.
+// askUnlistedMembers returns the answers of the members that the configuration file lacks, if it can ask them.
 func askUnlistedMembers(conf *config.Config, listed []memberAnswer, group raft.GroupID, timeout time.Duration) (answers []memberAnswer) {
 	addresses := make(map[raft.ServerID]string)
 	for _, m := range unlistedMembers(listed) {
-		if conf.TLS.Enabled() { // With TLS, the address in the membership accepts only servers.
-			reportUnlisted(conf, m, "add it with its client_address to see its state")
-		} else {
+		if !conf.TLS.Enabled() { // With TLS, the address in the membership accepts only servers.
 			addresses[m.ID] = m.Address
 		}
 	}
@@ -111,6 +112,15 @@ func askUnlistedMembers(conf *config.Config, listed []memberAnswer, group raft.G
 		answers = append(answers, a)
 	}
 	return answers
+}
+
+// reportUnasked names the members that askUnlistedMembers cannot ask.
+func reportUnasked(conf *config.Config, listed []memberAnswer) {
+	if conf.TLS.Enabled() {
+		for _, m := range unlistedMembers(listed) {
+			reportUnlisted(conf, m, "add it with its client_address to see its state")
+		}
+	}
 }
 
 func reportUnlisted(conf *config.Config, m raft.Member, advice string) {
@@ -149,41 +159,83 @@ func printStatusTables(all, listed statusView, answers []memberAnswer, complete 
 	return err
 }
 
-func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON, everyGroup bool) error {
-	answers := askAllMembers(conf, group, timeout)
-	conflicts := findConflicts(answers)
-	if len(conflicts) > 0 {
-		// Two leaders are normal for a moment: a deposed leader may need an election timeout to notice and step down.
-		time.Sleep(conf.Timing.ElectionTimeoutMax)
-		answers = askAllMembers(conf, group, timeout)
-		conflicts = findConflicts(answers)
-	}
-	view := newStatusView(answers, conflicts)
-	groups, leaderless := view.leaderlessGroups()
-	onlyDefault := len(withoutDefaultGroup(groups)) == 0
-	all := answers
-	show := func() error {
-		all = sortAnswers(slices.Concat(answers, askUnlistedMembers(conf, answers, group, timeout)))
-		return printStatusTables(newStatusView(all, conflicts), view, answers, everyGroup || len(groups) <= health.GroupsListedMax)
-	}
-	if asJSON {
-		show = func() error {
-			for _, m := range unlistedMembers(answers) {
-				reportUnlisted(conf, m, "--json shows only the servers in the file")
-			}
-			return printJSON(view)
+// observation is what `oarlock status` has learned.
+type observation struct {
+	listed    []memberAnswer // the servers in the configuration file, without the catalog and the shards
+	all       []memberAnswer // the same, and the other members if they had to be asked for the shards
+	conflicts map[replicaKey][]string
+
+	shards       *shardsView    // nil without a catalog
+	shardAnswers []memberAnswer // all members, with all groups
+}
+
+func observe(conf *config.Config, group raft.GroupID, timeout time.Duration) (o observation) {
+	o.listed = askAllMembers(conf, group, timeout)
+	if group == 0 && hasCatalog(o.listed, true) {
+		withUnlisted := func() []memberAnswer {
+			return sortAnswers(slices.Concat(o.listed, askUnlistedMembers(conf, withoutShards(o.listed), group, timeout)))
 		}
+		load := func(answers []memberAnswer) (*catalog.State, error) { return loadNewestCatalog(conf, answers, timeout) }
+		if o.shardAnswers = withUnlisted(); hasCatalog(o.listed, false) {
+			o.shards, o.shardAnswers = observeShards(o.shardAnswers, func() []memberAnswer {
+				o.listed = askAllMembers(conf, group, timeout)
+				return withUnlisted()
+			}, load, conf.Timing.ElectionTimeoutMax)
+		}
+		o.listed, o.all = withoutShards(o.listed), withoutShards(o.shardAnswers)
 	}
-	if err := show(); err != nil {
+	o.conflicts = findConflicts(o.listed)
+	return o
+}
+
+// print prints the tables, or JSON. It completes o.all.
+func (o *observation) print(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON, everyGroup bool) error {
+	view := newStatusView(o.listed, o.conflicts)
+	if asJSON {
+		for _, m := range unlistedMembers(o.listed) {
+			reportUnlisted(conf, m, "--json shows only the servers in the file")
+		}
+		if o.all == nil {
+			o.all = o.listed
+		}
+		return printJSON(view.withShards(o.shards, o.shardAnswers))
+	}
+	if o.all == nil {
+		o.all = sortAnswers(slices.Concat(o.listed, askUnlistedMembers(conf, o.listed, group, timeout)))
+	}
+	reportUnasked(conf, o.listed)
+	all := newStatusView(o.all, o.conflicts)
+	if everyGroup {
+		all = all.withShards(o.shards, o.shardAnswers)
+	}
+	groups, _ := view.leaderlessGroups()
+	if err := printStatusTables(all, view, o.listed, everyGroup || len(groups) <= health.GroupsListedMax); err != nil {
 		return err
 	}
+	return o.shards.print(everyGroup)
+}
+
+func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration, asJSON, everyGroup bool) error {
+	o := observe(conf, group, timeout)
+	if len(o.conflicts) > 0 {
+		// Two leaders are normal for a moment: a deposed leader may need an election timeout to notice and step down.
+		time.Sleep(conf.Timing.ElectionTimeoutMax)
+		o = observe(conf, group, timeout)
+	}
+	if err := o.print(conf, group, timeout, asJSON, everyGroup); err != nil {
+		return err
+	}
+	answers, all, conflicts := o.listed, o.all, o.conflicts
+	groups, leaderless := newStatusView(answers, conflicts).leaderlessGroups()
+	onlyDefault := len(withoutDefaultGroup(groups)) == 0 && o.shards == nil
 	if denied := slices.IndexFunc(answers, func(a memberAnswer) bool { return errors.Is(a.err, client.ErrDenied) }); denied >= 0 {
 		return answers[denied].err
 	}
 	if len(conflicts) == 0 { // A count of servers would describe only one of the histories.
-		printVerdict(all, conf.Timing.ElectionTimeoutMax)
+		printVerdict(all, o.shards, conf.Timing.ElectionTimeoutMax)
 		printLastBackups(stderr, all, time.Now())
 	}
+	o.shards.printNotes(all, time.Now())
 	switch stateless := statelessGroups(all); {
 	case !slices.ContainsFunc(answers, func(a memberAnswer) bool { return a.err == nil }):
 		return noAnswerError(conf, answers)
@@ -200,7 +252,7 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 	case len(conflicts) > 0:
 		return fmt.Errorf("the servers of %s may have diverged into two histories: see the NOTE column for what to do", conf.Path())
 	}
-	return nil
+	return o.shards.err()
 }
 
 // probeTimeout is how long a command waits for a server that may not be running.

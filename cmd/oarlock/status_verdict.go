@@ -16,10 +16,13 @@ import (
 
 // printVerdict prints the judgement of the cluster on standard error, because scripts read the table. It prints nothing
 // if no server has reported a group.
-func printVerdict(answers []memberAnswer, electionTimeout time.Duration) {
+func printVerdict(answers []memberAnswer, shards *shardsView, electionTimeout time.Duration) {
 	v := health.Judge(replicaReports(answers, electionTimeout))
 	if len(v.Groups) == 0 {
 		return
+	}
+	if shards != nil {
+		v = v.WithShards(shards.counts)
 	}
 	fmt.Fprintln(stderr, v.Text)
 	for _, note := range v.Notes {

@@ -42,6 +42,7 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 // statusView is the output of `oarlock status`. Scripts rely on the JSON names, so they must keep their meaning.
 type statusView struct {
 	Servers []serverView `json:"servers"`
+	Shards  *shardsView  `json:"shards,omitempty"` // nil without a catalog
 }
 
 // serverView is the status of one member in the configuration file.

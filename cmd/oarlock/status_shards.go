@@ -1,0 +1,335 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// shardsView is the status of the shards. Scripts rely on the JSON names.
+type shardsView struct {
+	CatalogLeader raft.ServerID         `json:"catalog_leader"` // 0 if there is none
+	Paused        bool                  `json:"paused"`
+	Sets          []setStatus           `json:"sets"`
+	Servers       []health.ServerShards `json:"servers"`
+	Moves         []shardMove           `json:"moves"`
+	Problems      []shardProblem        `json:"problems"`
+	Deleting      int                   `json:"deleting"` // shards of deleted sets that a server has yet to erase
+
+	state        *catalog.State
+	counts       health.ShardCounts
+	leaderless   []string // the names of the shards
+	conflicts    map[replicaKey][]string
+	oldestBackup time.Time
+	failure      error // why the catalog could not be read; the other fields are then empty
+}
+
+type setStatus struct {
+	Name     string `json:"name"`
+	Kind     string `json:"kind"`
+	Shards   int    `json:"shards"`
+	Replicas int    `json:"replicas"`
+	Creating int    `json:"creating"`
+	Moving   int    `json:"moving"`
+	Degraded int    `json:"degraded"`
+	NoLeader int    `json:"no_leader"`
+}
+
+// shardKey names a shard, or the catalog if Set is empty.
+type shardKey struct {
+	Set   string       `json:"set"`
+	Shard int          `json:"shard"`
+	Group raft.GroupID `json:"group"`
+}
+
+func (k shardKey) String() string {
+	if k.Set == "" {
+		return "(catalog)"
+	}
+	return fmt.Sprintf("%s/%d", k.Set, k.Shard)
+}
+
+type shardMove struct {
+	shardKey
+	From []raft.ServerID `json:"from"`
+	To   []raft.ServerID `json:"to"`
+}
+
+type shardProblem struct {
+	shardKey
+	Leader raft.ServerID `json:"leader"` // 0 if there is none
+	Notes  []string      `json:"notes"`
+}
+
+// hasCatalog reports whether the cluster has a catalog. With starting, one that is still being created counts too.
+func hasCatalog(answers []memberAnswer, starting bool) bool {
+	return slices.ContainsFunc(answers, func(a memberAnswer) bool {
+		first, _ := a.group(raft.DefaultGroup)
+		// A default group that is restoring or has stopped may not show its mark.
+		if own, _ := a.group(catalog.Group); slices.Contains(own.Applications, catalog.Application) {
+			return starting || first.Upgrade.Catalog || a.status.Groups[len(a.status.Groups)-1].Group > catalog.Group
+		}
+		return first.Upgrade.Catalog || starting && first.Upgrade.CatalogStarting
+	})
+}
+
+// withoutShards returns the answers without the catalog and the shards.
+func withoutShards(answers []memberAnswer) []memberAnswer {
+	answers = slices.Clone(answers)
+	for i := range answers {
+		s := &answers[i].status
+		if at := slices.IndexFunc(s.Groups, func(g client.GroupStatus) bool { return g.Group >= catalog.Group }); at >= 0 {
+			s.Groups = s.Groups[:at:at]
+		}
+		s.UnopenedGroups = slices.DeleteFunc(slices.Clone(s.UnopenedGroups), func(id raft.GroupID) bool { return id >= catalog.Group })
+	}
+	return answers
+}
+
+// loadNewestCatalog reads the newest copy of the catalog that a server has. That needs no leader.
+func loadNewestCatalog(conf *config.Config, answers []memberAnswer, timeout time.Duration) (*catalog.State, error) {
+	applied := func(a memberAnswer) raft.Index { g, _ := a.group(catalog.Group); return g.Applied }
+	failure := errors.New("no server that answers has a copy")
+	for _, a := range slices.SortedStableFunc(slices.Values(answers), func(a, b memberAnswer) int { return cmp.Compare(applied(b), applied(a)) }) {
+		if g, open := a.group(catalog.Group); !open || g.Fenced != "" || g.Applied == 0 {
+			continue
+		}
+		c, err := newClientWith(conf, client.Options{Servers: []string{a.address}, Group: catalog.Group, Sessionless: true, ResponseBytesMax: statusBytesMax})
+		if err != nil {
+			return nil, err
+		}
+		ctx, cancel := context.WithTimeout(context.Background(), timeout)
+		state, err := catalog.Load(ctx, c, client.Consistency{Level: raft.Stale})
+		cancel()
+		if err = errors.Join(err, c.Close()); err == nil {
+			return state, nil
+		}
+		failure = fmt.Errorf("server %d: %w", a.id, err)
+	}
+	return nil, failure
+}
+
+// observeShards judges the shards. It asks the servers again before it reports a problem: their answers and the catalog
+// show different moments, and an election takes a while. It returns the answers that it has judged.
+func observeShards(answers []memberAnswer, ask func() []memberAnswer, load func([]memberAnswer) (*catalog.State, error),
+	electionTimeout time.Duration,
+) (*shardsView, []memberAnswer) {
+	var before *catalog.State
+	for {
+		state, err := load(answers)
+		if err != nil {
+			return &shardsView{failure: fmt.Errorf("cannot read the catalog, so the state of the shards is unknown: %w", err)}, answers
+		}
+		view := judgeShards(cmp.Or(before, state), state, answers, electionTimeout)
+		if before != nil || len(view.Problems) == 0 {
+			return view, answers
+		}
+		time.Sleep(electionTimeout)
+		before, answers = state, ask()
+	}
+}
+
+// shardJudge holds the answers by group.
+type shardJudge struct {
+	timeout  time.Duration
+	answered map[raft.ServerID]raft.StoreID
+	replicas map[raft.GroupID][]shardReplica
+	view     *shardsView
+}
+
+type shardReplica struct {
+	answer *memberAnswer
+	*client.GroupStatus
+}
+
+// judgeShards compares the answers with the catalog as it was before and after them.
+func judgeShards(before, state *catalog.State, answers []memberAnswer, electionTimeout time.Duration) *shardsView {
+	v := &shardsView{Paused: state.Paused, Sets: []setStatus{}, Moves: []shardMove{}, Problems: []shardProblem{}, state: state, conflicts: findConflicts(answers)}
+	j := shardJudge{timeout: electionTimeout, answered: make(map[raft.ServerID]raft.StoreID), replicas: make(map[raft.GroupID][]shardReplica), view: v}
+	for i := range answers {
+		a := &answers[i]
+		if a.err == nil {
+			j.answered[a.id] = a.status.Store
+		}
+		for k := range a.status.Groups {
+			g := &a.status.Groups[k]
+			j.replicas[g.Group] = append(j.replicas[g.Group], shardReplica{a, g})
+		}
+	}
+	var voters []catalog.Store
+	for _, s := range state.Servers {
+		if s.Voter {
+			voters = append(voters, s.Store)
+		}
+	}
+	v.CatalogLeader, _ = j.judge(shardKey{Group: catalog.Group}, voters)
+	leaders := make(map[raft.GroupID]raft.ServerID)
+	for _, set := range state.Sets {
+		totals := setStatus{Name: set.Name, Kind: set.Kind, Shards: len(set.Groups), Replicas: set.Replicas}
+		for _, id := range set.Groups {
+			leaders[id] = j.judgeShard(before.Record(id), state.Record(id), &totals)
+		}
+		v.Sets = append(v.Sets, totals)
+	}
+	for _, r := range state.Groups {
+		if r.Phase == catalog.Deleted {
+			v.Deleting++
+		}
+	}
+	slices.SortStableFunc(v.Problems, func(a, b shardProblem) int { return cmp.Compare(min(a.Leader, 1), min(b.Leader, 1)) })
+	v.Servers = health.CountShards(state, func(r *catalog.Record) raft.ServerID { return leaders[r.ID] })
+	return v
+}
+
+// judgeShard adds one shard to the totals, and returns its leader.
+func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *setStatus) raft.ServerID {
+	v, key := j.view, shardKey{r.Set, r.Shard, r.ID}
+	if before == nil || before.Phase != catalog.Active || r.Phase != catalog.Active {
+		totals.Creating++
+		return 0
+	}
+	if v.state.IsMoving(r) {
+		totals.Moving++
+		v.Moves = append(v.Moves, moveOf(v.state, key, r))
+	}
+	// A replica that arrives or leaves passes through states that would be problems of one that stays.
+	staying := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {
+		return !slices.Contains(before.Members, m) || !slices.Contains(before.Wanted, m.Server) || !slices.Contains(r.Wanted, m.Server)
+	})
+	leader, degraded := j.judge(key, staying)
+	switch v.counts.Active++; {
+	case leader == 0:
+		totals.NoLeader++
+		v.counts.Stopped++
+		v.leaderless = append(v.leaderless, key.String())
+	case degraded:
+		totals.Degraded++
+		v.counts.Degraded++
+	}
+	var backup time.Time
+	for _, g := range j.replicas[r.ID] {
+		if g.LastBackup.After(backup) {
+			backup = g.LastBackup
+		}
+	}
+	if !backup.IsZero() && (v.oldestBackup.IsZero() || backup.Before(v.oldestBackup)) {
+		v.oldestBackup = backup
+	}
+	return leader
+}
+
+func moveOf(state *catalog.State, key shardKey, r *catalog.Record) shardMove {
+	move := shardMove{shardKey: key, From: []raft.ServerID{}, To: []raft.ServerID{}}
+	for _, m := range r.Members {
+		if !state.Knows(m) || !slices.Contains(r.Wanted, m.Server) {
+			move.From = append(move.From, m.Server)
+		}
+	}
+	for _, id := range r.Wanted {
+		if s := state.Server(id); s != nil && !slices.Contains(r.Members, s.Store) {
+			move.To = append(move.To, id)
+		}
+	}
+	return move
+}
+
+// judge returns a group's leader, or 0 if it accepts no writes, and lists its problems. A member whose server does not
+// answer makes the group degraded, but is not listed: that server's own row stands for thousands of shards.
+func (j *shardJudge) judge(key shardKey, staying []catalog.Store) (leader raft.ServerID, degraded bool) {
+	var reports []wire.ReplicaReport
+	var notes []string
+	for _, g := range j.replicas[key.Group] {
+		if !g.Removed && g.Born {
+			reports = append(reports, replicaReport(g.answer.status, *g.GroupStatus, j.timeout))
+		}
+	}
+	var verdict health.GroupVerdict
+	if len(reports) > 0 {
+		verdict = health.Judge(reports).Groups[0]
+	}
+	if verdict.Level != health.LevelDown {
+		leader = verdict.Leader
+	}
+	for _, m := range staying {
+		defect := "does not answer"
+		if at := slices.IndexFunc(verdict.Members, func(o health.Member) bool { return o.ID == m.Server }); at >= 0 {
+			defect = verdict.Members[at].Defect
+		}
+		store, answered := j.answered[m.Server]
+		if answered && store == m.ID {
+			defect = j.describeReplica(key.Group, m.Server, defect)
+		} else if leader != 0 && !slices.ContainsFunc(verdict.Members, func(o health.Member) bool { return o.ID == m.Server && !o.Up }) {
+			defect = "" // It answers the leader, or is no longer a member.
+		}
+		if degraded = degraded || defect != ""; defect != "" && (answered || leader == 0) {
+			notes = append(notes, fmt.Sprintf("server %d %s", m.Server, defect))
+		}
+	}
+	if leader == 0 {
+		notes = slices.Insert(notes, 0, "no leader")
+	}
+	if len(notes) > 0 {
+		j.view.Problems = append(j.view.Problems, shardProblem{key, leader, notes})
+	}
+	return leader, degraded
+}
+
+// describeReplica returns what is wrong with the replica of a server that has answered, or "". defect is the judgement
+// of the group.
+func (j *shardJudge) describeReplica(group raft.GroupID, server raft.ServerID, defect string) string {
+	at := slices.IndexFunc(j.replicas[group], func(g shardReplica) bool { return g.answer.id == server })
+	if at < 0 {
+		return "has not opened the group"
+	}
+	g := j.replicas[group][at]
+	problems := slices.Concat(replicaHealth(*g.GroupStatus).Problems(), j.view.conflicts[replicaKey{server, group}])
+	if len(g.Checks.Differences) > 0 {
+		problems = append(problems, "the replicas differ; run `oarlock verify`")
+	}
+	if len(problems) > 0 {
+		return "reports: " + strings.Join(problems, "; ")
+	}
+	if !g.Born {
+		return "has none of the group's data"
+	}
+	return defect
+}
+
+// err returns why the command must fail, or nil.
+func (v *shardsView) err() error {
+	switch {
+	case v == nil:
+		return nil
+	case v.failure != nil:
+		return v.failure
+	case len(v.leaderless) > 0:
+		names := strings.Join(v.leaderless[:min(len(v.leaderless), shardsNamedMax)], ", ")
+		if more := len(v.leaderless) - shardsNamedMax; more > 0 {
+			names += fmt.Sprintf(" and %d more", more)
+		}
+		return fmt.Errorf("no server that answers knows a working leader of the shards %s: their writes and linearizable reads are unavailable", names)
+	case v.CatalogLeader == 0:
+		return errors.New("the catalog has no leader: the shards keep working, but none can be created or moved; start the voters of group 1")
+	}
+	for _, p := range v.Problems {
+		for _, s := range v.Servers {
+			if len(v.conflicts[replicaKey{s.ID, p.Group}]) > 0 {
+				return fmt.Errorf("the replicas of %s may have diverged into two histories: see the NOTE column for what to do", p.shardKey)
+			}
+		}
+	}
+	return nil
+}
+
+const shardsNamedMax = 5

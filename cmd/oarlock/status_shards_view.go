@@ -1,0 +1,143 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"text/tabwriter"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/units"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// shardsJSONHelp is the help text for the fields of shardsView.
+const shardsJSONHelp = "\n\nIn a cluster with shards, the object also has \"shards\", with:\n\n" +
+	"  catalog_leader  0 if the catalog has no leader\n" +
+	"  paused          true: no shard moves merely for balance\n" +
+	"  sets            name, kind, shards, replicas, and how many shards are creating, moving, degraded or\n" +
+	"                  have no_leader\n" +
+	"  servers         id, zone, draining, down, replicas, leaders, and the replicas arriving and leaving\n" +
+	"  moves           set, shard, group, and the servers from and to\n" +
+	"  problems        set, shard, group, leader and notes; the set is empty for the catalog\n" +
+	"  deleting        the number of deleted shards that a server has yet to erase"
+
+// withShards returns a view with a row for each replica of the catalog and the shards. Only those with a problem have notes.
+func (v statusView) withShards(shards *shardsView, answers []memberAnswer) statusView {
+	if shards == nil || shards.failure != nil {
+		return v
+	}
+	troubled := make(map[raft.GroupID]bool)
+	for _, p := range shards.Problems {
+		troubled[p.Group] = true
+	}
+	complete := newStatusView(answers, shards.conflicts)
+	v.Shards, v.Servers = shards, slices.Clone(v.Servers)
+	for i := range v.Servers {
+		s := &v.Servers[i]
+		at := slices.IndexFunc(complete.Servers, func(o serverView) bool { return o.ID == s.ID })
+		if at < 0 {
+			continue
+		}
+		s.Groups = slices.Clip(s.Groups)
+		for _, g := range complete.Servers[at].Groups {
+			if !troubled[g.Group] || g.Removed || !g.Born {
+				g.Notes = []string{}
+			}
+			if g.Group >= catalog.Group {
+				s.Groups = append(s.Groups, g)
+			}
+		}
+	}
+	return v
+}
+
+// printShardTable prints a table after an empty line. Unless complete is set, it has at most groupsPrintedMax rows.
+func printShardTable[T any](header, what string, rows []T, complete bool, cells func(T) string) error {
+	if len(rows) == 0 {
+		return nil
+	}
+	shown := rows
+	if !complete {
+		shown = rows[:min(len(rows), groupsPrintedMax)]
+	}
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(w, "\n"+header)
+	for _, row := range shown {
+		fmt.Fprintln(w, cells(row))
+	}
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	if len(shown) < len(rows) {
+		fmt.Fprintf(stderr, "%d more %s; --all shows them\n", len(rows)-len(shown), what)
+	}
+	return nil
+}
+
+func (v *shardsView) print(complete bool) error {
+	if v == nil || v.failure != nil {
+		return nil
+	}
+	sets := slices.SortedStableFunc(slices.Values(v.Sets), func(a, b setStatus) int {
+		return cmp.Or(cmp.Compare(min(b.NoLeader, 1), min(a.NoLeader, 1)), cmp.Compare(min(b.Degraded, 1), min(a.Degraded, 1)))
+	})
+	err := printShardTable("SET\tKIND\tSHARDS\tREPLICAS\tCREATING\tMOVING\tDEGRADED\tNO_LEADER", "sets", sets, complete, func(s setStatus) string {
+		return fmt.Sprintf("%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d", s.Name, s.Kind, s.Shards, s.Replicas, s.Creating, s.Moving, s.Degraded, s.NoLeader)
+	})
+	if err == nil {
+		err = printShardTable("SERVER\tZONE\tREPLICAS\tLEADERS\tARRIVING\tLEAVING\tSTATE", "servers", v.Servers, true, serverShardsRow)
+	}
+	if err == nil {
+		err = printShardTable("MOVING\tGROUP\tFROM\tTO", "moves", v.Moves, complete, func(m shardMove) string {
+			return fmt.Sprintf("%s\t%d\t%s\t%s", m.shardKey, m.Group, commaList(m.From), commaList(m.To))
+		})
+	}
+	if err == nil {
+		err = printShardTable("SHARD\tGROUP\tLEADER\tNOTE", "shards have problems", v.Problems, complete, func(p shardProblem) string {
+			return fmt.Sprintf("%s\t%d\t%d\t%s", p.shardKey, p.Group, p.Leader, tableCell(strings.Join(p.Notes, "; ")))
+		})
+	}
+	return err
+}
+
+func serverShardsRow(s health.ServerShards) string {
+	state := "up"
+	if s.Down {
+		state = "down"
+	}
+	if s.Draining {
+		state += ", draining"
+	}
+	return fmt.Sprintf("%d\t%s\t%d\t%d\t%d\t%d\t%s", s.ID, cmp.Or(tableCell(s.Zone), "-"), s.Replicas, s.Leaders, s.Arriving, s.Leaving, state)
+}
+
+func commaList(ids []raft.ServerID) string {
+	return cmp.Or(strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ","), "-")
+}
+
+// printNotes prints what belongs below the verdict. answers are those for the other groups.
+func (v *shardsView) printNotes(answers []memberAnswer, now time.Time) {
+	if v == nil || v.failure != nil {
+		return
+	}
+	// Normally one backup covers all groups, and the line for the default group says it all.
+	if !v.oldestBackup.IsZero() && slices.ContainsFunc(answers, func(a memberAnswer) bool {
+		first, _ := a.group(raft.DefaultGroup)
+		return first.LastBackup.Sub(v.oldestBackup) > time.Hour
+	}) {
+		fmt.Fprintf(stderr, "the last good backup of some shards is %s old\n", units.FormatDuration(now.Sub(v.oldestBackup).Round(time.Second)))
+	}
+	if v.CatalogLeader == 0 {
+		fmt.Fprintln(stderr, "the catalog has no leader, so the sets, the moves and the states of the servers may be out of date")
+	}
+	if v.Paused {
+		fmt.Fprintln(stderr, "balancing is paused")
+	}
+	if v.Deleting > 0 {
+		fmt.Fprintf(stderr, "%d shards of deleted sets are still being erased\n", v.Deleting)
+	}
+}
