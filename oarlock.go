@@ -35,10 +35,14 @@
 //
 // Propose retries until ctx is done and executes the command at most once. Calling it again proposes a new command.
 //
+// # Shards
+//
+// To add capacity by adding servers, set Options.Kinds, and divide the keys among many groups with [Node.CreateShards].
+//
 // # Other packages
 //
 // Package client calls a cluster remotely, server/servertest runs one in memory for tests, and config reads and writes
-// cluster files. Use server, persistentlog and transport to replace a component or run many groups.
+// cluster files. Use server, persistentlog and transport to replace a component.
 package oarlock
 
 import (
