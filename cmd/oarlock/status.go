@@ -171,12 +171,12 @@ type observation struct {
 
 func observe(conf *config.Config, group raft.GroupID, timeout time.Duration) (o observation) {
 	o.listed = askAllMembers(conf, group, timeout)
-	if group == 0 && hasCatalog(o.listed, true) {
+	if group == 0 && showsCatalog(o.listed, true) {
 		withUnlisted := func() []memberAnswer {
 			return sortAnswers(slices.Concat(o.listed, askUnlistedMembers(conf, withoutShards(o.listed), group, timeout)))
 		}
 		load := func(answers []memberAnswer) (*catalog.State, error) { return loadNewestCatalog(conf, answers, timeout) }
-		if o.shardAnswers = withUnlisted(); hasCatalog(o.listed, false) {
+		if o.shardAnswers = withUnlisted(); showsCatalog(o.listed, false) {
 			o.shards, o.shardAnswers = observeShards(o.shardAnswers, func() []memberAnswer {
 				o.listed = askAllMembers(conf, group, timeout)
 				return withUnlisted()

@@ -72,8 +72,8 @@ type shardProblem struct {
 	Notes  []string      `json:"notes"`
 }
 
-// hasCatalog reports whether the cluster has a catalog. With starting, one that is still being created counts too.
-func hasCatalog(answers []memberAnswer, starting bool) bool {
+// showsCatalog reports whether the cluster has a catalog. With starting, one that is still being created counts too.
+func showsCatalog(answers []memberAnswer, starting bool) bool {
 	return slices.ContainsFunc(answers, func(a memberAnswer) bool {
 		first, _ := a.group(raft.DefaultGroup)
 		// A default group that is restoring or has stopped may not show its mark.
