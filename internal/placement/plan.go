@@ -80,10 +80,11 @@ type planner struct {
 	replicas, leaders share
 	moves             map[raft.ServerID]int
 	movesMax          int
+	sorted            map[*catalog.Set][]*catalog.Server // the results of emptiestFirst since the last change
 }
 
 func newPlanner(state *catalog.State, movesMax int) *planner {
-	p := &planner{state: state, moves: make(map[raft.ServerID]int), movesMax: movesMax}
+	p := &planner{state: state, moves: make(map[raft.ServerID]int), movesMax: movesMax, sorted: make(map[*catalog.Set][]*catalog.Server)}
 	for _, s := range []*share{&p.replicas, &p.leaders} {
 		s.total, s.bySet = make(map[raft.ServerID]int), make(map[setOnServer]int)
 	}
@@ -142,6 +143,7 @@ func (p *planner) countMoves(w *wish, n int) {
 }
 
 func (p *planner) setWanted(w *wish, wanted []raft.ServerID) {
+	clear(p.sorted)
 	p.countMoves(w, -1)
 	for _, id := range w.wanted {
 		p.replicas.add(w.set, id, -1)
@@ -251,6 +253,20 @@ func (p *planner) isSettled(w *wish) bool {
 		!slices.ContainsFunc(w.wanted, func(id raft.ServerID) bool { return !p.isUp(id) })
 }
 
+// emptiestFirst returns the servers in the order of their replicas of a set, and then of all their replicas.
+func (p *planner) emptiestFirst(set *catalog.Set) []*catalog.Server {
+	if p.sorted[set] == nil {
+		for i := range p.state.Servers {
+			p.sorted[set] = append(p.sorted[set], &p.state.Servers[i])
+		}
+		slices.SortStableFunc(p.sorted[set], func(a, b *catalog.Server) int {
+			inSet, total := p.replicas.gain(set, a.Store.Server, b.Store.Server)
+			return cmp.Or(inSet+1, total+1)
+		})
+	}
+	return p.sorted[set]
+}
+
 // balanceReplicas makes the group's best move. If the servers of that move are busy, a worse one would only have to be
 // corrected later.
 func (p *planner) balanceReplicas(w *wish) {
@@ -260,13 +276,16 @@ func (p *planner) balanceReplicas(w *wish) {
 	var best [4]int
 	var bestFrom, bestTo raft.ServerID
 	for _, from := range w.wanted {
-		for i := range p.state.Servers {
-			s, to := &p.state.Servers[i], p.state.Servers[i].Store.Server
+		neighbours := p.inZone(w.wanted, p.state.Server(from), from)
+		for _, s := range p.emptiestFirst(w.set) {
+			to, gain := s.Store.Server, [4]int{neighbours}
+			if gain[1], gain[2] = p.replicas.gain(w.set, from, to); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
+				break // This server would gain nothing even in the best zone, and the others are fuller.
+			}
 			if slices.Contains(w.wanted, to) || !p.canTake(w, s) {
 				continue
 			}
-			gain := [4]int{p.inZone(w.wanted, p.state.Server(from), from) - p.inZone(w.wanted, s, from)}
-			if gain[1], gain[2] = p.replicas.gain(w.set, from, to); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
+			if gain[0] -= p.inZone(w.wanted, s, from); slices.Compare(gain[:3], []int{0, 0, 0}) <= 0 {
 				continue
 			}
 			if p.moves[from] < p.movesMax && p.moves[to] < p.movesMax {
