@@ -35,6 +35,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -136,7 +137,8 @@ type Client struct {
 	silent  map[string]error // addresses that surveys skip, with the reason; set before the first call
 
 	mu          sync.Mutex
-	core        *core
+	engine      engine
+	core        *core // the engine of a client from New
 	conns       map[connID]*conn
 	timer       *time.Timer
 	timerAt     time.Duration // when the timer fires, or never if it is stopped
@@ -144,13 +146,26 @@ type Client struct {
 	panicErr    error // the panic that stopped the client, if any
 	completions []pendingCompletion
 
-	groupsMu sync.Mutex
-	groups   map[raft.GroupID]*Client
+	hub    atomic.Pointer[hub] // runs the clients of Group; nil until the first is needed
+	shared *groupCore          // set in those clients, which use the hub's lock, engine, connections and timer
 
 	submittedBytes atomic.Int64 // memory used by pending Submit calls
 
-	waiters    sync.Pool
+	waiters    *sync.Pool
 	goroutines sync.WaitGroup
+}
+
+// engine is the logic without I/O that a Client drives: a core, or a multiplexer of cores. See core for the methods.
+type engine interface {
+	Connected(now time.Duration, conn connID)
+	Disconnected(now time.Duration, conn connID, why error)
+	Heard(now time.Duration, conn connID)
+	Received(now time.Duration, conn connID, r *wire.ClientResponse)
+	TakeOutput(conn connID, spare []byte) []byte
+	Tick(now time.Duration)
+	Close(now time.Duration)
+	Actions() *actions
+	Deadline() time.Duration
 }
 
 // New returns a client. It connects on the first call, and opens a session on the first Propose.
@@ -176,12 +191,18 @@ func New(o Options) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Client{options: o, start: time.Now(), core: core, conns: make(map[connID]*conn), timerAt: never}
+	c := newClient(o, core)
+	c.core = core
 	c.open, c.endOpen = context.WithCancelCause(context.Background())
-	c.waiters.New = func() any { return &waiter{done: make(chan struct{}, 1)} }
+	return c, nil
+}
+
+func newClient(o Options, e engine) *Client {
+	c := &Client{options: o, start: time.Now(), engine: e, conns: make(map[connID]*conn), timerAt: never}
+	c.waiters = &sync.Pool{New: func() any { return &waiter{done: make(chan struct{}, 1)} }}
 	c.timer = time.AfterFunc(time.Hour, c.tick)
 	c.timer.Stop()
-	return c, nil
+	return c
 }
 
 // Propose executes a command at most once and returns its result. It retries until ctx is done, so give ctx a deadline.
@@ -209,9 +230,16 @@ func (c *Client) Query(ctx context.Context, query []byte, consistency ...Consist
 // returns an error advances the index only if the command or query was executed, as with ErrResultTooLarge and
 // ErrQuery.
 func (c *Client) Seen() raft.Index {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return c.core.Seen()
+	d := c.driver()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if c.shared == nil {
+		return c.core.Seen()
+	}
+	if core := c.shared.current().core; core != nil {
+		return core.Seen()
+	}
+	return 0
 }
 
 // QueryLocal reads from the server that the client is connected to. That server's state may be arbitrarily stale.
@@ -268,14 +296,30 @@ func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistenc
 	return result, index, err
 }
 
-func (c *Client) startCall(op Op, body []byte, w *waiter, consistency []Consistency) (h Handle, err error) {
-	err = c.runEvent(func() {
-		h = c.core.Start(c.now(), op, body, w, consistency...)
+func (c *Client) startCall(op Op, body []byte, tag any, consistency []Consistency) (h Handle, err error) {
+	d := c.driver()
+	err = d.runEvent(func() {
+		if c.shared != nil {
+			h = c.shared.Start(d.now(), op, body, tag, consistency...)
+		} else {
+			h = c.core.Start(d.now(), op, body, tag, consistency...)
+		}
 	})
 	return h, err
 }
 
+// cancel accepts the Handles of all clients that share a hub, and of their parent.
 func (c *Client) cancel(h Handle, cause error) error {
+	if h.call == nil {
+		return nil
+	}
+	if h.group != nil {
+		d := c.groupHub()
+		return d.runEvent(func() { h.group.Cancel(d.now(), h, cause) })
+	}
+	if c.shared != nil {
+		c = c.hub.Load().parent
+	}
 	return c.runEvent(func() { c.core.Cancel(c.now(), h, cause) })
 }
 
@@ -313,7 +357,7 @@ func (c *Client) stopAfterPanic(why error) {
 		}
 	}()
 	c.panicErr = why
-	c.core.Close(c.now())
+	c.engine.Close(c.now())
 	c.performActions()
 }
 
@@ -323,13 +367,13 @@ func (c *Client) tick() {
 	// The error can be ignored here: it reports a panic, which Close also returns.
 	_ = c.runEvent(func() {
 		c.timerAt = never
-		c.core.Tick(c.now())
+		c.engine.Tick(c.now())
 	})
 }
 
 // performActions performs the actions that the core has requested. The caller holds mu.
 func (c *Client) performActions() {
-	a := c.core.Actions()
+	a := c.engine.Actions()
 	for _, id := range a.Hangups {
 		c.hangUp(id)
 	}
@@ -356,7 +400,7 @@ func (c *Client) performActions() {
 	}
 	// The timer is only ever moved to an earlier time. A timer that fires too early costs one idle tick, which is
 	// cheaper than resetting the timer for every call.
-	if d := c.core.Deadline(); d < c.timerAt && !c.closed {
+	if d := c.engine.Deadline(); d < c.timerAt && !c.closed {
 		c.timerAt = d
 		c.timer.Reset(d - c.now())
 	}
@@ -365,22 +409,22 @@ func (c *Client) performActions() {
 // Close closes the client and its session. Pending calls fail with ErrUnknown if they may have taken effect, and with
 // ErrClosed otherwise. If a connection does not shut down within CloseTimeout, Close returns an error that matches
 // ErrStuck. Calling Close again only waits for any remaining connections.
+//
+// Close also ends the clients that Group and Shards have returned. On those clients, it does nothing.
 func (c *Client) Close() error {
+	if c.shared != nil {
+		return nil
+	}
 	c.endOpen(ErrClosed)
-	err := c.runEvent(func() {
-		if c.closed {
-			return
-		}
-		c.closed = true
-		c.core.Close(c.now())
-		for _, k := range c.conns {
-			k.flushAndClose()
-		}
-	})
-	c.timer.Stop()
+	drivers, err := []*Client{c}, c.beginClose()
+	if h := c.hub.Load(); h != nil {
+		drivers, err = append(drivers, h.Client), errors.Join(err, h.beginClose())
+	}
 	ended := make(chan struct{})
 	go func() {
-		c.goroutines.Wait()
+		for _, d := range drivers {
+			d.goroutines.Wait()
+		}
 		close(ended)
 	}()
 	timer := time.NewTimer(c.options.CloseTimeout)
@@ -390,7 +434,24 @@ func (c *Client) Close() error {
 	case <-timer.C:
 		err = errors.Join(err, ErrStuck)
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	return errors.Join(err, c.panicErr)
+	for _, d := range drivers {
+		d.mu.Lock()
+		err = errors.Join(err, d.panicErr)
+		d.mu.Unlock()
+	}
+	return err
+}
+
+func (c *Client) beginClose() error {
+	defer c.timer.Stop()
+	return c.runEvent(func() {
+		if c.closed {
+			return
+		}
+		c.closed = true
+		c.engine.Close(c.now())
+		for _, k := range c.conns {
+			k.flushAndClose()
+		}
+	})
 }

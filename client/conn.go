@@ -26,9 +26,10 @@ type conn struct {
 	id        connID
 	ctx       context.Context // cancelled to close the connection or abort the dial
 	cancel    context.CancelFunc
-	wakeup    chan struct{} // signals the writer that there may be output; has capacity 1
-	closing   chan struct{} // closed by Client.Close; the writer then flushes its output and exits
-	connected bool          // the dial has succeeded; guarded by Client.mu
+	wakeup    chan struct{}       // signals the writer that there may be output; has capacity 1
+	closing   chan struct{}       // closed by Client.Close; the writer then flushes its output and exits
+	connected bool                // the dial has succeeded; guarded by Client.mu
+	response  wire.ClientResponse // the one being delivered; a local variable would be allocated for each
 }
 
 // dial starts the goroutine of a new connection. The dial has no timeout of its own, because the core aborts it when
@@ -72,7 +73,7 @@ func (k *conn) run(address string) {
 	why := k.connectAndRead(address)
 	err := k.client.runEvent(func() {
 		delete(k.client.conns, k.id)
-		k.client.core.Disconnected(k.client.now(), k.id, why)
+		k.client.engine.Disconnected(k.client.now(), k.id, why)
 	})
 	_ = err // the error reports a panic, which Close also returns
 }
@@ -111,7 +112,7 @@ func (k *conn) reportConnected() error {
 			return
 		}
 		k.connected = true
-		k.client.core.Connected(k.client.now(), k.id)
+		k.client.engine.Connected(k.client.now(), k.id)
 	})
 }
 
@@ -137,13 +138,13 @@ func (k *conn) deliverResponses(r *wire.ResponseReader) error {
 		return errClientClosed
 	}
 	now := k.client.now()
-	k.client.core.Heard(now, k.id)
+	k.client.engine.Heard(now, k.id)
 	for {
 		response, ok, err := r.Next()
-		if !ok {
+		if k.response = response; !ok {
 			return err
 		}
-		k.client.core.Received(now, k.id, &response)
+		k.client.engine.Received(now, k.id, &k.response)
 	}
 }
 
@@ -174,7 +175,7 @@ func (k *conn) writeLoop(socket net.Conn) {
 func (k *conn) takeOutput(spare []byte) []byte {
 	k.client.mu.Lock()
 	defer k.client.mu.Unlock()
-	return k.client.core.TakeOutput(k.id, spare)
+	return k.client.engine.TakeOutput(k.id, spare)
 }
 
 func (k *conn) send(socket net.Conn, out []byte) (err error) {
@@ -185,7 +186,7 @@ func (k *conn) send(socket net.Conn, out []byte) (err error) {
 			return err
 		}
 		if out = out[n:]; len(out) > 0 {
-			if err := k.client.runEvent(func() { k.client.core.Heard(k.client.now(), k.id) }); err != nil {
+			if err := k.client.runEvent(func() { k.client.engine.Heard(k.client.now(), k.id) }); err != nil {
 				return err
 			}
 		}

@@ -23,6 +23,7 @@ type core struct {
 	now        time.Duration
 	lastPumpAt time.Duration // when sendPending last ran; Deadline ignores the retry times that had passed by then
 	closed     bool
+	shared     *groupCore // nil unless a multiplexer runs this core
 
 	lastCallNumber         uint64
 	freeCalls              callList
@@ -153,6 +154,10 @@ func newCore(o coreOptions) (*core, error) {
 	if err := o.Validate(); err != nil {
 		return nil, err
 	}
+	return newValidCore(o), nil
+}
+
+func newValidCore(o coreOptions) *core {
 	o = o.withDefaults()
 	c := &core{
 		options: o, random: rand.New(rand.NewPCG(o.Seed, 0x6f61726c6f636b)), cluster: o.Cluster,
@@ -175,7 +180,7 @@ func newCore(o coreOptions) (*core, error) {
 	if o.ReadFrom == ReadAny {
 		c.initReadRoute()
 	}
-	return c, nil
+	return c
 }
 
 // Start begins a call. When the call completes, possibly immediately, its result and tag appear in actions.Dones. Do
@@ -245,40 +250,39 @@ func (c *core) Close(now time.Duration) {
 
 // failAllCalls fails every pending call with why. Calls that may have taken effect also match ErrUnknown.
 func (c *core) failAllCalls(why error) {
-	end := func(k *call) {
-		if k.op.hasEffect() && (k.maybeExecuted || k.state == callInFlight) {
+	c.forEachCall(func(k *call) {
+		if k.mayHaveHadEffect() {
 			c.completeCall(k, nil, withUnknownOutcome(why))
 			return
 		}
 		c.completeCall(k, nil, why)
-	}
-	for _, l := range c.links {
-		for k := l.inFlight.first; k != nil; {
+	})
+}
+
+// forEachCall visits the pending calls that have a caller. visit may remove its call from the core.
+func (c *core) forEachCall(visit func(*call)) {
+	each := func(list *callList) {
+		for k := list.first; k != nil; {
 			after := k.next
 			if !k.op.isInternal() {
-				end(k)
+				visit(k)
 			}
 			k = after
 		}
-		for l.parked.first != nil {
-			end(l.parked.first)
-		}
+	}
+	for _, l := range c.links {
+		each(&l.inFlight)
+		each(&l.parked)
 	}
 	for s := c.window.floor; s < c.window.next; s++ {
-		if k := c.window.at(s); k != nil {
-			end(k)
+		if k := c.window.at(s); k != nil && k.state == callAwaitingResend {
+			visit(k)
 		}
 	}
-	for c.queuedProposals.first != nil {
-		end(c.queuedProposals.first)
-	}
+	each(&c.queuedProposals)
 	for _, r := range c.routes() {
-		for r.queued.first != nil {
-			end(r.queued.first)
-		}
-		for r.delayed.first != nil {
-			end(r.delayed.first)
-		}
+		each(&r.queued)
+		each(&r.delayed)
 	}
 }
 
@@ -293,10 +297,13 @@ func (c *core) Actions() *actions {
 func (c *core) clearTakenActions() {
 	if c.actionsTaken {
 		c.actionsTaken = false
-		a := &c.actions
-		clear(a.Dones)
-		a.Hangups, a.Dials, a.Writable, a.Dones = a.Hangups[:0], a.Dials[:0], a.Writable[:0], a.Dones[:0]
+		c.actions.clear()
 	}
+}
+
+func (a *actions) clear() {
+	clear(a.Dones)
+	a.Hangups, a.Dials, a.Writable, a.Dones = a.Hangups[:0], a.Dials[:0], a.Writable[:0], a.Dones[:0]
 }
 
 // TakeOutput returns the bytes to write to a connection. The core takes ownership of the spare buffer and uses it for

@@ -70,6 +70,11 @@ func (k *call) isUnsafeToRetry() bool {
 	return k.op == OpStepDown || k.op == OpTransferLeadership && string(k.body) == transferToAnyVoter
 }
 
+// mayHaveHadEffect reports whether the call's outcome would be unknown if it ended now.
+func (k *call) mayHaveHadEffect() bool {
+	return k.op.hasEffect() && (k.maybeExecuted || k.state == callInFlight)
+}
+
 // transferToAnyVoter is the body of a leadership transfer that lets the leader choose the target.
 var transferToAnyVoter = string(AppendTransfer(nil, 0))
 
@@ -145,6 +150,7 @@ type call struct {
 type Handle struct {
 	call       *call
 	generation uint32
+	group      *groupCore // nil unless the call is that of a client from Client.Group
 }
 
 // callList is a doubly linked list of calls. A call is in at most one list.
@@ -203,27 +209,37 @@ func (l *callList) remove(k *call) {
 // window holds the pending proposals of one session, indexed by sequence number. It covers the numbers from floor up
 // to, but not including, next. The value of next never exceeds floor + size.
 type window struct {
-	slots       [wire.SequenceWindow]*call
+	slots       []*call // its length is a power of two, and grows on demand, because a client may have many windows
 	size        uint64
 	floor, next uint64
 	resendCount int // the number of proposals in state callAwaitingResend
 }
 
-func (w *window) reset() { *w = window{size: wire.SequenceWindow, floor: 1, next: 1} }
+func (w *window) reset() {
+	*w = window{slots: make([]*call, 4), size: wire.SequenceWindow, floor: 1, next: 1}
+}
 
-func (w *window) at(sequence uint64) *call { return w.slots[sequence%wire.SequenceWindow] }
+func (w *window) at(sequence uint64) *call { return *w.slot(sequence) }
+
+func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(len(w.slots)-1)] }
 
 func (w *window) isFull() bool { return w.next >= w.floor+w.size }
 
 func (w *window) add(k *call) {
 	k.sequence = w.next
-	w.slots[k.sequence%wire.SequenceWindow] = k
+	if old := w.slots; w.next-w.floor == uint64(len(old)) {
+		w.slots = make([]*call, 2*len(old))
+		for s := w.floor; s < w.next; s++ {
+			*w.slot(s) = old[s&uint64(len(old)-1)]
+		}
+	}
+	*w.slot(k.sequence) = k
 	w.next++
 }
 
 // remove frees the slot of k, and raises the floor to the lowest sequence number that is still pending.
 func (w *window) remove(k *call) {
-	w.slots[k.sequence%wire.SequenceWindow] = nil
+	*w.slot(k.sequence) = nil
 	for w.floor < w.next && w.at(w.floor) == nil {
 		w.floor++
 	}

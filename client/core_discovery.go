@@ -126,6 +126,9 @@ func (c *core) scheduleRefreshAfterLoss(l *link) {
 // the server may have moved.
 func (c *core) resolveHint(hint *wire.NotLeaderError) (address string) {
 	known := [...]string{c.options.ByID[hint.Leader], c.addressByID[hint.Leader], hint.Address}
+	if c.shared != nil && c.shared.failedRounds%8 < 4 { // a server that was replaced may still answer at its old address
+		known[1] = c.shared.mux.directory.reached[hint.Leader]
+	}
 	for _, one := range known {
 		if one != "" && !c.isUnreachable(one) {
 			return one

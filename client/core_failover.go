@@ -93,7 +93,7 @@ func (c *core) probeOtherServers(r *route) {
 			continue
 		}
 		c.moveStaleQueries(l)
-		if c.now >= l.nextProbeAt {
+		if c.now >= l.nextProbeAt && c.maySend(l, 0) {
 			l.probePending = true
 			c.sendInternal(l, opProbeLeader)
 		}
@@ -138,7 +138,7 @@ func (c *core) linkTo(r *route, address string) *link {
 func (c *core) moveStaleQueries(l *link) {
 	for k := l.route.active.inFlight.first; k != nil; {
 		after := k.next
-		if k.op.isQuery() && k.acceptsAnyServer() && l.otherCallCount < c.options.OutstandingMax {
+		if k.op.isQuery() && k.acceptsAnyServer() && l.otherCallCount < c.options.OutstandingMax && c.maySend(l, len(k.body)) {
 			c.unlinkCall(k)
 			l.otherCallCount++
 			c.send(l, k)

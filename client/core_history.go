@@ -32,7 +32,7 @@ func (c *core) checkHistory(l *link) bool {
 		l.historyChecked, c.history.doubted = true, false
 	}
 	needed := c.history.doubted || !l.historyChecked && c.queuedProposals.length+c.window.resendCount > 0
-	if needed && !l.historyPending {
+	if needed && !l.historyPending && c.maySend(l, 0) {
 		l.historyPending = true
 		c.sendInternal(l, opCheckHistory)
 	}

@@ -16,6 +16,7 @@ type link struct {
 	id             connID
 	route          *route
 	address        string
+	channel        *channel // carries the requests of a shared core once the link is ready
 	openedAt       time.Duration
 	connected      bool // the dial has succeeded
 	ready          bool // the server has answered hello
@@ -189,7 +190,7 @@ func (c *core) linkDeadline(l *link) time.Duration {
 		default:
 			d = min(d, c.silenceDeadline(l))
 		}
-	} else if l.parked.length > 0 { // the ping also shows the server that this client is alive
+	} else if l.parked.length > 0 && c.shared == nil { // the ping also shows the server that this client is alive
 		d = min(d, l.lastActivityAt+min(pingIntervalMax, c.options.SilenceMax/3))
 	}
 	return d
@@ -296,11 +297,13 @@ func (c *core) handlePermanentRefusal(l *link, why error) {
 	r := l.route
 	r.lastError = why
 	r.permanentRefusals++
-	if r.permanentRefusals < len(c.addresses) {
-		return
+	all := r.permanentRefusals >= len(c.addresses)
+	if all {
+		r.permanentRefusals = 0
 	}
-	r.permanentRefusals = 0
-	c.failQueuedCalls(r, why)
+	if mayPass := c.shared != nil && c.shared.noteRefusal(why, all); all && !mayPass {
+		c.failQueuedCalls(r, why)
+	}
 }
 
 // failQueuedCalls fails every call on the route that is not in flight.

@@ -194,7 +194,7 @@ func (c *core) handleProposalError(l *link, k *call, err error) {
 // the last attempt failed.
 func (c *core) cancellationError(k *call, cause error) error {
 	outcome, r := ErrNotSent, c.routeOf(k)
-	if k.op.hasEffect() && (k.maybeExecuted || k.state == callInFlight) {
+	if k.mayHaveHadEffect() {
 		outcome = ErrUnknown
 	}
 	switch {
@@ -351,33 +351,37 @@ func (c *core) handleHello(l *link, r *wire.ClientResponse) {
 	var hello wire.ClientHello
 	why := r.Err
 	if why == nil {
-		why = c.checkHello(r, &hello)
+		why = checkHello(r, &hello, &c.cluster)
 	}
 	if why != nil {
 		c.handleHelloError(l, why)
 		return
 	}
-	l.ready, l.reportsIndexes, l.server = true, hello.Indexes, raft.ServerID(hello.Server)
-	l.checksHistory, l.exactIndexes = hello.History, hello.Feed
+	l.setReady(&hello)
 	delete(c.failedAt, l.address)
 	c.rememberAddress(l.server, l.address)
 	c.recordMembers(hello.Members)
 	c.scheduleRefresh()
-	l.commandBytesMax = hello.CommandBytesMax
 	c.assignReadyLink(l)
+}
+
+func (l *link) setReady(hello *wire.ClientHello) {
+	l.ready, l.reportsIndexes, l.server = true, hello.Indexes, raft.ServerID(hello.Server)
+	l.checksHistory, l.exactIndexes, l.commandBytesMax = hello.History, hello.Feed, hello.CommandBytesMax
 }
 
 var errInvalidHello = fmt.Errorf("%w: invalid response to the hello request", wire.ErrMalformed)
 
-func (c *core) checkHello(r *wire.ClientResponse, hello *wire.ClientHello) error {
+// checkHello decodes the response to hello. If the expected cluster is zero, it becomes that of the server.
+func checkHello(r *wire.ClientResponse, hello *wire.ClientHello, expected *raft.ClusterID) error {
 	err := r.ClientValue(hello)
-	if err != nil || len(hello.Cluster) != len(c.cluster) || hello.Version != wire.ClientVersion {
+	if err != nil || len(hello.Cluster) != len(expected) || hello.Version != wire.ClientVersion {
 		return errInvalidHello
 	}
 	switch cluster := raft.ClusterID(hello.Cluster); {
-	case c.cluster.IsZero():
-		c.cluster = cluster
-	case c.cluster != cluster:
+	case expected.IsZero():
+		*expected = cluster
+	case *expected != cluster:
 		// Session ids and sequence numbers are meaningless in another cluster, so no command may be sent there.
 		return wire.ErrCluster
 	}

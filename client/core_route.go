@@ -139,6 +139,9 @@ func (c *core) selectAddress(r *route, will func(address string) bool) bool {
 func (c *core) nextRetryDelay(r *route) time.Duration {
 	rounds := r.failures / len(c.addresses)
 	r.failures++
+	if c.shared != nil {
+		c.shared.noteFailure(r)
+	}
 	return c.backoff(rounds)
 }
 

@@ -50,7 +50,7 @@ func (c *core) sendPendingOn(r *route) {
 	default:
 		c.sendInSession(l)
 	}
-	for k := r.queued.first; k != nil && l.otherCallCount < c.options.OutstandingMax; k = r.queued.first {
+	for k := r.queued.first; k != nil && l.otherCallCount < c.options.OutstandingMax && c.maySend(l, len(k.body)); k = r.queued.first {
 		if c.checkRequestSize(l, k) {
 			c.unlinkCall(k)
 			l.otherCallCount++
@@ -74,18 +74,21 @@ func (c *core) keepAliveAt() time.Duration {
 	if c.session == 0 || c.sessionExpiry == 0 || c.keepAlivePending {
 		return never
 	}
+	if c.shared != nil && c.window.floor == c.window.next { // an idle client must not keep thousands of groups awake
+		return never
+	}
 	return c.sessionUsedAt + c.sessionExpiry/3
 }
 
 func (c *core) keepSessionAlive(l *link) {
-	if c.now >= c.keepAliveAt() {
+	if c.now >= c.keepAliveAt() && c.maySend(l, 0) {
 		c.keepAlivePending = true
 		c.sendInternal(l, opSessionKeep)
 	}
 }
 
 func (c *core) sendSessionless(l *link) {
-	for k := c.queuedProposals.first; k != nil && c.proposalsOutsideWindow < c.options.OutstandingMax && c.hasCapacityFor(k); k = c.queuedProposals.first {
+	for k := c.queuedProposals.first; k != nil && c.proposalsOutsideWindow < c.options.OutstandingMax && c.hasCapacityFor(l, k); k = c.queuedProposals.first {
 		if c.checkRequestSize(l, k) {
 			c.unlinkCall(k)
 			c.proposalsOutsideWindow++
@@ -96,7 +99,7 @@ func (c *core) sendSessionless(l *link) {
 
 func (c *core) sendInSession(l *link) {
 	if c.session == 0 {
-		if c.queuedProposals.length > 0 && !c.sessionOpening {
+		if c.queuedProposals.length > 0 && !c.sessionOpening && c.maySend(l, 0) {
 			c.sessionOpening = true
 			c.sendInternal(l, opSessionOpen)
 		}
@@ -105,12 +108,12 @@ func (c *core) sendInSession(l *link) {
 	c.keepSessionAlive(l)
 	// Retries go first and keep their sequence numbers, which lets the servers detect duplicates.
 	for s := c.window.floor; s < c.window.next && c.window.resendCount > 0; s++ {
-		if k := c.window.at(s); k != nil && k.state == callAwaitingResend && c.checkRequestSize(l, k) {
+		if k := c.window.at(s); k != nil && k.state == callAwaitingResend && c.maySend(l, len(k.body)) && c.checkRequestSize(l, k) {
 			c.unlinkCall(k)
 			c.sendProposal(l, k)
 		}
 	}
-	for k := c.queuedProposals.first; k != nil && !c.window.isFull() && c.hasCapacityFor(k); k = c.queuedProposals.first {
+	for k := c.queuedProposals.first; k != nil && !c.window.isFull() && c.hasCapacityFor(l, k); k = c.queuedProposals.first {
 		if c.checkRequestSize(l, k) {
 			c.unlinkCall(k)
 			k.session = c.session
@@ -120,9 +123,11 @@ func (c *core) sendInSession(l *link) {
 	}
 }
 
-// hasCapacityFor reports whether the proposal fits within OutstandingBytesMax. A single proposal always fits.
-func (c *core) hasCapacityFor(k *call) bool {
-	return c.proposalBytes == 0 || c.proposalBytes+len(k.body) <= c.options.OutstandingBytesMax
+// hasCapacityFor reports whether a new proposal may follow the retries, and fits within OutstandingBytesMax. A single
+// proposal always fits that limit.
+func (c *core) hasCapacityFor(l *link, k *call) bool {
+	return c.window.resendCount == 0 && (c.proposalBytes == 0 || c.proposalBytes+len(k.body) <= c.options.OutstandingBytesMax) &&
+		c.maySend(l, len(k.body))
 }
 
 // checkRequestSize reports whether the server on l accepts a body of this size, and fails the call if not. Sending the
@@ -191,6 +196,10 @@ func (l *link) newRequestID() uint32 {
 
 // write appends a request to the link's output.
 func (c *core) write(l *link, request *wire.ClientRequest) {
+	if l.channel != nil {
+		l.channel.write(request)
+		return
+	}
 	if len(l.output) == 0 {
 		c.actions.Writable = append(c.actions.Writable, l.id)
 	}

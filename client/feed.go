@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"maps"
 	"slices"
 	"time"
 
@@ -32,10 +31,7 @@ func (c *Client) OpenFeed(from uint64, o feed.Options) feed.Reader { return c.ne
 
 func (c *Client) newFeedReader(from uint64, o feed.Options) *feedread.Reader {
 	source := &remoteFeed{client: c, stream: stream{client: c, silenceMax: cmp.Or(c.options.SilenceMax, defaultSilenceMax) / 2}}
-	source.learn(c.options.Servers...)
-	for _, id := range slices.Sorted(maps.Keys(c.options.Addresses)) {
-		source.learn(c.options.Addresses[id])
-	}
+	source.learn(c.firstAddresses()...)
 	return feedread.New(c.open, source, from, o)
 }
 

@@ -1,8 +1,10 @@
 package client
 
 import (
-	"context"
+	"cmp"
 	"maps"
+	"slices"
+	"sync/atomic"
 
 	"github.com/oarlock/oarlock/raft"
 )
@@ -11,7 +13,7 @@ import (
 func (c *Client) ChosenGroup() raft.GroupID { return c.options.Group }
 
 // ForGroup returns a new client for a group of the same cluster. It has the options of c and the addresses that c has
-// learned, but its own connections and its own session. The caller must close it.
+// learned, but its own connections and its own session. The caller must close it. For many groups, use Group.
 func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 	known, err := c.knownAddresses()
 	if err != nil {
@@ -22,20 +24,85 @@ func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 	return New(o)
 }
 
-// Group returns the client for a group of the same cluster. It belongs to c, and works until c is closed.
+// Group returns the client for a group of the same cluster; 0 means the default group. The result belongs to the client
+// that New has returned: it works until that one is closed, and its own Close does nothing.
+//
+// All these clients share one connection to each server. Each has its own session, Seen, backoff and limits, and costs no
+// time while it has no call. Feeds, backups and the other calls that open a connection of their own still do so.
 func (c *Client) Group(id raft.GroupID) *Client {
-	c.groupsMu.Lock()
-	defer c.groupsMu.Unlock()
-	if c.groups[id] == nil {
-		if c.groups == nil {
-			c.groups = make(map[raft.GroupID]*Client)
-		}
-		one, err := c.ForGroup(id)
-		if err != nil {
-			return c // It is closed.
-		}
-		c.groups[id] = one
-		context.AfterFunc(c.open, func() { _ = one.Close() })
+	h := c.groupHub()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.clientOf(h.mux.group(cmp.Or(id, raft.DefaultGroup)))
+}
+
+// hub runs the multiplexer of a client's groups. Its Client only provides the lock, the connections and the timer.
+type hub struct {
+	*Client
+	parent    *Client
+	mux       *multiplexer
+	verifying map[*groupCore]bool // the groups about which a goroutine is asking the catalog
+	// hasCatalog is set once a server has reported an active catalog.
+	hasCatalog atomic.Bool
+}
+
+// groupHub returns the client's hub, which it creates if necessary.
+func (c *Client) groupHub() *hub {
+	if h := c.hub.Load(); h != nil {
+		return h
 	}
-	return c.groups[id]
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.hub.Load() == nil {
+		o := c.options.toCoreOptions()
+		o.Cluster = c.core.cluster
+		h := &hub{parent: c, mux: newMultiplexer(o), verifying: make(map[*groupCore]bool)}
+		h.mux.directory.learn(c.core)
+		h.Client = newClient(c.options, h.mux)
+		h.open, h.endOpen, h.closed, h.mux.closed, h.mux.lookUp = c.open, c.endOpen, c.closed, c.closed, h.lookUp
+		h.Client.hub.Store(h)
+		c.hub.Store(h)
+	}
+	return c.hub.Load()
+}
+
+// clientOf returns the client of a group. The caller holds mu.
+func (h *hub) clientOf(g *groupCore) *Client {
+	if g.client == nil {
+		g.client = &Client{options: h.options, open: h.open, waiters: h.waiters, shared: g}
+		g.client.options.Group = g.id
+		g.client.hub.Store(h)
+	}
+	return g.client
+}
+
+// driver returns the client whose lock, connections and timer serve c.
+func (c *Client) driver() *Client {
+	if c.shared != nil {
+		return c.hub.Load().Client
+	}
+	return c
+}
+
+// firstAddresses returns the servers at which a call with a connection of its own begins.
+func (c *Client) firstAddresses() []string {
+	if c.shared == nil {
+		addresses := slices.Clone(c.options.Servers)
+		for _, id := range slices.Sorted(maps.Keys(c.options.Addresses)) {
+			addresses = append(addresses, c.options.Addresses[id])
+		}
+		return addresses
+	}
+	h := c.hub.Load()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return appendNew(h.mux.directory.candidates(c.shared.servers), h.mux.directory.all()...)
+}
+
+// isShard reports whether the client's group may move to other servers at any time.
+func (c *Client) isShard() bool {
+	d := c.driver()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return c.shared != nil && c.shared.isShard()
 }

@@ -254,10 +254,14 @@ func slowServerWaitWithin(ctx context.Context) time.Duration {
 
 // knownAddresses returns the addresses from the options, and those that the client has learned since.
 func (c *Client) knownAddresses() ([]string, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
+	d := c.driver()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case d.closed:
 		return nil, ErrClosed
+	case c.core == nil:
+		return slices.Clone(c.hub.Load().mux.directory.all()), nil
 	}
 	return slices.Clone(c.core.addresses), nil
 }

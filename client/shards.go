@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"iter"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
@@ -40,27 +41,57 @@ func ShardOf(key []byte, count int) int { return catalog.ShardOf(key, count) }
 
 // Shards routes keys to the shards of one set. It is safe for concurrent use, and works until its Client is closed.
 type Shards struct {
-	client *Client
-	name   string
-	routes *catalog.Map
+	hub     *hub
+	name    string
+	id      raft.GroupID
+	options ShardOptions
+	clients []atomic.Pointer[Client] // nil until a shard is used
+
+	// The hub's lock guards the other fields.
+	routes             []catalog.Route
+	revision           uint64
+	deleted            error
+	doubted, reloading bool
+}
+
+func newShards(h *hub, name string, m *catalog.Map) *Shards {
+	o := ShardOptions{Kind: m.Kind, Count: len(m.Shards), Replicas: m.Replicas}
+	return &Shards{hub: h, name: name, id: m.ID, options: o, clients: make([]atomic.Pointer[Client], o.Count)}
 }
 
 // Name returns the name of the set.
 func (s *Shards) Name() string { return s.name }
 
 // Options returns the kind, the count and the number of replicas of the set.
-func (s *Shards) Options() ShardOptions {
-	return ShardOptions{Kind: s.routes.Kind, Count: s.routes.Count, Replicas: s.routes.Replicas}
-}
+func (s *Shards) Options() ShardOptions { return s.options }
 
 // Count returns the number of shards.
-func (s *Shards) Count() int { return s.routes.Count }
+func (s *Shards) Count() int { return s.options.Count }
 
-// For returns the client of the shard that has a key. Do not close it.
+// For returns the client of the shard that has a key. It is one of those that Client.Group returns, so you need not close
+// it. Its calls follow the shard from server to server, and fail with ErrNoShards once the set is deleted.
 func (s *Shards) For(key string) *Client { return s.Shard(ShardOf([]byte(key), s.Count())) }
 
-// Shard returns the client of a shard, whose number must be from 0 to Count - 1. Do not close it.
-func (s *Shards) Shard(number int) *Client { return s.client.Group(s.routes.Shards[number].Group) }
+// Shard is like For, for the shard with the given number. It panics unless that is from 0 to Count - 1.
+func (s *Shards) Shard(number int) *Client {
+	if number < 0 || number >= s.Count() {
+		panic(fmt.Sprintf("oarlock: the set %q has the shards 0 to %d, but not shard %d", s.name, s.Count()-1, number))
+	}
+	if c := s.clients[number].Load(); c != nil {
+		return c
+	}
+	h := s.hub
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	var g *groupCore
+	if id := s.routes[number].Group; s.deleted == nil {
+		g = h.mux.group(id)
+	} else {
+		g = &groupCore{mux: h.mux, id: id, ended: s.deleted}
+	}
+	s.clients[number].Store(h.clientOf(g))
+	return g.client
+}
 
 // All returns the number and the client of each shard, in order.
 func (s *Shards) All() iter.Seq2[int, *Client] {
@@ -78,24 +109,50 @@ const catalogPause = 25 * time.Millisecond
 
 // CreateShards creates a shard set, and returns when all its shards work. It is safe to repeat, also at every start and
 // from several programs. It needs the right to administer. The first set needs every voter of the cluster to be running.
+// If the error matches ErrUnknown, the set may exist.
 func (c *Client) CreateShards(ctx context.Context, name string, o ShardOptions) (*Shards, error) {
-	create := catalog.Create{Name: name, Kind: o.Kind, Count: cmp.Or(o.Count, catalog.CountDefault), Replicas: cmp.Or(o.Replicas, catalog.ReplicasDefault)}
+	o.Count, o.Replicas = cmp.Or(o.Count, catalog.CountDefault), cmp.Or(o.Replicas, catalog.ReplicasDefault)
+	create := catalog.Create{Name: name, Kind: o.Kind, Count: o.Count, Replicas: o.Replicas}
 	err := create.Validate()
 	if err == nil {
 		err = c.startCatalog(ctx)
 	}
 	for err == nil {
-		if err = catalog.Do(ctx, c.Group(catalog.Group), catalog.Command{Create: &create}); err == nil {
-			return c.loadShards(ctx, name, raft.Linearizable)
+		if err = c.changeCatalog(ctx, catalog.Command{Create: &create}); err != nil {
+			break
 		}
-		if (errors.Is(err, catalog.ErrEarly) || errors.Is(err, ErrNoGroup)) && sleep(ctx, catalogPause) {
-			err = nil
+		s, lookErr := c.Shards(ctx, name)
+		if lookErr == nil && s.options == o {
+			return s, nil
+		}
+		if lookErr != nil && !errors.Is(lookErr, ErrNoShards) { // Otherwise another program has just deleted the set.
+			err = withUnknownOutcome(lookErr)
 		}
 	}
 	return nil, fmt.Errorf("create the shard set %q: %w", name, err)
 }
 
-// startCatalog returns when the cluster has a catalog.
+// changeCatalog executes a command of the catalog. Repeating one is harmless, so it needs no session to be retried.
+func (c *Client) changeCatalog(ctx context.Context, command catalog.Command) error {
+	for unknown := false; ; {
+		err := catalog.Do(ctx, c.Group(catalog.Group), command)
+		unknown = unknown || errors.Is(err, ErrUnknown)
+		mayPass := errors.Is(err, ErrUnknown) && !errors.Is(err, ErrMalformed) || errors.Is(err, catalog.ErrEarly)
+		if mayPass && c.open.Err() == nil && sleep(ctx, catalogPause) {
+			continue
+		}
+		if mayPass && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)) {
+			err = fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		}
+		// The catalog's own answer is final, because it was given after the earlier attempts.
+		if answered := errors.Is(err, ErrNoShards) || errors.Is(err, ErrShardsExist); err != nil && unknown && !answered && !errors.Is(err, ErrUnknown) {
+			err = withUnknownOutcome(err)
+		}
+		return err
+	}
+}
+
+// startCatalog returns when the cluster has a catalog. Its errors never match ErrUnknown, because it creates no set.
 func (c *Client) startCatalog(ctx context.Context) error {
 	first := c.Group(raft.DefaultGroup)
 	for checked := false; ; checked = true {
@@ -107,11 +164,16 @@ func (c *Client) startCatalog(ctx context.Context) error {
 				return err
 			}
 		}
-		if status, err := first.Upgrade(ctx, wire.UpgradeStartCatalog); err != nil || status.Catalog {
+		status, err := first.Upgrade(ctx, wire.UpgradeStartCatalog)
+		if err == nil && status.Catalog || err != nil && !errors.Is(err, ErrUnknown) {
 			return err
 		}
+		if c.open.Err() != nil {
+			return ErrClosed
+		}
 		if !sleep(ctx, catalogPause) {
-			return fmt.Errorf("%w: the cluster's first set needs all voters, and one has not joined the catalog; check `oarlock status`", context.Cause(ctx))
+			return fmt.Errorf("%w: %w: the cluster's first set needs all voters, and one has not joined the catalog; check `oarlock status`",
+				ErrNotSent, context.Cause(ctx))
 		}
 	}
 }
@@ -127,50 +189,56 @@ func (c *Client) checkReservedIDs(ctx context.Context) error {
 		return nil
 	}
 	// Another caller may have started the catalog meanwhile.
-	if status, err := c.Group(raft.DefaultGroup).Upgrade(ctx, UpgradeShow); err != nil || status.Catalog || status.CatalogStarting {
+	if has, err := c.findCatalog(ctx); err != nil || has {
 		return err
 	}
 	return fmt.Errorf("%w: shards need the group ids from %d on, but the application uses %s", ErrPlacement, catalog.Group, wire.NameGroups(taken))
 }
 
 // Shards returns an existing set. If the set is still being created, it waits. The error matches ErrNoShards if there is
-// no such set.
+// no such set. While the catalog has no leader, a server's own copy of it answers after a second.
 func (c *Client) Shards(ctx context.Context, name string) (*Shards, error) {
-	return c.loadShards(ctx, name, raft.Stale)
-}
-
-func (c *Client) loadShards(ctx context.Context, name string, level raft.Level) (*Shards, error) {
-	if err := catalog.CheckName("shard set", name); err != nil {
-		return nil, err
-	}
+	h := c.groupHub()
 	for {
-		a, err := catalog.Ask(ctx, c.Group(catalog.Group), catalog.Request{Map: name}, Consistency{Level: level})
+		a, err := h.readMap(ctx, name)
 		switch {
-		case errors.Is(err, ErrNoGroup), err == nil && a.Map == nil && level != raft.Stale:
-			return nil, fmt.Errorf("%w: %q", ErrNoShards, name)
 		case err != nil:
 			return nil, fmt.Errorf("look up the shard set %q: %w", name, err)
-		case a.Map != nil && a.Map.Creating == 0:
-			return &Shards{client: c, name: name, routes: a.Map}, nil
-		case a.Map != nil && !sleep(ctx, catalogPause):
+		case a.Map == nil:
+			return nil, fmt.Errorf("%w: %q", ErrNoShards, name)
+		case a.Map.Creating == 0 && len(a.Map.Shards) > 0:
+			if s := h.adopt(name, a); s != nil {
+				return s, nil
+			}
+			return nil, ErrClosed
+		case !sleep(ctx, catalogPause):
 			return nil, fmt.Errorf("%w: %d of the %d shards of %q are still being created; check `oarlock status`",
 				context.Cause(ctx), a.Map.Creating, a.Map.Count, name)
 		}
-		level = raft.Linearizable
 	}
 }
 
 // DeleteShards deletes a set with all its data. The servers erase their replicas in the background. It needs the right to
-// administer. The error matches ErrNoShards if there is no such set.
+// administer. The error matches ErrNoShards if there is no such set, and ErrUnknown if the set may have been deleted.
 func (c *Client) DeleteShards(ctx context.Context, name string) error {
 	if err := catalog.CheckName("shard set", name); err != nil {
 		return err
 	}
-	a, err := catalog.Ask(ctx, c.Group(catalog.Group), catalog.Request{Map: name})
-	if errors.Is(err, ErrNoGroup) || err == nil && a.Map == nil {
-		return fmt.Errorf("%w: %q", ErrNoShards, name)
-	} else if err != nil {
-		return err
+	h := c.groupHub()
+	var a catalog.Answer
+	has, err := h.findCatalog(ctx)
+	if has {
+		a, err = catalog.Ask(ctx, c.Group(catalog.Group), catalog.Request{Map: name})
 	}
-	return catalog.Do(ctx, c.Group(catalog.Group), catalog.Command{Delete: &catalog.Delete{Name: name, ID: a.Map.ID}})
+	if err == nil && a.Map == nil {
+		return fmt.Errorf("%w: %q", ErrNoShards, name)
+	}
+	if err == nil {
+		err = c.changeCatalog(ctx, catalog.Command{Delete: &catalog.Delete{Name: name, ID: a.Map.ID}})
+	}
+	if err != nil && !errors.Is(err, ErrNoShards) { // An earlier attempt may have deleted the set.
+		return fmt.Errorf("delete the shard set %q: %w", name, err)
+	}
+	h.forget(a.Map.ID)
+	return nil
 }

@@ -102,21 +102,6 @@ func obstacleOf(state *catalog.State, r *catalog.Record) string {
 
 var errNeverSharded = fmt.Errorf("%w: the cluster has never had one", ErrNoShards)
 
-// catalogStage returns the default group's status, whose fields Catalog and CatalogStarting are current.
-func (c *Client) catalogStage(ctx context.Context) (UpgradeStatus, error) {
-	first := c.Group(raft.DefaultGroup)
-	if _, err := first.Members(ctx); errors.Is(err, ErrNoGroup) { // This also takes the client to the leader.
-		return UpgradeStatus{}, nil
-	} else if err != nil {
-		return UpgradeStatus{}, err
-	}
-	status, err := first.Status(ctx)
-	if err != nil || len(status.Groups) == 0 {
-		return UpgradeStatus{}, err
-	}
-	return status.Groups[0].Upgrade, nil
-}
-
 // currentCatalog reads the catalog, or returns errNeverSharded.
 func (c *Client) currentCatalog(ctx context.Context) (state *catalog.State, err error) {
 	if stage, err := c.catalogStage(ctx); err != nil {

@@ -36,9 +36,7 @@ func (c *Client) Submit(op Op, body []byte, done Completion, consistency ...Cons
 		return Handle{}, fmt.Errorf("%w: pending calls already use %d bytes, and this call would exceed the limit of %d (SubmittedBytesMax): retry after some calls have completed",
 			ErrBusy, before, c.options.SubmittedBytesMax)
 	}
-	var h Handle
-	err = c.runEvent(func() { h = c.core.Start(c.now(), op, body, counted, consistency...) })
-	return h, err
+	return c.startCall(op, body, counted, consistency)
 }
 
 // submissionOverheadBytes is the approximate memory that a call uses in addition to its body.

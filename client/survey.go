@@ -29,10 +29,7 @@ type backupSource struct {
 
 // surveyCluster asks every server that the client knows or learns of for its status.
 func (c *Client) surveyCluster(ctx context.Context) (found []backupSource) {
-	addresses := slices.Clone(c.options.Servers)
-	for _, address := range c.options.Addresses {
-		addresses = append(addresses, address)
-	}
+	addresses := c.firstAddresses()
 	asked := make(map[string]bool)
 	for len(addresses) > 0 {
 		round := c.surveyAddresses(ctx, addresses, asked)

@@ -64,7 +64,7 @@ func (s *stream) callRepeatedly(ctx context.Context, request wire.ClientRequest,
 		switch code := wire.CodeOf(err); {
 		case err == nil:
 			return nil
-		case code.Class() == wire.ClassUsage, code.Class() == wire.ClassResult, code.Lasts(), code == wire.CodeNoGroup,
+		case code.Class() == wire.ClassUsage, code.Class() == wire.ClassResult, code.Lasts(), code == wire.CodeNoGroup && !s.client.isShard(),
 			s.atMostOnce && s.maybeExecuted, time.Since(firstFailure) >= stepRetryMax:
 			return s.explainOldServer(err)
 		case ctx.Err() != nil && errors.Is(err, context.Cause(ctx)):

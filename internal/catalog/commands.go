@@ -118,9 +118,9 @@ type Result struct {
 
 // The errors of commands. Package client documents the first three.
 var (
-	ErrNoSet     = errors.New("oarlock: no such shard set")
-	ErrSetExists = errors.New("oarlock: the shard set exists with other settings")
-	ErrPlacement = errors.New("oarlock: cannot place the shards")
+	ErrNoSet     error = wire.UsageError("oarlock: no such shard set")
+	ErrSetExists error = wire.UsageError("oarlock: the shard set exists with other settings")
+	ErrPlacement error = wire.UsageError("oarlock: cannot place the shards")
 	// ErrEarly means that servers have yet to report their kinds. A retry may succeed. It matches ErrPlacement.
 	ErrEarly = fmt.Errorf("%w yet", ErrPlacement)
 )

@@ -267,7 +267,18 @@ func CodeOf(err error) Code {
 
 // ClassOf returns the class of err, which must not be nil. The class is ClassUnknown if err matches ErrUnknown, even
 // together with another error, or if it matches none of this package's errors.
-func ClassOf(err error) Class { return CodeOf(err).Class() }
+func ClassOf(err error) Class {
+	if _, usage := errors.AsType[UsageError](err); usage && !errors.Is(err, ErrUnknown) {
+		return ClassUsage
+	}
+	return CodeOf(err).Class()
+}
+
+// UsageError is an error of ClassUsage that has no code, because no server sends it.
+type UsageError string
+
+// Error returns the text.
+func (e UsageError) Error() string { return string(e) }
 
 type answerTooLarge struct{}
 

@@ -1,0 +1,126 @@
+package client
+
+import (
+	"slices"
+	"time"
+)
+
+// A core that a multiplexer runs has the field shared. Its links are channels on sockets that other groups use too. The
+// multiplexer knows the servers and watches idle connections, so such a core has no deadline while it has no call.
+
+// freeCallsMax is how many unused calls an idle shared core keeps.
+const freeCallsMax = 8
+
+// attach reports that a dial has led to a channel whose server has answered hello.
+func (c *core) attach(now time.Duration, ch *channel) {
+	c.beginEvent(now)
+	if l := c.findLink(ch.id); l != nil && !c.closed {
+		l.channel, l.connected, l.lastActivityAt = ch, true, c.now
+		l.setReady(ch.socket.hello)
+		delete(c.failedAt, l.address)
+		c.assignReadyLink(l)
+	}
+	c.sendPending()
+}
+
+// refuseLink reports that the server of a dial has refused hello.
+func (c *core) refuseLink(now time.Duration, conn connID, why error) {
+	c.beginEvent(now)
+	if l := c.findLink(conn); l != nil && !c.closed {
+		c.handleHelloError(l, why)
+	}
+	c.sendPending()
+}
+
+// pingLinks reports that a socket is silent. The pings start the search for another server.
+func (c *core) pingLinks(now time.Duration, on *share) {
+	c.beginEvent(now)
+	for _, l := range c.links {
+		if !c.closed && l.channel != nil && l.channel.share == on && !l.pingPending && (l.parked.length > 0 || on.isBlocked) {
+			c.sendInternal(l, opPing)
+			l.pingPending, l.pingedAt = true, c.now
+		}
+	}
+}
+
+// maySend reports whether the link's socket has capacity for a request. If not, the core gets a tick when it has.
+func (c *core) maySend(l *link, bytes int) bool { return l.channel == nil || c.admit(l, bytes) }
+
+func (c *core) admit(l *link, bytes int) bool {
+	if l.channel.admit(bytes) {
+		return true
+	}
+	// Cancelled calls that hang on this server have used up the group's share, so no answer would name a new leader.
+	if l.inFlight.length == 0 && l.channel.requests > 0 && l.busyFailoverAt == 0 {
+		l.busyFailoverAt = c.now + busyTimeout
+	}
+	return false
+}
+
+// dropAgedSession forgets an unused session that may expire soon. If a command were sent in it and its answer lost, a retry
+// might find the session gone, and the outcome would be unknown.
+func (c *core) dropAgedSession(now time.Duration) {
+	if c.sessionExpiry > 0 && c.window.floor == c.window.next && now > c.sessionUsedAt+c.sessionExpiry/2 {
+		c.dropSession(c.session)
+	}
+}
+
+// restIfIdle ends the work that only calls need, and frees their memory.
+func (c *core) restIfIdle() {
+	if c.freeCalls.length <= freeCallsMax && !c.history.doubted {
+		return
+	}
+	calls := c.queuedProposals.length + c.window.resendCount
+	for _, r := range c.routes() {
+		calls += r.queued.length + r.delayed.length
+	}
+	for _, l := range c.links {
+		calls += l.inFlight.length + l.parked.length
+	}
+	if calls == 0 {
+		c.freeCalls, c.history.doubted = callList{}, false
+	}
+}
+
+// setAddresses replaces the addresses to try. The core never changes the list, so several cores can have the same.
+func (c *core) setAddresses(addresses []string) {
+	c.addresses, c.configuredCount = slices.Clip(addresses), len(addresses)
+	for _, r := range c.routes() {
+		if at := slices.Index(addresses, r.target); at >= 0 {
+			r.addressIndex = at
+		} else {
+			r.addressIndex = len(addresses) - 1
+		}
+	}
+}
+
+// followsShard reports whether an operation is meant for the data of a shard, whichever group has it.
+func (o Op) followsShard() bool { return o == OpPropose || o == OpBarrier || o.isQuery() }
+
+// moveCallsTo queues the calls that cannot have had an effect in another group's core. Their Handles stay valid.
+func (c *core) moveCallsTo(other *core) {
+	c.forEachCall(func(k *call) {
+		if !k.op.followsShard() || k.mayHaveHadEffect() {
+			return
+		}
+		if k.state == callAwaitingResend {
+			c.window.remove(k)
+		}
+		c.unlinkCall(k)
+		other.lastCallNumber++
+		k.arrivalNumber, k.lastError = other.lastCallNumber, nil
+		other.requeue(k)
+	})
+}
+
+// failUnsentCalls fails the calls up to an arrival number that are not in flight. Later calls may be meant for a group
+// that was created meanwhile.
+func (c *core) failUnsentCalls(now time.Duration, last uint64, why error) {
+	c.beginEvent(now)
+	c.forEachCall(func(k *call) {
+		if k.arrivalNumber <= last && k.state != callInFlight && k.state != callParked {
+			c.failCall(k, why)
+		}
+	})
+	c.sendPending()
+}

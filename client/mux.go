@@ -1,0 +1,380 @@
+package client
+
+import (
+	"container/heap"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// multiplexer runs one core for each group that is in use, and carries all their links over one socket for each server.
+// Like a core, it performs no I/O and is not safe for concurrent use. The work for an event ends in Actions.
+type multiplexer struct {
+	options coreOptions // with defaults
+	random  *rand.Rand
+	now     time.Duration
+	closed  bool
+	cluster raft.ClusterID
+	// lookUp is called when the servers do not serve a group that the catalog may know. It must not block.
+	lookUp func(*groupCore)
+
+	groups map[raft.GroupID]*groupCore
+	sets   map[raft.GroupID]*Shards // by the id of the set
+	shards map[raft.GroupID]shardAt // the groups of those sets
+	timers groupHeap
+	dirty  []*groupCore // their cores have had events, and may have actions
+	dials  []dial       // a buffer for collect
+
+	directory  directory
+	sockets    map[string]*socket
+	byConn     map[connID]*socket
+	lastConnID connID
+	reading    *socket       // the socket whose responses the current event delivers
+	checkAt    time.Duration // when checkSockets must run
+
+	refreshAt, refreshedAt, refreshInterval time.Duration // for the member list
+
+	actions      actions
+	actionsTaken bool
+}
+
+// groupCore is the multiplexer's state for one group.
+type groupCore struct {
+	mux      *multiplexer
+	id       raft.GroupID
+	client   *Client
+	core     *core // nil until the first call
+	channels []*channel
+	isDirty  bool
+	wakeAt   time.Duration // never unless the group is in multiplexer.timers
+	heapAt   int
+
+	servers          []raft.ServerID // from the map of its set, preferred leader first; nil if they are unknown
+	directoryVersion uint64          // that of the core's addresses; 0 if they must be computed again
+	failedRounds     int             // rounds over the core's addresses since the last success
+	searchesAll      bool            // no server of the map has the group, so the core tries every server
+	doubted          bool            // the core has asked for lookUp
+	missing          error           // the latest ErrNoGroup that every server has returned, until lookUp has judged it
+
+	ended     error      // why no call can succeed any more
+	successor *groupCore // the group that a recovery has given this shard
+}
+
+func newMultiplexer(o coreOptions) *multiplexer {
+	o = o.withDefaults()
+	o.noMemberRefresh = true
+	return &multiplexer{
+		options: o, random: rand.New(rand.NewPCG(o.Seed, 0x67726f757073)), cluster: o.Cluster, directory: newDirectory(o),
+		groups: make(map[raft.GroupID]*groupCore), sets: make(map[raft.GroupID]*Shards), shards: make(map[raft.GroupID]shardAt),
+		sockets: make(map[string]*socket), byConn: make(map[connID]*socket), checkAt: never, refreshAt: never,
+	}
+}
+
+// group returns the state of a group, which it creates if necessary.
+func (m *multiplexer) group(id raft.GroupID) *groupCore {
+	g := m.groups[id]
+	if g == nil {
+		g = &groupCore{mux: m, id: id, wakeAt: never}
+		if at, ok := m.shards[id]; ok {
+			g.servers = at.set.routes[at.number].Servers
+		}
+		m.groups[id] = g
+	}
+	return g
+}
+
+func (m *multiplexer) beginEvent(now time.Duration) {
+	m.now = max(m.now, now)
+	if m.actionsTaken {
+		m.actionsTaken = false
+		m.actions.clear()
+	}
+}
+
+// touch returns the group's core for an event, and notes that Actions must look at it.
+func (g *groupCore) touch() *core {
+	m := g.mux
+	if g.core == nil {
+		o := m.options
+		o.Group, o.Seed, o.Addresses, o.ByID = g.id, m.random.Uint64(), m.directory.configured[:1], nil
+		g.core = newValidCore(o)
+		g.core.options.ByID, g.core.shared = m.options.ByID, g
+		g.updateAddresses()
+		g.chooseFirstServers()
+	}
+	if !g.isDirty {
+		g.isDirty = true
+		m.dirty = append(m.dirty, g)
+	}
+	return g.core
+}
+
+// isShard reports whether the group is in the map of a set.
+func (g *groupCore) isShard() bool { return g.mux.shards[g.id].set != nil }
+
+// current returns the group that has taken over this group's calls, or the group itself.
+func (g *groupCore) current() *groupCore {
+	for g.successor != nil {
+		g = g.successor
+	}
+	return g
+}
+
+// Start is like core.Start.
+func (g *groupCore) Start(now time.Duration, op Op, body []byte, tag any, consistency ...Consistency) Handle {
+	m := g.mux
+	m.beginEvent(now)
+	if op.followsShard() {
+		g = g.current()
+	}
+	if why := g.refusal(); why != nil {
+		m.actions.Dones = append(m.actions.Dones, done{Tag: tag, Err: why})
+		return Handle{}
+	}
+	m.refreshInterval, m.refreshAt = refreshIntervalMin, min(m.refreshAt, m.now+refreshIntervalMin)
+	c := g.touch()
+	if op == OpPropose {
+		c.dropAgedSession(m.now)
+	}
+	h := c.Start(m.now, op, body, tag, consistency...)
+	h.group = g
+	return h
+}
+
+func (g *groupCore) refusal() error {
+	if g.mux.closed {
+		return ErrClosed
+	}
+	return g.ended
+}
+
+// Cancel is like core.Cancel.
+func (g *groupCore) Cancel(now time.Duration, h Handle, cause error) {
+	g.mux.beginEvent(now)
+	if g = g.current(); g.refusal() == nil {
+		g.touch().Cancel(g.mux.now, h, cause)
+	}
+}
+
+// end fails the pending calls and all later ones. If successor is not nil, it takes over the calls that cannot have had
+// an effect.
+func (g *groupCore) end(why error, successor *groupCore) {
+	if g.ended != nil {
+		return
+	}
+	g.ended, g.successor = why, successor
+	if g.core == nil {
+		return
+	}
+	c := g.touch()
+	c.beginEvent(g.mux.now)
+	if successor != nil {
+		c.moveCallsTo(successor.touch())
+		successor.core.Tick(g.mux.now)
+	}
+	c.failAllCalls(why)
+	c.closed, c.links = true, nil
+	for len(g.channels) > 0 {
+		g.channels[0].close()
+	}
+}
+
+// Tick implements engine.
+func (m *multiplexer) Tick(now time.Duration) {
+	if m.beginEvent(now); m.closed {
+		return
+	}
+	for len(m.timers) > 0 && m.timers[0].wakeAt <= m.now {
+		heap.Pop(&m.timers).(*groupCore).touch().Tick(m.now)
+	}
+	if m.now >= m.checkAt {
+		m.checkSockets()
+	}
+	if m.now >= m.refreshAt {
+		m.refreshMembers()
+	}
+}
+
+// Deadline implements engine.
+func (m *multiplexer) Deadline() time.Duration {
+	d := min(m.checkAt, m.refreshAt)
+	if len(m.timers) > 0 {
+		d = min(d, m.timers[0].wakeAt)
+	}
+	return d
+}
+
+// Close implements engine.
+func (m *multiplexer) Close(now time.Duration) {
+	m.beginEvent(now)
+	m.closed = true
+	for _, g := range m.groups {
+		if g.core != nil {
+			g.touch().Close(m.now)
+		}
+	}
+}
+
+// Actions implements engine.
+func (m *multiplexer) Actions() *actions {
+	m.beginEvent(m.now)
+	for len(m.dirty) > 0 || m.reading != nil {
+		for i := 0; i < len(m.dirty); i++ { // collect may add groups
+			m.collect(m.dirty[i])
+		}
+		m.dirty = m.dirty[:0]
+		if s := m.reading; s != nil {
+			m.reading = nil
+			s.unblock()
+		}
+	}
+	m.actionsTaken = true
+	return &m.actions
+}
+
+// collect performs the actions of a group's core.
+func (m *multiplexer) collect(g *groupCore) {
+	g.isDirty = false
+	c := g.core
+	a := c.Actions()
+	m.actions.Dones = append(m.actions.Dones, a.Dones...)
+	if c.closed {
+		return
+	}
+	for i := len(g.channels) - 1; i >= 0 && len(a.Hangups) > 0; i-- {
+		if slices.Contains(a.Hangups, g.channels[i].id) {
+			g.channels[i].close()
+		}
+	}
+	m.dials = append(m.dials[:0], a.Dials...) // the next event overwrites a
+	if len(a.Dones) > 0 {
+		c.restIfIdle()
+	}
+	g.followRoutes()
+	for _, d := range m.dials {
+		if c.findLink(d.Conn) != nil {
+			m.openChannel(g, d)
+		}
+	}
+	// As in Client.performActions, a timer only moves to an earlier time.
+	if d := c.Deadline(); d < g.wakeAt && g.wakeAt == never {
+		g.wakeAt = d
+		heap.Push(&m.timers, g)
+	} else if d < g.wakeAt {
+		g.wakeAt = d
+		heap.Fix(&m.timers, g.heapAt)
+	}
+}
+
+// followRoutes keeps the core's addresses in line with its successes and failures, and with the directory.
+func (g *groupCore) followRoutes() {
+	m, c := g.mux, g.core
+	if (g.failedRounds > 0 || g.searchesAll) && c.leaderRoute.failures+c.readRoute.failures == 0 {
+		g.failedRounds, g.searchesAll, g.directoryVersion = 0, false, 0
+	}
+	if g.directoryVersion != m.directory.version {
+		g.updateAddresses()
+	}
+	if g.doubted {
+		g.doubted = false
+		m.refreshSoon()
+		if g.isShard() || g.missing != nil {
+			m.lookUp(g)
+		}
+	}
+}
+
+// noteFailure is called by the core when a route has counted a failure.
+func (g *groupCore) noteFailure(r *route) {
+	if r.failures%len(g.core.addresses) == 0 {
+		g.failedRounds++
+		g.doubted, g.directoryVersion = true, 0
+	}
+}
+
+// noteRefusal is called by the core when a server can never serve it. all is set if every address has refused. The result
+// is true if the calls must continue nevertheless, because only the catalog knows whether the group exists.
+func (g *groupCore) noteRefusal(why error, all bool) bool {
+	if g.id < catalog.Group || wire.CodeOf(why) != wire.CodeNoGroup {
+		return false
+	}
+	g.doubted = true
+	if all {
+		g.searchesAll, g.directoryVersion = true, 0
+	}
+	if all && !g.isShard() {
+		g.missing = why
+	}
+	return true
+}
+
+// updateAddresses gives the core the servers to try. A shard keeps to the servers of its map, so that an election does not
+// send it through a hundred servers. Each round that fails also tries one other server, because the map may be old.
+func (g *groupCore) updateAddresses() {
+	d := &g.mux.directory
+	g.directoryVersion = d.version
+	all := d.all()
+	addresses := d.candidates(g.servers)
+	if len(addresses) == 0 || g.searchesAll {
+		addresses = all
+	} else if g.failedRounds > 0 {
+		addresses = appendNew(addresses, all[g.failedRounds%len(all)])
+	}
+	g.core.setAddresses(addresses)
+}
+
+// chooseFirstServers points the routes that have no link at the best guess.
+func (g *groupCore) chooseFirstServers() {
+	c := g.core
+	for _, r := range c.routes() {
+		switch {
+		case r.active != nil:
+			continue
+		case g.servers == nil:
+			r.addressIndex = c.random.IntN(min(len(c.addresses), len(g.mux.directory.configured)))
+		case r.anyServer:
+			r.addressIndex = c.random.IntN(min(len(c.addresses), len(g.servers)))
+		default:
+			r.addressIndex = 0
+		}
+		r.target = c.addresses[r.addressIndex]
+	}
+}
+
+// setServers applies a group's entry in a new map.
+func (g *groupCore) setServers(servers []raft.ServerID) {
+	if slices.Equal(g.servers, servers) {
+		return
+	}
+	if g.servers, g.searchesAll, g.missing = servers, false, nil; g.core != nil {
+		g.updateAddresses()
+		g.chooseFirstServers()
+	}
+}
+
+// groupHeap orders groups by the time of their next tick.
+type groupHeap []*groupCore
+
+func (h groupHeap) Len() int           { return len(h) }
+func (h groupHeap) Less(i, j int) bool { return h[i].wakeAt < h[j].wakeAt }
+
+func (h groupHeap) Swap(i, j int) {
+	h[i], h[j] = h[j], h[i]
+	h[i].heapAt, h[j].heapAt = i, j
+}
+
+func (h *groupHeap) Push(x any) {
+	g := x.(*groupCore)
+	g.heapAt, *h = len(*h), append(*h, g)
+}
+
+func (h *groupHeap) Pop() any {
+	last := len(*h) - 1
+	g := (*h)[last]
+	(*h)[last], *h, g.wakeAt = nil, (*h)[:last], never
+	return g
+}

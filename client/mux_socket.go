@@ -1,0 +1,431 @@
+package client
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+const (
+	// helloID and pingID are the ids of a socket's own requests. Those of the groups follow.
+	helloID, pingID = 1, 2
+	// outstandingDefault is assumed for a server that does not report its limit.
+	outstandingDefault = 2048
+	// smallBodyBytes is the largest body that a socket sends although it has reached its limit on bytes.
+	smallBodyBytes = 512
+	// suspectAfter is how long a socket's ping may stay unanswered before all groups on it look for other servers.
+	suspectAfter = 2 * pingTimeout
+)
+
+// socket is the one connection to a server. It sends hello and pings for all groups.
+type socket struct {
+	mux      *multiplexer
+	id       connID
+	address  string
+	openedAt time.Duration
+	hello    *wire.ClientHello // nil until the server has answered
+	output   []byte
+
+	lost    error // why the connection has ended
+	refused bool  // lost is the server's answer to hello
+	lostAt  time.Duration
+
+	heardAt, pingedAt time.Duration
+	pinging           bool       // a ping has no answer yet
+	suspect           bool       // that answer is overdue
+	listeners         []listener // they wait for a sign of life
+
+	lastID  uint32
+	pending map[uint32]sentRequest
+	shares  map[raft.GroupID]*share
+	blocked []*share // they wait for capacity, oldest first
+	// requests and bytes are what the server counts towards its limits. That includes the requests of cancelled calls.
+	requests, bytes, requestsMax int
+}
+
+// share is one group's use of a socket.
+type share struct {
+	socket          *socket
+	group           *groupCore
+	channels        int
+	requests, bytes int
+	isBlocked       bool
+	wantedBytes     int // the size of the request that is blocked
+}
+
+// channel carries one link of a core.
+type channel struct {
+	*share
+	id     connID // the link's id in its core
+	closed bool
+	waits  map[uint32]uint32 // the socket's ids of pending wait requests, by the core's ids
+}
+
+// listener is a link that waits to become ready, or for the answer to a ping.
+type listener struct {
+	channel *channel
+	isPing  bool
+	id      uint32
+}
+
+type sentRequest struct {
+	channel *channel
+	id      uint32 // the core's id
+	isWait  bool
+	bytes   int
+}
+
+// socketTo returns the socket for an address, and dials if necessary. A failure is remembered for BackoffMin, so that
+// thousands of groups do not dial a dead server without a pause.
+func (m *multiplexer) socketTo(address string) *socket {
+	if s := m.sockets[address]; s != nil && (s.lost == nil || m.now < s.lostAt+m.options.BackoffMin) {
+		return s
+	}
+	m.lastConnID++
+	s := &socket{
+		mux: m, id: m.lastConnID, address: address, openedAt: m.now, lastID: pingID,
+		pending: make(map[uint32]sentRequest), shares: make(map[raft.GroupID]*share),
+	}
+	m.sockets[address], m.byConn[s.id] = s, s
+	m.actions.Dials = append(m.actions.Dials, dial{Conn: s.id, Address: address})
+	m.scheduleCheck()
+	return s
+}
+
+// openChannel performs a core's dial.
+func (m *multiplexer) openChannel(g *groupCore, d dial) {
+	s := m.socketTo(d.Address)
+	if s.lost != nil {
+		s.reportLoss(g, d.Conn)
+		return
+	}
+	use := s.shares[g.id]
+	if use == nil || use.group != g {
+		use = &share{socket: s, group: g}
+		s.shares[g.id] = use
+	}
+	use.channels++
+	ch := &channel{share: use, id: d.Conn}
+	g.channels = append(g.channels, ch)
+	if s.hello == nil || s.suspect {
+		s.listeners = append(s.listeners, listener{channel: ch})
+		return
+	}
+	g.touch().attach(m.now, ch)
+}
+
+// close ends a channel. The server ends wait requests only with the connection, so they are cancelled.
+func (ch *channel) close() {
+	for _, id := range ch.waits {
+		ch.socket.write(&wire.ClientRequest{Notification: true, Method: wire.MethodWaitCancel, WaitID: id})
+	}
+	ch.closed, ch.waits = true, nil
+	ch.group.channels = slices.DeleteFunc(ch.group.channels, func(o *channel) bool { return o == ch })
+	ch.channels--
+	ch.dropIfUnused()
+}
+
+func (use *share) dropIfUnused() {
+	if s := use.socket; use.channels == 0 && use.requests == 0 && s.shares[use.group.id] == use {
+		delete(s.shares, use.group.id)
+	}
+}
+
+// write sends a core's request under an id of the socket.
+func (ch *channel) write(r *wire.ClientRequest) {
+	s := ch.socket
+	switch r.Method {
+	case wire.MethodPing:
+		s.listeners = append(s.listeners, listener{channel: ch, isPing: true, id: r.ID})
+		s.ping()
+		return
+	case wire.MethodWaitCancel:
+		id := ch.waits[r.WaitID]
+		delete(ch.waits, r.WaitID)
+		r.WaitID = id
+		s.write(r)
+		return
+	}
+	s.wake()
+	sent := sentRequest{channel: ch, id: r.ID, isWait: r.Method == wire.MethodWait, bytes: len(r.Body)}
+	r.ID = s.newRequestID()
+	s.pending[r.ID] = sent
+	if !sent.isWait {
+		ch.count(1, sent.bytes)
+	} else if ch.waits == nil {
+		ch.waits = map[uint32]uint32{sent.id: r.ID}
+	} else {
+		ch.waits[sent.id] = r.ID
+	}
+	s.write(r)
+}
+
+func (s *socket) newRequestID() uint32 {
+	for s.lastID++; s.lastID <= pingID || s.pending[s.lastID].channel != nil; s.lastID++ {
+	}
+	return s.lastID
+}
+
+func (use *share) count(requests, bytes int) {
+	use.requests, use.bytes = use.requests+requests, use.bytes+bytes
+	use.socket.requests, use.socket.bytes = use.socket.requests+requests, use.socket.bytes+bytes
+}
+
+func (s *socket) write(r *wire.ClientRequest) {
+	if s.lost != nil {
+		return
+	}
+	if len(s.output) == 0 {
+		s.mux.actions.Writable = append(s.mux.actions.Writable, s.id)
+	}
+	s.output = wire.AppendClientRequest(s.output, r)
+}
+
+func (s *socket) sendHello() {
+	s.write(&wire.ClientRequest{ID: helloID, Method: wire.MethodHello, Version: wire.ClientVersion, Cluster: s.mux.cluster})
+}
+
+func (s *socket) ping() {
+	if !s.pinging {
+		s.wake()
+		s.pinging, s.pingedAt = true, s.mux.now
+		s.write(&wire.ClientRequest{ID: pingID, Method: wire.MethodPing})
+	}
+}
+
+// wake begins to watch a socket that was idle. Its silence until now does not count.
+func (s *socket) wake() {
+	if len(s.pending) == 0 && !s.pinging {
+		s.heardAt, s.pingedAt = s.mux.now, s.mux.now
+		s.mux.scheduleCheck()
+	}
+}
+
+// fits reports whether the group may send a request. At its limits the server stops reading, which would block all groups
+// and the pings. So the socket stays below them, and groups whose requests hang cannot take all capacity: a group gets a
+// fraction of what is free, and a quarter of the requests is kept for groups that have none in flight.
+func (use *share) fits(bytes int) bool {
+	s := use.socket
+	free, freeBytes := s.requestsMax-s.requests, s.mux.options.OutstandingBytesMax-s.bytes
+	if use.requests == 0 {
+		return free > 0 && (freeBytes > 0 || bytes <= smallBodyBytes)
+	}
+	return 4*use.requests < free-s.requestsMax/4 && (use.bytes+bytes <= freeBytes || bytes == 0)
+}
+
+// admit is like fits. After a refusal, the group's core gets a tick when the request fits.
+func (use *share) admit(bytes int) bool {
+	s := use.socket
+	// The capacity that responses free goes to the blocked groups in order, not to the group that has freed it.
+	if s.lost == nil && (s.mux.reading != s || len(s.blocked) == 0) && use.fits(bytes) {
+		return true
+	}
+	if use.wantedBytes = bytes; !use.isBlocked {
+		use.isBlocked, s.blocked = true, append(s.blocked, use)
+	}
+	return false
+}
+
+// unblock lets the blocked groups send what fits.
+func (s *socket) unblock() {
+	count, kept, i := len(s.blocked), 0, 0
+	for ; i < count && s.requests < s.requestsMax && s.lost == nil; i++ {
+		switch use := s.blocked[i]; {
+		case use.channels == 0:
+			use.isBlocked = false
+		case use.fits(use.wantedBytes):
+			use.isBlocked = false
+			use.group.touch().Tick(s.mux.now) // this may block the group again, at the end of the list
+		default:
+			s.blocked[kept] = use
+			kept++
+		}
+	}
+	s.blocked = slices.Delete(s.blocked, kept, i)
+}
+
+// Connected implements engine.
+func (m *multiplexer) Connected(now time.Duration, conn connID) {
+	if m.beginEvent(now); m.byConn[conn] != nil {
+		m.byConn[conn].sendHello()
+	}
+}
+
+// Disconnected implements engine.
+func (m *multiplexer) Disconnected(now time.Duration, conn connID, why error) {
+	if m.beginEvent(now); m.byConn[conn] != nil {
+		m.byConn[conn].lose(why)
+	}
+}
+
+// TakeOutput implements engine.
+func (m *multiplexer) TakeOutput(conn connID, spare []byte) (out []byte) {
+	if s := m.byConn[conn]; s != nil && len(s.output) > 0 {
+		out, s.output = s.output, spare[:0]
+	}
+	return out
+}
+
+// Heard implements engine.
+func (m *multiplexer) Heard(now time.Duration, conn connID) {
+	m.beginEvent(now)
+	if s := m.byConn[conn]; s != nil && s.hello != nil {
+		m.reading, s.heardAt, s.suspect = s, m.now, false
+		s.answerListeners()
+	}
+}
+
+func (s *socket) answerListeners() {
+	listeners := s.listeners
+	s.listeners = nil
+	for _, l := range listeners {
+		switch ch := l.channel; {
+		case ch.closed:
+		case l.isPing:
+			ch.group.touch().Received(s.mux.now, ch.id, &wire.ClientResponse{ID: l.id})
+		default:
+			ch.group.touch().attach(s.mux.now, ch)
+		}
+	}
+}
+
+// Received implements engine. The caller has reported Heard in the same event.
+func (m *multiplexer) Received(now time.Duration, conn connID, r *wire.ClientResponse) {
+	m.beginEvent(now)
+	switch s := m.byConn[conn]; {
+	case s == nil || m.closed:
+	case r.Notification:
+		s.lose(cmp.Or(r.Err, ErrMalformed))
+	case r.ID == helloID:
+		s.handleHello(r)
+	case r.ID == pingID:
+		s.pinging = false
+	default:
+		s.deliver(r)
+	}
+}
+
+func (s *socket) deliver(r *wire.ClientResponse) {
+	sent, ok := s.pending[r.ID]
+	if !ok {
+		return
+	}
+	delete(s.pending, r.ID)
+	ch := sent.channel
+	if sent.isWait {
+		delete(ch.waits, sent.id)
+	} else {
+		ch.count(-1, -sent.bytes)
+	}
+	if ch.closed {
+		ch.dropIfUnused()
+		return
+	}
+	r.ID = sent.id
+	ch.group.touch().Received(s.mux.now, ch.id, r)
+}
+
+func (s *socket) handleHello(r *wire.ClientResponse) {
+	m, hello, why := s.mux, new(wire.ClientHello), r.Err
+	if why == nil {
+		why = checkHello(r, hello, &m.cluster)
+	}
+	if why != nil {
+		s.refused = s.hello == nil && !errors.Is(why, errInvalidHello)
+		s.lose(why)
+		return
+	}
+	m.directory.noteHello(s.address, hello)
+	if s.hello == nil {
+		// The server reads no ping while it has as many requests as it allows.
+		s.hello, s.heardAt, s.requestsMax = hello, m.now, max(1, cmp.Or(hello.OutstandingMax, outstandingDefault)-1)
+		s.answerListeners()
+	}
+}
+
+// lose closes a socket, and ends all links on it.
+func (s *socket) lose(why error) {
+	m := s.mux
+	s.lost, s.lostAt = why, m.now
+	delete(m.byConn, s.id)
+	m.actions.Hangups = append(m.actions.Hangups, s.id)
+	if m.scheduleCheck(); s.hello == nil {
+		m.directory.noteFailure(s.address)
+	} else if delete(m.sockets, s.address); m.now-s.openedAt > refreshIntervalMax {
+		m.refreshInterval = refreshIntervalMin // the other servers may be replaced next
+		m.refreshSoon()
+	}
+	for _, use := range s.shares {
+		for _, ch := range slices.Clone(use.group.channels) {
+			if ch.share == use {
+				ch.close()
+				s.reportLoss(use.group, ch.id)
+			}
+		}
+	}
+}
+
+func (s *socket) reportLoss(g *groupCore, link connID) {
+	if s.refused {
+		g.touch().refuseLink(s.mux.now, link, s.lost)
+	} else {
+		g.touch().Disconnected(s.mux.now, link, s.lost)
+	}
+}
+
+func (m *multiplexer) scheduleCheck() {
+	m.checkAt = min(m.checkAt, m.now+max(time.Millisecond, min(pingIntervalMin/2, m.options.SilenceMax/6)))
+}
+
+// checkSockets runs periodically while a socket waits for its server. A core pings only for its calls in flight, so this
+// covers waiting queries and the requests of cancelled calls.
+func (m *multiplexer) checkSockets() {
+	m.checkAt = never
+	for address, s := range m.sockets {
+		switch o := &m.options; {
+		case s.lost != nil && m.now >= s.lostAt+o.BackoffMin:
+			delete(m.sockets, address)
+			continue
+		case s.lost != nil:
+		case s.hello == nil && m.now >= s.openedAt+o.DialTimeout:
+			s.lose(errDialTimeout)
+		case s.hello == nil:
+		case s.pinging && m.now >= max(s.heardAt+o.SilenceMax, s.pingedAt+o.SilenceMax/3):
+			s.lose(errServerSilent)
+		case s.pinging && !s.suspect && m.now >= max(s.heardAt, s.pingedAt)+suspectAfter:
+			s.suspect = true
+			for _, use := range s.shares {
+				use.group.touch().pingLinks(m.now, use)
+			}
+		case !s.pinging && len(s.pending) == 0:
+			continue
+		case m.now >= s.pingedAt+min(pingIntervalMax, o.SilenceMax/3):
+			s.ping()
+		}
+		m.scheduleCheck()
+	}
+}
+
+// refreshSoon is called when a group may need a server whose address the client lacks.
+func (m *multiplexer) refreshSoon() {
+	m.refreshAt = min(m.refreshAt, max(m.now, m.refreshedAt+dialStagger))
+}
+
+// refreshMembers requests the member list from one server, as a core does for its one group.
+func (m *multiplexer) refreshMembers() {
+	m.refreshInterval = min(max(2*m.refreshInterval, refreshIntervalMin), refreshIntervalMax)
+	m.refreshedAt, m.refreshAt = m.now, m.now+m.refreshInterval/2+time.Duration(m.random.Int64N(int64(m.refreshInterval/2)))
+	open := slices.DeleteFunc(slices.Sorted(maps.Keys(m.sockets)), func(address string) bool { return m.sockets[address].hello == nil })
+	if len(open) == 0 {
+		m.socketTo(m.directory.nextUntried())
+		return
+	}
+	s := m.sockets[open[m.random.IntN(len(open))]]
+	s.sendHello()
+	s.ping() // this finds a connection that has died while it was idle
+}

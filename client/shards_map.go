@@ -1,0 +1,245 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A call never waits for the catalog. It keeps trying the servers, while a goroutine reloads the map in the background.
+
+// reloadPauseMin and reloadPauseMax bound the pause between two reloads of a map. It grows while they bring nothing new.
+const reloadPauseMin, reloadPauseMax = 50 * time.Millisecond, 2 * time.Second
+
+// shardAt says which shard a group is.
+type shardAt struct {
+	set    *Shards
+	number int
+}
+
+// change runs an event that changes the multiplexer, unless the client is closed.
+func (h *hub) change(event func()) {
+	// The error can be ignored here: it reports a panic, which Close also returns.
+	_ = h.runEvent(func() {
+		if h.mux.beginEvent(h.now()); !h.closed {
+			event()
+		}
+	})
+}
+
+// adopt returns the set that a complete map describes, and routes its calls by the map unless a newer one is known.
+func (h *hub) adopt(name string, a catalog.Answer) (s *Shards) {
+	h.change(func() {
+		if s = h.mux.sets[a.Map.ID]; s == nil {
+			s = newShards(h, name, a.Map)
+			h.mux.sets[s.id] = s
+		}
+		s.apply(a)
+	})
+	return s
+}
+
+// apply replaces the map by a newer one, and reports whether it was newer. The caller holds the hub's lock.
+func (s *Shards) apply(a catalog.Answer) bool {
+	if s.routes != nil && a.Revision <= s.revision || len(a.Map.Shards) != s.Count() || s.deleted != nil {
+		return false
+	}
+	m, old := s.hub.mux, s.routes
+	s.routes, s.revision = a.Map.Shards, a.Revision
+	for number, route := range s.routes {
+		m.shards[route.Group] = shardAt{s, number}
+		if g := m.groups[route.Group]; g != nil {
+			g.setServers(route.Servers)
+		}
+		if old == nil || old[number].Group == route.Group {
+			continue
+		}
+		delete(m.shards, old[number].Group)
+		s.clients[number].Store(nil)
+		if g := m.groups[old[number].Group]; g != nil {
+			g.end(fmt.Errorf("%w: a recovery has replaced group %d by group %d as shard %d of %q", ErrNoGroup, g.id, route.Group, number, s.name),
+				m.group(route.Group))
+			delete(m.groups, g.id)
+		}
+	}
+	return true
+}
+
+// forget ends the calls of a set that was deleted.
+func (h *hub) forget(id raft.GroupID) {
+	h.change(func() {
+		m, s := h.mux, h.mux.sets[id]
+		if s == nil {
+			return
+		}
+		s.deleted = fmt.Errorf("%w: %q was deleted", ErrNoShards, s.name)
+		delete(m.sets, id)
+		for _, route := range s.routes {
+			if g := m.groups[route.Group]; g != nil {
+				g.end(s.deleted, nil)
+			}
+			delete(m.groups, route.Group)
+			delete(m.shards, route.Group)
+		}
+	})
+}
+
+// lookUp implements multiplexer.lookUp. The caller holds mu.
+func (h *hub) lookUp(g *groupCore) {
+	if at, ok := h.mux.shards[g.id]; ok {
+		if at.set.doubted = true; !at.set.reloading {
+			at.set.reloading = true
+			h.goroutines.Go(at.set.reloadWhileDoubted)
+		}
+	} else if !h.verifying[g] {
+		h.verifying[g] = true
+		h.goroutines.Go(func() { h.verify(g) })
+	}
+}
+
+func (s *Shards) reloadWhileDoubted() {
+	h := s.hub
+	for pause := reloadPauseMin; ; pause = min(2*pause, reloadPauseMax) {
+		h.mu.Lock()
+		again := s.doubted && s.deleted == nil
+		s.doubted, s.reloading = false, again
+		h.mu.Unlock()
+		if !again {
+			return
+		}
+		if s.reload(raft.Stale) || s.reload(raft.Linearizable) {
+			pause = reloadPauseMin
+		}
+		if !sleep(h.open, pause) {
+			return
+		}
+	}
+}
+
+// reload reads the map once, and reports whether it has changed. A server's own copy needs no leader, but may be old, so it
+// cannot show that the set was deleted. After an error, the calls that still fail ask for the next reload.
+func (s *Shards) reload(level raft.Level) (changed bool) {
+	h := s.hub
+	ctx, cancel := context.WithTimeout(h.open, h.dialTimeout())
+	defer cancel()
+	a, err := catalog.Ask(ctx, h.Group(catalog.Group), catalog.Request{Map: s.name}, Consistency{Level: level})
+	switch {
+	case err != nil:
+	case a.Map != nil && a.Map.ID == s.id:
+		h.change(func() { changed = s.apply(a) })
+	case level == raft.Linearizable:
+		h.forget(s.id)
+	}
+	return changed
+}
+
+// verify judges the ErrNoGroup that all servers have returned for a group that is in no map. The calls fail only if the
+// group does not exist. Otherwise it is on servers that are down or unknown.
+func (h *hub) verify(g *groupCore) {
+	ctx, cancel := context.WithTimeout(h.open, 2*h.dialTimeout())
+	defer cancel()
+	h.mu.Lock()
+	calls := g.core.lastCallNumber
+	h.mu.Unlock()
+	exists, err := h.groupExists(ctx, g.id)
+	if exists || err != nil {
+		sleep(h.open, h.mux.options.BackoffMax)
+	}
+	h.change(func() {
+		if !exists && (err == nil || errors.Is(err, ErrDenied)) && g.missing != nil && g.ended == nil {
+			g.touch().failUnsentCalls(h.mux.now, calls, g.missing)
+		}
+		g.missing = nil
+		delete(h.verifying, g)
+	})
+}
+
+func (h *hub) groupExists(ctx context.Context, id raft.GroupID) (bool, error) {
+	if has, err := h.findCatalog(ctx); !has || id == catalog.Group {
+		return has, err
+	}
+	a, err := catalog.Ask(ctx, h.Group(catalog.Group), catalog.Request{From: id})
+	if err != nil || a.State == nil {
+		return false, err
+	}
+	r := a.State.Record(id)
+	return r != nil && r.IsCurrent(), nil
+}
+
+// findCatalog reports whether the cluster has a catalog, or is starting one.
+func (c *Client) findCatalog(ctx context.Context) (bool, error) {
+	stage, err := c.catalogStage(ctx)
+	return stage.Catalog || stage.CatalogStarting, err
+}
+
+// catalogStage returns a status whose fields Catalog and CatalogStarting are current. Any server can confirm a catalog,
+// but only the default group's leader can deny it.
+func (c *Client) catalogStage(ctx context.Context) (none UpgradeStatus, _ error) {
+	h, first := c.groupHub(), c.Group(raft.DefaultGroup)
+	for before := (GroupStatus{}); !h.hasCatalog.Load(); {
+		var g GroupStatus
+		status, err := first.Status(ctx)
+		if err != nil && !errors.Is(err, ErrNoGroup) { // The barrier waits for servers that have yet to open the group.
+			return none, err
+		} else if len(status.Groups) == 1 {
+			g = status.Groups[0]
+		}
+		if g.Upgrade.Catalog {
+			h.hasCatalog.Store(true)
+			break
+		}
+		// The server has been leader since before the barrier, so it has executed all that was acknowledged by then.
+		if g.Leader != 0 && g.Leader == status.Server && before.Leader == g.Leader && before.Term == g.Term {
+			return g.Upgrade, nil
+		}
+		if err := first.Barrier(ctx); errors.Is(err, ErrNoGroup) {
+			return none, nil
+		} else if err != nil {
+			return none, err
+		}
+		before = g
+	}
+	return UpgradeStatus{Catalog: true}, nil
+}
+
+// readMap asks the catalog for a set. If the catalog has no leader, a server's own copy is enough, provided that it has the
+// set and is not older than what this client has seen.
+func (h *hub) readMap(ctx context.Context, name string) (a catalog.Answer, err error) {
+	if err := catalog.CheckName("shard set", name); err != nil {
+		return a, err
+	}
+	if has, err := h.findCatalog(ctx); !has {
+		return a, err
+	}
+	c, request := h.Group(catalog.Group), catalog.Request{Map: name}
+	for wait := slowServerWaitWithin(ctx); ; wait *= 2 {
+		limited, cancel := context.WithTimeout(ctx, wait)
+		a, err = catalog.Ask(limited, c, request)
+		cancel()
+		if !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
+			return a, err
+		}
+		limited, cancel = context.WithTimeout(ctx, wait)
+		seen, own := c.Seen(), ownCopy{Client: c}
+		a, err = catalog.Ask(limited, &own, request)
+		if cancel(); err == nil && a.Map != nil && raft.Index(own.index) >= seen {
+			return a, nil
+		}
+	}
+}
+
+// ownCopy queries any server's own state, and notes the index of that state.
+type ownCopy struct {
+	*Client
+	index uint64
+}
+
+// Query implements catalog.Caller.
+func (o *ownCopy) Query(ctx context.Context, query []byte, _ ...Consistency) (result []byte, err error) {
+	result, o.index, err = o.callIndexed(ctx, OpQueryLocal, query)
+	return result, err
+}
