@@ -35,7 +35,7 @@ func oargo_client_backup(
 		err := b.awaitCluster(ctx)
 		if err == nil {
 			var info backup.Info
-			info, err = b.client.BackupFile(ctx, C.GoString(path), options)
+			info, err = b.client().BackupFile(ctx, C.GoString(path), options)
 			describeBackup(out, info)
 		}
 		if err != nil {

@@ -41,13 +41,17 @@ oar_status oar_client_open(oar_config *config, const oar_client_options *options
     return oar_client_finish_open(status, c, client);
 }
 
+oar_status oar_client_enter(oar_client *client, int64_t timeout, struct oar_client_object **object) {
+    OAR_TRY(oar_check_timeout(timeout));
+    OAR_TRY(oar_check_may_wait());
+    return (*object = oar_handle_enter(client, OAR_CLIENT)) == NULL ? OAR_ERR_HANDLE : OAR_OK;
+}
+
 static oar_status request_json(oar_client *client, enum oar_op op, int64_t timeout, char **out) {
     if (out == NULL) return oar_failed(OAR_ERR_ARGUMENT, "json is NULL");
     *out = NULL;
-    OAR_TRY(oar_check_timeout(timeout));
-    OAR_TRY(oar_check_may_wait());
-    struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
-    if (c == NULL) return OAR_ERR_HANDLE;
+    struct oar_client_object *c;
+    OAR_TRY(oar_client_enter(client, timeout, &c));
     oar_status status = OAR_IN_BACKGROUND(oargo_client_json(c->go, op, timeout, out, &task));
     oar_handle_leave(client);
     return status;
@@ -74,22 +78,32 @@ oar_status oar_client_seen(oar_client *client, uint64_t *index) {
     return OAR_OK;
 }
 
-oar_status oar_client_close(oar_client *client) {
-    OAR_ENTER();
-    OAR_TRY(oar_check_may_wait());
+/* Closes a client, unless it is that of a shard. Sets *borrowed in that case. */
+static oar_status close_client(oar_client *client, bool *borrowed) {
     struct oar_client_object *c = oar_handle_enter(client, OAR_CLIENT);
-    if (c == NULL) return OAR_ERR_HANDLE;
-    oar_status status = OAR_IN_BACKGROUND(oargo_client_close(c->go, &task));
+    *borrowed = c != NULL && c->parent != NULL;
+    oar_status status = *borrowed ? OAR_OK : oar_check_may_wait();
+    if (c == NULL) return status == OAR_OK ? OAR_ERR_HANDLE : status;
+    if (status == OAR_OK && !*borrowed) status = OAR_IN_BACKGROUND(oargo_client_close(c->go, &task));
     oar_handle_leave(client);
     return status;
 }
 
+oar_status oar_client_close(oar_client *client) {
+    OAR_ENTER();
+    bool borrowed;
+    return close_client(client, &borrowed);
+}
+
 oar_status oar_client_free(oar_client *client) {
     OAR_ENTER();
+    bool borrowed;
     if (client == NULL) return OAR_OK;
-    OAR_TRY(oar_client_close(client));
+    OAR_TRY(close_client(client, &borrowed));
+    if (borrowed) return OAR_OK;
     struct oar_client_object *c = oar_handle_end(client, OAR_CLIENT);
     if (c == NULL) return OAR_ERR_HANDLE;
+    oar_sets_free(c);
     OAR_GO(oargo_client_free(c->go));
     oar_release(c, sizeof *c);
     return OAR_OK;

@@ -25,11 +25,16 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// clientBinding is the Go side of an oar_client: the client and its pending calls.
+// clientBinding is the Go side of an oar_client.
 type clientBinding struct {
-	client       *client.Client
+	*clientCalls
+	client  func() *client.Client // is asked for each call, because a shard's group can change
+	inboxMu sync.Mutex            // held by the goroutine that drains the inbox
+}
+
+// clientCalls holds the pending calls of a client, including those through the clients of its shards.
+type clientCalls struct {
 	closeTimeout time.Duration // the time limit for close
-	inboxMu      sync.Mutex    // held by the goroutine that drains the inbox
 
 	results *deliverer
 	parts   hostParts
@@ -38,14 +43,16 @@ type clientBinding struct {
 
 	mu    sync.Mutex
 	calls map[*C.struct_oar_call_object]*clientCall
+	sets  map[setKey]cgo.Handle // the handles of the setBindings
 }
 
 // clientCall is one pending call of a client. It implements client.Completion.
 type clientCall struct {
-	owner *clientBinding
-	call  *C.struct_oar_call_object
-	op    C.enum_oar_op
-	timer *time.Timer
+	owner  *clientCalls
+	client *client.Client
+	call   *C.struct_oar_call_object
+	op     C.enum_oar_op
+	timer  *time.Timer
 
 	// These fields are guarded by owner.mu. The handle is valid once submitted is true. If the call is cancelled before
 	// that, cancelled keeps the cause until acceptCall can pass it on.
@@ -94,7 +101,7 @@ func (k *clientCall) cancel(cause error) {
 	k.owner.mu.Unlock()
 	// Cancel fails only if the client has stopped after a failure, and such a client has already completed all its
 	// calls.
-	_ = k.owner.client.Cancel(h, cause)
+	_ = k.client.Cancel(h, cause)
 }
 
 func clientOf(h C.uintptr_t) *clientBinding { return cgo.Handle(h).Value().(*clientBinding) }
@@ -117,7 +124,7 @@ func (b *clientBinding) acceptCall(call *C.struct_oar_call_object) {
 	defer func() { _ = recover() }()
 	b.results.pendingCalls.Add(1)
 	r := &call.request
-	k := &clientCall{owner: b, call: call, op: r.op}
+	k := &clientCall{owner: b.clientCalls, client: b.client(), call: call, op: r.op}
 	if r.timeout > 0 {
 		k.timer = time.AfterFunc(time.Duration(r.timeout), func() { k.cancel(context.DeadlineExceeded) })
 	}
@@ -142,10 +149,10 @@ func (b *clientBinding) changeEveryGroup(ctx context.Context, k *clientCall) {
 		cancel(k.cancelled)
 	}
 	b.mu.Unlock()
-	switch err := requireSingleGroup(ctx, b.client); {
+	switch err := requireSingleGroup(ctx, k.client); {
 	case errors.Is(err, client.ErrSeveralGroups):
 		r := &k.call.request
-		k.Complete(changeAllGroups(ctx, b.client, unsafe.Slice((*byte)(r.body), int(r.body_len))))
+		k.Complete(changeAllGroups(ctx, k.client, unsafe.Slice((*byte)(r.body), int(r.body_len))))
 	case err != nil:
 		k.Complete(nil, err)
 	default:
@@ -158,7 +165,7 @@ func (b *clientBinding) awaitCluster(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	defer context.AfterFunc(b.tasks.ctx, func() { cancel(server.ErrClosed) })()
-	if err := requireSingleGroup(ctx, b.client); !errors.Is(err, client.ErrSeveralGroups) {
+	if err := requireSingleGroup(ctx, b.client()); !errors.Is(err, client.ErrSeveralGroups) {
 		return err
 	}
 	return nil
@@ -194,9 +201,9 @@ func (b *clientBinding) submitRequest(r *C.struct_oar_request, k *clientCall) (c
 	case err != nil:
 		return client.Handle{}, err
 	case r.op == C.OAR_OP_QUERY && r.consistency != C.OAR_LINEARIZABLE:
-		return b.client.Submit(client.OpQuery, body, k, consistencyOf(r))
+		return k.client.Submit(client.OpQuery, body, k, consistencyOf(r))
 	}
-	return b.client.Submit(clientOps[r.op], body, k)
+	return k.client.Submit(clientOps[r.op], body, k)
 }
 
 //export oargo_client_cancel
@@ -257,10 +264,10 @@ func openClient(
 	if err != nil {
 		return fail(err, C.OAR_ERR_CONFIG)
 	}
-	binding := &clientBinding{
-		client: c, closeTimeout: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall),
-		results: newDeliverer(&object.inbox, C.OAR_CLIENT), tasks: newTaskGroup(),
-	}
+	binding := &clientBinding{client: func() *client.Client { return c }, clientCalls: &clientCalls{
+		closeTimeout: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall),
+		results: newDeliverer(&object.inbox, C.OAR_CLIENT), tasks: newTaskGroup(), sets: make(map[setKey]cgo.Handle),
+	}}
 	registerOpen(binding)
 	*out = C.uintptr_t(cgo.NewHandle(binding))
 	binding.results.owner = *out
@@ -276,7 +283,7 @@ func splitAddresses(list *C.char) (addresses []string) {
 }
 
 //export oargo_client_seen
-func oargo_client_seen(h C.uintptr_t) C.uint64_t { return C.uint64_t(clientOf(h).client.Seen()) }
+func oargo_client_seen(h C.uintptr_t) C.uint64_t { return C.uint64_t(clientOf(h).client().Seen()) }
 
 // configureClient copies the cluster id, the addresses and the TLS settings of a configuration into o.
 func configureClient(o *client.Options, c *config.Config) error {
@@ -309,10 +316,10 @@ func oargo_client_json(h C.uintptr_t, op C.enum_oar_op, timeout C.int64_t, out *
 		var value any
 		var err error
 		if op == C.OAR_OP_STATUS_JSON {
-			value, err = b.client.Status(ctx)
+			value, err = b.client().Status(ctx)
 		} else {
 			var at raft.MembershipAt
-			at, err = b.client.Members(ctx)
+			at, err = b.client().Members(ctx)
 			value = memberList(at.Membership)
 		}
 		if err != nil {
@@ -353,7 +360,7 @@ func memberList(m raft.Membership) []memberJSON {
 // An earlier failure of the client is not returned, because the client's calls have already reported it.
 func (b *clientBinding) close() error {
 	expired := time.After(b.closeTimeout)
-	err := b.client.Close()
+	err := b.client().Close()
 	switch {
 	case !b.tasks.stop(expired) || !b.results.stop(expired):
 		return errors.Join(fmt.Errorf("%w: a completion callback has not returned", server.ErrStuck), err)
@@ -377,5 +384,8 @@ func oargo_client_free(h C.uintptr_t) {
 	b.results.stop(nil)
 	b.results.free()
 	b.parts.release()
+	for _, set := range b.sets {
+		set.Delete()
+	}
 	cgo.Handle(h).Delete()
 }

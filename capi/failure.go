@@ -56,6 +56,9 @@ type statusMapping struct {
 var statuses = []statusMapping{
 	{server.ErrUnknown, C.OAR_ERR_UNKNOWN},
 	{errPending, C.OAR_ERR_PENDING},
+	{client.ErrNoShards, C.OAR_ERR_NO_SHARDS},
+	{client.ErrShardsExist, C.OAR_ERR_SHARDS_EXIST},
+	{client.ErrPlacement, C.OAR_ERR_PLACEMENT},
 	{server.ErrRejected, C.OAR_ERR_REJECTED},
 	{server.ErrNotSent, C.OAR_ERR_NOT_SENT},
 	{errTimeout, C.OAR_ERR_TIMEOUT},

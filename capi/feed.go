@@ -46,7 +46,7 @@ func feedOptions(o *C.oar_feed_options) feed.Options {
 func oargo_client_feed(h C.uintptr_t, o *C.oar_feed_options, object *C.struct_oar_feed_object, out *C.uintptr_t) (status C.oar_status) {
 	defer recoverAsStatus(&status)
 	b := clientOf(h)
-	return startFeed(b.tasks, b.client.OpenFeed(uint64(o.from), feedOptions(o)), object, out)
+	return startFeed(b.tasks, b.client().OpenFeed(uint64(o.from), feedOptions(o)), object, out)
 }
 
 //export oargo_server_feed

@@ -192,7 +192,7 @@ int oar_semaphore_wait(struct oar_semaphore *s, const struct timespec *deadline)
 
 /* ---- Handles (handle.c) ---- */
 
-enum oar_type { OAR_CONFIG = 1, OAR_SERVER, OAR_CLIENT, OAR_CALL, OAR_QUEUE, OAR_EVENTS, OAR_CLUSTER, OAR_FEED, OAR_TYPES };
+enum oar_type { OAR_CONFIG = 1, OAR_SERVER, OAR_CLIENT, OAR_CALL, OAR_QUEUE, OAR_EVENTS, OAR_CLUSTER, OAR_FEED, OAR_SHARDS, OAR_TYPES };
 
 /* Creates a handle for an object. Returns NULL if memory runs out. */
 void *oar_handle_new(enum oar_type type, void *object);
@@ -464,10 +464,13 @@ struct oar_work_queue {
     pthread_mutex_t mutex;
     pthread_cond_t changed;
     struct oar_work_item *first; /* the waiting and the fetched items, oldest first */
+    struct oar_work_item **end;  /* the link after the newest item */
     uint64_t last_id;
+    int shards;       /* the shards for which a DESTROY item may still come. They delay OAR_WORK_CLOSED */
     unsigned waiting; /* the number of threads in oar_work_next */
     bool closed;    /* OAR_WORK_CLOSED follows the remaining items */
     bool abandoned; /* every item fails at once */
+    bool freeing;   /* the server's handle is about to end, so no thread may wait for another one's item */
 };
 
 struct oar_work_queue *oar_work_queue_new(void);
@@ -475,9 +478,12 @@ void oar_work_queue_free(struct oar_work_queue *q);
 /* Queues a copy of the item and returns its id, or 0 if memory runs out. The item's data must stay valid until the item
  * is done or the queue is freed. */
 uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *item);
-/* Fails all items that have not been fetched, except SNAPSHOT_RELEASE. Once those are gone too, oar_work_next returns
- * OAR_WORK_CLOSED. */
+/* Fails all items that have not been fetched, except SNAPSHOT_RELEASE and DESTROY. Once those are gone too,
+ * oar_work_next returns OAR_WORK_CLOSED. */
 void oar_work_close(struct oar_work_queue *q);
+/* These functions change the fields `shards` and `freeing`, and wake the threads that depend on them. */
+void oar_work_add_shards(struct oar_work_queue *q, int count);
+void oar_work_begin_free(struct oar_work_queue *q);
 
 #define OAR_PULL_ALL                                                                                                   \
     (OAR_PULL_CONCURRENT_QUERIES | OAR_PULL_NO_SNAPSHOTS | OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED | OAR_PULL_DURABLE | \
@@ -554,6 +560,7 @@ struct oar_server_object {
     void *log_user_data;
     void (*log_destroy)(void *log_user_data);
     struct oar_part *dialer; /* set until Go takes ownership of it */
+    _Atomic(struct oar_kind_object *) kinds; /* the kinds that have callbacks */
     bool in_cluster; /* only its oar_cluster may start and stop the server */
 };
 
@@ -578,12 +585,37 @@ struct oar_client_object {
     struct oar_inbox inbox;
     atomic_ullong waiting_bytes; /* the total size of the pending asynchronous calls */
     uint64_t waiting_bytes_max;
+    struct oar_client_object *parent; /* for the client of a shard: the client of its set, whose limit applies */
+    struct oar_shards_object *sets;   /* the sets that this client has opened */
 };
+
+/* Checks the arguments that all blocking calls of a client share. After OAR_OK, the caller must leave the handle. */
+oar_status oar_client_enter(oar_client *client, int64_t timeout, struct oar_client_object **object);
 
 /* Copies and validates a client's options, which may be NULL. It replaces a waiting_bytes_max of 0 with the default. */
 oar_status oar_client_copy_options(oar_client_options *o, const oar_client_options *options);
 /* Finishes opening a client. If `status` is OAR_OK, it creates the handle; otherwise it frees the object. */
 oar_status oar_client_finish_open(oar_status status, struct oar_client_object *c, oar_client **client);
+
+/* ---- Shards (kinds.c, shards.c) ---- */
+
+struct oar_kind_object {
+    oar_kind callbacks;
+    void *user_data;
+    struct oar_kind_object *next;
+};
+
+/* These functions call a kind's callback, and set *text as oar_machine_apply does. */
+oar_status oar_kind_create(struct oar_kind_object *k, const oar_shard *shard, char **text);
+oar_status oar_kind_drop(struct oar_kind_object *k, const oar_shard *shard, char **text);
+/* Destroys and frees the state machine of a shard. */
+void oar_shard_machine_release(struct oar_machine *m);
+/* Destroys and frees the kinds of a server. */
+void oar_kinds_destroy(struct oar_server_object *s);
+/* Frees the sets of a closed client, and the clients of their shards. */
+void oar_sets_free(struct oar_client_object *c);
+
+/* ---- Events and logs (server.c) ---- */
 
 struct oar_events_object {
     uintptr_t go;

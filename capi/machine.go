@@ -86,7 +86,7 @@ func (m hostMachine) Restore(r io.Reader) error {
 	return nil
 }
 
-// Close implements io.Closer. Only the state machine checks call it.
+// Close implements io.Closer. Only the state machines of checks and of shards are closed.
 func (m hostMachine) Close() error {
 	if c, ok := m.host.(io.Closer); ok {
 		return c.Close()

@@ -19,6 +19,8 @@
 //	node.c, node.go                        creating, joining and leaving a cluster
 //	port.c, port.go, profile.*             sharing the application's port; names and tags of members
 //	group.c, group.go                      additional groups
+//	kinds.c, kinds.go                      creating and releasing the state machines of shards
+//	shards.c, shards.go                    a client's shard sets, and the clients of their shards
 //	events.go, log.go                      events and log lines
 //	client.c, client.go, backup.*          clients, backups and restores
 //	operate.c, operate.go                  a client's calls for upgrades and state checks

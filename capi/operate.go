@@ -20,6 +20,20 @@ import (
 func runOperation(
 	h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, hasEffect bool, call func(context.Context, *client.Client) error,
 ) {
+	runOnClient(h, timeout, task, func(ctx context.Context, c *client.Client) C.oar_status {
+		if err := requireSingleGroup(ctx, c); err != nil {
+			return asReadFailure(newFailure(err, C.OAR_ERR_UNKNOWN)).setLastError()
+		}
+		err := call(ctx, c)
+		if err == nil || hasEffect {
+			return fail(err, C.OAR_ERR_UNKNOWN)
+		}
+		return asReadFailure(newFailure(err, C.OAR_ERR_UNKNOWN)).setLastError()
+	})
+}
+
+// runOnClient runs a background task whose context ends at the timeout, or when the client is closed.
+func runOnClient(h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, call func(context.Context, *client.Client) C.oar_status) {
 	runInBackground(task, func() C.oar_status {
 		b := clientOf(h)
 		limited, stop := timeoutContext(timeout)
@@ -30,14 +44,7 @@ func runOperation(
 		if b.tasks.ctx.Err() != nil {
 			return fail(server.ErrClosed, C.OAR_ERR_CLOSED)
 		}
-		if err := requireSingleGroup(ctx, b.client); err != nil {
-			return asReadFailure(newFailure(err, C.OAR_ERR_UNKNOWN)).setLastError()
-		}
-		err := call(ctx, b.client)
-		if err == nil || hasEffect {
-			return fail(err, C.OAR_ERR_UNKNOWN)
-		}
-		return asReadFailure(newFailure(err, C.OAR_ERR_UNKNOWN)).setLastError()
+		return call(ctx, b.client())
 	})
 }
 

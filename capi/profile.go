@@ -35,7 +35,7 @@ func oargo_client_profile(h C.uintptr_t, id C.uint64_t, timeout C.int64_t, out *
 	runInBackground(task, func() C.oar_status {
 		ctx, cancel := timeoutContext(timeout)
 		defer cancel()
-		st, err := clientOf(h).client.Status(ctx)
+		st, err := clientOf(h).client().Status(ctx)
 		if err == nil && len(st.Groups) == 0 {
 			err = server.ErrNoGroup
 		}

@@ -43,12 +43,16 @@ type pendingWork struct {
 	query      bool              // the item's topics are awaited, not changed
 	changed    *statemachine.Topics
 	done       chan error // capacity 1
+	release    func()     // deletes the handle if the goroutine may stop waiting; otherwise nil
 }
 
 //export oargo_work_done
 func oargo_work_done(h C.uintptr_t, with C.oar_status, data unsafe.Pointer, n C.size_t, topics *C.struct_oar_bytes) (status C.oar_status) {
 	defer recoverAsStatus(&status)
 	w := cgo.Handle(h).Value().(*pendingWork)
+	if w.release != nil {
+		w.release()
+	}
 	answer := unsafe.Slice((*byte)(data), int(n))
 	if with == C.OAR_ERR_NOT_YET && w.query && topics != nil {
 		w.done <- notYet(topics)

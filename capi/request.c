@@ -67,6 +67,7 @@ static void enqueue_call(struct oar_inbox *inbox, enum oar_type type, uintptr_t 
 /* Counts an asynchronous call against waiting_bytes_max. An application that submits faster than the cluster executes
  * then gets OAR_ERR_BUSY instead of running out of memory. */
 static oar_status count_waiting_bytes(struct oar_client_object *c, struct oar_call_object *call) {
+    if (c->parent != NULL) c = c->parent;
     unsigned long long before = atomic_fetch_add(&c->waiting_bytes, call->size);
     /* a call above the limit is accepted if it is the only one */
     if (before == 0 || before + call->size <= c->waiting_bytes_max) {

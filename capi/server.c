@@ -240,9 +240,12 @@ oar_status oar_server_free(oar_server *server) {
     OAR_ENTER();
     if (server == NULL) return OAR_OK;
     OAR_TRY(oar_server_close(server));
-    struct oar_server_object *s = oar_handle_end(server, OAR_SERVER);
+    struct oar_server_object *s = oar_handle_end_begin(server, OAR_SERVER);
     if (s == NULL) return OAR_ERR_HANDLE;
+    if (s->work != NULL) oar_work_begin_free(s->work);
+    oar_handle_end_finish(server);
     OAR_GO(oargo_server_free(s->go));
+    oar_kinds_destroy(s);
     oar_groups_destroy(s);
     oar_machine_destroy(s->machine);
     if (s->log_destroy != NULL) s->log_destroy(s->log_user_data);

@@ -60,6 +60,7 @@ type serverBinding struct {
 	abandoned     error // not nil if a failed join could not stop its node, which may therefore still call the host
 	extraGroups   []extraGroup
 	groupsAtStart []pendingGroup
+	kinds         map[string]statemachine.Kind
 	forwarders    sync.WaitGroup // the goroutines that run forwardEvents
 
 	eventsMu sync.Mutex
@@ -207,7 +208,7 @@ func (s *serverBinding) nodeOptions() node.Options {
 	var events *server.Subscription
 	return node.Options{
 		Machine: s.machine, Logger: slog.New(s.logHandler()), DefaultGroupOnly: s.options.Node.DefaultGroupOnly,
-		OpenGroups: s.groupOpener(),
+		OpenGroups: s.groupOpener(), Kinds: s.kinds,
 		Tune: func(o *server.Options) {
 			events = server.NewSubscription(eventBufferSize)
 			o.Subscription = events

@@ -8,6 +8,7 @@ struct oar_work_queue *oar_work_queue_new(void) {
     if (q == NULL) return NULL;
     (void)pthread_mutex_init(&q->mutex, NULL);
     oar_cond_init(&q->changed);
+    q->end = &q->first;
     return q;
 }
 
@@ -15,6 +16,7 @@ void oar_work_queue_free(struct oar_work_queue *q) {
     if (q == NULL) return;
     while (q->first != NULL) {
         struct oar_work_item *next = q->first->next;
+        if (q->first->go != 0) OAR_GO(oargo_work_done(q->first->go, OAR_ERR_CLOSED, NULL, 0, NULL));
         oar_release(q->first, sizeof *q->first);
         q->first = next;
     }
@@ -33,10 +35,17 @@ static oar_status not_pull_mode_error(void) {
     return oar_failed(OAR_ERR_ORDER, "this function requires OAR_SERVER_PULL, but the server was opened with callbacks");
 }
 
-/* Reports whether items of this kind are failed instead of handed out. A closed queue still hands out SNAPSHOT_RELEASE,
- * so that the application can free captured states. An abandoned queue hands out nothing. */
+/* Reports whether items of this kind are failed instead of handed out. A closed queue still hands out the items with
+ * which the application frees captured states and state machines. An abandoned queue hands out nothing. */
 static bool rejects_kind(const struct oar_work_queue *q, uint32_t kind) {
-    return q->abandoned || (q->closed && kind != OAR_WORK_SNAPSHOT_RELEASE);
+    return q->abandoned || (q->closed && kind != OAR_WORK_SNAPSHOT_RELEASE && kind != OAR_WORK_DESTROY);
+}
+
+/* Removes the item to which `link` points. The caller holds the mutex. */
+static struct oar_work_item *unlink_item(struct oar_work_queue *q, struct oar_work_item **link) {
+    struct oar_work_item *item = *link;
+    if ((*link = item->next) == NULL) q->end = link;
+    return item;
 }
 
 uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *item) {
@@ -51,9 +60,8 @@ uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *ite
     uint64_t id = queued->work.id = ++q->last_id;
     bool rejected = rejects_kind(q, queued->work.kind);
     if (!rejected) {
-        struct oar_work_item **end = &q->first;
-        while (*end != NULL) end = &(*end)->next; /* the list never has more than a few items */
-        *end = queued;
+        *q->end = queued;
+        q->end = &queued->next;
         if (q->waiting > 0) pthread_cond_broadcast(&q->changed); /* not every thread accepts every kind */
     }
     pthread_mutex_unlock(&q->mutex);
@@ -74,8 +82,7 @@ static void fail_rejected_items(struct oar_work_queue *q, bool fetched) {
             at = &item->next;
             continue;
         }
-        *at = item->next;
-        item->next = out;
+        unlink_item(q, at)->next = out;
         out = item;
     }
     pthread_cond_broadcast(&q->changed);
@@ -95,6 +102,19 @@ void oar_work_close(struct oar_work_queue *q) {
     fail_rejected_items(q, false);
 }
 
+void oar_work_add_shards(struct oar_work_queue *q, int count) {
+    pthread_mutex_lock(&q->mutex);
+    if ((q->shards += count) == 0) pthread_cond_broadcast(&q->changed);
+    pthread_mutex_unlock(&q->mutex);
+}
+
+void oar_work_begin_free(struct oar_work_queue *q) {
+    pthread_mutex_lock(&q->mutex);
+    q->freeing = true;
+    pthread_cond_broadcast(&q->changed);
+    pthread_mutex_unlock(&q->mutex);
+}
+
 oar_status oar_work_abandon(oar_server *server) {
     OAR_ENTER();
     struct oar_server_object *s = oar_handle_enter(server, OAR_SERVER);
@@ -110,9 +130,22 @@ oar_status oar_work_abandon(oar_server *server) {
     return status;
 }
 
-static struct oar_work_item *find_unfetched(struct oar_work_queue *q, uint32_t kinds) {
-    for (struct oar_work_item *i = q->first; i != NULL; i = i->next)
-        if (!i->taken && (i->work.kind & kinds) != 0) return i;
+/* Reports whether an item must wait for an older one. The server does not wait for a SNAPSHOT_RELEASE item, so another
+ * thread may still be using a state machine that is to be destroyed. */
+static bool is_held_back(const struct oar_work_queue *q, const struct oar_work_item *item) {
+    if (item->work.kind != OAR_WORK_DESTROY) return false;
+    for (const struct oar_work_item *older = q->first; older != item; older = older->next)
+        if (older->work.group == item->work.group) return true;
+    return false;
+}
+
+/* Returns the oldest item that a thread may fetch now, or NULL. Sets *held_back if it has skipped one. */
+static struct oar_work_item *find_unfetched(struct oar_work_queue *q, uint32_t kinds, bool *held_back) {
+    for (struct oar_work_item *i = q->first; i != NULL; i = i->next) {
+        if (i->taken || (i->work.kind & kinds) == 0) continue;
+        if (!is_held_back(q, i)) return i;
+        *held_back = true;
+    }
     return NULL;
 }
 
@@ -123,8 +156,9 @@ static oar_status wait_for_item(struct oar_work_queue *q, uint32_t kinds, int64_
     pthread_mutex_lock(&q->mutex);
     q->waiting++;
     for (;;) {
-        item = find_unfetched(q, kinds);
-        closed = q->closed && item == NULL;
+        bool more_may_come = q->shards > 0;
+        item = find_unfetched(q, kinds, &more_may_come);
+        closed = q->closed && item == NULL && (!more_may_come || q->abandoned || q->freeing);
         if (item != NULL || closed || timed_out) break;
         timed_out = pthread_cond_timedwait(&q->changed, &q->mutex, &deadline) != 0;
     }
@@ -223,8 +257,8 @@ static oar_status remove_fetched_item(struct oar_work_queue *q, uint64_t id, oar
     } else if (!valid_output(*at, status, data, data_len)) {
         outcome = OAR_ERR_ARGUMENT;
     } else {
-        *out = *at;
-        *at = (*at)->next;
+        *out = unlink_item(q, at);
+        if ((*out)->work.kind == OAR_WORK_SNAPSHOT_RELEASE && q->first != NULL) pthread_cond_broadcast(&q->changed);
     }
     pthread_mutex_unlock(&q->mutex);
     if (outcome == OAR_ERR_ORDER)

@@ -11,8 +11,8 @@
  *   - Errors: a function that can fail returns an oar_status; OAR_OK is 0. oar_last_error() and oar_last_error_detail()
  *     describe the last failure on the calling thread. Output parameters come last. On failure, output pointers and
  *     handles are set to NULL, and output lengths to 0.
- *   - Handles: pointers to oar_config, oar_server, oar_client, oar_call, oar_queue, oar_events, oar_feed and
- *     oar_cluster are opaque handles, not memory addresses. If a handle is NULL, already freed or of the wrong type,
+ *   - Handles: pointers to oar_config, oar_server, oar_client, oar_call, oar_queue, oar_events, oar_feed, oar_shards
+ *     and oar_cluster are opaque handles, not memory addresses. If a handle is NULL, freed or of the wrong type,
  *     the function returns OAR_ERR_HANDLE instead of crashing. If another thread frees a handle while a call is using
  *     it, the call fails before the free function returns. All other pointers must be valid.
  *   - Buffers: a buffer is passed as a pointer and a length. If the length is 0, the pointer may be NULL. The library
@@ -137,6 +137,9 @@ extern "C" {
     X(OAR_ERR_FEED_GONE, 223, 0u, "the log no longer has the feed's next index")                                       \
     X(OAR_ERR_FEED_AHEAD, 224, 0u, "the feed's index is beyond the end of the log")                                    \
     X(OAR_ERR_FEED_HISTORY, 225, 0u, "the feed's position belongs to a history that the group does not have")          \
+    X(OAR_ERR_NO_SHARDS, 226, 0u, "the shard set does not exist, or was deleted")                                      \
+    X(OAR_ERR_SHARDS_EXIST, 227, 0u, "a shard set with this name has other options")                                   \
+    X(OAR_ERR_PLACEMENT, 228, 0u, "the servers cannot hold the shards as requested")                                   \
     X(OAR_ERR_STORAGE, 300, 8u, "the log or its disk failed")                                                          \
     X(OAR_ERR_NOT_FORMATTED, 301, 0u, "there is no store in the directory: check that its disk is mounted")            \
     X(OAR_ERR_FORMATTED, 302, 0u, "there is already a store in the directory")                                         \
@@ -174,6 +177,7 @@ typedef struct oar_call oar_call;     /* an asynchronous proposal, query or admi
 typedef struct oar_queue oar_queue;   /* a queue that delivers call results to an application thread */
 typedef struct oar_events oar_events; /* a subscription that delivers server events to an application thread */
 typedef struct oar_feed oar_feed;     /* a reader of the commands that a group has executed */
+typedef struct oar_shards oar_shards; /* a shard set, as one client sees it */
 typedef struct oar_cluster oar_cluster; /* an in-memory cluster for tests */
 
 /* The next five types are ordinary pointers, not handles. Each is valid only during the callback or work item that it
@@ -998,7 +1002,10 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
 #define OAR_WORK_CHANGE_SCHEMA 16384u /* `schema` becomes active: set the added fields to their initial values */
 #define OAR_WORK_ADMIT 32768u         /* check the commands in `entries`; return the rejections (see oar_work_done) */
 #define OAR_WORK_SYNC 65536u          /* since ABI 1.4: make every commit up to `index` survive a power failure */
-#define OAR_WORK_ALL 131071u
+#define OAR_WORK_CREATE 131072u       /* since ABI 1.4, like the next two. Create the state machine of `shard` */
+#define OAR_WORK_DESTROY 262144u      /* release the state machine of the shard whose id is `group` */
+#define OAR_WORK_DROP 524288u         /* delete the storage of `shard`. For all three, see oar_server_register_kind */
+#define OAR_WORK_ALL 1048575u
 #define OAR_WORK_CLOSED 0x80000000u   /* there is no more work; do not call oar_work_done for this item */
 
 #define OAR_PULL_CONCURRENT_QUERIES 1u /* queries may run on several threads while other work is in progress */
@@ -1010,6 +1017,8 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
                                         * restart (the opposite of OAR_MACHINE_RESULTS_VARY) */
 #define OAR_PULL_ADMIT 64u             /* since ABI 1.4: the state machine checks commands; enables ADMIT work */
 #define OAR_PULL_SYNC 128u             /* since ABI 1.4: enables SYNC work; see oar_state_machine.sync */
+
+struct oar_shard;
 
 /* A work item. Each field's comment begins with the OAR_WORK_ kinds that use the field. */
 typedef struct oar_work {
@@ -1037,6 +1046,7 @@ typedef struct oar_work {
     uint64_t version;          /* SET_VERSION, MIGRATE: the version. This and the following fields require ABI 1.4 */
     const char *const *schema; /* SET_SCHEMA, CHANGE_SCHEMA: the sorted items; NULL if the group has no schema yet */
     size_t schema_count;
+    const struct oar_shard *shard; /* CREATE, DROP: the shard */
 } oar_work;
 
 /* Waits for the next work item that matches `kinds`, a mask of OAR_WORK_ bits. The item is valid until you complete it
@@ -1044,7 +1054,7 @@ typedef struct oar_work {
  * OAR_ERR_TIMEOUT if no item arrives in time.
  *
  * You may call this function before oar_server_start. After oar_server_close, it returns any remaining
- * OAR_WORK_SNAPSHOT_RELEASE items, followed by OAR_WORK_CLOSED. */
+ * OAR_WORK_SNAPSHOT_RELEASE and OAR_WORK_DESTROY items, followed by OAR_WORK_CLOSED. */
 OAR_API oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oar_work *work);
 
 /* Completes a work item. Call it once, on the thread that fetched the item. If `status` is OAR_OK, `data` contains the
@@ -1762,6 +1772,122 @@ OAR_API oar_status oar_server_erase_group(oar_server *server, uint64_t group, in
 
 /* Like oar_server_wait_ready, but waits for the given group instead of OAR_GROUP_DEFAULT. */
 OAR_API oar_status oar_server_wait_group_ready(oar_server *server, uint64_t group, int64_t timeout);
+
+/* ---- Shards ------------------------------------------------------------------------------------------------------ */
+
+/* Since ABI 1.4, like this whole section. A shard set divides keys among many groups, and the cluster spreads those
+ * over its servers (see docs/shards.md). A kind creates the state machines of shards.
+ *
+ * This struct identifies one shard. It is valid until the callback returns or the work item is done. */
+typedef struct oar_shard {
+    uint32_t struct_size;
+    uint32_t reserved;
+    uint64_t group;   /* the id of the shard's group, which the cluster never uses again */
+    const char *set;  /* the name of the shard set */
+    const char *kind;
+    uint32_t number;  /* from 0 to count - 1 */
+    uint32_t count;
+    const char *dir;  /* a path in the data directory for this replica's own storage. The server does not create the
+                       * directory, but deletes it when the shard leaves. Empty if the log is in memory */
+    uint64_t token;   /* used by oar_shard_attach */
+} oar_shard;
+
+/* The callbacks of a kind. They run on library threads, concurrently for different shards. If one fails, the server
+ * keeps running, reports the message in oar_server_problems, and tries again later. */
+typedef struct oar_kind {
+    uint32_t struct_size;
+    uint32_t flags; /* must be 0 */
+
+    /* Required. Creates a state machine and passes it to oar_shard_attach. It is called for each of the server's shards
+     * after every start, and when a shard moves to this server. */
+    oar_status (*create)(void *user_data, const oar_shard *shard);
+
+    /* Optional. Deletes storage that the state machine has kept outside oar_shard.dir. It is called after the shard has
+     * left this server and its state machine was destroyed. It may be called again, and for a shard without storage. */
+    oar_status (*drop)(void *user_data, const oar_shard *shard);
+
+    /* Optional. Releases user_data during oar_server_free. It is not called if oar_server_register_kind fails. */
+    void (*destroy)(void *user_data);
+} oar_kind;
+
+/* Lets a server run the shards of a kind. Call it before the server starts. The callbacks are copied. In pull mode,
+ * `kind` must be NULL: the server produces CREATE, DESTROY and DROP work instead, and oar_work.group identifies the
+ * shard of every other item. Items of different groups may be in progress at once. Errors:
+ *   - OAR_ERR_ORDER: the server was already started, or has a kind with this name.
+ *   - OAR_ERR_UNSUPPORTED: the server belongs to an oar_cluster. */
+OAR_API oar_status oar_server_register_kind(oar_server *server, const char *name, const oar_kind *kind, void *user_data);
+
+/* The state machine of one shard. The fields are as in oar_server_options, and everything is copied. No field takes its
+ * default from the server's options. */
+typedef struct oar_shard_machine {
+    uint32_t struct_size;
+    uint32_t pull_flags;
+    const oar_state_machine *machine;
+    void *machine_user_data;
+    const oar_declaration *pull_declaration;
+    uint64_t result_bytes_max;
+    const char *application;
+    const char *application_version;
+    const char *const *former_names;
+    size_t former_name_count;
+} oar_shard_machine;
+
+/* Gives a shard its state machine. Call it once from oar_kind.create or during OAR_WORK_CREATE; at other times it
+ * returns OAR_ERR_ORDER. The state machine must be empty, unless it persists its own state. Unlike for other groups, the
+ * library does not compare replayed results to check that.
+ *
+ * After OAR_OK, the library destroys the state machine exactly once: when the shard leaves, when the server closes, or
+ * at once if the creation then fails. It calls oar_state_machine.destroy or produces OAR_WORK_DESTROY, after all other
+ * callbacks or work items of that state machine have ended. oar_server_close does not wait for DESTROY items, so let
+ * your threads run until they receive OAR_WORK_CLOSED before you call oar_server_free. */
+OAR_API oar_status oar_shard_attach(const oar_shard *shard, const oar_shard_machine *machine);
+
+/* Describes a shard set. None of these options can be changed later. */
+typedef struct oar_shard_options {
+    uint32_t struct_size;
+    uint32_t flags;    /* must be 0 */
+    const char *kind;  /* required; the servers must have registered it */
+    uint32_t count;    /* the number of shards, at most 16,384. Default: 256 */
+    uint32_t replicas; /* the number of servers that hold each shard: 3 or 5. Default: 3 */
+} oar_shard_options;
+
+/* oar_client_create_shards creates a set, and waits until all its shards work. It is safe to repeat, also at every
+ * start. oar_client_shards looks up an existing set. The handle belongs to the client, and is valid until
+ * oar_client_free. Asking for the same set again returns the same handle. Errors include:
+ *   - OAR_ERR_SHARDS_EXIST, OAR_ERR_PLACEMENT: the set was not created; the error message says why.
+ *   - OAR_ERR_UNKNOWN: the set may have been created, and its shards may still be starting. Repeat the call.
+ *   - OAR_ERR_NO_SHARDS: there is no set with this name. */
+OAR_API oar_status oar_client_create_shards(oar_client *client, const char *name, const oar_shard_options *options,
+                                            int64_t timeout, oar_shards **shards);
+OAR_API oar_status oar_client_shards(oar_client *client, const char *name, int64_t timeout, oar_shards **shards);
+
+/* Returns the options of a set, with the defaults filled in. options->kind is valid as long as the handle. */
+OAR_API oar_status oar_shards_options(oar_shards *shards, oar_shard_options *options);
+
+/* These functions return the client of the shard that has a key, or of the shard with a number. Use it like any other
+ * client: for proposals and queries in every form, and for feeds. They never block, and may be called from callbacks.
+ *
+ * The shard's client shares the connections and waiting_bytes_max of the set's client. It stays valid while the shard
+ * moves, and is closed and freed with the set's client. oar_client_close and oar_client_free do nothing to it. */
+OAR_API oar_status oar_shards_client_for(oar_shards *shards, const void *key, size_t key_len, oar_client **client);
+OAR_API oar_status oar_shards_client(oar_shards *shards, uint32_t number, oar_client **client);
+
+/* Returns the number of the shard that has a key, in a set of `count` shards. It is the same in every language. */
+OAR_API oar_status oar_shard_of(const void *key, size_t key_len, uint32_t count, uint32_t *number);
+
+/* Returns the cluster's sets as a JSON array of {"name", "kind", "count", "replicas"}, sorted by name. */
+OAR_API oar_status oar_client_list_shards_json(oar_client *client, int64_t timeout, char **json);
+
+/* Deletes a set with all its data. This cannot be undone. The servers erase their replicas in the background. Returns
+ * OAR_ERR_NO_SHARDS if there is no such set. */
+OAR_API oar_status oar_client_delete_shards(oar_client *client, const char *name, int64_t timeout);
+
+/* oar_client_drain moves all shards away from a server, and waits until it has none. The server stays a member, and
+ * receives no shards until oar_client_cancel_drain. oar_client_balance waits until no shard is left to move, for example
+ * after a server has joined. After a timeout, the status is OAR_ERR_UNKNOWN and the moves continue: repeat the call. */
+OAR_API oar_status oar_client_drain(oar_client *client, uint64_t server_id, int64_t timeout);
+OAR_API oar_status oar_client_cancel_drain(oar_client *client, uint64_t server_id, int64_t timeout);
+OAR_API oar_status oar_client_balance(oar_client *client, int64_t timeout);
 
 /* ---- The log in your database ------------------------------------------------------------------------------------ */
 

@@ -9,8 +9,8 @@ static void every_status_has_name_text_and_class(void) {
     CHECK(strcmp(oar_status_text(number), text) == 0);                                                                 \
     CHECK(oar_status_class(number) == class_bits);
     OAR_STATUS_LIST(ONE)
-    CHECK(names == 68);
-    static const oar_status unknown[] = {-1, 16, 99, 109, 226, 307, 409, 501, OAR_STATUS_MAX_, INT32_MIN, INT32_MAX};
+    CHECK(names == 71);
+    static const oar_status unknown[] = {-1, 16, 99, 109, 229, 307, 409, 501, OAR_STATUS_MAX_, INT32_MIN, INT32_MAX};
     for (size_t i = 0; i < sizeof unknown / sizeof unknown[0]; i++) {
         CHECK(strcmp(oar_status_name(unknown[i]), "unknown status") == 0);
         CHECK(strcmp(oar_status_text(unknown[i]), "unknown status") == 0);
