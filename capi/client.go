@@ -35,6 +35,7 @@ type clientBinding struct {
 // clientCalls holds the pending calls of a client, including those through the clients of its shards.
 type clientCalls struct {
 	closeTimeout time.Duration // the time limit for close
+	inMemory     bool          // the cluster is an oar_cluster, which runs no shards
 
 	results *deliverer
 	parts   hostParts

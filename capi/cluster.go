@@ -259,10 +259,14 @@ func oargo_cluster_client(
 ) (status C.oar_status) {
 	defer recoverAsStatus(&status)
 	b := clusterOf(h)
-	return openClient(o, object, out, func(options *client.Options) error {
+	status = openClient(o, object, out, func(options *client.Options) error {
 		b.configureClient(options)
 		return nil
 	})
+	if status == C.OAR_OK {
+		clientOf(*out).inMemory = true
+	}
+	return status
 }
 
 // oargo_cluster_add adds a server, or replaces the disk of the stopped server `replace`. It fills in the membership

@@ -199,6 +199,7 @@ func oargo_server_client(
 	})
 	if status == C.OAR_OK {
 		clientOf(*out).parts = s.parts.retain() // The client may outlive the server, and still needs the host's network.
+		clientOf(*out).inMemory = bool(s.object.in_cluster)
 	}
 	return status
 }

@@ -47,6 +47,9 @@ func runOnCatalog(
 	h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, hasEffect bool, call func(context.Context, *client.Client) error,
 ) {
 	runOnClient(h, timeout, task, func(ctx context.Context, c *client.Client) C.oar_status {
+		if clientOf(h).inMemory {
+			return fail(errors.New("a cluster in memory runs no shards: start ordinary servers with log.kind set to memory"), C.OAR_ERR_UNSUPPORTED)
+		}
 		err := call(ctx, c)
 		if err == nil {
 			return C.OAR_OK

@@ -104,6 +104,8 @@ type goMember struct {
 	workTerm atomic.Uint64 // the term of the running work, or 0
 	workRuns atomic.Uint64
 	machine  *counter
+	shards   *oarlock.Shards
+	tallies  atomic.Int64 // the state machines of shards that are not closed
 
 	watched     func() ([]byte, error) // waits for the outcome of the last `watch`
 	feed        feed.Reader
@@ -175,7 +177,7 @@ func parseID(word string) oarlock.ServerID { return oarlock.ServerID(parseNumber
 
 func errorKind(request string, err error) string {
 	switch {
-	case slices.Contains([]string{"add", "append", "break", "skew"}, request) && !oarlock.NotApplied(err):
+	case slices.Contains([]string{"add", "append", "break", "skew", "bump"}, request) && !oarlock.NotApplied(err):
 		return "unknown"
 	case errors.Is(err, oarlock.ErrRejected):
 		return "rejected"
@@ -192,7 +194,7 @@ func errorKind(request string, err error) string {
 func (m *goMember) optionsWithNewMachine() oarlock.Options {
 	options := m.options
 	m.machine = &counter{server: options.ID, program: m.program}
-	options.Machine = m.machine
+	options.Machine, options.Kinds = m.machine, map[string]oarlock.Kind{"tally": {New: m.newTally}}
 	return options
 }
 
@@ -222,6 +224,8 @@ func (m *goMember) handle(request string, args []string) (answer string, err err
 		return string(result), err
 	case "notyet":
 		answer = fmt.Sprint(m.machine.notYet.Load())
+	case "tallies":
+		answer = fmt.Sprint(m.tallies.Load())
 	case "follow":
 		m.follow(parseTimeout(args[0]), parseNumber(args[1]))
 	case "next":
@@ -290,7 +294,7 @@ func (m *goMember) handleWithTimeout(ctx context.Context, request string, args [
 	case "leave":
 		err = m.node.Leave(ctx)
 	default:
-		err = fmt.Errorf("unknown request %q", request)
+		return m.handleShards(ctx, request, args)
 	}
 	return string(result), err
 }

@@ -54,6 +54,7 @@ AREA(node);
 AREA(pull);
 AREA(reads);
 AREA(sessions);
+AREA(shards);
 AREA(signals);
 AREA(single);
 AREA(structs);

@@ -182,3 +182,38 @@ static void check_finds_a_sync_that_does_nothing() {
     CHECK(has(expect_error([&] { run(true); }, OAR_ERR_CHECK_FAILED).what(), "but sync had made index"));
     CHECK(Words::alive == 0);
 }
+
+static void shards_route_keys_and_release_machines() {
+    std::atomic<int> attempts{0}, dropped{0};
+    std::atomic<bool> failing{true};
+    oarlock::ServerOptions options;
+    options.kinds["words"].create = [&](const oarlock::ShardInfo &shard) {
+        CHECK(shard.set == "texts" && shard.kind == "words" && shard.count == 4 && shard.number < 4 && !shard.dir.empty());
+        if (shard.number == 2 && failing) throw std::runtime_error("attempt " + std::to_string(++attempts));
+        return std::make_unique<AwaitedWords>();
+    };
+    options.kinds["words"].drop = [&](const oarlock::ShardInfo &) { dropped++; };
+    const oarlock::Config config = single_server_config();
+    oarlock::Server server(config, 1, std::make_unique<Words>(), options);
+    oarlock::Client client = server.client();
+    auto creating = std::async(std::launch::async, [&] { return client.create_shards("texts", {"words", 4}, wait_max); });
+    eventually([&] {
+        const auto problems = server.problems();
+        return !problems.empty() && has(problems.back(), "attempt ");
+    });
+    failing = false;
+    const oarlock::Shards texts = creating.get();
+    CHECK(Words::alive == 5 && texts.options().kind == "words" && texts.options().replicas == 3);
+
+    auto waiting = texts["ada"].query_future("ada"); /* the call outlives the temporary Client */
+    CHECK(texts["ada"].propose("ada", wait_max) == "1" && waiting.get() == "1");
+    CHECK(client.shards("texts", wait_max).shard(oarlock::shard_of("ada", 4)).propose("ada", wait_max) == "2");
+    for (oarlock::Client &shard : texts.all()) CHECK(shard.propose("all", wait_max) == "1");
+    CHECK(has(client.list_shards_json(wait_max), "\"texts\""));
+    expect_error([&] { client.create_shards("texts", {"words", 5}, wait_max); }, OAR_ERR_SHARDS_EXIST);
+    expect_error([&] { client.drain(1, wait_max); }, OAR_ERR_PLACEMENT);
+
+    client.delete_shards("texts", wait_max);
+    eventually([&] { return dropped >= 4 && Words::alive == 1; });
+    expect_error([&] { client.shards("texts", wait_max); }, OAR_ERR_NO_SHARDS);
+}

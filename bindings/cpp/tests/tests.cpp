@@ -570,6 +570,7 @@ int main(int argc, char **argv) {
         TEST(members_share_ports_and_have_tags),
         TEST(durable_syncer_is_asked_to_sync),
         TEST(check_finds_a_sync_that_does_nothing),
+        TEST(shards_route_keys_and_release_machines),
     };
     int failed = 0;
     std::setbuf(stdout, nullptr);

@@ -100,6 +100,60 @@ static void write_log(void *unused, const oar_log_record *record) {
     fprintf(stderr, "%s: %s\n", record->component, record->text);
 }
 
+/* ---- The state machine of a shard: a tally ---- */
+
+static _Atomic int tallies; /* those that have not been destroyed */
+
+static size_t format_number(char *text, uint64_t number) { return (size_t)snprintf(text, NUMBER_MAX, "%" PRIu64, number); }
+
+static oar_status tally_apply(void *tally, const oar_entry *entries, size_t count, oar_results *results) {
+    char text[NUMBER_MAX];
+    oar_status status = OAR_OK;
+    (void)entries;
+    for (size_t i = 0; i < count && status == OAR_OK; i++) status = oar_results_add(results, text, format_number(text, ++*(uint64_t *)tally));
+    return status;
+}
+
+static oar_status tally_query(void *tally, const void *request, size_t request_len, oar_buf *answer) {
+    char text[NUMBER_MAX];
+    (void)request, (void)request_len;
+    return oar_buf_append(answer, text, format_number(text, *(uint64_t *)tally));
+}
+
+static oar_status tally_prepare(void *tally, void **snapshot) { return *snapshot = (void *)(uintptr_t)(*(uint64_t *)tally), OAR_OK; }
+
+static oar_status tally_write(void *tally, void *snapshot, oar_writer *writer) {
+    char text[NUMBER_MAX];
+    (void)tally;
+    return oar_writer_write(writer, text, format_number(text, (uintptr_t)snapshot));
+}
+
+static oar_status tally_restore(void *tally, oar_reader *reader) {
+    char text[NUMBER_MAX] = "";
+    size_t got;
+    oar_status status = oar_reader_read(reader, text, sizeof text - 1, &got);
+    *(uint64_t *)tally = strtoull(text, NULL, 10);
+    return status;
+}
+
+static uint64_t tally_hash(void *tally) { return *(uint64_t *)tally; }
+static void tally_destroy(void *tally) { free(tally), tallies--; }
+
+static oar_status tally_create(void *unused, const oar_shard *shard) {
+    static const oar_state_machine callbacks = {
+        .struct_size = sizeof callbacks, .apply = tally_apply, .query = tally_query, .snapshot_prepare = tally_prepare,
+        .snapshot_write = tally_write, .restore = tally_restore, .state_hash = tally_hash, .destroy = tally_destroy,
+    };
+    oar_shard_machine m;
+    OAR_INIT(&m), (void)unused;
+    m.machine = &callbacks, m.machine_user_data = calloc(1, sizeof(uint64_t)), m.application = "tally";
+    if (m.machine_user_data == NULL || oar_shard_attach(shard, &m) != OAR_OK) abort();
+    tallies++;
+    return OAR_OK;
+}
+
+static const oar_kind tally_kind = {.struct_size = sizeof tally_kind, .create = tally_create};
+
 /* ---- Work that runs only while this server leads ---- */
 
 static pthread_t worker;
@@ -242,6 +296,7 @@ static void open_and_run(oar_status (*run)(void)) {
     value = 0;
     oar_status status = oar_server_open_node(&node, &options, &server);
     if (status == OAR_OK && shared_port) listen_on_shared_port();
+    if (status == OAR_OK) status = oar_server_register_kind(server, "tally", &tally_kind, NULL);
     if (status == OAR_OK) status = run();
     if (status == OAR_OK) status = oar_server_client(server, NULL, &client);
     if (report(status, false)) return;
@@ -262,11 +317,11 @@ static void stopped(void) {
 }
 
 /* Proposes a command, or queries if command is NULL. */
-static void call(const char *command) {
+static void call(oar_client *to, const char *command) {
     void *result;
     size_t len;
-    oar_status status = command == NULL ? oar_client_query(client, NULL, NULL, 0, timeout(), &result, &len)
-                                        : oar_client_propose(client, NULL, command, strlen(command), timeout(), &result, &len);
+    oar_status status = command == NULL ? oar_client_query(to, NULL, NULL, 0, timeout(), &result, &len)
+                                        : oar_client_propose(to, NULL, command, strlen(command), timeout(), &result, &len);
     if (report(status, command != NULL)) printf(" %.*s", (int)len, (char *)result);
     oar_free(result);
 }
@@ -274,7 +329,23 @@ static void call(const char *command) {
 static void propose(const char *prefix) {
     char command[NUMBER_MAX];
     (void)snprintf(command, sizeof command, "%s%" PRIu64, prefix, number(2));
-    call(command);
+    call(client, command);
+}
+
+static oar_shards *shards;
+
+static oar_status create_shards(void) {
+    oar_shard_options options;
+    OAR_INIT(&options);
+    options.kind = "tally", options.count = (uint32_t)number(2);
+    return oar_client_create_shards(client, "tallies", &options, timeout(), &shards);
+}
+
+static void call_shard(bool by_key) {
+    oar_client *shard;
+    oar_status status = by_key ? oar_shards_client_for(shards, words[2], strlen(words[2]), &shard) : oar_shards_client(shards, (uint32_t)number(2), &shard);
+    if (status == OAR_OK) call(shard, by_key ? "" : NULL);
+    else (void)report(status, false);
 }
 
 static void append(void) {
@@ -435,7 +506,13 @@ static void answer(void) {
     else if (is("verify")) verify();
     else if (is("replace")) (void)report(oar_client_replace_state(client, number(2), timeout()), false);
     else if (is("release")) (void)report(oar_client_release_quarantine(client, number(2), timeout()), false);
-    else if (is("get")) call(NULL);
+    else if (is("get")) call(client, NULL);
+    else if (is("shards")) (void)report(create_shards(), false);
+    else if (is("bump") || is("tally")) call_shard(is("bump"));
+    else if (is("tallies")) printf("ok %d", (int)tallies);
+    else if (is("drain")) (void)report(oar_client_drain(client, number(2), timeout()), false);
+    else if (is("undrain")) (void)report(oar_client_cancel_drain(client, number(2), timeout()), false);
+    else if (is("balance")) (void)report(oar_client_balance(client, timeout()), false);
     else if (is("role")) role();
     else if (is("voters")) voters();
     else if (is("problems")) problems();

@@ -57,6 +57,35 @@ class Counter(oarlock.Versioned, oarlock.Admitter):
         self.value = int(reader.read().removesuffix(b".%d" % self.active))
 
 
+class Tally(oarlock.StateMachine):
+    """The state machine of a shard."""
+
+    alive = 0
+
+    def __init__(self, shard: oarlock.ShardInfo) -> None:
+        self.value = 0
+        Tally.alive += 1
+
+    def apply(self, entry: oarlock.Entry) -> bytes:
+        self.value += 1
+        return b"%d" % self.value
+
+    def query(self, request: bytes) -> bytes:
+        return b"%d" % self.value
+
+    def state_hash(self) -> int:
+        return self.value
+
+    def snapshot(self, writer: BinaryIO) -> None:
+        writer.write(b"%d" % self.value)
+
+    def restore(self, reader: BinaryIO) -> None:
+        self.value = int(reader.read())
+
+    def close(self) -> None:
+        Tally.alive -= 1
+
+
 def seconds(milliseconds: str) -> float:
     return int(milliseconds) / 1000
 
@@ -83,8 +112,9 @@ class Program:
     def new_node(self) -> oarlock.Node:
         machine = Counter(self.id, self.version)
         self.node = oarlock.Node(
-            self.options, self.id, machine, application=self.name, former_names=self.former_names, shared_port=self.shared_port
-        )
+            self.options, self.id, machine, application=self.name, former_names=self.former_names, shared_port=self.shared_port,
+            kinds={"tally": oarlock.Kind(Tally, application="tally")},
+        )  # fmt: skip
         if self.shared_port:
             host, port = self.options.address.split(":")
             threading.Thread(target=self.accept_all, args=(socket.create_server((host, int(port))),), daemon=True).start()
@@ -208,6 +238,27 @@ class Program:
     def do_leave(self, timeout: str) -> None:
         self.node.leave(seconds(timeout))
 
+    def do_shards(self, timeout: str, count: str) -> None:
+        self.shards = self.node.create_shards("tallies", seconds(timeout), kind="tally", count=int(count))
+
+    def do_bump(self, timeout: str, key: str) -> str:
+        return self.shards[key].propose(b"", seconds(timeout)).decode()
+
+    def do_tally(self, timeout: str, number: str) -> str:
+        return self.shards.shard(int(number)).query(b"", seconds(timeout)).decode()
+
+    def do_tallies(self) -> str:
+        return str(Tally.alive)
+
+    def do_drain(self, timeout: str, server_id: str) -> None:
+        self.node.drain(int(server_id), seconds(timeout))
+
+    def do_undrain(self, timeout: str, server_id: str) -> None:
+        self.node.cancel_drain(int(server_id), seconds(timeout))
+
+    def do_balance(self, timeout: str) -> None:
+        self.node.balance(seconds(timeout))
+
     def do_work(self) -> None:
         def work(leadership: oarlock.Leadership) -> None:
             self.work_state = leadership.term, self.work_state[1] + 1
@@ -229,7 +280,7 @@ class Program:
 
 
 def error_kind(request: str, error: oarlock.Error) -> str:
-    if request in ("add", "append", "break", "skew") and error.maybe_committed:
+    if request in ("add", "append", "break", "skew", "bump") and error.maybe_committed:
         return "unknown"
     kinds = {
         oarlock.RejectedError: "rejected", oarlock.AlreadyFormatted: "exists", oarlock.NotFormatted: "nostore",

@@ -45,6 +45,7 @@ from ._errors import (
     MemberExists,
     NoGroup,
     NoLeader,
+    NoShards,
     NotFormatted,
     NotFound,
     NotLeader,
@@ -53,12 +54,14 @@ from ._errors import (
     NotSentTimeout,
     OutOfMemory,
     Pending,
+    PlacementError,
     ProposalTimeout,
     QueryError,
     Refused,
     RejectedError,
     ResultTooLarge,
     SessionError,
+    ShardsExist,
     SnapshotError,
     StateMachineError,
     StorageError,
@@ -77,6 +80,7 @@ from ._errors import (
 )
 from ._events import Event, Events
 from ._feed import Feed, FeedItem, FeedKind
+from ._kinds import Kind, ShardInfo
 from ._machine import Admitter, CommandError, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned
 from ._members import Change, ChangeKind, Member, Membership, MembershipPlan, PlanMember, Profile
 from ._node import Node
@@ -86,6 +90,7 @@ from ._replica import Replica
 from ._replicated import active_version, cluster_time, command, log_index, migration, part, query, replicated
 from ._server import GroupInfo, Leadership, Server
 from ._session import Session
+from ._shards import Shards, ShardSetInfo, shard_of
 from ._status import EventKind, Level, ReadFrom, Role, Status
 from ._topics import NotYet, changed
 from ._version import VERSION as __version__
@@ -112,4 +117,5 @@ __all__ = [
     "Call", "decode_call", "part", "using",
     "DurableSyncer", "Feed", "FeedAhead", "FeedGone", "FeedHistoryLost", "FeedItem", "FeedKind", "NotYet", "Profile",
     "TooManyWaiters", "backup_machine", "changed",
+    "Kind", "NoShards", "PlacementError", "ShardInfo", "ShardSetInfo", "Shards", "ShardsExist", "shard_of",
 ]  # fmt: skip

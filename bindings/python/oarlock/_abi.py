@@ -13,7 +13,7 @@ from ctypes import byref as byref
 from ctypes import string_at as string_at
 from typing import Any, Optional
 
-from . import _abi_admin, _abi_backup, _abi_feed, _abi_node, _abi_operate, _abi_testing
+from . import _abi_admin, _abi_backup, _abi_feed, _abi_node, _abi_operate, _abi_shards, _abi_testing
 from ._abi_types import BYTES_OUT, HANDLE, HANDLE_OUT, LENGTH_OUT, TEXT_OUT, SizedStruct, struct_fields
 from ._abi_types import RECORD as RECORD
 from ._abi_types import ClientOptions as ClientOptions
@@ -61,7 +61,10 @@ WORK_SET_SCHEMA = 8192
 WORK_CHANGE_SCHEMA = 16384
 WORK_ADMIT = 32768
 WORK_SYNC = 65536
-WORK_ALL = 131071
+WORK_CREATE = 131072
+WORK_DESTROY = 262144
+WORK_DROP = 524288
+WORK_ALL = 1048575
 WORK_CLOSED = 0x80000000
 
 PULL_NO_SNAPSHOTS = 2
@@ -135,7 +138,7 @@ class Work(SizedStruct):
     _fields_ = struct_fields(
         "struct_size u32, kind u32, id u64, group u64, entries pointer, entry_count size, data pointer, "
         "data_len size, snapshot u64, writer pointer, reader pointer, index u64, time i64, records pointer, "
-        "record_count size, flags u32, reserved u32, version u64, schema texts, schema_count size"
+        "record_count size, flags u32, reserved u32, version u64, schema texts, schema_count size, shard shard"
     )
 
 
@@ -242,6 +245,7 @@ FUNCTIONS: dict[str, tuple[Any, tuple[Any, ...]]] = {
     **_abi_operate.FUNCTIONS,
     **_abi_admin.FUNCTIONS,
     **_abi_node.FUNCTIONS,
+    **_abi_shards.FUNCTIONS,
     **_abi_testing.FUNCTIONS,
 }
 
@@ -251,7 +255,7 @@ NON_BLOCKING = frozenset({
     "oar_last_error", "oar_last_error_detail", "oar_free", "oar_propose_queued", "oar_query_queued", "oar_client_propose_queued",
     "oar_client_query_queued", "oar_propose_start", "oar_query_start", "oar_work_done", "oar_fail",
     "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen",
-    "oar_wait_for", "oar_changed_batch", "oar_call_index", *_abi_admin.NON_BLOCKING,
+    "oar_wait_for", "oar_changed_batch", "oar_call_index", "oar_shard_of", *_abi_admin.NON_BLOCKING,
 })  # fmt: skip
 
 # ---- Loading ----

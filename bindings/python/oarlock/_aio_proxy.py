@@ -16,6 +16,7 @@ from ._links import Job, Link
 from ._proxy import check_node, node_factory, report_versions, root_proxy, target_of
 from ._replicated import Model, get_model
 from ._server import Server
+from ._shards import Shards
 
 if TYPE_CHECKING:
     from .aio import Client, Node
@@ -42,8 +43,8 @@ class AsyncLink(Link):
 class AsyncRequests:
     """Sends requests through a client of oarlock.aio."""
 
-    def __init__(self, client: Client) -> None:
-        self.aio_client, self.client, self.link = client, client._client, AsyncLink()
+    def __init__(self, client: Client, link: Optional[AsyncLink] = None) -> None:
+        self.aio_client, self.client, self.link = client, client._client, link or AsyncLink()
 
     async def propose(self, command: bytes, timeout: Optional[float]) -> bytes:
         return await self.aio_client.propose(command, timeout)
@@ -56,7 +57,9 @@ class AsyncRequests:
         return answer
 
 
-def connect(kind: type, to: Union[Client, Config, Path], *, timeout: Optional[float] = 10) -> AbstractAsyncContextManager[Any]:
+def connect(
+    kind: type, to: Union[Client, Config, Path, Shards[Client]], *, timeout: Optional[float] = 10
+) -> AbstractAsyncContextManager[Any]:
     """Like ``oarlock.connect``, but the methods are coroutines::
 
         async with oarlock.aio.connect(Stock, "cluster.toml") as stock:
@@ -66,9 +69,20 @@ def connect(kind: type, to: Union[Client, Config, Path], *, timeout: Optional[fl
     ``await d.len()``, ``await d.contains(key)``, ``await d.setitem(key, value)``. Cancelling a call only stops the wait;
     its command may still be executed.
     """
-    if isinstance(to, _client.Client):
+    if isinstance(to.shard(0) if isinstance(to, Shards) else to, _client.Client):
         raise TypeError("oarlock.aio.connect needs an oarlock.aio.Client or a configuration, not an oarlock.Client")
+    if isinstance(to, Shards):
+        return _shard_connections(get_model(kind), to, timeout)
     return _connection(get_model(kind), to, timeout)
+
+
+@asynccontextmanager
+async def _shard_connections(model: Model, to: Shards[Client], timeout: Optional[float]) -> AsyncIterator[Shards[Any]]:
+    link = AsyncLink()
+    try:
+        yield to._wrapped(lambda shard: root_proxy(Connection(model, AsyncRequests(shard, link), timeout)))
+    finally:
+        await link.finish(timeout)
 
 
 @asynccontextmanager

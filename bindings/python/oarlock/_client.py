@@ -8,7 +8,7 @@ import warnings
 from collections.abc import Callable, Iterable
 from typing import Any, Optional, TypeVar, Union
 
-from . import _abi, _lifecycle, _operate
+from . import _abi, _abi_shards, _lifecycle, _operate
 from ._abi_backup import BACKUP_FORCE, BACKUP_FULL_SPEED, BACKUP_HISTORY, BACKUP_PARTIAL, BackupOptions
 from ._admin import AdminCaller
 from ._backup import BackupInfo, call_for_backup_info
@@ -19,6 +19,7 @@ from ._errors import Error, UsageError
 from ._feed import Feed, FeedReader
 from ._members import Profile, call_for_profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
+from ._shards import Shards, ShardSetInfo
 from ._status import ReadFrom
 
 T = TypeVar("T")
@@ -229,6 +230,59 @@ class Client(AdminCaller):
         spread to other servers through snapshots."""
         self._call_about_server(_abi.library().client_release_quarantine, server_id, timeout)
 
+    def create_shards(
+        self, name: str, timeout: Optional[float] = None, *, kind: str, count: int = 256, replicas: int = 3
+    ) -> Shards[Client]:
+        """Creates a shard set, and returns it when all its shards work. It is safe to repeat, also at every start and
+        after a timeout. The servers must have ``kind`` among their ``kinds``.
+
+        The options cannot be changed later. ``count`` is at most 16,384: choose at least ten shards for each server that
+        you may ever have. ``replicas`` is 3 or 5. Raises ShardsExist if the set exists with other options, and
+        PlacementError if the servers cannot hold it.
+        """
+        options = _abi_shards.OptionsStruct(
+            kind=_abi.checked_text(kind, "kind"), count=_abi.checked_int(count, "count", 1), replicas=_abi.checked_int(replicas, "replicas", 1)
+        )
+        return self._open_shards(_abi.library().client_create_shards, name, options, to_nanoseconds(timeout))
+
+    def shards(self, name: str, timeout: Optional[float] = None) -> Shards[Client]:
+        """Returns an existing shard set. Raises NoShards if there is none with this name."""
+        return self._open_shards(_abi.library().client_shards, name, to_nanoseconds(timeout))
+
+    def _open_shards(self, function: Any, name: str, *arguments: Any) -> Shards[Client]:
+        text, options = _abi.checked_text(name, "name"), _abi_shards.OptionsStruct()
+
+        def open_set() -> tuple[int, ShardSetInfo]:
+            handle = _abi.call_for_handle(function, self._handle.number, text, *arguments)
+            _abi.check(_abi.library().shards_options(handle, options))
+            return handle, ShardSetInfo(name, options.kind.decode(), options.count, options.replicas)
+
+        handle, info = self._run_blocking(open_set)
+        return Shards(info, lambda number: _ShardClient(self, handle, number))
+
+    def list_shards(self, timeout: Optional[float] = None) -> list[ShardSetInfo]:
+        """Returns the cluster's shard sets, sorted by name."""
+        sets = self._call_for_json(_abi.library().client_list_shards_json, timeout)
+        return [ShardSetInfo(found["name"], found["kind"], found["count"], found["replicas"]) for found in sets]
+
+    def delete_shards(self, name: str, timeout: Optional[float] = None) -> None:
+        """Deletes a shard set with all its data. This cannot be undone. Raises NoShards if there is no such set."""
+        text, nanos = _abi.checked_text(name, "name"), to_nanoseconds(timeout)
+        self._run_blocking(lambda: _abi.check(_abi.library().client_delete_shards(self._handle.number, text, nanos)))
+
+    def drain(self, server_id: int, timeout: Optional[float] = None) -> None:
+        """Moves all shards away from a server, and returns when it can be removed. Raises PlacementError if too few
+        servers would remain. After a timeout, the shards keep moving: repeat the call, or call ``cancel_drain``."""
+        self._call_about_server(_abi.library().client_drain, server_id, timeout)
+
+    def cancel_drain(self, server_id: int, timeout: Optional[float] = None) -> None:
+        """Lets a server take shards again."""
+        self._call_about_server(_abi.library().client_cancel_drain, server_id, timeout)
+
+    def balance(self, timeout: Optional[float] = None) -> None:
+        """Waits until no shard is left to move, for example after a server has joined."""
+        self._run_blocking(lambda: _abi.check(_abi.library().client_balance(self._handle.number, to_nanoseconds(timeout))))
+
     def _call_about_server(self, function: Any, server_id: int, timeout: Optional[float]) -> None:
         server, nanos = _abi.checked_int(server_id, "server_id", 1), to_nanoseconds(timeout)
         self._run_blocking(lambda: _abi.check(function(self._handle.number, server, nanos)))
@@ -276,3 +330,17 @@ class Client(AdminCaller):
 
     def __reduce__(self) -> Any:
         raise _lifecycle.pickling_error(self)
+
+
+class _ShardClient(Client):
+    """The client of one shard. It keeps the client of its set alive, and is closed with it."""
+
+    def __init__(self, parent: Client, shards: int, number: int) -> None:
+        self._parent, self._functions = parent, parent._functions
+        try:
+            self._handle = _lifecycle.BorrowedHandle(_abi.call_for_handle(_abi.library().shards_client, shards, number), parent._handle)
+        except Error as error:
+            raise parent._handle.translate_error(error)
+
+    def close(self) -> None:
+        """Does nothing: close the client of the set."""

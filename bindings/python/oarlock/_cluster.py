@@ -15,6 +15,7 @@ from ._client import Client, client_flags
 from ._config import Config
 from ._consistency import Consistency
 from ._errors import Error, UsageError
+from ._kinds import Machines
 from ._machine import Machine, StateMachine, declaration, make_machine, pull_flags
 from ._members import Member
 from ._server import Server
@@ -59,7 +60,8 @@ class _ServerRun:
         captures: dict[int, Any] = {}
         name = f"oarlock test server {server_id}"
         self._threads = [
-            _ReportingWorker(cluster.record_failure, number, machine, captures, kinds, name + suffix) for kinds, suffix in ((MAIN_WORK, ""), (SNAPSHOT_WORK, " snapshots"))
+            _ReportingWorker(cluster.record_failure, number, Machines(machine), captures, kinds, name + suffix)
+            for kinds, suffix in ((MAIN_WORK, ""), (SNAPSHOT_WORK, " snapshots"))
         ]
 
     def start_workers(self) -> None:

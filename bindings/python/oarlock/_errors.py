@@ -340,6 +340,24 @@ class FeedHistoryLost(Error):
     status = Status.ERR_FEED_HISTORY
 
 
+class NoShards(Error):
+    """The cluster has no shard set with this name, or the set was deleted."""
+
+    status = Status.ERR_NO_SHARDS
+
+
+class ShardsExist(Error):
+    """A shard set with this name has another kind, count or number of replicas."""
+
+    status = Status.ERR_SHARDS_EXIST
+
+
+class PlacementError(Error):
+    """The servers cannot hold the shards as requested. Nothing was changed, and the message gives the reason."""
+
+    status = Status.ERR_PLACEMENT
+
+
 class ChangeError(Error):
     """A membership change was not made. The subclass indicates the reason."""
 
@@ -499,7 +517,7 @@ BY_STATUS: dict[int, type[Error]] = {
             NotFormatted, AlreadyFormatted, InUse, Damaged, Fenced, StateMachineError, QueryError,
             SnapshotError, InternalError, Behind, ChangeImpossible, ChangeOpen, ChangeMoved, ChangeUnsafe, ChangeGivenUp,
             TransferTarget, TransferOpen, TransferFailed, DiskFull, Denied, MemberExists, RejectedError, UpgradeError,
-            TooManyWaiters, FeedGone, FeedAhead, FeedHistoryLost,
+            TooManyWaiters, FeedGone, FeedAhead, FeedHistoryLost, NoShards, ShardsExist, PlacementError,
         )
     },
 }  # fmt: skip
@@ -523,6 +541,7 @@ _PYTHON_ADVICE = {
     r"\boar_node_options\b": "NodeOptions",
     r"\boar_server_(create|create_from_backup|join|start)\b": r"\1()",
     r"\boar_server_(format|format_joining|restore)\b": r"oarlock.\1()",
+    r"\boar_server_register_kind\b": "the argument kinds",
     r"\bOAR_JOIN_REPLACE_DISK\b": "replace_disk=True",
     r"\bOAR_FEED_WITH_SNAPSHOTS\b": "snapshots=True",
     r"\bOAR_SERVER_SHARED_PORT\b": "shared_port=True",

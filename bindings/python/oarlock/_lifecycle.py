@@ -92,6 +92,18 @@ class Handle:
         return error
 
 
+class BorrowedHandle(Handle):
+    """A C handle that is freed with another one."""
+
+    def __init__(self, number: int, owner: Handle) -> None:
+        self._number, self._kind, self._owner = number, owner._kind, owner
+
+    @property
+    def closed(self) -> bool:  # type: ignore[override]
+        """Whether the owner is closed."""
+        return self._owner.closed
+
+
 def pickling_error(resource: object, reason: Optional[str] = None) -> TypeError:
     """Returns the TypeError for __reduce__ to raise on an object that cannot be pickled."""
     return TypeError(f"an oarlock.{type(resource).__name__} cannot be pickled: {reason or 'it is valid only in this process'}")

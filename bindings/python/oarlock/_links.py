@@ -147,8 +147,8 @@ class BlockingLink(Link):
 class BlockingRequests:
     """Sends requests through a Client."""
 
-    def __init__(self, client: Client) -> None:
-        self.client, self.link = client, BlockingLink()
+    def __init__(self, client: Client, link: Optional[BlockingLink] = None) -> None:
+        self.client, self.link = client, link or BlockingLink()
 
     async def propose(self, command: bytes, timeout: Optional[float]) -> bytes:
         return self.client.propose(command, timeout)

@@ -14,6 +14,7 @@ from ._calls import call_functions
 from ._client import Client
 from ._config import Config, NodeOptions, Path, path_bytes
 from ._errors import Closed, UsageError
+from ._kinds import Kinds
 from ._machine import StateMachine
 from ._members import Member, Profile
 from ._server import Leadership, Server, _ServerCore
@@ -66,10 +67,11 @@ class Node(Client):
         former_names: Sequence[str] = (),
         shared_port: bool = False,
         dial: Optional[Callable[[str], socket.socket]] = None,
+        kinds: Optional[Kinds] = None,
     ) -> None:
         self.server = Server(
             config, server_id, machine, log=log, application=application, application_version=application_version,
-            former_names=former_names, shared_port=shared_port, dial=dial,
+            former_names=former_names, shared_port=shared_port, dial=dial, kinds=kinds,
         )
         self.machine = machine
         self._functions = call_functions("client_")

@@ -10,7 +10,7 @@ import threading
 from collections import abc
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import Any, NoReturn, Optional, TypeVar, Union
+from typing import Any, NoReturn, Optional, TypeVar, Union, overload
 
 from ._blocking import to_nanoseconds
 from ._calls import query_options
@@ -19,11 +19,12 @@ from ._config import Config, NodeOptions, Path, as_config
 from ._connection import Connection, Target
 from ._consistency import Consistency
 from ._errors import Error, UsageError
-from ._links import BlockingRequests, run
+from ._links import BlockingLink, BlockingRequests, run
 from ._machine import CommandError
 from ._node import Node
 from ._replica import Replica
 from ._replicated import Method, Model, Part, get_model
+from ._shards import Shards
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
@@ -181,16 +182,29 @@ def root_proxy(connection: Connection) -> Any:
     return new_proxy(Target(connection, connection.model.root, connection.options))
 
 
+@overload
+def connect(kind: type[T], to: Shards[Client], *, timeout: Optional[float] = 10) -> AbstractContextManager[Shards[T]]: ...
+@overload
+def connect(kind: type[T], to: Union[Client, Config, Path], *, timeout: Optional[float] = 10) -> AbstractContextManager[T]: ...
 def connect(
-    kind: type[T], to: Union[Client, Config, Path], *, timeout: Optional[float] = 10
-) -> AbstractContextManager[T]:
+    kind: type, to: Union[Client, Config, Path, Shards[Client]], *, timeout: Optional[float] = 10
+) -> AbstractContextManager[Any]:
     """Lets you call the methods of a ``replicated`` class from a process that is not a member of the cluster::
 
         with oarlock.connect(Stock, "cluster.toml") as stock:
             stock.add("bolt", 3)
 
     ``timeout`` limits each call, in seconds. If you pass a ``Client`` as ``to``, the ``with`` block does not close it.
+
+    If you pass a shard set, you get a set of proxies::
+
+        with oarlock.connect(Stock, client.shards("stock")) as stock:
+            stock["bolt"].add("bolt", 3)
     """
+    if isinstance(to, Shards):
+        if not isinstance(to.shard(0), Client):
+            raise TypeError("oarlock.connect needs the shard set of an oarlock.Client; for asyncio, call oarlock.aio.connect")
+        return _shard_connections(get_model(kind), to, timeout)
     return _connection(get_model(kind), to, timeout)
 
 
@@ -203,6 +217,15 @@ def _connection(model: Model, to: Union[Client, Config, Path], timeout: Optional
             yield root_proxy(connection)
         finally:
             run(connection.requests.link.finish(timeout))
+
+
+@contextmanager
+def _shard_connections(model: Model, to: Shards[Client], timeout: Optional[float]) -> Iterator[Shards[Any]]:
+    link = BlockingLink()
+    try:
+        yield to._wrapped(lambda shard: root_proxy(Connection(model, BlockingRequests(shard, link), timeout)))
+    finally:
+        run(link.finish(timeout))
 
 
 def serve(

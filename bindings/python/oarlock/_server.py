@@ -32,6 +32,7 @@ from ._errors import Closed, Error, TimeoutError, WouldDeadlock
 from ._events import Events, LogThread
 from ._feed import Feed, FeedReader
 from ._fingerprint import build_hash, program_fingerprint
+from ._kinds import Kinds, Machines, checked_kinds
 from ._machine import StateMachine, declaration, pull_flags
 from ._members import Member, Profile, call_for_profile
 from ._session import Session
@@ -110,7 +111,9 @@ class _ServerCore:
         former_names: list[bytes],
         shared_port: bool,
         dial: Optional[_shared_port.Dial],
+        kinds: Optional[Kinds],
     ) -> None:
+        machines = Machines(machine, checked_kinds(kinds))
         flags, version = pull_flags(machine), program_fingerprint()
         if version is None:
             flags &= ~_abi.PULL_RESULTS_REPEAT
@@ -133,17 +136,18 @@ class _ServerCore:
         self._lock = threading.Lock()
         captures: dict[int, Any] = {}
         self._threads: list[threading.Thread] = [
-            Worker(number, machine, captures, kinds, f"{self.name}{suffix}")
-            for kinds, suffix in ((MAIN_WORK, ""), (SNAPSHOT_WORK, " snapshots"))
+            Worker(number, machines, captures, work, f"{self.name}{suffix}")
+            for work, suffix in ((MAIN_WORK, ""), (SNAPSHOT_WORK, " snapshots"))
         ]
         self._log_thread: Optional[LogThread] = None
-        if log_levels is not None:
-            try:
+        try:
+            machines.register_kinds(number)
+            if log_levels is not None:
                 self._log_thread = LogThread(number, log_levels, f"{self.name} log")
-            except BaseException:
-                _abi.library().server_free(number)
-                raise
-            self._threads.append(self._log_thread)
+                self._threads.append(self._log_thread)
+        except BaseException:
+            _abi.library().server_free(number)
+            raise
         _lifecycle.register(self)
 
     def start(self) -> None:
@@ -296,6 +300,10 @@ class Server(AdminCaller):
     With ``shared_port``, the server does not listen. The application listens on the server's address, and passes each
     connection to ``claim``. ``dial`` replaces the way in which the server connects to other servers: it takes an
     address, returns a connected socket, and may run on several threads at once. Give it a timeout.
+
+    ``kinds`` lets the server run shards. It maps each name to a ``Kind``, or to a function that takes a ``ShardInfo`` and
+    returns a new state machine. ``machine`` is that of group 1. All state machines share one thread, and all snapshots
+    another, so a slow call delays the other shards of this server. See docs/shards.md.
     """
 
     def __init__(
@@ -310,6 +318,7 @@ class Server(AdminCaller):
         former_names: Sequence[str] = (),
         shared_port: bool = False,
         dial: Optional[Callable[[str], socket.socket]] = None,
+        kinds: Optional[Kinds] = None,
     ) -> None:
         if isinstance(former_names, str):
             raise TypeError("former_names must be a list of names, not a str")
@@ -320,7 +329,7 @@ class Server(AdminCaller):
             config = as_config(config)
             if config["pod.volume"]:
                 server_id = config.members[0]  # A pod lists its own server first.
-        core = _ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former, shared_port, dial)
+        core = _ServerCore(config, _abi.checked_int(server_id, "server_id"), machine, log, names, former, shared_port, dial, kinds)
         self._attach(core, server_id)
 
     def _attach(self, core: ServerLifecycle, server_id: int) -> None:

@@ -18,6 +18,7 @@ from . import _abi
 from ._abi_queue import length_array
 from ._blocking import machine_threads
 from ._errors import Error, QueryError, RejectedError
+from ._kinds import Machines
 from ._machine import Admitter, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned
 from ._status import Status
 from ._topics import NotYet, collecting
@@ -26,6 +27,8 @@ log = logging.getLogger("oarlock.machine")
 
 SNAPSHOT_WORK = _abi.WORK_SNAPSHOT_WRITE | _abi.WORK_SNAPSHOT_RELEASE
 MAIN_WORK = _abi.WORK_ALL & ~SNAPSHOT_WORK
+# A failure of this work does not stop a replica, and is reported without a traceback.
+ONE_LINE_WORK = _abi.WORK_QUERY | _abi.WORK_CREATE | _abi.WORK_DESTROY | _abi.WORK_DROP
 
 CHUNK_BYTES = 256 << 10  # Snapshot data is passed to and from the library in chunks of this size.
 
@@ -200,15 +203,15 @@ def decode_records(records: int, count: int) -> list[tuple[bytes, Optional[bytes
 
 
 class Worker(threading.Thread):
-    """Fetches and executes the given kinds of work until the server is closed.
+    """Fetches and executes the given kinds of work, for all groups of a server, until the server is closed.
 
     This must be a daemon thread. Otherwise Python would wait for it at exit and never reach the exit handler that
     closes servers. Closing the server joins the thread.
     """
 
-    def __init__(self, server: int, machine: StateMachine, captures: dict[int, Any], kinds: int, name: str) -> None:
+    def __init__(self, server: int, machines: Machines, captures: dict[int, Any], kinds: int, name: str) -> None:
         super().__init__(name=name, daemon=True)
-        self._server, self._machine, self._captures, self._kinds = server, machine, captures, kinds
+        self._server, self._machines, self._captures, self._kinds = server, machines.by_group, captures, kinds
         self._handlers: dict[int, Callable[[_abi.Work], bytes]] = {
             _abi.WORK_APPLY: self._apply,
             _abi.WORK_QUERY: self._query,
@@ -227,6 +230,9 @@ class Worker(threading.Thread):
             _abi.WORK_CHANGE_SCHEMA: self._change_schema,
             _abi.WORK_ADMIT: self._admit,
             _abi.WORK_SYNC: self._sync,
+            _abi.WORK_CREATE: machines.create,
+            _abi.WORK_DESTROY: machines.destroy,
+            _abi.WORK_DROP: machines.drop,
         }
 
     def run(self) -> None:
@@ -274,30 +280,32 @@ class Worker(threading.Thread):
             text = str(error) if work.kind == _abi.WORK_QUERY else format_traceback(error)
             return Status.ERR_STATE_MACHINE, text.encode(errors="replace")
         except BaseException as error:
-            text = format_error_line(error) if work.kind == _abi.WORK_QUERY else format_traceback(error)
+            text = format_error_line(error) if work.kind & ONE_LINE_WORK else format_traceback(error)
+            if work.kind == _abi.WORK_DESTROY:  # A server that is closing does not wait for this item.
+                log.error("cannot close the state machine of group %d: %s", work.group, format_traceback(error))
             status = error.code if isinstance(error, Error) and work.kind == _abi.WORK_SNAPSHOT_WRITE else Status.ERR_STATE_MACHINE
             return status, text.encode(errors="replace")
 
     def _apply(self, work: _abi.Work) -> bytes:
         entries = decode_entries(work)
         count = len(entries)
-        results = self._machine.apply_batch(entries)
+        results = self._machines[work.group].apply_batch(entries)
         if len(results) != count:
             raise ValueError(f"apply_batch returned {len(results)} results for {count} entries")
         return encode_results([r if type(r) is bytes else as_result(r, "apply") for r in results])
 
     def _query(self, work: _abi.Work) -> bytes:
         request = _abi.string_at(work.data, work.data_len) if work.data_len else b""
-        return as_result(self._machine.query(request), "query")
+        return as_result(self._machines[work.group].query(request), "query")
 
     def _prepare_snapshot(self, work: _abi.Work) -> bytes:
-        self._captures[work.id] = self._machine.prepare_snapshot()
+        self._captures[work.id] = self._machines[work.group].prepare_snapshot()
         return b""
 
     def _write_snapshot(self, work: _abi.Work) -> bytes:
         writer = SnapshotWriter(work.writer)
         try:
-            self._machine.write_snapshot(self._captures[work.snapshot], cast(BinaryIO, writer))
+            self._machines[work.group].write_snapshot(self._captures[work.snapshot], cast(BinaryIO, writer))
             writer.flush()
         finally:
             writer.detach()
@@ -308,53 +316,55 @@ class Worker(threading.Thread):
         return b""
 
     def _restore(self, work: _abi.Work) -> bytes:
-        restore_from(self._machine, work.reader)
+        restore_from(self._machines[work.group], work.reader)
         return b""
 
     def _state_hash(self, work: _abi.Work) -> bytes:
-        return call_state_hash(self._machine).to_bytes(8, sys.byteorder)
+        return call_state_hash(self._machines[work.group]).to_bytes(8, sys.byteorder)
 
     def _next_due(self, work: _abi.Work) -> bytes:
-        due = call_next_due(self._machine)
+        due = call_next_due(self._machines[work.group])
         return b"" if due is None else due.to_bytes(8, sys.byteorder, signed=True)
 
     def _expire(self, work: _abi.Work) -> bytes:
-        self._machine.expire(work.index, work.time)
+        self._machines[work.group].expire(work.index, work.time)
         return b""
 
-    def _load(self, _: _abi.Work) -> bytes:
-        index, records = cast(Durable, self._machine).load()
+    def _load(self, work: _abi.Work) -> bytes:
+        index, records = cast(Durable, self._machines[work.group]).load()
         frame = [_abi.checked_int(index, "the index that load returned").to_bytes(8, sys.byteorder)]
         for key, value in records:
             frame += [RECORD_LENGTHS.pack(len(key), len(value)), key, value]
         return b"".join(frame)
 
     def _commit(self, work: _abi.Work) -> bytes:
-        cast(Durable, self._machine).commit(work.index, decode_records(work.records, work.record_count), bool(work.flags & _abi.COMMIT_ALL))
+        records = decode_records(work.records, work.record_count)
+        cast(Durable, self._machines[work.group]).commit(work.index, records, bool(work.flags & _abi.COMMIT_ALL))
         return b""
 
     def _sync(self, work: _abi.Work) -> bytes:
-        cast(DurableSyncer, self._machine).sync(work.index)
+        cast(DurableSyncer, self._machines[work.group]).sync(work.index)
         return b""
 
     def _set_version(self, work: _abi.Work) -> bytes:
-        cast(Versioned, self._machine).set_version(work.version)
+        cast(Versioned, self._machines[work.group]).set_version(work.version)
         return b""
 
     def _migrate(self, work: _abi.Work) -> bytes:
-        cast(Versioned, self._machine).migrate(work.version, decode_entries(work)[0])
+        cast(Versioned, self._machines[work.group]).migrate(work.version, decode_entries(work)[0])
         return b""
 
     def _set_schema(self, work: _abi.Work) -> bytes:
-        cast(Typed, self._machine).set_schema(_abi.decode_schema(work.schema, work.schema_count), bool(work.flags & _abi.SCHEMA_LEGACY))
+        items = _abi.decode_schema(work.schema, work.schema_count)
+        cast(Typed, self._machines[work.group]).set_schema(items, bool(work.flags & _abi.SCHEMA_LEGACY))
         return b""
 
     def _change_schema(self, work: _abi.Work) -> bytes:
-        cast(Typed, self._machine).change_schema(_abi.decode_schema(work.schema, work.schema_count) or [])
+        cast(Typed, self._machines[work.group]).change_schema(_abi.decode_schema(work.schema, work.schema_count) or [])
         return b""
 
     def _admit(self, work: _abi.Work) -> bytes:
-        admit, reasons = cast(Admitter, self._machine).admit, []
+        admit, reasons = cast(Admitter, self._machines[work.group]).admit, []
         for entry in decode_entries(work):
             try:
                 admit(entry.command)

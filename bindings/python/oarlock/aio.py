@@ -35,6 +35,7 @@ from ._errors import Closed, Error, TimeoutError, UnknownOutcome, UsageError
 from ._members import Change, Member, Membership, MembershipPlan, Profile
 from ._operate import CheckResult, UpgradeAction, UpgradeStatus
 from ._server import Leadership, Server
+from ._shards import Shards, ShardSetInfo
 
 T = TypeVar("T")
 
@@ -281,6 +282,37 @@ class Client:
         """Makes a quarantined server serve again, although its state differs: see ``oarlock.Client``."""
         await _run_in_thread(partial(self._client.release_quarantine, server_id, timeout))
 
+    async def create_shards(
+        self, name: str, timeout: Optional[float] = None, *, kind: str, count: int = 256, replicas: int = 3
+    ) -> Shards[Client]:
+        """Creates a shard set, and returns it when all its shards work: see ``oarlock.Client``."""
+        create = partial(self._client.create_shards, name, timeout, kind=kind, count=count, replicas=replicas)
+        return (await _run_in_thread(create))._wrapped(partial(_ShardClient, self))
+
+    async def shards(self, name: str, timeout: Optional[float] = None) -> Shards[Client]:
+        """Returns an existing shard set. Raises NoShards if there is none with this name."""
+        return (await _run_in_thread(self._client.shards, name, timeout))._wrapped(partial(_ShardClient, self))
+
+    async def list_shards(self, timeout: Optional[float] = None) -> list[ShardSetInfo]:
+        """Returns the cluster's shard sets, sorted by name."""
+        return await _run_in_thread(self._client.list_shards, timeout)
+
+    async def delete_shards(self, name: str, timeout: Optional[float] = None) -> None:
+        """Deletes a shard set with all its data. This cannot be undone."""
+        await _run_in_thread(self._client.delete_shards, name, timeout)
+
+    async def drain(self, server_id: int, timeout: Optional[float] = None) -> None:
+        """Moves all shards away from a server: see ``oarlock.Client``."""
+        await _run_in_thread(self._client.drain, server_id, timeout)
+
+    async def cancel_drain(self, server_id: int, timeout: Optional[float] = None) -> None:
+        """Lets a server take shards again."""
+        await _run_in_thread(self._client.cancel_drain, server_id, timeout)
+
+    async def balance(self, timeout: Optional[float] = None) -> None:
+        """Waits until no shard is left to move."""
+        await _run_in_thread(self._client.balance, timeout)
+
     async def status(self, timeout: Optional[float] = None) -> dict[str, Any]:
         """Returns the status of the server that the client is connected to."""
         return await _run_in_thread(self._client.status, timeout)
@@ -374,6 +406,21 @@ class Client:
         if queue is not None:
             raise UsageError("this client belongs to another event loop: create a separate client for each loop")
         self._queue = _LoopQueue(loop)
+        return self._queue
+
+
+class _ShardClient(Client):
+    """The client of one shard. It uses the queue of its set's client, so a set needs only one file descriptor."""
+
+    def __init__(self, parent: Client, shard: _client.Client) -> None:
+        self._parent, self._client = parent, shard
+        self._reset()
+
+    async def close(self) -> None:
+        """Does nothing: close the client of the set."""
+
+    def _queue_for_running_loop(self) -> _LoopQueue:
+        self._queue = self._parent._queue_for_running_loop()
         return self._queue
 
 

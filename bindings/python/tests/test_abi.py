@@ -12,10 +12,10 @@ import pytest
 
 import oarlock
 import oarlock.testing
-from oarlock import _abi, _abi_admin, _abi_backup, _abi_feed, _abi_node, _abi_operate, _abi_testing, _abi_types, _errors, _status
+from oarlock import _abi, _abi_admin, _abi_backup, _abi_feed, _abi_node, _abi_operate, _abi_shards, _abi_testing, _abi_types, _errors, _status
 
 # These parts of the header are not bound in Python. The values give the reasons.
-BUILT_IN_PARTS = "a server in Python has one group, a built-in log and TCP"
+BUILT_IN_PARTS = "a server in Python has group 1 and shards, a built-in log and TCP"
 FUNCTIONS_LEFT_OUT = {
     **dict.fromkeys(
         ("oar_propose_async", "oar_query_async", "oar_client_propose_async", "oar_client_query_async", "oar_order_async",
@@ -34,6 +34,7 @@ FUNCTIONS_LEFT_OUT = {
     ),
     "oar_changed": "oar_changed_batch marks all topics of a batch in one call",
     **dict.fromkeys(("oar_propose_indexed", "oar_client_propose_indexed"), "a call handle can be interrupted, and has the index too"),
+    "oar_shards_client_for": "Python finds the number with oar_shard_of, and keeps one object for each shard",
     "oar_profile_tag": "the tags come as a dict",
     "oar_client_backup": "oar_client_backup_with without options is the same",
     "oar_server_restore": "oar_server_restore_with without options is the same",
@@ -85,6 +86,10 @@ STRUCTS = {
     "oar_network": _abi_node.NetworkStruct,
     "oar_upgrade_info": _abi_operate.UpgradeInfoStruct,
     "oar_node_options": _abi_node.NodeOptionsStruct,
+    "oar_shard": _abi_shards.ShardStruct,
+    "oar_kind": _abi_shards.KindStruct,
+    "oar_shard_machine": _abi_shards.MachineStruct,
+    "oar_shard_options": _abi_shards.OptionsStruct,
     "oar_identity": _abi_admin.IdentityStruct,
     "oar_change": _abi_admin.ChangeStruct,
     "oar_order": _abi_admin.RequestStruct,
@@ -93,7 +98,7 @@ STRUCTS = {
     "oar_plan": _abi_admin.PlanStruct,
     "oar_plan_member": _abi_admin.PlanMemberStruct,
 }
-HANDLES = ("config", "server", "client", "call", "queue", "events", "writer", "reader", "cluster", "results", "records", "buf", "feed")
+HANDLES = ("config", "server", "client", "call", "queue", "events", "writer", "reader", "cluster", "results", "records", "buf", "feed", "shards")
 C_TYPES = {
     "void": None,
     "oar_status": ctypes.c_int32,

@@ -54,3 +54,10 @@ def test_parts_and_options_keep_their_types() -> None:
             assert length == 1 and office.jobs.get(timeout=None) == token and not token.lost
             if TYPE_CHECKING:
                 oarlock.using(office).jobs.take()  # type: ignore[attr-defined]
+
+
+def enqueue(client: oarlock.Client) -> int:
+    """Only mypy checks this function: the shards of a set have the type of their class."""
+    with oarlock.connect(Office, client.create_shards("offices", kind="office")) as offices:
+        offices["oslo"].jobs.take()  # type: ignore[attr-defined]
+        return sum(office.jobs.put(1) for office in offices)

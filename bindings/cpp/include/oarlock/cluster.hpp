@@ -3,6 +3,7 @@
 #define OARLOCK_CLUSTER_HPP
 
 #include <oarlock/feed.hpp>
+#include <oarlock/kinds.hpp>
 #include <oarlock/machine.hpp>
 #include <oarlock/moving_in.hpp>
 #include <oarlock/parts.hpp>
@@ -293,6 +294,36 @@ struct CheckResult {
     bool agrees() const noexcept { return verdict == OAR_VERDICT_EQUAL; }
 };
 
+/* Describes a shard set. None of these options can be changed later; see oar_shard_options. */
+struct ShardOptions {
+    std::string kind;
+    std::uint32_t count = 256, replicas = 3;
+};
+
+class Client;
+
+/* Routes keys to the shards of one set: `users[key].propose(command)`. It is cheap to copy. The set and the clients of
+ * its shards share the connections of the Client that has opened the set, and throw once that is closed or destroyed. */
+class Shards {
+  public:
+    explicit Shards(oar_shards *shards) : shards_(shards) { check(oar_shards_options(shards, &options_)), kind_ = options_.kind; }
+
+    /* Return the client of the shard that has a key, or of the shard with a number from 0 to size() - 1. */
+    inline Client operator[](Bytes key) const;
+    inline Client shard(std::uint32_t number) const;
+    /* Returns the clients of all shards, in order. */
+    inline std::vector<Client> all() const;
+
+    std::uint32_t size() const noexcept { return options_.count; }
+    ShardOptions options() const { return {kind_, options_.count, options_.replicas}; }
+    oar_shards *handle() const noexcept { return shards_; }
+
+  private:
+    oar_shards *shards_;
+    Defaults<oar_shard_options> options_;
+    std::string kind_;
+};
+
 /* A cluster client. It connects on first use. */
 class Client : public Calls<Client, oar_client_propose_indexed, oar_client_query, oar_client_propose_async, oar_client_query_async,
                             oar_client_query_start, oar_client_order_start, oar_client_feed> {
@@ -340,6 +371,33 @@ class Client : public Calls<Client, oar_client_propose_indexed, oar_client_query
     Profile profile(std::uint64_t member_id = 0, Timeout timeout = forever) {
         return Profile::from([&](oar_profile **out) { return oar_client_profile(handle(), member_id, timeout.count(), out); });
     }
+
+    /* Creates a shard set, and returns it when all its shards work. It is safe to repeat, also at every start. */
+    Shards create_shards(const std::string &name, const ShardOptions &options, Timeout timeout = forever) {
+        Defaults<oar_shard_options> o;
+        o.kind = options.kind.c_str(), o.count = options.count, o.replicas = options.replicas;
+        oar_shards *set = nullptr;
+        check(oar_client_create_shards(handle(), name.c_str(), &o, timeout.count(), &set));
+        return Shards(set);
+    }
+    /* Returns an existing set. Throws OAR_ERR_NO_SHARDS if there is none with this name. */
+    Shards shards(const std::string &name, Timeout timeout = forever) {
+        oar_shards *set = nullptr;
+        check(oar_client_shards(handle(), name.c_str(), timeout.count(), &set));
+        return Shards(set);
+    }
+    /* Returns the cluster's sets as JSON; see oar_client_list_shards_json. */
+    std::string list_shards_json(Timeout timeout = forever) {
+        return text_of([&](char **text) { return oar_client_list_shards_json(handle(), timeout.count(), text); });
+    }
+    /* Deletes a set with all its data. This cannot be undone. */
+    void delete_shards(const std::string &name, Timeout timeout = forever) { check(oar_client_delete_shards(handle(), name.c_str(), timeout.count())); }
+    /* Moves all shards away from a server, and returns when it can be removed. cancel_drain lets it take shards again. */
+    void drain(std::uint64_t server_id, Timeout timeout = forever) { check(oar_client_drain(handle(), server_id, timeout.count())); }
+    void cancel_drain(std::uint64_t server_id, Timeout timeout = forever) { check(oar_client_cancel_drain(handle(), server_id, timeout.count())); }
+    /* Waits until no shard is left to move. */
+    void balance(Timeout timeout = forever) { check(oar_client_balance(handle(), timeout.count())); }
+
     /* Closes the client. All pending calls fail. */
     void close() { check(oar_client_close(handle())); }
 
@@ -348,6 +406,20 @@ class Client : public Calls<Client, oar_client_propose_indexed, oar_client_query
   private:
     Handle<oar_client, oar_client_free> client_;
 };
+
+inline Client Shards::operator[](Bytes key) const { return shard(shard_of(key, size())); }
+
+inline Client Shards::shard(std::uint32_t number) const {
+    oar_client *client = nullptr;
+    check(oar_shards_client(shards_, number, &client));
+    return Client(client); /* oar_client_free does nothing to the client of a shard */
+}
+
+inline std::vector<Client> Shards::all() const {
+    std::vector<Client> clients;
+    for (std::uint32_t number = 0; number < size(); number++) clients.push_back(shard(number));
+    return clients;
+}
 
 /* Receives log messages, one at a time, on a library thread. It must not throw. */
 using Log = std::function<void(const oar_log_record &)>;
@@ -360,6 +432,7 @@ struct ServerOptions {
     std::vector<std::string> former_names{};          /* earlier values of `application` */
     std::shared_ptr<SharedPort> shared_port{};        /* if set, the application listens on the server's address */
     Dial dial{};                                      /* if set, makes the connections to other servers */
+    std::map<std::string, Kind> kinds{};              /* the state machines that the server can run as shards */
 };
 
 /* Describes one server without a configuration file. See oar_node_options for the fields; an empty string means not
@@ -565,6 +638,7 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
         (void)host.release(); /* the server now owns host, log and dial */
         if (o.log != nullptr) (void)log.release();
         if (o.dialer != nullptr) (void)dial.release();
+        for (auto &[name, kind] : options.kinds) detail::register_kind(handle(), name, std::move(kind));
         if (options.shared_port != nullptr) options.shared_port->server_ = handle();
     }
 
