@@ -129,8 +129,8 @@ func (n *Node) Sleep(now time.Duration, link func(Member) LinkState) (sleeps []S
 		case p.asleep:
 		case !n.isAbsent(p, state):
 			return nil, false
-		case p.respondedAt < p.addedAt && !n.membership().IsVoter(p.member.ID, p.member.Store):
-			// Any other member asks for pre-votes when it returns.
+		case p.match < max(1, n.memberships[len(n.memberships)-1].Index) && !n.membership().IsVoter(p.member.ID, p.member.Store):
+			// The learner's log may not name it yet. Any other member asks for pre-votes when it returns.
 			l.idle.learnerAt = now + learnerRetryTimeouts*n.config.ElectionTimeoutMax
 		}
 	}
