@@ -59,8 +59,10 @@ func (e *edit) applyServerParts(c Command) {
 		e.setServers(*c.Servers)
 	}
 	if r := c.Register; r != nil && e.Knows(r.Store) {
-		s := e.editServer(r.Store.Server)
-		s.Registered, s.Zone, s.Kinds = true, r.Zone, r.Kinds
+		if s := e.Server(r.Store.Server); !s.Registered || s.Zone != r.Zone || !slices.Equal(s.Kinds, r.Kinds) {
+			s = e.editServer(r.Store.Server)
+			s.Registered, s.Zone, s.Kinds = true, r.Zone, r.Kinds
+		}
 	}
 	for i := 0; c.Reach != nil && i < len(e.Servers); i++ {
 		if id := e.Servers[i].Store.Server; e.Servers[i].Down != slices.Contains(c.Reach.Down, id) {

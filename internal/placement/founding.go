@@ -66,6 +66,9 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 	// The order matters: the mark is then at least as new as the one under which this server got its catalog.
 	own, first := r.server.Replica(catalog.Group), r.server.Replica(raft.DefaultGroup)
 	mark, f := first.Mark, &r.founding
+	if removed := first.Status.Refused.Reason == raft.RefusalRemoved; removed != r.removed {
+		r.removed, r.seenRevision = removed, 0
+	}
 	switch {
 	case r.current:
 	case mark.IsZero():
@@ -135,11 +138,12 @@ func (r *Reconciler) found(own, first *wire.PlacedReplica) {
 	}
 }
 
-// register writes what this server knows best: the members if it leads the default group, and its own zone and kinds.
+// register writes the members of the default group, and this server's zone and kinds. Every server writes the members,
+// because the default group's leader may be a new server that the catalog has yet to learn of.
 func (r *Reconciler) register(state *catalog.State, first *wire.PlacedReplica) {
 	var c catalog.Command
 	status := &first.Status
-	if isLeader(first) && (state.Cluster != r.config.Cluster || state.ServersIndex < status.MembershipIndex || len(state.Servers) == 0) {
+	if state.Cluster != r.config.Cluster || state.ServersIndex < status.MembershipIndex || len(state.Servers) == 0 {
 		if isStable(status) {
 			c.Servers = &catalog.Servers{Cluster: r.config.Cluster, Index: status.MembershipIndex}
 			for _, m := range status.Membership.Members() {

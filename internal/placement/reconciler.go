@@ -48,6 +48,9 @@ type Reconciler struct {
 	// that, its copy may be replaying old entries.
 	current      bool
 	seenRevision uint64
+	// removed is true while this server knows that it has left the cluster. Its copy of the catalog then gets no more
+	// wishes, so it must not lead a shard.
+	removed bool
 
 	tasks    map[raft.GroupID]*task // the shards that are not known to be in order
 	queue    []*task
@@ -135,7 +138,9 @@ func (r *Reconciler) Steps(now time.Duration) []Step {
 	r.now, r.steps, r.checkAt = now, nil, raft.Never
 	state := r.reconcileCatalog()
 	r.control(state)
-	if state == nil {
+	if state == nil && r.removed {
+		state = new(catalog.State) // The tasks are still there, because none has run.
+	} else if state == nil {
 		r.wakeAt = raft.Never
 		return r.steps
 	}
@@ -162,7 +167,7 @@ func (r *Reconciler) touchChanged(state *catalog.State) {
 	}
 	for _, record := range state.Groups {
 		if max(record.Revision, state.ServersRevision) > r.seenRevision &&
-			(slices.Contains(record.Holders, r.config.Self) || r.tasks[record.ID] != nil || state.IsLost(record)) {
+			(r.removed || slices.Contains(record.Holders, r.config.Self) || r.tasks[record.ID] != nil || state.IsLost(record)) {
 			r.Touch(record.ID)
 		}
 	}

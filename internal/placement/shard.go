@@ -15,6 +15,10 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 	delete(r.changing, t.id)
 	t.state = 0
 	switch {
+	case r.removed:
+		if isLeader(&replica) {
+			r.start(t, Step{Action: Transfer})
+		}
 	case record == nil: // Data that the catalog does not know is kept.
 	case record.Phase == catalog.Deleted:
 		if record.IsLeaver(self) {
@@ -28,6 +32,8 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		if !replica.Open && record.Needs(self) {
 			r.seed(state, record, t)
 		}
+	case isLeader(&replica): // This may be a leaver that an old wish has made a voter. Nobody else can report that.
+		r.lead(state, record, &replica, t)
 	case record.IsLeaver(self) && !(t.eraseRefused && replica.Stored):
 		r.start(t, Step{Action: Erase, Info: record.Info(), At: record.At, revision: record.Revision})
 	case !replica.Open:
@@ -35,8 +41,6 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		if record.Needs(self) || replica.Stored && (t.eraseRefused || state.IsLost(record)) {
 			r.start(t, Step{Action: Open, Info: record.Info(), Founders: foundersOf(state, record, self)})
 		}
-	case isLeader(&replica):
-		r.lead(state, record, &replica, t)
 	}
 	if t.state == 0 {
 		delete(r.tasks, t.id)

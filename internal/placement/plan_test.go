@@ -1,0 +1,215 @@
+package placement
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+var planSeeds = flag.Uint64("plan.seeds", 25, "number of random clusters for the check of Plan")
+
+// planned is a catalog whose moves complete in a random order.
+type planned struct {
+	*testing.T
+	random *rand.Rand
+	state  *catalog.State
+	copies int // the replicas that moves have added
+}
+
+func (c *planned) do(command catalog.Command) {
+	var err error
+	c.state, err = c.state.After(command)
+	require.NoError(c, err)
+}
+
+func (c *planned) join(zone string, kinds ...string) {
+	id := raft.ServerID(len(c.state.Servers) + 1)
+	store := catalog.Store{Server: id, ID: raft.StoreID{byte(id)}}
+	c.do(catalog.Command{
+		Servers:  &catalog.Servers{Index: raft.Index(id), Members: append(slices.Clone(c.state.Servers), catalog.Server{Store: store})},
+		Register: &catalog.Register{Store: store, Zone: zone, Kinds: kinds},
+	})
+}
+
+// settle plans until nothing is left to do, and returns the number of replicas that were copied.
+func (c *planned) settle() int {
+	c.copies = 0
+	for range 5000 {
+		changes, before := Plan(c.state, MovesMax), c.state
+		c.do(catalog.Command{Place: changes})
+		require.Equal(c, len(changes) == 0, c.state == before, "the catalog refuses the plan")
+		if !c.advance() && len(changes) == 0 {
+			return c.copies
+		}
+	}
+	require.Fail(c, "the moves do not end")
+	return 0
+}
+
+// advance completes some moves and erasures. It reports whether there were any.
+func (c *planned) advance() (busy bool) {
+	var done catalog.Command
+	arriving := make(map[raft.ServerID]int)
+	for _, r := range c.state.Groups {
+		moves, now := r.Phase == catalog.Creating || c.state.IsMoving(r), c.random.IntN(2) == 0
+		busy = busy || moves || r.HasLeavers()
+		report := catalog.Report{Group: r.ID, At: r.At}
+		for _, id := range r.Wanted {
+			store := c.state.Server(id).Store
+			if report.Members = append(report.Members, store); slices.Contains(r.Members, store) {
+				continue
+			}
+			if arriving[id]++; now {
+				c.copies++
+			}
+			require.LessOrEqual(c, arriving[id], MovesMax, "server %d receives too many replicas at a time", id)
+		}
+		if at := slices.IndexFunc(r.Holders, r.IsLeaver); now && moves {
+			report.Leader, report.At.Index = r.Wanted[c.random.IntN(len(r.Wanted))], r.At.Index+1
+			done.Reports = append(done.Reports, report)
+		} else if now && at >= 0 {
+			done.Releases = append(done.Releases, catalog.Release{Group: r.ID, Revision: r.Revision, Store: r.Holders[at]})
+		}
+	}
+	c.do(done)
+	return busy
+}
+
+// counts returns the replicas and the leaders of a set on each server that accepts it.
+func (c *planned) counts(set *catalog.Set) (replicas, leaders map[raft.ServerID]int) {
+	replicas, leaders = make(map[raft.ServerID]int), make(map[raft.ServerID]int)
+	for _, s := range c.state.Servers {
+		if s.Accepts(set.Kind) {
+			replicas[s.Store.Server], leaders[s.Store.Server] = 0, 0
+		}
+	}
+	for _, id := range set.Groups {
+		r := c.state.Record(id)
+		require.Len(c, r.Members, min(set.Replicas, len(replicas)))
+		require.Contains(c, r.Wanted, r.Leader)
+		leaders[r.Leader]++
+		for _, m := range r.Members {
+			require.Contains(c, replicas, m.Server, "the server is draining, or lacks the kind")
+			replicas[m.Server]++
+		}
+	}
+	return replicas, leaders
+}
+
+func spread(counts map[raft.ServerID]int) int {
+	values := slices.Collect(maps.Values(counts))
+	return slices.Max(values) - slices.Min(values)
+}
+
+// checkZones checks that each shard is in as many zones as it can be.
+func (c *planned) checkZones(set *catalog.Set) {
+	all := make(map[string]bool)
+	for _, s := range c.state.Servers {
+		if s.Accepts(set.Kind) {
+			all[s.Zone] = true
+		}
+	}
+	for _, id := range set.Groups {
+		used := make(map[string]bool)
+		for _, server := range c.state.Record(id).Wanted {
+			used[c.state.Server(server).Zone] = true
+		}
+		require.Len(c, used, min(len(all), set.Replicas))
+	}
+}
+
+// leastCopies returns how many replicas any plan must copy to get from one state to the counts of another.
+func leastCopies(from, to *catalog.State) (copies int) {
+	gained := make(map[string]int)
+	for sign, state := range map[int]*catalog.State{-1: from, 1: to} {
+		for _, r := range state.Groups {
+			for _, m := range r.Members {
+				gained[fmt.Sprint(r.Set, m.Server)] += sign
+			}
+		}
+	}
+	for _, n := range gained {
+		copies += max(0, n)
+	}
+	return copies
+}
+
+func TestPlansEndEvenAndRespectZonesWithFewMoves(t *testing.T) {
+	copies, least := 0, 0
+	for seed := range *planSeeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			c := &planned{T: t, random: rand.New(rand.NewPCG(seed, 86)), state: new(catalog.State)}
+			zones := []int{0, 0, 2, 3, 4}[seed%5]
+			join := func() {
+				zone, kinds := "", []string{"common", "rare"}
+				if zones > 0 {
+					zone = fmt.Sprint(c.random.IntN(zones))
+				}
+				if len(c.state.Servers) >= 5 && c.random.IntN(3) == 0 {
+					kinds = kinds[:1]
+				}
+				c.join(zone, kinds...)
+			}
+			for range 3 + c.random.IntN(4) {
+				join()
+			}
+			for i := range 1 + c.random.IntN(3) {
+				kind, replicas := []string{"common", "rare"}[i%2], []int{3, 3, 5}[c.random.IntN(3)]
+				c.do(catalog.Command{Create: &catalog.Create{Name: fmt.Sprint("set", i), Kind: kind, Count: 1 + c.random.IntN(48), Replicas: replicas}})
+			}
+			c.settle()
+			for range 4 {
+				before, s := c.state, c.state.Servers[c.random.IntN(len(c.state.Servers))]
+				if next, err := c.state.After(catalog.Command{Drain: &catalog.Drain{Server: s.Store.Server, Cancel: s.Draining}}); err == nil && c.random.IntN(2) == 0 {
+					c.state = next
+				} else {
+					join()
+				}
+				if n := c.settle(); zones == 0 {
+					copies, least = copies+n, least+leastCopies(before, c.state)
+				}
+				for _, set := range c.state.Sets {
+					if replicas, leaders := c.counts(set); zones == 0 {
+						require.LessOrEqual(t, spread(replicas), 1, "replicas: %v", replicas)
+						require.LessOrEqual(t, spread(leaders), 3, "leaders: %v", leaders)
+					} else {
+						c.checkZones(set)
+					}
+				}
+			}
+		})
+	}
+	t.Logf("%d replicas were copied, and %d had to be", copies, least)
+	require.LessOrEqual(t, 100*copies, 115*least)
+}
+
+func TestShardsFollowAClusterThatGrowsAndShrinks(t *testing.T) {
+	c := &planned{T: t, random: rand.New(rand.NewPCG(1, 86)), state: new(catalog.State)}
+	check := func(servers, least int) {
+		copies := c.settle()
+		replicas, leaders := c.counts(c.state.Sets[0])
+		t.Logf("%d copies; replicas %v, leaders %v", copies, replicas, leaders)
+		require.LessOrEqual(t, 100*copies, 110*least)
+		require.Len(t, replicas, servers)
+		require.LessOrEqual(t, spread(replicas), 1)
+		require.LessOrEqual(t, spread(leaders), 256/servers/10)
+	}
+	for range 3 {
+		c.join("", "kv")
+	}
+	c.do(catalog.Command{Create: &catalog.Create{Name: "users", Kind: "kv", Count: 256, Replicas: 3}})
+	check(3, 0)
+	c.join("", "kv")
+	c.join("", "kv")
+	check(5, 2*768/5)
+	c.do(catalog.Command{Drain: &catalog.Drain{Server: 2}})
+	check(4, 768/5)
+}
