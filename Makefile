@@ -33,7 +33,7 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak drill drill-groups drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak drill drill-groups drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim sim-shards torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
@@ -104,6 +104,13 @@ sim: tools ## simulate RUNS (1000) clusters, starting at seed FROM (random); SEE
 	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)" $(call given,SEED) $(if $(call given,SEED),$(if $(call given,RUNS)$(call given,FROM),"alone=RUNS and FROM"))
 	@$(if $(call given,SEED),:,echo "To repeat these runs: make sim RUNS=$(RUNS) FROM=$(FROM)")
 	$(GO) test ./sim -count=1 -timeout 0 -run TestNoSeedBreaksARule -v -sim.runs=$(RUNS) -sim.from=$(FROM) -sim.seed=$(SEED) -sim.quiet=$(if $(filter-out 0,$(QUIET)),true,false)
+	$(if $(call given,SEED),,$(SIM_SHARDS))
+
+SIM_SHARDS = $(GO) test ./sim/internal/shardsim -count=1 -timeout 0 -run TestNoSeedBreaksARule -v -sim.runs=$(RUNS) -sim.from=$(FROM) -sim.seed=$(SEED)
+sim-shards: tools ## the part of sim with a catalog: RUNS (1000) clusters from seed FROM (random); SEED=n traces one run
+	@sh scripts/numbers.sh "RUNS=$(RUNS)" "FROM=$(FROM)" $(call given,SEED) $(if $(call given,SEED),$(if $(call given,RUNS)$(call given,FROM),"alone=RUNS and FROM"))
+	@$(if $(call given,SEED),:,echo "To repeat these runs: make sim-shards RUNS=$(RUNS) FROM=$(FROM)")
+	$(SIM_SHARDS)
 
 soak: tools ## inject faults into real servers under load for LONG (5m); SEED=n repeats a fault sequence
 	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)

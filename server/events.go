@@ -185,12 +185,8 @@ func (h *eventHub) remove(s *Subscription) {
 func (h *eventHub) publish(events []Event) {
 	h.counts.add(events)
 	for i := range events {
-		switch events[i].Kind {
-		case EventRole, EventMembership, EventChangeEnded, EventChangeAborted, EventUpgrade:
-			if changed := h.watcher.Load(); changed != nil {
-				(*changed)(events[i].Group)
-			}
-		default:
+		if changed := h.watcher.Load(); changed != nil && concernsPlacement(events[i].Kind) {
+			(*changed)(events[i].Group)
 		}
 	}
 	if len(events) == 0 || !h.hasSubscribers.Load() {

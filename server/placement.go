@@ -25,6 +25,15 @@ func (s *Server) InternalPlacement() placement { return placement{s} } //nolint:
 // Watch sets a function that is called when a replica's role, membership or rules change. It must not block.
 func (p placement) Watch(changed func(raft.GroupID)) { p.s.hub.watcher.Store(&changed) }
 
+func concernsPlacement(k EventKind) bool {
+	return k == EventRole || k == EventMembership || k == EventChangeEnded || k == EventChangeAborted || k == EventUpgrade || k == EventRemoved
+}
+
+// ConcernsPlacement reports whether a Server would call the function of placement.Watch after this turn.
+func (w *work) ConcernsPlacement() bool {
+	return slices.ContainsFunc(w.Events, func(e Event) bool { return concernsPlacement(e.Kind) })
+}
+
 // Replica describes this server's replica of a group.
 func (p placement) Replica(id raft.GroupID) wire.PlacedReplica {
 	g := p.s.group(id)
@@ -58,8 +67,10 @@ func (p placement) Stored() (ids []raft.GroupID) {
 }
 
 // Label returns what Open has stored with a group, or nil.
-func (p placement) Label(id raft.GroupID) ([]byte, error) {
-	records, ok := p.s.options.Snapshots.(persistentlog.Records)
+func (p placement) Label(id raft.GroupID) ([]byte, error) { return p.s.shared.readLabel(id) }
+
+func (s *shared) readLabel(id raft.GroupID) ([]byte, error) {
+	records, ok := s.options.Snapshots.(persistentlog.Records)
 	if !ok {
 		return nil, nil
 	}
@@ -73,13 +84,19 @@ func (p placement) Label(id raft.GroupID) ([]byte, error) {
 // Open opens the catalog or a shard, and stores a label with it if that is not nil. From then on, the server refuses to
 // open, close and erase such groups for the application.
 func (p placement) Open(g GroupOptions, label []byte) error {
-	if records, ok := p.s.options.Snapshots.(persistentlog.Records); ok && label != nil {
-		if err := records.WriteRecord(g.ID, placementRecord, label); err != nil {
-			return err
-		}
+	if err := p.s.shared.WriteLabel(g.ID, label); err != nil {
+		return err
 	}
 	p.s.shared.hasCatalog.Store(true)
 	return p.s.openGroup(g)
+}
+
+// WriteLabel replaces a group's label, unless the new one is nil.
+func (s *shared) WriteLabel(id raft.GroupID, label []byte) error {
+	if records, ok := s.options.Snapshots.(persistentlog.Records); ok && label != nil {
+		return records.WriteRecord(id, placementRecord, label)
+	}
+	return nil
 }
 
 // checkOwnID returns an error if the catalog owns a group's id.

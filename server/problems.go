@@ -145,34 +145,45 @@ func (s *Server) listStoredGroups() {
 // hasLeftStoredGroup reports whether the group's log shows that this server was removed. The application need not open
 // such a group any more. If the log cannot be read, the group counts as needed, and OpenGroup reports the cause.
 func (s *Server) hasLeftStoredGroup(id raft.GroupID) bool {
+	left, unborn, err := s.shared.InspectStored(id)
+	if err != nil {
+		s.stopAfterStoreFailure(err)
+	}
+	s.unborn.set(id, unborn)
+	return left
+}
+
+// InspectStored reports, when a server starts, whether it has left a stored group, and whether the group's bootstrap is
+// incomplete. An error means that the store has failed.
+func (s *shared) InspectStored(id raft.GroupID) (left, unborn bool, _ error) {
 	loaded, err := s.options.Log.Load(id)
 	if err != nil {
-		return false
+		return false, false, nil //nolint:nilerr // OpenGroup reports it.
 	}
 	if id == wire.CatalogGroup {
-		s.shared.storedCatalog.Store(true)
+		s.storedCatalog.Store(true)
 	}
-	s.unborn.set(id, !loaded.Birth.Complete && loaded.Snapshot.IsZero())
+	unborn = !loaded.Birth.Complete && loaded.Snapshot.IsZero()
 	if pointer := loaded.Snapshot; pointer.IsErased() {
 		if loaded.First <= pointer.Index { // A crash may undo a compaction, and no replica would repeat it.
 			if err := s.options.Log.Compact(id, pointer.Index); err != nil {
-				s.stopAfterStoreFailure(fmt.Errorf("compact the erased group %d: %w", id, err))
+				return true, false, fmt.Errorf("compact the erased group %d: %w", id, err)
 			}
 		}
-		return true
+		return true, false, nil
 	}
 	if loaded.Commit == 0 && loaded.Snapshot.IsZero() && s.wasErasedEarly(id) {
-		return true
+		return true, unborn, nil
 	}
 	state, err := nodeState(loaded)
 	if err != nil {
-		return false
+		return false, unborn, nil //nolint:nilerr // OpenGroup reports it.
 	}
 	// The newest membership need not be known as committed: a leader appends the one without this server only after the
 	// joint membership is committed, so the removal cannot be undone.
 	newest := membershipAt(state, state.Next-1)
-	_, member := newest.Membership.Find(s.shared.identity.Server, s.shared.identity.Store)
-	return (newest.Index > 0 || !state.Snapshot.IsZero()) && !member
+	_, member := newest.Membership.Find(s.identity.Server, s.identity.Store)
+	return (newest.Index > 0 || !state.Snapshot.IsZero()) && !member, unborn, nil
 }
 
 // unopenedGroups returns the groups that are in the log but not open.

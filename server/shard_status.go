@@ -106,14 +106,13 @@ func (s *Server) stoppedShardsProblem() string {
 
 // wasErasedEarly reports whether a stored group without a commit is what an erasure has left of a shard. Such a log gets
 // no mark, but the label is gone.
-func (s *Server) wasErasedEarly(id raft.GroupID) bool {
+func (s *shared) wasErasedEarly(id raft.GroupID) bool {
 	if id <= wire.CatalogGroup {
 		return false
 	}
-	p := s.InternalPlacement()
-	if label, err := p.Label(id); err != nil || label != nil {
+	if label, err := s.readLabel(id); err != nil || label != nil {
 		return false
 	}
-	label, err := p.Label(wire.CatalogGroup)
+	label, err := s.readLabel(wire.CatalogGroup)
 	return err == nil && label != nil
 }

@@ -88,6 +88,10 @@ var plan = []importRule{
 		"persistentlog/memlog", "persistentlog/seglog", "persistentlog/vfsdir", "transport/memnet", "internal/wire",
 		"server/replicacore", "client/clientcore", "backup",
 	}},
+	{path: "sim/internal/shardsim", floor: 5, may: []string{
+		"server", "server/replicacore", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "transport", "internal/wire",
+		"internal/catalog", "internal/placement",
+	}},
 	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
 	{path: "internal/health", floor: 5, may: []string{"server", "raft", "internal/wire", "internal/catalog"}},
 	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/health", "internal/wire", "internal/catalog"}},

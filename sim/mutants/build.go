@@ -9,17 +9,17 @@ import (
 	"strconv"
 )
 
-// builder compiles the tests of package sim, with or without a known bug.
+// builder compiles the tests of a simulator, with or without a known bug.
 type builder struct {
 	goTool string // the path of the go command
 	root   string // the root directory of the module
 	dir    string // the directory for build output
 }
 
-// build compiles a test binary of package sim with the given bug, or with no bug if with is nil, and returns its path.
+// build compiles a test binary of a simulator with the given bug, or with no bug if with is nil, and returns its path.
 // The bug is applied through a build overlay, so the module's files stay unchanged.
-func (b *builder) build(with *bug) (string, error) {
-	name := "sound"
+func (b *builder) build(simulator string, with *bug) (string, error) {
+	name := "sound-" + filepath.Base(simulator)
 	var overlay []string
 	if with != nil {
 		name = with.name
@@ -31,7 +31,7 @@ func (b *builder) build(with *bug) (string, error) {
 	}
 	binary := filepath.Join(b.dir, name+".test")
 	args := append([]string{"test", "-c", "-vet=off", "-p", "1", "-ldflags", "-s -w", "-o", binary}, overlay...)
-	c := exec.Command(b.goTool, append(args, "./sim")...)
+	c := exec.Command(b.goTool, append(args, "./"+simulator)...)
 	// Trade memory for compile time.
 	c.Dir, c.Env = b.root, append(os.Environ(), "GOMAXPROCS=1", "GOGC=off", "GOMEMLIMIT=1GiB")
 	if out, err := c.CombinedOutput(); err != nil {

@@ -25,10 +25,10 @@ type listedPackage struct {
 	GoFiles                 []string
 }
 
-// listPackages compiles the dependencies of package sim, usually from the cache, and returns them by directory and by
+// listPackages compiles the dependencies of the simulators, usually from the cache, and returns them by directory and by
 // import path.
 func listPackages(t *testing.T, root string) (byDir, byPath map[string]listedPackage) {
-	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles", "./sim")
+	c := exec.Command("go", "list", "-deps", "-export", "-json=ImportPath,Dir,Export,GoFiles", "./"+groupsSimulator, "./"+shardsSimulator)
 	c.Dir, c.Stderr = root, os.Stderr
 	out, err := c.Output()
 	require.NoError(t, err)

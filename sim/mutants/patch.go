@@ -16,6 +16,20 @@ type bug struct {
 	edits  []edit
 }
 
+// The simulators, as directories below the module's root.
+const (
+	groupsSimulator = "sim"
+	shardsSimulator = "sim/internal/shardsim"
+)
+
+// simulator returns the simulator that must find the bug.
+func (b *bug) simulator() string {
+	if strings.HasPrefix(b.name, "shards-") {
+		return shardsSimulator
+	}
+	return groupsSimulator
+}
+
 // edit replaces whole lines of a file. The original lines must occur exactly once in the file.
 type edit struct {
 	file          string // relative to the module's root, with forward slashes

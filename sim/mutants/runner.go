@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"time"
@@ -25,10 +24,10 @@ const seedTimeout = 2 * time.Minute
 
 // runSeeds runs the seeds in [from, to) with a test binary until one fails, and returns nil if none does. It calls seed
 // at the start of each seed.
-func runSeeds(binary, root string, from, to uint64, seed func()) (*detection, error) {
+func runSeeds(binary, dir string, from, to uint64, seed func()) (*detection, error) {
 	c := exec.Command(binary, "-test.run", "^TestSearchForTheFirstFailingSeed$", "-test.timeout", "0",
 		"-sim.seek", strconv.FormatUint(from, 10), "-sim.runs", strconv.FormatUint(to-from, 10))
-	c.Dir = filepath.Join(root, "sim")
+	c.Dir = dir
 	c.Env = append(os.Environ(), "GOMAXPROCS=1")
 	c.Stderr = os.Stderr
 	out, err := c.StdoutPipe()

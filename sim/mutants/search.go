@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -58,7 +59,11 @@ func (h *search) run() error {
 	for _, depth := range append(slices.Clone(roundSeedLimits), h.options.runs) {
 		h.runRound(min(depth, h.options.runs))
 	}
-	h.checkBaseline()
+	failed := len(h.errs)
+	h.baselineResult = fmt.Sprintf("the unchanged code breaks no rule in %d seeds", h.checkBaseline(groupsSimulator)+h.checkBaseline(shardsSimulator))
+	if len(h.errs) > failed {
+		h.baselineResult = "the unchanged code breaks a rule"
+	}
 	for _, s := range h.targets {
 		if !s.failed && !s.foundFromAllStarts() {
 			h.errs = append(h.errs, fmt.Errorf("%s was not detected by any of %d seeds: either the simulator cannot detect it, or the patch is not a bug", s.name, h.options.runs))
@@ -111,7 +116,7 @@ func (h *search) runParallel(work []func() error) {
 
 // buildAndSearch compiles a bug and runs the first round from each starting seed.
 func (h *search) buildAndSearch(s *target, depth uint64) (err error) {
-	if s.binary, err = h.builder.build(&s.bug); err != nil {
+	if s.binary, err = h.builder.build(s.simulator(), &s.bug); err != nil {
 		s.failed = true
 		return err
 	}
@@ -131,7 +136,7 @@ func (h *search) searchFromStart(s *target, k int, depth uint64) error {
 	if skip {
 		return nil
 	}
-	f, err := runSeeds(s.binary, h.builder.root, h.firstSeed(k)+s.seedsTried[k], h.firstSeed(k)+depth, h.countSeed)
+	f, err := runSeeds(s.binary, filepath.Join(h.builder.root, s.simulator()), h.firstSeed(k)+s.seedsTried[k], h.firstSeed(k)+depth, h.countSeed)
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if err != nil {
@@ -155,18 +160,22 @@ func (s *target) foundFromAllStarts() bool { return !slices.Contains(s.detection
 // baselineBatchSeeds is the number of seeds that one process runs on the unchanged code.
 const baselineBatchSeeds = 25
 
-// checkBaseline runs all seeds that the searches have used on the unchanged code, which must pass.
-func (h *search) checkBaseline() {
-	binary, err := h.builder.build(nil)
+// checkBaseline runs all seeds that the searches have used with a simulator on the unchanged code, which must pass.
+// It returns their number.
+func (h *search) checkBaseline(simulator string) (total uint64) {
+	targets := slices.DeleteFunc(slices.Clone(h.targets), func(s *target) bool { return s.simulator() != simulator })
+	if len(targets) == 0 {
+		return 0
+	}
+	binary, err := h.builder.build(simulator, nil)
 	if err != nil {
 		h.errs = append(h.errs, err)
-		return
+		return 0
 	}
 	var work []func() error
-	var total uint64
 	for k := range h.options.starts {
 		most := uint64(0)
-		for _, s := range h.targets {
+		for _, s := range targets {
 			if s.detections[k] != nil {
 				most = max(most, s.detections[k].Seed-h.firstSeed(k)+1)
 			} else {
@@ -176,7 +185,7 @@ func (h *search) checkBaseline() {
 		total += most
 		for from := uint64(0); from < most; from += baselineBatchSeeds {
 			work = append(work, func() error {
-				f, err := runSeeds(binary, h.builder.root, h.firstSeed(k)+from, h.firstSeed(k)+min(from+baselineBatchSeeds, most), h.countSeed)
+				f, err := runSeeds(binary, filepath.Join(h.builder.root, simulator), h.firstSeed(k)+from, h.firstSeed(k)+min(from+baselineBatchSeeds, most), h.countSeed)
 				if err == nil && f != nil {
 					err = fmt.Errorf("with no bug injected, seed %d fails check %d, %s: %s", f.Seed, f.Check, f.Name, f.Text)
 				}
@@ -185,12 +194,8 @@ func (h *search) checkBaseline() {
 		}
 	}
 	h.printProgress("running the same %d seeds on the unchanged code", total)
-	failed := len(h.errs)
 	h.runParallel(work)
-	h.baselineResult = fmt.Sprintf("the unchanged code breaks no rule in %d seeds", total)
-	if len(h.errs) > failed {
-		h.baselineResult = "the unchanged code breaks a rule"
-	}
+	return total
 }
 
 // countSeed counts a seed, and updates the progress line if the output is a terminal.

@@ -1,0 +1,133 @@
+package shardsim
+
+import (
+	"errors"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/placement"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/replicacore"
+)
+
+// Replica implements placement.Server.
+func (p *process) Replica(id raft.GroupID) wire.PlacedReplica {
+	if r := p.replicas[id]; r != nil {
+		return r.core.Placed()
+	}
+	return wire.PlacedReplica{Stored: p.stored[id]}
+}
+
+// Catalog implements placement.Server.
+func (p *process) Catalog() *catalog.State {
+	if p.catalog == nil {
+		return nil
+	}
+	return p.catalog.State()
+}
+
+// wake schedules a run of the reconciler.
+func (p *process) wake() {
+	if !p.awake {
+		p.awake = true
+		p.after(p.world.upTo(p.world.delay), func() {
+			p.awake = false
+			p.reconcile()
+		})
+	}
+}
+
+func (p *process) reconcile() {
+	w := p.world
+	for _, step := range p.reconciler.Steps(w.now) {
+		p.stepsRunning++
+		if !p.removed {
+			w.oracle.lastStepAt = w.now
+		}
+		p.after(w.lateness(), func() {
+			p.riskCrash()
+			p.perform(step, func(_ []byte, err error) { p.after(w.lateness(), func() { p.finish(step, err) }) })
+		})
+	}
+	if at := p.reconciler.Deadline(); at != raft.Never && (p.alarmAt == 0 || at < p.alarmAt) {
+		p.alarmAt = at
+		p.after(at-w.now, func() {
+			if p.alarmAt == at {
+				p.alarmAt = 0
+				p.wake()
+			}
+		})
+	}
+}
+
+func (p *process) finish(step placement.Step, err error) {
+	if p.world.trace != nil {
+		p.world.note("%v has ended %s: %v", p.host, describeStep(step), err)
+	}
+	p.stepsRunning--
+	p.reconciler.Done(p.world.now, step, err)
+	p.wake()
+}
+
+// anyQuery is a valid query for the default group and for the catalog.
+var anyQuery = catalog.Encode(catalog.Request{Map: "none"})
+
+func (p *process) perform(step placement.Step, done completion) {
+	w, r := p.world, p.replicas[step.Group]
+	if w.trace != nil {
+		w.note("%v begins %s", p.host, describeStep(step))
+	}
+	switch step.Action {
+	case placement.Open:
+		err := errors.Join(p.shared.WriteLabel(step.Group, []byte("label")), p.open(step.Group, step.Info, step.Founders))
+		w.must(err)
+		w.oracle.opened(p, step.Group)
+		done(nil, err)
+	case placement.Erase, placement.Destroy:
+		if r == nil {
+			done(nil, p.erase(step))
+		} else if err := r.core.CheckAbsent(step.At); err != nil && step.Action == placement.Erase {
+			w.saw(sawErasureRefused)
+			done(nil, err)
+		} else { // The replica runs for a moment after the check.
+			p.after(w.lateness(), func() { r.close(func() { done(nil, p.erase(step)) }) })
+		}
+	case placement.Propose:
+		w.command(p.host, step.Command, done)
+	default:
+		w.call(r, done, func(in *replicacore.Inputs, done server.Completion) {
+			switch step.Action {
+			case placement.Change:
+				in.ChangeMembership(step.Change, done)
+			case placement.Transfer:
+				in.TransferLeadership(step.To, done)
+			case placement.Activate:
+				in.ActivateCatalog(step.Mark, done)
+			default:
+				in.Query(anyQuery, server.Consistency{}, false, done)
+			}
+		})
+	}
+}
+
+// erase erases or destroys a replica that is not open.
+func (p *process) erase(step placement.Step) (err error) {
+	w, id := p.world, step.Group
+	if step.Action == placement.Destroy {
+		w.oracle.destroying(p, id)
+		err = p.shared.DestroyStored(id)
+	} else {
+		err = p.shared.EraseAbsent(id, step.At, p.saveNow)
+	}
+	if errors.Is(err, server.ErrChangeUnsafe) {
+		w.saw(sawErasureRefused)
+		return err
+	}
+	w.must(err)
+	p.effect()
+	p.stored[id] = false
+	delete(p.store.machines, id)
+	w.oracle.erased(p, step)
+	return err
+}
