@@ -64,9 +64,12 @@ func limitVoters(change raft.MembershipChange, at raft.MembershipAt) raft.Member
 	return change
 }
 
+func losesStore(c raft.Change) bool {
+	return c.Kind == raft.ChangeRemove || c.Kind == raft.ChangeReplace
+}
+
 // shardsRefusal returns why a change of the default group would harm the shards, or nil. err is a failure to find out.
 func (c *Client) shardsRefusal(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
-	losesStore := func(c raft.Change) bool { return c.Kind == raft.ChangeRemove || c.Kind == raft.ChangeReplace }
 	if change.Forced || !slices.ContainsFunc(change.Changes, losesStore) {
 		return nil, nil
 	}
@@ -146,8 +149,10 @@ func refuseReplacement(state *catalog.State, changes []raft.Change, running map[
 		"their replacement first; no group was changed", ErrChangeUnsafe, nameSome(names), slices.Compact(missing))
 }
 
-// awaitCatalog waits until the catalog has followed a change of the default group, and no shard has a replaced store.
+// awaitCatalog waits until the catalog has followed a change of the default group, and no shard has a store that was
+// replaced or removed.
 func (c *Client) awaitCatalog(ctx context.Context, changes []raft.Change, index raft.Index, o AllGroupsOptions) error {
+	total := 0
 	err := c.watchCatalog(ctx, func(state *catalog.State) (string, error) {
 		for _, change := range changes {
 			if pending, err := c.pendingMirror(ctx, state, index, change.Member.ID); pending != "" || err != nil {
@@ -160,16 +165,14 @@ func (c *Client) awaitCatalog(ctx context.Context, changes []raft.Change, index 
 			}
 		}
 		var p MoveProgress
-		total := 0
 		for _, r := range state.Groups {
-			replaced := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {
-				return !slices.ContainsFunc(changes, func(c raft.Change) bool { return c.Kind == raft.ChangeReplace && c.Member.ID == m.Server })
-			})
-			if total += min(len(replaced), 1); slices.ContainsFunc(replaced, func(m catalog.Store) bool { return !state.Knows(m) }) {
+			if slices.ContainsFunc(r.Members, func(m catalog.Store) bool {
+				return !state.Knows(m) && slices.ContainsFunc(changes, func(c raft.Change) bool { return losesStore(c) && c.Member.ID == m.Server })
+			}) {
 				p.add(state, r)
 			}
 		}
-		if total > 0 && o.Progress != nil {
+		if total = max(total, p.Left); total > 0 && o.Progress != nil {
 			o.Progress(total-p.Left, total)
 		}
 		return p.report(nil), nil

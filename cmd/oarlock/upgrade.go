@@ -78,6 +78,9 @@ func (g *adminCall) confirmWord(what, word, given string) error {
 		case given = <-typed:
 		case <-g.ctx.Done():
 		}
+		if given == "" {
+			fmt.Fprintln(stderr) // The error must begin a line.
+		}
 	}
 	switch given {
 	case word:

@@ -1,0 +1,246 @@
+package oarlock_test
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/raft"
+)
+
+var (
+	operationSteps = flag.Int("operations.steps", 4, "number of random operations on the servers of a cluster with shards")
+	operationSeed  = flag.Uint64("operations.seed", 0, "seed of those operations (default: a random one)")
+)
+
+func (c *shardCluster) running() []oarlock.ServerID { return slices.Sorted(maps.Keys(c.nodes)) }
+
+func (c *shardCluster) runningAddresses() (addresses []string) {
+	for _, id := range c.running() {
+		addresses = append(addresses, c.addresses[id])
+	}
+	return addresses
+}
+
+// operator returns a client that depends on no single node, with addresses for the given number of servers.
+func (c *shardCluster) operator(servers int) *client.Client {
+	o := client.Options{Cluster: c.any().Server().Status().Identity.Cluster}
+	for id := range servers {
+		o.Servers = append(o.Servers, c.options(oarlock.ServerID(id+1)).Address)
+	}
+	cluster, err := client.New(o)
+	require.NoError(c.t, err)
+	c.t.Cleanup(func() { require.NoError(c.t, cluster.Close()) })
+	return cluster
+}
+
+func (c *shardCluster) loseDisk(id oarlock.ServerID) {
+	c.stop(id)
+	require.NoError(c.t, os.RemoveAll(c.options(id).Dir))
+}
+
+func (c *shardCluster) tryReplace(ctx context.Context, id oarlock.ServerID) (*oarlock.Node, error) {
+	o := c.options(id)
+	o.ReplaceDisk = true
+	return oarlock.Join(ctx, o, c.runningAddresses()...)
+}
+
+func (c *shardCluster) members(cluster *client.Client, group raft.GroupID) raft.Membership {
+	at, err := cluster.Group(group).Members(c.ctx)
+	require.NoError(c.t, err)
+	return at.Membership
+}
+
+// requireOnlyCurrentStores asks the leader of every group, not the catalog, whether all its members belong to the cluster.
+func (c *shardCluster) requireOnlyCurrentStores(cluster *client.Client, set *oarlock.Shards) {
+	first := c.members(cluster, raft.DefaultGroup)
+	require.ElementsMatch(c.t, first.Voters, c.members(cluster, catalog.Group).Voters)
+	require.ElementsMatch(c.t, first.Learners, c.members(cluster, catalog.Group).Learners)
+	for number, shard := range set.All() {
+		at, err := shard.Members(c.ctx)
+		require.NoError(c.t, err)
+		require.Subset(c.t, first.Members(), at.Membership.Voters, "shard %d", number)
+		require.GreaterOrEqual(c.t, len(at.Membership.Voters), 3, "shard %d", number)
+	}
+}
+
+func (c *shardCluster) drainAndRemove(cluster *client.Client, set *oarlock.Shards, id oarlock.ServerID) {
+	require.NoError(c.t, cluster.Drain(c.ctx, id, client.DrainOptions{}))
+	for number, shard := range set.All() {
+		at, err := shard.Members(c.ctx)
+		require.NoError(c.t, err)
+		_, member := at.Membership.Member(id)
+		require.False(c.t, member, "shard %d", number)
+	}
+	if n := c.nodes[id]; n != nil {
+		require.Equal(c.t, 2, n.Server().GroupCount())
+		require.NoError(c.t, n.Leave(c.ctx))
+		delete(c.nodes, id)
+	} else {
+		require.NoError(c.t, c.any().Remove(c.ctx, id))
+	}
+}
+
+func TestRandomOperationsOnServersKeepEveryShardWhole(t *testing.T) {
+	t.Parallel()
+	seed := *operationSeed
+	if seed == 0 {
+		seed = rand.Uint64()
+	}
+	t.Log("-operations.seed", seed)
+	random, c := rand.New(rand.NewPCG(seed, 0)), newShardCluster(t, 3, nil)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(2+*operationSteps)*time.Minute)
+	defer cancel()
+	c.ctx = ctx
+	c.create("users", 6)
+	cluster, next := c.operator(3+*operationSteps), oarlock.ServerID(4)
+	set, err := cluster.Shards(c.ctx, "users")
+	require.NoError(t, err)
+	defer c.load(set, make([]int, 6))()
+	for step := range *operationSteps {
+		id, choice := c.running()[random.IntN(len(c.nodes))], random.IntN(6)
+		t.Log("step", step, "choice", choice, "server", id, "of", c.running())
+		switch {
+		case choice == 0:
+			c.loseDisk(id)
+			c.add(id)(c.tryReplace(c.ctx, id))
+		case choice <= 3 && len(c.nodes) < 7 || len(c.nodes) == 3:
+			voters := len(c.members(cluster, raft.DefaultGroup).Voters)
+			c.join(next)
+			require.Len(t, c.members(cluster, raft.DefaultGroup).Voters, min(voters+1, 5))
+			next++
+		default:
+			if choice == 5 {
+				c.stop(id)
+			}
+			before := c.members(cluster, raft.DefaultGroup)
+			c.drainAndRemove(cluster, set, id)
+			require.Len(t, c.members(cluster, raft.DefaultGroup).Voters, min(len(before.Members())-1, len(before.Voters)))
+		}
+		c.requireOnlyCurrentStores(cluster, set)
+	}
+	require.NoError(t, cluster.Balance(c.ctx, client.BalanceOptions{}))
+	var replicas []int
+	for _, n := range c.nodes {
+		replicas = append(replicas, n.Server().GroupCount()-2)
+	}
+	require.LessOrEqual(t, slices.Max(replicas)-slices.Min(replicas), 1, replicas)
+}
+
+func TestServersBeyondFiveJoinAsLearnersAndTakeOverFromADrainedVoter(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 3, nil)
+	c.create("users", 4)
+	cluster := c.operator(6)
+	require.ErrorContains(t, c.any().Remove(c.ctx, 3), "add a server")
+	require.ErrorIs(t, c.any().Drain(c.ctx, 3), oarlock.ErrPlacement)
+
+	var joins sync.WaitGroup
+	nodes, errs, addresses := make([]*oarlock.Node, 3), make([]error, 3), c.runningAddresses()
+	for i := range nodes {
+		o := c.options(oarlock.ServerID(4 + i))
+		joins.Go(func() { nodes[i], errs[i] = oarlock.Join(c.ctx, o, addresses...) })
+	}
+	joins.Wait()
+	for i := range nodes {
+		c.add(oarlock.ServerID(4+i))(nodes[i], errs[i])
+	}
+	members := c.members(cluster, raft.DefaultGroup)
+	require.Len(t, members.Voters, 5)
+	learner := members.Learners[0].ID
+	require.NoError(t, c.nodes[learner].WaitReady(c.ctx))
+	require.NoFileExists(t, datadir.Dir(c.options(learner).Dir).Path(datadir.JoiningName))
+	c.stop(learner)
+	c.join(learner)
+	require.Equal(t, members, c.members(cluster, raft.DefaultGroup))
+	require.NoError(t, cluster.Balance(c.ctx, client.BalanceOptions{}))
+
+	require.ErrorContains(t, c.nodes[1].Leave(c.ctx), "member drain 1")
+	c.stop(1)
+	require.NoError(t, c.any().Drain(c.ctx, 1))
+	require.NoError(t, c.any().Drain(c.ctx, 1))
+	members = c.members(cluster, catalog.Group)
+	require.Len(t, members.Voters, 5)
+	require.Equal(t, oarlock.ServerID(1), members.Learners[0].ID)
+	require.NoError(t, c.any().Remove(c.ctx, 1))
+}
+
+func TestReplacementWaitsForEveryShardAndProtectsTheirMajorities(t *testing.T) {
+	t.Parallel()
+	var refuses atomic.Bool
+	refused := make(chan struct{}, 1)
+	c := newShardCluster(t, 5, func(o *oarlock.Options) {
+		kind := o.Kinds["words"]
+		o.Kinds["words"] = oarlock.Kind{New: func(g oarlock.GroupInfo) (oarlock.StateMachine, error) {
+			if !refuses.Load() {
+				return kind.New(g)
+			}
+			select {
+			case refused <- struct{}{}:
+			default:
+			}
+			return nil, errors.New("not now")
+		}}
+	})
+	c.create("users", 1)
+	cluster, counts := c.operator(5), make([]int, 2)
+	set, err := cluster.Shards(c.ctx, "users")
+	require.NoError(t, err)
+	c.load(set, counts)()
+	sets, err := cluster.ListShards(c.ctx)
+	require.NoError(t, err)
+	first, second := sets[0].Shards[0].Servers[0], sets[0].Shards[0].Servers[1]
+
+	// The default group and the catalog accept the new store, but the shard cannot.
+	c.loseDisk(first)
+	refuses.Store(true)
+	for range 2 {
+		ctx, cancel := context.WithCancel(c.ctx)
+		go func() { <-refused; <-refused; <-refused; cancel() }()
+		_, err = c.tryReplace(ctx, first)
+		require.ErrorIs(t, err, context.Canceled)
+	}
+	refuses.Store(false)
+
+	c.stop(second)
+	replace := raft.Change{Kind: raft.ChangeReplace, Member: raft.Member{ID: second, Address: c.addresses[second], Store: raft.StoreID{1}}}
+	_, err = cluster.ChangeAllGroups(c.ctx, raft.MembershipChange{Changes: []raft.Change{replace}}, client.AllGroupsOptions{RetryTime: 1})
+	require.ErrorIs(t, err, client.ErrChangeUnsafe)
+	require.ErrorContains(t, err, "users/0")
+	c.start(second)
+
+	c.add(first)(c.tryReplace(c.ctx, first))
+	c.loseDisk(second)
+	c.add(second)(c.tryReplace(c.ctx, second))
+	c.requireOnlyCurrentStores(cluster, set)
+	c.load(set, counts)()
+}
+
+func TestForcedRemovalOfADeadServerLeavesTwoWorkingReplicas(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 3, nil)
+	set := c.create("users", 2)
+	cluster := c.any().Client()
+	c.stop(3)
+	remove := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: 3}}}, Forced: true}
+	_, err := cluster.ChangeAllGroups(c.ctx, remove, client.AllGroupsOptions{})
+	require.NoError(t, err)
+	for _, shard := range set.All() {
+		require.Len(t, c.members(cluster, shard.ChosenGroup()).Voters, 2)
+	}
+	c.load(set, make([]int, 4))()
+}
