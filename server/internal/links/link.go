@@ -64,8 +64,21 @@ func (t *Table) newEpoch() uint64 {
 	return t.config.Run + t.serial
 }
 
+// A link that goes down wakes all its groups. With thousands of them, the work that follows delays the next beats, and
+// lasts longer than the stall that began it. So a server waits longer for each groupsPerPatience of its groups.
+const (
+	groupsPerPatience = 256
+	patienceStep      = 50 * time.Millisecond
+	patienceMax       = time.Second
+)
+
+// ownTimeout is the timeout that this server asks for.
+func (t *Table) ownTimeout() time.Duration {
+	return t.timing.Timeout + min(patienceMax, time.Duration(len(t.seats)/groupsPerPatience)*patienceStep)
+}
+
 // timeout is the longer of both servers' timeouts, because a peer whose groups are all slow beats slowly.
-func (t *Table) timeout(l *link) time.Duration { return max(t.timing.Timeout, l.newest.Timeout) }
+func (t *Table) timeout(l *link) time.Duration { return max(t.ownTimeout(), l.newest.Timeout) }
 
 func (t *Table) expiry(l *link) time.Duration { return l.goodAt + t.timeout(l) }
 
@@ -103,7 +116,7 @@ func (l *link) sendWake(sleep *wire.BeatItem) {
 
 func (t *Table) nextBeat(l *link) wire.Beat {
 	b := wire.Beat{
-		Run: t.config.Run, Epoch: l.epoch, Time: t.running, Timeout: t.timing.Timeout,
+		Run: t.config.Run, Epoch: l.epoch, Time: t.running, Timeout: t.ownTimeout(),
 		AckEpoch: l.newest.Epoch, AckTime: l.newest.Time, AckItems: l.received, First: l.acked,
 	}
 	for i := range min(len(l.items), t.config.ItemsMax) {

@@ -186,6 +186,24 @@ func TestServerThatIsAlwaysLateStillNoticesADeadPeer(t *testing.T) {
 	require.Equal(t, raft.LinkDown, s.seats[0].Link(peers[1].Member()))
 }
 
+func TestBothServersWaitLongerIfOneHasThousandsOfGroups(t *testing.T) {
+	p := newPair(t)
+	for g := range raft.GroupID(10_000) {
+		p.sides[0].table.Join(groups+1+g, timing)
+	}
+	p.run(timeout)
+	p.delays = func() []time.Duration { return nil }
+	requireLinks := func(want raft.LinkState) {
+		for k, s := range p.sides {
+			require.Equal(t, want, s.seats[0].Link(peers[1-k].Member()))
+		}
+	}
+	p.run(timeout + time.Second - 2*interval)
+	requireLinks(raft.LinkUp)
+	p.run(2 * interval)
+	requireLinks(raft.LinkDown)
+}
+
 func TestMalformedBeatsAreRefused(t *testing.T) {
 	p := newPair(t)
 	p.run(timeout)
