@@ -33,14 +33,14 @@ const (
 
 // groupsRest is how long each system needs to become idle. oarlock checks its state once after the last write, and
 // dragonboat quiesces after ten times two election timeouts.
-var groupsRest = map[string]time.Duration{groupsOarlock: 8 * time.Second, groupsDragonboat: 2 * time.Second, groupsQuiesce: 25 * time.Second}
+var groupsRest = map[string]time.Duration{groupsOarlock: 8 * time.Second, groupsDragonboat: 2 * time.Second, groupsQuiesce: 23 * time.Second}
 
 var errGroupsTimeout = errors.New("some groups have not answered")
 
 func groupsBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	counts := f.String("groups", "100,1000,10000", "numbers of groups, separated by commas")
 	systems := f.String("systems", groupsOarlock+","+groupsDragonboat+","+groupsQuiesce, "systems, separated by commas")
-	during := f.Duration("during", 5*time.Second, "duration of each measurement of idle time or writes")
+	during := f.Duration("during", 3*time.Second, "duration of each measurement of idle time or writes")
 	timeout := f.Duration("timeout", time.Minute, "time after which groups that do not answer end a step")
 	return func(e *environment) (report, error) {
 		var rows [][]string
@@ -63,7 +63,7 @@ func groupsBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 				rows = append(rows, t.row)
 			}
 		}
-		columns := []string{"system", "groups", "leaders", "idle", "memory per group", "writes/s", "failover", "idle, one down", "restart", "all restart"}
+		columns := []string{"system", "groups", "leaders", "idle", "memory per group", "failover", "idle, one down", "restart", "all restart", "writes/s"}
 		return report{text: textTable(columns, rows, 1), markdown: markdownTable(columns, rows, 1)}, nil
 	}
 }
@@ -105,7 +105,7 @@ func (t *groupsTrial) run() (err error) {
 		}
 	}
 	t.row = []string{t.system, strconv.Itoa(t.count)}
-	for _, step := range []func() error{t.create, t.measureWrites, t.failOver, t.restartOne, t.restartAll} {
+	for _, step := range []func() error{t.create, t.failOver, t.restartOne, t.restartAll, t.measureWrites} {
 		if err == nil {
 			err = step()
 			t.env.logf("  %s\n", strings.Join(t.row, ", "))
@@ -167,8 +167,8 @@ func (t *groupsTrial) measureWrites() error {
 	return err
 }
 
+// failOver begins with groups that are at rest.
 func (t *groupsTrial) failOver() error {
-	time.Sleep(t.rest)
 	if err := t.timed(func() error { return errors.Join(t.kill(1), t.useAll(t.servers, false)) }); err != nil {
 		return err
 	}
