@@ -28,3 +28,20 @@ func release[T any](s *[]T, kept int) {
 		*s = nil
 	}
 }
+
+// LendSends gives the Node an empty buffer for the messages of this turn, unless it already has messages. TakeSends takes
+// it back. The groups of a server can thus share a buffer that stays in the processor's cache.
+func (n *Node) LendSends(buffer []Send) {
+	if a := n.pendingActions(); len(a.Sends) == 0 {
+		a.Sends = buffer
+	}
+}
+
+// TakeSends removes the messages from the result of the last call to Actions, and returns their emptied buffer.
+func (n *Node) TakeSends() []Send {
+	a := &n.actionBuffers[1-n.currentBuffer]
+	buffer := a.Sends
+	clear(buffer)
+	a.Sends = nil
+	return buffer[:0]
+}

@@ -43,6 +43,7 @@ type Node struct {
 
 	transferBackoff transferBackoff
 	diskFull        bool // diskFull is true if this server's disk has no space left except the reserve.
+	busy            bool // busy is true while other groups wait for the processor.
 	execution       applyProgress
 	quiet           quietState
 

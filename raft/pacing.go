@@ -73,6 +73,51 @@ func (n *Node) firstLeader(voters []Member) ServerID {
 	return best
 }
 
+// SetBusy tells the Node whether other groups wait for the processor. A busy leader that sends entries sends fewer
+// heartbeats, and sends them together with entries.
+func (n *Node) SetBusy(busy bool) { n.busy = busy }
+
+// HeartbeatGapMax returns the longest time for which a leader that is awake sends no heartbeats.
+func (n *Node) HeartbeatGapMax() time.Duration {
+	return min(3*n.config.HeartbeatInterval, n.config.ElectionTimeoutMin/2)
+}
+
+// startPacedRound is startRound for a turn in which a busy leader has appended entries. Those restart the timers of the
+// followers. Rounds must go on all the same, because only they show that the leader has a quorum.
+func (n *Node) startPacedRound() {
+	l, now, interval := &n.leadership, n.clock.now, n.config.HeartbeatInterval
+	l.heartbeatDue = now+interval >= l.roundAt+n.HeartbeatGapMax()
+	n.startRound()
+	l.nextHeartbeatAt = min(now+2*interval, l.roundAt+n.HeartbeatGapMax())
+}
+
+// mayPaceRound reports whether this turn has appended entries, and every member gets them at once.
+func (n *Node) mayPaceRound() bool {
+	l := &n.leadership
+	if !n.busy || len(n.openSave.Blocks) == 0 || l.heartbeatDue || l.confirmedRound < l.round || l.transfer != nil {
+		return false
+	}
+	for _, p := range l.progress {
+		if !p.disconnected && (p.state != ProgressStream || p.next < n.cacheFirst || p.next >= n.sendLimit(p) || p.isWindowFull(&n.config)) {
+			return false
+		}
+	}
+	return true
+}
+
+// AwaitsAcknowledgement reports whether this leader can neither commit nor answer anything until a follower acknowledges
+// entries. Until then, it need not learn that a save has finished or that a heartbeat was answered.
+func (n *Node) AwaitsAcknowledgement() bool {
+	l := &n.leadership
+	if n.role != RoleLeader || n.commit >= n.terms.last() || len(l.reads) > 0 || l.transfer != nil {
+		return false
+	}
+	return !n.quorum().isReached(func(m Member) bool {
+		p := l.progressOf(m.ID, m.Store)
+		return p == nil || p.match > n.commit
+	})
+}
+
 // SetStorageHung tells the Node whether a write of another group to the same log does not return. The Node then acts as
 // if its own did not.
 func (n *Node) SetStorageHung(hung bool) { n.saves.othersHung = hung }

@@ -96,7 +96,7 @@ func (n *Node) startRound() {
 			}
 		}
 	}
-	l.heartbeatDue = false
+	l.heartbeatDue, l.roundAt = false, now
 	l.nextHeartbeatAt = now + n.config.HeartbeatInterval
 	for _, p := range l.progress {
 		n.sendHeartbeat(p)

@@ -41,6 +41,7 @@ type leaderState struct {
 	abortIndex         Index   // abortIndex is the entry that aborted that change.
 	// pauseGraceUsed is true if a pause reset quorumContactAt, and no round has been confirmed since.
 	pauseGraceUsed  bool
+	roundAt         time.Duration // roundAt is when the latest round was sent.
 	nextHeartbeatAt time.Duration
 	heartbeatDue    bool // heartbeatDue is true if this turn must start a heartbeat round.
 	reads           []pendingRead
@@ -118,7 +119,11 @@ func (n *Node) finishLeaderTurn() {
 	if n.role != RoleLeader {
 		return
 	}
-	n.startRound()
+	if n.mayPaceRound() {
+		n.startPacedRound()
+	} else {
+		n.startRound()
+	}
 	for _, p := range n.leadership.progress {
 		n.replicate(p)
 	}

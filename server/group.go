@@ -136,8 +136,12 @@ func (g *group) runTurn() {
 	defer g.turnMu.Unlock()
 	g.callers.recordTurn(len(in.proposals) + len(in.queries) + in.sharedRead.extraCallers())
 	g.replica.readCounts.levels[raft.Linearizable].Add(uint64(in.sharedRead.extraCallers()))
-	in.wall = g.s.wallTime()
+	in.wall, in.busy = g.s.wallTime(), g.s.scheduler.hasBacklog.Load()
+	g.replica.borrowBuffers()
 	work := g.turnWithRecover(in)
+	if g.replica.borrowed != nil {
+		in.returnMessages()
+	}
 	g.publishLag()
 	g.replica.wakeFeedReaders()
 	if g.inbox.setHoldsReads(g.replica.awaitsReadQuorum()) {
@@ -152,6 +156,7 @@ func (g *group) runTurn() {
 		}
 	}
 	g.s.send(work.Sends)
+	g.replica.returnBuffers()
 	for _, j := range work.Jobs {
 		g.startJob(j)
 	}

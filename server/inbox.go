@@ -255,7 +255,7 @@ func (b *inbox) addMessage(m raft.Message, mayWait bool) bool {
 			return true
 		}
 		b.controlBytes += messageOverhead
-		b.pending.Messages = append(b.pending.Messages, m)
+		b.pending.appendMessage(&m)
 		return true
 	}
 	for b.closed == nil && b.pending.bytes > 0 && (b.groupLimits.inbox.isFull(bytes) || b.serverLimits.inbox.isFull(bytes)) {
@@ -272,7 +272,7 @@ func (b *inbox) addMessage(m raft.Message, mayWait bool) bool {
 	b.groupLimits.inbox.add(bytes)
 	b.serverLimits.inbox.add(bytes)
 	b.pending.bytes += bytes
-	b.pending.Messages = append(b.pending.Messages, m)
+	b.pending.appendMessage(&m)
 	return true
 }
 
@@ -332,7 +332,6 @@ func (b *inbox) drain() *inputs {
 		return nil
 	}
 	in := b.pending
-	b.spare.Reset()
 	b.pending, b.spare = b.spare, in
 	in.mayHold, in.maySplit = b.proposalBytes < heldProposalBytesMax, true
 	b.proposalBytes, b.controlBytes = 0, 0
@@ -353,8 +352,10 @@ type inputs struct {
 	space         *persistentlog.SpaceState // a new measurement of the free disk space, or nil
 	bytes         int64                     // the size of the proposals, queries and blocks
 
-	sharedRead *sharedRead // the shared read among the queries, or nil
+	sharedRead *sharedRead     // the shared read among the queries, or nil
+	borrowed   *[]raft.Message // where the buffer of Messages goes back to, or nil
 
+	busy             bool // other groups wait for a turn
 	mayHold          bool // the turn may keep all proposals for a larger batch
 	maySplit         bool // the turn may leave proposals beyond turnBytesMax for the next one
 	proposalsHandled int  // the number of proposals that the turn has handled
@@ -417,6 +418,9 @@ func (in *inputs) Barrier(done Completion) {
 // TakeSnapshot queues a snapshot request. Only programs that drive a replica directly need this method.
 func (in *inputs) TakeSnapshot(done Completion) { in.snapshots = append(in.snapshots, done) }
 
+// Busy tells the replica that other groups wait for a turn. Only programs that drive a replica directly need this method.
+func (in *inputs) Busy() { in.busy = true }
+
 // Room tells the replica how much disk space is available for the log. The value applies until the next call. Only
 // programs that drive a replica directly need this method.
 func (in *inputs) Room(s persistentlog.SpaceState) { in.space = &s }
@@ -437,5 +441,6 @@ func (in *inputs) Reset() {
 	*in = inputs{
 		Messages: in.Messages[:0], Finished: in.Finished[:0], Unreachable: in.Unreachable[:0], Fetched: in.Fetched[:0],
 		proposals: in.proposals[:0], queries: in.queries[:0], snapshots: in.snapshots[:0], adminRequests: in.adminRequests[:0],
+		borrowed: in.borrowed,
 	}
 }

@@ -109,10 +109,11 @@ func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
 		if a, ok := j.(*applyJob); ok && len(a.batch.Waiters) > 1 && len(a.batch.Waiters) <= smallBatchEntries {
 			runtime.Gosched() // the callers that were just answered may have more commands for the next batch
 		}
+		lazy := lazyKinds(j)
 		if returnsToReplica(j) {
 			l.g.inbox.addFinishedJob(j)
 		}
-		turn = turn || needsWake(j) && !l.g.jobCanWait(j)
+		turn = turn || needsWake(j) && !l.g.canWait(lazy)
 		jobs[i] = nil
 	}
 	return turn, true

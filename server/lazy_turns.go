@@ -8,43 +8,86 @@ import (
 )
 
 // With commands spread over many groups, nearly every input gets a turn of its own, and turns take most of the processor
-// time. Two kinds of input change nothing that a caller waits for. While other groups are queued, they wait for a turn
-// that is certain to come.
+// time. Some inputs change nothing that a caller waits for. While other groups are queued, they wait for a turn that is
+// certain to come.
 
 // lazyInputs says which inputs of a group may wait. A turn clears it before it drains the inbox, and sets it at its end.
 // So whoever adds an input and then finds it set knows that another turn will drain the inbox.
 type lazyInputs struct {
-	applies atomic.Bool   // a save is running, and its end causes a turn
+	kinds   atomic.Uint32
 	settled atomic.Uint64 // the leader's last entry, if it is committed and a heartbeat is due soon; otherwise 0
 }
 
+// The bits of lazyInputs.kinds.
+const (
+	lazyApplies  = 1 << iota // a save is running, and its end causes a turn
+	lazyAnswered             // a leader has nothing left to do for the batches that have answered their callers
+	lazyUntilAck             // a leader's saves and heartbeat responses matter only once a follower has acknowledged
+)
+
 func (l *lazyInputs) clear() {
-	if l.applies.Load() || l.settled.Load() != 0 {
-		l.applies.Store(false)
+	if l.kinds.Load() != 0 {
+		l.kinds.Store(0)
+	}
+	if l.settled.Load() != 0 {
 		l.settled.Store(0)
 	}
 }
 
 // allowLazyInputs runs at the end of a turn whose next deadline is at.
 func (g *group) allowLazyInputs(at time.Duration) {
-	r := g.replica
+	r, a := g.replica, &g.replica.admin
 	if r.stopErr != nil || !r.shared.logBudget.several.Load() {
 		return
 	}
-	if len(r.saves.pending) > 0 && r.nextToApply > r.commit { // no entries wait for space in the apply queue
-		g.lazy.applies.Store(true)
+	var kinds uint32
+	dispatched := r.nextToApply > r.commit // no entries wait for space in the apply queue
+	if len(r.saves.pending) > 0 && dispatched {
+		kinds = lazyApplies
 	}
-	a := &r.admin
-	if r.role == raft.RoleLeader && r.commit+1 == r.tail.next && at <= r.now+r.group.HeartbeatInterval && !r.quiet.bonded &&
-		len(a.changes)+len(a.transfers)+len(a.awaitingSuccessor)+len(r.unconfirmedReads) == 0 {
+	switch {
+	case r.role != raft.RoleLeader || at > r.now+r.node.HeartbeatGapMax() || r.quiet.bonded:
+	case len(a.changes)+len(a.transfers)+len(a.awaitingSuccessor)+len(r.unconfirmedReads) > 0:
+	case r.commit+1 == r.tail.next:
 		g.lazy.settled.Store(uint64(r.commit))
+		if dispatched && r.isOnlyExecuting() {
+			kinds |= lazyAnswered
+		}
+	case dispatched && r.commit < r.tail.savedEnd && len(r.heldSends) == 0 && r.node.AwaitsAcknowledgement():
+		kinds |= lazyUntilAck
+	}
+	if kinds != 0 {
+		g.lazy.kinds.Store(kinds)
 	}
 }
 
-// jobCanWait reports whether a finished job, which is already in the inbox, needs no turn of its own.
-func (g *group) jobCanWait(j job) bool {
-	_, applies := j.(*applyJob)
-	return applies && g.lazy.applies.Load() && g.s.scheduler.hasBacklog.Load()
+// isOnlyExecuting reports whether no call waits for this leader to learn of executed entries.
+func (r *replica) isOnlyExecuting() bool {
+	return !r.Holds() && !r.wantsCommits() && !r.snapshot.wanted && r.isCaughtUpLeader() &&
+		len(r.confirmedReads)+len(r.admission.waiting)+len(r.admission.checking)+len(r.upgrade.leader.requests) == 0
+}
+
+// lazyKinds returns the bits under which a finished job may wait. Call it before the job is in the inbox, where a turn
+// may reuse it.
+func lazyKinds(j job) uint32 {
+	switch j := j.(type) {
+	case *applyJob:
+		b := &j.batch
+		if j.err == nil && !j.hasTimer && !b.Superseded && j.bytes <= smallBatchBytes && len(b.Waiters) == int(b.To-b.From) {
+			return lazyApplies | lazyAnswered
+		}
+		return lazyApplies
+	case *saveJob:
+		if j.err == nil && j.update.Snapshot == nil {
+			return lazyUntilAck
+		}
+	}
+	return 0
+}
+
+// canWait reports whether an input of these kinds, which is already in the inbox, needs no turn of its own.
+func (g *group) canWait(kinds uint32) bool {
+	return g.lazy.kinds.Load()&kinds != 0 && g.s.scheduler.hasBacklog.Load()
 }
 
 // isAcknowledgement reports whether a message may be a follower's acknowledgement that arrives after the commit.
@@ -52,7 +95,10 @@ func isAcknowledgement(m *raft.Message) bool {
 	return m.Type == raft.MessageAppendResponse && !m.Reject && !m.WantSnapshot && m.Match != 0
 }
 
-// messageCanWait is like jobCanWait for a message.
+// messageCanWait is like canWait for a message.
 func (g *group) messageCanWait(m *raft.Message) bool {
+	if m.Type == raft.MessageHeartbeatResponse {
+		return g.canWait(lazyUntilAck)
+	}
 	return isAcknowledgement(m) && uint64(m.Match) == g.lazy.settled.Load() && g.s.scheduler.hasBacklog.Load()
 }

@@ -39,6 +39,7 @@ type logWriter struct {
 type savedJob struct {
 	group *group
 	job   *saveJob
+	lazy  uint32 // see lazyKinds
 }
 
 func newLogWriter(log persistentlog.PersistentLog, clock Clock, took *histogram, saved func(), fail func(error)) *logWriter {
@@ -67,6 +68,7 @@ func (w *logWriter) run() {
 		for i := range w.jobs {
 			w.jobs[i].group.savesPending.Add(-1)
 			w.jobs[i].job.Finish(failed)
+			w.jobs[i].lazy = lazyKinds(w.jobs[i].job)
 			w.jobs[i].group.inbox.addFinishedJob(w.jobs[i].job)
 		}
 		w.wakeSavedGroups()
@@ -109,8 +111,10 @@ func (w *logWriter) wakeSavedGroups() {
 		w.jobs[0].group.runInline()
 		return
 	}
-	for i := range w.jobs {
-		w.jobs[i].group.wake()
+	for _, saved := range w.jobs {
+		if !saved.group.canWait(saved.lazy) {
+			saved.group.wake()
+		}
 	}
 }
 
@@ -156,7 +160,7 @@ func (w *logWriter) collectBatch() bool {
 		bytes += size
 		w.updates = append(w.updates, update)
 		if last {
-			w.jobs = append(w.jobs, savedJob{g, j})
+			w.jobs = append(w.jobs, savedJob{group: g, job: j})
 			g.saves[0] = nil
 			g.saves = g.saves[1:]
 		}

@@ -38,6 +38,9 @@ func (r *replica) trackUncommitted(meta raft.BlockMeta, bytes int) {
 	r.uncommitted = append(r.uncommitted, uncommittedBlock{next: r.lastProposalEnd, bytes: int64(bytes), appendedAt: r.now})
 	r.addUncommittedBytes(int64(bytes))
 	r.batching.recordBatch(r.now, int(meta.Count), bytes)
+	if r.quiet.busy {
+		r.batching.holdUntil = 0 // the syncs are shared with the other groups anyway
+	}
 }
 
 // entrySize returns the space that an entry of the given size takes in a block, including its length prefix.

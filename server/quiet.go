@@ -16,6 +16,7 @@ type quietState struct {
 	seat   *links.Seat // nil if the replica's driver has no links, and before the first and after the last turn
 	bonded bool        // the seat was last told that the replica is quiet
 	called bool        // a follower of this quiet leader has woken
+	busy   bool        // other groups are waiting during this turn
 	born   bool        // the group was bootstrapped before this turn
 	claim  string      // the replica's application claim after the previous turn
 
@@ -51,6 +52,8 @@ func (r *replica) beginQuietTurn(now time.Duration, in *inputs) {
 		q.seat.SetMembers(r.membership.Members())
 	}
 	r.node.SetStorageHung(table.DiskHung())
+	q.busy = in.busy && table.Active()
+	r.node.SetBusy(q.busy)
 	q.born = q.born || r.node.Bootstrap().Complete
 	if !r.node.Quiet() {
 		in.Unreachable = q.seat.TakeLosses(in.Unreachable)

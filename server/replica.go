@@ -147,7 +147,8 @@ type replica struct {
 	oversized        oversizedEntries
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
 
-	work work
+	work     work
+	borrowed *turnBuffers // nil between turns, and on a server with one group
 }
 
 // work lists the actions that the caller of replica.Turn must perform. It is valid until the next call to Turn.

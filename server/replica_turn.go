@@ -53,6 +53,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	actions := r.node.Actions()
 	r.recordAbortDetail(actions.GaveUp)
 	r.performActions(actions)
+	r.takeActionBuffer()
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}

@@ -70,6 +70,9 @@ func (r *replica) runTurn() {
 	r.turnScheduled = false
 	h, w := r.host, r.host.world
 	r.oracle.recordIncomingMessages(r)
+	if h.localTime()/time.Second%2 == 0 { // This has an effect only on a server with several groups.
+		r.inputs.Busy()
+	}
 	work := r.core.Turn(h.localTime(), &r.inputs)
 	r.inputs.Reset()
 	r.queuedBytes, r.requestedMemberships = 0, nil

@@ -1,0 +1,68 @@
+package raft
+
+import (
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// runBusyLeader proposes an entry after each pause, and lets both followers answer at once. It checks the silences that
+// they see, and returns the number of rounds in three seconds.
+func runBusyLeader(t *testing.T, busy bool, pause func() time.Duration) (rounds int) {
+	p := startScripted(t, 3, nil, nil)
+	p.becomeLeader(2, 3)
+	n := p.h.node
+	n.SetBusy(busy)
+	heardAt, roundAt, proposeAt := p.now, p.now, p.now
+	for end := p.now + 3*time.Second; p.now < end; p.runFor(time.Millisecond) {
+		if p.now >= proposeAt {
+			_, err := p.h.propose(1)
+			require.NoError(t, err)
+			p.h.endTurn()
+			proposeAt = p.now + pause()
+		}
+		p.takeSentTo(3)
+		for _, m := range p.takeSentTo(2) {
+			if heardAt = p.now; m.Type == MessageHeartbeatRequest {
+				roundAt, rounds = p.now, rounds+1
+			}
+			p.receiveAck(2, n.terms.last())
+			p.receiveAck(3, n.terms.last())
+		}
+		require.LessOrEqual(t, p.now-heardAt, 2*n.config.HeartbeatInterval)
+		require.LessOrEqual(t, p.now-roundAt, n.config.ElectionTimeoutMin/2)
+	}
+	require.Equal(t, RoleLeader, n.role)
+	return rounds
+}
+
+func TestOnlyABusyLeaderSendsFewerHeartbeatsWithItsEntries(t *testing.T) {
+	pause := func() time.Duration { return 25 * time.Millisecond }
+	usual, busy := runBusyLeader(t, false, pause), runBusyLeader(t, true, pause)
+	require.InDelta(t, 50, usual, 2)
+	require.InDelta(t, 30, busy, 2)
+}
+
+func TestBusyLeaderIsNeverSilentForLong(t *testing.T) {
+	for seed := range uint64(5) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		runBusyLeader(t, true, func() time.Duration { return time.Duration(r.IntN(200)) * time.Millisecond })
+	}
+}
+
+func TestLeaderAwaitsAnAcknowledgementOnlyIfItsOwnSaveCommitsNothing(t *testing.T) {
+	p := startScripted(t, 5, nil, nil)
+	p.becomeLeader(2, 3, 4, 5)
+	n := p.h.node
+	require.False(t, n.AwaitsAcknowledgement(), "everything is committed")
+	index, err := p.h.propose(1)
+	require.NoError(t, err)
+	p.h.endTurn()
+	p.receiveAck(2, index)
+	require.True(t, n.AwaitsAcknowledgement())
+	p.receiveAck(3, index)
+	require.Less(t, n.commit, index)
+	require.False(t, n.AwaitsAcknowledgement(), "its own save completes the quorum")
+}
