@@ -59,7 +59,7 @@ var (
 
 // Totals of a server with shards.
 var (
-	shardCount    = gauge("shards", "Shards of the whole cluster, according to this server's catalog: settled, creating, moving, erasing (a former replica is left), deleting, degraded (a server is down) or unavailable (a majority is down).", "kind", "state")
+	shardCount    = gauge("shards", "Shards of the whole cluster, according to this server's catalog: settled, creating, moving, erasing (a former replica is left), deleting, retired (replaced by a recovery), degraded (a server is down) or unavailable (a majority is down).", "kind", "state")
 	shardReplicas = gauge("shard_replicas", "This server's replicas of shards by state: leader, follower, moving, no_leader, problem or stopped.", "kind", "state")
 	shardCommands = counter("shard_commands", "Commands executed by this server's replicas of shards.", "kind")
 	shardReads    = counter("shard_reads", "Queries answered by this server's replicas of shards.", "kind")

@@ -18,10 +18,10 @@ import (
 // countShards returns what the catalog shows of the health of the shards. It reads no replica.
 func countShards(state *catalog.State) (c health.ShardCounts) {
 	for _, r := range state.Groups {
-		if r.Phase != catalog.Active {
+		if r.Phase != catalog.Active && r.Phase != catalog.Recovering {
 			continue
 		}
-		c.Active++
+		c.Add(r)
 		if health.StageOf(state, r) == health.StageUnavailable {
 			c.Stopped++
 		} else if slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return !health.IsUp(state, m) }) {
@@ -225,6 +225,9 @@ func (m mapper) describePart(records []*catalog.Record, problems *[]string) stri
 }
 
 func (m mapper) problem(r *catalog.Record) string {
+	if r.Phase == catalog.Recovering {
+		return "is stopped until its recovery has ended"
+	}
 	if health.StageOf(m.state, r) == health.StageUnavailable {
 		return "is stopped: no majority of its servers is up"
 	}
@@ -260,7 +263,7 @@ func (m mapper) mark(r *catalog.Record, store catalog.Store) byte {
 		return markNone
 	case !slices.Contains(r.Wanted, store.Server):
 		return markLeaving
-	case r.Phase == catalog.Creating || !slices.Contains(r.Members, store):
+	case r.Phase != catalog.Active || !slices.Contains(r.Members, store):
 		return markArriving
 	case !health.IsUp(m.state, store), store == m.self && m.localProblem(r) != "":
 		return markProblem

@@ -127,6 +127,7 @@ func TestShardsThatComeMoveAndGoRaiseNoAlarm(t *testing.T) {
 
 func churnShards(t *testing.T, seed uint64) {
 	c, random := startShardCluster(t, 4, seed), rand.New(rand.NewPCG(seed, 0))
+	require.NoError(t, c.Network().SetFaults(memnet.Faults{DelayMax: 20 * time.Millisecond}))
 	users := c.create("users", 6)
 	require.NoError(t, c.Settle(c.ctx))
 	all := handlers(c.Cluster)
@@ -144,20 +145,22 @@ func churnShards(t *testing.T, seed uint64) {
 		}
 		command := commands[random.IntN(len(commands))]
 		work.Go(func() {
-			if err := catalog.Do(c.ctx, c.Client().Group(catalog.Group), command); err != nil && !errors.Is(err, catalog.ErrPlacement) {
+			if err := catalog.Do(c.ctx, c.Client().Group(catalog.Group), command); err != nil && !errors.Is(err, catalog.ErrPlacement) && !errors.Is(err, catalog.ErrNoSet) {
 				t.Error(err)
 			}
 		})
 		_, err := users.Shard(r.Shard).Propose(c.ctx, kv.Put([]byte("key"), []byte("value")))
 		require.NoError(t, err)
-		for range 5 {
-			time.Sleep(time.Duration(random.IntN(100)) * time.Millisecond)
-			for id, h := range all {
-				c.get(h, "/readyz", http.StatusOK)
-				c.get(h, "/livez", http.StatusOK)
+		for range 20 {
+			time.Sleep(time.Duration(random.IntN(20)) * time.Millisecond)
+			for id := range all {
 				require.Empty(t, health.Problems(c.Server(id).Status()))
-				require.Equal(t, "ok", getJSON[struct{ Level string }](t, h, "/verdict").Level)
 			}
+		}
+		for _, h := range all {
+			c.get(h, "/readyz", http.StatusOK)
+			c.get(h, "/livez", http.StatusOK)
+			require.Equal(t, "ok", getJSON[struct{ Level string }](t, h, "/verdict").Level)
 		}
 	}
 	work.Wait()

@@ -171,7 +171,9 @@ func (r *replica) Status() GroupStatus {
 	// A leader that is being removed must first commit the change and transfer leadership.
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving
-	if by := st.Refused.By; by != 0 && !leaving {
+	// The new replica of a shard refuses messages until it has the bootstrap record.
+	moving := st.Refused.Reason == raft.RefusalNotBootstrapped && r.shared.catalogOwns(r.group.ID)
+	if by := st.Refused.By; by != 0 && !leaving && !moving {
 		st.Refusal = refusalText(r.shared.identity.Server, by, st.Refused.Reason)
 	}
 	st.LostData = st.LostLog || st.Refused.Reason == raft.RefusalLostBootstrap

@@ -26,11 +26,13 @@ type shardsView struct {
 	Moves         []shardMove           `json:"moves"`
 	Problems      []shardProblem        `json:"problems"`
 	Deleting      int                   `json:"deleting"` // shards of deleted sets that a server has yet to erase
+	Retired       []raft.GroupID        `json:"retired"`  // the groups that a recovery has replaced, and whose data is kept
 
 	state        *catalog.State
 	counts       health.ShardCounts
 	leaderless   []string // the names of the shards
 	conflicts    map[replicaKey][]string
+	findings     map[raft.GroupID]shardFinding
 	oldestBackup time.Time
 	failure      error // why the catalog could not be read; the other fields are then empty
 }
@@ -120,23 +122,23 @@ func loadNewestCatalog(conf *config.Config, answers []memberAnswer, timeout time
 	return nil, failure
 }
 
-// observeShards judges the shards. It asks the servers again before it reports a problem: their answers and the catalog
-// show different moments, and an election takes a while. It returns the answers that it has judged.
+// observeShards judges the shards. It reports only problems that it sees twice: the servers' answers and the catalog show
+// different moments, and leaders change during moves. It returns the answers that it has judged.
 func observeShards(answers []memberAnswer, ask func() []memberAnswer, load func([]memberAnswer) (*catalog.State, error),
 	electionTimeout time.Duration,
 ) (*shardsView, []memberAnswer) {
-	var before *catalog.State
+	var earlier *shardsView
 	for {
 		state, err := load(answers)
 		if err != nil {
 			return &shardsView{failure: fmt.Errorf("cannot read the catalog, so the state of the shards is unknown: %w", err)}, answers
 		}
-		view := judgeShards(cmp.Or(before, state), state, answers, electionTimeout)
-		if before != nil || len(view.Problems) == 0 {
+		view := judgeShards(earlier, state, answers, electionTimeout)
+		if earlier != nil || len(view.Problems) == 0 {
 			return view, answers
 		}
 		time.Sleep(electionTimeout)
-		before, answers = state, ask()
+		earlier, answers = view, ask()
 	}
 }
 
@@ -145,6 +147,7 @@ type shardJudge struct {
 	timeout  time.Duration
 	answered map[raft.ServerID]raft.StoreID
 	replicas map[raft.GroupID][]shardReplica
+	earlier  map[raft.GroupID]shardFinding
 	view     *shardsView
 }
 
@@ -153,10 +156,22 @@ type shardReplica struct {
 	*client.GroupStatus
 }
 
-// judgeShards compares the answers with the catalog as it was before and after them.
-func judgeShards(before, state *catalog.State, answers []memberAnswer, electionTimeout time.Duration) *shardsView {
-	v := &shardsView{Paused: state.Paused, Sets: []setStatus{}, Moves: []shardMove{}, Problems: []shardProblem{}, state: state, conflicts: findConflicts(answers)}
+// shardFinding is the judgement of one group.
+type shardFinding struct {
+	leader   raft.ServerID // 0 if the group accepts no writes
+	degraded bool
+	notes    []string
+}
+
+// judgeShards compares the answers with a catalog that was read after them. earlier is the previous result, or nil.
+func judgeShards(earlier *shardsView, state *catalog.State, answers []memberAnswer, electionTimeout time.Duration) *shardsView {
+	v := &shardsView{Paused: state.Paused, Sets: []setStatus{}, Moves: []shardMove{}, Problems: []shardProblem{}, Retired: []raft.GroupID{}}
+	v.state, v.conflicts, v.findings = state, findConflicts(answers), make(map[raft.GroupID]shardFinding)
+	before := cmp.Or(earlier, v).state
 	j := shardJudge{timeout: electionTimeout, answered: make(map[raft.ServerID]raft.StoreID), replicas: make(map[raft.GroupID][]shardReplica), view: v}
+	if earlier != nil {
+		j.earlier = earlier.findings
+	}
 	for i := range answers {
 		a := &answers[i]
 		if a.err == nil {
@@ -185,6 +200,8 @@ func judgeShards(before, state *catalog.State, answers []memberAnswer, electionT
 	for _, r := range state.Groups {
 		if r.Phase == catalog.Deleted {
 			v.Deleting++
+		} else if r.Phase == catalog.Retired {
+			v.Retired = append(v.Retired, r.ID)
 		}
 	}
 	slices.SortStableFunc(v.Problems, func(a, b shardProblem) int { return cmp.Compare(min(a.Leader, 1), min(b.Leader, 1)) })
@@ -195,7 +212,7 @@ func judgeShards(before, state *catalog.State, answers []memberAnswer, electionT
 // judgeShard adds one shard to the totals, and returns its leader.
 func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *setStatus) raft.ServerID {
 	v, key := j.view, shardKey{r.Set, r.Shard, r.ID}
-	if before == nil || before.Phase != catalog.Active || r.Phase != catalog.Active {
+	if r.Phase != catalog.Recovering && (before == nil || before.Phase != catalog.Active || r.Phase != catalog.Active) {
 		totals.Creating++
 		return 0
 	}
@@ -203,12 +220,16 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *setStatus) ra
 		totals.Moving++
 		v.Moves = append(v.Moves, moveOf(v.state, key, r))
 	}
-	// A replica that arrives or leaves passes through states that would be problems of one that stays.
-	staying := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {
-		return !slices.Contains(before.Members, m) || !slices.Contains(before.Wanted, m.Server) || !slices.Contains(r.Wanted, m.Server)
-	})
-	leader, degraded := j.judge(key, staying)
-	switch v.counts.Active++; {
+	leader, degraded := raft.ServerID(0), false
+	if r.Phase == catalog.Recovering {
+		v.Problems = append(v.Problems, shardProblem{key, 0, []string{"is being recovered; if `oarlock recover` has ended, repeat it"}})
+	} else {
+		// A replica that arrives or leaves passes through states that would be problems of one that stays.
+		leader, degraded = j.judge(key, slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {
+			return !slices.Contains(before.Members, m) || !slices.Contains(before.Wanted, m.Server) || !slices.Contains(r.Wanted, m.Server)
+		}))
+	}
+	switch v.counts.Add(r); {
 	case leader == 0:
 		totals.NoLeader++
 		v.counts.Stopped++
@@ -279,10 +300,14 @@ func (j *shardJudge) judge(key shardKey, staying []catalog.Store) (leader raft.S
 	if leader == 0 {
 		notes = slices.Insert(notes, 0, "no leader")
 	}
-	if len(notes) > 0 {
-		j.view.Problems = append(j.view.Problems, shardProblem{key, leader, notes})
+	found := shardFinding{leader, degraded, notes}
+	if first, judged := j.earlier[key.Group]; judged && (leader == 0 && first.leader != 0 || len(notes) > 0 && len(first.notes) == 0) {
+		found = first
 	}
-	return leader, degraded
+	if j.view.findings[key.Group] = found; len(found.notes) > 0 {
+		j.view.Problems = append(j.view.Problems, shardProblem{key, found.leader, found.notes})
+	}
+	return found.leader, found.degraded
 }
 
 // describeReplica returns what is wrong with the replica of a server that has answered, or "". defect is the judgement

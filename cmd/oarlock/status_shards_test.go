@@ -79,6 +79,7 @@ func judgeRandomShards(t *testing.T, seed uint64) {
 			return map[string]statemachine.Kind{"kv": {New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return kv.New(), nil }}}
 		},
 	})
+	require.NoError(t, c.Network().SetFaults(memnet.Faults{DelayMax: 20 * time.Millisecond}))
 	ask := func() (answers []memberAnswer) {
 		for _, id := range c.IDs() {
 			time.Sleep(time.Duration(random.IntN(20)) * time.Millisecond)
@@ -105,7 +106,7 @@ func judgeRandomShards(t *testing.T, seed uint64) {
 		command, delay := commands[random.IntN(len(commands))], time.Duration(random.IntN(50))*time.Millisecond
 		work.Go(func() {
 			time.Sleep(delay)
-			if err := catalog.Do(ctx, c.Client().Group(catalog.Group), command); err != nil && !errors.Is(err, catalog.ErrPlacement) {
+			if err := catalog.Do(ctx, c.Client().Group(catalog.Group), command); err != nil && !errors.Is(err, catalog.ErrPlacement) && !errors.Is(err, catalog.ErrNoSet) {
 				t.Error(err)
 			}
 		})
@@ -120,8 +121,9 @@ func judgeRandomShards(t *testing.T, seed uint64) {
 	for _, at := range random.Perm(4)[:3] {
 		require.NoError(t, c.Crash(raft.ServerID(2+at)))
 		time.Sleep(10 * timeout)
-		want, leaderless := health.ShardCounts{Active: len(state.Groups)}, []string(nil)
+		want, leaderless := health.ShardCounts{}, []string(nil)
 		for _, r := range state.Groups {
+			want.Add(r)
 			switch up := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool { return c.Server(m.Server) == nil }); {
 			case len(up) < 2:
 				want.Stopped, leaderless = want.Stopped+1, append(leaderless, fmt.Sprintf("%s/%d", r.Set, r.Shard))

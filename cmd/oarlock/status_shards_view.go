@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/health"
 	"github.com/oarlock/oarlock/internal/units"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -23,7 +24,8 @@ const shardsJSONHelp = "\n\nIn a cluster with shards, the object also has \"shar
 	"  servers         id, zone, draining, down, replicas, leaders, and the replicas arriving and leaving\n" +
 	"  moves           set, shard, group, and the servers from and to\n" +
 	"  problems        set, shard, group, leader and notes; the set is empty for the catalog\n" +
-	"  deleting        the number of deleted shards that a server has yet to erase"
+	"  deleting        the number of deleted shards that a server has yet to erase\n" +
+	"  retired         the groups that a recovery has replaced, and whose data is kept"
 
 // withShards returns a view with a row for each replica of the catalog and the shards. Only those with a problem have notes.
 func (v statusView) withShards(shards *shardsView, answers []memberAnswer) statusView {
@@ -136,6 +138,9 @@ func (v *shardsView) printNotes(answers []memberAnswer, now time.Time) {
 	}
 	if v.Paused {
 		fmt.Fprintln(stderr, "balancing is paused")
+	}
+	if len(v.Retired) > 0 {
+		fmt.Fprintf(stderr, "the servers keep the data of groups %s, which a recovery has replaced; see `oarlock recover --help`\n", wire.NameGroups(v.Retired))
 	}
 	if v.Deleting > 0 {
 		fmt.Fprintf(stderr, "%d shards of deleted sets are still being erased\n", v.Deleting)

@@ -94,8 +94,9 @@ type Stage string
 // The stages.
 const (
 	StageDeleting    Stage = "deleting"
+	StageRetired     Stage = "retired" // a recovery has replaced the group, and its data is kept
 	StageCreating    Stage = "creating"
-	StageUnavailable Stage = "unavailable" // no majority of its members is on servers that are up
+	StageUnavailable Stage = "unavailable" // no majority of its members is on servers that are up, or it is being recovered
 	StageMoving      Stage = "moving"
 	StageDegraded    Stage = "degraded" // a member is on a server that is down
 	StageErasing     Stage = "erasing"  // a former member has yet to erase its replica
@@ -103,7 +104,7 @@ const (
 )
 
 // Stages lists all stages.
-var Stages = []Stage{StageSettled, StageCreating, StageMoving, StageErasing, StageDeleting, StageDegraded, StageUnavailable}
+var Stages = []Stage{StageSettled, StageCreating, StageMoving, StageErasing, StageDeleting, StageRetired, StageDegraded, StageUnavailable}
 
 // IsUp reports whether a store belongs to the cluster, and the catalog's leader could reach it when it last looked.
 func IsUp(state *catalog.State, s catalog.Store) bool {
@@ -123,7 +124,9 @@ func StageOf(state *catalog.State, r *catalog.Record) Stage {
 		return StageDeleting
 	case r.Phase == catalog.Creating:
 		return StageCreating
-	case up <= len(r.Members)/2:
+	case r.Phase == catalog.Retired:
+		return StageRetired
+	case up <= len(r.Members)/2, r.Phase == catalog.Recovering:
 		return StageUnavailable
 	case state.IsMoving(r):
 		return StageMoving
@@ -156,7 +159,7 @@ func CountShards(state *catalog.State, leader func(*catalog.Record) raft.ServerI
 	}
 	for _, r := range state.Groups {
 		for _, holder := range r.Holders {
-			if !state.Knows(holder) {
+			if !state.Knows(holder) || r.Phase == catalog.Retired {
 				continue
 			}
 			totals, member := byID[holder.Server], r.Phase == catalog.Active && slices.Contains(r.Members, holder)
@@ -184,6 +187,14 @@ type ShardCounts struct {
 	Active   int
 	Stopped  int // they accept no writes
 	Degraded int // they accept writes, but a member is down or has a defect
+	members  int // of the shard that has the fewest
+}
+
+// Add counts a shard in Active.
+func (c *ShardCounts) Add(r *catalog.Record) {
+	if c.Active++; c.Active == 1 || len(r.Members) < c.members {
+		c.members = len(r.Members)
+	}
 }
 
 // WithShards returns the verdict on a cluster whose other groups have the verdict v.
@@ -194,10 +205,13 @@ func (v Verdict) WithShards(c ShardCounts) Verdict {
 		level, text = LevelDown, fmt.Sprintf("%d of %d shards are stopped", c.Stopped, c.Active)
 	case c.Degraded > 0:
 		level, text = LevelDegraded, fmt.Sprintf("%d of %d shards have a replica that is down or has a defect", c.Degraded, c.Active)
+	case c.Active > 0 && !slices.ContainsFunc(v.Groups, func(g GroupVerdict) bool { return g.Tolerates <= (c.members-1)/2 }):
+		v.Text += fmt.Sprintf(", but a shard survives %d", (c.members-1)/2)
+		return v
 	default:
 		return v
 	}
-	if level > v.Level {
+	if level > v.Level || level == LevelDegraded && v.Level == level && !slices.ContainsFunc(v.Groups, func(g GroupVerdict) bool { return g.Tolerates < 1 }) {
 		v.Level, v.Text, text = level, text, "without the shards: "+v.Text
 	}
 	v.Notes = append(slices.Clone(v.Notes), text)

@@ -11,12 +11,15 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// pollInterval is how often a waiting method checks the cluster.
-const pollInterval = 2 * time.Millisecond
+// How often a waiting method checks the cluster. A check of the shards reads every replica.
+const (
+	pollInterval       = 2 * time.Millisecond
+	shardsPollInterval = 50 * time.Millisecond
+)
 
 // poll calls ready until it returns nil or ctx is done. In the second case, the error includes the last error of ready.
-func poll(ctx context.Context, ready func() error) error {
-	ticker := time.NewTicker(pollInterval)
+func poll(ctx context.Context, interval time.Duration, ready func() error) error {
+	ticker := time.NewTicker(interval)
 	defer ticker.Stop()
 	var missing error
 	for {
@@ -44,7 +47,7 @@ var errNoLeader = errors.New("servertest: no leader is confirmed by a majority")
 func (c *Cluster) Leader(ctx context.Context) (raft.ServerID, error) {
 	var leader raft.ServerID
 	err := c.withClusterContext(ctx, func(ctx context.Context) error {
-		return poll(ctx, func() error {
+		return poll(ctx, pollInterval, func() error {
 			if leader = c.findLeader(ctx); leader == 0 {
 				return errNoLeader
 			}
@@ -83,7 +86,11 @@ func (c *Cluster) findLeader(ctx context.Context) raft.ServerID {
 // In a cluster with shards, that holds for every shard, and Settle also waits until no shard or leader is left to move.
 func (c *Cluster) Settle(ctx context.Context) error {
 	var stopped error
-	err := poll(ctx, func() error {
+	interval := pollInterval
+	if c.options.Kinds != nil {
+		interval = shardsPollInterval
+	}
+	err := poll(ctx, interval, func() error {
 		leader := c.findLeader(ctx)
 		for _, m := range c.allMembers() {
 			if s := m.runningServer(); s != nil {
