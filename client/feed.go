@@ -140,6 +140,12 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 			return final
 		}
 	}
+	if mayHaveMoved, ended := f.client.doubtShard(); ended != nil {
+		return ended
+	} else if mayHaveMoved && failures.gone == nil && !slices.ContainsFunc(failures.lasting, func(err error) bool { return !errors.Is(err, ErrNoGroup) }) {
+		f.learn(f.client.firstAddresses()...)
+		failures.temporary, failures.lasting = append(failures.temporary, failures.lasting...), nil
+	}
 	if failures.gone != nil && f.goneSince.IsZero() {
 		f.goneSince = time.Now()
 	}

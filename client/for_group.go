@@ -99,10 +99,16 @@ func (c *Client) firstAddresses() []string {
 	return appendNew(h.mux.directory.candidates(c.shared.servers), h.mux.directory.all()...)
 }
 
-// isShard reports whether the client's group may move to other servers at any time.
-func (c *Client) isShard() bool {
-	d := c.driver()
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return c.shared != nil && c.shared.isShard()
+// doubtShard is for a call with a connection of its own that no server has served. If the group is a shard, it has the map
+// reloaded, and reports whether the group may merely have moved. ended is set if the catalog no longer has the group.
+func (c *Client) doubtShard() (mayHaveMoved bool, ended error) {
+	if g := c.shared; g != nil {
+		h := c.hub.Load()
+		h.change(func() {
+			if mayHaveMoved, ended = g.isShard(), g.ended; mayHaveMoved {
+				h.lookUp(g)
+			}
+		})
+	}
+	return mayHaveMoved, ended
 }

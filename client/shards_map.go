@@ -187,6 +187,8 @@ func (c *Client) catalogStage(ctx context.Context) (none UpgradeStatus, _ error)
 			return none, err
 		} else if len(status.Groups) == 1 {
 			g = status.Groups[0]
+		} else if err == nil {
+			return none, fmt.Errorf("%w: server %d has reported %d groups instead of one", ErrMalformed, status.Server, len(status.Groups))
 		}
 		if g.Upgrade.Catalog {
 			h.hasCatalog.Store(true)

@@ -61,10 +61,17 @@ func (s *stream) callRepeatedly(ctx context.Context, request wire.ClientRequest,
 		if firstFailure.IsZero() {
 			firstFailure = time.Now()
 		}
+		var mayHaveMoved bool
+		if wire.CodeOf(err) == wire.CodeNoGroup {
+			var ended error
+			if mayHaveMoved, ended = s.client.doubtShard(); ended != nil {
+				return ended
+			}
+		}
 		switch code := wire.CodeOf(err); {
 		case err == nil:
 			return nil
-		case code.Class() == wire.ClassUsage, code.Class() == wire.ClassResult, code.Lasts(), code == wire.CodeNoGroup && !s.client.isShard(),
+		case code.Class() == wire.ClassUsage, code.Class() == wire.ClassResult, code.Lasts(), code == wire.CodeNoGroup && !mayHaveMoved,
 			s.atMostOnce && s.maybeExecuted, time.Since(firstFailure) >= stepRetryMax:
 			return s.explainOldServer(err)
 		case ctx.Err() != nil && errors.Is(err, context.Cause(ctx)):

@@ -1,0 +1,173 @@
+package client_test
+
+import (
+	"bytes"
+	"context"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/transport/memnet"
+)
+
+// shardCluster is a cluster of real servers in virtual time, whose shards count commands.
+type shardCluster struct {
+	*servertest.Cluster
+	t   *testing.T
+	ctx context.Context
+}
+
+// awaitingMachine answers the query "await X" once the command X was executed.
+type awaitingMachine struct{ countingMachine }
+
+func newAwaitingMachine() statemachine.StateMachine {
+	return &awaitingMachine{countingMachine{counts: map[string]int{}}}
+}
+
+func (m *awaitingMachine) Query(q []byte) ([]byte, error) {
+	q, waits := bytes.CutPrefix(q, []byte("await "))
+	count, err := m.countingMachine.Query(q)
+	if waits && string(count) == "0" {
+		return nil, statemachine.NotYet()
+	}
+	return count, err
+}
+
+func startShardCluster(t *testing.T, servers int, configure ...func(*server.Options)) *shardCluster {
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	t.Cleanup(cancel)
+	kind := statemachine.Kind{New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return newAwaitingMachine(), nil }}
+	return &shardCluster{t: t, ctx: ctx, Cluster: servertest.Start(t, servertest.Options{
+		Servers: servers,
+		Machine: func(raft.ServerID) statemachine.StateMachine { return newAwaitingMachine() },
+		Kinds:   func(raft.ServerID) map[string]statemachine.Kind { return map[string]statemachine.Kind{"counts": kind} },
+		Configure: func(_ raft.ServerID, o *server.Options) {
+			for _, change := range configure {
+				change(o)
+			}
+		},
+	})}
+}
+
+func (h *shardCluster) create(name string, count int) *client.Shards {
+	h.t.Helper()
+	set, err := h.Client().CreateShards(h.ctx, name, client.ShardOptions{Kind: "counts", Count: count})
+	require.NoError(h.t, err)
+	return set
+}
+
+func (h *shardCluster) open(c *client.Client, name string) *client.Shards {
+	h.t.Helper()
+	set, err := c.Shards(h.ctx, name)
+	require.NoError(h.t, err)
+	return set
+}
+
+// write executes a command, and requires that it has now been executed count times.
+func (h *shardCluster) write(to *client.Client, command, count string) {
+	h.t.Helper()
+	result, err := to.Propose(h.ctx, []byte(command))
+	require.NoError(h.t, err)
+	require.Equal(h.t, count, string(result))
+}
+
+// connect returns a client that knows only server 1, and its connections.
+func (h *shardCluster) connect(o client.Options) (*client.Client, *wires) {
+	all := &wires{open: map[*wireConn]bool{}}
+	o.Servers = []string{memnet.Address(1)}
+	o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+		conn, err := h.Network().DialAddress(ctx, address)
+		if err != nil {
+			return nil, err
+		}
+		all.mu.Lock()
+		defer all.mu.Unlock()
+		w := &wireConn{Conn: conn, all: all, address: address}
+		all.open[w] = true
+		return w, nil
+	}
+	c, err := h.NewClient(o)
+	require.NoError(h.t, err)
+	return c, all
+}
+
+// wires are the open connections of a client.
+type wires struct {
+	mu   sync.Mutex
+	open map[*wireConn]bool
+	// loseAnswerTo, if set, makes the next request that contains these bytes lose its response.
+	loseAnswerTo atomic.Pointer[string]
+}
+
+// each visits the connections to a server, or to all servers if id is 0.
+func (all *wires) each(id raft.ServerID, visit func(*wireConn)) {
+	var chosen []*wireConn
+	all.mu.Lock()
+	for w := range all.open {
+		if id == 0 || w.address == memnet.Address(id) {
+			chosen = append(chosen, w)
+		}
+	}
+	all.mu.Unlock()
+	for _, w := range chosen {
+		visit(w)
+	}
+}
+
+func (all *wires) mostPerServer() (most int) {
+	counts := map[string]int{}
+	all.each(0, func(w *wireConn) {
+		counts[w.address]++
+		most = max(most, counts[w.address])
+	})
+	return most
+}
+
+// wireConn is a connection whose responses take a millisecond, so that faults find calls in flight.
+type wireConn struct {
+	net.Conn
+	all          *wires
+	address      string
+	dead         atomic.Bool // nothing arrives any more, in either direction
+	loseResponse atomic.Bool // the connection ends instead of delivering the next response
+}
+
+func (w *wireConn) Write(p []byte) (int, error) {
+	if w.dead.Load() {
+		return len(p), nil
+	}
+	if text := w.all.loseAnswerTo.Load(); text != nil && bytes.Contains(p, []byte(*text)) && w.all.loseAnswerTo.CompareAndSwap(text, nil) {
+		w.loseResponse.Store(true)
+	}
+	return w.Conn.Write(p)
+}
+
+func (w *wireConn) Read(p []byte) (int, error) {
+	for {
+		n, err := w.Conn.Read(p)
+		if err != nil {
+			return 0, err
+		}
+		if time.Sleep(time.Millisecond); w.loseResponse.Load() {
+			return 0, net.ErrClosed
+		} else if !w.dead.Load() {
+			return n, nil
+		}
+	}
+}
+
+func (w *wireConn) Close() error {
+	w.all.mu.Lock()
+	delete(w.all.open, w)
+	w.all.mu.Unlock()
+	return w.Conn.Close()
+}
