@@ -83,8 +83,10 @@ func (c *shardCluster) drainAndRemove(cluster *client.Client, set *oarlock.Shard
 	for number, shard := range set.All() {
 		at, err := shard.Members(c.ctx)
 		require.NoError(c.t, err)
-		_, member := at.Membership.Member(id)
-		require.False(c.t, member, "shard %d", number)
+		// A leader may still be giving up an earlier move to the server, which has no replica and cannot become a voter.
+		votes := slices.ContainsFunc(at.Membership.Voters, func(m raft.Member) bool { return m.ID == id })
+		require.False(c.t, votes || at.Membership.Joint() && slices.ContainsFunc(at.Membership.WantedVoters, func(m raft.Member) bool { return m.ID == id }),
+			"shard %d: %+v", number, at)
 	}
 	if n := c.nodes[id]; n != nil {
 		require.Equal(c.t, 2, n.Server().GroupCount())
