@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -245,4 +246,35 @@ func TestForcedRemovalOfADeadServerLeavesTwoWorkingReplicas(t *testing.T) {
 		require.Len(t, c.members(cluster, shard.ChosenGroup()).Voters, 2)
 	}
 	c.load(set, make([]int, 4))()
+}
+
+func TestDrainNamesAStuckShardAndEndsAfterItsRecovery(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 5, nil)
+	c.create("users", 1)
+	cluster := c.operator(5)
+	sets, err := cluster.ListShards(c.ctx)
+	require.NoError(t, err)
+	shard := sets[0].Shards[0]
+	drained, replaced := shard.Servers[0], shard.Servers[1]
+	c.loseDisk(drained)
+	c.loseDisk(replaced)
+
+	ctx, cancel := context.WithCancel(c.ctx)
+	defer cancel()
+	err = cluster.Drain(ctx, drained, client.DrainOptions{Progress: func(p client.MoveProgress) {
+		if len(p.Stuck) > 0 && strings.Contains(p.Stuck[0].Problem, "no majority") {
+			cancel()
+		}
+	}})
+	require.ErrorIs(t, err, context.Canceled)
+	require.ErrorContains(t, err, "stuck: users/0 (no majority")
+
+	// The retired group keeps its members for ever, and must not hold anything up.
+	_, err = cluster.RecoverShard(c.ctx, shard.Group, client.RecoverOptions{})
+	require.NoError(t, err)
+	c.add(replaced)(c.tryReplace(c.ctx, replaced))
+	require.NoError(t, cluster.Drain(c.ctx, drained, client.DrainOptions{}))
+	require.NoError(t, c.any().Remove(c.ctx, drained))
+	require.NoError(t, cluster.Balance(c.ctx, client.BalanceOptions{}))
 }

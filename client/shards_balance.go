@@ -79,7 +79,7 @@ func (c *Client) pendingServers(ctx context.Context, state *catalog.State) (pend
 // willMove reports whether a shard's members or its preferred leader differ from those in the final state.
 func willMove(state, final *catalog.State, r *catalog.Record) bool {
 	if r.Phase != catalog.Active {
-		return r.Phase == catalog.Creating
+		return r.IsCurrent()
 	}
 	after := final.Record(r.ID)
 	return state.IsMoving(r) || after.Leader != r.Leader || !slices.Equal(after.Members, r.Members)

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/placement"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -36,7 +37,7 @@ func (c *Client) Drain(ctx context.Context, id raft.ServerID, o DrainOptions) er
 		}
 		var p MoveProgress
 		for _, r := range state.Groups {
-			if usesServer(r, id) || !server.Down && r.IsLeaver(server.Store) {
+			if usesServer(r, id) || slices.Contains(placement.ReachableLeavers(state, r), server.Store) {
 				p.add(state, r)
 			}
 		}
@@ -68,9 +69,9 @@ func (c *Client) markDraining(ctx context.Context, d catalog.Drain) error {
 	return catalog.Do(ctx, c.Group(catalog.Group), catalog.Command{Drain: &d})
 }
 
-// usesServer reports whether a shard has a replica on a server, or is about to get one.
+// usesServer reports whether a shard has a replica on a server, or is about to get one. A retired group never moves.
 func usesServer(r *catalog.Record, id raft.ServerID) bool {
-	return slices.Contains(r.Wanted, id) || slices.Contains(serversOf(r.Members), id)
+	return r.IsCurrent() && (slices.Contains(r.Wanted, id) || slices.Contains(serversOf(r.Members), id))
 }
 
 // retireVoter takes the next step that frees a drained server of its part in the default group and the catalog.

@@ -24,9 +24,9 @@ type ShardSetInfo struct {
 type ShardInfo struct {
 	Set   string
 	Shard int
-	// Group is the id of the shard's group. It is 0 while the shard is being created.
+	// Group is the id of the shard's group. It is 0 while the shard is being created or recovered.
 	Group raft.GroupID
-	// State is creating, active, moving or deleted.
+	// State is creating, active, moving, recovering or deleted.
 	State string
 	// Servers are the members of the group. Wanted differs from it while the shard moves.
 	Servers, Wanted []raft.ServerID
@@ -62,7 +62,7 @@ func shardInfoOf(state *catalog.State, r *catalog.Record) ShardInfo {
 		Set: r.Set, Shard: r.Shard, Group: r.ID, State: r.Phase.String(), Servers: serversOf(r.Members), Wanted: r.Wanted,
 		PreferredLeader: r.Leader, Problem: obstacleOf(state, r),
 	}
-	if r.Phase == catalog.Creating {
+	if r.Phase == catalog.Creating || r.Phase == catalog.Recovering {
 		info.Group = 0 // The catalog may still give this group up, so nobody may write to it.
 	} else if state.IsMoving(r) {
 		info.State = "moving"
@@ -79,7 +79,9 @@ func serversOf(stores []catalog.Store) (ids []raft.ServerID) {
 
 // obstacleOf returns why a shard cannot work or move until an operator acts, or "".
 func obstacleOf(state *catalog.State, r *catalog.Record) string {
-	if r.Phase != catalog.Active {
+	if r.Phase == catalog.Recovering {
+		return "its recovery has not ended; if that was interrupted, repeat it"
+	} else if r.Phase != catalog.Active {
 		return ""
 	}
 	gone := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool { return state.Knows(m) && !state.Server(m.Server).Down })

@@ -166,7 +166,7 @@ func (c *Client) awaitCatalog(ctx context.Context, changes []raft.Change, index 
 		}
 		var p MoveProgress
 		for _, r := range state.Groups {
-			if slices.ContainsFunc(r.Members, func(m catalog.Store) bool {
+			if r.IsCurrent() && slices.ContainsFunc(r.Members, func(m catalog.Store) bool {
 				return !state.Knows(m) && slices.ContainsFunc(changes, func(c raft.Change) bool { return losesStore(c) && c.Member.ID == m.Server })
 			}) {
 				p.add(state, r)

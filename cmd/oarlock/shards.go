@@ -179,7 +179,7 @@ func (g *adminCall) findShard(word string) (client.ShardInfo, error) {
 func (g *adminCall) findShardGroup(word string) (raft.GroupID, error) {
 	shard, err := g.findShard(word)
 	if err == nil && shard.Group == 0 {
-		err = fmt.Errorf("the shard %s is still being created; try again later", shard)
+		err = fmt.Errorf("the shard %s is in the state %s; try again later", shard, shard.State)
 	}
 	return shard.Group, err
 }

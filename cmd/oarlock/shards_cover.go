@@ -64,7 +64,7 @@ func (g *adminCall) withShards(ctx context.Context, reported []raft.GroupID) (gr
 	for _, set := range sets {
 		for _, s := range set.Shards {
 			if s.Group == 0 {
-				return nil, nil, fmt.Errorf("the set %s is still being created, so its shards would be missed; try again later", set.Name)
+				return nil, nil, fmt.Errorf("the shard %s is in the state %s, and would be missed; try again later", s, s.State)
 			}
 			groups, shards[s.Group] = append(groups, s.Group), s
 		}

@@ -20,17 +20,14 @@ func requireNoOpenedGroups(ctx context.Context, c *client.Client) error {
 	if !errors.Is(refusal, client.ErrSeveralGroups) {
 		return refusal
 	}
-	groups, err := c.Groups(ctx)
+	groups, hasCatalog, err := c.ApplicationGroups(ctx)
 	if err != nil {
 		return err
-	} else if !slices.Contains(groups, catalog.Group) {
+	}
+	groups = slices.DeleteFunc(groups, func(id raft.GroupID) bool { return id == raft.DefaultGroup })
+	if len(groups) > 0 && !hasCatalog {
 		return refusal
-	}
-	if status, err := c.Upgrade(ctx, client.UpgradeShow); err != nil || !status.Catalog && !status.CatalogStarting {
-		return errors.Join(refusal, err)
-	}
-	groups = slices.DeleteFunc(groups, func(id raft.GroupID) bool { return id == raft.DefaultGroup || id >= catalog.Group })
-	if len(groups) > 0 {
+	} else if len(groups) > 0 {
 		return fmt.Errorf("%w: the server would miss groups %s, which are not shards", client.ErrSeveralGroups, wire.NameGroups(groups))
 	}
 	return nil
@@ -81,6 +78,6 @@ func (s *Server) joinHasEnded(self raft.Member) bool {
 	}
 	own := s.InternalPlacement().Replica(catalog.Group).Status.Membership
 	return !own.Changing() && !slices.ContainsFunc(state.Groups, func(r *catalog.Record) bool {
-		return slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return m.Server == self.ID && m != store })
+		return r.IsCurrent() && slices.ContainsFunc(r.Members, func(m catalog.Store) bool { return m.Server == self.ID && m != store })
 	})
 }

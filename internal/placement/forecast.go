@@ -56,7 +56,7 @@ func afterMoves(state *catalog.State) *catalog.State {
 // ReachableLeavers returns the stores that must erase their replica of a group, and can do so now.
 func ReachableLeavers(state *catalog.State, r *catalog.Record) (stores []catalog.Store) {
 	for _, s := range r.Holders {
-		if r.IsLeaver(s) && state.Knows(s) && !state.Server(s.Server).Down {
+		if r.Phase != catalog.Retired && r.IsLeaver(s) && state.Knows(s) && !state.Server(s.Server).Down {
 			stores = append(stores, s)
 		}
 	}
