@@ -278,3 +278,22 @@ func TestDrainNamesAStuckShardAndEndsAfterItsRecovery(t *testing.T) {
 	require.NoError(t, c.any().Remove(c.ctx, drained))
 	require.NoError(t, cluster.Balance(c.ctx, client.BalanceOptions{}))
 }
+
+func TestJoinCoversOpenedGroupsBesideShards(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, func(o *oarlock.Options) {
+		o.OpenGroups = func(open func(uint64, oarlock.StateMachine, ...oarlock.ServerID) error) error {
+			return open(2, &counter{}, 1)
+		}
+	})
+	c.create("users", 1)
+	without := c.options(2)
+	without.OpenGroups = nil
+	_, err := oarlock.Join(c.ctx, without, c.runningAddresses()...)
+	require.ErrorIs(t, err, oarlock.ErrSeveralGroups)
+	require.ErrorContains(t, err, "groups [2],")
+	c.join(2)
+	for _, group := range []raft.GroupID{raft.DefaultGroup, 2, catalog.Group} {
+		require.Len(t, c.members(c.any().Client(), group).Voters, 2)
+	}
+}

@@ -78,7 +78,9 @@ func TestOperatorAddsMovesReplacesAndDrainsWithTLSAndOnlyAsAnAdmin(t *testing.T)
 	})
 	as := func(name string) func(string, ...string) commandResult {
 		flags := clientFlags(s.sign(name, "urn:"+name))
-		return func(command string, args ...string) commandResult { return c.admin(command, slices.Concat(args, flags)...) }
+		return func(command string, args ...string) commandResult {
+			return c.admin(command, slices.Concat(args, flags)...)
+		}
 	}
 	reader, writer, admin := as("reader"), as("writer"), as("admin")
 	join := func(change string) {
