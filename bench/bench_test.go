@@ -12,7 +12,7 @@ import (
 
 // TestMain runs the test binary as a worker when a benchmark starts it with the worker subcommand.
 func TestMain(m *testing.M) {
-	if len(os.Args) > 2 && (os.Args[1] == workerCommand || os.Args[1] == groupsCommand) {
+	if len(os.Args) > 2 && (os.Args[1] == workerCommand || os.Args[1] == groupsCommand || os.Args[1] == capacityCommand) {
 		if err := run(os.Args[1:]); err != nil {
 			fmt.Fprintln(os.Stderr, "worker:", err)
 			os.Exit(1)

@@ -14,6 +14,7 @@
 //	go run . large -state 512
 //	go run . waiters -waiters 10000
 //	go run . groups -groups 100,1000
+//	go run . capacity -shards 96
 //	go run . bindings -clients 1,256     after make lib
 //	go run . -markdown ../docs/performance.md    also write the tables into the page
 package main
@@ -49,6 +50,7 @@ var benchmarks = []benchmark{
 	{"large", "memory, disk space, restart and a new member with a key-value store on disk", largeStateBenchmark},
 	{"waiters", "writes per second beside idle waiters, and the time from a write to a waiter on a follower", waitersBenchmark},
 	{"groups", "idle cost, failover, restart and writes with thousands of groups, compared with dragonboat", groupsBenchmark},
+	{"capacity", "commands per second of a slow, sharded state machine on three servers and on six", capacityBenchmark},
 	{"bindings", "the same replicated counter in Go, C, C++ and Python", bindingsBenchmark},
 }
 
@@ -106,6 +108,8 @@ func run(args []string) error {
 		return runBackupCluster(args)
 	case groupsCommand:
 		return runGroupsServer(args)
+	case capacityCommand:
+		return runCapacityServer(args)
 	case counterCommand:
 		return runCounter(args)
 	}
