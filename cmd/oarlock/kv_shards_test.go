@@ -150,4 +150,7 @@ func TestShardsOnDiskSurviveACrashAndAShardThatFailsFailsTheCommand(t *testing.T
 
 	_, err = openShard(config.KV{}, statemachine.GroupInfo{Dir: dirs[0]}, nil)
 	require.ErrorContains(t, err, `set kv.storage = "disk"`, "a server must not ignore keys on disk")
+	require.NoError(t, checkFileLimit(dirs[0], 1), "a stored shard is always opened")
+	require.NoError(t, checkFileLimit(dirs[0]+"0", 5*filesPerShard))
+	require.ErrorContains(t, checkFileLimit(dirs[0]+"0", 5*filesPerShard-1), "5 shards on disk need a limit of 160 open files")
 }

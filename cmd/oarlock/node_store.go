@@ -3,12 +3,14 @@ package main
 import (
 	"fmt"
 	"log/slog"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/descriptors"
 	"github.com/oarlock/oarlock/internal/node"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -39,6 +41,9 @@ func storeOptions(conf *config.Config, m config.Member, logger *slog.Logger) (no
 // openShard returns the key-value store of one shard. The shards of a set share the memory of one store on disk.
 func openShard(settings config.KV, info statemachine.GroupInfo, logger *slog.Logger) (statemachine.StateMachine, error) {
 	if settings.Storage == config.KVDisk {
+		if err := checkFileLimit(info.Dir, 2*descriptors.Reserve(math.MaxInt)); err != nil {
+			return nil, err
+		}
 		return openDiskStore(info.Dir, settings.CacheBytes, info.Count, logger)
 	}
 	if _, err := os.Stat(info.Dir); err == nil {
@@ -46,6 +51,22 @@ func openShard(settings config.KV, info statemachine.GroupInfo, logger *slog.Log
 			"move %s away, on one server at a time", info.Dir, config.KVDisk, filepath.Dir(info.Dir))
 	}
 	return kv.New(), nil
+}
+
+// filesPerShard allows for the 11 descriptors of a database, for its tables, and for the rest of the server.
+const filesPerShard = 32
+
+// checkFileLimit refuses a new shard on disk if it could take the descriptors that the log needs. A limit of 0 means none.
+func checkFileLimit(dir string, limit int) error {
+	if _, err := os.Stat(dir); err == nil || limit == 0 {
+		return nil
+	}
+	others, _ := os.ReadDir(filepath.Dir(dir)) // Opening the database reports a directory that cannot be used.
+	if need := filesPerShard * (len(others) + 1); need > limit {
+		return fmt.Errorf("%d shards on disk need a limit of %d open files, but it is %d: raise it (LimitNOFILE, or ulimit -n) "+
+			"and restart the server, or add servers", len(others)+1, need, limit)
+	}
+	return nil
 }
 
 // diskStore returns the directory for a member's keys on disk, and whether it exists. Opening or formatting the store
