@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -18,7 +19,8 @@ type demoOptions struct {
 	writers int
 	dir     string
 	keep    bool
-	strict  bool // fail if writes pause for too long; only for the demos that measure pauses
+	timeout time.Duration // replaces demoTimeout unless it is 0
+	strict  bool          // fail if writes pause for too long; only for the demos that measure pauses
 }
 
 func newDemo() *cobra.Command {
@@ -37,7 +39,7 @@ func newDemo() *cobra.Command {
 	c.PersistentFlags().IntVar(&o.writers, "writers", 16, "number of concurrent writers")
 	c.PersistentFlags().StringVar(&o.dir, "dir", "", "directory for the servers' data (default: a new temporary one)")
 	c.PersistentFlags().BoolVar(&o.keep, "keep", false, "keep the data and the servers' logs")
-	c.AddCommand(newDemoGrow(&o), newDemoRestart(&o), newDemoRecover(&o))
+	c.AddCommand(newDemoGrow(&o), newDemoRestart(&o), newDemoRecover(&o), newDemoShards(&o))
 	return c
 }
 
@@ -60,7 +62,7 @@ func runDemo(ctx context.Context, o demoOptions, scenario func(*demo, context.Co
 	if o.keys < 1 || o.writers < 1 {
 		return withCode(exitUsage, fmt.Errorf("--keys (%d) and --writers (%d) must be positive", o.keys, o.writers))
 	}
-	ctx, cancel := context.WithTimeout(ctx, demoTimeout)
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(o.timeout, demoTimeout))
 	defer cancel()
 	dir, made, err := demoDir(o.dir)
 	if err != nil {

@@ -16,6 +16,8 @@ import (
 // demoLoad runs writers that put unique keys, and records which writes were acknowledged.
 type demoLoad struct {
 	client      *client.Client // used by probe and readBack
+	shards      *client.Shards // if set, it has the keys
+	pause       time.Duration  // between two writes of a writer
 	view        *demoView
 	pauses      *pauseTracker // nil if pauses are not measured
 	suspendLock sync.RWMutex  // each write holds the read lock; suspend takes the write lock
@@ -25,9 +27,10 @@ type demoLoad struct {
 	wg          sync.WaitGroup
 
 	mu              sync.Mutex
-	keys            []int64 // the numbers of the acknowledged keys
-	unknownOutcomes int     // the number of writes with an unknown outcome
-	firstFailure    error   // the first definite failure
+	keys            []int64       // the numbers of the acknowledged keys
+	unknownOutcomes int           // the number of writes with an unknown outcome
+	firstFailure    error         // the first definite failure
+	slowest         time.Duration // the longest write since takeSlowest
 	progressed      chan struct{}
 }
 
@@ -42,18 +45,42 @@ func startLoad(ctx context.Context, c *client.Client, writers int, v *demoView) 
 
 // startLoadWith starts the writers, and distributes them evenly over the clients.
 func startLoadWith(ctx context.Context, clients []*client.Client, writers int, v *demoView, p *pauseTracker) *demoLoad {
-	ctx, cancel := context.WithCancel(ctx)
-	l := &demoLoad{client: clients[0], view: v, pauses: p, cancel: cancel, progressed: make(chan struct{}, 1)}
+	l := &demoLoad{client: clients[0], view: v, pauses: p}
+	l.start(ctx, clients, writers)
+	return l
+}
+
+func (l *demoLoad) start(ctx context.Context, clients []*client.Client, writers int) {
+	ctx, l.cancel = context.WithCancel(ctx)
+	l.progressed = make(chan struct{}, 1)
 	for k := range writers {
 		l.wg.Go(func() {
 			for ctx.Err() == nil {
 				l.suspendLock.RLock()
-				l.write(ctx, clients[k%len(clients)])
+				if ctx.Err() == nil { // finish may have ended the load meanwhile
+					l.write(ctx, clients[k%len(clients)])
+				}
 				l.suspendLock.RUnlock()
+				time.Sleep(l.pause)
 			}
 		})
 	}
-	return l
+}
+
+// clientFor returns the client of the shard that has key n, or c if the load uses no shards.
+func (l *demoLoad) clientFor(c *client.Client, n int64) *client.Client {
+	if l.shards == nil {
+		return c
+	}
+	return l.shards.For(string(demoKey(n)))
+}
+
+// takeSlowest returns the duration of the slowest write that has ended since the last call.
+func (l *demoLoad) takeSlowest() (slowest time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	slowest, l.slowest = l.slowest, 0
+	return slowest
 }
 
 // suspend waits for the writes in flight, and blocks new ones until the returned function is called.
@@ -63,19 +90,21 @@ func (l *demoLoad) suspend() (resume func()) {
 	return l.suspendLock.Unlock
 }
 
-// write puts one new key, and records whether the write was acknowledged.
+// write creates one new key, and records whether the write was acknowledged. It appends, so that the value shows a
+// second execution.
 func (l *demoLoad) write(ctx context.Context, c *client.Client) {
-	n := l.lastKey.Add(1)
-	result, err := c.Propose(ctx, kv.Put(demoKey(n), demoValue(n)))
-	existed := false
+	n, began := l.lastKey.Add(1), time.Now()
+	result, err := l.clientFor(c, n).Propose(ctx, kv.Append(demoKey(n), demoValue(n)))
+	length := 0
 	if err == nil {
-		existed, err = kv.DecodePut(result)
+		length, err = kv.DecodeAppend(result)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	l.slowest = max(l.slowest, time.Since(began))
 	switch {
-	case err == nil && existed:
-		l.fail(fmt.Errorf("key %d was written twice: a retry was applied again", n))
+	case err == nil && length != len(demoValue(n)):
+		l.fail(withCode(exitLost, fmt.Errorf("key %d was written twice: a retry was applied again", n)))
 	case err == nil:
 		l.pauses.recordAck()
 		l.keys = append(l.keys, n)
@@ -174,7 +203,7 @@ func (l *demoLoad) readBack(ctx context.Context) (lost int, err error) {
 					return
 				}
 				n := l.keys[k]
-				result, err := l.client.Query(ctx, kv.Get(demoKey(n)))
+				result, err := l.clientFor(l.client, n).Query(ctx, kv.Get(demoKey(n)))
 				if err != nil {
 					errs[r] = err
 					return

@@ -143,7 +143,7 @@ func TestDemoFailsIfTooFewKeysWereWritten(t *testing.T) {
 	require.ErrorContains(t, d.verify(t.Context()), "only 5 of 6 keys were written")
 }
 
-// The demo detects a retry that was applied twice, because the second put reports that the key already existed.
+// The demo detects a retry that was applied twice, because the second execution reports a longer value.
 func TestDemoNoticesAKeyThatIsWrittenTwice(t *testing.T) {
 	t.Parallel()
 	s := startInProcessServer(t)

@@ -18,7 +18,7 @@ type demoView struct {
 	tty             bool
 	began           time.Time
 	progressDrawnAt time.Time
-	progressShown   bool // the cursor is at the end of a progress line, which the next print erases
+	progressLines   int // the cursor is at the end of that many lines, which the next print erases
 }
 
 func newDemoView(f *os.File) *demoView {
@@ -31,10 +31,7 @@ func (v *demoView) print(style, format string, a ...any) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	text := fmt.Sprintf(format, a...)
-	if v.progressShown {
-		fmt.Fprint(v.w, "\r\x1b[K")
-		v.progressShown = false
-	}
+	v.eraseProgress()
 	if v.tty && style != "" {
 		text = "\x1b[" + style + "m" + text + "\x1b[0m"
 	}
@@ -68,17 +65,32 @@ func (v *demoView) showProgress(keys int) {
 	if time.Since(v.progressDrawnAt) < 80*time.Millisecond {
 		return
 	}
-	v.progressDrawnAt, v.progressShown = time.Now(), true
+	v.progressDrawnAt, v.progressLines = time.Now(), 1
 	fmt.Fprintf(v.w, "\r\x1b[K\x1b[2m  %8s   %s keys written\x1b[0m", v.elapsed(), formatCount(keys))
+}
+
+// showPanel replaces the progress with the given lines. They are cut at the terminal's edge, because a line that wraps
+// could not be erased.
+func (v *demoView) showPanel(lines []string) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.eraseProgress()
+	v.progressLines = len(lines)
+	fmt.Fprint(v.w, "\x1b[?7l"+strings.Join(lines, "\n")+"\x1b[?7h")
+}
+
+// eraseProgress needs the caller to hold mu.
+func (v *demoView) eraseProgress() {
+	if v.progressLines > 0 {
+		fmt.Fprint(v.w, "\r"+strings.Repeat("\x1b[A", v.progressLines-1)+"\x1b[J")
+		v.progressLines = 0
+	}
 }
 
 func (v *demoView) clearProgress() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.progressShown {
-		fmt.Fprint(v.w, "\r\x1b[K")
-		v.progressShown = false
-	}
+	v.eraseProgress()
 }
 
 func (v *demoView) printSummary(d *demo, unknown, lost int, same bool) {
