@@ -33,7 +33,7 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-upgrade soak drill drill-groups drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim sim-shards torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-shards demo-upgrade soak drill drill-groups drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim sim-shards torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
@@ -56,6 +56,9 @@ demo-restart: build ## restart three servers one by one under load, and check th
 
 demo-recover: build ## lose two of three disks, then recover the data from the third disk and from a backup
 	@bin/oarlock demo recover
+
+demo-shards: build ## spread 256 shards over servers that join, fail and leave, under load
+	@bin/oarlock demo shards
 
 demo-upgrade: lib ## upgrade an application in Go and one in Python from version 1 to 2, under load
 	@GO="$(GO)" sh examples/upgrade/run.sh go
@@ -112,9 +115,9 @@ sim-shards: tools ## the part of sim with a catalog: RUNS (1000) clusters from s
 	@$(if $(call given,SEED),:,echo "To repeat these runs: make sim-shards RUNS=$(RUNS) FROM=$(FROM)")
 	$(SIM_SHARDS)
 
-soak: tools ## inject faults into real servers under load for LONG (5m); SEED=n repeats a fault sequence
-	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
-	OARLOCK_SOAK=$(LONG) OARLOCK_SOAK_SEED=$(filter-out 0,$(SEED)) OARLOCK_SOAK_ONLY="$(ONLY)" \
+soak: tools ## inject faults into real servers under load for LONG (5m); SEED=n repeats it; SHARDS=n adds shards
+	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED) $(call given,SHARDS)
+	OARLOCK_SOAK=$(LONG) OARLOCK_SOAK_SHARDS=$(SHARDS) OARLOCK_SOAK_SEED=$(filter-out 0,$(SEED)) OARLOCK_SOAK_ONLY="$(ONLY)" \
 	  $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run 'TestSoak$$' -v -exec "sh '$(CURDIR)/scripts/alone.sh'"
 
 drill: tools ## back up, restore, roll back, repair and recover real servers during faults for LONG (5m); APP=kv|model|python

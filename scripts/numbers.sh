@@ -1,7 +1,7 @@
 #!/bin/sh
 # Validates the settings of a make target before anything is built, and reports an invalid setting in one line.
 #
-#   numbers.sh [most=N] [RUNS=…] [FROM=…] [SEED=…] [LONG=…] [alone=NAMES]
+#   numbers.sh [most=N] [RUNS=…] [FROM=…] [SEED=…] [LONG=…] [SHARDS=…] [alone=NAMES]
 #
 # most is the largest valid RUNS. alone names settings that conflict with SEED. RUNS must come before FROM.
 most=1000000000
@@ -40,6 +40,7 @@ for setting; do
 		number "$value" && [ ${#value} -le ${#most} ] && [ "$value" -le "$most" ] || wrong "RUNS must be a number from 1 to $most: \"$value\""
 		runs=$value
 		;;
+	SHARDS) number "$value" && [ ${#value} -le 5 ] && [ "$value" -le 16384 ] || wrong "SHARDS must be a number from 1 to 16384: \"$value\"" ;;
 	LONG)
 		printf '%s\n' "$value" | grep -q -E '^([0-9]+(\.[0-9]+)?(ms|s|m|h))+$' && printf '%s\n' "$value" | grep -q '[1-9]' ||
 			wrong "LONG must be a time such as 90s, 5m or 1h30m: \"$value\""

@@ -25,8 +25,9 @@ type soakLoad struct {
 	refusalsExpected atomic.Bool
 	refused          atomic.Int64
 
-	mu     sync.Mutex
-	failed map[string]int // the number of failed calls for each error message
+	mu      sync.Mutex
+	slowest time.Duration
+	failed  map[string]int // the number of failed calls for each error message
 }
 
 // soakWorkers is the number of concurrent callers. soakCallMax is the timeout of a call in a run that checks durations.
@@ -50,43 +51,62 @@ func (s *soak) startLoad() (l *soakLoad, stop func()) {
 // replaces its client.
 func (l *soakLoad) runWorker(number int) {
 	r := rand.New(rand.NewPCG(l.s.seed, uint64(100+number)))
+	pauseMax := 20 * time.Millisecond
+	if l.s.shards > 0 { // Shards then have the time to become quiet between two keys.
+		pauseMax *= 4
+	}
 	var cl *client.Client
+	var set *client.Shards
 	defer func() { l.s.closeClient(cl) }()
 	for n := 0; l.ctx.Err() == nil; n++ {
 		if cl == nil || number%4 == 0 && n%soakClientCalls == 0 {
 			l.s.closeClient(cl)
-			cl = l.s.newClient(func(o *client.Options) {
+			set, cl = nil, l.s.newClient(func(o *client.Options) {
 				if number%3 == 0 {
 					o.ReadFrom = client.ReadAny
 				}
 			})
 		}
-		l.call(cl, number, n, r)
-		sleep(l.ctx, time.Duration(r.Int64N(int64(20*time.Millisecond))))
+		l.call(cl, &set, number, n, r)
+		sleep(l.ctx, time.Duration(r.Int64N(int64(pauseMax))))
 	}
 }
 
-func (l *soakLoad) call(cl *client.Client, number, n int, r *rand.Rand) {
+func (l *soakLoad) call(cl *client.Client, set **client.Shards, number, n int, r *rand.Rand) {
 	ctx, cancel := context.WithTimeout(l.s.t.Context(), l.s.callTimeout)
 	defer cancel()
 	key, old := l.history.pickKey(r)
 	mayRefuse := l.refusalsExpected.Load()
-	var err error
-	if old || r.IntN(3) == 0 {
+	began := time.Now()
+	cl, err := l.s.clientFor(ctx, cl, set, key)
+	switch {
+	case err != nil:
+	case old || r.IntN(3) == 0:
 		_, err = l.history.read(ctx, cl, number, key)
-	} else if err = l.history.write(ctx, cl, number, key, fmt.Sprintf("%d.%d;", number, n)); err == nil {
-		l.acked.Add(1)
-		l.s.pauses.recordAck()
+	default:
+		if err = l.history.write(ctx, cl, number, key, fmt.Sprintf("%d.%d;", number, n)); err == nil {
+			l.acked.Add(1)
+			l.s.pauses.recordAck()
+		}
 	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.slowest = max(l.slowest, time.Since(began))
 	switch {
 	case err == nil:
 	case mayRefuse || l.refusalsExpected.Load():
 		l.refused.Add(1)
 	default:
-		l.mu.Lock()
-		defer l.mu.Unlock()
 		l.failed[err.Error()]++
 	}
+}
+
+// takeSlowest returns the duration of the slowest call that has ended since it was last called.
+func (l *soakLoad) takeSlowest() (slowest time.Duration) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	slowest, l.slowest = l.slowest, 0
+	return slowest
 }
 
 // awaitMoreWrites waits until 20 more writes have been acknowledged.
@@ -116,8 +136,13 @@ func (l *soakLoad) verify() (unchecked int) {
 	var wrong []error
 	for range 4 {
 		all.Go(func() {
+			var set *client.Shards
 			for k := range next {
-				last, err := l.history.read(ctx, cl, soakWorkers, k)
+				var last string
+				from, err := l.s.clientFor(ctx, cl, &set, k)
+				if err == nil {
+					last, err = l.history.read(ctx, from, soakWorkers, k)
+				}
 				if err == nil {
 					err = k.check(last)
 				}

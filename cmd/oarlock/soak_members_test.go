@@ -165,6 +165,9 @@ func (s *soak) discardServer(id raft.ServerID) {
 
 // requestChange makes one attempt at a membership change.
 func (s *soak) requestChange(changes ...raft.Change) error {
+	if s.shards > 0 {
+		return s.changeWithShards(changes)
+	}
 	return s.withAdminClient(func(cl *client.Client) error { return s.changeMembership(cl, changes...) })
 }
 

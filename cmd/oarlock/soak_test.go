@@ -33,21 +33,26 @@ func TestSoak(t *testing.T) {
 	if err != nil || duration <= 0 {
 		t.Skipf("%s=5m go test ./cmd/oarlock -run TestSoak -v -timeout 0", soakVariable)
 	}
-	s := newSoak(t, soakCallMax)
-	plan := newSoakPlan(s.seed, soakKinds())
+	shards, callMax, kinds := soakShardCount(t), soakCallMax, soakKinds()
+	if shards > 0 { // This form reports durations, but checks none.
+		callMax, kinds = testTimeout, soakKinds(soakShardKinds...)
+	}
+	s := newSoak(t, callMax, shards)
+	plan := newSoakPlan(s.seed, kinds)
 	for time.Since(s.began) < duration {
 		s.runFault(plan.next())
 	}
 	s.finish()
-	kind, worst := s.report.worstPause()
-	require.Empty(t, kind, "no write was acknowledged for %s once it had healed (the aim: %s)", worst.pause, soakPauseMax)
+	if kind, worst := s.report.worstPause(); shards == 0 {
+		require.Empty(t, kind, "no write was acknowledged for %s once it had healed (the aim: %s)", worst.pause, soakPauseMax)
+	}
 }
 
 // This short form of TestSoak injects each kind of fault once, except the heavy kinds, and checks no durations. It does
 // not run in parallel, because its servers use the default election timeouts, which other tests on a small machine
 // would exceed.
 func TestHistoryIsLinearizableUnderEveryKindOfFault(t *testing.T) {
-	s := newSoak(t, testTimeout)
+	s := newSoak(t, testTimeout, 0)
 	plan := newSoakPlan(s.seed, slices.DeleteFunc(soakKinds(), func(k soakKind) bool { return k.heavy }))
 	for range plan.kinds {
 		f := plan.next()
@@ -58,8 +63,8 @@ func TestHistoryIsLinearizableUnderEveryKindOfFault(t *testing.T) {
 }
 
 // soakKinds returns all kinds of faults, or those that soakOnlyVariable selects.
-func soakKinds() []soakKind {
-	all := slices.Concat(soakCuts, soakPackets, soakProcesses, soakMembers, soakDisks, soakCertificateKinds)
+func soakKinds(more ...soakKind) []soakKind {
+	all := slices.Concat(soakCuts, soakPackets, soakProcesses, soakMembers, soakDisks, soakCertificateKinds, more)
 	only := os.Getenv(soakOnlyVariable)
 	return slices.DeleteFunc(all, func(k soakKind) bool { return !strings.Contains(k.name, only) })
 }
@@ -68,6 +73,7 @@ func soakKinds() []soakKind {
 type soak struct {
 	*testCluster
 	seed        uint64
+	shards      int           // the number of shards in soakSet, or 0 if the cluster has no catalog
 	program     string        // the servers run as `program node CONFIG ID`
 	callTimeout time.Duration // how long a client waits for an answer
 	cluster     raft.ClusterID
@@ -126,17 +132,23 @@ func newSoakCluster(t *testing.T, seed uint64, servers int, edit func(*config.Co
 	return s
 }
 
-func newSoak(t *testing.T, callMax time.Duration) *soak {
+func newSoak(t *testing.T, callMax time.Duration, shards int) *soak {
 	s := newSoakCluster(t, seedFrom(t, soakSeedVariable), 3, func(c *config.Config) {
 		c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 256<<10, 64<<10
+		if shards > 0 { // Each shard gets few writes, and must still move by snapshot.
+			c.Snapshots.LogBytes, c.Snapshots.KeepBytes = 16<<10, 4<<10
+		}
 	})
-	s.callTimeout, s.pauses = callMax, new(pauseTracker)
+	s.callTimeout, s.pauses, s.shards = callMax, new(pauseTracker), shards
 	s.report = soakReport{rows: make(map[string]*soakRow), skipped: make(map[string]string)}
 	oarlock(t, "init", s.path).succeeds(t)
 	for _, id := range s.members {
 		s.start(id)
 	}
 	s.awaitLeader()
+	if shards > 0 {
+		require.NoError(t, s.createSet(soakSet, shards))
+	}
 	s.pauses.beginStep("nothing")
 	stopStalls, err := s.pauses.measureStalls(t.TempDir())
 	require.NoError(t, err)
@@ -175,6 +187,9 @@ func (s *soak) runFault(f soakFault) {
 		s.afterHealing()
 		s.afterHealing = nil
 	}
+	if slowest := s.load.takeSlowest(); s.shards > 0 { // One shard can stall while the others work.
+		s.addNote("slowest call %s", formatMillis(slowest))
+	}
 	s.report.add(f, during, after)
 	s.t.Logf("%7.1f s  %-44s %8s, healed %8s%s  %s",
 		time.Since(s.began).Seconds(), f, formatMillis(during.pause), formatMillis(after.pause),
@@ -197,6 +212,9 @@ func (p *pauseTracker) endFaultStep() (during stepPause) {
 // finish stops the load, checks the clients' history against the final state, and prints the report.
 func (s *soak) finish() {
 	s.t.Helper()
+	if s.shards > 0 {
+		s.requireShardsInOrder()
+	}
 	s.requireCheckedAndEqual()
 	s.stopLoad()
 	unchecked := s.load.verify()
