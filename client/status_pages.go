@@ -9,6 +9,21 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
+// unfinishedStatus is the error of a status that has ended before its last page.
+type unfinishedStatus struct {
+	cause  error
+	groups int
+}
+
+func (e *unfinishedStatus) Error() string {
+	return fmt.Sprintf("%v (the server had sent %d of its many groups; it may need a longer timeout)", e.cause, e.groups)
+}
+
+func (e *unfinishedStatus) Unwrap() error { return e.cause }
+
+// GroupsSent lets the command tell a server with many groups from one that hangs.
+func (e *unfinishedStatus) GroupsSent() int { return e.groups }
+
 // readStatusPages returns the status of a connected server with all its groups. onPage is called before each request.
 func readStatusPages(ctx context.Context, server *stream, onPage func()) (all Status, err error) {
 	for first := uint64(0); ; {
@@ -16,7 +31,7 @@ func readStatusPages(ctx context.Context, server *stream, onPage func()) (all St
 		var answer wire.ClientStatus
 		request := wire.ClientRequest{Method: wire.MethodStatusPage, Group: raft.GroupID(max(first, 1))}
 		if err := server.callAndDecode(ctx, request, &answer); err != nil {
-			return Status{}, fmt.Errorf("%w (the server had sent %d of its many groups; it may need a longer timeout)", err, len(all.Groups))
+			return Status{}, &unfinishedStatus{err, len(all.Groups)}
 		}
 		page, err := statusOf(&answer)
 		switch {

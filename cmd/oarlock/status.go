@@ -175,7 +175,9 @@ func observe(conf *config.Config, group raft.GroupID, timeout time.Duration) (o 
 		withUnlisted := func() []memberAnswer {
 			return sortAnswers(slices.Concat(o.listed, askUnlistedMembers(conf, withoutShards(o.listed), group, timeout)))
 		}
-		load := func(answers []memberAnswer) (*catalog.State, error) { return loadNewestCatalog(conf, answers, timeout) }
+		load := func(answers []memberAnswer) (*catalog.State, error) {
+			return loadNewestCatalog(conf, answers, 10*timeout)
+		}
 		if o.shardAnswers = withUnlisted(); showsCatalog(o.listed, false) {
 			o.shards, o.shardAnswers = observeShards(o.shardAnswers, func() []memberAnswer {
 				o.listed = askAllMembers(conf, group, timeout)
@@ -263,16 +265,29 @@ func askAddress(conf *config.Config, address string, timeout time.Duration) (cli
 	return askServer(conf, address, raft.DefaultGroup, timeout)
 }
 
-// askServer makes one attempt to get a server's status, with one group, or with all groups if group is 0.
+// askServer gets a server's status, with one group, or with all groups if group is 0.
 func askServer(conf *config.Config, address string, group raft.GroupID, timeout time.Duration) (client.Status, error) {
 	c, err := newClientWith(conf, client.Options{Servers: []string{address}, Group: group, ResponseBytesMax: statusBytesMax})
 	if err != nil {
 		return client.Status{}, err
 	}
 	defer c.Close() //nolint:errcheck // The client has no session to close.
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	return c.ServerStatus(ctx, address)
+	return askPatiently(timeout, func(ctx context.Context) (client.Status, error) { return c.ServerStatus(ctx, address) })
+}
+
+// askPatiently asks again with ten times the timeout if the server was still sending its groups. It would otherwise count
+// as down, and its shards as unavailable.
+func askPatiently(timeout time.Duration, ask func(context.Context) (client.Status, error)) (status client.Status, err error) {
+	for _, limit := range []time.Duration{timeout, 10 * timeout} {
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
+		status, err = ask(ctx)
+		cancel()
+		var unfinished interface{ GroupsSent() int }
+		if !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &unfinished) || unfinished.GroupsSent() == 0 {
+			break
+		}
+	}
+	return status, err
 }
 
 // replicaHealth returns the facts by which package health judges a remote replica.
