@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
@@ -141,6 +142,7 @@ func TestShardsMoveBetweenLanguagesUnderLoad(t *testing.T) {
 		return languages[launches%len(languages)]
 	})
 	c.settings = append(c.settings, "snapshots.log_bytes=1KiB", "snapshots.keep_bytes=1KiB")
+	c.useTLS(365 * 24 * time.Hour)
 	open := fmt.Sprint("shards MS ", shardCount)
 	var b bumps
 	c.create(3)

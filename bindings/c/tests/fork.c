@@ -47,6 +47,25 @@ static void call_config_functions(void) {
     FORKED(oar_config_free(config));
 }
 
+static void call_shard_functions(void) {
+    oar_shards *shards = NULL;
+    oar_client *shard;
+    uint32_t number;
+    FORKED(oar_server_register_kind(server, "kind", NULL, NULL));
+    FORKED(oar_shard_attach(NULL, NULL));
+    FORKED(oar_client_create_shards(client, "set", NULL, OAR_FOREVER, &shards));
+    FORKED(oar_client_shards(client, "set", OAR_FOREVER, &shards));
+    FORKED(oar_shards_options(shards, NULL));
+    FORKED(oar_shards_client_for(shards, "key", 3, &shard));
+    FORKED(oar_shards_client(shards, 0, &shard));
+    FORKED(oar_shard_of("key", 3, 8, &number));
+    FORKED(oar_client_list_shards_json(client, OAR_FOREVER, &text));
+    FORKED(oar_client_delete_shards(client, "set", OAR_FOREVER));
+    FORKED(oar_client_drain(client, 1, OAR_FOREVER));
+    FORKED(oar_client_cancel_drain(client, 1, OAR_FOREVER));
+    FORKED(oar_client_balance(client, OAR_FOREVER));
+}
+
 static void call_server_functions(void) {
     oar_server_options o;
     oar_server *s;
@@ -171,6 +190,7 @@ static void call_other_functions(void) {
 static void run_child(void) {
     oar_error_detail d;
     call_config_functions();
+    call_shard_functions();
     call_server_functions();
     call_other_functions();
     FORKED(oar_check_abi(OAR_ABI_MAJOR, OAR_ABI_MINOR));

@@ -337,7 +337,7 @@ static void use_restart_and_delete(bool pull) {
     IS(oar_client_delete_shards(client, "votes", WAIT_MAX), OAR_ERR_NO_SHARDS);
     again = create_votes(client);
     CHECK(again != votes && sum_in(shard(again, 6)) == 0);
-    CHECK(oar_client_query(shard(votes, 6), NULL, NULL, 0, WAIT_MAX, NULL, NULL) != OAR_OK);
+    IS(oar_client_query(shard(votes, 6), NULL, NULL, 0, WAIT_MAX, NULL, NULL), OAR_ERR_NO_SHARDS);
 
     oar_client *last = shard(again, 1);
     oar_call *call;
@@ -458,6 +458,28 @@ static void check_registration(oar_config *config) {
     CHECK(hosts[0].kind_destroyed == 1);
 }
 
+static oar_status first_machine(void *user_data, uint64_t id, void **m) { return (void)id, *m = user_data, OAR_OK; }
+
+static void cluster_in_memory_refuses_shards(void) {
+    oar_cluster_options options;
+    oar_cluster *cluster;
+    oar_server *server;
+    oar_client *client;
+    oar_shards *set;
+    oar_shard_options o = votes_options();
+    OAR_INIT(&options);
+    hosts[0].first.host = hosts;
+    options.servers = 1, options.machine = &tally_callbacks, options.machine_new = first_machine, options.machine_new_user_data = &hosts[0].first;
+    OK(oar_cluster_new(&options, &cluster));
+    OK(oar_cluster_start(cluster, 1));
+    OK(oar_cluster_server(cluster, 1, &server));
+    FAILS_WITH(oar_server_register_kind(server, "tally", &tally_kind, hosts), OAR_ERR_UNSUPPORTED, "log.kind");
+    OK(oar_server_client(server, NULL, &client));
+    FAILS_WITH(oar_client_create_shards(client, "votes", &o, WAIT_MAX, &set), OAR_ERR_UNSUPPORTED, "log.kind");
+    OK(oar_client_free(client));
+    OK(oar_cluster_free(cluster));
+}
+
 static void invalid_arguments_are_rejected(void) {
     oar_config *config = cluster_config(1, false);
     oar_client *client, *none;
@@ -498,6 +520,7 @@ const struct test shards_tests[] = {
     TEST(shards, failed_creation_is_reported_and_repeated),
     TEST(shards, destroy_waits_for_a_release_on_another_thread),
     TEST(shards, shards_move_between_push_and_pull_servers),
+    TEST(shards, cluster_in_memory_refuses_shards),
     TEST(shards, invalid_arguments_are_rejected),
     {NULL, NULL},
 };

@@ -155,7 +155,7 @@ def test_any_exception_in_query_fails_only_that_query(serve, exception):
     assert "Traceback" not in str(caught.value)
     assert exception is oarlock.QueryError or f"{exception.__name__}: it broke here (test_machine.py, line" in str(caught.value)
     with pytest.raises(oarlock.QueryError, match="query returned str, but must return bytes"):
-        server._core._threads[0]._machine.methods["query"] = lambda request: "text"
+        server._core._threads[0]._machines[1].methods["query"] = lambda request: "text"
         server.query(b"1", timeout=TIMEOUT)
     assert server.propose(b"3", timeout=TIMEOUT) == b"3"
 

@@ -98,11 +98,14 @@ def test_a_set_is_used_restarted_and_deleted(config):
             use()
 
     with oarlock.Node(config, 1, Counter(), kinds=kinds) as node:
-        assert [int(shard.query(b"", TIMEOUT)) for shard in node.shards("votes", TIMEOUT)] == [0] * 6 + [3, 0]
+        votes = node.shards("votes", TIMEOUT)
+        assert [int(shard.query(b"", TIMEOUT)) for shard in votes] == [0] * 6 + [3, 0]
         assert node.query(b"", TIMEOUT) == b"0"
         node.delete_shards("votes", TIMEOUT)
         wait_until(lambda: len(dropped) == 8)
         assert tallies.alive() == 0 and node.list_shards(TIMEOUT) == []
+        with pytest.raises(oarlock.NoShards):
+            votes["a"].query(b"", TIMEOUT)
     assert [machine.closes for machine in tallies] == [1] * 16
 
 
@@ -209,6 +212,16 @@ def test_shards_are_durable_and_have_timers_and_versions(tmp_path: Path):
         assert len(list(tmp_path.rglob("shards/*/*/state"))) == 2
         node.delete_shards("files", TIMEOUT)
         wait_until(lambda: not any(os.listdir(store) for store in (tmp_path / "data" / "shards").iterdir()))
+
+
+def test_a_node_is_created_from_a_backup_with_shards(config, tmp_path: Path):
+    with oarlock.Node(config, 1, Counter(), kinds={"tally": Tally}) as node:
+        for number, shard in enumerate(node.create_shards("votes", TIMEOUT, kind="tally", count=3)):
+            shard.propose(b"%d" % (number + 1), TIMEOUT)
+        node.backup(tmp_path / "saved", TIMEOUT, full_speed=True)
+    options = oarlock.NodeOptions(tmp_path / "new", cluster="new", address=f"127.0.0.1:{free_ports(1)}", settings=QUICK)
+    with oarlock.Node(options, 1, Counter(), kinds={"tally": Tally}).create_from_backup(tmp_path / "saved") as node:
+        assert [shard.propose(b"10", TIMEOUT) for shard in node.shards("votes", TIMEOUT)] == [b"11", b"12", b"13"]
 
 
 @oarlock.replicated
