@@ -62,7 +62,7 @@ func (m *goMember) handleShards(ctx context.Context, request string, args []stri
 	case "shards":
 		m.shards, err = m.node.CreateShards(ctx, "tallies", oarlock.ShardOptions{Kind: "tally", Count: int(parseNumber(args[0]))})
 	case "bump":
-		result, err = m.shards.For(args[0]).Propose(ctx, nil)
+		result, err = m.shards.For(args[0]).Propose(ctx, []byte(args[0]))
 	case "tally":
 		result, err = m.shards.Shard(int(parseNumber(args[0]))).Query(ctx, nil)
 	case "drain":
@@ -88,11 +88,11 @@ type bumps struct {
 
 // write bumps one random key, and reports whether that has worked.
 func (b *bumps) write(p *process) bool {
-	key := fmt.Sprint("key-", rand.IntN(1000))
+	key := fmt.Sprintf("%02000d", rand.IntN(1000)) // Long commands get the logs compacted, so shards move as snapshots.
 	answer := p.ask("bump MS " + key)
 	value, err := strconv.Atoi(strings.TrimPrefix(answer, "ok "))
 	if err != nil {
-		p.t.Errorf("%s answered the bump of %s with %q", p.name, key, answer)
+		p.t.Errorf("%s answered a bump with %q", p.name, answer)
 		return false
 	}
 	b.mu.Lock()
@@ -111,7 +111,7 @@ func (b *bumps) during(c *cluster, run func()) {
 	for _, p := range c.servers {
 		warm.Add(1)
 		writers.Go(func() {
-			for i := 0; i < 30 && b.write(p); i++ {
+			for i := 0; i < 20 && b.write(p); i++ {
 			}
 			warm.Done()
 			poll(func() bool { return ended.Load() || !b.write(p) })
@@ -141,7 +141,7 @@ func TestShardsMoveBetweenLanguagesUnderLoad(t *testing.T) {
 		launches++
 		return languages[launches%len(languages)]
 	})
-	c.settings = append(c.settings, "snapshots.log_bytes=1KiB", "snapshots.keep_bytes=1KiB")
+	c.settings = append(c.settings, "snapshots.log_bytes=8KiB", "snapshots.keep_bytes=1KiB")
 	c.useTLS(365 * 24 * time.Hour)
 	open := fmt.Sprint("shards MS ", shardCount)
 	var b bumps

@@ -344,7 +344,7 @@ static oar_status create_shards(void) {
 static void call_shard(bool by_key) {
     oar_client *shard;
     oar_status status = by_key ? oar_shards_client_for(shards, words[2], strlen(words[2]), &shard) : oar_shards_client(shards, (uint32_t)number(2), &shard);
-    if (status == OAR_OK) call(shard, by_key ? "" : NULL);
+    if (status == OAR_OK) call(shard, by_key ? words[2] : NULL);
     else (void)report(status, false);
 }
 

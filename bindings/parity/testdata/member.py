@@ -242,7 +242,7 @@ class Program:
         self.shards = self.node.create_shards("tallies", seconds(timeout), kind="tally", count=int(count))
 
     def do_bump(self, timeout: str, key: str) -> str:
-        return self.shards[key].propose(b"", seconds(timeout)).decode()
+        return self.shards[key].propose(key.encode(), seconds(timeout)).decode()
 
     def do_tally(self, timeout: str, number: str) -> str:
         return self.shards.shard(int(number)).query(b"", seconds(timeout)).decode()
