@@ -123,6 +123,10 @@ func TestShardedClusterIsBackedUpLostAndRestoredOnAnotherNumberOfServers(t *test
 	}
 	require.Equal(t, map[oarlock.ServerID]int{1: 6, 2: 6, 7: 6, 8: 6}, c.settle())
 	stop()
+	c.waitUntil("the catalog is finalized, although it grew before its first entry", func() bool {
+		status, _ := c.any().Server().GroupStatus(catalog.Group)
+		return status.Upgrade.Finalized
+	})
 	c.stop(2)
 	c.load(c.existing("users"), counts)()
 	c.requireAll("files", "kept ")

@@ -118,6 +118,13 @@ func (r *replica) planUpgrade(now time.Duration) {
 			return
 		}
 	}
+	// No release runs a group of a catalog, so it needs no operator if a restart or a new member came before its first rules.
+	if !active.Finalized && complete && r.shared.catalogOwns(r.group.ID) {
+		if rules, ok := firstRules(programs, false); ok {
+			l.due = &rules
+			return
+		}
+	}
 	for len(l.requests) > 0 && !l.performed && l.requests[0].action != UpgradeShow {
 		if r.planAction(now, active, programs, complete); l.due != nil || l.waiting {
 			return
