@@ -70,20 +70,21 @@ func readWholeLog(ctx context.Context, log persistentlog.PersistentLog) error {
 	return failure
 }
 
-// readGroupLog reads every entry of a group once. The log may grow or be compacted meanwhile.
+// readGroupLog reads every entry of a group once. The log may grow, be compacted or be erased meanwhile.
 func readGroupLog(ctx context.Context, log persistentlog.PersistentLog, group raft.GroupID) error {
 	state, err := log.Load(group)
 	for next := state.First; err == nil && next < state.Next; {
 		began := time.Now()
 		var blocks []raft.Block
 		blocks, err = log.Blocks(group, next, state.Next, scrubReadBytes)
-		switch {
-		case errors.Is(err, persistentlog.ErrCompacted):
-			var compacted persistentlog.State
-			compacted, err = log.Load(group)
-			next = max(next+1, compacted.First)
-		case err == nil:
+		if err == nil {
 			next = blocks[len(blocks)-1].Next()
+		} else if now, loadErr := log.Load(group); loadErr != nil {
+			err = errors.Join(err, loadErr)
+		} else if next >= now.Next {
+			return nil // The group was destroyed, or its leader has replaced the end of its log.
+		} else if next < now.First || errors.Is(err, persistentlog.ErrCompacted) {
+			next, err = max(next+1, now.First), nil
 		}
 		if !sleep(ctx, scrubPauseFactor*time.Since(began)) {
 			return ctx.Err()

@@ -54,3 +54,25 @@ func TestScrubberReportsWhenTheDamagedEntryIsCompacted(t *testing.T) {
 		require.NoError(t, <-reports)
 	})
 }
+
+// vanishingLog loses group 7 during the first read, which then fails as if the entries were damaged.
+type vanishingLog struct {
+	flawedLog
+	after persistentlog.State
+}
+
+func (l *vanishingLog) Load(group raft.GroupID) (persistentlog.State, error) {
+	if l.reads.Load() > 0 {
+		return l.after, nil
+	}
+	return l.flawedLog.Load(group)
+}
+
+func TestScrubberTakesNoErasureForDamage(t *testing.T) {
+	for name, after := range map[string]persistentlog.State{"destroyed": {First: 1, Next: 1}, "erased": {First: 10, Next: 10}} {
+		log := &vanishingLog{after: after}
+		log.first.Store(5)
+		require.NoError(t, readWholeLog(t.Context(), log), name)
+		require.EqualValues(t, 1, log.reads.Load(), name)
+	}
+}
