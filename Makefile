@@ -33,7 +33,7 @@ PAGE ?=
 given = $(if $(filter file,$(origin $(1))),,"$(1)=$($(1))")
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-shards demo-upgrade soak drill drill-groups drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim sim-shards torture mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-shards demo-upgrade soak drill drill-groups drill-shards drill-bugs drill-archive test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check race fuzz sim sim-shards torture mutants bench bench-bindings bench-micro build lib install clean
 
 help: ## show this list; a value in parentheses after a VARIABLE is its default
 	@echo "oarlock: a replicated log that applications plug into"
@@ -130,6 +130,11 @@ drill-groups: tools ## back up, restore, roll back, repair, recover and archive 
 	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
 	OARLOCK_DRILL_GROUPS=$(LONG) OARLOCK_DRILL_SEED=$(filter-out 0,$(SEED)) \
 	  $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run TestDrillWithGroups -v
+
+drill-shards: tools ## back up, restore, roll back, repair and recover clusters whose shards move, for LONG (5m)
+	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)
+	OARLOCK_DRILL_SHARDS=$(LONG) OARLOCK_DRILL_SEED=$(filter-out 0,$(SEED)) OARLOCK_DRILL_ONLY="$(ONLY)" \
+	  $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run TestDrillWithShards -v
 
 drill-bugs: tools ## check that the drill finds each of its known bugs within LONG (5m); ONLY=pattern selects bugs
 	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED)

@@ -2,19 +2,20 @@
 # Runs the Go, C and Python examples of each release, unchanged, against the current code. The examples come from the
 # history of this repository, together with their own tests and the pages that those tests read. Needs `make lib`.
 # "mixed" runs a @replicated class in a cluster of 0.2.0 and the current code; it builds the C library of 0.2.0.
-# Usage: sh scripts/released.sh [--quick] [go] [c] [python] [mixed]. --quick does not run the "broken" examples, and runs
-# "mixed" only if it is named. GO is the go command.
+# "groups" upgrades a cluster of 0.2.0 that has several groups, and then creates shards.
+# Usage: sh scripts/released.sh [--quick] [go] [c] [python] [mixed] [groups]. --quick does not run the "broken" examples,
+# and runs "mixed" and "groups" only if they are named. GO is the go command.
 cd "$(dirname "$0")/.." || exit 1
 root=$PWD
 releases="8894f79 f1dac12"
 quick=
 [ "$1" != --quick ] || { quick=1 && shift; }
-languages=${*:-go c python$([ -n "$quick" ] || echo ' mixed')}
+languages=${*:-go c python$([ -n "$quick" ] || echo ' mixed groups')}
 for language in $languages; do
 	case $language in
-	go) ;;
+	go | groups) ;;
 	c | python | mixed) [ -f build/lib/liboarlock.so.1 ] || { echo "missing: build/lib/liboarlock.so.1. Run make lib"; exit 1; } ;;
-	*) echo "unknown language $language: use go, c, python or mixed"; exit 1 ;;
+	*) echo "unknown language $language: use go, c, python, mixed or groups"; exit 1 ;;
 	esac
 done
 for release in $releases; do
@@ -82,6 +83,11 @@ for language in $languages; do
 	if [ "$language" = mixed ]; then
 		OARLOCK_MIXED_LIBRARY=$root/build/lib/liboarlock.so.1 "${GO:-go}" test -vet=off -count=1 ./cmd/oarlock \
 			-run TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster &
+		jobs="$jobs $!"
+		continue
+	fi
+	if [ "$language" = groups ]; then
+		OARLOCK_RELEASED_GROUPS=1 "${GO:-go}" test -vet=off -count=1 ./cmd/oarlock -run TestReleaseWithSeveralGroupsIsUpgraded &
 		jobs="$jobs $!"
 		continue
 	fi

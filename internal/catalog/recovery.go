@@ -85,11 +85,11 @@ func (e *edit) publish(id raft.GroupID) error {
 
 func (e *edit) discard(id raft.GroupID) error {
 	switch old := e.Record(id); {
+	case slices.ContainsFunc(e.Groups, func(r *Record) bool { return r.Seed != nil && r.Seed.From == id }):
+		return fmt.Errorf("%w: the recovery of group %d has not ended; repeat it first", ErrPlacement, id)
 	case old == nil && id > Group && id <= e.LastID, old != nil && old.Phase == Deleted:
 	case old == nil || old.Phase != Retired:
 		return fmt.Errorf("%w: group %d is not one that a recovery has replaced", ErrPlacement, id)
-	case e.Record(e.Set(old.Set).Groups[old.Shard]).Phase == Recovering:
-		return fmt.Errorf("%w: the recovery of group %d has not ended; repeat it first", ErrPlacement, id)
 	default:
 		e.deleteGroup(id)
 	}

@@ -1,0 +1,145 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	library "github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+// The test builds a program with the code of 0.2.0, so it runs only on request.
+func TestReleaseWithSeveralGroupsIsUpgradedServerByServerAndThenGetsShards(t *testing.T) {
+	t.Parallel()
+	if os.Getenv("OARLOCK_RELEASED_GROUPS") == "" {
+		t.Skip("sh scripts/released.sh groups")
+	}
+	command := releasedBinary(t, release020)
+	source, old := filepath.Dir(command), filepath.Join(t.TempDir(), "old")
+	require.NoError(t, os.CopyFS(filepath.Join(source, "cmd", "groups-release"), os.DirFS(filepath.Join("testdata", "groups-release"))))
+	out, err := exec.Command("go", "-C", source, "build", "-mod=mod", "-o", old, "./cmd/groups-release").CombinedOutput()
+	require.NoError(t, err, "%s", out)
+
+	c := newTestCluster(t, 3)
+	require.NoError(t, os.Remove(c.path)) // The release writes a file that it can read, with the same ports.
+	runToEnd(t, nil, command, "init", c.path, "--members", "3", "--port", c.member(1).Address[len("127.0.0.1:"):]).succeeds(t)
+	c.reloadConfig()
+	for _, m := range c.conf.Members {
+		c.startWith(m.ID, exec.Command(old, "node", c.path, formatID(m.ID)))
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 2*testTimeout)
+	defer cancel()
+	cl := c.connect()
+	load := &ledgerLoad{t: t, ctx: ctx}
+	defer load.stop()
+	for group := raft.GroupID(1); group <= 3; group++ {
+		load.add(cl.Group(group))
+	}
+	load.awaitProgress()
+
+	options := client.ShardOptions{Kind: kvKind, Count: 4}
+	for _, m := range c.conf.Members {
+		require.Zero(t, c.nodes[m.ID].terminate(), "%s", c.nodes[m.ID].log)
+		require.NoError(t, startWithGroups(t, c.path, m.ID).WaitReady(ctx))
+		oarlock(t, "member", "wait", c.path).succeeds(t)
+		load.awaitProgress()
+		_, err := cl.CreateShards(ctx, "users", options)
+		require.ErrorContains(t, err, "upgrade", "the error names the way out")
+		if m.ID == 3 {
+			require.ErrorContains(t, err, "oarlock upgrade finalize")
+		}
+	}
+	oarlock(t, "upgrade", "finalize", c.path, "--confirm", c.conf.Cluster.String()).succeeds(t)
+	set, err := cl.CreateShards(ctx, "users", options)
+	require.NoError(t, err)
+	for _, shard := range set.All() {
+		load.add(shard)
+	}
+	load.awaitProgress()
+	file := filepath.Join(t.TempDir(), "backup")
+	require.Contains(t, oarlock(t, "backup", c.path, file).stderr, "backed up 8 groups")
+	load.stop()
+	load.check()
+	require.Contains(t, oarlock(t, "rollback", c.path, file, "--confirm", c.conf.Cluster.String()).succeeds(t), "7 groups were rolled back")
+}
+
+// startWithGroups starts the current version of testdata/groups-release, which also has a kind.
+func startWithGroups(t *testing.T, path string, id raft.ServerID) *library.Node {
+	o, err := library.Load(path, id)
+	require.NoError(t, err)
+	o.Machine, o.Logger = kv.New(), slog.New(slog.DiscardHandler)
+	o.Kinds = map[string]library.Kind{kvKind: {New: func(library.GroupInfo) (library.StateMachine, error) { return kv.New(), nil }}}
+	o.OpenGroups = func(open func(uint64, library.StateMachine, ...library.ServerID) error) error {
+		if err := open(2, kv.New(), 1, 2, 3); err != nil {
+			return err
+		}
+		return open(3, kv.New(), 1, 2, 3)
+	}
+	n, err := library.Start(o)
+	require.NoError(t, err)
+	t.Cleanup(func() { require.NoError(t, n.Close()) })
+	return n
+}
+
+// ledgerLoad appends the numbers from 0 on to a key of each group. No call may fail.
+type ledgerLoad struct {
+	t       *testing.T
+	ctx     context.Context
+	clients []*client.Client
+	counts  []*atomic.Int64
+	stopped atomic.Bool
+	writers sync.WaitGroup
+}
+
+func (l *ledgerLoad) add(c *client.Client) {
+	count := new(atomic.Int64)
+	l.clients, l.counts = append(l.clients, c), append(l.counts, count)
+	l.writers.Go(func() {
+		for ; !l.stopped.Load(); sleep(l.ctx, 10*time.Millisecond) {
+			if _, err := c.Propose(l.ctx, kv.Append([]byte("ledger"), fmt.Appendf(nil, "%d ", count.Load()))); err != nil {
+				l.t.Errorf("a write has failed: %v", err)
+				return
+			}
+			count.Add(1)
+		}
+	})
+}
+
+func (l *ledgerLoad) awaitProgress() {
+	for _, count := range l.counts {
+		wanted := count.Load() + 20
+		require.NoError(l.t, poll(l.ctx, func() bool { return count.Load() >= wanted }))
+	}
+}
+
+func (l *ledgerLoad) stop() {
+	l.stopped.Store(true)
+	l.writers.Wait()
+}
+
+func (l *ledgerLoad) check() {
+	for i, c := range l.clients {
+		var want strings.Builder
+		for n := range l.counts[i].Load() {
+			fmt.Fprintf(&want, "%d ", n)
+		}
+		result, err := c.Query(l.ctx, kv.Get([]byte("ledger")))
+		require.NoError(l.t, err)
+		value, _, err := kv.DecodeGet(result)
+		require.NoError(l.t, err)
+		require.Equal(l.t, want.String(), string(value))
+	}
+}
