@@ -20,14 +20,19 @@ func (c *Client) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, 
 	if err != nil || reserved == len(groups) {
 		return groups, false, err
 	}
-	switch status, err := c.Group(raft.DefaultGroup).Upgrade(ctx, UpgradeShow); {
-	case isUnknownMethod(err):
+	ctx, cancel := context.WithTimeout(ctx, stepRetryMax)
+	defer cancel()
+	switch status, err := c.catalogStage(ctx); {
 	case err != nil:
 		return nil, false, fmt.Errorf("client: cannot learn whether the cluster has shards: %w", err)
 	case status.Catalog, status.CatalogStarting: // A catalog is empty while it starts.
 		return groups[:reserved], status.Catalog, nil
 	}
 	return groups, false, nil
+}
+
+func (c *Client) limitedCatalog() catalog.Caller {
+	return catalog.Limited{Caller: c.Group(catalog.Group)}
 }
 
 // catalogBackup is the catalog's part of a backup set, and a state that has the same sets with the same groups.
@@ -40,7 +45,7 @@ type catalogBackup struct {
 // downloadCatalog backs up the catalog between two reads. Ids are never used again, so equal sets have not changed.
 func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, err error) {
 	b = new(catalogBackup)
-	if b.state, err = catalog.Load(ctx, d.client.Group(catalog.Group)); err != nil {
+	if b.state, err = catalog.Load(ctx, d.client.limitedCatalog()); err != nil {
 		return nil, err
 	}
 	for {
@@ -51,7 +56,7 @@ func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, er
 			b.info, err = d.download(ctx, catalog.Group, &b.file, nil)
 		}
 		if err == nil {
-			b.state, err = catalog.Load(ctx, d.client.Group(catalog.Group))
+			b.state, err = catalog.Load(ctx, d.client.limitedCatalog())
 		}
 		same := func(a, b *catalog.Set) bool { return slices.Equal(a.Groups, b.Groups) }
 		if err != nil || before.LastID == b.state.LastID && slices.EqualFunc(before.Sets, b.state.Sets, same) {
@@ -102,8 +107,8 @@ func (d *setDownload) addShard(ctx context.Context, r *catalog.Record) (written 
 	switch _, deleted := d.deleted.Load(r.Set); {
 	case deleted:
 		return false, nil
-	case r.Phase == catalog.Recovering:
-		err = fmt.Errorf("its recovery has not ended: repeat `oarlock recover --group %d`", r.Seed.From)
+	case r.RecoveryAdvice() != "":
+		err = errors.New(r.RecoveryAdvice())
 	default:
 		written, err = d.addGroup(ctx, r.ID)
 	}
@@ -113,7 +118,7 @@ func (d *setDownload) addShard(ctx context.Context, r *catalog.Record) (written 
 	if err = fmt.Errorf("%s: %w", r.Name(), err); written {
 		return true, err
 	}
-	a, askErr := catalog.Ask(ctx, d.client.Group(catalog.Group), catalog.Request{Map: r.Set})
+	a, askErr := catalog.Ask(ctx, d.client.limitedCatalog(), catalog.Request{Map: r.Set})
 	if askErr != nil || a.Map != nil && a.Map.ID == d.catalog.Set(r.Set).ID {
 		return false, errors.Join(err, askErr)
 	}

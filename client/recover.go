@@ -47,7 +47,7 @@ type Recovery struct {
 // The lost servers must be stopped: a majority that is merely cut off keeps serving the old group. After an error that
 // matches ErrUnknown, the shard is unavailable until you repeat the call. It needs the right to administer.
 func (c *Client) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverOptions) (Recovery, error) {
-	r := &recovery{client: c, options: o, catalog: c.Group(catalog.Group)}
+	r := &recovery{client: c, options: o, catalog: c.limitedCatalog()}
 	err := r.plan(ctx, group)
 	if err == nil && o.Confirm != nil {
 		if err := o.Confirm(r.Recovery); err != nil {
@@ -71,18 +71,19 @@ func (c *Client) RecoverShard(ctx context.Context, group raft.GroupID, o Recover
 
 // DiscardGroup deletes the replicas of a group that RecoverShard has replaced. It is safe to repeat.
 func (c *Client) DiscardGroup(ctx context.Context, group raft.GroupID) error {
-	return catalog.Do(ctx, c.Group(catalog.Group), catalog.Command{Discard: group})
+	return catalog.Do(ctx, c.limitedCatalog(), catalog.Command{Discard: group})
 }
 
 // recovery is one call of RecoverShard.
 type recovery struct {
 	Recovery
-	client, catalog *Client
-	options         RecoverOptions
-	command         catalog.Recover
-	source          *shardCopy        // nil unless a running replica is copied
-	part            *io.SectionReader // nil without a backup
-	addresses       map[raft.ServerID]string
+	client    *Client
+	catalog   catalog.Caller
+	options   RecoverOptions
+	command   catalog.Recover
+	source    *shardCopy        // nil unless a running replica is copied
+	part      *io.SectionReader // nil without a backup
+	addresses map[raft.ServerID]string
 }
 
 // shardCopy is what a running server has of a group. Its GroupStatus is zero if the replica is not open.
@@ -153,7 +154,7 @@ func (r *recovery) survey(ctx context.Context) (copies []shardCopy) {
 	r.addresses = make(map[raft.ServerID]string)
 	var mu sync.Mutex
 	var asking sync.WaitGroup
-	for _, s := range r.catalog.surveyCluster(ctx) {
+	for _, s := range r.client.Group(catalog.Group).surveyCluster(ctx) {
 		asking.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, r.client.dialTimeout())
 			defer cancel()

@@ -79,10 +79,8 @@ func serversOf(stores []catalog.Store) (ids []raft.ServerID) {
 
 // obstacleOf returns why a shard cannot work or move until an operator acts, or "".
 func obstacleOf(state *catalog.State, r *catalog.Record) string {
-	if r.Phase == catalog.Recovering {
-		return "its recovery has not ended; if that was interrupted, repeat it"
-	} else if r.Phase != catalog.Active {
-		return ""
+	if advice := r.RecoveryAdvice(); advice != "" || r.Phase != catalog.Active {
+		return advice
 	}
 	gone := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool { return state.Knows(m) && !state.Server(m.Server).Down })
 	if 2*len(gone) >= len(r.Members) {

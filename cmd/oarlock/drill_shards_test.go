@@ -471,6 +471,9 @@ func (d *shardsDrill) recoverFrom(dirs []string, lost []ledgerID, earlier string
 	for i, id := range lost {
 		group := fmt.Sprint(d.groupOf(id))
 		oarlock(d.t, "backup", d.path, filepath.Join(d.t.TempDir(), "refused")).fails(d.t, exitFailed, "cannot be backed up", "shard ")
+		status := oarlock(d.t, "status", d.path)
+		require.Equal(d.t, exitFailed, status.code)
+		require.Contains(d.t, status.stdout, "recover --group "+group)
 		d.confirmed("recover", d.path, "--group", group).fails(d.t, exitFailed, "found no copy")
 		if d.random.IntN(2) == 0 {
 			d.interruptRecovery(catalog.Recover{Group: d.groupOf(id), Server: 1})
@@ -544,6 +547,7 @@ func (d *shardsDrill) interruptRecovery(step catalog.Recover) {
 	old := d.catalog().Record(step.Group)
 	require.NoError(d.t, catalog.Do(d.limited(), d.client.Group(catalog.Group), catalog.Command{Recover: &step}))
 	require.Equal(d.t, old.ID, d.catalog().Map(old.Set).Shards[old.Shard].Group)
+	require.Contains(d.t, oarlock(d.t, "status", d.path).stdout, fmt.Sprintf("repeat `oarlock recover --group %d`", old.ID))
 	d.confirmed("recover", d.path, "--group", fmt.Sprint(old.ID), "--discard").fails(d.t, exitFailed, "has not ended")
 }
 

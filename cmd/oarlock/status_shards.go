@@ -221,8 +221,8 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *setStatus) ra
 		v.Moves = append(v.Moves, moveOf(v.state, key, r))
 	}
 	leader, degraded := raft.ServerID(0), false
-	if r.Phase == catalog.Recovering {
-		v.Problems = append(v.Problems, shardProblem{key, 0, []string{"is being recovered; if `oarlock recover` has ended, repeat it"}})
+	if advice := r.RecoveryAdvice(); advice != "" {
+		v.Problems = append(v.Problems, shardProblem{key, 0, []string{advice}})
 	} else {
 		// A replica that arrives or leaves passes through states that would be problems of one that stays.
 		leader, degraded = j.judge(key, slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {

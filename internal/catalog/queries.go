@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -108,6 +109,32 @@ func (s *State) Map(name string) *Map {
 type Caller interface {
 	Propose(ctx context.Context, command []byte) ([]byte, error)
 	Query(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error)
+}
+
+// answerWithin is how long a Limited caller waits for one answer.
+const answerWithin = 15 * time.Second
+
+// Limited is a Caller for tools that must fail, instead of waiting, if the catalog has no leader.
+type Limited struct{ Caller }
+
+// Propose implements Caller.
+func (l Limited) Propose(ctx context.Context, command []byte) ([]byte, error) {
+	return callWithin(ctx, func(ctx context.Context) ([]byte, error) { return l.Caller.Propose(ctx, command) })
+}
+
+// Query implements Caller.
+func (l Limited) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error) {
+	return callWithin(ctx, func(ctx context.Context) ([]byte, error) { return l.Caller.Query(ctx, query, consistency...) })
+}
+
+func callWithin(ctx context.Context, call func(context.Context) ([]byte, error)) ([]byte, error) {
+	limited, cancel := context.WithTimeout(ctx, answerWithin)
+	defer cancel()
+	result, err := call(limited)
+	if err != nil && limited.Err() != nil && ctx.Err() == nil {
+		err = fmt.Errorf("the catalog has not answered for %v; it needs a majority of the voters of group 1: %w", answerWithin, err)
+	}
+	return result, err
 }
 
 // Do executes a command.

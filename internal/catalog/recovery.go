@@ -58,7 +58,7 @@ func (e *edit) recover(c Recover) error {
 		e.deleteGroup(old.ID)
 	} else {
 		r := e.editRecord(old.ID)
-		r.Phase, r.Wanted, r.Leader = Retired, nil, 0
+		r.Phase, r.Wanted, r.Leader, r.Members = Retired, nil, 0, nil
 	}
 	r := e.replaceGroup(old)
 	r.Phase, r.Seed = Recovering, seed
@@ -123,6 +123,17 @@ func (s *State) PartFor(info backup.Info, r *Record) (raft.GroupID, error) {
 			r.Set, len(set.Groups), set.Kind, r.Count, r.Kind)
 	}
 	return set.Groups[r.Shard], nil
+}
+
+// RecoveryAdvice returns what an operator must do for a shard that has no group with members, or "".
+func (r *Record) RecoveryAdvice() string {
+	switch {
+	case r.Phase == Recovering:
+		return fmt.Sprintf("it is being recovered; if that was interrupted, repeat `oarlock recover --group %d`", r.Seed.From)
+	case r.Phase == Active && len(r.Members) == 0:
+		return fmt.Sprintf("the restored backup lacked it; run `oarlock recover --group %d` with --from-backup or --empty", r.ID)
+	}
+	return ""
 }
 
 // Name returns the shard in words.

@@ -105,7 +105,7 @@ var plan = []importRule{
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{
-		"archive", "internal/apply", "internal/catalog",
+		"archive", "internal/apply", "internal/appname", "internal/catalog",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "internal/wire", "internal/datadir", "internal/node",
 	}},
 	{path: "config", floor: 5, may: []string{

@@ -24,7 +24,7 @@ func (r *Rolling) shareGroups(ctx context.Context, info backup.Info) (rollbackPl
 	plan.Parts, plan.Missing = nil, nil
 	groups, hasCatalog, err := r.Client.ApplicationGroups(ctx)
 	if hasCatalog {
-		state, err = catalog.Load(ctx, r.Client.Group(catalog.Group))
+		state, err = catalog.Load(ctx, catalog.Limited{Caller: r.Client.Group(catalog.Group)})
 	}
 	if err != nil {
 		return plan, err

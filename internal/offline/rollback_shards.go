@@ -61,7 +61,7 @@ func (r *Rolling) partFor(ctx context.Context, info backup.Info, group raft.Grou
 	if _, hasCatalog, err := r.Client.ApplicationGroups(ctx); err != nil || !hasCatalog {
 		return group, err
 	}
-	state, err := catalog.Load(ctx, r.Client.Group(catalog.Group))
+	state, err := catalog.Load(ctx, catalog.Limited{Caller: r.Client.Group(catalog.Group)})
 	if err != nil {
 		return 0, err
 	}
