@@ -116,8 +116,8 @@ sim-shards: tools ## the part of sim with a catalog: RUNS (1000) clusters from s
 	$(SIM_SHARDS)
 
 soak: tools ## inject faults into real servers under load for LONG (5m); SEED=n repeats it; SHARDS=n adds shards
-	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED) $(call given,SHARDS)
-	OARLOCK_SOAK=$(LONG) OARLOCK_SOAK_SHARDS=$(SHARDS) OARLOCK_SOAK_SEED=$(filter-out 0,$(SEED)) OARLOCK_SOAK_ONLY="$(ONLY)" \
+	@sh scripts/numbers.sh "LONG=$(LONG)" $(call given,SEED) $(if $(SHARDS),"SHARDS=$(SHARDS)")
+	OARLOCK_SOAK_SHARDS=$(SHARDS) OARLOCK_SOAK=$(LONG) OARLOCK_SOAK_SEED=$(filter-out 0,$(SEED)) OARLOCK_SOAK_ONLY="$(ONLY)" \
 	  $(GO) test ./cmd/oarlock -count=1 -timeout 0 -run 'TestSoak$$' -v -exec "sh '$(CURDIR)/scripts/alone.sh'"
 
 drill: tools ## back up, restore, roll back, repair and recover real servers during faults for LONG (5m); APP=kv|model|python
