@@ -90,7 +90,9 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 		return nil
 	}
 	state := r.server.Catalog()
-	r.register(state, &first)
+	if !r.removed || isLeader(&own) { // Otherwise the copy never shows the outcome.
+		r.register(state, &first)
+	}
 	return state
 }
 
