@@ -29,13 +29,15 @@ type host struct {
 	labels   map[raft.GroupID]statemachine.GroupInfo // what package shardhost stores with each group
 	process  *process                                // nil while the server is down
 	lost     bool                                    // the server never starts again
+	stumbles bool                                    // it crashes after its first answer in the default group
+	releases map[raft.GroupID]catalog.Release        // its latest confirmations
 	removed  bool                                    // the operator has begun to remove it from the cluster
 }
 
 func (w *world) addHost(id raft.ServerID) *host {
 	h := &host{
 		world: w, self: catalog.Store{Server: id, ID: raft.StoreID{byte(len(w.hosts) + 1)}}, kinds: []string{kindDurable, kindMemory},
-		labels: make(map[raft.GroupID]statemachine.GroupInfo),
+		labels: make(map[raft.GroupID]statemachine.GroupInfo), releases: make(map[raft.GroupID]catalog.Release),
 	}
 	if w.zones > 0 {
 		h.zone = fmt.Sprint("zone", w.random.IntN(w.zones))
@@ -172,7 +174,7 @@ func (p *process) effect() {
 		if p.stepsRunning > 0 {
 			p.world.saw(sawCrashInStep)
 		}
-		p.crash(p.world.upTo(time.Second))
+		p.crash(p.world.upTo(pick(p.world, timeout, 4*timeout)))
 	}
 }
 
@@ -260,6 +262,10 @@ func (p *process) send(m raft.Message) {
 	}
 	m.FromStore, m.FromRun = p.self.ID, p.run
 	receiver := to.process
+	if p.stumbles && m.Type == raft.MessageBootstrapResponse && !w.calm {
+		p.stumbles = false
+		p.after(w.upTo(2*w.delay), func() { p.crash(4 * timeout) })
+	}
 	deliver := func() { receiver.receive(m) }
 	receiver.after(w.delay/4+w.upTo(w.delay/2), deliver)
 	if w.misfortune(w.late / 20) {

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/placement"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -39,6 +40,9 @@ func (o *operator) begin(w *world) {
 	}
 	w.repeat(pick(w, 300*time.Millisecond, time.Second), o.request)
 	w.repeat(pick(w, 2*time.Second, 8*time.Second), o.changeCluster)
+	if w.chance(0.3) { // The catalog then lists this server as down when the faults end.
+		w.after(w.trouble-7*timeout, func() { pick(w, w.hosts...).crash(time.Hour) })
+	}
 	w.repeat(pick(w, 100*time.Millisecond, time.Second), func() { w.write(pick(w, w.hosts...)) })
 	w.after(w.upTo(3*time.Second), func() { w.repeat(pick(w, time.Second, 2*time.Second, 6*time.Second), w.injectFault) })
 }
@@ -103,6 +107,42 @@ func (o *operator) request() {
 	w.command(nil, c, ignore)
 }
 
+// changeMind may take back the wish for which a leader is about to add a server. It returns the delay of the leader's
+// step.
+func (o *operator) changeMind(leader *process, step placement.Step) time.Duration {
+	at := slices.IndexFunc(step.Change.Changes, func(c raft.Change) bool { return c.Kind == raft.ChangeAddVoter })
+	if at < 0 || step.Group <= catalog.Group || !o.restless || !o.misfortune(0.4) {
+		return o.lateness()
+	}
+	added, delay := step.Change.Changes[at].Member, o.upTo(20*o.delay)
+	o.note("the operator no longer wants server %d in %s", added.ID, groupName(step.Group))
+	drain := func(id raft.ServerID, cancel bool) {
+		o.command(nil, catalog.Command{Drain: &catalog.Drain{Server: id, Cancel: cancel}}, ignore)
+	}
+	for _, c := range step.Change.Changes {
+		drain(c.Member.ID, c.Member != added)
+	}
+	o.after(o.upTo(2*time.Second), func() { drain(added.ID, true) })
+	if o.chance(0.4) { // Only the added server gets the entry.
+		o.cutFor(4*timeout, func(from, to *host, id raft.GroupID) bool {
+			return id == step.Group && from == leader.host && to.self.Server != added.ID
+		})
+		return 0
+	}
+	return delay
+}
+
+// repeatReleases may send a leaver's confirmation of an earlier erasure again, before it sees that it is a leaver.
+func (w *world) repeatReleases(r *catalog.Record) {
+	for _, s := range r.Holders {
+		h := w.findHost(s.Server, s.ID)
+		if old, ok := h.releases[r.ID]; ok && r.IsLeaver(s) && h.process != nil && w.misfortune(0.3) {
+			h.process.catalogHungUntil = w.now + timeout
+			w.command(nil, catalog.Command{Releases: []catalog.Release{old}}, ignore)
+		}
+	}
+}
+
 func (o *operator) members() raft.Membership {
 	return historyIn(o.oracle.groups, raft.DefaultGroup).committed.Membership
 }
@@ -120,7 +160,11 @@ func (o *operator) changeCluster() {
 		if o.chance(0.15) {
 			h.kinds = h.kinds[1:]
 		}
+		h.stumbles = o.chance(0.4)
 		o.change(sawJoined, raft.Change{Kind: pick(o.world, raft.ChangeAddVoter, raft.ChangeAddLearner), Member: h.member()})
+	case n == 2 && o.removal(h) != nil && o.chance(0.3): // The server keeps running, with all its shards.
+		h.removed = true
+		o.change(sawRemoved, o.removal(h)...)
 	case n == 2 && o.removal(h) != nil && !o.oracle.founder.IsZero():
 		o.busy = true
 		o.drainAndRemove(h, o.now+4*time.Second)
@@ -221,8 +265,7 @@ func (w *world) injectFault() {
 	}
 	addCut := func(what string, c cut) {
 		w.note("%v %s for %v", h, what, d)
-		w.cuts = append(w.cuts, &c)
-		w.after(d, func() { w.cuts = slices.DeleteFunc(w.cuts, func(other *cut) bool { return other == &c }) })
+		w.cutFor(d, c)
 	}
 	switch w.random.IntN(10) {
 	case 0, 1:
@@ -230,7 +273,9 @@ func (w *world) injectFault() {
 	case 2:
 		addCut("is cut off", func(from, to *host, _ raft.GroupID) bool { return (from == h) != (to == h) })
 	case 3:
-		addCut("is cut off with "+other.String(), func(from, to *host, _ raft.GroupID) bool { return (from == h || from == other) != (to == h || to == other) })
+		addCut("is cut off with "+other.String(), func(from, to *host, _ raft.GroupID) bool {
+			return (from == h || from == other) != (to == h || to == other)
+		})
 	case 4:
 		addCut("does not hear "+other.String(), func(from, to *host, _ raft.GroupID) bool { return from == other && to == h })
 	case 5:
@@ -250,6 +295,11 @@ func (w *world) injectFault() {
 			}
 		}
 	}
+}
+
+func (w *world) cutFor(d time.Duration, c cut) {
+	w.cuts = append(w.cuts, &c)
+	w.after(d, func() { w.cuts = slices.DeleteFunc(w.cuts, func(other *cut) bool { return other == &c }) })
 }
 
 func (w *world) endFaults() {

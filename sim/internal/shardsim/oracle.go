@@ -27,7 +27,7 @@ var (
 	checkFreshIDs     = check{206, "the id of a group is never used again"}
 	checkVoterKept    = check{207, "no voter of a live group is erased, and no erased replica becomes a voter or campaigns"}
 	checkDestroyed    = check{208, "only a deleted group is destroyed"}
-	checkFacts        = check{209, "the recorded members were committed, and never go back"}
+	checkFacts        = check{209, "the catalog records each committed membership before the next change, and never goes back"}
 	checkHolders      = check{210, "a store opens a replica only as a holder"}
 	checkWritesKept   = check{211, "a shard keeps its acknowledged writes until its set is deleted"}
 	checkSettles      = check{212, "when nothing fails, the members become the wish, and nothing is left to move or to erase"}
@@ -125,11 +125,6 @@ func (o *oracle) turned(r *replica, work *replicacore.Work) {
 			o.bootstrapping(r, save.Update().Birth)
 		}
 	}
-	for i := range work.Sends {
-		if m := &work.Sends[i]; m.Type == raft.MessageVoteRequest && o.hasErasedLog(r.process.host, r.id) {
-			w.fail(checkVoterKept, "%v campaigns without a state", r)
-		}
-	}
 	changed := slices.ContainsFunc(work.Events, func(e server.Event) bool {
 		return e.Kind == server.EventRole || e.Kind == server.EventMembership || e.Kind == server.EventUpgrade
 	})
@@ -143,6 +138,9 @@ func (o *oracle) turned(r *replica, work *replicacore.Work) {
 	}
 	if r.leads, r.changing = s.Role == raft.RoleLeader, !s.Born || s.MembershipIndex > s.Commit; !s.Born {
 		return
+	}
+	if changed && s.Role != raft.RoleFollower && o.hasErasedLog(r.process.host, r.id) {
+		w.fail(checkVoterKept, "%v campaigns without a state", r)
 	}
 	h := historyIn(o.groups, r.id)
 	if r.id == catalog.Group {
@@ -184,7 +182,9 @@ func (o *oracle) bootstrapping(r *replica, birth *raft.Birth) {
 }
 
 func (o *oracle) observeMembers(r *replica, h *history, newest raft.MembershipAt) {
-	if newest.Index > h.committed.Index && !slices.ContainsFunc(h.proposed, func(at raft.MembershipAt) bool { return at.Membership.Equal(newest.Membership) && at.Index == newest.Index }) {
+	if newest.Index > h.committed.Index && !slices.ContainsFunc(h.proposed, func(at raft.MembershipAt) bool {
+		return at.Membership.Equal(newest.Membership) && at.Index == newest.Index
+	}) {
 		h.proposed = append(h.proposed, newest)
 	}
 	at := r.core.CommittedMembership()
@@ -193,6 +193,10 @@ func (o *oracle) observeMembers(r *replica, h *history, newest raft.MembershipAt
 	}
 	if h.members[at.Index] = at.Membership; at.Index <= h.committed.Index && !h.committed.Membership.IsZero() {
 		return
+	}
+	if record := o.state.Record(r.id); record != nil && record.Phase == catalog.Active && !h.committed.Membership.Changing() &&
+		record.MembersIndex < h.committed.Index {
+		o.world.fail(checkFacts, "entry %d changes the members of entry %d, but the catalog has %s", at.Index, h.committed.Index, describeRecord(record))
 	}
 	h.committed, h.proposed = at, slices.DeleteFunc(h.proposed, func(p raft.MembershipAt) bool { return p.Index <= at.Index })
 	for _, v := range slices.Concat(at.Membership.Voters, at.Membership.Outgoing) {
@@ -231,6 +235,9 @@ func (o *oracle) catalogExecuted(r *replica, next *catalog.State) {
 	o.state = next
 	w.noteCatalog(next)
 	for _, record := range next.Groups {
+		if record.Revision == next.Revision {
+			w.repeatReleases(record)
+		}
 		switch before := old.Record(record.ID); {
 		case before == nil && o.ids[record.ID], before != nil && before.Phase == catalog.Deleted && record.Phase != catalog.Deleted:
 			w.fail(checkFreshIDs, "%s", describeRecord(record))

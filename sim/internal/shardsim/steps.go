@@ -45,7 +45,7 @@ func (p *process) reconcile() {
 		if !p.removed {
 			w.oracle.lastStepAt = w.now
 		}
-		p.after(w.lateness(), func() {
+		p.after(w.operator.changeMind(p, step), func() {
 			p.riskCrash()
 			p.perform(step, func(_ []byte, err error) { p.after(w.lateness(), func() { p.finish(step, err) }) })
 		})
@@ -91,9 +91,12 @@ func (p *process) perform(step placement.Step, done completion) {
 			w.saw(sawErasureRefused)
 			done(nil, err)
 		} else { // The replica runs for a moment after the check.
-			p.after(w.lateness(), func() { r.close(func() { done(nil, p.erase(step)) }) })
+			p.after(w.upTo(pick(w, w.delay, 30*w.delay)), func() { r.close(func() { done(nil, p.erase(step)) }) })
 		}
 	case placement.Propose:
+		for _, release := range step.Command.Releases {
+			p.releases[release.Group] = release
+		}
 		w.command(p.host, step.Command, done)
 	default:
 		w.call(r, done, func(in *replicacore.Inputs, done server.Completion) {

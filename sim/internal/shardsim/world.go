@@ -55,15 +55,15 @@ type Result struct {
 
 // shape holds the settings that a seed chooses for a whole run.
 type shape struct {
-	trouble   time.Duration // the length of the first phase
-	delay     time.Duration // the usual maximum for a message or a job
-	late      float64       // the chance that a step or a command is late
-	fragile   float64       // the chance that a step or a start is followed by a crash
-	zones     int
-	slots     int
-	logBytes  int64
-	manual    bool // an operator must finalize the default group
-	restless  bool // the operator mostly moves replicas, and changes its mind
+	trouble  time.Duration // the length of the first phase
+	delay    time.Duration // the usual maximum for a message or a job
+	late     float64       // the chance that a step or a command is late
+	fragile  float64       // the chance that a step or a start is followed by a crash
+	zones    int
+	slots    int
+	logBytes int64
+	manual   bool // an operator must finalize the default group
+	restless bool // the operator mostly moves replicas, and changes its mind
 }
 
 type world struct {
