@@ -160,10 +160,7 @@ func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 			}
 			return nil, why
 		}
-		for _, m := range results[i] {
-			if len(ids) > 0 && !slices.Contains(ids, m.ID) {
-				continue
-			}
+		for _, m := range onlyServers(results[i], ids) {
 			at := indexOfServer(ready, m.ID)
 			if at < 0 {
 				at, ready = len(ready), append(ready, m)
@@ -180,6 +177,11 @@ func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 		}
 	}
 	return ready, nil
+}
+
+// onlyServers returns the members that have one of the ids, or all if ids is empty.
+func onlyServers(members []readyMember, ids []raft.ServerID) []readyMember {
+	return slices.DeleteFunc(members, func(m readyMember) bool { return len(ids) > 0 && !slices.Contains(ids, m.ID) })
 }
 
 func indexOfServer(ready []readyMember, id raft.ServerID) int {

@@ -100,7 +100,10 @@ func TestOperatorAddsMovesReplacesAndDrainsWithTLSAndOnlyAsAnAdmin(t *testing.T)
 	require.Contains(t, reader("balance", "--dry-run").succeeds(t), "replicas to move: 3;")
 	reader("balance").fails(t, exitFailed, "--resume")
 	for _, words := range [][]string{
-		{"balance", "--resume"}, {"member drain", "1"}, {"group move", "users/0", "1", "4"}, {"shards delete", "users", "--confirm=users"},
+		{"balance", "--resume"},
+		{"member drain", "1"},
+		{"group move", "users/0", "1", "4"},
+		{"shards delete", "users", "--confirm=users"},
 		{"leader transfer", "2", "--group=users/0"},
 	} {
 		writer(words[0], words[1:]...).fails(t, exitFailed, "permission denied")
