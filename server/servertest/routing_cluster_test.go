@@ -1,8 +1,11 @@
-package client_test
+package servertest_test
 
 import (
 	"bytes"
 	"context"
+	"encoding/json"
+	"fmt"
+	"io"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -22,40 +25,76 @@ import (
 // shardCluster is a cluster of real servers in virtual time, whose shards count commands.
 type shardCluster struct {
 	*servertest.Cluster
-	t   *testing.T
-	ctx context.Context
+	t       *testing.T
+	ctx     context.Context
+	notYets atomic.Int64
 }
 
-// awaitingMachine answers the query "await X" once the command X was executed.
-type awaitingMachine struct{ countingMachine }
+// awaitingMachine counts how often each command was executed. It answers the query "await X" once X was executed.
+type awaitingMachine struct {
+	counts  map[string]int
+	notYets *atomic.Int64
+}
 
-func newAwaitingMachine() statemachine.StateMachine {
-	return &awaitingMachine{countingMachine{counts: map[string]int{}}}
+func (h *shardCluster) newMachine() statemachine.StateMachine {
+	return &awaitingMachine{counts: map[string]int{}, notYets: &h.notYets}
+}
+
+func (m *awaitingMachine) Apply(e statemachine.Entry) []byte {
+	m.counts[string(e.Command)]++
+	return fmt.Append(nil, m.counts[string(e.Command)])
 }
 
 func (m *awaitingMachine) Query(q []byte) ([]byte, error) {
 	q, waits := bytes.CutPrefix(q, []byte("await "))
-	count, err := m.countingMachine.Query(q)
-	if waits && string(count) == "0" {
+	if waits && m.counts[string(q)] == 0 {
+		m.notYets.Add(1)
 		return nil, statemachine.NotYet()
 	}
-	return count, err
+	return fmt.Append(nil, m.counts[string(q)]), nil
+}
+
+func (m *awaitingMachine) Snapshot() (statemachine.Snapshot, error) {
+	b, err := json.Marshal(m.counts)
+	return encodedCounts{bytes.NewReader(b)}, err
+}
+
+func (m *awaitingMachine) Restore(r io.Reader) error {
+	clear(m.counts)
+	return json.NewDecoder(r).Decode(&m.counts)
+}
+
+type encodedCounts struct{ *bytes.Reader }
+
+func (encodedCounts) Close() error { return nil }
+
+// requireNoWaiters writes to each shard, which makes the servers run every query that they still hold.
+func (h *shardCluster) requireNoWaiters(set *client.Shards) {
+	time.Sleep(5 * time.Second)
+	before := h.notYets.Load()
+	for _, shard := range set.All() {
+		h.write(shard, "wake", "1")
+	}
+	time.Sleep(time.Second)
+	require.Equal(h.t, before, h.notYets.Load(), "a server holds a query that no call waits for")
 }
 
 func startShardCluster(t *testing.T, servers int, configure ...func(*server.Options)) *shardCluster {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
-	kind := statemachine.Kind{New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return newAwaitingMachine(), nil }}
-	return &shardCluster{t: t, ctx: ctx, Cluster: servertest.Start(t, servertest.Options{
+	h := &shardCluster{t: t, ctx: ctx}
+	kind := statemachine.Kind{New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return h.newMachine(), nil }}
+	h.Cluster = servertest.Start(t, servertest.Options{
 		Servers: servers,
-		Machine: func(raft.ServerID) statemachine.StateMachine { return newAwaitingMachine() },
+		Machine: func(raft.ServerID) statemachine.StateMachine { return h.newMachine() },
 		Kinds:   func(raft.ServerID) map[string]statemachine.Kind { return map[string]statemachine.Kind{"counts": kind} },
 		Configure: func(_ raft.ServerID, o *server.Options) {
 			for _, change := range configure {
 				change(o)
 			}
 		},
-	})}
+	})
+	return h
 }
 
 func (h *shardCluster) create(name string, count int) *client.Shards {

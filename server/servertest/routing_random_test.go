@@ -1,4 +1,4 @@
-package client_test
+package servertest_test
 
 import (
 	"context"
@@ -75,8 +75,7 @@ func runShardFaults(t *testing.T, seed uint64) {
 			require.Equal(t, "0", string(count), "%s failed with %v", command, err)
 		}
 	}
-	time.Sleep(10 * time.Second)
-	require.Empty(t, client.BusyGroups(c), "an idle client has requests or timers left")
+	h.requireNoWaiters(reader)
 }
 
 // writeAndRead returns the error of the write. Some writes have a short deadline, and some a query that waits for them.

@@ -1,4 +1,4 @@
-package client_test
+package servertest_test
 
 import (
 	"context"
@@ -195,7 +195,7 @@ func TestClusterWithoutACatalogHasNoSets(t *testing.T) {
 		h := startShardCluster(t, 3)
 		_, err := h.Client().Group(catalog.Group).Query(h.ctx, []byte("a"))
 		require.ErrorIs(t, err, client.ErrNoGroup)
-		own := server.GroupOptions{ID: catalog.Group, StateMachine: newAwaitingMachine(), Founders: []raft.Member{{ID: 2, Address: memnet.Address(2)}}}
+		own := server.GroupOptions{ID: catalog.Group, StateMachine: h.newMachine(), Founders: []raft.Member{{ID: 2, Address: memnet.Address(2)}}}
 		require.NoError(t, h.Server(2).OpenGroup(own))
 		h.write(h.Client().Group(catalog.Group), "a", "1")
 
@@ -229,5 +229,26 @@ func TestIdleClientLetsItsSessionsExpireAndOpensNewOnes(t *testing.T) {
 		require.Zero(t, sessions())
 		wires.loseAnswerTo.Store(new("propose"))
 		h.write(shard, "a", "2")
+	})
+}
+
+// The connection stays open for the other groups, so the server would otherwise keep the query for ever.
+func TestWaitingQueryLeavesNothingOnTheServerThatItsShardHasLeft(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h := startShardCluster(t, 3)
+		h.create("users", 1)
+		require.NoError(t, h.Client().PauseBalancing(h.ctx, true))
+		require.NoError(t, h.Settle(h.ctx))
+		info := h.info()
+		require.NoError(t, h.Client().MoveShard(h.ctx, info.Group, 0, 2))
+		c, _ := h.connect(client.Options{})
+		shard, done := c.Group(info.Group), make(chan error)
+		ctx, cancel := context.WithCancel(h.ctx)
+		go func() { _, err := shard.QueryLocal(ctx, []byte("await never")); done <- err }() // on server 1
+		time.Sleep(time.Second)
+		h.write(shard, "a", "1")
+		cancel()
+		require.ErrorIs(t, <-done, context.Canceled)
+		h.requireNoWaiters(h.open(c, "users"))
 	})
 }
