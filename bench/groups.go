@@ -27,6 +27,8 @@ const (
 const (
 	// rivalGroupsMax is the most groups that dragonboat is given. More need several gigabytes for each server.
 	rivalGroupsMax = 1000
+	// groupsRestEach is added to groupsRest for each group, because the work that follows the last writes grows with them.
+	groupsRestEach = 500 * time.Microsecond
 	// groupsRetryPause lies between two attempts to use the groups that have not answered.
 	groupsRetryPause = 200 * time.Millisecond
 )
@@ -56,7 +58,8 @@ func groupsBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 				if system != groupsOarlock && count > rivalGroupsMax {
 					continue
 				}
-				t := &groupsTrial{env: e, system: system, count: count, rest: groupsRest[system], during: *during, timeout: *timeout}
+				rest := groupsRest[system] + time.Duration(count)*groupsRestEach
+				t := &groupsTrial{env: e, system: system, count: count, rest: rest, during: *during, timeout: *timeout}
 				if err := t.run(); err != nil {
 					return report{}, fmt.Errorf("%s with %d groups: %w", system, count, err)
 				}
