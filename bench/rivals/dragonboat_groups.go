@@ -2,6 +2,7 @@ package rivals
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -50,14 +51,18 @@ func (h *DragonboatHost) Leads(group uint64) bool {
 	return err == nil && known && id == h.id
 }
 
-// Write executes a command. A follower forwards it, which also ends the quiescence of its replica.
+// Write executes a command, which a follower forwards. Only a read ends the quiescence of a follower, so a failed write
+// starts one. Otherwise a quiescent group would never replace a dead leader.
 func (h *DragonboatHost) Write(group uint64, command []byte) error {
 	r, err := h.host.Propose(h.host.GetNoOPSession(group), command, groupRequestTimeout)
 	if err != nil {
 		return err
 	}
 	if result := <-r.ResultC(); !result.Completed() {
-		return fmt.Errorf("group %d has not completed a command: timeout=%t, dropped=%t", group, result.Timeout(), result.Dropped())
+		if h.quiesce {
+			_, err = h.host.ReadIndex(group, groupRequestTimeout)
+		}
+		return errors.Join(err, fmt.Errorf("group %d has not completed a command: timeout=%t, dropped=%t", group, result.Timeout(), result.Dropped()))
 	}
 	r.Release()
 	return nil
