@@ -264,14 +264,14 @@ func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
 			return disk.New(g)
 		}}
 	})
-	set := c.createOf("disk", "files", 1)
+	c.createOf("disk", "files", 1)
 	c.settle()
 	old := c.catalog().Groups[0]
 	admin := func() *client.Client { return c.any().Client() }
 	_, err := admin().RecoverShard(c.ctx, old.ID, client.RecoverOptions{})
 	require.ErrorContains(t, err, "has not lost its majority")
 	c.stop(old.Wanted[2])
-	set = c.existing("files")
+	set := c.existing("files")
 	c.putAll(set, "kept ")
 	_, index, err := set.Shard(0).ProposeIndexed(c.ctx, kv.Put(nil, nil))
 	require.NoError(t, err)
