@@ -82,6 +82,8 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 	case !own.Open:
 		r.openCatalog(&own, &first)
 		return nil
+	case !mark.Active && r.removed: // Another catalog may have replaced this one, and needs the same servers.
+		return nil
 	case !mark.Active:
 		r.found(&own, &first)
 		return nil

@@ -226,8 +226,13 @@ func (w *world) leader(id raft.GroupID, from *host) *replica {
 	return pick(w, leaders...)
 }
 
+// propose sends a command to a leader. No caller reaches an abandoned catalog that a removed founder still runs.
 func (w *world) propose(id raft.GroupID, from *host, command []byte, done completion) {
-	w.call(w.leader(id, from), done, func(in *replicacore.Inputs, done server.Completion) {
+	r := w.leader(id, from)
+	if id == catalog.Group && r != nil && r.process.removed && r.core.Placed().Founder != w.oracle.founder {
+		r = nil
+	}
+	w.call(r, done, func(in *replicacore.Inputs, done server.Completion) {
 		in.Propose(server.Proposal{Group: id, Kind: raft.KindCommand, Command: command}, done)
 	})
 }
