@@ -83,6 +83,9 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 		r.openCatalog(&own, &first)
 		return nil
 	case !mark.Active && r.removed: // Another catalog may have replaced this one, and needs the same servers.
+		if isLeader(&own) {
+			r.startIn(&r.controller.mirror, Step{Action: Transfer, Group: catalog.Group})
+		}
 		return nil
 	case !mark.Active:
 		r.found(&own, &first)

@@ -162,7 +162,7 @@ func (o *operator) changeCluster() {
 		}
 		h.stumbles = o.chance(0.4)
 		o.change(sawJoined, raft.Change{Kind: pick(o.world, raft.ChangeAddVoter, raft.ChangeAddLearner), Member: h.member()})
-	case n == 2 && o.removal(h) != nil && o.chance(0.3): // The server keeps running, with all its shards.
+	case n == 2 && o.removal(h) != nil && o.oracle.survivesLoss(h) && o.chance(0.4): // The server keeps running, with all its shards.
 		h.removed = true
 		o.change(sawRemoved, o.removal(h)...)
 	case n == 2 && o.removal(h) != nil && !o.oracle.founder.IsZero():

@@ -326,7 +326,7 @@ func (o *oracle) survivesLoss(lose *host) bool {
 	keepsMajority := func(voters []raft.Member) bool {
 		lost := 0
 		for _, v := range voters {
-			if h := o.world.findHost(v.ID, v.Store); h == lose || h.lost {
+			if h := o.world.findHost(v.ID, v.Store); h == lose || h.lost || h.removed {
 				lost++
 			}
 		}
