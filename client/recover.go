@@ -48,11 +48,17 @@ type Recovery struct {
 // matches ErrUnknown, the shard is unavailable until you repeat the call. It needs the right to administer.
 func (c *Client) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverOptions) (Recovery, error) {
 	r := &recovery{client: c, options: o, catalog: c.limitedCatalog()}
-	err := r.plan(ctx, group)
+	state, err := r.plan(ctx, group)
+	if err == nil && o.Backup != nil {
+		err = r.readBackup(state, state.Record(r.command.Group))
+	}
 	if err == nil && o.Confirm != nil {
 		if err := o.Confirm(r.Recovery); err != nil {
 			return r.Recovery, err
 		}
+	}
+	if err == nil && (o.Confirm != nil || o.Backup != nil) {
+		err = r.checkUnchanged(ctx, group)
 	}
 	if err == nil && r.source != nil && r.source.Fenced == "" { // A state machine with its own storage has no snapshot to copy.
 		_, err = c.Group(r.Old).TakeSnapshot(ctx, r.source.address)
@@ -96,19 +102,19 @@ type shardCopy struct {
 
 func (s *shardCopy) hasData() bool { return s.Born && s.Next > 1 && s.NoSnapshot == "" }
 
-func (r *recovery) plan(ctx context.Context, group raft.GroupID) error {
+func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State, error) {
 	if r.options.Backup != nil && r.options.Empty {
-		return fmt.Errorf("%w: choose either a backup or an empty shard", ErrMalformed)
+		return nil, fmt.Errorf("%w: choose either a backup or an empty shard", ErrMalformed)
 	}
 	state, err := catalog.Load(ctx, r.catalog)
 	if err != nil && !errors.Is(err, ErrNoGroup) {
-		return err
+		return nil, err
 	}
 	if err != nil || state.Record(group) == nil || state.Record(group).Phase == catalog.Deleted || state.Record(group).Phase == catalog.Creating {
 		if record := recoveryOf(state, group); record != nil { // No server has the old group any more.
 			group = record.ID
 		} else {
-			return fmt.Errorf("%w: it is not an active shard; other groups are recovered only with the whole cluster", ErrPlacement)
+			return nil, fmt.Errorf("%w: it is not an active shard; other groups are recovered only with the whole cluster", ErrPlacement)
 		}
 	}
 	named := state.Record(group)
@@ -116,15 +122,15 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) error {
 	if r.Set, r.Shard, r.Old = record.Set, record.Shard, record.ID; record.Phase == catalog.Recovering {
 		r.Old = record.Seed.From
 	} else if record != named {
-		return fmt.Errorf("%w: group %d has replaced it already", ErrPlacement, record.ID)
+		return nil, fmt.Errorf("%w: group %d has replaced it already", ErrPlacement, record.ID)
 	}
 	copies := r.survey(ctx)
 	if record.Phase == catalog.Active {
 		if err := r.requireLostMajority(state, record, copies); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	r.command = catalog.Recover{Group: record.ID, Copy: r.options.Backup == nil && !r.options.Empty}
+	r.command = catalog.Recover{Group: record.ID, Copy: r.options.Backup == nil && !r.options.Empty, Again: record.Phase == catalog.Recovering}
 	if r.command.Copy {
 		err = r.chooseCopy(record, copies)
 	} else {
@@ -133,10 +139,20 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) error {
 	if r.command.Server = r.Server; err == nil && r.addresses[r.Server] == "" {
 		err = fmt.Errorf("%w: server %d does not answer", ErrPlacement, r.Server)
 	}
-	if err == nil && r.options.Backup != nil {
-		err = r.readBackup(state, record)
+	return state, err
+}
+
+// checkUnchanged plans again. A backup or a person may have taken minutes, in which the shard may have accepted writes.
+func (r *recovery) checkUnchanged(ctx context.Context, group raft.GroupID) error {
+	now := &recovery{client: r.client, options: r.options, catalog: r.catalog}
+	if _, err := now.plan(ctx, group); err != nil {
+		return err
 	}
-	return err
+	if now.command.Group != r.command.Group || r.command.Copy && now.Last != r.Last {
+		return fmt.Errorf("%w: the shard or its copies have changed since the recovery began; nothing was changed, so check "+
+			"`oarlock status` and repeat it", ErrPlacement)
+	}
+	return nil
 }
 
 // recoveryOf returns the Recovering record that replaces a group, or nil. The state may be nil.

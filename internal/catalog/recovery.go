@@ -15,6 +15,8 @@ type Recover struct {
 	Server raft.ServerID `msgpack:"server"`
 	Copy   bool          `msgpack:"copy"`
 	Time   int64         `msgpack:"time"`
+	// Again says that the caller saw Group as Recovering. If it was published since, it may have writes, and must stay.
+	Again bool `msgpack:"again,omitempty"`
 }
 
 // Seed says how the only member of a Recovering group creates its replica.
@@ -44,6 +46,8 @@ func (e *edit) recover(c Recover) error {
 		return nil
 	case old == nil || old.Phase != Active && old.Phase != Recovering:
 		return fmt.Errorf("%w: group %d is not an active shard", ErrPlacement, c.Group)
+	case c.Again && old.Phase == Active:
+		return fmt.Errorf("%w: another recovery has ended meanwhile, and group %d serves the shard", ErrPlacement, c.Group)
 	case server == nil || !slices.Contains(server.Kinds, old.Kind):
 		return fmt.Errorf("%w: server %d must be a member that has registered the kind %q", ErrPlacement, c.Server, old.Kind)
 	}
