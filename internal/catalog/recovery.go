@@ -31,6 +31,13 @@ type Seed struct {
 // IsCurrent reports whether the group is the one that its set names for the shard.
 func (r *Record) IsCurrent() bool { return r.Phase != Deleted && r.Phase != Retired }
 
+// HasEnded reports whether a group was deleted or replaced, so that it must never run again. Its record may be gone. An old
+// copy of the catalog is enough to prove that, because ids are never used again.
+func (s *State) HasEnded(id raft.GroupID) bool {
+	r := s.Record(id)
+	return id > Group && id <= s.LastID && (r == nil || !r.IsCurrent())
+}
+
 // replaceGroup adds a Creating group, which takes the place of another in its set.
 func (e *edit) replaceGroup(old *Record) *Record {
 	at, _ := e.findSet(old.Set)

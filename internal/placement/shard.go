@@ -19,13 +19,13 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		if isLeader(&replica) {
 			r.start(t, Step{Action: Transfer})
 		}
-	case record == nil: // Data that the catalog does not know is kept.
-	case record.Phase == catalog.Deleted:
-		if record.IsLeaver(self) {
-			r.start(t, Step{Action: Destroy, Info: record.Info()})
-		}
+	case record != nil && record.Phase == catalog.Deleted && record.IsLeaver(self):
+		r.start(t, Step{Action: Destroy, Info: record.Info()})
+	case replica.Open && state.HasEnded(t.id): // A store that was removed from the cluster and added back is not a holder.
+		r.start(t, Step{Action: Retire})
+	case record == nil, record.Phase == catalog.Deleted: // Data that the catalog does not list for this store is kept.
 	case record.Phase == catalog.Retired:
-		if replica.Open || replica.Stored {
+		if replica.Stored {
 			r.start(t, Step{Action: Retire})
 		}
 	case record.Phase == catalog.Recovering: // Its members do not change until it has its data.

@@ -36,7 +36,7 @@ func (h *Host) awaitCatalog(ctx context.Context) {
 // isReplaced reports whether this server's copy of the catalog says that a group must never run again.
 func (h *Host) isReplaced(id raft.GroupID) bool {
 	state := h.Catalog()
-	return state != nil && state.Record(id) != nil && !state.Record(id).IsCurrent()
+	return state != nil && state.HasEnded(id)
 }
 
 // seed writes the first replica of a recovered shard.

@@ -62,3 +62,34 @@ func TestRepeatedRecoveryDoesNotStopAGroupThatWasPublishedMeanwhile(t *testing.T
 		h.write(h.open(h.Client(), "users").Shard(0), "b", "2")
 	})
 }
+
+// The catalog forgets that a removed server holds a group, and then drops the record of a group that is discarded.
+func TestServersThatAreAddedBackStopAGroupThatWasReplaced(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		h, group, lost := startWithOneShard(t)
+		idle, _ := h.connect(client.Options{})
+		outdated := h.open(idle, "users")
+		at, err := h.Client().Members(h.ctx)
+		require.NoError(t, err)
+		var remove, add raft.MembershipChange
+		for _, id := range lost {
+			m, _ := at.Membership.Member(id)
+			remove.Changes = append(remove.Changes, raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}})
+			add.Changes = append(add.Changes, raft.Change{Kind: raft.ChangeAddVoter, Member: m})
+		}
+		h.each(h.Stop, lost)
+		_, err = h.Client().RecoverShard(h.ctx, group, client.RecoverOptions{})
+		require.NoError(t, err)
+		h.write(h.open(h.Client(), "users").Shard(0), "a", "2")
+		_, err = h.Client().ChangeMembership(h.ctx, remove)
+		require.NoError(t, err)
+		require.NoError(t, h.Client().DiscardGroup(h.ctx, group))
+		time.Sleep(time.Second)
+
+		h.each(h.Start, lost)
+		_, err = h.Client().ChangeMembership(h.ctx, add)
+		require.NoError(t, err)
+		time.Sleep(6 * time.Second)
+		h.write(outdated.Shard(0), "a", "3")
+	})
+}
