@@ -19,6 +19,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/statemachine/kv/diskkv"
@@ -286,6 +287,10 @@ func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
 	require.NoError(t, err)
 	require.Greater(t, later, index+1<<40, "indexes jump beyond all that the lost servers may have given out")
 
+	records, err := persistentlog.OpenFiles(datadir.Dir(c.options(old.Wanted[1]).Dir).Path(datadir.SnapshotsName), persistentlog.FilesOptions{})
+	require.NoError(t, err)
+	require.NoError(t, records.DeleteRecord(catalog.Group, "placement")) // A damaged pack of records has that effect.
+	require.NoError(t, records.Close())
 	c.start(old.Wanted[1])
 	c.start(old.Wanted[2])
 	for _, id := range old.Wanted {

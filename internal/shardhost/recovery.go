@@ -18,12 +18,16 @@ const catchUpSteps = 20
 // awaitCatalog waits until this server's copy of the catalog is current, so that it does not start a group that a recovery
 // has replaced. It gives up if the catalog has no leader, because the shards must work without one.
 func (h *Host) awaitCatalog(ctx context.Context) {
-	step := stepTimeouts * h.timeout
+	step, hadLeader := stepTimeouts*h.timeout, time.Now()
 	for began := time.Now(); h.Catalog() != nil && ctx.Err() == nil && time.Since(began) < catchUpSteps*step; {
 		limited, cancel := context.WithTimeout(ctx, h.timeout)
 		err := h.options.Server.Barrier(limited, catalog.Group)
 		cancel()
-		if own := h.Replica(catalog.Group); err == nil || own.Stopped || own.Status.Leader == 0 && time.Since(began) >= step {
+		own := h.Replica(catalog.Group)
+		if own.Status.Leader != 0 {
+			hadLeader = time.Now()
+		}
+		if err == nil || own.Stopped || time.Since(hadLeader) >= step {
 			return
 		}
 		select {

@@ -106,14 +106,18 @@ func (h *Host) openStored(ctx context.Context) {
 	ids := make(chan raft.GroupID)
 	var openers sync.WaitGroup
 	open := func(id raft.GroupID) {
-		var info statemachine.GroupInfo
-		if label, err := p.Label(id); ctx.Err() == nil && err == nil && label != nil && msgpack.Unmarshal(label, &info) == nil && !h.isReplaced(id) {
+		if info, ok := h.readLabel(id); ok && ctx.Err() == nil && !h.isReplaced(id) {
 			h.noteFailure(id, placement.Open, h.open(id, info, nil, false))
 		}
 	}
+	hasLabel := func(id raft.GroupID) bool {
+		_, ok := h.readLabel(id)
+		return ok
+	}
 	stored := p.Stored()
-	if len(stored) > 1 && stored[0] == catalog.Group {
-		open(catalog.Group)
+	// Any label proves that the group is a catalog. If its own is lost, the shards must wait for it all the same.
+	if len(stored) > 1 && stored[0] == catalog.Group && slices.ContainsFunc(stored, hasLabel) {
+		h.noteFailure(catalog.Group, placement.Open, h.open(catalog.Group, statemachine.GroupInfo{}, nil, !hasLabel(catalog.Group)))
 		h.awaitCatalog(ctx)
 		stored = stored[1:]
 	}
@@ -129,6 +133,12 @@ func (h *Host) openStored(ctx context.Context) {
 	}
 	close(ids)
 	openers.Wait()
+}
+
+func (h *Host) readLabel(id raft.GroupID) (info statemachine.GroupInfo, ok bool) {
+	label, err := h.options.Server.InternalPlacement().Label(id)
+	ok = err == nil && label != nil && msgpack.Unmarshal(label, &info) == nil
+	return info, ok
 }
 
 func (h *Host) withDir(info statemachine.GroupInfo) statemachine.GroupInfo {
