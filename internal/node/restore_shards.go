@@ -93,7 +93,7 @@ func (p *shardedParts) isServing(id raft.GroupID) bool {
 		return false
 	}
 	phase := p.state.Record(id).Phase
-	return phase == catalog.Active || phase == catalog.Creating && p.restoration.options.UntilTime.IsZero()
+	return phase == catalog.Active || (phase == catalog.Creating || phase == catalog.Recovering) && p.restoration.options.UntilTime.IsZero()
 }
 
 // newCatalog returns a backup of the new cluster's catalog.
