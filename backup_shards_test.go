@@ -279,6 +279,8 @@ func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
 	c.stop(old.Wanted[1])
 	c.waitUntil("the catalog knows", func() bool { return c.catalog().Server(old.Wanted[1]).Down && c.catalog().Server(old.Wanted[2]).Down })
 
+	_, err = admin().RecoverShard(c.ctx, old.ID, client.RecoverOptions{Server: old.Wanted[1]})
+	require.ErrorContains(t, err, fmt.Sprintf("but server %d has one", old.Wanted[0]))
 	done, err := admin().RecoverShard(c.ctx, old.ID, client.RecoverOptions{})
 	require.NoError(t, err)
 	require.Equal(t, old.Wanted[0], done.Server)

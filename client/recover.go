@@ -246,6 +246,10 @@ func (r *recovery) chooseCopy(record *catalog.Record, copies []shardCopy) error 
 		return s.store.Server == r.Server || r.Server == 0 && s.hasData() && !s.LostData
 	})
 	if at < 0 || !copies[at].hasData() && !copies[at].unopened {
+		if other := slices.IndexFunc(copies, func(s shardCopy) bool { return s.hasData() || s.unopened }); r.Server != 0 && other >= 0 {
+			return fmt.Errorf("%w: server %d does not answer or has no copy of %s, but server %d has one: name that server, or "+
+				"leave out --use", ErrPlacement, r.Server, record.Name(), copies[other].store.Server)
+		}
 		return fmt.Errorf("%w: found no copy of %s on a running server: start a server that has one, take the data from a "+
 			"backup (--from-backup), or give it up (--empty)", ErrPlacement, record.Name())
 	}
