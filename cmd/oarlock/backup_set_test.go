@@ -99,7 +99,8 @@ func TestRollbackOfASetChecksEveryGroupFirstAndReportsHowFarItCame(t *testing.T)
 	calls, stopAt = 0, 6
 	_, err = r.ToPath(ctx, file)
 	require.ErrorIs(t, err, client.ErrUnknown)
-	require.ErrorContains(t, err, "up to group 2 were rolled back")
+	require.ErrorContains(t, err, "up to group 2 were rolled back (2 of 3)")
+	require.NotContains(t, err.Error(), "the cluster's state was not changed")
 	c.requireKept(c.connectTo(3), later)
 }
 

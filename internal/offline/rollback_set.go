@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
@@ -111,7 +112,7 @@ func (r *Rolling) toSet(ctx context.Context, parts *backup.Parts, path string) (
 	for i, part := range plan.Parts {
 		index, err := r.toPart(ctx, o, parts, part.Snapshot.Group, plan.targets[part.Snapshot.Group], path)
 		if err != nil {
-			return 0, interruptedSet(plan.Parts[:i], err)
+			return 0, interruptedSet(plan.Parts[:i], len(plan.Parts), err)
 		}
 		if i == 0 {
 			first = index
@@ -139,22 +140,25 @@ func (r *Rolling) toPart(ctx context.Context, o RollbackOptions, parts *backup.P
 
 // interruptedSet describes a failure after the given groups were rolled back. Callers take any error but ErrUnknown to
 // mean that nothing has changed.
-func interruptedSet(done []backup.Info, cause error) error {
+func interruptedSet(done []backup.Info, total int, cause error) error {
 	if len(done) == 0 {
 		return fmt.Errorf("%w; the other groups were not rolled back", cause)
 	}
-	return &partlyRolledBackError{last: done[len(done)-1].Snapshot.Group, cause: cause}
+	return &partlyRolledBackError{last: done[len(done)-1].Snapshot.Group, done: len(done), total: total, cause: cause}
 }
 
 type partlyRolledBackError struct {
-	last  raft.GroupID
-	cause error
+	last        raft.GroupID
+	done, total int
+	cause       error
 }
 
 // Error implements error.
 func (e *partlyRolledBackError) Error() string {
-	return fmt.Sprintf("only the backup's groups up to group %d were rolled back: repeat the rollback, or roll the others back "+
-		"one by one; it stopped at %v", e.last, e.cause)
+	// The cause is worded for a cluster with one group.
+	cause := strings.Replace(e.cause.Error(), "the cluster's state", "that group's state", 1)
+	return fmt.Sprintf("only the backup's groups up to group %d were rolled back (%d of %d): repeat the rollback, or roll the "+
+		"others back one by one; it stopped at %s", e.last, e.done, e.total, cause)
 }
 
 // Is matches ErrUnknown and the reasons for which a context ends. The cause itself would report an unchanged state.
