@@ -108,6 +108,8 @@ func runRollback(ctx context.Context, configPath, path string, f rollbackFlags) 
 	switch {
 	case errors.Is(err, client.ErrUnknown):
 		return withCode(exitNoResult, err)
+	case errors.Is(err, offline.ErrNoShardMatches):
+		return err
 	case err != nil:
 		return withPartialAdvice(err)
 	case o.DryRun:

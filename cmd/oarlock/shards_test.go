@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -57,6 +58,12 @@ func TestShardSetsAreCreatedListedAndDeletedByCommand(t *testing.T) {
 	require.Contains(t, c.admin("upgrade status").succeeds(t), "4 shards of users: version 1 is active; held")
 	require.Contains(t, c.admin("verify").succeeds(t), "5 shards of users: all replicas agree")
 	require.Contains(t, c.admin("snapshot").succeeds(t), "snapshots of 5 shards")
+
+	file := filepath.Join(t.TempDir(), "all.backup")
+	oarlock(t, "backup", c.path, file).succeeds(t)
+	mistyped := oarlock(t, "rollback", c.path, file, "--shards", "user", "--dry-run")
+	mistyped.fails(t, exitFailed, "check the name")
+	require.NotContains(t, mistyped.stderr, "--partial")
 
 	c.admin("shards delete", "users").fails(t, exitUsage, "--confirm")
 	c.admin("shards delete", "users", "--confirm", "user").fails(t, exitUsage, "nothing was changed")

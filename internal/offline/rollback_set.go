@@ -64,13 +64,20 @@ func (r *Rolling) checkCoverage(ctx context.Context, info backup.Info, path stri
 	return r.requireAll(shared.Info, path)
 }
 
+// ErrNoShardMatches reports that even a partial rollback of the chosen set would do nothing.
+var ErrNoShardMatches = errors.New("cannot roll back")
+
 func (r *Rolling) requireAll(shared backup.Info, path string) error {
 	if len(shared.Parts) > 0 && (r.Partial || len(shared.Missing) == 0) {
 		return nil
 	}
+	if r.Shards != "" && len(shared.Parts) == 0 {
+		return fmt.Errorf("%w: %w %s; nothing was changed: check the name, and which sets `oarlock backup --info %s` "+
+			"and `oarlock shards list` show", backup.ErrMissing, ErrNoShardMatches, backup.DescribeMissing(shared.Missing), path)
+	}
 	advice := "use another backup, or name one group"
 	if slices.ContainsFunc(shared.Missing, func(m backup.Missing) bool { return m.Set != "" }) {
-		advice = "a rollback neither creates nor deletes shard sets; do that first, or name one set or group"
+		advice = "a rollback neither creates nor deletes shard sets, so name one set or group"
 	}
 	return fmt.Errorf("%w: a rollback to %s would leave out %s; nothing was changed: %s",
 		backup.ErrMissing, path, backup.DescribeMissing(shared.Missing), advice)
