@@ -84,7 +84,8 @@ func obstacleOf(state *catalog.State, r *catalog.Record) string {
 	}
 	gone := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool { return state.Knows(m) && !state.Server(m.Server).Down })
 	if 2*len(gone) >= len(r.Members) {
-		return fmt.Sprintf("no majority: the replicas on servers %v are unreachable or lost; start those servers", serversOf(gone))
+		return fmt.Sprintf("no majority: the replicas on servers %v are unreachable or lost; start those servers, or see `oarlock recover --help`",
+			serversOf(gone))
 	}
 	for _, id := range r.Wanted {
 		switch s := state.Server(id); {

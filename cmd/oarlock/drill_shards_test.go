@@ -510,6 +510,9 @@ func (d *shardsDrill) recoverShards() {
 	for _, id := range d.ids[1:] {
 		r := state.Record(state.Set(id.set).Groups[id.shard])
 		args := []string{"recover", d.path, "--group", fmt.Sprint(r.ID)}
+		if id.shard%2 == 0 {
+			args[3] = fmt.Sprintf("%s/%d", id.set, id.shard)
+		}
 		if !slices.Contains(r.Wanted, down[0]) || !slices.Contains(r.Wanted, down[1]) {
 			d.confirmed(args...).fails(d.t, exitFailed, "has not lost its majority")
 			continue

@@ -57,6 +57,8 @@ func (f *groupFlag) String() string { return strconv.FormatUint(uint64(f.id), 10
 // Type implements pflag.Value.
 func (f *groupFlag) Type() string { return "group" }
 
+func (f groupFlag) isSet() bool { return f.id != 0 || f.shard != "" }
+
 func (f groupFlag) orDefault() raft.GroupID { return cmp.Or(f.id, raft.DefaultGroup) }
 
 // statusBytesMax bounds the responses that the admin commands accept. A status has some hundred bytes for each group.

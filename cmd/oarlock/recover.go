@@ -57,16 +57,20 @@ func newRecover() *cobra.Command {
 			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
 			"the system's temporary directory.\n\n" +
 			"If the cluster runs, but one shard has lost its majority for good, pass the configuration file instead:\n" +
-			"  oarlock recover CONFIG --group N\n" +
+			"  oarlock recover CONFIG --group SET/NUMBER\n" +
 			"The shard gets a new group with the newest copy that a running server has, or with the data that --from-backup\n" +
 			"or --empty chooses. The replicas of the old group are stopped, and kept until you delete them with --discard.",
 		Args: func(c *cobra.Command, given []string) error {
-			if len(given) == 0 && f.group.id == 0 {
+			if len(given) == 0 && !f.group.isSet() {
 				return exactArgs("DATA_DIR")(c, given)
 			}
 			return nil
 		},
 		RunE: func(c *cobra.Command, dirs []string) error {
+			if f.group.shard != "" && (f.discard || !f.isRunningRecovery(dirs)) {
+				return withCode(exitUsage, errors.New("with --discard or data directories, --group needs the id of a group, which "+
+					"`oarlock status` prints"))
+			}
 			if f.isRunningRecovery(dirs) {
 				return recoverShard(c.Context(), dirs, f)
 			}
@@ -90,6 +94,7 @@ func newRecover() *cobra.Command {
 	c.Flags().BoolVar(&f.empty, "empty", false, "with CONFIG: give up the shard's data, and start it empty")
 	c.Flags().BoolVar(&f.discard, "discard", false, "with CONFIG: delete the replicas of a group that was recovered")
 	c.MarkFlagsMutuallyExclusive("from-backup", "empty", "discard")
+	f.group.resolves = true
 	f.group.addTo(c, groupFilterHelp)
 	return c
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/oarlock/oarlock/backup"
@@ -66,12 +67,12 @@ func hasMovedAway(s *config.Stopped, r *catalog.Record) bool {
 
 // isRunningRecovery reports whether the arguments name a configuration file instead of data directories.
 func (f recoverFlags) isRunningRecovery(given []string) bool {
-	return len(given) == 0 && f.group.id != 0 || len(given) == 1 && isRegular(given[0])
+	return len(given) == 0 && f.group.isSet() || len(given) == 1 && isRegular(given[0])
 }
 
 // recoverShard recovers one shard of a running cluster, or deletes the group that such a recovery has replaced.
 func recoverShard(ctx context.Context, given []string, f recoverFlags) (err error) {
-	if f.group.id == 0 || f.outputFile != "" || f.partial {
+	if !f.group.isSet() || f.outputFile != "" || f.partial {
 		return withCode(exitUsage, errors.New("with CONFIG, the command recovers one shard of a running cluster: it needs --group N, "+
 			"and takes neither --to nor --partial; to recover a stopped cluster, pass its data directories"))
 	}
@@ -87,6 +88,11 @@ func recoverShard(ctx context.Context, given []string, f recoverFlags) (err erro
 	if err := learnClusterID(ctx, conf, c); err != nil {
 		return err
 	}
+	if f.group.shard != "" {
+		if f.group.id, err = groupToRecover(ctx, c, f.group.shard); err != nil {
+			return err
+		}
+	}
 	if f.discard {
 		fmt.Fprintf(stdout, "all replicas of group %d will be deleted, with the writes that its successor lacks\n", f.group.id)
 		if err = f.confirmCluster(conf.Cluster); err == nil {
@@ -100,7 +106,11 @@ func recoverShard(ctx context.Context, given []string, f recoverFlags) (err erro
 	o := client.RecoverOptions{Server: raft.ServerID(f.useServer), Empty: f.empty, OtherCluster: f.otherCluster}
 	o.Confirm = func(r client.Recovery) error {
 		f.describeRecovery(r)
-		return f.confirmCluster(conf.Cluster)
+		err := f.confirmCluster(conf.Cluster)
+		if err == nil {
+			fmt.Fprintln(stdout, "recovering; if the command is interrupted, the shard stays unavailable until you repeat it")
+		}
+		return err
 	}
 	var done client.Recovery
 	run := func(parts *backup.Parts) (err error) {
@@ -120,8 +130,23 @@ func recoverShard(ctx context.Context, given []string, f recoverFlags) (err erro
 	}
 	fmt.Fprintf(stdout, "shard %d of %q is now group %d; it has one replica, on server %d, until the cluster has added the others\n",
 		done.Shard, done.Set, done.New, done.Server)
-	fmt.Fprintf(stdout, "the replicas of group %d are stopped and kept; to delete them, repeat the command with --discard\n", done.Old)
+	fmt.Fprintf(stdout, "the replicas of group %d are stopped and kept; to delete them, run `oarlock recover %s --group %d --discard`\n",
+		done.Old, conf.Path(), done.Old)
 	return nil
+}
+
+// groupToRecover resolves SET/NUMBER. Unlike findShardGroup, it also finds a shard whose recovery was interrupted.
+func groupToRecover(ctx context.Context, c *client.Client, word string) (raft.GroupID, error) {
+	state, err := catalog.Load(ctx, catalog.Limited{Caller: c.Group(catalog.Group)})
+	if err != nil {
+		return 0, fmt.Errorf("find the shard %s: %w", word, err)
+	}
+	name, digits, _ := strings.Cut(word, "/")
+	number, err := strconv.ParseUint(digits, 10, 64)
+	if set := state.Set(name); err == nil && set != nil && number < uint64(len(set.Groups)) {
+		return set.Groups[number], nil
+	}
+	return 0, fmt.Errorf("there is no shard %s; `oarlock group list --problems` shows the shards without a majority", word)
 }
 
 func (f recoverFlags) describeRecovery(r client.Recovery) {

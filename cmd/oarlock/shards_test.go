@@ -51,6 +51,10 @@ func TestShardSetsAreCreatedListedAndDeletedByCommand(t *testing.T) {
 	require.Contains(t, shown, fmt.Sprintf("shard users/%d is group %d: active, servers 1, leader 1", located.Shard, located.Group))
 	require.Equal(t, shown, c.admin("group show", fmt.Sprint(located.Group)).succeeds(t))
 	c.admin("group show", "users/5").fails(t, exitFailed, "0 to 4")
+	oarlock(t, "recover", c.path, "--group", "users/1").fails(t, exitFailed, `shard 1 of "users" has not lost its majority`)
+	oarlock(t, "recover", c.path, "--group", "users/5").fails(t, exitFailed, "no shard users/5")
+	oarlock(t, "recover", c.path, "--group", "users/1", "--discard").fails(t, exitUsage, "id of a group")
+	oarlock(t, "recover", c.dataDir(1), "--group", "users/1").fails(t, exitUsage, "id of a group")
 	c.admin("status", "--group", "users/1").fails(t, exitUsage, "group show users/1")
 
 	require.Contains(t, c.admin("upgrade hold").succeeds(t), "5 shards of users: version 1 is active; held")
