@@ -30,7 +30,8 @@ type shardsView struct {
 
 	state        *catalog.State
 	counts       health.ShardCounts
-	leaderless   []string // the names of the shards
+	silent       map[raft.ServerID]bool // the servers that did not answer this command
+	leaderless   []string               // the names of the shards
 	conflicts    map[replicaKey][]string
 	findings     map[raft.GroupID]shardFinding
 	oldestBackup time.Time
@@ -167,6 +168,7 @@ type shardFinding struct {
 func judgeShards(earlier *shardsView, state *catalog.State, answers []memberAnswer, electionTimeout time.Duration) *shardsView {
 	v := &shardsView{Paused: state.Paused, Sets: []setStatus{}, Moves: []shardMove{}, Problems: []shardProblem{}, Retired: []raft.GroupID{}}
 	v.state, v.conflicts, v.findings = state, findConflicts(answers), make(map[raft.GroupID]shardFinding)
+	v.silent = make(map[raft.ServerID]bool)
 	before := cmp.Or(earlier, v).state
 	j := shardJudge{timeout: electionTimeout, answered: make(map[raft.ServerID]raft.StoreID), replicas: make(map[raft.GroupID][]shardReplica), view: v}
 	if earlier != nil {
@@ -174,7 +176,7 @@ func judgeShards(earlier *shardsView, state *catalog.State, answers []memberAnsw
 	}
 	for i := range answers {
 		a := &answers[i]
-		if a.err == nil {
+		if v.silent[a.id] = a.err != nil; a.err == nil {
 			j.answered[a.id] = a.status.Store
 		}
 		for k := range a.status.Groups {

@@ -57,6 +57,7 @@ func TestStatusShowsShardsAndFailsIfOneHasNoLeader(t *testing.T) {
 	require.NoError(t, json.Unmarshal([]byte(await(exitFailed, ` +"no_leader": 7`, "--json").stdout), &view))
 	require.Equal(t, []setStatus{{Name: "users", Kind: "kv", Shards: 7, Replicas: 3, NoLeader: 7}}, view.Shards.Sets)
 	await(exitFailed, `users/6 +\d+ +0 +no leader; server 1 `)
+	await(exitFailed, `2 +- +7 +0 +0 +0 +(no answer|down)$`)
 }
 
 // While all servers run, every problem is a false alarm. After crashes, the members of each shard say what must be shown.

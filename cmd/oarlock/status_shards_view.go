@@ -91,7 +91,7 @@ func (v *shardsView) print(complete bool) error {
 		return fmt.Sprintf("%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d", s.Name, s.Kind, s.Shards, s.Replicas, s.Creating, s.Moving, s.Degraded, s.NoLeader)
 	})
 	if err == nil {
-		err = printShardTable("SERVER\tZONE\tREPLICAS\tLEADERS\tARRIVING\tLEAVING\tSTATE", "servers", v.Servers, true, serverShardsRow)
+		err = printShardTable("SERVER\tZONE\tREPLICAS\tLEADERS\tARRIVING\tLEAVING\tSTATE", "servers", v.Servers, true, v.serverRow)
 	}
 	if err == nil {
 		err = printShardTable("MOVING\tGROUP\tFROM\tTO", "moves", v.Moves, complete, func(m shardMove) string {
@@ -106,10 +106,12 @@ func (v *shardsView) print(complete bool) error {
 	return err
 }
 
-func serverShardsRow(s health.ServerShards) string {
+func (v *shardsView) serverRow(s health.ServerShards) string {
 	state := "up"
 	if s.Down {
 		state = "down"
+	} else if v.silent[s.ID] { // The catalog records a failure only after some seconds, and only while it has a leader.
+		state = "no answer"
 	}
 	if s.Draining {
 		state += ", draining"
