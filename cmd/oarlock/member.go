@@ -259,6 +259,9 @@ func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 		return err
 	}
 	for _, one := range c.Changes {
+		if one.Kind == raft.ChangeRemove && (!several || g.sharded) {
+			g.mentionUnknownServer(one.Member.ID)
+		}
 		if one.Kind == raft.ChangeAddVoter && !g.flags.json && !g.sharded {
 			fmt.Fprintf(stderr, "if the change is accepted, server %d receives the log first and starts voting "+
 				"once it has caught up\n", one.Member.ID)
@@ -281,4 +284,15 @@ func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 		return err
 	}
 	return g.printMembership(at, 0, nil)
+}
+
+// mentionUnknownServer warns of an id that is probably mistyped. Its removal succeeds, because commands can be repeated.
+func (g *adminCall) mentionUnknownServer(id raft.ServerID) {
+	if _, err := g.conf.Member(id); err == nil {
+		return
+	}
+	at, err := g.client.Members(g.ctx) // If this fails, the change reports the cause.
+	if err == nil && !slices.ContainsFunc(at.Membership.Members(), func(m raft.Member) bool { return m.ID == id }) {
+		fmt.Fprintf(stderr, "server %d is not a member of group %d: the id is wrong, or the server was removed earlier\n", id, g.group)
+	}
 }

@@ -41,6 +41,7 @@ func TestShardSetsAreCreatedListedAndDeletedByCommand(t *testing.T) {
 	c.admin("shards create", "users", "--count", "5").succeeds(t)
 	c.admin("shards create", "users", "--count", "6").fails(t, exitFailed, "other settings")
 	require.Regexp(t, `users +kv +5 +3 +0 +0 +0`, c.admin("shards list").succeeds(t))
+	require.Contains(t, c.admin("member remove", "11").stderr, "server 11 is not a member of group 1")
 
 	all := c.listedShards()
 	require.Equal(t, all[1:3], c.listedShards("--skip", "1", "--limit", "2"))
