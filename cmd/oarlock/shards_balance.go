@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"text/tabwriter"
 	"time"
@@ -23,15 +24,23 @@ func newMovingCommand(use, short string, run func(g *adminCall, words []string) 
 	return c
 }
 
-// printMoveProgress returns a function that prints the progress when it has changed, but not too often.
-func printMoveProgress() func(client.MoveProgress) {
+// progressSilenceMax is how long a command that waits for moves stays silent if it gets no report of their progress.
+const progressSilenceMax = 10 * time.Second
+
+// printMoveProgress returns a function that prints the progress when it has changed, but not too often. Without a
+// leader of the catalog, nothing calls that function, so a timer reports the wait until stop is called.
+func printMoveProgress(to io.Writer) (report func(client.MoveProgress), stop func() bool) {
 	printed, last := time.Now(), ""
+	silence := time.AfterFunc(progressSilenceMax, func() {
+		fmt.Fprintf(to, "waiting: no report of progress for %v; check with `oarlock status` that the catalog has a leader\n", progressSilenceMax)
+	})
 	return func(p client.MoveProgress) {
+		silence.Reset(progressSilenceMax)
 		if line := p.String(); p.Left > 0 && line != last && time.Since(printed) >= groupProgressInterval {
 			printed, last = time.Now(), line
-			fmt.Fprintln(stderr, line)
+			fmt.Fprintln(to, line)
 		}
-	}
+	}, silence.Stop
 }
 
 // printOutcome prints the one-line result of a command, or its JSON.
@@ -57,7 +66,9 @@ func newMemberDrain() *cobra.Command {
 			}
 			return g.printOutcome(view, "server %d takes shards again", id)
 		}
-		if err := g.client.Drain(g.ctx, id, client.DrainOptions{Progress: printMoveProgress()}); err != nil {
+		report, stop := printMoveProgress(stderr)
+		defer stop()
+		if err := g.client.Drain(g.ctx, id, client.DrainOptions{Progress: report}); err != nil {
 			return err
 		}
 		return g.printOutcome(view, "server %d has no shards; remove it with `oarlock member remove %s %d`", id, g.conf.Path(), id)
@@ -84,7 +95,9 @@ func newBalance() *cobra.Command {
 			}
 			return g.printOutcome(map[string]any{"paused": pause}, "balancing is %s", map[bool]string{true: "paused", false: "resumed"}[pause])
 		}
-		if err := g.client.Balance(g.ctx, client.BalanceOptions{Progress: printMoveProgress()}); err != nil {
+		report, stop := printMoveProgress(stderr)
+		defer stop()
+		if err := g.client.Balance(g.ctx, client.BalanceOptions{Progress: report}); err != nil {
 			return err
 		}
 		return g.printOutcome(map[string]any{"balanced": true}, "nothing is left to move")

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -146,4 +147,15 @@ func TestOperatorAddsMovesReplacesAndDrainsWithTLSAndOnlyAsAnAdmin(t *testing.T)
 	admin("member drain", "2").succeeds(t)
 	admin("member remove", "2").succeeds(t)
 	require.Contains(t, admin("verify").succeeds(t), "4 shards of users: all replicas agree")
+}
+
+func TestWaitForMovesReportsThatNoProgressArrives(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var out strings.Builder
+		_, stop := printMoveProgress(&out)
+		defer stop()
+		time.Sleep(progressSilenceMax)
+		synctest.Wait()
+		require.Contains(t, out.String(), "oarlock status")
+	})
 }
