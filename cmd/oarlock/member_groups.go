@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -39,8 +40,15 @@ type groupsView struct {
 // groupsPrintedMax is the largest number of groups that a line lists.
 const groupsPrintedMax = 20
 
-// describeGroups lists a few groups, and counts many.
+// describeGroups lists a few groups, and counts many. It always counts shards. The groups are in ascending order.
 func describeGroups(groups []raft.GroupID) string {
+	if at := slices.Index(groups, catalog.Group); at >= 0 {
+		text := fmt.Sprintf("the catalog and %d shards", len(groups)-at-1)
+		if at > 0 {
+			text = describeGroups(groups[:at]) + ", " + text
+		}
+		return text
+	}
 	if len(groups) == 0 || len(groups) > groupsPrintedMax {
 		return fmt.Sprintf("%d groups", len(groups))
 	}

@@ -45,7 +45,7 @@ func newMemberWait() *cobra.Command {
 // notReadyError says why a server is not ready yet.
 type notReadyError struct {
 	server    raft.ServerID // 0 if the reason concerns the whole cluster
-	group     raft.GroupID  // 0 if the message need not name the group
+	group     string        // empty if the message need not name the group
 	reason    string
 	detail    string // may change between checks; a change alone is not printed again
 	permanent bool   // waiting does not help
@@ -56,8 +56,8 @@ func (n *notReadyError) Error() string {
 	if n.server != 0 {
 		text = fmt.Sprintf("server %d %s", n.server, text)
 	}
-	if n.group != 0 {
-		text = fmt.Sprintf("group %d: %s", n.group, text)
+	if n.group != "" {
+		text = n.group + ": " + text
 	}
 	return text
 }
@@ -156,7 +156,7 @@ func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 	for i, group := range groups {
 		if why := reasons[i]; why != nil {
 			if nameGroups {
-				why.group = group
+				why.group = shards.name(group)
 			}
 			return nil, why
 		}

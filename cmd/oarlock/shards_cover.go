@@ -77,6 +77,8 @@ func (g *adminCall) withShards(ctx context.Context, reported []raft.GroupID) (gr
 func (s shardsByGroup) name(group raft.GroupID) string {
 	if shard, ok := s[group]; ok {
 		return fmt.Sprintf("group %d (%s)", group, shard)
+	} else if s != nil && group == catalog.Group {
+		return fmt.Sprintf("group %d (the catalog)", group)
 	}
 	return fmt.Sprintf("group %d", group)
 }

@@ -63,6 +63,7 @@ func TestShardSetsAreCreatedListedAndDeletedByCommand(t *testing.T) {
 	c.admin("upgrade release", "--group", "users/2").succeeds(t)
 	require.Contains(t, c.admin("upgrade status").succeeds(t), "4 shards of users: version 1 is active; held")
 	require.Contains(t, c.admin("verify").succeeds(t), "5 shards of users: all replicas agree")
+	require.Contains(t, c.admin("member wait").succeeds(t), "ready: in groups [1], the catalog and 5 shards")
 	require.Contains(t, c.admin("snapshot").succeeds(t), "snapshots of 5 shards")
 
 	file := filepath.Join(t.TempDir(), "all.backup")

@@ -94,6 +94,7 @@ func (g *adminCall) confirmWord(what, word, given string) error {
 // groupResult is the outcome of a call for one group.
 type groupResult[T any] struct {
 	group raft.GroupID
+	name  string // for messages
 	set   string // of a shard, unless the user has chosen the group
 	value T
 	err   error // names the group
@@ -118,12 +119,12 @@ func callGroups[T any](g *adminCall, call func(context.Context, *client.Client) 
 	forEachGroup(groups, func(i int, group raft.GroupID) {
 		r := &results[i]
 		c, err := newAdminClient(g.conf, group)
-		if r.group, r.set = group, shards[group].Set; err == nil {
+		if r.group, r.name, r.set = group, shards.name(group), shards[group].Set; err == nil {
 			r.value, err = call(g.ctx, c)
 			err = errors.Join(err, c.Close())
 		}
 		if err != nil {
-			r.err = fmt.Errorf("%s: %w", shards.name(group), err)
+			r.err = fmt.Errorf("%s: %w", r.name, err)
 		}
 	})
 	return results, nil

@@ -108,9 +108,9 @@ func (g *adminCall) reportChecks(results []groupResult[client.CheckResult]) (err
 			err = errors.Join(err, r.err)
 			continue
 		case len(r.value.Differences) > 0:
-			code, err = exitFailed, errors.Join(err, fmt.Errorf("group %d: replicas differ", r.group))
+			code, err = exitFailed, errors.Join(err, fmt.Errorf("%s: replicas differ", r.name))
 		case !r.value.Agrees():
-			err = errors.Join(err, fmt.Errorf("group %d: not every member was compared", r.group))
+			err = errors.Join(err, fmt.Errorf("%s: not every member was compared", r.name))
 		case r.set != "" && !g.flags.json:
 			shards.add(r.set + ": all replicas agree")
 			continue
