@@ -5,8 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"regexp"
 	"slices"
-	"strings"
 
 	"github.com/agnivade/levenshtein"
 	"github.com/spf13/cobra"
@@ -19,12 +19,16 @@ func main() {
 	root := newRoot()
 	root.SetArgs(protectNegativeNumbers(root, os.Args[1:]))
 	if c, err := root.ExecuteC(); err != nil {
-		// Errors of the root package already have this prefix, which must not appear twice.
 		if !errors.Is(err, errReported) {
-			printWithin(stderr, exitMessageWait, "oarlock: "+strings.TrimPrefix(err.Error(), "oarlock: "))
+			printWithin(stderr, exitMessageWait, "oarlock: "+withoutPrefixes(err.Error()))
 		}
 		os.Exit(exitStatus(c.CommandPath(), err))
 	}
+}
+
+// withoutPrefixes removes "oarlock: " from the library's errors in a message, but not from quoted names and keys.
+func withoutPrefixes(message string) string {
+	return regexp.MustCompile(`("(?:[^"\\]|\\.)*")|(^|: |\()(?:oarlock: )+`).ReplaceAllString(message, "$1$2")
 }
 
 func newRoot() *cobra.Command {

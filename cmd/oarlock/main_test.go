@@ -131,6 +131,11 @@ func (e commandResult) fails(t *testing.T, code int, words ...string) {
 	require.NotContains(t, e.stderr, "goroutine ")
 }
 
+func TestErrorNamesTheProgramOnce(t *testing.T) {
+	require.Equal(t, `key "a: oarlock: b": not sent (no leader)`,
+		withoutPrefixes(`oarlock: key "a: oarlock: b": oarlock: not sent (oarlock: no leader)`))
+}
+
 func TestHelpListsTheCommandsAndTheLogVariable(t *testing.T) {
 	t.Parallel()
 	help := oarlock(t, "--help").succeeds(t)
