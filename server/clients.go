@@ -89,7 +89,7 @@ func (b clientBackend) IsCatalog(group raft.GroupID) bool {
 
 // Do executes a request of a client.
 func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
-	if err := b.checkOpened(r.Group); err != nil {
+	if err := cmp.Or(b.checkOpened(r.Group), b.checkCatalogActive(&r)); err != nil {
 		c.Complete(nil, err)
 		return
 	}

@@ -107,6 +107,21 @@ func (s *Server) checkOwnID(id raft.GroupID) error {
 	return nil
 }
 
+// checkCatalogActive keeps commands and queries away from a catalog that another may replace. Its founder can be removed
+// and keep running, and would then answer for a catalog that the cluster has given up.
+func (s *Server) checkCatalogActive(r *wire.ClientRequest) error {
+	if r.Group != wire.CatalogGroup || !s.shared.hasCatalog.Load() {
+		return nil
+	}
+	uses := r.Method == wire.MethodPropose || r.Method == wire.MethodQuery && r.Consistency.Level != raft.Stale
+	if first := s.group(raft.DefaultGroup); uses && first != nil {
+		if mark := first.replica.applier.Rules().Catalog; !mark.IsZero() && !mark.Active {
+			return fmt.Errorf("%w: the catalog of shards has not reached all voters", ErrNotReady)
+		}
+	}
+	return nil
+}
+
 // Erase is like EraseGroup. The caller knows that this store was not a member at a committed position, so the store need
 // not have learned of its removal.
 func (p placement) Erase(ctx context.Context, id raft.GroupID, absentAt wire.Position) error {
