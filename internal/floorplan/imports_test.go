@@ -30,6 +30,7 @@ var plan = []importRule{
 	{path: "internal/placement", floor: 3, may: []string{"raft", "statemachine", "internal/wire", "internal/catalog"}},
 	{path: "internal/shardhost", floor: 4, may: []string{
 		"server", "client", "raft", "statemachine", "internal/wire", "internal/catalog", "internal/placement", "internal/panics",
+		"internal/datadir",
 	}},
 	{path: "internal/logqueue", floor: 2},
 	{path: "internal/descriptors", floor: 2},

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
@@ -61,6 +62,8 @@ type Host struct {
 	stop    context.CancelFunc
 	running sync.WaitGroup
 	wake    chan struct{} // has capacity 1
+
+	dirExists atomic.Bool
 
 	mu       sync.Mutex
 	touched  map[raft.GroupID]bool

@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
 
 	"github.com/vmihailenco/msgpack/v5"
@@ -141,13 +138,6 @@ func (h *Host) readLabel(id raft.GroupID) (info statemachine.GroupInfo, ok bool)
 	return info, ok
 }
 
-func (h *Host) withDir(info statemachine.GroupInfo) statemachine.GroupInfo {
-	if h.options.Dir != "" {
-		info.Dir = filepath.Join(h.options.Dir, strconv.FormatUint(info.ID, 10))
-	}
-	return info
-}
-
 func (h *Host) open(id raft.GroupID, info statemachine.GroupInfo, founders []raft.Member, writeLabel bool) (err error) {
 	o := h.options.Group
 	o.ID, o.Founders, o.Priority, o.ManualFinalize = id, founders, 0, false
@@ -185,6 +175,9 @@ func (h *Host) newMachine(id raft.GroupID, info statemachine.GroupInfo) (m state
 	}
 	// A refused erasure has closed the replica, but not its state machine.
 	if err := h.closeMachine(id); err != nil {
+		return nil, err
+	}
+	if err := h.createDir(); err != nil {
 		return nil, err
 	}
 	if m, err = kind.New(info); err != nil {
@@ -230,7 +223,7 @@ func (h *Host) erase(ctx context.Context, step placement.Step) (err error) {
 	if err := h.DropStorage(step.Info); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(h.withDir(step.Info).Dir); err != nil || h.options.Forget == nil {
+	if err := h.removeDir(step.Info); err != nil || h.options.Forget == nil {
 		return err
 	}
 	return h.options.Forget(step.Group)
