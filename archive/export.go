@@ -26,7 +26,8 @@ type Point struct {
 	// Group selects one group. If it is 0 and the archive has several, the result is a backup set. Index must then be 0.
 	Group raft.GroupID
 	// Partial leaves the additional groups out of such a set that lack the state, for example because they were created
-	// later. Without it, the error then also matches backup.ErrMissing.
+	// later. Without it, the error then also matches backup.ErrMissing. The set has the shards that were active in the
+	// catalog at the point, so a shard that was created later is not missing.
 	Partial bool
 }
 

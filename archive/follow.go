@@ -135,7 +135,8 @@ func (w *logWriter) follow(ctx context.Context) error {
 		if err := w.checkHistory(ctx, readErr); err != nil {
 			return err
 		}
-		if w.problems.note(task, readErr); readErr != nil && !sleep(ctx, w.Interval) {
+		idleShard := w.isShard && w.caughtUp && len(batch.Blocks) == 0
+		if w.problems.note(task, readErr); (readErr != nil || idleShard) && !sleep(ctx, w.Interval) {
 			return errStopped
 		}
 	}
@@ -201,7 +202,7 @@ func (w *logWriter) cover(t time.Time) {
 func (w *logWriter) isDue() bool {
 	period := w.Interval
 	if len(w.pending.blocks) == 0 {
-		period *= idleIntervals
+		period = w.period(shardIdleIntervals, idleIntervals)
 	}
 	return w.bytes >= pieceBytes || w.flushed.IsZero() || time.Since(w.flushed) >= period
 }

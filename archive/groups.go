@@ -13,7 +13,6 @@ import (
 	"strings"
 	"sync"
 
-	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -24,16 +23,17 @@ import (
 
 const (
 	groupMarker = "group"
+	// catalogMarker replaces groupMarker for the catalog of shards. The shards have no marker: the catalog lists them.
+	catalogMarker = "catalog"
 	// fullsAtOnce limits the concurrent full backups of all groups. A server makes at most 8 backups at a time.
 	fullsAtOnce = 3
 )
 
-// errShards explains the marker of a catalog, which has no objects.
-var errShards = errors.New("the cluster has shards, which an archive does not hold: back them up with `oarlock backup`")
-
 var groupPrefixRegexp = regexp.MustCompile(`^g([1-9][0-9]*)\.`)
 
 func groupPrefix(group raft.GroupID) string { return fmt.Sprintf("g%d.", group) }
+
+func isMarker(name string) bool { return name == groupMarker || name == catalogMarker }
 
 // groupStore is the part of a store that holds one additional group.
 type groupStore struct {
@@ -52,7 +52,7 @@ func (s groupStore) Get(ctx context.Context, name string) (io.ReadCloser, error)
 func (s groupStore) List(ctx context.Context, prefix string) (objects []Object, err error) {
 	listed, err := s.whole.List(ctx, groupPrefix(s.group)+prefix)
 	for _, o := range listed {
-		if o.Name = strings.TrimPrefix(o.Name, groupPrefix(s.group)); o.Name != groupMarker {
+		if o.Name = strings.TrimPrefix(o.Name, groupPrefix(s.group)); !isMarker(o.Name) {
 			objects = append(objects, o)
 		}
 	}
@@ -91,7 +91,7 @@ func groupOfName(name string) (raft.GroupID, bool) {
 	}
 	id, err := strconv.ParseUint(m[1], 10, 64)
 	rest := name[len(m[0]):]
-	return raft.GroupID(id), err == nil && (rest == groupMarker || nameRegexp.MatchString(rest))
+	return raft.GroupID(id), err == nil && (isMarker(rest) || nameRegexp.MatchString(rest))
 }
 
 // clusterArchiver runs an archiver for each group of a cluster.
@@ -156,24 +156,23 @@ func (a *clusterArchiver) addGroups(ctx context.Context, known map[raft.GroupID]
 	}
 	for _, group := range groups {
 		// With the marker, a group that cannot be archived fails a restore instead of being left out.
-		store := groupStore{a.store, group}
-		if err := store.Put(ctx, groupMarker, strings.NewReader(""), 0); err != nil {
-			return err
-		}
+		store, marker := groupStore{a.store, group}, groupMarker
 		if hasCatalog && group == wire.CatalogGroup {
-			known[group] = true
-			a.options.Logger.Error("the archive is incomplete", "error", errShards)
-			a.optionsOf(group).Problem(errShards)
-			continue
+			marker = catalogMarker
+		}
+		if err := store.Put(ctx, marker, strings.NewReader(""), 0); err != nil {
+			return err
 		}
 		c, err := a.client.ForGroup(group)
 		if err != nil {
 			return err
 		}
 		known[group] = true
-		a.start(func() error {
-			return errors.Join(run(ctx, clientSource{c, a.fulls}, store, a.optionsOf(group)), c.Close())
-		})
+		one := newArchiver(clientSource{c, a.fulls}, store, a.optionsOf(group))
+		if marker == catalogMarker {
+			one.extraTask = func(ctx context.Context, s *shift) error { return a.followShards(ctx, s, c) }
+		}
+		a.start(func() error { return errors.Join(one.run(ctx), c.Close()) })
 	}
 	return nil
 }
@@ -211,71 +210,4 @@ func (a *clusterArchiver) describeProblems() error {
 		all = append(all, fmt.Errorf("%d more groups have problems", len(groups)-shown))
 	}
 	return errors.Join(all...)
-}
-
-// exportSet writes a backup set of the default group and the given additional ones.
-func exportSet(ctx context.Context, from Store, groups []raft.GroupID, at Point, to io.Writer) (backup.Info, error) {
-	if at.Index != 0 {
-		return backup.Info{}, fmt.Errorf("%w: %s holds several groups, and each has its own indexes: choose the state by its time, "+
-			"or name one group", ErrUnreachable, from)
-	}
-	first, err := prepareExport(ctx, from, at)
-	if err != nil {
-		return backup.Info{}, err
-	}
-	exports := []*export{first}
-	var missing []backup.Missing
-	for _, group := range groups {
-		e, err := prepareExport(ctx, groupStore{from, group}, at)
-		if group == wire.CatalogGroup && errors.Is(err, ErrEmpty) {
-			err = fmt.Errorf("%w: %w", ErrUnreachable, errShards)
-		}
-		switch {
-		case err == nil:
-			exports = append(exports, e)
-		case !errors.Is(err, ErrUnreachable) && !errors.Is(err, ErrEmpty):
-			return backup.Info{}, err
-		case at.Partial:
-			missing = append(missing, backup.Missing{Group: group, Reason: err.Error()})
-		default:
-			return backup.Info{}, fmt.Errorf("%w: %w", backup.ErrMissing, err)
-		}
-	}
-	set, err := backup.NewSetWriter(to, first.info.Cluster, append(groups, first.info.Snapshot.Group))
-	if err != nil {
-		return backup.Info{}, err
-	}
-	for _, e := range exports {
-		part, err := e.write(ctx, set)
-		if err == nil {
-			err = set.EndPart(part)
-		}
-		if err != nil {
-			return backup.Info{}, err
-		}
-	}
-	for _, m := range missing {
-		if err := set.Omit(m.Group, m.Reason); err != nil {
-			return backup.Info{}, err
-		}
-	}
-	return set.Close()
-}
-
-// describeGroups calls describe for the archive of each group in a store.
-func describeGroups(ctx context.Context, from Store, describe func(context.Context, Store) (Info, error)) (Info, error) {
-	info, failure := describe(ctx, from)
-	if info.Objects == 0 {
-		return info, failure
-	}
-	groups, err := additionalGroups(ctx, from)
-	failure = cmp.Or(failure, err)
-	for _, group := range groups {
-		other, err := describe(ctx, groupStore{from, group})
-		if other.Group = group; group == wire.CatalogGroup && other.Objects == 0 {
-			err = fmt.Errorf("%w: %w", ErrUnreachable, errShards)
-		}
-		info.Others, failure = append(info.Others, other), cmp.Or(failure, err)
-	}
-	return info, failure
 }

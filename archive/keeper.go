@@ -50,7 +50,7 @@ func (s *shift) keep(ctx context.Context, damaged map[string]error) error {
 		if pause = s.Interval; again {
 			continue
 		}
-		timer := time.NewTimer(min(upkeepIntervals*s.Interval, max(s.FullInterval/4, s.Interval)))
+		timer := time.NewTimer(min(s.period(shardUpkeepIntervals, upkeepIntervals), max(s.FullInterval/4, s.Interval)))
 		select {
 		case <-timer.C:
 		case <-s.wakeKeeper:

@@ -51,8 +51,8 @@ const (
 )
 
 // Run archives all groups of the cluster until ctx is done, or only the one that the client has chosen. It notices a
-// new group within 10 Intervals. Each group has its own connection, objects and full backups. Shards are not archived:
-// Run reports that as a problem, and Export then needs Point.Partial.
+// new group within 10 Intervals. Each group has its own connection, objects and full backups. That includes the catalog
+// of shards and every active shard.
 //
 // Run needs the admin right. It keeps retrying while the cluster or the store is unavailable, and continues an existing
 // archive where it ends. If the cluster has deleted entries that are not archived yet, Run reports the gap and takes a
@@ -126,18 +126,29 @@ type archiver struct {
 	problems *problems
 	// tails and fulls count the objects that were begun. Each is used by one task of a shift.
 	tails, fulls uint64
+
+	isShard   bool
+	extraTask func(context.Context, *shift) error // if not nil, it runs in every shift
 }
 
 func run(ctx context.Context, from source, to Store, o Options) error {
 	if err := o.complete(); err != nil {
 		return err
 	}
+	return newArchiver(from, to, o).run(ctx)
+}
+
+// newArchiver needs complete options.
+func newArchiver(from source, to Store, o Options) *archiver {
 	var random [4]byte
 	_, _ = rand.Read(random[:]) // rand.Read never returns an error.
-	a := &archiver{
+	return &archiver{
 		Options: o, source: from, store: to, problems: newProblems(o),
 		writer: fmt.Sprintf("%012x%x", uint64(max(time.Now().UnixMilli(), 0))%(1<<48), random),
 	}
+}
+
+func (a *archiver) run(ctx context.Context) error {
 	err := a.retry(ctx, "reach the cluster", func() (err error) {
 		a.owner.cluster, a.owner.group, err = a.source.Identity(ctx)
 		return err
@@ -231,6 +242,9 @@ func (a *archiver) work(ctx context.Context) error {
 		func(ctx context.Context) error { return s.followLog(ctx, start) },
 		func(ctx context.Context) error { return s.keep(ctx, start.damaged) },
 		func(ctx context.Context) error { return s.watch(ctx, start.tails) },
+	}
+	if a.extraTask != nil {
+		tasks = append(tasks, func(ctx context.Context) error { return a.extraTask(ctx, s) })
 	}
 	results := make([]error, len(tasks))
 	var running sync.WaitGroup

@@ -150,8 +150,12 @@ func (s *shift) noteDamage(damaged map[string]error, err error) bool {
 func (s *shift) watch(ctx context.Context, seen tailSet) error {
 	objects := objectReader{store: s.store}
 	var reported time.Time
-	for sleep(ctx, watchIntervals*s.Interval) {
-		writers, err := seen.update(ctx, s.store)
+	for sleep(ctx, s.period(shardWatchIntervals, watchIntervals)) {
+		var writers []string
+		var err error
+		if !s.isShard {
+			writers, err = seen.update(ctx, s.store)
+		}
 		if slices.ContainsFunc(writers, func(writer string) bool { return writer < s.writer }) {
 			return errStandBy
 		}

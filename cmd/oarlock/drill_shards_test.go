@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -587,30 +588,39 @@ func (d *shardsDrill) repair() {
 	require.NoError(d.t, os.RemoveAll(string(dir.Damaged())))
 }
 
-// archive checks that an archive, which has no shards, is never taken for the whole cluster.
+// archive restores the newest state from an archive, and rolls back to an earlier time.
 func (d *shardsDrill) archive() {
 	dir := filepath.Join(d.t.TempDir(), "archive")
 	ctx, stop := context.WithCancel(d.t.Context())
-	ended, reported := make(chan error, 1), new(logBuffer)
+	defer stop()
+	ended := make(chan error, 1)
 	go func() {
-		report := func(problem error) { fmt.Fprintln(reported, problem) }
-		ended <- archive.Run(ctx, d.client, archive.Directory(dir), archive.Options{Interval: 100 * time.Millisecond, Problem: report})
+		ended <- archive.Run(ctx, d.client, archive.Directory(dir), archive.Options{Interval: 50 * time.Millisecond})
 	}()
-	eventually(d.t, "the archive has group 1, and reports the shards", func() error {
-		if info, _ := archive.Describe(ctx, archive.Directory(dir)); len(info.Ranges) == 0 || !strings.Contains(reported.String(), "has shards") {
-			return fmt.Errorf("it has %+v, and reports %s", info, reported)
-		}
-		return nil
-	})
+	awaitArchived := func(at time.Time) {
+		eventually(d.t, "the archive has every shard", func() error {
+			info, err := archive.Export(ctx, archive.Directory(dir), archive.Point{Time: at}, io.Discard)
+			if err != nil || !info.Catalog {
+				sleep(ctx, 200*time.Millisecond)
+				return fmt.Errorf("it has %d groups: %w", len(info.Parts), err)
+			}
+			return nil
+		})
+	}
+	awaitArchived(time.Time{})
+	d.append()
+	then, held := time.Now().Add(backup.Accuracy), maps.Clone(d.acked)
+	awaitArchived(then)
+	d.append()
+	awaitArchived(time.Now().Add(backup.Accuracy))
 	stop()
 	require.NoError(d.t, <-ended)
-	const words = "an archive does not hold"
-	oarlock(d.t, "backup", "--check", dir).fails(d.t, exitFailed, words)
-	oarlock(d.t, "init", newTestCluster(d.t, 1).path, "--from-backup", dir).fails(d.t, exitFailed, words)
-	d.confirmed("rollback", d.path, dir).fails(d.t, exitFailed, words)
-	c := d.restoreInto(dir, "--partial")
+	oarlock(d.t, "backup", "--check", dir).succeeds(d.t)
+	c := d.restoreInto(dir)
 	defer c.close()
-	require.Equal(d.t, shardLedgers{{}: d.acked[ledgerID{}]}, d.read(c, d.ids[:1]))
+	require.Equal(d.t, d.acked, d.read(c, d.ids))
+	d.confirmed("rollback", d.path, dir, "--until="+formatExactTime(then)).succeeds(d.t)
+	d.acked = held
 }
 
 // destroyStoredGroup deletes a group from the log of a stopped server.

@@ -82,7 +82,7 @@ var plan = []importRule{
 		"server", "client", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "persistentlog/vfsdir", "transport", "transport/memnet",
 	}},
 	{path: "client", floor: 4, may: []string{"feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog", "internal/placement"}},
-	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "internal/wire"}},
+	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "internal/wire", "internal/apply", "internal/catalog"}},
 	{path: "sim", floor: 5, may: []string{
 		"feed", "internal/apply",
 		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",

@@ -1,0 +1,197 @@
+package archive
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/apply"
+	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// lacksState reports whether an error says that the archive of a group does not have the requested state.
+func lacksState(err error) bool { return errors.Is(err, ErrUnreachable) || errors.Is(err, ErrEmpty) }
+
+// selection is the additional groups that the state of a cluster consists of.
+type selection struct {
+	groups  []raft.GroupID   // the groups to export, without the catalog of shards
+	missing []backup.Missing // the groups that are known to lack the state
+
+	state *shards.State // the catalog; nil if there is none, or if it is missing
+	info  backup.Info   // describes file
+	file  bytes.Buffer  // the catalog's backup
+}
+
+// selectGroups selects among the stored groups. With a catalog, its state at the point says which shards are needed,
+// whether they have objects or not.
+func selectGroups(ctx context.Context, from Store, stored []raft.GroupID, at Point) (*selection, error) {
+	s := &selection{groups: stored}
+	first, _ := slices.BinarySearch(stored, shards.Group)
+	if first == len(stored) {
+		return s, nil
+	}
+	marker, err := from.List(ctx, groupPrefix(shards.Group)+catalogMarker)
+	if err != nil {
+		return nil, fmt.Errorf("archive: cannot list %s: %w", from, err)
+	}
+	e, err := prepareExport(ctx, groupStore{from, shards.Group}, at)
+	if err != nil && !lacksState(err) {
+		return nil, err
+	}
+	if len(marker) == 0 && (err != nil || e.info.Application != shards.Application) {
+		return s, nil // Without a catalog, the application may use these ids.
+	}
+	if s.groups = slices.Clone(stored[:first]); err != nil {
+		return s, s.omit(at, shards.Group, fmt.Errorf("the catalog of shards, and with it every shard: %w", err))
+	}
+	if s.info, err = e.write(ctx, &s.file); err != nil {
+		return nil, err
+	}
+	machine := shards.NewMachine(func() {})
+	if _, err := apply.Replay(bytes.NewReader(s.file.Bytes()), s.info.Last, machine, io.Discard); err != nil {
+		return nil, fmt.Errorf("archive: cannot read the catalog of shards in %s: %w", from, err)
+	}
+	s.state = machine.State()
+	return s, s.selectShards(stored[first:], at)
+}
+
+// selectShards adds the shards. The newest state of the catalog may be older than that of a shard. Only active shards are
+// archived, so one that has objects has been active.
+func (s *selection) selectShards(stored []raft.GroupID, at Point) error {
+	if !at.Time.IsZero() {
+		stored = nil
+	}
+	for _, r := range s.state.Groups {
+		_, hasObjects := slices.BinarySearch(stored, r.ID)
+		switch {
+		case r.Phase == shards.Active, r.Phase == shards.Creating && hasObjects:
+			s.groups = append(s.groups, r.ID)
+		case r.Phase == shards.Recovering:
+			if err := s.omit(at, r.ID, fmt.Errorf("%w: it was being recovered; choose another time", ErrUnreachable)); err != nil {
+				return err
+			}
+		}
+	}
+	for _, group := range stored {
+		if group > max(s.state.LastID, shards.Group) {
+			err := fmt.Errorf("%w: group %d is a shard that the archived catalog does not have yet; choose a time", ErrUnreachable, group)
+			if err := s.omit(at, group, err); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// omit leaves out a group that lacks the state, if the point allows that.
+func (s *selection) omit(at Point, group raft.GroupID, why error) error {
+	if s.state != nil && s.state.Record(group) != nil {
+		why = fmt.Errorf("%s: %w", s.state.Record(group).Name(), why)
+	}
+	if !at.Partial {
+		return fmt.Errorf("%w: %w", backup.ErrMissing, why)
+	}
+	s.missing = append(s.missing, backup.Missing{Group: group, Reason: why.Error()})
+	return nil
+}
+
+// begin starts a set of the given exports and the missing groups, and writes the catalog.
+func (s *selection) begin(to io.Writer, exports []*export) (*backup.SetWriter, error) {
+	var all []raft.GroupID
+	for _, e := range exports {
+		all = append(all, e.info.Snapshot.Group)
+	}
+	for _, m := range s.missing {
+		all = append(all, m.Group)
+	}
+	if s.state == nil {
+		return backup.NewSetWriter(to, exports[0].info.Cluster, all)
+	}
+	set, err := backup.NewShardedSetWriter(to, exports[0].info.Cluster, append(all, shards.Group), s.state.BackupSets())
+	if err == nil {
+		_, err = s.file.WriteTo(set)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return set, set.EndPart(s.info)
+}
+
+// exportSet writes a backup set of the default group and the additional ones, of which the store has the given ones.
+func exportSet(ctx context.Context, from Store, stored []raft.GroupID, at Point, to io.Writer) (backup.Info, error) {
+	if at.Index != 0 {
+		return backup.Info{}, fmt.Errorf("%w: %s holds several groups, and each has its own indexes: choose the state by its time, "+
+			"or name one group", ErrUnreachable, from)
+	}
+	first, err := prepareExport(ctx, from, at)
+	if err != nil {
+		return backup.Info{}, err
+	}
+	s, err := selectGroups(ctx, from, stored, at)
+	if err != nil {
+		return backup.Info{}, err
+	}
+	exports := []*export{first}
+	for _, group := range s.groups {
+		e, err := prepareExport(ctx, groupStore{from, group}, at)
+		if err == nil {
+			e.reader.decoder = nil // Hundreds of shards must not each keep a decoder.
+			exports = append(exports, e)
+		} else if lacksState(err) {
+			err = s.omit(at, group, err)
+		}
+		if err != nil {
+			return backup.Info{}, err
+		}
+	}
+	set, err := s.begin(to, exports)
+	if err != nil {
+		return backup.Info{}, err
+	}
+	for _, e := range exports {
+		part, err := e.write(ctx, set)
+		if e.reader = nil; err == nil {
+			err = set.EndPart(part)
+		}
+		if err != nil {
+			return backup.Info{}, err
+		}
+	}
+	for _, m := range s.missing {
+		if err := set.Omit(m.Group, m.Reason); err != nil {
+			return backup.Info{}, err
+		}
+	}
+	return set.Close()
+}
+
+// describeGroups calls describe for the archive of each group in a store, and for each shard that should have one.
+func describeGroups(ctx context.Context, from Store, describe func(context.Context, Store) (Info, error)) (Info, error) {
+	info, failure := describe(ctx, from)
+	if info.Objects == 0 {
+		return info, failure
+	}
+	stored, err := additionalGroups(ctx, from)
+	failure = cmp.Or(failure, err)
+	needed := stored
+	if s, err := selectGroups(ctx, from, stored, Point{}); err == nil {
+		needed = s.groups
+	} else {
+		failure = cmp.Or(failure, err)
+	}
+	for _, group := range slices.Compact(slices.Sorted(slices.Values(slices.Concat(stored, needed)))) {
+		other, err := describe(ctx, groupStore{from, group})
+		if group > shards.Group && lacksState(err) && !slices.Contains(needed, group) {
+			continue // The shard was deleted before its first full backup, or its objects are expiring.
+		}
+		other.Group = group
+		info.Others, failure = append(info.Others, other), cmp.Or(failure, err)
+	}
+	return info, failure
+}

@@ -1,0 +1,163 @@
+package archive
+
+import (
+	"context"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Each active shard has the archive of an additional group. The archiver that works on the catalog of shards runs their
+// archivers, so these never stand by. That lets them list the store and write to it less often than other groups do.
+
+// The periods for shards, as multiples of Options.Interval.
+const (
+	catalogIntervals     = 2                   // between two reads of the catalog
+	shardIdleIntervals   = 30                  // replaces idleIntervals
+	shardWatchIntervals  = 60                  // replaces watchIntervals
+	shardUpkeepIntervals = 4 * upkeepIntervals // replaces upkeepIntervals
+)
+
+// period returns one of the archiver's periods, given its Intervals for a shard and for any other group.
+func (a *archiver) period(shard, other time.Duration) time.Duration {
+	if a.isShard {
+		return shard * a.Interval
+	}
+	return other * a.Interval
+}
+
+// shardArchiver is the running archiver of one shard.
+type shardArchiver struct {
+	stop context.CancelFunc
+	done chan struct{}
+	err  error // set before done is closed
+}
+
+// followShards archives the shards that are active, until ctx is done or an error is final. It is a task of the shift s,
+// which archives their catalog.
+func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.Client) (err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	running := map[raft.GroupID]*shardArchiver{}
+	defer func() {
+		cancel()
+		for group, shard := range running {
+			err = errors.Join(err, a.endShard(group, shard))
+		}
+		if err == nil {
+			err = errStopped
+		}
+	}()
+	for pruned := time.Now(); ctx.Err() == nil; sleep(ctx, catalogIntervals*s.Interval) {
+		state, err := shards.Load(ctx, shards.Limited{Caller: c.Group(shards.Group)})
+		if ctx.Err() != nil {
+			break
+		}
+		if s.problems.note("read the catalog of shards", err); err != nil {
+			continue
+		}
+		for _, r := range state.Groups {
+			if r.Phase == shards.Active && running[r.ID] == nil {
+				running[r.ID] = a.startShard(ctx, c.Group(r.ID), cancel)
+			}
+		}
+		if err := a.endFormerShards(state, running); err != nil {
+			return err
+		}
+		if time.Since(pruned) >= min(shardUpkeepIntervals*s.Interval, s.FullInterval/4) {
+			if err := a.pruneShards(ctx, state); ctx.Err() == nil {
+				s.problems.note("delete the objects of deleted shards", err)
+			}
+			pruned = time.Now()
+		}
+	}
+	return nil
+}
+
+// startShard starts the archiver of a shard. That calls fail if only an operator can help.
+func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, fail func()) *shardArchiver {
+	ctx, stop := context.WithCancel(ctx)
+	shard, group := &shardArchiver{stop: stop, done: make(chan struct{})}, c.ChosenGroup()
+	go func() {
+		defer close(shard.done)
+		// A server reads its log for only a few clients at a time, so the shards must not ask in step.
+		if !sleep(ctx, rand.N(a.options.Interval)) {
+			return
+		}
+		one := newArchiver(clientSource{c, a.fulls}, groupStore{a.store, group}, a.optionsOf(group))
+		one.isShard = true
+		if shard.err = one.run(ctx); isFinal(shard.err) {
+			fail()
+		}
+	}()
+	return shard
+}
+
+// endShard waits for an archiver that has been told to stop, and withdraws its problems.
+func (a *clusterArchiver) endShard(group raft.GroupID, shard *shardArchiver) error {
+	<-shard.done
+	a.optionsOf(group).Problem(nil)
+	return shard.err
+}
+
+// endFormerShards stops the archivers of the groups that were deleted or replaced.
+func (a *clusterArchiver) endFormerShards(state *shards.State, running map[raft.GroupID]*shardArchiver) error {
+	var former []raft.GroupID
+	for group, shard := range running {
+		if r := state.Record(group); r == nil || r.Phase != shards.Active {
+			shard.stop()
+			former = append(former, group)
+		}
+	}
+	for _, group := range former {
+		err := a.endShard(group, running[group])
+		if delete(running, group); isFinal(err) {
+			return err
+		}
+		if err != nil {
+			a.options.Logger.Error("the archive lacks the last entries of a group that is no longer a shard", "group", uint64(group), "error", err)
+		}
+	}
+	return nil
+}
+
+// pruneShards deletes the objects of deleted groups once the retention has passed them. The archive of the catalog says
+// when that is, so that the precautions of keeper.prune against wrong clocks apply here too.
+func (a *clusterArchiver) pruneShards(ctx context.Context, state *shards.State) error {
+	c, err := readCatalog(ctx, groupStore{a.store, shards.Group}, nil)
+	if err != nil {
+		return err
+	}
+	at, ok := c.findCut(time.Now(), a.options.Retention)
+	if !ok || len(c.fulls) == 0 {
+		return nil
+	}
+	isNeeded := func(o object) bool { return !o.to.Before(at.time) || !o.to.Before(c.fulls[0].to) }
+	groups, err := additionalGroups(ctx, a.store)
+	if err != nil {
+		return err
+	}
+	for _, group := range groups {
+		if r := state.Record(group); group <= shards.Group || group > state.LastID || r != nil && r.Phase != shards.Deleted {
+			continue
+		}
+		store := groupStore{a.store, group}
+		shard, err := readCatalog(ctx, store, nil)
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(shard.all, isNeeded) {
+			continue
+		}
+		for _, o := range slices.Concat(shard.fulls, shard.segments) {
+			if err := store.Delete(ctx, o.name()); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,308 @@
+package archive
+
+import (
+	"bytes"
+	"context"
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	shards "github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+var shardSeeds = flag.Uint64("shard-seeds", 1, "the number of random histories of a cluster with shards")
+
+// shardValues has the value of each shard, by the set's name and the shard's number.
+type shardValues map[string]string
+
+// shardChange is one step of a history. It took effect between began and ended.
+type shardChange struct {
+	began, ended time.Time
+	values       shardValues
+	reshaped     bool // a set was created or deleted
+}
+
+type shardHistory struct {
+	t       *testing.T
+	random  *rand.Rand
+	cluster *servertest.Cluster
+	store   *memoryStore
+	sets    map[string]*client.Shards
+	changes []shardChange
+}
+
+func newShardHistory(t *testing.T, seed uint64, servers int) *shardHistory {
+	kind := statemachine.Kind{New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return kv.New(), nil }}
+	return &shardHistory{
+		t: t, random: rand.New(rand.NewPCG(seed, 0)), store: newMemoryStore(seed), sets: map[string]*client.Shards{},
+		changes: []shardChange{{values: shardValues{}}},
+		cluster: servertest.Start(t, servertest.Options{
+			Seed: seed, Servers: servers, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+			Kinds: func(raft.ServerID) map[string]statemachine.Kind { return map[string]statemachine.Kind{"kv": kind} },
+		}),
+	}
+}
+
+// archive starts an archiver, which must not report a problem.
+func (h *shardHistory) archive(o Options) (stop func()) {
+	o.Problem = func(problem error) { assert.NoError(h.t, problem) }
+	ctx, cancel := context.WithCancel(h.t.Context())
+	done := make(chan error, 1)
+	go func() { done <- Run(ctx, h.cluster.Client(), h.store, o) }()
+	return func() {
+		cancel()
+		require.NoError(h.t, <-done)
+	}
+}
+
+func (h *shardHistory) change(reshaped bool, do func(shardValues)) {
+	c := shardChange{began: time.Now(), values: maps.Clone(h.changes[len(h.changes)-1].values), reshaped: reshaped}
+	do(c.values)
+	c.ended = time.Now()
+	h.changes = append(h.changes, c)
+}
+
+func (h *shardHistory) create(name string) {
+	h.change(true, func(values shardValues) {
+		set, err := h.cluster.Client().CreateShards(h.t.Context(), name, client.ShardOptions{Kind: "kv", Count: 2})
+		require.NoError(h.t, err)
+		h.sets[name], values[name+"0"], values[name+"1"] = set, "", ""
+	})
+}
+
+func (h *shardHistory) delete(name string) {
+	h.change(true, func(values shardValues) {
+		require.NoError(h.t, h.cluster.Client().DeleteShards(h.t.Context(), name))
+		delete(h.sets, name)
+		maps.DeleteFunc(values, func(shard, _ string) bool { return shard[:len(shard)-1] == name })
+	})
+}
+
+// write writes to random shards, with random pauses.
+func (h *shardHistory) write(count int) {
+	for range count {
+		name, n := slices.Sorted(maps.Keys(h.sets))[h.random.IntN(len(h.sets))], h.random.IntN(2)
+		h.change(false, func(values shardValues) {
+			value := fmt.Sprint(len(h.changes))
+			_, err := h.sets[name].Shard(n).Propose(h.t.Context(), kv.Put([]byte("key"), []byte(value)))
+			require.NoError(h.t, err)
+			values[fmt.Sprint(name, n)] = value
+		})
+		time.Sleep(time.Duration(h.random.IntN(1500)) * time.Millisecond)
+	}
+}
+
+// move gives some replicas of each shard of a set to new servers, one after the other, and writes meanwhile.
+func (h *shardHistory) move(name string, replicas int) {
+	ctx, c, paused := h.t.Context(), h.cluster.Client(), true
+	require.NoError(h.t, shards.Do(ctx, c.Group(shards.Group), shards.Command{Pause: &paused}))
+	for range replicas {
+		added, err := h.cluster.Add()
+		require.NoError(h.t, err)
+		require.NoError(h.t, h.cluster.Start(added.ID))
+		change := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeAddLearner, Member: added}}}
+		_, err = c.Group(raft.DefaultGroup).ChangeMembership(ctx, change)
+		require.NoError(h.t, err)
+		require.NoError(h.t, h.cluster.Settle(ctx))
+		state, err := shards.Load(ctx, c.Group(shards.Group))
+		require.NoError(h.t, err)
+		for _, group := range state.Set(name).Groups {
+			move := shards.Move{Group: group, From: state.Record(group).Wanted[0], To: added.ID}
+			require.NoError(h.t, shards.Do(ctx, c.Group(shards.Group), shards.Command{Move: &move}))
+		}
+		h.write(3)
+	}
+}
+
+// restore executes the shards of an export. It leaves out those that are missing.
+func (h *shardHistory) restore(at Point) (shardValues, backup.Info, error) {
+	var file bytes.Buffer
+	if info, err := Export(h.t.Context(), h.store, at, &file); err != nil {
+		return nil, info, err
+	}
+	parts, err := backup.OpenParts(bytes.NewReader(file.Bytes()), int64(file.Len()))
+	require.NoError(h.t, err)
+	values := shardValues{}
+	for _, set := range parts.Info.Shards {
+		for n, group := range set.Groups {
+			if part, info := parts.Open(group); part != nil {
+				machine := kv.New()
+				_, err := server.Replay(part, info.Last, machine, io.Discard)
+				require.NoError(h.t, err)
+				result, err := machine.Query(kv.Get([]byte("key")))
+				require.NoError(h.t, err)
+				value, _, err := kv.DecodeGet(result)
+				require.NoError(h.t, err)
+				values[fmt.Sprint(set.Name, n)] = string(value)
+			}
+		}
+	}
+	require.Len(h.t, parts.Info.Parts, 2+len(values), "the other parts are the default group and the catalog")
+	return values, parts.Info, nil
+}
+
+// checkAt compares the state at a time with the history. Only a time near the creation or deletion of a set may fail.
+func (h *shardHistory) checkAt(at time.Time) {
+	const noticed = (catalogIntervals + 3) * DefaultInterval
+	var possible []shardValues
+	mayFail := false
+	for i, c := range h.changes {
+		mayFail = mayFail || c.reshaped && at.After(c.began.Add(-2*DefaultInterval)) && at.Before(c.ended.Add(noticed))
+		if !c.began.After(at) && (i == len(h.changes)-1 || !h.changes[i+1].ended.Before(at.Add(-backup.Accuracy))) {
+			possible = append(possible, c.values)
+		}
+	}
+	values, info, err := h.restore(Point{Time: at})
+	if err != nil && mayFail {
+		require.ErrorIs(h.t, err, backup.ErrMissing)
+		values, info, err = h.restore(Point{Time: at, Partial: true})
+		require.NotEmpty(h.t, info.Missing)
+	}
+	require.NoError(h.t, err, "at %v", at)
+	all := maps.Clone(values)
+	for _, v := range possible {
+		maps.Copy(all, v)
+	}
+	for shard := range all {
+		got, restored := values[shard]
+		matches := func(v shardValues) bool { want, exists := v[shard]; return exists == restored && want == got }
+		require.True(h.t, !restored && len(info.Missing) > 0 || slices.ContainsFunc(possible, matches),
+			"at %v, shard %s of %v is in none of %v", at, shard, values, possible)
+	}
+}
+
+func TestShardsAreRestoredAtAnyTimeOfARandomHistory(t *testing.T) {
+	for seed := uint64(1); seed <= *shardSeeds; seed++ {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				h, o := newShardHistory(t, seed, 3), Options{FullInterval: 20 * time.Second}
+				h.create("moved")
+				h.create("users")
+				stop := h.archive(o)
+				time.Sleep(5 * time.Second)
+				began := time.Now()
+				steps := []func(){
+					func() { h.move("moved", 3) }, // to servers that the archiver has not known
+					func() { h.move("users", 1) },
+					func() { h.delete("users"); h.write(h.random.IntN(8)); h.create("users") },
+					func() { h.create("orders") },
+					func() { // A set that came or went before the next archiver has taken over would lack these times.
+						next := h.archive(o)
+						h.write(3)
+						stop()
+						stop = next
+						h.write(3)
+						time.Sleep(3 * watchIntervals * DefaultInterval)
+					},
+				}
+				for _, i := range h.random.Perm(len(steps)) {
+					h.write(4)
+					steps[i]()
+					h.write(8)
+				}
+				ended := time.Now()
+				time.Sleep((problemIntervals + 5) * DefaultInterval)
+				stop()
+
+				_, err := Check(t.Context(), h.store)
+				require.NoError(t, err)
+				newest, _, err := h.restore(Point{})
+				require.NoError(t, err)
+				require.Equal(t, h.changes[len(h.changes)-1].values, newest)
+				for range 40 {
+					h.checkAt(began.Add(time.Duration(h.random.Int64N(int64(ended.Sub(began))))))
+				}
+			})
+		})
+	}
+}
+
+func TestDeletedShardsExpireAndALostShardFailsTheRestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, h := t.Context(), newShardHistory(t, 1, 3)
+		stop := h.archive(Options{Retention: 40 * time.Second, FullInterval: 8 * time.Second})
+		h.create("doomed")
+		h.create("users")
+		time.Sleep((watchIntervals + 5) * DefaultInterval)
+		h.write(4)
+		before := time.Now()
+		time.Sleep(3 * time.Second)
+		h.delete("doomed")
+		time.Sleep(shardIdleIntervals * DefaultInterval)
+		h.checkAt(before)
+		time.Sleep(35 * time.Second)
+		stop()
+		groups, err := additionalGroups(ctx, h.store)
+		require.NoError(t, err)
+		lost := h.sets["users"].Shard(1).ChosenGroup()
+		require.Equal(t, []raft.GroupID{shards.Group, h.sets["users"].Shard(0).ChosenGroup(), lost}, groups)
+
+		listed, err := h.store.List(ctx, groupPrefix(lost))
+		require.NoError(t, err)
+		for _, o := range listed {
+			require.NoError(t, h.store.Delete(ctx, o.Name))
+		}
+		_, err = Check(ctx, h.store)
+		require.ErrorIs(t, err, ErrEmpty)
+		_, _, err = h.restore(Point{})
+		require.ErrorIs(t, err, backup.ErrMissing)
+		require.ErrorContains(t, err, `shard 1 of "users"`)
+		values, info, err := h.restore(Point{Partial: true})
+		require.NoError(t, err)
+		require.Len(t, values, 1)
+		require.Equal(t, lost, info.Missing[0].Group)
+	})
+}
+
+func TestShardsAreArchivedAcrossARecovery(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, h := t.Context(), newShardHistory(t, 1, 5)
+		h.create("users")
+		require.NoError(t, h.cluster.Settle(ctx))
+		stop, c := h.archive(Options{}), h.cluster.Client()
+		time.Sleep(5 * time.Second)
+		h.write(4)
+		before := time.Now()
+		time.Sleep(3 * time.Second)
+		state, err := shards.Load(ctx, c.Group(shards.Group))
+		require.NoError(t, err)
+		old, other := state.Groups[0], state.Groups[1]
+		lost := slices.DeleteFunc(slices.Clone(old.Wanted), func(id raft.ServerID) bool { return slices.Contains(other.Wanted, id) })
+		require.Len(t, lost, 2, "the other shard must keep its majority")
+		for _, id := range lost {
+			require.NoError(t, h.cluster.Crash(id))
+		}
+		time.Sleep(10 * time.Second)
+		during := time.Now()
+		_, err = c.RecoverShard(ctx, old.ID, client.RecoverOptions{})
+		require.NoError(t, err)
+		time.Sleep(5 * time.Second)
+		h.write(4)
+		after := time.Now()
+		time.Sleep((problemIntervals + 5) * DefaultInterval)
+		stop()
+
+		h.checkAt(before)
+		h.checkAt(after)
+		_, _, err = h.restore(Point{Time: during})
+		require.ErrorIs(t, err, backup.ErrMissing)
+		_, err = Check(ctx, h.store)
+		require.NoError(t, err)
+	})
+}
