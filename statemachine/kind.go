@@ -3,7 +3,7 @@ package statemachine
 // Kind creates the state machines of shards. A server is given only shards of the kinds that it has registered. The
 // functions may be called concurrently for different groups. See docs/shards.md.
 type Kind struct {
-	// New returns the state machine for this server's replica of a shard: after every start, and when a shard moves to
+	// New returns a new state machine for this server's replica of a shard: after every start, and when a shard moves to
 	// this server. If New fails, the server reports a problem and calls it again later. If the state machine is an
 	// io.Closer, the server closes it after its last call.
 	New func(GroupInfo) (StateMachine, error)

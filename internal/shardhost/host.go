@@ -69,7 +69,8 @@ type Host struct {
 	touched  map[raft.GroupID]bool
 	finished []outcome
 	catalog  *catalog.Machine                           // nil unless the catalog is open
-	machines map[raft.GroupID]statemachine.StateMachine // those that must be closed
+	machines map[raft.GroupID]statemachine.StateMachine // of the open shards
+	inUse    map[uintptr]bool                           // their addresses
 	failures map[raft.GroupID]error
 	client   *client.Client // nil until it is needed
 	starting string         // see Starting
@@ -84,8 +85,8 @@ type outcome struct {
 func Start(o Options) *Host {
 	h := &Host{
 		options: o, wake: make(chan struct{}, 1), touched: make(map[raft.GroupID]bool), failures: make(map[raft.GroupID]error),
-		machines: make(map[raft.GroupID]statemachine.StateMachine),
-		timeout:  cmp.Or(o.Group.ElectionTimeoutMax, 2*o.Group.ElectionTimeoutMin, 600*time.Millisecond),
+		machines: make(map[raft.GroupID]statemachine.StateMachine), inUse: make(map[uintptr]bool),
+		timeout: cmp.Or(o.Group.ElectionTimeoutMax, 2*o.Group.ElectionTimeoutMin, 600*time.Millisecond),
 	}
 	h.options.Kinds = maps.Clone(o.Kinds)
 	var ctx context.Context

@@ -183,10 +183,8 @@ func (h *Host) newMachine(id raft.GroupID, info statemachine.GroupInfo) (m state
 	if m, err = kind.New(info); err != nil {
 		return nil, fmt.Errorf("the kind %q: %w", info.Kind, err)
 	}
-	if _, closes := m.(io.Closer); closes {
-		h.mu.Lock()
-		defer h.mu.Unlock()
-		h.machines[id] = m
+	if err := h.adopt(id, m); err != nil {
+		return nil, fmt.Errorf("the kind %q %w", info.Kind, err)
 	}
 	return m, nil
 }
@@ -196,6 +194,7 @@ func (h *Host) closeMachine(id raft.GroupID) (err error) {
 	defer panics.Recover(func() string { return "Close" }, &err)
 	h.mu.Lock()
 	m, ok := h.machines[id].(io.Closer)
+	delete(h.inUse, addressOf(h.machines[id]))
 	delete(h.machines, id)
 	h.mu.Unlock()
 	if !ok {

@@ -1,0 +1,54 @@
+package oarlock_test
+
+import (
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+)
+
+// awaitProblem waits until a server reports a problem with the text, or until it no longer does.
+func (c *shardCluster) awaitProblem(id oarlock.ServerID, text string, reported bool) {
+	c.t.Helper()
+	require.Eventually(c.t, func() bool {
+		return slices.ContainsFunc(c.nodes[id].Status().Problems, func(p string) bool { return strings.Contains(p, text) }) == reported
+	}, time.Minute, 10*time.Millisecond)
+}
+
+func TestKindThatReturnsAStateMachineInUseIsAProblem(t *testing.T) {
+	t.Parallel()
+	for _, user := range []string{"a shard", "a shard through a wrapper", "group 1"} {
+		t.Run(user, func(t *testing.T) {
+			t.Parallel()
+			var fixed atomic.Bool
+			c := newShardCluster(t, 1, func(o *oarlock.Options) {
+				shared := o.Machine
+				switch user {
+				case "a shard":
+					shared = &counter{}
+				case "a shard through a wrapper":
+					shared = struct{ *counter }{&counter{}}
+				}
+				o.Kinds["words"] = oarlock.Kind{New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) {
+					if fixed.Load() {
+						return &counter{}, nil
+					}
+					return shared, nil
+				}}
+			})
+			created := make(chan error, 1)
+			go func() {
+				_, err := c.any().CreateShards(c.ctx, "users", oarlock.ShardOptions{Kind: "words", Count: 2})
+				created <- err
+			}()
+			c.awaitProblem(1, `the kind "words" returned a state machine that another group uses`, true)
+			fixed.Store(true)
+			require.NoError(t, <-created)
+		})
+	}
+}
