@@ -52,3 +52,18 @@ func TestKindThatReturnsAStateMachineInUseIsAProblem(t *testing.T) {
 		})
 	}
 }
+
+func TestServerReportsAMissingKindWhileASetNeedsIt(t *testing.T) {
+	t.Parallel()
+	const problem = `the set "users" needs this server for its 3 replicas, but this program has not registered the kind "words"`
+	c := newShardCluster(t, 2, func(o *oarlock.Options) {
+		if o.ID == 3 {
+			o.Kinds = nil
+		}
+	})
+	c.create("users", 1)
+	c.join(3)
+	c.awaitProblem(3, problem, true)
+	c.join(4)
+	c.awaitProblem(3, problem, false)
+}

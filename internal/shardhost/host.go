@@ -149,6 +149,7 @@ func (h *Host) run(ctx context.Context) {
 	}, h)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+	var checked *catalog.State
 	for {
 		select {
 		case <-ctx.Done():
@@ -157,6 +158,10 @@ func (h *Host) run(ctx context.Context) {
 			return
 		case <-h.wake:
 		case <-timer.C:
+		}
+		if state := h.Catalog(); state != checked {
+			checked = state
+			s.SetProblem("kinds", h.missingKind(state, identity.Server))
 		}
 		h.report(reconciler, time.Since(began))
 		for _, step := range reconciler.Steps(time.Since(began)) {

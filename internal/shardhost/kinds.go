@@ -2,8 +2,11 @@ package shardhost
 
 import (
 	"errors"
+	"fmt"
 	"reflect"
+	"slices"
 
+	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -31,5 +34,33 @@ func (h *Host) adopt(id raft.GroupID, m statemachine.StateMachine) error {
 		h.inUse[address] = true
 	}
 	h.machines[id] = m
+	return nil
+}
+
+// missingKind returns a problem if a set has too few replicas because this server lacks its kind. A server may lack a kind
+// that enough others have.
+func (h *Host) missingKind(state *catalog.State, self raft.ServerID) error {
+	if state == nil || state.Server(self) == nil || state.Server(self).Draining {
+		return nil
+	}
+	for _, set := range state.Sets {
+		if _, has := h.options.Kinds[set.Kind]; has {
+			continue
+		}
+		able := 0
+		for _, s := range state.Servers {
+			if s.Store.Server != self && (!s.Registered || s.Accepts(set.Kind)) {
+				able++
+			}
+		}
+		// A server that should already run one of the shards reports that it cannot open it.
+		if able < set.Replicas && !slices.ContainsFunc(set.Groups, func(id raft.GroupID) bool {
+			r := state.Record(id)
+			return r != nil && slices.Contains(r.Wanted, self)
+		}) {
+			return fmt.Errorf("the set %q needs this server for its %d replicas, but this program has not registered the kind %q: "+
+				"start a program that has it", set.Name, set.Replicas, set.Kind)
+		}
+	}
 	return nil
 }
