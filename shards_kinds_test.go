@@ -67,3 +67,10 @@ func TestServerReportsAMissingKindWhileASetNeedsIt(t *testing.T) {
 	c.join(4)
 	c.awaitProblem(3, problem, false)
 }
+
+func TestErrorOfAMisspelledKindListsTheKinds(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, nil)
+	_, err := c.any().CreateShards(c.ctx, "users", oarlock.ShardOptions{Kind: "word"})
+	require.ErrorContains(t, err, `no server has registered the kind "word"; server 1 has the kinds ["words"]`)
+}

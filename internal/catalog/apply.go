@@ -148,9 +148,11 @@ func (e *edit) checkKind(c Create) error {
 		return fmt.Errorf("%w: the catalog does not know the servers", ErrEarly)
 	case accepting+len(silent) >= needed:
 		return fmt.Errorf("%w: servers %v have not reported their kinds; check that they run", ErrEarly, silent)
+	case accepting == 0 && len(silent) == 0 && len(lacking) > 0:
+		return fmt.Errorf("%w: no server has registered the kind %q; server %d has the kinds %q", ErrPlacement, c.Kind,
+			lacking[0], e.Server(lacking[0]).Kinds)
 	default:
-		return fmt.Errorf("%w: %d servers must have registered the kind %q, but servers %v have not; check its spelling, or "+
-			"register it there", ErrPlacement, needed, c.Kind, lacking)
+		return fmt.Errorf("%w: too few servers have registered the kind %q; register it on servers %v", ErrPlacement, c.Kind, lacking)
 	}
 }
 
