@@ -12,6 +12,7 @@ from ._blocking import start_thread
 from ._config import Config, NodeOptions, Path
 from ._connection import Connection
 from ._consistency import Consistency
+from ._kinds import Kinds
 from ._links import Job, Link
 from ._proxy import check_node, node_factory, report_versions, root_proxy, target_of
 from ._replicated import Model, get_model
@@ -104,12 +105,13 @@ def serve(
     log: Optional[str] = "info",
     application: str = "",
     application_version: str = "",
+    kinds: Optional[Kinds] = None,
 ) -> AbstractAsyncContextManager[Any]:
     """Like ``oarlock.serve``, but the methods are coroutines, as with ``connect``. The class itself still runs on the
     thread of the state machine."""
     from .aio import Node
 
-    options = {"log": log, "application": application, "application_version": application_version}
+    options = {"log": log, "application": application, "application_version": application_version, "kinds": kinds}
     if isinstance(config, _client.Client):
         raise TypeError("oarlock.aio.serve needs an oarlock.aio.Node or a configuration, not an oarlock.Node")
     if isinstance(config, Node):

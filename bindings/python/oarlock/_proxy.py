@@ -10,7 +10,7 @@ import threading
 from collections import abc
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from typing import Any, NoReturn, Optional, TypeVar, Union, overload
+from typing import Any, NoReturn, Optional, TypeVar, Union, cast, overload
 
 from ._blocking import to_nanoseconds
 from ._calls import query_options
@@ -19,6 +19,7 @@ from ._config import Config, NodeOptions, Path, as_config
 from ._connection import Connection, Target
 from ._consistency import Consistency
 from ._errors import Error, UsageError
+from ._kinds import Kinds
 from ._links import BlockingLink, BlockingRequests, run
 from ._machine import CommandError
 from ._node import Node
@@ -166,13 +167,19 @@ def using(
 
     ``timeout`` is in seconds, and None waits forever. ``consistency`` applies to queries. With ``local``, this member
     answers them instead of the leader; it needs an object from ``serve``. Options that you omit keep their values.
+
+    If you pass a set of proxies, the options apply to all its shards.
     """
+    if isinstance(proxy, Shards):
+        shards: Any = proxy._wrapped(lambda shard: using(shard, timeout=timeout, consistency=consistency, local=local))
+        shards.shard(0)  # Invalid arguments raise an exception now.
+        return cast(T, shards)
     target = target_of(proxy)
     given = {"timeout": timeout, "consistency": consistency, "local": local}
     options = target.options._replace(**{name: value for name, value in given.items() if value is not _UNCHANGED})  # type: ignore[arg-type]
     query_options(options.consistency, to_nanoseconds(options.timeout))  # Both raise UsageError for an invalid value.
     if options.local and not isinstance(target.connection.client, Node):
-        raise UsageError("local=True needs a member of the cluster: use serve instead of connect")
+        raise UsageError("local=True needs a member of the cluster: use serve instead of connect. Shards have no local queries")
     changed: T = new_proxy(target._replace(options=options))
     return changed
 
@@ -237,6 +244,7 @@ def serve(
     log: Optional[str] = "info",
     application: str = "",
     application_version: str = "",
+    kinds: Optional[Kinds] = None,
 ) -> AbstractContextManager[T]:
     """Runs one cluster member for a ``replicated`` class. The member stops at the end of the ``with`` block::
 
@@ -244,7 +252,8 @@ def serve(
             stock.add("bolt", 3)
 
     You can call methods on any member, not just the leader. Once all members support a new version of a method, they
-    all switch to it at the same log entry. ``log``, ``application`` and ``application_version`` are passed to ``Node``.
+    all switch to it at the same log entry. ``log``, ``application``, ``application_version`` and ``kinds`` are passed
+    to ``Node``.
 
     ``node_of(stock)`` returns the member's Node. If its server stops after a failure, the other members still execute
     the calls; use the node's ``wait_stopped`` or ``stopped_future`` to learn of the stop.
@@ -256,7 +265,7 @@ def serve(
         with oarlock.serve(Stock, node) as stock:
             stock.add("bolt", 3)
     """
-    options = {"log": log, "application": application, "application_version": application_version}
+    options = {"log": log, "application": application, "application_version": application_version, "kinds": kinds}
     if isinstance(config, Node):
         node = config
         check_node(kind, node, server_id, options)
@@ -269,8 +278,8 @@ def check_node(kind: type, node: Node, server_id: Optional[int], options: dict[s
     model = get_model(kind)
     if not isinstance(node.machine, Replica) or node.machine.model is not model:
         raise UsageError(f"the state machine of the node must be oarlock.Replica({kind.__name__})")
-    if server_id is not None or options != {"log": "info", "application": "", "application_version": ""}:
-        raise UsageError("pass server_id, log, application and application_version to the Node, not to serve")
+    if server_id is not None or options != {"log": "info", "application": "", "application_version": "", "kinds": None}:
+        raise UsageError("pass server_id, log, kinds, application and application_version to the Node, not to serve")
 
 
 def node_factory(
