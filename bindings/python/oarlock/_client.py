@@ -241,7 +241,9 @@ class Client(AdminCaller):
         PlacementError if the servers cannot hold it.
         """
         options = _abi_shards.OptionsStruct(
-            kind=_abi.checked_text(kind, "kind"), count=_abi.checked_int(count, "count", 1), replicas=_abi.checked_int(replicas, "replicas", 1)
+            kind=_abi.checked_text(kind, "kind"),
+            count=_abi.checked_int(count, "count", 1, 16384),
+            replicas=_abi.checked_int(replicas, "replicas", 1),
         )
         return self._open_shards(_abi.library().client_create_shards, name, options, to_nanoseconds(timeout))
 

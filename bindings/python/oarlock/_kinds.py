@@ -59,6 +59,8 @@ def checked_kinds(kinds: Optional[Kinds]) -> dict[str, Kind]:
         kind = checked[name] = given if isinstance(given, Kind) else Kind(given)
         if not callable(kind.create) or not (kind.drop is None or callable(kind.drop)):
             raise TypeError(f"the kind {name!r} needs a function that returns a new state machine, such as `lambda shard: Store()`")
+        if isinstance(kind.create, type) and hasattr(kind.create, "__oarlock_model__"):
+            raise TypeError(f"the kind {name!r} needs a function: pass `lambda shard: oarlock.Replica({kind.create.__name__})`")
         if isinstance(kind.former_names, str):
             raise TypeError("former_names must be a list of names, not a str")
     return checked

@@ -264,7 +264,9 @@ def pull_flags(machine: StateMachine) -> int:
     """Returns flags for the optional methods that a state machine implements. Raises TypeError if it is not a
     StateMachine or lacks a required method."""
     if not isinstance(machine, StateMachine):
-        raise TypeError(f"the machine must be an oarlock.StateMachine, not {type(machine).__name__}")
+        name = type(machine).__name__
+        advice = f"; use oarlock.Replica({name})" if hasattr(type(machine), "__oarlock_model__") else ""
+        raise TypeError(f"the machine must be an oarlock.StateMachine, not {name}{advice}")
     kind = type(machine)
 
     def overrides(*names: str) -> bool:

@@ -277,12 +277,18 @@ def test_serve_takes_kinds_and_using_takes_a_set(config):
 def test_invalid_kinds_and_clusters_in_memory_are_refused(config):
     with pytest.raises(TypeError, match="lambda shard"):
         oarlock.Server(config, 1, Counter(), kinds={"tally": Counter()})
+    for machine, kinds in ((Counter(), {"stock": Stock}), (Stock(), None)):
+        with pytest.raises(TypeError, match=r"oarlock\.Replica\(Stock\)"):
+            oarlock.Server(config, 1, machine, kinds=kinds)
     before = oarlock.debug_counts().servers
     with pytest.raises(oarlock.UsageError, match="letters"):
         oarlock.Server(config, 1, Counter(), kinds={"a tally": Tally})
     assert oarlock.debug_counts().servers <= before
-    with oarlock.testing.Cluster(Counter, servers=1) as cluster, pytest.raises(oarlock.Unsupported, match="log.kind"):
-        cluster.client().create_shards("votes", TIMEOUT, kind="tally")
+    with oarlock.testing.Cluster(Counter, servers=1) as cluster:
+        with pytest.raises(oarlock.Unsupported, match="log.kind"):
+            cluster.client().create_shards("votes", TIMEOUT, kind="tally")
+        with pytest.raises(oarlock.UsageError, match="from 1 to 16384"):
+            cluster.client().create_shards("votes", TIMEOUT, kind="tally", count=0)
 
 
 def test_the_program_in_the_docs_runs(config, tmp_path: Path, script):
