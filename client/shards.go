@@ -199,9 +199,12 @@ func (c *Client) checkReservedIDs(ctx context.Context) error {
 // no such set. While the catalog has no leader, a server's own copy of it answers after a second.
 func (c *Client) Shards(ctx context.Context, name string) (*Shards, error) {
 	h := c.groupHub()
+	var creating *catalog.Map // the last answer
 	for {
 		a, err := h.readMap(ctx, name)
 		switch {
+		case err != nil && ctx.Err() != nil && creating != nil:
+			return nil, stillCreating(ctx, name, creating)
 		case err != nil:
 			return nil, fmt.Errorf("look up the shard set %q: %w", name, err)
 		case a.Map == nil:
@@ -211,11 +214,16 @@ func (c *Client) Shards(ctx context.Context, name string) (*Shards, error) {
 				return s, nil
 			}
 			return nil, ErrClosed
-		case !sleep(ctx, catalogPause):
-			return nil, fmt.Errorf("%w: %d of the %d shards of %q are still being created; check `oarlock status`",
-				context.Cause(ctx), a.Map.Creating, a.Map.Count, name)
+		}
+		if creating = a.Map; !sleep(ctx, catalogPause) {
+			return nil, stillCreating(ctx, name, creating)
 		}
 	}
+}
+
+func stillCreating(ctx context.Context, name string, m *catalog.Map) error {
+	return fmt.Errorf("%w: %d of the %d shards of %q are still being created; check `oarlock status`",
+		context.Cause(ctx), m.Creating, m.Count, name)
 }
 
 // DeleteShards deletes a set with all its data. The servers erase their replicas in the background. It needs the right to

@@ -81,3 +81,16 @@ func TestPanicOfAShardIsAFailure(t *testing.T) {
 		require.ErrorContains(t, c.Settle(t.Context()), "broken shard")
 	})
 }
+
+func TestTimeoutSaysThatShardsAreStillBeingCreated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := servertest.Start(t, shardedOptions(func() statemachine.StateMachine { return nil }))
+		// A whole number of seconds ends at the same moment as a pause between two lookups.
+		for range 8 {
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			_, err := c.Client().CreateShards(ctx, "users", client.ShardOptions{Kind: "kv", Count: 1})
+			cancel()
+			require.ErrorContains(t, err, "still being created")
+		}
+	})
+}
