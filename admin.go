@@ -35,7 +35,8 @@ const (
 )
 
 // Upgrade has the leader perform an action, and returns the cluster's status after it. It works on every node, and is
-// safe to repeat.
+// safe to repeat. In a cluster with shards, the error matches ErrSeveralGroups: call Upgrade on each shard's client, and
+// on Node.Client for group 1.
 func (n *Node) Upgrade(ctx context.Context, action UpgradeAction) (UpgradeStatus, error) {
 	if err := n.Client().RequireSingleGroup(ctx); err != nil {
 		return UpgradeStatus{}, withGroupAdvice(err)
@@ -44,7 +45,8 @@ func (n *Node) Upgrade(ctx context.Context, action UpgradeAction) (UpgradeStatus
 }
 
 // Verify compares the states of all members now. Neither a difference nor an unreachable member is an error: use
-// CheckResult.Agrees.
+// CheckResult.Agrees. In a cluster with shards, the error matches ErrSeveralGroups: call Check on each shard's client,
+// and on Node.Client for group 1.
 func (n *Node) Verify(ctx context.Context) (CheckResult, error) {
 	if err := n.Client().RequireSingleGroup(ctx); err != nil {
 		return CheckResult{}, withGroupAdvice(err)
