@@ -494,6 +494,12 @@ func (d *shardsDrill) recoverShards() {
 	d.grow(5)
 	file, held := d.backUp()
 	d.settle()
+	for _, s := range d.catalog().Servers { // A drain may have left too few voters to lose two.
+		if !s.Voter {
+			oarlock(d.t, "member", "promote", d.path, formatID(s.Store.Server)).succeeds(d.t)
+		}
+	}
+	d.settle()
 	state := d.catalog()
 	down := slices.Clone(state.Record(d.groupOf(d.ids[1+d.random.IntN(len(d.ids)-1)])).Wanted)
 	d.random.Shuffle(len(down), func(i, j int) { down[i], down[j] = down[j], down[i] })
