@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,7 +33,7 @@ type ShardInfo struct {
 	Servers, Wanted []raft.ServerID
 	// PreferredLeader leads the group whenever it can.
 	PreferredLeader raft.ServerID
-	// Problem says why the shard cannot work or move. It is normally empty.
+	// Problem says why the shard cannot work or move, or lacks a replica. It is normally empty.
 	Problem string
 }
 
@@ -60,7 +61,7 @@ func (c *Client) ListShards(ctx context.Context) ([]ShardSetInfo, error) {
 func shardInfoOf(state *catalog.State, r *catalog.Record) ShardInfo {
 	info := ShardInfo{
 		Set: r.Set, Shard: r.Shard, Group: r.ID, State: r.Phase.String(), Servers: serversOf(r.Members), Wanted: r.Wanted,
-		PreferredLeader: r.Leader, Problem: obstacleOf(state, r),
+		PreferredLeader: r.Leader, Problem: cmp.Or(obstacleOf(state, r), weaknessOf(state, r)),
 	}
 	if r.Phase == catalog.Creating || r.Phase == catalog.Recovering {
 		info.Group = 0 // The catalog may still give this group up, so nobody may write to it.
@@ -96,6 +97,24 @@ func obstacleOf(state *catalog.State, r *catalog.Record) string {
 			return !other.Down && other.Accepts(r.Kind) && !slices.Contains(r.Wanted, other.Store.Server)
 		}):
 			return fmt.Sprintf("no reachable server with the kind %q can take over from server %d; start or add one", r.Kind, id)
+		}
+	}
+	return ""
+}
+
+// weaknessOf returns why a working shard has fewer running replicas than the cluster could give it, or "".
+func weaknessOf(state *catalog.State, r *catalog.Record) string {
+	if r.Phase != catalog.Active {
+		return ""
+	}
+	for _, m := range r.Members {
+		if state.Knows(m) && state.Server(m.Server).Down {
+			return fmt.Sprintf("the replica on server %d is unreachable; start that server, or drain it", m.Server)
+		}
+	}
+	for _, s := range state.Servers {
+		if len(r.Wanted) < state.Set(r.Set).Replicas && s.Registered && !slices.Contains(s.Kinds, r.Kind) {
+			return fmt.Sprintf("a replica is missing, because server %d has not registered the kind %q", s.Store.Server, r.Kind)
 		}
 	}
 	return ""

@@ -51,6 +51,9 @@ func newShardsCreate() *cobra.Command {
 			return printJSON(newSetView(set))
 		}
 		fmt.Fprintf(stdout, "the set %s is ready: kind %s, %d shards, %d replicas\n", set.Name, set.Kind, set.Count, set.Replicas)
+		if have := len(set.Shards[0].Wanted); have < set.Replicas {
+			fmt.Fprintf(stderr, "the shards have only %d of their %d replicas until more servers are available\n", have, set.Replicas)
+		}
 		return nil
 	})
 	c.Long = "Creates a shard set, and waits until all its shards work. It is safe to repeat the command. The kind, the\n" +
