@@ -123,7 +123,7 @@ type Subscription struct {
 	dropped         atomic.Uint64
 	unreportedDrops uint64 // drops since the last EventDroppedEvents; guarded by hub.mu
 	hub             *eventHub
-	skips           func(*Event) bool // may be nil
+	skipsRoutineOf  *Server // leaves out the routine events of this server's shards; may be nil
 }
 
 // NewSubscription returns a Subscription that buffers up to size events, for use as Options.Subscription.
@@ -196,7 +196,7 @@ func (h *eventHub) publish(events []Event) {
 	defer h.mu.Unlock()
 	for _, s := range h.subs {
 		for i := range events {
-			if s.skips == nil || !s.skips(&events[i]) {
+			if s.skipsRoutineOf == nil || !s.skipsRoutineOf.isShardRoutine(&events[i]) {
 				s.deliver(events[i])
 			}
 		}
@@ -292,7 +292,7 @@ func (s *Server) startLogger() {
 	}
 	sub := NewSubscription(logEventsMax)
 	if !logsDebug(log) && !logsDebug(traces) {
-		sub.skips = s.isShardRoutine // Thousands of elections must not push other events out of the queue.
+		sub.skipsRoutineOf = s // Thousands of elections must not push other events out of the queue.
 	}
 	s.hub.add(sub)
 	go func() {

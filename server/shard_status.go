@@ -34,7 +34,7 @@ func (p placement) Host() shardHost { //nolint:revive // Other programs must not
 // Events is like Server.Events, but leaves out the routine events of shards.
 func (p placement) Events(size int) *Subscription {
 	sub := NewSubscription(size)
-	sub.skips = p.s.isShardRoutine
+	sub.skipsRoutineOf = p.s
 	p.s.hub.add(sub)
 	return sub
 }
