@@ -213,3 +213,18 @@ func TestShardsFollowAClusterThatGrowsAndShrinks(t *testing.T) {
 	c.do(catalog.Command{Drain: &catalog.Drain{Server: 2}})
 	check(4, 768/5)
 }
+
+// The server's removal may be under way. If the wish took it back, the wish and the members would follow each other.
+func TestWishDoesNotGrowByADrainingMember(t *testing.T) {
+	state := &catalog.State{Sets: []*catalog.Set{{Name: "a", Kind: "k", Replicas: 3, Groups: []raft.GroupID{catalog.Group + 1}}}}
+	r := &catalog.Record{ID: catalog.Group + 1, Set: "a", Kind: "k", Count: 1, Phase: catalog.Active, Wanted: []raft.ServerID{1, 2}, Leader: 1}
+	for id := raft.ServerID(1); id <= 3; id++ {
+		store := catalog.Store{Server: id, ID: raft.StoreID{byte(id)}}
+		state.Servers = append(state.Servers, catalog.Server{Store: store, Registered: true, Kinds: []string{"k"}, Draining: id == 3})
+		r.Members, r.Holders = append(r.Members, store), append(r.Holders, store)
+	}
+	state.Groups = []*catalog.Record{r}
+	require.Empty(t, Plan(state, MovesMax))
+	r.Wanted = []raft.ServerID{1, 2, 3}
+	require.Empty(t, Plan(state, MovesMax), "no other server can take the replica")
+}
