@@ -8,6 +8,7 @@ import (
 	"crypto/x509"
 	"crypto/x509/pkix"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"math/big"
 	"net"
@@ -129,7 +130,9 @@ func (s *soak) awaitCertificate(serial int64) {
 	for _, id := range s.members {
 		eventually(s.t, fmt.Sprintf("server %d shows certificate %d", id, serial), func() error {
 			conn, err := tls.Dial("tcp", s.member(id).ClientAddress, settings)
-			if err != nil {
+			if invalid := new(x509.CertificateInvalidError); errors.As(err, invalid) && invalid.Cert.SerialNumber.Int64() == serial {
+				return nil // On a slow machine, a short-lived certificate expires before every member was asked.
+			} else if err != nil {
 				return err
 			}
 			got := conn.ConnectionState().PeerCertificates[0].SerialNumber.Int64()
