@@ -99,7 +99,7 @@ var settings = []setting{
 	{name: "sizes.waiters_max", kind: Count, doc: "Maximum number of queries that wait for a change, across all groups on a server.", field: func(c *Config) any { return &c.Sizes.WaitersMax }},
 
 	{name: "kv.storage", kind: Text, doc: "Where `oarlock node` keeps keys and values: in `memory`, or on `disk` for [states that are larger than memory](large-states.md#the-key-value-store-on-disk). The servers of a cluster may differ.", field: func(c *Config) any { return &c.KV.Storage }},
-	{name: "kv.cache_bytes", kind: Size, doc: "For `disk`: the size of the cache for the database's files.", field: func(c *Config) any { return &c.KV.CacheBytes }},
+	{name: "kv.cache_bytes", kind: Size, doc: "For `disk`: the size of the cache for the database's files. Each shard set has another.", field: func(c *Config) any { return &c.KV.CacheBytes }},
 
 	{name: "archive.directory", kind: Text, doc: "The directory in which the server keeps an [archive](archive.md). If it is empty, the server does not archive. `{cluster}` is replaced with the cluster id. A relative path is resolved against the directory of the configuration file.", field: func(c *Config) any { return &c.Archive.Directory }},
 	{name: "archive.retention", kind: Duration, doc: "How far back every state can be restored from the archive.", field: func(c *Config) any { return &c.Archive.Retention }},
