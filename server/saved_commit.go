@@ -27,7 +27,9 @@ func (g *group) savedCommit() raft.Index {
 }
 
 // SavedCommit is group.savedCommit for programs that drive a replica directly.
-func (r *replica) SavedCommit() raft.Index { return min(r.commit, max(r.tail.savedEnd, 1)-1) }
+func (r *replica) SavedCommit() raft.Index {
+	return min(r.commit, max(r.tail.savedEnd, 1)-1)
+}
 
 // awaitSaved waits until savedCommit has reached the index of a committed entry.
 func (s *Server) awaitSaved(g *group, index raft.Index, timeout time.Duration) error {

@@ -134,7 +134,7 @@ func (c *chaos) onJobDone(id raft.ServerID, j replicacore.Job) {
 	p := 0.001
 	switch j.(type) {
 	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.CaptureJob:
-		p = 0.01
+		p = 0.03
 	case *replicacore.FetchJob, *replicacore.RestoreJob:
 		p = 0.1
 	}
