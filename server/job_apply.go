@@ -19,6 +19,9 @@ type applyJob struct {
 	batch     apply.Batch
 	bytes     int64         // the bytes that the job counts towards the unapplied limit
 	queuedAt  time.Duration // when the job was queued
+	// sharedTime is the part of the elapsed time that counts for other groups, which executed entries at the same time.
+	// Otherwise, groups that wait for one lock or processor would all take their snapshots too often.
+	sharedTime time.Duration
 
 	nextTimer int64 // the cluster time of the next timer after the batch, if hasTimer is true
 	hasTimer  bool
@@ -175,7 +178,7 @@ func (r *replica) finishApply(now time.Duration, j *applyJob) {
 	default:
 		r.applied = max(r.applied, j.batch.To-1)
 		r.snapshot.logBytes += j.batch.ExecutedBytes
-		r.snapshot.replayTime += j.elapsed
+		r.snapshot.replayTime += j.elapsed - j.sharedTime
 		r.batching.applyTime.add(float64(j.elapsed))
 		r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
 	}

@@ -139,6 +139,15 @@ func (l *jobQueue) takeSlot(jobs []job) (held *slots, ok bool) {
 	return nil, false
 }
 
+// step runs one step of a job. For an apply job, it also returns how many groups were executing entries when it began.
+func (l *jobQueue) step(j job) (done bool, executing int32) {
+	if _, applies := j.(*applyJob); applies {
+		executing = l.g.s.executing.Add(1)
+		defer l.g.s.executing.Add(-1)
+	}
+	return j.Step(), executing
+}
+
 // runJob runs a job to its end, or drops it if the queue is closed.
 func (l *jobQueue) runJob(j job) {
 	for {
@@ -151,7 +160,7 @@ func (l *jobQueue) runJob(j job) {
 			break
 		}
 		began := l.g.s.clock.Now()
-		done := j.Step()
+		done, executing := l.step(j)
 		ended := l.g.s.clock.Now()
 		took := ended - began
 		if t, ok := j.(interface{ Took(time.Duration) }); ok {
@@ -159,6 +168,7 @@ func (l *jobQueue) runJob(j job) {
 		}
 		switch j := j.(type) {
 		case *applyJob:
+			j.sharedTime += took - took/time.Duration(executing)
 			l.g.reportSlowApply(j, took)
 			l.closeOnError(j.err)
 			if done && len(j.batch.Waiters) > 0 { // a batch without waiters was proposed on another server

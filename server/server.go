@@ -57,6 +57,7 @@ type Server struct {
 	backups       backupRegistry
 	feeds         feedLimits
 	feedSnapshots backupRegistry
+	executing     atomic.Int32 // the groups that are executing entries
 	logReads      atomic.Int32 // the calls of log_read that are reading
 	hub           eventHub
 	expiries      expiries
