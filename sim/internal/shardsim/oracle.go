@@ -182,6 +182,8 @@ func (o *oracle) bootstrapping(r *replica, birth *raft.Birth) {
 }
 
 func (o *oracle) observeMembers(r *replica, h *history, newest raft.MembershipAt) {
+	// An erasure leaves no mark if nothing was committed. The next start then opens the replica without a step.
+	delete(o.erasedOn, placed{r.process.host, r.id})
 	if newest.Index > h.committed.Index && !slices.ContainsFunc(h.proposed, func(at raft.MembershipAt) bool {
 		return at.Membership.Equal(newest.Membership) && at.Index == newest.Index
 	}) {
