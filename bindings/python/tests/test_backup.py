@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import threading
 from datetime import datetime, timedelta, timezone
 
 import pytest
@@ -11,6 +12,7 @@ from conftest import TIMEOUT, Counter, free_ports, wait_until
 import oarlock
 from oarlock import _abi
 from oarlock._abi_types import SizedStruct, struct_fields
+from oarlock._worker import Worker
 
 
 def test_a_new_cluster_is_restored_from_a_backup(make_config, tmp_path):
@@ -105,7 +107,7 @@ def test_a_restored_server_refuses_another_application_or_version(history):
 
 
 def open_second_group(server: oarlock.Server) -> None:
-    """Opens group 2 through the C library, because the package itself runs only one group per server."""
+    """Opens group 2 through the C library, because the package itself opens only group 1 and shards."""
 
     class GroupOptions(SizedStruct):
         _fields_ = struct_fields(
@@ -113,6 +115,9 @@ def open_second_group(server: oarlock.Server) -> None:
             "members pointer, member_count size, result_bytes_max u64"
         )
 
+    for thread in threading.enumerate():
+        if isinstance(thread, Worker) and thread._server == server._handle.number:
+            thread._machines.setdefault(2, Counter())
     member = ctypes.c_uint64(server.server_id)
     options = GroupOptions(members=ctypes.addressof(member), member_count=1)
     open_group = ctypes.CDLL(next(_abi.library_paths())).oar_server_open_group
