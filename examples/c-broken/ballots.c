@@ -44,7 +44,7 @@ static void vote(struct ballots *b, const oar_entry *e) {
     switch (current_mistake) {
     case CLOCK: b->latest = (int64_t)time(NULL) + clock(); break;
     case DICE: b->votes[choice] += (uint64_t)rand() % 3; break;
-    case ADDRESS: b->votes[(uintptr_t)b / sizeof *b % CHOICES]++; break; /* like iterating over a table of pointers */
+    case ADDRESS: b->votes[choice] += (uintptr_t)b / sizeof *b; break; /* like iterating over a table of pointers */
     case SHARED: b->votes[choice] += ++all_votes; break;
     case KEPT_BYTES: b->command = e->command; break;
     default: break;
