@@ -503,6 +503,8 @@ static void invalid_arguments_are_rejected(void) {
     IS(oar_shards_client((oar_shards *)client, 0, &none), OAR_ERR_HANDLE);
 
     struct host *h = start_host(config, 1, false);
+    /* check_registration may have stopped the new cluster before it had finalized itself. */
+    OK(oar_client_upgrade(client, OAR_UPGRADE_FINALIZE, WAIT_MAX, NULL, NULL));
     oar_shards *votes = create_votes(client);
     FAILS_WITH(oar_shards_client(votes, SHARDS, &none), OAR_ERR_ARGUMENT, "0 to 7");
     IS(oar_client_shards(shard(votes, 0), "votes", WAIT_MAX, &set), OAR_ERR_ARGUMENT);
