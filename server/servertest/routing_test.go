@@ -35,7 +35,7 @@ func (h *shardCluster) join() raft.ServerID {
 	return added.ID
 }
 
-// The catalog's voters are the first three servers, and the shard moves to three that the client has never heard of.
+// The catalog's voters are the first three servers, and the shard moves to three that the client does not know.
 func TestShardIsFoundOnNewServersWhileTheCatalogHasNoLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		h := startShardCluster(t, 3)
