@@ -30,6 +30,9 @@ type Applier struct {
 	admitter   BatchAdmitter // nil if the machine admits every command
 	admitted   [][]byte      // the argument of AdmitBatch, kept for reuse
 
+	partial      PartialApplier // nil unless it replaces batcher
+	partialBytes int
+
 	rules         atomic.Pointer[wire.Rules] // never nil
 	touched       atomic.Bool                // the machine has executed an entry or restored a state
 	lastMigration atomic.Uint64
@@ -77,6 +80,10 @@ type pendingCommand struct {
 	session  *session
 	sequence uint64
 	done     *Waiter
+
+	// These fields describe the session when it admitted the command. The size excludes results of the pending batch.
+	floor       uint64
+	cachedBytes int
 }
 
 // batchCommandsMax is the maximum number of commands in one call to ApplyBatch or ApplyDurable.
@@ -120,6 +127,9 @@ func New(ctx context.Context, c Config) *Applier {
 	// Applier could notice that a result exceeds the bound.
 	if bounded, ok := m.(statemachine.BoundedResults); ok {
 		a.sessions.declaredResultBytesMax = uint32(min(uint64(max(bounded.ResultBytesMax(), 0)), math.MaxUint32))
+	}
+	if partial, ok := m.(PartialApplier); ok && a.sessions.declaredResultBytesMax == math.MaxUint32 {
+		a.usePartialBatches(partial)
 	}
 	return a
 }
@@ -260,7 +270,11 @@ func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Wa
 		return nil
 	}
 	a.entries = append(a.entries, e)
-	a.pending = append(a.pending, pendingCommand{index: i, session: s, sequence: c.Sequence, done: done})
+	command := pendingCommand{index: i, session: s, sequence: c.Sequence, done: done}
+	if s != nil {
+		command.floor, command.cachedBytes = s.Floor, s.bytes
+	}
+	a.pending = append(a.pending, command)
 	if len(a.entries) >= batchCommandsMax {
 		return a.flushBatch()
 	}
@@ -295,18 +309,29 @@ func (a *Applier) flushBatch() error {
 	}
 	if n := len(a.entries); n > 0 {
 		a.results = append(a.results[:0], make([][]byte, n)...)
-		a.batcher.ApplyBatch(a.entries, a.results)
-		if err := a.checkResultSizes(); err != nil {
+		flush := a.flushWhole
+		if a.partial != nil {
+			flush = a.flushPartial
+		}
+		if err := flush(); err != nil {
 			return err
 		}
-		calls := a.pending
-		for k := range calls {
-			a.pending = calls[k+1:] // if a Completion panics, failPending must not complete it a second time
-			a.finishCommand(calls[k], a.results[k])
-		}
-		a.clearBatch(calls)
 	}
 	a.publishApplied()
+	return nil
+}
+
+func (a *Applier) flushWhole() error {
+	a.batcher.ApplyBatch(a.entries, a.results)
+	if err := a.checkResultSizes(); err != nil {
+		return err
+	}
+	calls := a.pending
+	for k := range calls {
+		a.pending = calls[k+1:] // if a Completion panics, failPending must not complete it a second time
+		a.finishCommand(calls[k], a.results[k])
+	}
+	a.clearBatch(calls)
 	return nil
 }
 

@@ -76,3 +76,16 @@ func TestResultAboveTheDeclaredBoundStopsTheReplica(t *testing.T) {
 	require.ErrorIs(t, err, statemachine.ErrResultTooLong)
 	require.ErrorContains(t, err, "entry 2")
 }
+
+func TestPipelinedCommandsShareOneBatchIfTheMachineCanEndItEarly(t *testing.T) {
+	m := &partialSizedResults{limit: 3000}
+	a := newApplierWithSessions(t, m, 1)
+	require.NoError(t, executeOneBlock(a, commandBlock(a, pipelinedCommands(4000))))
+	require.Len(t, m.executed, 4000)
+	require.Equal(t, 2, m.calls)
+}
+
+func TestBatchThatDoesNotEndAtItsLimitStopsTheReplica(t *testing.T) {
+	a := newApplierWithSessions(t, &partialSizedResults{limit: 2, overrun: true}, 1)
+	require.ErrorContains(t, executeOneBlock(a, commandBlock(a, pipelinedCommands(3))), "entry 4: the state machine executed it after 2 bytes")
+}

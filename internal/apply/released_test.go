@@ -159,6 +159,28 @@ type boundedSizedResults struct{ batchSizedResults }
 
 func (m *boundedSizedResults) ResultBytesMax() int { return m.bound }
 
+// partialSizedResults ends a batch at its limit, and also at random if random is set.
+type partialSizedResults struct {
+	batchSizedResults
+	limit   int
+	random  *rand.Rand
+	overrun bool // ignore the limit
+}
+
+func (m *partialSizedResults) PartialResultBytes() int { return m.limit }
+
+func (m *partialSizedResults) ApplyPartial(entries []statemachine.Entry, results [][]byte) (n int) {
+	m.calls++
+	for size := 0; n < len(entries) && (size < m.limit || m.overrun); {
+		results[n] = m.Apply(entries[n])
+		size, n = size+len(results[n]), n+1
+		if m.random != nil && m.random.IntN(20) == 0 {
+			break
+		}
+	}
+	return n
+}
+
 // durableSizedResults stores the server's records, as a durable machine must.
 type durableSizedResults struct {
 	batchSizedResults
@@ -297,7 +319,7 @@ func (s outcomeRecorder) Complete(result []byte, err error) { *s.answer += forma
 
 func TestOutcomesMatchTheReleasedVersionForAnyBatching(t *testing.T) {
 	for seed := range uint64(100) {
-		for _, kind := range []string{"plain", "batches", "bounded", "durable"} {
+		for _, kind := range []string{"plain", "batches", "bounded", "partial", "durable"} {
 			compareWithReleased(t, seed, kind)
 		}
 	}
@@ -320,10 +342,15 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 		alone.bound = 1 + h.random.IntN(12)
 		m := &boundedSizedResults{batchSizedResults{sizedResults{bound: alone.bound}}}
 		machine, own = m, &m.sizedResults
+	case "partial":
+		m := &partialSizedResults{limit: 1 + h.random.IntN(1+h.random.IntN(100)), random: rand.New(rand.NewPCG(seed, 1))}
+		machine, own = m, &m.sizedResults
 	case "durable":
 		machine, own = durable, &durable.sizedResults
 	}
 	a := New(t.Context(), Config{Group: 1, Machine: machine})
+	a.feed.marking = true
+	var skipped []raft.Index // the commands that the model has not executed
 	bootstrap := &raft.Birth{Limits: h.limits}
 	for step := range 40 {
 		var want []string
@@ -341,6 +368,9 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 					execute := func() []byte { return alone.Apply(statemachine.Entry{Index: uint64(index), Command: c.Command}) }
 					if c.Session != 0 {
 						want[len(want)-1] = formatOutcome(released.command(c, index, h.time, execute))
+						if _, executed := slices.BinarySearch(alone.executed, uint64(index)); !executed {
+							skipped = append(skipped, index)
+						}
 					} else if result := execute(); len(result) > int(h.limits.ResultBytesMax) {
 						want[len(want)-1] = formatOutcome(nil, wire.ErrResultTooLarge)
 					} else {
@@ -367,6 +397,7 @@ func compareWithReleased(t *testing.T, seed uint64, kind string) {
 		if !slices.Equal(alone.executed, own.executed) {
 			require.Equal(t, alone.executed, own.executed, "executed: "+where)
 		}
+		require.True(t, slices.Equal(skipped, a.feed.coverage.marks), "the feed's marks: "+where)
 		state := released.image(t, a.appliedRecord())
 		require.Equal(t, state, encodeHeader(t, a.appliedRecord(), a.sessions.capture()), "state: "+where)
 		if kind == "durable" {
