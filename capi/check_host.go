@@ -62,11 +62,11 @@ func (h *checkHost) callHost(f func() error) error {
 }
 
 // apply passes each batch to the host in a separate buffer; see retainedBatch.
-func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) error {
-	return h.callHost(func() error {
+func (h *checkHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
+	return len(entries), h.callHost(func() error {
 		l := &retainedBatch{buffer: entryBuffer{exact: true}}
 		h.push.entries = &l.buffer
-		err := h.push.apply(entries, results)
+		_, err := h.push.apply(entries, results)
 		for i := range entries {
 			l.commands = append(l.commands, entries[i].Command)
 		}

@@ -115,7 +115,10 @@ var clientOps = map[C.enum_oar_op]client.Op{
 
 //export oargo_client_drain
 func oargo_client_drain(h C.uintptr_t, inbox *C.struct_oar_inbox) {
-	b := clientOf(h)
+	clientOf(h).drain(inbox)
+}
+
+func (b *clientBinding) drain(inbox *C.struct_oar_inbox) {
 	// The lock admits one goroutine at a time, which keeps the calls in order.
 	drainExclusively(&b.inboxMu, inbox, b.acceptCall, func() {})
 }
@@ -269,6 +272,7 @@ func openClient(
 		closeTimeout: options.CloseTimeout, calls: make(map[*C.struct_oar_call_object]*clientCall),
 		results: newDeliverer(&object.inbox, C.OAR_CLIENT), tasks: newTaskGroup(), sets: make(map[setKey]cgo.Handle),
 	}}
+	binding.results.hold.drain = func() { binding.drain(&object.inbox) }
 	registerOpen(binding)
 	*out = C.uintptr_t(cgo.NewHandle(binding))
 	binding.results.owner = *out
@@ -361,6 +365,7 @@ func memberList(m raft.Membership) []memberJSON {
 // An earlier failure of the client is not returned, because the client's calls have already reported it.
 func (b *clientBinding) close() error {
 	expired := time.After(b.closeTimeout)
+	b.results.submitHeld(true)
 	err := b.client().Close()
 	switch {
 	case !b.tasks.stop(expired) || !b.results.stop(expired):

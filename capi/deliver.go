@@ -24,6 +24,7 @@ type deliverer struct {
 	owner C.uintptr_t // the handle of the server or client, needed for the calls that callbacks submit
 
 	pendingCalls atomic.Int64 // calls that were accepted and have no result yet
+	hold         inboxHold
 
 	mu          sync.Mutex
 	queue       []callResult
@@ -203,6 +204,7 @@ func (d *deliverer) fillBuffer(all []callResult, need uintptr) {
 // stop waits until no result is being delivered, and ends the goroutine. It returns false if the timeout channel fires
 // first. The caller must ensure that no further results are added.
 func (d *deliverer) stop(expired <-chan time.Time) bool {
+	d.submitHeld(true)
 	for {
 		d.mu.Lock()
 		if d.delivering == 0 {

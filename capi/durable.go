@@ -26,7 +26,7 @@ func (d durableMachine) Load() (uint64, []statemachine.Record, error) {
 // ApplyDurable implements statemachine.Durable.
 func (d durableMachine) ApplyDurable(entries []statemachine.Entry, results [][]byte, through uint64, changes func() []statemachine.Record) error {
 	if len(entries) > 0 {
-		if err := d.host.apply(entries, results); err != nil {
+		if _, err := d.host.apply(entries, results); err != nil {
 			return asBroken(err)
 		}
 	}

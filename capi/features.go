@@ -13,6 +13,7 @@ type machineFeatures struct {
 	snapshots, scheduled, hashed, concurrent, durable bool
 	syncs                                             bool // the host makes its commits durable on request
 	admits                                            bool // the host checks commands before they enter the log
+	partial                                           bool // the host can end a batch early
 	resultsRepeat                                     bool // a replayed command must return the same result
 	machineMetadata
 }
@@ -85,7 +86,7 @@ func (s withStateHash) StateHash() uint64 {
 func (withConcurrentQuery) ConcurrentQuery() {}
 
 func newStateMachine(h host, has machineFeatures) statemachine.StateMachine {
-	m, x, c := hostMachine{h, has.scheduled, has.admits, !has.resultsRepeat, has.machineMetadata}, withStateHash{h}, withConcurrentQuery{}
+	m, x, c := hostMachine{h, has.scheduled, has.admits, has.partial, !has.resultsRepeat, has.machineMetadata}, withStateHash{h}, withConcurrentQuery{}
 	d := durableMachine{m}
 	switch {
 	case has.syncs:

@@ -24,11 +24,12 @@ func withResultCheck(h host, features machineFeatures, check *apply.ResultCheck)
 	return resultCheckingHost{h, check}
 }
 
-func (c resultCheckingHost) apply(entries []statemachine.Entry, results [][]byte) error {
-	if err := c.host.apply(entries, results); err != nil {
-		return err
+func (c resultCheckingHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
+	n, err := c.host.apply(entries, results)
+	if err != nil {
+		return 0, err
 	}
-	return c.check.Compare(entries, results)
+	return n, c.check.Compare(entries[:n], results[:n])
 }
 
 func (c resultCheckingHost) restore(snapshot io.Reader) error {
@@ -63,7 +64,7 @@ func (r *machineReset) restoreEmptyState(executed bool) error {
 	return err
 }
 
-func (r *machineReset) apply(entries []statemachine.Entry, results [][]byte) error {
+func (r *machineReset) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
 	r.captureEmptyState()
 	return r.host.apply(entries, results)
 }

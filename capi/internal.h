@@ -239,6 +239,7 @@ struct oar_request {
     int64_t timeout; /* the timeout of an asynchronous call, or 0 for none */
     const void *body;
     size_t body_len;
+    bool more; /* OAR_PROPOSE_MORE */
 };
 
 struct oar_call_object;
@@ -248,6 +249,7 @@ struct oar_call_object;
  * that have arrived in the meantime, in order. */
 struct oar_inbox {
     _Atomic(struct oar_call_object *) pending; /* newest first */
+    atomic_uint held; /* 1 if a proposal with OAR_PROPOSE_MORE has left the draining to a timer or a later call */
 };
 
 /* ---- Calls (call.c) ---- */
@@ -462,12 +464,11 @@ struct oar_work_item {
 
 struct oar_work_queue {
     pthread_mutex_t mutex;
-    pthread_cond_t changed;
+    struct oar_idle_worker *idle;
     struct oar_work_item *first; /* the waiting and the fetched items, oldest first */
     struct oar_work_item **end;  /* the link after the newest item */
     uint64_t last_id;
     int shards;       /* the shards for which a DESTROY item may still come. They delay OAR_WORK_CLOSED */
-    unsigned waiting; /* the number of threads in oar_work_next */
     bool closed;    /* OAR_WORK_CLOSED follows the remaining items */
     bool abandoned; /* every item fails at once */
     bool freeing;   /* the server's handle is about to end, so no thread may wait for another one's item */
@@ -487,7 +488,7 @@ void oar_work_begin_free(struct oar_work_queue *q);
 
 #define OAR_PULL_ALL                                                                                                   \
     (OAR_PULL_CONCURRENT_QUERIES | OAR_PULL_NO_SNAPSHOTS | OAR_PULL_STATE_HASH | OAR_PULL_SCHEDULED | OAR_PULL_DURABLE | \
-     OAR_PULL_RESULTS_REPEAT | OAR_PULL_ADMIT | OAR_PULL_SYNC)
+     OAR_PULL_RESULTS_REPEAT | OAR_PULL_ADMIT | OAR_PULL_SYNC | OAR_PULL_PARTIAL)
 
 /* Checks that each of the OAR_PULL_ flags has the others that it requires. */
 oar_status oar_check_pull_flags(uint32_t flags);

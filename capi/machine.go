@@ -18,7 +18,8 @@ import (
 
 // host is the application's state machine on the other side of the C interface, in push or pull mode.
 type host interface {
-	apply(entries []statemachine.Entry, results [][]byte) error
+	// apply executes the first n entries. That is all of them, unless the host has OAR_PULL_PARTIAL.
+	apply(entries []statemachine.Entry, results [][]byte) (n int, err error)
 	query(query []byte) ([]byte, error)
 	prepare() (statemachine.Snapshot, error)
 	restore(r io.Reader) error
@@ -44,6 +45,7 @@ type hostMachine struct {
 	host        host
 	scheduled   bool // the host has timers
 	admits      bool // the host checks commands before they enter the log
+	partial     bool // the host can end a batch early
 	resultsVary bool // the host has not promised that equal commands have equal results
 
 	machineMetadata
@@ -66,7 +68,25 @@ func (m hostMachine) Apply(e statemachine.Entry) []byte {
 
 // ApplyBatch implements statemachine.BatchApplier.
 func (m hostMachine) ApplyBatch(entries []statemachine.Entry, results [][]byte) {
-	panicIfFailed(m.host.apply(entries, results))
+	for len(entries) > 0 {
+		n := m.ApplyPartial(entries, results)
+		entries, results = entries[n:], results[n:]
+	}
+}
+
+// PartialResultBytes implements apply.PartialApplier.
+func (m hostMachine) PartialResultBytes() int {
+	if !m.partial {
+		return 0
+	}
+	return C.OAR_PARTIAL_RESULT_BYTES
+}
+
+// ApplyPartial implements apply.PartialApplier.
+func (m hostMachine) ApplyPartial(entries []statemachine.Entry, results [][]byte) int {
+	n, err := m.host.apply(entries, results)
+	panicIfFailed(err)
+	return n
 }
 
 // Query implements statemachine.StateMachine.

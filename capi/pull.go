@@ -9,6 +9,7 @@ import (
 	"encoding/binary"
 	"io"
 	"runtime/cgo"
+	"slices"
 	"sync"
 	"unsafe"
 
@@ -22,6 +23,7 @@ type pullHost struct {
 	group       C.uint64_t
 	entries     *entryBuffer
 	noSnapshots bool // the state machine does not support snapshots
+	applyFlags  C.uint32_t
 	topics      statemachine.Topics
 
 	firstItem  sync.Once
@@ -33,8 +35,13 @@ func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuf
 		snapshots: flags&C.OAR_PULL_NO_SNAPSHOTS == 0, scheduled: flags&C.OAR_PULL_SCHEDULED != 0, hashed: flags&C.OAR_PULL_STATE_HASH != 0,
 		concurrent: flags&C.OAR_PULL_CONCURRENT_QUERIES != 0, durable: flags&C.OAR_PULL_DURABLE != 0,
 		resultsRepeat: flags&C.OAR_PULL_RESULTS_REPEAT != 0, admits: flags&C.OAR_PULL_ADMIT != 0, syncs: flags&C.OAR_PULL_SYNC != 0,
+		partial: flags&C.OAR_PULL_PARTIAL != 0,
 	}
-	return &pullHost{queue: q, group: group, entries: entries, noSnapshots: !features.snapshots}, features
+	p := &pullHost{queue: q, group: group, entries: entries, noSnapshots: !features.snapshots}
+	if features.partial {
+		p.applyFlags = C.OAR_APPLY_PARTIAL
+	}
+	return p, features
 }
 
 // pendingWork is a work item whose completion a goroutine is waiting for.
@@ -118,21 +125,27 @@ func (p *pullHost) newItemWithEntries(kind C.uint32_t, entries []statemachine.En
 	return item
 }
 
-func (p *pullHost) apply(entries []statemachine.Entry, results [][]byte) error {
-	return p.runBatch(C.OAR_WORK_APPLY, entries, results)
+func (p *pullHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
+	return p.runBatch(C.OAR_WORK_APPLY, p.applyFlags, entries, results)
 }
 
 func (p *pullHost) admit(commands []statemachine.Entry, reasons [][]byte) error {
-	return p.runBatch(C.OAR_WORK_ADMIT, commands, reasons)
+	_, err := p.runBatch(C.OAR_WORK_ADMIT, 0, commands, reasons)
+	return err
 }
 
-// runBatch runs a work item that has one result for each entry.
-func (p *pullHost) runBatch(kind C.uint32_t, entries []statemachine.Entry, results [][]byte) error {
-	_, err := p.submitAndWait(p.newItemWithEntries(kind, entries), func(data []byte) {
+// runBatch runs a work item that has one result for each entry, and returns the number of entries that were executed.
+func (p *pullHost) runBatch(kind, flags C.uint32_t, entries []statemachine.Entry, results [][]byte) (n int, err error) {
+	item := p.newItemWithEntries(kind, entries)
+	item.work.flags = flags
+	_, err = p.submitAndWait(item, func(data []byte) {
 		lengths := unsafe.Slice((*uint32)(unsafe.Pointer(unsafe.SliceData(data))), len(entries))
-		resultsFromC(results, lengths, data[4*len(entries):])
+		if n = slices.Index(lengths, C.OAR_NOT_EXECUTED); n < 0 || flags == 0 {
+			n = len(entries)
+		}
+		resultsFromC(results, lengths[:n], data[4*len(entries):])
 	})
-	return err
+	return n, err
 }
 
 func (p *pullHost) query(query []byte) (answer []byte, err error) {

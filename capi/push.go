@@ -39,15 +39,15 @@ func takeCallbackError(status C.oar_status, text *C.char) error {
 	return callbackError(status, C.GoString(text))
 }
 
-func (p *pushHost) apply(entries []statemachine.Entry, results [][]byte) error {
+func (p *pushHost) apply(entries []statemachine.Entry, results [][]byte) (int, error) {
 	defer takeChanged(&p.m.changed, &p.topics)
 	at, _ := p.entries.fill(entries)
 	var text *C.char
 	if err := takeCallbackError(C.oar_machine_apply(p.m, at, C.size_t(len(entries)), &text), text); err != nil {
-		return err
+		return 0, err
 	}
 	p.takeResults(results)
-	return nil
+	return len(entries), nil
 }
 
 // takeResults copies the results of the last batch out of C memory.

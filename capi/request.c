@@ -15,14 +15,18 @@ static bool changes_state(enum oar_op op) {
 }
 
 /* Adds a chain of calls, newest first, to an inbox. If the inbox was empty, no other thread is going to drain it, so
- * this thread calls Go to do so. */
+ * this thread calls Go to do so. With `hold`, it only has Go start a timer for that. */
 static void push_to_inbox(struct oar_inbox *inbox, enum oar_type type, uintptr_t go, struct oar_call_object *newest,
-                       struct oar_call_object *oldest) {
+                       struct oar_call_object *oldest, bool hold) {
     struct oar_call_object *head = atomic_load_explicit(&inbox->pending, memory_order_relaxed);
     do {
         oldest->next = head;
     } while (!atomic_compare_exchange_weak(&inbox->pending, &head, newest));
-    if (head != NULL) return;
+    if (hold) {
+        if (atomic_exchange(&inbox->held, 1) == 0) OAR_GO(type == OAR_CLIENT ? oargo_client_hold(go) : oargo_server_hold(go));
+        return;
+    }
+    if (head != NULL && !atomic_load(&inbox->held)) return;
     if (type == OAR_CLIENT) {
         OAR_GO(oargo_client_drain(go, inbox));
     } else {
@@ -37,7 +41,7 @@ static void flush_deferred(struct oar_thread *t, struct oar_inbox *inbox, enum o
     struct oar_call_object *newest = t->deferred, *oldest = t->deferred_oldest;
     t->deferred = t->deferred_oldest = NULL;
     t->deferred_count = 0;
-    if (newest != NULL) push_to_inbox(inbox, type, go, newest, oldest);
+    if (newest != NULL) push_to_inbox(inbox, type, go, newest, oldest, false);
 }
 
 void oar_inbox_defer(const struct oar_inbox *inbox) {
@@ -55,7 +59,7 @@ void oar_inbox_flush(struct oar_inbox *inbox, enum oar_type type, uintptr_t go) 
 static void enqueue_call(struct oar_inbox *inbox, enum oar_type type, uintptr_t go, struct oar_call_object *call) {
     struct oar_thread *t = oar_current_thread();
     if (t == NULL || t->deferred_inbox != inbox) {
-        push_to_inbox(inbox, type, go, call, call);
+        push_to_inbox(inbox, type, go, call, call, call->request.more);
         return;
     }
     call->next = t->deferred;
@@ -89,6 +93,7 @@ oar_status oar_request_submit(void *object, enum oar_type type, const struct oar
     if (call->mode == OAR_QUEUED && request->op == OAR_OP_QUERY) oar_queue_allow_cancel(call);
     if (type == OAR_CLIENT) {
         struct oar_client_object *c = object;
+        if (c->parent != NULL) call->request.more = false; /* the inbox of a shard's client has no timer */
         if (!waits) OAR_TRY(count_waiting_bytes(c, call));
         enqueue_call(&c->inbox, type, c->go, call);
         return OAR_OK;
@@ -219,7 +224,9 @@ static oar_status propose_request(struct oar_request *r, const oar_propose_optio
     r->body_len = len;
     if (options == NULL) return OAR_OK;
     OAR_TRY(oar_struct_copy_in(&o, sizeof o, options, "oar_propose_options", sizeof o));
-    if (o.flags != 0) return oar_failed(OAR_ERR_FLAGS, "oar_propose_options.flags is %#x, but must be 0", o.flags);
+    if ((o.flags & ~OAR_PROPOSE_MORE) != 0)
+        return oar_failed(OAR_ERR_FLAGS, "oar_propose_options.flags is %#x, but must be 0 or OAR_PROPOSE_MORE", o.flags);
+    r->more = o.flags & OAR_PROPOSE_MORE;
     OAR_TRY(oar_check_timeout(o.timeout));
     if (o.group != 0) r->group = o.group;
     r->session = o.session;

@@ -149,6 +149,7 @@ func (s *serverBinding) useConfig(c *config.Config) {
 
 // newHandle creates the handle by which C refers to the binding.
 func (s *serverBinding) newHandle() C.uintptr_t {
+	s.results.hold.drain = func() { s.drain(s.results.inbox) }
 	s.results.owner = C.uintptr_t(cgo.NewHandle(s))
 	return s.results.owner
 }
@@ -246,6 +247,7 @@ func oargo_server_close(h C.uintptr_t, task *C.struct_oar_task) {
 
 // close stops the server and waits for all callbacks to return. After a timeout, it may be called again.
 func (s *serverBinding) close() error {
+	s.results.submitHeld(true)
 	s.beginClose() // A start or a join holds mu until this cancels it.
 	s.mu.Lock()
 	defer s.mu.Unlock()

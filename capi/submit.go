@@ -122,6 +122,7 @@ func withTimeout(inner server.IndexCompletion, timeout time.Duration, query bool
 // drain different inboxes may each have calls for the other's inbox, and would deadlock.
 func drainExclusively(lock *sync.Mutex, inbox *C.struct_oar_inbox, accept func(call *C.struct_oar_call_object), flush func()) {
 	pending := (*unsafe.Pointer)(unsafe.Pointer(&inbox.pending))
+	atomic.StoreUint32(heldFlag(inbox), 0) // This must come first: a thread that has seen the flag relies on this drain.
 	for lock.TryLock() {
 		func() {
 			defer lock.Unlock()
@@ -157,7 +158,10 @@ func drainInbox(inbox *C.struct_oar_inbox, accept func(call *C.struct_oar_call_o
 
 //export oargo_server_drain
 func oargo_server_drain(h C.uintptr_t, inbox *C.struct_oar_inbox) {
-	s := serverOf(h)
+	serverOf(h).drain(inbox)
+}
+
+func (s *serverBinding) drain(inbox *C.struct_oar_inbox) {
 	// The lock admits one goroutine at a time, which keeps the calls in order.
 	drainExclusively(&s.inboxMu, inbox, s.acceptCall, s.submitProposals)
 }

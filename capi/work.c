@@ -3,11 +3,23 @@
 
 #include "_cgo_export.h"
 
+/* A thread in oar_work_next. Each has its own condition, so that an item wakes no thread that cannot take it. */
+struct oar_idle_worker {
+    struct oar_idle_worker *next;
+    uint32_t kinds;
+    pthread_cond_t changed;
+};
+
+/* The caller holds the mutex. */
+static void wake_workers(struct oar_work_queue *q, uint32_t kinds) {
+    for (struct oar_idle_worker *w = q->idle; w != NULL; w = w->next)
+        if (w->kinds & kinds) pthread_cond_signal(&w->changed);
+}
+
 struct oar_work_queue *oar_work_queue_new(void) {
     struct oar_work_queue *q = oar_alloc(sizeof *q);
     if (q == NULL) return NULL;
     (void)pthread_mutex_init(&q->mutex, NULL);
-    oar_cond_init(&q->changed);
     q->end = &q->first;
     return q;
 }
@@ -20,7 +32,6 @@ void oar_work_queue_free(struct oar_work_queue *q) {
         oar_release(q->first, sizeof *q->first);
         q->first = next;
     }
-    (void)pthread_cond_destroy(&q->changed);
     (void)pthread_mutex_destroy(&q->mutex);
     oar_release(q, sizeof *q);
 }
@@ -28,6 +39,8 @@ void oar_work_queue_free(struct oar_work_queue *q) {
 oar_status oar_check_pull_flags(uint32_t flags) {
     if ((flags & OAR_PULL_SYNC) && (flags & (OAR_PULL_DURABLE | OAR_PULL_NO_SNAPSHOTS)) != OAR_PULL_DURABLE)
         return oar_failed(OAR_ERR_FLAGS, "OAR_PULL_SYNC requires OAR_PULL_DURABLE and snapshots");
+    if ((flags & OAR_PULL_PARTIAL) && (flags & OAR_PULL_DURABLE))
+        return oar_failed(OAR_ERR_FLAGS, "OAR_PULL_PARTIAL cannot be combined with OAR_PULL_DURABLE");
     return OAR_OK;
 }
 
@@ -62,7 +75,7 @@ uint64_t oar_work_push(struct oar_work_queue *q, const struct oar_work_item *ite
     if (!rejected) {
         *q->end = queued;
         q->end = &queued->next;
-        if (q->waiting > 0) pthread_cond_broadcast(&q->changed); /* not every thread accepts every kind */
+        wake_workers(q, queued->work.kind);
     }
     pthread_mutex_unlock(&q->mutex);
     if (!rejected) return id;
@@ -85,7 +98,7 @@ static void fail_rejected_items(struct oar_work_queue *q, bool fetched) {
         unlink_item(q, at)->next = out;
         out = item;
     }
-    pthread_cond_broadcast(&q->changed);
+    wake_workers(q, OAR_WORK_ALL);
     pthread_mutex_unlock(&q->mutex);
     while (out != NULL) {
         struct oar_work_item *next = out->next;
@@ -104,14 +117,14 @@ void oar_work_close(struct oar_work_queue *q) {
 
 void oar_work_add_shards(struct oar_work_queue *q, int count) {
     pthread_mutex_lock(&q->mutex);
-    if ((q->shards += count) == 0) pthread_cond_broadcast(&q->changed);
+    if ((q->shards += count) == 0) wake_workers(q, OAR_WORK_ALL);
     pthread_mutex_unlock(&q->mutex);
 }
 
 void oar_work_begin_free(struct oar_work_queue *q) {
     pthread_mutex_lock(&q->mutex);
     q->freeing = true;
-    pthread_cond_broadcast(&q->changed);
+    wake_workers(q, OAR_WORK_ALL);
     pthread_mutex_unlock(&q->mutex);
 }
 
@@ -153,22 +166,27 @@ static oar_status wait_for_item(struct oar_work_queue *q, uint32_t kinds, int64_
     struct timespec deadline = oar_deadline(timeout);
     struct oar_work_item *item = NULL;
     bool timed_out = false, closed = false;
+    struct oar_idle_worker self = {.kinds = kinds}, **link = &q->idle;
+    oar_cond_init(&self.changed);
     pthread_mutex_lock(&q->mutex);
-    q->waiting++;
+    self.next = q->idle;
+    q->idle = &self;
     for (;;) {
         bool more_may_come = q->shards > 0;
         item = find_unfetched(q, kinds, &more_may_come);
         closed = q->closed && item == NULL && (!more_may_come || q->abandoned || q->freeing);
         if (item != NULL || closed || timed_out) break;
-        timed_out = pthread_cond_timedwait(&q->changed, &q->mutex, &deadline) != 0;
+        timed_out = pthread_cond_timedwait(&self.changed, &q->mutex, &deadline) != 0;
     }
-    q->waiting--;
+    while (*link != &self) link = &(*link)->next;
+    *link = self.next;
     if (item != NULL) {
         item->taken = true;
         item->worker = pthread_self();
         *work = item->work;
     }
     pthread_mutex_unlock(&q->mutex);
+    (void)pthread_cond_destroy(&self.changed);
     if (closed) {
         OAR_INIT(work);
         work->kind = OAR_WORK_CLOSED;
@@ -212,10 +230,17 @@ oar_status oar_work_next(oar_server *server, uint32_t kinds, int64_t timeout, oa
 static bool valid_apply_output(const struct oar_work_item *item, const void *data, size_t data_len) {
     size_t head = item->work.entry_count * sizeof(uint32_t), sum = 0;
     if (data_len < head) return false;
+    bool ended = false;
     for (size_t i = 0; i < item->work.entry_count; i++) {
         uint32_t length;
         memcpy(&length, (const unsigned char *)data + i * sizeof length, sizeof length);
-        sum += length;
+        if (length == OAR_NOT_EXECUTED && i > 0 && (item->work.flags & OAR_APPLY_PARTIAL)) {
+            ended = true;
+        } else if (ended) {
+            return false;
+        } else {
+            sum += length;
+        }
     }
     return sum == data_len - head;
 }
@@ -258,7 +283,7 @@ static oar_status remove_fetched_item(struct oar_work_queue *q, uint64_t id, oar
         outcome = OAR_ERR_ARGUMENT;
     } else {
         *out = unlink_item(q, at);
-        if ((*out)->work.kind == OAR_WORK_SNAPSHOT_RELEASE && q->first != NULL) pthread_cond_broadcast(&q->changed);
+        if ((*out)->work.kind == OAR_WORK_SNAPSHOT_RELEASE && q->first != NULL) wake_workers(q, OAR_WORK_ALL);
     }
     pthread_mutex_unlock(&q->mutex);
     if (outcome == OAR_ERR_ORDER)

@@ -813,7 +813,7 @@ OAR_API oar_status oar_server_snapshot(oar_server *server, uint64_t group, int64
 
 typedef struct oar_propose_options {
     uint32_t struct_size;
-    uint32_t flags;     /* must be 0 */
+    uint32_t flags;     /* OAR_PROPOSE_MORE or 0 */
     uint64_t group;
     uint64_t session;   /* session id from oar_session_open, or 0 for no session */
     uint64_t sequence;  /* the command's sequence number in the session, starting at 1; reuse it only to retry */
@@ -822,6 +822,11 @@ typedef struct oar_propose_options {
                          * eventually fail with OAR_ERR_SEQUENCE */
     int64_t timeout;    /* used only by the _async, _queued and _start functions; 0 means OAR_FOREVER */
 } oar_propose_options;
+
+/* Since ABI 1.4. Announces that more proposals follow soon. The library may hold this one back until the server or
+ * client gets another call without the flag, or for about 4 ms. The order of calls does not change. The flag gives
+ * larger batches to a program that needs several microseconds for each proposal. */
+#define OAR_PROPOSE_MORE 1u
 
 typedef struct oar_query_options {
     uint32_t struct_size;
@@ -1017,6 +1022,15 @@ OAR_API oar_status oar_queue_free(oar_queue *queue);
                                         * restart (the opposite of OAR_MACHINE_RESULTS_VARY) */
 #define OAR_PULL_ADMIT 64u             /* since ABI 1.4: the state machine checks commands; enables ADMIT work */
 #define OAR_PULL_SYNC 128u             /* since ABI 1.4: enables SYNC work; see oar_state_machine.sync */
+#define OAR_PULL_PARTIAL 256u          /* since ABI 1.4: APPLY items have OAR_APPLY_PARTIAL. Cannot be combined with
+                                        * OAR_PULL_DURABLE */
+
+/* Since ABI 1.4. You may end an APPLY item with this flag after any entry; the other entries come again in a later
+ * item. You must not begin another entry once the item's results total OAR_PARTIAL_RESULT_BYTES, or the replica stops.
+ * In return, an item can hold hundreds of one client's commands instead of 16, even without result_bytes_max. */
+#define OAR_APPLY_PARTIAL 1u
+#define OAR_PARTIAL_RESULT_BYTES 262144u
+#define OAR_NOT_EXECUTED 0xffffffffu /* the result length of each entry after the last one that you have executed */
 
 struct oar_shard;
 
@@ -1041,7 +1055,8 @@ typedef struct oar_work {
     int64_t time;              /* EXPIRE: cluster time */
     const oar_record *records; /* COMMIT: the records to store. This and the following fields require ABI 1.2 */
     size_t record_count;
-    uint32_t flags;            /* COMMIT: OAR_COMMIT_ALL or 0. SET_SCHEMA: OAR_SCHEMA_LEGACY or 0 */
+    uint32_t flags;            /* COMMIT: OAR_COMMIT_ALL or 0. SET_SCHEMA: OAR_SCHEMA_LEGACY or 0.
+                                * APPLY: OAR_APPLY_PARTIAL or 0 */
     uint32_t reserved;
     uint64_t version;          /* SET_VERSION, MIGRATE: the version. This and the following fields require ABI 1.4 */
     const char *const *schema; /* SET_SCHEMA, CHANGE_SCHEMA: the sorted items; NULL if the group has no schema yet */
@@ -1319,9 +1334,10 @@ typedef struct oar_client_options {
     const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
     uint64_t group;                  /* if the cluster has several groups, backups and membership changes cover
                                       * all groups, unless this field is set */
-    uint32_t outstanding_max;        /* maximum number of queries in flight; further queries wait. Default: 1024.
-                                      * Proposals have a separate limit of 256. With OAR_CLIENT_SESSIONLESS, this field
-                                      * sets the limit for proposals too */
+    uint32_t outstanding_max;        /* maximum number of queries in flight, and of proposals; further calls wait.
+                                      * Default: 4096. Unless OAR_CLIENT_SESSIONLESS is set, the limit for proposals is
+                                      * rounded up to a multiple of 256, is at most 4096, and is 256 until the group is
+                                      * finalized */
     uint32_t reserved;               /* must be 0 */
     uint64_t outstanding_bytes_max;  /* maximum total size of pending proposals. Default: 12 MiB */
     uint64_t response_bytes_max;     /* maximum size of a response. Default: 4 MiB */

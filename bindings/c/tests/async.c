@@ -229,6 +229,29 @@ static void queue_can_be_freed_with_pending_calls(void) {
     tear_down();
 }
 
+static void held_proposals_complete_without_a_further_call(void) {
+    oar_completion c;
+    oar_queue *queue;
+    oar_propose_options o;
+    size_t n;
+    set_up();
+    OK(oar_queue_new(&queue));
+    OAR_INIT(&o);
+    o.flags = OAR_PROPOSE_MORE;
+    for (uint64_t i = 0; i < 4; i++) {
+        OK(i % 2 ? oar_propose_queued(server, &o, "+1", 2, queue, i) : oar_client_propose_queued(client, &o, "+1", 2, queue, i));
+        OK(oar_queue_next(queue, WAIT_MAX, &c, sizeof c, 1, &n));
+        CHECK(c.status == OAR_OK && c.tag == i);
+    }
+    OK(oar_propose_queued(server, &o, "+1", 2, queue, 4));
+    OK(oar_client_propose_queued(client, &o, "+1", 2, queue, 5));
+    OK(oar_client_close(client));
+    OK(oar_server_close(server));
+    for (int i = 0; i < 2; i++) OK(oar_queue_next(queue, 0, &c, sizeof c, 1, &n));
+    OK(oar_queue_free(queue));
+    tear_down();
+}
+
 /* Completions stay valid until the next call of oar_queue_next. */
 static void completions_stay_valid_until_the_next_call(void) {
     oar_completion first, second;
@@ -300,6 +323,7 @@ const struct test async_tests[] = {
     TEST(async, errors_reach_the_callback),
     TEST(async, queue_delivers_each_result_once),
     TEST(async, queue_can_be_freed_with_pending_calls),
+    TEST(async, held_proposals_complete_without_a_further_call),
     TEST(async, completions_stay_valid_until_the_next_call),
     TEST(async, pending_calls_are_limited_by_memory),
     {NULL, NULL},

@@ -178,6 +178,32 @@ static void invalid_output_is_rejected(void) {
     OK(oar_server_free(server));
 }
 
+static void entries_that_were_not_executed_come_again(void) {
+    const uint32_t none[] = {OAR_NOT_EXECUTED, OAR_NOT_EXECUTED, OAR_NOT_EXECUTED}, gap[] = {0, OAR_NOT_EXECUTED, 0};
+    const uint32_t first[] = {0, OAR_NOT_EXECUTED, OAR_NOT_EXECUTED};
+    oar_queue *queue;
+    set_up(OAR_PULL_NO_SNAPSHOTS | OAR_PULL_PARTIAL);
+    OK(oar_queue_new(&queue));
+    oar_work w = fetch_item(OAR_WORK_APPLY);
+    OK(oar_work_done(server, w.id, OAR_OK, first, 4));
+    join(proposer);
+    for (bool had_three = false; !had_three;) { /* the server need not put the three commands into one item */
+        for (int i = 0; i < 3; i++) OK(oar_propose_queued(server, NULL, &"abc"[i], 1, queue, 0));
+        for (int i = 0; i < 3; i++) {
+            w = fetch_item(OAR_WORK_APPLY);
+            CHECK(w.flags == OAR_APPLY_PARTIAL && w.entry_count <= 3 && *(const char *)w.entries[0].command == "abc"[i]);
+            IS(oar_work_done(server, w.id, OAR_OK, none, 4 * w.entry_count), OAR_ERR_ARGUMENT);
+            if (w.entry_count == 3) {
+                IS(oar_work_done(server, w.id, OAR_OK, gap, sizeof gap), OAR_ERR_ARGUMENT);
+                had_three = true;
+            }
+            OK(oar_work_done(server, w.id, OAR_OK, first, 4 * w.entry_count));
+        }
+    }
+    OK(oar_server_free(server));
+    OK(oar_queue_free(queue));
+}
+
 static void failed_item_stops_the_replica(void) {
     set_up(0);
     oar_work w = fetch_item(OAR_WORK_ALL);
@@ -316,6 +342,7 @@ const struct test pull_tests[] = {
     TEST(pull, second_worker_writes_snapshots),
     TEST(pull, queries_run_on_several_workers),
     TEST(pull, invalid_output_is_rejected),
+    TEST(pull, entries_that_were_not_executed_come_again),
     TEST(pull, failed_item_stops_the_replica),
     TEST(pull, close_discards_unfetched_items),
     TEST(pull, server_closes_without_any_fetched_item),

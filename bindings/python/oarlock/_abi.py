@@ -32,6 +32,7 @@ SERVER_PULL = 1
 SERVER_SHARED_PORT = 2
 CLIENT_SESSIONLESS = 1
 CLIENT_READ_ANY = 2
+PROPOSE_MORE = 1
 
 GROUP_CHANGING = 1
 GROUP_REMOVED = 2
@@ -74,6 +75,11 @@ PULL_DURABLE = 16
 PULL_RESULTS_REPEAT = 32
 PULL_ADMIT = 64
 PULL_SYNC = 128
+PULL_PARTIAL = 256
+
+APPLY_PARTIAL = 1
+PARTIAL_RESULT_BYTES = 256 << 10
+NOT_EXECUTED = 0xFFFFFFFF
 
 COMMIT_ALL = 1
 SCHEMA_LEGACY = 1
@@ -255,7 +261,9 @@ NON_BLOCKING = frozenset({
     "oar_last_error", "oar_last_error_detail", "oar_free", "oar_propose_queued", "oar_query_queued", "oar_client_propose_queued",
     "oar_client_query_queued", "oar_propose_start", "oar_query_start", "oar_work_done", "oar_fail",
     "oar_client_propose_batch", "oar_client_query_batch", "oar_results_add", "oar_buf_append", "oar_client_seen",
-    "oar_wait_for", "oar_changed_batch", "oar_call_index", "oar_shard_of", *_abi_admin.NON_BLOCKING,
+    "oar_wait_for", "oar_changed_batch", "oar_call_index", "oar_shard_of",
+    "oar_call_free",  # It waits only for other threads in oar_call_wait, and each call has one thread.
+    "oar_client_propose_start", "oar_client_query_start", *_abi_admin.NON_BLOCKING,
 })  # fmt: skip
 
 # ---- Loading ----
