@@ -46,9 +46,7 @@ class AsyncRequests:
 
     def __init__(self, client: Client, link: Optional[AsyncLink] = None) -> None:
         self.aio_client, self.client, self.link = client, client._client, link or AsyncLink()
-
-    async def propose(self, command: bytes, timeout: Optional[float]) -> bytes:
-        return await self.aio_client.propose(command, timeout)
+        self.propose = client.propose
 
     async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
         """Asks ``server``, or the client if it is None."""

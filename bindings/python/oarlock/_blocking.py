@@ -36,7 +36,7 @@ def on_machine_thread() -> bool:
 
 def forbid_on_machine_thread(what: str) -> None:
     """Raises WouldDeadlock if called from a state machine."""
-    if on_machine_thread():
+    if threading.get_ident() in machine_threads:
         raise WouldDeadlock(f"{what} from inside a state machine would deadlock")
 
 

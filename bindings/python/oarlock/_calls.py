@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import _thread
+import functools
 import itertools
 import logging
-import operator
 import threading
 from collections.abc import Callable
 from concurrent.futures import Future
+from concurrent.futures._base import FINISHED, PENDING
 from typing import Any, NamedTuple, Optional
 
-from . import _abi, _lifecycle
+from . import _abi, _crowd, _lifecycle
 from ._abi_queue import CompletionReader
 from ._blocking import INTERVAL_NANOS, BytesLike, as_bytes, forbid_on_machine_thread, to_nanoseconds
 from ._consistency import Consistency
@@ -19,16 +21,29 @@ from ._status import Level
 
 log = logging.getLogger("oarlock")
 
+LARGE_BATCH = 24  # The callbacks of a batch with this many futures have their proposals submitted together.
 
-class _InterruptSafeCondition(threading.Condition):
-    """A Condition whose ``with`` statement calls the lock directly.
 
-    Condition.__enter__ and __exit__ are Python functions, so a KeyboardInterrupt can leave them with the lock held. The
-    thread that completes futures would then wait for that lock forever.
+class _FutureCondition(_thread.RLock):  # type: ignore[misc]  # Only its type stub is final.
+    """The part of threading.Condition that a Future uses. It is much cheaper to create and to enter.
+
+    Condition.__enter__ and __exit__ are also Python functions, so a KeyboardInterrupt can leave them with the lock
+    held. The thread that completes futures would then wait for that lock forever.
     """
 
-    __enter__: Any = property(operator.attrgetter("_lock.__enter__"))
-    __exit__: Any = property(operator.attrgetter("_lock.__exit__"))
+    _sleepers: tuple[threading.Condition, ...] = ()
+
+    def wait(self, timeout: Optional[float] = None) -> bool:
+        own = threading.Condition(self)
+        try:
+            self._sleepers += (own,)
+            return own.wait(timeout)
+        finally:
+            self._sleepers = tuple([other for other in self._sleepers if other is not own])
+
+    def notify_all(self) -> None:
+        for sleeper in self._sleepers:
+            sleeper.notify_all()
 
 
 class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need an additional base class in Python 3.9.
@@ -48,8 +63,11 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need 
     _tag = 0
 
     def __init__(self) -> None:
-        super().__init__()
-        self._condition.__class__ = _InterruptSafeCondition
+        # This replaces Future.__init__, which would create a threading.Condition.
+        self._condition: Any = _FutureCondition()
+        self._result: Any = None
+        self._state, self._exception = PENDING, None
+        self._waiters, self._done_callbacks = [], []  # type: ignore[var-annotated]
 
     def cancel(self) -> bool:
         """Returns False for a proposal, which cannot be cancelled. A query can, until it has completed."""
@@ -58,17 +76,17 @@ class CallFuture(Future):  # type: ignore[type-arg]  # Future[bytes] would need 
     def result(self, timeout: Optional[float] = None) -> bytes:
         """Waits for the call and returns its result, or raises its error. If the wait times out, the call continues."""
         self._check_may_wait()
-        result: bytes = super().result(timeout)
+        result: bytes = self._result if self._state == FINISHED and self._exception is None else super().result(timeout)
         return result
 
     def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
         """Waits for the call, and returns its error or None."""
         self._check_may_wait()
-        return super().exception(timeout)
+        return self._exception if self._state == FINISHED else super().exception(timeout)
 
     def _check_may_wait(self) -> None:
         _lifecycle.forbid_after_fork()
-        if not self.done():
+        if self._state != FINISHED and not self.done():  # The state changes last, so no lock is needed.
             forbid_on_machine_thread("waiting for a future")
             if _completer is not None and _completer.is_current_thread():
                 raise WouldDeadlock("cannot wait for a future in a future's callback: callbacks run on the thread that completes futures")
@@ -107,6 +125,7 @@ class Completer:
         self._queue = _abi.call_for_handle(_abi.library().queue_new)
         self._futures: dict[int, CallFuture] = {}
         self._tags = itertools.count(1)
+        self._batch_left = 0  # The number of futures that the thread has yet to complete in a large batch.
         self._thread = threading.Thread(target=self._run, name="oarlock futures", daemon=True)
         self._thread.start()
         _lifecycle.register(self, last=True)
@@ -118,13 +137,18 @@ class Completer:
         try:
             # The future is registered first, because the call may complete before the C function returns.
             self._futures[tag] = future
-            _abi.check(function(caller._handle.number, *arguments, self._queue, tag))
+            if status := function(caller._handle.number, *arguments, self._queue, tag):
+                _abi.check(status)
         except BaseException:
             # A KeyboardInterrupt can arrive after the library has accepted the call, and even after it has completed.
             self._futures.pop(tag, None)
             self.cancel(tag)
             raise
         return future
+
+    def expects_more(self) -> bool:
+        """Returns whether a callback is running, and the callbacks after it will probably propose too."""
+        return self._batch_left > 0 and self._thread.ident == threading.get_ident()
 
     def cancel(self, tag: int) -> None:
         """Ends a call if it is a pending query, which might otherwise wait on its server forever."""
@@ -141,7 +165,9 @@ class Completer:
                 batch = completions.wait()
             except Closed:
                 return
+            self._batch_left = len(batch) if len(batch) >= LARGE_BATCH else 0
             for tag, result, index in batch:
+                self._batch_left -= 1
                 future = pop_future(tag, None)
                 if future is None:
                     continue  # An interrupt ended submit, so the program never received this future.
@@ -206,6 +232,12 @@ def query_options(consistency: Consistency, timeout: int) -> Optional[_abi.Query
     return _abi.QueryOptions(consistency=consistency.level, timeout=timeout, max_age=age, min_index=consistency.min_index)
 
 
+@functools.lru_cache(maxsize=64, typed=True)
+def _propose_options(timeout: Optional[float], more: bool) -> _abi.ProposeOptions:
+    """Returns the options of a proposal without a session. Calls can share them: the library makes a copy."""
+    return _abi.ProposeOptions(flags=_abi.PROPOSE_MORE if more else 0, timeout=Caller._async_timeout(timeout))
+
+
 class Caller:
     """The base class for proposals and queries on servers and clients."""
 
@@ -221,7 +253,8 @@ class Caller:
         If the state machine raises ``NotYet``, the call waits for an answer until ``timeout`` expires. A Client waits
         through elections; a Server that loses its leader raises a retryable error."""
         start = query_options(consistency, max(0, to_nanoseconds(timeout)))
-        return self._call(self._functions.query, self._functions.query_start, start, as_bytes(request, "a request"), timeout)
+        f = self._functions
+        return self._call(f.query, f.query_start, f.query_queued, start, as_bytes(request, "a request"), timeout)
 
     def query_future(
         self, request: BytesLike, timeout: Optional[float] = None, consistency: Consistency = Consistency.LINEARIZABLE
@@ -231,19 +264,24 @@ class Caller:
         return self._submit(self._functions.query_queued, options, as_bytes(request, "a request"), _QueryFuture())
 
     def _propose(self, command: BytesLike, timeout: Optional[float], index: Any = None, **session: int) -> bytes:
-        data, options = as_bytes(command, "a command"), None
-        if timeout is not None or session:
+        data = as_bytes(command, "a command")
+        if session:
             options = _abi.ProposeOptions(timeout=max(0, to_nanoseconds(timeout)), **session)
-        return self._call(self._functions.propose, self._functions.propose_start, options, data, timeout, index)
+        else:  # The threads that are about to wake up will probably propose too.
+            options = _propose_options(timeout, bool(_crowd.ready) and _crowd.this_thread.may_join)
+        f = self._functions
+        return self._call(f.propose, f.propose_start, f.propose_queued, options, data, timeout, index)
 
     def _propose_indexed(self, command: BytesLike, timeout: Optional[float], **session: int) -> tuple[bytes, int]:
         index = _abi.new_uint64()
         return self._propose(command, timeout, index, **session), index.value
 
     def _propose_future(self, command: BytesLike, timeout: Optional[float], **session: int) -> CallFuture:
-        data, options = as_bytes(command, "a command"), None
-        if timeout is not None or session:
+        data = as_bytes(command, "a command")
+        if session:
             options = _abi.ProposeOptions(timeout=self._async_timeout(timeout), **session)
+        else:
+            options = _propose_options(timeout, _completer is not None and _completer.expects_more())
         return self._submit(self._functions.propose_queued, options, data, CallFuture())
 
     @staticmethod
@@ -252,14 +290,25 @@ class Caller:
         becomes 0 and a zero timeout becomes 1."""
         return 0 if timeout is None else max(1, to_nanoseconds(timeout))
 
-    def _call(self, blocking: Any, start: Any, options: Any, data: bytes, timeout: Optional[float], index: Any = None) -> bytes:
+    def _call(
+        self, blocking: Any, start: Any, queued: Any, options: Any, data: bytes, timeout: Optional[float], index: Any = None
+    ) -> bytes:
         forbid_on_machine_thread("waiting for a proposal or query")
+        thread = threading.get_ident()
         try:
             if timeout == 0:  # With a timeout of 0, the blocking function sends nothing and reports the right error.
                 return _abi.call_for_bytes(blocking, self._handle.number, options, data, len(data), 0)
-            return _abi.start_and_wait(start, (self._handle.number, options, data, len(data)), INTERVAL_NANOS, index)
+            arguments = self._handle.number, options, data, len(data)
+            _crowd.callers.add(thread)
+            if len(_crowd.callers) >= _crowd.CALLERS_MIN and _crowd.this_thread.may_join:
+                return _crowd.crowd().call(queued, arguments, index)
+            result = _abi.start_and_wait(start, arguments, INTERVAL_NANOS, index)
+            _crowd.this_thread.may_join = thread != threading.main_thread().ident
+            return result
         except Error as error:
             raise self._handle.translate_error(error)
+        finally:
+            _crowd.callers.discard(thread)
 
     def _submit(self, function: Any, options: Any, data: bytes, future: CallFuture) -> CallFuture:
         try:

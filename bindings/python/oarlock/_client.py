@@ -72,8 +72,12 @@ class Client(AdminCaller):
             client.propose(b"1", timeout=10)
 
     The client connects on the first call, finds the leader, and retries each call until its timeout expires. It uses a
-    session, so each proposal is executed at most once. With ``sessionless``, more proposals can be pending at a time,
-    but their outcome is unknown if the connection is lost.
+    session, so each proposal is executed at most once. With ``sessionless``, the outcome of pending proposals is
+    unknown if the connection is lost.
+
+    ``outstanding_max`` (default: 4096) limits the queries in flight, and separately the proposals; further calls wait.
+    Unless the client is sessionless, the limit for proposals is rounded up to a multiple of 256, is at most 4096, and
+    is 256 until the group is finalized.
 
     With TLS, the client needs a certificate: set ``config["tls.certificate"]`` and ``config["tls.key"]``. If you renew
     these files, the client uses the new ones for its next connection.

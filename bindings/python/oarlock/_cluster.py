@@ -16,7 +16,7 @@ from ._config import Config
 from ._consistency import Consistency
 from ._errors import Error, UsageError
 from ._kinds import Machines
-from ._machine import Machine, StateMachine, declaration, make_machine, pull_flags
+from ._machine import Machine, StateMachine, declaration, make_machine, pull_flags, worker_flags
 from ._members import Member
 from ._server import Server
 from ._status import ReadFrom, Status
@@ -104,7 +104,7 @@ def _name_fields(application: str, former_names: Sequence[str]) -> dict[str, Any
 
 def _cluster_options(machine: StateMachine, **others: Any) -> _abi_testing.ClusterOptions:
     return _abi_testing.ClusterOptions(
-        flags=_abi_testing.CLUSTER_PULL, pull_flags=pull_flags(machine), pull_declaration=declaration(machine).pointer(), **others
+        flags=_abi_testing.CLUSTER_PULL, pull_flags=worker_flags(machine), pull_declaration=declaration(machine).pointer(), **others
     )
 
 

@@ -99,7 +99,13 @@ class Connection:
 
     async def _command(self, method: Method, command: bytes, options: Options) -> Any:
         try:
-            return await self._propose_activating(command, options)
+            try:
+                return await self._propose(command, options)
+            except CommandError as refusal:
+                if refusal.payload != NOTHING_ACTIVE.encode():
+                    raise
+            await self._activate(options)
+            return await self._propose(command, options)
         except AttributeError as error:
             if not method.legacy and str(error) == NOT_ACTIVE.format(method.name):
                 error.args = (f"{error}, and `oarlock upgrade finalize` has been run",)
@@ -107,18 +113,12 @@ class Connection:
                 error.args = (f"{error}; check that the servers run the class {self.model.kind.__name__}",)
             raise
 
-    async def _propose_activating(self, command: bytes, options: Options) -> Any:
-        try:
-            return await self._propose(command, options)
-        except CommandError as refusal:
-            if refusal.payload != NOTHING_ACTIVE.encode():
-                raise
+    async def _activate(self, options: Options) -> None:
         # A new group that is not finalized has no active versions, so its first caller activates them. A leader of an
         # older release does not report its own.
         theirs = (await self._query_group(Options(options.timeout))).get("Newest", self.model.newest)
         common = {name: min(version, theirs[name]) for name, version in self.model.newest.items() if name in theirs}
         await self._propose_versions({"Versions": common}, options)
-        return await self._propose(command, options)
 
     async def _propose(self, command: bytes, options: Options) -> Any:
         try:

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Optional, Union
 
 from . import _abi, _abi_node, _abi_shards
-from ._machine import StateMachine, declaration, pull_flags
+from ._machine import StateMachine, declaration, worker_flags
 
 
 @dataclass(frozen=True)
@@ -117,7 +117,7 @@ class Machines:
 
 
 def _attach(token: int, kind: Kind, machine: StateMachine) -> None:
-    options = _abi_shards.MachineStruct(pull_flags=pull_flags(machine), pull_declaration=declaration(machine).pointer())
+    options = _abi_shards.MachineStruct(pull_flags=worker_flags(machine), pull_declaration=declaration(machine).pointer())
     options.application = _abi.checked_text(kind.application or getattr(machine, "_replicated_name", ""), "application")
     options.application_version = _abi.checked_text(kind.application_version, "application_version")
     former = [_abi.checked_text(name, "a former name") for name in kind.former_names]

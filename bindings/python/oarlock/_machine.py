@@ -64,8 +64,8 @@ class StateMachine:
 
     result_bytes_max: ClassVar[Optional[int]] = None
     """The maximum length of a command's result in bytes, in this or any earlier version of the program. A longer result
-    stops the replica. A small limit allows larger batches: if a client sends commands without waiting for results,
-    ``apply_batch`` receives hundreds at a time instead of 16. Has no effect on a ``Durable``."""
+    stops the replica. A small limit allows larger batches: if a client sends commands without waiting for results, your
+    own ``apply_batch`` receives hundreds at a time instead of 16. Has no effect on a ``Durable``."""
 
     def apply(self, entry: Entry) -> Optional[bytes]:
         """Executes a command and returns its result. Returning None is the same as returning empty bytes."""
@@ -309,6 +309,18 @@ def pull_flags(machine: StateMachine) -> int:
     if isinstance(machine, Admitter):
         flags |= _abi.PULL_ADMIT
     return flags
+
+
+def applies_singly(machine: StateMachine) -> bool:
+    """Returns whether a state machine has the default ``apply_batch``."""
+    return getattr(machine.apply_batch, "__func__", None) is StateMachine.apply_batch
+
+
+def worker_flags(machine: StateMachine) -> int:
+    """Like ``pull_flags``, for a state machine that a Worker runs."""
+    flags = pull_flags(machine)
+    partial = applies_singly(machine) and machine.result_bytes_max is None and not isinstance(machine, Durable)
+    return flags | _abi.PULL_PARTIAL if partial else flags
 
 
 class Declaration(NamedTuple):

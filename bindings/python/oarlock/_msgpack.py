@@ -23,6 +23,12 @@ def pack(value: Any, extra_depth: int = 0, extended: bool = False) -> bytes:
     """Encodes None, bool, int, float, str, bytes, list, tuple or dict, and raises TypeError for any other type.
     MessagePack has no integers wider than 64 bits, so these are encoded big-endian as extension type 0. ``extra_depth``
     is the number of nesting levels allowed beyond DEPTH_MAX."""
+    if type(value) is int:
+        return _int_bytes(value)
+    if value is None:
+        return b"\xc0"
+    if type(value) is str and not extended and len(data := value.encode()) < 32:
+        return _ONE_BYTE[0xA0 | len(data)] + data
     out = _Extended() if extended else bytearray()
     _pack(value, out, -extra_depth)
     return bytes(out)
@@ -42,22 +48,22 @@ def _pack_header(kind: str, length: int, out: bytearray, fix_code: int = 0, fix_
         raise OverflowError(f"cannot encode {kind} of length {length}: the maximum is 2^32-1")
 
 
-def _pack_int(value: int, out: bytearray) -> None:
+_ONE_BYTE = [bytes((code,)) for code in range(256)]
+
+
+def _int_bytes(value: int) -> bytes:
     if -32 <= value < 128:
-        out.append(value & 0xFF)
-        return
-    if value >= 0:
-        for code, letter, bits in ((0xCC, "B", 8), (0xCD, "H", 16), (0xCE, "I", 32), (0xCF, "Q", 64)):
-            if value < 1 << bits:
-                out += struct.pack(f">B{letter}", code, value)
-                return
+        return _ONE_BYTE[value]
+    if value > 0:
+        for code, size, end in ((b"\xcc", 1, 1 << 8), (b"\xcd", 2, 1 << 16), (b"\xce", 4, 1 << 32), (b"\xcf", 8, 1 << 64)):
+            if value < end:
+                return code + value.to_bytes(size, "big")
     else:
-        for code, letter, bits in ((0xD0, "b", 7), (0xD1, "h", 15), (0xD2, "i", 31), (0xD3, "q", 63)):
-            if value >= -1 << bits:
-                out += struct.pack(f">B{letter}", code, value)
-                return
+        for code, size, end in ((b"\xd0", 1, 1 << 7), (b"\xd1", 2, 1 << 15), (b"\xd2", 4, 1 << 31), (b"\xd3", 8, 1 << 63)):
+            if value >= -end:
+                return code + value.to_bytes(size, "big", signed=True)
     data = value.to_bytes(value.bit_length() // 8 + 1, "big", signed=True)
-    out += struct.pack(">BIb", _BIG_INT, len(data), 0) + data
+    return struct.pack(">BIb", _BIG_INT, len(data), 0) + data
 
 
 def _pack(value: Any, out: bytearray, depth: int) -> None:
@@ -70,7 +76,7 @@ def _pack(value: Any, out: bytearray, depth: int) -> None:
     elif kind is bool:
         out.append(0xC3 if value else 0xC2)
     elif kind is int:
-        _pack_int(value, out)
+        out += _int_bytes(value)
     elif kind is float:
         out += struct.pack(">Bd", 0xCB, value)
     elif kind is str:
@@ -186,6 +192,29 @@ class Reader:
         """Raises ValueError if unread bytes remain."""
         if self.offset != len(self.data):
             raise ValueError(f"{len(self.data) - self.offset} unexpected bytes after the MessagePack value")
+
+
+_NUMBERS = {code: struct.Struct(form) for code, form in _NUMBER_FORMATS.items()}
+
+
+def unpack_at(data: bytes, offset: int, depth: int) -> tuple[Any, int]:
+    """Decodes one value that has ``depth`` containers around it, and returns it and its end. For short scalars this is
+    several times as fast as a Reader."""
+    left = len(data) - offset - 1
+    if left >= 0:
+        code = data[offset]
+        if code < 0x80:
+            return code, offset + 1
+        if 0xA0 <= code < 0xC0 and code - 0xA0 <= left:
+            end = offset + code - 0x9F
+            return data[offset + 1 : end].decode(), end
+        if code in _NUMBERS and (number := _NUMBERS[code]).size <= left:
+            return number.unpack_from(data, offset + 1)[0], offset + 1 + number.size
+        if code in _CONSTANTS:
+            return _CONSTANTS[code], offset + 1
+    reader = Reader(data)
+    reader.offset = offset
+    return reader.read_value(depth), reader.offset
 
 
 def unpack(data: bytes, extra_depth: int = 0, extended: bool = False) -> Any:

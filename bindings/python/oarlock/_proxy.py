@@ -49,10 +49,9 @@ def new_proxy(target: Target) -> Any:
 
 
 def _proxy_class(owner: Part, is_async: bool) -> type:
-    procedures = {**{name: _single_call(method) for name, method in owner.methods.items()}, **owner.procedures}
-    members: dict[str, Any] = {}
-    for name, procedure in procedures.items():
-        members[name] = _proxy_method(procedure, is_async)
+    members: dict[str, Any] = {name: _single_call(method, is_async) for name, method in owner.methods.items()}
+    members.update((name, _proxy_method(procedure, is_async)) for name, procedure in owner.procedures.items())
+    for name in members:
         members[name].__name__, members[name].__doc__ = name, getattr(owner.kind, name).__doc__
     if is_async:
         _replace_syntax(members)
@@ -67,11 +66,16 @@ def _proxy_class(owner: Part, is_async: bool) -> type:
     return cls
 
 
-def _single_call(method: Method) -> Callable[..., Any]:
-    async def call(target: Target, /, *arguments: Any, **named: Any) -> Any:
+def _single_call(method: Method, is_async: bool) -> Callable[..., Any]:
+    def blocking(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        target = self.__oarlock__
+        return run(target.connection.call(method, arguments, named, target.options))
+
+    async def coroutine(self: Any, /, *arguments: Any, **named: Any) -> Any:
+        target = self.__oarlock__
         return await target.connection.call(method, arguments, named, target.options)
 
-    return call
+    return coroutine if is_async else blocking
 
 
 def _proxy_method(procedure: Callable[..., Any], is_async: bool) -> Callable[..., Any]:

@@ -13,14 +13,14 @@ from ._codecs import Rules, decoder, encoder, initial_value
 from ._errors import RejectedError
 from ._failures import is_local_failure
 from ._machine import Admitter, CommandError, Entry, Typed, Versioned
-from ._msgpack import pack, unpack
+from ._msgpack import pack, pack_header, unpack, unpack_at
 from ._pages import HeldAnswers
-from ._replicated import Method, Model, get_model, running
-from ._schema import ProgramMismatch, Schema
+from ._replicated import SUCCESS_HEAD, Method, Model, get_model, running
+from ._schema import ProgramMismatch, Schema, items_of
 from ._snapshots import decode_snapshot, encode_legacy_snapshot, encode_snapshot, require_legacy_types
 from ._state_hash import hash_state
 from ._topics import NotYet
-from ._types import Field, Type
+from ._types import SCALARS, Field, Type
 
 log = logging.getLogger("oarlock")
 
@@ -87,6 +87,53 @@ class _ActiveMethod:
         if len(arguments) < len(decoders):
             arguments.update((field.name, _copy_default(field)) for field in method.call.fields if field.key not in checked)
         return self._encode_result(method.function(method.owner.find(state), **arguments))
+
+    def plain_command(self) -> Optional[_PlainCommand]:
+        """Returns None unless the schema describes exactly this program's arguments, and none needs a conversion."""
+        method = self._method
+        if method is None or self._schema.below(method.call.path) != set(items_of(method.call)):
+            return None
+        for field in method.call.fields:
+            if field.stored != field.key or field.key[:1] == "_" or not (field.type.kind == "any" or field.type.cls in SCALARS):
+                return None
+        return _PlainCommand(method, self._encode_result)
+
+
+_ARGUMENTS_KEY = pack("Args")  # It ends the head of a call, and has 5 bytes.
+
+
+class _PlainCommand:
+    """A shortcut for the usual call of a command whose arguments are scalars or Any. It accepts only calls that
+    _ActiveMethod would execute with the same arguments, and leaves all others to that class."""
+
+    def __init__(self, method: Method, encode_result: Callable[[Any], Any]) -> None:
+        self.head, self._function, self._find, self._encode_result = method.call_head, method.function, method.owner.find, encode_result
+        self._start = method.call_head + pack_header("dict", len(method.call.fields))
+        self._fields = [
+            (pack(f.key), f.name, None if f.type.kind == "any" else (f.type.cls, type(None)) if f.type.optional else (f.type.cls,))
+            for f in method.call.fields
+        ]
+
+    def parse(self, command: bytes) -> Optional[dict[str, Any]]:
+        """Returns the arguments by name if the call has them all, in order and with their exact types."""
+        if not command.startswith(self._start):
+            return None
+        arguments, offset = {}, len(self._start)
+        for key, name, classes in self._fields:
+            if not command.startswith(key, offset):
+                return None
+            try:
+                value, offset = unpack_at(command, offset + len(key), 2)
+            except ValueError:
+                return None
+            if classes is not None and type(value) not in classes:
+                return None
+            arguments[name] = value
+        return arguments if offset == len(command) else None
+
+    def execute(self, state: Any, arguments: dict[str, Any]) -> Any:
+        """Returns the result of a call as a plain value."""
+        return self._encode_result(self._function(self._find(state), **arguments))
 
 
 def _copy_default(field: Field) -> Any:
@@ -173,6 +220,7 @@ class Replica(Versioned, Typed, Admitter):
         self._schema = schema  # It is None while the group is not finalized.
         self._fields: Type = self.model.state if schema is None else schema.restrict(self.model.state)
         self._methods: dict[tuple[str, str], _ActiveMethod] = {}
+        self._plain: dict[bytes, _PlainCommand] = {}  # The keys are the heads of calls.
 
     def _active_method(self, schema: Schema, kind: str, name: str) -> _ActiveMethod:
         method = self._methods.get((kind, name))
@@ -180,6 +228,8 @@ class Replica(Versioned, Typed, Admitter):
             if (kind, name) not in schema.versions:
                 raise AttributeError(NOT_ACTIVE.format(f"{name:.100}"))
             method = self._methods[kind, name] = _ActiveMethod(self.model, schema, kind, name)
+            if kind == "command" and (plain := method.plain_command()) is not None:
+                self._plain[plain.head] = plain
         return method
 
     # ---- Calls ----
@@ -187,6 +237,9 @@ class Replica(Versioned, Typed, Admitter):
     def admit(self, command: bytes) -> None:
         """Rejects a command that is malformed, is outside the active schema, or would stop this server. It runs no code
         of the application."""
+        plain = self._plain.get(command[: command.find(_ARGUMENTS_KEY) + 5])
+        if plain is not None and plain.parse(command) is not None:
+            return
         call = parse_call(command)
         if call is None:
             raise RejectedError(NOT_A_CALL)
@@ -204,6 +257,17 @@ class Replica(Versioned, Typed, Admitter):
 
     def apply(self, entry: Entry) -> bytes:
         """Executes a method call. If the method raises an exception, the exception is encoded as the result."""
+        command = entry.command
+        plain = self._plain.get(command[: command.find(_ARGUMENTS_KEY) + 5])
+        if plain is None or (arguments := plain.parse(command)) is None:
+            return self._apply_any(entry)
+        self._time = entry.time
+        result = self._execute(entry.index, plain.execute, self.state, arguments)
+        if time.monotonic() >= self._probe_at:
+            self._probe_snapshot(entry.index)
+        return result
+
+    def _apply_any(self, entry: Entry) -> bytes:
         call = parse_call(entry.command)
         if call is None:
             return pack([NOT_A_CALL, None])
@@ -223,7 +287,6 @@ class Replica(Versioned, Typed, Admitter):
             result = self._execute(entry.index, self.model.commands[name, self.active[name]].execute, self.state, sent)
         if time.monotonic() >= self._probe_at:
             self._probe_snapshot(entry.index)
-            self._answers.drop_abandoned()
         return result
 
     def query(self, request: bytes) -> bytes:
@@ -256,7 +319,7 @@ class Replica(Versioned, Typed, Admitter):
         """Runs a command, or a query if ``index`` is None."""
         running.now, running.root = (self._time, index or 0, self._version), (self.model, self.state)
         try:
-            return pack(["", function(*arguments)])
+            return SUCCESS_HEAD + pack(function(*arguments), -1)
         except Exception as error:
             if isinstance(error, ProgramMismatch) or is_local_failure(error, self.model.packages):
                 raise
@@ -334,6 +397,7 @@ class Replica(Versioned, Typed, Admitter):
             self._warn_once(f"snapshots and backups fail: {error}", f" (noticed after entry {index})")
         took = time.thread_time() - started
         self._probe_at = time.monotonic() + took * (100 if took < 0.01 else 10_000)
+        self._answers.drop_abandoned()
 
     def _write_state(self) -> tuple[Any, bool]:
         """Returns the state as plain values, and whether they contain tags. In a group that is not finalized, the

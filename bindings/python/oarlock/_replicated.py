@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Optional, TypeVar, Union, overload
 
 from ._codecs import Convert, Rules, decoder, encoder, initial_value
 from ._machine import CommandError
-from ._msgpack import pack, unpack
+from ._msgpack import pack, pack_header, unpack, unpack_at
 from ._schema import items_of, unknown_argument
 from ._state import Writer
 from ._types import ANY, Describer, Field, Type, go_name, unannotated
@@ -182,22 +182,43 @@ class Method:
         self.decode_result, self._encode_result = decoder(self.result, Rules.RESULT), encoder(self.result)
         self._encoders = {name: (field.key, encoder(field.type)) for name, field in self.arguments.items()}
         self._decoders = {field.key: (field.name, decoder(field.type, Rules.LEGACY)) for field in self.call.fields}
+        parameters = list(self.signature.parameters.values())[1:]
+        self._positional = [p.name for p in parameters if p.kind is p.POSITIONAL_OR_KEYWORD]
+        self._defaults = {p.name: p.default for p in parameters if p.default is not p.empty}
+        self._packed_keys = {field.key: pack(field.key) for field in self.call.fields}
+        self.call_head = pack({"Method": self.name, "Args": None})[:-1]  # A call continues with the dict of its arguments.
+        self._heads = [self.call_head + pack_header("dict", count) for count in range(len(self.call.fields) + 1)]
 
     def encode_arguments(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> dict[str, Any]:
         """Returns all arguments as plain values. Defaults are filled in here, so a logged command keeps its meaning if
         the defaults change later."""
-        try:
+        values: Mapping[str, Any] = dict(zip(self._positional, arguments))
+        if named or not len(values) == len(arguments) == len(self._encoders):
+            values = self._bind(values, arguments, named)
+        sent = {}
+        for name, (key, encode) in self._encoders.items():
+            sent[key] = encode(values[name])
+        return sent
+
+    def _bind(self, positional: Mapping[str, Any], arguments: tuple[Any, ...], named: dict[str, Any]) -> Mapping[str, Any]:
+        values = {**self._defaults, **positional, **named}
+        if len(positional) == len(arguments) and values.keys() == self._encoders.keys() and positional.keys().isdisjoint(named):
+            return values
+        try:  # Signature.bind is slow, but it explains what is wrong.
             bound = self.signature.bind(None, *arguments, **named)
         except TypeError as error:
             is_option = any(name in named and name not in self.arguments for name in ("timeout", "consistency", "local"))
             advice = "; set the options of a call with oarlock.using" if is_option else ""
             raise TypeError(f"{self.name}: {error}{advice}") from None
         bound.apply_defaults()
-        return {key: encode(bound.arguments[name]) for name, (key, encode) in self._encoders.items()}
+        return bound.arguments
 
     def pack_call(self, sent: dict[str, Any]) -> bytes:
         """Encodes a call whose arguments are plain values."""
-        return pack({"Method": self.name, "Args": sent})
+        parts = [self._heads[len(sent)]]
+        for key, value in sent.items():
+            parts += self._packed_keys[key], pack(value, -2)
+        return b"".join(parts)
 
     def encode_call(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> bytes:
         """Encodes a call."""
@@ -445,8 +466,15 @@ def active_version(state: object) -> int:
     return model.versions[1] if running.now is None else running.now[2]
 
 
+SUCCESS_HEAD = pack(["", None])[:-1]  # The answer to a successful call continues with the result.
+
+
 def decode_answer(data: bytes) -> Any:
     """Decodes and returns the result of a call. If the call failed, raises a built-in exception or CommandError."""
+    if data[:2] == SUCCESS_HEAD:
+        result, end = unpack_at(data, 2, 1)
+        if end == len(data):
+            return result
     refused, result = unpack(data)
     if not refused:
         return result

@@ -33,7 +33,7 @@ from ._events import Events, LogThread
 from ._feed import Feed, FeedReader
 from ._fingerprint import build_hash, program_fingerprint
 from ._kinds import Kinds, Machines, checked_kinds
-from ._machine import StateMachine, declaration, pull_flags
+from ._machine import StateMachine, declaration, worker_flags
 from ._members import Member, Profile, call_for_profile
 from ._session import Session
 from ._status import ReadFrom, Role, Status
@@ -114,7 +114,7 @@ class _ServerCore:
         kinds: Optional[Kinds],
     ) -> None:
         machines = Machines(machine, checked_kinds(kinds))
-        flags, version = pull_flags(machine), program_fingerprint()
+        flags, version = worker_flags(machine), program_fingerprint()
         if version is None:
             flags &= ~_abi.PULL_RESULTS_REPEAT
         options = _abi.ServerOptions(flags=_abi.SERVER_PULL, pull_flags=flags, program=version or 0, pull_declaration=declaration(machine).pointer())

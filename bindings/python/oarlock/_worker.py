@@ -8,6 +8,7 @@ import os
 import struct
 import sys
 import threading
+import time
 import traceback
 from array import array
 from collections.abc import Callable
@@ -19,7 +20,7 @@ from ._abi_queue import length_array
 from ._blocking import machine_threads
 from ._errors import Error, QueryError, RejectedError
 from ._kinds import Machines
-from ._machine import Admitter, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned
+from ._machine import Admitter, CommandError, Durable, DurableSyncer, Entry, StateMachine, Typed, Versioned, applies_singly
 from ._status import Status
 from ._topics import NotYet, collecting
 
@@ -30,6 +31,8 @@ MAIN_WORK = _abi.WORK_ALL & ~SNAPSHOT_WORK
 # A failure of this work does not stop a replica, and is reported without a traceback.
 ONE_LINE_WORK = _abi.WORK_QUERY | _abi.WORK_CREATE | _abi.WORK_DESTROY | _abi.WORK_DROP
 
+# A slow state machine returns its results after this time, so that callers get them and it does not count as hung.
+PARTIAL_SECONDS = 0.02
 CHUNK_BYTES = 256 << 10  # Snapshot data is passed to and from the library in chunks of this size.
 
 
@@ -172,9 +175,27 @@ def report_not_yet(answer: NotYet) -> None:
         _abi.check(_abi.library().wait_for(topic, len(topic)))
 
 
-def encode_results(results: list[bytes]) -> bytes:
+def encode_results(results: list[bytes], not_executed: int = 0) -> bytes:
     """Encodes the output of a batch: the lengths of the results, followed by the results."""
-    return array("I", map(len, results)).tobytes() + b"".join(results)
+    return array("I", [*map(len, results), *repeat(_abi.NOT_EXECUTED, not_executed)]).tobytes() + b"".join(results)
+
+
+def apply_partially(machine: StateMachine, entries: list[Entry]) -> list[bytes]:
+    """Executes entries until the batch must end, and returns their results."""
+    results, size, apply, now = [], 0, machine.apply, time.monotonic
+    end = now() + PARTIAL_SECONDS
+    for entry in entries:
+        try:
+            result = apply(entry)
+        except CommandError as refusal:
+            result = refusal.payload
+        if type(result) is not bytes:
+            result = as_result(result, "apply")
+        results.append(result)
+        size += len(result)
+        if size >= _abi.PARTIAL_RESULT_BYTES or now() >= end:
+            break
+    return results
 
 
 def decode_entries(work: _abi.Work) -> list[Entry]:
@@ -287,12 +308,17 @@ class Worker(threading.Thread):
             return status, text.encode(errors="replace")
 
     def _apply(self, work: _abi.Work) -> bytes:
-        entries = decode_entries(work)
+        machine, entries = self._machines[work.group], decode_entries(work)
+        if work.flags & _abi.APPLY_PARTIAL:
+            if applies_singly(machine):
+                executed = apply_partially(machine, entries)
+                return encode_results(executed, len(entries) - len(executed))
+            del entries[1:]  # The flags of a test cluster are those of its first state machine.
         count = len(entries)
-        results = self._machines[work.group].apply_batch(entries)
+        results = machine.apply_batch(entries)
         if len(results) != count:
             raise ValueError(f"apply_batch returned {len(results)} results for {count} entries")
-        return encode_results([r if type(r) is bytes else as_result(r, "apply") for r in results])
+        return encode_results([r if type(r) is bytes else as_result(r, "apply") for r in results], work.entry_count - count)
 
     def _query(self, work: _abi.Work) -> bytes:
         request = _abi.string_at(work.data, work.data_len) if work.data_len else b""

@@ -6,14 +6,17 @@ import asyncio
 import builtins
 import contextlib
 import logging
+import random
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import TimeoutError as FutureTimeout
 
 import pytest
-from conftest import STABLE_LEADER, TIMEOUT, Counter
+from conftest import STABLE_LEADER, TIMEOUT, Counter, wait_until
 
 import oarlock
+from oarlock import _calls, _crowd
 
 
 class GatedCounter(Counter):
@@ -150,6 +153,128 @@ def test_many_threads_propose_at_once(serve):
     with ThreadPoolExecutor(32) as pool:
         results = list(pool.map(lambda _: int(server.propose(b"1", TIMEOUT)), range(500)))
     assert sorted(results) == list(range(1, 501))
+
+
+def test_a_future_wakes_all_threads_that_wait_for_it(gated):
+    server, machine = gated
+    future = server.propose_future(b"1")
+    assert vars(Future()).keys() <= vars(future).keys()
+    with pytest.raises(FutureTimeout):
+        future.result(0.01)
+    with ThreadPoolExecutor(4) as pool:
+        results = [pool.submit(future.result) for _ in range(4)]
+        try:
+            wait_until(lambda: len(future._condition._sleepers) == 4)
+        finally:
+            machine.open.set()
+        assert [result.result(TIMEOUT) for result in results] == [b"1"] * 4
+    assert future._condition._sleepers == ()
+
+
+@pytest.fixture
+def held(monkeypatch):
+    """Makes each propose_future announce more proposals."""
+    monkeypatch.setattr(_calls.completer(), "expects_more", lambda: True)
+
+
+@pytest.mark.parametrize("through_client", [False, True])
+def test_held_proposals_are_executed_in_order_whether_or_not_a_call_follows(serve, held, through_client):
+    server = serve(Counter())
+    with server.client() as client:
+        caller = client if through_client else server
+        for first in range(1, 100, 20):
+            futures = [caller.propose_future(b"1") for _ in range(10)]
+            assert [int(future.result(TIMEOUT)) for future in futures] == list(range(first, first + 10))
+            futures = [caller.propose_future(b"1") for _ in range(9)]
+            assert int(caller.propose(b"1", TIMEOUT)) == first + 19
+
+
+@pytest.mark.parametrize("through_client", [False, True])
+def test_closing_completes_held_proposals(make_config, held, through_client):
+    config = make_config(kind="segments")
+    for _ in range(5):
+        with oarlock.Server(config, 1, Counter()) as server, server.client() as client:
+            server.wait_ready(TIMEOUT)
+            caller = client if through_client else server
+            futures = [caller.propose_future(b"1") for _ in range(10)]
+            caller.close()
+            assert not wait(futures, TIMEOUT).not_done
+
+
+def test_callbacks_that_propose_again_get_each_result_once(serve):
+    server, results, total = serve(Counter()), [], 3000
+    left = iter(range(total - 100))
+
+    def again(future):
+        results.append(int(future.result()))
+        if next(left, None) is not None:
+            server.propose_future(b"1").add_done_callback(again)
+
+    for _ in range(100):
+        server.propose_future(b"1").add_done_callback(again)
+    wait_until(lambda: len(results) == total)
+    assert sorted(results) == list(range(1, total + 1))
+
+
+@pytest.mark.parametrize("through_client", [False, True])
+def test_threads_in_a_crowd_get_their_own_results_and_errors(serve, monkeypatch, through_client):
+    class Echo(Counter):
+        def apply(self, entry):
+            return b"%d %s" % (entry.index, entry.command)
+
+        def query(self, request):
+            if request == b"wait":
+                raise oarlock.NotYet("never")
+            raise oarlock.QueryError(request.decode())
+
+    def calls(thread):
+        rng = random.Random(thread)
+        for step in range(30):
+            text = b"<%d.%d>" % (thread, step)
+            if step > 0 and rng.random() < 0.3:
+                with pytest.raises(oarlock.QueryError, match=text.decode()):
+                    caller.query(text, TIMEOUT)
+            else:
+                result, index = caller.propose_indexed(text, rng.choice([None, TIMEOUT]))
+                assert result == b"%d %s" % (index, text)
+        with pytest.raises(oarlock.TimeoutError):
+            caller.query(b"wait", 0.01)
+        finished.append(thread)
+        with pytest.raises(oarlock.Closed):
+            caller.query(b"wait")
+
+    monkeypatch.setattr(_crowd, "CALLERS_MIN", 1)
+    server, finished = serve(Echo()), []
+    with server.client() as client, ThreadPoolExecutor(40) as pool:
+        caller = client if through_client else server
+        try:
+            threads = [pool.submit(calls, thread) for thread in range(40)]
+            wait_until(lambda: len(finished) == len(_crowd.crowd()._locks) == 40 or any(thread.done() for thread in threads))
+        finally:
+            caller.close()
+        assert [thread.result(TIMEOUT) for thread in threads] == [None] * 40
+    assert not _crowd.ready and not _crowd.crowd()._outcomes
+
+
+def test_a_thread_joins_the_crowd_after_its_first_call_unless_it_is_the_main_thread(serve):
+    def joins():
+        server.propose(b"1", TIMEOUT)
+        return _crowd.this_thread.may_join
+
+    server = serve(Counter())
+    with ThreadPoolExecutor(1) as pool:
+        assert not pool.submit(lambda: _crowd.this_thread.may_join).result() and pool.submit(joins).result()
+    assert joins() == (threading.current_thread() is not threading.main_thread())
+
+
+def test_batches_that_end_early_execute_each_command_once(serve):
+    class Verbose(Counter):
+        def apply(self, entry):
+            return super().apply(entry).ljust(100_000 if self.value % 7 < 4 else 0)
+
+    with serve(Verbose()).client() as client:
+        futures = [client.propose_future(b"1") for _ in range(300)]
+        assert [int(future.result(TIMEOUT)) for future in futures] == list(range(1, 301))
 
 
 def test_in_a_session_a_retry_is_executed_once(serve):

@@ -1,0 +1,109 @@
+"""Blocking calls while many threads make them.
+
+The library would wake all threads of a batch at once. They would then wait for the GIL, and Python wakes each such
+thread every 5 ms. So these calls use a completion queue, and the threads wake each other, a few at a time.
+"""
+
+from __future__ import annotations
+
+import itertools
+import threading
+from collections import deque
+from typing import Any, Optional
+
+from . import _abi, _lifecycle
+from ._abi_queue import CompletionReader
+from ._errors import Closed, Error
+
+CALLERS_MIN = 24  # With fewer threads, the additional hop costs more than it saves.
+AWAKE_MAX = 4  # With only one, each thread would wait 5 ms for the GIL if another thread is computing.
+
+callers: set[int] = set()  # The ids of the threads that are in a blocking call.
+ready: deque[Any] = deque()  # The locks of the threads that have an outcome and are still asleep.
+
+
+class _Thread(threading.local):
+    """A thread may join the crowd once a call has succeeded without it, which shows that it does not run a callback of
+    the library. The main thread never joins: a signal handler could delay or end it before it has woken the next."""
+
+    may_join = False
+
+
+this_thread = _Thread()
+
+
+class Crowd:
+    """Wakes the threads. Unlike the thread that completes futures, its thread runs no code of the application."""
+
+    def __init__(self) -> None:
+        self._queue = _abi.call_for_handle(_abi.library().queue_new)
+        self._tags = itertools.count(1)
+        self._locks: dict[int, Any] = {}  # The keys of both tables are tags.
+        self._outcomes: dict[int, Any] = {}
+        self._thread = threading.Thread(target=self._run, name="oarlock calls", daemon=True)
+        self._thread.start()
+        _lifecycle.register(self, last=True)
+
+    def call(self, function: Any, arguments: tuple[Any, ...], index: Any) -> bytes:
+        """Like ``_abi.start_and_wait``, for one of the _queued functions."""
+        tag, lock = next(self._tags), threading.Lock()
+        lock.acquire()
+        self._locks[tag] = lock
+        if status := function(*arguments, self._queue, tag):
+            del self._locks[tag]
+            _abi.check(status)
+        try:
+            lock.acquire()
+        finally:
+            self._wake_one()
+        _, result, log_index = self._outcomes.pop(tag)
+        if isinstance(result, Error):
+            try:
+                raise result
+            finally:
+                del result  # The exception refers to this frame, which would form a reference cycle.
+        if index is not None:
+            index.value = log_index
+        return bytes(result)
+
+    def _wake_one(self) -> None:
+        try:
+            lock = ready.popleft()
+        except IndexError:
+            return  # No thread is left to wake.
+        lock.release()
+
+    def _run(self) -> None:
+        completions = CompletionReader(self._queue)
+        while True:
+            try:
+                batch = completions.wait()
+            except Closed:
+                return
+            self._outcomes.update({completion[0]: completion for completion in batch})
+            locks = [self._locks.pop(tag) for tag, _, _ in batch]
+            del batch
+            ready.extend(locks)
+            if len(ready) <= len(locks):  # Otherwise an earlier thread has yet to wake up, and will wake the next.
+                for _ in range(min(AWAKE_MAX, len(locks))):
+                    self._wake_one()
+
+    def close_at_exit(self) -> None:
+        """Stops the thread after all pending calls have completed."""
+        _abi.library().queue_close(self._queue)
+        self._thread.join(5)
+
+
+_crowd: Optional[Crowd] = None
+_crowd_lock = threading.Lock()
+
+
+def crowd() -> Crowd:
+    """Returns the process-wide Crowd, creating it on first use."""
+    global _crowd
+    if _crowd is None:
+        _lifecycle.forbid_after_fork()
+        with _crowd_lock:
+            if _crowd is None:
+                _crowd = Crowd()
+    return _crowd
