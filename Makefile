@@ -158,10 +158,10 @@ torture: tools ## test each log with disk errors, power loss and corruption: RUN
 	$(GO) test ./persistentlog/pebblelog ./persistentlog/seglog -count=1 -timeout 0 -run TestRandomFaultsCauseNoSilentDataLoss -v -tortures=$(RUNS) -seed=$(FROM)
 	$(GO) test ./internal/node -count=1 -timeout 0 -run TestSnapshotsOnDemandSurvivePowerCuts -v -powercuts=$$(($(RUNS) / 10)) -powercuts.seed=$(FROM)
 
-bench: tools ## compare speed and memory with etcd and other libraries (over 30 min); rewrites docs/performance.md
+bench: bench-bindings ## compare speed and memory with etcd and other libraries (over 30 min); rewrites docs/performance.md
 	cd bench && $(GO) run . -markdown ../docs/performance.md
 
-bench-bindings: lib ## benchmark the same counter in Go, C, C++ and Python; rewrites that part of docs/performance.md
+bench-bindings: lib ## the part of bench that compares Go, C, C++, Python and PySyncObj
 	@sh scripts/python.sh venv
 	cd bench && $(GO) run . bindings -markdown ../docs/performance.md
 

@@ -17,7 +17,7 @@ import (
 )
 
 // bindingsBenchmark measures the same counter in Go, C, C++ and Python. Each language has one process with three
-// servers, and the processes are measured in turn.
+// servers, and the processes are measured in turn. It then compares replicated Python classes with PySyncObj.
 func bindingsBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	rounds := f.Int("rounds", 7, "number of runs per language")
 	seconds := f.Float64("seconds", 0.75, "duration of each run, in seconds")
@@ -25,21 +25,38 @@ func bindingsBenchmark(f *flag.FlagSet) func(*environment) (report, error) {
 	languages := f.String("languages", "Go,C,C++,Python", "comma-separated languages to measure; ratios are relative to the first")
 	library := f.String("library", "../build/lib", "directory that contains liboarlock.so (built by make lib)")
 	python := f.String("python", "../build/venv/bin/python", "Python interpreter with oarlock installed; Python is skipped if the file does not exist")
-	return func(e *environment) (_ report, err error) {
+	replicatedRounds := f.Int("replicated-rounds", 5, "number of runs of the replicated Python class; 0 skips it")
+	replicatedSeconds := f.Float64("replicated-seconds", 1.5, "duration of each of those runs, in seconds")
+	return func(e *environment) (report, error) {
 		numbers, err := parseNumbers("-clients", *clients, 1)
 		if err != nil {
 			return report{}, err
 		}
+		libraryDir, err := filepath.Abs(*library)
+		if err != nil {
+			return report{}, err
+		}
 		b := &bindingsTrial{env: e, rounds: *rounds, seconds: *seconds, clients: numbers, rates: make(map[string][]float64)}
-		defer func() { err = errors.Join(err, b.close()) }()
-		if err := b.start(strings.Split(*languages, ","), *library, *python); err != nil {
-			return report{}, err
+		counters, err := b.run(strings.Split(*languages, ","), libraryDir, *python)
+		hasPython := slices.ContainsFunc(b.languages, func(p *counterProcess) bool { return p.name == "Python" })
+		if err != nil || !hasPython || *replicatedRounds < 1 {
+			return counters, err
 		}
-		if err := b.measure(); err != nil {
-			return report{}, err
-		}
-		return b.report(), nil
+		r := &replicatedTrial{env: e, rounds: *replicatedRounds, seconds: *replicatedSeconds, library: libraryDir, python: *python}
+		classes, err := r.run()
+		return report{text: counters.text + "\n" + classes.text, markdown: counters.markdown + "\n" + classes.markdown}, err
 	}
+}
+
+func (b *bindingsTrial) run(languages []string, library, python string) (_ report, err error) {
+	defer func() { err = errors.Join(err, stopCounters(b.languages), os.RemoveAll(b.dir)) }()
+	if err := b.start(languages, library, python); err != nil {
+		return report{}, err
+	}
+	if err := b.measure(); err != nil {
+		return report{}, err
+	}
+	return b.report(), nil
 }
 
 // bindingsTrial is one run of the bindings benchmark.
@@ -96,10 +113,6 @@ func (b *bindingsTrial) start(names []string, library, python string) (err error
 }
 
 func (b *bindingsTrial) commandFor(name, conf, library, python string) (*exec.Cmd, error) {
-	library, err := filepath.Abs(library)
-	if err != nil {
-		return nil, err
-	}
 	switch name {
 	case "Go":
 		self, err := os.Executable()
@@ -112,9 +125,7 @@ func (b *bindingsTrial) commandFor(name, conf, library, python string) (*exec.Cm
 		if _, err := os.Stat(python); err != nil {
 			return nil, nil
 		}
-		command := exec.Command(python, "bindings/counter.py", conf)
-		command.Env = append(os.Environ(), "OARLOCK_LIBRARY="+filepath.Join(library, "liboarlock.so.1"), "PYTHONPATH=../bindings/python")
-		return command, nil
+		return pythonCommand(python, library, "bindings/counter.py", conf), nil
 	}
 	return nil, fmt.Errorf("-languages: unknown language %q; choose from Go, C, C++ and Python", name)
 }
@@ -286,11 +297,4 @@ func (b *bindingsTrial) summary() (rows [][]string) {
 		rows = append(rows, []string{name, formatCount(3 * median(rates))})
 	}
 	return rows
-}
-
-func (b *bindingsTrial) close() (err error) {
-	for _, p := range b.languages {
-		err = errors.Join(err, p.stdin.Close(), p.process.Wait())
-	}
-	return errors.Join(err, os.RemoveAll(b.dir))
 }
