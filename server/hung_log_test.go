@@ -145,14 +145,19 @@ func TestCloseTimesOutAndNamesAHungLog(t *testing.T) {
 	})
 }
 
-// countingTransport counts the messages that it sends.
+// countingTransport counts the messages of Raft that it sends. Notices are never held, and their number depends on when the
+// state checks run.
 type countingTransport struct {
 	transport.Transport
 	sent *atomic.Int64
 }
 
 func (c countingTransport) Send(messages []raft.Message) {
-	c.sent.Add(int64(len(messages)))
+	for i := range messages {
+		if messages[i].Type != raft.MessageNotice {
+			c.sent.Add(1)
+		}
+	}
 	c.Transport.Send(messages)
 }
 
