@@ -32,11 +32,12 @@ type sessionTable struct {
 // session is the state of one client. It caches the results from its floor upwards, sorted by sequence number.
 type session struct {
 	wire.Session
-	results []wire.Result
+	results queue[wire.Result]
 	bytes   int // the total size of the cached results
 	// pendingSequences lists the session's commands in the pending batch whose results will be cached, in ascending
 	// order.
-	pendingSequences []uint64
+	pendingSequences queue[uint64]
+	ended            bool // the session has left the table
 	prev, next       *session
 }
 
@@ -44,12 +45,20 @@ func newSessionTable(limits raft.GroupLimits) *sessionTable {
 	return &sessionTable{limits: limits, byID: make(map[uint64]*session), declaredResultBytesMax: math.MaxUint32}
 }
 
+// find returns an open session, or nil. Consecutive commands mostly belong to the same one.
+func (t *sessionTable) find(id uint64) *session {
+	if t.newest != nil && t.newest.ID == id {
+		return t.newest
+	}
+	return t.byID[id]
+}
+
 // admit decides whether a command in a session is executed. If both the result and the error are nil, the caller must
 // execute the command and then call storeResult. A result is the cached outcome of an earlier attempt. An error means
 // that no replica executes this entry.
 func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*session, *wire.Result, error) {
-	s, ok := t.byID[c.Session]
-	if !ok {
+	s := t.find(c.Session)
+	if s == nil {
 		return nil, nil, fmt.Errorf("%w: session %d", wire.ErrSessionExpired, c.Session)
 	}
 	t.raiseFloor(s, c.Floor)
@@ -62,14 +71,14 @@ func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*ses
 			wire.ErrSequence, c.Sequence, c.Session, t.limits.SessionResultsMax, s.Floor)
 	}
 	if k, found := s.findResult(c.Sequence); found {
-		return s, &s.results[k], nil
+		return s, &s.results.all[k], nil
 	}
-	if s.bytes >= int(t.limits.SessionResultBytes) && len(s.results) > 0 {
+	if s.bytes >= int(t.limits.SessionResultBytes) && len(s.results.all) > 0 {
 		return nil, nil, fmt.Errorf("%w: session %d has a full result cache (%d bytes, starting at sequence %d): raise the floor (lowest pending sequence number) to release old results",
 			wire.ErrSequence, c.Session, s.bytes, s.Floor)
 	}
-	k, _ := slices.BinarySearch(s.pendingSequences, c.Sequence)
-	s.pendingSequences = slices.Insert(s.pendingSequences, k, c.Sequence)
+	k, _ := s.findPending(c.Sequence)
+	s.pendingSequences.insert(k, c.Sequence)
 	return s, nil, nil
 }
 
@@ -79,17 +88,17 @@ func (t *sessionTable) admit(c wire.Command, index raft.Index, time int64) (*ses
 // Only pending commands of the same session matter, and only those at or above the floor of c, because lower results
 // are not cached. A client that waits for each result therefore never ends a batch.
 func (t *sessionTable) mustFlushBefore(c wire.Command) bool {
-	s, ok := t.byID[c.Session]
-	if !ok {
+	s := t.find(c.Session)
+	if s == nil {
 		return false
 	}
 	floor := max(s.Floor, c.Floor)
-	k, _ := slices.BinarySearch(s.pendingSequences, floor)
-	running := s.pendingSequences[k:]
+	k, _ := s.findPending(floor)
+	running := s.pendingSequences.all[k:]
 	if len(running) == 0 || c.Sequence < floor || c.Sequence-floor >= uint64(t.limits.SessionResultsMax) {
 		return false
 	}
-	if _, again := slices.BinarySearch(running, c.Sequence); again {
+	if _, again := s.findPending(c.Sequence); again {
 		return true
 	}
 	most := uint64(s.bytes) + uint64(len(running))*uint64(min(t.declaredResultBytesMax, t.limits.ResultBytesMax))
@@ -98,8 +107,24 @@ func (t *sessionTable) mustFlushBefore(c wire.Command) bool {
 
 // findResult returns the position of a cached result, or the position at which to insert it.
 func (s *session) findResult(sequence uint64) (int, bool) {
-	k := sort.Search(len(s.results), func(k int) bool { return s.results[k].Sequence >= sequence })
-	return k, k < len(s.results) && s.results[k].Sequence == sequence
+	all := s.results.all
+	if n := len(all); n == 0 || all[n-1].Sequence < sequence {
+		return n, false
+	}
+	k := sort.Search(len(all), func(k int) bool { return all[k].Sequence >= sequence })
+	return k, all[k].Sequence == sequence
+}
+
+// findPending is like findResult for pendingSequences.
+func (s *session) findPending(sequence uint64) (int, bool) {
+	switch all := s.pendingSequences.all; {
+	case len(all) == 0 || all[len(all)-1] < sequence:
+		return len(all), false
+	case sequence <= all[0]:
+		return 0, sequence == all[0]
+	default:
+		return slices.BinarySearch(all, sequence)
+	}
 }
 
 // storeResult caches the result of an executed command.
@@ -112,14 +137,14 @@ func (t *sessionTable) storeResult(s *session, sequence uint64, index raft.Index
 		r.Code, r.Result = wire.CodeOf(err), nil
 	}
 	// The result is not needed if a later command of the batch has raised the floor, or if the session has ended.
-	if sequence < s.Floor || t.byID[s.ID] != s {
+	if sequence < s.Floor || s.ended {
 		return
 	}
-	if k, is := slices.BinarySearch(s.pendingSequences, sequence); is {
-		s.pendingSequences = slices.Delete(s.pendingSequences, k, k+1)
+	if k, is := s.findPending(sequence); is {
+		s.pendingSequences.remove(k)
 	}
 	k, _ := s.findResult(sequence)
-	s.results = slices.Insert(s.results, k, r)
+	s.results.insert(k, r)
 	s.bytes += len(r.Result)
 	t.changes.putResult(s.ID, r)
 }
@@ -140,14 +165,14 @@ func (t *sessionTable) raiseFloor(s *session, floor uint64) {
 		return
 	}
 	s.Floor = floor
-	k, _ := s.findResult(floor)
-	for _, r := range s.results[:k] {
-		s.bytes -= len(r.Result)
-		t.changes.deleteResult(s.ID, r.Sequence)
+	k := 0
+	for all := s.results.all; k < len(all) && all[k].Sequence < floor; k++ {
+		s.bytes -= len(all[k].Result)
+		t.changes.deleteResult(s.ID, all[k].Sequence)
 	}
-	s.results = slices.Delete(s.results, 0, k)
-	k, _ = slices.BinarySearch(s.pendingSequences, floor)
-	s.pendingSequences = slices.Delete(s.pendingSequences, 0, k)
+	s.results.dropFirst(k)
+	k, _ = s.findPending(floor)
+	s.pendingSequences.dropFirst(k)
 }
 
 // open creates a session under the id that the leader has drawn, or under the entry's index if drawn is 0. If the table
@@ -245,8 +270,9 @@ func (t *sessionTable) unlink(s *session) {
 func (t *sessionTable) remove(s *session) {
 	t.unlink(s)
 	delete(t.byID, s.ID)
+	s.ended = true
 	t.tokens.remove(s.ID)
-	for _, r := range s.results {
+	for _, r := range s.results.all {
 		t.changes.deleteResult(s.ID, r.Sequence)
 	}
 	t.changes.deleteSession(s.ID)
@@ -263,7 +289,7 @@ type SessionImage struct {
 func (t *sessionTable) capture() []SessionImage {
 	images := make([]SessionImage, 0, len(t.byID))
 	for s := t.oldest; s != nil; s = s.next {
-		image := SessionImage{Session: s.Session, results: slices.Clone(s.results)}
+		image := SessionImage{Session: s.Session, results: slices.Clone(s.results.all)}
 		image.Results = uint32(len(image.results))
 		images = append(images, image)
 	}
@@ -277,9 +303,9 @@ func (t *sessionTable) restore(images []SessionImage) {
 	t.oldest, t.newest = nil, nil
 	t.tokens.clear()
 	for _, image := range images {
-		s := &session{Session: image.Session, results: image.results}
-		slices.SortFunc(s.results, func(a, b wire.Result) int { return cmp.Compare(a.Sequence, b.Sequence) })
-		for _, r := range s.results {
+		s := &session{Session: image.Session, results: queue[wire.Result]{all: image.results}}
+		slices.SortFunc(s.results.all, func(a, b wire.Result) int { return cmp.Compare(a.Sequence, b.Sequence) })
+		for _, r := range s.results.all {
 			s.bytes += len(r.Result)
 		}
 		t.byID[s.ID] = s

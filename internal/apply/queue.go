@@ -1,0 +1,38 @@
+package apply
+
+import "slices"
+
+// queue is a slice for elements that mostly arrive at the end and leave at the front. Neither moves the other elements.
+type queue[T any] struct {
+	all     []T
+	storage []T // the array that all is a part of, from its start; nil until the first insert
+}
+
+func (q *queue[T]) insert(at int, element T) {
+	if n := len(q.all); n == cap(q.all) {
+		if 2*n >= len(q.storage) {
+			q.storage = make([]T, 2*n+1)
+		}
+		copy(q.storage, q.all)
+		clear(q.all) // The two do not overlap, because all ends where the old array does and fills less than half of it.
+		q.all = q.storage[:n]
+	}
+	if at == len(q.all) {
+		q.all = append(q.all, element)
+		return
+	}
+	q.all = slices.Insert(q.all, at, element)
+}
+
+func (q *queue[T]) remove(at int) {
+	if at == 0 {
+		q.dropFirst(1)
+		return
+	}
+	q.all = slices.Delete(q.all, at, at+1)
+}
+
+func (q *queue[T]) dropFirst(n int) {
+	clear(q.all[:n])
+	q.all = q.all[n:]
+}
