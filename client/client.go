@@ -18,8 +18,8 @@
 //	default: // not executed, and never will be
 //	}
 //
-// To reach a server in the same process without using the network, have Options.Dial return one end of a net.Pipe and
-// pass the other end to Server.ServeConn.
+// To reach a server in the same process without using the network, have Options.Dial return the result of
+// Server.Connect.
 package client
 
 import (
@@ -60,11 +60,12 @@ type Options struct {
 
 	// ReadFrom selects the servers that answer queries. Default: ReadLeader.
 	ReadFrom ReadFrom
-	// Sessionless disables the client session, which servers use to deduplicate retried proposals. Without a session,
-	// more than 256 proposals can be in flight at once, but they fail with ErrUnknown if the connection is lost.
+	// Sessionless disables client sessions, which servers use to deduplicate retried proposals. Without a session,
+	// proposals in flight fail with ErrUnknown if the connection is lost.
 	Sessionless bool
 	// OutstandingMax limits the number of calls in flight; further calls wait. Queries and proposals are counted
-	// separately. Default: 1024. With a session, the limit for proposals is 256, regardless of this setting.
+	// separately. Default: 4096. With sessions, the limit for proposals is rounded up to a multiple of 256, and is at
+	// most 4096: the client opens one more session for each 256. It is 256 until the group is finalized.
 	OutstandingMax int
 	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
@@ -145,6 +146,7 @@ type Client struct {
 	closed      bool
 	panicErr    error // the panic that stopped the client, if any
 	completions []pendingCompletion
+	caller      *waiter // the blocked caller whose goroutine reports the current event, or nil
 
 	hub    atomic.Pointer[hub] // runs the clients of Group; nil until the first is needed
 	shared *groupCore          // set in those clients, which use the hub's lock, engine, connections and timer
@@ -152,11 +154,13 @@ type Client struct {
 	submittedBytes atomic.Int64 // memory used by pending Submit calls
 
 	waiters    *sync.Pool
+	attempts   sync.Pool
 	goroutines sync.WaitGroup
 }
 
 // engine is the logic without I/O that a Client drives: a core, or a multiplexer of cores. See core for the methods.
 type engine interface {
+	markLocal(conn connID, path *localPath)
 	Connected(now time.Duration, conn connID)
 	Disconnected(now time.Duration, conn connID, why error)
 	Heard(now time.Duration, conn connID)
@@ -199,7 +203,7 @@ func New(o Options) (*Client, error) {
 
 func newClient(o Options, e engine) *Client {
 	c := &Client{options: o, start: time.Now(), engine: e, conns: make(map[connID]*conn), timerAt: never}
-	c.waiters = &sync.Pool{New: func() any { return &waiter{done: make(chan struct{}, 1)} }}
+	c.waiters = &sync.Pool{New: func() any { return &waiter{wakeup: make(chan struct{}, 1)} }}
 	c.timer = time.AfterFunc(time.Hour, c.tick)
 	c.timer.Stop()
 	return c
@@ -255,54 +259,17 @@ func (c *Client) Barrier(ctx context.Context) error {
 	return err
 }
 
-// waiter passes the outcome of a call to the goroutine that is blocked on it. Waiters can be pooled because that
-// goroutine always waits for the outcome, even after it cancels the call.
-type waiter struct {
-	done   chan struct{} // has capacity 1
-	result []byte
-	index  uint64
-	err    error
-}
-
-func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Consistency) ([]byte, error) {
-	result, _, err := c.callIndexed(ctx, op, body, consistency...)
-	return result, err
-}
-
-func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistency ...Consistency) (result []byte, index uint64, err error) {
-	if err := ctx.Err(); err != nil {
-		return nil, 0, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
-	}
-	w := c.waiters.Get().(*waiter)
-	h, err := c.startCall(op, body, w, consistency)
-	if err != nil {
-		return nil, 0, err // the core may still refer to w, so w does not return to the pool
-	}
-	if done := ctx.Done(); done == nil {
-		<-w.done
-	} else {
-		select {
-		case <-w.done:
-		case <-done:
-			if err := c.cancel(h, context.Cause(ctx)); err != nil {
-				return nil, 0, err
-			}
-			<-w.done
-		}
-	}
-	result, index, err = w.result, w.index, w.err
-	w.result, w.err = nil, nil
-	c.waiters.Put(w)
-	return result, index, err
-}
-
 func (c *Client) startCall(op Op, body []byte, tag any, consistency []Consistency) (h Handle, err error) {
 	d := c.driver()
 	err = d.runEvent(func() {
+		d.caller, _ = tag.(*waiter)
 		if c.shared != nil {
 			h = c.shared.Start(d.now(), op, body, tag, consistency...)
 		} else {
 			h = c.core.Start(d.now(), op, body, tag, consistency...)
+			if d.caller != nil {
+				c.core.lendSessionOf(h)
+			}
 		}
 	})
 	return h, err
@@ -330,7 +297,7 @@ func (c *Client) runEvent(event func()) (err error) {
 	c.mu.Lock()
 	defer func() {
 		all := c.completions
-		c.completions = nil
+		c.completions, c.caller = nil, nil
 		c.mu.Unlock()
 		runCompletions(all)
 	}()
@@ -385,7 +352,13 @@ func (c *Client) performActions() {
 			conn.wakeWriter()
 		}
 	}
-	for _, d := range a.Dones {
+	for i := range a.handovers {
+		if conn := c.conns[a.handovers[i].conn]; conn != nil {
+			conn.local.handOver(&a.handovers[i])
+		}
+	}
+	for i := range a.Dones {
+		d := &a.Dones[i]
 		var result []byte
 		if len(d.Result) > 0 {
 			result = append([]byte(nil), d.Result...)
@@ -393,7 +366,10 @@ func (c *Client) performActions() {
 		switch tag := d.Tag.(type) {
 		case *waiter:
 			tag.result, tag.index, tag.err = result, d.Index, d.Err
-			tag.done <- struct{}{} // this cannot block, because each call completes only once
+			tag.finished.Store(true)
+			if tag != c.caller {
+				tag.wake()
+			}
 		case Completion:
 			c.completions = append(c.completions, pendingCompletion{done: tag, result: result, index: d.Index, err: d.Err})
 		}

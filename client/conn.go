@@ -29,6 +29,7 @@ type conn struct {
 	wakeup    chan struct{}       // signals the writer that there may be output; has capacity 1
 	closing   chan struct{}       // closed by Client.Close; the writer then flushes its output and exits
 	connected bool                // the dial has succeeded; guarded by Client.mu
+	local     *localPath          // nil unless the server is in this process; guarded by Client.mu
 	response  wire.ClientResponse // the one being delivered; a local variable would be allocated for each
 }
 
@@ -90,7 +91,7 @@ func (k *conn) connectAndRead(address string) (err error) {
 	closeSocket := func() { _ = socket.Close() } // an error from Close changes nothing here
 	defer closeSocket()
 	defer context.AfterFunc(k.ctx, closeSocket)()
-	if err := k.reportConnected(); err != nil {
+	if err := k.reportConnected(socket); err != nil {
 		return err
 	}
 	k.client.goroutines.Go(func() { k.writeLoop(socket) })
@@ -105,13 +106,18 @@ func recoverAsError(err *error) {
 }
 
 // reportConnected tells the core that the dial has succeeded.
-func (k *conn) reportConnected() error {
+func (k *conn) reportConnected(socket net.Conn) error {
 	return k.client.runEvent(func() {
 		if k.client.closed {
 			k.cancel()
 			return
 		}
 		k.connected = true
+		if server, ok := socket.(wire.LocalServer); ok {
+			k.local = newLocalPath(k, server)
+			k.client.goroutines.Go(k.local.reportLoop)
+			k.client.engine.markLocal(k.id, k.local)
+		}
 		k.client.engine.Connected(k.client.now(), k.id)
 	})
 }

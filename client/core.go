@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -14,7 +15,7 @@ import (
 // Applications should use Client.
 //
 // The caller reports events with Start, Cancel, Connected, Disconnected, Received, Heard, Tick and Close. Each of these
-// methods takes the current time, which must never decrease. The caller then calls Actions and performs the returned
+// methods takes the current time, and ignores a time before an earlier one. The caller then calls Actions and performs the returned
 // actions. The same events and seed always produce the same actions. No method blocks. A core is not safe for
 // concurrent use.
 type core struct {
@@ -28,15 +29,17 @@ type core struct {
 	lastCallNumber         uint64
 	freeCalls              callList
 	queuedProposals        callList // proposals that have no sequence number yet
-	window                 window
-	proposalBytes          int // total body size of the proposals that were sent and have not completed
-	proposalsOutsideWindow int // in-flight proposals that have no session, or whose session has ended
+	proposalBytes          int      // total body size of the proposals that were sent and have not completed
+	proposalsOutsideWindow int      // in-flight proposals that have no session, or whose session has ended
+	resendCount            int      // the number of proposals in state callAwaitingResend
 
-	session          uint64
-	sessionExpiry    time.Duration
-	sessionUsedAt    time.Duration // when the client sent the latest request that is known to have renewed the session
-	sessionOpening   bool
-	keepAlivePending bool
+	sessions        []*session // oldest first
+	sessionExpiry   time.Duration
+	loans           loans
+	noLoanBefore    time.Duration
+	sessionOpening  bool
+	noRenewalBefore time.Duration // see keepAliveAt
+	extraSessionAt  time.Duration // before this time, the client opens a session only if it has none
 
 	addresses         []string // all known server addresses, in the order in which they were added
 	configuredCount   int      // how many entries at the start of addresses come from the options
@@ -79,7 +82,8 @@ type coreOptions struct {
 	// lost fail with ErrUnknown instead of being retried.
 	Sessionless bool
 	// OutstandingMax limits the number of calls in flight; further calls wait. Queries and proposals are counted
-	// separately. Default: 1024. With a session, the limit for proposals is 256, regardless of this setting.
+	// separately. Default: 4096. With sessions, the limit for proposals is rounded up to a multiple of 256, and is at
+	// most 4096: the client opens one more session for each 256. It is 256 until the group is finalized.
 	OutstandingMax int
 	// OutstandingBytesMax limits the total size of the proposals in flight. Default: 12 MiB.
 	OutstandingBytesMax int
@@ -103,7 +107,7 @@ type coreOptions struct {
 // withDefaults returns o with defaults in place of its zero values.
 func (o coreOptions) withDefaults() coreOptions {
 	orDefault(&o.Group, raft.DefaultGroup)
-	orDefault(&o.OutstandingMax, 1024)
+	orDefault(&o.OutstandingMax, 4096)
 	orDefault(&o.OutstandingBytesMax, 12<<20)
 	orDefault(&o.DialTimeout, 3*time.Second)
 	orDefault(&o.SilenceMax, defaultSilenceMax)
@@ -164,7 +168,6 @@ func newValidCore(o coreOptions) *core {
 		addressByID:    make(map[raft.ServerID]string),
 		movedAddresses: make(map[string]string), failedAt: make(map[string]time.Duration), refreshDue: never, refreshInterval: refreshIntervalMin,
 	}
-	c.window.reset()
 	c.configuredCount = addressesMax // keeps addAddress from evicting one configured address for another
 	for _, a := range o.Addresses {
 		c.addAddress(a)
@@ -235,15 +238,18 @@ func (c *core) Tick(now time.Duration) {
 }
 
 // Close fails all pending calls: with ErrUnknown if the command may have been executed, and with ErrClosed otherwise.
-// It asks the server to close the session but does not wait for the response. Later calls fail with ErrClosed.
+// It asks the server to close the sessions but does not wait for the response. Later calls fail with ErrClosed.
 func (c *core) Close(now time.Duration) {
 	c.beginEvent(now)
 	if c.closed {
 		return
 	}
+	c.recallLoans()
 	c.failAllCalls(ErrClosed)
-	if c.session != 0 && c.leaderRoute.active != nil && c.leaderRoute.active.ready {
-		c.sendInternal(c.leaderRoute.active, opSessionClose)
+	if l := c.leaderRoute.active; l != nil && l.ready {
+		for _, s := range c.sessions {
+			c.sendForSession(l, opSessionClose, s.id)
+		}
 	}
 	c.closed = true
 }
@@ -274,11 +280,7 @@ func (c *core) forEachCall(visit func(*call)) {
 		each(&l.inFlight)
 		each(&l.parked)
 	}
-	for s := c.window.floor; s < c.window.next; s++ {
-		if k := c.window.at(s); k != nil && k.state == callAwaitingResend {
-			visit(k)
-		}
-	}
+	c.forEachResend(visit)
 	each(&c.queuedProposals)
 	for _, r := range c.routes() {
 		each(&r.queued)
@@ -303,6 +305,8 @@ func (c *core) clearTakenActions() {
 
 func (a *actions) clear() {
 	clear(a.Dones)
+	clear(a.handovers)
+	a.handovers = a.handovers[:0]
 	a.Hangups, a.Dials, a.Writable, a.Dones = a.Hangups[:0], a.Dials[:0], a.Writable[:0], a.Dones[:0]
 }
 
@@ -321,6 +325,7 @@ func (c *core) TakeOutput(conn connID, spare []byte) []byte {
 // beginEvent advances the clock and clears the previous event's actions. Every event method calls it first.
 func (c *core) beginEvent(now time.Duration) {
 	c.now = max(c.now, now)
+	c.takeOverSeen()
 	c.clearTakenActions()
 }
 
@@ -339,9 +344,7 @@ func (c *core) newCall(op Op) *call {
 // completeCall removes a call from all queues and from the window, reports its outcome, and recycles it.
 func (c *core) completeCall(k *call, result []byte, err error) {
 	c.unlinkCall(k)
-	if k.session != 0 && k.session == c.session && c.window.at(k.sequence) == k {
-		c.window.remove(k)
-	}
+	k.leaveWindow()
 	if !k.op.isInternal() {
 		c.actions.Dones = append(c.actions.Dones, done{Tag: k.tag, Result: result, Err: err, Index: k.resultIndex})
 	}
@@ -358,16 +361,16 @@ func (c *core) unlinkCall(k *call) {
 		c.routeOf(k).delayed.remove(k)
 	case callParked:
 		k.link.parked.remove(k)
-		delete(k.link.callsByID, k.requestID)
+		k.link.callsByID.remove(k)
 	case callAwaitingResend:
-		c.window.resendCount--
+		c.resendCount--
 		c.proposalBytes -= len(k.body)
 	case callInFlight:
 		k.link.inFlight.remove(k)
-		delete(k.link.callsByID, k.requestID)
+		k.link.callsByID.remove(k)
 		if k.op == OpPropose {
 			c.proposalBytes -= len(k.body)
-			if k.session == 0 || k.session != c.session {
+			if k.window == nil {
 				c.proposalsOutsideWindow--
 			}
 		} else if !k.op.isInternal() {
@@ -406,6 +409,23 @@ type actions struct {
 	Writable []connID
 	// Dones lists the calls that have completed. Each call is reported exactly once.
 	Dones []done
+
+	// handovers lists the proposals for connections that markLocal has named. They are not part of the output.
+	handovers []handover
+}
+
+// handover asks the caller to pass a proposal to the server of a local connection. The response goes to core.Received.
+type handover struct {
+	conn     connID
+	id       uint32
+	proposal wire.LocalProposal
+	tag      any // the call's tag
+}
+
+func newHandover(conn connID, r *wire.ClientRequest, tag any) handover {
+	return handover{conn: conn, id: r.ID, tag: tag, proposal: wire.LocalProposal{
+		Group: r.Group, Session: r.Session, Sequence: r.Sequence, Floor: r.Floor, Command: r.Body,
+	}}
 }
 
 // dial asks the caller to open a connection to a server.

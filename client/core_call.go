@@ -131,6 +131,7 @@ type call struct {
 
 	session  uint64 // the session that sequence belongs to, or 0 if there is none
 	sequence uint64
+	window   *window // that of the session; nil unless the session is open and the call holds its sequence number
 	// maybeExecuted is set once an attempt has an unknown outcome. From then on, no error may claim that the command or
 	// admin request had no effect. The flag is irrelevant for reads.
 	maybeExecuted bool
@@ -206,41 +207,42 @@ func (l *callList) remove(k *call) {
 	k.prev, k.next = nil, nil
 }
 
-// window holds the pending proposals of one session, indexed by sequence number. It covers the numbers from floor up
-// to, but not including, next. The value of next never exceeds floor + size.
-type window struct {
-	slots       []*call // its length is a power of two, and grows on demand, because a client may have many windows
-	size        uint64
-	floor, next uint64
-	resendCount int // the number of proposals in state callAwaitingResend
+// callTable gives the calls of a link their request ids, and finds a call by its id. It skips the ids whose slot is taken,
+// so it needs no hashing. The zero value is ready to use.
+type callTable struct {
+	slots  []*call // its length is a power of two, and at least half of the slots are free
+	count  int
+	lastID uint32
 }
 
-func (w *window) reset() {
-	*w = window{slots: make([]*call, 4), size: wire.SequenceWindow, floor: 1, next: 1}
-}
+func (t *callTable) slot(id uint32) **call { return &t.slots[id&uint32(len(t.slots)-1)] }
 
-func (w *window) at(sequence uint64) *call { return *w.slot(sequence) }
-
-func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(len(w.slots)-1)] }
-
-func (w *window) isFull() bool { return w.next >= w.floor+w.size }
-
-func (w *window) add(k *call) {
-	k.sequence = w.next
-	if old := w.slots; w.next-w.floor == uint64(len(old)) {
-		w.slots = make([]*call, 2*len(old))
-		for s := w.floor; s < w.next; s++ {
-			*w.slot(s) = old[s&uint64(len(old)-1)]
+// add sets k.requestID.
+func (t *callTable) add(k *call) {
+	if old := t.slots; 2*t.count >= len(old) {
+		t.slots = make([]*call, max(4, 2*len(old)))
+		for _, other := range old {
+			if other != nil {
+				*t.slot(other.requestID) = other
+			}
 		}
 	}
-	*w.slot(k.sequence) = k
-	w.next++
+	for t.lastID++; *t.slot(t.lastID) != nil; t.lastID++ {
+	}
+	k.requestID, *t.slot(t.lastID) = t.lastID, k
+	t.count++
 }
 
-// remove frees the slot of k, and raises the floor to the lowest sequence number that is still pending.
-func (w *window) remove(k *call) {
-	*w.slot(k.sequence) = nil
-	for w.floor < w.next && w.at(w.floor) == nil {
-		w.floor++
+func (t *callTable) find(id uint32) *call {
+	if t.count > 0 {
+		if k := *t.slot(id); k != nil && k.requestID == id {
+			return k
+		}
 	}
+	return nil
+}
+
+func (t *callTable) remove(k *call) {
+	*t.slot(k.requestID) = nil
+	t.count--
 }

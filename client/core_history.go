@@ -11,7 +11,6 @@ import (
 
 // historyState is what the core knows about losses of history.
 type historyState struct {
-	token      uint64 // the token of the current session, or 0
 	doubted    bool   // a server lacks an entry that this client has seen, so the leader must be asked
 	losses     uint32 // how many losses were found; a response to an older request proves nothing
 	unreported error  // a loss that was found while no call was pending
@@ -19,10 +18,10 @@ type historyState struct {
 
 // seen returns what the leader must confirm.
 func (c *core) seen() wire.Seen {
-	if c.session == 0 || c.history.token == 0 {
+	if len(c.sessions) == 0 || c.sessions[0].token == 0 { // later sessions have random ids, and need no token
 		return wire.Seen{Index: c.seenIndex}
 	}
-	return wire.Seen{Index: c.seenIndex, Session: c.session, Token: c.history.token}
+	return wire.Seen{Index: c.seenIndex, Session: c.sessions[0].id, Token: c.sessions[0].token}
 }
 
 // checkHistory starts a check on the leader route's link if one is needed. It reports whether the link may carry
@@ -31,7 +30,7 @@ func (c *core) checkHistory(l *link) bool {
 	if !l.checksHistory || c.seen() == (wire.Seen{}) {
 		l.historyChecked, c.history.doubted = true, false
 	}
-	needed := c.history.doubted || !l.historyChecked && c.queuedProposals.length+c.window.resendCount > 0
+	needed := c.history.doubted || !l.historyChecked && c.queuedProposals.length+c.resendCount > 0
 	if needed && !l.historyPending && c.maySend(l, 0) {
 		l.historyPending = true
 		c.sendInternal(l, opCheckHistory)
@@ -101,7 +100,9 @@ func (c *core) reportLoss(why error) {
 		c.history.unreported = why
 	}
 	c.seenIndex = 0
-	c.dropSession(c.session)
+	for len(c.sessions) > 0 {
+		c.dropSession(c.sessions[0])
+	}
 }
 
 func (c *core) failQueries(list *callList, why error) {

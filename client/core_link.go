@@ -18,10 +18,12 @@ type link struct {
 	address        string
 	channel        *channel // carries the requests of a shared core once the link is ready
 	openedAt       time.Duration
-	connected      bool // the dial has succeeded
-	ready          bool // the server has answered hello
-	reportsIndexes bool // the server can return a log index with each result
-	draining       bool // no new calls are sent; pending responses are awaited until drainDeadline
+	connected      bool       // the dial has succeeded
+	isLocal        bool       // the server is in this process, and takes proposals as handovers
+	localPath      *localPath // the core only passes it on to the callers of a loan
+	ready          bool       // the server has answered hello
+	reportsIndexes bool       // the server can return a log index with each result
+	draining       bool       // no new calls are sent; pending responses are awaited until drainDeadline
 	drainDeadline  time.Duration
 
 	checksHistory  bool // the server can check what the client has seen
@@ -29,8 +31,7 @@ type link struct {
 	historyPending bool // such a check is in flight
 	historyChecked bool // the link may carry proposals
 
-	lastRequestID  uint32
-	callsByID      map[uint32]*call
+	callsByID      callTable
 	inFlight       callList // requests that were sent and await a response, oldest first
 	parked         callList // queries that wait on the server for a change
 	otherCallCount int      // in-flight calls that are neither proposals nor internal requests
@@ -65,6 +66,13 @@ func (c *core) findLink(conn connID) *link {
 		}
 	}
 	return nil
+}
+
+// markLocal reports that a Dial has led to a server in this process.
+func (c *core) markLocal(conn connID, path *localPath) {
+	if l := c.findLink(conn); l != nil {
+		l.isLocal, l.localPath = true, path
+	}
 }
 
 // Connected reports that a Dial succeeded.
@@ -111,6 +119,9 @@ func (c *core) hangUp(l *link) {
 // handleLinkLoss retries or fails the in-flight calls of a connection that has ended, and selects the next server.
 func (c *core) handleLinkLoss(l *link, why error) {
 	r := l.route
+	if l.isLocal {
+		c.recallLoans()
+	}
 	wasActive, idle := r.active == l, l.ready && l.inFlight.length+l.parked.length == 0
 	c.removeLink(l)
 	if c.closed {
@@ -132,7 +143,7 @@ func (c *core) handleLinkLoss(l *link, why error) {
 			k.maybeExecuted = true
 			c.unlinkCall(k)
 			c.requeue(k)
-		case k.session == 0 || k.session != c.session:
+		case k.window == nil:
 			c.completeCall(k, nil, withUnknownOutcome(why))
 		default:
 			k.maybeExecuted = true
@@ -168,7 +179,7 @@ func (c *core) promoteSpareLink(r *route) {
 // markForResend marks a proposal in the window to be sent again with the same sequence number.
 func (c *core) markForResend(k *call) {
 	k.state, k.link = callAwaitingResend, nil
-	c.window.resendCount++
+	c.resendCount++
 	c.proposalBytes += len(k.body)
 }
 
@@ -229,6 +240,7 @@ func (c *core) checkLinks() {
 
 // startDraining stops sending calls on l. The link stays open for the responses that are still pending.
 func (c *core) startDraining(l *link) {
+	c.recallLoans()
 	l.route.active, l.route.pausedUntil = nil, 0
 	l.draining, l.drainDeadline = true, c.now+c.options.SilenceMax
 	c.unparkCalls(l)
@@ -320,11 +332,7 @@ func (c *core) failQueuedCalls(r *route, why error) {
 }
 
 func (c *core) failQueuedProposals(why error) {
-	for s := c.window.floor; s < c.window.next && c.window.resendCount > 0; s++ {
-		if k := c.window.at(s); k != nil && k.state == callAwaitingResend {
-			c.failCall(k, why)
-		}
-	}
+	c.forEachResend(func(k *call) { c.failCall(k, why) })
 	for c.queuedProposals.first != nil {
 		c.completeCall(c.queuedProposals.first, nil, why)
 	}

@@ -28,7 +28,7 @@ func runWithFaults(seed uint64, f modelFaults, calls int) *model {
 		}
 	}
 	// A lagging follower does not recover.
-	m.faults = modelFaults{oldServers: f.oldServers, laggingAnswersBusy: f.laggingAnswersBusy, responseBytesMax: f.responseBytesMax}
+	m.faults = modelFaults{oldServers: f.oldServers, laggingAnswersBusy: f.laggingAnswersBusy, responseBytesMax: f.responseBytesMax, finalized: f.finalized}
 	m.leader = 1 + m.random.IntN(m.servers)
 	m.run(m.now + 5*time.Second) // wait until no server is frozen, because a frozen server could lose the next entry
 	m.start(OpPropose, 1)        // the last query may be waiting for this entry
@@ -65,8 +65,13 @@ func (m *model) check(t require.TestingT) {
 		}
 	}
 	require.Less(t, m.maxSequenceSpread, wire.SequenceWindow)
-	require.Zero(t, m.core.readRoute.queued.length+m.core.queuedProposals.length+m.core.leaderRoute.queued.length+m.core.window.resendCount+m.core.proposalBytes+m.core.proposalsOutsideWindow)
-	require.Equal(t, m.core.window.floor, m.core.window.next)
+	require.Zero(t, m.core.readRoute.queued.length+m.core.queuedProposals.length+m.core.leaderRoute.queued.length+m.core.resendCount+m.core.proposalBytes+m.core.proposalsOutsideWindow)
+	for _, s := range m.core.sessions {
+		m.core.recall(s.loan)
+		require.True(t, s.isEmpty())
+	}
+	require.False(t, m.lostSeen)
+	require.LessOrEqual(t, m.mostSessions, sessionsMax)
 }
 
 func drawFaults(t *rapid.T) modelFaults {
@@ -84,6 +89,8 @@ func drawFaults(t *rapid.T) modelFaults {
 		freeze:  p("freeze", 0.02),
 		readAny: rapid.Bool().Draw(t, "read any"), oldServers: p("old", 1) == 1, staysBehind: p("behind", 0.3),
 		followerLag: p("sicken", 0.02), laggingAnswersBusy: rapid.Bool().Draw(t, "sick says busy"), responseBytesMax: int(p("small responses", 60)),
+		finalized: rapid.Bool().Draw(t, "finalized"), localServer: rapid.IntRange(0, 3).Draw(t, "local server"),
+		blocking: rapid.SampledFrom([]float64{0, 0.5, 1}).Draw(t, "blocking"),
 	}
 }
 
@@ -91,6 +98,7 @@ func TestReportedOutcomesMatchTheModelUnderRandomFaults(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		m := runWithFaults(rapid.Uint64().Draw(t, "seed"), drawFaults(t), rapid.IntRange(1, 600).Draw(t, "calls"))
 		m.check(t)
+		require.LessOrEqual(t, len(m.core.sessions), 1, "unused sessions are closed")
 	})
 }
 
@@ -107,12 +115,53 @@ func TestWithoutFaultsEveryCallSucceeds(t *testing.T) {
 // In a session, a caller that waits long enough always learns the outcome, unless the session expires.
 func TestSessionCallsSucceedDespiteLostResponsesAndLeaderChanges(t *testing.T) {
 	for seed := range uint64(40) {
-		m := runWithFaults(seed, modelFaults{connectionLoss: 0.05, leaderChange: 0.1, busy: 0.05, responseLoss: 0.05, lateExecution: 0.1}, 400)
+		f := modelFaults{connectionLoss: 0.05, leaderChange: 0.1, busy: 0.05, responseLoss: 0.05, lateExecution: 0.1}
+		f.window, f.finalized, f.localServer, f.blocking = 4*(seed%2), true, int(seed%4), 0.9
+		m := runWithFaults(seed, f, 400)
 		m.check(t)
 		for _, k := range m.calls {
 			require.NoError(t, k.err)
 		}
 	}
+}
+
+func TestClientOpensFurtherSessionsOnlyInAFinalizedGroup(t *testing.T) {
+	for _, c := range []struct {
+		finalized       bool
+		calls, sessions int
+	}{{true, 8, 1}, {true, 5000, sessionsMax}, {false, 1000, 1}} {
+		m := newModel(1, modelFaults{finalized: c.finalized, localServer: 1})
+		// Each round trip opens one session. The callers keep their number of calls pending, as blocked goroutines do.
+		for range 80 {
+			pending := 0
+			for _, k := range m.calls {
+				pending += 1 - k.completions
+			}
+			for range c.calls - pending {
+				m.start(OpPropose, 1)
+			}
+			m.run(m.now + 2*time.Millisecond)
+		}
+		m.run(m.now + time.Minute)
+		m.check(t)
+		require.Equal(t, c.sessions, m.mostSessions, "%+v", c)
+		require.Len(t, m.sessions, 1, "the servers keep no session that the client has stopped using")
+		require.Equal(t, len(m.calls), m.handovers)
+	}
+}
+
+func TestLoansKeepEveryOutcomeUnderRareFaults(t *testing.T) {
+	successes, recalls := 0, 0
+	for seed := range uint64(60) {
+		m := runWithFaults(seed, modelFaults{
+			connectionLoss: 0.002, leaderChange: 0.004, busy: 0.004, sessionExpiry: 0.002, responseLoss: 0.002, lateExecution: 0.01, cancel: 0.05,
+			window: 8 * (seed % 2), finalized: seed%3 > 0, resultBytesMax: 2000 * int(seed%5/4), localServer: 1, blocking: 1 - 0.02*float64(seed%4/3),
+		}, 600)
+		m.check(t)
+		successes, recalls = successes+m.loanSuccesses, recalls+m.loanRecalls
+	}
+	require.Greater(t, successes, 2000)
+	require.Greater(t, recalls, 200)
 }
 
 func TestSameSeedMakesTheSameRun(t *testing.T) {

@@ -28,7 +28,7 @@ func (c *core) Received(now time.Duration, conn connID, r *wire.ClientResponse) 
 		return
 	}
 	// A cancelled call is no longer in callsByID, so its response is ignored.
-	if k := l.callsByID[r.ID]; k != nil {
+	if k := l.callsByID.find(r.ID); k != nil {
 		if k.op.isInternal() {
 			c.handleInternalResponse(l, k, r)
 		} else {
@@ -111,8 +111,8 @@ func (c *core) recordSuccess(k *call) {
 		k.link.busyFailoverAt = 0
 	}
 	k.link.route.activeServedCall = k.link == k.link.route.active
-	if k.session != 0 && k.session == c.session {
-		c.sessionUsedAt = max(c.sessionUsedAt, k.sentAt)
+	if k.window != nil {
+		k.window.usedAt = max(k.window.usedAt, k.sentAt)
 	}
 }
 
@@ -162,13 +162,13 @@ func (c *core) handleProposalError(l *link, k *call, err error) {
 		c.failCall(k, err)
 		return
 	}
-	if code == wire.CodeSessionExpired {
-		c.dropSession(k.session)
+	if code == wire.CodeSessionExpired && k.window != nil {
+		c.handleExpiry(k.session)
 	}
 	k.lastError = l.route.mostUsefulError(err)
 	// Servers detect duplicates only within a session. Without a session, or after it has ended, a command that may
 	// have been executed must not be sent again. A command that was only refused is queued again as a new command.
-	again := k.session != 0 && k.session == c.session
+	again := k.window != nil
 	if code == wire.CodeSequence && again {
 		again = c.handleSequenceError(k)
 	}
@@ -217,36 +217,13 @@ func (c *core) cancellationError(k *call, cause error) error {
 // calls can still raise the floor. Otherwise it releases the number, so that the floor can pass it. The caller then
 // queues the call for a new number, or fails it if it may have been executed.
 func (c *core) handleSequenceError(k *call) (again bool) {
-	if k.maybeExecuted && k.sequence > c.window.floor {
+	if k.maybeExecuted && k.sequence > k.window.floor {
 		return true
 	}
-	c.window.remove(k)
+	k.leaveWindow()
 	c.proposalsOutsideWindow++ // the call is still in flight, but no longer in the window
 	k.session = 0
 	return false
-}
-
-// dropSession forgets a session that has expired. Its in-flight proposals still receive their own responses. Proposals
-// that await a resend fail if they may have been executed, and are otherwise queued for the next session.
-func (c *core) dropSession(session uint64) {
-	if session == 0 || session != c.session {
-		return
-	}
-	c.session = 0
-	for s := c.window.floor; s < c.window.next; s++ {
-		k := c.window.at(s)
-		switch {
-		case k == nil:
-		case k.state == callInFlight:
-			c.proposalsOutsideWindow++
-		case k.maybeExecuted:
-			c.completeCall(k, nil, withUnknownOutcome(ErrSessionExpired))
-		default:
-			c.unlinkCall(k)
-			c.requeue(k)
-		}
-	}
-	c.window.reset()
 }
 
 // rerouteAfterError pauses the route or moves it to another server, depending on the error. Only the first error of a
@@ -256,6 +233,7 @@ func (c *core) rerouteAfterError(l *link, err error) {
 	if l != r.active {
 		return
 	}
+	c.recallLoans()
 	if wire.CodeOf(err) != wire.CodeNotLeader {
 		r.lastError = r.mostUsefulError(err)
 	}
@@ -299,18 +277,7 @@ func (c *core) handleInternalResponse(l *link, k *call, r *wire.ClientResponse) 
 	case opSessionOpen:
 		c.handleSessionOpen(l, r, sent)
 	case opSessionKeep:
-		switch {
-		case r.Err == nil:
-			if session == c.session {
-				c.sessionUsedAt = max(c.sessionUsedAt, sent)
-			}
-		case wire.CodeOf(r.Err) == wire.CodeSessionExpired:
-			c.dropSession(session)
-		case wire.ClassOf(r.Err) == wire.ClassUsage:
-			c.sessionExpiry = 0 // the server has no keep-alive, so only commands renew the session
-		default:
-			c.rerouteAfterError(l, r.Err)
-		}
+		c.handleKeepAlive(l, session, sent, r.Err)
 	case opPing:
 		l.idlePings++
 		if l.inFlight.length > 0 { // the server is working on a call instead of refusing it
@@ -331,7 +298,9 @@ func (c *core) clearPendingFlag(k *call) {
 	case opSessionOpen:
 		c.sessionOpening = false
 	case opSessionKeep:
-		c.keepAlivePending = false
+		if s := c.findSession(k.session); s != nil {
+			s.renewing = false
+		}
 	case opHello:
 		c.refreshPending = false
 	}
@@ -402,31 +371,6 @@ func (c *core) handleHelloError(l *link, why error) {
 		c.handlePermanentRefusal(l, why)
 	} else {
 		c.leaveServer(l)
-	}
-}
-
-func (c *core) handleSessionOpen(l *link, r *wire.ClientResponse, sent time.Duration) {
-	if r.Err != nil {
-		if wire.ClassOf(r.Err) == wire.ClassUsage || wire.CodeOf(r.Err).Lasts() {
-			c.failQueuedProposals(r.Err)
-			return
-		}
-		c.rerouteAfterError(l, r.Err)
-		return
-	}
-	session, err := r.ClientSession()
-	if err != nil {
-		c.abortLink(l, err)
-		return
-	}
-	l.route.resetFailures()
-	l.busyFailoverAt = 0
-	if c.session == 0 {
-		c.session, c.sessionExpiry, c.sessionUsedAt = session.Session, time.Duration(session.ExpiryNanos), sent
-		c.history.token = session.Token
-		if session.Window > 0 {
-			c.window.size = min(session.Window, wire.SequenceWindow)
-		}
 	}
 }
 

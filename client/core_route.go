@@ -175,7 +175,7 @@ func (c *core) connectRoute(r *route) {
 // openLink creates a link and asks the caller of Actions to dial it.
 func (c *core) openLink(r *route, address string) *link {
 	c.lastConnID++
-	l := &link{id: c.lastConnID, route: r, address: address, openedAt: c.now, callsByID: make(map[uint32]*call)}
+	l := &link{id: c.lastConnID, route: r, address: address, openedAt: c.now}
 	c.links = append(c.links, l)
 	r.nextSpareDialAt, r.activeServedCall = c.now+dialStagger, false
 	c.actions.Dials = append(c.actions.Dials, dial{Conn: l.id, Address: address})
@@ -191,4 +191,7 @@ func (c *core) rebalanceRoute(r *route) {
 }
 
 // Seen returns the highest log index reflected in any answer to this client. See Client.Seen.
-func (c *core) Seen() raft.Index { return c.seenIndex }
+func (c *core) Seen() raft.Index {
+	c.takeOverSeen()
+	return c.seenIndex
+}

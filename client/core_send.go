@@ -44,11 +44,11 @@ func (c *core) sendPendingOn(r *route) {
 	switch {
 	case r.anyServer:
 	case !c.checkHistory(l):
-		c.keepSessionAlive(l)
+		c.renewSessions(l)
 	case c.options.Sessionless:
 		c.sendSessionless(l)
 	default:
-		c.sendInSession(l)
+		c.sendInSessions(l)
 	}
 	for k := r.queued.first; k != nil && l.otherCallCount < c.options.OutstandingMax && c.maySend(l, len(k.body)); k = r.queued.first {
 		if c.checkRequestSize(l, k) {
@@ -64,27 +64,8 @@ func (c *core) hasWork(r *route) bool {
 	if r.anyServer {
 		return r.queued.length > 0
 	}
-	return c.queuedProposals.length+r.queued.length+c.window.resendCount > 0 || c.now >= c.keepAliveAt() ||
+	return c.queuedProposals.length+r.queued.length+c.resendCount > 0 || c.now >= c.keepAliveAt() ||
 		c.history.doubted || c.now >= c.nextRefreshAt() && c.readRoute.active == nil
-}
-
-// keepAliveAt returns when to renew the session. Cluster time runs no faster than the local clock, apart from drift, so
-// renewing after a third of the expiry leaves time for two more attempts.
-func (c *core) keepAliveAt() time.Duration {
-	if c.session == 0 || c.sessionExpiry == 0 || c.keepAlivePending {
-		return never
-	}
-	if c.shared != nil && c.window.floor == c.window.next { // an idle client must not keep thousands of groups awake
-		return never
-	}
-	return c.sessionUsedAt + c.sessionExpiry/3
-}
-
-func (c *core) keepSessionAlive(l *link) {
-	if c.now >= c.keepAliveAt() && c.maySend(l, 0) {
-		c.keepAlivePending = true
-		c.sendInternal(l, opSessionKeep)
-	}
 }
 
 func (c *core) sendSessionless(l *link) {
@@ -97,36 +78,10 @@ func (c *core) sendSessionless(l *link) {
 	}
 }
 
-func (c *core) sendInSession(l *link) {
-	if c.session == 0 {
-		if c.queuedProposals.length > 0 && !c.sessionOpening && c.maySend(l, 0) {
-			c.sessionOpening = true
-			c.sendInternal(l, opSessionOpen)
-		}
-		return
-	}
-	c.keepSessionAlive(l)
-	// Retries go first and keep their sequence numbers, which lets the servers detect duplicates.
-	for s := c.window.floor; s < c.window.next && c.window.resendCount > 0; s++ {
-		if k := c.window.at(s); k != nil && k.state == callAwaitingResend && c.maySend(l, len(k.body)) && c.checkRequestSize(l, k) {
-			c.unlinkCall(k)
-			c.sendProposal(l, k)
-		}
-	}
-	for k := c.queuedProposals.first; k != nil && !c.window.isFull() && c.hasCapacityFor(l, k); k = c.queuedProposals.first {
-		if c.checkRequestSize(l, k) {
-			c.unlinkCall(k)
-			k.session = c.session
-			c.window.add(k)
-			c.sendProposal(l, k)
-		}
-	}
-}
-
 // hasCapacityFor reports whether a new proposal may follow the retries, and fits within OutstandingBytesMax. A single
 // proposal always fits that limit.
 func (c *core) hasCapacityFor(l *link, k *call) bool {
-	return c.window.resendCount == 0 && (c.proposalBytes == 0 || c.proposalBytes+len(k.body) <= c.options.OutstandingBytesMax) &&
+	return c.resendCount == 0 && (c.proposalBytes == 0 || c.proposalBytes+len(k.body) <= c.options.OutstandingBytesMax) &&
 		c.maySend(l, len(k.body))
 }
 
@@ -154,29 +109,28 @@ func (c *core) sendProposal(l *link, k *call) {
 	c.send(l, k)
 }
 
-func (c *core) sendInternal(l *link, op Op) {
-	k := c.newCall(op)
-	if op == opSessionKeep || op == opSessionClose {
-		k.session = c.session
+func (c *core) sendInternal(l *link, op Op) { c.send(l, c.newCall(op)) }
+
+// markInFlight adds an unlinked call to those that await a response on l.
+func (c *core) markInFlight(l *link, k *call) {
+	if l.inFlight.length+l.parked.length == 0 {
+		l.lastActivityAt, l.pingPending = c.now, false // the link was idle, so its silence until now does not count
 	}
-	c.send(l, k)
+	k.state, k.link, k.sentAt = callInFlight, l, c.now
+	k.seenIndex, k.losses = c.seenIndex, c.history.losses
+	l.inFlight.push(k)
+	l.callsByID.add(k)
 }
 
 // send appends the request of an unlinked call to the link's output, and marks the call as in flight.
 func (c *core) send(l *link, k *call) {
-	if l.inFlight.length+l.parked.length == 0 {
-		l.lastActivityAt, l.pingPending = c.now, false // the link was idle, so its silence until now does not count
-	}
-	k.state, k.link, k.requestID, k.sentAt = callInFlight, l, l.newRequestID(), c.now
-	k.seenIndex, k.losses = c.seenIndex, c.history.losses
-	l.inFlight.push(k)
-	l.callsByID[k.requestID] = k
+	c.markInFlight(l, k)
 	request := wire.ClientRequest{
 		ID: k.requestID, Method: opMethods[k.op], Group: c.options.Group, Session: k.session, Sequence: k.sequence, Body: k.body,
 		Version: wire.ClientVersion, Cluster: c.cluster,
 	}
-	if k.op == OpPropose && k.session != 0 {
-		request.Floor = c.window.floor
+	if k.window != nil {
+		request.Floor = k.window.floor
 	}
 	if k.op == opCheckHistory {
 		request.Seen = c.seen()
@@ -185,19 +139,17 @@ func (c *core) send(l *link, k *call) {
 		request.To = decodeTransferTarget(k.body)
 	}
 	c.setConsistency(k, l, &request)
-	c.write(l, &request)
+	c.write(l, &request, k.tag)
 }
 
-func (l *link) newRequestID() uint32 {
-	for l.lastRequestID++; l.callsByID[l.lastRequestID] != nil; l.lastRequestID++ {
-	}
-	return l.lastRequestID
-}
-
-// write appends a request to the link's output.
-func (c *core) write(l *link, request *wire.ClientRequest) {
+// write appends a request to the link's output, or hands it over. tag is that of the call.
+func (c *core) write(l *link, request *wire.ClientRequest, tag any) {
 	if l.channel != nil {
-		l.channel.write(request)
+		l.channel.write(request, tag)
+		return
+	}
+	if l.isLocal && request.Method == wire.MethodPropose {
+		c.actions.handovers = append(c.actions.handovers, newHandover(l.id, request, tag))
 		return
 	}
 	if len(l.output) == 0 {

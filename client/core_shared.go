@@ -57,11 +57,13 @@ func (c *core) admit(l *link, bytes int) bool {
 	return false
 }
 
-// dropAgedSession forgets an unused session that may expire soon. If a command were sent in it and its answer lost, a retry
-// might find the session gone, and the outcome would be unknown.
-func (c *core) dropAgedSession(now time.Duration) {
-	if c.sessionExpiry > 0 && c.window.floor == c.window.next && now > c.sessionUsedAt+c.sessionExpiry/2 {
-		c.dropSession(c.session)
+// dropAgedSessions forgets the unused sessions that may expire soon. If a command were sent in one and its answer lost, a
+// retry might find the session gone, and the outcome would be unknown.
+func (c *core) dropAgedSessions(now time.Duration) {
+	for i := len(c.sessions) - 1; i >= 0 && c.sessionExpiry > 0; i-- {
+		if s := c.sessions[i]; s.isEmpty() && now > s.usedAt+c.sessionExpiry/2 {
+			c.dropSession(s)
+		}
 	}
 }
 
@@ -70,7 +72,7 @@ func (c *core) restIfIdle() {
 	if c.freeCalls.length <= freeCallsMax && !c.history.doubted {
 		return
 	}
-	calls := c.queuedProposals.length + c.window.resendCount
+	calls := c.queuedProposals.length + c.resendCount
 	for _, r := range c.routes() {
 		calls += r.queued.length + r.delayed.length
 	}
@@ -103,10 +105,8 @@ func (c *core) moveCallsTo(other *core) {
 		if !k.op.followsShard() || k.mayHaveHadEffect() {
 			return
 		}
-		if k.state == callAwaitingResend {
-			c.window.remove(k)
-		}
 		c.unlinkCall(k)
+		k.leaveWindow()
 		other.lastCallNumber++
 		k.arrivalNumber, k.lastError = other.lastCallNumber, nil
 		other.requeue(k)

@@ -181,7 +181,7 @@ func TestRetryKeepsItsSequenceNumberAndSendsTheCurrentFloor(t *testing.T) {
 }
 
 func TestProposalWaitsWhileTheSessionWindowIsFull(t *testing.T) {
-	s := newCoreDriver(t, coreOptions{})
+	s := newCoreDriver(t, coreOptions{OutstandingMax: 256})
 	for i := range 300 {
 		s.start(OpPropose, fmt.Sprint(i))
 	}
@@ -522,7 +522,7 @@ func TestCallsDoNotAllocateInSteadyState(t *testing.T) {
 	s.succeed(id, s.takeRequest(id, wire.MethodPropose))
 	body, tag := []byte("command"), any("tag")
 	var spare, answer []byte
-	request := s.core.findLink(id).lastRequestID
+	request := s.core.findLink(id).callsByID.lastID
 	require.Zero(t, testing.AllocsPerRun(1000, func() {
 		s.core.Start(s.now, OpPropose, body, tag)
 		s.core.Actions()

@@ -39,19 +39,19 @@ func (c *core) handleNotYet(l *link, k *call, err error) bool {
 // park sends the wait request for an unlinked query. The state at index satisfies the query's consistency, and so does
 // every later one. The request therefore needs no confirmation by the leader.
 func (c *core) park(l *link, k *call, index raft.Index) {
-	k.state, k.link, k.requestID = callParked, l, l.newRequestID()
+	k.state, k.link = callParked, l
 	l.parked.push(k)
-	l.callsByID[k.requestID] = k
+	l.callsByID.add(k)
 	c.write(l, &wire.ClientRequest{
 		ID: k.requestID, Method: wire.MethodWait, Group: c.options.Group, Body: k.body, Indexed: true, Any: true,
 		Consistency: Consistency{Level: Bounded, MinIndex: max(index, 1)},
-	})
+	}, nil)
 }
 
 // cancelWait tells the server that nobody waits for a parked call any more.
 func (c *core) cancelWait(k *call) {
 	if k.state == callParked {
-		c.write(k.link, &wire.ClientRequest{Notification: true, Method: wire.MethodWaitCancel, WaitID: k.requestID})
+		c.write(k.link, &wire.ClientRequest{Notification: true, Method: wire.MethodWaitCancel, WaitID: k.requestID}, nil)
 	}
 }
 

@@ -32,13 +32,17 @@ type model struct {
 	core            *core
 	trace           strings.Builder // every event and action of the core
 
-	leader            int // a server id from 1 to servers, or 0 if there is no leader
-	servers           int
-	sessions          map[uint64]*modelSession
-	sessionsOpened    uint64
-	executed          map[string]int    // by command
-	results           map[string]string // by command
-	maxSequenceSpread int               // the largest distance between a sequence number and its floor
+	leader                     int // a server id from 1 to servers, or 0 if there is no leader
+	servers                    int
+	sessions                   map[uint64]*modelSession
+	sessionsOpened             uint64
+	executed                   map[string]int    // by command
+	results                    map[string]string // by command
+	mostSessions               int               // the most sessions that the client has had at a time
+	lostSeen                   bool              // Seen was below the index of a success
+	handovers                  int
+	loanSuccesses, loanRecalls int // how many calls under a loan have ended in each way
+	maxSequenceSpread          int // the largest distance between a sequence number and its floor
 
 	conns map[connID]*modelConn
 	calls []*modelCall
@@ -69,6 +73,10 @@ type modelFaults struct {
 	followerLag        float64 // another follower falls far behind, and the previous one recovers
 	laggingAnswersBusy bool    // such a follower answers ErrBusy to everything, as version 0.2.0 does
 	responseBytesMax   int     // the client's limit; 0 means none
+
+	finalized   bool    // session ids are random, so the client may have several sessions
+	blocking    float64 // a proposal comes from a blocked caller, who may use a loan
+	localServer int     // the server in the client's process; 0 if there is none
 }
 
 type modelSession struct {
@@ -89,6 +97,7 @@ type modelConn struct {
 	open           bool
 	lastRequestAt  time.Duration // when the latest request arrives; later requests must not overtake it
 	lastResponseAt time.Duration
+	lent           map[uint32]*loanCall // the proposals under a loan, by an id that the core does not use
 }
 
 type modelCall struct {
@@ -193,11 +202,19 @@ func (m *model) start(op Op, size int, consistency ...Consistency) *modelCall {
 	}
 	m.calls = append(m.calls, k)
 	m.addTrace("start %d %s %v", op, k.command, k.consistency)
-	k.handle = m.core.Start(m.now, op, []byte(k.command), k, consistency...)
+	lent, blocks := &loanCall{body: []byte(k.command), tag: k, handle: &k.handle}, op == OpPropose && m.faults.blocking > 0 && m.chance(m.faults.blocking)
+	if blocks && m.core.options.fitsLoan(lent.body) && m.core.loans.take(lent) {
+		m.proposeUnderLoan(lent)
+	} else if k.handle = m.core.Start(m.now, op, lent.body, k, consistency...); blocks {
+		m.core.lendSessionOf(k.handle)
+	}
 	m.performActions()
 	if m.chance(m.faults.cancel) {
 		m.scheduleAfter(time.Duration(m.random.Int64N(int64(400*time.Millisecond))), func() {
 			m.addTrace("cancel %s", k.command)
+			if k.completions == 0 {
+				m.core.recall(lent.loan)
+			}
 			m.core.Cancel(m.now, k.handle, context.DeadlineExceeded)
 			m.performActions()
 		})
@@ -223,6 +240,10 @@ func (m *model) performActions() {
 	for _, id := range a.Writable {
 		m.deliverRequests(id)
 	}
+	for _, h := range a.handovers {
+		m.handOver(h)
+	}
+	m.mostSessions = max(m.mostSessions, len(m.core.sessions))
 	for _, d := range a.Dones {
 		k := d.Tag.(*modelCall)
 		k.completions++
@@ -237,13 +258,16 @@ func (m *model) performActions() {
 func (m *model) dial(d dial) {
 	server, _ := strconv.Atoi(d.Address[1:])
 	m.addTrace("dial %d %s", d.Conn, d.Address)
-	conn := &modelConn{id: d.Conn, server: server}
+	conn := &modelConn{id: d.Conn, server: server, lent: map[uint32]*loanCall{}}
 	m.conns[d.Conn] = conn
 	m.scheduleAfter(m.randomDelay(), func() {
 		if m.chance(m.faults.connectionLoss) {
 			m.core.Disconnected(m.now, conn.id, errors.New("connection refused"))
 		} else {
 			conn.open = true
+			if server == m.faults.localServer {
+				m.core.markLocal(conn.id, nil)
+			}
 			m.core.Connected(m.now, conn.id)
 		}
 		m.performActions()
@@ -296,6 +320,40 @@ func (m *model) deliverRequests(id connID) {
 	}
 }
 
+// handOver passes a proposal to the local server. It can overtake requests on the connection, and outlive the connection.
+func (m *model) handOver(h handover) {
+	p, conn := h.proposal, m.conns[h.conn]
+	m.handovers++
+	m.addTrace("hand over %d %s", h.conn, p.Command)
+	m.runWhenUnfrozen(conn, m.now, func() {
+		m.serve(conn, wire.ClientRequest{
+			ID: h.id, Method: wire.MethodPropose, Session: p.Session, Sequence: p.Sequence, Floor: p.Floor, Body: p.Command, Indexed: !m.faults.oldServers,
+		})
+	})
+}
+
+func (m *model) proposeUnderLoan(k *loanCall) {
+	conn := m.conns[k.loan.link.id]
+	id := uint32(1<<31 + len(conn.lent))
+	conn.lent[id] = k
+	m.handOver(handover{conn: conn.id, id: id, proposal: wire.LocalProposal{Session: k.loan.session.id, Sequence: k.sequence, Floor: k.floor, Command: k.body}})
+}
+
+// finishUnderLoan does what a blocked caller does with its response, and reports whether that has ended the call.
+func (m *model) finishUnderLoan(lent *loanCall, r *wire.ClientResponse) bool {
+	if index, result, err := r.ClientIndexed(); r.Err == nil && err == nil && m.core.loans.finish(lent, index) {
+		k := lent.tag.(*modelCall)
+		k.completions, k.result, k.ended = k.completions+1, string(result), m.now
+		m.loanSuccesses++
+		m.lostSeen = m.lostSeen || m.core.Seen() < index
+		return true
+	}
+	m.loanRecalls++
+	m.core.recall(lent.loan)
+	r.ID = lent.requestID
+	return false
+}
+
 // respond delivers a response after a random delay, unless the connection has been closed by then.
 func (m *model) respond(conn *modelConn, raw []byte) {
 	if m.chance(m.faults.connectionLoss) {
@@ -307,7 +365,7 @@ func (m *model) respond(conn *modelConn, raw []byte) {
 	}
 	conn.lastResponseAt = max(conn.lastResponseAt, m.now+m.randomDelay(), m.frozenUntil[conn.server])
 	m.runWhenUnfrozen(conn, conn.lastResponseAt, func() {
-		if conn.open {
+		if lent := conn.lent[r.ID]; conn.open && (lent == nil || !m.finishUnderLoan(lent, &r)) {
 			m.addTrace("receive %d %x", conn.id, raw)
 			m.core.Received(m.now, conn.id, &r)
 			m.performActions()
@@ -345,6 +403,7 @@ func (m *model) serve(conn *modelConn, r wire.ClientRequest) {
 		}
 		return
 	case wire.MethodPing, wire.MethodSessionClose:
+		delete(m.sessions, r.Session)
 		m.respond(conn, wire.AppendClientTrue(nil, r.ID))
 		return
 	}
@@ -419,8 +478,12 @@ func (m *model) apply(r wire.ClientRequest) []byte {
 	switch r.Method {
 	case wire.MethodSessionOpen:
 		m.sessionsOpened++
-		m.sessions[m.sessionsOpened] = &modelSession{results: map[uint64]string{}}
-		return wire.AppendClientSession(nil, r.ID, wire.ClientSession{Session: m.sessionsOpened, ExpiryNanos: int64(20 * time.Second), Window: m.faults.window})
+		id := m.sessionsOpened
+		if m.faults.finalized {
+			id += wire.SessionIDMin
+		}
+		m.sessions[id] = &modelSession{results: map[uint64]string{}}
+		return wire.AppendClientSession(nil, r.ID, wire.ClientSession{Session: id, ExpiryNanos: int64(20 * time.Second), Window: m.faults.window})
 	case wire.MethodSessionKeep:
 		if m.sessions[r.Session] == nil {
 			return refused(wire.ErrSessionExpired)

@@ -138,7 +138,7 @@ func (g *groupCore) Start(now time.Duration, op Op, body []byte, tag any, consis
 	m.refreshInterval, m.refreshAt = refreshIntervalMin, min(m.refreshAt, m.now+refreshIntervalMin)
 	c := g.touch()
 	if op == OpPropose {
-		c.dropAgedSession(m.now)
+		c.dropAgedSessions(m.now)
 	}
 	h := c.Start(m.now, op, body, tag, consistency...)
 	h.group = g

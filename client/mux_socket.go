@@ -30,6 +30,7 @@ type socket struct {
 	openedAt time.Duration
 	hello    *wire.ClientHello // nil until the server has answered
 	output   []byte
+	isLocal  bool // see link.isLocal
 
 	lost    error // why the connection has ended
 	refused bool  // lost is the server's answer to hello
@@ -137,7 +138,7 @@ func (use *share) dropIfUnused() {
 }
 
 // write sends a core's request under an id of the socket.
-func (ch *channel) write(r *wire.ClientRequest) {
+func (ch *channel) write(r *wire.ClientRequest, tag any) {
 	s := ch.socket
 	switch r.Method {
 	case wire.MethodPing:
@@ -161,6 +162,10 @@ func (ch *channel) write(r *wire.ClientRequest) {
 		ch.waits = map[uint32]uint32{sent.id: r.ID}
 	} else {
 		ch.waits[sent.id] = r.ID
+	}
+	if s.isLocal && r.Method == wire.MethodPropose {
+		s.mux.actions.handovers = append(s.mux.actions.handovers, newHandover(s.id, r, tag))
+		return
 	}
 	s.write(r)
 }
@@ -247,6 +252,12 @@ func (s *socket) unblock() {
 		}
 	}
 	s.blocked = slices.Delete(s.blocked, kept, i)
+}
+
+func (m *multiplexer) markLocal(conn connID, _ *localPath) {
+	if s := m.byConn[conn]; s != nil {
+		s.isLocal = true
+	}
 }
 
 // Connected implements engine.

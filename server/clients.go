@@ -25,9 +25,13 @@ func (s *Server) Serve(listener net.Listener) error {
 	return s.clients.Serve(listener)
 }
 
-// ServeConn serves a single client connection. It blocks until the connection ends, and then closes conn. To serve a
-// client in the same process, pass one end of a net.Pipe.
+// ServeConn serves a single client connection. It blocks until the connection ends, and then closes conn.
 func (s *Server) ServeConn(conn net.Conn) { s.clients.ServeConn(conn) }
+
+// Connect returns a connection to this server for a client in the same process. If client.Options.Dial returns it
+// unwrapped, the client passes its proposals to the server without encoding them. An Authorizer sees one end of a
+// net.Pipe.
+func (s *Server) Connect() net.Conn { return s.clients.Connect() }
 
 // clientBackend adapts a Server to the interface that package clients needs.
 type clientBackend struct{ *Server }
@@ -89,12 +93,31 @@ func (b clientBackend) IsCatalog(group raft.GroupID) bool {
 
 // Do executes a request of a client.
 func (b clientBackend) Do(r wire.ClientRequest, c *clients.Call) {
-	if err := cmp.Or(b.checkOpened(r.Group), b.checkCatalogActive(&r)); err != nil {
+	usesState := r.Method == wire.MethodPropose || r.Method == wire.MethodQuery && r.Consistency.Level != raft.Stale
+	if err := cmp.Or(b.checkOpened(r.Group), b.checkCatalogActive(r.Group, usesState)); err != nil {
 		c.Complete(nil, err)
 		return
 	}
 	b.dispatch(&r, c)
 }
+
+func (b clientBackend) Enqueue(p wire.LocalProposal, done wire.LocalCompletion) wire.LocalTurn {
+	if err := cmp.Or(b.checkOpened(p.Group), b.checkCatalogActive(p.Group, true)); err != nil {
+		done.Complete(nil, err)
+		return nil
+	}
+	proposal := Proposal{Group: p.Group, Kind: raft.KindCommand, Session: p.Session, Sequence: p.Sequence, Floor: p.Floor, Command: p.Command}
+	if g := b.enqueueProposal(proposal, done); g != nil {
+		return localTurn{g}
+	}
+	return nil
+}
+
+// localTurn implements wire.LocalTurn.
+type localTurn struct{ g *group }
+
+func (t localTurn) Schedule()            { t.g.wake() }
+func (t localTurn) RunForBlockedCaller() { t.g.runForBlockedCaller() }
 
 func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 	switch r.Method {
@@ -273,7 +296,7 @@ type ClientOptions struct {
 	// ConnectionsMax is the maximum number of client connections. Further clients get ErrBusy. Default: 4096.
 	ConnectionsMax int
 	// OutstandingMax and OutstandingBytesMax limit the number and total size of pending requests per connection. At
-	// either limit, the server stops reading from the connection until some requests complete. Default: 2048 requests
+	// either limit, the server stops reading from the connection until some requests complete. Default: 8192 requests
 	// and 16 MiB.
 	OutstandingMax      int
 	OutstandingBytesMax int

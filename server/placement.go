@@ -109,12 +109,11 @@ func (s *Server) checkOwnID(id raft.GroupID) error {
 
 // checkCatalogActive keeps commands and queries away from a catalog that another may replace. Its founder can be removed
 // and keep running, and would then answer for a catalog that the cluster has given up.
-func (s *Server) checkCatalogActive(r *wire.ClientRequest) error {
-	if r.Group != wire.CatalogGroup || !s.shared.hasCatalog.Load() {
+func (s *Server) checkCatalogActive(group raft.GroupID, usesState bool) error {
+	if group != wire.CatalogGroup || !s.shared.hasCatalog.Load() {
 		return nil
 	}
-	uses := r.Method == wire.MethodPropose || r.Method == wire.MethodQuery && r.Consistency.Level != raft.Stale
-	if first := s.group(raft.DefaultGroup); uses && first != nil {
+	if first := s.group(raft.DefaultGroup); usesState && first != nil {
 		if mark := first.replica.applier.Rules().Catalog; !mark.IsZero() && !mark.Active {
 			return fmt.Errorf("%w: the catalog of shards has not reached all voters", ErrNotReady)
 		}

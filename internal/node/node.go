@@ -154,9 +154,7 @@ func withOwnServer(o client.Options, id raft.ServerID, own func() *server.Server
 		if address != ownAddress {
 			return dialOthers(ctx, address)
 		}
-		clientEnd, serverEnd := net.Pipe()
-		go own().ServeConn(serverEnd)
-		return clientEnd, nil
+		return own().Connect(), nil
 	}
 	return o
 }

@@ -22,6 +22,9 @@ type ClientResponse struct {
 	// DroppedBytes is the size of a successful response whose result ResponseReader discarded, and otherwise 0. Result
 	// is then empty. If the request asked for an index, Index holds it.
 	DroppedBytes int64
+	// IsLocal marks the response to a LocalProposal. Result is then the command's result itself, and Index and
+	// LocalInexact are what ClientIndexed and ClientInexact return.
+	IsLocal, LocalInexact bool
 }
 
 // ResultBytes returns the size of the encoded result. For a discarded result, it includes the response's header.
@@ -58,6 +61,9 @@ func AppendClientInexact(buf []byte, id uint32, index raft.Index, result []byte)
 
 // ClientInexact reports whether the response was written by AppendClientInexact.
 func (r *ClientResponse) ClientInexact() bool {
+	if r.IsLocal {
+		return r.LocalInexact
+	}
 	c := rpcCursor{b: r.Result}
 	if c.array() < 3 {
 		return false
@@ -227,6 +233,9 @@ func (r *ClientResponse) ClientBytes() ([]byte, error) {
 
 // ClientIndexed reads the result of a propose or query that asked for an index. The bytes refer to the message.
 func (r *ClientResponse) ClientIndexed() (index raft.Index, b []byte, err error) {
+	if r.IsLocal {
+		return r.Index, r.Result, nil
+	}
 	c := rpcCursor{b: r.Result}
 	n := c.array()
 	index, b = raft.Index(c.uint()), c.bytes()

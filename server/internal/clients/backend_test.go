@@ -46,6 +46,11 @@ func (f *fakeBackend) Refuses(raft.GroupID, int) error {
 	return nil
 }
 
+func (f *fakeBackend) Enqueue(p wire.LocalProposal, done wire.LocalCompletion) wire.LocalTurn {
+	done.Complete(p.Command, nil)
+	return nil
+}
+
 func (f *fakeBackend) Do(r wire.ClientRequest, done *Call) {
 	switch r.Method {
 	case wire.MethodPropose, wire.MethodSessionOpen, wire.MethodSessionKeep, wire.MethodSessionClose:

@@ -57,3 +57,8 @@ func BenchmarkServe(b *testing.B) {
 		})
 	}
 }
+
+func (sinkBackend) Enqueue(_ wire.LocalProposal, done wire.LocalCompletion) wire.LocalTurn {
+	done.Complete(nil, nil)
+	return nil
+}

@@ -32,6 +32,7 @@ const (
 type connection struct {
 	service *Service
 	conn    net.Conn
+	isLocal bool            // the client may have pending proposals that the connection does not know
 	wake    chan struct{}   // signals the writer; has capacity 1
 	ctx     context.Context // see Call.Context
 	endCtx  context.CancelFunc
@@ -161,7 +162,7 @@ func (k *connection) setReadTimeout(d time.Duration) error {
 func (k *connection) hasPendingRequests() bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	return k.outstanding > 0 && !k.serverClosing
+	return (k.outstanding > 0 || k.isLocal) && !k.serverClosing
 }
 
 // rejectStream queues the error that explains why the server reads nothing more from this connection.

@@ -24,7 +24,7 @@ type Options struct {
 
 func (o Options) withDefaults() Options {
 	o.ConnectionsMax = cmp.Or(o.ConnectionsMax, 4096)
-	o.OutstandingMax = cmp.Or(o.OutstandingMax, 2048)
+	o.OutstandingMax = cmp.Or(o.OutstandingMax, 8192)
 	o.OutstandingBytesMax = cmp.Or(o.OutstandingBytesMax, 16<<20)
 	o.UnreadBytesMax = cmp.Or(o.UnreadBytesMax, 16<<20)
 	o.RequestTimeout = cmp.Or(o.RequestTimeout, 10*time.Second)

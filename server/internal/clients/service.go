@@ -26,6 +26,8 @@ type Backend interface {
 	// Do starts a request that is addressed to a group. It must not block, and must complete c exactly once, on any
 	// goroutine. It may retain the request's bytes, except those of a wait request.
 	Do(r wire.ClientRequest, c *Call)
+	// Enqueue is like wire.LocalServer.Enqueue, but does not check the client's right.
+	Enqueue(p wire.LocalProposal, done wire.LocalCompletion) wire.LocalTurn
 	// Limits returns a group's limits, or the zero value if they are unknown.
 	Limits(group raft.GroupID) raft.GroupLimits
 	Status(group raft.GroupID) (wire.ClientStatus, error)
@@ -142,8 +144,10 @@ func (c *Service) removeConnection(k *connection) {
 }
 
 // ServeConn serves a connection until it ends, and closes it.
-func (c *Service) ServeConn(conn net.Conn) {
-	k := newConnection(c, conn)
+func (c *Service) ServeConn(conn net.Conn) { c.serveConnection(newConnection(c, conn)) }
+
+func (c *Service) serveConnection(k *connection) {
+	conn := k.conn
 	if err := c.addConnection(k); err != nil {
 		c.warn("client refused", conn, err)
 		c.rejectConn(conn, err)

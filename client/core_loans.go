@@ -1,0 +1,173 @@
+package client
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// With thousands of blocked callers, the core's lock and its records cost more than the rest of a proposal. So while the
+// server in this process executes its proposals, the core lends its sessions to those callers (decision 94). A caller takes
+// a sequence number, passes its command to the server, and gives the number back after a success.
+//
+// Anything else makes the core recall the loan. The pending proposals then become ordinary calls in flight, as if the core
+// had sent them. A loan therefore needs no rules for errors, retries or cancellation.
+
+// loanPause is how long the core lends no session after it has needed one itself.
+const loanPause = time.Second
+
+// loans holds the sessions that the core has lent. Its methods are safe for concurrent use, unlike those of the core.
+type loans struct {
+	exist atomic.Bool
+	seen  atomic.Uint64 // the highest index of a success that the core has not taken over yet
+
+	mu      sync.Mutex // guards the next two fields, and the floor and next of each loan
+	all     []*loan
+	current int // where take begins to search
+}
+
+// loan is one lent session. It covers the sequence numbers from floor up to, but not including, next.
+type loan struct {
+	session     *session
+	link        *link
+	floor, next uint64
+	// A slot is nil once its number is given back. Whoever removes a loanCall from its slot decides the call's outcome.
+	slots [wire.SequenceWindow]atomic.Pointer[loanCall]
+}
+
+// loanCall is a proposal under a loan.
+type loanCall struct {
+	body   []byte
+	tag    any
+	handle *Handle // the recall stores the call's Handle here
+
+	loan            *loan // nil unless take has succeeded
+	sequence, floor uint64
+	requestID       uint32 // set by the recall
+}
+
+// heldByCore fills the slots of the proposals that were pending when the session was lent.
+var heldByCore = new(loanCall)
+
+func (o *loan) slot(sequence uint64) *atomic.Pointer[loanCall] {
+	return &o.slots[sequence%wire.SequenceWindow]
+}
+
+// take gives a call a sequence number, and reports whether one was free.
+func (s *loans) take(k *loanCall) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for range s.all {
+		if s.current >= len(s.all) {
+			s.current = 0
+		}
+		o := s.all[s.current]
+		for o.floor < o.next && o.slot(o.floor).Load() == nil {
+			o.floor++
+		}
+		if o.next < o.floor+o.session.size {
+			k.loan, k.sequence, k.floor = o, o.next, o.floor
+			o.slot(o.next).Store(k)
+			o.next++
+			return true
+		}
+		s.current++
+	}
+	return false
+}
+
+// finish ends a call that has succeeded at the given index. If it returns false, the loan was recalled, and the response
+// must go to the core.
+func (s *loans) finish(k *loanCall, index raft.Index) bool {
+	for seen := s.seen.Load(); seen < uint64(index) && !s.seen.CompareAndSwap(seen, uint64(index)); {
+		seen = s.seen.Load()
+	}
+	return k.loan.slot(k.sequence).CompareAndSwap(k, nil)
+}
+
+func (s *loans) add(o *loan) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all = append(s.all, o)
+	s.exist.Store(true)
+}
+
+// remove stops take from using a loan. After that, the loan's next no longer changes.
+func (s *loans) remove(o *loan) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all = slices.DeleteFunc(s.all, func(other *loan) bool { return other == o })
+	s.exist.Store(len(s.all) > 0)
+}
+
+// fitsLoan reports whether a command is small enough for a loan, which does not count bytes.
+func (o *coreOptions) fitsLoan(command []byte) bool {
+	return len(command) <= o.OutstandingBytesMax/(sessionsMax*wire.SequenceWindow)
+}
+
+// takeOverSeen adds the successes under loans to seenIndex.
+func (c *core) takeOverSeen() {
+	if c.loans.seen.Load() != 0 {
+		c.seenIndex = max(c.seenIndex, raft.Index(c.loans.seen.Swap(0)))
+	}
+}
+
+// lendSessionOf lends the session of a proposal that a blocked caller has just started, if all is well with the local
+// server.
+func (c *core) lendSessionOf(h Handle) {
+	k := h.call
+	if k.generation != h.generation || k.state != callInFlight || k.window == nil || !k.link.isLocal || !c.options.fitsLoan(k.body) ||
+		c.leaderRoute.failures+c.queuedProposals.length+c.resendCount+c.options.ResponseBytesMax > 0 || c.now < c.noLoanBefore {
+		return
+	}
+	s := c.findSession(k.session)
+	o := &loan{session: s, link: k.link, floor: s.floor, next: s.next}
+	for sequence := s.floor; sequence < s.next; sequence++ {
+		if s.at(sequence) != nil {
+			o.slot(sequence).Store(heldByCore)
+		}
+	}
+	s.loan = o
+	c.loans.add(o)
+}
+
+// recallLoans recalls all loans, and reports whether there were any.
+func (c *core) recallLoans() bool {
+	lent := c.loans.exist.Load()
+	for i := 0; lent && i < len(c.sessions); i++ {
+		c.recall(c.sessions[i].loan)
+	}
+	return lent
+}
+
+// recall ends a loan, unless it is nil or has ended. It reports whether a caller has used the loan.
+func (c *core) recall(o *loan) (used bool) {
+	if o == nil || o.session.loan != o {
+		return false
+	}
+	s := o.session
+	c.loans.remove(o)
+	s.loan, used = nil, s.next < o.next
+	if o.floor > s.next { // all earlier calls have ended, and later ones have taken their slots
+		s.floor, s.next = o.floor, o.floor
+	}
+	for s.next < o.next {
+		lent, k := o.slot(s.next).Swap(nil), c.newCall(OpPropose)
+		k.session, k.window = s.id, &s.window
+		s.add(k)
+		if lent == nil {
+			k.leaveWindow()
+			c.freeCalls.push(k)
+			continue
+		}
+		k.body, k.tag, k.indexed = lent.body, lent.tag, o.link.reportsIndexes
+		c.proposalBytes += len(k.body)
+		c.markInFlight(o.link, k)
+		lent.requestID, *lent.handle = k.requestID, Handle{call: k, generation: k.generation}
+	}
+	return used
+}

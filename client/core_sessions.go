@@ -1,0 +1,283 @@
+package client
+
+import (
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// The group limits the proposals in flight of one session. A client that has more opens further sessions, one at a time,
+// and closes them when they are no longer used (decision 94).
+
+const (
+	// sessionsMax is the most sessions that a client has in one group.
+	sessionsMax = 16
+	// extraSessionPause is how long the client opens no further session after one was refused or has expired. Otherwise
+	// it would keep evicting sessions from a full table.
+	extraSessionPause = 10 * time.Second
+)
+
+// session is an open session, with its pending proposals.
+type session struct {
+	window
+	id       uint64
+	token    uint64 // see wire.Seen; only the oldest session can have one
+	renewing bool   // a keep-alive is in flight
+}
+
+func (c *core) findSession(id uint64) *session {
+	for _, s := range c.sessions {
+		if s.id == id {
+			return s
+		}
+	}
+	return nil
+}
+
+func (c *core) sendForSession(l *link, op Op, session uint64) {
+	k := c.newCall(op)
+	k.session = session
+	c.send(l, k)
+}
+
+func (c *core) sendInSessions(l *link) {
+	c.renewSessions(l)
+	// Retries go first and keep their sequence numbers, which lets the servers detect duplicates.
+	c.forEachResend(func(k *call) {
+		if c.maySend(l, len(k.body)) && c.checkRequestSize(l, k) {
+			c.unlinkCall(k)
+			c.sendProposal(l, k)
+		}
+	})
+	for k := c.queuedProposals.first; k != nil; k = c.queuedProposals.first {
+		s := c.sessionWithCapacity()
+		if s == nil && !c.openSession(l) && c.recallLoans() {
+			c.noLoanBefore = c.now + loanPause
+			continue
+		}
+		if s == nil {
+			return
+		}
+		if !c.hasCapacityFor(l, k) {
+			return
+		}
+		if c.checkRequestSize(l, k) {
+			c.unlinkCall(k)
+			k.session, k.window = s.id, &s.window
+			s.add(k)
+			c.sendProposal(l, k)
+		}
+	}
+}
+
+// sessionWithCapacity returns the oldest session whose window is not full, so that the newer ones become unused first.
+func (c *core) sessionWithCapacity() *session {
+	for _, s := range c.sessions {
+		if !s.isFull() && s.loan == nil {
+			return s
+		}
+	}
+	return nil
+}
+
+// forEachResend visits the proposals in state callAwaitingResend. visit may send or complete its call.
+func (c *core) forEachResend(visit func(*call)) {
+	for i := 0; i < len(c.sessions) && c.resendCount > 0; i++ {
+		s := c.sessions[i]
+		for sequence := s.floor; sequence < s.next && c.resendCount > 0; sequence++ {
+			if k := s.at(sequence); k != nil && k.state == callAwaitingResend {
+				visit(k)
+			}
+		}
+	}
+}
+
+// openSession requests a session for the queued proposals, if the client may have one more. It reports whether the
+// proposals can expect one.
+func (c *core) openSession(l *link) bool {
+	if n := len(c.sessions); n > 0 {
+		capacity := uint64(n) * c.sessions[0].size
+		if n == sessionsMax || capacity >= uint64(c.options.OutstandingMax) || c.now < c.extraSessionAt || c.resendCount > 0 {
+			return false
+		}
+	}
+	if !c.sessionOpening && c.maySend(l, 0) {
+		c.sessionOpening = true
+		c.sendInternal(l, opSessionOpen)
+	}
+	return true
+}
+
+func (c *core) handleSessionOpen(l *link, r *wire.ClientResponse, sent time.Duration) {
+	isExtra := len(c.sessions) > 0
+	switch {
+	case r.Err == nil:
+	case wire.ClassOf(r.Err) != wire.ClassUsage && !wire.CodeOf(r.Err).Lasts():
+		c.rerouteAfterError(l, r.Err)
+		return
+	case isExtra: // the queued proposals get their own responses in the other sessions
+		c.extraSessionAt = c.now + extraSessionPause
+		return
+	default:
+		c.failQueuedProposals(r.Err)
+		return
+	}
+	opened, err := r.ClientSession()
+	if err != nil {
+		c.abortLink(l, err)
+		return
+	}
+	l.route.resetFailures()
+	l.busyFailoverAt = 0
+	// Until a group is finalized, another client can get the same id after a loss of history. The check for that covers one
+	// session.
+	if isExtra && opened.Session < wire.SessionIDMin {
+		c.extraSessionAt = c.now + extraSessionPause
+		if c.findSession(opened.Session) == nil {
+			c.sendForSession(l, opSessionClose, opened.Session)
+		}
+		return
+	}
+	s := &session{id: opened.Session, token: opened.Token}
+	s.window = window{slots: make([]*call, 4), size: wire.SequenceWindow, floor: 1, next: 1, usedAt: sent}
+	if opened.Window > 0 {
+		s.size = min(opened.Window, wire.SequenceWindow)
+	}
+	c.sessions, c.sessionExpiry = append(c.sessions, s), time.Duration(opened.ExpiryNanos)
+	c.noRenewalBefore = 0
+}
+
+// keepAliveAt returns when renewSessions next has work. With several sessions, a time in the future may be too early.
+func (c *core) keepAliveAt() time.Duration {
+	if c.now < c.noRenewalBefore {
+		return c.noRenewalBefore
+	}
+	at, earliestUse := never, never
+	for _, s := range c.sessions {
+		at, earliestUse = min(at, c.renewalTime(s)), min(earliestUse, s.usedAt)
+	}
+	if len(c.sessions) > 1 && c.shared == nil { // this runs for every call
+		c.noRenewalBefore = earliestUse + c.sessionExpiry/3
+	}
+	return at
+}
+
+// renewalTime returns when to renew a session. Cluster time runs no faster than the local clock, apart from drift, so
+// renewing after a third of the expiry leaves time for two more attempts.
+func (c *core) renewalTime(s *session) time.Duration {
+	if c.sessionExpiry == 0 || s.renewing || c.shared != nil && s.isEmpty() { // an idle client must not keep thousands of groups awake
+		return never
+	}
+	return s.usedAt + c.sessionExpiry/3
+}
+
+// renewSessions sends the keep-alives that are due. It closes an unused session instead, unless that is the only one.
+func (c *core) renewSessions(l *link) {
+	if c.now < c.noRenewalBefore {
+		return
+	}
+	for i := len(c.sessions) - 1; i >= 0; i-- {
+		switch s := c.sessions[i]; {
+		case c.now < c.renewalTime(s) || !c.maySend(l, 0):
+		case !c.recall(s.loan) && s.isEmpty() && len(c.sessions) > 1:
+			c.dropSession(s)
+			c.sendForSession(l, opSessionClose, s.id)
+		default:
+			s.renewing = true
+			c.sendForSession(l, opSessionKeep, s.id)
+		}
+	}
+}
+
+func (c *core) handleKeepAlive(l *link, session uint64, sent time.Duration, err error) {
+	switch {
+	case err == nil:
+		if s := c.findSession(session); s != nil {
+			s.usedAt = max(s.usedAt, sent)
+		}
+	case wire.CodeOf(err) == wire.CodeSessionExpired:
+		c.handleExpiry(session)
+	case wire.ClassOf(err) == wire.ClassUsage:
+		c.sessionExpiry = 0 // the server has no keep-alive, so only commands renew the session
+	default:
+		c.rerouteAfterError(l, err)
+	}
+}
+
+// handleExpiry handles a server's report that a session has expired or was evicted.
+func (c *core) handleExpiry(session uint64) {
+	if s := c.findSession(session); s != nil {
+		c.extraSessionAt = c.now + extraSessionPause
+		c.dropSession(s)
+	}
+}
+
+// dropSession forgets a session. Its in-flight proposals still receive their own responses. Proposals that await a resend
+// fail if they may have been executed, and are otherwise queued for another session.
+func (c *core) dropSession(s *session) {
+	c.recall(s.loan)
+	c.sessions = slices.DeleteFunc(c.sessions, func(other *session) bool { return other == s })
+	for !s.isEmpty() {
+		k := s.at(s.floor)
+		k.leaveWindow()
+		switch {
+		case k.state == callInFlight:
+			c.proposalsOutsideWindow++
+		case k.maybeExecuted:
+			c.completeCall(k, nil, withUnknownOutcome(ErrSessionExpired))
+		default:
+			c.unlinkCall(k)
+			c.requeue(k)
+		}
+	}
+}
+
+// leaveWindow releases the call's sequence number, if it holds one.
+func (k *call) leaveWindow() {
+	if k.window != nil {
+		k.window.remove(k)
+		k.window = nil
+	}
+}
+
+// window holds the pending proposals of one session, indexed by sequence number. It covers the numbers from floor up
+// to, but not including, next. The value of next never exceeds floor + size.
+type window struct {
+	slots       []*call // its length is a power of two, and grows on demand, because a client may have many windows
+	size        uint64
+	floor, next uint64
+	loan        *loan         // if not nil, callers take the numbers from next on
+	usedAt      time.Duration // when the client sent the latest request that is known to have renewed the session
+}
+
+func (w *window) isEmpty() bool { return w.floor == w.next }
+
+func (w *window) at(sequence uint64) *call { return *w.slot(sequence) }
+
+func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(len(w.slots)-1)] }
+
+func (w *window) isFull() bool { return w.next >= w.floor+w.size }
+
+func (w *window) add(k *call) {
+	k.sequence = w.next
+	if old := w.slots; w.next-w.floor == uint64(len(old)) {
+		w.slots = make([]*call, 2*len(old))
+		for s := w.floor; s < w.next; s++ {
+			*w.slot(s) = old[s&uint64(len(old)-1)]
+		}
+	}
+	*w.slot(k.sequence) = k
+	w.next++
+}
+
+// remove frees the slot of k, and raises the floor to the lowest sequence number that is still pending.
+func (w *window) remove(k *call) {
+	*w.slot(k.sequence) = nil
+	if w.loan != nil {
+		w.loan.slot(k.sequence).Store(nil)
+	}
+	for w.floor < w.next && w.at(w.floor) == nil {
+		w.floor++
+	}
+}

@@ -1,0 +1,194 @@
+package client
+
+import (
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// localPath carries the proposals of a connection to a server in the same process. For the core they are requests on that
+// connection like any other, so sessions, retries and failover need no second implementation (decision 94).
+//
+// The server completes a proposal in a turn or between two commands, where it must not wait for the client's lock or for
+// the application. So a blocked caller reports its own response to the core, and reportLoop reports those of Submit.
+type localPath struct {
+	conn   *conn
+	server wire.LocalServer
+
+	mu       sync.Mutex
+	answered []*attempt    // for reportLoop
+	wakeup   chan struct{} // has capacity 1
+}
+
+// attempt is one proposal, from its handover until its response is reported. It implements wire.LocalCompletion.
+type attempt struct {
+	loanCall // used only under a loan
+	path     *localPath
+	waiter   *waiter // nil for Submit
+	command  []byte  // a copy, because the call can end before the server has released the command
+	response wire.ClientResponse
+}
+
+// pooledCommandBytesMax is the size of the largest buffer that a pooled attempt keeps.
+const pooledCommandBytesMax = 64 << 10
+
+func newLocalPath(k *conn, server wire.LocalServer) *localPath {
+	return &localPath{conn: k, server: server, wakeup: make(chan struct{}, 1)}
+}
+
+func (c *Client) newAttempt(w *waiter, command []byte) *attempt {
+	a, ok := c.attempts.Get().(*attempt)
+	if !ok {
+		a = new(attempt)
+	}
+	a.waiter, a.command, a.response.IsLocal = w, append(a.command[:0], command...), true
+	return a
+}
+
+// proposeUnderLoan passes a blocked caller's command to the server without involving the core. It returns nil if no lent
+// session has a free number.
+func (c *Client) proposeUnderLoan(w *waiter, command []byte) *loan {
+	if c.core == nil || !c.core.loans.exist.Load() || !c.core.options.fitsLoan(command) {
+		return nil
+	}
+	a := c.newAttempt(w, command)
+	k := &a.loanCall
+	k.body, k.tag, k.handle = command, w, &w.handle
+	if !c.core.loans.take(k) {
+		a.recycle(c)
+		return nil
+	}
+	o := k.loan
+	a.path = o.link.localPath
+	w.turn = a.path.server.Enqueue(wire.LocalProposal{
+		Group: c.core.options.Group, Session: o.session.id, Sequence: k.sequence, Floor: k.floor, Command: a.command,
+	}, a)
+	return o
+}
+
+// finishUnderLoan gives the waiter its result and returns true, if the attempt has succeeded under a loan that still lasts.
+func (a *attempt) finishUnderLoan(w *waiter) bool {
+	c, r := a.path.conn.client, &a.response
+	if a.loan == nil || r.Err != nil || !c.core.loans.finish(&a.loanCall, r.Index) {
+		return false
+	}
+	if w.index = uint64(r.Index); len(r.Result) > 0 {
+		w.result = append([]byte(nil), r.Result...)
+	}
+	a.recycle(c)
+	return true
+}
+
+// handOver passes a proposal to the server. The caller holds the client's lock, which keeps the proposals in order.
+func (p *localPath) handOver(h *handover) {
+	w, _ := h.tag.(*waiter)
+	a := p.conn.client.newAttempt(w, h.proposal.Command)
+	a.path, a.response.ID, h.proposal.Command = p, h.id, a.command
+	switch turn := p.server.Enqueue(h.proposal, a); {
+	case turn == nil:
+	case w != nil && w == p.conn.client.caller:
+		w.turn = turn
+	default:
+		turn.Schedule()
+	}
+}
+
+// MarkIndexInexact implements wire.LocalCompletion.
+func (a *attempt) MarkIndexInexact() { a.response.LocalInexact = true }
+
+// Complete implements wire.LocalCompletion.
+func (a *attempt) Complete(result []byte, err error) { a.CompleteAt(0, result, err) }
+
+// CompleteAt implements wire.LocalCompletion.
+func (a *attempt) CompleteAt(index raft.Index, result []byte, err error) {
+	a.response.Index, a.response.Result, a.response.Err = index, result, err
+	if w := a.waiter; w != nil && w.answered.CompareAndSwap(nil, a) {
+		w.wake()
+		return
+	}
+	a.path.reportLater(a)
+}
+
+// reportLater leaves a response to reportLoop.
+func (p *localPath) reportLater(a *attempt) {
+	p.mu.Lock()
+	p.answered = append(p.answered, a)
+	first := len(p.answered) == 1
+	p.mu.Unlock()
+	if first {
+		select {
+		case p.wakeup <- struct{}{}:
+		default: // a wake-up is already pending
+		}
+	}
+}
+
+// report passes the response to the core, on the goroutine that is blocked on w.
+func (a *attempt) report(w *waiter) error {
+	a.convertError()
+	c := a.path.conn.client
+	return c.runEvent(func() {
+		c.caller = w
+		a.deliver(c.now())
+	})
+}
+
+// deliver passes the response to the core, and recycles the attempt. The caller holds the client's lock.
+func (a *attempt) deliver(now time.Duration) {
+	k := a.path.conn
+	k.client.engine.Heard(now, k.id)
+	if a.loan != nil {
+		k.client.core.recall(a.loan)
+		a.response.ID = a.requestID
+	}
+	k.client.engine.Received(now, k.id, &a.response)
+	a.recycle(k.client)
+}
+
+// reportLoop passes the other responses to the core until the connection ends.
+func (p *localPath) reportLoop() {
+	var batch []*attempt
+	for c := p.conn.client; ; {
+		select {
+		case <-p.conn.ctx.Done():
+			return
+		case <-p.wakeup:
+		}
+		p.mu.Lock()
+		batch, p.answered = p.answered, batch[:0]
+		p.mu.Unlock()
+		for _, a := range batch {
+			a.convertError()
+		}
+		// The error can be ignored here: it reports a panic, which Close also returns.
+		_ = c.runEvent(func() {
+			now := c.now()
+			for _, a := range batch {
+				a.deliver(now)
+			}
+		})
+		clear(batch)
+	}
+}
+
+// convertError gives an error the form in which it would arrive over the connection.
+func (a *attempt) convertError() {
+	r := &a.response
+	if r.Err == nil {
+		return
+	}
+	parsed, malformed := wire.ParseClientResponse(wire.AppendClientError(nil, r.ID, a.path.server.Hint(r.Err)))
+	if r.Err = parsed.Err; malformed != nil {
+		r.Err = withUnknownOutcome(malformed)
+	}
+}
+
+func (a *attempt) recycle(c *Client) {
+	if cap(a.command) > pooledCommandBytesMax {
+		a.command = nil
+	}
+	*a = attempt{command: a.command}
+	c.attempts.Put(a)
+}

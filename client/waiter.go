@@ -1,0 +1,109 @@
+package client
+
+import (
+	"context"
+	"fmt"
+	"sync/atomic"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// waiter passes the outcome of a call to the goroutine that is blocked on it. Waiters can be pooled because that
+// goroutine always waits for the outcome, even after it cancels the call. A late wake-up or attempt from an earlier call
+// is harmless.
+type waiter struct {
+	wakeup   chan struct{} // has capacity 1
+	finished atomic.Bool   // set after the next three fields
+	result   []byte
+	index    uint64
+	err      error
+
+	answered atomic.Pointer[attempt] // a local server's response, which the blocked goroutine reports to the core
+	handle   Handle                  // that of the call; under a loan, the recall sets it, and the client's lock guards it
+	turn     wire.LocalTurn          // the turn that the blocked goroutine starts after it has released the client's lock
+}
+
+// callerGone fills waiter.answered while no goroutine would report a response.
+var callerGone = new(attempt)
+
+func (w *waiter) wake() {
+	select {
+	case w.wakeup <- struct{}{}:
+	default: // a wake-up is already pending
+	}
+}
+
+func (c *Client) call(ctx context.Context, op Op, body []byte, consistency ...Consistency) ([]byte, error) {
+	result, _, err := c.callIndexed(ctx, op, body, consistency...)
+	return result, err
+}
+
+func (c *Client) callIndexed(ctx context.Context, op Op, body []byte, consistency ...Consistency) (result []byte, index uint64, err error) {
+	if err := ctx.Err(); err != nil {
+		return nil, 0, fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
+	}
+	w := c.waiters.Get().(*waiter)
+	w.answered.Store(nil)
+	var lent *loan
+	if op == OpPropose {
+		lent = c.proposeUnderLoan(w, body)
+	}
+	if lent == nil {
+		w.handle, err = c.startCall(op, body, w, consistency)
+	}
+	if err == nil {
+		err = c.await(ctx, w, lent)
+	}
+	if err != nil {
+		return nil, 0, err // the core may still refer to w, so w does not return to the pool
+	}
+	result, index, err = w.result, w.index, w.err
+	w.result, w.err = nil, nil
+	w.finished.Store(false)
+	if late := w.answered.Swap(callerGone); late != nil {
+		late.path.reportLater(late)
+	}
+	c.waiters.Put(w)
+	return result, index, err
+}
+
+// await returns when w has its outcome. lent is the loan under which the call began, or nil. An error reports a panic.
+func (c *Client) await(ctx context.Context, w *waiter, lent *loan) (err error) {
+	for done := ctx.Done(); err == nil; {
+		if turn := w.turn; turn != nil {
+			w.turn = nil
+			turn.RunForBlockedCaller()
+		}
+		if w.finished.Load() {
+			break
+		}
+		cancelled := !w.sleep(done)
+		if a := w.answered.Swap(nil); a != nil {
+			if a.finishUnderLoan(w) {
+				break
+			}
+			err = a.report(w)
+		}
+		if cancelled && lent != nil && err == nil {
+			err = c.runEvent(func() { c.core.recall(lent) })
+		}
+		if cancelled && err == nil {
+			done, err = nil, c.cancel(w.handle, context.Cause(ctx))
+		}
+	}
+	return err
+}
+
+// sleep waits for a wake-up. It returns false if done, which may be nil, is closed first.
+func (w *waiter) sleep(done <-chan struct{}) bool {
+	if done == nil {
+		<-w.wakeup
+		return true
+	}
+	select {
+	case <-w.wakeup:
+		return true
+	case <-done:
+		return false
+	}
+}

@@ -1,0 +1,36 @@
+package wire
+
+import "github.com/oarlock/oarlock/raft"
+
+// LocalServer is implemented by a connection to a server in the same process. A client passes its proposals to the
+// server as values, and sends all other requests over the connection (decision 94).
+type LocalServer interface {
+	// Enqueue queues a proposal as a request on the connection would. Call it only after the server has answered a
+	// request. It never blocks, and calls done exactly once, possibly before it returns. If the result is not nil, the
+	// caller must call one of its methods.
+	Enqueue(p LocalProposal, done LocalCompletion) LocalTurn
+	// Hint adds the leader's client address to an error that done has received.
+	Hint(err error) error
+}
+
+// LocalProposal is a propose request. Command must not change until the proposal is complete.
+type LocalProposal struct {
+	Group                    raft.GroupID
+	Session, Sequence, Floor uint64
+	Command                  []byte
+}
+
+// LocalCompletion receives the outcome of a LocalProposal, as a server.IndexCompletion does.
+type LocalCompletion interface {
+	Complete(result []byte, err error)
+	CompleteAt(index raft.Index, result []byte, err error)
+	MarkIndexInexact()
+}
+
+// LocalTurn starts the turn that an enqueued proposal needs.
+type LocalTurn interface {
+	// Schedule leaves the turn to another goroutine. It never blocks.
+	Schedule()
+	// RunForBlockedCaller may run the turn itself. The caller must hold no lock, and must not be in a Completion.
+	RunForBlockedCaller()
+}
