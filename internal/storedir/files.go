@@ -69,10 +69,12 @@ var ErrStopped = errors.New("the log was closed during the operation")
 // overwriting existing blocks flushes only data, whereas a growing file, even a preallocated one, must also record its
 // new length and blocks.
 //
+// If direct is set, the zeros bypass the page cache where possible. Set it if the file will be overwritten in that way.
+//
 // The file is synced in pieces so that a concurrent Save never waits for the whole file. If next is not nil, it is
 // called before each piece with the number of bytes written so far; an error from next aborts the write and is
 // returned. An incomplete file is removed unless the error is ErrStopped.
-func WriteZeros(f vfs.FS, path string, size int64, next func(done int64) error) (err error) {
+func WriteZeros(f vfs.FS, path string, size int64, direct bool, next func(done int64) error) (err error) {
 	file, err := f.Create(path, vfs.WriteCategoryUnspecified)
 	if err != nil {
 		return err
@@ -82,20 +84,52 @@ func WriteZeros(f vfs.FS, path string, size int64, next func(done int64) error) 
 			err = errors.Join(err, f.Remove(path))
 		}
 	}()
-	zeros := make([]byte, zeroChunkBytes)
-	for left := size; left > 0; left -= zeroChunkBytes {
+	var past DirectFile
+	if direct && size%DirectBlock == 0 {
+		past = OpenDirect(f, path)
+	}
+	if past != nil {
+		defer func() { err = errors.Join(err, past.Close()) }()
+	}
+	zeros := AlignedBytes(zeroChunkBytes)
+	for done := int64(0); done < size && err == nil; done += zeroChunkBytes {
 		if next != nil {
-			if err := next(size - left); err != nil {
-				return errors.Join(err, file.Close())
+			if err = next(done); err != nil {
+				break
 			}
 		}
-		clear(zeros) // vfs.File allows Write to modify its argument.
-		if _, err := file.Write(zeros[:min(left, zeroChunkBytes)]); err != nil {
-			return errors.Join(err, file.Close())
+		piece := zeros[:min(size-done, zeroChunkBytes)]
+		if past != nil {
+			if _, err = past.WriteAt(piece, done); !MayRepeatBuffered(err) {
+				continue
+			}
 		}
-		if err := file.SyncData(); err != nil {
-			return errors.Join(err, file.Close())
+		if _, err = file.WriteAt(piece, done); err == nil {
+			err = file.SyncData()
 		}
+		clear(piece) // vfs.File allows a write to modify its argument.
 	}
-	return errors.Join(file.Sync(), file.Close())
+	if err == nil {
+		err = file.Sync()
+	}
+	return errors.Join(err, file.Close())
+}
+
+// Allocate creates a file that has size bytes of disk blocks and reads as zeros, without writing them. The first write to
+// each block is slower than after WriteZeros. If the file system cannot allocate, ok is false and there is no file.
+func Allocate(f vfs.FS, path string, size int64) (ok bool, err error) {
+	if err := checkSpaceForOptionalFile(f, f.PathDir(path), size); err != nil {
+		return false, err
+	}
+	file, err := f.Create(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return false, err
+	}
+	if ok = tryAllocate(file, size); ok {
+		err = file.Sync()
+	}
+	if err = errors.Join(err, file.Close()); err != nil || !ok {
+		return false, errors.Join(err, f.Remove(path))
+	}
+	return true, nil
 }

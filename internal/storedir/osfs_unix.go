@@ -66,7 +66,7 @@ func makePrivate(name string, file vfs.File, err error) (vfs.File, error) {
 	if err := os.Chmod(name, FileMode); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	return retryingFile{withYieldingSync(file)}, nil
+	return retryingFile{file}, nil
 }
 
 // retryingFile repeats calls that a signal has interrupted. The other methods of vfs.File use package os, which does so

@@ -168,7 +168,7 @@ func (d fillingDisk) GetDiskUsage(dir string) (vfs.DiskUsage, error) {
 // Preparing a file can take a long time, so a free space check at the start is not enough.
 func TestPrepareStopsWhenOtherProgramsFillTheDisk(t *testing.T) {
 	d, _ := newDiskWithReserve(t, 8000*kib)
-	require.ErrorIs(t, NewPacer().Prepare(fillingDisk{d}, "store/spare", 2048*kib, 0, nil), persistentlog.ErrNoSpace)
+	require.ErrorIs(t, NewPacer().Prepare(fillingDisk{d}, "store/spare", 2048*kib, 0, false, nil), persistentlog.ErrNoSpace)
 	names, err := d.List("store")
 	require.NoError(t, err)
 	require.Empty(t, names, "the unfinished file takes space")

@@ -293,7 +293,7 @@ func TestFilePreparationResumesWhenSpaceIsFreed(t *testing.T) {
 	mem, logged := vfs.NewMem(), make(lineWriter, 100)
 	require.NoError(t, mem.MkdirAll(storetest.Dir, 0o700))
 	others := mem.PathJoin(storetest.Dir, "others")
-	require.NoError(t, storedir.WriteZeros(mem, others, 9<<20, nil))
+	require.NoError(t, storedir.WriteZeros(mem, others, 9<<20, false, nil))
 	disk := storetest.NewSmallDisk(mem, 9<<20+1000, 1)
 	s := startWALPreparer(&walFS{FS: disk, fence: pebblefence.New(storeKind, slog.New(slog.NewTextHandler(logged, nil)))}, storetest.Dir, 1<<20)
 	defer s.close()

@@ -104,7 +104,7 @@ func (s *walPreparer) prepareFile(size int64) (err error) {
 	if s.fs.fence.Failed() {
 		return s.fs.fence.Check()
 	}
-	if err := s.pace.Prepare(inner, path, size, during, s.stop); err != nil {
+	if err := s.pace.Prepare(inner, path, size, during, false, s.stop); err != nil {
 		return err
 	}
 	return inner.Rename(path, inner.PathJoin(s.dir, spareName))

@@ -1,5 +1,5 @@
 // Package seglog is the default PersistentLog. It appends the blocks of all groups on a server to segment files, in the
-// order in which they are saved. Each Save takes one write and one fdatasync.
+// order in which they are saved. Each Save takes one synced write, which bypasses the page cache on ext4 and XFS.
 //
 // # Files
 //

@@ -17,13 +17,13 @@ import (
 // return either data or ErrDamaged.
 func FuzzBatch(f *testing.F) {
 	o := batchBuilder{}
-	o.reset()
+	o.reset(nil)
 	w := storetest.NewWriter(1)
 	u := w.Update(2, 5)
 	u.Hard = &raft.HardState{Term: 1, Vote: 2}
 	o.addUpdate(&u)
 	f.Add(o.buf[batchHeaderSize:], uint32(o.itemCount), uint8(batchSave))
-	o.reset()
+	o.reset(nil)
 	o.addItem(itemDestroy, 1, nil)
 	o.addUint64(itemCompact, 2, 5)
 	o.addItem(itemMovedBlock, 1, u.Blocks[0].Bytes())

@@ -47,6 +47,7 @@ type Log struct {
 	// mu.
 	writeMu sync.Mutex
 	batch   batchBuilder
+	direct  directAppender
 	cleaner cleaner
 
 	// mu guards the state that readers see: the result of all durable saves, minus the entries that Compact has removed
@@ -111,7 +112,7 @@ func writeNewStore(dir string, identity persistentlog.Identity, options Options)
 	}
 	seg := &segment{number: 1, salt: salt, path: f.PathJoin(segments, segmentName(1))}
 	if options.PrepareSegments > 0 {
-		if err := storedir.WriteZeros(f, seg.path, options.nextCapacity(0), nil); err != nil {
+		if err := storedir.WriteZeros(f, seg.path, options.nextCapacity(0), true, nil); err != nil {
 			return err
 		}
 	}
@@ -229,7 +230,7 @@ func (l *Log) closeFiles() error {
 		_ = l.writeBatch(nil)
 	}
 	l.spares.close()
-	var errs []error
+	errs := []error{l.direct.close()}
 	for _, seg := range l.segments {
 		errs = append(errs, seg.close())
 	}

@@ -36,9 +36,10 @@ type movedBlock struct {
 	pos   blockPos
 }
 
-func (o *batchBuilder) reset() {
-	if cap(o.buf) > batchBufferBytesMax {
-		o.buf = nil
+// reset begins a new batch, in the given buffer unless that is nil.
+func (o *batchBuilder) reset(buffer []byte) {
+	if buffer != nil || cap(o.buf) > batchBufferBytesMax {
+		o.buf = buffer
 	}
 	o.buf, o.itemCount = beginBatch(o.buf[:0]), 0
 	o.compactions, o.movedBlocks, o.positions = o.compactions[:0], o.movedBlocks[:0], o.positions[:0]
@@ -107,7 +108,7 @@ func (l *Log) validateUpdates(updates []persistentlog.Update) error {
 // must have validated the updates.
 func (l *Log) writeBatch(updates []persistentlog.Update) error {
 	o := &l.batch
-	o.reset()
+	o.reset(l.direct.batchBuffer())
 	l.addCompactions()
 	l.addMovedBlocks(updates)
 	for i := range updates {
@@ -168,19 +169,29 @@ func (l *Log) commitBatch() (at int64, err error) {
 	}
 	number := l.lastSaveNumber.Load() + 1
 	sum := finishBatch(o.buf, head.salt, head.usedBytes, number, batchSave, o.itemCount)
-	if err := l.appendAndSync(head, o.buf); err != nil {
+	var written bool
+	err = l.fence.Do("write or sync", head.path, func() (err error) {
+		written, err = l.appendDirect(head, o.buf)
+		return err
+	})
+	if written {
+		l.syncs.Add(1)
+	} else if err == nil {
+		err = l.appendAndSync(head, o.buf)
+	}
+	if err != nil {
 		return 0, err
 	}
 	at = head.usedBytes
 	head.usedBytes += size
-	l.spares.pace.RecordWrite(size)
+	l.spares.recordWrite(size)
 	if ready := l.options.prepareThreshold(head.capacity); at < ready && head.usedBytes >= ready {
 		l.spares.requestSpare()
 	}
 	return at, l.markDurable(number, sum)
 }
 
-// appendAndSync writes b at the end of a segment and syncs the file. It does not advance seg.usedBytes.
+// appendAndSync writes b at the end of a segment, through the page cache, and syncs the file. It does not advance seg.usedBytes.
 func (l *Log) appendAndSync(seg *segment, b []byte) error {
 	if l.fence.Failed() {
 		return l.fence.Check()
@@ -264,7 +275,7 @@ func (l *Log) Destroy(id raft.GroupID) error {
 	if err := l.checkUsable(); err != nil {
 		return err
 	}
-	l.batch.reset()
+	l.batch.reset(nil)
 	l.batch.addItem(itemDestroy, id, nil)
 	if _, err := l.commitBatch(); err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
@@ -23,14 +24,19 @@ type sparePool struct {
 	wantedCount int
 	pace        *storedir.Pacer
 	requests    chan struct{} // signals that a spare file may be needed; has a buffer of one
-	done        chan struct{} // closed when the background goroutine has exited
+	removals    chan struct{} // signals that there are surplus files; has a buffer of one
+	background  sync.WaitGroup
 	stop        chan struct{}
 	stopOnce    sync.Once
 
+	// saveBytes is a moving average of the size of a save. Only the log's writer changes it.
+	saveBytes atomic.Int64
+
 	mu             sync.Mutex
 	files          []spareFile
-	lastFileNumber uint64 // the number used in the most recent file name
-	nextCapacity   int64  // the capacity of the next segment
+	surplus        []string // the files that removeInBackground must remove
+	lastFileNumber uint64   // the number used in the most recent file name
+	nextCapacity   int64    // the capacity of the next segment
 	// paceBytes is how much the log may grow while a spare file is being filled: a quarter of the newest segment.
 	paceBytes int64
 }
@@ -62,7 +68,7 @@ func newSparePool(l *Log, names []string) *sparePool {
 	s := &sparePool{
 		log: l, wantedCount: l.options.PrepareSegments, nextCapacity: l.options.nextCapacity(l.newestSegment().capacity),
 		paceBytes: l.newestSegment().capacity / 4, pace: storedir.NewPacer(),
-		requests: make(chan struct{}, 1), done: make(chan struct{}), stop: make(chan struct{}),
+		requests: make(chan struct{}, 1), removals: make(chan struct{}, 1), stop: make(chan struct{}),
 	}
 	slices.Sort(names)
 	for _, name := range names {
@@ -79,11 +85,10 @@ func newSparePool(l *Log, names []string) *sparePool {
 		}
 		l.removeObsolete(path)
 	}
-	if s.wantedCount == 0 {
-		close(s.done)
-		return s
+	if s.wantedCount > 0 {
+		s.background.Go(s.prepareInBackground)
+		s.background.Go(s.removeInBackground)
 	}
-	go s.prepareInBackground()
 	return s
 }
 
@@ -95,7 +100,6 @@ func (l *Log) removeObsolete(path string) {
 }
 
 func (s *sparePool) prepareInBackground() {
-	defer close(s.done)
 	for {
 		select {
 		case <-s.stop:
@@ -114,6 +118,36 @@ func (s *sparePool) prepareInBackground() {
 		}
 	}
 }
+
+// removeInBackground deletes surplus files. Freeing the blocks of a segment can take as long as hundreds of saves.
+func (s *sparePool) removeInBackground() {
+	for stopped := false; !stopped; {
+		select {
+		case <-s.stop:
+			stopped = true
+		case <-s.removals:
+		}
+		s.mu.Lock()
+		paths := s.surplus
+		s.surplus = nil
+		s.mu.Unlock()
+		for _, path := range paths {
+			// A failure stops the store, and its next save reports that.
+			_ = s.log.fence.Do("remove", path, func() error { return s.log.fs.Remove(path) })
+		}
+	}
+}
+
+// recordWrite records the size of a save.
+func (s *sparePool) recordWrite(bytes int64) {
+	average := s.saveBytes.Load()
+	s.saveBytes.Store(average + (bytes-average)/64)
+	s.pace.RecordWrite(bytes)
+}
+
+// zeroFillSaveBytesMax is the average size of a save up to which spare files are zero-filled. The first write to a block
+// costs each save a fixed time. For larger saves, that is less than writing every byte twice (decision 95).
+const zeroFillSaveBytesMax = 32 << 10
 
 func (s *sparePool) needsSpare() bool {
 	s.mu.Lock()
@@ -135,7 +169,15 @@ func (s *sparePool) prepareFile() error {
 	size, during := s.nextCapacity, s.paceBytes
 	s.mu.Unlock()
 	plain := storedir.WithoutReserve(l.fs)
-	if err := s.pace.Prepare(plain, path+tempSuffix, size, during, s.stop); err != nil {
+	var allocated bool
+	var err error
+	if s.saveBytes.Load() > zeroFillSaveBytesMax {
+		allocated, err = storedir.Allocate(plain, path+tempSuffix, size)
+	}
+	if err == nil && !allocated {
+		err = s.pace.Prepare(plain, path+tempSuffix, size, during, true, s.stop)
+	}
+	if err != nil {
 		return err
 	}
 	if err := plain.Rename(path+tempSuffix, path); err != nil {
@@ -159,16 +201,27 @@ func (s *sparePool) recycle(seg *segment) error {
 	s.mu.Lock()
 	useless := len(s.files) >= max(sparesMax, s.wantedCount) || s.wantedCount > 0 && size <= s.nextCapacity/2
 	s.mu.Unlock()
-	if useless || seg.usedBytes > 2*int64(l.options.SegmentBytes) {
-		return l.fence.Do("remove", seg.path, func() error { return l.fs.Remove(seg.path) })
-	}
 	path := s.newSparePath()
+	if useless = useless || seg.usedBytes > 2*int64(l.options.SegmentBytes); useless {
+		if s.wantedCount == 0 {
+			return l.fence.Do("remove", seg.path, func() error { return l.fs.Remove(seg.path) })
+		}
+		path += tempSuffix // Open removes such a file
+	}
 	if err := l.fence.Do("rename", seg.path, func() error { return l.fs.Rename(seg.path, path) }); err != nil {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.files = append(s.files, spareFile{path, size})
+	if !useless {
+		s.files = append(s.files, spareFile{path, size})
+		return nil
+	}
+	s.surplus = append(s.surplus, path)
+	select {
+	case s.removals <- struct{}{}:
+	default:
+	}
 	return nil
 }
 
@@ -216,13 +269,13 @@ func (s *sparePool) assignFile(seg *segment) error {
 	return seg.openForWrite(l.fs)
 }
 
-// close stops the background goroutine. The next Open removes any half-written file.
+// close stops the background goroutines. The next Open removes any half-written file.
 func (s *sparePool) close() {
 	if s == nil {
 		return
 	}
 	s.stopOnce.Do(func() { close(s.stop) })
-	<-s.done
+	s.background.Wait()
 }
 
 var _ persistentlog.SpaceManaged = (*Log)(nil)

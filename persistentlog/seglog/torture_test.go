@@ -2,6 +2,7 @@ package seglog
 
 import (
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -45,12 +46,16 @@ func (l crowdedLog) Groups() ([]raft.GroupID, error) {
 // See logtest.Torture for the properties that this test checks.
 func TestRandomFaultsCauseNoSilentDataLoss(t *testing.T) {
 	var stats logtest.TortureStats
+	var directWrites atomic.Int64
 	runs := uint64(*tortureRuns)
 	if testing.Short() {
 		runs /= 5
 	}
 	for seed := *firstSeed; seed < *firstSeed+runs; seed++ {
 		prepared := func(f vfs.FS) (persistentlog.PersistentLog, error) {
+			if seed%4 != 0 {
+				f = &directDisk{FS: f, t: t, refuseEvery: int64(seed % 2 * 23), writes: &directWrites}
+			}
 			options := testOptions(f)
 			options.PrepareSegments = int(seed % 3) // A third of the runs use files that grow.
 			options.SegmentBytes <<= seed % 3       // In the other runs, segments double in size.
@@ -70,5 +75,6 @@ func TestRandomFaultsCauseNoSilentDataLoss(t *testing.T) {
 		require.NoError(t, err)
 		stats.Add(one)
 	}
-	t.Log(stats)
+	t.Log(stats, "direct writes:", directWrites.Load())
+	require.True(t, runs < 12 || directWrites.Load() > 0)
 }

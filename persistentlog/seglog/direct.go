@@ -1,0 +1,96 @@
+package seglog
+
+import (
+	"errors"
+	"unsafe"
+
+	"github.com/oarlock/oarlock/internal/storedir"
+)
+
+// directAppender writes batches past the page cache, as long as they fit into the file of the newest segment. A direct
+// write covers whole blocks. It repeats the durable bytes in front of the batch, as the kernel does when it writes a page,
+// and puts zeros after the batch. The format is therefore the same for both ways of writing (decision 95).
+//
+// Log.writeMu guards the appender.
+type directAppender struct {
+	seg      *segment            // the segment that the other fields describe
+	file     storedir.DirectFile // nil if that segment is written through the page cache
+	fileSize int64
+	end      int64                      // where the last direct write's batch ended
+	partial  [storedir.DirectBlock]byte // the block that contains end, up to there
+	memory   []byte                     // aligned; it holds the batch that is being built, if that fits
+}
+
+// batchBuffer returns an empty buffer for the next batch. A batch that fits into it is written without being copied.
+func (d *directAppender) batchBuffer() []byte {
+	if d.file == nil || len(d.memory) == 0 || len(d.memory) > batchBufferBytesMax {
+		d.memory = nil
+		return nil
+	}
+	begin := d.end % storedir.DirectBlock
+	return d.memory[begin:begin]
+}
+
+// appendDirect durably writes b at the end of the newest segment. If it returns false and no error, the caller must write
+// b through the page cache.
+func (l *Log) appendDirect(head *segment, b []byte) (written bool, err error) {
+	d, at := &l.direct, head.usedBytes
+	if d.seg != head {
+		if err := l.openDirect(head); err != nil {
+			return false, err
+		}
+	}
+	begin := int(at % storedir.DirectBlock)
+	size := (begin + len(b) + storedir.DirectBlock - 1) &^ (storedir.DirectBlock - 1)
+	if d.file == nil || at != d.end || at-int64(begin)+int64(size) > d.fileSize {
+		return false, d.close() // A growing file needs the reserve, so the rest of this segment is buffered.
+	}
+	if size > len(d.memory) {
+		d.memory = storedir.AlignedBytes((size + size/4) &^ (storedir.DirectBlock - 1))
+	}
+	whole := d.memory[:size]
+	if unsafe.SliceData(b) != &whole[begin] {
+		copy(whole[begin:], b)
+	}
+	copy(whole, d.partial[:begin])
+	clear(whole[begin+len(b):])
+	if _, err := d.file.WriteAt(whole, at-int64(begin)); storedir.MayRepeatBuffered(err) {
+		copy(b, whole[begin:]) // b may be a part of memory that the first copy has changed
+		return false, d.close()
+	} else if err != nil {
+		return false, err
+	}
+	d.end += int64(len(b))
+	copy(d.partial[:], whole[(begin+len(b))&^(storedir.DirectBlock-1):])
+	return true, nil
+}
+
+// openDirect points the appender at a new segment.
+func (l *Log) openDirect(head *segment) error {
+	d := &l.direct
+	if err := d.close(); err != nil {
+		return err
+	}
+	d.seg, d.end = head, head.usedBytes
+	if d.file = storedir.OpenDirect(l.fs, head.path); d.file == nil {
+		return nil
+	}
+	info, err := head.file.Stat()
+	if err == nil {
+		d.fileSize = info.Size()
+		begin := d.end % storedir.DirectBlock
+		err = l.readAt(head, d.partial[:begin], d.end-begin)
+	}
+	if err != nil {
+		return errors.Join(err, d.close())
+	}
+	return nil
+}
+
+func (d *directAppender) close() error {
+	file := d.file
+	if d.file = nil; file == nil {
+		return nil
+	}
+	return file.Close()
+}

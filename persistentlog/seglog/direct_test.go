@@ -1,0 +1,125 @@
+package seglog
+
+import (
+	"bytes"
+	"errors"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"testing"
+	"unsafe"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/storetest"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// directDisk offers direct writes on an in-memory disk. A power failure can tear them like any other write.
+type directDisk struct {
+	vfs.FS
+	t           *testing.T
+	refuseEvery int64 // if not 0, one in that many writes is refused, after a part of it in the case of a full disk
+	writes      *atomic.Int64
+}
+
+func (d *directDisk) OpenDirect(name string) (storedir.DirectFile, error) {
+	file, err := d.OpenReadWrite(name, vfs.WriteCategoryUnspecified)
+	return directFile{file, d}, err
+}
+
+type directFile struct {
+	vfs.File
+	disk *directDisk
+}
+
+func (f directFile) WriteAt(b []byte, at int64) (int, error) {
+	assert.Zero(f.disk.t, (int64(len(b))|at|int64(uintptr(unsafe.Pointer(&b[0]))))%storedir.DirectBlock, "a direct write is not aligned")
+	var refusal error
+	if n, every := f.disk.writes.Add(1), f.disk.refuseEvery; every > 0 && n%every == 0 {
+		if n%2 == 0 {
+			return 0, syscall.EINVAL
+		}
+		b, refusal = b[:storedir.DirectBlock], syscall.ENOSPC
+	}
+	n, err := f.File.WriteAt(bytes.Clone(b), at)
+	if err == nil {
+		err = f.SyncData()
+	}
+	if err != nil {
+		return n, err
+	}
+	return n, refusal
+}
+
+// Readers use the page cache, which direct writes bypass. The test runs on the real disk, and each reader asks for the
+// entries in the block that the writer is extending.
+func TestReadersSeeEverySaveOnARealDisk(t *testing.T) {
+	dir, options := filepath.Join(t.TempDir(), "log"), Options{SegmentBytes: 4 << 20}
+	require.NoError(t, Format(dir, storetest.Identity, options))
+	l, err := Open(dir, options)
+	require.NoError(t, err)
+	var next atomic.Uint64
+	var stop atomic.Bool
+	var readers sync.WaitGroup
+	w, random := storetest.NewWriter(1), rand.New(rand.NewPCG(1, 2))
+	save := func(size int) {
+		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, size)}))
+		next.Store(uint64(w.Next))
+	}
+	save(10)
+	for range 2 {
+		readers.Go(func() {
+			for !stop.Load() {
+				end := raft.Index(next.Load())
+				if _, err := l.Blocks(1, end-1, end, 1<<20); !assert.NoError(t, err) {
+					return
+				}
+			}
+		})
+	}
+	for i := range 600 {
+		save(1 + random.IntN([]int{300, 9000, 150_000}[i/200]))
+	}
+	stop.Store(true)
+	readers.Wait()
+	require.NoError(t, l.Close())
+
+	l, err = Open(dir, options)
+	require.NoError(t, err)
+	blocks, err := l.Blocks(1, 1, w.Next, 1<<30)
+	require.NoError(t, errors.Join(err, l.Close()))
+	require.Len(t, blocks, 601)
+}
+
+// The log renames a segment that it does not keep as a spare, and a background goroutine deletes the file.
+func TestSurplusSegmentsAreDeleted(t *testing.T) {
+	dir, options := filepath.Join(t.TempDir(), "log"), Options{SegmentBytes: segmentBytesMin}
+	require.NoError(t, Format(dir, storetest.Identity, options))
+	l, err := Open(dir, options)
+	require.NoError(t, err)
+	w := storetest.NewWriter(1)
+	for range 40 {
+		require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 20_000)}))
+	}
+	snapshotAndCompact(t, l, w)
+	require.NoError(t, l.Close())
+	files, err := os.ReadDir(filepath.Join(dir, segmentDirName))
+	require.NoError(t, err)
+	segments := 0
+	for _, f := range files {
+		if strings.HasSuffix(f.Name(), segmentSuffix) {
+			segments++
+		}
+	}
+	require.LessOrEqual(t, segments, 2)
+	require.LessOrEqual(t, len(files)-segments, sparesMax+1, "one spare may be in preparation: %v", files)
+}
