@@ -131,9 +131,11 @@ func undecodableError[C any](cause error) error {
 
 // execute executes a committed command under the active version, and returns its answer.
 func (c *Command[S, C, R]) execute(state *typed.State, version uint64, entry Entry) []byte {
-	var command C
-	var result R
-	err := state.DecodeCommand(c.call, entry.Command, &command)
+	values := new(struct { // Both escape, so they share one allocation.
+		command C
+		result  R
+	})
+	err := state.DecodeCommand(c.call, entry.Command, &values.command)
 	if lack, ok := errors.AsType[*typed.LackError](err); ok {
 		panic(brokenAt(entry, lack))
 	} else if err != nil {
@@ -143,9 +145,9 @@ func (c *Command[S, C, R]) execute(state *typed.State, version uint64, entry Ent
 		for c.versions[i].since > version {
 			i--
 		}
-		result, err = c.versions[i].apply(state.Modify().(S), entry, command)
+		values.result, err = c.versions[i].apply(state.Modify().(S), entry, values.command)
 	}
-	answer, err := encodeAnswer(&c.model.modelTypes, state, c.call, result, err)
+	answer, err := encodeAnswer(&c.model.modelTypes, state, c.call, &values.result, err)
 	if err != nil {
 		panic(fmt.Errorf("oarlock: the result of entry %d cannot be encoded: %w", entry.Index, err))
 	}
@@ -182,7 +184,7 @@ func NewQuery[S, Q, A, C0, R0 any](model *Model[S, C0, R0], name string, answer 
 		if errors.As(err, new(*statemachine.NotYetError)) {
 			return nil, err
 		}
-		return encodeAnswer(types, state, call, result, err)
+		return encodeAnswer(types, state, call, &result, err)
 	}
 	return &Query[Q, A]{types, call}
 }
@@ -228,17 +230,17 @@ func (m *matchedRefusal) Error() string   { return m.errs[0].Error() }
 func (m *matchedRefusal) Unwrap() []error { return m.errs }
 
 // encodeAnswer encodes what a model's function has returned.
-func encodeAnswer[R any](model *modelTypes, state *typed.State, call typed.Call, result R, failure error) ([]byte, error) {
+func encodeAnswer[R any](model *modelTypes, state *typed.State, call typed.Call, result *R, failure error) ([]byte, error) {
 	var refusal typed.Refusal
 	if failure != nil {
-		result, refusal.Reason = *new(R), cmp.Or(failure.Error(), "refused")
+		*result, refusal.Reason = *new(R), cmp.Or(failure.Error(), "refused")
 		for _, declared := range model.errors {
 			if errors.Is(failure, declared) {
 				refusal.Matches = append(refusal.Matches, declared.Error())
 			}
 		}
 	}
-	return state.EncodeAnswer(call, refusal, &result)
+	return state.EncodeAnswer(call, refusal, result)
 }
 
 // decodeAnswer is the inverse of encodeAnswer. outcome says what has happened to the call.

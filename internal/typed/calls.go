@@ -97,9 +97,9 @@ func argumentOf(call Call, data []byte) []byte {
 
 // Encode encodes a call with the argument to which its second parameter points.
 func (c *Codec) Encode(call Call, argument any) ([]byte, error) {
-	e := encoder{format: commandFormat}
+	e := encoder{format: commandFormat, out: make([]byte, 0, 64)}
 	if call != Unnamed {
-		e.out = appendString([]byte{namedCode}, c.calls[call].name)
+		e.out = appendString(append(e.out, namedCode), c.calls[call].name)
 	}
 	err := e.value(c.whole().calls[call].argument.root, reflect.ValueOf(argument).Elem())
 	return e.out, err

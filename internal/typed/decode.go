@@ -44,9 +44,9 @@ type decoder struct {
 	seen      []bool // for each open struct of a snapshot, which of its stored fields have been read
 	failedAt  string // the path of the innermost value that has failed, unless the error names it
 	library   *msgpack.Decoder
-	safe      bytes.Reader // the input of library
-	safeBytes int          // the result of safeLength, once it is needed
-	scanned   bool         // whether the rest of the input is known to be complete
+	safe      *bytes.Reader // the input of library; a field would move every decoder to the heap
+	safeBytes int           // the result of safeLength, once it is needed
+	scanned   bool          // whether the rest of the input is known to be complete
 }
 
 func (d *decoder) decode(n *node, v reflect.Value) error {
@@ -488,8 +488,11 @@ func (d *decoder) callLibrary(n *node, v reflect.Value) (err error) {
 		d.library = msgpack.NewDecoder(nil)
 	}
 	input := d.data[d.at:max(end, d.at)]
+	if d.safe == nil {
+		d.safe = new(bytes.Reader)
+	}
 	d.safe.Reset(input)
-	d.library.Reset(&d.safe)
+	d.library.Reset(d.safe)
 	defer func() {
 		d.at += len(input) - d.safe.Len()
 		if p := recover(); p != nil { // Every replica would stop at this command, at every start.

@@ -44,23 +44,13 @@ func encode(f format, n *node, v reflect.Value) ([]byte, error) {
 	return e.out, err
 }
 
-// Write implements io.Writer for the library.
-func (e *encoder) Write(b []byte) (int, error) {
-	e.out = append(e.out, b...)
-	return len(b), nil
-}
-
-// WriteByte implements io.ByteWriter for the library.
-func (e *encoder) WriteByte(b byte) error {
-	e.out = append(e.out, b)
-	return nil
-}
-
 func (e *encoder) callLibrary(v reflect.Value) (err error) {
 	if e.library == nil {
 		e.library = msgpack.NewEncoder(nil)
 	}
-	e.library.Reset(e)
+	out := bytes.NewBuffer(e.out) // If the library wrote to e, every encoder would move to the heap.
+	defer func() { e.out = out.Bytes() }()
+	e.library.Reset(out)
 	e.library.SetSortMapKeys(true) // This affects only Go maps that a method passes to the library.
 	defer func() {
 		if p := recover(); p != nil {
