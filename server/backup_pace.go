@@ -61,15 +61,7 @@ func (s *Server) isBusy() bool {
 // stops, or if urgent returns true. urgent is called with turnMu held.
 func (g *group) pause(began, worked time.Duration, urgent func() bool) {
 	s, p := g.s, &g.s.backups.pacer
-	needed := func() bool {
-		if !s.isBusy() {
-			return false
-		}
-		g.turnMu.Lock()
-		defer g.turnMu.Unlock()
-		return !urgent()
-	}
-	if !needed() {
+	if !g.needsPause(urgent) {
 		return
 	}
 	p.mu.Lock()
@@ -77,10 +69,19 @@ func (g *group) pause(began, worked time.Duration, urgent func() bool) {
 	until := p.resumeAt
 	p.mu.Unlock()
 	for left := until - s.clock.Now(); left > 0; left = until - s.clock.Now() {
-		if !g.sleep(min(left, pacePollInterval)) || !needed() {
+		if !g.sleep(min(left, pacePollInterval)) || !g.needsPause(urgent) {
 			return
 		}
 	}
+}
+
+func (g *group) needsPause(urgent func() bool) bool {
+	if !g.s.isBusy() {
+		return false
+	}
+	g.turnMu.Lock()
+	defer g.turnMu.Unlock()
+	return !urgent()
 }
 
 // sleep waits for d. It returns false if the replica stops first.
@@ -124,8 +125,9 @@ type snapshotQueueCounts struct {
 
 // jobPace is embedded in the jobs that write or read a whole snapshot.
 type jobPace struct {
-	paced  bool          // only paced backups need the job
-	paused time.Duration // the total length of its pauses
+	paced   bool          // only paced backups need the job
+	routine bool          // nobody waits for the job; see routine_snapshots.go
+	paused  time.Duration // the total length of its pauses
 
 	g          *group        // nil if the replica runs without a Server
 	unpaced    uint64        // snapshotQueueCounts.unpaced when the job was queued
@@ -152,22 +154,26 @@ func (p *jobPace) step() {
 	if g == nil {
 		return
 	}
-	if g.snapshotCounts.steps.Add(1); !p.paced || p.blocked >= paceBlockedMax {
+	if g.snapshotCounts.steps.Add(1); !p.paced && !p.routine || p.blocked >= paceBlockedMax {
 		return
+	}
+	slice, pause, stuckAfter := paceSlice, g.pause, pacePollInterval
+	if p.routine {
+		slice, pause, stuckAfter = routineSlice, g.yieldToCommands, routineSlice
 	}
 	switch now := g.s.clock.Now(); {
 	case p.sliceBegan == 0:
 		p.sliceBegan = now
-	case now-p.sliceBegan >= paceSlice:
+	case now-p.sliceBegan >= slice:
 		applied := g.replica.applier.Applied()
-		g.pause(p.sliceBegan, now-p.sliceBegan, func() bool {
+		pause(p.sliceBegan, now-p.sliceBegan, func() bool {
 			return g.snapshotCounts.unpaced.Load() != p.unpaced || g.s.jobSlots.snapshots.hasWaiters() || g.replica.needsSnapshotQueue()
 		})
 		p.sliceBegan = g.s.clock.Now()
 		p.paused += p.sliceBegan - now
 		if g.replica.applier.Applied() != applied {
 			p.blocked = 0
-		} else if p.sliceBegan-now >= pacePollInterval && g.applyQueue.isRunning() {
+		} else if p.sliceBegan-now >= stuckAfter && g.applyQueue.isRunning() {
 			p.blocked++
 		}
 	}

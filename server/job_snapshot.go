@@ -223,12 +223,15 @@ func (r *replica) finishCapture(j *captureJob) {
 	}
 	r.addJob(&writeJob{
 		ctx: r.ctx, snapshots: r.shared.options.Snapshots, image: j.image, applier: r.applier, newestIndex: r.snapshot.newestIndex, newestBytes: r.snapshot.bytes,
-		space: r.shared.space, jobPace: jobPace{paced: r.snapshot.paced},
+		space: r.shared.space, jobPace: jobPace{paced: r.snapshot.paced, routine: r.snapshot.routine},
 	})
 }
 
 func (r *replica) finishWrite(j *writeJob) {
 	r.snapshot.duration += j.elapsed - j.paused
+	if j.routine {
+		r.snapshot.stagger.writeTime = j.elapsed
+	}
 	switch {
 	case j.err != nil:
 		r.fail(j.err)

@@ -74,7 +74,7 @@ func (r *replica) startOnDemand(now time.Duration) {
 		s.currentCalls, s.nextCalls, d.syncDue = s.nextCalls, nil, true
 		r.saveState(apply.RecoveryGroup(r.group.ID), func(_ time.Duration, _ raft.Index, err error) { r.answerSnapshots(err) })
 	case forMember || len(s.nextCalls) > 0:
-		s.paced = !forMember && allPaced(s.nextCalls)
+		s.paced, s.routine = !forMember && allPaced(s.nextCalls), false
 		s.currentCalls, s.nextCalls = s.nextCalls, nil
 		s.running, s.startedAt, d.running = true, now, d.syncs
 		d.stale, d.syncDue, d.retryAt = false, true, now+followerSnapshotInterval

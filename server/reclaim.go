@@ -146,7 +146,7 @@ func (r *replica) reclaimLog(now time.Duration) {
 	case through <= c.compacted: // a member still needs the entries
 	case through <= c.fallback:
 		c.fallback = 0 // if that snapshot is damaged or gone, the next step takes a new one
-		r.startCompaction(now, s.newestIndex, false)
+		r.startCompaction(now, s.newestIndex, jobPace{})
 	case r.applied > s.newestIndex:
 		s.wanted = s.wanted || s.failures == 0 // a failed snapshot is repeated at its own pace
 	case !r.isOnlyVoter() && c.damaged != s.newestIndex && r.CheckServable(s.newestIndex) == nil:

@@ -24,7 +24,9 @@ type snapshotState struct {
 	duration             time.Duration // how long capturing and writing the last snapshot took
 	wanted               bool
 	running              bool
-	paced                bool               // only paced backups have asked for the running snapshot
+	paced                bool // only paced backups have asked for the running snapshot
+	routine              bool // nobody has asked for the running snapshot, so it yields to commands
+	stagger              snapshotStagger
 	failures             int                // the number of failed snapshots since the last successful one
 	written              *raft.SnapshotMeta // a written snapshot that waits for the log to save its entries
 	offeredIndex         raft.Index         // the snapshot that was passed to the Node in this turn
@@ -102,6 +104,9 @@ func (r *replica) startSnapshot(now time.Duration) {
 		r.answerSnapshots(nil) // the newest snapshot is up to date
 		return
 	}
+	if s.routine = !s.wanted && len(s.nextCalls) == 0; s.routine && r.postponeSnapshot(now) {
+		return
+	}
 	s.paced = !s.wanted && now < r.nextSnapshotTime() && allPaced(s.nextCalls)
 	s.currentCalls, s.nextCalls = s.nextCalls, nil
 	s.running, s.wanted, s.startedAt = true, false, now
@@ -125,7 +130,7 @@ const (
 // nextSnapshotTime returns when the next snapshot is due, or raft.Never.
 func (r *replica) nextSnapshotTime() time.Duration {
 	s := &r.snapshot
-	rested := s.startedAt + snapshotIntervalFactor*s.duration
+	rested := max(s.startedAt+snapshotIntervalFactor*s.duration, s.stagger.until)
 	switch {
 	case r.applied <= s.newestIndex, r.isUploading(), r.mayBeWrongProgram():
 		return raft.Never
@@ -212,8 +217,8 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	r.setSnapshotProblem(nil)
 	r.checks.pointer = meta
 	r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
-	paced := s.paced
-	s.running, s.failures, s.paced = false, 0, false
+	pace := jobPace{paced: s.paced, routine: s.routine}
+	s.running, s.failures, s.paced, s.routine = false, 0, false, false
 	r.answerSnapshots(nil)
 	if !r.restored {
 		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.
@@ -222,18 +227,18 @@ func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
 	if r.checks.refusal != nil {
 		return // a quarantined replica keeps its whole log
 	}
-	r.startCompaction(now, meta.Index, paced)
+	r.startCompaction(now, meta.Index, pace)
 }
 
 // startCompaction deletes the entries and snapshots that the snapshot at newest has made unnecessary.
-func (r *replica) startCompaction(now time.Duration, newest raft.Index, paced bool) {
+func (r *replica) startCompaction(now time.Duration, newest raft.Index, pace jobPace) {
 	s, alive := &r.snapshot, r.memberTimeout()
 	limit := r.compactionLimit(now, alive, newest)
 	s.compactingThrough, s.compactions = max(s.compactingThrough, limit), s.compactions+1
 	r.addJob(&compactJob{
 		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: newest,
 		compactLimit: limit, offered: r.node.Offered(now, alive), bases: r.basePolicy(),
-		jobPace: jobPace{paced: paced},
+		jobPace: pace,
 	})
 }
 
