@@ -9,9 +9,10 @@ import "time"
 
 const (
 	// distantRoundTrip is the round trip from which rounds overlap. Below it, the extra rounds cost more than the wait.
-	distantRoundTrip = 2 * time.Millisecond
-	// roundsPerTrip is how many overlapping rounds start within one round trip.
+	distantRoundTrip = 400 * time.Microsecond
+	// roundsPerTrip is how many overlapping rounds start within one round trip, unless they would be closer than roundGapMin.
 	roundsPerTrip = 16
+	roundGapMin   = 100 * time.Microsecond
 )
 
 type pendingRead struct {
@@ -74,7 +75,7 @@ func (n *Node) readRoundAt() time.Duration {
 	case l.readRound <= l.confirmedRound:
 		return n.clock.now
 	case n.OverlapsReadRounds():
-		return l.readRoundSentAt + l.roundTrip/roundsPerTrip
+		return l.readRoundSentAt + max(l.roundTrip/roundsPerTrip, roundGapMin)
 	}
 	return Never
 }

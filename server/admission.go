@@ -20,9 +20,10 @@ type admissionState struct {
 	ready      inputs     // admitted proposals; only the proposal fields are used
 	readyBytes int64
 
-	job     *admitJob     // the job in the apply queue, or nil
-	idleJob *admitJob     // a finished job, for reuse
-	probeAt time.Duration // when the job is suspected to be blocked; zero if there is no job, or after the probe
+	job              *admitJob     // the job in the apply queue, or nil
+	idleJob          *admitJob     // a finished job, for reuse
+	waits, hasWaited bool          // the ready proposals wait for the job, or have waited for an earlier one
+	probeAt          time.Duration // when the job is suspected to be blocked; zero if there is no job, or after the probe
 }
 
 // hasAdmitted reports whether proposals were, or are being, admitted under the current rules and are not appended yet.
@@ -72,6 +73,9 @@ func (r *replica) takeProposals(now time.Duration, in *inputs) {
 	}
 	r.probeBlockedAdmission(now)
 	a.ready.mayHold, a.ready.maySplit = in.mayHold && a.readyBytes < heldProposalBytesMax, in.maySplit
+	if r.waitsForAdmission(now) {
+		return
+	}
 	r.addParkedBytes(-a.readyBytes)
 	r.appendProposals(now, &a.ready)
 	a.ready.proposals, a.ready.proposalsHandled, a.readyBytes = slices.Delete(a.ready.proposals, 0, a.ready.proposalsHandled), 0, 0
@@ -84,6 +88,19 @@ func (r *replica) takeProposals(now time.Duration, in *inputs) {
 	} else if len(r.builtBlocks) > 0 {
 		a.ready.firstProposalAt = now // the arrival of the remaining proposals is not recorded
 	}
+}
+
+// waitsForAdmission reports whether the admitted proposals wait for those of the running job. A small batch that has
+// waited for the previous one's callers (decision 49) would otherwise leave without them. It waits for one job only.
+func (r *replica) waitsForAdmission(now time.Duration) bool {
+	a := &r.admission
+	if a.job == nil || len(a.ready.proposals) == 0 || !a.ready.mayHold || r.resumeParked || now >= r.batching.holdUntil || r.Holds() {
+		a.waits, a.hasWaited = false, false
+		return false
+	}
+	a.waits = a.waits || !a.hasWaited
+	a.hasWaited = a.waits
+	return a.waits
 }
 
 // appendProposals appends proposals to the log, unless they should wait for a larger batch.
@@ -143,7 +160,7 @@ func (r *replica) finishAdmission(j *admitJob) {
 	if r.fail(j.err); r.stopErr != nil || a.job != j {
 		return // the job's proposals have been failed, or will be
 	}
-	a.job, a.probeAt = nil, 0
+	a.job, a.probeAt, a.waits = nil, 0, false
 	r.sortChecked(j.refusals)
 	if cap(j.buffer) <= heldProposalBytesMax {
 		a.idleJob = j
@@ -186,7 +203,7 @@ func (r *replica) probeBlockedAdmission(now time.Duration) {
 func (r *replica) admissionDeadline() time.Duration {
 	a := &r.admission
 	switch {
-	case len(a.ready.proposals) > 0 && (!r.Holds() || a.readyBytes >= heldProposalBytesMax):
+	case len(a.ready.proposals) > 0 && (!r.Holds() && !a.waits || a.readyBytes >= heldProposalBytesMax):
 		return r.now
 	case len(a.waiting) > 0 && a.job == nil && !r.awaitsRules():
 		return r.now

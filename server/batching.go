@@ -1,6 +1,7 @@
 package server
 
 import (
+	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -24,10 +25,11 @@ func (r *replica) Holds() bool {
 const heldProposalBytesMax = 1 << 20
 
 // A batch above one of these sizes is limited by the CPU rather than by syncs. It is then faster to prepare the next
-// batch in parallel than to wait.
+// batch in parallel than to wait. The sizes hold for syncs of up to smallBatchSync, and grow in proportion for slower ones.
 const (
 	smallBatchEntries = 32
 	smallBatchBytes   = 32 << 10
+	smallBatchSync    = 200 * time.Microsecond
 )
 
 // movingAverage is an exponential moving average in which the newest value has a weight of one eighth.
@@ -40,7 +42,19 @@ func (a *movingAverage) add(value float64) { *a += (movingAverage(value) - *a) /
 type batchStats struct {
 	entries, bytes                  movingAverage
 	saveTime, commitTime, applyTime movingAverage // in nanoseconds; saveTime and commitTime start at the append
+	syncTime                        time.Duration // the time of the fastest recent saves, which does not depend on their size
 	holdUntil                       time.Duration // the first turn at or after this time stops waiting
+}
+
+// recordSave adds the time from queueing a save until its end. syncTime follows shorter times at once and longer ones
+// slowly, so that a busy moment is not taken for a slow disk.
+func (b *batchStats) recordSave(took time.Duration) {
+	b.saveTime.add(float64(took))
+	if b.syncTime == 0 || took < b.syncTime {
+		b.syncTime = took
+	} else {
+		b.syncTime += min(took-b.syncTime, b.syncTime) / 64
+	}
 }
 
 // recordBatch adds a new batch to the averages, and decides how long the next batch may wait.
@@ -48,10 +62,39 @@ func (b *batchStats) recordBatch(now time.Duration, entries, bytes int) {
 	b.entries.add(float64(entries))
 	b.bytes.add(float64(bytes))
 	b.holdUntil = 0
-	small := b.entries <= smallBatchEntries && b.bytes <= smallBatchBytes
+	scale := max(1, movingAverage(b.syncTime)/movingAverage(smallBatchSync))
+	small := b.entries <= scale*smallBatchEntries && b.bytes <= scale*smallBatchBytes
 	if small && b.commitTime+b.applyTime < 2*b.saveTime {
 		b.holdUntil = now + time.Duration(4*b.saveTime)
 	}
+}
+
+// idleYieldsMax is how often yieldToCallers yields without seeing a new proposal. That takes some microseconds.
+const idleYieldsMax = 32
+
+// yieldToCallers lets the callers that a job has answered add their next commands to the next batch. One yield is enough for
+// a few callers. Many are worth the time only if a slow disk makes the next batch wait for them.
+func (g *group) yieldToCallers(j *applyJob) {
+	callers := len(j.batch.Waiters)
+	if callers > 1 && callers <= smallBatchEntries {
+		runtime.Gosched()
+	}
+	if callers <= smallBatchEntries || !j.awaited {
+		return
+	}
+	queued := g.inbox.proposalCount()
+	for enough, idle := queued+callers, 0; queued < enough && idle < idleYieldsMax; idle++ {
+		runtime.Gosched()
+		if now := g.inbox.proposalCount(); now > queued {
+			queued, idle = now, 0
+		}
+	}
+}
+
+func (b *inbox) proposalCount() int {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return len(b.pending.proposals)
 }
 
 // concurrencyTracker records whether recent turns served several callers at once. Only the event loop updates it.

@@ -39,7 +39,7 @@ func TestCommandWaitsForThePreviousBatchOnlyIfTheDiskIsTheBottleneck(t *testing.
 	}{
 		"near servers":    {200 * time.Microsecond, 8, true},
 		"distant servers": {5 * time.Millisecond, 8, false},
-		"large commands":  {200 * time.Microsecond, 64 << 10, false},
+		"large commands":  {200 * time.Microsecond, 256 << 10, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T) {

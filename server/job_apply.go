@@ -23,6 +23,8 @@ type applyJob struct {
 	// Otherwise, groups that wait for one lock or processor would all take their snapshots too often.
 	sharedTime time.Duration
 
+	awaited bool // the leader's next batch waits for this job's results
+
 	nextTimer int64 // the cluster time of the next timer after the batch, if hasTimer is true
 	hasTimer  bool
 }
@@ -103,7 +105,7 @@ func (r *replica) dispatchApplyJob(limit raft.Index) {
 		k++
 	}
 	j.batch.Waiters = append(j.batch.Waiters, r.waiters[r.waitersHead:k]...)
-	j.queuedAt = r.now
+	j.queuedAt, j.awaited = r.now, r.now < r.batching.holdUntil
 	clear(r.waiters[r.waitersHead:k])
 	if r.waitersHead = k; k == len(r.waiters) {
 		r.waiters, r.waitersHead = r.waiters[:0], 0

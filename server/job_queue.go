@@ -2,7 +2,6 @@ package server
 
 import (
 	"errors"
-	"runtime"
 	"slices"
 	"sync"
 	"time"
@@ -106,8 +105,8 @@ func (l *jobQueue) runJobs(jobs []job, held *slots) (turn, finished bool) {
 			held.release()
 			held = nil
 		}
-		if a, ok := j.(*applyJob); ok && len(a.batch.Waiters) > 1 && len(a.batch.Waiters) <= smallBatchEntries {
-			runtime.Gosched() // the callers that were just answered may have more commands for the next batch
+		if a, ok := j.(*applyJob); ok {
+			l.g.yieldToCallers(a)
 		}
 		lazy := lazyKinds(j)
 		if returnsToReplica(j) {

@@ -184,7 +184,7 @@ func (r *replica) finishSave(now time.Duration, j *saveJob) {
 		r.failStore(fmt.Errorf("save: %w", j.err))
 		return
 	}
-	r.batching.saveTime.add(float64(now - j.queuedAt))
+	r.batching.recordSave(now - j.queuedAt)
 	r.saves.done = j.seq
 	k := 0
 	for ; k < len(r.saves.pending) && r.saves.pending[k].seq <= j.seq; k++ {
