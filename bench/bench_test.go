@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 )
@@ -39,7 +40,7 @@ func TestEverySystemIsMeasured(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, k := range systemSpecs {
-			if len(o.Samples[k.name]) != p.rounds {
+			if k.measures(l) && len(o.Samples[k.name]) != p.rounds {
 				t.Errorf("%s, %s: %d samples", k.name, l, len(o.Samples[k.name]))
 			}
 			for _, s := range o.Samples[k.name] {
@@ -77,6 +78,47 @@ func TestEverySystemRestartsAndSendsASnapshotToANewMember(t *testing.T) {
 	}
 	if strings.Contains(r.text, "–") {
 		t.Errorf("something was not measured:\n%s", r.text)
+	}
+}
+
+func TestDelayAndSlowSyncSlowEveryWrite(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes seconds")
+	}
+	for _, c := range conditions[1:] {
+		s, err := findSystem(defaultLog).start(t.TempDir(), c.options)
+		if err != nil {
+			t.Fatal(err)
+		}
+		one := load{Bytes: 8, Clients: 1}
+		got, err := runClients(one, 50*time.Millisecond, s.Propose)
+		if err := errors.Join(err, s.Close()); err != nil {
+			t.Fatal(err)
+		}
+		if rate := float64(got.answered) / got.took.Seconds(); rate > c.allows(one) {
+			t.Errorf("%s: %.0f writes a second are more than the condition allows", c.name, rate)
+		}
+	}
+}
+
+// stalledSystem answers no call before the last one has arrived.
+type stalledSystem struct {
+	System
+	calls *sync.WaitGroup
+}
+
+func (s stalledSystem) Propose([]byte) error {
+	s.calls.Done()
+	s.calls.Wait()
+	return nil
+}
+
+func TestOfferedCallsDoNotWaitForEarlierOnes(t *testing.T) {
+	s := stalledSystem{calls: new(sync.WaitGroup)}
+	s.calls.Add(100)
+	got, err := offerLoad(s, load{}, 1000, 100*time.Millisecond)
+	if err != nil || got.Median < 45*time.Millisecond || got.P99 < 90*time.Millisecond {
+		t.Fatalf("the stall must count for every call: %+v, %v", got, err)
 	}
 }
 

@@ -76,7 +76,7 @@ func (c comparison) ratios() (all []ratioColumn) {
 	if peers && c.hasSystem(named(defaultLog)) {
 		all = append(all, ratioColumn{findSystem(defaultLog).logName() + " ÷ best peer", defaultLog, c.best})
 	}
-	if peers && c.hasSystem(named(otherLog)) {
+	if peers && c.hasSystem(named(otherLog)) && !c.withBaseline {
 		all = append(all, ratioColumn{findSystem(otherLog).logName() + " ÷ best peer", otherLog, c.best})
 	}
 	if c.withBaseline && c.hasSystem(named("limit")) && c.hasSystem(named(defaultLog)) {
@@ -84,6 +84,13 @@ func (c comparison) ratios() (all []ratioColumn) {
 			findSystem(defaultLog).logName() + " ÷ limit", defaultLog,
 			func(r row) float64 { return r.Values["limit"] },
 		})
+	}
+	value := func(name string) func(row) float64 { return func(r row) float64 { return r.Values[name] } }
+	if c.withBaseline && c.hasSystem(named(serverCallsName)) {
+		all = append(all, ratioColumn{findSystem(defaultLog).logName() + " ÷ server.Propose", defaultLog, value(serverCallsName)})
+	}
+	if c.withBaseline && c.hasSystem(named(modelCallsName)) {
+		all = append(all, ratioColumn{"Model ÷ " + findSystem(defaultLog).logName(), modelCallsName, value(defaultLog)})
 	}
 	return all
 }

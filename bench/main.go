@@ -6,7 +6,8 @@
 //	go run . throughput -rounds 7 -writes 128x1,1024x256 -reads 256
 //	go run . recovery -entries 100000 -state 64
 //	go run . reads -callers 256
-//	go run . restart -rounds 3 -blocks 1,64
+//	go run . distance -rounds 3
+//	go run . tail -during 10s -systems oarlock-segments
 //	go run . memory -default-bounds
 //	go run . backup -state 256
 //	go run . checks -state 100
@@ -30,6 +31,9 @@ import (
 	"time"
 )
 
+// startTimeout leaves ample time for three handshakes, the bootstrap, an election and a log replay.
+const startTimeout = 60 * time.Second
+
 // benchmark is one subcommand. Its make function registers the flags and returns the function that runs the benchmark.
 type benchmark struct {
 	name        string
@@ -40,9 +44,10 @@ type benchmark struct {
 var benchmarks = []benchmark{
 	{"processes", "puts and gets of oarlock node, compared with etcd", processesBenchmark},
 	{"throughput", "writes and linearizable reads per second, compared with other libraries and a minimal baseline", throughputBenchmark},
+	{"distance", "writes and reads with a delay between the servers, and with a slow sync", distanceBenchmark},
+	{"tail", "latency at a fixed offered rate, with snapshots", tailBenchmark},
 	{"recovery", "time to restart a cluster, and time for a new member to catch up", recoveryBenchmark},
 	{"reads", "reads per second at each consistency level, from the leader and from all three servers", readsBenchmark},
-	{"restart", "time from the start of three processes to the first linearizable read", restartBenchmark},
 	{"memory", "queues and memory of an overloaded leader", memoryBenchmark},
 	{"backup", "cost of backing up and restoring a large state", backupBenchmark},
 	{"checks", "writes per second with a large state, with and without state checks", checksBenchmark},

@@ -10,8 +10,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
-
-	"github.com/oarlock/oarlock/bench/rivals"
 )
 
 // load describes the requests that the clients send.
@@ -30,13 +28,13 @@ func (l load) String() string {
 
 // sample is the result of one run of one system.
 type sample struct {
-	PerSecond float64
-	P99       time.Duration
-	Syncs     float64 // syncs per operation; 0 if the system does not count them
-	CPU       float64 // microseconds of user and system time per operation, for all members and clients
-	Allocs    float64 // allocations per operation
-	Retries   uint64
-	Memory    int64 // peak resident memory of the process so far
+	PerSecond         float64
+	Median, P99, P999 time.Duration
+	Syncs             float64 // syncs per operation; 0 if the system does not count them
+	CPU               float64 // microseconds of user and system time per operation, for all members and clients
+	Allocs            float64 // allocations per operation
+	Retries           uint64
+	Memory            int64 // peak resident memory of the process so far
 }
 
 // loadResult holds the samples of all systems for one load.
@@ -57,6 +55,7 @@ type loadPlan struct {
 	rounds      int
 	runDuration time.Duration
 	systems     []systemSpec
+	options     startOptions
 	cpuProfile  string
 	logf        func(format string, args ...any)
 }
@@ -73,7 +72,10 @@ func (p loadPlan) run(l load) (_ loadResult, err error) {
 	var workers []*worker
 	defer func() { err = errors.Join(err, forEachParallel(workers, (*worker).close)) }()
 	for _, k := range p.systems {
-		w, err := startWorker(k, workerConfig{Dir: filepath.Join(dir, k.name), Options: rivals.Options{}, CPUProfile: p.cpuProfile})
+		if !k.measures(l) {
+			continue
+		}
+		w, err := startWorker(k, workerConfig{Dir: filepath.Join(dir, k.name), Options: p.options, CPUProfile: p.cpuProfile})
 		if err != nil {
 			return loadResult{}, err
 		}

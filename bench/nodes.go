@@ -2,10 +2,8 @@ package main
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
-	"io/fs"
 	"net"
 	"os"
 	"os/exec"
@@ -13,12 +11,9 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 
 	"github.com/oarlock/oarlock/bench/rivals"
-	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // buildOarlock builds the command and returns its path.
@@ -69,31 +64,6 @@ func newConfig(dir string, change func(*config.Config)) (*config.Config, error) 
 	return c, c.Validate()
 }
 
-// copyCluster copies a prepared cluster. Table files and snapshots are hard-linked, because they are never modified.
-func copyCluster(from, to string) error {
-	return filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
-		if err != nil {
-			return err
-		}
-		target := filepath.Join(to, strings.TrimPrefix(path, from))
-		switch {
-		case d.IsDir():
-			return os.MkdirAll(target, 0o700)
-		case strings.HasSuffix(path, ".sst") || strings.HasSuffix(path, ".snapshot"):
-			return os.Link(path, target)
-		}
-		content, err := os.ReadFile(path)
-		if err != nil {
-			return err
-		}
-		info, err := d.Info()
-		if err != nil {
-			return err
-		}
-		return os.WriteFile(target, content, info.Mode().Perm())
-	})
-}
-
 // node is an `oarlock node` process.
 type node struct {
 	process *exec.Cmd
@@ -115,72 +85,4 @@ func (n *node) stop() error {
 		return fmt.Errorf("oarlock node: %w\n%s", err, n.stderr.String())
 	}
 	return nil
-}
-
-// read returns the number of bytes that the process has read from files and sockets.
-func (n *node) bytesRead() (int64, error) {
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/io", n.process.Process.Pid))
-	if err != nil {
-		return 0, err
-	}
-	for line := range strings.Lines(string(text)) {
-		if rest, ok := strings.CutPrefix(line, "rchar: "); ok {
-			return strconv.ParseInt(strings.TrimSpace(rest), 10, 64)
-		}
-	}
-	return 0, errors.New("/proc/.../io has no rchar")
-}
-
-// startResult is the measurement of one start of three processes.
-type startResult struct {
-	took      time.Duration // time until the first linearizable read
-	bytesRead int64         // most bytes that one process read
-}
-
-// start starts the cluster in dir, performs one read, and stops the cluster.
-func (h history) start(oarlock, dir string) (s startResult, err error) {
-	path := filepath.Join(dir, "cluster.toml")
-	c, err := config.Load(path)
-	if err != nil {
-		return s, err
-	}
-	reader, err := client.New(client.Options{Addresses: c.ClientAddresses(), Cluster: c.Cluster})
-	if err != nil {
-		return s, err
-	}
-	var nodes []*node
-	defer func() {
-		err = errors.Join(err, reader.Close())
-		for _, n := range nodes {
-			err = errors.Join(err, n.stop())
-		}
-	}()
-	ctx, cancel := context.WithTimeout(context.Background(), startTimeout)
-	defer cancel()
-	key, want := h.lastWrite()
-	begin := time.Now()
-	for id := range c.Members {
-		n, err := startNode(oarlock, path, id+1)
-		if err != nil {
-			return s, err
-		}
-		nodes = append(nodes, n)
-	}
-	answer, err := reader.Query(ctx, kv.Get(key))
-	s.took = time.Since(begin)
-	if err != nil {
-		return s, err
-	}
-	for _, n := range nodes {
-		read, err := n.bytesRead()
-		if err != nil {
-			return s, err
-		}
-		s.bytesRead = max(s.bytesRead, read)
-	}
-	got, ok, err := kv.DecodeGet(answer)
-	if err == nil && (!ok || !bytes.Equal(got, want)) {
-		err = fmt.Errorf("key %s has the value %q, but %q was written", key, got, want)
-	}
-	return s, err
 }

@@ -148,7 +148,7 @@ func (t *recoveryTrial) run() (_ report, err error) {
 func (t *recoveryTrial) measureRestart() (row, error) {
 	r := row{Name: fmt.Sprintf("restart with %s entries of 128 bytes", formatCount(float64(t.entries)))}
 	r.Values = make(map[string]float64)
-	options := rivals.Options{KeepLog: true, Election: commonElectionTimeout}
+	options := startOptions{Recovers: true, Options: rivals.Options{KeepLog: true, Election: commonElectionTimeout}}
 	took := map[string][]time.Duration{}
 	for round := range t.rounds + 1 {
 		for i := range t.systems {
@@ -200,7 +200,7 @@ func (t *recoveryTrial) measureJoin() (row, error) {
 	for round := range t.rounds {
 		for i := range t.systems {
 			k := t.systems[(i+round)%len(t.systems)]
-			options := rivals.Options{StateBytes: t.stateBytes}
+			options := startOptions{Recovers: true, Options: rivals.Options{StateBytes: t.stateBytes}}
 			a := workerConfig{Dir: filepath.Join(t.dir, "snapshot-"+k.name), Options: options}
 			_, err := t.withWorker(k, a, func(w *worker, _ workerResponse) error {
 				if _, err := w.call(workerRequest{Do: doFill, Load: load{Bytes: 128, Clients: 64}, Count: 1000}); err != nil {

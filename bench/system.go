@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/oarlock/oarlock/bench/rivals"
 	"github.com/oarlock/oarlock/config"
@@ -27,8 +28,16 @@ type systemSpec struct {
 	name    string // name in flags
 	title   string // name in tables
 	role    role
-	start   func(dir string, options rivals.Options) (System, error)
+	start   func(dir string, options startOptions) (System, error)
 	modules []string // modules whose versions the page lists
+}
+
+// startOptions configures a system. Only oarlock supports the fields after Options.
+type startOptions struct {
+	rivals.Options
+	Recovers bool          // the system will restart or get a new member
+	Delay    time.Duration // each way between two servers
+	SlowSync time.Duration // added to each save
 }
 
 type role int
@@ -37,19 +46,23 @@ const (
 	roleBaseline role = iota // shows the minimum cost of replication
 	roleOarlock
 	rolePeer
+	roleVariant  // another way to call oarlock with its default log
 	roleOptional // measured only if -systems names it
 )
 
 // systemSpecs lists all systems in the order of the table columns.
 var systemSpecs = []systemSpec{
-	{name: "limit", title: "baseline (limit)", role: roleBaseline, start: func(dir string, o rivals.Options) (System, error) {
-		return startLimit(false, dir, o)
+	{name: "limit", title: "baseline (limit)", role: roleBaseline, start: func(dir string, _ startOptions) (System, error) {
+		return startLimit(false, dir)
 	}},
-	{name: "limit-pebble", title: "limit on Pebble", role: roleOptional, start: func(dir string, o rivals.Options) (System, error) {
-		return startLimit(true, dir, o)
+	{name: "limit-pebble", title: "limit on Pebble", role: roleOptional, start: func(dir string, _ startOptions) (System, error) {
+		return startLimit(true, dir)
 	}},
 	oarlockSpec(config.LogSegments),
 	oarlockSpec(config.LogPebble),
+	variantSpec(serverCallsName, "server.Propose", roleVariant, serverCalls),
+	variantSpec(modelCallsName, "Model", roleVariant, modelCalls),
+	variantSpec(storeCallsName, "oarlock, 100,000 keys", roleOptional, storeCalls),
 	{
 		name: "etcd-raft", title: "etcd's raft", role: rolePeer, start: adaptRival(rivals.StartEtcd),
 		modules: []string{"go.etcd.io/raft/v3", "go.etcd.io/etcd/server/v3"},
@@ -65,12 +78,39 @@ var systemSpecs = []systemSpec{
 }
 
 func oarlockSpec(log string) systemSpec {
-	start := func(dir string, o rivals.Options) (System, error) { return startOarlock(log, dir, o) }
+	start := func(dir string, o startOptions) (System, error) {
+		if o.Recovers {
+			return startOarlock(log, dir, o.Options)
+		}
+		return startRootNodes(counterCalls, log, dir, o)
+	}
 	return systemSpec{name: "oarlock-" + log, title: "oarlock, " + log, role: roleOarlock, start: start}
 }
 
-func adaptRival(start func(string, rivals.Options) (rivals.Cluster, error)) func(string, rivals.Options) (System, error) {
-	return func(dir string, o rivals.Options) (System, error) { return start(dir, o) }
+// measures reports whether the system has a result of its own for a load. All variants read in the same way.
+func (k systemSpec) measures(l load) bool {
+	if l.Reads {
+		return k.role != roleVariant && k.name != storeCallsName
+	}
+	return k.name != modelCallsName || l.Bytes <= modelBytesMax
+}
+
+func variantSpec(name, title string, r role, calls nodeCalls) systemSpec {
+	start := func(dir string, o startOptions) (System, error) {
+		return startRootNodes(calls, config.LogSegments, dir, o)
+	}
+	return systemSpec{name: name, title: title, role: r, start: start}
+}
+
+// The systems that call oarlock in other ways.
+const (
+	serverCallsName = "oarlock-server"
+	modelCallsName  = "oarlock-model"
+	storeCallsName  = "oarlock-kv"
+)
+
+func adaptRival(start func(string, rivals.Options) (rivals.Cluster, error)) func(string, startOptions) (System, error) {
+	return func(dir string, o startOptions) (System, error) { return start(dir, o.Options) }
 }
 
 // defaultLog names the oarlock system that uses the default log. otherLog names the system that uses the other log.

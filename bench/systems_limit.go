@@ -1,9 +1,6 @@
 package main
 
-import (
-	"github.com/oarlock/oarlock/bench/limit"
-	"github.com/oarlock/oarlock/bench/rivals"
-)
+import "github.com/oarlock/oarlock/bench/limit"
 
 // limitSystem adapts the baseline to the System interface.
 type limitSystem struct{ *limit.Cluster }
@@ -11,7 +8,7 @@ type limitSystem struct{ *limit.Cluster }
 func (limitSystem) Retries() uint64 { return 0 }
 
 // startLimit starts the baseline with logs in plain files or in Pebble. The baseline cannot restart.
-func startLimit(pebble bool, dir string, _ rivals.Options) (System, error) {
+func startLimit(pebble bool, dir string) (System, error) {
 	c, err := limit.Start(dir, limit.Options{Pebble: pebble})
 	if err != nil {
 		return nil, err

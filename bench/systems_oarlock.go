@@ -19,7 +19,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// oarlockSystem is three oarlock servers with default settings, except for the kind of log.
+// oarlockSystem is three oarlock servers with default settings, except for the kind of log. It serves the benchmarks
+// that restart a server or add one.
 type oarlockSystem struct {
 	config       *config.Config
 	options      rivals.Options
@@ -112,14 +113,17 @@ func (s *oarlockSystem) Query() error {
 	})
 }
 
+func isLeaderChange(err error) bool {
+	return err != nil && (errors.Is(err, server.ErrNotLeader) || errors.Is(err, server.ErrNoLeader) || errors.Is(err, server.ErrUnknown))
+}
+
 // callLeader calls do on the leader, and retries after each leader change. The results table shows the number of
 // retries.
 func (s *oarlockSystem) callLeader(do func(*config.Server) error) error {
 	for {
 		leader := s.leader.Load()
 		err := do(leader)
-		changed := errors.Is(err, server.ErrNotLeader) || errors.Is(err, server.ErrNoLeader) || errors.Is(err, server.ErrUnknown)
-		if !changed {
+		if !isLeaderChange(err) {
 			return err
 		}
 		s.retries.Add(1)

@@ -69,7 +69,7 @@ func formatClients(n int) string {
 	return formatCount(float64(n)) + " clients"
 }
 
-// throughputReport builds three tables over all loads: operations per second, 99th percentiles of writes, and memory.
+// throughputReport builds two tables over all loads: operations per second, and memory.
 func throughputReport(outcomes []loadResult) report {
 	place := func(o loadResult) int {
 		if i := slices.Index(defaultLoads, o.Load); i >= 0 {
@@ -80,21 +80,17 @@ func throughputReport(outcomes []loadResult) report {
 	slices.SortStableFunc(outcomes, func(a, b loadResult) int { return cmp.Compare(place(a), place(b)) })
 	systems, fewest, most := measuredSystems(outcomes)
 	rates := comparison{metric: "operations a second", systems: systems, withBaseline: true, format: formatCount}
-	latency := comparison{metric: "99th percentile", systems: systems, lowerIsBetter: true, format: formatLatency}
+	systems = slices.DeleteFunc(slices.Clone(systems), func(k systemSpec) bool { return k.role == roleVariant })
 	memory := comparison{metric: "peak process memory", systems: systems, lowerIsBetter: true, format: formatWholeMiB}
 	var fsyncs []time.Duration
 	for i, o := range outcomes {
 		speed := row{Name: o.Load.label(), Values: o.valuesBySystem(o.rate)}
 
 		rates.rows = append(rates.rows, speed)
-		if !o.Load.Reads {
-			slow := o.valuesBySystem(func(name string) float64 { return o.latency(name).Seconds() })
-			latency.rows = append(latency.rows, row{Name: o.Load.label(), Values: slow})
-		}
 		memory.rows = append(memory.rows, row{Name: o.Load.label(), Values: o.valuesBySystem(o.memory)})
 		fsyncs = append(fsyncs, outcomes[i].Fsync)
 	}
-	r := comparisonReport(rates, latency, memory)
+	r := comparisonReport(rates, memory)
 	r.text = textTable(detailColumns, detailRows(outcomes), 2) + "\n" + r.text
 	r.markdown = fmt.Sprintf("Medians of %s runs of %s; fdatasync took %s during the measurement. %s\n\n", formatRange(fewest, most),
 		formatSeconds(outcomes[0].Turn), formatMicroseconds(median(fsyncs)), describeVersions(systems)) + r.markdown
@@ -177,3 +173,7 @@ func formatMicroseconds(d time.Duration) string {
 func formatLatency(seconds float64) string { return fmt.Sprintf("%.2f ms", seconds*1000) }
 
 func formatWholeMiB(bytes float64) string { return fmt.Sprintf("%.0f MiB", bytes/(1<<20)) }
+
+func formatMilliseconds(d time.Duration) string { return formatCount(float64(d)/1e6) + " ms" }
+
+func formatMiB[T ~int64 | ~uint64](n T) string { return fmt.Sprintf("%.1f MiB", float64(n)/(1<<20)) }

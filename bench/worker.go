@@ -9,8 +9,6 @@ import (
 	"os/exec"
 	"runtime"
 	"time"
-
-	"github.com/oarlock/oarlock/bench/rivals"
 )
 
 // workerCommand is the subcommand that runs one system. The worker reads one JSON request per line, and writes one JSON
@@ -21,7 +19,7 @@ const workerCommand = "worker"
 type workerConfig struct {
 	System     string
 	Dir        string
-	Options    rivals.Options
+	Options    startOptions
 	CPUProfile string
 }
 
@@ -30,11 +28,13 @@ type workerRequest struct {
 	Do     string // one of the constants below
 	Load   load
 	During time.Duration
-	Count  int // number of commands to write
+	Count  int     // number of commands to write
+	Rate   float64 // commands per second to offer
 }
 
 const (
 	doWork     = "work"     // run the clients for a while, and respond with a sample
+	doOffer    = "offer"    // offer commands at a fixed rate, and respond with a sample
 	doFill     = "fill"     // write Count commands
 	doSnapshot = "snapshot" // take a snapshot and compact the log
 	doJoin     = "join"     // add a member, and respond with the time that it took to catch up
@@ -162,6 +162,9 @@ func handleRequest(s System, o workerRequest) (workerResponse, error) {
 	case doWork:
 		done, err := measureLoad(s, o.Load, o.During)
 		return workerResponse{Sample: done}, err
+	case doOffer:
+		done, err := offerLoad(s, o.Load, o.Rate, o.During)
+		return workerResponse{Sample: done}, err
 	case doFill, doSnapshot, doJoin:
 		r, ok := s.(recoverable)
 		if !ok {
@@ -195,6 +198,7 @@ func measureLoad(s System, l load, during time.Duration) (sample, error) {
 	ops := float64(max(d.answered, 1))
 	return sample{
 		PerSecond: float64(d.answered) / d.took.Seconds(),
+		Median:    d.latencies.quantile(0.5),
 		P99:       d.latencies.quantile(0.99),
 		Syncs:     float64(syncCount(s)-synced) / ops,
 		CPU:       float64(used.Microseconds()) / ops,
