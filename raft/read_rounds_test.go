@@ -32,9 +32,9 @@ func (p *scriptedCluster) confirmRound(round Round) []Read {
 }
 
 func TestReadsOfANearbyLeaderWaitForTheRoundInFlight(t *testing.T) {
-	p := leaderWithRoundTrip(t, time.Millisecond)
+	p := leaderWithRoundTrip(t, distantRoundTrip/2)
 	first := p.startRead(2)
-	p.runFor(time.Millisecond)
+	p.runFor(distantRoundTrip / 2)
 	require.Equal(t, first, p.startRead(3))
 }
 

@@ -76,8 +76,8 @@ func (a *Applier) refuseIfCacheIsFull(calls []pendingCommand, k int) bool {
 	if cached < int(a.sessions.limits.SessionResultBytes) {
 		return false
 	}
-	if at, is := slices.BinarySearch(c.session.pendingSequences, c.sequence); is {
-		c.session.pendingSequences = slices.Delete(c.session.pendingSequences, at, at+1)
+	if at, is := c.session.findPending(c.sequence); is {
+		c.session.pendingSequences.remove(at)
 	}
 	a.markEarlierEntry(c.index)
 	a.pending = calls[k+1:]
