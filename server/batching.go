@@ -27,9 +27,9 @@ const heldProposalBytesMax = 1 << 20
 // A batch above one of these sizes is limited by the CPU rather than by syncs. It is then faster to prepare the next
 // batch in parallel than to wait. The sizes hold for syncs of up to smallBatchSync, and grow in proportion for slower ones.
 const (
-	smallBatchEntries = 32
-	smallBatchBytes   = 32 << 10
-	smallBatchSync    = 200 * time.Microsecond
+	smallBatchEntries = 256
+	smallBatchBytes   = 64 << 10
+	smallBatchSync    = 500 * time.Microsecond
 )
 
 // movingAverage is an exponential moving average in which the newest value has a weight of one eighth.
@@ -69,17 +69,21 @@ func (b *batchStats) recordBatch(now time.Duration, entries, bytes int) {
 	}
 }
 
-// idleYieldsMax is how often yieldToCallers yields without seeing a new proposal. That takes some microseconds.
-const idleYieldsMax = 32
+const (
+	// callersPerYield is about how many goroutines the scheduler runs before it resumes one that has yielded.
+	callersPerYield = 32
+	// idleYieldsMax is how often yieldToCallers yields without seeing a new proposal. That takes some microseconds.
+	idleYieldsMax = 32
+)
 
 // yieldToCallers lets the callers that a job has answered add their next commands to the next batch. One yield is enough for
-// a few callers. Many are worth the time only if a slow disk makes the next batch wait for them.
+// a few callers. Many are worth the time only if the next batch waits for them.
 func (g *group) yieldToCallers(j *applyJob) {
 	callers := len(j.batch.Waiters)
-	if callers > 1 && callers <= smallBatchEntries {
+	if callers > 1 && callers <= callersPerYield {
 		runtime.Gosched()
 	}
-	if callers <= smallBatchEntries || !j.awaited {
+	if callers <= callersPerYield || !j.awaited {
 		return
 	}
 	queued := g.inbox.proposalCount()
