@@ -19,7 +19,8 @@
 //	}
 //
 // To reach a server in the same process without using the network, have Options.Dial return the result of
-// Server.Connect.
+// Server.Connect for that server's address. Dial all other addresses as usual, or the client cannot reach
+// another leader.
 package client
 
 import (

@@ -28,8 +28,9 @@ func (s *Server) Serve(listener net.Listener) error {
 // ServeConn serves a single client connection. It blocks until the connection ends, and then closes conn.
 func (s *Server) ServeConn(conn net.Conn) { s.clients.ServeConn(conn) }
 
-// Connect returns a connection to this server for a client in the same process. If client.Options.Dial returns it
-// unwrapped, the client passes its proposals to the server without encoding them. An Authorizer sees one end of a
+// Connect returns a connection to this server for a client in the same process. Return it from client.Options.Dial only
+// for this server's address: the server does not forward commands to the leader. If Dial returns it unwrapped, the
+// client passes its proposals to the server without encoding them. It needs no TLS; an Authorizer sees one end of a
 // net.Pipe.
 func (s *Server) Connect() net.Conn { return s.clients.Connect() }
 
