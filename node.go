@@ -85,6 +85,8 @@ func Join(ctx context.Context, o Options, addresses ...string) (*Node, error) {
 // Propose executes a command on the cluster and returns the result of Apply. It works on every node, waits for a
 // leader, and executes the command at most once. It retries until ctx is done. After an error, use NotApplied to check
 // whether it is safe to propose the command again.
+//
+// For high throughput, call Propose from many goroutines. Up to 4,096 proposals are in flight; further calls wait.
 func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return n.node.Propose(ctx, command)
 }
@@ -144,9 +146,9 @@ func (n *Node) Done() <-chan struct{} { return n.node.Done() }
 // Err returns nil while the node is running, ErrClosed after Close, and otherwise the failure that stopped it.
 func (n *Node) Err() error { return n.node.Err() }
 
-// Server returns the underlying server. Use it for sessions, asynchronous proposals, planning membership changes and
-// additional groups. The node owns the server; do not close it. A repair replaces the server, so do not keep the result
-// if log.repair is set.
+// Server returns the underlying server. Use it for sessions, planning membership changes and additional groups. It
+// accepts proposals only while it leads; for asynchronous proposals on any node, call Submit on Client. The node owns
+// the server; do not close it. A repair replaces the server, so do not keep the result if log.repair is set.
 func (n *Node) Server() *server.Server { return n.node.Server() }
 
 // Client returns the client through which the node reaches the leader. Use it for calls that must not depend on this
