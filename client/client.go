@@ -383,7 +383,7 @@ func (c *Client) performActions() {
 	}
 }
 
-// Close closes the client and its session. Pending calls fail with ErrUnknown if they may have taken effect, and with
+// Close closes the client and its sessions. Pending calls fail with ErrUnknown if they may have taken effect, and with
 // ErrClosed otherwise. If a connection does not shut down within CloseTimeout, Close returns an error that matches
 // ErrStuck. Calling Close again only waits for any remaining connections.
 //

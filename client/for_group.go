@@ -13,7 +13,7 @@ import (
 func (c *Client) ChosenGroup() raft.GroupID { return c.options.Group }
 
 // ForGroup returns a new client for a group of the same cluster. It has the options of c and the addresses that c has
-// learned, but its own connections and its own session. The caller must close it. For many groups, use Group.
+// learned, but its own connections and its own sessions. The caller must close it. For many groups, use Group.
 func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 	known, err := c.knownAddresses()
 	if err != nil {
@@ -27,7 +27,7 @@ func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 // Group returns the client for a group of the same cluster; 0 means the default group. The result belongs to the client
 // that New has returned: it works until that one is closed, and its own Close does nothing.
 //
-// All these clients share one connection to each server. Each has its own session, Seen, backoff and limits, and costs no
+// All these clients share one connection to each server. Each has its own sessions, Seen, backoff and limits, and costs no
 // time while it has no call. Feeds, backups and the other calls that open a connection of their own still do so.
 func (c *Client) Group(id raft.GroupID) *Client {
 	h := c.groupHub()

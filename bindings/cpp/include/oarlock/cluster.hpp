@@ -521,7 +521,7 @@ class Server : public Calls<Server, oar_propose_indexed, oar_query, oar_propose_
     void leave(Timeout timeout = forever) { check(oar_server_leave(handle(), timeout.count())); }
 
     /* Opens a client that starts at this server and follows the leader. Use it to propose from any server. Keep the
-     * client for many calls, because each client has its own session. */
+     * client for many calls, because each client opens its own sessions. */
     Client client(const ClientOptions &options = {}) const {
         oar_client *opened = nullptr;
         check(oar_server_client(handle(), &options, &opened));
