@@ -199,7 +199,23 @@ func (c *capacityCluster) close() (err error) {
 // processor stands for the one core of a server. All shards of the process share it.
 type processor struct {
 	sync.Mutex
+	freeAt   time.Time // when the latest command was due to end
 	executed atomic.Int64
+}
+
+// occupy sleeps under the lock until the core has spent capacityCost on one more command. A sleep ends late, and the more
+// so the more processes share the machine. So the time counts from when the core was due to be free, if the command was
+// already waiting then.
+func (p *processor) occupy() {
+	arrived := time.Now()
+	p.Lock()
+	defer p.Unlock()
+	if p.freeAt.Before(arrived) {
+		p.freeAt = arrived
+	}
+	p.freeAt = p.freeAt.Add(capacityCost)
+	time.Sleep(time.Until(p.freeAt))
+	p.executed.Add(1)
 }
 
 // slowCounter counts its commands, and occupies the processor for each.
@@ -209,11 +225,8 @@ type slowCounter struct {
 }
 
 func (c *slowCounter) Apply(oarlock.Entry) []byte {
-	c.processor.Lock()
-	defer c.processor.Unlock()
-	time.Sleep(capacityCost)
+	c.processor.occupy()
 	c.count++
-	c.processor.executed.Add(1)
 	return nil
 }
 

@@ -2,6 +2,7 @@ package main
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
@@ -15,4 +16,20 @@ func TestCapacityIsMeasuredForBothClusters(t *testing.T) {
 	if err != nil || len(rows) != 2 {
 		t.Fatalf("the rows are %v: %v", rows, err)
 	}
+}
+
+func TestProcessorCannotSpendItsIdleTimeLater(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var core processor
+		for range 3 {
+			time.Sleep(10 * capacityCost)
+			began := time.Now()
+			for range 5 {
+				core.occupy()
+			}
+			if took := time.Since(began); took != 5*capacityCost {
+				t.Fatalf("five commands took %v", took)
+			}
+		}
+	})
 }
