@@ -45,3 +45,23 @@ func (n *Node) TakeSends() []Send {
 	a.Sends = nil
 	return buffer[:0]
 }
+
+// Warm reads the memory that the Node refers to and that the next turn is likely to use, and has no other effect. These
+// reads do not depend on each other, so the processor waits for their cache misses together. The result means nothing.
+//
+//go:noinline
+func (n *Node) Warm() (sum uint64) {
+	for _, v := range n.membership().Voters {
+		sum += uint64(v.ID)
+	}
+	if runs := n.terms.runs; len(runs) > 0 {
+		sum += uint64(runs[len(runs)-1].First)
+	}
+	if points := n.sizes.points; len(points) > 0 {
+		sum += points[len(points)-1].bytesBefore
+	}
+	for _, p := range n.leadership.progress {
+		sum += uint64(p.member.ID) + uint64(p.next) + uint64(p.respondedAt) + uint64(p.confirmedRound) + uint64(p.removalIndex)
+	}
+	return sum
+}

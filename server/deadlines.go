@@ -38,7 +38,7 @@ func (a *deadlineTimer) setDeadline(g *group, at time.Duration) {
 	case at == raft.Never:
 		return
 	case g.inHeap:
-		g.heapDeadline = at
+		g.heapDeadline, a.heap[g.heapIndex].at = at, at
 		heap.Fix(&a.heap, g.heapIndex)
 	default:
 		g.heapDeadline, g.inHeap = at, true
@@ -80,13 +80,13 @@ func (a *deadlineTimer) wakeDueGroups() time.Duration {
 	defer a.mu.Unlock()
 	for len(a.heap) > 0 {
 		now := a.clock.Now()
-		g := a.heap[0]
+		g := a.heap[0].group
 		if g.heapDeadline > now {
 			a.wakeAt = g.heapDeadline
 			return g.heapDeadline - now
 		}
 		if g.deadline > now && g.deadline != raft.Never {
-			g.heapDeadline = g.deadline
+			g.heapDeadline, a.heap[0].at = g.deadline, g.deadline
 			heap.Fix(&a.heap, 0)
 			continue
 		}
@@ -107,27 +107,33 @@ func (a *deadlineTimer) close() {
 }
 
 // deadlineHeap orders groups by heapDeadline.
-type deadlineHeap []*group
+type deadlineHeap []deadlineEntry
+
+// deadlineEntry has a copy of the group's heapDeadline, so that a comparison does not load the group's memory.
+type deadlineEntry struct {
+	at    time.Duration
+	group *group
+}
 
 func (h deadlineHeap) Len() int           { return len(h) }
-func (h deadlineHeap) Less(i, j int) bool { return h[i].heapDeadline < h[j].heapDeadline }
+func (h deadlineHeap) Less(i, j int) bool { return h[i].at < h[j].at }
 func (h deadlineHeap) Swap(i, j int) {
 	h[i], h[j] = h[j], h[i]
-	h[i].heapIndex, h[j].heapIndex = i, j
+	h[i].group.heapIndex, h[j].group.heapIndex = i, j
 }
 
 // Push implements heap.Interface.
 func (h *deadlineHeap) Push(x any) {
 	g := x.(*group)
 	g.heapIndex = len(*h)
-	*h = append(*h, g)
+	*h = append(*h, deadlineEntry{at: g.heapDeadline, group: g})
 }
 
 // Pop implements heap.Interface.
 func (h *deadlineHeap) Pop() any {
 	old := *h
-	g := old[len(old)-1]
-	old[len(old)-1] = nil
+	g := old[len(old)-1].group
+	old[len(old)-1] = deadlineEntry{}
 	*h = old[:len(old)-1]
 	return g
 }

@@ -27,6 +27,7 @@ type group struct {
 	lazy           lazyInputs
 	callers        concurrencyTracker
 	replica        *replica
+	node           *raft.Node
 	turnMu         sync.Mutex // held during a turn, and while the status is read
 	applyQueue     jobQueue
 	snapshotQueue  jobQueue
@@ -121,6 +122,10 @@ func (g *group) run() {
 }
 
 func (g *group) runTurn() {
+	several := g.s.hasSeveralGroups()
+	if several {
+		g.prefetchReplica()
+	}
 	g.s.startSpaceMonitor()
 	g.lazy.clear()
 	in := g.inbox.drain()
@@ -134,9 +139,12 @@ func (g *group) runTurn() {
 	}
 	g.turnMu.Lock()
 	defer g.turnMu.Unlock()
+	if several {
+		g.replica.prefetchTurn(in)
+	}
 	g.callers.recordTurn(len(in.proposals) + len(in.queries) + in.sharedRead.extraCallers())
 	g.replica.readCounts.levels[raft.Linearizable].Add(uint64(in.sharedRead.extraCallers()))
-	in.wall, in.busy = g.s.wallTime(), g.s.scheduler.hasBacklog.Load()
+	in.wall, in.busy, in.due = g.s.wallTime(), g.s.scheduler.hasBacklog.Load(), due || trim
 	g.replica.borrowBuffers()
 	work := g.turnWithRecover(in)
 	if g.replica.borrowed != nil {

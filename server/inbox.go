@@ -65,10 +65,13 @@ type inbox struct {
 	localReads []localRead // stale reads that may still be queued in the apply queue, oldest first
 
 	now func() time.Duration // the server's clock; may be nil
+
+	buffers [2]inputs // what pending and spare point to
 }
 
 func newInbox(own, all *queueLimits) *inbox {
-	b := &inbox{pending: new(inputs), spare: new(inputs), groupLimits: own, serverLimits: all}
+	b := &inbox{groupLimits: own, serverLimits: all}
+	b.pending, b.spare = &b.buffers[0], &b.buffers[1]
 	b.spaceFreed = sync.NewCond(&b.mu)
 	return b
 }
@@ -356,6 +359,7 @@ type inputs struct {
 	borrowed   *[]raft.Message // where the buffer of Messages goes back to, or nil
 
 	busy             bool // other groups wait for a turn
+	due              bool // the server has a reason for the turn besides these inputs
 	mayHold          bool // the turn may keep all proposals for a larger batch
 	maySplit         bool // the turn may leave proposals beyond turnBytesMax for the next one
 	proposalsHandled int  // the number of proposals that the turn has handled
@@ -393,9 +397,11 @@ func (in *inputs) failUnhandled(why error) {
 	in.snapshots = in.snapshots[:0]
 }
 
-func (in *inputs) isEmpty() bool {
-	return len(in.Messages) == 0 && len(in.Finished) == 0 && len(in.Unreachable) == 0 && len(in.Fetched) == 0 && len(in.proposals) == 0 &&
-		len(in.queries) == 0 && len(in.snapshots) == 0 && len(in.adminRequests) == 0 && in.stopErr == nil && in.space == nil
+func (in *inputs) isEmpty() bool { return len(in.Finished) == 0 && !in.hasMoreThanJobs() }
+
+func (in *inputs) hasMoreThanJobs() bool {
+	return len(in.Messages)+len(in.Unreachable)+len(in.Fetched)+len(in.proposals)+len(in.queries)+len(in.snapshots)+len(in.adminRequests) > 0 ||
+		in.stopErr != nil || in.space != nil
 }
 
 // Propose queues a proposal. Only programs that drive a replica directly need this method.

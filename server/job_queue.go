@@ -140,7 +140,10 @@ func (l *jobQueue) takeSlot(jobs []job) (held *slots, ok bool) {
 
 // step runs one step of a job. For an apply job, it also returns how many groups were executing entries when it began.
 func (l *jobQueue) step(j job) (done bool, executing int32) {
-	if _, applies := j.(*applyJob); applies {
+	if a, applies := j.(*applyJob); applies {
+		if l.g.s.hasSeveralGroups() {
+			a.applier.Prefetch(&a.batch)
+		}
 		executing = l.g.s.executing.Add(1)
 		defer l.g.s.executing.Add(-1)
 	}

@@ -65,6 +65,7 @@ func (w *logWriter) run() {
 	save := w.save
 	for w.collectBatch() {
 		failed := w.unlessFailed(save)
+		w.prefetchSaved()
 		for i := range w.jobs {
 			w.jobs[i].group.savesPending.Add(-1)
 			w.jobs[i].job.Finish(failed)

@@ -4,6 +4,8 @@ import (
 	"runtime"
 	"sync"
 	"sync/atomic"
+
+	"github.com/oarlock/oarlock/internal/prefetch"
 )
 
 // scheduler runs the turns of all groups on a few goroutines. Its queue holds only groups that need a turn.
@@ -72,6 +74,8 @@ func (s *scheduler) runWorker() {
 		last := s.length == 0
 		if last {
 			s.hasBacklog.Store(false)
+		} else {
+			prefetch.Value(s.queue[s.head])
 		}
 		s.mu.Unlock()
 		if last || turns%turnsPerYield == 0 {
@@ -90,11 +94,17 @@ func (s *scheduler) close() {
 	s.done.Wait()
 }
 
-// workerPool runs functions that may block. It reuses an idle goroutine, or starts a new one. The pool has no limit of
-// its own, because its callers limit their work: one job per queue, and a few fills.
+// workerPool runs functions that may block. It has no limit of its own, because its callers limit their work: one job
+// per queue, and a few fills.
+//
+// While functions are queued, one more goroutine is always on its way, so no function waits for another to return. In a
+// burst of short functions, a goroutine that already runs takes most of them, which saves a switch for each.
 type workerPool struct {
 	mu        sync.Mutex
-	idle      []chan func()
+	queue     []func() // the waiting functions start at head
+	head      int
+	coming    bool // a goroutine was woken or started, and has not looked at the queue yet
+	idle      []chan struct{}
 	extraIdle int // see setGroups
 	closed    bool
 	done      sync.WaitGroup
@@ -115,36 +125,59 @@ func (e *workerPool) setGroups(groups int) {
 
 func (e *workerPool) run(f func()) {
 	e.mu.Lock()
+	e.queue = append(e.queue, f)
+	e.unlockAndWake()
+}
+
+// unlockAndWake releases mu, and wakes or starts a goroutine if the queue needs one.
+func (e *workerPool) unlockAndWake() {
+	if e.coming || e.head == len(e.queue) {
+		e.mu.Unlock()
+		return
+	}
+	e.coming = true
 	if n := len(e.idle); n > 0 {
-		next := e.idle[n-1]
+		wake := e.idle[n-1]
 		e.idle = e.idle[:n-1]
 		e.mu.Unlock()
-		next <- f
+		wake <- struct{}{}
 		return
 	}
 	e.done.Add(1)
 	e.mu.Unlock()
-	go e.runWorker(f)
+	go e.runWorker()
 }
 
-func (e *workerPool) runWorker(f func()) {
+func (e *workerPool) runWorker() {
 	defer e.done.Done()
-	var next chan func()
-	for f != nil {
-		f()
-		f = nil
+	wake := make(chan struct{}, 1)
+	for woken := true; woken; _, woken = <-wake {
 		e.mu.Lock()
-		if !e.closed && len(e.idle) < idleWorkersMin+e.extraIdle {
-			if next == nil {
-				next = make(chan func(), 1)
-			}
-			e.idle = append(e.idle, next)
-			e.mu.Unlock()
-			f = <-next
-			continue
+		e.coming = false
+		for e.head < len(e.queue) {
+			f := e.take()
+			e.unlockAndWake()
+			f()
+			e.mu.Lock()
 		}
+		if e.closed || len(e.idle) >= idleWorkersMin+e.extraIdle {
+			e.mu.Unlock()
+			return
+		}
+		e.idle = append(e.idle, wake)
 		e.mu.Unlock()
 	}
+}
+
+// take removes the oldest function. The caller holds mu.
+func (e *workerPool) take() func() {
+	f := e.queue[e.head]
+	if e.head++; 2*e.head >= len(e.queue) {
+		left := copy(e.queue, e.queue[e.head:])
+		clear(e.queue[left:])
+		e.queue, e.head = e.queue[:left], 0
+	}
+	return f
 }
 
 // close stops the idle goroutines. Busy goroutines exit when their functions return.
@@ -152,8 +185,8 @@ func (e *workerPool) close() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.closed = true
-	for _, next := range e.idle {
-		close(next)
+	for _, wake := range e.idle {
+		close(wake)
 	}
 	e.idle = nil
 }

@@ -156,7 +156,7 @@ func (s *Server) openGroup(g GroupOptions) error {
 	if err != nil {
 		return err
 	}
-	opened := &group{s: s, id: g.ID, replica: r, stopped: make(chan struct{})}
+	opened := &group{s: s, id: g.ID, replica: r, node: r.node, stopped: make(chan struct{})}
 	opened.inbox = newInbox(&r.bounds, &s.shared.bounds)
 	opened.inbox.now = s.clock.Now
 	opened.applyQueue.init(opened)
@@ -283,6 +283,7 @@ func (s *Server) GroupErr(id raft.GroupID) error {
 func (s *Server) Receive(messages []raft.Message) {
 	var last *group // it has new messages, and no turn was started for them yet
 	offered := false
+	s.prefetchInboxes(messages)
 	for i := range messages {
 		if isBeat(&messages[i]) {
 			s.handleBeat(&messages[i])

@@ -106,6 +106,9 @@ func (t *tail) find(index raft.Index) int {
 	if index >= t.next || len(held) == 0 || index < held[0].Block.First() {
 		return -1
 	}
+	if last := len(held) - 1; index >= held[last].Block.First() {
+		return t.head + last
+	}
 	return t.head + sort.Search(len(held), func(k int) bool { return held[k].Block.Next() > index })
 }
 
@@ -160,9 +163,15 @@ func (t *tail) evictFor(bytes int64) {
 // that are slightly behind. With a smaller value, a small program collects garbage so often that writes slow down.
 const tailBytesKept = 4 << 20
 
-// dropUnneeded drops saved blocks before the index needed, as long as tailBytesKept remain.
+// dropUnneeded drops saved blocks before the index needed, as long as tailBytesKept remain. If the tails of a server
+// hold more than that together, a tail keeps only its equal share.
 func (t *tail) dropUnneeded(needed raft.Index) {
-	for t.head < len(t.blocks) && t.bytes-int64(t.blocks[t.head].Block.Size()) >= tailBytesKept {
+	share := tailBytesKept / max(1, t.budget.replicas.Load())
+	for t.head < len(t.blocks) && t.bytes >= share {
+		size := int64(t.blocks[t.head].Block.Size())
+		if t.bytes-size < share || t.budget.bytes.Load()-size < tailBytesKept {
+			break
+		}
 		if !t.dropFront(min(needed, t.savedEnd)) {
 			break
 		}

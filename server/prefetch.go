@@ -1,0 +1,118 @@
+package server
+
+import (
+	"github.com/oarlock/oarlock/internal/prefetch"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A turn touches about 200 cache lines of its group. With a thousand busy groups, they have left the processor's cache
+// since the previous turn, and waiting for one after another takes several times as long as the work itself. So a server
+// with several groups asks for them together (decision 83). Nothing in this file has any other effect.
+
+// prefetchReplica may run on any goroutine, because it reads only fields that never change.
+func (g *group) prefetchReplica() {
+	prefetch.Value(g.inbox)
+	prefetch.Value(g.replica)
+	prefetch.Value(g.node)
+}
+
+// prefetchInboxes runs before a batch of messages is delivered.
+func (s *Server) prefetchInboxes(messages []raft.Message) {
+	if len(messages) == 1 || !s.hasSeveralGroups() {
+		return
+	}
+	for i := range messages {
+		if g := s.group(messages[i].Group); g != nil {
+			prefetch.Value(g)
+		}
+	}
+	for i := range messages {
+		if g := s.group(messages[i].Group); g != nil {
+			prefetch.Value(g.inbox)
+		}
+	}
+}
+
+func (s *Server) hasSeveralGroups() bool { return s.shared.logBudget.several.Load() }
+
+// prefetchTurn loads what the replica and its inputs refer to. Each step follows pointers that the step before has
+// asked for.
+func (r *replica) prefetchTurn(in *inputs) {
+	prefetch.Start(in.Finished)
+	r.prefetchForJobs()
+	if r.role != raft.RoleFollower || in.hasMoreThanJobs() { // otherwise the turn is probably short
+		r.prefetchForRequests(in)
+	}
+	for _, j := range in.Finished[:min(len(in.Finished), prefetchedInputsMax)] {
+		switch j := j.(type) {
+		case *applyJob:
+			prefetch.Value(j)
+		case *saveJob:
+			prefetch.Value(j)
+		}
+	}
+}
+
+func (r *replica) prefetchForJobs() {
+	r.applier.PrefetchStatus()
+	prefetch.Value(r.quiet.seat)
+	prefetch.Start(r.saves.pending)
+	prefetch.Start(r.heldSends)
+	prefetch.Start(r.backlog.applies)
+	prefetch.Start(r.freeApplyJobs)
+}
+
+func (r *replica) prefetchForRequests(in *inputs) {
+	r.prefetchBuffers()
+	prefetch.Start(in.proposals)
+	for i := range in.Messages[:min(len(in.Messages), prefetchedInputsMax)] {
+		prefetch.Value(&in.Messages[i])
+	}
+	r.node.Warm()
+
+	r.applier.PrefetchRules()
+	for _, own := range r.checks.own {
+		prefetch.Value(&own.dispatched)
+	}
+	for _, round := range r.checks.leader.rounds {
+		prefetch.Value(round)
+	}
+	for _, j := range r.freeApplyJobs {
+		prefetch.Value(j)
+	}
+}
+
+// prefetchedInputsMax limits the inputs of one kind that are prefetched. The processor loads further ones by itself.
+const prefetchedInputsMax = 4
+
+func (r *replica) prefetchBuffers() {
+	prefetch.Value(r.identity.record)
+	prefetch.Start(r.identity.peers)
+	prefetch.String(r.identity.encoded)
+	prefetch.Start(r.upgrade.peers)
+	prefetch.Start(r.tail.blocks[r.tail.head:])
+	prefetch.End(r.tail.blocks)
+	prefetch.Start(r.work.Jobs)
+	prefetch.Start(r.checks.own)
+	prefetch.Start(r.checks.leader.rounds)
+	prefetch.Start(r.snapshot.logSizes.marks)
+	prefetch.End(r.snapshot.logSizes.marks)
+	prefetch.Start(r.waiters)
+	prefetch.Start(r.newWaiters)
+	prefetch.Start(r.uncommitted)
+	prefetch.Start(r.builtBlocks)
+}
+
+// prefetchSaved runs before the finished saves are returned to their groups.
+func (w *logWriter) prefetchSaved() {
+	if len(w.jobs) == 1 {
+		return
+	}
+	for _, saved := range w.jobs {
+		prefetch.Value(saved.group)
+		prefetch.Value(saved.job)
+	}
+	for _, saved := range w.jobs {
+		prefetch.Value(saved.group.inbox)
+	}
+}

@@ -1,0 +1,41 @@
+package server
+
+import (
+	"math/rand/v2"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestNoFunctionOfThePoolWaitsForOneThatBlocks(t *testing.T) {
+	for seed := range uint64(20) {
+		synctest.Test(t, func(t *testing.T) {
+			var pool workerPool
+			var begun atomic.Int64
+			random, release, want := rand.New(rand.NewPCG(seed, 0)), make(chan struct{}), int64(0)
+			for range 20 {
+				for range random.IntN(40) {
+					want++
+					blocks, nested := random.IntN(4) == 0, random.IntN(4) == 0
+					f := func() {
+						if begun.Add(1); blocks {
+							<-release
+						}
+					}
+					if nested {
+						pool.run(func() { pool.run(f) })
+					} else {
+						pool.run(f)
+					}
+				}
+				synctest.Wait()
+				require.Equal(t, want, begun.Load(), "seed %d", seed)
+			}
+			pool.close()
+			close(release)
+			pool.done.Wait()
+		})
+	}
+}
