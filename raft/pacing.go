@@ -74,7 +74,7 @@ func (n *Node) firstLeader(voters []Member) ServerID {
 }
 
 // SetBusy tells the Node whether other groups wait for the processor. A busy leader that sends entries sends fewer
-// heartbeats, and sends them together with entries.
+// heartbeats, and sends them together with entries. It also repeats an unanswered round later.
 func (n *Node) SetBusy(busy bool) { n.busy = busy }
 
 // HeartbeatGapMax returns the longest time for which a leader that is awake sends no heartbeats.

@@ -66,3 +66,16 @@ func TestLeaderAwaitsAnAcknowledgementOnlyIfItsOwnSaveCommitsNothing(t *testing.
 	require.Less(t, n.commit, index)
 	require.False(t, n.AwaitsAcknowledgement(), "its own save completes the quorum")
 }
+
+func TestOnlyABusyLeaderWaitsLongerForAnUnansweredRound(t *testing.T) {
+	for busy, want := range map[bool]int{false: 6, true: 3} {
+		p := startScripted(t, 3, nil, nil)
+		p.becomeLeader(2, 3)
+		n := p.h.node
+		n.SetBusy(busy)
+		p.runFor(2 * n.config.HeartbeatInterval)
+		before := n.leadership.round
+		p.runFor(6 * n.config.HeartbeatInterval)
+		require.EqualValues(t, want, n.leadership.round-before, "busy: %v", busy)
+	}
+}

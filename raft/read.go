@@ -99,6 +99,9 @@ func (n *Node) startRound() {
 	}
 	l.heartbeatDue, l.roundAt = false, now
 	l.nextHeartbeatAt = now + n.config.HeartbeatInterval
+	if n.busy && l.confirmedRound+1 < l.round { // The responses wait for a turn, and more heartbeats would delay them.
+		l.nextHeartbeatAt = now + min(2*n.config.HeartbeatInterval, n.HeartbeatGapMax())
+	}
 	for _, p := range l.progress {
 		n.sendHeartbeat(p)
 	}

@@ -35,6 +35,7 @@ type checkState struct {
 	concluded  wire.CheckID // the latest check in which this replica has taken part
 	decided    wire.CheckID // the latest check that has decided on its quarantine
 	unchecked  bool         // the state was restored, and no check has followed
+	reopenedAt time.Duration // when the replica was loaded; zero if the group was new on this server
 	askAt      time.Duration
 	askDelay   time.Duration
 	lastHashed hashedCheck
@@ -365,6 +366,8 @@ func (r *replica) askForCheck(now time.Duration) {
 	case interval < 0 || r.leader == 0 || !r.restored || !c.unchecked && r.applied <= c.status.Index:
 	case c.askAt == 0 && !c.unchecked:
 		c.askAt = now + 2*interval + r.publishDelay() // the leader's next check normally comes first
+	case now >= c.askAt && now < r.checksBeginAt():
+		c.askAt = r.checksBeginAt()
 	case now >= c.askAt:
 		c.askDelay = min(max(2*c.askDelay, interval+r.publishDelay()), max(interval, checkResendMax))
 		c.askAt = now + c.askDelay

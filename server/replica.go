@@ -222,7 +222,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.bounds.unapplied.Max = int64(o.UnappliedBytesMax)
 	r.tail = tail{next: state.Next, chain: loaded.Chain, savedEnd: state.Next, budget: &s.tailBudget}
 	if !state.Birth.IsZero() {
-		r.bootstrap = &state.Birth
+		r.bootstrap, r.checks.reopenedAt = &state.Birth, now
 	}
 	r.term, r.commit = state.Hard.Term, max(state.Commit, state.Snapshot.Index)
 	r.membership = node.Status().Membership
