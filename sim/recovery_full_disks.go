@@ -106,7 +106,14 @@ func (w *world) checkAllDisksFull(leader *replica, voters []*host) {
 	}
 	kept := new(keepAliveCompletion)
 	leader.inputs.Propose(server.Proposal{Group: leader.group, Kind: raft.KindSession, Session: 1, Keep: true}, kept)
-	if k := w.tryCommand(timeout); k != nil && !errors.Is(k.err, server.ErrDiskFull) {
+	// A quiet leader may still wait for a slot. The command then wakes it, and it hands over to a follower that has not
+	// reported its full disk yet.
+	wasQuiet := leader.core.Status().Quiet
+	k := w.tryCommand(timeout)
+	if wasQuiet && leader != w.leaderOf(0) {
+		return
+	}
+	if k != nil && !errors.Is(k.err, server.ErrDiskFull) {
 		w.fail(checkDiskFullRefusal, "group 1: all disks are full, but a command is not refused with a disk-full error: %s", firstLine(k.err))
 		return
 	}
