@@ -81,15 +81,30 @@ func (c *core) sessionWithCapacity() *session {
 	return nil
 }
 
-// forEachResend visits the proposals in state callAwaitingResend. visit may send or complete its call.
+// forEachResend visits the proposals in state callAwaitingResend. It merges the sessions by arrival, so that a change of
+// leader does not reorder pipelined commands. visit may send or complete its call.
 func (c *core) forEachResend(visit func(*call)) {
-	for i := 0; i < len(c.sessions) && c.resendCount > 0; i++ {
-		s := c.sessions[i]
-		for sequence := s.floor; sequence < s.next && c.resendCount > 0; sequence++ {
-			if k := s.at(sequence); k != nil && k.state == callAwaitingResend {
-				visit(k)
+	if c.resendCount == 0 {
+		return
+	}
+	heads := make([]*call, 0, sessionsMax)
+	for _, s := range c.sessions {
+		if k := s.nextResend(s.floor); k != nil {
+			heads = append(heads, k)
+		}
+	}
+	for len(heads) > 0 {
+		first := 0
+		for i, k := range heads {
+			if k.arrivalNumber < heads[first].arrivalNumber {
+				first = i
 			}
 		}
+		k := heads[first]
+		if heads[first] = k.window.nextResend(k.sequence + 1); heads[first] == nil {
+			heads = slices.Delete(heads, first, first+1)
+		}
+		visit(k)
 	}
 }
 
@@ -258,6 +273,16 @@ func (w *window) at(sequence uint64) *call { return *w.slot(sequence) }
 func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(len(w.slots)-1)] }
 
 func (w *window) isFull() bool { return w.next >= w.floor+w.size }
+
+// nextResend returns the first proposal in state callAwaitingResend whose number is at least from, or nil.
+func (w *window) nextResend(from uint64) *call {
+	for sequence := from; sequence < w.next; sequence++ {
+		if k := w.at(sequence); k != nil && k.state == callAwaitingResend {
+			return k
+		}
+	}
+	return nil
+}
 
 func (w *window) add(k *call) {
 	k.sequence = w.next
