@@ -54,6 +54,7 @@ type Reserve struct {
 	checkAfterBytes atomic.Int64 // the value of spentBytes that forces the next check
 	nextCheckNanos  atomic.Int64 // the time after which the next write triggers a check, in Unix nanoseconds
 	exhausted       atomic.Bool  // true if the reserve is used up and the disk has almost no free space
+	low             atomic.Bool  // the Low of the last free space check
 	fullWrites      atomic.Uint64
 	alarm           chan struct{} // receives a value when a log write hits a full disk
 
@@ -104,6 +105,9 @@ func (r *Reserve) FullDiskWrites() uint64 {
 	}
 	return r.fullWrites.Load()
 }
+
+// IsLow reports whether the disk was full or nearly full at the last free space check.
+func (r *Reserve) IsLow() bool { return r != nil && r.low.Load() }
 
 // Alarm implements persistentlog.SpaceAlarm.
 func (r *Reserve) Alarm() <-chan struct{} { return r.alarm }
@@ -205,6 +209,7 @@ func (r *Reserve) checkFreeSpace() (s persistentlog.SpaceState, err error) {
 	s = persistentlog.SpaceState{
 		Path: r.dir, Free: max(0, available-r.totalBytes()), Reserve: r.totalBytes(), ReserveMax: r.targetBytes, Full: r.full, Low: r.full || available < end+r.targetBytes,
 	}
+	r.low.Store(s.Low)
 	switch {
 	case s.Full && available < end:
 		s.Missing = end - available

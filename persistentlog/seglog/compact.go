@@ -10,12 +10,27 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Compact implements persistentlog.PersistentLog. It does not sync: the removal is written to disk by a later Save for
-// any group, or by Close.
+// Compact implements persistentlog.PersistentLog. The removal is written to disk by a later Save for any group, or by
+// Close. If disk space is low, Compact writes it at once: a server with a full disk makes no further Save.
 func (l *Log) Compact(id raft.GroupID, through raft.Index) error {
 	if err := l.checkUsable(); err != nil {
 		return err
 	}
+	if err := l.queueCompaction(id, through); err != nil || !l.reserve.IsLow() {
+		return err
+	}
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	l.mu.Lock()
+	pending := len(l.pendingCompactions) > 0
+	l.mu.Unlock()
+	if err := l.checkUsable(); err != nil || !pending {
+		return err
+	}
+	return l.writeBatch(nil)
+}
+
+func (l *Log) queueCompaction(id raft.GroupID, through raft.Index) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	g := l.groups[id]
