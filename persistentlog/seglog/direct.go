@@ -19,6 +19,17 @@ type directAppender struct {
 	end      int64                      // where the last direct write's batch ended
 	partial  [storedir.DirectBlock]byte // the block that contains end, up to there
 	memory   []byte                     // aligned; it holds the batch that is being built, if that fits
+
+	reported, reportedDirect bool // the last line of reportDirect; they outlast the segment
+}
+
+// reportDirect logs whether the disk accepts direct writes, at first and whenever that changes. A growing file or a full
+// disk is not such a change.
+func (l *Log) reportDirect(direct bool) {
+	if d := &l.direct; !d.reported || d.reportedDirect != direct {
+		d.reported, d.reportedDirect = true, direct
+		l.options.Logger.Info("seglog: write mode", "dir", l.segmentDir, "direct_io", direct)
+	}
 }
 
 // batchBuffer returns an empty buffer for the next batch. A batch that fits into it is written without being copied.
@@ -56,10 +67,14 @@ func (l *Log) appendDirect(head *segment, b []byte) (written bool, err error) {
 	clear(whole[begin+len(b):])
 	if _, err := d.file.WriteAt(whole, at-int64(begin)); storedir.MayRepeatBuffered(err) {
 		copy(b, whole[begin:]) // b may be a part of memory that the first copy has changed
+		if !storedir.IsDiskFull(err) {
+			l.reportDirect(false)
+		}
 		return false, d.close()
 	} else if err != nil {
 		return false, err
 	}
+	l.reportDirect(true)
 	d.end += int64(len(b))
 	copy(d.partial[:], whole[(begin+len(b))&^(storedir.DirectBlock-1):])
 	return true, nil
@@ -73,6 +88,7 @@ func (l *Log) openDirect(head *segment) error {
 	}
 	d.seg, d.end = head, head.usedBytes
 	if d.file = storedir.OpenDirect(l.fs, head.path); d.file == nil {
+		l.reportDirect(false)
 		return nil
 	}
 	info, err := head.file.Stat()

@@ -3,6 +3,7 @@ package seglog
 import (
 	"bytes"
 	"errors"
+	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -122,4 +123,25 @@ func TestSurplusSegmentsAreDeleted(t *testing.T) {
 	}
 	require.LessOrEqual(t, segments, 2)
 	require.LessOrEqual(t, len(files)-segments, sparesMax+1, "one spare may be in preparation: %v", files)
+}
+
+func TestLogReportsOnceWhetherItWritesDirectly(t *testing.T) {
+	for want, wrap := range map[string]func(vfs.FS) vfs.FS{
+		"direct_io=false": func(f vfs.FS) vfs.FS { return f },
+		"direct_io=true":  func(f vfs.FS) vfs.FS { return &directDisk{FS: f, t: t, writes: new(atomic.Int64)} },
+	} {
+		var output bytes.Buffer
+		options := testOptions(wrap(vfs.NewMem()))
+		options.PrepareSegments, options.Logger = 1, slog.New(slog.NewTextHandler(&output, nil))
+		require.NoError(t, Format(storetest.Dir, storetest.Identity, options))
+		l, err := Open(storetest.Dir, options)
+		require.NoError(t, err)
+		w := storetest.NewWriter(1)
+		for range 20 {
+			require.NoError(t, l.Save([]persistentlog.Update{w.Update(1, 10_000)}))
+		}
+		require.NoError(t, l.Close())
+		require.Equal(t, 1, strings.Count(output.String(), "direct_io="), output.String())
+		require.Contains(t, output.String(), want)
+	}
 }
