@@ -119,7 +119,7 @@ var (
 	appliedIndex    = gauge("applied_index", "Index of the last entry that the state machine has executed.", "group")
 	snapshotIndex   = gauge("snapshot_index", "Index of the last entry in the newest snapshot.", "group")
 	snapshotBytes   = gauge("snapshot_bytes", "Size of the newest snapshot.", "group")
-	snapshotSeconds = gauge("snapshot_seconds", "How long the last snapshot took.", "group")
+	snapshotSeconds = gauge("snapshot_seconds", "How long the last snapshot took, without the pauses in which it yielded to commands.", "group")
 	lastBackup      = gauge("last_backup_timestamp_seconds", "The last good backup or archive holds every write that was acknowledged before this Unix time; 0 if there is none.", "group")
 	commands        = counter("commands", "Commands that the state machine has executed.", "group")
 	reads           = counter("reads", "Queries by consistency level.", "group", "consistency")

@@ -61,7 +61,7 @@ type GroupStatus struct {
 	Upgrade     UpgradeStatus
 
 	SnapshotBytes int64         // size of the newest snapshot
-	SnapshotTook  time.Duration // time taken to capture and write the last snapshot
+	SnapshotTook  time.Duration // time taken to capture and write the last snapshot, without its pauses
 	// LastBackup is the time of the last good backup: a verified, stored backup or archive has every write that was
 	// acknowledged before it. It is zero if none was reported (see client.Client.RecordBackup).
 	LastBackup time.Time
