@@ -32,9 +32,9 @@ type checkState struct {
 	hashes hashSchedule
 
 	status     CheckStatus
-	concluded  wire.CheckID // the latest check in which this replica has taken part
-	decided    wire.CheckID // the latest check that has decided on its quarantine
-	unchecked  bool         // the state was restored, and no check has followed
+	concluded  wire.CheckID  // the latest check in which this replica has taken part
+	decided    wire.CheckID  // the latest check that has decided on its quarantine
+	unchecked  bool          // the state was restored, and no check has followed
 	reopenedAt time.Duration // when the replica was loaded; zero if the group was new on this server
 	askAt      time.Duration
 	askDelay   time.Duration
