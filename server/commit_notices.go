@@ -44,10 +44,16 @@ type commitListener struct {
 // wantsCommits reports whether a caller on this server waits for new entries.
 func (r *replica) wantsCommits() bool { return r.applier.Waiting().Any() || r.hasFeedReaders() }
 
+// hasReadAboveCommit reports whether a read waits for an entry that this server does not know to be committed. The round
+// that confirms a read reports only the commits that the follower had acknowledged when it began.
+func (r *replica) hasReadAboveCommit() bool {
+	return slices.ContainsFunc(r.confirmedReads, func(b readBatch) bool { return b.index > r.commit })
+}
+
 // requestCommitNotices runs on a follower at the end of each turn.
 func (r *replica) requestCommitNotices(now time.Duration) {
 	c := &r.commitNotices
-	if r.leader == 0 || r.commit+1 >= r.tail.next || !r.wantsCommits() {
+	if r.leader == 0 || r.commit+1 >= r.tail.next || !r.wantsCommits() && !r.hasReadAboveCommit() {
 		return
 	}
 	if c.askedTerm == r.term && now < c.askedAt+commitRequestInterval {

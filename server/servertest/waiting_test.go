@@ -20,6 +20,7 @@ import (
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/transport/memnet"
 )
 
 // All tests here run in virtual time, so their durations are exact.
@@ -315,5 +316,21 @@ func TestPanicOfAWokenQueryFailsOnlyThatQuery(t *testing.T) {
 		put(ctx, t, c, "k", "v")
 		require.ErrorIs(t, (<-done).err, client.ErrQuery)
 		require.Equal(t, answer{value: "v"}, <-done)
+	})
+}
+
+// The other follower commits the entry, so the read index is above what the leader's heartbeat may tell this one.
+func TestFollowerReadDoesNotWaitForTheNextHeartbeat(t *testing.T) {
+	runCluster(t, servertest.Options{}, func(t *testing.T, ctx context.Context, c *servertest.Cluster) {
+		leader, follower := leaderAndFollower(ctx, t, c)
+		const delay = time.Millisecond
+		require.NoError(t, c.Network().SetFaults(memnet.Faults{DelayMin: delay / 10, DelayMax: delay}))
+		for round := range 200 {
+			_, err := c.Server(leader).Propose(ctx, raft.DefaultGroup, kv.Put([]byte("key"), []byte("x")))
+			require.NoError(t, err)
+			began := time.Now()
+			require.NoError(t, c.Server(follower).Barrier(ctx, raft.DefaultGroup))
+			require.LessOrEqual(t, time.Since(began), 10*delay, "round %d", round)
+		}
 	})
 }
