@@ -23,7 +23,12 @@ static void push_to_inbox(struct oar_inbox *inbox, enum oar_type type, uintptr_t
         oldest->next = head;
     } while (!atomic_compare_exchange_weak(&inbox->pending, &head, newest));
     if (hold) {
-        if (atomic_exchange(&inbox->held, 1) == 0) OAR_GO(type == OAR_CLIENT ? oargo_client_hold(go) : oargo_server_hold(go));
+        if (atomic_exchange(&inbox->held, 1) != 0) return;
+        if (type == OAR_CLIENT) {
+            OAR_GO(oargo_client_hold(go));
+        } else {
+            OAR_GO(oargo_server_hold(go));
+        }
         return;
     }
     if (head != NULL && !atomic_load(&inbox->held)) return;

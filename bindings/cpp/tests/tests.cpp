@@ -142,7 +142,7 @@ static void calls_return_results_in_every_form() {
     client.close();
     expect_error([&] { (void)client.propose_future("a").get(); }, OAR_ERR_CLOSED);
     oarlock::ProposeOptions unknown;
-    unknown.flags = 1;
+    unknown.flags = 1u << 31;
     expect_error([&] { client.propose_async("a", [](const oarlock::Completion &) { std::abort(); }, unknown); }, OAR_ERR_FLAGS);
 }
 
