@@ -46,10 +46,10 @@ func (t *Transport) admit(conn net.Conn) {
 	full := t.pendingCount >= t.options.PendingMax || t.pendingBySource[from] >= t.options.PendingPerSourceMax || reserved && t.pendingReserved >= pendingReservedMax
 	if full || t.closed {
 		t.mu.Unlock()
-		conn.Close() //nolint:errcheck // the connection is being refused
 		if full {
 			t.recordRefusal(from, fmt.Errorf("tcp: too many connections have not sent anything yet"))
 		}
+		conn.Close() //nolint:errcheck // the connection is being refused
 		return
 	}
 	t.accepted[conn] = struct{}{}
