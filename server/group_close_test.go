@@ -3,6 +3,7 @@ package server_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -98,6 +99,7 @@ func TestCloseGroupWaitsForTheStateMachine(t *testing.T) {
 		close(l.hold)
 		require.NoError(t, s.CloseGroup(t.Context(), secondGroup))
 		c.propose("the server still runs")
+		synctest.Wait() // a caller has its result before the replica releases the command's bytes
 		require.Zero(t, s.Status().Unapplied.Bytes+s.Status().Uncommitted.Bytes)
 	})
 }
