@@ -2,8 +2,14 @@ package parity
 
 import (
 	"fmt"
+	"time"
+
+	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/raft"
 )
 
 func upgradeRequest(action oarlock.UpgradeAction) string { return fmt.Sprintf("upgrade MS %d", action) }
@@ -80,6 +86,10 @@ func rejectCommand(c *cluster) {
 func renameApplication(c *cluster) {
 	c.create(1)
 	c.servers[1].expect("add MS 5", "ok 5")
+	require.Eventually(c.t, func() bool { // The leader records the name in the background.
+		record, err := node.RecordedApplication(datadir.Dir(c.dataDir(1)), raft.DefaultGroup)
+		return err == nil && record != nil
+	}, time.Minute, 10*time.Millisecond)
 	c.servers[1].exit()
 	for _, name := range []string{"", "tally"} {
 		c.settings = append(c.settings, "program.name="+name)
