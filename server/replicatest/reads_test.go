@@ -73,7 +73,8 @@ func tryReadAtNewLeader(t *testing.T, seed uint64) bool {
 		// cut the network as soon as a new leader sends entries
 		cut = cut || m.From != old && m.Type == raft.MessageAppendRequest
 	}
-	w.Cut = func(raft.ServerID, raft.ServerID) bool { return cut }
+	// The follower's request for the commit index is lost.
+	w.Cut = func(from, to raft.ServerID) bool { return cut || reported && from == next && to == old }
 	before := state(next).Commit
 	for k := range 5 {
 		members[old].Propose(server.Proposal{Group: 1, Kind: raft.KindCommand, Command: fmt.Append(nil, k)}, completionFunc(func([]byte, error) {}))
