@@ -18,6 +18,7 @@ type link struct {
 	address        string
 	channel        *channel // carries the requests of a shared core once the link is ready
 	openedAt       time.Duration
+	callsBefore    uint64     // the arrival number of the latest call before the dial
 	connected      bool       // the dial has succeeded
 	isLocal        bool       // the server is in this process, and takes proposals as handovers
 	localPath      *localPath // the core only passes it on to the callers of a loan
@@ -308,12 +309,15 @@ func (c *core) handlePermanentRefusal(l *link, why error) {
 	c.leaveServer(l)
 	r := l.route
 	r.lastError = why
+	if r.permanentRefusals == 0 {
+		r.refusedCalls = l.callsBefore
+	}
 	r.permanentRefusals++
 	all := r.permanentRefusals >= len(c.addresses)
 	if all {
 		r.permanentRefusals = 0
 	}
-	if mayPass := c.shared != nil && c.shared.noteRefusal(why, all); all && !mayPass {
+	if mayPass := c.shared != nil && c.shared.noteRefusal(why, all, r.refusedCalls); all && !mayPass {
 		c.failQueuedCalls(r, why)
 	}
 }

@@ -55,6 +55,8 @@ type route struct {
 	failures          int // failures since the last success; they determine the backoff
 	redirects         int // redirects since the last success
 	permanentRefusals int // consecutive servers that can never serve this client
+	// refusedCalls is the arrival number of the latest call that is older than all of these refusals.
+	refusedCalls uint64
 	// lastError is why the latest attempt failed, or nil after a success. It may belong to a different call, so use
 	// only its text and never its class.
 	lastError     error
@@ -175,7 +177,7 @@ func (c *core) connectRoute(r *route) {
 // openLink creates a link and asks the caller of Actions to dial it.
 func (c *core) openLink(r *route, address string) *link {
 	c.lastConnID++
-	l := &link{id: c.lastConnID, route: r, address: address, openedAt: c.now}
+	l := &link{id: c.lastConnID, route: r, address: address, openedAt: c.now, callsBefore: c.lastCallNumber}
 	c.links = append(c.links, l)
 	r.nextSpareDialAt, r.activeServedCall = c.now+dialStagger, false
 	c.actions.Dials = append(c.actions.Dials, dial{Conn: l.id, Address: address})

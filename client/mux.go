@@ -59,6 +59,7 @@ type groupCore struct {
 	searchesAll      bool            // no server of the map has the group, so the core tries every server
 	doubted          bool            // the core has asked for lookUp
 	missing          error           // the latest ErrNoGroup that every server has returned, until lookUp has judged it
+	missingFor       uint64          // the arrival number of the latest call that is older than those refusals
 
 	ended     error      // why no call can succeed any more
 	successor *groupCore // the group that a recovery has given this shard
@@ -296,9 +297,10 @@ func (g *groupCore) noteFailure(r *route) {
 	}
 }
 
-// noteRefusal is called by the core when a server can never serve it. all is set if every address has refused. The result
-// is true if the calls must continue nevertheless, because only the catalog knows whether the group exists.
-func (g *groupCore) noteRefusal(why error, all bool) bool {
+// noteRefusal is called by the core when a server can never serve it. all is set if every address has refused since the
+// call with the arrival number calls. The result is true if the calls must continue nevertheless, because only the catalog
+// knows whether the group exists.
+func (g *groupCore) noteRefusal(why error, all bool, calls uint64) bool {
 	if g.id < catalog.Group || wire.CodeOf(why) != wire.CodeNoGroup {
 		return false
 	}
@@ -307,7 +309,7 @@ func (g *groupCore) noteRefusal(why error, all bool) bool {
 		g.searchesAll, g.directoryVersion = true, 0
 	}
 	if all && !g.isShard() {
-		g.missing = why
+		g.missing, g.missingFor = why, calls
 	}
 	return true
 }

@@ -143,7 +143,7 @@ func (h *hub) verify(g *groupCore) {
 	ctx, cancel := context.WithTimeout(h.open, 2*h.dialTimeout())
 	defer cancel()
 	h.mu.Lock()
-	calls := g.core.lastCallNumber
+	calls := g.missingFor
 	h.mu.Unlock()
 	exists, err := h.groupExists(ctx, g.id)
 	if exists || err != nil {
