@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -93,10 +94,12 @@ func TestStatusHasTheLatencyOfEachStage(t *testing.T) {
 		leader := c.leader()
 		const there, commands = 7 * time.Millisecond, 20
 		require.NoError(t, c.net.SetFaults(memnet.Faults{DelayMin: there, DelayMax: there}))
+		synctest.Wait()
 		before := leader.server.Status().Latency
 		for range commands {
 			c.propose("a command")
 		}
+		synctest.Wait() // A command is answered before its apply job is counted.
 		after := leader.server.Status().Latency
 		require.EqualValues(t, commands, after.Replication.Count-before.Replication.Count)
 		require.Equal(t, commands*2*there, after.Replication.Sum-before.Replication.Sum, "there and back: disks take no time here")
