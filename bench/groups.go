@@ -27,8 +27,8 @@ const (
 const (
 	// rivalGroupsMax is the most groups that dragonboat is given. More need several gigabytes for each server.
 	rivalGroupsMax = 1000
-	// groupsRestEach is added to groupsRest for each group, because the work that follows the last writes grows with them.
-	groupsRestEach = 500 * time.Microsecond
+	// groupsRestEach is added to groupsRest for each group, because oarlock's groups take turns to check their last writes.
+	groupsRestEach = 10 * time.Millisecond
 	// groupsRetryPause lies between two attempts to use the groups that have not answered.
 	groupsRetryPause = 200 * time.Millisecond
 )

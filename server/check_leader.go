@@ -63,23 +63,12 @@ const (
 	checkAttemptsMax = 5
 	// checkCallTimeout is how long a requested check waits for a member that is still executing, hashing or saving.
 	checkCallTimeout = 10 * time.Minute
-	// checkDelayPerGroup is about the time that a group needs to serve again after a restart.
-	checkDelayPerGroup = time.Millisecond
 	// checkResendMax is the longest pause before a notice is repeated.
 	checkResendMax = 10 * time.Second
 )
 
 // publishDelay is how long the leader waits for all reports before it publishes those that it has.
 func (r *replica) publishDelay() time.Duration { return 2 * r.group.ElectionTimeoutMax }
-
-// checksBeginAt returns the earliest time for an automatic check after a restart. Thousands of groups would otherwise
-// check their states while others still wait for a leader.
-func (r *replica) checksBeginAt() time.Duration {
-	if r.checks.reopenedAt == 0 {
-		return 0
-	}
-	return r.checks.reopenedAt + time.Duration(r.shared.tailBudget.replicas.Load()-1)*checkDelayPerGroup
-}
 
 // queueCheckCall accepts a call of Check. Its round starts later in the same turn.
 func (r *replica) queueCheckCall(o adminRequest) {
@@ -172,9 +161,9 @@ func (r *replica) startDueRound(now time.Duration) {
 	case alone || r.group.CheckInterval < 0 || !hash && !l.wanted && last <= l.checkedIndex:
 		l.dueAt = 0
 	case l.dueAt == 0:
-		l.dueAt = now + r.group.CheckInterval
+		l.dueAt = r.nextCheckTime(now + r.group.CheckInterval)
 	case now >= l.dueAt && now < r.checksBeginAt():
-		l.dueAt = r.checksBeginAt()
+		l.dueAt = r.nextCheckTime(r.checksBeginAt())
 	case now >= l.dueAt && len(r.checks.hashes.running) == 0: // later checks must not push out one with a slow hash
 		r.startRound(now, nil, hash)
 	}

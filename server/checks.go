@@ -365,12 +365,14 @@ func (r *replica) askForCheck(now time.Duration) {
 	switch {
 	case interval < 0 || r.leader == 0 || !r.restored || !c.unchecked && r.applied <= c.status.Index:
 	case c.askAt == 0 && !c.unchecked:
-		c.askAt = now + 2*interval + r.publishDelay() // the leader's next check normally comes first
+		c.askAt = now + 2*interval + r.publishDelay() + r.checkCycle() // the leader's next check normally comes first
 	case now >= c.askAt && now < r.checksBeginAt():
-		c.askAt = r.checksBeginAt()
+		c.askAt = r.nextCheckTime(r.checksBeginAt())
+	case c.askAt == 0 && r.nextCheckTime(now) > now:
+		c.askAt = r.nextCheckTime(now)
 	case now >= c.askAt:
 		c.askDelay = min(max(2*c.askDelay, interval+r.publishDelay()), max(interval, checkResendMax))
-		c.askAt = now + c.askDelay
+		c.askAt = now + c.askDelay + r.checkCycle()
 		r.notifyLeader(wire.CheckNotice{Wanted: new(wire.CheckWanted)})
 	}
 }

@@ -1,0 +1,48 @@
+package server
+
+import (
+	"math/bits"
+	"time"
+)
+
+// A check costs about as much as ten commands. If thousands of groups each checked their state a few seconds after every
+// command, the checks would leave no time for commands. So the groups of such a server take turns.
+
+const (
+	// checkGap is the mean time between two automatic checks on a server whose groups take turns.
+	checkGap = 10 * time.Millisecond
+	// checkDelayPerGroup is about the time that a group needs to serve again after a restart.
+	checkDelayPerGroup = time.Millisecond
+)
+
+func (r *replica) otherGroups() time.Duration {
+	return time.Duration(r.shared.tailBudget.replicas.Load() - 1)
+}
+
+// checkCycle returns the time in which each group of this server has one turn, or zero if they need not take turns.
+func (r *replica) checkCycle() time.Duration {
+	if cycle := r.otherGroups() * checkGap; cycle > max(r.group.CheckInterval, time.Second) {
+		return cycle
+	}
+	return 0
+}
+
+// nextCheckTime returns the group's first turn at or after a time.
+func (r *replica) nextCheckTime(earliest time.Duration) time.Duration {
+	cycle := r.checkCycle()
+	if cycle == 0 {
+		return earliest
+	}
+	// Multiples of the golden ratio spread consecutive ids evenly.
+	offset, _ := bits.Mul64(uint64(r.group.ID)*0x9e3779b97f4a7c15, uint64(cycle))
+	return earliest + (time.Duration(offset)+cycle-earliest%cycle)%cycle
+}
+
+// checksBeginAt returns the earliest time for an automatic check after a restart. Thousands of groups would otherwise
+// check their states while others still wait for a leader.
+func (r *replica) checksBeginAt() time.Duration {
+	if r.checks.reopenedAt == 0 {
+		return 0
+	}
+	return r.checks.reopenedAt + r.otherGroups()*checkDelayPerGroup
+}
