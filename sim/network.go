@@ -198,7 +198,10 @@ func (n *network) malform(m raft.Message) raft.Message {
 	case 3:
 		m.From = m.To
 	case 4:
-		m.FromStore = raft.StoreID{0xee}
+		// Before the bootstrap, any store is valid: such a message would make a store that does not exist a voter.
+		if m.Type != raft.MessageBootstrapRequest && m.Type != raft.MessageBootstrapResponse {
+			m.FromStore = raft.StoreID{0xee}
+		}
 	case 5:
 		m.ToStore = raft.StoreID{0xdd}
 		m.Term = 0

@@ -36,10 +36,12 @@ func (p *Plan) addRepairs(r *rand.Rand) {
 	}
 }
 
-// startRepair starts a repair, if the plan enables repairs.
+// startRepair starts a repair, if the plan enables repairs. Several groups may find the damage, but a server runs only
+// one repair at a time.
 func (h *host) startRepair() {
 	w := h.world
-	if !w.plan.Repairs || h.replacement != nil {
+	running := slices.ContainsFunc(w.repairs, func(p *repair) bool { return p.old == h && slices.Contains(p.done, false) })
+	if !w.plan.Repairs || h.replacement != nil || running {
 		return
 	}
 	p := &repair{world: w, old: h, done: make([]bool, w.plan.Groups), abandoned: make([]bool, w.plan.Groups), requestCount: make([]int, w.plan.Groups)}
@@ -117,6 +119,7 @@ func (p *repair) switchToNewStore() {
 		return
 	}
 	p.replacement = w.addHost(p.old.id)
+	p.replacement.program = p.old.program // It is the same process.
 	p.New = p.replacement.identity.Store
 	p.Address = address(p.replacement.number)
 	p.replacement.joinsLater, p.replacement.startScheduled = true, true
