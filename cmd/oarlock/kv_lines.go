@@ -186,8 +186,12 @@ func (im *importer) flush(ctx context.Context) error {
 	running.Wait()
 	for i, err := range failed {
 		if err != nil {
-			return fmt.Errorf("line %d: %w; all lines before line %d were written, and some of lines %d to %d may also have been written; import the "+
-				"same file again", im.lineNumbers[i], err, im.lineNumbers[0], im.lineNumbers[0], im.lineNumbers[len(im.lineNumbers)-1])
+			first, last := im.lineNumbers[0], im.lineNumbers[len(im.lineNumbers)-1]
+			written := fmt.Sprintf("some of lines %d to %d may have been written", first, last)
+			if im.writtenLines > 0 {
+				written = fmt.Sprintf("all lines before line %d were written, and %s", first, written)
+			}
+			return fmt.Errorf("line %d: %w; %s; import the same file again", im.lineNumbers[i], err, written)
 		}
 	}
 	im.writtenLines += len(im.pairs)
