@@ -100,6 +100,7 @@ func (r *replica) nextFileTime(now time.Duration) time.Duration {
 	d, need := &r.snapshot.demand, r.node.SnapshotDemand(now, r.memberTimeout())
 	switch {
 	case r.isUploading() || r.mayBeWrongProgram():
+	case d.syncs && r.space.Full: // the file would be removed at once, and the next one would have to wait for retryAt
 	case !d.syncs, d.stale, need.Behind && !d.hasFile():
 		return d.retryAt
 	case need.Index == 0 || r.applied < need.Index:

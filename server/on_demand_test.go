@@ -190,6 +190,28 @@ func TestNewMemberIsNotOvertakenWhileItsSnapshotIsSlow(t *testing.T) {
 	})
 }
 
+func TestMemberGetsItsSnapshotAsSoonAsTheLeaderHasSpace(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		disks := map[raft.ServerID]*fakeDisk{}
+		c := newCluster(t, 3, withSyncingLedgers, withFakeDisks(disks)).start()
+		absent := c.others(c.leader())[0]
+		absent.crash(0)
+		time.Sleep(10 * time.Second)
+		want := c.outgrowLog()
+		for _, m := range c.others(absent) {
+			disks[m.id].setAndWait(fullDisk)
+		}
+		absent.start()
+		time.Sleep(5 * time.Second)
+		for _, m := range c.others(absent) {
+			require.Zero(t, m.syncing().captures.Load(), "a full disk could not keep the snapshot")
+			disks[m.id].setState(emptyDisk)
+		}
+		time.Sleep(5 * time.Second)
+		require.Equal(t, want, absent.syncing().dump())
+	})
+}
+
 func TestLoneVoterWithoutItsStateStops(t *testing.T) {
 	for _, oldCopy := range []bool{false, true} {
 		inBubble(t, func(t *testing.T) {

@@ -194,6 +194,7 @@ func (w *world) checkSnapshotsOnDemand() {
 		}
 	}
 	w.checkCommandsCauseNoSnapshot()
+	w.checkMemberCatchesUpAfterFullDisks()
 	w.checkAllButOneLoseState()
 	w.waitFor(convergenceTimeout, checkFilesRemoved, w.leftoverSnapshot)
 }
@@ -226,6 +227,36 @@ func (w *world) checkCommandsCauseNoSnapshot() {
 	if after := taken(); w.failure == nil && after > before {
 		w.fail(checkOnDemand, "%d snapshots were taken, although nobody needed one", after-before)
 	}
+}
+
+// checkMemberCatchesUpAfterFullDisks lets a member fall behind, and return while all other disks are full. Once they
+// have space, it must get its snapshot sooner than the minute that a leader waits after a failed attempt.
+func (w *world) checkMemberCatchesUpAfterFullDisks() {
+	if w.failure != nil || slices.ContainsFunc(w.oracle.groups, func(o *groupOracle) bool {
+		return len(o.committedMembership().Membership.Voters) < 3
+	}) {
+		return
+	}
+	timeout := w.plan.ElectionTimeoutMax
+	absent := w.hostOf(w.oracle.groups[0].committedMembership().Membership.Voters[0])
+	setDisksFull := func(full bool) {
+		for _, h := range w.hosts {
+			if h.up && h != absent {
+				h.setDiskFull(full)
+			}
+		}
+	}
+	w.traceBoth("server %v stops, and returns when all other disks are full", absent)
+	absent.crash(time.Hour)
+	w.runUntil(w.now + timeout)
+	w.writeToAllGroups(20)
+	setDisksFull(true)
+	w.runUntil(w.now + timeout)
+	absent.start()
+	w.runUntil(w.now + 2*timeout)
+	setDisksFull(false)
+	w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
+	w.waitForPreferredLeaders()
 }
 
 // checkAllButOneLoseState restarts all servers. All but one voter lose their state, and that voter has the shortest log.
