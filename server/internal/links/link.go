@@ -20,6 +20,7 @@ type link struct {
 	up, wasUp bool
 	goodAt    time.Duration // the running time at which the last good beat arrived
 	goodTime  time.Duration // the peer's running time in that beat
+	callAt    time.Duration // the running time for callLeaders; zero if it has run since the link came up
 
 	// A reset clears these fields.
 	items    []wire.BeatItem // the items that the peer has not acknowledged
@@ -86,6 +87,21 @@ func (t *Table) expiry(l *link) time.Duration { return l.goodAt + t.timeout(l) }
 func (t *Table) takeDown(l *link) {
 	l.up, l.epoch = false, t.newEpoch()
 	t.reset(l)
+}
+
+// returnTimeouts is the number of election timeouts that a server has to call its leaders when it returns.
+const returnTimeouts = 10
+
+// callLeaders wakes the leaders that are still quiet without a peer that has returned. Its replica can call only the
+// members that its own log names, and they may all have left the group.
+func (t *Table) callLeaders(l *link) {
+	l.callAt = 0
+	for _, s := range t.seats {
+		if s.leads && l.bonds[s.group] == nil && slices.Contains(s.links, l) {
+			s.called = true
+			t.markDue(s)
+		}
+	}
 }
 
 // reset ends all bonds of a link. It needs no wake items, because both servers do it.
@@ -157,6 +173,7 @@ func (t *Table) Receive(now time.Duration, from Peer, b wire.Beat) error {
 	}
 	if !l.up {
 		t.reconsiderHopeless()
+		l.callAt = t.running + returnTimeouts*t.timing.DiskTimeout
 	}
 	l.up, l.wasUp, l.goodAt, l.goodTime = true, true, t.running, b.Time
 	return t.exchangeItems(l, &b, items)

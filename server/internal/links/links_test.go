@@ -175,6 +175,26 @@ func TestPauseCountsNeitherAgainstLinksNorAsClusterTime(t *testing.T) {
 	}
 }
 
+func TestLeaderThatWentQuietWithoutAPeerIsCalledAfterItsReturn(t *testing.T) {
+	p := newPair(t)
+	leader := p.sides[0]
+	const withoutPeer, withPeer, otherMembers = 0, 2, 4
+	leader.seats[otherMembers].SetMembers([]raft.Member{peers[0].Member(), {ID: 3, Store: raft.StoreID{3}}})
+	leader.seats[otherMembers].Sleep(p.now, 0, nil)
+	leader.seats[withoutPeer].Sleep(p.now, 0, nil)
+	called := func(g int) bool {
+		_, _, called := leader.seats[g].Poll(p.now, nil)
+		return called
+	}
+	p.run(timeout)
+	p.sleep(withPeer)
+	require.False(t, called(withoutPeer), "the peer may still be opening its groups")
+	p.run(returnTimeouts * timing.DiskTimeout)
+	require.True(t, called(withoutPeer))
+	require.False(t, called(withPeer))
+	require.False(t, called(otherMembers))
+}
+
 func TestServerThatIsAlwaysLateStillNoticesADeadPeer(t *testing.T) {
 	p := newPair(t)
 	p.run(timeout)

@@ -22,7 +22,7 @@ type Seat struct {
 	bonds    []*bond // those of the replica's current quiet period
 	offer    *bond   // from a sleep item that the replica has not seen yet
 	leads    bool    // the replica is a quiet leader
-	called   bool    // one of its followers has woken
+	called   bool    // one of its followers has woken or returned
 	polledAt time.Duration
 	// A quiet leader's cluster time was clusterTime at the running time sleptAt.
 	clusterTime int64

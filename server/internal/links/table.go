@@ -113,6 +113,9 @@ func (t *Table) Tick(now time.Duration, write uint64) (beats []Outgoing, next ti
 		if l.up && t.running >= t.expiry(l) {
 			t.takeDown(l)
 		}
+		if l.up && l.callAt != 0 && t.running >= l.callAt {
+			t.callLeaders(l)
+		}
 		if l.up {
 			next = min(next, t.expiry(l))
 		}
