@@ -246,6 +246,11 @@ func (p *operator) replaceServer(o *AdminRequest) {
 	case o.N%3 == 1:
 		forced = true
 	}
+	w.orderReplacement(old, o, forced)
+}
+
+// orderReplacement starts a server with a new store, and asks every group to let it take the place of old.
+func (w *world) orderReplacement(old *host, o *AdminRequest, forced bool) {
 	old.replacement = w.addHost(old.id)
 	old.replacement.joinsLater, old.replacement.startScheduled = true, true
 	w.traceBoth("ORDER: server %v takes the place of server %v", old.replacement, old)

@@ -145,7 +145,7 @@ func (h *host) checkWakeUps() {
 func (r *replica) hasReasonToBeQuiet() bool {
 	w := r.host.world
 	inTerm := func(h *host) *replica {
-		if h == nil || !h.up || w.net.isCut(h.number, r.host.number) {
+		if h == nil || !h.up || h != r.host && w.net.isCut(h.number, r.host.number) {
 			return nil
 		}
 		if other := h.replicas[r.group-1]; !other.seen.stopped && other.seen.term == r.seen.term {

@@ -47,6 +47,12 @@ func (h *host) startRepair() {
 	p := &repair{world: w, old: h, done: make([]bool, w.plan.Groups), abandoned: make([]bool, w.plan.Groups), requestCount: make([]int, w.plan.Groups)}
 	p.Server, p.Address, p.Old = h.id, address(h.number), h.identity.Store
 	w.repairs = append(w.repairs, p)
+	if w.plan.Seed%3 == 0 && !w.faultsEnded && len(w.hosts) < hostsMax && w.isMember(0, h) {
+		// The operator is faster, so the repair must leave the operator's store alone.
+		w.orderReplacement(h, &AdminRequest{At: w.now}, false)
+		w.after(5*w.plan.ElectionTimeoutMax, func() { p.requestMembers(0) })
+		return
+	}
 	p.retryLater(0) // The server may be in the middle of its start, so do not begin at once.
 }
 
