@@ -123,6 +123,33 @@ func TestServerWithOneGroupNeverGoesQuiet(t *testing.T) {
 	})
 }
 
+// withoutPreVotes stands for a server whose log names only members that have left.
+type withoutPreVotes struct{ transport.Transport }
+
+func (w withoutPreVotes) Send(messages []raft.Message) {
+	w.Transport.Send(slices.DeleteFunc(slices.Clone(messages), func(m raft.Message) bool { return m.Type == raft.MessagePreVoteRequest }))
+}
+
+func TestReturningMemberCatchesUpEvenIfItCannotCall(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c := startQuiet(t, 2)
+		absent := c.members[2]
+		absent.crash(1)
+		time.Sleep(2 * time.Second)
+		_, err := c.leaderOf(2).server.Propose(t.Context(), 2, []byte("while down"))
+		require.NoError(t, err)
+		time.Sleep(7 * time.Second)
+		require.Zero(t, c.countAwake())
+
+		c.options = func(o *server.Options) { o.Transport = withoutPreVotes{o.Transport} }
+		absent.start()
+		absent.openGroups(2)
+		time.Sleep(time.Minute)
+		require.EqualValues(t, 1, absent.statusOf(2).Commands)
+		require.Zero(t, c.countAwake())
+	})
+}
+
 // withoutNotices is a transport that was written before notices existed.
 type withoutNotices struct{ transport.Transport }
 

@@ -51,12 +51,13 @@ const (
 	sawJoined         = "a server joined"
 	sawReplaced       = "a disk was replaced"
 	sawRemoved        = "a server was removed"
+	sawReturn         = "a member returned after all others had been replaced"
 )
 
 // Situations lists the keys of Result.Seen.
 var Situations = []string{
 	sawWrite, sawMove, sawErased, sawErasureRefused, sawAddedBack, sawDestroyed, sawRecreated, sawGivenUp, sawFounderLost, sawCrashInStep,
-	sawJoined, sawReplaced, sawRemoved,
+	sawJoined, sawReplaced, sawRemoved, sawReturn,
 }
 
 // history is what is known of one group.
