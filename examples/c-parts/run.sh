@@ -20,15 +20,21 @@ restart() {
 	done
 }
 restart
+# At their first start, the servers answer before they have created their groups. Group 4 is the last one.
+refusals=0
+until "$program" take 4 1 >/dev/null 2>refusal; do
+	refusals=$((refusals + 1))
+	grep -q OAR_ERR_NO_GROUP refusal && [ "$refusals" -lt 1000 ] || { cat refusal; exit 1; }
+done
 mkfifo tickets || exit 1
 "$program" take 1 300 >taken.1 &
 clients=$!
-"$program" take 4 300 >tickets &
+"$program" take 3 300 >tickets &
 clients="$clients $!"
 while read -r ticket; do
 	echo "$ticket"
 	case $ticket in 50 | 200) restart ;; esac
-done <tickets >taken.4
+done <tickets >taken.3
 wait $clients
 clients=
-seq 300 | diff - taken.1 && seq 300 | diff - taken.4 && [ "$("$program" take 4 1)" = 301 ] && [ "$("$program" take 2 1)" = 1 ]
+seq 300 | diff - taken.1 && seq 300 | diff - taken.3 && [ "$("$program" take 3 1)" = 301 ] && [ "$("$program" take 2 1)" = 1 ]
