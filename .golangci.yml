@@ -154,6 +154,10 @@ linters:
       - path: ^(server/replicacore|client/clientcore)/
         linters: [staticcheck]
         text: SA1019
+      # The programs of the releases use the names of their release, and each of them only some of the helpers.
+      - path: ^internal/compat/programs/
+        linters: [staticcheck, unused]
+        text: SA1019|is unused
       # Commands and examples print to the terminal and exit their own process.
       - path: ^(cmd|examples|sim/mutants)/
         linters: [forbidigo]

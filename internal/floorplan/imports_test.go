@@ -131,7 +131,7 @@ var plan = []importRule{
 		".", "backup", "sharedport", "examples/internal/...",
 		"raft", "statemachine/...", "persistentlog/...", "transport/...", "server", "server/servertest", "client", "sim", "config",
 	}},
-	{path: "internal/compat", floor: 6},
+	{path: "internal/compat/...", floor: 6},
 	{path: "bindings/parity", floor: 6},
 	{path: "internal/floorplan", floor: 6},
 }
