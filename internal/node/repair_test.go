@@ -293,6 +293,11 @@ func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
 	r.c.Log.Repair = false // A pending repair must continue even if repairs are off.
 	m := r.c.Members[1]
 	dir, kept := r.c.DataDir(m), filepath.Join(r.c.DataDir(m), datadir.DamagedName)
+	// A follower records the application after a heartbeat, and a fast cluster finishes its first writes before that.
+	require.Eventually(t, func() bool {
+		status, _ := r.nodes[2].Server().GroupStatus(raft.DefaultGroup)
+		return status.ApplicationRecorded
+	}, time.Minute, time.Millisecond)
 	for step := range 4 {
 		r.close(2)
 		r.corruptByte(2, "log/identity", random)
