@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net"
 	"path/filepath"
 	"runtime"
 	"strconv"
@@ -15,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 // testTimeout is long enough for a heavily loaded test machine.
@@ -27,13 +27,7 @@ func wordsModel() *oarlock.Model[map[string]int, string, int] {
 	})
 }
 
-// freeAddress returns an unused loopback address.
-func freeAddress(t testing.TB) string {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer l.Close() //nolint:errcheck // The listener only served to find a free port.
-	return l.Addr().String()
-}
+var freeAddress = testcluster.Address
 
 func testOptions(t testing.TB, dir string, id oarlock.ServerID, address string, machine oarlock.StateMachine) oarlock.Options {
 	return oarlock.Options{

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -158,10 +159,7 @@ func (f *fakeCluster) count(command string) int {
 
 // listen serves the named server over TCP and returns its address.
 func (f *fakeCluster) listen(t *testing.T, name string) string {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	listener := testcluster.Listen(t)
 	f.running.Go(func() {
 		for {
 			conn, err := listener.Accept()

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -136,8 +137,7 @@ func (s servedSignal) Write(line []byte) (int, error) {
 
 func TestPortInUseIsReportedAndRetried(t *testing.T) {
 	withCluster(t, func(t *testing.T, leader *server.Server, _ []*server.Server) {
-		taken, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
+		taken := testcluster.Listen(t)
 		address := taken.Addr().String()
 		open := make(servedSignal)
 		port, err := monitor.OpenPort(leader, address, http.NotFoundHandler(), slog.New(slog.NewTextHandler(open, nil)))

@@ -3,7 +3,6 @@ package monitor_test
 import (
 	"encoding/json"
 	"fmt"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"net/url"
@@ -17,6 +16,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -35,10 +35,7 @@ func startPrometheus(t *testing.T, targets []string) string {
 	require.NoError(t, os.WriteFile(config, fmt.Appendf(nil,
 		"global: {scrape_interval: 200ms, scrape_timeout: 200ms, evaluation_interval: 200ms}\nrule_files: [%q]\n"+
 			"scrape_configs:\n  - job_name: oarlock\n    static_configs: [{targets: [%s]}]\n", alerts, strings.Join(targets, ", ")), 0o600))
-	free, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	address := free.Addr().String()
-	require.NoError(t, free.Close())
+	address := testcluster.Address(t)
 	var log strings.Builder
 	c := exec.Command(command, "--config.file="+config, "--web.listen-address="+address, "--storage.tsdb.path="+filepath.Join(dir, "data"))
 	c.Stdout, c.Stderr = &log, &log

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/pebblelog"
 	"github.com/oarlock/oarlock/raft"
@@ -43,8 +44,7 @@ func startBenchServers(b *testing.B, machine func() statemachine.StateMachine) (
 	var initialMembers []raft.Member
 	var listeners []net.Listener
 	for k := range 3 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(b, err)
+		l := testcluster.Listen(b)
 		listeners = append(listeners, l)
 		initialMembers = append(initialMembers, raft.Member{ID: raft.ServerID(k + 1), Address: l.Addr().String()})
 	}

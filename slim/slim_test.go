@@ -1,18 +1,15 @@
 package slim
 
 import (
-	"context"
-	"fmt"
 	"net"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -21,39 +18,29 @@ import (
 
 var testCluster = raft.ClusterID{1}
 
-// startCluster starts all members, and returns them with a client of the cluster.
-func startCluster(t *testing.T, dir string, members []raft.Member) (servers []*Server, c *client.Client) {
+// startCluster starts three members, and returns a client of the cluster.
+func startCluster(t *testing.T, cluster *testcluster.Cluster[*Server]) *client.Client {
 	t.Helper()
-	var addresses []string
-	for _, m := range members {
+	for _, m := range cluster.Members(3) {
 		listener, err := net.Listen("tcp", m.Address)
 		require.NoError(t, err)
-		s, err := Open(Options{Dir: filepath.Join(dir, fmt.Sprint(m.ID)), Listener: listener, Server: server.Options{
-			Group: server.GroupOptions{ID: raft.DefaultGroup, StateMachine: kv.New(), Founders: members},
-		}})
-		require.NoError(t, err)
-		servers, addresses = append(servers, s), append(addresses, m.Address)
+		cluster.Add(m.ID)(Open(Options{Dir: cluster.Dir(m.ID), Listener: listener, Server: server.Options{
+			Group: server.GroupOptions{ID: raft.DefaultGroup, StateMachine: kv.New(), Founders: cluster.Members(3)},
+		}}))
 	}
-	c, err := client.New(client.Options{Servers: addresses, Cluster: testCluster})
+	c, err := client.New(client.Options{Servers: cluster.RunningAddresses(), Cluster: testCluster})
 	require.NoError(t, err)
-	return servers, c
+	return c
 }
 
 func TestServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
-	dir := t.TempDir()
-	var members []raft.Member
-	for id := raft.ServerID(1); id <= 3; id++ {
-		listener, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		members = append(members, raft.Member{ID: id, Address: listener.Addr().String()})
-		require.NoError(t, listener.Close())
-		require.NoError(t, Format(filepath.Join(dir, fmt.Sprint(id)), testCluster, id))
-		require.ErrorIs(t, Format(filepath.Join(dir, fmt.Sprint(id)), testCluster, id), persistentlog.ErrFormatted)
+	cluster, ctx := testcluster.New[*Server](t), testcluster.Context(t)
+	for _, m := range cluster.Members(3) {
+		require.NoError(t, Format(cluster.Dir(m.ID), testCluster, m.ID))
+		require.ErrorIs(t, Format(cluster.Dir(m.ID), testCluster, m.ID), persistentlog.ErrFormatted)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
 	for run, closeServer := range []func(*Server) error{(*Server).Close, (*Server).CloseNow, (*Server).Close} {
-		servers, c := startCluster(t, dir, members)
+		c := startCluster(t, cluster)
 		if run == 0 {
 			_, err := c.Propose(ctx, kv.Put([]byte("oar"), []byte("lock")))
 			require.NoError(t, err)
@@ -62,7 +49,7 @@ func TestServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
 		require.NoError(t, err)
 		require.Contains(t, string(answer), "lock")
 		require.NoError(t, c.Close())
-		for _, s := range servers {
+		for _, s := range cluster.Nodes {
 			require.NoError(t, closeServer(s))
 			require.NoError(t, closeServer(s), "a second call must have no effect")
 		}
@@ -70,9 +57,8 @@ func TestServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
 }
 
 func TestDirectoryWithoutAStoreIsRefusedAndTheListenerClosed(t *testing.T) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	_, err = Open(Options{Dir: t.TempDir(), Listener: listener})
+	listener := testcluster.Listen(t)
+	_, err := Open(Options{Dir: t.TempDir(), Listener: listener})
 	require.ErrorIs(t, err, persistentlog.ErrNotFormatted)
 	require.ErrorIs(t, listener.Close(), net.ErrClosed)
 	_, err = Open(Options{Dir: t.TempDir()})

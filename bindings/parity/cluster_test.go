@@ -2,28 +2,22 @@ package parity
 
 import (
 	"cmp"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"maps"
-	"math/big"
-	"net"
-	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -65,60 +59,23 @@ func (c *cluster) printLogsAfterFailure() {
 func (c *cluster) dataDir(id int) string { return filepath.Join(c.dir, strconv.Itoa(id)) }
 func (c *cluster) logFile(id int) string { return c.dataDir(id) + ".log" }
 
-var portsUsed atomic.Int64
-
-// freeAddress returns an address that no other test in this process gets. The ports lie below the range of outgoing
-// connections, so they stay free while a server restarts.
-func freeAddress(t *testing.T) string {
-	const first, count = 30000, 2700
-	for range count {
-		address := fmt.Sprint("127.0.0.1:", first+(int64(os.Getpid())*300+portsUsed.Add(1))%count)
-		if listener, err := net.Listen("tcp", address); err == nil {
-			must(t, listener.Close())
-			return address
-		}
-	}
-	t.Fatalf("no port is free from %d to %d", first, first+count)
-	return ""
-}
-
 // address returns the address of a server, and assigns its addresses on first use.
 func (c *cluster) address(id int) string {
 	if c.addresses[id] == "" {
-		c.addresses[id] = freeAddress(c.t)
+		c.addresses[id] = testcluster.Address(c.t)
 		if c.clientAddresses != nil {
-			c.clientAddresses[id] = freeAddress(c.t)
+			c.clientAddresses[id] = testcluster.Address(c.t)
 		}
 	}
 	return c.addresses[id]
 }
 
-// useTLS gives all servers one self-signed certificate that expires after the given time.
+// useTLS gives all servers one certificate that expires after the given time.
 func (c *cluster) useTLS(remaining time.Duration) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	must(c.t, err)
-	uri, err := url.Parse(config.ServerURI(c.id))
-	must(c.t, err)
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), NotBefore: time.Now().Add(-30 * 24 * time.Hour), NotAfter: time.Now().Add(remaining),
-		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign | x509.KeyUsageDigitalSignature,
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)}, URIs: []*url.URL{uri},
-	}
-	template.Subject.CommonName = "parity"
-	certificate, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	must(c.t, err)
-	encodedKey, err := x509.MarshalPKCS8PrivateKey(key)
-	must(c.t, err)
-	for setting, block := range map[string]*pem.Block{
-		"tls.certificate": {Type: "CERTIFICATE", Bytes: certificate},
-		"tls.authorities": {Type: "CERTIFICATE", Bytes: certificate},
-		"tls.key":         {Type: "PRIVATE KEY", Bytes: encodedKey},
-	} {
-		file := filepath.Join(c.dir, setting)
-		must(c.t, os.WriteFile(file, pem.EncodeToMemory(block), 0o600))
-		c.settings = append(c.settings, setting+"="+file)
-	}
+	files := testcluster.NewAuthority(c.t).Issue("parity", config.ServerURI(c.id), func(cert *x509.Certificate) {
+		cert.NotBefore, cert.NotAfter = time.Now().Add(-30*24*time.Hour), time.Now().Add(remaining)
+	})
+	c.settings = append(c.settings, "tls.certificate="+files.Certificate, "tls.key="+files.Key, "tls.authorities="+files.Authorities)
 	c.clientAddresses = map[int]string{}
 }
 

@@ -19,12 +19,14 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// testTimeout is how long a test waits for something that should happen soon. Only a failing test waits that long.
-const testTimeout = 4 * time.Minute
+const testTimeout = testcluster.Timeout
+
+var testPorts, eventually = testcluster.Ports, testcluster.Retry
 
 // slowElections sets long election timeouts, so that a short stall of the machine causes no election. Tests that depend
 // on the leader or the term use it.
@@ -66,33 +68,6 @@ func (l *logBuffer) String() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.b.String()
-}
-
-// reservedPorts records the ports that tests have been given, so that a stopped server does not lose its port to
-// another test.
-var reservedPorts = struct {
-	sync.Mutex
-	taken map[int]bool
-}{taken: make(map[int]bool)}
-
-func testPorts(t *testing.T, n int) int {
-	t.Helper()
-	reservedPorts.Lock()
-	defer reservedPorts.Unlock()
-	for {
-		first, err := findFreePorts(n)
-		require.NoError(t, err)
-		ok := true
-		for p := first; p < first+n; p++ {
-			ok = ok && !reservedPorts.taken[p]
-		}
-		for p := first; p < first+n && ok; p++ {
-			reservedPorts.taken[p] = true
-		}
-		if ok {
-			return first
-		}
-	}
 }
 
 // newTestCluster writes a configuration for n members and applies the edits to it. It neither formats nor starts a
@@ -221,17 +196,6 @@ func (n *testNode) awaitLog(words string) {
 		}
 		return nil
 	})
-}
-
-// eventually waits until ok returns no error.
-func eventually(t *testing.T, what string, ok func() error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
-	var last error
-	if err := poll(ctx, func() bool { last = ok(); return last == nil }); err != nil {
-		require.Fail(t, "it did not happen: "+what, "%v", last)
-	}
 }
 
 func (c *testCluster) member(id raft.ServerID) config.Member {

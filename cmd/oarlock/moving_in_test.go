@@ -18,6 +18,7 @@ import (
 
 	library "github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/sharedport"
@@ -26,8 +27,7 @@ import (
 
 // serveHTTPS serves HTTP/2 with TLS, as gRPC does, on a new port. It returns the port's other half.
 func serveHTTPS(t *testing.T, files config.TLS) net.Listener {
-	port, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
+	port := testcluster.Listen(t)
 	forNode, forHTTP := sharedport.Split(port)
 	web := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, r.Proto) })}
 	go web.ServeTLS(forHTTP, files.Certificate, files.Key)

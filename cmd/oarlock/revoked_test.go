@@ -20,7 +20,7 @@ func TestRunningServersShutOutLeakedCertificatesAndAcceptTheNewOnes(t *testing.T
 			conf.TLS = s.sign(strconv.Itoa(i+1), config.ServerURI(conf.Cluster))
 			conf.Members[i].ClientAddress = "127.0.0.1:" + strconv.Itoa(port+i)
 		}
-		conf.TLS.Certificate, conf.TLS.Key = filepath.Join(s.dir, "{id}.crt"), filepath.Join(s.dir, "{id}.key")
+		conf.TLS.Certificate, conf.TLS.Key = filepath.Join(s.Dir, "{id}.crt"), filepath.Join(s.Dir, "{id}.key")
 		conf.Rights.Admin = []string{"app:ops"}
 	})
 	ops, unlisted := clientFlags(s.sign("ops", "app:ops")), clientFlags(s.sign("guest", "app:guest"))
@@ -48,7 +48,7 @@ func TestRunningServersShutOutLeakedCertificatesAndAcceptTheNewOnes(t *testing.T
 	oarlock(t, append(ops, "kv", "-c", c.path, "--timeout", "1s", "put", "k", "v")...).fails(t, exitNoResult)
 
 	renewed := s.sign("2b", config.ServerURI(c.conf.Cluster))
-	require.NoError(t, os.Rename(renewed.Certificate, filepath.Join(s.dir, "2.crt")))
-	require.NoError(t, os.Rename(renewed.Key, filepath.Join(s.dir, "2.key")))
+	require.NoError(t, os.Rename(renewed.Certificate, filepath.Join(s.Dir, "2.crt")))
+	require.NoError(t, os.Rename(renewed.Key, filepath.Join(s.Dir, "2.key")))
 	wait(ops).succeeds(t)
 }

@@ -1,17 +1,8 @@
 package main
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
 	"fmt"
-	"math/big"
-	"net"
-	"net/url"
-	"os"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -21,54 +12,16 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// signer is a certificate authority that writes certificates for 127.0.0.1 to files.
-type signer struct {
-	t    *testing.T
-	dir  string
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
+// signer issues certificates in the type of the configuration.
+type signer struct{ *testcluster.Authority }
 
-	usage []x509.ExtKeyUsage // key usages of the signed certificates; empty allows every usage
-}
+func newSigner(t *testing.T) signer { return signer{testcluster.NewAuthority(t)} }
 
-func newSigner(t *testing.T) *signer {
-	s := &signer{t: t, dir: t.TempDir()}
-	s.sign("ca", "")
-	return s
-}
-
-// sign writes a certificate and its key to NAME.crt and NAME.key. The first certificate becomes the authority. A server's
-// certificate needs uri, and so does that of a client that [rights] names.
-func (s *signer) sign(name, uri string) config.TLS {
-	s.t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(s.t, err)
-	cert := &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(365 * 24 * time.Hour), IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		ExtKeyUsage: s.usage,
-	}
-	if uri != "" {
-		parsed, err := url.Parse(uri)
-		require.NoError(s.t, err)
-		cert.URIs = []*url.URL{parsed}
-	}
-	if s.cert == nil {
-		cert.IsCA, cert.BasicConstraintsValid, cert.KeyUsage = true, true, x509.KeyUsageCertSign
-		s.cert, s.key = cert, key
-	}
-	der, err := x509.CreateCertificate(rand.Reader, cert, s.cert, &key.PublicKey, s.key)
-	require.NoError(s.t, err)
-	secret, err := x509.MarshalECPrivateKey(key)
-	require.NoError(s.t, err)
-	files := config.TLS{Certificate: filepath.Join(s.dir, name+".crt"), Key: filepath.Join(s.dir, name+".key"), Authorities: filepath.Join(s.dir, "ca.crt")}
-	require.NoError(s.t, os.WriteFile(files.Certificate, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
-	require.NoError(s.t, os.WriteFile(files.Key, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: secret}), 0o600))
-	return files
-}
+func (s signer) sign(name, uri string) config.TLS { return s.Issue(name, uri) }
 
 // clientFlags returns the flags that pass the TLS files to a command.
 func clientFlags(files config.TLS) []string {
@@ -116,7 +69,7 @@ func TestJoinWritesTheTLSSettingsIntoANewConfig(t *testing.T) {
 		conf.Members = []config.Member{{ID: 1, Address: address, Data: "1"}, {ID: 2, Address: "10.0.0.2:7101", Data: "2"}}
 		return conf
 	}
-	path := filepath.Join(s.dir, "cluster.toml")
+	path := filepath.Join(s.Dir, "cluster.toml")
 
 	conf := members("10.0.0.1:7101")
 	require.NoError(t, new(tlsFlags).applyTo(conf, conf.Members[1], path))
@@ -132,13 +85,13 @@ func TestJoinWritesTheTLSSettingsIntoANewConfig(t *testing.T) {
 
 	conf = members("10.0.0.1:7101")
 	s.sign("two", config.ServerURI(conf.Cluster))
-	t.Chdir(s.dir)
+	t.Chdir(s.Dir)
 	names := config.TLS{Certificate: "two.crt", Key: "two.key", Authorities: "ca.crt"}
-	require.NoError(t, (&tlsFlags{files: names}).applyTo(conf, conf.Members[1], filepath.Join(s.dir, "cluster.toml")))
+	require.NoError(t, (&tlsFlags{files: names}).applyTo(conf, conf.Members[1], filepath.Join(s.Dir, "cluster.toml")))
 	require.False(t, conf.Insecure)
 	require.Equal(t, names, conf.TLS, "names begin at the file's folder")
 	require.NoError(t, (&tlsFlags{files: names}).applyTo(conf, conf.Members[1], filepath.Join("..", "cluster.toml")))
-	require.Equal(t, filepath.Join(filepath.Base(s.dir), "two.crt"), conf.TLS.Certificate)
+	require.Equal(t, filepath.Join(filepath.Base(s.Dir), "two.crt"), conf.TLS.Certificate)
 	outside, err := relativeToConfig(filepath.Join(t.TempDir(), "cluster.toml"), "two.crt")
 	require.NoError(t, err)
 	require.True(t, filepath.IsAbs(outside))
@@ -163,15 +116,13 @@ func TestSIGHUPReloadsCertificates(t *testing.T) {
 		conf.TLS, conf.Members[0].ClientAddress = s.sign("one", uri), serverAddress
 	})
 	client := clientFlags(s.sign("client", ""))
-	s.usage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
-	s.sign("one", uri)
+	s.Issue("one", uri, func(cert *x509.Certificate) { cert.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth} })
 	oarlock(t, "init", c.path).succeeds(t)
 	n := c.start(1)
 	note := func() string { return oarlock(t, append(client, "status", c.path)...).stdout }
 	require.Eventually(t, func() bool { return strings.Contains(note(), "lacks the extended key usage clientAuth") }, time.Minute, 10*time.Millisecond)
 	require.Contains(t, n.log.String(), "lacks the extended key usage clientAuth")
 
-	s.usage = append(s.usage, x509.ExtKeyUsageClientAuth)
 	s.sign("one", uri)
 	require.NoError(t, n.cmd.Process.Signal(syscall.SIGHUP))
 	inUse := func() int { return strings.Count(n.log.String(), "certificates in use") }

@@ -16,12 +16,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
+
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 // echo accepts connections and returns their bytes.
 func echo(t *testing.T, files *Files, forServers bool) (address string) {
-	plain, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
+	plain := testcluster.Listen(t)
 	settings := files.ForClients()
 	if forServers {
 		settings = files.ForServers()
@@ -58,17 +59,17 @@ type party struct {
 	revokes map[*party]bool
 }
 
-func newParty(t *testing.T, ca *signedPair, name string, owner Owner) *party {
+func newParty(t *testing.T, ca *testcluster.Pair, name string, owner Owner) *party {
 	p := &party{serverFixture: newServerFixture(t)}
 	p.ca = ca
-	p.write(p.names.Authorities, ca.pem)
+	p.write(p.names.Authorities, ca.CertPEM)
 	pair := p.sign(func(c *x509.Certificate) {
 		c.Subject.CommonName, c.DNSNames, c.EmailAddresses = "The "+name, []string{name + ".example"}, []string{name + "@example"}
 	})
 	p.installPair(pair)
 	p.lines = []string{
 		"The " + name, "subject=CN = The " + name, name + ".example", "  DNS:" + strings.ToUpper(name) + ".example # leaked",
-		`"` + name + `@example"`, fmt.Sprintf("serial=00%X", pair.cert.SerialNumber),
+		`"` + name + `@example"`, fmt.Sprintf("serial=00%X", pair.Cert.SerialNumber),
 	}
 	var err error
 	p.files, err = Open(p.names, owner, keepError)
@@ -85,7 +86,7 @@ func (p *party) dial(address string) net.Conn {
 
 // The lists change at random. A connection works exactly if neither end has listed the other since it was opened.
 func TestConnectionWorksExactlyUntilOneEndRevokesTheOther(t *testing.T) {
-	ca := signPair(t, nil, nil)
+	ca := testcluster.Sign(t, nil)
 	parties := []*party{
 		newParty(t, ca, "one", Owner{Cluster: testCluster}), newParty(t, ca, "one1", Owner{Cluster: testCluster}), newParty(t, ca, "app", Owner{}),
 	}
@@ -131,7 +132,7 @@ func TestConnectionWorksExactlyUntilOneEndRevokesTheOther(t *testing.T) {
 }
 
 func TestIdleConnectionIsClosedWithoutAHandshakeOrASignal(t *testing.T) {
-	ca := signPair(t, nil, nil)
+	ca := testcluster.Sign(t, nil)
 	for _, byServer := range []bool{true, false} {
 		server, client := newParty(t, ca, "one", Owner{Cluster: testCluster}), newParty(t, ca, "app", Owner{})
 		server.files.revoked.interval, client.files.revoked.interval = time.Millisecond, time.Millisecond
@@ -157,22 +158,22 @@ func TestSettingsForOwnConnectionsRefuseARevokedPeer(t *testing.T) {
 	other := s.newPeer(s.ca).settings
 	for _, sides := range [][2]*tls.Config{{other, dial}, {accept, other}, {clients, other}} {
 		s.write(s.names.Authorities+RevokedSuffix, []byte("server"))
-		require.ErrorContains(t, errors.Join(handshake(sides[0], sides[1])), `the certificate "server" is revoked`)
+		require.ErrorContains(t, errors.Join(testcluster.Handshake(s.t, sides[0], sides[1])), `the certificate "server" is revoked`)
 		require.NoError(t, os.Remove(s.names.Authorities+RevokedSuffix))
-		require.NoError(t, errors.Join(handshake(sides[0], sides[1])))
+		require.NoError(t, errors.Join(testcluster.Handshake(s.t, sides[0], sides[1])))
 	}
 }
 
 func TestFaultyListOfRevokedNamesIsReportedAndLetsNobodyBackIn(t *testing.T) {
 	s := newServerFixture(t)
 	w, path := s.newWatcher(), s.names.Authorities+RevokedSuffix
-	leaked := []*x509.Certificate{s.sign(func(c *x509.Certificate) { c.Subject.CommonName = "leaked" }).cert}
+	leaked := []*x509.Certificate{s.sign(func(c *x509.Certificate) { c.Subject.CommonName = "leaked" }).Cert}
 	for _, c := range []struct{ content, problem string }{
 		{"leaked\nserver", "this server uses it"},
 		{"serial=xyz\nleaked", ".revoked:1: the line revokes nothing: write the serial number in hexadecimal"},
 		{"leaked\nURI:" + ServerURI(testCluster), "would shut out every server"},
 		{"leaked\nDNS:a, DNS:b", "one name or serial number on each line"},
-		{"leaked\n" + string(s.ca.pem), "one name or serial number on each line"},
+		{"leaked\n" + string(s.ca.CertPEM), "one name or serial number on each line"},
 		{"\xff\xfeo\x00", "is not text in UTF-8"},
 	} {
 		s.write(path, []byte(c.content))

@@ -34,6 +34,7 @@ var plan = []importRule{
 	}},
 	{path: "internal/logqueue", floor: 2},
 	{path: "internal/descriptors", floor: 2},
+	{path: "internal/testcluster", floor: 2, may: []string{"raft"}},
 	{path: "internal/units", floor: 1},
 	{path: "internal/spelling", floor: 1},
 	{path: "internal/smallfile", floor: 2, may: []string{"internal/units"}},

@@ -3,15 +3,10 @@ package tcp_test
 import (
 	"bytes"
 	"context"
-	"crypto/ecdsa"
-	"crypto/elliptic"
 	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
-	"crypto/x509/pkix"
 	"errors"
 	"io"
-	"math/big"
 	"net"
 	"sync"
 	"sync/atomic"
@@ -21,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -188,29 +184,9 @@ func TestConcurrentFetchesEachGetTheirOwnChunk(t *testing.T) {
 	wg.Wait()
 }
 
-// selfSignedConfig returns a TLS configuration with one self-signed certificate for both sides.
-func selfSignedConfig(t *testing.T) *tls.Config {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	template := &x509.Certificate{
-		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "oarlock test"}, NotBefore: time.Now().Add(-time.Hour),
-		NotAfter: time.Now().Add(time.Hour), IsCA: true, BasicConstraintsValid: true, IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageCertSign,
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, template, &key.PublicKey, key)
-	require.NoError(t, err)
-	certificate, err := x509.ParseCertificate(der)
-	require.NoError(t, err)
-	pool := x509.NewCertPool()
-	pool.AddCert(certificate)
-	return &tls.Config{
-		Certificates: []tls.Certificate{{Certificate: [][]byte{der}, PrivateKey: key}}, RootCAs: pool, ClientCAs: pool,
-		ClientAuth: tls.RequireAndVerifyClientCert,
-	}
-}
-
 func TestAllStreamsWorkOverTLS(t *testing.T) {
-	config := selfSignedConfig(t)
+	authority := testcluster.Sign(t, nil)
+	config := testcluster.Sign(t, authority).Config(authority)
 	clients := make(chan string, 1)
 	secured := func(o *tcp.Options) {
 		o.Listener = tls.NewListener(o.Listener, config)
@@ -257,9 +233,7 @@ func TestAllStreamsWorkOverTLS(t *testing.T) {
 }
 
 func TestOptionsErrorNamesTheInvalidSetting(t *testing.T) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer listener.Close() //nolint:errcheck // test cleanup
+	listener := testcluster.Listen(t)
 	good := tcp.Options{Local: localOf(1), Listener: listener}
 	require.NoError(t, good.Validate())
 	for text, spoil := range map[string]func(*tcp.Options){

@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -179,13 +180,11 @@ func TestSetPeersKeepsConnectionsThatAreStillValid(t *testing.T) {
 // A server that has moved and was then removed must still receive its removal notice. The sender knows only the old
 // address, from its configuration file.
 func TestMovedServerIsReachedAtItsAdvertisedAddress(t *testing.T) {
-	gone, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
+	gone := testcluster.Listen(t)
 	require.NoError(t, gone.Close())
 	a, _ := start(t, 1, nil)
 	a.SetPeers([]raft.Member{member(2, gone.Addr())}) // The peer's store is unknown.
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
+	listener := testcluster.Listen(t)
 	b, received := startOn(t, listener, 2, func(o *tcp.Options) { o.Local.Address = listener.Addr().String() })
 	b.SetPeers([]raft.Member{member(1, a.Address())})
 	eventually(t, "an answer arrives", func() bool {

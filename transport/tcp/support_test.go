@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -81,9 +82,7 @@ func (r *recorder) unreachableCount(id raft.ServerID) int {
 // start starts a transport with short retry delays. adapt, if not nil, changes its options.
 func start(t testing.TB, id raft.ServerID, adapt func(*tcp.Options)) (*tcp.Transport, *recorder) {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	return startOn(t, listener, id, adapt)
+	return startOn(t, testcluster.Listen(t), id, adapt)
 }
 
 func startOn(t testing.TB, listener net.Listener, id raft.ServerID, adapt func(*tcp.Options)) (*tcp.Transport, *recorder) {
@@ -183,9 +182,7 @@ func requireClosed(t testing.TB, conn net.Conn, what string) {
 // and a function that counts the handshakes.
 func startFakePeer(t testing.TB, id raft.ServerID, serve func(conn net.Conn, frames *wire.FrameReader, lane wire.Lane)) (net.Addr, func() int) {
 	t.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	return startFakePeerOn(t, listener, id, serve)
+	return startFakePeerOn(t, testcluster.Listen(t), id, serve)
 }
 
 func startFakePeerOn(

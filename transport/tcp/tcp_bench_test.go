@@ -2,11 +2,11 @@ package tcp_test
 
 import (
 	"fmt"
-	"net"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/tcp"
@@ -39,8 +39,7 @@ func (a *heartbeatResponder) Receive(messages []raft.Message) {
 
 func newBenchTransport(b *testing.B, id raft.ServerID) *tcp.Transport {
 	b.Helper()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(b, err)
+	listener := testcluster.Listen(b)
 	t, err := tcp.New(tcp.Options{Local: localOf(id), Listener: listener})
 	require.NoError(b, err)
 	b.Cleanup(func() { require.NoError(b, t.Close()) })

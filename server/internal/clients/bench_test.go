@@ -5,6 +5,7 @@ import (
 	"net"
 	"testing"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -17,10 +18,7 @@ func BenchmarkServe(b *testing.B) {
 			f.result, f.commandBytesMax = make([]byte, c.result), 1<<20
 			served := New(sinkBackend{f}, Options{}, nil)
 			defer served.Close()
-			listener, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				b.Fatal(err)
-			}
+			listener := testcluster.Listen(b)
 			go func() { _ = served.Serve(listener) }() // Close makes Serve return
 			conn, err := net.Dial("tcp", listener.Addr().String())
 			if err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/descriptors"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -458,8 +459,7 @@ func TestConnectionAboveTheLimitGetsErrBusy(t *testing.T) {
 
 func TestServeAcceptsUntilItIsClosed(t *testing.T) {
 	c := New(newFakeBackend(), Options{}, nil)
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
+	listener := testcluster.Listen(t)
 	ended := make(chan error)
 	go func() { ended <- c.Serve(listener) }()
 	conn, err := net.Dial("tcp", listener.Addr().String())
@@ -481,8 +481,7 @@ func TestServeAcceptsUntilItIsClosed(t *testing.T) {
 func TestServeAfterCloseClosesTheListener(t *testing.T) {
 	c := New(newFakeBackend(), Options{}, nil)
 	c.Close()
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
+	listener := testcluster.Listen(t)
 	require.ErrorIs(t, c.Serve(listener), wire.ErrClosed)
 	require.ErrorIs(t, listener.Close(), net.ErrClosed)
 }

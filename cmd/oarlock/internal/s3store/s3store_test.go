@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"maps"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -21,6 +20,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -77,16 +77,9 @@ func startSeaweedFS(ctx context.Context, t *testing.T) environment {
 		"server", "-dir=" + dir, "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=64",
 		"-volume.max=64", "-volume.minFreeSpace=1MiB", "-s3", "-s3.ip.bind=127.0.0.1", "-s3.port.iceberg=0", "-s3.config=s3.json",
 	}
-	var listeners []net.Listener
-	for _, name := range []string{"s3", "master", "volume", "filer"} {
-		for _, suffix := range []string{"port", "port.grpc"} {
-			l, err := net.Listen("tcp", "127.0.0.1:0")
-			require.NoError(t, err)
-			listeners, args = append(listeners, l), append(args, fmt.Sprintf("-%s.%s=%d", name, suffix, l.Addr().(*net.TCPAddr).Port))
-		}
-	}
-	for _, l := range listeners {
-		require.NoError(t, l.Close())
+	first := testcluster.Ports(t, 8)
+	for i, name := range []string{"s3", "master", "volume", "filer"} {
+		args = append(args, fmt.Sprintf("-%s.port=%d", name, first+2*i), fmt.Sprintf("-%s.port.grpc=%d", name, first+2*i+1))
 	}
 	var log bytes.Buffer
 	server := exec.Command(weed, append(args, "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock")...)
@@ -99,7 +92,7 @@ func startSeaweedFS(ctx context.Context, t *testing.T) environment {
 		}
 	})
 	env := environment{
-		"AWS_ENDPOINT_URL": "http://" + listeners[0].Addr().String(), "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": testSecret,
+		"AWS_ENDPOINT_URL": fmt.Sprint("http://127.0.0.1:", first), "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": testSecret,
 	}
 	s := open(t, "s3://bucket/ready", env)
 	for created := false; ; time.Sleep(100 * time.Millisecond) {
