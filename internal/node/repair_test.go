@@ -3,10 +3,10 @@ package node_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -23,6 +23,7 @@ import (
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -33,28 +34,10 @@ import (
 // damagePlacesVariable names the environment variable that sets how many bytes of each kind of file are corrupted.
 const damagePlacesVariable = "OARLOCK_DAMAGE_PLACES"
 
-// freeAddress returns a loopback address that is not in use. Its port is below the range for outgoing connections.
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	for range 1000 {
-		if l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(10_000+rand.IntN(20_000))); err == nil {
-			require.NoError(t, l.Close())
-			return l.Addr().String()
-		}
-	}
-	t.Fatal("no free port")
-	return ""
-}
-
 func newConfig(t *testing.T, members int) *config.Config {
 	t.Helper()
-	c, err := config.Generate(members, t.TempDir(), 7101)
+	c, err := config.Generate(members, t.TempDir(), testcluster.Ports(t, members))
 	require.NoError(t, err)
-	for i := range c.Members {
-		for c.Members[i].Address = freeAddress(t); c.Validate() != nil; { // Two members have drawn the same port.
-			c.Members[i].Address = freeAddress(t)
-		}
-	}
 	return c
 }
 
@@ -71,32 +54,27 @@ func listFiles(t *testing.T, dir string) (paths []string) {
 
 // repairCluster is a cluster of three nodes with log.repair, and a client.
 type repairCluster struct {
+	*testcluster.Cluster[*node.Node]
 	t       *testing.T
 	c       *config.Config
 	client  *client.Client
 	written int
-	nodes   map[raft.ServerID]*node.Node
 }
 
 func newRepairCluster(t *testing.T) *repairCluster {
 	t.Helper()
-	r := &repairCluster{t: t, c: newConfig(t, 3), nodes: map[raft.ServerID]*node.Node{}}
+	r := &repairCluster{Cluster: testcluster.New[*node.Node](t), t: t, c: newConfig(t, 3)}
 	r.c.Log.Kind, r.c.Log.Repair, r.c.Log.SegmentBytes = config.LogSegments, true, 1<<20
 	r.c.Snapshots.LogBytes, r.c.Snapshots.KeepBytes = 32<<10, 32<<10
 	r.c.Timing.ElectionTimeoutMin, r.c.Timing.ElectionTimeoutMax = time.Second, 1500*time.Millisecond
 	for _, m := range r.c.Members {
 		require.NoError(t, r.c.Format(m.ID))
-		require.NoError(t, r.open(m.ID))
+		r.open(m.ID)
 	}
 	cl, err := client.New(client.Options{Addresses: r.c.ClientAddresses()})
 	require.NoError(t, err)
 	r.client = cl
-	t.Cleanup(func() {
-		require.NoError(t, cl.Close())
-		for id := range r.nodes {
-			r.close(id)
-		}
-	})
+	t.Cleanup(func() { require.NoError(t, cl.Close()) })
 	r.write(40)
 	return r
 }
@@ -105,19 +83,9 @@ func (r *repairCluster) dir(id raft.ServerID) datadir.Dir {
 	return datadir.Dir(r.c.DataDir(r.c.Members[id-1]))
 }
 
-func (r *repairCluster) open(id raft.ServerID) error {
-	n, err := launch.Open(r.c, id, node.Options{Machine: kv.New(), Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil }})
-	if err == nil {
-		r.nodes[id] = n
-	}
-	return err
-}
-
-func (r *repairCluster) close(id raft.ServerID) {
+func (r *repairCluster) open(id raft.ServerID) {
 	r.t.Helper()
-	n := r.nodes[id]
-	delete(r.nodes, id)
-	require.NoError(r.t, n.Close())
+	r.Add(id)(launch.Open(r.c, id, node.Options{Machine: kv.New(), Renew: func(bool) (statemachine.StateMachine, error) { return kv.New(), nil }}))
 }
 
 // write puts keys of 2 KiB.
@@ -137,21 +105,18 @@ func (r *repairCluster) awaitHealthy(id raft.ServerID, what string) {
 	r.t.Helper()
 	want, err := r.client.Query(r.t.Context(), kv.HashOf())
 	require.NoError(r.t, err)
-	var last string
-	for began := time.Now(); time.Since(began) < 4*time.Minute; <-time.After(10 * time.Millisecond) {
-		require.NoError(r.t, r.nodes[id].Err(), what)
-		s := r.nodes[id].Server()
+	testcluster.Retry(r.t, fmt.Sprintf("server %d comes back after %s", id, what), func() error {
+		require.NoError(r.t, r.Nodes[id].Err(), what)
+		s := r.Nodes[id].Server()
 		st, ok := s.GroupStatus(raft.DefaultGroup)
 		_, _, begun, err := r.dir(id).PendingRepair()
 		require.NoError(r.t, err)
 		has, err := s.QueryLocal(r.t.Context(), raft.DefaultGroup, kv.HashOf())
-		last = fmt.Sprintf("%+v, repair %t, %v", st, begun, err)
-		whole := r.nodes[id].Scrubbed()
-		if ok && !begun && err == nil && !st.LostData && slices.Equal(has, want) && whole {
-			return
+		if ok && !begun && err == nil && !st.LostData && slices.Equal(has, want) && r.Nodes[id].Scrubbed() {
+			return nil
 		}
-	}
-	r.t.Fatalf("server %d has not come back after %s: %s", id, what, last)
+		return errors.Join(fmt.Errorf("%+v, repair %t", st, begun), err)
+	})
 }
 
 // corruptByte changes one byte in a file of a stopped server, and describes its position.
@@ -191,9 +156,10 @@ func TestDamagedServersRepairThemselves(t *testing.T) {
 			for k := range places {
 				id := raft.ServerID(k%3 + 1)
 				kept := filepath.Join(r.c.DataDir(r.c.Members[id-1]), datadir.DamagedName)
-				r.close(id)
+				r.Stop(id)
 				what := r.corruptByte(id, pattern, random)
-				require.NoError(t, r.open(id), what)
+				t.Log("damaged:", what)
+				r.open(id)
 				r.write(2)
 				r.awaitHealthy(id, what)
 				if there, err := r.dir(id).KeepsDamagedStore(); err != nil || there {
@@ -216,11 +182,10 @@ func TestDamagedServersRepairThemselves(t *testing.T) {
 }
 
 func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
+	t.Parallel()
 	r := newRepairCluster(t)
 	random := rand.New(rand.NewPCG(1, 0))
-	for _, m := range r.c.Members {
-		r.close(m.ID)
-	}
+	r.Stop(1, 2, 3)
 	before := map[raft.ServerID][]string{}
 	originals := map[string][]byte{}
 	for _, id := range []raft.ServerID{1, 2} {
@@ -231,7 +196,7 @@ func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
 		r.corruptByte(id, "log/identity", random)
 		before[id] = listFiles(t, r.c.DataDir(r.c.Members[id-1]))
 	}
-	require.NoError(t, r.open(3))
+	r.open(3)
 	for _, id := range []raft.ServerID{1, 2} {
 		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
 		err := r.c.Repair(ctx, id)
@@ -244,8 +209,8 @@ func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
 	for path, content := range originals {
 		require.NoError(t, os.WriteFile(path, content, 0o600))
 	}
-	require.NoError(t, r.open(1))
-	require.NoError(t, r.open(2))
+	r.open(1)
+	r.open(2)
 	r.write(1)
 	for _, m := range r.c.Members {
 		r.awaitHealthy(m.ID, "nothing")
@@ -253,9 +218,10 @@ func TestNothingIsMovedWithoutAMajorityOfOthers(t *testing.T) {
 }
 
 func TestRepairRefusesHealthyRunningAndReplacedStores(t *testing.T) {
+	t.Parallel()
 	r := newRepairCluster(t)
 	random := rand.New(rand.NewPCG(1, 0))
-	r.close(2)
+	r.Stop(2)
 	require.ErrorIs(t, r.c.Repair(t.Context(), 2), node.ErrNotDamaged)
 	require.ErrorIs(t, r.c.Repair(t.Context(), 1), persistentlog.ErrInUse)
 
@@ -269,17 +235,15 @@ func TestRepairRefusesHealthyRunningAndReplacedStores(t *testing.T) {
 	// An operator has replaced the server's store by another one.
 	require.NoError(t, os.Rename(r.c.DataDir(m), r.c.DataDir(m)+"-old"))
 	require.NoError(t, r.c.FormatJoining(2))
-	require.NoError(t, r.open(2))
+	r.open(2)
 	at, err := r.client.Members(t.Context())
 	require.NoError(t, err)
-	change := raft.Repair{Server: 2, Address: m.Address, New: r.nodes[2].Server().Status().Identity.Store}.Change(at)
-	for began := time.Now(); time.Since(began) < time.Minute; <-time.After(50 * time.Millisecond) {
-		if _, err = r.client.ChangeMembership(t.Context(), change); err == nil {
-			break
-		}
-	}
-	require.NoError(t, err)
-	r.close(2)
+	change := raft.Repair{Server: 2, Address: m.Address, New: r.Nodes[2].Server().Status().Identity.Store}.Change(at)
+	testcluster.Retry(t, "the store is replaced", func() error {
+		_, err := r.client.ChangeMembership(t.Context(), change)
+		return err
+	})
+	r.Stop(2)
 	require.NoError(t, os.Rename(r.c.DataDir(m), r.c.DataDir(m)+"-new"))
 	require.NoError(t, os.Rename(r.c.DataDir(m)+"-old", r.c.DataDir(m)))
 	before := listFiles(t, r.c.DataDir(m))
@@ -288,6 +252,7 @@ func TestRepairRefusesHealthyRunningAndReplacedStores(t *testing.T) {
 }
 
 func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
+	t.Parallel()
 	r := newRepairCluster(t)
 	random := rand.New(rand.NewPCG(1, 0))
 	r.c.Log.Repair = false // A pending repair must continue even if repairs are off.
@@ -295,11 +260,12 @@ func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
 	dir, kept := r.c.DataDir(m), filepath.Join(r.c.DataDir(m), datadir.DamagedName)
 	// A follower records the application after a heartbeat, and a fast cluster finishes its first writes before that.
 	require.Eventually(t, func() bool {
-		status, _ := r.nodes[2].Server().GroupStatus(raft.DefaultGroup)
+		status, _ := r.Nodes[2].Server().GroupStatus(raft.DefaultGroup)
 		return status.ApplicationRecorded
 	}, time.Minute, time.Millisecond)
 	for step := range 4 {
-		r.close(2)
+		t.Log("step", step)
+		r.Stop(2)
 		r.corruptByte(2, "log/identity", random)
 		stores, err := r.dir(2).StoreIDs()
 		require.NoError(t, err)
@@ -312,7 +278,7 @@ func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
 			require.NoError(t, os.MkdirAll(filepath.Join(dir, datadir.LogName, "segments"), 0o700))
 			require.NoError(t, os.WriteFile(filepath.Join(dir, datadir.LogName, "identity"+".tmp"), []byte("oar"), 0o600))
 		}
-		require.NoError(t, r.open(2), "step %d", step)
+		r.open(2)
 		record, err := node.RecordedApplication(r.dir(2), raft.DefaultGroup)
 		require.NoError(t, err)
 		require.NotNil(t, record, "the new store must know its application before a leader has reached it")
@@ -324,23 +290,24 @@ func TestInterruptedRepairIsContinuedAtTheNextStart(t *testing.T) {
 }
 
 func TestDamagedServerKeepsRunningWhileTheClusterNeedsIt(t *testing.T) {
+	t.Parallel()
 	r := newRepairCluster(t)
-	r.close(3)
-	needed, spared := r.nodes[2].Server(), r.nodes[2].CanBeSpared
+	r.Stop(3)
+	needed, spared := r.Nodes[2].Server(), r.Nodes[2].CanBeSpared
 	require.Eventually(t, func() bool { return !spared() }, time.Minute, time.Millisecond)
-	r.nodes[2].InjectDamage(persistentlog.ErrDamaged)
+	r.Nodes[2].InjectDamage(persistentlog.ErrDamaged)
 	for began := time.Now(); time.Since(began) < 2*node.DamageCheckInterval; {
 		r.write(1)
 	}
-	require.Same(t, needed, r.nodes[2].Server(), "the two that are left are the majority")
+	require.Same(t, needed, r.Nodes[2].Server(), "the two that are left are the majority")
 
 	kept := string(r.dir(2).Damaged())
 	require.NoError(t, os.Mkdir(kept, 0o700))
-	require.NoError(t, r.open(3))
+	r.open(3)
 	r.awaitHealthy(3, "a pause")
 	require.False(t, spared(), "no second repair before somebody has looked at the first one")
 	require.NoError(t, os.Remove(kept))
-	require.Eventually(t, func() bool { return r.nodes[2].Server() != needed }, time.Minute, time.Millisecond)
+	require.Eventually(t, func() bool { return r.Nodes[2].Server() != needed }, time.Minute, time.Millisecond)
 	r.awaitHealthy(2, "damage that a running server has found")
 	require.DirExists(t, kept)
 }
@@ -348,12 +315,12 @@ func TestDamagedServerKeepsRunningWhileTheClusterNeedsIt(t *testing.T) {
 // loseEndOfLog makes a server run on an old copy of its log. It cannot repair itself, because a damaged store is kept.
 func (r *repairCluster) loseEndOfLog(id raft.ServerID) {
 	segments, older := filepath.Join(r.dir(id).Log(), "segments"), filepath.Join(r.t.TempDir(), "older")
-	r.close(id)
+	r.Stop(id)
 	require.NoError(r.t, os.CopyFS(older, os.DirFS(segments)))
-	require.NoError(r.t, r.open(id))
+	r.open(id)
 	r.write(2)
 	r.awaitHealthy(id, "a restart")
-	r.close(id)
+	r.Stop(id)
 	require.NoError(r.t, os.RemoveAll(segments))
 	require.NoError(r.t, os.Mkdir(segments, 0o700))
 	copies, err := os.ReadDir(older)
@@ -364,9 +331,9 @@ func (r *repairCluster) loseEndOfLog(id raft.ServerID) {
 		require.NoError(r.t, os.WriteFile(filepath.Join(segments, file.Name()), content, 0o600))
 	}
 	require.NoError(r.t, r.dir(id).Damaged().Create())
-	require.NoError(r.t, r.open(id))
+	r.open(id)
 	require.Eventually(r.t, func() bool {
-		status, _ := r.nodes[id].Server().GroupStatus(raft.DefaultGroup)
+		status, _ := r.Nodes[id].Server().GroupStatus(raft.DefaultGroup)
 		return status.LostData && status.Leader != 0
 	}, time.Minute, time.Millisecond)
 }
@@ -374,15 +341,15 @@ func (r *repairCluster) loseEndOfLog(id raft.ServerID) {
 func TestServerThatHasLostDataDoesNotStandInForADamagedOne(t *testing.T) {
 	t.Parallel()
 	r := newRepairCluster(t)
-	require.Eventually(t, r.nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, r.Nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
 	r.loseEndOfLog(2)
 	r.write(1)
-	require.False(t, r.nodes[3].CanBeSpared())
+	require.False(t, r.Nodes[3].CanBeSpared())
 
-	r.nodes[3].InjectDamage(persistentlog.ErrDamaged)
-	r.close(3)
-	require.ErrorContains(t, r.nodes[1].RefuseHopelessRepair(t.Context()), "the servers [2] have lost data")
-	require.NoError(t, r.open(3))
+	r.Nodes[3].InjectDamage(persistentlog.ErrDamaged)
+	r.Stop(3)
+	require.ErrorContains(t, r.Nodes[1].RefuseHopelessRepair(t.Context()), "the servers [2] have lost data")
+	r.open(3)
 	r.write(1)
 	require.NoDirExists(t, string(r.dir(3).Damaged()))
 }
@@ -390,11 +357,11 @@ func TestServerThatHasLostDataDoesNotStandInForADamagedOne(t *testing.T) {
 func TestTwoDamagedServersAreNotSparedTogether(t *testing.T) {
 	t.Parallel()
 	r := newRepairCluster(t)
-	require.Eventually(t, r.nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
+	require.Eventually(t, r.Nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
 	require.NoError(t, r.dir(2).Damaged().Create()) // This keeps server 2 running.
-	r.nodes[2].InjectDamage(persistentlog.ErrDamaged)
-	require.False(t, r.nodes[3].CanBeSpared())
-	require.Eventually(t, r.nodes[1].CanBeSpared, time.Minute, 10*time.Millisecond, "the lower id goes first")
+	r.Nodes[2].InjectDamage(persistentlog.ErrDamaged)
+	require.False(t, r.Nodes[3].CanBeSpared())
+	require.Eventually(t, r.Nodes[1].CanBeSpared, time.Minute, 10*time.Millisecond, "the lower id goes first")
 }
 
 func TestNodeWithSeveralGroupsStopsForARepairOnlyIfEachCanSpareIt(t *testing.T) {
@@ -403,27 +370,27 @@ func TestNodeWithSeveralGroupsStopsForARepairOnlyIfEachCanSpareIt(t *testing.T) 
 	members := map[raft.GroupID][]raft.ServerID{2: {1, 2, 3}, 3: {1, 2}}
 	for group, ids := range members {
 		for _, id := range ids {
-			require.NoError(t, r.nodes[id].OpenGroup(node.Group{ID: group, StateMachine: kv.New(), Founders: ids}))
+			require.NoError(t, r.Nodes[id].OpenGroup(node.Group{ID: group, StateMachine: kv.New(), Founders: ids}))
 		}
 	}
-	for _, n := range r.nodes {
+	for _, n := range r.Nodes {
 		require.NoError(t, n.WaitReady(t.Context(), 0))
 	}
-	require.Eventually(t, r.nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
-	require.False(t, r.nodes[2].CanBeSpared(), "group 3 has two voters")
+	require.Eventually(t, r.Nodes[3].CanBeSpared, time.Minute, 10*time.Millisecond)
+	require.False(t, r.Nodes[2].CanBeSpared(), "group 3 has two voters")
 
-	r.nodes[3].InjectDamage(persistentlog.ErrDamaged)
-	<-r.nodes[3].Done()
-	require.ErrorContains(t, r.nodes[3].Err(), "start the server again")
-	r.close(3)
-	require.NoError(t, r.open(3))
+	r.Nodes[3].InjectDamage(persistentlog.ErrDamaged)
+	<-r.Nodes[3].Done()
+	require.ErrorContains(t, r.Nodes[3].Err(), "start the server again")
+	r.Stop(3)
+	r.open(3)
 	require.DirExists(t, string(r.dir(3).Damaged()))
 	require.Eventually(t, func() bool {
-		return strings.Contains(strings.Join(r.nodes[3].Problems(), "\n"), "group 2: the program has not opened the group")
+		return strings.Contains(strings.Join(r.Nodes[3].Problems(), "\n"), "group 2: the program has not opened the group")
 	}, time.Minute, 10*time.Millisecond)
-	require.NoError(t, r.nodes[3].OpenGroup(node.Group{ID: 2, StateMachine: kv.New(), Founders: members[2], New: true}))
+	require.NoError(t, r.Nodes[3].OpenGroup(node.Group{ID: 2, StateMachine: kv.New(), Founders: members[2], New: true}))
 	r.awaitHealthy(3, "a repair of two groups")
-	require.NoError(t, r.nodes[3].WaitReady(t.Context(), 2))
+	require.NoError(t, r.Nodes[3].WaitReady(t.Context(), 2))
 }
 
 func TestSolvedProblemsOfAStoreDisappear(t *testing.T) {
@@ -449,7 +416,7 @@ func TestSolvedProblemsOfAStoreDisappear(t *testing.T) {
 // A log directory that is a mount point cannot be moved. The test uses an immutable directory for the same effect.
 func TestStoreIsMovedAsAWholeOrNotAtAll(t *testing.T) {
 	r := newRepairCluster(t)
-	r.close(2)
+	r.Stop(2)
 	dir := r.c.DataDir(r.c.Members[1])
 	log, note := filepath.Join(dir, datadir.LogName), filepath.Join(dir, datadir.DamageName)
 	immutable := func(flag string) error { return exec.Command("chattr", flag, log).Run() }
@@ -466,7 +433,7 @@ func TestStoreIsMovedAsAWholeOrNotAtAll(t *testing.T) {
 	require.ErrorContains(t, err, "replace the store by hand")
 	require.ElementsMatch(t, append(before, filepath.Join(dir, datadir.JoinedName)), data())
 	require.NoError(t, immutable("-i"))
-	require.NoError(t, r.open(2))
+	r.open(2)
 	r.awaitHealthy(2, "a repair after one that was not possible")
 	require.FileExists(t, filepath.Join(dir, datadir.DamagedName, datadir.DamageName))
 }

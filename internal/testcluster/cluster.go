@@ -60,11 +60,20 @@ type Cluster[N io.Closer] struct {
 	t         testing.TB
 	dir       string
 	addresses map[raft.ServerID]string
+	added     []N
 }
 
-// New returns a cluster without servers.
+// New returns a cluster without servers. Its servers are closed when the test ends, after the clients made since.
 func New[N io.Closer](t testing.TB) *Cluster[N] {
-	return &Cluster[N]{Nodes: map[raft.ServerID]N{}, t: t, dir: t.TempDir(), addresses: map[raft.ServerID]string{}}
+	c := &Cluster[N]{Nodes: map[raft.ServerID]N{}, t: t, dir: t.TempDir(), addresses: map[raft.ServerID]string{}}
+	t.Cleanup(func() {
+		var err error
+		for _, n := range c.added {
+			err = errors.Join(err, n.Close())
+		}
+		require.NoError(t, err)
+	})
+	return c
 }
 
 // Address returns the address of a server, which is reserved at the first call.
@@ -87,13 +96,12 @@ func (c *Cluster[N]) Members(n int) (members []raft.Member) {
 }
 
 // Add returns a function that takes the results of starting a server: c.Add(id)(oarlock.Start(options)). The start must
-// have succeeded. The server is closed when the test ends.
+// have succeeded.
 func (c *Cluster[N]) Add(id raft.ServerID) func(N, error) N {
 	return func(n N, err error) N {
 		c.t.Helper()
 		require.NoError(c.t, err, "server %d", id)
-		c.t.Cleanup(func() { require.NoError(c.t, n.Close(), "server %d", id) })
-		c.Nodes[id] = n
+		c.Nodes[id], c.added = n, append(c.added, n)
 		return n
 	}
 }
