@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -104,12 +103,11 @@ func (c *oldCluster) disturb(random *rand.Rand) {
 }
 
 // The oracles are the acknowledged commands, and the commands that each old server has executed. Every majority of the
-// directories must give a state that agrees with both. OARLOCK_IMPORTS sets the number of clusters.
+// directories must give a state that agrees with both.
 func TestImportOfARandomHistoryKeepsEveryAcknowledgedWrite(t *testing.T) {
 	t.Parallel()
 	first := testSeed(t)
-	runs, _ := strconv.Atoi(os.Getenv("OARLOCK_IMPORTS"))
-	for run := range uint64(max(runs, 3)) {
+	for run := range uint64(3) {
 		t.Run(fmt.Sprint(first+run), func(t *testing.T) {
 			t.Parallel()
 			random := rand.New(rand.NewPCG(first+run, 0))
@@ -287,8 +285,7 @@ func TestRandomDamageToOneLogOfThreeIsRefusedOrHarmless(t *testing.T) {
 			pages = append(pages, at)
 		}
 	}
-	rounds, _ := strconv.Atoi(os.Getenv("OARLOCK_IMPORTS"))
-	for round := range 100 * max(rounds, 1) {
+	for round := range 100 {
 		content, page := slices.Clone(intact), pages[random.IntN(len(pages))]
 		switch random.IntN(5) {
 		case 0:

@@ -39,7 +39,7 @@ every_package() {
 }
 
 # The race detector runs on the packages that use goroutines. It skips slow tests that use a single goroutine, such as
-# package replicatest; `make race` includes them. The slowest packages start first, so that no core is idle at the end.
+# package replicatest; `make long RUN=race` includes them. The slowest packages start first, so that no core idles.
 race() {
 	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... ./archive ./sharedport \
 		./persistentlog/... ./internal/storedir ./internal/owndir | grep -v '/replicatest$') || return 1

@@ -18,7 +18,6 @@ var (
 	simFrom        = flag.Uint64("sim.from", 1, "first seed to run")
 	simSeed        = flag.Uint64("sim.seed", 0, "run only this seed and print its trace")
 	simFailuresMax = flag.Int("sim.failures", 1, "stop after this many failures")
-	simQuiet       = flag.Bool("sim.quiet", false, "with -sim.seed, print only the result")
 )
 
 // Runs create much garbage but keep little memory alive. GOGC=400 makes them about a quarter faster.
@@ -83,23 +82,19 @@ func reportFailure(t *testing.T, seed uint64) {
 	if err := os.WriteFile(file, []byte(r.Story), 0o600); err != nil {
 		t.Error(err)
 	}
-	t.Logf("shrunk: %v\n%v\nits trace is in %s; to print the trace of the original plan, run: go test ./sim -run TestNoSeed -sim.seed=%d -v", r.Failure, small, file, seed)
+	t.Logf("shrunk: %v\n%v\nits trace is in %s; to print the trace of the original plan, run: make long RUN=sim SEED=%d", r.Failure, small, file, seed)
 }
 
 func runSingleSeed(t *testing.T, seed uint64) {
 	plan := NewPlan(seed)
-	r := Run(plan, RunOptions{Story: !*simQuiet})
+	r := Run(plan, RunOptions{Story: true})
 	fmt.Fprint(os.Stdout, r.Story)
 	if r.Failure != nil {
 		t.Logf("%v of virtual time, %d events, %d calls, %d of %d faults, digest %016x", r.Virtual, r.Steps, r.Calls, r.Faults, len(plan.Faults), r.Digest)
 		reportFailure(t, seed)
 		return
 	}
-	less := ""
-	if !*simQuiet {
-		less = fmt.Sprintf("\nWithout the trace: make sim SEED=%d QUIET=1", seed)
-	}
-	t.Log(r.Verdict(plan) + less)
+	t.Log(r.Verdict(plan))
 }
 
 func TestVerdictCountsPlannedAndInjectedFaults(t *testing.T) {

@@ -22,7 +22,7 @@ type ledger struct {
 	seen      raft.Index    // the highest index of any response
 }
 
-// errLedger marks a state that the cluster cannot have had. `make drill-bugs` looks for this text.
+// errLedger marks a state that the cluster cannot have had. sim/mutants looks for this text.
 var errLedger = errors.New("the ledger contradicts this state")
 
 // ledgerMoment lies before or after an event. Before it, index is lower than the event's log index. After it, index is

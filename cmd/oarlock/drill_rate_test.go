@@ -37,7 +37,7 @@ const (
 func TestArchiveRestoresAnyTimeOfABusyCluster(t *testing.T) {
 	duration, err := time.ParseDuration(os.Getenv(archiveDrillVariable))
 	if err != nil || duration <= 0 {
-		t.Skip("make drill-archive")
+		t.Skip("it needs " + archiveDrillVariable)
 	}
 	r := rand.New(rand.NewPCG(seedFrom(t, drillSeedVariable), 0))
 	part := func(from, to float64) time.Duration {

@@ -39,7 +39,7 @@ const drillPartMax = 5 * time.Minute
 func TestDrill(t *testing.T) {
 	duration, err := time.ParseDuration(os.Getenv(drillVariable))
 	if err != nil || duration <= 0 {
-		t.Skip("make drill LONG=5m")
+		t.Skip("make long RUN=drill")
 	}
 	apps := []drillApplication{drillKV, drillModel, drillPython}
 	if name := os.Getenv(drillAppVariable); name != "" {

@@ -18,7 +18,7 @@ var soakPackets = []soakKind{{
 	name: "lose packets", durationMax: 5 * time.Second,
 	whyUnavailable: func(*soak) string {
 		if os.Getenv(soakAloneVariable) == "" {
-			return "it needs a loopback interface of its own, which `make soak` has where `unshare -Urnm` works"
+			return "it needs a loopback interface of its own, which `make long RUN=soak` has where `unshare -Urnm` works"
 		}
 		if out, err := exec.Command("tc", "qdisc", "show", "dev", "lo").CombinedOutput(); err != nil {
 			return fmt.Sprintf("tc: %v %s", err, out)

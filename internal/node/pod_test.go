@@ -469,7 +469,7 @@ func (s *podSet) resize() {
 	}
 }
 
-// OARLOCK_POD_ROUNDS sets how often each fault is applied, and OARLOCK_SEED repeats an order.
+// Each fault is applied once. OARLOCK_SEED repeats an order.
 func TestPodsKeepOneHistoryAndEveryAcknowledgedWrite(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
@@ -479,7 +479,6 @@ func TestPodsKeepOneHistoryAndEveryAcknowledgedWrite(t *testing.T) {
 	if err != nil {
 		seed = rand.Uint64()
 	}
-	rounds, _ := strconv.Atoi(os.Getenv("OARLOCK_POD_ROUNDS"))
 	t.Logf("OARLOCK_SEED=%d", seed)
 	s := &podSet{t: t, random: rand.New(rand.NewPCG(seed, 0)), dir: t.TempDir(), size: 3}
 	var writer sync.WaitGroup
@@ -501,11 +500,9 @@ func TestPodsKeepOneHistoryAndEveryAcknowledgedWrite(t *testing.T) {
 	s.awaitWaiting("no server of", s.all()...)
 	s.requestFounding(0)
 	s.verify()
-	for range max(rounds, 1) {
-		for _, i := range s.random.Perm(len(podFaults)) {
-			t.Log(podFaults[i].name)
-			podFaults[i].apply(s)
-			s.verify()
-		}
+	for _, i := range s.random.Perm(len(podFaults)) {
+		t.Log(podFaults[i].name)
+		podFaults[i].apply(s)
+		s.verify()
 	}
 }

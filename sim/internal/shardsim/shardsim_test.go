@@ -16,7 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The flags are those of package sim, so that `make sim` and `make mutants` treat both alike.
+// The flags are those of package sim, so that `make long` and `make mutants` treat both alike.
 var (
 	simRuns        = flag.Uint64("sim.runs", 30, "number of seeds to run")
 	simFrom        = flag.Uint64("sim.from", 1, "first seed to run")
@@ -58,7 +58,7 @@ func TestNoSeedBreaksARule(t *testing.T) {
 					seen[situation] += n
 				}
 				if result.Failure != nil {
-					t.Errorf("seed %d: %v\nfor its trace, run: make sim-shards SEED=%[1]d", *simFrom+k, result.Failure)
+					t.Errorf("seed %d: %v\nfor its trace, run: make long RUN=shards SEED=%[1]d", *simFrom+k, result.Failure)
 					if failures++; failures >= *simFailuresMax {
 						next.Store(*simRuns)
 					}

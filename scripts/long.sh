@@ -1,0 +1,86 @@
+#!/bin/sh
+# Runs one randomized test until LONG is over, in rounds that each begin at a new seed. It finishes the last round, and
+# stops at the first failure. With SEED, it runs once. docs/testing.md describes the runs.
+#
+#   make long [RUN=world] [LONG=5m] [SEED=n]
+GO=${GO:-go}
+RUN=${RUN:-world}
+
+wrong() {
+	printf '%s\n' "$1" >&2
+	exit 2
+}
+
+# check prints and runs `go test`, which must not use an earlier result.
+check() {
+	echo "go test $*"
+	"$GO" test -count=1 -timeout 0 "$@"
+}
+
+# simulate PACKAGE FEW MANY runs one round of a simulator. Only a round of MANY seeds checks the coverage of situations.
+simulate() {
+	if [ -n "$SEED" ]; then
+		check "$1" -run TestNoSeedBreaksARule -v -sim.seed="$seed"
+	else
+		check "$1" -run TestNoSeedBreaksARule -v -sim.from="$seed" -sim.runs=$((left < 480 ? $2 : $3)) ||
+			exit 1 # The test names the seed that failed.
+	fi
+}
+
+round() {
+	case $RUN in
+	sim) simulate ./sim 500 10000 ;;
+	shards) simulate ./sim/internal/shardsim 100 1000 ;;
+	torture)
+		check ./persistentlog/pebblelog ./persistentlog/seglog -run TestRandomFaultsCauseNoSilentDataLoss -v -tortures=200 -seed="$seed" &&
+			check ./internal/node -run TestSnapshotsOnDemandSurvivePowerCuts -powercuts=20 -powercuts.seed="$seed"
+		;;
+	random)
+		export OARLOCK_SEED="$seed"
+		check . ./internal/node -run 'RandomLifecycle|TestPodsKeepOneHistory' && (cd hashicorp && check ./...)
+		;;
+	soak) OARLOCK_SOAK=1m OARLOCK_SOAK_SEED=$seed check ./cmd/oarlock -run 'TestSoak$' -v -exec "sh '$PWD/scripts/alone.sh'" ;;
+	drill)
+		sh scripts/lib.sh shared && OARLOCK_LIBRARY=$PWD/build/lib/liboarlock.so.1 OARLOCK_DRILL_SEED=$seed \
+			OARLOCK_DRILL=3m OARLOCK_DRILL_GROUPS=1m OARLOCK_DRILL_SHARDS=2m check ./cmd/oarlock -run TestDrill -v
+		;;
+	race) check -race ./... || exit 1 ;;
+	*) wrong "RUN must be world, bugs, sim, shards, torture, random, soak, drill, fuzz or race: \"$RUN\"" ;;
+	esac
+}
+
+[ -z "$SEED" ] || [ -z "$LONG" ] || wrong "SEED repeats one run: leave out LONG or SEED"
+case $SEED in
+0* | *[!0-9]*) wrong "SEED must be a positive number: \"$SEED\"" ;;
+esac
+[ -n "$SEED" ] || LONG=${LONG:-5m}
+seconds=0
+if [ -n "$LONG" ]; then
+	printf '%s\n' "$LONG" | grep -q -x -E '([1-9][0-9]{0,5}[hms])+' || wrong "LONG must be a time such as 90s, 5m or 1h30m: \"$LONG\""
+	seconds=$(($(echo "$LONG" | sed 's/h/*3600+/g; s/m/*60+/g; s/s/+/g')0))
+fi
+export GO LONG SEED
+
+case $RUN in
+fuzz | race) [ -z "$SEED" ] || wrong "RUN=$RUN has no seed: leave out SEED" ;;
+esac
+case $RUN in # These divide the time themselves.
+world) exec sh scripts/world.sh ;;
+bugs) exec sh scripts/world.sh bugs ;;
+fuzz) exec sh scripts/fuzz.sh "$seconds" ;;
+esac
+
+end=$(($(date +%s) + seconds))
+left=$seconds
+rounds=0
+while [ "$rounds" -eq 0 ] || [ "$left" -gt 0 ]; do
+	# Seeds that have passed before rarely find a bug. The factor keeps the seeds of two rounds apart.
+	seed=${SEED:-$(($(od -An -N4 -tu4 /dev/urandom) * 100000 + 1))}
+	round || {
+		echo "To repeat this failure: make long RUN=$RUN SEED=$seed"
+		exit 1
+	}
+	rounds=$((rounds + 1))
+	left=$((end - $(date +%s)))
+done
+echo "RUN=$RUN passed; rounds: $rounds"
