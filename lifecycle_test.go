@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -224,11 +225,7 @@ func (c *codeCluster) retire(id oarlock.ServerID, by oarlock.ServerID) {
 
 func TestRandomLifecycleKeepsTheCountAndTheMembers(t *testing.T) {
 	t.Parallel()
-	seed, err := strconv.ParseUint(os.Getenv("OARLOCK_SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
-	}
-	t.Logf("OARLOCK_SEED=%d", seed)
+	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	c := newCodeCluster(t, true)
 	pick := func() oarlock.ServerID { return c.ids()[random.IntN(len(c.nodes))] }

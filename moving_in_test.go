@@ -22,6 +22,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/sharedport"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
@@ -318,11 +319,7 @@ func (c *sharedCluster) verify() {
 
 func TestSharedPortsAndProfilesSurviveARandomLifecycle(t *testing.T) {
 	t.Parallel()
-	seed, err := strconv.ParseUint(os.Getenv("OARLOCK_SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
-	}
-	t.Logf("OARLOCK_SEED=%d", seed)
+	seed := testcluster.Seed(t)
 	random, c := rand.New(rand.NewPCG(seed, 0)), newSharedCluster(t)
 	steps := []func(s *sharedServer){
 		func(s *sharedServer) { c.verify(); c.start(s, oarlock.Profile{}) },
@@ -375,6 +372,7 @@ func TestSharedPortsAndProfilesSurviveARandomLifecycle(t *testing.T) {
 	}
 	s := c.servers[0]
 	s.options.Machine = &counter{}
+	var err error
 	s.node, err = oarlock.Start(s.options)
 	require.NoError(t, err)
 	require.Equal(t, want, s.node.Status().Profiles)

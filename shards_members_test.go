@@ -3,7 +3,6 @@ package oarlock_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"maps"
 	"math/rand/v2"
 	"os"
@@ -20,13 +19,12 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
-var (
-	operationSteps = flag.Int("operations.steps", 4, "number of random operations on the servers of a cluster with shards")
-	operationSeed  = flag.Uint64("operations.seed", 0, "seed of those operations (default: a random one)")
-)
+// operationSteps is the number of random operations on the servers of a cluster with shards.
+const operationSteps = 4
 
 func (c *shardCluster) running() []oarlock.ServerID { return slices.Sorted(maps.Keys(c.nodes)) }
 
@@ -100,21 +98,16 @@ func (c *shardCluster) drainAndRemove(cluster *client.Client, set *oarlock.Shard
 
 func TestRandomOperationsOnServersKeepEveryShardWhole(t *testing.T) {
 	t.Parallel()
-	seed := *operationSeed
-	if seed == 0 {
-		seed = rand.Uint64()
-	}
-	t.Log("-operations.seed", seed)
-	random, c := rand.New(rand.NewPCG(seed, 0)), newShardCluster(t, 3, nil)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Duration(2+*operationSteps)*time.Minute)
+	random, c := rand.New(rand.NewPCG(testcluster.Seed(t), 0)), newShardCluster(t, 3, nil)
+	ctx, cancel := context.WithTimeout(t.Context(), (2+operationSteps)*time.Minute)
 	defer cancel()
 	c.ctx = ctx
 	c.create("users", 6)
-	cluster, next := c.operator(3+*operationSteps), oarlock.ServerID(4)
+	cluster, next := c.operator(3+operationSteps), oarlock.ServerID(4)
 	set, err := cluster.Shards(c.ctx, "users")
 	require.NoError(t, err)
 	defer c.load(set, make([]int, 6))()
-	for step := range *operationSteps {
+	for step := range operationSteps {
 		id, choice := c.running()[random.IntN(len(c.nodes))], random.IntN(6)
 		t.Log("step", step, "choice", choice, "server", id, "of", c.running())
 		switch {

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -21,6 +20,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
@@ -30,8 +30,6 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/transport/memnet"
 )
-
-var shardSeeds = flag.Int("shard-seeds", 1, "the number of random runs with moving shards")
 
 // shardCluster is a cluster in memory whose state machines panic at the command "panic" on the servers in broken.
 type shardCluster struct {
@@ -118,11 +116,8 @@ type shardMap struct {
 
 // No server fails in this test, so every alarm is false. At the end, the replicas themselves say what the totals must be.
 func TestShardsThatComeMoveAndGoRaiseNoAlarm(t *testing.T) {
-	for range *shardSeeds {
-		seed := rand.Uint64()
-		t.Log("seed", seed)
-		synctest.Test(t, func(t *testing.T) { churnShards(t, seed) })
-	}
+	seed := testcluster.Seed(t)
+	synctest.Test(t, func(t *testing.T) { churnShards(t, seed) })
 }
 
 func churnShards(t *testing.T, seed uint64) {

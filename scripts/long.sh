@@ -37,7 +37,9 @@ round() {
 		;;
 	random)
 		export OARLOCK_SEED="$seed"
-		check . ./internal/node -run 'RandomLifecycle|TestPodsKeepOneHistory' && (cd hashicorp && check ./...)
+		tests='RandomLifecycle|RandomOperationsOnServers|PodsKeepOneHistory|RandomRollingUpgrades|ShardsExecuteEachWriteOnce'
+		tests="$tests|ShardsThatComeMoveAndGo|StatusReportsExactlyTheShards"
+		check . ./internal/node ./server ./server/servertest ./monitor ./cmd/oarlock -run "$tests" && (cd hashicorp && check ./...)
 		;;
 	soak) OARLOCK_SOAK=1m OARLOCK_SOAK_SEED=$seed check ./cmd/oarlock -run 'TestSoak$' -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	drill)

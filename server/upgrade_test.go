@@ -1,7 +1,6 @@
 package server_test
 
 import (
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -11,11 +10,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
-
-var upgradeSeeds = flag.Int("upgrade.seeds", 6, "number of random rolling upgrades for each kind of state machine")
 
 var (
 	releaseOne      = release{1, 1, []string{"a"}}
@@ -305,8 +303,8 @@ func randomRelease(random *rand.Rand, active uint64) release {
 }
 
 func TestRandomRollingUpgradesFollowTheOracle(t *testing.T) {
-	for range *upgradeSeeds {
-		seed := rand.Uint64()
+	first := testcluster.Seed(t)
+	for seed := first; seed < first+6; seed++ {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) {
 			forMemoryAndDurable(t, func(t *testing.T, durable bool) { runRandomUpgrades(t, seed, durable) })
 		})

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"regexp"
@@ -20,14 +19,13 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/transport/memnet"
 )
-
-var statusSeeds = flag.Int("status-seeds", 1, "the number of random runs of the status of shards")
 
 func TestStatusShowsShardsAndFailsIfOneHasNoLeader(t *testing.T) {
 	t.Parallel()
@@ -62,11 +60,8 @@ func TestStatusShowsShardsAndFailsIfOneHasNoLeader(t *testing.T) {
 
 // While all servers run, every problem is a false alarm. After crashes, the members of each shard say what must be shown.
 func TestStatusReportsExactlyTheShardsThatHaveLostServers(t *testing.T) {
-	for range *statusSeeds {
-		seed := rand.Uint64()
-		t.Log("seed", seed)
-		synctest.Test(t, func(t *testing.T) { judgeRandomShards(t, seed) })
-	}
+	seed := testcluster.Seed(t)
+	synctest.Test(t, func(t *testing.T) { judgeRandomShards(t, seed) })
 }
 
 func judgeRandomShards(t *testing.T, seed uint64) {

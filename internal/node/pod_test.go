@@ -25,6 +25,7 @@ import (
 	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -475,11 +476,7 @@ func TestPodsKeepOneHistoryAndEveryAcknowledgedWrite(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it waits for many elections")
 	}
-	seed, err := strconv.ParseUint(os.Getenv("OARLOCK_SEED"), 10, 64)
-	if err != nil {
-		seed = rand.Uint64()
-	}
-	t.Logf("OARLOCK_SEED=%d", seed)
+	seed := testcluster.Seed(t)
 	s := &podSet{t: t, random: rand.New(rand.NewPCG(seed, 0)), dir: t.TempDir(), size: 3}
 	var writer sync.WaitGroup
 	t.Cleanup(func() {

@@ -3,7 +3,6 @@ package servertest_test
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"sync"
@@ -15,17 +14,16 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
-var shardSeeds = flag.Uint64("shard-seeds", 3, "the number of runs of the randomized test of calls to shards")
-
 // Each command is unique, and the state machine counts its executions. A call without a deadline must succeed.
 func TestShardsExecuteEachWriteOnceWhileConnectionsLeadersAndReplicasChange(t *testing.T) {
-	first := rand.Uint64N(1 << 40)
-	for seed := first; seed < first+*shardSeeds; seed++ {
+	first := testcluster.Seed(t)
+	for seed := first; seed < first+3; seed++ {
 		t.Run(fmt.Sprint("seed ", seed), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { runShardFaults(t, seed) })
 		})
