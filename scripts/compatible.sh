@@ -2,7 +2,7 @@
 # Checks that programs written for any release still compile. Prints each incompatible change of the Go API, and fails
 # if there is one. The releases come from the history of this repository.
 set -eu
-releases="8894f79 f1dac12"
+releases=$(cut -d " " -f 1 internal/compat/releases.txt)
 apidiff="${GO:-go} run golang.org/x/exp/cmd/apidiff@v0.0.0-20261211212107-2c960c75c82f"
 module=github.com/oarlock/oarlock
 build=$PWD/build
@@ -43,12 +43,7 @@ failed=0
 for release in $releases; do
 	cached=$build/released-$release.api
 	if [ ! -s "$cached" ]; then
-		git cat-file -e "$release^{commit}" 2>/dev/null || {
-			echo "this copy of the repository lacks commit $release: fetch the whole history (git fetch --unshallow)"
-			exit 1
-		}
-		mkdir "$work/$release"
-		git archive "$release" | tar -x -C "$work/$release"
+		sh scripts/checkout.sh "$release" "$work/$release"
 		(cd "$work/$release" && run_apidiff -m -w "$cached.new" "$module")
 		mv "$cached.new" "$cached"
 	fi

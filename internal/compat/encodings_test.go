@@ -16,10 +16,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var record = flag.Bool("record", false, "rewrite testdata/*.golden by running the code of each release")
-
-// releases lists the released commits, oldest first.
-var releases = []string{"8894f79", "f1dac12"}
+var record = flag.String("record", "", "write testdata/VERSION.golden by running the code of this release")
 
 const moduleRoot = "../.."
 
@@ -27,24 +24,18 @@ const moduleRoot = "../.."
 // testdata/encodings.go describes the checks.
 func TestExportedTypesRoundTripAndMatchTheReleasedEncodings(t *testing.T) {
 	args := []string{"check"}
-	for _, commit := range releases {
-		golden, err := filepath.Abs(filepath.Join("testdata", commit+".golden"))
+	for _, version := range Releases() {
+		golden, err := filepath.Abs(filepath.Join("testdata", version+".golden"))
 		require.NoError(t, err)
-		if *record {
-			require.NoError(t, os.WriteFile(golden, runChecker(t, checkOut(t, commit), "record"), 0o600))
+		if *record == version {
+			source := t.TempDir()
+			run(t, moduleRoot, "sh", "scripts/checkout.sh", version, source)
+			require.NoError(t, os.WriteFile(golden, runChecker(t, source, "record"), 0o600))
 		}
 		require.FileExists(t, golden)
 		args = append(args, golden)
 	}
 	t.Logf("%s", runChecker(t, moduleRoot, args...))
-}
-
-// checkOut copies the tree of a commit into a temporary directory.
-func checkOut(t *testing.T, commit string) string {
-	dir := t.TempDir()
-	run(t, moduleRoot, "git", "archive", "--output", filepath.Join(dir, "source.tar"), commit)
-	run(t, dir, "tar", "-xf", "source.tar")
-	return dir
 }
 
 // runChecker compiles testdata/encodings.go against the module in root, runs it and returns its output.

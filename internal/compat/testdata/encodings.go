@@ -6,8 +6,8 @@
 // "check FILE..." takes the recordings of the releases, oldest first. It fails unless:
 //   - every sample is decoded to the value that was encoded;
 //   - every recorded encoding is decoded to the value that the release encoded;
-//   - MessagePack has the form of the oldest release, and JSON the form of the newest release. Only additional
-//     struct fields are allowed.
+//   - MessagePack and JSON have the form of every release, except those in otherForm. Only additional struct fields
+//     are allowed.
 package main
 
 import (
@@ -20,6 +20,7 @@ import (
 	"log"
 	"maps"
 	"os"
+	"path/filepath"
 	"reflect"
 	"slices"
 	"strconv"
@@ -46,6 +47,9 @@ var codecs = map[string]codec{
 		func(data []byte, to any) error { return gob.NewDecoder(bytes.NewReader(data)).Decode(to) },
 	},
 }
+
+// otherForm names the recording whose form a codec no longer has; see docs/decisions/0051-encodings-of-public-types.md.
+var otherForm = map[string]string{"json": "0.1.0.golden", "msgpack": "0.2.0.golden"}
 
 // sample is a value whose exported fields are all set, at every depth. Each field's value depends only on the path to
 // the field, so all versions choose the same value for the fields that they share.
@@ -226,11 +230,10 @@ func (u *untyped) DecodeMsgpack(d *msgpack.Decoder) (err error) {
 
 // recording is the encoding of one sample by a release.
 type recording struct {
-	file string
-	// oldest and newest are true if the recording is from the first or the latest release.
-	oldest, newest bool
-	count          int
-	data           []byte
+	file   string
+	newest bool // the recording is from the latest release
+	count  int
+	data   []byte
 }
 
 // readRecordings returns the recordings for each "type codec", in the order of files.
@@ -243,7 +246,7 @@ func readRecordings(files []string) map[string][]recording {
 		}
 		for line := range strings.Lines(string(text)) {
 			fields := strings.SplitN(strings.TrimSpace(line), " ", 4)
-			r := recording{file: file, oldest: i == 0, newest: i == len(files)-1, data: []byte(fields[3])}
+			r := recording{file: file, newest: i == len(files)-1, data: []byte(fields[3])}
 			if r.count, err = strconv.Atoi(fields[2]); err == nil && fields[1] != "json" {
 				r.data, err = base64.StdEncoding.DecodeString(fields[3])
 			}
@@ -273,7 +276,7 @@ func (s *sample) check(codecName string, recordings []recording) error {
 		if err := s.checkDecoding(c, r.data, r.count); err != nil {
 			return fmt.Errorf("cannot be decoded from %s: %w", r.file, err)
 		}
-		if codecName == "msgpack" && r.oldest || codecName == "json" && r.newest {
+		if codecName != "gob" && filepath.Base(r.file) != otherForm[codecName] {
 			if err := checkForm(c, r.data, data); err != nil {
 				return fmt.Errorf("is not encoded as in %s: %w", r.file, err)
 			}

@@ -1,0 +1,24 @@
+// Package compat lists the releases, and tests the current code against the encodings and the data that they wrote.
+// README.md describes all tests of the releases.
+package compat
+
+import (
+	_ "embed" // for the list of releases
+	"strings"
+)
+
+// releases has a line for each release, oldest first: its version and its commit. The scripts read the file too.
+//
+//go:embed releases.txt
+var releases string
+
+// Releases returns the versions of all releases, oldest first.
+func Releases() (versions []string) {
+	for line := range strings.Lines(releases) {
+		versions = append(versions, strings.Fields(line)[0])
+	}
+	return versions
+}
+
+// Finalizes reports whether a release has finalized groups, state checks and shards.
+func Finalizes(version string) bool { return version != "0.1.0" && version != "0.2.0" }
