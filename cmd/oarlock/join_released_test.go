@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// A release reports neither a history nor an active version.
+// 0.2.0 reports neither a history nor an active version.
 func TestJoinChecksAClusterOfARelease(t *testing.T) {
 	t.Parallel()
 	skipIfShort(t)

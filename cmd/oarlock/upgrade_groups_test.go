@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -21,22 +20,11 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// The test builds a program with the code of 0.2.0, so it runs only on request.
 func TestReleaseWithSeveralGroupsIsUpgradedServerByServerAndThenGetsShards(t *testing.T) {
 	t.Parallel()
-	if os.Getenv("OARLOCK_RELEASED_GROUPS") == "" {
-		t.Skip("sh scripts/released.sh groups")
-	}
-	command := releasedBinary(t, release020)
-	source, old := filepath.Dir(command), filepath.Join(t.TempDir(), "old")
-	require.NoError(t, os.CopyFS(filepath.Join(source, "cmd", "groups-release"), os.DirFS(filepath.Join("testdata", "groups-release"))))
-	out, err := exec.Command("go", "-C", source, "build", "-mod=mod", "-o", old, "./cmd/groups-release").CombinedOutput()
-	require.NoError(t, err, "%s", out)
-
-	c := newTestCluster(t, 3)
-	require.NoError(t, os.Remove(c.path)) // The release writes a file that it can read, with the same ports.
-	runToEnd(t, nil, command, "init", c.path, "--members", "3", "--port", c.member(1).Address[len("127.0.0.1:"):]).succeeds(t)
-	c.reloadConfig()
+	skipIfShort(t)
+	old := releasedProgram(t, release020, "groups-release")
+	c := releasedCluster(t, releasedBinary(t, release020), 3)
 	for _, m := range c.conf.Members {
 		c.startWith(m.ID, exec.Command(old, "node", c.path, formatID(m.ID)))
 	}
@@ -76,7 +64,70 @@ func TestReleaseWithSeveralGroupsIsUpgradedServerByServerAndThenGetsShards(t *te
 	require.Contains(t, oarlock(t, "rollback", c.path, file, "--confirm", c.conf.Cluster.String()).succeeds(t), "7 groups were rolled back")
 }
 
-// startWithGroups starts the current version of testdata/groups-release, which also has a kind.
+// At each stage, servers of both versions compare their states. At the end, the release rolls back to a backup set that the
+// current command has written.
+func TestReleaseWithShardsIsUpgradedAndDowngradedServerByServer(t *testing.T) {
+	forReleasesSince(t, "0.3.0", func(t *testing.T, version string) {
+		old, command := releasedProgram(t, version, "shards-release"), releasedBinary(t, version)
+		c := releasedCluster(t, command, 3)
+		startOld := func(id raft.ServerID) { c.startWith(id, exec.Command(old, "node", c.path, formatID(id))) }
+		for _, m := range c.conf.Members {
+			startOld(m.ID)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 4*testTimeout)
+		defer cancel()
+		cl := c.connect()
+		load := &ledgerLoad{t: t, ctx: ctx}
+		defer load.stop()
+		addShards := func(name string) {
+			set, err := cl.CreateShards(ctx, name, client.ShardOptions{Kind: kvKind, Count: 3})
+			require.NoError(t, err)
+			for _, shard := range set.All() {
+				load.add(shard)
+			}
+		}
+		awaitHealthy := func() {
+			oarlock(t, "member", "wait", c.path).succeeds(t)
+			load.awaitProgress()
+			oarlock(t, "verify", c.path).succeeds(t)
+		}
+		c.awaitFinalized()
+		oarlock(t, "member", "wait", c.path).succeeds(t)
+		for group := raft.GroupID(1); group <= 3; group++ {
+			load.add(cl.Group(group))
+		}
+		addShards("before")
+
+		nodes := make(map[raft.ServerID]*library.Node)
+		for _, m := range c.conf.Members {
+			require.Zero(t, c.nodes[m.ID].terminate(), "%s", c.nodes[m.ID].log)
+			nodes[m.ID] = startWithGroups(t, c.path, m.ID)
+			awaitHealthy()
+			if m.ID == 2 {
+				addShards("mixed")
+			}
+		}
+		oarlock(t, "snapshot", c.path, "1", "2").succeeds(t) // Server 3 replays the entries of new leaders instead.
+		for _, m := range c.conf.Members {
+			require.NoError(t, nodes[m.ID].Close())
+			startOld(m.ID)
+			awaitHealthy()
+		}
+		load.stop()
+		load.check()
+
+		file := filepath.Join(t.TempDir(), "backup")
+		oarlock(t, "backup", c.path, file).succeeds(t)
+		for _, group := range load.clients {
+			_, err := group.Propose(ctx, kv.Delete([]byte("ledger")))
+			require.NoError(t, err)
+		}
+		runToEnd(t, nil, command, "rollback", c.path, file, "--confirm", c.conf.Cluster.String()).succeeds(t)
+		load.check()
+	})
+}
+
+// startWithGroups starts the current version of testdata/shards-release.
 func startWithGroups(t *testing.T, path string, id raft.ServerID) *library.Node {
 	o, err := library.Load(path, id)
 	require.NoError(t, err)

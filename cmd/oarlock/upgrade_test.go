@@ -2,10 +2,12 @@ package main
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -14,73 +16,76 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/compat"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// These are the commits of the releases. Every later version must work with their servers and their stores.
+// These releases lack features that some tests are about. compat.Releases lists all releases.
 const (
-	release010 = "8894f79"
-	release020 = "f1dac12"
+	release010 = "0.1.0"
+	release020 = "0.2.0"
 )
 
-// releaseBuilds builds the command of each release at most once for all tests.
-var releaseBuilds = map[string]func() (string, error){
-	release010: sync.OnceValues(func() (string, error) { return buildRelease(release010) }),
-	release020: sync.OnceValues(func() (string, error) { return buildRelease(release020) }),
-}
+// releaseBuilds maps a version to the function that builds its command, at most once for all tests.
+var releaseBuilds sync.Map
 
-// releasedBinary returns the path of a release's command. It skips the test if the commit is not in the Git history.
-func releasedBinary(t *testing.T, commit string) string {
+// releasedBinary returns the path of a release's command, which lies in the root of that release's source. It skips the
+// test if the release is not in the Git history.
+func releasedBinary(t *testing.T, version string) string {
 	t.Helper()
-	git, err := exec.LookPath("git")
-	if err != nil {
-		t.Skipf("the old version is taken from the history, and git is not here: %v", err)
+	source := filepath.Join(filepath.Dir(binary), version)
+	path := filepath.Join(source, "oarlock-"+version)
+	build, _ := releaseBuilds.LoadOrStore(version, sync.OnceValues(func() ([]byte, error) {
+		if out, err := exec.Command("sh", "../../scripts/checkout.sh", version, source).CombinedOutput(); err != nil {
+			return out, err
+		}
+		return exec.Command("go", "-C", source, "build", "-o", path, "./cmd/oarlock").CombinedOutput()
+	}))
+	out, err := build.(func() ([]byte, error))()
+	const notInHistory = 3 // the exit status of checkout.sh
+	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == notInHistory {
+		t.Skipf("%s", out)
 	}
-	if out, err := exec.Command(git, "cat-file", "-e", commit+"^{commit}").CombinedOutput(); err != nil {
-		t.Skipf("the old version, commit %s, is not in this history (shallow? `git fetch --unshallow`): %s",
-			commit, bytes.TrimSpace(out))
-	}
-	path, err := releaseBuilds[commit]()
-	require.NoError(t, err, "building commit %s", commit)
+	require.NoError(t, err, "building %s: %s", version, out)
 	return path
 }
 
-// buildRelease builds the command of a release outside the repository, and returns its path.
-func buildRelease(commit string) (path string, err error) {
-	source := filepath.Join(filepath.Dir(binary), commit)
-	if err := os.Mkdir(source, 0o700); err != nil {
-		return "", err
+// releasedProgram builds a program in testdata with the code of a release, and returns its path.
+func releasedProgram(t *testing.T, version, name string) string {
+	t.Helper()
+	source, path := filepath.Dir(releasedBinary(t, version)), filepath.Join(t.TempDir(), name+"-"+version)
+	main, err := filepath.Abs(filepath.Join("testdata", name, "main.go"))
+	require.NoError(t, err)
+	goBuild(t, source, "-o", path, main)
+	return path
+}
+
+// goBuild has no time limit, because it can take minutes with an empty cache on a busy machine.
+func goBuild(t *testing.T, dir string, args ...string) {
+	t.Helper()
+	out, err := exec.Command("go", append([]string{"-C", dir, "build"}, args...)...).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+}
+
+// forReleasesSince runs a parallel subtest for the release first and for each later one.
+func forReleasesSince(t *testing.T, first string, test func(t *testing.T, version string)) {
+	t.Parallel()
+	skipIfShort(t)
+	all := compat.Releases()
+	for _, version := range all[slices.Index(all, first):] {
+		t.Run(version, func(t *testing.T) {
+			t.Parallel()
+			test(t, version)
+		})
 	}
-	path = filepath.Join(source, "oarlock-"+commit)
-	for _, step := range []struct {
-		dir  string
-		args []string
-	}{
-		{filepath.Join("..", ".."), []string{"git", "archive", "--format=tar", "--output", filepath.Join(source, "source.tar"), commit}},
-		{source, []string{"tar", "-xf", "source.tar"}},
-		// The current versions of the dependencies are already in the build cache. Only the dependencies that define
-		// data formats are pinned to the versions of the releases.
-		{filepath.Join("..", ".."), []string{"cp", "go.mod", "go.sum", source}},
-		{source, []string{
-			"go", "mod", "edit",
-			"-require=github.com/cockroachdb/pebble/v2@v2.1.7", "-require=github.com/vmihailenco/msgpack/v5@v5.4.1",
-		}},
-		{source, []string{"go", "build", "-mod=mod", "-o", path, "./cmd/oarlock"}},
-	} {
-		c := exec.Command(step.args[0], step.args[1:]...)
-		c.Dir = step.dir
-		if out, err := c.CombinedOutput(); err != nil {
-			return "", fmt.Errorf("%q: %w: %s", step.args, err, out)
-		}
-	}
-	return path, nil
 }
 
 // mixedCluster runs servers of two versions, under a load that detects any failed call.
 type mixedCluster struct {
 	*testCluster
-	old  string
-	load *demoLoad
+	old       string // the command of the release
+	finalized bool   // the release finalizes its clusters
+	load      *demoLoad
 }
 
 // startAs starts a server with the given binary.
@@ -116,6 +121,9 @@ func (m *mixedCluster) rotateLeadership() {
 	for _, version := range []string{m.old, binary} {
 		runToEnd(m.t, nil, version, "status", m.path).succeeds(m.t)
 		runToEnd(m.t, nil, version, "member", "list", m.path).succeeds(m.t)
+		if m.finalized { // Different state hashes would quarantine a replica.
+			runToEnd(m.t, nil, version, "verify", m.path).succeeds(m.t)
+		}
 	}
 }
 
@@ -149,13 +157,7 @@ func (m *mixedCluster) addAndRemoveServer(id raft.ServerID, version, command str
 // servers of both versions lead, a new server joins through a snapshot, and the commands of both versions work. The
 // first server is also downgraded once, as an operator might do.
 func TestServersOfEachReleaseAreUpgradedOneByOneUnderLoad(t *testing.T) {
-	t.Parallel()
-	for _, commit := range []string{release010, release020} {
-		t.Run(commit, func(t *testing.T) {
-			t.Parallel()
-			upgradeOneByOne(t, releasedBinary(t, commit))
-		})
-	}
+	forReleasesSince(t, release010, upgradeOneByOne)
 }
 
 // releasedCluster returns a cluster whose configuration file and stores the command of a release has created.
@@ -177,13 +179,16 @@ func releasedCluster(t *testing.T, old string, servers int) *testCluster {
 	return c
 }
 
-func upgradeOneByOne(t *testing.T, old string) {
-	c := releasedCluster(t, old, 3)
-	m := &mixedCluster{testCluster: c, old: old}
+func upgradeOneByOne(t *testing.T, version string) {
+	old := releasedBinary(t, version)
+	m := &mixedCluster{testCluster: releasedCluster(t, old, 3), old: old, finalized: compat.Finalizes(version)}
 	for id := raft.ServerID(1); id <= 3; id++ {
 		m.startAs(id, old)
 	}
 	m.leader()
+	if m.finalized {
+		m.awaitFinalized()
+	}
 	var kept func()
 	m.load, kept = m.testCluster.startWriters(m.connect())
 
@@ -202,11 +207,13 @@ func upgradeOneByOne(t *testing.T, old string) {
 	m.requireEqualStates()
 }
 
-// downgradeEveryServer checks that a cluster of new servers has not finalized itself. Each server then goes back to the
-// old version, which must read the new version's log and snapshot.
+// downgradeEveryServer checks that the new servers have not finalized a cluster by themselves. Each server then goes
+// back to the old version, which must read the new version's log and snapshot.
 func (m *mixedCluster) downgradeEveryServer() {
 	m.t.Helper()
-	m.awaitFinalizingDue()
+	if !m.finalized {
+		m.awaitFinalizingDue()
+	}
 	oarlock(m.t, "member", "wait", m.path).succeeds(m.t) // a server that has executed nothing cannot take a snapshot
 	oarlock(m.t, "snapshot", m.path).succeeds(m.t)
 	for _, member := range m.conf.Members {
@@ -221,6 +228,18 @@ func (c *testCluster) awaitFinalizingDue() {
 		g, err := c.group(c.leader())
 		require.False(c.t, g.Upgrade.Finalized)
 		if err == nil && !g.Upgrade.CanFinalize {
+			err = fmt.Errorf("%+v", g.Upgrade)
+		}
+		return err
+	})
+}
+
+// awaitFinalized waits until a new cluster has finalized itself.
+func (c *testCluster) awaitFinalized() {
+	c.t.Helper()
+	eventually(c.t, "the group is finalized", func() error {
+		g, err := c.group(c.leader())
+		if err == nil && !g.Upgrade.Finalized {
 			err = fmt.Errorf("%+v", g.Upgrade)
 		}
 		return err

@@ -8,17 +8,20 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/vmihailenco/msgpack/v5"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/compat"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// typedApplication is a program in testdata/ledger, built on 0.2.0 and on the current code.
+// typedApplication is a program in testdata/ledger, built on a release and on the current code.
 type typedApplication struct {
+	release      string
 	old, current string
 	encode       func(operation string, arguments map[string]any) any
 	query        any
@@ -27,51 +30,55 @@ type typedApplication struct {
 }
 
 func TestModelGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
-	t.Parallel()
 	skipIfShort(t)
-	source := filepath.Dir(releasedBinary(t, release020))
-	app := typedApplication{
-		old: filepath.Join(t.TempDir(), "ledger-old"), current: filepath.Join(t.TempDir(), "ledger"), readyResult: []any{"", int8(0)},
-		encode: func(operation string, arguments map[string]any) any {
-			arguments["Op"] = operation
-			return arguments
-		},
-	}
-	require.NoError(t, os.CopyFS(filepath.Join(source, "cmd", "ledger"), os.DirFS(filepath.Join("testdata", "ledger"))))
-	runToEnd(t, nil, "go", "build", "-C", source, "-o", app.old, "./cmd/ledger").succeeds(t)
-	runToEnd(t, nil, "go", "build", "-o", app.current, "./testdata/ledger").succeeds(t)
-	app.upgradeAndDowngrade(t)
+	current := filepath.Join(t.TempDir(), "ledger")
+	build := sync.OnceValues(exec.Command("go", "build", "-o", current, "./testdata/ledger").CombinedOutput)
+	forReleasesSince(t, release020, func(t *testing.T, version string) {
+		out, err := build()
+		require.NoError(t, err, "%s", out)
+		typedApplication{
+			release: version, old: releasedProgram(t, version, "ledger"), current: current, readyResult: []any{"", int8(0)},
+			encode: func(operation string, arguments map[string]any) any {
+				arguments["Op"] = operation
+				return arguments
+			},
+		}.upgradeAndDowngrade(t)
+	})
 }
 
-// The test builds the C library of 0.2.0, so it runs only on request: sh scripts/released.sh mixed.
+// The test needs the current C library, so scripts/released.sh runs it.
 func TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster(t *testing.T) {
-	t.Parallel()
 	library := os.Getenv("OARLOCK_MIXED_LIBRARY")
 	if library == "" {
 		t.Skip("make lib && sh scripts/released.sh mixed")
 	}
-	source := filepath.Dir(releasedBinary(t, release020))
-	runToEnd(t, nil, "sh", filepath.Join(source, "scripts", "lib.sh"), "shared").succeeds(t)
 	here, err := os.Getwd()
 	require.NoError(t, err)
-	launcher := func(name, root, library string) string {
-		path := filepath.Join(t.TempDir(), name)
-		script := fmt.Sprintf("#!/bin/sh\nOARLOCK_LIBRARY='%s' PYTHONPATH='%s/bindings/python' exec python3 -B '%s' \"$@\"\n",
-			library, root, filepath.Join(here, "testdata", "ledger", "ledger.py"))
-		require.NoError(t, os.WriteFile(path, []byte(script), 0o700))
-		return path
-	}
 	call := func(method string, arguments map[string]any) any {
 		return map[string]any{"Method": method, "Args": arguments}
 	}
-	typedApplication{
-		old:     launcher("ledger-old", source, filepath.Join(source, "build", "lib", "liboarlock.so.1")),
-		current: launcher("ledger", filepath.Join(here, "..", ".."), library),
-		encode:  call, query: call("show", map[string]any{}), readyResult: []any{"", nil},
-	}.upgradeAndDowngrade(t)
+	forReleasesSince(t, release020, func(t *testing.T, version string) {
+		source := filepath.Dir(releasedBinary(t, version))
+		oldLibrary := filepath.Join(source, "liboarlock.so.1")
+		goBuild(t, source, "-buildmode=c-shared", "-o", oldLibrary, "./capi")
+		launcher := func(name, root, library string) string {
+			path := filepath.Join(t.TempDir(), name)
+			// Without cached bytecode, each start would compile the package.
+			script := fmt.Sprintf("#!/bin/sh\nunset PYTHONDONTWRITEBYTECODE\n"+
+				"OARLOCK_LIBRARY='%s' PYTHONPATH='%s/bindings/python' PYTHONPYCACHEPREFIX='%s' exec python3 '%s' \"$@\"\n",
+				library, root, t.TempDir(), filepath.Join(here, "testdata", "ledger", "ledger.py"))
+			require.NoError(t, os.WriteFile(path, []byte(script), 0o700))
+			return path
+		}
+		typedApplication{
+			release: version, old: launcher("ledger-"+version, source, oldLibrary),
+			current: launcher("ledger", filepath.Join(here, "..", ".."), library),
+			encode:  call, query: call("show", map[string]any{}), readyResult: []any{"", nil},
+		}.upgradeAndDowngrade(t)
+	})
 }
 
-// typedCluster sends each command that a cluster executes to a single server of 0.2.0 as well. That server is the
+// typedCluster sends each command that a cluster executes to a single server of the release as well. That server is the
 // oracle for the results and for the state.
 type typedCluster struct {
 	*testCluster
@@ -94,11 +101,18 @@ func (app typedApplication) upgradeAndDowngrade(t *testing.T) {
 	oarlock(t, "snapshot", c.path).succeeds(t)
 	c.restartAs(app.current, 2, 3) // They restore old snapshots.
 	c.runUnderEachLeader()
-	c.awaitFinalizingDue()
+	if !compat.Finalizes(app.release) {
+		c.awaitFinalizingDue()
+	}
 	oarlock(t, "verify", c.path).succeeds(t)
 	oarlock(t, "snapshot", c.path, "1", "2").succeeds(t)
 	c.restartAs(app.old, 1, 2, 3) // Two restore new snapshots, and one replays entries of new leaders.
 	c.runUnderEachLeader()
+	if compat.Finalizes(app.release) {
+		c.restartAs(app.current, 1)
+		oarlock(t, "verify", c.path).succeeds(t) // Both versions give the state the same hash.
+		return
+	}
 
 	c.restartAs(app.current, 1, 2, 3)
 	c.awaitFinalizingDue()
@@ -110,12 +124,15 @@ func (app typedApplication) upgradeAndDowngrade(t *testing.T) {
 
 func (app typedApplication) startReleased(t *testing.T, servers int) *typedCluster {
 	c := &typedCluster{
-		testCluster: releasedCluster(t, releasedBinary(t, release020), servers), app: app, running: make(map[raft.ServerID]string),
+		testCluster: releasedCluster(t, releasedBinary(t, app.release), servers), app: app, running: make(map[raft.ServerID]string),
 	}
 	for _, m := range c.conf.Members {
 		c.startAs(app.old, m.ID)
 	}
 	c.toCluster = c.connect()
+	if compat.Finalizes(app.release) {
+		c.awaitFinalized()
+	}
 	eventually(t, "the application accepts commands", func() error {
 		var result []any
 		raw, err := c.propose(c.toCluster, c.marshal(app.encode("nothing", map[string]any{})))
@@ -195,6 +212,10 @@ func (c *typedCluster) runUnderEachLeader() {
 			command, wellFormed := c.nextCommand()
 			got, err := c.propose(c.toCluster, command)
 			if errors.Is(err, client.ErrRejected) && !wellFormed {
+				if compat.Finalizes(c.app.release) {
+					_, err = c.propose(c.oracle, command)
+					require.ErrorIs(c.t, err, client.ErrRejected, "the release accepts command %q", command)
+				}
 				continue
 			}
 			require.NoError(c.t, err, "command %q", command)

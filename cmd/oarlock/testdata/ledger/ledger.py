@@ -1,4 +1,4 @@
-"""An application that runs on the Python package of 0.2.0 and on the current one. One command changes the state before
+"""An application that runs on the Python package of 0.2.0 and on every later one. One command changes the state before
 it raises an exception, which 0.2.0 tolerated. Usage: ledger.py node CONFIG ID"""
 
 import logging

@@ -1,4 +1,4 @@
-// Command ledger is an application that compiles against 0.2.0 and against the current code. It has the habits that
+// Command ledger is an application that compiles against 0.2.0 and every later version. It has the habits that
 // 0.2.0 tolerated: narrow numbers, and a command that changes the state before it is refused.
 //
 // Usage: ledger node CONFIG ID
