@@ -1,0 +1,105 @@
+package compat
+
+import (
+	"archive/zip"
+	"encoding/json"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/server"
+)
+
+// unpack copies the files that 0.3.0 wrote with one kind of log into a new directory.
+func unpack(t *testing.T, kind string) (dir string, r recording) {
+	t.Parallel()
+	files, err := zip.OpenReader(filepath.Join("testdata", "0.3.0", kind+".zip"))
+	require.NoError(t, err)
+	defer files.Close()
+	dir = t.TempDir()
+	require.NoError(t, os.CopyFS(dir, files))
+	text, err := os.ReadFile(filepath.Join("testdata", "0.3.0", kind+".json"))
+	require.NoError(t, err)
+	require.NoError(t, json.Unmarshal(text, &r))
+	return dir, r
+}
+
+// requireContinued checks that the server has the stored state, executes further commands as the release did, and keeps
+// their effects over a restart.
+func requireContinued(s *depotServer, dir string, r recording) {
+	require.Equal(s.t, r.Stored, s.state(true))
+	require.Equal(s.t, r.Results, s.run(3))
+	s.stop()
+	s = startDepot(s.t, dir, oarlock.Start)
+	require.Equal(s.t, r.Final, s.state(false))
+	require.Empty(s.t, s.Status().Problems)
+}
+
+// removeStates leaves only the log and the local records, so that every group executes all its entries again.
+func removeStates(t *testing.T, dir string) {
+	for _, storage := range []string{"notes", "data/shards"} {
+		require.DirExists(t, filepath.Join(dir, storage))
+		require.NoError(t, os.RemoveAll(filepath.Join(dir, storage)))
+	}
+	snapshots, err := fs.Glob(os.DirFS(dir), "data/snapshots/*/*.snapshot")
+	require.NoError(t, err)
+	require.NotEmpty(t, snapshots)
+	for _, name := range snapshots {
+		require.NoError(t, os.Remove(filepath.Join(dir, name)))
+	}
+}
+
+func TestStoresOfTheReleaseReplayToTheSameResultsAndContinue(t *testing.T) {
+	t.Parallel()
+	for _, kind := range []string{"segments", "pebble"} {
+		for _, from := range []string{"the snapshots", "the first entry"} {
+			t.Run(kind+" from "+from, func(t *testing.T) {
+				dir, r := unpack(t, kind)
+				if from == "the first entry" {
+					removeStates(t, dir)
+				}
+				s := startDepot(t, dir, oarlock.Start)
+				require.Equal(t, r.Stored, s.state(true))
+				require.NotEmpty(t, r.Sessions)
+				for _, c := range r.Sessions { // A retry returns the result from the snapshot or from the replay.
+					result, index, err := s.Server().ProposeIndexed(s.ctx,
+						server.Proposal{Group: c.Group, Session: c.Session, Sequence: c.Sequence, Floor: 1, Command: c.Command})
+					require.NoError(t, err)
+					require.Equal(t, c.Index, index, "group %d", c.Group)
+					require.Equal(t, string(c.Result), string(result), "group %d, entry %d", c.Group, c.Index)
+				}
+				requireContinued(s, dir, r)
+			})
+		}
+	}
+}
+
+func TestBackupsAndTheArchiveOfTheReleaseAreRestored(t *testing.T) {
+	t.Parallel()
+	for _, name := range []string{"set.backup", "history.backup", "archive"} {
+		t.Run(name, func(t *testing.T) {
+			old, r := unpack(t, "segments")
+			dir := t.TempDir()
+			requireContinued(startDepot(t, dir, func(o oarlock.Options) (*oarlock.Node, error) {
+				o.Cluster = "restored"
+				return oarlock.Restore(o, filepath.Join(old, name))
+			}), dir, r)
+		})
+	}
+}
+
+func TestStoreOfTheReleaseIsRolledBackToItsArchiveAndItsBackup(t *testing.T) {
+	dir, r := unpack(t, "segments")
+	_, err := archive.Check(t.Context(), archive.Directory(filepath.Join(dir, "archive")))
+	require.NoError(t, err)
+	s := startDepot(t, dir, oarlock.Start)
+	require.NoError(t, s.Rollback(s.ctx, filepath.Join(dir, "archive"), oarlock.RollbackOptions{UntilTime: r.FirstTime, Scratch: t.TempDir()}))
+	require.Equal(t, r.First, s.state(true))
+	require.NoError(t, s.Rollback(s.ctx, filepath.Join(dir, "set.backup"), oarlock.RollbackOptions{}))
+	requireContinued(s, dir, r)
+}
