@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -61,7 +62,14 @@ func startPlacedServers(t *testing.T, placements []groupPlacement) func(context.
 		}
 		servers = append(servers, s)
 	}
-	time.Sleep(time.Minute) // in virtual time: the groups bootstrap and elect their leaders
+	for i, p := range placements {
+		for _, group := range append(p.open, raft.DefaultGroup) {
+			testcluster.Wait(t, "the group is bootstrapped and has a leader", func() bool {
+				status, _ := servers[i].GroupStatus(group)
+				return status.Leader != 0 && status.Applied > 0
+			})
+		}
+	}
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		i := slices.IndexFunc(members, func(m raft.Member) bool { return m.Address == address })
 		switch {
