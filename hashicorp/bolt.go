@@ -25,7 +25,7 @@ type boltLog struct {
 	db      *bbolt.DB
 	tx      *bbolt.Tx
 	entries *bbolt.Bucket
-	empty   bool
+	last    uint64 // the index of the last entry; 0 if there is none
 }
 
 const usualLogName = "raft.db"
@@ -50,7 +50,7 @@ func findBoltLog(dir string) (found *boltLog, err error) {
 		case err != nil:
 			found.close()
 			return nil, err
-		case log.empty:
+		case log.last == 0:
 			log.close()
 		case found != nil:
 			found.close()
@@ -65,7 +65,8 @@ func findBoltLog(dir string) (found *boltLog, err error) {
 	}
 	// Any other empty file may be the second file, beside a log that is missing or beyond recognition.
 	if found, err = openBoltLog(filepath.Join(dir, usualLogName)); errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("no bolt file in %s holds log entries: if the log is elsewhere or empty, set ImportOptions.LogFile", dir)
+		return nil, fmt.Errorf("no bolt file in %s holds log entries: if the log is elsewhere or empty, set ImportOptions.LogFile; "+
+			"if it is a log of raft-wal, convert it first (see docs/hashicorp.md)", dir)
 	}
 	return found, err
 }
@@ -126,8 +127,12 @@ func (l *boltLog) open() (err error) {
 	if err := l.checkPages(l.entries); err != nil {
 		return err
 	}
-	key, _ := l.entries.Cursor().First()
-	l.empty = key == nil
+	if key, _ := l.entries.Cursor().Last(); key != nil {
+		if len(key) != 8 || binary.BigEndian.Uint64(key) == 0 {
+			return l.damaged("the key of its last entry is invalid")
+		}
+		l.last = binary.BigEndian.Uint64(key)
+	}
 	return nil
 }
 

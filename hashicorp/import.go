@@ -57,7 +57,8 @@ type Imported struct {
 
 // Import reads the directories of a stopped hashicorp/raft cluster, rebuilds the state in fsm, and writes it to a new
 // backup file for oarlock.Restore. fsm must be empty; discard it afterwards. Import reads logs of raft-boltdb v1 and v2
-// and file snapshots, and never writes to them. After an error there is no file.
+// and file snapshots, and never writes to them. It fails if a directory has later entries in a log of raft-wal, or in
+// another bolt file beside an empty log. After an error there is no file.
 //
 // Import uses the server that would win an election, and executes its whole log, as that server would as leader. The
 // state therefore has every acknowledged write, and may have some whose callers never got an answer. All indexes of the

@@ -132,7 +132,83 @@ func TestImportOfARandomHistoryKeepsEveryAcknowledgedWrite(t *testing.T) {
 				}
 			}
 			require.Equal(t, before, fingerprint(t, old.dirs))
+
+			// With the logs in stores of their own, the import gives the same state or names such a store.
+			want, _, err := importState(t, hashicorp.ImportOptions{Dirs: old.dirs}, false)
+			require.NoError(t, err)
+			moved := []string{"log.db", "log/entries.db", "a/b/raft.db"}[random.IntN(3)]
+			for _, dir := range old.dirs {
+				moveLog(t, dir, moved)
+			}
+			for _, logFile := range []string{"", "raft.db", moved} {
+				state, _, err := importState(t, hashicorp.ImportOptions{Dirs: old.dirs, LogFile: logFile}, false)
+				if err != nil && logFile != moved {
+					require.ErrorContains(t, err, moved+" ends at entry")
+					continue
+				}
+				require.NoError(t, err)
+				require.Equal(t, want, state, "LogFile %q", logFile)
+			}
 		})
+	}
+}
+
+// moveLog gives a server's log another path, and leaves a raft.db without entries.
+func moveLog(t *testing.T, dir, to string) {
+	require.NoError(t, os.MkdirAll(filepath.Dir(filepath.Join(dir, to)), 0o700))
+	require.NoError(t, os.Rename(filepath.Join(dir, "raft.db"), filepath.Join(dir, to)))
+	require.NoError(t, openStore(t, filepath.Join(dir, "raft.db"), storeV2).Close())
+}
+
+// raft-wal 0.4.0 has written testdata/wal. The log ends at entry 9, and its newest segment begins at entry 7.
+func TestImportRefusesToMissTheEntriesOfAnotherStore(t *testing.T) {
+	t.Parallel()
+	withWAL := func(dir string) {
+		require.NoError(t, os.CopyFS(filepath.Join(dir, "wal"), os.DirFS("testdata/wal")))
+		locked := openStore(t, filepath.Join(dir, "wal", "wal-meta.db"), storeV2) // as after a conversion in this process
+		t.Cleanup(func() { require.NoError(t, locked.Close()) })
+	}
+	withLink := func(to string) func(string) {
+		return func(dir string) {
+			require.NoError(t, os.Mkdir(filepath.Join(dir, "disks"), 0o700))
+			require.NoError(t, os.Symlink(to, filepath.Join(dir, "disks", "log")))
+		}
+	}
+	withDamagedWAL := func(dir string) {
+		withWAL(dir)
+		require.NoError(t, os.WriteFile(filepath.Join(dir, "wal", "00000000000000000008-0000000000000009.wal"), []byte("unknown format"), 0o600))
+	}
+	nine := slices.Repeat([]uint64{2}, 9)
+	other := writeServer(t, storeV1, nine...)
+	for name, c := range map[string]struct {
+		entries, snapshot int
+		add               func(dir string)
+		refusal           string
+	}{
+		"nothing else":                 {0, 4, func(string) {}, ""},
+		"a link to itself":             {0, 4, withLink(".."), ""},
+		"a later bolt log":             {0, 8, withLink(other), "raft.db ends at entry 9"},
+		"a log that was given up":      {2, 4, withLink(other), "raft.db ends at entry 9"},
+		"a bolt log in the snapshot":   {0, 9, withLink(other), ""},
+		"the log of another group":     {5, 4, withLink(other), ""},
+		"a link to a missing disk":     {0, 4, withLink("missing"), "the search for another log has failed"},
+		"that link beside a used log":  {5, 4, withLink("missing"), ""},
+		"a later raft-wal":             {0, 8, withWAL, "wal ends at entry 9"},
+		"a raft-wal, partly converted": {8, 4, withWAL, "wal ends at entry 9"},
+		"a raft-wal, converted":        {9, 4, withWAL, ""},
+		"a raft-wal in the snapshot":   {0, 9, withWAL, ""},
+		"an unreadable raft-wal":       {0, 9, withDamagedWAL, "unknown version"},
+	} {
+		dir := writeServer(t, storeV2, nine[:c.entries]...)
+		writeSnapshot(t, dir, uint64(c.snapshot), 2)
+		c.add(dir)
+		_, imported, err := importState(t, dirsOf(dir), false)
+		if c.refusal != "" {
+			require.ErrorContains(t, err, c.refusal, name)
+			continue
+		}
+		require.NoError(t, err, name)
+		require.EqualValues(t, max(c.entries, c.snapshot), imported.Index, name)
 	}
 }
 

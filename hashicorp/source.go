@@ -29,7 +29,7 @@ type source struct {
 	configuration       raft.Configuration
 }
 
-// openSource locks a server's log, and checks that the log continues its newest snapshot.
+// openSource locks a server's log, and checks that the log continues its newest snapshot and is the server's only one.
 func openSource(ctx context.Context, id raft.ServerID, o ImportOptions) (_ *source, err error) {
 	s, dir := &source{id: id}, o.Dirs[id]
 	if o.LogFile != "" {
@@ -42,6 +42,9 @@ func openSource(ctx context.Context, id raft.ServerID, o ImportOptions) (_ *sour
 	}
 	if s.snapshot, err = newestSnapshot(filepath.Join(dir, o.SnapshotDir, "snapshots")); err == nil {
 		err = s.scanLog(ctx)
+	}
+	if err == nil {
+		err = s.refuseOtherLogs(ctx, o)
 	}
 	if err != nil {
 		s.log.close()

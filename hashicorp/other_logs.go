@@ -1,0 +1,164 @@
+package hashicorp
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+)
+
+// logSearch looks in a server's directory for entries that the import would miss. An application can keep the term and
+// the vote in one store and the log in another, or can have moved its log. The first store then looks like a log that is
+// empty or short. The search never chooses a store, because the one that it finds may belong to another Raft group.
+type logSearch struct {
+	path string // of the log that the import reads
+	last uint64 // the highest index in that log and in the snapshot
+	// stale is set if the log is empty or ends before the snapshot, so that nothing shows that the server has used it.
+	// Otherwise only raft-wal counts, to which applications move, and what cannot be read is skipped.
+	stale bool
+	seen  map[string]bool // directories, without symbolic links
+}
+
+// refuseOtherLogs returns an error if another store in the server's directory has entries after the last one of s.
+func (s *source) refuseOtherLogs(ctx context.Context, o ImportOptions) error {
+	search := logSearch{
+		path: s.log.path, last: max(s.log.last, s.snapshot.Index),
+		stale: s.log.last == 0 || s.log.last < s.snapshot.Index, seen: make(map[string]bool),
+	}
+	for id, dir := range o.Dirs {
+		if id != s.id {
+			if _, err := search.enter(dir); err != nil {
+				return err
+			}
+		}
+	}
+	return search.visit(ctx, o.Dirs[s.id])
+}
+
+// enter reports whether a directory is new to the search.
+func (l logSearch) enter(dir string) (isNew bool, err error) {
+	if dir, err = filepath.Abs(dir); err == nil {
+		dir, err = filepath.EvalSymlinks(dir)
+	}
+	isNew, l.seen[dir] = !l.seen[dir], true
+	return isNew, err
+}
+
+// visit searches a directory and those below it. It follows symbolic links, because a log often has its own disk.
+func (l logSearch) visit(ctx context.Context, dir string) error {
+	if isNew, err := l.enter(dir); err != nil || !isNew {
+		return l.unreadable(err)
+	}
+	files, err := os.ReadDir(dir)
+	if err != nil {
+		return l.unreadable(err)
+	}
+	segment := "" // the newest one of raft-wal
+	for _, file := range files {
+		path := filepath.Join(dir, file.Name())
+		switch info, statErr := os.Stat(path); {
+		case ctx.Err() != nil:
+			err = context.Cause(ctx)
+		case file.Name() == "lost+found": // Only root can read it.
+		case file.Name() == "wal-meta.db": // It has no entries, and raft-wal keeps it locked even after Close.
+		case statErr != nil:
+			err = l.unreadable(statErr)
+		case info.IsDir():
+			err = l.visit(ctx, path)
+		case walSegmentName.MatchString(file.Name()):
+			segment = path
+		case l.stale && path != l.path:
+			err = l.checkBolt(path)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if segment == "" {
+		return nil
+	}
+	last, err := lastWALIndex(segment)
+	if err != nil || last <= l.last {
+		return l.unreadable(err)
+	}
+	return fmt.Errorf("%s has no entry after %d, but the raft-wal log in %s ends at entry %d: convert that log to a bolt file "+
+		"(see docs/hashicorp.md), or move it away if it is not this server's log", l.path, l.last, dir, last)
+}
+
+func (l logSearch) checkBolt(path string) error {
+	if isBolt, err := hasBoltMagic(path); err != nil || !isBolt {
+		return l.unreadable(err)
+	}
+	other, err := openBoltLog(path)
+	if errors.Is(err, errNoLog) {
+		return nil
+	} else if err != nil {
+		return l.unreadable(err)
+	}
+	defer other.close()
+	if other.last <= l.last {
+		return nil
+	}
+	return fmt.Errorf("%s has no entry after %d, but %s ends at entry %d: set ImportOptions.LogFile to that file, "+
+		"or move it away if it is not this server's log", l.path, l.last, path, other.last)
+}
+
+// unreadable returns the error for something that may be the log, but cannot be read. It returns nil for nil.
+func (l logSearch) unreadable(err error) error {
+	if err == nil || !l.stale {
+		return nil
+	}
+	return fmt.Errorf("%s has no entry after %d, and the search for another log has failed; make this file readable, "+
+		"or move it away if it is not the log: %w", l.path, l.last, err)
+}
+
+// walSegmentName matches a file of raft-wal: the index of its first entry, and an id. The newest one sorts last.
+var walSegmentName = regexp.MustCompile(`^[0-9]{20}-[0-9a-f]{16}\.wal$`)
+
+// lastWALIndex returns the index at which a log of raft-wal ends, given its newest segment. A segment has a header and
+// then frames, and is filled up with zeros. Each frame has a type and a length, and is padded to 8 bytes.
+func lastWALIndex(segment string) (uint64, error) {
+	const (
+		magic, headerBytes                           = 0x58eb6b0d, 32
+		frameNone, frameEntry, frameIndex, frameSync = 0, 1, 2, 3
+	)
+	first, err := strconv.ParseUint(filepath.Base(segment)[:20], 10, 64)
+	if err != nil {
+		return 0, fmt.Errorf("%s: %w", segment, err)
+	}
+	file, err := os.Open(segment)
+	if err != nil {
+		return 0, err
+	}
+	defer file.Close() //nolint:errcheck // The file was only read.
+	from, next, synced := bufio.NewReader(file), first, first
+	for at, skip := 0, 0; ; at++ {
+		var word uint64
+		if _, err = from.Discard(skip); err == nil {
+			err = binary.Read(from, binary.LittleEndian, &word)
+		}
+		payload := int((word>>32 + 7) &^ 7)
+		switch kind := byte(word); {
+		case err != nil && !errors.Is(err, io.EOF):
+			return 0, fmt.Errorf("%s: %w", segment, err)
+		case word == frameNone:
+			return max(synced, 1) - 1, nil
+		case at == 0 && word == magic:
+			skip = headerBytes - 8
+		case at > 0 && kind == frameEntry:
+			next, skip = next+1, payload
+		case at > 0 && kind == frameIndex:
+			skip = payload
+		case at > 0 && kind == frameSync: // It has a checksum instead of a length.
+			synced, skip = next, 0
+		default:
+			return 0, fmt.Errorf("%s is damaged, or has an unknown version of the format of raft-wal", segment)
+		}
+	}
+}
