@@ -17,7 +17,7 @@ import (
 
 // Feed returns the commands that the state machine has executed, from an index on, and waits for further ones. It reads
 // from the first server in Options.Servers that can serve it, on a connection of its own. After a failure it continues on
-// another server, with no gap and no repeat. It needs the right to read.
+// another server, with no gap and no repeat. It needs the right to read the feed.
 //
 // The iteration ends with an error: when ctx is done or the client is closed, or one that retries cannot overcome, such
 // as feed.ErrGone, feed.ErrAhead, ErrHistoryLost or ErrDenied. The error matches errors.ErrUnsupported if all servers

@@ -26,6 +26,8 @@ type Status struct {
 	// Troubles lists server-wide problems that need an operator's attention, such as an expiring certificate. Each
 	// message says what to do.
 	Troubles []string
+	// Notes has remarks about the server's settings. They are not problems. Servers older than 0.4.0 report none.
+	Notes []string `json:",omitempty" msgpack:",omitempty"`
 	// Stopping is true if the server is shutting down. If it is the leader, it keeps serving until another server can
 	// take over.
 	Stopping bool
@@ -155,7 +157,7 @@ func parseStatus(raw []byte) (Status, error) {
 }
 
 func statusOf(answer *wire.ClientStatus) (Status, error) {
-	s := Status{Server: raft.ServerID(answer.Server), Troubles: answer.Troubles, Stopping: answer.Stopping, Version: answer.Version}
+	s := Status{Server: raft.ServerID(answer.Server), Troubles: answer.Troubles, Notes: answer.Notes, Stopping: answer.Stopping, Version: answer.Version}
 	copy(s.Cluster[:], answer.Cluster)
 	copy(s.Store[:], answer.Store)
 	for _, id := range answer.Unopened {

@@ -221,7 +221,7 @@ func Parse(path string, content []byte) (*Config, error) {
 func (c *Config) Clone() *Config {
 	clone := *c
 	clone.Members = slices.Clone(c.Members)
-	clone.Rights = Rights{Read: slices.Clone(c.Rights.Read), Write: slices.Clone(c.Rights.Write), Admin: slices.Clone(c.Rights.Admin)}
+	clone.Rights = c.Rights.clone()
 	clone.lines = maps.Clone(c.lines)
 	return &clone
 }

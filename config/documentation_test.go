@@ -39,15 +39,18 @@ var tableDocs = map[string]string{
 		"`oarlock node` therefore requires at least one member to have a `client_address`.\n\n" +
 		"[A cluster with TLS](tls.md#a-cluster-with-tls) describes the certificate requirements, and how to create and\n" +
 		"renew certificates. To shut out a leaked certificate, [revoke it](tls.md#revoke-a-certificate).",
-	"rights": "These lists grant access to clients based on the names in their certificates. **If all lists are empty, every client has\n" +
+	"rights": "These lists grant access to clients based on the names in their certificates. **If no client is listed, every client has\n" +
 		"full access.** Otherwise, a client that is not listed can connect but do nothing else. `\"*\"` matches all clients.\n\n" +
 		"A listed name must match one of the certificate's subject alternative names (`DNS`, `URI`, `email`, `IP`) in full. The\n" +
 		"common name is used only if the certificate has no such names. Server certificates always have full access.\n\n" +
-		"```toml\n[rights]\nread = [\"dashboard\"]\nwrite = [\"shop.example\", \"spiffe://example/billing\"]\nadmin = [\"ops\"]\n```\n\n" +
+		"```toml\n[rights]\nread = [\"dashboard\"]\nwrite = [\"shop.example\", \"spiffe://example/billing\"]\nadmin = [\"ops\"]\n" +
+		"feed = [\"indexer\", \"shop.example\"]\n```\n\n" +
+		"**Set `feed` whenever you list clients.** Without that key, every client with read access can see all commands in the\n" +
+		"log, including values that were deleted since, and `oarlock status` prints a note.\n\n" +
 		"`openssl x509 -in FILE -noout -subject -ext subjectAltName` shows the names of a certificate.\n\n" +
 		"**Update the configuration file on every server,** because each server enforces the rights in its own copy. Then restart\n" +
-		"the servers one by one. Versions that do not support `[rights]` reject a file that lists any names here, so upgrade all\n" +
-		"servers and clients first.",
+		"the servers one by one. Versions that do not support `[rights]` reject a file that lists any names here, and versions\n" +
+		"before 0.4.0 reject the key `feed`. Upgrade all servers, and all clients that read the file, first.",
 	"pod": "This table replaces the `[[member]]` tables for servers that [run as pods](kubernetes.md). The pod NAME-0 runs server 1,\n" +
 		"and so on. The name is `OARLOCK_NAME`, or else the host name. `OARLOCK_METRICS` overrides `metrics.listen`. Without TLS,\n" +
 		"`cluster.id` is optional: the first pod generates it, and the others ask for it.",

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/certs"
 	"github.com/oarlock/oarlock/internal/spelling"
 	"github.com/oarlock/oarlock/internal/units"
 	"github.com/oarlock/oarlock/raft"
@@ -110,9 +111,10 @@ var settings = []setting{
 	{name: "tls.key", kind: Text, doc: "Path to the certificate's private key (PEM). `{id}` is replaced with the member id.", field: func(c *Config) any { return &c.TLS.Key }},
 	{name: "tls.authorities", kind: Text, doc: "Path to the CA certificates used to verify servers and clients (PEM).", field: func(c *Config) any { return &c.TLS.Authorities }},
 
-	{name: "rights.read", kind: List, doc: "Clients with read-only access. They can run queries, read the feed, and read the status of servers and members.", field: func(c *Config) any { return &c.Rights.Read }},
+	{name: "rights.read", kind: List, doc: "Clients with read-only access. They can run queries, and read the status of servers and members.", field: func(c *Config) any { return &c.Rights.Read }},
 	{name: "rights.write", kind: List, doc: "Clients with read and write access.", field: func(c *Config) any { return &c.Rights.Write }},
-	{name: "rights.admin", kind: List, doc: "Clients with full access. Besides reading and writing, they can change the membership, transfer leadership, take snapshots and backups, control upgrades, and verify and replace states.", field: func(c *Config) any { return &c.Rights.Admin }},
+	{name: "rights.admin", kind: List, doc: "Clients with full access. Besides reading and writing, they can read the feed, change the membership, transfer leadership, take snapshots and backups, control upgrades, and verify and replace states.", field: func(c *Config) any { return &c.Rights.Admin }},
+	{name: "rights.feed", kind: List, doc: "Clients that may read the [feed](feed.md), which shows every command in the log. They also have read access, and may be in another list too. Here, `\"*\"` matches only the clients with read access. With `[]`, only administrators may read the feed.", field: func(c *Config) any { return (*feedList)(&c.Rights.Feed) }},
 
 	{name: "pod.volume", kind: Text, doc: "The directory in which the pod keeps its store. `OARLOCK_VOLUME` overrides this key.", field: func(c *Config) any { return &c.Pod.Volume }},
 	{name: "pod.address", kind: Text, doc: "The host and port that other servers use to connect to a pod. `{name}` is replaced with the pod's name, and `{id}` with its server id. `OARLOCK_ADDRESS` overrides this key.", field: func(c *Config) any { return &c.Pod.Address }},
@@ -250,6 +252,11 @@ func formatValue(kind Kind, at any) string {
 		return p.String()
 	case *[]string:
 		return strings.Join(*p, ", ")
+	case *feedList:
+		if *p == nil {
+			return certs.AnyClient
+		}
+		return strings.Join(*p, ", ")
 	case *time.Duration:
 		n = int64(*p)
 	case *int:
@@ -307,12 +314,9 @@ func assignText(at any, value string) string {
 	case *string:
 		*p = value
 	case *[]string:
-		*p = nil
-		for _, one := range strings.Split(value, ",") {
-			if one = strings.TrimSpace(one); one != "" {
-				*p = append(*p, one)
-			}
-		}
+		*p = appendNames(nil, value)
+	case *feedList:
+		*p = appendNames([]string{}, value)
 	case *raft.ClusterID:
 		id, err := raft.ParseClusterID(value)
 		if err != nil {
@@ -321,6 +325,16 @@ func assignText(at any, value string) string {
 		*p = id
 	}
 	return ""
+}
+
+// appendNames appends the names in the text of a List.
+func appendNames(names []string, text string) []string {
+	for _, one := range strings.Split(text, ",") {
+		if one = strings.TrimSpace(one); one != "" {
+			names = append(names, one)
+		}
+	}
+	return names
 }
 
 func (s *setting) assignNumber(at any, n int64) string {

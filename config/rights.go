@@ -9,35 +9,54 @@ import (
 )
 
 // Rights grants permissions to clients, which are identified by the names in their certificates. It corresponds to the
-// [rights] table. Write includes Read, and Admin includes both. If all three lists are empty, every client has full
+// [rights] table. Write includes Read, and Admin includes everything. If no client is listed, every client has full
 // access. Otherwise, unlisted clients have no access. A server's certificate always has full access.
 type Rights struct {
 	Read  []string
 	Write []string
 	Admin []string
+	// Feed lists the clients that may read the feed, which shows every command in the log. It includes Read, and may
+	// repeat names from the other lists. "*" stands for every client that may read, and so does a nil list. With an
+	// empty list that is not nil, only Admin includes the feed.
+	Feed []string
 }
 
+// feedList is the type of the setting rights.feed, for which an empty list differs from none.
+type feedList []string
+
 // Limited reports whether access is restricted, that is, whether any client is listed.
-func (r Rights) Limited() bool { return len(r.Read)+len(r.Write)+len(r.Admin) > 0 }
+func (r Rights) Limited() bool { return len(r.Read)+len(r.Write)+len(r.Admin)+len(r.namedInFeed()) > 0 }
+
+// namedInFeed returns Feed without "*", which grants nothing to a client that is not listed.
+func (r Rights) namedInFeed() []string {
+	return slices.DeleteFunc(slices.Clone(r.Feed), func(name string) bool { return name == certs.AnyClient })
+}
+
+func (r Rights) clone() Rights {
+	return Rights{Read: slices.Clone(r.Read), Write: slices.Clone(r.Write), Admin: slices.Clone(r.Admin), Feed: slices.Clone(r.Feed)}
+}
 
 // authorizer returns nil if every client has full access.
 func (c *Config) authorizer() server.Authorizer {
 	if !c.Rights.Limited() {
 		return nil
 	}
-	return &certs.Authorizer{
-		Cluster: c.Cluster, Read: slices.Clone(c.Rights.Read), Write: slices.Clone(c.Rights.Write), Admin: slices.Clone(c.Rights.Admin),
-	}
+	r := c.Rights.clone()
+	return &certs.Authorizer{Cluster: c.Cluster, Read: append(r.Read, r.namedInFeed()...), Write: r.Write, Admin: r.Admin, Feed: r.Feed}
 }
 
 // checkRights validates the [rights] table.
 func (c *Config) checkRights() []error {
 	var found []error
+	if feed := c.Rights.Feed; feed != nil && len(feed) == 0 && !c.Rights.Limited() {
+		found = append(found, c.invalid("rights.feed", "restricts nothing, because every client has full access while [rights] "+
+			"lists none; list the clients, or remove this key"))
+	}
 	owners := make(map[string]string)
 	for _, list := range []struct {
 		key   string
 		names []string
-	}{{"rights.read", c.Rights.Read}, {"rights.write", c.Rights.Write}, {"rights.admin", c.Rights.Admin}} {
+	}{{"rights.read", c.Rights.Read}, {"rights.write", c.Rights.Write}, {"rights.admin", c.Rights.Admin}, {"rights.feed", c.Rights.namedInFeed()}} {
 		if len(list.names) > 0 && !c.TLS.Enabled() {
 			found = append(found, c.invalid(list.key, "needs TLS: without certificates, servers cannot distinguish "+
 				"clients; configure [tls]"))
@@ -46,7 +65,7 @@ func (c *Config) checkRights() []error {
 			switch {
 			case strings.TrimSpace(name) == "" || strings.Contains(name, ","):
 				found = append(found, c.invalid(list.key, "%q: a name cannot be empty or contain a comma", name))
-			case owners[name] != "":
+			case owners[name] != "" && list.key != "rights.feed":
 				found = append(found, c.invalid(list.key, "%q is already in %s: list each client once, under its highest permission", name, owners[name]))
 			}
 			owners[name] = list.key

@@ -2,6 +2,9 @@ package config
 
 import (
 	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -9,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -56,6 +60,89 @@ func TestClientRightsFollowItsCertificate(t *testing.T) {
 		_, err = cl.TakeSnapshot(ctx, c.Members[0].ClientAddress)
 		check(who.administer, "administer", err)
 		require.NoError(t, cl.Close())
+	}
+}
+
+// Each server has another value of rights.feed; the last one is random.
+func TestFeedIsShownOnlyToClientsWithItsRight(t *testing.T) {
+	t.Parallel()
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	random, ca := rand.New(rand.NewPCG(seed, 0)), newAuthority(t, "ca")
+	names := []string{"app:reader", "app:writer", "app:unlisted", "app:ops"}
+	some := slices.DeleteFunc(slices.Clone(names), func(string) bool { return random.IntN(2) == 0 })
+	for _, listed := range [][]string{nil, {}, {"*"}, {"app:unlisted"}, some} {
+		c := newTestConfig(t, 1)
+		c.Log.Kind, c.Members[0].ClientAddress = LogMemory, freeAddresses(t, 1)[0]
+		c.TLS = ca.sign(t, "1", ServerURI(c.Cluster))
+		c.Rights = Rights{Read: names[:1], Write: names[1:2], Admin: names[3:]}
+		if listed != nil {
+			require.NoError(t, c.Set("rights.feed", strings.Join(listed, ",")))
+		}
+		require.NoError(t, c.Validate())
+		startCluster(t, c)
+		for _, name := range names {
+			mayRead := name != "app:unlisted" || slices.Contains(listed, name)
+			mayFeed := name == "app:ops" || slices.Contains(listed, name) || mayRead && (listed == nil || slices.Contains(listed, "*"))
+			what := fmt.Sprintf("%s with feed = %#v", name, listed)
+			dial, err := ClientDial(ca.sign(t, "client", name))
+			require.NoError(t, err)
+			cl, err := client.New(client.Options{Addresses: c.ClientAddresses(), Dial: dial})
+			require.NoError(t, err)
+			check := func(may bool, err error) {
+				t.Helper()
+				if may {
+					require.NoError(t, err, what)
+				} else {
+					require.ErrorIs(t, err, client.ErrDenied, what)
+				}
+			}
+			_, err = cl.Query(t.Context(), kv.Get([]byte("k")))
+			check(mayRead, err)
+			for _, o := range []feed.Options{{}, {Snapshot: true}} {
+				reader := cl.OpenFeed(feed.Now, o)
+				_, err = reader.Next(t.Context())
+				reader.Close()
+				check(mayFeed, err)
+			}
+			if status, err := cl.Status(t.Context()); mayRead {
+				require.NoError(t, err, what)
+				require.Empty(t, status.Troubles, what)
+				require.Equal(t, listed == nil, len(status.Notes) == 1, what)
+			}
+			require.NoError(t, cl.Close())
+		}
+	}
+}
+
+func TestFeedListKeepsItsMeaningInFilesAndAsText(t *testing.T) {
+	const secure = threeMemberFile + "\n[tls]\ncertificate = \"c\"\nkey = \"k\"\nauthorities = \"a\"\n[rights]\nread = [\"one\"]\n"
+	for line, want := range map[string]struct {
+		list []string
+		text string
+	}{
+		"":                      {nil, "*"},
+		`feed = ["*"]`:          {[]string{"*"}, "*"},
+		`feed = []`:             {[]string{}, ""},
+		`feed = ["one", "two"]`: {[]string{"one", "two"}, "one, two"},
+	} {
+		c, err := Parse("c.toml", []byte(secure+line))
+		require.NoError(t, err, line)
+		var written strings.Builder
+		require.NoError(t, c.Clone().Encode(&written))
+		again, err := Parse("c.toml", []byte(written.String()))
+		require.NoError(t, err, line)
+		require.Equal(t, want.list, again.Rights.Feed, line)
+		text, err := again.Value("rights.feed")
+		require.NoError(t, err)
+		require.Equal(t, want.text, text, line)
+	}
+	c, err := Parse("c.toml", []byte(threeMemberFile+"\n[rights]\nfeed = [\"*\"]\n"))
+	require.NoError(t, err)
+	require.False(t, c.Rights.Limited())
+	for line, message := range map[string]string{`feed = []`: "rights.feed: restricts nothing", `feed = ["one"]`: "rights.feed: needs TLS"} {
+		_, err = Parse("c.toml", []byte(threeMemberFile+"\n[rights]\n"+line))
+		require.ErrorContains(t, err, message)
 	}
 }
 

@@ -76,7 +76,8 @@ func (c *Config) Encode(w io.Writer) error {
 			fmt.Fprintf(&b, "\n[%s]\n", table)
 		}
 		value, mark := formatValue(s.kind, s.field(c)), ""
-		if value == formatValue(s.kind, s.field(defaults)) && !(s.name == "log.kind" && c.encodesLogKind()) {
+		explicit := s.name == "log.kind" && c.encodesLogKind() || s.name == "rights.feed" && c.Rights.Feed != nil
+		if value == formatValue(s.kind, s.field(defaults)) && !explicit {
 			mark = "# "
 		}
 		fmt.Fprintf(&b, "%s%s = %s\n", mark, key, tomlLiteral(s.kind, value))

@@ -233,7 +233,7 @@ func (b clientBackend) StatusPage(first raft.GroupID) wire.ClientStatus {
 
 func (b clientBackend) clientStatus(unopened []raft.GroupID, groups []*group) wire.ClientStatus {
 	st := wire.ClientStatus{Server: uint64(b.shared.identity.Server), Cluster: b.shared.identity.Cluster[:], Store: b.shared.identity.Store[:], Groups: []wire.ClientGroup{}}
-	st.Troubles, st.Stopping, st.Version = b.shared.problems.messages(), b.isStopping(), version()
+	st.Troubles, st.Notes, st.Stopping, st.Version = b.shared.problems.messages(), b.notes(), b.isStopping(), version()
 	for _, id := range unopened {
 		st.Unopened = append(st.Unopened, uint64(id))
 	}
@@ -325,12 +325,20 @@ type ClientOptions struct {
 
 // Authorizer determines the access rights of clients. Its only method, Authorize(conn net.Conn) Client, is called on
 // the connection's goroutine when the first request arrives. With TLS, conn is a *tls.Conn that has completed its
-// handshake.
+// handshake. If it also has a method Notes() []string, the result appears as Status.Notes.
 type Authorizer = clients.Authorizer
 
 // Client describes a connected client. Its Right field is the client's access level. Its Name field is used in error
-// messages and may be empty.
+// messages and may be empty. Its NoFeed field, a bool, withholds the feed, which shows every command in the log.
 type Client = clients.Client
+
+// notes returns the remarks about the server's settings.
+func (s *Server) notes() []string {
+	if a, ok := s.options.Clients.Authorizer.(interface{ Notes() []string }); ok {
+		return a.Notes()
+	}
+	return nil
+}
 
 // Right is a client's access level.
 type Right = wire.Right
@@ -338,7 +346,7 @@ type Right = wire.Right
 // Client access levels, in increasing order. Each level includes all lower levels.
 const (
 	RightNone  = wire.RightNone  // may only connect and discover server addresses
-	RightRead  = wire.RightRead  // may run queries, and read feeds, server status and membership
+	RightRead  = wire.RightRead  // may run queries, and read server status, membership and, without Client.NoFeed, feeds
 	RightWrite = wire.RightWrite // may propose commands
 	RightAdmin = wire.RightAdmin // may change members, leader and version, take snapshots and backups, and check states
 )

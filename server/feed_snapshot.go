@@ -14,8 +14,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// The snapshot of a feed is sent like a backup, but has only the state machine's own bytes. It needs only the right to
-// read, so it omits the sessions, and has a limit of its own: readers must not keep a backup from starting.
+// The snapshot of a feed is sent like a backup, but has only the state machine's own bytes. It does not need the right
+// to administer, so it omits the sessions, and has a limit of its own: readers must not keep a backup from starting.
 
 // submitFeedSnapshot serves a client's feed_snapshot.
 func (s *Server) submitFeedSnapshot(group raft.GroupID, indexMin uint64, done Completion) {

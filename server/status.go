@@ -35,6 +35,8 @@ type Status struct {
 	LogLinesLost  uint64   // lines that Options.Logger did not write, because it was too slow or failed
 	Troubles      []string // problems that an operator must solve (see SetProblem), ordered by name
 	Stopping      bool     // whether the server is shutting down
+	// Notes has remarks about the server's settings. They are not problems.
+	Notes []string `json:",omitempty"`
 
 	Latency   latencyStatus
 	Events    map[EventKind]uint64      // number of events of each kind, except EventTrace and EventDroppedEvents
@@ -122,7 +124,7 @@ func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
 		Unapplied: b.unapplied.Status(), TailBytes: s.shared.tailBudget.bytes.Load(), TailBytesMax: s.shared.tailBudget.max,
 		Saves: s.writer.saves.Load(), SaveCalls: s.writer.calls.Load(), SaveBytes: s.writer.bytes.Load(),
 		StrayMessages: s.strayMessages.Load(), Transport: s.options.Transport.Status(),
-		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.shared.problems.messages(),
+		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.shared.problems.messages(), Notes: s.notes(),
 		Version: version(), Stopping: s.isStopping(), Latency: s.shared.latency.status(),
 		Events: s.hub.counts.status(), Elections: s.hub.counts.elections.Load(),
 	}

@@ -43,7 +43,7 @@ func newTail(group *groupFlag) *cobra.Command {
 		Use: "tail [CONFIG]", Short: "Print the commands that a running cluster executes",
 		Long: "Prints the cluster's feed: each executed command once, in order, and each rollback. Retries and other log\n" +
 			"entries are omitted. The command runs until it is interrupted, and continues on another server after a\n" +
-			"failure. It needs the right to read.\n\n" +
+			"failure. It needs the right to read the feed (rights.feed).\n\n" +
 			"--json prints one object per line, with the fields index, term, kind (command or rollback), time (cluster\n" +
 			"time in nanoseconds), chain (a hash of the log up to the entry) and command (in base64).\n\n" +
 			"Exit status 1: the feed does not have the index, or the cluster has lost printed entries.\n" +

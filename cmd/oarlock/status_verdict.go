@@ -56,6 +56,19 @@ func printLastBackups(to io.Writer, answers []memberAnswer, now time.Time) {
 	}
 }
 
+// printSettingNotes prints each note once. The NOTE column is not the place, because scripts take its texts for problems.
+func printSettingNotes(to io.Writer, answers []memberAnswer) {
+	servers := make(map[string][]raft.ServerID)
+	for _, a := range answers {
+		for _, note := range a.status.Notes {
+			servers[note] = append(servers[note], a.id)
+		}
+	}
+	for _, note := range slices.Sorted(maps.Keys(servers)) {
+		fmt.Fprintf(to, "note for servers %v: %s\n", servers[note], tableCell(note))
+	}
+}
+
 // statelessGroups returns the groups in which every replica that has answered waits for a snapshot. Such a group may
 // have a leader.
 func statelessGroups(answers []memberAnswer) (groups []raft.GroupID) {

@@ -210,7 +210,7 @@ func canonicalName(line string) (string, error) {
 			return "", errors.New("write the serial number in hexadecimal, as `openssl x509 -noout -serial` prints it")
 		}
 		return serialPrefix + number.Text(16), nil
-	case name == anyClient || serverURI.MatchString(name):
+	case name == AnyClient || serverURI.MatchString(name):
 		return "", errors.New("it would shut out every server; write the common name or the serial number of one certificate")
 	case strings.HasPrefix(name, "-----") || severalNames.MatchString(name):
 		return "", errors.New("write one name or serial number on each line")

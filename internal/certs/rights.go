@@ -10,13 +10,24 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// anyClient is the name that matches every certificate signed by a trusted authority.
-const anyClient = "*"
+// AnyClient is the name that matches every certificate signed by a trusted authority.
+const AnyClient = "*"
 
 // Authorizer grants rights to clients by the names in their certificates.
 type Authorizer struct {
 	Cluster            raft.ClusterID
 	Read, Write, Admin []string
+	// Feed lists who may use the right to read for the feed, besides Admin. If it is nil, everyone may.
+	Feed []string
+}
+
+// Notes returns remarks about the lists for the server's status.
+func (a *Authorizer) Notes() []string {
+	if a.Feed != nil || len(a.Read)+len(a.Write) == 0 {
+		return nil
+	}
+	return []string{"rights.feed is not set, so every client that may read can see all commands in the log; " +
+		`list the clients that need the feed there, or "*" for all`}
 }
 
 // Authorize implements server.Authorizer. Rights can only be configured together with TLS, so a connection without TLS
@@ -35,20 +46,25 @@ func (a *Authorizer) Authorize(conn net.Conn) server.Client {
 		return server.Client{Name: describe(chain[0]), Right: server.RightAdmin}
 	}
 	names := clientNames(chain[0])
-	return server.Client{Name: "the certificate of " + quoteNames(names), Right: a.highestRight(names)}
+	right := a.highestRight(names)
+	return server.Client{
+		Name: "the certificate of " + quoteNames(names), Right: right,
+		NoFeed: a.Feed != nil && right != server.RightAdmin && !matches(a.Feed, names),
+	}
+}
+
+func matches(list, names []string) bool {
+	return slices.ContainsFunc(list, func(name string) bool { return name == AnyClient || slices.Contains(names, name) })
 }
 
 // highestRight returns the highest right granted to any of the names.
 func (a *Authorizer) highestRight(names []string) server.Right {
-	matches := func(list []string) bool {
-		return slices.ContainsFunc(list, func(name string) bool { return name == anyClient || slices.Contains(names, name) })
-	}
 	switch {
-	case matches(a.Admin):
+	case matches(a.Admin, names):
 		return server.RightAdmin
-	case matches(a.Write):
+	case matches(a.Write, names):
 		return server.RightWrite
-	case matches(a.Read):
+	case matches(a.Read, names):
 		return server.RightRead
 	}
 	return server.RightNone

@@ -8,7 +8,7 @@ type Right uint8
 // The rights of clients.
 const (
 	RightNone  Right = 1 // only connect: MethodHello and MethodPing
-	RightRead  Right = 2 // queries, feeds, status and the list of members
+	RightRead  Right = 2 // queries, status, the list of members, and feeds unless they are withheld
 	RightWrite Right = 3 // commands
 	RightAdmin Right = 4 // members, leadership, snapshots, backups, upgrades and state checks
 )
@@ -49,6 +49,11 @@ func (m Method) Right() Right {
 		return methodRights[m]
 	}
 	return RightAdmin
+}
+
+// ReadsFeed reports whether the method needs the right to the feed, in addition to its Right.
+func (m Method) ReadsFeed() bool {
+	return m == MethodFeedRead || m == MethodFeedSnapshot || m == MethodFeedSnapshotRead
 }
 
 // ClientSnapshot is the result of snapshot.

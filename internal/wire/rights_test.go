@@ -13,7 +13,7 @@ func TestEveryMethodsRightMatchesTheDocumentation(t *testing.T) {
 	page, err := os.ReadFile("../../docs/client-protocol.md")
 	require.NoError(t, err)
 	named := make(map[string]string)
-	for _, row := range regexp.MustCompile("(?m)^\\| `([a-z_]+)` \\| (none|read|write|admin) \\|$").FindAllSubmatch(page, -1) {
+	for _, row := range regexp.MustCompile("(?m)^\\| `([a-z_]+)` \\| (none|read|feed|write|admin) \\|$").FindAllSubmatch(page, -1) {
 		named[string(row[1])] = string(row[2])
 	}
 	words := map[Right]string{RightNone: "none", RightRead: "read", RightWrite: "write", RightAdmin: "admin"}
@@ -24,7 +24,11 @@ func TestEveryMethodsRightMatchesTheDocumentation(t *testing.T) {
 		}
 		used++
 		require.NotZero(t, methodRights[m], "%s needs no right: add it to methodRights", m)
-		require.Equal(t, words[m.Right()], named[m.String()], "%s, on the page", m)
+		word := words[m.Right()]
+		if m.ReadsFeed() {
+			word = "feed"
+		}
+		require.Equal(t, word, named[m.String()], "%s, on the page", m)
 	}
 	require.Len(t, named, used)
 	require.Equal(t, RightAdmin, Method(0).Right(), "an unknown method")

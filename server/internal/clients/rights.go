@@ -18,8 +18,9 @@ type Authorizer interface {
 
 // Client describes a connected client. See its alias, server.Client.
 type Client struct {
-	Name  string
-	Right wire.Right
+	Name   string
+	Right  wire.Right
+	NoFeed bool
 }
 
 // checkRight returns ErrDenied if the client may not call the method. The client is identified at its first request,
@@ -37,14 +38,20 @@ func (k *connection) checkRight(m wire.Method, group raft.GroupID) error {
 		need = wire.RightAdmin
 	}
 	if k.client.Right < need {
-		k.logDenied(m, need)
+		k.logDenied(m, need.String())
 		return fmt.Errorf("%w: %s needs the right %s; %s has only the right %s", wire.ErrDenied, m, need,
+			cmp.Or(k.client.Name, "this client"), k.client.Right)
+	}
+	if k.client.NoFeed && m.ReadsFeed() {
+		const toFeed = "to read the feed"
+		k.logDenied(m, toFeed)
+		return fmt.Errorf("%w: %s needs the right %s (rights.feed); %s has only the right %s", wire.ErrDenied, m, toFeed,
 			cmp.Or(k.client.Name, "this client"), k.client.Right)
 	}
 	return nil
 }
 
-func (k *connection) logDenied(m wire.Method, need wire.Right) {
+func (k *connection) logDenied(m wire.Method, need string) {
 	c := k.service
 	if c.log == nil {
 		return
@@ -55,7 +62,7 @@ func (k *connection) logDenied(m wire.Method, need wire.Right) {
 	}
 	args := []any{
 		"client", k.client.Name, "remote", k.conn.RemoteAddr().String(), "request", m.String(),
-		"needs", need.String(), "has", k.client.Right.String(),
+		"needs", need, "has", k.client.Right.String(),
 	}
 	if missed > 0 {
 		args = append(args, "not_logged", missed)
