@@ -134,6 +134,25 @@ func TestShardedClusterIsBackedUpLostAndRestoredOnAnotherNumberOfServers(t *test
 	c.load(c.create("old", 2), make([]int, 4))()
 }
 
+func TestClientThatNamesNoGroupBacksUpTheShards(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 1, withStores)
+	file := filepath.Join(t.TempDir(), "nightly")
+	nightly := func() backup.Info {
+		info, err := c.any().Client().BackupFile(c.ctx, file, client.BackupOptions{})
+		require.NoError(t, err)
+		return info
+	}
+	require.Empty(t, nightly().Parts, "without shards, the file is a backup of one group")
+	c.putAll(c.createOf("kv", "users", 2), "kept ")
+	require.Len(t, nightly().Shards, 1)
+	require.Len(t, nightly().Shards, 1, "the set replaces the older set")
+
+	c = c.loseAll("restored", withStores)
+	c.add(1)(oarlock.Restore(c.options(1), file))
+	c.requireAll("users", "kept ")
+}
+
 // The second restore returns to the cluster's first name, which group 1 has recorded together with its catalog.
 func TestClusterRestoredFromGroupOneAloneCreatesNewShards(t *testing.T) {
 	t.Parallel()
@@ -141,13 +160,14 @@ func TestClusterRestoredFromGroupOneAloneCreatesNewShards(t *testing.T) {
 	c.load(c.create("users", 2), make([]int, 4))()
 	for _, name := range []string{"other", t.Name()} {
 		file := filepath.Join(t.TempDir(), "backup")
-		_, err := c.any().Client().BackupFile(c.ctx, file, client.BackupOptions{})
+		_, err := c.any().Client().Group(1).BackupFile(c.ctx, file, client.BackupOptions{})
 		require.NoError(t, err)
 		c = c.loseAll(name, withStores)
 		c.add(1)(oarlock.Restore(c.options(1), file))
 	}
 	_, err := c.any().Shards(c.ctx, "users")
 	require.ErrorIs(t, err, oarlock.ErrNoShards)
+	require.Empty(t, c.backUpTo(filepath.Join(t.TempDir(), "backup"), oarlock.BackupOptions{}).Parts)
 	c.load(c.create("users", 2), make([]int, 4))()
 }
 

@@ -109,6 +109,9 @@ func (c clientSource) Backup(ctx context.Context, to io.Writer, o client.BackupO
 			return backup.Info{}, context.Cause(ctx)
 		}
 	}
+	if c.ChosenGroup() == 0 { // The backup would include the shards, which have archives of their own.
+		return c.Group(raft.DefaultGroup).Backup(ctx, to, o)
+	}
 	return c.Client.Backup(ctx, to, o)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -37,7 +38,8 @@ type BackupOptions struct {
 	Notice func(message string)
 	// AllGroups backs up every group of the cluster, unless Options.Group is set. If there are several, the result is a
 	// backup set. It holds every write that was acknowledged before the call, but its groups show different moments.
-	// Progress and Notice then run on other goroutines, one call at a time.
+	// Progress and Notice then run on other goroutines, one call at a time. A cluster with shards is always backed up
+	// as if AllGroups were set.
 	AllGroups bool
 	// Partial lets a backup set leave out groups that cannot be backed up, except the first. Info.Missing lists them.
 	// Without it, such a group fails the backup with backup.ErrMissing.
@@ -65,7 +67,8 @@ const (
 	backupRateMin = 64 << 10
 )
 
-// Backup streams a backup of the group to the given writer while the cluster keeps serving requests. The backup
+// Backup streams a backup of the group to the given writer while the cluster keeps serving requests. If the cluster has
+// shards and Options.Group is not set, it covers the whole cluster instead (see BackupOptions.AllGroups). The backup
 // contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB
 // of memory. It yields to commands, so it can take 16 times as long on a busy cluster (see BackupOptions.FullSpeed). If
 // a server's snapshot makes no progress for a few minutes, Backup asks the next server.
@@ -105,6 +108,9 @@ func (c *Client) BackupFile(ctx context.Context, path string, o BackupOptions) (
 	return info, nil
 }
 
+// errHasShards ends a backup of the default group that nobody has asked for by name, before it has written anything.
+var errHasShards = errors.New("client: the cluster has shards")
+
 // backup backs up the client's group. accept can refuse the cluster before any server does work for the backup.
 func (c *Client) backup(ctx context.Context, to io.Writer, o BackupOptions, accept func(raft.ClusterID) error) (backup.Info, error) {
 	for began := time.Now(); ; {
@@ -123,20 +129,29 @@ func (c *Client) backup(ctx context.Context, to io.Writer, o BackupOptions, acce
 // openBackup starts a backup on the most suitable server, and tries the other servers if that fails.
 func (c *Client) openBackup(ctx context.Context, o BackupOptions, accept func(raft.ClusterID) error) (*backupDownload, error) {
 	sources, err := c.backupSources(ctx, o.Server)
-	if err == nil {
-		err = accept(sources[0].cluster)
-	}
 	if err != nil {
+		return nil, err
+	}
+	mayOmitShards := c.options.Group == 0
+	if mayOmitShards && slices.ContainsFunc(sources, func(s backupSource) bool { return s.hasCatalog }) {
+		return nil, errHasShards
+	}
+	if err := accept(sources[0].cluster); err != nil {
 		return nil, err
 	}
 	var refused []error
 	for i, s := range sources {
 		download := &backupDownload{ctx: ctx, stream: &stream{client: c, address: s.address, cluster: s.cluster}, options: o}
 		err := download.open(s.server)
+		if err == nil && mayOmitShards {
+			err = download.refuseShards()
+		}
 		if err == nil {
 			return download, nil
 		}
-		download.stream.close()
+		if download.stream.close(); errors.Is(err, errHasShards) {
+			return nil, err
+		}
 		refused = append(refused, fmt.Errorf("server %d at %s: %w", s.server, s.address, err))
 		if ctx.Err() != nil {
 			break
@@ -196,6 +211,17 @@ func (d *backupDownload) openWith(method wire.Method, server raft.ServerID) erro
 			d.options.notify("waiting for server %d to %s (%v so far)", server, what, waited)
 		}
 	}
+}
+
+// refuseShards returns errHasShards if the cluster has a catalog. Until it has opened the backup, a server may not have
+// executed the entry that says so, for example after a restart.
+func (d *backupDownload) refuseShards() error {
+	var status wire.ClientStatus
+	err := d.stream.callAndDecode(d.ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: raft.DefaultGroup}, &status)
+	if err == nil && slices.ContainsFunc(status.Groups, showsCatalog) {
+		return errHasShards
+	}
+	return err
 }
 
 // copyTo writes the backup to the writer and verifies it at the same time.

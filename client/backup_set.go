@@ -40,7 +40,15 @@ func (c *Client) backupGroups(ctx context.Context, to io.Writer, o BackupOptions
 	if hasCatalog || slices.ContainsFunc(groups, func(g raft.GroupID) bool { return g != c.group() }) {
 		return c.backupSet(ctx, to, o, groups, hasCatalog, accept)
 	}
-	return c.backup(ctx, to, o, func(cluster raft.ClusterID) error { return accept(plannedBackup(cluster, c.group())) })
+	info, err := c.backup(ctx, to, o, func(cluster raft.ClusterID) error { return accept(plannedBackup(cluster, c.group())) })
+	if !errors.Is(err, errHasShards) {
+		return info, err
+	}
+	if groups, err = c.Groups(ctx); err != nil {
+		return backup.Info{}, err
+	}
+	reserved, _ := slices.BinarySearch(groups, catalog.Group)
+	return c.backupSet(ctx, to, o, groups[:reserved], true, accept)
 }
 
 // plannedBackup describes the backup of a group whose last entry is not known yet.

@@ -33,9 +33,11 @@ type fakeBackupServer struct {
 	restartsAfterFirstPart bool
 	stopsAfterFirstPart    bool
 	hangsAfterFirstPart    bool // the server answers only pings
+	replaysCatalog         bool // the status shows a catalog only after backup_open
 
 	mu          sync.Mutex
 	partsServed int
+	opened      bool
 }
 
 func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
@@ -53,6 +55,9 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		return value(wire.ClientHello{Version: 1, Cluster: bytes.Repeat([]byte{7}, 16), Server: s.id}), nil
 	case wire.MethodStatus:
 		group := wire.ClientGroup{Group: 1, Leader: s.leader, Born: s.bootstrapReports <= 0, Applied: s.id}
+		if s.replaysCatalog {
+			group.Upgrade = &wire.UpgradeStatus{Catalog: s.opened}
+		}
 		s.bootstrapReports--
 		return value(wire.ClientStatus{Server: s.id, Groups: []wire.ClientGroup{group}}), nil
 	case wire.MethodBackupOpenPaced, wire.MethodBackupRecord: // as in release 0.2.0
@@ -64,6 +69,7 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		if s.openError != nil {
 			return wire.AppendClientError(nil, r.ID, s.openError), nil
 		}
+		s.opened = true
 		return value(wire.ClientBackup{Backup: 9}), nil
 	}
 	if r.Method == wire.MethodPing {
@@ -273,4 +279,14 @@ func TestBackupOfAnOldServerSucceedsAndReportsWhatItLacks(t *testing.T) {
 	require.Contains(t, notices[0], "at full speed")
 	require.Contains(t, notices[1], "upgrade them")
 	require.ErrorIs(t, c.RecordBackup(t.Context(), info), errors.ErrUnsupported)
+}
+
+func TestBackupNoticesShardsOfAServerThatWasStillReplayingItsLog(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := backupClient(t, &fakeBackupServer{id: 1, leader: 1, content: exampleBackup(t), replaysCatalog: true})
+		var written bytes.Buffer
+		_, err := c.backup(t.Context(), &written, BackupOptions{}, func(raft.ClusterID) error { return nil })
+		require.ErrorIs(t, err, errHasShards)
+		require.Zero(t, written.Len())
+	})
 }

@@ -20,6 +20,7 @@ type backupSource struct {
 	history       string // empty if the server has none, or was removed
 	isLeader      bool
 	quarantined   bool
+	hasCatalog    bool
 	unfitReason   string // why the server cannot make a backup; empty if its status shows no problem
 	bootstrapping bool   // the cluster is not bootstrapped yet, which may take only a moment
 	applied       uint64
@@ -193,7 +194,7 @@ func (c *Client) surveyServer(ctx context.Context, s *backupSource) error {
 		if !g.Removed {
 			s.history = g.History
 		}
-		s.quarantined = g.Checks != nil && g.Checks.Quarantined
+		s.quarantined, s.hasCatalog = g.Checks != nil && g.Checks.Quarantined, showsCatalog(g)
 		switch {
 		case g.Fenced != "":
 			s.unfitReason = "has stopped: " + g.Fenced
@@ -209,6 +210,9 @@ func (c *Client) surveyServer(ctx context.Context, s *backupSource) error {
 	}
 	return nil
 }
+
+// showsCatalog reports whether a replica of the default group knows that the cluster has a catalog of shards.
+func showsCatalog(g wire.ClientGroup) bool { return g.Upgrade != nil && g.Upgrade.Catalog }
 
 // workingServers returns the servers that respond and have a usable state, followers first.
 func (c *Client) workingServers(ctx context.Context) ([]backupSource, error) {
