@@ -112,6 +112,41 @@ func isFile(path string) bool {
 	return err == nil && !info.IsDir()
 }
 
+// emptyFlags lists the flags that make a command work on something else if they are empty, as they are when a script
+// passes an unset variable. For other flags, an empty value is invalid or a harmless default.
+var emptyFlags = []struct{ name, refusal, warning string }{
+	{name: "shards", refusal: "name a set"},
+	{name: "from-backup", refusal: "name a backup"},
+	{name: "from-archive", refusal: "name an archive"},
+	// Scripts may pass these on purpose, and no value of the flag would keep more data.
+	{name: "until", warning: "the newest state is used"},
+	{name: "set", warning: "all sets are listed"},
+}
+
+// checkEmptyFlags runs before every command.
+func checkEmptyFlags(c *cobra.Command, _ []string) error {
+	for _, e := range emptyFlags {
+		switch flag := c.Flags().Lookup(e.name); {
+		case flag == nil || !flag.Changed || flag.Value.String() != "":
+		case e.refusal != "":
+			return withCode(exitUsage, fmt.Errorf("--%s is empty; %s, or leave the flag out", e.name, e.refusal))
+		default:
+			fmt.Fprintf(stderr, "warning: --%s is empty, so %s\n", e.name, e.warning)
+		}
+	}
+	// Without quotes, an unset variable vanishes. A flag that accepts any path then takes the next flag, such as
+	// --dry-run, for its value.
+	for _, name := range []string{"scratch", "to", "dir", "data"} {
+		if flag := c.Flags().Lookup(name); flag != nil {
+			word, _, _ := strings.Cut(flag.Value.String(), "=")
+			if next, ok := strings.CutPrefix(word, "--"); ok && c.Flags().Lookup(next) != nil {
+				return withCode(exitUsage, fmt.Errorf("--%s has no value before %s; name a path, or leave the flag out", name, word))
+			}
+		}
+	}
+	return nil
+}
+
 // negativeNumber matches a word that begins like a negative number. No flag has such a name.
 var negativeNumber = regexp.MustCompile(`^-[.,]?[0-9]`)
 

@@ -2,6 +2,8 @@ package main
 
 import (
 	"os"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -131,4 +133,52 @@ func TestMistypedFlagIsNeverStoredAsAValue(t *testing.T) {
 	t.Parallel()
 	oarlock(t, "kv", "put", "k", "-v").fails(t, exitUsage, "unknown shorthand flag", "oarlock kv put [flags] -- ARGUMENTS")
 	oarlock(t, "kv", "put", "k", "-5", "--ttl").fails(t, exitUsage, "flag needs an argument: --ttl")
+}
+
+// A new flag that accepts an empty value needs an entry in emptyFlags, or a reason here.
+func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
+	t.Parallel()
+	harmless := slices.Concat(
+		[]string{"config", "consistency", "kind"},                          // The command fails.
+		[]string{"confirm"},                                                // The command asks.
+		[]string{"to"},                                                     // The command says that it has written nothing.
+		[]string{"after", "scratch", "dir", "data", "listen"},              // The default applies.
+		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.
+		[]string{"tls-certificate", "tls-key", "tls-authorities"},          // A server with TLS refuses the connection.
+		[]string{"server-certificate", "server-key", "server-authorities"}, // The flags above apply.
+	)
+	for _, e := range emptyFlags {
+		harmless = append(harmless, e.name)
+	}
+	flagName := regexp.MustCompile(`(?m)^ +(?:-\w, )?--([\w-]+)`)
+	for commands := []*cobra.Command{newRoot()}; len(commands) > 0; commands = append(commands[1:], commands[0].Commands()...) {
+		c := commands[0]
+		require.False(t, c.HasParent() && (c.PersistentPreRunE != nil || c.PersistentPreRun != nil), "%s skips checkEmptyFlags", c.CommandPath())
+		for _, found := range flagName.FindAllStringSubmatch(c.LocalFlags().FlagUsages(), -1) {
+			if c.LocalFlags().Lookup(found[1]).Value.Set("") == nil {
+				require.Contains(t, harmless, found[1], c.CommandPath())
+			}
+		}
+	}
+}
+
+func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	path := filepath.Join(dir, "cluster.toml")
+	for message, words := range map[string][]string{
+		"--shards is empty":                        {"rollback", path, "b", "--shards", ""},
+		"--shards is empty; name a set":            {"lock", "--shards=", "name", "--", "true"},
+		"--from-backup is empty":                   {"init", path, "--from-backup", ""},
+		"--from-backup is empty; name a backup":    {"recover", "--group", "users/0", "--from-backup", ""},
+		"--from-archive is empty":                  {"backup", "--from-archive", "", filepath.Join(dir, "b")},
+		"--scratch has no value before --dry-run":  {"rollback", path, "b", "--scratch", "--dry-run"},
+		"--scratch has no value before --shards":   {"rollback", path, "b", "--scratch", "--shards=users"},
+		"--data has no value before --from-backup": {"init", path, "--data", "--from-backup=b"},
+	} {
+		oarlock(t, words...).fails(t, exitUsage, message)
+	}
+	require.NoFileExists(t, path)
+	oarlock(t, "backup", "--info", dir, "--until", "").fails(t, exitFailed, "warning: --until is empty, so the newest state is used")
+	oarlock(t, "init", path, "--from-backup=b", "--until=").fails(t, exitFailed, "warning: --until is empty", "no such file")
 }

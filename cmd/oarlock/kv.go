@@ -148,9 +148,6 @@ func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []str
 // requests. An error that has no exit status of its own gets exitNoResult.
 func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, a []string) (err error) {
-		if f.shards == "" && cmd.Flags().Changed("shards") { // An unset variable of a script must not select other keys.
-			return withCode(exitUsage, errors.New("--shards is empty; name a set, or leave the flag out"))
-		}
 		if err := checkDurationFlags(cmd); err != nil {
 			return err
 		}

@@ -39,7 +39,7 @@ func newRoot() *cobra.Command {
 			"members of a cluster. `oarlock init` writes this file and formats the data directories.\n\n" +
 			"OARLOCK_LOG sets the log level of a server, globally or per component: OARLOCK_LOG=raft=debug,info",
 		Version: server.Version(), SilenceUsage: true, SilenceErrors: true,
-		Args: rejectUnknownSubcommand, RunE: showHelp,
+		Args: rejectUnknownSubcommand, PersistentPreRunE: checkEmptyFlags, RunE: showHelp,
 	}
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return withCode(exitUsage, err) })
 	addTLSFlags(root)
