@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -25,10 +26,10 @@ func TestServersServeMetricsOnTheConfiguredPort(t *testing.T) {
 	t.Parallel()
 	c := newTestConfig(t, 1)
 	c.Log.Kind = LogMemory
-	ca := newAuthority(t, "ca")
-	c.TLS = ca.sign(t, "one", ServerURI(c.Cluster))
-	c.Members[0].ClientAddress = freeAddresses(t, 1)[0]
-	c.Metrics.Listen = freeAddresses(t, 1)[0]
+	ca := testcluster.NewAuthority(t)
+	c.TLS = ca.Issue("one", ServerURI(c.Cluster))
+	c.Members[0].ClientAddress = testcluster.Address(t)
+	c.Metrics.Listen = testcluster.Address(t)
 	require.NoError(t, c.Validate())
 	s, err := c.OpenServer(1, kv.New(), nil)
 	require.NoError(t, err)
@@ -47,7 +48,7 @@ func TestTakenMonitoringPortDoesNotStopAServer(t *testing.T) {
 	t.Parallel()
 	c := newTestConfig(t, 2)
 	c.Log.Kind = LogMemory
-	c.Metrics.Listen = freeAddresses(t, 1)[0] // Both servers get the same port.
+	c.Metrics.Listen = testcluster.Address(t) // Both servers get the same port.
 	all, _ := startCluster(t, c)
 	require.Empty(t, all[0].Status().Troubles)
 	problems := strings.Join(all[1].Status().Troubles, "\n")

@@ -54,6 +54,7 @@ func listFiles(t *testing.T, dir string) (all []string) {
 }
 
 func TestRestoredServerHasTheStateUnderANewIdentity(t *testing.T) {
+	t.Parallel()
 	taken, old := makeBackup(t, true)
 	for _, kind := range []string{LogPebble, LogSegments} {
 		for until, want := range map[raft.Index]string{0: "new", 3: "lock"} { // Entry 2 finalizes the group.
@@ -122,6 +123,7 @@ type panickingReader struct{}
 func (panickingReader) Read([]byte) (int, error) { panic("killed") }
 
 func TestInterruptedRestoreBlocksStartAndCanBeRepeated(t *testing.T) {
+	t.Parallel()
 	taken, _ := makeBackup(t, false)
 	for _, at := range []int{len(taken) - 40, len(taken) - 1, len(taken)} {
 		c := newTestConfig(t, 1)

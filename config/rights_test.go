@@ -1,34 +1,33 @@
 package config
 
 import (
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 func TestClientRightsFollowItsCertificate(t *testing.T) {
+	t.Parallel()
 	c := newTestConfig(t, 1)
 	c.Log.Kind = LogMemory
-	c.Members[0].ClientAddress = freeAddresses(t, 1)[0]
-	ca := newAuthority(t, "ca")
-	c.TLS = ca.sign(t, "1", ServerURI(c.Cluster))
+	c.Members[0].ClientAddress = testcluster.Address(t)
+	ca := testcluster.NewAuthority(t)
+	c.TLS = ca.Issue("1", ServerURI(c.Cluster))
 	require.NoError(t, c.Set("rights.read", "app:reader"))
 	require.NoError(t, c.Set("rights.write", "app:writer, app:other"))
 	require.NoError(t, c.Set("rights.admin", "app:ops"))
 	require.NoError(t, c.Validate())
 	startCluster(t, c)
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	for _, who := range []struct {
 		uri                     string
 		read, write, administer bool
@@ -39,7 +38,7 @@ func TestClientRightsFollowItsCertificate(t *testing.T) {
 		{"app:ops", true, true, true},
 		{ServerURI(c.Cluster), true, true, true},
 	} {
-		dial, err := ClientDial(ca.sign(t, "client", who.uri))
+		dial, err := ClientDial(ca.Issue("client", who.uri))
 		require.NoError(t, err)
 		cl, err := client.New(client.Options{Addresses: c.ClientAddresses(), Dial: dial})
 		require.NoError(t, err)
@@ -68,13 +67,13 @@ func TestFeedIsShownOnlyToClientsWithItsRight(t *testing.T) {
 	t.Parallel()
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
-	random, ca := rand.New(rand.NewPCG(seed, 0)), newAuthority(t, "ca")
+	random, ca := rand.New(rand.NewPCG(seed, 0)), testcluster.NewAuthority(t)
 	names := []string{"app:reader", "app:writer", "app:unlisted", "app:ops"}
 	some := slices.DeleteFunc(slices.Clone(names), func(string) bool { return random.IntN(2) == 0 })
 	for _, listed := range [][]string{nil, {}, {"*"}, {"app:unlisted"}, some} {
 		c := newTestConfig(t, 1)
-		c.Log.Kind, c.Members[0].ClientAddress = LogMemory, freeAddresses(t, 1)[0]
-		c.TLS = ca.sign(t, "1", ServerURI(c.Cluster))
+		c.Log.Kind, c.Members[0].ClientAddress = LogMemory, testcluster.Address(t)
+		c.TLS = ca.Issue("1", ServerURI(c.Cluster))
 		c.Rights = Rights{Read: names[:1], Write: names[1:2], Admin: names[3:]}
 		if listed != nil {
 			require.NoError(t, c.Set("rights.feed", strings.Join(listed, ",")))
@@ -85,7 +84,7 @@ func TestFeedIsShownOnlyToClientsWithItsRight(t *testing.T) {
 			mayRead := name != "app:unlisted" || slices.Contains(listed, name)
 			mayFeed := name == "app:ops" || slices.Contains(listed, name) || mayRead && (listed == nil || slices.Contains(listed, "*"))
 			what := fmt.Sprintf("%s with feed = %#v", name, listed)
-			dial, err := ClientDial(ca.sign(t, "client", name))
+			dial, err := ClientDial(ca.Issue("client", name))
 			require.NoError(t, err)
 			cl, err := client.New(client.Options{Addresses: c.ClientAddresses(), Dial: dial})
 			require.NoError(t, err)

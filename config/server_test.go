@@ -5,9 +5,8 @@ import (
 	"context"
 	"crypto/tls"
 	"log/slog"
-	"math/rand/v2"
 	"net"
-	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -18,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/pebblelog"
 	"github.com/oarlock/oarlock/raft"
@@ -27,27 +27,10 @@ import (
 	"github.com/oarlock/oarlock/transport/tcp"
 )
 
-// freeAddresses returns unused loopback addresses. Their ports are below the range for outgoing connections.
-func freeAddresses(t *testing.T, n int) []string {
-	t.Helper()
-	var addresses []string
-	for tries := 0; len(addresses) < n; tries++ {
-		require.Less(t, tries, 1000, "no free ports")
-		if l, err := net.Listen("tcp", "127.0.0.1:"+strconv.Itoa(10_000+rand.IntN(20_000))); err == nil {
-			defer l.Close() // The listener stays open until the end, so that no port is returned twice.
-			addresses = append(addresses, l.Addr().String())
-		}
-	}
-	return addresses
-}
-
 func newTestConfig(t *testing.T, n int) *Config {
 	t.Helper()
-	c, err := Generate(n, t.TempDir(), 7101)
+	c, err := Generate(n, t.TempDir(), testcluster.Ports(t, n))
 	require.NoError(t, err)
-	for i, address := range freeAddresses(t, n) {
-		c.Members[i].Address = address
-	}
 	c.Log.MemtableBytes = 1 << 20
 	// Long election timeouts keep the leader in place if a busy test machine stalls briefly.
 	c.Timing.ElectionTimeoutMin, c.Timing.ElectionTimeoutMax = 2*time.Second, 3*time.Second
@@ -58,33 +41,22 @@ func newTestConfig(t *testing.T, n int) *Config {
 // startCluster opens every member, and returns all servers and the leader.
 func startCluster(t *testing.T, c *Config) (all []*Server, leader *Server) {
 	t.Helper()
-	leaders := make(chan *Server, 64)
+	cluster := testcluster.New[*Server](t)
 	for _, m := range c.Members {
-		s, err := c.OpenServer(m.ID, kv.New(), nil)
-		require.NoError(t, err)
-		t.Cleanup(func() { require.NoError(t, s.Close()) })
-		events := s.Events(1024)
-		go func() {
-			for e := range events.Events() {
-				if e.Kind == server.EventRole && e.Role == raft.RoleLeader {
-					leaders <- s
-				}
-			}
-		}()
-		if st, ok := s.GroupStatus(raft.DefaultGroup); ok && st.Role == raft.RoleLeader {
-			leaders <- s // The server was elected before the subscription began.
-		}
-		all = append(all, s)
+		all = append(all, cluster.Add(m.ID)(c.OpenServer(m.ID, kv.New(), nil)))
 	}
-	select {
-	case leader = <-leaders:
-	case <-time.After(2 * time.Minute):
-		t.Fatal("no leader")
-	}
+	testcluster.Wait(t, "a server leads", func() bool {
+		return slices.ContainsFunc(all, func(s *Server) bool {
+			status, ok := s.GroupStatus(raft.DefaultGroup)
+			leader = s
+			return ok && status.Role == raft.RoleLeader
+		})
+	})
 	return all, leader
 }
 
 func TestConfiguredServersReplicateAndKeepDataAcrossRestarts(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []string{LogPebble, LogSegments} {
 		t.Run(kind, func(t *testing.T) { replicateAndRestart(t, kind) })
 	}
@@ -98,8 +70,7 @@ func replicateAndRestart(t *testing.T, kind string) {
 		require.NoError(t, c.Format(m.ID))
 		require.ErrorIs(t, c.Format(m.ID), persistentlog.ErrFormatted, "a store is made once")
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
+	ctx := testcluster.Context(t)
 
 	all, leader := startCluster(t, c)
 	_, err := leader.Propose(ctx, raft.DefaultGroup, kv.Put([]byte("oar"), []byte("lock")))
@@ -125,13 +96,14 @@ func TestWrongLogKindErrorNamesBothKinds(t *testing.T) {
 }
 
 func TestServersReplicateOverTLS(t *testing.T) {
+	t.Parallel()
 	c := newTestConfig(t, 3)
 	c.Log.Kind = LogMemory
-	ca := newAuthority(t, "ca")
+	ca := testcluster.NewAuthority(t)
 	for _, m := range c.Members {
-		ca.sign(t, strconv.FormatUint(uint64(m.ID), 10), ServerURI(c.Cluster))
+		ca.Issue(strconv.FormatUint(uint64(m.ID), 10), ServerURI(c.Cluster))
 	}
-	c.TLS = TLS{Certificate: filepath.Join(ca.dir, "{id}.crt"), Key: filepath.Join(ca.dir, "{id}.key"), Authorities: filepath.Join(ca.dir, "ca.crt")}
+	c.TLS = ca.Files("{id}")
 	require.NoError(t, c.Validate())
 	_, leader := startCluster(t, c)
 	_, err := leader.Propose(t.Context(), raft.DefaultGroup, kv.Put([]byte("k"), []byte("v")))
@@ -139,7 +111,8 @@ func TestServersReplicateOverTLS(t *testing.T) {
 }
 
 func TestClientsConnectToTheConfiguredClientAddress(t *testing.T) {
-	ca := newAuthority(t, "ca")
+	t.Parallel()
+	ca := testcluster.NewAuthority(t)
 	for _, c := range []struct {
 		name     string
 		own, tls bool
@@ -149,13 +122,13 @@ func TestClientsConnectToTheConfiguredClientAddress(t *testing.T) {
 			f.Log.Kind = LogMemory
 			entrance := f.Members[0].Address
 			if c.own {
-				entrance = freeAddresses(t, 1)[0]
+				entrance = testcluster.Address(t)
 				f.Members[0].ClientAddress = entrance
 			}
 			options := client.Options{Servers: []string{entrance}}
 			if c.tls {
-				f.TLS = ca.sign(t, "server", ServerURI(f.Cluster))
-				as, err := ClientTLS(ca.sign(t, "client", ""))
+				f.TLS = ca.Issue("server", ServerURI(f.Cluster))
+				as, err := ClientTLS(ca.Issue("client", ""))
 				require.NoError(t, err)
 				options.Dial = func(ctx context.Context, address string) (net.Conn, error) {
 					return (&tls.Dialer{Config: as}).DialContext(ctx, "tcp", address)
@@ -164,8 +137,7 @@ func TestClientsConnectToTheConfiguredClientAddress(t *testing.T) {
 			startCluster(t, f)
 			cl, err := client.New(options)
 			require.NoError(t, err)
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-			defer cancel()
+			ctx := testcluster.Context(t)
 			_, err = cl.Propose(ctx, kv.Put([]byte("k"), []byte("v")))
 			require.NoError(t, err)
 			require.NoError(t, cl.Close())
@@ -207,9 +179,7 @@ func TestFailedOpenReleasesEverything(t *testing.T) {
 }
 
 func TestComponentsAcceptEveryValidConfiguration(t *testing.T) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	defer listener.Close()
+	listener := testcluster.Listen(t)
 	rapid.Check(t, func(t *rapid.T) {
 		c, err := Generate(3, "data", 7101)
 		if err != nil {
@@ -273,6 +243,7 @@ func numberIn(at any) int64 {
 }
 
 func TestMembershipChangeRejectsInvalidAddresses(t *testing.T) {
+	t.Parallel()
 	c := newTestConfig(t, 1)
 	require.NoError(t, c.Format(1))
 	_, leader := startCluster(t, c)

@@ -6,12 +6,12 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 // unixSockets is a Network that uses Unix sockets in a directory.
@@ -27,21 +27,20 @@ func (dir unixSockets) Dial(ctx context.Context, address string) (net.Conn, erro
 
 func TestTLSWorksOverACustomNetwork(t *testing.T) {
 	t.Parallel()
-	c, a, dir := newTestConfig(t, 2), newAuthority(t, "authority"), t.TempDir()
+	c, a, dir := newTestConfig(t, 2), testcluster.NewAuthority(t), t.TempDir()
 	c.UseNetwork(unixSockets(dir))
-	c.Log.Kind, c.TLS = LogMemory, a.sign(t, "server", ServerURI(c.Cluster))
+	c.Log.Kind, c.TLS = LogMemory, a.Issue("server", ServerURI(c.Cluster))
 	c.Members[0].ClientAddress, c.Members[1].ClientAddress = "127.0.0.1:1", "127.0.0.1:2"
 	all, _ := startCluster(t, c)
 	for _, s := range all {
 		defer s.Close()
 	}
-	dial, err := c.ClientDial(a.sign(t, "client", ""))
+	dial, err := c.ClientDial(a.Issue("client", ""))
 	require.NoError(t, err)
 	cl, err := client.New(client.Options{Addresses: c.ClientAddresses(), Dial: dial})
 	require.NoError(t, err)
 	defer cl.Close()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	require.NoError(t, cl.Barrier(ctx))
 
 	require.NoError(t, os.Rename(filepath.Join(dir, "127.0.0.1:1"), filepath.Join(dir, "other:1")))

@@ -14,6 +14,7 @@ import (
 )
 
 func TestStoppedServerIsReadBlockByBlockAndItsDamageIsNamed(t *testing.T) {
+	t.Parallel()
 	c := newTestConfig(t, 1)
 	require.NoError(t, c.Format(1))
 	_, s := startCluster(t, c)

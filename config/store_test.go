@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -23,7 +24,7 @@ func writeConfig(t *testing.T, folder, kind string) *Config {
 	if kind != "" {
 		text += fmt.Sprintf("[log]\nkind = %q\n", kind)
 	}
-	text += fmt.Sprintf("[[member]]\nid = 1\naddress = %q\ndata = \"data/1\"\n", freeAddresses(t, 1)[0])
+	text += fmt.Sprintf("[[member]]\nid = 1\naddress = %q\ndata = \"data/1\"\n", testcluster.Address(t))
 	c, err := Parse(filepath.Join(folder, "cluster.toml"), []byte(text))
 	require.NoError(t, err)
 	return c
@@ -112,7 +113,7 @@ func TestNewStoreCopiesTheLogKindOfOtherMembers(t *testing.T) {
 		require.NoError(t, c.Format(1))
 		delete(c.lines, "log.kind")
 		c.Log.Kind = Default().Log.Kind
-		c.Members = append(c.Members, Member{ID: 2, Address: freeAddresses(t, 1)[0], Data: "data/2"})
+		c.Members = append(c.Members, Member{ID: 2, Address: testcluster.Address(t), Data: "data/2"})
 		require.NoError(t, c.FormatJoining(2))
 		found, err := datadir.Dir(c.DataDir(c.Members[1])).Store()
 		require.NoError(t, err)
@@ -194,6 +195,7 @@ func TestInterruptedJoinCanBeRepeatedAndDoesNotBootstrap(t *testing.T) {
 }
 
 func TestAJoinInADirectoryWithAStoreChangesNothing(t *testing.T) {
+	t.Parallel()
 	c := newTestConfig(t, 1)
 	require.NoError(t, c.Format(1))
 	require.ErrorIs(t, c.FormatJoining(1), persistentlog.ErrFormatted)

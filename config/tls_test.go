@@ -1,16 +1,8 @@
 package config
 
 import (
-	"crypto/ecdsa"
-	"crypto/elliptic"
-	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
-	"crypto/x509/pkix"
-	"encoding/pem"
-	"math/big"
-	"net"
-	"net/url"
 	"os"
 	"path/filepath"
 	"testing"
@@ -19,153 +11,60 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
-
-// authority is a certificate authority that writes the certificates it signs into a directory.
-type authority struct {
-	dir  string
-	cert *x509.Certificate
-	key  *ecdsa.PrivateKey
-	// expired makes sign issue certificates that have already expired.
-	expired bool
-}
-
-func newAuthority(t *testing.T, name string) *authority {
-	t.Helper()
-	a := &authority{dir: t.TempDir()}
-	a.sign(t, name, "")
-	return a
-}
-
-// sign writes name.crt and name.key. The first certificate becomes the authority's own.
-func (a *authority) sign(t *testing.T, name, uri string) TLS {
-	t.Helper()
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
-	require.NoError(t, err)
-	cert := &x509.Certificate{
-		SerialNumber: big.NewInt(time.Now().UnixNano()), Subject: pkix.Name{CommonName: name},
-		NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
-		IPAddresses: []net.IP{net.IPv4(127, 0, 0, 1)},
-		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
-	}
-	if a.expired {
-		cert.NotAfter = time.Now().Add(-time.Minute)
-	}
-	if uri != "" {
-		parsed, err := url.Parse(uri)
-		require.NoError(t, err)
-		cert.URIs = []*url.URL{parsed}
-	}
-	if a.cert == nil {
-		cert.IsCA, cert.BasicConstraintsValid, cert.KeyUsage = true, true, x509.KeyUsageCertSign
-		a.cert, a.key = cert, key
-	}
-	der, err := x509.CreateCertificate(rand.Reader, cert, a.cert, &key.PublicKey, a.key)
-	require.NoError(t, err)
-	secret, err := x509.MarshalECPrivateKey(key)
-	require.NoError(t, err)
-	files := TLS{
-		Certificate: filepath.Join(a.dir, name+".crt"), Key: filepath.Join(a.dir, name+".key"),
-		Authorities: filepath.Join(a.dir, a.cert.Subject.CommonName+".crt"),
-	}
-	require.NoError(t, os.WriteFile(files.Certificate, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o600))
-	require.NoError(t, os.WriteFile(files.Key, pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: secret}), 0o600))
-	return files
-}
-
-// socketPair returns both ends of a TCP connection. A net.Pipe has no buffer, so two sides that send a refusal at the
-// same time would block for ever.
-func socketPair() (accepted, called net.Conn, err error) {
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		return nil, nil, err
-	}
-	defer listener.Close()
-	if called, err = net.Dial("tcp", listener.Addr().String()); err != nil {
-		return nil, nil, err
-	}
-	accepted, err = listener.Accept()
-	return accepted, called, err
-}
-
-// handshake connects two sides and returns the error of each. A TLS client learns of a refusal only when it reads.
-func handshake(accepting, calling *tls.Config) (accepted, called error) {
-	inside, outside, err := socketPair()
-	if err != nil {
-		return err, err
-	}
-	calling = calling.Clone()
-	calling.ServerName = "127.0.0.1"
-	done := make(chan error, 1)
-	go func() {
-		conn := tls.Server(inside, accepting)
-		err := conn.Handshake()
-		if err == nil {
-			_, err = conn.Write([]byte{1})
-		}
-		done <- err
-		inside.Close()
-	}()
-	conn := tls.Client(outside, calling)
-	called = conn.Handshake()
-	if called == nil {
-		_, called = conn.Read(make([]byte, 1))
-	}
-	outside.Close()
-	return <-done, called
-}
 
 func TestPeerPortAcceptsOnlyServersOfTheCluster(t *testing.T) {
 	c, err := Generate(3, "data", 7101)
 	require.NoError(t, err)
 	uri := ServerURI(c.Cluster)
-	ca := newAuthority(t, "ca")
-	ca.sign(t, "1", uri)
-	ca.sign(t, "2", uri)
-	client := ca.sign(t, "client", "")
-	foreign := ca.sign(t, "foreign", "oarlock://0102/server")
-	c.TLS = TLS{Certificate: filepath.Join(ca.dir, "{id}.crt"), Key: filepath.Join(ca.dir, "{id}.key"), Authorities: filepath.Join(ca.dir, "ca.crt")}
+	ca := testcluster.NewAuthority(t)
+	ca.Issue("1", uri)
+	ca.Issue("2", uri)
+	client := ca.Issue("client", "")
+	foreign := ca.Issue("foreign", "oarlock://0102/server")
+	c.TLS = ca.Files("{id}")
 
 	accept, _, clients, err := c.ServerTLS(c.Members[0])
 	require.NoError(t, err)
 	_, dial, _, err := c.ServerTLS(c.Members[1])
 	require.NoError(t, err)
 
-	accepted, called := handshake(accept, dial)
+	accepted, called := testcluster.Handshake(t, accept, dial)
 	require.NoError(t, accepted)
 	require.NoError(t, called)
 
 	asClient, err := ClientTLS(client)
 	require.NoError(t, err)
-	accepted, called = handshake(clients, asClient)
+	accepted, called = testcluster.Handshake(t, clients, asClient)
 	require.NoError(t, accepted)
 	require.NoError(t, called)
 
-	accepted, called = handshake(accept, asClient)
+	accepted, called = testcluster.Handshake(t, accept, asClient)
 	require.ErrorContains(t, accepted, "is not for a server of this cluster", "a client's certificate at the servers' door")
 	require.Error(t, called)
 
 	asForeign, err := ClientTLS(foreign)
 	require.NoError(t, err)
-	accepted, _ = handshake(accept, asForeign)
+	accepted, _ = testcluster.Handshake(t, accept, asForeign)
 	require.ErrorContains(t, accepted, "is not for a server of this cluster", "a server of another cluster")
 
 	pretended, err := tls.LoadX509KeyPair(client.Certificate, client.Key)
 	require.NoError(t, err)
-	_, called = handshake(&tls.Config{Certificates: []tls.Certificate{pretended}}, dial)
+	_, called = testcluster.Handshake(t, &tls.Config{Certificates: []tls.Certificate{pretended}}, dial)
 	require.ErrorContains(t, called, "is not for a server of this cluster", "a client that answers at a server's address")
 
-	otherCluster := newAuthority(t, "other").sign(t, "9", uri)
+	otherCluster := testcluster.NewAuthority(t).Issue("9", uri)
 	asOtherCluster, err := ClientTLS(otherCluster)
 	require.NoError(t, err)
 	asOtherCluster.RootCAs = dial.RootCAs
-	accepted, _ = handshake(accept, asOtherCluster)
+	accepted, _ = testcluster.Handshake(t, accept, asOtherCluster)
 	require.Error(t, accepted, "signed by another authority")
 
 	nobody := &tls.Config{RootCAs: dial.RootCAs}
-	accepted, _ = handshake(clients, nobody)
+	accepted, _ = testcluster.Handshake(t, clients, nobody)
 	require.Error(t, accepted, "a client without a certificate")
 }
 
@@ -178,8 +77,8 @@ func TestErrorNamesTheUnusableTLSFile(t *testing.T) {
 	require.Nil(t, dial)
 	require.Nil(t, clients)
 
-	ca := newAuthority(t, "ca")
-	c.TLS = ca.sign(t, "client", "")
+	ca := testcluster.NewAuthority(t)
+	c.TLS = ca.Issue("client", "")
 	_, _, _, err = c.ServerTLS(c.Members[0])
 	require.ErrorContains(t, err, "client.crt: the certificate of \"client\" is not for a server of this cluster: it lacks the URI oarlock://")
 
@@ -187,7 +86,7 @@ func TestErrorNamesTheUnusableTLSFile(t *testing.T) {
 	_, _, _, err = c.ServerTLS(c.Members[0])
 	require.ErrorContains(t, err, "contains no certificate in PEM format")
 
-	c.TLS.Key = filepath.Join(ca.dir, "none.key")
+	c.TLS.Key = filepath.Join(ca.Dir, "none.key")
 	_, _, _, err = c.ServerTLS(c.Members[0])
 	require.ErrorContains(t, err, "none.key")
 }
@@ -206,10 +105,10 @@ func TestCertificateMustCoverEveryHostThatOthersDial(t *testing.T) {
 }
 
 func TestServerStartsWithAnExpiredCertificateAndUsesTheRenewedOne(t *testing.T) {
-	c, a := newTestConfig(t, 1), newAuthority(t, "authority")
-	a.expired = true
-	c.TLS, c.Log.Kind = a.sign(t, "server", ServerURI(c.Cluster)), LogMemory
-	c.Members[0].ClientAddress = freeAddresses(t, 1)[0]
+	c, a := newTestConfig(t, 1), testcluster.NewAuthority(t)
+	expired := func(cert *x509.Certificate) { cert.NotAfter = time.Now().Add(-time.Minute) }
+	c.TLS, c.Log.Kind = a.Issue("server", ServerURI(c.Cluster), expired), LogMemory
+	c.Members[0].ClientAddress = testcluster.Address(t)
 	events := server.NewSubscription(1000)
 	running, err := c.OpenServerWith(1, kv.New(), nil, func(o *server.Options) { o.Subscription = events })
 	require.NoError(t, err)
@@ -220,8 +119,7 @@ func TestServerStartsWithAnExpiredCertificateAndUsesTheRenewedOne(t *testing.T) 
 			break
 		}
 	}
-	a.expired = false
-	a.sign(t, "server", ServerURI(c.Cluster))
+	a.Issue("server", ServerURI(c.Cluster))
 	running.CheckCertificates()
 	dial, err := ClientDial(c.TLS)
 	require.NoError(t, err)
@@ -234,7 +132,7 @@ func TestServerStartsWithAnExpiredCertificateAndUsesTheRenewedOne(t *testing.T) 
 
 func TestUnreadableTLSFileIsAConfigurationError(t *testing.T) {
 	c := newTestConfig(t, 1)
-	c.TLS = newAuthority(t, "authority").sign(t, "server", ServerURI(c.Cluster))
+	c.TLS = testcluster.NewAuthority(t).Issue("server", ServerURI(c.Cluster))
 	require.NoError(t, os.Remove(c.TLS.Key))
 	_, _, _, err := c.ServerTLS(c.Members[0])
 	var invalid *Error
