@@ -171,7 +171,9 @@ func TestCloseNowDoesNotTransferLeadership(t *testing.T) {
 		c.propose("before")
 		leader := c.leader()
 		term := leader.status().Term
+		synctest.Wait() // The commit needed only one follower; the other may not have run yet.
 		leader.stopBy((*server.Server).CloseNow)
+		synctest.Wait()
 		for _, m := range c.others(leader) {
 			require.Equal(t, term, m.status().Term)
 			require.Equal(t, raft.RoleFollower, m.status().Role)

@@ -192,6 +192,7 @@ func TestStatusCountsLostLogLines(t *testing.T) {
 			}
 		}).start()
 		c.leader()
+		synctest.Wait() // The logger has its own goroutine.
 		require.Positive(t, c.members[0].server.Status().LogLinesLost)
 	})
 }

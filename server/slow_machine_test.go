@@ -47,6 +47,7 @@ func TestFollowerWithASlowMachineRespectsItsMemoryLimits(t *testing.T) {
 			require.LessOrEqual(t, st.TailBytes, int64(30_000))
 			require.LessOrEqual(t, st.Inbox.BytesPeak, int64(50_000))
 		}
+		synctest.Wait() // The commits needed only the other follower.
 		require.Empty(t, l.commands())
 		require.Greater(t, slow.status().Commit, raft.Index(200), "it follows all the same")
 		require.Same(t, leader, c.leader())
