@@ -66,11 +66,11 @@ func (l *failingListener) Accept() (net.Conn, error) {
 func TestListenerWithoutFileDescriptorsRecovers(t *testing.T) {
 	l := &failingListener{}
 	l.failures.Store(4)
+	since := time.Now()
 	b, received := start(t, 2, func(o *tcp.Options) {
 		l.Listener = o.Listener
 		o.Listener = l
 	})
-	since := time.Now()
 	a, _ := start(t, 1, nil)
 	a.SetPeers([]raft.Member{member(2, b.Address())})
 	requireDelivery(t, a, 1, received, 2)
