@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"testing"
@@ -22,7 +23,9 @@ func TestCommandsOfTheUpgradePagePrintWhatThePageShows(t *testing.T) {
 	skipIfShort(t)
 	programs, port := t.TempDir(), testPorts(t, 3)
 	for _, version := range []string{"v1", "v2"} {
-		runToEnd(t, nil, "go", "build", "-o", filepath.Join(programs, "bank-"+version), "../../examples/upgrade/"+version).succeeds(t)
+		// With a cold cache, a build can take longer than commandTimeout.
+		out, err := exec.Command("go", "build", "-o", filepath.Join(programs, "bank-"+version), "../../examples/upgrade/"+version).CombinedOutput()
+		require.NoError(t, err, "%s", out)
 	}
 	blocks := shellBlock.FindAllStringSubmatch(readPage(t, "upgrades", port), -1)
 	require.NotEmpty(t, blocks)
