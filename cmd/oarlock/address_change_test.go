@@ -92,12 +92,7 @@ func TestClientsReachALeaderAtAnUnrecordedAddress(t *testing.T) {
 	c.changeAddresses(1)
 	c.start(1)
 	c.awaitAnswer(1)
-	eventually(t, "server 1 leads", func() error {
-		if e := oarlock(t, "leader", "transfer", c.path, "1"); e.code != 0 {
-			return fmt.Errorf("%s", e.stderr)
-		}
-		return nil
-	})
+	c.makeLeader(1)
 	c.write(c.connect(func(o *client.Options) { o.Addresses = old.ClientAddresses() }), p, "there", 3, 10)
 }
 

@@ -271,6 +271,6 @@ func TestCommandsFindAllGroupsInAClusterWithAnOldServer(t *testing.T) {
 	oarlock(t, "member", "wait", c.path, "2", "--group", "2").succeeds(t)
 	oarlock(t, "member", "wait", c.path, "1", "--timeout", "10s").fails(t, exitFailed, "group 2: server 1 has not opened the group")
 	require.Regexp(t, `(?m)^1 +\S+ +2 .* not open: `, oarlock(t, "status", c.path).succeeds(t))
-	oarlock(t, "leader", "transfer", c.path, "1", "--group", "1").succeeds(t)
+	c.makeLeader(1, "--group", "1")
 	oarlock(t, "member", "remove", c.path, "3").fails(t, exitFailed, "group 2: ", "server 1 is unreachable", "no group was changed")
 }

@@ -29,7 +29,7 @@ func TestCommandsDoNotGuessBetweenHistories(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "backup")
 
 	// One stray server neither stops the others nor is taken for the cluster.
-	oarlock(t, "leader", "transfer", c.path, "2").succeeds(t)
+	c.makeLeader(2)
 	require.Contains(t, oarlock(t, "leader", "show", c.path).succeeds(t), "server 2 is leader")
 	require.NotContains(t, oarlock(t, "verify", c.path).succeeds(t), "server 1")
 	oarlock(t, "backup", c.path, file).succeeds(t)

@@ -43,6 +43,18 @@ func (c *testCluster) awaitAnswer(id raft.ServerID) {
 	eventually(c.t, fmt.Sprintf("server %d answers", id), func() error { _, err := c.group(id); return err })
 }
 
+// makeLeader transfers leadership to a server. It repeats the command, as its error advises, because a transfer is
+// abandoned if the machine stalls for an election timeout.
+func (c *testCluster) makeLeader(id raft.ServerID, flags ...string) {
+	c.t.Helper()
+	eventually(c.t, fmt.Sprintf("server %d is leader", id), func() error {
+		if e := oarlock(c.t, append([]string{"leader", "transfer", c.path, formatID(id)}, flags...)...); e.code != 0 {
+			return fmt.Errorf("exit status %d: %s", e.code, e.stderr)
+		}
+		return nil
+	})
+}
+
 // listMembers returns the output of `member list --json`.
 func (c *testCluster) listMembers() (table memberTable) {
 	c.t.Helper()
@@ -425,7 +437,7 @@ func TestClientsAreRedirectedToANewServersClientAddress(t *testing.T) {
 	c.start(2)
 	c.awaitAnswer(2)
 	oarlock(t, "member", "add", c.path, "2").succeeds(t)
-	oarlock(t, "leader", "transfer", c.path, "2").succeeds(t)
+	c.makeLeader(2)
 	eventually(t, "server 1 knows who leads", func() error {
 		g, err := c.group(1)
 		if err == nil && (g.Leader != 2 || g.LeaderAddress != serverAddress) {

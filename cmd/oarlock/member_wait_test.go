@@ -141,7 +141,7 @@ func TestWaitDoesNotReportAStoppingLeaderAsReady(t *testing.T) {
 	}
 	t.Cleanup(func() { close(open) })
 	c.leader()
-	oarlock(t, "leader", "transfer", c.path, "1").succeeds(t)
+	c.makeLeader(1)
 	c.write(c.connect(), ackedWrites{}, "k", 3, 10) // the other two servers never apply these writes
 	oarlock(t, "member", "wait", c.path, "2", "--timeout", "5s").fails(t, exitFailed, "server 2 is still executing its log")
 	require.Contains(t, c.memberStates()[2], "follows, is executing its log: entry ")

@@ -79,14 +79,14 @@ func TestUpgradeAndStateCommandsCoverAllGroupsUnlessOneIsChosen(t *testing.T) {
 	for _, words := range [][]string{{"release", c.path, "3", confirm}, {"replace", c.path, "3"}, {"save", c.path, "--dir", dir, "--replaced", "3"}} {
 		oarlock(t, append([]string{"state"}, words...)...).fails(t, exitFailed, "would miss groups [2 3]", "--group N")
 	}
-	oarlock(t, "leader", "transfer", c.path, "2", "--group", "3").succeeds(t)
+	c.makeLeader(2, "--group", "3")
 	oarlock(t, "state", "replace", c.path, "3", "--group", "3", "--force").succeeds(t)
 	oarlock(t, "state", "save", c.path, "--dir", dir, "--replaced", "3", "--group", "3").succeeds(t)
 	oarlock(t, "state", "save", c.path, "--dir", dir, "--replaced", "3", "--group", "2").fails(t, exitFailed, "server 3")
 	c.requireKept(c.connectTo(3), c.written[3])
 
-	oarlock(t, "leader", "transfer", c.path, "2", "--group", "1").succeeds(t)
-	oarlock(t, "leader", "transfer", c.path, "2", "--group", "2").succeeds(t)
+	c.makeLeader(2, "--group", "1")
+	c.makeLeader(2, "--group", "2")
 	c.close(1)
 	oarlock(t, "verify", c.path).fails(t, exitNoResult, "group 1: not every member", "group 2: not every member")
 	oarlock(t, "verify", c.path, "--group", "3").succeeds(t)

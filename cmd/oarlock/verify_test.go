@@ -106,7 +106,7 @@ func TestReplicaThatReadsTheClockIsReportedSavedAndReplaced(t *testing.T) {
 	require.NotContains(t, e.stdout+e.stderr, "serve its own state")
 	require.Contains(t, oarlock(t, "state", "release", c.path, "2", confirm).succeeds(t), "was not quarantined")
 	require.Contains(t, oarlock(t, "state", "release", c.path, "3", confirm).succeeds(t), "was released")
-	oarlock(t, "leader", "transfer", c.path, "1").succeeds(t)
+	c.makeLeader(1)
 	oarlock(t, "state", "replace", c.path, "1").fails(t, exitFailed, "rejected: server 1 is the leader")
 	oarlock(t, "state", "replace", c.path, "3").succeeds(t)
 	oarlock(t, "verify", c.path).succeeds(t)
