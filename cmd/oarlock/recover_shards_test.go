@@ -1,0 +1,199 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/persistentlog/seglog"
+	"github.com/oarlock/oarlock/statemachine/kv"
+)
+
+// appendToShards appends a word to one key in each shard of a set, and returns the new value of each.
+func (c *testCluster) appendToShards(name, word string) (values []string) {
+	c.t.Helper()
+	cl, ctx := c.connect(), testcluster.Context(c.t)
+	set, err := cl.Shards(ctx, name)
+	require.NoError(c.t, err)
+	for _, shard := range set.All() {
+		_, err := shard.Propose(ctx, kv.Append([]byte("words"), []byte(word)))
+		require.NoError(c.t, err)
+		result, err := shard.Query(ctx, kv.Get([]byte("words")))
+		require.NoError(c.t, err)
+		value, _, err := kv.DecodeGet(result)
+		require.NoError(c.t, err)
+		values = append(values, string(value))
+	}
+	require.NoError(c.t, cl.Close())
+	return values
+}
+
+func (c *testCluster) loadCatalog() *catalog.State {
+	c.t.Helper()
+	cl := c.connect()
+	state, err := catalog.Load(testcluster.Context(c.t), cl.Group(catalog.Group))
+	require.NoError(c.t, errors.Join(err, cl.Close()))
+	return state
+}
+
+// runConfirmed runs a command that needs --confirm.
+func (c *testCluster) runConfirmed(args ...string) commandResult {
+	c.t.Helper()
+	return oarlock(c.t, append(args, "--confirm", c.conf.Cluster.String())...)
+}
+
+// restorePartly starts a new cluster of one server from a backup that lacks a shard, and must be refused at first.
+func restorePartly(t *testing.T, lacking, file string, flags ...string) *testCluster {
+	t.Helper()
+	c := newTestCluster(t, 1)
+	args := append([]string{"init", c.path, "--from-backup", file}, flags...)
+	oarlock(t, args...).fails(t, exitFailed, lacking, "--partial")
+	oarlock(t, append(args, "--partial")...).succeeds(t)
+	c.start(1)
+	c.leader()
+	return c
+}
+
+// interruptRecovery does only the first step of a recovery. No client may learn the new group then.
+func (c *testCluster) interruptRecovery(step catalog.Recover) {
+	c.t.Helper()
+	old := c.loadCatalog().Record(step.Group)
+	require.NoError(c.t, catalog.Do(testcluster.Context(c.t), c.connect().Group(catalog.Group), catalog.Command{Recover: &step}))
+	require.Equal(c.t, old.ID, c.loadCatalog().Map(old.Set).Shards[old.Shard].Group)
+	require.Contains(c.t, oarlock(c.t, "status", c.path).stdout, fmt.Sprintf("repeat `oarlock recover --group %d`", old.ID))
+	c.runConfirmed("recover", c.path, "--group", fmt.Sprint(old.ID), "--discard").fails(c.t, exitFailed, "has not ended")
+}
+
+func TestRollbackChangesOnlyTheChosenShardsAndNeverTheCatalog(t *testing.T) {
+	t.Parallel()
+	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
+	for _, name := range []string{"users", "orders", "scratch"} {
+		c.createKeyValueShards(name, 2)
+		c.appendToShards(name, "a")
+	}
+	oarlock(t, "backup", c.path, file).succeeds(t)
+	c.appendToShards("users", "b")
+	c.appendToShards("orders", "b")
+	c.runConfirmed("rollback", c.path, file, "--group", fmt.Sprint(c.loadCatalog().Set("users").Groups[1])).succeeds(t)
+	require.Equal(t, []string{"abc", "abc"}, c.appendToShards("orders", "c"))
+	c.runConfirmed("rollback", c.path, file, "--shards", "orders").succeeds(t)
+	require.Equal(t, []string{"abd", "ad"}, c.appendToShards("users", "d"))
+	require.Equal(t, []string{"ad", "ad"}, c.appendToShards("orders", "d"))
+
+	c.runConfirmed("rollback", c.path, file, "--group", fmt.Sprint(catalog.Group)).fails(t, exitFailed, "cannot be rolled back")
+	require.NoError(t, c.connect().DeleteShards(testcluster.Context(t), "scratch"))
+	c.runConfirmed("rollback", c.path, file).fails(t, exitFailed, `"scratch" (only the backup has it`)
+	c.runConfirmed("rollback", c.path, file, "--partial").succeeds(t)
+	require.Equal(t, []string{"ae", "ae"}, c.appendToShards("users", "e"))
+}
+
+func TestRestoreOfAnEarlierTimeNamesADeletedSetAndOmitsALaterOne(t *testing.T) {
+	t.Parallel()
+	c, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "backup")
+	c.createKeyValueShards("users", 2)
+	c.createKeyValueShards("earlier", 1)
+	c.appendToShards("users", "a")
+	then := time.Now().Add(2 * backup.Accuracy)
+	sleep(t.Context(), time.Until(then.Add(2*backup.Accuracy)))
+	c.appendToShards("users", "b")
+	c.createKeyValueShards("later", 1)
+	c.appendToShards("later", "b")
+	require.NoError(t, c.connect().DeleteShards(testcluster.Context(t), "earlier"))
+	oarlock(t, "backup", c.path, file, "--history").succeeds(t)
+
+	restored := restorePartly(t, `shard 0 of "earlier"`, file, "--until="+formatExactTime(then))
+	require.Equal(t, []string{"ac", "ac"}, restored.appendToShards("users", "c"))
+	restored.createKeyValueShards("later", 2) // The first id is the one that the backup has for the other set of this name.
+	require.Equal(t, []string{"c", "c"}, restored.appendToShards("later", "c"))
+}
+
+func TestShardWithoutAnyCopyIsRecoveredEmptyOrFromABackup(t *testing.T) {
+	t.Parallel()
+	old, earlier, file := startedCluster(t, 1), filepath.Join(t.TempDir(), "earlier"), filepath.Join(t.TempDir(), "recovered")
+	old.createKeyValueShards("users", 3)
+	old.appendToShards("users", "a")
+	oarlock(t, "backup", old.path, earlier).succeeds(t)
+	lost := old.loadCatalog().Set("users").Groups[:2]
+	oarlock(t, "snapshot", old.path).succeeds(t)
+	old.appendToShards("users", "b")
+	old.stop()
+	log, err := seglog.Open(datadir.Dir(old.dataDir(1)).Log(), seglog.Options{})
+	require.NoError(t, err)
+	require.NoError(t, errors.Join(log.Destroy(lost[0]), log.Destroy(lost[1]), log.Close()))
+	old.runConfirmed("recover", old.dataDir(1), "--to", file).fails(t, exitFailed, "no usable copy of", "--partial")
+	old.runConfirmed("recover", old.dataDir(1), "--to", file, "--partial").succeeds(t)
+
+	c := restorePartly(t, "shard ", file)
+	for i, source := range [][]string{{"--empty"}, {"--from-backup", earlier, "--other-cluster"}} {
+		args := []string{"recover", c.path, "--group", fmt.Sprint(lost[i])}
+		oarlock(t, "backup", c.path, filepath.Join(t.TempDir(), "refused")).fails(t, exitFailed, "cannot be backed up", "shard ")
+		status := oarlock(t, "status", c.path)
+		require.Equal(t, exitFailed, status.code)
+		require.Contains(t, status.stdout, "recover --group "+args[3])
+		c.runConfirmed(args...).fails(t, exitFailed, "found no copy")
+		if i == 1 {
+			c.interruptRecovery(catalog.Recover{Group: lost[i], Server: 1})
+		}
+		c.runConfirmed(append(args, source...)...).succeeds(t)
+	}
+	require.Equal(t, []string{"c", "ac", "abc"}, c.appendToShards("users", "c"))
+}
+
+func TestShardIsRecoveredFromItsLastServerAndTheOldGroupStaysClosed(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 5)
+	c.createKeyValueShards("users", 1)
+	cl, ctx := c.connect(), testcluster.Context(t)
+	awaitDown := func(want int) {
+		testcluster.Wait(t, fmt.Sprintf("the catalog has %d servers that are down", want), func() bool {
+			down := 0
+			for _, s := range c.loadCatalog().Servers {
+				if s.Down || !s.Registered {
+					down++
+				}
+			}
+			return down == want
+		})
+	}
+	awaitDown(0)
+	require.NoError(t, cl.Balance(ctx, client.BalanceOptions{}))
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	state := c.loadCatalog()
+	old := state.Record(state.Set("users").Groups[0])
+	args := []string{"recover", c.path, "--group", "users/0"}
+	c.runConfirmed(args...).fails(t, exitFailed, "has not lost its majority")
+
+	c.nodes[old.Wanted[0]].kill()
+	c.appendToShards("users", "a") // The third server must have this write.
+	c.nodes[old.Wanted[1]].kill()
+	awaitDown(2)
+	c.interruptRecovery(catalog.Recover{Group: old.ID, Copy: true, Server: old.Wanted[2]})
+	c.runConfirmed(args...).succeeds(t)
+	require.Equal(t, []string{"ab"}, c.appendToShards("users", "b"))
+
+	for _, id := range old.Wanted[:2] {
+		c.start(id)
+	}
+	awaitDown(0)
+	require.NoError(t, cl.Balance(ctx, client.BalanceOptions{}))
+	for _, m := range c.conf.Members {
+		eventually(t, fmt.Sprintf("server %d does not run the old group", m.ID), func() error {
+			status, err := cl.Group(old.ID).ServerStatus(ctx, m.Address)
+			if len(status.Groups) > 0 {
+				err = fmt.Errorf("it has %+v", status.Groups)
+			}
+			return err
+		})
+	}
+	c.runConfirmed("recover", c.path, "--group", fmt.Sprint(old.ID), "--discard").succeeds(t)
+	require.Equal(t, []string{"abc"}, c.appendToShards("users", "c"))
+}
