@@ -41,13 +41,9 @@ round() {
 		tests="$tests|ShardsThatComeMoveAndGo|StatusReportsExactlyTheShards"
 		check . ./internal/node ./server ./server/servertest ./monitor ./cmd/oarlock -run "$tests" && (cd hashicorp && check ./...)
 		;;
-	soak) OARLOCK_SOAK=1m OARLOCK_SOAK_SEED=$seed check ./cmd/oarlock -run 'TestSoak$' -v -exec "sh '$PWD/scripts/alone.sh'" ;;
-	drill)
-		sh scripts/lib.sh shared && OARLOCK_LIBRARY=$PWD/build/lib/liboarlock.so.1 OARLOCK_DRILL_SEED=$seed \
-			OARLOCK_DRILL=3m OARLOCK_DRILL_GROUPS=1m OARLOCK_DRILL_SHARDS=2m check ./cmd/oarlock -run TestDrill -v
-		;;
+	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	race) check -race ./... || exit 1 ;;
-	*) wrong "RUN must be world, bugs, sim, shards, torture, random, soak, drill, fuzz or race: \"$RUN\"" ;;
+	*) wrong "RUN must be world, bugs, sim, shards, torture, random, soak, fuzz or race: \"$RUN\"" ;;
 	esac
 }
 

@@ -2,8 +2,10 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
@@ -20,6 +22,28 @@ import (
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
+
+func emptyGroupCluster(t *testing.T, servers int) *groupCluster {
+	c := &groupCluster{testCluster: newTestCluster(t, servers), servers: make(map[raft.ServerID]*config.Server)}
+	t.Cleanup(c.closeAll)
+	return c
+}
+
+// awaitRepair waits until a server's new store is a voter in each group that the server has opened.
+func (c *groupCluster) awaitRepair(id raft.ServerID, old raft.StoreID) {
+	eventually(c.t, "the new store is a member", func() error {
+		status := c.servers[id].Status()
+		if _, _, pending, err := datadir.Dir(c.dataDir(id)).PendingRepair(); pending || err != nil {
+			return fmt.Errorf("the repair is pending: %v: %w", status.Troubles, err)
+		}
+		for _, g := range status.Groups {
+			if status.Identity.Store == old || !g.Membership.IsVoter(id, status.Identity.Store) {
+				return fmt.Errorf("group %d has %v", g.Group, g.Membership)
+			}
+		}
+		return nil
+	})
+}
 
 func TestGroupThatCannotBeBackedUpIsNeverLeftOutSilently(t *testing.T) {
 	t.Parallel()
@@ -123,6 +147,38 @@ func TestRecoverListsAGroupWithoutAUsableCopy(t *testing.T) {
 	require.Contains(t, oarlock(t, append(args, "--use", "2")...).succeeds(t), "wrote a backup of 3 groups")
 }
 
+func TestRecoverTakesEachGroupFromItsNewestCopyAndTheNewClusterGrows(t *testing.T) {
+	t.Parallel()
+	old := startGroupCluster(t)
+	oarlock(t, "member", "wait", old.path).succeeds(t)
+	old.close(1)
+	old.write(old.connectTo(2), old.written[2], "not on server 1", 1, 10)
+	old.close(2)
+	old.open(1)
+	old.write(old.connectTo(1), old.written[1], "not on server 2", 1, 10)
+	old.closeAll()
+	file := filepath.Join(t.TempDir(), "recovered")
+	old.runConfirmed("recover", old.dataDir(1), old.dataDir(2), "--to", file).succeeds(t)
+
+	c := emptyGroupCluster(t, 3)
+	oarlock(t, "init", c.path, "--from-backup", file).succeeds(t)
+	c.open(1, 2, 3) // An application names the same initial members at every start.
+	for id := raft.ServerID(2); id <= 3; id++ {
+		oarlock(t, "join", c.path, formatID(id)).succeeds(t)
+		c.open(id, 2, 3)
+		eventually(t, "the server is added", func() error {
+			if e := oarlock(t, "member", "add", c.path, formatID(id)); e.code != 0 {
+				return fmt.Errorf("%s%s", e.stdout, e.stderr)
+			}
+			return nil
+		})
+	}
+	c.close(1)
+	for group, written := range old.written {
+		c.requireKept(c.connectTo(group), written)
+	}
+}
+
 func TestRecoverIgnoresAnErasedReplica(t *testing.T) {
 	t.Parallel()
 	c := startGroupCluster(t)
@@ -156,6 +212,23 @@ func TestRepairNeedsAMajorityOfEveryGroup(t *testing.T) {
 	}
 }
 
+func TestRepairOfAnUnreadableLogCoversEveryGroupOfTheServer(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	old := c.servers[1].Status().Identity.Store
+	c.close(1)
+	segment, _ := c.newestSegment(1)
+	require.NoError(t, os.WriteFile(segment, []byte("this is not the beginning of a segment, and not its end either"), 0o600))
+	c.write(c.connectTo(1), c.written[1], "elected", 1, 10)
+	c.write(c.connectTo(2), c.written[2], "elected", 1, 10)
+	oarlock(t, "repair", c.path, "1").succeeds(t)
+	c.open(1, 2)
+	c.awaitRepair(1, old)
+	c.close(2)
+	c.requireKept(c.connectTo(2), c.written[2])
+}
+
 func TestServerWithSeveralGroupsRepairsItselfAtItsStart(t *testing.T) {
 	t.Parallel()
 	c := startGroupCluster(t, func(c *config.Config) { c.Log.Repair = true })
@@ -174,18 +247,29 @@ func TestArchiveTakesInANewGroupAndNeverOmitsItSilently(t *testing.T) {
 	c := emptyGroupCluster(t, 1)
 	oarlock(t, "init", c.path).succeeds(t)
 	c.open(1)
-	d, dir := &groupsDrill{groupCluster: c, groups: []raft.GroupID{1}}, filepath.Join(t.TempDir(), "archive")
+	dir := filepath.Join(t.TempDir(), "archive")
+	awaitArchived := func(groups int, at time.Time) {
+		eventually(t, "the archive has every group", func() error {
+			info, err := archive.Describe(t.Context(), archive.Directory(dir))
+			behind := slices.ContainsFunc(append(info.Others, info), func(g archive.Info) bool {
+				return len(g.Ranges) == 0 || g.Ranges[len(g.Ranges)-1].To.Before(at)
+			})
+			if err != nil || behind || len(info.Others) != groups-1 {
+				return fmt.Errorf("it has %+v: %w", info, err)
+			}
+			return nil
+		})
+	}
 	ctx, stop := context.WithCancel(t.Context())
 	ended, source := make(chan error, 1), c.connect()
 	go func() {
 		ended <- archive.Run(ctx, source, archive.Directory(dir), archive.Options{Interval: 50 * time.Millisecond})
 	}()
-	d.awaitArchived(dir, time.Now())
+	awaitArchived(1, time.Now())
 	before := time.Now()
-	d.awaitArchived(dir, before.Add(2*backup.Accuracy))
+	awaitArchived(1, before.Add(2*backup.Accuracy))
 	c.openGroup(1, config.Group{ID: 9, Founders: []raft.ServerID{1}})
-	d.groups = append(d.groups, 9)
-	d.awaitArchived(dir, time.Now())
+	awaitArchived(2, time.Now())
 	stop()
 	require.NoError(t, <-ended)
 

@@ -40,8 +40,6 @@ type testCluster struct {
 	conf  *config.Config
 	path  string
 	nodes map[raft.ServerID]*testNode
-	// launch, if set, starts the process of a server instead of Cmd.Start.
-	launch func(raft.ServerID, *exec.Cmd) error
 }
 
 // testNode is one `oarlock node` process.
@@ -132,11 +130,7 @@ func (c *testCluster) startWith(id raft.ServerID, cmd *exec.Cmd) *testNode {
 	if old := c.nodes[id]; old != nil {
 		old.kill()
 	}
-	start := cmd.Start
-	if c.launch != nil {
-		start = func() error { return c.launch(id, cmd) }
-	}
-	c.nodes[id] = runInBackground(c.t, cmd, start)
+	c.nodes[id] = runInBackground(c.t, cmd, cmd.Start)
 	return c.nodes[id]
 }
 

@@ -13,12 +13,11 @@ func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
 	t.Parallel()
 	port := testPorts(t, 3)
 	at := func(n int) string { return fmt.Sprintf("127.0.0.1:%d", port+n) }
-	var files *soakCertificates
+	s := newSigner(t)
 	c := newTestCluster(t, 1, func(conf *config.Config) {
-		files = newSoakCertificates(t, conf.Cluster)
-		conf.TLS, conf.Members[0].ClientAddress = files.servers, at(0)
+		conf.TLS, conf.Members[0].ClientAddress = s.sign("server", config.ServerURI(conf.Cluster)), at(0)
 	})
-	client := files.clients
+	client := s.sign("client", "")
 	join := []string{
 		"join", c.path, "2", "--address", at(1), "--client-address", at(2),
 		"--tls-certificate", client.Certificate, "--tls-key", client.Key, "--tls-authorities", client.Authorities,
@@ -27,5 +26,5 @@ func TestJoinAcceptsAClientCertificateWithAnExistingConfig(t *testing.T) {
 		fails(t, exitUsage, "exists and specifies", "not the file given with --server-certificate")
 	oarlock(t, join...).succeeds(t)
 	c.reloadConfig()
-	require.Equal(t, files.servers, c.conf.TLS)
+	require.Equal(t, config.TLS(s.Files("server")), c.conf.TLS)
 }

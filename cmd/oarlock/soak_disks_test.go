@@ -9,50 +9,20 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// soakDisks are the disk faults. Each moves servers to small disks and keeps those disks full for a while.
-var soakDisks = []soakKind{
-	{name: "a full disk", durationMax: 3 * time.Second, whyUnavailable: whyNoSmallDisks, inject: func(s *soak, f soakFault) func() {
-		id, _ := s.chooseServers(f)
-		s.addNote("server %d", id)
-		return s.fillDisks(id)
-	}},
-	{
-		name: "all disks are full", durationMax: 3 * time.Second, heavy: true, whyUnavailable: whyNoSmallDisks,
-		inject: func(s *soak, _ soakFault) func() {
-			return s.fillDisks(s.members...)
-		},
-	},
-}
-
-// whyNoSmallDisks returns why this system cannot give a process a private file system, or "" if it can.
-func whyNoSmallDisks(s *soak) string {
-	for _, tool := range []string{"unshare", "nsenter"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			return err.Error()
-		}
-	}
-	d, err := newSmallDisk(s.t.TempDir())
-	if err != nil {
-		return err.Error()
-	}
-	if err := d.remove(); err != nil {
-		return err.Error()
-	}
-	return ""
-}
-
 // smallDiskMiB is large enough for a soak server's log, snapshots and disk reserve.
-const smallDiskMiB = 192
+const smallDiskMiB = 48
 
 // smallDisk is a tmpfs that is mounted over a directory. Only processes that are started in its namespace see it.
 type smallDisk struct {
@@ -63,7 +33,7 @@ type smallDisk struct {
 
 // newSmallDisk copies a directory onto a new disk.
 func newSmallDisk(dir string) (*smallDisk, error) {
-	script := fmt.Sprintf(`new=$(mktemp -d) && mount -t tmpfs -o size=%dm,mode=700 tmpfs "$new" &&
+	script := fmt.Sprintf(`new=$0.disk && mkdir "$new" && mount -t tmpfs -o size=%dm,mode=700 tmpfs "$new" &&
 		cp -a "$0/." "$new" && mount --bind "$new" "$0" && echo ready && exec cat`, smallDiskMiB)
 	d := &smallDisk{dir: dir, holder: exec.Command("unshare", "-Urm", "sh", "-c", script, dir)}
 	var err error
@@ -119,91 +89,56 @@ func (d *smallDisk) fill() error {
 // remove discards the disk and all its files.
 func (d *smallDisk) remove() error { return errors.Join(d.input.Close(), d.holder.Wait()) }
 
-// fillDisks moves the servers to small disks and keeps the disks full until heal is called. The servers move back after
-// writes have resumed.
-func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
-	s.t.Helper()
-	disks := make(map[raft.ServerID]*smallDisk)
+// mountSmallDisks moves the data directories of stopped servers to small disks, if this system allows it.
+func (s *soak) mountSmallDisks(ids ...raft.ServerID) {
+	probe := exec.Command("unshare", "-Urm", "sh", "-c", `command -v nsenter && mount -t tmpfs tmpfs "$0"`, s.t.TempDir())
+	if err := probe.Run(); err != nil {
+		s.t.Logf("skipped: full disks, which need nsenter and a private mount: %v", err)
+		return
+	}
+	s.disks = make(map[raft.ServerID]*smallDisk)
 	for _, id := range ids {
-		code := s.nodes[id].terminate()
-		require.Zero(s.t, code, "%s", s.nodes[id].log)
 		d, err := newSmallDisk(s.dataDir(id))
 		require.NoError(s.t, err)
-		disks[id] = d
-		s.startWith(id, d.command(binary, "node", s.path, formatID(id)))
-		s.awaitMember(id)
-	}
-	s.load.refusalsExpected.Store(true)
-	for _, id := range ids {
-		require.NoError(s.t, disks[id].fill())
-	}
-	stop := s.keepDisksFull(func() error {
-		var err error
-		for _, id := range ids {
-			err = errors.Join(err, disks[id].fill())
-		}
-		return err
-	})
-	s.supervisor = func() {
-		for _, id := range ids {
-			select {
-			case <-s.nodes[id].exited:
-				s.addNote("server %d had ended with status %d", id, s.nodes[id].cmd.ProcessState.ExitCode())
-				s.t.Errorf("a full disk ended server %d, whose log is:\n%s", id, s.nodes[id].log)
-				s.startWith(id, disks[id].command(binary, "node", s.path, formatID(id)))
-			default:
-			}
-		}
-	}
-	s.afterHealing = func() {
-		s.supervisor = nil
-		for _, id := range ids {
-			code := s.nodes[id].terminate()
-			require.Zero(s.t, code, "%s", s.nodes[id].log)
-			d := disks[id]
-			// Removing the data directory also unmounts the small disk, so copy the data out first.
-			back := `mkdir -m 700 "$1.back" && cp -a "$0/." "$1.back" && rm -rf "$1" && mv "$1.back" "$1"`
-			out, err := exec.Command("sh", "-c", back, d.path(""), s.dataDir(id)).CombinedOutput()
-			require.NoError(s.t, err, "%s", out)
-			require.NoError(s.t, d.remove())
-			s.start(id)
-			s.awaitMember(id)
-		}
-		s.load.refusalsExpected.Store(false)
-	}
-	return func() {
-		stop()
-		for _, id := range ids {
-			require.NoError(s.t, os.Remove(disks[id].path("filler")))
-		}
-		s.supervisor()
+		s.t.Cleanup(func() { require.NoError(s.t, d.remove()) })
+		s.disks[id] = d
 	}
 }
 
-// keepDisksFull writes large values, to use up the space that the logs have preallocated, and refills the disks
-// whenever space is freed. The writes are allowed to fail.
-func (s *soak) keepDisksFull(fill func() error) (stop func()) {
+// fillDisks keeps the servers' disks full until heal is called, and returns when each server has reported that. It also
+// writes large values, to use up the space that the logs have preallocated.
+func (s *soak) fillDisks(ids ...raft.ServerID) (heal func()) {
+	s.load.refusalsExpected.Store(true)
 	ctx, cancel := context.WithCancel(s.t.Context())
-	cl := s.newClient()
+	cl := s.connect()
 	var all sync.WaitGroup
+	s.t.Cleanup(all.Wait)
 	all.Go(func() {
-		value := make([]byte, 128<<10)
-		for ctx.Err() == nil {
-			if _, err := cl.Propose(ctx, kv.Put([]byte("glut"), value)); err != nil {
-				sleep(ctx, 10*time.Millisecond)
+		for sleep(ctx, 10*time.Millisecond) {
+			_, _ = cl.Propose(ctx, kv.Put([]byte("glut"), make([]byte, 128<<10))) // Full disks refuse it.
+		}
+	})
+	for _, id := range ids {
+		all.Go(func() {
+			for sleep(ctx, 20*time.Millisecond) {
+				if err := s.disks[id].fill(); err != nil {
+					s.t.Error(err)
+					return
+				}
 			}
-		}
-	})
-	var failed error
-	all.Go(func() {
-		for failed == nil && sleep(ctx, 20*time.Millisecond) {
-			failed = fill()
-		}
-	})
+		})
+	}
+	for _, id := range ids {
+		testcluster.Wait(s.t, fmt.Sprintf("server %d reports its full disk", id), func() bool {
+			notes, _ := s.statusNotes()
+			return strings.Contains(notes[formatID(id)], "disk full")
+		})
+	}
 	return func() {
 		cancel()
 		all.Wait()
-		s.closeClient(cl)
-		require.NoError(s.t, failed)
+		for _, id := range ids {
+			require.NoError(s.t, os.Remove(s.disks[id].path("filler")))
+		}
 	}
 }

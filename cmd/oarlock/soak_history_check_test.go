@@ -51,17 +51,3 @@ func TestSoakCheckDetectsInvalidHistories(t *testing.T) {
 		})
 	}
 }
-
-func TestSameSeedGivesTheSameSoakPlan(t *testing.T) {
-	t.Parallel()
-	var plans [3][]string
-	for k, seed := range []uint64{7, 7, 8} {
-		p := newSoakPlan(seed, soakKinds())
-		for range 3 * len(p.kinds) {
-			f := p.next()
-			plans[k] = append(plans[k], fmt.Sprint(f, f.hitsLeader, f.server, f.other, f.random))
-		}
-	}
-	require.Equal(t, plans[0], plans[1])
-	require.NotEqual(t, plans[0], plans[2])
-}

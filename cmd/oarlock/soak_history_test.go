@@ -29,9 +29,8 @@ type soakHistory struct {
 
 // soakKey is one key with its calls.
 type soakKey struct {
-	number int
-	name   string
-	calls  []soakCall
+	name  string
+	calls []soakCall
 }
 
 // soakCall is one recorded call. A call with an empty word is a read.
@@ -56,19 +55,12 @@ func (h *soakHistory) pickKey(r *rand.Rand) (k *soakKey, old bool) {
 	defer h.mu.Unlock()
 	h.calls++
 	for len(h.keys) < soakKeysOpen+h.calls/soakKeyCalls {
-		h.keys = append(h.keys, &soakKey{number: len(h.keys), name: fmt.Sprintf("soak/%06d", len(h.keys))})
+		h.keys = append(h.keys, &soakKey{name: fmt.Sprintf("soak/%06d", len(h.keys))})
 	}
 	if closed := len(h.keys) - soakKeysOpen; closed > 0 && r.IntN(30) == 0 {
 		return h.keys[r.IntN(closed)], true
 	}
 	return h.keys[len(h.keys)-1-r.IntN(soakKeysOpen)], false
-}
-
-// newestKey returns the key that will accept writes for the longest time.
-func (h *soakHistory) newestKey() *soakKey {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.keys[len(h.keys)-1]
 }
 
 // add records a completed call.
