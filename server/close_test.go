@@ -169,9 +169,9 @@ func TestCloseNowDoesNotTransferLeadership(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c := newCluster(t, 3).start()
 		c.propose("before")
+		c.awaitSameState() // The commit needed only one follower; the other may not know the term yet.
 		leader := c.leader()
 		term := leader.status().Term
-		synctest.Wait() // The commit needed only one follower; the other may not have run yet.
 		leader.stopBy((*server.Server).CloseNow)
 		synctest.Wait()
 		for _, m := range c.others(leader) {
