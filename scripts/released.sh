@@ -1,71 +1,92 @@
 #!/bin/sh
-# Runs the Go, C and Python examples of each release, unchanged, against the current code. The examples come from the
-# history of this repository, together with their own tests and the pages that those tests read. Needs `make lib`.
-# "mixed" runs a @replicated class in a cluster of 0.2.0 and the current code; it builds the C library of 0.2.0.
-# "groups" upgrades a cluster of 0.2.0 that has several groups, and then creates shards.
-# Usage: sh scripts/released.sh [--quick] [go] [c] [python] [mixed] [groups]. --quick does not run the "broken" examples,
-# and runs "mixed" and "groups" only if they are named. GO is the go command.
+# Runs programs of the releases with the current code. Needs `make lib`. GO is the go command.
+# Usage: sh scripts/released.sh [--quick] [PART...]. Without a part, it runs all.
+#   go, c, python  each release's examples, unchanged, with their own tests and the pages that those tests read
+#   programs       the shell and Python programs in internal/compat/programs
+#   mixed          a @replicated class in clusters of a release and the current code; builds each release's C library
+# --quick leaves out the "broken" examples, which only run the state machine checker and need most of the processor time.
 cd "$(dirname "$0")/.." || exit 1
 root=$PWD
-releases="8894f79 f1dac12"
 quick=
 [ "$1" != --quick ] || { quick=1 && shift; }
-languages=${*:-go c python$([ -n "$quick" ] || echo ' mixed groups')}
-for language in $languages; do
-	case $language in
-	go | groups) ;;
-	c | python | mixed) [ -f build/lib/liboarlock.so.1 ] || { echo "missing: build/lib/liboarlock.so.1. Run make lib"; exit 1; } ;;
-	*) echo "unknown language $language: use go, c, python, mixed or groups"; exit 1 ;;
+parts=${*:-go c python programs mixed}
+for part in $parts; do
+	case $part in
+	go) ;;
+	c | python | programs | mixed) [ -f build/lib/liboarlock.so.1 ] || { echo "missing: build/lib/liboarlock.so.1. Run make lib"; exit 1; } ;;
+	*) echo "unknown part $part: use go, c, python, programs or mixed"; exit 1 ;;
 	esac
-done
-for release in $releases; do
-	git cat-file -e "$release^{commit}" 2>/dev/null && continue
-	echo "skipped: the examples of the releases: commit $release is not in this history (git fetch --unshallow)"
-	exit 0
 done
 work=$(mktemp -d) || exit 1
 trap 'rm -rf "$work"' EXIT
 
-# assemble RELEASE LANGUAGE builds a tree with the current code, and with the examples and documents of the release.
-assemble() {
-	tree=$work/$1-$2
-	mkdir "$tree" && ln -s "$root/build" "$tree/build" || return 1
+# Each release gets a tree with the current code, and with its own examples and documents.
+releases=
+while read -r release commit; do
+	if ! git cat-file -e "$commit^{commit}" 2>/dev/null; then
+		echo "skipped: the programs of the releases: commit $commit is not in this history (git fetch --unshallow)"
+		exit 0
+	fi
+	releases="$releases $release" tree=$work/$release
+	mkdir "$tree" && ln -s "$root/build" "$tree/build" || exit 1
 	for entry in *; do
 		case $entry in
 		build | examples | docs | README.md) ;;
-		*) cp -R "$entry" "$tree" || return 1 ;;
+		*) cp -R "$entry" "$tree" || exit 1 ;;
 		esac
 	done
-	git archive --output "$tree.tar" "$1" examples docs README.md && tar -xf "$tree.tar" -C "$tree"
-}
+	git archive --output "$tree.tar" "$commit" examples docs README.md && tar -xf "$tree.tar" -C "$tree" || exit 1
+done <internal/compat/releases.txt
+# The script of 0.2.0 can start a client before the servers have created its group. That of 0.3.0 waits for the group.
+cp "$work/0.3.0/examples/c-parts/run.sh" "$work/0.2.0/examples/c-parts/" || exit 1
 
-# skip_broken RELEASE EXAMPLE removes one of the "broken" examples, which only run the state machine checker and need
-# most of the processor time. Those of 0.1.0 are never run, because they compare the wording of the checker's reports.
-skip_broken() { [ "$1" != 8894f79 ] && [ -z "$quick" ] || rm -r "examples/$2"; }
+same() { diff -r -q -x '*.md' -x __pycache__ "$1" "$2" >/dev/null 2>&1; }
+
+# examples RELEASE prints the examples that this release must run. It leaves out those that the current code or a later
+# release has too, because they run there. The "broken" examples of 0.1.0 compare the wording of the checker's reports.
+examples() {
+	for example in examples/*; do
+		case $example in
+		examples/internal) continue ;;
+		*broken) [ "$1" != 0.1.0 ] && [ -z "$quick" ] || continue ;;
+		esac
+		same "$example" "$root/$example" && continue
+		for later in ${releases#* "$1"}; do
+			same "$example" "$work/$later/$example" && continue 2
+		done
+		echo "$example"
+	done
+}
 
 # With -trimpath, the copied packages come from the build cache.
 test_go() {
 	go=${GO:-go}
 	GOFLAGS="$("$go" env GOFLAGS) -trimpath"
 	export GOFLAGS
-	"$go" list -export ./examples/... >/dev/null && skip_broken "$1" broken && "$go" test -vet=off ./examples/...
+	"$go" list -export ./examples/... >/dev/null || return 1
+	packages=$(for example; do [ -z "$(find "$example" -name '*_test.go')" ] || echo "./$example/..."; done)
+	# shellcheck disable=SC2086
+	[ -z "$packages" ] || "$go" test -vet=off $packages
 }
 
 test_c() {
 	# Structs may gain members at the end, so an initializer that omits them is not an error.
 	gcc -fsyntax-only -Wall -Wextra -Werror -Wno-missing-field-initializers -Ibindings/c/include examples/c-broken/*.c ||
 		return 1
-	skip_broken "$1" c-broken || return 1
-	for script in examples/*/run.sh; do
-		PORT=${PORT:-4641} sh "$script" || { echo "$script failed"; return 1; }
+	for example; do
+		# The script of examples/upgrade is a demonstration, which `make demo-upgrade` runs.
+		[ -f "$example/run.sh" ] && [ "$example" != examples/upgrade ] || continue
+		PORT=${PORT:-4641} sh "$example/run.sh" || { echo "$example/run.sh failed"; return 1; }
 	done
 }
 
 test_python() {
-	sh "$root/scripts/python.sh" venv && skip_broken "$1" python-broken || return 1
+	folders=$(printf '%s\n' "$@" | grep '^examples/python-') || return 0
+	sh "$root/scripts/python.sh" venv || return 1
+	# shellcheck disable=SC2086
 	OARLOCK_LIBRARY=$root/build/lib/liboarlock.so.1 PYTHONPATH=$root/bindings/python \
 		PYTHONPYCACHEPREFIX=$root/build/venv/bytecode PYTHONDONTWRITEBYTECODE= \
-		"$root/build/venv/bin/python" -m pytest -q -p no:cacheprovider examples/python-*
+		"$root/build/venv/bin/python" -m pytest -q -p no:cacheprovider $folders
 }
 
 # show_failure LOG prints the lines that report a failure, which the servers' log lines may have pushed far up, and the end.
@@ -76,31 +97,32 @@ show_failure() {
 	tail -n 40 "$1"
 }
 
-# The examples mostly wait for elections, so the languages run in parallel. The releases take turns, because their
-# examples use the same ports.
-jobs=
-for language in $languages; do
-	if [ "$language" = mixed ]; then
-		OARLOCK_MIXED_LIBRARY=$root/build/lib/liboarlock.so.1 "${GO:-go}" test -vet=off -count=1 ./cmd/oarlock \
-			-run TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster &
-		jobs="$jobs $!"
-		continue
-	fi
-	if [ "$language" = groups ]; then
-		OARLOCK_RELEASED_GROUPS=1 "${GO:-go}" test -vet=off -count=1 ./cmd/oarlock -run TestReleaseWithSeveralGroupsIsUpgraded &
-		jobs="$jobs $!"
-		continue
-	fi
+# test_examples LANGUAGE lets the releases take turns, because their examples use the same ports.
+test_examples() {
 	for release in $releases; do
-		log=$work/$language-$release.log
-		if (assemble "$release" "$language" && cd "$tree" && "test_$language" "$release") >"$log" 2>&1; then
-			echo "ok     $language examples of $release $(grep 'skipped' "$log" | paste -sd ';' -)"
+		log=$work/$1-$release.log
+		# shellcheck disable=SC2046
+		if (cd "$work/$release" && "test_$1" $(examples "$release")) >"$log" 2>&1; then
+			echo "ok     $1 examples of $release $(grep 'skipped' "$log" | paste -sd ';' -)"
 		else
 			show_failure "$log"
-			echo "FAILED $language examples of $release"
-			exit 1
+			echo "FAILED $1 examples of $release"
+			return 1
 		fi
-	done &
+	done
+}
+
+# The parts mostly wait for elections, so they run in parallel.
+jobs=
+for part in $parts; do
+	case $part in
+	programs) sh scripts/programs.sh ;;
+	mixed)
+		OARLOCK_MIXED_LIBRARY=$root/build/lib/liboarlock.so.1 "${GO:-go}" test -vet=off -count=1 ./cmd/oarlock \
+			-run TestReplicatedClassGivesTheResultsOfTheReleaseInAMixedCluster
+		;;
+	*) test_examples "$part" ;;
+	esac &
 	jobs="$jobs $!"
 done
 failed=0
