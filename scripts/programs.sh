@@ -47,7 +47,8 @@ prove() {
 
 if [ $# -eq 0 ]; then
 	[ -f build/lib/liboarlock.so.1 ] && [ -f build/bin/oarlock ] || { echo "missing: the library or the command in build/. Run make lib"; exit 1; }
-	run_scripts "$PWD" "[0-9]"
+	exists "$programs"/*.sh && exists "$programs"/*.py || { echo "no programs in $programs"; exit 1; }
+	run_scripts "$PWD" ""
 	exit
 fi
 for version; do
