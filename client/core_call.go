@@ -131,9 +131,10 @@ type call struct {
 
 	session  uint64 // the session that sequence belongs to, or 0 if there is none
 	sequence uint64
+	floor    uint64  // the floor that the latest attempt carried
 	window   *window // that of the session; nil unless the session is open and the call holds its sequence number
 	// maybeExecuted is set once an attempt has an unknown outcome. From then on, no error may claim that the command or
-	// admin request had no effect. The flag is irrelevant for reads.
+	// admin request had no effect, unless window.provesRefusal shows it. The flag is irrelevant for reads.
 	maybeExecuted bool
 	lastError     error // the error of the latest failed attempt
 

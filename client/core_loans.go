@@ -164,7 +164,7 @@ func (c *core) recall(o *loan) (used bool) {
 			c.freeCalls.push(k)
 			continue
 		}
-		k.body, k.tag, k.indexed = lent.body, lent.tag, o.link.reportsIndexes
+		k.body, k.tag, k.floor, k.indexed = lent.body, lent.tag, lent.floor, o.link.reportsIndexes
 		c.proposalBytes += len(k.body)
 		c.markInFlight(o.link, k)
 		lent.requestID, *lent.handle = k.requestID, Handle{call: k, generation: k.generation}

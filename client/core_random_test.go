@@ -125,6 +125,33 @@ func TestSessionCallsSucceedDespiteLostResponsesAndLeaderChanges(t *testing.T) {
 	}
 }
 
+// Each burst is several times as large as the cache, so most retries are refused at first. Some of their earlier attempts
+// are executed late.
+func TestFullResultCacheLeavesNoOutcomeUnknown(t *testing.T) {
+	for seed := range uint64(24) {
+		m := newModel(seed, modelFaults{
+			resultBytesMax: 200 << (seed % 3), lateExecution: 0.1 * float64(seed%2),
+			window: 32, finalized: true, localServer: int(seed / 12), blocking: 0.9,
+		})
+		for range 8 {
+			for range 60 {
+				m.start(OpPropose, m.random.IntN(20))
+			}
+			m.run(m.now + 10*m.randomDelay())
+			for id := range m.core.lastConnID {
+				m.breakConnection(m.conns[id+1])
+			}
+			m.run(m.now + 30*m.randomDelay())
+		}
+		m.faults = modelFaults{finalized: true}
+		m.run(m.now + time.Minute)
+		m.check(t)
+		for _, k := range m.calls {
+			require.NoError(t, k.err, "seed %d: %s", seed, k.command)
+		}
+	}
+}
+
 func TestClientOpensFurtherSessionsOnlyInAFinalizedGroup(t *testing.T) {
 	for _, c := range []struct {
 		finalized       bool

@@ -213,13 +213,13 @@ func (c *core) cancellationError(k *call, cause error) error {
 // handleSequenceError handles ErrSequence for a number that is inside the window. This happens when the session's
 // stored results have reached their size limit, and the server frees results only when the floor rises.
 //
-// It returns true if the call should be retried with the same number: the call may have been executed, and earlier
-// calls can still raise the floor. Otherwise it releases the number, so that the floor can pass it. The caller then
-// queues the call for a new number, or fails it if it may have been executed.
+// It returns true if the call must be retried with the same number, because an earlier attempt may still be executed.
+// Otherwise it releases the number, so that the floor can pass it. The caller then queues the call for a new number.
 func (c *core) handleSequenceError(k *call) (again bool) {
-	if k.maybeExecuted && k.sequence > k.window.floor {
+	if k.maybeExecuted && !k.window.provesRefusal(k) {
 		return true
 	}
+	k.maybeExecuted = false
 	k.leaveWindow()
 	c.proposalsOutsideWindow++ // the call is still in flight, but no longer in the window
 	k.session = 0

@@ -130,7 +130,7 @@ func (c *core) send(l *link, k *call) {
 		Version: wire.ClientVersion, Cluster: c.cluster,
 	}
 	if k.window != nil {
-		request.Floor = k.window.floor
+		k.floor, request.Floor = k.window.floor, k.window.floor
 	}
 	if k.op == opCheckHistory {
 		request.Seen = c.seen()

@@ -264,6 +264,8 @@ type window struct {
 	floor, next uint64
 	loan        *loan         // if not nil, callers take the numbers from next on
 	usedAt      time.Duration // when the client sent the latest request that is known to have renewed the session
+	// provesRefusal has shown that no number from refusedFrom up to, but not including, refusedEnd is ever executed.
+	refusedFrom, refusedEnd uint64
 }
 
 func (w *window) isEmpty() bool { return w.floor == w.next }
@@ -273,6 +275,23 @@ func (w *window) at(sequence uint64) *call { return *w.slot(sequence) }
 func (w *window) slot(sequence uint64) **call { return &w.slots[sequence&uint64(len(w.slots)-1)] }
 
 func (w *window) isFull() bool { return w.next >= w.floor+w.size }
+
+// provesRefusal is called when the session has refused k because its cache of results is full. It reports whether that
+// rules out every other attempt with k's number too (decision 102).
+//
+// No attempt was executed before, or the session would have returned its result. If no number from the attempt's floor
+// up to k's has a result, then only later commands fill the cache. It stays full until the floor has passed k, so a
+// delayed attempt is refused as well.
+func (w *window) provesRefusal(k *call) bool {
+	switch {
+	case k.floor == k.sequence:
+		w.refusedFrom = k.sequence
+	case k.floor < w.refusedFrom || k.sequence != w.refusedEnd:
+		return false
+	}
+	w.refusedEnd = k.sequence + 1
+	return true
+}
 
 // nextResend returns the first proposal in state callAwaitingResend whose number is at least from, or nil.
 func (w *window) nextResend(from uint64) *call {

@@ -412,7 +412,7 @@ func TestLateResponseFromTheFormerLeaderCompletesTheCall(t *testing.T) {
 }
 
 func TestRefusalAfterALostAttemptReturnsErrUnknown(t *testing.T) {
-	refusals := []error{ErrTooLarge, wire.ErrMalformed, ErrSequence, ErrSessionExpired}
+	refusals := []error{ErrTooLarge, wire.ErrMalformed, ErrSessionExpired}
 	for _, refusal := range refusals {
 		s := newCoreDriver(t, coreOptions{})
 		s.start(OpPropose, "a")
@@ -564,14 +564,7 @@ func TestSessionExpiryFailsCommandsThatAwaitAResend(t *testing.T) {
 
 func TestRefusedSequenceNumberIsRetriedWhileTheFloorCanRise(t *testing.T) {
 	s := newCoreDriver(t, coreOptions{})
-	s.start(OpPropose, "a")
-	s.start(OpPropose, "b")
-	id := s.connectAndOpenSession("one")
-	s.core.Disconnected(s.now, id, errors.New("reset"))
-	s.collectActions()
-	s.sent[id] = nil
-	s.advanceToDeadline()
-	id = s.connect("one")
+	id := s.proposeAndReconnect("a", "b")
 	a, b := s.takeRequest(id, wire.MethodPropose), s.takeRequest(id, wire.MethodPropose)
 	s.fail(id, b, ErrSequence)
 	s.succeed(id, a)
@@ -587,4 +580,49 @@ func TestRefusedSequenceNumberIsRetriedWhileTheFloorCanRise(t *testing.T) {
 	s.advanceToDeadline()
 	again = s.takeRequest(id, wire.MethodPropose)
 	require.Equal(t, [2]uint64{4, 4}, [2]uint64{again.Sequence, again.Floor})
+}
+
+// proposeAndReconnect sends commands on a connection that then breaks. It returns the connection with their retries.
+func (s *coreDriver) proposeAndReconnect(commands ...string) connID {
+	for _, command := range commands {
+		s.start(OpPropose, command)
+	}
+	id := s.connectAndOpenSession("one")
+	s.core.Disconnected(s.now, id, errors.New("reset"))
+	s.collectActions()
+	s.sent[id] = nil
+	s.advanceToDeadline()
+	return s.connect("one")
+}
+
+func TestLateRefusalOfAnAttemptWithALowerFloorKeepsItsNumber(t *testing.T) {
+	s := newCoreDriver(t, coreOptions{})
+	id := s.proposeAndReconnect("a", "b", "c")
+	s.succeed(id, s.takeRequest(id, wire.MethodPropose))
+	s.fail(id, s.takeRequest(id, wire.MethodPropose), ErrSequence)
+	late := s.takeRequest(id, wire.MethodPropose)
+	s.advanceToDeadline()
+	s.fail(id, s.takeRequest(id, wire.MethodPropose), ErrSequence) // b is at the floor now
+	s.fail(id, late, ErrSequence)
+	s.advanceToDeadline()
+	again := s.takeRequest(id, wire.MethodPropose)
+	require.Equal(t, "c", string(again.Body))
+	require.Equal(t, late.Sequence, again.Sequence)
+}
+
+func TestRefusalsThatBeginAtTheFloorReleaseTheirNumbersInOneRound(t *testing.T) {
+	s := newCoreDriver(t, coreOptions{})
+	id := s.proposeAndReconnect("a", "b", "c", "d")
+	s.fail(id, s.takeRequest(id, wire.MethodPropose), ErrSequence)
+	s.fail(id, s.takeRequest(id, wire.MethodPropose), ErrSequence)
+	s.succeed(id, s.takeRequest(id, wire.MethodPropose))
+	// The result of c leaves the cache when the floor reaches d. The first attempt at d can be executed then.
+	s.fail(id, s.takeRequest(id, wire.MethodPropose), ErrSequence)
+	s.advanceToDeadline()
+	numbers := map[string]uint64{}
+	for len(s.sent[id]) > 0 {
+		r := s.takeRequest(id, wire.MethodPropose)
+		numbers[string(r.Body)] = r.Sequence
+	}
+	require.Equal(t, map[string]uint64{"d": 4, "a": 5, "b": 6}, numbers)
 }
