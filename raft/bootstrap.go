@@ -78,11 +78,10 @@ func (n *Node) requestBootstrap(now time.Duration) {
 // proposeBootstrap creates the bootstrap record if this server is the initial member with the lowest id and knows the
 // stores of all other initial members.
 func (n *Node) proposeBootstrap() {
-	founders := n.config.Founders
-	if len(founders) == 0 || founders[0].ID != n.config.ID {
+	if !n.isBootstrapProposer() {
 		return
 	}
-	m := Membership{Voters: append([]Member(nil), founders...)}
+	m := Membership{Voters: append([]Member(nil), n.config.Founders...)}
 	for k := range m.Voters {
 		store, ok := n.bootstrap.storeOf(m.Voters[k].ID)
 		if m.Voters[k].ID == n.config.ID {
@@ -96,6 +95,10 @@ func (n *Node) proposeBootstrap() {
 	n.adoptBootstrap(Birth{Membership: m, Limits: n.config.Limits}, "proposed")
 }
 
+func (n *Node) isBootstrapProposer() bool {
+	return len(n.config.Founders) > 0 && n.config.Founders[0].ID == n.config.ID
+}
+
 func (n *Node) adoptBootstrap(b Birth, how string) {
 	b.Membership = b.Membership.Clone()
 	n.bootstrap.record, n.bootstrapDirty = b, true
@@ -106,6 +109,15 @@ func (n *Node) adoptBootstrap(b Birth, how string) {
 	n.trace(Trace{Kind: TraceBootstrap, Reason: how})
 }
 
+// continueBootstrap runs after a save. The proposer sends its record as soon as that is durable, because every member
+// repeats its requests while it waits.
+func (n *Node) continueBootstrap() {
+	if n.isBootstrapProposer() && n.HasSavedBootstrap() && !n.bootstrap.hasConfirmed(n.config.ID) {
+		n.bootstrap.retryAt = n.clock.now
+	}
+	n.countOwnBootstrap()
+}
+
 // countOwnBootstrap counts this server's own confirmation once the bootstrap record is durable.
 func (n *Node) countOwnBootstrap() {
 	if n.bootstrap.record.IsZero() || n.saves.pendingSeq(n.saves.bootstrapSeq) != 0 {
@@ -114,6 +126,8 @@ func (n *Node) countOwnBootstrap() {
 	n.countBootstrapConfirmation(n.config.ID)
 }
 
+// countBootstrapConfirmation completes the bootstrap after the last confirmation, and notifies the other voters. They do
+// not pass that on: a voter that misses the message repeats its request.
 func (n *Node) countBootstrapConfirmation(id ServerID) {
 	b := &n.bootstrap
 	if !b.hasConfirmed(id) {
@@ -125,10 +139,15 @@ func (n *Node) countBootstrapConfirmation(id ServerID) {
 		}
 	}
 	n.completeBootstrap()
+	for _, v := range b.record.Membership.Voters {
+		if v.ID != n.config.ID {
+			n.queueMessage(Message{Type: MessageBootstrapResponse, To: v.ID, Birth: b.record}, 0)
+		}
+	}
 }
 
-// completeBootstrap marks the bootstrap as complete and notifies the other voters. The server with the highest rank
-// starts an election immediately, so that the group does not wait an election timeout for its first leader.
+// completeBootstrap marks the bootstrap as complete. The server with the highest rank starts an election immediately,
+// so that the group does not wait an election timeout for its first leader.
 func (n *Node) completeBootstrap() {
 	if n.bootstrapped {
 		return
@@ -142,13 +161,7 @@ func (n *Node) completeBootstrap() {
 	}
 	now := n.clock.now
 	n.restartElectionTimer(now)
-	voters := n.bootstrap.record.Membership.Voters
-	for _, v := range voters {
-		if v.ID != n.config.ID {
-			n.queueMessage(Message{Type: MessageBootstrapResponse, To: v.ID, Birth: n.bootstrap.record}, 0)
-		}
-	}
-	if n.firstLeader(voters) == n.config.ID {
+	if n.firstLeader(n.bootstrap.record.Membership.Voters) == n.config.ID {
 		n.election.timeoutAt = now
 	}
 }
@@ -172,6 +185,11 @@ func (n *Node) handleBootstrapRequest(m *Message) {
 			// The sender's store has already confirmed this bootstrap. Either the store has lost its record, or the
 			// request was delayed.
 			n.refuse(m, RefusalLostBootstrap)
+			return
+		}
+		if own.IsZero() && m.From > n.config.ID {
+			// A response without a record only shows this server's store. The sender is not the proposer, and has no use for it.
+			n.proposeBootstrap()
 			return
 		}
 	case own.IsZero():
@@ -223,10 +241,7 @@ func (n *Node) handleBootstrapResponse(m *Message) {
 		if m.Birth.Complete {
 			n.adoptBootstrap(m.Birth, "joined")
 			n.completeBootstrap()
-			// Initial members were notified by completeBootstrap. Any other sender needs its own response.
-			if !m.Birth.Membership.IsVoter(m.From, m.FromStore) {
-				n.queueMessage(Message{Type: MessageBootstrapResponse, To: m.From, ToStore: m.FromStore, Birth: n.bootstrap.record}, 0)
-			}
+			n.queueMessage(Message{Type: MessageBootstrapResponse, To: m.From, ToStore: m.FromStore, Birth: n.bootstrap.record}, 0)
 		}
 	case b.record.IsZero() && m.Birth.IsZero():
 		n.proposeBootstrap() // The store of one more initial member is known now.

@@ -214,7 +214,7 @@ func (n *Node) Saved(now time.Duration, seq SaveSeq) {
 		n.maybeCommit()
 	}
 	if !n.bootstrapped {
-		n.countOwnBootstrap()
+		n.continueBootstrap()
 	}
 }
 

@@ -22,6 +22,8 @@ type upgradeState struct {
 	lastMigration raft.Index // the latest migration that has caused a snapshot
 	abortErr      error      // why this leader has cancelled the open membership change, or nil
 	leader        upgradeLeaderState
+
+	initialReportAt time.Duration // the earliest time for the next reports during the bootstrap
 }
 
 // upgradeLeaderState is reset when a leader's term ends.

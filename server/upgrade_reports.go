@@ -63,6 +63,18 @@ func (r *replica) sendProgramReport(to raft.Member) {
 	r.sendNotice(to, topicProgram, &r.upgrade.own)
 }
 
+// sendInitialReports sends the report to the other initial members, because any of them may become the first leader. It
+// runs when a bootstrap record arrives: all members have started by then, and this one has not confirmed the record yet.
+// The reports are repeated only if the bootstrap takes longer than a heartbeat interval.
+func (r *replica) sendInitialReports(now time.Duration) {
+	r.upgrade.initialReportAt = now + r.group.HeartbeatInterval
+	for _, m := range r.group.Founders {
+		if m.ID != r.shared.identity.Server {
+			r.sendProgramReport(raft.Member{ID: m.ID})
+		}
+	}
+}
+
 // findProgram returns the record of a server, or nil.
 func (u *upgradeState) findProgram(id raft.ServerID, store raft.StoreID) *peerProgram {
 	for i := range u.peers {
@@ -135,8 +147,8 @@ func (r *replica) exchangeReports(now time.Duration, m *raft.Message) (deliver b
 	u := &r.upgrade
 	switch m.Type {
 	case raft.MessageBootstrapRequest, raft.MessageBootstrapResponse:
-		if u.own.Initial && !r.applier.Rules().Finalized {
-			r.sendProgramReport(senderOf(m))
+		if u.own.Initial && !m.Birth.IsZero() && !r.node.Bootstrap().Complete && now >= u.initialReportAt {
+			r.sendInitialReports(now)
 		}
 	case raft.MessageAppendRequest, raft.MessageHeartbeatRequest:
 		if m.Term > u.reportedTerm {
