@@ -135,8 +135,10 @@ func (c *chaos) onJobDone(id raft.ServerID, j replicacore.Job) {
 	switch j.(type) {
 	case *replicacore.WriteJob, *replicacore.CompactJob, *replicacore.CaptureJob:
 		p = 0.03
-	case *replicacore.FetchJob, *replicacore.RestoreJob:
+	case *replicacore.RestoreJob:
 		p = 0.1
+	case *replicacore.FetchJob: // a run has only one or two
+		p = 0.3
 	}
 	if c.chance(p) {
 		c.coverage[fmt.Sprintf("crash after %T", j)]++
