@@ -35,7 +35,8 @@ var (
 	ErrClusterExists = node.ErrClusterExists
 	// ErrRemoved reports that Join was called for a server that was removed from the cluster.
 	ErrRemoved = node.ErrRemoved
-	// ErrBehind reports that this node cannot answer a query, because its disk is full or its state machine is far behind.
+	// ErrBehind reports that this node cannot answer a query, because its disk is full or its state machine is stuck.
+	// A read whose context ends while the state machine is far behind also matches it.
 	ErrBehind = wire.ErrBehind
 	// ErrSeveralGroups reports that a call would have covered only the default group. See Options.DefaultGroupOnly.
 	ErrSeveralGroups = client.ErrSeveralGroups

@@ -320,24 +320,24 @@ func TestFailedCreateAndJoinLeaveNoStore(t *testing.T) {
 	}
 }
 
-func TestLaggingNodeRefusesReadsAndForwardsWrites(t *testing.T) {
+func TestStuckNodeForwardsQueriesAndWrites(t *testing.T) {
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	c.stop(3)
 	slow := &counter{gate: make(chan struct{})}
 	defer close(slow.gate)
 	n := c.start(3, slow)
-	c.verify()
+	require.NoError(t, n.WaitReady(c.ctx))
 	_, err := c.nodes[1].Propose(c.ctx, []byte("block"))
 	require.NoError(t, err)
 	c.count++
-	_, err = n.Query(c.ctx, nil)
-	require.ErrorIs(t, err, oarlock.ErrBehind)
-	require.NoError(t, c.ctx.Err())
-	c.write(3)
-	value, err := n.Client().Query(c.ctx, nil)
+	value, err := n.Query(c.ctx, nil)
 	require.NoError(t, err)
 	require.Equal(t, strconv.Itoa(c.count), string(value))
+	_, err = n.Query(c.ctx, nil, oarlock.Consistency{Level: oarlock.Stale})
+	require.NoError(t, err)
+	c.write(3)
+	require.ErrorIs(t, n.Server().Barrier(c.ctx, raft.DefaultGroup), oarlock.ErrBehind)
 }
 
 func TestWatchReportsTheStartAndEndOfAProblem(t *testing.T) {

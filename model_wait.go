@@ -24,6 +24,7 @@ func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
 // must not call Propose, Query or Read: such a call waits for itself, and the node reports it as a problem.
 //
 // The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
+// The error matches ErrBehind if this node's state machine is stuck or quarantined, or if its disk is full.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	return m.reads.run(ctx, node, consistency, func(state S) error {
 		read(state)
@@ -72,7 +73,7 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consi
 		defer r.mu.Unlock()
 		r.read = nil
 	}()
-	if _, err := node.Query(ctx, key[:], consistency...); err != nil {
+	if _, err := node.node.QueryOwn(ctx, key[:], consistency...); err != nil {
 		return err
 	}
 	r.mu.Lock()

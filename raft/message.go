@@ -201,8 +201,8 @@ type Message struct {
 	// Promise, in a HeartbeatResponse, is how long the sender will vote for no other server, by its own clock. Zero: no
 	// promise. See Node.Lease.
 	Promise time.Duration
-	// Applied, in a HeartbeatResponse, is the last entry that the sender's state machine has executed, and at least 1.
-	// Zero: the sender's version does not report it.
+	// Applied, in a HeartbeatRequest or HeartbeatResponse, is the last entry that the sender's state machine has
+	// executed, and at least 1. Zero: the sender's version does not report it.
 	Applied Index
 	// Full, in a HeartbeatResponse, reports that the sender's disk has no space left except the reserve. The sender
 	// still stores what the leader sends. A leader accepts nothing new from clients while no majority has space.

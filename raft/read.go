@@ -112,6 +112,7 @@ func (n *Node) sendHeartbeat(p *progress) {
 	m := Message{
 		Type: MessageHeartbeatRequest, To: p.member.ID, ToStore: p.member.Store, Term: n.hardState.Term,
 		Round: n.leadership.round, Confirmed: n.leadership.confirmedRound, Time: n.clock.takeTimestamp(),
+		Applied: n.reportedExecutedIndex(),
 	}
 	if commit := min(n.commit, p.match); commit > 0 {
 		if term, ok := n.terms.termAt(commit); ok {

@@ -77,8 +77,8 @@ func (n *Node) executedIndex() Index {
 	return max(n.applied, n.execution.executedThrough)
 }
 
-// reportedExecutedIndex returns the executed index for a heartbeat response. The result is at least 1, because zero
-// means that the sender's version does not report the index.
+// reportedExecutedIndex returns the executed index for a heartbeat or its response. The result is at least 1, because
+// zero means that the sender's version does not report the index.
 func (n *Node) reportedExecutedIndex() Index { return max(1, n.executedIndex()) }
 
 // commitSamples remembers what the commit index was about an election timeout ago.

@@ -81,7 +81,7 @@ func (s *Server) SubmitQuery(group raft.GroupID, q []byte, done Completion, cons
 	case len(q) > s.options.CommandBytesMax:
 		done.Complete(nil, s.tooLargeError("a query", q))
 	default:
-		s.submitQuery(group, query{query: q, consistency: c, done: done})
+		s.submitQuery(group, query{query: q, consistency: c, inProcess: true, done: done})
 	}
 }
 
@@ -173,11 +173,14 @@ func (s *Server) ProposeIn(ctx context.Context, p Proposal) ([]byte, error) {
 // before the call: a follower asks the leader for the read index and executes the log up to that index before it
 // answers. To accept an older result, pass a Consistency (at most one).
 //
+// The query waits while the state machine makes progress, or while the leader is no further ahead.
+//
 // If the state machine returns statemachine.NotYet, Query waits until it has an answer. The wait fails if this server
 // loses its leader or falls behind, or with ErrTooManyWaiters.
 //
 // A failed query has no effect. If the error matches ErrNoLeader, ErrNotLeader or ErrBehind, the query may succeed on a
-// different server. If ctx is done first, the error matches ErrNotSent and ctx.Err().
+// different server. If ctx is done first, the error matches ErrNotSent and ctx.Err(), and also ErrBehind if the state
+// machine is far behind.
 func (s *Server) Query(ctx context.Context, group raft.GroupID, q []byte, consistency ...Consistency) ([]byte, error) {
 	result, err := s.queryOnce(ctx, group, q, consistency)
 	return s.awaitAnswer(ctx, group, q, result, err)
@@ -196,7 +199,7 @@ func (s *Server) queryOnce(ctx context.Context, group raft.GroupID, q []byte, co
 		err = g.awaitLinearizable(ctx)
 	} else {
 		_, err = s.await(ctx, ErrNotSent, func(w *blockingCall) {
-			if g := s.enqueueQuery(group, query{consistency: c, barrierOnly: true, done: w}); g != nil {
+			if g := s.enqueueQuery(group, query{consistency: c, barrierOnly: true, inProcess: true, done: w}); g != nil {
 				g.runForBlockedCaller()
 			}
 		})
@@ -210,16 +213,20 @@ func (s *Server) queryOnce(ctx context.Context, group raft.GroupID, q []byte, co
 // SubmitLocal is SubmitQuery with the consistency Stale. Do not modify q until done has received the result. The error
 // matches ErrNotReady if the server has not restored its state yet.
 func (s *Server) SubmitLocal(group raft.GroupID, q []byte, done Completion) {
-	g, err := s.findLocalReadGroup(group, q)
+	s.submitStale(group, query{query: q, inProcess: true, done: done})
+}
+
+func (s *Server) submitStale(group raft.GroupID, q query) {
+	g, err := s.findLocalReadGroup(group, q.query)
 	if err == nil {
-		j := g.replica.newLocalQueryJob(q, done)
+		j := g.replica.newLocalQueryJob(q)
 		if err = g.inbox.admitLocal(j); err == nil {
 			g.replica.readCounts.levels[raft.Stale].Add(1)
 			g.applyQueue.push(j)
 			return
 		}
 	}
-	done.Complete(nil, err)
+	q.done.Complete(nil, err)
 }
 
 // QueryLocal returns a job that queries this replica's local state. Run the job in the apply queue and return it in
@@ -230,7 +237,7 @@ func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
 		return nil, false
 	}
 	r.readCounts.levels[raft.Stale].Add(1)
-	local := r.newLocalQueryJob(q, done)
+	local := r.newLocalQueryJob(query{query: q, done: done})
 	for _, b := range local.limits {
 		b.add(local.bytes)
 	}
@@ -238,15 +245,14 @@ func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
 }
 
 // newLocalQueryJob returns the job for a stale read. The caller must add the job's bytes to its limits before it runs.
-func (r *replica) newLocalQueryJob(q []byte, done Completion) *queryJob {
-	local := query{query: q, done: done}
+func (r *replica) newLocalQueryJob(local query) *queryJob {
 	return &queryJob{
 		ctx: r.ctx, applier: r.applier, answering: r.answering, queries: []query{local}, bytes: local.size(), limits: [2]*bound{&r.bounds.inbox, &r.shared.bounds.inbox},
 	}
 }
 
 // QueryLocal reads this server's local state, which may be arbitrarily stale. It works without a leader. On a server
-// that is not the leader, it fails with ErrBehind while the state machine is too far behind to get to the query.
+// that is not the leader, it fails with ErrBehind if the state machine is stuck at entries that the leader has executed.
 func (s *Server) QueryLocal(ctx context.Context, group raft.GroupID, q []byte) ([]byte, error) {
 	result, err := s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitLocal(group, w.copyIfCancellable(ctx, q), w) })
 	return s.awaitAnswer(ctx, group, q, result, err)
@@ -281,7 +287,7 @@ func (g *group) queryInline(q []byte) ([]byte, error) {
 // consistency. It returns the same errors as Query.
 func (s *Server) Barrier(ctx context.Context, group raft.GroupID, consistency ...Consistency) error {
 	_, err := s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitBarrier(group, w, consistency...) })
-	return err
+	return s.explainTimeout(group, err)
 }
 
 // SubmitBarrier is the asynchronous form of Barrier: done is called when Barrier would return.
@@ -291,7 +297,18 @@ func (s *Server) SubmitBarrier(group raft.GroupID, done Completion, consistency 
 		done.Complete(nil, err)
 		return
 	}
-	s.submitQuery(group, query{consistency: c, barrierOnly: true, done: done})
+	s.submitQuery(group, query{consistency: c, barrierOnly: true, inProcess: true, done: done})
+}
+
+// submitBarrierForClient submits a barrier on behalf of a client, which can move to another server if this one is behind.
+func (s *Server) submitBarrierForClient(group raft.GroupID, done Completion) {
+	s.submitQuery(group, query{barrierOnly: true, done: done})
+}
+
+// barrierForClient is the blocking form of submitBarrierForClient.
+func (s *Server) barrierForClient(ctx context.Context, group raft.GroupID) error {
+	_, err := s.await(ctx, ErrNotSent, func(w *blockingCall) { s.submitBarrierForClient(group, w) })
+	return err
 }
 
 // OpenSession opens a session and returns its id.

@@ -148,7 +148,7 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 	watch.enter(stageExecute)
 	began := s.now()
 	executed := make(barrierCompletion, 1)
-	s.SubmitBarrier(group, executed)
+	s.submitBarrierForClient(group, executed)
 	barrier := <-executed
 	watch.enter(stageDisk)
 	if errors.Is(barrier.err, ErrQuarantined) {

@@ -185,13 +185,11 @@ func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 func (b clientBackend) submitClientQuery(r wire.ClientRequest, c *clients.Call) {
 	switch {
 	case r.Consistency.Level == raft.Stale:
-		b.SubmitLocal(r.Group, r.Body, c)
-	case r.Any:
-		b.SubmitQuery(r.Group, r.Body, c, r.Consistency)
+		b.submitStale(r.Group, query{query: r.Body, done: c})
 	case len(r.Body) > b.options.CommandBytesMax:
 		c.Complete(nil, b.tooLargeError("a query", r.Body))
 	default:
-		b.submitQuery(r.Group, query{query: r.Body, consistency: r.Consistency, leaderOnly: true, done: c})
+		b.submitQuery(r.Group, query{query: r.Body, consistency: r.Consistency, leaderOnly: !r.Any, done: c})
 	}
 }
 

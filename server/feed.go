@@ -133,7 +133,7 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 			use(&wire.FeedBatch{Next: uint64(from), Chain: request.Chain})
 			return nil
 		case !confirmed:
-			confirmed, err = true, s.Barrier(ctx, id)
+			confirmed, err = true, s.barrierForClient(ctx, id)
 		case from < view.First:
 			return &feed.GoneError{First: uint64(view.First)}
 		case request.From == feed.Now:

@@ -29,7 +29,7 @@ func (s *Server) submitFeedSnapshot(group raft.GroupID, indexMin uint64, done Co
 func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backupWatch) (_ *openBackup, err error) {
 	defer panics.Recover(func() string { return "open a snapshot for a feed" }, &err)
 	watch.enter(stageExecute)
-	if err := s.Barrier(context.Background(), id); err != nil {
+	if err := s.barrierForClient(context.Background(), id); err != nil {
 		return nil, err
 	}
 	g := s.group(id)

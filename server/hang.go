@@ -118,8 +118,9 @@ func (r *replica) failCallsOnHungMachine() {
 	r.waiters, r.waitersHead = r.waiters[:0], 0
 	for _, j := range r.backlog.queries {
 		for i := range j.allQueries {
-			if q := &j.allQueries[i]; claimAnswer(&q.claimed) {
-				r.answer(q.done, nil, fmt.Errorf("%w: the state machine is unresponsive", ErrBehind))
+			q := &j.allQueries[i]
+			if why := r.hangRefusal(q); why != nil && claimAnswer(&q.claimed) {
+				r.answer(q.done, nil, why)
 			}
 		}
 	}

@@ -28,8 +28,10 @@ type query struct {
 	// barrierOnly means that the state machine is not queried. The call completes as soon as a query could run.
 	// Barriers use this, and so do callers that run their query themselves.
 	barrierOnly bool
-	done        Completion
-	claimed     uint32 // 1 once the call is being completed; see claimAnswer
+	// inProcess means that the caller runs in the server's process, and cannot move to another server as a client does.
+	inProcess bool
+	done      Completion
+	claimed   uint32 // 1 once the call is being completed; see claimAnswer
 }
 
 // A message without blocks counts as messageOverhead bytes, and an inbox holds controlBytesMax of such messages. If the
@@ -60,9 +62,9 @@ type inbox struct {
 	// holdsReads means the same for linearizable reads (see replica.awaitsReadQuorum).
 	holdsReads bool
 
-	follower   bool        // the replica was not the leader after its last turn
-	lag        error       // why the replica refuses reads; nil while it serves them
-	localReads []localRead // stale reads that may still be queued in the apply queue, oldest first
+	follower   bool         // the replica was not the leader after its last turn
+	lag        readRefusals // from the replica's last turn
+	localReads []localRead  // stale reads that may still be queued in the apply queue, oldest first
 
 	now func() time.Duration // the server's clock; may be nil
 
@@ -80,10 +82,21 @@ func newInbox(own, all *queueLimits) *inbox {
 type requestKind uint8
 
 const (
-	requestProposal   requestKind = iota
-	requestLeaderRead             // a read that only the leader serves
-	requestRead                   // a read that any server serves
+	requestProposal      requestKind = iota
+	requestLeaderRead                // a read that only the leader serves
+	requestRead                      // a client's read that any server serves
+	requestInProcessRead             // a read of a caller in the server's process
 )
+
+func (q *query) kind() requestKind {
+	switch {
+	case q.leaderOnly:
+		return requestLeaderRead
+	case q.inProcess:
+		return requestInProcessRead
+	}
+	return requestRead
+}
 
 // admit adds a request's bytes to the inbox limits, or refuses the request. The caller holds mu.
 func (b *inbox) admit(bytes int64, kind requestKind) error {
@@ -102,15 +115,18 @@ func (b *inbox) checkAdmission(bytes int64, kind requestKind) error {
 	if b.closed != nil {
 		return b.closed
 	}
-	if kind == requestRead && b.lag != nil {
-		return b.lag
+	if kind == requestRead && b.lag.err != nil {
+		return b.lag.err
+	}
+	if kind == requestInProcessRead && b.lag.inProcessErr != nil {
+		return b.lag.inProcessErr
 	}
 	for _, s := range [...]*queueLimits{b.groupLimits, b.serverLimits} {
 		if b.blockedReceivers > 0 || s.inbox.isFull(bytes) {
 			s.inbox.refused.Add(1)
 			return ErrBusy
 		}
-		if b.follower && kind != requestRead {
+		if b.follower && (kind == requestProposal || kind == requestLeaderRead) {
 			// The next turn refuses the request and names the leader. ErrBusy would make the client retry here.
 			continue
 		}
@@ -187,13 +203,9 @@ func (q *query) size() int64 { return int64(len(q.query)) + entryOverhead }
 
 // addQuery queues a read. If wake is true, the caller must start a turn.
 func (b *inbox) addQuery(q query) (wake bool, err error) {
-	kind := requestRead
-	if q.leaderOnly {
-		kind = requestLeaderRead
-	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if err := b.admit(q.size(), kind); err != nil {
+	if err := b.admit(q.size(), q.kind()); err != nil {
 		return false, err
 	}
 	b.pending.queries = append(b.pending.queries, q)
@@ -212,7 +224,7 @@ func (b *inbox) setHoldsReads(confirming bool) (wake bool) {
 func (b *inbox) admitLocal(j *queryJob) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	err := b.admit(j.bytes, requestRead)
+	err := b.admit(j.bytes, j.queries[0].kind())
 	if err == nil {
 		b.pending.bytes -= j.bytes // the job releases these bytes, not finishTurn
 		b.dropStartedReads()

@@ -1,7 +1,10 @@
 package server
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -9,20 +12,84 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A server that is not the leader and is far behind refuses reads with ErrBehind, because another server can answer
-// them sooner. The leader keeps its reads waiting: no other server is known to be ahead of it.
+// A server that is not the leader and is far behind refuses the reads of clients with ErrBehind, because another server
+// can answer them sooner. A caller in the server's own process cannot move, so its read waits until the state machine is
+// stuck (decision 100). The leader keeps all reads waiting: no other server is known to be ahead of it.
 
 var errDiskFullBehind = fmt.Errorf("%w: its disk is full, so it receives no new log entries; free up disk space, "+
-	"or read from another server", wire.ErrLagging)
+	"or read from another server", wire.ErrStalled)
 
 var errApplyQueueFull = fmt.Errorf("%w: the entries that wait for its state machine exceed "+
-	"sizes.unapplied_bytes_max; read from another server", wire.ErrLagging)
+	"sizes.unapplied_bytes_max; read from another server", ErrBehind)
+
+var errMachineStuck = fmt.Errorf("%w: its state machine has stopped at entries that the leader has executed; "+
+	"read from another server", wire.ErrStalled)
+
+var errMachineHung = fmt.Errorf("%w: the state machine is unresponsive", ErrBehind)
 
 // lagState tracks whether the state machine is too far behind to serve reads.
 type lagState struct {
+	readRefusals
 	restoring      bool          // a snapshot restore was pending in the last turn
 	restoringSince time.Duration // when a turn first saw that restore
-	err            error         // the refusal for reads; nil while the replica serves them
+
+	leaderExecuted raft.Index    // from the latest heartbeat; zero if the leader's version does not report it
+	catchUpTo      raft.Index    // the first such index since the start
+	leaderBusyAt   time.Duration // the latest heartbeat from a leader that had not finished this machine's batch either
+}
+
+// readRefusals has the errors with which a replica refuses reads. They are nil while it serves them.
+type readRefusals struct {
+	err          error // for clients
+	inProcessErr error // only set together with err
+}
+
+func (f readRefusals) of(q *query) error {
+	if q.inProcess {
+		return f.inProcessErr
+	}
+	return f.err
+}
+
+// noteLeaderProgress records how far the state machine of the sender of a heartbeat is.
+func (r *replica) noteLeaderProgress(now time.Duration, executed raft.Index) {
+	l := &r.lag
+	l.leaderExecuted, l.catchUpTo = executed, cmp.Or(l.catchUpTo, executed)
+	if executed != 0 && len(r.backlog.applies) > 0 && executed < r.backlog.applies[0].batch.To-1 {
+		l.leaderBusyAt = now
+	}
+}
+
+// A state machine is stuck after this many maximum election timeouts without progress. The longer time applies while
+// long pauses are normal: during the catch-up after a start, a snapshot, and the trial restore of a rollback.
+const (
+	stuckTimeouts     = 8
+	stuckTimeoutsLong = 100
+)
+
+// stuckAt returns when the state machine counts as stuck, or raft.Never. The time runs from when the leader has finished
+// the same entries, and is at least as long as the leader needed for them.
+func (r *replica) stuckAt() time.Duration {
+	h, hangs := r.node.Hung()
+	if !hangs || r.role == raft.RoleLeader || r.lag.leaderExecuted < h.Until {
+		return raft.Never
+	}
+	limit := stuckTimeouts * r.group.ElectionTimeoutMax
+	// A leader that has executed nothing reports entry 1.
+	if catchingUp := r.lag.catchUpTo > 1 && h.Next <= r.lag.catchUpTo; catchingUp || r.snapshot.running || r.rollback.runningTrials > 0 {
+		limit = stuckTimeoutsLong * r.group.ElectionTimeoutMax
+	}
+	leaderTook := max(r.lag.leaderBusyAt-h.Since, 0)
+	return h.Since + leaderTook + max(limit, leaderTook)
+}
+
+// hangRefusal returns the error for a read that would wait for a hung state machine, or nil. A caller in this process
+// waits if the leader has been slow at the same entries: that is a long command, not a fault of this server.
+func (r *replica) hangRefusal(q *query) error {
+	if h, _ := r.node.Hung(); q.inProcess && r.lag.leaderBusyAt >= h.Since+r.group.ElectionTimeoutMax/2 {
+		return nil
+	}
+	return errMachineHung
 }
 
 // lagLimit returns how long work may wait for the state machine before reads are refused.
@@ -49,40 +116,61 @@ func (r *replica) updateLag(now time.Duration) {
 	if restoring := !r.restoring.IsZero(); restoring != r.lag.restoring {
 		r.lag.restoring, r.lag.restoringSince = restoring, now
 	}
+	if r.role == raft.RoleLeader {
+		r.lag.catchUpTo = 1
+	}
 	switch wrong, missing := r.wrongProgramError(), r.missingStateError(); {
 	case wrong != nil:
-		r.lag.err = fmt.Errorf("%w: %w", wire.ErrLagging, wrong)
+		r.lag.err = fmt.Errorf("%w: %w", ErrBehind, wrong)
+		r.lag.inProcessErr = r.lag.err
 	case missing != nil:
-		r.lag.err = missing
+		r.lag.readRefusals = readRefusals{missing, missing}
 	case now < r.lagDeadline():
-		r.lag.err = nil
+		r.lag.readRefusals = readRefusals{}
 		return
-	case r.lag.err != nil:
+	case now >= r.stuckAt(), r.backlog.callsFailed && errors.Is(r.lag.inProcessErr, errMachineStuck): // until the hang ends
+		r.lag.readRefusals = readRefusals{errMachineStuck, errMachineStuck}
+	case r.lag.err != nil && r.lag.inProcessErr == nil:
 	case r.lag.restoring:
-		r.lag.err = fmt.Errorf("%w: a snapshot is being restored", wire.ErrLagging)
+		r.lag.readRefusals = readRefusals{err: fmt.Errorf("%w: a snapshot is being restored", ErrBehind)}
 	default:
-		r.lag.err = fmt.Errorf("%w: committed entries have waited for its state machine for more than %v; "+
-			"read from another server", wire.ErrLagging, r.lagLimit())
+		r.lag.readRefusals = readRefusals{err: fmt.Errorf("%w: committed entries have waited for its state machine for more than %v; "+
+			"read from another server", ErrBehind, r.lagLimit())}
 	}
+	r.refuseQueuedReads()
+}
+
+// refuseQueuedReads applies the refusals to the reads in the apply queue.
+func (r *replica) refuseQueuedReads() {
 	for _, j := range r.backlog.queries {
 		if j.started.Load() {
 			continue
 		}
 		for i := range j.allQueries {
-			if q := &j.allQueries[i]; claimAnswer(&q.claimed) {
+			q := &j.allQueries[i]
+			if why := r.lag.of(q); why != nil && claimAnswer(&q.claimed) {
 				r.countBehind(q)
-				r.answer(q.done, nil, r.lag.err)
+				r.answer(q.done, nil, why)
 			}
 		}
 	}
 }
 
-// checkReachable returns why a read should not wait for the entry at index, or nil if waiting can help.
-func (r *replica) checkReachable(index raft.Index) error {
-	if r.role != raft.RoleLeader && r.space.Full && index >= r.tail.next {
-		return errDiskFullBehind
+// explainTimeout adds the replica's lag to the error of a read whose context has ended.
+func (s *Server) explainTimeout(group raft.GroupID, err error) error {
+	if !errors.Is(err, ErrNotSent) {
+		return err
 	}
-	return r.lag.err
+	g := s.group(group)
+	if g == nil {
+		return err
+	}
+	g.inbox.mu.Lock()
+	defer g.inbox.mu.Unlock()
+	if lag := g.inbox.lag.err; lag != nil {
+		return fmt.Errorf("%w: %w", err, lag)
+	}
+	return err
 }
 
 // countBehind counts the callers of a read that is refused with ErrBehind.
@@ -97,17 +185,24 @@ type localRead struct {
 	query *query
 }
 
-// setLag passes the replica's role and lag to the admission check. If lag is not nil, setLag returns the stale reads
-// that are still queued, which the caller must refuse.
-func (b *inbox) setLag(follower bool, lag error) (queued []localRead) {
+// setLag passes the replica's role and refusals to the admission check. It returns the stale reads that are still queued
+// and that the caller must refuse.
+func (b *inbox) setLag(follower bool, lag readRefusals) (refused []localRead) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	changed := b.lag != lag
 	b.follower, b.lag = follower, lag
 	b.dropStartedReads()
-	if lag != nil {
-		queued, b.localReads = b.localReads, nil
+	if changed && lag.err != nil {
+		b.localReads = slices.DeleteFunc(b.localReads, func(read localRead) bool {
+			refuses := lag.of(read.query) != nil
+			if refuses {
+				refused = append(refused, read)
+			}
+			return refuses
+		})
 	}
-	return queued
+	return refused
 }
 
 // dropStartedReads stops tracking the oldest stale reads once they have left the queue. The caller holds mu.
@@ -127,10 +222,10 @@ func (b *inbox) dropStartedReads() {
 // publishLag runs after each turn. It updates the admission check, and refuses queued stale reads if the replica lags.
 func (g *group) publishLag() {
 	r := g.replica
-	for _, read := range g.inbox.setLag(r.role != raft.RoleLeader, r.lag.err) {
+	for _, read := range g.inbox.setLag(r.role != raft.RoleLeader, r.lag.readRefusals) {
 		if !read.job.started.Load() && claimAnswer(&read.query.claimed) {
 			r.countBehind(read.query)
-			apply.FailCall(read.query.done, r.lag.err)
+			apply.FailCall(read.query.done, r.lag.of(read.query))
 		}
 	}
 }

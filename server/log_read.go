@@ -38,7 +38,7 @@ func (s *Server) submitLogRead(id raft.GroupID, cursor wire.LogCursor, done Comp
 		done.Complete(nil, fmt.Errorf("%w: %d", ErrNoGroup, id))
 		return
 	}
-	s.SubmitBarrier(id, &logRead{g: g, cursor: cursor, through: s.now(), done: done})
+	s.submitBarrierForClient(id, &logRead{g: g, cursor: cursor, through: s.now(), done: done})
 }
 
 // Complete implements Completion.

@@ -275,7 +275,7 @@ func (r *replica) missingStateError() error {
 	switch d := &r.snapshot.demand; {
 	case !d.syncs && !d.pointer.IsSyncPoint():
 	case r.restoreErr != nil:
-		return fmt.Errorf("%w: it waits for a snapshot: %s", wire.ErrLagging, r.restoreErr.Error())
+		return fmt.Errorf("%w: it waits for a snapshot: %s", wire.ErrBehind, r.restoreErr.Error())
 	case r.restored && d.pointer.IsSyncPoint() && r.applied < d.pointer.Index:
 		return apply.ErrRebuildingState
 	}

@@ -105,6 +105,28 @@ func (r *replica) failReadBatch(b *readBatch, err error) {
 	r.recycleQueries(b.queries)
 }
 
+// refuseReads fails the reads of a batch for which why returns an error, and reports whether any are left.
+func (r *replica) refuseReads(b *readBatch, why func(*query) error) (left bool) {
+	kept := b.queries[:0]
+	for i := range b.queries {
+		q := &b.queries[i]
+		if err := why(q); err != nil {
+			r.countBehind(q)
+			r.answer(q.done, nil, err)
+			r.addReadBytes(-q.size())
+			b.bytes -= q.size()
+		} else {
+			kept = append(kept, *q)
+		}
+	}
+	clear(b.queries[len(kept):])
+	if b.queries = kept; len(kept) == 0 {
+		r.addReadBytes(-b.bytes)
+		r.recycleQueries(kept)
+	}
+	return len(kept) > 0
+}
+
 func (r *replica) recycleQueries(qs []query) {
 	if cap(qs) > 0 && len(r.freeQuerySlices) < 8 {
 		r.freeQuerySlices = append(r.freeQuerySlices, qs)
@@ -259,8 +281,7 @@ func (r *replica) dispatchReads() {
 			r.recycleQueries(b.queries)
 			continue
 		}
-		if r.backlog.callsFailed {
-			r.failReadBatch(&b, fmt.Errorf("%w: the state machine is unresponsive", ErrBehind))
+		if r.backlog.callsFailed && !r.refuseReads(&b, r.hangRefusal) {
 			continue
 		}
 		j := &queryJob{
@@ -300,22 +321,21 @@ func (r *replica) expireReads(now time.Duration) {
 		if now >= b.deadline && r.role == raft.RoleLeader && b.index <= r.commit {
 			b.deadline = now + readTimeoutFactor*r.group.ElectionTimeoutMax
 		}
-		why := r.checkReachable(b.index)
-		if why == nil && now < b.deadline {
+		var why error
+		switch {
+		case r.role != raft.RoleLeader && r.space.Full && b.index >= r.tail.next:
+			why = errDiskFullBehind
+		case r.lag.err != nil && !r.refuseReads(&b, r.lag.of):
+			continue
+		case now < b.deadline:
 			kept = append(kept, b)
 			continue
-		}
-		for i := range b.queries {
-			r.countBehind(&b.queries[i])
-		}
-		switch {
-		case why != nil:
 		case b.index <= r.applied:
 			why = fmt.Errorf("%w: a snapshot is being restored", ErrBehind)
 		default:
 			why = behindError(b.index, r.applied)
 		}
-		r.failReadBatch(&b, why)
+		r.refuseReads(&b, func(*query) error { return why })
 	}
 	clear(r.confirmedReads[len(kept):])
 	r.confirmedReads = kept
@@ -326,6 +346,8 @@ func (r *replica) readsDeadline() time.Duration {
 	at := raft.Never
 	if r.lag.err == nil {
 		at = r.lagDeadline()
+	} else if r.lag.inProcessErr == nil {
+		at = r.stuckAt()
 	}
 	for i := range r.confirmedReads {
 		at = min(at, r.confirmedReads[i].deadline)
@@ -392,8 +414,8 @@ func (b *inbox) joinSharedRead() (_ *sharedRead, wake bool, err error) {
 		b.pending.sharedRead.joined++
 		return b.pending.sharedRead, false, nil
 	}
-	q := query{barrierOnly: true}
-	if err := b.admit(q.size(), requestRead); err != nil {
+	q := query{barrierOnly: true, inProcess: true}
+	if err := b.admit(q.size(), q.kind()); err != nil {
 		return nil, false, err
 	}
 	b.pending.sharedRead = &sharedRead{answered: make(chan struct{})}

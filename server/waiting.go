@@ -65,7 +65,7 @@ func asNotYet(err error) *wire.NotYetError {
 func (s *Server) awaitAnswer(ctx context.Context, group raft.GroupID, q, result []byte, err error) ([]byte, error) {
 	notYet := asNotYet(err)
 	if notYet == nil {
-		return result, err
+		return result, s.explainTimeout(group, err)
 	}
 	w := s.newBlockingCall()
 	s.waitUntilDone(ctx, group, q, notYet.Index, w)
@@ -184,6 +184,7 @@ func (r *replica) noteHeartbeat(now time.Duration, m *raft.Message) {
 	if m.Term < r.term {
 		return
 	}
+	r.noteLeaderProgress(now, m.Applied)
 	if m.Commit != w.confirmed || r.commit != w.commit || m.Commit == r.tail.next-1 {
 		w.soundAt = now
 	}

@@ -42,7 +42,7 @@ func (a *Applier) Sync() (point raft.SnapshotMeta, err error) {
 var ErrStateMissing = errors.New("the state machine's storage is missing or too old")
 
 // ErrRebuildingState refuses the reads of a machine that has lost its storage and has not reached the sync point again.
-var ErrRebuildingState = fmt.Errorf("%w: it rebuilds the storage of its state machine from the log", wire.ErrLagging)
+var ErrRebuildingState = fmt.Errorf("%w: it rebuilds the storage of its state machine from the log", wire.ErrBehind)
 
 // recoverBehindSyncPoint runs if the machine lacks the state that it once reported as durable. Its storage was deleted,
 // or replaced with an old copy.

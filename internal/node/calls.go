@@ -17,11 +17,33 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return n.client.Propose(ctx, command)
 }
 
-// Query reads from this node's own state machine. It waits for an election, a repair, and the catch-up after a start.
-// If the node cannot keep up with the leader, Query fails with an error that matches wire.ErrBehind.
-//
-// The query is never forwarded: callers may rely on the local state machine being up to date when Query returns.
-func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) (result []byte, err error) {
+// Query is like QueryOwn, but asks the leader if this node's replica cannot answer. If that fails too, the error matches
+// both causes.
+func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error) {
+	result, consistency, err := n.queryOwn(ctx, query, consistency)
+	if !cannotAnswer(err) || ctx.Err() != nil {
+		return result, err
+	}
+	result, leaderErr := n.client.Query(ctx, query, consistency...)
+	switch {
+	case leaderErr != nil:
+		return nil, fmt.Errorf("%w; the query to the leader failed too: %w", err, leaderErr)
+	case len(result) == 0:
+		// The caller may use the query as a barrier, and go on to read this node's state machine (decision 100).
+		return nil, err
+	}
+	return result, nil
+}
+
+// QueryOwn reads from this node's own state machine, which is therefore up to date after a success. It waits for an
+// election, a repair, and a state machine that is behind. If the replica cannot answer, the error matches wire.ErrBehind.
+func (n *Node) QueryOwn(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error) {
+	result, _, err := n.queryOwn(ctx, query, consistency)
+	return result, err
+}
+
+// queryOwn also returns the consistency for a further attempt, with which a waiting query sees no older state.
+func (n *Node) queryOwn(ctx context.Context, query []byte, consistency []raft.Consistency) (result []byte, _ []raft.Consistency, err error) {
 	var final error
 	err = retry(ctx, func() (err error) {
 		run := n.current.Load()
@@ -32,7 +54,7 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 		switch {
 		case err == nil && (len(consistency) == 0 || consistency[0].Level == raft.Linearizable):
 			run.markCaughtUp()
-		case errors.Is(err, wire.ErrLagging) && run.isSick(), errors.Is(err, wire.ErrQuarantined):
+		case cannotAnswer(err):
 			final = err
 			return nil
 		case (errors.Is(err, wire.ErrClosed) || errors.Is(err, wire.ErrFenced)) && n.replacing(run):
@@ -43,15 +65,12 @@ func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Cons
 		}
 		return err
 	})
-	return result, cmp.Or(final, err)
+	return result, consistency, cmp.Or(final, err)
 }
 
-// isSick reports whether a lagging server is unlikely to catch up soon. Lag is normal until the server has caught up
-// for the first time, because it must execute its log after every start.
-func (r *serverRun) isSick() bool {
-	status, _ := r.GroupStatus(raft.DefaultGroup)
-	restoring := status.Applied < status.Snapshot
-	return status.Full || r.hasCaughtUp() || status.ApplyHung > 0 && !restoring
+// cannotAnswer reports whether a replica has refused a query for a reason that waiting does not remove.
+func cannotAnswer(err error) bool {
+	return errors.Is(err, wire.ErrStalled) || errors.Is(err, wire.ErrQuarantined)
 }
 
 func (r *serverRun) hasCaughtUp() bool {

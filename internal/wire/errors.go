@@ -354,6 +354,6 @@ func (e *RemoteError) sentinel() error {
 	return nil
 }
 
-// ErrLagging is the ErrBehind of a server whose state machine or disk cannot keep up with the leader. It has the same
-// text and code as ErrBehind, so only callers in the server's process can tell them apart.
-var ErrLagging = fmt.Errorf("%w", ErrBehind)
+// ErrStalled is the ErrBehind of a server that will not catch up by itself: its disk is full, or its state machine is
+// stuck. It has the same text and code as ErrBehind, so only callers in the server's process can tell them apart.
+var ErrStalled = fmt.Errorf("%w", ErrBehind)

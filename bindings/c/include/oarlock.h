@@ -841,7 +841,8 @@ typedef struct oar_query_options {
 
 /* Consistency levels, which determine how up to date a query's answer must be. You may query any server. If the level
  * requires it, a non-leader obtains the read index from the leader and executes its log up to that index before
- * answering. The query fails with OAR_ERR_BEHIND if the server does not catch up in time. */
+ * answering. The query waits while the state machine makes progress. It fails with OAR_ERR_BEHIND if the entries do
+ * not arrive in time, or if the state machine hangs. */
 #define OAR_LINEARIZABLE 0u /* reflects every write that was acknowledged before the query began */
 #define OAR_STALE 1u        /* reads this server's local state, however old, without contacting other servers */
 #define OAR_LEASE 2u        /* like OAR_LINEARIZABLE, but uses the leader's lease to avoid a heartbeat round. Assumes
