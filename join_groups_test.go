@@ -3,6 +3,7 @@ package oarlock_test
 import (
 	"context"
 	"os"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
 )
 
 func TestJoinReplaceDiskAndLeaveCoverEveryGroup(t *testing.T) {
@@ -49,12 +51,14 @@ func TestJoinReplaceDiskAndLeaveCoverEveryGroup(t *testing.T) {
 
 	secondAddress := freeAddress(t)
 	_, err = oarlock.Join(ctx, options(2, secondAddress, 7), seed)
+	require.ErrorIs(t, err, oarlock.ErrSeveralGroups)
 	require.ErrorContains(t, err, "group 8: ")
 	requireVoters(1, first)
 	second, err := oarlock.Join(ctx, options(2, secondAddress, 7, 8), seed)
 	require.NoError(t, err)
 	closeAtCleanup(t, second)
 	requireVoters(2, second)
+	require.NotContains(t, strings.Join(second.Status().Problems, "\n"), "but not groups")
 
 	o := options(3, third, 7, 8)
 	n, err := oarlock.Join(ctx, o, seed)
@@ -70,4 +74,68 @@ func TestJoinReplaceDiskAndLeaveCoverEveryGroup(t *testing.T) {
 
 	require.NoError(t, n.Leave(ctx))
 	requireVoters(2, second)
+}
+
+func TestJoinWithoutOpenGroupsReportsTheOtherGroupsAndKeepsTheirMajority(t *testing.T) {
+	t.Parallel()
+	c := newCodeCluster(t, false)
+	var initial []oarlock.Member
+	for _, id := range c.ids() {
+		initial = append(initial, oarlock.Member{ID: id, Address: c.addresses[id]})
+	}
+	for _, n := range c.nodes {
+		require.NoError(t, n.Server().OpenGroup(server.GroupOptions{ID: 7, StateMachine: &counter{}, Founders: initial}))
+	}
+	seventh := c.nodes[1].Client().Group(7)
+	members := func() raft.Membership {
+		at, err := seventh.Members(c.ctx)
+		require.NoError(t, err)
+		return at.Membership
+	}
+	reports := func(id oarlock.ServerID) bool {
+		return strings.Contains(strings.Join(c.nodes[id].Status().Problems, "\n"), "but not groups [7],")
+	}
+	before := members()
+
+	c.stop(3)
+	o := c.options(3, &counter{})
+	require.NoError(t, os.RemoveAll(o.Dir))
+	o.ReplaceDisk = true
+	n, err := oarlock.Join(c.ctx, o, c.addresses[1])
+	require.NoError(t, err)
+	c.nodes[3] = n
+	require.True(t, reports(3))
+	c.stop(3)
+	c.start(3, &counter{})
+	require.True(t, reports(3), "after a restart")
+	c.addServer()
+	require.True(t, reports(4))
+	require.Equal(t, before, members())
+
+	// The lost store no longer votes in group 7, so the group cannot spare another server.
+	removal := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: 2}}}}
+	c.eventually("the leader of group 7 misses the lost store", func() bool {
+		plan, err := seventh.PlanMembership(c.ctx, removal)
+		return err == nil && plan.Refused != nil
+	})
+	require.ErrorIs(t, c.nodes[1].Remove(c.ctx, 2), server.ErrChangeUnsafe)
+	require.Equal(t, before, members())
+
+	require.NoError(t, c.nodes[3].Server().OpenGroup(server.GroupOptions{ID: 7, StateMachine: &counter{}}))
+	self := raft.Member{ID: 3, Address: o.Address, Store: c.nodes[3].Server().Status().Identity.Store}
+	c.eventually("group 7 replaces the store", func() bool {
+		_, err := seventh.ChangeMembership(c.ctx, raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeReplace, Member: self}}})
+		return err == nil
+	})
+	c.eventually("the problem ends", func() bool { return !reports(3) })
+	c.stop(3)
+	c.start(3, &counter{})
+	require.False(t, reports(3), "after a restart")
+
+	c.addresses[5] = freeAddress(t)
+	o = c.options(5, &counter{})
+	o.DefaultGroupOnly = true
+	c.nodes[5], err = oarlock.Join(c.ctx, o, c.addresses[1])
+	require.NoError(t, err)
+	require.False(t, reports(5))
 }

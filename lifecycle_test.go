@@ -362,7 +362,7 @@ func TestWatchReportsTheStartAndEndOfAProblem(t *testing.T) {
 	awaitProblems()
 }
 
-func TestCallsThatCoverOneGroupFailUnlessAllowed(t *testing.T) {
+func TestBackupsCoverAllGroupsUnlessLimited(t *testing.T) {
 	t.Parallel()
 	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 	defer cancel()
@@ -379,10 +379,6 @@ func TestCallsThatCoverOneGroupFailUnlessAllowed(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, info.Parts, 2)
 	require.NoError(t, n.Rollback(ctx, file, oarlock.RollbackOptions{}))
-	_, err = oarlock.Join(ctx, testOptions(t, dir, 2, freeAddress(t), &counter{}), o.Address)
-	require.ErrorIs(t, err, oarlock.ErrSeveralGroups)
-	require.ErrorContains(t, err, "[7]")
-	require.ErrorContains(t, err, "DefaultGroupOnly")
 	require.NoError(t, n.Close())
 
 	o.Machine, o.DefaultGroupOnly = &counter{}, true

@@ -74,6 +74,9 @@ func Start(o Options) (*Node, error) { return newNode(o, launch.Start) }
 // state machine. The error matches ErrMemberExists if a member already has this id with a different store; see
 // Options.ReplaceDisk.
 //
+// Without Options.OpenGroups, Join leaves out the groups that the application opens itself. Status lists them as a
+// problem until you have added the server to them.
+//
 // In a cluster with shards, the server becomes a learner if there are five voters. It gets its shards after Join returns.
 //
 // Join is safe to call at every start. An existing member simply restarts, and a removed server stays removed: the error

@@ -280,13 +280,14 @@ func TestJoinCoversOpenedGroupsBesideShards(t *testing.T) {
 		}
 	})
 	c.create("users", 1)
-	without := c.options(2)
-	without.OpenGroups = nil
-	_, err := oarlock.Join(c.ctx, without, c.runningAddresses()...)
-	require.ErrorIs(t, err, oarlock.ErrSeveralGroups)
-	require.ErrorContains(t, err, "groups [2],")
 	c.join(2)
-	for _, group := range []raft.GroupID{raft.DefaultGroup, 2, catalog.Group} {
-		require.Len(t, c.members(c.any().Client(), group).Voters, 2)
+	without := c.options(3)
+	without.OpenGroups = nil
+	third, err := oarlock.Join(c.ctx, without, c.runningAddresses()...)
+	require.NoError(t, err)
+	closeAtCleanup(t, third)
+	require.Contains(t, strings.Join(third.Status().Problems, "\n"), "but not groups [2],")
+	for group, voters := range map[raft.GroupID]int{raft.DefaultGroup: 3, 2: 2, catalog.Group: 3} {
+		require.Len(t, c.members(c.any().Client(), group).Voters, voters, "group %d", group)
 	}
 }

@@ -210,7 +210,6 @@ var cAdvice = strings.NewReplacer(
 	"call Create or Join", "call oar_server_create or oar_server_join",
 	"call Join", "call oar_server_join",
 	"Options.ReplaceDisk", "OAR_JOIN_REPLACE_DISK",
-	"Options.OpenGroups", "oar_server_open_group and OAR_OPEN_AT_START",
 	"Options.Kinds", "oar_server_register_kind",
 	"Options.Cluster", "oar_node_options.cluster",
 	"Options.Settings", "oar_node_options.settings",

@@ -31,6 +31,7 @@ const (
 	JoiningName     = "joining"      // the server has asked to be added in code, and has not been a voter yet
 	GroupsName      = "groups"       // the store has several groups
 	HostedName      = "hosted"       // a directory with an empty file for each of those groups
+	MissedName      = "missed"       // the groups that a join has left out, and that do not have the server yet
 	ShardsName      = "shards"       // the storage of the shards' state machines, by store and group
 	DamageName      = "damage"       // the damage that a running server found in its store
 	RepairName      = "repair"       // a repair has begun, and the new store is not a member yet

@@ -77,9 +77,23 @@ func (d Dir) RecordedGroups() (groups []raft.GroupID, err error) {
 	return groups, ignoreMissing(err)
 }
 
-// forgetGroups undoes RecordGroups.
+// SetMissedGroups durably replaces the list of the groups that a join has left out.
+func (d Dir) SetMissedGroups(groups []raft.GroupID) error {
+	if len(groups) == 0 {
+		return d.remove(MissedName)
+	}
+	return d.writeJSON(MissedName, groups)
+}
+
+// MissedGroups returns that list.
+func (d Dir) MissedGroups() (groups []raft.GroupID, err error) {
+	_, err = d.readJSON(MissedName, &groups)
+	return groups, err
+}
+
+// forgetGroups undoes RecordGroups and SetMissedGroups.
 func (d Dir) forgetGroups() error {
-	if err := os.RemoveAll(d.Path(HostedName)); err != nil {
+	if err := errors.Join(os.RemoveAll(d.Path(HostedName)), d.remove(MissedName)); err != nil {
 		return err
 	}
 	return d.remove(GroupsName)

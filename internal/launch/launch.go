@@ -169,7 +169,7 @@ func (o Options) formatForJoin(ctx context.Context, addresses []string) (*config
 	if err != nil {
 		return nil, err
 	}
-	others, err := node.FetchMembers(ctx, spec, o.Node, addresses, o.ReplaceDisk)
+	others, err := node.FetchMembers(ctx, spec, addresses, o.ReplaceDisk)
 	if err != nil {
 		return nil, err
 	}

@@ -2,36 +2,12 @@ package node
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"slices"
 
-	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
-
-// requireNoOpenedGroups is like RequireSingleGroup, but accepts the catalog and its shards, which need no help from the
-// application to take a new server.
-func requireNoOpenedGroups(ctx context.Context, c *client.Client) error {
-	refusal := c.RequireSingleGroup(ctx)
-	if !errors.Is(refusal, client.ErrSeveralGroups) {
-		return refusal
-	}
-	groups, hasCatalog, err := c.ApplicationGroups(ctx)
-	if err != nil {
-		return err
-	}
-	groups = slices.DeleteFunc(groups, func(id raft.GroupID) bool { return id == raft.DefaultGroup })
-	if len(groups) > 0 && !hasCatalog {
-		return refusal
-	} else if len(groups) > 0 {
-		return fmt.Errorf("%w: the server would miss groups %s, which are not shards", client.ErrSeveralGroups, wire.NameGroups(groups))
-	}
-	return nil
-}
 
 // knowsCatalog reports whether a server has learned of a catalog. After a start, first may not show that yet.
 func knowsCatalog(s *server.Server, first server.GroupStatus) bool {
@@ -58,7 +34,7 @@ func (n *Node) finishJoin(ctx context.Context, self raft.Member) error {
 		return err
 	}
 	// The default group has this store already, so the request only waits.
-	if err := retry(ctx, func() error { return n.changeAllGroups(ctx, raft.Change{Kind: raft.ChangeReplace, Member: self}) }); err != nil {
+	if err := retry(ctx, func() error { return n.joinGroups(ctx, raft.Change{Kind: raft.ChangeReplace, Member: self}) }); err != nil {
 		return err
 	}
 	return dir.EndJoin()

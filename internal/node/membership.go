@@ -24,16 +24,12 @@ var (
 
 // FetchMembers asks the servers at the given client addresses for the members that the server in spec would join. It
 // returns the other members. Unless replaceDisk is set, it fails if the server's id is taken.
-func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string, replaceDisk bool) (others []raft.Member, err error) {
+func FetchMembers(ctx context.Context, spec *Spec, addresses []string, replaceDisk bool) (others []raft.Member, err error) {
 	dial, err := spec.clientDial()
 	if err != nil {
 		return nil, err
 	}
-	options := client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial, Sessionless: true}
-	if o.DefaultGroupOnly {
-		options.Group = raft.DefaultGroup
-	}
-	c, err := client.New(options)
+	c, err := client.New(client.Options{Servers: addresses, Cluster: spec.Cluster, Dial: dial, Sessionless: true})
 	if err != nil {
 		return nil, err
 	}
@@ -42,13 +38,6 @@ func FetchMembers(ctx context.Context, spec *Spec, o Options, addresses []string
 	if err != nil {
 		return nil, fmt.Errorf("oarlock: join: asking %v for the members: %w; check that those servers run, and that the cluster's "+
 			"name and the use of TLS are the same as theirs (with TLS, pass their client addresses)", addresses, err)
-	}
-	if o.OpenGroups == nil {
-		if err := requireNoOpenedGroups(ctx, c); errors.Is(err, client.ErrSeveralGroups) {
-			return nil, fmt.Errorf("oarlock: join: %w; to join all groups, open them with Options.OpenGroups", err)
-		} else if err != nil {
-			return nil, fmt.Errorf("oarlock: join: %w", err)
-		}
 	}
 	for _, m := range at.Membership.Members() {
 		if m.ID != spec.Self.ID {
@@ -204,7 +193,7 @@ func (n *Node) requestVoterRole(ctx context.Context, self raft.Member, replaceDi
 	if err := RefuseOtherVersion(ctx, n.client, self.ID, local.Upgrade); err != nil {
 		return err
 	}
-	err = n.changeAllGroups(ctx, change)
+	err = n.joinGroups(ctx, change)
 	if errors.Is(err, wire.ErrChangeOpen) || errors.Is(err, wire.ErrChangeUnsafe) || errors.Is(err, wire.ErrChangeMoved) {
 		// These are temporary here: another server is joining, or this server has only just connected to the leader.
 		return fmt.Errorf("%w: %w", wire.ErrBusy, err)
@@ -239,7 +228,7 @@ func (s *Server) watchJoin(ctx context.Context) {
 
 // Remove permanently removes a server from all groups of the cluster.
 func (n *Node) Remove(ctx context.Context, id raft.ServerID) error {
-	return n.changeAllGroups(ctx, raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}})
+	return n.changeAllGroups(ctx, n.client, raft.Change{Kind: raft.ChangeRemove, Member: raft.Member{ID: id}})
 }
 
 // progressLogInterval is the time between two log lines about a change that covers several groups.
@@ -247,11 +236,11 @@ const progressLogInterval = 5 * time.Second
 
 // changeAllGroups makes a change in every group that it concerns. The default group comes last, so its membership shows
 // whether an interrupted change must be repeated.
-func (n *Node) changeAllGroups(ctx context.Context, c raft.Change) error {
+func (n *Node) changeAllGroups(ctx context.Context, through *client.Client, c raft.Change) error {
 	change := raft.MembershipChange{Changes: []raft.Change{c}}
-	err := n.client.RequireSingleGroup(ctx)
-	if err == nil && n.client.ChosenGroup() == 0 {
-		_, err = n.client.ChangeMembership(ctx, change)
+	err := through.RequireSingleGroup(ctx)
+	if err == nil && through.ChosenGroup() == 0 {
+		_, err = through.ChangeMembership(ctx, change)
 		return err
 	} else if err != nil && !errors.Is(err, client.ErrSeveralGroups) {
 		return err
@@ -267,7 +256,7 @@ func (n *Node) changeAllGroups(ctx context.Context, c raft.Change) error {
 	if n.spec != nil {
 		o.RetryTime = 2 * n.spec.Server.Group.ElectionTimeoutMax
 	}
-	_, err = n.client.ChangeAllGroups(ctx, change, o)
+	_, err = through.ChangeAllGroups(ctx, change, o)
 	return err
 }
 

@@ -71,6 +71,8 @@ type Server struct {
 	tasks          sync.WaitGroup // background tasks that end when the server stops
 	watcherDone    chan struct{}  // closed when the certificate watcher has ended; nil without TLS
 
+	missed missedGroups
+
 	resources closers // released by Close
 	// components are closed by the embedded server. OpenServer closes them itself only if it fails.
 	components closers
@@ -269,6 +271,7 @@ func (s *Server) startTasks(options server.Options, machine statemachine.StateMa
 			s.certificates.Run(s.Done())
 		}()
 	}
+	s.startMissedGroupsWatch(ctx)
 	if s.spec.Log.Kind == LogMemory {
 		return ctx
 	}

@@ -1307,7 +1307,8 @@ OAR_API oar_status oar_server_create_from_backup(oar_server *server, const char 
 /* Since ABI 1.3. Starts the server, adds it to a running cluster, and waits until it is a voter. `servers` holds the
  * comma-separated addresses of one or more members. The server may come from oar_server_open or oar_server_open_node.
  * It is safe to call this function at every start: an existing member simply restarts. In pull mode, your threads must
- * already be fetching work. oar_server_close on another thread ends the wait.
+ * already be fetching work. oar_server_close on another thread ends the wait. If no group was opened with
+ * OAR_OPEN_AT_START, the server joins only OAR_GROUP_DEFAULT, and oar_server_problems lists the groups that lack it.
  *
  * A failed attempt closes the server, because its state machine may have executed commands. To try again, free the
  * server and open a new one with an empty state machine. Errors include:

@@ -193,7 +193,7 @@ static void failed_create_can_be_continued(void) {
     free_members();
 }
 
-static void joining_one_of_several_groups_needs_a_flag(void) {
+static void join_covers_or_reports_every_group(void) {
     static struct machine second;
     const uint64_t first_id = 1;
     oar_group_options group;
@@ -203,8 +203,11 @@ static void joining_one_of_several_groups_needs_a_flag(void) {
     machine_init(&second);
     group.machine = &machine_full, group.machine_user_data = &second, group.members = &first_id, group.member_count = 1;
     OK(oar_server_open_group(members[0].server, 2, &group));
-    FAILS_WITH(oar_server_join(open_member(1), members[0].address, 0, WAIT_MAX), OAR_ERR_ARGUMENT, "several groups");
+    OK(oar_server_join(open_member(1), members[0].address, 0, WAIT_MAX));
+    CHECK(has_problem(1, "but not groups [2]"));
+    OK(oar_server_leave(members[1].server, WAIT_MAX));
     free_member(1);
+    CHECK(system("rm -r data/2") == 0);
     static struct machine joining;
     oar_group_info info;
     OAR_INIT(&info);
@@ -219,6 +222,7 @@ static void joining_one_of_several_groups_needs_a_flag(void) {
     oar_node_options n = node_options(1);
     n.flags = OAR_NODE_DEFAULT_GROUP_ONLY;
     OK(oar_server_join(open_with(1, n, &machine_full), members[0].address, 0, WAIT_MAX));
+    CHECK(!has_problem(1, "but not groups"));
     OK(oar_server_leave(members[1].server, WAIT_MAX));
     free_members();
 }
@@ -457,7 +461,7 @@ const struct test node_tests[] = {
     TEST(node, removed_server_cannot_join_again),
     TEST(node, failed_create_can_be_continued),
     TEST(node, lost_disk_is_replaced_only_on_request),
-    TEST(node, joining_one_of_several_groups_needs_a_flag),
+    TEST(node, join_covers_or_reports_every_group),
     TEST(node, join_ends_at_timeout_or_close),
     TEST(node, backup_creates_a_new_cluster),
     TEST(node, running_server_repairs_itself),

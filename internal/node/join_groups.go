@@ -1,0 +1,128 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A program without OpenGroups can open its additional groups only after Join has returned. A server that became their
+// voter before that could cost them their majority, so Join leaves them alone. The server reports them as a problem until
+// it is their member (decision 101).
+
+// joinGroups makes the change that adds this server, in the groups that are ready for it.
+func (n *Node) joinGroups(ctx context.Context, c raft.Change) error {
+	var missed []raft.GroupID
+	if n.options.OpenGroups == nil && !n.options.DefaultGroupOnly {
+		groups, _, err := n.client.ApplicationGroups(ctx)
+		if err != nil {
+			return err
+		}
+		missed = slices.DeleteFunc(groups, func(id raft.GroupID) bool { return id == raft.DefaultGroup })
+	}
+	// The list comes first, because a repeated Join does nothing once the server is a member of the default group.
+	if err := n.current.Load().opened.setMissedGroups(missed); err != nil {
+		return err
+	}
+	if len(missed) == 0 {
+		return n.changeAllGroups(ctx, n.client, c)
+	}
+	first, err := n.client.ForGroup(raft.DefaultGroup)
+	if err != nil {
+		return err
+	}
+	return errors.Join(n.changeAllGroups(ctx, first, c), first.Close())
+}
+
+// missedGroups lists the groups that Join has left out, and that do not have the server yet.
+type missedGroups struct {
+	mu      sync.Mutex
+	ids     []raft.GroupID
+	store   raft.StoreID  // the server's own
+	changed chan struct{} // has room for one signal
+}
+
+// missedGroupsProblem is the name under which the server's status lists them.
+const missedGroupsProblem = "missed groups"
+
+// setMissedGroups replaces the list.
+func (s *Server) setMissedGroups(ids []raft.GroupID) error {
+	s.missed.mu.Lock()
+	defer s.missed.mu.Unlock()
+	select {
+	case s.missed.changed <- struct{}{}:
+	default:
+	}
+	return s.saveMissedGroups(ids)
+}
+
+// saveMissedGroups stores and reports the list. The caller holds its mutex.
+func (s *Server) saveMissedGroups(ids []raft.GroupID) error {
+	if s.spec.Log.Kind != LogMemory {
+		if err := s.spec.Self.Dir.SetMissedGroups(ids); err != nil {
+			return fmt.Errorf("cannot record the groups that lack this server: %w", err)
+		}
+	}
+	s.reportMissedGroups(ids)
+	return nil
+}
+
+func (s *Server) reportMissedGroups(ids []raft.GroupID) {
+	var problem error
+	if s.missed.ids = ids; len(ids) > 0 {
+		problem = fmt.Errorf("this server has joined group 1, but not groups %s, so it does not count towards their majorities; "+
+			"open them on this server, and run `oarlock member add`, or `oarlock member replace` if the server has lost its disk; "+
+			"if they should not run here, delete %s and restart the server", wire.NameGroups(ids), s.spec.Self.Dir.Path(datadir.MissedName))
+	}
+	s.SetProblem(missedGroupsProblem, problem)
+}
+
+// startMissedGroupsWatch reports the list of an earlier process run, and removes each group once it has the server.
+func (s *Server) startMissedGroupsWatch(ctx context.Context) {
+	s.missed.store, s.missed.changed = s.Status().Identity.Store, make(chan struct{}, 1)
+	if s.spec.Log.Kind != LogMemory {
+		ids, err := s.spec.Self.Dir.MissedGroups()
+		if s.reportMissedGroups(ids); err != nil {
+			s.SetProblem(missedGroupsProblem, fmt.Errorf("cannot read the list of groups that lack this server; check their members, "+
+				"delete the file, and restart the server: %w", err))
+		}
+	}
+	s.tasks.Go(func() {
+		for {
+			var again <-chan time.Time
+			if left := s.dropJoinedGroups(); left > 0 {
+				again = time.After(joinCheckInterval * time.Duration(1+left/100))
+			}
+			select {
+			case <-again:
+			case <-s.missed.changed:
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
+}
+
+// dropJoinedGroups removes the groups that have this server from the list, and returns how many are left.
+func (s *Server) dropJoinedGroups() int {
+	s.missed.mu.Lock()
+	defer s.missed.mu.Unlock()
+	left := slices.DeleteFunc(slices.Clone(s.missed.ids), func(id raft.GroupID) bool {
+		g, open := s.GroupStatus(id)
+		_, member := g.Membership.Find(s.spec.Self.ID, s.missed.store)
+		return open && member && !g.Membership.Changing()
+	})
+	if len(left) < len(s.missed.ids) {
+		if err := s.saveMissedGroups(left); err != nil {
+			s.SetProblem(missedGroupsProblem, err)
+		}
+	}
+	return len(s.missed.ids)
+}
