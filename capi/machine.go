@@ -115,7 +115,13 @@ func (m hostMachine) Close() error {
 }
 
 // errNoSnapshots is the error for a snapshot or a restore on a state machine that supports neither.
-var errNoSnapshots = errors.New("the state machine does not support snapshots")
+var errNoSnapshots error = noSnapshotsError{}
+
+// noSnapshotsError matches errors.ErrUnsupported, so that the server does not warn about it at every start.
+type noSnapshotsError struct{}
+
+func (noSnapshotsError) Error() string        { return "the state machine does not support snapshots" }
+func (noSnapshotsError) Is(target error) bool { return target == errors.ErrUnsupported }
 
 // snapshotError wraps an error of the host's snapshot callbacks, so that it maps to OAR_ERR_SNAPSHOT.
 func snapshotError(err error) error {

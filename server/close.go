@@ -202,7 +202,7 @@ func describeRunningJobs(groups []*group) []error {
 	for _, g := range groups {
 		if g.applyQueue.isRunning() {
 			all = append(all, fmt.Errorf("a call to the state machine of group %d has not returned", g.id))
-			if call, ok := calls[g.applyQueue.address()]; ok {
+			if call := calls[g.applyQueue.address()].call; call != "" {
 				all = append(all, selfWaitError(g.id, call))
 			}
 		}

@@ -204,7 +204,9 @@ func (r *replica) finishJob(now time.Duration, j job) {
 		}
 	case *emptyStateJob:
 		r.snapshot.running = false
+		r.logEmptyStateFailure()
 	case *restoreJob:
+		r.logEmptyStateFailure()
 		r.startEmptyStateJob(j.recovery.Empty)
 		if r.stopErr == nil {
 			r.finishRestore(now, j)

@@ -230,3 +230,10 @@ func (r *replica) startEmptyStateJob(state *apply.EmptyState) {
 		r.addJob(&emptyStateJob{state: state})
 	}
 }
+
+func (r *replica) logEmptyStateFailure() {
+	if err := r.applier.TakeEmptyStateFailure(); err != nil {
+		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("this server cannot execute a backup that begins at the empty state, "+
+			"because the state machine has failed to take a snapshot of that state: %w", err)})
+	}
+}

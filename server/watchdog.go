@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"path"
 	"runtime"
@@ -19,10 +20,15 @@ const (
 	stackSampleInterval = 10 * time.Second
 	// stackSampleBytesMax limits the memory for a sample. Goroutines beyond the limit are not examined.
 	stackSampleBytesMax = 64 << 20
+	// lockedAfterPanicTimeout is how long a state machine may wait for a lock after a panic that it has survived.
+	lockedAfterPanicTimeout = 3 * time.Second
 )
 
+var errLockedAfterPanic = errors.New("the state machine waits for a lock that a panic has left locked")
+
 // watchdog reports a state machine that calls into oarlock and waits, which usually means that it waits for itself
-// (decision 52). The timer runs only while the apply queue is busy. The queue's mutex guards all fields.
+// (decision 52). It stops the replica of one that waits for a lock after a panic (decision 101). The timer runs only
+// while the apply queue is busy. The queue's mutex guards all fields.
 type watchdog struct {
 	timer *time.Timer
 	armed bool
@@ -70,17 +76,38 @@ func (l *jobQueue) checkProgress() {
 		since := w.since
 		l.mu.Unlock() // the event loop takes the mutex, and must not wait for a sample
 		calls, fresh := l.g.s.stacks.sampleAfter(since)
+		blocked := calls[l.address()]
+		if blocked.lock && time.Since(since) >= lockedAfterPanicTimeout {
+			l.g.stopIfLockedByPanic()
+		}
 		l.mu.Lock()
 		if l.closed != nil {
 			return
 		}
-		if call, blocked := calls[l.address()]; blocked {
-			l.setSelfWait(selfWaitError(l.g.id, call))
+		if blocked.call != "" {
+			l.setSelfWait(selfWaitError(l.g.id, blocked.call))
 		} else if fresh {
 			l.setSelfWait(nil)
 		}
 	}
 	l.armWatchdog()
+}
+
+// stopIfLockedByPanic stops a replica whose state machine waits for a lock, if no command has returned since a panic.
+func (g *group) stopIfLockedByPanic() {
+	if cause := g.replica.applier.SurvivedPanic(); cause != nil {
+		g.inbox.stop(fmt.Errorf("%w: %w; restart the server, and release locks with defer", errLockedAfterPanic, cause))
+		g.wake()
+	}
+}
+
+// InternalSurvivedPanic reports that the default group's state machine has panicked before the server was opened. It
+// exists for oarlock's own packages, and is not covered by the compatibility guarantees.
+func (s *Server) InternalSurvivedPanic(err error) {
+	if g := s.group(raft.DefaultGroup); g != nil {
+		g.replica.applier.NoteSurvivedPanic(err)
+	}
+	s.hub.publish([]Event{{Kind: EventProblem, Group: raft.DefaultGroup, Err: err}})
 }
 
 // setSelfWait reports the problem, or withdraws it if err is nil. The caller holds l.mu.
@@ -104,12 +131,18 @@ func selfWaitError(group raft.GroupID, call string) error {
 type stackSampler struct {
 	mu    sync.Mutex
 	taken time.Time
-	calls map[string]string
+	calls map[string]blockedQueue
+}
+
+// blockedQueue describes what the goroutine of a job queue waits for.
+type blockedQueue struct {
+	call string // a public method of oarlock, or empty
+	lock bool   // a mutex, or a channel that serves as one
 }
 
 // sampleAfter returns the result of findBlockedCalls from a time after since. If the previous sample is older than that,
 // and it is too early for a new one, fresh is false.
-func (s *stackSampler) sampleAfter(since time.Time) (calls map[string]string, fresh bool) {
+func (s *stackSampler) sampleAfter(since time.Time) (calls map[string]blockedQueue, fresh bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if time.Since(s.taken) >= stackSampleInterval {
@@ -121,19 +154,19 @@ func (s *stackSampler) sampleAfter(since time.Time) (calls map[string]string, fr
 	return s.calls, true
 }
 
-// findBlockedCalls examines the goroutines that run job queues. For each one that is blocked in a public method of
-// oarlock, the result maps the queue's address to a description of that call.
-func findBlockedCalls() map[string]string {
+// findBlockedCalls examines the goroutines that run job queues. The result has those that are blocked, by the
+// queue's address.
+func findBlockedCalls() map[string]blockedQueue {
 	stacks := make([]byte, 1<<20)
 	n := runtime.Stack(stacks, true)
 	for n == len(stacks) && n < stackSampleBytesMax {
 		stacks = make([]byte, 4*n)
 		n = runtime.Stack(stacks, true)
 	}
-	calls := make(map[string]string)
+	calls := make(map[string]blockedQueue)
 	for stack := range strings.SplitSeq(string(stacks[:n]), "\n\n") {
-		if queue, call := parseBlockedCall(stack); call != "" {
-			calls[strings.Clone(queue)] = call
+		if queue, blocked := parseBlockedCall(stack); blocked != (blockedQueue{}) {
+			calls[strings.Clone(queue)] = blocked
 		}
 	}
 	return calls
@@ -142,21 +175,23 @@ func findBlockedCalls() map[string]string {
 // parseBlockedCall parses the stack trace of one goroutine. The trace has a header, and then two lines for each frame,
 // innermost first: the function with its arguments, and the source position. The result describes the outermost public
 // method above jobQueue.run, which is the one that the application called.
-func parseBlockedCall(stack string) (queue, call string) {
+func parseBlockedCall(stack string) (queue string, blocked blockedQueue) {
 	header, rest, _ := strings.Cut(stack, "\n")
 	inner, outer, ok := strings.Cut(rest, modulePath+"/server.(*jobQueue).run(")
 	if !ok || strings.Contains(header, "[runnable") { // not blocked; only the caller itself is shown as "running"
-		return "", ""
+		return "", blocked
 	}
+	queue, _, _ = strings.Cut(outer, ")")
+	blocked.lock = strings.Contains(header, "Mutex.") || strings.Contains(header, "[chan send")
 	lines := strings.Split(inner, "\n")
 	for i := len(lines) - 4; i >= 0; i-- {
 		if method, ok := publicMethod(lines[i]); ok {
 			caller, _, _ := strings.Cut(strings.TrimSpace(lines[i+3]), " +0x")
-			queue, _, _ = strings.Cut(outer, ")")
-			return strings.TrimSuffix(queue, "?"), fmt.Sprintf("%s, called at %s", method, caller)
+			blocked.call = fmt.Sprintf("%s, called at %s", method, caller)
+			break
 		}
 	}
-	return "", ""
+	return strings.TrimSuffix(queue, "?"), blocked
 }
 
 // publicMethod returns a name such as "server.Server.Propose" if a line of a stack trace is the call of an exported

@@ -40,7 +40,8 @@ type StateMachine interface {
 	// Snapshot captures the current state. It blocks commands while it runs, so it should return quickly: use
 	// copy-on-write, a persistent data structure, a database snapshot or, if the state is small, a full copy. If
 	// Snapshot returns an error, the server retries later. At the first start of a store, the server also takes a
-	// snapshot of the empty state, which a rollback to a backup with all log entries needs.
+	// snapshot of the empty state, which a rollback to a backup with all log entries needs. It logs a failure or a panic
+	// of that snapshot, and continues; release locks with defer.
 	Snapshot() (Snapshot, error)
 
 	// Restore replaces the state with the contents of a snapshot. It may be the first call on a new state machine. The

@@ -37,22 +37,24 @@ type Applier struct {
 	touched       atomic.Bool                // the machine has executed an entry or restored a state
 	lastMigration atomic.Uint64
 
-	sessions      *sessionTable
-	index         raft.Index // the last accepted entry, which may still be pending
-	term          raft.Term
-	clusterTime   int64
-	chain         uint64
-	nextChain     uint64 // the chain hash after the entry that is being accepted
-	membership    raft.MembershipAt
-	executed      raft.Index // the last entry that the machine has executed
-	awaitsRestore bool       // a snapshot has replaced the entries after index, and Restore has not run yet
-	upload        uploadState
-	replay        replayFiles
-	emptyStateErr atomic.Pointer[error] // why this process run could not save the empty state
-	checks        checkState
-	termStart     termStart
-	feed          feedState
-	waiting       WaitList
+	sessions          *sessionTable
+	index             raft.Index // the last accepted entry, which may still be pending
+	term              raft.Term
+	clusterTime       int64
+	chain             uint64
+	nextChain         uint64 // the chain hash after the entry that is being accepted
+	membership        raft.MembershipAt
+	executed          raft.Index // the last entry that the machine has executed
+	awaitsRestore     bool       // a snapshot has replaced the entries after index, and Restore has not run yet
+	upload            uploadState
+	replay            replayFiles
+	emptyStateErr     atomic.Pointer[error] // why this process run could not save the empty state
+	emptyStateWarning atomic.Pointer[error] // the state machine's part in that, until it has been logged
+	survived          atomic.Pointer[survivedPanic]
+	checks            checkState
+	termStart         termStart
+	feed              feedState
+	waiting           WaitList
 
 	// These fields hold the pending batch: commands that are accepted but not yet executed.
 	entries       []statemachine.Entry

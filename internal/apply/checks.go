@@ -57,6 +57,11 @@ func (a *Applier) Observe(hash bool) (o Observation) {
 	}
 	o = Observation{Index: a.executed, Membership: a.membership.Membership, ResultSum: a.checks.resultSum}
 	if hasher, ok := a.machine.(statemachine.Hasher); ok && hash {
+		defer func() {
+			if panics.Happened(o.HashErr) {
+				a.NoteSurvivedPanic(o.HashErr)
+			}
+		}()
 		defer panics.Recover(func() string { return fmt.Sprintf("hash the state after entry %d", a.executed) }, &o.HashErr)
 		o.Declared = a.declaresHash()
 		o.Hash = hasher.StateHash()

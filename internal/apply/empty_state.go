@@ -7,8 +7,10 @@ import (
 	"fmt"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/smallfile"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -18,6 +20,36 @@ import (
 // emptyStateRecord names the record with that snapshot. Its value is a key, a byte that is 1 if the state fits into a
 // record, and the state machine's bytes.
 const emptyStateRecord = "empty_state"
+
+// emptyStatePanicRecord names the record with the text of a panic in such a snapshot. The panic may have left a lock
+// locked, which only a new process cures, so a store with this record takes the snapshot no more (decision 101).
+const emptyStatePanicRecord = "empty_state_panic"
+
+// RecordEmptyStatePanic writes that record, if the snapshot store can keep records.
+func RecordEmptyStatePanic(snapshots persistentlog.Snapshots, group raft.GroupID, cause error) error {
+	records, ok := snapshots.(persistentlog.Records)
+	if !ok {
+		return nil
+	}
+	if err := records.WriteRecord(group, emptyStatePanicRecord, []byte(smallfile.FirstLine(cause.Error(), 1000))); err != nil {
+		return fmt.Errorf("cannot record the panic, so the next start repeats the snapshot: %s", err.Error())
+	}
+	return nil
+}
+
+// RecordedEmptyStatePanic returns an error if the store has that record.
+func RecordedEmptyStatePanic(snapshots persistentlog.Snapshots, group raft.GroupID) error {
+	records, ok := snapshots.(persistentlog.Records)
+	if !ok {
+		return nil
+	}
+	text, err := records.ReadRecord(group, emptyStatePanicRecord)
+	if err != nil { // After an unreadable record, the snapshot is repeated, and a panic writes the record again.
+		return nil //nolint:nilerr // See above.
+	}
+	return fmt.Errorf("a snapshot of the empty state has panicked (%s); after fixing Snapshot, delete snapshots/%016x/%s-* "+
+		"in the data directory, and restart the server", text, uint64(group), emptyStatePanicRecord)
+}
 
 // emptyStateKey identifies the programs whose empty states are the same.
 func (a *Applier) emptyStateKey() []byte {
@@ -52,7 +84,8 @@ func (a *Applier) readEmptyState() ([]byte, error) {
 
 // EmptyState is a captured empty state. Call either Store or Close. Both may run while the Applier executes commands.
 //
-// A failure stops nothing, because few servers ever need the record. A rollback that needs it reports the cause.
+// A failure stops nothing, because few servers ever need the record. The server logs it, and a rollback that needs the
+// record reports it.
 type EmptyState struct {
 	a     *Applier
 	state statemachine.Snapshot
@@ -68,8 +101,12 @@ func (s *startup) captureEmptyState() *EmptyState {
 	if _, err := a.readEmptyState(); (err == nil || errors.Is(err, errEmptyStateTooLarge)) && s.Next > 1 {
 		return nil
 	}
+	if err := RecordedEmptyStatePanic(a.snapshots, a.group); err != nil {
+		a.emptyStateErr.Store(&err)
+		return nil
+	}
 	e := &EmptyState{a: a}
-	e.run(func() error {
+	e.runMachine(func() error {
 		state, err := a.machine.Snapshot()
 		if err == nil {
 			e.state = state
@@ -89,7 +126,7 @@ func (e *EmptyState) Store() {
 	}
 	key := e.a.emptyStateKey()
 	value := recordBuffer{bytes: append(key, 1)} //nolint:gocritic // The key has no spare capacity.
-	written := e.run(func() error {
+	written := e.runMachine(func() error {
 		if _, err := e.state.WriteTo(cancellableWriter{e.a.ctx, &value}); !value.exceeded {
 			return err
 		}
@@ -98,29 +135,53 @@ func (e *EmptyState) Store() {
 	})
 	e.Close()
 	if records, ok := e.a.snapshots.(persistentlog.Records); ok && written {
-		e.run(func() error { return records.WriteRecord(e.a.group, emptyStateRecord, value.bytes) })
+		_ = e.run(func() error { return records.WriteRecord(e.a.group, emptyStateRecord, value.bytes) }) // run keeps the error
 	}
 }
 
 // Close releases the state machine's snapshot. It does nothing on a nil EmptyState.
 func (e *EmptyState) Close() {
 	if e != nil && e.state != nil {
-		e.run(e.state.Close)
+		e.runMachine(e.state.Close)
 		e.state = nil
 	}
 }
 
-// run calls step, and keeps its error or panic for readEmptyState. It reports whether the step has succeeded.
-func (e *EmptyState) run(step func() error) bool {
+// run calls step, and keeps its error or panic for readEmptyState.
+func (e *EmptyState) run(step func() error) error {
 	err := func() (err error) {
 		defer panics.Recover(func() string { return "save the empty state" }, &err)
 		return step()
 	}()
 	if err != nil {
-		err = fmt.Errorf("it could not save its empty state machine at its start: %s", err.Error())
-		e.a.emptyStateErr.CompareAndSwap(nil, &err)
+		kept := fmt.Errorf("it could not save its empty state machine at its start: %s", err.Error())
+		e.a.emptyStateErr.CompareAndSwap(nil, &kept)
+	}
+	return err
+}
+
+// runMachine runs a step of the state machine, and keeps a failure for the log. It reports whether the step has succeeded.
+func (e *EmptyState) runMachine(step func() error) bool {
+	a, err := e.a, e.run(step)
+	if panics.Happened(err) {
+		if unrecorded := RecordEmptyStatePanic(a.snapshots, a.group, err); unrecorded != nil {
+			err = fmt.Errorf("%w; %w", err, unrecorded)
+		}
+		a.NoteSurvivedPanic(err)
+	}
+	if err != nil && a.ctx.Err() == nil && !errors.Is(err, errors.ErrUnsupported) && !errors.Is(err, wire.ErrClosed) {
+		a.emptyStateWarning.CompareAndSwap(nil, &err)
 	}
 	return err == nil
+}
+
+// TakeEmptyStateFailure returns, once, why the state machine has failed to take the snapshot of its empty state. It is
+// safe for concurrent use.
+func (a *Applier) TakeEmptyStateFailure() error {
+	if err := a.emptyStateWarning.Swap(nil); err != nil {
+		return *err
+	}
+	return nil
 }
 
 // recordBuffer collects the value of a record.

@@ -15,4 +15,6 @@ func FileGroups(group raft.GroupID) []raft.GroupID {
 }
 
 // StateRecords returns the names of an Applier's records that describe the state.
-func StateRecords() []string { return []string{emptyStateRecord, feedRecordName} }
+func StateRecords() []string {
+	return []string{emptyStateRecord, emptyStatePanicRecord, feedRecordName}
+}

@@ -104,7 +104,7 @@ var plan = []importRule{
 		"feed",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
 		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/logqueue", "internal/datadir", "internal/certs", "internal/health", "internal/loglevels",
-		"internal/appname", "internal/descriptors", "sharedport", "internal/shardhost", "internal/catalog",
+		"internal/appname", "internal/descriptors", "internal/panics", "sharedport", "internal/shardhost", "internal/catalog",
 	}},
 	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/descriptors", "persistentlog", "persistentlog/pebblelog"}},
 	{path: "internal/offline", floor: 5, may: []string{

@@ -40,9 +40,7 @@ func (o Options) start(c *config.Config, addresses ...string) (*node.Node, error
 	if c.Pod != (config.Pod{}) && spec.Pod == nil {
 		return nil, spec.Invalid("pod", "this pod runs server %d, not server %d: pass the id 0", c.Members[0].ID, o.ID)
 	}
-	if o.ReuseMachine && o.Node.Renew == nil && c.Log.Repair {
-		o.Node.Renew = node.RenewFromSnapshot(o.Node.Machine)
-	}
+	o.Node.ReuseMachine = o.ReuseMachine
 	profile, err := o.profile(c, spec.Self.ID)
 	if err != nil {
 		return nil, err

@@ -99,7 +99,14 @@ func Start(spec *Spec, o Options, addresses ...string) (_ *Node, err error) {
 	if err != nil {
 		return nil, err
 	}
-	s, err := OpenServer(ctx, spec, o)
+	first := o
+	if o.ReuseMachine && o.Renew == nil && spec.Log.Repair {
+		first.beforeOpen = func(snapshots persistentlog.Snapshots) (panicked error) {
+			o.Renew, panicked = renewUnlessItPanics(o.Machine, snapshots)
+			return panicked
+		}
+	}
+	s, err := OpenServer(ctx, spec, first)
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,9 @@ import (
 	"io"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -20,8 +23,28 @@ type Renew func(executed bool) (statemachine.StateMachine, error)
 // snapshot now, so the machine must not have been used yet. The returned function restores that snapshot. The result is
 // nil for a machine with its own storage, which only the application can empty.
 func RenewFromSnapshot(machine statemachine.StateMachine) Renew {
+	renew, _ := renewFromSnapshot(machine) // renew returns the error too
+	return renew
+}
+
+// renewUnlessItPanics is like RenewFromSnapshot, but takes no snapshot if one has panicked at an earlier start. It
+// records and returns a new panic.
+func renewUnlessItPanics(machine statemachine.StateMachine, snapshots persistentlog.Snapshots) (_ Renew, panicked error) {
+	if earlier := apply.RecordedEmptyStatePanic(snapshots, raft.DefaultGroup); earlier != nil {
+		return func(bool) (statemachine.StateMachine, error) { return nil, earlier }, nil
+	}
+	renew, err := renewFromSnapshot(machine)
+	if !panics.Happened(err) {
+		return renew, nil
+	}
+	panicked = fmt.Errorf("a repair of the store will need a restart, because the snapshot of the empty state has failed: %w", err)
+	return renew, errors.Join(panicked, apply.RecordEmptyStatePanic(snapshots, raft.DefaultGroup, err))
+}
+
+// renewFromSnapshot also returns the error of the snapshot.
+func renewFromSnapshot(machine statemachine.StateMachine) (Renew, error) {
 	if machine == nil || hasOwnStorage(machine) {
-		return nil
+		return nil, nil
 	}
 	var snapshot bytes.Buffer
 	initial, initialErr := emptyFingerprint(machine, &snapshot)
@@ -52,7 +75,7 @@ func RenewFromSnapshot(machine statemachine.StateMachine) Renew {
 			return nil, errors.New("its Restore did not bring back the initial state")
 		}
 		return machine, nil
-	}
+	}, initialErr
 }
 
 // emptyFingerprint is like fingerprint for a machine with the empty state. Snapshots and hashes depend on the active
@@ -88,6 +111,6 @@ func fingerprint(machine statemachine.StateMachine, w io.Writer) (hash uint64, e
 // catchPanic turns a panic of the state machine into an error. It must be deferred.
 func catchPanic(err *error) {
 	if value := recover(); value != nil {
-		*err = fmt.Errorf("the state machine panicked: %v", value)
+		*err = fmt.Errorf("the state machine has failed: %w", panics.NewError(value))
 	}
 }

@@ -46,10 +46,15 @@ type Options struct {
 	// Renew supplies the state machine for the restart after a repair. If Renew is nil or fails, the node stops instead,
 	// and the store is repaired at the next start.
 	Renew Renew
+	// ReuseMachine replaces a nil Renew with RenewFromSnapshot, if LogSpec.Repair is set.
+	ReuseMachine bool
 	// OpenGroups opens the groups other than the default group at the node's start, before it joins. It may be nil.
 	OpenGroups func(*Node) error
 	// DefaultGroupOnly lets Join, Remove and Leave change only the default group of a cluster that has several groups.
 	DefaultGroupOnly bool
+
+	// beforeOpen, if not nil, runs when the store is open and the machine is unused. It returns a panic of the machine.
+	beforeOpen func(persistentlog.Snapshots) error
 }
 
 // StoredMachine is a state machine with storage that must be closed.
@@ -148,8 +153,15 @@ func OpenServer(ctx context.Context, spec *Spec, o Options) (_ *Server, err erro
 	if options.Transport, err = s.openTransport(log, logger); err != nil {
 		return nil, err
 	}
+	var panicked error
+	if o.beforeOpen != nil {
+		panicked = o.beforeOpen(snapshots)
+	}
 	if s.Server, err = server.Open(options); err != nil {
-		return nil, err
+		return nil, errors.Join(err, panicked)
+	}
+	if panicked != nil {
+		s.InternalSurvivedPanic(panicked)
 	}
 	close(s.opened)
 	s.startShards(options, o, logger) // first, because the tasks read the catalog

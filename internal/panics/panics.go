@@ -50,6 +50,9 @@ func (e *panicError) Error() string {
 	return text
 }
 
+// Happened reports whether err comes from a recovered panic.
+func Happened(err error) bool { return errors.Is(err, errPanic) }
+
 // Is reports whether target is errPanic.
 func (e *panicError) Is(target error) bool { return target == errPanic }
 
