@@ -66,6 +66,17 @@ func TestRetentionDeletesOldStatesAndKeepsTheRest(t *testing.T) {
 	})
 }
 
+func TestArchiverThatRunsOnlyBrieflyTakesFullBackupsAndDeletesOldOnes(t *testing.T) {
+	play(t, func(s scene) {
+		for range 16 {
+			s.archive(Options{}, time.Minute)
+			time.Sleep(24 * time.Hour)
+		}
+		require.InDelta(s, 9, len(s.store.named(kindFull)), 1, "one for each day of the retention")
+		s.mustRestore(s.ago(24*time.Hour + 30*time.Second))
+	})
+}
+
 func TestIdleClusterIsRestoredAtAnyTimeAndItsArchiveStaysSmall(t *testing.T) {
 	play(t, func(s scene) {
 		p := s.start(shortOptions)

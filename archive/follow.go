@@ -226,7 +226,11 @@ func (w *logWriter) flush(ctx context.Context) error {
 		return fmt.Errorf("%s: %w", w.store, err)
 	}
 	if w.caughtUp {
+		first := w.load().through.IsZero()
 		w.change(func(state *shiftState) { state.stored, state.through = w.sealedName, p.reach })
+		if first { // Only now can the keeper tell whether a full backup is overdue.
+			signal(w.wakeKeeper)
+		}
 	}
 	w.problems.confirm()
 	w.flushed = began
