@@ -48,8 +48,8 @@ type Options struct {
 	Kinds map[string]Kind `json:"-" msgpack:"-"`
 
 	// OpenGroups opens additional groups at every start, so that Join can add the server to them; see docs/groups.md.
-	// Call open once for each group. Its last argument lists the group's initial members, and has no effect on a server
-	// that has joined.
+	// Call open once for each group. Its last argument lists the group's initial members. It has no effect on a server
+	// that has joined or that has the group already, so it may name servers that have left.
 	OpenGroups func(open func(group uint64, machine StateMachine, initial ...ServerID) error) error `json:"-" msgpack:"-"`
 
 	// DefaultGroupOnly limits the calls that manage the cluster to the default group. Otherwise they cover all groups,

@@ -145,6 +145,26 @@ func TestClientsConnectToTheConfiguredClientAddress(t *testing.T) {
 	}
 }
 
+func TestGroupOpensAfterAnInitialMemberHasLeftTheConfiguration(t *testing.T) {
+	c := newTestConfig(t, 3)
+	require.NoError(t, c.Format(1))
+	require.NoError(t, c.FormatJoining(2))
+	group := Group{ID: 7, StateMachine: kv.New(), Founders: []raft.ServerID{1, 3}}
+	o, err := c.GroupOptions(c.Members[0], group)
+	require.NoError(t, err)
+	require.Len(t, o.Founders, 2)
+
+	c.Members = c.Members[:2]
+	for _, m := range c.Members {
+		o, err = c.GroupOptions(m, group)
+		require.NoError(t, err, "server %d", m.ID)
+		require.Empty(t, o.Founders, "a part of the initial members must not bootstrap the group")
+	}
+	group.ID = 8
+	_, err = c.GroupOptions(c.Members[0], group)
+	require.ErrorContains(t, err, "there is no member 3", "for a new group, the id is a mistake")
+}
+
 func TestFailedOpenReleasesEverything(t *testing.T) {
 	c := newTestConfig(t, 2)
 	_, err := c.OpenServer(1, kv.New(), nil)

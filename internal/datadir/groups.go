@@ -56,6 +56,11 @@ func (d Dir) RecordGroups(groups ...raft.GroupID) error {
 	return d.write(GroupsName, "This store has several groups. The directory `hosted` lists them.\n")
 }
 
+// HasGroup reports whether the group was passed to RecordGroups.
+func (d Dir) HasGroup(group raft.GroupID) (bool, error) {
+	return exists(Dir(d.Path(HostedName)).Path(strconv.FormatUint(uint64(group), 10)))
+}
+
 // ForgetGroup undoes RecordGroups for a group whose replica was erased.
 func (d Dir) ForgetGroup(group raft.GroupID) error {
 	groupsMu.Lock()

@@ -23,32 +23,46 @@ type Group struct {
 func GroupOptions(s *Spec, g Group) (server.GroupOptions, error) {
 	o := s.Server.Group
 	o.ID, o.StateMachine, o.Founders = g.ID, g.StateMachine, nil
-	var initial []raft.Member
-	for _, id := range g.Founders {
-		address, known := s.Server.Addresses[id]
-		if !known {
-			return o, fmt.Errorf("initial members of group %d: %w", g.ID, s.Invalid("member", "there is no member %d", id))
-		}
-		if containsServer(initial, id) {
-			return o, fmt.Errorf("initial members of group %d: server %d is listed twice", g.ID, id)
-		}
-		initial = append(initial, raft.Member{ID: id, Address: address})
+	// A joined store may replace a lost disk, so it bootstraps only groups that are declared to be new.
+	// During a repair it bootstraps none: the program may declare a group to be new at every start.
+	joined, err := s.Self.Dir.Joined()
+	_, _, repairing, repairErr := s.Self.Dir.PendingRepair()
+	if err := cmp.Or(err, repairErr); err != nil {
+		return o, err
+	}
+	mayBootstrap := !joined || g.New && !repairing
+	initial, err := initialMembers(s, g, mayBootstrap)
+	if err != nil {
+		return o, fmt.Errorf("initial members of group %d: %w", g.ID, err)
 	}
 	if s.Log.Repair && g.ID != raft.DefaultGroup && hasOwnStorage(g.StateMachine) {
 		return o, s.Invalid("log.repair", "the state machine of group %d has storage of its own, which a repair cannot empty: "+
 			"set this key to false, and use `oarlock repair`", g.ID)
 	}
-	if err := AdmitGroup(s, g.ID); err != nil {
-		return o, err
-	}
-	// A joined store may replace a lost disk, so it bootstraps only groups that are declared to be new.
-	// During a repair it bootstraps none: the program may declare a group to be new at every start.
-	joined, err := s.Self.Dir.Joined()
-	_, _, repairing, repairErr := s.Self.Dir.PendingRepair()
-	if containsServer(initial, s.Self.ID) && (!joined || g.New && !repairing) {
+	if mayBootstrap && containsServer(initial, s.Self.ID) {
 		o.Founders = sortByID(initial)
 	}
-	return o, cmp.Or(err, repairErr)
+	return o, AdmitGroup(s, g.ID)
+}
+
+// initialMembers looks up the addresses of a group's initial members. A program names the same ones at every start, also
+// after one has left the cluster and its configuration. So an unknown id is a mistake only while the store could
+// bootstrap the group for the first time. Later, the result is nil.
+func initialMembers(s *Spec, g Group, mayBootstrap bool) (initial []raft.Member, err error) {
+	for _, id := range g.Founders {
+		if containsServer(initial, id) {
+			return nil, fmt.Errorf("server %d is listed twice", id)
+		}
+		address, known := s.Server.Addresses[id]
+		if !known {
+			if opened, err := s.Self.Dir.HasGroup(g.ID); opened || !mayBootstrap || err != nil {
+				return nil, err
+			}
+			return nil, s.Invalid("member", "there is no member %d", id)
+		}
+		initial = append(initial, raft.Member{ID: id, Address: address})
+	}
+	return initial, nil
 }
 
 // AdmitGroup records an additional group in the data directory before it is opened, so that a repair knows it.
