@@ -15,15 +15,20 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-func main() {
+func main() { os.Exit(execute(os.Args[1:])) }
+
+// execute runs a command line, and returns the exit status.
+func execute(args []string) int {
 	root := newRoot()
-	root.SetArgs(protectNegativeNumbers(root, os.Args[1:]))
-	if c, err := root.ExecuteC(); err != nil {
-		if !errors.Is(err, errReported) {
-			printWithin(stderr, exitMessageWait, "oarlock: "+withoutPrefixes(err.Error()))
-		}
-		os.Exit(exitStatus(c.CommandPath(), err))
+	root.SetArgs(protectNegativeNumbers(root, args))
+	c, err := root.ExecuteC()
+	if err == nil {
+		return 0
 	}
+	if !errors.Is(err, errReported) {
+		printWithin(stderr, exitMessageWait, "oarlock: "+withoutPrefixes(err.Error()))
+	}
+	return exitStatus(c.CommandPath(), err)
 }
 
 // withoutPrefixes removes "oarlock: " from the library's errors in a message, but not from quoted names and keys.

@@ -132,6 +132,7 @@ var plan = []importRule{
 		".", "backup", "sharedport", "examples/internal/...",
 		"raft", "statemachine/...", "persistentlog/...", "transport/...", "server", "server/servertest", "client", "sim", "config",
 	}},
+	{path: "test/...", floor: 6, may: []string{"..."}},
 	{path: "internal/compat/...", floor: 6},
 	{path: "bindings/parity", floor: 6},
 	{path: "internal/floorplan", floor: 6},

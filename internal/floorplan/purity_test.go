@@ -131,7 +131,7 @@ func TestPurityRuleFindsEachImpurity(t *testing.T) {
 // is true if the package's tests run under testing/synctest, where a sleep takes no real time.
 func hostInterference(s *source, virtual bool) []string {
 	benchmark := path.Base(s.path) == "bench_test.go" // A benchmark may sleep until the disk is idle.
-	program := fits("cmd/...", s.pkg) || fits("examples/...", s.pkg) || s.pkg == "sim/mutants"
+	program := fits("cmd/...", s.pkg) || fits("examples/...", s.pkg) || fits("test/...", s.pkg) || s.pkg == "sim/mutants"
 	var found []string
 	visitSelectors(s, func(pkg, name string, pos token.Pos) {
 		full := pkg + "." + name
@@ -168,7 +168,7 @@ func TestLibrariesLeaveSignalsOutputAndExitToTheHost(t *testing.T) {
 	for _, s := range all {
 		found = append(found, hostInterference(s, virtual[s.pkg])...)
 	}
-	report(t, "only cmd, examples and sim/mutants print, exit and listen to signals; only tests of transport/tcp, bindings/parity and internal/compat/programs sleep, the others by virtual time", found)
+	report(t, "only cmd, examples, test and sim/mutants print, exit and listen to signals; only tests of transport/tcp, bindings/parity and internal/compat/programs sleep, the others by virtual time", found)
 }
 
 func TestHostInterferenceRuleFindsEachViolation(t *testing.T) {

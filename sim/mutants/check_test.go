@@ -81,9 +81,9 @@ func TestEveryBugStillAppliesAndCompiles(t *testing.T) {
 	bugs, err := readBugs(filepath.Join(root, bugsDir))
 	require.NoError(t, err)
 	require.GreaterOrEqual(t, len(bugs), 45)
-	ofDrill, err := readBugs(filepath.Join(root, drillBugsDir))
+	ofWorld, err := readBugs(filepath.Join(root, worldBugsDir))
 	require.NoError(t, err)
-	bugs = append(bugs, ofDrill...)
+	bugs = append(bugs, ofWorld...)
 	byDir, byPath := listPackages(t, root)
 	for i := range bugs {
 		b := &bugs[i]

@@ -1,7 +1,7 @@
 // Command mutants tests the simulator by inserting known bugs into oarlock, one at a time. It searches for each bug
 // several times, from different starting seeds, and every search must find the bug within a limited number of seeds.
 // The unchanged code must then pass with the same seeds. `make mutants` runs the command, and docs/mutants.md describes
-// it. With -drill, it tests the drill of cmd/oarlock instead, with other bugs.
+// it. With -world, it tests package test/world instead, with other bugs.
 package main
 
 import (
@@ -34,7 +34,7 @@ type options struct {
 	goTool   string
 	markdown string
 	keep     bool
-	drill    time.Duration
+	world    time.Duration
 }
 
 func main() {
@@ -46,7 +46,7 @@ func main() {
 	flag.StringVar(&o.goTool, "go", "go", "the go command")
 	flag.StringVar(&o.markdown, "markdown", "", "page whose table is rewritten after all bugs were found")
 	flag.BoolVar(&o.keep, "keep", false, "keep the test programs in "+buildDir)
-	flag.DurationVar(&o.drill, "drill", 0, "search for each bug of "+drillBugsDir+" with the drill, for at most this long")
+	flag.DurationVar(&o.world, "world", 0, "search for each bug of "+worldBugsDir+" with the test of the whole product, for at most this long")
 	flag.Parse()
 	if err := run(o); err != nil {
 		fmt.Fprintln(os.Stderr, err)
@@ -63,8 +63,8 @@ func run(o options) error {
 		return err
 	}
 	from := bugsDir
-	if o.drill > 0 {
-		from = drillBugsDir
+	if o.world > 0 {
+		from = worldBugsDir
 	}
 	bugs, err := readBugs(filepath.Join(root, from))
 	if err != nil {
@@ -82,8 +82,8 @@ func run(o options) error {
 		return err
 	}
 	b := builder{goTool: o.goTool, root: root, dir: dir}
-	if o.drill > 0 {
-		return errors.Join(searchWithDrill(o, b, bugs), os.RemoveAll(dir))
+	if o.world > 0 {
+		return errors.Join(searchInWorld(o, b, bugs), os.RemoveAll(dir))
 	}
 	h := newSearch(o, b, bugs)
 	err = h.run()

@@ -1,0 +1,17 @@
+#!/bin/sh
+# Builds and runs the test of the whole product (docs/world.md). It reads LONG, SEED, STEPS, ONLY and VERBOSE from the
+# environment. Without them, it does the short run. The argument "build" only builds build/world, and "bugs" checks
+# that the test finds each known bug within LONG.
+cd "$(dirname "$0")/.." || exit 1
+[ "$(uname)" = Linux ] || { echo "skipped: the test of the whole product needs Linux"; exit 0; }
+[ "$1" != bugs ] || exec "${GO:-go}" run ./sim/mutants -go="${GO:-go}" -world="${LONG:-30m}"
+. test/world/virtual/overlay.sh
+
+# The command's other tests are left out, because they start real processes. The flags are those of scripts/test.sh.
+files=$("$GO" list -f '{{range .GoFiles}}cmd/oarlock/{{.}} {{end}}' ./cmd/oarlock) || exit 1
+# shellcheck disable=SC2086
+GOFLAGS="-buildvcs=false -trimpath -tags=pebblegozstd,world -gcflags=all=-dwarf=false -ldflags=-w" GOGC=400 \
+	"$GO" test -c -vet=off -overlay "$overlay" -o build/world $files cmd/oarlock/world_test.go || exit 1
+[ "$1" != build ] || exit 0
+exec build/world -test.timeout=0 -world.long="${LONG:-0}" -world.seed="${SEED:-0}" -world.steps="$STEPS" -world.only="$ONLY" \
+	-world.verbose="${VERBOSE:-0}"

@@ -1,0 +1,36 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+)
+
+const worldBugsDir = "sim/mutants/world"
+
+// wrongState matches the report of a state that contradicts the ledger. Any other failure has not found the bug.
+var wrongState = regexp.MustCompile(`(?m)^seed \d+ FAILED: [a-z-]+: ledger: .*`)
+
+// searchInWorld builds the test of the whole product with each bug, and lets it try new seeds until one fails.
+func searchInWorld(o options, b builder, bugs []bug) (all error) {
+	for i := range bugs {
+		overlay, err := b.writeOverlay(&bugs[i])
+		if err != nil {
+			return err
+		}
+		c := exec.Command("sh", "scripts/world.sh")
+		c.Dir, c.Env = b.root, append(os.Environ(), "GO="+o.goTool, "BUG_OVERLAY="+overlay, "LONG="+o.world.String())
+		out, err := c.CombinedOutput()
+		switch found := wrongState.Find(out); {
+		case found != nil:
+			fmt.Printf("%s: %s\n", bugs[i].name, found)
+		case err != nil:
+			all = errors.Join(all, fmt.Errorf("%s: the test has failed for another reason: %w\n%s", bugs[i].name, err, out))
+		default:
+			all = errors.Join(all, fmt.Errorf("%s: not found in %s:\n%s", bugs[i].name, o.world, out))
+		}
+	}
+	return all
+}

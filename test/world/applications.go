@@ -1,0 +1,146 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/test/world/virtual"
+)
+
+// caller is a client of one group, or a node.
+type caller interface {
+	ProposeIndexed(ctx context.Context, command []byte) ([]byte, uint64, error)
+	Query(ctx context.Context, query []byte, consistency ...oarlock.Consistency) ([]byte, error)
+}
+
+// application is the calls that both applications have.
+type application interface {
+	// add appends a word to the value, and returns its new length.
+	add(ctx context.Context, to caller, word string) (length int, index uint64, err error)
+	read(ctx context.Context, of caller, consistency ...oarlock.Consistency) (value string, err error)
+	// awaitChange waits until the value is not the known one.
+	awaitChange(ctx context.Context, of caller, known string) (value string, err error)
+	// lease starts a timer, and awaitExpiry waits until it has fired. The name may be large.
+	lease(ctx context.Context, to caller, name string, ttl time.Duration) error
+	awaitExpiry(ctx context.Context, of caller, name string) error
+	// wordOf returns the word of a command from add, and "" for any other.
+	wordOf(command []byte) string
+}
+
+// keyValue is the key-value store.
+type keyValue struct{}
+
+var valueKey = []byte("value")
+
+func (keyValue) add(ctx context.Context, to caller, word string) (length int, index uint64, err error) {
+	result, index, err := to.ProposeIndexed(ctx, kv.Append(valueKey, []byte(word)))
+	if err == nil {
+		length, err = kv.DecodeAppend(result)
+	}
+	return length, index, err
+}
+
+func decodeValue(result []byte, err error) (string, error) {
+	if err == nil {
+		result, _, err = kv.DecodeGet(result)
+	}
+	return string(result), err
+}
+
+func (keyValue) read(ctx context.Context, of caller, consistency ...oarlock.Consistency) (string, error) {
+	return decodeValue(of.Query(ctx, kv.Get(valueKey), consistency...))
+}
+
+func (keyValue) awaitChange(ctx context.Context, of caller, known string) (string, error) {
+	var bytes []byte // nil stands for a missing key
+	return decodeValue(of.Query(ctx, kv.GetChanged(valueKey, append(bytes, known...))))
+}
+
+func leaseKey(name string) []byte { return []byte(name[:min(len(name), 32)]) }
+
+func (keyValue) lease(ctx context.Context, to caller, name string, ttl time.Duration) error {
+	_, _, err := to.ProposeIndexed(ctx, kv.PutExpiring(leaseKey(name), []byte(name), int64(ttl)))
+	return err
+}
+
+func (keyValue) awaitExpiry(ctx context.Context, of caller, name string) error {
+	_, err := of.Query(ctx, kv.GetMissing(leaseKey(name)))
+	return err
+}
+
+func (keyValue) wordOf(command []byte) string {
+	word := command[max(0, len(command)-wordBytes):]
+	if string(kv.Append(valueKey, word)) != string(command) {
+		return ""
+	}
+	return string(word)
+}
+
+// kind is the name under which the servers register the application for shards.
+func (s shape) kind() string {
+	if s.model {
+		return "model"
+	}
+	return "kv"
+}
+
+// embed is the main function of a program that runs a server through the root package.
+func (w *world) embed(s *server) (status int) {
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
+	defer stop()
+	node, err := w.openNode(s)
+	if err == nil {
+		s.node = node
+		w.service.callThrough(s)
+		select {
+		case <-ctx.Done():
+		case <-node.Done():
+			err = node.Err()
+		}
+		s.node = nil
+		err = errors.Join(err, node.Close())
+	}
+	if err != nil {
+		fmt.Fprintln(virtual.Output{}, err)
+		return 1
+	}
+	return 0
+}
+
+func (w *world) openNode(s *server) (*oarlock.Node, error) {
+	o, err := oarlock.Load(s.file, s.id)
+	if err != nil {
+		return nil, err
+	}
+	machine := func(bool) oarlock.StateMachine { return kv.New() }
+	if w.model {
+		machine = func(inShard bool) oarlock.StateMachine {
+			return newRelease(s.release, w.edit, &s.defects, inShard).machine()
+		}
+	}
+	o.Machine, o.Logger = machine(false), slog.New(slog.NewTextHandler(virtual.Output{}, nil))
+	o.Kinds = map[string]oarlock.Kind{w.kind(): {New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) {
+		if s.refusesShards {
+			return nil, errors.New("too many open files")
+		}
+		return machine(true), nil
+	}}}
+	if w.groups > 1 {
+		o.OpenGroups = func(open func(uint64, oarlock.StateMachine, ...oarlock.ServerID) error) (err error) {
+			for group := 2; group <= w.groups; group++ {
+				err = errors.Join(err, open(uint64(group), machine(false), s.cluster.founders...))
+			}
+			return err
+		}
+	}
+	return oarlock.Start(o)
+}

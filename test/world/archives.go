@@ -1,0 +1,203 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/oarlock/oarlock/archive"
+)
+
+// disturbArchive excuses the times until its result is called, in clusters for which docs/archive.md allows that: a
+// short log makes gaps, and a group without a majority has no times.
+func (w *world) disturbArchive() (end func()) {
+	began := w.Elapsed()
+	return func() {
+		if w.shortLog || len(w.ledgers) > 1 {
+			w.excused = append(w.excused, period{began - 31*time.Second, w.Elapsed() + time.Minute})
+		}
+	}
+}
+
+// objects returns the names in the archive.
+func (w *world) objects() (names []string) {
+	entries, err := os.ReadDir(w.cluster.archive)
+	w.own(err)
+	for _, entry := range entries {
+		if _, ours := archive.NameTime(entry.Name()); ours {
+			names = append(names, entry.Name())
+		}
+	}
+	return names
+}
+
+func isFull(name string) bool { return strings.Contains(name, "full-") }
+
+func (w *world) lastFullBackup() (last time.Time) {
+	for _, name := range w.objects() {
+		if at, _ := archive.NameTime(name); isFull(name) && at.After(last) {
+			last = at
+		}
+	}
+	return last
+}
+
+// archivedTime returns a time within the retention, mostly that of a write.
+func (w *world) archivedTime() (at moment, ok bool) {
+	oldest := max(w.cluster.began, w.Elapsed()-retention+time.Hour)
+	for range 20 {
+		at = w.between(oldest, w.Elapsed())
+		if e := pick(w, pick(w, w.ledgers...).eras...); len(e.writes) > 0 && !w.oneIn(4) {
+			at = e.writes[pick(w, slices.Sorted(maps.Keys(e.writes))...)].began + pick(w, -time.Millisecond, w.upTo(2*accuracy))
+		}
+		if oldest <= at && at <= w.Elapsed() && !within(w.dubious, at) {
+			return at, true
+		}
+	}
+	return 0, false
+}
+
+// requireTime requires that the archive restores a time, once the archiver has caught up.
+func (w *world) requireTime(at moment) {
+	if within(w.excused, at) {
+		_ = w.verifyTime(w.cluster.archive, at)
+	} else if err := w.eventually(func() error { return w.verifyTime(w.cluster.archive, at) }); err != nil {
+		w.report(ruleLedger, "a time within the retention is refused", err)
+	}
+}
+
+func (w *world) restoreArchivedTime() {
+	if at, ok := w.archivedTime(); ok {
+		w.requireTime(at)
+	}
+}
+
+// requireCatchUp requires that the archive's newest state gets all writes until now.
+func (w *world) requireCatchUp() error {
+	w.requireServed(w.service.writer, "the service")
+	due := w.Elapsed()
+	return w.eventually(func() error {
+		time.Sleep(5 * time.Second)
+		s, err := w.restore(w.cluster.archive)
+		if err == nil {
+			err = w.explain(s, due, w.Elapsed())
+		}
+		return err
+	})
+}
+
+// checkArchiverFollows runs when none of the servers is left that the archiver knew at its start.
+func (w *world) checkArchiverFollows() {
+	if err := w.requireCatchUp(); err != nil {
+		w.report(ruleProgress, "the archiver has lost the cluster", err)
+		w.excused = append(w.excused, period{w.cluster.began, w.Elapsed() + time.Minute})
+	}
+	w.killArchiver()
+	w.startArchiver()
+}
+
+// restoreArchiveEnd restores the newest state, and a time that has not come yet, as after the loss of a cluster.
+func (w *world) restoreArchiveEnd() {
+	w.injectFault()
+	began := w.Elapsed()
+	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
+	if s, err := w.restore(w.cluster.archive, w.until(w.Elapsed()+w.between(0, 10*time.Hour))); err == nil {
+		if err := w.explain(s, began, w.Elapsed()); err != nil {
+			w.report(ruleLedger, "the state after the archive's end", err)
+		}
+	}
+}
+
+// loseObject damages a copy of the archive. The check must fail if the newest state is lost, and no state may be wrong.
+func (w *world) loseObject() {
+	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
+	copied, names := filepath.Join(w.operator.Dir, w.newName("archive")), w.objects()
+	w.own(os.CopyFS(copied, os.DirFS(w.cluster.archive)))
+	w.damage(filepath.Join(copied, pick(w, names...)))
+	output, checkErr := w.try("backup", "--check", copied)
+	s, err := w.restore(copied)
+	if err != nil && checkErr == nil {
+		w.report(ruleTruth, "the check passes although the restore fails", fmt.Errorf("%w\n%s", err, output))
+	} else if err == nil && !slices.ContainsFunc(w.ledgers, func(l *ledger) bool { return l.current().began > w.cluster.began }) {
+		w.require(w.explain(s, w.cluster.began, w.Elapsed()), ruleLedger, "the state of a damaged archive")
+	}
+	w.own(os.RemoveAll(copied))
+}
+
+// failDestination lets the destination fail in part. The last good backup must stay true, and the archiver must go on.
+func (w *world) failDestination() {
+	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
+	began := w.Elapsed()
+	defer func() { w.excused = append(w.excused, period{began - 31*time.Second, w.Elapsed()}) }()
+	if w.oneIn(2) {
+		w.refuseLargeObjects()
+		return
+	}
+	cold := slices.DeleteFunc(w.objects(), func(name string) bool { return !isFull(name) })
+	w.logf("  the full backups become unreadable")
+	w.FileFault = func(op, path string, _ int64) error {
+		if op == "open" && slices.Contains(cold, filepath.Base(path)) {
+			return syscall.EIO
+		}
+		return nil
+	}
+	w.killArchiver()
+	w.startArchiver()
+	if err := w.requireCatchUp(); err != nil {
+		w.report(ruleProgress, "an unreadable old object stops the archive", err)
+	}
+	w.FileFault = nil
+	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
+}
+
+func (w *world) refuseLargeObjects() {
+	const objectBytesMax = 16 << 10
+	w.logf("  the destination refuses large objects")
+	began := w.Elapsed()
+	end := w.failFiles(func(op, path string, end int64) bool {
+		return op == "write" && end > objectBytesMax && strings.HasPrefix(path, w.cluster.archive)
+	})
+	var name strings.Builder
+	for name.Len() < 4*objectBytesMax {
+		fmt.Fprintf(&name, "%x", w.random.Uint64())
+	}
+	w.require(w.asClient(calmMax, func(ctx context.Context) error {
+		return w.service.lease(ctx, pick(w, w.service.writer.groups...), name.String(), 3*time.Minute)
+	}), ruleProgress, "a large write")
+	w.requireServed(w.service.writer, "the service")
+	time.Sleep(2 * time.Minute)
+	// An idle shard is archived only every 30 seconds.
+	if at := w.lastGoodBackup() - 40*time.Second; at > began && !within(w.dubious, at) && len(w.alarms(w.cluster.servers)) == 0 {
+		if err := w.verifyTime(w.cluster.archive, at); err != nil {
+			w.report(ruleTruth, "the last good backup is too new", err)
+		}
+	}
+	end()
+	w.require(w.requireCatchUp(), ruleProgress, "the archive does not catch up")
+}
+
+// startSecondArchiver starts an archiver by hand, and forgets the flag for the retention.
+func (w *world) startSecondArchiver() {
+	time.Sleep(w.between(0, 3*time.Minute))
+	at, ok := w.archivedTime()
+	if !ok || w.verifyTime(w.cluster.archive, at) != nil {
+		return
+	}
+	w.mark("second archiver")
+	p := w.begin("archive", w.cluster.file, w.cluster.archive)
+	time.Sleep(w.between(time.Second, time.Minute))
+	p.Signal(os.Interrupt)
+	w.require(w.await(p), ruleProgress, "the archiver's shutdown")
+	if err := w.verifyTime(w.cluster.archive, at); err != nil {
+		w.fail(ruleLedger, "a time within the retention is refused", errors.Join(err, errors.New(p.Output())))
+	}
+}

@@ -1,0 +1,95 @@
+//go:build linux
+
+package world
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"time"
+
+	"github.com/oarlock/oarlock/config"
+)
+
+// The clients' names. The configuration gives them their rights.
+const (
+	operatorName = "operator" // may administer
+	serviceName  = "service"  // may write
+	leakedName   = "leaked"   // may write, unless it is revoked
+	readerName   = "reader"   // may only read
+)
+
+// authority signs all certificates of a run.
+type authority struct {
+	dir         string
+	certificate *x509.Certificate
+	key         ed25519.PrivateKey
+}
+
+func (a *authority) files(name string) config.TLS {
+	path := filepath.Join(a.dir, name)
+	return config.TLS{Certificate: path + ".crt", Key: path + ".key", Authorities: filepath.Join(a.dir, "authority.crt")}
+}
+
+func (w *world) createAuthority() {
+	w.authority = &authority{dir: w.operator.Dir}
+	w.authority.certificate, w.authority.key = w.issue("authority", &x509.Certificate{
+		IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign,
+	})
+	for _, name := range []string{operatorName, serviceName, leakedName, readerName} {
+		w.issue(name, &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
+	}
+}
+
+// certify gives a server a new key and certificate.
+func (w *world) certify(s *server) {
+	uri, err := url.Parse(config.ServerURI(s.cluster.id))
+	w.own(err)
+	w.issue(s.cluster.id.String()+"-"+s.String(), &x509.Certificate{
+		IPAddresses: []net.IP{s.machine.IP}, URIs: []*url.URL{uri},
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	})
+}
+
+// issue writes a key and its certificate, which is valid whatever a wrong clock shows. The first one signs itself.
+func (w *world) issue(name string, template *x509.Certificate) (*x509.Certificate, ed25519.PrivateKey) {
+	public, private, err := ed25519.GenerateKey(rand.Reader)
+	w.own(err)
+	template.Subject, template.NotBefore, template.NotAfter = pkix.Name{CommonName: name}, w.Time(0).AddDate(-1, 0, 0), w.Time(0).AddDate(9, 0, 0)
+	parent, signer := w.authority.certificate, w.authority.key
+	if parent == nil {
+		parent, signer = template, private
+	}
+	signed, err := x509.CreateCertificate(rand.Reader, template, parent, public, signer)
+	w.own(err)
+	certificate, parseErr := x509.ParseCertificate(signed)
+	secret, err := x509.MarshalPKCS8PrivateKey(private)
+	files := w.authority.files(name)
+	w.own(errors.Join(parseErr, err,
+		os.WriteFile(files.Certificate, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: signed}), 0o600),
+		os.WriteFile(files.Key, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: secret}), 0o600)))
+	return certificate, private
+}
+
+// changeCertificates renews the servers' certificates, and revokes that of a connected client.
+func (w *world) changeCertificates() {
+	for _, s := range w.cluster.servers {
+		w.certify(s)
+	}
+	w.injectFault()
+	revoked := w.authority.files("").Authorities + ".revoked"
+	leaked := w.mustConnect(w.cluster, leakedName)
+	defer leaked.close()
+	w.requireServed(leaked, "a client before its revocation")
+	w.own(os.WriteFile(revoked, []byte(leakedName+"\n"), 0o600))
+	time.Sleep(5 * time.Second)
+	w.requireDenied(leaked, "a revoked client")
+	w.own(os.Remove(revoked))
+}

@@ -1,0 +1,143 @@
+//go:build linux
+
+package world
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock"
+)
+
+// check runs after every step, when the faults have ended.
+func (w *world) check() {
+	w.requireArchiver()
+	if w.cluster.hasLeft(w.service.writer.knew) {
+		w.checkServiceFollows()
+	}
+	w.requireServed(w.service.writer, "the service")
+	began := w.Elapsed()
+	w.observe(w.readCluster(w.cluster), began, w.Elapsed(), "a new client's read")
+	for _, reached := range w.service.outstanding {
+		w.require(w.eventually(reached), ruleProgress, "a waiter is left behind")
+	}
+	if w.tls {
+		w.requireDenied(w.service.reader, "a client with the right to read")
+		w.requireNoFeed(w.service.reader)
+	}
+	if w.cluster.archiver != nil && w.cluster.hasLeft(w.cluster.archiverKnows) {
+		w.checkArchiverFollows()
+	}
+	if w.upgrade == upgradeHeld {
+		w.checkHold()
+	}
+	w.requireRunning(w.cluster.servers...)
+}
+
+// checkServiceFollows runs when none of the servers is left that the service's clients knew at their start.
+func (w *world) checkServiceFollows() {
+	w.readCluster(w.cluster)
+	for _, k := range []*connection{w.service.writer, w.service.reader} {
+		if err := w.eventually(func() error { _, err := k.read(callMax); return err }); err != nil {
+			w.report(ruleProgress, "an idle client has lost the cluster", err)
+			break
+		}
+	}
+	w.service.suspend()
+	w.service.connect()
+	w.service.resume()
+}
+
+// checkHealth requires that a cluster without faults is reported as healthy, and that its replicas agree.
+func (w *world) checkHealth() {
+	w.must("member", "wait", w.cluster.file)
+	w.must("verify", w.cluster.file)
+	w.require(w.eventually(func() error {
+		output, err := w.try("status", w.cluster.file)
+		if up, voters, stopped := verdictOf(output); err == nil && (up != voters || stopped) {
+			err = errors.New(output)
+		}
+		if alarms := w.alarms(w.cluster.servers); err == nil && len(alarms) > 0 {
+			err = fmt.Errorf("%q\n%s", alarms, output)
+		}
+		return err
+	}), ruleTruth, "a healthy cluster is reported as sick")
+}
+
+var verdictLine = regexp.MustCompile(`(?m)(\d+) of (\d+) (?:server|voter)s? (?:up|reachable)(.*)`)
+
+// verdictOf reads the output of `oarlock status`. Without a verdict, the cluster counts as stopped.
+func verdictOf(status string) (up, voters int, stopped bool) {
+	m := verdictLine.FindStringSubmatch(status)
+	if m == nil {
+		return 0, 0, true
+	}
+	up, _ = strconv.Atoi(m[1]) // The pattern has only digits.
+	voters, _ = strconv.Atoi(m[2])
+	return up, voters, strings.Contains(m[3], "is stopped")
+}
+
+// voters returns the servers that vote in group 1.
+func (w *world) voters() (voters []*server) {
+	var list struct {
+		Members []struct {
+			ID   oarlock.ServerID
+			Role string
+		}
+	}
+	w.decode(w.must("member", "list", w.cluster.file, "--json"), &list)
+	for _, m := range list.Members {
+		if m.Role == "voter" {
+			voters = append(voters, w.cluster.server(m.ID))
+		}
+	}
+	return voters
+}
+
+// decode reads the JSON in a command's output, which also has its standard error.
+func (w *world) decode(output string, into any) {
+	at := regexp.MustCompile(`(?m)^[\[{]`).FindStringIndex(output)
+	if at == nil {
+		w.fail(ruleTruth, "a command prints no JSON", output)
+	}
+	w.require(json.NewDecoder(strings.NewReader(output[at[0]:])).Decode(into), ruleTruth, "a command's JSON")
+}
+
+// stopSomeServers compares the status and the metrics with what clients find.
+func (w *world) stopSomeServers() {
+	w.checkHealth()
+	defer w.disturbArchive()()
+	voters := w.voters()
+	down := shuffled(w, w.cluster.servers)[:w.random.IntN(len(w.cluster.servers))]
+	w.logf("  stopping %v", down)
+	pick(w, w.kill, w.cutPower, w.stop)(down...)
+	time.Sleep(20 * time.Second)
+	left := len(without(voters, down...))
+	output, _ := w.try("status", w.cluster.file) // checkSignals tests the exit status.
+	if up, _, stopped := verdictOf(output); !hasShards(w.shape) && (up != left || stopped != (left <= len(voters)/2)) {
+		w.fail(ruleTruth, "the verdict", fmt.Sprintf("%d of %d voters run:\n%s", left, len(voters), output))
+	}
+	w.checkSignals(without(w.cluster.servers, down...))
+	w.start(down...)
+}
+
+// checkSignals requires that the status and the metrics of the running servers show whether all groups can be written.
+func (w *world) checkSignals(running []*server) {
+	var failed error
+	for group := range w.ledgers {
+		failed = errors.Join(failed, w.service.writer.writeOnce(group, callMax))
+	}
+	output, err := w.try("status", w.cluster.file)
+	if failed != nil && err == nil {
+		w.report(ruleTruth, "the status succeeds although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
+	}
+	// A shard whose servers are all down shows only as their failed scrapes.
+	if failed != nil && (!hasShards(w.shape) || len(running) == len(w.cluster.servers)) && len(w.alarms(running)) == 0 {
+		w.report(ruleTruth, "no alert fires although a group is stopped", fmt.Errorf("%w\n%s", failed, output))
+	}
+}

@@ -1,0 +1,229 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// callMax is how long a client waits for one call.
+const callMax = 20 * time.Second
+
+// connection is one client of a cluster.
+type connection struct {
+	w      *world
+	root   *client.Client
+	groups []*client.Client // one for each ledger
+	knew   []string         // the cluster's addresses when the client began
+}
+
+// state has the value of each ledger.
+type state []string
+
+// unknown stands for a value that a state does not have.
+const unknown = "?"
+
+// asClient calls f in the clients' process, with a limit for its time.
+func (w *world) asClient(limit time.Duration, f func(context.Context) error) (err error) {
+	w.service.process.Do(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), limit)
+		defer cancel()
+		err = f(ctx)
+	})
+	return err
+}
+
+// connect returns a new client, which knows the servers of the configuration, and has the rights of the name.
+func (w *world) connect(c *cluster, name string, adjust ...func(*client.Options)) (*connection, error) {
+	o := client.Options{Cluster: c.id, Addresses: map[raft.ServerID]string{}}
+	for _, s := range c.servers {
+		o.Addresses[s.id] = s.address()
+	}
+	for _, f := range adjust {
+		f(&o)
+	}
+	k := &connection{w: w, knew: c.addresses()}
+	return k, w.asClient(callMax, func(ctx context.Context) (err error) {
+		if w.tls {
+			o.Dial, err = config.ClientDial(w.authority.files(name))
+			w.own(err)
+		}
+		k.root, err = client.New(o)
+		w.own(err)
+		k.groups = []*client.Client{k.root}
+		for group := 2; group <= w.groups; group++ {
+			k.groups = append(k.groups, k.root.Group(raft.GroupID(group)))
+		}
+		if !hasShards(w.shape) {
+			return nil
+		}
+		set, err := k.root.Shards(ctx, setName)
+		if err != nil {
+			return errors.Join(err, k.root.Close())
+		}
+		for _, shard := range set.All() {
+			k.groups = append(k.groups, shard)
+		}
+		return nil
+	})
+}
+
+func (w *world) mustConnect(c *cluster, name string, adjust ...func(*client.Options)) (k *connection) {
+	w.require(w.eventually(func() (err error) {
+		w.requireRunning(c.servers...)
+		k, err = w.connect(c, name, adjust...)
+		return err
+	}), ruleProgress, "a new client cannot open the shard set")
+	return k
+}
+
+func (k *connection) close() {
+	// A client that cannot close its sessions leaves them to expire.
+	_ = k.w.asClient(callMax, func(context.Context) error { return k.root.Close() })
+}
+
+// read returns the state. After an error, it has the values of the groups that have answered.
+func (k *connection) read(limit time.Duration) (s state, failed error) {
+	for i, group := range k.groups {
+		s = append(s, unknown)
+		if err := k.w.asClient(limit, func(ctx context.Context) error {
+			value, err := k.w.service.read(ctx, group)
+			if err == nil {
+				s[i] = value
+			}
+			return err
+		}); err != nil {
+			failed = errors.Join(failed, fmt.Errorf("%s: %w", k.w.ledgers[i].name, err))
+		}
+	}
+	return s, failed
+}
+
+// readCluster reads the state with a new client.
+func (w *world) readCluster(c *cluster) (s state) {
+	k := w.mustConnect(c, serviceName)
+	defer k.close()
+	w.require(w.eventually(func() (err error) {
+		w.requireRunning(c.servers...)
+		s, err = k.read(callMax)
+		return err
+	}), ruleProgress, "a new client cannot read")
+	return s
+}
+
+// observe requires that the cluster had the state at some moment between from and to.
+func (w *world) observe(s state, from, to moment, what string) {
+	w.require(w.explain(s, from, to), ruleLedger, what)
+	for i, value := range s {
+		if value != unknown {
+			w.own(w.ledgers[i].eraAt(to).observe(value, from, to, w.Elapsed()))
+		}
+	}
+}
+
+func (w *world) explain(s state, from, to moment) error {
+	for i, value := range s {
+		if err := w.ledgers[i].eraAt(to).explain(value, from, to); err != nil && value != unknown {
+			return fmt.Errorf("%s: %w", w.ledgers[i].name, err)
+		}
+	}
+	return nil
+}
+
+// beginEras records that the known values of the state have replaced those of the cluster.
+func (w *world) beginEras(s state) {
+	for i, value := range s {
+		if value != unknown {
+			w.ledgers[i].eras = append(w.ledgers[i].eras, newEra(w.Elapsed(), value))
+		}
+	}
+}
+
+func wordNumber(n int) string { return fmt.Sprintf("%*d", wordBytes, n) }
+
+// write appends a new word, and checks the outcome. It returns the error of the call.
+func (w *world) write(ctx context.Context, l *ledger, to caller) (*write, error) {
+	w.words++
+	e := l.current()
+	call := e.begin(wordNumber(w.words), w.Elapsed())
+	length, index, err := w.service.add(ctx, to, call.word)
+	var contradiction error
+	switch {
+	case err == nil:
+		w.result.Writes++
+		call.index, contradiction = index, e.acknowledge(call, length, w.Elapsed())
+	case oarlock.NotApplied(err):
+		contradiction = e.refuse(call)
+	case errors.As(err, new(*oarlock.Refused)):
+		contradiction = fmt.Errorf("the Model has refused write %q: %w", call.word, err)
+	}
+	if contradiction != nil {
+		w.fail(ruleLedger, "the result of a write", fmt.Errorf("%s: %w", l.name, contradiction))
+	}
+	return call, err
+}
+
+// writeOnce writes to one group through a connection.
+func (k *connection) writeOnce(group int, limit time.Duration) error {
+	return k.w.asClient(limit, func(ctx context.Context) error {
+		if _, err := k.w.write(ctx, k.w.ledgers[group], k.groups[group]); err != nil {
+			return fmt.Errorf("%s: %w", k.w.ledgers[group].name, err)
+		}
+		return nil
+	})
+}
+
+// requireServed requires that the client can write to every group.
+func (w *world) requireServed(k *connection, who string) {
+	w.require(w.serves(k), ruleProgress, who+" cannot write")
+}
+
+func (w *world) serves(k *connection) error {
+	for group := range k.groups {
+		if err := w.eventually(func() error {
+			w.requireRunning(w.cluster.servers...)
+			return k.writeOnce(group, callMax)
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// requireDenied requires that the client can write to no group.
+func (w *world) requireDenied(k *connection, who string) {
+	for group := range k.groups {
+		if k.writeOnce(group, 3*time.Second) == nil {
+			w.report(rulePolicy, who+" can write", w.ledgers[group].name)
+			return
+		}
+	}
+}
+
+// only is an option for a client that knows just one server at first.
+func only(s *server) func(*client.Options) {
+	return func(o *client.Options) { o.Addresses = map[raft.ServerID]string{s.id: s.address()} }
+}
+
+// requireNoFeed requires that the client can read the commands of no group.
+func (w *world) requireNoFeed(k *connection) {
+	for i, group := range k.groups {
+		if w.asClient(3*time.Second, func(ctx context.Context) error {
+			reader := group.OpenFeed(1, feed.Options{Snapshot: true})
+			defer reader.Close()
+			_, err := reader.Next(ctx)
+			return err
+		}) == nil {
+			w.fail(rulePolicy, "a client without the right reads the feed", w.ledgers[i].name)
+		}
+	}
+}

@@ -1,0 +1,129 @@
+//go:build linux
+
+package world
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/oarlock/oarlock/test/world/virtual"
+)
+
+// launch starts the oarlock command. All commands get the operator's certificate, because the command keeps its TLS
+// flags in one variable, which its runs share here.
+func (w *world) launch(m *virtual.Machine, name string, args ...string) *virtual.Process {
+	if w.tls {
+		files := w.authority.files(operatorName)
+		args = slices.Concat(args, []string{"--tls-certificate", files.Certificate, "--tls-key", files.Key, "--tls-authorities", files.Authorities})
+	}
+	return m.Start(name, func() int { return w.command(args) })
+}
+
+func (w *world) begin(args ...string) *virtual.Process {
+	w.result.Commands++
+	w.logf("  oarlock %s", strings.Join(args, " "))
+	return w.launch(w.operator, args[0], args...)
+}
+
+// await returns an error with the end of the process's output, unless its status is 0.
+func (w *world) await(p *virtual.Process) error {
+	limit := time.NewTimer(90 * time.Minute) // The upload of a rollback may take an hour.
+	defer limit.Stop()
+	select {
+	case <-p.Done:
+	case <-limit.C:
+		w.fail(ruleProgress, p.Name+" does not end", lastLines(p))
+	}
+	if p.Status != 0 {
+		return fmt.Errorf("status %d: %s", p.Status, lastLines(p))
+	}
+	return nil
+}
+
+func lastLines(p *virtual.Process) string {
+	lines := strings.Split(p.Output(), "\n")
+	return strings.Join(lines[max(0, len(lines)-16):], "\n")
+}
+
+// try runs a command once.
+func (w *world) try(args ...string) (output string, err error) {
+	p := w.begin(args...)
+	if err = w.await(p); err != nil {
+		w.logf("    %.300s", strings.ReplaceAll(w.shorten(err.Error()), "\n", " | "))
+	}
+	return p.Output(), err
+}
+
+// taskOf names a command without its arguments, such as "member add".
+func taskOf(args []string) string {
+	return "oarlock " + strings.Join(args[:slices.IndexFunc(args, func(a string) bool { return strings.ContainsAny(a, "/-") })], " ")
+}
+
+// alreadyDone matches the refusals of a repeated command whose first run has worked.
+var alreadyDone = regexp.MustCompile(`already|is not a member|no shard set`)
+
+// repeat runs a command until it succeeds or finds its work done, for at most calmMax.
+func (w *world) repeat(args ...string) (output string, err error) {
+	err = w.eventually(func() (err error) {
+		w.requireRunning(w.cluster.servers...)
+		if output, err = w.try(args...); err != nil && alreadyDone.MatchString(err.Error()) {
+			return nil
+		}
+		return err
+	})
+	return output, err
+}
+
+// must is repeat for a command that has to succeed.
+func (w *world) must(args ...string) (output string) {
+	output, err := w.repeat(args...)
+	w.require(err, ruleProgress, taskOf(args))
+	return output
+}
+
+// attempt runs a command once, mostly during a fault, and sometimes interrupts it.
+func (w *world) attempt(args ...string) error {
+	calm := make(chan struct{})
+	go func() {
+		defer close(calm)
+		if !w.oneIn(3) {
+			time.Sleep(w.upTo(time.Second))
+			w.injectFault()
+		}
+	}()
+	w.service.stir()
+	time.Sleep(w.upTo(time.Second))
+	p := w.begin(args...)
+	if w.oneIn(5) {
+		signal := pick[os.Signal](w, os.Interrupt, os.Interrupt, syscall.SIGKILL)
+		defer time.AfterFunc(w.upTo(time.Second), func() { w.logf("    %v", signal); p.Signal(signal) }).Stop()
+	}
+	err := w.await(p)
+	if err != nil {
+		w.logf("    %.300s", strings.ReplaceAll(w.shorten(err.Error()), "\n", " | "))
+	}
+	<-calm
+	return err
+}
+
+// perform is attempt, followed by repetitions until the command has worked. Sometimes it runs once too often.
+func (w *world) perform(args ...string) {
+	if w.attempt(args...) != nil {
+		w.must(args...)
+	} else if w.oneIn(8) {
+		_, _ = w.try(args...) // It may be refused. The checks that follow find any harm.
+	}
+}
+
+// refused runs a command that is a mistake, and must fail.
+func (w *world) refused(args ...string) {
+	if output, err := w.try(args...); err == nil {
+		w.fail(rulePolicy, taskOf(args)+" accepts a mistake", errors.New(output))
+	}
+}

@@ -1,0 +1,51 @@
+//go:build linux
+
+package world
+
+import (
+	"regexp"
+	"slices"
+)
+
+// expectedFailure is a fault of the product that is known and not fixed yet. Delete its line together with the fault.
+type expectedFailure struct {
+	name    string
+	pattern string // for the beginning of "move: rule: what: detail"
+	mark    string // what must have happened in the run, or empty
+}
+
+var expectedFailures = []expectedFailure{
+	{"archive-check-passes-with-lost-objects", `lost-object: truth: the check passes although`, ""},
+	{"archive-undoes-state-replace", `divergence: ledger: a restore undoes a replaced state`, ""},
+	{"archiver-loses-cluster", `[a-z-]+: progress: the archiver has lost the cluster`, ""},
+	{"archiver-stuck-on-old-object", `destination: progress: an unreadable old object`, ""},
+	{"client-of-shards-loses-cluster", `relocate: progress: a client of one group has lost the others: group 1`, ""},
+	{"clock-ahead-restores-old-state", `archive-end: ledger: the state after the archive's end`, "wrong clock"},
+	{"clock-behind-voids-archive", `.*archive\d+ cannot restore 20\d\d-`, "wrong clock"},
+	{"cluster-time-jumps-ahead", `[a-z-]+: ledger: a timer fires early: by [01]\.`, ""},
+	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
+	{"drain-waits-for-full-server", `unfit-server: progress: a drain waits for`, ""},
+	{"forced-removal-strands-shards", `relocate: progress: a new client cannot read: main/`, "forced removal"},
+	{"idle-client-after-a-move", `[a-z-]+: progress: an idle client has lost the cluster`, ""},
+	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can write`, ""},
+	{"model-initial-value-undoes-writes", `[a-z-]+: (ledger|.*(is quarantined|differ))`, string(editInitialValue)},
+	{"model-release-erases-new-field", `upgrade: ledger: a value that a read has shown is erased`, string(editNewField)},
+	{"old-group-starts-after-recovery", `lost-shard: ledger: `, "lost servers boot first"},
+	{"recovered-shard-has-two-groups", `lost-shard: ledger: `, "hanging majority"},
+	{"recovery-ends-upgrade-hold", `lost-shard: policy: a group has left the hold`, "recovered shard"},
+	{"second-archiver-deletes-history", `.*the earliest time that it can restore`, "second archiver"},
+	{"shard-without-backup-no-alert", `destination: truth: the last good backup is too new`, "shards"},
+	{"shards-move-to-stopped-replicas", `unfit-server: progress: shards have moved to replicas that cannot work`, ""},
+	{"stopped-cluster-fires-no-alert", `lost-state: truth: no alert fires although a group is stopped`, ""},
+	{"zone-holds-most-voters", `lost-zone: progress: the loss of one zone stops a group: group 1`, ""},
+}
+
+// expectedName returns the name of the first expected failure that matches, or "".
+func expectedName(f failure, marks []string) string {
+	for _, e := range expectedFailures {
+		if regexp.MustCompile("(?s)^(?:"+e.pattern+")").MatchString(f.String()) && (e.mark == "" || slices.Contains(marks, e.mark)) {
+			return e.name
+		}
+	}
+	return ""
+}

@@ -1,0 +1,217 @@
+//go:build linux
+
+package world
+
+import (
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"time"
+
+	"github.com/oarlock/oarlock/test/world/virtual"
+)
+
+// A fault hits one server, or the cluster's surroundings. begin returns the function that ends it.
+type fault struct {
+	name  string
+	begin func(w *world, s *server, length time.Duration) (end func())
+}
+
+var faults = []fault{
+	{"kill", restartAfter((*world).kill)},
+	{"power cut", restartAfter((*world).cutPower)},
+	{"shutdown", restartAfter((*world).stop)},
+	{"pause", func(_ *world, s *server, length time.Duration) func() {
+		s.process.Pause(length)
+		return func() {}
+	}},
+	{"isolation", func(w *world, s *server, _ time.Duration) func() {
+		others := w.machinesBut(s)
+		return separate(s.machine, pick(w, others, append(others, w.operator, w.storage, w.service.process.Machine))...)
+	}},
+	{"partition", func(w *world, s *server, _ time.Duration) func() { return separate(s.machine, w.someMachinesBut(s)...) }},
+	{"no sending", func(w *world, s *server, _ time.Duration) func() { return s.machine.Block(w.someMachinesBut(s)...) }},
+	{"no receiving", func(w *world, s *server, _ time.Duration) func() { return blockTo(s.machine, w.someMachinesBut(s)...) }},
+	{"reset", func(_ *world, s *server, _ time.Duration) func() {
+		s.machine.ResetConnections()
+		return s.machine.ResetConnections
+	}},
+	{"delay", func(w *world, s *server, _ time.Duration) func() {
+		s.machine.NetworkDelay = w.upTo(time.Second)
+		return func() { s.machine.NetworkDelay = 0 }
+	}},
+	{"slow disk", func(w *world, s *server, length time.Duration) func() {
+		s.machine.SyncDelay = w.upTo(length)
+		return func() { s.machine.SyncDelay = 0 }
+	}},
+	{"full disk", (*world).fillDisk},
+	{"wrong clock", (*world).setClockWrong},
+	{"lost archiver", func(w *world, _ *server, _ time.Duration) func() {
+		if w.cluster.archiver == nil {
+			return func() {}
+		}
+		w.killArchiver()
+		return w.startArchiver
+	}},
+	{"failing destination", func(w *world, _ *server, _ time.Duration) func() {
+		return w.failFiles(func(_, path string, _ int64) bool { return strings.HasPrefix(path, w.storage.Dir) })
+	}},
+}
+
+func restartAfter(end func(*world, ...*server)) func(*world, *server, time.Duration) func() {
+	return func(w *world, s *server, _ time.Duration) func() {
+		end(w, s)
+		return func() { w.start(s) }
+	}
+}
+
+func (w *world) machinesBut(s *server) (machines []*virtual.Machine) {
+	for _, other := range without(w.cluster.servers, s) {
+		machines = append(machines, other.machine)
+	}
+	return slices.Clip(machines)
+}
+
+func (w *world) someMachinesBut(s *server) []*virtual.Machine {
+	all := shuffled(w, append(w.machinesBut(s), w.operator, w.service.process.Machine))
+	return all[:1+w.random.IntN(len(all))]
+}
+
+func blockTo(m *virtual.Machine, senders ...*virtual.Machine) (end func()) {
+	var ends []func()
+	for _, sender := range senders {
+		ends = append(ends, sender.Block(m))
+	}
+	return func() {
+		for _, end := range ends {
+			end()
+		}
+	}
+}
+
+func separate(m *virtual.Machine, others ...*virtual.Machine) (end func()) {
+	out, in := m.Block(others...), blockTo(m, others...)
+	return func() { out(); in() }
+}
+
+// failFiles makes the calls fail that the function selects, but not those of the operator's commands.
+func (w *world) failFiles(fails func(op, path string, end int64) bool) (end func()) {
+	w.FileFault = func(op, path string, end int64) error {
+		if virtual.Current().Machine != w.operator && fails(op, path, end) {
+			return syscall.EIO
+		}
+		return nil
+	}
+	return func() { w.FileFault = nil }
+}
+
+// fillDisk must stop no server, unless its state machine has a database on that disk.
+func (w *world) fillDisk(s *server, _ time.Duration) (end func()) {
+	empty := s.machine.FillDisk(w.random.Int64N(pick[int64](w, 1, 1<<16)))
+	s.mayEnd = w.onDisk
+	return func() {
+		if empty(); s.mayEnd {
+			time.Sleep(15 * time.Second) // longer than timing.close_timeout
+			w.kill(s)
+			w.start(s)
+		}
+	}
+}
+
+// setClockWrong also makes the times dubious that the wrong clock shows.
+func (w *world) setClockWrong(s *server, length time.Duration) (end func()) {
+	by, now := pick(w, -8*time.Hour, -time.Minute, time.Minute, 8*time.Hour), w.Elapsed()
+	const margin = 5 * time.Second
+	w.dubious = append(w.dubious, period{now - margin, now + length + margin}, period{now + by - margin, now + by + length + margin})
+	w.mark("wrong clock")
+	s.machine.SetClockError(by)
+	return func() { s.machine.SetClockError(0) }
+}
+
+// injectFault returns when the fault is over.
+func (w *world) injectFault() { w.hit(pick(w, w.cluster.servers...)) }
+
+func (w *world) hit(s *server) {
+	if s.faulty || s.process == nil {
+		return
+	}
+	f, length := pick(w, w.faults...), w.between(0, pick(w, 200*time.Millisecond, 3*time.Second, 15*time.Second))
+	w.logf("  fault: %s of server %v for %v", f.name, s, length.Round(time.Millisecond))
+	defer w.disturbArchive()()
+	s.faulty = true
+	w.service.stir()
+	time.Sleep(w.upTo(100 * time.Millisecond))
+	end := f.begin(w, s, length)
+	time.Sleep(length)
+	end()
+	w.service.stir()
+	s.faulty = false
+}
+
+// overlapFaults injects several faults at once.
+func (w *world) overlapFaults() {
+	var injecting sync.WaitGroup
+	for range 1 + w.random.IntN(5) {
+		injecting.Go(w.injectFault)
+		time.Sleep(w.upTo(5 * time.Second))
+	}
+	injecting.Wait()
+}
+
+// cutAllPower boots the servers in a random order. A read in between need not get an answer, but any must be current.
+func (w *world) cutAllPower() {
+	defer w.disturbArchive()()
+	w.service.stir()
+	time.Sleep(w.upTo(time.Second))
+	w.cutPower(w.cluster.servers...)
+	order := shuffled(w, w.cluster.servers)
+	first := 1 + w.random.IntN(len(order))
+	w.boot(order[:first], order[first:])
+}
+
+func (w *world) boot(early, late []*server) {
+	w.logf("  booting %v before %v", early, late)
+	w.start(early...)
+	time.Sleep(w.between(0, 30*time.Second))
+	w.readWhatAnswers()
+	for _, s := range late {
+		w.start(s)
+		time.Sleep(w.upTo(5 * time.Second))
+	}
+}
+
+func (w *world) readWhatAnswers() {
+	if k, err := w.connect(w.cluster, serviceName); err == nil {
+		defer k.close()
+		began := w.Elapsed()
+		s, _ := k.read(5 * time.Second) // Groups without a majority do not answer.
+		w.observe(s, began, w.Elapsed(), "a read while servers are missing")
+	}
+}
+
+// standStill stops everything for up to four days, which costs no processor time.
+func (w *world) standStill() {
+	defer w.disturbArchive()()
+	w.service.suspend()
+	w.service.writer.close()
+	w.service.reader.close()
+	w.service.writer = nil
+	w.killArchiver()
+	pick(w, w.stop, w.cutPower)(w.cluster.servers...)
+	length := w.between(0, pick(w, 3*time.Hour, 96*time.Hour))
+	w.logf("  standing still for %v", length)
+	w.excused = append(w.excused, period{w.Elapsed() - 31*time.Second, w.Elapsed() + length + 10*time.Second})
+	time.Sleep(length)
+	booted := w.Elapsed()
+	w.start(w.cluster.servers...)
+	w.startArchiver()
+	w.service.connect()
+	w.service.resume()
+	if hasArchive(w.shape) && length > w.fullInterval() {
+		time.Sleep(90 * time.Second)
+		if w.lastFullBackup().Before(w.Time(booted)) {
+			w.report(ruleProgress, "an overdue full backup is not taken", w.lastFullBackup())
+		}
+	}
+}

@@ -1,0 +1,333 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+)
+
+const serversMax = 7
+
+// member returns the words of a `member` command for some servers.
+func (w *world) member(verb string, servers ...*server) []string {
+	return slices.Concat([]string{"member", verb, w.cluster.file}, ids(servers))
+}
+
+// prepare formats and starts new servers, which are no members yet.
+func (w *world) prepare(count int) (added []*server) {
+	for range count {
+		s := w.list(w.cluster, w.newServerMachine())
+		w.must("join", w.cluster.file, s.String())
+		added = append(added, s)
+	}
+	return added
+}
+
+func (w *world) add(servers ...*server) {
+	w.start(servers...)
+	w.perform(w.member("add", servers...)...)
+	w.must("member", "wait", w.cluster.file)
+}
+
+func (w *world) growTo(count int) {
+	if missing := count - len(w.cluster.servers); missing > 0 {
+		w.add(w.prepare(missing)...)
+	}
+}
+
+func (w *world) grow() { w.growTo(min(serversMax, len(w.cluster.servers)+1+w.random.IntN(2))) }
+
+// remove takes servers out of the cluster as the manual says.
+func (w *world) remove(servers ...*server) {
+	for _, s := range servers {
+		if hasShards(w.shape) {
+			w.perform(w.member("drain", s)...)
+		}
+	}
+	w.perform(w.member("remove", servers...)...)
+	time.Sleep(w.upTo(time.Minute))
+	w.retire(servers...)
+}
+
+func (w *world) shrink() {
+	least := 1
+	if hasShards(w.shape) {
+		least = 3 // A drain is refused if too few servers would remain.
+	}
+	if w.growTo(least + 1); len(w.cluster.servers) > 3 && w.oneIn(3) {
+		dead := pick(w, w.cluster.servers...)
+		w.checkHealth()
+		w.kill(dead)
+		w.remove(dead)
+		return
+	}
+	w.remove(pick(w, w.cluster.servers...))
+}
+
+// relocate moves the cluster to new machines. Its clients must follow, however little they call meanwhile.
+func (w *world) relocate() {
+	idle, partial := w.mustConnect(w.cluster, serviceName), w.mustConnect(w.cluster, serviceName)
+	defer idle.close()
+	defer partial.close()
+	w.requireServed(idle, "a new client")
+	old := slices.Clone(w.cluster.servers)
+	forced := hasShards(w.shape) && w.oneIn(3)
+	if forced && w.oneIn(2) {
+		w.must("balance", w.cluster.file, "--pause")
+		defer w.must("balance", w.cluster.file, "--resume")
+	}
+	w.add(w.prepare(3)...)
+	if forced && w.attempt(append(w.member("remove", old...), "--force")...) == nil {
+		w.mark("forced removal")
+		w.retire(old...)
+		old = nil
+	}
+	for _, s := range old {
+		_ = partial.writeOnce(len(w.ledgers)-1, callMax) // It calls only one group, and may fail meanwhile.
+		w.remove(s)
+	}
+	w.checkServiceFollows()
+	if err := w.serves(idle); err != nil {
+		w.report(ruleProgress, "an idle client has lost the cluster", err)
+	}
+	if err := w.serves(partial); err != nil {
+		w.report(ruleProgress, "a client of one group has lost the others", err)
+	}
+}
+
+// moveWithDisks gives one server, or all at once, a new machine and address.
+func (w *world) moveWithDisks() {
+	defer w.disturbArchive()()
+	moved := pick(w, w.cluster.servers, []*server{pick(w, w.cluster.servers...)})
+	all := len(moved) == len(w.cluster.servers)
+	if w.stop(moved...); all { // Nothing can tell the clients where to go, so they get the new configuration.
+		w.service.suspend()
+		w.killArchiver()
+	}
+	for _, s := range moved {
+		old := s.dir()
+		s.machine = w.newServerMachine()
+		if w.own(os.Rename(old, s.dir())); w.tls {
+			w.certify(s)
+		}
+	}
+	w.writeConfig(w.cluster, w.cluster.file)
+	if w.start(moved...); all {
+		w.startArchiver()
+	}
+	for _, s := range moved {
+		w.perform(append(w.member("address", s), s.address())...)
+	}
+	if w.checkHealth(); all {
+		w.service.connect()
+		w.service.resume()
+	}
+	time.Sleep(15 * time.Second) // Running clients learn a new address within ten seconds.
+}
+
+// joinFromServer adds a server with the configuration that `oarlock join --from` writes, and makes it the leader.
+func (w *world) joinFromServer() {
+	if len(w.cluster.servers) >= serversMax {
+		return
+	}
+	from := pick(w, w.cluster.servers...)
+	s := w.list(w.cluster, w.newServerMachine())
+	s.file = filepath.Join(s.machine.Dir, "cluster.toml")
+	args := []string{"join", s.file, s.String(), "--from", from.address(), "--address", s.address(), "--data", s.dir()}
+	if w.tls {
+		files := w.authority.files(w.cluster.id.String() + "-" + s.String())
+		args = append(args, "--client-address", s.address(),
+			"--server-certificate", files.Certificate, "--server-key", files.Key, "--server-authorities", files.Authorities)
+	}
+	w.must(args...)
+	w.start(s)
+	w.must(w.member("add", s)...)
+	if _, err := w.try("leader", "transfer", w.cluster.file, s.String()); err == nil && w.tls { // A learner cannot lead.
+		time.Sleep(5 * time.Second)
+		if output, _ := w.try("status", w.cluster.file); !strings.Contains(output, "rights differ") {
+			reader := w.mustConnect(w.cluster, readerName, only(s))
+			w.requireDenied(reader, "a client with the right to read")
+			reader.close()
+		}
+	}
+	w.requireServed(w.service.writer, "the service")
+	w.checkHealthAfter(func() { // The other moves expect the same settings on all servers.
+		w.stop(s)
+		s.file = w.cluster.file
+		w.replaceDisk(s)
+	})
+}
+
+// checkHealthAfter makes a change that needs a majority without one server.
+func (w *world) checkHealthAfter(change func()) {
+	w.growTo(3)
+	w.must("member", "wait", w.cluster.file)
+	if hasShards(w.shape) {
+		w.must("balance", w.cluster.file)
+	}
+	defer w.disturbArchive()()
+	change()
+	w.checkHealth()
+}
+
+func (w *world) loseDisk() {
+	w.checkHealthAfter(func() {
+		s := pick(w, w.cluster.servers...)
+		w.cutPower(s)
+		w.replaceDisk(s)
+	})
+}
+
+func (w *world) replaceDisk(s *server) {
+	w.own(os.RemoveAll(s.dir()))
+	time.Sleep(w.upTo(time.Minute))
+	if w.oneIn(3) {
+		w.refused("init", w.cluster.file, "--member", s.String())
+	}
+	w.must("join", w.cluster.file, s.String())
+	w.start(s)
+	w.perform(w.member("replace", s)...)
+}
+
+// damageStore damages or deletes a file of a stopped server. The server may not notice, but must serve no wrong state.
+func (w *world) damageStore() {
+	w.checkHealthAfter(func() {
+		s := pick(w, w.cluster.servers...)
+		w.stop(s)
+		w.damage(pick(w, w.filesIn(s.dir(), "log", "snapshots")...))
+		w.start(s)
+		time.Sleep(30 * time.Second)
+		damaged := filepath.Join(s.dir(), "damaged")
+		if _, err := w.try("member", "wait", w.cluster.file, "--timeout", "20s"); err == nil {
+			w.own(os.RemoveAll(damaged)) // The server may have repaired itself.
+			if time.Sleep(time.Minute); len(w.alarms(w.cluster.servers)) == 0 {
+				return
+			}
+		}
+		s.process.Kill()
+		w.logf("    server %v: %v", s, w.await(s.process))
+		s.process = nil
+		w.own(os.RemoveAll(damaged))
+		if w.attempt("repair", w.cluster.file, s.String()) != nil {
+			if _, err := w.try("repair", w.cluster.file, s.String()); err != nil {
+				w.replaceDisk(s)
+				return
+			}
+		}
+		w.start(s)
+		w.must("member", "wait", w.cluster.file)
+		w.own(os.RemoveAll(damaged))
+	})
+}
+
+// filesIn returns the files below some subdirectories that have content.
+func (w *world) filesIn(dir string, subdirectories ...string) (files []string) {
+	for _, sub := range subdirectories {
+		w.own(filepath.WalkDir(filepath.Join(dir, sub), func(path string, entry os.DirEntry, err error) error {
+			if err != nil || entry.IsDir() || strings.HasPrefix(entry.Name(), "reserve") || entry.Name() == "LOCK" {
+				return err
+			}
+			info, err := entry.Info()
+			if err == nil && info.Size() > 0 {
+				files = append(files, path)
+			}
+			return err
+		}))
+	}
+	return files
+}
+
+func (w *world) damage(path string) {
+	content, err := os.ReadFile(path)
+	w.own(err)
+	used := len(strings.TrimRight(string(content), "\x00"))
+	switch at := w.random.IntN(max(1, used)); w.random.IntN(3) {
+	case 0:
+		w.logf("  deleting %s", path)
+		w.own(os.Remove(path))
+	case 1:
+		w.logf("  cutting %s at byte %d of %d", path, at, used)
+		w.own(os.Truncate(path, int64(at)))
+	default:
+		w.logf("  flipping a bit of %s at byte %d of %d", path, at, used)
+		content[at] ^= 1 << w.random.IntN(8)
+		w.own(os.WriteFile(path, content, 0o600))
+	}
+}
+
+// unmountStates starts some servers without the directory that has their keys.
+func (w *world) unmountStates() {
+	w.checkHealthAfter(func() {
+		some := pick(w, w.cluster.servers, []*server{pick(w, w.cluster.servers...)})
+		w.stop(some...)
+		for _, s := range some {
+			w.own(os.Rename(filepath.Join(s.dir(), "kv-state"), filepath.Join(s.machine.Dir, "unmounted")))
+		}
+		w.start(some...)
+		time.Sleep(30 * time.Second)
+		w.checkSignals(w.cluster.servers)
+		stopped := w.service.writer.writeOnce(0, callMax) != nil
+		for _, s := range some {
+			if stopped {
+				w.stop(s)
+				w.own(errors.Join(os.RemoveAll(filepath.Join(s.dir(), "kv-state")), os.Rename(filepath.Join(s.machine.Dir, "unmounted"), filepath.Join(s.dir(), "kv-state"))))
+				w.start(s)
+			}
+			w.own(os.RemoveAll(filepath.Join(s.machine.Dir, "unmounted")))
+		}
+	})
+}
+
+// restartInTurn restarts all servers as the manual says.
+func (w *world) restartInTurn() { w.restartEach(w.cluster.servers, func(*server) {}) }
+
+func (w *world) restartEach(servers []*server, change func(*server)) {
+	defer w.disturbArchive()()
+	w.must("member", "wait", w.cluster.file)
+	for _, s := range shuffled(w, servers) {
+		w.service.stir()
+		w.stop(s)
+		change(s)
+		w.start(s)
+		w.must("member", "wait", w.cluster.file)
+	}
+}
+
+// doChores runs commands that must change no state, also with a configuration that is out of date.
+func (w *world) doChores() {
+	file, s := w.cluster.file, pick(w, w.voters()...)
+	switch w.random.IntN(6) {
+	case 0:
+		w.perform("snapshot", file)
+	case 1:
+		w.perform("leader", "step-down", file)
+	case 2:
+		w.perform("leader", "transfer", file, s.String())
+	case 3:
+		if len(w.voters()) > 1 {
+			w.perform(w.member("demote", s)...)
+			w.perform(w.member("promote", s)...)
+		}
+	case 4:
+		for _, args := range [][]string{{"status"}, {"snapshot"}, {"verify"}, {"leader", "step-down"}, {"init"}} {
+			_, _ = w.try(append(args, w.cluster.oldFile)...) // Its servers may be gone.
+		}
+	default:
+		w.injectFault()
+		w.checkHealth()
+	}
+}
+
+// program runs a Go program of the operator that uses a client.
+func (w *world) program(name string, main func(context.Context, *connection) error) error {
+	w.logf("  a program calls %s", name)
+	k := w.mustConnect(w.cluster, operatorName)
+	defer k.close()
+	return w.asClient(calmMax, func(ctx context.Context) error { return main(ctx, k) })
+}

@@ -1,0 +1,99 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
+)
+
+// gauge is one series of a metric.
+type gauge struct {
+	labels map[string]string
+	value  float64
+}
+
+// scrape returns the gauges of a server by their names.
+func (w *world) scrape(s *server) (map[string][]gauge, error) {
+	gauges := map[string][]gauge{}
+	return gauges, w.asClient(callMax, func(ctx context.Context) error {
+		request, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://%v:%d/metrics", s.machine.IP, metricsPort), nil)
+		w.own(err)
+		response, err := (&http.Transport{DisableKeepAlives: true, DisableCompression: true}).RoundTrip(request)
+		if err != nil {
+			return err
+		}
+		parser := expfmt.NewTextParser(model.UTF8Validation)
+		families, err := parser.TextToMetricFamilies(response.Body)
+		for name, family := range families {
+			for _, m := range family.GetMetric() {
+				g := gauge{map[string]string{}, m.GetGauge().GetValue()}
+				for _, label := range m.GetLabel() {
+					g.labels[label.GetName()] = label.GetValue()
+				}
+				gauges[name] = append(gauges[name], g)
+			}
+		}
+		return errors.Join(err, response.Body.Close())
+	})
+}
+
+// alarmGauges fire a rule of deploy/prometheus/alerts.yml if they are not 0, and have no state or one of alarmStates.
+var (
+	alarmGauges = []string{
+		"stopped", "differences", "quarantined", "read_only", "disk_low", "disk_full", "storage_hung", "troubles", "shards", "shard_replicas",
+	}
+	alarmStates = []string{"", "unavailable", "no_leader", "problem", "stopped"}
+)
+
+// alarms returns the reasons for which the shipped alerts would fire.
+func (w *world) alarms(servers []*server) (reasons []string) {
+	led := map[string]bool{}
+	for _, s := range servers {
+		gauges, err := w.scrape(s)
+		if err != nil {
+			reasons = append(reasons, fmt.Sprintf("server %v: %v", s, err))
+		}
+		for _, name := range alarmGauges {
+			for _, m := range gauges["oarlock_"+name] {
+				if m.value != 0 && slices.Contains(alarmStates, m.labels["state"]) {
+					reasons = append(reasons, fmt.Sprintf("server %v: %s %s", s, name, m.labels["state"]))
+				}
+			}
+		}
+		for _, m := range gauges["oarlock_leader"] {
+			group := m.labels["group"]
+			led[group] = led[group] || m.value != 0
+		}
+	}
+	for group, hasLeader := range led {
+		if !hasLeader {
+			reasons = append(reasons, "no leader in group "+group)
+		}
+	}
+	return reasons
+}
+
+// lastGoodBackup returns the oldest time of a last good backup that the alerts see.
+func (w *world) lastGoodBackup() moment {
+	newest := map[string]float64{}
+	for _, s := range w.cluster.servers {
+		gauges, err := w.scrape(s)
+		w.require(err, ruleProgress, "a scrape")
+		for _, m := range gauges["oarlock_last_backup_timestamp_seconds"] {
+			newest[m.labels["group"]] = max(newest[m.labels["group"]], m.value)
+		}
+	}
+	oldest := w.Elapsed() + 24*time.Hour
+	for _, seconds := range newest {
+		oldest = min(oldest, time.Unix(int64(seconds), 0).Sub(w.Time(0)))
+	}
+	return oldest
+}

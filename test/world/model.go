@@ -1,0 +1,178 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/oarlock/oarlock"
+)
+
+// edit is how the second release of the Model differs from the first.
+type edit string
+
+const (
+	editMigration    edit = "a migration"
+	editNewField     edit = "a new field that an old command fills"
+	editInitialValue edit = "a lower initial value"
+)
+
+// defects are the ways in which the Model's program fails on one server.
+type defects struct {
+	refusesShards bool   // it cannot create a shard's state machine
+	failsInShards bool   // a shard's state machine panics at each word
+	flawedWord    string // at this word, its state diverges
+}
+
+type firstState struct {
+	Value    string
+	BytesMax int
+	Leases   map[string]bool
+	Timers   oarlock.Timers
+	Flaws    int
+}
+
+type secondState struct {
+	Value    string
+	BytesMax int
+	Leases   map[string]bool
+	Timers   oarlock.Timers
+	Flaws    int
+	LastWord string
+}
+
+// fields lets both releases share their functions.
+type fields struct {
+	value, lastWord *string
+	bytesMax, flaws *int
+	leases          map[string]bool
+	timers          *oarlock.Timers
+}
+
+func (s *firstState) fields() fields {
+	return fields{&s.Value, new(string), &s.BytesMax, &s.Flaws, s.Leases, &s.Timers}
+}
+
+func (s *secondState) fields() fields {
+	return fields{&s.Value, &s.LastWord, &s.BytesMax, &s.Flaws, s.Leases, &s.Timers}
+}
+
+type leaseCommand struct {
+	Name string
+	TTL  time.Duration
+}
+
+// extras is the part of the state that the ledger does not have.
+type extras struct {
+	Flaws    int
+	LastWord string
+}
+
+// release is one program of the Model. A client uses that of the first release.
+type release[S interface{ fields() fields }] struct {
+	model    *oarlock.Model[S, struct{}, struct{}]
+	appended *oarlock.Command[S, string, int]
+	leased   *oarlock.Command[S, leaseCommand, bool]
+	value    *oarlock.Query[struct{}, string]
+	changed  *oarlock.Query[string, string]
+	expired  *oarlock.Query[string, bool]
+	extras   *oarlock.Query[struct{}, extras]
+}
+
+const bytesMax = 1 << 20
+
+func firstRelease(d *defects, inShard bool) *release[*firstState] {
+	return declare(&firstState{BytesMax: bytesMax, Leases: map[string]bool{}}, d, inShard)
+}
+
+func newRelease(number int, e edit, d *defects, inShard bool) interface{ machine() oarlock.StateMachine } {
+	if number == 1 {
+		return firstRelease(d, inShard)
+	}
+	if e == editNewField {
+		return declare(&secondState{BytesMax: bytesMax, Leases: map[string]bool{}}, d, inShard)
+	}
+	empty := &firstState{BytesMax: bytesMax, Leases: map[string]bool{}}
+	if e == editInitialValue {
+		empty.BytesMax = wordBytes // for a new cluster, until its migration
+	}
+	r := declare(empty, d, inShard)
+	r.model.Version(2, func(s *firstState, _ oarlock.Entry) error {
+		s.BytesMax = 2 * bytesMax
+		return nil
+	}, nil)
+	return r
+}
+
+func declare[S interface{ fields() fields }](empty S, d *defects, inShard bool) *release[S] {
+	m := oarlock.ModelOf(empty).Named("world").OnTimer("Timers", func(s S, _ oarlock.Entry, name string) { delete(s.fields().leases, name) })
+	r := &release[S]{model: m}
+	r.appended = oarlock.NewCommand(m, "append", func(s S, _ oarlock.Entry, word string) (int, error) {
+		f := s.fields()
+		switch {
+		case inShard && d.failsInShards:
+			panic("a file is missing on this server")
+		case len(*f.value) >= *f.bytesMax:
+			return 0, errors.New("the value is full")
+		case word == d.flawedWord:
+			*f.flaws++
+		}
+		*f.value, *f.lastWord = *f.value+word, word
+		return len(*f.value), nil
+	})
+	r.leased = oarlock.NewCommand(m, "lease", func(s S, e oarlock.Entry, c leaseCommand) (bool, error) {
+		s.fields().leases[c.Name] = true
+		s.fields().timers.Set(e, c.Name, c.TTL)
+		return true, nil
+	})
+	r.value = oarlock.NewQuery(m, "value", func(s S, _ struct{}) (string, error) { return *s.fields().value, nil })
+	r.changed = oarlock.NewQuery(m, "changed", func(s S, known string) (string, error) {
+		return *s.fields().value, notYetIf(*s.fields().value == known)
+	})
+	r.expired = oarlock.NewQuery(m, "expired", func(s S, name string) (bool, error) { return true, notYetIf(s.fields().leases[name]) })
+	r.extras = oarlock.NewQuery(m, "extras", func(s S, _ struct{}) (extras, error) {
+		return extras{*s.fields().flaws, *s.fields().lastWord}, nil
+	})
+	return r
+}
+
+func notYetIf(waits bool) error {
+	if waits {
+		return oarlock.NotYet()
+	}
+	return nil
+}
+
+func (r *release[S]) machine() oarlock.StateMachine { return r.model.New() }
+
+func (r *release[S]) add(ctx context.Context, to caller, word string) (int, uint64, error) {
+	return r.appended.ProposeIndexed(ctx, to, word)
+}
+
+func (r *release[S]) read(ctx context.Context, of caller, consistency ...oarlock.Consistency) (string, error) {
+	return r.value.Ask(ctx, of, struct{}{}, consistency...)
+}
+
+func (r *release[S]) awaitChange(ctx context.Context, of caller, known string) (string, error) {
+	return r.changed.Ask(ctx, of, known)
+}
+
+func (r *release[S]) lease(ctx context.Context, to caller, name string, ttl time.Duration) error {
+	_, _, err := r.leased.ProposeIndexed(ctx, to, leaseCommand{name, ttl})
+	return err
+}
+
+func (r *release[S]) awaitExpiry(ctx context.Context, of caller, name string) error {
+	_, err := r.expired.Ask(ctx, of, name)
+	return err
+}
+
+func (r *release[S]) wordOf(command []byte) string {
+	word, _, err := r.appended.Decode(command)
+	if err != nil {
+		return "?" // No write has this word.
+	}
+	return word
+}

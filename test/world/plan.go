@@ -1,0 +1,172 @@
+//go:build linux
+
+package world
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+)
+
+// shape is what stays the same during a run.
+type shape struct {
+	servers, groups, shards int // at the start; groups counts group 1
+	zones, tls              bool
+	model                   bool // the application is a Model, not the key-value store
+	edit                    edit
+	onDisk                  bool // the key-value store keeps its keys on disk
+	pebbleLog, autoRepair   bool
+	shortLog                bool // the servers take many snapshots, and keep little log
+	slowTiming, leaseReads  bool
+	archive                 archiveKind
+	faults                  []fault
+}
+
+type archiveKind int
+
+const (
+	noArchive archiveKind = iota
+	archiveByCommand
+	archiveInServers
+)
+
+// A move is one thing that an operator does, with the checks that belong to it. It begins and ends without a fault.
+type move struct {
+	name   string
+	weight int
+	fits   func(shape) bool // nil means always
+	run    func(*world)
+}
+
+func hasShards(s shape) bool   { return s.shards > 0 }
+func hasArchive(s shape) bool  { return s.archive != noArchive }
+func hasArchiver(s shape) bool { return s.archive == archiveByCommand }
+func hasModel(s shape) bool    { return s.model }
+func hasTLS(s shape) bool      { return s.tls }
+
+var moves = []move{
+	{"faults", 8, nil, (*world).overlapFaults},
+	{"outage", 2, nil, (*world).stopSomeServers},
+	{"power-cut", 3, nil, (*world).cutAllPower},
+	{"standstill", 2, nil, (*world).standStill},
+	{"chores", 3, nil, (*world).doChores},
+	{"restart", 1, nil, (*world).restartInTurn},
+	{"grow", 4, nil, (*world).grow},
+	{"shrink", 2, nil, (*world).shrink},
+	{"relocate", 1, nil, (*world).relocate},
+	{"new-address", 1, nil, (*world).moveWithDisks},
+	{"join-from", 1, nil, (*world).joinFromServer},
+	{"lost-disk", 2, nil, (*world).loseDisk},
+	{"damage", 2, nil, (*world).damageStore},
+	{"lost-state", 2, func(s shape) bool { return s.onDisk }, (*world).unmountStates},
+	{"backup", 4, nil, (*world).backUp},
+	{"history", 3, nil, (*world).backUpHistory},
+	{"deposed-leader", 2, nil, (*world).backUpDeposedLeader},
+	{"rollback", 4, nil, (*world).rollBack},
+	{"restore", 1, nil, (*world).restoreCluster},
+	{"recover", 1, nil, (*world).recoverCluster},
+	{"archived-time", 5, hasArchive, (*world).restoreArchivedTime},
+	{"archive-end", 2, hasArchive, (*world).restoreArchiveEnd},
+	{"lost-object", 1, hasArchive, (*world).loseObject},
+	{"destination", 2, hasArchiver, (*world).failDestination},
+	{"second-archiver", 1, hasArchiver, (*world).startSecondArchiver},
+	{"passing-set", 2, hasShards, (*world).createAndDeleteSet},
+	{"move-shards", 3, hasShards, (*world).moveShards},
+	{"deleted-set", 1, hasShards, (*world).deleteSetByMistake},
+	{"lost-shard", 2, hasShards, (*world).recoverShards},
+	{"lost-zone", 2, func(s shape) bool { return s.zones && hasShards(s) }, (*world).loseZone},
+	{"unfit-server", 2, func(s shape) bool { return s.model && hasShards(s) }, (*world).addUnfitServers},
+	{"upgrade", 5, hasModel, (*world).advanceUpgrade},
+	{"divergence", 2, func(s shape) bool { return s.model && !hasShards(s) && s.groups == 1 }, (*world).resolveDivergence},
+	{"certificates", 2, hasTLS, (*world).changeCertificates},
+}
+
+const stepsPerRun = 10
+
+// step has its own seed, so that it makes the same choices if other steps are left out.
+type step struct {
+	move
+	seed uint64
+}
+
+type plan struct {
+	shape
+	steps []step
+}
+
+// newPlan chooses a shape, and the steps from some of the moves that fit it. Unless only is empty, it names the moves.
+func newPlan(seed uint64, only []string) (plan, error) {
+	random := rand.New(rand.NewPCG(seed, 0))
+	for range 10_000 {
+		p := plan{shape: newShape(random)}
+		var chosen []move
+		for _, m := range moves {
+			if (m.fits == nil || m.fits(p.shape)) && (slices.Contains(only, m.name) || len(only) == 0 && random.IntN(2) == 0) {
+				chosen = append(chosen, m)
+			}
+		}
+		if len(chosen) == 0 || len(chosen) < len(only) {
+			continue
+		}
+		var weighted []move
+		for _, m := range chosen {
+			weighted = append(weighted, slices.Repeat([]move{m}, m.weight)...)
+		}
+		for range stepsPerRun {
+			p.steps = append(p.steps, step{weighted[random.IntN(len(weighted))], random.Uint64()})
+		}
+		return p, nil
+	}
+	return plan{}, fmt.Errorf("no cluster has all of the moves %q; test/world/plan.go lists them", only)
+}
+
+func newShape(random *rand.Rand) shape {
+	oneIn := func(n int) bool { return random.IntN(n) == 0 }
+	s := shape{
+		servers: []int{1, 2, 3, 3, 3, 3, 4, 5}[random.IntN(8)], groups: 1, zones: oneIn(2), tls: oneIn(4), model: oneIn(2),
+		pebbleLog: oneIn(4), autoRepair: oneIn(3), shortLog: oneIn(3), slowTiming: !oneIn(6), leaseReads: oneIn(2),
+		archive: []archiveKind{noArchive, archiveByCommand, archiveByCommand, archiveInServers}[random.IntN(4)],
+	}
+	switch random.IntN(5) {
+	case 0:
+		s.groups = 2 + random.IntN(2)
+	case 1, 2:
+		s.shards = 1 + random.IntN(4)
+	}
+	if s.model {
+		s.edit = []edit{editMigration, editMigration, editNewField, editInitialValue}[random.IntN(4)]
+	} else {
+		s.onDisk = s.groups == 1 && oneIn(3)
+	}
+	for len(s.faults) == 0 {
+		s.faults = slices.DeleteFunc(slices.Clone(faults), func(fault) bool { return oneIn(2) })
+	}
+	return s
+}
+
+func (s shape) String() string {
+	words := []string{fmt.Sprintf("%d servers, %d groups, %d shards", s.servers, s.groups, s.shards)}
+	for _, trait := range []struct {
+		has  bool
+		name string
+	}{
+		{s.model, "a Model whose second release has " + string(s.edit)},
+		{!s.model, "the key-value store"},
+		{s.onDisk, "keys on disk"},
+		{s.zones, "zones"},
+		{s.tls, "TLS"},
+		{s.pebbleLog, "the Pebble log"},
+		{s.autoRepair, "log.repair"},
+		{s.shortLog, "a short log"},
+		{s.slowTiming, "slow timing"},
+		{s.leaseReads, "lease reads"},
+		{s.archive == archiveByCommand, "an archiver"},
+		{s.archive == archiveInServers, "archivers in the servers"},
+	} {
+		if trait.has {
+			words = append(words, trait.name)
+		}
+	}
+	return strings.Join(words, ", ")
+}

@@ -1,0 +1,290 @@
+//go:build linux
+
+package world
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/test/world/virtual"
+)
+
+// service is the application's users. Its two clients live as long as the cluster, and its workers check every answer.
+type service struct {
+	application
+	w                *world
+	process          *virtual.Process
+	writer, reader   *connection
+	ctx              context.Context // of the workers; nil while they are suspended
+	cancel           context.CancelFunc
+	workers          sync.WaitGroup
+	outstanding      []func() error // each returns an error while a worker lacks an answer that is due
+	stirredAt        moment
+	stirred          chan struct{}
+	lastAcknowledged map[*era]*write
+}
+
+func (w *world) newService() *service {
+	v := &service{application: keyValue{}, w: w, stirred: make(chan struct{}), lastAcknowledged: map[*era]*write{}}
+	if w.model {
+		v.application = firstRelease(&defects{}, false)
+	}
+	v.process = w.newMachine("clients").Start("clients", func() int { select {} })
+	return v
+}
+
+// connect replaces the clients by new ones. The workers must be suspended.
+func (v *service) connect() {
+	if v.writer != nil {
+		v.writer.close()
+		v.reader.close()
+	}
+	v.writer = v.w.mustConnect(v.w.cluster, serviceName)
+	v.reader = v.w.mustConnect(v.w.cluster, readerName, func(o *client.Options) { o.ReadFrom = client.ReadAny })
+}
+
+// resume starts a writer for each group, and some of the other workers.
+func (v *service) resume() {
+	v.process.Do(func() {
+		v.ctx, v.cancel = context.WithCancel(context.Background())
+		for i, l := range v.w.ledgers {
+			writer, reader := v.writer.groups[i], pick(v.w, v.writer, v.reader).groups[i]
+			for n, work := range []func(context.Context){
+				func(ctx context.Context) { v.keepWriting(ctx, l, writer) },
+				func(ctx context.Context) { v.keepWriting(ctx, l, writer) },
+				func(ctx context.Context) { v.keepReading(ctx, l, reader) },
+				func(ctx context.Context) { v.keepWaiting(ctx, l, reader) },
+				func(ctx context.Context) { v.keepLeasing(ctx, l, writer) },
+				func(ctx context.Context) { v.follow(ctx, l, v.writer.groups[i]) },
+			} {
+				if ctx := v.ctx; n == 0 || v.w.random.IntN(1+len(v.w.ledgers)) < 2 {
+					v.workers.Go(func() { work(ctx) })
+				}
+			}
+		}
+	})
+	for _, s := range v.w.cluster.servers {
+		v.callThrough(s)
+	}
+	v.stir()
+}
+
+// callThrough starts workers in the process of a program that embeds a server.
+func (v *service) callThrough(s *server) {
+	if v.ctx == nil || s.node == nil || s.cluster != v.w.cluster {
+		return
+	}
+	s.process.Do(func() {
+		ctx, cancel := context.WithCancel(v.ctx)
+		node, work := s.node, pick(v.w, v.keepWriting, v.keepReading)
+		v.workers.Go(func() { work(ctx, v.w.ledgers[0], node) })
+		go func() {
+			defer cancel()
+			select {
+			case <-node.Done():
+			case <-ctx.Done():
+			}
+		}()
+	})
+}
+
+// suspend ends the workers, and waits for their calls.
+func (v *service) suspend() {
+	if v.ctx != nil {
+		v.process.Do(v.cancel)
+		v.ctx = nil
+		v.workers.Wait()
+		v.outstanding = nil
+	}
+}
+
+// stir makes the workers busy. They slow down afterwards, so that long waits are cheap and groups become quiet.
+func (v *service) stir() {
+	close(v.stirred)
+	v.stirredAt, v.stirred = v.w.Elapsed(), make(chan struct{})
+}
+
+// think waits before a worker's next call. It returns false when the worker must end.
+func (v *service) think(ctx context.Context) bool {
+	timer := time.NewTimer(rand.N(300*time.Millisecond*time.Duration(len(v.w.ledgers)) + 2*(v.w.Elapsed()-v.stirredAt)))
+	defer timer.Stop()
+	select {
+	case <-timer.C:
+	case <-v.stirred:
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+// limited returns a context for one call. Some calls give up at once.
+func limited(ctx context.Context) (context.Context, context.CancelFunc) {
+	if rand.N(10) == 0 {
+		return context.WithTimeout(ctx, rand.N(10*time.Millisecond))
+	}
+	return context.WithTimeout(ctx, callMax)
+}
+
+func (v *service) keepWriting(ctx context.Context, l *ledger, to caller) {
+	for v.think(ctx) {
+		ctx, cancel := limited(ctx)
+		if call, err := v.w.write(ctx, l, to); err == nil && call.index != 0 {
+			v.lastAcknowledged[l.current()] = call
+		}
+		cancel()
+	}
+}
+
+func (v *service) keepReading(ctx context.Context, l *ledger, of caller) {
+	for v.think(ctx) {
+		from, consistency, due := v.w.Elapsed(), oarlock.Consistency{}, 0
+		switch last := v.lastAcknowledged[l.current()]; rand.N(6) {
+		case 0:
+			consistency.Level = oarlock.Lease
+		case 1:
+			consistency = oarlock.Consistency{Level: oarlock.Bounded, MaxAge: 1 + rand.N(2*time.Second)}
+			from -= consistency.MaxAge
+		case 2:
+			consistency.Level, from = oarlock.Stale, 0
+		case 3:
+			if last != nil {
+				consistency = oarlock.Consistency{Level: oarlock.Bounded, MinIndex: raft.Index(last.index)}
+				from, due = l.current().began, last.position
+			}
+		}
+		ctx, cancel := limited(ctx)
+		value, err := v.read(ctx, of, consistency)
+		if cancel(); err != nil {
+			continue
+		}
+		if err = l.observeRead(value, from, v.w.Elapsed()); err == nil && len(value) < due*wordBytes {
+			err = fmt.Errorf("it lacks position %d", due)
+		}
+		if err != nil && (consistency.Level != oarlock.Stale || !l.hadPrefix(value)) {
+			v.w.fail(ruleLedger, "a read", fmt.Errorf("%s, with %+v: %w", l.name, consistency, err))
+		}
+	}
+}
+
+// expect registers a worker's progress. check asks for the length that is due, and later whether the worker has it.
+func (v *service) expect(what string, l *ledger, reached func(length int) error) {
+	var due int
+	v.outstanding = append(v.outstanding, func() error {
+		if due == 0 {
+			due = l.current().length()
+		}
+		if err := reached(due); err != nil {
+			return fmt.Errorf("%s of %s: %w", what, l.name, err)
+		}
+		due = 0
+		return nil
+	})
+}
+
+func lacking(has, due int, lastErr error) error {
+	if has < due {
+		return errors.Join(fmt.Errorf("it has %d of %d words", has, due), lastErr)
+	}
+	return nil
+}
+
+func (v *service) keepWaiting(ctx context.Context, l *ledger, of caller) {
+	var known string
+	var lastErr error
+	idle := true
+	v.expect("a waiting query", l, func(due int) error {
+		if idle {
+			return nil
+		}
+		return lacking(len(known)/wordBytes, due, lastErr)
+	})
+	for ; v.think(ctx); idle = lastErr == nil {
+		began := v.w.Elapsed()
+		var value string
+		idle = false
+		if value, lastErr = v.awaitChange(ctx, of, known); lastErr != nil {
+			continue
+		}
+		err := l.observeRead(value, began, v.w.Elapsed())
+		if value == known {
+			err = errors.New("nothing has changed")
+		}
+		if known = value; err != nil {
+			v.w.fail(ruleLedger, "a waiting query", fmt.Errorf("%s: %w", l.name, err))
+		}
+	}
+}
+
+func (v *service) keepLeasing(ctx context.Context, l *ledger, to caller) {
+	var awaited, late string
+	v.expect("a timer", l, func(int) error {
+		if late == "" {
+			late = awaited
+		}
+		if late != "" && late == awaited {
+			return errors.New("it has not fired")
+		}
+		late = ""
+		return nil
+	})
+	for v.think(ctx) {
+		name, ttl, began := v.w.newName("lease"), 1+rand.N(3*time.Second), v.w.Elapsed()
+		call, cancel := limited(ctx)
+		err := v.lease(call, to, name, ttl)
+		if cancel(); err != nil {
+			continue
+		}
+		awaited = name
+		err = v.awaitExpiry(ctx, to, name)
+		if awaited = ""; err == nil && v.w.Elapsed()-began < ttl {
+			v.w.report(ruleLedger, "a timer fires early", fmt.Errorf("by %.3f s, in %s", (began+ttl-v.w.Elapsed()).Seconds(), l.name))
+		}
+	}
+}
+
+// follow reads a feed. Its words must be those of the value, without a gap or a repeat.
+func (v *service) follow(ctx context.Context, l *ledger, of *client.Client) {
+	e := l.current()
+	var items []*write
+	var lastErr error
+	v.expect("a feed", l, func(due int) error {
+		last := 0 // the position of the last item
+		for i, item := range items {
+			if shown := item.position + len(items) - 1 - i; item.position != 0 && last != 0 && shown != last {
+				v.w.fail(ruleLedger, "a feed", fmt.Errorf("%s: it has a gap or a repeat before position %d", l.name, item.position))
+			} else if item.position != 0 {
+				last = shown
+			}
+		}
+		if last == 0 && (lastErr == nil || errors.Is(lastErr, feed.ErrGone)) {
+			return nil // Its beginning is not known.
+		}
+		return lacking(last, due, lastErr)
+	})
+	for ; v.think(ctx); items = nil {
+		for item, err := range of.Feed(ctx, feed.Now, feed.Options{}) {
+			if lastErr = err; err != nil {
+				break
+			}
+			word := v.wordOf(item.Command)
+			if word == "" && item.Kind == feed.KindCommand {
+				continue
+			}
+			call := e.writes[word]
+			if call == nil || call.refused || call.index != 0 && call.index != item.Index {
+				v.w.fail(ruleLedger, "a feed", fmt.Errorf("%s: entry %d is a %v with the word %q, whose write is %+v", l.name, item.Index, item.Kind, word, call))
+			}
+			items = append(items, call)
+		}
+		if !errors.Is(lastErr, feed.ErrGone) || !v.w.shortLog {
+			return
+		}
+	}
+}

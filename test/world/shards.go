@@ -1,0 +1,240 @@
+//go:build linux
+
+package world
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock"
+)
+
+func (w *world) createSet(name string, count int) []string {
+	return []string{"shards", "create", w.cluster.file, name, "--kind", w.kind(), "--count", fmt.Sprint(count)}
+}
+
+func (w *world) deleteSet(name string) []string {
+	return []string{"shards", "delete", w.cluster.file, name, "--confirm", name}
+}
+
+// shardServers returns the servers of each shard of the main set, once no shard moves.
+func (w *world) shardServers() (servers [][]*server) {
+	w.must("balance", w.cluster.file)
+	var list struct {
+		Shards []struct{ Servers []oarlock.ServerID }
+	}
+	w.decode(w.must("group", "list", w.cluster.file, "--set", setName, "--json"), &list)
+	servers = make([][]*server, len(list.Shards))
+	for i, shard := range list.Shards {
+		for _, id := range shard.Servers {
+			servers[i] = append(servers[i], w.cluster.server(id))
+		}
+	}
+	return servers
+}
+
+// backUpDuring takes a backup while a second operator works.
+func (w *world) backUpDuring(work func()) {
+	var operator sync.WaitGroup
+	operator.Go(func() {
+		time.Sleep(w.upTo(2 * time.Second))
+		work()
+	})
+	w.takeBackup()
+	operator.Wait()
+}
+
+// createAndDeleteSet has a second set for a short time.
+func (w *world) createAndDeleteSet() {
+	began, kept := w.Elapsed(), len(w.backups)
+	if w.oneIn(2) {
+		w.perform(w.createSet("other", 3)...)
+		w.perform(w.deleteSet("other")...)
+	} else {
+		w.backUpDuring(func() {
+			w.must(w.createSet("other", 3)...)
+			w.must(w.deleteSet("other")...)
+		})
+	}
+	// A rollback refuses a backup that has the set, and docs/archive.md lists the times around it.
+	w.backups, w.dubious = w.backups[:kept], append(w.dubious, period{began - 31*time.Second, w.Elapsed() + time.Minute})
+}
+
+func (w *world) moveShards() {
+	w.growTo(4)
+	shard := w.random.IntN(w.shards)
+	holders := w.shardServers()[shard]
+	from, to := pick(w, holders...), pick(w, without(w.cluster.servers, holders...)...)
+	if w.oneIn(2) {
+		voted := slices.Contains(w.voters(), from)
+		w.backUpDuring(func() { w.must(w.member("drain", from)...) })
+		w.perform(append(w.member("drain", from), "--cancel")...)
+		if voted && len(w.voters()) < min(5, len(w.cluster.servers)) {
+			w.must(w.member("promote", from)...)
+		}
+	} else if !w.zones {
+		w.must("balance", w.cluster.file, "--pause")
+		w.perform("group", "move", w.cluster.file, fmt.Sprint(setName, "/", shard), from.String(), to.String())
+		w.perform("balance", w.cluster.file, "--resume")
+	}
+	w.perform("balance", w.cluster.file)
+}
+
+// deleteSetByMistake brings a deleted set back from its backup.
+func (w *world) deleteSetByMistake() {
+	b := w.takeBackup()
+	w.replaceState(func() state {
+		w.must(w.deleteSet(setName)...)
+		args := []string{"rollback", w.cluster.file, b.args[0], "--shards", setName, "--confirm", w.cluster.id.String()}
+		if _, err := w.try(args...); err != nil {
+			w.must(w.createSet(setName, w.shards)...)
+			_, err = w.try(args...)
+			w.require(err, ruleProgress, "a deleted set cannot be restored")
+		}
+		w.service.connect()
+		return append(state{unknown}, b.state[1:]...)
+	})
+}
+
+// recoverShards loses the majority of a shard, and recovers every such shard from its last replica.
+func (w *world) recoverShards() {
+	w.growTo(5)
+	holders := w.shardServers()
+	w.checkHealth()
+	if len(w.voters()) < 5 {
+		return
+	}
+	defer w.disturbArchive()()
+	lost := shuffled(w, pick(w, holders...))[:2]
+	others := without(w.cluster.servers, lost...)
+	const hang = 5 * time.Minute
+	hanging, wakeAt := w.oneIn(3), w.Elapsed()+hang
+	w.service.suspend() // A paused program cannot end its calls.
+	if w.logf("  losing %v", lost); hanging {
+		lost[0].process.Pause(hang)
+		lost[1].process.Pause(hang)
+		w.restartAtOnce(others) // Their sockets must not keep the news of the recovery.
+	} else {
+		w.cutPower(lost...)
+	}
+	nodes := []*oarlock.Node{lost[0].node, lost[1].node}
+	lost[0].node, lost[1].node = nil, nil
+	w.replaceState(func() state { return w.recoverEach(holders, lost) })
+	w.requireServed(w.service.writer, "the service")
+	switch {
+	case hanging:
+		w.service.suspend()
+		time.Sleep(wakeAt - w.Elapsed() - time.Second)
+		w.mark("hanging majority")
+		w.cutPower(others...)
+		time.Sleep(w.between(time.Second, 10*time.Second))
+		lost[0].node, lost[1].node = nodes[0], nodes[1]
+		w.readWhatAnswers()
+		w.start(others...)
+		w.service.resume()
+	case w.oneIn(3):
+		w.mark("lost servers boot first")
+		w.cutPower(others...)
+		w.boot(lost, others)
+	case w.oneIn(2):
+		w.start(lost...)
+	default:
+		w.remove(lost...)
+	}
+	w.discardOldGroups()
+}
+
+func (w *world) restartAtOnce(servers []*server) {
+	w.cutPower(servers...)
+	w.start(servers...)
+}
+
+// recoverEach returns the values of the recovered shards. They may lack the last writes, but nothing else.
+func (w *world) recoverEach(holders [][]*server, lost []*server) state {
+	time.Sleep(10 * time.Second)
+	for shard, servers := range holders {
+		if len(without(servers, lost...)) == 1 {
+			w.must("recover", w.cluster.file, "--group", fmt.Sprint(setName, "/", shard), "--confirm", w.cluster.id.String())
+		}
+	}
+	s := w.readCluster(w.cluster)
+	for i := range s {
+		if i == 0 || len(without(holders[i-1], lost...)) > 1 {
+			s[i] = unknown
+		}
+	}
+	w.require(w.explain(s, w.cluster.began, w.Elapsed()), ruleLedger, "the state of a recovered shard")
+	w.mark("recovered shard")
+	w.service.connect() // A feed does not follow a recovery.
+	return s
+}
+
+// discardOldGroups runs the commands that the status names for the groups that a recovery has replaced.
+func (w *world) discardOldGroups() {
+	w.must("member", "wait", w.cluster.file)
+	output, _ := w.try("status", w.cluster.file)
+	for line := range strings.Lines(output) {
+		if _, command, ok := strings.Cut(line, "`oarlock recover "); ok && strings.Contains(command, "--discard") {
+			words := strings.Fields(command)
+			w.must("recover", w.cluster.file, "--group", words[slices.Index(words, "--group")+1], "--discard", "--confirm", w.cluster.id.String())
+		}
+	}
+}
+
+// loseZone stops one of three zones. Unless the status has warned of that, every group must go on.
+func (w *world) loseZone() {
+	w.grow()
+	w.grow()
+	zones := map[string][]*server{}
+	for _, s := range w.cluster.servers {
+		zones[s.zone] = append(zones[s.zone], s)
+	}
+	w.shardServers()
+	w.checkHealth()
+	if output := w.must("status", w.cluster.file); len(zones) < 3 || strings.Contains(output, "zone can") {
+		return
+	}
+	defer w.disturbArchive()()
+	lost := zones[pick(w, "a", "a", "b", "c")]
+	w.logf("  losing %v", lost)
+	w.cutPower(lost...)
+	if err := w.serves(w.service.writer); err != nil {
+		w.report(ruleProgress, "the loss of one zone stops a group", err)
+	}
+	w.start(lost...)
+}
+
+// addUnfitServers adds servers on which no shard works. The shards must keep their working replicas.
+func (w *world) addUnfitServers() {
+	w.growTo(pick(w, 3, 4))
+	if len(w.cluster.servers) > 4 {
+		return
+	}
+	old, refusing := slices.Clone(w.cluster.servers), len(w.cluster.servers) == 4
+	w.shardServers()
+	unfit := w.prepare(serversMax - len(old) - w.random.IntN(2))
+	for _, s := range unfit {
+		s.defects = defects{refusesShards: refusing, failsInShards: !refusing}
+	}
+	w.start(unfit...)
+	w.must(w.member("add", unfit...)...)
+	time.Sleep(time.Minute)
+	defer w.disturbArchive()()
+	down := pick(w, old...)
+	w.kill(down)
+	w.require(w.serves(w.service.writer), ruleProgress, "shards have moved to replicas that cannot work")
+	if _, err := w.repeat(w.member("drain", down)...); refusing && err != nil {
+		w.report(ruleProgress, "a drain waits for a server that takes no shards", err)
+	}
+	w.start(down)
+	w.must(append(w.member("drain", down), "--cancel")...)
+	for _, s := range unfit {
+		w.stop(s)
+		s.defects = defects{}
+		w.start(s)
+	}
+	w.checkHealth()
+}

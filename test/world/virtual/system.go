@@ -1,0 +1,174 @@
+//go:build linux
+
+// Package virtual is an operating system for a test: machines with processes, disks, clocks and a network, all in one
+// synctest bubble. Programs run on it unchanged, because overlay.sh makes Go's standard library ask this package.
+//
+// One seed decides everything, also the order of goroutines. Only one goroutine runs at a time, and none is preempted,
+// so this package and its callers need no locks.
+//
+// Files are real. A power cut loses unsynced contents of files, but no change of a directory. The times of files are
+// real too, so a program takes them for the future.
+package virtual
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"runtime/debug"
+	"testing"
+	"testing/cryptotest"
+	"testing/synctest"
+	"time"
+	"unsafe"
+)
+
+//go:linkname startRuntime runtime.virtualStart
+var startRuntime func(seed uint64)
+
+//go:linkname currentProcess runtime.virtualCurrent
+var currentProcess func() *unsafe.Pointer
+
+// Environment is what the process that calls Run must be started with. GOGC keeps a server from enabling the collector.
+var Environment = []string{"GOMAXPROCS=1", "GODEBUG=asyncpreemptoff=1", "GOGC=off"}
+
+// Available reports whether the program was built with the overlay.
+func Available() bool { return startRuntime != nil }
+
+// System holds all machines.
+type System struct {
+	// Log receives the output of all processes, unless it is nil.
+	Log io.Writer
+	// FileFault may fail a process's call on a file: open, write, truncate, mkdir, rename, link or remove. For a write,
+	// end is the offset after its last byte. FileFault may be nil.
+	FileFault func(op, path string, end int64) error
+	// Digest is a hash of the time, the machine and the size of every write to a connection or a file.
+	Digest uint32
+	// VaryingPort is left out of the digest, because its answers describe the real process.
+	VaryingPort int
+
+	dir       string
+	began     time.Time
+	machines  []*Machine
+	listeners map[string]*listener
+	conns     []*conn
+	events    int
+	collect   chan struct{}
+}
+
+// Machine is one computer.
+type Machine struct {
+	Name string
+	IP   net.IP
+	Dir  string // the machine's disk; every machine can use it
+	// SyncDelay is added to the syncs of the machine's processes, and NetworkDelay to what they send.
+	SyncDelay, NetworkDelay time.Duration
+
+	system     *System
+	processes  []*Process
+	clockError time.Duration
+	blocked    map[*Machine]int // counts the faults that hold the traffic to a machine
+	off        bool
+	disk
+}
+
+// Run calls test in a new system whose files are in dir. It works once in a process, which should exit when test ends.
+func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
+	if !Available() || runtime.GOMAXPROCS(0) != 1 {
+		t.Fatalf("package virtual needs its overlay, and the environment %v", Environment)
+	}
+	s := &System{dir: dir, listeners: map[string]*listener{}}
+	scratch := filepath.Join(dir, "tmp")
+	if err := errors.Join(os.Mkdir(scratch, 0o700), os.Setenv("TMPDIR", scratch)); err != nil {
+		t.Fatal(err)
+	}
+	cryptotest.SetGlobalRandom(t, seed)
+	debug.SetGCPercent(-1)
+	runtime.GC()
+	startRuntime(seed)
+	synctest.Test(t, func(*testing.T) {
+		time.Sleep(time.Until(time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC))) // A bubble begins in the year 2000.
+		s.began, s.collect = time.Now(), make(chan struct{}, 1)
+		hookDial, hookListen, hookNotify = s.dial, s.listen, notify
+		s.hookDisks()
+		go s.collectGarbage()
+		test(s)
+	})
+}
+
+// collectGarbage runs the collector at moments when it cannot change the order of goroutines.
+func (s *System) collectGarbage() {
+	for range s.collect {
+		synctest.Wait()
+		for _, m := range s.machines {
+			m.closeSyncedFiles()
+		}
+		runtime.GC()
+	}
+}
+
+// eventsPerCollection keeps the heap at a few hundred MiB. The heap's own size does not repeat exactly.
+const eventsPerCollection = 100_000
+
+// record adds a write to the digest.
+func (s *System) record(m *Machine, size int) {
+	for _, n := range [...]uint64{uint64(s.Elapsed()), uint64(m.IP[len(m.IP)-1]), uint64(size)} {
+		s.Digest = (s.Digest ^ uint32(n) ^ uint32(n>>32)) * 16777619
+	}
+	s.spend(1)
+}
+
+// spend counts work that allocates memory.
+func (s *System) spend(events int) {
+	if s.events += events; s.events >= eventsPerCollection {
+		s.events = 0
+		signal(s.collect)
+	}
+}
+
+// Elapsed returns the time since the system began. It is the same for all processes.
+func (s *System) Elapsed() time.Duration { return time.Since(s.began) }
+
+// Time returns what a correct clock shows when Elapsed returns the given value.
+func (s *System) Time(elapsed time.Duration) time.Time { return s.began.Add(elapsed).UTC() }
+
+// NewMachine adds a machine with an empty disk and its own loopback address.
+func (s *System) NewMachine(name string) (*Machine, error) {
+	if len(s.machines) >= 254 {
+		return nil, fmt.Errorf("no address is left for the machine %s", name)
+	}
+	m := &Machine{
+		Name: name, IP: net.IPv4(127, 0, 1, byte(len(s.machines)+1)), Dir: filepath.Join(s.dir, name),
+		system: s, blocked: map[*Machine]int{}, disk: disk{capacity: diskBytes, used: -1},
+	}
+	s.machines = append(s.machines, m)
+	return m, os.Mkdir(m.Dir, 0o700)
+}
+
+// SetClockError makes the machine's wall clock run ahead by d.
+func (m *Machine) SetClockError(d time.Duration) {
+	m.clockError = d
+	for _, p := range m.processes {
+		p.clockError = int64(d)
+	}
+}
+
+// CutPower kills the machine's processes, and loses a random part of what they have not synced. Other machines do
+// not learn of it until a process starts here again.
+func (m *Machine) CutPower() {
+	m.off = true
+	for len(m.processes) > 0 {
+		m.processes[0].Kill()
+	}
+	m.loseUnsynced()
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,209 @@
+//go:build linux
+
+// Package world tests the whole product in virtual time: servers, clients, archivers and the oarlock command, on the
+// machines of package virtual. An operator makes random moves, also wrong ones and during faults. docs/world.md
+// describes the rules, and how to run the test. The package is only for oarlock's own tests, and may change at any time.
+//
+// Start reading at plan.go, which lists the moves, and at checks.go, which runs after each of them.
+package world
+
+import (
+	"encoding/json"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/test/world/virtual"
+)
+
+// Command runs the oarlock command, and returns its exit status.
+type Command func(args []string) int
+
+// world is the state of one run.
+type world struct {
+	shape
+	*virtual.System
+	command Command
+	random  *rand.Rand
+	result  result
+	move    string
+	marks   []string // what has happened that an expected failure can depend on
+
+	operator, storage, spare *virtual.Machine // spare runs the restores that only test a backup
+	authority                *authority
+	cluster                  *cluster
+	serial                   int
+
+	service *service
+	ledgers []*ledger // for group 1, the other groups, and the shards
+	words   int
+
+	backups []backup // of the running cluster, or the one from which it was restored
+	// No time in a dubious period is restored. A time in an excused period may be refused.
+	dubious, excused []period
+	upgrade          upgradeStage
+}
+
+type period struct{ from, to moment }
+
+func within(periods []period, at moment) bool {
+	return slices.ContainsFunc(periods, func(p period) bool { return p.from <= at && at <= p.to })
+}
+
+// The rules that a failure can break.
+const (
+	ruleLedger   = "ledger"   // a result, a read, a feed or a restored state contradicts the history
+	ruleProgress = "progress" // without faults, a documented task does not end, or a client is not served
+	ruleTruth    = "truth"    // the product reports something that the test knows to be false
+	rulePolicy   = "policy"   // a right or a hold does not apply
+	ruleCrash    = "crash"    // a process has ended by itself, or the run has
+	ruleHarness  = "harness"  // the test itself has failed
+)
+
+// failure is a broken rule.
+type failure struct {
+	Move, Rule string
+	What       string // the same for failures of one kind
+	Detail     string
+	Expected   string // the name in the list of expected failures, or empty
+}
+
+func (f failure) String() string {
+	return fmt.Sprintf("%s: %s: %s: %s", f.Move, f.Rule, f.What, f.Detail)
+}
+
+// result is what a run reports.
+type result struct {
+	Steps, Commands, Restores, Writes int
+	Elapsed                           time.Duration
+	Digest                            uint32
+	Failures                          []failure
+}
+
+// resultPrefix begins the last line of a run.
+const resultPrefix = "result: "
+
+// run performs the plan's steps whose numbers keep accepts, and ends the process.
+func run(s *virtual.System, command Command, p plan, seed uint64, keep func(number int) bool) {
+	w := &world{shape: p.shape, System: s, command: command, random: rand.New(rand.NewPCG(seed, 1)), move: "start"}
+	w.VaryingPort = metricsPort
+	w.logf("seed %d: %v", seed, p.shape)
+	w.operator, w.storage, w.spare = w.newMachine("operator"), w.newMachine("storage"), w.newMachine("spare")
+	w.createCluster()
+	w.check()
+	for i, step := range p.steps {
+		if keep(i + 1) {
+			w.move, w.random = step.name, rand.New(rand.NewPCG(step.seed, 0))
+			w.logf("step %d: %s, with servers %v", i+1, step.name, ids(w.cluster.servers))
+			w.result.Steps++
+			step.run(w)
+			w.check()
+		}
+	}
+	w.move = "end"
+	w.checkHealth()
+	w.exit()
+}
+
+// exit ends the process, because a bubble cannot be left while its servers run.
+func (w *world) exit() {
+	w.result.Elapsed, w.result.Digest = w.Elapsed(), w.Digest
+	line, err := json.Marshal(w.result)
+	if err != nil {
+		panic(err)
+	}
+	fmt.Printf("%s%s\n", resultPrefix, line)
+	os.Exit(0)
+}
+
+func (w *world) logf(format string, args ...any) {
+	fmt.Printf("%10.3f %s\n", w.Elapsed().Seconds(), w.shorten(fmt.Sprintf(format, args...)))
+}
+
+// shorten removes the name of the run's directory, which differs from run to run.
+func (w *world) shorten(text string) string {
+	if w.operator == nil {
+		return text
+	}
+	return strings.ReplaceAll(text, filepath.Dir(w.operator.Dir)+"/", "")
+}
+
+// report records a failure that leaves the cluster usable. The run goes on if the failure is expected.
+func (w *world) report(rule, what string, detail any) {
+	f := failure{Move: w.move, Rule: rule, What: what, Detail: w.shorten(fmt.Sprint(detail))}
+	f.Expected = expectedName(f, w.marks)
+	w.result.Failures = append(w.result.Failures, f)
+	if w.logf("FAILURE %v", f); f.Expected == "" {
+		w.exit()
+	}
+}
+
+// fail records a failure, and ends the run.
+func (w *world) fail(rule, what string, detail any) {
+	w.report(rule, what, detail)
+	w.exit()
+}
+
+func (w *world) require(err error, rule, what string) {
+	if err != nil {
+		w.fail(rule, what, err)
+	}
+}
+
+// own checks the result of the test's own work.
+func (w *world) own(err error) { w.require(err, ruleHarness, "the test's own call") }
+
+func (w *world) mark(what string) { w.marks = append(w.marks, what) }
+
+func (w *world) oneIn(n int) bool { return w.random.IntN(n) == 0 }
+
+// upTo returns a random duration. Short ones are as likely as long ones, down to a thousandth.
+func (w *world) upTo(most time.Duration) time.Duration {
+	return time.Duration(w.random.Int64N(int64(most>>w.random.IntN(10)) + 1))
+}
+
+func (w *world) between(from, to moment) moment {
+	return from + moment(w.random.Int64N(int64(to-from)+1))
+}
+
+func pick[T any](w *world, from ...T) T { return from[w.random.IntN(len(from))] }
+
+func shuffled[T any](w *world, from []T) []T {
+	all := slices.Clone(from)
+	w.random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+func without[T comparable](all []T, some ...T) []T {
+	return slices.DeleteFunc(slices.Clone(all), func(element T) bool { return slices.Contains(some, element) })
+}
+
+func (w *world) newName(kind string) string {
+	w.serial++
+	return fmt.Sprint(kind, w.serial)
+}
+
+func (w *world) newMachine(name string) *virtual.Machine {
+	m, err := w.NewMachine(name)
+	w.own(err)
+	return m
+}
+
+// calmMax is how long anything may take once the faults have ended.
+const calmMax = 3 * time.Minute
+
+// eventually repeats try until it succeeds. It returns the last error if calmMax has passed.
+func (w *world) eventually(try func() error) error {
+	began := w.Elapsed()
+	for {
+		err := try()
+		if err == nil || w.Elapsed()-began > calmMax {
+			return err
+		}
+		time.Sleep(100*time.Millisecond + (w.Elapsed()-began)/2)
+	}
+}
