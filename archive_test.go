@@ -1,7 +1,6 @@
 package oarlock_test
 
 import (
-	"context"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -11,12 +10,12 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/archive"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 func TestApplicationIsRestoredAndRolledBackFromTheArchiveOfItsServer(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	dir, m := t.TempDir(), wordsModel()
 	destination := filepath.Join(dir, "archive")
 	options := func(name string) oarlock.Options {
@@ -61,10 +60,9 @@ func TestApplicationIsRestoredAndRolledBackFromTheArchiveOfItsServer(t *testing.
 	closeAtCleanup(t, restored)
 	require.Equal(t, 4, count(restored))
 	// The new cluster has the same setting, but must not write into the archive that it came from.
-	for !strings.Contains(strings.Join(restored.Status().Problems, "\n"), "is the archive of group 1 of cluster") {
-		require.NoError(t, ctx.Err())
-		time.Sleep(20 * time.Millisecond)
-	}
+	testcluster.Wait(t, "the archive is refused", func() bool {
+		return strings.Contains(strings.Join(restored.Status().Problems, "\n"), "is the archive of group 1 of cluster")
+	})
 	after, err := archive.Check(ctx, archive.Directory(destination))
 	require.NoError(t, err)
 	require.Equal(t, before, after)

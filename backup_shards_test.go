@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -19,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -35,13 +35,13 @@ func withStores(o *oarlock.Options) {
 }
 
 func (c *shardCluster) createOf(kind, name string, count int) *oarlock.Shards {
-	set, err := c.any().CreateShards(c.ctx, name, oarlock.ShardOptions{Kind: kind, Count: count})
+	set, err := c.Any().CreateShards(c.ctx, name, oarlock.ShardOptions{Kind: kind, Count: count})
 	require.NoError(c.t, err)
 	return set
 }
 
 func (c *shardCluster) existing(name string) *oarlock.Shards {
-	set, err := c.any().Shards(c.ctx, name)
+	set, err := c.Any().Shards(c.ctx, name)
 	require.NoError(c.t, err)
 	return set
 }
@@ -70,33 +70,20 @@ func (c *shardCluster) requireAll(name, value string) {
 }
 
 func (c *shardCluster) catalog() *catalog.State {
-	state, err := catalog.Load(c.ctx, c.any().Client().Group(catalog.Group))
+	state, err := catalog.Load(c.ctx, c.Any().Client().Group(catalog.Group))
 	require.NoError(c.t, err)
 	return state
 }
 
-func (c *shardCluster) waitUntil(what string, done func() bool) {
-	c.t.Helper()
-	for !done() {
-		select {
-		case <-c.ctx.Done():
-			require.FailNow(c.t, "it did not happen: "+what)
-		case <-time.After(20 * time.Millisecond):
-		}
-	}
-}
-
 func (c *shardCluster) backUpTo(file string, o oarlock.BackupOptions) backup.Info {
-	info, err := c.any().BackupFile(c.ctx, file, o)
+	info, err := c.Any().BackupFile(c.ctx, file, o)
 	require.NoError(c.t, err)
 	return info
 }
 
 // loseAll stops the cluster, and returns an empty one with the given name.
 func (c *shardCluster) loseAll(name string, tune func(*oarlock.Options)) *shardCluster {
-	for id := range c.nodes {
-		c.stop(id)
-	}
+	c.Stop(c.Running()...)
 	return newShardCluster(c.t, 0, func(o *oarlock.Options) {
 		o.Cluster = name
 		tune(o)
@@ -112,11 +99,11 @@ func TestShardedClusterIsBackedUpLostAndRestoredOnAnotherNumberOfServers(t *test
 	c.create("old", 1)
 	file := filepath.Join(t.TempDir(), "backup")
 	require.Len(t, c.backUpTo(file, oarlock.BackupOptions{}).Shards, 3)
-	require.NoError(t, c.any().DeleteShards(c.ctx, "old"))
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "old"))
 	require.Len(t, c.backUpTo(file, oarlock.BackupOptions{History: true}).Parts, 2+6+2, "the file is replaced without the deleted set")
 
 	c = c.loseAll("restored", withStores)
-	c.add(2)(oarlock.Restore(c.options(2), file))
+	c.Add(2)(oarlock.Restore(c.options(2), file))
 	c.requireAll("files", "kept ")
 	stop := c.load(c.existing("users"), counts)
 	for _, id := range []oarlock.ServerID{1, 7, 8} {
@@ -124,11 +111,11 @@ func TestShardedClusterIsBackedUpLostAndRestoredOnAnotherNumberOfServers(t *test
 	}
 	require.Equal(t, map[oarlock.ServerID]int{1: 6, 2: 6, 7: 6, 8: 6}, c.settle())
 	stop()
-	c.waitUntil("the catalog is finalized, although it grew before its first entry", func() bool {
-		status, _ := c.any().Server().GroupStatus(catalog.Group)
+	testcluster.Wait(c.t, "the catalog is finalized, although it grew before its first entry", func() bool {
+		status, _ := c.Any().Server().GroupStatus(catalog.Group)
 		return status.Upgrade.Finalized
 	})
-	c.stop(2)
+	c.Stop(2)
 	c.load(c.existing("users"), counts)()
 	c.requireAll("files", "kept ")
 	c.load(c.create("old", 2), make([]int, 4))()
@@ -139,7 +126,7 @@ func TestClientThatNamesNoGroupBacksUpTheShards(t *testing.T) {
 	c := newShardCluster(t, 1, withStores)
 	file := filepath.Join(t.TempDir(), "nightly")
 	nightly := func() backup.Info {
-		info, err := c.any().Client().BackupFile(c.ctx, file, client.BackupOptions{})
+		info, err := c.Any().Client().BackupFile(c.ctx, file, client.BackupOptions{})
 		require.NoError(t, err)
 		return info
 	}
@@ -149,7 +136,7 @@ func TestClientThatNamesNoGroupBacksUpTheShards(t *testing.T) {
 	require.Len(t, nightly().Shards, 1, "the set replaces the older set")
 
 	c = c.loseAll("restored", withStores)
-	c.add(1)(oarlock.Restore(c.options(1), file))
+	c.Add(1)(oarlock.Restore(c.options(1), file))
 	c.requireAll("users", "kept ")
 }
 
@@ -160,12 +147,12 @@ func TestClusterRestoredFromGroupOneAloneCreatesNewShards(t *testing.T) {
 	c.load(c.create("users", 2), make([]int, 4))()
 	for _, name := range []string{"other", t.Name()} {
 		file := filepath.Join(t.TempDir(), "backup")
-		_, err := c.any().Client().Group(1).BackupFile(c.ctx, file, client.BackupOptions{})
+		_, err := c.Any().Client().Group(1).BackupFile(c.ctx, file, client.BackupOptions{})
 		require.NoError(t, err)
 		c = c.loseAll(name, withStores)
-		c.add(1)(oarlock.Restore(c.options(1), file))
+		c.Add(1)(oarlock.Restore(c.options(1), file))
 	}
-	_, err := c.any().Shards(c.ctx, "users")
+	_, err := c.Any().Shards(c.ctx, "users")
 	require.ErrorIs(t, err, oarlock.ErrNoShards)
 	require.Empty(t, c.backUpTo(filepath.Join(t.TempDir(), "backup"), oarlock.BackupOptions{}).Parts)
 	c.load(c.create("users", 2), make([]int, 4))()
@@ -183,11 +170,11 @@ func TestRestoredShardsRefuseAnotherApplication(t *testing.T) {
 			o.Kinds["kv"] = oarlock.Kind{New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) { return catalog.NewMachine(func() {}), nil }}
 		}
 	})
-	c.add(1)(oarlock.Restore(c.options(1), file))
-	c.waitUntil("the server reports the other application", func() bool {
-		return strings.Contains(strings.Join(c.any().Server().Status().Troubles, "\n"), catalog.Application)
+	c.Add(1)(oarlock.Restore(c.options(1), file))
+	testcluster.Wait(c.t, "the server reports the other application", func() bool {
+		return strings.Contains(strings.Join(c.Any().Server().Status().Troubles, "\n"), catalog.Application)
 	})
-	c.stop(1)
+	c.Stop(1)
 	wrong = false
 	c.start(1)
 	c.requireAll("users", "kept ")
@@ -218,22 +205,22 @@ func TestSetThatIsDeletedDuringABackupIsLeftOutWhole(t *testing.T) {
 		require.NoError(t, err)
 	}
 	to := &interruptedWriter{after: 1 << 20, interrupt: func() {
-		require.NoError(t, c.any().DeleteShards(c.ctx, "doomed"))
+		require.NoError(t, c.Any().DeleteShards(c.ctx, "doomed"))
 		c.createOf("kv", "later", 1)
-		c.waitUntil("only the shard that is being read is left", func() bool { return len(c.catalog().Groups) <= 2+1+1 })
+		testcluster.Wait(c.t, "only the shard that is being read is left", func() bool { return len(c.catalog().Groups) <= 2+1+1 })
 	}}
-	info, err := c.any().Client().Backup(c.ctx, to, client.BackupOptions{AllGroups: true, BytesPerSecondMax: 1 << 30})
+	info, err := c.Any().Client().Backup(c.ctx, to, client.BackupOptions{AllGroups: true, BytesPerSecondMax: 1 << 30})
 	require.NoError(t, err)
 	require.Equal(t, []string{"doomed"}, info.Deleted)
 	file := filepath.Join(t.TempDir(), "backup")
 	require.NoError(t, os.WriteFile(file, to.Bytes(), 0o600))
 
 	c = c.loseAll("restored", withStores)
-	c.add(1)(oarlock.Restore(c.options(1), file))
+	c.Add(1)(oarlock.Restore(c.options(1), file))
 	c.requireAll("users", "kept ")
 	require.Equal(t, map[oarlock.ServerID]int{1: 2}, c.settle())
 	require.Len(t, c.catalog().Sets, 1)
-	require.Empty(t, c.any().Server().Status().UnopenedGroups)
+	require.Empty(t, c.Any().Server().Status().UnopenedGroups)
 }
 
 func TestRollbackMatchesShardsByNameAndNumber(t *testing.T) {
@@ -243,9 +230,9 @@ func TestRollbackMatchesShardsByNameAndNumber(t *testing.T) {
 	c.putAll(c.createOf("kv", "orders", 2), "old ")
 	file := filepath.Join(t.TempDir(), "backup")
 	c.backUpTo(file, oarlock.BackupOptions{})
-	rollBack := func(set string) error { return c.any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: set}) }
+	rollBack := func(set string) error { return c.Any().Rollback(c.ctx, file, oarlock.RollbackOptions{Shards: set}) }
 	c.putAll(c.existing("users"), "new ")
-	require.NoError(t, c.any().DeleteShards(c.ctx, "orders"))
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "orders"))
 	c.createOf("kv", "later", 1)
 
 	err := rollBack("")
@@ -256,9 +243,9 @@ func TestRollbackMatchesShardsByNameAndNumber(t *testing.T) {
 	require.ErrorContains(t, rollBack("orders"), `2 shards of the kind "kv" in the backup, but 3`)
 	c.requireAll("users", "new ")
 
-	require.NoError(t, c.any().DeleteShards(c.ctx, "orders"))
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "orders"))
 	orders := c.createOf("kv", "orders", 2)
-	c.waitUntil("the new groups are ahead of the backup", func() bool {
+	testcluster.Wait(c.t, "the new groups are ahead of the backup", func() bool {
 		c.putAll(orders, "new ")
 		err = rollBack("orders")
 		return err == nil || !strings.Contains(err.Error(), "is ahead of the cluster")
@@ -266,7 +253,7 @@ func TestRollbackMatchesShardsByNameAndNumber(t *testing.T) {
 	require.NoError(t, err)
 	c.requireAll("orders", "old ")
 	c.requireAll("users", "new ")
-	require.NoError(t, c.any().DeleteShards(c.ctx, "later"))
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "later"))
 	require.NoError(t, rollBack(""))
 	c.requireAll("users", "old ")
 }
@@ -288,16 +275,16 @@ func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
 	c.createOf("disk", "files", 1)
 	c.settle()
 	old := c.catalog().Groups[0]
-	admin := func() *client.Client { return c.any().Client() }
+	admin := func() *client.Client { return c.Any().Client() }
 	_, err := admin().RecoverShard(c.ctx, old.ID, client.RecoverOptions{})
 	require.ErrorContains(t, err, "has not lost its majority")
-	c.stop(old.Wanted[2])
+	c.Stop(old.Wanted[2])
 	set := c.existing("files")
 	c.putAll(set, "kept ")
 	_, index, err := set.Shard(0).ProposeIndexed(c.ctx, kv.Put(nil, nil))
 	require.NoError(t, err)
-	c.stop(old.Wanted[1])
-	c.waitUntil("the catalog knows", func() bool { return c.catalog().Server(old.Wanted[1]).Down && c.catalog().Server(old.Wanted[2]).Down })
+	c.Stop(old.Wanted[1])
+	testcluster.Wait(c.t, "the catalog knows", func() bool { return c.catalog().Server(old.Wanted[1]).Down && c.catalog().Server(old.Wanted[2]).Down })
 
 	_, err = admin().RecoverShard(c.ctx, old.ID, client.RecoverOptions{Server: old.Wanted[1]})
 	require.ErrorContains(t, err, fmt.Sprintf("but server %d has one", old.Wanted[0]))
@@ -309,17 +296,17 @@ func TestShardThatHasLostItsMajorityGetsANewGroup(t *testing.T) {
 	require.NoError(t, err)
 	require.Greater(t, later, index+1<<40, "indexes jump beyond all that the lost servers may have given out")
 
-	records, err := persistentlog.OpenFiles(datadir.Dir(c.options(old.Wanted[1]).Dir).Path(datadir.SnapshotsName), persistentlog.FilesOptions{})
+	records, err := persistentlog.OpenFiles(datadir.Dir(c.Dir(old.Wanted[1])).Path(datadir.SnapshotsName), persistentlog.FilesOptions{})
 	require.NoError(t, err)
 	require.NoError(t, records.DeleteRecord(catalog.Group, "placement")) // A damaged pack of records has that effect.
 	require.NoError(t, records.Close())
 	c.start(old.Wanted[1])
 	c.start(old.Wanted[2])
 	for _, id := range old.Wanted {
-		c.waitUntil("the server has retired its replica", func() bool {
-			return !slices.Contains(c.nodes[id].Server().Status().UnopenedGroups, old.ID)
+		testcluster.Wait(c.t, "the server has retired its replica", func() bool {
+			return !slices.Contains(c.Nodes[id].Server().Status().UnopenedGroups, old.ID)
 		})
-		dirs, err := filepath.Glob(filepath.Join(c.options(id).Dir, datadir.ShardsName, "*", fmt.Sprint(old.ID)))
+		dirs, err := filepath.Glob(filepath.Join(c.Dir(id), datadir.ShardsName, "*", fmt.Sprint(old.ID)))
 		require.NoError(t, err)
 		require.Len(t, dirs, 1, "the old replica is kept")
 	}
@@ -350,15 +337,15 @@ func TestRepairGivesEveryShardTheNewStore(t *testing.T) {
 	c.putAll(c.createOf("outside", "outside", 1), "kept ")
 	c.createOf("kv", "gone", 1)
 	c.settle()
-	dir, old := datadir.Dir(c.options(3).Dir), c.nodes[3].Server().Status().Identity.Store
-	c.stop(3)
-	require.NoError(t, c.any().DeleteShards(c.ctx, "gone")) // Its group has no leader that could allow a repair.
+	dir, old := datadir.Dir(c.Dir(3)), c.Nodes[3].Server().Status().Identity.Store
+	c.Stop(3)
+	require.NoError(t, c.Any().DeleteShards(c.ctx, "gone")) // Its group has no leader that could allow a repair.
 	stale := filepath.Join(outside, fmt.Sprint("3-", c.catalog().Set("outside").Groups[0]), "stale")
 	require.NoError(t, os.WriteFile(stale, nil, 0o600))
 	require.NoError(t, dir.RecordDamage(context.Canceled))
 
 	c.start(3)
-	c.waitUntil("the repair has ended", func() bool {
+	testcluster.Wait(c.t, "the repair has ended", func() bool {
 		_, _, pending, err := dir.PendingRepair()
 		return !pending && err == nil
 	})
@@ -371,7 +358,7 @@ func TestRepairGivesEveryShardTheNewStore(t *testing.T) {
 	hosted, err := dir.RecordedGroups()
 	require.NoError(t, err)
 	require.Len(t, hosted, 3)
-	c.stop(2)
+	c.Stop(2)
 	c.requireAll("inside", "kept ")
 	c.requireAll("outside", "kept ")
 }

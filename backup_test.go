@@ -1,7 +1,6 @@
 package oarlock_test
 
 import (
-	"context"
 	"io"
 	"math/rand/v2"
 	"path/filepath"
@@ -13,12 +12,12 @@ import (
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
 func TestApplicationIsRestoredFromItsBackup(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	dir, m := t.TempDir(), wordsModel()
 	node, err := oarlock.Create(testOptions(t, dir, 1, freeAddress(t), m.New()))
 	require.NoError(t, err)

@@ -1,7 +1,6 @@
 package oarlock_test
 
 import (
-	"context"
 	"os"
 	"strings"
 	"testing"
@@ -10,14 +9,14 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
 func TestJoinReplaceDiskAndLeaveCoverEveryGroup(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	dir := t.TempDir()
 	options := func(id oarlock.ServerID, address string, groups ...uint64) oarlock.Options {
 		o := testOptions(t, dir, id, address, &counter{})
@@ -80,32 +79,32 @@ func TestJoinWithoutOpenGroupsReportsTheOtherGroupsAndKeepsTheirMajority(t *test
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	var initial []oarlock.Member
-	for _, id := range c.ids() {
-		initial = append(initial, oarlock.Member{ID: id, Address: c.addresses[id]})
+	for _, id := range c.Running() {
+		initial = append(initial, oarlock.Member{ID: id, Address: c.Address(id)})
 	}
-	for _, n := range c.nodes {
+	for _, n := range c.Nodes {
 		require.NoError(t, n.Server().OpenGroup(server.GroupOptions{ID: 7, StateMachine: &counter{}, Founders: initial}))
 	}
-	seventh := c.nodes[1].Client().Group(7)
+	seventh := c.Nodes[1].Client().Group(7)
 	members := func() raft.Membership {
 		at, err := seventh.Members(c.ctx)
 		require.NoError(t, err)
 		return at.Membership
 	}
 	reports := func(id oarlock.ServerID) bool {
-		return strings.Contains(strings.Join(c.nodes[id].Status().Problems, "\n"), "but not groups [7],")
+		return strings.Contains(strings.Join(c.Nodes[id].Status().Problems, "\n"), "but not groups [7],")
 	}
 	before := members()
 
-	c.stop(3)
+	c.Stop(3)
 	o := c.options(3, &counter{})
 	require.NoError(t, os.RemoveAll(o.Dir))
 	o.ReplaceDisk = true
-	n, err := oarlock.Join(c.ctx, o, c.addresses[1])
+	n, err := oarlock.Join(c.ctx, o, c.Address(1))
 	require.NoError(t, err)
-	c.nodes[3] = n
+	c.Nodes[3] = n
 	require.True(t, reports(3))
-	c.stop(3)
+	c.Stop(3)
 	c.start(3, &counter{})
 	require.True(t, reports(3), "after a restart")
 	c.addServer()
@@ -114,28 +113,27 @@ func TestJoinWithoutOpenGroupsReportsTheOtherGroupsAndKeepsTheirMajority(t *test
 
 	// The lost store no longer votes in group 7, so the group cannot spare another server.
 	removal := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: 2}}}}
-	c.eventually("the leader of group 7 misses the lost store", func() bool {
+	testcluster.Wait(c.t, "the leader of group 7 misses the lost store", func() bool {
 		plan, err := seventh.PlanMembership(c.ctx, removal)
 		return err == nil && plan.Refused != nil
 	})
-	require.ErrorIs(t, c.nodes[1].Remove(c.ctx, 2), server.ErrChangeUnsafe)
+	require.ErrorIs(t, c.Nodes[1].Remove(c.ctx, 2), server.ErrChangeUnsafe)
 	require.Equal(t, before, members())
 
-	require.NoError(t, c.nodes[3].Server().OpenGroup(server.GroupOptions{ID: 7, StateMachine: &counter{}}))
-	self := raft.Member{ID: 3, Address: o.Address, Store: c.nodes[3].Server().Status().Identity.Store}
-	c.eventually("group 7 replaces the store", func() bool {
+	require.NoError(t, c.Nodes[3].Server().OpenGroup(server.GroupOptions{ID: 7, StateMachine: &counter{}}))
+	self := raft.Member{ID: 3, Address: o.Address, Store: c.Nodes[3].Server().Status().Identity.Store}
+	testcluster.Wait(c.t, "group 7 replaces the store", func() bool {
 		_, err := seventh.ChangeMembership(c.ctx, raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeReplace, Member: self}}})
 		return err == nil
 	})
-	c.eventually("the problem ends", func() bool { return !reports(3) })
-	c.stop(3)
+	testcluster.Wait(c.t, "the problem ends", func() bool { return !reports(3) })
+	c.Stop(3)
 	c.start(3, &counter{})
 	require.False(t, reports(3), "after a restart")
 
-	c.addresses[5] = freeAddress(t)
 	o = c.options(5, &counter{})
 	o.DefaultGroupOnly = true
-	c.nodes[5], err = oarlock.Join(c.ctx, o, c.addresses[1])
+	c.Nodes[5], err = oarlock.Join(c.ctx, o, c.Address(1))
 	require.NoError(t, err)
 	require.False(t, reports(5))
 }

@@ -1,12 +1,12 @@
 package oarlock_test
 
 import (
-	"context"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 // rangedCounter is a counter whose program implements a range of versions.
@@ -21,8 +21,7 @@ func (*rangedCounter) Migrate(uint64, oarlock.Entry) error  { return nil }
 
 func TestJoinRefusesAProgramThatLacksTheActiveVersion(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	dir, first, second := t.TempDir(), freeAddress(t), freeAddress(t)
 	leader, err := oarlock.Create(testOptions(t, dir, 1, first, &rangedCounter{lowest: 1, highest: 2}))
 	require.NoError(t, err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"maps"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -63,41 +62,27 @@ func (c *counter) Restore(r io.Reader) error {
 }
 
 // codeCluster is a cluster whose servers are created, joined and removed in code. Its fields are the oracle: every node
-// must report count, and the voters must be the keys of nodes.
+// must report count, and the voters must be the running servers.
 type codeCluster struct {
-	t         *testing.T
-	ctx       context.Context
-	dir       string
-	repair    bool
-	nodes     map[oarlock.ServerID]*oarlock.Node
-	addresses map[oarlock.ServerID]string
-	lastID    oarlock.ServerID
-	count     int
+	*testcluster.Cluster[*oarlock.Node]
+	t      *testing.T
+	ctx    context.Context
+	repair bool
+	lastID oarlock.ServerID
+	count  int
 }
 
 // newCodeCluster creates server 1 alone and lets two more join, so no configuration file lists all members.
 func newCodeCluster(t *testing.T, repair bool) *codeCluster {
-	ctx, cancel := context.WithTimeout(context.Background(), 5*testTimeout)
-	c := &codeCluster{
-		t: t, ctx: ctx, dir: t.TempDir(), repair: repair, lastID: 1,
-		nodes: map[oarlock.ServerID]*oarlock.Node{}, addresses: map[oarlock.ServerID]string{1: freeAddress(t)},
-	}
-	t.Cleanup(func() {
-		cancel()
-		for _, n := range c.nodes {
-			require.NoError(t, n.Close())
-		}
-	})
-	first, err := oarlock.Create(c.options(1, &counter{}))
-	require.NoError(t, err)
-	c.nodes[1] = first
+	c := &codeCluster{Cluster: testcluster.New[*oarlock.Node](t), t: t, ctx: testcluster.Context(t), repair: repair, lastID: 1}
+	c.Add(1)(oarlock.Create(c.options(1, &counter{})))
 	c.addServer()
 	c.addServer()
 	return c
 }
 
 func (c *codeCluster) options(id oarlock.ServerID, machine oarlock.StateMachine) oarlock.Options {
-	o := testOptions(c.t, c.dir, id, c.addresses[id], machine)
+	o := clusterOptions(c.t, c.Cluster, id, machine)
 	o.Settings = map[string]string{"log.repair": strconv.FormatBool(c.repair), "log.segment_bytes": "64 KiB", "snapshots.keep_bytes": "1 KiB"}
 	if c.repair { // A new leader would not know what a server had acknowledged, so a stalled machine must not cause an election.
 		o.Settings["timing.election_timeout_min"], o.Settings["timing.election_timeout_max"] = "3s", "4s"
@@ -105,50 +90,30 @@ func (c *codeCluster) options(id oarlock.ServerID, machine oarlock.StateMachine)
 	return o
 }
 
-func (c *codeCluster) ids() []oarlock.ServerID { return slices.Sorted(maps.Keys(c.nodes)) }
-
 func (c *codeCluster) join(id oarlock.ServerID, machine oarlock.StateMachine) (*oarlock.Node, error) {
-	var addresses []string
-	for other := range c.nodes {
-		addresses = append(addresses, c.addresses[other])
-	}
-	return oarlock.Join(c.ctx, c.options(id, machine), addresses...)
+	return oarlock.Join(c.ctx, c.options(id, machine), c.RunningAddresses()...)
 }
 
 func (c *codeCluster) start(id oarlock.ServerID, machine oarlock.StateMachine) *oarlock.Node {
-	n, err := c.join(id, machine)
-	require.NoError(c.t, err)
-	c.nodes[id] = n
-	return n
-}
-
-func (c *codeCluster) stop(id oarlock.ServerID) {
-	require.NoError(c.t, c.nodes[id].Close())
-	delete(c.nodes, id)
+	return c.Add(id)(c.join(id, machine))
 }
 
 func (c *codeCluster) addServer() {
 	c.lastID++
-	c.addresses[c.lastID] = freeAddress(c.t)
 	c.start(c.lastID, &counter{})
 }
 
 func (c *codeCluster) write(id oarlock.ServerID) {
-	result, err := c.nodes[id].Propose(c.ctx, []byte("add"))
+	result, err := c.Nodes[id].Propose(c.ctx, []byte("add"))
 	require.NoError(c.t, err)
 	c.count++
 	require.Equal(c.t, strconv.Itoa(c.count), string(result))
 }
 
-func (c *codeCluster) eventually(what string, condition func() bool) {
-	c.t.Helper()
-	require.Eventually(c.t, condition, testTimeout, 10*time.Millisecond, what)
-}
-
 // verify compares every node and the membership with the oracle. It also waits until each node has saved the addresses
 // that its configuration file lacks, because a repair needs them.
 func (c *codeCluster) verify() {
-	for id, n := range c.nodes {
+	for id, n := range c.Nodes {
 		value, err := n.Query(c.ctx, nil)
 		require.NoError(c.t, err, "server %d", id)
 		require.Equal(c.t, strconv.Itoa(c.count), string(value), "server %d", id)
@@ -158,12 +123,12 @@ func (c *codeCluster) verify() {
 		for _, m := range at.Membership.Voters {
 			voters = append(voters, m.ID)
 		}
-		require.ElementsMatch(c.t, c.ids(), voters)
-		c.eventually("the node lists no problem", func() bool { return len(n.Status().Problems) == 0 })
+		require.ElementsMatch(c.t, c.Running(), voters)
+		testcluster.Wait(c.t, "the node lists no problem", func() bool { return len(n.Status().Problems) == 0 })
 		if id != c.lastID {
-			c.eventually("the newest member's address is saved", func() bool {
-				saved, _ := os.ReadFile(filepath.Join(c.options(id, nil).Dir, "peers"))
-				return strings.Contains(string(saved), c.addresses[c.lastID])
+			testcluster.Wait(c.t, "the newest member's address is saved", func() bool {
+				saved, _ := os.ReadFile(filepath.Join(c.Dir(id), "peers"))
+				return strings.Contains(string(saved), c.Address(c.lastID))
 			})
 		}
 	}
@@ -171,20 +136,20 @@ func (c *codeCluster) verify() {
 
 // loseWrites puts an old copy of a follower's data directory in place, as a disk that ignores syncs would.
 func (c *codeCluster) loseWrites(id oarlock.ServerID) {
-	other := c.ids()[(slices.Index(c.ids(), id)+1)%len(c.nodes)]
-	dir, image := c.options(id, nil).Dir, filepath.Join(c.t.TempDir(), "image")
-	c.stop(id)
+	other := c.Running()[(slices.Index(c.Running(), id)+1)%len(c.Nodes)]
+	dir, image := c.Dir(id), filepath.Join(c.t.TempDir(), "image")
+	c.Stop(id)
 	require.NoError(c.t, os.CopyFS(image, os.DirFS(dir)))
 	c.start(id, &counter{})
 	c.write(other)
 	c.verify()
 	// Only a leader that has received the acknowledgement can notice the loss.
-	leader := awaitLeader(c.ctx, c.t, c.nodes[other], id)
-	c.eventually("the leader has the acknowledgement", func() bool {
-		status, _ := c.nodes[leader].Server().GroupStatus(raft.DefaultGroup)
+	leader := awaitLeader(c.ctx, c.t, c.Nodes[other], id)
+	testcluster.Wait(c.t, "the leader has the acknowledgement", func() bool {
+		status, _ := c.Nodes[leader].Server().GroupStatus(raft.DefaultGroup)
 		return slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool { return p.ID == id && p.Match == status.Next-1 })
 	})
-	c.stop(id)
+	c.Stop(id)
 	require.NoError(c.t, os.RemoveAll(dir))
 	require.NoError(c.t, os.Rename(image, dir))
 	require.NoError(c.t, filepath.WalkDir(dir, func(path string, _ os.DirEntry, err error) error {
@@ -194,32 +159,32 @@ func (c *codeCluster) loseWrites(id oarlock.ServerID) {
 
 // awaitRepair waits until a node is a voter with a new store, and deletes the damaged store as an operator would.
 func (c *codeCluster) awaitRepair(id oarlock.ServerID) {
-	dir := c.options(id, nil).Dir
-	c.eventually("the store was replaced", func() bool {
+	dir := c.Dir(id)
+	testcluster.Wait(c.t, "the store was replaced", func() bool {
 		_, kept := os.Stat(filepath.Join(dir, "damaged", "log"))
 		_, pending := os.Stat(filepath.Join(dir, "repair"))
-		return kept == nil && pending != nil || c.nodes[id].Err() != nil
+		return kept == nil && pending != nil || c.Nodes[id].Err() != nil
 	})
-	require.NoError(c.t, c.nodes[id].Err())
-	require.NoError(c.t, c.nodes[id].WaitReady(c.ctx))
+	require.NoError(c.t, c.Nodes[id].Err())
+	require.NoError(c.t, c.Nodes[id].WaitReady(c.ctx))
 	require.NoError(c.t, os.RemoveAll(filepath.Join(dir, "damaged")))
 }
 
 // retire removes a server, which then stays removed although its program calls Join again.
 func (c *codeCluster) retire(id oarlock.ServerID, by oarlock.ServerID) {
-	c.eventually("the removal succeeds", func() bool {
-		err := c.nodes[by].Remove(c.ctx, id)
+	testcluster.Wait(c.t, "the removal succeeds", func() bool {
+		err := c.Nodes[by].Remove(c.ctx, id)
 		require.True(c.t, err == nil || errors.Is(err, server.ErrChangeUnsafe), "%v", err)
 		return err == nil
 	})
-	c.stop(id)
+	c.Stop(id)
 	n, err := c.join(id, &counter{})
 	if err != nil {
 		require.ErrorIs(c.t, err, oarlock.ErrRemoved)
 		return
 	}
 	// The server was closed before it learned of its removal.
-	c.eventually("the server learns of its removal", func() bool { return n.Status().Role == "removed" })
+	testcluster.Wait(c.t, "the server learns of its removal", func() bool { return n.Status().Role == "removed" })
 	require.NoError(c.t, n.Close())
 }
 
@@ -228,17 +193,17 @@ func TestRandomLifecycleKeepsTheCountAndTheMembers(t *testing.T) {
 	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	c := newCodeCluster(t, true)
-	pick := func() oarlock.ServerID { return c.ids()[random.IntN(len(c.nodes))] }
+	pick := func() oarlock.ServerID { return c.Running()[random.IntN(len(c.Nodes))] }
 	steps := []func(id oarlock.ServerID){
-		func(id oarlock.ServerID) { c.stop(id); c.start(id, &counter{}) },
+		func(id oarlock.ServerID) { c.Stop(id); c.start(id, &counter{}) },
 		func(id oarlock.ServerID) {
-			require.NoError(t, c.nodes[id].Server().TakeSnapshot(c.ctx, raft.DefaultGroup))
+			require.NoError(t, c.Nodes[id].Server().TakeSnapshot(c.ctx, raft.DefaultGroup))
 		},
 		func(id oarlock.ServerID) { c.addServer(); c.retire(id, pick()) },
 		func(id oarlock.ServerID) { c.loseWrites(id); c.start(id, &counter{}); c.awaitRepair(id) },
 		func(id oarlock.ServerID) {
-			c.stop(id)
-			require.NoError(t, os.WriteFile(filepath.Join(c.options(id, nil).Dir, "log", "identity"), []byte("damaged\n"), 0o600))
+			c.Stop(id)
+			require.NoError(t, os.WriteFile(filepath.Join(c.Dir(id), "log", "identity"), []byte("damaged\n"), 0o600))
 			c.start(id, &counter{})
 			c.awaitRepair(id)
 		},
@@ -263,7 +228,7 @@ func TestNodeStopsForARepairIfRestoreDoesNotEmptyTheMachine(t *testing.T) {
 	broken.value.Store(100) // With an initial state of 0, the bug would show only if the server executes a command first.
 	n, err := c.join(3, broken)
 	require.NoError(t, err)
-	c.eventually("the node stops", func() bool { return n.Err() != nil })
+	testcluster.Wait(c.t, "the node stops", func() bool { return n.Err() != nil })
 	<-n.Done()
 	require.ErrorIs(t, n.Err(), oarlock.ErrStopped)
 	require.ErrorContains(t, n.Err(), "start the server again")
@@ -277,14 +242,14 @@ func TestNodeStopsForARepairIfRestoreDoesNotEmptyTheMachine(t *testing.T) {
 func TestJoinDoesNotPromoteADemotedServer(t *testing.T) {
 	t.Parallel()
 	c := newCodeCluster(t, false)
-	_, err := c.nodes[1].Client().ChangeMembership(c.ctx, raft.MembershipChange{
+	_, err := c.Nodes[1].Client().ChangeMembership(c.ctx, raft.MembershipChange{
 		Forced: true, Changes: []raft.Change{{Kind: raft.ChangeDemote, Member: oarlock.Member{ID: 3}}},
 	})
 	require.NoError(t, err)
-	c.eventually("server 3 learns of its demotion", func() bool { return c.nodes[3].Status().Role == "learner" })
-	c.stop(3)
+	testcluster.Wait(c.t, "server 3 learns of its demotion", func() bool { return c.Nodes[3].Status().Role == "learner" })
+	c.Stop(3)
 	require.NoError(t, c.start(3, &counter{}).WaitReady(c.ctx))
-	at, err := c.nodes[1].Client().Members(c.ctx)
+	at, err := c.Nodes[1].Client().Members(c.ctx)
 	require.NoError(t, err)
 	require.Len(t, at.Membership.Learners, 1)
 }
@@ -292,10 +257,10 @@ func TestJoinDoesNotPromoteADemotedServer(t *testing.T) {
 func TestCreateRefusesToReplaceALostDisk(t *testing.T) {
 	t.Parallel()
 	c := newCodeCluster(t, false)
-	c.stop(3)
+	c.Stop(3)
 	o := c.options(3, &counter{})
 	require.NoError(t, os.RemoveAll(o.Dir))
-	_, err := oarlock.Create(o, oarlock.Member{ID: 1, Address: c.addresses[1]}, oarlock.Member{ID: 3, Address: c.addresses[3]})
+	_, err := oarlock.Create(o, oarlock.Member{ID: 1, Address: c.Address(1)}, oarlock.Member{ID: 3, Address: c.Address(3)})
 	require.ErrorIs(t, err, oarlock.ErrClusterExists)
 	require.NoDirExists(t, o.Dir)
 }
@@ -304,10 +269,9 @@ func TestFailedCreateAndJoinLeaveNoStore(t *testing.T) {
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	for id, open := range map[oarlock.ServerID]func(oarlock.Options) (*oarlock.Node, error){
-		8: func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Join(c.ctx, o, c.addresses[1]) },
+		8: func(o oarlock.Options) (*oarlock.Node, error) { return oarlock.Join(c.ctx, o, c.Address(1)) },
 		9: func(o oarlock.Options) (*oarlock.Node, error) { o.Cluster += " alone"; return oarlock.Create(o) },
 	} {
-		c.addresses[id] = freeAddress(t)
 		o := c.options(id, &counter{})
 		file := filepath.Join(o.Dir, "cluster.toml")
 		require.NoError(t, os.MkdirAll(filepath.Join(file, "obstacle"), 0o700))
@@ -323,12 +287,12 @@ func TestFailedCreateAndJoinLeaveNoStore(t *testing.T) {
 func TestStuckNodeForwardsQueriesAndWrites(t *testing.T) {
 	t.Parallel()
 	c := newCodeCluster(t, false)
-	c.stop(3)
+	c.Stop(3)
 	slow := &counter{gate: make(chan struct{})}
 	defer close(slow.gate)
 	n := c.start(3, slow)
 	require.NoError(t, n.WaitReady(c.ctx))
-	_, err := c.nodes[1].Propose(c.ctx, []byte("block"))
+	_, err := c.Nodes[1].Propose(c.ctx, []byte("block"))
 	require.NoError(t, err)
 	c.count++
 	value, err := n.Query(c.ctx, nil)
@@ -345,8 +309,7 @@ func TestWatchReportsTheStartAndEndOfAProblem(t *testing.T) {
 	n, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), &counter{}))
 	require.NoError(t, err)
 	closeAtCleanup(t, n)
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	statuses := n.Watch(ctx)
 	awaitProblems := func(want ...string) {
 		for status := range statuses {
@@ -364,8 +327,7 @@ func TestWatchReportsTheStartAndEndOfAProblem(t *testing.T) {
 
 func TestBackupsCoverAllGroupsUnlessLimited(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	dir := t.TempDir()
 	o := testOptions(t, dir, 1, freeAddress(t), &counter{})
 	n, err := oarlock.Create(o)
@@ -405,8 +367,7 @@ func compactLog(ctx context.Context, t *testing.T, n *oarlock.Node, from uint64)
 
 func TestNodeStopsIfItsStoreCannotBeRepaired(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	o := testOptions(t, t.TempDir(), 1, freeAddress(t), &counter{})
 	o.Settings = map[string]string{"log.repair": "true", "snapshots.keep_bytes": "1 KiB"}
 	n, err := oarlock.Create(o)
@@ -435,9 +396,9 @@ func TestRestartedNodeIsReadyOnlyAfterItHasTheLeadersSnapshot(t *testing.T) {
 	c := newCodeCluster(t, false)
 	c.write(1)
 	c.verify()
-	behind := c.nodes[3].Status().Commit
-	c.stop(3)
-	for _, n := range c.nodes {
+	behind := c.Nodes[3].Status().Commit
+	c.Stop(3)
+	for _, n := range c.Nodes {
 		c.count += compactLog(c.ctx, t, n, behind+5)
 	}
 	restoring, proceed := make(chan struct{}), make(chan struct{})
@@ -449,7 +410,7 @@ func TestRestartedNodeIsReadyOnlyAfterItHasTheLeadersSnapshot(t *testing.T) {
 		answered <- err
 	}()
 	<-restoring
-	c.eventually("the server refuses reads", func() bool {
+	testcluster.Wait(c.t, "the server refuses reads", func() bool {
 		return errors.Is(n.Server().Barrier(c.ctx, raft.DefaultGroup), oarlock.ErrBehind)
 	})
 	early := len(ready) + len(answered)
@@ -462,7 +423,6 @@ func TestRestartedNodeIsReadyOnlyAfterItHasTheLeadersSnapshot(t *testing.T) {
 func TestJoinRefusesTheStoreOfASeparateClusterWithTheSameName(t *testing.T) {
 	t.Parallel()
 	c := newCodeCluster(t, false)
-	c.addresses[9] = freeAddress(t)
 	separate, err := oarlock.Create(c.options(9, &counter{}))
 	require.NoError(t, err)
 	require.NoError(t, separate.WaitReady(c.ctx))
@@ -474,11 +434,11 @@ func TestJoinRefusesTheStoreOfASeparateClusterWithTheSameName(t *testing.T) {
 func TestShortWaitsOfARemovedServerReportTheRemoval(t *testing.T) {
 	t.Parallel()
 	c := newCodeCluster(t, false)
-	require.NoError(t, c.nodes[1].Remove(c.ctx, 3))
-	c.eventually("WaitReady fails without a timeout", func() bool {
+	require.NoError(t, c.Nodes[1].Remove(c.ctx, 3))
+	testcluster.Wait(c.t, "WaitReady fails without a timeout", func() bool {
 		ctx, cancel := context.WithTimeout(c.ctx, time.Millisecond)
 		defer cancel()
-		err := c.nodes[3].WaitReady(ctx)
+		err := c.Nodes[3].WaitReady(ctx)
 		return err != nil && !errors.Is(err, context.DeadlineExceeded) && strings.Contains(err.Error(), "removed")
 	})
 }

@@ -19,6 +19,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
 	"github.com/oarlock/oarlock/statemachine"
@@ -342,8 +343,7 @@ func TestNameOutsideTheSchemaHasTheResultOfAProgramWithoutIt(t *testing.T) {
 // hide a lost wake-up.
 func TestWaitersReturnWhenTheirConditionHolds(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	node, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), shopModel.New()))
 	require.NoError(t, err)
 	closeAtCleanup(t, node)
@@ -394,8 +394,7 @@ func TestExistingDataMovesIntoAModel(t *testing.T) {
 	m := oarlock.ModelOf(&state{}).OnTimer("Bonus", func(s *state, _ oarlock.Entry, _ string) { s.Sum += 100 }).
 		Version(2, func(s *state, _ oarlock.Entry) error { s.Factor += 3; return nil }, nil)
 	add := oarlock.NewCommand(m, "add", func(s *state, _ oarlock.Entry, n int) (int, error) { s.Sum += s.Factor * n; return s.Sum, nil })
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	file := filepath.Join(t.TempDir(), "existing.backup")
 	_, err := oarlock.BackupMachine(ctx, file, m.NewWith(func(s *state) {
 		s.Sum = 20

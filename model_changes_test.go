@@ -1,7 +1,6 @@
 package oarlock_test
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"path/filepath"
@@ -15,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -221,8 +221,7 @@ func TestReplicaStopsAtACommandThatUsesAFieldItLacks(t *testing.T) {
 }
 
 func TestPanicInReadIsTheCallersError(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	m := wordsModel()
 	node, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), m.New()))
 	require.NoError(t, err)
@@ -265,8 +264,7 @@ func TestRollbackToALegacyBackupInitializesNewFields(t *testing.T) {
 		s.Calls["add"]++
 		return fmt.Sprint(*s), nil
 	})
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	dir := t.TempDir()
 	file, o := filepath.Join(dir, "legacy.backup"), testOptions(t, dir, 1, freeAddress(t), before.New())
 	o.Settings["upgrade.manual_finalize"] = "true"
@@ -314,8 +312,7 @@ func TestRollbackToALegacyBackupInitializesNewFields(t *testing.T) {
 
 func TestReadAndWaitFailOnANodeOfAnotherModel(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	node, err := oarlock.Create(testOptions(t, t.TempDir(), 1, freeAddress(t), wordsModel().New()))
 	require.NoError(t, err)
 	closeAtCleanup(t, node)

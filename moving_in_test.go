@@ -28,12 +28,6 @@ import (
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
 )
 
-func contextOf(t *testing.T) context.Context {
-	ctx, cancel := context.WithTimeout(context.Background(), 3*testTimeout)
-	t.Cleanup(cancel)
-	return ctx
-}
-
 // restoreAndJoin starts server 1 from a backup, and lets server 2 join it.
 func restoreAndJoin(ctx context.Context, t *testing.T, file string, machine func() oarlock.StateMachine) []*oarlock.Node {
 	dir := t.TempDir()
@@ -71,7 +65,7 @@ func TestNodeRefusesAFilledModelBeforeItCreatesAStore(t *testing.T) {
 	for name, start := range map[string]func() (*oarlock.Node, error){
 		"Create":  func() (*oarlock.Node, error) { return oarlock.Create(o) },
 		"Start":   func() (*oarlock.Node, error) { return oarlock.Start(o) },
-		"Join":    func() (*oarlock.Node, error) { return oarlock.Join(contextOf(t), o, freeAddress(t)) },
+		"Join":    func() (*oarlock.Node, error) { return oarlock.Join(testcluster.Context(t), o, freeAddress(t)) },
 		"Restore": func() (*oarlock.Node, error) { return oarlock.Restore(o, "shop.backup") },
 	} {
 		_, err := start()
@@ -83,7 +77,7 @@ func TestNodeRefusesAFilledModelBeforeItCreatesAStore(t *testing.T) {
 
 func TestClusterContinuesFromTheBackupOfAModel(t *testing.T) {
 	t.Parallel()
-	ctx, file := contextOf(t), filepath.Join(t.TempDir(), "shop.backup")
+	ctx, file := testcluster.Context(t), filepath.Join(t.TempDir(), "shop.backup")
 	const index = 1 << 51 // beyond the number that a restore takes from the clock
 	filled := movedShopModel(2).NewWith(func(s *movedShop) { s.Stock["oar"] = 5 })
 	_, err := oarlock.BackupMachine(ctx, file, filled, oarlock.MachineBackupOptions{Version: 1})
@@ -123,7 +117,7 @@ func TestClusterContinuesFromTheBackupOfAModel(t *testing.T) {
 
 func TestClusterContinuesFromTheBackupOfADurableMachine(t *testing.T) {
 	t.Parallel()
-	ctx, file := contextOf(t), filepath.Join(t.TempDir(), "durable.backup")
+	ctx, file := testcluster.Context(t), filepath.Join(t.TempDir(), "durable.backup")
 	var last *pebblestate.Machine
 	open := func() oarlock.StateMachine {
 		m, err := pebblestate.Open(t.TempDir(), pebblestate.Options{
@@ -219,10 +213,9 @@ type sharedCluster struct {
 }
 
 func newSharedCluster(t *testing.T) *sharedCluster {
-	c := &sharedCluster{t: t, ctx: contextOf(t), ports: map[string]string{}}
+	c := &sharedCluster{t: t, ctx: testcluster.Context(t), ports: map[string]string{}}
 	for id := oarlock.ServerID(1); id <= 3; id++ {
-		port, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
+		port := testcluster.Listen(t)
 		forNode, forHTTP := sharedport.Split(port)
 		web := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, id) })}
 		go web.Serve(forHTTP)
@@ -249,9 +242,7 @@ func newSharedCluster(t *testing.T) *sharedCluster {
 // unservedAddress returns an address that only the cluster's dial function translates to port. The test holds it open
 // and accepts nothing there, so a connection that bypasses Options.Dial gets no answer.
 func (c *sharedCluster) unservedAddress(port string) string {
-	held, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(c.t, err)
-	c.t.Cleanup(func() { held.Close() })
+	held := testcluster.Listen(c.t)
 	c.ports[held.Addr().String()] = port
 	return held.Addr().String()
 }
@@ -388,11 +379,8 @@ func (l *watchedListener) Close() error { l.closed.Store(true); return l.Listene
 
 func TestMistakesWithAListenerOrAProfileAreReported(t *testing.T) {
 	t.Parallel()
-	port, err := net.Listen("tcp", "127.0.0.1:0")
-	require.NoError(t, err)
-	listener := &watchedListener{Listener: port}
-	defer listener.Close()
-	o := testOptions(t, t.TempDir(), 1, port.Addr().String(), &counter{})
+	listener := &watchedListener{Listener: testcluster.Listen(t)}
+	o := testOptions(t, t.TempDir(), 1, listener.Addr().String(), &counter{})
 	for want, change := range map[string]func(*oarlock.Options){
 		"but there is no TLS":  func(o *oarlock.Options) { o.Listener = sharedport.NewInbox(&net.TCPAddr{IP: net.IPv4zero, Port: 1}) },
 		"the maximum is 1024":  func(o *oarlock.Options) { o.Name = strings.Repeat("n", 1025) },
@@ -406,7 +394,7 @@ func TestMistakesWithAListenerOrAProfileAreReported(t *testing.T) {
 		require.NoDirExists(t, o.Dir)
 	}
 	o.Listener = listener
-	_, err = oarlock.Start(o)
+	_, err := oarlock.Start(o)
 	require.ErrorIs(t, err, oarlock.ErrNoStore)
 	n, err := oarlock.Create(o)
 	require.NoError(t, err)

@@ -9,7 +9,6 @@ import (
 	"strconv"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -17,8 +16,7 @@ import (
 	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
-// testTimeout is long enough for a heavily loaded test machine.
-const testTimeout = time.Minute
+const testTimeout = testcluster.Timeout
 
 func wordsModel() *oarlock.Model[map[string]int, string, int] {
 	return oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
@@ -34,6 +32,12 @@ func testOptions(t testing.TB, dir string, id oarlock.ServerID, address string, 
 		Cluster: t.Name(), ID: id, Dir: filepath.Join(dir, strconv.Itoa(int(id))), Address: address, Machine: machine,
 		Logger: slog.New(slog.DiscardHandler), Settings: map[string]string{"log.memtable_bytes": "1 MiB"},
 	}
+}
+
+func clusterOptions(t *testing.T, c *testcluster.Cluster[*oarlock.Node], id oarlock.ServerID, machine oarlock.StateMachine) oarlock.Options {
+	o := testOptions(t, "", id, c.Address(id), machine)
+	o.Dir = c.Dir(id)
+	return o
 }
 
 func closeAtCleanup(t *testing.T, n *oarlock.Node) {
@@ -54,21 +58,12 @@ func awaitLeader(ctx context.Context, t *testing.T, n *oarlock.Node, but oarlock
 }
 
 func TestEveryNodeAcceptsCommandsAfterTheLeaderStops(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	defer cancel()
-	dir, m := t.TempDir(), wordsModel()
-	var members []oarlock.Member
-	for id := range oarlock.ServerID(3) {
-		members = append(members, oarlock.Member{ID: id + 1, Address: freeAddress(t)})
+	ctx := testcluster.Context(t)
+	c, m := testcluster.New[*oarlock.Node](t), wordsModel()
+	for _, member := range c.Members(3) {
+		c.Add(member.ID)(oarlock.Create(clusterOptions(t, c, member.ID, m.New()), c.Members(3)...))
 	}
-	nodes := map[oarlock.ServerID]*oarlock.Node{}
-	for _, member := range members {
-		n, err := oarlock.Create(testOptions(t, dir, member.ID, member.Address, m.New()), members...)
-		require.NoError(t, err)
-		closeAtCleanup(t, n)
-		nodes[member.ID] = n
-	}
-	count := 0
+	nodes, count := c.Nodes, 0
 	for _, n := range nodes {
 		count++
 		got, err := m.Propose(ctx, n, "hello")
@@ -88,17 +83,12 @@ func TestEveryNodeAcceptsCommandsAfterTheLeaderStops(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, count, got)
 	}
-	again, err := oarlock.Start(oarlock.Options{
-		ID: leader, Dir: filepath.Join(dir, strconv.Itoa(int(leader))), Machine: m.New(), Logger: slog.New(slog.DiscardHandler),
-	})
-	require.NoError(t, err)
-	closeAtCleanup(t, again)
+	again := c.Add(leader)(oarlock.Start(oarlock.Options{ID: leader, Dir: c.Dir(leader), Machine: m.New(), Logger: slog.New(slog.DiscardHandler)}))
 	require.NoError(t, m.Read(ctx, again, func(counts map[string]int) { require.Equal(t, count, counts["hello"]) }))
 }
 
 func TestServersJoinAndLeaveInCode(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	dir, m := t.TempDir(), wordsModel()
 	first := testOptions(t, dir, 1, freeAddress(t), m.New())
 	one, err := oarlock.Create(first)
@@ -149,8 +139,7 @@ func TestRestartNeverCreatesASecondCluster(t *testing.T) {
 }
 
 func TestWhileLeaderRunsOnceInEachTerm(t *testing.T) {
-	ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-	defer cancel()
+	ctx := testcluster.Context(t)
 	m := wordsModel()
 	o := testOptions(t, t.TempDir(), 1, freeAddress(t), m.New())
 	n, err := oarlock.Create(o)

@@ -1,23 +1,24 @@
 package oarlock_test
 
 import (
+	"fmt"
 	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 // awaitProblem waits until a server reports a problem with the text, or until it no longer does.
 func (c *shardCluster) awaitProblem(id oarlock.ServerID, text string, reported bool) {
 	c.t.Helper()
-	require.Eventually(c.t, func() bool {
-		return slices.ContainsFunc(c.nodes[id].Status().Problems, func(p string) bool { return strings.Contains(p, text) }) == reported
-	}, time.Minute, 10*time.Millisecond)
+	testcluster.Wait(c.t, fmt.Sprintf("server %d reports %q: %t", id, text, reported), func() bool {
+		return slices.ContainsFunc(c.Nodes[id].Status().Problems, func(p string) bool { return strings.Contains(p, text) }) == reported
+	})
 }
 
 func TestKindThatReturnsAStateMachineInUseIsAProblem(t *testing.T) {
@@ -43,7 +44,7 @@ func TestKindThatReturnsAStateMachineInUseIsAProblem(t *testing.T) {
 			})
 			created := make(chan error, 1)
 			go func() {
-				_, err := c.any().CreateShards(c.ctx, "users", oarlock.ShardOptions{Kind: "words", Count: 2})
+				_, err := c.Any().CreateShards(c.ctx, "users", oarlock.ShardOptions{Kind: "words", Count: 2})
 				created <- err
 			}()
 			c.awaitProblem(1, `the kind "words" returned a state machine that another group uses`, true)
@@ -71,6 +72,6 @@ func TestServerReportsAMissingKindWhileASetNeedsIt(t *testing.T) {
 func TestErrorOfAMisspelledKindListsTheKinds(t *testing.T) {
 	t.Parallel()
 	c := newShardCluster(t, 1, nil)
-	_, err := c.any().CreateShards(c.ctx, "users", oarlock.ShardOptions{Kind: "word"})
+	_, err := c.Any().CreateShards(c.ctx, "users", oarlock.ShardOptions{Kind: "word"})
 	require.ErrorContains(t, err, `no server has registered the kind "word"; server 1 has the kinds ["words"]`)
 }

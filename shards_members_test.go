@@ -3,7 +3,6 @@ package oarlock_test
 import (
 	"context"
 	"errors"
-	"maps"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -26,18 +25,9 @@ import (
 // operationSteps is the number of random operations on the servers of a cluster with shards.
 const operationSteps = 4
 
-func (c *shardCluster) running() []oarlock.ServerID { return slices.Sorted(maps.Keys(c.nodes)) }
-
-func (c *shardCluster) runningAddresses() (addresses []string) {
-	for _, id := range c.running() {
-		addresses = append(addresses, c.addresses[id])
-	}
-	return addresses
-}
-
 // operator returns a client that depends on no single node, with addresses for the given number of servers.
 func (c *shardCluster) operator(servers int) *client.Client {
-	o := client.Options{Cluster: c.any().Server().Status().Identity.Cluster}
+	o := client.Options{Cluster: c.Any().Server().Status().Identity.Cluster}
 	for id := range servers {
 		o.Servers = append(o.Servers, c.options(oarlock.ServerID(id+1)).Address)
 	}
@@ -48,14 +38,14 @@ func (c *shardCluster) operator(servers int) *client.Client {
 }
 
 func (c *shardCluster) loseDisk(id oarlock.ServerID) {
-	c.stop(id)
-	require.NoError(c.t, os.RemoveAll(c.options(id).Dir))
+	c.Stop(id)
+	require.NoError(c.t, os.RemoveAll(c.Dir(id)))
 }
 
 func (c *shardCluster) tryReplace(ctx context.Context, id oarlock.ServerID) (*oarlock.Node, error) {
 	o := c.options(id)
 	o.ReplaceDisk = true
-	return oarlock.Join(ctx, o, c.runningAddresses()...)
+	return oarlock.Join(ctx, o, c.RunningAddresses()...)
 }
 
 func (c *shardCluster) members(cluster *client.Client, group raft.GroupID) raft.Membership {
@@ -87,12 +77,12 @@ func (c *shardCluster) drainAndRemove(cluster *client.Client, set *oarlock.Shard
 		require.False(c.t, votes || at.Membership.Joint() && slices.ContainsFunc(at.Membership.WantedVoters, func(m raft.Member) bool { return m.ID == id }),
 			"shard %d: %+v", number, at)
 	}
-	if n := c.nodes[id]; n != nil {
+	if n := c.Nodes[id]; n != nil {
 		require.Equal(c.t, 2, n.Server().GroupCount())
 		require.NoError(c.t, n.Leave(c.ctx))
-		delete(c.nodes, id)
+		delete(c.Nodes, id)
 	} else {
-		require.NoError(c.t, c.any().Remove(c.ctx, id))
+		require.NoError(c.t, c.Any().Remove(c.ctx, id))
 	}
 }
 
@@ -108,20 +98,20 @@ func TestRandomOperationsOnServersKeepEveryShardWhole(t *testing.T) {
 	require.NoError(t, err)
 	defer c.load(set, make([]int, 6))()
 	for step := range operationSteps {
-		id, choice := c.running()[random.IntN(len(c.nodes))], random.IntN(6)
-		t.Log("step", step, "choice", choice, "server", id, "of", c.running())
+		id, choice := c.Running()[random.IntN(len(c.Nodes))], random.IntN(6)
+		t.Log("step", step, "choice", choice, "server", id, "of", c.Running())
 		switch {
 		case choice == 0:
 			c.loseDisk(id)
-			c.add(id)(c.tryReplace(c.ctx, id))
-		case choice <= 3 && len(c.nodes) < 7 || len(c.nodes) == 3:
+			c.Add(id)(c.tryReplace(c.ctx, id))
+		case choice <= 3 && len(c.Nodes) < 7 || len(c.Nodes) == 3:
 			voters := len(c.members(cluster, raft.DefaultGroup).Voters)
 			c.join(next)
 			require.Len(t, c.members(cluster, raft.DefaultGroup).Voters, min(voters+1, 5))
 			next++
 		default:
 			if choice == 5 {
-				c.stop(id)
+				c.Stop(id)
 			}
 			before := c.members(cluster, raft.DefaultGroup)
 			c.drainAndRemove(cluster, set, id)
@@ -131,7 +121,7 @@ func TestRandomOperationsOnServersKeepEveryShardWhole(t *testing.T) {
 	}
 	require.NoError(t, cluster.Balance(c.ctx, client.BalanceOptions{}))
 	var replicas []int
-	for _, n := range c.nodes {
+	for _, n := range c.Nodes {
 		replicas = append(replicas, n.Server().GroupCount()-2)
 	}
 	require.LessOrEqual(t, slices.Max(replicas)-slices.Min(replicas), 1, replicas)
@@ -142,37 +132,37 @@ func TestServersBeyondFiveJoinAsLearnersAndTakeOverFromADrainedVoter(t *testing.
 	c := newShardCluster(t, 3, nil)
 	c.create("users", 4)
 	cluster := c.operator(6)
-	require.ErrorContains(t, c.any().Remove(c.ctx, 3), "add a server")
-	require.ErrorIs(t, c.any().Drain(c.ctx, 3), oarlock.ErrPlacement)
+	require.ErrorContains(t, c.Any().Remove(c.ctx, 3), "add a server")
+	require.ErrorIs(t, c.Any().Drain(c.ctx, 3), oarlock.ErrPlacement)
 
 	var joins sync.WaitGroup
-	nodes, errs, addresses := make([]*oarlock.Node, 3), make([]error, 3), c.runningAddresses()
+	nodes, errs, addresses := make([]*oarlock.Node, 3), make([]error, 3), c.RunningAddresses()
 	for i := range nodes {
 		o := c.options(oarlock.ServerID(4 + i))
 		joins.Go(func() { nodes[i], errs[i] = oarlock.Join(c.ctx, o, addresses...) })
 	}
 	joins.Wait()
 	for i := range nodes {
-		c.add(oarlock.ServerID(4+i))(nodes[i], errs[i])
+		c.Add(oarlock.ServerID(4+i))(nodes[i], errs[i])
 	}
 	members := c.members(cluster, raft.DefaultGroup)
 	require.Len(t, members.Voters, 5)
 	learner := members.Learners[0].ID
-	require.NoError(t, c.nodes[learner].WaitReady(c.ctx))
-	require.NoFileExists(t, datadir.Dir(c.options(learner).Dir).Path(datadir.JoiningName))
-	c.stop(learner)
+	require.NoError(t, c.Nodes[learner].WaitReady(c.ctx))
+	require.NoFileExists(t, datadir.Dir(c.Dir(learner)).Path(datadir.JoiningName))
+	c.Stop(learner)
 	c.join(learner)
 	require.Equal(t, members, c.members(cluster, raft.DefaultGroup))
 	require.NoError(t, cluster.Balance(c.ctx, client.BalanceOptions{}))
 
-	require.ErrorContains(t, c.nodes[1].Leave(c.ctx), "member drain 1")
-	c.stop(1)
-	require.NoError(t, c.any().Drain(c.ctx, 1))
-	require.NoError(t, c.any().Drain(c.ctx, 1))
+	require.ErrorContains(t, c.Nodes[1].Leave(c.ctx), "member drain 1")
+	c.Stop(1)
+	require.NoError(t, c.Any().Drain(c.ctx, 1))
+	require.NoError(t, c.Any().Drain(c.ctx, 1))
 	members = c.members(cluster, catalog.Group)
 	require.Len(t, members.Voters, 5)
 	require.Equal(t, oarlock.ServerID(1), members.Learners[0].ID)
-	require.NoError(t, c.any().Remove(c.ctx, 1))
+	require.NoError(t, c.Any().Remove(c.ctx, 1))
 }
 
 func TestReplacementWaitsForEveryShardAndProtectsTheirMajorities(t *testing.T) {
@@ -212,16 +202,16 @@ func TestReplacementWaitsForEveryShardAndProtectsTheirMajorities(t *testing.T) {
 	}
 	refuses.Store(false)
 
-	c.stop(second)
-	replace := raft.Change{Kind: raft.ChangeReplace, Member: raft.Member{ID: second, Address: c.addresses[second], Store: raft.StoreID{1}}}
+	c.Stop(second)
+	replace := raft.Change{Kind: raft.ChangeReplace, Member: raft.Member{ID: second, Address: c.Address(second), Store: raft.StoreID{1}}}
 	_, err = cluster.ChangeAllGroups(c.ctx, raft.MembershipChange{Changes: []raft.Change{replace}}, client.AllGroupsOptions{RetryTime: 1})
 	require.ErrorIs(t, err, client.ErrChangeUnsafe)
 	require.ErrorContains(t, err, "users/0")
 	c.start(second)
 
-	c.add(first)(c.tryReplace(c.ctx, first))
+	c.Add(first)(c.tryReplace(c.ctx, first))
 	c.loseDisk(second)
-	c.add(second)(c.tryReplace(c.ctx, second))
+	c.Add(second)(c.tryReplace(c.ctx, second))
 	c.requireOnlyCurrentStores(cluster, set)
 	c.load(set, counts)()
 }
@@ -230,8 +220,8 @@ func TestForcedRemovalOfADeadServerLeavesTwoWorkingReplicas(t *testing.T) {
 	t.Parallel()
 	c := newShardCluster(t, 3, nil)
 	set := c.create("users", 2)
-	cluster := c.any().Client()
-	c.stop(3)
+	cluster := c.Any().Client()
+	c.Stop(3)
 	remove := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: 3}}}, Forced: true}
 	_, err := cluster.ChangeAllGroups(c.ctx, remove, client.AllGroupsOptions{})
 	require.NoError(t, err)
@@ -266,9 +256,9 @@ func TestDrainNamesAStuckShardAndEndsAfterItsRecovery(t *testing.T) {
 	// The retired group keeps its members for ever, and must not hold anything up.
 	_, err = cluster.RecoverShard(c.ctx, shard.Group, client.RecoverOptions{})
 	require.NoError(t, err)
-	c.add(replaced)(c.tryReplace(c.ctx, replaced))
+	c.Add(replaced)(c.tryReplace(c.ctx, replaced))
 	require.NoError(t, cluster.Drain(c.ctx, drained, client.DrainOptions{}))
-	require.NoError(t, c.any().Remove(c.ctx, drained))
+	require.NoError(t, c.Any().Remove(c.ctx, drained))
 	require.NoError(t, cluster.Balance(c.ctx, client.BalanceOptions{}))
 }
 
@@ -283,11 +273,11 @@ func TestJoinCoversOpenedGroupsBesideShards(t *testing.T) {
 	c.join(2)
 	without := c.options(3)
 	without.OpenGroups = nil
-	third, err := oarlock.Join(c.ctx, without, c.runningAddresses()...)
+	third, err := oarlock.Join(c.ctx, without, c.RunningAddresses()...)
 	require.NoError(t, err)
 	closeAtCleanup(t, third)
 	require.Contains(t, strings.Join(third.Status().Problems, "\n"), "but not groups [2],")
 	for group, voters := range map[raft.GroupID]int{raft.DefaultGroup: 3, 2: 2, catalog.Group: 3} {
-		require.Len(t, c.members(c.any().Client(), group).Voters, voters, "group %d", group)
+		require.Len(t, c.members(c.Any().Client(), group).Voters, voters, "group %d", group)
 	}
 }
