@@ -5,6 +5,7 @@ package world
 import (
 	"context"
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -112,7 +113,9 @@ func (w *world) resolveDivergence() {
 	w.must("state", "release", file, odd.String(), "--confirm", w.cluster.id.String())
 	w.must("leader", "transfer", file, odd.String())
 	for _, s := range without(w.cluster.servers, odd) {
-		w.must("state", "replace", file, s.String(), "--force")
+		if _, err := w.try("state", "replace", file, s.String(), "--force"); err != nil && !strings.Contains(err.Error(), "still quarantined") {
+			w.must("state", "replace", file, s.String(), "--force")
+		}
 	}
 	w.checkHealth()
 	w.mark("forced state")
