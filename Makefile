@@ -14,7 +14,7 @@
 ## make check    check formatting, imports and documents, and run vet and the linters
 ## make test     run all Go, C and Python tests, with the race detector and sanitizers
 ##               parts: test-c test-python test-parity test-s3
-##               not included: test-wheel test-arm64 test-kubernetes test-systemd
+##               not included: test-slow test-wheel test-arm64 test-kubernetes test-systemd
 ## make long     run a randomized test with new seeds for LONG (5m); SEED=n repeats a failure
 ##               RUN=world (default), bugs, sim, shards, torture, random, soak, fuzz or race
 ## make mutants  check that the simulator finds each known bug; ONLY=pattern selects bugs
@@ -32,7 +32,7 @@ PREFIX ?= /usr/local
 LIBDIR ?= $(PREFIX)/lib
 
 .DEFAULT_GOAL := help
-.PHONY: help tools demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check long mutants bench bench-bindings bench-micro build lib install clean
+.PHONY: help tools demo demo-grow demo-restart demo-recover demo-shards demo-upgrade test test-slow quick test-c test-python test-parity test-s3 test-wheel test-arm64 test-kubernetes test-systemd wheel wheel-arm64 check long mutants bench bench-bindings bench-micro build lib install clean
 
 help:
 	@sed -n 's/^## \{0,1\}//p' $(firstword $(MAKEFILE_LIST))
@@ -63,6 +63,10 @@ demo-upgrade: lib
 
 test: tools
 	@GO="$(GO)" sh scripts/test.sh
+
+test-slow: lib
+	@GO="$(GO)" sh scripts/released.sh mixed
+	$(GO) -C bench test ./...
 
 quick: tools
 	@GO="$(GO)" BASE="$(BASE)" sh scripts/quick.sh

@@ -57,7 +57,7 @@ func Test(t *testing.T, command Command) {
 	case *longFlag > 0:
 		first, end := cmp.Or(*seedFlag, 1+trulyRandom()%1e12), time.Now().Add(*longFlag)
 		fmt.Printf("trying seeds from %d for %v\n", first, *longFlag)
-		search(t, first, func(uint64) bool { return time.Now().Before(end) })
+		search(t, first, 50, func(uint64) bool { return time.Now().Before(end) })
 	case *seedFlag != 0:
 		r, output := runProcess(t, *seedFlag, *stepsFlag)
 		fmt.Print(output)
@@ -65,7 +65,7 @@ func Test(t *testing.T, command Command) {
 			t.Error(f)
 		}
 	default:
-		search(t, 1, func(seed uint64) bool { return seed <= shortSeeds })
+		search(t, 1, 4, func(seed uint64) bool { return seed <= shortSeeds })
 	}
 }
 
@@ -115,8 +115,9 @@ func runProcess(t *testing.T, seed uint64, steps string) (r result, output strin
 	return r, string(printed)
 }
 
-// search runs seeds on all processors while more accepts them. It runs the first seed, and every 50th, twice.
-func search(t *testing.T, first uint64, more func(seed uint64) bool) {
+// search runs seeds on all processors while more accepts them. It runs the first seed twice, and then one of
+// every repeatEvery.
+func search(t *testing.T, first, repeatEvery uint64, more func(seed uint64) bool) {
 	var mu sync.Mutex
 	var total result
 	var workers sync.WaitGroup
@@ -128,7 +129,7 @@ func search(t *testing.T, first uint64, more func(seed uint64) bool) {
 				seed++
 				mu.Unlock()
 				r, output := runProcess(t, mine, "")
-				if (mine-first)%50 == 0 {
+				if (mine-first)%repeatEvery == 0 {
 					requireRepeat(t, mine, output)
 				}
 				mu.Lock()
