@@ -284,7 +284,7 @@ func TestFailedCreateAndJoinLeaveNoStore(t *testing.T) {
 	}
 }
 
-func TestStuckNodeForwardsQueriesAndWrites(t *testing.T) {
+func TestStuckNodeRefusesReadsAndForwardsWrites(t *testing.T) {
 	t.Parallel()
 	c := newCodeCluster(t, false)
 	c.Stop(3)
@@ -295,13 +295,16 @@ func TestStuckNodeForwardsQueriesAndWrites(t *testing.T) {
 	_, err := c.Nodes[1].Propose(c.ctx, []byte("block"))
 	require.NoError(t, err)
 	c.count++
-	value, err := n.Query(c.ctx, nil)
+	for _, level := range []oarlock.Consistency{{}, {Level: oarlock.Stale}} {
+		_, err = n.Query(c.ctx, nil, level)
+		require.ErrorIs(t, err, oarlock.ErrBehind)
+		require.ErrorContains(t, err, "Node.Client().Query")
+	}
+	require.NoError(t, c.ctx.Err())
+	c.write(3)
+	value, err := n.Client().Query(c.ctx, nil)
 	require.NoError(t, err)
 	require.Equal(t, strconv.Itoa(c.count), string(value))
-	_, err = n.Query(c.ctx, nil, oarlock.Consistency{Level: oarlock.Stale})
-	require.NoError(t, err)
-	c.write(3)
-	require.ErrorIs(t, n.Server().Barrier(c.ctx, raft.DefaultGroup), oarlock.ErrBehind)
 }
 
 func TestWatchReportsTheStartAndEndOfAProblem(t *testing.T) {

@@ -73,7 +73,7 @@ func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consi
 		defer r.mu.Unlock()
 		r.read = nil
 	}()
-	if _, err := node.node.QueryOwn(ctx, key[:], consistency...); err != nil {
+	if _, err := node.Query(ctx, key[:], consistency...); err != nil {
 		return err
 	}
 	r.mu.Lock()

@@ -111,9 +111,8 @@ func (n *Node) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq2[
 // pass a weaker Consistency. If there is no leader, Query waits for one until ctx is done. A failed query is always
 // safe to retry. If the state machine returns NotYet, Query waits until it has an answer (see docs/waiting.md).
 //
-// Query waits for a state machine that is behind. If the machine is stuck or quarantined, or the disk is full, the leader
-// answers instead. The error matches ErrBehind if the leader fails too, or if its answer is empty. So after an empty
-// answer, this node's state machine is up to date, and you may read its memory.
+// Query waits for a state machine that is behind, and is never forwarded. The error matches ErrBehind if the machine is
+// stuck or quarantined, or if the disk is full. Client().Query sends the query to the leader instead.
 func (n *Node) Query(ctx context.Context, query []byte, consistency ...Consistency) ([]byte, error) {
 	return n.node.Query(ctx, query, consistency...)
 }

@@ -17,33 +17,11 @@ func (n *Node) Propose(ctx context.Context, command []byte) ([]byte, error) {
 	return n.client.Propose(ctx, command)
 }
 
-// Query is like QueryOwn, but asks the leader if this node's replica cannot answer. If that fails too, the error matches
-// both causes.
-func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error) {
-	result, consistency, err := n.queryOwn(ctx, query, consistency)
-	if !cannotAnswer(err) || ctx.Err() != nil {
-		return result, err
-	}
-	result, leaderErr := n.client.Query(ctx, query, consistency...)
-	switch {
-	case leaderErr != nil:
-		return nil, fmt.Errorf("%w; the query to the leader failed too: %w", err, leaderErr)
-	case len(result) == 0:
-		// The caller may use the query as a barrier, and go on to read this node's state machine (decision 100).
-		return nil, err
-	}
-	return result, nil
-}
-
-// QueryOwn reads from this node's own state machine, which is therefore up to date after a success. It waits for an
-// election, a repair, and a state machine that is behind. If the replica cannot answer, the error matches wire.ErrBehind.
-func (n *Node) QueryOwn(ctx context.Context, query []byte, consistency ...raft.Consistency) ([]byte, error) {
-	result, _, err := n.queryOwn(ctx, query, consistency)
-	return result, err
-}
-
-// queryOwn also returns the consistency for a further attempt, with which a waiting query sees no older state.
-func (n *Node) queryOwn(ctx context.Context, query []byte, consistency []raft.Consistency) (result []byte, _ []raft.Consistency, err error) {
+// Query reads from this node's own state machine. It waits for an election, a repair, and a state machine that is behind.
+// If the replica cannot answer, the error matches wire.ErrBehind.
+//
+// The query is never forwarded: callers may rely on the local state machine being up to date when Query returns.
+func (n *Node) Query(ctx context.Context, query []byte, consistency ...raft.Consistency) (result []byte, err error) {
 	var final error
 	err = retry(ctx, func() (err error) {
 		run := n.current.Load()
@@ -54,8 +32,8 @@ func (n *Node) queryOwn(ctx context.Context, query []byte, consistency []raft.Co
 		switch {
 		case err == nil && (len(consistency) == 0 || consistency[0].Level == raft.Linearizable):
 			run.markCaughtUp()
-		case cannotAnswer(err):
-			final = err
+		case errors.Is(err, wire.ErrStalled), errors.Is(err, wire.ErrQuarantined): // waiting does not help
+			final = fmt.Errorf("%w; Node.Client().Query asks the leader", err)
 			return nil
 		case (errors.Is(err, wire.ErrClosed) || errors.Is(err, wire.ErrFenced)) && n.replacing(run):
 			if stopped := n.Err(); stopped != nil && n.current.Load() == run {
@@ -65,12 +43,7 @@ func (n *Node) queryOwn(ctx context.Context, query []byte, consistency []raft.Co
 		}
 		return err
 	})
-	return result, consistency, cmp.Or(final, err)
-}
-
-// cannotAnswer reports whether a replica has refused a query for a reason that waiting does not remove.
-func cannotAnswer(err error) bool {
-	return errors.Is(err, wire.ErrStalled) || errors.Is(err, wire.ErrQuarantined)
+	return result, cmp.Or(final, err)
 }
 
 func (r *serverRun) hasCaughtUp() bool {

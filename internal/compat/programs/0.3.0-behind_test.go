@@ -1,7 +1,6 @@
 package programs
 
 import (
-	"errors"
 	"io"
 	"testing"
 
@@ -10,7 +9,7 @@ import (
 	"github.com/oarlock/oarlock"
 )
 
-// stoppable wraps a state machine. Its commands wait until resume is closed, and it answers an empty query with nothing.
+// stoppable wraps a state machine. Its commands wait until resume is closed, and it answers the query "ping" itself.
 type stoppable struct {
 	machine oarlock.StateMachine
 	resume  chan struct{} // nil if it never waits
@@ -24,10 +23,7 @@ func (s *stoppable) Apply(e oarlock.Entry) []byte {
 }
 
 func (s *stoppable) Query(query []byte) ([]byte, error) {
-	switch string(query) {
-	case "":
-		return nil, nil
-	case "ping":
+	if string(query) == "ping" {
 		return []byte("pong"), nil
 	}
 	return s.machine.Query(query)
@@ -36,7 +32,8 @@ func (s *stoppable) Query(query []byte) ([]byte, error) {
 func (s *stoppable) Snapshot() (oarlock.Snapshot, error) { return s.machine.Snapshot() }
 func (s *stoppable) Restore(r io.Reader) error           { return s.machine.Restore(r) }
 
-// A node with a stuck state machine could wait for ever, or report success for a read that needs its own state.
+// A node with a stuck state machine could wait for ever, or forward a query. A program that reads its machine's memory
+// after a successful query would then see an old state.
 func TestStuckNodeReportsThatItIsBehind(t *testing.T) {
 	ctx := begin(t)
 	first := options(t, 1, &stoppable{machine: words.New()})
@@ -49,12 +46,9 @@ func TestStuckNodeReportsThatItIsBehind(t *testing.T) {
 	count(ctx, t, healthy, "a")
 
 	require.ErrorIs(t, words.Read(ctx, stuck, func(map[string]int) { t.Error("the state is out of date") }), oarlock.ErrBehind)
-	_, err := stuck.Query(ctx, nil)
-	require.ErrorIs(t, err, oarlock.ErrBehind, "an empty query waits for the node's own state machine")
-	answer, err := stuck.Query(ctx, []byte("ping"))
-	if errors.Is(err, oarlock.ErrBehind) {
-		answer, err = stuck.Client().Query(ctx, []byte("ping"))
-	}
+	_, err := stuck.Query(ctx, []byte("ping"))
+	require.ErrorIs(t, err, oarlock.ErrBehind, "the node's memory lacks a write")
+	answer, err := stuck.Client().Query(ctx, []byte("ping"))
 	require.NoError(t, err)
 	require.Equal(t, "pong", string(answer))
 	require.NoError(t, ctx.Err())
