@@ -44,7 +44,7 @@ type unpreparedSnapshot struct{ m *unpreparedLedger }
 func (s unpreparedSnapshot) WriteTo(io.Writer) (int64, error) { return 0, s.m.fail(s.m.lock) }
 func (unpreparedSnapshot) Close() error                       { return nil }
 
-func TestFailedSnapshotOfTheEmptyStateIsReportedAndHangsNothing(t *testing.T) {
+func TestFailedSnapshotOfTheEmptyStateIsReportedAndStopsNothing(t *testing.T) {
 	const cause = "there is no newest item"
 	for name, fail := range map[string]func(lock chan struct{}) error{
 		"error":            func(chan struct{}) error { return errors.New(cause) },
@@ -60,32 +60,38 @@ func TestFailedSnapshotOfTheEmptyStateIsReportedAndHangsNothing(t *testing.T) {
 							events = server.NewSubscription(1000)
 							o.Subscription = events
 						}
-						c.machine = func(*member) statemachine.StateMachine { // A slow first command is no reason to stop.
+						c.machine = func(*member) statemachine.StateMachine { // A slow first command waits for no lock.
 							return &unpreparedLedger{lock: make(chan struct{}, 1), fail: fail, inWriter: inWriter, delay: time.Minute}
 						}
 					}).start()
 					m := c.leader()
 					time.Sleep(time.Second)
-					_, err := m.server.Propose(t.Context(), group, []byte("a"))
-					logged := 0
+					proposed := make(chan error)
+					go func() { _, err := m.server.Propose(t.Context(), group, []byte("a")); proposed <- err }()
+					time.Sleep(30 * time.Second)
+					logged, problems := 0, strings.Join(m.server.Status().Troubles, "\n")
 					for len(events.Events()) > 0 {
 						if e := <-events.Events(); e.Kind == server.EventProblem && strings.Contains(e.Err.Error(), cause) {
 							logged++
 						}
 					}
-					require.Equal(t, 1, logged)
 					if name == "panic under lock" {
-						require.ErrorIs(t, err, server.ErrUnknown)
-						require.ErrorContains(t, err, cause)
-						<-m.server.Done()
-						require.ErrorContains(t, m.server.Err(), cause)
-						<-m.machine.(*unpreparedLedger).lock // as the end of the process would
-						time.Sleep(2 * time.Minute)
-						m.stopBy(func(s *server.Server) error { _ = s.Close(); return nil })
-						m.start()
-						_, err = c.leader().server.Propose(t.Context(), group, []byte("b"))
+						require.Equal(t, 2, logged, "the panic and the wait")
+						require.Regexp(t, cause+".*restart the server", problems)
+						<-m.machine.(*unpreparedLedger).lock // The server cannot know that the wait will not end.
+					} else {
+						require.Equal(t, 1, logged)
+						require.NotContains(t, problems, cause)
 					}
-					require.NoError(t, err)
+					require.NoError(t, <-proposed)
+					time.Sleep(2 * time.Second)
+					require.Empty(t, m.server.Status().Troubles)
+					if name == "panic under lock" {
+						m.stop()
+						m.start()
+						_, err := c.leader().server.Propose(t.Context(), group, []byte("b"))
+						require.NoError(t, err)
+					}
 				})
 			})
 		}

@@ -106,25 +106,20 @@ func (r *replica) failCallsOnHungMachine() {
 		return
 	}
 	r.backlog.callsFailed = true
-	r.failBacklog(errUnknownHung, r.hangRefusal)
-}
-
-// failBacklog fails the commands that wait for the state machine, and the reads for which readErr returns an error.
-func (r *replica) failBacklog(commandErr error, readErr func(*query) error) {
 	for _, j := range r.backlog.applies {
 		for i := range j.batch.Waiters {
-			r.answer(&j.batch.Waiters[i], nil, commandErr)
+			r.answer(&j.batch.Waiters[i], nil, errUnknownHung)
 		}
 	}
 	for _, w := range r.waiters[r.waitersHead:] { // these entries are committed but not yet dispatched
-		r.answer(w.Done, nil, commandErr)
+		r.answer(w.Done, nil, errUnknownHung)
 	}
 	clear(r.waiters)
 	r.waiters, r.waitersHead = r.waiters[:0], 0
 	for _, j := range r.backlog.queries {
 		for i := range j.allQueries {
 			q := &j.allQueries[i]
-			if why := readErr(q); why != nil && claimAnswer(&q.claimed) {
+			if why := r.hangRefusal(q); why != nil && claimAnswer(&q.claimed) {
 				r.answer(q.done, nil, why)
 			}
 		}

@@ -65,9 +65,6 @@ func (r *replica) finishStoppedTurn() *work {
 	r.leaveLinks()
 	r.work.Fenced = r.stopErr
 	r.emitEvent(Event{Kind: EventFenced, Err: r.stopErr})
-	if errors.Is(r.stopErr, errLockedAfterPanic) { // the apply queue will never complete its calls
-		r.failBacklog(apply.UnknownError(why), func(*query) error { return why })
-	}
 	r.waiters = append(r.waiters, r.newWaiters...)
 	r.newWaiters = nil
 	for _, w := range r.waiters[r.waitersHead:] {

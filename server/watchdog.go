@@ -1,7 +1,6 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"path"
 	"runtime"
@@ -20,14 +19,12 @@ const (
 	stackSampleInterval = 10 * time.Second
 	// stackSampleBytesMax limits the memory for a sample. Goroutines beyond the limit are not examined.
 	stackSampleBytesMax = 64 << 20
-	// lockedAfterPanicTimeout is how long a state machine may wait for a lock after a panic that it has survived.
+	// lockedAfterPanicTimeout is how long a state machine waits for a lock after a panic before that is reported.
 	lockedAfterPanicTimeout = 3 * time.Second
 )
 
-var errLockedAfterPanic = errors.New("the state machine waits for a lock that a panic has left locked")
-
 // watchdog reports a state machine that calls into oarlock and waits, which usually means that it waits for itself
-// (decision 52). It stops the replica of one that waits for a lock after a panic (decision 101). The timer runs only
+// (decision 52). It also reports one that waits for a lock after a panic (decision 101). The timer runs only
 // while the apply queue is busy. The queue's mutex guards all fields.
 type watchdog struct {
 	timer *time.Timer
@@ -55,7 +52,7 @@ func (l *jobQueue) stopWatchdog() {
 	if w := l.watchdog; w != nil && w.armed {
 		w.armed = false
 		w.timer.Stop()
-		l.setSelfWait(nil)
+		l.setBlocked(nil)
 	}
 }
 
@@ -71,34 +68,32 @@ func (l *jobQueue) checkProgress() {
 	w, applied := l.watchdog, l.g.replica.applier.Applied()
 	if w.steps != l.steps || w.applied != applied || w.since.IsZero() {
 		w.steps, w.applied, w.since = l.steps, applied, time.Now()
-		l.setSelfWait(nil)
+		l.setBlocked(nil)
 	} else {
 		since := w.since
 		l.mu.Unlock() // the event loop takes the mutex, and must not wait for a sample
 		calls, fresh := l.g.s.stacks.sampleAfter(since)
-		blocked := calls[l.address()]
-		if blocked.lock && time.Since(since) >= lockedAfterPanicTimeout {
-			l.g.stopIfLockedByPanic()
-		}
 		l.mu.Lock()
 		if l.closed != nil {
 			return
 		}
-		if blocked.call != "" {
-			l.setSelfWait(selfWaitError(l.g.id, blocked.call))
-		} else if fresh {
-			l.setSelfWait(nil)
+		switch blocked, panicked := calls[l.address()], l.g.replica.applier.SurvivedPanic(); {
+		case blocked.call != "":
+			l.setBlocked(selfWaitError(l.g.id, blocked.call))
+		case blocked.lock && panicked != nil && time.Since(since) >= lockedAfterPanicTimeout:
+			l.setBlocked(lockedAfterPanicError(l.g.id, panicked))
+		case fresh:
+			l.setBlocked(nil)
 		}
 	}
 	l.armWatchdog()
 }
 
-// stopIfLockedByPanic stops a replica whose state machine waits for a lock, if no command has returned since a panic.
-func (g *group) stopIfLockedByPanic() {
-	if cause := g.replica.applier.SurvivedPanic(); cause != nil {
-		g.inbox.stop(fmt.Errorf("%w: %w; restart the server, and release locks with defer", errLockedAfterPanic, cause))
-		g.wake()
-	}
+// lockedAfterPanicError describes a suspicion, which must not stop the replica: a slow command can have the same stack.
+func lockedAfterPanicError(group raft.GroupID, panicked error) error {
+	cause, _, _ := strings.Cut(panicked.Error(), "\n")
+	return fmt.Errorf("the state machine of group %d waits for a lock that a panic may have left locked (%s); "+
+		"if this lasts, restart the server, and release locks with defer", group, cause)
 }
 
 // InternalSurvivedPanic reports that the default group's state machine has panicked before the server was opened. It
@@ -110,8 +105,8 @@ func (s *Server) InternalSurvivedPanic(err error) {
 	s.hub.publish([]Event{{Kind: EventProblem, Group: raft.DefaultGroup, Err: err}})
 }
 
-// setSelfWait reports the problem, or withdraws it if err is nil. The caller holds l.mu.
-func (l *jobQueue) setSelfWait(err error) {
+// setBlocked reports the problem, or withdraws it if err is nil. The caller holds l.mu.
+func (l *jobQueue) setBlocked(err error) {
 	if err != nil || l.watchdog.reported {
 		l.watchdog.reported = err != nil
 		l.g.s.SetProblem(fmt.Sprintf("blocked call in the state machine of group %d", l.g.id), err)

@@ -2,9 +2,13 @@ package programs
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"io"
+	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -44,8 +48,10 @@ func (b *notebook) Restore(r io.Reader) error {
 	return err
 }
 
+var errReported = errors.New("the status names the panic")
+
 // A server could ask for a snapshot of the empty state, and then stop or hang. If the panic leaves a lock locked, the node
-// may stop once, with an error that names the panic. It must run after a restart, as under a supervisor.
+// may hang once, with a problem that names the panic. It must run after a restart.
 func TestStateMachineNeedsNoSnapshotOfItsEmptyState(t *testing.T) {
 	t.Parallel()
 	for _, repair := range []string{"false", "true"} {
@@ -55,12 +61,19 @@ func TestStateMachineNeedsNoSnapshotOfItsEmptyState(t *testing.T) {
 				o := options(t, 1, machine)
 				o.Settings = map[string]string{"log.repair": repair}
 				n := running(t)(oarlock.Create(o))
-				whileRunning, cancel := context.WithCancel(ctx)
-				defer cancel()
-				go func() { <-n.Done(); cancel() }()
-				_, err := n.Propose(whileRunning, []byte("a"))
+				untilReported, cancel := context.WithCancelCause(ctx)
+				defer cancel(nil)
+				go func() {
+					for untilReported.Err() == nil {
+						if strings.Contains(fmt.Sprint(n.Status().Problems), "index out of range") {
+							cancel(errReported)
+						}
+						time.Sleep(50 * time.Millisecond)
+					}
+				}()
+				_, err := n.Propose(untilReported, []byte("a"))
 				if err != nil && careless {
-					require.ErrorContains(t, n.Err(), "index out of range")
+					require.ErrorIs(t, context.Cause(untilReported), errReported)
 					machine.mu.RUnlock() // as the end of the process would
 					require.NoError(t, n.Close())
 					o.Machine = &notebook{careless: true}
