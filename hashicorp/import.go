@@ -33,7 +33,7 @@ type ImportOptions struct {
 	// Dirs maps the ids of the stopped servers to their directories, or to copies. Pass as many as you have.
 	Dirs map[raft.ServerID]string
 	// LogFile is the path of the bolt file with the log, relative to each directory. Default: the one file directly in the
-	// directory that holds log entries, or else raft.db.
+	// directory that holds log entries, or else raft.db. If you set it, Import looks at no other bolt file.
 	LogFile string
 	// SnapshotDir is the directory that was given to the file snapshot store, relative to each directory. It contains the
 	// subdirectory "snapshots". Default: the directory itself.
@@ -57,8 +57,8 @@ type Imported struct {
 
 // Import reads the directories of a stopped hashicorp/raft cluster, rebuilds the state in fsm, and writes it to a new
 // backup file for oarlock.Restore. fsm must be empty; discard it afterwards. Import reads logs of raft-boltdb v1 and v2
-// and file snapshots, and never writes to them. It fails if a directory has later entries in a log of raft-wal, or in
-// another bolt file beside an empty log. After an error there is no file.
+// and file snapshots, and never writes to them. It fails if a directory has later entries in a log of raft-wal, or, if
+// LogFile is not set, in another bolt file beside an empty log. After an error there is no file.
 //
 // Import uses the server that would win an election, and executes its whole log, as that server would as leader. The
 // state therefore has every acknowledged write, and may have some whose callers never got an answer. All indexes of the

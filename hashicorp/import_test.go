@@ -140,7 +140,7 @@ func TestImportOfARandomHistoryKeepsEveryAcknowledgedWrite(t *testing.T) {
 			for _, dir := range old.dirs {
 				moveLog(t, dir, moved)
 			}
-			for _, logFile := range []string{"", "raft.db", moved} {
+			for _, logFile := range []string{"", moved} {
 				state, _, err := importState(t, hashicorp.ImportOptions{Dirs: old.dirs, LogFile: logFile}, false)
 				if err != nil && logFile != moved {
 					require.ErrorContains(t, err, moved+" ends at entry")
@@ -205,7 +205,15 @@ func TestImportRefusesToMissTheEntriesOfAnotherStore(t *testing.T) {
 		_, imported, err := importState(t, dirsOf(dir), false)
 		if c.refusal != "" {
 			require.ErrorContains(t, err, c.refusal, name)
-			continue
+			named := dirsOf(dir)
+			named.LogFile = "raft.db"
+			_, again, namedErr := importState(t, named, false)
+			if strings.HasPrefix(c.refusal, "wal ends") {
+				require.ErrorContains(t, namedErr, c.refusal, name)
+				continue
+			}
+			require.ErrorContains(t, err, "set ImportOptions.LogFile", name)
+			imported, err = again, namedErr
 		}
 		require.NoError(t, err, name)
 		require.EqualValues(t, max(c.entries, c.snapshot), imported.Index, name)

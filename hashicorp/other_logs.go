@@ -19,17 +19,17 @@ import (
 type logSearch struct {
 	path string // of the log that the import reads
 	last uint64 // the highest index in that log and in the snapshot
-	// stale is set if the log is empty or ends before the snapshot, so that nothing shows that the server has used it.
-	// Otherwise only raft-wal counts, to which applications move, and what cannot be read is skipped.
-	stale bool
-	seen  map[string]bool // directories, without symbolic links
+	// doubtful is set if nothing shows that this is the server's log: the caller has not named it, and it is empty or ends
+	// before the snapshot. Otherwise only raft-wal counts, to which applications move, and what cannot be read is skipped.
+	doubtful bool
+	seen     map[string]bool // directories, without symbolic links
 }
 
 // refuseOtherLogs returns an error if another store in the server's directory has entries after the last one of s.
 func (s *source) refuseOtherLogs(ctx context.Context, o ImportOptions) error {
 	search := logSearch{
 		path: s.log.path, last: max(s.log.last, s.snapshot.Index),
-		stale: s.log.last == 0 || s.log.last < s.snapshot.Index, seen: make(map[string]bool),
+		doubtful: o.LogFile == "" && (s.log.last == 0 || s.log.last < s.snapshot.Index), seen: make(map[string]bool),
 	}
 	for id, dir := range o.Dirs {
 		if id != s.id {
@@ -73,7 +73,7 @@ func (l logSearch) visit(ctx context.Context, dir string) error {
 			err = l.visit(ctx, path)
 		case walSegmentName.MatchString(file.Name()):
 			segment = path
-		case l.stale && path != l.path:
+		case l.doubtful && path != l.path:
 			err = l.checkBolt(path)
 		}
 		if err != nil {
@@ -105,17 +105,17 @@ func (l logSearch) checkBolt(path string) error {
 	if other.last <= l.last {
 		return nil
 	}
-	return fmt.Errorf("%s has no entry after %d, but %s ends at entry %d: set ImportOptions.LogFile to that file, "+
-		"or move it away if it is not this server's log", l.path, l.last, path, other.last)
+	return fmt.Errorf("%s has no entry after %d, but %s ends at entry %d: set ImportOptions.LogFile to the one that is "+
+		"this server's log", l.path, l.last, path, other.last)
 }
 
 // unreadable returns the error for something that may be the log, but cannot be read. It returns nil for nil.
 func (l logSearch) unreadable(err error) error {
-	if err == nil || !l.stale {
+	if err == nil || !l.doubtful {
 		return nil
 	}
-	return fmt.Errorf("%s has no entry after %d, and the search for another log has failed; make this file readable, "+
-		"or move it away if it is not the log: %w", l.path, l.last, err)
+	return fmt.Errorf("%s has no entry after %d, and the search for another log has failed; set ImportOptions.LogFile "+
+		"to this server's log: %w", l.path, l.last, err)
 }
 
 // walSegmentName matches a file of raft-wal: the index of its first entry, and an id. The newest one sorts last.
