@@ -252,7 +252,7 @@ func (r *replica) newLocalQueryJob(local query) *queryJob {
 }
 
 // QueryLocal reads this server's local state, which may be arbitrarily stale. It works without a leader. On a server
-// that is not the leader, it fails with ErrBehind if the state machine is stuck at entries that the leader has executed.
+// that is not the leader, it fails with ErrBehind if the state machine is stuck (see docs/reads.md).
 func (s *Server) QueryLocal(ctx context.Context, group raft.GroupID, q []byte) ([]byte, error) {
 	result, err := s.await(ctx, ErrNotSent, func(w *blockingCall) { s.SubmitLocal(group, w.copyIfCancellable(ctx, q), w) })
 	return s.awaitAnswer(ctx, group, q, result, err)

@@ -22,8 +22,7 @@ var errDiskFullBehind = fmt.Errorf("%w: its disk is full, so it receives no new 
 var errApplyQueueFull = fmt.Errorf("%w: the entries that wait for its state machine exceed "+
 	"sizes.unapplied_bytes_max; read from another server", ErrBehind)
 
-var errMachineStuck = fmt.Errorf("%w: its state machine has stopped at entries that the leader has executed; "+
-	"read from another server", wire.ErrStalled)
+var errMachineStuck = fmt.Errorf("%w: its state machine has stopped making progress; read from another server", wire.ErrStalled)
 
 var errMachineHung = fmt.Errorf("%w: the state machine is unresponsive", ErrBehind)
 
@@ -61,22 +60,24 @@ func (r *replica) noteLeaderProgress(now time.Duration, executed raft.Index) {
 }
 
 // A state machine is stuck after this many maximum election timeouts without progress. The longer time applies while
-// long pauses are normal: during the catch-up after a start, a snapshot, and the trial restore of a rollback.
+// long pauses are normal: during the catch-up after a start, a snapshot, and the trial restore of a rollback. It also
+// applies if no leader has reported that it has finished the same entries.
 const (
 	stuckTimeouts     = 8
 	stuckTimeoutsLong = 100
 )
 
-// stuckAt returns when the state machine counts as stuck, or raft.Never. The time runs from when the leader has finished
-// the same entries, and is at least as long as the leader needed for them.
+// stuckAt returns when the state machine counts as stuck, or raft.Never. The time runs from when the leader was last
+// known to be busy with the same entries, and is at least as long as the leader has spent on them.
 func (r *replica) stuckAt() time.Duration {
 	h, hangs := r.node.Hung()
-	if !hangs || r.role == raft.RoleLeader || r.lag.leaderExecuted < h.Until {
+	if !hangs || r.role == raft.RoleLeader {
 		return raft.Never
 	}
 	limit := stuckTimeouts * r.group.ElectionTimeoutMax
 	// A leader that has executed nothing reports entry 1.
-	if catchingUp := r.lag.catchUpTo > 1 && h.Next <= r.lag.catchUpTo; catchingUp || r.snapshot.running || r.rollback.runningTrials > 0 {
+	catchingUp := r.lag.catchUpTo > 1 && h.Next <= r.lag.catchUpTo
+	if catchingUp || r.lag.leaderExecuted < h.Until || r.snapshot.running || r.rollback.runningTrials > 0 {
 		limit = stuckTimeoutsLong * r.group.ElectionTimeoutMax
 	}
 	leaderTook := max(r.lag.leaderBusyAt-h.Since, 0)

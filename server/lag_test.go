@@ -184,6 +184,31 @@ func TestRestartedServerIsNotStuckAtALongCommandOfItsLog(t *testing.T) {
 	})
 }
 
+func TestOwnReadOutlastsABusyLeaderButNotALostOne(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
+		c, reader := clusterWithSlowFollower(t, 0, func(*cluster) {})
+		gate := make(chan struct{})
+		defer close(gate)
+		for _, m := range c.members {
+			m.machine.(*delayedLedger).release = gate
+		}
+		c.leader().server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("hang")}, make(resultChannel, 1))
+		time.Sleep(electionTimeoutMax)
+		answer := make(resultChannel, 1)
+		reader.server.SubmitLocal(group, nil, answer)
+		time.Sleep(150 * electionTimeoutMax)
+		require.Empty(t, answer, "the leader is no further ahead")
+
+		c.isolate(reader)
+		time.Sleep(140 * electionTimeoutMax)
+		require.Empty(t, answer, "the state machine gets as long again as the leader has spent")
+		time.Sleep(20 * electionTimeoutMax)
+		require.Len(t, answer, 1)
+		require.ErrorIs(t, (<-answer).err, wire.ErrStalled)
+		require.ErrorIs(t, reader.server.Barrier(t.Context(), group), wire.ErrStalled)
+	})
+}
+
 func TestFollowerThatIsBrieflyBehindServesReads(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
 		c, slow := clusterWithSlowFollower(t, electionTimeoutMax/10, func(*cluster) {})
