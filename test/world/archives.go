@@ -89,6 +89,7 @@ func (w *world) requireCatchUp() error {
 		time.Sleep(5 * time.Second)
 		s, err := w.restore(w.cluster.archive)
 		if err == nil {
+			w.requirePastState(s, "the newest state of the archive")
 			err = w.explain(s, due, w.Elapsed())
 		}
 		return err
@@ -127,8 +128,8 @@ func (w *world) loseObject() {
 	s, err := w.restore(copied)
 	if err != nil && checkErr == nil {
 		w.report(ruleTruth, "the check passes although the restore fails", fmt.Errorf("%w\n%s", err, output))
-	} else if err == nil && !slices.ContainsFunc(w.ledgers, func(l *ledger) bool { return l.current().began > w.cluster.began }) {
-		w.require(w.explain(s, w.cluster.began, w.Elapsed()), ruleLedger, "the state of a damaged archive")
+	} else if err == nil {
+		w.requirePastState(s, "the state of a damaged archive")
 	}
 	w.own(os.RemoveAll(copied))
 }

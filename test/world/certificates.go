@@ -90,6 +90,8 @@ func (w *world) changeCertificates() {
 	w.requireServed(leaked, "a client before its revocation")
 	w.own(os.WriteFile(revoked, []byte(leakedName+"\n"), 0o600))
 	time.Sleep(5 * time.Second)
-	w.requireDenied(leaked, "a revoked client")
+	if leaked.writeOnce(w.random.IntN(len(w.ledgers)), callMax) == nil {
+		w.fail(rulePolicy, "a revoked client can write", "the call has succeeded")
+	}
 	w.own(os.Remove(revoked))
 }

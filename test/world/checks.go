@@ -3,6 +3,7 @@
 package world
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -23,12 +24,16 @@ func (w *world) check() {
 	w.requireServed(w.service.writer, "the service")
 	began := w.Elapsed()
 	w.observe(w.readCluster(w.cluster), began, w.Elapsed(), "a new client's read")
+	for _, s := range w.cluster.servers {
+		if s.node != nil {
+			w.require(w.eventually(func() error { return w.callNode(s) }), ruleProgress, "a program's own node does not serve it")
+		}
+	}
 	for _, reached := range w.service.outstanding {
 		w.require(w.eventually(reached), ruleProgress, "a waiter is left behind")
 	}
 	if w.tls {
-		w.requireDenied(w.service.reader, "a client with the right to read")
-		w.requireNoFeed(w.service.reader)
+		w.requireReadOnly(w.service.reader)
 	}
 	if w.cluster.archiver != nil && w.cluster.hasLeft(w.cluster.archiverKnows) {
 		w.checkArchiverFollows()
@@ -37,6 +42,24 @@ func (w *world) check() {
 		w.checkHold()
 	}
 	w.requireRunning(w.cluster.servers...)
+}
+
+// callNode writes and reads in the process of a program that embeds a server.
+func (w *world) callNode(s *server) (err error) {
+	w.requireRunning(s)
+	s.process.Do(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), callMax)
+		defer cancel()
+		if _, err = w.write(ctx, w.ledgers[0], s.node); err != nil {
+			return
+		}
+		var value string
+		began := w.Elapsed()
+		if value, err = w.service.read(ctx, s.node); err == nil {
+			w.require(w.ledgers[0].observeRead(value, began, w.Elapsed()), ruleLedger, "a read of a node")
+		}
+	})
+	return err
 }
 
 // checkServiceFollows runs when none of the servers is left that the service's clients knew at their start.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/oarlock/oarlock"
@@ -139,6 +140,15 @@ func (w *world) explain(s state, from, to moment) error {
 	return nil
 }
 
+// requirePastState requires that each group had its value at some time.
+func (w *world) requirePastState(s state, what string) {
+	for i, value := range s {
+		if !slices.ContainsFunc(w.ledgers[i].eras, func(e *era) bool { return e.explain(value, 0, w.Elapsed()) == nil }) {
+			w.fail(ruleLedger, what, fmt.Errorf("%s: %w", w.ledgers[i].name, w.ledgers[i].current().explain(value, 0, w.Elapsed())))
+		}
+	}
+}
+
 // beginEras records that the known values of the state have replaced those of the cluster.
 func (w *world) beginEras(s state) {
 	for i, value := range s {
@@ -199,31 +209,34 @@ func (w *world) serves(k *connection) error {
 	return nil
 }
 
-// requireDenied requires that the client can write to no group.
-func (w *world) requireDenied(k *connection, who string) {
-	for group := range k.groups {
-		if k.writeOnce(group, 3*time.Second) == nil {
-			w.report(rulePolicy, who+" can write", w.ledgers[group].name)
-			return
-		}
-	}
-}
-
 // only is an option for a client that knows just one server at first.
 func only(s *server) func(*client.Options) {
 	return func(o *client.Options) { o.Addresses = map[raft.ServerID]string{s.id: s.address()} }
 }
 
-// requireNoFeed requires that the client can read the commands of no group.
-func (w *world) requireNoFeed(k *connection) {
+// requireReadOnly requires that the servers deny a client both writes and the feed, in every group.
+func (w *world) requireReadOnly(k *connection) {
 	for i, group := range k.groups {
-		if w.asClient(3*time.Second, func(ctx context.Context) error {
-			reader := group.OpenFeed(1, feed.Options{Snapshot: true})
-			defer reader.Close()
-			_, err := reader.Next(ctx)
-			return err
-		}) == nil {
-			w.fail(rulePolicy, "a client without the right reads the feed", w.ledgers[i].name)
-		}
+		w.requireDenied("a client with the right to read can write", func() error { return k.writeOnce(i, callMax) })
+		w.requireDenied("a client with the right to read can follow the feed", func() error {
+			return w.asClient(callMax, func(ctx context.Context) error {
+				reader := group.OpenFeed(1, feed.Options{Snapshot: true})
+				defer reader.Close()
+				_, err := reader.Next(ctx)
+				return err
+			})
+		})
 	}
+}
+
+func (w *world) requireDenied(breach string, call func() error) {
+	w.require(w.eventually(func() error {
+		err := call()
+		if err == nil {
+			w.report(rulePolicy, breach, "the call has succeeded")
+		} else if errors.Is(err, client.ErrDenied) {
+			return nil
+		}
+		return err
+	}), ruleProgress, "a client without the right gets no answer")
 }

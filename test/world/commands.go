@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -65,14 +64,18 @@ func taskOf(args []string) string {
 	return "oarlock " + strings.Join(args[:slices.IndexFunc(args, func(a string) bool { return strings.ContainsAny(a, "/-") })], " ")
 }
 
-// alreadyDone matches the refusals of a repeated command whose first run has worked.
-var alreadyDone = regexp.MustCompile(`already|is not a member|no shard set`)
+// doneRefusals has the errors with which commands report that an interrupted run has done their work.
+var doneRefusals = map[string]string{
+	"oarlock shards delete": "no shard set",
+	"oarlock member remove": "is not a member",
+}
 
 // repeat runs a command until it succeeds or finds its work done, for at most calmMax.
 func (w *world) repeat(args ...string) (output string, err error) {
 	err = w.eventually(func() (err error) {
 		w.requireRunning(w.cluster.servers...)
-		if output, err = w.try(args...); err != nil && alreadyDone.MatchString(err.Error()) {
+		output, err = w.try(args...)
+		if refusal, ok := doneRefusals[taskOf(args)]; ok && strings.Contains(output, refusal) {
 			return nil
 		}
 		return err

@@ -84,7 +84,7 @@ func (w *world) relocate() {
 	}
 	w.add(w.prepare(3)...)
 	if forced && w.attempt(append(w.member("remove", old...), "--force")...) == nil {
-		w.mark("forced removal")
+		w.markStep("forced removal")
 		w.retire(old...)
 		old = nil
 	}
@@ -152,7 +152,7 @@ func (w *world) joinFromServer() {
 		time.Sleep(5 * time.Second)
 		if output, _ := w.try("status", w.cluster.file); !strings.Contains(output, "rights differ") {
 			reader := w.mustConnect(w.cluster, readerName, only(s))
-			w.requireDenied(reader, "a client with the right to read")
+			w.requireReadOnly(reader)
 			reader.close()
 		}
 	}
@@ -250,6 +250,7 @@ func (w *world) damage(path string) {
 	switch at := w.random.IntN(max(1, used)); w.random.IntN(3) {
 	case 0:
 		w.logf("  deleting %s", path)
+		w.markStep("deleted file")
 		w.own(os.Remove(path))
 	case 1:
 		w.logf("  cutting %s at byte %d of %d", path, at, used)

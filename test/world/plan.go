@@ -135,7 +135,7 @@ func newShape(random *rand.Rand) shape {
 		s.shards = 1 + random.IntN(4)
 	}
 	if s.model {
-		s.edit = []edit{editMigration, editMigration, editNewField, editInitialValue}[random.IntN(4)]
+		s.edit = []edit{editMigration, editMigration, editMigration, editNewField, editNewField, editInitialValue}[random.IntN(6)]
 	} else {
 		s.onDisk = s.groups == 1 && oneIn(3)
 	}

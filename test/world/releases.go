@@ -118,7 +118,6 @@ func (w *world) resolveDivergence() {
 		}
 	}
 	w.checkHealth()
-	w.mark("forced state")
 	source := w.cluster.archive
 	if source == "" {
 		source = w.historyOf(odd)

@@ -29,6 +29,7 @@ type service struct {
 	outstanding      []func() error // each returns an error while a worker lacks an answer that is due
 	stirredAt        moment
 	stirred          chan struct{}
+	earlyTimers      int
 	lastAcknowledged map[*era]*write
 }
 
@@ -63,7 +64,7 @@ func (v *service) resume() {
 				func(ctx context.Context) { v.keepReading(ctx, l, reader) },
 				func(ctx context.Context) { v.keepWaiting(ctx, l, reader) },
 				func(ctx context.Context) { v.keepLeasing(ctx, l, writer) },
-				func(ctx context.Context) { v.follow(ctx, l, v.writer.groups[i]) },
+				func(ctx context.Context) { v.follow(ctx, i) },
 			} {
 				if ctx := v.ctx; n == 0 || v.w.random.IntN(1+len(v.w.ledgers)) < 2 {
 					v.workers.Go(func() { work(ctx) })
@@ -244,13 +245,15 @@ func (v *service) keepLeasing(ctx context.Context, l *ledger, to caller) {
 		awaited = name
 		err = v.awaitExpiry(ctx, to, name)
 		if awaited = ""; err == nil && v.w.Elapsed()-began < ttl {
-			v.w.report(ruleLedger, "a timer fires early", fmt.Errorf("by %.3f s, in %s", (began+ttl-v.w.Elapsed()).Seconds(), l.name))
+			v.earlyTimers++
+			v.w.report(ruleLedger, "a timer fires early", fmt.Errorf("case %d of the run, by %.3f s, in %s", v.earlyTimers, (began+ttl-v.w.Elapsed()).Seconds(), l.name))
 		}
 	}
 }
 
 // follow reads a feed. Its words must be those of the value, without a gap or a repeat.
-func (v *service) follow(ctx context.Context, l *ledger, of *client.Client) {
+func (v *service) follow(ctx context.Context, group int) {
+	l, of := v.w.ledgers[group], v.writer.groups[group]
 	e := l.current()
 	var items []*write
 	var lastErr error
@@ -263,12 +266,12 @@ func (v *service) follow(ctx context.Context, l *ledger, of *client.Client) {
 				last = shown
 			}
 		}
-		if last == 0 && (lastErr == nil || errors.Is(lastErr, feed.ErrGone)) {
-			return nil // Its beginning is not known.
+		if last == 0 { // The feed may have begun after the last write.
+			return errors.Join(errors.New("it has no item"), lastErr, v.writer.writeOnce(group, callMax))
 		}
 		return lacking(last, due, lastErr)
 	})
-	for ; v.think(ctx); items = nil {
+	for ; ; items = nil {
 		for item, err := range of.Feed(ctx, feed.Now, feed.Options{}) {
 			if lastErr = err; err != nil {
 				break
@@ -286,5 +289,6 @@ func (v *service) follow(ctx context.Context, l *ledger, of *client.Client) {
 		if !errors.Is(lastErr, feed.ErrGone) || !v.w.shortLog {
 			return
 		}
+		time.Sleep(time.Second)
 	}
 }

@@ -128,7 +128,7 @@ func (w *world) recoverShards() {
 	case hanging:
 		w.service.suspend()
 		time.Sleep(wakeAt - w.Elapsed() - time.Second)
-		w.mark("hanging majority")
+		w.markStep("hanging majority")
 		w.cutPower(others...)
 		time.Sleep(w.between(time.Second, 10*time.Second))
 		lost[0].node, lost[1].node = nodes[0], nodes[1]
@@ -136,7 +136,7 @@ func (w *world) recoverShards() {
 		w.start(others...)
 		w.service.resume()
 	case w.oneIn(3):
-		w.mark("lost servers boot first")
+		w.markStep("lost servers boot first")
 		w.cutPower(others...)
 		w.boot(lost, others)
 	case w.oneIn(2):
@@ -167,7 +167,7 @@ func (w *world) recoverEach(holders [][]*server, lost []*server) state {
 		}
 	}
 	w.require(w.explain(s, w.cluster.began, w.Elapsed()), ruleLedger, "the state of a recovered shard")
-	w.mark("recovered shard")
+	w.markStep("recovered shard")
 	w.service.connect() // A feed does not follow a recovery.
 	return s
 }

@@ -31,7 +31,8 @@ type world struct {
 	random  *rand.Rand
 	result  result
 	move    string
-	marks   []string // what has happened that an expected failure can depend on
+	// marks and stepMarks name what has happened in the run and in this step, for the expected failures.
+	marks, stepMarks []string
 
 	operator, storage, spare *virtual.Machine // spare runs the restores that only test a backup
 	authority                *authority
@@ -97,7 +98,7 @@ func run(s *virtual.System, command Command, p plan, seed uint64, keep func(numb
 	w.check()
 	for i, step := range p.steps {
 		if keep(i + 1) {
-			w.move, w.random = step.name, rand.New(rand.NewPCG(step.seed, 0))
+			w.move, w.stepMarks, w.random = step.name, nil, rand.New(rand.NewPCG(step.seed, 0))
 			w.logf("step %d: %s, with servers %v", i+1, step.name, ids(w.cluster.servers))
 			w.result.Steps++
 			step.run(w)
@@ -135,7 +136,7 @@ func (w *world) shorten(text string) string {
 // report records a failure that leaves the cluster usable. The run goes on if the failure is expected.
 func (w *world) report(rule, what string, detail any) {
 	f := failure{Move: w.move, Rule: rule, What: what, Detail: w.shorten(fmt.Sprint(detail))}
-	f.Expected = expectedName(f, w.marks)
+	f.Expected = expectedName(f, slices.Concat(w.marks, w.stepMarks))
 	w.result.Failures = append(w.result.Failures, f)
 	if w.logf("FAILURE %v", f); f.Expected == "" {
 		w.exit()
@@ -158,6 +159,8 @@ func (w *world) require(err error, rule, what string) {
 func (w *world) own(err error) { w.require(err, ruleHarness, "the test's own call") }
 
 func (w *world) mark(what string) { w.marks = append(w.marks, what) }
+
+func (w *world) markStep(what string) { w.stepMarks = append(w.stepMarks, what) }
 
 func (w *world) oneIn(n int) bool { return w.random.IntN(n) == 0 }
 
