@@ -104,6 +104,9 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		return err
 	}
 	if f.outputFile != "" {
+		if err := refuseStoreAsScratch(f.scratch, dirs); err != nil {
+			return err
+		}
 		f.scratch = cmp.Or(f.scratch, filepath.Dir(f.outputFile))
 	}
 	var survivors []*config.Stopped
@@ -120,6 +123,16 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		return recoverGroups(ctx, survivors, unreadable, f)
 	}
 	return recoverGroup(ctx, survivors, unreadable, f)
+}
+
+// refuseStoreAsScratch catches `--scratch $UNSET DATA_DIR...`, which would leave the writes of the first directory out.
+func refuseStoreAsScratch(scratch string, dirs []string) error {
+	hasStore, _ := datadir.Dir(scratch).HasStore() // Copying a log reports a directory that cannot be used.
+	if scratch == "" || !hasStore || refuseRepeatedDirs(append([]string{scratch}, dirs...)) != nil {
+		return nil
+	}
+	return withCode(exitUsage, fmt.Errorf("--scratch %s is a data directory, and its writes would not be recovered; nothing was "+
+		"written. Pass it as a DATA_DIR too, or choose another directory", scratch))
 }
 
 // recoverGroup recovers the group that the survivors were opened with.
