@@ -27,6 +27,8 @@ func (c *Client) ForGroup(group raft.GroupID) (*Client, error) {
 // Group returns the client for a group of the same cluster; 0 means the default group. The result belongs to the client
 // that New has returned: it works until that one is closed, and its own Close does nothing.
 //
+// Its backups cover only that group, also for 0 in a cluster with shards.
+//
 // All these clients share one connection to each server. Each has its own sessions, Seen, backoff and limits, and costs
 // no time while it has no call. Feeds, backups and the other calls that open a connection of their own still do so.
 func (c *Client) Group(id raft.GroupID) *Client {
