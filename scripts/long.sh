@@ -60,7 +60,7 @@ fi
 export GO LONG SEED
 
 case $RUN in
-fuzz | race) [ -z "$SEED" ] || wrong "RUN=$RUN has no seed: leave out SEED" ;;
+bugs | fuzz | race) [ -z "$SEED" ] || wrong "RUN=$RUN has no seed: leave out SEED" ;;
 esac
 case $RUN in # These divide the time themselves.
 world) exec sh scripts/world.sh ;;

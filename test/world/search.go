@@ -42,12 +42,15 @@ const shortSeeds = 12
 
 // Test is the whole test. Each run has a process of its own, which is this program again.
 func Test(t *testing.T, command Command) {
+	p, err := newPlan(*seedFlag, list(*onlyFlag))
 	switch {
 	case !virtual.Available():
 		t.Skip("it needs its own build: sh scripts/world.sh")
+	case err != nil:
+		t.Fatal(err)
+	case *stepsFlag != "" && (*seedFlag == 0 || *longFlag > 0):
+		t.Fatal("STEPS selects steps of one run: set SEED too")
 	case *dirFlag != "":
-		p, err := newPlan(*seedFlag, list(*onlyFlag))
-		require.NoError(t, err)
 		virtual.Run(t, *seedFlag, *dirFlag, func(s *virtual.System) {
 			if *verboseFlag {
 				s.Log = os.Stdout

@@ -138,9 +138,11 @@ func (w *world) report(rule, what string, detail any) {
 	f := failure{Move: w.move, Rule: rule, What: what, Detail: w.shorten(fmt.Sprint(detail))}
 	f.Expected = expectedName(f, slices.Concat(w.marks, w.stepMarks))
 	w.result.Failures = append(w.result.Failures, f)
-	if w.logf("FAILURE %v", f); f.Expected == "" {
+	if f.Expected == "" {
+		w.logf("FAILURE %v", f)
 		w.exit()
 	}
+	w.logf("expected failure %s (test/world/expected.go): %v", f.Expected, f)
 }
 
 // fail records a failure, and ends the run.

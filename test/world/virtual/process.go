@@ -3,6 +3,7 @@
 package virtual
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"slices"
@@ -147,9 +148,12 @@ func (Output) Write(b []byte) (int, error) {
 	if len(p.output) > outputBytesMax {
 		p.output = slices.Delete(p.output, 0, outputBytesMax/2)
 	}
+	unfinished := bytes.LastIndexByte(p.output, '\n') + 1
 	p.output = append(p.output, b...)
-	if s := p.Machine.system; s.Log != nil {
-		fmt.Fprintf(s.Log, "%10.3f [%s] %s", s.Elapsed().Seconds(), p.Name, b)
+	for line := range bytes.Lines(p.output[unfinished:]) {
+		if s := p.Machine.system; s.Log != nil && line[len(line)-1] == '\n' {
+			fmt.Fprintf(s.Log, "%10.3f [%s] %s", s.Elapsed().Seconds(), p.Name, line)
+		}
 	}
 	return len(b), nil
 }
