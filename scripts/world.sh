@@ -5,7 +5,7 @@
 cd "$(dirname "$0")/.." || exit 1
 [ "$(uname)" = Linux ] || { echo "skipped: the test of the whole product needs Linux"; exit 0; }
 [ "$1" != bugs ] || exec "${GO:-go}" run ./sim/mutants -go="${GO:-go}" -world="${LONG:-30m}"
-. test/world/virtual/overlay.sh
+. test/world/internal/virtual/overlay.sh
 
 # The command's other tests are left out, because they start real processes. The flags are those of scripts/test.sh.
 files=$("$GO" list -f '{{range .GoFiles}}cmd/oarlock/{{.}} {{end}}' ./cmd/oarlock) || exit 1

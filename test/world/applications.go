@@ -13,7 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/statemachine/kv"
-	"github.com/oarlock/oarlock/test/world/virtual"
+	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
 // caller is a client of one group, or a node.

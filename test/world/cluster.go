@@ -13,7 +13,7 @@ import (
 
 	"github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/test/world/virtual"
+	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
 const (

@@ -11,7 +11,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/oarlock/oarlock/test/world/virtual"
+	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
 // launch starts the oarlock command. All commands get the operator's certificate, because the command keeps its TLS

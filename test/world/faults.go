@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/oarlock/oarlock/test/world/virtual"
+	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
 // A fault hits one server, or the cluster's surroundings. begin returns the function that ends it.

@@ -14,7 +14,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/test/world/virtual"
+	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
 // service is the application's users. Its two clients live as long as the cluster, and its workers check every answer.

@@ -17,11 +17,14 @@ import (
 	"strings"
 	"time"
 
-	"github.com/oarlock/oarlock/test/world/virtual"
+	"github.com/oarlock/oarlock/test/world/internal/virtual"
 )
 
 // Command runs the oarlock command, and returns its exit status.
 type Command func(args []string) int
+
+// Output is where the command must print. It gives the text to the virtual process that writes it.
+type Output = virtual.Output
 
 // world is the state of one run.
 type world struct {

@@ -23,7 +23,7 @@ overlay=$PWD/build/virtual/overlay.json
 	change() {
 		sed -E "$3" "$goroot/src/$1" >"$out/changed.$$" || exit 1
 		if [ "$(diff "$goroot/src/$1" "$out/changed.$$" | grep -c '^>')" -ne "$2" ]; then
-			echo "$1 has changed in $("$GO" version): build with the version in go.mod, or adapt test/world/virtual/overlay.sh" >&2
+			echo "$1 has changed in $("$GO" version): build with the version in go.mod, or adapt test/world/internal/virtual/overlay.sh" >&2
 			exit 1
 		fi
 		add "$1" <"$out/changed.$$"
@@ -41,7 +41,7 @@ overlay=$PWD/build/virtual/overlay.json
 	}
 
 	# Every random choice comes from the seed, and no goroutine is preempted by real time.
-	add runtime/virtual.go <test/world/virtual/testdata/runtime.go
+	add runtime/virtual.go <test/world/internal/virtual/testdata/runtime.go
 	change runtime/rand.go 2 's/^\tglobalRand.state.Init\(\*seed\)/clear(seed[:]); &/
 s/^func rand\(\) uint64 \{/& if getg().bubble != nil { return virtualRand() }/'
 	change runtime/select.go 1 's/j := cheaprandn\(/j := virtualRandn(/'
