@@ -178,8 +178,18 @@ func (h *testCluster) stopWith(r *testServer, end func(*server.Server) error) {
 
 // crash stops a server and discards the data that it had not synced.
 func (h *testCluster) crash(r *testServer, seed uint64) {
+	// Writes fail before the copy is taken. Otherwise the server could act on a save that the copy lacks.
+	powerCut := errors.New("power cut")
+	for _, call := range []memlog.Call{memlog.CallSave, memlog.CallCompact, memlog.CallDestroy} {
+		r.log.Fail(call, 1, powerCut)
+	}
 	kept := r.log.CrashCopy(seed)
-	h.stopWith(r, (*server.Server).CloseNow)
+	h.stopWith(r, func(s *server.Server) error {
+		if err := s.CloseNow(); !errors.Is(err, powerCut) {
+			return err
+		}
+		return nil
+	})
 	r.log = kept
 }
 

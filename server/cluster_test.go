@@ -196,8 +196,18 @@ func reopenLog(t *testing.T, l *memlog.Log) *memlog.Log {
 
 // crash stops the server, and discards what its log had not synced at that moment.
 func (m *member) crash(seed uint64) {
+	// Writes fail before the copy is taken. Otherwise the server could act on a save that the copy lacks.
+	powerCut := errors.New("power cut")
+	for _, call := range []memlog.Call{memlog.CallSave, memlog.CallCompact, memlog.CallDestroy} {
+		m.log.Fail(call, 1, powerCut)
+	}
 	kept := m.log.CrashCopy(seed)
-	m.stopBy((*server.Server).CloseNow)
+	m.stopBy(func(s *server.Server) error {
+		if err := s.CloseNow(); !errors.Is(err, powerCut) {
+			return err
+		}
+		return nil
+	})
 	m.log = kept
 }
 
@@ -224,6 +234,12 @@ func (c *cluster) leader() *member {
 			}
 		}
 		time.Sleep(20 * time.Millisecond)
+	}
+	for _, m := range c.members {
+		if m.server != nil {
+			st, _ := m.server.GroupStatus(group)
+			c.t.Logf("server %d: %+v", m.id, st)
+		}
 	}
 	c.t.Fatal("no leader")
 	return nil
