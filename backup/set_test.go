@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -64,8 +65,7 @@ func encodeSet(t *testing.T, parts ...testPart) []byte {
 var exampleSet = []testPart{{1, 40, "one"}, {7, 0, ""}, {3, 41, "three"}}
 
 func TestSetOfTenThousandGroupsIsReadAsAStreamAndInAnyOrder(t *testing.T) {
-	seed := rand.Uint64()
-	t.Log("seed", seed)
+	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	var parts []testPart
 	want := map[raft.GroupID]string{}

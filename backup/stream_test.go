@@ -12,11 +12,12 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
 func TestStateOfUnknownSizeComesBack(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for _, size := range []int{0, 1, 200, 256<<10 - 1, 256 << 10, 512<<10 + 1, random.IntN(1 << 20)} {
 		state := make([]byte, size)

@@ -94,8 +94,7 @@ func newGroupsClient(t *testing.T, dial func(context.Context, string) (net.Conn,
 
 // The client knows only server 1, which often hosts none of the additional groups.
 func TestGroupsListsEveryGroupOfAReachableServer(t *testing.T) {
-	seed := rand.Uint64()
-	t.Log("seed", seed)
+	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for range 15 {
 		placements := make([]groupPlacement, 3)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
@@ -37,10 +38,9 @@ func (h *testCluster) restartAll(image []*memlog.Log) (copies []*memlog.Log) {
 // Every command is unique. The oracle is the leader's state: an acknowledged command was executed, and a refused one was
 // not. A client that has seen more than the group has must be told once, and no client is told without a cause.
 func TestNoClientIsMisledAfterTheDisksGoBackToAnImage(t *testing.T) {
-	for run := range 8 {
-		seed := rand.Uint64()
-		t.Log("seed", seed)
-		withCluster(t, func(_ *testing.T, h *testCluster) { runDiskImages(h, rand.New(rand.NewPCG(seed, 0))) },
+	seed := testcluster.Seed(t)
+	for run := range uint64(8) {
+		withCluster(t, func(_ *testing.T, h *testCluster) { runDiskImages(h, rand.New(rand.NewPCG(seed, run))) },
 			func(h *testCluster) { h.manualFinalize = run%2 == 0 })
 	}
 }

@@ -65,8 +65,7 @@ func TestClientRightsFollowItsCertificate(t *testing.T) {
 // Each server has another value of rights.feed; the last one is random.
 func TestFeedIsShownOnlyToClientsWithItsRight(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testcluster.Seed(t)
 	random, ca := rand.New(rand.NewPCG(seed, 0)), testcluster.NewAuthority(t)
 	names := []string{"app:reader", "app:writer", "app:unlisted", "app:ops"}
 	some := slices.DeleteFunc(slices.Clone(names), func(string) bool { return random.IntN(2) == 0 })

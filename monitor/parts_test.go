@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -36,7 +37,7 @@ func TestEveryKindOfEventIsASentence(t *testing.T) {
 
 func TestQuantileLiesInTheBucketOfTheTrueValue(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
+	seed := testcluster.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for range 200 {
 		took := server.Status{}.Latency.Disk

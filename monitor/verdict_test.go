@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -100,8 +101,7 @@ func TestEveryPageNoticesAServerThatFallsSilentAndReturns(t *testing.T) {
 
 // The oracle knows which servers run, and on which side of a partition.
 func TestEveryPageJudgesRandomCrashesAndPartitions(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testcluster.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	synctest.Test(t, func(t *testing.T) {
 		n := 3 + r.IntN(3)

@@ -37,9 +37,10 @@ round() {
 		;;
 	random)
 		export OARLOCK_SEED="$seed"
-		tests='RandomLifecycle|RandomOperationsOnServers|PodsKeepOneHistory|RandomRollingUpgrades|ShardsExecuteEachWriteOnce'
-		tests="$tests|ShardsThatComeMoveAndGo|StatusReportsExactlyTheShards"
-		check . ./internal/node ./server ./server/servertest ./monitor ./cmd/oarlock -run "$tests" && (cd hashicorp && check ./...)
+		found=$(git grep -p 'testcluster\.Seed(' -- '*_test.go' | grep '=func Test') || exit 1
+		tests=$(echo "$found" | sed 's/.*=func //; s/(.*//' | paste -sd '|' -)
+		# shellcheck disable=SC2046
+		check $(echo "$found" | sed 's|[^/]*=.*||; s|^|./|' | sort -u) -run "$tests" && (cd hashicorp && check ./...)
 		;;
 	soak) OARLOCK_SEED=$seed check ./cmd/oarlock -run TestHistoryIsLinearizable -v -exec "sh '$PWD/scripts/alone.sh'" ;;
 	race) check -race ./... || exit 1 ;;

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -96,8 +97,7 @@ func TestLeaderWithABlockedAdmissionTransfersLeadership(t *testing.T) {
 // commands keep the order in which they were submitted.
 func TestAdmissionKeepsOrderAndOutcomesAcrossLeaderChanges(t *testing.T) {
 	inBubble(t, func(t *testing.T) {
-		seed := rand.Uint64()
-		t.Log("seed", seed)
+		seed := testcluster.Seed(t)
 		random := rand.New(rand.NewPCG(seed, 0))
 		c := newCluster(t, 3, withAdmission).start()
 		var commands []string

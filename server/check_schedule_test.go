@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -34,8 +35,7 @@ func TestChecksAfterARestartWaitForTheOtherGroups(t *testing.T) {
 }
 
 func TestEachOfThousandsOfGroupsIsCheckedAndAboutAHundredASecond(t *testing.T) {
-	seed := rand.Uint64()
-	t.Log("seed", seed)
+	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	groups, first, restart := 1000+random.IntN(2000), 1+random.Uint64N(1<<41), 1+time.Duration(random.Int64N(int64(time.Hour)))
 	for _, step := range []func(*replica, time.Duration){(*replica).askForCheck, (*replica).leadChecks} {

@@ -21,6 +21,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/feed"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -529,8 +530,7 @@ func TestFeedEndsWithItsServerItsClientOrItsContext(t *testing.T) {
 
 func TestFeedOfAClientHasNoGapAndNoRepeatUnderRandomFaults(t *testing.T) {
 	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
-		seed := rand.Uint64()
-		t.Log("seed", seed)
+		seed := testcluster.Seed(t)
 		random := rand.New(rand.NewPCG(seed, 0))
 		c := newCluster(t, 3, kind, withWholeLog).start()
 		var board switchboard

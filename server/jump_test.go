@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -139,10 +140,9 @@ func stateUntil(state string, until raft.Index) string {
 
 func TestEachRestoredClusterHasHigherFencingTokensThanAllBeforeIt(t *testing.T) {
 	forEachMachineKind(t, func(t *testing.T, kind func(*cluster)) {
-		for range 3 {
-			seed := rand.Uint64()
-			t.Log("seed", seed)
-			l := &lineage{t: t, random: rand.New(rand.NewPCG(seed, 0)), kind: kind}
+		seed := testcluster.Seed(t)
+		for run := range uint64(3) {
+			l := &lineage{t: t, random: rand.New(rand.NewPCG(seed, run)), kind: kind}
 			l.use(newCluster(t, 1, kind).start())
 			for range 4 {
 				l.use(l.restore())

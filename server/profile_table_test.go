@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -105,7 +106,7 @@ func (w *profileWorld) calmRound(leader int) (notices int) {
 }
 
 func TestProfilesConvergeAndThenCauseNoTraffic(t *testing.T) {
-	first := rand.Uint64()
+	first := testcluster.Seed(t)
 	for seed := first; seed < first+300; seed++ {
 		w := &profileWorld{random: rand.New(rand.NewPCG(seed, 0))}
 		n := 2 + w.random.IntN(4)

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"golang.org/x/net/http2"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/sharedport"
 )
@@ -50,7 +51,7 @@ func openings(t *testing.T) []opening {
 }
 
 func TestMoreBytesNeverChangeADecision(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	for _, o := range openings(t) {
 		require.Equal(t, o.owner, sharedport.Recognize(o.bytes), "%q", o.bytes)
@@ -75,7 +76,7 @@ func connect(t *testing.T, port *sharedport.Inbox) net.Conn {
 }
 
 func TestEachOwnerGetsAllBytesHoweverTheyArrive(t *testing.T) {
-	all, seed := openings(t), rand.Uint64()
+	all, seed := openings(t), testcluster.Seed(t)
 	synctest.Test(t, func(t *testing.T) {
 		random, port := rand.New(rand.NewPCG(seed, 0)), sharedport.NewInbox(nil)
 		node, application := sharedport.Split(port)

@@ -10,12 +10,10 @@ import (
 	"testing"
 
 	"github.com/oarlock/oarlock"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
-var (
-	seedFlag  = flag.Uint64("seed", 0, "seed of the random operations; 0 picks one")
-	stepsFlag = flag.Int("steps", 16, "number of random operations")
-)
+var stepsFlag = flag.Int("steps", 16, "number of random operations")
 
 // A counterOracle knows the bounds of the counter. Every command adds 1.
 type counterOracle struct {
@@ -65,8 +63,7 @@ type randomRun struct {
 }
 
 func TestRandomOperationsOnMixedLanguagesKeepTheCounter(t *testing.T) {
-	seed := cmp.Or(*seedFlag, rand.Uint64())
-	t.Logf("-seed=%d", seed)
+	seed := testcluster.Seed(t)
 	r := &randomRun{
 		random: rand.New(rand.NewPCG(seed, 0)), oracle: counterOracle{t: t}, voters: []int{1, 2, 3}, lastID: 3,
 		working: map[*process]bool{}, highest: map[*process]uint64{}, deployed: 2, active: 2,

@@ -18,6 +18,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -51,8 +52,7 @@ func (c *testCluster) importInto(set, lines string) string {
 func TestKeysMoveFromGroupOneIntoSetsAndScanLikeASortedList(t *testing.T) {
 	t.Parallel()
 	c := startedCluster(t, 1)
-	seed := rand.Uint64()
-	t.Log("seed", seed)
+	seed := testcluster.Seed(t)
 	random, model, lines := rand.New(rand.NewPCG(seed, 0)), map[string]string{}, ""
 	for n := range 400 {
 		key, value := strconv.FormatUint(random.Uint64N(1<<(2+random.IntN(14))), 3), strconv.Itoa(n)

@@ -10,6 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/vmihailenco/msgpack/v5"
+
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 func valuesOf(state []byte) (string, error) {
@@ -46,7 +48,7 @@ state["At"] = extension -1 "\x00\x00\x00\x01"
 }
 
 func TestChangeOfOneValueChangesOneLineOfTheStateAsText(t *testing.T) {
-	seed := rand.Uint64()
+	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	var numbers []*int
 	var generate func(depth int) any

@@ -16,6 +16,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/compat"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -89,8 +90,7 @@ type typedCluster struct {
 }
 
 func (app typedApplication) upgradeAndDowngrade(t *testing.T) {
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
+	seed := testcluster.Seed(t)
 	single := app.startReleased(t, 1)
 	c := app.startReleased(t, 3)
 	c.random, c.oracle = rand.New(rand.NewPCG(seed, 0)), single.toCluster

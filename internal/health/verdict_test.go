@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -153,7 +154,7 @@ func (w world) reports(group raft.GroupID, hidden ...raft.ServerID) (reports []w
 
 func TestVerdictAgreesWithTryingEverySetOfFailures(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
+	seed := testcluster.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	levels := make(map[Level]int)
 	for range 1000 {
@@ -182,7 +183,7 @@ func TestVerdictAgreesWithTryingEverySetOfFailures(t *testing.T) {
 // only a server itself reports its other defects.
 func TestPartialVerdictIsNeitherGreenNorWrong(t *testing.T) {
 	t.Parallel()
-	seed := rand.Uint64()
+	seed := testcluster.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	for range 3000 {
 		w := randomWorld(r)

@@ -13,10 +13,11 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
 
 const contenderDirVariable = "OWNDIR_TEST_CONTENDER"
@@ -104,8 +105,7 @@ func TestLockIsHeldExactlyUntilItsHolderUnlocksOrDies(t *testing.T) {
 		return
 	}
 	t.Parallel()
-	seed := uint64(time.Now().UnixNano())
-	t.Logf("seed %d", seed)
+	seed := testcluster.Seed(t)
 	random, dir := rand.New(rand.NewPCG(seed, 0)), t.TempDir()
 	keepAlive, stopChildren, err := os.Pipe()
 	require.NoError(t, err)

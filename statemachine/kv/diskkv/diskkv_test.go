@@ -9,6 +9,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/statemachine/pebblestate"
@@ -55,8 +56,7 @@ func requireSameAnswers(t *testing.T, r *rand.Rand, want *kv.Machine, got *Machi
 }
 
 func TestStoreOnDiskCannotBeToldFromTheStoreInMemory(t *testing.T) {
-	seed := rand.Uint64()
-	t.Log("seed", seed)
+	seed := testcluster.Seed(t)
 	r := rand.New(rand.NewPCG(seed, 0))
 	options := pebblestate.Options{FS: vfs.NewMem()}
 	memory := kv.New()
