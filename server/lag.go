@@ -35,6 +35,7 @@ type lagState struct {
 	leaderExecuted raft.Index    // from the latest heartbeat; zero if the leader's version does not report it
 	catchUpTo      raft.Index    // the first such index since the start
 	leaderBusyAt   time.Duration // the latest heartbeat from a leader that had not finished this machine's batch either
+	ledAt          time.Duration // the latest turn in which this server was the leader
 }
 
 // readRefusals has the errors with which a replica refuses reads. They are nil while it serves them.
@@ -68,7 +69,8 @@ const (
 )
 
 // stuckAt returns when the state machine counts as stuck, or raft.Never. The time runs from when the leader was last
-// known to be busy with the same entries, and is at least as long as the leader has spent on them.
+// known to be busy with the same entries, and is at least as long as the leader has spent on them. That leader
+// may have been this server.
 func (r *replica) stuckAt() time.Duration {
 	h, hangs := r.node.Hung()
 	if !hangs || r.role == raft.RoleLeader {
@@ -80,7 +82,7 @@ func (r *replica) stuckAt() time.Duration {
 	if catchingUp || r.lag.leaderExecuted < h.Until || r.snapshot.running || r.rollback.runningTrials > 0 {
 		limit = stuckTimeoutsLong * r.group.ElectionTimeoutMax
 	}
-	leaderTook := max(r.lag.leaderBusyAt-h.Since, 0)
+	leaderTook := max(r.lag.leaderBusyAt, r.lag.ledAt, h.Since) - h.Since
 	return h.Since + leaderTook + max(limit, leaderTook)
 }
 
@@ -118,7 +120,7 @@ func (r *replica) updateLag(now time.Duration) {
 		r.lag.restoring, r.lag.restoringSince = restoring, now
 	}
 	if r.role == raft.RoleLeader {
-		r.lag.catchUpTo = 1
+		r.lag.catchUpTo, r.lag.ledAt = 1, now
 	}
 	switch wrong, missing := r.wrongProgramError(), r.missingStateError(); {
 	case wrong != nil:

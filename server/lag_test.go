@@ -113,6 +113,7 @@ func TestOwnReadFailsOnlyIfTheMachineIsStuck(t *testing.T) {
 				for range 4 {
 					checkOwnReads(t, c, random)
 				}
+				checkReadOfSlowLeader(t, c, random)
 			})
 		})
 	}
@@ -165,6 +166,21 @@ func checkOwnReads(t *testing.T, c *cluster, random *rand.Rand) {
 	c.awaitSameState()
 	require.NoError(t, reader.server.Barrier(t.Context(), group))
 	require.Zero(t, reader.status().Unapplied.Bytes)
+}
+
+// checkReadOfSlowLeader lets the followers finish a long command first, so that the leader steps down while it works.
+func checkReadOfSlowLeader(t *testing.T, c *cluster, random *rand.Rand) {
+	old, delay := c.leader(), 6*time.Second+time.Duration(random.Int64N(int64(20*time.Second)))
+	for _, m := range c.members {
+		m.machine.(*delayedLedger).delay.Store(int64(delay))
+	}
+	old.machine.(*delayedLedger).delay.Store(int64(delay * 7 / 4))
+	old.server.Submit(server.Proposal{Group: group, Kind: raft.KindCommand, Command: []byte("long")}, make(resultChannel, 1))
+	time.Sleep(delay * 3 / 2)
+	require.NotEqual(t, raft.RoleLeader, old.status().Role)
+	_, err := old.server.QueryLocal(t.Context(), group, nil)
+	time.Sleep(delay)
+	require.NoError(t, err)
 }
 
 func TestRestartedServerIsNotStuckAtALongCommandOfItsLog(t *testing.T) {
