@@ -178,6 +178,14 @@ func TestImportRefusesToMissTheEntriesOfAnotherStore(t *testing.T) {
 		withWAL(dir)
 		require.NoError(t, os.WriteFile(filepath.Join(dir, "wal", "00000000000000000008-0000000000000009.wal"), []byte("unknown format"), 0o600))
 	}
+	withTornWAL := func(dir string) {
+		withWAL(dir)
+		newest := filepath.Join(dir, "wal", "00000000000000000007-0000000000000001.wal")
+		content, err := os.ReadFile(newest)
+		require.NoError(t, err)
+		copy(content[(len(strings.TrimRight(string(content), "\x00"))+7)&^7:], "garbage!")
+		require.NoError(t, os.WriteFile(newest, content, 0o600))
+	}
 	nine := slices.Repeat([]uint64{2}, 9)
 	other := writeServer(t, storeV1, nine...)
 	for name, c := range map[string]struct {
@@ -197,6 +205,9 @@ func TestImportRefusesToMissTheEntriesOfAnotherStore(t *testing.T) {
 		"a raft-wal, partly converted": {8, 4, withWAL, "wal ends at entry 9"},
 		"a raft-wal, converted":        {9, 4, withWAL, ""},
 		"a raft-wal in the snapshot":   {0, 9, withWAL, ""},
+		"a torn raft-wal":              {5, 4, withTornWAL, "wal ends at entry 9"},
+		"a torn raft-wal, converted":   {9, 4, withTornWAL, ""},
+		"a raft-wal, damaged late":     {5, 4, withDamagedWAL, "wal ends at entry 7"},
 		"an unreadable raft-wal":       {0, 9, withDamagedWAL, "unknown version"},
 	} {
 		dir := writeServer(t, storeV2, nine[:c.entries]...)

@@ -84,7 +84,7 @@ func (l logSearch) visit(ctx context.Context, dir string) error {
 		return nil
 	}
 	last, err := lastWALIndex(segment)
-	if err != nil || last <= l.last {
+	if last <= l.last {
 		return l.unreadable(err)
 	}
 	return fmt.Errorf("%s has no entry after %d, but the raft-wal log in %s ends at entry %d: convert that log to a bolt file "+
@@ -123,6 +123,8 @@ var walSegmentName = regexp.MustCompile(`^[0-9]{20}-[0-9a-f]{16}\.wal$`)
 
 // lastWALIndex returns the index at which a log of raft-wal ends, given its newest segment. A segment has a header and
 // then frames, and is filled up with zeros. Each frame has a type and a length, and is padded to 8 bytes.
+//
+// With an error, such as for a write that a crash has torn, it returns the index that the log is known to reach.
 func lastWALIndex(segment string) (uint64, error) {
 	const (
 		magic, headerBytes                           = 0x58eb6b0d, 32
@@ -134,7 +136,7 @@ func lastWALIndex(segment string) (uint64, error) {
 	}
 	file, err := os.Open(segment)
 	if err != nil {
-		return 0, err
+		return max(first, 1) - 1, err
 	}
 	defer file.Close() //nolint:errcheck // The file was only read.
 	from, next, synced := bufio.NewReader(file), first, first
@@ -143,12 +145,12 @@ func lastWALIndex(segment string) (uint64, error) {
 		if _, err = from.Discard(skip); err == nil {
 			err = binary.Read(from, binary.LittleEndian, &word)
 		}
-		payload := int((word>>32 + 7) &^ 7)
+		payload, last := int((word>>32+7)&^7), max(synced, 1)-1
 		switch kind := byte(word); {
 		case err != nil && !errors.Is(err, io.EOF):
-			return 0, fmt.Errorf("%s: %w", segment, err)
+			return last, fmt.Errorf("%s: %w", segment, err)
 		case word == frameNone:
-			return max(synced, 1) - 1, nil
+			return last, nil
 		case at == 0 && word == magic:
 			skip = headerBytes - 8
 		case at > 0 && kind == frameEntry:
@@ -158,7 +160,7 @@ func lastWALIndex(segment string) (uint64, error) {
 		case at > 0 && kind == frameSync: // It has a checksum instead of a length.
 			synced, skip = next, 0
 		default:
-			return 0, fmt.Errorf("%s is damaged, or has an unknown version of the format of raft-wal", segment)
+			return last, fmt.Errorf("%s is damaged, or has an unknown version of the format of raft-wal", segment)
 		}
 	}
 }
