@@ -114,11 +114,14 @@ func isFile(path string) bool {
 
 // emptyFlags lists the flags that make a command work on something else if they are empty, as they are when a script
 // passes an unset variable. For other flags, an empty value is invalid or a harmless default.
-var emptyFlags = []struct{ name, refusal, warning string }{
+// An entry without a command applies to all.
+var emptyFlags = []struct{ command, name, refusal, warning string }{
+	// The command would replace data that the script has not named.
 	{name: "shards", refusal: "name a set"},
-	{name: "from-backup", refusal: "name a backup"},
-	{name: "from-archive", refusal: "name an archive"},
-	// Scripts may pass these on purpose, and no value of the flag would keep more data.
+	{command: "recover", name: "from-backup", refusal: "name a backup"},
+	// Scripts may pass these on purpose, and the empty value destroys nothing that another one would keep.
+	{command: "init", name: "from-backup", warning: "nothing is restored, and the new cluster has no data"},
+	{name: "from-archive", warning: "no archive is read"},
 	{name: "until", warning: "the newest state is used"},
 	{name: "set", warning: "all sets are listed"},
 }
@@ -127,7 +130,7 @@ var emptyFlags = []struct{ name, refusal, warning string }{
 func checkEmptyFlags(c *cobra.Command, _ []string) error {
 	for _, e := range emptyFlags {
 		switch flag := c.Flags().Lookup(e.name); {
-		case flag == nil || !flag.Changed || flag.Value.String() != "":
+		case flag == nil || !flag.Changed || flag.Value.String() != "", e.command != "" && e.command != c.Name():
 		case e.refusal != "":
 			return withCode(exitUsage, fmt.Errorf("--%s is empty; %s, or leave the flag out", e.name, e.refusal))
 		default:

@@ -169,9 +169,7 @@ func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
 	for message, words := range map[string][]string{
 		"--shards is empty":                        {"rollback", path, "b", "--shards", ""},
 		"--shards is empty; name a set":            {"lock", "--shards=", "name", "--", "true"},
-		"--from-backup is empty":                   {"init", path, "--from-backup", ""},
 		"--from-backup is empty; name a backup":    {"recover", "--group", "users/0", "--from-backup", ""},
-		"--from-archive is empty":                  {"backup", "--from-archive", "", filepath.Join(dir, "b")},
 		"--scratch has no value before --dry-run":  {"rollback", path, "b", "--scratch", "--dry-run"},
 		"--scratch has no value before --shards":   {"rollback", path, "b", "--scratch", "--shards=users"},
 		"--data has no value before --from-backup": {"init", path, "--data", "--from-backup=b"},
@@ -181,4 +179,7 @@ func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
 	require.NoFileExists(t, path)
 	oarlock(t, "backup", "--info", dir, "--until", "").fails(t, exitFailed, "warning: --until is empty, so the newest state is used")
 	oarlock(t, "init", path, "--from-backup=b", "--until=").fails(t, exitFailed, "warning: --until is empty", "no such file")
+	oarlock(t, "backup", "--from-archive=", path, "b").fails(t, exitUsage, "warning: --from-archive is empty", "no such file")
+	require.Contains(t, oarlock(t, "init", path, "--members=1", "--from-backup=").stderr, "warning: --from-backup is empty")
+	require.FileExists(t, path)
 }

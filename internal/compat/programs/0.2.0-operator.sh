@@ -2,7 +2,7 @@
 # `kv import` stricter, and began the status with a verdict. An operator's script uses all of these.
 expect() { [ "$2" = "$1" ] || { echo "expected '$1', got '$2'"; exit 1; }; }
 
-oarlock init cluster.toml --members 1 --port "${PORT:-4671}"
+oarlock init cluster.toml --members 1 --port "${PORT:-4671}" --from-backup "" # an optional backup
 oarlock node cluster.toml 1 &
 server=$!
 trap 'kill "$server" && wait "$server"' EXIT
