@@ -214,6 +214,7 @@ def test_a_store_refuses_a_class_with_another_application_name(cluster_of):
     members = cluster_of(1)
     members.start(First, 1)
     members.calls[1].add("bolt")
+    wait_until(lambda: any(members.directory.rglob("application-*.record")))  # The name is recorded in the background.
     other = oarlock.replicated(application="shop")(dataclass(type("Other", (First,), {})))
     with pytest.raises(oarlock.Error, match=r'(?s)"stock".*"shop"|"shop".*"stock"'):
         members.start(other, 1)

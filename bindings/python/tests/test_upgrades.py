@@ -124,6 +124,9 @@ def test_the_status_names_the_server_that_prevents_a_version():
     with oarlock.testing.Cluster(Euros, 2, application="cash") as cluster:
         client = cluster.client()
         assert client.propose(b"5", TIMEOUT) == b"5"
+        # A leader records the name in the background, in the same queue as its snapshots.
+        client.transfer_leadership(1, TIMEOUT)
+        cluster.server(1).snapshot(TIMEOUT)
         cluster.stop(1)
         cluster.set_machine(Cents, application="till")
         with pytest.raises(oarlock.ConfigError, match='"cash"'):
