@@ -82,6 +82,9 @@ func (k *keeper) delete(ctx context.Context, objects []object) error {
 		if err := k.store.Delete(ctx, o.name()); err != nil {
 			return err
 		}
+		if o.kind == kindFull {
+			k.Logger.Info("deleted a full backup", "entry", uint64(o.last), "retention", k.Retention)
+		}
 	}
 	return nil
 }
