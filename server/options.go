@@ -213,7 +213,7 @@ const entryOverhead = 48
 func (o Options) Validate() error {
 	switch {
 	case o.Log == nil:
-		return errors.New("server: Options.Log is missing: set it to a log, such as one from pebblelog.Open")
+		return errors.New("server: Options.Log is missing: set it to a log, such as one from seglog.Open")
 	case o.Snapshots == nil:
 		return errors.New("server: Options.Snapshots is missing: use persistentlog.OpenFiles")
 	case o.Transport == nil:
