@@ -122,6 +122,7 @@ var emptyFlags = []struct{ command, name, refusal, warning string }{
 	// Scripts may pass these on purpose, and the empty value destroys nothing that another one would keep.
 	{command: "init", name: "from-backup", warning: "nothing is restored, and the new cluster has no data"},
 	{name: "from-archive", warning: "no archive is read"},
+	{name: "to", warning: "no backup is written"},
 	{name: "until", warning: "the newest state is used"},
 	{name: "set", warning: "all sets are listed"},
 }

@@ -141,7 +141,6 @@ func TestEveryEmptyFlagIsRefusedReportedOrHarmless(t *testing.T) {
 	harmless := slices.Concat(
 		[]string{"config", "consistency", "kind"},                          // The command fails.
 		[]string{"confirm"},                                                // The command asks.
-		[]string{"to"},                                                     // The command says that it has written nothing.
 		[]string{"after", "scratch", "dir", "data", "listen"},              // The default applies.
 		[]string{"from", "address", "client-address", "store"},             // The value comes from the file or the server.
 		[]string{"tls-certificate", "tls-key", "tls-authorities"},          // A server with TLS refuses the connection.
@@ -182,4 +181,5 @@ func TestUnsetVariableOfAScriptDoesNotChangeWhatACommandWorksOn(t *testing.T) {
 	oarlock(t, "backup", "--from-archive=", path, "b").fails(t, exitUsage, "warning: --from-archive is empty", "no such file")
 	require.Contains(t, oarlock(t, "init", path, "--members=1", "--from-backup=").stderr, "warning: --from-backup is empty")
 	require.FileExists(t, path)
+	require.Contains(t, oarlock(t, "recover", dir, "--to=").stderr, "warning: --to is empty, so no backup is written")
 }

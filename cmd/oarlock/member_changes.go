@@ -57,9 +57,10 @@ func (g *adminCall) resolveChanges(words []string) ([]raft.Change, error) {
 
 func parseChangeArgs(words []string) (list []changeArg, err error) {
 	verb := memberVerb{}
+	var verbs []string
 	for i := 0; i < len(words); i++ {
 		if k := slices.IndexFunc(memberVerbs, func(v memberVerb) bool { return v.word == words[i] }); k >= 0 {
-			verb = memberVerbs[k]
+			verb, verbs = memberVerbs[k], append(verbs, words[i])
 			continue
 		}
 		if verb.word == "" {
@@ -92,6 +93,11 @@ func parseChangeArgs(words []string) (list []changeArg, err error) {
 	}
 	if len(list) == 0 {
 		return nil, errors.New("specify at least one server")
+	}
+	for _, word := range verbs { // A script's unset variable leaves a verb without a server.
+		if !slices.ContainsFunc(list, func(n changeArg) bool { return n.verb.word == word }) {
+			fmt.Fprintf(stderr, "warning: no server follows %q, so only the other changes are made\n", word)
+		}
 	}
 	return list, nil
 }
