@@ -21,7 +21,7 @@
 ## make bench    compare with etcd and other libraries (over 30 min); rewrites docs/performance.md
 ##               bench-bindings compares only the languages; bench-micro runs Go's benchmarks
 ##
-## docs/testing.md and docs/world.md describe the tests and their variables.
+## docs/dev/testing.md and docs/dev/world.md describe the tests and their variables.
 
 GO   ?= go
 LINT := $(GO) run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0

@@ -100,6 +100,6 @@ Code, messages and documents use these terms:
 	9.6       pre-vote                                 election.go
 	10.2.1    leader writes while it replicates        saves.go, replicate.go
 
-docs/divergence.md lists the differences from the dissertation.
+docs/dev/divergence.md lists the differences from the dissertation.
 */
 package raft

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Runs one randomized test until LONG is over, in rounds that each begin at a new seed. It finishes the last round, and
-# stops at the first failure. With SEED, it runs once. docs/testing.md describes the runs.
+# stops at the first failure. With SEED, it runs once. docs/dev/testing.md describes the runs.
 #
 #   make long [RUN=world] [LONG=5m] [SEED=n]
 GO=${GO:-go}

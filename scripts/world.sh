@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds and runs the test of the whole product (docs/world.md). It reads LONG, SEED, STEPS, ONLY and VERBOSE from the
+# Builds and runs the test of the whole product (docs/dev/world.md). It reads LONG, SEED, STEPS, ONLY and VERBOSE from the
 # environment. Without them, it does the short run. The argument "build" only builds build/world, and "bugs" checks
 # that the test finds each known bug within LONG.
 cd "$(dirname "$0")/.." || exit 1

@@ -34,5 +34,5 @@
 //
 // Hosts have numbers in addition to the ids of their servers, because two hosts can have servers with the same id.
 //
-// The server's goroutines, sockets and Pebble are not simulated. docs/testing.md names the tests that cover them.
+// The server's goroutines, sockets and Pebble are not simulated. docs/dev/testing.md names the tests that cover them.
 package sim

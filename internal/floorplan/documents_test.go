@@ -120,14 +120,14 @@ func TestDocumentsNamedInCommentsExist(t *testing.T) {
 
 func TestEveryDecisionIsInTheIndex(t *testing.T) {
 	all := documents(t)
-	index := all["docs/decisions/README.md"]
+	index := all["docs/dev/decisions/README.md"]
 	var missing []string
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		base := path.Base(name)
-		if path.Dir(name) == "docs/decisions" && base != "README.md" && !strings.Contains(index, "("+base+")") {
+		if path.Dir(name) == "docs/dev/decisions" && base != "README.md" && !strings.Contains(index, "("+base+")") {
 			missing = append(missing, name)
 		}
-		if path.Dir(name) == "docs/decisions" && base != "README.md" && !strings.Contains(all[name], "**What would change our mind.**") {
+		if path.Dir(name) == "docs/dev/decisions" && base != "README.md" && !strings.Contains(all[name], "**What would change our mind.**") {
 			missing = append(missing, name+": does not say what would change our mind")
 		}
 	}
@@ -199,7 +199,7 @@ func TestEveryDependencyHasItsReason(t *testing.T) {
 		t.Fatal("no dependency found: the pattern for go.mod is broken")
 	}
 	reasons := make(map[string]bool)
-	for _, m := range tableRow.FindAllStringSubmatch(documents(t)["docs/dependencies.md"], -1) {
+	for _, m := range tableRow.FindAllStringSubmatch(documents(t)["docs/dev/dependencies.md"], -1) {
 		reasons[m[1]] = true
 	}
 	var wrong []string
@@ -213,5 +213,5 @@ func TestEveryDependencyHasItsReason(t *testing.T) {
 			wrong = append(wrong, module+" has a reason and is not in go.mod")
 		}
 	}
-	report(t, "docs/dependencies.md", wrong)
+	report(t, "docs/dev/dependencies.md", wrong)
 }

@@ -35,7 +35,7 @@ func TestReadmeListsEachPageOnce(t *testing.T) {
 func TestDocsCheckFindsMissingAndRepeatedPages(t *testing.T) {
 	all := map[string]string{
 		"README.md": "\n| Page | |\n| [a](docs/a.md) | [b](docs/b.md) |\n| [b](docs/b.md) | |\n\n| [c](docs/c.md) |\n",
-		"docs/a.md": "", "docs/b.md": "", "docs/c.md": "", "docs/decisions/d.md": "",
+		"docs/a.md": "", "docs/b.md": "", "docs/c.md": "", "docs/dev/decisions/d.md": "",
 	}
 	if got := pageFaults(all); len(got) != 2 {
 		t.Errorf("want b.md and c.md, got %q", got)

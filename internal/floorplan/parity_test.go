@@ -73,7 +73,7 @@ func specNames(pkg string, spec ast.Spec) []string {
 
 var codeSpan = regexp.MustCompile("`([^`]+)`")
 
-// parityRow is one row of a table in docs/parity.md.
+// parityRow is one row of a table in docs/dev/parity.md.
 type parityRow struct {
 	goNames, c, python []string
 	reason             string
@@ -190,10 +190,10 @@ func TestParityPageCoversEveryGoCAndPythonName(t *testing.T) {
 			offered = append(offered, exportedNames(s)...)
 		}
 	}
-	wrong := parityFindings(parityRows(readFiles(t, "docs/parity.md")), offered,
+	wrong := parityFindings(parityRows(readFiles(t, "docs/dev/parity.md")), offered,
 		readFiles(t, "bindings/c/include/oarlock.h"),
 		readFiles(t, "bindings/python/oarlock/__init__.py"), readFiles(t, "bindings/python/oarlock/testing.py"))
-	report(t, "docs/parity.md against Go, the header and the Python package", wrong)
+	report(t, "docs/dev/parity.md against Go, the header and the Python package", wrong)
 }
 
 func TestParityRuleFindsEachKindOfGap(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// These patterns match the references that docs/testing.md may contain in backticks.
+// These patterns match the references that docs/dev/testing.md may contain in backticks.
 var (
 	quoted     = regexp.MustCompile("`([^`]+)`")
 	goTest     = regexp.MustCompile(`^([a-z/]+)\.((?:Test|Fuzz)[A-Za-z0-9]+)$`)
@@ -128,8 +128,8 @@ func TestEveryTestThatThePageNamesExists(t *testing.T) {
 		}
 		return string(b)
 	}
-	faults, rows := testingFaults(documents(t)["docs/testing.md"], testNames(t), read)
-	for _, m := range regexp.MustCompile("`([a-z/]+\\.go)`").FindAllStringSubmatch(documents(t)["docs/testing.md"], -1) {
+	faults, rows := testingFaults(documents(t)["docs/dev/testing.md"], testNames(t), read)
+	for _, m := range regexp.MustCompile("`([a-z/]+\\.go)`").FindAllStringSubmatch(documents(t)["docs/dev/testing.md"], -1) {
 		if strings.Contains(m[1], "/") && read(m[1]) == "" {
 			faults = append(faults, m[1]+": no such file")
 		}
@@ -137,12 +137,12 @@ func TestEveryTestThatThePageNamesExists(t *testing.T) {
 	if rows < 90 {
 		faults = append(faults, fmt.Sprintf("only %d rows are read: the pattern is broken", rows))
 	}
-	report(t, "docs/testing.md", faults)
+	report(t, "docs/dev/testing.md", faults)
 }
 
-// Each known bug in sim/mutants names the row of docs/testing.md that it violates.
+// Each known bug in sim/mutants names the row of docs/dev/testing.md that it violates.
 func TestKnownBugsReferToExistingRows(t *testing.T) {
-	page := documents(t)["docs/testing.md"]
+	page := documents(t)["docs/dev/testing.md"]
 	number := regexp.MustCompile(`\b[A-Z]\d\d\b`)
 	var missing []string
 	named := 0

@@ -1,6 +1,6 @@
 // Command mutants tests the simulator by inserting known bugs into oarlock, one at a time. It searches for each bug
 // several times, from different starting seeds, and every search must find the bug within a limited number of seeds.
-// The unchanged code must then pass with the same seeds. `make mutants` runs the command, and docs/mutants.md describes
+// The unchanged code must then pass with the same seeds. `make mutants` runs the command, and docs/dev/mutants.md describes
 // it. With -world, it tests package test/world instead, with other bugs.
 package main
 

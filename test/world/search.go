@@ -174,7 +174,7 @@ func requireRepeat(t *testing.T, seed uint64, first string) {
 	a, b := strings.Split(first, "\n"), strings.Split(second, "\n")
 	for i := range min(len(a), len(b)) {
 		if a[i] != b[i] {
-			t.Errorf("seed %d does not repeat; docs/world.md names the usual causes:\n%s\n%s", seed, a[i], b[i])
+			t.Errorf("seed %d does not repeat; docs/dev/world.md names the usual causes:\n%s\n%s", seed, a[i], b[i])
 			return
 		}
 	}
