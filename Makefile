@@ -102,7 +102,7 @@ long: tools
 	@GO="$(GO)" sh scripts/long.sh
 
 mutants: tools
-	$(GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" $(if $(RUNS),-runs=$(RUNS)) $(if $(PAGE),-markdown=$(PAGE))
+	$(GO) run ./sim/mutants -go="$(GO)" -only="$(ONLY)" $(if $(RUNS),-runs=$(RUNS))
 
 bench: bench-bindings
 	cd bench && $(GO) run . -markdown ../docs/performance.md

@@ -27,14 +27,13 @@ const (
 const startGap = 2000
 
 type options struct {
-	only     string
-	runs     uint64
-	starts   int
-	workers  int
-	goTool   string
-	markdown string
-	keep     bool
-	world    time.Duration
+	only    string
+	runs    uint64
+	starts  int
+	workers int
+	goTool  string
+	keep    bool
+	world   time.Duration
 }
 
 func main() {
@@ -44,7 +43,6 @@ func main() {
 	flag.IntVar(&o.starts, "starts", 5, "number of searches for each bug, each from a different starting seed")
 	flag.IntVar(&o.workers, "workers", runtime.NumCPU(), "simulations that run at the same time")
 	flag.StringVar(&o.goTool, "go", "go", "the go command")
-	flag.StringVar(&o.markdown, "markdown", "", "page whose table is rewritten after all bugs were found")
 	flag.BoolVar(&o.keep, "keep", false, "keep the test programs in "+buildDir)
 	flag.DurationVar(&o.world, "world", 0, "search for each bug of "+worldBugsDir+" with the test of the whole product, for at most this long")
 	flag.Parse()
@@ -88,9 +86,6 @@ func run(o options) error {
 	h := newSearch(o, b, bugs)
 	err = h.run()
 	h.printReport(os.Stdout)
-	if err == nil && o.markdown != "" && o.only == "" {
-		err = rewriteTable(o.markdown, h.markdownTable())
-	}
 	if o.keep {
 		return err
 	}

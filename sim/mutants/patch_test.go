@@ -63,17 +63,6 @@ func TestEditAppliesOnlyIfItsLinesOccurExactlyOnce(t *testing.T) {
 	}
 }
 
-func TestRewriteTableChangesOnlyTheTable(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "page.md")
-	require.NoError(t, os.WriteFile(file, []byte("before\n"+tableBegin+"old\n"+tableEnd+"after\n"), 0o600))
-	require.NoError(t, rewriteTable(file, "new\n"))
-	page, err := os.ReadFile(file)
-	require.NoError(t, err)
-	require.Equal(t, "before\n"+tableBegin+"new\n"+tableEnd+"after\n", string(page))
-	require.NoError(t, os.WriteFile(file, []byte("no place\n"), 0o600))
-	require.Error(t, rewriteTable(file, "new\n"))
-}
-
 func TestFailedSearchCountsAsTheWorstResult(t *testing.T) {
 	h := newSearch(options{starts: 5}, builder{}, []bug{{name: "a"}})
 	s := h.targets[0]

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
@@ -90,36 +89,4 @@ func (h *search) sortedByDifficulty() []*target {
 		return cmp.Or(cmp.Compare(am-1, bm-1), cmp.Compare(aw-1, bw-1))
 	})
 	return list
-}
-
-// markdownTable returns the results as a Markdown table.
-func (h *search) markdownTable() string {
-	var b strings.Builder
-	fmt.Fprintf(&b, "%d bugs, %d starts each, %d seeds in %v on %d cores; %s.\n\n", len(h.targets), h.options.starts, h.seedsRun.Load(),
-		time.Since(h.began).Round(time.Second), h.options.workers, h.baselineResult)
-	b.WriteString("| Bug | What is wrong | Stands for | Found by | Median | Worst |\n|---|---|---|---|---:|---:|\n")
-	for _, s := range h.sortedByDifficulty() {
-		median, worst := medianAndWorst(s.seedsNeeded(h))
-		fmt.Fprintf(&b, "| [%s](../%s/%s%s) | %s | %s | %s | %s | %s |\n", s.name, bugsDir, s.name, bugSuffix, s.title, s.source, s.formatRules(), formatCount(median), formatCount(worst))
-	}
-	return b.String()
-}
-
-const (
-	tableBegin = "<!-- mutants -->\n"
-	tableEnd   = "<!-- mutants end -->\n"
-)
-
-// rewriteTable replaces the table between the markers in a Markdown file.
-func rewriteTable(file, table string) error {
-	page, err := os.ReadFile(file)
-	if err != nil {
-		return err
-	}
-	before, rest, ok := strings.Cut(string(page), tableBegin)
-	_, after, end := strings.Cut(rest, tableEnd)
-	if !ok || !end {
-		return fmt.Errorf("%s must contain the lines %q and %q, which mark the start and end of the table", file, strings.TrimSpace(tableBegin), strings.TrimSpace(tableEnd))
-	}
-	return os.WriteFile(file, []byte(before+tableBegin+table+tableEnd+after), 0o644)
 }
