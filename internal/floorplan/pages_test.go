@@ -12,33 +12,35 @@ import (
 	"testing"
 )
 
-// pageFaults returns the pages in docs that the README's table of pages does not list, or lists more than once.
+const indexPage = "docs/README.md"
+
+// pageFaults returns the pages in docs and docs/dev that the index does not list, or lists more than once.
 func pageFaults(all map[string]string) (faults []string) {
-	_, table, _ := strings.Cut(all["README.md"], "\n| Page |")
-	table, _, _ = strings.Cut(table, "\n\n")
-	listed := make(map[string]int)
-	for _, m := range linkPattern.FindAllStringSubmatch(table, -1) {
-		listed[m[1]]++
+	listed := map[string]int{indexPage: 1}
+	for _, m := range linkPattern.FindAllStringSubmatch(all[indexPage], -1) {
+		listed[path.Join("docs", m[1])]++
 	}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		if path.Dir(name) == "docs" && listed[name] != 1 {
+		if dir := path.Dir(name); (dir == "docs" || dir == "docs/dev") && listed[name] != 1 {
 			faults = append(faults, fmt.Sprintf("%s is listed %d times", name, listed[name]))
 		}
 	}
 	return faults
 }
 
-func TestReadmeListsEachPageOnce(t *testing.T) {
-	report(t, "the table of pages in README.md", pageFaults(documents(t)))
+func TestIndexListsEachPageOnce(t *testing.T) {
+	report(t, "the index in "+indexPage, pageFaults(documents(t)))
 }
 
 func TestDocsCheckFindsMissingAndRepeatedPages(t *testing.T) {
 	all := map[string]string{
-		"README.md": "\n| Page | |\n| [a](docs/a.md) | [b](docs/b.md) |\n| [b](docs/b.md) | |\n\n| [c](docs/c.md) |\n",
-		"docs/a.md": "", "docs/b.md": "", "docs/c.md": "", "docs/dev/decisions/d.md": "",
+		indexPage:   "[a](a.md) [b](b.md) [b](b.md) [d](dev/d.md)",
+		"docs/a.md": "", "docs/b.md": "", "docs/c.md": "",
+		"docs/dev/d.md": "", "docs/dev/e.md": "", "docs/dev/decisions/f.md": "",
 	}
-	if got := pageFaults(all); len(got) != 2 {
-		t.Errorf("want b.md and c.md, got %q", got)
+	want := []string{"docs/b.md is listed 2 times", "docs/c.md is listed 0 times", "docs/dev/e.md is listed 0 times"}
+	if got := pageFaults(all); !slices.Equal(got, want) {
+		t.Errorf("want %q, got %q", want, got)
 	}
 }
 
