@@ -12,7 +12,7 @@ import (
 
 // A snapshot file begins with a checksummed header that contains the snapshot's metadata. The data follows in pieces of
 // equal size, each followed by its own checksum. A reader can therefore verify the data from any offset, and an
-// interrupted transfer can verify the part that it already has. docs/format.md specifies the layout.
+// interrupted transfer can verify the part that it already has. docs/dev/internal-formats.md specifies the layout.
 const (
 	headerMagic       = "oarsnap\x01" // The last byte is the format version.
 	headerPrefixBytes = 20            // the size of the magic and of three lengths: piece, header and metadata record

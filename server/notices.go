@@ -13,7 +13,7 @@ import (
 // replica ignores topics and fields that it does not know, so both can be added without a new protocol version.
 type noticeTopic byte
 
-// The topics. Their numbers are part of the protocol between servers (docs/format.md).
+// The topics. Their numbers are part of the protocol between servers (docs/dev/internal-formats.md).
 const (
 	topicProgramRequest noticeTopic = 1  // no value; asks for topicProgram
 	topicProgram        noticeTopic = 2  // a programReport

@@ -275,7 +275,7 @@ func (w *world) checkWaiterOnMutedFollower() {
 
 // recordCommitNotice keeps the entry that a notice reports as committed.
 func (r *replica) recordCommitNotice(m *raft.Message) {
-	const topicCommit = 35 // docs/format.md
+	const topicCommit = 35 // docs/dev/internal-formats.md
 	var notice struct {
 		Index raft.Index `msgpack:"index"`
 		Term  raft.Term  `msgpack:"term"`

@@ -9,7 +9,7 @@ import (
 )
 
 // HistoryOf returns the hash that identifies a group's history, or 0 if there is no bootstrap record. It covers what
-// raft.Birth.Same compares. Servers of all versions compare the result, so it must never change (docs/format.md).
+// raft.Birth.Same compares. Servers of all versions compare the result, so it must never change (docs/dev/internal-formats.md).
 func HistoryOf(b raft.Birth) uint64 {
 	if b.IsZero() {
 		return 0

@@ -7,7 +7,7 @@
 // subdirectory "pebble" contains the database. Keys have the form (group, kind, index) in big-endian order, so a
 // group's records are adjacent and its blocks are sorted by index. Each block is one record, stored as the leader
 // encoded it. The entry terms, memberships and log bounds are separate records that are updated in the same batches as
-// the blocks. Load therefore reads only those records and the last block. docs/format.md specifies the on-disk format.
+// the blocks. Load therefore reads only those records and the last block. docs/dev/internal-formats.md specifies the on-disk format.
 //
 // # Writes
 //

@@ -102,5 +102,5 @@ func writeStoreRecord(db *pebble.DB, identity []byte) (err error) {
 
 // diskFormat is the Pebble format version of a store. It is pinned because the application chooses the version of
 // Pebble: upgrading Pebble alone must not convert a store, or the previous build of the application could no longer
-// open it. docs/format.md describes how to raise the version.
+// open it. docs/dev/internal-formats.md describes how to raise the version.
 const diskFormat = pebble.FormatValueSeparation

@@ -26,7 +26,7 @@ func formatMarkerName(t *testing.T, f vfs.FS) string {
 }
 
 // Upgrading Pebble must not convert stores. If this test fails after an upgrade, diskFormat is no longer pinned. If you
-// raised diskFormat on purpose, follow the steps in docs/format.md.
+// raised diskFormat on purpose, follow the steps in docs/dev/internal-formats.md.
 func TestPebbleFormatVersionIsPinned(t *testing.T) {
 	mem := newFormattedDisk(t)
 	l := mustOpen(t, mem)

@@ -256,7 +256,7 @@ func TestWALUsesPreparedFiles(t *testing.T) {
 	}
 }
 
-// The test writes one record of each kind and compares all keys and values with the layout in docs/format.md.
+// The test writes one record of each kind and compares all keys and values with the layout in docs/dev/internal-formats.md.
 func TestRecordsMatchTheDocumentedFormat(t *testing.T) {
 	l := mustOpen(t, newFormattedDisk(t))
 	member := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), []byte{0x92, 1, 0x93, 0x90, 0x90, 0x90})

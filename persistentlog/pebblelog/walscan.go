@@ -65,7 +65,7 @@ func parseSalt(payload []byte) uint32 {
 //
 // Records are recognized by their salt, which is taken from the preceding records or else from the sync marker. A salt
 // of 0 means unknown, and then any record counts. Damage to the very last record cannot be detected this way (see
-// docs/format.md). Pebble's end-of-log marker proves nothing, because Pebble can write it after a large record that is
+// docs/dev/internal-formats.md). Pebble's end-of-log marker proves nothing, because Pebble can write it after a large record that is
 // not yet synced.
 func checkWALTail(f vfs.FS, dir string, salt uint32) (err error) {
 	name, number, err := newestWAL(f, dir)

@@ -10,7 +10,7 @@
 // terms, memberships, current term and vote, bootstrap record and snapshot pointer. Older segments are therefore needed
 // only for their blocks. The checkpoint is followed by one batch per Save. A full segment ends with a seal, a record
 // that identifies the next segment and lists the positions of the blocks that are still in use (live). As a result,
-// Open needs to read only the seals and the newest segment. docs/format.md specifies the on-disk format.
+// Open needs to read only the seals and the newest segment. docs/dev/internal-formats.md specifies the on-disk format.
 //
 // # The end of the log
 //

@@ -15,7 +15,7 @@ import (
 const FormatVersion = 1
 
 // A segment consists of a header page followed by batches. Integers are big endian, and checksums are CRC32C.
-// docs/format.md specifies the layout.
+// docs/dev/internal-formats.md specifies the layout.
 const (
 	headerSize  = 4096
 	headerMagic = "oarsegm"

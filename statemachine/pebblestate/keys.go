@@ -6,7 +6,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine/internal/items"
 )
 
-// The first byte of a database key selects its space (docs/format.md).
+// The first byte of a database key selects its space (docs/dev/internal-formats.md).
 const (
 	spaceDeadlines = 'd' // generation, expiry time, key; the value is empty
 	spaceItems     = 'i' // generation, key; the value is the expiry time as a varint, and the application's value

@@ -219,7 +219,7 @@ func TestFilledStateHasTheVersionOfItsBackup(t *testing.T) {
 	}
 }
 
-// Changing these bytes makes existing databases unreadable; see docs/format.md.
+// Changing these bytes makes existing databases unreadable; see docs/dev/internal-formats.md.
 func TestDatabaseHasFormat1(t *testing.T) {
 	m := mustOpen(t, testOptions(vfs.NewMem()))
 	entry := statemachine.Entry{Index: 7, Time: 100, Command: []byte{3, 1, 99}}
