@@ -90,24 +90,19 @@ func (f *Fence) RootCause(err error) error {
 
 // onBackgroundError stops the store when a Pebble flush or compaction fails. Pebble would retry, but a disk that has
 // failed once cannot be trusted, and an unreadable table must be reported now rather than at the next restart.
+// It then pauses, because Pebble would repeat the work in a busy loop until the database is closed.
 func (f *Fence) onBackgroundError(err error) {
 	f.Fail("background work", "", MapError(err))
+	select {
+	case <-time.After(retryPause):
+	case <-f.closing:
+	}
 }
 
 // onCorruption stops the store when any Pebble read finds corrupt data. Pebble calls it before the read returns its
 // error.
 func (f *Fence) onCorruption(info pebble.DataCorruptionInfo) {
 	f.Fail("read", info.Path, fmt.Errorf("%w: %w", persistentlog.ErrDamaged, firstLineError{info.Details}))
-}
-
-// delayRetry slows down a caller that would otherwise retry in a busy loop.
-func (f *Fence) delayRetry() {
-	timer := time.NewTimer(retryPause)
-	defer timer.Stop()
-	select {
-	case <-timer.C:
-	case <-f.closing:
-	}
 }
 
 // pebbleLogger receives Pebble's log messages. A fatal message stops the store instead of terminating the process.

@@ -68,16 +68,6 @@ func (f *fenceFS) openForWrite(op, path string, do func() (vfs.File, error)) (vf
 	return &fenceFile{File: file, fs: f, path: path}, nil
 }
 
-// Open opens a file for reading. If Open fails in a store that has already failed, it delays the error, because Pebble
-// retries in a loop.
-func (f *fenceFS) Open(name string, opts ...vfs.OpenOption) (vfs.File, error) {
-	file, err := f.FS.Open(name, opts...)
-	if err != nil && f.fence.Failed() {
-		f.fence.delayRetry()
-	}
-	return file, err
-}
-
 // Create creates a file. It syncs the directory before creating one of Pebble's marker files, which point to the
 // current manifest. Pebble syncs the directory only once for both the marker and the file that it names, so a crash
 // could otherwise keep the marker and lose the file.
