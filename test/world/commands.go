@@ -66,7 +66,7 @@ func taskOf(args []string) string {
 
 // doneRefusals has the errors with which commands report that an interrupted run has done their work.
 var doneRefusals = map[string]string{
-	"oarlock shards delete": "no shard set",
+	"oarlock shards delete": "no such shard set",
 	"oarlock member remove": "is not a member",
 }
 

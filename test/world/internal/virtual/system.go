@@ -19,6 +19,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"syscall"
 	"testing"
 	"testing/cryptotest"
 	"testing/synctest"
@@ -75,6 +76,8 @@ type Machine struct {
 	disk
 }
 
+const memoryBytesMax = 4 << 30
+
 // Run calls test in a new system whose files are in dir. It works once in a process, which should exit when test ends.
 func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
 	if !Available() || runtime.GOMAXPROCS(0) != 1 {
@@ -83,6 +86,10 @@ func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
 	s := &System{dir: dir, listeners: map[string]*listener{}}
 	scratch := filepath.Join(dir, "tmp")
 	if err := errors.Join(os.Mkdir(scratch, 0o700), os.Setenv("TMPDIR", scratch)); err != nil {
+		t.Fatal(err)
+	}
+	// No garbage is collected during a busy loop. The limit ends it with a stack trace, before it fills the machine.
+	if err := syscall.Setrlimit(syscall.RLIMIT_DATA, &syscall.Rlimit{Cur: memoryBytesMax, Max: memoryBytesMax}); err != nil {
 		t.Fatal(err)
 	}
 	cryptotest.SetGlobalRandom(t, seed)
