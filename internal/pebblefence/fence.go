@@ -17,14 +17,18 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// retryPause delays operations that Pebble retries in a loop after the store has failed.
-const retryPause = 20 * time.Millisecond
+// retryPause delays operations that Pebble retries in a loop after the store has failed. Close waits for one
+// attempt on every unreadable table, so it shortens the delay to closingPause.
+const (
+	retryPause   = 20 * time.Millisecond
+	closingPause = 100 * time.Microsecond
+)
 
 // Fence extends the store's Fence with the callbacks that Pebble needs.
 type Fence struct {
 	*storedir.Fence
 	logger  *slog.Logger
-	closing chan struct{} // closed by EndDelays
+	closing chan struct{} // closed by Close
 	once    sync.Once
 }
 
@@ -35,9 +39,6 @@ func New(kind storedir.Kind, logger *slog.Logger) *Fence {
 
 // Logger returns the store's logger.
 func (f *Fence) Logger() *slog.Logger { return f.logger }
-
-// EndDelays lets Pebble's retries run at full speed. Call it before closing the database.
-func (f *Fence) EndDelays() { f.once.Do(func() { close(f.closing) }) }
 
 // Attach sets the options through which the fence learns of failures and stops compactions. The caller sets the file
 // system, which must come from Guard.
@@ -70,7 +71,7 @@ func (f *Fence) Close(db *pebble.DB) (err error) {
 			err = fmt.Errorf("pebble panicked: %v", r)
 		}
 	}()
-	f.EndDelays()
+	f.once.Do(func() { close(f.closing) })
 	if err := db.Close(); !f.Failed() {
 		return err
 	}
@@ -96,6 +97,7 @@ func (f *Fence) onBackgroundError(err error) {
 	select {
 	case <-time.After(retryPause):
 	case <-f.closing:
+		time.Sleep(closingPause)
 	}
 }
 

@@ -36,7 +36,6 @@ func Format(dir string, identity persistentlog.Identity, options Options) (err e
 	options.WALPrepareBytes = 0
 	fence := pebblefence.New(storeKind, options.Logger)
 	f := fence.Guard(options.FS)
-	defer fence.EndDelays()
 	lock, err := storeKind.Claim(options.FS, dir, pebbleDirName, storedir.SyncMarkerName)
 	if err != nil {
 		return err

@@ -87,7 +87,6 @@ func Open(dir string, options Options) (_ *Log, err error) {
 	}
 	if err := l.openLocked(); err != nil {
 		l.closed.Store(true)
-		fence.EndDelays()
 		return nil, errors.Join(fence.RootCause(err), l.closeWithTimeout())
 	}
 	l.opened = true
