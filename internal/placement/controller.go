@@ -43,7 +43,7 @@ func (r *Reconciler) control(state *catalog.State) {
 		c.serversIndex, c.serversSince = state.ServersIndex, r.now
 	}
 	if !state.Knows(r.config.Self) { // This server was removed, or the list is still that of a backup.
-		r.startIn(&c.mirror, Step{Action: Transfer, Group: catalog.Group})
+		r.startIn(&c.mirror, Step{Action: Transfer, Group: catalog.Group, To: r.remainingVoter(state, &own.Status)})
 		return
 	}
 	r.mirrorServers(state, &own.Status)
@@ -65,6 +65,22 @@ func (r *Reconciler) control(state *catalog.State) {
 	} else {
 		c.planned = state.Revision
 	}
+}
+
+// remainingVoter returns a reachable voter that stays in the cluster, or zero to let Raft choose. Raft alone could pass
+// leadership between two removed servers for ever.
+func (r *Reconciler) remainingVoter(state *catalog.State, status *raft.Status) raft.ServerID {
+	for _, p := range status.Progress {
+		stays := state.Knows(catalog.Store{Server: p.ID, ID: p.Store})
+		if stays && status.Membership.IsVoter(p.ID, p.Store) && r.canLead(p) {
+			return p.ID
+		}
+	}
+	return 0
+}
+
+func (r *Reconciler) canLead(p raft.ProgressStatus) bool {
+	return p.Ready && !p.Full && p.Silent < r.config.Timeout/2
 }
 
 // mirrorServers gives the catalog's group the members and the voters of the default group.

@@ -146,7 +146,7 @@ func (r *Reconciler) yield(state *catalog.State, record *catalog.Record, status 
 		t.transferAt = r.now + 2*r.config.Timeout
 	}
 	ready := slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
-		return p.ID == record.Leader && p.Ready && !p.Full && p.Silent < r.config.Timeout/2
+		return p.ID == record.Leader && r.canLead(p)
 	})
 	if !ready || r.now < t.transferAt {
 		r.delay(t)
