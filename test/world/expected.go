@@ -25,7 +25,7 @@ var expectedFailures = []expectedFailure{
 	{"cluster-time-jumps-ahead", `[a-z-]+: ledger: a timer fires early: case [12] of the run, by [01]\.`, ""},
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
 	{"drain-waits-for-full-server", `unfit-server: progress: a drain waits for`, ""},
-	{"forced-removal-strands-shards", `relocate: progress: a new client cannot read: main/`, "forced removal"},
+	{"forced-removal-strands-shards", `relocate: progress: (a new client cannot read|a forced removal does not end: .*stuck): main/`, "forced removal"},
 	{"idle-client-after-a-move", `[a-z-]+: progress: an idle client has lost the cluster`, ""},
 	{"joined-server-ignores-rights", `join-from: policy: a client with the right to read can`, ""},
 	{"model-initial-value-undoes-writes", `.*(words that were known before|it lacks position|the value is full|is quarantined|state differs)`, string(editInitialValue)},

@@ -83,8 +83,7 @@ func (w *world) relocate() {
 		defer w.must("balance", w.cluster.file, "--resume")
 	}
 	w.add(w.prepare(3)...)
-	if forced && w.attempt(append(w.member("remove", old...), "--force")...) == nil {
-		w.markStep("forced removal")
+	if forced && w.removeByForce(old) {
 		w.retire(old...)
 		old = nil
 	}
@@ -99,6 +98,21 @@ func (w *world) relocate() {
 	if err := w.serves(partial); err != nil {
 		w.report(ruleProgress, "a client of one group has lost the others", err)
 	}
+}
+
+// removeByForce reports whether the servers were removed. The command may refuse, but must finish what it has begun.
+func (w *world) removeByForce(servers []*server) bool {
+	args := append(w.member("remove", servers...), "--force")
+	err := w.attempt(args...)
+	if err != nil {
+		_, err = w.repeat(args...)
+	}
+	if err != nil && !strings.Contains(err.Error(), "group 1 has changed") {
+		return false
+	}
+	w.markStep("forced removal")
+	w.require(err, ruleProgress, "a forced removal does not end")
+	return true
 }
 
 // moveWithDisks gives one server, or all at once, a new machine and address.
