@@ -21,7 +21,7 @@ var expectedFailures = []expectedFailure{
 	{"archiver-stuck-on-old-object", `destination: progress: an unreadable old object`, ""},
 	{"client-of-shards-loses-cluster", `relocate: progress: a client of one group has lost the others: group 1`, ""},
 	{"clock-ahead-restores-old-state", `archive-end: ledger: the state after the archive's end: .*it lacks`, "clock ahead"},
-	{"clock-behind-voids-archive", `.*archive\d+ cannot restore 20\d\d-`, "clock behind"},
+	{"clock-behind-voids-archive", `.*archive\d+ (\(group \d+\) )?cannot restore 20\d\d-`, "clock behind"},
 	{"cluster-time-jumps-ahead", `[a-z-]+: ledger: a timer fires early: case [12] of the run, by [01]\.`, ""},
 	{"deleted-set-cannot-be-restored", `deleted-set: progress: a deleted set cannot be restored: .*ahead`, ""},
 	{"drain-waits-for-full-server", `unfit-server: progress: a drain waits for`, ""},
