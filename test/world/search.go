@@ -90,8 +90,9 @@ func (r result) unexpected() *failure {
 	return nil
 }
 
-// runMax is the real time after which a run counts as a busy loop. Most take a few seconds.
-const runMax = 10 * time.Minute
+// runMax is the real time after which a run counts as blocked. Most take a few seconds, but a busy machine can starve
+// them. Package virtual ends a busy loop sooner.
+const runMax = time.Hour
 
 // runProcess performs one run, and returns what it has printed.
 func runProcess(t *testing.T, seed uint64, steps string) (r result, output string) {

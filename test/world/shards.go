@@ -226,7 +226,8 @@ func (w *world) addUnfitServers() {
 	down := pick(w, old...)
 	w.kill(down)
 	w.require(w.serves(w.service.writer), ruleProgress, "shards have moved to replicas that cannot work")
-	if _, err := w.repeat(w.member("drain", down)...); refusing && err != nil {
+	// The default timeout of an hour would cost minutes of processor time.
+	if _, err := w.repeat(append(w.member("drain", down), "--timeout", calmMax.String())...); refusing && err != nil {
 		w.report(ruleProgress, "a drain waits for a server that takes no shards", err)
 	}
 	w.start(down)

@@ -76,7 +76,15 @@ type Machine struct {
 	disk
 }
 
-const memoryBytesMax = 4 << 30
+// These limits end a busy loop. No garbage is collected during one, so it could fill the machine's memory.
+const (
+	memoryBytesMax      = 4 << 30
+	processorSecondsMax = 600
+)
+
+func limit(resource int, most uint64) error {
+	return syscall.Setrlimit(resource, &syscall.Rlimit{Cur: most, Max: most})
+}
 
 // Run calls test in a new system whose files are in dir. It works once in a process, which should exit when test ends.
 func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
@@ -88,8 +96,7 @@ func Run(t *testing.T, seed uint64, dir string, test func(*System)) {
 	if err := errors.Join(os.Mkdir(scratch, 0o700), os.Setenv("TMPDIR", scratch)); err != nil {
 		t.Fatal(err)
 	}
-	// No garbage is collected during a busy loop. The limit ends it with a stack trace, before it fills the machine.
-	if err := syscall.Setrlimit(syscall.RLIMIT_DATA, &syscall.Rlimit{Cur: memoryBytesMax, Max: memoryBytesMax}); err != nil {
+	if err := errors.Join(limit(syscall.RLIMIT_DATA, memoryBytesMax), limit(syscall.RLIMIT_CPU, processorSecondsMax)); err != nil {
 		t.Fatal(err)
 	}
 	cryptotest.SetGlobalRandom(t, seed)
