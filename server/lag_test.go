@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -165,6 +166,7 @@ func checkOwnReads(t *testing.T, c *cluster, random *rand.Rand) {
 	}
 	c.awaitSameState()
 	require.NoError(t, reader.server.Barrier(t.Context(), group))
+	synctest.Wait() // a caller has its result before the replica releases the bytes
 	require.Zero(t, reader.status().Unapplied.Bytes)
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -84,6 +85,7 @@ func TestParkedProposalsAreExecutedAfterAFailedTransfer(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, "2", string(result))
 		wg.Wait()
+		synctest.Wait() // a caller has its result before the replica releases the bytes
 		st, _ := leader.server.GroupStatus(group)
 		require.Equal(t, raft.RoleLeader, st.Role)
 		require.Zero(t, st.Uncommitted.Bytes)
@@ -171,6 +173,7 @@ func TestReelectedLeaderAcceptsProposalsAfterItsLogWasTruncated(t *testing.T) {
 		_, err := old.server.Propose(ctx, group, []byte("after"))
 		require.NoError(t, err)
 		require.Equal(t, []string{"before", "after"}, ledgerOf(old.machine).commands())
+		synctest.Wait() // a caller has its result before the replica releases the bytes
 		st := old.status()
 		require.Zero(t, st.Uncommitted.Bytes)
 	})

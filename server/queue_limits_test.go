@@ -103,6 +103,7 @@ func TestLeaderWithoutAQuorumRespectsTheUncommittedLimit(t *testing.T) {
 				t.Fatalf("%v", err)
 			}
 		}
+		synctest.Wait() // a caller has its result before the replica releases the bytes
 		require.Zero(t, leader.server.Status().Uncommitted.Bytes)
 	})
 }
