@@ -1,4 +1,4 @@
-# Configuration of golangci-lint v2, which `make check` runs. The tests in internal/floorplan enforce those rules that
+# Configuration of golangci-lint v2, which `make check` runs. The tests in test/rules enforce those rules that
 # need only the Go toolchain. The rules are repeated here so that editors show violations immediately.
 version: "2"
 
@@ -67,7 +67,7 @@ linters:
         - pattern: ^os\.Exit$
           msg: the process is the host's; fence the replica and say why
 
-    # The floor plan (ARCHITECTURE.md, internal/floorplan): an import may only point down.
+    # The floor plan (ARCHITECTURE.md, test/rules): an import may only point down.
     depguard:
       rules:
         raft:

@@ -11,7 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/units"
+	"github.com/oarlock/oarlock/internal/text/units"
 )
 
 // encodeUTF16 encodes a file in the form that Windows editors call "Unicode".

@@ -7,9 +7,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/certs"
-	"github.com/oarlock/oarlock/internal/spelling"
-	"github.com/oarlock/oarlock/internal/units"
+	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/text/spelling"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
 

@@ -3,7 +3,7 @@ package config
 import (
 	"slices"
 
-	"github.com/oarlock/oarlock/internal/spelling"
+	"github.com/oarlock/oarlock/internal/text/spelling"
 )
 
 // KV configures the key-value store of `oarlock node`. It corresponds to the [kv] table. Other applications ignore it.

@@ -7,8 +7,8 @@ import (
 	"regexp"
 	"strconv"
 
-	"github.com/oarlock/oarlock/internal/smallfile"
-	"github.com/oarlock/oarlock/internal/units"
+	"github.com/oarlock/oarlock/internal/text/smallfile"
+	"github.com/oarlock/oarlock/internal/text/units"
 )
 
 // These limits keep a file that was given by mistake from filling the memory or the terminal.

@@ -5,8 +5,8 @@ import (
 	"log/slog"
 	"slices"
 
-	"github.com/oarlock/oarlock/internal/loglevels"
-	"github.com/oarlock/oarlock/internal/spelling"
+	"github.com/oarlock/oarlock/internal/text/loglevels"
+	"github.com/oarlock/oarlock/internal/text/spelling"
 )
 
 // Logging configures the log output of `oarlock node`. It corresponds to the [logging] table.

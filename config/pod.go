@@ -13,8 +13,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )

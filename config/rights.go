@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/server"
 )
 

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"github.com/oarlock/oarlock/internal/certs"
-	"github.com/oarlock/oarlock/internal/datadir"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/pebbledriver"
 	"github.com/oarlock/oarlock/monitor"
 	"github.com/oarlock/oarlock/persistentlog/dblog"

@@ -5,8 +5,8 @@ import (
 	"io"
 
 	"github.com/oarlock/oarlock/backup"
-	"github.com/oarlock/oarlock/internal/datadir"
-	"github.com/oarlock/oarlock/internal/offline"
+	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
 

@@ -7,8 +7,8 @@ import (
 	"net"
 	"slices"
 
-	"github.com/oarlock/oarlock/internal/certs"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )

@@ -7,7 +7,7 @@ import (
 	"net"
 	"slices"
 
-	"github.com/oarlock/oarlock/internal/spelling"
+	"github.com/oarlock/oarlock/internal/text/spelling"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/tcp"

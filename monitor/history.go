@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )

@@ -4,7 +4,7 @@ import (
 	"context"
 	"sync"
 
-	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/server"
 )
 

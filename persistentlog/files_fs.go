@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"runtime"
 
-	"github.com/oarlock/oarlock/internal/owndir"
+	"github.com/oarlock/oarlock/internal/store/owndir"
 )
 
 // FS is the set of file system operations that the snapshot store (Files) needs. Tests and simulators can implement it.

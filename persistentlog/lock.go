@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/oarlock/oarlock/internal/owndir"
+	"github.com/oarlock/oarlock/internal/store/owndir"
 )
 
 // LockDir locks a log or snapshot directory so that no server can open it. Use LockDir before reading the files of a

@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/oarlock/oarlock/internal/eintr"
+	"github.com/oarlock/oarlock/internal/system/eintr"
 )
 
 // startWriteback waits until the bytes before from are on disk, and then starts writing the given range in the

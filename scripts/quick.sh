@@ -48,7 +48,7 @@ affected() {
 					for (c in changed) hit = hit || index(needs[p], " " c " ")
 				if (hit) print p
 			}
-		}' "$logs/folders" "$logs/packages" - | grep -v '/internal/floorplan$' | sort >"$logs/affected"
+		}' "$logs/folders" "$logs/packages" - | grep -v '/test/rules$' | sort >"$logs/affected"
 }
 
 # Many tests wait for timers, so more packages run at once than two cores would allow by default.
@@ -60,7 +60,7 @@ short_tests() {
 echo "oarlock: make quick (changes since $(git log -1 --format='%h %s' "$base"))"
 echo
 phase "format: gofmt would change nothing" formatted
-phase "rules: imports, sizes, documents" "$GO" test -short -vet=off ./internal/floorplan
+phase "rules: imports, sizes, documents" "$GO" test -short -vet=off ./test/rules
 begin vet nice -n 19 env GOGC=400 "$GO" vet ./...
 affected || exit 1
 phase "tests: short ones of $(wc -l <"$logs/affected" | tr -d ' ') packages that the change touches" short_tests

@@ -29,7 +29,7 @@ compile() {
 # The tests of the command mostly wait for elections and timeouts, so they run concurrently with all other tests. The
 # tests of the repository's rules have already run.
 every_package() {
-	others=$(packages | grep -v -e '/internal/floorplan$' -e '/cmd/oarlock$') || return 1
+	others=$(packages | grep -v -e '/test/rules$' -e '/cmd/oarlock$') || return 1
 	"$GO" test -vet=off -timeout 12m ./cmd/oarlock &
 	command=$!
 	# shellcheck disable=SC2086
@@ -42,7 +42,7 @@ every_package() {
 # package replicatest; `make long RUN=race` includes them. The slowest packages start first, so that no core idles.
 race() {
 	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... ./archive ./sharedport \
-		./persistentlog/... ./internal/storedir ./internal/owndir | grep -v '/replicatest$') || return 1
+		./persistentlog/... ./internal/store/storedir ./internal/store/owndir | grep -v '/replicatest$') || return 1
 	one='TestRandomFaultsCauseNoSilentDataLoss|TestEveryFlippedBit|TestEveryCorruptByte|TestAnyFailedFileSystemCall|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"
 	one="$one|TestSegmentLogMatchesTheMemoryLogOnRandomCalls|TestSuiteFailsALogThatHidesDamage|TestTortureFindsEveryKindOfBug"
@@ -65,7 +65,7 @@ echo
 begin deploy nice -n 19 sh scripts/deploy.sh
 phase "build: every package" compile
 begin library nice -n 19 sh -c 'sh scripts/lib.sh && sh scripts/lib.sh asan'
-phase "rules: imports, sizes, documents, other platforms" with_memory test -vet=off ./internal/floorplan
+phase "rules: imports, sizes, documents, other platforms" with_memory test -vet=off ./test/rules
 phase "tests: every package" every_package
 phase "tests: the module for hashicorp/raft" env GOGC=400 "$GO" -C hashicorp test -vet=off -timeout 5m ./...
 phase "race: what has goroutines, under the race detector" race

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/logqueue"
+	"github.com/oarlock/oarlock/internal/text/logqueue"
 )
 
 // ErrStuck means that Close timed out waiting for a component of the server to stop. You may call Close again.

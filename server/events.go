@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/logqueue"
+	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/raft"
 )
 

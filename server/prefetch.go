@@ -1,7 +1,7 @@
 package server
 
 import (
-	"github.com/oarlock/oarlock/internal/prefetch"
+	"github.com/oarlock/oarlock/internal/system/prefetch"
 	"github.com/oarlock/oarlock/raft"
 )
 

@@ -8,8 +8,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/logqueue"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"

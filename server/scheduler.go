@@ -5,7 +5,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/oarlock/oarlock/internal/prefetch"
+	"github.com/oarlock/oarlock/internal/system/prefetch"
 )
 
 // scheduler runs the turns of all groups on a few goroutines. Its queue holds only groups that need a turn.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/logqueue"
+	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
 	"github.com/oarlock/oarlock/transport"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/logqueue"
+	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"

@@ -8,7 +8,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/descriptors"
+	"github.com/oarlock/oarlock/internal/system/descriptors"
 )
 
 // headTimeout is how long a connection may take to send the bytes that decide its owner.

@@ -13,8 +13,8 @@ import (
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/datadir"
-	"github.com/oarlock/oarlock/internal/units"
+	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/text/units"
 )
 
 func newArchive() *cobra.Command {

@@ -16,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/offline"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
 

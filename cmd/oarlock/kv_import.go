@@ -16,7 +16,7 @@ import (
 	"unicode/utf16"
 	"unicode/utf8"
 
-	"github.com/oarlock/oarlock/internal/smallfile"
+	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 

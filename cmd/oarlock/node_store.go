@@ -9,9 +9,9 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/datadir"
-	"github.com/oarlock/oarlock/internal/descriptors"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/system/descriptors"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )

@@ -11,8 +11,8 @@ import (
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/certs"
-	"github.com/oarlock/oarlock/internal/datadir"
+	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/node/datadir"
 )
 
 // The functions of this file make root's commands leave files that the service can use. They change nothing for other

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
-	"github.com/oarlock/oarlock/internal/health"
-	"github.com/oarlock/oarlock/internal/units"
+	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )

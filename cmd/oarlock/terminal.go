@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/term"
 
-	"github.com/oarlock/oarlock/internal/smallfile"
+	"github.com/oarlock/oarlock/internal/text/smallfile"
 )
 
 // All output of the commands passes through these writers. Keys, values, names and errors come from clients and

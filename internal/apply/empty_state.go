@@ -7,7 +7,7 @@ import (
 	"fmt"
 
 	"github.com/oarlock/oarlock/internal/panics"
-	"github.com/oarlock/oarlock/internal/smallfile"
+	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"

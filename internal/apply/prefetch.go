@@ -1,6 +1,6 @@
 package apply
 
-import "github.com/oarlock/oarlock/internal/prefetch"
+import "github.com/oarlock/oarlock/internal/system/prefetch"
 
 // Prefetch asks the processor to load the memory that Execute will use for a small batch. Only the goroutine that calls
 // Execute may call it.

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/smallfile"
+	"github.com/oarlock/oarlock/internal/text/smallfile"
 	"github.com/oarlock/oarlock/statemachine"
 )
 

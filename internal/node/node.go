@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"

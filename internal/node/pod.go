@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/health"
+	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/raft"
 )
 

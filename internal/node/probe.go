@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/raft"
 )
 

@@ -13,9 +13,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/certs"
-	"github.com/oarlock/oarlock/internal/logqueue"
-	"github.com/oarlock/oarlock/internal/shardhost"
+	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/node/shardhost"
+	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"

@@ -6,8 +6,8 @@ import (
 	"path/filepath"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/datadir"
-	"github.com/oarlock/oarlock/internal/shardhost"
+	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/node/shardhost"
 	"github.com/oarlock/oarlock/server"
 )
 

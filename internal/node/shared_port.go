@@ -8,8 +8,8 @@ import (
 	"reflect"
 	"sync"
 
-	"github.com/oarlock/oarlock/internal/certs"
-	"github.com/oarlock/oarlock/internal/descriptors"
+	"github.com/oarlock/oarlock/internal/node/certs"
+	"github.com/oarlock/oarlock/internal/system/descriptors"
 	"github.com/oarlock/oarlock/sharedport"
 )
 

@@ -11,7 +11,7 @@ import (
 	"net"
 	"slices"
 
-	"github.com/oarlock/oarlock/internal/certs"
+	"github.com/oarlock/oarlock/internal/node/certs"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"

@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )

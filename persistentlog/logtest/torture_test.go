@@ -9,8 +9,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/storedir"
-	"github.com/oarlock/oarlock/internal/storetest"
+	"github.com/oarlock/oarlock/internal/store/storedir"
+	"github.com/oarlock/oarlock/internal/store/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/logtest"
 	"github.com/oarlock/oarlock/persistentlog/seglog"

@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/internal/storetest"
+	"github.com/oarlock/oarlock/internal/store/storetest"
 )
 
 // The log must survive a disk that fills up suddenly. See storetest.RunOnFullDisk.

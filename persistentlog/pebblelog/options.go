@@ -10,8 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/oarlock/oarlock/internal/pebblefence"
-	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/store/pebblefence"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 )
 
 // Options configures a store. Fields left at zero use their defaults.

@@ -6,7 +6,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 

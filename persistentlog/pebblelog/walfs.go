@@ -7,7 +7,7 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/oarlock/oarlock/internal/pebblefence"
+	"github.com/oarlock/oarlock/internal/store/pebblefence"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 

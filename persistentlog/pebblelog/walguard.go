@@ -4,8 +4,8 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/oarlock/oarlock/internal/pebblefence"
-	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/store/pebblefence"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 )
 
 // walSuffix is the suffix of every write-ahead log (WAL) file.

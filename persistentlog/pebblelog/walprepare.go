@@ -7,8 +7,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/oarlock/oarlock/internal/storedir"
-	"github.com/oarlock/oarlock/internal/storefile"
+	"github.com/oarlock/oarlock/internal/store/storedir"
+	"github.com/oarlock/oarlock/internal/store/storefile"
 )
 
 const (

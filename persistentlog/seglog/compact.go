@@ -5,7 +5,7 @@ import (
 	"io"
 	"slices"
 
-	"github.com/oarlock/oarlock/internal/descriptors"
+	"github.com/oarlock/oarlock/internal/system/descriptors"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )

@@ -12,8 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
-	"github.com/oarlock/oarlock/internal/storedir"
-	"github.com/oarlock/oarlock/internal/storetest"
+	"github.com/oarlock/oarlock/internal/store/storedir"
+	"github.com/oarlock/oarlock/internal/store/storetest"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/logtest"
 )

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"unsafe"
 
-	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 )
 
 // directAppender writes batches past the page cache, as long as they fit into the file of the newest segment. A direct

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sort"
 
-	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )

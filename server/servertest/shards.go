@@ -11,8 +11,8 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/node/shardhost"
 	"github.com/oarlock/oarlock/internal/placement"
-	"github.com/oarlock/oarlock/internal/shardhost"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"

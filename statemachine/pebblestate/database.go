@@ -15,8 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/bloom"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/oarlock/oarlock/internal/pebblefence"
-	"github.com/oarlock/oarlock/internal/storedir"
+	"github.com/oarlock/oarlock/internal/store/pebblefence"
+	"github.com/oarlock/oarlock/internal/store/storedir"
 	"github.com/oarlock/oarlock/persistentlog"
 )
 

@@ -5,8 +5,8 @@ package pebbledriver
 import (
 	"log/slog"
 
-	"github.com/oarlock/oarlock/internal/descriptors"
 	"github.com/oarlock/oarlock/internal/node"
+	"github.com/oarlock/oarlock/internal/system/descriptors"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/persistentlog/pebblelog"
 )

@@ -7,7 +7,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/descriptors"
+	"github.com/oarlock/oarlock/internal/system/descriptors"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/descriptors"
+	"github.com/oarlock/oarlock/internal/system/descriptors"
 )
 
 // Options has the same fields as server.ClientOptions. See that type for documentation.

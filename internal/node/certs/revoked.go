@@ -1,0 +1,264 @@
+package certs
+
+import (
+	"bytes"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"maps"
+	"math/big"
+	"net"
+	"regexp"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"github.com/oarlock/oarlock/internal/text/smallfile"
+)
+
+const (
+	// RevokedSuffix turns the path of the authorities into that of the revoked names. The file needs no setting, because
+	// a setting would need a restart, and nobody prepares for a leak (decision 69).
+	RevokedSuffix = ".revoked"
+	// revokedInterval is how often the file is read while there are open connections.
+	revokedInterval = time.Second
+)
+
+// revocations follows the file of revoked names, and closes the connections whose peer it lists.
+type revocations struct {
+	path     string
+	interval time.Duration
+
+	readMu  sync.Mutex // held while the file is read; guards content
+	content []byte
+
+	mu         sync.Mutex
+	names      map[string]bool // in the form of canonicalName
+	unreadable error           // the names are those of an earlier read
+	badLine    error           // the names are those of the other lines
+	conns      map[*revocableConn][]*x509.Certificate
+	timer      *time.Timer  // runs while conns is not empty
+	logger     *slog.Logger // nil until a server reports
+}
+
+func newRevocations(path string) *revocations {
+	return &revocations{path: path, interval: revokedInterval, conns: make(map[*revocableConn][]*x509.Certificate)}
+}
+
+// tryReload reloads the file unless another goroutine is reading it, so a hung file system delays only one caller.
+func (r *revocations) tryReload() {
+	if r.readMu.TryLock() {
+		defer r.readMu.Unlock()
+		_ = r.reloadLocked() // The error is kept for report.
+	}
+}
+
+// reload reads the file and closes the connections of revoked peers. After an error, the old names stay in force.
+func (r *revocations) reload() error {
+	r.readMu.Lock()
+	defer r.readMu.Unlock()
+	return r.reloadLocked()
+}
+
+func (r *revocations) reloadLocked() error {
+	content, err := smallfile.Read(r.path, fileBytesMax)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	} else if err == nil && (!utf8.Valid(content) || bytes.IndexByte(content, 0) >= 0) {
+		err = fmt.Errorf("%s is not text in UTF-8", r.path)
+	}
+	if err != nil {
+		err = fmt.Errorf("cannot read the revoked names: %w; make the file readable, or remove it", err)
+	}
+	r.mu.Lock()
+	r.unreadable = err
+	r.mu.Unlock()
+	if err == nil && !bytes.Equal(content, r.content) {
+		r.content = content
+		r.activate(parseRevoked(r.path, string(content)))
+	}
+	return err
+}
+
+func (r *revocations) activate(names map[string]bool, badLine error) {
+	r.mu.Lock()
+	r.names, r.badLine = names, badLine
+	logger, conns := r.logger, maps.Clone(r.conns)
+	r.mu.Unlock()
+	if logger == nil {
+		logger = slog.New(slog.DiscardHandler)
+	}
+	logger.Info("revoked names in use", "file", r.path, "names", len(names))
+	for conn, chain := range conns {
+		if err := r.check(chain); err != nil {
+			logger.Warn("closing the connection of a revoked certificate", "remote", conn.RemoteAddr(), "error", err)
+			_ = conn.Close() // The connection's user gets the error at its next read or write.
+		}
+	}
+}
+
+// check returns an error if a certificate of the chain is revoked.
+func (r *revocations) check(chain []*x509.Certificate) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.checkLocked(chain)
+}
+
+func (r *revocations) checkLocked(chain []*x509.Certificate) error {
+	for _, c := range chain {
+		// The common name always counts: it may be the only name in which two servers differ.
+		for _, name := range append(clientNames(c), c.Subject.CommonName, serialPrefix+c.SerialNumber.Text(16)) {
+			if r.names[strings.ToLower(name)] {
+				return fmt.Errorf("%s is revoked: %s lists %q", describe(c), r.path, name)
+			}
+		}
+	}
+	return nil
+}
+
+// report reads the file, and returns its problems for the server that presents own. Later changes are logged.
+func (r *revocations) report(logger *slog.Logger, own []*x509.Certificate) error {
+	r.mu.Lock()
+	if r.logger == nil && len(r.names) > 0 {
+		logger.Info("revoked names in use", "file", r.path, "names", len(r.names))
+	}
+	r.logger = logger
+	r.mu.Unlock()
+	_ = r.reload() // The error is in r.unreadable.
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	ownRevoked := r.checkLocked(own)
+	if ownRevoked != nil {
+		ownRevoked = fmt.Errorf("%w; this server uses it, so replace the certificate and its key", ownRevoked)
+	}
+	return errors.Join(r.unreadable, r.badLine, ownRevoked)
+}
+
+// watch refuses a revoked peer. Otherwise it remembers the connection until it is closed.
+func (r *revocations) watch(conn *revocableConn, chain []*x509.Certificate) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.checkLocked(chain); err != nil || conn.closed {
+		return err
+	}
+	r.conns[conn] = chain
+	if r.timer == nil {
+		r.timer = time.AfterFunc(r.interval, r.poll)
+	}
+	return nil
+}
+
+func (r *revocations) poll() {
+	r.tryReload()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.timer != nil {
+		r.timer.Reset(r.interval)
+	}
+}
+
+func (r *revocations) forget(conn *revocableConn) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	conn.closed = true
+	delete(r.conns, conn)
+	if len(r.conns) == 0 && r.timer != nil {
+		r.timer.Stop()
+		r.timer = nil
+	}
+}
+
+const serialPrefix = "serial="
+
+var (
+	comment = regexp.MustCompile(`(^|\s)#.*`)
+	// nameLabel matches what openssl prints before a name.
+	nameLabel = regexp.MustCompile(`^((dns|uri|email|ip|ip address):|(subject=\s*/?)?cn\s*=)\s*`)
+	serial    = regexp.MustCompile(`^serial( number)?\s*[=:]\s*(0x)?`)
+	// severalNames matches a whole subject or a whole list of alternative names.
+	severalNames = regexp.MustCompile(`^subject=|,\s*((dns|uri|email|ip|ip address):|[a-z]+\s*=)`)
+	serverURI    = regexp.MustCompile(`^oarlock://.*/server$`)
+)
+
+// parseRevoked returns the names in the file, and an error for the first line that it cannot use.
+func parseRevoked(path, content string) (names map[string]bool, badLine error) {
+	names = make(map[string]bool)
+	content = strings.NewReplacer("\r\n", "\n", "\r", "\n", "\ufeff", "").Replace(content)
+	for i, line := range strings.Split(content, "\n") {
+		name, err := canonicalName(line)
+		if err != nil && badLine == nil {
+			badLine = fmt.Errorf("%s:%d: the line revokes nothing: %w", path, i+1, err)
+		} else if err == nil && name != "" {
+			names[name] = true
+		}
+	}
+	return names, badLine
+}
+
+// canonicalName returns the name in a line in lower case, or "" if the line has none.
+func canonicalName(line string) (string, error) {
+	line = strings.ToLower(strings.TrimSpace(comment.ReplaceAllString(line, "")))
+	name := strings.Trim(nameLabel.ReplaceAllString(line, ""), `"`)
+	switch {
+	case serial.MatchString(name):
+		number, ok := new(big.Int).SetString(strings.ReplaceAll(serial.ReplaceAllString(name, ""), ":", ""), 16)
+		if !ok {
+			return "", errors.New("write the serial number in hexadecimal, as `openssl x509 -noout -serial` prints it")
+		}
+		return serialPrefix + number.Text(16), nil
+	case name == AnyClient || serverURI.MatchString(name):
+		return "", errors.New("it would shut out every server; write the common name or the serial number of one certificate")
+	case strings.HasPrefix(name, "-----") || severalNames.MatchString(name):
+		return "", errors.New("write one name or serial number on each line")
+	}
+	if ip := net.ParseIP(name); ip != nil {
+		return ip.String(), nil
+	}
+	return name, nil
+}
+
+// revocableConn is the connection below TLS. Closing it never blocks, unlike closing a tls.Conn.
+type revocableConn struct {
+	net.Conn
+	revoked *revocations
+	closed  bool // guarded by revoked.mu
+}
+
+// watchHandshake returns a copy of settings that registers the connection once the peer's certificate is known.
+func (c *revocableConn) watchHandshake(settings *tls.Config) *tls.Config {
+	settings, verify := settings.Clone(), settings.VerifyConnection
+	settings.VerifyConnection = func(state tls.ConnectionState) error {
+		if err := verify(state); err != nil {
+			return err
+		}
+		return c.revoked.watch(c, state.PeerCertificates)
+	}
+	return settings
+}
+
+// Close implements net.Conn.
+func (c *revocableConn) Close() error {
+	c.revoked.forget(c)
+	return c.Conn.Close()
+}
+
+// NetConn returns the underlying connection, so that callers can set socket options.
+func (c *revocableConn) NetConn() net.Conn { return c.Conn }
+
+type revocableListener struct {
+	net.Listener
+	revoked *revocations
+}
+
+// Accept implements net.Listener.
+func (l revocableListener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &revocableConn{Conn: conn, revoked: l.revoked}, nil
+}

@@ -1,0 +1,27 @@
+//go:build unix && !linux
+
+package owndir
+
+import (
+	"errors"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/internal/system/eintr"
+)
+
+// lockOpenFile locks file with flock. On macOS and the BSDs such a lock conflicts with POSIX locks, and it stays in
+// force when this process closes another descriptor of the file. If lockOpenFile succeeds, unlock releases the lock and
+// closes file.
+func lockOpenFile(file *os.File) (unlock func() error, err error) {
+	flock := func(how int) error { return eintr.Retry(func() error { return unix.Flock(int(file.Fd()), how) }) }
+	if err := flock(unix.LOCK_EX | unix.LOCK_NB); err != nil {
+		return nil, err
+	}
+	// Closing file would not release the lock while a forked child still has a copy of the descriptor.
+	return func() error { return errors.Join(flock(unix.LOCK_UN), file.Close()) }, nil
+}
+
+// syncFileSystem syncs all file systems, because these systems have no call that syncs only one.
+func syncFileSystem(string) error { return os.NewSyscallError("sync", unix.Sync()) }

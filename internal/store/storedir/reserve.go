@@ -1,0 +1,346 @@
+package storedir
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"math/rand/v2"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/oarlock/oarlock/internal/store/storefile"
+	"github.com/oarlock/oarlock/persistentlog"
+)
+
+// ReserveName is the name of the file that records the target size of a store's disk space reserve. The files that
+// occupy the reserved space have the same name with a numeric suffix. All of these files can be removed at any time;
+// they are recreated when space is available.
+const ReserveName = storefile.ReserveName
+
+const (
+	// reserveShareDivisor limits the reserve to a quarter of the file system. A new reserve is also limited to a
+	// quarter of the free space.
+	reserveShareDivisor = 4
+	// marginDivisor sets the margin to a quarter of the reserve's size. The margin is the free space that must remain
+	// next to the reserve, to absorb the writes between two checks.
+	marginDivisor = 4
+	// reservePieces is the number of files in the reserve. They are released one at a time.
+	reservePieces  = 8
+	marginBytesMin = 4 << 10
+	// allocateRetryDelay is how long to wait before retrying a failed allocation if the free space has not grown.
+	allocateRetryDelay = time.Minute
+	randomChunkBytes   = 1 << 20
+	// checkIntervalFactor limits free space checks before writes to about 1/20 of the elapsed time. The checks must be
+	// frequent: another process can fill the disk within milliseconds, and the reserve should be released before the
+	// log's next write fails.
+	checkIntervalFactor = 20
+	reserveMagic        = "oarlock reserve\n"
+)
+
+// Reserve is disk space that a store preallocates and releases when the disk fills up. It implements
+// persistentlog.SpaceManager.
+type Reserve struct {
+	fs              vfs.FS
+	dir             string
+	path            string
+	backgroundBytes atomic.Int64 // the space that the log's background work may need
+
+	spentBytes      atomic.Int64 // the bytes written since the last free space check
+	checkAfterBytes atomic.Int64 // the value of spentBytes that forces the next check
+	nextCheckNanos  atomic.Int64 // the time after which the next write triggers a check, in Unix nanoseconds
+	exhausted       atomic.Bool  // true if the reserve is used up and the disk has almost no free space
+	low             atomic.Bool  // the Low of the last free space check
+	fullWrites      atomic.Uint64
+	alarm           chan struct{} // receives a value when a log write hits a full disk
+
+	mu             sync.Mutex
+	extraBytes     int64 // the argument of the most recent call to Look
+	loaded         bool
+	targetBytes    int64                // the size that the reserve should have
+	recordedTarget int64                // the target size that is recorded in the reserve's file
+	pieceBytes     [reservePieces]int64 // the current size of each piece
+	full           bool
+	hitFullDisk    bool      // true from a log write that hit a full disk until the reserve is complete again
+	freeAtFailure  int64     // the free bytes when an allocation last failed; retries wait for more than this
+	failedAt       time.Time // the time of that failure
+}
+
+// NewReserve returns the reserve for the store in dir, or nil if the file system does not report free space.
+// backgroundBytes is the number of bytes that the store's background work may need at any time.
+func NewReserve(f vfs.FS, dir string, backgroundBytes int64) *Reserve {
+	if _, err := f.GetDiskUsage(dir); errors.Is(err, vfs.ErrUnsupported) {
+		return nil
+	}
+	r := &Reserve{fs: f, dir: dir, path: f.PathJoin(dir, ReserveName), alarm: make(chan struct{}, 1)}
+	r.backgroundBytes.Store(backgroundBytes)
+	return r
+}
+
+// SetBackgroundBytes sets the number of bytes that the store's background work may need. The new value takes effect at
+// the next free space check.
+func (r *Reserve) SetBackgroundBytes(bytes int64) {
+	if r != nil {
+		r.backgroundBytes.Store(bytes)
+	}
+}
+
+// Room returns r as a persistentlog.SpaceManager, or a nil interface if r is nil. Logs use it to implement
+// persistentlog.SpaceManaged.
+func (r *Reserve) Room() persistentlog.SpaceManager {
+	if r == nil {
+		return nil
+	}
+	return r
+}
+
+// FullDiskWrites returns the number of log writes whose first attempt failed because the disk was full.
+func (r *Reserve) FullDiskWrites() uint64 {
+	if r == nil {
+		return 0
+	}
+	return r.fullWrites.Load()
+}
+
+// IsLow reports whether the disk was full or nearly full at the last free space check.
+func (r *Reserve) IsLow() bool { return r != nil && r.low.Load() }
+
+// Alarm implements persistentlog.SpaceAlarm.
+func (r *Reserve) Alarm() <-chan struct{} { return r.alarm }
+
+// recordDiskFull records that a log write hit a full disk, and raises the alarm. It logs only the first such write
+// until the reserve is complete again.
+func (r *Reserve) recordDiskFull(fence *Fence, path string, err error) {
+	r.fullWrites.Add(1)
+	r.mu.Lock()
+	first := !r.hitFullDisk
+	r.hitFullDisk = true
+	r.mu.Unlock()
+	if first {
+		fence.logger.Warn(fence.name+": disk full: the log uses its reserve", "path", path, "error", err)
+	}
+	r.nextCheckNanos.Store(0)
+	select {
+	case r.alarm <- struct{}{}:
+	default:
+	}
+}
+
+// releasePiece deletes one piece of the reserve to make space for a log write. It returns false if no piece is left.
+func (r *Reserve) releasePiece() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for k := reservePieces - 1; k >= 0; k-- {
+		there := r.pieceBytes[k] > 0
+		if !r.loaded { // Before the first check, pieceBytes does not include the files of an earlier process.
+			there, _ = Exists(r.fs, r.piecePath(k))
+		}
+		if there && r.fs.Remove(r.piecePath(k)) == nil {
+			r.pieceBytes[k] = 0
+			return true
+		}
+	}
+	return false
+}
+
+// Look implements persistentlog.SpaceManager.
+func (r *Reserve) Look(extraBytes int64) (s persistentlog.SpaceState, err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.extraBytes = extraBytes
+	// Only Look retries. If Spend did, a failed allocation would abort a snapshot.
+	if r.freeAtFailure != 0 && time.Since(r.failedAt) >= allocateRetryDelay {
+		r.freeAtFailure = 0
+	}
+	return r.checkFreeSpace()
+}
+
+// Spend implements persistentlog.SpaceManager.
+func (r *Reserve) Spend(bytes int64) error {
+	if r.spentBytes.Add(bytes) >= r.checkAfterBytes.Load() || time.Now().UnixNano() >= r.nextCheckNanos.Load() {
+		r.mu.Lock()
+		_, err := r.checkFreeSpace()
+		r.mu.Unlock()
+		if err != nil {
+			return err
+		}
+	}
+	if r.exhausted.Load() {
+		return fmt.Errorf("%w: %s: the remaining space is reserved for the log; free some space", persistentlog.ErrNoSpace, r.dir)
+	}
+	return nil
+}
+
+func (r *Reserve) checkFreeSpace() (s persistentlog.SpaceState, err error) {
+	began := time.Now()
+	r.spentBytes.Store(0)
+	defer func() { r.nextCheckNanos.Store(time.Now().Add(checkIntervalFactor * time.Since(began)).UnixNano()) }()
+	usage, err := r.fs.GetDiskUsage(r.dir)
+	if err != nil {
+		return s, fmt.Errorf("cannot check the free space in %s: %w", r.dir, err)
+	}
+	free, total := clampToInt64(usage.AvailBytes), clampToInt64(usage.TotalBytes)
+	want := min(r.backgroundBytes.Load()+max(r.extraBytes, 0), total/reserveShareDivisor)
+	if !r.loaded {
+		if err := r.loadFromDisk(want, free); err != nil {
+			return s, err
+		}
+	}
+	available := free + r.totalBytes()
+	switch affordable := available / reserveShareDivisor; {
+	case r.targetBytes > want || affordable >= want: // The target shrinks, or the disk has space for the full target.
+		r.targetBytes = want
+	case affordable >= 2*r.targetBytes: // The disk has space to grow the target part of the way.
+		r.targetBytes = affordable
+	}
+	margin := max(r.targetBytes/marginDivisor, marginBytesMin)
+	end := r.targetBytes + 2*margin // The disk counts as full until this much space is available.
+	// A write that hit a full disk proves that the disk was full, even if the log has freed a file since. If a quota is
+	// exhausted, the disk still reports free space, but recreating the reserve fails.
+	r.full = available < r.targetBytes+margin || (r.full || r.hitFullDisk) && available < end || r.hitFullDisk && r.freeAtFailure != 0
+	err = r.resize(free, margin)
+	r.hitFullDisk = r.hitFullDisk && r.totalBytes() < r.targetBytes
+	r.checkAfterBytes.Store(margin / 4)
+	r.exhausted.Store(available < margin)
+	s = persistentlog.SpaceState{
+		Path: r.dir, Free: max(0, available-r.totalBytes()), Reserve: r.totalBytes(), ReserveMax: r.targetBytes, Full: r.full, Low: r.full || available < end+r.targetBytes,
+	}
+	r.low.Store(s.Low)
+	switch {
+	case s.Full && available < end:
+		s.Missing = end - available
+	case s.Full:
+		s.Missing = r.targetBytes - s.Reserve
+	case s.Low:
+		s.Missing = end + r.targetBytes - available
+	}
+	return s, err
+}
+
+func clampToInt64(n uint64) int64 { return int64(min(n, 1<<62)) }
+
+func (r *Reserve) totalBytes() (all int64) {
+	for _, held := range r.pieceBytes {
+		all += held
+	}
+	return all
+}
+
+func (r *Reserve) piecePath(k int) string { return fmt.Sprintf("%s.%d", r.path, k+1) }
+
+// loadFromDisk reads the recorded target size and the sizes of the existing pieces. A store without a recorded target
+// may have run well on a nearly full disk for years, so it reserves only a share of the free space and is not reported
+// as full.
+func (r *Reserve) loadFromDisk(want, free int64) error {
+	r.targetBytes = min(want, free/reserveShareDivisor)
+	b, err := ReadSmallFile(r.fs, r.path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, persistentlog.ErrDamaged) {
+		return fmt.Errorf("cannot read the reserve's size in %s: %w", r.path, err)
+	}
+	at := len(reserveMagic)
+	if len(b) == at+12 && string(b[:at]) == reserveMagic && binary.BigEndian.Uint32(b[at+8:]) == crc32.ChecksumIEEE(b[:at+8]) {
+		r.recordedTarget = clampToInt64(binary.BigEndian.Uint64(b[at:]))
+		r.targetBytes = min(want, r.recordedTarget)
+	}
+	for k := range r.pieceBytes {
+		info, err := r.fs.Stat(r.piecePath(k))
+		switch {
+		case err == nil:
+			r.pieceBytes[k] = allocatedBytes(info) // A sparse piece counts as too small, so resize replaces it.
+		case !errors.Is(err, fs.ErrNotExist):
+			return fmt.Errorf("cannot check the reserve %s: %w", r.piecePath(k), err)
+		}
+	}
+	r.loaded = true
+	return nil
+}
+
+// resize releases pieces if the free space is below the margin, and recreates missing pieces if there is enough space.
+func (r *Reserve) resize(free, margin int64) error {
+	each := (r.targetBytes + reservePieces - 1) / reservePieces
+	for k := reservePieces - 1; k >= 0; k-- {
+		if r.pieceBytes[k] > 0 && (free < margin || r.pieceBytes[k] > 2*each) {
+			if err := r.fs.Remove(r.piecePath(k)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+				return fmt.Errorf("cannot release the reserve %s: %w", r.piecePath(k), err)
+			}
+			free, r.pieceBytes[k] = free+r.pieceBytes[k], 0
+		}
+	}
+	if r.freeAtFailure != 0 && free <= r.freeAtFailure+margin {
+		return nil
+	}
+	r.freeAtFailure = 0
+	for k := range r.pieceBytes {
+		if r.pieceBytes[k] >= each || free < each+2*margin {
+			continue
+		}
+		if err := r.createPiece(k, each); err != nil {
+			r.freeAtFailure, r.failedAt = free, time.Now()
+			return fmt.Errorf("cannot create the reserve %s: %w", r.piecePath(k), err)
+		}
+		free, r.pieceBytes[k] = free+r.pieceBytes[k]-each, each
+	}
+	return nil
+}
+
+// createPiece creates piece k of the reserve and makes sure that it occupies size bytes of disk blocks.
+func (r *Reserve) createPiece(k int, size int64) (err error) {
+	if r.recordedTarget != r.targetBytes {
+		b := binary.BigEndian.AppendUint64([]byte(reserveMagic), uint64(r.targetBytes))
+		if err := WriteFile(r.fs, r.dir, ReserveName, binary.BigEndian.AppendUint32(b, crc32.ChecksumIEEE(b))); err != nil {
+			return err
+		}
+		r.recordedTarget = r.targetBytes
+	}
+	path := r.piecePath(k)
+	file, err := r.fs.Create(path, vfs.WriteCategoryUnspecified)
+	if err != nil {
+		return err
+	}
+	if !tryAllocate(file, size) {
+		err = writeRandomBytes(file, size)
+	}
+	if err = errors.Join(err, file.Close()); err != nil {
+		r.pieceBytes[k] = 0
+		err = errors.Join(err, r.fs.Remove(path))
+	}
+	return err
+}
+
+// tryAllocate tries to give file size bytes of disk blocks without writing them, and reports whether the file has them.
+func tryAllocate(file vfs.File, size int64) bool {
+	if allocate(file, size) != nil {
+		return false
+	}
+	info, err := file.Stat()
+	return err == nil && allocatedBytes(info) == size
+}
+
+// writeRandomBytes fills file with random bytes and syncs it. The bytes never repeat, within a file or across files, so
+// a file system cannot save blocks by compression or deduplication.
+func writeRandomBytes(file vfs.File, size int64) error {
+	noise, random := make([]byte, min(size, randomChunkBytes)+8), rand.NewPCG(rand.Uint64(), rand.Uint64())
+	for left := size; left > 0; left -= randomChunkBytes {
+		for at := 0; at+8 <= len(noise); at += 8 {
+			binary.LittleEndian.PutUint64(noise[at:], random.Uint64())
+		}
+		if _, err := file.Write(noise[:min(left, randomChunkBytes)]); err != nil {
+			return err
+		}
+	}
+	return file.SyncData()
+}
+
+// checkSpaceForOptionalFile returns an error if writing size more bytes would use more than half of the free space. An
+// optional file must never cause the full disk that stops the store.
+func checkSpaceForOptionalFile(f vfs.FS, dir string, size int64) error {
+	usage, err := f.GetDiskUsage(dir)
+	if free := clampToInt64(usage.AvailBytes); err == nil && free < 2*size {
+		return fmt.Errorf("%w: only %d bytes are free in %s", persistentlog.ErrNoSpace, free, dir)
+	}
+	return nil
+}

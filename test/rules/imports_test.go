@@ -1,0 +1,237 @@
+package rules
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// importRule lists the allowed imports of a package, or of a folder of packages if its path ends in "/...".
+type importRule struct {
+	path  string
+	floor int
+	may   []string // packages of this module that its code may import, "/..." for everything below a folder
+	never []string // packages of the standard library that its code must not import
+}
+
+// plan is the floor plan. An import may only point down, or sideways where the row says so. ARCHITECTURE.md draws it,
+// and .golangci.yml has the rows that matter most to an editor. The first row that fits a package counts.
+var plan = []importRule{
+	{path: "raft", floor: 1},
+	{path: "statemachine", floor: 1, may: []string{"internal/topics"}},
+	{path: "internal/topics", floor: 1},
+	{path: "feed", floor: 2, may: []string{"statemachine"}},
+	{path: "internal/feedread", floor: 3, may: []string{"feed", "internal/wire"}},
+	{path: "internal/wire", floor: 2, may: []string{"feed", "raft"}},
+	{path: "internal/typed", floor: 2, may: []string{"statemachine"}},
+	{path: "internal/catalog", floor: 3, may: []string{"backup", "raft", "statemachine", "internal/wire"}},
+	{path: "internal/placement", floor: 3, may: []string{"raft", "statemachine", "internal/wire", "internal/catalog"}},
+	{path: "internal/node/shardhost", floor: 4, may: []string{
+		"server", "client", "raft", "statemachine", "internal/wire", "internal/catalog", "internal/placement", "internal/panics",
+		"internal/node/datadir",
+	}},
+	{path: "internal/text/logqueue", floor: 2},
+	{path: "internal/system/descriptors", floor: 2},
+	{path: "internal/testcluster", floor: 2, may: []string{"raft"}},
+	{path: "internal/text/units", floor: 1},
+	{path: "internal/text/spelling", floor: 1},
+	{path: "internal/text/smallfile", floor: 2, may: []string{"internal/text/units"}},
+	{path: "internal/text/loglevels", floor: 2, may: []string{"internal/text/spelling"}},
+	{path: "internal/store/storefile", floor: 2, may: []string{"raft"}},
+	{path: "internal/apply", floor: 3, may: []string{"feed", "internal/topics", "internal/text/smallfile", "raft", "statemachine", "persistentlog", "backup", "internal/wire", "internal/panics", "internal/appname", "internal/system/descriptors", "internal/system/prefetch"}},
+	{path: "internal/appname", floor: 3, may: []string{"raft", "statemachine", "persistentlog", "internal/wire"}},
+	{path: "internal/system/eintr", floor: 1},
+	{path: "internal/system/prefetch", floor: 1},
+	{path: "internal/store/owndir", floor: 3, may: []string{"internal/system/eintr", "internal/store/storefile"}},
+	{path: "internal/store/storedir", floor: 3, may: []string{"raft", "persistentlog", "internal/wire", "internal/store/storefile", "internal/store/owndir", "internal/system/eintr"}},
+	{path: "internal/store/pebblefence", floor: 3, may: []string{"persistentlog", "internal/store/storedir"}},
+	{path: "internal/store/storetest", floor: 3, may: []string{"raft", "persistentlog", "internal/store/storedir"}},
+	{path: "internal/panics", floor: 2, may: []string{"statemachine"}},
+	{path: "sharedport", floor: 3, may: []string{"internal/wire", "internal/system/descriptors"}},
+	{path: "backup", floor: 3, may: []string{"raft", "internal/wire"}},
+	{path: "persistentlog/logtest", floor: 3, may: []string{"raft", "persistentlog", "internal/wire"}, never: []string{"testing"}},
+	{path: "persistentlog/dblog/dbtest", floor: 3, never: []string{"testing"}, may: []string{
+		"raft", "persistentlog", "persistentlog/dblog", "persistentlog/logtest",
+	}},
+	{path: "persistentlog", floor: 3, may: []string{"raft", "internal/wire", "internal/store/owndir", "internal/system/eintr"}},
+	{path: "persistentlog/...", floor: 3, may: []string{"raft", "internal/wire", "internal/text/logqueue", "internal/store/storefile", "persistentlog", "internal/store/storedir", "internal/store/pebblefence", "internal/system/descriptors"}},
+	{path: "transport/transporttest", floor: 3, may: []string{"raft", "transport"}, never: []string{"testing"}},
+	{path: "transport", floor: 3, may: []string{"raft"}},
+	{path: "transport/tcp", floor: 3, may: []string{"raft", "transport", "internal/wire", "internal/text/logqueue", "internal/system/descriptors"}},
+	{path: "transport/memnet", floor: 3, may: []string{"raft", "transport", "internal/wire"}},
+	{path: "statemachine/smtest", floor: 3, may: []string{"statemachine", "statemachine/smtest/parts", "internal/topics"}, never: []string{"testing"}},
+	{path: "statemachine/smtest/parts", floor: 3, may: []string{"statemachine"}, never: []string{"testing"}},
+	{path: "statemachine/internal/items", floor: 3},
+	{path: "statemachine/kv", floor: 3, may: []string{"statemachine", "statemachine/internal/items"}},
+	{path: "statemachine/kv/diskkv", floor: 3, may: []string{"statemachine", "statemachine/kv", "statemachine/pebblestate"}},
+	{path: "statemachine/pebblestate", floor: 3, may: []string{
+		"statemachine", "statemachine/internal/items", "persistentlog", "internal/store/storedir", "internal/store/pebblefence",
+	}},
+	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/system/descriptors"}},
+	{path: "server/internal/links", floor: 3, may: []string{"raft", "internal/wire"}},
+	{path: "server", floor: 4, may: []string{
+		"feed", "internal/feedread", "server/internal/links", "internal/catalog",
+		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/text/logqueue", "internal/system/descriptors",
+		"internal/apply", "internal/panics", "internal/appname", "internal/system/prefetch",
+	}},
+	{path: "server/replicacore", floor: 4, may: []string{"server"}},
+	{path: "client/clientcore", floor: 4, may: []string{"client"}},
+	{path: "server/replicatest", floor: 5, may: []string{"server", "server/replicacore", "raft", "statemachine", "persistentlog", "transport"}},
+	{path: "server/servertest", floor: 5, never: []string{"testing"}, may: []string{
+		"feed", "internal/catalog", "internal/placement", "internal/node/shardhost",
+		"server", "client", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "persistentlog/vfsdir", "transport", "transport/memnet",
+	}},
+	{path: "client", floor: 4, may: []string{"feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog", "internal/placement"}},
+	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "internal/wire", "internal/apply", "internal/catalog"}},
+	{path: "sim", floor: 5, may: []string{
+		"feed", "internal/apply",
+		"server", "client", "raft", "statemachine", "statemachine/kv", "statemachine/smtest", "statemachine/smtest/parts", "persistentlog", "transport",
+		"persistentlog/memlog", "persistentlog/seglog", "persistentlog/vfsdir", "transport/memnet", "internal/wire",
+		"server/replicacore", "client/clientcore", "backup",
+	}},
+	{path: "sim/internal/shardsim", floor: 5, may: []string{
+		"server", "server/replicacore", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "transport", "internal/wire",
+		"internal/catalog", "internal/placement",
+	}},
+	{path: "sim/mutants", floor: 6}, // This command compiles package sim's tests and imports nothing
+	{path: "internal/node/health", floor: 5, may: []string{"server", "raft", "internal/wire", "internal/catalog"}},
+	{path: "monitor", floor: 5, may: []string{"server", "raft", "internal/node/health", "internal/wire", "internal/catalog"}},
+	{path: "internal/node/datadir", floor: 3, may: []string{"raft", "backup", "persistentlog", "internal/store/storefile", "internal/text/smallfile"}},
+	{path: "internal/node/certs", floor: 5, may: []string{"raft", "server", "internal/wire", "internal/text/units", "internal/text/smallfile"}},
+	{path: "internal/node", floor: 5, may: []string{
+		"feed",
+		"backup", "server", "client", "raft", "statemachine", "persistentlog", "persistentlog/seglog", "persistentlog/memlog", "persistentlog/dblog",
+		"transport", "transport/tcp", "internal/apply", "internal/wire", "internal/text/logqueue", "internal/node/datadir", "internal/node/certs", "internal/node/health", "internal/text/loglevels",
+		"internal/appname", "internal/system/descriptors", "internal/panics", "sharedport", "internal/node/shardhost", "internal/catalog",
+	}},
+	{path: "internal/node/pebbledriver", floor: 5, may: []string{"internal/node", "internal/system/descriptors", "persistentlog", "persistentlog/pebblelog"}},
+	{path: "internal/node/offline", floor: 5, may: []string{
+		"archive", "internal/apply", "internal/appname", "internal/catalog",
+		"backup", "server", "client", "raft", "statemachine", "persistentlog", "internal/wire", "internal/node/datadir", "internal/node",
+	}},
+	{path: "config", floor: 5, may: []string{
+		"archive",
+		"monitor", "backup", "server", "client", "raft", "statemachine", "persistentlog/seglog", "persistentlog/dblog", "transport", "transport/tcp",
+		"internal/node", "internal/node/pebbledriver", "internal/node/datadir", "internal/node/certs", "internal/node/offline", "internal/text/units", "internal/text/spelling", "internal/text/loglevels",
+		"internal/text/smallfile",
+	}},
+	{path: "internal/launch", floor: 5, may: []string{"config", "raft", "persistentlog", "internal/node", "internal/node/datadir"}},
+	{path: "slim", floor: 5, may: []string{"server", "raft", "statemachine", "persistentlog/seglog", "internal/node", "internal/node/datadir"}},
+	{path: ".", floor: 6, may: []string{
+		"feed",
+		"internal/typed",
+		"backup", "server", "client", "raft", "statemachine", "persistentlog", "config", "internal/wire", "internal/node", "internal/launch",
+		"internal/node/offline",
+	}},
+	{path: "capi/...", floor: 6, may: []string{"..."}},
+	{path: "cmd/...", floor: 6, may: []string{"..."}},
+	{path: "examples/...", floor: 6, may: []string{
+		"feed",
+		".", "backup", "sharedport", "examples/internal/...",
+		"raft", "statemachine/...", "persistentlog/...", "transport/...", "server", "server/servertest", "client", "sim", "config",
+	}},
+	{path: "test/...", floor: 6, may: []string{"..."}},
+	{path: "internal/compat/...", floor: 6},
+	{path: "bindings/parity", floor: 6},
+}
+
+// fits reports whether a pattern of the plan covers a package.
+func fits(pattern, pkg string) bool {
+	folder, all := strings.CutSuffix(pattern, "...")
+	if !all {
+		return pattern == pkg
+	}
+	return folder == "" || pkg+"/" == folder || strings.HasPrefix(pkg, folder)
+}
+
+func ruleFor(pkg string) (importRule, bool) {
+	for _, r := range plan {
+		if fits(r.path, pkg) {
+			return r, true
+		}
+	}
+	return importRule{}, false
+}
+
+// brokenImports returns what a file imports against the plan. Tests may import sideways (a log's suite, a memory
+// transport), but never from a higher floor.
+func brokenImports(s *source) []string {
+	home, ok := ruleFor(s.pkg)
+	if !ok {
+		return []string{fmt.Sprintf("%s: package %s is not on the floor plan; give it a row", s.path, s.pkg)}
+	}
+	var broken []string
+	imports := s.imports()
+	for _, name := range slices.Sorted(maps.Keys(imports)) {
+		at := imports[name]
+		if !s.test && slices.Contains(home.never, name) {
+			broken = append(broken, fmt.Sprintf("%s: %s must not import %s", at, s.pkg, name))
+		}
+		inside, ours := strings.CutPrefix(name, modulePath+"/")
+		if name == modulePath {
+			inside, ours = ".", true
+		}
+		if !ours || inside == s.pkg {
+			continue
+		}
+		target, known := ruleFor(inside)
+		allowed := slices.ContainsFunc(home.may, func(p string) bool { return fits(p, inside) })
+		switch {
+		case !known:
+			broken = append(broken, fmt.Sprintf("%s: %s imports %s, which is not on the floor plan", at, s.pkg, inside))
+		case s.test && target.floor > home.floor:
+			broken = append(broken, fmt.Sprintf("%s: a test of floor %d imports %s of floor %d", at, home.floor, inside, target.floor))
+		case !s.test && !allowed:
+			broken = append(broken, fmt.Sprintf("%s: %s must not import %s", at, s.pkg, inside))
+		}
+	}
+	return broken
+}
+
+func TestImportsOnlyPointDown(t *testing.T) {
+	var broken []string
+	for _, s := range sources(t) {
+		broken = append(broken, brokenImports(s)...)
+	}
+	report(t, "imports against the floor plan", broken)
+}
+
+func TestPlanItselfOnlyPointsDown(t *testing.T) {
+	for _, home := range plan {
+		for _, target := range plan {
+			named := slices.ContainsFunc(home.may, func(p string) bool { return p == target.path })
+			if named && target.floor > home.floor {
+				t.Errorf("%s of floor %d may import %s of floor %d", home.path, home.floor, target.path, target.floor)
+			}
+		}
+	}
+}
+
+func TestImportRuleFindsEachKindOfBreach(t *testing.T) {
+	file := func(imported string) string { return "package p\n\nimport _ \"" + imported + "\"\n" }
+	for _, c := range []struct {
+		name, path, imported string
+		broken               bool
+	}{
+		{"a log may know raft", "persistentlog/memlog/a.go", modulePath + "/raft", false},
+		{"raft knows nobody", "raft/a.go", modulePath + "/statemachine", true},
+		{"wire is not for transports' users", "internal/wire/a.go", modulePath + "/transport", true},
+		{"a server is given its parts", "server/a.go", modulePath + "/persistentlog/memlog", true},
+		{"a server's test may make its parts", "server/a_test.go", modulePath + "/persistentlog/memlog", false},
+		{"a test does not reach upwards", "raft/a_test.go", modulePath + "/server", true},
+		{"a suite serves outside go test", "persistentlog/logtest/a.go", "testing", true},
+		{"an example uses what users use", "examples/words/a.go", modulePath + "/internal/wire", true},
+		{"an application needs the root package alone", "examples/words/a.go", modulePath, false},
+		{"nothing below imports the root package", "config/a.go", modulePath, true},
+		{"a new package needs a row", "util/a.go", "fmt", true},
+		{"nobody imports what has no row", "server/a.go", modulePath + "/util", true},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			if got := brokenImports(parseSource(t, c.path, file(c.imported))); (len(got) > 0) != c.broken {
+				t.Errorf("broken = %v, findings %q", !c.broken, got)
+			}
+		})
+	}
+}

@@ -1,0 +1,96 @@
+package rules
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// runMake runs make with echo in place of the go command, so that nothing is built, and returns the output. The
+// arguments are separated by "|".
+func runMake(t *testing.T, arguments string) (printed string, failed bool) {
+	t.Helper()
+	command := exec.Command("make", append([]string{"--no-print-directory", "GO=echo"}, strings.Split(arguments, "|")...)...)
+	command.Dir = moduleRoot(t)
+	// Remove settings that the user or a parent make may have exported.
+	command.Env = slices.DeleteFunc(os.Environ(), func(set string) bool {
+		name, _, _ := strings.Cut(set, "=")
+		return slices.Contains([]string{"MAKEFLAGS", "MFLAGS", "MAKEOVERRIDES", "RUN", "SEED", "LONG"}, name)
+	})
+	out, err := command.CombinedOutput()
+	return string(out), err != nil
+}
+
+func needsMake(t *testing.T) {
+	t.Helper()
+	for _, tool := range []string{"make", "sh", "gcc"} {
+		if _, err := exec.LookPath(tool); err != nil {
+			t.Skipf("there is no %s", tool)
+		}
+	}
+}
+
+func TestHelpFitsOnOneScreenAndNamesEveryTarget(t *testing.T) {
+	needsMake(t)
+	help, failed := runMake(t, "help")
+	lines := strings.Split(strings.TrimSpace(help), "\n")
+	if failed || len(lines) > 24 || slices.ContainsFunc(lines, func(line string) bool { return len(line) > 100 }) {
+		t.Errorf("the help must have at most 24 lines of 100 columns:\n%s", help)
+	}
+	makefile, err := os.ReadFile(filepath.Join(moduleRoot(t), "Makefile"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	named := append(strings.Fields(help), "help", "tools")
+	for _, target := range regexp.MustCompile(`(?m)^([a-z0-9-]+):`).FindAllStringSubmatch(string(makefile), -1) {
+		if !slices.Contains(named, target[1]) {
+			t.Errorf("the help does not name the target %s", target[1])
+		}
+	}
+}
+
+func TestInvalidSettingsOfALongRunAreRejectedBeforeBuilding(t *testing.T) {
+	needsMake(t)
+	for arguments, want := range map[string]string{
+		"SEED=abc":         `SEED must be a positive number: "abc"`,
+		"SEED=-1":          `SEED must be a positive number: "-1"`,
+		"SEED=0":           `SEED must be a positive number: "0"`,
+		"SEED=1 2":         `SEED must be a positive number: "1 2"`,
+		"SEED=17|LONG=1h":  `SEED repeats one run: leave out LONG or SEED`,
+		"LONG=5":           `LONG must be a time such as 90s, 5m or 1h30m: "5"`,
+		"LONG=0s":          `LONG must be a time such as 90s, 5m or 1h30m: "0s"`,
+		"RUN=fuzz|SEED=17": `RUN=fuzz has no seed: leave out SEED`,
+		"RUN=simm":         `RUN must be world, `,
+	} {
+		if printed, failed := runMake(t, "long|RUN=sim|"+arguments); !failed || !strings.HasPrefix(printed, want) {
+			t.Errorf("make long %s: %q, want %q", arguments, printed, want)
+		}
+	}
+}
+
+func TestLongRunUsesNewSeedsAndRepeatsAFailure(t *testing.T) {
+	needsMake(t)
+	seedFlag := regexp.MustCompile(`(?m)^go test .* -seed=(\d+)$`)
+	printed, failed := runMake(t, "long|RUN=torture|LONG=1s")
+	passed := seedFlag.FindAllStringSubmatch(printed, -1)
+	if failed || len(passed) == 0 {
+		t.Fatalf("a run whose tests pass: %q", printed)
+	}
+	printed, failed = runMake(t, "long|RUN=torture|LONG=1h|GO=false")
+	used := seedFlag.FindAllStringSubmatch(printed, -1)
+	if !failed || len(used) != 1 || used[0][1] == passed[0][1] {
+		t.Fatalf("a run must begin at a new seed, and stop at its first failure: %q", printed)
+	}
+	seed := used[0][1]
+	if !strings.Contains(printed, "To repeat this failure: make long RUN=torture SEED="+seed+"\n") {
+		t.Errorf("a failed run does not print its seed %s: %q", seed, printed)
+	}
+	printed, failed = runMake(t, "long|RUN=torture|SEED="+seed)
+	if again := seedFlag.FindAllStringSubmatch(printed, -1); failed || len(again) != 1 || again[0][1] != seed {
+		t.Errorf("SEED=%s does not run that seed once: %q", seed, printed)
+	}
+}
