@@ -39,7 +39,7 @@ affected() {
 		/^go\.(mod|sum)$/ { all = 1 }
 		!/\.md$/ {
 			for (at = root "/" $0; at != root && !(at in package);) sub(/\/[^\/]*$/, "", at)
-			if (at != root || /^([^\/]*\.go|testdata\/.*)$/) changed[package[at]] = 1
+			if (at != root || /^[^\/]*\.go$/) changed[package[at]] = 1
 		}
 		END {
 			for (p in needs) {

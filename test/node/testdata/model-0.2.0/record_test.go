@@ -1,8 +1,8 @@
 // This program wrote store.zip and steps.jsonl with release 0.2.0. To write them again, run in the module's root:
 //
-//	old=$(mktemp -d) data=$PWD/testdata/model-0.2.0
+//	old=$(mktemp -d) data=$PWD/test/node/testdata/model-0.2.0
 //	git archive f1dac12 | tar -x -C "$old"
-//	cp model_depot_test.go "$data/record_test.go" "$old"
+//	cp test/node/model_depot_test.go "$data/record_test.go" "$old"
 //	go -C "$old" test -count=1 model_depot_test.go record_test.go -to "$data"
 package oarlock_test
 
