@@ -1,13 +1,14 @@
-"""``serve`` and ``connect`` for asyncio. Applications import them from oarlock.aio, which imports this module."""
+"""``serve`` and ``connect`` for asyncio. Applications import them from oarlock.aio."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
-from typing import TYPE_CHECKING, Any, Optional, TypeVar, Union
+from typing import Any, Optional, TypeVar, Union
 
 from . import _client
+from ._aio_client import Client, Node
 from ._blocking import start_thread
 from ._config import Config, NodeOptions, Path
 from ._connection import Connection
@@ -18,9 +19,6 @@ from ._proxy import check_node, node_factory, report_versions, root_proxy, targe
 from ._replicated import Model, get_model
 from ._server import Server
 from ._shards import Shards
-
-if TYPE_CHECKING:
-    from .aio import Client, Node
 
 T = TypeVar("T")
 
@@ -49,7 +47,6 @@ class AsyncRequests:
         self.propose = client.propose
 
     async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
-        """Asks ``server``, or the client if it is None."""
         if server is None:
             return await self.aio_client.query(request, timeout, consistency)
         answer: bytes = await asyncio.wrap_future(server.query_future(request, timeout, consistency))
@@ -86,8 +83,6 @@ async def _shard_connections(model: Model, to: Shards[Client], timeout: Optional
 
 @asynccontextmanager
 async def _connection(model: Model, to: Union[Client, Config, Path], timeout: Optional[float]) -> AsyncIterator[Any]:
-    from .aio import Client
-
     async with AsyncExitStack() as stack:
         requests = AsyncRequests(to if isinstance(to, Client) else await stack.enter_async_context(Client(to)))
         stack.push_async_callback(requests.link.finish, timeout)
@@ -107,8 +102,6 @@ def serve(
 ) -> AbstractAsyncContextManager[Any]:
     """Like ``oarlock.serve``, but the methods are coroutines, as with ``connect``. The class itself still runs on the
     thread of the state machine."""
-    from .aio import Node
-
     options = {"log": log, "application": application, "application_version": application_version, "kinds": kinds}
     if isinstance(config, _client.Client):
         raise TypeError("oarlock.aio.serve needs an oarlock.aio.Node or a configuration, not an oarlock.Node")
@@ -130,8 +123,6 @@ async def _serving(model: Model, get_node: Callable[[], Node], timeout: Optional
 
 def node_of(served: object) -> Node:
     """Returns the Node behind an object from ``oarlock.aio.serve``."""
-    from .aio import Node
-
     requests = target_of(served).connection.requests
     if not isinstance(requests, AsyncRequests) or not isinstance(requests.aio_client, Node):
         raise TypeError(f"this {type(served).__name__} has no node: pass the object that `async with oarlock.aio.serve(...)` gives")

@@ -12,7 +12,7 @@ import math
 import threading
 import time
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import TYPE_CHECKING, Any, ClassVar, Optional, TypeVar, Union
+from typing import TYPE_CHECKING, Any, ClassVar, Optional, Protocol, TypeVar, Union
 
 from ._blocking import forbid_on_machine_thread, start_thread, to_nanoseconds
 from ._client import Client
@@ -22,8 +22,6 @@ from ._server import Server
 
 if TYPE_CHECKING:
     import asyncio  # It is slow to import, and most programs do not need it.
-
-    from ._aio_proxy import AsyncRequests
 
 log = logging.getLogger("oarlock")
 T = TypeVar("T")
@@ -144,6 +142,20 @@ class BlockingLink(Link):
         return bool(concurrent.futures.wait([job], None if timeout is None else min(timeout, threading.TIMEOUT_MAX)).done)
 
 
+class Requests(Protocol):
+    """Sends requests, and waits for them in the way of its link."""
+
+    client: Client
+
+    @property
+    def link(self) -> Link: ...
+
+    async def propose(self, command: bytes, timeout: Optional[float]) -> bytes: ...
+
+    async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
+        """Asks ``server``, or the client if it is None."""
+
+
 class BlockingRequests:
     """Sends requests through a Client."""
 
@@ -154,8 +166,4 @@ class BlockingRequests:
         return self.client.propose(command, timeout)
 
     async def query(self, server: Optional[Server], request: bytes, timeout: Optional[float], consistency: Consistency) -> bytes:
-        """Asks ``server``, or the client if it is None."""
         return (server or self.client).query(request, timeout, consistency)
-
-
-Requests = Union[BlockingRequests, "AsyncRequests"]

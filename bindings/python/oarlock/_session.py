@@ -4,23 +4,29 @@ from __future__ import annotations
 
 import threading
 import time
-from typing import TYPE_CHECKING, Any, Optional
+from typing import Any, Optional, Protocol
 
 from ._blocking import BytesLike, to_nanoseconds
 from ._errors import Error, ResultTooLarge, TimeoutError, UnknownOutcome
 from ._lifecycle import pickling_error
 
-if TYPE_CHECKING:
-    from ._server import Server
-
 RETRY_SECONDS = 0.01
+
+
+class SessionServer(Protocol):
+    """The methods of ``oarlock.Server`` that a Session calls."""
+
+    def open_session(self, timeout: Optional[float]) -> int: ...
+    def keep_session(self, session: int, timeout: Optional[float]) -> None: ...
+    def close_session(self, session: int, timeout: Optional[float]) -> None: ...
+    def propose(self, command: BytesLike, timeout: Optional[float], *, session: int, sequence: int, floor: int) -> bytes: ...
 
 
 class Session:
     """A session bound to one server. Each proposal is retried until its timeout expires, and is executed at most once.
     Proposals raise NotLeader if a different server is the leader; use a Client to follow the leader automatically."""
 
-    def __init__(self, server: Server, timeout: Optional[float]) -> None:
+    def __init__(self, server: SessionServer, timeout: Optional[float]) -> None:
         self._server = server
         self._sequence = 0
         self._lock = threading.Lock()
