@@ -134,6 +134,25 @@ func TestEveryDecisionIsInTheIndex(t *testing.T) {
 	report(t, "decisions", missing)
 }
 
+func TestReplacedDecisionsLinkToTheirSuccessors(t *testing.T) {
+	const folder = "docs/dev/decisions/"
+	all := documents(t)
+	var missing []string
+	for row := range strings.Lines(all[folder+"README.md"]) {
+		if !strings.HasPrefix(row, "| [") {
+			continue
+		}
+		links := linkPattern.FindAllStringSubmatch(row, -1)
+		record := links[0][1]
+		for _, successor := range links[1:] {
+			if !strings.Contains(all[folder+record], successor[1]) {
+				missing = append(missing, record+" does not link to "+successor[1])
+			}
+		}
+	}
+	report(t, "decisions that the index lists as replaced", missing)
+}
+
 var tableRow = regexp.MustCompile("(?m)^\\| `([^`]+)` \\|")
 
 // section returns the text under a heading, up to the next heading of the same level.
