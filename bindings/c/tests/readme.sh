@@ -2,6 +2,7 @@
 # Runs the counters from the docs on three processes. One process is killed, the counter keeps working, the restarted
 # process catches up, and a backup becomes a new cluster. `readme.sh c` and `readme.sh cpp` extract the program from the
 # README. `readme.sh rust` and `readme.sh node` run an example. PORT is the first of three ports.
+# `readme.sh c` first runs the code under "A node" in the README.
 cd "$(dirname "$0")/../../.." || exit 1
 lib=$PWD/build/lib
 work=$(mktemp -d) || exit 1
@@ -25,10 +26,22 @@ printed() { # prints the program in a README
 linked() { # linked COMPILER ARGUMENTS...
 	"$@" -Wall -Wextra -Werror -Ibindings/c/include -Ibindings/cpp/include -L"$lib" -loarlock "-Wl,-rpath,$lib" || fail "it does not compile"
 }
+first_node() { # prints counter.c with the first code under "A node" as its main function
+	sed '/^int main/,$d' "$work/counter.c"
+	echo 'int main(void) { static long counter;'
+	sed -n '/oar_state_machine machine =/,/};/p' "$work/counter.c"
+	awk '$0 == "## A node" { on = 1 } on && /^    / { code = 1; print } code && /^[^ ]/ { exit }' bindings/c/README.md |
+		sed "s/:7101/:$port/" | patient
+	echo '}'
+}
 case $language in
 c)
 	printed "$work/counter.c"
 	linked gcc "$work/counter.c" -o "$work/counter"
+	mkdir "$work/first" && first_node >"$work/first/node.c" || exit 1
+	linked gcc "$work/first/node.c" -o "$work/first/node"
+	sum=$(cd "$work/first" && ./node 2>../out.node) || fail "the first node"
+	[ "$sum" = 5 ] || fail "the first node printed $sum, not 5"
 	;;
 cpp)
 	printed "$work/counter.cpp"
