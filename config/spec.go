@@ -64,8 +64,7 @@ func (c *Config) ServerOptions(m Member, machine statemachine.StateMachine) serv
 	}
 }
 
-// InternalSpec describes a member to the package that runs it. It exists for the other packages of this module, and is
-// not covered by the compatibility guarantees.
+// InternalSpec describes a member to the package that runs it. It is public only for oarlock's own use.
 func (c *Config) InternalSpec(id raft.ServerID) (*node.Spec, error) {
 	m, err := c.Member(id)
 	if err != nil {

@@ -19,7 +19,7 @@ type placement struct{ s *Server }
 // placementRecord says which shard a group is, so that the server can open it without the catalog.
 const placementRecord = "placement"
 
-// InternalPlacement is for oarlock's own packages, and may change in any release.
+// InternalPlacement returns the calls that manage this server's shards. It is public only for oarlock's own use.
 func (s *Server) InternalPlacement() placement { return placement{s} } //nolint:revive // Other programs must not name the type.
 
 // Watch sets a function that is called when a replica's role, membership or rules change. It must not block.

@@ -97,7 +97,7 @@ func lockedAfterPanicError(group raft.GroupID, panicked error) error {
 }
 
 // InternalSurvivedPanic reports that the default group's state machine has panicked before the server was opened. It
-// exists for oarlock's own packages, and is not covered by the compatibility guarantees.
+// is public only for oarlock's own use.
 func (s *Server) InternalSurvivedPanic(err error) {
 	if g := s.group(raft.DefaultGroup); g != nil {
 		g.replica.applier.NoteSurvivedPanic(err)

@@ -13,9 +13,10 @@
 //
 // # The simulator
 //
-// The rest of the package is for oarlock's own tests. It runs the production code of replicas and clients in virtual
-// time, with a simulated network, disk, clock and state machine. Everything happens on one goroutine, one event after
-// another, and depends only on the seed:
+// The rest of the package is public only for oarlock's own use. Its names stay available, but it gets no new ones.
+//
+// The simulator runs the production code of replicas and clients in virtual time, with a simulated network, disk, clock
+// and state machine. Everything happens on one goroutine, one event after another, and depends only on the seed:
 //
 //	plan := sim.NewPlan(seed)
 //	result := sim.Run(plan, sim.RunOptions{})

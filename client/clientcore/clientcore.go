@@ -5,6 +5,8 @@
 //
 // The types are aliases of unexported types in package client. To read about their fields and methods, run
 // `go doc -u -all client.core`, for example.
+//
+// This package is public only for oarlock's own use. Its names stay available, but it gets no new ones.
 package clientcore
 
 import "github.com/oarlock/oarlock/client"

@@ -2,6 +2,8 @@
 // determines the delay of each message and job step, and therefore the order of concurrent events. It also determines
 // which messages are lost. The same seed reproduces a run exactly. For simulated disks and more kinds of faults, use
 // package sim.
+//
+// This package is public only for oarlock's own use. Its names stay available, but it gets no new ones.
 package replicatest
 
 import (

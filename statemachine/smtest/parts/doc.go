@@ -1,3 +1,5 @@
 // Package parts contains code shared by the two state machine test suites: smtest, which tests a single machine, and
-// sim, which simulates clusters. Users of those suites do not need to import it.
+// sim, which simulates clusters.
+//
+// This package is public only for oarlock's own use. Its names stay available, but it gets no new ones.
 package parts
