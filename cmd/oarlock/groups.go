@@ -14,6 +14,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -85,22 +86,13 @@ func requireSingleGroup(ctx context.Context, c *client.Client) error {
 }
 
 // requireSingleStoredGroup is like requireSingleGroup, for the data directories of stopped servers.
-func (f groupFlag) requireSingleStoredGroup(stopped []*config.Stopped) error {
-	missed := withoutDefaultGroup(storedGroups(stopped))
+func (f groupFlag) requireSingleStoredGroup(stopped []*offline.Stopped) error {
+	missed := withoutDefaultGroup(offline.StoredGroups(stopped))
 	if f.id != 0 || len(missed) == 0 {
 		return nil
 	}
 	return fmt.Errorf("%w: this command covers only group %d and would miss groups %v; nothing was done; "+
 		"repeat it for each group, and name the group with --group N", client.ErrSeveralGroups, raft.DefaultGroup, missed)
-}
-
-// storedGroups returns the groups that are in any of the stores, in ascending order.
-func storedGroups(stopped []*config.Stopped) (groups []raft.GroupID) {
-	for _, s := range stopped {
-		groups = append(groups, s.Groups...)
-	}
-	slices.Sort(groups)
-	return slices.Compact(groups)
 }
 
 // mentionOtherGroups tells the user of a command that shows one group that the cluster has more. The note goes to

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -42,7 +43,7 @@ func newLog() *cobra.Command {
 			"If the content of an entry cannot be decoded, the \"error\" field gives the reason and the \"body\"\n" +
 			"field contains the content in base64.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return f.withStopped(a, func(s []*config.Stopped) error { return dumpLog(s[0], f) })
+			return f.withStopped(a, func(s []*offline.Stopped) error { return dumpLog(s[0], f) })
 		},
 	}
 	dump.Flags().Uint64Var(&f.from, "from", 0, "first entry to print (default: the first in the log)")
@@ -53,7 +54,7 @@ func newLog() *cobra.Command {
 		Long: "Reads the whole log and all snapshots of a server, and verifies their checksums.\n\n" + serverMustBeStoppedHelp +
 			"\n\nExit status 1: data is damaged or missing. The output shows which data.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return f.withStopped(a, func(s []*config.Stopped) error { return verifyStopped(s[0]) })
+			return f.withStopped(a, func(s []*offline.Stopped) error { return verifyStopped(s[0]) })
 		},
 	}
 	diff := &cobra.Command{
@@ -61,23 +62,29 @@ func newLog() *cobra.Command {
 		Long: "Compares the logs of two servers of a cluster, and prints the first entry at which they differ. It is\n" +
 			"normal for uncommitted entries to differ. Committed entries must never differ.\n\n" + serverMustBeStoppedHelp + "\n\nExit status 1: the logs differ.",
 		RunE: func(_ *cobra.Command, a []string) error {
-			return f.withStopped(a, func(s []*config.Stopped) error { return diffLogs(s[0], s[1]) })
+			return f.withStopped(a, func(s []*offline.Stopped) error { return diffLogs(s[0], s[1]) })
 		},
 	}
 	c.AddCommand(dump, verify, diff, newTail(&f.group))
 	return c
 }
 
+// openStopped opens one group of a data directory, with any kind of log that a configuration can name.
+func openStopped(dir, scratch string, group raft.GroupID) (*offline.Stopped, error) {
+	s, err := config.OpenStoppedGroup(dir, scratch, group)
+	return (*offline.Stopped)(s), err
+}
+
 // withStopped opens the chosen group in each data directory, calls run, and closes the directories again.
-func (f *logFlags) withStopped(dirs []string, run func([]*config.Stopped) error) (err error) {
-	var open []*config.Stopped
+func (f *logFlags) withStopped(dirs []string, run func([]*offline.Stopped) error) (err error) {
+	var open []*offline.Stopped
 	defer func() {
 		for _, s := range slices.Backward(open) {
 			err = errors.Join(err, s.Close())
 		}
 	}()
 	for _, dir := range dirs {
-		s, err := config.OpenStoppedGroup(dir, f.scratch, f.group.orDefault())
+		s, err := openStopped(dir, f.scratch, f.group.orDefault())
 		if err != nil {
 			return fmt.Errorf("%w; nothing was changed", err)
 		}
@@ -90,7 +97,7 @@ func (f *logFlags) withStopped(dirs []string, run func([]*config.Stopped) error)
 }
 
 // verifyStopped reads the group's whole log and all its snapshots, and prints the result of each check.
-func verifyStopped(s *config.Stopped) error {
+func verifyStopped(s *offline.Stopped) error {
 	var wrong []error
 	report := func(what string, err error) {
 		result := "all checksums match"

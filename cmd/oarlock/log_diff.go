@@ -4,12 +4,12 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // diffLogs prints the first entry at which two logs differ.
-func diffLogs(a, b *config.Stopped) error {
+func diffLogs(a, b *offline.Stopped) error {
 	if a.Cluster != b.Cluster {
 		return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s: "+
 			"all directories must belong to the same cluster", a.Dir, a.Cluster, b.Dir, b.Cluster)
@@ -37,7 +37,7 @@ func diffLogs(a, b *config.Stopped) error {
 		fmt.Fprintf(stdout, "the logs differ before entry %d, the first entry that both still contain\n", from)
 	case at == 0:
 		fmt.Fprintf(stdout, "entries %d to %d are equal\n", from, last)
-		for _, s := range []*config.Stopped{a, b} {
+		for _, s := range []*offline.Stopped{a, b} {
 			if s.Last > last {
 				fmt.Fprintf(stdout, "%s continues up to entry %d\n", s.Dir, s.Last)
 			}
@@ -45,7 +45,7 @@ func diffLogs(a, b *config.Stopped) error {
 		return nil
 	default:
 		fmt.Fprintf(stdout, "entry %d is the first that differs\n", at)
-		for _, s := range []*config.Stopped{a, b} {
+		for _, s := range []*offline.Stopped{a, b} {
 			err := s.Blocks(at, at+1, func(block raft.Block) error {
 				return viewEntries(block, func(e entryView) error {
 					_, err := fmt.Fprintf(stdout, "%s: term %d, %s, cluster time %d, %d bytes: %s\n", s.Dir, e.Term, e.Kind, e.Time, e.bytes, e.summary())
@@ -68,8 +68,8 @@ func diffLogs(a, b *config.Stopped) error {
 // firstDifference returns the first index in the range from to last, inclusive, at which the logs differ, or 0. before
 // is true if they already differ below from. A binary search works because an entry's chain hash covers all earlier
 // entries.
-func firstDifference(a, b *config.Stopped, from, last raft.Index) (at raft.Index, before bool, err error) {
-	chain := func(s *config.Stopped, through raft.Index) (chain uint64, err error) {
+func firstDifference(a, b *offline.Stopped, from, last raft.Index) (at raft.Index, before bool, err error) {
+	chain := func(s *offline.Stopped, through raft.Index) (chain uint64, err error) {
 		err = s.Blocks(max(through, from), max(through, from)+1, func(b raft.Block) error {
 			if chain = b.ChainAfter(); through < from {
 				chain = b.Chain()

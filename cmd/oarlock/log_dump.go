@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -173,7 +173,7 @@ func (e *entryView) formatLine() string {
 	return strings.TrimRight(fmt.Sprintf(entryLineFormat, e.Index, e.Term, e.Kind, e.bytes, e.summary()), " \n") + "\n"
 }
 
-func dumpLog(s *config.Stopped, f logFlags) (err error) {
+func dumpLog(s *offline.Stopped, f logFlags) (err error) {
 	first, err := s.First()
 	if err != nil {
 		return err
@@ -213,7 +213,7 @@ func dumpLog(s *config.Stopped, f logFlags) (err error) {
 	return s.Blocks(from, to+1, func(b raft.Block) error { return viewEntries(b, show) })
 }
 
-func describeStopped(out *bufio.Writer, s *config.Stopped, first raft.Index) error {
+func describeStopped(out *bufio.Writer, s *offline.Stopped, first raft.Index) error {
 	fmt.Fprintf(out, "server %d, store %s, cluster %s\n", s.Server, s.Store, s.Cluster)
 	list, err := s.Snapshots()
 	for _, meta := range list {

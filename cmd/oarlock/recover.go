@@ -9,19 +9,13 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strings"
-	"text/tabwriter"
 
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/backup"
-	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
-	"github.com/oarlock/oarlock/persistentlog"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 )
 
 type recoverFlags struct {
@@ -54,6 +48,7 @@ func newRecover() *cobra.Command {
 			"If the servers have several groups, the command takes the newest log of each group, and writes all groups to\n" +
 			"the file. It lists the groups without a usable copy, and fails for them unless you pass --partial. --use then\n" +
 			"decides only for groups whose best copy has lost data, is quarantined or cannot be read.\n\n" +
+			"With --use, the command also continues without the directories that it cannot read.\n\n" +
 			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
 			"the system's temporary directory.\n\n" +
 			"If the cluster runs, but one shard has lost its majority for good, pass the configuration file instead:\n" +
@@ -109,25 +104,66 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 		}
 		f.scratch = cmp.Or(f.scratch, filepath.Dir(f.outputFile))
 	}
-	var survivors []*config.Stopped
-	defer func() {
-		for _, s := range survivors {
-			err = errors.Join(err, s.Close())
-		}
-	}()
-	survivors, unreadable, err := openSurvivors(dirs, f)
+	r, err := offline.OpenRecovery(dirs, offline.RecoveryOptions{
+		Group: f.group.id, Use: raft.ServerID(f.useServer), Partial: f.partial,
+		Open: func(dir string, group raft.GroupID) (*offline.Stopped, error) {
+			return openStopped(dir, f.scratch, group)
+		},
+	})
 	if err != nil {
 		return err
 	}
-	if f.group.id == 0 && len(withoutDefaultGroup(storedGroups(survivors))) > 0 {
-		return recoverGroups(ctx, survivors, unreadable, f)
+	defer func() { err = errors.Join(err, r.Close()) }()
+	if err := errors.Join(r.CheckSources(), printRecovery(r)); err != nil {
+		return err
 	}
-	return recoverGroup(ctx, survivors, unreadable, f)
+	if f.outputFile == "" {
+		printRecoveryDryRun(r)
+		return nil
+	}
+	if err := f.approve(ctx, r); err != nil {
+		return err
+	}
+	var info backup.Info
+	if err := createBackupFile(f.outputFile, f.force, func(to io.Writer) (err error) {
+		info, err = r.Backup(to)
+		return err
+	}); err != nil {
+		return err
+	}
+	if err := datadir.Dir(r.Choices[0].Source.Dir).Owner().Give(f.outputFile); err != nil {
+		return err
+	}
+	printRecovered(r, info, f.outputFile)
+	return nil
+}
+
+// approve runs the checks that must pass before the backup is written, and then asks the user for a confirmation.
+func (f recoverFlags) approve(ctx context.Context, r *offline.Recovery) error {
+	if err := r.CheckLosses(); err != nil {
+		return withPartialAdvice(err)
+	}
+	if !f.force {
+		if err := backup.CheckReplace(f.outputFile, r.Planned()); err != nil {
+			return withForceAdvice(err)
+		}
+	}
+	if r.IsShard() {
+		return nil
+	}
+	if err := r.CheckStopped(ctx); err != nil {
+		return err
+	}
+	fmt.Fprintln(stdout, "These servers must never start again. If they did, there would be two clusters with different data:")
+	for _, m := range slices.CompactFunc(r.Members(), func(a, b raft.Member) bool { return a.ID == b.ID }) {
+		fmt.Fprintf(stdout, "  server %d at %s: remove it from its supervisor, and move its data directory away\n", m.ID, m.Address)
+	}
+	return confirmID("To confirm", "the old cluster", "nothing was written", r.Cluster, f.confirm)
 }
 
 // refuseStoreAsScratch catches `--scratch $UNSET DATA_DIR...`, which would leave the writes of the first directory out.
 func refuseStoreAsScratch(scratch string, dirs []string) error {
-	hasStore, _ := datadir.Dir(scratch).HasStore() // Copying a log reports a directory that cannot be used.
+	hasStore, _ := datadir.Dir(scratch).HasStore() // Ignore the error: copying a log reports it.
 	if scratch == "" || !hasStore || refuseRepeatedDirs(append([]string{scratch}, dirs...)) != nil {
 		return nil
 	}
@@ -135,238 +171,15 @@ func refuseStoreAsScratch(scratch string, dirs []string) error {
 		"written. Pass it as a DATA_DIR too, or choose another directory", scratch))
 }
 
-// recoverGroup recovers the group that the survivors were opened with.
-func recoverGroup(ctx context.Context, survivors []*config.Stopped, unreadable []string, f recoverFlags) error {
-	best, err := chooseRecoverySource(survivors, raft.ServerID(f.useServer))
-	if e := printStoppedServers(survivors, best, unreadable); e != nil || err != nil {
-		return errors.Join(err, e)
-	}
-	if best.NeedsSnapshot {
-		return fmt.Errorf("nothing was written: server %d has no snapshot: %s", best.Server, apply.SnapshotAdvice)
-	}
-	if f.outputFile == "" {
-		fmt.Fprintln(stdout, "nothing was changed; to write a backup of the selected server, add --to FILE")
-		return nil
-	}
-	if len(unreadable) > 0 && f.useServer == 0 {
-		return fmt.Errorf("nothing was written: %d of the directories cannot be read, and may contain acknowledged "+
-			"writes that server %d lacks; make those directories readable, or accept losing those writes with --use %d",
-			len(unreadable), best.Server, best.Server)
-	}
-	if best.Quarantined && f.useServer == 0 {
-		return fmt.Errorf("nothing was written: server %d has the newest log, but its state differed from the majority's; "+
-			"accept that state with --use %d, or give another server's id and lose the newer entries", best.Server, best.Server)
-	}
-	if err := f.checkOutputFile(best); err != nil {
-		return err
-	}
-	isShard := f.group.id > catalog.Group && hasCatalog(best) // Its file cannot become a second cluster.
-	if !isShard {
-		if err := refuseLiveCluster(ctx, survivors); err != nil {
-			return err
-		}
-		if err := confirmShutdown(survivors, f.confirm, os.Stdin); err != nil {
-			return err
-		}
-	}
-	var info backup.Info
-	if err := createBackupFile(f.outputFile, f.force, func(to io.Writer) (err error) {
-		info, err = best.Backup(to)
-		return err
-	}); err != nil {
-		return err
-	}
-	if err := datadir.Dir(best.Dir).Owner().Give(f.outputFile); err != nil {
-		return err
-	}
-	fmt.Fprintf(stdout, "wrote a backup of server %d, up to entry %d, to %s\n", best.Server, info.Last, f.outputFile)
-	if isShard {
-		fmt.Fprintf(stdout, "give it to the shard in a running cluster: oarlock recover CONFIG --group N --from-backup %s\n", f.outputFile)
-		return nil
-	}
-	if groups := storedGroups(survivors); len(withoutDefaultGroup(groups)) > 0 {
-		fmt.Fprintf(stdout, "the file holds only group %d; to recover all of the groups %v, repeat the command without --group\n",
-			f.group.orDefault(), groups)
-	}
-	if f.group.orDefault() == raft.DefaultGroup {
-		fmt.Fprintf(stdout, "create a new cluster from it: oarlock init CONFIG --from-backup %s\n", f.outputFile)
-	} else {
-		fmt.Fprintf(stdout, "`oarlock init --from-backup` needs group 1; the application must read the state of group %d "+
-			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", f.group.id)
-	}
-	return nil
-}
-
-// checkOutputFile refuses a file that must not be replaced, before the user is asked for a confirmation.
-func (f recoverFlags) checkOutputFile(from *config.Stopped) error {
-	if f.force {
-		return nil
-	}
-	planned := backup.Info{Cluster: from.Cluster, Snapshot: raft.SnapshotMeta{Group: f.group.orDefault()}, Last: from.Last}
-	return withForceAdvice(backup.CheckReplace(f.outputFile, planned))
-}
-
 // refuseRepeatedDirs fails if two arguments name the same directory. Opening a directory twice would fail with the
 // misleading message that a server is using it.
 func refuseRepeatedDirs(dirs []string) error {
 	stats := make([]os.FileInfo, len(dirs))
 	for i, dir := range dirs {
-		stats[i], _ = os.Stat(dir) // openSurvivors reports a directory that cannot be read.
+		stats[i], _ = os.Stat(dir) // Ignore the error: opening the directory reports it.
 		if at := slices.IndexFunc(stats[:i], func(s os.FileInfo) bool { return os.SameFile(s, stats[i]) }); at >= 0 {
 			return fmt.Errorf("%s and %s are the same directory; pass each directory once", dirs[at], dir)
 		}
-	}
-	return nil
-}
-
-// openSurvivors opens the chosen group in each data directory. unreadable describes the directories that cannot be
-// opened. The caller must close the opened ones, even if there is an error.
-func openSurvivors(dirs []string, f recoverFlags) (opened []*config.Stopped, unreadable []string, err error) {
-	var skipped []string
-	for _, dir := range dirs {
-		switch s, err := config.OpenStoppedGroup(dir, f.scratch, f.group.orDefault()); {
-		case errors.Is(err, persistentlog.ErrInUse):
-			return opened, nil, fmt.Errorf("%w; nothing was changed", err)
-		case errors.Is(err, server.ErrNoGroup): // A server that never hosted the group has none of its writes.
-			skipped = append(skipped, err.Error())
-		case err != nil:
-			unreadable = append(unreadable, err.Error())
-		default:
-			opened = append(opened, s)
-		}
-	}
-	if len(opened) == 0 {
-		return nil, nil, fmt.Errorf("none of the directories can be read: %s", strings.Join(append(unreadable, skipped...), "; "))
-	}
-	for _, s := range opened {
-		if s.Cluster != opened[0].Cluster {
-			return opened, nil, fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s: all directories must belong to the same cluster",
-				opened[0].Dir, opened[0].Cluster, s.Dir, s.Cluster)
-		}
-	}
-	if err := refuseSeveralHistories(opened); err != nil {
-		return opened, nil, err
-	}
-	for _, text := range skipped {
-		fmt.Fprintln(stdout, "skipped:", text)
-	}
-	return opened, unreadable, nil
-}
-
-// refuseSeveralHistories fails if the stores were created or restored separately. The newest log would then not contain
-// the acknowledged writes of the others.
-func refuseSeveralHistories(survivors []*config.Stopped) error {
-	var first *config.Stopped
-	for _, s := range survivors {
-		if s.History == "" {
-			continue
-		}
-		if first = cmp.Or(first, s); s.History != first.History {
-			return fmt.Errorf("%s and %s have different histories, because they were created or restored separately under the "+
-				"same cluster id; nothing was written: recover each history from its own directories", first.Dir, s.Dir)
-		}
-	}
-	return nil
-}
-
-// refuseLiveCluster fails if a server of the cluster answers. That server may have newer writes.
-func refuseLiveCluster(ctx context.Context, survivors []*config.Stopped) error {
-	var running []string
-	for _, s := range survivors {
-		for _, m := range s.Running(ctx) {
-			running = append(running, fmt.Sprintf("server %d at %s", m.ID, m.Address))
-		}
-	}
-	if len(running) == 0 {
-		return nil
-	}
-	slices.Sort(running)
-	return fmt.Errorf("servers of the cluster are still running: %s; nothing was written. If the cluster has a "+
-		"leader, use `oarlock backup`. Otherwise stop these servers, and pass their data directories too",
-		strings.Join(slices.Compact(running), ", "))
-}
-
-// chooseRecoverySource returns the server given by --use, or else the server with the newest log that has not lost
-// data. That log has every acknowledged write that any of the servers still has. Among equal logs, it prefers one
-// whose replica was not quarantined, and then one that has a snapshot.
-func chooseRecoverySource(survivors []*config.Stopped, use raft.ServerID) (best *config.Stopped, err error) {
-	for _, s := range survivors {
-		if use != 0 && s.Server == use {
-			return s, nil
-		}
-		if use == 0 && !s.Lost && (best == nil || s.NewerThan(best) || best.Quarantined && !best.NewerThan(s) ||
-			best.NeedsSnapshot && !s.NeedsSnapshot && !s.Quarantined && !best.NewerThan(s)) {
-			best = s
-		}
-	}
-	switch {
-	case use != 0:
-		return nil, fmt.Errorf("none of the directories belongs to server %d", use)
-	case best == nil:
-		return nil, errors.New("every store lacks data that its server had acknowledged; to use one anyway, give its server's id with --use")
-	}
-	return best, nil
-}
-
-func printStoppedServers(survivors []*config.Stopped, best *config.Stopped, unreadable []string) error {
-	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "SERVER\tLAST TERM\tLAST ENTRY\tCOMMITTED\tDIRECTORY\tNOTE")
-	var commit raft.Index
-	for _, s := range survivors {
-		note := ""
-		switch {
-		case s.Lost:
-			note = "lacks data that it had acknowledged"
-		case s.Quarantined:
-			note = "quarantined: its state may be wrong"
-		case s == best:
-			note = "selected for recovery"
-		}
-		commit = max(commit, s.Commit)
-		fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%s\t%s\n", s.Server, s.LastTerm, s.Last, s.Commit, s.Dir, note)
-	}
-	if err := w.Flush(); err != nil {
-		return err
-	}
-	for _, text := range unreadable {
-		fmt.Fprintln(stdout, "cannot be read:", text)
-	}
-	if best != nil && best.Last > commit {
-		fmt.Fprintf(stdout, "entries %d to %d are not known to be committed. They are kept, and may contain writes that were never "+
-			"acknowledged\n", commit+1, best.Last)
-	}
-	return nil
-}
-
-// confirmShutdown lists the old cluster's servers, which must never start again, and requires the user to confirm that
-// with the cluster's id.
-func confirmShutdown(survivors []*config.Stopped, given string, from io.Reader) error {
-	var members []raft.Member
-	for _, s := range survivors {
-		for _, m := range s.Members {
-			if !slices.ContainsFunc(members, func(o raft.Member) bool { return o.ID == m.ID }) {
-				members = append(members, m)
-			}
-		}
-	}
-	slices.SortFunc(members, func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
-	fmt.Fprintln(stdout, "These servers must never start again. If they did, there would be two clusters with different data:")
-	for _, m := range members {
-		fmt.Fprintf(stdout, "  server %d at %s: remove it from its supervisor, and move its data directory away\n",
-			m.ID, m.Address)
-	}
-	cluster := survivors[0].Cluster.String()
-	if given == "" {
-		fmt.Fprintf(stdout, "To confirm, type the id of the old cluster, %s: ", cluster)
-		line, err := readAnswer(from)
-		if err != nil && line == "" {
-			return withCode(exitUsage, errors.New("not confirmed, so nothing was written; in a script, use --confirm"))
-		}
-		given = strings.TrimSpace(line)
-	}
-	if given != cluster {
-		return withCode(exitUsage, fmt.Errorf("%q is not the id of the old cluster (%s), so nothing was written",
-			given, cluster))
 	}
 	return nil
 }

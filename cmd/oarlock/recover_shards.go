@@ -4,66 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"slices"
 	"strconv"
 	"strings"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/catalog"
-	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
-
-// planShards adds the catalog and its shards to a recovery. The newest catalog says which shards exist, so one without a
-// copy is listed, and the remains of a deleted one are not.
-func planShards(stores []*config.Stopped, use raft.ServerID) (plan []groupRecovery, state *catalog.State, err error) {
-	own, err := chooseGroupSource(stores, catalog.Group, use, nil)
-	if err == nil && own.source == nil {
-		err = fmt.Errorf("there is no usable copy (%s), so the shards are unknown; nothing was written: pass more directories, "+
-			"accept a server's copy with --use ID, or recover single groups with --group N", own.note)
-	}
-	if err == nil {
-		state, err = offline.CatalogOf((*offline.Stopped)(own.source))
-	}
-	if err != nil {
-		return nil, nil, fmt.Errorf("the catalog of shards: %w", err)
-	}
-	own.note = joinNotes("the catalog", own.note)
-	plan = append(plan, own)
-	for _, r := range state.Groups {
-		if !r.IsCurrent() {
-			continue
-		}
-		// A group that this catalog still creates may have served: the catalog may be older than the shards.
-		choice := groupRecovery{group: r.ID}
-		if r.Phase == catalog.Recovering {
-			choice.note = fmt.Sprintf("its recovery had not ended; its earlier group is %d", r.Seed.From)
-		} else if choice, err = chooseGroupSource(stores, r.ID, use, r); err != nil {
-			return nil, nil, fmt.Errorf("group %d: %w", r.ID, err)
-		}
-		choice.note = joinNotes(r.Name(), choice.note)
-		plan = append(plan, choice)
-	}
-	for _, group := range storedGroups(stores) {
-		if group > max(state.LastID, catalog.Group) {
-			return nil, nil, fmt.Errorf("group %d is newer than the catalog of server %d, so its shard is unknown; nothing was written: "+
-				"pass a directory with a newer catalog, or leave out those that have the group", group, own.source.Server)
-		}
-	}
-	return plan, state, nil
-}
-
-func hasCatalog(s *config.Stopped) bool { return offline.HasCatalog((*offline.Stopped)(s)) }
-
-func joinNotes(first, second string) string { return strings.TrimSuffix(first+": "+second, ": ") }
-
-// hasMovedAway reports whether a copy is what a server has kept of a shard that has since had other members.
-func hasMovedAway(s *config.Stopped, r *catalog.Record) bool {
-	return r != nil && s.Last < r.At.Index && !slices.Contains(r.Members, catalog.Store{Server: s.Server, ID: s.Store})
-}
 
 // isRunningRecovery reports whether the arguments name a configuration file instead of data directories.
 func (f recoverFlags) isRunningRecovery(given []string) bool {
@@ -169,20 +117,4 @@ func (f recoverFlags) describeRecovery(r client.Recovery) {
 
 func (f recoverFlags) confirmCluster(cluster raft.ClusterID) error {
 	return confirmWithClusterID("To confirm", cluster, f.confirm)
-}
-
-// confirmWithClusterID asks for the cluster's id, unless --confirm has given it.
-func confirmWithClusterID(action string, cluster raft.ClusterID, given string) error {
-	if given == "" {
-		fmt.Fprintf(stdout, "%s, type the id of the cluster, %s: ", action, cluster)
-		line, err := readAnswer(os.Stdin)
-		if err != nil && line == "" {
-			return withCode(exitUsage, errors.New("not confirmed, so nothing was changed; in a script, use --confirm"))
-		}
-		given = strings.TrimSpace(line)
-	}
-	if given != cluster.String() {
-		return withCode(exitUsage, fmt.Errorf("%q is not the id of the cluster (%s), so nothing was changed", given, cluster))
-	}
-	return nil
 }

@@ -278,20 +278,33 @@ func (e *originalPathError) Unwrap() error { return e.err }
 // Running returns the Members that still answer as servers of this cluster, with or without TLS. It takes a few seconds
 // at most, and needs no certificate. It does not find servers that cannot be reached from this machine.
 func (s *Stopped) Running(ctx context.Context) (running []raft.Member) {
-	answers := make([]bool, len(s.Members))
+	return runningMembers(ctx, s.Cluster, s.Members)
+}
+
+func runningMembers(ctx context.Context, cluster raft.ClusterID, members []raft.Member) (running []raft.Member) {
+	answers := make([]bool, len(members))
 	var probes sync.WaitGroup
-	for i, m := range s.Members {
+	for i, m := range members {
 		probes.Go(func() {
 			// A data directory does not record whether its cluster uses TLS, so the probe tries both.
-			answers[i] = node.ServesCluster(ctx, node.TCP{}, m.Address, s.Cluster, true) ||
-				node.ServesCluster(ctx, node.TCP{}, m.Address, s.Cluster, false)
+			answers[i] = node.ServesCluster(ctx, node.TCP{}, m.Address, cluster, true) ||
+				node.ServesCluster(ctx, node.TCP{}, m.Address, cluster, false)
 		})
 	}
 	probes.Wait()
-	for i, m := range s.Members {
+	for i, m := range members {
 		if answers[i] {
 			running = append(running, m)
 		}
 	}
 	return running
+}
+
+// StoredGroups returns the groups that are in any of the stores, in ascending order.
+func StoredGroups(stopped []*Stopped) (groups []raft.GroupID) {
+	for _, s := range stopped {
+		groups = append(groups, s.Groups...)
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
 }

@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 )
 
-// HasCatalog reports whether a store has a catalog of shards, and not an application's group with that id.
-func HasCatalog(s *Stopped) bool {
+// hasCatalog reports whether a store has a catalog of shards, and not an application's group with that id.
+func (s *Stopped) hasCatalog() bool {
 	if _, err := s.snapshots.ReadRecord(catalog.Group, "placement"); !errors.Is(err, persistentlog.ErrNoRecord) {
 		return true
 	}
@@ -19,8 +19,8 @@ func HasCatalog(s *Stopped) bool {
 	return record != nil && record.Name == catalog.Application
 }
 
-// CatalogOf returns the state at the end of a log of the catalog's group.
-func CatalogOf(s *Stopped) (*catalog.State, error) {
+// readCatalog returns the state at the end of a log of the catalog's group.
+func (s *Stopped) readCatalog() (*catalog.State, error) {
 	var file bytes.Buffer
 	info, err := s.Backup(&file)
 	if err != nil {

@@ -1,0 +1,30 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"strings"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// confirmWithClusterID asks for the id of a running cluster, unless --confirm has given it.
+func confirmWithClusterID(action string, cluster raft.ClusterID, given string) error {
+	return confirmID(action, "the cluster", "nothing was changed", cluster, given)
+}
+
+// confirmID is confirmWithClusterID with other words. name describes the cluster, and outcome the result of a refusal.
+func confirmID(action, name, outcome string, cluster raft.ClusterID, given string) error {
+	if given == "" {
+		fmt.Fprintf(stdout, "%s, type the id of %s, %s: ", action, name, cluster)
+		line, err := readAnswer(os.Stdin)
+		if err != nil && line == "" {
+			return withCode(exitUsage, fmt.Errorf("not confirmed, so %s; in a script, use --confirm", outcome))
+		}
+		given = strings.TrimSpace(line)
+	}
+	if given != cluster.String() {
+		return withCode(exitUsage, fmt.Errorf("%q is not the id of %s (%s), so %s", given, name, cluster, outcome))
+	}
+	return nil
+}

@@ -1,0 +1,102 @@
+package main
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// recoverToNewFile runs a confirmed recovery, and returns the path of its backup.
+func (c *testCluster) recoverToNewFile(args ...string) (commandResult, string) {
+	c.t.Helper()
+	file := filepath.Join(c.t.TempDir(), "recovered")
+	return c.runConfirmed(append([]string{"recover", "--to", file}, args...)...), file
+}
+
+// recoveredFrom returns the server from which a recovery takes each group.
+func (c *testCluster) recoveredFrom(args ...string) (servers []raft.ServerID) {
+	c.t.Helper()
+	e, file := c.recoverToNewFile(args...)
+	e.succeeds(c.t)
+	info, err := backup.CheckFile(file)
+	require.NoError(c.t, err)
+	for _, part := range info.Groups() {
+		servers = append(servers, part.Server)
+	}
+	return servers
+}
+
+func (c *testCluster) requireRecoveryRefused(why string, args ...string) {
+	c.t.Helper()
+	e, file := c.recoverToNewFile(args...)
+	e.fails(c.t, exitFailed, why)
+	require.NotContains(c.t, e.stdout, "must never start again", "the refusal comes before the confirmation")
+	require.NoFileExists(c.t, file)
+}
+
+func TestRecoverWithUseOverridesOnlyASingleGroupAndAcceptsUnreadableDirectories(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	c.close(1)
+	c.write(c.connectTo(1), c.written[1], "not on server 1", 1, 10)
+	c.write(c.connectTo(2), c.written[2], "not on server 1", 1, 10)
+	c.closeAll()
+	older, newer, unreadable := c.dataDir(1), c.dataDir(2), t.TempDir()
+
+	c.requireRecoveryRefused("with --use 2", older, newer, unreadable, "--group=1")
+	c.requireRecoveryRefused("and leave them out", older, newer, unreadable)
+	require.Equal(t, []raft.ServerID{1}, c.recoveredFrom(older, newer, unreadable, "--use=1", "--group=1"))
+	require.Equal(t, []raft.ServerID{2, 2, 2}, c.recoveredFrom(older, newer, unreadable, "--use=1"))
+	c.requireRecoveryRefused("none of the directories belongs to server 3", older, newer, "--use=3", "--group=1")
+	c.requireRecoveryRefused("none of the directories belongs to server 3", older, newer, "--use=3")
+
+	// The named server has an empty store. No other server may be taken in its place.
+	require.NoError(t, os.RemoveAll(c.dataDir(3)))
+	require.NoError(t, c.conf.FormatJoining(3))
+	c.requireRecoveryRefused("server 3 has none of its entries", newer, c.dataDir(3), "--use=3", "--group=1")
+	require.Equal(t, []raft.ServerID{2}, c.recoveredFrom(c.dataDir(3), newer, "--group=1"))
+}
+
+func TestRecoverReplacesADamagedCopyOnlyByOneThatIsAsNew(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1, func(c *config.Config) {
+		c.Snapshots.LogBytes, c.Snapshots.KeepBytes, c.Log.SegmentBytes = 16<<10, 16<<10, 64<<10
+	})
+	stopAndCopy := func() string {
+		c.stop()
+		dir := t.TempDir()
+		require.NoError(t, os.CopyFS(dir, os.DirFS(c.dataDir(1))))
+		return dir
+	}
+	cl, acked := c.connect(), ackedWrites{}
+	c.write(cl, acked, "early", 1, 10)
+	older := stopAndCopy()
+	c.start(1)
+	eventually(t, "the server has compacted its log", func() error {
+		c.write(cl, acked, "key", 10, 10_000)
+		if g, err := c.group(1); err != nil || g.First <= 1 {
+			return errors.Join(err, errors.New("it has not"))
+		}
+		return nil
+	})
+	intact, damaged := stopAndCopy(), c.dataDir(1)
+	for _, file := range c.snapshotFiles(1) {
+		require.NoError(t, os.Remove(file))
+	}
+
+	require.Contains(t, oarlock(t, "recover", damaged, older).succeeds(t), "no usable copy: server 1: ")
+	c.requireRecoveryRefused("no readable snapshot", damaged, older)
+	e, file := c.recoverToNewFile(damaged, older, intact)
+	require.Regexp(t, regexp.QuoteMeta(intact)+" +selected for recovery", e.succeeds(t))
+	restored := restoredCluster(t, file)
+	restored.requireKept(restored.connect(), acked)
+}

@@ -1,0 +1,111 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"text/tabwriter"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// printRecovery shows what a recovery has chosen: a row for each server, or a row for each group if there are several.
+func printRecovery(r *offline.Recovery) error {
+	for _, text := range r.Skipped {
+		fmt.Fprintln(stdout, "skipped:", text)
+	}
+	table := writeRecoveryServers
+	if r.IsSet() {
+		table = writeRecoveryGroups
+	}
+	w := tabwriter.NewWriter(stdout, 0, 0, 2, ' ', 0)
+	remarks := table(w, r)
+	if err := w.Flush(); err != nil {
+		return err
+	}
+	for _, text := range r.Unreadable {
+		fmt.Fprintln(stdout, "cannot be read:", text)
+	}
+	fmt.Fprint(stdout, remarks)
+	return nil
+}
+
+func writeRecoveryServers(w io.Writer, r *offline.Recovery) (remarks string) {
+	fmt.Fprintln(w, "SERVER\tLAST TERM\tLAST ENTRY\tCOMMITTED\tDIRECTORY\tNOTE")
+	c := r.Choices[0]
+	for _, s := range r.Stores {
+		note := ""
+		switch {
+		case s.Lost:
+			note = "lacks data that it had acknowledged"
+		case s.Quarantined:
+			note = "quarantined: its state may be wrong"
+		case c.Best == nil || s.Dir != c.Best.Dir:
+		case c.Source != nil || s.NeedsSnapshot: // The command's error explains a missing snapshot.
+			note = "selected for recovery"
+		default:
+			note = "no usable copy: " + c.Note
+		}
+		fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%s\t%s\n", s.Server, s.LastTerm, s.Last, s.Commit, s.Dir, note)
+	}
+	if c.Best == nil || c.Best.Last <= c.Commit() {
+		return ""
+	}
+	return fmt.Sprintf("entries %d to %d are not known to be committed. They are kept, and may contain writes that were never "+
+		"acknowledged\n", c.Commit()+1, c.Best.Last)
+}
+
+func writeRecoveryGroups(w io.Writer, r *offline.Recovery) (remarks string) {
+	fmt.Fprintln(w, "GROUP\tSERVER\tLAST TERM\tLAST ENTRY\tCOMMITTED\tCOPIES\tNOTE")
+	for _, c := range r.Choices {
+		if s := c.Source; s == nil {
+			fmt.Fprintf(w, "%d\t-\t-\t-\t-\t%d\tno usable copy: %s\n", c.Group, len(c.Copies), c.Note)
+		} else {
+			fmt.Fprintf(w, "%d\t%d\t%d\t%d\t%d\t%d of %d\t%s\n", c.Group, s.Server, s.LastTerm, s.Last, c.Commit(), len(c.Copies), len(s.Members), c.Note)
+		}
+	}
+	remarks = "entries after COMMITTED are kept, and may contain writes that were never acknowledged\n"
+	if absent := r.Absent(); len(absent) > 0 {
+		what := "a group"
+		if r.Catalog != nil {
+			what = "every shard is listed, but another group"
+		}
+		remarks += fmt.Sprintf("%s that only the servers %v hosted is not listed; it needs a backup\n", what, absent)
+	}
+	return remarks
+}
+
+func printRecoveryDryRun(r *offline.Recovery) {
+	what := "server"
+	if r.IsSet() {
+		what = "logs"
+	}
+	fmt.Fprintf(stdout, "nothing was changed; to write a backup of the selected %s, add --to FILE\n", what)
+}
+
+// printRecovered describes the file that a recovery has written, and how to use it.
+func printRecovered(r *offline.Recovery, info backup.Info, file string) {
+	first := r.Choices[0]
+	if r.IsSet() {
+		fmt.Fprintf(stdout, "wrote a backup of %s to %s\n", countGroups(info), file)
+	} else {
+		fmt.Fprintf(stdout, "wrote a backup of server %d, up to entry %d, to %s\n", first.Source.Server, info.Last, file)
+	}
+	if r.IsShard() {
+		fmt.Fprintf(stdout, "give it to the shard in a running cluster: oarlock recover CONFIG --group N --from-backup %s\n", file)
+		return
+	}
+	if groups := offline.StoredGroups(r.Stores); !r.IsSet() && len(withoutDefaultGroup(groups)) > 0 {
+		fmt.Fprintf(stdout, "the file holds only group %d; to recover all of the groups %v, repeat the command without --group\n", first.Group, groups)
+	}
+	switch {
+	case first.Group != raft.DefaultGroup:
+		fmt.Fprintf(stdout, "`oarlock init --from-backup` needs group 1; the application must read the state of group %d "+
+			"from the file with server.Replay, or restore the file into a separate, empty store with server.Restore\n", first.Group)
+	case len(info.Missing) > 0:
+		fmt.Fprintf(stdout, "create a new cluster from it: oarlock init CONFIG --from-backup %s --partial\n", file)
+	default:
+		fmt.Fprintf(stdout, "create a new cluster from it: oarlock init CONFIG --from-backup %s\n", file)
+	}
+}

@@ -1,0 +1,197 @@
+package offline
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+)
+
+// Choice says from which directory a recovery takes one group.
+type Choice struct {
+	Group  raft.GroupID
+	Copies []*Stopped // the group's logs that have entries
+	Source *Stopped   // nil if the group has no usable copy
+	Best   *Stopped   // Source, or else the copy that came closest to being chosen; may be nil
+	Note   string     // why there is no source, or what the operator must know about it
+}
+
+// Commit returns the highest commit index that any copy knows.
+func (c Choice) Commit() (commit raft.Index) {
+	for _, s := range c.Copies {
+		commit = max(commit, s.Commit)
+	}
+	return commit
+}
+
+// chooseSources sets Choices and Catalog.
+func (r *Recovery) chooseSources() error {
+	groups, sharded := []raft.GroupID{r.options.Group}, false
+	if r.options.Group == 0 {
+		groups = slices.Compact(append([]raft.GroupID{raft.DefaultGroup}, StoredGroups(r.Stores)...))
+		sharded = slices.Contains(groups, catalog.Group) && slices.ContainsFunc(r.Stores, (*Stopped).hasCatalog)
+	}
+	r.useOverrides = r.options.Use != 0 && len(groups) == 1
+	for _, group := range groups {
+		if sharded && group >= catalog.Group {
+			return r.chooseShards()
+		}
+		c, err := r.choose(group, nil)
+		if err != nil {
+			return fmt.Errorf("group %d: %w", group, err)
+		}
+		r.Choices = append(r.Choices, c)
+	}
+	return nil
+}
+
+// chooseShards adds the catalog and its shards. It takes the list of shards from the newest catalog, so that a shard
+// without a copy is listed, and the remains of a deleted shard are not.
+func (r *Recovery) chooseShards() error {
+	own, err := r.choose(catalog.Group, nil)
+	if err == nil && own.Source == nil {
+		err = fmt.Errorf("there is no usable copy (%s), so the shards are unknown; nothing was written: pass more directories, "+
+			"accept a server's copy with --use ID, or recover single groups with --group N", own.Note)
+	}
+	if err == nil {
+		r.Catalog, err = own.Source.readCatalog()
+	}
+	if err != nil {
+		return fmt.Errorf("the catalog of shards: %w", err)
+	}
+	own.Note = joinNotes("the catalog", own.Note)
+	r.Choices = append(r.Choices, own)
+	for _, shard := range r.Catalog.Groups {
+		// Include a shard that is still being created: it may have served, because the catalog's copy may be older.
+		if !shard.IsCurrent() {
+			continue
+		}
+		c := Choice{Group: shard.ID}
+		if shard.Phase == catalog.Recovering {
+			c.Note = fmt.Sprintf("its recovery had not ended; its earlier group is %d", shard.Seed.From)
+		} else if c, err = r.choose(shard.ID, shard); err != nil {
+			return fmt.Errorf("group %d: %w", shard.ID, err)
+		}
+		c.Note = joinNotes(shard.Name(), c.Note)
+		r.Choices = append(r.Choices, c)
+	}
+	for _, group := range StoredGroups(r.Stores) {
+		if group > max(r.Catalog.LastID, catalog.Group) {
+			return fmt.Errorf("group %d is newer than the catalog of server %d, so its shard is unknown; nothing was written: "+
+				"pass a directory with a newer catalog, or leave out those that have the group", group, own.Source.Server)
+		}
+	}
+	return nil
+}
+
+// choose selects the newest log of a group, and reads it completely. If that log is unusable and no other one is as new,
+// the group has no source unless the operator has named a server. shard may be nil.
+func (r *Recovery) choose(group raft.GroupID, shard *catalog.Record) (Choice, error) {
+	copies, problems := r.loadCopies(group)
+	c := Choice{Group: group, Copies: copies}
+	if err := refuseSeveralHistories(copies); err != nil {
+		return c, err
+	}
+	// Choose nothing automatically if a log could not be loaded, because that log may be the newest.
+	if len(problems) == 0 && !r.useOverrides {
+		problems = c.takeNewest()
+	}
+	if c.Source != nil && hasMovedAway(c.Source, shard) {
+		c.Source, problems = nil, []string{fmt.Sprintf("server %d has only an outdated or incomplete copy from a move", c.Source.Server)}
+	}
+	if named := ofServer(copies, r.options.Use); c.Source == nil && named != nil {
+		c.Best = named
+		problems = append(problems, cmp.Or(c.take(named), "chosen with --use"))
+	}
+	switch s := c.Source; {
+	case s != nil && !slices.ContainsFunc(s.Members, func(m raft.Member) bool { return m.ID == s.Server && m.Store == s.Store }):
+		problems = append(problems, "this server is not a member of the group, so its copy may be old")
+	case s != nil || len(problems) > 0:
+	case r.useOverrides:
+		problems = []string{fmt.Sprintf("server %d has none of its entries", r.options.Use)}
+	default:
+		problems = []string{"no directory has any of its entries"}
+	}
+	c.Note = strings.Join(strings.Fields(strings.Join(slices.Compact(problems), "; ")), " ")
+	return c, nil
+}
+
+// loadCopies returns the logs of a group that have entries, and describes those that cannot be loaded.
+func (r *Recovery) loadCopies(group raft.GroupID) (copies []*Stopped, problems []string) {
+	for _, store := range r.Stores {
+		if !slices.Contains(store.Groups, group) {
+			continue
+		}
+		switch s, err := store.OfGroup(group); {
+		case errors.Is(err, server.ErrNoGroup): // Skip a replica that was erased.
+		case err != nil:
+			problems = append(problems, fmt.Sprintf("server %d: %v", store.Server, err))
+		case s.Last > 0:
+			copies = append(copies, s)
+		}
+	}
+	return copies, problems
+}
+
+// takeNewest makes one of the newest copies that have not lost data the source, or returns why none of them can be used.
+// Such a copy has every acknowledged write that any of the intact copies has.
+func (c *Choice) takeNewest() (problems []string) {
+	for _, s := range c.Copies {
+		if !s.Lost && (c.Best == nil || isBetter(s, c.Best)) {
+			c.Best = s
+		}
+	}
+	for _, s := range c.Copies {
+		switch {
+		case c.Best == nil:
+			problems = append(problems, fmt.Sprintf("server %d lacks data that it had acknowledged", s.Server))
+		case s.Lost || c.Best.NewerThan(s):
+		case s.Quarantined:
+			problems = append(problems, fmt.Sprintf("server %d is quarantined: its state may be wrong", s.Server))
+		default:
+			problem := c.take(s)
+			if problem == "" {
+				return nil
+			}
+			problems = append(problems, problem)
+		}
+	}
+	return problems
+}
+
+// isBetter prefers the newer log. Among equal logs, it prefers one that is not quarantined, and then one with a snapshot.
+func isBetter(s, than *Stopped) bool {
+	return s.NewerThan(than) || !than.NewerThan(s) && (than.Quarantined || than.NeedsSnapshot && !s.NeedsSnapshot && !s.Quarantined)
+}
+
+// take makes a copy the source if all of it can be read. Otherwise it returns the reason.
+func (c *Choice) take(s *Stopped) (problem string) {
+	if _, err := s.Backup(io.Discard); err != nil {
+		return fmt.Sprintf("server %d: %v", s.Server, err)
+	}
+	c.Source, c.Best = s, s
+	return ""
+}
+
+// ofServer returns the first copy that belongs to a server, or nil.
+func ofServer(copies []*Stopped, id raft.ServerID) *Stopped {
+	for _, s := range copies {
+		if s.Server == id {
+			return s
+		}
+	}
+	return nil
+}
+
+func joinNotes(first, second string) string { return strings.TrimSuffix(first+": "+second, ": ") }
+
+// hasMovedAway reports whether a copy is what a server has kept of a shard that has since had other members.
+func hasMovedAway(s *Stopped, r *catalog.Record) bool {
+	return r != nil && s.Last < r.At.Index && !slices.Contains(r.Members, catalog.Store{Server: s.Server, ID: s.Store})
+}
