@@ -13,7 +13,7 @@ import (
 
 // ToArchive rolls back to one state of an archive. It ignores Until and UntilTime.
 func (r *Rolling) ToArchive(ctx context.Context, from archive.Store, at archive.Point) (raft.Index, error) {
-	// A rollback reads its backup several times, and the retention could delete the state in between.
+	// Copy the state first, because a rollback reads it several times, and the retention could delete it in between.
 	file, err := newScratchFile(r.Scratch)
 	if err != nil {
 		return 0, err

@@ -1,21 +1,18 @@
 package offline
 
 import (
-	"bufio"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
+	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -67,121 +64,92 @@ func (r *Rolling) ToPath(ctx context.Context, path string) (index raft.Index, er
 	return index, err
 }
 
-// toParts does the work of a rollback for a verified backup. path names it in errors.
-func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string) (raft.Index, error) {
-	group, isSet := r.Client.ChosenGroup(), len(parts.Info.Parts) > 0
-	switch {
-	case r.Shards != "" && (group != 0 || !parts.Info.Catalog):
-		return 0, fmt.Errorf("a rollback of the shard set %q needs a backup of the whole cluster with its shards, and no chosen group", r.Shards)
-	case isSet && group == 0:
-		return r.toSet(ctx, parts, path)
-	}
-	group, err := r.partFor(ctx, parts.Info, group)
+// toParts rolls the groups of a verified backup back. path names the backup in errors.
+//
+// The groups have separate logs, so they cannot change at once. All groups are therefore checked before the first one
+// changes. The first failure ends the rollback, because a failed trial restore stops a replica.
+func (r *Rolling) toParts(ctx context.Context, parts *backup.Parts, path string) (first raft.Index, err error) {
+	plan, err := r.plan(ctx, parts.Info, path)
 	if err != nil {
-		return 0, fmt.Errorf("%s: %w", path, err)
+		return 0, err
 	}
-	otherGroup := group != r.Client.ChosenGroup()
-	if !isSet {
-		group = parts.Info.Snapshot.Group // the client refuses another group than its own
-	}
-	if !isSet && r.WholeCluster && r.Client.ChosenGroup() == 0 {
-		if err := r.checkCoverage(ctx, parts.Info, path); err != nil {
-			return 0, err
+	steps := make([]rollbackStep, len(plan.Parts))
+	for i, part := range plan.Parts {
+		s := &steps[i]
+		*s = rollbackStep{rolling: r, plan: &plan, parts: parts, part: part.Snapshot.Group, path: path}
+		defer s.release()
+		if _, err := s.run(ctx, true); err != nil {
+			return 0, plan.checkError(i, err)
+		}
+		if len(steps) > 1 { // Prepare the state again later, so that the scratch directory holds only one at a time.
+			s.release()
 		}
 	}
-	file, info := parts.Open(group)
-	if file == nil {
-		return 0, fmt.Errorf("%s does not hold group %d: use another backup", path, group)
+	if r.Confirm != nil {
+		err = r.Confirm(plan.describe(steps))
 	}
-	o := r.RollbackOptions
-	if r.MachineFor != nil {
-		o.Machine = r.MachineFor(info)
+	if err != nil || r.DryRun {
+		return 0, err
 	}
-	return o.rollbackGroup(ctx, r.Client, file, path, otherGroup)
-}
-
-// rollbackGroup rolls the client's group back to a verified backup of one group.
-func (o RollbackOptions) rollbackGroup(ctx context.Context, c *client.Client, file *io.SectionReader, path string, otherGroup bool) (raft.Index, error) {
-	info, err := o.chooseEntry(file)
-	if err != nil {
-		return 0, fmt.Errorf("%s: %w", path, err)
-	}
-	roll := func(o client.RollbackOptions) (raft.Index, error) { return c.RollbackToEntry(ctx, file, info.Last, o) }
-	if o.Machine != nil && info.Last > info.Snapshot.Index {
-		var scratch scratchFile
-		if info, scratch, err = o.replay(file, info.Last); err != nil {
-			return 0, fmt.Errorf("%s: %w", path, err)
+	for i := range steps {
+		index, err := steps[i].run(ctx, false)
+		if err != nil {
+			return 0, plan.changeError(i, err)
 		}
-		defer scratch.Close() //nolint:errcheck // An error here must not hide a completed rollback.
-		// With this buffer, a dry run can check the backup's version without consuming the state.
-		state := bufio.NewReaderSize(scratch, wire.AppliedBytesMax)
-		roll = func(o client.RollbackOptions) (raft.Index, error) { return c.Rollback(ctx, info, state, o) }
+		steps[i].release()
+		first = cmp.Or(first, index)
 	}
-	if o.Confirm != nil {
-		if _, err := roll(client.RollbackOptions{DryRun: true, OtherCluster: o.OtherCluster, OtherGroup: otherGroup}); err != nil {
-			return 0, err
-		}
-		if err := o.Confirm(info); err != nil {
-			return 0, err
-		}
-	}
-	return roll(client.RollbackOptions{DryRun: o.DryRun, OtherCluster: o.OtherCluster, OtherGroup: otherGroup, Progress: o.Progress})
+	return first, nil
 }
 
-// chooseEntry returns the backup's metadata, with Last set to the selected entry.
-func (o RollbackOptions) chooseEntry(file io.Reader) (info backup.Info, err error) {
-	r, err := backup.NewReader(file)
-	if err != nil {
-		return info, err
+// describe returns the description that Confirm receives, after the steps have been checked.
+func (p *rollbackPlan) describe(steps []rollbackStep) backup.Info {
+	if !p.isSet {
+		return steps[0].chosen
 	}
-	info = r.Info()
-	until := cmp.Or(o.Until, info.Last)
-	if !o.UntilTime.IsZero() {
-		if until, err = info.IndexAt(o.UntilTime); err != nil {
-			return info, err
-		}
+	for i := range steps {
+		p.Parts[i].Last = steps[i].chosen.Last
 	}
-	if first := max(info.Snapshot.Index, 1); until < first || until > info.Last {
-		return info, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup", until, first, info.Last)
-	}
-	info.Last = until
-	return info, nil
+	return p.Info
 }
 
-// replay executes the backup's entries on o.Machine, and returns the resulting state as a snapshot stream.
-func (o RollbackOptions) replay(file io.ReaderAt, until raft.Index) (info backup.Info, scratch scratchFile, err error) {
-	if scratch, err = newScratchFile(o.Scratch); err != nil {
-		return info, scratch, err
+// checkError describes a failed check of part i.
+func (p *rollbackPlan) checkError(i int, cause error) error {
+	if !p.isSet {
+		return cause
 	}
-	if info, err = server.Replay(file, until, o.Machine, scratch); err == nil {
-		_, err = scratch.Seek(0, io.SeekStart)
-	}
-	if err != nil {
-		err = errors.Join(err, scratch.Close())
-	}
-	return info, scratch, err
+	return fmt.Errorf("no group was rolled back: group %d: %w", p.targets[p.Parts[i].Snapshot.Group], cause)
 }
 
-// scratchFile is a temporary file. It is unlinked at once, so that a killed process leaves no copy of the data. On
-// systems that cannot unlink an open file, Close removes it.
-type scratchFile struct {
-	*os.File
-	linked bool
+// changeError describes a failed rollback of part i. It matches ErrUnknown if earlier parts were rolled back, because
+// callers take any other error to mean that nothing has changed.
+func (p *rollbackPlan) changeError(i int, cause error) error {
+	if !p.isSet {
+		return cause
+	}
+	cause = fmt.Errorf("group %d: %w", p.targets[p.Parts[i].Snapshot.Group], cause)
+	if i == 0 {
+		return fmt.Errorf("%w; the other groups were not rolled back", cause)
+	}
+	return &partlyRolledBackError{last: p.Parts[i-1].Snapshot.Group, done: i, total: len(p.Parts), cause: cause}
 }
 
-func newScratchFile(dir string) (scratchFile, error) {
-	file, err := os.CreateTemp(dir, "oarlock-state-")
-	if err != nil {
-		return scratchFile{}, fmt.Errorf("%w: choose another scratch directory", err)
-	}
-	return scratchFile{File: file, linked: os.Remove(file.Name()) != nil}, nil
+type partlyRolledBackError struct {
+	last        raft.GroupID
+	done, total int
+	cause       error
 }
 
-// Close implements io.Closer.
-func (f scratchFile) Close() error {
-	err := f.File.Close()
-	if f.linked {
-		err = errors.Join(err, os.Remove(f.Name()))
-	}
-	return err
+// Error implements error.
+func (e *partlyRolledBackError) Error() string {
+	// Reword the cause, which is written for a cluster with one group.
+	cause := strings.Replace(e.cause.Error(), "the cluster's state", "that group's state", 1)
+	return fmt.Sprintf("only the backup's groups up to group %d were rolled back (%d of %d): repeat the rollback, or roll the "+
+		"others back one by one; it stopped at %s", e.last, e.done, e.total, cause)
+}
+
+// Is matches ErrUnknown and the reasons for which a context ends. The cause itself would report an unchanged state.
+func (e *partlyRolledBackError) Is(target error) bool {
+	ended := errors.Is(target, context.Canceled) || errors.Is(target, context.DeadlineExceeded)
+	return errors.Is(target, client.ErrUnknown) || ended && errors.Is(e.cause, target)
 }

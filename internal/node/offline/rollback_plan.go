@@ -1,0 +1,111 @@
+package offline
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// rollbackPlan describes a backup with only those parts that will be used. Missing lists the groups and shard sets that
+// only the backup or only the cluster has.
+type rollbackPlan struct {
+	backup.Info
+	targets map[raft.GroupID]raft.GroupID // the cluster's group for each part
+	// isSet is false for the backup of one group, and for one group that is taken out of a set.
+	isSet bool
+}
+
+// plan decides which parts of a backup go to which groups. The result has at least one part.
+func (r *Rolling) plan(ctx context.Context, info backup.Info, path string) (plan rollbackPlan, err error) {
+	chosen, isSet := r.Client.ChosenGroup(), len(info.Parts) > 0
+	switch {
+	case r.Shards != "" && (chosen != 0 || !info.Catalog):
+		return plan, fmt.Errorf("a rollback of the shard set %q needs a backup of the whole cluster with its shards, and no chosen group", r.Shards)
+	case chosen != 0:
+		return r.planGroup(ctx, info, chosen, path)
+	case !isSet && (!r.WholeCluster || r.Partial || info.Snapshot.Group != raft.DefaultGroup):
+		return r.planGroup(ctx, info, raft.DefaultGroup, path)
+	case isSet && r.Until != 0:
+		return plan, fmt.Errorf("%s holds several groups, and each has its own indexes: choose the state by its time, or name one group", path)
+	}
+	if plan, err = r.planCluster(ctx, info); err != nil {
+		return plan, err
+	}
+	return plan, r.requireAll(plan.Info, path)
+}
+
+// planGroup finds the part for one group, and ignores the cluster's other groups.
+func (r *Rolling) planGroup(ctx context.Context, info backup.Info, group raft.GroupID, path string) (plan rollbackPlan, err error) {
+	wanted, err := r.partFor(ctx, info, group)
+	if err != nil {
+		return plan, fmt.Errorf("%s: %w", path, err)
+	}
+	for _, part := range info.Groups() {
+		if part.Snapshot.Group == wanted {
+			plan.Parts, plan.targets = []backup.Info{part}, map[raft.GroupID]raft.GroupID{wanted: group}
+			return plan, nil
+		}
+	}
+	if len(info.Parts) == 0 {
+		return plan, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", client.ErrRollback, info.Snapshot.Group, group)
+	}
+	return plan, fmt.Errorf("%s does not hold group %d: use another backup", path, wanted)
+}
+
+// planCluster pairs all parts of a backup with the groups of the cluster.
+func (r *Rolling) planCluster(ctx context.Context, info backup.Info) (rollbackPlan, error) {
+	plan, state := rollbackPlan{Info: info, targets: make(map[raft.GroupID]raft.GroupID)}, new(catalog.State)
+	plan.Parts, plan.Missing, plan.isSet = nil, nil, len(info.Parts) > 0
+	groups, hasCatalog, err := r.Client.ApplicationGroups(ctx)
+	if hasCatalog {
+		state, err = catalog.Load(ctx, catalog.Limited{Caller: r.Client.Group(catalog.Group)})
+	}
+	if err != nil {
+		return plan, err
+	}
+	r.matchShards(&plan, info, state)
+	for _, part := range info.Groups() {
+		group := part.Snapshot.Group
+		if r.Shards == "" && !info.BelongsToCatalog(group) {
+			if slices.Contains(groups, group) {
+				plan.targets[group] = group
+			} else {
+				plan.Missing = append(plan.Missing, backup.Missing{Group: group, Reason: "no server that answers has it"})
+			}
+		}
+		if plan.targets[group] != 0 {
+			plan.Parts = append(plan.Parts, part)
+		}
+	}
+	for _, group := range groups {
+		if r.Shards == "" && plan.targets[group] != group {
+			plan.Missing = append(plan.Missing, backup.Missing{Group: group, Reason: "the backup lacks it"})
+		}
+	}
+	return plan, nil
+}
+
+// ErrNoShardMatches reports that even a partial rollback of the chosen set would do nothing.
+var ErrNoShardMatches = errors.New("cannot roll back")
+
+func (r *Rolling) requireAll(shared backup.Info, path string) error {
+	if len(shared.Parts) > 0 && (r.Partial || len(shared.Missing) == 0) {
+		return nil
+	}
+	if r.Shards != "" && len(shared.Parts) == 0 {
+		return fmt.Errorf("%w: %w %s; nothing was changed: check the name, and which sets `oarlock backup --info %s` "+
+			"and `oarlock shards list` show", backup.ErrMissing, ErrNoShardMatches, backup.DescribeMissing(shared.Missing), path)
+	}
+	advice := "use another backup, or name one group"
+	if slices.ContainsFunc(shared.Missing, func(m backup.Missing) bool { return m.Set != "" }) {
+		advice = "a rollback neither creates nor deletes shard sets, so name one set or group"
+	}
+	return fmt.Errorf("%w: a rollback to %s would leave out %s; nothing was changed: %s",
+		backup.ErrMissing, path, backup.DescribeMissing(shared.Missing), advice)
+}

@@ -1,0 +1,131 @@
+package offline
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
+)
+
+// rollbackStep rolls one group back to one part of a backup.
+type rollbackStep struct {
+	rolling *Rolling
+	plan    *rollbackPlan
+	parts   *backup.Parts
+	part    raft.GroupID
+	path    string
+
+	// prepare sets these fields.
+	chosen  backup.Info       // the selected state
+	file    *io.SectionReader // the part; nil while the step is not prepared
+	state   *bufio.Reader     // reads scratch; nil unless this process has executed the part's entries
+	scratch scratchFile
+}
+
+// run checks that the group would accept the part, and rolls the group back unless dryRun is set.
+func (s *rollbackStep) run(ctx context.Context, dryRun bool) (_ raft.Index, err error) {
+	if s.file == nil {
+		if err := s.prepare(); err != nil {
+			return 0, fmt.Errorf("%s: %w", s.path, err)
+		}
+	}
+	r, group := s.rolling, s.plan.targets[s.part]
+	c := r.Client
+	if group != cmp.Or(c.ChosenGroup(), raft.DefaultGroup) {
+		if c, err = c.ForGroup(group); err != nil {
+			return 0, err
+		}
+		defer c.Close() //nolint:errcheck // A rollback opens no session.
+	}
+	o := client.RollbackOptions{DryRun: dryRun, OtherCluster: r.OtherCluster, OtherGroup: group != s.part, Progress: r.Progress}
+	if s.state != nil {
+		return c.Rollback(ctx, s.chosen, s.state, o)
+	}
+	return c.RollbackToEntry(ctx, s.file, s.chosen.Last, o)
+}
+
+// prepare selects the state. If there is a state machine for the part, it executes the entries up to that state.
+func (s *rollbackStep) prepare() (err error) {
+	r := s.rolling
+	s.file, s.chosen = s.parts.Open(s.part)
+	var machine statemachine.StateMachine
+	if r.MachineFor != nil {
+		machine = r.MachineFor(s.chosen)
+	} else if !s.plan.isSet { // Ignore Machine for a set, because one instance can execute only one group.
+		machine = r.Machine
+	}
+	if s.chosen, err = r.chooseEntry(s.file); err != nil || machine == nil || s.chosen.Last == s.chosen.Snapshot.Index {
+		return err
+	}
+	if s.scratch, err = newScratchFile(r.Scratch); err != nil {
+		return err
+	}
+	// With this buffer, a dry run can check the backup's version without consuming the state.
+	s.state = bufio.NewReaderSize(s.scratch, wire.AppliedBytesMax)
+	if s.chosen, err = server.Replay(s.file, s.chosen.Last, machine, s.scratch); err == nil {
+		_, err = s.scratch.Seek(0, io.SeekStart)
+	}
+	return err
+}
+
+// release deletes the prepared state. It may be called repeatedly.
+func (s *rollbackStep) release() {
+	if s.state != nil {
+		s.scratch.Close() //nolint:errcheck // An error here must not hide a completed rollback.
+	}
+	s.file, s.state = nil, nil
+}
+
+// chooseEntry returns the backup's metadata, with Last set to the selected entry.
+func (o RollbackOptions) chooseEntry(file io.Reader) (info backup.Info, err error) {
+	r, err := backup.NewReader(file)
+	if err != nil {
+		return info, err
+	}
+	info = r.Info()
+	until := cmp.Or(o.Until, info.Last)
+	if !o.UntilTime.IsZero() {
+		if until, err = info.IndexAt(o.UntilTime); err != nil {
+			return info, err
+		}
+	}
+	if first := max(info.Snapshot.Index, 1); until < first || until > info.Last {
+		return info, fmt.Errorf("entry %d is not in the backup, which covers the entries %d to %d: use another backup", until, first, info.Last)
+	}
+	info.Last = until
+	return info, nil
+}
+
+// scratchFile is a temporary file. It is unlinked at once, so that a killed process leaves no copy of the data. On
+// systems that cannot unlink an open file, Close removes it.
+type scratchFile struct {
+	*os.File
+	linked bool
+}
+
+func newScratchFile(dir string) (scratchFile, error) {
+	file, err := os.CreateTemp(dir, "oarlock-state-")
+	if err != nil {
+		return scratchFile{}, fmt.Errorf("%w: choose another scratch directory", err)
+	}
+	return scratchFile{File: file, linked: os.Remove(file.Name()) != nil}, nil
+}
+
+// Close implements io.Closer.
+func (f scratchFile) Close() error {
+	err := f.File.Close()
+	if f.linked {
+		err = errors.Join(err, os.Remove(f.Name()))
+	}
+	return err
+}
