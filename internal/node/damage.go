@@ -143,50 +143,6 @@ func (s *Server) reportKeptStore() bool {
 	return problem != nil
 }
 
-// finishRepair asks the leader to replace the old store in the membership by the one that this server runs on.
-func (s *Server) finishRepair(ctx context.Context, r raft.Repair) {
-	c, err := s.spec.clientOfOthers()
-	if err != nil {
-		s.logger.Error("the repaired store is not a member yet", "error", err)
-		return
-	}
-	defer c.Close() //nolint:errcheck // The client has no session to close.
-	// The default group comes last, as in every change of all groups: a store that is its member is one of all groups.
-	// The catalog follows the default group.
-	hasCatalog, ok := s.finishGroupRepairs(ctx, c, r)
-	if !ok {
-		return
-	}
-	for {
-		at, err := c.Members(ctx)
-		if err == nil {
-			switch r.Next(at, true, nil) {
-			case raft.RepairDone:
-				if hasCatalog && !s.repeatRepairStep(ctx, func() error { return shardsReplaced(ctx, c, r) }) {
-					return
-				}
-				if err := s.spec.Self.Dir.EndRepair(); err != nil {
-					s.logger.Warn("cannot remove the marker file of a completed repair", "error", err)
-				}
-				s.logger.Info("repaired: the new store is a member", "store", r.New)
-				return
-			case raft.RepairStop:
-				s.logger.Error("the repaired store cannot become a member: the server was removed, or the "+
-					"membership lists a different store for it", "store", r.New, "old", r.Old)
-				return
-			default:
-				_, err = c.ChangeMembership(ctx, r.Change(at))
-			}
-		}
-		if err != nil && ctx.Err() == nil {
-			s.logger.Info("the repaired store is not a member yet", "error", err)
-		}
-		if !sleep(ctx, repairRetryDelay) {
-			return
-		}
-	}
-}
-
 // Damaged returns a channel that is closed when the server should be reopened to repair its store. The channel is nil
 // if repairs are off, or if the state machine has its own storage.
 func (s *Server) Damaged() <-chan struct{} { return s.damaged }

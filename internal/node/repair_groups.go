@@ -107,39 +107,3 @@ func askGroupsPermission(ctx context.Context, c *client.Client, groups []raft.Gr
 	}))
 	return err
 }
-
-// finishGroupRepairs replaces the store in the application's additional groups. ok is false if ctx ends first.
-func (s *Server) finishGroupRepairs(ctx context.Context, c *client.Client, r raft.Repair) (hasCatalog, ok bool) {
-	var pending []raft.GroupID
-	ok = s.repeatRepairStep(ctx, func() (err error) {
-		pending, hasCatalog, err = s.releaseShards(ctx, c, r)
-		return err
-	}) && s.repeatRepairStep(ctx, func() (err error) {
-		pending, err = failedGroups(pending, forEachGroup(c, pending, func(group raft.GroupID, c *client.Client) error {
-			return s.replaceInGroup(ctx, c, group, r)
-		}))
-		return err
-	})
-	return hasCatalog, ok
-}
-
-// replaceInGroup makes one attempt. It returns nil when the group no longer lists the damaged store.
-func (s *Server) replaceInGroup(ctx context.Context, c *client.Client, group raft.GroupID, r raft.Repair) error {
-	// The leader continues a change that has begun, so a group that is slow need not keep the others waiting.
-	ctx, cancel := context.WithTimeout(ctx, repairRequestTimeout)
-	defer cancel()
-	at, err := c.Members(ctx)
-	if err != nil {
-		return err
-	}
-	if step := r.Next(at, true, nil); step == raft.RepairDone || step == raft.RepairStop {
-		return nil
-	}
-	if _, open := s.GroupStatus(group); !open {
-		return errors.New("the program has not opened the group on this server: open it, or remove the server from the group")
-	}
-	if at, err = c.ChangeMembership(ctx, r.Change(at)); err == nil && r.Next(at, true, nil) != raft.RepairDone {
-		return errors.New("the replacement is in progress")
-	}
-	return err
-}

@@ -106,21 +106,3 @@ func shardsReplaced(ctx context.Context, c *client.Client, r raft.Repair) error 
 	}
 	return nil
 }
-
-// repeatRepairStep calls step until it succeeds, and reports its failures as a problem. It returns false if ctx ends first.
-func (s *Server) repeatRepairStep(ctx context.Context, step func() error) bool {
-	const problem = "repair of groups"
-	defer s.SetProblem(problem, nil)
-	for round := 0; ; round++ {
-		err := step()
-		if err == nil || ctx.Err() != nil {
-			return err == nil
-		}
-		if round > 0 { // The program opens its groups just after the server has started.
-			s.SetProblem(problem, fmt.Errorf("the repaired store is not a member of every group yet: %w", err))
-		}
-		if !sleep(ctx, repairRetryDelay) {
-			return false
-		}
-	}
-}
