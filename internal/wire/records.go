@@ -2,7 +2,6 @@ package wire
 
 import (
 	"fmt"
-	"math"
 
 	"github.com/oarlock/oarlock/raft"
 )
@@ -17,24 +16,6 @@ const (
 	// AddressBytesMax is the maximum length of an address in a membership or a handshake.
 	AddressBytesMax = 1024
 )
-
-// CheckMembership returns an error if decoders would reject the membership: it fails raft.Membership.Validate, or
-// exceeds MembersMax or AddressBytesMax. Call it before you propose a membership, because the Append functions do not
-// check.
-func CheckMembership(m raft.Membership) error {
-	for _, list := range [...][]raft.Member{m.Voters, m.Outgoing, m.Learners} {
-		if len(list) > MembersMax {
-			return fmt.Errorf("wire: a membership lists %d servers, but the maximum is %d", len(list), MembersMax)
-		}
-		for _, member := range list {
-			if len(member.Address) > AddressBytesMax {
-				return fmt.Errorf("wire: the address of server %d has %d bytes, but the maximum is %d",
-					member.ID, len(member.Address), AddressBytesMax)
-			}
-		}
-	}
-	return m.Validate()
-}
 
 // AppendHardState appends the record of a group's term and vote: [version, term, vote, lost, the store voted for].
 func AppendHardState(dst []byte, h raft.HardState) []byte {
@@ -119,45 +100,6 @@ func DecodeSnapshotMeta(b []byte) (raft.SnapshotMeta, error) {
 		return raft.SnapshotMeta{}, err
 	}
 	return m, nil
-}
-
-// AppendTermRuns appends a record of the index at which each term begins, for all or part of a log: [version, [first,
-// term, first, term, ...]].
-func AppendTermRuns(dst []byte, trail []raft.TermRun) []byte {
-	dst = append(appendArray(dst, 2), recordVersion)
-	dst = appendArray(dst, 2*len(trail))
-	for _, run := range trail {
-		dst = appendUint(dst, uint64(run.First))
-		dst = appendUint(dst, uint64(run.Term))
-	}
-	return dst
-}
-
-// DecodeTermRuns reads what AppendTermRuns wrote. All of b must be the record, and both indexes and terms must rise from run
-// to run; errors match ErrMalformed.
-func DecodeTermRuns(b []byte) ([]raft.TermRun, error) {
-	c := cursor{b: b}
-	c.recordHeader(2)
-	n := c.arrayUpTo(math.MaxInt32)
-	if n%2 != 0 {
-		c.fail("the list of terms has an index without a term")
-		n = 0
-	}
-	trail := make([]raft.TermRun, 0, n/2)
-	var before raft.TermRun
-	for range n / 2 {
-		run := raft.TermRun{First: raft.Index(c.uint()), Term: raft.Term(c.uint())}
-		if run.First <= before.First || run.Term <= before.Term {
-			c.fail("the list of terms is not in increasing order")
-			break
-		}
-		trail = append(trail, run)
-		before = run
-	}
-	if err := c.finish("trail"); err != nil {
-		return nil, err
-	}
-	return trail, nil
 }
 
 func appendMembers(dst []byte, m raft.Membership) []byte {

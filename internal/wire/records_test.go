@@ -55,8 +55,6 @@ func TestRecordEncodingMatchesTheGoldenFile(t *testing.T) {
 		{"birth, complete", AppendBootstrap(nil, raft.Birth{Membership: exampleMembership(), Limits: exampleLimits(), Complete: true})},
 		{"membership", AppendMembership(nil, exampleMembership())},
 		{"snapshot", AppendSnapshotMeta(nil, exampleSnapshot())},
-		{"trail, empty", AppendTermRuns(nil, nil)},
-		{"trail", AppendTermRuns(nil, []raft.TermRun{{First: 1, Term: 1}, {First: 200, Term: 3}, {First: 70_000, Term: 9}})},
 	})
 }
 
@@ -121,17 +119,6 @@ func anySnapshot(t *rapid.T) raft.SnapshotMeta {
 	}
 }
 
-func anyTermIndex(t *rapid.T) []raft.TermRun {
-	trail := []raft.TermRun{}
-	var at raft.TermRun
-	for range rapid.IntRange(0, 40).Draw(t, "runs") {
-		at.First += raft.Index(rapid.Uint64Range(1, 1<<50).Draw(t, "index"))
-		at.Term += raft.Term(rapid.Uint64Range(1, 1<<50).Draw(t, "term"))
-		trail = append(trail, at)
-	}
-	return trail
-}
-
 // checkRecord checks three properties of a record: it round-trips, an independent library decodes it as one MessagePack
 // value, and a truncated or extended encoding is rejected.
 func checkRecord[V any](t *rapid.T, v V, appendTo func([]byte, V) []byte, decode func([]byte) (V, error)) {
@@ -162,7 +149,6 @@ func TestRecordsRoundTrip(t *testing.T) {
 		checkRecord(t, anyBootstrap(t), AppendBootstrap, DecodeBootstrap)
 		checkRecord(t, anyMembership(t), AppendMembership, DecodeMembership)
 		checkRecord(t, anySnapshot(t), AppendSnapshotMeta, DecodeSnapshotMeta)
-		checkRecord(t, anyTermIndex(t), AppendTermRuns, DecodeTermRuns)
 	})
 }
 
@@ -189,16 +175,6 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 		"longer integer": func() error { _, err := DecodeHardState([]byte{0x94, 1, 0xcc, 1, 1, 0xc2}); return err },
 		"other type":     func() error { _, err := DecodeHardState([]byte{0x94, 1, 0xa1, 'x', 1, 0xc2}); return err },
 		"negative":       func() error { _, err := DecodeHardState([]byte{0x94, 1, 0xff, 1, 0xc2}); return err },
-		"huge trail":     func() error { _, err := DecodeTermRuns([]byte{0x92, 1, 0xdd, 0x7f, 0xff, 0xff, 0xff}); return err },
-		"half a run":     func() error { _, err := DecodeTermRuns([]byte{0x92, 1, 0x91, 1}); return err },
-		"trail goes back": func() error {
-			_, err := DecodeTermRuns(AppendTermRuns(nil, []raft.TermRun{{First: 5, Term: 2}, {First: 5, Term: 3}}))
-			return err
-		},
-		"term goes back": func() error {
-			_, err := DecodeTermRuns(AppendTermRuns(nil, []raft.TermRun{{First: 5, Term: 2}, {First: 6, Term: 2}}))
-			return err
-		},
 		"invalid joint membership: its new voters must equal the target voters": func() error {
 			m := raft.Membership{
 				Voters: []raft.Member{{ID: 1}}, Outgoing: []raft.Member{{ID: 1, Store: raft.StoreID{1}}},
@@ -213,31 +189,16 @@ func TestInvalidRecordsAreRejected(t *testing.T) {
 	}
 }
 
-func TestMembershipThatPassesTheCheckCanBeReadBack(t *testing.T) {
-	require.NoError(t, CheckMembership(exampleMembership()))
-	long := exampleMembership()
-	long.Voters[0].Address = strings.Repeat("x", AddressBytesMax+1)
-	require.ErrorContains(t, CheckMembership(long), "address of server 1")
-	require.Error(t, CheckMembership(raft.Membership{}))
-	many := raft.Membership{}
-	for i := range MembersMax + 1 {
-		many.Voters = append(many.Voters, raft.Member{ID: raft.ServerID(i + 1)})
-	}
-	require.ErrorContains(t, CheckMembership(many), "1025 servers")
-}
-
 func FuzzRecords(f *testing.F) {
 	f.Add(AppendHardState(nil, raft.HardState{Term: 7, Vote: 3}))
 	f.Add(AppendBootstrap(nil, raft.Birth{Membership: exampleMembership(), Limits: exampleLimits()}))
 	f.Add(AppendMembership(nil, exampleMembership()))
 	f.Add(AppendSnapshotMeta(nil, exampleSnapshot()))
-	f.Add(AppendTermRuns(nil, []raft.TermRun{{First: 1, Term: 1}, {First: 200, Term: 3}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		fuzzRecord(t, b, AppendHardState, DecodeHardState)
 		fuzzRecord(t, b, AppendBootstrap, DecodeBootstrap)
 		fuzzRecord(t, b, AppendMembership, DecodeMembership)
 		fuzzRecord(t, b, AppendSnapshotMeta, DecodeSnapshotMeta)
-		fuzzRecord(t, b, AppendTermRuns, DecodeTermRuns)
 	})
 }
 
