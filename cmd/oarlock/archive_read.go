@@ -17,6 +17,7 @@ import (
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -130,10 +131,10 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 	}
 	if len(info.Parts) > 0 {
 		printMissing(stderr, info.Missing)
-		fmt.Fprintf(stderr, "wrote %s, the oldest as of %s: %s\n", countGroups(info), formatExactTime(oldestMoment(info)), formatBytes(info.Bytes))
+		fmt.Fprintf(stderr, "wrote %s, the oldest as of %s: %s\n", countGroups(info), formatExactTime(oldestMoment(info)), units.FormatRoundedSize(info.Bytes))
 		return nil
 	}
-	fmt.Fprintf(stderr, "wrote the state after entry %d, as of %s: %s\n", info.Last, formatExactTime(info.Taken), formatBytes(info.Bytes))
+	fmt.Fprintf(stderr, "wrote the state after entry %d, as of %s: %s\n", info.Last, formatExactTime(info.Taken), units.FormatRoundedSize(info.Bytes))
 	return nil
 }
 
@@ -200,7 +201,7 @@ func printArchive(info archive.Info, verified bool) error {
 		newest := info.Fulls[n-1]
 		fmt.Fprintf(w, "full backups\t%d, the newest at entry %d%s\n", n, newest.Index, timeInParentheses(newest.Taken))
 	}
-	fmt.Fprintf(w, "stored\t%s in %d objects\n", formatBytes(info.Bytes), info.Objects)
+	fmt.Fprintf(w, "stored\t%s in %d objects\n", units.FormatRoundedSize(info.Bytes), info.Objects)
 	for _, err := range info.Unreadable {
 		fmt.Fprintf(w, "unreadable\t%v\n", err)
 	}

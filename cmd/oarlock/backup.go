@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -137,7 +138,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	}
 	if len(info.Parts) > 0 {
 		printMissing(stderr, info.Missing)
-		fmt.Fprintf(stderr, "backed up %s: %s\n", countGroups(info), formatBytes(info.Bytes))
+		fmt.Fprintf(stderr, "backed up %s: %s\n", countGroups(info), units.FormatRoundedSize(info.Bytes))
 		return nil
 	}
 	what := "everything"
@@ -145,7 +146,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 		what = fmt.Sprintf("group %d", f.group.id)
 	}
 	fmt.Fprintf(stderr, "backed up %s up to entry %d, from server %d: %s\n",
-		what, info.Last, info.Server, formatBytes(info.Bytes))
+		what, info.Last, info.Server, units.FormatRoundedSize(info.Bytes))
 	return nil
 }
 
@@ -186,21 +187,8 @@ type backupProgress struct{ next time.Time }
 func (p *backupProgress) show(done, total int64) {
 	if now := time.Now(); now.After(p.next) {
 		p.next = now.Add(progressInterval)
-		fmt.Fprintf(stderr, "%s of about %s\n", formatBytes(done), formatBytes(total))
+		fmt.Fprintf(stderr, "%s of about %s\n", units.FormatRoundedSize(done), units.FormatRoundedSize(total))
 	}
-}
-
-// formatBytes formats a size with a binary unit, such as "1.5 MiB".
-func formatBytes(n int64) string {
-	const unit = 1024
-	if n < unit {
-		return fmt.Sprintf("%d B", n)
-	}
-	size, at := float64(n)/unit, 0
-	for ; size >= unit && at < 4; at++ {
-		size /= unit
-	}
-	return fmt.Sprintf("%.1f %ciB", size, "KMGTP"[at])
 }
 
 // describeBackup prints the metadata of a backup. If whole is true, it first verifies the whole file.
@@ -266,9 +254,9 @@ func printBackup(info backup.Info, whole bool) error {
 	} else {
 		fmt.Fprintf(w, "entry\t%d\n", info.Last)
 	}
-	fmt.Fprintf(w, "state\t%s\n", formatBytes(info.Snapshot.Size))
+	fmt.Fprintf(w, "state\t%s\n", units.FormatRoundedSize(info.Snapshot.Size))
 	if whole {
-		fmt.Fprintf(w, "verified\t%s, all checksums match\n", formatBytes(info.Bytes))
+		fmt.Fprintf(w, "verified\t%s, all checksums match\n", units.FormatRoundedSize(info.Bytes))
 	}
 	return w.Flush()
 }

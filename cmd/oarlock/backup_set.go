@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -55,7 +56,7 @@ func printBackupSet(info backup.Info, whole bool) error {
 	fmt.Fprintf(w, "cluster\t%s\n", info.Cluster)
 	fmt.Fprintf(w, "holds\t%s, each as of its own moment\n", countGroups(info))
 	if whole {
-		fmt.Fprintf(w, "verified\t%s, all checksums match\n", formatBytes(info.Bytes))
+		fmt.Fprintf(w, "verified\t%s, all checksums match\n", units.FormatRoundedSize(info.Bytes))
 	}
 	fmt.Fprintln(w, "\nGROUP\tTAKEN\tSERVER\tENTRIES\tSTATE\tAPPLICATION")
 	for _, part := range info.Parts {
@@ -70,7 +71,7 @@ func printBackupSet(info backup.Info, whole bool) error {
 			application = describeApplication(part.Application, part.Version)
 		}
 		fmt.Fprintf(w, "%d\t%s\t%d\t%s\t%s\t%s\n",
-			part.Snapshot.Group, part.Taken.Format(time.RFC3339), part.Server, entries, formatBytes(part.Snapshot.Size), application)
+			part.Snapshot.Group, part.Taken.Format(time.RFC3339), part.Server, entries, units.FormatRoundedSize(part.Snapshot.Size), application)
 	}
 	printBackupShards(w, info)
 	printMissing(w, info.Missing)
@@ -92,7 +93,7 @@ func printBackupShards(w io.Writer, info backup.Info) {
 			oldest = oldestMoment(backup.Info{Parts: parts}).Format(time.RFC3339)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%d of %d\t%s\t%s\t%s\n", quoteKey([]byte(set.Name)), quoteKey([]byte(set.Kind)), len(parts), len(set.Groups),
-			oldest, formatBytes(size), application)
+			oldest, units.FormatRoundedSize(size), application)
 	}
 }
 

@@ -356,3 +356,5 @@ func flipBit(t *testing.T, path string, offset int64) {
 	_, err = f.WriteAt(b, offset)
 	require.NoError(t, err)
 }
+
+func formatID(id raft.ServerID) string { return fmt.Sprint(uint64(id)) }

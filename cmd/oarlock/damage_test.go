@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -13,8 +14,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // frequentSnapshots configures servers to take a snapshot every 128 KiB of log, and to keep little of the older log.
@@ -139,14 +143,29 @@ func TestServerWithDamagedSnapshotsFetchesOneFromTheLeader(t *testing.T) {
 // requireEqualStates waits until all servers have applied the same entries, and checks that their states are equal.
 func (c *testCluster) requireEqualStates() {
 	c.t.Helper()
-	d := demoCluster{}
+	clients, hashes := make(map[raft.ServerID]*client.Client), make(map[raft.ServerID][]byte)
 	for _, m := range c.conf.Members {
-		d.processes = append(d.processes, &demoProcess{member: m, client: c.connect(onlyServer(m))})
+		clients[m.ID] = c.connect(onlyServer(m))
 	}
-	states, err := d.collectStates(c.t.Context())
-	require.NoError(c.t, err)
-	for _, s := range states {
-		require.Equal(c.t, states[0].hash, s.hash, "servers %d and %d differ", states[0].server, s.server)
+	eventually(c.t, "all servers have applied the same entries", func() error {
+		var applied raft.Index
+		for id, cl := range clients {
+			before, beforeErr := c.group(id)
+			hash, err := cl.QueryLocal(testcluster.Context(c.t), kv.HashOf())
+			after, afterErr := c.group(id)
+			if err := errors.Join(beforeErr, err, afterErr); err != nil {
+				return err
+			}
+			if applied = cmp.Or(applied, before.Applied); applied == 0 || before.Applied != applied || after.Applied != applied || after.Commit != applied {
+				return fmt.Errorf("server %d does not rest at entry %d", id, applied)
+			}
+			hashes[id] = hash
+		}
+		return nil
+	})
+	first := c.conf.Members[0].ID
+	for id, hash := range hashes {
+		require.Equal(c.t, hashes[first], hash, "servers %d and %d differ", first, id)
 	}
 }
 

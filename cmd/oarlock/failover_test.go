@@ -3,8 +3,8 @@ package main
 import (
 	"context"
 	"fmt"
-	"io"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"testing"
@@ -13,6 +13,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/demo"
+	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -28,31 +30,31 @@ func TestFirstWriteAfterALeaderKillIsFast(t *testing.T) {
 	}
 	c := startedCluster(t, 3)
 	cl := c.connect()
-	l := startLoad(t.Context(), cl, 4, &demoView{w: io.Discard})
-	defer l.stop()
+	l := demo.StartLoad(t.Context(), cl, 4)
+	defer l.Stop()
 	bound := 3 * c.conf.Timing.ElectionTimeoutMax
 	var all []time.Duration
 	for range kills {
 		victim := c.leader()
 		// Let some writes succeed between two kills, so that all three servers are replicating again.
-		require.NoError(t, l.waitFor(t.Context(), l.written()+50))
+		require.NoError(t, l.WaitFor(t.Context(), l.Written()+50))
 		ctx, cancel := context.WithTimeout(t.Context(), testTimeout)
 		killed := time.Now()
 		c.nodes[victim].kill()
-		took, err := l.probe(ctx, killed)
+		took, err := l.Probe(ctx, killed)
 		cancel()
 		require.NoError(t, err)
-		t.Logf("server %d killed: first write after %s", victim, formatMillis(took))
+		t.Logf("server %d killed: first write after %s", victim, took.Round(time.Millisecond))
 		all = append(all, took)
 		c.start(victim)
 		c.awaitCaughtUp(victim, c.leader())
 	}
-	l.stop()
+	l.Stop()
 	slices.Sort(all)
 	t.Logf("%d leaders killed; first write after %s (median), %s at best, %s at worst; the bound is %s",
-		kills, formatMillis(all[len(all)/2]), formatMillis(all[0]), formatMillis(all[len(all)-1]), formatMillis(bound))
+		kills, all[len(all)/2].Round(time.Millisecond), all[0].Round(time.Millisecond), all[len(all)-1].Round(time.Millisecond), bound.Round(time.Millisecond))
 	require.LessOrEqual(t, all[len(all)-1], bound, "three of the longest election timeouts")
-	lost, err := l.readBack(t.Context())
+	lost, err := l.ReadBack(t.Context())
 	require.NoError(t, err)
 	require.Zero(t, lost)
 }
@@ -84,4 +86,40 @@ func TestClientsLeaveASuspendedLeader(t *testing.T) {
 	}
 	require.NoError(t, c.nodes[silent].cmd.Process.Signal(resumeSignal))
 	c.requireKept(cl, p)
+}
+
+// skipWithoutSIGTERM skips the test on systems that have no SIGTERM.
+func skipWithoutSIGTERM(t *testing.T) {
+	t.Helper()
+	if runtime.GOOS == "windows" {
+		t.Skip("there is no SIGTERM")
+	}
+}
+
+func TestLeaderTransfersLeadershipOnSIGTERM(t *testing.T) {
+	skipWithoutSIGTERM(t)
+	t.Parallel()
+	c := startedCluster(t, 3)
+	// If the machine stalls for an election timeout, the transfer fails and an ordinary election follows. The test
+	// therefore tries up to five times.
+	for range 5 {
+		old := c.leader()
+		before, err := c.group(old)
+		require.NoError(t, err)
+		code := c.nodes[old].terminate()
+		require.Zero(t, code)
+		for _, m := range c.conf.Members {
+			if m.ID == old {
+				continue
+			}
+			// The old leader has only just exited. If another server already leads the next term, it took over by a
+			// transfer, because no election timeout has passed.
+			if g, err := c.group(m.ID); err == nil && g.Role == raft.RoleLeader.String() && g.Term == before.Term+1 {
+				return
+			}
+		}
+		c.start(old)
+		c.leader()
+	}
+	require.Fail(t, "five leaders ended, and none had handed over")
 }

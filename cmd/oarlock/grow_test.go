@@ -4,14 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
-	"regexp"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/demo"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -41,53 +40,29 @@ func (c *testCluster) changeMembership(cl *client.Client, changes ...raft.Change
 
 // startWriters starts writers that put keys. The returned function stops them, and checks that no call has failed and
 // that every acknowledged key can be read.
-func (c *testCluster) startWriters(cl *client.Client) (l *demoLoad, kept func()) {
+func (c *testCluster) startWriters(cl *client.Client) (l *demo.Load, kept func()) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), 3*testTimeout)
-	l = startLoad(ctx, cl, 4, &demoView{w: io.Discard})
-	c.t.Cleanup(func() { cancel(); l.stop() })
+	l = demo.StartLoad(ctx, cl, 4)
+	c.t.Cleanup(func() { cancel(); l.Stop() })
 	c.awaitMoreWrites(l)
 	return l, func() {
 		c.t.Helper()
-		require.NoError(c.t, l.finish())
-		acked, unknown := l.results()
+		require.NoError(c.t, l.Finish())
+		acked, unknown := l.Results()
 		require.Zero(c.t, unknown, "calls that said neither yes nor no")
-		lost, err := l.readBack(ctx)
+		lost, err := l.ReadBack(ctx)
 		require.NoError(c.t, err)
 		require.Zero(c.t, lost, "of %d acknowledged keys", acked)
 	}
 }
 
 // awaitMoreWrites waits until 20 more keys have been written.
-func (c *testCluster) awaitMoreWrites(l *demoLoad) {
+func (c *testCluster) awaitMoreWrites(l *demo.Load) {
 	c.t.Helper()
 	ctx, cancel := context.WithTimeout(c.t.Context(), testTimeout)
 	defer cancel()
-	require.NoError(c.t, l.waitFor(ctx, l.written()+20))
-}
-
-func TestDemoGrowsToFiveServersAndShrinksToOne(t *testing.T) {
-	t.Parallel()
-	skipIfShort(t)
-	skipWithoutSIGTERM(t)
-	e := oarlock(t, "demo", "grow", "--keys", "700", "--writers", "8", "--dir", t.TempDir())
-	e.succeeds(t)
-	for _, line := range []string{
-		`(?s)one server: .*server 1 is leader.*four servers join`,
-		`(?s)\$ oarlock join cluster.toml 2 --address .*\$ oarlock member add cluster.toml 2\n.*two voters after`,
-		`(?s)three voters after.*\$ oarlock member add cluster.toml 4 5\n.*five voters after`,
-		`all five servers have [\d,]+ keys, state [0-9a-f]{16}`,
-		`(?s)\$ oarlock member remove cluster.toml 1\n.*four left.*\$ oarlock member remove cluster.toml 2 3\n.*two left.*one left`,
-		`read back [\d,]+ acknowledged keys: 0 missing or wrong`,
-		`(?s)longest time without an acknowledged write in each step .*add server 2 .*add servers 4 and 5 .*remove server 1 \(1 is leader\) .*remove server 5`,
-		`calls that failed +0\n`,
-		`state +on the last server`,
-		`\n  nothing was lost\n`,
-	} {
-		require.Regexp(t, regexp.MustCompile(line), e.stdout)
-	}
-	require.NotContains(t, e.stdout, "\x1b[")
-	require.Empty(t, e.stderr)
+	require.NoError(c.t, l.WaitFor(ctx, l.Written()+20))
 }
 
 func TestServerWithoutItsDiskIsReplacedWhileClientsWrite(t *testing.T) {

@@ -296,3 +296,15 @@ func (g *adminCall) mentionUnknownServer(id raft.ServerID) {
 		fmt.Fprintf(stderr, "server %d is not a member of group %d: the id is wrong, or the server was removed earlier\n", id, g.group)
 	}
 }
+
+// sleep waits for the given time. It returns false if ctx is done first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-t.C:
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}

@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -159,7 +160,7 @@ func describeRollback(info backup.Info) {
 		fmt.Fprintf(stdout, "one server will execute the entries %d to %d, and serves no requests meanwhile\n", first, info.Last)
 		fmt.Fprintln(stdout, "that server needs disk space for the backup, and each server for two copies of the resulting state")
 	} else {
-		fmt.Fprintf(stdout, "each server needs %s of disk space for its log, and the same amount for a snapshot\n", formatBytes(info.Snapshot.Size))
+		fmt.Fprintf(stdout, "each server needs %s of disk space for its log, and the same amount for a snapshot\n", units.FormatRoundedSize(info.Snapshot.Size))
 	}
 }
 

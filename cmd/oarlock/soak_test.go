@@ -29,7 +29,7 @@ func TestHistoryIsLinearizableUnderEveryKindOfFault(t *testing.T) {
 	s.random.Shuffle(len(faults), func(i, j int) { faults[i], faults[j] = faults[j], faults[i] })
 	for _, f := range faults {
 		id, duration := s.chooseServer(), time.Duration(s.random.Int64N(int64(2*time.Second)))
-		t.Logf("%s (chosen: server %d, %s)", f.name, id, formatMillis(duration))
+		t.Logf("%s (chosen: server %d, %s)", f.name, id, duration.Round(time.Millisecond))
 		heal := f.inject(id)
 		sleep(t.Context(), duration)
 		heal()

@@ -16,6 +16,7 @@ import (
 
 	library "github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -172,7 +173,7 @@ func (l *ledgerLoad) add(c *client.Client) {
 func (l *ledgerLoad) awaitProgress() {
 	for _, count := range l.counts {
 		wanted := count.Load() + 20
-		require.NoError(l.t, poll(l.ctx, func() bool { return count.Load() >= wanted }))
+		testcluster.Wait(l.t, "more writes are acknowledged", func() bool { return count.Load() >= wanted })
 	}
 }
 

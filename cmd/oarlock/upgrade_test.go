@@ -15,6 +15,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/demo"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/compat"
 	"github.com/oarlock/oarlock/raft"
@@ -85,7 +86,7 @@ type mixedCluster struct {
 	*testCluster
 	old       string // the command of the release
 	finalized bool   // the release finalizes its clusters
-	load      *demoLoad
+	load      *demo.Load
 }
 
 // startAs starts a server with the given binary.

@@ -107,3 +107,16 @@ func FormatDuration(d time.Duration) string {
 	}
 	return text
 }
+
+// FormatRoundedSize formats a size for display, such as "1.5 MiB".
+func FormatRoundedSize(n int64) string {
+	const unit = 1024
+	if n < unit {
+		return fmt.Sprintf("%d B", n)
+	}
+	size, at := float64(n)/unit, 0
+	for ; size >= unit && at < 4; at++ {
+		size /= unit
+	}
+	return fmt.Sprintf("%.1f %ciB", size, "KMGTP"[at])
+}

@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"context"
@@ -10,8 +10,6 @@ import (
 	"strconv"
 	"sync"
 	"time"
-
-	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
 )
@@ -25,26 +23,11 @@ const (
 	demoWritePause = 10 * time.Millisecond
 )
 
-func newDemoShards(o *demoOptions) *cobra.Command {
-	c := &cobra.Command{
-		Use:   "shards",
-		Short: "Spread 256 shards over servers that join, fail and leave, under load",
-		Long: "Starts three servers, creates a shard set and writes unique keys to it. During the writes, two servers\n" +
-			"join, one is killed and gets a new disk, and one is drained and removed. After each step, the demo checks\n" +
-			"that every server has within 10% of an even share of the replicas and of the leaders. At the end, it reads\n" +
-			"back every key and compares the replicas of every shard.\n\n" +
-			"Exit status 4: a write was lost or executed twice.",
-		Args: exactArgs(),
-	}
-	count := c.Flags().Int("count", 256, "number of shards")
-	c.RunE = func(cmd *cobra.Command, a []string) error {
-		if *count < 1 {
-			return withCode(exitUsage, fmt.Errorf("--count (%d) must be positive", *count))
-		}
-		o.timeout = demoShardsTimeout
-		return o.commandFunc(func(d *demo, ctx context.Context) error { return (&shardsDemo{demo: d, count: *count}).run(ctx) })(cmd, a)
-	}
-	return c
+// Shards spreads a shard set over servers that join, fail and leave, while clients write.
+func Shards(ctx context.Context, o Options) error {
+	return run(ctx, o, demoShardsTimeout, func(d *demo, ctx context.Context) error {
+		return (&shardsDemo{demo: d, count: o.Shards}).run(ctx)
+	})
 }
 
 // shardsDemo is a run of `oarlock demo shards`.
@@ -62,14 +45,14 @@ func (d *shardsDemo) run(ctx context.Context) error {
 	}
 	defer func() {
 		if d.load != nil {
-			d.load.stop()
+			d.load.Stop()
 		}
 	}()
 	steps := []struct {
 		title string
 		run   func(context.Context) error
 	}{
-		{fmt.Sprintf("%d shards with three replicas each; %d writers put unique keys from now on", d.count, d.options.writers), d.createSet},
+		{fmt.Sprintf("%d shards with three replicas each; %d writers put unique keys from now on", d.count, d.options.Writers), d.createSet},
 		{"two servers join, and take their share", d.addTwoServers},
 		{"a server loses its disk, and gets its shards back from the others", d.replaceServer},
 		{"a server is drained and removed", d.drainServer},
@@ -82,8 +65,8 @@ func (d *shardsDemo) run(ctx context.Context) error {
 			err = d.cluster.client.Balance(ctx, client.BalanceOptions{})
 		}
 		if err == nil {
-			d.view.printEvent(time.Now(), "nothing is left to move")
-			err = d.load.waitFor(ctx, max(d.options.keys*(n+1)/len(steps), d.load.written()+d.options.keys/10))
+			d.view.printEvent("nothing is left to move")
+			err = d.load.WaitFor(ctx, max(d.options.Keys*(n+1)/len(steps), d.load.Written()+d.options.Keys/10))
 		}
 		if stop(); err != nil {
 			return err
@@ -103,8 +86,8 @@ func (d *shardsDemo) createSet(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.load = &demoLoad{client: d.cluster.client, shards: set, pause: demoWritePause, view: &demoView{}} // showShares has the count
-	d.load.start(ctx, []*client.Client{d.cluster.client}, d.options.writers)
+	d.load = &Load{client: d.cluster.client, shards: set, pause: demoWritePause, view: &view{}} // Give it a silent view: showShares prints the count.
+	d.load.start(ctx, []*client.Client{d.cluster.client}, d.options.Writers)
 	return nil
 }
 
@@ -128,7 +111,7 @@ func (d *shardsDemo) replaceServer(ctx context.Context) error {
 	if err := d.readEveryShard(ctx); err != nil {
 		return err
 	}
-	d.view.printEvent(killed, "all %d shards have answered, %s after the kill", d.count, formatMillis(time.Since(killed)))
+	d.view.printEvent("all %d shards have answered, %s after the kill", d.count, formatMillis(time.Since(killed)))
 	if err := d.runCommand(ctx, "join", path, "2"); err != nil {
 		return err
 	}
@@ -167,19 +150,19 @@ func (d *shardsDemo) drainServer(ctx context.Context) error {
 // verifyShards stops the load, reads back every key, and compares the replicas.
 func (d *shardsDemo) verifyShards(ctx context.Context) error {
 	v := d.view
-	if err := d.load.finish(); err != nil {
+	if err := d.load.Finish(); err != nil {
 		return fmt.Errorf("a write failed: %w", err)
 	}
 	v.printSection("checking that nothing was lost")
-	acked, unknown := d.load.results()
-	lost, err := d.load.readBack(ctx)
+	acked, unknown := d.load.Results()
+	lost, err := d.load.ReadBack(ctx)
 	if err != nil {
 		return fmt.Errorf("reading back: %w", err)
 	}
-	v.printEvent(time.Now(), "read back %s acknowledged keys: %s missing or wrong", formatCount(acked), formatCount(lost))
+	v.printEvent("read back %s acknowledged keys: %s missing or wrong", formatCount(acked), formatCount(lost))
 	if lost > 0 || unknown > 0 {
 		v.print("1;31", "\n  SOMETHING WAS LOST\n")
-		return withCode(exitLost, fmt.Errorf("%d acknowledged keys are missing or wrong, and %d writes have an unknown outcome", lost, unknown))
+		return lossf("%d acknowledged keys are missing or wrong, and %d writes have an unknown outcome", lost, unknown)
 	}
 	if err := d.runCommand(ctx, "verify", d.cluster.conf.Path()); err != nil {
 		return err

@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"fmt"
@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// demoView prints the demo's output. On a terminal, the last line shows a running count of the written keys.
-type demoView struct {
+// view prints the demo's output. On a terminal, the last line shows a running count of the written keys.
+type view struct {
 	mu              sync.Mutex
 	w               io.Writer
 	tty             bool
@@ -21,13 +21,13 @@ type demoView struct {
 	progressLines   int // the cursor is at the end of that many lines, which the next print erases
 }
 
-func newDemoView(f *os.File) *demoView {
+func newView(f *os.File) *view {
 	info, err := f.Stat()
 	tty := err == nil && info.Mode()&os.ModeCharDevice != 0 && os.Getenv("TERM") != "dumb" && os.Getenv("NO_COLOR") == ""
-	return &demoView{w: f, tty: tty, began: time.Now()}
+	return &view{w: f, tty: tty, began: time.Now()}
 }
 
-func (v *demoView) print(style, format string, a ...any) {
+func (v *view) print(style, format string, a ...any) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	text := fmt.Sprintf(format, a...)
@@ -38,25 +38,25 @@ func (v *demoView) print(style, format string, a ...any) {
 	fmt.Fprintln(v.w, text)
 }
 
-func (v *demoView) printTitle(text string) { v.print("1", "\n  %s", text) }
+func (v *view) printTitle(text string) { v.print("1", "\n  %s", text) }
 
-func (v *demoView) printSection(text string) { v.print("1;36", "\n  %s\n", text) }
+func (v *view) printSection(text string) { v.print("1;36", "\n  %s\n", text) }
 
-func (v *demoView) printLine(format string, a ...any) { v.print("", "             "+format, a...) }
+func (v *view) printLine(format string, a ...any) { v.print("", "             "+format, a...) }
 
 // printEvent prints a line, prefixed with the time since the demo began.
-func (v *demoView) printEvent(_ time.Time, format string, a ...any) {
+func (v *view) printEvent(format string, a ...any) {
 	v.print("", "  %8s   %s", v.elapsed(), fmt.Sprintf(format, a...))
 }
 
-func (v *demoView) printKill(format string, a ...any) {
+func (v *view) printKill(format string, a ...any) {
 	v.print("31", "  %8s   %s", v.elapsed(), fmt.Sprintf(format, a...))
 }
 
-func (v *demoView) elapsed() string { return fmt.Sprintf("%.2f s", time.Since(v.began).Seconds()) }
+func (v *view) elapsed() string { return fmt.Sprintf("%.2f s", time.Since(v.began).Seconds()) }
 
 // showProgress updates the count of written keys a few times a second. It does nothing unless the output is a terminal.
-func (v *demoView) showProgress(keys int) {
+func (v *view) showProgress(keys int) {
 	if !v.tty {
 		return
 	}
@@ -71,7 +71,7 @@ func (v *demoView) showProgress(keys int) {
 
 // showPanel replaces the progress with the given lines. They are cut at the terminal's edge, because a line that wraps
 // could not be erased.
-func (v *demoView) showPanel(lines []string) {
+func (v *view) showPanel(lines []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.eraseProgress()
@@ -80,20 +80,20 @@ func (v *demoView) showPanel(lines []string) {
 }
 
 // eraseProgress needs the caller to hold mu.
-func (v *demoView) eraseProgress() {
+func (v *view) eraseProgress() {
 	if v.progressLines > 0 {
 		fmt.Fprint(v.w, "\r"+strings.Repeat("\x1b[A", v.progressLines-1)+"\x1b[J")
 		v.progressLines = 0
 	}
 }
 
-func (v *demoView) clearProgress() {
+func (v *view) clearProgress() {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	v.eraseProgress()
 }
 
-func (v *demoView) printSummary(d *demo, unknown, lost int, same bool) {
+func (v *view) printSummary(d *demo, unknown, lost int, same bool) {
 	verdict, style := "nothing was lost", "1;32"
 	if lost > 0 || !same {
 		verdict, style = "SOMETHING WAS LOST", "1;31"
@@ -105,7 +105,7 @@ func (v *demoView) printSummary(d *demo, unknown, lost int, same bool) {
 	case len(d.cluster.processes) == 1:
 		states = "on the last server"
 	}
-	acked, _ := d.load.results()
+	acked, _ := d.load.Results()
 	v.printSection("result")
 	v.printLine("keys acknowledged      %s, each applied once", formatCount(acked))
 	if d.pauses == nil {

@@ -1,49 +1,17 @@
-package main
+package demo
 
 import (
 	"bytes"
 	"errors"
 	"fmt"
-	"io"
-	"regexp"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/internal/testcluster"
 )
-
-// skipWithoutSIGTERM skips the test on systems that have no SIGTERM.
-func skipWithoutSIGTERM(t *testing.T) {
-	t.Helper()
-	if runtime.GOOS == "windows" {
-		t.Skip("there is no SIGTERM")
-	}
-}
-
-func TestDemoRestartsEveryServerAndNoCallFails(t *testing.T) {
-	t.Parallel()
-	skipIfShort(t)
-	skipWithoutSIGTERM(t)
-	e := oarlock(t, "demo", "restart", "--keys", "500", "--writers", "8", "--dir", t.TempDir())
-	e.succeeds(t)
-	for _, line := range []string{
-		`SIGTERM server [123], the leader`,
-		`(?s)(SIGTERM server [123], .*it exited after \d+ ms, and server [123] is leader.*caught up.*longest time without.*){3}`,
-		`(?s)longest time without an acknowledged write in each step .*restart server 1, .*restart server 2, .*`,
-		`calls that failed +0\n`,
-		`missing or wrong +0\n`,
-		`state +equal on all three servers`,
-		`\n  nothing was lost\n`,
-	} {
-		require.Regexp(t, regexp.MustCompile(line), e.stdout)
-	}
-	require.NotContains(t, e.stdout, "\x1b[")
-	require.Empty(t, e.stderr)
-}
 
 func TestPauseBelongsToTheStepInWhichItEnds(t *testing.T) {
 	t.Parallel()
@@ -87,7 +55,7 @@ func TestPauseReportMentionsMachineStalls(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			var out bytes.Buffer
-			v := &demoView{w: &out, began: time.Now()}
+			v := &view{w: &out, began: time.Now()}
 			v.printPauses(&pauseTracker{steps: []stepPause{{name: "nothing"}, c.step}}, aim)
 			for _, w := range c.words {
 				require.Contains(t, out.String(), w)
@@ -119,14 +87,14 @@ func TestLongPauseCountsOnlyWithoutAMachineStall(t *testing.T) {
 		require.Equal(t, c.long != "", found)
 		d := &demo{measurement: measurement{pauses: p, pauseTarget: aim}}
 		require.NoError(t, d.checkPauses())
-		d.options.strict = true
+		d.options.Strict = true
 		if err := d.checkPauses(); found {
 			require.ErrorContains(t, err, fmt.Sprintf("in step %q", c.long))
 		} else {
 			require.NoError(t, err)
 		}
 		var out bytes.Buffer
-		v := &demoView{w: &out, began: time.Now()}
+		v := &view{w: &out, began: time.Now()}
 		v.printPauses(p, aim)
 		require.Equal(t, found, strings.Contains(out.String(), "LONGER than the target: "), out.String())
 	}
@@ -138,56 +106,11 @@ func TestDemoMeasuresMachineStalls(t *testing.T) {
 	p.beginStep("a step")
 	stop, err := p.measureStalls(t.TempDir())
 	require.NoError(t, err)
-	eventually(t, "a sync was measured", func() error {
+	testcluster.Retry(t, "a sync was measured", func() error {
 		if p.latestStep().stall == 0 {
 			return errors.New("none yet")
 		}
 		return nil
 	})
 	require.NoError(t, stop())
-}
-
-// Suspending or finishing the load waits for the writes in flight, so that none of them ends with an unknown outcome.
-func TestFinishingTheLoadWaitsForAllCalls(t *testing.T) {
-	t.Parallel()
-	s := startInProcessServer(t)
-	l := startLoad(t.Context(), s.client, 4, &demoView{w: io.Discard})
-	require.NoError(t, l.waitFor(t.Context(), 20))
-	resume := l.suspend()
-	acked, unknown := l.results()
-	require.Zero(t, unknown)
-	require.Equal(t, int(l.lastKey.Load()), acked, "every key that was begun is acknowledged while the writers rest")
-	resume()
-	require.NoError(t, l.waitFor(t.Context(), acked+20))
-	require.NoError(t, l.finish())
-	_, unknown = l.results()
-	require.Zero(t, unknown)
-}
-
-func TestLeaderTransfersLeadershipOnSIGTERM(t *testing.T) {
-	skipWithoutSIGTERM(t)
-	t.Parallel()
-	c := startedCluster(t, 3)
-	// If the machine stalls for an election timeout, the transfer fails and an ordinary election follows. The test
-	// therefore tries up to five times.
-	for range 5 {
-		old := c.leader()
-		before, err := c.group(old)
-		require.NoError(t, err)
-		code := c.nodes[old].terminate()
-		require.Zero(t, code)
-		for _, m := range c.conf.Members {
-			if m.ID == old {
-				continue
-			}
-			// The old leader has only just exited. If another server already leads the next term, it took over by a
-			// transfer, because no election timeout has passed.
-			if g, err := c.group(m.ID); err == nil && g.Role == raft.RoleLeader.String() && g.Term == before.Term+1 {
-				return
-			}
-		}
-		c.start(old)
-		c.leader()
-	}
-	require.Fail(t, "five leaders ended, and none had handed over")
 }

@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"context"
@@ -11,26 +11,15 @@ import (
 	"strings"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
 
-func newDemoGrow(o *demoOptions) *cobra.Command {
-	return o.addStrictFlag(&cobra.Command{
-		Use:   "grow",
-		Short: "Grow a cluster from one server to five and shrink it again, under load",
-		Long: "Starts a single-server cluster and writes unique keys to it. During the writes, the demo adds four\n" +
-			"servers with `oarlock join` and `oarlock member add`, and then removes the first server and three of the\n" +
-			"new ones. It checks that no call fails and that the remaining server has every acknowledged write, and\n" +
-			"prints how long writes paused.",
-		Args: exactArgs(),
-		RunE: o.commandFunc((*demo).growAndShrink),
-	})
+// Grow grows a cluster from one server to five, and shrinks it to one of the new servers, while clients write.
+func Grow(ctx context.Context, o Options) error {
+	return run(ctx, o, demoTimeout, (*demo).growAndShrink)
 }
 
-// growAndShrink grows a cluster from one server to five, and shrinks it to one of the new servers, while clients write.
 func (d *demo) growAndShrink(ctx context.Context) error {
 	d.view.printTitle("oarlock demo grow: from one server to five, then down to one of the new servers")
 	if err := d.startCluster(ctx, 1, "one server: a log on disk, TCP for clients and other servers"); err != nil {
@@ -40,20 +29,20 @@ func (d *demo) growAndShrink(ctx context.Context) error {
 		return err
 	}
 	defer d.stopMeasurement() //nolint:errcheck // verifyMeasurement reports the errors that matter.
-	d.view.printSection(fmt.Sprintf("%d writers put unique keys while four servers join", d.options.writers))
+	d.view.printSection(fmt.Sprintf("%d writers put unique keys while four servers join", d.options.Writers))
 	steps := []func(context.Context) error{
 		d.addServersStep(2), d.addServersStep(3), d.addServersStep(4, 5), d.compareStates,
 		d.removeServersStep(1), d.removeServersStep(2, 3), d.removeServersStep(5),
 	}
 	for n, step := range steps {
-		if err := d.load.waitFor(ctx, d.options.keys*(n+1)/(len(steps)+1)); err != nil {
+		if err := d.load.WaitFor(ctx, d.options.Keys*(n+1)/(len(steps)+1)); err != nil {
 			return err
 		}
 		if err := step(ctx); err != nil {
 			return err
 		}
 	}
-	if err := d.load.waitFor(ctx, d.options.keys); err != nil {
+	if err := d.load.WaitFor(ctx, d.options.Keys); err != nil {
 		return err
 	}
 	return d.verifyMeasurement(ctx)
@@ -74,7 +63,7 @@ func (d *demo) addServersStep(ids ...raft.ServerID) func(context.Context) error 
 		if err := d.runCommand(ctx, words...); err != nil {
 			return err
 		}
-		d.view.printEvent(began, "%s voters after %s: %s", spellNumber(len(d.cluster.processes)), formatMillis(time.Since(began)), d.describeLeader(ctx))
+		d.view.printEvent("%s voters after %s: %s", spellNumber(len(d.cluster.processes)), formatMillis(time.Since(began)), d.describeLeader(ctx))
 		return d.finishStep(ctx)
 	}
 }
@@ -163,13 +152,13 @@ func (d *demo) removeServersStep(ids ...raft.ServerID) func(context.Context) err
 				return err
 			}
 		}
-		d.view.printEvent(began, "%s left after %s: %s", spellNumber(len(d.cluster.processes)), formatMillis(time.Since(began)), d.describeLeader(ctx))
+		d.view.printEvent("%s left after %s: %s", spellNumber(len(d.cluster.processes)), formatMillis(time.Since(began)), d.describeLeader(ctx))
 		return d.finishStep(ctx)
 	}
 }
 
 // stopRemovedServer waits until a server reports that it was removed, and then stops it.
-func (d *demo) stopRemovedServer(ctx context.Context, p *demoProcess) error {
+func (d *demo) stopRemovedServer(ctx context.Context, p *process) error {
 	err := poll(ctx, func() bool {
 		g, err := p.groupStatus(ctx)
 		return err == nil && g.Removed && g.Role != raft.RoleLeader.String()
@@ -194,12 +183,12 @@ func (d *demo) compareStates(ctx context.Context) error {
 	}
 	for _, s := range states {
 		if s.hash != states[0].hash {
-			return withCode(exitLost, fmt.Errorf("the states of servers %d and %d differ: %016x, %016x",
-				s.server, states[0].server, s.hash, states[0].hash))
+			return lossf("the states of servers %d and %d differ: %016x, %016x",
+				s.server, states[0].server, s.hash, states[0].hash)
 		}
 	}
 	d.view.printSection("the writers pause, to compare the states")
-	d.view.printEvent(time.Now(), "all %s servers have %s keys, state %016x", spellNumber(len(states)), formatCount(states[0].keys), states[0].hash)
+	d.view.printEvent("all %s servers have %s keys, state %016x", spellNumber(len(states)), formatCount(states[0].keys), states[0].hash)
 	d.view.printSection("removing servers until one of the new ones is left")
 	return nil
 }

@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"bytes"
@@ -9,15 +9,6 @@ import (
 
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
-
-func TestDemoSpreadsShardsOverServersThatComeAndGo(t *testing.T) {
-	t.Parallel()
-	skipIfShort(t)
-	out := oarlock(t, "demo", "shards", "--count", "20", "--keys", "200", "--writers", "2", "--dir", t.TempDir()).succeeds(t)
-	require.Regexp(t, `(?s)(20 replicas, leads [67]\n.*){3}(12 replicas, leads \d\n.*){10}(15 replicas, leads \d\n.*){4}`, out)
-	require.Regexp(t, `read back [\d,]+ acknowledged keys: 0 missing or wrong`, out)
-	require.NotContains(t, out, "\x1b[", "colours are for terminals")
-}
 
 func TestDemoMeasuresUnevenShares(t *testing.T) {
 	t.Parallel()
@@ -32,10 +23,10 @@ func TestDemoOfShardsDetectsAWriteThatWasExecutedTwice(t *testing.T) {
 	t.Parallel()
 	var out bytes.Buffer
 	s := startInProcessServer(t)
-	d := &shardsDemo{demo: &demo{view: &demoView{w: &out, began: time.Now()}}}
+	d := &shardsDemo{demo: &demo{view: &view{w: &out, began: time.Now()}}}
 	d.load = startLoad(t.Context(), s.client, 1, d.view)
-	defer d.load.stop()
-	require.NoError(t, d.load.waitFor(t.Context(), 3))
+	defer d.load.Stop()
+	require.NoError(t, d.load.WaitFor(t.Context(), 3))
 	propose(t, s, kv.Append(demoKey(2), demoValue(2)))
 	requireLost(t, d.verifyShards(t.Context()), "1 acknowledged keys are missing or wrong")
 }

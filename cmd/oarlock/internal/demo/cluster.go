@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"context"
@@ -20,16 +20,16 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// demoCluster holds the demo's server processes, and a client that knows all of them.
-type demoCluster struct {
+// cluster holds the demo's server processes, and a client that knows all of them.
+type cluster struct {
 	conf      *config.Config
 	firstPort int // the port of server 1; the other servers use the following ports
-	processes []*demoProcess
+	processes []*process
 	client    *client.Client
 }
 
-// demoProcess is one `oarlock node` process, with a client that talks only to that server.
-type demoProcess struct {
+// process is one `oarlock node` process, with a client that talks only to that server.
+type process struct {
 	member     config.Member
 	configPath string
 	logPath    string
@@ -38,7 +38,7 @@ type demoProcess struct {
 	client     *client.Client
 }
 
-func (c *demoCluster) start(conf *config.Config, dir string) error {
+func (c *cluster) start(conf *config.Config, dir string) error {
 	c.conf = conf
 	var addresses []string
 	for _, m := range conf.Members {
@@ -53,29 +53,29 @@ func (c *demoCluster) start(conf *config.Config, dir string) error {
 }
 
 // startMember starts the process of one more member.
-func (c *demoCluster) startMember(m config.Member, dir string) (*demoProcess, error) {
+func (c *cluster) startMember(m config.Member, dir string) (*process, error) {
 	direct, err := client.New(client.Options{Servers: []string{m.Address}, Cluster: c.conf.Cluster, Sessionless: true})
 	if err != nil {
 		return nil, err
 	}
-	p := &demoProcess{member: m, configPath: c.conf.Path(), client: direct, logPath: filepath.Join(dir, fmt.Sprintf("server-%d.log", m.ID))}
+	p := &process{member: m, configPath: c.conf.Path(), client: direct, logPath: filepath.Join(dir, fmt.Sprintf("server-%d.log", m.ID))}
 	c.processes = append(c.processes, p)
 	return p, p.start()
 }
 
 // forgetProcess removes a process that has exited and will not be restarted.
-func (c *demoCluster) forgetProcess(p *demoProcess) {
+func (c *cluster) forgetProcess(p *process) {
 	_ = p.client.Close() // The client has no session, so an error does not matter.
-	c.processes = slices.DeleteFunc(c.processes, func(o *demoProcess) bool { return o == p })
+	c.processes = slices.DeleteFunc(c.processes, func(o *process) bool { return o == p })
 }
 
 // address returns the address of a server, which need not be running yet.
-func (c *demoCluster) address(id raft.ServerID) string {
+func (c *cluster) address(id raft.ServerID) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(c.firstPort+int(id)-1))
 }
 
 // stop kills every process that is still running.
-func (c *demoCluster) stop() {
+func (c *cluster) stop() {
 	if c.client != nil {
 		_ = c.client.Close() // The demo is over, so an error does not matter.
 	}
@@ -87,7 +87,7 @@ func (c *demoCluster) stop() {
 	}
 }
 
-func (p *demoProcess) start() error {
+func (p *process) start() error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -111,10 +111,10 @@ func (p *demoProcess) start() error {
 	return nil
 }
 
-func (p *demoProcess) pid() int { return p.cmd.Process.Pid }
+func (p *process) pid() int { return p.cmd.Process.Pid }
 
 // kill sends SIGKILL and waits for the process to exit. The server gets no chance to flush anything.
-func (p *demoProcess) kill() error {
+func (p *process) kill() error {
 	err := p.cmd.Process.Kill()
 	if errors.Is(err, os.ErrProcessDone) {
 		return fmt.Errorf("server %d had already exited; see its log %s", p.member.ID, p.logPath)
@@ -127,7 +127,7 @@ func (p *demoProcess) kill() error {
 }
 
 // terminate sends SIGTERM, like a supervisor, and waits for the process to exit.
-func (p *demoProcess) terminate(ctx context.Context) error {
+func (p *process) terminate(ctx context.Context) error {
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
 		return fmt.Errorf("SIGTERM to server %d: %w", p.member.ID, err)
 	}
@@ -143,7 +143,7 @@ func (p *demoProcess) terminate(ctx context.Context) error {
 }
 
 // groupStatus returns the server's status of the default group.
-func (p *demoProcess) groupStatus(ctx context.Context) (client.GroupStatus, error) {
+func (p *process) groupStatus(ctx context.Context) (client.GroupStatus, error) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	status, err := p.client.Status(ctx)
@@ -158,7 +158,7 @@ func (p *demoProcess) groupStatus(ctx context.Context) (client.GroupStatus, erro
 	return client.GroupStatus{}, fmt.Errorf("server %d has no group %d", p.member.ID, raft.DefaultGroup)
 }
 
-func (c *demoCluster) process(id raft.ServerID) *demoProcess {
+func (c *cluster) process(id raft.ServerID) *process {
 	for _, p := range c.processes {
 		if p.member.ID == id {
 			return p
@@ -167,7 +167,7 @@ func (c *demoCluster) process(id raft.ServerID) *demoProcess {
 	return nil
 }
 
-func (c *demoCluster) otherProcess(id raft.ServerID) *demoProcess {
+func (c *cluster) otherProcess(id raft.ServerID) *process {
 	for _, p := range c.processes {
 		if p.member.ID != id {
 			return p
@@ -183,7 +183,7 @@ type leadership struct {
 }
 
 // awaitLeader waits until a server other than not reports itself as leader in a term of at least termMin.
-func (c *demoCluster) awaitLeader(ctx context.Context, termMin raft.Term, not *demoProcess) (leadership, error) {
+func (c *cluster) awaitLeader(ctx context.Context, termMin raft.Term, not *process) (leadership, error) {
 	var found leadership
 	err := poll(ctx, func() bool {
 		for _, p := range c.processes {
@@ -201,7 +201,7 @@ func (c *demoCluster) awaitLeader(ctx context.Context, termMin raft.Term, not *d
 }
 
 // awaitCaughtUp waits until a server has applied the entries that the leader had committed a moment earlier.
-func (c *demoCluster) awaitCaughtUp(ctx context.Context, p *demoProcess) error {
+func (c *cluster) awaitCaughtUp(ctx context.Context, p *process) error {
 	return poll(ctx, func() bool {
 		leader, err := c.awaitLeader(ctx, 0, p)
 		if err != nil {
@@ -234,7 +234,7 @@ type serverState struct {
 }
 
 // collectStates waits until all servers have applied the same entries, and returns the hash of each server's state.
-func (c *demoCluster) collectStates(ctx context.Context) ([]serverState, error) {
+func (c *cluster) collectStates(ctx context.Context) ([]serverState, error) {
 	var states []serverState
 	err := poll(ctx, func() bool {
 		states = states[:0]

@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"context"
@@ -7,24 +7,15 @@ import (
 	"slices"
 	"time"
 
-	"github.com/spf13/cobra"
-
 	"github.com/oarlock/oarlock/raft"
 )
 
-func newDemoRestart(o *demoOptions) *cobra.Command {
-	return o.addStrictFlag(&cobra.Command{
-		Use:   "restart",
-		Short: "Restart all servers of a cluster one by one, under load",
-		Long: "Starts three `oarlock node` processes, and restarts each with SIGTERM while clients write. A leader transfers\n" +
-			"leadership before it exits. The demo checks that no call fails, and prints how long writes paused.",
-		Args: exactArgs(),
-		RunE: o.commandFunc((*demo).restartServers),
-	})
+// Restart restarts each server once while clients write. It prefers the current leader, which is the harder
+// case.
+func Restart(ctx context.Context, o Options) error {
+	return run(ctx, o, demoTimeout, (*demo).restartServers)
 }
 
-// restartServers restarts each server once while clients write. It prefers the current leader, which is the harder
-// case.
 func (d *demo) restartServers(ctx context.Context) error {
 	d.view.printTitle("oarlock demo restart: restart every server without client errors")
 	if err := d.startCluster(ctx, 3, "three servers: one process each, logs on disk, TCP between them"); err != nil {
@@ -34,10 +25,10 @@ func (d *demo) restartServers(ctx context.Context) error {
 		return err
 	}
 	defer d.stopMeasurement() //nolint:errcheck // verifyMeasurement reports the errors that matter.
-	d.view.printSection(fmt.Sprintf("%d writers put unique keys while every server is restarted, as for an upgrade", d.options.writers))
+	d.view.printSection(fmt.Sprintf("%d writers put unique keys while every server is restarted, as for an upgrade", d.options.Writers))
 	var done []raft.ServerID
 	for n := range d.cluster.processes {
-		if err := d.load.waitFor(ctx, d.options.keys*(n+1)/(len(d.cluster.processes)+1)); err != nil {
+		if err := d.load.WaitFor(ctx, d.options.Keys*(n+1)/(len(d.cluster.processes)+1)); err != nil {
 			return err
 		}
 		p, leads, err := d.nextToRestart(ctx, done)
@@ -49,14 +40,14 @@ func (d *demo) restartServers(ctx context.Context) error {
 		}
 		done = append(done, p.member.ID)
 	}
-	if err := d.load.waitFor(ctx, d.options.keys); err != nil {
+	if err := d.load.WaitFor(ctx, d.options.Keys); err != nil {
 		return err
 	}
 	return d.verifyMeasurement(ctx)
 }
 
 // nextToRestart returns the leader, or another server if the leader has already been restarted.
-func (d *demo) nextToRestart(ctx context.Context, done []raft.ServerID) (p *demoProcess, leads bool, err error) {
+func (d *demo) nextToRestart(ctx context.Context, done []raft.ServerID) (p *process, leads bool, err error) {
 	leader, err := d.cluster.awaitLeader(ctx, 0, nil)
 	if err != nil {
 		return nil, false, err
@@ -73,13 +64,13 @@ func (d *demo) nextToRestart(ctx context.Context, done []raft.ServerID) (p *demo
 }
 
 // restart stops one server with SIGTERM, starts it again, and waits until it has caught up.
-func (d *demo) restart(ctx context.Context, p *demoProcess, leads bool) error {
+func (d *demo) restart(ctx context.Context, p *process, leads bool) error {
 	what := fmt.Sprintf("server %d, a follower", p.member.ID)
 	if leads {
 		what = fmt.Sprintf("server %d, the leader", p.member.ID)
 	}
 	d.pauses.beginStep("restart " + what)
-	d.view.printKill("SIGTERM %s (%s keys written)", what, formatCount(d.load.written()))
+	d.view.printKill("SIGTERM %s (%s keys written)", what, formatCount(d.load.Written()))
 	began := time.Now()
 	if err := p.terminate(ctx); err != nil {
 		return err
@@ -89,7 +80,7 @@ func (d *demo) restart(ctx context.Context, p *demoProcess, leads bool) error {
 	if err != nil {
 		return err
 	}
-	d.view.printEvent(began, "it exited after %s, and server %d is leader in term %d", formatMillis(took), leader.server, leader.term)
+	d.view.printEvent("it exited after %s, and server %d is leader in term %d", formatMillis(took), leader.server, leader.term)
 	if err := d.restartAndCatchUp(ctx, p); err != nil {
 		return err
 	}

@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"context"
@@ -17,6 +17,7 @@ const (
 	demoUnevenMax = 0.1
 	// demoLeadersWait is how long leaders may need to return, if a stall of the machine has caused elections.
 	demoLeadersWait = time.Minute
+	sharesTimeout   = 2 * time.Second
 	shareBarWidth   = 48
 )
 
@@ -28,8 +29,8 @@ type serverShare struct {
 }
 
 // countShares asks the given servers for their shards.
-func (c *demoCluster) countShares(ctx context.Context, servers []raft.ServerID) []serverShare {
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+func (c *cluster) countShares(ctx context.Context, servers []raft.ServerID) []serverShare {
+	ctx, cancel := context.WithTimeout(ctx, sharesTimeout)
 	defer cancel()
 	shares := make([]serverShare, len(servers))
 	for i, id := range servers {
@@ -93,7 +94,7 @@ func (d *shardsDemo) checkShares(ctx context.Context) error {
 	}
 	slowest := d.load.takeSlowest()
 	d.slowest = max(d.slowest, slowest)
-	d.view.print("2", "\n             %s keys written; the slowest write of this step took %s", formatCount(d.load.written()), formatMillis(slowest))
+	d.view.print("2", "\n             %s keys written; the slowest write of this step took %s", formatCount(d.load.Written()), formatMillis(slowest))
 	if !even {
 		return fmt.Errorf("a server is %.0f%% from an even share of the replicas, and %.0f%% from an even share of the leaders; "+
 			"the limit is %.0f%%", 100*replicas, 100*leaders, 100*demoUnevenMax)
@@ -113,7 +114,7 @@ func (d *shardsDemo) showShares(ctx context.Context) (stop func()) {
 				lines = append(lines, "             "+s.bar(d.count))
 			}
 			if load != nil {
-				lines = append(lines, "", fmt.Sprintf("  %8s   %s keys written", d.view.elapsed(), formatCount(load.written())))
+				lines = append(lines, "", fmt.Sprintf("  %8s   %s keys written", d.view.elapsed(), formatCount(load.Written())))
 			}
 			if ctx.Err() == nil {
 				d.view.showPanel(lines)

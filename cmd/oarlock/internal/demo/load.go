@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"bytes"
@@ -13,12 +13,12 @@ import (
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
-// demoLoad runs writers that put unique keys, and records which writes were acknowledged.
-type demoLoad struct {
-	client      *client.Client // used by probe and readBack
+// Load runs writers that put unique keys, and records which writes were acknowledged.
+type Load struct {
+	client      *client.Client // used by Probe and ReadBack
 	shards      *client.Shards // if set, it has the keys
 	pause       time.Duration  // between two writes of a writer
-	view        *demoView
+	view        *view
 	pauses      *pauseTracker // nil if pauses are not measured
 	suspendLock sync.RWMutex  // each write holds the read lock; suspend takes the write lock
 	lastKey     atomic.Int64
@@ -39,25 +39,30 @@ func demoValue(n int64) []byte {
 	return fmt.Appendf(nil, "value %d of the demo, never written before or again", n)
 }
 
-func startLoad(ctx context.Context, c *client.Client, writers int, v *demoView) *demoLoad {
+// StartLoad starts writers that print nothing.
+func StartLoad(ctx context.Context, c *client.Client, writers int) *Load {
+	return startLoad(ctx, c, writers, &view{})
+}
+
+func startLoad(ctx context.Context, c *client.Client, writers int, v *view) *Load {
 	return startLoadWith(ctx, []*client.Client{c}, writers, v, nil)
 }
 
 // startLoadWith starts the writers, and distributes them evenly over the clients.
-func startLoadWith(ctx context.Context, clients []*client.Client, writers int, v *demoView, p *pauseTracker) *demoLoad {
-	l := &demoLoad{client: clients[0], view: v, pauses: p}
+func startLoadWith(ctx context.Context, clients []*client.Client, writers int, v *view, p *pauseTracker) *Load {
+	l := &Load{client: clients[0], view: v, pauses: p}
 	l.start(ctx, clients, writers)
 	return l
 }
 
-func (l *demoLoad) start(ctx context.Context, clients []*client.Client, writers int) {
+func (l *Load) start(ctx context.Context, clients []*client.Client, writers int) {
 	ctx, l.cancel = context.WithCancel(ctx)
 	l.progressed = make(chan struct{}, 1)
 	for k := range writers {
 		l.wg.Go(func() {
 			for ctx.Err() == nil {
 				l.suspendLock.RLock()
-				if ctx.Err() == nil { // finish may have ended the load meanwhile
+				if ctx.Err() == nil { // Finish may have ended the load meanwhile
 					l.write(ctx, clients[k%len(clients)])
 				}
 				l.suspendLock.RUnlock()
@@ -68,7 +73,7 @@ func (l *demoLoad) start(ctx context.Context, clients []*client.Client, writers 
 }
 
 // clientFor returns the client of the shard that has key n, or c if the load uses no shards.
-func (l *demoLoad) clientFor(c *client.Client, n int64) *client.Client {
+func (l *Load) clientFor(c *client.Client, n int64) *client.Client {
 	if l.shards == nil {
 		return c
 	}
@@ -76,7 +81,7 @@ func (l *demoLoad) clientFor(c *client.Client, n int64) *client.Client {
 }
 
 // takeSlowest returns the duration of the slowest write that has ended since the last call.
-func (l *demoLoad) takeSlowest() (slowest time.Duration) {
+func (l *Load) takeSlowest() (slowest time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	slowest, l.slowest = l.slowest, 0
@@ -84,7 +89,7 @@ func (l *demoLoad) takeSlowest() (slowest time.Duration) {
 }
 
 // suspend waits for the writes in flight, and blocks new ones until the returned function is called.
-func (l *demoLoad) suspend() (resume func()) {
+func (l *Load) suspend() (resume func()) {
 	l.suspendLock.Lock()
 	l.pauses.suspend()
 	return l.suspendLock.Unlock
@@ -92,7 +97,7 @@ func (l *demoLoad) suspend() (resume func()) {
 
 // write creates one new key, and records whether the write was acknowledged. It appends, so that the value shows a
 // second execution.
-func (l *demoLoad) write(ctx context.Context, c *client.Client) {
+func (l *Load) write(ctx context.Context, c *client.Client) {
 	n, began := l.lastKey.Add(1), time.Now()
 	result, err := l.clientFor(c, n).Propose(ctx, kv.Append(demoKey(n), demoValue(n)))
 	length := 0
@@ -104,7 +109,7 @@ func (l *demoLoad) write(ctx context.Context, c *client.Client) {
 	l.slowest = max(l.slowest, time.Since(began))
 	switch {
 	case err == nil && length != len(demoValue(n)):
-		l.fail(withCode(exitLost, fmt.Errorf("key %d was written twice: a retry was applied again", n)))
+		l.fail(lossf("key %d was written twice: a retry was applied again", n))
 	case err == nil:
 		l.pauses.recordAck()
 		l.keys = append(l.keys, n)
@@ -120,15 +125,15 @@ func (l *demoLoad) write(ctx context.Context, c *client.Client) {
 	}
 }
 
-func (l *demoLoad) fail(err error) {
+func (l *Load) fail(err error) {
 	if l.firstFailure == nil {
 		l.firstFailure = err
 	}
 	l.cancel()
 }
 
-// waitFor waits until the given number of keys has been acknowledged.
-func (l *demoLoad) waitFor(ctx context.Context, keys int) error {
+// WaitFor waits until the given number of keys has been acknowledged.
+func (l *Load) WaitFor(ctx context.Context, keys int) error {
 	for {
 		l.mu.Lock()
 		failed := l.firstFailure
@@ -136,21 +141,22 @@ func (l *demoLoad) waitFor(ctx context.Context, keys int) error {
 		if failed != nil {
 			return fmt.Errorf("a write failed: %w", failed)
 		}
-		if l.written() >= keys {
+		if l.Written() >= keys {
 			return nil
 		}
 		select {
 		case <-l.progressed:
 		case <-ctx.Done():
-			return fmt.Errorf("%d of %d keys written: %w", l.written(), keys, context.Cause(ctx))
+			return fmt.Errorf("%d of %d keys written: %w", l.Written(), keys, context.Cause(ctx))
 		}
 	}
 }
 
-func (l *demoLoad) written() int { return int(l.acked.Load()) }
+// Written returns the number of acknowledged keys.
+func (l *Load) Written() int { return int(l.acked.Load()) }
 
-// probe writes one key, and returns the time from since to its acknowledgement.
-func (l *demoLoad) probe(ctx context.Context, since time.Time) (time.Duration, error) {
+// Probe writes one key, and returns the time from since to its acknowledgement.
+func (l *Load) Probe(ctx context.Context, since time.Time) (time.Duration, error) {
 	n := l.lastKey.Add(1)
 	if _, err := l.client.Propose(ctx, kv.Put(demoKey(n), demoValue(n))); err != nil {
 		return 0, err
@@ -163,8 +169,8 @@ func (l *demoLoad) probe(ctx context.Context, since time.Time) (time.Duration, e
 	return took, nil
 }
 
-// finish stops the load after every write in flight has completed, and returns the first failure.
-func (l *demoLoad) finish() error {
+// Finish stops the load after every write in flight has completed, and returns the first failure.
+func (l *Load) Finish() error {
 	resume := l.suspend()
 	l.cancel()
 	resume()
@@ -174,22 +180,24 @@ func (l *demoLoad) finish() error {
 	return l.firstFailure
 }
 
-func (l *demoLoad) stop() {
+// Stop cancels the writes in flight, and waits for the writers.
+func (l *Load) Stop() {
 	l.cancel()
 	l.wg.Wait()
 }
 
-func (l *demoLoad) results() (acked, unknown int) {
+// Results counts the writes that were acknowledged, and those with an unknown outcome.
+func (l *Load) Results() (acked, unknown int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return len(l.keys), l.unknownOutcomes
 }
 
-// readBackWorkers is the number of concurrent reads in readBack.
+// readBackWorkers is the number of concurrent reads in ReadBack.
 const readBackWorkers = 64
 
-// readBack reads every acknowledged key with a linearizable query, and returns how many are missing or wrong.
-func (l *demoLoad) readBack(ctx context.Context) (lost int, err error) {
+// ReadBack reads every acknowledged key with a linearizable query, and returns how many are missing or wrong.
+func (l *Load) ReadBack(ctx context.Context) (lost int, err error) {
 	var next, bad atomic.Int64
 	errs := make([]error, readBackWorkers)
 	var wg sync.WaitGroup

@@ -1,4 +1,4 @@
-package main
+package demo
 
 import (
 	"context"
@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"sync"
 	"time"
-
-	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
@@ -174,7 +172,7 @@ func (p *pauseTracker) measureSyncStalls(f *os.File, end <-chan struct{}) error 
 }
 
 // printPauses prints each step's longest pause, compares it with the target, and mentions the machine's stalls.
-func (v *demoView) printPauses(p *pauseTracker, target time.Duration) {
+func (v *view) printPauses(p *pauseTracker, target time.Duration) {
 	steps, worst := p.allSteps()
 	v.printSection(fmt.Sprintf("longest time without an acknowledged write in each step (target: at most %s)", formatMillis(target)))
 	for _, s := range steps {
@@ -226,14 +224,14 @@ func (d *demo) startMeasurement(ctx context.Context, clients int) (err error) {
 		}
 		d.clients = append(d.clients, one)
 	}
-	d.load = startLoadWith(ctx, d.clients, d.options.writers, d.view, d.pauses)
+	d.load = startLoadWith(ctx, d.clients, d.options.Writers, d.view, d.pauses)
 	return nil
 }
 
 // stopMeasurement stops the load, its clients and the stall measurement. It may be called twice.
 func (d *demo) stopMeasurement() (err error) {
 	if d.load != nil {
-		d.load.stop()
+		d.load.Stop()
 	}
 	for _, c := range d.clients {
 		err = errors.Join(err, c.Close())
@@ -252,7 +250,7 @@ const settleKeys = 100
 
 // finishStep lets some more writes succeed, and prints the longest pause of the current step.
 func (d *demo) finishStep(ctx context.Context) error {
-	if err := d.load.waitFor(ctx, d.load.written()+min(settleKeys, d.options.keys/10)); err != nil {
+	if err := d.load.WaitFor(ctx, d.load.Written()+min(settleKeys, d.options.Keys/10)); err != nil {
 		return err
 	}
 	s := d.pauses.latestStep()
@@ -260,30 +258,23 @@ func (d *demo) finishStep(ctx context.Context) error {
 	return nil
 }
 
-// addStrictFlag adds --strict, which turns a long pause into an error. By default, the exit status does not depend on
-// timing, so that tests also pass on slow machines.
-func (o *demoOptions) addStrictFlag(c *cobra.Command) *cobra.Command {
-	c.Flags().BoolVar(&o.strict, "strict", false, "fail if writes pause for over two election timeouts (ignores stalls of this machine)")
-	return c
-}
-
 // verifyMeasurement stops the load, verifies the data, prints the results and checks the pauses.
 func (d *demo) verifyMeasurement(ctx context.Context) error {
-	if err := d.load.finish(); err != nil {
+	if err := d.load.Finish(); err != nil {
 		return fmt.Errorf("a write failed: %w", err)
 	}
 	if err := d.verify(ctx); err != nil {
 		return err
 	}
-	if _, unknown := d.load.results(); unknown > 0 {
-		return withCode(exitLost, fmt.Errorf("%d writes ended with an unknown outcome", unknown))
+	if _, unknown := d.load.Results(); unknown > 0 {
+		return lossf("%d writes ended with an unknown outcome", unknown)
 	}
 	return d.checkPauses()
 }
 
 // checkPauses fails if --strict is set and a pause was too long.
 func (d *demo) checkPauses() error {
-	if s, found := d.pauses.worstOverTarget(d.pauseTarget); found && d.options.strict {
+	if s, found := d.pauses.worstOverTarget(d.pauseTarget); found && d.options.Strict {
 		return fmt.Errorf("nothing was lost, but in step %q no write was acknowledged for %s, although this machine "+
 			"itself never stalled for longer than %s (writes should pause for at most %s)",
 			s.name, formatMillis(s.pause), formatMillis(s.stall), formatMillis(d.pauseTarget))
