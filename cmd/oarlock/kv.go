@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -139,14 +140,14 @@ func (f *kvFlags) runWithTimeout(call func(context.Context, *client.Client, []st
 
 // runWithClient returns a command function that runs call with the client for the key in its first argument.
 func (f *kvFlags) runWithClient(call func(context.Context, *client.Client, []string) error) func(*cobra.Command, []string) error {
-	return f.runWithKeyspace(func(ctx context.Context, k keyspace, a []string) error {
-		return k.use(k.shardOf([]byte(a[0])), func(c *client.Client) error { return call(ctx, c, a) })
+	return f.runWithKeyspace(func(ctx context.Context, k keyspace.Space, a []string) error {
+		return withClientOf(k, a[0], func(c *client.Client) error { return call(ctx, c, a) })
 	})
 }
 
 // runWithKeyspace returns a command function that connects and runs call. call must apply --timeout to each of its
 // requests. An error that has no exit status of its own gets exitNoResult.
-func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace, []string) error) func(*cobra.Command, []string) error {
+func (f *kvFlags) runWithKeyspace(call func(context.Context, keyspace.Space, []string) error) func(*cobra.Command, []string) error {
 	return func(cmd *cobra.Command, a []string) (err error) {
 		if err := checkDurationFlags(cmd); err != nil {
 			return err

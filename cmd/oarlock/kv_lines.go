@@ -2,28 +2,19 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"sync"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 
-	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
-
-// kvLine is one JSON line of an export. A key or value that is not valid UTF-8 is stored in the base64 field.
-type kvLine struct {
-	Key         *string `json:"key,omitempty"`
-	KeyBase64   []byte  `json:"key_base64,omitempty"`
-	Value       *string `json:"value,omitempty"`
-	ValueBase64 []byte  `json:"value_base64,omitempty"`
-}
 
 const linesHelp = "Each line is a JSON object with \"key\" and \"value\". Keys and values that are not UTF-8 are\n" +
 	"base64-encoded in the fields \"key_base64\" and \"value_base64\"."
@@ -37,16 +28,14 @@ func newExport(f *kvFlags) *cobra.Command {
 			"Use `oarlock backup` for a complete, consistent copy.\n\n" +
 			"With --shards, the shards are read at different moments. If one does not answer, the export fails.",
 	}
-	c.RunE = f.runWithKeyspace(func(ctx context.Context, k keyspace, a []string) error {
-		p := &keyScanner{flags: f, keys: k}
-		p.restrictToPrefix(a)
+	c.RunE = f.runWithKeyspace(func(ctx context.Context, k keyspace.Space, a []string) error {
 		out := bufio.NewWriter(dataOut)
 		lines := json.NewEncoder(out)
 		lines.SetEscapeHTML(false)
 		count := 0
-		err := p.forEachPair(ctx, func(pair kv.Pair) error {
+		_, err := k.Scan(ctx, keyspace.Range{Prefix: cmp.Or(a...)}, func(pair kv.Pair) error {
 			count++
-			return lines.Encode(encodeLine(pair))
+			return lines.Encode(keyspace.NewLine(pair))
 		})
 		if err = errors.Join(err, out.Flush()); err != nil {
 			return fmt.Errorf("the export is incomplete: it ends after %d keys: %w", count, err)
@@ -54,22 +43,6 @@ func newExport(f *kvFlags) *cobra.Command {
 		return nil
 	})
 	return c
-}
-
-func encodeLine(pair kv.Pair) (l kvLine) {
-	if utf8.Valid(pair.Key) {
-		text := string(pair.Key)
-		l.Key = &text
-	} else {
-		l.KeyBase64 = pair.Key
-	}
-	if utf8.Valid(pair.Value) {
-		text := string(pair.Value)
-		l.Value = &text
-	} else {
-		l.ValueBase64 = pair.Value
-	}
-	return l
 }
 
 func newImport(f *kvFlags) *cobra.Command {
@@ -88,18 +61,14 @@ func newImport(f *kvFlags) *cobra.Command {
 			return withCode(exitUsage, err)
 		}
 		defer func() { err = errors.Join(err, done()) }()
-		return f.runWithKeyspace(func(ctx context.Context, k keyspace, _ []string) error {
+		return f.runWithKeyspace(func(ctx context.Context, k keyspace.Space, _ []string) error {
 			if _, err := file.Seek(0, io.SeekStart); err != nil {
 				return err
 			}
-			im := &importer{flags: f, keys: k}
-			if err := forEachPair(file, func(line int, pair kv.Pair) error { return im.add(ctx, line, pair) }); err != nil {
-				return err
+			written, err := k.Import(ctx, file, f.ttl)
+			if err == nil {
+				_, err = fmt.Fprintf(stdout, "set %d keys\n", written)
 			}
-			if err := im.flush(ctx); err != nil {
-				return err
-			}
-			_, err := fmt.Fprintf(stdout, "set %d keys\n", im.writtenLines)
 			return err
 		})(cmd, a)
 	}
@@ -125,7 +94,7 @@ func openImport(name string) (file *os.File, done func() error, err error) {
 		done = func() error { return errors.Join(file.Close(), os.Remove(file.Name())) }
 		input = io.TeeReader(from, file)
 	}
-	if err := forEachPair(input, func(int, kv.Pair) error { return nil }); err != nil {
+	if err := keyspace.ReadPairs(input, func(int, kv.Pair) error { return nil }); err != nil {
 		if name == "-" {
 			name = "standard input"
 		}
@@ -133,69 +102,4 @@ func openImport(name string) (file *os.File, done func() error, err error) {
 		return nil, nil, err
 	}
 	return file, done, nil
-}
-
-const (
-	importLinesMax = 256     // lines in one batch; a session allows this many concurrent commands
-	importBytesMax = 4 << 20 // bytes in one batch
-)
-
-// importer writes lines in batches. The lines of a batch are written concurrently and in any order, so a batch never
-// contains the same key twice.
-type importer struct {
-	flags        *kvFlags
-	keys         keyspace
-	batchKeys    map[string]bool // the keys in the current batch
-	pairs        []kv.Pair
-	lineNumbers  []int
-	batchBytes   int
-	writtenLines int // the number of lines written so far
-}
-
-func (im *importer) add(ctx context.Context, line int, pair kv.Pair) error {
-	size := len(pair.Key) + len(pair.Value)
-	if im.batchKeys[string(pair.Key)] || len(im.pairs) == importLinesMax || im.batchBytes+size > importBytesMax {
-		if err := im.flush(ctx); err != nil {
-			return err
-		}
-	}
-	if im.batchKeys == nil {
-		im.batchKeys = make(map[string]bool)
-	}
-	im.batchKeys[string(pair.Key)] = true
-	im.pairs, im.lineNumbers, im.batchBytes = append(im.pairs, pair), append(im.lineNumbers, line), im.batchBytes+size
-	return nil
-}
-
-func (im *importer) flush(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, im.flags.timeout)
-	defer cancel()
-	failed := make([]error, len(im.pairs))
-	var running sync.WaitGroup
-	for i, pair := range im.pairs {
-		running.Go(func() {
-			failed[i] = im.keys.use(im.keys.shardOf(pair.Key), func(c *client.Client) error {
-				result, err := c.Propose(ctx, kv.PutExpiring(pair.Key, pair.Value, int64(im.flags.ttl)))
-				if err == nil {
-					_, err = kv.DecodePut(result)
-				}
-				return err
-			})
-		})
-	}
-	running.Wait()
-	for i, err := range failed {
-		if err != nil {
-			first, last := im.lineNumbers[0], im.lineNumbers[len(im.lineNumbers)-1]
-			written := fmt.Sprintf("some of lines %d to %d may have been written", first, last)
-			if im.writtenLines > 0 {
-				written = fmt.Sprintf("all lines before line %d were written, and %s", first, written)
-			}
-			return fmt.Errorf("line %d: %w; %s; import the same file again", im.lineNumbers[i], err, written)
-		}
-	}
-	im.writtenLines += len(im.pairs)
-	clear(im.batchKeys)
-	im.pairs, im.lineNumbers, im.batchBytes = im.pairs[:0], im.lineNumbers[:0], 0
-	return nil
 }

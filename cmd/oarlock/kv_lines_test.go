@@ -8,6 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -35,7 +36,7 @@ func TestExportAndImportPreserveBinaryKeys(t *testing.T) {
 		}
 		exported, err := run("export")
 		require.NoError(t, err)
-		require.NoError(t, forEachPair(strings.NewReader(exported), func(_ int, p kv.Pair) error {
+		require.NoError(t, keyspace.ReadPairs(strings.NewReader(exported), func(_ int, p kv.Pair) error {
 			to = append(to, string(p.Key))
 			require.Contains(t, pairs, p)
 			return nil

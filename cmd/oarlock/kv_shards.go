@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 )
 
 // kvKind is the kind of the shards that `oarlock node` runs.
@@ -13,16 +14,10 @@ const kvKind = "kv"
 
 const shardsFlagHelp = "use this shard set instead of group 1"
 
-// keyspace is where a command finds its keys: in a shard set, or in group 1, which then counts as the only shard.
-type keyspace struct {
-	first *client.Client
-	set   *client.Shards // nil for group 1
-}
-
 // openKeyspace looks up the set that --shards names.
-func (f *kvFlags) openKeyspace(ctx context.Context, c *client.Client) (keyspace, error) {
+func (f *kvFlags) openKeyspace(ctx context.Context, c *client.Client) (keyspace.Space, error) {
 	if f.shards == "" {
-		return keyspace{first: c}, nil
+		return keyspace.Space{First: c, Timeout: f.timeout}, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, f.timeout)
 	defer cancel()
@@ -34,26 +29,15 @@ func (f *kvFlags) openKeyspace(ctx context.Context, c *client.Client) (keyspace,
 		err = withCode(exitUsage, fmt.Errorf("the set %q has the kind %q, not %q; nothing was sent. If that kind understands "+
 			"the commands of the key-value store, add --any-application", f.shards, set.Options().Kind, kvKind))
 	}
-	return keyspace{set: set}, err
+	return keyspace.Space{Set: set, Timeout: f.timeout}, err
 }
 
-func (k keyspace) count() int {
-	if k.set == nil {
-		return 1
-	}
-	return k.set.Count()
-}
-
-func (k keyspace) shardOf(key []byte) int { return client.ShardOf(key, k.count()) }
-
-// use runs call with the client of a shard, and names the shard if the cluster gives no answer.
-func (k keyspace) use(shard int, call func(*client.Client) error) error {
-	if k.set == nil {
-		return call(k.first)
-	}
-	err := call(k.set.Shard(shard))
-	if answer := (*exitError)(nil); err == nil || errors.As(err, &answer) {
+// withClientOf runs call with the client of a key's shard, and names the shard if the cluster gives no answer.
+func withClientOf(k keyspace.Space, key string, call func(*client.Client) error) error {
+	shard := k.ShardOf([]byte(key))
+	err := call(k.Client(shard))
+	if answer := (*exitError)(nil); errors.As(err, &answer) {
 		return err
 	}
-	return fmt.Errorf("shard %d of %q: %w", shard, k.set.Name(), err)
+	return k.WithShard(shard, err)
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -23,7 +24,7 @@ type watchFlags struct {
 
 // watchLine is one line of kv watch --json.
 type watchLine struct {
-	kvLine
+	keyspace.Line
 	Exists bool   `json:"exists"`
 	Index  uint64 `json:"index"`
 }
@@ -75,7 +76,7 @@ func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) er
 func (w *watchFlags) print(key, value []byte, index uint64) (err error) {
 	switch {
 	case w.json:
-		line := watchLine{kvLine: encodeLine(kv.Pair{Key: key, Value: value}), Exists: value != nil, Index: index}
+		line := watchLine{Line: keyspace.NewLine(kv.Pair{Key: key, Value: value}), Exists: value != nil, Index: index}
 		if value == nil {
 			line.Value = nil
 		}

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
@@ -78,8 +79,8 @@ func newLock() *cobra.Command {
 		if err := f.check(cmd, a); err != nil {
 			return err
 		}
-		return f.runWithKeyspace(func(ctx context.Context, k keyspace, a []string) error {
-			return k.use(k.shardOf([]byte(lockPrefix+a[0])), func(c *client.Client) error { return f.runLocked(ctx, c, a) })
+		return f.runWithKeyspace(func(ctx context.Context, k keyspace.Space, a []string) error {
+			return withClientOf(k, lockPrefix+a[0], func(c *client.Client) error { return f.runLocked(ctx, c, a) })
 		})(cmd, a)
 	}
 	return c

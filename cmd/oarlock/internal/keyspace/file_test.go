@@ -1,7 +1,7 @@
-package main
+package keyspace
 
 import (
-	byteorder "encoding/binary"
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
 	"strings"
@@ -16,7 +16,7 @@ import (
 
 // readImport returns the pairs of an import file, each with its line, as text.
 func readImport(file string) (pairs []string, err error) {
-	err = forEachPair(strings.NewReader(file), func(line int, p kv.Pair) error {
+	err = ReadPairs(strings.NewReader(file), func(line int, p kv.Pair) error {
 		pairs = append(pairs, fmt.Sprintf("%d %q %q", line, p.Key, p.Value))
 		return nil
 	})
@@ -34,9 +34,9 @@ func drawImport(t *rapid.T, list bool) (file string, want []string) {
 	}
 	for i := range rapid.IntRange(0, 5).Draw(t, "pairs") {
 		pair := kv.Pair{Key: content.Draw(t, "key"), Value: content.Draw(t, "value")}
-		object, err := json.Marshal(encodeLine(pair))
+		object, err := json.Marshal(NewLine(pair))
 		if rapid.Bool().Draw(t, "indented") {
-			object, err = json.MarshalIndent(encodeLine(pair), "", "\t")
+			object, err = json.MarshalIndent(NewLine(pair), "", "\t")
 		}
 		require.NoError(t, err)
 		if i > 0 {
@@ -56,7 +56,7 @@ func TestImportReadsAnExportHoweverItWasSaved(t *testing.T) {
 		file, want := drawImport(t, rapid.Bool().Draw(t, "list"))
 		file = rapid.SampledFrom([]string{"", "\ufeff"}).Draw(t, "start") + file + rapid.SampledFrom([]string{"", "\n", "\n\x1a"}).Draw(t, "end")
 		file = strings.ReplaceAll(file, "\n", rapid.SampledFrom([]string{"\n", "\r\n", "\r"}).Draw(t, "line end"))
-		if order := rapid.SampledFrom([]byteorder.AppendByteOrder{nil, byteorder.LittleEndian, byteorder.BigEndian}).Draw(t, "UTF-16"); order != nil {
+		if order := rapid.SampledFrom([]binary.AppendByteOrder{nil, binary.LittleEndian, binary.BigEndian}).Draw(t, "UTF-16"); order != nil {
 			var encoded []byte
 			for _, unit := range utf16.Encode([]rune(file)) {
 				encoded = order.AppendUint16(encoded, unit)
@@ -127,7 +127,7 @@ func FuzzImportAgreesWithJSONOrFailsInOneShortLine(f *testing.F) {
 			require.NotRegexp(t, `\n|json:|Go (struct|value)`, err.Error())
 			return
 		}
-		var want kvLine
+		var want Line
 		if len(got) == 1 && json.Unmarshal(file, &want) == nil {
 			content := func(text *string, decoded []byte) []byte {
 				if text != nil {

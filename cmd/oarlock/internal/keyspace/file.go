@@ -1,10 +1,10 @@
-package main
+package keyspace
 
 import (
 	"bufio"
 	"bytes"
 	"encoding/base64"
-	byteorder "encoding/binary"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -26,9 +26,34 @@ const (
 	objectExample  = `{"key": "name", "value": "text"}`
 )
 
-// forEachPair passes each key and value of an import file to each, with the number of the line on which it begins. The
+// Line is one JSON line of an export. A key or value that is not valid UTF-8 is stored in the base64 field.
+type Line struct {
+	Key         *string `json:"key,omitempty"`
+	KeyBase64   []byte  `json:"key_base64,omitempty"`
+	Value       *string `json:"value,omitempty"`
+	ValueBase64 []byte  `json:"value_base64,omitempty"`
+}
+
+// NewLine returns the line of a pair.
+func NewLine(pair kv.Pair) (l Line) {
+	if utf8.Valid(pair.Key) {
+		text := string(pair.Key)
+		l.Key = &text
+	} else {
+		l.KeyBase64 = pair.Key
+	}
+	if utf8.Valid(pair.Value) {
+		text := string(pair.Value)
+		l.Value = &text
+	} else {
+		l.ValueBase64 = pair.Value
+	}
+	return l
+}
+
+// ReadPairs passes each key and value of an import file to each, with the number of the line on which it begins. The
 // file is a sequence of objects, which may span lines and may be enclosed in a list.
-func forEachPair(file io.Reader, each func(line int, pair kv.Pair) error) error {
+func ReadPairs(file io.Reader, each func(line int, pair kv.Pair) error) error {
 	text, err := decodeText(bufio.NewReader(file))
 	if err != nil {
 		return err
@@ -63,9 +88,9 @@ func decodeText(file *bufio.Reader) (io.RuneReader, error) {
 	case start[:4] == "\xff\xfe\x00\x00" || start[:4] == "\x00\x00\xfe\xff":
 		return nil, errors.New("the file is in UTF-32; save it as UTF-8")
 	case start[:2] == "\xff\xfe" || start[0] != 0 && start[1] == 0:
-		return utf16Reader{file, byteorder.LittleEndian}, nil
+		return utf16Reader{file, binary.LittleEndian}, nil
 	case start[:2] == "\xfe\xff" || start[0] == 0 && start[1] != 0:
-		return utf16Reader{file, byteorder.BigEndian}, nil
+		return utf16Reader{file, binary.BigEndian}, nil
 	}
 	return file, nil
 }
@@ -73,7 +98,7 @@ func decodeText(file *bufio.Reader) (io.RuneReader, error) {
 // utf16Reader fails on invalid text. A decoder that substitutes U+FFFD would import a wrong value.
 type utf16Reader struct {
 	from  io.Reader
-	order byteorder.ByteOrder
+	order binary.ByteOrder
 }
 
 // ReadRune implements io.RuneReader.

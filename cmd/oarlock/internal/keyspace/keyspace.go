@@ -1,0 +1,47 @@
+// Package keyspace reads and writes many keys of the key-value store, whether they are in group 1 or in a shard set. It
+// also defines the files of `oarlock kv export` and `oarlock kv import`.
+package keyspace
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+)
+
+// Space is where the keys are: in a shard set, or in group 1, which then counts as the only shard.
+type Space struct {
+	First   *client.Client // the client of group 1; unused if there is a Set
+	Set     *client.Shards
+	Timeout time.Duration // limits each request of Scan and Import
+}
+
+func (s Space) count() int {
+	if s.Set == nil {
+		return 1
+	}
+	return s.Set.Count()
+}
+
+// ShardOf returns the number of the shard that has a key.
+func (s Space) ShardOf(key []byte) int { return client.ShardOf(key, s.count()) }
+
+// Client returns the client of a shard.
+func (s Space) Client(shard int) *client.Client {
+	if s.Set == nil {
+		return s.First
+	}
+	return s.Set.Shard(shard)
+}
+
+// WithShard adds the name of a shard to an error. err may be nil.
+func (s Space) WithShard(shard int, err error) error {
+	if err == nil || s.Set == nil {
+		return err
+	}
+	return fmt.Errorf("shard %d of %q: %w", shard, s.Set.Name(), err)
+}
+
+func (s Space) use(shard int, call func(*client.Client) error) error {
+	return s.WithShard(shard, call(s.Client(shard)))
+}
