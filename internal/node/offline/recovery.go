@@ -84,13 +84,17 @@ func (r *Recovery) openStores(dirs []string) error {
 		return fmt.Errorf("none of the directories can be read: %s", strings.Join(slices.Concat(r.Unreadable, r.Skipped), "; "))
 	}
 	r.Cluster = r.Stores[0].Cluster
-	for _, s := range r.Stores {
-		if s.Cluster != r.Cluster {
+	return cmp.Or(refuseSeveralClusters(r.Stores...), refuseSeveralHistories(r.Stores))
+}
+
+func refuseSeveralClusters(stores ...*Stopped) error {
+	for _, s := range stores {
+		if first := stores[0]; s.Cluster != first.Cluster {
 			return fmt.Errorf("%s belongs to cluster %s, but %s belongs to cluster %s: all directories must belong to the same cluster",
-				r.Stores[0].Dir, r.Cluster, s.Dir, s.Cluster)
+				first.Dir, first.Cluster, s.Dir, s.Cluster)
 		}
 	}
-	return refuseSeveralHistories(r.Stores)
+	return nil
 }
 
 // refuseSeveralHistories fails if the stores were created or restored separately. The newest log would then not contain
