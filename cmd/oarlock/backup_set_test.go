@@ -17,10 +17,12 @@ import (
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/node/offline"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 func emptyGroupCluster(t *testing.T, servers int) *groupCluster {
@@ -282,4 +284,33 @@ func TestArchiveTakesInANewGroupAndNeverOmitsItSilently(t *testing.T) {
 	export("--until", "2").fails(t, exitFailed, "each has its own indexes")
 	export("--until", formatExactTime(before)).fails(t, exitFailed, "(group 9)", "--partial")
 	require.Contains(t, export("--until", formatExactTime(before), "--partial").stderr, "wrote 1 of 2 groups")
+}
+
+// One state machine can execute only one group, and only once, although each group is checked before it is rolled back.
+func TestRollbackUsesTheCallersMachineOnceAndOnlyForASingleGroup(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	ctx, file := testcluster.Context(t), filepath.Join(t.TempDir(), "backup")
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	oarlock(t, "backup", c.path, file, "--history").succeeds(t)
+	machine := &countingStore{Machine: kv.New()}
+	_, err := config.Rollback(ctx, c.connect(), file, config.RollbackOptions{Machine: machine, DryRun: true})
+	require.NoError(t, err)
+	require.Zero(t, machine.snapshots)
+	index, err := config.Rollback(ctx, c.connectTo(2), file, config.RollbackOptions{Machine: machine})
+	require.NoError(t, err)
+	require.NotZero(t, index)
+	require.Equal(t, 1, machine.snapshots)
+	c.requireKept(c.connectTo(2), c.written[2])
+}
+
+// countingStore counts its snapshots.
+type countingStore struct {
+	*kv.Machine
+	snapshots int
+}
+
+func (s *countingStore) Snapshot() (statemachine.Snapshot, error) {
+	s.snapshots++
+	return s.Machine.Snapshot()
 }
