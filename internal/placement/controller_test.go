@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// catalogLeader is a server that leads the catalog.
+// catalogLeader is a server that leads the catalog and every shard.
 type catalogLeader struct {
 	state  catalog.State
 	status raft.Status
@@ -23,8 +23,10 @@ func (l *catalogLeader) Replica(raft.GroupID) wire.PlacedReplica {
 	return wire.PlacedReplica{Open: true, Status: l.status}
 }
 
-func TestRemovedLeaderGivesTheCatalogToAVoterThatStays(t *testing.T) {
-	const self, removed, learner, silent, sound = 1, 2, 3, 4, 5
+// The servers of removedLeader.
+const self, removed, learner, silent, sound = 1, 2, 3, 4, 5
+
+func removedLeader() (*Reconciler, *catalog.State) {
 	l := &catalogLeader{status: raft.Status{Role: raft.RoleLeader}}
 	for id := raft.ServerID(removed); id <= sound; id++ {
 		p := raft.ProgressStatus{ID: id, Ready: true}
@@ -39,7 +41,24 @@ func TestRemovedLeaderGivesTheCatalogToAVoterThatStays(t *testing.T) {
 			l.status.Membership.Voters = append(l.status.Membership.Voters, raft.Member{ID: id})
 		}
 	}
-	r := NewReconciler(Config{Self: catalog.Store{Server: self}, Timeout: time.Second}, l)
-	r.control(&l.state)
+	return NewReconciler(Config{Self: catalog.Store{Server: self}, Timeout: time.Second}, l), &l.state
+}
+
+func TestRemovedLeaderGivesAShardToAVoterThatStaysAfterAPause(t *testing.T) {
+	r, state := removedLeader()
+	r.removed = true
+	shard := &task{id: catalog.Group + 1}
+	r.reconcileShard(state, shard)
+	require.Empty(t, r.steps)
+	require.Equal(t, taskDelayed, shard.state)
+
+	r.now += 2 * r.config.Timeout
+	r.reconcileShard(state, shard)
+	require.Equal(t, []Step{{Action: Transfer, Group: shard.id, To: sound}}, r.steps)
+}
+
+func TestRemovedLeaderGivesTheCatalogToAVoterThatStays(t *testing.T) {
+	r, state := removedLeader()
+	r.control(state)
 	require.Equal(t, []Step{{Action: Transfer, Group: catalog.Group, To: sound}}, r.steps)
 }

@@ -72,7 +72,7 @@ type task struct {
 	retry   retry
 
 	eraseRefused bool
-	transferAt   time.Duration // when this leader may give the group to the preferred one; zero if that is not planned
+	transferAt   time.Duration // when this leader may give the group to another; zero if that is not planned
 }
 
 type taskState uint8

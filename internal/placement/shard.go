@@ -17,7 +17,7 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 	switch {
 	case r.removed:
 		if isLeader(&replica) {
-			r.start(t, Step{Action: Transfer})
+			r.transferAfterPause(t, r.remainingVoter(state, &replica.Status), true)
 		}
 	case record != nil && record.Phase == catalog.Deleted && record.IsLeaver(self):
 		r.start(t, Step{Action: Destroy, Info: record.Info()})
@@ -135,23 +135,28 @@ func reportOf(replica *wire.PlacedReplica) catalog.Report {
 	return report
 }
 
-// yield transfers leadership to the preferred leader when that is ready. It waits first, because that server may have
-// just given the group up in order to shut down.
+// yield transfers leadership to the preferred leader when that is ready.
 func (r *Reconciler) yield(state *catalog.State, record *catalog.Record, status *raft.Status, t *task) {
 	preferred := state.Server(record.Leader)
 	if preferred == nil || preferred.Down || preferred.Store == r.config.Self {
 		return
 	}
-	if t.transferAt == 0 {
-		t.transferAt = r.now + 2*r.config.Timeout
-	}
 	ready := slices.ContainsFunc(status.Progress, func(p raft.ProgressStatus) bool {
 		return p.ID == record.Leader && r.canLead(p)
 	})
+	r.transferAfterPause(t, record.Leader, ready)
+}
+
+// transferAfterPause transfers leadership once the target is ready and a pause has passed. The target may have just given
+// the group up, because it is shutting down or was removed too. Without the pause, the group would do nothing but elect.
+func (r *Reconciler) transferAfterPause(t *task, to raft.ServerID, ready bool) {
+	if t.transferAt == 0 {
+		t.transferAt = r.now + 2*r.config.Timeout
+	}
 	if !ready || r.now < t.transferAt {
 		r.delay(t)
 		return
 	}
 	t.transferAt = 0
-	r.start(t, Step{Action: Transfer, To: record.Leader})
+	r.start(t, Step{Action: Transfer, To: to})
 }
