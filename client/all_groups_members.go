@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -172,9 +173,8 @@ func (d *divider) prepare(ctx context.Context, c *Client, census groupCensus) er
 		if !bringsStore(one) || d.opened[one.Member.Store] != nil {
 			continue
 		}
-		limited, cancel := context.WithTimeout(ctx, c.dialTimeout())
-		status, _, err := c.fetchStatus(limited, one.Member.Address, 0)
-		cancel()
+		answer := remote.Question{Dialer: c.dialer(), Timeout: c.dialer().Timeout()}.Ask(ctx, one.Member.Address)
+		status, err := answer.Status, answer.Err
 		if err == nil && status.Store != one.Member.Store {
 			err = fmt.Errorf("it runs on store %s, not %s", status.Store, one.Member.Store)
 		}
@@ -182,7 +182,7 @@ func (d *divider) prepare(ctx context.Context, c *Client, census groupCensus) er
 			return fmt.Errorf("%w: cannot ask server %d at %q which of them it has opened (%s); start it, or name the group",
 				ErrSeveralGroups, one.Member.ID, one.Member.Address, err.Error())
 		}
-		d.opened[status.Store] = status.openedGroups()
+		d.opened[status.Store] = openedGroups(&status)
 	}
 	if !slices.ContainsFunc(d.whole.Changes, bringsStore) || !slices.Contains(census.groups, raft.DefaultGroup) {
 		return nil

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -55,12 +56,8 @@ func (o BackupOptions) notify(format string, args ...any) {
 const (
 	// backupNoticeInterval is how often Backup reports that it is waiting for a server.
 	backupNoticeInterval = 15 * time.Second
-	// backupPartMax is how long Backup waits for one part from a server that still answers pings.
-	backupPartMax = 2 * time.Minute
 	// backupLeaderMax is how long Backup waits for a leader.
 	backupLeaderMax = 10 * time.Second
-	// backupResumeMax is how long Backup tries to reconnect. The server keeps an unread backup open for a minute.
-	backupResumeMax = 45 * time.Second
 	// backupRetryPause is the pause between two attempts.
 	backupRetryPause = 200 * time.Millisecond
 	// backupRateMin is the lowest rate limit, in bytes per second. At this rate, a part is read every 16 s.
@@ -111,214 +108,114 @@ func (c *Client) BackupFile(ctx context.Context, path string, o BackupOptions) (
 // errHasShards ends a backup of the default group that nobody has asked for by name, before it has written anything.
 var errHasShards = errors.New("client: the cluster has shards")
 
-// backup backs up the client's group. accept can refuse the cluster before any server does work for the backup.
-func (c *Client) backup(ctx context.Context, to io.Writer, o BackupOptions, accept func(raft.ClusterID) error) (backup.Info, error) {
+// groupBackup is the backup of one group, which may be a part of a set.
+type groupBackup struct {
+	servers remote.Group
+	options BackupOptions
+	// wholeCluster is set if the backup stands for the whole cluster. It then fails with errHasShards if there are shards.
+	wholeCluster bool
+	// accept, if not nil, can refuse the planned backup before any server does work for it.
+	accept func(backup.Info) error
+}
+
+// writeTo waits for a leader, and writes the backup.
+func (b groupBackup) writeTo(ctx context.Context, to io.Writer) (backup.Info, error) {
 	for began := time.Now(); ; {
-		download, err := c.openBackup(ctx, o, accept)
+		download, err := b.openAnywhere(ctx)
 		if err == nil {
-			defer download.stream.close()
-			return download.copyTo(to)
+			defer download.Stream.Close()
+			return download.CopyBackup(to)
 		}
 		if !errors.Is(err, ErrNoLeader) || ctx.Err() != nil || time.Since(began) >= backupLeaderMax {
 			return backup.Info{}, err
 		}
-		sleep(ctx, backupRetryPause)
+		remote.Sleep(ctx, backupRetryPause)
 	}
 }
 
-// openBackup starts a backup on the most suitable server, and tries the other servers if that fails.
-func (c *Client) openBackup(ctx context.Context, o BackupOptions, accept func(raft.ClusterID) error) (*backupDownload, error) {
-	sources, err := c.backupSources(ctx, o.Server)
+// openAnywhere starts a backup on the most suitable server, and tries the other servers if that fails.
+func (b groupBackup) openAnywhere(ctx context.Context) (*remote.Download, error) {
+	sources, err := b.servers.Sources(ctx, b.options.Server)
 	if err != nil {
 		return nil, err
 	}
-	mayOmitShards := c.options.Group == 0
-	if mayOmitShards && slices.ContainsFunc(sources, func(s backupSource) bool { return s.hasCatalog }) {
+	if b.wholeCluster && slices.ContainsFunc(sources, func(s remote.Answer) bool { return s.Replica().Upgrade.Catalog }) {
 		return nil, errHasShards
 	}
-	if err := accept(sources[0].cluster); err != nil {
-		return nil, err
+	if b.accept != nil {
+		if err := b.accept(plannedBackup(sources[0].Cluster, b.servers.ID)); err != nil {
+			return nil, err
+		}
 	}
 	var refused []error
 	for i, s := range sources {
-		download := &backupDownload{ctx: ctx, stream: &stream{client: c, address: s.address, cluster: s.cluster}, options: o}
-		err := download.open(s.server)
-		if err == nil && mayOmitShards {
-			err = download.refuseShards()
+		download := &remote.Download{
+			Context: ctx, Stream: &remote.Stream{Dialer: b.servers.Dialer, Address: s.Address, Cluster: s.Cluster},
+			Group: b.servers.ID, BytesPerSecondMax: b.options.BytesPerSecondMax, Progress: b.options.Progress,
+		}
+		err := b.open(download, s.Server)
+		if err == nil && b.wholeCluster {
+			err = refuseShards(ctx, download.Stream)
 		}
 		if err == nil {
 			return download, nil
 		}
-		if download.stream.close(); errors.Is(err, errHasShards) {
+		if download.Stream.Close(); errors.Is(err, errHasShards) {
 			return nil, err
 		}
-		refused = append(refused, fmt.Errorf("server %d at %s: %w", s.server, s.address, err))
+		refused = append(refused, fmt.Errorf("server %d at %s: %w", s.Server, s.Address, err))
 		if ctx.Err() != nil {
 			break
 		}
 		if i+1 < len(sources) && !errors.Is(err, ErrNoLeader) {
-			o.notify("asking server %d, because the backup failed on %v", sources[i+1].server, refused[i])
+			b.options.notify("asking server %d, because the backup failed on %v", sources[i+1].Server, refused[i])
 		}
 	}
 	return nil, fmt.Errorf("client: the backup failed on every server: %w", errors.Join(refused...))
 }
 
-// backupDownload is an io.Reader for a backup that a server has opened. It fetches one part at a time.
-type backupDownload struct {
-	ctx     context.Context
-	stream  *stream
-	options BackupOptions
-	forFeed bool // this is the snapshot of a feed, which another server can replace
-
-	id         uint64    // the server's id for this backup
-	offset     int64     // bytes received so far
-	total      int64     // the estimated size of the backup
-	unread     []byte    // the rest of the latest part, which Read has not returned yet
-	err        error     // the error that ended the download
-	nextPartAt time.Time // when the rate limit allows the next request
-}
-
 // open asks the server to start a backup. This takes as long as taking a snapshot.
-func (d *backupDownload) open(server raft.ServerID) error {
-	if !d.options.FullSpeed {
-		if err := d.openWith(wire.MethodBackupOpenPaced, server); !isUnknownMethod(err) {
+func (b groupBackup) open(d *remote.Download, server raft.ServerID) error {
+	if !b.options.FullSpeed {
+		if err := b.openWith(d, wire.MethodBackupOpenPaced, server); !remote.IsUnknownMethod(err) {
 			return err
 		}
-		d.options.notify("server %d makes the backup at full speed, because its version cannot yield to commands", server)
+		b.options.notify("server %d makes the backup at full speed, because its version cannot yield to commands", server)
 	}
-	err := d.openWith(wire.MethodBackupOpen, server)
-	if isUnknownMethod(err) {
+	err := b.openWith(d, wire.MethodBackupOpen, server)
+	if remote.IsUnknownMethod(err) {
 		return fmt.Errorf("the server's version does not support backups; update it or choose a different server: %w", err)
 	}
 	return err
 }
 
-func (d *backupDownload) openWith(method wire.Method, server raft.ServerID) error {
-	request := wire.ClientRequest{Method: method, Group: d.stream.client.group(), History: d.options.History}
+func (b groupBackup) openWith(d *remote.Download, method wire.Method, server raft.ServerID) error {
+	request := wire.ClientRequest{Method: method, Group: d.Group, History: b.options.History}
 	var opened wire.ClientBackup
 	ended := make(chan error, 1)
-	go func() { ended <- d.stream.callAndDecode(d.ctx, request, &opened) }()
+	go func() { ended <- d.Stream.CallAndDecode(d.Context, request, &opened) }()
 	what := "take a snapshot"
-	if d.options.History {
+	if b.options.History {
 		what = "execute and save the acknowledged writes"
 	}
 	for waited := backupNoticeInterval; ; waited += backupNoticeInterval {
 		select {
 		case err := <-ended:
-			d.id = opened.Backup
+			d.ID = opened.Backup
 			return err
 		case <-time.After(backupNoticeInterval):
-			d.options.notify("waiting for server %d to %s (%v so far)", server, what, waited)
+			b.options.notify("waiting for server %d to %s (%v so far)", server, what, waited)
 		}
 	}
 }
 
 // refuseShards returns errHasShards if the cluster has a catalog. Until it has opened the backup, a server may not have
 // executed the entry that says so, for example after a restart.
-func (d *backupDownload) refuseShards() error {
+func refuseShards(ctx context.Context, server *remote.Stream) error {
 	var status wire.ClientStatus
-	err := d.stream.callAndDecode(d.ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: raft.DefaultGroup}, &status)
-	if err == nil && slices.ContainsFunc(status.Groups, showsCatalog) {
+	err := server.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: raft.DefaultGroup}, &status)
+	if err == nil && slices.ContainsFunc(status.Groups, func(g wire.ClientGroup) bool { return g.Upgrade != nil && g.Upgrade.Catalog }) {
 		return errHasShards
 	}
 	return err
-}
-
-// copyTo writes the backup to the writer and verifies it at the same time.
-func (d *backupDownload) copyTo(to io.Writer) (backup.Info, error) {
-	output := &errorRecordingWriter{to: to}
-	r, err := backup.NewReader(io.TeeReader(d, output))
-	for err == nil {
-		d.total = r.Info().Snapshot.Size
-		_, err = r.Next()
-	}
-	switch {
-	case errors.Is(err, io.EOF):
-		return r.Info(), nil
-	case output.err != nil:
-		return backup.Info{}, output.err
-	case d.err != nil: // if d.err matches io.EOF, the backup reader has replaced it with "ends too early"
-		err = d.err
-	}
-	return backup.Info{}, fmt.Errorf("client: backup from %s: %w", d.stream.address, err)
-}
-
-// errorRecordingWriter remembers a write error, which io.TeeReader would present as a read error.
-type errorRecordingWriter struct {
-	to  io.Writer
-	err error
-}
-
-func (w *errorRecordingWriter) Write(p []byte) (n int, err error) {
-	n, err = w.to.Write(p)
-	w.err = err
-	return n, err
-}
-
-// Read implements io.Reader.
-func (d *backupDownload) Read(p []byte) (int, error) {
-	if len(d.unread) == 0 {
-		part, err := d.fetchThrottled()
-		if err != nil {
-			d.err = err
-			return 0, err
-		}
-		if len(part) == 0 {
-			return 0, io.EOF
-		}
-		d.unread = part
-		d.offset += int64(len(part))
-		if d.options.Progress != nil {
-			d.options.Progress(d.offset, max(d.total, d.offset))
-		}
-	}
-	n := copy(p, d.unread)
-	d.unread = d.unread[n:]
-	return n, nil
-}
-
-// fetchThrottled calls fetchPart as soon as the rate limit allows. It does not speed up to make up for a delay.
-func (d *backupDownload) fetchThrottled() ([]byte, error) {
-	rate := d.options.BytesPerSecondMax
-	if rate == 0 {
-		return d.fetchPart()
-	}
-	if !sleep(d.ctx, time.Until(d.nextPartAt)) {
-		return nil, context.Cause(d.ctx)
-	}
-	began := time.Now()
-	part, err := d.fetchPart()
-	d.nextPartAt = began.Add(time.Duration(len(part)) * time.Second / time.Duration(rate))
-	return part, err
-}
-
-// fetchPart requests the part at the current offset. It retries after a lost connection, which is safe because the
-// server can send its latest part again.
-func (d *backupDownload) fetchPart() ([]byte, error) {
-	request := wire.ClientRequest{
-		Method: wire.MethodBackupRead, Group: d.stream.client.group(), Backup: d.id, Offset: uint64(d.offset),
-	}
-	resumeMax := backupResumeMax
-	if d.forFeed {
-		request.Method, resumeMax = wire.MethodFeedSnapshotRead, d.stream.client.dialTimeout()
-	}
-	ctx, cancel := context.WithTimeout(d.ctx, backupPartMax)
-	defer cancel()
-	for began := time.Now(); ; sleep(ctx, backupRetryPause) {
-		response, err := d.stream.call(ctx, request)
-		var remote *wire.RemoteError
-		switch {
-		case err == nil:
-			return response.ClientBytes()
-		case d.ctx.Err() != nil:
-			return nil, context.Cause(d.ctx)
-		case ctx.Err() != nil:
-			return nil, fmt.Errorf("%w: after %d bytes, the server has sent nothing for %v: check its disk, or choose another server",
-				ErrBackup, d.offset, backupPartMax)
-		case errors.As(err, &remote), errors.Is(err, ErrResultTooLarge), errors.Is(err, ErrCluster):
-			return nil, err
-		case time.Since(began) >= resumeMax:
-			return nil, fmt.Errorf("the connection was lost after %d bytes, and reconnecting failed: %w", d.offset, err)
-		}
-	}
 }

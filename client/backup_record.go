@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,7 +9,9 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
 )
 
 // RecordBackup reports to the cluster that a backup has been verified and stored durably. Every server then shows
@@ -19,45 +22,108 @@ import (
 // The call succeeds if at least one server has stored the report. Servers that were unreachable get it from the others.
 // The error matches errors.ErrUnsupported if all servers that responded are too old. The call is safe to retry.
 func (c *Client) RecordBackup(ctx context.Context, info backup.Info) error {
-	if len(info.Parts) > 0 {
-		return c.recordSet(ctx, info)
-	}
-	if group := info.Snapshot.Group; group != 0 && group != c.group() {
-		return fmt.Errorf("client: cannot record a backup of group %d with a client of group %d: set Options.Group", group, c.group())
-	}
-	if info.Cluster.IsZero() || info.Last == 0 || info.Taken.Unix() <= 0 {
-		return errors.New("client: cannot record a backup without Info.Cluster, Info.Last and Info.Taken")
-	}
-	servers, err := c.workingServers(ctx)
+	parts, servers, err := c.planRecords(ctx, info)
 	if err != nil {
-		return fmt.Errorf("client: cannot record the backup: %w", err)
+		return err
 	}
-	failures := make([]error, len(servers))
+	recorded, failures := make([]map[raft.GroupID]bool, len(servers)), make([]error, len(servers))
 	var running sync.WaitGroup
 	for i, s := range servers {
 		running.Go(func() {
-			if err := c.recordBackupAt(ctx, s.address, info); err != nil {
-				failures[i] = fmt.Errorf("server %d at %s: %w", s.server, s.address, err)
+			if recorded[i], failures[i] = c.recordAt(ctx, s, info.Cluster); failures[i] != nil {
+				failures[i] = fmt.Errorf("server %d at %s: %w", s.Server, s.Address, failures[i])
 			}
 		})
 	}
 	running.Wait()
-	switch {
-	case slices.Contains(failures, nil):
-		return nil
-	case !slices.ContainsFunc(failures, func(err error) bool { return !isUnknownMethod(err) }):
-		return fmt.Errorf("client: the servers' version cannot record the time of the last backup; upgrade them: %w", errors.ErrUnsupported)
+	for _, part := range parts {
+		group := part.Snapshot.Group
+		if slices.ContainsFunc(recorded, func(at map[raft.GroupID]bool) bool { return at[group] }) {
+			continue
+		}
+		if len(servers) > 0 && !slices.ContainsFunc(failures, func(err error) bool { return !remote.IsUnknownMethod(err) }) {
+			return fmt.Errorf("client: the servers' version cannot record the time of the last backup; upgrade them: %w", errors.ErrUnsupported)
+		}
+		return fmt.Errorf("client: no server has recorded the backup of group %d: %w", group,
+			cmp.Or(errors.Join(failures...), errors.New("no server that answers has the group with the backup's history")))
 	}
-	return fmt.Errorf("client: no server has recorded the backup: %w", errors.Join(failures...))
+	return nil
 }
 
-func (c *Client) recordBackupAt(ctx context.Context, address string, info backup.Info) error {
-	ctx, cancel := context.WithTimeout(ctx, c.dialTimeout()+streamSilenceMax) // a server with a hung disk still answers pings
-	defer cancel()
-	server := stream{client: c, address: address, cluster: info.Cluster}
-	defer server.close()
-	_, err := server.call(ctx, wire.ClientRequest{
-		Method: wire.MethodBackupRecord, Group: c.group(), BackupIndex: info.Last, BackupTime: info.Taken.UnixNano(),
-	})
-	return err
+// recorder is a server, and the parts of a backup that it is to record.
+type recorder struct {
+	remote.Answer
+	parts []backup.Info
+}
+
+// planRecords returns one part for each group of a backup, and the servers that are to record them. A set names each
+// group's history. The caller's description of a single backup need not, so the history of most servers counts.
+func (c *Client) planRecords(ctx context.Context, info backup.Info) (parts []backup.Info, servers []recorder, err error) {
+	if len(info.Parts) > 0 {
+		for _, s := range c.askReachable(ctx, remote.Question{Dialer: c.dialer()}) {
+			servers = append(servers, recorder{s, partsHostedBy(s.Status, info.Parts)})
+		}
+		return info.Parts, servers, nil
+	}
+	if info.Snapshot.Group = cmp.Or(info.Snapshot.Group, c.group()); info.Snapshot.Group != c.group() {
+		return nil, nil, fmt.Errorf("client: cannot record a backup of group %d with a client of group %d: set Options.Group", info.Snapshot.Group, c.group())
+	}
+	if info.Cluster.IsZero() || info.Last == 0 || info.Taken.Unix() <= 0 {
+		return nil, nil, errors.New("client: cannot record a backup without Info.Cluster, Info.Last and Info.Taken")
+	}
+	working, err := c.servers().WorkingServers(ctx)
+	if err != nil {
+		return nil, nil, fmt.Errorf("client: cannot record the backup: %w", err)
+	}
+	parts = []backup.Info{info}
+	for _, s := range working {
+		servers = append(servers, recorder{s, parts})
+	}
+	return parts, servers, nil
+}
+
+// askReachable finds the servers that accept connections, and asks only those, so the question needs no timeout.
+func (c *Client) askReachable(ctx context.Context, q remote.Question) []remote.Answer {
+	survey := remote.Survey{Question: q}
+	for _, s := range c.servers().Survey(ctx) {
+		if s.Server != 0 {
+			survey.Addresses = append(survey.Addresses, s.Address)
+		}
+	}
+	return survey.All(ctx)
+}
+
+// partsHostedBy returns the parts whose groups a server runs with the same history.
+func partsHostedBy(server remote.Status, parts []backup.Info) (hosted []backup.Info) {
+	histories := make(map[raft.GroupID]string)
+	for _, g := range server.Groups {
+		histories[g.Group] = g.History
+	}
+	for _, part := range parts {
+		if history, ok := histories[part.Snapshot.Group]; ok && history == part.History {
+			hosted = append(hosted, part)
+		}
+	}
+	return hosted
+}
+
+// recordAt sends a server its parts on one connection. It returns the groups that were recorded, and the last failure.
+func (c *Client) recordAt(ctx context.Context, to recorder, cluster raft.ClusterID) (recorded map[raft.GroupID]bool, failure error) {
+	server := remote.Stream{Dialer: c.dialer(), Address: to.Address, Cluster: cluster}
+	defer server.Close()
+	recorded, failure = make(map[raft.GroupID]bool), to.Err
+	for _, part := range to.parts {
+		// Limit the call, because a server with a hung disk still answers pings.
+		limited, cancel := context.WithTimeout(ctx, c.dialer().Timeout()+remote.DefaultSilenceMax)
+		_, err := server.Call(limited, wire.ClientRequest{
+			Method: wire.MethodBackupRecord, Group: part.Snapshot.Group, BackupIndex: part.Last, BackupTime: part.Taken.UnixNano(),
+		})
+		cancel()
+		recorded[part.Snapshot.Group], failure = err == nil, cmp.Or(err, failure)
+		var refusal *wire.RemoteError
+		if err != nil && (!errors.As(err, &refusal) || remote.IsUnknownMethod(err)) {
+			break
+		}
+	}
+	return recorded, failure
 }

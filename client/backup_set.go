@@ -12,7 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
-	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -40,7 +40,7 @@ func (c *Client) backupGroups(ctx context.Context, to io.Writer, o BackupOptions
 	if hasCatalog || slices.ContainsFunc(groups, func(g raft.GroupID) bool { return g != c.group() }) {
 		return c.backupSet(ctx, to, o, groups, hasCatalog, accept)
 	}
-	info, err := c.backup(ctx, to, o, func(cluster raft.ClusterID) error { return accept(plannedBackup(cluster, c.group())) })
+	info, err := groupBackup{servers: c.servers(), options: o, wholeCluster: c.options.Group == 0, accept: accept}.writeTo(ctx, to)
 	if !errors.Is(err, errHasShards) {
 		return info, err
 	}
@@ -84,7 +84,7 @@ func (c *Client) backupSet(
 	ctx context.Context, to io.Writer, o BackupOptions, groups []raft.GroupID, hasCatalog bool, accept func(backup.Info) error,
 ) (backup.Info, error) {
 	d := &setDownload{client: c, options: o, silent: make(map[string]error), output: make(chan struct{}, 1)}
-	cluster, err := d.survey(c.surveyCluster(ctx), !hasCatalog || len(groups) > 1)
+	cluster, err := d.survey(c.servers().Survey(ctx), !hasCatalog || len(groups) > 1)
 	if err != nil {
 		return backup.Info{}, err
 	}
@@ -106,21 +106,16 @@ func (c *Client) backupSet(
 }
 
 // survey finds the servers that do not answer, and returns the cluster of the others.
-func (d *setDownload) survey(found []backupSource, mayMissGroups bool) (raft.ClusterID, error) {
-	var answered []backupSource
+func (d *setDownload) survey(found []remote.Answer, mayMissGroups bool) (raft.ClusterID, error) {
 	for _, s := range found {
-		if s.server != 0 {
-			answered = append(answered, s)
+		if s.Server != 0 {
 			continue
 		}
-		if d.silent[s.address] = s.err; mayMissGroups {
-			d.options.notify("%s does not answer; a group that no other server hosts would not be in the backup", s.address)
+		if d.silent[s.Address] = s.Err; mayMissGroups {
+			d.options.notify("%s does not answer; a group that no other server hosts would not be in the backup", s.Address)
 		}
 	}
-	if len(answered) == 0 {
-		return raft.ClusterID{}, noSourceError(found, 0)
-	}
-	return answered[0].cluster, checkSameCluster(answered)
+	return remote.ClusterOf(found)
 }
 
 // addAll backs up the groups concurrently, and stops at the first failure that the set cannot tolerate.
@@ -149,7 +144,7 @@ func (d *setDownload) addAll(ctx context.Context, groups []raft.GroupID) error {
 }
 
 func (d *setDownload) addOrOmit(ctx context.Context, group raft.GroupID) (err error) {
-	defer recoverAsError(&err) // the caller's writer and callbacks run on this goroutine
+	defer remote.RecoverAsError(&err) // the caller's writer and callbacks run on this goroutine
 	var written bool
 	if shard := d.shardOf(group); shard != nil {
 		written, err = d.addShard(ctx, shard)
@@ -205,20 +200,14 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	}
 	d.report(func() { d.finished++ })
 	if rate := d.options.BytesPerSecondMax; rate != 0 { // a download pauses only between its own requests
-		sleep(ctx, time.Until(began.Add(time.Duration(float64(info.Bytes)/float64(rate)*float64(time.Second)))))
+		remote.Sleep(ctx, time.Until(began.Add(time.Duration(float64(info.Bytes)/float64(rate)*float64(time.Second)))))
 	}
 	return true, nil
 }
 
-func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Writer, silent map[string]error) (_ backup.Info, err error) {
-	clientOptions := d.client.options
-	clientOptions.Group = group
-	c, err := New(clientOptions)
-	if err != nil {
-		return backup.Info{}, err
-	}
-	defer func() { err = errors.Join(err, c.Close()) }()
-	c.silent = silent
+func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Writer, silent map[string]error) (backup.Info, error) {
+	servers := d.client.servers()
+	servers.ID, servers.Skip = group, silent
 	o := d.options
 	if shard := d.shardOf(group); shard != nil && (!slices.Contains(shard.Wanted, o.Server) || d.catalog.IsMoving(shard)) {
 		o.Server = 0
@@ -226,7 +215,7 @@ func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Wr
 	o.Progress, o.Notice = nil, func(message string) {
 		d.report(func() { d.options.notify("group %d: %s", group, message) })
 	}
-	return c.backup(ctx, to, o, func(raft.ClusterID) error { return nil })
+	return groupBackup{servers: servers, options: o}.writeTo(ctx, to)
 }
 
 func (d *setDownload) report(call func()) {
@@ -291,60 +280,4 @@ func (p *setPart) releaseOutput() {
 		p.hasOutput = false
 		<-p.download.output
 	}
-}
-
-// recordSet implements RecordBackup for a backup set. It uses one connection to each server for all groups.
-func (c *Client) recordSet(ctx context.Context, info backup.Info) error {
-	servers := slices.DeleteFunc(c.surveyCluster(ctx), func(s backupSource) bool { return s.server == 0 })
-	recorded, failures := make([]map[raft.GroupID]bool, len(servers)), make([]error, len(servers))
-	var running sync.WaitGroup
-	for i, s := range servers {
-		running.Go(func() { recorded[i], failures[i] = c.recordSetAt(ctx, s.address, info) })
-	}
-	running.Wait()
-	for _, part := range info.Parts {
-		group := part.Snapshot.Group
-		if slices.ContainsFunc(recorded, func(at map[raft.GroupID]bool) bool { return at[group] }) {
-			continue
-		}
-		if len(servers) > 0 && !slices.ContainsFunc(failures, func(err error) bool { return !isUnknownMethod(err) }) {
-			return fmt.Errorf("client: the servers' version cannot record the time of the last backup; upgrade them: %w", errors.ErrUnsupported)
-		}
-		return errors.Join(fmt.Errorf("client: no server has recorded the backup of group %d", group), errors.Join(failures...))
-	}
-	return nil
-}
-
-// recordSetAt returns the groups that the server has recorded, and the last failure.
-func (c *Client) recordSetAt(ctx context.Context, address string, info backup.Info) (recorded map[raft.GroupID]bool, failure error) {
-	status, _, err := c.fetchStatus(ctx, address, 0)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", address, err)
-	}
-	histories := make(map[raft.GroupID]string)
-	for _, g := range status.Groups {
-		histories[g.Group] = g.History
-	}
-	server := stream{client: c, address: address, cluster: info.Cluster}
-	defer server.close()
-	recorded = make(map[raft.GroupID]bool)
-	for _, part := range info.Parts {
-		group := part.Snapshot.Group
-		if history, hosted := histories[group]; !hosted || history != part.History {
-			continue
-		}
-		limited, cancel := context.WithTimeout(ctx, c.dialTimeout()+streamSilenceMax)
-		_, err := server.call(limited, wire.ClientRequest{
-			Method: wire.MethodBackupRecord, Group: group, BackupIndex: part.Last, BackupTime: part.Taken.UnixNano(),
-		})
-		cancel()
-		if recorded[group] = err == nil; err != nil {
-			failure = fmt.Errorf("%s: %w", address, err)
-		}
-		var remote *wire.RemoteError
-		if err != nil && (!errors.As(err, &remote) || isUnknownMethod(err)) {
-			break
-		}
-	}
-	return recorded, failure
 }

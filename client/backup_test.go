@@ -285,7 +285,7 @@ func TestBackupNoticesShardsOfAServerThatWasStillReplayingItsLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := backupClient(t, &fakeBackupServer{id: 1, leader: 1, content: exampleBackup(t), replaysCatalog: true})
 		var written bytes.Buffer
-		_, err := c.backup(t.Context(), &written, BackupOptions{}, func(raft.ClusterID) error { return nil })
+		_, err := groupBackup{servers: c.servers(), wholeCluster: true}.writeTo(t.Context(), &written)
 		require.ErrorIs(t, err, errHasShards)
 		require.Zero(t, written.Len())
 	})

@@ -41,6 +41,8 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
+const defaultSilenceMax = 3 * time.Second
+
 // Options are the settings of a Client. A zero field takes its default.
 type Options struct {
 	// Servers lists the host:port addresses of one or more servers, from which the client discovers the rest of the
@@ -136,7 +138,6 @@ type Client struct {
 	start   time.Time
 	open    context.Context // ends the feeds when the client is closed
 	endOpen context.CancelCauseFunc
-	silent  map[string]error // addresses that surveys skip, with the reason; set before the first call
 
 	mu          sync.Mutex
 	engine      engine

@@ -7,6 +7,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -80,7 +81,7 @@ func (k *conn) run(address string) {
 }
 
 func (k *conn) connectAndRead(address string) (err error) {
-	defer recoverAsError(&err)
+	defer remote.RecoverAsError(&err)
 	socket, err := k.client.options.Dial(k.ctx, address)
 	if err != nil {
 		return err
@@ -96,13 +97,6 @@ func (k *conn) connectAndRead(address string) (err error) {
 	}
 	k.client.goroutines.Go(func() { k.writeLoop(socket) })
 	return k.readLoop(socket)
-}
-
-// recoverAsError turns a panic in the application's Dial function or net.Conn into an error. It must be deferred.
-func recoverAsError(err *error) {
-	if r := recover(); r != nil {
-		*err = fmt.Errorf("client: panic: %v", r)
-	}
 }
 
 // reportConnected tells the core that the dial has succeeded.
@@ -185,7 +179,7 @@ func (k *conn) takeOutput(spare []byte) []byte {
 }
 
 func (k *conn) send(socket net.Conn, out []byte) (err error) {
-	defer recoverAsError(&err)
+	defer remote.RecoverAsError(&err)
 	for len(out) > 0 {
 		n, err := socket.Write(out[:min(len(out), writeBytesMax)])
 		if err != nil {

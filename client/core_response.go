@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -81,26 +82,12 @@ func (c *core) handleResponse(l *link, k *call, r *wire.ClientResponse) {
 		exact = k.exactIndex(index, k.indexed && r.ClientInexact())
 	}
 	c.recordSuccess(k)
-	if err := checkResultSize(r, c.options.ResponseBytesMax, k.op.hasEffect()); err != nil {
+	if err := remote.CheckResultSize(r, c.options.ResponseBytesMax, k.op.hasEffect()); err != nil {
 		c.completeCall(k, nil, err)
 		return
 	}
 	k.resultIndex = exact
 	c.completeCall(k, result, nil)
-}
-
-// checkResultSize returns an error if the result of a successful response exceeds limit (0 means none) or was dropped.
-// A retry would get the same result, so the error is final. If hasEffect is set, it says that the request was executed.
-func checkResultSize(r *wire.ClientResponse, limit int, hasEffect bool) error {
-	if r.DroppedBytes == 0 && (limit == 0 || r.ResultBytes() <= int64(limit)) {
-		return nil
-	}
-	outcome := wire.ErrAnswerTooLarge
-	if hasEffect {
-		outcome = ErrResultTooLarge
-	}
-	return fmt.Errorf("%w: the response has %d bytes, but this client accepts at most %d; raise its ResponseBytesMax "+
-		"(response_bytes_max in C and Python)", outcome, r.ResultBytes(), limit)
 }
 
 // recordSuccess resets the failure counters after a server has served an in-flight call.

@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/feed"
 	"github.com/oarlock/oarlock/internal/feedread"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -30,7 +31,7 @@ func (c *Client) Feed(ctx context.Context, from uint64, o feed.Options) iter.Seq
 func (c *Client) OpenFeed(from uint64, o feed.Options) feed.Reader { return c.newFeedReader(from, o) }
 
 func (c *Client) newFeedReader(from uint64, o feed.Options) *feedread.Reader {
-	source := &remoteFeed{client: c, stream: stream{client: c, silenceMax: cmp.Or(c.options.SilenceMax, defaultSilenceMax) / 2}}
+	source := &remoteFeed{client: c, stream: remote.Stream{Dialer: c.dialer(), SilenceMax: cmp.Or(c.options.SilenceMax, defaultSilenceMax) / 2}}
 	source.learn(c.firstAddresses()...)
 	return feedread.New(c.open, source, from, o)
 }
@@ -38,7 +39,7 @@ func (c *Client) newFeedReader(from uint64, o feed.Options) *feedread.Reader {
 // remoteFeed is a feedread.Source that stays with one server until it fails, and then asks the others in turn.
 type remoteFeed struct {
 	client    *Client
-	stream    stream
+	stream    remote.Stream
 	addresses []string
 	current   int       // the position in addresses of the server to ask first
 	goneSince time.Time // when a server first reported that the position is gone; zero after a success
@@ -56,19 +57,19 @@ func (f *remoteFeed) learn(addresses ...string) {
 }
 
 func (f *remoteFeed) learnMembers() {
-	for _, m := range f.stream.hello.Members {
+	for _, m := range f.stream.Hello.Members {
 		f.learn(m.Address)
 	}
-	f.stream.hello.Members = nil
+	f.stream.Hello.Members = nil
 }
 
 // Close implements feedread.Source.
-func (f *remoteFeed) Close() { f.stream.close() }
+func (f *remoteFeed) Close() { f.stream.Close() }
 
 // Read implements feedread.Source.
 func (f *remoteFeed) Read(ctx context.Context, r wire.FeedRequest) (batch wire.FeedBatch, err error) {
 	err = f.callAny(ctx, func() error {
-		response, err := f.stream.call(ctx, wire.ClientRequest{Method: wire.MethodFeedRead, Group: f.client.group(), Feed: r})
+		response, err := f.stream.Call(ctx, wire.ClientRequest{Method: wire.MethodFeedRead, Group: f.client.group(), Feed: r})
 		if err == nil {
 			batch, err = wire.DecodeFeedBatch(bytes.Clone(response.Result), r.From)
 		}
@@ -76,7 +77,7 @@ func (f *remoteFeed) Read(ctx context.Context, r wire.FeedRequest) (batch wire.F
 	})
 	if err == nil && batch.Members {
 		// If this fails, the next connection reports the members.
-		if f.stream.callAndDecode(ctx, wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion}, &f.stream.hello) == nil {
+		if f.stream.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion}, &f.stream.Hello) == nil {
 			f.learnMembers()
 		}
 	}
@@ -87,47 +88,47 @@ func (f *remoteFeed) Read(ctx context.Context, r wire.FeedRequest) (batch wire.F
 func (f *remoteFeed) Snapshot(ctx context.Context, indexMin uint64) (feed.Item, error) {
 	var opened wire.FeedSnapshot
 	request := wire.ClientRequest{Method: wire.MethodFeedSnapshot, Group: f.client.group(), Feed: wire.FeedRequest{From: indexMin}}
-	err := f.callAny(ctx, func() error { return f.stream.callAndDecode(ctx, request, &opened) })
+	err := f.callAny(ctx, func() error { return f.stream.CallAndDecode(ctx, request, &opened) })
 	item := opened.Item()
-	item.State = &feedDownload{source: f, backupDownload: backupDownload{ctx: ctx, stream: &f.stream, id: opened.Snapshot, forFeed: true}}
+	item.State = &feedDownload{source: f, Download: remote.Download{Context: ctx, Stream: &f.stream, Group: f.client.group(), ID: opened.Snapshot, ForFeed: true}}
 	return item, err
 }
 
 // feedDownload is the state of a snapshot. After a failure, another server gets the first request for the next one.
 type feedDownload struct {
-	backupDownload
+	remote.Download
 	source *remoteFeed
 }
 
 // Read implements io.Reader.
 func (d *feedDownload) Read(p []byte) (int, error) {
-	n, err := d.backupDownload.Read(p)
-	if d.err != nil {
+	n, err := d.Download.Read(p)
+	if d.Failed() {
 		d.source.leaveServer()
 	}
 	return n, err
 }
 
 func (f *remoteFeed) leaveServer() {
-	f.stream.close()
+	f.stream.Close()
 	f.current++
 }
 
 // callAny makes a call on each server in turn, until one succeeds.
 func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
-	if excess := len(f.addresses) - feedAddressesMax; excess > 0 && f.stream.conn == nil {
+	if excess := len(f.addresses) - feedAddressesMax; excess > 0 && !f.stream.IsConnected() {
 		f.addresses = slices.Delete(f.addresses, 0, excess)
 	}
 	var failures feedFailures
 	for asked := make(map[string]bool); len(asked) < len(f.addresses) && ctx.Err() == nil; f.leaveServer() {
 		f.current %= len(f.addresses)
-		if f.stream.address = f.addresses[f.current]; asked[f.stream.address] {
+		if f.stream.Address = f.addresses[f.current]; asked[f.stream.Address] {
 			continue
 		}
-		reused := f.stream.conn != nil
+		reused := f.stream.IsConnected()
 		began := time.Now()
 		err := call()
-		if reused && f.stream.conn == nil && time.Since(began) < f.stream.silenceMax {
+		if reused && !f.stream.IsConnected() && time.Since(began) < f.stream.SilenceMax {
 			err = call() // the server closes a connection that was idle for long
 		}
 		f.learnMembers()
@@ -135,8 +136,8 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 			f.goneSince = time.Time{}
 			return nil
 		}
-		asked[f.stream.address] = true
-		if final := failures.add(f.stream.address, err); final != nil {
+		asked[f.stream.Address] = true
+		if final := failures.add(f.stream.Address, err); final != nil {
 			return final
 		}
 	}
@@ -149,7 +150,7 @@ func (f *remoteFeed) callAny(ctx context.Context, call func() error) error {
 	if failures.gone != nil && f.goneSince.IsZero() {
 		f.goneSince = time.Now()
 	}
-	return failures.verdict(time.Since(f.goneSince) >= f.client.dialTimeout())
+	return failures.verdict(time.Since(f.goneSince) >= f.client.dialer().Timeout())
 }
 
 // feedFailures collects the errors of one round over all servers.
@@ -162,7 +163,7 @@ type feedFailures struct {
 // add records a server's error. It returns an error if no other server needs to be asked.
 func (f *feedFailures) add(address string, err error) (final error) {
 	var gone *feed.GoneError
-	if isUnknownMethod(err) {
+	if remote.IsUnknownMethod(err) {
 		err = wire.Reword(errors.ErrUnsupported, "the server's version has no feeds; upgrade the server")
 	}
 	err = fmt.Errorf("%s: %w", address, err)

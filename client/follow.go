@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -63,7 +64,7 @@ type LogFollower struct {
 	options FollowOptions
 	cursor  wire.LogCursor
 	cluster raft.ClusterID // the cluster of the first batch
-	stream  *stream        // the connection to the server of the latest batch, or nil
+	stream  *remote.Stream // the connection to the server of the latest batch, or nil
 	nextAt  time.Time      // when the next request is due
 }
 
@@ -77,7 +78,7 @@ func (c *Client) FollowLog(after LogPosition, o FollowOptions) *LogFollower {
 // Close closes the LogFollower's connection. Closing the Client does not.
 func (f *LogFollower) Close() {
 	if f.stream != nil {
-		f.stream.close()
+		f.stream.Close()
 		f.stream = nil
 	}
 }
@@ -88,7 +89,7 @@ func (f *LogFollower) Close() {
 // Next tries each server once. After an error the position is unchanged, and you can call Next again after a pause. The
 // error matches errors.ErrUnsupported if all servers that were reached run a version that cannot serve the log.
 func (f *LogFollower) Next(ctx context.Context) (LogBatch, error) {
-	if wait := time.Until(f.nextAt); wait > 0 && !sleep(ctx, wait) {
+	if wait := time.Until(f.nextAt); wait > 0 && !remote.Sleep(ctx, wait) {
 		return LogBatch{}, context.Cause(ctx)
 	}
 	if f.stream != nil {
@@ -97,7 +98,7 @@ func (f *LogFollower) Next(ctx context.Context) (LogBatch, error) {
 		}
 		f.Close() // the search below tries this server again, and reports its error
 	}
-	sources, err := f.client.backupSources(ctx, f.options.Server)
+	sources, err := f.client.servers().Sources(ctx, f.options.Server)
 	if err == nil {
 		var batch LogBatch
 		if batch, err = f.readFromAny(ctx, sources); err == nil {
@@ -111,24 +112,24 @@ func (f *LogFollower) Next(ctx context.Context) (LogBatch, error) {
 }
 
 // readFromAny reads from the first server that can continue the log, and keeps the connection to it.
-func (f *LogFollower) readFromAny(ctx context.Context, sources []backupSource) (LogBatch, error) {
+func (f *LogFollower) readFromAny(ctx context.Context, sources []remote.Answer) (LogBatch, error) {
 	var compacted, failed, tooOld []error
 	leaderResponded := false
 	for _, s := range sources {
-		f.stream = &stream{client: f.client, address: s.address, cluster: f.cluster}
+		f.stream = &remote.Stream{Dialer: f.client.dialer(), Address: s.Address, Cluster: f.cluster}
 		batch, err := f.read(ctx)
 		if err == nil {
 			return batch, nil
 		}
 		f.Close()
-		err = fmt.Errorf("server %d at %s: %w", s.server, s.address, err)
+		err = fmt.Errorf("server %d at %s: %w", s.Server, s.Address, err)
 		switch {
 		case errors.Is(err, ErrOtherLog):
 			return LogBatch{}, err
 		case errors.Is(err, ErrLogCompacted):
-			compacted, leaderResponded = append(compacted, err), leaderResponded || s.isLeader
+			compacted, leaderResponded = append(compacted, err), leaderResponded || s.IsLeader()
 		case errors.Is(err, errors.ErrUnsupported):
-			tooOld, leaderResponded = append(tooOld, err), leaderResponded || s.isLeader
+			tooOld, leaderResponded = append(tooOld, err), leaderResponded || s.IsLeader()
 		default:
 			failed = append(failed, err)
 		}
@@ -151,8 +152,8 @@ func (f *LogFollower) read(ctx context.Context) (LogBatch, error) {
 	defer cancel()
 	var result wire.ClientLog
 	request := wire.ClientRequest{Method: wire.MethodLogRead, Group: f.client.group(), Cursor: f.cursor}
-	switch err := f.stream.callAndDecode(ctx, request, &result); {
-	case isUnknownMethod(err):
+	switch err := f.stream.CallAndDecode(ctx, request, &result); {
+	case remote.IsUnknownMethod(err):
 		return LogBatch{}, wire.Reword(errors.ErrUnsupported, "the server's version cannot serve its log; upgrade the server")
 	case errors.Is(err, ErrHistoryLost):
 		return LogBatch{}, fmt.Errorf("%w: %w", ErrOtherLog, err)
@@ -176,7 +177,7 @@ func (f *LogFollower) read(ctx context.Context) (LogBatch, error) {
 // parseBatch verifies that a response continues the log.
 func (f *LogFollower) parseBatch(result *wire.ClientLog) (batch LogBatch, err error) {
 	batch = LogBatch{
-		Cluster: f.stream.cluster, Application: result.Application, Version: result.Version,
+		Cluster: f.stream.Cluster, Application: result.Application, Version: result.Version,
 		End: LogPosition{Index: f.cursor.Index, Term: f.cursor.Term, Chain: f.cursor.Chain},
 	}
 	for _, encoded := range result.Blocks {

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -84,6 +85,32 @@ func (c *Client) driver() *Client {
 		return c.hub.Load().Client
 	}
 	return c
+}
+
+func (c *Client) group() raft.GroupID { return cmp.Or(c.options.Group, raft.DefaultGroup) }
+
+func (c *Client) dialer() remote.Dialer {
+	o := &c.options
+	return remote.Dialer{Dial: o.Dial, Cluster: o.Cluster, DialTimeout: o.DialTimeout, ResponseBytesMax: o.ResponseBytesMax}
+}
+
+// servers returns the client's group, for the calls that open a connection of their own.
+func (c *Client) servers() remote.Group {
+	return remote.Group{Dialer: c.dialer(), ID: c.group(), Addresses: c.firstAddresses}
+}
+
+// knownAddresses returns the addresses from the options, and those that the client has learned since.
+func (c *Client) knownAddresses() ([]string, error) {
+	d := c.driver()
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	switch {
+	case d.closed:
+		return nil, ErrClosed
+	case c.core == nil:
+		return slices.Clone(c.hub.Load().mux.directory.all()), nil
+	}
+	return slices.Clone(c.core.addresses), nil
 }
 
 // firstAddresses returns the servers at which a call with a connection of its own begins.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -16,10 +17,10 @@ func (c *Client) Identity(ctx context.Context) (raft.ClusterID, raft.GroupID, er
 	}
 	addresses, failures := c.knownAddresses()
 	for _, address := range addresses {
-		server := stream{client: c, address: address}
-		err := server.connect(ctx)
-		if server.close(); err == nil {
-			return server.cluster, c.group(), nil
+		server := remote.Stream{Dialer: c.dialer(), Address: address}
+		err := server.Connect(ctx)
+		if server.Close(); err == nil {
+			return server.Cluster, c.group(), nil
 		}
 		failures = errors.Join(failures, fmt.Errorf("%s: %w", address, err))
 	}

@@ -9,11 +9,11 @@ import (
 	"io"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -168,26 +168,21 @@ func recoveryOf(state *catalog.State, group raft.GroupID) *catalog.Record {
 // survey returns what each server that answers has of the old group, the newest log first.
 func (r *recovery) survey(ctx context.Context) (copies []shardCopy) {
 	r.addresses = make(map[raft.ServerID]string)
-	var mu sync.Mutex
-	var asking sync.WaitGroup
-	for _, s := range r.client.Group(catalog.Group).surveyCluster(ctx) {
-		asking.Go(func() {
-			ctx, cancel := context.WithTimeout(ctx, r.client.dialTimeout())
-			defer cancel()
-			status, _, err := r.client.fetchStatus(ctx, s.address, r.Old)
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil || r.addresses[status.Server] != "" {
-				return // The catalog says whether a silent server is down.
-			}
-			one := shardCopy{store: catalog.Store{Server: status.Server, ID: status.Store}, address: s.address, unopened: len(status.UnopenedGroups) > 0}
-			if len(status.Groups) > 0 {
-				one.GroupStatus = status.Groups[0]
-			}
-			r.addresses[status.Server], copies = s.address, append(copies, one)
+	servers := r.client.Group(catalog.Group).servers()
+	survey := remote.Survey{
+		Question:  remote.Question{Dialer: servers.Dialer, Group: r.Old, Timeout: servers.Timeout()},
+		Addresses: servers.Addresses(), Discover: remote.EveryMember,
+	}
+	for s := range survey.Answers(ctx) {
+		if s.Err != nil || r.addresses[s.Server] != "" {
+			continue // Skip a silent server, because the catalog records whether it is down.
+		}
+		r.addresses[s.Server] = s.Address
+		copies = append(copies, shardCopy{
+			GroupStatus: s.Replica(), store: catalog.Store{Server: s.Server, ID: s.Status.Store},
+			address: s.Address, unopened: len(s.Status.UnopenedGroups) > 0,
 		})
 	}
-	asking.Wait()
 	slices.SortFunc(copies, func(a, b shardCopy) int {
 		return cmp.Or(cmp.Compare(b.LastTerm, a.LastTerm), cmp.Compare(b.Next, a.Next), cmp.Compare(len(a.Fenced), len(b.Fenced)))
 	})
@@ -345,23 +340,23 @@ const recoveryPause = 100 * time.Millisecond
 
 func (r *recovery) awaitLeader(ctx context.Context) error {
 	for {
-		status, _, err := r.client.fetchStatus(ctx, r.addresses[r.Server], r.New)
-		if err != nil {
-			return fmt.Errorf("server %d: %w", r.Server, err)
+		s := remote.Question{Dialer: r.client.dialer(), Group: r.New}.Ask(ctx, r.addresses[r.Server])
+		if s.Err != nil {
+			return fmt.Errorf("server %d: %w", r.Server, s.Err)
 		}
-		for _, g := range status.Groups {
+		for _, g := range s.Status.Groups {
 			if g.Fenced != "" {
 				return fmt.Errorf("the new replica on server %d has stopped: %s", r.Server, g.Fenced)
 			} else if g.Leader == r.Server {
 				return nil
 			}
 		}
-		for _, problem := range status.Troubles {
+		for _, problem := range s.Status.Troubles {
 			if strings.Contains(problem, fmt.Sprintf("open group %d:", r.New)) {
 				return fmt.Errorf("server %d: %s", r.Server, problem)
 			}
 		}
-		if !sleep(ctx, recoveryPause) {
+		if !remote.Sleep(ctx, recoveryPause) {
 			return context.Cause(ctx)
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -75,14 +76,14 @@ func (s *rollback) run(ctx context.Context, info backup.Info) (raft.Index, error
 	if group := info.Snapshot.Group; group != c.group() && !o.OtherGroup {
 		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrRollback, group, c.group())
 	}
-	s.leader = stream{client: c, toLeader: true}
-	defer s.leader.close()
+	s.leader = c.servers().Leader()
+	defer s.leader.Close()
 	if err := s.checkWithLeader(ctx); err != nil {
 		return 0, withStateUnchanged(err)
 	}
-	if s.leader.cluster != info.Cluster && !o.OtherCluster {
+	if s.leader.Cluster != info.Cluster && !o.OtherCluster {
 		return 0, fmt.Errorf("%w: the backup belongs to cluster %s, but this is cluster %s: if that is intended, "+
-			"allow it with --other-cluster, or OtherCluster in Go", ErrRollback, info.Cluster, s.leader.cluster)
+			"allow it with --other-cluster, or OtherCluster in Go", ErrRollback, info.Cluster, s.leader.Cluster)
 	}
 	if o.DryRun && s.entries == nil {
 		return 0, nil
@@ -98,11 +99,11 @@ func (s *rollback) run(ctx context.Context, info backup.Info) (raft.Index, error
 	if err != nil {
 		return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
 	}
-	index, err := s.leader.runStep(ctx, restoreRetryMax, wire.Rollback{Op: wire.RollbackFinish, Upload: s.uploadID, Hash: hash})
+	index, err := s.runStep(ctx, s.leader, restoreRetryMax, wire.Rollback{Op: wire.RollbackFinish, Upload: s.uploadID, Hash: hash})
 	switch {
 	case err == nil:
 		return raft.Index(index), nil
-	case s.leader.maybeExecuted:
+	case s.leader.MaybeExecuted:
 		return 0, fmt.Errorf("%w: the cluster may have been set back to the backup; check its data before you try again: %w", ErrUnknown, err)
 	}
 	return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
@@ -144,7 +145,7 @@ func withStateUnchanged(err error) error {
 type rollback struct {
 	client   *Client
 	options  RollbackOptions
-	leader   stream
+	leader   *remote.Stream
 	wanted   wire.RollbackState
 	state    io.Reader      // the snapshot stream that wanted describes; nil until a server has executed the entries
 	entries  *backupEntries // nil if the backup has none to execute
@@ -152,35 +153,35 @@ type rollback struct {
 }
 
 // describedStep sends a step whose data is the description of the state.
-func (s *rollback) describedStep(ctx context.Context, to *stream, retryFor time.Duration, step wire.Rollback) (_ uint64, err error) {
+func (s *rollback) describedStep(ctx context.Context, to *remote.Stream, retryFor time.Duration, step wire.Rollback) (_ uint64, err error) {
 	if step.Data, err = wire.EncodeClientValue(s.wanted); err != nil {
 		return 0, err
 	}
-	return to.runStep(ctx, retryFor, step)
+	return s.runStep(ctx, to, retryFor, step)
 }
 
 func (s *rollback) checkWithLeader(ctx context.Context) error {
-	_, err := s.describedStep(ctx, &s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackCheck, Upload: s.uploadID})
+	_, err := s.describedStep(ctx, s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackCheck, Upload: s.uploadID})
 	return err
 }
 
 // uploadAndTry uploads the state, runs the trial restore, and returns the hash that the trial computed.
-func (s *rollback) uploadAndTry(ctx context.Context, trier backupSource) (hash uint64, err error) {
+func (s *rollback) uploadAndTry(ctx context.Context, trier remote.Answer) (hash uint64, err error) {
 	if err := s.prepareTrialServer(ctx, trier); err != nil {
 		return 0, err
 	}
-	if s.uploadID, err = s.describedStep(ctx, &s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackBegin, Hash: rand.Uint64()}); err != nil {
+	if s.uploadID, err = s.describedStep(ctx, s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackBegin, Hash: rand.Uint64()}); err != nil {
 		return 0, err
 	}
 	defer s.keepUploadOpen(ctx)()
 	link := s.linkTo(trier)
-	defer link.close()
+	defer link.Close()
 	if s.entries != nil {
-		if err := s.replayOn(ctx, link, trier.server); err != nil {
+		if err := s.replayOn(ctx, link, trier.Server); err != nil {
 			return 0, err
 		}
 	}
-	if err := s.sendParts(ctx, &s.leader, wire.RollbackPart, s.state, int64(s.wanted.Bytes)); err != nil {
+	if err := s.sendParts(ctx, s.leader, wire.RollbackPart, s.state, int64(s.wanted.Bytes)); err != nil {
 		return 0, err
 	}
 	// The trial may stop a server. Check again that no other server has failed during the upload.
@@ -188,20 +189,20 @@ func (s *rollback) uploadAndTry(ctx context.Context, trier backupSource) (hash u
 		return 0, err
 	}
 	if hash, err = s.describedStep(ctx, link, restoreRetryMax, wire.Rollback{Op: wire.RollbackTry, Upload: s.uploadID}); err != nil {
-		return 0, fmt.Errorf("the trial restore on server %d failed (if that server has stopped, start it again): %w", trier.server, err)
+		return 0, fmt.Errorf("the trial restore on server %d failed (if that server has stopped, start it again): %w", trier.Server, err)
 	}
 	return hash, nil
 }
 
-func (s *rollback) linkTo(server backupSource) *stream {
-	return &stream{client: s.client, cluster: s.leader.cluster, address: server.address}
+func (s *rollback) linkTo(server remote.Answer) *remote.Stream {
+	return &remote.Stream{Dialer: s.client.dialer(), Cluster: s.leader.Cluster, Address: server.Address}
 }
 
 // chooseTrialServer returns the server for the trial restore, which also executes the backup's entries.
-func (s *rollback) chooseTrialServer(ctx context.Context) (backupSource, error) {
-	servers, err := s.client.workingServers(ctx)
+func (s *rollback) chooseTrialServer(ctx context.Context) (remote.Answer, error) {
+	servers, err := s.client.servers().WorkingServers(ctx)
 	if err != nil {
-		return backupSource{}, err
+		return remote.Answer{}, err
 	}
 	if s.entries != nil {
 		return s.chooseReplayServer(ctx, servers)
@@ -210,26 +211,26 @@ func (s *rollback) chooseTrialServer(ctx context.Context) (backupSource, error) 
 }
 
 // prepareTrialServer makes a server take the snapshot from which it returns to the current state after the trial.
-func (s *rollback) prepareTrialServer(ctx context.Context, trier backupSource) error {
+func (s *rollback) prepareTrialServer(ctx context.Context, trier remote.Answer) error {
 	// The snapshot is retried for a second, because a follower refuses it until it has executed the end of an earlier
 	// upload.
 	for began := time.Now(); ; {
-		_, err := s.client.TakeSnapshot(ctx, trier.address)
-		if !errors.Is(err, ErrSnapshot) || time.Since(began) >= time.Second || !sleep(ctx, stepPause) {
+		_, err := s.client.TakeSnapshot(ctx, trier.Address)
+		if !errors.Is(err, ErrSnapshot) || time.Since(began) >= time.Second || !remote.Sleep(ctx, stepPause) {
 			return err
 		}
 	}
 }
 
 // sendParts sends total bytes in steps of the given kind.
-func (s *rollback) sendParts(ctx context.Context, to *stream, op wire.RollbackOp, from io.Reader, total int64) error {
-	buf := make([]byte, max(1, min(rollbackPartBytes, s.leader.hello.CommandBytesMax-wire.RollbackOverhead)))
+func (s *rollback) sendParts(ctx context.Context, to *remote.Stream, op wire.RollbackOp, from io.Reader, total int64) error {
+	buf := make([]byte, max(1, min(rollbackPartBytes, s.leader.Hello.CommandBytesMax-wire.RollbackOverhead)))
 	for sent := int64(0); sent < total; {
 		part := buf[:min(int64(len(buf)), total-sent)]
 		if _, err := io.ReadFull(from, part); err != nil {
 			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, total, err)
 		}
-		have, err := to.runStep(ctx, stepRetryMax, wire.Rollback{Op: op, Upload: s.uploadID, Offset: uint64(sent), Data: part})
+		have, err := s.runStep(ctx, to, stepRetryMax, wire.Rollback{Op: op, Upload: s.uploadID, Offset: uint64(sent), Data: part})
 		if err != nil {
 			return err
 		}
@@ -248,14 +249,15 @@ func (s *rollback) sendParts(ctx context.Context, to *stream, op wire.RollbackOp
 func (s *rollback) keepUploadOpen(ctx context.Context) (stop func()) {
 	const every = wire.UploadIdle / 6
 	ctx, cancel := context.WithCancel(ctx)
-	link := stream{client: s.client, cluster: s.leader.cluster, toLeader: true}
+	link := s.client.servers().Leader()
+	link.Cluster = s.leader.Cluster
 	var running sync.WaitGroup
 	running.Go(func() {
-		defer link.close()
-		for sleep(ctx, every) {
+		defer link.Close()
+		for remote.Sleep(ctx, every) {
 			brief, end := context.WithTimeout(ctx, every)
 			// Errors are ignored here. If the upload expires because of them, the next step reports that.
-			_, _ = link.runStep(brief, every, wire.Rollback{Op: wire.RollbackPart, Upload: s.uploadID})
+			_, _ = s.runStep(brief, link, every, wire.Rollback{Op: wire.RollbackPart, Upload: s.uploadID})
 			end()
 		}
 	})
@@ -270,9 +272,9 @@ func (s *rollback) cancelUpload(ctx context.Context) error {
 	if s.uploadID == 0 {
 		return nil
 	}
-	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), defaultDialTimeout)
+	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), remote.DefaultDialTimeout)
 	defer end()
-	_, err := s.leader.runStep(ctx, stepRetryMax, wire.Rollback{Op: wire.RollbackCancel, Upload: s.uploadID})
+	_, err := s.runStep(ctx, s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackCancel, Upload: s.uploadID})
 	if err == nil || errors.Is(err, ErrRollback) { // ErrRollback means that the upload is already closed
 		return nil
 	}
@@ -280,19 +282,19 @@ func (s *rollback) cancelUpload(ctx context.Context) error {
 }
 
 // runStep sends one step of a rollback, and retries until the step has a result or has kept failing for retryFor.
-// Afterwards, maybeExecuted reports whether any of the attempts may have been executed.
-func (s *stream) runStep(ctx context.Context, retryFor time.Duration, step wire.Rollback) (result uint64, err error) {
-	err = s.runStepInto(ctx, retryFor, step, &result)
+// Afterwards, MaybeExecuted reports whether any of the attempts may have been executed.
+func (s *rollback) runStep(ctx context.Context, to *remote.Stream, retryFor time.Duration, step wire.Rollback) (result uint64, err error) {
+	err = s.runStepInto(ctx, to, retryFor, step, &result)
 	return result, err
 }
 
 // runStepInto is like runStep for a result of any type.
-func (s *stream) runStepInto(ctx context.Context, retryFor time.Duration, step wire.Rollback, result any) error {
-	s.maybeExecuted = false
+func (s *rollback) runStepInto(ctx context.Context, to *remote.Stream, retryFor time.Duration, step wire.Rollback, result any) error {
+	to.MaybeExecuted = false
 	request := wire.ClientRequest{Method: wire.MethodRollback, Group: s.client.group(), Body: wire.AppendRollback(nil, step)}
 	var firstFailure time.Time
 	for {
-		err := s.callAndDecode(ctx, request, result)
+		err := to.CallAndDecode(ctx, request, result)
 		if firstFailure.IsZero() {
 			firstFailure = time.Now()
 		}
@@ -300,18 +302,18 @@ func (s *stream) runStepInto(ctx context.Context, retryFor time.Duration, step w
 		switch code := wire.CodeOf(err); {
 		case err == nil:
 			return nil
-		case isUnknownMethod(err):
+		case remote.IsUnknownMethod(err):
 			return fmt.Errorf("a server's version does not support restoring a backup into a running cluster; upgrade all servers: %w", err)
 		case code.Class() == wire.ClassUsage, code.Lasts(), time.Since(firstFailure) >= retryFor:
 			return err
 		case ctx.Err() != nil && errors.Is(err, context.Cause(ctx)):
 			return err
-		case !s.toLeader && !busy: // the trial restore may have stopped the server, so it must not be repeated
+		case !to.FollowsLeader() && !busy: // the trial restore may have stopped the server, so it must not be repeated
 			return errors.Join(context.Cause(ctx), err)
 		case !busy:
-			s.close() // the next attempt looks for the leader again
+			to.Close() // the next attempt looks for the leader again
 		}
-		if !sleep(ctx, stepPause) {
+		if !remote.Sleep(ctx, stepPause) {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}

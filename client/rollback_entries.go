@@ -10,6 +10,7 @@ import (
 	"math"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -105,30 +106,30 @@ func (e *backupEntries) copyTo(to io.Writer, visit func(raft.Block) error) (back
 }
 
 // chooseReplayServer returns the first server that can execute the backup's entries.
-func (s *rollback) chooseReplayServer(ctx context.Context, servers []backupSource) (backupSource, error) {
+func (s *rollback) chooseReplayServer(ctx context.Context, servers []remote.Answer) (remote.Answer, error) {
 	needs, err := wire.EncodeClientValue(s.entries.needs)
 	if err != nil {
-		return backupSource{}, err
+		return remote.Answer{}, err
 	}
 	var reasons error
 	for _, server := range servers {
 		link := s.linkTo(server)
-		_, err := link.runStep(ctx, stepRetryMax, wire.Rollback{Op: wire.RollbackCanReplay, Data: needs})
-		link.close()
+		_, err := s.runStep(ctx, link, stepRetryMax, wire.Rollback{Op: wire.RollbackCanReplay, Data: needs})
+		link.Close()
 		switch {
 		case err == nil || ctx.Err() != nil:
 			return server, err
 		case errors.Is(err, ErrMalformed):
 			err = errors.New("its version of oarlock is too old: upgrade it")
 		}
-		reasons = errors.Join(reasons, fmt.Errorf("server %d: %w", server.server, err))
+		reasons = errors.Join(reasons, fmt.Errorf("server %d: %w", server.Server, err))
 	}
-	return backupSource{}, fmt.Errorf("no server can execute the backup's log entries:\n%w\nalternatively, set RollbackOptions.Machine "+
+	return remote.Answer{}, fmt.Errorf("no server can execute the backup's log entries:\n%w\nalternatively, set RollbackOptions.Machine "+
 		"in Go, or create a temporary cluster with `oarlock init --from-backup` and roll back to a backup of that cluster", reasons)
 }
 
 // replayOn makes a server execute the backup's entries, and sets s.state and s.wanted to the result.
-func (s *rollback) replayOn(ctx context.Context, link *stream, server raft.ServerID) error {
+func (s *rollback) replayOn(ctx context.Context, link *remote.Stream, server raft.ServerID) error {
 	if err := s.storeBackup(ctx, link); err != nil {
 		return fmt.Errorf("sending the backup to server %d: %w", server, err)
 	}
@@ -138,7 +139,7 @@ func (s *rollback) replayOn(ctx context.Context, link *stream, server raft.Serve
 	}
 	var got wire.RollbackState
 	step := wire.Rollback{Op: wire.RollbackReplay, Upload: s.uploadID, Offset: uint64(s.entries.bytes)}
-	if err := link.runStepInto(ctx, restoreRetryMax, step, &got); err != nil {
+	if err := s.runStepInto(ctx, link, restoreRetryMax, step, &got); err != nil {
 		return fmt.Errorf("executing the backup's entries on server %d failed (if that server has stopped, start it again): %w", server, err)
 	}
 	if want := s.wanted; got.Index != want.Index || got.Term != want.Term || got.Time != want.Time || got.Version != want.Version {
@@ -147,18 +148,18 @@ func (s *rollback) replayOn(ctx context.Context, link *stream, server raft.Serve
 	}
 	s.wanted.Bytes, s.wanted.Checksum, s.wanted.Replayed = got.Bytes, got.Checksum, true
 	err := s.checkWithLeader(ctx)
-	s.wanted.Replayed, s.state = false, &replayedState{ctx: ctx, link: link, uploadID: s.uploadID}
+	s.wanted.Replayed, s.state = false, &replayedState{ctx: ctx, link: link, rollback: s}
 	return err
 }
 
-func (s *rollback) storeBackup(ctx context.Context, link *stream) error {
+func (s *rollback) storeBackup(ctx context.Context, link *remote.Stream) error {
 	from, to := io.Pipe()
 	copied := make(chan struct{})
 	go func() {
 		var err error
 		defer close(copied)
 		defer func() { _ = to.CloseWithError(err) }() // closing a pipe never fails
-		defer recoverAsError(&err)
+		defer remote.RecoverAsError(&err)
 		_, err = s.entries.copyTo(to, func(raft.Block) error { return nil })
 	}()
 	defer func() {
@@ -171,8 +172,8 @@ func (s *rollback) storeBackup(ctx context.Context, link *stream) error {
 // replayedState reads the state that a server has computed from the backup's entries.
 type replayedState struct {
 	ctx      context.Context
-	link     *stream
-	uploadID uint64
+	link     *remote.Stream
+	rollback *rollback
 	offset   uint64
 	unread   []byte
 }
@@ -181,8 +182,8 @@ type replayedState struct {
 func (r *replayedState) Read(p []byte) (int, error) {
 	if len(r.unread) == 0 {
 		var part []byte
-		step := wire.Rollback{Op: wire.RollbackRead, Upload: r.uploadID, Offset: r.offset}
-		if err := r.link.runStepInto(r.ctx, stepRetryMax, step, &part); err != nil {
+		step := wire.Rollback{Op: wire.RollbackRead, Upload: r.rollback.uploadID, Offset: r.offset}
+		if err := r.rollback.runStepInto(r.ctx, r.link, stepRetryMax, step, &part); err != nil {
 			return 0, err
 		}
 		if len(part) == 0 {

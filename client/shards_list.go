@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -156,7 +157,7 @@ func (c *Client) watchCatalog(ctx context.Context, check func(*catalog.State) (p
 			return err
 		}
 		// A large catalog takes long to read, and its leader has other work.
-		if !sleep(ctx, min(max(2*catalogPause, 4*time.Since(began)), 2*time.Second)) {
+		if !remote.Sleep(ctx, min(max(2*catalogPause, 4*time.Since(began)), 2*time.Second)) {
 			return fmt.Errorf("%w: %s", context.Cause(ctx), last)
 		}
 	}

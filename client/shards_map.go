@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -114,7 +115,7 @@ func (s *Shards) reloadWhileDoubted() {
 		if s.reload(raft.Stale) || s.reload(raft.Linearizable) {
 			pause = reloadPauseMin
 		}
-		if !sleep(h.open, pause) {
+		if !remote.Sleep(h.open, pause) {
 			return
 		}
 	}
@@ -124,7 +125,7 @@ func (s *Shards) reloadWhileDoubted() {
 // cannot show that the set was deleted. After an error, the calls that still fail ask for the next reload.
 func (s *Shards) reload(level raft.Level) (changed bool) {
 	h := s.hub
-	ctx, cancel := context.WithTimeout(h.open, h.dialTimeout())
+	ctx, cancel := context.WithTimeout(h.open, h.dialer().Timeout())
 	defer cancel()
 	a, err := catalog.Ask(ctx, h.Group(catalog.Group), catalog.Request{Map: s.name}, Consistency{Level: level})
 	switch {
@@ -140,14 +141,14 @@ func (s *Shards) reload(level raft.Level) (changed bool) {
 // verify judges the ErrNoGroup that all servers have returned for a group that is in no map. The calls fail only if the
 // group does not exist. Otherwise it is on servers that are down or unknown.
 func (h *hub) verify(g *groupCore) {
-	ctx, cancel := context.WithTimeout(h.open, 2*h.dialTimeout())
+	ctx, cancel := context.WithTimeout(h.open, 2*h.dialer().Timeout())
 	defer cancel()
 	h.mu.Lock()
 	calls := g.missingFor
 	h.mu.Unlock()
 	exists, err := h.groupExists(ctx, g.id)
 	if exists || err != nil {
-		sleep(h.open, h.mux.options.BackoffMax)
+		remote.Sleep(h.open, h.mux.options.BackoffMax)
 	}
 	h.change(func() {
 		if !exists && (err == nil || errors.Is(err, ErrDenied)) && g.missing != nil && g.ended == nil {
@@ -218,7 +219,7 @@ func (h *hub) readMap(ctx context.Context, name string) (a catalog.Answer, err e
 		return a, err
 	}
 	c, request := h.Group(catalog.Group), catalog.Request{Map: name}
-	for wait := slowServerWaitWithin(ctx); ; wait *= 2 {
+	for wait := remote.SlowServerWait(ctx); ; wait *= 2 {
 		limited, cancel := context.WithTimeout(ctx, wait)
 		a, err = catalog.Ask(limited, c, request)
 		cancel()

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -13,17 +14,17 @@ import (
 // snapshot is already up to date, no new snapshot is taken. No leader is needed. If the error matches ErrSnapshot, the
 // snapshot failed but the server keeps running.
 func (c *Client) TakeSnapshot(ctx context.Context, address string) (raft.Index, error) {
-	server := stream{client: c, address: address}
-	defer server.close()
+	server := remote.Stream{Dialer: c.dialer(), Address: address}
+	defer server.Close()
 	var taken wire.ClientSnapshot
-	err := server.callAndDecode(ctx, wire.ClientRequest{Method: wire.MethodSnapshot, Group: c.group()}, &taken)
+	err := server.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodSnapshot, Group: c.group()}, &taken)
 	if err == nil {
 		return raft.Index(taken.Index), nil
 	}
 	if cause := context.Cause(ctx); cause != nil {
 		err = cause
 	}
-	if isUnknownMethod(err) {
+	if remote.IsUnknownMethod(err) {
 		err = fmt.Errorf("the server's version does not support on-demand snapshots; upgrade the server: %w", err)
 	}
 	return 0, fmt.Errorf("client: taking a snapshot on %s: %w", address, err)

@@ -2,141 +2,24 @@ package client
 
 import (
 	"context"
-	"fmt"
-	"math"
-	"time"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
-	"github.com/oarlock/oarlock/raft"
 )
 
-// Status is the state of one server.
-type Status struct {
-	Server raft.ServerID
-	// Cluster is the id of the server's cluster, or zero if the server's version is too old to report it.
-	Cluster raft.ClusterID
-	// Store identifies the server's data directory. It is zero if the server's version is too old to report it.
-	Store raft.StoreID
-	// Groups contains the status of the client's group (Client.Status), or of each group that the server has opened
-	// (Client.ServerStatus).
-	Groups []GroupStatus
-	// UnopenedGroups lists the groups that are in the server's store, but that its application has not opened. Servers
-	// older than 0.3.0 do not report them.
-	UnopenedGroups []raft.GroupID
-	// Troubles lists server-wide problems that need an operator's attention, such as an expiring certificate. Each
-	// message says what to do.
-	Troubles []string
-	// Notes has remarks about the server's settings. They are not problems. Servers older than 0.4.0 report none.
-	Notes []string `json:",omitempty" msgpack:",omitempty"`
-	// Stopping is true if the server is shutting down. If it is the leader, it keeps serving until another server can
-	// take over.
-	Stopping bool
-	// Version is the oarlock version that the server runs, or empty if that version is too old to report it.
-	Version string
-	// Profiles has the names and tags of the server and of the members of Groups; that of the leader is
-	// Profiles[Groups[0].Leader]. Members that have announced none are left out. Servers older than 0.3.0 report none.
-	Profiles map[raft.ServerID]Profile `json:",omitempty" msgpack:",omitempty"`
-}
+// The types of a server's status. To read about their fields, follow the links, or run
+// `go doc github.com/oarlock/oarlock/internal/remote.Status`, for example.
+type (
+	// Status is the state of one server. See [remote.Status].
+	Status = remote.Status
+	// GroupStatus is what one server knows about one group. See [remote.GroupStatus].
+	GroupStatus = remote.GroupStatus
+	// Progress is the leader's view of a member's replication progress. See [remote.Progress].
+	Progress = remote.Progress
+)
 
 // Profile is the name and the tags that a member announces. See server.Profile.
 type Profile = wire.Profile
-
-// GroupStatus is what one server knows about one group. On a server that is not the leader, it may be out of date.
-type GroupStatus struct {
-	Group raft.GroupID
-	// Role is follower, pre-candidate, candidate or leader.
-	Role string
-	// Term is the server's current term.
-	Term raft.Term
-	// Leader is the leader of the current term, or 0 if unknown.
-	Leader raft.ServerID
-	// LeaderAddress is the leader's client address if known, otherwise its peer address.
-	// It is empty if neither is known.
-	LeaderAddress string
-	// First and Next are the bounds of the log: it holds the entries from First to Next - 1.
-	First, Next raft.Index
-	// Commit is the highest log index that the server knows to be committed. Applied is the highest index that its
-	// state machine has executed.
-	Commit, Applied raft.Index
-	// Born is true once the group has been bootstrapped on this server. Until then, the server takes no part in
-	// elections.
-	Born bool
-	// Missing lists the initial members that the server must still reach before bootstrap can complete.
-	Missing []raft.ServerID
-	// Fenced describes the failure that stopped the replica. It is empty while the replica is running.
-	Fenced string
-	// Refusal explains why a peer is rejecting this server's messages and how to fix that. It is normally empty.
-	Refusal string
-	// Membership is the latest membership known to the server. It is committed only if its index is at most Commit. Use
-	// Client.Members to get the committed membership.
-	Membership raft.MembershipAt
-	// Removed is true if the server was a member and has been removed.
-	Removed bool
-	// StorageHung is true if writes to the server's disk are pending and none has completed for an election timeout.
-	StorageHung bool
-	// DiskFull is true if the server's disk has no space left except the reserve. ApplyHung is true if its state machine
-	// has work but has executed nothing for an election timeout. Servers older than 0.3.0 report neither.
-	DiskFull, ApplyHung bool
-	// Transferring is true while this server is transferring leadership. Successor is the target of the transfer, or 0
-	// if no target has been chosen yet.
-	Transferring bool
-	Successor    raft.ServerID
-	// Priority is the server's priority in the configuration. Leadership moves to a server with a higher priority.
-	Priority uint8
-	// Progress contains the replication progress of the other members. Only a leader reports it.
-	Progress []Progress
-	// LostData is true if the server's store has lost data that the server had acknowledged. The server does not vote
-	// until its store is replaced. The Refusal field then contains instructions.
-	LostData bool
-	// NoSnapshot is the reason why the server cannot restore its state machine from local storage. It is normally
-	// empty. While it is set, the server waits for a snapshot from the leader.
-	NoSnapshot string
-	// LastTerm is the term of the last log entry, or 0 if the server's version is too old to report it. Elections
-	// compare logs by LastTerm first, then by Next.
-	LastTerm raft.Term
-	// Election describes the election status: either which peers have responded to this server's vote requests, or why
-	// this server is not starting an election. It is empty if there is a leader or if the server's version is too old
-	// to report it.
-	Election string
-	// Upgrade is the server's view of the active version. Only the leader reports what prevents the next step. Its
-	// Version is 0 if the server's version of oarlock is too old to report it.
-	Upgrade UpgradeStatus
-	// Checks is what the server knows from the state checks. It is zero if the server's version is too old to make them.
-	Checks CheckStatus
-	// History identifies the group's bootstrap record. Servers with different histories exchange no messages. It is
-	// empty until the bootstrap is complete, and if the server's version is too old to report it.
-	History string
-	// Applications has the name of the server's application, followed by the other names that the server admits while a
-	// change of the name is possible. An empty name means "has no name". The list is empty if the server's version is
-	// too old to report it. ApplicationRecorded is true once the server's store has recorded the first name.
-	Applications        []string
-	ApplicationRecorded bool
-	// LastBackup is the time of the last good backup (see Client.RecordBackup). It is zero if none was reported, and if
-	// the server's version is too old to report it.
-	LastBackup time.Time
-}
-
-// Progress is the leader's view of a member's replication progress.
-type Progress struct {
-	ID    raft.ServerID
-	Store raft.StoreID
-	// State is the replication mode: "probe" while the leader searches for the last matching entry, "stream" while it
-	// sends entries as they are appended, or "snapshot" while the member fetches a snapshot.
-	State string
-	// Match is the highest log index that the member is known to have persisted.
-	Match raft.Index
-	// Silent is the time since the member's last answer, or raft.Never if it has not answered this leader.
-	Silent time.Duration
-	// CaughtUp is true if a new member has received enough of the log to become a voter.
-	CaughtUp bool
-	// Left is true if the server has been removed from the group and the leader is still notifying it of the removal.
-	Left bool
-	// Applied is the highest log index that the member's state machine has executed, or 0 if unknown. Executing is true
-	// if that state machine is more than one election timeout behind in executing committed entries, for example after
-	// a restart.
-	Applied   raft.Index
-	Executing bool
-}
 
 // Status returns the state of the server that the client is connected to. That server is the leader, if the group has
 // one.
@@ -145,86 +28,13 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
-	return parseStatus(raw)
+	return remote.ParseStatus(raw)
 }
 
-func parseStatus(raw []byte) (Status, error) {
-	var answer wire.ClientStatus
-	if err := (&wire.ClientResponse{Result: raw}).ClientValue(&answer); err != nil {
-		return Status{}, err
-	}
-	return statusOf(&answer)
-}
-
-func statusOf(answer *wire.ClientStatus) (Status, error) {
-	s := Status{Server: raft.ServerID(answer.Server), Troubles: answer.Troubles, Notes: answer.Notes, Stopping: answer.Stopping, Version: answer.Version}
-	copy(s.Cluster[:], answer.Cluster)
-	copy(s.Store[:], answer.Store)
-	for _, id := range answer.Unopened {
-		s.UnopenedGroups = append(s.UnopenedGroups, raft.GroupID(id))
-	}
-	if len(answer.Profiles) > 0 {
-		s.Profiles = make(map[raft.ServerID]Profile)
-	}
-	for _, p := range answer.Profiles {
-		s.Profiles[raft.ServerID(p.ID)] = p.Profile
-	}
-	for _, g := range answer.Groups {
-		status, err := groupStatus(g)
-		if err != nil {
-			return Status{}, err
-		}
-		s.Groups = append(s.Groups, status)
-	}
-	return s, nil
-}
-
-func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
-	s = GroupStatus{
-		Group: raft.GroupID(g.Group), Role: g.Role, Term: raft.Term(g.Term), Leader: raft.ServerID(g.Leader),
-		LeaderAddress: g.LeaderAddress, First: raft.Index(g.First), Next: raft.Index(g.Next), Commit: raft.Index(g.Commit),
-		Applied: raft.Index(g.Applied), Born: g.Born, Fenced: g.Fenced, Refusal: g.Refusal,
-		NoSnapshot: g.NoSnapshot, Removed: g.Removed, LostData: g.LostData, StorageHung: g.StorageHung, Transferring: g.Transferring,
-		Successor: raft.ServerID(g.Successor), Priority: uint8(min(g.Priority, math.MaxUint8)),
-		LastTerm: raft.Term(g.LastTerm), Election: g.Election, DiskFull: g.DiskFull, ApplyHung: g.ApplyHung,
-		History: g.History, Applications: g.Applications, ApplicationRecorded: g.ApplicationRecorded,
-	}
-	if g.Upgrade != nil {
-		s.Upgrade = *g.Upgrade
-	}
-	if g.LastBackup != 0 {
-		s.LastBackup = time.Unix(0, g.LastBackup).UTC()
-	}
-	if g.Checks != nil {
-		s.Checks = *g.Checks
-	}
-	if s.Membership, err = g.Membership.MembershipAt(); err != nil {
-		return s, err
-	}
-	for _, p := range g.Progress {
-		one, err := progressOf(p)
-		if err != nil {
-			return s, err
-		}
-		s.Progress = append(s.Progress, one)
-	}
-	for _, id := range g.Missing {
-		s.Missing = append(s.Missing, raft.ServerID(id))
-	}
-	return s, nil
-}
-
-func progressOf(p wire.ClientProgress) (Progress, error) {
-	m := Progress{
-		ID: raft.ServerID(p.ID), State: p.State, Match: raft.Index(p.Match), Silent: time.Duration(p.Silent), CaughtUp: p.CaughtUp, Left: p.Left,
-		Applied: raft.Index(p.Applied), Executing: p.Executing,
-	}
-	if p.Silent < 0 {
-		m.Silent = raft.Never
-	}
-	if len(p.Store) != len(m.Store) {
-		return m, fmt.Errorf("%w: server %d has an invalid store id of %d bytes", wire.ErrMalformed, p.ID, len(p.Store))
-	}
-	copy(m.Store[:], p.Store)
-	return m, nil
+// ServerStatus returns the state of the server at the given client address. It makes one attempt on a connection of its
+// own, and needs no leader. Status.Groups lists all groups that the server has opened. If Options.Group is set, it
+// lists only that group, and is empty if the server has not opened it.
+func (c *Client) ServerStatus(ctx context.Context, address string) (Status, error) {
+	a := remote.Question{Dialer: c.dialer(), Group: c.options.Group}.Ask(ctx, address)
+	return a.Status, a.Err
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -43,28 +44,28 @@ func (c *Client) Upgrade(ctx context.Context, action UpgradeAction) (status Upgr
 	if action == UpgradeShow {
 		request.Method = wire.MethodUpgradeStatus
 	}
-	leader := stream{client: c, toLeader: true}
-	defer leader.close()
-	err = leader.callRepeatedly(ctx, request, &status)
+	leader := c.servers().Leader()
+	defer leader.Close()
+	err = c.callRepeatedly(ctx, leader, request, &status)
 	if action != UpgradeShow {
-		err = leader.withOutcome(err)
+		err = withOutcome(leader, err)
 	}
 	return status, err
 }
 
 // callRepeatedly sends an admin request. It retries until the request has a result, is refused for good, or has kept
-// failing for stepRetryMax.
-func (s *stream) callRepeatedly(ctx context.Context, request wire.ClientRequest, result any) error {
+// failing for stepRetryMax. A request to a chosen server is not repeated once it may have been executed.
+func (c *Client) callRepeatedly(ctx context.Context, s *remote.Stream, request wire.ClientRequest, result any) error {
 	var firstFailure time.Time
 	for {
-		err := s.callAndDecode(ctx, request, result)
+		err := s.CallAndDecode(ctx, request, result)
 		if firstFailure.IsZero() {
 			firstFailure = time.Now()
 		}
 		var mayHaveMoved bool
 		if wire.CodeOf(err) == wire.CodeNoGroup {
 			var ended error
-			if mayHaveMoved, ended = s.client.doubtShard(); ended != nil {
+			if mayHaveMoved, ended = c.doubtShard(); ended != nil {
 				return ended
 			}
 		}
@@ -72,35 +73,35 @@ func (s *stream) callRepeatedly(ctx context.Context, request wire.ClientRequest,
 		case err == nil:
 			return nil
 		case code.Class() == wire.ClassUsage, code.Class() == wire.ClassResult, code.Lasts(), code == wire.CodeNoGroup && !mayHaveMoved,
-			s.atMostOnce && s.maybeExecuted, time.Since(firstFailure) >= stepRetryMax:
-			return s.explainOldServer(err)
+			!s.FollowsLeader() && s.MaybeExecuted, time.Since(firstFailure) >= stepRetryMax:
+			return explainOldServer(s, err)
 		case ctx.Err() != nil && errors.Is(err, context.Cause(ctx)):
 			return err
 		case code != wire.CodeBusy:
-			s.close() // the next attempt looks for the leader again
+			s.Close() // the next attempt looks for the leader again
 		}
-		if !sleep(ctx, stepPause) {
+		if !remote.Sleep(ctx, stepPause) {
 			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
 		}
 	}
 }
 
 // explainOldServer adds the way out to the error of a server that lacks a method.
-func (s *stream) explainOldServer(err error) error {
-	if isUnknownMethod(err) {
+func explainOldServer(s *remote.Stream, err error) error {
+	if remote.IsUnknownMethod(err) {
 		return fmt.Errorf("server %d runs oarlock 0.2.0 or older, which has no upgrade commands and no state checks; "+
-			"upgrade the server first: %w", s.hello.Server, err)
+			"upgrade the server first: %w", s.Hello.Server, err)
 	}
 	return err
 }
 
 // withOutcome makes the error of a request with an effect match ErrUnknown if any attempt may have been executed.
 // Otherwise, wire.ClassOf reports the error as a refusal.
-func (s *stream) withOutcome(err error) error {
+func withOutcome(s *remote.Stream, err error) error {
 	switch {
 	case err == nil, errors.Is(err, ErrUnknown):
 		return err
-	case s.maybeExecuted:
+	case s.MaybeExecuted:
 		return fmt.Errorf("%w: %w", ErrUnknown, err)
 	case wire.ClassOf(err) == wire.ClassUnknown:
 		return fmt.Errorf("%w: %w", ErrNotSent, err)

@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -53,9 +54,9 @@ const (
 //
 // To abort any of the calls for state checks, cancel ctx; closing the Client does not abort them.
 func (c *Client) Check(ctx context.Context, action CheckAction) (result CheckResult, err error) {
-	leader := stream{client: c, toLeader: true}
-	defer leader.close()
-	err = leader.callRepeatedly(ctx, wire.ClientRequest{Method: wire.MethodCheck, Group: c.group(), Check: action}, &result)
+	leader := c.servers().Leader()
+	defer leader.Close()
+	err = c.callRepeatedly(ctx, leader, wire.ClientRequest{Method: wire.MethodCheck, Group: c.group(), Check: action}, &result)
 	return result, err
 }
 
@@ -67,7 +68,7 @@ func (c *Client) SaveStates(ctx context.Context, dir string) (result CheckResult
 		return result, nil, err
 	}
 	files = make(map[raft.ServerID]string)
-	servers := c.surveyCluster(ctx)
+	servers := c.servers().Survey(ctx)
 	for _, r := range result.Replicas {
 		path := filepath.Join(dir, fmt.Sprintf("group-%d-entry-%d-server-%d.backup", c.group(), result.Index, r.Server))
 		var failure error
@@ -94,27 +95,27 @@ func (c *Client) SaveStates(ctx context.Context, dir string) (result CheckResult
 // SavedState writes a state that a server has saved, in the format of a backup. The index is that of a Check with
 // CheckSave; such a state can be fetched only once. Index 0 selects the state that the latest ReplaceState has kept.
 func (c *Client) SavedState(ctx context.Context, server raft.ServerID, index raft.Index, to io.Writer) (backup.Info, error) {
-	info, err := c.downloadState(ctx, c.surveyCluster(ctx), server, index, to)
+	info, err := c.downloadState(ctx, c.servers().Survey(ctx), server, index, to)
 	if err != nil {
 		return info, fmt.Errorf("fetching a saved state from server %d: %w", server, err)
 	}
 	return info, nil
 }
 
-func (c *Client) downloadState(ctx context.Context, servers []backupSource, id raft.ServerID, index raft.Index, to io.Writer) (backup.Info, error) {
-	address, err := findServer(servers, id)
+func (c *Client) downloadState(ctx context.Context, servers []remote.Answer, id raft.ServerID, index raft.Index, to io.Writer) (backup.Info, error) {
+	address, err := remote.FindServer(servers, id)
 	if err != nil {
 		return backup.Info{}, err
 	}
-	download := &backupDownload{ctx: ctx, stream: &stream{client: c, address: address}}
-	defer download.stream.close()
+	download := &remote.Download{Context: ctx, Group: c.group(), Stream: &remote.Stream{Dialer: c.dialer(), Address: address}}
+	defer download.Stream.Close()
 	var opened wire.ClientBackup
 	request := wire.ClientRequest{Method: wire.MethodSavedStateOpen, Group: c.group(), Saved: index}
-	if err := download.stream.callAndDecode(ctx, request, &opened); err != nil {
-		return backup.Info{}, download.stream.explainOldServer(err)
+	if err := download.Stream.CallAndDecode(ctx, request, &opened); err != nil {
+		return backup.Info{}, explainOldServer(download.Stream, err)
 	}
-	download.id = opened.Backup
-	return download.copyTo(to)
+	download.ID = opened.Backup
+	return download.CopyBackup(to)
 }
 
 // ReleaseQuarantine makes a quarantined server serve again, although its state differs from the majority's. That state
@@ -143,11 +144,11 @@ func (c *Client) ReplaceState(ctx context.Context, server raft.ServerID, force b
 // callServer sends an admin request to one server. It repeats only a request that was refused: a second replacement
 // would keep the new state in place of the old one.
 func (c *Client) callServer(ctx context.Context, id raft.ServerID, request wire.ClientRequest, result any) error {
-	server := stream{client: c, atMostOnce: true}
-	defer server.close()
+	server := &remote.Stream{Dialer: c.dialer()}
+	defer server.Close()
 	var err error
-	if server.address, err = findServer(c.surveyCluster(ctx), id); err == nil {
-		err = server.callRepeatedly(ctx, request, result)
+	if server.Address, err = remote.FindServer(c.servers().Survey(ctx), id); err == nil {
+		err = c.callRepeatedly(ctx, server, request, result)
 	}
-	return server.withOutcome(err)
+	return withOutcome(server, err)
 }

@@ -1,0 +1,206 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Group finds the servers of one group.
+type Group struct {
+	Dialer
+	ID raft.GroupID
+	// Addresses returns the servers at which each survey begins.
+	Addresses func() []string
+	// Skip is Survey.Skip.
+	Skip map[string]error
+}
+
+// Leader returns a stream whose connections go to the group's current leader.
+func (g Group) Leader() *Stream { return &Stream{Dialer: g.Dialer, leaderOf: &g} }
+
+// Survey asks every server that it knows or learns of for the status of the group.
+func (g Group) Survey(ctx context.Context) []Answer {
+	s := Survey{
+		Question:  Question{Dialer: g.Dialer, Group: g.ID, NeedsGroup: true, Timeout: g.Timeout()},
+		Addresses: g.Addresses(), Skip: g.Skip, Discover: EveryMember,
+	}
+	return s.All(ctx)
+}
+
+// FindServer returns the address at which the server with the given id answers.
+func FindServer(found []Answer, id raft.ServerID) (address string, err error) {
+	var failures []error
+	var answered []Answer
+	for _, s := range found {
+		switch {
+		case s.Server == id && s.Err != nil:
+			return "", fmt.Errorf("%s: %w", s.Address, s.Err)
+		case s.Server == id:
+			answered = append(answered, s)
+		case s.Server == 0:
+			failures = append(failures, fmt.Errorf("%s: %w", s.Address, s.Err))
+		}
+	}
+	switch {
+	case len(answered) > 0:
+		return answered[0].Address, checkSameCluster(answered)
+	case len(failures) > 0:
+		return "", fmt.Errorf("%w: the server is unreachable: %w", wire.ErrNotSent, errors.Join(failures...))
+	}
+	return "", wire.Reword(wire.ErrMalformed, "the cluster has no server %d", id)
+}
+
+// Sources returns the servers that can make a backup, most suitable first.
+func (g Group) Sources(ctx context.Context, wanted raft.ServerID) ([]Answer, error) {
+	found := g.Survey(ctx)
+	if wanted == 0 {
+		if err := markStrays(found); err != nil {
+			return nil, err
+		}
+	}
+	var fit []Answer
+	for _, s := range found {
+		known := slices.ContainsFunc(fit, func(o Answer) bool { return o.Server == s.Server })
+		if s.Err == nil && s.unfitReason() == "" && !known && (wanted == 0 || s.Server == wanted) {
+			fit = append(fit, s)
+		}
+	}
+	slices.SortStableFunc(fit, func(a, b Answer) int {
+		return cmp.Or(cmp.Compare(a.rank(), b.rank()), cmp.Compare(b.Replica().Applied, a.Replica().Applied))
+	})
+	if len(fit) == 0 {
+		return nil, noSourceError(found, wanted)
+	}
+	return fit, checkSameCluster(fit)
+}
+
+// markStrays marks the servers that run another history than the cluster. It fails if it cannot tell
+// which history is the cluster's.
+func markStrays(found []Answer) error {
+	running := slices.DeleteFunc(slices.Clone(found), func(s Answer) bool { return s.history() == "" })
+	if err := checkSameCluster(running); err != nil {
+		return err
+	}
+	histories := make(map[raft.ServerID]string)
+	for _, s := range running {
+		histories[s.Server] = s.history()
+	}
+	chosen, err := wire.ChooseHistory(histories)
+	for i, s := range found {
+		if s.history() != "" && s.history() != chosen {
+			found[i].stray = true
+		}
+	}
+	return err
+}
+
+// rank sorts the leader after the followers, because followers are less busy. A quarantined server comes last: it
+// refuses backups and snapshots, but may be the leader that an admin request needs.
+func (a *Answer) rank() int {
+	switch {
+	case a.Replica().Checks.Quarantined:
+		return 2
+	case a.IsLeader():
+		return 1
+	}
+	return 0
+}
+
+// checkSameCluster fails if the servers belong to different clusters, because the client cannot tell which one is
+// meant.
+func checkSameCluster(fit []Answer) error {
+	for _, s := range fit {
+		if s.Cluster != fit[0].Cluster {
+			return fmt.Errorf("client: %s belongs to cluster %s, but %s belongs to cluster %s: all addresses must belong to the same cluster",
+				fit[0].Address, fit[0].Cluster, s.Address, s.Cluster)
+		}
+	}
+	return nil
+}
+
+// noSourceError returns an error that explains, for each server, why it cannot make a backup.
+func noSourceError(found []Answer, wanted raft.ServerID) error {
+	why := make([]error, 0, len(found))
+	for _, s := range found {
+		switch {
+		case s.Err != nil:
+			why = append(why, fmt.Errorf("%s: %w", s.Address, s.Err))
+		case !s.Replica().Born && s.Replica().Fenced == "": // Return ErrNoLeader, so that the caller waits for the bootstrap.
+			why = append(why, fmt.Errorf("%w: server %d at %s %s", wire.ErrNoLeader, s.Server, s.Address, s.unfitReason()))
+		case s.unfitReason() != "":
+			why = append(why, fmt.Errorf("server %d at %s %s", s.Server, s.Address, s.unfitReason()))
+		}
+	}
+	if wanted != 0 && len(why) == 0 {
+		return fmt.Errorf("client: the cluster has no server %d; choose one of its members", wanted)
+	}
+	if wanted != 0 {
+		return fmt.Errorf("client: server %d cannot be reached for a backup: %w", wanted, errors.Join(why...))
+	}
+	return fmt.Errorf("client: no server can make a backup: %w", errors.Join(why...))
+}
+
+// unfitReason returns why a server that has answered has no usable state of the group, or "".
+func (a *Answer) unfitReason() string {
+	switch g := a.Replica(); {
+	case a.stray:
+		return "runs a different history than most servers"
+	case g.Fenced != "":
+		return "has stopped: " + g.Fenced
+	case !g.Born:
+		return "is waiting for the other initial members"
+	case g.Removed:
+		return "was removed from the cluster"
+	case g.LostData:
+		return "has lost data that it had acknowledged"
+	case g.NoSnapshot != "":
+		return "has no state yet: " + g.NoSnapshot
+	}
+	return ""
+}
+
+// history returns the history that the server runs, or "" if it has none or was removed.
+func (a *Answer) history() string {
+	if g := a.Replica(); !g.Removed {
+		return g.History
+	}
+	return ""
+}
+
+// ClusterOf returns the cluster of the servers that have answered. It fails unless there is exactly one.
+func ClusterOf(found []Answer) (raft.ClusterID, error) {
+	answered := slices.DeleteFunc(slices.Clone(found), func(a Answer) bool { return a.Server == 0 })
+	if len(answered) == 0 {
+		return raft.ClusterID{}, noSourceError(found, 0)
+	}
+	return answered[0].Cluster, checkSameCluster(answered)
+}
+
+// WorkingServers returns the servers that respond and have a usable state, followers first.
+func (g Group) WorkingServers(ctx context.Context) ([]Answer, error) {
+	servers, err := g.Sources(ctx, 0)
+	if why := errors.Unwrap(err); why != nil {
+		err = fmt.Errorf("no server is available: %w", why)
+	}
+	return servers, err
+}
+
+// findLeader returns the address of a server that reports itself as the leader.
+func (g Group) findLeader(ctx context.Context) (address string, err error) {
+	servers, err := g.WorkingServers(ctx)
+	if err != nil {
+		return "", err
+	}
+	for _, s := range servers {
+		if s.IsLeader() {
+			return s.Address, nil
+		}
+	}
+	return "", wire.ErrNoLeader
+}

@@ -1,0 +1,159 @@
+package remote
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+const (
+	// laterPageFactor multiplies the timeout for the pages after the first. A server that has begun to send thousands of
+	// groups is busy, and must not count as down.
+	laterPageFactor = 10
+	// repeatPause is the pause between two attempts of a Question with Repeat.
+	repeatPause = 50 * time.Millisecond
+)
+
+// Question is a request for a server's status.
+type Question struct {
+	Dialer Dialer
+	// Group limits the status to one group. If it is 0, the status has all groups.
+	Group raft.GroupID
+	// NeedsGroup makes ErrNoGroup the answer of a server that has not opened Group. Otherwise a second request fetches
+	// the rest of that server's status.
+	NeedsGroup bool
+	// Timeout limits the wait for one server. If the server sends its groups in pages, each page extends it. 0 means no
+	// limit.
+	Timeout time.Duration
+	// Repeat asks again, until Timeout, if a server accepts the connection but is busy or closes it.
+	Repeat bool
+}
+
+// Answer is a server's status, or the reason why it has sent none.
+type Answer struct {
+	Address string
+	Status  Status // zero if Err is set
+	Err     error
+
+	// These fields are set if the server has accepted the connection, even if the request has then failed.
+	Server  raft.ServerID
+	Cluster raft.ClusterID
+	Members []wire.ClientAddress // the other servers that it knows, and itself
+	Paged   bool                 // it has so many groups that it sends them in pages
+
+	stray bool // set by markStrays if the server runs another history than the cluster
+}
+
+// Replica returns the status of the group that the question has named. It is zero if the server has reported none.
+func (a *Answer) Replica() GroupStatus {
+	if len(a.Status.Groups) == 0 {
+		return GroupStatus{}
+	}
+	return a.Status.Groups[0]
+}
+
+// IsLeader reports whether the server reports itself as the leader of a group in its status.
+func (a *Answer) IsLeader() bool {
+	return slices.ContainsFunc(a.Status.Groups, func(g GroupStatus) bool { return g.Leader == a.Server })
+}
+
+// Ask asks the server at a client address. It needs no leader.
+func (q Question) Ask(ctx context.Context, address string) Answer {
+	return q.ask(ctx, address, func() {})
+}
+
+// ask implements Ask. It calls onPaged before it reads a status in pages.
+func (q Question) ask(ctx context.Context, address string, onPaged func()) Answer {
+	if ctx.Err() != nil {
+		return Answer{Address: address, Err: fmt.Errorf("%w: %w", wire.ErrNotSent, context.Cause(ctx))}
+	}
+	limited, cancel := withTimeout(ctx, q.Timeout)
+	defer cancel()
+	for {
+		server := &Stream{Dialer: q.Dialer, Address: address}
+		a := Answer{Address: address, Err: server.Connect(limited)}
+		a.Server, a.Cluster, a.Members = raft.ServerID(server.Hello.Server), server.Cluster, server.Hello.Members
+		if a.Paged = q.Group == 0 && server.Hello.StatusPages; a.Paged {
+			onPaged()
+			a.Status, a.Err = q.readPages(ctx, server)
+		} else if a.Err == nil {
+			a.Status, a.Err = q.read(limited, server)
+		}
+		server.Close()
+		mayPass := a.Err != nil && !a.Paged && server.responses != nil && !RefusesClient(a.Err) && !errors.Is(a.Err, wire.ErrNoGroup)
+		if !q.Repeat || !mayPass || !Sleep(limited, repeatPause) {
+			return a
+		}
+	}
+}
+
+// RefusesClient reports whether an error means that the server would refuse any further attempt too.
+func RefusesClient(err error) bool {
+	return errors.Is(err, wire.ErrDenied) || errors.Is(err, wire.ErrCluster) || errors.Is(err, wire.ErrVersion)
+}
+
+// withTimeout is like context.WithTimeout, but sets no limit for 0.
+func withTimeout(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	if timeout == 0 {
+		return context.WithCancel(ctx)
+	}
+	return context.WithTimeout(ctx, timeout)
+}
+
+// read requests a status that fits into one response.
+func (q Question) read(ctx context.Context, server *Stream) (Status, error) {
+	response, err := server.Call(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: q.Group})
+	if errors.Is(err, wire.ErrNoGroup) && !q.NeedsGroup {
+		request := wire.ClientRequest{Method: wire.MethodStatus}
+		if server.Hello.StatusPages {
+			request = wire.ClientRequest{Method: wire.MethodStatusPage, Group: q.Group}
+		}
+		response, err = server.Call(ctx, request)
+	}
+	if err != nil {
+		return Status{}, err
+	}
+	status, err := ParseStatus(response.Result)
+	if q.Group != 0 {
+		status.Groups = slices.DeleteFunc(status.Groups, func(g GroupStatus) bool { return g.Group != q.Group })
+		status.UnopenedGroups = slices.DeleteFunc(status.UnopenedGroups, func(id raft.GroupID) bool { return id != q.Group })
+	}
+	return status, err
+}
+
+// readPages requests the status of all groups, one page at a time.
+func (q Question) readPages(ctx context.Context, server *Stream) (all Status, err error) {
+	for first, timeout := uint64(1), q.Timeout; ; timeout = laterPageFactor * q.Timeout {
+		var answer wire.ClientStatus
+		limited, cancel := withTimeout(ctx, timeout)
+		err := server.CallAndDecode(limited, wire.ClientRequest{Method: wire.MethodStatusPage, Group: raft.GroupID(first)}, &answer)
+		if cancel(); err != nil {
+			return Status{}, fmt.Errorf("%w (the server had sent %d of its many groups; it may need a longer timeout)", err, len(all.Groups))
+		}
+		page, err := statusOf(&answer)
+		switch {
+		case err != nil:
+			return Status{}, err
+		case first == 1:
+			all = page
+		case all.Profiles == nil:
+			all.Groups, all.Profiles = append(all.Groups, page.Groups...), page.Profiles
+		default:
+			all.Groups = append(all.Groups, page.Groups...)
+			maps.Copy(all.Profiles, page.Profiles)
+		}
+		if answer.Next == 0 {
+			return all, nil
+		}
+		if answer.Next <= first {
+			return Status{}, fmt.Errorf("%w: the page of the status from group %d is followed by group %d", wire.ErrMalformed, first, answer.Next)
+		}
+		first = answer.Next
+	}
+}

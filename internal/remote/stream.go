@@ -1,0 +1,252 @@
+package remote
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+const (
+	// DefaultDialTimeout is the default of Dialer.DialTimeout.
+	DefaultDialTimeout = 3 * time.Second
+	// DefaultSilenceMax is how long a stream waits for a silent server before it sends a ping. If the server stays
+	// silent for the same time again, the call fails.
+	DefaultSilenceMax = 5 * time.Second
+	// streamPingID is the request id of those pings. Calls count up from 1, so they do not use it.
+	streamPingID = 1 << 31
+)
+
+// Dialer has the settings of the connections to a cluster. client.Options documents the fields.
+type Dialer struct {
+	Dial             func(ctx context.Context, address string) (net.Conn, error)
+	Cluster          raft.ClusterID
+	DialTimeout      time.Duration
+	ResponseBytesMax int
+}
+
+// Timeout returns DialTimeout or its default.
+func (d Dialer) Timeout() time.Duration { return cmp.Or(d.DialTimeout, DefaultDialTimeout) }
+
+// Stream sends requests to one server, one at a time, on a connection of its own.
+//
+// It connects on its first call, and again on the first call after it has lost or closed its connection. It does not
+// retry a request. It is not safe for concurrent use.
+type Stream struct {
+	Dialer     Dialer
+	Address    string         // the server's address, unless the stream follows the leader
+	Cluster    raft.ClusterID // the cluster of every connection; if zero, the first connection sets it
+	SilenceMax time.Duration  // replaces DefaultSilenceMax for reads if it is not 0
+
+	Hello wire.ClientHello // the server's response to hello on the latest connection
+	// MaybeExecuted is set when a request was sent and the server did not refuse it. Only the owner clears it.
+	MaybeExecuted bool
+
+	leaderOf  *Group               // if not nil, each new connection goes to this group's current leader
+	conn      net.Conn             // nil while the stream is not connected
+	responses *wire.ResponseReader // nil until a dial has succeeded
+	lastID    uint32
+}
+
+// FollowsLeader reports whether the stream comes from Group.Leader.
+func (s *Stream) FollowsLeader() bool { return s.leaderOf != nil }
+
+// IsConnected reports whether the next call uses an existing connection.
+func (s *Stream) IsConnected() bool { return s.conn != nil }
+
+// Call sends a request and waits for the response, for as long as the server answers pings and ctx is not done. It
+// returns the server's error, if any, as err. The response is valid until the next call.
+func (s *Stream) Call(ctx context.Context, request wire.ClientRequest) (response wire.ClientResponse, err error) {
+	if ctx.Err() != nil {
+		return response, fmt.Errorf("%w: %w", wire.ErrNotSent, context.Cause(ctx))
+	}
+	if s.conn == nil {
+		if err := s.Connect(ctx); err != nil {
+			return response, err
+		}
+	}
+	response, err = s.exchange(ctx, request)
+	refused := response.Err != nil && !response.Notification && wire.ClassOf(response.Err) != wire.ClassUnknown
+	s.MaybeExecuted = s.MaybeExecuted || !refused
+	// Rejecting the result of a rollback step would hide that the step was executed.
+	if err == nil && request.Method != wire.MethodRollback {
+		err = CheckResultSize(&response, s.Dialer.ResponseBytesMax, false)
+	}
+	return response, err
+}
+
+// CallAndDecode is like Call, but decodes the result into the value that result points to.
+func (s *Stream) CallAndDecode(ctx context.Context, request wire.ClientRequest, result any) error {
+	response, err := s.Call(ctx, request)
+	if err != nil {
+		return err
+	}
+	return response.ClientValue(result)
+}
+
+// Connect opens a connection and checks that the server belongs to the expected cluster.
+func (s *Stream) Connect(ctx context.Context) error {
+	if !s.FollowsLeader() {
+		return s.connectTo(ctx, s.Address)
+	}
+	leader, err := s.leaderOf.findLeader(ctx)
+	if err != nil {
+		return err
+	}
+	if err := s.connectTo(ctx, leader); err != nil {
+		return fmt.Errorf("%s: %w", leader, err)
+	}
+	return nil
+}
+
+func (s *Stream) connectTo(ctx context.Context, address string) (err error) {
+	defer func() {
+		if err != nil {
+			s.Close()
+		}
+	}()
+	defer RecoverAsError(&err)
+	ctx, cancel := context.WithTimeout(ctx, s.Dialer.Timeout())
+	defer cancel()
+	conn, err := s.Dialer.Dial(ctx, address)
+	if err != nil {
+		return err
+	}
+	if conn == nil {
+		return fmt.Errorf("client: Dial returned neither a connection nor an error for %s", address)
+	}
+	s.conn, s.responses = conn, wire.NewResponseReader(conn, s.Dialer.ResponseBytesMax)
+	request := wire.ClientRequest{Method: wire.MethodHello, Version: wire.ClientVersion, Cluster: s.Dialer.Cluster}
+	response, err := s.exchange(ctx, request)
+	if err != nil {
+		return err
+	}
+	if s.conn == nil { // ctx ended just after the response had arrived
+		return context.Cause(ctx)
+	}
+	var hello wire.ClientHello
+	if err := response.ClientValue(&hello); err != nil {
+		return err
+	}
+	if len(hello.Cluster) != len(s.Cluster) {
+		return fmt.Errorf("%w: the server's response does not contain a valid cluster id", wire.ErrMalformed)
+	}
+	cluster := raft.ClusterID(hello.Cluster)
+	if !s.Cluster.IsZero() && cluster != s.Cluster {
+		return fmt.Errorf("%w: %s belongs to cluster %s, expected %s", wire.ErrCluster, address, cluster, s.Cluster)
+	}
+	s.Hello, s.Cluster = hello, cluster
+	return nil
+}
+
+// Close closes the connection, if there is one. The next call opens a new one.
+func (s *Stream) Close() {
+	if s.conn != nil {
+		_ = s.conn.Close() // no request is pending, so an error changes nothing
+		s.conn = nil
+	}
+}
+
+// exchange sends a request on the open connection and reads its response. Unless the server responds in the regular
+// way, exchange closes the connection, because the position in the byte stream is then unknown.
+func (s *Stream) exchange(ctx context.Context, request wire.ClientRequest) (response wire.ClientResponse, err error) {
+	conn := s.conn
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // this makes the pending read or write fail
+	s.lastID++
+	request.ID = s.lastID
+	if err = s.send(&request); err == nil {
+		response, err = s.receive(request.ID)
+	}
+	if interrupted := !stop(); interrupted || err != nil || response.Notification {
+		s.Close()
+	}
+	switch {
+	case err != nil && ctx.Err() != nil:
+		return wire.ClientResponse{}, fmt.Errorf("%w (the server did not answer)", context.Cause(ctx))
+	case err != nil:
+		return wire.ClientResponse{}, err
+	case response.Notification && response.Err == nil:
+		return response, wire.ErrMalformed
+	}
+	return response, response.Err
+}
+
+func (s *Stream) send(request *wire.ClientRequest) error {
+	if err := s.conn.SetWriteDeadline(time.Now().Add(DefaultSilenceMax)); err != nil {
+		return err
+	}
+	_, err := s.conn.Write(wire.AppendClientRequest(nil, request))
+	return err
+}
+
+// receive reads until the response with the given id or a notification arrives. It pings a silent server once.
+func (s *Stream) receive(id uint32) (wire.ClientResponse, error) {
+	for pinged := false; ; {
+		response, ok, err := s.responses.Next()
+		if err != nil || ok && (response.Notification || response.ID == id) {
+			return response, err
+		}
+		if ok {
+			continue // this was the response to a ping
+		}
+		if err := s.conn.SetReadDeadline(time.Now().Add(cmp.Or(s.SilenceMax, DefaultSilenceMax))); err != nil {
+			return response, err
+		}
+		switch err = s.responses.Fill(); {
+		case err == nil:
+			pinged = false
+		case errors.Is(err, os.ErrDeadlineExceeded) && pinged:
+			err = fmt.Errorf("the server is not responding: %w", err)
+		case errors.Is(err, os.ErrDeadlineExceeded):
+			pinged = true
+			err = s.send(&wire.ClientRequest{ID: streamPingID, Method: wire.MethodPing})
+		}
+		if err != nil {
+			return response, err
+		}
+	}
+}
+
+// IsUnknownMethod reports whether a server refused a request because its version lacks the method.
+func IsUnknownMethod(err error) bool {
+	var refusal *wire.RemoteError
+	return errors.As(err, &refusal) && refusal.Code == wire.CodeMalformed && strings.Contains(refusal.Text, "no method")
+}
+
+// Sleep waits for d. It returns false if ctx is done first.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+		return true
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// RecoverAsError turns a panic in the application's code, such as its Dial function, into an error. It must be deferred.
+func RecoverAsError(err *error) {
+	if r := recover(); r != nil {
+		*err = fmt.Errorf("client: panic: %v", r)
+	}
+}
+
+// CheckResultSize returns an error if the result of a successful response exceeds limit (0 means none) or was dropped.
+// A retry would get the same result, so the error is final. If hasEffect is set, it says that the request was executed.
+func CheckResultSize(r *wire.ClientResponse, limit int, hasEffect bool) error {
+	if r.DroppedBytes == 0 && (limit == 0 || r.ResultBytes() <= int64(limit)) {
+		return nil
+	}
+	outcome := wire.ErrAnswerTooLarge
+	if hasEffect {
+		outcome = wire.ErrResultTooLarge
+	}
+	return fmt.Errorf("%w: the response has %d bytes, but this client accepts at most %d; raise its ResponseBytesMax "+
+		"(response_bytes_max in C and Python)", outcome, r.ResultBytes(), limit)
+}
