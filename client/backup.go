@@ -2,15 +2,10 @@ package client
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"io"
-	"slices"
-	"time"
 
 	"github.com/oarlock/oarlock/backup"
-	"github.com/oarlock/oarlock/internal/remote"
-	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -47,23 +42,6 @@ type BackupOptions struct {
 	Partial bool
 }
 
-func (o BackupOptions) notify(format string, args ...any) {
-	if o.Notice != nil {
-		o.Notice(fmt.Sprintf(format, args...))
-	}
-}
-
-const (
-	// backupNoticeInterval is how often Backup reports that it is waiting for a server.
-	backupNoticeInterval = 15 * time.Second
-	// backupLeaderMax is how long Backup waits for a leader.
-	backupLeaderMax = 10 * time.Second
-	// backupRetryPause is the pause between two attempts.
-	backupRetryPause = 200 * time.Millisecond
-	// backupRateMin is the lowest rate limit, in bytes per second. At this rate, a part is read every 16 s.
-	backupRateMin = 64 << 10
-)
-
 // Backup streams a backup of the group to the given writer while the cluster keeps serving requests. If the cluster has
 // shards and Options.Group is not set, it covers the whole cluster instead (see BackupOptions.AllGroups). The backup
 // contains every write that was acknowledged before the call. Backup waits up to 10 s for a leader and uses a few MiB
@@ -77,7 +55,7 @@ const (
 // Use BackupFile to write the backup to a file safely, and config.Config.Restore to initialize the first server
 // of a new cluster from it.
 func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (backup.Info, error) {
-	return c.backupGroups(ctx, to, o, func(backup.Info) error { return nil })
+	return admin.Of(c).Backup(ctx, to, admin.BackupOptions(o))
 }
 
 // BackupFile is like Backup, but writes a file with backup.CreateFile. The file appears only when it is complete and
@@ -86,136 +64,24 @@ func (c *Client) Backup(ctx context.Context, to io.Writer, o BackupOptions) (bac
 //
 // BackupFile then calls RecordBackup. If that fails, the backup is still good, so the failure goes to o.Notice.
 func (c *Client) BackupFile(ctx context.Context, path string, o BackupOptions) (info backup.Info, err error) {
-	create := backup.ReplaceFile
-	accept := func(backup.Info) error { return nil }
-	if !o.Force {
-		create = backup.CreateFile
-		accept = func(planned backup.Info) error { return backup.CheckReplace(path, planned) }
-	}
-	err = create(path, func(to io.Writer) (err error) {
-		info, err = c.backupGroups(ctx, to, o, accept)
-		return err
-	})
-	if err != nil {
-		return backup.Info{}, err
-	}
-	if err := c.RecordBackup(ctx, info); err != nil {
-		o.notify("the backup is complete, but the servers will not show it as the last good backup: %v", err)
-	}
-	return info, nil
+	return admin.Of(c).BackupFile(ctx, path, admin.BackupOptions(o))
 }
 
-// errHasShards ends a backup of the default group that nobody has asked for by name, before it has written anything.
-var errHasShards = errors.New("client: the cluster has shards")
-
-// groupBackup is the backup of one group, which may be a part of a set.
-type groupBackup struct {
-	servers remote.Group
-	options BackupOptions
-	// wholeCluster is set if the backup stands for the whole cluster. It then fails with errHasShards if there are shards.
-	wholeCluster bool
-	// accept, if not nil, can refuse the planned backup before any server does work for it.
-	accept func(backup.Info) error
+// RecordBackup reports to the cluster that a backup has been verified and stored durably. Every server then shows
+// info.Taken as the time of the group's last good backup (GroupStatus.LastBackup), also after a restart. Servers ignore
+// the report if they know of a newer backup. BackupFile calls RecordBackup; call it yourself if you store the output of
+// Backup in another way. For a backup set, it reports each group.
+//
+// The call succeeds if at least one server has stored the report. Servers that were unreachable get it from the others.
+// The error matches errors.ErrUnsupported if all servers that responded are too old. The call is safe to retry.
+func (c *Client) RecordBackup(ctx context.Context, info backup.Info) error {
+	return admin.Of(c).RecordBackup(ctx, info)
 }
 
-// writeTo waits for a leader, and writes the backup.
-func (b groupBackup) writeTo(ctx context.Context, to io.Writer) (backup.Info, error) {
-	for began := time.Now(); ; {
-		download, err := b.openAnywhere(ctx)
-		if err == nil {
-			defer download.Stream.Close()
-			return download.CopyBackup(to)
-		}
-		if !errors.Is(err, ErrNoLeader) || ctx.Err() != nil || time.Since(began) >= backupLeaderMax {
-			return backup.Info{}, err
-		}
-		remote.Sleep(ctx, backupRetryPause)
-	}
-}
-
-// openAnywhere starts a backup on the most suitable server, and tries the other servers if that fails.
-func (b groupBackup) openAnywhere(ctx context.Context) (*remote.Download, error) {
-	sources, err := b.servers.Sources(ctx, b.options.Server)
-	if err != nil {
-		return nil, err
-	}
-	if b.wholeCluster && slices.ContainsFunc(sources, func(s remote.Answer) bool { return s.Replica().Upgrade.Catalog }) {
-		return nil, errHasShards
-	}
-	if b.accept != nil {
-		if err := b.accept(plannedBackup(sources[0].Cluster, b.servers.ID)); err != nil {
-			return nil, err
-		}
-	}
-	var refused []error
-	for i, s := range sources {
-		download := &remote.Download{
-			Context: ctx, Stream: &remote.Stream{Dialer: b.servers.Dialer, Address: s.Address, Cluster: s.Cluster},
-			Group: b.servers.ID, BytesPerSecondMax: b.options.BytesPerSecondMax, Progress: b.options.Progress,
-		}
-		err := b.open(download, s.Server)
-		if err == nil && b.wholeCluster {
-			err = refuseShards(ctx, download.Stream)
-		}
-		if err == nil {
-			return download, nil
-		}
-		if download.Stream.Close(); errors.Is(err, errHasShards) {
-			return nil, err
-		}
-		refused = append(refused, fmt.Errorf("server %d at %s: %w", s.Server, s.Address, err))
-		if ctx.Err() != nil {
-			break
-		}
-		if i+1 < len(sources) && !errors.Is(err, ErrNoLeader) {
-			b.options.notify("asking server %d, because the backup failed on %v", sources[i+1].Server, refused[i])
-		}
-	}
-	return nil, fmt.Errorf("client: the backup failed on every server: %w", errors.Join(refused...))
-}
-
-// open asks the server to start a backup. This takes as long as taking a snapshot.
-func (b groupBackup) open(d *remote.Download, server raft.ServerID) error {
-	if !b.options.FullSpeed {
-		if err := b.openWith(d, wire.MethodBackupOpenPaced, server); !remote.IsUnknownMethod(err) {
-			return err
-		}
-		b.options.notify("server %d makes the backup at full speed, because its version cannot yield to commands", server)
-	}
-	err := b.openWith(d, wire.MethodBackupOpen, server)
-	if remote.IsUnknownMethod(err) {
-		return fmt.Errorf("the server's version does not support backups; update it or choose a different server: %w", err)
-	}
-	return err
-}
-
-func (b groupBackup) openWith(d *remote.Download, method wire.Method, server raft.ServerID) error {
-	request := wire.ClientRequest{Method: method, Group: d.Group, History: b.options.History}
-	var opened wire.ClientBackup
-	ended := make(chan error, 1)
-	go func() { ended <- d.Stream.CallAndDecode(d.Context, request, &opened) }()
-	what := "take a snapshot"
-	if b.options.History {
-		what = "execute and save the acknowledged writes"
-	}
-	for waited := backupNoticeInterval; ; waited += backupNoticeInterval {
-		select {
-		case err := <-ended:
-			d.ID = opened.Backup
-			return err
-		case <-time.After(backupNoticeInterval):
-			b.options.notify("waiting for server %d to %s (%v so far)", server, what, waited)
-		}
-	}
-}
-
-// refuseShards returns errHasShards if the cluster has a catalog. Until it has opened the backup, a server may not have
-// executed the entry that says so, for example after a restart.
-func refuseShards(ctx context.Context, server *remote.Stream) error {
-	var status wire.ClientStatus
-	err := server.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: raft.DefaultGroup}, &status)
-	if err == nil && slices.ContainsFunc(status.Groups, func(g wire.ClientGroup) bool { return g.Upgrade != nil && g.Upgrade.Catalog }) {
-		return errHasShards
-	}
-	return err
+// TakeSnapshot makes the server at address take a snapshot and returns the last log index that the snapshot covers. It
+// blocks until the snapshot is durable, which can take a long time if the state is large. If the server's latest
+// snapshot is already up to date, no new snapshot is taken. No leader is needed. If the error matches ErrSnapshot, the
+// snapshot failed but the server keeps running.
+func (c *Client) TakeSnapshot(ctx context.Context, address string) (raft.Index, error) {
+	return admin.Of(c).TakeSnapshot(ctx, address)
 }

@@ -36,6 +36,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -134,6 +135,7 @@ func (o Options) checkAddresses() error {
 // Client sends commands and queries to one Raft group. It is safe for concurrent use. Concurrent proposals may be
 // executed in any order, but if proposal A returns before proposal B is made, B is executed after A.
 type Client struct {
+	adminHandle
 	options Options
 	start   time.Time
 	open    context.Context // ends the feeds when the client is closed
@@ -205,6 +207,7 @@ func New(o Options) (*Client, error) {
 
 func newClient(o Options, e engine) *Client {
 	c := &Client{options: o, start: time.Now(), engine: e, conns: make(map[connID]*conn), timerAt: never}
+	c.adminHandle = admin.NewHandle(adminCluster{c})
 	c.waiters = &sync.Pool{New: func() any { return &waiter{wakeup: make(chan struct{}, 1)} }}
 	c.timer = time.AfterFunc(time.Hour, c.tick)
 	c.timer.Stop()

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -74,6 +75,7 @@ func (h *hub) clientOf(g *groupCore) *Client {
 	if g.client == nil {
 		g.client = &Client{options: h.options, open: h.open, waiters: h.waiters, shared: g}
 		g.client.options.Group = g.id
+		g.client.adminHandle = admin.NewHandle(adminCluster{g.client})
 		g.client.hub.Store(h)
 	}
 	return g.client

@@ -2,26 +2,15 @@ package client
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"slices"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/remote"
-	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
 // ErrSeveralGroups means that an operation on the whole cluster was refused, because it would cover only the default
 // group. The message names the other groups. Set Options.Group to work on one group at a time.
-var ErrSeveralGroups = errors.New("the cluster has several groups")
-
-const (
-	// groupsWaitMax is how long Groups keeps trying while no server answers.
-	groupsWaitMax = 10 * time.Second
-	// groupsRetryPause is the pause between those attempts.
-	groupsRetryPause = 100 * time.Millisecond
-)
+var ErrSeveralGroups = admin.ErrSeveralGroups
 
 // RequireSingleGroup checks that an operation on this client's group, such as a membership change, covers the whole
 // cluster. If Groups finds a group other than raft.DefaultGroup, the error matches ErrSeveralGroups. If Options.Group
@@ -29,19 +18,7 @@ const (
 //
 // Shards count as groups. ChangeAllGroups covers them.
 func (c *Client) RequireSingleGroup(ctx context.Context) error {
-	if c.options.Group != 0 {
-		return nil
-	}
-	groups, err := c.Groups(ctx)
-	if err != nil {
-		return err
-	}
-	missed := slices.DeleteFunc(groups, func(g raft.GroupID) bool { return g == raft.DefaultGroup })
-	if len(missed) == 0 {
-		return nil
-	}
-	return fmt.Errorf("%w: this operation covers only group %d and would miss groups %s; nothing was done; "+
-		"repeat it for each group, and name the group", ErrSeveralGroups, raft.DefaultGroup, wire.NameGroups(missed))
+	return admin.Of(c).RequireSingleGroup(ctx)
 }
 
 // Groups returns the ids of the cluster's groups in ascending order, including groups that a server has stored but not
@@ -50,92 +27,62 @@ func (c *Client) RequireSingleGroup(ctx context.Context) error {
 //
 // If no server answers, Groups retries for up to 10 s or until ctx is done. The error then matches ErrNotSent.
 func (c *Client) Groups(ctx context.Context) ([]raft.GroupID, error) {
-	census, err := c.takeCensus(ctx)
-	return census.groups, err
+	return admin.Of(c).Groups(ctx)
 }
 
-// groupCensus is what the servers that answer have reported about their groups.
-type groupCensus struct {
-	groups  []raft.GroupID // in ascending order
-	opened  map[raft.StoreID]map[raft.GroupID]bool
-	leaders map[raft.GroupID]termLeader // of the highest term that a server has reported
-	catalog bool                        // set by groupsToCover if the cluster has a catalog
+// ApplicationGroups is like Groups, but leaves out the catalog and the shards. It reports whether there is a catalog.
+func (c *Client) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, hasCatalog bool, err error) {
+	return admin.Of(c).ApplicationGroups(ctx)
 }
 
-type termLeader struct {
-	term   raft.Term
-	server raft.ServerID
+// AllGroupsOptions are the settings of an admin request that covers all groups. The zero value is valid.
+type AllGroupsOptions struct {
+	// RetryTime is how long a group's request is repeated while its leader refuses it for a reason that may pass. For
+	// example, a leader needs an election timeout to notice that a server has stopped. Default: 2 s.
+	RetryTime time.Duration
+	// Progress is called after each group that is done, one call at a time. It may be nil.
+	Progress func(done, total int)
 }
 
-// note records a server's answer.
-func (c *groupCensus) note(s *Status) {
-	c.opened[s.Store] = openedGroups(s)
-	c.groups = append(c.groups, s.UnopenedGroups...)
-	for i := range s.Groups {
-		c.groups = append(c.groups, s.Groups[i].Group)
-		if g, known := &s.Groups[i], c.leaders[s.Groups[i].Group]; g.Term > known.term || g.Term == known.term && g.Leader != 0 {
-			c.leaders[g.Group] = termLeader{g.Term, g.Leader}
-		}
-	}
-	slices.Sort(c.groups)
-	c.groups = slices.Compact(c.groups)
+// TransferAllGroups transfers leadership in all groups, or in Options.Group if that is set. It returns the groups that
+// the request concerns, in ascending order.
+//
+// If from is not 0, the request concerns the groups that this server leads. If to is not 0, it concerns the groups in
+// which that server is a voter, and makes it their leader. Otherwise each leader chooses its successor. At least one of
+// the two must be given. With stepDown, a leader steps down even if no server can take over; to must then be 0.
+//
+// The catalog chooses the leaders of shards, so they are left out. If Options.Group is a shard, to must be given, and
+// becomes its preferred leader: see MoveShard.
+//
+// All groups are checked first. If the error matches ErrUnknown, some leaders may have changed. Repeat the call then.
+func (c *Client) TransferAllGroups(ctx context.Context, from, to raft.ServerID, stepDown bool, o AllGroupsOptions) ([]raft.GroupID, error) {
+	return admin.Of(c).TransferAllGroups(ctx, from, to, stepDown, admin.AllGroupsOptions(o))
 }
 
-// takeCensus asks all servers for their groups. It tries again for groupsWaitMax while none of them answers.
-func (c *Client) takeCensus(ctx context.Context) (groupCensus, error) {
-	for began := time.Now(); ; {
-		census, mayPass, err := c.tryCensus(ctx)
-		switch {
-		case !mayPass:
-			return census, err
-		case time.Since(began) >= groupsWaitMax:
-			return census, fmt.Errorf("%w: cannot list the cluster's groups: %w", ErrNotSent, err)
-		case !remote.Sleep(ctx, groupsRetryPause):
-			return census, fmt.Errorf("%w: %w (cannot list the cluster's groups: %w)", ErrNotSent, context.Cause(ctx), err)
-		}
-	}
+// GroupChange is one group's part of a membership change that covers all groups. See [admin.GroupChange].
+type GroupChange = admin.GroupChange
+
+// ChangeAllGroups makes a membership change in every group that it concerns, or in Options.Group if that is set. It
+// returns those groups in ascending order.
+//
+// A server is added to the groups that it has opened. If it has not opened a group that runs on all other voters of
+// the default group, the error matches ErrSeveralGroups. Every other change concerns the groups that have the server as
+// a member. A new store must have opened all groups in which it replaces an old one. MembershipChange.From needs a
+// single group.
+//
+// The catalog and the shards follow the default group, and the call waits for that; a new server gets its shards
+// afterwards. With a catalog, an added voter becomes a learner of the default group if that has five voters. Unless the
+// change is forced, a server with shards cannot be removed (see Drain), and a store is replaced only if all its shards
+// have a majority without it.
+//
+// Nothing is changed unless every leader accepts its plan. The change is atomic in each group, but not across groups.
+// The default group comes last. If the error matches ErrUnknown, some groups may have changed: repeat the call, which
+// continues the work. The other errors are those of ChangeMembership.
+func (c *Client) ChangeAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
+	return admin.Of(c).ChangeAllGroups(ctx, change, admin.AllGroupsOptions(o))
 }
 
-// tryCensus asks each server once. mayPass is set with an error that another attempt may not have.
-func (c *Client) tryCensus(ctx context.Context) (none groupCensus, mayPass bool, err error) {
-	survey := remote.Survey{Question: remote.Question{Dialer: c.dialer(), Timeout: c.dialer().Timeout()}}
-	if survey.Addresses, err = c.knownAddresses(); err != nil {
-		return none, false, err
-	}
-	survey.Discover = func(from *remote.Answer, id raft.ServerID) bool {
-		return from.Err == nil && id != from.Server && c.options.Addresses[id] == ""
-	}
-	census := groupCensus{opened: make(map[raft.StoreID]map[raft.GroupID]bool), leaders: make(map[raft.GroupID]termLeader)}
-	var failures error
-	for s := range survey.Answers(ctx) {
-		switch {
-		case s.Err == nil:
-			if census.note(&s.Status); s.IsLeader() {
-				survey.EndWithin(remote.SlowServerWait(ctx))
-			}
-		case ctx.Err() != nil:
-			return none, true, errors.Join(failures, errors.New("not every server has answered"))
-		case s.Paged || errors.Is(s.Err, ErrResultTooLarge):
-			// Fail instead of skipping this server: it runs, and may be the only one that has its many groups.
-			return none, false, fmt.Errorf("client: cannot list the groups of %s: %w", s.Address, s.Err)
-		default:
-			failures, mayPass = errors.Join(failures, fmt.Errorf("%s: %w", s.Address, s.Err)), mayPass || !remote.RefusesClient(s.Err)
-		}
-	}
-	switch {
-	case len(census.opened) > 0:
-		return census, false, nil
-	case mayPass && !errors.Is(failures, ErrDenied):
-		return none, true, failures
-	}
-	return none, false, fmt.Errorf("client: cannot list the cluster's groups: %w", failures)
-}
-
-// openedGroups returns the groups whose replicas run on the server.
-func openedGroups(s *Status) map[raft.GroupID]bool {
-	set := make(map[raft.GroupID]bool, len(s.Groups))
-	for i := range s.Groups {
-		set[s.Groups[i].Group] = s.Groups[i].Fenced == ""
-	}
-	return set
+// PlanAllGroups is a dry run of ChangeAllGroups. If a leader would refuse its part, the reason is in that group's plan.
+func (c *Client) PlanAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
+	return admin.Of(c).PlanAllGroups(ctx, change, admin.AllGroupsOptions(o))
 }

@@ -1,19 +1,11 @@
 package client
 
 import (
-	"bufio"
-	"bytes"
 	"context"
-	"errors"
-	"fmt"
 	"io"
-	"math/rand/v2"
-	"sync"
-	"time"
 
 	"github.com/oarlock/oarlock/backup"
-	"github.com/oarlock/oarlock/internal/remote"
-	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -32,16 +24,6 @@ type RollbackOptions struct {
 	Progress func(done, total int64)
 }
 
-const (
-	rollbackPartBytes = 512 << 10
-	// stepRetryMax is how long a failing step is retried, for example during an election.
-	stepRetryMax = 15 * time.Second
-	// restoreRetryMax replaces stepRetryMax for the steps that wait while a server restores a large state.
-	restoreRetryMax = 10 * time.Minute
-	// stepPause is the pause between two attempts of a step.
-	stepPause = 100 * time.Millisecond
-)
-
 // Rollback rolls a running group back to the state in a backup and returns the index of the log entry that replaced the
 // state. Earlier writes that are not in the backup are lost, and all sessions are closed. The membership is unchanged,
 // and log indexes, terms and cluster time keep increasing. All members must be reachable.
@@ -55,266 +37,15 @@ const (
 // unchanged. Rollback continues across leader changes and takes effect at most once. To abort it, cancel ctx; closing
 // the Client does not abort it.
 func (c *Client) Rollback(ctx context.Context, info backup.Info, state io.Reader, o RollbackOptions) (raft.Index, error) {
-	meta := info.Snapshot
-	if info.Last != meta.Index || meta.Size <= 0 {
-		return 0, fmt.Errorf("%w: the backup has log entries that must be executed first: use RollbackToEntry", ErrRollback)
-	}
-	if buffered, ok := state.(*bufio.Reader); o.DryRun && (!ok || buffered.Size() < wire.AppliedBytesMax) {
-		state = nil // the caller may pass the same reader again, so a dry run must not consume any of it
-	}
-	version, state := peekVersion(state)
-	s := &rollback{client: c, options: o, state: state, wanted: wire.RollbackState{
-		Version:     version,
-		Application: info.Application, Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time,
-		Bytes: uint64(meta.Size), Checksum: meta.Checksum,
-	}}
-	return s.run(ctx, info)
+	return admin.Of(c).Rollback(ctx, info, state, admin.RollbackOptions(o))
 }
 
-func (s *rollback) run(ctx context.Context, info backup.Info) (raft.Index, error) {
-	c, o := s.client, s.options
-	if group := info.Snapshot.Group; group != c.group() && !o.OtherGroup {
-		return 0, fmt.Errorf("%w: the backup belongs to group %d, but the client uses group %d", ErrRollback, group, c.group())
-	}
-	s.leader = c.servers().Leader()
-	defer s.leader.Close()
-	if err := s.checkWithLeader(ctx); err != nil {
-		return 0, withStateUnchanged(err)
-	}
-	if s.leader.Cluster != info.Cluster && !o.OtherCluster {
-		return 0, fmt.Errorf("%w: the backup belongs to cluster %s, but this is cluster %s: if that is intended, "+
-			"allow it with --other-cluster, or OtherCluster in Go", ErrRollback, info.Cluster, s.leader.Cluster)
-	}
-	if o.DryRun && s.entries == nil {
-		return 0, nil
-	}
-	trier, err := s.chooseTrialServer(ctx)
-	if err != nil {
-		return 0, withStateUnchanged(err)
-	}
-	if o.DryRun {
-		return 0, nil
-	}
-	hash, err := s.uploadAndTry(ctx, trier)
-	if err != nil {
-		return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
-	}
-	index, err := s.runStep(ctx, s.leader, restoreRetryMax, wire.Rollback{Op: wire.RollbackFinish, Upload: s.uploadID, Hash: hash})
-	switch {
-	case err == nil:
-		return raft.Index(index), nil
-	case s.leader.MaybeExecuted:
-		return 0, fmt.Errorf("%w: the cluster may have been set back to the backup; check its data before you try again: %w", ErrUnknown, err)
-	}
-	return 0, withStateUnchanged(errors.Join(err, s.cancelUpload(ctx)))
-}
-
-// peekVersion returns the application's version in a snapshot stream, or 0 if its group was not finalized. The returned
-// reader yields the whole stream. If the stream cannot be read, the upload or the trial restore reports that.
-func peekVersion(state io.Reader) (uint64, io.Reader) {
-	if state == nil {
-		return 0, nil
-	}
-	buffered := bufio.NewReaderSize(state, wire.AppliedBytesMax)
-	head, err := buffered.Peek(wire.AppliedBytesMax)
-	if err == nil {
-		return wire.SnapshotRules(head).Version, buffered
-	}
-	return wire.SnapshotRules(head).Version, io.MultiReader(bytes.NewReader(head), failedReader{err})
-}
-
-// failedReader repeats the error with which a stream has ended.
-type failedReader struct{ err error }
-
-// Read implements io.Reader.
-func (r failedReader) Read([]byte) (int, error) { return 0, r.err }
-
-// withStateUnchanged wraps the error of a rollback that has certainly not happened. The result never matches
-// ErrUnknown, even if the outcome of a preparatory step is unknown.
-func withStateUnchanged(err error) error {
-	if errors.Is(err, ErrUnknown) {
-		err = errors.New(err.Error())
-	}
-	if !errors.Is(err, ErrRollback) {
-		err = fmt.Errorf("%w: %w", ErrRollback, err)
-	}
-	return fmt.Errorf("%w; the cluster's state was not changed", err)
-}
-
-// rollback holds the state of one call to Client.Rollback or Client.RollbackToEntry.
-type rollback struct {
-	client   *Client
-	options  RollbackOptions
-	leader   *remote.Stream
-	wanted   wire.RollbackState
-	state    io.Reader      // the snapshot stream that wanted describes; nil until a server has executed the entries
-	entries  *backupEntries // nil if the backup has none to execute
-	uploadID uint64
-}
-
-// describedStep sends a step whose data is the description of the state.
-func (s *rollback) describedStep(ctx context.Context, to *remote.Stream, retryFor time.Duration, step wire.Rollback) (_ uint64, err error) {
-	if step.Data, err = wire.EncodeClientValue(s.wanted); err != nil {
-		return 0, err
-	}
-	return s.runStep(ctx, to, retryFor, step)
-}
-
-func (s *rollback) checkWithLeader(ctx context.Context) error {
-	_, err := s.describedStep(ctx, s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackCheck, Upload: s.uploadID})
-	return err
-}
-
-// uploadAndTry uploads the state, runs the trial restore, and returns the hash that the trial computed.
-func (s *rollback) uploadAndTry(ctx context.Context, trier remote.Answer) (hash uint64, err error) {
-	if err := s.prepareTrialServer(ctx, trier); err != nil {
-		return 0, err
-	}
-	if s.uploadID, err = s.describedStep(ctx, s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackBegin, Hash: rand.Uint64()}); err != nil {
-		return 0, err
-	}
-	defer s.keepUploadOpen(ctx)()
-	link := s.linkTo(trier)
-	defer link.Close()
-	if s.entries != nil {
-		if err := s.replayOn(ctx, link, trier.Server); err != nil {
-			return 0, err
-		}
-	}
-	if err := s.sendParts(ctx, s.leader, wire.RollbackPart, s.state, int64(s.wanted.Bytes)); err != nil {
-		return 0, err
-	}
-	// The trial may stop a server. Check again that no other server has failed during the upload.
-	if err := s.checkWithLeader(ctx); err != nil {
-		return 0, err
-	}
-	if hash, err = s.describedStep(ctx, link, restoreRetryMax, wire.Rollback{Op: wire.RollbackTry, Upload: s.uploadID}); err != nil {
-		return 0, fmt.Errorf("the trial restore on server %d failed (if that server has stopped, start it again): %w", trier.Server, err)
-	}
-	return hash, nil
-}
-
-func (s *rollback) linkTo(server remote.Answer) *remote.Stream {
-	return &remote.Stream{Dialer: s.client.dialer(), Cluster: s.leader.Cluster, Address: server.Address}
-}
-
-// chooseTrialServer returns the server for the trial restore, which also executes the backup's entries.
-func (s *rollback) chooseTrialServer(ctx context.Context) (remote.Answer, error) {
-	servers, err := s.client.servers().WorkingServers(ctx)
-	if err != nil {
-		return remote.Answer{}, err
-	}
-	if s.entries != nil {
-		return s.chooseReplayServer(ctx, servers)
-	}
-	return servers[0], nil
-}
-
-// prepareTrialServer makes a server take the snapshot from which it returns to the current state after the trial.
-func (s *rollback) prepareTrialServer(ctx context.Context, trier remote.Answer) error {
-	// The snapshot is retried for a second, because a follower refuses it until it has executed the end of an earlier
-	// upload.
-	for began := time.Now(); ; {
-		_, err := s.client.TakeSnapshot(ctx, trier.Address)
-		if !errors.Is(err, ErrSnapshot) || time.Since(began) >= time.Second || !remote.Sleep(ctx, stepPause) {
-			return err
-		}
-	}
-}
-
-// sendParts sends total bytes in steps of the given kind.
-func (s *rollback) sendParts(ctx context.Context, to *remote.Stream, op wire.RollbackOp, from io.Reader, total int64) error {
-	buf := make([]byte, max(1, min(rollbackPartBytes, s.leader.Hello.CommandBytesMax-wire.RollbackOverhead)))
-	for sent := int64(0); sent < total; {
-		part := buf[:min(int64(len(buf)), total-sent)]
-		if _, err := io.ReadFull(from, part); err != nil {
-			return fmt.Errorf("reading the state from the backup failed after %d of %d bytes: %w", sent, total, err)
-		}
-		have, err := s.runStep(ctx, to, stepRetryMax, wire.Rollback{Op: op, Upload: s.uploadID, Offset: uint64(sent), Data: part})
-		if err != nil {
-			return err
-		}
-		if sent += int64(len(part)); have != uint64(sent) {
-			return fmt.Errorf("size mismatch in backup upload %d: the cluster received %d bytes, but this client sent %d", s.uploadID, have, sent)
-		}
-		if s.options.Progress != nil {
-			s.options.Progress(sent, total)
-		}
-	}
-	return nil
-}
-
-// keepUploadOpen sends empty parts until stop is called, so that the upload does not expire. It waits only briefly for
-// each response, because a leader that runs the trial itself appends the part at once but responds after the trial.
-func (s *rollback) keepUploadOpen(ctx context.Context) (stop func()) {
-	const every = wire.UploadIdle / 6
-	ctx, cancel := context.WithCancel(ctx)
-	link := s.client.servers().Leader()
-	link.Cluster = s.leader.Cluster
-	var running sync.WaitGroup
-	running.Go(func() {
-		defer link.Close()
-		for remote.Sleep(ctx, every) {
-			brief, end := context.WithTimeout(ctx, every)
-			// Errors are ignored here. If the upload expires because of them, the next step reports that.
-			_, _ = s.runStep(brief, link, every, wire.Rollback{Op: wire.RollbackPart, Upload: s.uploadID})
-			end()
-		}
-	})
-	return func() {
-		cancel()
-		running.Wait()
-	}
-}
-
-// cancelUpload closes the upload, so that the servers take snapshots again. It runs even if ctx is done.
-func (s *rollback) cancelUpload(ctx context.Context) error {
-	if s.uploadID == 0 {
-		return nil
-	}
-	ctx, end := context.WithTimeout(context.WithoutCancel(ctx), remote.DefaultDialTimeout)
-	defer end()
-	_, err := s.runStep(ctx, s.leader, stepRetryMax, wire.Rollback{Op: wire.RollbackCancel, Upload: s.uploadID})
-	if err == nil || errors.Is(err, ErrRollback) { // ErrRollback means that the upload is already closed
-		return nil
-	}
-	return fmt.Errorf("backup upload %d could not be cancelled and will expire after %v: %s", s.uploadID, wire.UploadIdle, err.Error())
-}
-
-// runStep sends one step of a rollback, and retries until the step has a result or has kept failing for retryFor.
-// Afterwards, MaybeExecuted reports whether any of the attempts may have been executed.
-func (s *rollback) runStep(ctx context.Context, to *remote.Stream, retryFor time.Duration, step wire.Rollback) (result uint64, err error) {
-	err = s.runStepInto(ctx, to, retryFor, step, &result)
-	return result, err
-}
-
-// runStepInto is like runStep for a result of any type.
-func (s *rollback) runStepInto(ctx context.Context, to *remote.Stream, retryFor time.Duration, step wire.Rollback, result any) error {
-	to.MaybeExecuted = false
-	request := wire.ClientRequest{Method: wire.MethodRollback, Group: s.client.group(), Body: wire.AppendRollback(nil, step)}
-	var firstFailure time.Time
-	for {
-		err := to.CallAndDecode(ctx, request, result)
-		if firstFailure.IsZero() {
-			firstFailure = time.Now()
-		}
-		busy := errors.Is(err, ErrBusy)
-		switch code := wire.CodeOf(err); {
-		case err == nil:
-			return nil
-		case remote.IsUnknownMethod(err):
-			return fmt.Errorf("a server's version does not support restoring a backup into a running cluster; upgrade all servers: %w", err)
-		case code.Class() == wire.ClassUsage, code.Lasts(), time.Since(firstFailure) >= retryFor:
-			return err
-		case ctx.Err() != nil && errors.Is(err, context.Cause(ctx)):
-			return err
-		case !to.FollowsLeader() && !busy: // the trial restore may have stopped the server, so it must not be repeated
-			return errors.Join(context.Cause(ctx), err)
-		case !busy:
-			to.Close() // the next attempt looks for the leader again
-		}
-		if !remote.Sleep(ctx, stepPause) {
-			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
-		}
-	}
+// RollbackToEntry is like Rollback, but takes a whole backup, and rolls the group back to the state after its entry
+// `until`. Zero selects the backup's last entry. A dry run reads the backup, but executes nothing.
+//
+// One server, preferably a follower, executes the backup's log entries on its own state machine, and then returns to
+// the current state. It serves no requests meanwhile, and needs disk space for the backup and the resulting state. If
+// its state machine fails, that server stops and must be restarted.
+func (c *Client) RollbackToEntry(ctx context.Context, file io.ReaderAt, until raft.Index, o RollbackOptions) (raft.Index, error) {
+	return admin.Of(c).RollbackToEntry(ctx, file, until, admin.RollbackOptions(o))
 }

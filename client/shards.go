@@ -181,11 +181,11 @@ func (c *Client) startCatalog(ctx context.Context) error {
 
 // checkReservedIDs returns an error if the application has opened a group with an id that a catalog would own.
 func (c *Client) checkReservedIDs(ctx context.Context) error {
-	census, err := c.takeCensus(ctx)
+	groups, err := c.Groups(ctx)
 	if err != nil {
 		return err
 	}
-	taken := slices.DeleteFunc(census.groups, func(id raft.GroupID) bool { return id < catalog.Group })
+	taken := slices.DeleteFunc(groups, func(id raft.GroupID) bool { return id < catalog.Group })
 	if len(taken) == 0 {
 		return nil
 	}

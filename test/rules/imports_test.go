@@ -84,7 +84,8 @@ var plan = []importRule{
 		"server", "client", "raft", "statemachine", "persistentlog", "persistentlog/memlog", "persistentlog/vfsdir", "transport", "transport/memnet",
 	}},
 	{path: "internal/remote", floor: 3, may: []string{"backup", "raft", "internal/wire"}},
-	{path: "client", floor: 4, may: []string{"internal/remote", "feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog", "internal/placement"}},
+	{path: "internal/admin", floor: 4, may: []string{"backup", "raft", "internal/wire", "internal/remote", "internal/catalog", "internal/placement"}},
+	{path: "client", floor: 4, may: []string{"internal/admin", "internal/remote", "feed", "internal/feedread", "backup", "raft", "transport", "internal/wire", "internal/catalog"}},
 	{path: "archive", floor: 5, may: []string{"backup", "client", "raft", "internal/wire", "internal/apply", "internal/catalog"}},
 	{path: "sim", floor: 5, may: []string{
 		"feed", "internal/apply",

@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"cmp"
@@ -7,10 +7,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/oarlock/oarlock/internal/catalog"
-	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -41,9 +39,9 @@ type ShardInfo struct {
 // String returns the name of the shard, such as users/7.
 func (s ShardInfo) String() string { return fmt.Sprintf("%s/%d", s.Set, s.Shard) }
 
-// ListShards returns all shard sets, sorted by name. The list is empty if the cluster has never had one.
-func (c *Client) ListShards(ctx context.Context) ([]ShardSetInfo, error) {
-	state, err := c.currentCatalog(ctx)
+// ListShards implements client.Client.ListShards.
+func (a *Admin) ListShards(ctx context.Context) ([]ShardSetInfo, error) {
+	state, err := a.currentCatalog(ctx)
 	if errors.Is(err, errNeverSharded) {
 		return nil, nil
 	} else if err != nil {
@@ -119,48 +117,6 @@ func weaknessOf(state *catalog.State, r *catalog.Record) string {
 		}
 	}
 	return ""
-}
-
-var errNeverSharded = fmt.Errorf("%w: the cluster has never had one", ErrNoShards)
-
-// currentCatalog reads the catalog, or returns errNeverSharded.
-func (c *Client) currentCatalog(ctx context.Context) (state *catalog.State, err error) {
-	if stage, err := c.catalogStage(ctx); err != nil {
-		return nil, err
-	} else if !stage.Catalog {
-		return nil, errNeverSharded
-	}
-	err = c.watchCatalog(ctx, func(s *catalog.State) (string, error) {
-		state = s
-		return "", nil
-	})
-	return state, err
-}
-
-// watchCatalog reads the catalog until check fails, or reports that nothing is pending. If ctx ends first, the error
-// says what was pending.
-func (c *Client) watchCatalog(ctx context.Context, check func(*catalog.State) (pending string, err error)) error {
-	for last := "the catalog has not answered; check `oarlock status`"; ; {
-		began, pending := time.Now(), last
-		state, err := catalog.Load(ctx, c.Group(catalog.Group))
-		if err == nil {
-			pending, err = check(state)
-		} else if errors.Is(err, ErrNoGroup) { // A server that has just started or joined has yet to open the catalog.
-			err = nil
-		}
-		switch {
-		case err == nil && pending == "":
-			return nil
-		case err == nil:
-			last = pending
-		case ctx.Err() == nil:
-			return err
-		}
-		// A large catalog takes long to read, and its leader has other work.
-		if !remote.Sleep(ctx, min(max(2*catalogPause, 4*time.Since(began)), 2*time.Second)) {
-			return fmt.Errorf("%w: %s", context.Cause(ctx), last)
-		}
-	}
 }
 
 // MoveProgress says how far a drain or a balancing has come.

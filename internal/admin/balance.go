@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"context"
@@ -10,9 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// BalanceOptions are the settings of Balance. The zero value is valid.
+// BalanceOptions has the fields of client.BalanceOptions, which documents them.
 type BalanceOptions struct {
-	// Progress is called after each look at the catalog. It may be nil.
 	Progress func(MoveProgress)
 }
 
@@ -22,15 +21,13 @@ type ShardMove struct {
 	From, To ShardInfo
 }
 
-// Balance waits until no replica and no leader is left to move. The cluster balances its shards by itself, so the call
-// changes nothing. Servers that are down keep their replicas. If balancing is paused and would move something, the
-// error matches ErrPlacement.
-func (c *Client) Balance(ctx context.Context, o BalanceOptions) error {
-	if _, err := c.currentCatalog(ctx); err != nil {
+// Balance implements client.Client.Balance.
+func (a *Admin) Balance(ctx context.Context, o BalanceOptions) error {
+	if _, err := a.currentCatalog(ctx); err != nil {
 		return fmt.Errorf("balance the shards: %w", err)
 	}
-	err := c.watchCatalog(ctx, func(state *catalog.State) (string, error) {
-		if pending, err := c.pendingServers(ctx, state); pending != "" || err != nil {
+	err := a.watchCatalog(ctx, func(state *catalog.State) (string, error) {
+		if pending, err := a.pendingServers(ctx, state); pending != "" || err != nil {
 			return pending, err
 		}
 		var p MoveProgress
@@ -44,9 +41,9 @@ func (c *Client) Balance(ctx context.Context, o BalanceOptions) error {
 			return p.report(o.Progress), nil
 		}
 		if state.Paused && len(movesOf(state)) > 0 {
-			return "", fmt.Errorf("%w: balancing is paused; resume it with `oarlock balance --resume`", ErrPlacement)
+			return "", fmt.Errorf("%w: balancing is paused; resume it with `oarlock balance --resume`", catalog.ErrPlacement)
 		}
-		census, err := c.takeCensus(ctx)
+		census, err := a.takeCensus(ctx)
 		if err != nil {
 			return "", err
 		}
@@ -64,8 +61,8 @@ func (c *Client) Balance(ctx context.Context, o BalanceOptions) error {
 }
 
 // pendingServers says which change of the servers the catalog has yet to see.
-func (c *Client) pendingServers(ctx context.Context, state *catalog.State) (pending string, err error) {
-	if at, err := c.Group(raft.DefaultGroup).Members(ctx); err != nil || state.ServersIndex < at.Index {
+func (a *Admin) pendingServers(ctx context.Context, state *catalog.State) (pending string, err error) {
+	if at, err := a.group(raft.DefaultGroup).Members(ctx); err != nil || state.ServersIndex < at.Index {
 		return "the catalog has yet to learn the cluster's members", err
 	}
 	for _, s := range state.Servers {
@@ -85,10 +82,9 @@ func willMove(state, final *catalog.State, r *catalog.Record) bool {
 	return state.IsMoving(r) || after.Leader != r.Leader || !slices.Equal(after.Members, r.Members)
 }
 
-// PlanBalance returns the moves that are under way, and all that would follow them if balancing were not paused. It
-// changes nothing. The cluster makes a few moves at a time, so it may choose other shards for the same counts.
-func (c *Client) PlanBalance(ctx context.Context) (moves []ShardMove, paused bool, err error) {
-	state, err := c.currentCatalog(ctx)
+// PlanBalance implements client.Client.PlanBalance.
+func (a *Admin) PlanBalance(ctx context.Context) (moves []ShardMove, paused bool, err error) {
+	state, err := a.currentCatalog(ctx)
 	if err != nil {
 		return nil, false, fmt.Errorf("plan the balancing: %w", err)
 	}
@@ -109,12 +105,11 @@ func movesOf(state *catalog.State) (moves []ShardMove) {
 	return moves
 }
 
-// PauseBalancing stops or resumes the moves that only make the servers more even. Moves that have begun, drains and
-// replacements continue. It needs the right to administer.
-func (c *Client) PauseBalancing(ctx context.Context, paused bool) error {
-	_, err := c.currentCatalog(ctx)
+// PauseBalancing implements client.Client.PauseBalancing.
+func (a *Admin) PauseBalancing(ctx context.Context, paused bool) error {
+	_, err := a.currentCatalog(ctx)
 	if err == nil {
-		err = catalog.Do(ctx, c.Group(catalog.Group), catalog.Command{Pause: &paused})
+		err = catalog.Do(ctx, a.group(catalog.Group), catalog.Command{Pause: &paused})
 	}
 	if err != nil {
 		return fmt.Errorf("pause or resume balancing: %w", err)
@@ -122,14 +117,9 @@ func (c *Client) PauseBalancing(ctx context.Context, paused bool) error {
 	return nil
 }
 
-// MoveShard moves the replica of a shard's group from one server to another, and waits until that is done. If from is 0,
-// the server `to` must have a replica, and becomes the preferred and the actual leader. The call is safe to repeat, and
-// needs the right to administer.
-//
-// Unless balancing is paused, other shards may move the opposite way. If this one would move back, the error matches
-// ErrPlacement, and nothing was changed. If the error matches ErrUnknown, the move may continue.
-func (c *Client) MoveShard(ctx context.Context, group raft.GroupID, from, to raft.ServerID) error {
-	state, err := c.currentCatalog(ctx)
+// MoveShard implements client.Client.MoveShard.
+func (a *Admin) MoveShard(ctx context.Context, group raft.GroupID, from, to raft.ServerID) error {
+	state, err := a.currentCatalog(ctx)
 	if err != nil {
 		return fmt.Errorf("move group %d: %w", group, err)
 	}
@@ -141,16 +131,16 @@ func (c *Client) MoveShard(ctx context.Context, group raft.GroupID, from, to raf
 		return r != nil && slices.Contains(r.Wanted, to) && !slices.Contains(r.Wanted, from) && (from != 0 || r.Leader == to)
 	}
 	if !isWished(placement.Forecast(state).Record(group)) {
-		return fmt.Errorf("%w: group %d: balancing would undo the move; pause it first with `oarlock balance --pause`", ErrPlacement, group)
+		return fmt.Errorf("%w: group %d: balancing would undo the move; pause it first with `oarlock balance --pause`", catalog.ErrPlacement, group)
 	}
-	if err := catalog.Do(ctx, c.Group(catalog.Group), command); err != nil {
+	if err := catalog.Do(ctx, a.group(catalog.Group), command); err != nil {
 		return err
 	}
-	err = c.watchCatalog(ctx, func(state *catalog.State) (string, error) {
+	err = a.watchCatalog(ctx, func(state *catalog.State) (string, error) {
 		var p MoveProgress
 		r := state.Record(group)
 		if !isWished(r) {
-			return "", fmt.Errorf("%w: the catalog has placed it elsewhere meanwhile", ErrPlacement)
+			return "", fmt.Errorf("%w: the catalog has placed it elsewhere meanwhile", catalog.ErrPlacement)
 		}
 		if p.add(state, r); state.IsMoving(r) || len(placement.ReachableLeavers(state, r)) > 0 {
 			return p.String(), nil
@@ -158,7 +148,7 @@ func (c *Client) MoveShard(ctx context.Context, group raft.GroupID, from, to raf
 		if from != 0 {
 			return "", nil
 		}
-		if census, err := c.takeCensus(ctx); err != nil || census.leaders[group].server != to {
+		if census, err := a.takeCensus(ctx); err != nil || census.leaders[group].server != to {
 			return fmt.Sprintf("server %d is the preferred leader, but has not taken over yet", to), err
 		}
 		return "", nil

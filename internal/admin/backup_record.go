@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"cmp"
@@ -14,15 +14,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// RecordBackup reports to the cluster that a backup has been verified and stored durably. Every server then shows
-// info.Taken as the time of the group's last good backup (GroupStatus.LastBackup), also after a restart. Servers ignore
-// the report if they know of a newer backup. BackupFile calls RecordBackup; call it yourself if you store the output of
-// Backup in another way. For a backup set, it reports each group.
-//
-// The call succeeds if at least one server has stored the report. Servers that were unreachable get it from the others.
-// The error matches errors.ErrUnsupported if all servers that responded are too old. The call is safe to retry.
-func (c *Client) RecordBackup(ctx context.Context, info backup.Info) error {
-	parts, servers, err := c.planRecords(ctx, info)
+// RecordBackup implements client.Client.RecordBackup.
+func (a *Admin) RecordBackup(ctx context.Context, info backup.Info) error {
+	parts, servers, err := a.planRecords(ctx, info)
 	if err != nil {
 		return err
 	}
@@ -30,7 +24,7 @@ func (c *Client) RecordBackup(ctx context.Context, info backup.Info) error {
 	var running sync.WaitGroup
 	for i, s := range servers {
 		running.Go(func() {
-			if recorded[i], failures[i] = c.recordAt(ctx, s, info.Cluster); failures[i] != nil {
+			if recorded[i], failures[i] = a.recordAt(ctx, s, info.Cluster); failures[i] != nil {
 				failures[i] = fmt.Errorf("server %d at %s: %w", s.Server, s.Address, failures[i])
 			}
 		})
@@ -58,20 +52,20 @@ type recorder struct {
 
 // planRecords returns one part for each group of a backup, and the servers that are to record them. A set names each
 // group's history. The caller's description of a single backup need not, so the history of most servers counts.
-func (c *Client) planRecords(ctx context.Context, info backup.Info) (parts []backup.Info, servers []recorder, err error) {
+func (a *Admin) planRecords(ctx context.Context, info backup.Info) (parts []backup.Info, servers []recorder, err error) {
 	if len(info.Parts) > 0 {
-		for _, s := range c.askReachable(ctx, remote.Question{Dialer: c.dialer()}) {
+		for _, s := range a.askReachable(ctx, remote.Question{Dialer: a.Servers().Dialer}) {
 			servers = append(servers, recorder{s, partsHostedBy(s.Status, info.Parts)})
 		}
 		return info.Parts, servers, nil
 	}
-	if info.Snapshot.Group = cmp.Or(info.Snapshot.Group, c.group()); info.Snapshot.Group != c.group() {
-		return nil, nil, fmt.Errorf("client: cannot record a backup of group %d with a client of group %d: set Options.Group", info.Snapshot.Group, c.group())
+	if info.Snapshot.Group = cmp.Or(info.Snapshot.Group, a.Servers().ID); info.Snapshot.Group != a.Servers().ID {
+		return nil, nil, fmt.Errorf("client: cannot record a backup of group %d with a client of group %d: set Options.Group", info.Snapshot.Group, a.Servers().ID)
 	}
 	if info.Cluster.IsZero() || info.Last == 0 || info.Taken.Unix() <= 0 {
 		return nil, nil, errors.New("client: cannot record a backup without Info.Cluster, Info.Last and Info.Taken")
 	}
-	working, err := c.servers().WorkingServers(ctx)
+	working, err := a.Servers().WorkingServers(ctx)
 	if err != nil {
 		return nil, nil, fmt.Errorf("client: cannot record the backup: %w", err)
 	}
@@ -83,9 +77,9 @@ func (c *Client) planRecords(ctx context.Context, info backup.Info) (parts []bac
 }
 
 // askReachable finds the servers that accept connections, and asks only those, so the question needs no timeout.
-func (c *Client) askReachable(ctx context.Context, q remote.Question) []remote.Answer {
+func (a *Admin) askReachable(ctx context.Context, q remote.Question) []remote.Answer {
 	survey := remote.Survey{Question: q}
-	for _, s := range c.servers().Survey(ctx) {
+	for _, s := range a.Servers().Survey(ctx) {
 		if s.Server != 0 {
 			survey.Addresses = append(survey.Addresses, s.Address)
 		}
@@ -108,13 +102,13 @@ func partsHostedBy(server remote.Status, parts []backup.Info) (hosted []backup.I
 }
 
 // recordAt sends a server its parts on one connection. It returns the groups that were recorded, and the last failure.
-func (c *Client) recordAt(ctx context.Context, to recorder, cluster raft.ClusterID) (recorded map[raft.GroupID]bool, failure error) {
-	server := remote.Stream{Dialer: c.dialer(), Address: to.Address, Cluster: cluster}
+func (a *Admin) recordAt(ctx context.Context, to recorder, cluster raft.ClusterID) (recorded map[raft.GroupID]bool, failure error) {
+	server := remote.Stream{Dialer: a.Servers().Dialer, Address: to.Address, Cluster: cluster}
 	defer server.Close()
 	recorded, failure = make(map[raft.GroupID]bool), to.Err
 	for _, part := range to.parts {
 		// Limit the call, because a server with a hung disk still answers pings.
-		limited, cancel := context.WithTimeout(ctx, c.dialer().Timeout()+remote.DefaultSilenceMax)
+		limited, cancel := context.WithTimeout(ctx, a.Servers().Timeout()+remote.DefaultSilenceMax)
 		_, err := server.Call(limited, wire.ClientRequest{
 			Method: wire.MethodBackupRecord, Group: part.Snapshot.Group, BackupIndex: part.Last, BackupTime: part.Taken.UnixNano(),
 		})

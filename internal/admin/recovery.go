@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"bufio"
@@ -14,20 +14,17 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// RecoverOptions are the settings of RecoverShard. The zero value takes the newest copy that a running server has.
+// RecoverOptions has the fields of client.RecoverOptions, which documents them.
 type RecoverOptions struct {
-	// Server, if not 0, receives the new group. Without Backup and Empty, its copy is used even if another is newer.
-	Server raft.ServerID
-	// Backup, if not nil, has the shard's data. OtherCluster allows a backup with another cluster id.
+	Server       raft.ServerID
 	Backup       *backup.Parts
 	OtherCluster bool
-	// Empty gives up the shard's data.
-	Empty bool
-	// Confirm, if not nil, is called before anything changes. Its error ends the recovery.
-	Confirm func(Recovery) error
+	Empty        bool
+	Confirm      func(Recovery) error
 }
 
 // Recovery describes the recovery of a shard.
@@ -40,14 +37,9 @@ type Recovery struct {
 	Lost     []raft.ServerID // the old group's members that have no working replica
 }
 
-// RecoverShard gives a shard that has lost its majority for good a new group, and returns when the shard serves again.
-// The group then grows to the set's number of replicas. Writes that the chosen data lacks are lost, and the shard's
-// sessions are closed. The old group's replicas are stopped, and kept until DiscardGroup.
-//
-// The lost servers must be stopped: a majority that is merely cut off keeps serving the old group. After an error that
-// matches ErrUnknown, the shard is unavailable until you repeat the call. It needs the right to administer.
-func (c *Client) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverOptions) (Recovery, error) {
-	r := &recovery{client: c, options: o, catalog: c.limitedCatalog()}
+// RecoverShard implements client.Client.RecoverShard.
+func (a *Admin) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverOptions) (Recovery, error) {
+	r := &recovery{admin: a, options: o, catalog: a.limitedCatalog()}
 	state, err := r.plan(ctx, group)
 	if err == nil && o.Backup != nil {
 		err = r.readBackup(state, state.Record(r.command.Group))
@@ -61,7 +53,7 @@ func (c *Client) RecoverShard(ctx context.Context, group raft.GroupID, o Recover
 		err = r.checkUnchanged(ctx, group)
 	}
 	if err == nil && r.source != nil && r.source.Fenced == "" { // A state machine with its own storage has no snapshot to copy.
-		_, err = c.Group(r.Old).TakeSnapshot(ctx, r.source.address)
+		_, err = a.group(r.Old).TakeSnapshot(ctx, r.source.address)
 	}
 	if err == nil {
 		err = catalog.Do(ctx, r.catalog, catalog.Command{Recover: &r.command})
@@ -70,20 +62,20 @@ func (c *Client) RecoverShard(ctx context.Context, group raft.GroupID, o Recover
 		return r.Recovery, fmt.Errorf("recover group %d: %w", group, err)
 	}
 	if err := r.finish(ctx); err != nil {
-		return r.Recovery, fmt.Errorf("%w: group %d is stopped, but its recovery has not ended; repeat it: %w", ErrUnknown, r.Old, err)
+		return r.Recovery, fmt.Errorf("%w: group %d is stopped, but its recovery has not ended; repeat it: %w", wire.ErrUnknown, r.Old, err)
 	}
 	return r.Recovery, nil
 }
 
-// DiscardGroup deletes the replicas of a group that RecoverShard has replaced. It is safe to repeat.
-func (c *Client) DiscardGroup(ctx context.Context, group raft.GroupID) error {
-	return catalog.Do(ctx, c.limitedCatalog(), catalog.Command{Discard: group})
+// DiscardGroup implements client.Client.DiscardGroup.
+func (a *Admin) DiscardGroup(ctx context.Context, group raft.GroupID) error {
+	return catalog.Do(ctx, a.limitedCatalog(), catalog.Command{Discard: group})
 }
 
 // recovery is one call of RecoverShard.
 type recovery struct {
 	Recovery
-	client    *Client
+	admin     *Admin
 	catalog   catalog.Caller
 	options   RecoverOptions
 	command   catalog.Recover
@@ -94,7 +86,7 @@ type recovery struct {
 
 // shardCopy is what a running server has of a group. Its GroupStatus is zero if the replica is not open.
 type shardCopy struct {
-	GroupStatus
+	remote.GroupStatus
 	store    catalog.Store
 	address  string
 	unopened bool
@@ -104,17 +96,17 @@ func (s *shardCopy) hasData() bool { return s.Born && s.Next > 1 && s.NoSnapshot
 
 func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State, error) {
 	if r.options.Backup != nil && r.options.Empty {
-		return nil, fmt.Errorf("%w: choose either a backup or an empty shard", ErrMalformed)
+		return nil, fmt.Errorf("%w: choose either a backup or an empty shard", wire.ErrMalformed)
 	}
 	state, err := catalog.Load(ctx, r.catalog)
-	if err != nil && !errors.Is(err, ErrNoGroup) {
+	if err != nil && !errors.Is(err, wire.ErrNoGroup) {
 		return nil, err
 	}
 	if err != nil || state.Record(group) == nil || state.Record(group).Phase == catalog.Deleted || state.Record(group).Phase == catalog.Creating {
 		if record := recoveryOf(state, group); record != nil { // No server has the old group any more.
 			group = record.ID
 		} else {
-			return nil, fmt.Errorf("%w: it is not an active shard; other groups are recovered only with the whole cluster", ErrPlacement)
+			return nil, fmt.Errorf("%w: it is not an active shard; other groups are recovered only with the whole cluster", catalog.ErrPlacement)
 		}
 	}
 	named := state.Record(group)
@@ -122,7 +114,7 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State
 	if r.Set, r.Shard, r.Old = record.Set, record.Shard, record.ID; record.Phase == catalog.Recovering {
 		r.Old = record.Seed.From
 	} else if record != named {
-		return nil, fmt.Errorf("%w: group %d has replaced it already", ErrPlacement, record.ID)
+		return nil, fmt.Errorf("%w: group %d has replaced it already", catalog.ErrPlacement, record.ID)
 	}
 	copies := r.survey(ctx)
 	if record.Phase == catalog.Active {
@@ -137,20 +129,20 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State
 		err = r.chooseHost(state, record)
 	}
 	if r.command.Server = r.Server; err == nil && r.addresses[r.Server] == "" {
-		err = fmt.Errorf("%w: server %d does not answer", ErrPlacement, r.Server)
+		err = fmt.Errorf("%w: server %d does not answer", catalog.ErrPlacement, r.Server)
 	}
 	return state, err
 }
 
 // checkUnchanged plans again. A backup or a person may have taken minutes, in which the shard may have accepted writes.
 func (r *recovery) checkUnchanged(ctx context.Context, group raft.GroupID) error {
-	now := &recovery{client: r.client, options: r.options, catalog: r.catalog}
+	now := &recovery{admin: r.admin, options: r.options, catalog: r.catalog}
 	if _, err := now.plan(ctx, group); err != nil {
 		return err
 	}
 	if now.command.Group != r.command.Group || r.command.Copy && now.Last != r.Last {
 		return fmt.Errorf("%w: the shard or its copies have changed since the recovery began; nothing was changed, so check "+
-			"`oarlock status` and repeat it", ErrPlacement)
+			"`oarlock status` and repeat it", catalog.ErrPlacement)
 	}
 	return nil
 }
@@ -168,7 +160,7 @@ func recoveryOf(state *catalog.State, group raft.GroupID) *catalog.Record {
 // survey returns what each server that answers has of the old group, the newest log first.
 func (r *recovery) survey(ctx context.Context) (copies []shardCopy) {
 	r.addresses = make(map[raft.ServerID]string)
-	servers := r.client.Group(catalog.Group).servers()
+	servers := r.admin.group(catalog.Group).Servers()
 	survey := remote.Survey{
 		Question:  remote.Question{Dialer: servers.Dialer, Group: r.Old, Timeout: servers.Timeout()},
 		Addresses: servers.Addresses(), Discover: remote.EveryMember,
@@ -216,7 +208,7 @@ func (r *recovery) requireLostMajority(state *catalog.State, record *catalog.Rec
 	}
 	if !lost {
 		return fmt.Errorf("%w: %s has not lost its majority; the cluster notices a lost server within seconds. "+
-			"To replace the data of a working shard, use `oarlock rollback --group %d`", ErrPlacement, record.Name(), record.ID)
+			"To replace the data of a working shard, use `oarlock rollback --group %d`", catalog.ErrPlacement, record.Name(), record.ID)
 	}
 	return nil
 }
@@ -233,7 +225,7 @@ func (r *recovery) chooseCopy(record *catalog.Record, copies []shardCopy) error 
 		if r.Server == 0 && record.Seed.Copy {
 			r.Server = record.Leader
 		} else if r.Server == 0 {
-			return fmt.Errorf("%w: an earlier recovery has stopped its replicas: name the server whose copy is to be used", ErrPlacement)
+			return fmt.Errorf("%w: an earlier recovery has stopped its replicas: name the server whose copy is to be used", catalog.ErrPlacement)
 		}
 		return nil
 	}
@@ -243,20 +235,20 @@ func (r *recovery) chooseCopy(record *catalog.Record, copies []shardCopy) error 
 	if at < 0 || !copies[at].hasData() && !copies[at].unopened {
 		if other := slices.IndexFunc(copies, func(s shardCopy) bool { return s.hasData() || s.unopened }); r.Server != 0 && other >= 0 {
 			return fmt.Errorf("%w: server %d does not answer or has no copy of %s, but server %d has one: name that server, or "+
-				"leave out --use", ErrPlacement, r.Server, record.Name(), copies[other].store.Server)
+				"leave out --use", catalog.ErrPlacement, r.Server, record.Name(), copies[other].store.Server)
 		}
 		return fmt.Errorf("%w: found no copy of %s on a running server: start a server that has one, take the data from a "+
-			"backup (--from-backup), or give it up (--empty)", ErrPlacement, record.Name())
+			"backup (--from-backup), or give it up (--empty)", catalog.ErrPlacement, record.Name())
 	}
 	best := &copies[at]
 	unknown := slices.IndexFunc(copies, func(s shardCopy) bool { return s.unopened })
 	switch {
 	case r.Server != 0:
 	case best.Checks.Quarantined:
-		return fmt.Errorf("%w: server %d has the newest copy, but its state may be wrong: name a server (--use)", ErrPlacement, best.store.Server)
+		return fmt.Errorf("%w: server %d has the newest copy, but its state may be wrong: name a server (--use)", catalog.ErrPlacement, best.store.Server)
 	case unknown >= 0:
 		return fmt.Errorf("%w: server %d has not opened its copy, which may be the newest: wait, or name a server (--use)",
-			ErrPlacement, copies[unknown].store.Server)
+			catalog.ErrPlacement, copies[unknown].store.Server)
 	}
 	if r.Server = best.store.Server; !best.unopened {
 		if r.Last = best.Next - 1; !best.Checks.Quarantined {
@@ -275,7 +267,7 @@ func (r *recovery) chooseHost(state *catalog.State, record *catalog.Record) erro
 		}
 	}
 	if r.Server == 0 {
-		return fmt.Errorf("%w: no running server accepts the kind %q", ErrPlacement, record.Kind)
+		return fmt.Errorf("%w: no running server accepts the kind %q", catalog.ErrPlacement, record.Kind)
 	}
 	return nil
 }
@@ -323,8 +315,8 @@ func (r *recovery) finish(ctx context.Context) error {
 	if err := r.awaitLeader(ctx); err != nil {
 		return err
 	}
-	group := r.client.Group(r.New)
-	if _, err := group.Upgrade(ctx, UpgradeFinalize); err != nil { // This also proves that the group commits.
+	group := r.admin.group(r.New)
+	if _, err := group.Upgrade(ctx, wire.UpgradeFinalize); err != nil { // This also proves that the group commits.
 		return err
 	}
 	if r.part != nil {
@@ -340,7 +332,7 @@ const recoveryPause = 100 * time.Millisecond
 
 func (r *recovery) awaitLeader(ctx context.Context) error {
 	for {
-		s := remote.Question{Dialer: r.client.dialer(), Group: r.New}.Ask(ctx, r.addresses[r.Server])
+		s := remote.Question{Dialer: r.admin.Servers().Dialer, Group: r.New}.Ask(ctx, r.addresses[r.Server])
 		if s.Err != nil {
 			return fmt.Errorf("server %d: %w", r.Server, s.Err)
 		}

@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"bufio"
@@ -15,13 +15,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// RollbackToEntry is like Rollback, but takes a whole backup, and rolls the group back to the state after its entry
-// `until`. Zero selects the backup's last entry. A dry run reads the backup, but executes nothing.
-//
-// One server, preferably a follower, executes the backup's log entries on its own state machine, and then returns to
-// the current state. It serves no requests meanwhile, and needs disk space for the backup and the resulting state. If
-// its state machine fails, that server stops and must be restarted.
-func (c *Client) RollbackToEntry(ctx context.Context, file io.ReaderAt, until raft.Index, o RollbackOptions) (raft.Index, error) {
+// RollbackToEntry implements client.Client.RollbackToEntry.
+func (a *Admin) RollbackToEntry(ctx context.Context, file io.ReaderAt, until raft.Index, o RollbackOptions) (raft.Index, error) {
 	e := &backupEntries{file: file}
 	r, err := e.open()
 	if err != nil {
@@ -34,9 +29,9 @@ func (c *Client) RollbackToEntry(ctx context.Context, file io.ReaderAt, until ra
 			e.until, max(first, 1), info.Last))
 	}
 	if info.Last = e.until; e.until == info.Snapshot.Index {
-		return c.Rollback(ctx, info, bufio.NewReaderSize(r, wire.AppliedBytesMax), o)
+		return a.Rollback(ctx, info, bufio.NewReaderSize(r, wire.AppliedBytesMax), o)
 	}
-	s := &rollback{client: c, options: o, entries: e}
+	s := &rollback{admin: a, options: o, entries: e}
 	if s.wanted, err = e.scan(ctx); err != nil {
 		return 0, withStateUnchanged(err)
 	}
@@ -119,7 +114,7 @@ func (s *rollback) chooseReplayServer(ctx context.Context, servers []remote.Answ
 		switch {
 		case err == nil || ctx.Err() != nil:
 			return server, err
-		case errors.Is(err, ErrMalformed):
+		case errors.Is(err, wire.ErrMalformed):
 			err = errors.New("its version of oarlock is too old: upgrade it")
 		}
 		reasons = errors.Join(reasons, fmt.Errorf("server %d: %w", server.Server, err))

@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -26,29 +27,29 @@ const (
 )
 
 // backupGroups implements Backup. accept can refuse the planned backup before any server does work for it.
-func (c *Client) backupGroups(ctx context.Context, to io.Writer, o BackupOptions, accept func(backup.Info) error) (backup.Info, error) {
+func (a *Admin) backupGroups(ctx context.Context, to io.Writer, o BackupOptions, accept func(backup.Info) error) (backup.Info, error) {
 	if rate := o.BytesPerSecondMax; rate != 0 && rate < backupRateMin {
 		return backup.Info{}, fmt.Errorf("client: BytesPerSecondMax is %d, must be 0 or at least %d", rate, backupRateMin)
 	}
-	groups, hasCatalog := []raft.GroupID{c.group()}, false
-	if o.AllGroups && c.options.Group == 0 {
+	groups, hasCatalog := []raft.GroupID{a.Servers().ID}, false
+	if o.AllGroups && a.ChosenGroup() == 0 {
 		var err error
-		if groups, hasCatalog, err = c.ApplicationGroups(ctx); err != nil {
+		if groups, hasCatalog, err = a.ApplicationGroups(ctx); err != nil {
 			return backup.Info{}, err
 		}
 	}
-	if hasCatalog || slices.ContainsFunc(groups, func(g raft.GroupID) bool { return g != c.group() }) {
-		return c.backupSet(ctx, to, o, groups, hasCatalog, accept)
+	if hasCatalog || slices.ContainsFunc(groups, func(g raft.GroupID) bool { return g != a.Servers().ID }) {
+		return a.backupSet(ctx, to, o, groups, hasCatalog, accept)
 	}
-	info, err := groupBackup{servers: c.servers(), options: o, wholeCluster: c.options.Group == 0, accept: accept}.writeTo(ctx, to)
+	info, err := groupBackup{servers: a.Servers(), options: o, wholeCluster: a.ChosenGroup() == 0, accept: accept}.writeTo(ctx, to)
 	if !errors.Is(err, errHasShards) {
 		return info, err
 	}
-	if groups, err = c.Groups(ctx); err != nil {
+	if groups, err = a.Groups(ctx); err != nil {
 		return backup.Info{}, err
 	}
 	reserved, _ := slices.BinarySearch(groups, catalog.Group)
-	return c.backupSet(ctx, to, o, groups[:reserved], true, accept)
+	return a.backupSet(ctx, to, o, groups[:reserved], true, accept)
 }
 
 // plannedBackup describes the backup of a group whose last entry is not known yet.
@@ -65,7 +66,7 @@ func plannedSet(cluster raft.ClusterID, groups []raft.GroupID) (planned backup.I
 
 // setDownload is one backup of several groups.
 type setDownload struct {
-	client  *Client
+	admin   *Admin
 	options BackupOptions
 	catalog *catalog.State // nil if the cluster has none
 	deleted sync.Map       // has the names of the shard sets that were deleted during the backup
@@ -80,11 +81,11 @@ type setDownload struct {
 	finished, planned int64 // numbers of groups
 }
 
-func (c *Client) backupSet(
+func (a *Admin) backupSet(
 	ctx context.Context, to io.Writer, o BackupOptions, groups []raft.GroupID, hasCatalog bool, accept func(backup.Info) error,
 ) (backup.Info, error) {
-	d := &setDownload{client: c, options: o, silent: make(map[string]error), output: make(chan struct{}, 1)}
-	cluster, err := d.survey(c.servers().Survey(ctx), !hasCatalog || len(groups) > 1)
+	d := &setDownload{admin: a, options: o, silent: make(map[string]error), output: make(chan struct{}, 1)}
+	cluster, err := d.survey(a.Servers().Survey(ctx), !hasCatalog || len(groups) > 1)
 	if err != nil {
 		return backup.Info{}, err
 	}
@@ -177,7 +178,7 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	part := &setPart{ctx: ctx, download: d}
 	began := time.Now()
 	info, err := d.download(ctx, group, part, d.silent)
-	if err != nil && !part.written && ctx.Err() == nil && !errors.Is(err, ErrNoLeader) {
+	if err != nil && !part.written && ctx.Err() == nil && !errors.Is(err, wire.ErrNoLeader) {
 		// Another server can take over. That may be one that was silent at the start.
 		if part.buffer = nil; errors.Is(err, errOutputBusy) {
 			if err := part.takeOutput(nil); err != nil {
@@ -206,7 +207,7 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 }
 
 func (d *setDownload) download(ctx context.Context, group raft.GroupID, to io.Writer, silent map[string]error) (backup.Info, error) {
-	servers := d.client.servers()
+	servers := d.admin.Servers()
 	servers.ID, servers.Skip = group, silent
 	o := d.options
 	if shard := d.shardOf(group); shard != nil && (!slices.Contains(shard.Wanted, o.Server) || d.catalog.IsMoving(shard)) {

@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"bytes"
@@ -13,28 +13,6 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ApplicationGroups is like Groups, but leaves out the catalog and the shards. It reports whether there is a catalog.
-func (c *Client) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, hasCatalog bool, err error) {
-	groups, err = c.Groups(ctx)
-	reserved, _ := slices.BinarySearch(groups, catalog.Group)
-	if err != nil || reserved == len(groups) {
-		return groups, false, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, stepRetryMax)
-	defer cancel()
-	switch status, err := c.catalogStage(ctx); {
-	case err != nil:
-		return nil, false, fmt.Errorf("client: cannot learn whether the cluster has shards: %w", err)
-	case status.Catalog, status.CatalogStarting: // A catalog is empty while it starts.
-		return groups[:reserved], status.Catalog, nil
-	}
-	return groups, false, nil
-}
-
-func (c *Client) limitedCatalog() catalog.Caller {
-	return catalog.Limited{Caller: c.Group(catalog.Group)}
-}
-
 // catalogBackup is the catalog's part of a backup set, and a state that has the same sets with the same groups.
 type catalogBackup struct {
 	state *catalog.State
@@ -45,7 +23,7 @@ type catalogBackup struct {
 // downloadCatalog backs up the catalog between two reads. Ids are never used again, so equal sets have not changed.
 func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, err error) {
 	b = new(catalogBackup)
-	if b.state, err = catalog.Load(ctx, d.client.limitedCatalog()); err != nil {
+	if b.state, err = catalog.Load(ctx, d.admin.limitedCatalog()); err != nil {
 		return nil, err
 	}
 	for {
@@ -56,7 +34,7 @@ func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, er
 			b.info, err = d.download(ctx, catalog.Group, &b.file, nil)
 		}
 		if err == nil {
-			b.state, err = catalog.Load(ctx, d.client.limitedCatalog())
+			b.state, err = catalog.Load(ctx, d.admin.limitedCatalog())
 		}
 		same := func(a, b *catalog.Set) bool { return slices.Equal(a.Groups, b.Groups) }
 		if err != nil || before.LastID == b.state.LastID && slices.EqualFunc(before.Sets, b.state.Sets, same) {
@@ -118,8 +96,8 @@ func (d *setDownload) addShard(ctx context.Context, r *catalog.Record) (written 
 	if err = fmt.Errorf("%s: %w", r.Name(), err); written {
 		return true, err
 	}
-	a, askErr := catalog.Ask(ctx, d.client.limitedCatalog(), catalog.Request{Map: r.Set})
-	if askErr != nil || a.Map != nil && a.Map.ID == d.catalog.Set(r.Set).ID {
+	answer, askErr := catalog.Ask(ctx, d.admin.limitedCatalog(), catalog.Request{Map: r.Set})
+	if askErr != nil || answer.Map != nil && answer.Map.ID == d.catalog.Set(r.Set).ID {
 		return false, errors.Join(err, askErr)
 	}
 	if _, known := d.deleted.LoadOrStore(r.Set, true); known {

@@ -1,4 +1,4 @@
-package client
+package admin
 
 import (
 	"context"
@@ -22,24 +22,9 @@ type GroupChange struct {
 	Members raft.MembershipAt
 }
 
-// ChangeAllGroups makes a membership change in every group that it concerns, or in Options.Group if that is set. It
-// returns those groups in ascending order.
-//
-// A server is added to the groups that it has opened. If it has not opened a group that runs on all other voters of
-// the default group, the error matches ErrSeveralGroups. Every other change concerns the groups that have the server as
-// a member. A new store must have opened all groups in which it replaces an old one. MembershipChange.From needs a
-// single group.
-//
-// The catalog and the shards follow the default group, and the call waits for that; a new server gets its shards
-// afterwards. With a catalog, an added voter becomes a learner of the default group if that has five voters. Unless the
-// change is forced, a server with shards cannot be removed (see Drain), and a store is replaced only if all its shards
-// have a majority without it.
-//
-// Nothing is changed unless every leader accepts its plan. The change is atomic in each group, but not across groups.
-// The default group comes last. If the error matches ErrUnknown, some groups may have changed: repeat the call, which
-// continues the work. The other errors are those of ChangeMembership.
-func (c *Client) ChangeAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
-	parts, hasCatalog, err := c.planGroups(ctx, change, o, true)
+// ChangeAllGroups implements client.Client.ChangeAllGroups.
+func (a *Admin) ChangeAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
+	parts, hasCatalog, err := a.planGroups(ctx, change, o, true)
 	if err != nil {
 		return nil, err
 	}
@@ -47,14 +32,14 @@ func (c *Client) ChangeAllGroups(ctx context.Context, change raft.MembershipChan
 	for i := range parts {
 		groups[i] = parts[i].Group
 	}
-	err = c.changeGroups(ctx, groups, o, func(ctx context.Context, one *Client, i int) error {
+	err = a.changeGroups(ctx, groups, o, func(ctx context.Context, one *Admin, i int) error {
 		return o.repeat(ctx, func() (err error) {
 			parts[i].Members, err = one.ChangeMembership(ctx, parts[i].Change)
 			return err
 		})
 	})
 	if err == nil && hasCatalog && len(parts) > 0 && parts[0].Group == raft.DefaultGroup {
-		err = c.awaitCatalog(ctx, change.Changes, parts[0].Members.Index, o)
+		err = a.awaitCatalog(ctx, change.Changes, parts[0].Members.Index, o)
 	}
 	if err != nil {
 		return nil, err
@@ -62,28 +47,28 @@ func (c *Client) ChangeAllGroups(ctx context.Context, change raft.MembershipChan
 	return parts, nil
 }
 
-// PlanAllGroups is a dry run of ChangeAllGroups. If a leader would refuse its part, the reason is in that group's plan.
-func (c *Client) PlanAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
-	parts, _, err := c.planGroups(ctx, change, o, false)
+// PlanAllGroups implements client.Client.PlanAllGroups.
+func (a *Admin) PlanAllGroups(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) ([]GroupChange, error) {
+	parts, _, err := a.planGroups(ctx, change, o, false)
 	return parts, err
 }
 
 // planGroups asks the leader of each group for its plan. If mustPass is set, a refusal is an error.
-func (c *Client) planGroups(
+func (a *Admin) planGroups(
 	ctx context.Context, change raft.MembershipChange, o AllGroupsOptions, mustPass bool,
 ) (parts []GroupChange, hasCatalog bool, err error) {
-	census, err := c.groupsToCover(ctx)
+	census, err := a.groupsToCover(ctx)
 	var refusal error
-	if err == nil && census.catalog && c.options.Group >= wire.CatalogGroup {
-		err = errCatalogOwns(c.options.Group)
+	if err == nil && census.catalog && a.ChosenGroup() >= wire.CatalogGroup {
+		err = errCatalogOwns(a.ChosenGroup())
 	} else if err == nil && census.catalog {
-		refusal, err = c.shardsRefusal(ctx, change, o)
+		refusal, err = a.shardsRefusal(ctx, change, o)
 	}
 	if err == nil && mustPass {
 		err = refusal
 	}
 	if err == nil {
-		parts, err = c.planParts(ctx, census, change, o, mustPass)
+		parts, err = a.planParts(ctx, census, change, o, mustPass)
 	}
 	if refusal != nil && len(parts) > 0 {
 		parts[0].Plan.Refused = refusal
@@ -91,17 +76,17 @@ func (c *Client) planGroups(
 	return parts, census.catalog, err
 }
 
-func (c *Client) planParts(
+func (a *Admin) planParts(
 	ctx context.Context, census groupCensus, change raft.MembershipChange, o AllGroupsOptions, mustPass bool,
 ) ([]GroupChange, error) {
 	d := divider{whole: change, single: len(census.groups) == 1}
 	if !d.single {
-		if err := d.prepare(ctx, c, census); err != nil {
+		if err := d.prepare(ctx, a, census); err != nil {
 			return nil, fmt.Errorf("%w; no group was changed", err)
 		}
 	}
 	parts := make([]GroupChange, len(census.groups))
-	err := c.checkGroups(ctx, census.groups, o, func(ctx context.Context, one *Client, i int) error {
+	err := a.checkGroups(ctx, census.groups, o, func(ctx context.Context, one *Admin, i int) error {
 		at, err := one.Members(ctx)
 		if err != nil {
 			return err
@@ -116,7 +101,7 @@ func (c *Client) planParts(
 		parts[i] = GroupChange{Group: census.groups[i], Change: part}
 		var failed error
 		refused := o.repeat(ctx, func() error {
-			if parts[i].Plan, failed = one.PlanMembership(ctx, part); mustPass || errors.Is(parts[i].Plan.Refused, ErrBusy) {
+			if parts[i].Plan, failed = one.PlanMembership(ctx, part); mustPass || errors.Is(parts[i].Plan.Refused, wire.ErrBusy) {
 				return parts[i].Plan.Refused
 			}
 			return nil
@@ -140,7 +125,7 @@ func checkNothingLeftOut(whole raft.MembershipChange, parts []GroupChange) error
 			asLearner := c.Kind == raft.ChangeAddVoter && slices.Contains(p.Change.Changes, raft.Change{Kind: raft.ChangeAddLearner, Member: c.Member})
 			return asLearner || slices.Contains(p.Change.Changes, c) || p.Plan.From.Membership.Holds([]raft.Change{c})
 		}) {
-			return fmt.Errorf("%w: %s server %d: it is not a member of any group", ErrChangeImpossible, c.Kind, c.Member.ID)
+			return fmt.Errorf("%w: %s server %d: it is not a member of any group", wire.ErrChangeImpossible, c.Kind, c.Member.ID)
 		}
 	}
 	return nil
@@ -161,19 +146,19 @@ func bringsStore(c raft.Change) bool {
 }
 
 // prepare finds out which groups the new stores have opened.
-func (d *divider) prepare(ctx context.Context, c *Client, census groupCensus) error {
+func (d *divider) prepare(ctx context.Context, a *Admin, census groupCensus) error {
 	switch {
 	case d.whole.From != 0:
 		return fmt.Errorf("%w: each has its own membership index, so name the group", ErrSeveralGroups)
 	case d.whole.Cancel == (len(d.whole.Changes) > 0):
-		return fmt.Errorf("%w: a request must either have changes or cancel one", ErrChangeImpossible)
+		return fmt.Errorf("%w: a request must either have changes or cancel one", wire.ErrChangeImpossible)
 	}
 	d.opened = census.opened
 	for _, one := range d.whole.Changes {
 		if !bringsStore(one) || d.opened[one.Member.Store] != nil {
 			continue
 		}
-		answer := remote.Question{Dialer: c.dialer(), Timeout: c.dialer().Timeout()}.Ask(ctx, one.Member.Address)
+		answer := remote.Question{Dialer: a.Servers().Dialer, Timeout: a.Servers().Timeout()}.Ask(ctx, one.Member.Address)
 		status, err := answer.Status, answer.Err
 		if err == nil && status.Store != one.Member.Store {
 			err = fmt.Errorf("it runs on store %s, not %s", status.Store, one.Member.Store)
@@ -187,7 +172,7 @@ func (d *divider) prepare(ctx context.Context, c *Client, census groupCensus) er
 	if !slices.ContainsFunc(d.whole.Changes, bringsStore) || !slices.Contains(census.groups, raft.DefaultGroup) {
 		return nil
 	}
-	at, err := c.Members(ctx)
+	at, err := a.Members(ctx)
 	d.core = slices.DeleteFunc(at.Membership.Voters, func(m raft.Member) bool {
 		return slices.ContainsFunc(d.whole.Changes, func(c raft.Change) bool { return c.Member.ID == m.ID })
 	})

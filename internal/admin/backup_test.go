@@ -1,4 +1,4 @@
-package client
+package admin_test
 
 import (
 	"bytes"
@@ -17,6 +17,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -61,10 +63,10 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		s.bootstrapReports--
 		return value(wire.ClientStatus{Server: s.id, Groups: []wire.ClientGroup{group}}), nil
 	case wire.MethodBackupOpenPaced, wire.MethodBackupRecord: // as in release 0.2.0
-		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", ErrMalformed, r.Method)), nil
+		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", client.ErrMalformed, r.Method)), nil
 	case wire.MethodBackupOpen:
 		if s.lacksBackups {
-			return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", ErrMalformed, "backup_open")), nil
+			return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: no method %q in version 1", client.ErrMalformed, "backup_open")), nil
 		}
 		if s.openError != nil {
 			return wire.AppendClientError(nil, r.ID, s.openError), nil
@@ -80,7 +82,7 @@ func (s *fakeBackupServer) answer(r wire.ClientRequest) ([]byte, error) {
 		return []byte{}, nil
 	}
 	if s.restartsAfterFirstPart && s.partsServed > 1 {
-		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: backup 9 is not open here", ErrBackup)), nil
+		return wire.AppendClientError(nil, r.ID, fmt.Errorf("%w: backup 9 is not open here", client.ErrBackup)), nil
 	}
 	if s.stopsAfterFirstPart && s.partsServed > 1 {
 		return nil, io.EOF
@@ -122,8 +124,8 @@ func (s *fakeBackupServer) serve(conn net.Conn) {
 }
 
 // backupClient returns a client that reaches the servers at the addresses "a", "b" and so on.
-func backupClient(t *testing.T, sources ...*fakeBackupServer) *Client {
-	o := Options{Cluster: raft.ClusterID(bytes.Repeat([]byte{7}, 16))}
+func backupClient(t *testing.T, sources ...*fakeBackupServer) *client.Client {
+	o := client.Options{Cluster: raft.ClusterID(bytes.Repeat([]byte{7}, 16))}
 	for k := range sources {
 		o.Servers = append(o.Servers, string(rune('a'+k)))
 	}
@@ -132,7 +134,7 @@ func backupClient(t *testing.T, sources ...*fakeBackupServer) *Client {
 		go sources[address[0]-'a'].serve(far)
 		return near, nil
 	}
-	c, err := New(o)
+	c, err := client.New(o)
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, c.Close()) })
 	return c
@@ -159,7 +161,7 @@ func TestBackupContinuesAfterLostConnections(t *testing.T) {
 	s := &fakeBackupServer{id: 2, leader: 1, content: content, connectionLosses: 3}
 	var got bytes.Buffer
 	var done int64
-	info, err := backupClient(t, s).Backup(t.Context(), &got, BackupOptions{
+	info, err := backupClient(t, s).Backup(t.Context(), &got, client.BackupOptions{
 		Progress: func(now, total int64) {
 			require.Greater(t, now, done)
 			require.GreaterOrEqual(t, total, now)
@@ -178,21 +180,21 @@ func TestBackupPrefersAFollowerThatCanMakeOne(t *testing.T) {
 	leader := &fakeBackupServer{id: 1, leader: 1, content: content}
 	follower := &fakeBackupServer{id: 2, leader: 1, content: content}
 	old := &fakeBackupServer{id: 3, leader: 1, lacksBackups: true}
-	full := &fakeBackupServer{id: 4, leader: 1, openError: fmt.Errorf("%w: no room for a snapshot", ErrBackup)}
+	full := &fakeBackupServer{id: 4, leader: 1, openError: fmt.Errorf("%w: no room for a snapshot", client.ErrBackup)}
 	c := backupClient(t, leader, old, full, follower)
-	_, err := c.Backup(t.Context(), io.Discard, BackupOptions{})
+	_, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{})
 	require.NoError(t, err)
 	require.Positive(t, follower.partsServed)
 	require.Zero(t, leader.partsServed)
-	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 1})
+	_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 1})
 	require.NoError(t, err)
 	require.Positive(t, leader.partsServed)
-	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 3})
+	_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 3})
 	require.ErrorContains(t, err, "server 3 at b: the server's version does not support backups; update it")
-	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 4})
-	require.ErrorIs(t, err, ErrBackup)
+	_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 4})
+	require.ErrorIs(t, err, client.ErrBackup)
 	require.ErrorContains(t, err, "no room for a snapshot")
-	_, err = c.Backup(t.Context(), io.Discard, BackupOptions{Server: 5})
+	_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{Server: 5})
 	require.ErrorContains(t, err, "the cluster has no server 5")
 }
 
@@ -204,17 +206,17 @@ func (fullWriter) Write([]byte) (int, error) { return 0, errFull }
 
 func TestBackupFailsOnWriteErrorServerErrorOrCancellation(t *testing.T) {
 	content := exampleBackup(t)
-	_, err := backupClient(t, &fakeBackupServer{id: 2, content: content}).Backup(t.Context(), fullWriter{}, BackupOptions{})
+	_, err := backupClient(t, &fakeBackupServer{id: 2, content: content}).Backup(t.Context(), fullWriter{}, client.BackupOptions{})
 	require.ErrorIs(t, err, errFull)
-	_, err = backupClient(t, &fakeBackupServer{id: 2, content: content, restartsAfterFirstPart: true}).Backup(t.Context(), io.Discard, BackupOptions{})
-	require.ErrorIs(t, err, ErrBackup)
+	_, err = backupClient(t, &fakeBackupServer{id: 2, content: content, restartsAfterFirstPart: true}).Backup(t.Context(), io.Discard, client.BackupOptions{})
+	require.ErrorIs(t, err, client.ErrBackup)
 	damaged := bytes.Clone(content)
 	damaged[len(damaged)/2] ^= 1
-	_, err = backupClient(t, &fakeBackupServer{id: 2, content: damaged}).Backup(t.Context(), io.Discard, BackupOptions{})
+	_, err = backupClient(t, &fakeBackupServer{id: 2, content: damaged}).Backup(t.Context(), io.Discard, client.BackupOptions{})
 	require.ErrorIs(t, err, backup.ErrDamaged)
 	ctx, cancel := context.WithCancelCause(t.Context())
 	from := &fakeBackupServer{id: 2, content: content}
-	_, err = backupClient(t, from).Backup(ctx, io.Discard, BackupOptions{Progress: func(int64, int64) { cancel(errFull) }})
+	_, err = backupClient(t, from).Backup(ctx, io.Discard, client.BackupOptions{Progress: func(int64, int64) { cancel(errFull) }})
 	require.ErrorIs(t, err, errFull)
 	require.Equal(t, 1, from.partsServed, "no part is requested after the cancellation")
 }
@@ -223,7 +225,7 @@ func TestBackupReportsALostConnection(t *testing.T) {
 	content := exampleBackup(t)
 	synctest.Test(t, func(t *testing.T) {
 		c := backupClient(t, &fakeBackupServer{id: 2, content: content, stopsAfterFirstPart: true})
-		_, err := c.Backup(t.Context(), io.Discard, BackupOptions{})
+		_, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{})
 		require.ErrorContains(t, err, "the connection was lost after 100 bytes")
 		require.NotErrorIs(t, err, backup.ErrCut)
 	})
@@ -235,18 +237,18 @@ func TestBackupIsNotReadFasterThanItsLimit(t *testing.T) {
 		c := backupClient(t, &fakeBackupServer{id: 2, leader: 1, content: content})
 		var got bytes.Buffer
 		began := time.Now()
-		_, err := c.Backup(t.Context(), &got, BackupOptions{BytesPerSecondMax: 100_000})
+		_, err := c.Backup(t.Context(), &got, client.BackupOptions{BytesPerSecondMax: 100_000})
 		require.NoError(t, err)
 		require.Equal(t, content, got.Bytes())
 		require.Equal(t, time.Duration(len(content))*10*time.Microsecond, time.Since(began), "in virtual time")
 
 		ctx, cancel := context.WithTimeout(t.Context(), 1500*time.Microsecond)
 		defer cancel()
-		_, err = c.Backup(ctx, io.Discard, BackupOptions{BytesPerSecondMax: 100_000})
+		_, err = c.Backup(ctx, io.Discard, client.BackupOptions{BytesPerSecondMax: 100_000})
 		require.ErrorIs(t, err, context.DeadlineExceeded)
 
 		for _, rate := range []int64{-1, 1000} {
-			_, err = c.Backup(t.Context(), io.Discard, BackupOptions{BytesPerSecondMax: rate})
+			_, err = c.Backup(t.Context(), io.Discard, client.BackupOptions{BytesPerSecondMax: rate})
 			require.ErrorContains(t, err, "must be 0 or at least 65536")
 		}
 	})
@@ -255,7 +257,7 @@ func TestBackupIsNotReadFasterThanItsLimit(t *testing.T) {
 func TestBackupWaitsForAClusterThatIsBeingBootstrapped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &fakeBackupServer{id: 1, leader: 1, content: exampleBackup(t), bootstrapReports: 3}
-		_, err := backupClient(t, s).Backup(t.Context(), io.Discard, BackupOptions{})
+		_, err := backupClient(t, s).Backup(t.Context(), io.Discard, client.BackupOptions{})
 		require.NoError(t, err)
 	})
 }
@@ -263,8 +265,8 @@ func TestBackupWaitsForAClusterThatIsBeingBootstrapped(t *testing.T) {
 func TestBackupFailsIfTheServerSendsNoMoreParts(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := backupClient(t, &fakeBackupServer{id: 2, content: exampleBackup(t), hangsAfterFirstPart: true})
-		_, err := c.Backup(t.Context(), io.Discard, BackupOptions{})
-		require.ErrorIs(t, err, ErrBackup)
+		_, err := c.Backup(t.Context(), io.Discard, client.BackupOptions{})
+		require.ErrorIs(t, err, client.ErrBackup)
 		require.ErrorContains(t, err, "after 100 bytes, the server has sent nothing")
 	})
 }
@@ -272,7 +274,7 @@ func TestBackupFailsIfTheServerSendsNoMoreParts(t *testing.T) {
 func TestBackupOfAnOldServerSucceedsAndReportsWhatItLacks(t *testing.T) {
 	c := backupClient(t, &fakeBackupServer{id: 2, content: exampleBackup(t)})
 	var notices []string
-	o := BackupOptions{Notice: func(message string) { notices = append(notices, message) }}
+	o := client.BackupOptions{Notice: func(message string) { notices = append(notices, message) }}
 	info, err := c.BackupFile(t.Context(), filepath.Join(t.TempDir(), "daily"), o)
 	require.NoError(t, err)
 	require.Len(t, notices, 2)
@@ -285,8 +287,8 @@ func TestBackupNoticesShardsOfAServerThatWasStillReplayingItsLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := backupClient(t, &fakeBackupServer{id: 1, leader: 1, content: exampleBackup(t), replaysCatalog: true})
 		var written bytes.Buffer
-		_, err := groupBackup{servers: c.servers(), wholeCluster: true}.writeTo(t.Context(), &written)
-		require.ErrorIs(t, err, errHasShards)
+		_, err := admin.Of(c).BackupAsWholeCluster(t.Context(), &written)
+		require.ErrorIs(t, err, admin.ErrHasShards)
 		require.Zero(t, written.Len())
 	})
 }

@@ -1,0 +1,40 @@
+package client
+
+import (
+	"context"
+
+	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// adminHandle gives the embedded admin.Handle an unexported name.
+type adminHandle = admin.Handle
+
+// adminCluster implements admin.Cluster, which documents its methods.
+type adminCluster struct{ *Client }
+
+func (c adminCluster) Servers() remote.Group { return c.servers() }
+
+func (c adminCluster) Addresses() ([]string, map[raft.ServerID]string, error) {
+	known, err := c.knownAddresses()
+	return known, c.options.Addresses, err
+}
+
+func (c adminCluster) Shared(group raft.GroupID) admin.Cluster { return adminCluster{c.Group(group)} }
+
+func (c adminCluster) WithSeparate(group raft.GroupID, use func(admin.Cluster) error) error {
+	one, err := c.ForGroup(group)
+	if err != nil {
+		return err
+	}
+	defer one.Close() //nolint:errcheck // An admin request opens no session.
+	defer context.AfterFunc(c.open, func() { _ = one.Close() })()
+	return use(adminCluster{one})
+}
+
+func (c adminCluster) CatalogStage(ctx context.Context) (UpgradeStatus, error) {
+	return c.catalogStage(ctx)
+}
+
+func (c adminCluster) DoubtShard() (mayHaveMoved bool, ended error) { return c.doubtShard() }

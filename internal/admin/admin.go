@@ -1,0 +1,64 @@
+// Package admin implements the administration of a running cluster: backups, rollbacks, the recovery of shards, state
+// checks, upgrades, changes of members and leaders, drains and balancing. The methods of client.Client forward to an
+// [Admin], and their comments state what each operation promises. The command, the node and the C library get the Admin
+// of their client from [Of].
+//
+// The package sees the client only as a [Cluster], and reaches single servers through package remote.
+package admin
+
+import (
+	"context"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Cluster is a client, as far as administration needs it. It works on one group. All methods are safe for concurrent use.
+type Cluster interface {
+	Calls
+	// ChosenGroup returns 0 unless the user has limited the client to its group.
+	ChosenGroup() raft.GroupID
+	// Servers returns the way to the group's servers.
+	Servers() remote.Group
+	// Addresses returns all addresses that the client knows, and those that the user has configured for server ids. It
+	// fails if the client is closed.
+	Addresses() (known []string, configured map[raft.ServerID]string, err error)
+	// Shared returns the client of a group. It shares its connections, and lives as long as this client.
+	Shared(group raft.GroupID) Cluster
+	// WithSeparate calls use with a new client of a group, which has its own connections, and then closes that client.
+	WithSeparate(group raft.GroupID, use func(Cluster) error) error
+	// CatalogStage returns a status whose fields Catalog and CatalogStarting are current.
+	CatalogStage(ctx context.Context) (wire.UpgradeStatus, error)
+	// DoubtShard is called when no server has the group. It reports whether the group is a shard that may have moved,
+	// or why the shard has ended.
+	DoubtShard() (mayHaveMoved bool, ended error)
+}
+
+// Calls are the ordinary calls of client.Client. They find the group's leader, and retry until ctx is done.
+type Calls interface {
+	catalog.Caller
+	Status(ctx context.Context) (remote.Status, error)
+	Members(ctx context.Context) (raft.MembershipAt, error)
+	PlanMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipPlan, error)
+	ChangeMembership(ctx context.Context, change raft.MembershipChange) (raft.MembershipAt, error)
+	TransferLeadership(ctx context.Context, to raft.ServerID) error
+	StepDown(ctx context.Context) error
+}
+
+// Admin has the operations on a cluster. It keeps no state between them.
+type Admin struct{ Cluster }
+
+func (a *Admin) group(id raft.GroupID) *Admin { return &Admin{a.Shared(id)} }
+
+// Handle is embedded in client.Client. It lets Of find the client's Cluster, and adds no public name to the client.
+type Handle struct{ cluster Cluster }
+
+// NewHandle returns the handle of a cluster.
+func NewHandle(c Cluster) Handle { return Handle{c} }
+
+func (h *Handle) admin() *Admin { return &Admin{h.cluster} }
+
+// Of returns the Admin of a *client.Client.
+func Of(client interface{ admin() *Admin }) *Admin { return client.admin() }

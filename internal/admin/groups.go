@@ -1,0 +1,84 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// ErrSeveralGroups is client.ErrSeveralGroups.
+var ErrSeveralGroups = errors.New("the cluster has several groups")
+
+// RequireSingleGroup implements client.Client.RequireSingleGroup.
+func (a *Admin) RequireSingleGroup(ctx context.Context) error {
+	if a.ChosenGroup() != 0 {
+		return nil
+	}
+	groups, err := a.Groups(ctx)
+	if err != nil {
+		return err
+	}
+	missed := slices.DeleteFunc(groups, func(g raft.GroupID) bool { return g == raft.DefaultGroup })
+	if len(missed) == 0 {
+		return nil
+	}
+	return fmt.Errorf("%w: this operation covers only group %d and would miss groups %s; nothing was done; "+
+		"repeat it for each group, and name the group", ErrSeveralGroups, raft.DefaultGroup, wire.NameGroups(missed))
+}
+
+// Groups implements client.Client.Groups.
+func (a *Admin) Groups(ctx context.Context) ([]raft.GroupID, error) {
+	census, err := a.takeCensus(ctx)
+	return census.groups, err
+}
+
+// ApplicationGroups implements client.Client.ApplicationGroups.
+func (a *Admin) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, hasCatalog bool, err error) {
+	groups, err = a.Groups(ctx)
+	reserved, _ := slices.BinarySearch(groups, catalog.Group)
+	if err != nil || reserved == len(groups) {
+		return groups, false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, stepRetryMax)
+	defer cancel()
+	switch status, err := a.CatalogStage(ctx); {
+	case err != nil:
+		return nil, false, fmt.Errorf("client: cannot learn whether the cluster has shards: %w", err)
+	case status.Catalog, status.CatalogStarting: // A catalog is empty while it starts.
+		return groups[:reserved], status.Catalog, nil
+	}
+	return groups, false, nil
+}
+
+// groupsToCover returns the group that the caller has chosen, or else all groups that no catalog owns.
+func (a *Admin) groupsToCover(ctx context.Context) (census groupCensus, err error) {
+	if a.ChosenGroup() == 0 {
+		if census, err = a.takeCensus(ctx); err != nil {
+			return census, err
+		}
+	}
+	if len(census.groups) == 0 {
+		census.groups = []raft.GroupID{a.Servers().ID}
+	}
+	err = a.leaveToCatalog(ctx, &census)
+	return census, err
+}
+
+// leaveToCatalog takes the catalog and its shards out of a census, because they follow the default group by themselves.
+// The one group that the caller has chosen stays.
+func (a *Admin) leaveToCatalog(ctx context.Context, census *groupCensus) error {
+	reserved, chosen := func(id raft.GroupID) bool { return id >= catalog.Group }, a.ChosenGroup()
+	if chosen != raft.DefaultGroup && !slices.ContainsFunc(census.groups, reserved) {
+		return nil
+	}
+	stage, err := a.CatalogStage(ctx)
+	if census.catalog = stage.Catalog; chosen == 0 && (stage.Catalog || stage.CatalogStarting) {
+		census.groups = slices.DeleteFunc(census.groups, reserved)
+	}
+	return err
+}

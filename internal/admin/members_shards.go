@@ -1,0 +1,98 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// votersMax is how many voters the default group of a cluster with a catalog gets by additions. Further servers hold
+// shards like all others, but would only slow down the default group and the catalog.
+const votersMax = 5
+
+// guardOf returns the value of MembershipChange.From that names a membership.
+func guardOf(at raft.MembershipAt) raft.Index { return cmp.Or(at.Index, raft.FromBootstrap) }
+
+// limitVoters turns the additions of voters beyond votersMax into additions of learners.
+func limitVoters(change raft.MembershipChange, at raft.MembershipAt) raft.MembershipChange {
+	voters := make(map[raft.ServerID]bool)
+	for _, m := range slices.Concat(at.Membership.Voters, at.Membership.WantedVoters) {
+		voters[m.ID] = true
+	}
+	for _, c := range change.Changes {
+		if c.Kind == raft.ChangeRemove || c.Kind == raft.ChangeDemote {
+			delete(voters, c.Member.ID)
+		} else if c.Kind == raft.ChangePromote {
+			voters[c.Member.ID] = true
+		}
+	}
+	change.Changes = slices.Clone(change.Changes)
+	for i, c := range change.Changes {
+		switch {
+		case c.Kind != raft.ChangeAddVoter || voters[c.Member.ID]:
+		case len(voters) >= votersMax:
+			change.Changes[i].Kind = raft.ChangeAddLearner
+		default: // The guard keeps two concurrent additions from both taking the last place.
+			voters[c.Member.ID], change.From = true, cmp.Or(change.From, guardOf(at))
+		}
+	}
+	return change
+}
+
+// awaitCatalog waits until the catalog has followed a change of the default group, and no shard has a store that was
+// replaced or removed.
+func (a *Admin) awaitCatalog(ctx context.Context, changes []raft.Change, index raft.Index, o AllGroupsOptions) error {
+	total := 0
+	err := a.watchCatalog(ctx, func(state *catalog.State) (string, error) {
+		for _, change := range changes {
+			if pending, err := a.pendingMirror(ctx, state, index, change.Member.ID); pending != "" || err != nil {
+				return pending, err
+			}
+			// A learner may be added before it runs.
+			s := state.Server(change.Member.ID)
+			if s != nil && !s.Registered && (change.Kind == raft.ChangeAddVoter || change.Kind == raft.ChangeReplace) {
+				return fmt.Sprintf("server %d has not registered with the catalog; check that it runs", change.Member.ID), nil
+			}
+		}
+		var p MoveProgress
+		for _, r := range state.Groups {
+			if r.IsCurrent() && slices.ContainsFunc(r.Members, func(m catalog.Store) bool {
+				return !state.Knows(m) && slices.ContainsFunc(changes, func(c raft.Change) bool { return losesStore(c) && c.Member.ID == m.Server })
+			}) {
+				p.add(state, r)
+			}
+		}
+		if total = max(total, p.Left); total > 0 && o.Progress != nil {
+			o.Progress(total-p.Left, total)
+		}
+		return p.report(nil), nil
+	})
+	if err != nil {
+		return partlyDoneError{fmt.Errorf("group 1 has changed, but the catalog and the shards have not all followed: %w; they continue, "+
+			"so repeat the request, and stop no other server until it succeeds", err)}
+	}
+	return nil
+}
+
+// pendingMirror says what the catalog lacks of a server's place in the default group's membership at index.
+func (a *Admin) pendingMirror(ctx context.Context, state *catalog.State, index raft.Index, id raft.ServerID) (pending string, err error) {
+	pending = fmt.Sprintf("the catalog has yet to follow the change of server %d", id)
+	if state.ServersIndex < index {
+		return pending, nil
+	}
+	at, err := a.group(catalog.Group).Members(ctx)
+	if err != nil {
+		return pending, err
+	}
+	m, isMember := at.Membership.Member(id)
+	switch s := state.Server(id); {
+	case at.Membership.Joint():
+	case s == nil && !isMember, s != nil && m == s.Member() && slices.Contains(at.Membership.Voters, m) == s.Voter:
+		return "", nil
+	}
+	return pending, nil
+}

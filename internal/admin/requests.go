@@ -1,0 +1,80 @@
+package admin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// callRepeatedly sends an admin request. It retries until the request has a result, is refused for good, or has kept
+// failing for stepRetryMax. A request to a chosen server is not repeated once it may have been executed.
+func (a *Admin) callRepeatedly(ctx context.Context, s *remote.Stream, request wire.ClientRequest, result any) error {
+	var firstFailure time.Time
+	for {
+		err := s.CallAndDecode(ctx, request, result)
+		if firstFailure.IsZero() {
+			firstFailure = time.Now()
+		}
+		var mayHaveMoved bool
+		if wire.CodeOf(err) == wire.CodeNoGroup {
+			var ended error
+			if mayHaveMoved, ended = a.DoubtShard(); ended != nil {
+				return ended
+			}
+		}
+		switch code := wire.CodeOf(err); {
+		case err == nil:
+			return nil
+		case code.Class() == wire.ClassUsage, code.Class() == wire.ClassResult, code.Lasts(), code == wire.CodeNoGroup && !mayHaveMoved,
+			!s.FollowsLeader() && s.MaybeExecuted, time.Since(firstFailure) >= stepRetryMax:
+			return explainOldServer(s, err)
+		case ctx.Err() != nil && errors.Is(err, context.Cause(ctx)):
+			return err
+		case code != wire.CodeBusy:
+			s.Close() // the next attempt looks for the leader again
+		}
+		if !remote.Sleep(ctx, stepPause) {
+			return fmt.Errorf("%w: %w", context.Cause(ctx), err)
+		}
+	}
+}
+
+// explainOldServer adds the way out to the error of a server that lacks a method.
+func explainOldServer(s *remote.Stream, err error) error {
+	if remote.IsUnknownMethod(err) {
+		return fmt.Errorf("server %d runs oarlock 0.2.0 or older, which has no upgrade commands and no state checks; "+
+			"upgrade the server first: %w", s.Hello.Server, err)
+	}
+	return err
+}
+
+// withOutcome makes the error of a request with an effect match ErrUnknown if any attempt may have been executed.
+// Otherwise, wire.ClassOf reports the error as a refusal.
+func withOutcome(s *remote.Stream, err error) error {
+	switch {
+	case err == nil, errors.Is(err, wire.ErrUnknown):
+		return err
+	case s.MaybeExecuted:
+		return fmt.Errorf("%w: %w", wire.ErrUnknown, err)
+	case wire.ClassOf(err) == wire.ClassUnknown:
+		return fmt.Errorf("%w: %w", wire.ErrNotSent, err)
+	}
+	return err
+}
+
+// callServer sends an admin request to one server. It repeats only a request that was refused: a second replacement
+// would keep the new state in place of the old one.
+func (a *Admin) callServer(ctx context.Context, id raft.ServerID, request wire.ClientRequest, result any) error {
+	server := &remote.Stream{Dialer: a.Servers().Dialer}
+	defer server.Close()
+	var err error
+	if server.Address, err = remote.FindServer(a.Servers().Survey(ctx), id); err == nil {
+		err = a.callRepeatedly(ctx, server, request, result)
+	}
+	return withOutcome(server, err)
+}
