@@ -70,10 +70,11 @@ func refuseOtherApplication(ctx context.Context, conf *config.Config, c *client.
 		return err
 	}
 	name, known := confirmedApplication(status)
-	if addresses := conf.ClientAddresses(); !known {
-		answers := askMembers(conf, addresses, raft.DefaultGroup, min(timeout, probeTimeout))
-		for i := 0; i < len(addresses) && !known; i++ {
-			name, known = confirmedApplication((<-answers).status)
+	if !known {
+		for a := range newMemberSurvey(conf, conf.ClientAddresses(), raft.DefaultGroup, min(timeout, probeTimeout)).answers {
+			if name, known = confirmedApplication(a.status); known {
+				break
+			}
 		}
 	}
 	if name == "" || name == appname.KeyValue {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -49,18 +50,38 @@ func findGroup(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
 	return client.GroupStatus{}, false
 }
 
-// askMembers requests the status of the servers concurrently, and sends each answer as soon as it arrives.
-func askMembers(conf *config.Config, addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) <-chan memberAnswer {
-	// The buffer holds all answers, so the goroutines end even if the caller stops reading.
-	answers := make(chan memberAnswer, len(addresses))
-	for id, address := range addresses {
-		go func() {
-			a := memberAnswer{id: id, address: address}
-			a.status, a.err = askServer(conf, address, group, timeout)
-			answers <- a
-		}()
+// memberSurvey is a survey of servers whose ids the command knows.
+type memberSurvey struct {
+	remote.Survey
+	members map[raft.ServerID]string
+}
+
+// newMemberSurvey prepares to ask the members at the addresses for one group, or for all groups if group is 0.
+func newMemberSurvey(conf *config.Config, addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) *memberSurvey {
+	s := &memberSurvey{members: addresses}
+	s.Question, s.Addresses = newQuestion(conf, group, timeout), slices.Sorted(maps.Values(addresses))
+	return s
+}
+
+// answers yields each member's answer as it arrives.
+func (s *memberSurvey) answers(yield func(memberAnswer) bool) {
+	for a := range s.Answers(context.Background()) {
+		for id, address := range s.members {
+			if address == a.Address && !yield(memberAnswer{id: id, address: address, status: a.Status, err: a.Err}) {
+				return
+			}
+		}
 	}
-	return answers
+}
+
+// newQuestion returns the command's status request. If the TLS files are unusable, that error is every server's answer.
+func newQuestion(conf *config.Config, group raft.GroupID, timeout time.Duration) remote.Question {
+	dial, err := newDialer(conf)
+	if err != nil {
+		dial = func(context.Context, string) (net.Conn, error) { return nil, err }
+	}
+	dialer := remote.Dialer{Dial: dial, Cluster: conf.Cluster, ResponseBytesMax: statusBytesMax}
+	return remote.Question{Dialer: dialer, Group: group, Timeout: timeout}
 }
 
 // leaderSearch collects the members' answers until one of them reports itself as the group's leader.
@@ -78,26 +99,24 @@ type leaderSearch struct {
 const nonMemberWait = 500 * time.Millisecond
 
 func (o *leaderSearch) collectAnswers(conf *config.Config, addresses map[raft.ServerID]string) {
-	answers, pending := askMembers(conf, addresses, o.group, statusTimeout), maps.Clone(addresses)
-	var enough <-chan time.Time
+	survey, pending := newMemberSurvey(conf, addresses, o.group, statusTimeout), maps.Clone(addresses)
 	vouched := make(map[raft.ServerID]string)
-	for len(pending) > 0 {
-		select {
-		case <-enough:
-			clear(pending)
-		case a := <-answers:
-			o.answers = append(o.answers, a)
-			delete(pending, a.id)
-			// A leader of most of the servers that reports no problem vouches for its members, one of which may hang.
-			g, _ := a.group(o.group)
-			if members := g.Membership.Membership.Members(); a.isLeader(o.group) && len(members) > len(addresses)/2 &&
-				g.Refusal == "" && len(a.status.Troubles) == 0 {
-				for _, m := range members {
-					delete(pending, m.ID)
-					vouched[m.ID] = g.History
-				}
-				enough = time.After(nonMemberWait)
+	for a := range survey.answers {
+		o.answers = append(o.answers, a)
+		delete(pending, a.id)
+		// Do not wait for the members of a leader that has most of the servers and reports no problem, because one of them
+		// may hang. Assume that they have the leader's history.
+		g, _ := a.group(o.group)
+		if members := g.Membership.Membership.Members(); a.isLeader(o.group) && len(members) > len(addresses)/2 &&
+			g.Refusal == "" && len(a.status.Troubles) == 0 {
+			for _, m := range members {
+				delete(pending, m.ID)
+				vouched[m.ID] = g.History
 			}
+			survey.EndWithin(nonMemberWait)
+		}
+		if len(pending) == 0 {
+			break
 		}
 	}
 	o.dropStrays(vouched)

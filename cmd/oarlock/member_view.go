@@ -167,9 +167,7 @@ func (g *adminCall) describeWithQuarantine(at *leaderReport) func(raft.Member) s
 		}
 	}
 	quarantined := map[raft.StoreID]bool{at.status.Store: at.group.Checks.Quarantined}
-	answers := askMembers(g.conf, following, g.group, statusTimeout)
-	for range following {
-		a := <-answers
+	for a := range newMemberSurvey(g.conf, following, g.group, statusTimeout).answers {
 		if group, ok := a.group(g.group); ok {
 			quarantined[a.status.Store] = group.Checks.Quarantined
 		}

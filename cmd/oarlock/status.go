@@ -60,12 +60,7 @@ func newStatus() *cobra.Command {
 // askAllMembers asks all members in the configuration file for one group, or for all groups if group is 0. The answers
 // are sorted by server id.
 func askAllMembers(conf *config.Config, group raft.GroupID, timeout time.Duration) []memberAnswer {
-	pending := askMembers(conf, conf.ClientAddresses(), group, timeout)
-	var answers []memberAnswer
-	for range conf.Members {
-		answers = append(answers, <-pending)
-	}
-	return sortAnswers(answers)
+	return sortAnswers(slices.Collect(newMemberSurvey(conf, conf.ClientAddresses(), group, timeout).answers))
 }
 
 func sortAnswers(answers []memberAnswer) []memberAnswer {
@@ -103,9 +98,7 @@ func askUnlistedMembers(conf *config.Config, listed []memberAnswer, group raft.G
 			addresses[m.ID] = m.Address
 		}
 	}
-	pending := askMembers(conf, addresses, group, timeout)
-	for range addresses {
-		a := <-pending
+	for a := range newMemberSurvey(conf, addresses, group, timeout).answers {
 		if a.err == nil && a.status.Server != a.id {
 			a.status, a.err = client.Status{}, fmt.Errorf("server %d answers at this address", a.status.Server)
 		}
@@ -268,27 +261,8 @@ func askAddress(conf *config.Config, address string, timeout time.Duration) (cli
 
 // askServer gets a server's status, with one group, or with all groups if group is 0.
 func askServer(conf *config.Config, address string, group raft.GroupID, timeout time.Duration) (client.Status, error) {
-	c, err := newClientWith(conf, client.Options{Servers: []string{address}, Group: group, ResponseBytesMax: statusBytesMax})
-	if err != nil {
-		return client.Status{}, err
-	}
-	defer c.Close() //nolint:errcheck // The client has no session to close.
-	return askPatiently(timeout, func(ctx context.Context) (client.Status, error) { return c.ServerStatus(ctx, address) })
-}
-
-// askPatiently asks again with ten times the timeout if the server was still sending its groups. It would otherwise count
-// as down, and its shards as unavailable.
-func askPatiently(timeout time.Duration, ask func(context.Context) (client.Status, error)) (status client.Status, err error) {
-	for _, limit := range []time.Duration{timeout, 10 * timeout} {
-		ctx, cancel := context.WithTimeout(context.Background(), limit)
-		status, err = ask(ctx)
-		cancel()
-		var unfinished interface{ GroupsSent() int }
-		if !errors.Is(err, context.DeadlineExceeded) || !errors.As(err, &unfinished) || unfinished.GroupsSent() == 0 {
-			break
-		}
-	}
-	return status, err
+	a := newQuestion(conf, group, timeout).Ask(context.Background(), address)
+	return a.Status, a.Err
 }
 
 // replicaHealth returns the facts by which package health judges a remote replica.

@@ -56,24 +56,24 @@ func FetchMembers(ctx context.Context, spec *Spec, addresses []string, replaceDi
 //
 // An empty history stands for an initial member whose bootstrap is not complete. Its cluster must list its store.
 func (n *Node) refuseOtherHistory(ctx context.Context, self raft.Member, local server.GroupStatus, addresses []string) (err error) {
-	for i, status := range probeStatuses(ctx, n.clientOptions.Dial, addresses, n.spec.Cluster) {
-		for _, g := range status.Groups {
-			if g.Group != raft.DefaultGroup || status.Store == self.Store {
+	for _, a := range probe(ctx, n.clientOptions.Dial, addresses, n.spec.Cluster) {
+		for _, g := range a.Status.Groups {
+			if g.Group != raft.DefaultGroup || a.Status.Store == self.Store {
 				continue
 			}
 			_, listed := g.Membership.Membership.Find(self.ID, self.Store)
 			switch {
 			case g.History == "":
-				if local.Membership.IsVoter(self.ID, self.Store) && !local.Removed && sharesNoMember(local.Membership, status, g) {
+				if local.Membership.IsVoter(self.ID, self.Store) && !local.Removed && sharesNoMember(local.Membership, a.Status, g) {
 					err = fmt.Errorf("the store in %s has no member in common with the cluster at %s: either it was created as a "+
 						"separate cluster with the same name, or all members have been replaced since; to join, use an empty "+
-						"data directory", n.spec.Self.Dir, addresses[i])
+						"data directory", n.spec.Self.Dir, a.Address)
 				}
 			case g.History == local.History, local.History == "" && listed:
 				return nil
 			default:
 				err = fmt.Errorf("the store in %s has a different history than the cluster at %s, because it was created or restored "+
-					"separately under the same cluster name; to join, use an empty data directory", n.spec.Self.Dir, addresses[i])
+					"separately under the same cluster name; to join, use an empty data directory", n.spec.Self.Dir, a.Address)
 			}
 		}
 	}

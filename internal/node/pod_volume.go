@@ -7,12 +7,9 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"slices"
-	"sync"
 	"time"
 
-	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -261,25 +258,16 @@ func (s *Spec) findClusters(ctx context.Context) (clusters []raft.ClusterID, unr
 	if err != nil {
 		return nil, nil, err
 	}
-	var mu sync.Mutex
-	var failures error
-	statuses := probeStatuses(ctx, func(ctx context.Context, address string) (net.Conn, error) {
-		conn, err := dial(ctx, address)
-		mu.Lock()
-		defer mu.Unlock()
-		failures = errors.Join(failures, err)
-		return conn, err
-	}, s.otherClientAddresses(), s.Cluster)
-	for _, status := range statuses {
-		cluster := cmp.Or(s.Cluster, status.Cluster)
-		born := slices.ContainsFunc(status.Groups, func(g client.GroupStatus) bool { return g.Born })
-		if born && !cluster.IsZero() && !slices.Contains(clusters, cluster) {
+	for _, a := range probe(ctx, dial, s.otherClientAddresses(), s.Cluster) {
+		if !a.Dialed {
+			unreachable = errors.Join(unreachable, a.Err)
+		}
+		cluster := cmp.Or(s.Cluster, a.Status.Cluster)
+		if a.Replica().Born && !cluster.IsZero() && !slices.Contains(clusters, cluster) {
 			clusters = append(clusters, cluster)
 		}
 	}
-	mu.Lock()
-	defer mu.Unlock()
-	return clusters, failures, nil
+	return clusters, unreachable, nil
 }
 
 // expireDamagedStore deletes the store that an earlier repair has kept, once it is old enough.

@@ -8,6 +8,7 @@ import (
 	"sync"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
@@ -71,23 +72,19 @@ func findStandIns(others []client.Status, self raft.ServerID) map[raft.GroupID][
 	return found
 }
 
-// probeOthers returns the statuses of the other members, with all their groups. Those of servers that do not answer
-// are zero.
-func (s *Spec) probeOthers(ctx context.Context) []client.Status {
-	c, err := s.clientOfOthers()
+// probeOthers asks the other members for the status of all their groups. That of a server that does not answer is zero.
+func (s *Spec) probeOthers(ctx context.Context) (statuses []client.Status) {
+	dial, err := s.clientDial()
 	if err != nil {
-		return nil // There is no other server, or the certificate watcher reports unreadable files.
+		return nil // Ask nobody. The certificate watcher reports the unreadable files.
 	}
-	defer c.Close() //nolint:errcheck // The client has no session to close.
-	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
-	defer cancel()
-	addresses := s.otherClientAddresses()
-	statuses := make([]client.Status, len(addresses))
-	var probes sync.WaitGroup
-	for i, address := range addresses {
-		probes.Go(func() { statuses[i], _ = c.ServerStatus(ctx, address) })
+	survey := remote.Survey{
+		Question:  remote.Question{Dialer: remote.Dialer{Dial: dial, Cluster: s.Cluster}, Timeout: probeTimeout},
+		Addresses: s.otherClientAddresses(),
 	}
-	probes.Wait()
+	for _, a := range survey.All(ctx) {
+		statuses = append(statuses, a.Status)
+	}
 	return statuses
 }
 

@@ -40,8 +40,9 @@ type Answer struct {
 	Address string
 	Status  Status // zero if Err is set
 	Err     error
+	Dialed  bool // the dial has succeeded
 
-	// These fields are set if the server has accepted the connection, even if the request has then failed.
+	// These fields are set if the server has responded to hello, even if the request has then failed.
 	Server  raft.ServerID
 	Cluster raft.ClusterID
 	Members []wire.ClientAddress // the other servers that it knows, and itself
@@ -78,6 +79,7 @@ func (q Question) ask(ctx context.Context, address string, onPaged func()) Answe
 	for {
 		server := &Stream{Dialer: q.Dialer, Address: address}
 		a := Answer{Address: address, Err: server.Connect(limited)}
+		a.Dialed = server.responses != nil
 		a.Server, a.Cluster, a.Members = raft.ServerID(server.Hello.Server), server.Cluster, server.Hello.Members
 		if a.Paged = q.Group == 0 && server.Hello.StatusPages; a.Paged {
 			onPaged()
@@ -86,7 +88,7 @@ func (q Question) ask(ctx context.Context, address string, onPaged func()) Answe
 			a.Status, a.Err = q.read(limited, server)
 		}
 		server.Close()
-		mayPass := a.Err != nil && !a.Paged && server.responses != nil && !RefusesClient(a.Err) && !errors.Is(a.Err, wire.ErrNoGroup)
+		mayPass := a.Err != nil && !a.Paged && a.Dialed && !RefusesClient(a.Err) && !errors.Is(a.Err, wire.ErrNoGroup)
 		if !q.Repeat || !mayPass || !Sleep(limited, repeatPause) {
 			return a
 		}
