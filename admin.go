@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 )
 
 // The types of upgrades and state checks. Package server documents their fields.
@@ -34,28 +35,39 @@ const (
 	UpgradeRelease = client.UpgradeRelease
 )
 
-// Upgrade has the leader perform an action, and returns the cluster's status after it. It works on every node, and is
-// safe to repeat. In a cluster with shards, the error matches ErrSeveralGroups: call Upgrade on each shard's client, and
-// on Node.Client for group 1.
+// Upgrade performs an action in all groups and shards, and returns the cluster's status after it. It works on every node,
+// and is safe to repeat. If it fails in some groups, the error names them, and matches ErrUnknown if others have changed.
+//
+// Finalized and Held are true if they are true of every group. The versions are those of the first group that has a
+// blocker or a version left to activate, or else of group 1. With several groups, each blocker's Reason names the first
+// group that it blocks. For one group, use client.Client.Upgrade.
 func (n *Node) Upgrade(ctx context.Context, action UpgradeAction) (UpgradeStatus, error) {
-	if err := n.Client().RequireSingleGroup(ctx); err != nil {
-		return UpgradeStatus{}, withGroupAdvice(err)
+	a := admin.Of(n.Client())
+	groups, err := a.ListGroups(ctx)
+	if err != nil {
+		return UpgradeStatus{}, err
 	}
-	return n.Client().Upgrade(ctx, action)
+	return admin.SummarizeUpgrades(action, a.UpgradeGroups(ctx, groups, action))
 }
 
-// Verify compares the states of all members now. Neither a difference nor an unreachable member is an error: use
-// CheckResult.Agrees. In a cluster with shards, the error matches ErrSeveralGroups: call Check on each shard's client,
-// and on Node.Client for group 1.
+// Verify compares the states of all members now, in all groups and shards. Neither a difference nor an unreachable member
+// is an error: use CheckResult.Agrees. If some groups cannot be checked, the error names them, and the result describes
+// the others.
+//
+// With several groups, Replicas has each server's worst outcome, and Index is that of group 1. A replica's Reason and a
+// difference's Text name the group. For one group, use client.Client.Check.
 func (n *Node) Verify(ctx context.Context) (CheckResult, error) {
-	if err := n.Client().RequireSingleGroup(ctx); err != nil {
-		return CheckResult{}, withGroupAdvice(err)
+	a := admin.Of(n.Client())
+	groups, err := a.ListGroups(ctx)
+	if err != nil {
+		return CheckResult{}, err
 	}
-	return n.Client().Check(ctx, client.CheckNow)
+	return admin.SummarizeChecks(a.CheckGroups(ctx, groups, client.CheckNow))
 }
 
 // SaveStates is like Verify, but also writes each member's state to a backup file in dir, which must exist. It returns
 // the paths by server. If a member's state is missing, it returns the other files together with an error.
+// Like ReleaseQuarantine and ReplaceState, it fails with ErrSeveralGroups if there are shards: use the group's client.
 func (n *Node) SaveStates(ctx context.Context, dir string) (CheckResult, map[ServerID]string, error) {
 	if err := n.Client().RequireSingleGroup(ctx); err != nil {
 		return CheckResult{}, nil, withGroupAdvice(err)

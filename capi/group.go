@@ -176,18 +176,23 @@ func withGroupFields(err error) error {
 	return fmt.Errorf("%w (oar_client_options.group for a client, oar_order.group for a server)", err)
 }
 
-// requireSingleGroup fails if the caller has named no group and the cluster has several. Like every other call of a
-// client, it keeps trying until ctx is done.
+// requireSingleGroup fails if the caller has named no group and the cluster has several.
 func requireSingleGroup(ctx context.Context, c *client.Client) error {
+	err := repeatUntilSent(ctx, func() error { return c.RequireSingleGroup(ctx) })
+	if errors.Is(err, client.ErrSeveralGroups) {
+		return withGroupFields(err)
+	}
+	return err
+}
+
+// repeatUntilSent repeats a request while no server answers. Like every call of a client, it tries until ctx is done.
+func repeatUntilSent(ctx context.Context, request func() error) error {
 	for {
-		err := c.RequireSingleGroup(ctx)
-		switch {
+		switch err := request(); {
 		case err == nil:
 			return nil
 		case errors.Is(context.Cause(ctx), server.ErrClosed):
 			return server.ErrClosed
-		case errors.Is(err, client.ErrSeveralGroups):
-			return withGroupFields(err)
 		case ctx.Err() != nil || !errors.Is(err, client.ErrNotSent):
 			return err
 		}

@@ -11,20 +11,28 @@ import (
 	"fmt"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 )
 
-// runOperation runs a client's call that covers one group. The call ends at the timeout, or when the client is closed.
+// runOperation runs a call on the client's group, or on all groups if the client names none. The call ends at the
+// timeout, or when the client is closed.
+//
 // If the call has no effect, its failure is never reported as an unknown outcome.
 func runOperation(
-	h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, hasEffect bool, call func(context.Context, *client.Client) error,
+	h C.uintptr_t, timeout C.int64_t, task *C.struct_oar_task, hasEffect bool, call func(context.Context, *admin.Admin, admin.GroupList) error,
 ) {
 	runOnClient(h, timeout, task, func(ctx context.Context, c *client.Client) C.oar_status {
-		if err := requireSingleGroup(ctx, c); err != nil {
+		var groups admin.GroupList
+		err := repeatUntilSent(ctx, func() (err error) {
+			groups, err = admin.Of(c).ListGroups(ctx)
+			return err
+		})
+		if err != nil {
 			return asReadFailure(newFailure(err, C.OAR_ERR_UNKNOWN)).setLastError()
 		}
-		err := call(ctx, c)
+		err = call(ctx, admin.Of(c), groups)
 		if err == nil || hasEffect {
 			return fail(err, C.OAR_ERR_UNKNOWN)
 		}
@@ -68,8 +76,9 @@ func writeReport(out **C.char, report jsonObject) error {
 func oargo_client_upgrade(
 	h C.uintptr_t, action C.uint32_t, timeout C.int64_t, info *C.oar_upgrade_info, report **C.char, task *C.struct_oar_task,
 ) {
-	runOperation(h, timeout, task, action != C.OAR_UPGRADE_SHOW, func(ctx context.Context, c *client.Client) error {
-		st, err := c.Upgrade(ctx, client.UpgradeAction(action)) // The header has the numbers of the client protocol.
+	runOperation(h, timeout, task, action != C.OAR_UPGRADE_SHOW, func(ctx context.Context, a *admin.Admin, groups admin.GroupList) error {
+		wanted := client.UpgradeAction(action) // The header has the numbers of the client protocol.
+		st, err := admin.SummarizeUpgrades(wanted, a.UpgradeGroups(ctx, groups, wanted))
 		if err != nil {
 			return err
 		}
@@ -90,8 +99,8 @@ func oargo_client_verify(h C.uintptr_t, flags C.uint32_t, timeout C.int64_t, ver
 	if flags&C.OAR_VERIFY_DISMISS != 0 {
 		action = client.CheckDismiss
 	}
-	runOperation(h, timeout, task, false, func(ctx context.Context, c *client.Client) error {
-		result, err := c.Check(ctx, action)
+	runOperation(h, timeout, task, false, func(ctx context.Context, a *admin.Admin, groups admin.GroupList) error {
+		result, err := admin.SummarizeChecks(a.CheckGroups(ctx, groups, action))
 		if err == nil {
 			err = writeReport(report, describeCheck(result))
 		}
@@ -134,11 +143,16 @@ func describeCheck(result client.CheckResult) jsonObject {
 
 //export oargo_client_end_quarantine
 func oargo_client_end_quarantine(h C.uintptr_t, id C.uint64_t, replace C.bool, timeout C.int64_t, task *C.struct_oar_task) {
-	runOperation(h, timeout, task, true, func(ctx context.Context, c *client.Client) error {
-		if !replace {
-			return c.ReleaseQuarantine(ctx, raft.ServerID(id))
+	runOnClient(h, timeout, task, func(ctx context.Context, c *client.Client) C.oar_status {
+		err := requireSingleGroup(ctx, c)
+		switch {
+		case err != nil:
+			return asReadFailure(newFailure(err, C.OAR_ERR_UNKNOWN)).setLastError()
+		case bool(replace):
+			_, err = c.ReplaceState(ctx, raft.ServerID(id), false)
+		default:
+			err = c.ReleaseQuarantine(ctx, raft.ServerID(id))
 		}
-		_, err := c.ReplaceState(ctx, raft.ServerID(id), false)
-		return err
+		return fail(err, C.OAR_ERR_UNKNOWN)
 	})
 }

@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 
 	"github.com/spf13/cobra"
 
@@ -111,21 +110,4 @@ func (g *adminCall) mentionOtherGroups() {
 
 func withoutDefaultGroup(groups []raft.GroupID) []raft.GroupID {
 	return slices.DeleteFunc(slices.Clone(groups), func(id raft.GroupID) bool { return id == raft.DefaultGroup })
-}
-
-// groupsAtOnce limits how many groups a command works on concurrently, because each one needs its own connections.
-const groupsAtOnce = 16
-
-// forEachGroup calls do concurrently for each group, with the group's position in the list.
-func forEachGroup(groups []raft.GroupID, do func(i int, group raft.GroupID)) {
-	var running sync.WaitGroup
-	slots := make(chan struct{}, groupsAtOnce)
-	for i, group := range groups {
-		slots <- struct{}{}
-		running.Go(func() {
-			defer func() { <-slots }()
-			do(i, group)
-		})
-	}
-	running.Wait()
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -140,7 +141,7 @@ func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 	if len(groups) > health.GroupsListedMax || shards != nil {
 		proven = g.readyByStatus(ids, shards)
 	}
-	forEachGroup(groups, func(i int, group raft.GroupID) {
+	admin.ForEachGroup(groups, func(i int, group raft.GroupID) {
 		if results[i] = proven[group]; results[i] != nil || failed.Load() {
 			return
 		}
@@ -156,7 +157,7 @@ func (g *adminCall) checkAllGroups(ids []raft.ServerID) ([]readyMember, *notRead
 	for i, group := range groups {
 		if why := reasons[i]; why != nil {
 			if nameGroups {
-				why.group = shards.name(group)
+				why.group = shards.Name(group)
 			}
 			return nil, why
 		}
@@ -209,14 +210,14 @@ func (g *adminCall) groupsToCheck() ([]raft.GroupID, *notReadyError) {
 	return nil, &notReadyError{reason: cmp.Or(err, errors.New("no server has opened a group")).Error()}
 }
 
-// shardsToCheck is withShards, unless the user has chosen a group.
-func (g *adminCall) shardsToCheck(reported []raft.GroupID) ([]raft.GroupID, shardsByGroup, *notReadyError) {
+// shardsToCheck is Admin.WithShards, unless the user has chosen a group.
+func (g *adminCall) shardsToCheck(reported []raft.GroupID) ([]raft.GroupID, admin.ShardsByGroup, *notReadyError) {
 	if g.flags.group.id != 0 {
 		return reported, nil, nil
 	}
 	ctx, cancel := context.WithTimeout(g.ctx, manyGroupsStatusTimeout)
 	defer cancel()
-	groups, shards, err := g.withShards(ctx, reported)
+	groups, shards, err := admin.Of(g.client).WithShards(ctx, reported)
 	if err != nil {
 		return nil, nil, &notReadyError{reason: err.Error()}
 	}

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -31,7 +32,7 @@ func indexReplicas(answers []memberAnswer) replicaStates {
 // readyByStatus judges all groups from two statuses of each server, because asking each group's leader takes about ten
 // connections and wakes the group. It returns the groups that are certainly ready. The others need checkGroup. In
 // a shard, all members must be ready.
-func (g *adminCall) readyByStatus(ids []raft.ServerID, shards shardsByGroup) map[raft.GroupID][]readyMember {
+func (g *adminCall) readyByStatus(ids []raft.ServerID, shards admin.ShardsByGroup) map[raft.GroupID][]readyMember {
 	timeout := min(manyGroupsStatusTimeout, g.flags.timeout)
 	earlier := indexReplicas(askAllMembers(g.conf, 0, timeout))
 	sleep(g.ctx, 2*g.conf.Timing.HeartbeatInterval) // Followers need this time to learn the commit index.

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -10,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -91,45 +91,6 @@ func (g *adminCall) confirmWord(what, word, given string) error {
 	return withCode(exitUsage, fmt.Errorf("%q is not %s (%s), so nothing was changed", given, what, word))
 }
 
-// groupResult is the outcome of a call for one group.
-type groupResult[T any] struct {
-	group raft.GroupID
-	name  string // for messages
-	set   string // of a shard, unless the user has chosen the group
-	value T
-	err   error // names the group
-}
-
-// callGroups makes a call for the group that the user has chosen, or else for every group of the cluster.
-func callGroups[T any](g *adminCall, call func(context.Context, *client.Client) (T, error)) (results []groupResult[T], err error) {
-	groups := []raft.GroupID{g.group}
-	var shards shardsByGroup
-	if g.flags.group.id == 0 {
-		if groups, err = g.client.Groups(g.ctx); err == nil {
-			groups, shards, err = g.withShards(g.ctx, groups)
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-	if len(groups) == 0 {
-		return nil, errors.New("no server has opened a group")
-	}
-	results = make([]groupResult[T], len(groups))
-	forEachGroup(groups, func(i int, group raft.GroupID) {
-		r := &results[i]
-		c, err := newAdminClient(g.conf, group)
-		if r.group, r.name, r.set = group, shards.name(group), shards[group].Set; err == nil {
-			r.value, err = call(g.ctx, c)
-			err = errors.Join(err, c.Close())
-		}
-		if err != nil {
-			r.err = fmt.Errorf("%s: %w", r.name, err)
-		}
-	})
-	return results, nil
-}
-
 // upgradeView is a group's upgrade status as JSON. Scripts rely on the names.
 type upgradeView struct {
 	Group       raft.GroupID  `json:"group"`
@@ -187,18 +148,17 @@ func (v *upgradeView) describe() string {
 
 // upgradeGroups performs an action in each group, and prints the status of the groups in which it succeeded.
 func (g *adminCall) upgradeGroups(action client.UpgradeAction) error {
-	results, err := callGroups(g, func(ctx context.Context, c *client.Client) (client.UpgradeStatus, error) {
-		return c.Upgrade(ctx, action)
-	})
+	a := admin.Of(g.client)
+	groups, err := a.ListGroups(g.ctx) // After an error, continue with no groups, so that --json prints an empty list.
 	views := []*upgradeView{}
 	var shards tally
-	for _, r := range results {
-		switch err = errors.Join(err, r.err); {
-		case r.err != nil:
-		case r.set != "" && !g.flags.json:
-			shards.add(r.set + ": " + newUpgradeView(r.group, r.value).describe())
+	for _, r := range a.UpgradeGroups(g.ctx, groups, action) {
+		switch err = errors.Join(err, r.Failure()); {
+		case r.Err != nil:
+		case r.Set != "" && !g.flags.json:
+			shards.add(r.Set + ": " + newUpgradeView(r.Group, r.Value).describe())
 		default:
-			views = append(views, newUpgradeView(r.group, r.value))
+			views = append(views, newUpgradeView(r.Group, r.Value))
 		}
 	}
 	if g.flags.json {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -33,11 +33,12 @@ func newVerify() *cobra.Command {
 		if dismiss {
 			action = client.CheckDismiss
 		}
-		results, err := callGroups(g, func(ctx context.Context, c *client.Client) (client.CheckResult, error) { return c.Check(ctx, action) })
+		a := admin.Of(g.client)
+		groups, err := a.ListGroups(g.ctx)
 		if err != nil {
 			return withCode(exitNoResult, err)
 		}
-		return g.reportChecks(results)
+		return g.reportChecks(a.CheckGroups(g.ctx, groups, action))
 	})
 	c.Long = "Compares the replicas of every group at one log entry. The exit status is 0 if every member was compared\n" +
 		"and nothing differs, 1 if replicas differ, and 5 if none differ but some member was not compared."
@@ -99,23 +100,23 @@ func (v checkView) print() {
 }
 
 // reportChecks prints the results, and returns an error unless every replica of every group agrees.
-func (g *adminCall) reportChecks(results []groupResult[client.CheckResult]) (err error) {
+func (g *adminCall) reportChecks(results []admin.Result[client.CheckResult]) (err error) {
 	code, views := exitNoResult, []checkView{}
 	var shards tally
 	for _, r := range results {
 		switch {
-		case r.err != nil:
-			err = errors.Join(err, r.err)
+		case r.Err != nil:
+			err = errors.Join(err, r.Failure())
 			continue
-		case len(r.value.Differences) > 0:
-			code, err = exitFailed, errors.Join(err, fmt.Errorf("%s: replicas differ", r.name))
-		case !r.value.Agrees():
-			err = errors.Join(err, fmt.Errorf("%s: not every member was compared", r.name))
-		case r.set != "" && !g.flags.json:
-			shards.add(r.set + ": all replicas agree")
+		case len(r.Value.Differences) > 0:
+			code, err = exitFailed, errors.Join(err, fmt.Errorf("%s: replicas differ", r.Name))
+		case !r.Value.Agrees():
+			err = errors.Join(err, fmt.Errorf("%s: not every member was compared", r.Name))
+		case r.Set != "" && !g.flags.json:
+			shards.add(r.Set + ": all replicas agree")
 			continue
 		}
-		views = append(views, newCheckView(r.group, r.value))
+		views = append(views, newCheckView(r.Group, r.Value))
 	}
 	if g.flags.json {
 		return withCode(code, errors.Join(err, printJSON(views)))
@@ -174,18 +175,15 @@ func (g *adminCall) saveStates(dir string, replaced raft.ServerID) error {
 	if replaced != 0 {
 		return g.saveReplacedState(dir, replaced)
 	}
-	type saved struct {
-		check client.CheckResult
-		files map[raft.ServerID]string
+	a := admin.Of(g.client)
+	groups, err := a.ListGroups(g.ctx)
+	if err != nil {
+		return err
 	}
-	results, err := callGroups(g, func(ctx context.Context, c *client.Client) (s saved, err error) {
-		s.check, s.files, err = c.SaveStates(ctx, dir)
-		return s, err
-	})
-	for _, r := range results {
-		err = errors.Join(err, r.err)
-		for _, one := range r.value.check.Replicas {
-			if path, ok := r.value.files[one.Server]; ok {
+	for _, r := range a.SaveGroupStates(g.ctx, groups, dir) {
+		err = errors.Join(err, r.Failure())
+		for _, one := range r.Value.Check.Replicas {
+			if path, ok := r.Value.Files[one.Server]; ok {
 				fmt.Fprintf(stdout, "wrote %s (%s)\n", path, one.Outcome)
 				err = errors.Join(err, extractState(path))
 			}

@@ -70,7 +70,7 @@ type setDownload struct {
 	options BackupOptions
 	catalog *catalog.State // nil if the cluster has none
 	deleted sync.Map       // has the names of the shard sets that were deleted during the backup
-	// silent holds the addresses that did not answer at the start. Waiting for them would cost seconds for each group.
+	// silent holds the addresses that did not answer at the start. They are skipped, which saves seconds per group.
 	silent map[string]error
 
 	output chan struct{} // has room for one token, which is held while set is used
@@ -97,7 +97,7 @@ func (a *Admin) backupSet(
 	if d.planned = int64(len(groups)); err != nil {
 		return backup.Info{}, err
 	}
-	if _, err := d.addGroup(ctx, groups[0]); err != nil { // a new cluster cannot do without the default group
+	if _, err := d.addGroup(ctx, groups[0]); err != nil { // Never omit the first group: a new cluster needs it.
 		return backup.Info{}, fmt.Errorf("group %d: %w", groups[0], err)
 	}
 	if err := d.addAll(ctx, groups[1:]); err != nil {
@@ -127,20 +127,14 @@ func (d *setDownload) addAll(ctx context.Context, groups []raft.GroupID) error {
 	if d.options.BytesPerSecondMax != 0 {
 		atOnce = 1
 	}
-	slots := make(chan struct{}, atOnce)
-	var running sync.WaitGroup
-	for _, group := range groups {
-		if slots <- struct{}{}; ctx.Err() != nil {
-			break
+	forEach(groups, atOnce, func(_ int, group raft.GroupID) {
+		if ctx.Err() != nil {
+			return
 		}
-		running.Go(func() {
-			defer func() { <-slots }()
-			if err := d.addOrOmit(ctx, group); err != nil {
-				fail(err)
-			}
-		})
-	}
-	running.Wait()
+		if err := d.addOrOmit(ctx, group); err != nil {
+			fail(err)
+		}
+	})
 	return context.Cause(ctx)
 }
 
@@ -179,7 +173,7 @@ func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written
 	began := time.Now()
 	info, err := d.download(ctx, group, part, d.silent)
 	if err != nil && !part.written && ctx.Err() == nil && !errors.Is(err, wire.ErrNoLeader) {
-		// Another server can take over. That may be one that was silent at the start.
+		// Try once more, and now also ask the servers that were silent at the start.
 		if part.buffer = nil; errors.Is(err, errOutputBusy) {
 			if err := part.takeOutput(nil); err != nil {
 				return false, err

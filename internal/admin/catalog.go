@@ -42,7 +42,7 @@ func (a *Admin) watchCatalog(ctx context.Context, check func(*catalog.State) (pe
 		state, err := catalog.Load(ctx, a.group(catalog.Group))
 		if err == nil {
 			pending, err = check(state)
-		} else if errors.Is(err, wire.ErrNoGroup) { // A server that has just started or joined has yet to open the catalog.
+		} else if errors.Is(err, wire.ErrNoGroup) { // Try again: a server that has just started has yet to open the catalog.
 			err = nil
 		}
 		switch {
@@ -53,7 +53,7 @@ func (a *Admin) watchCatalog(ctx context.Context, check func(*catalog.State) (pe
 		case ctx.Err() == nil:
 			return err
 		}
-		// A large catalog takes long to read, and its leader has other work.
+		// Pause longer after a slow read, so that a large catalog does not keep its leader busy.
 		if !remote.Sleep(ctx, min(max(watchPauseMin, 4*time.Since(began)), watchPauseMax)) {
 			return fmt.Errorf("%w: %s", context.Cause(ctx), last)
 		}

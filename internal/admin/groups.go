@@ -82,3 +82,65 @@ func (a *Admin) leaveToCatalog(ctx context.Context, census *groupCensus) error {
 	}
 	return err
 }
+
+// GroupList has the groups that an operation visits one by one.
+type GroupList struct {
+	IDs    []raft.GroupID // in ascending order
+	Shards ShardsByGroup  // nil if the caller has chosen the group
+}
+
+// ListGroups returns the group that the caller has chosen, or else every group, including the catalog and the shards.
+// The list is never empty.
+func (a *Admin) ListGroups(ctx context.Context) (list GroupList, err error) {
+	if chosen := a.ChosenGroup(); chosen != 0 {
+		return GroupList{IDs: []raft.GroupID{chosen}}, nil
+	}
+	reported, err := a.Groups(ctx)
+	if err != nil {
+		return list, err
+	}
+	if len(reported) == 0 {
+		return list, wire.Reword(wire.ErrNoGroup, "no server has opened a group")
+	}
+	list.IDs, list.Shards, err = a.WithShards(ctx, reported)
+	return list, err
+}
+
+// ShardsByGroup has a cluster's shards. It is nil if the cluster has no catalog.
+type ShardsByGroup map[raft.GroupID]ShardInfo
+
+// WithShards corrects the groups that the servers have reported with the catalog's. The servers miss a shard whose
+// replicas are all down, and may still have one that was deleted.
+func (a *Admin) WithShards(ctx context.Context, reported []raft.GroupID) (groups []raft.GroupID, shards ShardsByGroup, err error) {
+	if !slices.Contains(reported, catalog.Group) {
+		return reported, nil, nil
+	}
+	state, err := a.currentCatalog(ctx)
+	if errors.Is(err, errNeverSharded) {
+		return reported, nil, nil
+	} else if err != nil {
+		return nil, nil, fmt.Errorf("cannot list the shards: %w", err)
+	}
+	groups, shards = slices.DeleteFunc(slices.Clone(reported), func(id raft.GroupID) bool { return id > catalog.Group }), ShardsByGroup{}
+	for _, set := range state.Sets {
+		for _, id := range set.Groups {
+			s := shardInfoOf(state, state.Record(id))
+			if s.Group == 0 {
+				return nil, nil, wire.Reword(wire.ErrNotReady, "the shard %s is in the state %s, and would be missed; try again later", s, s.State)
+			}
+			groups, shards[s.Group] = append(groups, s.Group), s
+		}
+	}
+	slices.Sort(groups)
+	return groups, shards, nil
+}
+
+// Name returns how messages name a group.
+func (s ShardsByGroup) Name(group raft.GroupID) string {
+	if shard, ok := s[group]; ok {
+		return fmt.Sprintf("group %d (%s)", group, shard)
+	} else if s != nil && group == catalog.Group {
+		return fmt.Sprintf("group %d (the catalog)", group)
+	}
+	return fmt.Sprintf("group %d", group)
+}

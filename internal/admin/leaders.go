@@ -22,7 +22,7 @@ func (a *Admin) TransferAllGroups(ctx context.Context, from, to raft.ServerID, s
 		return a.transferShard(ctx, from, to)
 	}
 	concerned := make([]bool, len(census.groups))
-	err = a.checkGroups(ctx, census.groups, o, func(ctx context.Context, one *Admin, i int) error {
+	err = a.prepareGroups(ctx, census.groups, o, func(ctx context.Context, one *Admin, i int) error {
 		at, leader, err := one.membersAndLeader(ctx)
 		if err != nil || from != 0 && leader != from {
 			return err
@@ -49,7 +49,7 @@ func (a *Admin) TransferAllGroups(ctx context.Context, from, to raft.ServerID, s
 	}
 	return groups, a.changeGroups(ctx, groups, o, func(ctx context.Context, one *Admin, _ int) error {
 		return o.repeat(ctx, func() error {
-			// An election since the check may have done the work. A transfer could then give the group back.
+			// Skip the group if an election has moved its leader since the check: a transfer could move it back.
 			if _, leader, err := one.membersAndLeader(ctx); err != nil || from != 0 && leader != from {
 				return err
 			}

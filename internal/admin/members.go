@@ -86,7 +86,7 @@ func (a *Admin) planParts(
 		}
 	}
 	parts := make([]GroupChange, len(census.groups))
-	err := a.checkGroups(ctx, census.groups, o, func(ctx context.Context, one *Admin, i int) error {
+	err := a.prepareGroups(ctx, census.groups, o, func(ctx context.Context, one *Admin, i int) error {
 		at, err := one.Members(ctx)
 		if err != nil {
 			return err

@@ -52,7 +52,7 @@ func (a *Admin) awaitCatalog(ctx context.Context, changes []raft.Change, index r
 			if pending, err := a.pendingMirror(ctx, state, index, change.Member.ID); pending != "" || err != nil {
 				return pending, err
 			}
-			// A learner may be added before it runs.
+			// Do not wait for an added learner to register, because it need not run yet.
 			s := state.Server(change.Member.ID)
 			if s != nil && !s.Registered && (change.Kind == raft.ChangeAddVoter || change.Kind == raft.ChangeReplace) {
 				return fmt.Sprintf("server %d has not registered with the catalog; check that it runs", change.Member.ID), nil

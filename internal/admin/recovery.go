@@ -52,7 +52,8 @@ func (a *Admin) RecoverShard(ctx context.Context, group raft.GroupID, o RecoverO
 	if err == nil && (o.Confirm != nil || o.Backup != nil) {
 		err = r.checkUnchanged(ctx, group)
 	}
-	if err == nil && r.source != nil && r.source.Fenced == "" { // A state machine with its own storage has no snapshot to copy.
+	if err == nil && r.source != nil && r.source.Fenced == "" {
+		// Take a snapshot to copy, because a state machine with its own storage has none.
 		_, err = a.group(r.Old).TakeSnapshot(ctx, r.source.address)
 	}
 	if err == nil {

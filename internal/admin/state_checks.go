@@ -21,6 +21,25 @@ func (a *Admin) Check(ctx context.Context, action wire.CheckAction) (result wire
 	return result, err
 }
 
+// CheckGroups compares the replicas of each group.
+func (a *Admin) CheckGroups(ctx context.Context, groups GroupList, action wire.CheckAction) []Result[wire.CheckResult] {
+	return callEach(a, groups, func(one *Admin) (wire.CheckResult, error) { return one.Check(ctx, action) })
+}
+
+// SavedStates has the results of SaveStates.
+type SavedStates struct {
+	Check wire.CheckResult
+	Files map[raft.ServerID]string
+}
+
+// SaveGroupStates saves the states of each group's replicas.
+func (a *Admin) SaveGroupStates(ctx context.Context, groups GroupList, dir string) []Result[SavedStates] {
+	return callEach(a, groups, func(one *Admin) (s SavedStates, err error) {
+		s.Check, s.Files, err = one.SaveStates(ctx, dir)
+		return s, err
+	})
+}
+
 // SaveStates implements client.Client.SaveStates.
 func (a *Admin) SaveStates(ctx context.Context, dir string) (result wire.CheckResult, files map[raft.ServerID]string, err error) {
 	if result, err = a.Check(ctx, wire.CheckSave); err != nil {

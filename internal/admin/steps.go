@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
@@ -28,6 +29,24 @@ const (
 	retryTimeDefault = 2 * time.Second
 )
 
+// ForEachGroup calls do concurrently for each group, with the group's position in the list.
+func ForEachGroup(groups []raft.GroupID, do func(i int, group raft.GroupID)) {
+	forEach(groups, groupsAtOnce, do)
+}
+
+func forEach(groups []raft.GroupID, atOnce int, do func(i int, group raft.GroupID)) {
+	var running sync.WaitGroup
+	slots := make(chan struct{}, atOnce)
+	for i, group := range groups {
+		slots <- struct{}{}
+		running.Go(func() {
+			defer func() { <-slots }()
+			do(i, group)
+		})
+	}
+	running.Wait()
+}
+
 // groupStep is one group's part of a request. one works on that group, and i is the group's position in the list.
 type groupStep func(ctx context.Context, one *Admin, i int) error
 
@@ -36,49 +55,39 @@ type groupStep func(ctx context.Context, one *Admin, i int) error
 func (a *Admin) stepGroups(ctx context.Context, groups []raft.GroupID, progress func(int, int), step groupStep) (done []bool, err error) {
 	done = make([]bool, len(groups))
 	var mu sync.Mutex
-	var running sync.WaitGroup
+	var failed atomic.Bool
 	failures, count := make(map[raft.GroupID]error), 0
-	slots := make(chan struct{}, groupsAtOnce)
-	start := func(i int) {
-		slots <- struct{}{}
-		mu.Lock()
-		defer mu.Unlock()
-		if len(failures) > 0 {
-			<-slots
+	run := func(i int) {
+		if failed.Load() {
 			return
 		}
-		running.Go(func() {
-			defer func() { <-slots }()
-			err := a.WithSeparate(groups[i], func(one Cluster) error { return step(ctx, &Admin{one}, i) })
-			mu.Lock()
-			defer mu.Unlock()
-			if err != nil {
-				failures[groups[i]] = err
-				return
-			}
-			if done[i], count = true, count+1; progress != nil {
-				progress(count, len(groups))
-			}
-		})
-	}
-	last := slices.Index(groups, raft.DefaultGroup)
-	for i := range groups {
-		if i != last {
-			start(i)
+		err := a.WithSeparate(groups[i], func(one Cluster) error { return step(ctx, &Admin{one}, i) })
+		mu.Lock()
+		defer mu.Unlock()
+		if err != nil {
+			failed.Store(true)
+			failures[groups[i]] = err
+		} else if done[i], count = true, count+1; progress != nil {
+			progress(count, len(groups))
 		}
 	}
-	if running.Wait(); last >= 0 {
-		start(last)
+	last := slices.Index(groups, raft.DefaultGroup)
+	ForEachGroup(groups, func(i int, _ raft.GroupID) {
+		if i != last {
+			run(i)
+		}
+	})
+	if last >= 0 {
+		run(last)
 	}
-	running.Wait()
 	for _, id := range slices.Sorted(maps.Keys(failures)) {
 		err = errors.Join(err, fmt.Errorf("group %d: %w", id, failures[id]))
 	}
 	return done, err
 }
 
-// checkGroups runs a step that changes nothing. A group that has no leader fails it within groupsWaitMax.
-func (a *Admin) checkGroups(ctx context.Context, groups []raft.GroupID, o AllGroupsOptions, check groupStep) error {
+// prepareGroups runs a step that changes nothing. A group that has no leader fails it within groupsWaitMax.
+func (a *Admin) prepareGroups(ctx context.Context, groups []raft.GroupID, o AllGroupsOptions, check groupStep) error {
 	_, err := a.stepGroups(ctx, groups, nil, func(ctx context.Context, one *Admin, i int) error {
 		ctx, cancel := context.WithTimeout(ctx, groupsWaitMax+o.RetryTime)
 		defer cancel()
@@ -103,7 +112,7 @@ func (a *Admin) changeGroups(ctx context.Context, groups []raft.GroupID, o AllGr
 		}
 	}
 	if len(left) < len(groups) && !errors.Is(err, wire.ErrUnknown) {
-		// Every other error promises that nothing was changed.
+		// Make the error match ErrUnknown, because every other error promises that nothing was changed.
 		err = partlyDoneError{err}
 	}
 	return fmt.Errorf("%w; %d of %d groups are done; repeat the request for groups %s", err, len(groups)-len(left), len(groups), wire.NameGroups(left))

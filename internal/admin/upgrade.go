@@ -20,3 +20,8 @@ func (a *Admin) Upgrade(ctx context.Context, action wire.UpgradeAction) (status 
 	}
 	return status, err
 }
+
+// UpgradeGroups performs an action in each group.
+func (a *Admin) UpgradeGroups(ctx context.Context, groups GroupList, action wire.UpgradeAction) []Result[wire.UpgradeStatus] {
+	return callEach(a, groups, func(one *Admin) (wire.UpgradeStatus, error) { return one.Upgrade(ctx, action) })
+}

@@ -140,3 +140,47 @@ func TestShardsSpreadOverNewServersAndSurviveARestart(t *testing.T) {
 	require.ErrorIs(t, err, oarlock.ErrNoShards)
 	c.load(c.create("users", 3), make([]int, 4))()
 }
+
+func TestUpgradeAndVerifyCoverAllShards(t *testing.T) {
+	t.Parallel()
+	c := newShardCluster(t, 3, func(o *oarlock.Options) {
+		step := map[oarlock.ServerID]int{1: 1, 2: 1, 3: 2}[o.ID] // Server 3 counts wrongly.
+		model := oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
+			counts[word] += step
+			return 0, nil
+		})
+		o.Kinds["words"] = oarlock.Kind{New: func(oarlock.GroupInfo) (oarlock.StateMachine, error) { return model.New(), nil }}
+	})
+	set, node := c.create("words", 3), c.Any()
+	c.settle()
+	testcluster.Retry(t, "all groups have finalized themselves, and accept a hold", func() error {
+		_, err := node.Upgrade(c.ctx, oarlock.UpgradeHold)
+		return err
+	})
+	isHeld := func(status oarlock.UpgradeStatus, err error) bool {
+		require.NoError(t, err)
+		return status.Held
+	}
+	require.True(t, isHeld(node.Upgrade(c.ctx, oarlock.UpgradeShow)))
+	for _, shard := range set.All() {
+		require.True(t, isHeld(shard.Upgrade(c.ctx, oarlock.UpgradeShow)))
+	}
+	require.False(t, isHeld(set.Shard(2).Upgrade(c.ctx, oarlock.UpgradeRelease)))
+	require.False(t, isHeld(node.Upgrade(c.ctx, oarlock.UpgradeShow)))
+
+	var result oarlock.CheckResult
+	verify := func() oarlock.CheckResult {
+		var err error
+		result, err = node.Verify(c.ctx)
+		require.NoError(t, err)
+		return result
+	}
+	testcluster.Wait(t, "all replicas agree", func() bool { return verify().Agrees() })
+	_, err := c.words.Propose(c.ctx, set.Shard(2), "oar")
+	require.NoError(t, err)
+	testcluster.Wait(t, "server 3 is quarantined", func() bool { return verify().Replicas[2].Quarantined })
+	require.False(t, result.Agrees())
+	require.Len(t, result.Replicas, 3)
+	require.Contains(t, result.Replicas[2].Reason, "(words/2)")
+	require.Contains(t, result.Differences[0].Text, "(words/2)")
+}

@@ -123,7 +123,7 @@ var plan = []importRule{
 	{path: "slim", floor: 5, may: []string{"server", "raft", "statemachine", "persistentlog/seglog", "internal/node", "internal/node/datadir"}},
 	{path: ".", floor: 6, may: []string{
 		"feed",
-		"internal/typed",
+		"internal/typed", "internal/admin",
 		"backup", "server", "client", "raft", "statemachine", "persistentlog", "config", "internal/wire", "internal/node", "internal/launch",
 		"internal/node/offline",
 	}},

@@ -1480,14 +1480,15 @@ typedef struct oar_upgrade_info {
     uint32_t blockers;     /* the number of entries in the report's "blockers" */
 } oar_upgrade_info;
 
-/* Since ABI 1.4, like the next three functions. These functions cover one group, so in a cluster with several groups
- * they require oar_client_options.group. They wait up to 15 s for a leader, even if the timeout is longer.
+/* Since ABI 1.4, like the next three functions. They wait up to 15 s for a group's leader, even if the timeout is longer.
+ * Without oar_client_options.group, this function and oar_client_verify cover all groups and shards, and combine the
+ * results as docs/shards.md describes. The other two require that option in a cluster with several groups.
  *
  * Has the leader perform an OAR_UPGRADE_ action (see docs/upgrades.md), and describes the group afterwards. Every
  * action is safe to repeat. *report is a JSON object that names the members that prevent the next step, as
  * "blockers": [{"server", "reason"}]. Release it with oar_free. info and report may be NULL. Errors:
  *   - OAR_ERR_UPGRADE: the leader has refused the action.
- *   - OAR_ERR_UNKNOWN: the action may have been performed. */
+ *   - OAR_ERR_UNKNOWN: the action may have been performed, perhaps only in some groups. */
 OAR_API oar_status oar_client_upgrade(oar_client *client, uint32_t action, int64_t timeout, oar_upgrade_info *info,
                                       char **report);
 

@@ -515,6 +515,34 @@ static void invalid_arguments_are_rejected(void) {
     OK(oar_config_free(config));
 }
 
+static bool is_held_after(oar_client *client, uint32_t action) {
+    oar_upgrade_info info;
+    OAR_INIT(&info);
+    OK(oar_client_upgrade(client, action, WAIT_MAX, &info, NULL));
+    return (info.flags & OAR_GROUP_HELD) != 0;
+}
+
+static void upgrade_and_verify_cover_all_shards(void) {
+    oar_client *client;
+    uint32_t verdict;
+    oar_config *config = cluster_config(1, false);
+    struct host *h = start_host(config, 1, false);
+    OK(oar_client_open(config, NULL, &client));
+    oar_shards *votes = create_votes(client);
+    CHECK(is_held_after(client, OAR_UPGRADE_FINALIZE_HELD));
+    CHECK(!is_held_after(shard(votes, 0), OAR_UPGRADE_RELEASE));
+    for (uint32_t i = 1; i < SHARDS; i++) CHECK(is_held_after(shard(votes, i), OAR_UPGRADE_SHOW));
+    CHECK(!is_held_after(client, OAR_UPGRADE_SHOW));
+    OK(oar_client_verify(client, 0, WAIT_MAX, &verdict, NULL));
+    CHECK(verdict == OAR_VERDICT_EQUAL);
+    OK(oar_client_close(client));
+    IS(oar_client_verify(client, 0, WAIT_MAX, &verdict, NULL), OAR_ERR_CLOSED);
+    CHECK(verdict == 0);
+    OK(oar_client_free(client));
+    stop_host(h);
+    OK(oar_config_free(config));
+}
+
 const struct test shards_tests[] = {
     TEST(shards, keys_have_the_same_shards_as_in_go),
     TEST(shards, set_is_used_restarted_and_deleted),
@@ -524,5 +552,6 @@ const struct test shards_tests[] = {
     TEST(shards, shards_move_between_push_and_pull_servers),
     TEST(shards, cluster_in_memory_refuses_shards),
     TEST(shards, invalid_arguments_are_rejected),
+    TEST(shards, upgrade_and_verify_cover_all_shards),
     {NULL, NULL},
 };

@@ -45,9 +45,11 @@ static void each_group_has_its_own_version(void) {
         open_second_group(server, &second, highest);
         OK(oar_client_open(config, &second_group, &client));
         OK(oar_client_open(config, NULL, &unnamed));
-        FAILS_WITH(oar_client_upgrade(unnamed, OAR_UPGRADE_HOLD, WAIT_MAX, NULL, NULL), OAR_ERR_ARGUMENT, "oar_client_options.group");
-        IS(oar_client_verify(unnamed, 0, WAIT_MAX, &verdict, NULL), OAR_ERR_ARGUMENT);
-        CHECK(verdict == 0);
+        FAILS_WITH(oar_client_release_quarantine(unnamed, 1, WAIT_MAX), OAR_ERR_ARGUMENT, "oar_client_options.group");
+        OK(oar_client_upgrade(unnamed, OAR_UPGRADE_SHOW, WAIT_MAX, &info, NULL));
+        CHECK(info.version == 1 && info.version_max == highest); /* the second group is held at version 1 */
+        OK(oar_client_verify(unnamed, 0, WAIT_MAX, &verdict, NULL));
+        CHECK(verdict == OAR_VERDICT_EQUAL);
         FAILS_WITH(oar_client_propose(client, NULL, "fail now", 8, WAIT_MAX, NULL, NULL), OAR_ERR_REJECTED, "not an addition");
         OK(oar_client_propose(client, NULL, "+5", 2, WAIT_MAX, NULL, NULL));
         OK(oar_client_upgrade(client, highest == 1 ? OAR_UPGRADE_HOLD : OAR_UPGRADE_RELEASE, WAIT_MAX, &info, NULL));

@@ -213,9 +213,12 @@ class Client(AdminCaller):
         return self._run_blocking(lambda: call_for_backup_info(function, self._handle.number, options, name, to_nanoseconds(timeout)))
 
     def upgrade(self, action: UpgradeAction = UpgradeAction.SHOW, timeout: Optional[float] = None) -> UpgradeStatus:
-        """Has the leader perform an action, and returns the group's status afterwards. Every action is safe to repeat.
+        """Has the leader perform an action, and returns the status afterwards. Every action is safe to repeat.
         Raises UpgradeError if the leader refuses the action. Like the next three methods, it waits up to 15 s for a
-        leader."""
+        leader.
+
+        Unless the client names a group, ``upgrade`` and ``verify`` cover all groups and shards, and combine the results
+        as docs/shards.md describes."""
         return self._run_blocking(lambda: _operate.upgrade(self._handle.number, action, to_nanoseconds(timeout)))
 
     def verify(self, timeout: Optional[float] = None, *, dismiss: bool = False) -> CheckResult:

@@ -109,6 +109,17 @@ def test_a_set_is_used_restarted_and_deleted(config):
     assert [machine.closes for machine in tallies] == [1] * 16
 
 
+def test_upgrade_and_verify_cover_all_shards(config):
+    with oarlock.Node(config, 1, Counter(), kinds={"tally": Tally}) as node:
+        votes = node.create_shards("votes", TIMEOUT, kind="tally", count=3)
+        assert node.upgrade(oarlock.UpgradeAction.FINALIZE_HELD, TIMEOUT).held
+        assert all(shard.upgrade(timeout=TIMEOUT).held for shard in votes)
+        votes.shard(2).upgrade(oarlock.UpgradeAction.RELEASE, TIMEOUT)
+        assert votes.shard(1).upgrade(timeout=TIMEOUT).held and not node.upgrade(timeout=TIMEOUT).held
+        result = node.verify(TIMEOUT)
+        assert result.agrees and [replica.server for replica in result.replicas] == [1]
+
+
 def test_many_shards_share_one_thread(make_config):
     tallies = Tallies()
     with oarlock.Node(make_config(), 1, Counter(), kinds={"tally": tallies}, log=None) as node:

@@ -349,7 +349,7 @@ class Client : public Calls<Client, oar_client_propose_indexed, oar_client_query
         check(oar_client_backup_with(handle(), &options, path.c_str(), timeout.count(), &info));
         return info;
     }
-    /* Has the leader perform an OAR_UPGRADE_ action, and describes the group afterwards. */
+    /* Performs an OAR_UPGRADE_ action in the client's group, or else in all groups, and returns the status after it. */
     UpgradeInfo upgrade(std::uint32_t action = OAR_UPGRADE_SHOW, Timeout timeout = forever) {
         UpgradeInfo info;
         info.report = text_of([&](char **text) { return oar_client_upgrade(handle(), action, timeout.count(), &info, text); });

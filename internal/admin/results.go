@@ -1,0 +1,42 @@
+package admin
+
+import (
+	"fmt"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Result is the outcome of a call for one group.
+type Result[T any] struct {
+	Group raft.GroupID
+	Name  string // how messages name the group
+	Set   string // the set of a shard, unless the caller has chosen the group
+	Value T
+	Err   error
+}
+
+// Failure returns Err with the name of the group, or nil.
+func (r Result[T]) Failure() error {
+	if r.Err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", r.Name, r.Err)
+}
+
+// callEach makes a call for each group. Unlike stepGroups, it continues after a failure.
+func callEach[T any](a *Admin, groups GroupList, call func(one *Admin) (T, error)) []Result[T] {
+	results := make([]Result[T], len(groups.IDs))
+	ForEachGroup(groups.IDs, func(i int, group raft.GroupID) {
+		r := &results[i]
+		r.Group, r.Name, r.Set = group, groups.Shards.Name(group), groups.Shards[group].Set
+		if group == a.Servers().ID { // Use the caller's client, because that of a shard notices moves and deletions.
+			r.Value, r.Err = call(a)
+			return
+		}
+		r.Err = a.WithSeparate(group, func(one Cluster) (err error) {
+			r.Value, err = call(&Admin{one})
+			return err
+		})
+	})
+	return results
+}

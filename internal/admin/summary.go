@@ -1,0 +1,108 @@
+package admin
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// SummarizeUpgrades turns the results of UpgradeGroups into one status, as oarlock.Node.Upgrade describes it.
+func SummarizeUpgrades(action wire.UpgradeAction, results []Result[wire.UpgradeStatus]) (sum wire.UpgradeStatus, err error) {
+	if len(results) == 1 {
+		return results[0].Value, results[0].Err
+	}
+	if _, err := splitResults(results); err != nil {
+		mayHaveChanged := func(r Result[wire.UpgradeStatus]) bool { return r.Err == nil || errors.Is(r.Err, wire.ErrUnknown) }
+		if action != wire.UpgradeShow && slices.ContainsFunc(results, mayHaveChanged) {
+			err = partlyDoneError{fmt.Errorf("%w; other groups may have changed, so repeat the request", err)}
+		}
+		return sum, err
+	}
+	sum = results[0].Value
+	// Report the versions of one group, because different state machines count their versions separately.
+	if i := slices.IndexFunc(results, hasStepLeft); i >= 0 {
+		s := results[i].Value
+		sum.Version, sum.VersionMin, sum.VersionMax, sum.SchemaItems = s.Version, s.VersionMin, s.VersionMax, s.SchemaItems
+	}
+	sum.Blockers = nil
+	ready, listed := true, make(map[wire.UpgradeBlocker]bool)
+	for _, r := range results {
+		sum.Finalized, sum.Held = sum.Finalized && r.Value.Finalized, sum.Held && r.Value.Held
+		ready = ready && (r.Value.Finalized || r.Value.CanFinalize)
+		for _, b := range r.Value.Blockers {
+			if !listed[b] {
+				listed[b] = true
+				sum.Blockers = append(sum.Blockers, wire.UpgradeBlocker{Server: b.Server, Reason: r.Name + ": " + b.Reason})
+			}
+		}
+	}
+	sum.CanFinalize = ready && !sum.Finalized
+	return sum, nil
+}
+
+func hasStepLeft(r Result[wire.UpgradeStatus]) bool {
+	return r.Value.Version < r.Value.VersionMax || len(r.Value.Blockers) > 0
+}
+
+// SummarizeChecks turns the results of CheckGroups into one, as oarlock.Node.Verify describes it.
+func SummarizeChecks(results []Result[wire.CheckResult]) (sum wire.CheckResult, err error) {
+	if len(results) == 1 {
+		return results[0].Value, results[0].Err
+	}
+	good, err := splitResults(results)
+	worst := make(map[raft.ServerID]wire.ReplicaCheck)
+	for _, r := range good {
+		for _, replica := range r.Value.Replicas {
+			if severity(replica) > 0 {
+				replica.Reason = r.Name + ": " + cmp.Or(replica.Reason, string(replica.Outcome))
+			}
+			if known, ok := worst[replica.Server]; !ok || severity(replica) > severity(known) {
+				worst[replica.Server] = replica
+			}
+		}
+		for _, d := range r.Value.Differences {
+			d.Text = r.Name + ": " + d.Text
+			sum.Differences = append(sum.Differences, d)
+		}
+	}
+	sum.Index = results[0].Value.Index
+	sum.Replicas = slices.SortedFunc(maps.Values(worst), func(a, b wire.ReplicaCheck) int { return cmp.Compare(a.Server, b.Server) })
+	return sum, err
+}
+
+// severity orders the outcomes of a check. It is 0 for a replica that agrees.
+func severity(r wire.ReplicaCheck) int {
+	switch {
+	case r.Quarantined:
+		return 3
+	case r.Outcome == wire.OutcomeDiffers:
+		return 2
+	case r.Outcome != wire.OutcomeAgrees:
+		return 1
+	}
+	return 0
+}
+
+// splitResults returns the results without an error, and one error that names the other groups.
+func splitResults[T any](results []Result[T]) (good []Result[T], err error) {
+	var further []raft.GroupID
+	for i, r := range results {
+		switch failedBefore := i - len(good); {
+		case r.Err == nil:
+			good = append(good, r)
+		case failedBefore < shardsNamedMax:
+			err = errors.Join(err, r.Failure())
+		default:
+			further = append(further, r.Group)
+		}
+	}
+	if len(further) > 0 {
+		err = fmt.Errorf("%w\nthe request has also failed in groups %s", err, wire.NameGroups(further))
+	}
+	return good, err
+}

@@ -1,0 +1,63 @@
+package admin
+
+import (
+	"errors"
+	"fmt"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+func resultsOf[T any](values ...T) (results []Result[T]) {
+	for i, v := range values {
+		results = append(results, Result[T]{Group: raft.GroupID(i + 1), Name: fmt.Sprint("group ", i+1), Value: v})
+	}
+	return results
+}
+
+func TestUpgradeSummaryShowsTheGroupThatIsBehind(t *testing.T) {
+	done := wire.UpgradeStatus{Finalized: true, Held: true, Version: 2, VersionMax: 2}
+	blocked := wire.UpgradeStatus{Finalized: true, Version: 1, VersionMax: 1, Blockers: []wire.UpgradeBlocker{{Server: 3, Reason: "is old"}}}
+	sum, err := SummarizeUpgrades(wire.UpgradeShow, resultsOf(done, blocked, blocked))
+	require.NoError(t, err)
+	blocked.Blockers = []wire.UpgradeBlocker{{Server: 3, Reason: "group 2: is old"}}
+	require.Equal(t, blocked, sum)
+
+	for _, ready := range []bool{false, true} {
+		sum, err = SummarizeUpgrades(wire.UpgradeShow, resultsOf(done, wire.UpgradeStatus{CanFinalize: ready}, wire.UpgradeStatus{CanFinalize: true}))
+		require.NoError(t, err)
+		require.Equal(t, wire.UpgradeStatus{Version: 2, VersionMax: 2, CanFinalize: ready}, sum)
+	}
+}
+
+func TestUpgradeIsRefusedOnlyIfNoGroupCanHaveChanged(t *testing.T) {
+	results := resultsOf(make([]wire.UpgradeStatus, 8)...)
+	for i := range results {
+		results[i].Err = wire.ErrUpgrade
+	}
+	for last, unknown := range map[error]bool{nil: true, wire.ErrUnknown: true, wire.ErrUpgrade: false} {
+		results[7].Err = last
+		_, err := SummarizeUpgrades(wire.UpgradeHold, results)
+		require.ErrorIs(t, err, wire.ErrUpgrade)
+		require.ErrorContains(t, err, "also failed in groups [6 7")
+		require.Equal(t, unknown, errors.Is(err, wire.ErrUnknown), "the last group returned %v", last)
+	}
+}
+
+func TestCheckSummaryKeepsTheWorstOutcomeAndEveryFailure(t *testing.T) {
+	check := func(first, second wire.CheckOutcome) wire.CheckResult {
+		return wire.CheckResult{Replicas: []wire.ReplicaCheck{{Server: 1, Outcome: first}, {Server: 2, Outcome: second}}}
+	}
+	results := resultsOf(check(wire.OutcomeAgrees, wire.OutcomeDiffers), check(wire.OutcomeNoAnswer, wire.OutcomeNoAnswer), wire.CheckResult{})
+	results[2].Err = wire.ErrNoLeader
+	sum, err := SummarizeChecks(results)
+	require.ErrorIs(t, err, wire.ErrNoLeader)
+	require.ErrorContains(t, err, "group 3: ")
+	require.Equal(t, []wire.ReplicaCheck{
+		{Server: 1, Outcome: wire.OutcomeNoAnswer, Reason: "group 2: no_answer"},
+		{Server: 2, Outcome: wire.OutcomeDiffers, Reason: "group 1: differs"},
+	}, sum.Replicas)
+}
