@@ -3,7 +3,6 @@ package main
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -237,21 +236,6 @@ func newMemberCancel() *cobra.Command {
 // retryPause is the delay before a command repeats a request that has failed temporarily.
 const retryPause = 100 * time.Millisecond
 
-// retryWhile repeats ask for up to two election timeouts while it fails with the given temporary error.
-func (g *adminCall) retryWhile(temporary error, ask func() error) error {
-	err := ask()
-	shouldRetry := func() bool { return errors.Is(err, temporary) && !errors.Is(err, client.ErrUnknown) }
-	for began := time.Now(); shouldRetry() && time.Since(began) < 2*g.conf.Timing.ElectionTimeoutMax; {
-		select {
-		case <-g.ctx.Done():
-			return err
-		case <-time.After(retryPause):
-		}
-		err = ask()
-	}
-	return err
-}
-
 // changeMembership makes the change and prints the new membership.
 func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 	several, err := g.prepareChange()
@@ -267,23 +251,7 @@ func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 				"once it has caught up\n", one.Member.ID)
 		}
 	}
-	if several {
-		return g.changeAllGroups(c)
-	}
-	var at raft.MembershipAt
-	// For up to an election timeout, the leader may consider a restarted server unreachable, or a stopped one
-	// reachable. The change can look unsafe during that time.
-	err = g.retryWhile(client.ErrChangeUnsafe, func() (err error) {
-		at, err = g.client.ChangeMembership(g.ctx, c)
-		return err
-	})
-	if errors.Is(err, client.ErrUnknown) {
-		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.targetArgs())
-	}
-	if err != nil {
-		return err
-	}
-	return g.printMembership(at, 0, nil)
+	return g.changeAllGroups(c, several)
 }
 
 // mentionUnknownServer warns of an id that is probably mistyped. Its removal succeeds, because commands can be repeated.

@@ -17,7 +17,7 @@ const groupProgressInterval = 2 * time.Second
 func (g *adminCall) allGroupsOptions() client.AllGroupsOptions {
 	printed := time.Now()
 	return client.AllGroupsOptions{RetryTime: 2 * g.conf.Timing.ElectionTimeoutMax, Progress: func(done, total int) {
-		if time.Since(printed) >= groupProgressInterval {
+		if total > 1 && time.Since(printed) >= groupProgressInterval {
 			printed = time.Now()
 			fmt.Fprintf(stderr, "%d of %d groups are done\n", done, total)
 		}
@@ -64,8 +64,11 @@ func (g *adminCall) printGroups(what string, groups []raft.GroupID) error {
 }
 
 // changeAllGroups makes a membership change in every group that it concerns.
-func (g *adminCall) changeAllGroups(c raft.MembershipChange) error {
+func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error {
 	parts, err := g.client.ChangeAllGroups(g.ctx, c, g.allGroupsOptions())
+	if errors.Is(err, client.ErrUnknown) && (!several || g.sharded) {
+		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.targetArgs())
+	}
 	if err != nil {
 		return withGroupFlag(err)
 	}
@@ -73,7 +76,7 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange) error {
 	for _, p := range parts {
 		groups = append(groups, p.Group)
 	}
-	if g.isOnlyFirstGroup(parts) {
+	if g.printsOneGroup(parts, several) {
 		return g.printMembership(parts[0].Members, 0, nil)
 	}
 	if c.Cancel {
@@ -82,9 +85,10 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange) error {
 	return g.printGroups("the change is complete in", groups)
 }
 
-// isOnlyFirstGroup reports whether a change has no other parts than the catalog's. The output is then that of one group.
-func (g *adminCall) isOnlyFirstGroup(parts []client.GroupChange) bool {
-	return g.sharded && len(parts) == 1 && parts[0].Group == raft.DefaultGroup
+// printsOneGroup reports whether a change has the output of one group. That includes a change of group 1 that only the
+// catalog and the shards follow.
+func (g *adminCall) printsOneGroup(parts []client.GroupChange, several bool) bool {
+	return len(parts) == 1 && (!several || g.sharded && parts[0].Group == raft.DefaultGroup)
 }
 
 // groupPlanView is one group's part of the output of `member plan`.
@@ -93,13 +97,17 @@ type groupPlanView struct {
 	Plan  planView     `json:"plan"`
 }
 
-// planAllGroups prints the plan of every group that a change concerns.
-func (g *adminCall) planAllGroups(c raft.MembershipChange) error {
+// planChange prints the plan of every group that a change concerns.
+func (g *adminCall) planChange(c raft.MembershipChange) error {
+	several, err := g.prepareChange()
+	if err != nil {
+		return err
+	}
 	parts, err := g.client.PlanAllGroups(g.ctx, c, g.allGroupsOptions())
 	if err != nil {
 		return withGroupFlag(err)
 	}
-	if g.isOnlyFirstGroup(parts) {
+	if g.printsOneGroup(parts, several) {
 		return g.reportPlan(parts[0].Plan)
 	}
 	views := []groupPlanView{}

@@ -11,7 +11,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -228,26 +227,6 @@ type planMember struct {
 	Then    string        `json:"then"`
 	Heard   string        `json:"heard"`
 	Behind  raft.Index    `json:"behind"`
-}
-
-// planChange prints what a change would do, without making it.
-func (g *adminCall) planChange(c raft.MembershipChange) error {
-	if several, err := g.prepareChange(); err != nil {
-		return err
-	} else if several {
-		return g.planAllGroups(c)
-	}
-	var p raft.MembershipPlan
-	var failed error
-	// A new leader reports "busy" until it has contacted all members. A refusal that remains is printed with the plan.
-	_ = g.retryWhile(client.ErrBusy, func() error {
-		p, failed = g.client.PlanMembership(g.ctx, c)
-		return p.Refused
-	})
-	if failed != nil {
-		return failed
-	}
-	return g.reportPlan(p)
 }
 
 // reportPlan prints a plan, and fails if the change would be refused.

@@ -10,6 +10,20 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
+// checkChange has the checks that precede every plan and change of members, with one group, several groups or shards.
+// It runs once for the whole request. A refusal stops a change, and a plan shows it; err stops both.
+//
+// Client.ChangeMembership and older clients do not come here. A rule that must hold for them too belongs to the leader.
+func (a *Admin) checkChange(ctx context.Context, census groupCensus, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
+	switch {
+	case census.catalog && a.ChosenGroup() >= catalog.Group:
+		return nil, errCatalogOwns(a.ChosenGroup())
+	case census.catalog && !change.Forced && slices.ContainsFunc(change.Changes, losesStore):
+		return a.shardsRefusal(ctx, change, o)
+	}
+	return nil, nil
+}
+
 func errCatalogOwns(group raft.GroupID) error {
 	if group == catalog.Group {
 		return fmt.Errorf("%w: group %d is the catalog, which has the members of group 1; change the cluster's members", wire.ErrChangeImpossible, group)
@@ -23,9 +37,6 @@ func losesStore(c raft.Change) bool {
 
 // shardsRefusal returns why a change of the default group would harm the shards, or nil. err is a failure to find out.
 func (a *Admin) shardsRefusal(ctx context.Context, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
-	if change.Forced || !slices.ContainsFunc(change.Changes, losesStore) {
-		return nil, nil
-	}
 	ctx, cancel := context.WithTimeout(ctx, 2*groupsWaitMax+o.RetryTime)
 	defer cancel()
 	refusal = o.repeat(ctx, func() error {

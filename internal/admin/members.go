@@ -34,7 +34,9 @@ func (a *Admin) ChangeAllGroups(ctx context.Context, change raft.MembershipChang
 	}
 	err = a.changeGroups(ctx, groups, o, func(ctx context.Context, one *Admin, i int) error {
 		return o.repeat(ctx, func() (err error) {
-			parts[i].Members, err = one.ChangeMembership(ctx, parts[i].Change)
+			if parts[i].Members, err = one.ChangeMembership(ctx, parts[i].Change); err == nil {
+				parts[i].Plan.Refused = nil // Drop a refusal that has passed since the plan.
+			}
 			return err
 		})
 	})
@@ -59,10 +61,8 @@ func (a *Admin) planGroups(
 ) (parts []GroupChange, hasCatalog bool, err error) {
 	census, err := a.groupsToCover(ctx)
 	var refusal error
-	if err == nil && census.catalog && a.ChosenGroup() >= wire.CatalogGroup {
-		err = errCatalogOwns(a.ChosenGroup())
-	} else if err == nil && census.catalog {
-		refusal, err = a.shardsRefusal(ctx, change, o)
+	if err == nil {
+		refusal, err = a.checkChange(ctx, census, change, o)
 	}
 	if err == nil && mustPass {
 		err = refusal
@@ -79,6 +79,14 @@ func (a *Admin) planGroups(
 func (a *Admin) planParts(
 	ctx context.Context, census groupCensus, change raft.MembershipChange, o AllGroupsOptions, mustPass bool,
 ) ([]GroupChange, error) {
+	if a.isOnlyOwn(census.groups) && !census.catalog {
+		// Wait for the leader as long as ctx allows, and leave a refusal to the change itself: no other group depends on it.
+		plan, err := a.planPart(ctx, change, o, false)
+		if err != nil {
+			return nil, err
+		}
+		return []GroupChange{{Group: census.groups[0], Change: change, Plan: plan}}, nil
+	}
 	d := divider{whole: change, single: len(census.groups) == 1}
 	if !d.single {
 		if err := d.prepare(ctx, a, census); err != nil {
@@ -99,23 +107,28 @@ func (a *Admin) planParts(
 			part = limitVoters(part, at)
 		}
 		parts[i] = GroupChange{Group: census.groups[i], Change: part}
-		var failed error
-		refused := o.repeat(ctx, func() error {
-			if parts[i].Plan, failed = one.PlanMembership(ctx, part); mustPass || errors.Is(parts[i].Plan.Refused, wire.ErrBusy) {
-				return parts[i].Plan.Refused
-			}
-			return nil
-		})
-		if failed == nil && mustPass {
-			return refused
-		}
-		return failed
+		parts[i].Plan, err = one.planPart(ctx, part, o, mustPass)
+		return err
 	})
 	if err != nil {
 		return nil, err
 	}
 	parts = slices.DeleteFunc(parts, func(p GroupChange) bool { return p.Group == 0 })
 	return parts, checkNothingLeftOut(change, parts)
+}
+
+// planPart asks the group's leader for a plan. If mustPass is set, a refusal that does not pass is an error.
+func (a *Admin) planPart(ctx context.Context, part raft.MembershipChange, o AllGroupsOptions, mustPass bool) (plan raft.MembershipPlan, err error) {
+	refused := o.repeat(ctx, func() error {
+		if plan, err = a.PlanMembership(ctx, part); mustPass || errors.Is(plan.Refused, wire.ErrBusy) {
+			return plan.Refused
+		}
+		return nil
+	})
+	if err == nil && mustPass {
+		return plan, refused
+	}
+	return plan, err
 }
 
 // checkNothingLeftOut fails if a change concerns no group, unless it is a removal, which is then done.

@@ -29,12 +29,8 @@ func callEach[T any](a *Admin, groups GroupList, call func(one *Admin) (T, error
 	ForEachGroup(groups.IDs, func(i int, group raft.GroupID) {
 		r := &results[i]
 		r.Group, r.Name, r.Set = group, groups.Shards.Name(group), groups.Shards[group].Set
-		if group == a.Servers().ID { // Use the caller's client, because that of a shard notices moves and deletions.
-			r.Value, r.Err = call(a)
-			return
-		}
-		r.Err = a.WithSeparate(group, func(one Cluster) (err error) {
-			r.Value, err = call(&Admin{one})
+		r.Err = a.withGroup(group, func(one *Admin) (err error) {
+			r.Value, err = call(one)
 			return err
 		})
 	})

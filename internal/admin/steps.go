@@ -47,6 +47,19 @@ func forEach(groups []raft.GroupID, atOnce int, do func(i int, group raft.GroupI
 	running.Wait()
 }
 
+// withGroup calls use with the Admin of a group. Any group but the client's own gets a separate client for that time.
+func (a *Admin) withGroup(group raft.GroupID, use func(one *Admin) error) error {
+	if group == a.Servers().ID {
+		return use(a)
+	}
+	return a.WithSeparate(group, func(one Cluster) error { return use(&Admin{one}) })
+}
+
+// isOnlyOwn reports whether a request covers only the client's own group. Its errors then name no group.
+func (a *Admin) isOnlyOwn(groups []raft.GroupID) bool {
+	return len(groups) == 1 && groups[0] == a.Servers().ID
+}
+
 // groupStep is one group's part of a request. one works on that group, and i is the group's position in the list.
 type groupStep func(ctx context.Context, one *Admin, i int) error
 
@@ -61,7 +74,7 @@ func (a *Admin) stepGroups(ctx context.Context, groups []raft.GroupID, progress 
 		if failed.Load() {
 			return
 		}
-		err := a.WithSeparate(groups[i], func(one Cluster) error { return step(ctx, &Admin{one}, i) })
+		err := a.withGroup(groups[i], func(one *Admin) error { return step(ctx, one, i) })
 		mu.Lock()
 		defer mu.Unlock()
 		if err != nil {
@@ -79,6 +92,9 @@ func (a *Admin) stepGroups(ctx context.Context, groups []raft.GroupID, progress 
 	})
 	if last >= 0 {
 		run(last)
+	}
+	if a.isOnlyOwn(groups) {
+		return done, failures[groups[0]]
 	}
 	for _, id := range slices.Sorted(maps.Keys(failures)) {
 		err = errors.Join(err, fmt.Errorf("group %d: %w", id, failures[id]))
@@ -102,8 +118,8 @@ func (a *Admin) prepareGroups(ctx context.Context, groups []raft.GroupID, o AllG
 // changeGroups runs a step that changes the groups. Its error names the groups that are left.
 func (a *Admin) changeGroups(ctx context.Context, groups []raft.GroupID, o AllGroupsOptions, change groupStep) error {
 	done, err := a.stepGroups(ctx, groups, o.Progress, change)
-	if err == nil {
-		return nil
+	if err == nil || a.isOnlyOwn(groups) {
+		return err
 	}
 	var left []raft.GroupID
 	for i, id := range groups {

@@ -238,16 +238,9 @@ const progressLogInterval = 5 * time.Second
 // whether an interrupted change must be repeated.
 func (n *Node) changeAllGroups(ctx context.Context, through *client.Client, c raft.Change) error {
 	change := raft.MembershipChange{Changes: []raft.Change{c}}
-	err := through.RequireSingleGroup(ctx)
-	if err == nil && through.ChosenGroup() == 0 {
-		_, err = through.ChangeMembership(ctx, change)
-		return err
-	} else if err != nil && !errors.Is(err, client.ErrSeveralGroups) {
-		return err
-	}
 	logged := time.Now()
 	o := client.AllGroupsOptions{Progress: func(done, total int) {
-		if time.Since(logged) >= progressLogInterval {
+		if total > 1 && time.Since(logged) >= progressLogInterval {
 			logged = time.Now()
 			cmp.Or(n.options.Logger, discardLogger).Info("changing the members of all groups",
 				"change", c.Kind.String(), "member", c.Member.ID, "done", done, "groups", total)
@@ -256,7 +249,7 @@ func (n *Node) changeAllGroups(ctx context.Context, through *client.Client, c ra
 	if n.spec != nil {
 		o.RetryTime = 2 * n.spec.Server.Group.ElectionTimeoutMax
 	}
-	_, err = through.ChangeAllGroups(ctx, change, o)
+	_, err := through.ChangeAllGroups(ctx, change, o)
 	return err
 }
 
