@@ -41,7 +41,8 @@ every_package() {
 # The race detector runs on the packages that use goroutines. It skips slow tests that use a single goroutine, such as
 # package replicatest; `make long RUN=race` includes them. The slowest packages start first, so that no core idles.
 race() {
-	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./transport/... ./archive ./sharedport \
+	packages=$("$GO" list ./persistentlog/pebblelog ./persistentlog/seglog ./server/... ./client/... ./internal/admin ./internal/remote \
+		./transport/... ./archive ./sharedport \
 		./persistentlog/... ./internal/store/storedir ./internal/store/owndir | grep -v '/replicatest$') || return 1
 	one='TestRandomFaultsCauseNoSilentDataLoss|TestEveryFlippedBit|TestEveryCorruptByte|TestAnyFailedFileSystemCall|TestEveryEntryIsAnsweredAsByTheReleasedVersion'
 	one="$one|TestWithoutFaultsEveryCall|TestInASessionOnlyExpiry|TestSameSeedMakesTheSameRun|TestModelTriggersEachKindOfFault"

@@ -4,6 +4,9 @@
 // of their client from [Of].
 //
 // The package sees the client only as a [Cluster], and reaches single servers through package remote.
+//
+// An operation works on a list of groups, which may have one element. groups.go makes the lists. stepGroups stops at the
+// first failure, and callEach returns every group's result. member_checks.go has the checks before a change of members.
 package admin
 
 import (

@@ -1,0 +1,82 @@
+package remote
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/internal/wire"
+)
+
+// fakeServer sends its status in the given number of pages, each after a delay.
+type fakeServer struct {
+	knows string // the address of another member
+	pages uint64
+	delay time.Duration
+	drops int // how many connections it closes at once
+}
+
+func (s *fakeServer) serve(ctx context.Context, conn net.Conn) {
+	defer conn.Close()
+	for r := wire.NewClientReader(conn, 1<<20, false); r.Fill() == nil; {
+		raw, _ := r.Buffered()
+		request, _, _ := wire.ParseClientRequest(raw)
+		var result any = wire.ClientHello{
+			Cluster: make([]byte, 16), Server: 1, StatusPages: s.pages > 0, Members: []wire.ClientAddress{{ID: 2, Address: s.knows}},
+		}
+		if page := uint64(request.Group); request.Method != wire.MethodHello {
+			Sleep(ctx, s.delay)
+			result = wire.ClientStatus{Groups: []wire.ClientGroup{{Group: page}}, Next: (page + 1) % (s.pages + 1)}
+		}
+		out, _ := wire.AppendClientValue(nil, request.ID, result)
+		conn.Write(out)
+	}
+}
+
+func surveyOf(t *testing.T, servers map[string]*fakeServer, first ...string) *Survey {
+	dial := func(_ context.Context, address string) (net.Conn, error) {
+		s := servers[address]
+		if s == nil {
+			return nil, net.ErrClosed
+		}
+		near, far := net.Pipe()
+		if s.drops--; s.drops >= 0 {
+			return near, far.Close()
+		}
+		go s.serve(t.Context(), far)
+		return near, nil
+	}
+	return &Survey{Question: Question{Dialer: Dialer{Dial: dial}, Timeout: 2 * time.Second}, Addresses: first, Discover: EveryMember}
+}
+
+func TestSurveyAsksEachAddressOnceAndKeepsTheOrder(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := surveyOf(t, map[string]*fakeServer{"hung": {delay: time.Hour}, "a": {knows: "b"}, "b": {knows: "a", drops: 2}}, "hung", "a", "down")
+		s.Repeat = true
+		var got []string
+		for _, a := range s.All(t.Context()) {
+			got = append(got, fmt.Sprint(a.Address, " ", a.Dialed, a.Err == nil))
+		}
+		require.Equal(t, []string{"hung true false", "a true true", "down false false", "b true true"}, got)
+	})
+}
+
+func TestSurveyThatHasEnoughWaitsOnlyForServersThatSendPages(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		servers := map[string]*fakeServer{"a": {}, "hung": {delay: time.Hour}, "large": {pages: 5, delay: time.Second}}
+		for other, want := range map[string]time.Duration{"hung": time.Millisecond, "large": 5 * time.Second} {
+			s, began := surveyOf(t, servers, "a", other), time.Now()
+			for a := range s.Answers(t.Context()) {
+				require.NoError(t, a.Err)
+				require.Len(t, a.Status.Groups, int(max(1, servers[a.Address].pages)))
+				s.EndWithin(time.Millisecond)
+			}
+			require.Equal(t, want, time.Since(began))
+		}
+	})
+}
