@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/node"
@@ -71,8 +72,8 @@ func refuseOtherApplication(ctx context.Context, conf *config.Config, c *client.
 	}
 	name, known := confirmedApplication(status)
 	if !known {
-		for a := range newMemberSurvey(conf, conf.ClientAddresses(), raft.DefaultGroup, min(timeout, probeTimeout)).answers {
-			if name, known = confirmedApplication(a.status); known {
+		for a := range inspectCluster(conf).AskEach(conf.ClientAddresses(), raft.DefaultGroup, min(timeout, probeTimeout)) {
+			if name, known = confirmedApplication(a.Status); known {
 				break
 			}
 		}
@@ -87,7 +88,7 @@ func refuseOtherApplication(ctx context.Context, conf *config.Config, c *client.
 // confirmedApplication returns the name of the cluster's application, or "" for a server that is too old to report it.
 // known is false if neither the server's store nor a leader has confirmed the name: the server may run the wrong program.
 func confirmedApplication(status client.Status) (name string, known bool) {
-	g, ok := findGroup(status, raft.DefaultGroup)
+	g, ok := inspect.FindGroup(status, raft.DefaultGroup)
 	if !ok || len(g.Applications) == 0 {
 		return "", ok
 	}
@@ -100,23 +101,23 @@ func confirmedApplication(status client.Status) (name string, known bool) {
 // refuseIncompatible fails if a server that is to be added has another history or application than the leader, or lacks
 // the active version. The leader would abort the addition of such a voter, but it adds a learner without waiting for it.
 func (g *adminCall) refuseIncompatible(status client.Status) error {
-	added, opened := findGroup(status, g.group)
+	added, opened := inspect.FindGroup(status, g.group)
 	if !opened {
 		return nil
 	}
-	search := g.searchLeaderOtherThan(status.Server)
-	if search.leader == nil {
+	search := g.cluster.SearchLeaderOtherThan(g.group, status.Server)
+	if search.Leader == nil {
 		if err := g.awaitLeader(); err != nil {
 			return err
 		}
-		search = g.searchLeaderOtherThan(status.Server)
+		search = g.cluster.SearchLeaderOtherThan(g.group, status.Server)
 	}
 	// If this command cannot ask the leader, another member's history and application are just as good.
-	current, _ := search.mostCurrent()
-	if current = cmp.Or(search.leader, current); current == nil {
+	current, _ := search.MostCurrent()
+	if current = cmp.Or(search.Leader, current); current == nil {
 		return nil // The file lists no other running member.
 	}
-	leader, _ := current.group(g.group)
+	leader, _ := current.Group(g.group)
 	if _, member := leader.Membership.Membership.Find(status.Server, status.Store); member {
 		return nil // Repeating a change that is already made succeeds.
 	}
@@ -124,20 +125,11 @@ func (g *adminCall) refuseIncompatible(status client.Status) error {
 	case added.History != "" && leader.History != "" && added.History != leader.History:
 		return fmt.Errorf("server %d has a different history than server %d, because it was created or restored separately "+
 			"under the same cluster id; nothing was changed. Back up its data if you need it, stop it, move its data directory "+
-			"away, run `oarlock join %s %d`, start it, and repeat the command", status.Server, current.id, g.conf.Path(), status.Server)
+			"away, run `oarlock join %s %d`, start it, and repeat the command", status.Server, current.ID, g.conf.Path(), status.Server)
 	case !appname.Match(added.Applications, leader.Applications):
 		theirs, own := added.Applications[0], leader.Applications[0]
 		return fmt.Errorf("server %d runs %s, but the cluster runs %s; nothing was changed: %s",
 			status.Server, appname.Describe(theirs), appname.Describe(own), appname.Advice(theirs, own))
 	}
 	return node.RefuseOtherVersion(g.ctx, g.client, status.Server, added.Upgrade)
-}
-
-// searchLeaderOtherThan leaves out a new server, because with a history of its own it reports itself as leader.
-func (g *adminCall) searchLeaderOtherThan(id raft.ServerID) *leaderSearch {
-	addresses := g.conf.ClientAddresses()
-	delete(addresses, id)
-	search := &leaderSearch{group: g.group}
-	search.collectAnswers(g.conf, addresses)
-	return search
 }

@@ -6,6 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -19,10 +20,10 @@ func TestJSONForScriptsKeepsItsNames(t *testing.T) {
 		`{"index":5,"stage":"settled","leader":1,"members":[{"id":1,"role":"voter","address":"a:1","store":"s","state":"leader"}]}`: memberTable{
 			Index: 5, Stage: "settled", Leader: 1, Members: []memberRow{{ID: 1, Role: "voter", Address: "a:1", Store: "s", State: "leader"}},
 		},
-		`[{"id":1,"role":"follower","applied":7}]`: []readyMember{{ID: 1, Role: "follower", Applied: 7}},
+		`[{"id":1,"role":"follower","applied":7}]`: []inspect.ReadyMember{{ID: 1, Role: "follower", Applied: 7}},
 		`{"leader":1,"term":2,"address":"a:1"}`:    leaderView{Leader: 1, Term: 2, Address: "a:1"},
 		`{"servers":[]}`:                           newStatusView(nil, nil),
-		`{"servers":[{"id":1,"address":"a:1","error":"refused","store":"","version":"","stopping":false,"groups":[]}]}`: newStatusView([]memberAnswer{{id: 1, address: "a:1", err: errRefused{}}}, nil),
+		`{"servers":[{"id":1,"address":"a:1","error":"refused","store":"","version":"","stopping":false,"groups":[]}]}`: newStatusView([]inspect.Answer{{ID: 1, Address: "a:1", Err: errRefused{}}}, nil),
 	} {
 		got, err := json.Marshal(value)
 		require.NoError(t, err)

@@ -86,12 +86,12 @@ func (g *adminCall) changeLeader(to raft.ServerID, stepDown bool) error {
 }
 
 func (g *adminCall) printLeader(prefix string, waitMax time.Duration) error {
-	at, _, err := g.askLeader(waitMax, time.Time{})
+	at, _, err := g.cluster.AskLeader(g.ctx, g.group, waitMax, time.Time{})
 	if err != nil {
 		return err
 	}
-	id := at.status.Server
-	l := leaderView{Leader: id, Term: at.group.Term, Address: cmp.Or(g.conf.ClientAddresses()[id], at.group.LeaderAddress)}
+	id := at.Status.Server
+	l := leaderView{Leader: id, Term: at.Group.Term, Address: cmp.Or(g.conf.ClientAddresses()[id], at.Group.LeaderAddress)}
 	if g.flags.json {
 		return printJSON(l)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
 )
@@ -159,7 +160,7 @@ func requireNever(t *testing.T, d time.Duration, happened func() string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
 	defer cancel()
-	for sleep(ctx, 20*time.Millisecond) {
+	for remote.Sleep(ctx, 20*time.Millisecond) {
 		require.Empty(t, happened())
 	}
 }

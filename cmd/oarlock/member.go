@@ -10,8 +10,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -48,12 +46,13 @@ func (f *memberFlags) newAdminCommand(use, short, groupHelp string, run func(g *
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, f.timeout)
 		defer cancel()
-		g := &adminCall{flags: f, conf: conf, client: cl, ctx: ctx, group: f.group.orDefault()}
+		g := &adminCall{flags: f, conf: conf, cluster: inspectCluster(conf), client: cl, ctx: ctx, group: f.group.orDefault()}
 		defer func() { _ = g.client.Close() }() // The client has no session to close.
 		if err := g.chooseShard(); err != nil {
-			return g.explainTimeout(err)
+			return g.cluster.ExplainTimeout(g.group, err)
 		}
-		return g.explainTimeout(run(g, words))
+		err = run(g, words)
+		return g.cluster.ExplainTimeout(g.group, err)
 	})
 	f.isSet = func(flag string) bool { return c.Flags().Changed(flag) }
 	c.Flags().DurationVar(&f.timeout, "timeout", time.Minute, "how long to wait for the result")
@@ -71,25 +70,6 @@ func (f *memberFlags) expectedIndex() raft.Index {
 		return raft.FromBootstrap
 	}
 	return raft.Index(f.from)
-}
-
-// adminCall holds the state of one run of a member or leader command.
-type adminCall struct {
-	flags  *memberFlags
-	conf   *config.Config
-	client *client.Client
-	ctx    context.Context
-	group  raft.GroupID // never 0
-	// sharded is set by prepareChange if the change concerns a catalog.
-	sharded bool
-}
-
-// targetArgs returns the arguments with which another command works on the same cluster and group.
-func (g *adminCall) targetArgs() string {
-	if g.flags.group.id == 0 && g.group == raft.DefaultGroup {
-		return g.conf.Path()
-	}
-	return fmt.Sprintf("%s --group %d", g.conf.Path(), g.group)
 }
 
 func newMember() *cobra.Command {
@@ -233,9 +213,6 @@ func newMemberCancel() *cobra.Command {
 	})
 }
 
-// retryPause is the delay before a command repeats a request that has failed temporarily.
-const retryPause = 100 * time.Millisecond
-
 // changeMembership makes the change and prints the new membership.
 func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 	several, err := g.prepareChange()
@@ -262,17 +239,5 @@ func (g *adminCall) mentionUnknownServer(id raft.ServerID) {
 	at, err := g.client.Members(g.ctx) // If this fails, the change reports the cause.
 	if err == nil && !slices.ContainsFunc(at.Membership.Members(), func(m raft.Member) bool { return m.ID == id }) {
 		fmt.Fprintf(stderr, "server %d is not a member of group %d: the id is wrong, or the server was removed earlier\n", id, g.group)
-	}
-}
-
-// sleep waits for the given time. It returns false if ctx is done first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -163,8 +164,8 @@ func (g *adminCall) resolveNewMember(n changeArg) (raft.Member, error) {
 		}
 		// With --store, the server need not run. If a different server answers at the address, however, the address is
 		// wrong.
-		status, err := askServer(g.conf, dialAddress, g.group, min(g.flags.timeout, probeTimeout))
-		if wrong := checkServerIdentity(n.id, dialAddress, status, err); wrong != nil || status.Store != m.Store {
+		status, err := g.cluster.Ask(dialAddress, g.group, min(g.flags.timeout, probeTimeout))
+		if wrong := inspect.CheckServerIdentity(n.id, dialAddress, status, err); wrong != nil || status.Store != m.Store {
 			return m, wrong
 		}
 		return m, g.refuseIncompatible(status)
@@ -173,23 +174,11 @@ func (g *adminCall) resolveNewMember(n changeArg) (raft.Member, error) {
 	if err != nil {
 		return m, err
 	}
-	if c, ok := findGroup(status, g.group); ok && c.LostData {
+	if c, ok := inspect.FindGroup(status, g.group); ok && c.LostData {
 		return m, g.lostDataError(n, status.Store)
 	}
 	m.Store = status.Store
 	return m, g.refuseIncompatible(status)
-}
-
-// checkServerIdentity fails if the result of a status request shows that a different server or cluster is at the
-// address.
-func checkServerIdentity(id raft.ServerID, dialAddress string, status client.Status, err error) error {
-	switch {
-	case errors.Is(err, client.ErrCluster):
-		return fmt.Errorf("the server at %s belongs to a different cluster; correct the address of server %d (%w)", dialAddress, id, err)
-	case err == nil && status.Server != id:
-		return fmt.Errorf("server %d answers at %s, not server %d; correct the address or the id", status.Server, dialAddress, id)
-	}
-	return nil
 }
 
 // lostDataError returns the error for a new member whose store has lost data. Such a store never acknowledges entries,
@@ -207,8 +196,8 @@ func (g *adminCall) lostDataError(n changeArg, store raft.StoreID) error {
 // advice is the suggestion for a server that does not answer.
 func (g *adminCall) probeServer(id raft.ServerID, address, clientAddress, advice string) (client.Status, error) {
 	dialAddress := cmp.Or(clientAddress, address)
-	status, err := askServer(g.conf, dialAddress, g.group, min(g.flags.timeout, 5*time.Second))
-	switch wrong := checkServerIdentity(id, dialAddress, status, err); {
+	status, err := g.cluster.Ask(dialAddress, g.group, min(g.flags.timeout, 5*time.Second))
+	switch wrong := inspect.CheckServerIdentity(id, dialAddress, status, err); {
 	case wrong != nil:
 		return status, wrong
 	case err != nil && g.conf.TLS.Enabled() && clientAddress == "":

@@ -141,11 +141,11 @@ func (g *adminCall) planChange(c raft.MembershipChange) error {
 func (g *adminCall) transferAllGroups(to raft.ServerID, stepDown bool) error {
 	from := raft.ServerID(g.flags.leader)
 	if from == 0 && to == 0 {
-		at, _, err := g.askLeader(g.flags.timeout, time.Time{})
+		at, _, err := g.cluster.AskLeader(g.ctx, g.group, g.flags.timeout, time.Time{})
 		if err != nil {
 			return err
 		}
-		from = at.status.Server
+		from = at.Status.Server
 	}
 	groups, err := g.client.TransferAllGroups(g.ctx, from, to, stepDown, g.allGroupsOptions())
 	if err != nil {

@@ -11,6 +11,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
+	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -78,20 +80,20 @@ type memberTable struct {
 func newMemberList() *cobra.Command {
 	f := &memberFlags{}
 	c := f.newAdminCommand("list [CONFIG]", "Show the members and their state", groupShownHelp, func(g *adminCall, _ []string) error {
-		at, search, err := g.askLeader(min(g.electionTime(), g.flags.timeout), time.Now())
+		at, search, err := g.cluster.AskLeader(g.ctx, g.group, min(g.electionTime(), g.flags.timeout), time.Now())
 		if err == nil {
 			defer g.mentionOtherGroups()
-			return g.printMembership(at.members, at.status.Server, g.describeWithQuarantine(&at))
+			return g.printMembership(at.Members, at.Status.Server, g.describeWithQuarantine(&at))
 		}
-		current, _ := search.mostCurrent()
+		current, _ := search.MostCurrent()
 		if current == nil {
 			return err
 		}
-		group, _ := current.group(g.group)
-		if err := g.printMembership(group.Membership, 0, search.describeMember); err != nil {
+		group, _ := current.Group(g.group)
+		if err := g.printMembership(group.Membership, 0, search.DescribeMember); err != nil {
 			return err
 		}
-		return fmt.Errorf("%w; showing the membership as last seen by server %d, which may be out of date", err, current.id)
+		return fmt.Errorf("%w; showing the membership as last seen by server %d, which may be out of date", err, current.ID)
 	})
 	c.Long = "Asks the leader for the members. If there is no leader, the command prints the membership known to one\n" +
 		"of the reachable servers, and exits with status 1.\n\n" +
@@ -131,81 +133,28 @@ func (g *adminCall) printMembership(at raft.MembershipAt, leader raft.ServerID, 
 	return w.Flush()
 }
 
-// describeMember returns a member's state as the leader sees it.
-func (at *leaderReport) describeMember(m raft.Member) string {
-	if m.ID == at.status.Server && m.Store == at.status.Store {
-		return at.group.Role
-	}
-	p, known := at.progress(m)
-	behind := at.group.Next - 1 - min(p.Match, at.group.Next-1)
-	switch {
-	case !known:
-		return "unknown to the leader"
-	case p.Silent == raft.Never:
-		return "not reached by this leader"
-	case p.Silent > at.recentSilence:
-		return fmt.Sprintf("unreachable for %v", roundDuration(p.Silent))
-	case p.State == raft.ProgressSnapshot.String():
-		return "receives a snapshot"
-	case p.Match == 0: // The indexes of a restored group do not begin at 1, so the distance would mean nothing.
-		return "follows, has not acknowledged an entry yet"
-	case behind > 0:
-		return fmt.Sprintf("follows, %d entries behind", behind)
-	case p.Executing:
-		return fmt.Sprintf("follows, is executing its log: entry %d of %d", p.Applied, at.group.Commit)
-	}
-	return "follows"
-}
-
-// describeWithQuarantine is like describeMember, but also asks the members that follow whether they are quarantined.
-func (g *adminCall) describeWithQuarantine(at *leaderReport) func(raft.Member) string {
+// describeWithQuarantine is like DescribeMember, but also asks the members that follow whether they are quarantined.
+func (g *adminCall) describeWithQuarantine(at *inspect.LeaderReport) func(raft.Member) string {
 	following := make(map[raft.ServerID]string)
-	for _, m := range at.members.Membership.Members() {
-		if strings.HasPrefix(at.describeMember(m), "follows") {
+	for _, m := range at.Members.Membership.Members() {
+		if strings.HasPrefix(at.DescribeMember(m), "follows") {
 			following[m.ID] = cmp.Or(g.conf.ClientAddresses()[m.ID], m.Address)
 		}
 	}
-	quarantined := map[raft.StoreID]bool{at.status.Store: at.group.Checks.Quarantined}
-	for a := range newMemberSurvey(g.conf, following, g.group, statusTimeout).answers {
-		if group, ok := a.group(g.group); ok {
-			quarantined[a.status.Store] = group.Checks.Quarantined
+	quarantined := map[raft.StoreID]bool{at.Status.Store: at.Group.Checks.Quarantined}
+	for a := range g.cluster.AskEach(following, g.group, inspect.StatusTimeout) {
+		if group, ok := a.Group(g.group); ok {
+			quarantined[a.Status.Store] = group.Checks.Quarantined
 		}
 	}
 	return func(m raft.Member) string {
-		state := at.describeMember(m)
+		state := at.DescribeMember(m)
 		if quarantined[m.Store] {
 			role, _, _ := strings.Cut(state, ",")
 			return role + ", quarantined"
 		}
 		return state
 	}
-}
-
-// roundDuration rounds a duration for display.
-func roundDuration(d time.Duration) time.Duration {
-	if d < 10*time.Second {
-		return d.Round(100 * time.Millisecond)
-	}
-	return d.Round(time.Second)
-}
-
-// describeMember returns a member's state from its own answer. It is used when there is no leader.
-func (o *leaderSearch) describeMember(m raft.Member) string {
-	for i := range o.answers {
-		g, ok := o.answers[i].group(o.group)
-		switch {
-		case o.answers[i].id != m.ID:
-		case o.answers[i].err != nil:
-			return "does not answer"
-		case !ok:
-			return "has not opened the group"
-		case o.answers[i].status.Store != m.Store:
-			return "runs on another store"
-		default:
-			return fmt.Sprintf("%s in term %d", g.Role, g.Term)
-		}
-	}
-	return "not asked"
 }
 
 // planView is the JSON output of `member plan`.
@@ -272,7 +221,7 @@ func newPlanView(p raft.MembershipPlan) planView {
 		case m.Silent == raft.Never:
 			heard = "never"
 		default:
-			heard = fmt.Sprintf("not for %v", roundDuration(m.Silent))
+			heard = fmt.Sprintf("not for %v", units.RoundDuration(m.Silent))
 		}
 		v.Members = append(v.Members, planMember{
 			ID: m.Member.ID, Store: m.Member.Store.String(), Address: m.Member.Address, MovesTo: plannedAddress(p, m.Member),

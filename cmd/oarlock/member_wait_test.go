@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -58,7 +59,7 @@ func TestWaitSucceedsOnlyAfterTheServerRestarts(t *testing.T) {
 	require.GreaterOrEqual(t, time.Since(began), 3*time.Second, "it may still come")
 	wait("--timeout", "3s").fails(t, exitFailed, fmt.Sprintf("server %d does not answer", back))
 	c.start(back)
-	var ready []readyMember
+	var ready []inspect.ReadyMember
 	require.NoError(t, json.Unmarshal([]byte(wait(formatID(back), "--json").succeeds(t)), &ready))
 	require.Len(t, ready, 1)
 	require.Equal(t, back, ready[0].ID)

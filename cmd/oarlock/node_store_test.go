@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/raft"
@@ -79,11 +80,11 @@ func TestStatusOfReplicasWithoutAState(t *testing.T) {
 	intact := client.GroupStatus{Group: 1, Upgrade: client.UpgradeStatus{Version: 1}}
 	waiting := intact
 	waiting.NoSnapshot = "the database is missing"
-	answer := func(g client.GroupStatus) memberAnswer {
-		return memberAnswer{status: client.Status{Groups: []client.GroupStatus{g}}}
+	answer := func(g client.GroupStatus) inspect.Answer {
+		return inspect.Answer{Status: client.Status{Groups: []client.GroupStatus{g}}}
 	}
-	require.Equal(t, []raft.GroupID{1}, statelessGroups([]memberAnswer{answer(waiting), {err: os.ErrDeadlineExceeded}}))
-	require.Empty(t, statelessGroups([]memberAnswer{answer(intact), answer(waiting)}))
+	require.Equal(t, []raft.GroupID{1}, inspect.StatelessGroups([]inspect.Answer{answer(waiting), {Err: os.ErrDeadlineExceeded}}))
+	require.Empty(t, inspect.StatelessGroups([]inspect.Answer{answer(intact), answer(waiting)}))
 	require.NotNil(t, knownUpgrade(intact))
 	require.Nil(t, knownUpgrade(waiting), "it cannot know whether the group is finalized")
 }

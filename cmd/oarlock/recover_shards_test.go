@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/persistentlog/seglog"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -103,7 +104,7 @@ func TestRestoreOfAnEarlierTimeNamesADeletedSetAndOmitsALaterOne(t *testing.T) {
 	c.createKeyValueShards("earlier", 1)
 	c.appendToShards("users", "a")
 	then := time.Now().Add(2 * backup.Accuracy)
-	sleep(t.Context(), time.Until(then.Add(2*backup.Accuracy)))
+	remote.Sleep(t.Context(), time.Until(then.Add(2*backup.Accuracy)))
 	c.appendToShards("users", "b")
 	c.createKeyValueShards("later", 1)
 	c.appendToShards("later", "b")

@@ -2,10 +2,8 @@ package main
 
 import (
 	"fmt"
-	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
-	"github.com/oarlock/oarlock/raft"
 )
 
 // chooseShard resolves `--group SET/NUMBER`.
@@ -25,18 +23,10 @@ func (g *adminCall) chooseShard() (err error) {
 	return old.Close()
 }
 
-// hasCatalog reports whether the cluster has a catalog, as far as the servers that answer know.
-func (g *adminCall) hasCatalog() bool {
-	return slices.ContainsFunc(searchLeader(g.conf, raft.DefaultGroup).answers, func(a memberAnswer) bool {
-		first, _ := a.group(raft.DefaultGroup)
-		return first.Upgrade.Catalog
-	})
-}
-
 // refuseShardChange fails if the user has chosen a group whose members the catalog decides.
 func (g *adminCall) refuseShardChange() error {
 	switch {
-	case g.group < catalog.Group || !g.hasCatalog():
+	case g.group < catalog.Group || !g.cluster.HasCatalog():
 		return nil
 	case g.group == catalog.Group:
 		return fmt.Errorf("group %d is the catalog, which has the members of group 1; leave out --group", g.group)

@@ -136,8 +136,8 @@ func (g *adminCall) showShard(s client.ShardInfo) error {
 	}{shardRow: newShardRow(s)}
 	leader := "none found"
 	if s.Group != 0 {
-		if found := searchLeader(g.conf, s.Group).leader; found != nil {
-			view.Leader, leader = found.status.Server, fmt.Sprint(found.status.Server)
+		if found := g.cluster.SearchLeader(s.Group).Leader; found != nil {
+			view.Leader, leader = found.Status.Server, fmt.Sprint(found.Status.Server)
 		}
 	}
 	if g.flags.json {

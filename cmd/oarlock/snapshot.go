@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -156,7 +157,7 @@ func snapshotServer(ctx context.Context, conf *config.Config, address string, gr
 	case len(status.Groups) == 0:
 		return nil, errNotHosted
 	}
-	first, _ := findGroup(status, raft.DefaultGroup)
+	first, _ := inspect.FindGroup(status, raft.DefaultGroup)
 	for _, g := range status.Groups {
 		one := takenSnapshot{group: g.Group, isShard: first.Upgrade.Catalog && g.Group > wire.CatalogGroup}
 		if first.Upgrade.Catalog && g.Group == wire.CatalogGroup {

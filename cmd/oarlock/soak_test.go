@@ -15,6 +15,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
@@ -31,7 +32,7 @@ func TestHistoryIsLinearizableUnderEveryKindOfFault(t *testing.T) {
 		id, duration := s.chooseServer(), time.Duration(s.random.Int64N(int64(2*time.Second)))
 		t.Logf("%s (chosen: server %d, %s)", f.name, id, duration.Round(time.Millisecond))
 		heal := f.inject(id)
-		sleep(t.Context(), duration)
+		remote.Sleep(t.Context(), duration)
 		heal()
 		s.settle()
 	}

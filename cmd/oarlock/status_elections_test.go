@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -17,14 +18,14 @@ func TestElectionTableNamesVotersWithANewerLog(t *testing.T) {
 	for id := raft.ServerID(1); id <= 4; id++ {
 		members.Voters = append(members.Voters, raft.Member{ID: id, Store: raft.StoreID{byte(id)}})
 	}
-	says := func(id raft.ServerID, term raft.Term, next raft.Index, election string) memberAnswer {
-		return memberAnswer{id: id, status: client.Status{Server: id, Store: raft.StoreID{byte(id)}, Groups: []client.GroupStatus{{
+	says := func(id raft.ServerID, term raft.Term, next raft.Index, election string) inspect.Answer {
+		return inspect.Answer{ID: id, Status: client.Status{Server: id, Store: raft.StoreID{byte(id)}, Groups: []client.GroupStatus{{
 			Group: raft.DefaultGroup, Born: true, LastTerm: term, Next: next, Election: election, Membership: raft.MembershipAt{Membership: members},
 		}}}}
 	}
-	answers := []memberAnswer{
+	answers := []inspect.Answer{
 		says(1, 3, 9, "asks for votes: server 2 refused"), says(2, 4, 7, "starts an election if no leader appears"),
-		{id: 3, err: errors.New("refused")},
+		{ID: 3, Err: errors.New("refused")},
 		says(4, 0, 9, ""), // an old version
 	}
 	text, err := captureOutput(t, &cobra.Command{RunE: func(*cobra.Command, []string) error { return printElections(answers, raft.DefaultGroup) }})
@@ -42,14 +43,17 @@ a leader needs the votes of 3 of 4 servers; available: [1 2 4]
 // Each leader in turn has stopped at the same entry, and still reports the role and the leader that it knew then.
 func TestStatusOfReplicasThatHaveAllStopped(t *testing.T) {
 	voters := []raft.Member{{ID: 1, Store: raft.StoreID{1}}, {ID: 2, Store: raft.StoreID{2}}}
-	var answers []memberAnswer
+	var answers []inspect.Answer
 	for _, m := range voters {
-		a := newAnswer(m.ID, m.Store[0], raft.RoleLeader, raft.Term(m.ID), 0, voters...)
-		g := &a.status.Groups[0]
+		a := inspect.Answer{ID: m.ID, Status: client.Status{Server: m.ID, Store: m.Store, Groups: []client.GroupStatus{{
+			Group: raft.DefaultGroup, Role: raft.RoleLeader.String(), Term: raft.Term(m.ID), Born: true,
+			Membership: raft.MembershipAt{Membership: raft.Membership{Voters: voters}},
+		}}}}
+		g := &a.Status.Groups[0]
 		g.Leader, g.LastTerm, g.Next, g.Fenced = m.ID, g.Term, 9, "Traceback:\n\tline 29\r\nValueError: bad"
 		answers = append(answers, a)
 	}
-	require.Empty(t, findConflicts(answers))
+	require.Empty(t, inspect.FindConflicts(answers))
 	view := newStatusView(answers, nil)
 	text, err := captureOutput(t, &cobra.Command{RunE: func(*cobra.Command, []string) error {
 		return errors.Join(view.print(), printElections(answers, raft.DefaultGroup))

@@ -9,15 +9,16 @@ import (
 	"text/tabwriter"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 )
 
 // profileOf returns a server's name and tags. If the server does not answer, they come from the other servers.
-func profileOf(server memberAnswer, all []memberAnswer) client.Profile {
-	if server.err == nil {
-		return server.status.Profiles[server.id]
+func profileOf(server inspect.Answer, all []inspect.Answer) client.Profile {
+	if server.Err == nil {
+		return server.Status.Profiles[server.ID]
 	}
 	for _, other := range all {
-		if p, known := other.status.Profiles[server.id]; known {
+		if p, known := other.Status.Profiles[server.ID]; known {
 			return p
 		}
 	}

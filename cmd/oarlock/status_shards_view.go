@@ -8,6 +8,7 @@ import (
 	"text/tabwriter"
 	"time"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/text/units"
@@ -15,7 +16,7 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// shardsJSONHelp is the help text for the fields of shardsView.
+// shardsJSONHelp is the help text for the fields of inspect.Shards.
 const shardsJSONHelp = "\n\nIn a cluster with shards, the object also has \"shards\", with:\n\n" +
 	"  catalog_leader  0 if the catalog has no leader\n" +
 	"  paused          true: no shard moves merely for balance\n" +
@@ -28,15 +29,15 @@ const shardsJSONHelp = "\n\nIn a cluster with shards, the object also has \"shar
 	"  retired         the groups that a recovery has replaced, and whose data is kept"
 
 // withShards returns a view with a row for each replica of the catalog and the shards. Only those with a problem have notes.
-func (v statusView) withShards(shards *shardsView, answers []memberAnswer) statusView {
-	if shards == nil || shards.failure != nil {
+func (v statusView) withShards(shards *inspect.Shards, answers []inspect.Answer) statusView {
+	if shards == nil || shards.Failure != nil {
 		return v
 	}
 	troubled := make(map[raft.GroupID]bool)
 	for _, p := range shards.Problems {
 		troubled[p.Group] = true
 	}
-	complete := newStatusView(answers, shards.conflicts)
+	complete := newStatusView(answers, shards.Conflicts)
 	v.Shards, v.Servers = shards, slices.Clone(v.Servers)
 	for i := range v.Servers {
 		s := &v.Servers[i]
@@ -80,37 +81,39 @@ func printShardTable[T any](header, what string, rows []T, complete bool, cells 
 	return nil
 }
 
-func (v *shardsView) print(complete bool) error {
-	if v == nil || v.failure != nil {
+func printShardStatus(v *inspect.Shards, complete bool) error {
+	if v == nil || v.Failure != nil {
 		return nil
 	}
-	sets := slices.SortedStableFunc(slices.Values(v.Sets), func(a, b setStatus) int {
+	sets := slices.SortedStableFunc(slices.Values(v.Sets), func(a, b inspect.SetStatus) int {
 		return cmp.Or(cmp.Compare(min(b.NoLeader, 1), min(a.NoLeader, 1)), cmp.Compare(min(b.Degraded, 1), min(a.Degraded, 1)))
 	})
-	err := printShardTable("SET\tKIND\tSHARDS\tREPLICAS\tCREATING\tMOVING\tDEGRADED\tNO_LEADER", "sets", sets, complete, func(s setStatus) string {
+	err := printShardTable("SET\tKIND\tSHARDS\tREPLICAS\tCREATING\tMOVING\tDEGRADED\tNO_LEADER", "sets", sets, complete, func(s inspect.SetStatus) string {
 		return fmt.Sprintf("%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d", s.Name, s.Kind, s.Shards, s.Replicas, s.Creating, s.Moving, s.Degraded, s.NoLeader)
 	})
 	if err == nil {
-		err = printShardTable("SERVER\tZONE\tREPLICAS\tLEADERS\tARRIVING\tLEAVING\tSTATE", "servers", v.Servers, true, v.serverRow)
-	}
-	if err == nil {
-		err = printShardTable("MOVING\tGROUP\tFROM\tTO", "moves", v.Moves, complete, func(m shardMove) string {
-			return fmt.Sprintf("%s\t%d\t%s\t%s", m.shardKey, m.Group, commaList(m.From), commaList(m.To))
+		err = printShardTable("SERVER\tZONE\tREPLICAS\tLEADERS\tARRIVING\tLEAVING\tSTATE", "servers", v.Servers, true, func(s health.ServerShards) string {
+			return shardServerRow(v, s)
 		})
 	}
 	if err == nil {
-		err = printShardTable("SHARD\tGROUP\tLEADER\tNOTE", "shards have problems", v.Problems, complete, func(p shardProblem) string {
-			return fmt.Sprintf("%s\t%d\t%d\t%s", p.shardKey, p.Group, p.Leader, tableCell(strings.Join(p.Notes, "; ")))
+		err = printShardTable("MOVING\tGROUP\tFROM\tTO", "moves", v.Moves, complete, func(m inspect.ShardMove) string {
+			return fmt.Sprintf("%s\t%d\t%s\t%s", m.ShardKey, m.Group, commaList(m.From), commaList(m.To))
+		})
+	}
+	if err == nil {
+		err = printShardTable("SHARD\tGROUP\tLEADER\tNOTE", "shards have problems", v.Problems, complete, func(p inspect.ShardProblem) string {
+			return fmt.Sprintf("%s\t%d\t%d\t%s", p.ShardKey, p.Group, p.Leader, tableCell(strings.Join(p.Notes, "; ")))
 		})
 	}
 	return err
 }
 
-func (v *shardsView) serverRow(s health.ServerShards) string {
+func shardServerRow(v *inspect.Shards, s health.ServerShards) string {
 	state := "up"
 	if s.Down {
 		state = "down"
-	} else if v.silent[s.ID] { // The catalog records a failure only after some seconds, and only while it has a leader.
+	} else if v.Silent[s.ID] { // The catalog records a failure only after some seconds, and only while it has a leader.
 		state = "no answer"
 	}
 	if s.Draining {
@@ -123,17 +126,17 @@ func commaList(ids []raft.ServerID) string {
 	return cmp.Or(strings.ReplaceAll(strings.Trim(fmt.Sprint(ids), "[]"), " ", ","), "-")
 }
 
-// printNotes prints what belongs below the verdict. answers are those for the other groups.
-func (v *shardsView) printNotes(answers []memberAnswer, now time.Time) {
-	if v == nil || v.failure != nil {
+// printShardNotes prints what belongs below the verdict. answers are those for the other groups.
+func printShardNotes(v *inspect.Shards, answers []inspect.Answer, now time.Time) {
+	if v == nil || v.Failure != nil {
 		return
 	}
 	// Normally one backup covers all groups, and the line for the default group says it all.
-	if !v.oldestBackup.IsZero() && slices.ContainsFunc(answers, func(a memberAnswer) bool {
-		first, _ := a.group(raft.DefaultGroup)
-		return first.LastBackup.Sub(v.oldestBackup) > time.Hour
+	if !v.OldestBackup.IsZero() && slices.ContainsFunc(answers, func(a inspect.Answer) bool {
+		first, _ := a.Group(raft.DefaultGroup)
+		return first.LastBackup.Sub(v.OldestBackup) > time.Hour
 	}) {
-		fmt.Fprintf(stderr, "the last good backup of some shards is %s old\n", units.FormatDuration(now.Sub(v.oldestBackup).Round(time.Second)))
+		fmt.Fprintf(stderr, "the last good backup of some shards is %s old\n", units.FormatDuration(now.Sub(v.OldestBackup).Round(time.Second)))
 	}
 	if v.CatalogLeader == 0 {
 		fmt.Fprintln(stderr, "the catalog has no leader, so the sets, the moves and the states of the servers may be out of date")

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 )
 
 func TestStatusShowsTheLastGoodBackup(t *testing.T) {
@@ -28,10 +29,10 @@ func TestStatusShowsTheLastGoodBackup(t *testing.T) {
 func TestLastBackupOfAGroupIsTheNewestThatAnyServerKnows(t *testing.T) {
 	t.Parallel()
 	now := time.Date(2026, 1, 31, 14, 5, 0, 0, time.UTC)
-	knows := func(at time.Time) memberAnswer {
-		return memberAnswer{status: client.Status{Groups: []client.GroupStatus{{Group: 1, LastBackup: at}, {Group: 2}}}}
+	knows := func(at time.Time) inspect.Answer {
+		return inspect.Answer{Status: client.Status{Groups: []client.GroupStatus{{Group: 1, LastBackup: at}, {Group: 2}}}}
 	}
 	var out strings.Builder
-	printLastBackups(&out, []memberAnswer{knows(now.Add(-time.Hour)), knows(now.Add(-time.Minute)), knows(time.Time{})}, now)
+	printLastBackups(&out, []inspect.Answer{knows(now.Add(-time.Hour)), knows(now.Add(-time.Minute)), knows(time.Time{})}, now)
 	require.Equal(t, "last good backup of group 1: 2026-01-31T14:04:00Z, 1m ago\n", out.String())
 }

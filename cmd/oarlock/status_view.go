@@ -3,13 +3,12 @@ package main
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -41,8 +40,8 @@ const statusJSONHelp = "--json prints an object with the list \"servers\". Each 
 
 // statusView is the output of `oarlock status`. Scripts rely on the JSON names, so they must keep their meaning.
 type statusView struct {
-	Servers []serverView `json:"servers"`
-	Shards  *shardsView  `json:"shards,omitempty"` // nil without a catalog
+	Servers []serverView    `json:"servers"`
+	Shards  *inspect.Shards `json:"shards,omitempty"` // nil without a catalog
 }
 
 // serverView is the status of one member in the configuration file.
@@ -87,28 +86,28 @@ type groupView struct {
 	troubled bool
 }
 
-func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) statusView {
+func newStatusView(answers []inspect.Answer, conflicts map[inspect.ReplicaKey][]string) statusView {
 	view := statusView{Servers: []serverView{}}
-	memberOf := groupsByMember(answers)
+	memberOf := inspect.GroupsByMember(answers)
 	for _, a := range answers {
-		s := serverView{ID: a.id, Address: a.address, Profile: profileOf(a, answers), Groups: []groupView{}}
-		if a.err != nil {
-			s.Error = a.err.Error()
+		s := serverView{ID: a.ID, Address: a.Address, Profile: profileOf(a, answers), Groups: []groupView{}}
+		if a.Err != nil {
+			s.Error = a.Err.Error()
 			view.Servers = append(view.Servers, s)
 			continue
 		}
-		s.Stopping, s.Version = a.status.Stopping, a.status.Version
-		if !a.status.Store.IsZero() { // Old servers do not report their store.
-			s.Store = a.status.Store.String()
+		s.Stopping, s.Version = a.Status.Stopping, a.Status.Version
+		if !a.Status.Store.IsZero() { // Old servers do not report their store.
+			s.Store = a.Status.Store.String()
 		}
-		s.Unopened = unopenedGroups(a.status, memberOf[a.id])
-		if len(a.status.Groups) == 0 {
-			s.Notes = a.status.Troubles
+		s.Unopened = inspect.UnopenedGroups(a.Status, memberOf[a.ID])
+		if len(a.Status.Groups) == 0 {
+			s.Notes = a.Status.Troubles
 		}
-		for i, g := range a.status.Groups {
-			notes := append(replicaNotes(g), conflicts[replicaKey{a.id, g.Group}]...)
+		for i, g := range a.Status.Groups {
+			notes := append(replicaNotes(g), conflicts[inspect.ReplicaKey{Server: a.ID, Group: g.Group}]...)
 			if i == 0 { // The server's own problems are shown once, with its first group.
-				notes = append(notes, a.status.Troubles...)
+				notes = append(notes, a.Status.Troubles...)
 			}
 			if g.Fenced != "" { // Older servers keep reporting the role and the leader that they had when they stopped.
 				g.Role, g.Leader = "stopped", 0
@@ -118,57 +117,13 @@ func newStatusView(answers []memberAnswer, conflicts map[replicaKey][]string) st
 				Born: g.Born, Removed: g.Removed, Stopped: g.Fenced, Notes: notes,
 				LastTerm: g.LastTerm, Election: g.Election, Upgrade: knownUpgrade(g), Quarantined: g.Checks.Quarantined,
 				LastBackup: g.LastBackup,
-				troubled: len(replicaHealth(g).Problems())+len(conflicts[replicaKey{a.id, g.Group}])+len(g.Checks.Differences) > 0 ||
+				troubled: len(inspect.ReplicaHealth(g).Problems())+len(conflicts[inspect.ReplicaKey{Server: a.ID, Group: g.Group}])+len(g.Checks.Differences) > 0 ||
 					g.Checks.Quarantined || g.ApplyHung,
 			})
 		}
 		view.Servers = append(view.Servers, s)
 	}
 	return view
-}
-
-// groupsByMember returns, for each server, the groups whose leader lists it as a member.
-func groupsByMember(answers []memberAnswer) map[raft.ServerID][]raft.GroupID {
-	groups := make(map[raft.ServerID][]raft.GroupID)
-	for _, a := range answers {
-		for _, g := range a.status.Groups {
-			if g.Role != raft.RoleLeader.String() || g.Fenced != "" {
-				continue
-			}
-			for _, m := range g.Membership.Membership.Members() {
-				groups[m.ID] = append(groups[m.ID], g.Group)
-			}
-		}
-	}
-	return groups
-}
-
-// unopenedGroups returns the groups that a server has stored or is a member of, but has not opened. The server's own
-// list is not enough: servers older than 0.3.0 send none, and a server with a new disk has stored nothing.
-func unopenedGroups(s client.Status, memberOf []raft.GroupID) []raft.GroupID {
-	unopened := make(map[raft.GroupID]bool)
-	for _, id := range slices.Concat(s.UnopenedGroups, memberOf) {
-		unopened[id] = true
-	}
-	for _, g := range s.Groups {
-		delete(unopened, g.Group)
-	}
-	return slices.Sorted(maps.Keys(unopened))
-}
-
-// leaderlessGroups returns all groups in the view, and those for which no running replica knows a leader.
-func (v statusView) leaderlessGroups() (all, leaderless []raft.GroupID) {
-	led := make(map[raft.GroupID]bool)
-	for _, s := range v.Servers {
-		all = append(all, s.Unopened...)
-		for _, g := range s.Groups {
-			all = append(all, g.Group)
-			led[g.Group] = led[g.Group] || g.Leader != 0
-		}
-	}
-	slices.Sort(all)
-	all = slices.Compact(all)
-	return all, slices.DeleteFunc(slices.Clone(all), func(id raft.GroupID) bool { return led[id] })
 }
 
 // tableCell puts a text on one line. The error of a state machine can contain a stack trace with line breaks and tabs.

@@ -16,6 +16,7 @@ import (
 
 	library "github.com/oarlock/oarlock"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine/kv"
@@ -160,7 +161,7 @@ func (l *ledgerLoad) add(c *client.Client) {
 	count := new(atomic.Int64)
 	l.clients, l.counts = append(l.clients, c), append(l.counts, count)
 	l.writers.Go(func() {
-		for ; !l.stopped.Load(); sleep(l.ctx, 10*time.Millisecond) {
+		for ; !l.stopped.Load(); remote.Sleep(l.ctx, 10*time.Millisecond) {
 			if _, err := c.Propose(l.ctx, kv.Append([]byte("ledger"), fmt.Appendf(nil, "%d ", count.Load()))); err != nil {
 				l.t.Errorf("a write has failed: %v", err)
 				return

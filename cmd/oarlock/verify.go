@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -244,8 +245,8 @@ func (g *adminCall) releaseQuarantine(word, confirm string) error {
 func (g *adminCall) replicaStatus(id raft.ServerID) (client.GroupStatus, bool) {
 	address := g.conf.ClientAddresses()[id]
 	if address == "" {
-		if current, _ := searchLeader(g.conf, g.group).mostCurrent(); current != nil {
-			group, _ := current.group(g.group)
+		if current, _ := g.cluster.SearchLeader(g.group).MostCurrent(); current != nil {
+			group, _ := current.Group(g.group)
 			m, _ := group.Membership.Membership.Member(id)
 			address = m.Address
 		}
@@ -253,8 +254,8 @@ func (g *adminCall) replicaStatus(id raft.ServerID) (client.GroupStatus, bool) {
 	if address == "" {
 		return client.GroupStatus{}, false
 	}
-	status, err := askServer(g.conf, address, g.group, statusTimeout)
-	group, ok := findGroup(status, g.group)
+	status, err := g.cluster.Ask(address, g.group, inspect.StatusTimeout)
+	group, ok := inspect.FindGroup(status, g.group)
 	return group, ok && err == nil && status.Server == id
 }
 

@@ -18,6 +18,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
 )
@@ -71,7 +72,7 @@ func TestReplicaThatReadsTheClockIsReportedSavedAndReplaced(t *testing.T) {
 			for ctx.Err() == nil {
 				_, _ = cl.Propose(ctx, []byte("+")) // Only the load matters here.
 				if faulty.readAt.Load() != 0 {
-					sleep(ctx, 50*time.Millisecond) // to save the test machine's processors
+					remote.Sleep(ctx, 50*time.Millisecond) // to save the test machine's processors
 				}
 			}
 		})

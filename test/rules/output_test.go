@@ -12,7 +12,7 @@ var rawOutput = []string{"fmt.Print", "fmt.Printf", "fmt.Println", "os.Stdout", 
 
 func rawOutputUses(s *source) (found []string) {
 	// The demo draws with control characters, and shows only its own data.
-	if s.test || s.pkg != "cmd/oarlock" || s.path == "cmd/oarlock/terminal.go" || s.path == "cmd/oarlock/demo.go" {
+	if s.test || !fits("cmd/oarlock/...", s.pkg) || s.path == "cmd/oarlock/terminal.go" || s.path == "cmd/oarlock/demo.go" {
 		return nil
 	}
 	ast.Inspect(s.file, func(n ast.Node) bool {

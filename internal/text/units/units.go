@@ -120,3 +120,11 @@ func FormatRoundedSize(n int64) string {
 	}
 	return fmt.Sprintf("%.1f %ciB", size, "KMGTP"[at])
 }
+
+// RoundDuration rounds a duration for display.
+func RoundDuration(d time.Duration) time.Duration {
+	if d < 10*time.Second {
+		return d.Round(100 * time.Millisecond)
+	}
+	return d.Round(time.Second)
+}

@@ -1,4 +1,4 @@
-package main
+package inspect
 
 import (
 	"testing"
@@ -12,6 +12,9 @@ import (
 
 func TestStatusesProveAGroupReadyOnlyIfNothingIsAmiss(t *testing.T) {
 	store := func(id byte) raft.StoreID { return raft.StoreID{id} }
+	servers := func(ids ...raft.ServerID) requiredServers {
+		return func(raft.GroupID) []raft.ServerID { return ids }
+	}
 	healthy := func() replicaStates {
 		var m raft.Membership
 		var progress []client.Progress
@@ -28,7 +31,7 @@ func TestStatusesProveAGroupReadyOnlyIfNothingIsAmiss(t *testing.T) {
 		states[store(1)][7].Role, states[store(1)][7].Progress = "leader", progress[1:]
 		return states
 	}
-	require.Len(t, judgeReady(healthy(), healthy(), nil, time.Second)[7], 3)
+	require.Len(t, judgeReady(healthy(), healthy(), servers(), time.Second)[7], 3)
 	for name, spoil := range map[string]func(replicaStates){
 		"behind":        func(s replicaStates) { s[store(3)][7].Applied = 8 },
 		"not open":      func(s replicaStates) { delete(s[store(3)], 7) },
@@ -40,9 +43,9 @@ func TestStatusesProveAGroupReadyOnlyIfNothingIsAmiss(t *testing.T) {
 	} {
 		later := healthy()
 		spoil(later)
-		require.Empty(t, judgeReady(healthy(), later, []raft.ServerID{3}, time.Second), name)
-		require.Len(t, judgeReady(healthy(), later, []raft.ServerID{2}, time.Second)[7], 1, name)
+		require.Empty(t, judgeReady(healthy(), later, servers(3), time.Second), name)
+		require.Len(t, judgeReady(healthy(), later, servers(2), time.Second)[7], 1, name)
 		delete(later, store(2))
-		require.Empty(t, judgeReady(healthy(), later, []raft.ServerID{1}, time.Second), "%s, and no majority", name)
+		require.Empty(t, judgeReady(healthy(), later, servers(1), time.Second), "%s, and no majority", name)
 	}
 }

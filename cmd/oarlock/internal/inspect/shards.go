@@ -1,8 +1,7 @@
-package main
+package inspect
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,35 +9,36 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/client"
-	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/health"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// shardsView is the status of the shards. Scripts rely on the JSON names.
-type shardsView struct {
+// Shards is the status of the shards. Scripts rely on the JSON names.
+type Shards struct {
 	CatalogLeader raft.ServerID         `json:"catalog_leader"` // 0 if there is none
 	Paused        bool                  `json:"paused"`
-	Sets          []setStatus           `json:"sets"`
+	Sets          []SetStatus           `json:"sets"`
 	Servers       []health.ServerShards `json:"servers"`
-	Moves         []shardMove           `json:"moves"`
-	Problems      []shardProblem        `json:"problems"`
+	Moves         []ShardMove           `json:"moves"`
+	Problems      []ShardProblem        `json:"problems"`
 	Deleting      int                   `json:"deleting"` // shards of deleted sets that a server has yet to erase
 	Retired       []raft.GroupID        `json:"retired"`  // the groups that a recovery has replaced, and whose data is kept
 
-	state        *catalog.State
-	counts       health.ShardCounts
-	silent       map[raft.ServerID]bool // the servers that did not answer this command
-	leaderless   []string               // the names of the shards
-	conflicts    map[replicaKey][]string
-	findings     map[raft.GroupID]shardFinding
-	oldestBackup time.Time
-	failure      error // why the catalog could not be read; the other fields are then empty
+	Silent       map[raft.ServerID]bool  `json:"-"` // the servers that did not answer
+	Conflicts    map[ReplicaKey][]string `json:"-"`
+	OldestBackup time.Time               `json:"-"`
+	Failure      error                   `json:"-"` // why the catalog could not be read; the other fields are then empty
+
+	state      *catalog.State
+	counts     health.ShardCounts
+	leaderless []string // the names of the shards
+	findings   map[raft.GroupID]shardFinding
 }
 
-type setStatus struct {
+// SetStatus has the totals of a shard set.
+type SetStatus struct {
 	Name     string `json:"name"`
 	Kind     string `json:"kind"`
 	Shards   int    `json:"shards"`
@@ -49,90 +49,44 @@ type setStatus struct {
 	NoLeader int    `json:"no_leader"`
 }
 
-// shardKey names a shard, or the catalog if Set is empty.
-type shardKey struct {
+// ShardKey names a shard, or the catalog if Set is empty.
+type ShardKey struct {
 	Set   string       `json:"set"`
 	Shard int          `json:"shard"`
 	Group raft.GroupID `json:"group"`
 }
 
-func (k shardKey) String() string {
+func (k ShardKey) String() string {
 	if k.Set == "" {
 		return "(catalog)"
 	}
 	return fmt.Sprintf("%s/%d", k.Set, k.Shard)
 }
 
-type shardMove struct {
-	shardKey
+// ShardMove is a shard that is changing its servers.
+type ShardMove struct {
+	ShardKey
 	From []raft.ServerID `json:"from"`
 	To   []raft.ServerID `json:"to"`
 }
 
-type shardProblem struct {
-	shardKey
+// ShardProblem says what is wrong with a shard, or with the catalog.
+type ShardProblem struct {
+	ShardKey
 	Leader raft.ServerID `json:"leader"` // 0 if there is none
 	Notes  []string      `json:"notes"`
 }
 
-// showsCatalog reports whether the cluster has a catalog. With starting, one that is still being created counts too.
-func showsCatalog(answers []memberAnswer, starting bool) bool {
-	return slices.ContainsFunc(answers, func(a memberAnswer) bool {
-		first, _ := a.group(raft.DefaultGroup)
-		// A default group that is restoring or has stopped may not show its mark.
-		if own, _ := a.group(catalog.Group); slices.Contains(own.Applications, catalog.Application) {
-			return starting || first.Upgrade.Catalog || a.status.Groups[len(a.status.Groups)-1].Group > catalog.Group
-		}
-		return first.Upgrade.Catalog || starting && first.Upgrade.CatalogStarting
-	})
-}
-
-// withoutShards returns the answers without the catalog and the shards.
-func withoutShards(answers []memberAnswer) []memberAnswer {
-	answers = slices.Clone(answers)
-	for i := range answers {
-		s := &answers[i].status
-		if at := slices.IndexFunc(s.Groups, func(g client.GroupStatus) bool { return g.Group >= catalog.Group }); at >= 0 {
-			s.Groups = s.Groups[:at:at]
-		}
-		s.UnopenedGroups = slices.DeleteFunc(slices.Clone(s.UnopenedGroups), func(id raft.GroupID) bool { return id >= catalog.Group })
-	}
-	return answers
-}
-
-// loadNewestCatalog reads the newest copy of the catalog that a server has. That needs no leader.
-func loadNewestCatalog(conf *config.Config, answers []memberAnswer, timeout time.Duration) (*catalog.State, error) {
-	applied := func(a memberAnswer) raft.Index { g, _ := a.group(catalog.Group); return g.Applied }
-	failure := errors.New("no server that answers has a copy")
-	for _, a := range slices.SortedStableFunc(slices.Values(answers), func(a, b memberAnswer) int { return cmp.Compare(applied(b), applied(a)) }) {
-		if g, open := a.group(catalog.Group); !open || g.Fenced != "" || g.Applied == 0 {
-			continue
-		}
-		c, err := newClientWith(conf, client.Options{Servers: []string{a.address}, Group: catalog.Group, Sessionless: true, ResponseBytesMax: statusBytesMax})
-		if err != nil {
-			return nil, err
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), timeout)
-		state, err := catalog.Load(ctx, c, client.Consistency{Level: raft.Stale})
-		cancel()
-		if err = errors.Join(err, c.Close()); err == nil {
-			return state, nil
-		}
-		failure = fmt.Errorf("server %d: %w", a.id, err)
-	}
-	return nil, failure
-}
-
 // observeShards judges the shards. It reports only problems that it sees twice: the servers' answers and the catalog show
 // different moments, and leaders change during moves. It returns the answers that it has judged.
-func observeShards(answers []memberAnswer, ask func() []memberAnswer, load func([]memberAnswer) (*catalog.State, error),
+func observeShards(answers []Answer, ask func() []Answer, load func([]Answer) (*catalog.State, error),
 	electionTimeout time.Duration,
-) (*shardsView, []memberAnswer) {
-	var earlier *shardsView
+) (*Shards, []Answer) {
+	var earlier *Shards
 	for {
 		state, err := load(answers)
 		if err != nil {
-			return &shardsView{failure: fmt.Errorf("cannot read the catalog, so the state of the shards is unknown: %w", err)}, answers
+			return &Shards{Failure: fmt.Errorf("cannot read the catalog, so the state of the shards is unknown: %w", err)}, answers
 		}
 		view := judgeShards(earlier, state, answers, electionTimeout)
 		if earlier != nil || len(view.Problems) == 0 {
@@ -149,11 +103,11 @@ type shardJudge struct {
 	answered map[raft.ServerID]raft.StoreID
 	replicas map[raft.GroupID][]shardReplica
 	earlier  map[raft.GroupID]shardFinding
-	view     *shardsView
+	view     *Shards
 }
 
 type shardReplica struct {
-	answer *memberAnswer
+	answer *Answer
 	*client.GroupStatus
 }
 
@@ -165,10 +119,10 @@ type shardFinding struct {
 }
 
 // judgeShards compares the answers with a catalog that was read after them. earlier is the previous result, or nil.
-func judgeShards(earlier *shardsView, state *catalog.State, answers []memberAnswer, electionTimeout time.Duration) *shardsView {
-	v := &shardsView{Paused: state.Paused, Sets: []setStatus{}, Moves: []shardMove{}, Problems: []shardProblem{}, Retired: []raft.GroupID{}}
-	v.state, v.conflicts, v.findings = state, findConflicts(answers), make(map[raft.GroupID]shardFinding)
-	v.silent = make(map[raft.ServerID]bool)
+func judgeShards(earlier *Shards, state *catalog.State, answers []Answer, electionTimeout time.Duration) *Shards {
+	v := &Shards{Paused: state.Paused, Sets: []SetStatus{}, Moves: []ShardMove{}, Problems: []ShardProblem{}, Retired: []raft.GroupID{}}
+	v.state, v.Conflicts, v.findings = state, FindConflicts(answers), make(map[raft.GroupID]shardFinding)
+	v.Silent = make(map[raft.ServerID]bool)
 	before := cmp.Or(earlier, v).state
 	j := shardJudge{timeout: electionTimeout, answered: make(map[raft.ServerID]raft.StoreID), replicas: make(map[raft.GroupID][]shardReplica), view: v}
 	if earlier != nil {
@@ -176,11 +130,11 @@ func judgeShards(earlier *shardsView, state *catalog.State, answers []memberAnsw
 	}
 	for i := range answers {
 		a := &answers[i]
-		if v.silent[a.id] = a.err != nil; a.err == nil {
-			j.answered[a.id] = a.status.Store
+		if v.Silent[a.ID] = a.Err != nil; a.Err == nil {
+			j.answered[a.ID] = a.Status.Store
 		}
-		for k := range a.status.Groups {
-			g := &a.status.Groups[k]
+		for k := range a.Status.Groups {
+			g := &a.Status.Groups[k]
 			j.replicas[g.Group] = append(j.replicas[g.Group], shardReplica{a, g})
 		}
 	}
@@ -190,10 +144,10 @@ func judgeShards(earlier *shardsView, state *catalog.State, answers []memberAnsw
 			voters = append(voters, s.Store)
 		}
 	}
-	v.CatalogLeader, _ = j.judge(shardKey{Group: catalog.Group}, voters)
+	v.CatalogLeader, _ = j.judge(ShardKey{Group: catalog.Group}, voters)
 	leaders := make(map[raft.GroupID]raft.ServerID)
 	for _, set := range state.Sets {
-		totals := setStatus{Name: set.Name, Kind: set.Kind, Shards: len(set.Groups), Replicas: set.Replicas}
+		totals := SetStatus{Name: set.Name, Kind: set.Kind, Shards: len(set.Groups), Replicas: set.Replicas}
 		for _, id := range set.Groups {
 			leaders[id] = j.judgeShard(before.Record(id), state.Record(id), &totals)
 		}
@@ -206,14 +160,14 @@ func judgeShards(earlier *shardsView, state *catalog.State, answers []memberAnsw
 			v.Retired = append(v.Retired, r.ID)
 		}
 	}
-	slices.SortStableFunc(v.Problems, func(a, b shardProblem) int { return cmp.Compare(min(a.Leader, 1), min(b.Leader, 1)) })
+	slices.SortStableFunc(v.Problems, func(a, b ShardProblem) int { return cmp.Compare(min(a.Leader, 1), min(b.Leader, 1)) })
 	v.Servers = health.CountShards(state, func(r *catalog.Record) raft.ServerID { return leaders[r.ID] })
 	return v
 }
 
 // judgeShard adds one shard to the totals, and returns its leader.
-func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *setStatus) raft.ServerID {
-	v, key := j.view, shardKey{r.Set, r.Shard, r.ID}
+func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *SetStatus) raft.ServerID {
+	v, key := j.view, ShardKey{r.Set, r.Shard, r.ID}
 	if r.Phase != catalog.Recovering && (before == nil || before.Phase != catalog.Active || r.Phase != catalog.Active) {
 		totals.Creating++
 		return 0
@@ -224,7 +178,7 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *setStatus) ra
 	}
 	leader, degraded := raft.ServerID(0), false
 	if advice := r.RecoveryAdvice(); advice != "" {
-		v.Problems = append(v.Problems, shardProblem{key, 0, []string{advice}})
+		v.Problems = append(v.Problems, ShardProblem{key, 0, []string{advice}})
 	} else {
 		// A replica that arrives or leaves passes through states that would be problems of one that stays.
 		leader, degraded = j.judge(key, slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool {
@@ -246,14 +200,14 @@ func (j *shardJudge) judgeShard(before, r *catalog.Record, totals *setStatus) ra
 			backup = g.LastBackup
 		}
 	}
-	if !backup.IsZero() && (v.oldestBackup.IsZero() || backup.Before(v.oldestBackup)) {
-		v.oldestBackup = backup
+	if !backup.IsZero() && (v.OldestBackup.IsZero() || backup.Before(v.OldestBackup)) {
+		v.OldestBackup = backup
 	}
 	return leader
 }
 
-func moveOf(state *catalog.State, key shardKey, r *catalog.Record) shardMove {
-	move := shardMove{shardKey: key, From: []raft.ServerID{}, To: []raft.ServerID{}}
+func moveOf(state *catalog.State, key ShardKey, r *catalog.Record) ShardMove {
+	move := ShardMove{ShardKey: key, From: []raft.ServerID{}, To: []raft.ServerID{}}
 	for _, m := range r.Members {
 		if !state.Knows(m) || !slices.Contains(r.Wanted, m.Server) {
 			move.From = append(move.From, m.Server)
@@ -269,12 +223,12 @@ func moveOf(state *catalog.State, key shardKey, r *catalog.Record) shardMove {
 
 // judge returns a group's leader, or 0 if it accepts no writes, and lists its problems. A member whose server does not
 // answer makes the group degraded, but is not listed: that server's own row stands for thousands of shards.
-func (j *shardJudge) judge(key shardKey, staying []catalog.Store) (leader raft.ServerID, degraded bool) {
+func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.ServerID, degraded bool) {
 	var reports []wire.ReplicaReport
 	var notes []string
 	for _, g := range j.replicas[key.Group] {
 		if !g.Removed && g.Born {
-			reports = append(reports, replicaReport(g.answer.status, *g.GroupStatus, j.timeout))
+			reports = append(reports, replicaReport(g.answer.Status, *g.GroupStatus, j.timeout))
 		}
 	}
 	var verdict health.GroupVerdict
@@ -307,7 +261,7 @@ func (j *shardJudge) judge(key shardKey, staying []catalog.Store) (leader raft.S
 		found = first
 	}
 	if j.view.findings[key.Group] = found; len(found.notes) > 0 {
-		j.view.Problems = append(j.view.Problems, shardProblem{key, found.leader, found.notes})
+		j.view.Problems = append(j.view.Problems, ShardProblem{key, found.leader, found.notes})
 	}
 	return found.leader, found.degraded
 }
@@ -315,12 +269,12 @@ func (j *shardJudge) judge(key shardKey, staying []catalog.Store) (leader raft.S
 // describeReplica returns what is wrong with the replica of a server that has answered, or "". defect is the judgement
 // of the group.
 func (j *shardJudge) describeReplica(group raft.GroupID, server raft.ServerID, defect string) string {
-	at := slices.IndexFunc(j.replicas[group], func(g shardReplica) bool { return g.answer.id == server })
+	at := slices.IndexFunc(j.replicas[group], func(g shardReplica) bool { return g.answer.ID == server })
 	if at < 0 {
 		return "has not opened the group"
 	}
 	g := j.replicas[group][at]
-	problems := slices.Concat(replicaHealth(*g.GroupStatus).Problems(), j.view.conflicts[replicaKey{server, group}])
+	problems := slices.Concat(ReplicaHealth(*g.GroupStatus).Problems(), j.view.Conflicts[ReplicaKey{server, group}])
 	if len(g.Checks.Differences) > 0 {
 		problems = append(problems, "the replicas differ; run `oarlock verify`")
 	}
@@ -333,13 +287,13 @@ func (j *shardJudge) describeReplica(group raft.GroupID, server raft.ServerID, d
 	return defect
 }
 
-// err returns why the command must fail, or nil.
-func (v *shardsView) err() error {
+// check returns why the shards do not work, or nil.
+func (v *Shards) check() error {
 	switch {
 	case v == nil:
 		return nil
-	case v.failure != nil:
-		return v.failure
+	case v.Failure != nil:
+		return v.Failure
 	case len(v.leaderless) > 0:
 		names := strings.Join(v.leaderless[:min(len(v.leaderless), shardsNamedMax)], ", ")
 		if more := len(v.leaderless) - shardsNamedMax; more > 0 {
@@ -351,8 +305,8 @@ func (v *shardsView) err() error {
 	}
 	for _, p := range v.Problems {
 		for _, s := range v.Servers {
-			if len(v.conflicts[replicaKey{s.ID, p.Group}]) > 0 {
-				return fmt.Errorf("the replicas of %s may have diverged into two histories: see the NOTE column for what to do", p.shardKey)
+			if len(v.Conflicts[ReplicaKey{s.ID, p.Group}]) > 0 {
+				return fmt.Errorf("the replicas of %s may have diverged into two histories: see the NOTE column for what to do", p.ShardKey)
 			}
 		}
 	}

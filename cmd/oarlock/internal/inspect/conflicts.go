@@ -1,4 +1,4 @@
-package main
+package inspect
 
 import (
 	"fmt"
@@ -8,31 +8,31 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// replicaKey identifies one server's replica of one group.
-type replicaKey struct {
-	server raft.ServerID
-	group  raft.GroupID
+// ReplicaKey identifies one server's replica of one group.
+type ReplicaKey struct {
+	Server raft.ServerID
+	Group  raft.GroupID
 }
 
 // replicaAnswer is the status of one replica, and the store on which its server runs.
 type replicaAnswer struct {
-	replicaKey
+	ReplicaKey
 	store  raft.StoreID
-	status client.GroupStatus
+	Status client.GroupStatus
 }
 
-// findConflicts looks for signs that a group has diverged into two histories, and returns notes for the affected
+// FindConflicts looks for signs that a group has diverged into two histories, and returns notes for the affected
 // replicas. It ignores replicas that are not bootstrapped or were removed, because they take no part in the group.
-func findConflicts(answers []memberAnswer) map[replicaKey][]string {
+func FindConflicts(answers []Answer) map[ReplicaKey][]string {
 	groups := make(map[raft.GroupID][]replicaAnswer)
 	for _, a := range answers {
-		for _, g := range a.status.Groups {
-			if a.err == nil && g.Born && !g.Removed {
-				groups[g.Group] = append(groups[g.Group], replicaAnswer{replicaKey{a.id, g.Group}, a.status.Store, g})
+		for _, g := range a.Status.Groups {
+			if a.Err == nil && g.Born && !g.Removed {
+				groups[g.Group] = append(groups[g.Group], replicaAnswer{ReplicaKey{a.ID, g.Group}, a.Status.Store, g})
 			}
 		}
 	}
-	notes := make(map[replicaKey][]string)
+	notes := make(map[ReplicaKey][]string)
 	for _, replicas := range groups {
 		noteTwoLeaders(replicas, notes)
 		noteUnrecognizedStores(replicas, notes)
@@ -40,14 +40,14 @@ func findConflicts(answers []memberAnswer) map[replicaKey][]string {
 	return notes
 }
 
-func noteTwoLeaders(replicas []replicaAnswer, notes map[replicaKey][]string) {
-	var leaders []replicaKey
+func noteTwoLeaders(replicas []replicaAnswer, notes map[ReplicaKey][]string) {
+	var leaders []ReplicaKey
 	var named []string
 	for _, r := range replicas {
 		// In older versions, a stopped replica keeps reporting the role that it had when it stopped.
-		if r.status.Role == raft.RoleLeader.String() && r.status.Fenced == "" {
-			leaders = append(leaders, r.replicaKey)
-			named = append(named, fmt.Sprintf("server %d in term %d", r.server, r.status.Term))
+		if r.Status.Role == raft.RoleLeader.String() && r.Status.Fenced == "" {
+			leaders = append(leaders, r.ReplicaKey)
+			named = append(named, fmt.Sprintf("server %d in term %d", r.Server, r.Status.Term))
 		}
 	}
 	if len(leaders) < 2 {
@@ -60,17 +60,17 @@ func noteTwoLeaders(replicas []replicaAnswer, notes map[replicaKey][]string) {
 }
 
 // noteUnrecognizedStores adds a note for each server whose store differs from the one in the newest membership.
-func noteUnrecognizedStores(replicas []replicaAnswer, notes map[replicaKey][]string) {
+func noteUnrecognizedStores(replicas []replicaAnswer, notes map[ReplicaKey][]string) {
 	var newest replicaAnswer
 	for i, r := range replicas {
-		if i == 0 || r.status.Membership.Index > newest.status.Membership.Index {
+		if i == 0 || r.Status.Membership.Index > newest.Status.Membership.Index {
 			newest = r
 		}
 	}
 	for _, r := range replicas {
 		known, other := false, raft.StoreID{}
-		for _, m := range newest.status.Membership.Membership.Members() {
-			if m.ID == r.server {
+		for _, m := range newest.Status.Membership.Membership.Members() {
+			if m.ID == r.Server {
 				known = known || m.Store == r.store
 				other = m.Store
 			}
@@ -78,9 +78,9 @@ func noteUnrecognizedStores(replicas []replicaAnswer, notes map[replicaKey][]str
 		if known || other.IsZero() || r.store.IsZero() {
 			continue
 		}
-		notes[r.replicaKey] = append(notes[r.replicaKey], fmt.Sprintf(
+		notes[r.ReplicaKey] = append(notes[r.ReplicaKey], fmt.Sprintf(
 			"unrecognized store: server %d expects server %d to have store %s, not %s; stop the server, and move its data "+
 				"directory away without deleting it; then run `oarlock join`, start the server, and run `oarlock member replace`",
-			newest.server, r.server, other, r.store))
+			newest.Server, r.Server, other, r.store))
 	}
 }

@@ -1,0 +1,99 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// adminCall holds the state of one run of a member or leader command.
+type adminCall struct {
+	flags   *memberFlags
+	conf    *config.Config
+	cluster inspect.Cluster
+	client  *client.Client
+	ctx     context.Context
+	group   raft.GroupID // never 0
+	// sharded is set by prepareChange if the change concerns a catalog.
+	sharded bool
+}
+
+// targetArgs returns the arguments with which another command works on the same cluster and group.
+func (g *adminCall) targetArgs() string {
+	return g.cluster.TargetArgs(g.group, g.flags.group.id != 0)
+}
+
+// inspectCluster prepares to ask the servers of a configuration. If the TLS files are unusable, that error is every
+// server's answer.
+func inspectCluster(conf *config.Config) inspect.Cluster {
+	dial, err := newDialer(conf)
+	if err != nil {
+		dial = func(context.Context, string) (net.Conn, error) { return nil, err }
+	}
+	return inspect.Cluster{
+		Config: conf, Dialer: remote.Dialer{Dial: dial, Cluster: conf.Cluster, ResponseBytesMax: statusBytesMax},
+		StartAdvice: func() string { return startAdvice("them", conf.Path(), "ID") },
+	}
+}
+
+// electionTime returns how long an ordinary election may take. A shorter time without a leader is not reported.
+func (g *adminCall) electionTime() time.Duration {
+	return 2*g.conf.Timing.ElectionTimeoutMax + time.Second
+}
+
+// prepareChange waits for a leader, and then reports whether a change must cover several groups.
+func (g *adminCall) prepareChange() (several bool, err error) {
+	if err := g.awaitLeader(); err != nil {
+		return false, err
+	}
+	// The groups are listed only now, so that servers which have started during the wait are asked too.
+	err = g.client.RequireSingleGroup(g.ctx)
+	if several = errors.Is(err, client.ErrSeveralGroups); err != nil && !several {
+		return false, err
+	}
+	if chosen := g.flags.group.id; several || chosen == raft.DefaultGroup || chosen >= wire.CatalogGroup {
+		g.sharded = g.cluster.HasCatalog()
+	}
+	return several || g.sharded, nil
+}
+
+// awaitLeader waits up to --timeout for a leader, and tells the user if that takes longer than an election. It also
+// succeeds if the members name a leader that this command cannot ask, because the client may still be redirected to it.
+func (g *adminCall) awaitLeader() error {
+	o, err := g.cluster.FindLeader(g.ctx, g.group, g.electionTime())
+	if err != nil && (o.IsHopeless() || g.ctx.Err() != nil) {
+		return err
+	}
+	if _, reportedLeader := o.MostCurrent(); err == nil || reportedLeader != 0 {
+		return g.avoidServers(o.Strays)
+	}
+	fmt.Fprintf(stderr, "%v; waiting up to %v for a leader\n", err, g.flags.timeout)
+	if o, err = g.cluster.FindLeader(g.ctx, g.group, g.flags.timeout); err != nil {
+		return err
+	}
+	return g.avoidServers(o.Strays)
+}
+
+// avoidServers replaces the command's client with one that does not start at the given servers. A stray server would
+// accept a change as the leader of its own history.
+func (g *adminCall) avoidServers(ids []raft.ServerID) error {
+	if len(ids) == 0 {
+		return nil
+	}
+	c, err := newAdminClient(g.conf, g.flags.group.id, ids...)
+	if err != nil {
+		return err
+	}
+	old := g.client
+	g.client = c
+	return old.Close()
+}

@@ -1,0 +1,175 @@
+// Package inspect asks the servers of a configuration for their status, and draws conclusions from the answers: which
+// server leads a group, whether servers are ready after a restart, and what is wrong with the groups and shards. It
+// changes nothing and prints nothing.
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Cluster is the way to the servers of a configuration.
+type Cluster struct {
+	Config *config.Config
+	Dialer remote.Dialer
+	// StartAdvice returns how to start the servers that do not answer, for error messages.
+	StartAdvice func() string
+}
+
+// TargetArgs returns the arguments with which a suggested command works on a group. chosen reports whether the user has
+// named that group.
+func (c Cluster) TargetArgs(group raft.GroupID, chosen bool) string {
+	if !chosen && group == raft.DefaultGroup {
+		return c.Config.Path()
+	}
+	return fmt.Sprintf("%s --group %d", c.Config.Path(), group)
+}
+
+// retryPause is the delay before a command repeats a request that has failed temporarily.
+const retryPause = 100 * time.Millisecond
+
+// StatusTimeout is how long a command waits for one member's status.
+const StatusTimeout = 2 * time.Second
+
+// Answer is one member's response to a status request, or the error of that request.
+type Answer struct {
+	ID      raft.ServerID
+	Address string
+	Status  client.Status
+	Err     error
+}
+
+// Group returns the status of one group. ok is false if the server has not reported it.
+func (a *Answer) Group(id raft.GroupID) (_ client.GroupStatus, ok bool) {
+	if a.Err != nil {
+		return client.GroupStatus{}, false
+	}
+	return FindGroup(a.Status, id)
+}
+
+func (a *Answer) isLeader(group raft.GroupID) bool {
+	g, ok := a.Group(group)
+	return ok && g.Role == raft.RoleLeader.String()
+}
+
+// FindGroup returns one group's part of a server's status. ok is false if the server has not opened the group.
+func FindGroup(s client.Status, id raft.GroupID) (client.GroupStatus, bool) {
+	for _, g := range s.Groups {
+		if g.Group == id {
+			return g, true
+		}
+	}
+	return client.GroupStatus{}, false
+}
+
+// memberSurvey is a survey of servers whose ids the command knows.
+type memberSurvey struct {
+	remote.Survey
+	members map[raft.ServerID]string
+}
+
+// newMemberSurvey prepares to ask the members at the addresses for one group, or for all groups if group is 0.
+func (c Cluster) newMemberSurvey(addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) *memberSurvey {
+	s := &memberSurvey{members: addresses}
+	s.Question, s.Addresses = c.question(group, timeout), slices.Sorted(maps.Values(addresses))
+	return s
+}
+
+// each yields each member's answer as it arrives.
+func (s *memberSurvey) each(yield func(Answer) bool) {
+	for a := range s.Answers(context.Background()) {
+		for id, address := range s.members {
+			if address == a.Address && !yield(Answer{ID: id, Address: address, Status: a.Status, Err: a.Err}) {
+				return
+			}
+		}
+	}
+}
+
+func (c Cluster) question(group raft.GroupID, timeout time.Duration) remote.Question {
+	return remote.Question{Dialer: c.Dialer, Group: group, Timeout: timeout}
+}
+
+// Ask returns a server's status, with one group, or with all groups if group is 0.
+func (c Cluster) Ask(address string, group raft.GroupID, timeout time.Duration) (client.Status, error) {
+	a := c.question(group, timeout).Ask(context.Background(), address)
+	return a.Status, a.Err
+}
+
+// AskEach is like Ask for several servers at once. It yields each answer as it arrives.
+func (c Cluster) AskEach(addresses map[raft.ServerID]string, group raft.GroupID, timeout time.Duration) iter.Seq[Answer] {
+	return c.newMemberSurvey(addresses, group, timeout).each
+}
+
+// askAllMembers asks all members in the configuration file for one group, or for all groups if group is 0. The answers
+// are sorted by server id.
+func (c Cluster) askAllMembers(group raft.GroupID, timeout time.Duration) []Answer {
+	return sortAnswers(slices.Collect(c.AskEach(c.Config.ClientAddresses(), group, timeout)))
+}
+
+func sortAnswers(answers []Answer) []Answer {
+	slices.SortFunc(answers, func(a, b Answer) int { return cmp.Compare(a.ID, b.ID) })
+	return answers
+}
+
+// UnlistedMembers returns the servers that were not asked, but are in the newest known membership of some group.
+func UnlistedMembers(answers []Answer) []raft.Member {
+	newest := make(map[raft.GroupID]raft.MembershipAt)
+	for _, a := range answers {
+		for _, g := range a.Status.Groups {
+			if known, ok := newest[g.Group]; !ok || g.Membership.Index > known.Index {
+				newest[g.Group] = g.Membership
+			}
+		}
+	}
+	members := make(map[raft.ServerID]raft.Member)
+	for _, group := range slices.Sorted(maps.Keys(newest)) {
+		for _, m := range newest[group].Membership.Members() {
+			members[m.ID] = m
+		}
+	}
+	for _, a := range answers {
+		delete(members, a.ID)
+	}
+	return slices.SortedFunc(maps.Values(members), func(a, b raft.Member) int { return cmp.Compare(a.ID, b.ID) })
+}
+
+// askUnlistedMembers returns the answers of the members that the configuration file lacks, if it can ask them.
+func (c Cluster) askUnlistedMembers(listed []Answer, group raft.GroupID, timeout time.Duration) (answers []Answer) {
+	addresses := make(map[raft.ServerID]string)
+	for _, m := range UnlistedMembers(listed) {
+		if !c.Config.TLS.Enabled() { // With TLS, the address in the membership accepts only servers.
+			addresses[m.ID] = m.Address
+		}
+	}
+	for a := range c.AskEach(addresses, group, timeout) {
+		if a.Err == nil && a.Status.Server != a.ID {
+			a.Status, a.Err = client.Status{}, fmt.Errorf("server %d answers at this address", a.Status.Server)
+		}
+		answers = append(answers, a)
+	}
+	return answers
+}
+
+// CheckServerIdentity fails if the result of a status request shows that a different server or cluster is at the
+// address.
+func CheckServerIdentity(id raft.ServerID, dialAddress string, status client.Status, err error) error {
+	switch {
+	case errors.Is(err, client.ErrCluster):
+		return fmt.Errorf("the server at %s belongs to a different cluster; correct the address of server %d (%w)", dialAddress, id, err)
+	case err == nil && status.Server != id:
+		return fmt.Errorf("server %d answers at %s, not server %d; correct the address or the id", status.Server, dialAddress, id)
+	}
+	return nil
+}

@@ -1,0 +1,114 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/text/units"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// LeaderReport holds the membership and the status as reported by the leader.
+type LeaderReport struct {
+	Members raft.MembershipAt
+	Status  client.Status
+	Group   client.GroupStatus
+	// recentSilence is the time from the since argument of AskLeader to the report. A member that has been silent for
+	// longer has not answered the leader after that moment.
+	recentSilence time.Duration
+}
+
+// AskLeader finds the leader and asks it for the members, which confirms its leadership. If that fails, it returns the
+// other members' answers with the error. If since is not zero, AskLeader waits until every member has answered the
+// leader after that moment, so that a server which has just died is not reported as running.
+func (c Cluster) AskLeader(ctx context.Context, group raft.GroupID, waitMax time.Duration, since time.Time) (at LeaderReport, o *LeaderSearch, err error) {
+	for began := time.Now(); ; {
+		if o, err = c.FindLeader(ctx, group, waitMax-time.Since(began)); err != nil {
+			return at, o, err
+		}
+		if at, err = c.queryLeader(ctx, group, o.Leader.Address, since); err == nil {
+			return at, o, nil
+		}
+		if time.Since(began) >= waitMax || ctx.Err() != nil {
+			return at, o, fmt.Errorf("server %d reports itself as leader but did not confirm it: %w", o.Leader.ID, err)
+		}
+		remote.Sleep(ctx, retryPause)
+	}
+}
+
+func (c Cluster) queryLeader(ctx context.Context, group raft.GroupID, address string, since time.Time) (at LeaderReport, err error) {
+	cl, err := client.New(client.Options{Dial: c.Dialer.Dial, Cluster: c.Dialer.Cluster, Servers: []string{address}, Group: group, Sessionless: true})
+	if err != nil {
+		return at, err
+	}
+	defer cl.Close() //nolint:errcheck // The client has no session to close.
+	ctx, cancel := context.WithTimeout(ctx, c.Config.Timing.ElectionTimeoutMax+StatusTimeout)
+	defer cancel()
+	for began := time.Now(); ; remote.Sleep(ctx, c.Config.Timing.HeartbeatInterval/2) {
+		// The status reflects the leader's last turn. The Members request forces a new turn, so the status that follows
+		// is newer than asked.
+		asked := time.Now()
+		if at.Members, err = cl.Members(ctx); err != nil {
+			return at, err
+		}
+		if at.Status, err = cl.Status(ctx); err != nil {
+			return at, err
+		}
+		if at.Group, _ = FindGroup(at.Status, group); at.Group.Role != raft.RoleLeader.String() {
+			return at, errors.New("the server is no longer the leader")
+		}
+		at.recentSilence = asked.Sub(since)
+		// A live follower answers every heartbeat, so waiting for one election timeout is enough.
+		if since.IsZero() || at.allReachable() || asked.Sub(began) >= c.Config.Timing.ElectionTimeoutMax {
+			return at, nil
+		}
+	}
+}
+
+// progress returns the leader's replication progress for another member.
+func (at *LeaderReport) progress(m raft.Member) (client.Progress, bool) {
+	i := slices.IndexFunc(at.Group.Progress, func(p client.Progress) bool { return p.ID == m.ID && p.Store == m.Store })
+	if i < 0 {
+		return client.Progress{}, false
+	}
+	return at.Group.Progress[i], true
+}
+
+// allReachable reports whether every other member has answered the leader within recentSilence.
+func (at *LeaderReport) allReachable() bool {
+	return !slices.ContainsFunc(at.Members.Membership.Members(), func(m raft.Member) bool {
+		p, known := at.progress(m)
+		return known && p.Silent > at.recentSilence
+	})
+}
+
+// DescribeMember returns a member's state as the leader sees it.
+func (at *LeaderReport) DescribeMember(m raft.Member) string {
+	if m.ID == at.Status.Server && m.Store == at.Status.Store {
+		return at.Group.Role
+	}
+	p, known := at.progress(m)
+	behind := at.Group.Next - 1 - min(p.Match, at.Group.Next-1)
+	switch {
+	case !known:
+		return "unknown to the leader"
+	case p.Silent == raft.Never:
+		return "not reached by this leader"
+	case p.Silent > at.recentSilence:
+		return fmt.Sprintf("unreachable for %v", units.RoundDuration(p.Silent))
+	case p.State == raft.ProgressSnapshot.String():
+		return "receives a snapshot"
+	case p.Match == 0: // The indexes of a restored group do not begin at 1, so the distance would mean nothing.
+		return "follows, has not acknowledged an entry yet"
+	case behind > 0:
+		return fmt.Sprintf("follows, %d entries behind", behind)
+	case p.Executing:
+		return fmt.Sprintf("follows, is executing its log: entry %d of %d", p.Applied, at.Group.Commit)
+	}
+	return "follows"
+}

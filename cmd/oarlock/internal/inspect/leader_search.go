@@ -1,0 +1,275 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// LeaderSearch collects the members' answers until one of them reports itself as the group's leader.
+type LeaderSearch struct {
+	Group   raft.GroupID
+	Answers []Answer
+	Leader  *Answer // nil if none was found
+	// Strays are the servers that run another history than the cluster. They are not in Answers. If it is unclear which
+	// history is the cluster's, all servers with a history are strays, and conflict says so.
+	Strays   []raft.ServerID
+	conflict error
+}
+
+// nonMemberWait is how long a search that has found the leader still waits for configured servers that are not members.
+const nonMemberWait = 500 * time.Millisecond
+
+func (o *LeaderSearch) collectAnswers(c Cluster, addresses map[raft.ServerID]string) {
+	survey, pending := c.newMemberSurvey(addresses, o.Group, StatusTimeout), maps.Clone(addresses)
+	vouched := make(map[raft.ServerID]string)
+	for a := range survey.each {
+		o.Answers = append(o.Answers, a)
+		delete(pending, a.ID)
+		// Do not wait for the members of a leader that has most of the servers and reports no problem, because one of them
+		// may hang. Assume that they have the leader's history.
+		g, _ := a.Group(o.Group)
+		if members := g.Membership.Membership.Members(); a.isLeader(o.Group) && len(members) > len(addresses)/2 &&
+			g.Refusal == "" && len(a.Status.Troubles) == 0 {
+			for _, m := range members {
+				delete(pending, m.ID)
+				vouched[m.ID] = g.History
+			}
+			survey.EndWithin(nonMemberWait)
+		}
+		if len(pending) == 0 {
+			break
+		}
+	}
+	o.dropStrays(vouched)
+	if i := slices.IndexFunc(o.Answers, func(a Answer) bool { return a.isLeader(o.Group) }); i >= 0 {
+		o.Leader = &o.Answers[i]
+	}
+}
+
+// dropStrays compares the histories in the answers, and the given ones of servers that have not answered.
+func (o *LeaderSearch) dropStrays(histories map[raft.ServerID]string) {
+	for _, a := range o.Answers {
+		if g, ok := a.Group(o.Group); ok && !g.Removed {
+			histories[a.ID] = g.History
+		}
+	}
+	var chosen string
+	chosen, o.conflict = wire.ChooseHistory(histories)
+	for id, history := range histories {
+		if history != "" && history != chosen {
+			o.Strays = append(o.Strays, id)
+		}
+	}
+	o.Answers = slices.DeleteFunc(o.Answers, func(a Answer) bool { return slices.Contains(o.Strays, a.ID) })
+}
+
+// SearchLeader asks the members in the configuration file. If none of them is leader, it also asks the members that
+// they know but the file does not list.
+func (c Cluster) SearchLeader(group raft.GroupID) *LeaderSearch {
+	o := &LeaderSearch{Group: group}
+	o.collectAnswers(c, c.Config.ClientAddresses())
+	others := make(map[raft.ServerID]string)
+	known, _ := o.MostCurrent()
+	if o.Leader == nil && known == nil && group > wire.CatalogGroup { // A shard may have moved to servers that the file lacks.
+		known, _ = c.SearchLeader(raft.DefaultGroup).MostCurrent()
+		group = raft.DefaultGroup
+	}
+	if o.Leader == nil && o.conflict == nil && known != nil {
+		g, _ := known.Group(group)
+		for _, m := range g.Membership.Membership.Members() {
+			others[m.ID] = m.Address
+		}
+		if g.Leader != 0 && g.LeaderAddress != "" {
+			others[g.Leader] = g.LeaderAddress
+		}
+		for _, a := range o.Answers {
+			delete(others, a.ID)
+		}
+		o.collectAnswers(c, others)
+	}
+	return o
+}
+
+// MostCurrent returns the answer of the member with the highest commit index, or nil if no member has bootstrapped the
+// group. It also returns the leader that any member reports, or 0.
+func (o *LeaderSearch) MostCurrent() (current *Answer, reportedLeader raft.ServerID) {
+	var best client.GroupStatus
+	for i := range o.Answers {
+		g, ok := o.Answers[i].Group(o.Group)
+		if ok && g.Leader != 0 {
+			reportedLeader = g.Leader
+		}
+		if ok && g.Born && len(g.Membership.Membership.Voters) > 0 &&
+			(current == nil || g.Commit > best.Commit || g.Commit == best.Commit && g.Term > best.Term) {
+			current, best = &o.Answers[i], g
+		}
+	}
+	return current, reportedLeader
+}
+
+// noLeaderError explains why a command found no leader.
+type noLeaderError struct{ text string }
+
+func (e *noLeaderError) Error() string { return e.text }
+
+// Refusal returns the error of a server that does not accept this client, or nil if there is none. That server may be the
+// leader.
+func (o *LeaderSearch) Refusal() error {
+	for _, a := range o.Answers {
+		if refusesClient(a.Err) {
+			return fmt.Errorf("server %d refuses this client: %w; use a certificate that the server accepts", a.ID, a.Err)
+		}
+	}
+	return nil
+}
+
+// refusesAll reports whether every server that answers refuses this client, so that waiting does not help.
+func (o *LeaderSearch) refusesAll() bool {
+	return o.Refusal() != nil && !slices.ContainsFunc(o.Answers, func(a Answer) bool { return a.Err == nil })
+}
+
+// IsHopeless reports whether a repeated search would fail too, because the servers conflict or refuse this client.
+func (o *LeaderSearch) IsHopeless() bool { return o.conflict != nil || o.refusesAll() }
+
+// refusesClient reports whether err means that a running server denies a request, or rejects the client's certificate.
+func refusesClient(err error) bool {
+	var alert *net.OpError
+	return errors.Is(err, client.ErrDenied) || errors.As(err, &alert) && alert.Op == "remote error"
+}
+
+// explainNoLeader returns an error that says, as far as the answers show, why there is no leader.
+func (o *LeaderSearch) explainNoLeader(c Cluster) error {
+	if o.conflict != nil {
+		return o.conflict
+	}
+	if refusal := o.Refusal(); refusal != nil {
+		return refusal
+	}
+	var unreachable []raft.ServerID
+	for _, a := range o.Answers {
+		if a.Err != nil {
+			unreachable = append(unreachable, a.ID)
+		}
+	}
+	slices.Sort(unreachable)
+	current, reportedLeader := o.MostCurrent()
+	newError := func(format string, args ...any) error {
+		text := []string{"no leader"}
+		if reportedLeader != 0 {
+			text[0] = "the leader does not answer"
+		}
+		if len(unreachable) > 0 {
+			text = append(text, fmt.Sprintf("servers %v do not answer: %s", unreachable, c.StartAdvice()))
+		}
+		if format != "" {
+			text = append(text, fmt.Sprintf(format, args...))
+		}
+		text = append(text, fmt.Sprintf("`oarlock status %s` shows the state of each server", c.Config.Path()))
+		return &noLeaderError{strings.Join(text, "; ")}
+	}
+	switch {
+	case current == nil && len(unreachable) == len(o.Answers):
+		return newError("")
+	case current == nil && o.Group != raft.DefaultGroup:
+		return newError("none of the servers that answer runs group %d", o.Group)
+	case current == nil:
+		return newError("the servers that answer are not part of a running cluster yet")
+	}
+	alive, voters := o.AvailableVoters(current)
+	switch {
+	case len(alive) < voters/2+1:
+		return newError("no majority: %d of %d voters are needed, but only these are available: %v", voters/2+1, voters, alive)
+	case reportedLeader != 0:
+		return newError("other servers report server %d as leader, but it did not confirm its leadership to this command", reportedLeader)
+	}
+	return newError("a majority is available, so an election may be under way")
+}
+
+// AvailableVoters returns the voters that can take part in an election, and the total number of voters. It uses the
+// membership in the answer current.
+func (o *LeaderSearch) AvailableVoters(current *Answer) (alive []raft.ServerID, voters int) {
+	g, _ := current.Group(o.Group)
+	for _, v := range g.Membership.Membership.Voters {
+		for i := range o.Answers {
+			a := &o.Answers[i]
+			if replica, ok := a.Group(o.Group); ok && a.Status.Server == v.ID && a.Status.Store == v.Store && replica.Fenced == "" && !replica.LostData {
+				alive = append(alive, v.ID)
+			}
+		}
+	}
+	slices.Sort(alive)
+	return alive, len(g.Membership.Membership.Voters)
+}
+
+// FindLeader repeats the search until it finds a leader, the given time has passed, or ctx is done.
+func (c Cluster) FindLeader(ctx context.Context, group raft.GroupID, waitMax time.Duration) (*LeaderSearch, error) {
+	for began := time.Now(); ; {
+		o := c.SearchLeader(group)
+		if o.Leader != nil {
+			return o, nil
+		}
+		if o.IsHopeless() || time.Since(began) >= waitMax || ctx.Err() != nil {
+			return o, o.explainNoLeader(c)
+		}
+		remote.Sleep(ctx, retryPause)
+	}
+}
+
+// ExplainTimeout adds to a timeout error that there is no leader, if that is the case.
+func (c Cluster) ExplainTimeout(group raft.GroupID, err error) error {
+	var noLeader *noLeaderError
+	if err == nil || !errors.Is(err, context.DeadlineExceeded) || errors.As(err, &noLeader) {
+		return err
+	}
+	if o := c.SearchLeader(group); o.Leader == nil {
+		return fmt.Errorf("%w; %w", err, o.explainNoLeader(c))
+	}
+	return err
+}
+
+// DescribeMember returns a member's state from its own answer. It is used when there is no leader.
+func (o *LeaderSearch) DescribeMember(m raft.Member) string {
+	for i := range o.Answers {
+		g, ok := o.Answers[i].Group(o.Group)
+		switch {
+		case o.Answers[i].ID != m.ID:
+		case o.Answers[i].Err != nil:
+			return "does not answer"
+		case !ok:
+			return "has not opened the group"
+		case o.Answers[i].Status.Store != m.Store:
+			return "runs on another store"
+		default:
+			return fmt.Sprintf("%s in term %d", g.Role, g.Term)
+		}
+	}
+	return "not asked"
+}
+
+// SearchLeaderOtherThan leaves out a new server, because with a history of its own it reports itself as leader.
+func (c Cluster) SearchLeaderOtherThan(group raft.GroupID, id raft.ServerID) *LeaderSearch {
+	addresses := c.Config.ClientAddresses()
+	delete(addresses, id)
+	search := &LeaderSearch{Group: group}
+	search.collectAnswers(c, addresses)
+	return search
+}
+
+// HasCatalog reports whether the cluster has a catalog, as far as the servers that answer know.
+func (c Cluster) HasCatalog() bool {
+	return slices.ContainsFunc(c.SearchLeader(raft.DefaultGroup).Answers, func(a Answer) bool {
+		first, _ := a.Group(raft.DefaultGroup)
+		return first.Upgrade.Catalog
+	})
+}

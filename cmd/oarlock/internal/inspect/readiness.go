@@ -1,0 +1,296 @@
+package inspect
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
+	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// Readiness decides whether servers are ready, so that the next server can be restarted.
+type Readiness struct {
+	Cluster
+	// Client lists the groups. If it has chosen a group, only that group is checked.
+	Client *client.Client
+	// Servers must be ready in every group of which they are members. If it is empty, all members must be.
+	Servers []raft.ServerID
+	// Timeout is the time that the caller has given to Wait. It limits the requests that take no context.
+	Timeout time.Duration
+	// Waiting receives each new reason, once Wait has taken a while.
+	Waiting func(reason error)
+}
+
+// notReadyError says why a server is not ready yet.
+type notReadyError struct {
+	server    raft.ServerID // 0 if the reason concerns the whole cluster
+	group     string        // empty if the message need not name the group
+	reason    string
+	detail    string // may change between checks; a change alone is not printed again
+	permanent bool   // waiting does not help
+}
+
+func (n *notReadyError) Error() string {
+	text := n.reason + n.detail
+	if n.server != 0 {
+		text = fmt.Sprintf("server %d %s", n.server, text)
+	}
+	if n.group != "" {
+		text = n.group + ": " + text
+	}
+	return text
+}
+
+// waitQuietTime is how long Wait stays silent before it reports what it is waiting for.
+const waitQuietTime = 2 * time.Second
+
+// Wait waits until all servers are ready in two checks that are an election timeout apart. One check is not
+// enough, because a process that has just received SIGTERM keeps answering for a moment.
+func (r Readiness) Wait(ctx context.Context) ([]ReadyMember, error) {
+	began := time.Now()
+	var printed notReadyError
+	var last *notReadyError
+	for confirmed := false; ; {
+		ready, why := r.checkAllGroups(ctx)
+		if why == nil {
+			if confirmed || !remote.Sleep(ctx, r.Config.Timing.ElectionTimeoutMax) && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+				return ready, nil
+			}
+			confirmed = true
+			continue
+		}
+		confirmed = false
+		switch {
+		case why.permanent:
+			return nil, why
+		case ctx.Err() != nil:
+			// Report the reason of the previous check, because the timeout has cut this one short.
+			why = cmp.Or(last, why)
+			return nil, fmt.Errorf("not ready after %v: %w; do not restart another server until all are ready", time.Since(began).Round(time.Second), why)
+		case time.Since(began) > waitQuietTime && (why.server != printed.server || why.group != printed.group || why.reason != printed.reason):
+			r.Waiting(why)
+			printed = *why
+		}
+		last = why
+		remote.Sleep(ctx, retryPause)
+	}
+}
+
+// ReadyMember is a server that is ready, as `member wait` prints it.
+type ReadyMember struct {
+	ID      raft.ServerID `json:"id"`
+	Role    string        `json:"role"`
+	Applied raft.Index    `json:"applied"`
+	// Groups lists the groups in which the server is ready, unless only the default group was checked. Role and Applied
+	// describe the first of them.
+	Groups []raft.GroupID `json:"groups,omitempty"`
+}
+
+// checkAllGroups checks once whether the servers are ready. Each group's leader supplies the members, so the check also
+// catches a server that does not report the group at all.
+func (r Readiness) checkAllGroups(ctx context.Context) ([]ReadyMember, *notReadyError) {
+	groups, why := r.groupsToCheck(ctx)
+	if why != nil {
+		return nil, why
+	}
+	groups, shards, why := r.shardsToCheck(ctx, groups)
+	if why != nil {
+		return nil, why
+	}
+	required := func(group raft.GroupID) []raft.ServerID {
+		if shards[group].Group != 0 {
+			return nil // Require all members of a shard, because any of its servers may be restarted next.
+		}
+		return r.Servers
+	}
+	nameGroups := !slices.Equal(groups, []raft.GroupID{raft.DefaultGroup})
+	results, reasons := make([][]ReadyMember, len(groups)), make([]*notReadyError, len(groups))
+	var failed atomic.Bool // Stop at the first reason, because each further group could take an election timeout.
+	var proven map[raft.GroupID][]ReadyMember
+	if len(groups) > health.GroupsListedMax || shards != nil {
+		proven = r.readyByStatus(ctx, required)
+	}
+	admin.ForEachGroup(groups, func(i int, group raft.GroupID) {
+		if results[i] = proven[group]; results[i] != nil || failed.Load() {
+			return
+		}
+		if results[i], reasons[i] = r.checkGroup(ctx, group, required(group)); reasons[i] != nil {
+			failed.Store(true)
+		}
+	})
+	var ready []ReadyMember
+	for i, group := range groups {
+		if why := reasons[i]; why != nil {
+			if nameGroups {
+				why.group = shards.Name(group)
+			}
+			return nil, why
+		}
+		for _, m := range onlyServers(results[i], r.Servers) {
+			at := indexOfServer(ready, m.ID)
+			if at < 0 {
+				at, ready = len(ready), append(ready, m)
+			}
+			if nameGroups {
+				ready[at].Groups = append(ready[at].Groups, group)
+			}
+		}
+	}
+	for _, id := range r.Servers {
+		if indexOfServer(ready, id) < 0 {
+			hint := fmt.Sprintf(" (`oarlock member list %s` shows the members)", r.targetArgs(cmp.Or(r.Client.ChosenGroup(), raft.DefaultGroup)))
+			return nil, &notReadyError{server: id, reason: "is not a member", detail: hint, permanent: true}
+		}
+	}
+	return ready, nil
+}
+
+// onlyServers returns the members that have one of the ids, or all if ids is empty.
+func onlyServers(members []ReadyMember, ids []raft.ServerID) []ReadyMember {
+	return slices.DeleteFunc(members, func(m ReadyMember) bool { return len(ids) > 0 && !slices.Contains(ids, m.ID) })
+}
+
+func indexOfServer(ready []ReadyMember, id raft.ServerID) int {
+	return slices.IndexFunc(ready, func(m ReadyMember) bool { return m.ID == id })
+}
+
+// groupsToCheck returns the group that the user has chosen, or else all groups of the cluster.
+func (r Readiness) groupsToCheck(ctx context.Context) ([]raft.GroupID, *notReadyError) {
+	if chosen := r.Client.ChosenGroup(); chosen != 0 {
+		return []raft.GroupID{chosen}, nil
+	}
+	limited, cancel := context.WithTimeout(ctx, 2*StatusTimeout)
+	defer cancel()
+	groups, err := r.Client.Groups(limited)
+	if err == nil && len(groups) > 0 {
+		return groups, nil
+	}
+	// Search for a leader, because that error names the servers that do not answer.
+	if _, search, noLeader := r.AskLeader(ctx, raft.DefaultGroup, 0, time.Time{}); noLeader != nil {
+		return nil, &notReadyError{reason: noLeader.Error(), permanent: search.refusesAll()}
+	}
+	// Ask again with the caller's own timeout, because listing thousands of groups takes longer.
+	if groups, err = r.Client.Groups(ctx); len(groups) > 0 {
+		return groups, nil
+	}
+	return nil, &notReadyError{reason: cmp.Or(err, errors.New("no server has opened a group")).Error()}
+}
+
+// shardsToCheck is Admin.WithShards, unless the user has chosen a group.
+func (r Readiness) shardsToCheck(ctx context.Context, reported []raft.GroupID) ([]raft.GroupID, admin.ShardsByGroup, *notReadyError) {
+	if r.Client.ChosenGroup() != 0 {
+		return reported, nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, manyGroupsStatusTimeout)
+	defer cancel()
+	groups, shards, err := admin.Of(r.Client).WithShards(ctx, reported)
+	if err != nil {
+		return nil, nil, &notReadyError{reason: err.Error()}
+	}
+	return groups, shards, nil
+}
+
+// checkGroup checks one group. It gets the members from the leader, checks each selected member, and finally confirms
+// that the leader can reach them.
+func (r Readiness) checkGroup(ctx context.Context, group raft.GroupID, ids []raft.ServerID) (ready []ReadyMember, why *notReadyError) {
+	at, search, err := r.AskLeader(ctx, group, 0, time.Time{})
+	if err != nil {
+		return nil, &notReadyError{reason: err.Error(), permanent: search.refusesAll()}
+	}
+	members := at.Members.Membership.Members()
+	if len(ids) > 0 {
+		members = nil
+	}
+	for _, id := range ids {
+		if m, known := at.Members.Membership.Member(id); known {
+			members = append(members, m)
+		}
+	}
+	began := time.Now()
+	for _, m := range members {
+		one, why := r.checkMember(ctx, &at, m)
+		if why != nil {
+			return nil, why
+		}
+		ready = append(ready, one)
+	}
+	if at, _, err = r.AskLeader(ctx, group, 0, began); err != nil {
+		return nil, &notReadyError{reason: err.Error()}
+	}
+	for _, m := range members {
+		state := at.DescribeMember(m)
+		if state != at.Group.Role && !strings.HasPrefix(state, "follows") {
+			return nil, &notReadyError{server: m.ID, reason: "answers this command, but does not answer the leader", detail: fmt.Sprintf(": leader %d reports %q", at.Status.Server, state)}
+		}
+	}
+	return ready, nil
+}
+
+// checkMember waits until a member has applied the entries that the leader had committed. It gives up after an election
+// timeout, because the caller should then get a newer commit index from the leader.
+func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Member) (one ReadyMember, why *notReadyError) {
+	address := cmp.Or(r.Config.ClientAddresses()[m.ID], m.Address)
+	notReady := func(what, format string, args ...any) (ReadyMember, *notReadyError) {
+		return ReadyMember{}, &notReadyError{server: m.ID, reason: what, detail: fmt.Sprintf(format, args...)}
+	}
+	if listed, err := r.Config.Member(m.ID); r.Config.TLS.Enabled() && (err != nil || listed.ClientAddress == "") {
+		_, why := notReady("cannot be queried", ": with TLS, clients need its client_address, which is missing from %s", r.Config.Path())
+		why.permanent = true
+		return one, why
+	}
+	for began := time.Now(); ; remote.Sleep(ctx, r.Config.Timing.HeartbeatInterval) {
+		status, err := r.Ask(address, at.Group.Group, StatusTimeout)
+		if errors.Is(err, client.ErrCluster) || err == nil && status.Server != m.ID {
+			return notReady("is not running", ": %v", CheckServerIdentity(m.ID, address, status, err))
+		}
+		if refusesClient(err) {
+			return notReady("refuses this client", ": %v", err)
+		}
+		if err != nil {
+			return notReady("does not answer", " at %s: %v", address, err)
+		}
+		group, open := FindGroup(status, at.Group.Group)
+		switch reason, detail := obstacle(group, r.targetArgs(at.Group.Group)); {
+		case status.Stopping:
+			return notReady("is stopping, but still answers", "")
+		case status.Store != m.Store:
+			return notReady("runs on the wrong store", ": %s, but the membership lists %s; check its data directory, or, "+
+				"if its disk was lost, run `oarlock member replace %s %d`", status.Store, m.Store, r.targetArgs(at.Group.Group), m.ID)
+		case !open:
+			return notReady("has not opened the group", ": its application must open the group after every start")
+		case reason != "":
+			return notReady(reason, "%s", detail)
+		case ReplicaHealth(group).NotReady(at.Group.Commit) == "":
+			return ReadyMember{ID: m.ID, Role: group.Role, Applied: group.Applied}, nil
+		case time.Since(began) > r.Config.Timing.ElectionTimeoutMax || ctx.Err() != nil:
+			return notReady("is still executing its log", ": it is at entry %d, and the leader has committed entry %d", group.Applied, at.Group.Commit)
+		}
+	}
+}
+
+// obstacle returns why a replica is not ready, however much of its log it has executed. reason is empty if there is none.
+// targetArgs completes the commands that detail suggests.
+func obstacle(g client.GroupStatus, targetArgs string) (reason, detail string) {
+	switch problem := ReplicaHealth(g).NotReady(0); {
+	case g.Checks.Quarantined:
+		return "is quarantined", fmt.Sprintf(": its state differs from the majority's; see `oarlock verify %s`", targetArgs)
+	case !g.Born:
+		return "has not joined the cluster yet", ""
+	case problem != "":
+		return "is not ready", ": " + problem
+	}
+	return "", ""
+}
+
+func (r Readiness) targetArgs(group raft.GroupID) string {
+	return r.TargetArgs(group, r.Client.ChosenGroup() != 0)
+}

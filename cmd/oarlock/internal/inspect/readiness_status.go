@@ -1,0 +1,85 @@
+package inspect
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/remote"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// manyGroupsStatusTimeout is how long `member wait` waits for the status of a server with many groups.
+const manyGroupsStatusTimeout = 20 * time.Second
+
+// requiredServers returns the servers that must be ready in a group, or nil if all its members must be.
+type requiredServers func(raft.GroupID) []raft.ServerID
+
+// replicaStates has the replicas of the servers that answer and are not stopping, by store.
+type replicaStates map[raft.StoreID]map[raft.GroupID]*client.GroupStatus
+
+func indexReplicas(answers []Answer) replicaStates {
+	states := make(replicaStates)
+	for _, a := range answers {
+		if a.Err != nil || a.Status.Stopping || a.Status.Server != a.ID {
+			continue
+		}
+		states[a.Status.Store] = make(map[raft.GroupID]*client.GroupStatus)
+		for i := range a.Status.Groups {
+			states[a.Status.Store][a.Status.Groups[i].Group] = &a.Status.Groups[i]
+		}
+	}
+	return states
+}
+
+// readyByStatus judges all groups from two statuses of each server, because asking each group's leader takes about ten
+// connections and wakes the group. It returns the groups that are certainly ready. The others need checkGroup.
+func (r Readiness) readyByStatus(ctx context.Context, required requiredServers) map[raft.GroupID][]ReadyMember {
+	timeout := min(manyGroupsStatusTimeout, r.Timeout)
+	earlier := indexReplicas(r.askAllMembers(0, timeout))
+	remote.Sleep(ctx, 2*r.Config.Timing.HeartbeatInterval) // Let the followers learn the commit index.
+	later := indexReplicas(r.askAllMembers(0, timeout))
+	return judgeReady(earlier, later, required, r.Config.Timing.ElectionTimeoutMax)
+}
+
+// judgeReady returns the groups whose leader has stayed in its term and has a majority, and in which the required
+// servers follow it and have executed its earlier log.
+func judgeReady(earlier, later replicaStates, required requiredServers, silenceMax time.Duration) map[raft.GroupID][]ReadyMember {
+	ready := make(map[raft.GroupID][]ReadyMember)
+	for store, groups := range earlier {
+		for group, then := range groups {
+			now := later[store][group]
+			if then.Role != raft.RoleLeader.String() || now == nil || now.Role != then.Role || now.Term != then.Term ||
+				now.Membership.Membership.Changing() || now.Membership.Index > now.Commit {
+				continue
+			}
+			follows := func(m raft.Member) bool {
+				r := later[m.Store][group]
+				heard := m.Store == store || slices.ContainsFunc(now.Progress, func(p client.Progress) bool {
+					return p.Store == m.Store && p.Silent < silenceMax
+				})
+				if !heard || r == nil || r.Term != now.Term || r.Leader != now.Leader {
+					return false
+				}
+				reason, _ := obstacle(*r, "")
+				return reason == "" && !r.LostData && ReplicaHealth(*r).NotReady(then.Next-1) == ""
+			}
+			voters := now.Membership.Membership.Voters
+			all := len(slices.DeleteFunc(slices.Clone(voters), follows)) < (len(voters)+1)/2
+			ids, members := required(group), []ReadyMember{}
+			for _, m := range now.Membership.Membership.Members() {
+				if len(ids) > 0 && !slices.Contains(ids, m.ID) {
+					continue
+				}
+				if all = all && follows(m); all {
+					members = append(members, ReadyMember{ID: m.ID, Role: later[m.Store][group].Role, Applied: later[m.Store][group].Applied})
+				}
+			}
+			if all {
+				ready[group] = members
+			}
+		}
+	}
+	return ready
+}

@@ -1,0 +1,101 @@
+package inspect
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/node/health"
+	"github.com/oarlock/oarlock/internal/testcluster"
+	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/servertest"
+	"github.com/oarlock/oarlock/statemachine"
+	"github.com/oarlock/oarlock/statemachine/kv"
+	"github.com/oarlock/oarlock/transport/memnet"
+)
+
+// While all servers run, every problem is a false alarm. After crashes, the members of each shard say what must be shown.
+func TestStatusReportsExactlyTheShardsThatHaveLostServers(t *testing.T) {
+	seed := testcluster.Seed(t)
+	synctest.Test(t, func(t *testing.T) { judgeRandomShards(t, seed) })
+}
+
+func judgeRandomShards(t *testing.T, seed uint64) {
+	const timeout = 600 * time.Millisecond
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
+	defer cancel()
+	random := rand.New(rand.NewPCG(seed, 0))
+	c := servertest.Start(t, servertest.Options{
+		Servers: 5, Seed: seed, Machine: func(raft.ServerID) statemachine.StateMachine { return kv.New() },
+		Kinds: func(raft.ServerID) map[string]statemachine.Kind {
+			return map[string]statemachine.Kind{"kv": {New: func(statemachine.GroupInfo) (statemachine.StateMachine, error) { return kv.New(), nil }}}
+		},
+	})
+	require.NoError(t, c.Network().SetFaults(memnet.Faults{DelayMax: 20 * time.Millisecond}))
+	ask := func() (answers []Answer) {
+		for _, id := range c.IDs() {
+			time.Sleep(time.Duration(random.IntN(20)) * time.Millisecond)
+			a := Answer{ID: id, Address: memnet.Address(id)}
+			a.Status, a.Err = c.Client().ServerStatus(ctx, a.Address)
+			answers = append(answers, a)
+		}
+		return answers
+	}
+	load := func([]Answer) (*catalog.State, error) { return health.Catalog(c.Server(1)), nil }
+	observe := func() *Shards { view, _ := observeShards(ask(), ask, load, timeout); return view }
+	_, err := c.Client().CreateShards(ctx, "users", client.ShardOptions{Kind: "kv", Count: 8})
+	require.NoError(t, err)
+	require.NoError(t, c.Settle(ctx))
+	var work sync.WaitGroup
+	for step := range 8 {
+		commands := []catalog.Command{
+			{Drain: &catalog.Drain{Server: raft.ServerID(1 + random.IntN(5)), Cancel: random.IntN(3) == 0}},
+			{Create: &catalog.Create{Name: fmt.Sprint("set", step), Kind: "kv", Count: 2, Replicas: 3}},
+		}
+		if set := health.Catalog(c.Server(1)).Sets[0]; set.Name != "users" {
+			commands = append(commands, catalog.Command{Delete: &catalog.Delete{Name: set.Name, ID: set.ID}})
+		}
+		command, delay := commands[random.IntN(len(commands))], time.Duration(random.IntN(50))*time.Millisecond
+		work.Go(func() {
+			time.Sleep(delay)
+			if err := catalog.Do(ctx, c.Client().Group(catalog.Group), command); err != nil && !errors.Is(err, catalog.ErrPlacement) && !errors.Is(err, catalog.ErrNoSet) {
+				t.Error(err)
+			}
+		})
+		view := observe()
+		require.Empty(t, view.Problems)
+		require.Zero(t, view.counts.Degraded)
+		require.NoError(t, view.check())
+	}
+	work.Wait()
+	require.NoError(t, c.Settle(ctx))
+	state := health.Catalog(c.Server(1))
+	for _, at := range random.Perm(4)[:3] {
+		require.NoError(t, c.Crash(raft.ServerID(2+at)))
+		time.Sleep(10 * timeout)
+		want, leaderless := health.ShardCounts{}, []string(nil)
+		for _, r := range state.Groups {
+			want.Add(r)
+			switch up := slices.DeleteFunc(slices.Clone(r.Members), func(m catalog.Store) bool { return c.Server(m.Server) == nil }); {
+			case len(up) < 2:
+				want.Stopped, leaderless = want.Stopped+1, append(leaderless, fmt.Sprintf("%s/%d", r.Set, r.Shard))
+			case len(up) < 3:
+				want.Degraded++
+			}
+		}
+		view := observe()
+		require.Equal(t, want, view.counts)
+		require.ElementsMatch(t, leaderless, view.leaderless)
+		require.Equal(t, len(leaderless) > 0 || view.CatalogLeader == 0, view.check() != nil)
+	}
+}
