@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"sync"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/internal/catalog"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -16,9 +16,6 @@ import (
 )
 
 // All groups of a server share its store, so a repair needs the permission of each, and replaces the store in each.
-
-// repairGroupsAtOnce limits how many groups a repair asks concurrently, because each needs its own connections.
-const repairGroupsAtOnce = 16
 
 // recordStoredGroups lists the log's groups outside the log, including those that the program does not open.
 func (s *Spec) recordStoredGroups(log persistentlog.PersistentLog) ([]raft.GroupID, error) {
@@ -59,20 +56,13 @@ func (s *Spec) groupsToRepair(ctx context.Context, stores []raft.StoreID) ([]raf
 // forEachGroup calls do with a client of each group, and returns the errors in the order of the groups.
 func forEachGroup(c *client.Client, groups []raft.GroupID, do func(raft.GroupID, *client.Client) error) []error {
 	failures := make([]error, len(groups))
-	slots := make(chan struct{}, repairGroupsAtOnce)
-	var running sync.WaitGroup
-	for i, group := range groups {
-		slots <- struct{}{}
-		running.Go(func() {
-			defer func() { <-slots }()
-			own, err := c.ForGroup(group)
-			if err == nil {
-				err = errors.Join(do(group, own), own.Close())
-			}
-			failures[i] = err
-		})
-	}
-	running.Wait()
+	admin.ForEachGroup(groups, func(i int, group raft.GroupID) {
+		own, err := c.ForGroup(group)
+		if err == nil {
+			err = errors.Join(do(group, own), own.Close())
+		}
+		failures[i] = err
+	})
 	return failures
 }
 
