@@ -28,6 +28,7 @@ type Options struct {
 // LossError reports that a write was lost or executed twice, or that the servers' states differ.
 type LossError string
 
+// Error implements error.
 func (e LossError) Error() string { return string(e) }
 
 func lossf(format string, a ...any) error { return LossError(fmt.Sprintf(format, a...)) }

@@ -56,6 +56,7 @@ type ShardKey struct {
 	Group raft.GroupID `json:"group"`
 }
 
+// String returns SET/NUMBER, or "(catalog)".
 func (k ShardKey) String() string {
 	if k.Set == "" {
 		return "(catalog)"
