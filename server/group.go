@@ -144,7 +144,7 @@ func (g *group) runTurn() {
 	}
 	g.callers.recordTurn(len(in.proposals) + len(in.queries) + in.sharedRead.extraCallers())
 	g.replica.readCounts.levels[raft.Linearizable].Add(uint64(in.sharedRead.extraCallers()))
-	in.wall, in.busy, in.due = g.s.wallTime(), g.s.scheduler.hasBacklog.Load(), due || trim
+	in.wall, in.busy = g.s.wallTime(), g.s.scheduler.hasBacklog.Load()
 	g.replica.borrowBuffers()
 	work := g.turnWithRecover(in)
 	if g.replica.borrowed != nil {

@@ -371,7 +371,6 @@ type inputs struct {
 	borrowed   *[]raft.Message // where the buffer of Messages goes back to, or nil
 
 	busy             bool // other groups wait for a turn
-	due              bool // the server has a reason for the turn besides these inputs
 	mayHold          bool // the turn may keep all proposals for a larger batch
 	maySplit         bool // the turn may leave proposals beyond turnBytesMax for the next one
 	proposalsHandled int  // the number of proposals that the turn has handled
@@ -409,11 +408,9 @@ func (in *inputs) failUnhandled(why error) {
 	in.snapshots = in.snapshots[:0]
 }
 
-func (in *inputs) isEmpty() bool { return len(in.Finished) == 0 && !in.hasMoreThanJobs() }
-
-func (in *inputs) hasMoreThanJobs() bool {
-	return len(in.Messages)+len(in.Unreachable)+len(in.Fetched)+len(in.proposals)+len(in.queries)+len(in.snapshots)+len(in.adminRequests) > 0 ||
-		in.stopErr != nil || in.space != nil
+func (in *inputs) isEmpty() bool {
+	requests := len(in.proposals) + len(in.queries) + len(in.snapshots) + len(in.adminRequests)
+	return len(in.Finished)+len(in.Messages)+len(in.Unreachable)+len(in.Fetched)+requests == 0 && in.stopErr == nil && in.space == nil
 }
 
 // Propose queues a proposal. Only programs that drive a replica directly need this method.

@@ -40,9 +40,7 @@ func (s *Server) hasSeveralGroups() bool { return s.shared.logBudget.several.Loa
 func (r *replica) prefetchTurn(in *inputs) {
 	prefetch.Start(in.Finished)
 	r.prefetchForJobs()
-	if r.role != raft.RoleFollower || in.hasMoreThanJobs() { // otherwise the turn is probably short
-		r.prefetchForRequests(in)
-	}
+	r.prefetchForRequests(in)
 	for _, j := range in.Finished[:min(len(in.Finished), prefetchedInputsMax)] {
 		switch j := j.(type) {
 		case *applyJob:

@@ -10,9 +10,6 @@ import (
 
 // Turn runs one iteration of the replica's event loop: it processes the inputs and returns the work to perform.
 func (r *replica) Turn(now time.Duration, in *inputs) *work {
-	if r.mayShortenTurn(now, in) {
-		return r.shortTurn(now, in)
-	}
 	if r.started {
 		r.work.reset()
 	}

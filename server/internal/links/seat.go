@@ -119,9 +119,6 @@ func (s *Seat) Sleep(now time.Duration, clusterTime int64, sleeps []raft.Sleep) 
 	}
 }
 
-// HasOffer reports whether TakeOffer may have a result.
-func (s *Seat) HasOffer() bool { return s.hasOffer.Load() }
-
 // TakeOffer returns the sleep item that has arrived, if any. Its bond replaces the earlier ones, so the replica must go
 // quiet or call Wake.
 func (s *Seat) TakeOffer() (_ raft.Sleep, ok bool) {
