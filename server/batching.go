@@ -16,7 +16,7 @@ func (r *replica) Holds() bool {
 	if r.role != raft.RoleLeader || r.stopErr != nil {
 		return false
 	}
-	saving := r.lastProposalEnd > r.tail.savedEnd && r.lastProposalEnd > r.commit+1
+	saving := r.lastProposalEnd > r.tail.SavedEnd && r.lastProposalEnd > r.commit+1
 	return saving || r.lastProposalEnd > r.applied+1 && r.now < r.batching.holdUntil
 }
 

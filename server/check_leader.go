@@ -137,7 +137,7 @@ func (r *replica) eachCheckDeadline(f func(time.Duration)) {
 	f(c.askAt)
 	f(c.record.retryAt)
 	f(l.dueAt)
-	if l.hashWanted || l.hashedIndex < r.tail.next-1 {
+	if l.hashWanted || l.hashedIndex < r.tail.Next-1 {
 		f(l.hashAt)
 	}
 	for _, round := range l.rounds {
@@ -154,7 +154,7 @@ func (l *checkLeader) hasCalls() bool {
 }
 
 func (r *replica) startDueRound(now time.Duration) {
-	l, last, m := &r.checks.leader, r.tail.next-1, &r.membership
+	l, last, m := &r.checks.leader, r.tail.Next-1, &r.membership
 	hash := r.checks.hasHasher && (last > l.hashedIndex || l.hashWanted) && now >= l.hashAt
 	alone := len(m.Voters) == 1 && len(m.Learners) == 0 && !m.Changing()
 	switch {
@@ -173,7 +173,7 @@ func (r *replica) startRound(now time.Duration, call *checkCall, hash bool) {
 	l := &r.checks.leader
 	l.sequence++
 	round := &checkRound{call: call, startedAt: now}
-	round.request = wire.CheckRequest{ID: wire.CheckID{Term: r.term, Sequence: l.sequence}, Index: r.tail.next - 1, Hash: hash}
+	round.request = wire.CheckRequest{ID: wire.CheckID{Term: r.term, Sequence: l.sequence}, Index: r.tail.Next - 1, Hash: hash}
 	if call != nil {
 		round.request.Action = call.action
 	}

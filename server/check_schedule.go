@@ -16,7 +16,7 @@ const (
 )
 
 func (r *replica) otherGroups() time.Duration {
-	return time.Duration(r.shared.tailBudget.replicas.Load() - 1)
+	return time.Duration(r.shared.tailBudget.Replicas.Load() - 1)
 }
 
 // checkCycle returns the time in which each group of this server has one turn, or zero if they need not take turns.

@@ -15,9 +15,9 @@ import (
 func firstCheckMessage(t *testing.T, restart time.Duration, id raft.GroupID, groups int, step func(*replica, time.Duration)) (after time.Duration) {
 	r := newTestReplica(t)
 	r.group.ID = id
-	r.shared.tailBudget.replicas.Store(int64(groups))
+	r.shared.tailBudget.Replicas.Store(int64(groups))
 	r.membership = raft.Membership{Voters: []raft.Member{{ID: 1, Store: raft.StoreID{1}}, {ID: 2, Store: raft.StoreID{2}}}}
-	r.leader, r.restored, r.tail.next = 2, true, 5
+	r.leader, r.restored, r.tail.Next = 2, true, 5
 	r.checks.reopenedAt, r.checks.unchecked = restart, true
 	for ; after < time.Hour; after += time.Second {
 		if step(r, restart+after); len(r.work.Sends) > 0 {

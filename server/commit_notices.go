@@ -53,7 +53,7 @@ func (r *replica) hasReadAboveCommit() bool {
 // requestCommitNotices runs on a follower at the end of each turn.
 func (r *replica) requestCommitNotices(now time.Duration) {
 	c := &r.commitNotices
-	if r.leader == 0 || r.commit+1 >= r.tail.next || !r.wantsCommits() && !r.hasReadAboveCommit() {
+	if r.leader == 0 || r.commit+1 >= r.tail.Next || !r.wantsCommits() && !r.hasReadAboveCommit() {
 		return
 	}
 	if c.askedTerm == r.term && now < c.askedAt+commitRequestInterval {

@@ -187,10 +187,10 @@ func (g *group) chainBefore(index raft.Index) uint64 {
 	g.turnMu.Lock()
 	defer g.turnMu.Unlock()
 	t := &g.replica.tail
-	if index == t.next {
-		return t.chain
+	if index == t.Next {
+		return t.Chain
 	}
-	chain, _, _ := t.chainBefore(index)
+	chain, _, _ := t.ChainBefore(index)
 	return chain
 }
 

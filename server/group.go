@@ -180,7 +180,7 @@ func (g *group) runTurn() {
 	g.s.afterTurn(g)
 	// Only new input makes a tail grow, so only such a turn asks other groups to trim. Otherwise groups whose tails are
 	// all unsaved, and cannot shrink, would wake each other forever.
-	if arrived && g.s.shared.tailBudget.exceeded() {
+	if arrived && g.s.shared.tailBudget.Exceeded() {
 		g.s.trimTails(g)
 	}
 	g.s.noteTail(g)

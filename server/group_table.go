@@ -182,7 +182,7 @@ type largeTails struct {
 
 // noteTail lists the group if its tail exceeds its share. It is safe for concurrent use.
 func (s *Server) noteTail(g *group) {
-	if g.replica.tail.publishedBytes.Load() > s.shared.tailBudget.bytesPerReplica() && !g.tailListed.Load() && !g.tailListed.Swap(true) {
+	if g.replica.tail.PublishedBytes.Load() > s.shared.tailBudget.BytesPerReplica() && !g.tailListed.Load() && !g.tailListed.Swap(true) {
 		s.largeTails.mu.Lock()
 		defer s.largeTails.mu.Unlock()
 		s.largeTails.groups = append(s.largeTails.groups, g)
@@ -202,14 +202,14 @@ func (s *Server) noteSmallerShares() {
 // trimTails wakes as many groups with large tails as must evict blocks for the cache to fit its limit.
 func (s *Server) trimTails(except *group) {
 	budget, l := &s.shared.tailBudget, &s.largeTails
-	excess, share := budget.bytes.Load()-budget.max, budget.bytesPerReplica()
+	excess, share := budget.Bytes.Load()-budget.Max, budget.BytesPerReplica()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for excess > 0 && len(l.groups) > 0 {
 		g := l.groups[0]
 		l.groups[0], l.groups = nil, l.groups[1:]
 		g.tailListed.Store(false)
-		if over := g.replica.tail.publishedBytes.Load() - share; over > 0 && g != except {
+		if over := g.replica.tail.PublishedBytes.Load() - share; over > 0 && g != except {
 			excess -= over
 			if !g.trimRequested.Swap(true) {
 				g.wake()

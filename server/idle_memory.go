@@ -23,13 +23,7 @@ func releaseBuffer[T any](s *[]T) {
 // releaseIdleMemory runs at the end of each turn of a quiet replica.
 func (r *replica) releaseIdleMemory() {
 	r.node.ReleaseMemory()
-	t := &r.tail
-	for t.head < len(t.blocks) && t.dropFront(min(r.nextToApply, t.savedEnd)) {
-	}
-	if t.head == len(t.blocks) {
-		t.blocks, t.head = t.blocks[:0], 0
-	}
-	releaseBuffer(&t.blocks)
+	r.tail.ReleaseMemory(r.nextToApply, idleBufferBytesMax)
 	releaseBuffer(&r.saves.pending)
 	releaseBuffer(&r.heldSends)
 	releaseBuffer(&r.builtBlocks)

@@ -62,10 +62,10 @@ func (r *replica) dispatchCommitted() {
 	limit := r.commit + 1
 	if r.applier.Durable() {
 		// A durable machine must not be ahead of the log that would be loaded after a crash.
-		limit = min(limit, r.tail.savedEnd)
+		limit = min(limit, r.tail.SavedEnd)
 	}
-	if r.rollback.lastAppended >= r.tail.savedEnd || r.isUploading() {
-		limit = min(limit, r.tail.savedEnd) // a rollback and its trial restore read executed entries from the log
+	if r.rollback.lastAppended >= r.tail.SavedEnd || r.isUploading() {
+		limit = min(limit, r.tail.SavedEnd) // a rollback and its trial restore read executed entries from the log
 	}
 	behind := false
 	for r.nextToApply < limit {
@@ -82,15 +82,15 @@ func (r *replica) dispatchCommitted() {
 func (r *replica) dispatchApplyJob(limit raft.Index) {
 	j := r.newApplyJob()
 	j.batch.From, j.batch.To = r.nextToApply, limit
-	if k := r.tail.find(r.nextToApply); k < 0 {
+	if cached := r.tail.From(r.nextToApply); cached == nil {
 		// Entries that are no longer in the tail are durable, so the job reads them from the log.
-		if r.tail.first() > r.nextToApply {
-			j.batch.To = min(limit, r.tail.first())
+		if r.tail.First() > r.nextToApply {
+			j.batch.To = min(limit, r.tail.First())
 		}
 		j.bytes = apply.LogReadBytes
 	} else {
-		for ; k < len(r.tail.blocks) && r.tail.blocks[k].Block.First() < limit; k++ {
-			b := r.tail.blocks[k]
+		for k := 0; k < len(cached) && cached[k].Block.First() < limit; k++ {
+			b := cached[k]
 			size := int64(b.Block.Size())
 			if j.bytes > 0 && (j.bytes+size > applyBytesMax || r.bounds.unapplied.wouldExceed(j.bytes+size) || r.shared.bounds.unapplied.wouldExceed(j.bytes+size)) {
 				j.batch.To = b.Block.First()
@@ -123,8 +123,8 @@ func (r *replica) dispatchApplyJob(limit raft.Index) {
 
 // nextApplyBytes returns how much the next block would add to the unapplied bytes.
 func (r *replica) nextApplyBytes() int64 {
-	if k := r.tail.find(r.nextToApply); k >= 0 {
-		return int64(r.tail.blocks[k].Block.Size())
+	if cached := r.tail.From(r.nextToApply); cached != nil {
+		return int64(cached[0].Block.Size())
 	}
 	return apply.LogReadBytes
 }

@@ -74,13 +74,13 @@ func (j *fillJob) extent() (next raft.Index, bytes int) {
 func (r *replica) startFillJob(f raft.Fill) {
 	j := &fillJob{log: r.shared.options.Log, group: r.group.ID, fill: f}
 	// The range may start in the tail after all. Unsaved entries exist only there, so the tail is tried first.
-	if k := r.tail.find(f.First); k >= 0 {
+	if cached := r.tail.From(f.First); cached != nil {
 		bytes, next := 0, f.First
-		for ; k < len(r.tail.blocks) && next < f.Next && (bytes == 0 || bytes+r.tail.blocks[k].Block.Size() <= f.MaxBytes); k++ {
-			bytes += r.tail.blocks[k].Block.Size()
-			next = min(f.Next, r.tail.blocks[k].Block.Next())
+		for k := 0; k < len(cached) && next < f.Next && (bytes == 0 || bytes+cached[k].Block.Size() <= f.MaxBytes); k++ {
+			bytes += cached[k].Block.Size()
+			next = min(f.Next, cached[k].Block.Next())
 		}
-		if blocks, ok := r.tail.slice(nil, f.First, next); ok {
+		if blocks, ok := r.tail.Slice(nil, f.First, next); ok {
 			j.blocks, j.result = blocks, raft.FillRead
 		}
 	}

@@ -112,8 +112,8 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 	}
 	if s.Installed {
 		r.saves.truncateFrom(0)
-		r.tail.reset(s.Snapshot.Index+1, s.Snapshot.Chain)
-		r.tail.savedEnd = 0
+		r.tail.Reset(s.Snapshot.Index+1, s.Snapshot.Chain)
+		r.tail.SavedEnd = 0
 		r.installedIndex = s.Snapshot.Index
 		r.noteShorterLog(s.Snapshot.Index)
 		p.next = s.Snapshot.Index + 1
@@ -123,7 +123,7 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 	}
 	blocks := make([]raft.Block, len(s.Blocks))
 	for i, b := range s.Blocks {
-		if b.First() < r.tail.next {
+		if b.First() < r.tail.Next {
 			r.saves.truncateFrom(b.First())
 		}
 		if b.IsBlank() {
@@ -133,8 +133,8 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 				return
 			}
 		}
-		if !r.tail.append(b) {
-			r.fail(fmt.Errorf("entries starting at index %d do not follow the local log (next index %d): the logs have diverged although index and term match", b.First(), r.tail.next))
+		if !r.tail.Append(b) {
+			r.fail(fmt.Errorf("entries starting at index %d do not follow the local log (next index %d): the logs have diverged although index and term match", b.First(), r.tail.Next))
 			return
 		}
 		r.snapshot.logSizes.recordBlock(b, r.markDistance())
@@ -157,7 +157,7 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 // this turn's proposals or from the membership.
 func (r *replica) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
 	meta := b.Meta()
-	meta.Chain = r.tail.chain
+	meta.Chain = r.tail.Chain
 	switch meta.Kind {
 	case raft.KindCommand, raft.KindSession, raft.KindRollback, raft.KindUpgrade:
 		for k := range r.builtBlocks {
@@ -189,7 +189,7 @@ func (r *replica) finishSave(now time.Duration, j *saveJob) {
 	k := 0
 	for ; k < len(r.saves.pending) && r.saves.pending[k].seq <= j.seq; k++ {
 		p := r.saves.pending[k]
-		r.tail.savedEnd = max(r.tail.savedEnd, min(p.next, r.tail.next))
+		r.tail.SavedEnd = max(r.tail.SavedEnd, min(p.next, r.tail.Next))
 		if p.snapshot != nil && !r.finishOnDemand(now, *p.snapshot, p.restore) {
 			r.finishSnapshot(now, *p.snapshot)
 		}

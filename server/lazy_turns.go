@@ -48,12 +48,12 @@ func (g *group) allowLazyInputs(at time.Duration) {
 	switch {
 	case r.role != raft.RoleLeader || at > r.now+r.node.HeartbeatGapMax() || r.quiet.bonded:
 	case len(a.changes)+len(a.transfers)+len(a.awaitingSuccessor)+len(r.unconfirmedReads) > 0:
-	case r.commit+1 == r.tail.next:
+	case r.commit+1 == r.tail.Next:
 		g.lazy.settled.Store(uint64(r.commit))
 		if dispatched && r.isOnlyExecuting() {
 			kinds |= lazyAnswered
 		}
-	case dispatched && r.commit < r.tail.savedEnd && len(r.heldSends) == 0 && r.node.AwaitsAcknowledgement():
+	case dispatched && r.commit < r.tail.SavedEnd && len(r.heldSends) == 0 && r.node.AwaitsAcknowledgement():
 		kinds |= lazyUntilAck
 	}
 	if kinds != 0 {

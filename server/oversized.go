@@ -28,7 +28,7 @@ const oversizedAttemptsMax = 3
 // cacheStart returns the first entry that may be sent directly from the tail. Oversized blocks go through a fillJob
 // instead, so that checkOversized sees them.
 func (r *replica) cacheStart() raft.Index {
-	return max(r.tail.first(), min(r.oversized.next, r.tail.next))
+	return max(r.tail.First(), min(r.oversized.next, r.tail.Next))
 }
 
 // checkOversized handles a fill whose block the follower does not accept. If a snapshot covers the block, the follower

@@ -140,7 +140,7 @@ func (r *replica) refuseProposals(in *inputs, n int, why error) {
 // can commit entries that a slow local disk has not saved, and those entries still occupy memory here.
 func (r *replica) proposeBlock(now time.Duration, kind raft.Kind, entries, bytes int) (raft.Index, error) {
 	if r.role == raft.RoleLeader {
-		if unsaved := r.tail.unsavedBytes(); unsaved > 0 && unsaved+r.builtBytes()+int64(bytes) > r.bounds.uncommitted.Max {
+		if unsaved := r.tail.UnsavedBytes(); unsaved > 0 && unsaved+r.builtBytes()+int64(bytes) > r.bounds.uncommitted.Max {
 			return 0, raft.ErrUncommittedFull
 		}
 	}

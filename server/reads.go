@@ -323,7 +323,7 @@ func (r *replica) expireReads(now time.Duration) {
 		}
 		var why error
 		switch {
-		case r.role != raft.RoleLeader && r.space.Full && b.index >= r.tail.next:
+		case r.role != raft.RoleLeader && r.space.Full && b.index >= r.tail.Next:
 			why = errDiskFullBehind
 		case r.lag.err != nil && !r.refuseReads(&b, r.lag.of):
 			continue

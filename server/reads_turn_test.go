@@ -148,7 +148,7 @@ func TestQueryIsRefusedIfASnapshotReplacedItsEntries(t *testing.T) {
 
 func TestFollowerWithAFullDiskRefusesOnlyReadsOfEntriesThatItLacks(t *testing.T) {
 	r := newTestReplica(t)
-	r.space.Full, r.tail.next = true, 10
+	r.space.Full, r.tail.Next = true, 10
 	var has, lacks callRecorder
 	r.handleReads(time.Hour, []query{
 		{done: &has, consistency: Consistency{Level: Bounded, MinIndex: 9}},

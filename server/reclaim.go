@@ -34,12 +34,12 @@ type reclaimState struct {
 // joinBudgets makes a new replica share the cache of entries and the log with the others. Its log begins at first.
 func (r *replica) joinBudgets(first raft.Index) {
 	r.reclaim.compacted = first - 1
-	r.shared.tailBudget.replicas.Add(1)
+	r.shared.tailBudget.Replicas.Add(1)
 	r.shared.logBudget.join(&r.reclaim.share, &r.group)
 }
 
 func (r *replica) leaveBudgets() {
-	r.shared.tailBudget.replicas.Add(-1)
+	r.shared.tailBudget.Replicas.Add(-1)
 	r.shared.logBudget.leave(&r.reclaim.share)
 }
 
@@ -64,7 +64,7 @@ func (r *replica) reportLogSize() {
 	if r.restored {
 		r.measureLog()
 	}
-	sizes.beginAfter(c.compacted, r.tail.next)
+	sizes.beginAfter(c.compacted, r.tail.Next)
 	var stored, counted int64
 	if len(sizes.marks) > 0 {
 		stored = sizes.totalBytes - sizes.marks[0].bytes
@@ -83,7 +83,7 @@ func (r *replica) reportLogSize() {
 func (r *replica) takeBudgetRequest() {
 	c, sizes := &r.reclaim, &r.snapshot.logSizes
 	keep := r.shared.logBudget.takeRequest(&c.share)
-	c.due, c.dueBytes, c.reportedCounted = r.tail.next-1, sizes.totalBytes, keep
+	c.due, c.dueBytes, c.reportedCounted = r.tail.Next-1, sizes.totalBytes, keep
 	if k := slices.IndexFunc(sizes.marks, func(m logMark) bool { return sizes.totalBytes-m.bytes <= keep }); k >= 0 {
 		c.due, c.dueBytes = sizes.marks[k].index-1, sizes.marks[k].bytes
 	}
@@ -151,7 +151,7 @@ func (r *replica) reclaimLog(now time.Duration) {
 		s.wanted = s.wanted || s.failures == 0 // a failed snapshot is repeated at its own pace
 	case !r.isOnlyVoter() && c.damaged != s.newestIndex && r.CheckServable(s.newestIndex) == nil:
 		r.compactToNewest(now, through)
-	case r.node.Role() == raft.RoleLeader && r.tail.next == r.applied+1:
+	case r.node.Role() == raft.RoleLeader && r.tail.Next == r.applied+1:
 		// Only a second snapshot allows the compaction, and it needs an entry. After a refusal, the next step tries again.
 		_, err := r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(wire.WallTimeBytes))
 		s.wanted = s.wanted || err == nil
@@ -215,7 +215,7 @@ func (r *replica) noteCompaction(now time.Duration, j *compactJob) {
 func (r *replica) noteShorterLog(through raft.Index) {
 	r.reclaim.compacted, r.reclaim.due = max(r.reclaim.compacted, through), 0
 	if r.shared.logBudget.several.Load() {
-		r.snapshot.logSizes.beginAfter(through, r.tail.next)
+		r.snapshot.logSizes.beginAfter(through, r.tail.Next)
 	}
 }
 

@@ -12,13 +12,14 @@ import (
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/links"
+	"github.com/oarlock/oarlock/server/internal/tail"
 )
 
 // shared is the state that all replicas of one server share.
 type shared struct {
 	options       Options
 	identity      persistentlog.Identity
-	tailBudget    tailBudget
+	tailBudget    tail.Budget
 	logBudget     logBudget
 	space         *diskSpace // nil if the log does not report its free space
 	bounds        queueLimits
@@ -47,7 +48,7 @@ func newShared(o Options) (*shared, error) {
 		return nil, fmt.Errorf("server: %w", err)
 	}
 	s := &shared{options: o, identity: identity, space: newDiskSpace(&o)}
-	s.tailBudget.max = int64(o.TailBytesMax)
+	s.tailBudget.Max = int64(o.TailBytesMax)
 	s.waiters.Max = int64(o.WaitersMax)
 	s.bounds.inbox.Max = int64(o.InboxServerBytesMax)
 	s.bounds.uncommitted.Max = int64(o.UncommittedServerBytesMax)
@@ -65,7 +66,7 @@ type replica struct {
 	group        GroupOptions
 	bounds       queueLimits
 	node         *raft.Node
-	tail         tail
+	tail         tail.Tail
 	applier      *apply.Applier
 	bootstrap    *raft.Birth
 	stopErr      error // why the replica has stopped; nil while it runs
@@ -220,7 +221,7 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.bounds.inbox.Max = int64(o.InboxBytesMax)
 	r.bounds.uncommitted.Max = int64(o.UncommittedBytesMax)
 	r.bounds.unapplied.Max = int64(o.UnappliedBytesMax)
-	r.tail = tail{next: state.Next, chain: loaded.Chain, savedEnd: state.Next, budget: &s.tailBudget}
+	r.tail = tail.Tail{Next: state.Next, Chain: loaded.Chain, SavedEnd: state.Next, Budget: &s.tailBudget}
 	if !state.Birth.IsZero() {
 		r.bootstrap, r.checks.reopenedAt = &state.Birth, now
 	}

@@ -53,7 +53,7 @@ func (r *replica) viewFeed(from raft.Index) (apply.FeedView, error) {
 		return apply.FeedView{}, err
 	}
 	view := r.applier.FeedView()
-	if from < view.First || from < r.tail.first() {
+	if from < view.First || from < r.tail.First() {
 		view.First = max(view.First, r.node.Status().First)
 	}
 	return view, nil
@@ -84,13 +84,13 @@ func (r *replica) planFeedRead(from raft.Index) (*feedRead, error) {
 		return nil, errFeedCompacted
 	}
 	read := &feedRead{view: view, from: from, to: view.Next, log: r.shared.options.Log, group: r.group.ID}
-	k := r.tail.find(from)
-	if k < 0 {
-		read.to = min(read.to, r.tail.first())
+	cached := r.tail.From(from)
+	if cached == nil {
+		read.to = min(read.to, r.tail.First())
 		return read, nil
 	}
 	bytes := 0
-	for _, b := range r.tail.blocks[k:min(k+feedBlocksMax, len(r.tail.blocks))] {
+	for _, b := range cached[:min(feedBlocksMax, len(cached))] {
 		if b.Block.First() >= read.to || bytes >= logReadBytes {
 			break
 		}

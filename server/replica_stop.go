@@ -88,7 +88,7 @@ func (r *replica) finishStoppedTurn() *work {
 		r.fetch.Cancel()
 	}
 	r.addUncommittedBytes(-r.uncommittedBytes)
-	r.tail.reset(r.tail.next, r.tail.chain)
+	r.tail.Reset(r.tail.Next, r.tail.Chain)
 	r.leaveBudgets()
 	return &r.work
 }

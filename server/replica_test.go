@@ -56,18 +56,18 @@ func TestReplacedEntriesDoNotCountAsSaved(t *testing.T) {
 		r := newTestReplica(t)
 		old := makeBlock(1, 9, 1, 0)
 		one := r.startSave(t, 1, old)
-		require.EqualValues(t, 1, r.tail.savedEnd, "it is on its way")
+		require.EqualValues(t, 1, r.tail.SavedEnd, "it is on its way")
 		if when == "before the cut" {
 			r.finishSave(time.Hour, one)
-			require.EqualValues(t, 10, r.tail.savedEnd)
+			require.EqualValues(t, 10, r.tail.SavedEnd)
 		}
 		two := r.startSave(t, 2, makeBlock(5, 3, 2, old.Clip(1, 5).ChainAfter()))
 		if when == "after the cut" {
 			r.finishSave(time.Hour, one)
 		}
-		require.EqualValues(t, 5, r.tail.savedEnd, "what is on disk from 5 on is not this log: %s", when)
+		require.EqualValues(t, 5, r.tail.SavedEnd, "what is on disk from 5 on is not this log: %s", when)
 		r.finishSave(time.Hour, two)
-		require.EqualValues(t, 8, r.tail.savedEnd)
+		require.EqualValues(t, 8, r.tail.SavedEnd)
 	}
 }
 

@@ -75,8 +75,8 @@ func (r *replica) finishTurn(now time.Duration, in *inputs) *work {
 	r.clearOversized()
 	r.startSnapshot(now)
 	r.reportLogSize()
-	r.tail.evict()
-	r.tail.dropUnneeded(min(r.nextToApply, r.node.KeepFrom(now, r.group.ElectionTimeoutMax)))
+	r.tail.Evict()
+	r.tail.DropUnneeded(min(r.nextToApply, r.node.KeepFrom(now, r.group.ElectionTimeoutMax)))
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}
@@ -141,7 +141,7 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 
 func (r *replica) checkAppend(m *raft.Message) error {
 	first := m.Blocks[0]
-	chain, term, ok := r.tail.chainBefore(first.First())
+	chain, term, ok := r.tail.ChainBefore(first.First())
 	// If the terms differ, the logs diverge before these blocks, and the Node rejects the request by itself.
 	if ok && term == m.PrevTerm && chain != first.Chain() {
 		return fmt.Errorf("entries starting at index %d do not follow entry %d of this log, although index and term match: chain hash %016x, want %016x",

@@ -83,7 +83,7 @@ func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) e
 	case borrowsMachine(s.Op):
 		// A trial restore returns to the current state through the newest snapshot and the saved log, so both must be
 		// ready.
-		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.checks.saving || r.nextToApply > r.tail.savedEnd {
+		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.checks.saving || r.nextToApply > r.tail.SavedEnd {
 			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
 		}
 		return nil

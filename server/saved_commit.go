@@ -28,7 +28,7 @@ func (g *group) savedCommit() raft.Index {
 
 // SavedCommit is group.savedCommit for programs that drive a replica directly.
 func (r *replica) SavedCommit() raft.Index {
-	return min(r.commit, max(r.tail.savedEnd, 1)-1)
+	return min(r.commit, max(r.tail.SavedEnd, 1)-1)
 }
 
 // awaitSaved waits until savedCommit has reached the index of a committed entry.

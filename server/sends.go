@@ -30,7 +30,7 @@ func (r *replica) send(m *raft.Message) {
 			return
 		}
 	}
-	blocks, ok := r.tail.slice(nil, m.First, m.Next)
+	blocks, ok := r.tail.Slice(nil, m.First, m.Next)
 	if ok {
 		r.work.Sends = append(r.work.Sends, *m)
 		r.work.Sends[len(r.work.Sends)-1].Blocks = blocks

@@ -185,7 +185,7 @@ func (r *replica) failSnapshot(err error) {
 // stored commit index.
 func (r *replica) offerWrittenSnapshot(now time.Duration) {
 	s := &r.snapshot
-	if s.written == nil || s.written.Index >= r.tail.savedEnd || s.written.Index > min(r.applied, r.commit) {
+	if s.written == nil || s.written.Index >= r.tail.SavedEnd || s.written.Index > min(r.applied, r.commit) {
 		return
 	}
 	meta := *s.written

@@ -121,7 +121,7 @@ func (s *Server) StatusFrom(first raft.GroupID, count int) Status {
 	st := Status{
 		Groups: groups, UnopenedGroups: unopened,
 		Identity: s.shared.identity, Err: newStatusError(s.Err()), Inbox: b.inbox.Status(), Uncommitted: b.uncommitted.Status(),
-		Unapplied: b.unapplied.Status(), TailBytes: s.shared.tailBudget.bytes.Load(), TailBytesMax: s.shared.tailBudget.max,
+		Unapplied: b.unapplied.Status(), TailBytes: s.shared.tailBudget.Bytes.Load(), TailBytesMax: s.shared.tailBudget.Max,
 		Saves: s.writer.saves.Load(), SaveCalls: s.writer.calls.Load(), SaveBytes: s.writer.bytes.Load(),
 		StrayMessages: s.strayMessages.Load(), Transport: s.options.Transport.Status(),
 		LogLinesLost: logqueue.Of(s.options.Logger).Lost(), Troubles: s.shared.problems.messages(), Notes: s.notes(),
@@ -158,7 +158,7 @@ func (g *group) status() GroupStatus {
 func (r *replica) Status() GroupStatus {
 	st := GroupStatus{
 		Status: r.node.Status(), Applied: r.applier.Applied(), Sessions: r.applier.Sessions(),
-		Commands: r.applier.Commands(), TailBytes: r.tail.bytes, Inbox: r.bounds.inbox.Status(),
+		Commands: r.applier.Commands(), TailBytes: r.tail.Bytes, Inbox: r.bounds.inbox.Status(),
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
 		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration, Upgrade: r.upgradeStatus(),
 	}

@@ -84,7 +84,7 @@ func (r *replica) updateUpgradeRole() {
 	}
 	*l, r.upgrade.abortErr = upgradeLeaderState{}, nil
 	if r.role == raft.RoleLeader {
-		*l = upgradeLeaderState{term: r.term, awaited: r.tail.next - 1, waitUntil: r.now + r.group.ElectionTimeoutMax}
+		*l = upgradeLeaderState{term: r.term, awaited: r.tail.Next - 1, waitUntil: r.now + r.group.ElectionTimeoutMax}
 		r.upgrade.changed = true
 	}
 }

@@ -185,7 +185,7 @@ func (r *replica) noteHeartbeat(now time.Duration, m *raft.Message) {
 		return
 	}
 	r.noteLeaderProgress(now, m.Applied)
-	if m.Commit != w.confirmed || r.commit != w.commit || m.Commit == r.tail.next-1 {
+	if m.Commit != w.confirmed || r.commit != w.commit || m.Commit == r.tail.Next-1 {
 		w.soundAt = now
 	}
 	w.heardAt, w.confirmed, w.commit = now, m.Commit, r.commit
