@@ -7,6 +7,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
 // The leader names the last entry of its log as the index of a check. No replica can have executed a later one, so
@@ -178,7 +179,7 @@ func (r *replica) startRound(now time.Duration, call *checkCall, hash bool) {
 		round.request.Action = call.action
 	}
 	for _, m := range r.membership.Members() {
-		if replicaOf(m) != r.checks.self {
+		if compare.ReplicaOf(m) != r.checks.self {
 			round.peers = append(round.peers, checkPeer{member: m, repliedAt: now})
 		}
 	}
@@ -202,12 +203,12 @@ func (r *replica) handleCheckReply(now time.Duration, from wire.CheckReplica, re
 		return
 	}
 	round := l.rounds[k]
-	if p := slices.IndexFunc(round.peers, func(p checkPeer) bool { return replicaOf(p.member) == from }); p >= 0 {
+	if p := slices.IndexFunc(round.peers, func(p checkPeer) bool { return compare.ReplicaOf(p.member) == from }); p >= 0 {
 		round.peers[p].seen, round.peers[p].repliedAt = max(round.peers[p].seen, reply.Seen), now
 	} else if from != r.checks.self {
 		return
 	}
-	if report := reply.Report; report != nil && report.Replica == from && reportOf(round.reports, from) == nil {
+	if report := reply.Report; report != nil && report.Replica == from && compare.ReportOf(round.reports, from) == nil {
 		round.reports = append(round.reports, *report)
 		l.hashAt = max(l.hashAt, now+time.Duration(report.HashWaitNanos))
 		l.hashWanted = l.hashWanted || report.HashDeferred
@@ -249,7 +250,7 @@ func (r *replica) sendRound(now time.Duration, round *checkRound, fresh bool) {
 	open := round.call != nil || age < r.publishDelay()
 	round.resendAt = raft.Never
 	for _, p := range round.peers {
-		reported := reportOf(round.reports, replicaOf(p.member)) != nil
+		reported := compare.ReportOf(round.reports, compare.ReplicaOf(p.member)) != nil
 		if !reported && r.isAbsent(p.member) {
 			continue
 		}
@@ -266,11 +267,11 @@ func (r *replica) sendRound(now time.Duration, round *checkRound, fresh bool) {
 
 // isRoundSettled reports whether every replica has reported and knows all reports, or is silent.
 func (r *replica) isRoundSettled(now time.Duration, round *checkRound) bool {
-	if reportOf(round.reports, r.checks.self) == nil || len(round.request.Reports) < len(round.reports) {
+	if compare.ReportOf(round.reports, r.checks.self) == nil || len(round.request.Reports) < len(round.reports) {
 		return false
 	}
 	for _, p := range round.peers {
-		finished := reportOf(round.reports, replicaOf(p.member)) != nil && p.seen == len(round.reports)
+		finished := compare.ReportOf(round.reports, compare.ReplicaOf(p.member)) != nil && p.seen == len(round.reports)
 		if !finished && now-p.repliedAt < 4*r.group.ElectionTimeoutMax {
 			return false
 		}
@@ -287,6 +288,6 @@ func (r *replica) completeCheckCall(now time.Duration, round *checkRound) {
 		r.checks.leader.calls = append(r.checks.leader.calls, call)
 		return
 	}
-	result, err := wire.EncodeClientValue(r.checks.findings.checkResult(&round.request, r.membership))
+	result, err := wire.EncodeClientValue(r.checks.findings.Result(&round.request, r.membership))
 	r.answer(call.done, result, err)
 }

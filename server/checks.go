@@ -11,6 +11,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
 	"github.com/oarlock/oarlock/statemachine"
 )
 
@@ -40,7 +41,7 @@ type checkState struct {
 	askDelay   time.Duration
 	lastHashed hashedCheck
 
-	findings findings
+	findings compare.Findings
 	record   recordState
 	quarantineState
 	replacement *replacement // nil unless a call of ReplaceState is running
@@ -172,7 +173,7 @@ func (r *replica) receiveCheckNotice(now time.Duration, m *raft.Message, body []
 		if m.From == r.leader && n.Request.ID.Term == r.term && r.role != raft.RoleLeader && n.Request.Index != 0 {
 			r.handleCheckRequest(now, n.Request)
 		}
-	case r.role != raft.RoleLeader || !isMember(r.membership, from):
+	case r.role != raft.RoleLeader || !compare.IsMember(r.membership, from):
 	case n.Reply != nil:
 		r.handleCheckReply(now, from, n.Reply)
 	case n.Wanted != nil:
@@ -183,7 +184,7 @@ func (r *replica) receiveCheckNotice(now time.Duration, m *raft.Message, body []
 
 func (r *replica) handleCheckRequest(now time.Duration, request *wire.CheckRequest) {
 	reply := wire.CheckReply{ID: request.ID, Seen: len(request.Reports)}
-	if reportOf(request.Reports, r.checks.self) == nil {
+	if compare.ReportOf(request.Reports, r.checks.self) == nil {
 		own := r.findOwnCheck(request.ID)
 		if own == nil {
 			r.joinCheck(now, request) // sends the report once it is ready
@@ -224,7 +225,7 @@ func (r *replica) joinCheck(now time.Duration, request *wire.CheckRequest) {
 	}
 	c.own = append(c.own, own)
 	if request.Action == CheckDismiss {
-		r.changeFindings(func(f *findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
+		r.changeFindings(func(f *compare.Findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
 	}
 	r.dispatchChecks(now)
 }
@@ -334,12 +335,12 @@ func (r *replica) sendReportIfReady(now time.Duration, own *ownCheck) {
 // concludeCheck compares the reports of a check, and quarantines or releases this replica.
 func (r *replica) concludeCheck(check *wire.CheckRequest) {
 	c := &r.checks
-	r.changeFindings(func(f *findings) {
-		f.compare(check)
-		f.dropFormerMembers(r.membership)
+	r.changeFindings(func(f *compare.Findings) {
+		f.Compare(check)
+		f.DropFormerMembers(r.membership)
 	})
 	// The leader's copy of this replica's report may describe the state before a restart or a restore.
-	own, report := r.findOwnCheck(check.ID), reportOf(check.Reports, c.self)
+	own, report := r.findOwnCheck(check.ID), compare.ReportOf(check.Reports, c.self)
 	if own == nil || report == nil || own.membership.IsZero() || own.report.StateHash != report.StateHash {
 		return
 	}
@@ -352,10 +353,10 @@ func (r *replica) concludeCheck(check *wire.CheckRequest) {
 		return
 	}
 	c.decided, c.lastHashed = check.ID, hashedCheck{check.Reports, own.membership}
-	if len(comparedWith(report, check.Reports)) > 1 {
+	if len(compare.ComparedWith(report, check.Reports)) > 1 {
 		c.status.StateIndex = check.Index
 	}
-	r.applyVerdict(verdictFor(report, check.Reports, own.membership), check.Index)
+	r.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 }
 
 // askForCheck makes a follower ask for a check if its state was restored, or if it has executed entries that no check
@@ -392,11 +393,11 @@ func (r *replica) restartChecks(now time.Duration, j *restoreJob) {
 }
 
 // changeFindings calls change, and reports and stores the differences that have begun or ended.
-func (r *replica) changeFindings(change func(*findings)) {
+func (r *replica) changeFindings(change func(*compare.Findings)) {
 	c, f := &r.checks, &r.checks.findings
 	before, old := f.CheckRecord, c.status.Differences
 	change(f)
-	all := f.differences(c.self.Server)
+	all := f.Differences(c.self.Server)
 	c.status.Differences = all
 	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text })
 	c.record.dirty = c.record.dirty || changed || before.Quarantine != f.Quarantine || before.Released != f.Released ||

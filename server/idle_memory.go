@@ -6,6 +6,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
 // A replica reuses its buffers, so each stays as large as its largest burst. A quiet replica frees them. Otherwise every
@@ -82,7 +83,7 @@ func (g *group) releaseIdleMemory() {
 func (r *replica) noteCompleteCheck(request *wire.CheckRequest) {
 	if own := r.findOwnCheck(request.ID); own != nil && own.dispatched && own.jobs == 0 && request.Action == "" {
 		own.complete = !slices.ContainsFunc(r.membership.Members(), func(m raft.Member) bool {
-			return reportOf(request.Reports, replicaOf(m)) == nil
+			return compare.ReportOf(request.Reports, compare.ReplicaOf(m)) == nil
 		})
 	}
 }

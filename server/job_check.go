@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
 // checkJob is any job of the state checks: it hashes, captures or writes a state, or stores a record. None of that
@@ -227,7 +228,7 @@ func (r *replica) compareRestoredSnapshot(j *restoreJob) {
 	}
 	want := c.snapshotHashes[k].Hash
 	r.addObserveJob(true, hashOnRequest, func(_ time.Duration, o apply.Observation) {
-		r.changeFindings(func(f *findings) {
+		r.changeFindings(func(f *compare.Findings) {
 			switch {
 			case !o.Hashed || o.Index != meta.Index:
 			case o.Hash != want && f.Restore == 0:

@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
 // A quarantined replica keeps its log, its vote and its state, and executes entries as before. Nothing that depends on
@@ -49,7 +50,7 @@ func (r *replica) loadFindings() error {
 	case stored.Store != c.self.Store:
 		stored = wire.CheckRecord{Store: c.self.Store}
 	}
-	r.changeFindings(func(f *findings) { f.CheckRecord = stored })
+	r.changeFindings(func(f *compare.Findings) { f.CheckRecord = stored })
 	c.record.dirty = false
 	r.updateRefusal()
 	if stored.Quarantine != 0 {
@@ -82,11 +83,11 @@ func (r *replica) storeFindings(now time.Duration) {
 }
 
 // applyVerdict begins or ends the quarantine after the check at index.
-func (r *replica) applyVerdict(v verdict, index raft.Index) {
+func (r *replica) applyVerdict(v compare.Verdict, index raft.Index) {
 	switch f := &r.checks.findings; {
-	case v == verdictMinority && f.Quarantine == 0 && !f.Released:
+	case v == compare.VerdictMinority && f.Quarantine == 0 && !f.Released:
 		r.setQuarantine(index, false)
-	case v == verdictAgrees && (f.Quarantine != 0 || f.Released):
+	case v == compare.VerdictAgrees && (f.Quarantine != 0 || f.Released):
 		r.distrustSnapshotsBefore(index)
 		r.setQuarantine(0, false)
 	}
@@ -94,7 +95,7 @@ func (r *replica) applyVerdict(v verdict, index raft.Index) {
 
 func (r *replica) setQuarantine(index raft.Index, released bool) {
 	was := r.checks.findings.Quarantine
-	r.changeFindings(func(f *findings) { f.Quarantine, f.Released = index, released })
+	r.changeFindings(func(f *compare.Findings) { f.Quarantine, f.Released = index, released })
 	r.updateRefusal()
 	if index != 0 {
 		r.emitEvent(Event{Kind: EventQuarantine, Index: index, Err: r.checks.refusal})
@@ -269,7 +270,7 @@ func (r *replica) updateQuarantine(now time.Duration) {
 	c := &r.checks
 	if (c.refusal != nil || len(c.status.Differences) > 0) && now >= c.nextProblemsAt {
 		c.nextProblemsAt = now + r.group.ElectionTimeoutMin
-		r.changeFindings(func(f *findings) { f.dropFormerMembers(r.membership) })
+		r.changeFindings(func(f *compare.Findings) { f.DropFormerMembers(r.membership) })
 		r.reportWithheldSnapshot(now)
 	}
 	if s := &r.snapshot; c.refusal != nil && len(s.nextCalls) > 0 {
@@ -299,7 +300,7 @@ func (r *replica) reportWithheldSnapshot(now time.Duration) {
 	var problem error
 	if len(waiting) > 0 {
 		problem = fmt.Errorf("the snapshot of this quarantined leader is needed by %s: start another voter that has the log, "+
-			"or run `oarlock state release %d` to continue with this server's state", serversText(waiting), c.self.Server)
+			"or run `oarlock state release %d` to continue with this server's state", compare.ServersText(waiting), c.self.Server)
 	}
 	if r.setCheckProblem("snapshot", problem) {
 		r.emitEvent(Event{Kind: EventProblem, Err: problem})

@@ -9,6 +9,7 @@ import (
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/compare"
 )
 
 // To replace its state, a replica stops executing entries and asks the leader for a snapshot, like a replica whose own
@@ -65,24 +66,24 @@ func (r *replica) checkReplaceable(force bool) error {
 	}
 	last := &c.lastHashed
 	leader, _ := r.membership.Member(r.leader)
-	own, source := reportOf(last.reports, c.self), reportOf(last.reports, replicaOf(leader))
+	own, source := compare.ReportOf(last.reports, c.self), compare.ReportOf(last.reports, compare.ReplicaOf(leader))
 	switch {
 	case own == nil || source == nil || !source.Hashed:
 		return fmt.Errorf("%w: no check has compared the state hash of server %d with the leader's: run `oarlock verify` first, or force "+
 			"the replacement", ErrRejected, c.self.Server)
-	case sameState(own, source):
+	case compare.SameState(own, source):
 		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrRejected, c.self.Server)
-	case !isMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return sameState(one, source) }):
+	case !compare.IsMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return compare.SameState(one, source) }):
 		var missing []raft.ServerID
 		for _, v := range slices.Concat(last.membership.Voters, last.membership.Outgoing) {
-			if one := reportOf(last.reports, replicaOf(v)); (one == nil || !one.Hashed) && !slices.Contains(missing, v.ID) {
+			if one := compare.ReportOf(last.reports, compare.ReplicaOf(v)); (one == nil || !one.Hashed) && !slices.Contains(missing, v.ID) {
 				missing = append(missing, v.ID)
 			}
 		}
 		if len(missing) > 0 {
 			return fmt.Errorf("%w: the latest check lacks the state of %s, so it shows no majority for the leader's state: start every "+
 				"voter, run `oarlock verify`, and repeat the replacement; force it only if a voter cannot come back",
-				ErrRejected, serversText(missing))
+				ErrRejected, compare.ServersText(missing))
 		}
 		return fmt.Errorf("%w: no majority of the voters had the state of the leader, server %d: transfer leadership to a server with "+
 			"the right state, and force the replacement", ErrRejected, r.leader)
@@ -150,7 +151,7 @@ func (r *replica) finishInstall(now time.Duration, index raft.Index) {
 		return
 	}
 	r.distrustSnapshotsBefore(index)
-	r.changeFindings(func(f *findings) { f.Replaced, f.Restore = index, 0 })
+	r.changeFindings(func(f *compare.Findings) { f.Replaced, f.Restore = index, 0 })
 	if p := c.replacement; p != nil {
 		result, err := wire.EncodeClientValue(Replacement{From: p.from, Index: index, KeptIndex: kept.index})
 		r.answer(r.endReplacement(now), result, err)

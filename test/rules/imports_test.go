@@ -72,8 +72,9 @@ var plan = []importRule{
 	{path: "server/internal/clients", floor: 3, may: []string{"raft", "internal/wire", "internal/system/descriptors"}},
 	{path: "server/internal/links", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "server/internal/tail", floor: 3, may: []string{"raft", "internal/apply"}},
+	{path: "server/internal/compare", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "server", floor: 4, may: []string{
-		"server/internal/tail",
+		"server/internal/tail", "server/internal/compare",
 		"feed", "internal/feedread", "server/internal/links", "internal/catalog",
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/text/logqueue", "internal/system/descriptors",
 		"internal/apply", "internal/panics", "internal/appname", "internal/system/prefetch",

@@ -1,4 +1,8 @@
-package server
+// Package compare draws conclusions from the reports of a state check (decision 58). It does no I/O.
+//
+// Every replica receives all reports of a check, and compares them itself. It keeps its findings for each pair of
+// replicas, so a difference ends only when the same two replicas agree.
+package compare
 
 import (
 	"fmt"
@@ -11,14 +15,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Every replica receives all reports of a check, and draws its own conclusions with the functions in this file. What it
-// knows is kept for each pair of replicas, so a difference ends only when the same two replicas agree.
-
-// findings is what a replica knows from the checks. It survives restarts.
-type findings struct{ wire.CheckRecord }
+// Findings is what a replica knows from the checks. It survives restarts.
+type Findings struct{ wire.CheckRecord }
 
 // pair returns the element for two different replicas, and creates it if necessary.
-func (f *findings) pair(a, b wire.CheckReplica) *wire.CheckPair {
+func (f *Findings) pair(a, b wire.CheckReplica) *wire.CheckPair {
 	if a.Compare(b) > 0 {
 		a, b = b, a
 	}
@@ -29,8 +30,8 @@ func (f *findings) pair(a, b wire.CheckReplica) *wire.CheckPair {
 	return &f.Pairs[k]
 }
 
-// compare records what the reports of a check show. Comparing the same reports again changes nothing.
-func (f *findings) compare(check *wire.CheckRequest) {
+// Compare records what the reports of a check show. Comparing the same reports again changes nothing.
+func (f *Findings) Compare(check *wire.CheckRequest) {
 	for i := range check.Reports {
 		f.Dismissed = max(f.Dismissed, check.Reports[i].Dismissed)
 	}
@@ -72,7 +73,8 @@ func widen(r *wire.CheckRange, found wire.CheckRange) {
 	r.Latest = max(r.Latest, found.Latest)
 }
 
-func sameState(a, b *wire.CheckReport) bool {
+// SameState reports whether both reports have a state hash, and the same one.
+func SameState(a, b *wire.CheckReport) bool {
 	return a.Hashed && b.Hashed && a.StateHash == b.StateHash
 }
 
@@ -84,7 +86,7 @@ func differentState(a, b *wire.CheckReport) bool {
 func compareStates(p *wire.CheckPair, check *wire.CheckRequest, a, b *wire.CheckReport) {
 	switch {
 	case check.ID.Compare(p.StateCheck) < 0: // a delayed report must not undo a later check
-	case sameState(a, b):
+	case SameState(a, b):
 		p.StateCheck, p.StateAgreed, p.State = check.ID, check.Index, wire.CheckRange{}
 	case differentState(a, b):
 		p.StateCheck = check.ID
@@ -125,51 +127,54 @@ func compareResults(p *wire.CheckPair, dismissed raft.Index, a, b *wire.CheckRep
 	})
 }
 
-// dropFormerMembers forgets the replicas that were removed, or whose store was replaced.
-func (f *findings) dropFormerMembers(m raft.Membership) {
-	f.Pairs = slices.DeleteFunc(f.Pairs, func(p wire.CheckPair) bool { return !isMember(m, p.A) || !isMember(m, p.B) })
+// DropFormerMembers forgets the replicas that were removed, or whose store was replaced.
+func (f *Findings) DropFormerMembers(m raft.Membership) {
+	f.Pairs = slices.DeleteFunc(f.Pairs, func(p wire.CheckPair) bool { return !IsMember(m, p.A) || !IsMember(m, p.B) })
 }
 
-func isMember(m raft.Membership, r wire.CheckReplica) bool {
+// IsMember reports whether a membership lists the replica with its store.
+func IsMember(m raft.Membership, r wire.CheckReplica) bool {
 	_, is := m.Find(r.Server, r.Store)
 	return is
 }
 
-// verdict is what a check means for the quarantine of one replica.
-type verdict uint8
+// Verdict is what a check means for the quarantine of one replica.
+type Verdict uint8
 
+// The verdicts.
 const (
-	verdictNone     verdict = iota // the check changes nothing
-	verdictAgrees                  // a majority of the voters has this state, and it was compared with another
-	verdictMinority                // a majority of the voters runs this build and agrees on another state
+	VerdictNone     Verdict = iota // the check changes nothing
+	VerdictAgrees                  // a majority of the voters has this state, and it was compared with another
+	VerdictMinority                // a majority of the voters runs this build and agrees on another state
 )
 
-func verdictFor(own *wire.CheckReport, reports []wire.CheckReport, m raft.Membership) verdict {
+// VerdictFor returns what a check means for the replica whose report is own.
+func VerdictFor(own *wire.CheckReport, reports []wire.CheckReport, m raft.Membership) Verdict {
 	if !own.Hashed {
-		return verdictNone
+		return VerdictNone
 	}
 	for i := range reports {
 		other := &reports[i]
 		switch {
 		case other.Replica == own.Replica:
-		case sameState(own, other):
-			if isMajority(m, reports, func(r *wire.CheckReport) bool { return sameState(r, own) }) {
-				return verdictAgrees
+		case SameState(own, other):
+			if IsMajority(m, reports, func(r *wire.CheckReport) bool { return SameState(r, own) }) {
+				return VerdictAgrees
 			}
-		case isMajority(m, reports, func(r *wire.CheckReport) bool { return sameState(r, other) && r.Build == own.Build }):
-			return verdictMinority
+		case IsMajority(m, reports, func(r *wire.CheckReport) bool { return SameState(r, other) && r.Build == own.Build }):
+			return VerdictMinority
 		}
 	}
-	return verdictNone
+	return VerdictNone
 }
 
-// isMajority reports whether the reports that satisfy ok come from a majority of all voters. During a joint membership,
+// IsMajority reports whether the reports that satisfy ok come from a majority of all voters. During a joint membership,
 // they must be a majority of both sets.
-func isMajority(m raft.Membership, reports []wire.CheckReport, ok func(*wire.CheckReport) bool) bool {
+func IsMajority(m raft.Membership, reports []wire.CheckReport, ok func(*wire.CheckReport) bool) bool {
 	for _, voters := range [][]raft.Member{m.Voters, m.Outgoing} {
 		count := 0
 		for _, v := range voters {
-			if r := reportOf(reports, replicaOf(v)); r != nil && ok(r) {
+			if r := ReportOf(reports, ReplicaOf(v)); r != nil && ok(r) {
 				count++
 			}
 		}
@@ -180,12 +185,13 @@ func isMajority(m raft.Membership, reports []wire.CheckReport, ok func(*wire.Che
 	return len(m.Voters) > 0
 }
 
-func replicaOf(m raft.Member) wire.CheckReplica {
+// ReplicaOf returns the name under which a member appears in reports.
+func ReplicaOf(m raft.Member) wire.CheckReplica {
 	return wire.CheckReplica{Server: m.ID, Store: m.Store}
 }
 
-// reportOf returns a replica's report, or nil.
-func reportOf(reports []wire.CheckReport, r wire.CheckReplica) *wire.CheckReport {
+// ReportOf returns a replica's report, or nil.
+func ReportOf(reports []wire.CheckReport, r wire.CheckReplica) *wire.CheckReport {
 	for i := range reports {
 		if reports[i].Replica == r {
 			return &reports[i]
@@ -194,9 +200,9 @@ func reportOf(reports []wire.CheckReport, r wire.CheckReplica) *wire.CheckReport
 	return nil
 }
 
-// differences returns the current differences, at most one of each kind.
-func (f *findings) differences(self raft.ServerID) (all []Difference) {
-	for _, kind := range []DifferenceKind{DifferenceState, DifferenceResults} {
+// Differences returns the current differences, at most one of each kind.
+func (f *Findings) Differences(self raft.ServerID) (all []wire.Difference) {
+	for _, kind := range []wire.DifferenceKind{wire.DifferenceState, wire.DifferenceResults} {
 		if d, ok := f.difference(kind); ok {
 			all = append(all, d)
 		}
@@ -209,12 +215,12 @@ func (f *findings) differences(self raft.ServerID) (all []Difference) {
 
 // difference combines the pairs that differ in one respect. The servers that stand out are those that differ from more
 // replicas than others do.
-func (f *findings) difference(kind DifferenceKind) (d Difference, ok bool) {
+func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok bool) {
 	counts := make(map[raft.ServerID]int)
 	var first wire.CheckRange
 	for _, p := range f.Pairs {
 		r := p.State
-		if kind == DifferenceResults {
+		if kind == wire.DifferenceResults {
 			r = p.Results
 		}
 		if r.Through == 0 {
@@ -229,7 +235,7 @@ func (f *findings) difference(kind DifferenceKind) (d Difference, ok bool) {
 	if len(counts) == 0 {
 		return d, false
 	}
-	d = Difference{Kind: kind, First: min(first.After+1, first.Through), Last: first.Through}
+	d = wire.Difference{Kind: kind, First: min(first.After+1, first.Through), Last: first.Through}
 	fewest := slices.Min(slices.Collect(maps.Values(counts)))
 	for _, id := range slices.Sorted(maps.Keys(counts)) {
 		if counts[id] > fewest {
@@ -245,12 +251,12 @@ func (f *findings) difference(kind DifferenceKind) (d Difference, ok bool) {
 	return d, true
 }
 
-func differenceText(d Difference) string {
-	who := "between " + serversText(d.Servers)
+func differenceText(d wire.Difference) string {
+	who := "between " + ServersText(d.Servers)
 	if len(d.Others) > 0 {
-		who = "between " + serversText(d.Servers) + " and the others (" + serversText(d.Others) + ")"
+		who = "between " + ServersText(d.Servers) + " and the others (" + ServersText(d.Others) + ")"
 	}
-	if d.Kind == DifferenceResults {
+	if d.Kind == wire.DifferenceResults {
 		return fmt.Sprintf("results differ %s, first in entries %d to %d: look for a clock, random numbers or map order in "+
 			"those commands; afterwards, `oarlock verify --dismiss` ends this report", who, d.First, d.Last)
 	}
@@ -258,14 +264,14 @@ func differenceText(d Difference) string {
 		"then correct the wrong one with `oarlock state replace ID`", who, d.First, d.Last)
 }
 
-func restoreDifference(servers []raft.ServerID, index raft.Index) Difference {
-	return Difference{Kind: DifferenceRestore, Servers: servers, First: index, Last: index, Text: fmt.Sprintf(
+func restoreDifference(servers []raft.ServerID, index raft.Index) wire.Difference {
+	return wire.Difference{Kind: wire.DifferenceRestore, Servers: servers, First: index, Last: index, Text: fmt.Sprintf(
 		"the state of %s changed when the snapshot at entry %d was restored: Snapshot or Restore loses data; do not restart "+
-			"other servers before that is fixed; afterwards, `oarlock verify --dismiss` ends this report", serversText(servers), index)}
+			"other servers before that is fixed; afterwards, `oarlock verify --dismiss` ends this report", ServersText(servers), index)}
 }
 
-// serversText returns "server 1" or "servers 1, 2, 3".
-func serversText(ids []raft.ServerID) string {
+// ServersText returns "server 1" or "servers 1, 2, 3".
+func ServersText(ids []raft.ServerID) string {
 	numbers := make([]string, len(ids))
 	for i, id := range ids {
 		numbers[i] = strconv.FormatUint(uint64(id), 10)
@@ -276,24 +282,24 @@ func serversText(ids []raft.ServerID) string {
 	return "servers " + strings.Join(numbers, ", ")
 }
 
-// checkResult describes a check for the operator who requested it. The findings must include the check.
-func (f *findings) checkResult(check *wire.CheckRequest, m raft.Membership) CheckResult {
-	result := CheckResult{Index: check.Index}
-	result.Differences = slices.DeleteFunc(f.differences(0), func(d Difference) bool { return d.Kind == DifferenceRestore })
+// Result describes a check for the operator who requested it. The findings must include the check.
+func (f *Findings) Result(check *wire.CheckRequest, m raft.Membership) wire.CheckResult {
+	result := wire.CheckResult{Index: check.Index}
+	result.Differences = slices.DeleteFunc(f.Differences(0), func(d wire.Difference) bool { return d.Kind == wire.DifferenceRestore })
 	members := m.Members()
 	for _, member := range members {
-		if r := reportOf(check.Reports, replicaOf(member)); r != nil && r.Restore != 0 {
+		if r := ReportOf(check.Reports, ReplicaOf(member)); r != nil && r.Restore != 0 {
 			result.Differences = append(result.Differences, restoreDifference([]raft.ServerID{member.ID}, r.Restore))
 		}
 	}
 	for _, member := range members {
-		one := ReplicaCheck{Server: member.ID, Voter: m.IsVoter(member.ID, member.Store)}
-		if r := reportOf(check.Reports, replicaOf(member)); r == nil {
-			one.Outcome, one.Reason = OutcomeNoAnswer, "it is unreachable or far behind, or its version of oarlock has no state checks"
+		one := wire.ReplicaCheck{Server: member.ID, Voter: m.IsVoter(member.ID, member.Store)}
+		if r := ReportOf(check.Reports, ReplicaOf(member)); r == nil {
+			one.Outcome, one.Reason = wire.OutcomeNoAnswer, "it is unreachable or far behind, or its version of oarlock has no state checks"
 		} else {
 			one.Build, one.Hashed, one.StateHash, one.Saved, one.SaveError = r.Build, r.Hashed, r.StateHash, r.Saved, r.SaveError
-			v := verdictFor(r, check.Reports, m)
-			one.Quarantined = v == verdictMinority && !r.Released || v == verdictNone && r.Quarantined
+			v := VerdictFor(r, check.Reports, m)
+			one.Quarantined = v == VerdictMinority && !r.Released || v == VerdictNone && r.Quarantined
 			one.Outcome, one.Reason = outcomeOf(r, check.Reports, result.Differences, len(members))
 		}
 		result.Replicas = append(result.Replicas, one)
@@ -301,20 +307,20 @@ func (f *findings) checkResult(check *wire.CheckRequest, m raft.Membership) Chec
 	return result
 }
 
-func outcomeOf(own *wire.CheckReport, reports []wire.CheckReport, differences []Difference, members int) (CheckOutcome, string) {
+func outcomeOf(own *wire.CheckReport, reports []wire.CheckReport, differences []wire.Difference, members int) (wire.CheckOutcome, string) {
 	switch {
-	case slices.ContainsFunc(differences, func(d Difference) bool { return slices.Contains(d.Servers, own.Replica.Server) }):
-		return OutcomeDiffers, ""
+	case slices.ContainsFunc(differences, func(d wire.Difference) bool { return slices.Contains(d.Servers, own.Replica.Server) }):
+		return wire.OutcomeDiffers, ""
 	case own.Missed != "":
-		return OutcomeNotCompared, own.Missed
+		return wire.OutcomeNotCompared, own.Missed
 	case members == 1:
-		return OutcomeAgrees, ""
+		return wire.OutcomeAgrees, ""
 	}
 	// Replicas of two builds may each agree among themselves. Only the largest such set counts as compared.
 	var largest []*wire.CheckReport
 	examined, sameBuild := 0, 0
 	for i := range reports {
-		if set := comparedWith(&reports[i], reports); len(set) > len(largest) {
+		if set := ComparedWith(&reports[i], reports); len(set) > len(largest) {
 			largest = set
 		}
 		if reports[i].Missed == "" {
@@ -326,21 +332,21 @@ func outcomeOf(own *wire.CheckReport, reports []wire.CheckReport, differences []
 	}
 	switch {
 	case len(largest) > 1 && slices.Contains(largest, own):
-		return OutcomeAgrees, ""
+		return wire.OutcomeAgrees, ""
 	case examined == 1:
-		return OutcomeNotCompared, "no other replica has reported its state"
+		return wire.OutcomeNotCompared, "no other replica has reported its state"
 	case sameBuild < examined:
-		return OutcomeNotCompared, "it runs another build, and no schema or declared version makes the states comparable"
+		return wire.OutcomeNotCompared, "it runs another build, and no schema or declared version makes the states comparable"
 	}
-	return OutcomeNotCompared, "its state machine has no state hash, and it shares no comparable range of results with the others"
+	return wire.OutcomeNotCompared, "its state machine has no state hash, and it shares no comparable range of results with the others"
 }
 
-// comparedWith returns the given report and all that were compared with it: by their state hashes or, if the state
+// ComparedWith returns the given report and all that were compared with it: by their state hashes or, if the state
 // machine has none, by their results.
-func comparedWith(a *wire.CheckReport, reports []wire.CheckReport) (set []*wire.CheckReport) {
+func ComparedWith(a *wire.CheckReport, reports []wire.CheckReport) (set []*wire.CheckReport) {
 	for i := range reports {
 		b := &reports[i]
-		compared := a == b || sameState(a, b) || differentState(a, b)
+		compared := a == b || SameState(a, b) || differentState(a, b)
 		if !a.Hashed && !b.Hashed {
 			resultRanges(a, b, func(_, _ raft.Index, _ bool) { compared = true })
 		}
