@@ -108,6 +108,6 @@ func (s *Server) handleBeat(m *raft.Message) {
 	if _, err := s.shared.ReceiveBeat(s.clock.Now(), m); err != nil {
 		s.hub.publish([]Event{{Kind: EventDropped, Server: m.From, Err: fmt.Errorf("notice with topic %d: %w", topicBeat, err)}})
 	}
-	s.offerProfiles(m)
+	s.profiles.Offer(m)
 	s.wakeDueGroups()
 }

@@ -169,7 +169,7 @@ func (s *Server) updateTransportPeers() {
 	})
 	if !slices.Equal(peers, s.peers) {
 		s.peers = peers
-		s.profiles.table.setMembers(slices.Clone(peers))
+		s.profiles.SetMembers(slices.Clone(peers))
 		s.options.Transport.SetPeers(peers)
 	}
 }

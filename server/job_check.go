@@ -148,17 +148,17 @@ func (r *replica) reportCheckFailure(topic, text string, cause error) {
 const snapshotHashesRecord = "snapshot_hashes"
 
 // records returns the store of local records, or nil if the snapshot store has none.
-func (r *replica) records() persistentlog.Records {
-	records, _ := r.shared.options.Snapshots.(persistentlog.Records)
+func (s *shared) records() persistentlog.Records {
+	records, _ := s.options.Snapshots.(persistentlog.Records)
 	return records
 }
 
 // readRecord decodes a local record. If there is none, it leaves into unchanged and returns nil.
 func (r *replica) readRecord(name string, into any) error {
-	if r.records() == nil {
+	if r.shared.records() == nil {
 		return nil
 	}
-	value, err := r.records().ReadRecord(r.group.ID, name)
+	value, err := r.shared.records().ReadRecord(r.group.ID, name)
 	if errors.Is(err, persistentlog.ErrNoRecord) {
 		return nil
 	} else if err != nil {
@@ -169,7 +169,7 @@ func (r *replica) readRecord(name string, into any) error {
 
 // addRecordJob stores a value, as it is now, in a local record.
 func (r *replica) addRecordJob(lane laneID, name string, value any, finish func(now time.Duration, err error)) {
-	records, group := r.records(), r.group.ID
+	records, group := r.shared.records(), r.group.ID
 	encoded, err := wire.EncodeClientValue(value)
 	r.addJob(&checkJob{
 		lane: lane,
@@ -194,7 +194,7 @@ func (r *replica) loadSnapshotHashes() {
 func (r *replica) hashCapturedState(now time.Duration) {
 	c := &r.checks
 	c.capturedHash = apply.Observation{}
-	if c.hasHasher && r.group.CheckInterval >= 0 && r.records() != nil && c.hashes.allows(now, hashForSnapshot) {
+	if c.hasHasher && r.group.CheckInterval >= 0 && r.shared.records() != nil && c.hashes.allows(now, hashForSnapshot) {
 		r.addObserveJob(true, hashForSnapshot, func(_ time.Duration, o apply.Observation) { c.capturedHash = o })
 	}
 }

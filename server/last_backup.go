@@ -109,7 +109,7 @@ func (r *replica) receiveLastBackup(from *raft.Message, body []byte) error {
 	if err := wire.DecodeClientValue(body, &m); err != nil {
 		return err
 	}
-	l, records, group := &r.lastBackup, r.records(), r.group.ID
+	l, records, group := &r.lastBackup, r.shared.records(), r.group.ID
 	if _, member := r.membership.Find(from.From, from.FromStore); !member || l.storing || !m.follows(l.mark()) {
 		return nil
 	}
@@ -137,7 +137,7 @@ func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
 	if next := g.status().Next; m.Index >= next {
 		return fmt.Errorf("%w: the backup ends at entry %d, but this server's log ends at entry %d", ErrBackup, m.Index, next-1)
 	}
-	if err := g.replica.lastBackup.store(g.replica.records(), group, m); err != nil {
+	if err := g.replica.lastBackup.store(s.shared.records(), group, m); err != nil {
 		return fmt.Errorf("%w: %w", ErrBackup, err)
 	}
 	if g.quiet.Load() {

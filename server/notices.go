@@ -24,7 +24,7 @@ const (
 	topicReport         noticeTopic = 33 // a wire.SurveyResponse; likewise
 	topicCommitRequest  noticeTopic = 34 // no value; asks the leader for topicCommit
 	topicCommit         noticeTopic = 35 // a commitNotice
-	topicProfile        noticeTopic = 40 // a profileNotice; likewise
+	topicProfile        noticeTopic = 40 // a profiles.Notice; likewise
 	topicBeat           noticeTopic = 48 // a wire.Beat; the server handles it
 )
 

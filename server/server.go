@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
+	"github.com/oarlock/oarlock/server/internal/profiles"
 	"github.com/oarlock/oarlock/transport"
 )
 
@@ -63,7 +64,7 @@ type Server struct {
 	expiries      expiries
 	surveys       surveyState
 	shardHost     atomic.Pointer[shardHost]
-	profiles      profileState
+	profiles      profiles.Exchange
 	stacks        stackSampler
 	callPool      sync.Pool
 	loggerDone    chan struct{}
@@ -119,7 +120,7 @@ func Open(o Options) (*Server, error) {
 		s.hub.add(o.Subscription)
 	}
 	s.startLogger()
-	s.loadProfiles()
+	s.profiles.Start(profileHost{s}, shared.records(), shared.identity, s.options.Profile)
 	if err := s.options.Transport.Start(peerHandler{s}); err != nil {
 		return nil, errors.Join(fmt.Errorf("server: %w", err), s.close(false, false))
 	}
@@ -304,7 +305,7 @@ func (s *Server) Receive(messages []raft.Message) {
 		}
 		if !offered {
 			offered = true
-			s.offerProfiles(&messages[i])
+			s.profiles.Offer(&messages[i])
 		} else if last != nil && last != g {
 			last.wake()
 			last = nil

@@ -1,4 +1,4 @@
-package server
+package profiles
 
 import (
 	"cmp"
@@ -12,130 +12,132 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Profiles are not in the log, so they work before a group is finalized and without a quorum (decision 77). Every
-// server passes the entries that it knows to the servers from which it receives messages, until they confirm them. Of
-// two entries for one store, the one with the higher revision wins. Only that store's server raises the revision.
-
 const (
-	// profileEntriesMax keeps the table within persistentlog.RecordBytesMax.
-	profileEntriesMax = 512
+	// entriesMax keeps the table within persistentlog.RecordBytesMax.
+	entriesMax = 512
 	// Unconfirmed entries are offered again after a delay that doubles. Servers of release 0.2.0 never confirm any.
-	profileRetryMin, profileRetryMax = 20 * time.Millisecond, 10 * time.Second
+	retryMin, retryMax = 20 * time.Millisecond, 10 * time.Second
 )
 
-// profileEntry is one revision of a store's profile. Its tags are never modified.
-type profileEntry struct {
+// storeKey identifies a server by its id and its store.
+type storeKey struct {
+	id    raft.ServerID
+	store raft.StoreID
+}
+
+// entry is one revision of a store's profile. Its tags are never modified.
+type entry struct {
 	Server   raft.ServerID `msgpack:"server"`
 	Store    raft.StoreID  `msgpack:"store"`
 	Revision uint64        `msgpack:"revision"`
-	Profile  Profile       `msgpack:"profile"`
+	Profile  wire.Profile  `msgpack:"profile"`
 }
 
-func (e profileEntry) key() storeKey { return storeKey{e.Server, e.Store} }
+func (e entry) key() storeKey { return storeKey{e.Server, e.Store} }
 
 // compare also orders different profiles with one revision, which exist if a server has lost its record.
-func (e profileEntry) compare(other profileEntry) int {
+func (e entry) compare(other entry) int {
 	return cmp.Or(cmp.Compare(e.Revision, other.Revision), wire.CompareProfiles(e.Profile, other.Profile))
 }
 
-// profileNotice offers an entry, or confirms an offer with the entry that the receiver has afterwards.
-type profileNotice struct {
-	Entry profileEntry `msgpack:"entry"`
-	Reply bool         `msgpack:"reply,omitempty"`
+// Notice offers an entry, or confirms an offer with the entry that the receiver has afterwards.
+type Notice struct {
+	Entry entry `msgpack:"entry"`
+	Reply bool  `msgpack:"reply,omitempty"`
 }
 
-// profilePeer is what one process run of another server is known to have.
-type profilePeer struct {
+// peer is what one process run of another server is known to have.
+type peer struct {
 	run        raft.RunID
-	has        map[storeKey]profileEntry
+	has        map[storeKey]entry
 	generation uint64 // the table's generation at the latest comparison
 	complete   bool   // that comparison found nothing to offer
 	retryAt    time.Duration
 	retryDelay time.Duration
 }
 
-// profileTable holds the profiles that a server knows. It does no I/O, and is safe for concurrent use.
-type profileTable struct {
+// table holds the profiles that a server knows. It does no I/O, and is safe for concurrent use.
+type table struct {
 	used atomic.Bool // there is an entry
 
 	mu         sync.Mutex
 	self       storeKey
-	entries    map[storeKey]profileEntry
+	entries    map[storeKey]entry
 	members    []raft.Member // the other members of all groups
-	peers      map[storeKey]*profilePeer
+	peers      map[storeKey]*peer
 	generation uint64 // rises when the entries or the members change
 }
 
 // start fills the table. It reports whether the entries differ from the stored ones.
-func (t *profileTable) start(self storeKey, own Profile, stored []profileEntry) (changed bool) {
+func (t *table) start(self storeKey, own wire.Profile, stored []entry) (changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.self, t.entries, t.peers = self, make(map[storeKey]profileEntry), make(map[storeKey]*profilePeer)
+	t.self, t.entries, t.peers = self, make(map[storeKey]entry), make(map[storeKey]*peer)
 	for _, e := range stored {
 		t.put(e)
 	}
 	previous := t.entries[self]
 	if changed = wire.CompareProfiles(previous.Profile, own) != 0; changed {
-		t.put(profileEntry{Server: self.id, Store: self.store, Revision: previous.Revision + 1, Profile: own.Clone()})
+		t.put(entry{Server: self.id, Store: self.store, Revision: previous.Revision + 1, Profile: own.Clone()})
 	}
 	return changed
 }
 
-func (t *profileTable) put(e profileEntry) {
+func (t *table) put(e entry) {
 	t.entries[e.key()] = e
 	t.generation++
 	t.used.Store(true)
 }
 
 // setMembers records the other members of all groups. The table keeps the slice.
-func (t *profileTable) setMembers(members []raft.Member) {
+func (t *table) setMembers(members []raft.Member) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.members = members
 	t.generation++
 }
 
-func (t *profileTable) isMember(key storeKey) bool {
+func (t *table) isMember(key storeKey) bool {
 	return key == t.self || slices.ContainsFunc(t.members, func(m raft.Member) bool {
 		return m.ID == key.id && (m.Store == key.store || m.Store.IsZero())
 	})
 }
 
 // peer returns the record of a process run. A new run may have lost entries, so it starts with none.
-func (t *profileTable) peer(key storeKey, run raft.RunID) *profilePeer {
+func (t *table) peer(key storeKey, run raft.RunID) *peer {
 	p := t.peers[key]
-	if p == nil && len(t.peers) >= profileEntriesMax {
-		maps.DeleteFunc(t.peers, func(key storeKey, _ *profilePeer) bool { return !t.isMember(key) })
+	if p == nil && len(t.peers) >= entriesMax {
+		maps.DeleteFunc(t.peers, func(key storeKey, _ *peer) bool { return !t.isMember(key) })
 	}
 	if p == nil || p.run != run {
-		p = &profilePeer{run: run, has: make(map[storeKey]profileEntry)}
+		p = &peer{run: run, has: make(map[storeKey]entry)}
 		t.peers[key] = p
 	}
 	return p
 }
 
 // offers returns the notices that are due for a server from which a message has arrived.
-func (t *profileTable) offers(now time.Duration, from storeKey, run raft.RunID) (due []profileNotice) {
+func (t *table) offers(now time.Duration, from storeKey, run raft.RunID) (due []Notice) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	p := t.peer(from, run)
 	if p.generation != t.generation {
-		p.generation, p.complete, p.retryAt, p.retryDelay = t.generation, false, now, profileRetryMin
+		p.generation, p.complete, p.retryAt, p.retryDelay = t.generation, false, now, retryMin
 	}
 	if p.complete || now < p.retryAt {
 		return nil
 	}
 	for key, e := range t.entries {
 		if t.isMember(key) && e.compare(p.has[key]) > 0 {
-			due = append(due, profileNotice{Entry: e})
+			due = append(due, Notice{Entry: e})
 		}
 	}
-	p.complete, p.retryAt, p.retryDelay = due == nil, now+p.retryDelay, min(2*p.retryDelay, profileRetryMax)
+	p.complete, p.retryAt, p.retryDelay = due == nil, now+p.retryDelay, min(2*p.retryDelay, retryMax)
 	return due
 }
 
 // receive merges a notice into the table, and returns the notices to send back.
-func (t *profileTable) receive(from storeKey, run raft.RunID, n profileNotice) (replies []profileNotice, changed bool) {
+func (t *table) receive(from storeKey, run raft.RunID, n Notice) (replies []Notice, changed bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	e, key := n.Entry, n.Entry.key()
@@ -153,26 +155,26 @@ func (t *profileTable) receive(from storeKey, run raft.RunID, n profileNotice) (
 		t.put(e)
 	}
 	if !n.Reply {
-		replies = []profileNotice{{Entry: t.entries[key], Reply: true}}
+		replies = []Notice{{Entry: t.entries[key], Reply: true}}
 	}
 	return replies, changed
 }
 
 // makeSpace reports whether another entry fits. Former members are forgotten only now, because a new server cannot tell
 // them from members that it has yet to learn of.
-func (t *profileTable) makeSpace() bool {
-	if len(t.entries) >= profileEntriesMax {
-		former := func(key storeKey, _ profileEntry) bool { return !t.isMember(key) }
+func (t *table) makeSpace() bool {
+	if len(t.entries) >= entriesMax {
+		former := func(key storeKey, _ entry) bool { return !t.isMember(key) }
 		maps.DeleteFunc(t.entries, former)
 		for _, p := range t.peers {
 			maps.DeleteFunc(p.has, former)
 		}
 	}
-	return len(t.entries) < profileEntriesMax
+	return len(t.entries) < entriesMax
 }
 
 // collect adds copies of the members' profiles to a map.
-func (t *profileTable) collect(membership raft.Membership, into map[raft.ServerID]Profile) {
+func (t *table) collect(membership raft.Membership, into map[raft.ServerID]wire.Profile) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, listed := range membership.Members() {
@@ -183,7 +185,7 @@ func (t *profileTable) collect(membership raft.Membership, into map[raft.ServerI
 	}
 }
 
-func (t *profileTable) all() []profileEntry {
+func (t *table) all() []entry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Collect(maps.Values(t.entries))

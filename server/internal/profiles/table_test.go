@@ -1,4 +1,4 @@
-package server
+package profiles
 
 import (
 	"fmt"
@@ -19,8 +19,8 @@ type profileWorld struct {
 	random   *rand.Rand
 	now      time.Duration
 	members  []raft.Member
-	tables   []*profileTable
-	own      []Profile
+	tables   []*table
+	own      []wire.Profile
 	runs     []raft.RunID
 	inFlight []profileMessage
 }
@@ -29,11 +29,11 @@ type profileMessage struct {
 	from   storeKey
 	run    raft.RunID
 	to     int
-	notice profileNotice
+	notice Notice
 }
 
-func (w *profileWorld) restart(i int, stored []profileEntry) {
-	w.tables[i], w.runs[i] = new(profileTable), raft.RunID(w.random.Uint64())
+func (w *profileWorld) restart(i int, stored []entry) {
+	w.tables[i], w.runs[i] = new(table), raft.RunID(w.random.Uint64())
 	w.tables[i].start(storeKey{w.members[i].ID, w.members[i].Store}, w.own[i], stored)
 	for _, t := range w.tables {
 		if t != nil {
@@ -42,7 +42,7 @@ func (w *profileWorld) restart(i int, stored []profileEntry) {
 	}
 }
 
-func (w *profileWorld) send(from, to int, notices []profileNotice) {
+func (w *profileWorld) send(from, to int, notices []Notice) {
 	for _, n := range notices {
 		w.inFlight = append(w.inFlight, profileMessage{w.tables[from].self, w.runs[from], to, n})
 	}
@@ -65,8 +65,8 @@ func (w *profileWorld) step() {
 	i, j := w.random.IntN(len(w.members)), w.random.IntN(len(w.members))
 	switch n := w.random.IntN(30); {
 	case n < 4:
-		if w.own[i] = (Profile{}); w.random.IntN(4) > 0 {
-			w.own[i] = Profile{Name: fmt.Sprint(w.random.IntN(3)), Tags: map[string]string{"api": fmt.Sprint(w.random.IntN(3))}}
+		if w.own[i] = (wire.Profile{}); w.random.IntN(4) > 0 {
+			w.own[i] = wire.Profile{Name: fmt.Sprint(w.random.IntN(3)), Tags: map[string]string{"api": fmt.Sprint(w.random.IntN(3))}}
 		}
 		stored := w.tables[i].all()
 		if n == 0 {
@@ -92,7 +92,7 @@ func (w *profileWorld) step() {
 
 // calmRound lets one leader exchange messages with all others, and returns the number of notices.
 func (w *profileWorld) calmRound(leader int) (notices int) {
-	w.now += profileRetryMax
+	w.now += retryMax
 	for i := range w.members {
 		w.heartbeat(leader, i)
 		w.heartbeat(i, leader)
@@ -110,7 +110,7 @@ func TestProfilesConvergeAndThenCauseNoTraffic(t *testing.T) {
 	for seed := first; seed < first+300; seed++ {
 		w := &profileWorld{random: rand.New(rand.NewPCG(seed, 0))}
 		n := 2 + w.random.IntN(4)
-		w.tables, w.own, w.runs = make([]*profileTable, n), make([]Profile, n), make([]raft.RunID, n)
+		w.tables, w.own, w.runs = make([]*table, n), make([]wire.Profile, n), make([]raft.RunID, n)
 		for i := range n {
 			w.members = append(w.members, raft.Member{ID: raft.ServerID(i + 1), Store: raft.StoreID{1, byte(i)}})
 		}
@@ -120,7 +120,7 @@ func TestProfilesConvergeAndThenCauseNoTraffic(t *testing.T) {
 		for range w.random.IntN(200) {
 			w.step()
 		}
-		leader, want := w.random.IntN(n), map[raft.ServerID]Profile{}
+		leader, want := w.random.IntN(n), map[raft.ServerID]wire.Profile{}
 		for range 10 {
 			w.calmRound(leader)
 		}
@@ -131,7 +131,7 @@ func TestProfilesConvergeAndThenCauseNoTraffic(t *testing.T) {
 			}
 		}
 		for _, table := range w.tables {
-			got := map[raft.ServerID]Profile{}
+			got := map[raft.ServerID]wire.Profile{}
 			table.collect(raft.Membership{Voters: w.members}, got)
 			require.Equal(t, want, got, "seed %d", seed)
 		}
@@ -139,32 +139,32 @@ func TestProfilesConvergeAndThenCauseNoTraffic(t *testing.T) {
 }
 
 func TestServerThatConfirmsNothingGetsFewOffers(t *testing.T) {
-	var table profileTable
-	table.start(storeKey{id: 1}, Profile{Name: "one"}, nil)
+	var table table
+	table.start(storeKey{id: 1}, wire.Profile{Name: "one"}, nil)
 	offers := 0
 	for now := time.Duration(0); now < time.Minute; now += time.Millisecond {
 		offers += len(table.offers(now, storeKey{id: 2}, 1))
 	}
 	require.InDelta(t, 15, offers, 3)
 
-	table.receive(storeKey{id: 2}, 1, profileNotice{Entry: table.all()[0], Reply: true})
+	table.receive(storeKey{id: 2}, 1, Notice{Entry: table.all()[0], Reply: true})
 	require.Empty(t, table.offers(time.Hour, storeKey{id: 2}, 1))
 	require.Zero(t, testing.AllocsPerRun(10, func() { table.offers(2*time.Hour, storeKey{id: 2}, 1) }))
 }
 
 func TestFullProfileTableForgetsFormerMembersAndFitsIntoARecord(t *testing.T) {
-	largest := Profile{Tags: map[string]string{}}
+	largest := wire.Profile{Tags: map[string]string{}}
 	for i := range 32 {
 		largest.Tags[fmt.Sprintf("%032d", i)] = ""
 	}
 	require.NoError(t, largest.Validate())
-	var table profileTable
+	var table table
 	table.start(storeKey{id: 1}, largest, nil)
 	table.setMembers([]raft.Member{{ID: 2}})
-	for id := raft.ServerID(2); id < 3*profileEntriesMax; id++ {
-		table.receive(storeKey{id: id}, 1, profileNotice{Entry: profileEntry{Server: id, Revision: 1, Profile: largest}})
-		require.LessOrEqual(t, max(len(table.entries), len(table.peers)), profileEntriesMax)
-		if id == profileEntriesMax {
+	for id := raft.ServerID(2); id < 3*entriesMax; id++ {
+		table.receive(storeKey{id: id}, 1, Notice{Entry: entry{Server: id, Revision: 1, Profile: largest}})
+		require.LessOrEqual(t, max(len(table.entries), len(table.peers)), entriesMax)
+		if id == entriesMax {
 			record, err := wire.EncodeClientValue(table.all())
 			require.NoError(t, err)
 			require.Less(t, len(record), 1<<20)
