@@ -1,17 +1,12 @@
 package server
 
 import (
-	"bufio"
 	"context"
-	"errors"
-	"fmt"
 	"io"
-	"slices"
-	"time"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/statemachine"
@@ -29,11 +24,7 @@ import (
 func Restore(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from *backup.Reader, until raft.Index,
 ) error {
-	identity, err := requireEmptyLog(log)
-	if err != nil {
-		return err
-	}
-	return restoreGroup(log, snapshots, raft.Member{ID: identity.Server, Store: identity.Store, Address: address}, from, until)
+	return restore.Group(log, snapshots, address, from, until)
 }
 
 // BackupParts yields the groups of a backup. A *backup.SetReader is one.
@@ -48,225 +39,7 @@ func RestoreSet(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, address string, from BackupParts,
 	prepare func(*backup.Reader) (until raft.Index, err error),
 ) error {
-	identity, err := requireEmptyLog(log)
-	if err != nil {
-		return err
-	}
-	for {
-		part, err := from.Next()
-		if errors.Is(err, io.EOF) {
-			return nil
-		} else if err != nil {
-			return err
-		}
-		until, err := prepare(part)
-		if err == nil {
-			err = restoreGroup(log, snapshots, raft.Member{ID: identity.Server, Store: identity.Store, Address: address}, part, until)
-		}
-		if err != nil && from.IsSet() {
-			return fmt.Errorf("group %d: %w", part.Info().Snapshot.Group, err)
-		} else if err != nil {
-			return err
-		}
-	}
-}
-
-func requireEmptyLog(log persistentlog.PersistentLog) (persistentlog.Identity, error) {
-	identity, err := log.Identity()
-	if err != nil {
-		return identity, err
-	}
-	if groups, err := log.Groups(); err != nil || len(groups) > 0 {
-		return identity, errors.Join(err, fmt.Errorf(
-			"server: restore: the store of server %d is not empty: it already contains groups %v", identity.Server, groups),
-		)
-	}
-	return identity, nil
-}
-
-// restoreGroup writes one group, with self as its only member.
-func restoreGroup(
-	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, self raft.Member, from *backup.Reader, until raft.Index,
-) error {
-	meta := from.Info().Snapshot
-	if last := from.Info().Last; until != 0 && (until < meta.Index || until > last) {
-		return fmt.Errorf("server: restore: entry %d is not in the backup, which covers the entries %d to %d: use another backup",
-			until, meta.Index, last)
-	}
-	r := backupRestorer{
-		group: meta.Group, snapshots: snapshots, until: until, membership: raft.Membership{Voters: []raft.Member{self}},
-		save: func(u persistentlog.Update) error { return log.Save([]persistentlog.Update{u}) },
-	}
-	if err := r.restore(from); err != nil {
-		return fmt.Errorf("server: restore: %w", err)
-	}
-	return nil
-}
-
-// restore writes a backup under the id r.group.
-func (r *backupRestorer) restore(from *backup.Reader) error {
-	info := from.Info()
-	info.Snapshot.Group = r.group
-	if err := writeRestoredRecords(r.snapshots, info); err != nil {
-		return err
-	}
-	r.meta, r.next, r.highestTerm = info.Snapshot, 1, info.Snapshot.Term
-	if r.meta.Index > 0 {
-		if err := r.writeSnapshot(from, r.meta); err != nil {
-			return err
-		}
-	}
-	return r.writeLog(from)
-}
-
-// backupRestorer writes a backup into a log.
-type backupRestorer struct {
-	group      raft.GroupID
-	save       func(persistentlog.Update) error
-	snapshots  persistentlog.Snapshots
-	membership raft.Membership
-	until      raft.Index
-
-	meta        raft.SnapshotMeta
-	highestTerm raft.Term // includes the entries after until
-	next        raft.Index
-	term        raft.Term
-	time        int64
-	chain       uint64
-	pending     []raft.Block
-	bytes       int
-}
-
-// writeSnapshot writes the snapshot, with this server as the only member.
-func (r *backupRestorer) writeSnapshot(from *backup.Reader, meta raft.SnapshotMeta) (err error) {
-	meta.Membership, meta.MembershipIndex, meta.Size, meta.Checksum = r.membership, 0, 0, 0
-	file, err := r.snapshots.Create(meta)
-	if err != nil {
-		return err
-	}
-	committed := false
-	defer func() {
-		if !committed {
-			err = errors.Join(err, file.Abort(false))
-		}
-	}()
-	buffered := bufio.NewWriterSize(file, apply.BufferBytes)
-	state := bufio.NewReaderSize(from, apply.BufferBytes)
-	at, images, err := apply.ReadHeader(state)
-	if err != nil {
-		return fmt.Errorf("%w: reading the snapshot's header records: %w", backup.ErrDamaged, err)
-	}
-	if at.Index != uint64(meta.Index) || at.Term != uint64(meta.Term) {
-		return fmt.Errorf("%w: the backup's metadata specifies entry %d, but its snapshot was taken at entry %d",
-			backup.ErrDamaged, meta.Index, at.Index)
-	}
-	at.Membership, at.MembershipIndex = wire.AppendMembership(nil, r.membership), 0
-	if err := apply.WriteHeader(buffered, at, images); err != nil {
-		return err
-	}
-	if _, err := io.Copy(buffered, state); err != nil {
-		return err
-	}
-	if err := buffered.Flush(); err != nil {
-		return err
-	}
-	committed = true
-	if r.meta, err = file.Commit(); err != nil {
-		return err
-	}
-	r.next, r.term, r.time, r.chain = meta.Index+1, meta.Term, meta.Time, meta.Chain
-	return nil
-}
-
-// writeLog writes the snapshot pointer, the backup's entries, and the new term. Only the last save marks the group as
-// bootstrapped, after the whole backup has been read.
-func (r *backupRestorer) writeLog(from *backup.Reader) error {
-	if r.meta.Index > 0 {
-		hard := raft.HardState{Term: r.term}
-		first := persistentlog.Update{Group: r.group, Hard: &hard, Snapshot: &r.meta, Installed: true}
-		if err := r.save(first); err != nil {
-			return err
-		}
-	}
-	for {
-		b, err := from.Next()
-		if errors.Is(err, io.EOF) {
-			break
-		}
-		if err != nil {
-			return err
-		}
-		r.highestTerm = max(r.highestTerm, b.Term())
-		if r.until != 0 {
-			b = b.Clip(b.First(), r.until+1)
-		}
-		if b.IsBlank() {
-			continue // skip entries after until, but keep reading so that damage is detected
-		}
-		if err := r.copyBlock(b); err != nil {
-			return err
-		}
-	}
-	return r.finish(from.Info())
-}
-
-// finish writes the remaining entries, the new term and the bootstrap record.
-func (r *backupRestorer) finish(from backup.Info) error {
-	if r.next == 1 { // a state can be captured only after an entry
-		r.term = 1
-		if err := r.appendNoOp(); err != nil {
-			return err
-		}
-	}
-	jump, err := chooseJump(time.Now(), from, r.highestTerm)
-	if err != nil {
-		return err
-	}
-	if err := r.flush(); err != nil {
-		return err
-	}
-	bootstrap := raft.Birth{Membership: r.membership, Limits: r.meta.Limits, Complete: true}
-	hard := raft.HardState{Term: raft.Term(jump)}
-	return r.save(persistentlog.Update{Group: r.group, Hard: &hard, Commit: r.next - 1, Birth: &bootstrap})
-}
-
-// copyBlock appends a block of the backup. Membership entries name the stores of the old cluster, so they become
-// no-ops.
-func (r *backupRestorer) copyBlock(b raft.Block) error {
-	r.term, r.time = b.Term(), b.Time()
-	if b.Kind() == raft.KindMembership {
-		return r.appendNoOp()
-	}
-	return r.appendBlock(b.Kind(), slices.Clone(b.Bytes()), b.Meta().Count)
-}
-
-func (r *backupRestorer) appendNoOp() error {
-	return r.appendBlock(raft.KindNoOp, raft.AppendEntry(make([]byte, raft.BlockHeaderSize), nil), 1)
-}
-
-// appendBlock appends a block of count entries with a new chain hash. In buf, the entries follow the space for the
-// header.
-func (r *backupRestorer) appendBlock(kind raft.Kind, buf []byte, count uint32) error {
-	b := raft.NewBlock(raft.BlockMeta{
-		Group: r.meta.Group, First: r.next, Count: count, Term: r.term, Kind: kind, Time: r.time, Chain: r.chain,
-	}, buf)
-	r.next, r.chain = b.Next(), b.ChainAfter()
-	if r.bytes+b.Size() > persistentlog.SaveBytesMax {
-		if err := r.flush(); err != nil {
-			return err
-		}
-	}
-	r.pending, r.bytes = append(r.pending, b), r.bytes+b.Size()
-	return nil
-}
-
-func (r *backupRestorer) flush() error {
-	if len(r.pending) == 0 {
-		return nil
-	}
-	u := persistentlog.Update{Group: r.meta.Group, Hard: &raft.HardState{Term: r.term}, Blocks: r.pending}
-	r.pending, r.bytes = nil, 0
-	return r.save(u)
+	return restore.Set(log, snapshots, address, from, prepare)
 }
 
 // Replay rebuilds a state from a backup with history. It restores the backup into the given state machine and executes
@@ -285,78 +58,29 @@ func Replay(from io.ReaderAt, until raft.Index, machine statemachine.StateMachin
 func Salvage(
 	log persistentlog.PersistentLog, snapshots persistentlog.Snapshots, group raft.GroupID, to io.Writer,
 ) (info backup.Info, err error) {
-	identity, err := log.Identity()
-	if err != nil {
-		return info, err
-	}
-	loaded, err := log.Load(group)
-	if err != nil {
-		return info, err
-	}
-	meta, file, err := openSalvageSnapshot(log, loaded, snapshots, group)
-	if err != nil {
-		return info, err
-	}
-	if file != nil {
-		defer func() { err = errors.Join(err, file.Close()) }()
-	}
-	last := max(loaded.Next-1, meta.Index)
-	info = backup.Info{Cluster: identity.Cluster, Server: identity.Server, Taken: time.Now(), Snapshot: meta, Last: last}
-	if loaded.Birth.Complete {
-		info.History = wire.HistoryText(wire.HistoryOf(loaded.Birth))
-	}
-	if err := nameSalvagedBackup(&info, snapshots); err != nil {
-		return info, err
-	}
-	w, err := backup.NewWriter(to, info)
-	if err != nil {
-		return info, err
-	}
-	if file != nil {
-		if _, err := io.Copy(w, file); err != nil {
-			return info, err
-		}
-	}
-	for next := meta.Index + 1; next <= last; {
-		blocks, err := log.Blocks(group, next, last+1, backupPartBytes)
-		if err != nil {
-			return info, err
-		}
-		for _, b := range blocks {
-			if err := w.WriteBlock(b); err != nil {
-				return info, err
-			}
-			next = b.Next()
-		}
-	}
-	return w.Close()
+	return restore.Salvage(log, snapshots, group, to)
 }
 
-// openSalvageSnapshot opens the newest intact snapshot from which the log continues. If there is none but the log is
-// complete, the returned file is nil.
-func openSalvageSnapshot(
-	log persistentlog.PersistentLog, loaded persistentlog.State, snapshots persistentlog.Snapshots, group raft.GroupID,
-) (raft.SnapshotMeta, io.ReadCloser, error) {
-	list, all := apply.SalvageSnapshots(log, snapshots, group, loaded)
-	for _, meta := range list {
-		if err := apply.VerifySnapshot(context.Background(), snapshots, meta); err != nil {
-			all = errors.Join(all, err)
-			continue
-		}
-		file, err := snapshots.Open(meta, 0)
-		meta.Group = group // the file may be stored under apply.RecoveryGroup
-		return meta, file, err
-	}
-	if loaded.First == 1 && loaded.Next > 1 {
-		return emptyStateMeta(group, loaded.Birth), nil, nil
-	}
-	if loaded.First == 1 {
-		return raft.SnapshotMeta{}, nil, fmt.Errorf("%w: the store is empty", ErrBackup)
-	}
-	if loaded.Snapshot.IsSyncPoint() {
-		return raft.SnapshotMeta{}, nil, errors.Join(fmt.Errorf("%w: the store has no snapshot: %s", ErrBackup, apply.SnapshotAdvice), all)
-	}
-	return raft.SnapshotMeta{}, nil, errors.Join(fmt.Errorf(
-		"%w: the log begins at entry %d, but no readable snapshot covers the earlier entries", ErrBackup, loaded.First), all,
-	)
+// MachineBackupOptions configures BackupMachine. The zero value suits most callers.
+type MachineBackupOptions struct {
+	// Index is the last index of the system from which the data comes. Every entry of the new cluster gets a higher one,
+	// though not the next one: a restored cluster continues at a number that it takes from the wall clock. Index must be
+	// below 2^52 - 1.
+	Index uint64
+	// Version is the version that the state is in (see statemachine.Versioned). The new cluster migrates from there.
+	// Default: the highest version that the state machine implements.
+	Version uint64
+}
+
+// BackupMachine writes the state of a state machine to a backup file, from which a new cluster can be restored. Fill
+// the machine with the existing data first. No server may be using it. The backup records the application's name,
+// version and schema.
+//
+// The snapshot is streamed to the file and read back. The file appears only when it is complete and durable. If path
+// already has content, the error matches backup.ErrExists. Cancelling ctx fails the writer of Snapshot.WriteTo.
+//
+// BackupMachine calls Load on a statemachine.Durable. If a server has used that storage, the backup takes the version
+// and the cluster time from it.
+func BackupMachine(ctx context.Context, path string, machine statemachine.StateMachine, o MachineBackupOptions) (backup.Info, error) {
+	return restore.BackupMachine(ctx, path, machine, o.Index, o.Version)
 }

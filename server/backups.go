@@ -230,11 +230,6 @@ func (s *Server) beginHistoryBackup(g *group, last raft.Index, began time.Time) 
 	return b, s.writeBackupHeader(b, base, moments)
 }
 
-// emptyStateMeta describes the state before the first entry.
-func emptyStateMeta(group raft.GroupID, bootstrap raft.Birth) raft.SnapshotMeta {
-	return raft.SnapshotMeta{Group: group, Membership: bootstrap.Membership, Limits: bootstrap.Limits}
-}
-
 // writeBackupHeader creates the backup's writer, which writes the header.
 func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moments []backup.Moment) (err error) {
 	g, err := s.findGroup(b.group)

@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -97,7 +98,7 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 	o := &g.s.options
 	if h.first == 1 && g.replica.applier.CheckHistory(raft.SnapshotMeta{}, last) == nil {
 		loaded, err := o.Log.Load(g.id)
-		return emptyStateMeta(g.id, loaded.Birth), nil, err
+		return restore.EmptyState(g.id, loaded.Birth), nil, err
 	}
 	first := g.logScanner().first
 	list, refused := o.Snapshots.List(g.id)

@@ -5,15 +5,12 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
-
-// restoredRecord is the name of an empty record. It exists from a restore until the group has a second member.
-const restoredRecord = "restored"
 
 // identityRetryDelay is the delay after a failed identityJob.
 const identityRetryDelay = 10 * time.Second
@@ -36,7 +33,7 @@ func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identit
 	}
 	state.setRecord(record)
 	if records, ok := s.options.Snapshots.(persistentlog.Records); ok {
-		switch _, err := records.ReadRecord(g.ID, restoredRecord); {
+		switch _, err := records.ReadRecord(g.ID, restore.RecordName); {
 		case err == nil, errors.Is(err, persistentlog.ErrDamaged): // Only the record's existence matters.
 			state.restoredAlone = true
 		case !errors.Is(err, persistentlog.ErrNoRecord):
@@ -56,35 +53,7 @@ func (s *identityState) setRecord(record *appname.Record) {
 	s.encoded = s.claim.Encode()
 }
 
-// writeRestoredRecords writes the records of a store that is being restored from a backup.
-func writeRestoredRecords(store persistentlog.Snapshots, from backup.Info) error {
-	group := from.Snapshot.Group
-	if from.Application != "" || from.Unnamed {
-		record := appname.Record{Name: from.Application, Version: from.Version, FromBackup: true}
-		if err := appname.Write(store, group, record); err != nil {
-			return err
-		}
-	}
-	if records, ok := store.(persistentlog.Records); ok {
-		return records.WriteRecord(group, restoredRecord, nil)
-	}
-	return nil
-}
-
-// nameSalvagedBackup copies the recorded application into the description of a stopped server's backup. A damaged record
-// must not prevent a recovery, so the backup then has no name.
-func nameSalvagedBackup(info *backup.Info, store persistentlog.Snapshots) error {
-	record, err := appname.Read(store, info.Snapshot.Group)
-	if record != nil {
-		info.Application, info.Version, info.Unnamed = record.Name, record.Version, record.Name == ""
-	}
-	if errors.Is(err, persistentlog.ErrDamaged) {
-		return nil
-	}
-	return err
-}
-
-// identityJob writes the application's record, or deletes restoredRecord.
+// identityJob writes the application's record, or deletes restore.RecordName.
 type identityJob struct {
 	jobResult
 	store  persistentlog.Snapshots
@@ -102,7 +71,7 @@ func (j *identityJob) Step() (done bool) {
 	if j.record != nil {
 		j.err = appname.Write(j.store, j.group, *j.record)
 	} else if records, ok := j.store.(persistentlog.Records); ok {
-		j.err = records.DeleteRecord(j.group, restoredRecord)
+		j.err = records.DeleteRecord(j.group, restore.RecordName)
 	}
 	return done
 }

@@ -7,47 +7,15 @@ import (
 	"io"
 	"time"
 
-	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Terms and indexes serve as fencing tokens outside the cluster, and the old cluster has handed out unknown ones since
-// its backup. A restored group therefore jumps: its term and its index both continue at the number of microseconds since
-// 1970. A cluster that writes less than one entry per microsecond never overtakes that clock.
-//
-// Restore has no state machine, so it only saves that number as the term. The first start executes the backup's entries
-// and installs a snapshot of the result at that index. Until then the store is recognizable by its term (pendingJump).
-const (
-	jumpMin = 1 << 48 // the year 1978; no group gets there by elections
-	jumpMax = 1 << 52 // the year 2112; leaves room below 2^53, which a double still holds exactly
-)
-
-// chooseJump returns the new term and index for a backup whose highest term is given.
-func chooseJump(now time.Time, info backup.Info, term raft.Term) (uint64, error) {
-	jump := max(uint64(max(now.UnixMicro(), jumpMin)), uint64(info.Last)+1, uint64(term)+1)
-	if taken := info.Taken.UnixMicro(); taken > 0 && taken < jumpMax { // this machine's clock may be behind
-		jump = max(jump, uint64(taken))
-	}
-	if jump >= jumpMax || max(uint64(info.Last), uint64(term)) >= jumpMax {
-		return 0, fmt.Errorf("cannot choose a term and an index below 2^52: the clock shows %s, and the backup ends at entry %d in term %d: "+
-			"check the clock", now.Format(time.RFC3339), info.Last, term)
-	}
-	return jump, nil
-}
-
-// pendingJump returns the new index of a store that Restore has written and that has never had a leader, or 0.
-func pendingJump(s raft.State) raft.Index {
-	term := uint64(s.Hard.Term)
-	if term < jumpMin || term < uint64(s.Next) || s.Hard.Vote != 0 || len(s.Memberships) > 0 || s.Snapshot.MembershipIndex != 0 {
-		return 0
-	}
-	return raft.Index(term)
-}
-
-// jumpWork is the part of a restoreJob that prepares the jump of a restored store.
+// jumpWork is the part of a restoreJob that prepares the jump of a restored store to a new term and index (see
+// restore.PendingJump).
 type jumpWork struct {
 	ctx       context.Context
 	snapshots persistentlog.Snapshots
@@ -61,7 +29,7 @@ type jumpWork struct {
 
 // newJumpWork returns nil unless the store is waiting for its jump.
 func (r *replica) newJumpWork(s raft.State) *jumpWork {
-	index := pendingJump(s)
+	index := restore.PendingJump(s)
 	if index == 0 || !r.isOnlyVoter() || r.bootstrap == nil || !r.bootstrap.Complete {
 		return nil
 	}

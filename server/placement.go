@@ -8,6 +8,7 @@ import (
 
 	"github.com/oarlock/oarlock/internal/appname"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -215,7 +216,7 @@ func (s *shared) DestroyStored(id raft.GroupID) (err error) {
 	if err := s.options.Log.Destroy(id); err != nil {
 		return &logFailure{fmt.Errorf("destroy: %w", err)}
 	}
-	return s.removeGroupFiles(id, appname.RecordName, restoredRecord, placementRecord)
+	return s.removeGroupFiles(id, appname.RecordName, restore.RecordName, placementRecord)
 }
 
 // Activate sets the default group's mark of the catalog. It must be called on that group's leader.

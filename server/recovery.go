@@ -2,13 +2,9 @@ package server
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"io"
 
-	"github.com/oarlock/oarlock/backup"
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -48,34 +44,12 @@ func (p placement) Seed(ctx context.Context, g GroupOptions, address string, fro
 			return err
 		}
 		self := raft.Member{ID: s.shared.identity.Server, Store: s.shared.identity.Store, Address: address}
-		r := backupRestorer{group: g.ID, save: s.writer.saveNow, snapshots: s.options.Snapshots, membership: raft.Membership{Voters: []raft.Member{self}}}
+		w := restore.NewWriter(g.ID, self, s.options.Snapshots, s.writer.saveNow)
 		if from != 0 {
-			return s.copyStored(ctx, from, &r)
+			return w.WriteCopy(ctx, s.options.Log, from)
 		}
-		r.meta, r.next, r.time = raft.SnapshotMeta{Group: g.ID, Limits: apply.LimitsWithDefaults(g.Limits)}, 1, time
-		return r.finish(backup.Info{})
+		return w.WriteEmpty(g.Limits, time)
 	})
-}
-
-// copyStored restores everything that the store has of a closed group.
-func (s *Server) copyStored(ctx context.Context, from raft.GroupID, to *backupRestorer) error {
-	stream, w := io.Pipe()
-	defer context.AfterFunc(ctx, func() { stream.CloseWithError(context.Cause(ctx)) })()
-	salvaged := runAsync(func() {
-		var err error
-		defer func() { w.CloseWithError(err) }()
-		defer panics.Recover(func() string { return "read the retired group" }, &err)
-		_, err = Salvage(s.options.Log, s.options.Snapshots, from, w)
-	})
-	r, err := backup.NewReader(stream)
-	if err == nil {
-		err = to.restore(r)
-	}
-	stream.CloseWithError(errors.New("the copy has ended"))
-	if <-salvaged; err != nil {
-		return fmt.Errorf("copy group %d: %w", from, err)
-	}
-	return nil
 }
 
 // checkNoBackup returns an error while a client reads a backup of the group. A backup set cannot start a part again.
