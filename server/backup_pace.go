@@ -44,7 +44,7 @@ type backupPacer struct {
 // isBusy reports whether any group has executed a command recently. Reads do not count: probes and readers of the
 // log would make an idle server look busy.
 func (s *Server) isBusy() bool {
-	p := &s.backups.pacer
+	p := &s.backupPacer
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	commands, now := s.shared.commands.Load(), s.clock.Now()
@@ -60,7 +60,7 @@ func (s *Server) isBusy() bool {
 // pause makes up for work that began at the given time. It returns early if the server becomes idle, if the replica
 // stops, or if urgent returns true. urgent is called with turnMu held.
 func (g *group) pause(began, worked time.Duration, urgent func() bool) {
-	s, p := g.s, &g.s.backups.pacer
+	s, p := g.s, &g.s.backupPacer
 	if !g.needsPause(urgent) {
 		return
 	}
@@ -186,7 +186,7 @@ type pacedWriter struct {
 
 // Write implements io.Writer. It splits p, because a state machine may write its whole state in one call.
 func (w pacedWriter) Write(p []byte) (written int, err error) {
-	for piece := range slices.Chunk(p, backupPartBytes/4) {
+	for piece := range slices.Chunk(p, backupPieceBytes) {
 		w.pace.step()
 		n, err := w.to.Write(piece)
 		if written += n; err != nil {

@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"math/rand/v2"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/backup"
@@ -16,50 +13,24 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/downloads"
 )
 
-const (
-	// backupsMax limits the concurrent backups of a server, including those that are starting. Each one uses about 2
-	// MiB of memory and keeps a snapshot file open.
-	backupsMax = 8
-	// backupIdleTimeout is how long a backup stays open without being read.
-	backupIdleTimeout = time.Minute
-	// backupPartBytes is the length of the parts in which a backup is read.
-	backupPartBytes = 1 << 20
-)
+// backupPieceBytes is how much of a snapshot or of the log a download reads at a time.
+const backupPieceBytes = downloads.PartBytes / 4
 
-// backupRegistry holds the backups that clients are reading.
-type backupRegistry struct {
-	mu     sync.Mutex
-	open   map[uint64]*openBackup // the value is nil while the backup is starting
-	times  atomic.Pointer[BackupTimes]
-	closed bool
-	pacer  backupPacer
-}
-
-// openBackup produces a backup part by part, as the client reads it. The latest part is kept, so that the client can
-// read it again after losing its connection.
+// openBackup is the downloads.Source of a backup or a saved state.
 type openBackup struct {
-	group raft.GroupID
-	began time.Time // the backup has every write that was acknowledged before this time
-	// busy is held while a part is produced. A request pauses with it held, and waiters get it in order. A request from a
-	// lost connection therefore cannot fall behind those of the next connection.
-	busy       chan struct{}
-	pace       *readPace // nil at full speed
-	hold       *logHold  // nil without history
+	group      raft.GroupID
+	began      time.Time // the backup has every write that was acknowledged before this time
+	log        persistentlog.PersistentLog
+	hold       *logHold // nil without history
 	file       io.ReadCloser
+	next, last raft.Index // these entries remain to be written
+
 	writer     *backup.Writer
-	copyBuffer []byte // used to copy from the snapshot file
-	buffer     []byte // the latest part, followed by the beginning of the next one
-	partBytes  int    // the length of the latest part
-	offset     int64  // the position of the latest part in the backup
-	next       raft.Index
-	last       raft.Index // the entries from next to last remain to be written
-	ended      bool
-	savedState bool        // the backup is a saved state, which a quarantined replica may serve
-	fullyRead  atomic.Bool // the backup stays open, because the last response may have been lost
-	idleTimer  *time.Timer
-	feed       *wire.FeedSnapshot // set if this is the snapshot of a feed, which has no writer
+	written    appendWriter // the output of writer that Next has not returned yet
+	copyBuffer []byte       // used to copy from the snapshot file
 }
 
 // BackupTimes is a function that returns the commit times, where known, of the log entries in the range [first, last].
@@ -67,7 +38,7 @@ type BackupTimes func(first, last raft.Index) ([]backup.Moment, error)
 
 // SetBackupTimes sets a source of times for the entries of the default group that release 0.2.0 has written. Later
 // entries have their times in the log.
-func (s *Server) SetBackupTimes(times BackupTimes) { s.backups.times.Store(&times) }
+func (s *Server) SetBackupTimes(times BackupTimes) { s.backupTimes.Store(&times) }
 
 // SubmitBackup starts a backup of a group asynchronously; done receives an encoded wire.ClientBackup. The backup
 // contains every write that was acknowledged before the call. If history is true, the backup consists of a snapshot and
@@ -79,26 +50,45 @@ func (s *Server) SubmitBackup(group raft.GroupID, history bool, done Completion)
 }
 
 func (s *Server) submitNewBackup(group raft.GroupID, history, paced bool, done Completion) {
-	s.submitBackup(group, done, func(w *backupWatch) (*openBackup, error) {
+	s.submitDownload(&s.backups, group, done, func(w *backupWatch, number uint64) (*downloads.Download, any, error) {
 		b, err := s.beginBackup(group, history, paced, w)
-		if err == nil && paced {
-			b.pace = w.group.newReadPace(b)
+		if err != nil {
+			b.Close()
+			return nil, nil, err
 		}
-		return b, err
+		d := s.newDownload(group, b, false)
+		if paced {
+			d.Pace = w.group.newReadPace(b).produce
+		}
+		return d, wire.ClientBackup{Backup: number}, nil
 	})
 }
 
-// submitBackup calls begin in the background, registers the backup, and passes its number to done.
-func (s *Server) submitBackup(group raft.GroupID, done Completion, begin func(*backupWatch) (*openBackup, error)) {
-	s.submitDownload(&s.backups, group, done, begin)
+// newDownload returns a download that ends when its group is closed. Unless inQuarantine is true, it also ends when the
+// replica is quarantined.
+func (s *Server) newDownload(group raft.GroupID, source downloads.Source, inQuarantine bool) *downloads.Download {
+	return &downloads.Download{Group: group, Source: source, Check: func() error {
+		g, err := s.findGroup(group)
+		if err != nil {
+			return err
+		}
+		if err := g.replica.applier.Refusal(); err != nil && !inQuarantine {
+			return fmt.Errorf("%w: %w", ErrBackup, err)
+		}
+		return nil
+	}}
 }
 
-// submitDownload is submitBackup for any registry.
-func (s *Server) submitDownload(registry *backupRegistry, group raft.GroupID, done Completion, begin func(*backupWatch) (*openBackup, error)) {
+// submitDownload reserves a number, and calls begin in the background. It registers the download, and passes the encoded
+// response to done.
+func (s *Server) submitDownload(
+	registry *downloads.Registry, group raft.GroupID, done Completion,
+	begin func(w *backupWatch, number uint64) (_ *downloads.Download, response any, _ error),
+) {
 	g, err := s.findGroup(group)
 	var number uint64
 	if err == nil {
-		number, err = registry.reserve()
+		number, err = registry.Reserve()
 	}
 	if err != nil {
 		done.Complete(nil, err)
@@ -107,21 +97,18 @@ func (s *Server) submitDownload(registry *backupRegistry, group raft.GroupID, do
 	s.pool.run(func() {
 		watch, finished := &backupWatch{group: g}, make(chan struct{})
 		s.pool.run(func() { watch.run(g, finished, done) })
-		b, err := begin(watch)
+		d, response, err := begin(watch, number)
 		close(finished)
-		if !registry.register(number, b) {
+		if !registry.Register(number, d) {
 			err = ErrClosed
 		}
 		if !watch.claim() {
-			registry.remove(number)
+			registry.Remove(number)
 			return
 		}
 		var answer []byte
-		if err == nil && b.feed != nil {
-			b.feed.Snapshot = number
-			answer, err = wire.EncodeClientValue(b.feed)
-		} else if err == nil {
-			answer, err = wire.EncodeClientValue(wire.ClientBackup{Backup: number})
+		if err == nil {
+			answer, err = wire.EncodeClientValue(response)
 		}
 		done.Complete(answer, err)
 	})
@@ -180,7 +167,6 @@ func (s *Server) beginBackup(group raft.GroupID, history, paced bool, watch *bac
 		return nil, err
 	}
 	b = &openBackup{group: group, began: began, file: file, next: meta.Index + 1, last: max(last, meta.Index)}
-	b.copyBuffer = make([]byte, backupPartBytes/4)
 	if err := s.writeBackupHeader(b, meta, nil); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
@@ -210,10 +196,10 @@ func (s *Server) beginHistoryBackup(g *group, last raft.Index, began time.Time) 
 	if err := s.awaitSaved(g, last, savedWaitMax); err != nil {
 		return nil, err
 	}
-	b := &openBackup{group: g.id, began: began, hold: g.holdLog(), copyBuffer: make([]byte, backupPartBytes/4)}
+	b := &openBackup{group: g.id, began: began, hold: g.holdLog()}
 	defer func() {
 		if b.writer == nil {
-			b.release()
+			b.Close()
 		}
 	}()
 	var base raft.SnapshotMeta
@@ -240,7 +226,8 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moment
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last, Moments: moments}
 	info.Application, info.Version = apply.Application(g.replica.group.StateMachine)
 	info.Unnamed, info.History = info.Application == "", g.status().History
-	b.writer, err = backup.NewWriter((*backupBufferWriter)(b), info)
+	b.log, b.copyBuffer = s.options.Log, make([]byte, backupPieceBytes)
+	b.writer, err = backup.NewWriter(&b.written, info)
 	return err
 }
 
@@ -267,17 +254,12 @@ func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (met
 
 var errNoBackupSnapshot = errors.New("this server has no snapshot on which to base the backup")
 
-func (b *openBackup) close() {
-	if b.idleTimer != nil {
-		b.idleTimer.Stop()
+// Close implements downloads.Source. It closes the snapshot file and ends the hold of the log. b may be nil.
+func (b *openBackup) Close() {
+	if b == nil {
+		return
 	}
-	b.busy <- struct{}{}
-	defer func() { <-b.busy }()
-	b.release()
-}
-
-// release closes the snapshot file and ends the hold of the log.
-func (b *openBackup) release() {
+	b.copyBuffer = nil
 	b.hold.release()
 	if b.file != nil {
 		_ = b.file.Close() // the file was only read, so a failure loses nothing
@@ -285,167 +267,33 @@ func (b *openBackup) release() {
 	}
 }
 
-// reserve allocates the number for a new backup, unless the server is at its limit.
-func (b *backupRegistry) reserve() (uint64, error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.closed {
-		return 0, ErrClosed
-	}
-	making := 0
-	for _, one := range b.open {
-		if one == nil || !one.fullyRead.Load() {
-			making++
-		}
-	}
-	if making >= backupsMax {
-		return 0, fmt.Errorf("%w: this server is already making %d backups, which is the limit; try again later (idle backups expire after %v)",
-			ErrBusy, making, backupIdleTimeout)
-	}
-	for {
-		number := rand.Uint64()
-		if _, taken := b.open[number]; !taken && number != 0 {
-			b.open[number] = nil
-			return number, nil
-		}
-	}
-}
-
-// register stores a started backup under its reserved number. If made is nil, register releases the number instead. It
-// returns false if the server is closing.
-func (b *backupRegistry) register(number uint64, opened *openBackup) bool {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if opened == nil {
-		delete(b.open, number)
-		return true
-	}
-	if opened.busy = make(chan struct{}, 1); b.closed {
-		opened.close()
-		return false
-	}
-	opened.idleTimer = time.AfterFunc(backupIdleTimeout, func() { b.remove(number) })
-	b.open[number] = opened
-	return true
-}
-
-// lookup returns an open backup, or nil, and restarts the backup's idle timer.
-func (b *backupRegistry) lookup(number uint64) *openBackup {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	opened := b.open[number]
-	if opened != nil {
-		opened.idleTimer.Reset(backupIdleTimeout)
-	}
-	return opened
-}
-
-func (b *backupRegistry) remove(number uint64) {
-	b.mu.Lock()
-	opened := b.open[number]
-	delete(b.open, number)
-	b.mu.Unlock()
-	if opened != nil {
-		opened.close()
-	}
-}
-
-func (b *backupRegistry) close() {
-	b.mu.Lock()
-	b.closed = true
-	open := b.open
-	b.open = nil
-	b.mu.Unlock()
-	for _, opened := range open {
-		if opened != nil {
-			opened.close()
-		}
-	}
-}
-
 // SubmitBackupRead reads one chunk of the backup that has the given number, starting at the given offset, and passes
 // the chunk to done. Chunks must be read in order, but the most recent chunk may be requested again. An empty chunk
 // marks the end of the backup.
 func (s *Server) SubmitBackupRead(group raft.GroupID, number, offset uint64, done Completion) {
-	s.lendBackupPart(&s.backups, group, number, offset, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
+	s.backups.Read(group, number, offset, s.pool.run, func(part []byte, err error) { done.Complete(bytes.Clone(part), err) })
 }
 
-// lendBackupPart is like SubmitBackupRead, but the part is valid only until use returns. Allocating each part would
-// create as much garbage as the state is large, and with a large heap the collector would let all of it accumulate.
-func (s *Server) lendBackupPart(registry *backupRegistry, group raft.GroupID, number, offset uint64, use func(part []byte, err error)) {
-	b := registry.lookup(number)
-	if b == nil || b.group != group {
-		use(nil, fmt.Errorf("%w: backup %d is not open here: the server was restarted, or the backup expired after being idle for %v; "+
-			"begin a new backup",
-			ErrBackup, number, backupIdleTimeout))
-		return
-	}
-	s.pool.run(func() {
-		var err error
-		produce := func() {
-			var part []byte
-			if part, err = s.readBackup(b, int64(offset)); err == nil {
-				use(part, nil)
-			}
-		}
-		b.busy <- struct{}{}
-		if b.pace != nil && !b.ended {
-			b.pace.produce(produce)
-		} else {
-			produce()
-		}
-		<-b.busy
-		if err != nil {
-			registry.remove(number)
-			use(nil, err)
-		}
-	})
-}
+// appendWriter is an io.Writer that appends to a slice.
+type appendWriter []byte
 
-// backupBufferWriter is an io.Writer that appends to the buffer of an openBackup.
-type backupBufferWriter openBackup
-
-func (b *backupBufferWriter) Write(p []byte) (int, error) {
-	b.buffer = append(b.buffer, p...)
+func (w *appendWriter) Write(p []byte) (int, error) {
+	*w = append(*w, p...)
 	return len(p), nil
 }
 
-// readBackup returns the part at offset. The caller holds b.busy.
-func (s *Server) readBackup(b *openBackup, offset int64) (part []byte, err error) {
-	defer panics.Recover(func() string { return "read a backup" }, &err)
-	g, err := s.findGroup(b.group)
-	if err != nil {
-		return nil, err
-	}
-	if err := g.replica.applier.Refusal(); err != nil && !b.savedState {
-		return nil, fmt.Errorf("%w: %w", ErrBackup, err)
-	}
-	switch offset {
-	case b.offset + int64(b.partBytes):
-	case b.offset:
-		return b.buffer[:b.partBytes], nil
-	default:
-		return nil, fmt.Errorf("%w: a backup must be read in order: expected offset %d, got %d",
-			ErrMalformed, b.offset+int64(b.partBytes), offset)
-	}
-	b.buffer, b.offset, b.partBytes = append(b.buffer[:0], b.buffer[b.partBytes:]...), offset, 0
-	for len(b.buffer) < backupPartBytes && !b.ended {
-		if err := s.extendBackup(b); err != nil {
-			return nil, fmt.Errorf("%w: %w", ErrBackup, err)
-		}
-	}
-	if b.partBytes = min(len(b.buffer), backupPartBytes); b.partBytes == 0 {
-		b.buffer, b.copyBuffer = nil, nil
-		b.fullyRead.Store(true)
-	}
-	return b.buffer[:b.partBytes], nil
+// Next implements downloads.Source.
+func (b *openBackup) Next(buffer []byte) (_ []byte, ended bool, err error) {
+	b.written = append(buffer, b.written...) // the first call finds the header there
+	ended = b.file == nil && b.next > b.last
+	err = b.writePiece()
+	buffer, b.written = b.written, nil
+	return buffer, ended, err
 }
 
-// extendBackup appends the next piece of a backup to its buffer: some of the state, some entries, or the trailer.
-func (s *Server) extendBackup(b *openBackup) error {
+// writePiece writes the next piece of the backup: some of the state, some entries, or the trailer.
+func (b *openBackup) writePiece() error {
 	switch {
-	case b.feed != nil:
-		return b.extendFeedSnapshot()
 	case b.file != nil:
 		n, err := io.ReadFull(b.file, b.copyBuffer)
 		if _, writeErr := b.writer.Write(b.copyBuffer[:n]); writeErr != nil {
@@ -458,7 +306,7 @@ func (s *Server) extendBackup(b *openBackup) error {
 		b.file = nil
 		return err
 	case b.next <= b.last:
-		blocks, err := s.options.Log.Blocks(b.group, b.next, b.last+1, backupPartBytes/4)
+		blocks, err := b.log.Blocks(b.group, b.next, b.last+1, backupPieceBytes)
 		if errors.Is(err, persistentlog.ErrCompacted) {
 			return fmt.Errorf("this server has deleted entry %d from its log before the backup read it; "+
 				"repeat the backup at full speed and without a rate limit, or without history: %w", b.next, err)
@@ -471,8 +319,6 @@ func (s *Server) extendBackup(b *openBackup) error {
 		}
 		return err
 	}
-	b.ended = true
-	b.release()
 	_, err := b.writer.Close()
 	return err
 }

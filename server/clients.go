@@ -154,13 +154,13 @@ func (b clientBackend) dispatch(r *wire.ClientRequest, c *clients.Call) {
 	case wire.MethodSnapshot:
 		b.SubmitSnapshot(r.Group, c)
 	case wire.MethodBackupRead:
-		b.lendBackupPart(&b.backups, r.Group, r.Backup, r.Offset, c.Complete) // Complete copies the part
+		b.backups.Read(r.Group, r.Backup, r.Offset, b.pool.run, c.Complete) // Complete copies the part
 	case wire.MethodFeedRead:
 		b.submitFeedRead(r.Group, r.Feed, c)
 	case wire.MethodFeedSnapshot:
 		b.submitFeedSnapshot(r.Group, r.Feed.From, c)
 	case wire.MethodFeedSnapshotRead:
-		b.lendBackupPart(&b.feedSnapshots, r.Group, r.Backup, r.Offset, c.Complete)
+		b.feedSnapshots.Read(r.Group, r.Backup, r.Offset, b.pool.run, c.Complete)
 	case wire.MethodLogRead:
 		b.submitLogRead(r.Group, r.Cursor, c)
 	case wire.MethodUpgradeStatus:

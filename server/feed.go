@@ -56,7 +56,7 @@ func (s *Server) newFeedReader(group raft.GroupID, from uint64, o feed.Options) 
 type localFeed struct {
 	s        *Server
 	group    raft.GroupID
-	snapshot *openBackup // the latest snapshot, or nil
+	snapshot *feedSnapshot // the latest snapshot, or nil
 }
 
 // Read implements feedread.Source.
@@ -72,15 +72,15 @@ func (l *localFeed) Snapshot(_ context.Context, indexMin uint64) (item feed.Item
 	if l.snapshot, err = l.s.openFeedSnapshot(l.group, indexMin, new(backupWatch)); err != nil {
 		return item, markTemporary(err)
 	}
-	item = l.snapshot.feed.Item()
-	item.State = l.snapshot.file
+	item = l.snapshot.info.Item()
+	item.State = l.snapshot.state
 	return item, nil
 }
 
 // Close implements feedread.Source.
 func (l *localFeed) Close() {
 	if l.snapshot != nil {
-		l.snapshot.release()
+		l.snapshot.Close()
 		l.snapshot = nil
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/downloads"
 )
 
 // The snapshot of a feed is sent like a backup, but has only the state machine's own bytes. It does not need the right
@@ -19,14 +20,19 @@ import (
 
 // submitFeedSnapshot serves a client's feed_snapshot.
 func (s *Server) submitFeedSnapshot(group raft.GroupID, indexMin uint64, done Completion) {
-	s.submitDownload(&s.feedSnapshots, group, done, func(w *backupWatch) (*openBackup, error) {
-		return s.openFeedSnapshot(group, indexMin, w)
+	s.submitDownload(&s.feedSnapshots, group, done, func(w *backupWatch, number uint64) (*downloads.Download, any, error) {
+		f, err := s.openFeedSnapshot(group, indexMin, w)
+		if err != nil {
+			return nil, nil, err
+		}
+		f.info.Snapshot = number
+		return s.newDownload(group, f, false), &f.info, nil
 	})
 }
 
 // openFeedSnapshot opens a snapshot at or after indexMin from which this server's feed continues. It takes a new one only
 // if there is none. Closing the server ends the waits.
-func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backupWatch) (_ *openBackup, err error) {
+func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backupWatch) (_ *feedSnapshot, err error) {
 	defer panics.Recover(func() string { return "open a snapshot for a feed" }, &err)
 	watch.enter(stageExecute)
 	if err := s.barrierForClient(context.Background(), id); err != nil {
@@ -63,23 +69,32 @@ func (s *Server) openFeedSnapshot(id raft.GroupID, indexMin uint64, watch *backu
 	if _, _, err := apply.ReadHeader(state); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: cannot read the snapshot at entry %d: %s", ErrSnapshot, meta.Index, err.Error()), file.Close())
 	}
-	return &openBackup{
-		group: id,
-		file: struct {
-			io.Reader
-			io.Closer
-		}{state, file},
-		feed: &wire.FeedSnapshot{Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time, Chain: meta.Chain},
+	return &feedSnapshot{
+		state: state, file: file,
+		info: wire.FeedSnapshot{Index: uint64(meta.Index), Term: uint64(meta.Term), Time: meta.Time, Chain: meta.Chain},
 	}, nil
 }
 
-// extendFeedSnapshot is extendBackup for the snapshot of a feed.
-func (b *openBackup) extendFeedSnapshot() error {
-	_, err := io.CopyN((*backupBufferWriter)(b), b.file, backupPartBytes/4)
+// feedSnapshot is the downloads.Source of a feed's snapshot.
+type feedSnapshot struct {
+	info  wire.FeedSnapshot
+	state io.Reader // the state machine's bytes in file
+	file  io.Closer // nil after Close
+}
+
+// Next implements downloads.Source.
+func (f *feedSnapshot) Next(buffer []byte) (_ []byte, ended bool, err error) {
+	_, err = io.CopyN((*appendWriter)(&buffer), f.state, backupPieceBytes)
 	if err == io.EOF { //nolint:errorlint // A wrapped io.EOF is a truncated file.
-		b.ended = true
-		b.release()
-		return nil
+		return buffer, true, nil
 	}
-	return err
+	return buffer, false, err
+}
+
+// Close implements downloads.Source.
+func (f *feedSnapshot) Close() {
+	if f.file != nil {
+		_ = f.file.Close() // the file was only read, so a failure loses nothing
+		f.file = nil
+	}
 }

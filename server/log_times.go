@@ -165,7 +165,7 @@ func (g *group) backupMoments(base raft.SnapshotMeta, last raft.Index, through t
 		return nil, err
 	}
 	t.finish(through, seen)
-	source := g.s.backups.times.Load()
+	source := g.s.backupTimes.Load()
 	if source == nil || g.id != raft.DefaultGroup {
 		return t.moments, nil
 	}

@@ -54,12 +54,8 @@ func (p placement) Seed(ctx context.Context, g GroupOptions, address string, fro
 
 // checkNoBackup returns an error while a client reads a backup of the group. A backup set cannot start a part again.
 func (s *Server) checkNoBackup(id raft.GroupID) error {
-	s.backups.mu.Lock()
-	defer s.backups.mu.Unlock()
-	for _, b := range s.backups.open {
-		if b != nil && b.group == id && !b.fullyRead.Load() {
-			return wire.Reword(ErrChangeUnsafe, "a backup of group %d is being read", id)
-		}
+	if s.backups.IsReading(id) {
+		return wire.Reword(ErrChangeUnsafe, "a backup of group %d is being read", id)
 	}
 	return nil
 }

@@ -6,8 +6,10 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/downloads"
 )
 
 // States that are saved for comparison, and states that were replaced, are snapshot files. They are stored under group
@@ -25,12 +27,13 @@ func keptGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<62 }
 // The index is that of a CheckResult of CheckSave. Such a state can be opened once, and is then deleted. If index is 0,
 // the call opens the latest state that a replacement has kept. Errors match ErrBackup.
 func (s *Server) SubmitSavedState(group raft.GroupID, index raft.Index, done Completion) {
-	s.submitBackup(group, done, func(*backupWatch) (*openBackup, error) {
+	s.submitDownload(&s.backups, group, done, func(_ *backupWatch, number uint64) (*downloads.Download, any, error) {
 		b, err := s.openSavedState(group, index)
 		if err != nil {
-			err = fmt.Errorf("%w: %w", ErrBackup, err)
+			b.Close()
+			return nil, nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
-		return b, err
+		return s.newDownload(group, b, true), wire.ClientBackup{Backup: number}, nil
 	})
 }
 
@@ -49,8 +52,7 @@ func (s *Server) openSavedState(group raft.GroupID, index raft.Index) (b *openBa
 		err = store.Remove(meta) // the file stays until it is closed
 	}
 	meta.Group = group
-	b = &openBackup{group: group, began: time.Now(), file: file, next: meta.Index + 1, last: meta.Index, savedState: true}
-	b.copyBuffer = make([]byte, backupPartBytes/4)
+	b = &openBackup{group: group, began: time.Now(), file: file, next: meta.Index + 1, last: meta.Index}
 	if err = errors.Join(err, s.writeBackupHeader(b, meta, nil)); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}

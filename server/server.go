@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/internal/text/logqueue"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
+	"github.com/oarlock/oarlock/server/internal/downloads"
 	"github.com/oarlock/oarlock/server/internal/profiles"
 	"github.com/oarlock/oarlock/transport"
 )
@@ -55,9 +56,11 @@ type Server struct {
 	jobSlots      jobSlots
 	largeTails    largeTails
 	chunks        chunkReaders
-	backups       backupRegistry
+	backups       downloads.Registry
+	backupTimes   atomic.Pointer[BackupTimes]
+	backupPacer   backupPacer
 	feeds         feedLimits
-	feedSnapshots backupRegistry
+	feedSnapshots downloads.Registry
 	executing     atomic.Int32 // the groups that are executing entries
 	logReads      atomic.Int32 // the calls of log_read that are reading
 	hub           eventHub
@@ -101,7 +104,6 @@ func Open(o Options) (*Server, error) {
 		s.clock = systemClock{start: time.Now().Add(-time.Hour)}
 	}
 	s.fills.s, s.chunks = s, chunkReaders{s: s, byPeer: make(map[chunkReaderKey]*openSnapshot)}
-	s.backups.open, s.feedSnapshots.open = make(map[uint64]*openBackup), make(map[uint64]*openBackup)
 	s.feeds.reading = make(chan struct{}, logReadsMax)
 	workers := s.options.Workers
 	if workers == 0 {

@@ -75,8 +75,9 @@ var plan = []importRule{
 	{path: "server/internal/compare", floor: 3, may: []string{"raft", "internal/wire"}},
 	{path: "server/internal/profiles", floor: 3, may: []string{"raft", "persistentlog", "internal/wire", "internal/panics"}},
 	{path: "internal/restore", floor: 3, may: []string{"backup", "raft", "statemachine", "persistentlog", "internal/wire", "internal/apply", "internal/appname", "internal/panics"}},
+	{path: "server/internal/downloads", floor: 3, may: []string{"raft", "internal/wire", "internal/panics"}},
 	{path: "server", floor: 4, may: []string{
-		"server/internal/tail", "server/internal/compare", "server/internal/profiles", "internal/restore",
+		"server/internal/tail", "server/internal/compare", "server/internal/profiles", "internal/restore", "server/internal/downloads",
 		"feed", "internal/feedread", "server/internal/links", "internal/catalog",
 		"backup", "raft", "statemachine", "persistentlog", "transport", "server/internal/clients", "internal/wire", "internal/text/logqueue", "internal/system/descriptors",
 		"internal/apply", "internal/panics", "internal/appname", "internal/system/prefetch",
