@@ -51,6 +51,8 @@ func (j *admitJob) Step() (done bool) {
 // Drop implements job.
 func (j *admitJob) Drop(why error) { j.err = why }
 
+func (j *admitJob) finish(r *replica, _ time.Duration) { r.finishAdmission(j) }
+
 // takeProposals handles the proposals of a turn, and those that earlier turns have kept back.
 func (r *replica) takeProposals(now time.Duration, in *inputs) {
 	a := &r.admission

@@ -51,6 +51,8 @@ func (j *applyJob) Drop(why error) {
 	j.batch.FailWaiters(why)
 }
 
+func (j *applyJob) finish(r *replica, now time.Duration) { r.finishApply(now, j) }
+
 // applyBytesMax is the approximate size limit of one applyJob. It bounds how long a read waits behind that job.
 const applyBytesMax = 4 << 20
 

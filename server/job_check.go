@@ -8,52 +8,11 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/compare"
 )
-
-// checkJob is any job of the state checks: it hashes, captures or writes a state, or stores a record. None of that
-// changes the state machine or the log, so a failure is reported and the replica keeps running.
-type checkJob struct {
-	jobResult
-	stepTimer
-	lane    laneID
-	run     func() error
-	failure error                                // the result of run, or its panic
-	finish  func(now time.Duration, j *checkJob) // called in a turn, unless the replica has stopped
-	abandon func()                               // called instead of finish; may be nil
-}
-
-// Lane implements job.
-func (j *checkJob) Lane() laneID { return j.lane }
-
-// Step implements job.
-func (j *checkJob) Step() (done bool) {
-	done = true
-	defer panics.Recover(func() string { return "check the state" }, &j.failure)
-	j.failure = j.run()
-	return done
-}
-
-// Drop implements job.
-func (j *checkJob) Drop(why error) {
-	j.err = why
-	if abandon := j.abandon; abandon != nil {
-		j.abandon = nil
-		abandon()
-	}
-}
-
-func (r *replica) finishCheckJob(now time.Duration, j *checkJob) {
-	if r.fail(j.err); r.stopErr != nil {
-		j.Drop(r.stopErr)
-		return
-	}
-	j.finish(now, j)
-}
 
 // hashPurpose selects the time budget from which a state hash is paid.
 type hashPurpose uint8
@@ -119,10 +78,10 @@ func (r *replica) addObserveJob(hash bool, purpose hashPurpose, finish func(now 
 		h.running = append(h.running, runningHash{purpose: purpose, index: r.nextToApply - 1, queuedAt: r.now})
 	}
 	var o apply.Observation
-	r.addJob(&checkJob{
-		lane: queueApply,
-		run:  func() error { o = applier.Observe(hash); return nil },
-		finish: func(now time.Duration, j *checkJob) {
+	r.addJob(&funcJob{
+		what: "check the state", lane: queueApply,
+		run: func() error { o = applier.Observe(hash); return nil },
+		then: func(now time.Duration, j *funcJob) {
 			if hash {
 				h.running = slices.Delete(h.running, 0, 1)
 				r.chargeHash(now, purpose, j.elapsed)
@@ -171,15 +130,15 @@ func (r *replica) readRecord(name string, into any) error {
 func (r *replica) addRecordJob(lane laneID, name string, value any, finish func(now time.Duration, err error)) {
 	records, group := r.shared.records(), r.group.ID
 	encoded, err := wire.EncodeClientValue(value)
-	r.addJob(&checkJob{
-		lane: lane,
+	r.addJob(&funcJob{
+		what: "write a record", lane: lane,
 		run: func() error {
 			if err != nil || records == nil {
 				return err
 			}
 			return records.WriteRecord(group, name, encoded)
 		},
-		finish: func(now time.Duration, j *checkJob) { finish(now, j.failure) },
+		then: func(now time.Duration, j *funcJob) { finish(now, j.failure) },
 	})
 }
 

@@ -248,6 +248,12 @@ func (j *fetchJob) Drop(why error) {
 	j.end(why)
 }
 
+func (j *fetchJob) finish(r *replica, now time.Duration) {
+	if r.stopErr == nil {
+		r.finishFetch(now, j)
+	}
+}
+
 func (r *replica) startFetchJob(install raft.Install) {
 	if r.fetch != nil {
 		r.fetch.Cancel()

@@ -87,7 +87,10 @@ func (r *replica) startFillJob(f raft.Fill) {
 	r.addJob(j)
 }
 
-func (r *replica) finishFill(now time.Duration, j *fillJob) {
+func (j *fillJob) finish(r *replica, now time.Duration) {
+	if r.stopErr != nil {
+		return
+	}
 	if j.err != nil {
 		r.emitEvent(Event{Kind: EventProblem, Server: j.fill.To, Err: j.err})
 		if r.failIfDamaged(j.err); r.stopErr != nil {

@@ -6,13 +6,12 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/appname"
-	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/restore"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// identityRetryDelay is the delay after a failed identityJob.
+// identityRetryDelay is the delay after a failed update of a record.
 const identityRetryDelay = 10 * time.Second
 
 // loadIdentity reads a group's records, and fails if the state machine belongs to another application. A damaged record
@@ -53,33 +52,7 @@ func (s *identityState) setRecord(record *appname.Record) {
 	s.encoded = s.claim.Encode()
 }
 
-// identityJob writes the application's record, or deletes restore.RecordName.
-type identityJob struct {
-	jobResult
-	store  persistentlog.Snapshots
-	group  raft.GroupID
-	record *appname.Record // nil for the deletion
-}
-
-// Lane implements job.
-func (j *identityJob) Lane() laneID { return queueSnapshot }
-
-// Step implements job.
-func (j *identityJob) Step() (done bool) {
-	done = true
-	defer panics.Recover(func() string { return "update a record" }, &j.err)
-	if j.record != nil {
-		j.err = appname.Write(j.store, j.group, *j.record)
-	} else if records, ok := j.store.(persistentlog.Records); ok {
-		j.err = records.DeleteRecord(j.group, restore.RecordName)
-	}
-	return done
-}
-
-// Drop implements job.
-func (j *identityJob) Drop(why error) { j.err = why }
-
-// updateRecords starts an identityJob if a record is out of date.
+// updateRecords updates a record if it is out of date.
 func (r *replica) updateRecords(now time.Duration) {
 	s := &r.identity
 	s.hadLeader = s.hadLeader || r.leader != 0
@@ -93,13 +66,26 @@ func (r *replica) updateRecords(now time.Duration) {
 	switch wanted := (appname.Record{Name: name, Version: s.program.Version}); {
 	case ok && (s.record == nil || *s.record != wanted):
 		record := wanted
-		r.addJob(&identityJob{store: r.shared.options.Snapshots, group: r.group.ID, record: &record})
+		r.startRecordUpdate(&record)
 	case s.restoredAlone && r.hasSecondMember():
-		r.addJob(&identityJob{store: r.shared.options.Snapshots, group: r.group.ID})
-	default:
-		return
+		r.startRecordUpdate(nil)
 	}
-	s.writing = true
+}
+
+// startRecordUpdate writes the application's record. If record is nil, it deletes the record of a restore instead.
+func (r *replica) startRecordUpdate(record *appname.Record) {
+	store, records, group := r.shared.options.Snapshots, r.shared.records(), r.group.ID
+	r.identity.writing = true
+	r.addJob(&funcJob{
+		what: "update a record", lane: queueSnapshot, smallWrite: true,
+		run: func() error {
+			if record == nil {
+				return records.DeleteRecord(group, restore.RecordName)
+			}
+			return appname.Write(store, group, *record)
+		},
+		then: func(now time.Duration, j *funcJob) { r.finishRecordUpdate(now, record, j.failure) },
+	})
 }
 
 // nameToRecord returns the name that the store should have. Only a leader receives messages from all members and is sure
@@ -159,17 +145,17 @@ func (r *replica) hasSecondMember() bool {
 	return false
 }
 
-// finishIdentity handles a finished identityJob. A failure stops nothing, because the previous record remains valid.
-func (r *replica) finishIdentity(now time.Duration, j *identityJob) {
+// finishRecordUpdate only reports a failure and retries later, because the previous record remains valid.
+func (r *replica) finishRecordUpdate(now time.Duration, record *appname.Record, err error) {
 	s := &r.identity
 	s.writing = false
 	var problem error
 	switch {
-	case j.err != nil:
+	case err != nil:
 		s.retryAt = now + identityRetryDelay
-		problem = fmt.Errorf("cannot update a record of group %d; check the disk that holds the snapshots: %w", r.group.ID, j.err)
-	case j.record != nil:
-		s.setRecord(j.record)
+		problem = fmt.Errorf("cannot update a record of group %d; check the disk that holds the snapshots: %w", r.group.ID, err)
+	case record != nil:
+		s.setRecord(record)
 	default:
 		s.restoredAlone = false
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -62,6 +63,12 @@ func (j *measureJob) Step() (done bool) {
 
 // Drop implements job.
 func (j *measureJob) Drop(why error) { j.err = why }
+
+func (j *measureJob) finish(r *replica, _ time.Duration) {
+	if r.stopErr == nil {
+		r.finishMeasure(j)
+	}
+}
 
 // measureLog starts a measureJob for the entries of earlier process runs. Later calls do nothing.
 func (r *replica) measureLog() {

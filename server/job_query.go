@@ -120,6 +120,8 @@ func (j *queryJob) Drop(why error) {
 	j.queries = nil
 }
 
+func (j *queryJob) finish(r *replica, _ time.Duration) { r.finishQuery(j) }
+
 func (j *queryJob) releaseBytes() {
 	for _, b := range j.limits {
 		b.add(-j.bytes)

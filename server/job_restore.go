@@ -59,8 +59,12 @@ func (r *replica) startRestoreJob(meta raft.SnapshotMeta) {
 	r.addJob(&restoreJob{applier: r.applier, stored: apply.Stored{Snapshot: meta}})
 }
 
-func (r *replica) finishRestore(now time.Duration, j *restoreJob) {
+func (j *restoreJob) finish(r *replica, now time.Duration) {
+	r.logEmptyStateFailure()
+	r.startEmptyStateJob(j.recovery.Empty)
 	switch {
+	case r.stopErr != nil:
+		return
 	case errors.Is(j.err, apply.ErrSnapshotUnusable) && !j.atStartup && j.stored.Snapshot.Index < r.restoring.Index:
 		// The job waited so long that its file was removed for newer snapshots. The restore of the newest one follows.
 		return

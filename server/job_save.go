@@ -84,6 +84,12 @@ func (j *saveJob) Step() bool {
 // Drop implements job. The update is not persisted, so the messages and responses that depend on it are never sent.
 func (j *saveJob) Drop(why error) { j.err = why }
 
+func (j *saveJob) finish(r *replica, now time.Duration) {
+	if r.stopErr == nil {
+		r.finishSave(now, j)
+	}
+}
+
 // saveProgress tracks the pending saves, and what each one makes durable.
 type saveProgress struct {
 	done    raft.SaveSeq

@@ -19,11 +19,13 @@ type jobSlots struct{ restores, snapshots, downloads, records slots }
 
 // forJob returns the slots of which a job in a jobQueue needs one, and their number. The result is nil if it needs none.
 func (s *jobSlots) forJob(j job) (*slots, int) {
-	switch j.(type) {
+	switch j := j.(type) {
 	case *restoreJob:
 		return &s.restores, restoresMax
-	case *identityJob, *emptyStateJob:
-		return &s.records, recordWritesMax
+	case *funcJob:
+		if j.smallWrite {
+			return &s.records, recordWritesMax
+		}
 	}
 	if j.Lane() == queueSnapshot {
 		return &s.snapshots, snapshotWritesMax

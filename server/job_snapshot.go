@@ -42,6 +42,8 @@ func (j *captureJob) Step() (done bool) {
 // Drop implements job.
 func (j *captureJob) Drop(why error) { j.err = why }
 
+func (j *captureJob) finish(r *replica, _ time.Duration) { r.finishCapture(j) }
+
 // writeJob writes the state captured by a captureJob to a snapshot file and makes it durable. Commands continue to be
 // executed while the job runs.
 type writeJob struct {
@@ -107,6 +109,12 @@ func (j *writeJob) Drop(why error) {
 	j.err = why
 	defer panics.Recover(func() string { return "close snapshot" }, &j.err)
 	j.closeImage()
+}
+
+func (j *writeJob) finish(r *replica, _ time.Duration) {
+	if r.stopErr == nil {
+		r.finishWrite(j)
+	}
 }
 
 // compactJob deletes the log entries and snapshots that are no longer needed.
@@ -202,6 +210,12 @@ func (j *compactJob) selectSnapshots(list []raft.SnapshotMeta) (kept, drop []raf
 
 // Drop implements job.
 func (j *compactJob) Drop(why error) { j.err = why }
+
+func (j *compactJob) finish(r *replica, now time.Duration) {
+	if r.stopErr == nil {
+		r.finishCompact(now, j)
+	}
+}
 
 func (r *replica) finishCapture(j *captureJob) {
 	if r.stopErr != nil || j.err != nil {

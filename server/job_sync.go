@@ -32,6 +32,8 @@ func (j *syncJob) Step() (done bool) {
 // Drop implements job.
 func (j *syncJob) Drop(why error) { j.err = why }
 
+func (j *syncJob) finish(r *replica, now time.Duration) { r.finishSync(now, j) }
+
 func (r *replica) finishSync(now time.Duration, j *syncJob) {
 	s := &r.snapshot
 	switch r.fail(j.err); {

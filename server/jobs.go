@@ -1,5 +1,11 @@
 package server
 
+import (
+	"time"
+
+	"github.com/oarlock/oarlock/internal/panics"
+)
+
 // job is work that a replica delegates to its caller because it may block on the disk, the network or the state
 // machine. A job does not run by itself: call Step, on any goroutine, until it returns true. Then pass the job to the
 // next replica.Turn call in inputs.Finished. Jobs in the same queue must be passed back in the order in which they
@@ -18,6 +24,23 @@ type jobMethods interface {
 	Drop(why error)
 }
 
+// replicaJob is a job as its replica sees it. The method finish cannot be in job, which other packages may implement.
+type replicaJob interface {
+	job
+	// finish handles the job's result in a turn. It also runs if the job was dropped, or if the replica has stopped.
+	finish(r *replica, now time.Duration)
+}
+
+func (r *replica) addJob(j replicaJob) { r.work.Jobs = append(r.work.Jobs, j) }
+
+func (r *replica) finishJobs(now time.Duration, finished []job) {
+	for _, j := range finished {
+		if own, ok := j.(replicaJob); ok {
+			own.finish(r, now)
+		}
+	}
+}
+
 // laneID identifies one of a replica's job queues. Jobs in the same queue must run one at a time and in order, except
 // that jobs in queueFill may run concurrently and in any order. The queues are independent of each other.
 type laneID uint8
@@ -26,12 +49,11 @@ type laneID uint8
 const (
 	// queueSave is for saveJob. Several jobs, even from different replicas, may share one PersistentLog.Save call.
 	queueSave laneID = 0
-	// queueApply is for the jobs that use the state machine: applyJob, queryJob, restoreJob, captureJob, syncJob,
-	// rollbackJob and admitJob.
+	// queueApply is for the jobs that use the state machine.
 	queueApply laneID = 1
-	// queueFill is for fillJob, and for the job that stores the time of the last backup.
+	// queueFill is for short jobs that must wait neither for commands nor for a snapshot.
 	queueFill laneID = 2
-	// queueSnapshot is for writeJob, compactJob, measureJob and identityJob.
+	// queueSnapshot is for the jobs that write or remove files. It may be busy for minutes.
 	queueSnapshot laneID = 3
 	// queueFetch is for fetchJob. A new fetchJob cancels the running job and starts once that job has stopped.
 	queueFetch laneID = 4
@@ -44,3 +66,48 @@ type jobResult struct {
 
 // Err returns the error that the job failed with, or nil.
 func (o *jobResult) Err() error { return o.err }
+
+// funcJob runs a function whose failure does not stop the replica. Use it unless a job takes several steps, is on the path
+// of commands, or changes the state machine or the log.
+type funcJob struct {
+	jobResult
+	stepTimer
+	what string // describes run in the error for a panic
+	lane laneID
+	// smallWrite is true if the job needs one of the server's many slots for records, not one of the few for snapshots.
+	smallWrite bool
+
+	run     func() error                        // called outside the turns, so it must not use the replica
+	then    func(now time.Duration, j *funcJob) // called in a turn, unless the replica has stopped
+	abandon func()                              // called instead of then; may be nil
+
+	failure error // the result of run, or its panic
+}
+
+// Lane implements job.
+func (j *funcJob) Lane() laneID { return j.lane }
+
+// Step implements job.
+func (j *funcJob) Step() (done bool) {
+	done = true
+	defer panics.Recover(func() string { return j.what }, &j.failure)
+	j.failure = j.run()
+	return done
+}
+
+// Drop implements job.
+func (j *funcJob) Drop(why error) {
+	j.err = why
+	if abandon := j.abandon; abandon != nil {
+		j.abandon = nil
+		abandon()
+	}
+}
+
+func (j *funcJob) finish(r *replica, now time.Duration) {
+	if r.fail(j.err); r.stopErr != nil {
+		j.Drop(r.stopErr)
+		return
+	}
+	j.then(now, j)
+}

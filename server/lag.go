@@ -114,7 +114,7 @@ func (r *replica) lagDeadline() time.Duration {
 }
 
 // updateLag decides whether the replica refuses reads. If it does, updateLag also refuses the reads that are in the
-// apply queue. A query that the state machine has begun may finish: it can be the reason why entries wait.
+// apply queue. A query that the state machine has begun may then: it can be the reason why entries wait.
 func (r *replica) updateLag(now time.Duration) {
 	if restoring := !r.restoring.IsZero(); restoring != r.lag.restoring {
 		r.lag.restoring, r.lag.restoringSince = restoring, now

@@ -114,10 +114,10 @@ func (r *replica) receiveLastBackup(from *raft.Message, body []byte) error {
 		return nil
 	}
 	l.storing = true
-	r.addJob(&checkJob{
-		lane: queueFill, // in the other queues, the write would delay commands or wait for a snapshot
-		run:  func() error { return l.store(records, group, m) },
-		finish: func(_ time.Duration, j *checkJob) {
+	r.addJob(&funcJob{
+		what: "write a record", lane: queueFill, // in the other queues, the write would delay commands or wait for a snapshot
+		run: func() error { return l.store(records, group, m) },
+		then: func(_ time.Duration, j *funcJob) {
 			if l.storing = false; j.failure != nil {
 				r.emitEvent(Event{Kind: EventProblem, Err: j.failure})
 			}

@@ -37,8 +37,8 @@ type identityState struct {
 	// holdUntil is when such a replica has waited long enough for responses to its first probes; 0 afterwards.
 	holdUntil time.Duration
 
-	writing bool          // an identityJob is running
-	retryAt time.Duration // when to try again after a failed identityJob; 0 if none has failed
+	writing bool          // an update of a record is running
+	retryAt time.Duration // when to try again after a failed update of a record; 0 if none has failed
 }
 
 // peerIdentity is the content of a peer's latest message.

@@ -240,14 +240,14 @@ func (r *replica) purgeSnapshots() {
 	}
 	pointer, store := c.pointer, r.shared.options.Snapshots // the copy is allocated, so not in every turn
 	c.purging = false
-	r.addJob(&checkJob{
-		lane: queueSnapshot,
+	r.addJob(&funcJob{
+		what: "remove snapshots", lane: queueSnapshot,
 		run: func() error {
 			return removeSnapshots(store, pointer.Group, func(meta raft.SnapshotMeta) bool {
 				return meta.Index < from || meta.Index == from && pointer.Index == from && !meta.Same(pointer)
 			})
 		},
-		finish: func(_ time.Duration, j *checkJob) {
+		then: func(_ time.Duration, j *funcJob) {
 			if j.failure != nil {
 				r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("cannot remove the snapshots from before entry %d: %w", from, j.failure)})
 			}

@@ -289,8 +289,6 @@ func (r *replica) peerAddresses() []raft.Member {
 	return usable
 }
 
-func (r *replica) addJob(j job) { r.work.Jobs = append(r.work.Jobs, j) }
-
 // Group returns the id of the group.
 func (r *replica) Group() raft.GroupID { return r.group.ID }
 

@@ -19,9 +19,7 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 	for i := range in.Messages {
 		r.stepMessage(now, &in.Messages[i])
 	}
-	for _, j := range in.Finished {
-		r.finishJob(now, j)
-	}
+	r.finishJobs(now, in.Finished)
 	if in.stopErr != nil {
 		r.fail(in.stopErr)
 	}
@@ -164,61 +162,4 @@ func (r *replica) checkAppend(m *raft.Message) error {
 		}
 	}
 	return nil
-}
-
-// finishJob handles the result of a finished job.
-func (r *replica) finishJob(now time.Duration, j job) {
-	switch j := j.(type) {
-	case *applyJob:
-		r.finishApply(now, j)
-	case *saveJob:
-		if r.stopErr == nil {
-			r.finishSave(now, j)
-		}
-	case *queryJob:
-		r.finishQuery(j)
-	case *rollbackJob:
-		r.finishRollback(j)
-	case *admitJob:
-		r.finishAdmission(j)
-	case *identityJob:
-		if r.stopErr == nil {
-			r.finishIdentity(now, j)
-		}
-	case *checkJob:
-		r.finishCheckJob(now, j)
-	case *syncJob:
-		r.finishSync(now, j)
-	case *captureJob:
-		r.finishCapture(j)
-	case *measureJob:
-		if r.stopErr == nil {
-			r.finishMeasure(j)
-		}
-	case *fillJob:
-		if r.stopErr == nil {
-			r.finishFill(now, j)
-		}
-	case *emptyStateJob:
-		r.snapshot.running = false
-		r.logEmptyStateFailure()
-	case *restoreJob:
-		r.logEmptyStateFailure()
-		r.startEmptyStateJob(j.recovery.Empty)
-		if r.stopErr == nil {
-			r.finishRestore(now, j)
-		}
-	case *writeJob:
-		if r.stopErr == nil {
-			r.finishWrite(j)
-		}
-	case *compactJob:
-		if r.stopErr == nil {
-			r.finishCompact(now, j)
-		}
-	case *fetchJob:
-		if r.stopErr == nil {
-			r.finishFetch(now, j)
-		}
-	}
 }

@@ -196,6 +196,8 @@ func (j *rollbackJob) Drop(why error) {
 	apply.FailCall(j.done, apply.StoppedError(why))
 }
 
+func (j *rollbackJob) finish(r *replica, _ time.Duration) { r.finishRollback(j) }
+
 func (r *replica) finishRollback(j *rollbackJob) {
 	if borrowsMachine(j.request.Step.Op) {
 		r.rollback.runningTrials--
@@ -205,30 +207,22 @@ func (r *replica) finishRollback(j *rollbackJob) {
 	}
 }
 
-// emptyStateJob stores the empty state that a replica has captured at its first start. Like a snapshot, it is written
-// while commands are executed.
-type emptyStateJob struct {
-	jobResult
-	state *apply.EmptyState
-}
-
-// Lane implements job.
-func (j *emptyStateJob) Lane() laneID { return queueSnapshot }
-
-// Step implements job.
-func (j *emptyStateJob) Step() (done bool) {
-	j.state.Store()
-	return true
-}
-
-// Drop implements job.
-func (j *emptyStateJob) Drop(error) { j.state.Close() }
-
+// startEmptyStateJob stores the empty state that a replica has captured at its first start, unless state is nil. Like a
+// snapshot, it is written while commands are executed.
 func (r *replica) startEmptyStateJob(state *apply.EmptyState) {
-	if state != nil {
-		r.snapshot.running = true // a state machine never has two open snapshots
-		r.addJob(&emptyStateJob{state: state})
+	if state == nil {
+		return
 	}
+	r.snapshot.running = true // a state machine never has two open snapshots
+	r.addJob(&funcJob{
+		what: "store the empty state", lane: queueSnapshot, smallWrite: true, abandon: state.Close,
+		run: func() error { state.Store(); return nil },
+		then: func(_ time.Duration, j *funcJob) {
+			r.snapshot.running = false
+			r.fail(j.failure)
+			r.logEmptyStateFailure()
+		},
+	})
 }
 
 func (r *replica) logEmptyStateFailure() {

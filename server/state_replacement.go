@@ -210,7 +210,7 @@ func (r *replica) saveState(under raft.GroupID, finish func(now time.Duration, i
 	c, applier, log := &r.checks, r.applier, r.shared.options.Log
 	write := &writeJob{ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.space}
 	abandon := func() { write.Drop(ErrClosed) }
-	writing := &checkJob{lane: queueSnapshot, abandon: abandon, finish: func(now time.Duration, j *checkJob) {
+	writing := &funcJob{what: "save the state", lane: queueSnapshot, abandon: abandon, then: func(now time.Duration, j *funcJob) {
 		c.saving = false
 		finish(now, write.meta.Index, j.failure)
 	}}
@@ -235,15 +235,15 @@ func (r *replica) saveState(under raft.GroupID, finish func(now time.Duration, i
 		return errors.Join(write.err, write.retryableErr)
 	}
 	c.saving = true
-	r.addJob(&checkJob{
-		lane: queueApply, abandon: abandon,
+	r.addJob(&funcJob{
+		what: "capture the state", lane: queueApply, abandon: abandon,
 		run: func() (err error) {
 			write.image, err = capture()
 			return err
 		},
-		finish: func(now time.Duration, j *checkJob) {
+		then: func(now time.Duration, j *funcJob) {
 			if j.failure != nil {
-				writing.finish(now, j)
+				writing.then(now, j)
 				return
 			}
 			r.addJob(writing)

@@ -163,7 +163,7 @@ func (r *replica) stepTime(j replicacore.Job) time.Duration {
 	d := r.stepDelay(j)
 	if timed, ok := j.(interface{ Took(time.Duration) }); ok {
 		timed.Took(d)
-		if w := r.host.world; d > w.plan.StepMax && j.Lane() == replicacore.LaneApply && sprintf("%T", j) == "*server.checkJob" {
+		if w := r.host.world; d > w.plan.StepMax && j.Lane() == replicacore.LaneApply && sprintf("%T", j) == "*server.funcJob" {
 			w.hashesPausedUntil = max(w.hashesPausedUntil, w.now+d+snapshotHashPauseMax*d)
 		}
 	}
