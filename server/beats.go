@@ -1,7 +1,6 @@
 package server
 
 import (
-	"fmt"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -104,10 +103,9 @@ func (s *Server) abandonStalledGroups(now time.Duration) {
 	}
 }
 
-func (s *Server) handleBeat(m *raft.Message) {
-	if _, err := s.shared.ReceiveBeat(s.clock.Now(), m); err != nil {
-		s.hub.publish([]Event{{Kind: EventDropped, Server: m.From, Err: fmt.Errorf("notice with topic %d: %w", topicBeat, err)}})
-	}
+func (s *Server) receiveBeat(m *raft.Message) error {
+	_, err := s.shared.ReceiveBeat(s.clock.Now(), m)
 	s.profiles.Offer(m)
 	s.wakeDueGroups()
+	return err
 }

@@ -429,5 +429,5 @@ func (r *replica) setCheckProblem(topic string, problem error) bool {
 	if problem != nil {
 		problem = fmt.Errorf("group %d: %w", r.group.ID, problem)
 	}
-	return r.shared.problems.set(fmt.Sprintf("checks of group %d: %s", r.group.ID, topic), problem)
+	return r.setProblem(fmt.Sprintf("checks of group %d: %s", r.group.ID, topic), problem)
 }

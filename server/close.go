@@ -267,5 +267,5 @@ func (s *Server) isStopping() bool {
 	t := &s.shared.problems
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.byName[stoppingProblem] != nil
+	return t.byName[stoppingProblem].err != nil
 }

@@ -290,12 +290,12 @@ func (r *replica) reportReadOnly() {
 	r.space.readOnly = now
 	name := fmt.Sprintf("read-only %d", r.group.ID)
 	if !now {
-		r.shared.problems.set(name, nil)
+		r.setProblem(name, nil)
 		r.emitEvent(Event{Kind: EventProblem, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
 		return
 	}
 	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, r.describeFullServers())
-	r.shared.problems.set(name, why)
+	r.setProblem(name, why)
 	r.emitEvent(Event{Kind: EventProblem, Err: why})
 }
 
@@ -313,5 +313,5 @@ func (r *replica) setSnapshotProblem(err error) {
 	} else if err != nil {
 		err = fmt.Errorf("group %d has no new snapshot, so its log grows: %w", r.group.ID, err)
 	}
-	r.shared.problems.set(fmt.Sprintf("snapshot %d", r.group.ID), err)
+	r.setProblem(fmt.Sprintf("snapshot %d", r.group.ID), err)
 }

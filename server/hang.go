@@ -44,7 +44,7 @@ func (r *replica) reportHang(now time.Duration) {
 	duration := now - h.Since
 	r.backlog.nextReportAt = now + min(duration, hangReportIntervalMax)
 	text := r.hangError(h, duration)
-	r.shared.problems.set(r.hangProblemName(), text)
+	r.setProblem(r.hangProblemName(), text)
 	r.emitEvent(Event{Kind: EventSlowApply, Index: h.Next, Elapsed: duration, Err: text})
 }
 
@@ -53,7 +53,7 @@ func (r *replica) clearHang() {
 	r.backlog.callsFailed = false
 	if r.backlog.nextReportAt != 0 {
 		r.backlog.nextReportAt = 0
-		r.shared.problems.set(r.hangProblemName(), nil)
+		r.setProblem(r.hangProblemName(), nil)
 	}
 }
 

@@ -20,7 +20,7 @@ func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identit
 	state = identityState{program: appname.Of(g.StateMachine), configured: s.configuredPeers()}
 	record, err := appname.Read(s.options.Snapshots, g.ID)
 	if errors.Is(err, persistentlog.ErrDamaged) {
-		s.problems.set(recordProblem(g.ID), fmt.Errorf("%w; the server records the application's name again when the other members report it", err))
+		s.problems.setForGroup(g.ID, recordProblem(g.ID), fmt.Errorf("%w; the server records the application's name again when the other members report it", err))
 	} else if err != nil {
 		return state, err
 	}
@@ -159,7 +159,7 @@ func (r *replica) finishRecordUpdate(now time.Duration, record *appname.Record, 
 	default:
 		s.restoredAlone = false
 	}
-	if r.shared.problems.set(recordProblem(r.group.ID), problem) {
+	if r.setProblem(recordProblem(r.group.ID), problem) {
 		r.emitEvent(Event{Kind: EventProblem, Err: problem})
 	}
 }

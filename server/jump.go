@@ -130,7 +130,7 @@ func (r *replica) installJump(now time.Duration, w *jumpWork) bool {
 	if w.machineErr != nil {
 		err := fmt.Errorf("group %d continues at the index of its backup, because its state machine cannot take a snapshot: "+
 			"do not use indexes as fencing tokens until you have restored the group again from a new backup: %w", w.group, w.machineErr)
-		r.shared.problems.set(fmt.Sprintf("jump %d", w.group), err)
+		r.setProblem(fmt.Sprintf("jump %d", w.group), err)
 		r.emitEvent(Event{Kind: EventProblem, Err: err})
 		return false
 	}

@@ -2,7 +2,6 @@ package server
 
 import (
 	"fmt"
-	"time"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
@@ -20,13 +19,31 @@ const (
 	topicCheck          noticeTopic = 8  // a wire.CheckNotice
 	topicProbe          noticeTopic = 16 // no value and no handler; only the sender's history and application matter
 	topicLastBackup     noticeTopic = 24 // a backupMark
-	topicSurvey         noticeTopic = 32 // a wire.SurveyRequest; the server handles it, not the replica
-	topicReport         noticeTopic = 33 // a wire.SurveyResponse; likewise
+	topicSurvey         noticeTopic = 32 // a wire.SurveyRequest
+	topicReport         noticeTopic = 33 // a wire.SurveyResponse
 	topicCommitRequest  noticeTopic = 34 // no value; asks the leader for topicCommit
 	topicCommit         noticeTopic = 35 // a commitNotice
-	topicProfile        noticeTopic = 40 // a profiles.Notice; likewise
-	topicBeat           noticeTopic = 48 // a wire.Beat; the server handles it
+	topicProfile        noticeTopic = 40 // a profiles.Notice
+	topicBeat           noticeTopic = 48 // a wire.Beat
 )
+
+// replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.
+var replicaNotices = map[noticeTopic]func(r *replica, m *raft.Message, body []byte) error{
+	topicProgramRequest: func(r *replica, m *raft.Message, _ []byte) error { r.sendProgramReport(senderOf(m)); return nil },
+	topicProgram:        func(r *replica, m *raft.Message, b []byte) error { return r.receiveProgramReport(r.now, m, b) },
+	topicCheck:          func(r *replica, m *raft.Message, b []byte) error { return r.receiveCheckNotice(r.now, m, b) },
+	topicLastBackup:     func(r *replica, m *raft.Message, b []byte) error { return r.receiveLastBackup(m, b) },
+	topicCommitRequest:  func(r *replica, m *raft.Message, _ []byte) error { r.receiveCommitRequest(r.now, m); return nil },
+	topicCommit:         func(r *replica, m *raft.Message, b []byte) error { return r.receiveCommitNotice(m, b) },
+}
+
+// serverNotices has the handlers that run when a notice arrives, even if its group is not open.
+var serverNotices = map[noticeTopic]func(s *Server, m *raft.Message) error{
+	topicSurvey:  (*Server).answerSurvey,
+	topicReport:  (*Server).receiveReport,
+	topicProfile: func(s *Server, m *raft.Message) error { return s.profiles.Receive(m, m.Notice[1:]) },
+	topicBeat:    (*Server).receiveBeat,
+}
 
 // sendNotice sends a notice to the server with the id and the store of `to`.
 func (r *replica) sendNotice(to raft.Member, topic noticeTopic, value any) {
@@ -49,28 +66,41 @@ func newNotice(group raft.GroupID, from raft.ServerID, to raft.Member, topic not
 }
 
 // handleNotice passes a notice to the handler of its topic.
-func (r *replica) handleNotice(now time.Duration, m *raft.Message) {
+func (r *replica) handleNotice(m *raft.Message) {
 	if len(m.Notice) == 0 || m.To != r.shared.identity.Server || m.Group != r.group.ID {
 		return
 	}
-	var err error
-	switch topic, body := noticeTopic(m.Notice[0]), m.Notice[1:]; topic {
-	case topicProgramRequest:
-		r.sendProgramReport(senderOf(m))
-	case topicProgram:
-		err = r.receiveProgramReport(now, m, body)
-	case topicLastBackup:
-		err = r.receiveLastBackup(m, body)
-	case topicCommitRequest:
-		r.receiveCommitRequest(now, m)
-	case topicCommit:
-		err = r.receiveCommitNotice(m, body)
-	case topicCheck:
-		err = r.receiveCheckNotice(now, m, body)
+	if handle := replicaNotices[topicOf(m)]; handle != nil {
+		if err := handle(r, m, m.Notice[1:]); err != nil {
+			r.emitEvent(droppedNotice(m, err))
+		}
 	}
-	if err != nil {
-		r.emitEvent(Event{Kind: EventDropped, Server: m.From, Err: fmt.Errorf("notice with topic %d: %w", m.Notice[0], err)})
+}
+
+// handleNotice reports whether a message is a notice for the server itself, and handles it if it is.
+func (s *Server) handleNotice(m *raft.Message) bool {
+	if m.Type != raft.MessageNotice {
+		return false
 	}
+	handle := serverNotices[topicOf(m)]
+	if handle != nil && m.To == s.shared.identity.Server {
+		if err := handle(s, m); err != nil {
+			s.hub.publish([]Event{droppedNotice(m, err)})
+		}
+	}
+	return handle != nil
+}
+
+// topicOf returns the topic of a notice, or 0 for any other message.
+func topicOf(m *raft.Message) noticeTopic {
+	if m.Type != raft.MessageNotice || len(m.Notice) == 0 {
+		return 0
+	}
+	return noticeTopic(m.Notice[0])
+}
+
+func droppedNotice(m *raft.Message, why error) Event {
+	return Event{Kind: EventDropped, Group: m.Group, Server: m.From, Err: fmt.Errorf("notice with topic %d: %w", topicOf(m), why)}
 }
 
 // senderOf returns the id and the store of a message's sender.

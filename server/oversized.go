@@ -55,7 +55,7 @@ func (r *replica) checkOversized(now time.Duration, j *fillJob) {
 	err := fmt.Errorf("server %d does not accept entry %d of group %d: its block of %d bytes was written under higher limits and "+
 		"exceeds sizes.block_bytes_max (%d); the leader sends a snapshot instead once the entry is committed; if this problem "+
 		"remains, raise sizes.block_bytes_max and sizes.frame_bytes_max on all servers", peer, last, r.group.ID, j.blocks[0].Size(), limit)
-	if r.shared.problems.set(r.oversizedProblemName(peer), err) {
+	if r.setProblem(r.oversizedProblemName(peer), err) {
 		r.emitEvent(Event{Kind: EventProblem, Server: peer, Index: last, Err: err})
 	}
 	if r.snapshot.newestIndex >= last {
@@ -76,7 +76,7 @@ func (r *replica) clearOversized() {
 		behind := slices.ContainsFunc(followers, func(p raft.ProgressStatus) bool { return p.ID == peer && p.Match < send.last })
 		if !behind || r.role != raft.RoleLeader || r.stopErr != nil {
 			delete(r.oversized.stalled, peer)
-			r.shared.problems.set(r.oversizedProblemName(peer), nil)
+			r.setProblem(r.oversizedProblemName(peer), nil)
 		}
 	}
 }

@@ -158,7 +158,7 @@ func (r *replica) setConflict(p *peerIdentity, conflict error) {
 		r.identity.conflicts++
 	}
 	p.conflict = conflict
-	if r.shared.problems.set(fmt.Sprintf("group %d conflict %d %s", r.group.ID, p.id, p.store), conflict) {
+	if r.setProblem(fmt.Sprintf("group %d conflict %d %s", r.group.ID, p.id, p.store), conflict) {
 		r.emitEvent(Event{Kind: EventProblem, Server: p.id, Err: conflict})
 	}
 }

@@ -3,7 +3,6 @@ package server
 import (
 	"fmt"
 	"maps"
-	"regexp"
 	"slices"
 	"sync"
 	"time"
@@ -15,38 +14,46 @@ import (
 	"github.com/oarlock/oarlock/transport"
 )
 
+// listedProblem is an entry of a problemSet.
+type listedProblem struct {
+	err   error
+	group raft.GroupID // the problem ends when this group is closed; 0 if it belongs to the server
+}
+
 // problemSet holds the problems of a server that an operator must solve, by name. All replicas share it.
 type problemSet struct {
 	mu     sync.Mutex
-	byName map[string]error
+	byName map[string]listedProblem
 	detect func() []string // finds further problems on demand; set before the first use, and may be nil
 }
 
 // set records a problem, or removes it if the error is nil. It reports whether the problem is new or its message has
 // changed.
-func (t *problemSet) set(name string, problem error) bool {
+func (t *problemSet) set(name string, problem error) bool { return t.setForGroup(0, name, problem) }
+
+// setForGroup is like set, for a problem that ends when a group is closed. The name must contain the group's id.
+func (t *problemSet) setForGroup(group raft.GroupID, name string, problem error) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if problem == nil {
 		delete(t.byName, name)
 		return false
 	}
-	if old := t.byName[name]; old != nil && old.Error() == problem.Error() {
+	if old := t.byName[name].err; old != nil && old.Error() == problem.Error() {
 		return false
 	}
 	if t.byName == nil {
-		t.byName = make(map[string]error)
+		t.byName = make(map[string]listedProblem)
 	}
-	t.byName[name] = problem
+	t.byName[name] = listedProblem{problem, group}
 	return true
 }
 
 // clearGroup removes the problems of a group that was closed.
 func (t *problemSet) clearGroup(id raft.GroupID) {
-	own := regexp.MustCompile(fmt.Sprintf(`^(group|checks of group|schema of group|read-only|snapshot|jump) %d\b`, id))
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	maps.DeleteFunc(t.byName, func(name string, _ error) bool { return own.MatchString(name) })
+	maps.DeleteFunc(t.byName, func(_ string, p listedProblem) bool { return p.group == id })
 }
 
 // problemsListedMax keeps a status small if a problem hits each of thousands of groups.
@@ -63,9 +70,15 @@ func (t *problemSet) messages() (all []string) {
 		if len(all) == problemsListedMax {
 			return append(all, fmt.Sprintf("%d more problems are not listed", len(t.byName)-len(all)))
 		}
-		all = append(all, t.byName[name].Error())
+		all = append(all, t.byName[name].err.Error())
 	}
 	return all
+}
+
+// setProblem lists a problem of this replica in the server's status, or removes it if the error is nil. It reports whether
+// the problem is new or has changed. The name must contain the group's id.
+func (r *replica) setProblem(name string, problem error) bool {
+	return r.shared.problems.setForGroup(r.group.ID, name, problem)
 }
 
 // SetProblem reports an ongoing problem that the server cannot detect on its own, such as an expiring certificate.

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -41,20 +40,6 @@ func (s *Server) clientProfiles(groups []wire.ClientGroup) (list []wire.ClientPr
 		list = append(list, wire.ClientProfile{ID: uint64(id), Profile: found[id]})
 	}
 	return list
-}
-
-func isProfileNotice(m *raft.Message) bool {
-	return m.Type == raft.MessageNotice && len(m.Notice) > 0 && noticeTopic(m.Notice[0]) == topicProfile
-}
-
-func (s *Server) handleProfileNotice(m *raft.Message) {
-	if m.To != s.shared.identity.Server {
-		return
-	}
-	if err := s.profiles.Receive(m, m.Notice[1:]); err != nil {
-		err = fmt.Errorf("notice with topic %d: %w", m.Notice[0], err)
-		s.hub.publish([]Event{{Kind: EventDropped, Group: m.Group, Server: m.From, Err: err}})
-	}
 }
 
 // profileHost adapts a Server to profiles.Host.

@@ -302,7 +302,7 @@ func (s *shared) TickLinks(now time.Duration, write uint64) (sends []raft.Messag
 
 // ReceiveBeat reports whether m is a beat, and handles it if it is. The error is for a malformed one.
 func (s *shared) ReceiveBeat(now time.Duration, m *raft.Message) (bool, error) {
-	if !isBeat(m) {
+	if topicOf(m) != topicBeat {
 		return false, nil
 	}
 	if m.To != s.identity.Server || !s.links.Active() {
@@ -313,10 +313,6 @@ func (s *shared) ReceiveBeat(now time.Duration, m *raft.Message) (bool, error) {
 		return true, err
 	}
 	return true, s.links.Receive(now, links.Peer{ID: m.From, Store: m.FromStore}, beat)
-}
-
-func isBeat(m *raft.Message) bool {
-	return m.Type == raft.MessageNotice && len(m.Notice) > 0 && noticeTopic(m.Notice[0]) == topicBeat
 }
 
 // LinksActive reports whether the server has several running replicas, and therefore needs beats.

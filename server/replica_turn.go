@@ -116,7 +116,7 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 		return
 	}
 	if m.Type == raft.MessageNotice {
-		r.handleNotice(now, m)
+		r.handleNotice(m)
 		return
 	}
 	if !r.exchangeReports(now, m) || r.noteMessageForChecks(now, m) {

@@ -288,16 +288,7 @@ func (s *Server) Receive(messages []raft.Message) {
 	offered := false
 	s.prefetchInboxes(messages)
 	for i := range messages {
-		if isBeat(&messages[i]) {
-			s.handleBeat(&messages[i])
-			continue
-		}
-		if isSurveyNotice(&messages[i]) {
-			s.handleSurveyNotice(&messages[i])
-			continue
-		}
-		if isProfileNotice(&messages[i]) {
-			s.handleProfileNotice(&messages[i])
+		if s.handleNotice(&messages[i]) {
 			continue
 		}
 		g := s.group(messages[i].Group)

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -126,26 +125,6 @@ func (s *Server) appendNotice(to []raft.Message, group raft.GroupID, peer raft.M
 		return to
 	}
 	return append(to, m)
-}
-
-func isSurveyNotice(m *raft.Message) bool {
-	return m.Type == raft.MessageNotice && len(m.Notice) > 0 &&
-		(noticeTopic(m.Notice[0]) == topicSurvey || noticeTopic(m.Notice[0]) == topicReport)
-}
-
-// handleSurveyNotice answers a request, or passes a response to its survey.
-func (s *Server) handleSurveyNotice(m *raft.Message) {
-	if m.To != s.shared.identity.Server {
-		return
-	}
-	handle := s.receiveReport
-	if noticeTopic(m.Notice[0]) == topicSurvey {
-		handle = s.answerSurvey
-	}
-	if err := handle(m); err != nil {
-		err = fmt.Errorf("notice with topic %d: %w", m.Notice[0], err)
-		s.hub.publish([]Event{{Kind: EventDropped, Group: m.Group, Server: m.From, Err: err}})
-	}
 }
 
 func (s *Server) answerSurvey(m *raft.Message) error {

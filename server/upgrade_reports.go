@@ -52,7 +52,7 @@ func (r *replica) ownReport(initial bool) programReport {
 	size := len(wire.AppendRules(nil, wire.Rules{Schema: p.Schema}))
 	if limit := min(statemachine.SchemaBytesMax, r.shared.options.CommandBytesMax); p.Schema != nil && size > limit {
 		report.Schema = nil
-		r.shared.problems.set(fmt.Sprintf("schema of group %d", r.group.ID), fmt.Errorf(
+		r.setProblem(fmt.Sprintf("schema of group %d", r.group.ID), fmt.Errorf(
 			"the schema of group %d has %d bytes, but at most %d fit into an entry, so new fields and methods are not activated: "+
 				"use fewer types, or raise sizes.command_bytes_max if it is below 1 MiB", r.group.ID, size, limit))
 	}
