@@ -21,18 +21,18 @@ func (s *shared) checkAddress(address string) error {
 // withUsableAddress returns m with an address that the transport accepts. If the member's own address is unusable, the
 // result has the address from this server's configuration. If that is unusable too, m is returned unchanged. The method
 // is safe for concurrent use.
-func (r *replica) withUsableAddress(m raft.Member) raft.Member {
-	if r.shared.checkAddress(m.Address) == nil {
+func (s *shared) withUsableAddress(m raft.Member, founders []raft.Member) raft.Member {
+	if s.checkAddress(m.Address) == nil {
 		return m
 	}
-	own := []string{r.shared.options.Addresses[m.ID]}
-	for _, f := range r.group.Founders {
+	own := []string{s.options.Addresses[m.ID]}
+	for _, f := range founders {
 		if f.ID == m.ID {
 			own = append(own, f.Address)
 		}
 	}
 	for _, address := range own {
-		if address != "" && r.shared.checkAddress(address) == nil {
+		if address != "" && s.checkAddress(address) == nil {
 			m.Address = address
 			break
 		}
@@ -44,7 +44,7 @@ func (r *replica) withUsableAddress(m raft.Member) raft.Member {
 // then the one in this server's configuration. Either can be stale, because a server may have moved before the group
 // recorded it, or the configuration may be old. The transport keeps trying all of them.
 func (r *replica) candidateAddresses(m raft.Member) []raft.Member {
-	places, own := []raft.Member{r.withUsableAddress(m)}, r.shared.options.Addresses[m.ID]
+	places, own := []raft.Member{r.shared.withUsableAddress(m, r.group.Founders)}, r.shared.options.Addresses[m.ID]
 	if own != "" && own != places[0].Address && r.shared.checkAddress(own) == nil {
 		m.Address = own
 		places = append(places, m)
@@ -66,7 +66,7 @@ func (s *Server) connectedAddresses() map[raft.ServerID]string {
 
 // redirectTo returns an error that sends a client to the member m.
 func (r *replica) redirectTo(m raft.Member) error {
-	return &NotLeaderError{Leader: m.ID, Address: r.withUsableAddress(m).Address}
+	return &NotLeaderError{Leader: m.ID, Address: r.shared.withUsableAddress(m, r.group.Founders).Address}
 }
 
 // checkChangeAddresses returns an error if a change gives a member an unusable or duplicate address. The Node checks

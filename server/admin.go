@@ -88,7 +88,7 @@ func (s *Server) SubmitMembers(group raft.GroupID, done Completion) {
 		done.Complete(nil, err)
 		return
 	}
-	s.submitBarrierForClient(group, g.replica.MembersAfter(done))
+	s.submitBarrierForClient(group, g.replica.membersAfter(done))
 }
 
 // MembersAfter returns a Completion to pass to inputs.Barrier. When the barrier completes, done receives the committed

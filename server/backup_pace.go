@@ -58,7 +58,7 @@ func (s *Server) isBusy() bool {
 }
 
 // pause makes up for work that began at the given time. It returns early if the server becomes idle, if the replica
-// stops, or if urgent returns true. urgent is called with turnMu held.
+// stops, or if urgent returns true.
 func (g *group) pause(began, worked time.Duration, urgent func() bool) {
 	s, p := g.s, &g.s.backupPacer
 	if !g.needsPause(urgent) {
@@ -75,14 +75,7 @@ func (g *group) pause(began, worked time.Duration, urgent func() bool) {
 	}
 }
 
-func (g *group) needsPause(urgent func() bool) bool {
-	if !g.s.isBusy() {
-		return false
-	}
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	return !urgent()
-}
+func (g *group) needsPause(urgent func() bool) bool { return g.s.isBusy() && !urgent() }
 
 // sleep waits for d. It returns false if the replica stops first.
 func (g *group) sleep(d time.Duration) bool {
@@ -97,8 +90,8 @@ func (g *group) sleep(d time.Duration) bool {
 }
 
 // logBytesPerSnapshot is the growth of the log that forces a snapshot.
-func (r *replica) logBytesPerSnapshot() int64 {
-	return max(r.group.SnapshotLogBytes, r.group.SnapshotKeepBytes)
+func (g *GroupOptions) logBytesPerSnapshot() int64 {
+	return max(g.SnapshotLogBytes, g.SnapshotKeepBytes)
 }
 
 // pacedCall is the Completion of a call that requests a snapshot for a paced backup.
@@ -112,7 +105,7 @@ func allPaced(calls []Completion) bool {
 // backup depends on it. By the time that the log is the reason, the job has replaced two regular snapshots.
 func (r *replica) needsSnapshotQueue() bool {
 	s := &r.snapshot
-	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
+	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
 		r.fetch != nil || !r.restoring.IsZero() || r.isUploading() || r.holdsSnapshots() ||
 		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && r.snapshotsOnDemand()
 }
@@ -235,21 +228,20 @@ type readPace struct {
 func (g *group) newReadPace(b *openBackup) *readPace {
 	p := &readPace{g: g, clientCredit: clientWorkMax}
 	if b.next <= b.last {
-		g.turnMu.Lock()
-		defer g.turnMu.Unlock()
-		p.urgentAt = g.replica.snapshot.logSizes.totalBytes + min(g.replica.logBytesPerSnapshot(), 1<<62)
+		p.urgentAt = g.replica.logState().appendedBytes + min(g.replica.options.logBytesPerSnapshot(), 1<<62)
 	}
 	return p
 }
 
 // produce pauses for the previous part and for the client's handling of it, and then calls next.
 func (p *readPace) produce(next func()) {
-	clock, r := p.g.s.clock, p.g.replica
+	clock := p.g.s.clock
 	if p.began != 0 {
 		client := min(clock.Now()-p.ended, p.clientCredit)
 		p.clientCredit = min(p.clientCredit-client+clientWorkPerPart, clientWorkMax)
 		p.g.pause(p.began, p.ended-p.began+client, func() bool {
-			return p.urgentAt != 0 && (r.snapshot.logSizes.totalBytes >= p.urgentAt || r.space.Low || r.space.Full)
+			log := p.g.replica.logState()
+			return p.urgentAt != 0 && (log.appendedBytes >= p.urgentAt || log.lacksSpace)
 		})
 	}
 	p.began = clock.Now()

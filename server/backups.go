@@ -196,7 +196,7 @@ func (s *Server) beginHistoryBackup(g *group, last raft.Index, began time.Time) 
 	if err := s.awaitSaved(g, last, savedWaitMax); err != nil {
 		return nil, err
 	}
-	b := &openBackup{group: g.id, began: began, hold: g.holdLog()}
+	b := &openBackup{group: g.id, began: began, hold: g.replica.holdLog()}
 	defer func() {
 		if b.writer == nil {
 			b.Close()
@@ -224,7 +224,7 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moment
 	}
 	id := s.shared.identity
 	info := backup.Info{Cluster: id.Cluster, Server: id.Server, Taken: b.began, Snapshot: meta, Last: b.last, Moments: moments}
-	info.Application, info.Version = apply.Application(g.replica.group.StateMachine)
+	info.Application, info.Version = apply.Application(g.replica.options.StateMachine)
 	info.Unnamed, info.History = info.Application == "", g.status().History
 	b.log, b.copyBuffer = s.options.Log, make([]byte, backupPieceBytes)
 	b.writer, err = backup.NewWriter(&b.written, info)
@@ -242,7 +242,7 @@ func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (met
 		if len(list) == 0 || list[0].Index < applied {
 			return meta, nil, errors.Join(fmt.Errorf("%w: %w", ErrBackup, errNoBackupSnapshot), listErr)
 		}
-		if err := g.replica.CheckServable(list[0].Index); err != nil {
+		if err := g.replica.checkServable(list[0].Index); err != nil {
 			return meta, nil, fmt.Errorf("%w: %w", ErrBackup, err)
 		}
 		if file, err = s.options.Snapshots.Open(list[0], 0); !errors.Is(err, persistentlog.ErrNoSnapshot) {

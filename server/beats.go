@@ -23,8 +23,8 @@ type watchedTurn struct {
 }
 
 // afterTurn starts the loop once the server has several groups, and schedules the turns that the links ask for.
-func (s *Server) afterTurn(g *group) {
-	g.quiet.Store(g.replica.quiet.bonded)
+func (s *Server) afterTurn(g *group, quiet bool) {
+	g.quiet.Store(quiet)
 	g.turns.Add(1)
 	if b := &s.beats; s.shared.LinksActive() && !b.started.Load() && !b.started.Swap(true) {
 		s.pool.run(s.runBeats)
@@ -35,8 +35,7 @@ func (s *Server) afterTurn(g *group) {
 func (s *Server) wakeDueGroups() {
 	for _, id := range s.shared.DueGroups() {
 		if g := s.group(id); g != nil {
-			g.deadlineDue.Store(true) // a turn without inputs runs only if it is due
-			g.wake()
+			g.requestTurn()
 		}
 	}
 }
@@ -93,7 +92,7 @@ func (s *Server) abandonStalledGroups(now time.Duration) {
 			delete(b.watched, g)
 		case seen.since == 0 || turns != seen.turns:
 			b.watched[g] = watchedTurn{turns: turns, since: now}
-		case now-seen.since >= g.replica.group.ElectionTimeoutMin:
+		case now-seen.since >= g.replica.options.ElectionTimeoutMin:
 			s.shared.links.Abandon(g.id)
 			delete(b.watched, g)
 		}

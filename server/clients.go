@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/clients"
@@ -198,12 +197,7 @@ func (b clientBackend) Limits(id raft.GroupID) raft.GroupLimits {
 	if g == nil {
 		return raft.GroupLimits{}
 	}
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	if g.replica.bootstrap == nil {
-		return raft.GroupLimits{}
-	}
-	return apply.LimitsWithDefaults(g.replica.bootstrap.Limits)
+	return g.replica.limits()
 }
 
 func (b clientBackend) Status(id raft.GroupID) (wire.ClientStatus, error) {
@@ -247,7 +241,7 @@ func (b clientBackend) clientGroup(of *group, connected map[raft.ServerID]string
 	id, st := of.id, of.status()
 	leader, _ := st.Membership.Member(st.Leader)
 	if leader.ID = st.Leader; leader.ID != 0 {
-		leader = of.replica.withUsableAddress(leader)
+		leader = b.shared.withUsableAddress(leader, of.replica.options.Founders)
 	}
 	g := wire.ClientGroup{
 		Group: uint64(id), Role: st.Role.String(), Term: uint64(st.Term), Leader: uint64(st.Leader),

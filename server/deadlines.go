@@ -93,8 +93,7 @@ func (a *deadlineTimer) wakeDueGroups() time.Duration {
 		heap.Pop(&a.heap)
 		g.inHeap = false
 		if g.deadline <= now {
-			g.deadlineDue.Store(true)
-			g.wake()
+			g.requestTurn()
 		}
 	}
 	a.wakeAt = raft.Never

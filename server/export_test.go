@@ -19,4 +19,6 @@ func CountTurns(s *Server) (n uint64) {
 }
 
 // HoldLog keeps a group's log as a backup with history does.
-func HoldLog(s *Server, id raft.GroupID) (release func()) { return s.group(id).holdLog().release }
+func HoldLog(s *Server, id raft.GroupID) (release func()) {
+	return s.group(id).replica.holdLog().release
+}

@@ -137,7 +137,7 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 		case from < view.First:
 			return &feed.GoneError{First: uint64(view.First)}
 		case request.From == feed.Now:
-			use(&wire.FeedBatch{Next: uint64(view.Next), Chain: g.chainBefore(view.Next)})
+			use(&wire.FeedBatch{Next: uint64(view.Next), Chain: g.replica.chainBefore(view.Next)})
 			return nil
 		case request.Chain != 0:
 			return wire.HistoryLostError(from-1, view.Next-1)
@@ -153,24 +153,11 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 // viewFeed returns the range of the feed. If the caller is to wait for the entry from, it also returns a channel that is
 // closed when the caller should look again. No turn can fall between the two.
 func (g *group) viewFeed(from raft.Index, wait bool) (view apply.FeedView, changed <-chan struct{}, err error) {
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	r := g.replica
-	if view, err = r.viewFeed(from); err != nil || from != view.Next || !wait {
-		return view, nil, err
+	view, changed, needsTurn, err := g.replica.watchFeed(from, wait)
+	if needsTurn {
+		g.requestTurn()
 	}
-	if err := r.waitingRefusal(r.now); err != nil {
-		return view, nil, err
-	}
-	if !r.hasFeedReaders() { // the latest turn did not reckon with a reader
-		g.deadlineDue.Store(true)
-		g.wake()
-	}
-	w := &r.feedWaiters
-	if w.changed == nil {
-		w.changed, w.next = make(chan struct{}), from
-	}
-	return view, w.changed, nil
+	return view, changed, err
 }
 
 func awaitFeedChange(ctx context.Context, changed <-chan struct{}) error {
@@ -180,18 +167,6 @@ func awaitFeedChange(ctx context.Context, changed <-chan struct{}) error {
 	case <-ctx.Done():
 		return fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
 	}
-}
-
-// chainBefore returns the chain hash after the entry before index, or 0 if the tail does not have it.
-func (g *group) chainBefore(index raft.Index) uint64 {
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	t := &g.replica.tail
-	if index == t.Next {
-		return t.Chain
-	}
-	chain, _, _ := t.ChainBefore(index)
-	return chain
 }
 
 // readFeedBatch reads executed entries. It holds the turn's lock only to copy references to cached blocks.
@@ -206,7 +181,7 @@ func (g *group) readFeedBatch(ctx context.Context, from raft.Index, chain uint64
 		}
 	}
 	defer func() { <-g.s.feeds.reading }()
-	read, err := g.planFeedRead(from)
+	read, err := g.replica.planFeedRead(from)
 	if err != nil {
 		return err
 	}
@@ -215,10 +190,4 @@ func (g *group) readFeedBatch(ctx context.Context, from raft.Index, chain uint64
 		use(&batch)
 	}
 	return err
-}
-
-func (g *group) planFeedRead(from raft.Index) (*feedRead, error) {
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	return g.replica.planFeedRead(from)
 }

@@ -1,13 +1,11 @@
 package server
 
 import (
-	"fmt"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/internal/panics"
+	"github.com/oarlock/oarlock/internal/system/prefetch"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -26,9 +24,7 @@ type group struct {
 	turns          atomic.Uint64
 	lazy           lazyInputs
 	callers        concurrencyTracker
-	replica        *replica
-	node           *raft.Node
-	turnMu         sync.Mutex // held during a turn, and while the status is read
+	replica        replicaView
 	applyQueue     jobQueue
 	snapshotQueue  jobQueue
 	snapshotCounts snapshotQueueCounts
@@ -82,6 +78,12 @@ func (g *group) wake() {
 	}
 }
 
+// requestTurn schedules a turn that runs even if the group has no input.
+func (g *group) requestTurn() {
+	g.deadlineDue.Store(true)
+	g.wake()
+}
+
 // runInline runs a turn on the caller's goroutine if the group is idle, and otherwise schedules one. A turn never
 // blocks, so a goroutine that delivers a message or a finished save can run the turn itself, which avoids waking a
 // worker. The caller must hold no lock and must not be in a turn.
@@ -101,7 +103,7 @@ func (g *group) runInline() {
 // itself, which avoids a wake-up. With concurrent callers a worker runs it, so that requests arriving meanwhile share
 // the turn.
 func (g *group) runForBlockedCaller() {
-	b := &g.replica.bounds
+	b := g.replica.bounds
 	if !g.callers.hasConcurrentCallers() && b.uncommitted.bytes.Load() == 0 && b.unapplied.bytes.Load() == 0 {
 		g.runInline()
 		return
@@ -122,9 +124,9 @@ func (g *group) run() {
 }
 
 func (g *group) runTurn() {
-	several := g.s.hasSeveralGroups()
-	if several {
-		g.prefetchReplica()
+	if g.s.hasSeveralGroups() {
+		prefetch.Value(g.inbox)
+		g.replica.prefetch()
 	}
 	g.s.startSpaceMonitor()
 	g.lazy.clear()
@@ -137,25 +139,17 @@ func (g *group) runTurn() {
 		}
 		in = g.inbox.spare // it is empty, and only turns use it
 	}
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	if several {
-		g.replica.prefetchTurn(in)
-	}
+	g.replica.turnMu.Lock()
+	defer g.replica.turnMu.Unlock()
 	g.callers.recordTurn(len(in.proposals) + len(in.queries) + in.sharedRead.extraCallers())
 	g.replica.readCounts.levels[raft.Linearizable].Add(uint64(in.sharedRead.extraCallers()))
 	in.wall, in.busy = g.s.wallTime(), g.s.scheduler.hasBacklog.Load()
-	g.replica.borrowBuffers()
-	work := g.turnWithRecover(in)
-	if g.replica.borrowed != nil {
-		in.returnMessages()
-	}
-	g.publishLag()
-	g.replica.wakeFeedReaders()
-	if g.inbox.setHoldsReads(g.replica.awaitsReadQuorum()) {
+	work, after := g.replica.turn(g.s.clock.Now(), in)
+	g.publishLag(&after)
+	if g.inbox.setHoldsReads(after.holdsReads) {
 		g.wake()
 	}
-	if g.inbox.finishTurn(g.replica.Holds(), in) {
+	if g.inbox.finishTurn(after.holdsProposals, in) {
 		g.wake()
 	}
 	for _, j := range work.Jobs {
@@ -176,33 +170,17 @@ func (g *group) runTurn() {
 		g.handleStop(work)
 	}
 	g.s.deadlines.setDeadline(g, work.Deadline)
-	g.allowLazyInputs(work.Deadline)
-	g.s.afterTurn(g)
+	g.lazy.allow(after.lazyKinds, after.settled)
+	g.s.afterTurn(g, after.quiet)
 	// Only new input makes a tail grow, so only such a turn asks other groups to trim. Otherwise groups whose tails are
 	// all unsaved, and cannot shrink, would wake each other forever.
 	if arrived && g.s.shared.tailBudget.Exceeded() {
 		g.s.trimTails(g)
 	}
 	g.s.noteTail(g)
-	if g.replica.quiet.bonded {
-		g.releaseIdleMemory()
+	if after.quiet {
+		g.releaseIdleMemory(work)
 	}
-}
-
-// turnWithRecover calls Turn. A panic there is a bug in oarlock or in a plug-in. It stops the replica but not the
-// process, and all unanswered calls fail with ErrUnknown.
-func (g *group) turnWithRecover(in *inputs) (work *work) {
-	defer func() {
-		r := recover()
-		if r == nil {
-			return
-		}
-		err := fmt.Errorf("group %d: %w", g.id, panics.NewError(r))
-		g.replica.fail(err)
-		in.failUnhandled(apply.UnknownError(apply.StoppedError(err)))
-		work = g.replica.finishStoppedTurn()
-	}()
-	return g.replica.Turn(g.s.clock.Now(), in)
 }
 
 // startJob passes a job to its queue. runTurn has already passed the saves to the log writer.

@@ -70,7 +70,7 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 		if !g.noSuccessor.Load() {
 			s.transferBeforeStop(ctx, g)
 		}
-		g.closedCommit = g.savedCommit() // the replica forgets the saved end of its log when it stops
+		g.closedCommit = g.replica.logState().savedCommit // the replica forgets the saved end of its log when it stops
 		s.groups.beginRemoval(g)
 		g.inbox.stop(ErrClosed)
 		g.wake()
@@ -94,7 +94,7 @@ func (s *Server) closeGroup(ctx context.Context, g *group) (last GroupStatus, er
 func (s *Server) transferBeforeStop(ctx context.Context, g *group) {
 	left := make(barrierCompletion, 1)
 	s.submitAdmin(g.id, adminRequest{kind: adminShutdown, done: left})
-	timer, stop := s.clock.NewTimer(2 * g.replica.group.ElectionTimeoutMax)
+	timer, stop := s.clock.NewTimer(2 * g.replica.options.ElectionTimeoutMax)
 	defer stop()
 	select {
 	case <-left:
@@ -119,9 +119,9 @@ func (s *Server) awaitJobs(ctx context.Context, g *group) error {
 	if err := await(g.stopped, "the replica is still processing events"); err != nil {
 		return err
 	}
-	g.turnMu.Lock()
+	g.replica.turnMu.Lock()
 	fetched := g.fetchDone
-	g.turnMu.Unlock()
+	g.replica.turnMu.Unlock()
 	if fetched != nil {
 		if err := await(fetched, "a snapshot is still being fetched"); err != nil {
 			return err

@@ -39,10 +39,7 @@ func (s *Server) eraseGroup(ctx context.Context, id raft.GroupID) error {
 	}
 	removed := false
 	if g := s.group(id); g != nil {
-		g.turnMu.Lock()
-		err := g.replica.CheckErasable()
-		g.turnMu.Unlock()
-		if err != nil {
+		if err := g.replica.checkErasable(); err != nil {
 			return err
 		}
 		// The server may be added again until the replica has stopped, so only its last status counts.

@@ -182,7 +182,7 @@ type largeTails struct {
 
 // noteTail lists the group if its tail exceeds its share. It is safe for concurrent use.
 func (s *Server) noteTail(g *group) {
-	if g.replica.tail.PublishedBytes.Load() > s.shared.tailBudget.BytesPerReplica() && !g.tailListed.Load() && !g.tailListed.Swap(true) {
+	if g.replica.tailBytes() > s.shared.tailBudget.BytesPerReplica() && !g.tailListed.Load() && !g.tailListed.Swap(true) {
 		s.largeTails.mu.Lock()
 		defer s.largeTails.mu.Unlock()
 		s.largeTails.groups = append(s.largeTails.groups, g)
@@ -209,7 +209,7 @@ func (s *Server) trimTails(except *group) {
 		g := l.groups[0]
 		l.groups[0], l.groups = nil, l.groups[1:]
 		g.tailListed.Store(false)
-		if over := g.replica.tail.PublishedBytes.Load() - share; over > 0 && g != except {
+		if over := g.replica.tailBytes() - share; over > 0 && g != except {
 			excess -= over
 			if !g.trimRequested.Swap(true) {
 				g.wake()

@@ -63,10 +63,7 @@ type logHold struct {
 }
 
 // holdLog stops the compaction of the group's log until the hold is released.
-func (g *group) holdLog() *logHold {
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	r := g.replica
+func (r *replica) holdLog() *logHold {
 	s := &r.snapshot
 	h := &logHold{first: max(r.node.Status().First, s.compactingThrough+1), totalBytes: s.logSizes.totalBytes, exact: s.passesFallback}
 	s.holds = append(slices.DeleteFunc(s.holds, r.hasEnded), h)
@@ -82,7 +79,7 @@ func (h *logHold) release() {
 
 func (r *replica) hasEnded(h *logHold) bool {
 	grown := r.snapshot.logSizes.totalBytes - h.totalBytes
-	return h.released.Load() || grown/2 >= r.logBytesPerSnapshot()
+	return h.released.Load() || grown/2 >= r.group.logBytesPerSnapshot()
 }
 
 // isLogHeld reports whether a backup with history needs the log.
@@ -107,7 +104,7 @@ func (g *group) openHistoryBase(h *logHold, last raft.Index) (meta raft.Snapshot
 		if (k > 0 || g.replica.snapshotsOnDemand()) && (meta.Index+1 < first || (k >= snapshotsKept || h.exact) && meta.Index+1 < h.first) {
 			continue
 		}
-		err := g.replica.CheckServable(meta.Index)
+		err := g.replica.checkServable(meta.Index)
 		if err == nil {
 			err = g.replica.applier.CheckHistory(meta, last)
 		}

@@ -54,8 +54,7 @@ func (in *inputs) releaseBuffers() {
 }
 
 // releaseIdleMemory runs after each turn of a quiet replica, once its work has been started.
-func (g *group) releaseIdleMemory() {
-	w := &g.replica.work
+func (g *group) releaseIdleMemory(w *work) {
 	w.reset()
 	releaseBuffer(&w.Sends)
 	releaseBuffer(&w.Jobs)

@@ -152,7 +152,7 @@ func (r *replica) refuseQueuedReads() {
 		for i := range j.allQueries {
 			q := &j.allQueries[i]
 			if why := r.lag.of(q); why != nil && claimAnswer(&q.claimed) {
-				r.countBehind(q)
+				r.readCounts.countBehind(q)
 				r.answer(q.done, nil, why)
 			}
 		}
@@ -177,9 +177,9 @@ func (s *Server) explainTimeout(group raft.GroupID, err error) error {
 }
 
 // countBehind counts the callers of a read that is refused with ErrBehind.
-func (r *replica) countBehind(q *query) {
+func (c *readCounters) countBehind(q *query) {
 	shared, _ := q.done.(*sharedRead)
-	r.readCounts.behind.Add(uint64(1 + shared.extraCallers()))
+	c.behind.Add(uint64(1 + shared.extraCallers()))
 }
 
 // localRead is a stale read in the apply queue. The replica never sees such a read, so the inbox tracks it.
@@ -223,12 +223,11 @@ func (b *inbox) dropStartedReads() {
 }
 
 // publishLag runs after each turn. It updates the admission check, and refuses queued stale reads if the replica lags.
-func (g *group) publishLag() {
-	r := g.replica
-	for _, read := range g.inbox.setLag(r.role != raft.RoleLeader, r.lag.readRefusals) {
+func (g *group) publishLag(after *turnSummary) {
+	for _, read := range g.inbox.setLag(after.follower, after.refusals) {
 		if !read.job.started.Load() && claimAnswer(&read.query.claimed) {
-			r.countBehind(read.query)
-			apply.FailCall(read.query.done, r.lag.of(read.query))
+			g.replica.readCounts.countBehind(read.query)
+			apply.FailCall(read.query.done, after.refusals.of(read.query))
 		}
 	}
 }

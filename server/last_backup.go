@@ -137,12 +137,11 @@ func (s *Server) recordBackup(group raft.GroupID, m backupMark) (err error) {
 	if next := g.status().Next; m.Index >= next {
 		return fmt.Errorf("%w: the backup ends at entry %d, but this server's log ends at entry %d", ErrBackup, m.Index, next-1)
 	}
-	if err := g.replica.lastBackup.store(s.shared.records(), group, m); err != nil {
+	if err := g.replica.storeLastBackup(m); err != nil {
 		return fmt.Errorf("%w: %w", ErrBackup, err)
 	}
 	if g.quiet.Load() {
-		g.deadlineDue.Store(true)
-		g.wake()
+		g.requestTurn()
 	}
 	return nil
 }

@@ -34,13 +34,22 @@ func (l *lazyInputs) clear() {
 	}
 }
 
-// allowLazyInputs runs at the end of a turn whose next deadline is at.
-func (g *group) allowLazyInputs(at time.Duration) {
-	r, a := g.replica, &g.replica.admin
-	if r.stopErr != nil || !r.shared.logBudget.several.Load() {
-		return
+// allow sets the fields at the end of a turn. It skips zero values, which clear has already stored.
+func (l *lazyInputs) allow(kinds uint32, settled raft.Index) {
+	if settled != 0 {
+		l.settled.Store(uint64(settled))
 	}
-	var kinds uint32
+	if kinds != 0 {
+		l.kinds.Store(kinds)
+	}
+}
+
+// inputsThatMayWait returns the fields of lazyInputs after a turn whose next deadline is at.
+func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raft.Index) {
+	a := &r.admin
+	if r.stopErr != nil || !r.shared.logBudget.several.Load() {
+		return 0, 0
+	}
 	dispatched := r.nextToApply > r.commit // no entries wait for space in the apply queue
 	if len(r.saves.pending) > 0 && dispatched {
 		kinds = lazyApplies
@@ -49,16 +58,14 @@ func (g *group) allowLazyInputs(at time.Duration) {
 	case r.role != raft.RoleLeader || at > r.now+r.node.HeartbeatGapMax() || r.quiet.bonded:
 	case len(a.changes)+len(a.transfers)+len(a.awaitingSuccessor)+len(r.unconfirmedReads) > 0:
 	case r.commit+1 == r.tail.Next:
-		g.lazy.settled.Store(uint64(r.commit))
+		settled = r.commit
 		if dispatched && r.isOnlyExecuting() {
 			kinds |= lazyAnswered
 		}
 	case dispatched && r.commit < r.tail.SavedEnd && len(r.heldSends) == 0 && r.node.AwaitsAcknowledgement():
 		kinds |= lazyUntilAck
 	}
-	if kinds != 0 {
-		g.lazy.kinds.Store(kinds)
-	}
+	return kinds, settled
 }
 
 // isOnlyExecuting reports whether no call waits for this leader to learn of executed entries.

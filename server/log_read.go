@@ -71,12 +71,12 @@ func (l *logRead) respond() (answer []byte, err error) {
 		}
 		return nil, err
 	}
-	result.Application, result.Version = apply.Application(l.g.replica.group.StateMachine)
+	result.Application, result.Version = apply.Application(l.g.replica.options.StateMachine)
 	return wire.EncodeClientValue(result)
 }
 
 func (l *logRead) read() (result wire.ClientLog, err error) {
-	last := l.g.lastCommitted()
+	last := l.g.replica.logState().lastCommitted
 	seen := l.g.s.now()
 	if l.cursor.Index > last {
 		return result, fmt.Errorf("%w: the client has entry %d, but the log ends at entry %d", ErrHistoryLost, l.cursor.Index, last)
@@ -110,13 +110,6 @@ func (l *logRead) read() (result wire.ClientLog, err error) {
 	}
 	result.Moments = backup.EncodeMoments(t.moments)
 	return result, nil
-}
-
-// lastCommitted returns the last entry that is known to be committed. A durable machine can be ahead of the commit index.
-func (g *group) lastCommitted() raft.Index {
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	return max(g.replica.commit, g.replica.applier.Applied())
 }
 
 // timelineAtCursor checks the cursor against the log, and returns a timeline that ends at its entry.

@@ -151,9 +151,7 @@ func (l logScanner) timesAfter(base raft.SnapshotMeta, last raft.Index) (*timeli
 
 // logScanner returns a scanner for the group's log. It stops when the replica does.
 func (g *group) logScanner() logScanner {
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	return logScanner{ctx: g.replica.ctx, log: g.s.options.Log, group: g.id, first: g.replica.node.Status().First}
+	return logScanner{ctx: g.replica.ctx, log: g.s.options.Log, group: g.id, first: g.replica.logState().first}
 }
 
 // backupMoments returns the Moments of a backup with history. The entries up to last must be committed and saved, and

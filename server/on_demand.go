@@ -128,7 +128,7 @@ func (r *replica) nextSyncTime(now time.Duration) time.Duration {
 		return raft.Never // heartbeats cause the turn that notices the end
 	case !needed && now >= d.keepUntil:
 		return 0
-	case s.logBytes >= r.logBytesPerSnapshot() || r.mustFreeLog(): // an unused file must not hold the log without limit
+	case s.logBytes >= r.group.logBytesPerSnapshot() || r.mustFreeLog(): // an unused file must not hold the log without limit
 		return d.writtenAt + r.memberTimeout()
 	case needed:
 		return raft.Never
@@ -217,15 +217,12 @@ func isBackupCall(done Completion) bool {
 // pinSnapshot keeps a sync point from removing the newest snapshot, until release is called. Call it before requesting
 // the snapshot, and release it once the file is open.
 func (g *group) pinSnapshot() (release func()) {
-	d := &g.replica.snapshot.demand
-	if !d.syncs {
+	if !g.replica.addSnapshotPins(1) {
 		return func() {}
 	}
-	d.pins.Add(1)
 	return func() {
-		d.pins.Add(-1)
-		g.deadlineDue.Store(true) // a turn without inputs runs only if it is due
-		g.wake()
+		g.replica.addSnapshotPins(-1)
+		g.requestTurn()
 	}
 }
 
@@ -243,7 +240,7 @@ func (r *replica) compactOnDemand(now time.Duration) {
 		d.catchUpBytes = 0
 	case needed < through && !r.space.Full:
 		// A member that misses one entry costs a copy of the whole state, so a reachable one may lag further.
-		lagMax := r.group.SnapshotKeepBytes + r.logBytesPerSnapshot() + d.catchUpBytes
+		lagMax := r.group.SnapshotKeepBytes + r.group.logBytesPerSnapshot() + d.catchUpBytes
 		through = min(through, max(needed, s.logSizes.compactionIndex(d.pointer.Index, lagMax), r.reclaimLimit(now)))
 	}
 	s.compactingThrough, s.compactions = max(s.compactingThrough, through), s.compactions+1

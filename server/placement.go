@@ -41,9 +41,7 @@ func (p placement) Replica(id raft.GroupID) wire.PlacedReplica {
 	if g == nil {
 		return wire.PlacedReplica{Stored: p.s.unopened.has(id) && !p.s.unborn.has(id)}
 	}
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	return g.replica.Placed()
+	return g.replica.placed()
 }
 
 // Placed describes the replica for the placement of shards.
@@ -131,10 +129,7 @@ func (p placement) Erase(ctx context.Context, id raft.GroupID, absentAt wire.Pos
 	}
 	return s.withGroupReserved(ctx, id, func() error {
 		if g := s.group(id); g != nil {
-			g.turnMu.Lock()
-			err := g.replica.CheckAbsent(absentAt)
-			g.turnMu.Unlock()
-			if err != nil {
+			if err := g.replica.checkAbsent(absentAt); err != nil {
 				return err
 			}
 			if _, err := s.closeGroup(ctx, g); err != nil {

@@ -9,13 +9,6 @@ import (
 // since the previous turn, and waiting for one after another takes several times as long as the work itself. So a server
 // with several groups asks for them together (decision 83). Nothing in this file has any other effect.
 
-// prefetchReplica may run on any goroutine, because it reads only fields that never change.
-func (g *group) prefetchReplica() {
-	prefetch.Value(g.inbox)
-	prefetch.Value(g.replica)
-	prefetch.Value(g.node)
-}
-
 // prefetchInboxes runs before a batch of messages is delivered.
 func (s *Server) prefetchInboxes(messages []raft.Message) {
 	if len(messages) == 1 || !s.hasSeveralGroups() {

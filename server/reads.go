@@ -111,7 +111,7 @@ func (r *replica) refuseReads(b *readBatch, why func(*query) error) (left bool) 
 	for i := range b.queries {
 		q := &b.queries[i]
 		if err := why(q); err != nil {
-			r.countBehind(q)
+			r.readCounts.countBehind(q)
 			r.answer(q.done, nil, err)
 			r.addReadBytes(-q.size())
 			b.bytes -= q.size()

@@ -260,8 +260,8 @@ func (w *unreadableWatch) check() {
 			w.s.SetProblem(name(u.Group), fmt.Errorf("the log cannot free disk space, because entry %d of group %d is unreadable (%w); "+
 				"the server removes the entry as soon as its snapshots cover it; if this problem stays, replace the disk", u.Last, u.Group, u.Err))
 		}
-		if g := w.s.group(u.Group); g != nil && g.replica.reclaim.unreadable.Swap(uint64(u.Last)) != uint64(u.Last) {
-			w.s.wakeGroup(u.Group)
+		if g := w.s.group(u.Group); g != nil && g.replica.markUnreadable(u.Last) {
+			g.requestTurn()
 		}
 	}
 	for group := range w.reported {
@@ -275,7 +275,6 @@ func (w *unreadableWatch) check() {
 // wakeGroup makes an open group run a turn, even without input.
 func (s *Server) wakeGroup(id raft.GroupID) {
 	if g := s.group(id); g != nil {
-		g.deadlineDue.Store(true)
-		g.wake()
+		g.requestTurn()
 	}
 }

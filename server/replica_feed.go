@@ -59,6 +59,23 @@ func (r *replica) viewFeed(from raft.Index) (apply.FeedView, error) {
 	return view, nil
 }
 
+// watchFeed is like viewFeed. If wait is true and from is the next entry, it also returns a channel that is closed when the
+// reader should look again. needsTurn is true if the latest turn did not expect a reader.
+func (r *replica) watchFeed(from raft.Index, wait bool) (view apply.FeedView, changed <-chan struct{}, needsTurn bool, err error) {
+	if view, err = r.viewFeed(from); err != nil || from != view.Next || !wait {
+		return view, nil, false, err
+	}
+	if err := r.waitingRefusal(r.now); err != nil {
+		return view, nil, false, err
+	}
+	w := &r.feedWaiters
+	needsTurn = !r.hasFeedReaders()
+	if w.changed == nil {
+		w.changed, w.next = make(chan struct{}), from
+	}
+	return view, w.changed, needsTurn, nil
+}
+
 // feedRead is the part of a read that runs outside the turn's lock.
 type feedRead struct {
 	view     apply.FeedView

@@ -2,8 +2,11 @@ package server
 
 import (
 	"errors"
+	"fmt"
+	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -34,6 +37,20 @@ func (r *replica) failIfDamaged(err error) {
 func (r *replica) failRead(why error) {
 	r.failIfDamaged(why)
 	r.fail(why)
+}
+
+// turnWithRecover calls Turn. A panic there is a bug in oarlock or in a plug-in. It stops the replica but not the
+// process, and all unanswered calls fail with ErrUnknown.
+func (r *replica) turnWithRecover(now time.Duration, in *inputs) (w *work) {
+	defer func() {
+		if recovered := recover(); recovered != nil {
+			err := fmt.Errorf("group %d: %w", r.group.ID, panics.NewError(recovered))
+			r.fail(err)
+			in.failUnhandled(apply.UnknownError(apply.StoppedError(err)))
+			w = r.finishStoppedTurn()
+		}
+	}()
+	return r.Turn(now, in)
 }
 
 // finishStoppedTurn ends a turn of a stopped replica. It discards the turn's messages and jobs, cancels running jobs,

@@ -41,7 +41,7 @@ func (r *replica) postponeSnapshot(now time.Duration) bool {
 	s := &r.snapshot.stagger
 	place := slices.IndexFunc(r.membership.Voters, func(m raft.Member) bool { return m.ID == r.shared.identity.Server }) % staggerPlaces
 	delay := time.Duration(place)*(s.writeTime+s.writeTime/2) - s.shift // verifying the older snapshot takes the added half
-	if s.writeTime < staggeredTimeMin || delay < s.writeTime/2 || r.snapshot.logBytes >= r.logBytesPerSnapshot() {
+	if s.writeTime < staggeredTimeMin || delay < s.writeTime/2 || r.snapshot.logBytes >= r.group.logBytesPerSnapshot() {
 		return false
 	}
 	s.shift, s.until = s.shift+delay, now+delay

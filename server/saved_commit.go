@@ -14,26 +14,19 @@ const (
 	savedWaitMax = time.Minute
 )
 
-// savedCommit returns the last index up to which Options.Log holds only committed entries. Code outside the replica's
+// SavedCommit returns the last index up to which Options.Log holds only committed entries. Code outside the replica's
 // turns must not read the log beyond it.
 //
 // The commit index is not such a bound. A follower executes committed entries from memory before it has saved them.
 // Until that save ends, a former leader's log still holds its discarded entries at the same indexes. They continue the
 // chain hash correctly, so no later check can detect them.
-func (g *group) savedCommit() raft.Index {
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	return g.replica.SavedCommit()
-}
-
-// SavedCommit is group.savedCommit for programs that drive a replica directly.
 func (r *replica) SavedCommit() raft.Index {
 	return min(r.commit, max(r.tail.SavedEnd, 1)-1)
 }
 
-// awaitSaved waits until savedCommit has reached the index of a committed entry.
+// awaitSaved waits until SavedCommit has reached the index of a committed entry.
 func (s *Server) awaitSaved(g *group, index raft.Index, timeout time.Duration) error {
-	for deadline := s.clock.Now() + timeout; g.savedCommit() < index; {
+	for deadline := s.clock.Now() + timeout; g.replica.logState().savedCommit < index; {
 		if s.clock.Now() >= deadline {
 			return fmt.Errorf("entry %d is committed, but this server has not saved it within %v: check its disk", index, timeout)
 		}

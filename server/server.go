@@ -155,22 +155,20 @@ func (s *Server) openGroup(g GroupOptions) error {
 	if err != nil {
 		return err
 	}
-	r, err := newReplica(s.shared, g, s.clock.Now())
-	if err != nil {
+	opened := &group{s: s, id: g.ID, stopped: make(chan struct{})}
+	if err := opened.replica.load(s.shared, g, s.clock.Now()); err != nil {
 		return err
 	}
-	opened := &group{s: s, id: g.ID, replica: r, node: r.node, stopped: make(chan struct{})}
-	opened.inbox = newInbox(&r.bounds, &s.shared.bounds)
+	opened.inbox = newInbox(opened.replica.bounds, &s.shared.bounds)
 	opened.inbox.now = s.clock.Now
 	opened.applyQueue.init(opened)
 	opened.snapshotQueue.init(opened)
 	opened.applyQueue.watchdog = new(watchdog)
 	if err := s.registerGroup(opened); err != nil {
-		r.leaveBudgets()
+		opened.replica.discard()
 		return err
 	}
-	opened.deadlineDue.Store(true)
-	opened.wake()
+	opened.requestTurn()
 	s.noteSmallerShares()
 	s.pool.setGroups(int(s.groups.open.Load()))
 	return nil

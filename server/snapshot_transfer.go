@@ -184,7 +184,7 @@ func (s *Server) ServeChunk(from raft.Member, request transport.ChunkRequest) (c
 	if request.Offset < 0 || request.Offset >= meta.Size || request.BytesMax <= 0 {
 		return chunk, fmt.Errorf("invalid chunk request for the snapshot at index %d (%d bytes): cannot read %d bytes at offset %d", meta.Index, meta.Size, request.BytesMax, request.Offset)
 	}
-	if err := g.replica.CheckServable(meta.Index); err != nil {
+	if err := g.replica.checkServable(meta.Index); err != nil {
 		return chunk, err
 	}
 	key := chunkReaderKey{peer: raft.Member{ID: from.ID, Store: from.Store}, group: meta.Group, index: meta.Index}

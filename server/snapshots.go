@@ -134,7 +134,7 @@ func (r *replica) nextSnapshotTime() time.Duration {
 	switch {
 	case r.applied <= s.newestIndex, r.isUploading(), r.mayBeWrongProgram():
 		return raft.Never
-	case s.wanted, s.logBytes >= r.logBytesPerSnapshot():
+	case s.wanted, s.logBytes >= r.group.logBytesPerSnapshot():
 		return 0 // start at once, because the log must not grow without limit
 	case s.logBytes >= r.group.SnapshotLogBytes:
 		return rested

@@ -145,9 +145,7 @@ func (s *Server) GroupStatus(id raft.GroupID) (st GroupStatus, ok bool) {
 }
 
 func (g *group) status() GroupStatus {
-	g.turnMu.Lock()
-	st := g.replica.Status()
-	g.turnMu.Unlock()
+	st := g.replica.status()
 	g.inbox.mu.Lock()
 	st.Lost = g.inbox.droppedMessages
 	g.inbox.mu.Unlock()

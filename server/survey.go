@@ -74,7 +74,7 @@ func (v *survey) ask(ctx context.Context, groups []*group) error {
 	id := rand.Uint64()
 	var requests []raft.Message
 	for _, g := range groups {
-		own := g.report()
+		own := g.replica.report()
 		if len(v.reports) == 0 {
 			own.Host = v.s.hostReport()
 		}
@@ -134,7 +134,7 @@ func (s *Server) answerSurvey(m *raft.Message) error {
 	}
 	response := wire.SurveyResponse{Survey: request.Survey, Report: wire.ReplicaReport{NotOpen: true}}
 	if g := s.group(m.Group); g != nil {
-		response.Report = g.report()
+		response.Report = g.replica.report()
 	}
 	if raft.ServerID(response.Report.Leader) == m.To {
 		response.Membership = new(wire.ClientMembershipOf(response.Report.Membership))
@@ -174,13 +174,10 @@ func (s *Server) hostReport() *wire.HostReport {
 	return h
 }
 
-func (g *group) report() wire.ReplicaReport {
-	g.turnMu.Lock()
-	defer g.turnMu.Unlock()
-	r := g.replica
+func (r *replica) report() wire.ReplicaReport {
 	st := r.Status()
 	report := wire.ReplicaReport{
-		Group: g.id, Server: r.shared.identity.Server, Store: r.shared.identity.Store,
+		Group: r.group.ID, Server: r.shared.identity.Server, Store: r.shared.identity.Store,
 		Membership: raft.MembershipAt{Index: st.MembershipIndex, Membership: st.Membership},
 		Term:       uint64(st.Term), Leader: uint64(st.Leader),
 		Stopped: st.Fenced != nil, LostData: st.LostData, StorageHung: st.StorageHung, DiskFull: st.Full,

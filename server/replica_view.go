@@ -1,0 +1,207 @@
+package server
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"github.com/oarlock/oarlock/internal/apply"
+	"github.com/oarlock/oarlock/internal/system/prefetch"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// replicaView is all that the goroutines of a Server may use of a replica. Only this file uses the field core, and a test
+// in test/rules enforces that. So this file alone decides what needs the lock of the turns.
+type replicaView struct {
+	turnMu   sync.Mutex // held during a turn, and until its work has been started
+	core     *replica
+	coreNode *raft.Node // lets prefetch ask for the Node without waiting for core
+
+	// These fields never change, and their values are safe for concurrent use.
+	options    *GroupOptions
+	applier    *apply.Applier
+	bounds     *queueLimits
+	readCounts *readCounters
+	ctx        context.Context // cancelled when the replica stops
+}
+
+// load loads the replica from the log.
+func (v *replicaView) load(s *shared, g GroupOptions, now time.Duration) error {
+	r, err := newReplica(s, g, now)
+	if err == nil {
+		*v = replicaView{
+			core: r, coreNode: r.node, options: &r.group, applier: r.applier, bounds: &r.bounds, readCounts: &r.readCounts, ctx: r.ctx,
+		}
+	}
+	return err
+}
+
+// discard gives up a replica that has had no turn.
+func (v *replicaView) discard() { v.core.leaveBudgets() }
+
+// turnSummary tells a group how to treat the inputs that arrive before the next turn.
+type turnSummary struct {
+	follower       bool // the replica is not the leader
+	quiet          bool
+	holdsProposals bool // see replica.Holds
+	holdsReads     bool // see awaitsReadQuorum
+	refusals       readRefusals
+	lazyKinds      uint32     // see lazyInputs
+	settled        raft.Index // likewise
+}
+
+// turn runs one turn. The caller holds turnMu.
+func (v *replicaView) turn(now time.Duration, in *inputs) (*work, turnSummary) {
+	r := v.core
+	if r.shared.logBudget.several.Load() {
+		r.prefetchTurn(in)
+	}
+	r.borrowBuffers()
+	w := r.turnWithRecover(now, in)
+	if r.borrowed != nil {
+		in.returnMessages()
+	}
+	r.wakeFeedReaders()
+	kinds, settled := r.inputsThatMayWait(w.Deadline)
+	return w, turnSummary{
+		follower: r.role != raft.RoleLeader, quiet: r.quiet.bonded, holdsProposals: r.Holds(),
+		holdsReads: r.awaitsReadQuorum(), refusals: r.lag.readRefusals, lazyKinds: kinds, settled: settled,
+	}
+}
+
+// returnBuffers gives back the buffers of a turn, once its messages have been sent. The caller holds turnMu.
+func (v *replicaView) returnBuffers() { v.core.returnBuffers() }
+
+// The following methods wait for the running turn, so neither a turn nor a Completion may call them.
+
+// logState describes a replica's log between two turns.
+type logState struct {
+	first         raft.Index
+	savedCommit   raft.Index // see replica.SavedCommit
+	lastCommitted raft.Index // the commit index, or the last entry of a durable machine that is ahead of it
+	appendedBytes int64      // how much the log has grown in this process run
+	lacksSpace    bool       // the disk is full or almost full
+}
+
+func (v *replicaView) logState() logState {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	r := v.core
+	return logState{
+		first: r.node.Status().First, savedCommit: r.SavedCommit(), lastCommitted: max(r.commit, r.applier.Applied()),
+		appendedBytes: r.snapshot.logSizes.totalBytes, lacksSpace: r.space.Low || r.space.Full,
+	}
+}
+
+func (v *replicaView) status() GroupStatus {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.Status()
+}
+
+func (v *replicaView) report() wire.ReplicaReport {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.report()
+}
+
+func (v *replicaView) placed() wire.PlacedReplica {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.Placed()
+}
+
+func (v *replicaView) checkErasable() error {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.CheckErasable()
+}
+
+func (v *replicaView) checkAbsent(at wire.Position) error {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.CheckAbsent(at)
+}
+
+func (v *replicaView) holdLog() *logHold {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.holdLog()
+}
+
+func (v *replicaView) needsSnapshotQueue() bool {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.needsSnapshotQueue()
+}
+
+func (v *replicaView) watchFeed(from raft.Index, wait bool) (_ apply.FeedView, changed <-chan struct{}, needsTurn bool, _ error) {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.watchFeed(from, wait)
+}
+
+func (v *replicaView) planFeedRead(from raft.Index) (*feedRead, error) {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	return v.core.planFeedRead(from)
+}
+
+// chainBefore returns the chain hash after the entry before index, or 0 if the tail does not have it.
+func (v *replicaView) chainBefore(index raft.Index) uint64 {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	t := &v.core.tail
+	if index == t.Next {
+		return t.Chain
+	}
+	chain, _, _ := t.ChainBefore(index)
+	return chain
+}
+
+// limits returns the group's limits, or zero before its bootstrap.
+func (v *replicaView) limits() raft.GroupLimits {
+	v.turnMu.Lock()
+	defer v.turnMu.Unlock()
+	if v.core.bootstrap == nil {
+		return raft.GroupLimits{}
+	}
+	return apply.LimitsWithDefaults(v.core.bootstrap.Limits)
+}
+
+// The following methods use only atomic or constant fields, so they do not wait for a turn.
+
+func (v *replicaView) tailBytes() int64 { return v.core.tail.PublishedBytes.Load() }
+
+func (v *replicaView) snapshotsOnDemand() bool { return v.core.snapshotsOnDemand() }
+
+func (v *replicaView) checkServable(index raft.Index) error { return v.core.CheckServable(index) }
+
+func (v *replicaView) membersAfter(done Completion) Completion { return v.core.MembersAfter(done) }
+
+func (v *replicaView) newLocalQueryJob(q query) *queryJob { return v.core.newLocalQueryJob(q) }
+
+func (v *replicaView) storeLastBackup(m backupMark) error {
+	return v.core.lastBackup.store(v.core.shared.records(), v.options.ID, m)
+}
+
+// addSnapshotPins changes the number of backups that need the newest snapshot. It reports whether that number matters,
+// because the replica may remove its last snapshot.
+func (v *replicaView) addSnapshotPins(n int32) bool {
+	if v.core.snapshot.demand.syncs {
+		v.core.snapshot.demand.pins.Add(n)
+	}
+	return v.core.snapshot.demand.syncs
+}
+
+// markUnreadable records the last entry that the log cannot read, and reports whether that has changed.
+func (v *replicaView) markUnreadable(last raft.Index) bool {
+	return v.core.reclaim.unreadable.Swap(uint64(last)) != uint64(last)
+}
+
+// prefetch asks the processor to load the replica and its Node.
+func (v *replicaView) prefetch() {
+	prefetch.Value(v.core)
+	prefetch.Value(v.coreNode)
+}
