@@ -18,24 +18,24 @@ func (r *replica) performActions(a *raft.Actions) {
 		r.fail(a.Fault)
 		return
 	}
-	r.releaseCommitted(a.Commit) // must run before the new blocks are counted
+	r.inflight.releaseCommitted(a.Commit) // must run before the new blocks are counted
 	if a.Save.Seq != 0 {
-		if r.startSaveJob(a); r.stopErr != nil {
+		if r.saves.startJob(a); r.stopErr != nil {
 			return
 		}
 	}
-	r.checkOfferedSnapshot(&a.Save)
+	r.snapshots.checkOffered(&a.Save)
 	if a.ChangeEnded != nil {
-		r.finishChange(a.ChangeEnded)
+		r.changes.finish(a.ChangeEnded)
 	}
 	if a.TransferEnded != nil {
-		r.resumeParked = true
-		r.finishTransfer(a.TransferEnded)
+		r.proposals.resume()
+		r.transfers.finish(a.TransferEnded)
 	}
 	was := r.role
 	r.updateRole(a)
 	for i := range a.Sends {
-		r.sendOrHold(&a.Sends[i])
+		r.saves.sendOrHold(&a.Sends[i])
 	}
 	for i := range a.Fills {
 		r.startFillJob(a.Fills[i])
@@ -43,17 +43,17 @@ func (r *replica) performActions(a *raft.Actions) {
 	moved, left := r.commit != a.Commit, was == raft.RoleLeader && r.role != was
 	r.commit = a.Commit
 	if len(a.Reads) > 0 {
-		r.resolveReads(a.Reads)
+		r.reads.resolve(a.Reads)
 	}
 	if !a.Install.Snapshot.IsZero() {
-		r.startFetchJob(a.Install)
+		r.fetcher.startJob(a.Install)
 	}
 	if a.Membership != nil {
 		r.membership = a.Membership.Membership
-		r.forgetFormerMembers()
+		r.upgrades.forgetFormerMembers()
 		r.emitEvent(Event{Kind: EventMembership, Index: a.Membership.Index})
 	}
-	membershipChanged := a.Membership != nil || moved && len(r.admin.memberships) > 1
+	membershipChanged := a.Membership != nil || moved && len(r.memberships) > 1
 	if membershipChanged {
 		r.updateMemberships(a.Membership != nil)
 		r.work.Members = r.peerAddresses()
@@ -66,17 +66,11 @@ func (r *replica) performActions(a *raft.Actions) {
 // updateRole records the new role, term and leader. If this server has lost leadership, updateRole fails the calls that
 // depended on it. Committed entries keep their waiters, because they will still be executed.
 func (r *replica) updateRole(a *raft.Actions) {
-	for i := range r.newWaiters {
-		r.newWaiters[i].Term = a.Term
-	}
-	// New waiters are added before the check below, because leadership may have ended in the turn that appended their
-	// entries.
-	r.waiters = append(r.waiters, r.newWaiters...)
-	clear(r.newWaiters)
-	r.newWaiters = r.newWaiters[:0]
+	// Add the new waiters before the check below, because leadership may have ended in the turn that appended their entries.
+	r.inflight.acceptNew(a.Term)
 	lost := a.Role != raft.RoleLeader || a.Term != r.term
 	if lost {
-		r.failUncommittedWaiters(a.Commit)
+		r.inflight.failUncommitted(a.Commit)
 	}
 	if a.Role != r.role || a.Leader != r.leader || a.Term != r.term {
 		if a.Role != r.role {
@@ -86,49 +80,52 @@ func (r *replica) updateRole(a *raft.Actions) {
 			r.emitEvent(Event{Kind: EventLeader, Term: a.Term, Role: a.Role, Server: a.Leader})
 		}
 		if a.Term != r.term {
-			r.trimHeldSends()
+			r.saves.trimHeldSends()
 		}
 		r.role, r.term, r.leader = a.Role, a.Term, a.Leader
-		r.updateUpgradeRole()
+		r.upgrades.updateRole()
 	}
 	if lost {
-		r.endAdminAfterStepDown()
-		if len(r.parked) > 0 {
-			r.failParked(r.notLeaderError())
+		r.transfers.endDeferred()
+		r.changes.failAll(errUnknownChange)
+		r.transfers.endRunning()
+		if len(r.proposals.parked) > 0 {
+			r.proposals.failParked(r.notLeaderError())
 		}
 	}
-	if a.Role != raft.RoleLeader && (len(r.admission.waiting) > 0 || r.admission.hasAdmitted()) {
-		r.failAdmission(r.notLeaderError())
+	if a.Role != raft.RoleLeader && !r.admission.isEmpty() {
+		r.admission.failAll(r.notLeaderError())
 	}
 }
 
-// failUncommittedWaiters fails the waiters for entries above the commit index with ErrUnknown.
-func (r *replica) failUncommittedWaiters(commit raft.Index) {
-	k := len(r.waiters)
-	for k > r.waitersHead && r.waiters[k-1].Index > commit {
+// failUncommitted fails the waiters for entries above the commit index with ErrUnknown.
+func (f *inflightProposals) failUncommitted(commit raft.Index) {
+	k := len(f.waiters)
+	for k > f.head && f.waiters[k-1].Index > commit {
 		k--
 	}
-	lost := r.waiters[k:]
+	lost := f.waiters[k:]
 	for i := range lost {
-		r.answer(lost[i].Done, nil, apply.ErrLostLeadership)
+		f.r.answer(lost[i].Done, nil, apply.ErrLostLeadership)
 	}
 	clear(lost)
-	r.waiters = r.waiters[:k]
-	r.addUncommittedBytes(-r.uncommittedBytes)
+	f.waiters = f.waiters[:k]
+	f.addBytes(-f.bytes)
 	// The log may be shorter when this server leads again, so the old positions must be forgotten.
-	r.uncommitted, r.lastProposalEnd = r.uncommitted[:0], 0
+	f.blocks, f.end = f.blocks[:0], 0
 }
 
 // releaseCommitted subtracts newly committed blocks from the uncommitted bytes.
-func (r *replica) releaseCommitted(commit raft.Index) {
+func (f *inflightProposals) releaseCommitted(commit raft.Index) {
+	r := f.r
 	k, bytes := 0, int64(0)
-	for ; k < len(r.uncommitted) && r.uncommitted[k].next <= commit+1; k++ {
-		bytes += r.uncommitted[k].bytes
-		r.batching.commitTime.add(float64(r.now - r.uncommitted[k].appendedAt))
-		r.shared.latency.replication.add(r.now - r.uncommitted[k].appendedAt)
+	for ; k < len(f.blocks) && f.blocks[k].next <= commit+1; k++ {
+		bytes += f.blocks[k].bytes
+		r.batching.commitTime.add(float64(r.now - f.blocks[k].appendedAt))
+		r.shared.latency.replication.add(r.now - f.blocks[k].appendedAt)
 	}
 	if k > 0 {
-		r.addUncommittedBytes(-bytes)
-		r.uncommitted = append(r.uncommitted[:0], r.uncommitted[k:]...)
+		f.addBytes(-bytes)
+		f.blocks = append(f.blocks[:0], f.blocks[k:]...)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -193,44 +192,27 @@ func (b *inbox) addAdmin(o adminRequest) error {
 	return nil
 }
 
-// adminState holds a replica's pending admin requests, grouped by the event that they wait for.
-type adminState struct {
-	changes           []adminRequest // wait until the final membership of the change is committed
-	transfers         []adminRequest // wait until the running transfer ends
-	stepDowns         []adminRequest // found no successor; the leader steps down in the next turn
-	transferTarget    raft.ServerID
-	awaitingLeader    []adminRequest // have stepped down, and wait until the next leader is known
-	awaitingSuccessor []adminRequest // not started; wait until a successor can serve clients
-
-	abortDetail string // why the new member of the last aborted change was unreachable
-
-	memberships     []raft.MembershipAt // the newest committed membership, and all later ones in the log
-	removalReported bool                // EventRemoved has been emitted
-}
-
 // startAdminRequests starts the admin requests that arrived for this turn.
 func (r *replica) startAdminRequests(now time.Duration, in *inputs) {
 	for ; in.adminHandled < len(in.adminRequests); in.adminHandled++ {
 		o := in.adminRequests[in.adminHandled]
 		switch o.kind {
 		case adminChange:
-			r.startChange(now, o)
+			r.changes.start(now, o)
 		case adminPlan:
-			plan, err := r.node.PlanMembership(now, o.change)
-			r.markConnectedServers(&plan)
-			refused := r.checkChangeAddresses(o.change)
-			if refused == nil {
-				refused = r.translateChangeError(plan.Refused)
-			}
-			r.answerAdmin(o, wire.ClientPlanOf(plan, refused), r.translateChangeError(err))
+			r.changes.plan(now, o)
 		case adminTransfer, adminStepDown:
-			r.startTransfer(now, o)
+			r.transfers.start(now, o)
 		case adminUpgrade:
-			r.startUpgradeRequest(o)
+			r.upgrades.startRequest(o)
 		case adminShutdown:
-			r.startShutdownTransfer(now, o)
-		case adminCheck, adminRelease, adminReplace:
-			r.startCheckRequest(now, o)
+			r.transfers.startForShutdown(now, o)
+		case adminCheck:
+			r.checkLeader.queueCall(o)
+		case adminRelease:
+			r.quarantine.release(o.done)
+		case adminReplace:
+			r.replacement.start(now, o)
 		}
 	}
 }
@@ -243,36 +225,6 @@ func (r *replica) answerAdmin(o adminRequest, value any, err error) {
 	}
 	result, err := wire.EncodeClientValue(value)
 	r.answer(o.done, result, err)
-}
-
-// endAdminAfterStepDown resolves the pending admin requests after this server has lost leadership.
-func (r *replica) endAdminAfterStepDown() {
-	changes, leaving, awaiting := r.admin.changes, slices.Concat(r.admin.transfers, r.admin.stepDowns), r.admin.awaitingSuccessor
-	r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingSuccessor = nil, nil, nil, nil
-	for _, o := range awaiting {
-		if o.kind == adminTransfer {
-			// The transfer never started, and the new leader may not be the requested target.
-			r.answer(o.done, nil, r.notLeaderError())
-		} else {
-			r.completeStepDown(o)
-		}
-	}
-	for _, o := range changes {
-		r.answer(o.done, nil, errUnknownChange)
-	}
-	for _, o := range leaving {
-		r.completeStepDown(o)
-	}
-}
-
-// failAdminRequests fails all pending admin requests with ErrUnknown when the replica stops.
-func (r *replica) failAdminRequests(why error) {
-	for _, list := range [][]adminRequest{r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingLeader, r.admin.awaitingSuccessor} {
-		for _, o := range list {
-			r.answer(o.done, nil, apply.UnknownError(why))
-		}
-	}
-	r.admin.changes, r.admin.transfers, r.admin.stepDowns, r.admin.awaitingLeader, r.admin.awaitingSuccessor = nil, nil, nil, nil, nil
 }
 
 // ParseMembership decodes the result of SubmitMembers and SubmitChange. If decoding fails, the error matches

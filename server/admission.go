@@ -11,10 +11,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// admissionState holds a leader's proposals that cannot go straight into the log: the state machine checks them first,
+// admission holds a leader's proposals that cannot go straight into the log: the state machine checks them first,
 // or the group's rules are about to change. Proposals pass through the three lists in order. They count as uncommitted
 // meanwhile, so that the inbox refuses further proposals at the limit.
-type admissionState struct {
+type admission struct {
+	basePart
 	waiting    []proposal
 	checking   []proposal // the proposals of job
 	ready      inputs     // admitted proposals; only the proposal fields are used
@@ -27,7 +28,9 @@ type admissionState struct {
 }
 
 // hasAdmitted reports whether proposals were, or are being, admitted under the current rules and are not appended yet.
-func (a *admissionState) hasAdmitted() bool { return a.job != nil || len(a.ready.proposals) > 0 }
+func (a *admission) hasAdmitted() bool { return a.job != nil || len(a.ready.proposals) > 0 }
+
+func (a *admission) isEmpty() bool { return len(a.waiting) == 0 && !a.hasAdmitted() }
 
 // admitJob asks the state machine to check commands. The job has copies of them, because their callers are answered
 // without waiting for the job if leadership ends.
@@ -51,52 +54,51 @@ func (j *admitJob) Step() (done bool) {
 // Drop implements job.
 func (j *admitJob) Drop(why error) { j.err = why }
 
-func (j *admitJob) finish(r *replica, _ time.Duration) { r.finishAdmission(j) }
+func (j *admitJob) finish(r *replica, _ time.Duration) { r.admission.finishJob(j) }
 
 // takeProposals handles the proposals of a turn, and those that earlier turns have kept back.
-func (r *replica) takeProposals(now time.Duration, in *inputs) {
-	a := &r.admission
-	r.refuseProposalsInQuarantine(in)
+func (a *admission) takeProposals(now time.Duration, in *inputs) {
+	r := a.r
+	r.quarantine.refuseProposals(in)
 	r.refuseProposalsWithoutState(in)
-	blocked := r.awaitsRules()
-	direct := !r.applier.Admits() && !blocked && len(a.waiting) == 0 && len(a.ready.proposals) == 0 && !r.lacksActiveVersion()
+	blocked := r.upgrades.awaitsRules()
+	direct := !r.applier.Admits() && !blocked && len(a.waiting) == 0 && len(a.ready.proposals) == 0 && !r.upgrades.lacksActiveVersion()
 	if r.node.Role() != raft.RoleLeader || direct {
-		r.appendProposals(now, in)
+		r.proposals.appendOrHold(now, in)
 		return
 	}
 	a.ready.firstProposalAt = cmp.Or(a.ready.firstProposalAt, in.firstProposalAt)
 	for in.proposalsHandled < len(in.proposals) {
-		if p, ok := r.keepProposal(in); ok {
+		if p, ok := r.proposals.keep(in); ok {
 			a.waiting = append(a.waiting, p)
 		}
 	}
 	if !blocked && a.job == nil && len(a.waiting) > 0 {
-		r.startAdmission(now)
+		a.startJob(now)
 	}
-	r.probeBlockedAdmission(now)
+	a.probeBlockedJob(now)
 	a.ready.mayHold, a.ready.maySplit = in.mayHold && a.readyBytes < heldProposalBytesMax, in.maySplit
-	if r.waitsForAdmission(now) {
+	if a.waitsForJob(now) {
 		return
 	}
-	r.addParkedBytes(-a.readyBytes)
-	r.appendProposals(now, &a.ready)
+	r.proposals.addKeptBytes(-a.readyBytes)
+	r.proposals.appendOrHold(now, &a.ready)
 	a.ready.proposals, a.ready.proposalsHandled, a.readyBytes = slices.Delete(a.ready.proposals, 0, a.ready.proposalsHandled), 0, 0
 	for i := range a.ready.proposals {
 		a.readyBytes += proposalSize(len(a.ready.proposals[i].Command))
 	}
-	r.addParkedBytes(a.readyBytes)
-	if len(a.waiting) == 0 && !a.hasAdmitted() {
+	r.proposals.addKeptBytes(a.readyBytes)
+	if a.isEmpty() {
 		a.ready.firstProposalAt = 0
-	} else if len(r.builtBlocks) > 0 {
+	} else if len(r.proposals.builtBlocks) > 0 {
 		a.ready.firstProposalAt = now // the arrival of the remaining proposals is not recorded
 	}
 }
 
-// waitsForAdmission reports whether the admitted proposals wait for those of the running job. A small batch that has
+// waitsForJob reports whether the admitted proposals wait for those of the running job. A small batch that has
 // waited for the previous one's callers (decision 49) would otherwise leave without them. It waits for one job only.
-func (r *replica) waitsForAdmission(now time.Duration) bool {
-	a := &r.admission
-	if a.job == nil || len(a.ready.proposals) == 0 || !a.ready.mayHold || r.resumeParked || now >= r.batching.holdUntil || r.Holds() {
+func (a *admission) waitsForJob(now time.Duration) bool {
+	if a.job == nil || len(a.ready.proposals) == 0 || !a.ready.mayHold || a.r.proposals.resumeParked || now >= a.r.batching.holdUntil || a.r.Holds() {
 		a.waits, a.hasWaited = false, false
 		return false
 	}
@@ -105,28 +107,28 @@ func (r *replica) waitsForAdmission(now time.Duration) bool {
 	return a.waits
 }
 
-// appendProposals appends proposals to the log, unless they should wait for a larger batch.
-func (r *replica) appendProposals(now time.Duration, in *inputs) {
-	if in.mayHold && !r.resumeParked && r.Holds() {
+// appendOrHold appends proposals to the log, unless they should wait for a larger batch.
+func (q *proposalQueue) appendOrHold(now time.Duration, in *inputs) {
+	if in.mayHold && !q.resumeParked && q.r.Holds() {
 		return
 	}
-	r.handleProposals(now, in)
-	if in.firstProposalAt != 0 && len(r.builtBlocks) > 0 {
-		r.shared.latency.queue.add(now - in.firstProposalAt)
+	q.handle(now, in)
+	if in.firstProposalAt != 0 && len(q.builtBlocks) > 0 {
+		q.r.shared.latency.queue.add(now - in.firstProposalAt)
 	}
 }
 
 // lacksActiveVersion reports whether this server's program could not execute a command now.
-func (r *replica) lacksActiveVersion() bool {
-	return r.upgrade.own.VersionMin > r.applier.Rules().Version
+func (u *upgrades) lacksActiveVersion() bool {
+	return u.own.VersionMin > u.r.applier.Rules().Version
 }
 
-// startAdmission passes the waiting proposals to the state machine, or admits them if it has no check.
-func (r *replica) startAdmission(now time.Duration) {
-	a := &r.admission
-	if r.lacksActiveVersion() {
-		programs, _ := r.memberPrograms()
-		r.failAdmission(fmt.Errorf("%w: group %d has no version that every member implements: %s", ErrNotReady, r.group.ID,
+// startJob passes the waiting proposals to the state machine, or admits them if it has no check.
+func (a *admission) startJob(now time.Duration) {
+	r := a.r
+	if r.upgrades.lacksActiveVersion() {
+		programs, _ := r.upgrades.memberPrograms()
+		a.failAll(fmt.Errorf("%w: group %d has no version that every member implements: %s", ErrNotReady, r.group.ID,
 			describeBlockers(upgradeBlockers(r.applier.Rules(), programs))))
 		return
 	}
@@ -136,7 +138,7 @@ func (r *replica) startAdmission(now time.Duration) {
 	}
 	a.checking, a.waiting = append(a.checking, a.waiting[:count]...), slices.Delete(a.waiting, 0, count)
 	if !r.applier.Admits() || !slices.ContainsFunc(a.checking, func(p proposal) bool { return p.Kind == raft.KindCommand }) {
-		r.sortChecked(nil)
+		a.sortChecked(nil)
 		return
 	}
 	j := a.idleJob
@@ -157,13 +159,12 @@ func (r *replica) startAdmission(now time.Duration) {
 	r.addJob(j)
 }
 
-func (r *replica) finishAdmission(j *admitJob) {
-	a := &r.admission
-	if r.fail(j.err); r.stopErr != nil || a.job != j {
+func (a *admission) finishJob(j *admitJob) {
+	if a.r.fail(j.err); a.r.stopErr != nil || a.job != j {
 		return // the job's proposals have been failed, or will be
 	}
 	a.job, a.probeAt, a.waits = nil, 0, false
-	r.sortChecked(j.refusals)
+	a.sortChecked(j.refusals)
 	if cap(j.buffer) <= heldProposalBytesMax {
 		a.idleJob = j
 	}
@@ -171,16 +172,15 @@ func (r *replica) finishAdmission(j *admitJob) {
 
 // sortChecked fails the checked proposals that have a refusal, and admits the others. The argument has one element for
 // each command, or is nil.
-func (r *replica) sortChecked(refusals []error) {
-	a := &r.admission
+func (a *admission) sortChecked(refusals []error) {
 	for _, p := range a.checking {
 		var refusal error
 		if p.Kind == raft.KindCommand && len(refusals) > 0 {
 			refusal, refusals = refusals[0], refusals[1:]
 		}
 		if size := proposalSize(len(p.Command)); refusal != nil {
-			r.addParkedBytes(-size)
-			r.answer(p.done, nil, refusal)
+			a.r.proposals.addKeptBytes(-size)
+			a.r.answer(p.done, nil, refusal)
 		} else {
 			a.ready.proposals, a.readyBytes = append(a.ready.proposals, p), a.readyBytes+size
 		}
@@ -189,25 +189,25 @@ func (r *replica) sortChecked(refusals []error) {
 	a.checking = a.checking[:0]
 }
 
-// probeBlockedAdmission appends an empty entry if the state machine has not finished an admission in time. A machine
+// probeBlockedJob appends an empty entry if the state machine has not finished an admission in time. A machine
 // counts as hung only while a committed entry waits for it. Without the entry, a blocked Admit or Query would stop all
 // commands, and the leader would neither report that nor transfer leadership.
-func (r *replica) probeBlockedAdmission(now time.Duration) {
-	if a := &r.admission; a.probeAt != 0 && now >= a.probeAt {
+func (a *admission) probeBlockedJob(now time.Duration) {
+	if a.probeAt != 0 && now >= a.probeAt {
 		a.probeAt = 0
-		if _, err := r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(0)); err != nil {
-			a.probeAt = now + r.group.ElectionTimeoutMin
+		if _, err := a.r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(0)); err != nil {
+			a.probeAt = now + a.r.group.ElectionTimeoutMin
 		}
 	}
 }
 
-// admissionDeadline returns when takeProposals must run again without any input.
-func (r *replica) admissionDeadline() time.Duration {
-	a := &r.admission
+// deadline returns when takeProposals must run again without any input.
+func (a *admission) deadline() time.Duration {
+	r := a.r
 	switch {
 	case len(a.ready.proposals) > 0 && (!r.Holds() && !a.waits || a.readyBytes >= heldProposalBytesMax):
 		return r.now
-	case len(a.waiting) > 0 && a.job == nil && !r.awaitsRules():
+	case len(a.waiting) > 0 && a.job == nil && !r.upgrades.awaitsRules():
 		return r.now
 	case a.probeAt != 0:
 		return a.probeAt
@@ -215,13 +215,23 @@ func (r *replica) admissionDeadline() time.Duration {
 	return raft.Never
 }
 
-// failAdmission fails all proposals that wait for admission. None of them has been appended.
-func (r *replica) failAdmission(why error) {
-	a := &r.admission
+// failAll fails all proposals that wait for admission. None of them has been appended.
+func (a *admission) failAll(why error) {
 	all := slices.Concat(a.ready.proposals[a.ready.proposalsHandled:], a.checking, a.waiting)
-	*a = admissionState{}
+	*a = admission{basePart: a.basePart}
 	for _, p := range all {
-		r.addParkedBytes(-proposalSize(len(p.Command)))
-		r.answer(p.done, nil, why)
+		a.r.proposals.addKeptBytes(-proposalSize(len(p.Command)))
+		a.r.answer(p.done, nil, why)
 	}
 }
+
+func (a *admission) hasOpenWork() bool { return len(a.waiting)+len(a.checking) > 0 }
+
+func (a *admission) releaseMemory() {
+	releaseBuffer(&a.waiting)
+	releaseBuffer(&a.checking)
+	a.ready.releaseBuffers()
+	a.idleJob = nil
+}
+
+func (a *admission) stop(why error) { a.failAll(why) }

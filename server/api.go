@@ -236,7 +236,7 @@ func (r *replica) QueryLocal(q []byte, done Completion) (j job, ok bool) {
 	if r.applier.Applied() == 0 {
 		return nil, false
 	}
-	r.readCounts.levels[raft.Stale].Add(1)
+	r.reads.counts.levels[raft.Stale].Add(1)
 	local := r.newLocalQueryJob(query{query: q, done: done})
 	for _, b := range local.limits {
 		b.add(local.bytes)

@@ -101,13 +101,13 @@ func allPaced(calls []Completion) bool {
 	return !slices.ContainsFunc(calls, func(c Completion) bool { _, paced := c.(pacedCall); return !paced })
 }
 
-// needsSnapshotQueue reports whether a paced snapshot job must finish at full speed, because something other than a paced
+// needsQueue reports whether a paced snapshot job must finish at full speed, because something other than a paced
 // backup depends on it. By the time that the log is the reason, the job has replaced two regular snapshots.
-func (r *replica) needsSnapshotQueue() bool {
-	s := &r.snapshot
+func (s *snapshotter) needsQueue() bool {
+	r := s.r
 	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
-		r.fetch != nil || !r.restoring.IsZero() || r.isUploading() || r.holdsSnapshots() ||
-		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && r.snapshotsOnDemand()
+		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() ||
+		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && s.onDemand()
 }
 
 // snapshotQueueCounts describes the activity of a group's snapshot queue.

@@ -16,8 +16,8 @@ func (r *replica) Holds() bool {
 	if r.role != raft.RoleLeader || r.stopErr != nil {
 		return false
 	}
-	saving := r.lastProposalEnd > r.tail.SavedEnd && r.lastProposalEnd > r.commit+1
-	return saving || r.lastProposalEnd > r.applied+1 && r.now < r.batching.holdUntil
+	saving := r.inflight.end > r.tail.SavedEnd && r.inflight.end > r.commit+1
+	return saving || r.inflight.end > r.applied+1 && r.now < r.batching.holdUntil
 }
 
 // heldProposalBytesMax limits the proposals that wait for a later turn. Above this size, writing them takes longer than

@@ -18,6 +18,7 @@ import (
 
 // checkLeader is the leader's part in the checks. It is reset when the term ends.
 type checkLeader struct {
+	basePart
 	sequence uint64
 	rounds   []*checkRound // oldest first
 	calls    []checkCall   // calls of Check that have no round yet
@@ -69,11 +70,11 @@ const (
 )
 
 // publishDelay is how long the leader waits for all reports before it publishes those that it has.
-func (r *replica) publishDelay() time.Duration { return 2 * r.group.ElectionTimeoutMax }
+func (c *stateChecks) publishDelay() time.Duration { return 2 * c.r.group.ElectionTimeoutMax }
 
-// queueCheckCall accepts a call of Check. Its round starts later in the same turn.
-func (r *replica) queueCheckCall(o adminRequest) {
-	l := &r.checks.leader
+// queueCall accepts a call of Check. Its round starts later in the same turn.
+func (l *checkLeader) queueCall(o adminRequest) {
+	r := l.r
 	pending := len(l.calls)
 	for _, round := range l.rounds {
 		if round.call != nil {
@@ -92,86 +93,94 @@ func (r *replica) queueCheckCall(o adminRequest) {
 	}
 }
 
-// resetCheckLeader fails the pending calls of Check, and forgets the rounds.
-func (r *replica) resetCheckLeader(why func() error) {
-	l := r.checks.leader
-	r.checks.leader = checkLeader{sequence: l.sequence}
-	for _, round := range l.rounds {
+// reset fails the pending calls of Check, and forgets the rounds.
+func (l *checkLeader) reset(why func() error) {
+	calls, rounds := l.calls, l.rounds
+	*l = checkLeader{basePart: l.basePart, sequence: l.sequence}
+	for _, round := range rounds {
 		if round.call != nil {
-			l.calls = append(l.calls, *round.call)
+			calls = append(calls, *round.call)
 		}
 	}
-	for _, call := range l.calls {
-		r.answer(call.done, nil, why())
+	for _, call := range calls {
+		l.r.answer(call.done, nil, why())
 	}
 }
 
-// leadChecks starts the checks that are due, and advances the running ones.
-func (r *replica) leadChecks(now time.Duration) {
-	l := &r.checks.leader
+func (l *checkLeader) turn(now time.Duration) {
+	if l.r.role == raft.RoleLeader {
+		l.lead(now)
+	}
+}
+
+// lead starts the checks that are due, and advances the running ones.
+func (l *checkLeader) lead(now time.Duration) {
 	for len(l.calls) > 0 && now >= l.calls[0].startAt {
 		call := l.calls[0]
 		l.calls = l.calls[1:]
-		r.startRound(now, &call, true)
+		l.startRound(now, &call, true)
 	}
-	r.startDueRound(now)
+	l.startDueRound(now)
 	for _, round := range l.rounds {
-		r.advanceRound(now, round)
+		l.advanceRound(now, round)
 	}
 }
 
-// checksDeadline returns when a call of Check or ReplaceState needs a turn although no message arrives.
-func (r *replica) checksDeadline() time.Duration {
-	at := raft.Never
-	if calls := r.checks.leader.calls; len(calls) > 0 {
-		at = calls[0].startAt
+// deadline returns when the next call of Check starts. In a quiet group, it also covers the timers of the rounds.
+func (l *checkLeader) deadline() time.Duration {
+	r, at := l.r, raft.Never
+	if len(l.calls) > 0 {
+		at = l.calls[0].startAt
 	}
-	if p := r.checks.replacement; p != nil && r.restoring.IsZero() {
-		at = min(at, p.heardAt+r.replacementTimeout())
+	if !r.node.Quiet() {
+		return at
+	}
+	at = min(at, r.quiet.whileQuiet(l.dueAt))
+	if l.hashWanted || l.hashedIndex < r.tail.Next-1 {
+		at = min(at, r.quiet.whileQuiet(l.hashAt))
+	}
+	for _, round := range l.rounds {
+		at = min(at, r.quiet.whileQuiet(round.resendAt))
+		if len(round.reports) > len(round.request.Reports) {
+			at = min(at, r.quiet.whileQuiet(round.startedAt+r.checks.publishDelay()))
+		}
 	}
 	return at
 }
 
-// eachCheckDeadline calls f with the times at which the checks of a quiet replica may have work. Some are in the past.
-func (r *replica) eachCheckDeadline(f func(time.Duration)) {
-	c, l := &r.checks, &r.checks.leader
-	f(c.askAt)
-	f(c.record.retryAt)
-	f(l.dueAt)
-	if l.hashWanted || l.hashedIndex < r.tail.Next-1 {
-		f(l.hashAt)
-	}
-	for _, round := range l.rounds {
-		f(round.resendAt)
-		if len(round.reports) > len(round.request.Reports) {
-			f(round.startedAt + r.publishDelay())
-		}
-	}
-}
-
-// hasCalls reports whether a call of Check is pending.
-func (l *checkLeader) hasCalls() bool {
+// hasOpenWork reports whether a call of Check is pending.
+func (l *checkLeader) hasOpenWork() bool {
 	return len(l.calls) > 0 || slices.ContainsFunc(l.rounds, func(round *checkRound) bool { return round.call != nil })
 }
 
-func (r *replica) startDueRound(now time.Duration) {
-	l, last, m := &r.checks.leader, r.tail.Next-1, &r.membership
+func (l *checkLeader) stop(why error) { l.reset(func() error { return why }) }
+
+// forgetComplete drops the rounds that have published the reports of all members, and have nothing left to send.
+func (l *checkLeader) forgetComplete() {
+	l.rounds = slices.DeleteFunc(l.rounds, func(round *checkRound) bool {
+		return round.call == nil && round.resendAt == raft.Never && len(round.request.Reports) > len(round.peers)
+	})
+}
+
+func (l *checkLeader) startDueRound(now time.Duration) {
+	r := l.r
+	last, m := r.tail.Next-1, &r.membership
 	hash := r.checks.hasHasher && (last > l.hashedIndex || l.hashWanted) && now >= l.hashAt
 	alone := len(m.Voters) == 1 && len(m.Learners) == 0 && !m.Changing()
 	switch {
 	case alone || r.group.CheckInterval < 0 || !hash && !l.wanted && last <= l.checkedIndex:
 		l.dueAt = 0
 	case l.dueAt == 0:
-		l.dueAt = r.nextCheckTime(now + r.group.CheckInterval)
-	case now >= l.dueAt && now < r.checksBeginAt():
-		l.dueAt = r.nextCheckTime(r.checksBeginAt())
-	case now >= l.dueAt && len(r.checks.hashes.running) == 0: // later checks must not push out one with a slow hash
-		r.startRound(now, nil, hash)
+		l.dueAt = r.checks.nextTime(now + r.group.CheckInterval)
+	case now >= l.dueAt && now < r.checks.beginAt():
+		l.dueAt = r.checks.nextTime(r.checks.beginAt())
+	case now >= l.dueAt && len(r.hashes.running) == 0: // later checks must not push out one with a slow hash
+		l.startRound(now, nil, hash)
 	}
 }
 
-func (r *replica) startRound(now time.Duration, call *checkCall, hash bool) {
-	l := &r.checks.leader
+func (l *checkLeader) startRound(now time.Duration, call *checkCall, hash bool) {
+	r := l.r
 	l.sequence++
 	round := &checkRound{call: call, startedAt: now}
 	round.request = wire.CheckRequest{ID: wire.CheckID{Term: r.term, Sequence: l.sequence}, Index: r.tail.Next - 1, Hash: hash}
@@ -192,12 +201,11 @@ func (r *replica) startRound(now time.Duration, call *checkCall, hash bool) {
 		l.rounds = slices.Delete(l.rounds, k, k+1)
 	}
 	l.rounds = append(l.rounds, round)
-	r.joinCheck(now, &round.request)
+	r.checks.join(now, &round.request)
 }
 
-// handleCheckReply records a member's reply. The leader passes its own reports here too.
-func (r *replica) handleCheckReply(now time.Duration, from wire.CheckReplica, reply *wire.CheckReply) {
-	l := &r.checks.leader
+// handleReply records a member's reply. The leader passes its own reports here too.
+func (l *checkLeader) handleReply(now time.Duration, from wire.CheckReplica, reply *wire.CheckReply) {
 	k := slices.IndexFunc(l.rounds, func(round *checkRound) bool { return round.request.ID == reply.ID })
 	if k < 0 {
 		return
@@ -205,7 +213,7 @@ func (r *replica) handleCheckReply(now time.Duration, from wire.CheckReplica, re
 	round := l.rounds[k]
 	if p := slices.IndexFunc(round.peers, func(p checkPeer) bool { return compare.ReplicaOf(p.member) == from }); p >= 0 {
 		round.peers[p].seen, round.peers[p].repliedAt = max(round.peers[p].seen, reply.Seen), now
-	} else if from != r.checks.self {
+	} else if from != l.r.checks.self {
 		return
 	}
 	if report := reply.Report; report != nil && report.Replica == from && compare.ReportOf(round.reports, from) == nil {
@@ -215,43 +223,45 @@ func (r *replica) handleCheckReply(now time.Duration, from wire.CheckReplica, re
 	}
 }
 
-// handleCheckWanted handles a member's request for a check or a snapshot.
-func (r *replica) handleCheckWanted(w *wire.CheckWanted) {
-	switch s := &r.snapshot; {
+// handleWanted handles a member's request for a check or a snapshot.
+func (l *checkLeader) handleWanted(w *wire.CheckWanted) {
+	r := l.r
+	switch {
 	case w.Snapshot == 0:
-		r.checks.leader.wanted, r.checks.leader.hashWanted = true, true
-	case s.newestIndex < w.Snapshot && r.applied >= w.Snapshot && !s.running:
-		r.wantNewerSnapshot()
+		l.wanted, l.hashWanted = true, true
+	case r.snapshots.newestIndex < w.Snapshot && r.applied >= w.Snapshot && !r.snapshots.running:
+		r.snapshots.requestNewer()
 	}
 }
 
 // advanceRound publishes new reports, repeats the request for members that have not confirmed it, and completes the
 // round's call.
-func (r *replica) advanceRound(now time.Duration, round *checkRound) {
+func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 	age, fresh := now-round.startedAt, false
-	if len(round.reports) > len(round.request.Reports) && (len(round.reports) > len(round.peers) || age >= r.publishDelay()) {
+	if len(round.reports) > len(round.request.Reports) && (len(round.reports) > len(round.peers) || age >= l.r.checks.publishDelay()) {
 		round.request.Reports, fresh = slices.Clip(round.reports), true
-		r.concludeCheck(&round.request)
-		r.noteCompleteCheck(&round.request)
+		l.r.checks.conclude(&round.request)
+		l.r.checks.noteComplete(&round.request)
 	}
 	if fresh || now >= round.resendAt {
-		r.sendRound(now, round, fresh)
+		l.sendRound(now, round, fresh)
 	}
-	if round.call != nil && (age >= checkCallTimeout || r.isRoundSettled(now, round)) {
-		r.completeCheckCall(now, round)
+	if round.call != nil && (age >= checkCallTimeout || l.isRoundSettled(now, round)) {
+		l.completeCall(now, round)
 	}
 }
 
 // sendRound sends the request to the members that lack it or its reports. An automatic check soon gives up on a member
 // that has not reported, because that member asks for a new check by itself. Only the latest one keeps repeating its
 // reports, so that no replica of an idle group misses its quarantine.
-func (r *replica) sendRound(now time.Duration, round *checkRound, fresh bool) {
-	l, age := &r.checks.leader, now-round.startedAt
-	open := round.call != nil || age < r.publishDelay()
+func (l *checkLeader) sendRound(now time.Duration, round *checkRound, fresh bool) {
+	r := l.r
+	age := now - round.startedAt
+	open := round.call != nil || age < r.checks.publishDelay()
 	round.resendAt = raft.Never
 	for _, p := range round.peers {
 		reported := compare.ReportOf(round.reports, compare.ReplicaOf(p.member)) != nil
-		if !reported && r.isAbsent(p.member) {
+		if !reported && r.quiet.isAbsent(p.member) {
 			continue
 		}
 		unconfirmed := p.seen < len(round.request.Reports)
@@ -266,28 +276,29 @@ func (r *replica) sendRound(now time.Duration, round *checkRound, fresh bool) {
 }
 
 // isRoundSettled reports whether every replica has reported and knows all reports, or is silent.
-func (r *replica) isRoundSettled(now time.Duration, round *checkRound) bool {
-	if compare.ReportOf(round.reports, r.checks.self) == nil || len(round.request.Reports) < len(round.reports) {
+func (l *checkLeader) isRoundSettled(now time.Duration, round *checkRound) bool {
+	if compare.ReportOf(round.reports, l.r.checks.self) == nil || len(round.request.Reports) < len(round.reports) {
 		return false
 	}
 	for _, p := range round.peers {
 		finished := compare.ReportOf(round.reports, compare.ReplicaOf(p.member)) != nil && p.seen == len(round.reports)
-		if !finished && now-p.repliedAt < 4*r.group.ElectionTimeoutMax {
+		if !finished && now-p.repliedAt < 4*l.r.group.ElectionTimeoutMax {
 			return false
 		}
 	}
 	return true
 }
 
-func (r *replica) completeCheckCall(now time.Duration, round *checkRound) {
+func (l *checkLeader) completeCall(now time.Duration, round *checkRound) {
+	r := l.r
 	call := *round.call
 	round.call = nil
 	call.attempts++
 	if call.attempts < checkAttemptsMax && slices.ContainsFunc(round.reports, func(one wire.CheckReport) bool { return one.Retry }) {
 		call.startAt = now + r.group.ElectionTimeoutMin<<(call.attempts-1)
-		r.checks.leader.calls = append(r.checks.leader.calls, call)
+		l.calls = append(l.calls, call)
 		return
 	}
-	result, err := wire.EncodeClientValue(r.checks.findings.Result(&round.request, r.membership))
+	result, err := wire.EncodeClientValue(r.quarantine.findings.Result(&round.request, r.membership))
 	r.answer(call.done, result, err)
 }

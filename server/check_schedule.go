@@ -15,34 +15,34 @@ const (
 	checkDelayPerGroup = time.Millisecond
 )
 
-func (r *replica) otherGroups() time.Duration {
-	return time.Duration(r.shared.tailBudget.Replicas.Load() - 1)
+func (c *stateChecks) otherGroups() time.Duration {
+	return time.Duration(c.r.shared.tailBudget.Replicas.Load() - 1)
 }
 
-// checkCycle returns the time in which each group of this server has one turn, or zero if they need not take turns.
-func (r *replica) checkCycle() time.Duration {
-	if cycle := r.otherGroups() * checkGap; cycle > max(r.group.CheckInterval, time.Second) {
+// cycle returns the time in which each group of this server has one turn, or zero if they need not take turns.
+func (c *stateChecks) cycle() time.Duration {
+	if cycle := c.otherGroups() * checkGap; cycle > max(c.r.group.CheckInterval, time.Second) {
 		return cycle
 	}
 	return 0
 }
 
-// nextCheckTime returns the group's first turn at or after a time.
-func (r *replica) nextCheckTime(earliest time.Duration) time.Duration {
-	cycle := r.checkCycle()
+// nextTime returns the group's first turn at or after a time.
+func (c *stateChecks) nextTime(earliest time.Duration) time.Duration {
+	cycle := c.cycle()
 	if cycle == 0 {
 		return earliest
 	}
 	// Multiples of the golden ratio spread consecutive ids evenly.
-	offset, _ := bits.Mul64(uint64(r.group.ID)*0x9e3779b97f4a7c15, uint64(cycle))
+	offset, _ := bits.Mul64(uint64(c.r.group.ID)*0x9e3779b97f4a7c15, uint64(cycle))
 	return earliest + (time.Duration(offset)+cycle-earliest%cycle)%cycle
 }
 
-// checksBeginAt returns the earliest time for an automatic check after a restart. Thousands of groups would otherwise
+// beginAt returns the earliest time for an automatic check after a restart. Thousands of groups would otherwise
 // check their states while others still wait for a leader.
-func (r *replica) checksBeginAt() time.Duration {
-	if r.checks.reopenedAt == 0 {
+func (c *stateChecks) beginAt() time.Duration {
+	if c.reopenedAt == 0 {
 		return 0
 	}
-	return r.checks.reopenedAt + r.otherGroups()*checkDelayPerGroup
+	return c.reopenedAt + c.otherGroups()*checkDelayPerGroup
 }

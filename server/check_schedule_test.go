@@ -27,18 +27,21 @@ func firstCheckMessage(t *testing.T, restart time.Duration, id raft.GroupID, gro
 	return after
 }
 
+func askForCheck(r *replica, now time.Duration) { r.checks.askForCheck(now) }
+func leadChecks(r *replica, now time.Duration)  { r.checkLeader.lead(now) }
+
 func TestChecksAfterARestartWaitForTheOtherGroups(t *testing.T) {
-	require.Zero(t, firstCheckMessage(t, time.Hour, 1, 1, (*replica).askForCheck))
-	require.Equal(t, 4*time.Second, firstCheckMessage(t, time.Hour, 1, 1, (*replica).leadChecks))
-	require.Equal(t, time.Second, firstCheckMessage(t, time.Hour, 1, 400, (*replica).askForCheck))
-	require.Equal(t, 4*time.Second, firstCheckMessage(t, time.Hour, 1, 400, (*replica).leadChecks))
+	require.Zero(t, firstCheckMessage(t, time.Hour, 1, 1, askForCheck))
+	require.Equal(t, 4*time.Second, firstCheckMessage(t, time.Hour, 1, 1, leadChecks))
+	require.Equal(t, time.Second, firstCheckMessage(t, time.Hour, 1, 400, askForCheck))
+	require.Equal(t, 4*time.Second, firstCheckMessage(t, time.Hour, 1, 400, leadChecks))
 }
 
 func TestEachOfThousandsOfGroupsIsCheckedAndAboutAHundredASecond(t *testing.T) {
 	seed := testcluster.Seed(t)
 	random := rand.New(rand.NewPCG(seed, 0))
 	groups, first, restart := 1000+random.IntN(2000), 1+random.Uint64N(1<<41), 1+time.Duration(random.Int64N(int64(time.Hour)))
-	for _, step := range []func(*replica, time.Duration){(*replica).askForCheck, (*replica).leadChecks} {
+	for _, step := range []func(*replica, time.Duration){askForCheck, leadChecks} {
 		each := map[time.Duration]int{}
 		for k := range groups {
 			each[firstCheckMessage(t, restart, raft.GroupID(first+uint64(k)), groups, step)]++

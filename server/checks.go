@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -15,43 +14,31 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// This file contains every replica's part in a state check: it stops executing at the check's index, reports what it
-// has there, and draws conclusions from all reports.
-
-// checkState is a replica's state for the checks, the quarantine and the replacement of its state.
-type checkState struct {
+// stateChecks is every replica's part in a state check: it stops executing at the check's index, reports what it has
+// there, and draws conclusions from all reports.
+type stateChecks struct {
+	basePart
 	self        wire.CheckReplica
 	build       uint64
 	hasHasher   bool
 	sumsResults bool
-	term        raft.Term // the term and the leader that the fields own and leader belong to
-	leaderID    raft.ServerID
 
-	leader checkLeader
-	own    []*ownCheck      // this replica's part in the latest checks, oldest first
-	marks  []wire.CheckMark // the restored state, followed by the latest checks
-	hashes hashSchedule
+	term     raft.Term // the term and the leader that the field own belongs to
+	leaderID raft.ServerID
+	own      []*ownCheck      // this replica's part in the latest checks, oldest first
+	marks    []wire.CheckMark // the restored state, followed by the latest checks
 
-	status     CheckStatus
-	concluded  wire.CheckID  // the latest check in which this replica has taken part
-	decided    wire.CheckID  // the latest check that has decided on its quarantine
+	count      uint64       // the number of checks in which this replica has taken part
+	concluded  wire.CheckID // the latest of them
+	index      raft.Index   // its index
+	decided    wire.CheckID // the latest check that has decided on the quarantine
+	lastHashed hashedCheck
+	stateIndex raft.Index // the latest index at which the state was compared with another
+
 	unchecked  bool          // the state was restored, and no check has followed
 	reopenedAt time.Duration // when the replica was loaded; zero if the group was new on this server
 	askAt      time.Duration
 	askDelay   time.Duration
-	lastHashed hashedCheck
-
-	findings compare.Findings
-	record   recordState
-	quarantineState
-	replacement *replacement // nil unless a call of ReplaceState is running
-	keeping     keptState
-	saving      bool // a state is being saved or kept, so the state machine has an open snapshot
-
-	snapshotHashes []wire.SnapshotHash
-	capturedHash   apply.Observation // the state hash for the running snapshot
-	pointer        raft.SnapshotMeta // the snapshot that the log points to
-	trustedFrom    atomic.Uint64     // older snapshots may contain a wrong state
 }
 
 // ownCheck is this replica's part in one check.
@@ -78,91 +65,63 @@ const (
 	checkMarksMax = 8
 )
 
-// initChecks prepares the checks of a new replica, and loads their records.
-func (r *replica) initChecks(snapshot raft.SnapshotMeta) error {
-	c, m := &r.checks, r.group.StateMachine
-	c.self, c.pointer = wire.CheckReplica{Server: r.shared.identity.Server, Store: r.shared.identity.Store}, snapshot
+// load finds out what the state machine lets the checks compare.
+func (c *stateChecks) load(stored *raft.State) error {
+	r := c.r
+	m := r.group.StateMachine
+	c.self = wire.CheckReplica{Server: r.shared.identity.Server, Store: r.shared.identity.Store}
+	if !stored.Birth.IsZero() {
+		c.reopenedAt = r.now
+	}
 	if built, ok := m.(statemachine.Built); ok {
 		c.build = built.Build()
 	}
 	if c.build == 0 {
-		c.build = r.defaultBuild()
+		c.build = c.defaultBuild()
 	}
 	_, c.hasHasher = m.(statemachine.Hasher)
 	varying, ok := m.(statemachine.VaryingResults)
 	if c.sumsResults = r.group.CheckInterval >= 0 && !(ok && varying.ResultsVary()); c.sumsResults {
 		r.applier.SumResults()
 	}
-	r.loadSnapshotHashes()
-	return r.loadFindings()
+	return nil
 }
 
 // defaultBuild returns the hash of this process's code. Replicas without a Server share one build.
-func (r *replica) defaultBuild() uint64 {
-	if r.shared.options.processBuild == nil {
+func (c *stateChecks) defaultBuild() uint64 {
+	if c.r.shared.options.processBuild == nil {
 		return 1
 	}
-	build, err := r.shared.options.processBuild()
+	build, err := c.r.shared.options.processBuild()
 	if err != nil {
-		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%w; the state checks treat this server as a build of its own", err)})
+		c.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%w; the state checks treat this server as a build of its own", err)})
 	}
 	return build
 }
 
-func (r *replica) checkStatus() CheckStatus {
-	c := &r.checks
-	st := c.status
-	st.Build, st.Differences = c.build, slices.Clone(st.Differences)
-	st.Quarantined, st.Released, st.Replacing = c.findings.Quarantine != 0, c.findings.Released, c.replacement != nil
-	return st
-}
-
-// startCheckRequest starts a call of Check, ReleaseQuarantine or ReplaceState.
-func (r *replica) startCheckRequest(now time.Duration, o adminRequest) {
-	switch o.kind {
-	case adminCheck:
-		r.queueCheckCall(o)
-	case adminRelease:
-		r.releaseQuarantine(o.done)
-	default:
-		r.startReplacement(now, o)
-	}
-}
-
-// failCheckRequests fails those calls when the replica stops.
-func (r *replica) failCheckRequests(why error) {
-	r.resetCheckLeader(func() error { return why })
-	c := &r.checks
-	waiting := slices.Concat(c.record.calls, c.record.nextCalls)
-	if c.replacement != nil {
-		waiting = append(waiting, c.replacement.done)
-	}
-	c.record.calls, c.record.nextCalls, c.replacement = nil, nil, nil
-	for _, done := range waiting {
-		r.answer(done, nil, apply.UnknownError(why))
-	}
-}
-
-// updateChecks runs in every turn, after the Node's actions and before committed entries are dispatched.
-func (r *replica) updateChecks(now time.Duration) {
-	c := &r.checks
+// turn starts the checks whose index the replica has reached, and asks the leader for one if that is due.
+func (c *stateChecks) turn(now time.Duration) {
+	r := c.r
 	if c.term != r.term || c.leaderID != r.leader {
 		// The indexes of the former leader's checks may never be committed. The next leader checks its first entry.
 		c.term, c.leaderID, c.own, c.askAt, c.askDelay = r.term, r.leader, nil, 0, 0
-		r.resetCheckLeader(r.notLeaderError)
+		r.checkLeader.reset(r.notLeaderError)
 	}
-	r.updateReplacement(now)
-	r.dispatchChecks(now)
-	if r.role == raft.RoleLeader {
-		r.leadChecks(now)
-	} else {
-		r.askForCheck(now)
+	c.dispatch(now)
+	if r.role != raft.RoleLeader {
+		c.askForCheck(now)
 	}
-	r.updateQuarantine(now)
 }
 
-// receiveCheckNotice handles a notice of another replica.
-func (r *replica) receiveCheckNotice(now time.Duration, m *raft.Message, body []byte) error {
+func (c *stateChecks) deadline() time.Duration { return c.r.quiet.whileQuiet(c.askAt) }
+
+func (c *stateChecks) addStatus(st *GroupStatus) {
+	st.Checks.Build, st.Checks.Checks, st.Checks.Index, st.Checks.StateIndex = c.build, c.count, c.index, c.stateIndex
+}
+
+// receiveNotice handles a notice of another replica.
+func (c *stateChecks) receiveNotice(now time.Duration, m *raft.Message, body []byte) error {
+	r := c.r
 	var n wire.CheckNotice
 	if err := wire.DecodeClientValue(body, &n); err != nil {
 		return err
@@ -171,53 +130,52 @@ func (r *replica) receiveCheckNotice(now time.Duration, m *raft.Message, body []
 	switch {
 	case n.Request != nil:
 		if m.From == r.leader && n.Request.ID.Term == r.term && r.role != raft.RoleLeader && n.Request.Index != 0 {
-			r.handleCheckRequest(now, n.Request)
+			c.handleRequest(now, n.Request)
 		}
 	case r.role != raft.RoleLeader || !compare.IsMember(r.membership, from):
 	case n.Reply != nil:
-		r.handleCheckReply(now, from, n.Reply)
+		r.checkLeader.handleReply(now, from, n.Reply)
 	case n.Wanted != nil:
-		r.handleCheckWanted(n.Wanted)
+		r.checkLeader.handleWanted(n.Wanted)
 	}
 	return nil
 }
 
-func (r *replica) handleCheckRequest(now time.Duration, request *wire.CheckRequest) {
+func (c *stateChecks) handleRequest(now time.Duration, request *wire.CheckRequest) {
 	reply := wire.CheckReply{ID: request.ID, Seen: len(request.Reports)}
-	if compare.ReportOf(request.Reports, r.checks.self) == nil {
-		own := r.findOwnCheck(request.ID)
+	if compare.ReportOf(request.Reports, c.self) == nil {
+		own := c.findOwn(request.ID)
 		if own == nil {
-			r.joinCheck(now, request) // sends the report once it is ready
+			c.join(now, request) // sends the report once it is ready
 		} else if own.dispatched && own.jobs == 0 {
 			reply.Report = &own.report
 		}
 	}
 	if len(request.Reports) > 0 {
-		r.concludeCheck(request)
-		r.noteCompleteCheck(request)
+		c.conclude(request)
+		c.noteComplete(request)
 	}
-	r.notifyLeader(wire.CheckNotice{Reply: &reply})
+	c.notifyLeader(wire.CheckNotice{Reply: &reply})
 }
 
-func (r *replica) notifyLeader(n wire.CheckNotice) {
-	if r.leader != 0 {
-		r.sendNotice(raft.Member{ID: r.leader}, topicCheck, n) // the local membership may not have the leader's store
+func (c *stateChecks) notifyLeader(n wire.CheckNotice) {
+	if c.r.leader != 0 {
+		c.r.sendNotice(raft.Member{ID: c.r.leader}, topicCheck, n) // the local membership may not have the leader's store
 	}
 }
 
-func (r *replica) findOwnCheck(id wire.CheckID) *ownCheck {
-	if k := slices.IndexFunc(r.checks.own, func(own *ownCheck) bool { return own.request.ID == id }); k >= 0 {
-		return r.checks.own[k]
+func (c *stateChecks) findOwn(id wire.CheckID) *ownCheck {
+	if k := slices.IndexFunc(c.own, func(own *ownCheck) bool { return own.request.ID == id }); k >= 0 {
+		return c.own[k]
 	}
 	return nil
 }
 
-// joinCheck makes the replica stop at the index of a check.
-func (r *replica) joinCheck(now time.Duration, request *wire.CheckRequest) {
-	c := &r.checks
+// join makes the replica stop at the index of a check.
+func (c *stateChecks) join(now time.Duration, request *wire.CheckRequest) {
 	own := &ownCheck{request: *request}
 	own.request.Reports = nil
-	r.forgetCompleteChecks()
+	c.forgetComplete()
 	if len(c.own) >= ownChecksMax {
 		// A requested check stays, because its caller waits. The leader has fewer of those than the limit.
 		k := max(0, slices.IndexFunc(c.own, func(old *ownCheck) bool { return old.request.Action == "" || old.dispatched && old.jobs == 0 }))
@@ -225,49 +183,50 @@ func (r *replica) joinCheck(now time.Duration, request *wire.CheckRequest) {
 	}
 	c.own = append(c.own, own)
 	if request.Action == CheckDismiss {
-		r.changeFindings(func(f *compare.Findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
+		c.r.quarantine.changeFindings(func(f *compare.Findings) { f.Dismissed, f.Restore = max(f.Dismissed, request.Index), 0 })
 	}
-	r.dispatchChecks(now)
+	c.dispatch(now)
 }
 
-// checkLimit lowers the end of the next apply job, so that the job ends at the index of a check.
-func (r *replica) checkLimit(limit raft.Index) raft.Index {
-	for _, own := range r.checks.own {
-		if !own.dispatched && own.request.Index >= r.nextToApply {
+// applyLimit lowers the end of the next apply job, so that the job ends at the index of a check.
+func (c *stateChecks) applyLimit(limit raft.Index) raft.Index {
+	for _, own := range c.own {
+		if !own.dispatched && own.request.Index >= c.r.nextToApply {
 			limit = min(limit, own.request.Index+1)
 		}
 	}
 	return limit
 }
 
-// dispatchChecks queues the jobs of the checks whose index was the last entry to be dispatched. It reports the checks
+// dispatch queues the jobs of the checks whose index was the last entry to be dispatched. It reports the checks
 // that the replica cannot make.
-func (r *replica) dispatchChecks(now time.Duration) {
-	for _, own := range r.checks.own {
+func (c *stateChecks) dispatch(now time.Duration) {
+	r := c.r
+	for _, own := range c.own {
 		switch index := own.request.Index; {
 		case own.dispatched:
 			continue
 		case r.group.CheckInterval < 0 && own.request.Action == "":
 			own.report.Missed = "its automatic checks are turned off"
-		case !r.restored || !r.restoring.IsZero() || r.checks.replacement != nil:
+		case !r.hasState() || r.replacement.call != nil:
 			own.report.Missed, own.report.Retry = "its state is being restored", true
 		case index+1 < r.nextToApply:
 			own.report.Missed, own.report.Retry = "it had already executed later entries", true
 		case index+1 == r.nextToApply:
-			r.observe(now, own)
+			c.observe(now, own)
 		default:
 			continue
 		}
 		own.dispatched = true
-		r.sendReportIfReady(now, own)
+		c.sendReportIfReady(now, own)
 	}
 }
 
 // observe queues the jobs that examine, and perhaps save, the state at the index of a check.
-func (r *replica) observe(now time.Duration, own *ownCheck) {
-	c, requested := &r.checks, own.request.Action != ""
+func (c *stateChecks) observe(now time.Duration, own *ownCheck) {
+	requested := own.request.Action != ""
 	hash := own.request.Hash && c.hasHasher
-	if hash && !requested && !c.hashes.allows(now, hashForCheck) {
+	if hash && !requested && !c.r.hashes.allows(now, hashForCheck) {
 		hash, own.report.HashDeferred = false, true
 	}
 	purpose := hashForCheck
@@ -275,18 +234,18 @@ func (r *replica) observe(now time.Duration, own *ownCheck) {
 		purpose = hashOnRequest
 	}
 	own.jobs++
-	r.addObserveJob(hash, purpose, func(now time.Duration, o apply.Observation) {
+	c.r.hashes.addObserveJob(hash, purpose, func(now time.Duration, o apply.Observation) {
 		own.jobs--
-		r.recordObservation(own, o)
-		r.sendReportIfReady(now, own)
+		c.recordObservation(own, o)
+		c.sendReportIfReady(now, own)
 	})
 	if own.request.Action == CheckSave {
-		r.saveForComparison(own)
+		c.saveForComparison(own)
 	}
 }
 
-func (r *replica) recordObservation(own *ownCheck, o apply.Observation) {
-	c, report := &r.checks, &own.report
+func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
+	report := &own.report
 	if o.Index != own.request.Index { // an installed snapshot has replaced the entries
 		report.Missed, report.Retry = "its state is being restored", true
 		return
@@ -308,12 +267,13 @@ func (r *replica) recordObservation(own *ownCheck, o apply.Observation) {
 	report.Marks = slices.Clone(c.marks)
 }
 
-func (r *replica) sendReportIfReady(now time.Duration, own *ownCheck) {
-	c, f, report := &r.checks, &r.checks.findings, &own.report
-	if own.jobs > 0 || r.findOwnCheck(own.request.ID) != own {
+func (c *stateChecks) sendReportIfReady(now time.Duration, own *ownCheck) {
+	r := c.r
+	f, report := r.quarantine.findings, &own.report
+	if own.jobs > 0 || c.findOwn(own.request.ID) != own {
 		return
 	}
-	report.Replica, report.Build, report.HashWaitNanos = c.self, c.build, int64(max(0, c.hashes.readyAt[hashForCheck]-now))
+	report.Replica, report.Build, report.HashWaitNanos = c.self, c.build, int64(max(0, r.hashes.readyAt[hashForCheck]-now))
 	report.Dismissed, report.Replaced, report.Restore = f.Dismissed, f.Replaced, f.Restore
 	report.Quarantined, report.Released = f.Quarantine != 0, f.Released
 	for _, p := range f.Pairs {
@@ -326,27 +286,26 @@ func (r *replica) sendReportIfReady(now time.Duration, own *ownCheck) {
 	}
 	reply := wire.CheckReply{ID: own.request.ID, Report: report}
 	if r.role == raft.RoleLeader {
-		r.handleCheckReply(now, c.self, &reply)
+		r.checkLeader.handleReply(now, c.self, &reply)
 	} else {
-		r.notifyLeader(wire.CheckNotice{Reply: &reply})
+		c.notifyLeader(wire.CheckNotice{Reply: &reply})
 	}
 }
 
-// concludeCheck compares the reports of a check, and quarantines or releases this replica.
-func (r *replica) concludeCheck(check *wire.CheckRequest) {
-	c := &r.checks
-	r.changeFindings(func(f *compare.Findings) {
+// conclude compares the reports of a check, and quarantines or releases this replica.
+func (c *stateChecks) conclude(check *wire.CheckRequest) {
+	c.r.quarantine.changeFindings(func(f *compare.Findings) {
 		f.Compare(check)
-		f.DropFormerMembers(r.membership)
+		f.DropFormerMembers(c.r.membership)
 	})
 	// The leader's copy of this replica's report may describe the state before a restart or a restore.
-	own, report := r.findOwnCheck(check.ID), compare.ReportOf(check.Reports, c.self)
+	own, report := c.findOwn(check.ID), compare.ReportOf(check.Reports, c.self)
 	if own == nil || report == nil || own.membership.IsZero() || own.report.StateHash != report.StateHash {
 		return
 	}
 	if check.ID.Compare(c.concluded) > 0 {
-		c.concluded, c.status.Index = check.ID, check.Index
-		c.status.Checks++
+		c.concluded, c.index = check.ID, check.Index
+		c.count++
 		c.unchecked, c.askAt, c.askDelay = false, 0, 0
 	}
 	if !report.Hashed || check.ID.Compare(c.decided) < 0 {
@@ -354,53 +313,53 @@ func (r *replica) concludeCheck(check *wire.CheckRequest) {
 	}
 	c.decided, c.lastHashed = check.ID, hashedCheck{check.Reports, own.membership}
 	if len(compare.ComparedWith(report, check.Reports)) > 1 {
-		c.status.StateIndex = check.Index
+		c.stateIndex = check.Index
 	}
-	r.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
+	c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 }
 
 // askForCheck makes a follower ask for a check if its state was restored, or if it has executed entries that no check
 // with its report covers. The pauses grow, because the leader may run a version without checks.
-func (r *replica) askForCheck(now time.Duration) {
-	c, interval := &r.checks, r.group.CheckInterval
+func (c *stateChecks) askForCheck(now time.Duration) {
+	r := c.r
+	interval := r.group.CheckInterval
 	switch {
-	case interval < 0 || r.leader == 0 || !r.restored || !c.unchecked && r.applied <= c.status.Index:
+	case interval < 0 || r.leader == 0 || !r.restored || !c.unchecked && r.applied <= c.index:
 	case c.askAt == 0 && !c.unchecked:
-		c.askAt = now + 2*interval + r.publishDelay() + r.checkCycle() // the leader's next check normally comes first
-	case now >= c.askAt && now < r.checksBeginAt():
-		c.askAt = r.nextCheckTime(r.checksBeginAt())
-	case c.askAt == 0 && r.nextCheckTime(now) > now:
-		c.askAt = r.nextCheckTime(now)
+		c.askAt = now + 2*interval + c.publishDelay() + c.cycle() // the leader's next check normally comes first
+	case now >= c.askAt && now < c.beginAt():
+		c.askAt = c.nextTime(c.beginAt())
+	case c.askAt == 0 && c.nextTime(now) > now:
+		c.askAt = c.nextTime(now)
 	case now >= c.askAt:
-		c.askDelay = min(max(2*c.askDelay, interval+r.publishDelay()), max(interval, checkResendMax))
-		c.askAt = now + c.askDelay + r.checkCycle()
-		r.notifyLeader(wire.CheckNotice{Wanted: new(wire.CheckWanted)})
+		c.askDelay = min(max(2*c.askDelay, interval+c.publishDelay()), max(interval, checkResendMax))
+		c.askAt = now + c.askDelay + c.cycle()
+		c.notifyLeader(wire.CheckNotice{Wanted: new(wire.CheckWanted)})
 	}
 }
 
-// restartChecks runs after the state was restored. The replica has not executed the entries before that state, so its
+// restart runs after the state was restored. The replica has not executed the entries before that state, so its
 // earlier marks and reports no longer describe it. No apply job is queued, so the sum of results does not change.
-func (r *replica) restartChecks(now time.Duration, j *restoreJob) {
-	c := &r.checks
-	c.marks = []wire.CheckMark{{Index: j.restoredIndex, Sum: r.applier.ResultSum()}}
+func (c *stateChecks) restart(now time.Duration, j *restoreJob) {
+	c.marks = []wire.CheckMark{{Index: j.restoredIndex, Sum: c.r.applier.ResultSum()}}
 	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.dispatched && own.jobs == 0 })
 	c.unchecked, c.askAt, c.askDelay, c.lastHashed = true, 0, 0, hashedCheck{}
 	if j.atStartup {
-		r.compareRestoredSnapshot(j)
+		c.r.hashes.compareRestoredSnapshot(j)
 	} else {
-		r.finishInstall(now, j.restoredIndex)
+		c.r.replacement.finishInstall(now, j.restoredIndex)
 	}
 }
 
 // changeFindings calls change, and reports and stores the differences that have begun or ended.
-func (r *replica) changeFindings(change func(*compare.Findings)) {
-	c, f := &r.checks, &r.checks.findings
-	before, old := f.CheckRecord, c.status.Differences
+func (q *quarantine) changeFindings(change func(*compare.Findings)) {
+	r, f := q.r, &q.findings
+	before, old := f.CheckRecord, q.differences
 	change(f)
-	all := f.Differences(c.self.Server)
-	c.status.Differences = all
+	all := f.Differences(r.checks.self.Server)
+	q.differences = all
 	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text })
-	c.record.dirty = c.record.dirty || changed || before.Quarantine != f.Quarantine || before.Released != f.Released ||
+	q.record.dirty = q.record.dirty || changed || before.Quarantine != f.Quarantine || before.Released != f.Released ||
 		before.Dismissed != f.Dismissed || before.Replaced != f.Replaced
 	if !changed {
 		return
@@ -409,13 +368,13 @@ func (r *replica) changeFindings(change func(*compare.Findings)) {
 		isKind := func(d Difference) bool { return d.Kind == kind }
 		k := slices.IndexFunc(all, isKind)
 		if k < 0 {
-			r.setCheckProblem(string(kind), nil)
+			r.checks.setProblem(string(kind), nil)
 			continue
 		}
 		if !slices.ContainsFunc(old, isKind) {
-			c.status.Found++
+			q.found++
 		}
-		if problem := errors.New(all[k].Text); r.setCheckProblem(string(kind), problem) {
+		if problem := errors.New(all[k].Text); r.checks.setProblem(string(kind), problem) {
 			r.emitEvent(Event{Kind: EventDifference, Index: all[k].Last, Err: problem})
 		}
 	}
@@ -424,10 +383,10 @@ func (r *replica) changeFindings(change func(*compare.Findings)) {
 	}
 }
 
-// setCheckProblem sets or removes a problem of this group in the server's status, and reports whether it is new.
-func (r *replica) setCheckProblem(topic string, problem error) bool {
+// setProblem sets or removes a problem of this group in the server's status, and reports whether it is new.
+func (c *stateChecks) setProblem(topic string, problem error) bool {
 	if problem != nil {
-		problem = fmt.Errorf("group %d: %w", r.group.ID, problem)
+		problem = fmt.Errorf("group %d: %w", c.r.group.ID, problem)
 	}
-	return r.setProblem(fmt.Sprintf("checks of group %d: %s", r.group.ID, topic), problem)
+	return c.r.setProblem(fmt.Sprintf("checks of group %d: %s", c.r.group.ID, topic), problem)
 }

@@ -25,8 +25,9 @@ type commitNotice struct {
 	Term  raft.Term  `msgpack:"term"`
 }
 
-// commitNoticeState is the state of both sides.
-type commitNoticeState struct {
+// commitNotices sends the notices on a leader, and receives them on a follower.
+type commitNotices struct {
+	basePart
 	listeners []commitListener // the followers that have asked this leader
 
 	askedTerm raft.Term     // the term of this follower's latest request
@@ -42,18 +43,18 @@ type commitListener struct {
 }
 
 // wantsCommits reports whether a caller on this server waits for new entries.
-func (r *replica) wantsCommits() bool { return r.applier.Waiting().Any() || r.hasFeedReaders() }
+func (r *replica) wantsCommits() bool { return r.applier.Waiting().Any() || r.feed.hasReaders() }
 
-// hasReadAboveCommit reports whether a read waits for an entry that this server does not know to be committed. The round
+// waitsAboveCommit reports whether a read waits for an entry that this server does not know to be committed. The round
 // that confirms a read reports only the commits that the follower had acknowledged when it began.
-func (r *replica) hasReadAboveCommit() bool {
-	return slices.ContainsFunc(r.confirmedReads, func(b readBatch) bool { return b.index > r.commit })
+func (p *pendingReads) waitsAboveCommit() bool {
+	return slices.ContainsFunc(p.confirmed, func(b readBatch) bool { return b.index > p.r.commit })
 }
 
-// requestCommitNotices runs on a follower at the end of each turn.
-func (r *replica) requestCommitNotices(now time.Duration) {
-	c := &r.commitNotices
-	if r.leader == 0 || r.commit+1 >= r.tail.Next || !r.wantsCommits() && !r.hasReadAboveCommit() {
+// request asks the leader for notices while a caller on this follower waits for a commit.
+func (c *commitNotices) request(now time.Duration) {
+	r := c.r
+	if r.leader == 0 || r.commit+1 >= r.tail.Next || !r.wantsCommits() && !r.reads.waitsAboveCommit() {
 		return
 	}
 	if c.askedTerm == r.term && now < c.askedAt+commitRequestInterval {
@@ -65,12 +66,12 @@ func (r *replica) requestCommitNotices(now time.Duration) {
 	}
 }
 
-// receiveCommitRequest registers a follower.
-func (r *replica) receiveCommitRequest(now time.Duration, m *raft.Message) {
-	if _, member := r.membership.Find(m.From, m.FromStore); !member || r.role != raft.RoleLeader {
+// receiveRequest registers a follower.
+func (c *commitNotices) receiveRequest(now time.Duration, m *raft.Message) {
+	if _, member := c.r.membership.Find(m.From, m.FromStore); !member || c.r.role != raft.RoleLeader {
 		return
 	}
-	c, from := &r.commitNotices, senderOf(m)
+	from := senderOf(m)
 	k := slices.IndexFunc(c.listeners, func(l commitListener) bool { return l.member == from })
 	if k < 0 {
 		k, c.listeners = len(c.listeners), append(c.listeners, commitListener{member: from})
@@ -78,12 +79,13 @@ func (r *replica) receiveCommitRequest(now time.Duration, m *raft.Message) {
 	c.listeners[k].until = now + 2*commitRequestInterval
 }
 
-// exchangeCommitNotices runs at the end of each turn, after the turn's appends have been added to its work.
-func (r *replica) exchangeCommitNotices(now time.Duration) {
-	c := &r.commitNotices
+// turn asks for notices on a follower. On a leader, it reports the commits that this turn's appends do
+// not carry.
+func (c *commitNotices) turn(now time.Duration) {
+	r := c.r
 	if r.role != raft.RoleLeader {
 		c.listeners = nil
-		r.requestCommitNotices(now)
+		c.request(now)
 		return
 	}
 	c.listeners = slices.DeleteFunc(c.listeners, func(l commitListener) bool { return now >= l.until })
@@ -102,32 +104,32 @@ func (r *replica) exchangeCommitNotices(now time.Duration) {
 	}
 }
 
-// commitNoticeDeadline returns when a postponed notice is due.
-func (r *replica) commitNoticeDeadline() time.Duration {
+// deadline returns when a postponed notice is due.
+func (c *commitNotices) deadline() time.Duration {
 	at := raft.Never
-	for _, l := range r.commitNotices.listeners {
-		if l.told < r.commit {
+	for _, l := range c.listeners {
+		if l.told < c.r.commit {
 			at = min(at, l.nextAt)
 		}
 	}
 	return at
 }
 
-// receiveCommitNotice keeps the newest notice from a member.
-func (r *replica) receiveCommitNotice(m *raft.Message, body []byte) error {
+// receive keeps the newest notice from a member.
+func (c *commitNotices) receive(m *raft.Message, body []byte) error {
 	var notice commitNotice
 	if err := wire.DecodeClientValue(body, &notice); err != nil {
 		return err
 	}
-	if _, member := r.membership.Find(m.From, m.FromStore); member && notice.Index > r.commitNotices.latest.Index {
-		r.commitNotices.latest = notice
+	if _, member := c.r.membership.Find(m.From, m.FromStore); member && notice.Index > c.latest.Index {
+		c.latest = notice
 	}
 	return nil
 }
 
-// applyCommitNotice passes the newest notice to the Node. It runs after the turn's messages.
-func (r *replica) applyCommitNotice(now time.Duration) {
-	if n := r.commitNotices.latest; n.Index > r.commit {
-		r.node.Committed(now, n.Index, n.Term)
+// passLatest passes the newest notice to the Node. It runs after the turn's messages.
+func (c *commitNotices) passLatest(now time.Duration) {
+	if n := c.latest; n.Index > c.r.commit {
+		c.r.node.Committed(now, n.Index, n.Term)
 	}
 }

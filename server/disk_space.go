@@ -215,11 +215,11 @@ func (w spaceLimitedWriter) Write(p []byte) (int, error) {
 	return w.Writer.Write(p)
 }
 
-// spaceState is a replica's view of the free disk space.
-type spaceState struct {
+// spaceWatch is a replica's view of the free disk space.
+type spaceWatch struct {
+	basePart
 	persistentlog.SpaceState
 	readOnly        bool          // this leader refuses new commands
-	snapshotFailed  bool          // the last snapshot failed
 	snapshotDue     bool          // space has become scarcer since the last snapshot
 	snapshotTriedAt time.Duration // when low space last triggered a snapshot
 }
@@ -227,51 +227,51 @@ type spaceState struct {
 // lowSpaceSnapshotInterval is how often a replica tries to free space by taking a snapshot and compacting the log.
 const lowSpaceSnapshotInterval = time.Minute
 
-// updateSpace records a new measurement, if there is one. When space becomes low, the replica takes a snapshot while
+// update records a new measurement, if there is one. When space becomes low, the replica takes a snapshot while
 // one still fits. When the disk becomes full, it takes another, because nothing else would compact the entries written
 // in between.
-func (r *replica) updateSpace(now time.Duration, update *persistentlog.SpaceState) {
-	v := &r.space
+func (w *spaceWatch) update(now time.Duration, update *persistentlog.SpaceState) {
 	if update != nil {
-		v.snapshotDue = (update.Low || update.Full) && (v.snapshotDue || !v.Low || update.Full && !v.Full)
-		v.SpaceState = *update
-		r.node.SetFull(now, update.Full)
+		w.snapshotDue = (update.Low || update.Full) && (w.snapshotDue || !w.Low || update.Full && !w.Full)
+		w.SpaceState = *update
+		w.r.node.SetFull(now, update.Full)
 	}
-	if now >= r.spaceSnapshotDeadline() {
-		v.snapshotDue, v.snapshotTriedAt, r.snapshot.wanted = false, now, true
+	if now >= w.deadline() {
+		w.snapshotDue, w.snapshotTriedAt = false, now
+		w.r.snapshots.request()
 	}
 }
 
-// spaceSnapshotDeadline returns when low disk space triggers the next snapshot.
-func (r *replica) spaceSnapshotDeadline() time.Duration {
-	switch v := &r.space; {
-	case !v.snapshotDue && !(v.Full && v.snapshotFailed):
+// deadline returns when low disk space triggers the next snapshot.
+func (w *spaceWatch) deadline() time.Duration {
+	switch {
+	case !w.snapshotDue && !(w.Full && w.r.snapshots.failed):
 		return raft.Never
-	case v.snapshotTriedAt == 0:
+	case w.snapshotTriedAt == 0:
 		return 0
 	default:
-		return v.snapshotTriedAt + lowSpaceSnapshotInterval
+		return w.snapshotTriedAt + lowSpaceSnapshotInterval
 	}
 }
 
 // needsDiskSpace reports whether a proposal is refused while disks are full: a command, or the opening of a session.
 // Existing sessions can still be kept alive. Otherwise they would expire, and a command whose response was lost could
-// be executed twice. checkRollbackStep decides about rollback steps.
+// be executed twice. rollbacks.checkStep decides about rollback steps.
 func (p *proposal) needsDiskSpace() bool { return p.Kind == raft.KindCommand || p.opensSession() }
 
 func (p *proposal) opensSession() bool { return p.Kind == raft.KindSession && p.Session == 0 }
 
 // diskFullError returns the error for a command that is refused because disks are full.
-func (r *replica) diskFullError() error {
-	return fmt.Errorf("%w: the command was not executed (reads still work): %s", ErrDiskFull, r.describeFullServers())
+func (w *spaceWatch) diskFullError() error {
+	return fmt.Errorf("%w: the command was not executed (reads still work): %s", ErrDiskFull, w.describeFullServers())
 }
 
 // describeFullServers lists the servers whose disks are full, and how much space this server needs.
-func (r *replica) describeFullServers() string {
+func (w *spaceWatch) describeFullServers() string {
 	var full []string
-	s := r.node.Status()
+	s := w.r.node.Status()
 	if s.Full {
-		full = append(full, fmt.Sprintf("server %d (free up %s on the file system of %s)", s.ID, formatMiB(r.space.Missing), r.space.Path))
+		full = append(full, fmt.Sprintf("server %d (free up %s on the file system of %s)", s.ID, formatMiB(w.Missing), w.Path))
 	}
 	for _, p := range s.Progress {
 		if p.Full {
@@ -281,34 +281,36 @@ func (r *replica) describeFullServers() string {
 	return "too few servers have disk space to form a majority; the disk is full on " + strings.Join(full, ", ") + "; run `oarlock status` to see how much space to free on each server"
 }
 
-// reportReadOnly reports when this leader starts or stops refusing commands because disks are full.
-func (r *replica) reportReadOnly() {
-	now := r.node.ReadOnly()
-	if now == r.space.readOnly {
+// turn reports when this leader starts or stops refusing commands because disks are full.
+func (w *spaceWatch) turn(time.Duration) {
+	r := w.r
+	readOnly := r.node.ReadOnly()
+	if readOnly == w.readOnly {
 		return
 	}
-	r.space.readOnly = now
+	w.readOnly = readOnly
 	name := fmt.Sprintf("read-only %d", r.group.ID)
-	if !now {
+	if !readOnly {
 		r.setProblem(name, nil)
 		r.emitEvent(Event{Kind: EventProblem, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
 		return
 	}
-	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, r.describeFullServers())
+	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, w.describeFullServers())
 	r.setProblem(name, why)
 	r.emitEvent(Event{Kind: EventProblem, Err: why})
 }
 
-// setSnapshotSize records the size of the group's newest snapshot, which is the estimate for the next one.
-func (r *replica) setSnapshotSize(bytes int64) {
-	r.snapshot.bytes = bytes
-	r.updateSnapshotReserve()
+// setSize records the size of the group's newest snapshot, which is the estimate for the next one.
+func (s *snapshotter) setSize(bytes int64) {
+	s.bytes = bytes
+	s.updateReserve()
 }
 
-// setSnapshotProblem lists a failed snapshot in the server's status. A nil error removes the entry.
-func (r *replica) setSnapshotProblem(err error) {
-	r.space.snapshotFailed = err != nil
-	if err != nil && r.snapshotsOnDemand() {
+// setProblem lists a failed snapshot in the server's status. A nil error removes the entry.
+func (s *snapshotter) setProblem(err error) {
+	r := s.r
+	s.failed = err != nil
+	if err != nil && s.onDemand() {
 		err = fmt.Errorf("group %d cannot take the snapshot that a member or a backup needs: %w", r.group.ID, err)
 	} else if err != nil {
 		err = fmt.Errorf("group %d has no new snapshot, so its log grows: %w", r.group.ID, err)

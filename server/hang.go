@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -8,66 +9,69 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// applyBacklog tracks the work that the replica has passed to its state machine, in order to handle a hang.
-type applyBacklog struct {
-	applies      []*applyJob   // unfinished apply jobs, oldest first
-	queries      []*queryJob   // unfinished query jobs, except stale reads
+// hangWatch reports a state machine that does not return, and fails the calls that wait for it.
+type hangWatch struct {
+	basePart
 	nextReportAt time.Duration // when the hang is reported again; zero if there is no hang
 	callsFailed  bool          // the calls that waited for the hung machine have been failed
 }
 
-// reportApplyProgress passes the state machine's progress to the Node. A turn calls it before it handles messages,
+// reportProgress passes the state machine's progress to the Node. A turn calls it before it handles messages,
 // because the responses carry the progress to the leader, and again after it has dispatched new work.
-func (r *replica) reportApplyProgress(now time.Duration) {
+func (e *execution) reportProgress(now time.Duration) {
 	until := raft.Index(0)
-	if len(r.backlog.applies) > 0 && !r.isHashing(now) {
-		until = r.backlog.applies[0].batch.To - 1
+	if len(e.jobs) > 0 && !e.r.hashes.isHashing(now) {
+		until = e.jobs[0].batch.To - 1
 	}
-	r.node.Executing(now, r.applier.Applied(), until)
+	e.r.node.Executing(now, e.r.applier.Applied(), until)
 }
 
 // hangReportIntervalMax is the longest interval between two reports of the same hang.
 const hangReportIntervalMax = time.Minute
 
-// reportHang reports a hung state machine. The first report comes after an election timeout, and another one each time
+// turn reports a hung state machine. The first report comes after an election timeout, and another one each time
 // the duration has doubled.
-func (r *replica) reportHang(now time.Duration) {
-	h, hangs := r.node.Hung()
+func (w *hangWatch) turn(now time.Duration) {
+	h, hangs := w.r.node.Hung()
 	if !hangs {
-		r.clearHang()
+		w.end()
 		return
 	}
-	r.failCallsOnHungMachine()
-	if now < r.backlog.nextReportAt {
+	w.failCalls()
+	if now < w.nextReportAt {
 		return
 	}
 	duration := now - h.Since
-	r.backlog.nextReportAt = now + min(duration, hangReportIntervalMax)
-	text := r.hangError(h, duration)
-	r.setProblem(r.hangProblemName(), text)
-	r.emitEvent(Event{Kind: EventSlowApply, Index: h.Next, Elapsed: duration, Err: text})
+	w.nextReportAt = now + min(duration, hangReportIntervalMax)
+	text := w.describe(h, duration)
+	w.r.setProblem(w.problemName(), text)
+	w.r.emitEvent(Event{Kind: EventSlowApply, Index: h.Next, Elapsed: duration, Err: text})
 }
 
-// clearHang removes the hang from the server's status.
-func (r *replica) clearHang() {
-	r.backlog.callsFailed = false
-	if r.backlog.nextReportAt != 0 {
-		r.backlog.nextReportAt = 0
-		r.setProblem(r.hangProblemName(), nil)
+// end removes the hang from the server's status.
+func (w *hangWatch) end() {
+	w.callsFailed = false
+	if w.nextReportAt != 0 {
+		w.nextReportAt = 0
+		w.r.setProblem(w.problemName(), nil)
 	}
 }
 
-// hangProblemName returns the name under which the server's status lists a hang.
-func (r *replica) hangProblemName() string {
-	return fmt.Sprintf("state machine of group %d", r.group.ID)
+func (w *hangWatch) deadline() time.Duration { return cmp.Or(w.nextReportAt, raft.Never) }
+
+func (w *hangWatch) stop(error) { w.end() }
+
+// problemName returns the name under which the server's status lists a hang.
+func (w *hangWatch) problemName() string {
+	return fmt.Sprintf("state machine of group %d", w.r.group.ID)
 }
 
-// hangError describes a hang and its effect on the group.
-func (r *replica) hangError(h raft.Hang, duration time.Duration) error {
+// describe describes a hang and its effect on the group.
+func (w *hangWatch) describe(h raft.Hang, duration time.Duration) error {
 	text := fmt.Sprintf("the state machine has executed nothing for more than %v, entry %d is next: "+
 		"a call into the state machine has not returned",
 		duration.Round(time.Millisecond), h.Next)
-	st := r.node.Status()
+	st := w.r.node.Status()
 	switch {
 	case st.Role != raft.RoleLeader || len(st.Membership.Voters) == 1:
 	case st.Transferring:
@@ -78,50 +82,20 @@ func (r *replica) hangError(h raft.Hang, duration time.Duration) error {
 	return errors.New(text)
 }
 
-// hangAndAdminDeadline returns the time of the next hang report or the next timeout of an admin request.
-func (r *replica) hangAndAdminDeadline() time.Duration {
-	at := raft.Never
-	if r.backlog.nextReportAt > 0 {
-		at = r.backlog.nextReportAt
-	}
-	for i := range r.admin.awaitingSuccessor {
-		at = min(at, r.admin.awaitingSuccessor[i].deadline)
-	}
-	for i := range r.admin.awaitingLeader {
-		at = min(at, r.admin.awaitingLeader[i].deadline)
-	}
-	return at
-}
-
-// failCallsOnHungMachine fails all calls that wait for a hung state machine, once this server is no longer the leader.
+// failCalls fails all calls that wait for a hung state machine, once this server is no longer the leader.
 // The calls would otherwise wait for as long as the hang lasts, although another server can serve them. The apply queue
 // still holds the calls, so each one is claimed before it is completed. Commands fail with ErrUnknown, and a client
 // with a session gets the result from the next leader.
-func (r *replica) failCallsOnHungMachine() {
+func (w *hangWatch) failCalls() {
+	r := w.r
 	if r.role == raft.RoleLeader {
-		r.backlog.callsFailed = false
+		w.callsFailed = false
 		return
 	}
-	if r.backlog.callsFailed {
+	if w.callsFailed {
 		return
 	}
-	r.backlog.callsFailed = true
-	for _, j := range r.backlog.applies {
-		for i := range j.batch.Waiters {
-			r.answer(&j.batch.Waiters[i], nil, errUnknownHung)
-		}
-	}
-	for _, w := range r.waiters[r.waitersHead:] { // these entries are committed but not yet dispatched
-		r.answer(w.Done, nil, errUnknownHung)
-	}
-	clear(r.waiters)
-	r.waiters, r.waitersHead = r.waiters[:0], 0
-	for _, j := range r.backlog.queries {
-		for i := range j.allQueries {
-			q := &j.allQueries[i]
-			if why := r.hangRefusal(q); why != nil && claimAnswer(&q.claimed) {
-				r.answer(q.done, nil, why)
-			}
-		}
-	}
+	w.callsFailed = true
+	r.execution.failCalls(errUnknownHung)
+	r.reads.failDispatched(r.lag.hangRefusal)
 }

@@ -77,11 +77,11 @@ func (o *sessionOpening) Complete(result []byte, err error) {
 
 // drawSessionID gives a proposal that opens a session a random id, if the group is finalized. With the entry's index as
 // its id, a group that went back to a disk image would give the id of a lost session to another client.
-func (r *replica) drawSessionID(now time.Duration, p *proposal) {
-	if p.Kind != raft.KindSession || p.Session != 0 || !r.applier.Rules().Finalized {
+func (q *proposalQueue) drawSessionID(now time.Duration, p *proposal) {
+	if p.Kind != raft.KindSession || p.Session != 0 || !q.r.applier.Rules().Finalized {
 		return
 	}
-	r.sessionDraws++
-	o := &r.shared.options
-	p.drawnSession = wire.SessionIDMin + rand.NewPCG(o.runID^o.Seed^r.sessionDraws<<32, uint64(now)).Uint64()%wire.SessionIDMin
+	q.sessionDraws++
+	o := &q.r.shared.options
+	p.drawnSession = wire.SessionIDMin + rand.NewPCG(o.runID^o.Seed^q.sessionDraws<<32, uint64(now)).Uint64()%wire.SessionIDMin
 }

@@ -27,11 +27,12 @@ type basePolicy struct {
 }
 
 // basePolicy returns the policy for the next compaction. Bases are the first thing to go if disk space is low.
-func (r *replica) basePolicy() basePolicy {
+func (l *logRetention) basePolicy() basePolicy {
+	r := l.r
 	if r.space.Low || r.space.Full {
 		return basePolicy{}
 	}
-	sizes := logSizeIndex{marks: slices.Clone(r.snapshot.logSizes.marks)}
+	sizes := logSizeIndex{marks: slices.Clone(l.sizes.marks)}
 	return basePolicy{keepBytes: r.group.SnapshotKeepBytes, first: r.node.Status().First, sizes: sizes}
 }
 
@@ -63,10 +64,9 @@ type logHold struct {
 }
 
 // holdLog stops the compaction of the group's log until the hold is released.
-func (r *replica) holdLog() *logHold {
-	s := &r.snapshot
-	h := &logHold{first: max(r.node.Status().First, s.compactingThrough+1), totalBytes: s.logSizes.totalBytes, exact: s.passesFallback}
-	s.holds = append(slices.DeleteFunc(s.holds, r.hasEnded), h)
+func (l *logRetention) holdLog() *logHold {
+	h := &logHold{first: max(l.r.node.Status().First, l.compactingThrough+1), totalBytes: l.sizes.totalBytes, exact: l.passesFallback}
+	l.holds = append(slices.DeleteFunc(l.holds, l.hasEnded), h)
 	return h
 }
 
@@ -77,15 +77,15 @@ func (h *logHold) release() {
 	}
 }
 
-func (r *replica) hasEnded(h *logHold) bool {
-	grown := r.snapshot.logSizes.totalBytes - h.totalBytes
-	return h.released.Load() || grown/2 >= r.group.logBytesPerSnapshot()
+func (l *logRetention) hasEnded(h *logHold) bool {
+	grown := l.sizes.totalBytes - h.totalBytes
+	return h.released.Load() || grown/2 >= l.r.group.logBytesPerSnapshot()
 }
 
 // isLogHeld reports whether a backup with history needs the log.
-func (r *replica) isLogHeld() bool {
-	r.snapshot.holds = slices.DeleteFunc(r.snapshot.holds, r.hasEnded)
-	return len(r.snapshot.holds) > 0
+func (l *logRetention) isLogHeld() bool {
+	l.holds = slices.DeleteFunc(l.holds, l.hasEnded)
+	return len(l.holds) > 0
 }
 
 // openHistoryBase opens the oldest usable snapshot from which the held log continues. If the log is complete, it

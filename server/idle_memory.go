@@ -25,21 +25,9 @@ func releaseBuffer[T any](s *[]T) {
 func (r *replica) releaseIdleMemory() {
 	r.node.ReleaseMemory()
 	r.tail.ReleaseMemory(r.nextToApply, idleBufferBytesMax)
-	releaseBuffer(&r.saves.pending)
-	releaseBuffer(&r.heldSends)
-	releaseBuffer(&r.builtBlocks)
-	releaseBuffer(&r.newWaiters)
-	releaseBuffer(&r.waiters)
-	releaseBuffer(&r.uncommitted)
-	releaseBuffer(&r.parked)
-	releaseBuffer(&r.unconfirmedReads)
-	releaseBuffer(&r.confirmedReads)
-	releaseBuffer(&r.backlog.applies)
-	releaseBuffer(&r.backlog.queries)
-	releaseBuffer(&r.admission.waiting)
-	releaseBuffer(&r.admission.checking)
-	r.admission.ready.releaseBuffers()
-	r.freeApplyJobs, r.freeQuerySlices, r.admission.idleJob = nil, nil, nil
+	for _, p := range r.parts {
+		p.releaseMemory()
+	}
 }
 
 func (in *inputs) releaseBuffers() {
@@ -78,24 +66,21 @@ func (g *group) releaseIdleMemory(w *work) {
 	}
 }
 
-// noteCompleteCheck runs after the replica has compared the published reports of a check.
-func (r *replica) noteCompleteCheck(request *wire.CheckRequest) {
-	if own := r.findOwnCheck(request.ID); own != nil && own.dispatched && own.jobs == 0 && request.Action == "" {
-		own.complete = !slices.ContainsFunc(r.membership.Members(), func(m raft.Member) bool {
+// noteComplete marks a check as complete if the replica has compared the reports of all members.
+func (c *stateChecks) noteComplete(request *wire.CheckRequest) {
+	if own := c.findOwn(request.ID); own != nil && own.dispatched && own.jobs == 0 && request.Action == "" {
+		own.complete = !slices.ContainsFunc(c.r.membership.Members(), func(m raft.Member) bool {
 			return compare.ReportOf(request.Reports, compare.ReplicaOf(m)) == nil
 		})
 	}
 }
 
-// forgetCompleteChecks runs before a new check. The earlier ones are kept for late reports, so those with all reports
-// only take memory, and time in every turn. That adds up on a server with several groups.
-func (r *replica) forgetCompleteChecks() {
-	c, l := &r.checks, &r.checks.leader
-	if !r.shared.logBudget.several.Load() {
+// forgetComplete drops the checks that expect no late report. They take memory, and time in every turn, which
+// adds up on a server with several groups.
+func (c *stateChecks) forgetComplete() {
+	if !c.r.shared.logBudget.several.Load() {
 		return
 	}
 	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.complete })
-	l.rounds = slices.DeleteFunc(l.rounds, func(round *checkRound) bool {
-		return round.call == nil && round.resendAt == raft.Never && len(round.request.Reports) > len(round.peers)
-	})
+	c.r.checkLeader.forgetComplete()
 }

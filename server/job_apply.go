@@ -51,14 +51,27 @@ func (j *applyJob) Drop(why error) {
 	j.batch.FailWaiters(why)
 }
 
-func (j *applyJob) finish(r *replica, now time.Duration) { r.finishApply(now, j) }
+func (j *applyJob) finish(r *replica, now time.Duration) { r.execution.finishJob(now, j) }
 
 // applyBytesMax is the approximate size limit of one applyJob. It bounds how long a read waits behind that job.
 const applyBytesMax = 4 << 20
 
+// execution passes committed entries to the state machine.
+type execution struct {
+	basePart
+	jobs     []*applyJob // unfinished jobs, oldest first
+	freeJobs []*applyJob // finished jobs, for reuse
+}
+
+func (e *execution) turn(now time.Duration) {
+	e.dispatchCommitted()
+	e.reportProgress(now)
+}
+
 // dispatchCommitted passes committed entries and their waiters to the apply queue, as far as the queue's limit allows.
-func (r *replica) dispatchCommitted() {
-	if !r.restored || !r.restoring.IsZero() || r.checks.replacement != nil {
+func (e *execution) dispatchCommitted() {
+	r := e.r
+	if !r.hasState() || r.replacement.call != nil {
 		return
 	}
 	limit := r.commit + 1
@@ -66,23 +79,24 @@ func (r *replica) dispatchCommitted() {
 		// A durable machine must not be ahead of the log that would be loaded after a crash.
 		limit = min(limit, r.tail.SavedEnd)
 	}
-	if r.rollback.lastAppended >= r.tail.SavedEnd || r.isUploading() {
+	if r.rollbacks.lastAppended >= r.tail.SavedEnd || r.isUploading() {
 		limit = min(limit, r.tail.SavedEnd) // a rollback and its trial restore read executed entries from the log
 	}
 	behind := false
 	for r.nextToApply < limit {
-		if behind = r.applyJobCount > 0 && r.unappliedFull(r.nextApplyBytes()); behind {
+		if behind = len(e.jobs) > 0 && e.unappliedFull(e.nextApplyBytes()); behind {
 			break
 		}
-		r.dispatchApplyJob(r.checkLimit(limit))
-		r.dispatchChecks(r.now)
+		e.startJob(r.checks.applyLimit(limit))
+		r.checks.dispatch(r.now)
 	}
 	r.bounds.applyBlocked.Store(behind)
-	r.dispatchReads()
+	r.reads.dispatch()
 }
 
-func (r *replica) dispatchApplyJob(limit raft.Index) {
-	j := r.newApplyJob()
+func (e *execution) startJob(limit raft.Index) {
+	r := e.r
+	j := e.newJob()
 	j.batch.From, j.batch.To = r.nextToApply, limit
 	if cached := r.tail.From(r.nextToApply); cached == nil {
 		// Entries that are no longer in the tail are durable, so the job reads them from the log.
@@ -102,62 +116,49 @@ func (r *replica) dispatchApplyJob(limit raft.Index) {
 			j.bytes += size
 		}
 	}
-	k := r.waitersHead
-	for k < len(r.waiters) && r.waiters[k].Index < j.batch.To {
-		k++
-	}
-	j.batch.Waiters = append(j.batch.Waiters, r.waiters[r.waitersHead:k]...)
+	j.batch.Waiters = r.inflight.takeBefore(j.batch.Waiters, j.batch.To)
 	j.queuedAt, j.awaited = r.now, r.now < r.batching.holdUntil
-	clear(r.waiters[r.waitersHead:k])
-	if r.waitersHead = k; k == len(r.waiters) {
-		r.waiters, r.waitersHead = r.waiters[:0], 0
-	} else if k > 1024 && k > len(r.waiters)/2 {
-		n := copy(r.waiters, r.waiters[k:])
-		clear(r.waiters[n:])
-		r.waiters, r.waitersHead = r.waiters[:n], 0
-	}
 	r.nextToApply = j.batch.To
-	r.applyJobCount++
-	r.backlog.applies = append(r.backlog.applies, j)
+	e.jobs = append(e.jobs, j)
 	r.addUnappliedBytes(j.bytes)
 	r.addJob(j)
 }
 
 // nextApplyBytes returns how much the next block would add to the unapplied bytes.
-func (r *replica) nextApplyBytes() int64 {
-	if cached := r.tail.From(r.nextToApply); cached != nil {
+func (e *execution) nextApplyBytes() int64 {
+	if cached := e.r.tail.From(e.r.nextToApply); cached != nil {
 		return int64(cached[0].Block.Size())
 	}
 	return apply.LogReadBytes
 }
 
-func (r *replica) unappliedFull(bytes int64) bool {
-	return r.bounds.unapplied.isFull(bytes) || r.shared.bounds.unapplied.isFull(bytes)
+func (e *execution) unappliedFull(bytes int64) bool {
+	return e.r.bounds.unapplied.isFull(bytes) || e.r.shared.bounds.unapplied.isFull(bytes)
 }
 
 func (r *replica) addUnappliedBytes(bytes int64) {
-	r.unappliedBytes += bytes
 	r.bounds.unapplied.add(bytes)
 	r.shared.bounds.unapplied.add(bytes)
 }
 
-// newApplyJob returns an empty job, and reuses the memory of a finished one if possible.
-func (r *replica) newApplyJob() *applyJob {
-	n := len(r.freeApplyJobs)
+// newJob returns an empty job, and reuses the memory of a finished one if possible.
+func (e *execution) newJob() *applyJob {
+	r := e.r
+	n := len(e.freeJobs)
 	if n == 0 {
 		return &applyJob{applier: r.applier, answering: r.answering, batch: apply.Batch{Bootstrap: r.bootstrap}}
 	}
-	j := r.freeApplyJobs[n-1]
-	r.freeApplyJobs = r.freeApplyJobs[:n-1]
+	j := e.freeJobs[n-1]
+	e.freeJobs = e.freeJobs[:n-1]
 	*j = applyJob{applier: r.applier, answering: r.answering, batch: apply.Batch{
 		Bootstrap: r.bootstrap, Blocks: j.batch.Blocks[:0], Waiters: j.batch.Waiters[:0],
 	}}
 	return j
 }
 
-func (r *replica) finishApply(now time.Duration, j *applyJob) {
-	r.applyJobCount--
-	r.backlog.applies = slices.Delete(r.backlog.applies, 0, 1)
+func (e *execution) finishJob(now time.Duration, j *applyJob) {
+	r := e.r
+	e.jobs = slices.Delete(e.jobs, 0, 1)
 	r.addUnappliedBytes(-j.bytes)
 	if r.stopErr != nil {
 		return
@@ -181,14 +182,28 @@ func (r *replica) finishApply(now time.Duration, j *applyJob) {
 		return
 	default:
 		r.applied = max(r.applied, j.batch.To-1)
-		r.snapshot.logBytes += j.batch.ExecutedBytes
-		r.snapshot.replayTime += j.elapsed - j.sharedTime
+		r.snapshots.noteExecuted(j.batch.ExecutedBytes, j.elapsed-j.sharedTime)
 		r.batching.applyTime.add(float64(j.elapsed))
 		r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
 	}
-	if len(r.freeApplyJobs) < 4 {
+	if len(e.freeJobs) < 4 {
 		clear(j.batch.Blocks)
 		clear(j.batch.Waiters)
-		r.freeApplyJobs = append(r.freeApplyJobs, j)
+		e.freeJobs = append(e.freeJobs, j)
 	}
+}
+
+// failCalls fails all calls that wait for the result of an entry, including those in the apply queue.
+func (e *execution) failCalls(why error) {
+	for _, j := range e.jobs {
+		for i := range j.batch.Waiters {
+			e.r.answer(&j.batch.Waiters[i], nil, why)
+		}
+	}
+	e.r.inflight.failAll(why)
+}
+
+func (e *execution) releaseMemory() {
+	releaseBuffer(&e.jobs)
+	e.freeJobs = nil
 }

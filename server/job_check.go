@@ -27,12 +27,17 @@ const (
 // the time, and hashing for snapshots 0.2%.
 var hashPauseFactors = [...]float64{hashForCheck: 125, hashForSnapshot: 500, hashOnRequest: 0}
 
-// hashSchedule limits the time that a replica spends in StateHash.
-type hashSchedule struct {
+// stateHashes hashes the state for checks and for snapshots, and limits the time that this takes.
+type stateHashes struct {
+	basePart
 	readyAt [len(hashPauseFactors)]time.Duration
 	running []runningHash // oldest first
 	cost    time.Duration // the duration of the latest hash
 	weight  int64         // this replica's part of shared.hashWeight
+
+	totalNanos  int64               // the duration of all hashes
+	ofSnapshots []wire.SnapshotHash // the hashes of the latest snapshots
+	captured    apply.Observation   // the hash for the running snapshot
 }
 
 type runningHash struct {
@@ -41,39 +46,40 @@ type runningHash struct {
 	queuedAt time.Duration
 }
 
-func (h *hashSchedule) allows(now time.Duration, purpose hashPurpose) bool {
+func (h *stateHashes) allows(now time.Duration, purpose hashPurpose) bool {
 	return now >= h.readyAt[purpose] && !slices.ContainsFunc(h.running, func(one runningHash) bool { return one.purpose == purpose })
 }
 
-// chargeHash schedules the next hash after one that took the given time.
+// charge schedules the next hash after one that took the given time.
 //
 // The groups of a server share the budget in proportion to the square roots of their costs. With equal shares, many
 // small groups would leave a large one almost nothing. With shares by cost, one large group would starve the small ones.
-func (r *replica) chargeHash(now time.Duration, purpose hashPurpose, took time.Duration) {
-	h := &r.checks.hashes
-	r.checks.status.HashNanos += int64(took)
+func (h *stateHashes) charge(now time.Duration, purpose hashPurpose, took time.Duration) {
+	h.totalNanos += int64(took)
 	if h.cost > 0 {
 		took = min(took, 4*h.cost+10*time.Millisecond) // a pause of the process must not suspend the checks for an hour
 	}
 	weight := int64(math.Ceil(math.Sqrt(float64(took))))
-	all := r.shared.hashWeight.Add(weight - h.weight)
+	all := h.r.shared.hashWeight.Add(weight - h.weight)
 	h.cost, h.weight = max(took, 1), weight
 	h.readyAt[purpose] = now + time.Duration(hashPauseFactors[purpose]*float64(weight)*float64(all))
 }
+
+func (h *stateHashes) addStatus(st *GroupStatus) { st.Checks.HashNanos = h.totalNanos }
 
 // hashGraceMin is how long StateHash may run before the state machine counts as hung.
 const hashGraceMin = 10 * time.Second
 
 // isHashing reports whether the apply queue waits for a state hash that has not taken unusually long. All replicas hash
 // at the same entry, so a leadership transfer would not help.
-func (r *replica) isHashing(now time.Duration) bool {
-	h := &r.checks.hashes
-	return len(h.running) > 0 && r.applier.Applied() == h.running[0].index && now-h.running[0].queuedAt < max(hashGraceMin, 4*h.cost)
+func (h *stateHashes) isHashing(now time.Duration) bool {
+	return len(h.running) > 0 && h.r.applier.Applied() == h.running[0].index && now-h.running[0].queuedAt < max(hashGraceMin, 4*h.cost)
 }
 
 // addObserveJob examines the state after the entries that were dispatched so far.
-func (r *replica) addObserveJob(hash bool, purpose hashPurpose, finish func(now time.Duration, o apply.Observation)) {
-	h, applier := &r.checks.hashes, r.applier
+func (h *stateHashes) addObserveJob(hash bool, purpose hashPurpose, finish func(now time.Duration, o apply.Observation)) {
+	r := h.r
+	applier := r.applier
 	if hash {
 		h.running = append(h.running, runningHash{purpose: purpose, index: r.nextToApply - 1, queuedAt: r.now})
 	}
@@ -84,21 +90,21 @@ func (r *replica) addObserveJob(hash bool, purpose hashPurpose, finish func(now 
 		then: func(now time.Duration, j *funcJob) {
 			if hash {
 				h.running = slices.Delete(h.running, 0, 1)
-				r.chargeHash(now, purpose, j.elapsed)
-				r.reportCheckFailure("hash", "the state checks cannot compare this replica, because StateHash fails", o.HashErr)
+				h.charge(now, purpose, j.elapsed)
+				r.checks.reportFailure("hash", "the state checks cannot compare this replica, because StateHash fails", o.HashErr)
 			}
 			finish(now, o)
 		},
 	})
 }
 
-// reportCheckFailure sets a problem and logs its cause, or removes the problem if cause is nil. The status omits the
+// reportFailure sets a problem and logs its cause, or removes the problem if cause is nil. The status omits the
 // cause, which may change with every attempt.
-func (r *replica) reportCheckFailure(topic, text string, cause error) {
+func (c *stateChecks) reportFailure(topic, text string, cause error) {
 	if cause == nil {
-		r.setCheckProblem(topic, nil)
-	} else if r.setCheckProblem(topic, errors.New(text+"; the log has the cause")) {
-		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%s: %w", text, cause)})
+		c.setProblem(topic, nil)
+	} else if c.setProblem(topic, errors.New(text+"; the log has the cause")) {
+		c.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%s: %w", text, cause)})
 	}
 }
 
@@ -142,52 +148,52 @@ func (r *replica) addRecordJob(lane laneID, name string, value any, finish func(
 	})
 }
 
-func (r *replica) loadSnapshotHashes() {
-	if err := r.readRecord(snapshotHashesRecord, &r.checks.snapshotHashes); err != nil {
-		r.checks.snapshotHashes = nil
-		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the restored snapshot is not compared with its state hash: %w", err)})
+func (h *stateHashes) load(*raft.State) error {
+	if err := h.r.readRecord(snapshotHashesRecord, &h.ofSnapshots); err != nil {
+		h.ofSnapshots = nil
+		h.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the restored snapshot is not compared with its state hash: %w", err)})
 	}
+	return nil
 }
 
 // hashCapturedState hashes the state that the following captureJob captures, if the time budget allows it.
-func (r *replica) hashCapturedState(now time.Duration) {
-	c := &r.checks
-	c.capturedHash = apply.Observation{}
-	if c.hasHasher && r.group.CheckInterval >= 0 && r.shared.records() != nil && c.hashes.allows(now, hashForSnapshot) {
-		r.addObserveJob(true, hashForSnapshot, func(_ time.Duration, o apply.Observation) { c.capturedHash = o })
+func (h *stateHashes) hashCapturedState(now time.Duration) {
+	h.captured = apply.Observation{}
+	if h.r.checks.hasHasher && h.r.group.CheckInterval >= 0 && h.r.shared.records() != nil && h.allows(now, hashForSnapshot) {
+		h.addObserveJob(true, hashForSnapshot, func(_ time.Duration, o apply.Observation) { h.captured = o })
 	}
 }
 
 // storeSnapshotHash records the state hash of a snapshot that was just written.
-func (r *replica) storeSnapshotHash(meta raft.SnapshotMeta) {
-	c := &r.checks
-	if !c.capturedHash.Hashed || c.capturedHash.Index != meta.Index {
+func (h *stateHashes) storeSnapshotHash(meta raft.SnapshotMeta) {
+	if !h.captured.Hashed || h.captured.Index != meta.Index {
 		return
 	}
 	// The previous snapshot is still the one that a restart restores, until the log points to the new one.
-	c.snapshotHashes = append(c.snapshotHashes[max(0, len(c.snapshotHashes)-1):], wire.SnapshotHash{
-		Index: meta.Index, Size: meta.Size, Checksum: meta.Checksum, Build: c.build, Hash: c.capturedHash.Hash,
+	h.ofSnapshots = append(h.ofSnapshots[max(0, len(h.ofSnapshots)-1):], wire.SnapshotHash{
+		Index: meta.Index, Size: meta.Size, Checksum: meta.Checksum, Build: h.r.checks.build, Hash: h.captured.Hash,
 	})
-	r.addRecordJob(queueSnapshot, snapshotHashesRecord, c.snapshotHashes, func(_ time.Duration, err error) {
+	h.r.addRecordJob(queueSnapshot, snapshotHashesRecord, h.ofSnapshots, func(_ time.Duration, err error) {
 		if err != nil {
-			r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("cannot store the state hash of the snapshot at %d: %w", meta.Index, err)})
+			h.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("cannot store the state hash of the snapshot at %d: %w", meta.Index, err)})
 		}
 	})
 }
 
 // compareRestoredSnapshot compares the state after a start with the hash that this build took when it captured that
 // state. A comparison between replicas cannot replace this one: all of them may lose the same data at a restart.
-func (r *replica) compareRestoredSnapshot(j *restoreJob) {
-	c, meta := &r.checks, j.stored.Snapshot
-	k := slices.IndexFunc(c.snapshotHashes, func(h wire.SnapshotHash) bool {
-		return h.Index == meta.Index && h.Size == meta.Size && h.Checksum == meta.Checksum && h.Build == c.build
+func (h *stateHashes) compareRestoredSnapshot(j *restoreJob) {
+	r := h.r
+	meta := j.stored.Snapshot
+	k := slices.IndexFunc(h.ofSnapshots, func(one wire.SnapshotHash) bool {
+		return one.Index == meta.Index && one.Size == meta.Size && one.Checksum == meta.Checksum && one.Build == r.checks.build
 	})
-	if k < 0 || j.restoredIndex != meta.Index || !c.hasHasher || r.group.CheckInterval < 0 {
+	if k < 0 || j.restoredIndex != meta.Index || !r.checks.hasHasher || r.group.CheckInterval < 0 {
 		return
 	}
-	want := c.snapshotHashes[k].Hash
-	r.addObserveJob(true, hashOnRequest, func(_ time.Duration, o apply.Observation) {
-		r.changeFindings(func(f *compare.Findings) {
+	want := h.ofSnapshots[k].Hash
+	h.addObserveJob(true, hashOnRequest, func(_ time.Duration, o apply.Observation) {
+		r.quarantine.changeFindings(func(f *compare.Findings) {
 			switch {
 			case !o.Hashed || o.Index != meta.Index:
 			case o.Hash != want && f.Restore == 0:

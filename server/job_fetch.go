@@ -250,40 +250,74 @@ func (j *fetchJob) Drop(why error) {
 
 func (j *fetchJob) finish(r *replica, now time.Duration) {
 	if r.stopErr == nil {
-		r.finishFetch(now, j)
+		r.fetcher.finishJob(now, j)
 	}
 }
 
-func (r *replica) startFetchJob(install raft.Install) {
-	if r.fetch != nil {
-		r.fetch.Cancel()
+// snapshotFetcher downloads the snapshot that a leader has offered, and installs it.
+type snapshotFetcher struct {
+	basePart
+	job       *fetchJob // nil unless a snapshot is being fetched, or waits to be installed
+	postponed *fetchJob // a finished job whose snapshot could not be installed yet, or nil
+}
+
+func (f *snapshotFetcher) startJob(install raft.Install) {
+	r := f.r
+	if f.job != nil {
+		f.job.Cancel()
 	}
-	r.fetch = newFetchJob(r.shared.options.Transport, r.shared.options.Snapshots, install)
-	r.fetch.space = r.shared.space
-	r.addJob(r.fetch)
+	f.job = newFetchJob(r.shared.options.Transport, r.shared.options.Snapshots, install)
+	f.job.space = r.shared.space
+	r.addJob(f.job)
 	r.emitEvent(Event{Kind: EventSnapshotFetch, Server: install.From, Index: install.Snapshot.Index})
 }
 
-func (r *replica) finishFetch(now time.Duration, j *fetchJob) {
+func (f *snapshotFetcher) finishJob(now time.Duration, j *fetchJob) {
+	r := f.r
 	if j.err != nil {
 		r.fail(fmt.Errorf("cannot fetch snapshot: %w", j.err))
 		return
 	}
-	if j != r.fetch {
+	if j != f.job {
 		return // a newer fetch has replaced this one
 	}
-	r.fetch = nil
+	f.job = nil
 	if j.retryableErr != nil {
 		r.emitEvent(Event{Kind: EventProblem, Server: j.install.From, Err: j.retryableErr})
 		unusable := errors.Is(j.retryableErr, transport.ErrChunkRefused) || errors.Is(j.retryableErr, persistentlog.ErrDamaged)
 		r.node.InstallFailed(now, j.install.Snapshot, unusable)
 		return
 	}
-	if r.keepStateBeforeInstall(now, j) {
+	if r.replacement.keepStateBeforeInstall(now, j) {
 		return
 	}
 	meta := j.install.Snapshot
 	if !r.applier.ReplaceLog(meta.Index, func() bool { return r.node.Installed(now, meta) }) {
-		r.fetch, r.rollback.deferredFetch = j, j
+		f.postpone(j)
+	}
+}
+
+// postpone makes retryPostponed handle a finished job again.
+func (f *snapshotFetcher) postpone(j *fetchJob) { f.job, f.postponed = j, j }
+
+func (f *snapshotFetcher) retryPostponed(now time.Duration) {
+	if j := f.postponed; j != nil {
+		f.postponed = nil
+		f.finishJob(now, j)
+	}
+}
+
+// abort cancels the running fetch, if there is one, and reports that to the Node.
+func (f *snapshotFetcher) abort(now time.Duration) {
+	if j := f.job; j != nil {
+		j.Cancel()
+		f.job = nil
+		f.r.node.InstallFailed(now, j.install.Snapshot, false)
+	}
+}
+
+func (f *snapshotFetcher) stop(error) {
+	if f.job != nil {
+		f.job.Cancel()
 	}
 }

@@ -99,7 +99,7 @@ func (j *fillJob) finish(r *replica, now time.Duration) {
 		j.result = raft.FillDropped
 	}
 	if j.delayedMessage == nil {
-		r.checkOversized(now, j)
+		r.oversized.checkFill(now, j)
 	}
 	next, bytes := j.extent()
 	if j.delayedMessage == nil {

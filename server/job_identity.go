@@ -16,8 +16,8 @@ const identityRetryDelay = 10 * time.Second
 
 // loadIdentity reads a group's records, and fails if the state machine belongs to another application. A damaged record
 // does not keep the store from opening: the name counts as not recorded, and is learned from the other members again.
-func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identityState, err error) {
-	state = identityState{program: appname.Of(g.StateMachine), configured: s.configuredPeers()}
+func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identityCheck, err error) {
+	state = identityCheck{program: appname.Of(g.StateMachine), configured: s.configuredPeers()}
 	record, err := appname.Read(s.options.Snapshots, g.ID)
 	if errors.Is(err, persistentlog.ErrDamaged) {
 		s.problems.setForGroup(g.ID, recordProblem(g.ID), fmt.Errorf("%w; the server records the application's name again when the other members report it", err))
@@ -47,35 +47,35 @@ func (s *shared) loadIdentity(g *GroupOptions, now time.Duration) (state identit
 
 func recordProblem(group raft.GroupID) string { return fmt.Sprintf("group %d record", group) }
 
-func (s *identityState) setRecord(record *appname.Record) {
-	s.record, s.claim = record, s.program.Claim(record)
-	s.encoded = s.claim.Encode()
+func (c *identityCheck) setRecord(record *appname.Record) {
+	c.record, c.claim = record, c.program.Claim(record)
+	c.encoded = c.claim.Encode()
 }
 
-// updateRecords updates a record if it is out of date.
-func (r *replica) updateRecords(now time.Duration) {
-	s := &r.identity
-	s.hadLeader = s.hadLeader || r.leader != 0
-	if now >= s.retryAt {
-		s.retryAt = 0
+// turn updates a record if it is out of date.
+func (c *identityCheck) turn(now time.Duration) {
+	c.hadLeader = c.hadLeader || c.r.leader != 0
+	if now >= c.retryAt {
+		c.retryAt = 0
 	}
-	if s.writing || s.retryAt != 0 {
+	if c.writing || c.retryAt != 0 {
 		return
 	}
-	name, ok := r.nameToRecord(now)
-	switch wanted := (appname.Record{Name: name, Version: s.program.Version}); {
-	case ok && (s.record == nil || *s.record != wanted):
+	name, ok := c.nameToRecord(now)
+	switch wanted := (appname.Record{Name: name, Version: c.program.Version}); {
+	case ok && (c.record == nil || *c.record != wanted):
 		record := wanted
-		r.startRecordUpdate(&record)
-	case s.restoredAlone && r.hasSecondMember():
-		r.startRecordUpdate(nil)
+		c.startRecordUpdate(&record)
+	case c.restoredAlone && c.hasSecondMember():
+		c.startRecordUpdate(nil)
 	}
 }
 
 // startRecordUpdate writes the application's record. If record is nil, it deletes the record of a restore instead.
-func (r *replica) startRecordUpdate(record *appname.Record) {
+func (c *identityCheck) startRecordUpdate(record *appname.Record) {
+	r := c.r
 	store, records, group := r.shared.options.Snapshots, r.shared.records(), r.group.ID
-	r.identity.writing = true
+	c.writing = true
 	r.addJob(&funcJob{
 		what: "update a record", lane: queueSnapshot, smallWrite: true,
 		run: func() error {
@@ -84,42 +84,41 @@ func (r *replica) startRecordUpdate(record *appname.Record) {
 			}
 			return appname.Write(store, group, *record)
 		},
-		then: func(now time.Duration, j *funcJob) { r.finishRecordUpdate(now, record, j.failure) },
+		then: func(now time.Duration, j *funcJob) { c.finishRecordUpdate(now, record, j.failure) },
 	})
 }
 
 // nameToRecord returns the name that the store should have. Only a leader receives messages from all members and is sure
 // to know who they are, so it records a name first, and the others follow it.
-func (r *replica) nameToRecord(now time.Duration) (name string, ok bool) {
-	s := &r.identity
+func (c *identityCheck) nameToRecord(now time.Duration) (name string, ok bool) {
 	switch {
-	case s.record != nil && s.record.Name == s.program.Name:
-		return s.program.Name, true
-	case r.role == raft.RoleLeader && r.allMembersReportOwnName(now):
-		return s.program.Name, true
+	case c.record != nil && c.record.Name == c.program.Name:
+		return c.program.Name, true
+	case c.r.role == raft.RoleLeader && c.allMembersReportOwnName(now):
+		return c.program.Name, true
 	}
 	// A new store also takes a former name from its leader, so that it is protected while a renaming is under way.
-	if name, ok := s.program.RecordedBy(s.leaderClaim); ok && (s.record == nil || name == s.program.Name) {
+	if name, ok := c.program.RecordedBy(c.leaderClaim); ok && (c.record == nil || name == c.program.Name) {
 		return name, true
 	}
-	if s.record != nil {
-		return s.record.Name, true
+	if c.record != nil {
+		return c.record.Name, true
 	}
 	return "", false
 }
 
 // allMembersReportOwnName counts only recent reports. An older one may come from an earlier election, and its sender may
 // have gone back to a former name since.
-func (r *replica) allMembersReportOwnName(now time.Duration) bool {
-	s, m, self := &r.identity, &r.membership, r.shared.identity
+func (c *identityCheck) allMembersReportOwnName(now time.Duration) bool {
+	m, self := &c.r.membership, c.r.shared.identity
 	for _, list := range [...][]raft.Member{m.Voters, m.Outgoing, m.Learners, m.WantedVoters, m.WantedLearners} {
 		for _, member := range list {
 			if member.ID == self.Server && member.Store == self.Store {
 				continue
 			}
-			p := s.find(member.ID, member.Store)
-			if p == nil || p.conflict != nil || now-p.heardAt > r.group.ElectionTimeoutMin ||
-				len(p.claim.Names) == 0 || p.claim.Names[0] != s.claim.Names[0] {
+			p := c.find(member.ID, member.Store)
+			if p == nil || p.conflict != nil || now-p.heardAt > c.r.group.ElectionTimeoutMin ||
+				len(p.claim.Names) == 0 || p.claim.Names[0] != c.claim.Names[0] {
 				return false
 			}
 		}
@@ -129,15 +128,15 @@ func (r *replica) allMembersReportOwnName(now time.Duration) bool {
 
 // hasSecondMember reports whether another server has really joined: it is a voter, or has stored entries as a learner. A
 // server with another history can be listed in the membership, but never gets that far.
-func (r *replica) hasSecondMember() bool {
-	m := &r.membership
-	if len(m.Voters) > 1 || m.Joint() || !r.isOnlyVoter() {
+func (c *identityCheck) hasSecondMember() bool {
+	m := &c.r.membership
+	if len(m.Voters) > 1 || m.Joint() || !c.r.isOnlyVoter() {
 		return true
 	}
 	if len(m.Learners) == 0 {
 		return false
 	}
-	for _, p := range r.node.Status().Progress {
+	for _, p := range c.r.node.Status().Progress {
 		if p.Match > 0 {
 			return true
 		}
@@ -146,18 +145,18 @@ func (r *replica) hasSecondMember() bool {
 }
 
 // finishRecordUpdate only reports a failure and retries later, because the previous record remains valid.
-func (r *replica) finishRecordUpdate(now time.Duration, record *appname.Record, err error) {
-	s := &r.identity
-	s.writing = false
+func (c *identityCheck) finishRecordUpdate(now time.Duration, record *appname.Record, err error) {
+	r := c.r
+	c.writing = false
 	var problem error
 	switch {
 	case err != nil:
-		s.retryAt = now + identityRetryDelay
+		c.retryAt = now + identityRetryDelay
 		problem = fmt.Errorf("cannot update a record of group %d; check the disk that holds the snapshots: %w", r.group.ID, err)
 	case record != nil:
-		s.setRecord(record)
+		c.setRecord(record)
 	default:
-		s.restoredAlone = false
+		c.restoredAlone = false
 	}
 	if r.setProblem(recordProblem(r.group.ID), problem) {
 		r.emitEvent(Event{Kind: EventProblem, Err: problem})

@@ -66,28 +66,28 @@ func (j *measureJob) Drop(why error) { j.err = why }
 
 func (j *measureJob) finish(r *replica, _ time.Duration) {
 	if r.stopErr == nil {
-		r.finishMeasure(j)
+		r.retention.finishMeasure(j)
 	}
 }
 
 // measureLog starts a measureJob for the entries of earlier process runs. Later calls do nothing.
-func (r *replica) measureLog() {
-	l := &r.snapshot.logSizes
-	if l.unmeasuredFrom < l.unmeasuredTo {
-		r.addJob(&measureJob{log: r.shared.options.Log, group: r.group.ID, from: l.unmeasuredFrom, to: l.unmeasuredTo})
+func (l *logRetention) measureLog() {
+	sizes := &l.sizes
+	if sizes.unmeasuredFrom < sizes.unmeasuredTo {
+		l.r.addJob(&measureJob{log: l.r.shared.options.Log, group: l.r.group.ID, from: sizes.unmeasuredFrom, to: sizes.unmeasuredTo})
 	}
-	l.unmeasuredFrom, l.unmeasuredTo = 0, 0
+	sizes.unmeasuredFrom, sizes.unmeasuredTo = 0, 0
 }
 
-func (r *replica) finishMeasure(j *measureJob) {
+func (l *logRetention) finishMeasure(j *measureJob) {
 	switch {
-	case errors.Is(j.err, persistentlog.ErrDamaged) && r.shared.logBudget.several.Load():
+	case errors.Is(j.err, persistentlog.ErrDamaged) && l.r.shared.logBudget.several.Load():
 		// Every group is measured at the start. Old entries that nobody needs must not stop all of them.
-		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the server removes damaged entries as soon as its snapshots cover them: %w", j.err)})
-		r.reclaim.unreadable.CompareAndSwap(0, uint64(j.failedAt))
+		l.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the server removes damaged entries as soon as its snapshots cover them: %w", j.err)})
+		l.unreadable.CompareAndSwap(0, uint64(j.failedAt))
 	case j.err != nil:
-		r.failRead(j.err)
+		l.r.failRead(j.err)
 		return
 	}
-	r.snapshot.logSizes.prependMarks(j.marks)
+	l.sizes.prependMarks(j.marks)
 }

@@ -120,7 +120,7 @@ func (j *queryJob) Drop(why error) {
 	j.queries = nil
 }
 
-func (j *queryJob) finish(r *replica, _ time.Duration) { r.finishQuery(j) }
+func (j *queryJob) finish(r *replica, _ time.Duration) { r.reads.finishJob(j) }
 
 func (j *queryJob) releaseBytes() {
 	for _, b := range j.limits {
@@ -132,12 +132,13 @@ func (j *queryJob) releaseBytes() {
 // panicLogInterval keeps a client that repeats a panicking query from flooding the log with stack traces.
 const panicLogInterval = time.Second
 
-func (r *replica) finishQuery(j *queryJob) {
-	if k := slices.Index(r.backlog.queries, j); k >= 0 {
-		r.backlog.queries = slices.Delete(r.backlog.queries, k, k+1)
+func (p *pendingReads) finishJob(j *queryJob) {
+	r := p.r
+	if k := slices.Index(p.jobs, j); k >= 0 {
+		p.jobs = slices.Delete(p.jobs, k, k+1)
 	}
 	if j.wakes > 0 {
-		r.finishWakes(j)
+		r.waiting.finishWakes(j)
 	}
 	if r.stopErr != nil {
 		return
@@ -146,13 +147,13 @@ func (r *replica) finishQuery(j *queryJob) {
 		r.fail(j.err)
 		return
 	}
-	if j.panicked != nil && r.now >= r.nextPanicLogAt {
-		r.nextPanicLogAt = r.now + panicLogInterval
+	if j.panicked != nil && r.now >= p.nextPanicLogAt {
+		p.nextPanicLogAt = r.now + panicLogInterval
 		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("a query failed (%d have panicked since the start): %w",
 			r.applier.QueryPanics(), j.panicked)})
 	}
 	if j.allQueries != nil {
 		clear(j.allQueries)
-		r.recycleQueries(j.allQueries)
+		p.recycleQueries(j.allQueries)
 	}
 }

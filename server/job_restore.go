@@ -60,8 +60,8 @@ func (r *replica) startRestoreJob(meta raft.SnapshotMeta) {
 }
 
 func (j *restoreJob) finish(r *replica, now time.Duration) {
-	r.logEmptyStateFailure()
-	r.startEmptyStateJob(j.recovery.Empty)
+	r.snapshots.logEmptyStateFailure()
+	r.snapshots.startEmptyStateJob(j.recovery.Empty)
 	switch {
 	case r.stopErr != nil:
 		return
@@ -91,7 +91,7 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 	}
 	if j.recovery.Damaged != nil {
 		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("a snapshot is damaged, so the older one at entry %d was restored: %w", j.restoredIndex, j.recovery.Damaged)})
-		r.snapshot.wanted = true // replace the damaged snapshot as soon as the log is applied
+		r.snapshots.request() // replace the damaged snapshot as soon as the log is applied
 	}
 	if j.recovery.Behind != nil {
 		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%w; the server executes its log again from entry %d", j.recovery.Behind, j.restoredIndex+1)})
@@ -108,9 +108,9 @@ func (j *restoreJob) finish(r *replica, now time.Duration) {
 	}
 	r.restored = true
 	r.nextToApply, r.applied = max(r.nextToApply, j.restoredIndex+1), max(r.applied, j.restoredIndex)
-	r.updateSnapshotReserve()
-	r.failCoveredWaiters()
-	r.restartChecks(now, j)
+	r.snapshots.updateReserve()
+	r.inflight.failCovered()
+	r.checks.restart(now, j)
 	r.node.Applied(now, r.applied, j.nextTimer, j.hasTimer)
 }
 
@@ -121,15 +121,15 @@ func (r *replica) awaitSnapshot(now time.Duration, why error) {
 	r.node.NeedSnapshot(now, true)
 }
 
-// failCoveredWaiters fails the waiters whose entries a restored snapshot covers, because no apply job will reach them.
+// failCovered fails the waiters whose entries a restored snapshot covers, because no apply job will reach them.
 // The outcome is unknown: the snapshot may contain their entries or those of a later leader.
-func (r *replica) failCoveredWaiters() {
-	k := r.waitersHead
-	for ; k < len(r.waiters) && r.waiters[k].Index < r.nextToApply; k++ {
-		r.answer(r.waiters[k].Done, nil, ErrUnknown)
-		r.waiters[k].Done = nil
+func (f *inflightProposals) failCovered() {
+	k := f.head
+	for ; k < len(f.waiters) && f.waiters[k].Index < f.r.nextToApply; k++ {
+		f.r.answer(f.waiters[k].Done, nil, ErrUnknown)
+		f.waiters[k].Done = nil
 	}
-	r.waitersHead = k
+	f.head = k
 }
 
 // isOnlyVoter reports whether this server is the only voter.

@@ -86,14 +86,16 @@ func (j *saveJob) Drop(why error) { j.err = why }
 
 func (j *saveJob) finish(r *replica, now time.Duration) {
 	if r.stopErr == nil {
-		r.finishSave(now, j)
+		r.saves.finishJob(now, j)
 	}
 }
 
-// saveProgress tracks the pending saves, and what each one makes durable.
-type saveProgress struct {
-	done    raft.SaveSeq
-	pending []pendingSave
+// saveQueue tracks the pending saves, and what each one makes durable.
+type saveQueue struct {
+	basePart
+	done      raft.SaveSeq
+	pending   []pendingSave
+	heldSends []raft.Send // messages that wait for a save, in the order of the saves
 }
 
 type pendingSave struct {
@@ -103,25 +105,26 @@ type pendingSave struct {
 	restore  bool
 }
 
-func (s *saveProgress) truncateFrom(from raft.Index) {
-	for k := range s.pending {
-		s.pending[k].next = min(s.pending[k].next, from)
+func (q *saveQueue) truncateFrom(from raft.Index) {
+	for k := range q.pending {
+		q.pending[k].next = min(q.pending[k].next, from)
 	}
 }
 
-// startSaveJob fills in the Node's blank blocks, appends all blocks to the tail, and starts a job that saves them.
-func (r *replica) startSaveJob(a *raft.Actions) {
+// startJob fills in the Node's blank blocks, appends all blocks to the tail, and starts a job that saves them.
+func (q *saveQueue) startJob(a *raft.Actions) {
+	r := q.r
 	s := &a.Save
 	p := pendingSave{seq: s.Seq, snapshot: s.Snapshot, restore: !a.Restore.IsZero() && s.Snapshot != nil}
 	if s.Birth != nil {
 		r.bootstrap = s.Birth
 	}
 	if s.Installed {
-		r.saves.truncateFrom(0)
+		q.truncateFrom(0)
 		r.tail.Reset(s.Snapshot.Index+1, s.Snapshot.Chain)
 		r.tail.SavedEnd = 0
 		r.installedIndex = s.Snapshot.Index
-		r.noteShorterLog(s.Snapshot.Index)
+		r.retention.noteShorterLog(s.Snapshot.Index)
 		p.next = s.Snapshot.Index + 1
 	}
 	if p.restore {
@@ -130,11 +133,11 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 	blocks := make([]raft.Block, len(s.Blocks))
 	for i, b := range s.Blocks {
 		if b.First() < r.tail.Next {
-			r.saves.truncateFrom(b.First())
+			q.truncateFrom(b.First())
 		}
 		if b.IsBlank() {
 			var err error
-			if b, err = r.fillBlankBlock(b, a.Membership); err != nil {
+			if b, err = r.proposals.fillBlankBlock(b, a.Membership); err != nil {
 				r.fail(err)
 				return
 			}
@@ -143,17 +146,13 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 			r.fail(fmt.Errorf("entries starting at index %d do not follow the local log (next index %d): the logs have diverged although index and term match", b.First(), r.tail.Next))
 			return
 		}
-		r.snapshot.logSizes.recordBlock(b, r.markDistance())
-		if b.Size() > r.shared.options.BlockBytesMax {
-			r.oversized.next = b.Next()
-		}
-		if b.Kind() == raft.KindRollback {
-			r.rollback.lastAppended = b.First()
-		}
+		r.retention.noteBlock(b)
+		r.oversized.noteBlock(b)
+		r.rollbacks.noteBlock(b)
 		blocks[i], p.next = b, b.Next()
 	}
-	r.builtBlocks = r.builtBlocks[:0]
-	r.saves.pending = append(r.saves.pending, p)
+	r.proposals.forgetBuiltBlocks()
+	q.pending = append(q.pending, p)
 	j := newSaveJob(r.shared.options.Log, r.group.ID, s, blocks)
 	j.queuedAt = r.now
 	r.addJob(j)
@@ -161,16 +160,16 @@ func (r *replica) startSaveJob(a *raft.Actions) {
 
 // fillBlankBlock builds one of the leader's own blocks. The Node supplies only the header, and the entries come from
 // this turn's proposals or from the membership.
-func (r *replica) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
+func (q *proposalQueue) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
 	meta := b.Meta()
-	meta.Chain = r.tail.Chain
+	meta.Chain = q.r.tail.Chain
 	switch meta.Kind {
 	case raft.KindCommand, raft.KindSession, raft.KindRollback, raft.KindUpgrade:
-		for k := range r.builtBlocks {
-			if r.builtBlocks[k].first == meta.First {
-				buf := r.builtBlocks[k].buf
-				r.builtBlocks[k].buf = nil
-				r.trackUncommitted(meta, len(buf))
+		for k := range q.builtBlocks {
+			if q.builtBlocks[k].first == meta.First {
+				buf := q.builtBlocks[k].buf
+				q.builtBlocks[k].buf = nil
+				q.r.inflight.addBlock(meta, len(buf))
 				return raft.NewBlock(meta, buf), nil
 			}
 		}
@@ -180,30 +179,38 @@ func (r *replica) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block
 			return raft.NewBlock(meta, raft.AppendEntry(make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+5+len(body)), body)), nil
 		}
 	case raft.KindNoOp, raft.KindClock:
-		return r.buildAnchor(meta), nil
+		return q.r.buildAnchor(meta), nil
 	}
 	return b, fmt.Errorf("the consensus module appended a %s entry at index %d without a matching proposal", meta.Kind, meta.First)
 }
 
-func (r *replica) finishSave(now time.Duration, j *saveJob) {
+func (q *saveQueue) finishJob(now time.Duration, j *saveJob) {
+	r := q.r
 	if j.err != nil {
 		r.failStore(fmt.Errorf("save: %w", j.err))
 		return
 	}
 	r.batching.recordSave(now - j.queuedAt)
-	r.saves.done = j.seq
+	q.done = j.seq
 	k := 0
-	for ; k < len(r.saves.pending) && r.saves.pending[k].seq <= j.seq; k++ {
-		p := r.saves.pending[k]
+	for ; k < len(q.pending) && q.pending[k].seq <= j.seq; k++ {
+		p := q.pending[k]
 		r.tail.SavedEnd = max(r.tail.SavedEnd, min(p.next, r.tail.Next))
-		if p.snapshot != nil && !r.finishOnDemand(now, *p.snapshot, p.restore) {
-			r.finishSnapshot(now, *p.snapshot)
+		if p.snapshot != nil && !r.snapshots.finishOnDemand(now, *p.snapshot, p.restore) {
+			r.snapshots.finishSnapshot(now, *p.snapshot)
 		}
 		if p.restore {
 			r.startRestoreJob(*p.snapshot)
 		}
 	}
-	r.saves.pending = append(r.saves.pending[:0], r.saves.pending[k:]...)
+	q.pending = append(q.pending[:0], q.pending[k:]...)
 	r.node.Saved(now, j.seq)
-	r.releaseHeldSends()
+	q.releaseHeldSends()
 }
+
+func (q *saveQueue) releaseMemory() {
+	releaseBuffer(&q.pending)
+	releaseBuffer(&q.heldSends)
+}
+
+func (q *saveQueue) stop(error) { q.heldSends = nil }

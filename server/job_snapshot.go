@@ -42,7 +42,7 @@ func (j *captureJob) Step() (done bool) {
 // Drop implements job.
 func (j *captureJob) Drop(why error) { j.err = why }
 
-func (j *captureJob) finish(r *replica, _ time.Duration) { r.finishCapture(j) }
+func (j *captureJob) finish(r *replica, _ time.Duration) { r.snapshots.finishCapture(j) }
 
 // writeJob writes the state captured by a captureJob to a snapshot file and makes it durable. Commands continue to be
 // executed while the job runs.
@@ -113,7 +113,7 @@ func (j *writeJob) Drop(why error) {
 
 func (j *writeJob) finish(r *replica, _ time.Duration) {
 	if r.stopErr == nil {
-		r.finishWrite(j)
+		r.snapshots.finishWrite(j)
 	}
 }
 
@@ -213,54 +213,56 @@ func (j *compactJob) Drop(why error) { j.err = why }
 
 func (j *compactJob) finish(r *replica, now time.Duration) {
 	if r.stopErr == nil {
-		r.finishCompact(now, j)
+		r.retention.finishCompact(now, j)
 	}
 }
 
-func (r *replica) finishCapture(j *captureJob) {
+func (s *snapshotter) finishCapture(j *captureJob) {
+	r := s.r
 	if r.stopErr != nil || j.err != nil {
 		r.fail(j.err)
 		(&writeJob{image: j.image}).closeImage()
 		return
 	}
 	if errors.Is(j.retryableErr, apply.ErrUploading) {
-		r.snapshot.running, r.snapshot.wanted = false, true
-		r.answerSnapshots(j.retryableErr)
+		s.running, s.wanted = false, true
+		s.answerCalls(j.retryableErr)
 		return
 	}
 	// The image includes everything executed so far. Later apply jobs finish after this one, so the counters restart
 	// here.
-	r.snapshot.logBytes, r.snapshot.replayTime, r.snapshot.duration = 0, 0, j.elapsed
+	s.logBytes, s.replayTime, s.duration = 0, 0, j.elapsed
 	if j.retryableErr != nil {
-		r.failSnapshot(j.retryableErr)
+		s.fail(j.retryableErr)
 		return
 	}
 	r.addJob(&writeJob{
-		ctx: r.ctx, snapshots: r.shared.options.Snapshots, image: j.image, applier: r.applier, newestIndex: r.snapshot.newestIndex, newestBytes: r.snapshot.bytes,
-		space: r.shared.space, jobPace: jobPace{paced: r.snapshot.paced, routine: r.snapshot.routine},
+		ctx: r.ctx, snapshots: r.shared.options.Snapshots, image: j.image, applier: r.applier, newestIndex: s.newestIndex, newestBytes: s.bytes,
+		space: r.shared.space, jobPace: jobPace{paced: s.paced, routine: s.routine},
 	})
 }
 
-func (r *replica) finishWrite(j *writeJob) {
-	r.snapshot.duration += j.elapsed - j.paused
+func (s *snapshotter) finishWrite(j *writeJob) {
+	s.duration += j.elapsed - j.paused
 	if j.routine {
-		r.snapshot.stagger.writeTime = j.elapsed
+		s.stagger.writeTime = j.elapsed
 	}
 	switch {
 	case j.err != nil:
-		r.fail(j.err)
+		s.r.fail(j.err)
 	case j.retryableErr != nil:
-		r.failSnapshot(j.retryableErr)
+		s.fail(j.retryableErr)
 	default:
 		meta := j.meta
-		r.snapshot.written = &meta
-		r.storeSnapshotHash(meta)
+		s.written = &meta
+		s.r.hashes.storeSnapshotHash(meta)
 	}
 }
 
-func (r *replica) finishCompact(now time.Duration, j *compactJob) {
-	if r.snapshot.compactions--; r.snapshot.compactions == 0 {
-		r.snapshot.compactingThrough, r.snapshot.passesFallback = 0, false
+func (l *logRetention) finishCompact(now time.Duration, j *compactJob) {
+	r := l.r
+	if l.compactions--; l.compactions == 0 {
+		l.compactingThrough, l.passesFallback = 0, false
 	}
 	if j.retryableErr != nil {
 		r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
@@ -269,10 +271,10 @@ func (r *replica) finishCompact(now time.Duration, j *compactJob) {
 		r.failStore(fmt.Errorf("compact: %w", j.err))
 		return
 	}
-	r.noteCompaction(now, j)
+	l.noteCompaction(now, j)
 	if j.compactedThrough > 0 {
 		r.node.Compacted(now, j.compactedThrough)
-		r.snapshot.logSizes.dropThrough(j.compactedThrough)
+		l.sizes.dropThrough(j.compactedThrough)
 		r.applier.TrimFeed(j.compactedThrough + 1)
 		r.emitEvent(Event{Kind: EventCompacted, Index: j.compactedThrough})
 	}

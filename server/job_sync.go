@@ -32,19 +32,18 @@ func (j *syncJob) Step() (done bool) {
 // Drop implements job.
 func (j *syncJob) Drop(why error) { j.err = why }
 
-func (j *syncJob) finish(r *replica, now time.Duration) { r.finishSync(now, j) }
+func (j *syncJob) finish(r *replica, now time.Duration) { r.snapshots.finishSync(now, j) }
 
-func (r *replica) finishSync(now time.Duration, j *syncJob) {
-	s := &r.snapshot
-	switch r.fail(j.err); {
-	case r.stopErr != nil:
+func (s *snapshotter) finishSync(now time.Duration, j *syncJob) {
+	switch s.r.fail(j.err); {
+	case s.r.stopErr != nil:
 	case j.point.IsZero():
 		s.running, s.wanted = false, true
-	case s.demand.hasFile() && now < r.nextSyncTime(now): // somebody has asked for the file meanwhile
+	case s.hasFile() && now < s.nextSyncTime(now): // somebody has asked for the file meanwhile
 		s.running = false
-	case j.point.Same(s.demand.pointer):
+	case j.point.Same(s.pointer):
 		s.logBytes = 0
-		r.finishOnDemand(now, j.point, false)
+		s.finishOnDemand(now, j.point, false)
 	default:
 		s.logBytes, s.written = 0, &j.point
 	}

@@ -26,8 +26,9 @@ var errMachineStuck = fmt.Errorf("%w: its state machine has stopped making progr
 
 var errMachineHung = fmt.Errorf("%w: the state machine is unresponsive", ErrBehind)
 
-// lagState tracks whether the state machine is too far behind to serve reads.
-type lagState struct {
+// lagWatch tracks whether the state machine is too far behind to serve reads.
+type lagWatch struct {
+	basePart
 	readRefusals
 	restoring      bool          // a snapshot restore was pending in the last turn
 	restoringSince time.Duration // when a turn first saw that restore
@@ -52,10 +53,9 @@ func (f readRefusals) of(q *query) error {
 }
 
 // noteLeaderProgress records how far the state machine of the sender of a heartbeat is.
-func (r *replica) noteLeaderProgress(now time.Duration, executed raft.Index) {
-	l := &r.lag
+func (l *lagWatch) noteLeaderProgress(now time.Duration, executed raft.Index) {
 	l.leaderExecuted, l.catchUpTo = executed, cmp.Or(l.catchUpTo, executed)
-	if executed != 0 && len(r.backlog.applies) > 0 && executed < r.backlog.applies[0].batch.To-1 {
+	if executed != 0 && len(l.r.execution.jobs) > 0 && executed < l.r.execution.jobs[0].batch.To-1 {
 		l.leaderBusyAt = now
 	}
 }
@@ -71,89 +71,102 @@ const (
 // stuckAt returns when the state machine counts as stuck, or raft.Never. The time runs from when the leader was last
 // known to be busy with the same entries, and is at least as long as the leader has spent on them. That leader
 // may have been this server.
-func (r *replica) stuckAt() time.Duration {
+func (l *lagWatch) stuckAt() time.Duration {
+	r := l.r
 	h, hangs := r.node.Hung()
 	if !hangs || r.role == raft.RoleLeader {
 		return raft.Never
 	}
 	limit := stuckTimeouts * r.group.ElectionTimeoutMax
 	// A leader that has executed nothing reports entry 1.
-	catchingUp := r.lag.catchUpTo > 1 && h.Next <= r.lag.catchUpTo
-	if catchingUp || r.lag.leaderExecuted < h.Until || r.snapshot.running || r.rollback.runningTrials > 0 {
+	catchingUp := l.catchUpTo > 1 && h.Next <= l.catchUpTo
+	if catchingUp || l.leaderExecuted < h.Until || r.snapshots.running || r.rollbacks.runningTrials > 0 {
 		limit = stuckTimeoutsLong * r.group.ElectionTimeoutMax
 	}
-	leaderTook := max(r.lag.leaderBusyAt, r.lag.ledAt, h.Since) - h.Since
+	leaderTook := max(l.leaderBusyAt, l.ledAt, h.Since) - h.Since
 	return h.Since + leaderTook + max(limit, leaderTook)
 }
 
 // hangRefusal returns the error for a read that would wait for a hung state machine, or nil. A caller in this process
 // waits if the leader has been slow at the same entries: that is a long command, not a fault of this server.
-func (r *replica) hangRefusal(q *query) error {
-	if h, _ := r.node.Hung(); q.inProcess && r.lag.leaderBusyAt >= h.Since+r.group.ElectionTimeoutMax/2 {
+func (l *lagWatch) hangRefusal(q *query) error {
+	if h, _ := l.r.node.Hung(); q.inProcess && l.leaderBusyAt >= h.Since+l.r.group.ElectionTimeoutMax/2 {
 		return nil
 	}
 	return errMachineHung
 }
 
-// lagLimit returns how long work may wait for the state machine before reads are refused.
-func (r *replica) lagLimit() time.Duration { return readTimeoutFactor * r.group.ElectionTimeoutMax }
+// limit returns how long work may wait for the state machine before reads are refused.
+func (l *lagWatch) limit() time.Duration { return readTimeoutFactor * l.r.group.ElectionTimeoutMax }
 
-// lagDeadline returns when the oldest pending work of the state machine exceeds lagLimit.
-func (r *replica) lagDeadline() time.Duration {
+// behindAt returns when the oldest pending work of the state machine exceeds lagWatch.limit.
+func (l *lagWatch) behindAt() time.Duration {
 	at := raft.Never
-	if r.role == raft.RoleLeader {
+	if l.r.role == raft.RoleLeader {
 		return at
 	}
-	if r.lag.restoring {
-		at = r.lag.restoringSince + r.lagLimit()
+	if l.restoring {
+		at = l.restoringSince + l.limit()
 	}
-	if len(r.backlog.applies) > 0 {
-		at = min(at, r.backlog.applies[0].queuedAt+r.lagLimit())
+	if len(l.r.execution.jobs) > 0 {
+		at = min(at, l.r.execution.jobs[0].queuedAt+l.limit())
 	}
 	return at
 }
 
-// updateLag decides whether the replica refuses reads. If it does, updateLag also refuses the reads that are in the
+// turn decides whether the replica refuses reads. If it does, turn also refuses the reads that are in the
 // apply queue. A query that the state machine has begun may then: it can be the reason why entries wait.
-func (r *replica) updateLag(now time.Duration) {
-	if restoring := !r.restoring.IsZero(); restoring != r.lag.restoring {
-		r.lag.restoring, r.lag.restoringSince = restoring, now
+func (l *lagWatch) turn(now time.Duration) {
+	r := l.r
+	if restoring := !r.restoring.IsZero(); restoring != l.restoring {
+		l.restoring, l.restoringSince = restoring, now
 	}
 	if r.role == raft.RoleLeader {
-		r.lag.catchUpTo, r.lag.ledAt = 1, now
+		l.catchUpTo, l.ledAt = 1, now
 	}
-	switch wrong, missing := r.wrongProgramError(), r.missingStateError(); {
+	switch wrong, missing := r.identity.wrongProgramError(), r.snapshots.missingStateError(); {
 	case wrong != nil:
-		r.lag.err = fmt.Errorf("%w: %w", ErrBehind, wrong)
-		r.lag.inProcessErr = r.lag.err
+		l.err = fmt.Errorf("%w: %w", ErrBehind, wrong)
+		l.inProcessErr = l.err
 	case missing != nil:
-		r.lag.readRefusals = readRefusals{missing, missing}
-	case now < r.lagDeadline():
-		r.lag.readRefusals = readRefusals{}
+		l.readRefusals = readRefusals{missing, missing}
+	case now < l.behindAt():
+		l.readRefusals = readRefusals{}
 		return
-	case now >= r.stuckAt(), r.backlog.callsFailed && errors.Is(r.lag.inProcessErr, errMachineStuck): // until the hang ends
-		r.lag.readRefusals = readRefusals{errMachineStuck, errMachineStuck}
-	case r.lag.err != nil && r.lag.inProcessErr == nil:
-	case r.lag.restoring:
-		r.lag.readRefusals = readRefusals{err: fmt.Errorf("%w: a snapshot is being restored", ErrBehind)}
+	case now >= l.stuckAt(), r.hang.callsFailed && errors.Is(l.inProcessErr, errMachineStuck): // until the hang ends
+		l.readRefusals = readRefusals{errMachineStuck, errMachineStuck}
+	case l.err != nil && l.inProcessErr == nil:
+	case l.restoring:
+		l.readRefusals = readRefusals{err: fmt.Errorf("%w: a snapshot is being restored", ErrBehind)}
 	default:
-		r.lag.readRefusals = readRefusals{err: fmt.Errorf("%w: committed entries have waited for its state machine for more than %v; "+
-			"read from another server", ErrBehind, r.lagLimit())}
+		l.readRefusals = readRefusals{err: fmt.Errorf("%w: committed entries have waited for its state machine for more than %v; "+
+			"read from another server", ErrBehind, l.limit())}
 	}
-	r.refuseQueuedReads()
+	r.reads.refuseBehind()
 }
 
-// refuseQueuedReads applies the refusals to the reads in the apply queue.
-func (r *replica) refuseQueuedReads() {
-	for _, j := range r.backlog.queries {
+// deadline returns when the replica begins to refuse the reads of clients, or else those of its own process.
+func (l *lagWatch) deadline() time.Duration {
+	switch {
+	case l.err == nil:
+		return l.behindAt()
+	case l.inProcessErr == nil:
+		return l.stuckAt()
+	}
+	return raft.Never
+}
+
+// refuseBehind applies the refusals to the reads in the apply queue.
+func (p *pendingReads) refuseBehind() {
+	for _, j := range p.jobs {
 		if j.started.Load() {
 			continue
 		}
 		for i := range j.allQueries {
 			q := &j.allQueries[i]
-			if why := r.lag.of(q); why != nil && claimAnswer(&q.claimed) {
-				r.readCounts.countBehind(q)
-				r.answer(q.done, nil, why)
+			if why := p.r.lag.of(q); why != nil && claimAnswer(&q.claimed) {
+				p.counts.countBehind(q)
+				p.r.answer(q.done, nil, why)
 			}
 		}
 	}

@@ -35,8 +35,9 @@ func (m backupMark) follows(other backupMark) bool {
 	return cmp.Or(cmp.Compare(m.Index, other.Index), cmp.Compare(m.Time, other.Time)) > 0
 }
 
-// lastBackupState is a replica's knowledge of the group's last good backup.
-type lastBackupState struct {
+// lastBackup is a replica's knowledge of the group's last good backup.
+type lastBackup struct {
+	basePart
 	storeMu sync.Mutex                 // held while the record is written; a turn never takes it
 	stored  atomic.Pointer[backupMark] // nil if there is none
 
@@ -46,17 +47,16 @@ type lastBackupState struct {
 	storing bool
 }
 
-func (l *lastBackupState) mark() backupMark { return *cmp.Or(l.stored.Load(), &backupMark{}) }
+func (l *lastBackup) mark() backupMark { return *cmp.Or(l.stored.Load(), &backupMark{}) }
 
-func (l *lastBackupState) time() time.Time {
+func (l *lastBackup) addStatus(st *GroupStatus) {
 	if m := l.stored.Load(); m != nil {
-		return time.Unix(0, m.Time).UTC()
+		st.LastBackup = time.Unix(0, m.Time).UTC()
 	}
-	return time.Time{}
 }
 
 // store makes a mark durable, unless a later one is known. records may be nil.
-func (l *lastBackupState) store(records persistentlog.Records, group raft.GroupID, m backupMark) error {
+func (l *lastBackup) store(records persistentlog.Records, group raft.GroupID, m backupMark) error {
 	l.storeMu.Lock()
 	defer l.storeMu.Unlock()
 	if !m.follows(l.mark()) {
@@ -73,27 +73,28 @@ func (l *lastBackupState) store(records persistentlog.Records, group raft.GroupI
 	return nil
 }
 
-// loadLastBackup reads the record. An unreadable record stops nothing, because the other members send the mark again.
-func (r *replica) loadLastBackup() {
+// load reads the record. An unreadable record stops nothing, because the other members send the mark again.
+func (l *lastBackup) load(*raft.State) error {
 	var m backupMark
-	if err := r.readRecord(lastBackupRecord, &m); err != nil {
-		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the time of the last backup is unknown until another server reports it: %w", err)})
+	if err := l.r.readRecord(lastBackupRecord, &m); err != nil {
+		l.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("the time of the last backup is unknown until another server reports it: %w", err)})
 	} else if m.Index != 0 {
-		r.lastBackup.stored.Store(&m)
+		l.stored.Store(&m)
 	}
+	return nil
 }
 
-// sendLastBackup sends the mark from a leader to all members, and from a follower to the leader. It needs no timer,
+// turn sends the mark from a leader to all members, and from a follower to the leader. It needs no timer,
 // because both have a turn at every heartbeat. A group that can go quiet does not wait with a new mark or for a member
 // that has returned, because it may have no later turn.
-func (r *replica) sendLastBackup(now time.Duration) {
-	l := &r.lastBackup
+func (l *lastBackup) turn(now time.Duration) {
+	r := l.r
 	m := l.stored.Load()
 	if m == nil || r.leader == 0 {
 		l.sent = nil
 		return
 	}
-	if now < l.sendAt && (m == l.sent || !r.hasLinks()) {
+	if now < l.sendAt && (m == l.sent || !r.quiet.hasLinks()) {
 		return
 	}
 	l.sendAt, l.sent = now+lastBackupInterval, m
@@ -104,12 +105,16 @@ func (r *replica) sendLastBackup(now time.Duration) {
 	}
 }
 
-func (r *replica) receiveLastBackup(from *raft.Message, body []byte) error {
+// sendAgain treats the mark as new, because a member that may lack it has returned.
+func (l *lastBackup) sendAgain() { l.sent = nil }
+
+func (l *lastBackup) receive(from *raft.Message, body []byte) error {
+	r := l.r
 	var m backupMark
 	if err := wire.DecodeClientValue(body, &m); err != nil {
 		return err
 	}
-	l, records, group := &r.lastBackup, r.shared.records(), r.group.ID
+	records, group := r.shared.records(), r.group.ID
 	if _, member := r.membership.Find(from.From, from.FromStore); !member || l.storing || !m.follows(l.mark()) {
 		return nil
 	}

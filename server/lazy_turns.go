@@ -46,7 +46,6 @@ func (l *lazyInputs) allow(kinds uint32, settled raft.Index) {
 
 // inputsThatMayWait returns the fields of lazyInputs after a turn whose next deadline is at.
 func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raft.Index) {
-	a := &r.admin
 	if r.stopErr != nil || !r.shared.logBudget.several.Load() {
 		return 0, 0
 	}
@@ -56,13 +55,13 @@ func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raf
 	}
 	switch {
 	case r.role != raft.RoleLeader || at > r.now+r.node.HeartbeatGapMax() || r.quiet.bonded:
-	case len(a.changes)+len(a.transfers)+len(a.awaitingSuccessor)+len(r.unconfirmedReads) > 0:
+	case len(r.changes.requests)+len(r.transfers.running)+len(r.transfers.awaitingSuccessor)+len(r.reads.unconfirmed) > 0:
 	case r.commit+1 == r.tail.Next:
 		settled = r.commit
 		if dispatched && r.isOnlyExecuting() {
 			kinds |= lazyAnswered
 		}
-	case dispatched && r.commit < r.tail.SavedEnd && len(r.heldSends) == 0 && r.node.AwaitsAcknowledgement():
+	case dispatched && r.commit < r.tail.SavedEnd && len(r.saves.heldSends) == 0 && r.node.AwaitsAcknowledgement():
 		kinds |= lazyUntilAck
 	}
 	return kinds, settled
@@ -70,8 +69,8 @@ func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raf
 
 // isOnlyExecuting reports whether no call waits for this leader to learn of executed entries.
 func (r *replica) isOnlyExecuting() bool {
-	return !r.Holds() && !r.wantsCommits() && !r.snapshot.wanted && r.isCaughtUpLeader() &&
-		len(r.confirmedReads)+len(r.admission.waiting)+len(r.admission.checking)+len(r.upgrade.leader.requests) == 0
+	return !r.Holds() && !r.wantsCommits() && !r.snapshots.wanted && r.upgrades.isCaughtUpLeader() &&
+		len(r.reads.confirmed)+len(r.admission.waiting)+len(r.admission.checking)+len(r.upgrades.leader.requests) == 0
 }
 
 // lazyKinds returns the bits under which a finished job may wait. Call it before the job is in the inbox, where a turn

@@ -3,24 +3,37 @@ package server
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/raft"
 )
 
-// startTransfer starts a leadership transfer, or joins a running transfer to the same server.
-func (r *replica) startTransfer(now time.Duration, o adminRequest) {
-	if len(r.admin.awaitingSuccessor) < adminRequestsMax && r.deferUntilSuccessorReady(now, o) || r.refuseUnreadyTarget(o) {
+// leadershipTransfers holds the requests to transfer leadership or step down, grouped by the event that they wait for.
+type leadershipTransfers struct {
+	basePart
+	awaitingSuccessor []adminRequest // not started; wait until a successor can serve clients
+	running           []adminRequest // wait until the transfer to target ends
+	target            raft.ServerID
+	stepDowns         []adminRequest // found no successor; the leader steps down in the next turn
+	awaitingLeader    []adminRequest // have stepped down, and wait until the next leader is known
+}
+
+// start starts a leadership transfer, or joins a running transfer to the same server.
+func (t *leadershipTransfers) start(now time.Duration, o adminRequest) {
+	r := t.r
+	if len(t.awaitingSuccessor) < adminRequestsMax && t.deferUntilSuccessorReady(now, o) || t.refuseUnreadyTarget(o) {
 		return
 	}
 	self := r.shared.identity.Server
 	err := r.node.TransferLeadership(now, o.target)
 	switch {
-	case len(r.admin.transfers) >= adminRequestsMax:
+	case len(t.running) >= adminRequestsMax:
 		err = fmt.Errorf("%w: too many callers (%d) are already waiting for a leadership transfer in this group", ErrBusy, adminRequestsMax)
 	case err == nil:
-		r.admin.transferTarget = o.target
-	case errors.Is(err, raft.ErrTransferOpen) && len(r.admin.transfers) > 0 && (o.kind == adminStepDown || r.admin.transferTarget == o.target):
+		t.target = o.target
+	case errors.Is(err, raft.ErrTransferOpen) && len(t.running) > 0 && (o.kind == adminStepDown || t.target == o.target):
 		err = nil
 	case errors.Is(err, raft.ErrTransferTarget) && o.kind == adminStepDown:
 		// No server can take over, but the caller only asked this server to stop leading.
@@ -33,48 +46,48 @@ func (r *replica) startTransfer(now time.Duration, o adminRequest) {
 		return
 	}
 	if err != nil {
-		r.answer(o.done, nil, r.translateTransferError(err))
+		r.answer(o.done, nil, t.translateError(err))
 		return
 	}
-	r.admin.transfers = append(r.admin.transfers, o)
+	t.running = append(t.running, o)
 }
 
-// translateTransferError converts the Node's refusal of a transfer into this package's error. The transfer has not
+// translateError converts the Node's refusal of a transfer into this package's error. The transfer has not
 // started.
-func (r *replica) translateTransferError(err error) error {
+func (t *leadershipTransfers) translateError(err error) error {
 	switch {
 	case errors.Is(err, raft.ErrTransferOpen):
-		return fmt.Errorf("%w: that transfer will finish within %v; try again afterwards", ErrTransferOpen, r.group.ElectionTimeoutMax)
+		return fmt.Errorf("%w: that transfer will finish within %v; try again afterwards", ErrTransferOpen, t.r.group.ElectionTimeoutMax)
 	case errors.Is(err, raft.ErrTransferTarget):
 		return fmt.Errorf("%w: %s", ErrTransferTarget, refusalReason(err))
 	}
-	return r.translateNodeError(err)
+	return t.r.translateNodeError(err)
 }
 
-// finishTransfer completes the requests that waited for the end of a transfer.
-func (r *replica) finishTransfer(e *raft.TransferEnded) {
-	waited := r.admin.transfers
-	r.admin.transfers, r.admin.transferTarget = nil, 0
-	why := r.transferError(e)
-	r.emitEvent(Event{Kind: EventTransferEnded, Server: e.To, Err: why})
+// finish completes the requests that waited for the end of a transfer.
+func (t *leadershipTransfers) finish(e *raft.TransferEnded) {
+	waited := t.running
+	t.running, t.target = nil, 0
+	why := t.transferError(e)
+	t.r.emitEvent(Event{Kind: EventTransferEnded, Server: e.To, Err: why})
 	leads := errors.Is(why, ErrTransferFailed)
 	for _, o := range waited {
 		switch {
 		case why == nil:
-			r.completeStepDown(o)
+			t.completeStepDown(o)
 		case o.kind == adminStepDown && leads:
-			r.admin.stepDowns = append(r.admin.stepDowns, o)
+			t.stepDowns = append(t.stepDowns, o)
 		case o.kind == adminStepDown:
-			r.answer(o.done, nil, nil) // this server no longer leads, which is all that the caller asked for
+			t.r.answer(o.done, nil, nil) // this server no longer leads, which is all that the caller asked for
 		default:
-			r.answer(o.done, nil, why)
+			t.r.answer(o.done, nil, why)
 		}
 	}
 }
 
 // transferError returns the error for a transfer that failed or whose outcome is unknown, or nil after a success.
-func (r *replica) transferError(e *raft.TransferEnded) error {
-	self := r.shared.identity.Server
+func (t *leadershipTransfers) transferError(e *raft.TransferEnded) error {
+	self := t.r.shared.identity.Server
 	switch {
 	case e.Err == nil:
 		return nil
@@ -89,71 +102,72 @@ func (r *replica) transferError(e *raft.TransferEnded) error {
 		subject = fmt.Sprintf("server %d did not", e.To)
 	}
 	return fmt.Errorf("%w: %s take over within %v, and server %d is still leader; check that the target server is running and has caught up, then try again",
-		ErrTransferFailed, subject, r.group.ElectionTimeoutMax, self)
+		ErrTransferFailed, subject, t.r.group.ElectionTimeoutMax, self)
 }
 
 // completeStepDown completes a transfer or step-down request after this server has stopped leading. A request from
 // Close keeps waiting for the next leader.
-func (r *replica) completeStepDown(o adminRequest) {
+func (t *leadershipTransfers) completeStepDown(o adminRequest) {
 	if o.kind == adminShutdown {
-		r.admin.awaitingLeader = append(r.admin.awaitingLeader, o)
+		t.awaitingLeader = append(t.awaitingLeader, o)
 		return
 	}
-	r.answer(o.done, nil, nil)
+	t.r.answer(o.done, nil, nil)
 }
 
 // runStepDowns steps down without a successor, for step-down requests whose transfer has failed.
-func (r *replica) runStepDowns(now time.Duration) {
-	if len(r.admin.stepDowns) == 0 {
+func (t *leadershipTransfers) runStepDowns(now time.Duration) {
+	if len(t.stepDowns) == 0 {
 		return
 	}
-	waited := r.admin.stepDowns
-	r.admin.stepDowns = nil
-	err := r.node.StepDown(now)
+	waited := t.stepDowns
+	t.stepDowns = nil
+	err := t.r.node.StepDown(now)
 	if errors.Is(err, raft.ErrNotLeader) {
 		err = nil // this server has already stepped down
 	}
 	for _, o := range waited {
-		r.answer(o.done, nil, err)
+		t.r.answer(o.done, nil, err)
 	}
 }
 
 // deferUntilSuccessorReady defers a request if the successor cannot serve clients yet, but this server can. Each turn
 // retries the request. After successorTimeout it is no longer deferred, even if the successor is still not ready.
-func (r *replica) deferUntilSuccessorReady(now time.Duration, o adminRequest) bool {
-	id, ready := r.node.Successor(o.target)
-	if id == 0 || ready || !r.node.CanServe() {
+func (t *leadershipTransfers) deferUntilSuccessorReady(now time.Duration, o adminRequest) bool {
+	id, ready := t.r.node.Successor(o.target)
+	if id == 0 || ready || !t.r.node.CanServe() {
 		return false
 	}
 	if o.deadline == 0 {
 		if o.successorTimeout == 0 {
-			o.successorTimeout = r.group.ElectionTimeoutMax
+			o.successorTimeout = t.r.group.ElectionTimeoutMax
 		}
 		o.deadline = now + o.successorTimeout
 	}
 	if now >= o.deadline {
 		return false
 	}
-	r.admin.awaitingSuccessor = append(r.admin.awaitingSuccessor, o)
+	t.awaitingSuccessor = append(t.awaitingSuccessor, o)
 	return true
 }
 
-// retryDeferredTransfers retries the requests that wait for a ready successor.
-func (r *replica) retryDeferredTransfers(now time.Duration) {
-	waited := r.admin.awaitingSuccessor
-	r.admin.awaitingSuccessor = nil
+// retryDeferred retries the requests that wait for a ready successor.
+func (t *leadershipTransfers) retryDeferred(now time.Duration) {
+	waited := t.awaitingSuccessor
+	t.awaitingSuccessor = nil
 	for _, o := range waited {
 		if o.kind == adminShutdown {
-			r.startShutdownTransfer(now, o)
+			t.startForShutdown(now, o)
 		} else {
-			r.startTransfer(now, o)
+			t.start(now, o)
 		}
 	}
 }
 
 // refuseUnreadyTarget refuses a transfer whose target is still not ready, and reports whether it did. Step-downs and
 // shutdowns are never refused for this reason: they use the best voter available.
-func (r *replica) refuseUnreadyTarget(o adminRequest) bool {
+func (t *leadershipTransfers) refuseUnreadyTarget(o adminRequest) bool {
+	r := t.r
 	id, ready := r.node.Successor(o.target)
 	if o.kind != adminTransfer || id == 0 || ready || !r.node.CanServe() {
 		return false
@@ -163,32 +177,74 @@ func (r *replica) refuseUnreadyTarget(o adminRequest) bool {
 	return true
 }
 
-// startShutdownTransfer starts a leadership transfer for Close, or joins a running one. The request completes at once
+// startForShutdown starts a leadership transfer for Close, or joins a running one. The request completes at once
 // if this server does not lead or no other server can take over.
-func (r *replica) startShutdownTransfer(now time.Duration, o adminRequest) {
-	if r.deferUntilSuccessorReady(now, o) {
+func (t *leadershipTransfers) startForShutdown(now time.Duration, o adminRequest) {
+	if t.deferUntilSuccessorReady(now, o) {
 		return
 	}
-	if err := r.node.TransferLeadership(now, 0); err != nil && !errors.Is(err, raft.ErrTransferOpen) {
-		r.answer(o.done, nil, r.translateTransferError(err))
+	if err := t.r.node.TransferLeadership(now, 0); err != nil && !errors.Is(err, raft.ErrTransferOpen) {
+		t.r.answer(o.done, nil, t.translateError(err))
 		return
 	}
-	o.deadline = now + 2*r.group.ElectionTimeoutMax
-	r.admin.transfers = append(r.admin.transfers, o)
+	o.deadline = now + 2*t.r.group.ElectionTimeoutMax
+	t.running = append(t.running, o)
 }
 
-// finishShutdownTransfers lets Close continue once the next leader is known and all committed proposals are dispatched.
+// turn lets Close continue once the next leader is known and all committed proposals are dispatched.
 // Knowing the leader means that clients can be redirected, and that this server's vote is no longer needed. Without a
 // majority no leader is elected, so the wait ends after two election timeouts.
-func (r *replica) finishShutdownTransfers() {
-	settled := r.leader != 0 && r.waitersHead == len(r.waiters)
-	waited := r.admin.awaitingLeader
-	r.admin.awaitingLeader = nil
+func (t *leadershipTransfers) turn(now time.Duration) {
+	settled := t.r.leader != 0 && !t.r.inflight.hasWaiters()
+	waited := t.awaitingLeader
+	t.awaitingLeader = nil
 	for _, o := range waited {
-		if settled || r.now >= o.deadline {
-			r.answer(o.done, nil, nil)
+		if settled || now >= o.deadline {
+			t.r.answer(o.done, nil, nil)
 		} else {
-			r.admin.awaitingLeader = append(r.admin.awaitingLeader, o)
+			t.awaitingLeader = append(t.awaitingLeader, o)
 		}
 	}
+}
+
+// endDeferred resolves the requests that have not started, after this server has lost leadership.
+func (t *leadershipTransfers) endDeferred() {
+	for _, o := range t.awaitingSuccessor {
+		if o.kind == adminTransfer { // Refuse it, because the new leader may not be the requested target.
+			t.r.answer(o.done, nil, t.r.notLeaderError())
+		} else {
+			t.completeStepDown(o)
+		}
+	}
+	t.awaitingSuccessor = nil
+}
+
+// endRunning completes the requests that have started, after this server has lost leadership.
+func (t *leadershipTransfers) endRunning() {
+	for _, o := range slices.Concat(t.running, t.stepDowns) {
+		t.completeStepDown(o)
+	}
+	t.running, t.stepDowns = nil, nil
+}
+
+func (t *leadershipTransfers) deadline() time.Duration {
+	at := raft.Never
+	for i := range t.awaitingSuccessor {
+		at = min(at, t.awaitingSuccessor[i].deadline)
+	}
+	for i := range t.awaitingLeader {
+		at = min(at, t.awaitingLeader[i].deadline)
+	}
+	return at
+}
+
+func (t *leadershipTransfers) hasOpenWork() bool {
+	return len(t.running)+len(t.stepDowns)+len(t.awaitingSuccessor) > 0
+}
+
+func (t *leadershipTransfers) stop(why error) {
+	for _, o := range slices.Concat(t.running, t.stepDowns, t.awaitingLeader, t.awaitingSuccessor) {
+		t.r.answer(o.done, nil, apply.UnknownError(why))
+	}
+	*t = leadershipTransfers{basePart: t.basePart}
 }

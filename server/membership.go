@@ -8,13 +8,22 @@ import (
 	"strings"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
 )
 
-func (r *replica) startChange(now time.Duration, o adminRequest) {
-	if len(r.admin.changes) >= adminRequestsMax {
+// membershipChanges holds the requests for a change of the members.
+type membershipChanges struct {
+	basePart
+	requests    []adminRequest // wait until the final membership of the change is committed
+	abortDetail string         // why the new member of the last aborted change was unreachable
+}
+
+func (c *membershipChanges) start(now time.Duration, o adminRequest) {
+	r := c.r
+	if len(c.requests) >= adminRequestsMax {
 		r.answer(o.done, nil, fmt.Errorf("%w: too many callers (%d) are already waiting for a membership change in this group", ErrBusy, adminRequestsMax))
 		return
 	}
@@ -27,24 +36,35 @@ func (r *replica) startChange(now time.Duration, o adminRequest) {
 		return
 	}
 	if err := r.node.ChangeMembership(now, o.change); err != nil {
-		r.answer(o.done, nil, r.withConflicts(r.translateChangeError(err)))
+		r.answer(o.done, nil, r.identity.withConflicts(c.translateError(err)))
 		return
 	}
-	r.admin.changes = append(r.admin.changes, o)
+	c.requests = append(c.requests, o)
 }
 
-// finishChange completes the requests that waited for a membership change, after its final membership is committed.
-func (r *replica) finishChange(e *raft.ChangeEnded) {
+// plan answers a dry run of a change.
+func (c *membershipChanges) plan(now time.Duration, o adminRequest) {
+	plan, err := c.r.node.PlanMembership(now, o.change)
+	c.markConnectedServers(&plan)
+	refused := c.r.checkChangeAddresses(o.change)
+	if refused == nil {
+		refused = c.translateError(plan.Refused)
+	}
+	c.r.answerAdmin(o, wire.ClientPlanOf(plan, refused), c.translateError(err))
+}
+
+// finish completes the requests that waited for a membership change, after its final membership is committed.
+func (c *membershipChanges) finish(e *raft.ChangeEnded) {
+	r := c.r
 	var why error
 	if e.GaveUp != nil {
-		why = cmp.Or(r.upgrade.abortErr, changeAbortedError(e.GaveUp, r.admin.abortDetail))
-		r.upgrade.abortErr = nil
+		why = cmp.Or(r.upgrades.takeAbortError(), changeAbortedError(e.GaveUp, c.abortDetail))
 		r.emitEvent(Event{Kind: EventChangeAborted, Index: e.At.Index, Server: e.GaveUp.Member.ID, Err: why})
 	} else {
 		r.emitEvent(Event{Kind: EventChangeEnded, Index: e.At.Index})
 	}
-	waited := r.admin.changes
-	r.admin.changes = nil
+	waited := c.requests
+	c.requests = nil
 	for _, o := range waited {
 		switch {
 		case o.change.Cancel, e.At.Membership.Holds(o.change.Changes):
@@ -57,6 +77,17 @@ func (r *replica) finishChange(e *raft.ChangeEnded) {
 		}
 	}
 }
+
+func (c *membershipChanges) failAll(why error) {
+	for _, o := range c.requests {
+		c.r.answer(o.done, nil, why)
+	}
+	c.requests = nil
+}
+
+func (c *membershipChanges) hasOpenWork() bool { return len(c.requests) > 0 }
+
+func (c *membershipChanges) stop(why error) { c.failAll(apply.UnknownError(why)) }
 
 // changeAbortedError explains why a membership change was aborted. The second argument adds detail and may be empty.
 func changeAbortedError(g *raft.GaveUp, detail string) error {
@@ -72,9 +103,9 @@ func changeAbortedError(g *raft.GaveUp, detail string) error {
 		ErrChangeAborted, g.Member.ID, g.Member.Address, g.Member.Store, reason)
 }
 
-// translateChangeError converts the Node's refusal of a membership change into this package's error. The change has not
+// translateError converts the Node's refusal of a membership change into this package's error. The change has not
 // started.
-func (r *replica) translateChangeError(err error) error {
+func (c *membershipChanges) translateError(err error) error {
 	wrap := func(sentinel error, advice string) error {
 		text := refusalReason(err)
 		if text != "" && advice != "" {
@@ -99,7 +130,7 @@ func (r *replica) translateChangeError(err error) error {
 	case errors.Is(err, raft.ErrChange):
 		return wrap(ErrChangeImpossible, "")
 	}
-	return r.translateNodeError(err)
+	return c.r.translateNodeError(err)
 }
 
 // refusalReason returns the reason in an error of the Node, or an empty string. It omits the Node's sentinel error,
@@ -117,14 +148,14 @@ var errUnknownChange = fmt.Errorf("%w: the leader has changed, and the new leade
 // updateMemberships keeps the newest committed membership and all later ones. If they have changed, it copies the whole
 // list from the Node, because one turn can both truncate and append membership entries.
 func (r *replica) updateMemberships(changed bool) {
-	list := r.admin.memberships
+	list := r.memberships
 	if changed {
 		list = r.node.Memberships()
 	}
 	for len(list) > 1 && list[1].Index <= r.commit {
 		list = slices.Delete(list, 0, 1)
 	}
-	r.admin.memberships = list
+	r.memberships = list
 	if len(list) > 0 && list[0].Index <= r.commit {
 		if c := r.committed.Load(); c == nil || c.Index != list[0].Index || changed {
 			first := list[0]
@@ -145,8 +176,8 @@ func (r *replica) CommittedMembership() raft.MembershipAt {
 // reportRemoval emits EventRemoved once each time that this server learns of its removal.
 func (r *replica) reportRemoval() {
 	removed := r.role != raft.RoleLeader && r.node.Status().Refused.Reason == raft.RefusalRemoved
-	if removed != r.admin.removalReported {
-		r.admin.removalReported = removed
+	if removed != r.removalReported {
+		r.removalReported = removed
 		if removed {
 			self := r.shared.identity.Server
 			r.emitEvent(Event{
@@ -158,21 +189,21 @@ func (r *replica) reportRemoval() {
 
 // recordAbortDetail records why the new member of an aborted change was unreachable. The detail must be read now,
 // because the transport stops connecting to that member once the abort is committed.
-func (r *replica) recordAbortDetail(g *raft.GaveUp) {
+func (c *membershipChanges) recordAbortDetail(g *raft.GaveUp) {
 	if g != nil {
-		r.admin.abortDetail = r.explainUnreachable(g.Member)
+		c.abortDetail = c.explainUnreachable(g.Member)
 	}
 }
 
 // explainUnreachable returns why the leader cannot reach a new member: the member's refusal, or the connection error.
 // The result is empty if the leader knows neither.
-func (r *replica) explainUnreachable(m raft.Member) string {
-	if refused := r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalNotBootstrapped {
+func (c *membershipChanges) explainUnreachable(m raft.Member) string {
+	if refused := c.r.node.Status().Refused; refused.By == m.ID && refused.Reason == raft.RefusalNotBootstrapped {
 		return "it was started as an initial member, so it cannot join an existing group. If its application passes " +
 			"GroupOptions.Founders, restart it without them. If its store was formatted by `oarlock init`, stop the server, " +
 			"move its data directory away, run `oarlock join`, and restart the server; this gives the server a new store id"
 	}
-	for _, p := range r.shared.options.Transport.Status().Peers {
+	for _, p := range c.r.shared.options.Transport.Status().Peers {
 		if p.ID == m.ID && p.Store == m.Store && !p.Connected {
 			return strings.ReplaceAll(p.Error, "\n", "; ")
 		}
@@ -181,8 +212,8 @@ func (r *replica) explainUnreachable(m raft.Member) string {
 }
 
 // markConnectedServers marks the new servers of a plan as reachable if they have connected to this server.
-func (r *replica) markConnectedServers(plan *raft.MembershipPlan) {
-	t, can := r.shared.options.Transport.(transport.InboundTracker)
+func (c *membershipChanges) markConnectedServers(plan *raft.MembershipPlan) {
+	t, can := c.r.shared.options.Transport.(transport.InboundTracker)
 	for k := range plan.Members {
 		if p := &plan.Members[k]; can && !p.Votes && !p.Learns && !p.Heard {
 			p.Heard = t.VisitedBy(p.Member.ID, p.Member.Store)

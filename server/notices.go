@@ -29,12 +29,15 @@ const (
 
 // replicaNotices has the handlers that run in a turn. They get the encoded value, and return an error if it is malformed.
 var replicaNotices = map[noticeTopic]func(r *replica, m *raft.Message, body []byte) error{
-	topicProgramRequest: func(r *replica, m *raft.Message, _ []byte) error { r.sendProgramReport(senderOf(m)); return nil },
-	topicProgram:        func(r *replica, m *raft.Message, b []byte) error { return r.receiveProgramReport(r.now, m, b) },
-	topicCheck:          func(r *replica, m *raft.Message, b []byte) error { return r.receiveCheckNotice(r.now, m, b) },
-	topicLastBackup:     func(r *replica, m *raft.Message, b []byte) error { return r.receiveLastBackup(m, b) },
-	topicCommitRequest:  func(r *replica, m *raft.Message, _ []byte) error { r.receiveCommitRequest(r.now, m); return nil },
-	topicCommit:         func(r *replica, m *raft.Message, b []byte) error { return r.receiveCommitNotice(m, b) },
+	topicProgramRequest: func(r *replica, m *raft.Message, _ []byte) error { r.upgrades.sendReport(senderOf(m)); return nil },
+	topicProgram:        func(r *replica, m *raft.Message, b []byte) error { return r.upgrades.receiveReport(r.now, m, b) },
+	topicCheck:          func(r *replica, m *raft.Message, b []byte) error { return r.checks.receiveNotice(r.now, m, b) },
+	topicLastBackup:     func(r *replica, m *raft.Message, b []byte) error { return r.lastBackup.receive(m, b) },
+	topicCommitRequest: func(r *replica, m *raft.Message, _ []byte) error {
+		r.commitNotices.receiveRequest(r.now, m)
+		return nil
+	},
+	topicCommit: func(r *replica, m *raft.Message, b []byte) error { return r.commitNotices.receive(m, b) },
 }
 
 // serverNotices has the handlers that run when a notice arrives, even if its group is not open.

@@ -16,13 +16,12 @@ import (
 // A snapshot replaces the sync point for as long as it is needed. Only the next sync point removes the last file, so
 // after a crash at any step, the machine's storage or a file has the state at the pointer.
 
-// onDemandState is the part of snapshotState for such a machine.
+// onDemandState is the part of snapshotter for such a machine.
 type onDemandState struct {
-	syncs   bool              // the machine has opted in
-	pointer raft.SnapshotMeta // the newest pointer that is durable
-	running bool              // the running sync or snapshot was started by startOnDemand
-	syncDue bool              // files may be waiting for their removal
-	stale   bool              // a member needs another file than the newest one
+	syncs   bool // the machine has opted in
+	running bool // the running sync or snapshot was started by startOnDemand
+	syncDue bool // files may be waiting for their removal
+	stale   bool // a member needs another file than the newest one
 
 	writtenAt time.Duration // when the pointer to the newest file became durable
 	keepUntil time.Duration // the file of an operator or a rollback stays until then
@@ -41,70 +40,72 @@ const (
 	requestedSnapshotLifetime = 10 * time.Minute
 )
 
-// snapshotsOnDemand reports whether the replica makes sync points. The releases do not know them, so the group must be
+// onDemand reports whether the replica makes sync points. The releases do not know them, so the group must be
 // finalized.
-func (r *replica) snapshotsOnDemand() bool {
-	return r.snapshot.demand.syncs && r.applier.Rules().Finalized
+func (s *snapshotter) onDemand() bool {
+	return s.demand.syncs && s.r.applier.Rules().Finalized
 }
 
 // schedulesOnDemand reports whether startOnDemand replaces the regular schedule. That includes a machine that no longer
 // opts in, until it has a snapshot again.
-func (r *replica) schedulesOnDemand() bool {
-	return r.snapshotsOnDemand() || r.snapshot.demand.pointer.IsSyncPoint()
+func (s *snapshotter) schedulesOnDemand() bool {
+	return s.onDemand() || s.pointer.IsSyncPoint()
 }
 
 // memberTimeout is how long a silent member still counts for the retention of entries and snapshots.
 func (r *replica) memberTimeout() time.Duration { return 10 * r.group.ElectionTimeoutMax }
 
-func (d *onDemandState) hasFile() bool { return !d.pointer.IsZero() && !d.pointer.IsSyncPoint() }
+// hasFile reports whether the log points to a snapshot file, and not to a sync point.
+func (s *snapshotter) hasFile() bool { return !s.pointer.IsZero() && !s.pointer.IsSyncPoint() }
 
 // startOnDemand starts a snapshot or a sync if one is due. No other is running.
-func (r *replica) startOnDemand(now time.Duration) {
-	s, d := &r.snapshot, &r.snapshot.demand
+func (s *snapshotter) startOnDemand(now time.Duration) {
+	r, d := s.r, &s.demand
 	if r.applied < s.newestIndex { // the machine has lost its latest state, and executes the log again
 		return
 	}
-	forMember := now >= r.nextFileTime(now)
-	if len(s.nextCalls) > 0 && !forMember && d.hasFile() && r.nextToApply == s.newestIndex+1 && r.CheckServable(s.newestIndex) == nil {
+	forMember := now >= s.nextFileTime(now)
+	if len(s.nextCalls) > 0 && !forMember && s.hasFile() && r.nextToApply == s.newestIndex+1 && r.CheckServable(s.newestIndex) == nil {
 		s.currentCalls, s.nextCalls = s.nextCalls, nil
-		r.answerOnDemand(now) // the newest snapshot is up to date
+		s.answerOnDemand(now) // the newest snapshot is up to date
 	}
 	switch {
-	case len(s.nextCalls) > 0 && r.leader == 0 && r.isUploading() && !d.hasFile() && !slices.ContainsFunc(s.nextCalls, isBackupCall):
+	case len(s.nextCalls) > 0 && r.leader == 0 && r.isUploading() && !s.hasFile() && !slices.ContainsFunc(s.nextCalls, isBackupCall):
 		s.currentCalls, s.nextCalls, d.syncDue = s.nextCalls, nil, true
-		r.saveState(apply.RecoveryGroup(r.group.ID), func(_ time.Duration, _ raft.Index, err error) { r.answerSnapshots(err) })
+		s.saveState(apply.RecoveryGroup(r.group.ID), func(_ time.Duration, _ raft.Index, err error) { s.answerCalls(err) })
 	case forMember || len(s.nextCalls) > 0:
 		s.paced, s.routine = !forMember && allPaced(s.nextCalls), false
 		s.currentCalls, s.nextCalls = s.nextCalls, nil
 		s.running, s.startedAt, d.running = true, now, d.syncs
 		d.stale, d.syncDue, d.retryAt = false, true, now+followerSnapshotInterval
-		r.measureLog()
+		r.retention.measureLog()
 		r.addJob(&captureJob{applier: r.applier, syncFirst: d.syncs})
-	case now >= r.nextSyncTime(now):
+	case now >= s.nextSyncTime(now):
 		s.running, s.wanted, d.running = true, false, true
-		r.measureLog()
+		r.retention.measureLog()
 		r.addJob(&syncJob{applier: r.applier})
 	}
 }
 
 // onDemandDeadline returns when startOnDemand needs a turn, or raft.Never.
-func (r *replica) onDemandDeadline() time.Duration {
-	if r.applied < r.snapshot.newestIndex {
+func (s *snapshotter) onDemandDeadline() time.Duration {
+	if s.r.applied < s.newestIndex {
 		return raft.Never
 	}
-	return min(r.nextFileTime(r.now), r.nextSyncTime(r.now))
+	return min(s.nextFileTime(s.r.now), s.nextSyncTime(s.r.now))
 }
 
 // nextFileTime returns when a snapshot is due that no caller has requested, or raft.Never.
-func (r *replica) nextFileTime(now time.Duration) time.Duration {
-	d, need := &r.snapshot.demand, r.node.SnapshotDemand(now, r.memberTimeout())
+func (s *snapshotter) nextFileTime(now time.Duration) time.Duration {
+	r := s.r
+	d, need := &s.demand, r.node.SnapshotDemand(now, r.memberTimeout())
 	switch {
-	case r.isUploading() || r.mayBeWrongProgram():
+	case r.isUploading() || r.identity.mayBeWrongProgram():
 	case d.syncs && r.space.Full: // the file would be removed at once, and the next one would have to wait for retryAt
-	case !d.syncs, d.stale, need.Behind && !d.hasFile():
+	case !d.syncs, d.stale, need.Behind && !s.hasFile():
 		return d.retryAt
 	case need.Index == 0 || r.applied < need.Index:
-	case !d.hasFile(), d.pointer.Index < need.Index && need.Downloading == 0:
+	case !s.hasFile(), s.pointer.Index < need.Index && need.Downloading == 0:
 		return d.retryAt
 	}
 	return raft.Never
@@ -112,14 +113,14 @@ func (r *replica) nextFileTime(now time.Duration) time.Duration {
 
 // nextSyncTime returns when the next sync point is due, or raft.Never. A server without a leader keeps its files,
 // because `oarlock recover` may need them.
-func (r *replica) nextSyncTime(now time.Duration) time.Duration {
-	s, d := &r.snapshot, &r.snapshot.demand
+func (s *snapshotter) nextSyncTime(now time.Duration) time.Duration {
+	r, d := s.r, &s.demand
 	switch {
 	case !d.syncDue && !s.wanted && s.logBytes < min(syncBytesMax, r.group.SnapshotLogBytes):
 		return raft.Never
-	case !d.syncs || r.leader == 0 || r.isUploading() || r.mayBeWrongProgram() || d.pins.Load() > 0:
+	case !d.syncs || r.leader == 0 || r.isUploading() || r.identity.mayBeWrongProgram() || d.pins.Load() > 0:
 		return raft.Never
-	case !d.hasFile() || r.space.Full:
+	case !s.hasFile() || r.space.Full:
 		return 0
 	}
 	need := r.node.SnapshotDemand(now, r.memberTimeout())
@@ -128,7 +129,7 @@ func (r *replica) nextSyncTime(now time.Duration) time.Duration {
 		return raft.Never // heartbeats cause the turn that notices the end
 	case !needed && now >= d.keepUntil:
 		return 0
-	case s.logBytes >= r.group.logBytesPerSnapshot() || r.mustFreeLog(): // an unused file must not hold the log without limit
+	case s.logBytes >= r.group.logBytesPerSnapshot() || r.retention.mustFreeLog(): // an unused file must not hold the log without limit
 		return d.writtenAt + r.memberTimeout()
 	case needed:
 		return raft.Never
@@ -136,10 +137,10 @@ func (r *replica) nextSyncTime(now time.Duration) time.Duration {
 	return d.keepUntil
 }
 
-// wantNewerSnapshot serves a member that cannot use the state at the pointer. If that is a sync point, a newer one is
+// requestNewer serves a member that cannot use the state at the pointer. If that is a sync point, a newer one is
 // enough: the member's demand then causes the snapshot.
-func (r *replica) wantNewerSnapshot() {
-	if s := &r.snapshot; r.snapshotsOnDemand() && s.demand.hasFile() {
+func (s *snapshotter) requestNewer() {
+	if s.onDemand() && s.hasFile() {
 		s.demand.stale = s.demand.stale || !s.running
 	} else {
 		s.wanted = true
@@ -147,12 +148,12 @@ func (r *replica) wantNewerSnapshot() {
 }
 
 // trackDemand runs in every turn of a replica whose machine has opted in.
-func (r *replica) trackDemand(now time.Duration) {
-	s, d := &r.snapshot, &r.snapshot.demand
+func (s *snapshotter) trackDemand(now time.Duration) {
+	d := &s.demand
 	if s.running {
-		r.node.TakingSnapshot()
+		s.r.node.TakingSnapshot()
 	}
-	need := r.node.SnapshotDemand(now, r.memberTimeout())
+	need := s.r.node.SnapshotDemand(now, s.r.memberTimeout())
 	switch {
 	case need.Downloading != 0:
 		s.allowCatchUpFrom(need.Downloading)
@@ -162,47 +163,46 @@ func (r *replica) trackDemand(now time.Duration) {
 }
 
 // allowCatchUpFrom makes compaction keep the log after a snapshot for a member that has fetched it.
-func (s *snapshotState) allowCatchUpFrom(index raft.Index) {
-	s.demand.catchUpBytes = max(s.demand.catchUpBytes, s.logSizes.totalBytes-s.logSizes.bytesBefore(index+1))
+func (s *snapshotter) allowCatchUpFrom(index raft.Index) {
+	s.demand.catchUpBytes = max(s.demand.catchUpBytes, s.r.retention.sizes.totalBytes-s.r.retention.sizes.bytesBefore(index+1))
 }
 
 // finishOnDemand runs when a pointer is durable, and reports whether it has replaced finishSnapshot.
-func (r *replica) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, fetched bool) bool {
-	s, d := &r.snapshot, &r.snapshot.demand
-	d.pointer, d.syncDue = meta, d.syncs && !meta.IsSyncPoint()
-	if fetched && !r.snapshotsOnDemand() || !fetched && !d.running {
+func (s *snapshotter) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, fetched bool) bool {
+	d := &s.demand
+	s.pointer, d.syncDue = meta, d.syncs && !meta.IsSyncPoint()
+	if fetched && !s.onDemand() || !fetched && !d.running {
 		return false
 	}
-	s.newestIndex, r.checks.pointer = max(s.newestIndex, meta.Index), meta
-	r.setSnapshotSize(meta.Size)
+	s.newestIndex = max(s.newestIndex, meta.Index)
+	s.setSize(meta.Size)
 	if !meta.IsSyncPoint() {
 		d.writtenAt = now
 		s.allowCatchUpFrom(meta.Index)
-		r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
+		s.r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
 	}
 	if fetched { // the machine does not have this state yet, so the next sync point compacts
 		return true
 	}
 	// A sync point does not help a member whose snapshot has failed.
-	if need := r.node.SnapshotDemand(now, r.memberTimeout()); !meta.IsSyncPoint() || !need.Behind && need.Index == 0 {
+	if need := s.r.node.SnapshotDemand(now, s.r.memberTimeout()); !meta.IsSyncPoint() || !need.Behind && need.Index == 0 {
 		s.failures = 0
-		r.setSnapshotProblem(nil)
+		s.setProblem(nil)
 	}
 	s.running, s.paced, d.running = false, false, false
-	r.answerOnDemand(now)
-	r.compactOnDemand(now)
+	s.answerOnDemand(now)
+	s.compactOnDemand(now)
 	return true
 }
 
 // answerOnDemand completes the calls that wait for the newest snapshot.
-func (r *replica) answerOnDemand(now time.Duration) {
-	s := &r.snapshot
+func (s *snapshotter) answerOnDemand(now time.Duration) {
 	for _, done := range s.currentCalls {
 		if !isBackupCall(done) {
 			s.demand.keepUntil, s.demand.writtenAt = now+requestedSnapshotLifetime, now
 		}
 	}
-	r.answerSnapshots(nil)
+	s.answerCalls(nil)
 }
 
 // isBackupCall reports whether a snapshot was requested by takeBackupSnapshot, whose caller pins the file.
@@ -228,52 +228,50 @@ func (g *group) pinSnapshot() (release func()) {
 
 // compactOnDemand deletes the entries and files that the pointer has made unnecessary. The machine was synced at the
 // pointer's index.
-func (r *replica) compactOnDemand(now time.Duration) {
-	s, d, alive := &r.snapshot, &r.snapshot.demand, r.memberTimeout()
-	if r.checks.refusal != nil {
+func (s *snapshotter) compactOnDemand(now time.Duration) {
+	r := s.r
+	d, alive := &s.demand, r.memberTimeout()
+	if r.quarantine.refusal != nil {
 		d.syncDue = true
 		return // a quarantined replica keeps its whole log
 	}
-	through := min(r.compactionLimit(now, alive, d.pointer.Index), d.pointer.Index)
+	through := min(r.retention.compactionLimit(now, alive, s.pointer.Index), s.pointer.Index)
 	switch needed := r.node.KeepFrom(now, alive) - 1; {
-	case needed >= d.pointer.Index && !d.hasFile(): // every member has caught up
+	case needed >= s.pointer.Index && !s.hasFile(): // every member has caught up
 		d.catchUpBytes = 0
 	case needed < through && !r.space.Full:
 		// A member that misses one entry costs a copy of the whole state, so a reachable one may lag further.
 		lagMax := r.group.SnapshotKeepBytes + r.group.logBytesPerSnapshot() + d.catchUpBytes
-		through = min(through, max(needed, s.logSizes.compactionIndex(d.pointer.Index, lagMax), r.reclaimLimit(now)))
+		through = min(through, max(needed, r.retention.sizes.compactionIndex(s.pointer.Index, lagMax), r.retention.reclaimLimit(now)))
 	}
-	s.compactingThrough, s.compactions = max(s.compactingThrough, through), s.compactions+1
-	j := &compactJob{
-		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, compactLimit: through, synced: d.pointer,
-	}
-	if d.hasFile() {
+	j := &compactJob{compactLimit: through, synced: s.pointer}
+	if s.hasFile() {
 		j.offered = r.node.Offered(now, alive)
 	}
-	r.addJob(j)
+	r.retention.addCompactJob(j)
 }
 
-// updateSnapshotReserve tells the disk's reserve how large the next snapshot is. A machine that has opted in needs no
+// updateReserve tells the disk's reserve how large the next snapshot is. A machine that has opted in needs no
 // snapshot to free space. Until its state is restored, the server cannot know whether the group is finalized.
-func (r *replica) updateSnapshotReserve() {
-	s := &r.snapshot
+func (s *snapshotter) updateReserve() {
 	bytes := s.bytes
-	if s.demand.syncs && (r.snapshotsOnDemand() || !r.restored || !r.restoring.IsZero()) {
+	if s.demand.syncs && (s.onDemand() || !s.r.hasState()) {
 		bytes = 0
 	}
-	if r.shared.space != nil {
-		r.shared.space.snapshotBytes.Add(bytes - s.reservedBytes)
+	if s.r.shared.space != nil {
+		s.r.shared.space.snapshotBytes.Add(bytes - s.reservedBytes)
 	}
 	s.reservedBytes = bytes
 }
 
 // missingStateError returns why a replica whose machine has lost its storage serves nothing yet, or nil.
-func (r *replica) missingStateError() error {
-	switch d := &r.snapshot.demand; {
-	case !d.syncs && !d.pointer.IsSyncPoint():
+func (s *snapshotter) missingStateError() error {
+	r := s.r
+	switch {
+	case !s.demand.syncs && !s.pointer.IsSyncPoint():
 	case r.restoreErr != nil:
 		return fmt.Errorf("%w: it waits for a snapshot: %s", wire.ErrBehind, r.restoreErr.Error())
-	case r.restored && d.pointer.IsSyncPoint() && r.applied < d.pointer.Index:
+	case r.restored && s.pointer.IsSyncPoint() && r.applied < s.pointer.Index:
 		return apply.ErrRebuildingState
 	}
 	return nil
@@ -293,11 +291,12 @@ func (r *replica) statelessLeaderError() error {
 
 // checkNoMemberNeedsSnapshot refuses to begin a rollback while a member is about to need a snapshot. None can be taken
 // during the upload, and without that member the group might be unable to end the upload.
-func (r *replica) checkNoMemberNeedsSnapshot() error {
-	if !r.snapshotsOnDemand() || r.isUploading() {
+func (b *rollbacks) checkNoMemberNeedsSnapshot() error {
+	r := b.r
+	if !r.snapshots.onDemand() || r.isUploading() {
 		return nil
 	}
-	retained := r.snapshot.logSizes.compactionIndex(r.snapshot.newestIndex, r.group.SnapshotKeepBytes)
+	retained := r.retention.sizes.compactionIndex(r.snapshots.newestIndex, r.group.SnapshotKeepBytes)
 	for _, p := range r.node.Status().Progress {
 		if p.Silent <= r.group.ElectionTimeoutMax && (p.State == raft.ProgressSnapshot || p.Match < retained) {
 			return fmt.Errorf("%w: server %d must catch up before a rollback", ErrBusy, p.ID)

@@ -12,6 +12,7 @@ import (
 // higher limits, for example before a restore from a backup. Peers only guarantee to accept blocks up to BlockBytesMax,
 // so without special handling the leader could send such a block again forever.
 type oversizedEntries struct {
+	basePart
 	next    raft.Index                      // the end of the latest oversized block that entered the tail
 	stalled map[raft.ServerID]oversizedSend // the followers that this leader has sent such a block
 }
@@ -26,61 +27,74 @@ type oversizedSend struct {
 const oversizedAttemptsMax = 3
 
 // cacheStart returns the first entry that may be sent directly from the tail. Oversized blocks go through a fillJob
-// instead, so that checkOversized sees them.
-func (r *replica) cacheStart() raft.Index {
-	return max(r.tail.First(), min(r.oversized.next, r.tail.Next))
+// instead, so that oversizedEntries.checkFill sees them.
+func (o *oversizedEntries) cacheStart() raft.Index {
+	return max(o.r.tail.First(), min(o.next, o.r.tail.Next))
 }
 
-// checkOversized handles a fill whose block the follower does not accept. If a snapshot covers the block, the follower
+// noteBlock records an appended block if it is oversized.
+func (o *oversizedEntries) noteBlock(b raft.Block) {
+	if b.Size() > o.r.shared.options.BlockBytesMax {
+		o.next = b.Next()
+	}
+}
+
+// checkFill handles a fill whose block the follower does not accept. If a snapshot covers the block, the follower
 // gets that snapshot, which travels in small chunks. Otherwise the leader reports the limit and takes a snapshot. An
 // uncommitted block cannot be in a snapshot, so the problem then remains until an operator raises the limit.
-func (r *replica) checkOversized(now time.Duration, j *fillJob) {
+func (o *oversizedEntries) checkFill(now time.Duration, j *fillJob) {
+	r := o.r
 	limit := r.shared.options.BlockBytesMax
 	if j.result != raft.FillRead || len(j.blocks) == 0 || j.blocks[0].Size() <= limit || r.role != raft.RoleLeader {
 		return
 	}
 	peer, last := j.fill.To, j.blocks[0].Next()-1
-	send := r.oversized.stalled[peer]
+	send := o.stalled[peer]
 	if send.last != last {
 		send = oversizedSend{last: last}
 	}
 	send.attempts++
-	if r.oversized.stalled == nil {
-		r.oversized.stalled = make(map[raft.ServerID]oversizedSend)
+	if o.stalled == nil {
+		o.stalled = make(map[raft.ServerID]oversizedSend)
 	}
-	r.oversized.stalled[peer] = send
+	o.stalled[peer] = send
 	if send.attempts <= oversizedAttemptsMax {
 		return
 	}
 	err := fmt.Errorf("server %d does not accept entry %d of group %d: its block of %d bytes was written under higher limits and "+
 		"exceeds sizes.block_bytes_max (%d); the leader sends a snapshot instead once the entry is committed; if this problem "+
 		"remains, raise sizes.block_bytes_max and sizes.frame_bytes_max on all servers", peer, last, r.group.ID, j.blocks[0].Size(), limit)
-	if r.setProblem(r.oversizedProblemName(peer), err) {
+	if r.setProblem(o.problemName(peer), err) {
 		r.emitEvent(Event{Kind: EventProblem, Server: peer, Index: last, Err: err})
 	}
-	if r.snapshot.newestIndex >= last {
+	if r.snapshots.newestIndex >= last {
 		j.blocks, j.result = nil, raft.FillCompacted
 	} else if r.applied >= last {
-		r.requestSnapshotForFollower(now)
+		r.snapshots.requestForFollower(now)
 	}
 }
 
-// clearOversized withdraws the problems of followers that are past their oversized block or are no longer followers of
+// clearProblems withdraws the problems of followers that are past their oversized block or are no longer followers of
 // this server.
-func (r *replica) clearOversized() {
-	if len(r.oversized.stalled) == 0 {
+func (o *oversizedEntries) clearProblems() {
+	r := o.r
+	if len(o.stalled) == 0 {
 		return
 	}
 	followers := r.node.Status().Progress
-	for peer, send := range r.oversized.stalled {
+	for peer, send := range o.stalled {
 		behind := slices.ContainsFunc(followers, func(p raft.ProgressStatus) bool { return p.ID == peer && p.Match < send.last })
 		if !behind || r.role != raft.RoleLeader || r.stopErr != nil {
-			delete(r.oversized.stalled, peer)
-			r.setProblem(r.oversizedProblemName(peer), nil)
+			delete(o.stalled, peer)
+			r.setProblem(o.problemName(peer), nil)
 		}
 	}
 }
 
-func (r *replica) oversizedProblemName(peer raft.ServerID) string {
-	return fmt.Sprintf("oversized entry of group %d for server %d", r.group.ID, peer)
+func (o *oversizedEntries) turn(time.Duration) { o.clearProblems() }
+
+func (o *oversizedEntries) stop(error) { o.clearProblems() }
+
+func (o *oversizedEntries) problemName(peer raft.ServerID) string {
+	return fmt.Sprintf("oversized entry of group %d for server %d", o.r.group.ID, peer)
 }

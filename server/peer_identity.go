@@ -17,8 +17,9 @@ import (
 // replica's, the Node never sees the message, and the sender receives a refusal without a term, from which it learns of
 // the conflict too. The verdict depends only on the message, so loss and reordering cannot let a message through.
 
-// identityState is what a replica knows about its own history and application, and about those of its peers.
-type identityState struct {
+// identityCheck is what a replica knows about its own history and application, and about those of its peers.
+type identityCheck struct {
+	basePart
 	history uint64 // the hash of the saved bootstrap record, complete or not; 0 until ownHistory has found one
 	program appname.Program
 	record  *appname.Record // the durable record, or nil
@@ -57,25 +58,25 @@ type peerIdentity struct {
 // conflictTimeouts is the number of election timeouts after which a conflict with a silent peer is no longer reported.
 const conflictTimeouts = 5
 
-func (r *replica) conflictLifetime() time.Duration {
-	return conflictTimeouts * r.group.ElectionTimeoutMax
+func (c *identityCheck) conflictLifetime() time.Duration {
+	return conflictTimeouts * c.r.group.ElectionTimeoutMax
 }
 
 // ownHistory returns the hash of the bootstrap record, or 0 if there is none. A store never saves a second record.
-func (r *replica) ownHistory() (hash uint64, complete bool) {
-	record := r.node.Bootstrap()
-	if r.identity.history == 0 {
-		r.identity.history = wire.HistoryOf(record)
+func (c *identityCheck) ownHistory() (hash uint64, complete bool) {
+	record := c.r.node.Bootstrap()
+	if c.history == 0 {
+		c.history = wire.HistoryOf(record)
 	}
-	return r.identity.history, record.Complete
+	return c.history, record.Complete
 }
 
 // stampSends adds this replica's history and application to the turn's messages.
-func (r *replica) stampSends() {
-	history, complete := r.ownHistory()
-	for i := range r.work.Sends {
-		m := &r.work.Sends[i]
-		m.Application = r.identity.encoded
+func (c *identityCheck) stampSends() {
+	history, complete := c.ownHistory()
+	for i := range c.r.work.Sends {
+		m := &c.r.work.Sends[i]
+		m.Application = c.encoded
 		if complete || m.Refusal == raft.RefusalIncompatible {
 			m.History = history
 		}
@@ -83,24 +84,25 @@ func (r *replica) stampSends() {
 }
 
 // admitMessage reports whether a message may be handled.
-func (r *replica) admitMessage(now time.Duration, m *raft.Message) bool {
-	p := r.peerIdentity(now, m.From, m.FromStore)
+func (c *identityCheck) admitMessage(now time.Duration, m *raft.Message) bool {
+	r := c.r
+	p := c.findOrAdd(now, m.From, m.FromStore)
 	if p.heardAt = now; p.encoded != m.Application {
 		p.encoded, p.claim = m.Application, appname.DecodeClaim(m.Application)
 	}
-	history, complete := r.ownHistory()
+	history, complete := c.ownHistory()
 	// During the bootstrap, the Node compares the records itself in the messages without a term, and has better advice.
 	p.otherHistory = history != 0 && m.History != 0 && m.History != history &&
 		(complete || m.Term != 0 || m.Refusal == raft.RefusalIncompatible)
-	if !p.otherHistory && appname.Match(r.identity.claim.Names, p.claim.Names) {
-		r.setConflict(p, nil)
+	if !p.otherHistory && appname.Match(c.claim.Names, p.claim.Names) {
+		c.setConflict(p, nil)
 		if m.Type == raft.MessageHeartbeatRequest && m.Term >= r.term && complete {
-			r.identity.leaderClaim = p.claim
+			c.leaderClaim = p.claim
 		}
 		return m.Refusal != raft.RefusalIncompatible // Such a refusal is obsolete: one side has restarted since.
 	}
-	reason, advice := r.explainConflict(p)
-	r.setConflict(p, fmt.Errorf("server %d and this server (%d) exchange no messages in group %d: server %d %s; %s",
+	reason, advice := c.explainConflict(p)
+	c.setConflict(p, fmt.Errorf("server %d and this server (%d) exchange no messages in group %d: server %d %s; %s",
 		p.id, r.shared.identity.Server, r.group.ID, p.id, reason, advice))
 	p.leads = p.leads || m.Type == raft.MessageHeartbeatRequest
 	r.node.Incompatible(now, p.id, p.store, "it "+reason+"; "+advice)
@@ -112,34 +114,33 @@ func (r *replica) admitMessage(now time.Duration, m *raft.Message) bool {
 	return false
 }
 
-func (r *replica) explainConflict(p *peerIdentity) (reason, advice string) {
+func (c *identityCheck) explainConflict(p *peerIdentity) (reason, advice string) {
 	if p.otherHistory {
 		return "has a different history under the same cluster id, because it was created or restored separately",
 			"decide which data to keep, back up the other data, and let its servers join with empty data directories"
 	}
-	theirs, own := p.claim.Names[0], r.identity.claim.Names[0]
-	return fmt.Sprintf("runs %s, but server %d runs %s", appname.Describe(theirs), r.shared.identity.Server, appname.Describe(own)),
+	theirs, own := p.claim.Names[0], c.claim.Names[0]
+	return fmt.Sprintf("runs %s, but server %d runs %s", appname.Describe(theirs), c.r.shared.identity.Server, appname.Describe(own)),
 		appname.Advice(theirs, own)
 }
 
-// peerIdentity returns a peer's entry, which is valid until the next call. Before it adds an entry, it removes those of
+// findOrAdd returns a peer's entry, which is valid until the next call. Before it adds an entry, it removes those of
 // silent servers that are not members.
-func (r *replica) peerIdentity(now time.Duration, id raft.ServerID, store raft.StoreID) *peerIdentity {
-	s := &r.identity
-	if p := s.find(id, store); p != nil {
+func (c *identityCheck) findOrAdd(now time.Duration, id raft.ServerID, store raft.StoreID) *peerIdentity {
+	if p := c.find(id, store); p != nil {
 		return p
 	}
-	s.peers = slices.DeleteFunc(s.peers, func(p peerIdentity) bool {
-		_, member := r.membership.Find(p.id, p.store)
-		return !member && p.conflict == nil && now-p.heardAt > r.conflictLifetime()
+	c.peers = slices.DeleteFunc(c.peers, func(p peerIdentity) bool {
+		_, member := c.r.membership.Find(p.id, p.store)
+		return !member && p.conflict == nil && now-p.heardAt > c.conflictLifetime()
 	})
-	s.peers = append(s.peers, peerIdentity{id: id, store: store})
-	return &s.peers[len(s.peers)-1]
+	c.peers = append(c.peers, peerIdentity{id: id, store: store})
+	return &c.peers[len(c.peers)-1]
 }
 
-func (s *identityState) find(id raft.ServerID, store raft.StoreID) *peerIdentity {
-	for i := range s.peers {
-		if p := &s.peers[i]; p.id == id && p.store == store {
+func (c *identityCheck) find(id raft.ServerID, store raft.StoreID) *peerIdentity {
+	for i := range c.peers {
+		if p := &c.peers[i]; p.id == id && p.store == store {
 			return p
 		}
 	}
@@ -147,68 +148,68 @@ func (s *identityState) find(id raft.ServerID, store raft.StoreID) *peerIdentity
 }
 
 // setConflict reports a conflict with a peer as a problem of the server. A nil error ends it.
-func (r *replica) setConflict(p *peerIdentity, conflict error) {
+func (c *identityCheck) setConflict(p *peerIdentity, conflict error) {
 	switch {
 	case conflict == nil && p.conflict == nil:
 		return
 	case conflict == nil:
-		r.identity.conflicts--
+		c.conflicts--
 		p.leads = false
 	case p.conflict == nil:
-		r.identity.conflicts++
+		c.conflicts++
 	}
 	p.conflict = conflict
-	if r.setProblem(fmt.Sprintf("group %d conflict %d %s", r.group.ID, p.id, p.store), conflict) {
-		r.emitEvent(Event{Kind: EventProblem, Server: p.id, Err: conflict})
+	if c.r.setProblem(fmt.Sprintf("group %d conflict %d %s", c.r.group.ID, p.id, p.store), conflict) {
+		c.r.emitEvent(Event{Kind: EventProblem, Server: p.id, Err: conflict})
 	}
 }
 
 // withConflicts adds the conflicts with members to the refusal of an unsafe change. The Node takes such members for
 // unreachable.
-func (r *replica) withConflicts(err error) error {
-	for _, p := range r.identity.peers {
-		if _, member := r.membership.Find(p.id, p.store); member && p.conflict != nil && errors.Is(err, ErrChangeUnsafe) {
+func (c *identityCheck) withConflicts(err error) error {
+	for _, p := range c.peers {
+		if _, member := c.r.membership.Find(p.id, p.store); member && p.conflict != nil && errors.Is(err, ErrChangeUnsafe) {
 			err = fmt.Errorf("%w; %w", err, p.conflict)
 		}
 	}
 	return err
 }
 
-// clearConflicts ends the reports of a replica that has stopped.
-func (r *replica) clearConflicts() {
-	for i := range r.identity.peers {
-		r.setConflict(&r.identity.peers[i], nil)
+// stop ends the reports of a replica that has stopped.
+func (c *identityCheck) stop(error) {
+	for i := range c.peers {
+		c.setConflict(&c.peers[i], nil)
 	}
 }
 
-// updateIdentity runs in every turn, before proposals are handled.
-func (r *replica) updateIdentity(now time.Duration) {
-	s := &r.identity
-	for i := 0; s.conflicts > 0 && i < len(s.peers); i++ {
-		if p := &s.peers[i]; now >= p.heardAt+r.conflictLifetime() {
-			r.setConflict(p, nil)
+// runTimers ends the conflicts with silent peers, and sends the probes that are due.
+func (c *identityCheck) runTimers(now time.Duration) {
+	for i := 0; c.conflicts > 0 && i < len(c.peers); i++ {
+		if p := &c.peers[i]; now >= p.heardAt+c.conflictLifetime() {
+			c.setConflict(p, nil)
 		}
 	}
-	if s.holdUntil != 0 && now >= s.holdUntil {
-		s.holdUntil, r.resumeParked = 0, true
+	if c.holdUntil != 0 && now >= c.holdUntil {
+		c.holdUntil = 0
+		c.r.proposals.resume()
 	}
-	if r.probes() && now >= s.probeAt {
-		r.probeConfigured(now)
+	if c.probes() && now >= c.probeAt {
+		c.probeConfigured(now)
 	}
 }
 
-// identityDeadline returns when updateIdentity has work to do.
-func (r *replica) identityDeadline() time.Duration {
-	s, at := &r.identity, raft.Never
-	for i := 0; s.conflicts > 0 && i < len(s.peers); i++ {
-		if s.peers[i].conflict != nil {
-			at = min(at, s.peers[i].heardAt+r.conflictLifetime())
+// deadline returns when a conflict expires, or when a probe or a retry is due.
+func (c *identityCheck) deadline() time.Duration {
+	at := raft.Never
+	for i := 0; c.conflicts > 0 && i < len(c.peers); i++ {
+		if c.peers[i].conflict != nil {
+			at = min(at, c.peers[i].heardAt+c.conflictLifetime())
 		}
 	}
-	if r.probes() {
-		at = min(at, s.probeAt)
+	if c.probes() {
+		at = min(at, c.probeAt)
 	}
-	for _, due := range [...]time.Duration{s.holdUntil, s.retryAt} {
+	for _, due := range [...]time.Duration{c.holdUntil, c.retryAt} {
 		if due != 0 {
 			at = min(at, due)
 		}
@@ -218,17 +219,16 @@ func (r *replica) identityDeadline() time.Duration {
 
 // probes reports whether this replica looks for other histories. Two histories with different members would otherwise
 // never exchange a message. Only the default group probes, because a configured server need not host any other group.
-func (r *replica) probes() bool {
-	s := &r.identity
-	return len(s.configured) > 0 && (s.restoredAlone || r.role == raft.RoleLeader && r.group.ID == raft.DefaultGroup)
+func (c *identityCheck) probes() bool {
+	return len(c.configured) > 0 && (c.restoredAlone || c.r.role == raft.RoleLeader && c.r.group.ID == raft.DefaultGroup)
 }
 
-func (r *replica) probeConfigured(now time.Duration) {
-	s := &r.identity
-	if s.probeAt = now + r.group.ElectionTimeoutMax; s.holdUntil != 0 {
-		s.probeAt = now + r.group.HeartbeatInterval
+func (c *identityCheck) probeConfigured(now time.Duration) {
+	r := c.r
+	if c.probeAt = now + r.group.ElectionTimeoutMax; c.holdUntil != 0 {
+		c.probeAt = now + r.group.HeartbeatInterval
 	}
-	for _, id := range s.configured {
+	for _, id := range c.configured {
 		if _, member := r.membership.Member(id); member {
 			continue
 		}
@@ -247,22 +247,21 @@ func (s *shared) configuredPeers() []raft.ServerID {
 
 // holdsForProbes reports whether proposals must wait, because this restored server cannot know yet whether the same
 // backup was also restored on another server.
-func (r *replica) holdsForProbes() bool {
-	return r.identity.holdUntil != 0 && r.role == raft.RoleLeader
+func (c *identityCheck) holdsForProbes() bool {
+	return c.holdUntil != 0 && c.r.role == raft.RoleLeader
 }
 
 // rivalError returns why this leader refuses commands, or nil. Only a restored server that never had a second member
 // does so. If every group did, one stray server could stop a healthy cluster.
-func (r *replica) rivalError() error {
-	s := &r.identity
-	if s.conflicts == 0 || !s.restoredAlone || r.role != raft.RoleLeader {
+func (c *identityCheck) rivalError() error {
+	if c.conflicts == 0 || !c.restoredAlone || c.r.role != raft.RoleLeader {
 		return nil
 	}
-	for i := range s.peers {
-		if p := &s.peers[i]; p.conflict != nil && p.otherHistory && slices.Contains(s.configured, p.id) {
+	for i := range c.peers {
+		if p := &c.peers[i]; p.conflict != nil && p.otherHistory && slices.Contains(c.configured, p.id) {
 			return fmt.Errorf("%w: server %d was restored from a backup, but server %d of its configuration runs a different "+
 				"history under the same cluster id; keep one server, stop the others, and let them join it with empty data directories",
-				wire.ErrRejected, r.shared.identity.Server, p.id)
+				wire.ErrRejected, c.r.shared.identity.Server, p.id)
 		}
 	}
 	return nil
@@ -270,14 +269,14 @@ func (r *replica) rivalError() error {
 
 // excludedBy returns a peer whose conflict keeps this replica from following a leader, or nil. A conflict with a minority
 // of the voters, or with a server that is not a member, does not.
-func (r *replica) excludedBy() (by *peerIdentity) {
-	s := &r.identity
-	if s.conflicts == 0 || r.leader != 0 {
+func (c *identityCheck) excludedBy() (by *peerIdentity) {
+	r := c.r
+	if c.conflicts == 0 || r.leader != 0 {
 		return nil
 	}
 	bootstrapped, voters := r.node.Bootstrap().Complete, 0
-	for i := range s.peers {
-		p := &s.peers[i]
+	for i := range c.peers {
+		p := &c.peers[i]
 		_, member := r.membership.Find(p.id, p.store)
 		initial := slices.ContainsFunc(r.group.Founders, func(m raft.Member) bool { return m.ID == p.id })
 		switch {
@@ -298,8 +297,8 @@ var errWrongProgram = errors.New("this server may run the wrong program")
 
 // wrongProgramError returns an error if the state machine may not belong to the log: the store has no record, and the
 // other members run another application.
-func (r *replica) wrongProgramError() error {
-	if p := r.excludedBy(); p != nil && !p.otherHistory && r.identity.record == nil {
+func (c *identityCheck) wrongProgramError() error {
+	if p := c.excludedBy(); p != nil && !p.otherHistory && c.record == nil {
 		return fmt.Errorf("%w: %w", errWrongProgram, p.conflict)
 	}
 	return nil
@@ -307,16 +306,16 @@ func (r *replica) wrongProgramError() error {
 
 // mayBeWrongProgram reports whether neither the store nor a leader has confirmed the program yet. Its snapshot could then
 // replace the right application's data.
-func (r *replica) mayBeWrongProgram() bool { return r.identity.record == nil && !r.identity.hadLeader }
+func (c *identityCheck) mayBeWrongProgram() bool { return c.record == nil && !c.hadLeader }
 
-// addIdentityStatus completes a status.
-func (r *replica) addIdentityStatus(st *GroupStatus) {
-	st.Applications = slices.Clone(r.identity.claim.Names)
-	st.ApplicationRecorded = r.identity.record != nil && r.identity.record.Name == r.identity.program.Name
-	if history, complete := r.ownHistory(); complete {
+// addStatus adds the history, the application, and a conflict that excludes this replica.
+func (c *identityCheck) addStatus(st *GroupStatus) {
+	st.Applications = slices.Clone(c.claim.Names)
+	st.ApplicationRecorded = c.record != nil && c.record.Name == c.program.Name
+	if history, complete := c.ownHistory(); complete {
 		st.History = wire.HistoryText(history)
 	}
-	if p := r.excludedBy(); p != nil && st.Refusal == "" {
+	if p := c.excludedBy(); p != nil && st.Refusal == "" {
 		st.Refusal = "not admitted: " + p.conflict.Error()
 	}
 }

@@ -229,11 +229,11 @@ func (in *inputs) ActivateCatalog(mark wire.CatalogMark, done Completion) {
 
 // planMark makes the entry for a request about the catalog due, or answers the request. A deposed leader may answer with
 // an old mark, which only makes the caller ask again.
-func (r *replica) planMark(rules wire.Rules) {
-	l := &r.upgrade.leader
-	mark, err := r.nextMark(rules, l.requests[0].mark)
+func (u *upgrades) planMark(rules wire.Rules) {
+	l := &u.leader
+	mark, err := u.nextMark(rules, l.requests[0].mark)
 	if err != nil || mark == rules.Catalog {
-		r.answerUpgradeRequest(err)
+		u.answerRequest(err)
 		return
 	}
 	rules.Catalog = mark
@@ -241,7 +241,8 @@ func (r *replica) planMark(rules wire.Rules) {
 }
 
 // nextMark returns the default group's mark after a request to start a catalog, or to activate the one in `activate`.
-func (r *replica) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.CatalogMark, error) {
+func (u *upgrades) nextMark(rules wire.Rules, activate *wire.CatalogMark) (wire.CatalogMark, error) {
+	r := u.r
 	mark, self := rules.Catalog, r.shared.identity
 	restored := mark.Cluster != self.Cluster && mark.Active
 	founderLeft := !slices.ContainsFunc(r.node.Status().Membership.Members(), func(m raft.Member) bool { return m.Store == mark.Founder })

@@ -48,9 +48,9 @@ func (r *replica) prefetchForJobs() {
 	r.applier.PrefetchStatus()
 	prefetch.Value(r.quiet.seat)
 	prefetch.Start(r.saves.pending)
-	prefetch.Start(r.heldSends)
-	prefetch.Start(r.backlog.applies)
-	prefetch.Start(r.freeApplyJobs)
+	prefetch.Start(r.saves.heldSends)
+	prefetch.Start(r.execution.jobs)
+	prefetch.Start(r.execution.freeJobs)
 }
 
 func (r *replica) prefetchForRequests(in *inputs) {
@@ -65,10 +65,10 @@ func (r *replica) prefetchForRequests(in *inputs) {
 	for _, own := range r.checks.own {
 		prefetch.Value(&own.dispatched)
 	}
-	for _, round := range r.checks.leader.rounds {
+	for _, round := range r.checkLeader.rounds {
 		prefetch.Value(round)
 	}
-	for _, j := range r.freeApplyJobs {
+	for _, j := range r.execution.freeJobs {
 		prefetch.Value(j)
 	}
 }
@@ -80,18 +80,18 @@ func (r *replica) prefetchBuffers() {
 	prefetch.Value(r.identity.record)
 	prefetch.Start(r.identity.peers)
 	prefetch.String(r.identity.encoded)
-	prefetch.Start(r.upgrade.peers)
+	prefetch.Start(r.upgrades.peers)
 	prefetch.Start(r.tail.Blocks())
 	prefetch.End(r.tail.Blocks())
 	prefetch.Start(r.work.Jobs)
 	prefetch.Start(r.checks.own)
-	prefetch.Start(r.checks.leader.rounds)
-	prefetch.Start(r.snapshot.logSizes.marks)
-	prefetch.End(r.snapshot.logSizes.marks)
-	prefetch.Start(r.waiters)
-	prefetch.Start(r.newWaiters)
-	prefetch.Start(r.uncommitted)
-	prefetch.Start(r.builtBlocks)
+	prefetch.Start(r.checkLeader.rounds)
+	prefetch.Start(r.retention.sizes.marks)
+	prefetch.End(r.retention.sizes.marks)
+	prefetch.Start(r.inflight.waiters)
+	prefetch.Start(r.inflight.newWaiters)
+	prefetch.Start(r.inflight.blocks)
+	prefetch.Start(r.proposals.builtBlocks)
 }
 
 // prefetchSaved runs before the finished saves are returned to their groups.

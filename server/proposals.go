@@ -6,11 +6,19 @@ import (
 	"slices"
 	"time"
 
-	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
+
+// proposalQueue packs proposals into blocks for the Node, and parks those that must wait.
+type proposalQueue struct {
+	basePart
+	builtBlocks  []builtBlock // this turn's blocks, which still need their headers from the Node
+	parked       []proposal   // proposals that wait for the end of a leadership transfer
+	resumeParked bool         // the transfer has ended, so the parked proposals can be handled
+	sessionDraws uint64       // the number of session ids that this replica has drawn
+}
 
 // builtBlock is a block whose entries are encoded, and whose header the Node has yet to supply.
 type builtBlock struct {
@@ -25,18 +33,19 @@ type uncommittedBlock struct {
 	appendedAt time.Duration
 }
 
-func (r *replica) addUncommittedBytes(bytes int64) {
+func (f *inflightProposals) addBytes(bytes int64) {
 	if bytes != 0 {
-		r.uncommittedBytes += bytes
-		r.bounds.uncommitted.add(bytes)
-		r.shared.bounds.uncommitted.add(bytes)
+		f.bytes += bytes
+		f.r.bounds.uncommitted.add(bytes)
+		f.r.shared.bounds.uncommitted.add(bytes)
 	}
 }
 
-func (r *replica) trackUncommitted(meta raft.BlockMeta, bytes int) {
-	r.lastProposalEnd = meta.First + raft.Index(meta.Count)
-	r.uncommitted = append(r.uncommitted, uncommittedBlock{next: r.lastProposalEnd, bytes: int64(bytes), appendedAt: r.now})
-	r.addUncommittedBytes(int64(bytes))
+func (f *inflightProposals) addBlock(meta raft.BlockMeta, bytes int) {
+	r := f.r
+	f.end = meta.First + raft.Index(meta.Count)
+	f.blocks = append(f.blocks, uncommittedBlock{next: f.end, bytes: int64(bytes), appendedAt: r.now})
+	f.addBytes(int64(bytes))
 	r.batching.recordBatch(r.now, int(meta.Count), bytes)
 	if r.quiet.busy {
 		r.batching.holdUntil = 0 // the syncs are shared with the other groups anyway
@@ -68,20 +77,21 @@ const (
 	turnBytesMax     = persistentlog.SaveBytesMax - blockBytesTarget
 )
 
-// handleProposals packs this turn's proposals into blocks and proposes them. Proposals beyond turnBytesMax are left for
+// handle packs this turn's proposals into blocks and proposes them. Proposals beyond turnBytesMax are left for
 // the next turn. During a leadership transfer, the proposals are parked instead.
-func (r *replica) handleProposals(now time.Duration, in *inputs) {
-	if r.holdsForProbes() || len(r.parked) > 0 && !r.resumeParked {
-		r.resumeParked = false
-		r.parkProposals(in)
+func (q *proposalQueue) handle(now time.Duration, in *inputs) {
+	r := q.r
+	if r.identity.holdsForProbes() || len(q.parked) > 0 && !q.resumeParked {
+		q.resumeParked = false
+		q.park(in)
 		return
 	}
-	r.unparkProposals(in)
-	r.refuseProposalsInQuarantine(in)
+	q.unpark(in)
+	r.quarantine.refuseProposals(in)
 	blockBytesMax := min(r.shared.options.BlockBytesMax, blockBytesTarget)
 	for turn := 0; in.proposalsHandled < len(in.proposals) && (turn < turnBytesMax || !in.maySplit); {
 		ps := in.proposals[in.proposalsHandled:]
-		if ps[0].Kind == raft.KindRollback && !r.admitRollbackStep(in) {
+		if ps[0].Kind == raft.KindRollback && !r.rollbacks.admitStep(in) {
 			continue
 		}
 		n, bytes := 1, raft.BlockHeaderSize
@@ -95,16 +105,16 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 				bytes += size
 			}
 		} else {
-			r.drawSessionID(now, &ps[0])
+			q.drawSessionID(now, &ps[0])
 			bytes += entrySize(len(ps[0].body()))
 		}
-		if err := r.checkProposable(&ps[0]); err != nil {
+		if err := q.checkProposable(&ps[0]); err != nil {
 			r.refuseProposals(in, n, err)
 			continue
 		}
-		first, err := r.proposeBlock(now, ps[0].Kind, n, bytes)
+		first, err := q.proposeBlock(now, ps[0].Kind, n, bytes)
 		if errors.Is(err, raft.ErrTransferring) {
-			r.parkProposals(in)
+			q.park(in)
 			return
 		}
 		if err != nil {
@@ -112,18 +122,18 @@ func (r *replica) handleProposals(now time.Duration, in *inputs) {
 			continue
 		}
 		in.proposalsHandled += n
-		r.buildBlock(first, ps[:n], bytes)
+		q.buildBlock(first, ps[:n], bytes)
 		turn += bytes
 	}
 }
 
 // checkProposable returns why the group accepts no proposals of this kind now, or nil.
-func (r *replica) checkProposable(p *proposal) error {
-	if err := r.rivalError(); err != nil && p.Kind == raft.KindCommand {
+func (q *proposalQueue) checkProposable(p *proposal) error {
+	if err := q.r.identity.rivalError(); err != nil && p.Kind == raft.KindCommand {
 		return err
 	}
-	if p.needsDiskSpace() && r.node.ReadOnly() {
-		return r.diskFullError()
+	if p.needsDiskSpace() && q.r.node.ReadOnly() {
+		return q.r.space.diskFullError()
 	}
 	return nil
 }
@@ -138,9 +148,10 @@ func (r *replica) refuseProposals(in *inputs, n int, why error) {
 
 // proposeBlock proposes a block to the Node, unless the unsaved entries would exceed the uncommitted limit. Followers
 // can commit entries that a slow local disk has not saved, and those entries still occupy memory here.
-func (r *replica) proposeBlock(now time.Duration, kind raft.Kind, entries, bytes int) (raft.Index, error) {
+func (q *proposalQueue) proposeBlock(now time.Duration, kind raft.Kind, entries, bytes int) (raft.Index, error) {
+	r := q.r
 	if r.role == raft.RoleLeader {
-		if unsaved := r.tail.UnsavedBytes(); unsaved > 0 && unsaved+r.builtBytes()+int64(bytes) > r.bounds.uncommitted.Max {
+		if unsaved := r.tail.UnsavedBytes(); unsaved > 0 && unsaved+q.builtBytes()+int64(bytes) > r.bounds.uncommitted.Max {
 			return 0, raft.ErrUncommittedFull
 		}
 	}
@@ -151,9 +162,9 @@ func (r *replica) proposeBlock(now time.Duration, kind raft.Kind, entries, bytes
 }
 
 // builtBytes returns the size of the blocks that this turn has proposed but not yet appended to the tail.
-func (r *replica) builtBytes() (bytes int64) {
-	for k := range r.builtBlocks {
-		bytes += int64(len(r.builtBlocks[k].buf))
+func (q *proposalQueue) builtBytes() (bytes int64) {
+	for k := range q.builtBlocks {
+		bytes += int64(len(q.builtBlocks[k].buf))
 	}
 	return bytes
 }
@@ -178,7 +189,7 @@ func sessionEntryOf(p *proposal) wire.SessionEntry {
 }
 
 // buildBlock encodes proposals as the entries of a block. No later step encodes them again.
-func (r *replica) buildBlock(first raft.Index, ps []proposal, bytes int) {
+func (q *proposalQueue) buildBlock(first raft.Index, ps []proposal, bytes int) {
 	buf := make([]byte, raft.BlockHeaderSize, bytes)
 	for i := range ps {
 		if ps[i].Kind != raft.KindCommand {
@@ -187,10 +198,23 @@ func (r *replica) buildBlock(first raft.Index, ps []proposal, bytes int) {
 			c := commandOf(&ps[i])
 			buf = wire.AppendCommand(raft.AppendEntryHeader(buf, c.Size()), c)
 		}
-		r.newWaiters = append(r.newWaiters, apply.Waiter{Index: first + raft.Index(i), Done: ps[i].done})
+		q.r.inflight.addWaiter(first+raft.Index(i), ps[i].done)
 	}
-	r.builtBlocks = append(r.builtBlocks, builtBlock{first: first, buf: buf})
+	q.builtBlocks = append(q.builtBlocks, builtBlock{first: first, buf: buf})
 }
+
+// appendEntry proposes one entry for which no caller waits, and returns its index.
+func (q *proposalQueue) appendEntry(now time.Duration, kind raft.Kind, body []byte) (raft.Index, error) {
+	buf := raft.AppendEntry(make([]byte, raft.BlockHeaderSize), body)
+	index, err := q.proposeBlock(now, kind, 1, len(buf))
+	if err == nil {
+		q.builtBlocks = append(q.builtBlocks, builtBlock{first: index, buf: buf})
+	}
+	return index, err
+}
+
+// forgetBuiltBlocks empties the list of this turn's blocks, once they are in the tail.
+func (q *proposalQueue) forgetBuiltBlocks() { q.builtBlocks = q.builtBlocks[:0] }
 
 // translateNodeError converts the Node's refusal of a request into this package's error. Nothing has been appended.
 func (r *replica) translateNodeError(err error) error {
@@ -232,7 +256,7 @@ func (r *replica) notLeaderError() error {
 func (r *replica) nextRedirectTarget() (m raft.Member, ok bool) {
 	self := r.shared.identity
 	_, is := r.membership.Find(self.Server, self.Store)
-	if is && !r.admin.removalReported { // a removed server's own log may still list it as a member
+	if is && !r.removalReported { // a removed server's own log may still list it as a member
 		return raft.Member{}, false
 	}
 	voters := slices.DeleteFunc(slices.Clone(r.membership.Voters), func(m raft.Member) bool { return m.ID == self.Server && m.Store == self.Store })
@@ -243,19 +267,20 @@ func (r *replica) nextRedirectTarget() (m raft.Member, ok bool) {
 	return voters[r.redirects%len(voters)], true
 }
 
-// parkProposals keeps the proposals that arrive during a leadership transfer. They are proposed or refused when the
+// park keeps the proposals that arrive during a leadership transfer. They are proposed or refused when the
 // transfer ends. Until then they count as uncommitted, so that the inbox refuses further proposals at the limit.
-func (r *replica) parkProposals(in *inputs) {
+func (q *proposalQueue) park(in *inputs) {
 	for in.proposalsHandled < len(in.proposals) {
-		if p, ok := r.keepProposal(in); ok {
-			r.parked = append(r.parked, p)
+		if p, ok := q.keep(in); ok {
+			q.parked = append(q.parked, p)
 		}
 	}
 }
 
-// keepProposal takes the next proposal and counts it as uncommitted. If that would exceed the limit, it refuses the
+// keep takes the next proposal and counts it as uncommitted. If that would exceed the limit, it refuses the
 // proposal instead.
-func (r *replica) keepProposal(in *inputs) (p proposal, ok bool) {
+func (q *proposalQueue) keep(in *inputs) (p proposal, ok bool) {
+	r := q.r
 	p = in.proposals[in.proposalsHandled]
 	size := proposalSize(len(p.Command))
 	// The inbox did not count its other proposals when it accepted this one, so the limit is checked again.
@@ -264,36 +289,48 @@ func (r *replica) keepProposal(in *inputs) (p proposal, ok bool) {
 		return p, false
 	}
 	p.bytes = 0 // finishTurn releases the proposal's inbox bytes in this turn
-	r.addParkedBytes(size)
+	q.addKeptBytes(size)
 	in.proposalsHandled++
 	return p, true
 }
 
-func (r *replica) addParkedBytes(bytes int64) {
-	r.bounds.uncommitted.add(bytes)
-	r.shared.bounds.uncommitted.add(bytes)
+func (q *proposalQueue) addKeptBytes(bytes int64) {
+	q.r.bounds.uncommitted.add(bytes)
+	q.r.shared.bounds.uncommitted.add(bytes)
 }
 
-// unparkProposals puts the parked proposals in front of this turn's proposals.
-func (r *replica) unparkProposals(in *inputs) {
-	r.resumeParked = false
-	if len(r.parked) > 0 {
-		in.proposals = slices.Insert(in.proposals, in.proposalsHandled, r.takeParked()...)
+// unpark puts the parked proposals in front of this turn's proposals.
+func (q *proposalQueue) unpark(in *inputs) {
+	q.resumeParked = false
+	if len(q.parked) > 0 {
+		in.proposals = slices.Insert(in.proposals, in.proposalsHandled, q.takeParked()...)
 	}
 }
 
-func (r *replica) takeParked() []proposal {
-	parked := r.parked
-	r.parked = nil
+func (q *proposalQueue) takeParked() []proposal {
+	parked := q.parked
+	q.parked = nil
 	for i := range parked {
-		r.addParkedBytes(-proposalSize(len(parked[i].Command)))
+		q.addKeptBytes(-proposalSize(len(parked[i].Command)))
 	}
 	return parked
 }
 
 // failParked fails the parked proposals, which have not been appended.
-func (r *replica) failParked(why error) {
-	for _, p := range r.takeParked() {
-		r.answer(p.done, nil, why)
+func (q *proposalQueue) failParked(why error) {
+	for _, p := range q.takeParked() {
+		q.r.answer(p.done, nil, why)
 	}
 }
+
+// resume ends the wait of the parked proposals.
+func (q *proposalQueue) resume() { q.resumeParked = true }
+
+func (q *proposalQueue) hasOpenWork() bool { return len(q.parked) > 0 }
+
+func (q *proposalQueue) releaseMemory() {
+	releaseBuffer(&q.builtBlocks)
+	releaseBuffer(&q.parked)
+}
+
+func (q *proposalQueue) stop(why error) { q.failParked(why) }

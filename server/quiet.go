@@ -9,10 +9,11 @@ import (
 )
 
 // This file connects a replica to its server's links (decision 82). A quiet replica has a turn only when it has input or
-// a deadline. Work that otherwise relies on the turns of heartbeats must be in hasOpenWork or in quietDeadline.
+// a deadline. A part that otherwise relies on the turns of heartbeats must report open work, or use whileQuiet.
 
-// quietState is a replica's part in quiet groups.
-type quietState struct {
+// quietMode is a replica's part in quiet groups.
+type quietMode struct {
+	basePart
 	seat   *links.Seat // nil if the replica's driver has no links, and before the first and after the last turn
 	bonded bool        // the seat was last told that the replica is quiet
 	called bool        // a follower of this quiet leader has woken
@@ -38,11 +39,12 @@ const (
 )
 
 // hasLinks reports whether the replica may go quiet.
-func (r *replica) hasLinks() bool { return r.quiet.seat != nil && r.shared.links.Active() }
+func (q *quietMode) hasLinks() bool { return q.seat != nil && q.r.shared.links.Active() }
 
-// beginQuietTurn runs before the Node gets any other input.
-func (r *replica) beginQuietTurn(now time.Duration, in *inputs) {
-	q, table := &r.quiet, r.shared.links
+// beginTurn passes what the links have observed to the Node, before the Node gets any other input.
+func (q *quietMode) beginTurn(now time.Duration, in *inputs) {
+	r := q.r
+	table := r.shared.links
 	if table == nil || r.stopErr != nil {
 		return
 	}
@@ -65,7 +67,7 @@ func (r *replica) beginQuietTurn(now time.Duration, in *inputs) {
 	r.node.KeepQuiet(now, clusterTime, contacts)
 	q.called = called
 	for _, c := range contacts {
-		r.noteContact(c)
+		q.noteContact(c)
 	}
 	if !table.Active() || r.role == raft.RoleLeader && len(in.proposals)+len(in.adminRequests) > 0 {
 		r.node.Wake(now)
@@ -73,33 +75,32 @@ func (r *replica) beginQuietTurn(now time.Duration, in *inputs) {
 }
 
 // noteContact lets a beat stand in for a heartbeat or its response.
-func (r *replica) noteContact(c raft.Contact) {
-	if w := &r.waiting; r.role != raft.RoleLeader {
-		w.heardAt = max(w.heardAt, c.At)
-		w.soundAt = w.heardAt
-	} else if p := r.upgrade.findProgram(c.Peer.ID, c.Peer.Store); p != nil {
-		p.lastAt = max(p.lastAt, c.At)
+func (q *quietMode) noteContact(c raft.Contact) {
+	if q.r.role == raft.RoleLeader {
+		q.r.upgrades.noteBeat(c)
+	} else {
+		q.r.waiting.noteBeat(c.At)
 	}
 }
 
 // pace lets a campaign or a wake-up begin once it has a slot. It runs after the turn's messages, and before the Node's
 // timers.
-func (r *replica) pace(now time.Duration, in *inputs) {
-	q := &r.quiet
+func (q *quietMode) pace(now time.Duration, in *inputs) {
+	r := q.r
 	if q.seat == nil {
 		return
 	}
 	r.node.HoldCampaign(false)
 	switch born := q.born || r.node.Bootstrap().Complete; {
-	case !r.hasLinks():
-		r.releaseSlot()
+	case !q.hasLinks():
+		q.releaseSlot()
 	case r.node.Quiet() && (q.called || r.node.Restless()):
-		if r.acquireSlot(now, slotWake, r.slotClass(in, links.ClassNormal)) {
+		if q.acquireSlot(now, slotWake, q.slotClass(in, links.ClassNormal)) {
 			r.node.Wake(now)
 		}
 	case !r.node.CampaignDue(now):
 		if q.slot == slotAwaited {
-			r.releaseSlot()
+			q.releaseSlot()
 		}
 	case born != q.born: // The bootstrap has already paced the first election.
 	case !born && q.slot == slotCampaign && now < q.slotUntil:
@@ -108,109 +109,86 @@ func (r *replica) pace(now time.Duration, in *inputs) {
 		q.askedWithRecord = r.node.HasSavedBootstrap()
 	default:
 		if q.slot != slotAwaited {
-			r.releaseSlot()
+			q.releaseSlot()
 		}
-		granted := r.acquireSlot(now, slotCampaign, r.campaignClass(in))
+		granted := q.acquireSlot(now, slotCampaign, q.campaignClass(in))
 		q.retrying, q.askedWithRecord = q.retrying || granted, r.node.HasSavedBootstrap()
 		r.node.HoldCampaign(!granted)
 	}
 }
 
-func (r *replica) campaignClass(in *inputs) links.Class {
-	switch quorum, first := r.node.Prospects(r.quiet.seat.Link); {
+func (q *quietMode) campaignClass(in *inputs) links.Class {
+	switch quorum, first := q.r.node.Prospects(q.seat.Link); {
 	case !quorum:
 		return links.ClassHopeless
-	case first && !r.quiet.retrying: // Otherwise groups that cannot be won would keep the others waiting for ever.
-		return r.slotClass(in, links.ClassRanked)
+	case first && !q.retrying: // Otherwise groups that cannot be won would keep the others waiting for ever.
+		return q.slotClass(in, links.ClassRanked)
 	}
-	return r.slotClass(in, links.ClassNormal)
+	return q.slotClass(in, links.ClassNormal)
 }
 
-func (r *replica) slotClass(in *inputs, otherwise links.Class) links.Class {
-	if len(in.proposals)+len(in.queries)+len(in.adminRequests) > 0 || r.wantsCommits() {
+func (q *quietMode) slotClass(in *inputs, otherwise links.Class) links.Class {
+	if len(in.proposals)+len(in.queries)+len(in.adminRequests) > 0 || q.r.wantsCommits() {
 		return links.ClassUrgent
 	}
 	return otherwise
 }
 
-func (r *replica) acquireSlot(now time.Duration, use slotUse, class links.Class) bool {
-	q := &r.quiet
+func (q *quietMode) acquireSlot(now time.Duration, use slotUse, class links.Class) bool {
 	if !q.seat.AcquireSlot(class) {
 		q.slot = slotAwaited
 		return false
 	}
-	q.slot, q.slotUntil = use, now+r.group.ElectionTimeoutMax
+	q.slot, q.slotUntil = use, now+q.r.group.ElectionTimeoutMax
 	return true
 }
 
-func (r *replica) releaseSlot() {
-	if q := &r.quiet; q.slot != slotNone {
+func (q *quietMode) releaseSlot() {
+	if q.slot != slotNone {
 		q.slot = slotNone
 		q.seat.ReleaseSlot()
 	}
 }
 
-// endQuietTurn lets the replica go quiet or wake, and tells the seat. It runs after the turn's other work.
-func (r *replica) endQuietTurn(now time.Duration, in *inputs) {
-	q := &r.quiet
+// endTurn lets the replica go quiet or wake, and tells the seat. It runs after the turn's other work.
+func (q *quietMode) endTurn(now time.Duration, in *inputs) {
+	r := q.r
 	if q.seat == nil {
 		return
 	}
 	if r.work.Members != nil {
 		q.seat.SetMembers(r.membership.Members())
 	}
-	if r.hasLinks() && r.hasOpenWork(in) {
+	if q.hasLinks() && (r.role == raft.RoleLeader && len(in.proposals) > 0 || r.hasOpenWork()) {
 		r.node.Wake(now)
 	}
 	q.claim = r.identity.encoded
 	if sleep, ok := q.seat.TakeOffer(); ok {
 		if q.bonded = true; r.node.FollowSleep(now, sleep) {
-			r.wentQuiet()
+			q.releaseSlot()
 		}
 	}
 	if q.bonded && !r.node.Quiet() {
 		q.bonded, q.called = false, false
 		q.seat.Wake()
 	}
-	if r.hasLinks() && now >= r.node.IdleAt() {
+	if q.hasLinks() && now >= r.node.IdleAt() {
 		if sleeps, ok := r.node.Sleep(now, q.seat.Link); ok {
 			q.bonded = true
 			q.seat.Sleep(now, r.node.ClusterTime(now), sleeps)
-			r.wentQuiet()
+			q.releaseSlot()
 		}
 	}
 	q.retrying = q.retrying && r.leader == 0
 	if q.slot > slotAwaited && now >= q.slotUntil || q.slot == slotCampaign && !r.node.Campaigning() {
-		r.releaseSlot()
+		q.releaseSlot()
 	}
 }
 
-// wentQuiet runs at the end of the turn in which the replica goes quiet.
-func (r *replica) wentQuiet() {
-	r.releaseSlot()
-}
-
-// hasOpenWork reports whether the replica needs heartbeats for a reason that the Node does not know.
-func (r *replica) hasOpenWork(in *inputs) bool {
-	if r.role != raft.RoleLeader {
-		return r.checks.replacement != nil
-	}
-	a, u := &r.admin, &r.upgrade.leader
-	switch {
-	case len(in.proposals)+len(r.parked)+len(r.admission.waiting)+len(r.admission.checking) > 0:
-	case len(a.changes)+len(a.transfers)+len(a.stepDowns)+len(a.awaitingSuccessor) > 0:
-	case u.waiting || u.due != nil || len(u.requests) > 0 || r.awaitsProgramReport():
-	case r.checks.refusal != nil || r.checks.leader.hasCalls():
-	default:
-		return r.quiet.claim != r.identity.encoded // The followers learn a recorded name from a heartbeat.
-	}
-	return true
-}
-
-// awaitsProgramReport reports whether a member answers, but has not reported its program.
-func (r *replica) awaitsProgramReport() bool {
-	for i := range r.upgrade.peers {
-		if p := &r.upgrade.peers[i]; p.report == nil && r.now-p.lastAt < r.group.ElectionTimeoutMax {
+// awaitsReport reports whether a member answers, but has not reported its program.
+func (u *upgrades) awaitsReport() bool {
+	for i := range u.peers {
+		if p := &u.peers[i]; p.report == nil && u.r.now-p.lastAt < u.r.group.ElectionTimeoutMax {
 			return true
 		}
 	}
@@ -218,14 +196,14 @@ func (r *replica) awaitsProgramReport() bool {
 }
 
 // isAbsent reports whether this leader has gone quiet without a member.
-func (r *replica) isAbsent(m raft.Member) bool {
-	return r.node.Quiet() && r.quiet.seat.Link(m) == raft.LinkDown
+func (q *quietMode) isAbsent(m raft.Member) bool {
+	return q.r.node.Quiet() && q.seat.Link(m) == raft.LinkDown
 }
 
-// quietDeadline returns when the replica needs a turn that no heartbeat may cause.
-func (r *replica) quietDeadline() time.Duration {
-	q, at := &r.quiet, raft.Never
-	if !r.hasLinks() {
+// deadline returns when the replica needs a turn that no heartbeat may cause.
+func (q *quietMode) deadline() time.Duration {
+	r, at := q.r, raft.Never
+	if !q.hasLinks() {
 		return at
 	}
 	consider := func(due time.Duration) {
@@ -243,25 +221,38 @@ func (r *replica) quietDeadline() time.Duration {
 	if q.slot == slotNone && r.node.Restless() { // The reason arose after pace.
 		return r.now
 	}
-	r.eachCheckDeadline(consider)
 	return at
 }
 
-// addQuietStatus completes the status of a quiet leader, whose Node knows only the contacts before its last turn.
-func (r *replica) addQuietStatus(st *GroupStatus) {
-	if st.Quiet = r.quiet.seat != nil && r.node.Quiet(); !st.Quiet {
+// whileQuiet turns a time into a deadline for work that the turns of heartbeats otherwise cover. It returns raft.Never if
+// the replica is awake, or if the time has passed.
+func (q *quietMode) whileQuiet(due time.Duration) time.Duration {
+	if due > q.r.now && q.r.node.Quiet() && q.hasLinks() {
+		return due
+	}
+	return raft.Never
+}
+
+// hasOpenWork wakes a leader that has recorded another application name, because the followers learn it from a heartbeat.
+func (q *quietMode) hasOpenWork() bool {
+	return q.r.role == raft.RoleLeader && q.claim != q.r.identity.encoded
+}
+
+// addStatus completes the status of a quiet leader, whose Node knows only the contacts before its last turn.
+func (q *quietMode) addStatus(st *GroupStatus) {
+	if st.Quiet = q.seat != nil && q.r.node.Quiet(); !st.Quiet {
 		return
 	}
 	for i := range st.Progress {
 		p := &st.Progress[i]
-		p.Silent = r.quiet.seat.Silence(raft.Member{ID: p.ID, Store: p.Store}, p.Silent)
+		p.Silent = q.seat.Silence(raft.Member{ID: p.ID, Store: p.Store}, p.Silent)
 	}
 }
 
-// leaveLinks makes the other members of a stopped replica run their timers.
-func (r *replica) leaveLinks() {
-	if seat := r.quiet.seat; seat != nil {
-		r.quiet = quietState{}
+// stop makes the other members of a stopped replica run their timers.
+func (q *quietMode) stop(error) {
+	if seat := q.seat; seat != nil {
+		*q = quietMode{basePart: q.basePart}
 		seat.Leave()
 	}
 }

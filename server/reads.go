@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sort"
 	"sync/atomic"
 	"time"
@@ -27,6 +28,20 @@ const (
 	Bounded = raft.Bounded
 )
 
+// pendingReads holds the reads from their arrival until the state machine has answered them.
+type pendingReads struct {
+	basePart
+	unconfirmed []readBatch // batches that wait for their read index, sorted by id
+	confirmed   []readBatch // batches that wait until their read index is dispatched
+	jobs        []*queryJob // unfinished jobs, except stale reads
+
+	lastID          raft.ReadID
+	lastConfirmed   confirmedIndex // the most recent read index, for bounded reads
+	freeQuerySlices [][]query      // slices of completed batches, for reuse
+	counts          readCounters
+	nextPanicLogAt  time.Duration // the earliest time at which another panic of a query is logged
+}
+
 // readBatch is a set of reads that wait for the same confirmation or the same entry.
 type readBatch struct {
 	id          raft.ReadID
@@ -46,9 +61,9 @@ type confirmedIndex struct {
 }
 
 // recordConfirmation keeps the most recent confirmed read index, for bounded reads.
-func (r *replica) recordConfirmation(at time.Duration, index raft.Index) {
-	if !r.lastConfirmed.known || at >= r.lastConfirmed.at {
-		r.lastConfirmed = confirmedIndex{known: true, at: at, index: index}
+func (p *pendingReads) recordConfirmation(at time.Duration, index raft.Index) {
+	if !p.lastConfirmed.known || at >= p.lastConfirmed.at {
+		p.lastConfirmed = confirmedIndex{known: true, at: at, index: index}
 	}
 }
 
@@ -58,62 +73,57 @@ type cachedLease struct {
 	index          raft.Index
 }
 
-func (r *replica) checkLease(now time.Duration, l *cachedLease) (raft.Index, bool) {
-	if !l.checked {
-		l.checked = true
-		if l.index, l.valid = r.node.Lease(now); l.valid {
-			r.recordConfirmation(now, l.index)
+func (p *pendingReads) checkLease(now time.Duration, lease *cachedLease) (raft.Index, bool) {
+	if !lease.checked {
+		lease.checked = true
+		if lease.index, lease.valid = p.r.node.Lease(now); lease.valid {
+			p.recordConfirmation(now, lease.index)
 		}
 	}
-	return l.index, l.valid
+	return lease.index, lease.valid
 }
 
-// awaitsReadQuorum reports whether this leader is waiting for a heartbeat round on behalf of reads. New linearizable
+// awaitsQuorum reports whether this leader is waiting for a heartbeat round on behalf of reads. New linearizable
 // reads need the following round, so they need not wake the group. A heartbeat response or the next heartbeat causes a
 // turn. That does not apply while rounds overlap.
-func (r *replica) awaitsReadQuorum() bool {
-	return r.role == raft.RoleLeader && r.stopErr == nil && len(r.unconfirmedReads) > 0 && !r.node.OverlapsReadRounds()
+func (p *pendingReads) awaitsQuorum() bool {
+	return p.r.role == raft.RoleLeader && p.r.stopErr == nil && len(p.unconfirmed) > 0 && !p.r.node.OverlapsReadRounds()
 }
 
 // readTimeoutFactor is the number of maximum election timeouts for which a read waits for missing entries.
 const readTimeoutFactor = 2
 
-func (r *replica) addReadBytes(bytes int64) {
-	r.bounds.unapplied.add(bytes)
-	r.shared.bounds.unapplied.add(bytes)
-}
-
 // addToBatch appends a query to a batch. The caller adds the query's size to the unapplied bytes.
-func (r *replica) addToBatch(b *readBatch, q *query) {
+func (p *pendingReads) addToBatch(b *readBatch, q *query) {
 	if b.queries == nil {
-		if n := len(r.freeQuerySlices); n > 0 {
-			b.queries = r.freeQuerySlices[n-1][:0]
-			r.freeQuerySlices = r.freeQuerySlices[:n-1]
+		if n := len(p.freeQuerySlices); n > 0 {
+			b.queries = p.freeQuerySlices[n-1][:0]
+			p.freeQuerySlices = p.freeQuerySlices[:n-1]
 		}
 	}
 	b.queries = append(b.queries, *q)
 	b.bytes += q.size()
 }
 
-// failReadBatch fails all reads of a batch.
-func (r *replica) failReadBatch(b *readBatch, err error) {
+// failBatch fails all reads of a batch.
+func (p *pendingReads) failBatch(b *readBatch, err error) {
 	for i := range b.queries {
-		r.answer(b.queries[i].done, nil, err)
+		p.r.answer(b.queries[i].done, nil, err)
 	}
 	clear(b.queries)
-	r.addReadBytes(-b.bytes)
-	r.recycleQueries(b.queries)
+	p.r.addUnappliedBytes(-b.bytes)
+	p.recycleQueries(b.queries)
 }
 
-// refuseReads fails the reads of a batch for which why returns an error, and reports whether any are left.
-func (r *replica) refuseReads(b *readBatch, why func(*query) error) (left bool) {
+// refuse fails the reads of a batch for which why returns an error, and reports whether any are left.
+func (p *pendingReads) refuse(b *readBatch, why func(*query) error) (left bool) {
 	kept := b.queries[:0]
 	for i := range b.queries {
 		q := &b.queries[i]
 		if err := why(q); err != nil {
-			r.readCounts.countBehind(q)
-			r.answer(q.done, nil, err)
-			r.addReadBytes(-q.size())
+			p.counts.countBehind(q)
+			p.r.answer(q.done, nil, err)
+			p.r.addUnappliedBytes(-q.size())
 			b.bytes -= q.size()
 		} else {
 			kept = append(kept, *q)
@@ -121,21 +131,22 @@ func (r *replica) refuseReads(b *readBatch, why func(*query) error) (left bool) 
 	}
 	clear(b.queries[len(kept):])
 	if b.queries = kept; len(kept) == 0 {
-		r.addReadBytes(-b.bytes)
-		r.recycleQueries(kept)
+		p.r.addUnappliedBytes(-b.bytes)
+		p.recycleQueries(kept)
 	}
 	return len(kept) > 0
 }
 
-func (r *replica) recycleQueries(qs []query) {
-	if cap(qs) > 0 && len(r.freeQuerySlices) < 8 {
-		r.freeQuerySlices = append(r.freeQuerySlices, qs)
+func (p *pendingReads) recycleQueries(qs []query) {
+	if cap(qs) > 0 && len(p.freeQuerySlices) < 8 {
+		p.freeQuerySlices = append(p.freeQuerySlices, qs)
 	}
 }
 
-// handleReads handles the reads of a turn. The time now must be later than their arrival, because a lease or an age
+// handle handles the reads of a turn. The time now must be later than their arrival, because a lease or an age
 // that was checked earlier proves nothing about them. All reads that need a confirmation share one (dissertation 6.4).
-func (r *replica) handleReads(now time.Duration, qs []query) {
+func (p *pendingReads) handle(now time.Duration, qs []query) {
+	r := p.r
 	if len(qs) == 0 {
 		return
 	}
@@ -144,7 +155,7 @@ func (r *replica) handleReads(now time.Duration, qs []query) {
 	var refused error
 	for i := range qs {
 		q := &qs[i]
-		r.readCounts.levels[q.consistency.Level&3].Add(1)
+		p.counts.levels[q.consistency.Level&3].Add(1)
 		if q.leaderOnly && r.role != raft.RoleLeader && q.consistency.Level != raft.Stale {
 			if refused == nil {
 				refused = r.notLeaderError()
@@ -152,44 +163,44 @@ func (r *replica) handleReads(now time.Duration, qs []query) {
 			r.answer(q.done, nil, refused)
 			continue
 		}
-		if index, ok := r.localReadIndex(now, q, &lease); ok {
-			r.addToBatch(&ready, q)
+		if index, ok := p.localReadIndex(now, q, &lease); ok {
+			p.addToBatch(&ready, q)
 			ready.index = max(ready.index, index)
-		} else if under := r.findJoinableBatch(now, q); under != nil {
-			r.addToBatch(under, q)
-			r.addReadBytes(q.size())
+		} else if under := p.findJoinableBatch(now, q); under != nil {
+			p.addToBatch(under, q)
+			r.addUnappliedBytes(q.size())
 		} else {
-			r.addToBatch(&asked, q)
+			p.addToBatch(&asked, q)
 		}
 	}
-	r.addReadBytes(ready.bytes + asked.bytes)
+	r.addUnappliedBytes(ready.bytes + asked.bytes)
 	if len(asked.queries) > 0 {
-		r.readID++
-		r.readCounts.confirmed.Add(1)
-		asked.id, asked.requestedAt = r.readID, now
-		if err := r.node.ReadIndex(now, r.readID); err != nil {
-			r.failReadBatch(&asked, r.translateNodeError(err))
+		p.lastID++
+		p.counts.confirmed.Add(1)
+		asked.id, asked.requestedAt = p.lastID, now
+		if err := r.node.ReadIndex(now, p.lastID); err != nil {
+			p.failBatch(&asked, r.translateNodeError(err))
 		} else {
-			r.unconfirmedReads = append(r.unconfirmedReads, asked)
+			p.unconfirmed = append(p.unconfirmed, asked)
 		}
 	}
 	if len(ready.queries) > 0 {
-		r.awaitReadIndex(now, ready)
+		p.awaitReadIndex(now, ready)
 	}
 }
 
 // localReadIndex returns the entry that a read must see, if the replica knows it without contacting another server.
-func (r *replica) localReadIndex(now time.Duration, q *query, l *cachedLease) (raft.Index, bool) {
+func (p *pendingReads) localReadIndex(now time.Duration, q *query, lease *cachedLease) (raft.Index, bool) {
 	c := &q.consistency
 	switch {
 	case c.Level == raft.Stale, c.Level == raft.Bounded && c.MaxAge == 0:
 		return 0, true
-	case c.Level == raft.Bounded && r.lastConfirmed.known && r.lastConfirmed.at >= now-c.MaxAge:
-		return r.lastConfirmed.index, true
+	case c.Level == raft.Bounded && p.lastConfirmed.known && p.lastConfirmed.at >= now-c.MaxAge:
+		return p.lastConfirmed.index, true
 	case c.Level == raft.Lease, c.Level == raft.Bounded:
-		index, ok := r.checkLease(now, l)
+		index, ok := p.checkLease(now, lease)
 		if ok {
-			r.readCounts.leased.Add(1)
+			p.counts.leased.Add(1)
 		}
 		return index, ok
 	}
@@ -197,110 +208,111 @@ func (r *replica) localReadIndex(now time.Duration, q *query, l *cachedLease) (r
 }
 
 // findJoinableBatch returns an unconfirmed batch that is recent enough for a bounded read to join, or nil.
-func (r *replica) findJoinableBatch(now time.Duration, q *query) *readBatch {
-	if n := len(r.unconfirmedReads); n > 0 && q.consistency.Level == raft.Bounded && r.unconfirmedReads[n-1].requestedAt >= now-q.consistency.MaxAge {
-		return &r.unconfirmedReads[n-1]
+func (p *pendingReads) findJoinableBatch(now time.Duration, q *query) *readBatch {
+	if n := len(p.unconfirmed); n > 0 && q.consistency.Level == raft.Bounded && p.unconfirmed[n-1].requestedAt >= now-q.consistency.MaxAge {
+		return &p.unconfirmed[n-1]
 	}
 	return nil
 }
 
-// resolveReads handles the read index results of one turn. There can be many: without a leader, all pending requests
+// resolve handles the read index results of one turn. There can be many: without a leader, all pending requests
 // may fail at once.
-func (r *replica) resolveReads(reads []raft.Read) {
-	first := len(r.unconfirmedReads)
+func (p *pendingReads) resolve(reads []raft.Read) {
+	first := len(p.unconfirmed)
 	for _, read := range reads {
-		k := sort.Search(len(r.unconfirmedReads), func(k int) bool { return r.unconfirmedReads[k].id >= read.ID })
-		if k == len(r.unconfirmedReads) || r.unconfirmedReads[k].id != read.ID || r.unconfirmedReads[k].resolved {
+		k := sort.Search(len(p.unconfirmed), func(k int) bool { return p.unconfirmed[k].id >= read.ID })
+		if k == len(p.unconfirmed) || p.unconfirmed[k].id != read.ID || p.unconfirmed[k].resolved {
 			continue
 		}
 		first = min(first, k)
-		r.unconfirmedReads[k].resolved = true
-		r.resolveRead(r.unconfirmedReads[k], read)
+		p.unconfirmed[k].resolved = true
+		p.resolveBatch(p.unconfirmed[k], read)
 	}
-	kept := r.unconfirmedReads[:first]
-	for k := first; k < len(r.unconfirmedReads); k++ {
-		if !r.unconfirmedReads[k].resolved {
-			kept = append(kept, r.unconfirmedReads[k])
+	kept := p.unconfirmed[:first]
+	for k := first; k < len(p.unconfirmed); k++ {
+		if !p.unconfirmed[k].resolved {
+			kept = append(kept, p.unconfirmed[k])
 		}
 	}
-	clear(r.unconfirmedReads[len(kept):])
-	r.unconfirmedReads = kept
+	clear(p.unconfirmed[len(kept):])
+	p.unconfirmed = kept
 }
 
-func (r *replica) resolveRead(b readBatch, read raft.Read) {
+func (p *pendingReads) resolveBatch(b readBatch, read raft.Read) {
 	if read.Err != nil {
-		r.failReadBatch(&b, r.translateNodeError(read.Err))
+		p.failBatch(&b, p.r.translateNodeError(read.Err))
 		return
 	}
-	r.recordConfirmation(b.requestedAt, read.Index)
+	p.recordConfirmation(b.requestedAt, read.Index)
 	b.index = read.Index
-	r.awaitReadIndex(r.now, b)
+	p.awaitReadIndex(p.r.now, b)
 }
 
 // awaitReadIndex queues a batch whose read index is known. A read with a higher MinIndex gets a batch of its own, so
 // that it does not delay the others.
-func (r *replica) awaitReadIndex(now time.Duration, b readBatch) {
-	b.deadline = now + readTimeoutFactor*r.group.ElectionTimeoutMax
-	r.refuseReadsInQuarantine(&b)
+func (p *pendingReads) awaitReadIndex(now time.Duration, b readBatch) {
+	b.deadline = now + readTimeoutFactor*p.r.group.ElectionTimeoutMax
+	p.refuseInQuarantine(&b)
 	kept := b.queries[:0]
 	for _, q := range b.queries {
-		if q.consistency.MinIndex < r.nextToApply || q.consistency.MinIndex <= b.index {
+		if q.consistency.MinIndex < p.r.nextToApply || q.consistency.MinIndex <= b.index {
 			kept = append(kept, q)
 			b.index = max(b.index, q.consistency.MinIndex)
 			continue
 		}
 		b.bytes -= q.size()
-		r.confirmedReads = append(r.confirmedReads, readBatch{index: q.consistency.MinIndex, deadline: b.deadline, queries: []query{q}, bytes: q.size()})
+		p.confirmed = append(p.confirmed, readBatch{index: q.consistency.MinIndex, deadline: b.deadline, queries: []query{q}, bytes: q.size()})
 	}
 	clear(b.queries[len(kept):])
 	if b.queries = kept; len(kept) == 0 {
-		r.recycleQueries(kept)
+		p.recycleQueries(kept)
 		return
 	}
-	r.confirmedReads = append(r.confirmedReads, b)
+	p.confirmed = append(p.confirmed, b)
 }
 
-// dispatchReads passes reads to the apply queue once all entries that they must see are ahead of them in that queue. A
+// dispatch passes reads to the apply queue once all entries that they must see are ahead of them in that queue. A
 // barrier whose entries are already executed is completed directly.
-func (r *replica) dispatchReads() {
-	if len(r.confirmedReads) == 0 {
+func (p *pendingReads) dispatch() {
+	r := p.r
+	if len(p.confirmed) == 0 {
 		return
 	}
-	kept := r.confirmedReads[:0]
-	for _, b := range r.confirmedReads {
+	kept := p.confirmed[:0]
+	for _, b := range p.confirmed {
 		if b.index >= r.nextToApply {
 			kept = append(kept, b)
 			continue
 		}
 		// The caller of a confirmed read queries the state machine itself, and would block there if it hangs.
-		if b.index <= r.applied && r.rollback.runningTrials == 0 && !r.backlog.callsFailed {
-			b.queries = r.answerBarriers(b.queries)
+		if b.index <= r.applied && r.rollbacks.runningTrials == 0 && !r.hang.callsFailed {
+			b.queries = p.answerBarriers(b.queries)
 		}
 		if len(b.queries) == 0 {
-			r.addReadBytes(-b.bytes)
-			r.recycleQueries(b.queries)
+			r.addUnappliedBytes(-b.bytes)
+			p.recycleQueries(b.queries)
 			continue
 		}
-		if r.backlog.callsFailed && !r.refuseReads(&b, r.hangRefusal) {
+		if r.hang.callsFailed && !p.refuse(&b, r.lag.hangRefusal) {
 			continue
 		}
 		j := &queryJob{
 			ctx: r.ctx, applier: r.applier, answering: r.answering, readIndex: b.index, queries: b.queries, allQueries: b.queries, bytes: b.bytes,
 			limits: [2]*bound{&r.bounds.unapplied, &r.shared.bounds.unapplied},
 		}
-		r.backlog.queries = append(r.backlog.queries, j)
+		p.jobs = append(p.jobs, j)
 		r.addJob(j)
 	}
-	clear(r.confirmedReads[len(kept):])
-	r.confirmedReads = kept
+	clear(p.confirmed[len(kept):])
+	p.confirmed = kept
 }
 
 // answerBarriers completes the barriers among qs, and returns the remaining queries.
-func (r *replica) answerBarriers(qs []query) []query {
+func (p *pendingReads) answerBarriers(qs []query) []query {
 	kept := qs[:0]
 	for _, q := range qs {
 		if q.barrierOnly {
-			r.answer(q.done, nil, nil)
+			p.r.answer(q.done, nil, nil)
 			continue
 		}
 		kept = append(kept, q)
@@ -309,15 +321,15 @@ func (r *replica) answerBarriers(qs []query) []query {
 	return kept
 }
 
-// expireReads refuses the reads that have waited too long for their entries, because another server may have them.
+// turn refuses the reads that have waited too long for their entries, because another server may have them.
 //
 // A leader keeps waiting if the entries are committed: only its state machine is behind, and no other server would do
 // better. A read can also wait at a leader for an uncommitted index, which the server obtained before its election.
 // That read does expire, because the leader may lose leadership before it commits the index.
-func (r *replica) expireReads(now time.Duration) {
-	r.updateLag(now)
-	kept := r.confirmedReads[:0]
-	for _, b := range r.confirmedReads {
+func (p *pendingReads) turn(now time.Duration) {
+	r := p.r
+	kept := p.confirmed[:0]
+	for _, b := range p.confirmed {
 		if now >= b.deadline && r.role == raft.RoleLeader && b.index <= r.commit {
 			b.deadline = now + readTimeoutFactor*r.group.ElectionTimeoutMax
 		}
@@ -325,7 +337,7 @@ func (r *replica) expireReads(now time.Duration) {
 		switch {
 		case r.role != raft.RoleLeader && r.space.Full && b.index >= r.tail.Next:
 			why = errDiskFullBehind
-		case r.lag.err != nil && !r.refuseReads(&b, r.lag.of):
+		case r.lag.err != nil && !p.refuse(&b, r.lag.of):
 			continue
 		case now < b.deadline:
 			kept = append(kept, b)
@@ -335,24 +347,62 @@ func (r *replica) expireReads(now time.Duration) {
 		default:
 			why = behindError(b.index, r.applied)
 		}
-		r.refuseReads(&b, func(*query) error { return why })
+		p.refuse(&b, func(*query) error { return why })
 	}
-	clear(r.confirmedReads[len(kept):])
-	r.confirmedReads = kept
+	clear(p.confirmed[len(kept):])
+	p.confirmed = kept
 }
 
-// readsDeadline returns the earliest time at which a waiting read is refused.
-func (r *replica) readsDeadline() time.Duration {
+// deadline returns the earliest time at which a waiting read is refused.
+func (p *pendingReads) deadline() time.Duration {
 	at := raft.Never
-	if r.lag.err == nil {
-		at = r.lagDeadline()
-	} else if r.lag.inProcessErr == nil {
-		at = r.stuckAt()
-	}
-	for i := range r.confirmedReads {
-		at = min(at, r.confirmedReads[i].deadline)
+	for i := range p.confirmed {
+		at = min(at, p.confirmed[i].deadline)
 	}
 	return at
+}
+
+func (p *pendingReads) addStatus(st *GroupStatus) {
+	st.Reads, st.QueryPanics = p.counts.status(), p.r.applier.QueryPanics()
+}
+
+func (p *pendingReads) releaseMemory() {
+	releaseBuffer(&p.unconfirmed)
+	releaseBuffer(&p.confirmed)
+	releaseBuffer(&p.jobs)
+	p.freeQuerySlices = nil
+}
+
+func (p *pendingReads) stop(why error) {
+	for _, b := range slices.Concat(p.unconfirmed, p.confirmed) {
+		p.failBatch(&b, why)
+	}
+	p.unconfirmed, p.confirmed = nil, nil
+}
+
+// failDispatched fails the reads in the apply queue for which why returns an error, even if they are running.
+func (p *pendingReads) failDispatched(why func(*query) error) {
+	for _, j := range p.jobs {
+		for i := range j.allQueries {
+			q := &j.allQueries[i]
+			if err := why(q); err != nil && claimAnswer(&q.claimed) {
+				p.r.answer(q.done, nil, err)
+			}
+		}
+	}
+}
+
+// enterQuarantine fails the confirmed reads that depend on the state.
+func (p *pendingReads) enterQuarantine() {
+	p.failDispatched(func(q *query) error {
+		if !q.readsState() {
+			return nil
+		}
+		return p.r.applier.Refusal()
+	})
+	for i := range p.confirmed {
+		p.refuseInQuarantine(&p.confirmed[i])
+	}
 }
 
 // behindError returns the ErrBehind for a read that needs a later entry than this server has executed.

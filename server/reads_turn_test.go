@@ -21,41 +21,41 @@ func TestReadsOfOneTurnShareOneReadIndexRequest(t *testing.T) {
 	r := newTestReplica(t)
 	var h callRecorder
 	for k := range 100 {
-		r.handleReads(time.Hour, []query{{done: &h, query: []byte{byte(k)}}, {done: &h, barrierOnly: true}, {done: &h, consistency: Consistency{Level: Lease}}})
+		r.reads.handle(time.Hour, []query{{done: &h, query: []byte{byte(k)}}, {done: &h, barrierOnly: true}, {done: &h, consistency: Consistency{Level: Lease}}})
 	}
-	require.Len(t, r.unconfirmedReads, 100, "each turn asks once")
+	require.Len(t, r.reads.unconfirmed, 100, "each turn asks once")
 	require.EqualValues(t, 100, r.Status().Reads.Confirmed)
 	// A bounded read joins a pending request if that request is recent enough.
 	bounded := func(age time.Duration) []query {
 		return []query{{done: &h, consistency: Consistency{Level: Bounded, MaxAge: age}}}
 	}
-	r.handleReads(time.Hour+10, bounded(10))
-	require.Len(t, r.unconfirmedReads, 100)
-	require.Len(t, r.unconfirmedReads[99].queries, 4)
-	r.handleReads(time.Hour+10, bounded(9))
-	require.Len(t, r.unconfirmedReads, 101)
+	r.reads.handle(time.Hour+10, bounded(10))
+	require.Len(t, r.reads.unconfirmed, 100)
+	require.Len(t, r.reads.unconfirmed[99].queries, 4)
+	r.reads.handle(time.Hour+10, bounded(9))
+	require.Len(t, r.reads.unconfirmed, 101)
 	require.Zero(t, h.count)
 
 	r.now = time.Hour + 20
 	var decided []raft.Read
-	for k := range r.unconfirmedReads[:100] {
-		decided = append(decided, raft.Read{ID: r.unconfirmedReads[k].id, Index: raft.Index(7 + k)})
+	for k := range r.reads.unconfirmed[:100] {
+		decided = append(decided, raft.Read{ID: r.reads.unconfirmed[k].id, Index: raft.Index(7 + k)})
 	}
-	r.resolveReads(decided)
-	require.Equal(t, confirmedIndex{known: true, at: time.Hour, index: 106}, r.lastConfirmed)
-	r.resolveReads([]raft.Read{{ID: r.unconfirmedReads[0].id, Err: raft.ErrNotLeader}})
+	r.reads.resolve(decided)
+	require.Equal(t, confirmedIndex{known: true, at: time.Hour, index: 106}, r.reads.lastConfirmed)
+	r.reads.resolve([]raft.Read{{ID: r.reads.unconfirmed[0].id, Err: raft.ErrNotLeader}})
 	require.Equal(t, 1, h.count)
-	require.Equal(t, confirmedIndex{known: true, at: time.Hour, index: 106}, r.lastConfirmed, "a refusal confirms nothing")
+	require.Equal(t, confirmedIndex{known: true, at: time.Hour, index: 106}, r.reads.lastConfirmed, "a refusal confirms nothing")
 
 	// A follower refuses the reads whose entries do not arrive in time.
 	deadline := time.Hour + 20 + readTimeoutFactor*r.group.ElectionTimeoutMax
-	require.Equal(t, deadline, r.readsDeadline())
-	r.expireReads(deadline - 1)
+	require.Equal(t, deadline, r.reads.deadline())
+	r.reads.turn(deadline - 1)
 	require.Equal(t, 1, h.count)
-	r.expireReads(deadline)
+	r.reads.turn(deadline)
 	require.Equal(t, 302, h.count)
 	require.ErrorIs(t, h.lastErr, ErrBehind)
-	require.Equal(t, raft.Never, r.readsDeadline())
+	require.Equal(t, raft.Never, r.reads.deadline())
 	require.EqualValues(t, 0, r.bounds.unapplied.Status().Bytes, "what was counted is given back")
 }
 
@@ -64,7 +64,7 @@ func TestEachReadIsResolvedOnceInAnyOrder(t *testing.T) {
 	r := newTestReplica(t)
 	hs := make([]callRecorder, 6)
 	for k := range hs {
-		r.handleReads(time.Hour, []query{{done: &hs[k]}})
+		r.reads.handle(time.Hour, []query{{done: &hs[k]}})
 	}
 	refused := func(ids ...raft.ReadID) (reads []raft.Read) {
 		for _, id := range ids {
@@ -73,19 +73,19 @@ func TestEachReadIsResolvedOnceInAnyOrder(t *testing.T) {
 		return reads
 	}
 	waiting := func() (ids []raft.ReadID) {
-		for k := range r.unconfirmedReads {
-			ids = append(ids, r.unconfirmedReads[k].id)
+		for k := range r.reads.unconfirmed {
+			ids = append(ids, r.reads.unconfirmed[k].id)
 		}
 		return ids
 	}
-	r.resolveReads(refused(5, 2, 5, 9))
+	r.reads.resolve(refused(5, 2, 5, 9))
 	require.Equal(t, []raft.ReadID{1, 3, 4, 6}, waiting())
-	r.resolveReads(refused(2, 7))
+	r.reads.resolve(refused(2, 7))
 	require.Equal(t, []raft.ReadID{1, 3, 4, 6}, waiting())
-	r.resolveReads(refused(1, 6))
+	r.reads.resolve(refused(1, 6))
 	require.Equal(t, []raft.ReadID{3, 4}, waiting())
-	r.handleReads(time.Hour, []query{{done: &hs[0]}})
-	r.resolveReads(refused(7, 4, 3))
+	r.reads.handle(time.Hour, []query{{done: &hs[0]}})
+	r.reads.resolve(refused(7, 4, 3))
 	require.Empty(t, waiting())
 	for k, n := range []int{2, 1, 1, 1, 1, 1} {
 		require.Equal(t, n, hs[k].count, "read %d", k+1)
@@ -101,38 +101,38 @@ func TestReadAtALeaderExpiresUnlessItsIndexIsCommitted(t *testing.T) {
 	var h callRecorder
 	r.role, r.commit, r.nextToApply, r.applied = raft.RoleLeader, 90, 50, 49
 	bounded := []query{{done: &h, consistency: Consistency{Level: Bounded, MaxAge: time.Minute}}}
-	r.recordConfirmation(time.Hour, 100)
-	r.handleReads(time.Hour, bounded)
-	require.Equal(t, time.Hour+timeout, r.readsDeadline())
-	r.expireReads(time.Hour + timeout)
+	r.reads.recordConfirmation(time.Hour, 100)
+	r.reads.handle(time.Hour, bounded)
+	require.Equal(t, time.Hour+timeout, r.reads.deadline())
+	r.reads.turn(time.Hour + timeout)
 	require.Equal(t, 1, h.count)
 	require.ErrorIs(t, h.lastErr, ErrBehind)
 	require.EqualValues(t, 0, r.bounds.unapplied.Status().Bytes)
 
 	// A read of committed entries waits for the machine for as long as this server leads.
 	r.commit = 100
-	r.handleReads(time.Hour, bounded)
+	r.reads.handle(time.Hour, bounded)
 	for k := range time.Duration(10) {
-		require.Equal(t, time.Hour+(k+1)*timeout, r.readsDeadline())
-		r.expireReads(time.Hour + (k+1)*timeout)
+		require.Equal(t, time.Hour+(k+1)*timeout, r.reads.deadline())
+		r.reads.turn(time.Hour + (k+1)*timeout)
 	}
 	require.Equal(t, 1, h.count)
 	r.role = raft.RoleFollower
-	r.expireReads(time.Hour + 11*timeout)
+	r.reads.turn(time.Hour + 11*timeout)
 	require.Equal(t, 2, h.count)
 	require.ErrorIs(t, h.lastErr, ErrBehind)
-	require.Equal(t, raft.Never, r.readsDeadline())
+	require.Equal(t, raft.Never, r.reads.deadline())
 }
 
 // The result of an earlier request may arrive after that of a later one.
 func TestLateConfirmationDoesNotReplaceANewerOne(t *testing.T) {
 	r := newTestReplica(t)
 	var h callRecorder
-	r.handleReads(time.Hour, []query{{done: &h}})
-	r.handleReads(2*time.Hour, []query{{done: &h}})
-	first, second := r.unconfirmedReads[0].id, r.unconfirmedReads[1].id
-	r.resolveReads([]raft.Read{{ID: second, Index: 9}, {ID: first, Index: 5}})
-	require.Equal(t, confirmedIndex{known: true, at: 2 * time.Hour, index: 9}, r.lastConfirmed)
+	r.reads.handle(time.Hour, []query{{done: &h}})
+	r.reads.handle(2*time.Hour, []query{{done: &h}})
+	first, second := r.reads.unconfirmed[0].id, r.reads.unconfirmed[1].id
+	r.reads.resolve([]raft.Read{{ID: second, Index: 9}, {ID: first, Index: 5}})
+	require.Equal(t, confirmedIndex{known: true, at: 2 * time.Hour, index: 9}, r.reads.lastConfirmed)
 }
 
 // A snapshot has replaced entries that were in the apply queue, and its restore is queued behind the query.
@@ -150,11 +150,11 @@ func TestFollowerWithAFullDiskRefusesOnlyReadsOfEntriesThatItLacks(t *testing.T)
 	r := newTestReplica(t)
 	r.space.Full, r.tail.Next = true, 10
 	var has, lacks callRecorder
-	r.handleReads(time.Hour, []query{
+	r.reads.handle(time.Hour, []query{
 		{done: &has, consistency: Consistency{Level: Bounded, MinIndex: 9}},
 		{done: &lacks, consistency: Consistency{Level: Bounded, MinIndex: 10}},
 	})
-	r.expireReads(time.Hour)
+	r.reads.turn(time.Hour)
 	require.Zero(t, has.count)
 	require.ErrorIs(t, lacks.lastErr, ErrBehind)
 	require.ErrorContains(t, lacks.lastErr, "disk is full")

@@ -16,8 +16,16 @@ import (
 // A replica compacts ahead of its own schedule if the server's logBudget asks for that, or if old entries are
 // unreadable. Both only name entries that are unwanted. The usual snapshots and compactions then remove them.
 
-// reclaimState tracks the unwanted entries of a replica.
-type reclaimState struct {
+// logRetention decides how much of its log a replica keeps, and compacts the rest.
+type logRetention struct {
+	basePart
+	sizes             logSizeIndex
+	holds             []*logHold
+	compactingThrough raft.Index // no running compaction deletes later entries
+	compactions       int        // the number of running compactions
+	passesFallback    bool       // one of them keeps only the newest snapshot
+
+	// The remaining fields track the unwanted entries (see reclaim).
 	share                           logShare
 	reportedStored, reportedCounted int64
 
@@ -31,142 +39,147 @@ type reclaimState struct {
 	retryAt  time.Duration // the earliest time for the next step
 }
 
-// joinBudgets makes a new replica share the cache of entries and the log with the others. Its log begins at first.
-func (r *replica) joinBudgets(first raft.Index) {
-	r.reclaim.compacted = first - 1
-	r.shared.tailBudget.Replicas.Add(1)
-	r.shared.logBudget.join(&r.reclaim.share, &r.group)
+// joinBudgets makes a new replica share the cache of entries and the log with the others.
+func (l *logRetention) joinBudgets() {
+	l.r.shared.tailBudget.Replicas.Add(1)
+	l.r.shared.logBudget.join(&l.share, &l.r.group)
 }
 
-func (r *replica) leaveBudgets() {
-	r.shared.tailBudget.Replicas.Add(-1)
-	r.shared.logBudget.leave(&r.reclaim.share)
+func (l *logRetention) leaveBudgets() {
+	l.r.shared.tailBudget.Replicas.Add(-1)
+	l.r.shared.logBudget.leave(&l.share)
 }
+
+func (l *logRetention) stop(error) { l.leaveBudgets() }
 
 // A replica reports its size when it has grown by one part in sizeResolution, and its marks are no further apart.
 const sizeResolution = 16
 
 // markDistance returns the distance between two marks of the replica's logSizeIndex.
-func (r *replica) markDistance() int64 {
-	distance := min(markBytesMax, r.group.SnapshotKeepBytes/64)
-	if r.shared.logBudget.several.Load() {
-		distance = min(distance, max(r.reclaim.reportedCounted/sizeResolution, shareBytesMin/2))
+func (l *logRetention) markDistance() int64 {
+	distance := min(markBytesMax, l.r.group.SnapshotKeepBytes/64)
+	if l.r.shared.logBudget.several.Load() {
+		distance = min(distance, max(l.reportedCounted/sizeResolution, shareBytesMin/2))
 	}
 	return distance
 }
 
-// reportLogSize runs at the end of each turn.
-func (r *replica) reportLogSize() {
-	c, sizes := &r.reclaim, &r.snapshot.logSizes
+// turn reports the size of the log to the server's budget, if it has changed enough.
+func (l *logRetention) turn(time.Duration) {
+	r, sizes := l.r, &l.sizes
 	if !r.shared.logBudget.several.Load() {
 		return
 	}
 	if r.restored {
-		r.measureLog()
+		l.measureLog()
 	}
-	sizes.beginAfter(c.compacted, r.tail.Next)
+	sizes.beginAfter(l.compacted, r.tail.Next)
 	var stored, counted int64
 	if len(sizes.marks) > 0 {
 		stored = sizes.totalBytes - sizes.marks[0].bytes
-		if counted = stored; c.due != 0 {
-			counted = min(stored, sizes.totalBytes-c.dueBytes)
+		if counted = stored; l.due != 0 {
+			counted = min(stored, sizes.totalBytes-l.dueBytes)
 		}
 	}
-	grown := counted - c.reportedCounted
-	if stored < c.reportedStored || grown < 0 || grown > c.reportedCounted/sizeResolution || stored-c.reportedStored > c.reportedStored/sizeResolution {
-		c.reportedStored, c.reportedCounted = stored, counted
-		r.shared.logBudget.report(&c.share, stored, counted)
+	grown := counted - l.reportedCounted
+	if stored < l.reportedStored || grown < 0 || grown > l.reportedCounted/sizeResolution || stored-l.reportedStored > l.reportedStored/sizeResolution {
+		l.reportedStored, l.reportedCounted = stored, counted
+		r.shared.logBudget.report(&l.share, stored, counted)
 	}
 }
 
 // takeBudgetRequest turns the size that the budget allows into an index.
-func (r *replica) takeBudgetRequest() {
-	c, sizes := &r.reclaim, &r.snapshot.logSizes
-	keep := r.shared.logBudget.takeRequest(&c.share)
-	c.due, c.dueBytes, c.reportedCounted = r.tail.Next-1, sizes.totalBytes, keep
+func (l *logRetention) takeBudgetRequest() {
+	sizes := &l.sizes
+	keep := l.r.shared.logBudget.takeRequest(&l.share)
+	l.due, l.dueBytes, l.reportedCounted = l.r.tail.Next-1, sizes.totalBytes, keep
 	if k := slices.IndexFunc(sizes.marks, func(m logMark) bool { return sizes.totalBytes-m.bytes <= keep }); k >= 0 {
-		c.due, c.dueBytes = sizes.marks[k].index-1, sizes.marks[k].bytes
+		l.due, l.dueBytes = sizes.marks[k].index-1, sizes.marks[k].bytes
 	}
 }
 
 // lastUnreadable returns the last unreadable entry, once it is executed. Until then no snapshot can cover it, and the
 // attempt to execute it stops the server like any other damage.
-func (r *replica) lastUnreadable() raft.Index {
-	if last := raft.Index(r.reclaim.unreadable.Load()); last <= r.applied {
+func (l *logRetention) lastUnreadable() raft.Index {
+	if last := raft.Index(l.unreadable.Load()); last <= l.r.applied {
 		return last
 	}
 	return 0
 }
 
 // reclaimLimit returns the last unwanted entry that may be deleted now, provided that snapshots cover it.
-func (r *replica) reclaimLimit(now time.Duration) raft.Index {
-	through := min(r.reclaim.due, r.applied)
+func (l *logRetention) reclaimLimit(now time.Duration) raft.Index {
+	r := l.r
+	through := min(l.due, r.applied)
 	// With snapshots on demand, a member that has fetched a large state must not have to fetch it again.
-	if through > 0 && (!r.shared.logBudget.overdrawn() || r.snapshot.demand.catchUpBytes > 0) {
+	if through > 0 && (!r.shared.logBudget.overdrawn() || r.snapshots.demand.catchUpBytes > 0) {
 		through = min(through, r.node.KeepFrom(now, r.memberTimeout())-1)
 	}
-	return max(through, r.lastUnreadable())
+	return max(through, l.lastUnreadable())
 }
 
 // mustFreeLog reports whether unwanted entries follow the pointer, and can no longer wait for the users of its file.
-func (r *replica) mustFreeLog() bool {
-	newest := r.snapshot.newestIndex
-	return r.lastUnreadable() > newest || r.reclaim.due > newest && r.shared.logBudget.overdrawn()
+func (l *logRetention) mustFreeLog() bool {
+	newest := l.r.snapshots.newestIndex
+	return l.lastUnreadable() > newest || l.due > newest && l.r.shared.logBudget.overdrawn()
 }
 
-// reclaimDeadline returns when reclaimLog has work to do, or raft.Never.
-func (r *replica) reclaimDeadline() time.Duration {
-	c, s := &r.reclaim, &r.snapshot
+// deadline returns when logRetention.reclaim has work to do, or raft.Never.
+func (l *logRetention) deadline() time.Duration {
 	switch {
-	case c.share.asked.Load():
+	case l.share.asked.Load():
 		return 0
-	case max(min(c.due, r.applied), r.lastUnreadable()) <= c.compacted:
+	case max(min(l.due, l.r.applied), l.lastUnreadable()) <= l.compacted:
 		return raft.Never
-	case s.running || s.compactions > 0 || !r.restored || !r.restoring.IsZero() || r.holdsSnapshots():
+	case l.compactions > 0 || !l.r.snapshots.canStart():
 		return raft.Never // the end of each of these causes a turn
 	}
-	return c.retryAt
+	return l.retryAt
 }
 
-// reclaimLog takes the next step towards deleting the unwanted entries. It runs before the Node's actions.
-func (r *replica) reclaimLog(now time.Duration) {
-	c, s := &r.reclaim, &r.snapshot
-	if c.share.asked.Load() {
-		r.takeBudgetRequest()
+// reclaim takes the next step towards deleting the unwanted entries. It runs before the Node's actions.
+func (l *logRetention) reclaim(now time.Duration) {
+	r := l.r
+	if l.share.asked.Load() {
+		l.takeBudgetRequest()
 	}
-	if now < r.reclaimDeadline() {
+	if now < l.deadline() {
 		return
 	}
-	c.retryAt = now + r.group.ElectionTimeoutMax
-	through := r.reclaimLimit(now)
+	l.retryAt = now + r.group.ElectionTimeoutMax
+	through := l.reclaimLimit(now)
 	switch {
-	case r.isLogHeld() || r.isUploading() || r.mayBeWrongProgram():
-	case r.schedulesOnDemand():
-		s.wanted = s.wanted || through > c.compacted || r.mustFreeLog()
-	case through <= c.compacted: // a member still needs the entries
-	case through <= c.fallback:
-		c.fallback = 0 // if that snapshot is damaged or gone, the next step takes a new one
-		r.startCompaction(now, s.newestIndex, jobPace{})
-	case r.applied > s.newestIndex:
-		s.wanted = s.wanted || s.failures == 0 // a failed snapshot is repeated at its own pace
-	case !r.isOnlyVoter() && c.damaged != s.newestIndex && r.CheckServable(s.newestIndex) == nil:
-		r.compactToNewest(now, through)
+	case l.isLogHeld() || r.isUploading() || r.identity.mayBeWrongProgram():
+	case r.snapshots.schedulesOnDemand():
+		if through > l.compacted || l.mustFreeLog() {
+			r.snapshots.request()
+		}
+	case through <= l.compacted: // a member still needs the entries
+	case through <= l.fallback:
+		l.fallback = 0 // if that snapshot is damaged or gone, the next step takes a new one
+		l.startCompaction(now, r.snapshots.newestIndex, jobPace{})
+	case r.applied > r.snapshots.newestIndex:
+		if r.snapshots.failures == 0 { // a failed snapshot is repeated at its own pace
+			r.snapshots.request()
+		}
+	case !r.isOnlyVoter() && l.damaged != r.snapshots.newestIndex && r.CheckServable(r.snapshots.newestIndex) == nil:
+		l.compactToNewest(now, through)
 	case r.node.Role() == raft.RoleLeader && r.tail.Next == r.applied+1:
 		// Only a second snapshot allows the compaction, and it needs an entry. After a refusal, the next step tries again.
 		_, err := r.node.Propose(now, raft.KindNoOp, 1, raft.BlockHeaderSize+entrySize(wire.WallTimeBytes))
-		s.wanted = s.wanted || err == nil
+		if err == nil {
+			r.snapshots.request()
+		}
 	}
 }
 
 // compactToNewest compacts the log of an idle group without keeping a second snapshot. If the only one is damaged later,
 // another voter can send its own.
-func (r *replica) compactToNewest(now time.Duration, through raft.Index) {
-	s := &r.snapshot
-	through = min(through, s.newestIndex)
-	s.compactingThrough, s.compactions, s.passesFallback = through, s.compactions+1, true
-	r.addJob(&compactJob{
-		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID,
-		compactLimit: through, only: r.checks.pointer, offered: r.node.Offered(now, r.memberTimeout()),
+func (l *logRetention) compactToNewest(now time.Duration, through raft.Index) {
+	r := l.r
+	l.passesFallback = true
+	l.addCompactJob(&compactJob{
+		compactLimit: min(through, r.snapshots.newestIndex), only: r.snapshots.pointer, offered: r.node.Offered(now, r.memberTimeout()),
 	})
 }
 
@@ -197,25 +210,24 @@ func verificationError(meta raft.SnapshotMeta, err error) error {
 }
 
 // noteCompaction records the result of a compactJob.
-func (r *replica) noteCompaction(now time.Duration, j *compactJob) {
-	c := &r.reclaim
+func (l *logRetention) noteCompaction(now time.Duration, j *compactJob) {
 	switch {
-	case j.compactedThrough > c.compacted:
-		r.noteShorterLog(j.compactedThrough)
+	case j.compactedThrough > l.compacted:
+		l.noteShorterLog(j.compactedThrough)
 	case j.only.IsZero() || j.retryableErr == nil:
 	case errors.Is(j.retryableErr, persistentlog.ErrDamaged) || errors.Is(j.retryableErr, persistentlog.ErrNoSnapshot):
-		c.damaged = j.only.Index
+		l.damaged = j.only.Index
 	default:
-		c.retryAt = now + snapshotRetryDelay
+		l.retryAt = now + snapshotRetryDelay
 	}
 }
 
 // noteShorterLog runs when the entries up to through have left the log. The rest counts towards the budget again, even
 // if it was unwanted: a second snapshot for a few entries would double the cost.
-func (r *replica) noteShorterLog(through raft.Index) {
-	r.reclaim.compacted, r.reclaim.due = max(r.reclaim.compacted, through), 0
-	if r.shared.logBudget.several.Load() {
-		r.snapshot.logSizes.beginAfter(through, r.tail.Next)
+func (l *logRetention) noteShorterLog(through raft.Index) {
+	l.compacted, l.due = max(l.compacted, through), 0
+	if l.r.shared.logBudget.several.Load() {
+		l.sizes.beginAfter(through, l.r.tail.Next)
 	}
 }
 

@@ -30,7 +30,7 @@ type shared struct {
 	hasCatalog    atomic.Bool   // the ids from wire.CatalogGroup on belong to a catalog
 	storedCatalog atomic.Bool   // the log had a group with that id when the server started
 	commands      atomic.Uint64 // the commands that all groups have executed
-	hashWeight    atomic.Int64  // divides the time for state hashes among the groups; see chargeHash
+	hashWeight    atomic.Int64  // divides the time for state hashes among the groups; see stateHashes.charge
 	// prepareReplay is set by Open. The state machines of simulators get no snapshot call that their runs did not ask
 	// for.
 	prepareReplay bool
@@ -79,73 +79,32 @@ type replica struct {
 	started bool
 	now     time.Duration // the time of the current turn
 
-	role       raft.Role
-	term       raft.Term
-	leader     raft.ServerID
-	commit     raft.Index
-	membership raft.Membership
-	committed  atomic.Pointer[raft.MembershipAt] // the newest committed membership
-	admin      adminState
+	role        raft.Role
+	term        raft.Term
+	leader      raft.ServerID
+	commit      raft.Index
+	membership  raft.Membership
+	committed   atomic.Pointer[raft.MembershipAt] // the newest committed membership
+	memberships []raft.MembershipAt               // that membership, and all later ones in the log
 
-	// These fields track saves.
-	saves     saveProgress
-	heldSends []raft.Send // messages that wait for a save, in the order of the saves
-
-	// These fields track proposals.
-	builtBlocks      []builtBlock   // this turn's blocks, which still need their headers from the Node
-	newWaiters       []apply.Waiter // the waiters for this turn's proposals
-	waiters          []apply.Waiter // sorted by index; the live ones start at waitersHead
-	waitersHead      int
-	redirects        int                // the number of calls to nextRedirectTarget
-	uncommitted      []uncommittedBlock // blocks that this leader has appended but not committed
-	uncommittedBytes int64
-	lastProposalEnd  raft.Index // the index after the latest block of proposals
-	batching         batchStats
-	sessionDraws     uint64     // the number of session ids that this replica has drawn
-	parked           []proposal // proposals that wait for the end of a leadership transfer
-	resumeParked     bool       // the transfer has ended, so the parked proposals can be handled
-
-	// These fields track the state machine.
+	// These fields say how far the state machine is.
 	restored       bool              // the initial restore has finished
 	restoring      raft.SnapshotMeta // an installed snapshot that has not been restored yet
 	installedIndex raft.Index        // the newest fetched snapshot that replaced the log
 	restoreErr     error             // why the state cannot be restored from local storage
 	nextToApply    raft.Index        // the first entry that has not been passed to the apply queue
 	applied        raft.Index        // the last entry of the last finished apply job
-	unappliedBytes int64             // the size of the unfinished apply jobs
-	applyJobCount  int               // the number of unfinished apply jobs
-	freeApplyJobs  []*applyJob
-	backlog        applyBacklog
-	answering      func(begins bool) // Options.Answering for this group, or nil
 
-	// These fields track reads.
-	readID           raft.ReadID
-	unconfirmedReads []readBatch    // batches that wait for their read index, sorted by id
-	confirmedReads   []readBatch    // batches that wait until their read index is dispatched
-	freeQuerySlices  [][]query      // slices of completed batches, for reuse
-	lastConfirmed    confirmedIndex // the most recent read index, for bounded reads
-	readCounts       readCounters
-	lag              lagState
-	waiting          waitingState
-	commitNotices    commitNoticeState
-	nextPanicLogAt   time.Duration // the earliest time at which another panic of a query is logged
-
-	snapshot  snapshotState
-	reclaim   reclaimState
-	fetch     *fetchJob
-	space     spaceState
-	rollback  rollbackState
-	upgrade   upgradeState
-	admission admissionState
-	identity  identityState
-	checks    checkState
+	answering func(begins bool) // Options.Answering for this group, or nil
+	batching  batchStats
 	anchors   anchorState
-	quiet     quietState
 
-	lastBackup  lastBackupState
-	feedWaiters feedWaiters
+	parts     []part   // see listParts
+	partSpace [30]part // holds parts, so that a turn finds the list in the replica's own memory
+	namedParts
 
-	oversized        oversizedEntries
+	redirects        int                            // the number of calls to nextRedirectTarget
+	removalReported  bool                           // EventRemoved has been emitted
 	reportedRefusals map[raft.ServerID]raft.Refusal // the last refusal of each peer that was emitted as an event
 
 	work     work
@@ -208,13 +167,12 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	if err != nil {
 		return nil, fmt.Errorf("server: group %d: %w", g.ID, err)
 	}
-	r := &replica{shared: s, group: g, node: node, identity: identity}
+	r := &replica{shared: s, group: g, node: node, now: now, namedParts: namedParts{identity: identity}}
 	r.ctx, r.cancelJobs = context.WithCancelCause(context.Background())
 	r.applier = apply.New(r.ctx, apply.Config{
 		Group: g.ID, Machine: g.StateMachine, Log: o.Log, Snapshots: o.Snapshots, Store: s.identity.Store, Waiters: &s.waiters,
 		Commands: &s.commands,
 	})
-	r.upgrade.own = r.ownReport(len(g.Founders) > 0 && !state.Birth.Complete && !g.ManualFinalize)
 	if o.Answering != nil {
 		r.answering = func(begins bool) { o.Answering(g.ID, begins) }
 	}
@@ -223,18 +181,16 @@ func newReplica(s *shared, g GroupOptions, now time.Duration) (*replica, error) 
 	r.bounds.unapplied.Max = int64(o.UnappliedBytesMax)
 	r.tail = tail.Tail{Next: state.Next, Chain: loaded.Chain, SavedEnd: state.Next, Budget: &s.tailBudget}
 	if !state.Birth.IsZero() {
-		r.bootstrap, r.checks.reopenedAt = &state.Birth, now
+		r.bootstrap = &state.Birth
 	}
 	r.term, r.commit = state.Hard.Term, max(state.Commit, state.Snapshot.Index)
 	r.membership = node.Status().Membership
-	if err := r.initChecks(state.Snapshot); err != nil {
+	if err := r.loadParts(&state); err != nil {
 		r.cancelJobs(err)
 		return nil, err
 	}
-	r.loadLastBackup()
-	r.joinBudgets(state.First)
+	r.retention.joinBudgets()
 	r.updateMemberships(true)
-	r.initSnapshots(state)
 	node.Restoring()
 	r.addJob(&restoreJob{
 		applier: r.applier, atStartup: true, jump: r.newJumpWork(state),
@@ -268,7 +224,7 @@ func nodeState(l persistentlog.State) (raft.State, error) {
 // server appears once for each of its candidateAddresses.
 func (r *replica) peerAddresses() []raft.Member {
 	members := r.membership.Members()
-	for _, at := range r.admin.memberships { // a moving server keeps both addresses until the change is committed
+	for _, at := range r.memberships { // a moving server keeps both addresses until the change is committed
 		for _, m := range at.Membership.Members() {
 			if moved, is := r.membership.Find(m.ID, m.Store); is && moved.Address != m.Address && !slices.Contains(members, m) {
 				members = append(members, m)
@@ -292,14 +248,19 @@ func (r *replica) peerAddresses() []raft.Member {
 // Group returns the id of the group.
 func (r *replica) Group() raft.GroupID { return r.group.ID }
 
+// hasState reports whether the state machine is restored, and no snapshot is about to replace its state.
+func (r *replica) hasState() bool { return r.restored && r.restoring.IsZero() }
+
 // Deadline returns the time at which to call Turn again if no input arrives earlier.
 func (r *replica) Deadline() time.Duration {
 	if r.stopErr != nil {
 		return raft.Never
 	}
-	return min(r.node.Deadline(), r.readsDeadline(), r.hangAndAdminDeadline(), r.spaceSnapshotDeadline(), r.snapshotDeadline(), r.reclaimDeadline(),
-		r.upgradeDeadline(), r.admissionDeadline(), r.identityDeadline(), r.checksDeadline(), r.waitersDeadline(), r.commitNoticeDeadline(),
-		r.quietDeadline())
+	at := r.node.Deadline()
+	for _, p := range r.parts {
+		at = min(at, p.deadline())
+	}
+	return at
 }
 
 // Err returns the error that stopped the replica, or nil if the replica is running.

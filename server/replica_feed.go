@@ -12,68 +12,69 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// feedWaiters are the readers that wait for a replica's next entry. They share one channel, so that a turn does the same
+// feedReaders are the readers that wait for a replica's next entry. They share one channel, so that a turn does the same
 // work for any number of them.
-type feedWaiters struct {
+type feedReaders struct {
+	basePart
 	changed chan struct{} // nil while no reader waits
 	next    raft.Index    // the entry that the first of them waits for
 	// expectedUntil is the time until which the readers that were woken count as waiting, because they come back.
 	expectedUntil time.Duration
 }
 
-// wakeFeedReaders runs at the end of each turn.
-func (r *replica) wakeFeedReaders() {
-	w := &r.feedWaiters
-	if w.changed != nil && (r.applier.Applied() >= w.next || r.feedRefusal() != nil || r.waitingRefusal(r.now) != nil) {
-		close(w.changed)
-		w.changed, w.expectedUntil = nil, r.now+commitRequestInterval
+// wake wakes the readers if their entry is executed, or if they must leave. It runs after each turn.
+func (f *feedReaders) wake() {
+	r := f.r
+	if f.changed != nil && (r.applier.Applied() >= f.next || f.refusal() != nil || r.waiting.refusal(r.now) != nil) {
+		close(f.changed)
+		f.changed, f.expectedUntil = nil, r.now+commitRequestInterval
 	}
 }
 
-// hasFeedReaders reports whether the replica must learn of commits at once, and must notice a silent leader.
-func (r *replica) hasFeedReaders() bool {
-	return r.feedWaiters.changed != nil || r.now < r.feedWaiters.expectedUntil
+// hasReaders reports whether the replica must learn of commits at once, and must notice a silent leader.
+func (f *feedReaders) hasReaders() bool {
+	return f.changed != nil || f.r.now < f.expectedUntil
 }
 
-// feedRefusal returns why the replica serves no feed, or nil. A quarantined replica may have dropped other commands
+// refusal returns why the replica serves no feed, or nil. A quarantined replica may have dropped other commands
 // than the majority, because the session table depends on the sizes of results.
-func (r *replica) feedRefusal() error {
+func (f *feedReaders) refusal() error {
+	r := f.r
 	switch {
 	case r.stopErr != nil:
 		return apply.StoppedError(r.stopErr)
-	case !r.restored || !r.restoring.IsZero():
+	case !r.hasState():
 		return fmt.Errorf("%w: this server is restoring the state of group %d", ErrNotReady, r.group.ID)
 	}
 	return r.applier.Refusal()
 }
 
-// viewFeed returns the range of entries that the replica can serve to a reader at the given index.
-func (r *replica) viewFeed(from raft.Index) (apply.FeedView, error) {
-	if err := r.feedRefusal(); err != nil {
+// view returns the range of entries that the replica can serve to a reader at the given index.
+func (f *feedReaders) view(from raft.Index) (apply.FeedView, error) {
+	if err := f.refusal(); err != nil {
 		return apply.FeedView{}, err
 	}
-	view := r.applier.FeedView()
-	if from < view.First || from < r.tail.First() {
-		view.First = max(view.First, r.node.Status().First)
+	view := f.r.applier.FeedView()
+	if from < view.First || from < f.r.tail.First() {
+		view.First = max(view.First, f.r.node.Status().First)
 	}
 	return view, nil
 }
 
-// watchFeed is like viewFeed. If wait is true and from is the next entry, it also returns a channel that is closed when the
+// watch is like viewFeed. If wait is true and from is the next entry, it also returns a channel that is closed when the
 // reader should look again. needsTurn is true if the latest turn did not expect a reader.
-func (r *replica) watchFeed(from raft.Index, wait bool) (view apply.FeedView, changed <-chan struct{}, needsTurn bool, err error) {
-	if view, err = r.viewFeed(from); err != nil || from != view.Next || !wait {
+func (f *feedReaders) watch(from raft.Index, wait bool) (view apply.FeedView, changed <-chan struct{}, needsTurn bool, err error) {
+	if view, err = f.view(from); err != nil || from != view.Next || !wait {
 		return view, nil, false, err
 	}
-	if err := r.waitingRefusal(r.now); err != nil {
+	if err := f.r.waiting.refusal(f.r.now); err != nil {
 		return view, nil, false, err
 	}
-	w := &r.feedWaiters
-	needsTurn = !r.hasFeedReaders()
-	if w.changed == nil {
-		w.changed, w.next = make(chan struct{}), from
+	needsTurn = !f.hasReaders()
+	if f.changed == nil {
+		f.changed, f.next = make(chan struct{}), from
 	}
-	return view, w.changed, needsTurn, nil
+	return view, f.changed, needsTurn, nil
 }
 
 // feedRead is the part of a read that runs outside the turn's lock.
@@ -91,9 +92,10 @@ const feedBlocksMax = 1024
 // errFeedCompacted means that the log was compacted during a read. The next attempt finds out what is left.
 var errFeedCompacted = fmt.Errorf("%w: the log is being compacted", ErrBusy)
 
-// planFeedRead prepares to read executed entries. Those that the tail lacks are durable, so the log has them.
-func (r *replica) planFeedRead(from raft.Index) (*feedRead, error) {
-	view, err := r.viewFeed(from)
+// planRead prepares to read executed entries. Those that the tail lacks are durable, so the log has them.
+func (f *feedReaders) planRead(from raft.Index) (*feedRead, error) {
+	r := f.r
+	view, err := f.view(from)
 	if err != nil {
 		return nil, err
 	}
@@ -139,14 +141,14 @@ func (f *feedRead) run(chain uint64) (batch wire.FeedBatch, err error) {
 // ReadFeed returns the next items from an index, and the index and chain hash at which to continue. It reads the log, and
 // neither waits nor contacts the leader. Only programs that drive a replica directly need it. With a Server, use Feed.
 func (r *replica) ReadFeed(from, chain uint64) (items []feed.Item, next, nextChain uint64, err error) {
-	view, err := r.viewFeed(raft.Index(from))
+	view, err := r.feed.view(raft.Index(from))
 	switch {
 	case err != nil || raft.Index(from) >= view.Next:
 		return nil, from, chain, err
 	case raft.Index(from) < view.First:
 		return nil, from, chain, &feed.GoneError{First: uint64(view.First)}
 	}
-	read, err := r.planFeedRead(raft.Index(from))
+	read, err := r.feed.planRead(raft.Index(from))
 	if err != nil {
 		return nil, from, chain, err
 	}
@@ -157,9 +159,9 @@ func (r *replica) ReadFeed(from, chain uint64) (items []feed.Item, next, nextCha
 	return batch.Items, batch.Next, batch.Chain, nil
 }
 
-// reportFeedProblem emits a failure to read or write the feed's record.
-func (r *replica) reportFeedProblem() {
-	if err := r.applier.TakeFeedProblem(); err != nil {
-		r.emitEvent(Event{Kind: EventProblem, Err: err})
+// turn emits a failure to read or write the feed's record.
+func (f *feedReaders) turn(time.Duration) {
+	if err := f.r.applier.TakeFeedProblem(); err != nil {
+		f.r.emitEvent(Event{Kind: EventProblem, Err: err})
 	}
 }

@@ -61,7 +61,7 @@ func (r *replica) finishStoppedTurn() *work {
 	r.work.Sends = r.work.Sends[:0]
 	for _, j := range r.work.Jobs {
 		if a, ok := j.(*applyJob); ok {
-			r.addUnappliedBytes(-a.bytes) // finishApply never sees this job
+			r.addUnappliedBytes(-a.bytes) // execution.finishJob never sees this job
 		}
 		j.Drop(why)
 	}
@@ -76,37 +76,12 @@ func (r *replica) finishStoppedTurn() *work {
 	}
 	r.stopReported = true
 	r.cancelJobs(why)
-	r.clearOversized()
-	r.clearHang()
-	r.clearConflicts()
-	r.leaveLinks()
 	r.work.Fenced = r.stopErr
 	r.emitEvent(Event{Kind: EventFenced, Err: r.stopErr})
-	r.waiters = append(r.waiters, r.newWaiters...)
-	r.newWaiters = nil
-	for _, w := range r.waiters[r.waitersHead:] {
-		r.answer(w.Done, nil, apply.UnknownError(why))
+	for _, p := range r.parts {
+		p.stop(why)
 	}
-	r.waiters, r.waitersHead = nil, 0
-	for _, list := range [][]readBatch{r.unconfirmedReads, r.confirmedReads} {
-		for i := range list {
-			r.failReadBatch(&list[i], why)
-		}
-	}
-	r.unconfirmedReads, r.confirmedReads, r.heldSends = nil, nil, nil
-	r.closeWaiters(why)
-	r.answerSnapshots(why)
-	r.failAdminRequests(why)
-	r.failCheckRequests(why)
-	r.failUpgradeRequests(why)
-	r.failParked(why)
-	r.failAdmission(why)
-	if r.fetch != nil {
-		r.fetch.Cancel()
-	}
-	r.addUncommittedBytes(-r.uncommittedBytes)
 	r.tail.Reset(r.tail.Next, r.tail.Chain)
-	r.leaveBudgets()
 	return &r.work
 }
 

@@ -46,7 +46,7 @@ func makeBlock(first raft.Index, count uint32, term raft.Term, chain uint64) raf
 
 // startSave makes the replica start a save of blocks, and returns the job without running it.
 func (r *replica) startSave(t *testing.T, seq raft.SaveSeq, blocks ...raft.Block) *saveJob {
-	r.startSaveJob(&raft.Actions{Save: raft.Save{Seq: seq, Blocks: blocks}})
+	r.saves.startJob(&raft.Actions{Save: raft.Save{Seq: seq, Blocks: blocks}})
 	require.NoError(t, r.Err())
 	return r.work.Jobs[len(r.work.Jobs)-1].(*saveJob)
 }
@@ -58,15 +58,15 @@ func TestReplacedEntriesDoNotCountAsSaved(t *testing.T) {
 		one := r.startSave(t, 1, old)
 		require.EqualValues(t, 1, r.tail.SavedEnd, "it is on its way")
 		if when == "before the cut" {
-			r.finishSave(time.Hour, one)
+			r.saves.finishJob(time.Hour, one)
 			require.EqualValues(t, 10, r.tail.SavedEnd)
 		}
 		two := r.startSave(t, 2, makeBlock(5, 3, 2, old.Clip(1, 5).ChainAfter()))
 		if when == "after the cut" {
-			r.finishSave(time.Hour, one)
+			r.saves.finishJob(time.Hour, one)
 		}
 		require.EqualValues(t, 5, r.tail.SavedEnd, "what is on disk from 5 on is not this log: %s", when)
-		r.finishSave(time.Hour, two)
+		r.saves.finishJob(time.Hour, two)
 		require.EqualValues(t, 8, r.tail.SavedEnd)
 	}
 }
@@ -76,20 +76,20 @@ func TestReadIsDispatchedOnlyAfterItsEntries(t *testing.T) {
 	r.work.reset()
 	answered := 0
 	done := callbackCompletion(func() { answered++ })
-	r.confirmedReads = []readBatch{{index: 5, queries: []query{{barrierOnly: true, done: done}}}}
+	r.reads.confirmed = []readBatch{{index: 5, queries: []query{{barrierOnly: true, done: done}}}}
 	r.nextToApply, r.applied = 5, 4
-	r.dispatchReads()
-	require.Len(t, r.confirmedReads, 1)
+	r.reads.dispatch()
+	require.Len(t, r.reads.confirmed, 1)
 	require.Empty(t, r.work.Jobs)
 	require.Zero(t, answered)
 	r.nextToApply = 6 // the entry is dispatched but not yet executed
-	r.dispatchReads()
-	require.Empty(t, r.confirmedReads)
+	r.reads.dispatch()
+	require.Empty(t, r.reads.confirmed)
 	require.Zero(t, answered)
 	require.Len(t, r.work.Jobs, 1, "the read is queued behind the entry")
-	r.confirmedReads = []readBatch{{index: 5, queries: []query{{barrierOnly: true, done: done}}}}
+	r.reads.confirmed = []readBatch{{index: 5, queries: []query{{barrierOnly: true, done: done}}}}
 	r.applied = 5
-	r.dispatchReads()
+	r.reads.dispatch()
 	require.Equal(t, 1, answered)
 }
 
@@ -180,9 +180,9 @@ func TestNoCompactionRunsBeforeTheInitialRestore(t *testing.T) {
 		}
 		return count
 	}
-	r.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 24})
+	r.snapshots.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 24})
 	require.Zero(t, compacts())
 	r.restored = true
-	r.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 26})
+	r.snapshots.finishSnapshot(time.Hour, raft.SnapshotMeta{Group: 1, Index: 26})
 	require.Equal(t, 1, compacts())
 }

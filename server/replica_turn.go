@@ -14,8 +14,8 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.work.reset()
 	}
 	r.started, r.now, r.anchors.wall = true, now, in.wall
-	r.beginQuietTurn(now, in)
-	r.reportApplyProgress(now)
+	r.quiet.beginTurn(now, in)
+	r.execution.reportProgress(now)
 	for i := range in.Messages {
 		r.stepMessage(now, &in.Messages[i])
 	}
@@ -27,61 +27,55 @@ func (r *replica) Turn(now time.Duration, in *inputs) *work {
 		r.refuseInputs(in)
 		return r.finishStoppedTurn()
 	}
-	r.applyCommitNotice(now)
-	r.updateIdentity(now)
-	r.updateRollback(now)
-	r.updateSpace(now, in.space)
-	r.offerWrittenSnapshot(now)
-	r.reportPeerUpdates(now, in)
-	r.pace(now, in)
-	if now >= r.node.Deadline() {
-		r.node.Tick(now)
-	}
-	r.runStepDowns(now)
-	r.retryDeferredTransfers(now)
-	r.planUpgrade(now)
-	r.takeProposals(now, in)
-	r.appendDueRules(now)
-	r.reclaimLog(now)
-	in.queriesHandled = true
-	r.handleReads(now, in.queries)
-	r.startAdminRequests(now, in)
-	r.queueSnapshotCalls(in)
-	r.node.CacheFrom(r.cacheStart())
+	r.feedNode(now, in)
 	actions := r.node.Actions()
-	r.recordAbortDetail(actions.GaveUp)
+	r.changes.recordAbortDetail(actions.GaveUp)
 	r.performActions(actions)
 	r.takeActionBuffer()
+	if r.stopErr != nil {
+		return r.finishStoppedTurn()
+	}
+	for _, p := range r.parts {
+		p.turn(now)
+	}
 	if r.stopErr != nil {
 		return r.finishStoppedTurn()
 	}
 	return r.finishTurn(now, in)
 }
 
-// finishTurn does the work that follows the Node's actions.
+// feedNode passes the timers and requests of a turn to the Node, so that one set of actions covers all of them.
+func (r *replica) feedNode(now time.Duration, in *inputs) {
+	r.commitNotices.passLatest(now)
+	r.identity.runTimers(now)
+	r.fetcher.retryPostponed(now)
+	r.rollbacks.reportFinished()
+	r.space.update(now, in.space)
+	r.snapshots.offerWritten(now)
+	r.reportPeerUpdates(now, in)
+	r.quiet.pace(now, in)
+	if now >= r.node.Deadline() {
+		r.node.Tick(now)
+	}
+	r.transfers.runStepDowns(now)
+	r.transfers.retryDeferred(now)
+	r.upgrades.plan(now)
+	r.admission.takeProposals(now, in)
+	r.upgrades.appendDueRules(now)
+	r.retention.reclaim(now)
+	in.queriesHandled = true
+	r.reads.handle(now, in.queries)
+	r.startAdminRequests(now, in)
+	r.snapshots.queueCalls(in)
+	r.node.CacheFrom(r.oversized.cacheStart())
+}
+
+// finishTurn trims the tail, lets the replica go quiet or wake, and completes the turn's work.
 func (r *replica) finishTurn(now time.Duration, in *inputs) *work {
-	r.reportHang(now)
-	r.finishShutdownTransfers()
-	r.updateChecks(now)
-	r.dispatchCommitted()
-	r.reportApplyProgress(now)
-	r.expireReads(now)
-	r.updateWaiters(now)
-	r.exchangeCommitNotices(now)
-	r.reportReadOnly()
-	r.sendLastBackup(now)
-	r.clearOversized()
-	r.startSnapshot(now)
-	r.reportLogSize()
 	r.tail.Evict()
 	r.tail.DropUnneeded(min(r.nextToApply, r.node.KeepFrom(now, r.group.ElectionTimeoutMax)))
-	if r.stopErr != nil {
-		return r.finishStoppedTurn()
-	}
-	r.updateRecords(now)
-	r.reportFeedProblem()
-	r.endQuietTurn(now, in)
-	r.stampSends()
+	r.quiet.endTurn(now, in)
+	r.identity.stampSends()
 	r.work.Deadline = r.Deadline()
 	if r.needsImmediateTurn() {
 		r.work.Deadline = now
@@ -106,20 +100,24 @@ func (r *replica) reportPeerUpdates(now time.Duration, in *inputs) {
 
 // needsImmediateTurn reports whether parked proposals or step-downs are waiting only for the next turn.
 func (r *replica) needsImmediateTurn() bool {
-	return r.resumeParked && len(r.parked) > 0 || len(r.admin.stepDowns) > 0
+	return r.proposals.resumeParked && len(r.proposals.parked) > 0 || len(r.transfers.stepDowns) > 0
 }
 
 // stepMessage passes a message to the Node. The Node never sees the contents of entries, so stepMessage first decodes
 // membership entries and checks the chain hashes of the received blocks against the tail.
 func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
-	if r.stopErr != nil || !r.admitMessage(now, m) {
+	if r.stopErr != nil || !r.identity.admitMessage(now, m) {
 		return
 	}
 	if m.Type == raft.MessageNotice {
 		r.handleNotice(m)
 		return
 	}
-	if !r.exchangeReports(now, m) || r.noteMessageForChecks(now, m) {
+	if !r.upgrades.exchangeReports(now, m) {
+		return
+	}
+	r.quarantine.noteMessage(now, m)
+	if r.replacement.noteMessage(now, m) {
 		return
 	}
 	if m.Type == raft.MessageAppendRequest && len(m.Blocks) > 0 {
@@ -128,11 +126,11 @@ func (r *replica) stepMessage(now time.Duration, m *raft.Message) {
 			return
 		}
 	}
-	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse && !r.snapshotsOnDemand() || m.PrevIndex >= r.snapshot.newestIndex) {
-		r.requestSnapshotForFollower(now)
+	if m.WantSnapshot && (m.Type != raft.MessageAppendResponse && !r.snapshots.onDemand() || m.PrevIndex >= r.snapshots.newestIndex) {
+		r.snapshots.requestForFollower(now)
 	}
 	if m.Type == raft.MessageHeartbeatRequest {
-		r.noteHeartbeat(now, m)
+		r.waiting.noteHeartbeat(now, m)
 	}
 	r.node.Step(now, m)
 }

@@ -31,21 +31,21 @@ func (v *replicaView) load(s *shared, g GroupOptions, now time.Duration) error {
 	r, err := newReplica(s, g, now)
 	if err == nil {
 		*v = replicaView{
-			core: r, coreNode: r.node, options: &r.group, applier: r.applier, bounds: &r.bounds, readCounts: &r.readCounts, ctx: r.ctx,
+			core: r, coreNode: r.node, options: &r.group, applier: r.applier, bounds: &r.bounds, readCounts: &r.reads.counts, ctx: r.ctx,
 		}
 	}
 	return err
 }
 
 // discard gives up a replica that has had no turn.
-func (v *replicaView) discard() { v.core.leaveBudgets() }
+func (v *replicaView) discard() { v.core.retention.leaveBudgets() }
 
 // turnSummary tells a group how to treat the inputs that arrive before the next turn.
 type turnSummary struct {
 	follower       bool // the replica is not the leader
 	quiet          bool
 	holdsProposals bool // see replica.Holds
-	holdsReads     bool // see awaitsReadQuorum
+	holdsReads     bool // see pendingReads.awaitsQuorum
 	refusals       readRefusals
 	lazyKinds      uint32     // see lazyInputs
 	settled        raft.Index // likewise
@@ -62,11 +62,11 @@ func (v *replicaView) turn(now time.Duration, in *inputs) (*work, turnSummary) {
 	if r.borrowed != nil {
 		in.returnMessages()
 	}
-	r.wakeFeedReaders()
+	r.feed.wake()
 	kinds, settled := r.inputsThatMayWait(w.Deadline)
 	return w, turnSummary{
 		follower: r.role != raft.RoleLeader, quiet: r.quiet.bonded, holdsProposals: r.Holds(),
-		holdsReads: r.awaitsReadQuorum(), refusals: r.lag.readRefusals, lazyKinds: kinds, settled: settled,
+		holdsReads: r.reads.awaitsQuorum(), refusals: r.lag.readRefusals, lazyKinds: kinds, settled: settled,
 	}
 }
 
@@ -90,7 +90,7 @@ func (v *replicaView) logState() logState {
 	r := v.core
 	return logState{
 		first: r.node.Status().First, savedCommit: r.SavedCommit(), lastCommitted: max(r.commit, r.applier.Applied()),
-		appendedBytes: r.snapshot.logSizes.totalBytes, lacksSpace: r.space.Low || r.space.Full,
+		appendedBytes: r.retention.sizes.totalBytes, lacksSpace: r.space.Low || r.space.Full,
 	}
 }
 
@@ -127,25 +127,25 @@ func (v *replicaView) checkAbsent(at wire.Position) error {
 func (v *replicaView) holdLog() *logHold {
 	v.turnMu.Lock()
 	defer v.turnMu.Unlock()
-	return v.core.holdLog()
+	return v.core.retention.holdLog()
 }
 
 func (v *replicaView) needsSnapshotQueue() bool {
 	v.turnMu.Lock()
 	defer v.turnMu.Unlock()
-	return v.core.needsSnapshotQueue()
+	return v.core.snapshots.needsQueue()
 }
 
 func (v *replicaView) watchFeed(from raft.Index, wait bool) (_ apply.FeedView, changed <-chan struct{}, needsTurn bool, _ error) {
 	v.turnMu.Lock()
 	defer v.turnMu.Unlock()
-	return v.core.watchFeed(from, wait)
+	return v.core.feed.watch(from, wait)
 }
 
 func (v *replicaView) planFeedRead(from raft.Index) (*feedRead, error) {
 	v.turnMu.Lock()
 	defer v.turnMu.Unlock()
-	return v.core.planFeedRead(from)
+	return v.core.feed.planRead(from)
 }
 
 // chainBefore returns the chain hash after the entry before index, or 0 if the tail does not have it.
@@ -174,7 +174,7 @@ func (v *replicaView) limits() raft.GroupLimits {
 
 func (v *replicaView) tailBytes() int64 { return v.core.tail.PublishedBytes.Load() }
 
-func (v *replicaView) snapshotsOnDemand() bool { return v.core.snapshotsOnDemand() }
+func (v *replicaView) snapshotsOnDemand() bool { return v.core.snapshots.onDemand() }
 
 func (v *replicaView) checkServable(index raft.Index) error { return v.core.CheckServable(index) }
 
@@ -189,15 +189,15 @@ func (v *replicaView) storeLastBackup(m backupMark) error {
 // addSnapshotPins changes the number of backups that need the newest snapshot. It reports whether that number matters,
 // because the replica may remove its last snapshot.
 func (v *replicaView) addSnapshotPins(n int32) bool {
-	if v.core.snapshot.demand.syncs {
-		v.core.snapshot.demand.pins.Add(n)
+	if v.core.snapshots.demand.syncs {
+		v.core.snapshots.demand.pins.Add(n)
 	}
-	return v.core.snapshot.demand.syncs
+	return v.core.snapshots.demand.syncs
 }
 
 // markUnreadable records the last entry that the log cannot read, and reports whether that has changed.
 func (v *replicaView) markUnreadable(last raft.Index) bool {
-	return v.core.reclaim.unreadable.Swap(uint64(last)) != uint64(last)
+	return v.core.retention.unreadable.Swap(uint64(last)) != uint64(last)
 }
 
 // prefetch asks the processor to load the replica and its Node.

@@ -78,15 +78,35 @@ func (l *logSizeIndex) dropThrough(through raft.Index) {
 
 // compactionLimit returns the last entry that may be deleted after the snapshot at index. If disk space is low, only
 // the entries that reachable followers need are retained. If the disk is full, none are.
-func (r *replica) compactionLimit(now, alive time.Duration, index raft.Index) raft.Index {
-	through := max(r.snapshot.logSizes.compactionIndex(index, r.group.SnapshotKeepBytes), min(index, r.reclaimLimit(now)))
+func (l *logRetention) compactionLimit(now, alive time.Duration, index raft.Index) raft.Index {
+	r := l.r
+	through := max(l.sizes.compactionIndex(index, r.group.SnapshotKeepBytes), min(index, l.reclaimLimit(now)))
 	switch {
 	case r.space.Full:
 		return index
 	case r.space.Low:
 		return max(through, r.node.KeepFrom(now, alive)-1)
-	case r.isLogHeld():
+	case l.isLogHeld():
 		return 0
 	}
 	return through
+}
+
+func (l *logRetention) load(stored *raft.State) error {
+	l.compacted, l.sizes.unmeasuredFrom, l.sizes.unmeasuredTo = stored.First-1, stored.First, stored.Next
+	return nil
+}
+
+// noteBlock adds an appended block to the size of the log.
+func (l *logRetention) noteBlock(b raft.Block) { l.sizes.recordBlock(b, l.markDistance()) }
+
+// noteFallback records the snapshot that a newer one has just followed, and lets reclaim continue at once.
+func (l *logRetention) noteFallback(index raft.Index) { l.fallback, l.retryAt = index, 0 }
+
+// addCompactJob gives a job the group's storage, and starts it.
+func (l *logRetention) addCompactJob(j *compactJob) {
+	r := l.r
+	j.ctx, j.log, j.snapshots, j.group = r.ctx, r.shared.options.Log, r.shared.options.Snapshots, r.group.ID
+	l.compactingThrough, l.compactions = max(l.compactingThrough, j.compactLimit), l.compactions+1
+	r.addJob(j)
 }

@@ -10,24 +10,32 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// rollbackState is the event loop's view of rollbacks.
-type rollbackState struct {
+// rollbacks is the event loop's view of rollbacks.
+type rollbacks struct {
+	basePart
 	lastAppended  raft.Index // the latest rollback entry in the log
 	lastReported  raft.Index // the latest entry for which EventRollback was emitted
 	runningTrials int        // the number of trial restores and replays in the apply queue
-	deferredFetch *fetchJob  // a finished fetch that is installed once the log is unpinned
+}
+
+// noteBlock records an appended block if it is a step of a rollback.
+func (b *rollbacks) noteBlock(block raft.Block) {
+	if block.Kind() == raft.KindRollback {
+		b.lastAppended = block.First()
+	}
 }
 
 func (r *replica) isUploading() bool { return r.applier.OpenUpload() != 0 }
 
-// admitRollbackStep reports whether the next proposal, a rollback step, must be appended to the log. Otherwise it
+// admitStep reports whether the next proposal, a rollback step, must be appended to the log. Otherwise it
 // consumes the proposal, and either completes it or starts a job that does.
-func (r *replica) admitRollbackStep(in *inputs) bool {
+func (b *rollbacks) admitStep(in *inputs) bool {
+	r := b.r
 	p := &in.proposals[in.proposalsHandled]
 	request, err := decodeRollbackStep(p.Command)
 	s := request.Step
 	if err == nil {
-		err = r.checkRollbackStep(s, request.State)
+		err = b.checkStep(s, request.State)
 	}
 	switch {
 	case err != nil, s.Op == wire.RollbackCheck:
@@ -37,11 +45,11 @@ func (r *replica) admitRollbackStep(in *inputs) bool {
 		return true
 	default:
 		if borrowsMachine(s.Op) {
-			r.rollback.runningTrials++
+			b.runningTrials++
 		}
 		space := r.shared.space
-		request.Snapshot, request.Limit = r.snapshot.newestIndex, func(w io.Writer) io.Writer { return spaceLimitedWriter{w, space} }
-		if r.snapshot.demand.pointer.IsSyncPoint() {
+		request.Snapshot, request.Limit = r.snapshots.newestIndex, func(w io.Writer) io.Writer { return spaceLimitedWriter{w, space} }
+		if r.snapshots.pointer.IsSyncPoint() {
 			request.Snapshot = 0 // a file at that index is about to be removed
 		}
 		r.addJob(&rollbackJob{applier: r.applier, request: request, done: p.done})
@@ -75,15 +83,16 @@ func decodeRollbackStep(body []byte) (r apply.RollbackRequest, err error) {
 	return r, nil
 }
 
-// checkRollbackStep returns why this server refuses a step now.
-func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) error {
+// checkStep returns why this server refuses a step now.
+func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
+	r := b.r
 	switch open := r.applier.OpenUpload(); {
 	case r.group.ID == wire.CatalogGroup && r.shared.hasCatalog.Load():
 		return fmt.Errorf("%w: the catalog of shards cannot be rolled back, because it would give out group ids again", ErrRollback)
 	case borrowsMachine(s.Op):
 		// A trial restore returns to the current state through the newest snapshot and the saved log, so both must be
 		// ready.
-		if !r.restored || !r.restoring.IsZero() || r.snapshot.running || r.checks.saving || r.nextToApply > r.tail.SavedEnd {
+		if !r.hasState() || r.snapshots.running || r.snapshots.savingState || r.nextToApply > r.tail.SavedEnd {
 			return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
 		}
 		return nil
@@ -92,19 +101,19 @@ func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) e
 	case r.role != raft.RoleLeader:
 		return r.notLeaderError()
 	case len(s.Data) > 0 && r.node.ReadOnly():
-		return r.diskFullError()
+		return r.space.diskFullError()
 	case s.Op != wire.RollbackBegin && s.Op != wire.RollbackCheck:
 		return nil
 	case s.Op == wire.RollbackCheck && open > s.Upload:
 		return apply.UploadOpenError(open)
 	}
-	if !r.isCaughtUpLeader() {
+	if !r.upgrades.isCaughtUpLeader() {
 		return fmt.Errorf("%w: the leader has not executed its log yet", ErrBusy)
 	}
-	if err := r.checkNoMemberNeedsSnapshot(); err != nil {
+	if err := b.checkNoMemberNeedsSnapshot(); err != nil {
 		return err
 	}
-	if err := r.checkBackupFits(state); err != nil {
+	if err := b.checkBackupFits(state); err != nil {
 		return fmt.Errorf("%w: %w", ErrRollback, err)
 	}
 	// If the upload filled the disk, commands would be refused until two more snapshots had removed its parts from the
@@ -122,14 +131,14 @@ func (r *replica) checkRollbackStep(s wire.Rollback, state wire.RollbackState) e
 }
 
 // checkBackupFits returns an error if the backup belongs to another application or is ahead of the group.
-func (r *replica) checkBackupFits(state wire.RollbackState) error {
-	if p := r.identity.program; state.Application != "" && !p.Accepts(state.Application) {
+func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
+	if p := b.r.identity.program; state.Application != "" && !p.Accepts(state.Application) {
 		return fmt.Errorf("the backup was made by application %q, but the cluster runs %q: use another backup", state.Application, p.Name)
 	}
-	if err := r.checkBackupVersion(state); err != nil {
+	if err := b.checkBackupVersion(state); err != nil {
 		return err
 	}
-	now, advice := r.node.Status(), "make a new cluster from the backup with `oarlock init --from-backup`"
+	now, advice := b.r.node.Status(), "make a new cluster from the backup with `oarlock init --from-backup`"
 	switch {
 	case state.Index >= uint64(now.Next) || state.Term > uint64(now.Term):
 	case state.Time > now.ClusterTime:
@@ -143,12 +152,12 @@ func (r *replica) checkBackupFits(state wire.RollbackState) error {
 
 // checkBackupVersion returns an error if the group or one of its members cannot migrate the backup's state. The trial
 // restore checks the same for one member, but after the upload.
-func (r *replica) checkBackupVersion(state wire.RollbackState) error {
+func (b *rollbacks) checkBackupVersion(state wire.RollbackState) error {
 	backup := wire.Rules{Finalized: state.Version != 0, Version: max(state.Version, 1)}
-	if err := apply.CheckBackupRules(backup, r.newestRules()); err != nil {
+	if err := apply.CheckBackupRules(backup, b.r.upgrades.newestRules()); err != nil {
 		return err
 	}
-	programs, _ := r.memberPrograms()
+	programs, _ := b.r.upgrades.memberPrograms()
 	for _, p := range programs {
 		if p.report != nil && !p.report.implements(backup.Version) {
 			return fmt.Errorf("the backup has version %d of the application, but the program on server %d implements %s: "+
@@ -158,18 +167,12 @@ func (r *replica) checkBackupVersion(state wire.RollbackState) error {
 	return nil
 }
 
-// updateRollback installs a snapshot that a rollback had deferred, and reports a finished rollback.
-func (r *replica) updateRollback(now time.Duration) {
-	s := &r.rollback
-	if j := s.deferredFetch; j != nil {
-		s.deferredFetch = nil
-		r.finishFetch(now, j)
-	}
-	if at := r.applier.LastRollback(); at > s.lastReported {
-		// Without a new snapshot, a restart would first restore the old state and then repeat the rollback.
-		s.lastReported, r.snapshot.wanted = at, true
-		r.snapshot.demand.keepUntil = 0 // the trial's snapshot has served its purpose
-		r.emitEvent(Event{Kind: EventRollback, Index: at})
+// reportFinished emits an event for a rollback that was executed since the last turn.
+func (b *rollbacks) reportFinished() {
+	if at := b.r.applier.LastRollback(); at > b.lastReported {
+		b.lastReported = at
+		b.r.snapshots.noteRollback()
+		b.r.emitEvent(Event{Kind: EventRollback, Index: at})
 	}
 }
 
@@ -196,38 +199,38 @@ func (j *rollbackJob) Drop(why error) {
 	apply.FailCall(j.done, apply.StoppedError(why))
 }
 
-func (j *rollbackJob) finish(r *replica, _ time.Duration) { r.finishRollback(j) }
+func (j *rollbackJob) finish(r *replica, _ time.Duration) { r.rollbacks.finishJob(j) }
 
-func (r *replica) finishRollback(j *rollbackJob) {
+func (b *rollbacks) finishJob(j *rollbackJob) {
 	if borrowsMachine(j.request.Step.Op) {
-		r.rollback.runningTrials--
+		b.runningTrials--
 	}
 	if j.err != nil {
-		r.failRead(j.err)
+		b.r.failRead(j.err)
 	}
 }
 
 // startEmptyStateJob stores the empty state that a replica has captured at its first start, unless state is nil. Like a
 // snapshot, it is written while commands are executed.
-func (r *replica) startEmptyStateJob(state *apply.EmptyState) {
+func (s *snapshotter) startEmptyStateJob(state *apply.EmptyState) {
 	if state == nil {
 		return
 	}
-	r.snapshot.running = true // a state machine never has two open snapshots
-	r.addJob(&funcJob{
+	s.running = true // a state machine never has two open snapshots
+	s.r.addJob(&funcJob{
 		what: "store the empty state", lane: queueSnapshot, smallWrite: true, abandon: state.Close,
 		run: func() error { state.Store(); return nil },
 		then: func(_ time.Duration, j *funcJob) {
-			r.snapshot.running = false
-			r.fail(j.failure)
-			r.logEmptyStateFailure()
+			s.running = false
+			s.r.fail(j.failure)
+			s.logEmptyStateFailure()
 		},
 	})
 }
 
-func (r *replica) logEmptyStateFailure() {
-	if err := r.applier.TakeEmptyStateFailure(); err != nil {
-		r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("this server cannot execute a backup that begins at the empty state, "+
+func (s *snapshotter) logEmptyStateFailure() {
+	if err := s.r.applier.TakeEmptyStateFailure(); err != nil {
+		s.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("this server cannot execute a backup that begins at the empty state, "+
 			"because the state machine has failed to take a snapshot of that state: %w", err)})
 	}
 }

@@ -35,15 +35,15 @@ type snapshotStagger struct {
 	until     time.Duration // the end of the last delay
 }
 
-// postponeSnapshot reports whether a routine snapshot that is due must wait until the voters before this one have
+// postpone reports whether a routine snapshot that is due must wait until the voters before this one have
 // finished theirs. nextSnapshotTime then returns the end of the wait.
-func (r *replica) postponeSnapshot(now time.Duration) bool {
-	s := &r.snapshot.stagger
-	place := slices.IndexFunc(r.membership.Voters, func(m raft.Member) bool { return m.ID == r.shared.identity.Server }) % staggerPlaces
-	delay := time.Duration(place)*(s.writeTime+s.writeTime/2) - s.shift // verifying the older snapshot takes the added half
-	if s.writeTime < staggeredTimeMin || delay < s.writeTime/2 || r.snapshot.logBytes >= r.group.logBytesPerSnapshot() {
+func (s *snapshotter) postpone(now time.Duration) bool {
+	stagger := &s.stagger
+	place := slices.IndexFunc(s.r.membership.Voters, func(m raft.Member) bool { return m.ID == s.r.shared.identity.Server }) % staggerPlaces
+	delay := time.Duration(place)*(stagger.writeTime+stagger.writeTime/2) - stagger.shift // verifying the older snapshot takes the added half
+	if stagger.writeTime < staggeredTimeMin || delay < stagger.writeTime/2 || s.logBytes >= s.r.group.logBytesPerSnapshot() {
 		return false
 	}
-	s.shift, s.until = s.shift+delay, now+delay
+	stagger.shift, stagger.until = stagger.shift+delay, now+delay
 	return true
 }

@@ -7,12 +7,12 @@ import (
 )
 
 // sendOrHold sends a message, or holds it until the state that it reports is durable.
-func (r *replica) sendOrHold(s *raft.Send) {
-	if s.Wait > r.saves.done {
-		r.holdUntilSaved(s)
+func (q *saveQueue) sendOrHold(s *raft.Send) {
+	if s.Wait > q.done {
+		q.holdUntilSaved(s)
 		return
 	}
-	r.send(&s.Message)
+	q.r.send(&s.Message)
 }
 
 // send adds a message to the turn's work. An append request gets its entries from the tail. If they have left the tail
@@ -54,16 +54,16 @@ const heldSendsMax = 64
 
 // holdUntilSaved holds a message until its save is durable. Saves finish in order, so heldSends is sorted by save, and
 // then by arrival. A new message usually waits for the newest save, so it is compared with only a few others.
-func (r *replica) holdUntilSaved(s *raft.Send) {
-	r.heldSends = append(r.heldSends, *s)
-	at := len(r.heldSends) - 1
-	for ; at > 0 && r.heldSends[at-1].Wait > s.Wait; at-- {
-		r.heldSends[at] = r.heldSends[at-1]
+func (q *saveQueue) holdUntilSaved(s *raft.Send) {
+	q.heldSends = append(q.heldSends, *s)
+	at := len(q.heldSends) - 1
+	for ; at > 0 && q.heldSends[at-1].Wait > s.Wait; at-- {
+		q.heldSends[at] = q.heldSends[at-1]
 	}
-	r.heldSends[at] = *s
-	for k := at - 1; k >= 0 && r.heldSends[k].Wait == s.Wait; k-- {
-		if mergeIfSuperseded(&r.heldSends[at].Message, &r.heldSends[k].Message) {
-			r.heldSends = slices.Delete(r.heldSends, k, k+1)
+	q.heldSends[at] = *s
+	for k := at - 1; k >= 0 && q.heldSends[k].Wait == s.Wait; k-- {
+		if mergeIfSuperseded(&q.heldSends[at].Message, &q.heldSends[k].Message) {
+			q.heldSends = slices.Delete(q.heldSends, k, k+1)
 			return
 		}
 	}
@@ -108,23 +108,23 @@ func mergeIfSuperseded(m, older *raft.Message) bool {
 
 // releaseHeldSends sends the messages whose saves are now durable. It drops append and heartbeat responses from earlier
 // terms. Both acknowledge entries, and the same call to Save may have replaced those entries with a newer leader's.
-func (r *replica) releaseHeldSends() {
+func (q *saveQueue) releaseHeldSends() {
 	k := 0
-	for ; k < len(r.heldSends) && r.heldSends[k].Wait <= r.saves.done; k++ {
-		m := &r.heldSends[k].Message
-		if claims := m.Type == raft.MessageAppendResponse || m.Type == raft.MessageHeartbeatResponse; !claims || m.Term >= r.term {
-			r.send(m)
+	for ; k < len(q.heldSends) && q.heldSends[k].Wait <= q.done; k++ {
+		m := &q.heldSends[k].Message
+		if claims := m.Type == raft.MessageAppendResponse || m.Type == raft.MessageHeartbeatResponse; !claims || m.Term >= q.r.term {
+			q.r.send(m)
 		}
 	}
 	if k > 0 {
-		r.heldSends = slices.Delete(r.heldSends, 0, k)
+		q.heldSends = slices.Delete(q.heldSends, 0, k)
 	}
 }
 
 // trimHeldSends runs at the end of a term. It drops all held messages if there are more than heldSendsMax.
-func (r *replica) trimHeldSends() {
-	if len(r.heldSends) > heldSendsMax {
-		clear(r.heldSends)
-		r.heldSends = r.heldSends[:0]
+func (q *saveQueue) trimHeldSends() {
+	if len(q.heldSends) > heldSendsMax {
+		clear(q.heldSends)
+		q.heldSends = q.heldSends[:0]
 	}
 }

@@ -11,7 +11,7 @@ import (
 // sendAfterSave passes messages to the replica that must wait for a save.
 func (r *replica) sendAfterSave(wait raft.SaveSeq, messages ...raft.Message) {
 	for _, m := range messages {
-		r.sendOrHold(&raft.Send{Message: m, Wait: wait})
+		r.saves.sendOrHold(&raft.Send{Message: m, Wait: wait})
 	}
 }
 
@@ -19,7 +19,7 @@ func (r *replica) sendAfterSave(wait raft.SaveSeq, messages ...raft.Message) {
 func (r *replica) finishSaves(seq raft.SaveSeq) []raft.Message {
 	r.work.Sends = nil
 	r.saves.done = seq
-	r.releaseHeldSends()
+	r.saves.releaseHeldSends()
 	return r.work.Sends
 }
 
@@ -114,7 +114,7 @@ func TestHeldResponseReplacesTheOlderOne(t *testing.T) {
 			r.sendAfterSave(7, c.in...)
 			require.Empty(t, r.finishSaves(6), "the save is not done")
 			require.Equal(t, c.out, r.finishSaves(7))
-			require.Empty(t, r.heldSends)
+			require.Empty(t, r.saves.heldSends)
 		})
 	}
 }
@@ -137,14 +137,14 @@ func TestHeldMessageIsReleasedByItsOwnSave(t *testing.T) {
 	r.sendAfterSave(2, beat(2))
 	r.sendAfterSave(0, beat(3))
 	require.Equal(t, []raft.Message{beat(3)}, r.work.Sends)
-	require.Len(t, r.heldSends, 4)
+	require.Len(t, r.saves.heldSends, 4)
 	require.Empty(t, r.finishSaves(1))
 	require.Equal(t, []raft.Message{beat(2)}, r.finishSaves(2))
 	require.Equal(t, []raft.Message{ack(11), ack(20)}, r.finishSaves(5))
-	require.Len(t, r.heldSends, 1)
+	require.Len(t, r.saves.heldSends, 1)
 	r.term = 6
 	require.Empty(t, r.finishSaves(6), "the entries may have been cut")
-	require.Empty(t, r.heldSends)
+	require.Empty(t, r.saves.heldSends)
 }
 
 // The number of held messages must grow neither with time nor with terms.
@@ -165,7 +165,7 @@ func TestHeldMessagesStayBoundedWhileTheDiskHangs(t *testing.T) {
 				)
 			}
 		}
-		longest = max(longest, len(r.heldSends))
+		longest = max(longest, len(r.saves.heldSends))
 	}
 	require.LessOrEqual(t, longest, heldSendsMax+10)
 	require.GreaterOrEqual(t, len(r.finishSaves(200)), 10, "what is of the present term leaves")
@@ -175,10 +175,10 @@ func TestHeldMessagesStayBoundedWhileTheDiskHangs(t *testing.T) {
 func BenchmarkHold(b *testing.B) {
 	r := &replica{term: 5}
 	for seq := raft.SaveSeq(1); b.Loop(); seq++ {
-		r.sendOrHold(&raft.Send{Message: raft.Message{Type: raft.MessageAppendResponse, Term: 5, To: 2, Match: raft.Index(seq)}, Wait: seq})
+		r.saves.sendOrHold(&raft.Send{Message: raft.Message{Type: raft.MessageAppendResponse, Term: 5, To: 2, Match: raft.Index(seq)}, Wait: seq})
 		if seq%256 == 0 {
 			r.saves.done = seq
-			r.releaseHeldSends()
+			r.saves.releaseHeldSends()
 			r.work.Sends = r.work.Sends[:0]
 		}
 	}

@@ -12,16 +12,18 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// snapshotState tracks a replica's own snapshots. A snapshot takes five steps: capture the state in the apply queue,
+// snapshotter tracks a replica's own snapshots. A snapshot takes five steps: capture the state in the apply queue,
 // write the file, wait until the covered entries are saved, save the pointer in the log, and compact.
-type snapshotState struct {
-	newestIndex          raft.Index    // the newest snapshot whose pointer is durable
-	bytes                int64         // the size of that snapshot
-	reservedBytes        int64         // how much of that size the disk's reserve includes
-	logBytes             int64         // the size of the entries executed since the last capture
-	replayTime           time.Duration // the time that executing those entries took
-	startedAt            time.Duration // when the last snapshot was started
-	duration             time.Duration // how long capturing and writing the last snapshot took
+type snapshotter struct {
+	basePart
+	pointer              raft.SnapshotMeta // the snapshot or sync point that the log durably points to
+	newestIndex          raft.Index        // the newest snapshot whose pointer is durable
+	bytes                int64             // the size of that snapshot
+	reservedBytes        int64             // how much of that size the disk's reserve includes
+	logBytes             int64             // the size of the entries executed since the last capture
+	replayTime           time.Duration     // the time that executing those entries took
+	startedAt            time.Duration     // when the last snapshot was started
+	duration             time.Duration     // how long capturing and writing the last snapshot took
 	wanted               bool
 	running              bool
 	paced                bool // only paced backups have asked for the running snapshot
@@ -34,87 +36,107 @@ type snapshotState struct {
 	nextCalls            []Completion       // TakeSnapshot calls that need the next snapshot
 	lastForFollowerAt    time.Duration      // when a follower last caused a snapshot
 	lastForFollowerIndex raft.Index         // the commit index at that time
-	logSizes             logSizeIndex
-	holds                []*logHold
-	compactingThrough    raft.Index // no running compaction deletes later entries
-	compactions          int        // the number of running compactions
-	passesFallback       bool       // one of them keeps only the newest snapshot
+	failed               bool               // the status lists a failed snapshot
+	savingState          bool               // saveState is running, so the state machine has an open snapshot
 	demand               onDemandState
 }
 
-// initSnapshots continues from the stored pointer. A crash may have left files, which the first sync point removes.
-func (r *replica) initSnapshots(state raft.State) {
-	s, syncs := &r.snapshot, apply.Syncs(r.group.StateMachine)
-	s.newestIndex, s.logSizes.unmeasuredFrom, s.logSizes.unmeasuredTo = state.Snapshot.Index, state.First, state.Next
-	s.demand.syncs, s.demand.syncDue, s.demand.pointer = syncs, syncs, state.Snapshot
-	r.setSnapshotSize(state.Snapshot.Size)
+// load continues from the stored pointer. A crash may have left files, which the first sync point removes.
+func (s *snapshotter) load(state *raft.State) error {
+	syncs := apply.Syncs(s.r.group.StateMachine)
+	s.newestIndex = state.Snapshot.Index
+	s.demand.syncs, s.demand.syncDue, s.pointer = syncs, syncs, state.Snapshot
+	s.setSize(state.Snapshot.Size)
+	return nil
 }
 
-// queueSnapshotCalls queues this turn's TakeSnapshot calls for the next snapshot.
-func (r *replica) queueSnapshotCalls(in *inputs) {
-	if err := r.wrongProgramError(); err != nil {
+// queueCalls queues this turn's TakeSnapshot calls for the next snapshot.
+func (s *snapshotter) queueCalls(in *inputs) {
+	if err := s.r.identity.wrongProgramError(); err != nil {
 		for _, done := range in.snapshots {
-			r.answer(done, nil, err)
+			s.r.answer(done, nil, err)
 		}
 	} else {
-		r.snapshot.nextCalls = append(r.snapshot.nextCalls, in.snapshots...)
+		s.nextCalls = append(s.nextCalls, in.snapshots...)
 	}
 	clear(in.snapshots)
 	in.snapshots = in.snapshots[:0]
 }
 
+// refuseNextCalls fails the calls whose snapshot has not started.
+func (s *snapshotter) refuseNextCalls(why error) {
+	for _, done := range s.nextCalls {
+		s.r.answer(done, nil, fmt.Errorf("%w: %w", ErrSnapshot, why))
+	}
+	s.nextCalls = nil
+}
+
+// request makes a snapshot or sync point due at once.
+func (s *snapshotter) request() { s.wanted = true }
+
+// noteExecuted adds executed entries to the size and the time that a restart would replay.
+func (s *snapshotter) noteExecuted(bytes int64, took time.Duration) {
+	s.logBytes += bytes
+	s.replayTime += took
+}
+
+// noteRollback requests a snapshot, so that a restart need not repeat the rollback, and stops keeping that of the trial.
+func (s *snapshotter) noteRollback() { s.wanted, s.demand.keepUntil = true, 0 }
+
 // followerSnapshotInterval is the shortest interval between two snapshots that a leader takes for followers.
 const followerSnapshotInterval = time.Minute
 
-// requestSnapshotForFollower makes a leader take a new snapshot for a follower that cannot use the existing one. The
+// requestForFollower makes a leader take a new snapshot for a follower that cannot use the existing one. The
 // existing snapshot may be damaged, older than the one that the follower has lost, or older than an oversized entry. If
 // nothing was executed since the last snapshot, the new one is taken after the next entry.
-func (r *replica) requestSnapshotForFollower(now time.Duration) {
-	s := &r.snapshot
+func (s *snapshotter) requestForFollower(now time.Duration) {
 	due := s.lastForFollowerAt == 0 || now-s.lastForFollowerAt >= followerSnapshotInterval
 	// A server that was erased and is added back can use no snapshot from before its removal.
-	if members := r.committed.Load(); r.role == raft.RoleLeader && (due || members != nil && members.Index > s.lastForFollowerIndex) {
-		s.lastForFollowerAt, s.lastForFollowerIndex = now, r.commit
-		r.wantNewerSnapshot()
+	if members := s.r.committed.Load(); s.r.role == raft.RoleLeader && (due || members != nil && members.Index > s.lastForFollowerIndex) {
+		s.lastForFollowerAt, s.lastForFollowerIndex = now, s.r.commit
+		s.requestNewer()
 	}
 }
 
-// startSnapshot starts a snapshot if one is due or requested, and none is running.
-func (r *replica) startSnapshot(now time.Duration) {
-	s := &r.snapshot
+// turn starts a snapshot if one is due or requested, and none is running.
+func (s *snapshotter) turn(now time.Duration) {
+	r := s.r
 	if !r.restoring.IsZero() {
 		s.logBytes, s.replayTime = 0, 0 // a restart would replay only the entries after the installed snapshot
 	}
 	if s.demand.syncs {
-		r.trackDemand(now)
+		s.trackDemand(now)
 	}
-	if s.running || !r.restored || !r.restoring.IsZero() || r.holdsSnapshots() {
+	if !s.canStart() {
 		return
 	}
-	if r.schedulesOnDemand() {
-		r.startOnDemand(now)
+	if s.schedulesOnDemand() {
+		s.startOnDemand(now)
 		return
 	}
-	if now < r.nextSnapshotTime() && len(s.nextCalls) == 0 {
+	if now < s.nextSnapshotTime() && len(s.nextCalls) == 0 {
 		return
 	}
 	if !s.wanted && r.applied <= s.newestIndex && r.nextToApply == r.applied+1 {
 		s.currentCalls, s.nextCalls = append(s.currentCalls, s.nextCalls...), s.nextCalls[:0]
 		s.logBytes, s.replayTime = 0, 0
-		r.answerSnapshots(nil) // the newest snapshot is up to date
+		s.answerCalls(nil) // the newest snapshot is up to date
 		return
 	}
-	if s.routine = !s.wanted && len(s.nextCalls) == 0; s.routine && r.postponeSnapshot(now) {
+	if s.routine = !s.wanted && len(s.nextCalls) == 0; s.routine && s.postpone(now) {
 		return
 	}
-	s.paced = !s.wanted && now < r.nextSnapshotTime() && allPaced(s.nextCalls)
+	s.paced = !s.wanted && now < s.nextSnapshotTime() && allPaced(s.nextCalls)
 	s.currentCalls, s.nextCalls = s.nextCalls, nil
 	s.running, s.wanted, s.startedAt = true, false, now
 	s.demand.running = false
-	r.measureLog()
-	r.hashCapturedState(now)
+	r.retention.measureLog()
+	r.hashes.hashCapturedState(now)
 	r.addJob(&captureJob{applier: r.applier})
 }
+
+// canStart reports whether a snapshot could start now.
+func (s *snapshotter) canStart() bool { return !s.running && s.r.hasState() && !s.isHeld() }
 
 // snapshotIntervalFactor is the minimum interval between snapshots, as a multiple of the last snapshot's duration.
 // Snapshots therefore take at most a tenth of the time.
@@ -128,11 +150,11 @@ const (
 )
 
 // nextSnapshotTime returns when the next snapshot is due, or raft.Never.
-func (r *replica) nextSnapshotTime() time.Duration {
-	s := &r.snapshot
+func (s *snapshotter) nextSnapshotTime() time.Duration {
+	r := s.r
 	rested := max(s.startedAt+snapshotIntervalFactor*s.duration, s.stagger.until)
 	switch {
-	case r.applied <= s.newestIndex, r.isUploading(), r.mayBeWrongProgram():
+	case r.applied <= s.newestIndex, r.isUploading(), r.identity.mayBeWrongProgram():
 		return raft.Never
 	case s.wanted, s.logBytes >= r.group.logBytesPerSnapshot():
 		return 0 // start at once, because the log must not grow without limit
@@ -146,45 +168,50 @@ func (r *replica) nextSnapshotTime() time.Duration {
 	return raft.Never
 }
 
-// snapshotDeadline returns when a turn is needed to start a snapshot, or raft.Never.
-func (r *replica) snapshotDeadline() time.Duration {
-	if r.snapshot.running || !r.restored || !r.restoring.IsZero() || r.holdsSnapshots() {
+// deadline returns when a turn is needed to start a snapshot, or raft.Never.
+func (s *snapshotter) deadline() time.Duration {
+	if !s.canStart() {
 		return raft.Never
 	}
-	if r.schedulesOnDemand() {
-		return r.onDemandDeadline()
+	if s.schedulesOnDemand() {
+		return s.onDemandDeadline()
 	}
-	return r.nextSnapshotTime()
+	return s.nextSnapshotTime()
 }
 
-// answerSnapshots completes the calls that wait for the running snapshot. An error also fails the calls that wait for
+func (s *snapshotter) addStatus(st *GroupStatus) {
+	st.SnapshotBytes, st.SnapshotTook = s.bytes, s.duration
+}
+
+func (s *snapshotter) stop(why error) { s.answerCalls(why) }
+
+// answerCalls completes the calls that wait for the running snapshot. An error also fails the calls that wait for
 // the next one.
-func (r *replica) answerSnapshots(err error) {
-	s := &r.snapshot
+func (s *snapshotter) answerCalls(err error) {
 	asked := s.currentCalls
 	s.currentCalls = nil
 	if err != nil {
 		asked, s.nextCalls = append(asked, s.nextCalls...), nil
 	}
 	for _, done := range asked {
-		r.answer(done, nil, err)
+		s.r.answer(done, nil, err)
 	}
 }
 
-func (r *replica) failSnapshot(err error) {
-	r.snapshot.running = false
-	r.snapshot.failures++
-	r.emitEvent(Event{Kind: EventProblem, Err: err})
-	r.setSnapshotProblem(err)
-	r.answerSnapshots(err)
+func (s *snapshotter) fail(err error) {
+	s.running = false
+	s.failures++
+	s.r.emitEvent(Event{Kind: EventProblem, Err: err})
+	s.setProblem(err)
+	s.answerCalls(err)
 }
 
-// offerWrittenSnapshot passes a written snapshot to the Node once the local log has saved all covered entries and knows
+// offerWritten passes a written snapshot to the Node once the local log has saved all covered entries and knows
 // that they are committed. The snapshot pointer must not be ahead of the log, but the state machine can be. It executes
 // entries that a quorum has saved before this server has. After a restart, a durable machine can also be ahead of the
 // stored commit index.
-func (r *replica) offerWrittenSnapshot(now time.Duration) {
-	s := &r.snapshot
+func (s *snapshotter) offerWritten(now time.Duration) {
+	r := s.r
 	if s.written == nil || s.written.Index >= r.tail.SavedEnd || s.written.Index > min(r.applied, r.commit) {
 		return
 	}
@@ -193,52 +220,48 @@ func (r *replica) offerWrittenSnapshot(now time.Duration) {
 	r.node.Snapshotted(now, meta)
 }
 
-// checkOfferedSnapshot checks that the Node is saving the pointer to the offered snapshot. If it is not, a newer
+// checkOffered checks that the Node is saving the pointer to the offered snapshot. If it is not, a newer
 // snapshot was installed meanwhile, which also satisfies the waiting calls.
-func (r *replica) checkOfferedSnapshot(save *raft.Save) {
-	s := &r.snapshot
+func (s *snapshotter) checkOffered(save *raft.Save) {
 	if s.offeredIndex == 0 {
 		return
 	}
 	if save.Snapshot == nil || save.Snapshot.Index < s.offeredIndex {
 		s.running = false
-		r.answerOnDemand(r.now)
+		s.answerOnDemand(s.r.now)
 	}
 	s.offeredIndex = 0
 }
 
 // finishSnapshot runs when a snapshot pointer is durable. It completes the waiting calls and starts a compaction.
-func (r *replica) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
-	s := &r.snapshot
+func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) {
+	r := s.r
 	if meta.Index > s.newestIndex {
-		r.reclaim.fallback, r.reclaim.retryAt, s.newestIndex = s.newestIndex, 0, meta.Index
+		r.retention.noteFallback(s.newestIndex)
+		s.newestIndex = meta.Index
 	}
-	r.setSnapshotSize(meta.Size)
-	r.setSnapshotProblem(nil)
-	r.checks.pointer = meta
+	s.setSize(meta.Size)
+	s.setProblem(nil)
 	r.emitEvent(Event{Kind: EventSnapshot, Index: meta.Index})
 	pace := jobPace{paced: s.paced, routine: s.routine}
 	s.running, s.failures, s.paced, s.routine = false, 0, false, false
-	r.answerSnapshots(nil)
+	s.answerCalls(nil)
 	if !r.restored {
 		// The initial restore may still need an older snapshot, so compaction waits for the next snapshot.
 		return
 	}
-	if r.checks.refusal != nil {
+	if r.quarantine.refusal != nil {
 		return // a quarantined replica keeps its whole log
 	}
-	r.startCompaction(now, meta.Index, pace)
+	r.retention.startCompaction(now, meta.Index, pace)
 }
 
 // startCompaction deletes the entries and snapshots that the snapshot at newest has made unnecessary.
-func (r *replica) startCompaction(now time.Duration, newest raft.Index, pace jobPace) {
-	s, alive := &r.snapshot, r.memberTimeout()
-	limit := r.compactionLimit(now, alive, newest)
-	s.compactingThrough, s.compactions = max(s.compactingThrough, limit), s.compactions+1
-	r.addJob(&compactJob{
-		ctx: r.ctx, log: r.shared.options.Log, snapshots: r.shared.options.Snapshots, group: r.group.ID, newest: newest,
-		compactLimit: limit, offered: r.node.Offered(now, alive), bases: r.basePolicy(),
-		jobPace: pace,
+func (l *logRetention) startCompaction(now time.Duration, newest raft.Index, pace jobPace) {
+	alive := l.r.memberTimeout()
+	l.addCompactJob(&compactJob{
+		newest: newest, compactLimit: l.compactionLimit(now, alive, newest), offered: l.r.node.Offered(now, alive),
+		bases: l.basePolicy(), jobPace: pace,
 	})
 }
 

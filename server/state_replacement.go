@@ -15,6 +15,13 @@ import (
 // To replace its state, a replica stops executing entries and asks the leader for a snapshot, like a replica whose own
 // snapshot is lost. It accepts only one that covers all entries it has executed, so its state never moves backwards.
 
+// stateReplacement replaces a replica's state with the leader's, and keeps the old one.
+type stateReplacement struct {
+	basePart
+	call    *replacement // nil unless a call of ReplaceState is running
+	keeping keptState
+}
+
 // replacement is a running call of ReplaceState.
 type replacement struct {
 	done      Completion
@@ -35,44 +42,45 @@ type keptState struct {
 	err   error
 }
 
-// replacementTimeout is how long a replacement waits for a silent leader. The replica starts no election meanwhile.
-func (r *replica) replacementTimeout() time.Duration { return 2 * r.group.ElectionTimeoutMax }
+// timeout is how long a replacement waits for a silent leader. The replica starts no election meanwhile.
+func (s *stateReplacement) timeout() time.Duration { return 2 * s.r.group.ElectionTimeoutMax }
 
-func (r *replica) startReplacement(now time.Duration, o adminRequest) {
-	if err := r.checkReplaceable(o.force); err != nil {
+func (s *stateReplacement) start(now time.Duration, o adminRequest) {
+	r := s.r
+	if err := s.checkReplaceable(o.force); err != nil {
 		r.answer(o.done, nil, err)
 		return
 	}
-	r.checks.replacement = &replacement{done: o.done, from: r.leader, term: r.term, executed: r.nextToApply - 1, startedAt: now, heardAt: now}
-	r.checks.keeping = keptState{}
-	r.updateRefusal()
+	s.call = &replacement{done: o.done, from: r.leader, term: r.term, executed: r.nextToApply - 1, startedAt: now, heardAt: now}
+	s.keeping = keptState{}
+	r.quarantine.updateRefusal()
 	r.node.NeedSnapshot(now, true)
 }
 
-func (r *replica) checkReplaceable(force bool) error {
-	c := &r.checks
+func (s *stateReplacement) checkReplaceable(force bool) error {
+	r := s.r
 	switch st := r.node.Status(); {
-	case st.Role == raft.RoleLeader && c.refusal == nil:
+	case st.Role == raft.RoleLeader && r.quarantine.refusal == nil:
 		return fmt.Errorf("%w: server %d is the leader, whose state replaces that of others: first transfer leadership to a server "+
-			"with the right state", ErrRejected, c.self.Server)
+			"with the right state", ErrRejected, r.checks.self.Server)
 	case st.Role != raft.RoleFollower || r.leader == 0 || st.Term != r.term:
 		return fmt.Errorf("%w: a state can be replaced only while another server is the leader", ErrBusy)
-	case c.replacement != nil || !r.restored || !r.restoring.IsZero() || st.Candidacy == raft.CandidacyRestoring || r.fetch != nil || r.snapshot.running:
+	case s.call != nil || !r.hasState() || st.Candidacy == raft.CandidacyRestoring || r.fetcher.job != nil || r.snapshots.running:
 		return fmt.Errorf("%w: this server is saving or restoring its state", ErrBusy)
-	case r.snapshot.compactions > 0 && r.snapshotsOnDemand(): // it would remove a fetched file at the sync point's index
+	case r.retention.compactions > 0 && r.snapshots.onDemand(): // it would remove a fetched file at the sync point's index
 		return fmt.Errorf("%w: this server is compacting its log", ErrBusy)
 	case force:
 		return nil
 	}
-	last := &c.lastHashed
+	last := r.checks.lastHashed
 	leader, _ := r.membership.Member(r.leader)
-	own, source := compare.ReportOf(last.reports, c.self), compare.ReportOf(last.reports, compare.ReplicaOf(leader))
+	own, source := compare.ReportOf(last.reports, r.checks.self), compare.ReportOf(last.reports, compare.ReplicaOf(leader))
 	switch {
 	case own == nil || source == nil || !source.Hashed:
 		return fmt.Errorf("%w: no check has compared the state hash of server %d with the leader's: run `oarlock verify` first, or force "+
-			"the replacement", ErrRejected, c.self.Server)
+			"the replacement", ErrRejected, r.checks.self.Server)
 	case compare.SameState(own, source):
-		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrRejected, c.self.Server)
+		return fmt.Errorf("%w: server %d had the same state as the leader at the latest check", ErrRejected, r.checks.self.Server)
 	case !compare.IsMajority(last.membership, last.reports, func(one *wire.CheckReport) bool { return compare.SameState(one, source) }):
 		var missing []raft.ServerID
 		for _, v := range slices.Concat(last.membership.Voters, last.membership.Outgoing) {
@@ -91,13 +99,9 @@ func (r *replica) checkReplaceable(force bool) error {
 	return nil
 }
 
-// noteMessageForChecks sees each message before the Node, and reports whether the message must be dropped.
-func (r *replica) noteMessageForChecks(now time.Duration, m *raft.Message) (drop bool) {
-	c := &r.checks
-	if m.WantSnapshot {
-		c.snapshotAsker, c.snapshotAskAt = m.From, now
-	}
-	p := c.replacement
+// noteMessage sees each message before the Node, and reports whether the message must be dropped.
+func (s *stateReplacement) noteMessage(now time.Duration, m *raft.Message) (drop bool) {
+	p := s.call
 	if p == nil {
 		return false
 	}
@@ -107,111 +111,134 @@ func (r *replica) noteMessageForChecks(now time.Duration, m *raft.Message) (drop
 	return m.Type == raft.MessageSnapshotOffer && (m.From != p.from || m.Snapshot.Index < p.executed)
 }
 
-// updateReplacement asks the leader for a recent snapshot, or ends a replacement that cannot succeed.
-func (r *replica) updateReplacement(now time.Duration) {
-	p := r.checks.replacement
+// turn asks the leader for a recent snapshot, or ends a replacement that cannot succeed.
+func (s *stateReplacement) turn(now time.Duration) {
+	r := s.r
+	p := s.call
 	switch {
 	case p == nil || !r.restoring.IsZero():
 	case p.abort != nil:
-		r.abortReplacement(now, ErrSnapshot, p.abort)
-	case r.term != p.term || r.leader != p.from || now-p.heardAt >= r.replacementTimeout():
-		r.abortReplacement(now, ErrBusy, fmt.Errorf("server %d is unreachable, or is no longer the leader", p.from))
-	case r.fetch == nil && now-p.startedAt >= checkCallTimeout:
-		r.abortReplacement(now, ErrSnapshot, fmt.Errorf("server %d has delivered no snapshot within %v: see its log", p.from, checkCallTimeout))
-	case r.fetch == nil && now >= p.askAt:
+		s.abort(now, ErrSnapshot, p.abort)
+	case r.term != p.term || r.leader != p.from || now-p.heardAt >= s.timeout():
+		s.abort(now, ErrBusy, fmt.Errorf("server %d is unreachable, or is no longer the leader", p.from))
+	case r.fetcher.job == nil && now-p.startedAt >= checkCallTimeout:
+		s.abort(now, ErrSnapshot, fmt.Errorf("server %d has delivered no snapshot within %v: see its log", p.from, checkCallTimeout))
+	case r.fetcher.job == nil && now >= p.askAt:
 		p.askAt = now + r.group.ElectionTimeoutMin
-		r.notifyLeader(wire.CheckNotice{Wanted: &wire.CheckWanted{Snapshot: max(p.executed, 1)}})
+		r.checks.notifyLeader(wire.CheckNotice{Wanted: &wire.CheckWanted{Snapshot: max(p.executed, 1)}})
 	}
 }
 
-func (r *replica) abortReplacement(now time.Duration, class, cause error) {
-	done := r.endReplacement(now)
-	if j := r.fetch; j != nil { // the snapshot would be installed if it is ahead of the log
-		j.Cancel()
-		r.fetch = nil
-		r.node.InstallFailed(now, j.install.Snapshot, false)
+func (s *stateReplacement) deadline() time.Duration {
+	if s.call == nil || !s.r.restoring.IsZero() {
+		return raft.Never
 	}
-	r.answer(done, nil, fmt.Errorf("%w: the state was not replaced: %s", class, cause.Error()))
+	return s.call.heardAt + s.timeout()
 }
 
-func (r *replica) endReplacement(now time.Duration) Completion {
-	done := r.checks.replacement.done
-	r.checks.replacement = nil
-	r.node.NeedSnapshot(now, false)
-	r.updateRefusal()
+func (s *stateReplacement) hasOpenWork() bool { return s.call != nil }
+
+func (s *stateReplacement) addStatus(st *GroupStatus) { st.Checks.Replacing = s.call != nil }
+
+func (s *stateReplacement) stop(why error) {
+	if s.call != nil {
+		s.r.answer(s.call.done, nil, apply.UnknownError(why))
+		s.call = nil
+	}
+}
+
+// cancel makes turn abort the running replacement, unless its snapshot is already installed.
+func (s *stateReplacement) cancel(why error) {
+	if s.call != nil {
+		s.call.abort = why
+	}
+}
+
+func (s *stateReplacement) abort(now time.Duration, class, cause error) {
+	done := s.end(now)
+	s.r.fetcher.abort(now) // otherwise the snapshot would be installed if it is ahead of the log
+	s.r.answer(done, nil, fmt.Errorf("%w: the state was not replaced: %s", class, cause.Error()))
+}
+
+func (s *stateReplacement) end(now time.Duration) Completion {
+	done := s.call.done
+	s.call = nil
+	s.r.node.NeedSnapshot(now, false)
+	s.r.quarantine.updateRefusal()
 	return done
 }
 
 // finishInstall runs after the state was restored from another server's snapshot.
-func (r *replica) finishInstall(now time.Duration, index raft.Index) {
-	c := &r.checks
-	kept := c.keeping
-	c.keeping = keptState{}
-	if c.refusal == nil {
+func (s *stateReplacement) finishInstall(now time.Duration, index raft.Index) {
+	r := s.r
+	kept := s.keeping
+	s.keeping = keptState{}
+	if r.quarantine.refusal == nil {
 		return
 	}
-	r.distrustSnapshotsBefore(index)
-	r.changeFindings(func(f *compare.Findings) { f.Replaced, f.Restore = index, 0 })
-	if p := c.replacement; p != nil {
+	r.quarantine.distrustSnapshotsBefore(index)
+	r.quarantine.changeFindings(func(f *compare.Findings) { f.Replaced, f.Restore = index, 0 })
+	if p := s.call; p != nil {
 		result, err := wire.EncodeClientValue(Replacement{From: p.from, Index: index, KeptIndex: kept.index})
-		r.answer(r.endReplacement(now), result, err)
+		r.answer(s.end(now), result, err)
 	}
 }
 
 // keepStateBeforeInstall reports whether a fetched snapshot must not be installed yet. A quarantined replica first saves
 // its own state, even if it only needs the snapshot to catch up: the minority may be the one that is right.
-func (r *replica) keepStateBeforeInstall(now time.Duration, j *fetchJob) (wait bool) {
-	c := &r.checks
-	k := &c.keeping
+func (s *stateReplacement) keepStateBeforeInstall(now time.Duration, j *fetchJob) (wait bool) {
+	r, k := s.r, &s.keeping
 	switch {
-	case c.refusal == nil || !r.restored || !r.restoring.IsZero() || r.nextToApply <= 1:
+	case r.quarantine.refusal == nil || !r.hasState() || r.nextToApply <= 1:
 		return false
 	case k.done && k.err == nil && (k.fetch == j || k.index == r.nextToApply-1):
 		return false
 	case k.done && k.fetch == j:
 		err := fmt.Errorf("the state of this replica cannot be kept, so no snapshot replaces it; to give it up, run "+
-			"`oarlock state release %d` and let the server catch up: %w", c.self.Server, k.err)
-		if c.replacement != nil {
-			c.replacement.abort = fmt.Errorf("the old state cannot be kept: %w", k.err)
+			"`oarlock state release %d` and let the server catch up: %w", r.checks.self.Server, k.err)
+		if s.call != nil {
+			s.call.abort = fmt.Errorf("the old state cannot be kept: %w", k.err)
 		} else {
 			r.emitEvent(Event{Kind: EventProblem, Err: err})
 		}
 		r.node.InstallFailed(now, j.install.Snapshot, false)
 		return true
-	case !c.saving && !r.snapshot.running:
+	case !r.snapshots.savingState && !r.snapshots.running:
 		*k = keptState{fetch: j}
-		r.saveState(keptGroup(r.group.ID), func(_ time.Duration, index raft.Index, err error) {
+		r.snapshots.saveState(keptGroup(r.group.ID), func(_ time.Duration, index raft.Index, err error) {
 			*k = keptState{fetch: j, done: true, index: index, err: err}
 		})
 	}
-	r.fetch, r.rollback.deferredFetch = j, j // the next turn passes the job to finishFetch again
+	r.fetcher.postpone(j)
 	return true
 }
 
 // saveForComparison saves the state at the index of a check, in place of the previously saved one.
-func (r *replica) saveForComparison(own *ownCheck) {
-	if r.checks.saving || r.snapshot.running {
+func (c *stateChecks) saveForComparison(own *ownCheck) {
+	r := c.r
+	if r.snapshots.savingState || r.snapshots.running {
 		own.report.SaveError, own.report.Retry = "it is writing another snapshot; try again", true
 		return
 	}
 	own.jobs++
-	r.saveState(savedGroup(r.group.ID), func(now time.Duration, index raft.Index, err error) {
+	r.snapshots.saveState(savedGroup(r.group.ID), func(now time.Duration, index raft.Index, err error) {
 		own.jobs--
 		own.report.Saved = err == nil && index == own.request.Index
 		if err != nil {
 			own.report.SaveError = err.Error()
 		}
-		r.sendReportIfReady(now, own)
+		c.sendReportIfReady(now, own)
 	})
 }
 
 // saveState captures the state after the entries that were dispatched so far, and stores it under another group id.
-func (r *replica) saveState(under raft.GroupID, finish func(now time.Duration, index raft.Index, err error)) {
-	c, applier, log := &r.checks, r.applier, r.shared.options.Log
+func (s *snapshotter) saveState(under raft.GroupID, finish func(now time.Duration, index raft.Index, err error)) {
+	r := s.r
+	applier, log := r.applier, r.shared.options.Log
 	write := &writeJob{ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.space}
 	abandon := func() { write.Drop(ErrClosed) }
 	writing := &funcJob{what: "save the state", lane: queueSnapshot, abandon: abandon, then: func(now time.Duration, j *funcJob) {
-		c.saving = false
+		s.savingState = false
 		finish(now, write.meta.Index, j.failure)
 	}}
 	replacesOlder, capture := under != keptGroup(r.group.ID), applier.Capture
@@ -234,7 +261,7 @@ func (r *replica) saveState(under raft.GroupID, finish func(now time.Duration, i
 		write.Step()
 		return errors.Join(write.err, write.retryableErr)
 	}
-	c.saving = true
+	s.savingState = true
 	r.addJob(&funcJob{
 		what: "capture the state", lane: queueApply, abandon: abandon,
 		run: func() (err error) {

@@ -158,16 +158,11 @@ func (r *replica) Status() GroupStatus {
 		Status: r.node.Status(), Applied: r.applier.Applied(), Sessions: r.applier.Sessions(),
 		Commands: r.applier.Commands(), TailBytes: r.tail.Bytes, Inbox: r.bounds.inbox.Status(),
 		Uncommitted: r.bounds.uncommitted.Status(), Unapplied: r.bounds.unapplied.Status(), NoSnapshot: newStatusError(r.restoreErr), Fenced: newStatusError(r.stopErr),
-		Reads: r.readCounts.status(), SnapshotBytes: r.snapshot.bytes, SnapshotTook: r.snapshot.duration, Upgrade: r.upgradeStatus(),
 	}
 	if r.stopErr != nil { // The Node gets no more inputs, so it would report its last role for ever.
 		st.Role, st.Leader, st.Progress, st.Votes = raft.RoleFollower, 0, nil, nil
 		st.Lease, st.LeaseEnd, st.Transferring, st.Successor, st.ReadOnly = false, 0, false, 0, false
 	}
-	st.Waiters = WaiterCounts(r.applier.Waiting().Counts())
-	st.QueryPanics = r.applier.QueryPanics()
-	st.Checks = r.checkStatus()
-	st.LastBackup = r.lastBackup.time()
 	// A leader that is being removed must first commit the change and transfer leadership.
 	leaving := st.Refused.Reason == raft.RefusalRemoved && st.Role == raft.RoleLeader
 	st.Removed = st.Refused.Reason == raft.RefusalRemoved && !leaving
@@ -183,8 +178,9 @@ func (r *replica) Status() GroupStatus {
 			st.Refusal = ""
 		}
 	}
-	r.addIdentityStatus(&st)
-	r.addQuietStatus(&st)
+	for _, p := range r.parts {
+		p.addStatus(&st)
+	}
 	return st
 }
 

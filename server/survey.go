@@ -184,7 +184,7 @@ func (r *replica) report() wire.ReplicaReport {
 		ApplyHung: st.ApplyHung > 0, NoSnapshot: st.NoSnapshot != nil, Quarantined: st.Checks.Quarantined || st.Checks.Replacing,
 	}
 	for _, p := range st.Progress {
-		program := r.upgrade.findProgram(p.ID, p.Store)
+		program := r.upgrades.findProgram(p.ID, p.Store)
 		match := p.Match
 		if match <= 1 && st.First > 1 { // It has no position yet, and the indexes of a restored group do not begin at 1.
 			match = st.First - 1

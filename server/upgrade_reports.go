@@ -46,7 +46,8 @@ type peerProgram struct {
 }
 
 // ownReport returns the report for this server's program. A schema that does not fit into an entry is left out.
-func (r *replica) ownReport(initial bool) programReport {
+func (u *upgrades) ownReport(initial bool) programReport {
+	r := u.r
 	p := r.applier.Program()
 	report := programReport{VersionMin: p.VersionMin, VersionMax: p.VersionMax, Schema: p.Schema, Initial: initial}
 	size := len(wire.AppendRules(nil, wire.Rules{Schema: p.Schema}))
@@ -59,24 +60,24 @@ func (r *replica) ownReport(initial bool) programReport {
 	return report
 }
 
-func (r *replica) sendProgramReport(to raft.Member) {
-	r.sendNotice(to, topicProgram, &r.upgrade.own)
+func (u *upgrades) sendReport(to raft.Member) {
+	u.r.sendNotice(to, topicProgram, &u.own)
 }
 
 // sendInitialReports sends the report to the other initial members, because any of them may become the first leader. It
 // runs when a bootstrap record arrives: all members have started by then, and this one has not confirmed the record yet.
 // The reports are repeated only if the bootstrap takes longer than a heartbeat interval.
-func (r *replica) sendInitialReports(now time.Duration) {
-	r.upgrade.initialReportAt = now + r.group.HeartbeatInterval
-	for _, m := range r.group.Founders {
-		if m.ID != r.shared.identity.Server {
-			r.sendProgramReport(raft.Member{ID: m.ID})
+func (u *upgrades) sendInitialReports(now time.Duration) {
+	u.initialReportAt = now + u.r.group.HeartbeatInterval
+	for _, m := range u.r.group.Founders {
+		if m.ID != u.r.shared.identity.Server {
+			u.sendReport(raft.Member{ID: m.ID})
 		}
 	}
 }
 
 // findProgram returns the record of a server, or nil.
-func (u *upgradeState) findProgram(id raft.ServerID, store raft.StoreID) *peerProgram {
+func (u *upgrades) findProgram(id raft.ServerID, store raft.StoreID) *peerProgram {
 	for i := range u.peers {
 		if p := &u.peers[i]; p.id == id && p.store == store {
 			return p
@@ -87,8 +88,8 @@ func (u *upgradeState) findProgram(id raft.ServerID, store raft.StoreID) *peerPr
 
 // senderProgram returns the record of a message's sender, or nil if the sender is not a member. A message from another
 // run than the previous one makes the report invalid, because the program may have been replaced.
-func (r *replica) senderProgram(now time.Duration, m *raft.Message) *peerProgram {
-	u := &r.upgrade
+func (u *upgrades) senderProgram(now time.Duration, m *raft.Message) *peerProgram {
+	r := u.r
 	p := u.findProgram(m.From, m.FromStore)
 	if p == nil {
 		_, member := r.membership.Find(m.From, m.FromStore)
@@ -104,22 +105,29 @@ func (r *replica) senderProgram(now time.Duration, m *raft.Message) *peerProgram
 	}
 	if now-p.lastAt > r.group.ElectionTimeoutMax {
 		u.changed = true // the server was unreachable, which may have prevented an activation
-		r.lastBackup.sent = nil
+		r.lastBackup.sendAgain()
 	}
 	p.lastAt = now
 	return p
 }
 
+// noteBeat counts a beat as a response of its sender.
+func (u *upgrades) noteBeat(c raft.Contact) {
+	if p := u.findProgram(c.Peer.ID, c.Peer.Store); p != nil {
+		p.lastAt = max(p.lastAt, c.At)
+	}
+}
+
 // forgetFormerMembers deletes the records of servers that are not members.
-func (r *replica) forgetFormerMembers() {
-	r.upgrade.changed = true
-	r.upgrade.peers = slices.DeleteFunc(r.upgrade.peers, func(p peerProgram) bool {
-		_, member := r.membership.Find(p.id, p.store)
+func (u *upgrades) forgetFormerMembers() {
+	u.changed = true
+	u.peers = slices.DeleteFunc(u.peers, func(p peerProgram) bool {
+		_, member := u.r.membership.Find(p.id, p.store)
 		return !member
 	})
 }
 
-func (r *replica) receiveProgramReport(now time.Duration, m *raft.Message, body []byte) error {
+func (u *upgrades) receiveReport(now time.Duration, m *raft.Message, body []byte) error {
 	report := new(programReport)
 	if err := wire.DecodeClientValue(body, report); err != nil {
 		return err
@@ -127,14 +135,14 @@ func (r *replica) receiveProgramReport(now time.Duration, m *raft.Message, body 
 	if report.VersionMin == 0 || report.VersionMin > report.VersionMax || !slices.IsSorted(report.Schema) {
 		return errors.New("the report of a program has an invalid range of versions or an unsorted schema")
 	}
-	p := r.senderProgram(now, m)
+	p := u.senderProgram(now, m)
 	if p == nil {
 		return nil
 	}
-	if slices.Equal(report.Schema, r.upgrade.own.Schema) {
-		report.Schema = r.upgrade.own.Schema // most members run the same program, so they share the memory
+	if slices.Equal(report.Schema, u.own.Schema) {
+		report.Schema = u.own.Schema // most members run the same program, so they share the memory
 	}
-	p.report, r.upgrade.changed = report, true
+	p.report, u.changed = report, true
 	if report.Initial {
 		p.initial = report
 	}
@@ -143,66 +151,72 @@ func (r *replica) receiveProgramReport(now time.Duration, m *raft.Message, body 
 
 // exchangeReports sends or requests a report if a Raft message shows that one is missing. Reports need no timer, so an
 // idle group sends none. The result is false if the message must be dropped.
-func (r *replica) exchangeReports(now time.Duration, m *raft.Message) (deliver bool) {
-	u := &r.upgrade
+func (u *upgrades) exchangeReports(now time.Duration, m *raft.Message) (deliver bool) {
 	switch m.Type {
 	case raft.MessageBootstrapRequest, raft.MessageBootstrapResponse:
-		if u.own.Initial && !m.Birth.IsZero() && !r.node.Bootstrap().Complete && now >= u.initialReportAt {
-			r.sendInitialReports(now)
+		if u.own.Initial && !m.Birth.IsZero() && !u.r.node.Bootstrap().Complete && now >= u.initialReportAt {
+			u.sendInitialReports(now)
 		}
 	case raft.MessageAppendRequest, raft.MessageHeartbeatRequest:
 		if m.Term > u.reportedTerm {
 			u.reportedTerm = m.Term
-			r.sendProgramReport(senderOf(m))
+			u.sendReport(senderOf(m))
 		}
 	case raft.MessageAppendResponse, raft.MessageHeartbeatResponse:
-		if r.role != raft.RoleLeader {
+		if u.r.role != raft.RoleLeader {
 			break
 		}
-		if p := r.senderProgram(now, m); p != nil {
-			r.requestReport(now, m, p)
-			return !r.isUnfitNewMember(now, p)
+		if p := u.senderProgram(now, m); p != nil {
+			u.requestReport(now, m, p)
+			return !u.isUnfitNewMember(now, p)
 		}
 	}
 	return true
 }
 
 // requestReport asks the sender of a response for its report, unless the leader has it or the sender cannot send one.
-func (r *replica) requestReport(now time.Duration, m *raft.Message, p *peerProgram) {
+func (u *upgrades) requestReport(now time.Duration, m *raft.Message, p *peerProgram) {
 	// A response that was queued before its connection was up lacks KindMax, like one from 0.1.0. A missing value
 	// therefore counts only after a while, and a later response can correct it.
-	if m.Type == raft.MessageHeartbeatResponse && (m.KindMax != 0 || now-p.firstAt >= r.group.ElectionTimeoutMax) {
+	if m.Type == raft.MessageHeartbeatResponse && (m.KindMax != 0 || now-p.firstAt >= u.r.group.ElectionTimeoutMax) {
 		if old := m.KindMax < raft.KindUpgrade; !p.answered || p.old && !old {
-			p.answered, p.old, r.upgrade.changed = true, old, true
+			p.answered, p.old, u.changed = true, old, true
 		}
 	}
 	if p.report == nil && !p.old && now >= p.askAt {
-		p.askAt = now + r.group.HeartbeatInterval
-		r.sendNotice(senderOf(m), topicProgramRequest, nil)
+		p.askAt = now + u.r.group.HeartbeatInterval
+		u.r.sendNotice(senderOf(m), topicProgramRequest, nil)
 	}
 }
 
 // isUnfitNewMember reports whether a server that is being added must not catch up, because its program may be unable to
 // execute the log. If the program is known to be unable, the membership change is aborted.
-func (r *replica) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
+func (u *upgrades) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
+	r := u.r
 	if !r.membership.Changing() || r.membership.Joint() || r.membership.IsVoter(p.id, p.store) {
 		return false
 	}
 	if !slices.ContainsFunc(r.membership.WantedVoters, func(m raft.Member) bool { return m.ID == p.id && m.Store == p.store }) {
 		return false
 	}
-	if !r.isCaughtUpLeader() {
+	if !u.isCaughtUpLeader() {
 		return true
 	}
-	why := p.unfitReason(r.newestRules())
+	why := p.unfitReason(u.newestRules())
 	if why == "" {
 		// A transport that was written for an earlier release may lose every report, so the wait is limited.
-		return r.newestRules().Finalized && p.report == nil && (!p.answered || now-p.firstAt < r.group.ElectionTimeoutMax)
+		return u.newestRules().Finalized && p.report == nil && (!p.answered || now-p.firstAt < r.group.ElectionTimeoutMax)
 	}
 	if r.node.ChangeMembership(now, raft.MembershipChange{Cancel: true}) == nil { // else the next response tries again
-		r.upgrade.abortErr = fmt.Errorf("%w because of server %d: %s; the cluster keeps its old members", ErrChangeAborted, p.id, why)
+		u.abortErr = fmt.Errorf("%w because of server %d: %s; the cluster keeps its old members", ErrChangeAborted, p.id, why)
 	}
 	return true
+}
+
+// takeAbortError returns and forgets why this leader has cancelled the membership change. It returns nil if it has not.
+func (u *upgrades) takeAbortError() (why error) {
+	why, u.abortErr = u.abortErr, nil
+	return why
 }
 
 // unfitReason returns why the server cannot execute entries under the given rules, or "" if it may be able to.
@@ -226,13 +240,14 @@ type memberProgram struct {
 
 // memberPrograms returns the current reports of all members, including learners and servers that are being added. The
 // report of an unreachable member does not count, because the member may come back with another program.
-func (r *replica) memberPrograms() (all []memberProgram, complete bool) {
+func (u *upgrades) memberPrograms() (all []memberProgram, complete bool) {
+	r := u.r
 	complete = true
 	for _, m := range r.membership.Members() {
 		entry := memberProgram{id: m.ID}
-		switch p := r.upgrade.findProgram(m.ID, m.Store); {
+		switch p := u.findProgram(m.ID, m.Store); {
 		case r.isSelf(m):
-			entry.report = &r.upgrade.own
+			entry.report = &u.own
 		case p == nil || r.now-p.lastAt > r.group.ElectionTimeoutMax:
 			entry.missing = "it is unreachable: start it, or remove it from the group"
 		case p.old:
@@ -248,16 +263,17 @@ func (r *replica) memberPrograms() (all []memberProgram, complete bool) {
 }
 
 // allRespondedSince reports whether a response of every other member has arrived after the given time.
-func (r *replica) allRespondedSince(at time.Duration) bool {
-	return !slices.ContainsFunc(r.membership.Members(), func(m raft.Member) bool {
-		p := r.upgrade.findProgram(m.ID, m.Store)
-		return !r.isSelf(m) && (p == nil || p.lastAt <= at)
+func (u *upgrades) allRespondedSince(at time.Duration) bool {
+	return !slices.ContainsFunc(u.r.membership.Members(), func(m raft.Member) bool {
+		p := u.findProgram(m.ID, m.Store)
+		return !u.r.isSelf(m) && (p == nil || p.lastAt <= at)
 	})
 }
 
 // initialPrograms returns the reports that all members sent during the bootstrap. If some are missing, the result is
 // nil, and mayArrive reports whether waiting for them can help.
-func (r *replica) initialPrograms() (all []memberProgram, mayArrive bool) {
+func (u *upgrades) initialPrograms() (all []memberProgram, mayArrive bool) {
+	r := u.r
 	for _, m := range r.node.Bootstrap().Membership.Members() {
 		if _, member := r.membership.Find(m.ID, m.Store); !member {
 			return nil, false // the removed member may have been the reason why the group was not finalized
@@ -265,9 +281,9 @@ func (r *replica) initialPrograms() (all []memberProgram, mayArrive bool) {
 	}
 	missing := false
 	for _, m := range r.membership.Members() {
-		switch p := r.upgrade.findProgram(m.ID, m.Store); {
+		switch p := u.findProgram(m.ID, m.Store); {
 		case r.isSelf(m):
-			all = append(all, memberProgram{id: m.ID, report: &r.upgrade.own})
+			all = append(all, memberProgram{id: m.ID, report: &u.own})
 		case p != nil && p.initial != nil:
 			all = append(all, memberProgram{id: m.ID, report: p.initial})
 		case p != nil && (p.old || p.report != nil):

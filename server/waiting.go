@@ -156,8 +156,9 @@ func (r *replica) Wait(in *inputs, q []byte, c Consistency, leader bool, done Co
 	return func(why error) { w.Complete(nil, why) }
 }
 
-// waitingState is the replica's part in waiting queries.
-type waitingState struct {
+// waitingQueries is the replica's part in waiting queries.
+type waitingQueries struct {
+	basePart
 	jobQueued bool // a job that runs due queries is in the apply queue
 	sliceSize int  // how many queries that job may run
 	returning bool // more queries must be given back in the next turn
@@ -179,16 +180,22 @@ const (
 )
 
 // noteHeartbeat records what a heartbeat shows about this server's replication.
-func (r *replica) noteHeartbeat(now time.Duration, m *raft.Message) {
-	w := &r.waiting
+func (w *waitingQueries) noteHeartbeat(now time.Duration, m *raft.Message) {
+	r := w.r
 	if m.Term < r.term {
 		return
 	}
-	r.noteLeaderProgress(now, m.Applied)
+	r.lag.noteLeaderProgress(now, m.Applied)
 	if m.Commit != w.confirmed || r.commit != w.commit || m.Commit == r.tail.Next-1 {
 		w.soundAt = now
 	}
 	w.heardAt, w.confirmed, w.commit = now, m.Commit, r.commit
+}
+
+// noteBeat counts a beat of the leader as a heartbeat that shows nothing to do.
+func (w *waitingQueries) noteBeat(at time.Duration) {
+	w.heardAt = max(w.heardAt, at)
+	w.soundAt = w.heardAt
 }
 
 var (
@@ -197,47 +204,49 @@ var (
 	errNoWaiters    = fmt.Errorf("%w: its state machine is unresponsive or needs a snapshot", ErrBehind)
 )
 
-// waitingRefusal returns why this replica might not see the next change in time, or nil.
-func (r *replica) waitingRefusal(now time.Duration) error {
+// refusal returns why this replica might not see the next change in time, or nil.
+func (w *waitingQueries) refusal(now time.Duration) error {
+	r := w.r
 	switch {
-	case r.checks.refusal != nil:
+	case r.quarantine.refusal != nil:
 		return r.applier.Refusal()
 	case r.role == raft.RoleLeader:
 		return nil
-	case r.leader == 0 || r.admin.removalReported:
+	case r.leader == 0 || r.removalReported:
 		return ErrNoLeader
-	case now >= r.leaderSilentAt():
+	case now >= w.leaderSilentAt():
 		return errLeaderSilent
 	case r.lag.err != nil:
 		return r.lag.err
 	case r.space.Full:
 		return errDiskFullBehind
-	case r.backlog.callsFailed || !r.restored:
+	case r.hang.callsFailed || !r.restored:
 		return errNoWaiters
-	case r.fetch != nil || r.waiting.heardAt-r.waiting.soundAt >= r.lagLimit():
+	case r.fetcher.job != nil || w.heardAt-w.soundAt >= r.lag.limit():
 		return errNotFollowing
 	}
 	return nil
 }
 
 // leaderSilentAt returns when the leader counts as lost. A server that starts no elections would not notice otherwise.
-func (r *replica) leaderSilentAt() time.Duration {
-	if r.node.Quiet() { // The replica wakes if its leader's beats stop.
+func (w *waitingQueries) leaderSilentAt() time.Duration {
+	if w.r.node.Quiet() { // The replica wakes if its leader's beats stop.
 		return raft.Never
 	}
-	return r.waiting.heardAt + r.group.ElectionTimeoutMax
+	return w.heardAt + w.r.group.ElectionTimeoutMax
 }
 
-// updateWaiters gives the waiting queries back if this replica cannot serve them, or else runs those that are due.
-func (r *replica) updateWaiters(now time.Duration) {
-	w, waiting := &r.waiting, r.applier.Waiting()
+// turn gives the waiting queries back if this replica cannot serve them, or else runs those that are due.
+func (w *waitingQueries) turn(now time.Duration) {
+	r := w.r
+	waiting := r.applier.Waiting()
 	w.returning = false
 	if !waiting.Any() {
 		return
 	}
-	if why := r.waitingRefusal(now); why != nil {
+	if why := w.refusal(now); why != nil {
 		for range returnsPerTurn {
-			if w.returning = r.returnWaiter(why); !w.returning {
+			if w.returning = w.returnWaiter(why); !w.returning {
 				break
 			}
 		}
@@ -253,38 +262,42 @@ func (r *replica) updateWaiters(now time.Duration) {
 }
 
 // returnWaiter gives one waiting query back, and reports whether there was one.
-func (r *replica) returnWaiter(why error) bool {
-	done, err := r.applier.Waiting().GiveBack(why)
+func (w *waitingQueries) returnWaiter(why error) bool {
+	done, err := w.r.applier.Waiting().GiveBack(why)
 	if done != nil {
-		r.answer(done, nil, err)
+		w.r.answer(done, nil, err)
 	}
 	return done != nil
 }
 
-// closeWaiters gives back all waiting queries of a replica that has stopped.
-func (r *replica) closeWaiters(why error) {
-	r.applier.Waiting().Close(why)
-	for r.returnWaiter(why) {
+// stop gives back all waiting queries of a replica that has stopped.
+func (w *waitingQueries) stop(why error) {
+	w.r.applier.Waiting().Close(why)
+	for w.returnWaiter(why) {
 	}
 }
 
 // finishWakes adapts the size of the next slice to the time that this one took.
-func (r *replica) finishWakes(j *queryJob) {
-	w := &r.waiting
+func (w *waitingQueries) finishWakes(j *queryJob) {
 	w.jobQueued = false
 	fits := int(time.Duration(j.wakes) * wakeSliceTime / max(j.elapsed, 1))
 	w.sliceSize = min(fits, 2*w.sliceSize, wakeSliceMax)
 }
 
-// waitersDeadline returns when updateWaiters must run even if no input arrives.
-func (r *replica) waitersDeadline() time.Duration {
-	if r.waiting.returning {
+// deadline returns when waiting queries may have to be given back.
+func (w *waitingQueries) deadline() time.Duration {
+	r := w.r
+	if w.returning {
 		return r.now
 	}
-	if at := r.leaderSilentAt(); r.role != raft.RoleLeader && at > r.now && r.wantsCommits() {
+	if at := w.leaderSilentAt(); r.role != raft.RoleLeader && at > r.now && r.wantsCommits() {
 		return at
 	}
 	return raft.Never
+}
+
+func (w *waitingQueries) addStatus(st *GroupStatus) {
+	st.Waiters = WaiterCounts(w.r.applier.Waiting().Counts())
 }
 
 // runWaiting runs a waiting query for the first time. The applier then completes it, so the job must not.

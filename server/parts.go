@@ -1,0 +1,136 @@
+package server
+
+import (
+	"time"
+
+	"github.com/oarlock/oarlock/raft"
+)
+
+// A part is one topic of a replica, with its own state (decision 105). It may read the fields of other parts, but changes
+// them only through their methods. Like the replica, it starts no goroutine and reads no clock, and after load it leaves
+// all I/O to jobs, usually to a funcJob.
+//
+// To add a part, embed basePart in a new type, write the methods that it needs, and add new(yourType) to listParts.
+// Periodic work needs turn and deadline. The methods are never called concurrently.
+type part interface {
+	// attach is provided by basePart.
+	attach(r *replica)
+	// load prepares the part before the first turn, and may read records. An error keeps the group from opening.
+	load(stored *raft.State) error
+	// turn does the work that is due. It runs after the Node's actions, so the role, term and commit index are current. A
+	// step that must give the Node a request in the same turn belongs in replica.feedNode instead.
+	turn(now time.Duration)
+	// deadline returns when the part needs a turn even if no input arrives, or raft.Never. The turn must move the deadline,
+	// or the replica never rests.
+	deadline() time.Duration
+	// hasOpenWork reports whether the part needs heartbeats, so that the group must not go quiet.
+	hasOpenWork() bool
+	// addStatus sets the part's fields of a status. It is also called after stop.
+	addStatus(st *GroupStatus)
+	// releaseMemory frees the part's empty buffers. It runs after each turn of a quiet replica.
+	releaseMemory()
+	// stop fails the part's pending calls, once, when the replica stops. No call of turn follows.
+	stop(why error)
+}
+
+// listParts returns the replica's parts, in the order in which each method of theirs is called.
+func (r *replica) listParts() []part {
+	return []part{
+		&r.quiet,         // stops the heartbeats of an idle group
+		&r.inflight,      // the proposals that are in the log
+		&r.hang,          // reports a state machine that does not return
+		&r.changes,       // membership changes
+		&r.transfers,     // leadership transfers
+		&r.replacement,   // replaces a wrong state
+		&r.checks,        // must precede execution, which would pass the index of a check
+		&r.checkLeader,   // must precede execution too
+		&r.hashes,        // state hashes and their time budget
+		&r.quarantine,    // acts on the findings of the checks
+		&r.execution,     // passes committed entries to the state machine
+		&r.lag,           // decides whether the next two parts refuse their queries
+		&r.reads,         // queries that wait for a read index or its entry
+		&r.waiting,       // queries that wait for a change
+		&r.commitNotices, // tells followers of commits at once
+		&r.space,         // reacts to a full disk
+		&r.lastBackup,    // spreads the time of the last backup
+		&r.oversized,     // entries above the size limit
+		&r.snapshots,     // follows execution, so that a snapshot includes this turn's entries
+		&r.retention,     // compacts the log
+		&r.identity,      // excludes other histories and applications
+		&r.feed,          // the readers of the feed
+		&r.upgrades,      // versions and schemas
+		&r.proposals,     // packs proposals into blocks
+		&r.admission,     // lets the state machine check commands
+		&r.saves,         // writes to the log, and the messages that wait for them
+		&r.fetcher,       // downloads a snapshot
+		&r.rollbacks,     // steps of a rollback to a backup
+	}
+}
+
+// namedParts holds the parts that other code calls by name.
+type namedParts struct {
+	quiet         quietMode
+	inflight      inflightProposals
+	hang          hangWatch
+	changes       membershipChanges
+	transfers     leadershipTransfers
+	replacement   stateReplacement
+	checks        stateChecks
+	checkLeader   checkLeader
+	hashes        stateHashes
+	quarantine    quarantine
+	execution     execution
+	lag           lagWatch
+	reads         pendingReads
+	waiting       waitingQueries
+	commitNotices commitNotices
+	space         spaceWatch
+	lastBackup    lastBackup
+	oversized     oversizedEntries
+	snapshots     snapshotter
+	retention     logRetention
+	identity      identityCheck
+	feed          feedReaders
+	upgrades      upgrades
+	proposals     proposalQueue
+	admission     admission
+	saves         saveQueue
+	fetcher       snapshotFetcher
+	rollbacks     rollbacks
+}
+
+// loadParts attaches all parts before it loads the first, because a part may call others while it loads.
+func (r *replica) loadParts(stored *raft.State) error {
+	r.parts = append(r.partSpace[:0], r.listParts()...)
+	for _, p := range r.parts {
+		p.attach(r)
+	}
+	for _, p := range r.parts {
+		if err := p.load(stored); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// hasOpenWork reports whether the replica needs heartbeats for a reason that the Node does not know.
+func (r *replica) hasOpenWork() bool {
+	for _, p := range r.parts {
+		if p.hasOpenWork() {
+			return true
+		}
+	}
+	return false
+}
+
+// basePart gives a part its replica, and methods that do nothing.
+type basePart struct{ r *replica }
+
+func (p *basePart) attach(r *replica)     { p.r = r }
+func (*basePart) load(*raft.State) error  { return nil }
+func (*basePart) turn(time.Duration)      {}
+func (*basePart) deadline() time.Duration { return raft.Never }
+func (*basePart) hasOpenWork() bool       { return false }
+func (*basePart) addStatus(*GroupStatus)  {}
+func (*basePart) releaseMemory()          {}
+func (*basePart) stop(error)              {}
