@@ -1,9 +1,6 @@
 package server
 
-import (
-	"github.com/oarlock/oarlock/internal/apply"
-	"github.com/oarlock/oarlock/raft"
-)
+import "github.com/oarlock/oarlock/raft"
 
 // performActions performs the Node's actions in the order of their fields.
 func (r *replica) performActions(a *raft.Actions) {
@@ -95,37 +92,5 @@ func (r *replica) updateRole(a *raft.Actions) {
 	}
 	if a.Role != raft.RoleLeader && !r.admission.isEmpty() {
 		r.admission.failAll(r.notLeaderError())
-	}
-}
-
-// failUncommitted fails the waiters for entries above the commit index with ErrUnknown.
-func (f *inflightProposals) failUncommitted(commit raft.Index) {
-	k := len(f.waiters)
-	for k > f.head && f.waiters[k-1].Index > commit {
-		k--
-	}
-	lost := f.waiters[k:]
-	for i := range lost {
-		f.r.answer(lost[i].Done, nil, apply.ErrLostLeadership)
-	}
-	clear(lost)
-	f.waiters = f.waiters[:k]
-	f.addBytes(-f.bytes)
-	// The log may be shorter when this server leads again, so the old positions must be forgotten.
-	f.blocks, f.end = f.blocks[:0], 0
-}
-
-// releaseCommitted subtracts newly committed blocks from the uncommitted bytes.
-func (f *inflightProposals) releaseCommitted(commit raft.Index) {
-	r := f.r
-	k, bytes := 0, int64(0)
-	for ; k < len(f.blocks) && f.blocks[k].next <= commit+1; k++ {
-		bytes += f.blocks[k].bytes
-		r.batching.commitTime.add(float64(r.now - f.blocks[k].appendedAt))
-		r.shared.latency.replication.add(r.now - f.blocks[k].appendedAt)
-	}
-	if k > 0 {
-		f.addBytes(-bytes)
-		f.blocks = append(f.blocks[:0], f.blocks[k:]...)
 	}
 }

@@ -107,22 +107,6 @@ func (a *admission) waitsForJob(now time.Duration) bool {
 	return a.waits
 }
 
-// appendOrHold appends proposals to the log, unless they should wait for a larger batch.
-func (q *proposalQueue) appendOrHold(now time.Duration, in *inputs) {
-	if in.mayHold && !q.resumeParked && q.r.Holds() {
-		return
-	}
-	q.handle(now, in)
-	if in.firstProposalAt != 0 && len(q.builtBlocks) > 0 {
-		q.r.shared.latency.queue.add(now - in.firstProposalAt)
-	}
-}
-
-// lacksActiveVersion reports whether this server's program could not execute a command now.
-func (u *upgrades) lacksActiveVersion() bool {
-	return u.own.VersionMin > u.r.applier.Rules().Version
-}
-
 // startJob passes the waiting proposals to the state machine, or admits them if it has no check.
 func (a *admission) startJob(now time.Duration) {
 	r := a.r

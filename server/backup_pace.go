@@ -101,15 +101,6 @@ func allPaced(calls []Completion) bool {
 	return !slices.ContainsFunc(calls, func(c Completion) bool { _, paced := c.(pacedCall); return !paced })
 }
 
-// needsQueue reports whether a paced snapshot job must finish at full speed, because something other than a paced
-// backup depends on it. By the time that the log is the reason, the job has replaced two regular snapshots.
-func (s *snapshotter) needsQueue() bool {
-	r := s.r
-	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
-		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() ||
-		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && s.onDemand()
-}
-
 // snapshotQueueCounts describes the activity of a group's snapshot queue.
 type snapshotQueueCounts struct {
 	steps   atomic.Uint64 // reads and writes of snapshot files; they show a starting backup that there is progress

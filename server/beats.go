@@ -5,7 +5,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
+	"github.com/oarlock/oarlock/server/internal/links"
 )
 
 // beatLoop is the goroutine that sends a server's beats. It waits neither for a turn nor for the disk.
@@ -108,3 +110,61 @@ func (s *Server) receiveBeat(m *raft.Message) error {
 	s.wakeDueGroups()
 	return err
 }
+
+const (
+	// slotsMax is the number of groups that may campaign, bootstrap or wake without a caller at a time.
+	slotsMax = 256
+	// beatItemsMax keeps a beat small beside the limit of the transport's queue.
+	beatItemsMax = 4096
+)
+
+// UseLinks lets the replicas go quiet, with the given number of slots. Call it before the first turn. The caller must
+// then call TickLinks and ReceiveBeat, and run a turn for each group that DueGroups returns. Only programs that drive a
+// replica directly need these methods.
+func (s *shared) UseLinks(slots int) {
+	o := &s.options
+	s.links = links.New(links.Config{
+		Self: links.Peer{ID: s.identity.Server, Store: s.identity.Store}, Run: (o.runID ^ o.Seed) * 0x9e3779b97f4a7c15, Slots: slots,
+		// Every peer accepts a frame of the size of this server's largest block.
+		ItemsMax: max(1, min(beatItemsMax, (o.BlockBytesMax-wire.BeatOverheadMax)/wire.BeatItemBytesMax)),
+	})
+}
+
+// TickLinks returns the beats to send, and when to call it again. write identifies the running write to the log, and is
+// zero if there is none. Call it first when LinksActive has become true.
+func (s *shared) TickLinks(now time.Duration, write uint64) (sends []raft.Message, next time.Duration, err error) {
+	beats, next := s.links.Tick(now, write)
+	for i := range beats {
+		// A beat belongs to no group, but a message must name one.
+		m, err := newNotice(raft.DefaultGroup, s.identity.Server, beats[i].To.Member(), topicBeat, &beats[i].Beat)
+		if err != nil {
+			return nil, next, err
+		}
+		sends = append(sends, m)
+	}
+	return sends, next, nil
+}
+
+// ReceiveBeat reports whether m is a beat, and handles it if it is. The error is for a malformed one.
+func (s *shared) ReceiveBeat(now time.Duration, m *raft.Message) (bool, error) {
+	if topicOf(m) != topicBeat {
+		return false, nil
+	}
+	if m.To != s.identity.Server || !s.links.Active() {
+		return true, nil
+	}
+	var beat wire.Beat
+	if err := wire.DecodeClientValue(m.Notice[1:], &beat); err != nil {
+		return true, err
+	}
+	return true, s.links.Receive(now, links.Peer{ID: m.From, Store: m.FromStore}, beat)
+}
+
+// LinksActive reports whether the server has several running replicas, and therefore needs beats.
+func (s *shared) LinksActive() bool { return s.links.Active() }
+
+// DueGroups returns the groups that need a turn. Call it after TickLinks, after ReceiveBeat and after every turn.
+func (s *shared) DueGroups() []raft.GroupID { return s.links.TakeDue() }
+
+// MessagesLost replaces Inputs.Unreachable while LinksActive is true.
+func (s *shared) MessagesLost(to raft.Member) { s.links.Lost(links.Peer{ID: to.ID, Store: to.Store}) }

@@ -69,9 +69,6 @@ const (
 	checkResendMax = 10 * time.Second
 )
 
-// publishDelay is how long the leader waits for all reports before it publishes those that it has.
-func (c *stateChecks) publishDelay() time.Duration { return 2 * c.r.group.ElectionTimeoutMax }
-
 // queueCall accepts a call of Check. Its round starts later in the same turn.
 func (l *checkLeader) queueCall(o adminRequest) {
 	r := l.r

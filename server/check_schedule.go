@@ -46,3 +46,6 @@ func (c *stateChecks) beginAt() time.Duration {
 	}
 	return c.reopenedAt + c.otherGroups()*checkDelayPerGroup
 }
+
+// publishDelay is how long the leader waits for all reports before it publishes those that it has.
+func (c *stateChecks) publishDelay() time.Duration { return 2 * c.r.group.ElectionTimeoutMax }

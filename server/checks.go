@@ -244,6 +244,24 @@ func (c *stateChecks) observe(now time.Duration, own *ownCheck) {
 	}
 }
 
+// saveForComparison saves the state at the index of a check, in place of the previously saved one.
+func (c *stateChecks) saveForComparison(own *ownCheck) {
+	r := c.r
+	if r.snapshots.savingState || r.snapshots.running {
+		own.report.SaveError, own.report.Retry = "it is writing another snapshot; try again", true
+		return
+	}
+	own.jobs++
+	r.snapshots.saveState(savedGroup(r.group.ID), func(now time.Duration, index raft.Index, err error) {
+		own.jobs--
+		own.report.Saved = err == nil && index == own.request.Index
+		if err != nil {
+			own.report.SaveError = err.Error()
+		}
+		c.sendReportIfReady(now, own)
+	})
+}
+
 func (c *stateChecks) recordObservation(own *ownCheck, o apply.Observation) {
 	report := &own.report
 	if o.Index != own.request.Index { // an installed snapshot has replaced the entries
@@ -318,6 +336,25 @@ func (c *stateChecks) conclude(check *wire.CheckRequest) {
 	c.r.quarantine.applyVerdict(compare.VerdictFor(report, check.Reports, own.membership), check.Index)
 }
 
+// noteComplete marks a check as complete if the replica has compared the reports of all members.
+func (c *stateChecks) noteComplete(request *wire.CheckRequest) {
+	if own := c.findOwn(request.ID); own != nil && own.dispatched && own.jobs == 0 && request.Action == "" {
+		own.complete = !slices.ContainsFunc(c.r.membership.Members(), func(m raft.Member) bool {
+			return compare.ReportOf(request.Reports, compare.ReplicaOf(m)) == nil
+		})
+	}
+}
+
+// forgetComplete drops the checks that expect no late report. They take memory, and time in every turn, which
+// adds up on a server with several groups.
+func (c *stateChecks) forgetComplete() {
+	if !c.r.shared.logBudget.several.Load() {
+		return
+	}
+	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.complete })
+	c.r.checkLeader.forgetComplete()
+}
+
 // askForCheck makes a follower ask for a check if its state was restored, or if it has executed entries that no check
 // with its report covers. The pauses grow, because the leader may run a version without checks.
 func (c *stateChecks) askForCheck(now time.Duration) {
@@ -351,42 +388,20 @@ func (c *stateChecks) restart(now time.Duration, j *restoreJob) {
 	}
 }
 
-// changeFindings calls change, and reports and stores the differences that have begun or ended.
-func (q *quarantine) changeFindings(change func(*compare.Findings)) {
-	r, f := q.r, &q.findings
-	before, old := f.CheckRecord, q.differences
-	change(f)
-	all := f.Differences(r.checks.self.Server)
-	q.differences = all
-	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text })
-	q.record.dirty = q.record.dirty || changed || before.Quarantine != f.Quarantine || before.Released != f.Released ||
-		before.Dismissed != f.Dismissed || before.Replaced != f.Replaced
-	if !changed {
-		return
-	}
-	for _, kind := range []DifferenceKind{DifferenceState, DifferenceResults, DifferenceRestore} {
-		isKind := func(d Difference) bool { return d.Kind == kind }
-		k := slices.IndexFunc(all, isKind)
-		if k < 0 {
-			r.checks.setProblem(string(kind), nil)
-			continue
-		}
-		if !slices.ContainsFunc(old, isKind) {
-			q.found++
-		}
-		if problem := errors.New(all[k].Text); r.checks.setProblem(string(kind), problem) {
-			r.emitEvent(Event{Kind: EventDifference, Index: all[k].Last, Err: problem})
-		}
-	}
-	if len(all) == 0 {
-		r.emitEvent(Event{Kind: EventDifference})
-	}
-}
-
 // setProblem sets or removes a problem of this group in the server's status, and reports whether it is new.
 func (c *stateChecks) setProblem(topic string, problem error) bool {
 	if problem != nil {
 		problem = fmt.Errorf("group %d: %w", c.r.group.ID, problem)
 	}
 	return c.r.setProblem(fmt.Sprintf("checks of group %d: %s", c.r.group.ID, topic), problem)
+}
+
+// reportFailure sets a problem and logs its cause, or removes the problem if cause is nil. The status omits the
+// cause, which may change with every attempt.
+func (c *stateChecks) reportFailure(topic, text string, cause error) {
+	if cause == nil {
+		c.setProblem(topic, nil)
+	} else if c.setProblem(topic, errors.New(text+"; the log has the cause")) {
+		c.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%s: %w", text, cause)})
+	}
 }

@@ -45,12 +45,6 @@ type commitListener struct {
 // wantsCommits reports whether a caller on this server waits for new entries.
 func (r *replica) wantsCommits() bool { return r.applier.Waiting().Any() || r.feed.hasReaders() }
 
-// waitsAboveCommit reports whether a read waits for an entry that this server does not know to be committed. The round
-// that confirms a read reports only the commits that the follower had acknowledged when it began.
-func (p *pendingReads) waitsAboveCommit() bool {
-	return slices.ContainsFunc(p.confirmed, func(b readBatch) bool { return b.index > p.r.commit })
-}
-
 // request asks the leader for notices while a caller on this follower waits for a commit.
 func (c *commitNotices) request(now time.Duration) {
 	r := c.r

@@ -1,10 +1,8 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"io"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -215,105 +213,9 @@ func (w spaceLimitedWriter) Write(p []byte) (int, error) {
 	return w.Writer.Write(p)
 }
 
-// spaceWatch is a replica's view of the free disk space.
-type spaceWatch struct {
-	basePart
-	persistentlog.SpaceState
-	readOnly        bool          // this leader refuses new commands
-	snapshotDue     bool          // space has become scarcer since the last snapshot
-	snapshotTriedAt time.Duration // when low space last triggered a snapshot
-}
-
-// lowSpaceSnapshotInterval is how often a replica tries to free space by taking a snapshot and compacting the log.
-const lowSpaceSnapshotInterval = time.Minute
-
-// update records a new measurement, if there is one. When space becomes low, the replica takes a snapshot while
-// one still fits. When the disk becomes full, it takes another, because nothing else would compact the entries written
-// in between.
-func (w *spaceWatch) update(now time.Duration, update *persistentlog.SpaceState) {
-	if update != nil {
-		w.snapshotDue = (update.Low || update.Full) && (w.snapshotDue || !w.Low || update.Full && !w.Full)
-		w.SpaceState = *update
-		w.r.node.SetFull(now, update.Full)
-	}
-	if now >= w.deadline() {
-		w.snapshotDue, w.snapshotTriedAt = false, now
-		w.r.snapshots.request()
-	}
-}
-
-// deadline returns when low disk space triggers the next snapshot.
-func (w *spaceWatch) deadline() time.Duration {
-	switch {
-	case !w.snapshotDue && !(w.Full && w.r.snapshots.failed):
-		return raft.Never
-	case w.snapshotTriedAt == 0:
-		return 0
-	default:
-		return w.snapshotTriedAt + lowSpaceSnapshotInterval
-	}
-}
-
 // needsDiskSpace reports whether a proposal is refused while disks are full: a command, or the opening of a session.
 // Existing sessions can still be kept alive. Otherwise they would expire, and a command whose response was lost could
 // be executed twice. rollbacks.checkStep decides about rollback steps.
 func (p *proposal) needsDiskSpace() bool { return p.Kind == raft.KindCommand || p.opensSession() }
 
 func (p *proposal) opensSession() bool { return p.Kind == raft.KindSession && p.Session == 0 }
-
-// diskFullError returns the error for a command that is refused because disks are full.
-func (w *spaceWatch) diskFullError() error {
-	return fmt.Errorf("%w: the command was not executed (reads still work): %s", ErrDiskFull, w.describeFullServers())
-}
-
-// describeFullServers lists the servers whose disks are full, and how much space this server needs.
-func (w *spaceWatch) describeFullServers() string {
-	var full []string
-	s := w.r.node.Status()
-	if s.Full {
-		full = append(full, fmt.Sprintf("server %d (free up %s on the file system of %s)", s.ID, formatMiB(w.Missing), w.Path))
-	}
-	for _, p := range s.Progress {
-		if p.Full {
-			full = append(full, fmt.Sprintf("server %d", p.ID))
-		}
-	}
-	return "too few servers have disk space to form a majority; the disk is full on " + strings.Join(full, ", ") + "; run `oarlock status` to see how much space to free on each server"
-}
-
-// turn reports when this leader starts or stops refusing commands because disks are full.
-func (w *spaceWatch) turn(time.Duration) {
-	r := w.r
-	readOnly := r.node.ReadOnly()
-	if readOnly == w.readOnly {
-		return
-	}
-	w.readOnly = readOnly
-	name := fmt.Sprintf("read-only %d", r.group.ID)
-	if !readOnly {
-		r.setProblem(name, nil)
-		r.emitEvent(Event{Kind: EventProblem, Err: errors.New("resolved: this server no longer refuses commands for lack of disk space (space was freed, or the leader changed)")})
-		return
-	}
-	why := fmt.Errorf("group %d accepts no new commands: %s", r.group.ID, w.describeFullServers())
-	r.setProblem(name, why)
-	r.emitEvent(Event{Kind: EventProblem, Err: why})
-}
-
-// setSize records the size of the group's newest snapshot, which is the estimate for the next one.
-func (s *snapshotter) setSize(bytes int64) {
-	s.bytes = bytes
-	s.updateReserve()
-}
-
-// setProblem lists a failed snapshot in the server's status. A nil error removes the entry.
-func (s *snapshotter) setProblem(err error) {
-	r := s.r
-	s.failed = err != nil
-	if err != nil && s.onDemand() {
-		err = fmt.Errorf("group %d cannot take the snapshot that a member or a backup needs: %w", r.group.ID, err)
-	} else if err != nil {
-		err = fmt.Errorf("group %d has no new snapshot, so its log grows: %w", r.group.ID, err)
-	}
-	r.setProblem(fmt.Sprintf("snapshot %d", r.group.ID), err)
-}

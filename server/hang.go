@@ -16,16 +16,6 @@ type hangWatch struct {
 	callsFailed  bool          // the calls that waited for the hung machine have been failed
 }
 
-// reportProgress passes the state machine's progress to the Node. A turn calls it before it handles messages,
-// because the responses carry the progress to the leader, and again after it has dispatched new work.
-func (e *execution) reportProgress(now time.Duration) {
-	until := raft.Index(0)
-	if len(e.jobs) > 0 && !e.r.hashes.isHashing(now) {
-		until = e.jobs[0].batch.To - 1
-	}
-	e.r.node.Executing(now, e.r.applier.Applied(), until)
-}
-
 // hangReportIntervalMax is the longest interval between two reports of the same hang.
 const hangReportIntervalMax = time.Minute
 

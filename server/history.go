@@ -2,8 +2,6 @@ package server
 
 import (
 	"fmt"
-	"math/rand/v2"
-	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -73,15 +71,4 @@ func (o *sessionOpening) Complete(result []byte, err error) {
 		o.call.SetSessionToken(o.applier.SessionToken(id))
 	}
 	o.call.Complete(result, err)
-}
-
-// drawSessionID gives a proposal that opens a session a random id, if the group is finalized. With the entry's index as
-// its id, a group that went back to a disk image would give the id of a lost session to another client.
-func (q *proposalQueue) drawSessionID(now time.Duration, p *proposal) {
-	if p.Kind != raft.KindSession || p.Session != 0 || !q.r.applier.Rules().Finalized {
-		return
-	}
-	q.sessionDraws++
-	o := &q.r.shared.options
-	p.drawnSession = wire.SessionIDMin + rand.NewPCG(o.runID^o.Seed^q.sessionDraws<<32, uint64(now)).Uint64()%wire.SessionIDMin
 }

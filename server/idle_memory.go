@@ -1,13 +1,6 @@
 package server
 
-import (
-	"reflect"
-	"slices"
-
-	"github.com/oarlock/oarlock/internal/wire"
-	"github.com/oarlock/oarlock/raft"
-	"github.com/oarlock/oarlock/server/internal/compare"
-)
+import "reflect"
 
 // A replica reuses its buffers, so each stays as large as its largest burst. A quiet replica frees them. Otherwise every
 // group of a server would keep the memory of its busiest moment (decision 83).
@@ -64,23 +57,4 @@ func (g *group) releaseIdleMemory(w *work) {
 		releaseBuffer(&l.spare)
 		g.replica.applier.ReleaseMemory()
 	}
-}
-
-// noteComplete marks a check as complete if the replica has compared the reports of all members.
-func (c *stateChecks) noteComplete(request *wire.CheckRequest) {
-	if own := c.findOwn(request.ID); own != nil && own.dispatched && own.jobs == 0 && request.Action == "" {
-		own.complete = !slices.ContainsFunc(c.r.membership.Members(), func(m raft.Member) bool {
-			return compare.ReportOf(request.Reports, compare.ReplicaOf(m)) == nil
-		})
-	}
-}
-
-// forgetComplete drops the checks that expect no late report. They take memory, and time in every turn, which
-// adds up on a server with several groups.
-func (c *stateChecks) forgetComplete() {
-	if !c.r.shared.logBudget.several.Load() {
-		return
-	}
-	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.complete })
-	c.r.checkLeader.forgetComplete()
 }

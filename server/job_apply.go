@@ -68,6 +68,16 @@ func (e *execution) turn(now time.Duration) {
 	e.reportProgress(now)
 }
 
+// reportProgress passes the state machine's progress to the Node. A turn calls it before it handles messages,
+// because the responses carry the progress to the leader, and again after it has dispatched new work.
+func (e *execution) reportProgress(now time.Duration) {
+	until := raft.Index(0)
+	if len(e.jobs) > 0 && !e.r.hashes.isHashing(now) {
+		until = e.jobs[0].batch.To - 1
+	}
+	e.r.node.Executing(now, e.r.applier.Applied(), until)
+}
+
 // dispatchCommitted passes committed entries and their waiters to the apply queue, as far as the queue's limit allows.
 func (e *execution) dispatchCommitted() {
 	r := e.r

@@ -120,20 +120,3 @@ func (r *replica) awaitSnapshot(now time.Duration, why error) {
 	r.emitEvent(Event{Kind: EventProblem, Err: why})
 	r.node.NeedSnapshot(now, true)
 }
-
-// failCovered fails the waiters whose entries a restored snapshot covers, because no apply job will reach them.
-// The outcome is unknown: the snapshot may contain their entries or those of a later leader.
-func (f *inflightProposals) failCovered() {
-	k := f.head
-	for ; k < len(f.waiters) && f.waiters[k].Index < f.r.nextToApply; k++ {
-		f.r.answer(f.waiters[k].Done, nil, ErrUnknown)
-		f.waiters[k].Done = nil
-	}
-	f.head = k
-}
-
-// isOnlyVoter reports whether this server is the only voter.
-func (r *replica) isOnlyVoter() bool {
-	only := r.membership.Voters
-	return len(only) == 1 && !r.membership.Joint() && only[0].ID == r.shared.identity.Server && only[0].Store == r.shared.identity.Store
-}

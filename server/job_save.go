@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/panics"
-	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -156,32 +155,6 @@ func (q *saveQueue) startJob(a *raft.Actions) {
 	j := newSaveJob(r.shared.options.Log, r.group.ID, s, blocks)
 	j.queuedAt = r.now
 	r.addJob(j)
-}
-
-// fillBlankBlock builds one of the leader's own blocks. The Node supplies only the header, and the entries come from
-// this turn's proposals or from the membership.
-func (q *proposalQueue) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
-	meta := b.Meta()
-	meta.Chain = q.r.tail.Chain
-	switch meta.Kind {
-	case raft.KindCommand, raft.KindSession, raft.KindRollback, raft.KindUpgrade:
-		for k := range q.builtBlocks {
-			if q.builtBlocks[k].first == meta.First {
-				buf := q.builtBlocks[k].buf
-				q.builtBlocks[k].buf = nil
-				q.r.inflight.addBlock(meta, len(buf))
-				return raft.NewBlock(meta, buf), nil
-			}
-		}
-	case raft.KindMembership:
-		if m != nil && m.Index == meta.First {
-			body := wire.AppendMembership(nil, m.Membership)
-			return raft.NewBlock(meta, raft.AppendEntry(make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+5+len(body)), body)), nil
-		}
-	case raft.KindNoOp, raft.KindClock:
-		return q.r.buildAnchor(meta), nil
-	}
-	return b, fmt.Errorf("the consensus module appended a %s entry at index %d without a matching proposal", meta.Kind, meta.First)
 }
 
 func (q *saveQueue) finishJob(now time.Duration, j *saveJob) {

@@ -259,27 +259,6 @@ func (s *snapshotter) finishWrite(j *writeJob) {
 	}
 }
 
-func (l *logRetention) finishCompact(now time.Duration, j *compactJob) {
-	r := l.r
-	if l.compactions--; l.compactions == 0 {
-		l.compactingThrough, l.passesFallback = 0, false
-	}
-	if j.retryableErr != nil {
-		r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
-	}
-	if j.err != nil {
-		r.failStore(fmt.Errorf("compact: %w", j.err))
-		return
-	}
-	l.noteCompaction(now, j)
-	if j.compactedThrough > 0 {
-		r.node.Compacted(now, j.compactedThrough)
-		l.sizes.dropThrough(j.compactedThrough)
-		r.applier.TrimFeed(j.compactedThrough + 1)
-		r.emitEvent(Event{Kind: EventCompacted, Index: j.compactedThrough})
-	}
-}
-
 // makeSpace removes the older of two snapshots if the disk has no space for a third one. The newest snapshot is then
 // the only one, so makeSpace verifies it first.
 func (j *writeJob) makeSpace() error {

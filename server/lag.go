@@ -156,22 +156,6 @@ func (l *lagWatch) deadline() time.Duration {
 	return raft.Never
 }
 
-// refuseBehind applies the refusals to the reads in the apply queue.
-func (p *pendingReads) refuseBehind() {
-	for _, j := range p.jobs {
-		if j.started.Load() {
-			continue
-		}
-		for i := range j.allQueries {
-			q := &j.allQueries[i]
-			if why := p.r.lag.of(q); why != nil && claimAnswer(&q.claimed) {
-				p.counts.countBehind(q)
-				p.r.answer(q.done, nil, why)
-			}
-		}
-	}
-}
-
 // explainTimeout adds the replica's lag to the error of a read whose context has ended.
 func (s *Server) explainTimeout(group raft.GroupID, err error) error {
 	if !errors.Is(err, ErrNotSent) {
@@ -187,12 +171,6 @@ func (s *Server) explainTimeout(group raft.GroupID, err error) error {
 		return fmt.Errorf("%w: %w", err, lag)
 	}
 	return err
-}
-
-// countBehind counts the callers of a read that is refused with ErrBehind.
-func (c *readCounters) countBehind(q *query) {
-	shared, _ := q.done.(*sharedRead)
-	c.behind.Add(uint64(1 + shared.extraCallers()))
 }
 
 // localRead is a stale read in the apply queue. The replica never sees such a read, so the inbox tracks it.

@@ -52,9 +52,6 @@ func (s *snapshotter) schedulesOnDemand() bool {
 	return s.onDemand() || s.pointer.IsSyncPoint()
 }
 
-// memberTimeout is how long a silent member still counts for the retention of entries and snapshots.
-func (r *replica) memberTimeout() time.Duration { return 10 * r.group.ElectionTimeoutMax }
-
 // hasFile reports whether the log points to a snapshot file, and not to a sync point.
 func (s *snapshotter) hasFile() bool { return !s.pointer.IsZero() && !s.pointer.IsSyncPoint() }
 
@@ -287,20 +284,4 @@ func (r *replica) refuseProposalsWithoutState(in *inputs) {
 func (r *replica) statelessLeaderError() error {
 	return fmt.Errorf("%w: server %d leads only until a voter with an intact state machine can take over: %s", ErrNoLeader,
 		r.shared.identity.Server, r.restoreErr.Error())
-}
-
-// checkNoMemberNeedsSnapshot refuses to begin a rollback while a member is about to need a snapshot. None can be taken
-// during the upload, and without that member the group might be unable to end the upload.
-func (b *rollbacks) checkNoMemberNeedsSnapshot() error {
-	r := b.r
-	if !r.snapshots.onDemand() || r.isUploading() {
-		return nil
-	}
-	retained := r.retention.sizes.compactionIndex(r.snapshots.newestIndex, r.group.SnapshotKeepBytes)
-	for _, p := range r.node.Status().Progress {
-		if p.Silent <= r.group.ElectionTimeoutMax && (p.State == raft.ProgressSnapshot || p.Match < retained) {
-			return fmt.Errorf("%w: server %d must catch up before a rollback", ErrBusy, p.ID)
-		}
-	}
-	return nil
 }

@@ -3,6 +3,7 @@ package server
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"slices"
 	"time"
 
@@ -24,32 +25,6 @@ type proposalQueue struct {
 type builtBlock struct {
 	first raft.Index
 	buf   []byte
-}
-
-// uncommittedBlock is a block that this leader has appended but not yet committed.
-type uncommittedBlock struct {
-	next       raft.Index
-	bytes      int64
-	appendedAt time.Duration
-}
-
-func (f *inflightProposals) addBytes(bytes int64) {
-	if bytes != 0 {
-		f.bytes += bytes
-		f.r.bounds.uncommitted.add(bytes)
-		f.r.shared.bounds.uncommitted.add(bytes)
-	}
-}
-
-func (f *inflightProposals) addBlock(meta raft.BlockMeta, bytes int) {
-	r := f.r
-	f.end = meta.First + raft.Index(meta.Count)
-	f.blocks = append(f.blocks, uncommittedBlock{next: f.end, bytes: int64(bytes), appendedAt: r.now})
-	f.addBytes(int64(bytes))
-	r.batching.recordBatch(r.now, int(meta.Count), bytes)
-	if r.quiet.busy {
-		r.batching.holdUntil = 0 // the syncs are shared with the other groups anyway
-	}
 }
 
 // entrySize returns the space that an entry of the given size takes in a block, including its length prefix.
@@ -125,6 +100,28 @@ func (q *proposalQueue) handle(now time.Duration, in *inputs) {
 		q.buildBlock(first, ps[:n], bytes)
 		turn += bytes
 	}
+}
+
+// appendOrHold appends proposals to the log, unless they should wait for a larger batch.
+func (q *proposalQueue) appendOrHold(now time.Duration, in *inputs) {
+	if in.mayHold && !q.resumeParked && q.r.Holds() {
+		return
+	}
+	q.handle(now, in)
+	if in.firstProposalAt != 0 && len(q.builtBlocks) > 0 {
+		q.r.shared.latency.queue.add(now - in.firstProposalAt)
+	}
+}
+
+// drawSessionID gives a proposal that opens a session a random id, if the group is finalized. With the entry's index as
+// its id, a group that went back to a disk image would give the id of a lost session to another client.
+func (q *proposalQueue) drawSessionID(now time.Duration, p *proposal) {
+	if p.Kind != raft.KindSession || p.Session != 0 || !q.r.applier.Rules().Finalized {
+		return
+	}
+	q.sessionDraws++
+	o := &q.r.shared.options
+	p.drawnSession = wire.SessionIDMin + rand.NewPCG(o.runID^o.Seed^q.sessionDraws<<32, uint64(now)).Uint64()%wire.SessionIDMin
 }
 
 // checkProposable returns why the group accepts no proposals of this kind now, or nil.
@@ -211,6 +208,32 @@ func (q *proposalQueue) appendEntry(now time.Duration, kind raft.Kind, body []by
 		q.builtBlocks = append(q.builtBlocks, builtBlock{first: index, buf: buf})
 	}
 	return index, err
+}
+
+// fillBlankBlock builds one of the leader's own blocks. The Node supplies only the header, and the entries come from
+// this turn's proposals or from the membership.
+func (q *proposalQueue) fillBlankBlock(b raft.Block, m *raft.MembershipAt) (raft.Block, error) {
+	meta := b.Meta()
+	meta.Chain = q.r.tail.Chain
+	switch meta.Kind {
+	case raft.KindCommand, raft.KindSession, raft.KindRollback, raft.KindUpgrade:
+		for k := range q.builtBlocks {
+			if q.builtBlocks[k].first == meta.First {
+				buf := q.builtBlocks[k].buf
+				q.builtBlocks[k].buf = nil
+				q.r.inflight.addBlock(meta, len(buf))
+				return raft.NewBlock(meta, buf), nil
+			}
+		}
+	case raft.KindMembership:
+		if m != nil && m.Index == meta.First {
+			body := wire.AppendMembership(nil, m.Membership)
+			return raft.NewBlock(meta, raft.AppendEntry(make([]byte, raft.BlockHeaderSize, raft.BlockHeaderSize+5+len(body)), body)), nil
+		}
+	case raft.KindNoOp, raft.KindClock:
+		return q.r.buildAnchor(meta), nil
+	}
+	return b, fmt.Errorf("the consensus module appended a %s entry at index %d without a matching proposal", meta.Kind, meta.First)
 }
 
 // forgetBuiltBlocks empties the list of this turn's blocks, once they are in the tail.

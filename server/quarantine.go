@@ -91,6 +91,38 @@ func (q *quarantine) storeFindings(now time.Duration) {
 	})
 }
 
+// changeFindings calls change, and reports and stores the differences that have begun or ended.
+func (q *quarantine) changeFindings(change func(*compare.Findings)) {
+	r, f := q.r, &q.findings
+	before, old := f.CheckRecord, q.differences
+	change(f)
+	all := f.Differences(r.checks.self.Server)
+	q.differences = all
+	changed := !slices.EqualFunc(old, all, func(a, b Difference) bool { return a.Text == b.Text })
+	q.record.dirty = q.record.dirty || changed || before.Quarantine != f.Quarantine || before.Released != f.Released ||
+		before.Dismissed != f.Dismissed || before.Replaced != f.Replaced
+	if !changed {
+		return
+	}
+	for _, kind := range []DifferenceKind{DifferenceState, DifferenceResults, DifferenceRestore} {
+		isKind := func(d Difference) bool { return d.Kind == kind }
+		k := slices.IndexFunc(all, isKind)
+		if k < 0 {
+			r.checks.setProblem(string(kind), nil)
+			continue
+		}
+		if !slices.ContainsFunc(old, isKind) {
+			q.found++
+		}
+		if problem := errors.New(all[k].Text); r.checks.setProblem(string(kind), problem) {
+			r.emitEvent(Event{Kind: EventDifference, Index: all[k].Last, Err: problem})
+		}
+	}
+	if len(all) == 0 {
+		r.emitEvent(Event{Kind: EventDifference})
+	}
+}
+
 // applyVerdict begins or ends the quarantine after the check at index.
 func (q *quarantine) applyVerdict(v compare.Verdict, index raft.Index) {
 	switch f := &q.findings; {
@@ -165,29 +197,6 @@ func (q *quarantine) failCalls() {
 	q.r.reads.enterQuarantine()
 }
 
-// readsState reports whether a read depends on the state. A barrier does, because its caller then reads the state
-// machine itself. The barrier of Members does not.
-func (q *query) readsState() bool {
-	_, members := q.done.(membersCompletion)
-	return !members
-}
-
-// refuseInQuarantine removes from a batch, and fails, the reads that a quarantined replica must not serve.
-func (p *pendingReads) refuseInQuarantine(b *readBatch) {
-	r := p.r
-	if r.quarantine.refusal == nil {
-		return
-	}
-	b.queries = slices.DeleteFunc(b.queries, func(q query) bool {
-		if q.readsState() {
-			b.bytes -= q.size()
-			r.addUnappliedBytes(-q.size())
-			r.answer(q.done, nil, r.applier.Refusal())
-		}
-		return q.readsState()
-	})
-}
-
 // refuseProposals fails the proposals that reach a quarantined leader, which could give no results.
 // ErrNoLeader makes clients try other servers until one of them has taken over.
 func (q *quarantine) refuseProposals(in *inputs) {
@@ -195,10 +204,6 @@ func (q *quarantine) refuseProposals(in *inputs) {
 		q.r.refuseProposals(in, n, fmt.Errorf("%w: %w", ErrNoLeader, q.refusal))
 	}
 }
-
-// isHeld reports whether no snapshot may start now. A state machine never has two open snapshots, so a saved
-// state delays the next one.
-func (s *snapshotter) isHeld() bool { return s.r.quarantine.refusal != nil || s.savingState }
 
 // CheckServable returns an error if the snapshot at index must not be sent to another server or put into a backup. It is
 // safe for concurrent use. Only programs that drive a replica directly need this method.

@@ -1,8 +1,6 @@
 package server
 
 import (
-	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"sort"
@@ -88,6 +86,12 @@ func (p *pendingReads) checkLease(now time.Duration, lease *cachedLease) (raft.I
 // turn. That does not apply while rounds overlap.
 func (p *pendingReads) awaitsQuorum() bool {
 	return p.r.role == raft.RoleLeader && p.r.stopErr == nil && len(p.unconfirmed) > 0 && !p.r.node.OverlapsReadRounds()
+}
+
+// waitsAboveCommit reports whether a read waits for an entry that this server does not know to be committed. The round
+// that confirms a read reports only the commits that the follower had acknowledged when it began.
+func (p *pendingReads) waitsAboveCommit() bool {
+	return slices.ContainsFunc(p.confirmed, func(b readBatch) bool { return b.index > p.r.commit })
 }
 
 // readTimeoutFactor is the number of maximum election timeouts for which a read waits for missing entries.
@@ -405,6 +409,45 @@ func (p *pendingReads) enterQuarantine() {
 	}
 }
 
+// refuseInQuarantine removes from a batch, and fails, the reads that a quarantined replica must not serve.
+func (p *pendingReads) refuseInQuarantine(b *readBatch) {
+	r := p.r
+	if r.quarantine.refusal == nil {
+		return
+	}
+	b.queries = slices.DeleteFunc(b.queries, func(q query) bool {
+		if q.readsState() {
+			b.bytes -= q.size()
+			r.addUnappliedBytes(-q.size())
+			r.answer(q.done, nil, r.applier.Refusal())
+		}
+		return q.readsState()
+	})
+}
+
+// readsState reports whether a read depends on the state. A barrier does, because its caller then reads the state
+// machine itself. The barrier of Members does not.
+func (q *query) readsState() bool {
+	_, members := q.done.(membersCompletion)
+	return !members
+}
+
+// refuseBehind applies the refusals to the reads in the apply queue.
+func (p *pendingReads) refuseBehind() {
+	for _, j := range p.jobs {
+		if j.started.Load() {
+			continue
+		}
+		for i := range j.allQueries {
+			q := &j.allQueries[i]
+			if why := p.r.lag.of(q); why != nil && claimAnswer(&q.claimed) {
+				p.counts.countBehind(q)
+				p.r.answer(q.done, nil, why)
+			}
+		}
+	}
+}
+
 // behindError returns the ErrBehind for a read that needs a later entry than this server has executed.
 func behindError(index, applied raft.Index) error {
 	return fmt.Errorf("%w: the query must reflect entry %d, but this server has only executed the log up to entry %d", ErrBehind, index, applied)
@@ -415,6 +458,12 @@ type readCounters struct {
 	levels            [4]atomic.Uint64
 	leased, confirmed atomic.Uint64
 	behind            atomic.Uint64
+}
+
+// countBehind counts the callers of a read that is refused with ErrBehind.
+func (c *readCounters) countBehind(q *query) {
+	shared, _ := q.done.(*sharedRead)
+	c.behind.Add(uint64(1 + shared.extraCallers()))
 }
 
 // ReadCounts counts the queries and barriers that a replica has received since it started.
@@ -430,70 +479,5 @@ func (c *readCounters) status() ReadCounts {
 	return ReadCounts{
 		Linearizable: c.levels[raft.Linearizable].Load(), Lease: c.levels[raft.Lease].Load(), Bounded: c.levels[raft.Bounded].Load(),
 		Stale: c.levels[raft.Stale].Load(), Leased: c.leased.Load(), Confirmed: c.confirmed.Load(), Behind: c.behind.Load(),
-	}
-}
-
-// sharedRead is one barrier for all callers of Query that arrive between two turns. They need the same confirmation, so
-// the replica handles them as one request. A caller can join only while the request is in the inbox: a confirmation that
-// began before a query proves nothing about it.
-type sharedRead struct {
-	answered chan struct{}
-	err      error // valid after answered is closed
-	joined   int   // the number of callers after the first; guarded by inbox.mu until the turn begins
-}
-
-// extraCallers returns the number of callers in addition to the one that the replica sees. s may be nil.
-func (s *sharedRead) extraCallers() int {
-	if s == nil {
-		return 0
-	}
-	return s.joined
-}
-
-// Complete implements Completion.
-func (s *sharedRead) Complete(_ []byte, err error) {
-	s.err = err
-	close(s.answered)
-}
-
-// joinSharedRead joins the shared read of the next turn, or creates it. If wake is true, the caller must start a turn.
-func (b *inbox) joinSharedRead() (_ *sharedRead, wake bool, err error) {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.pending.sharedRead != nil && b.closed == nil {
-		b.pending.sharedRead.joined++
-		return b.pending.sharedRead, false, nil
-	}
-	q := query{barrierOnly: true, inProcess: true}
-	if err := b.admit(q.size(), q.kind()); err != nil {
-		return nil, false, err
-	}
-	b.pending.sharedRead = &sharedRead{answered: make(chan struct{})}
-	q.done = b.pending.sharedRead
-	b.pending.queries = append(b.pending.queries, q)
-	return b.pending.sharedRead, !b.holdsReads, nil
-}
-
-// awaitLinearizable waits until the state machine includes every write that was acknowledged before the call.
-func (g *group) awaitLinearizable(ctx context.Context) error {
-	if ctx.Err() != nil {
-		return fmt.Errorf("%w: %w", ErrNotSent, context.Cause(ctx))
-	}
-	read, wake, err := g.inbox.joinSharedRead()
-	if err != nil {
-		return err
-	}
-	if wake {
-		g.runForBlockedCaller()
-	}
-	if ctx.Done() == nil {
-		<-read.answered
-		return read.err
-	}
-	select {
-	case <-read.answered:
-		return read.err
-	case <-ctx.Done():
-		return errors.Join(ErrNotSent, context.Cause(ctx))
 	}
 }

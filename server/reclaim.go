@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/internal/apply"
@@ -15,29 +14,6 @@ import (
 
 // A replica compacts ahead of its own schedule if the server's logBudget asks for that, or if old entries are
 // unreadable. Both only name entries that are unwanted. The usual snapshots and compactions then remove them.
-
-// logRetention decides how much of its log a replica keeps, and compacts the rest.
-type logRetention struct {
-	basePart
-	sizes             logSizeIndex
-	holds             []*logHold
-	compactingThrough raft.Index // no running compaction deletes later entries
-	compactions       int        // the number of running compactions
-	passesFallback    bool       // one of them keeps only the newest snapshot
-
-	// The remaining fields track the unwanted entries (see reclaim).
-	share                           logShare
-	reportedStored, reportedCounted int64
-
-	due        raft.Index    // the entries up to this one exceed the budget; 0 if none do
-	dueBytes   int64         // where they end, on the scale of logSizeIndex
-	unreadable atomic.Uint64 // the last unreadable entry, or 0
-	compacted  raft.Index    // the log no longer has the entries up to this one
-
-	fallback raft.Index    // the snapshot before the newest one, or 0 if it is unknown
-	damaged  raft.Index    // a snapshot that has failed its verification
-	retryAt  time.Duration // the earliest time for the next step
-}
 
 // joinBudgets makes a new replica share the cache of entries and the log with the others.
 func (l *logRetention) joinBudgets() {
@@ -228,18 +204,6 @@ func (l *logRetention) noteShorterLog(through raft.Index) {
 	l.compacted, l.due = max(l.compacted, through), 0
 	if l.r.shared.logBudget.several.Load() {
 		l.sizes.beginAfter(through, l.r.tail.Next)
-	}
-}
-
-// beginAfter is like dropThrough, but keeps a mark for the rest of the log, so that its size is not underestimated. next
-// is the end of the log.
-func (l *logSizeIndex) beginAfter(through, next raft.Index) {
-	if len(l.marks) == 0 || l.marks[0].index > through {
-		return
-	}
-	first := logMark{index: through + 1, bytes: l.bytesBefore(through + 1)}
-	if l.dropThrough(through); first.index < next && (len(l.marks) == 0 || l.marks[0].index > first.index) {
-		l.marks = slices.Insert(l.marks, 0, first)
 	}
 }
 

@@ -251,6 +251,19 @@ func (r *replica) Group() raft.GroupID { return r.group.ID }
 // hasState reports whether the state machine is restored, and no snapshot is about to replace its state.
 func (r *replica) hasState() bool { return r.restored && r.restoring.IsZero() }
 
+func (r *replica) isSelf(m raft.Member) bool {
+	return m.ID == r.shared.identity.Server && m.Store == r.shared.identity.Store
+}
+
+// isOnlyVoter reports whether this server is the only voter.
+func (r *replica) isOnlyVoter() bool {
+	only := r.membership.Voters
+	return len(only) == 1 && !r.membership.Joint() && only[0].ID == r.shared.identity.Server && only[0].Store == r.shared.identity.Store
+}
+
+// memberTimeout is how long a silent member still counts for the retention of entries and snapshots.
+func (r *replica) memberTimeout() time.Duration { return 10 * r.group.ElectionTimeoutMax }
+
 // Deadline returns the time at which to call Turn again if no input arrives earlier.
 func (r *replica) Deadline() time.Duration {
 	if r.stopErr != nil {

@@ -1,6 +1,9 @@
 package server
 
 import (
+	"fmt"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/oarlock/oarlock/raft"
@@ -76,6 +79,41 @@ func (l *logSizeIndex) dropThrough(through raft.Index) {
 	l.marks = append(l.marks[:0], l.marks[k:]...)
 }
 
+// beginAfter is like dropThrough, but keeps a mark for the rest of the log, so that its size is not underestimated. next
+// is the end of the log.
+func (l *logSizeIndex) beginAfter(through, next raft.Index) {
+	if len(l.marks) == 0 || l.marks[0].index > through {
+		return
+	}
+	first := logMark{index: through + 1, bytes: l.bytesBefore(through + 1)}
+	if l.dropThrough(through); first.index < next && (len(l.marks) == 0 || l.marks[0].index > first.index) {
+		l.marks = slices.Insert(l.marks, 0, first)
+	}
+}
+
+// logRetention decides how much of its log a replica keeps, and compacts the rest.
+type logRetention struct {
+	basePart
+	sizes             logSizeIndex
+	holds             []*logHold
+	compactingThrough raft.Index // no running compaction deletes later entries
+	compactions       int        // the number of running compactions
+	passesFallback    bool       // one of them keeps only the newest snapshot
+
+	// The remaining fields track the unwanted entries (see reclaim).
+	share                           logShare
+	reportedStored, reportedCounted int64
+
+	due        raft.Index    // the entries up to this one exceed the budget; 0 if none do
+	dueBytes   int64         // where they end, on the scale of logSizeIndex
+	unreadable atomic.Uint64 // the last unreadable entry, or 0
+	compacted  raft.Index    // the log no longer has the entries up to this one
+
+	fallback raft.Index    // the snapshot before the newest one, or 0 if it is unknown
+	damaged  raft.Index    // a snapshot that has failed its verification
+	retryAt  time.Duration // the earliest time for the next step
+}
+
 // compactionLimit returns the last entry that may be deleted after the snapshot at index. If disk space is low, only
 // the entries that reachable followers need are retained. If the disk is full, none are.
 func (l *logRetention) compactionLimit(now, alive time.Duration, index raft.Index) raft.Index {
@@ -109,4 +147,34 @@ func (l *logRetention) addCompactJob(j *compactJob) {
 	j.ctx, j.log, j.snapshots, j.group = r.ctx, r.shared.options.Log, r.shared.options.Snapshots, r.group.ID
 	l.compactingThrough, l.compactions = max(l.compactingThrough, j.compactLimit), l.compactions+1
 	r.addJob(j)
+}
+
+// startCompaction deletes the entries and snapshots that the snapshot at newest has made unnecessary.
+func (l *logRetention) startCompaction(now time.Duration, newest raft.Index, pace jobPace) {
+	alive := l.r.memberTimeout()
+	l.addCompactJob(&compactJob{
+		newest: newest, compactLimit: l.compactionLimit(now, alive, newest), offered: l.r.node.Offered(now, alive),
+		bases: l.basePolicy(), jobPace: pace,
+	})
+}
+
+func (l *logRetention) finishCompact(now time.Duration, j *compactJob) {
+	r := l.r
+	if l.compactions--; l.compactions == 0 {
+		l.compactingThrough, l.passesFallback = 0, false
+	}
+	if j.retryableErr != nil {
+		r.emitEvent(Event{Kind: EventProblem, Err: j.retryableErr})
+	}
+	if j.err != nil {
+		r.failStore(fmt.Errorf("compact: %w", j.err))
+		return
+	}
+	l.noteCompaction(now, j)
+	if j.compactedThrough > 0 {
+		r.node.Compacted(now, j.compactedThrough)
+		l.sizes.dropThrough(j.compactedThrough)
+		r.applier.TrimFeed(j.compactedThrough + 1)
+		r.emitEvent(Event{Kind: EventCompacted, Index: j.compactedThrough})
+	}
 }

@@ -130,6 +130,22 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 	return nil
 }
 
+// checkNoMemberNeedsSnapshot refuses to begin a rollback while a member is about to need a snapshot. None can be taken
+// during the upload, and without that member the group might be unable to end the upload.
+func (b *rollbacks) checkNoMemberNeedsSnapshot() error {
+	r := b.r
+	if !r.snapshots.onDemand() || r.isUploading() {
+		return nil
+	}
+	retained := r.retention.sizes.compactionIndex(r.snapshots.newestIndex, r.group.SnapshotKeepBytes)
+	for _, p := range r.node.Status().Progress {
+		if p.Silent <= r.group.ElectionTimeoutMax && (p.State == raft.ProgressSnapshot || p.Match < retained) {
+			return fmt.Errorf("%w: server %d must catch up before a rollback", ErrBusy, p.ID)
+		}
+	}
+	return nil
+}
+
 // checkBackupFits returns an error if the backup belongs to another application or is ahead of the group.
 func (b *rollbacks) checkBackupFits(state wire.RollbackState) error {
 	if p := b.r.identity.program; state.Application != "" && !p.Accepts(state.Application) {
@@ -207,30 +223,5 @@ func (b *rollbacks) finishJob(j *rollbackJob) {
 	}
 	if j.err != nil {
 		b.r.failRead(j.err)
-	}
-}
-
-// startEmptyStateJob stores the empty state that a replica has captured at its first start, unless state is nil. Like a
-// snapshot, it is written while commands are executed.
-func (s *snapshotter) startEmptyStateJob(state *apply.EmptyState) {
-	if state == nil {
-		return
-	}
-	s.running = true // a state machine never has two open snapshots
-	s.r.addJob(&funcJob{
-		what: "store the empty state", lane: queueSnapshot, smallWrite: true, abandon: state.Close,
-		run: func() error { state.Store(); return nil },
-		then: func(_ time.Duration, j *funcJob) {
-			s.running = false
-			s.r.fail(j.failure)
-			s.logEmptyStateFailure()
-		},
-	})
-}
-
-func (s *snapshotter) logEmptyStateFailure() {
-	if err := s.r.applier.TakeEmptyStateFailure(); err != nil {
-		s.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("this server cannot execute a backup that begins at the empty state, "+
-			"because the state machine has failed to take a snapshot of that state: %w", err)})
 	}
 }

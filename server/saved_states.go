@@ -3,8 +3,10 @@ package server
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/panics"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
@@ -20,6 +22,53 @@ func savedGroup(group raft.GroupID) raft.GroupID { return ^group }
 
 // keptGroup returns the id under which replaced states are stored. The server never removes them.
 func keptGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<62 }
+
+// saveState captures the state after the entries that were dispatched so far, and stores it under another group id.
+func (s *snapshotter) saveState(under raft.GroupID, finish func(now time.Duration, index raft.Index, err error)) {
+	r := s.r
+	applier, log := r.applier, r.shared.options.Log
+	write := &writeJob{ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.space}
+	abandon := func() { write.Drop(ErrClosed) }
+	writing := &funcJob{what: "save the state", lane: queueSnapshot, abandon: abandon, then: func(now time.Duration, j *funcJob) {
+		s.savingState = false
+		finish(now, write.meta.Index, j.failure)
+	}}
+	replacesOlder, capture := under != keptGroup(r.group.ID), applier.Capture
+	if under == apply.RecoveryGroup(r.group.ID) {
+		capture = applier.CaptureWithoutUpload
+	}
+	writing.run = func() error {
+		defer abandon()
+		groups, err := log.Groups()
+		if err == nil && slices.Contains(groups, under) {
+			err = fmt.Errorf("this server has a group with the id %d, which saved states would use", under)
+		}
+		if err == nil && replacesOlder {
+			err = removeSnapshots(write.snapshots, under, func(raft.SnapshotMeta) bool { return true })
+		}
+		if err != nil {
+			return err
+		}
+		write.image.Meta.Group = under
+		write.Step()
+		return errors.Join(write.err, write.retryableErr)
+	}
+	s.savingState = true
+	r.addJob(&funcJob{
+		what: "capture the state", lane: queueApply, abandon: abandon,
+		run: func() (err error) {
+			write.image, err = capture()
+			return err
+		},
+		then: func(now time.Duration, j *funcJob) {
+			if j.failure != nil {
+				writing.then(now, j)
+				return
+			}
+			r.addJob(writing)
+		},
+	})
+}
 
 // SubmitSavedState opens a saved state of this server as a backup, even if the replica is quarantined. done receives
 // the same result as from SubmitBackup; read the backup with SubmitBackupRead.

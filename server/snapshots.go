@@ -138,6 +138,19 @@ func (s *snapshotter) turn(now time.Duration) {
 // canStart reports whether a snapshot could start now.
 func (s *snapshotter) canStart() bool { return !s.running && s.r.hasState() && !s.isHeld() }
 
+// isHeld reports whether no snapshot may start now. A state machine never has two open snapshots, so a saved
+// state delays the next one.
+func (s *snapshotter) isHeld() bool { return s.r.quarantine.refusal != nil || s.savingState }
+
+// needsQueue reports whether a paced snapshot job must finish at full speed, because something other than a paced
+// backup depends on it. By the time that the log is the reason, the job has replaced two regular snapshots.
+func (s *snapshotter) needsQueue() bool {
+	r := s.r
+	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||
+		r.fetcher.job != nil || !r.restoring.IsZero() || r.isUploading() || s.isHeld() ||
+		r.node.SnapshotDemand(r.now, r.memberTimeout()) != raft.SnapshotDemand{} && s.onDemand()
+}
+
 // snapshotIntervalFactor is the minimum interval between snapshots, as a multiple of the last snapshot's duration.
 // Snapshots therefore take at most a tenth of the time.
 const snapshotIntervalFactor = 10
@@ -206,6 +219,49 @@ func (s *snapshotter) fail(err error) {
 	s.answerCalls(err)
 }
 
+// setProblem lists a failed snapshot in the server's status. A nil error removes the entry.
+func (s *snapshotter) setProblem(err error) {
+	r := s.r
+	s.failed = err != nil
+	if err != nil && s.onDemand() {
+		err = fmt.Errorf("group %d cannot take the snapshot that a member or a backup needs: %w", r.group.ID, err)
+	} else if err != nil {
+		err = fmt.Errorf("group %d has no new snapshot, so its log grows: %w", r.group.ID, err)
+	}
+	r.setProblem(fmt.Sprintf("snapshot %d", r.group.ID), err)
+}
+
+// setSize records the size of the group's newest snapshot, which is the estimate for the next one.
+func (s *snapshotter) setSize(bytes int64) {
+	s.bytes = bytes
+	s.updateReserve()
+}
+
+// startEmptyStateJob stores the empty state that a replica has captured at its first start, unless state is nil. Like a
+// snapshot, it is written while commands are executed.
+func (s *snapshotter) startEmptyStateJob(state *apply.EmptyState) {
+	if state == nil {
+		return
+	}
+	s.running = true // a state machine never has two open snapshots
+	s.r.addJob(&funcJob{
+		what: "store the empty state", lane: queueSnapshot, smallWrite: true, abandon: state.Close,
+		run: func() error { state.Store(); return nil },
+		then: func(_ time.Duration, j *funcJob) {
+			s.running = false
+			s.r.fail(j.failure)
+			s.logEmptyStateFailure()
+		},
+	})
+}
+
+func (s *snapshotter) logEmptyStateFailure() {
+	if err := s.r.applier.TakeEmptyStateFailure(); err != nil {
+		s.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("this server cannot execute a backup that begins at the empty state, "+
+			"because the state machine has failed to take a snapshot of that state: %w", err)})
+	}
+}
+
 // offerWritten passes a written snapshot to the Node once the local log has saved all covered entries and knows
 // that they are committed. The snapshot pointer must not be ahead of the log, but the state machine can be. It executes
 // entries that a quorum has saved before this server has. After a restart, a durable machine can also be ahead of the
@@ -254,15 +310,6 @@ func (s *snapshotter) finishSnapshot(now time.Duration, meta raft.SnapshotMeta) 
 		return // a quarantined replica keeps its whole log
 	}
 	r.retention.startCompaction(now, meta.Index, pace)
-}
-
-// startCompaction deletes the entries and snapshots that the snapshot at newest has made unnecessary.
-func (l *logRetention) startCompaction(now time.Duration, newest raft.Index, pace jobPace) {
-	alive := l.r.memberTimeout()
-	l.addCompactJob(&compactJob{
-		newest: newest, compactLimit: l.compactionLimit(now, alive, newest), offered: l.r.node.Offered(now, alive),
-		bases: l.basePolicy(), jobPace: pace,
-	})
 }
 
 // SubmitSnapshot is the asynchronous form of TakeSnapshot. If the snapshot itself fails, the error matches ErrSnapshot.

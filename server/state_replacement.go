@@ -1,7 +1,6 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -211,69 +210,4 @@ func (s *stateReplacement) keepStateBeforeInstall(now time.Duration, j *fetchJob
 	}
 	r.fetcher.postpone(j)
 	return true
-}
-
-// saveForComparison saves the state at the index of a check, in place of the previously saved one.
-func (c *stateChecks) saveForComparison(own *ownCheck) {
-	r := c.r
-	if r.snapshots.savingState || r.snapshots.running {
-		own.report.SaveError, own.report.Retry = "it is writing another snapshot; try again", true
-		return
-	}
-	own.jobs++
-	r.snapshots.saveState(savedGroup(r.group.ID), func(now time.Duration, index raft.Index, err error) {
-		own.jobs--
-		own.report.Saved = err == nil && index == own.request.Index
-		if err != nil {
-			own.report.SaveError = err.Error()
-		}
-		c.sendReportIfReady(now, own)
-	})
-}
-
-// saveState captures the state after the entries that were dispatched so far, and stores it under another group id.
-func (s *snapshotter) saveState(under raft.GroupID, finish func(now time.Duration, index raft.Index, err error)) {
-	r := s.r
-	applier, log := r.applier, r.shared.options.Log
-	write := &writeJob{ctx: r.ctx, snapshots: r.shared.options.Snapshots, space: r.shared.space}
-	abandon := func() { write.Drop(ErrClosed) }
-	writing := &funcJob{what: "save the state", lane: queueSnapshot, abandon: abandon, then: func(now time.Duration, j *funcJob) {
-		s.savingState = false
-		finish(now, write.meta.Index, j.failure)
-	}}
-	replacesOlder, capture := under != keptGroup(r.group.ID), applier.Capture
-	if under == apply.RecoveryGroup(r.group.ID) {
-		capture = applier.CaptureWithoutUpload
-	}
-	writing.run = func() error {
-		defer abandon()
-		groups, err := log.Groups()
-		if err == nil && slices.Contains(groups, under) {
-			err = fmt.Errorf("this server has a group with the id %d, which saved states would use", under)
-		}
-		if err == nil && replacesOlder {
-			err = removeSnapshots(write.snapshots, under, func(raft.SnapshotMeta) bool { return true })
-		}
-		if err != nil {
-			return err
-		}
-		write.image.Meta.Group = under
-		write.Step()
-		return errors.Join(write.err, write.retryableErr)
-	}
-	s.savingState = true
-	r.addJob(&funcJob{
-		what: "capture the state", lane: queueApply, abandon: abandon,
-		run: func() (err error) {
-			write.image, err = capture()
-			return err
-		},
-		then: func(now time.Duration, j *funcJob) {
-			if j.failure != nil {
-				writing.then(now, j)
-				return
-			}
-			r.addJob(writing)
-		},
-	})
 }

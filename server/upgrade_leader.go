@@ -59,6 +59,11 @@ func (u *upgrades) newestRules() wire.Rules {
 	return u.r.applier.Rules()
 }
 
+// lacksActiveVersion reports whether this server's program could not execute a command now.
+func (u *upgrades) lacksActiveVersion() bool {
+	return u.own.VersionMin > u.r.applier.Rules().Version
+}
+
 // awaitsRules reports whether proposals must wait, because the rules under which they would run are about to change, or
 // are not known yet. That matters only for a machine that uses the rules, and for a new group.
 func (u *upgrades) awaitsRules() bool {

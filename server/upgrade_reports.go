@@ -189,6 +189,16 @@ func (u *upgrades) requestReport(now time.Duration, m *raft.Message, p *peerProg
 	}
 }
 
+// awaitsReport reports whether a member answers, but has not reported its program.
+func (u *upgrades) awaitsReport() bool {
+	for i := range u.peers {
+		if p := &u.peers[i]; p.report == nil && u.r.now-p.lastAt < u.r.group.ElectionTimeoutMax {
+			return true
+		}
+	}
+	return false
+}
+
 // isUnfitNewMember reports whether a server that is being added must not catch up, because its program may be unable to
 // execute the log. If the program is known to be unable, the membership change is aborted.
 func (u *upgrades) isUnfitNewMember(now time.Duration, p *peerProgram) bool {
@@ -296,8 +306,4 @@ func (u *upgrades) initialPrograms() (all []memberProgram, mayArrive bool) {
 		return nil, true
 	}
 	return all, false
-}
-
-func (r *replica) isSelf(m raft.Member) bool {
-	return m.ID == r.shared.identity.Server && m.Store == r.shared.identity.Store
 }

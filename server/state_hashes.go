@@ -1,7 +1,6 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"math"
 	"slices"
@@ -9,7 +8,6 @@ import (
 
 	"github.com/oarlock/oarlock/internal/apply"
 	"github.com/oarlock/oarlock/internal/wire"
-	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server/internal/compare"
 )
@@ -98,55 +96,9 @@ func (h *stateHashes) addObserveJob(hash bool, purpose hashPurpose, finish func(
 	})
 }
 
-// reportFailure sets a problem and logs its cause, or removes the problem if cause is nil. The status omits the
-// cause, which may change with every attempt.
-func (c *stateChecks) reportFailure(topic, text string, cause error) {
-	if cause == nil {
-		c.setProblem(topic, nil)
-	} else if c.setProblem(topic, errors.New(text+"; the log has the cause")) {
-		c.r.emitEvent(Event{Kind: EventProblem, Err: fmt.Errorf("%s: %w", text, cause)})
-	}
-}
-
 // snapshotHashesRecord is the name of the local record with the state hashes of the latest snapshots. A snapshot file
 // has no place for them that the releases would accept.
 const snapshotHashesRecord = "snapshot_hashes"
-
-// records returns the store of local records, or nil if the snapshot store has none.
-func (s *shared) records() persistentlog.Records {
-	records, _ := s.options.Snapshots.(persistentlog.Records)
-	return records
-}
-
-// readRecord decodes a local record. If there is none, it leaves into unchanged and returns nil.
-func (r *replica) readRecord(name string, into any) error {
-	if r.shared.records() == nil {
-		return nil
-	}
-	value, err := r.shared.records().ReadRecord(r.group.ID, name)
-	if errors.Is(err, persistentlog.ErrNoRecord) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	return wire.DecodeClientValue(value, into)
-}
-
-// addRecordJob stores a value, as it is now, in a local record.
-func (r *replica) addRecordJob(lane laneID, name string, value any, finish func(now time.Duration, err error)) {
-	records, group := r.shared.records(), r.group.ID
-	encoded, err := wire.EncodeClientValue(value)
-	r.addJob(&funcJob{
-		what: "write a record", lane: lane,
-		run: func() error {
-			if err != nil || records == nil {
-				return err
-			}
-			return records.WriteRecord(group, name, encoded)
-		},
-		then: func(now time.Duration, j *funcJob) { finish(now, j.failure) },
-	})
-}
 
 func (h *stateHashes) load(*raft.State) error {
 	if err := h.r.readRecord(snapshotHashesRecord, &h.ofSnapshots); err != nil {
