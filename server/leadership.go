@@ -228,6 +228,9 @@ func (t *leadershipTransfers) endRunning() {
 }
 
 func (t *leadershipTransfers) deadline() time.Duration {
+	if len(t.stepDowns) > 0 {
+		return t.r.now
+	}
 	at := raft.Never
 	for i := range t.awaitingSuccessor {
 		at = min(at, t.awaitingSuccessor[i].deadline)

@@ -349,6 +349,14 @@ func (q *proposalQueue) failParked(why error) {
 // resume ends the wait of the parked proposals.
 func (q *proposalQueue) resume() { q.resumeParked = true }
 
+// deadline asks for a turn at once if parked proposals may continue.
+func (q *proposalQueue) deadline() time.Duration {
+	if q.resumeParked && len(q.parked) > 0 {
+		return q.r.now
+	}
+	return raft.Never
+}
+
 func (q *proposalQueue) hasOpenWork() bool { return len(q.parked) > 0 }
 
 func (q *proposalQueue) releaseMemory() {

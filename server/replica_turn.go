@@ -77,9 +77,6 @@ func (r *replica) finishTurn(now time.Duration, in *inputs) *work {
 	r.quiet.endTurn(now, in)
 	r.identity.stampSends()
 	r.work.Deadline = r.Deadline()
-	if r.needsImmediateTurn() {
-		r.work.Deadline = now
-	}
 	if r.quiet.bonded {
 		r.releaseIdleMemory()
 	}
@@ -96,11 +93,6 @@ func (r *replica) reportPeerUpdates(now time.Duration, in *inputs) {
 		r.node.Fetched(now, f.By.ID, f.By.Store, f.Snapshot, f.Offset)
 		r.anchors.wanted = true
 	}
-}
-
-// needsImmediateTurn reports whether parked proposals or step-downs are waiting only for the next turn.
-func (r *replica) needsImmediateTurn() bool {
-	return r.proposals.resumeParked && len(r.proposals.parked) > 0 || len(r.transfers.stepDowns) > 0
 }
 
 // stepMessage passes a message to the Node. The Node never sees the contents of entries, so stepMessage first decodes
