@@ -1,6 +1,7 @@
 package client_test
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -19,6 +20,7 @@ import (
 	"github.com/oarlock/oarlock/persistentlog/memlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
+	"github.com/oarlock/oarlock/statemachine"
 	"github.com/oarlock/oarlock/statemachine/kv"
 	"github.com/oarlock/oarlock/transport"
 	"github.com/oarlock/oarlock/transport/memnet"
@@ -28,6 +30,7 @@ import (
 type groupPlacement struct {
 	open, unopened []raft.GroupID
 	refuses, hangs bool
+	machine        statemachine.StateMachine // of the default group; nil means a key-value store
 }
 
 // startPlacedServers starts one server for each placement, with ids from 1. All are members of the default group. The
@@ -50,7 +53,7 @@ func startPlacedServers(t *testing.T, placements []groupPlacement) func(context.
 		s, err := server.Open(server.Options{
 			Log: log, Snapshots: files, Workers: 1,
 			Transport: network.Transport(transport.Local{Cluster: id.Cluster, Server: id.Server, Store: id.Store, Run: raft.RunID(i + 1)}),
-			Group:     server.GroupOptions{ID: raft.DefaultGroup, StateMachine: kv.New(), Founders: members},
+			Group:     server.GroupOptions{ID: raft.DefaultGroup, StateMachine: cmp.Or[statemachine.StateMachine](p.machine, kv.New()), Founders: members},
 		})
 		require.NoError(t, err)
 		t.Cleanup(func() {
@@ -73,7 +76,7 @@ func startPlacedServers(t *testing.T, placements []groupPlacement) func(context.
 	return func(ctx context.Context, address string) (net.Conn, error) {
 		i := slices.IndexFunc(members, func(m raft.Member) bool { return m.Address == address })
 		switch {
-		case placements[i].refuses:
+		case i < 0, placements[i].refuses:
 			return nil, fmt.Errorf("%s refuses connections", address)
 		case placements[i].hangs:
 			<-ctx.Done()
@@ -156,4 +159,40 @@ func TestServerStatusListsAllGroupsUnlessOneIsChosen(t *testing.T) {
 			require.Equal(t, want, fmt.Sprint(open, status.UnopenedGroups), "group %d", chosen)
 		}
 	})
+}
+
+// stuckMachine executes no command until release is closed.
+type stuckMachine struct {
+	statemachine.StateMachine
+	release <-chan struct{}
+}
+
+func (m stuckMachine) Apply(statemachine.Entry) []byte {
+	<-m.release
+	return nil
+}
+
+func TestChangeOfAChosenGroupNeedsNoReadOfTheDefaultGroup(t *testing.T) {
+	const large = 1 << 50 // A shard could have this id.
+	for _, group := range []raft.GroupID{raft.DefaultGroup, large} {
+		synctest.Test(t, func(t *testing.T) {
+			dial := startPlacedServers(t, []groupPlacement{{open: []raft.GroupID{large}, machine: stuckMachine{kv.New(), t.Context().Done()}}})
+			within := func(limit time.Duration) context.Context {
+				ctx, cancel := context.WithTimeout(t.Context(), limit)
+				t.Cleanup(cancel)
+				return ctx
+			}
+			_, err := newGroupsClient(t, dial, 0).Propose(within(time.Second), []byte("stuck"))
+			require.ErrorIs(t, err, client.ErrUnknown)
+
+			c := newGroupsClient(t, dial, group)
+			learner := raft.Member{ID: 2, Store: raft.StoreID{2}, Address: memnet.Address(2)}
+			_, err = c.ChangeMembership(within(time.Second), raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeAddLearner, Member: learner}}})
+			require.NoError(t, err)
+			removal := raft.MembershipChange{Changes: []raft.Change{{Kind: raft.ChangeRemove, Member: raft.Member{ID: 2}}}}
+			parts, err := c.ChangeAllGroups(within(5*time.Second), removal, client.AllGroupsOptions{})
+			require.NoError(t, err)
+			require.Len(t, parts[0].Members.Membership.Members(), 1)
+		})
+	}
 }

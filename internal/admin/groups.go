@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/oarlock/oarlock/internal/catalog"
+	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -76,11 +77,28 @@ func (a *Admin) leaveToCatalog(ctx context.Context, census *groupCensus) error {
 	if chosen != raft.DefaultGroup && !slices.ContainsFunc(census.groups, reserved) {
 		return nil
 	}
-	stage, err := a.CatalogStage(ctx)
+	stage, err := a.stageForChange(ctx)
 	if census.catalog = stage.Catalog; chosen == 0 && (stage.Catalog || stage.CatalogStarting) {
 		census.groups = slices.DeleteFunc(census.groups, reserved)
 	}
 	return err
+}
+
+// stageForChange is like CatalogStage, but lets the caller repair a chosen group while the default group serves no reads.
+// The cluster then counts as having no catalog if the chosen group has a leader, and no server that answers stores one.
+func (a *Admin) stageForChange(ctx context.Context) (none wire.UpgradeStatus, _ error) {
+	if chosen := a.ChosenGroup(); chosen != 0 {
+		brief, cancel := context.WithTimeout(ctx, remote.SlowServerWait(ctx))
+		defer cancel()
+		if stage, err := a.CatalogStage(brief); err == nil {
+			return stage, nil
+		}
+		census, err := a.takeCensus(ctx)
+		if err == nil && census.leaders[chosen].server != 0 && !slices.Contains(census.groups, catalog.Group) {
+			return none, nil
+		}
+	}
+	return a.CatalogStage(ctx) // If an attempt above has failed for a lasting reason, this one reports it.
 }
 
 // GroupList has the groups that an operation visits one by one.
@@ -110,11 +128,13 @@ func (a *Admin) ListGroups(ctx context.Context) (list GroupList, err error) {
 type ShardsByGroup map[raft.GroupID]ShardInfo
 
 // WithShards corrects the groups that the servers have reported with the catalog's. The servers miss a shard whose
-// replicas are all down, and may still have one that was deleted.
+// replicas are all down, and may still have one that was deleted. It waits up to stepRetryMax for the catalog.
 func (a *Admin) WithShards(ctx context.Context, reported []raft.GroupID) (groups []raft.GroupID, shards ShardsByGroup, err error) {
 	if !slices.Contains(reported, catalog.Group) {
 		return reported, nil, nil
 	}
+	ctx, cancel := context.WithTimeout(ctx, stepRetryMax)
+	defer cancel()
 	state, err := a.currentCatalog(ctx)
 	if errors.Is(err, errNeverSharded) {
 		return reported, nil, nil
