@@ -65,7 +65,12 @@ func (g *adminCall) printGroups(what string, groups []raft.GroupID) error {
 
 // changeAllGroups makes a membership change in every group that it concerns.
 func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error {
-	parts, err := g.client.ChangeAllGroups(g.ctx, c, g.allGroupsOptions())
+	o := g.allGroupsOptions()
+	if c.Cancel && !several {
+		// Do not repeat a cancellation that comes too late: it would succeed as soon as the change is complete.
+		o.RetryTime = -1
+	}
+	parts, err := g.client.ChangeAllGroups(g.ctx, c, o)
 	if errors.Is(err, client.ErrUnknown) && (!several || g.sharded) {
 		return fmt.Errorf("%w; the change may have begun, in which case it continues: see `oarlock member list %s`", err, g.targetArgs())
 	}

@@ -1,0 +1,47 @@
+package main
+
+import (
+	"context"
+	"net"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/raft"
+)
+
+// serveEndingChange acts as a leader whose change can no longer be cancelled, and completes after the first attempt.
+func serveEndingChange(conn net.Conn) {
+	defer conn.Close()
+	completed := false
+	for r := wire.NewClientReader(conn, 1<<20, false); r.Fill() == nil; {
+		for raw, _ := r.Buffered(); raw != nil; raw, _ = r.Buffered() {
+			request, _, _ := wire.ParseClientRequest(raw)
+			out, _ := wire.AppendClientValue(nil, request.ID, map[wire.Method]any{
+				wire.MethodHello:            wire.ClientHello{Version: 1, Cluster: make([]byte, 16), Server: 1, CommandBytesMax: 1 << 16},
+				wire.MethodPlanMembership:   wire.ClientPlanOf(raft.MembershipPlan{}, wire.ErrChangeOpen),
+				wire.MethodChangeMembership: wire.ClientMembershipOf(raft.MembershipAt{}),
+			}[request.Method])
+			if request.Method == wire.MethodChangeMembership && !completed {
+				out, completed = wire.AppendClientError(nil, request.ID, wire.ErrChangeOpen), true
+			}
+			conn.Write(out)
+		}
+	}
+}
+
+func TestCancelThatComesTooLateFails(t *testing.T) {
+	t.Parallel()
+	c, err := client.New(client.Options{Servers: []string{"leader"}, Group: 2, Sessionless: true, Dial: func(context.Context, string) (net.Conn, error) {
+		near, far := net.Pipe()
+		go serveEndingChange(far)
+		return near, nil
+	}})
+	require.NoError(t, err)
+	defer c.Close()
+	g := adminCall{flags: &memberFlags{}, conf: &config.Config{}, client: c, ctx: t.Context(), group: 2}
+	require.ErrorIs(t, g.changeAllGroups(raft.MembershipChange{Cancel: true}, false), client.ErrChangeOpen)
+}
