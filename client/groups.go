@@ -38,7 +38,8 @@ func (c *Client) ApplicationGroups(ctx context.Context) (groups []raft.GroupID, 
 // AllGroupsOptions are the settings of an admin request that covers all groups. The zero value is valid.
 type AllGroupsOptions struct {
 	// RetryTime is how long a group's request is repeated while its leader refuses it for a reason that may pass. For
-	// example, a leader needs an election timeout to notice that a server has stopped. Default: 2 s.
+	// example, a leader needs an election timeout to notice that a server has stopped. Default: 2 s. If it is negative,
+	// nothing is repeated.
 	RetryTime time.Duration
 	// Progress is called after each group that is done, one call at a time. It may be nil.
 	Progress func(done, total int)
@@ -59,7 +60,8 @@ func (c *Client) TransferAllGroups(ctx context.Context, from, to raft.ServerID, 
 	return admin.Of(c).TransferAllGroups(ctx, from, to, stepDown, admin.AllGroupsOptions(o))
 }
 
-// GroupChange is one group's part of a membership change that covers all groups. See [admin.GroupChange].
+// GroupChange is one group's part of a membership change that covers all groups.
+// For its fields, see [github.com/oarlock/oarlock/internal/admin.GroupChange].
 type GroupChange = admin.GroupChange
 
 // ChangeAllGroups makes a membership change in every group that it concerns, or in Options.Group if that is set. It

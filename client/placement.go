@@ -7,10 +7,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// ShardSetInfo describes a shard set, as the catalog records it. See [admin.ShardSetInfo].
+// ShardSetInfo describes a shard set, as the catalog records it.
+// For its fields, see [github.com/oarlock/oarlock/internal/admin.ShardSetInfo].
 type ShardSetInfo = admin.ShardSetInfo
 
-// ShardInfo describes one shard, as the catalog records it. See [admin.ShardInfo].
+// ShardInfo describes one shard, as the catalog records it.
+// For its fields, see [github.com/oarlock/oarlock/internal/admin.ShardInfo].
 type ShardInfo = admin.ShardInfo
 
 // ListShards returns all shard sets, sorted by name. The list is empty if the cluster has never had one.
@@ -18,7 +20,8 @@ func (c *Client) ListShards(ctx context.Context) ([]ShardSetInfo, error) {
 	return admin.Of(c).ListShards(ctx)
 }
 
-// MoveProgress says how far a drain or a balancing has come. See [admin.MoveProgress].
+// MoveProgress says how far a drain or a balancing has come.
+// For its fields, see [github.com/oarlock/oarlock/internal/admin.MoveProgress].
 type MoveProgress = admin.MoveProgress
 
 // DrainOptions are the settings of Drain. The zero value is valid.
@@ -48,7 +51,8 @@ type BalanceOptions struct {
 	Progress func(MoveProgress)
 }
 
-// ShardMove is one shard's part of the result of PlanBalance. See [admin.ShardMove].
+// ShardMove is one shard's part of the result of PlanBalance.
+// For its fields, see [github.com/oarlock/oarlock/internal/admin.ShardMove].
 type ShardMove = admin.ShardMove
 
 // Balance waits until no replica and no leader is left to move. The cluster balances its shards by itself, so the call

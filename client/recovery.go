@@ -21,7 +21,8 @@ type RecoverOptions struct {
 	Confirm func(Recovery) error
 }
 
-// Recovery describes the recovery of a shard. See [admin.Recovery].
+// Recovery describes the recovery of a shard.
+// For its fields, see [github.com/oarlock/oarlock/internal/admin.Recovery].
 type Recovery = admin.Recovery
 
 // RecoverShard gives a shard that has lost its majority for good a new group, and returns when the shard serves again.

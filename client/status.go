@@ -7,14 +7,16 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// The types of a server's status. To read about their fields, follow the links, or run
-// `go doc github.com/oarlock/oarlock/internal/remote.Status`, for example.
+// The types of a server's status.
 type (
-	// Status is the state of one server. See [remote.Status].
+	// Status is the state of one server.
+	// For its fields, see [github.com/oarlock/oarlock/internal/remote.Status].
 	Status = remote.Status
-	// GroupStatus is what one server knows about one group. See [remote.GroupStatus].
+	// GroupStatus is what one server knows about one group.
+	// For its fields, see [github.com/oarlock/oarlock/internal/remote.GroupStatus].
 	GroupStatus = remote.GroupStatus
-	// Progress is the leader's view of a member's replication progress. See [remote.Progress].
+	// Progress is the leader's view of a member's replication progress.
+	// For its fields, see [github.com/oarlock/oarlock/internal/remote.Progress].
 	Progress = remote.Progress
 )
 
