@@ -48,6 +48,7 @@ for release in $releases; do
 		mv "$cached.new" "$cached"
 	fi
 	run_apidiff -m -incompatible "$cached" "$work/current.api" >"$work/changes"
+	${GO:-go} -C internal/compat/aliasdiff run . "$cached" "$work/current.api" >>"$work/changes"
 	# The examples are not part of the API. scripts/released.sh runs those of the releases.
 	changes=$(drop_renames "$work/changes" | sed "\#^- package $module/examples/.*: removed\$#d")
 	[ -z "$changes" ] || {

@@ -68,6 +68,7 @@ phase "build: every package" compile
 begin library nice -n 19 sh -c 'sh scripts/lib.sh && sh scripts/lib.sh asan'
 phase "rules: imports, sizes, documents, other platforms" with_memory test -vet=off ./test/rules
 phase "tests: every package" every_package
+phase "tests: the module that compares aliases" "$GO" -C internal/compat/aliasdiff test -vet=off .
 phase "tests: the module for hashicorp/raft" env GOGC=400 "$GO" -C hashicorp test -vet=off -timeout 5m ./...
 phase "race: what has goroutines, under the race detector" race
 begin world nice -n 19 env LONG= SEED= STEPS= ONLY= sh scripts/world.sh
