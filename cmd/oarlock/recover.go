@@ -48,7 +48,8 @@ func newRecover() *cobra.Command {
 			"If the servers have several groups, the command takes the newest log of each group, and writes all groups to\n" +
 			"the file. It lists the groups without a usable copy, and fails for them unless you pass --partial. --use then\n" +
 			"decides only for groups whose best copy has lost data, is quarantined or cannot be read.\n\n" +
-			"With --use, the command also continues without the directories that it cannot read.\n\n" +
+			"With --use, the command also continues without the directories that it cannot read. Every group then loses\n" +
+			"the writes that are only there.\n\n" +
 			"By default, the copies go into the directory that contains the --to file. Without --to, they go into\n" +
 			"the system's temporary directory.\n\n" +
 			"If the cluster runs, but one shard has lost its majority for good, pass the configuration file instead:\n" +
@@ -116,6 +117,10 @@ func recoverCluster(ctx context.Context, dirs []string, f recoverFlags) (err err
 	defer func() { err = errors.Join(err, r.Close()) }()
 	if err := errors.Join(r.CheckSources(), printRecovery(r)); err != nil {
 		return err
+	}
+	if len(r.Unreadable) > 0 && f.useServer != 0 {
+		fmt.Fprintf(stderr, "warning: --use leaves out %d of the directories, which cannot be read. The backup will lack all "+
+			"acknowledged writes and whole groups that are only there. To keep them, check the paths and make them readable\n", len(r.Unreadable))
 	}
 	if f.outputFile == "" {
 		printRecoveryDryRun(r)

@@ -5,12 +5,14 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/config"
+	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -99,4 +101,48 @@ func TestRecoverReplacesADamagedCopyOnlyByOneThatIsAsNew(t *testing.T) {
 	require.Regexp(t, regexp.QuoteMeta(intact)+" +selected for recovery", e.succeeds(t))
 	restored := restoredCluster(t, file)
 	restored.requireKept(restored.connect(), acked)
+}
+
+// An operator may pass --use for one damaged group. A mistyped directory then loses writes of the healthy groups too.
+func TestRecoverWarnsOfEveryGroupThatMayLoseWritesWithAnUnreadableDirectory(t *testing.T) {
+	t.Parallel()
+	c := startGroupCluster(t)
+	oarlock(t, "member", "wait", c.path).succeeds(t)
+	c.closeAll()
+	const warning, note = "warning: --use leaves out 1 of the directories", "the servers [2 3] may have newer writes"
+	mistyped := c.dataDir(2) + "x"
+
+	e, _ := c.recoverToNewFile(c.dataDir(1), mistyped, "--use=1")
+	require.Equal(t, 2, strings.Count(e.succeeds(t), note), "one note for each group of server 1")
+	require.Contains(t, e.stderr, "whole groups", "server 1 does not host group 3")
+	require.Contains(t, e.stderr, warning)
+	require.Contains(t, oarlock(t, "recover", c.dataDir(1), mistyped, "--use=1", "--group=1").stderr, warning)
+
+	e, _ = c.recoverToNewFile(c.dataDir(1), "--use=1")
+	require.NotContains(t, e.succeeds(t), note)
+	require.Empty(t, e.stderr)
+}
+
+// A store that stopped just after the bootstrap lists the founders. A founder that an old log shows as removed may have
+// been added again.
+func TestRecoverFindsARunningServerThatOnlyAStoreWithoutEntriesLists(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	source := &offline.Stopped{Last: 5}
+	withoutEntries := &offline.Stopped{Members: []raft.Member{{ID: 1, Address: c.member(1).Address}}}
+	r := offline.Recovery{
+		Cluster: c.conf.Cluster, Stores: []*offline.Stopped{source, withoutEntries},
+		Choices: []offline.Choice{{Group: raft.DefaultGroup, Copies: []*offline.Stopped{source}, Source: source}},
+	}
+	require.ErrorContains(t, r.CheckStopped(t.Context()), "still running: server 1")
+}
+
+// With `--to FILE` in the current directory, the scratch directory is ".".
+func TestRecoverNamesTheDamagedFileAndNotItsTemporaryCopy(t *testing.T) {
+	t.Parallel()
+	c := startedCluster(t, 1)
+	c.stop()
+	segment := filepath.Join(c.dataDir(1), "log", "segments", "0000000000000001.segment")
+	flipBit(t, segment, 20)
+	c.requireRecoveryRefused(segment, c.dataDir(1), "--scratch", t.TempDir()+"/.")
 }

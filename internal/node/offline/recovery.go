@@ -125,7 +125,11 @@ func (r *Recovery) IsShard() bool {
 // Members returns the id and each address of every server that a copy lists as a member, in ascending order of the ids.
 func (r *Recovery) Members() (members []raft.Member) {
 	for _, c := range r.Choices {
-		for _, s := range c.Copies {
+		copies := c.Copies
+		if !r.IsSet() { // Include the stores without entries, which may list a server that the others do not.
+			copies = r.Stores
+		}
+		for _, s := range copies {
 			for _, m := range s.Members {
 				if m := (raft.Member{ID: m.ID, Address: m.Address}); !slices.Contains(members, m) {
 					members = append(members, m)

@@ -30,6 +30,20 @@ func (c Choice) Commit() (commit raft.Index) {
 	return commit
 }
 
+// membersWithoutCopy returns the members that the source lists, and of which the recovery has no complete copy.
+func (c Choice) membersWithoutCopy() (absent []raft.ServerID) {
+	if c.Source == nil {
+		return nil
+	}
+	for _, m := range c.Source.Members {
+		if s := ofServer(c.Copies, m.ID); s == nil || s.Lost {
+			absent = append(absent, m.ID)
+		}
+	}
+	slices.Sort(absent)
+	return slices.Compact(absent)
+}
+
 // chooseSources sets Choices and Catalog.
 func (r *Recovery) chooseSources() error {
 	groups, sharded := []raft.GroupID{r.options.Group}, false
@@ -117,6 +131,9 @@ func (r *Recovery) choose(group raft.GroupID, shard *catalog.Record) (Choice, er
 		problems = []string{fmt.Sprintf("server %d has none of its entries", r.options.Use)}
 	default:
 		problems = []string{"no directory has any of its entries"}
+	}
+	if absent := c.membersWithoutCopy(); len(r.Unreadable) > 0 && len(absent) > 0 {
+		problems = append(problems, fmt.Sprintf("the servers %v may have newer writes", absent))
 	}
 	c.Note = strings.Join(strings.Fields(strings.Join(slices.Compact(problems), "; ")), " ")
 	return c, nil

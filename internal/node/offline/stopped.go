@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -85,6 +86,7 @@ func Open(dir datadir.Dir, scratch string, group raft.GroupID, logs node.LogSpec
 	if s.copyDir, err = os.MkdirTemp(scratch, "oarlock-recover-"); err != nil {
 		return nil, err
 	}
+	s.copyDir = filepath.Clean(s.copyDir) // Clean the path as the log does, so that withOriginalPath finds it in errors.
 	if err := dir.CopyLog(datadir.Dir(s.copyDir)); err != nil {
 		return nil, err
 	}
