@@ -45,7 +45,7 @@ func BackupMachine(ctx context.Context, path string, machine StateMachine, o Mac
 		if _, highest := machine.(statemachine.Versioned).Versions(); o.Version != 0 && o.Version != max(highest, 1) {
 			return backup.Info{}, errors.New("oarlock: a Model without a node is in its highest version: leave the version unset")
 		}
-		model.ready() // An unused machine has yet to migrate its empty state.
+		model.ready() // Migrate the empty state, in case the machine has never been used.
 	}
 	return server.BackupMachine(ctx, path, machine, o)
 }

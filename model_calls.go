@@ -131,7 +131,7 @@ func undecodableError[C any](cause error) error {
 
 // execute executes a committed command under the active version, and returns its answer.
 func (c *Command[S, C, R]) execute(state *typed.State, version uint64, entry Entry) []byte {
-	values := new(struct { // Both escape, so they share one allocation.
+	values := new(struct { // Allocate both values together, because both escape to the heap.
 		command C
 		result  R
 	})

@@ -57,7 +57,8 @@ func EncodeMoments(all []Moment) []byte {
 		at := roundUp(m.Time).UnixMilli()
 		b = binary.AppendUvarint(b, uint64(m.Index-index))
 		b = binary.AppendVarint(b, at-previous)
-		var length int64 // 0 stands for a zero Until, so the other lengths that are not negative are stored plus 1
+		// Store 0 if Until is zero. Add 1 to every other length that is not negative, so that it differs from 0.
+		var length int64
 		if !m.Until.IsZero() {
 			if length = m.Until.UnixMilli() - at; length >= 0 {
 				length++

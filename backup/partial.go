@@ -28,9 +28,10 @@ func createPartial(path string) (file *os.File, unlock func(), err error) {
 		}
 		unlock, err = lockFile(file.Name())
 		if _, statErr := os.Stat(file.Name()); !errors.Is(err, errLocked) && !errors.Is(statErr, os.ErrNotExist) {
-			return file, unlock, nil // on a file system without locks, the age of the file protects it
+			// Continue without a lock if the file system has none. The file's age then protects it.
+			return file, unlock, nil
 		}
-		// Another writer has taken the new file for an abandoned one, and removes it.
+		// Start again with another file: another writer has taken this one for abandoned, and removes it.
 		unlock()
 		if err := file.Close(); err != nil {
 			return nil, nil, err
@@ -50,7 +51,8 @@ func removeAbandonedPartials(path string) {
 		}
 		partial := filepath.Join(filepath.Dir(path), entry.Name())
 		own := match[1] == filepath.Base(path)
-		// A file for another name may belong to another program, or to a release that takes no lock.
+		// Keep a file for another name unless it is an idle backup. It may belong to another program, or to a release
+		// that takes no lock.
 		stat, err := entry.Info()
 		idle := err == nil && time.Since(stat.ModTime()) >= partialIdleMin
 		if !own && !(idle && beginsLikeBackup(partial)) {

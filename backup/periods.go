@@ -114,7 +114,8 @@ func (i Info) IndexAt(t time.Time) (raft.Index, error) {
 	}
 	e := &TimeError{Asked: t, first: i.Snapshot.Index, last: i.Last}
 	for _, p := range joinPeriods(states) {
-		from, to := roundUp(p.From), p.To.Truncate(time.Millisecond) // the message must name times that work
+		// Round inwards, so that the message names times that work.
+		from, to := roundUp(p.From), p.To.Truncate(time.Millisecond)
 		if to.Before(from) {
 			continue
 		}

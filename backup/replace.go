@@ -87,7 +87,7 @@ func checkReplaceWithFile(path, written string) error {
 		return WithParts(written, func(parts *Parts) error {
 			for _, oldPart := range oldParts.Info.Groups() {
 				if file, _ := parts.Open(oldPart.Snapshot.Group); file == nil && old.BelongsToCatalog(oldPart.Snapshot.Group) {
-					continue // checkOlder has accepted that
+					continue // Skip a shard or catalog that the new backup lacks: checkOlder has allowed that.
 				}
 				if err := checkLastTerm(path, oldParts, parts, oldPart.Snapshot.Group); err != nil {
 					return err

@@ -106,7 +106,9 @@ func (s *SetReader) Next() (*Reader, error) {
 	}
 	s.frames.bytes -= int64(len(head))
 	rest := prefixed(head, s.frames.from)
-	if string(head) != magic+string(rune(formatVersion)) { // a frame has zeros in the last three of these bytes
+	// Anything but a backup's header begins the closing list. The two cannot be confused, because a frame has zeros in
+	// the last three of these bytes.
+	if string(head) != magic+string(rune(formatVersion)) {
 		s.frames.from = rest
 		return nil, s.readEnd()
 	}
@@ -233,7 +235,8 @@ func OpenParts(file io.ReaderAt, size int64) (*Parts, error) {
 	}
 	s.frames.from, s.frames.bytes = bufio.NewReader(io.NewSectionReader(file, listAt, size-listAt)), listAt
 	list, err := s.readList(listAt)
-	if errors.Is(err, ErrCut) { // the parts may be intact, so CreateFile must not take this for a file without data
+	// Do not return ErrCut: the parts may be intact, and CreateFile would take the file for one without data.
+	if errors.Is(err, ErrCut) {
 		return nil, fmt.Errorf("%w: the set's closing list is incomplete", ErrDamaged)
 	} else if err != nil {
 		return nil, err

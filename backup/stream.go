@@ -123,7 +123,7 @@ func (f *stateFrames) end(head []byte) error {
 // DefaultLimits sets the limits that Info reports if the backup has none. A backup that was made from a state machine
 // has none, so that the configuration of the new cluster decides.
 func (r *Reader) DefaultLimits(limits raft.GroupLimits) {
-	// Other limits could change the results of log entries.
+	// Set the limits only if the backup has no log entries, because other limits could change their results.
 	if r.info.Snapshot.Limits == (raft.GroupLimits{}) && r.info.Last == r.info.Snapshot.Index {
 		r.info.Snapshot.Limits = limits
 	}

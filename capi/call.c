@@ -169,7 +169,8 @@ oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void *
     bool completed = oar_call_await(call, &deadline, false, &interrupted);
     if (!completed) oar_call_abandon(call, OAR_ERR_TIMEOUT);
     if (!completed && call->owner_type == OAR_CLIENT) {
-        /* A client completes a cancelled call at once, and only the client knows whether the request was sent. */
+        /* Wait for the client, because only it knows whether the request was sent. It completes a cancelled call at
+         * once. */
         deadline = oar_deadline(-1);
         completed = oar_call_await(call, &deadline, false, &interrupted);
     }
@@ -189,7 +190,8 @@ oar_status oar_call_finish(struct oar_call_object *call, int64_t timeout, void *
 static void cancel_call(struct oar_call_object *call) {
     if (atomic_load(&call->completed)) return;
     oar_call_abandon(call, OAR_ERR_CANCELLED);
-    /* A client completes every cancelled call, but a server does not. */
+    /* Wake the waiting thread here for a server's call. Unlike a client, a server does not complete a cancelled
+     * call. */
     if (call->owner_type == OAR_SERVER && !atomic_load(&call->completed) && !atomic_exchange(&call->cancelled, true))
         oar_semaphore_post(&call->done);
 }

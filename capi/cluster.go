@@ -67,7 +67,8 @@ func oargo_cluster_declare(h C.uintptr_t, o *C.oar_cluster_options, d *C.oar_dec
 	b := clusterOf(h)
 	b.declared = machineMetadata{
 		declaration: declarationFromC(d), application: C.GoString(o.application), formerNames: stringsFromC(o.former_names, o.former_name_count),
-		build: b.declared.build + 1, // It counts the programs, because the code of the process is the same for all of them.
+		// Count the programs, because a hash of the process's code would be the same for all.
+		build: b.declared.build + 1,
 	}
 }
 

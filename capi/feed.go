@@ -57,7 +57,8 @@ func oargo_server_feed(h C.uintptr_t, o *C.oar_feed_options, object *C.struct_oa
 	switch {
 	case err != nil:
 		return fail(err, C.OAR_ERR_ORDER)
-	case raft.GroupID(o.group) == raft.DefaultGroup: // The node's feed outlives a repair, which other groups do not have.
+	case raft.GroupID(o.group) == raft.DefaultGroup:
+		// Use the node's feed, which continues after a repair. Other groups have only the server's.
 		return startFeed(s.tasks, n.OpenFeed(uint64(o.from), feedOptions(o)), object, out)
 	}
 	return startFeed(s.tasks, n.Server().OpenFeed(raft.GroupID(o.group), uint64(o.from), feedOptions(o)), object, out)

@@ -96,7 +96,7 @@ func (s *serverBinding) closeGroup(ctx context.Context, running *server.Server, 
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.closing, cancel)()
-	s.mu.Lock() // No thread may open the group again before its old state machine is destroyed.
+	s.mu.Lock() // Hold the lock, so that no thread reopens the group before its old state machine is destroyed.
 	defer s.mu.Unlock()
 	if s.closing.Err() != nil {
 		return server.ErrClosed
@@ -141,7 +141,7 @@ func (s *serverBinding) groupOpener() func(*node.Node) error {
 	return func(n *node.Node) error {
 		for _, g := range groups {
 			if err := g.open(n); err != nil {
-				s.beginClose() // State machines may have executed commands, and another start would execute them again.
+				s.beginClose() // Close the server, because another start would repeat any commands that were executed.
 				return err
 			}
 		}

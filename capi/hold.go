@@ -50,7 +50,7 @@ func (d *deliverer) beginHold() {
 // prevents further holds.
 func (d *deliverer) submitHeld(closing bool) {
 	d.mu.Lock()
-	// The C object may have been freed if holding has ended.
+	// Read the flag only until holding has ended, because the C object may be freed after that.
 	held := !d.hold.ended && atomic.LoadUint32(heldFlag(d.inbox)) != 0
 	if held {
 		d.delivering++

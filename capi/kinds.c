@@ -84,7 +84,7 @@ oar_status oar_shard_attach(const oar_shard *shard, const oar_shard_machine *mac
 }
 
 void oar_shard_machine_release(struct oar_machine *m) {
-    oar_callback_enter(); /* the server may be waiting for this thread in order to close */
+    oar_callback_enter(); /* Forbid blocking calls in destroy, because a closing server may be waiting for this thread. */
     oar_machine_destroy(m);
     free(oar_callback_leave());
     oar_machine_free(m);

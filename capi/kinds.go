@@ -99,7 +99,8 @@ func (k hostKind) drop(info statemachine.GroupInfo) error { return k.call(C.OAR_
 
 // call runs the work item of the given kind or, in push mode, the corresponding callback.
 func (k hostKind) call(work C.uint32_t, info statemachine.GroupInfo, token C.uint64_t) error {
-	// A closing server does not wait for DESTROY items, so an earlier state machine may still use the shard's storage.
+	// Refuse while the server closes. It does not wait for DESTROY items then, so an earlier state machine may still
+	// use the shard's storage.
 	if k.server.closing.Err() != nil {
 		return server.ErrClosed
 	}
@@ -174,7 +175,8 @@ func (h *shardHost) Close() error {
 	w := &pendingWork{done: make(chan error, 1)}
 	item := new(C.struct_oar_work_item)
 	item.work.kind, item.work.group = C.OAR_WORK_DESTROY, h.group
-	// The program's only thread may be the one that closes the server, and fetch this item afterwards or never.
+	// Expect no completion while the server closes. The program's only thread may be busy closing it, and fetch this
+	// item later or never.
 	if h.server.closing.Err() == nil {
 		handle := cgo.NewHandle(w)
 		item._go, w.release = C.uintptr_t(handle), handle.Delete

@@ -55,7 +55,7 @@ func oargo_server_open_node(
 	n *C.oar_node_options, object *C.struct_oar_server_object, o *C.oar_server_options, out *C.uintptr_t,
 ) (status C.oar_status) {
 	defer recoverAsStatus(&status)
-	dir, err := filepath.Abs(C.GoString(n.data_dir)) // The host may change its working directory later.
+	dir, err := filepath.Abs(C.GoString(n.data_dir)) // Resolve the path now: the host may change its working directory.
 	if err != nil {
 		return fail(err, C.OAR_ERR_IO)
 	}

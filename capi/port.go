@@ -65,7 +65,7 @@ func (p *sharedPort) accept(fd int, head []byte) error {
 	if allowsRemote == nil {
 		return conn.Close() // The server is not running, and the peer tries again.
 	}
-	// A server refuses to listen on such an address, but it cannot know where the application listens.
+	// Check the address of each connection, because the server cannot know in advance where the application listens.
 	if local, isTCP := conn.LocalAddr().(*net.TCPAddr); isTCP && !local.IP.IsLoopback() && !*allowsRemote {
 		return errors.Join(fmt.Errorf("%w: the connection has arrived at %s, which other machines can reach, but there is no TLS: "+
 			"configure TLS, or set OAR_NODE_INSECURE if everyone on that network may read and write all data", server.ErrDenied, local), conn.Close())

@@ -160,8 +160,8 @@ func (p *pullHost) prepare() (statemachine.Snapshot, error) {
 	if p.noSnapshots {
 		return nil, errNoSnapshots
 	}
-	// A new store captures its empty state before its first election, and a program may fetch no work until it is
-	// ready.
+	// Do not wait for the first item. A new store captures its empty state before its first election, and a program may
+	// fetch no work until the server is ready.
 	var first *pullSnapshot
 	if p.firstItem.Do(func() { first = p.prepareWithoutWaiting() }); first != nil {
 		return first, nil

@@ -303,7 +303,8 @@ oar_status oar_queue_free(oar_queue *handle) {
     q->fd = -1;
     struct oar_call_object *taken = q->taken, *completed = q->first;
     q->taken = q->first = NULL;
-    struct oar_call_object *reads = NULL; /* they could wait for ever, and nobody would receive their results */
+    /* Collect the pending reads to cancel them: they could wait for ever, and nobody would receive their results. */
+    struct oar_call_object *reads = NULL;
     for (size_t i = 0; i < (size_t)1 << q->bucket_bits; i++)
         while (q->buckets[i] != NULL) take_read(q, q->buckets[i], &reads);
     bool last = drop_pending(q);

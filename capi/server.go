@@ -235,7 +235,7 @@ func (s *serverBinding) prepare(c *config.Config, o *node.Options) {
 	}
 	s.reset.enabled = true
 	o.Renew = func(executed bool) (statemachine.StateMachine, error) {
-		s.resultCheck.Close() // A pending save must not write into the log's directory while the repair replaces it.
+		s.resultCheck.Close() // Stop saving results, because the repair replaces the log's directory.
 		return s.machine, s.reset.restoreEmptyState(executed)
 	}
 }

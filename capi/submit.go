@@ -211,7 +211,7 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 	}
 	body := unsafe.Slice((*byte)(r.body), int(r.body_len))
 	if r.timeout > 0 {
-		// C frees the body when the call times out, but the server may still be using it then.
+		// Copy the body, because C frees it at a timeout, while the server may still be using it.
 		body = bytes.Clone(body)
 		done = withTimeout(done, time.Duration(r.timeout), query)
 	}
@@ -238,7 +238,7 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 func (s *serverBinding) changeEveryGroup(n *node.Node, r C.struct_oar_request, body []byte, done server.Completion) {
 	r.body = nil
 	started := s.tasks.start(func(ctx context.Context) {
-		if r.timeout > 0 { // No further group may be changed after the call has ended.
+		if r.timeout > 0 { // Stop at the call's timeout, so that no group is changed after the call has ended.
 			var cancel context.CancelFunc
 			ctx, cancel = context.WithTimeout(ctx, time.Duration(r.timeout))
 			defer cancel()

@@ -90,7 +90,9 @@ func (m hostMachine) AdmitBatch(commands [][]byte, refusals []error) {
 	}
 	err := m.host.admit(entries, reasons)
 	if errors.Is(err, server.ErrClosed) {
-		panicIfFailed(err) // The host has not seen the commands. A rejection would keep clients from trying another server.
+		// Fail instead of rejecting commands that the host has not seen. After a rejection, clients would not try
+		// another server.
+		panicIfFailed(err)
 	}
 	for i, reason := range reasons {
 		if refusals[i] = err; len(reason) > 0 {

@@ -63,7 +63,8 @@ func findBoltLog(dir string) (found *boltLog, err error) {
 	if found != nil {
 		return found, nil
 	}
-	// Any other empty file may be the second file, beside a log that is missing or beyond recognition.
+	// Accept an empty log only under its usual name. Any other empty file may be the server's second bolt file, beside
+	// a log that is missing or unrecognizable.
 	if found, err = openBoltLog(filepath.Join(dir, usualLogName)); errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("no bolt file in %s holds log entries: if the log is elsewhere or empty, set ImportOptions.LogFile; "+
 			"if it is a log of raft-wal, convert it first (see docs/hashicorp.md)", dir)

@@ -51,10 +51,10 @@ func Decode(entry oarlock.Entry) (*raft.Log, error) {
 	if err != nil {
 		return nil, err
 	}
-	// An FSM may keep these slices, but the entry's bytes are reused.
+	// Copy the slices, because an FSM may keep them and the entry's bytes are reused.
 	log := &raft.Log{Index: entry.Index, Term: entry.Term, Type: raft.LogCommand, Data: own(data), Extensions: own(extensions)}
 	if nanos := int64(binary.BigEndian.Uint64(entry.Command[timeOffset:])); nanos != 0 {
-		log.AppendedAt = time.Unix(0, nanos).UTC() // Servers may be in different time zones.
+		log.AppendedAt = time.Unix(0, nanos).UTC() // Use UTC, because the servers may be in different time zones.
 	}
 	return log, nil
 }

@@ -98,7 +98,7 @@ func Import(ctx context.Context, file string, fsm raft.FSM, o ImportOptions) (_ 
 	return im.report, nil
 }
 
-// checkDistinct keeps one directory from counting as several voters.
+// checkDistinct fails if two servers have the same directory, which would count as two voters.
 func checkDistinct(dirs map[raft.ServerID]string) error {
 	seen := make(map[raft.ServerID]os.FileInfo)
 	for _, id := range slices.Sorted(maps.Keys(dirs)) {

@@ -83,7 +83,7 @@ func (m *Machine) ApplyLog(ctx context.Context, node *oarlock.Node, log raft.Log
 	case c.isDone():
 		result.Response = c.response
 		return result, nil
-	case err != nil: // Wrapping err could make oarlock.NotApplied true.
+	case err != nil: // Do not wrap err, because it could make oarlock.NotApplied true.
 		return result, fmt.Errorf("%w: waiting for entry %d: %s", ErrNoResponse, result.Index, err.Error())
 	}
 	return result, fmt.Errorf("%w: a snapshot has replaced entry %d, or the node runs another Machine", ErrNoResponse, result.Index)
@@ -98,7 +98,7 @@ func (m *Machine) Read(ctx context.Context, node *oarlock.Node, read func(), con
 	}
 	id, c := m.register(read)
 	_, err := node.Query(ctx, id[:], consistency...)
-	if m.take(id) == nil { // The state machine has taken the function, which may still be running.
+	if m.take(id) == nil { // Wait for the function if the state machine has taken it, because it may still be running.
 		<-c.done
 	}
 	return err

@@ -65,8 +65,8 @@ func (l logSearch) visit(ctx context.Context, dir string) error {
 		switch info, statErr := os.Stat(path); {
 		case ctx.Err() != nil:
 			err = context.Cause(ctx)
-		case file.Name() == "lost+found": // Only root can read it.
-		case file.Name() == "wal-meta.db": // It has no entries, and raft-wal keeps it locked even after Close.
+		case file.Name() == "lost+found": // Skip it, because only root can read it.
+		case file.Name() == "wal-meta.db": // Skip it: it has no entries, and raft-wal keeps it locked even after Close.
 		case statErr != nil:
 			err = l.unreadable(statErr)
 		case info.IsDir():
@@ -157,7 +157,7 @@ func lastWALIndex(segment string) (uint64, error) {
 			next, skip = next+1, payload
 		case at > 0 && kind == frameIndex:
 			skip = payload
-		case at > 0 && kind == frameSync: // It has a checksum instead of a length.
+		case at > 0 && kind == frameSync: // This frame has no payload: its length field holds a checksum.
 			synced, skip = next, 0
 		default:
 			return last, fmt.Errorf("%s is damaged, or has an unknown version of the format of raft-wal", segment)

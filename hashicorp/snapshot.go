@@ -18,7 +18,7 @@ func (s snapshot) WriteTo(w io.Writer) (int64, error) {
 	to := &sink{id: rand.Text(), w: w}
 	defer to.Close() //nolint:errcheck // This call matters only if Persist panics.
 	err := s.captured.Persist(to)
-	// Persist often calls Cancel after an error, and then returns the result of Cancel.
+	// Also check the sink's error, because a failed Persist often returns only the result of Cancel.
 	err = cmp.Or(err, to.Close())
 	return to.written, err
 }

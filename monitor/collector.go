@@ -231,7 +231,7 @@ func (s metricSink) collectApplication(g *server.GroupStatus, id string) {
 	s.send(hashSeconds, float64(g.Checks.HashNanos)/1e9, id)
 	s.send(differences, float64(len(g.Checks.Differences)), id)
 	s.sendFlag(quarantined, g.Checks.Quarantined, id)
-	blocking := make(map[raft.ServerID]bool) // A server appears twice while its store is being replaced.
+	blocking := make(map[raft.ServerID]bool) // Merge by id: a server appears twice while its store is being replaced.
 	for _, b := range g.Upgrade.Blockers {
 		blocking[b.Server] = true
 	}
@@ -244,7 +244,7 @@ func (s metricSink) collectFollowers(g *server.GroupStatus, id string) {
 	for _, p := range followerProgress(g) {
 		follower := strconv.FormatUint(uint64(p.ID), 10)
 		s.send(followerLag, entriesBehind(g, g.Next-1, p.Match), id, follower)
-		if p.Applied != 0 { // servers of old versions do not report it
+		if p.Applied != 0 { // Leave out the lag of an old server, which reports no applied index.
 			s.send(followerApplyLag, entriesBehind(g, g.Commit, p.Applied), id, follower)
 		}
 		silence := p.Silent.Seconds()

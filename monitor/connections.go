@@ -41,7 +41,7 @@ func (t *connectionTable) setState(conn net.Conn, state http.ConnState) {
 	_, known := t.open[conn]
 	if grace, open := evictAfter[state]; !open {
 		delete(t.open, conn)
-	} else if known || state == http.StateNew { // An evicted connection can still report a state.
+	} else if known || state == http.StateNew { // Ignore the states that an evicted connection still reports.
 		t.open[conn] = connectionState{time.Now().Add(grace), state == http.StateActive}
 	}
 	t.evict()

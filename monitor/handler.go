@@ -200,7 +200,7 @@ func (h *handler) serveStatus(w http.ResponseWriter, r *http.Request) {
 		}{st, problems})
 		return
 	}
-	if shards { // The page gets them from /shards.
+	if shards { // Leave out the shards, which the page gets from /shards.
 		st.Groups, st.UnopenedGroups = st.Groups[:firstFrom(st.Groups, catalog.Group)], nil
 	}
 	var totals any

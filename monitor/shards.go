@@ -70,7 +70,8 @@ func (w *shardWork) add(state *catalog.State, shards []server.GroupStatus) {
 			continue
 		}
 		before, sum := last[id], w.byKind[r.Kind]
-		if now.commands < before.commands || now.reads < before.reads { // The replica has left and returned.
+		// Count from zero if the replica has left and returned.
+		if now.commands < before.commands || now.reads < before.reads {
 			before = work{}
 		}
 		w.last[id], w.byKind[r.Kind] = now, work{sum.commands + now.commands - before.commands, sum.reads + now.reads - before.reads}

@@ -139,7 +139,7 @@ func (j *judge) recordChanges(members map[raft.ServerID]health.Member) {
 		switch {
 		case id == j.self, m.Up == wasUp:
 			continue
-		case m.Unknown && !reports: // An old server never reports, so its silence means nothing.
+		case m.Unknown && !reports: // Add no event for a server that has not reported: an old one never does.
 			continue
 		case seen:
 			j.events.add(newMemberRecord(m, time.Now()))

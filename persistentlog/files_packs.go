@@ -117,7 +117,7 @@ func (p *pack) commit(w *packWrite) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.values, p.damage = next, nil; err != nil {
-		p.values = nil // the disk may have either version
+		p.values = nil // Drop the cached values, because the disk may have either version.
 	}
 	return err
 }

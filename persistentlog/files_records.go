@@ -197,7 +197,7 @@ func (f *Files) writeRecordFile(path string, b []byte) (err error) {
 // DeleteRecord implements Records.
 func (f *Files) DeleteRecord(group raft.GroupID, name string) error {
 	defer f.lockRecords(group)()
-	// The file goes first. Otherwise a crash could uncover an older value.
+	// Delete the record's own file first. Otherwise a crash could uncover an older value.
 	if err := f.deleteOwnFile(group, name); err != nil || !isPacked(group, name) {
 		return err
 	}

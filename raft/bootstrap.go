@@ -52,7 +52,7 @@ func (b *bootstrapState) recordStore(id ServerID, store StoreID) {
 func (n *Node) requestBootstrap(now time.Duration) {
 	n.bootstrap.retryAt = now + n.config.HeartbeatInterval
 	if n.hardState.Lost {
-		return // The lost data may have included an earlier bootstrap record.
+		return // Do not bootstrap: the lost data may have included an earlier bootstrap record.
 	}
 	b := &n.bootstrap
 	if b.record.IsZero() {
@@ -182,13 +182,14 @@ func (n *Node) handleBootstrapRequest(m *Message) {
 	switch {
 	case m.Birth.IsZero():
 		if own.Complete {
-			// The sender's store has already confirmed this bootstrap. Either the store has lost its record, or the
-			// request was delayed.
+			// Refuse, because the sender's store has already confirmed this bootstrap. Either the store has lost its
+			// record, or the request was delayed.
 			n.refuse(m, RefusalLostBootstrap)
 			return
 		}
 		if own.IsZero() && m.From > n.config.ID {
-			// A response without a record only shows this server's store. The sender is not the proposer, and has no use for it.
+			// Do not respond. Without a record, a response only shows this server's store, which only the proposer
+			// needs.
 			n.proposeBootstrap()
 			return
 		}

@@ -170,8 +170,8 @@ func (n *Node) appendMembership(m Membership) {
 		n.leadership.quorumContactAt = n.clock.now
 	}
 	if m.Joint() {
-		// Only the old voters have promised the lease. The new voters will soon be able to elect a leader without them
-		// (lease.go).
+		// End the lease. Only the old voters have promised it, and the new voters will soon be able to elect a leader
+		// without them (lease.go).
 		n.leadership.leaseEnd = 0
 	}
 	index := n.terms.next

@@ -103,10 +103,10 @@ func (n *Node) advanceClock(now time.Duration) {
 			n.election.pauseGraceUsed = true
 		}
 		c.expectedWakeAt = now
-		if !n.saves.pauseGraceUsed { // The disk may have been paused too.
+		if !n.saves.pauseGraceUsed { // Give the disk more time, because it may have been paused too.
 			n.saves.progressedAt, n.saves.pauseGraceUsed = now, true
 		}
-		if !n.execution.pauseGraceUsed { // The state machine may have been paused too.
+		if !n.execution.pauseGraceUsed { // Do the same for the state machine.
 			n.execution.progressedAt, n.execution.pauseGraceUsed = now, true
 		}
 	}

@@ -246,7 +246,7 @@ func (n *Node) handleVoteRequest(now time.Duration, m *Message) {
 func (n *Node) rejectVote(m *Message, t MessageType, reason string) {
 	n.trace(Trace{Kind: TraceVoteRejected, Server: m.From, Reason: reason})
 	if n.hardState.Term == 0 {
-		return // A server that has lost its whole log has no term, and peers drop a response without one.
+		return // Do not respond: this server has lost its whole log, and peers drop a response without a term.
 	}
 	n.sendAfterHardState(Message{Type: t, To: m.From, ToStore: m.FromStore, Term: n.hardState.Term, Reject: true}, 0)
 }

@@ -85,7 +85,7 @@ func (n *Node) handleAppendRequest(now time.Duration, m *Message) {
 		return
 	}
 	if n.Erased() {
-		return // An acknowledgement could make this server a voter before it has a state.
+		return // Do not acknowledge, because that could make this server a voter before it has a state.
 	}
 	if n.contradictsCommittedLog(m) {
 		n.trace(Trace{Kind: TraceDropped, Server: m.From, Reason: "an append that contradicts what is committed here"})

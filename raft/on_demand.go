@@ -84,7 +84,8 @@ func (n *Node) recordSnapshotRequest(p *progress, m *Message) {
 	case !m.WantSnapshot:
 		p.need.index = 0
 	case p.need.index == 0:
-		// The member refuses a snapshot below its own pointer. That pointer is committed, in this term or an earlier one.
+		// Ask for a snapshot with everything that is committed, in this term or an earlier one, because the member
+		// refuses one that is older than its own snapshot pointer.
 		p.need = snapshotNeed{index: max(n.commit, n.leadership.noopIndex)}
 	}
 }
@@ -92,7 +93,8 @@ func (n *Node) recordSnapshotRequest(p *progress, m *Message) {
 // recordDownload records that a member has read a snapshot up to offset. A download that restarts and fails at the same
 // offset makes no progress.
 func (n *Node) recordDownload(p *progress, meta SnapshotMeta, offset int64) {
-	if !n.config.SnapshotsOnDemand || p == nil || n.snapshot.IsSyncPoint() { // A sync point has withdrawn the offer.
+	// Ignore the download if a sync point has replaced the offered snapshot.
+	if !n.config.SnapshotsOnDemand || p == nil || n.snapshot.IsSyncPoint() {
 		return
 	}
 	if !p.need.snapshot.Same(meta) || offset > p.need.offset {

@@ -116,7 +116,8 @@ func (n *Node) addMembersToPlan(plan *MembershipPlan, end Membership) {
 			if q.responded {
 				p.Silent = n.clock.now - q.respondedAt
 			}
-			has := cmp.Or(q.match, n.terms.first-1) // The indexes of a restored group do not begin at 1.
+			// Without a match, count from the log's start, which is far above 1 in a restored group.
+			has := cmp.Or(q.match, n.terms.first-1)
 			p.Behind = max(n.sendLimit(q)-1, has) - has
 		}
 		plan.Members = append(plan.Members, p)

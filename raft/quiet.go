@@ -130,7 +130,8 @@ func (n *Node) Sleep(now time.Duration, link func(Member) LinkState) (sleeps []S
 		case !n.isAbsent(p, state):
 			return nil, false
 		case p.match < max(1, n.memberships[len(n.memberships)-1].Index) && !n.membership().IsVoter(p.member.ID, p.member.Store):
-			// The learner's log may not name it yet. Any other member asks for pre-votes when it returns.
+			// Wake up later to contact this learner, whose log may not list it as a member yet. Any other member makes
+			// contact itself when it returns, by asking for pre-votes.
 			l.idle.learnerAt = now + learnerRetryTimeouts*n.config.ElectionTimeoutMax
 		}
 	}
@@ -164,7 +165,7 @@ func (n *Node) isLeaderSettled() bool {
 // isMemberSettled reports whether a member has saved and executed everything that it will be sent.
 func (n *Node) isMemberSettled(p *progress) bool {
 	complete := p.match == n.terms.last() || p.match > 0 && p.diskFull && n.withholdsEntries(p)
-	// A member without a usable state reports entry 1 as executed.
+	// The test of applied also excludes a member without a usable state, which reports entry 1 as executed.
 	return complete && p.applied >= p.match && !p.needsSnapshot() && !p.lostLog && p.removalIndex == 0
 }
 
@@ -206,7 +207,8 @@ func (n *Node) matchesSleep(s *Sleep) bool {
 	if n.role != RoleFollower || s.Term != n.hardState.Term || n.leader != (peer{s.Peer.ID, s.Peer.Store}) {
 		return false
 	}
-	if s.Priority != n.config.Priority && n.canCampaign() { // It reports no priority while it cannot lead.
+	// Compare the priority only if this server can lead, because it reports none otherwise.
+	if s.Priority != n.config.Priority && n.canCampaign() {
 		return false
 	}
 	return s.Index == n.terms.last() && n.executedIndex() >= s.Index && s.Full == n.diskFull && !n.hardState.Lost
@@ -219,7 +221,7 @@ func (n *Node) KeepQuiet(now time.Duration, clusterTime int64, contacts []Contac
 	if n.fault != nil || !n.quiet.on {
 		return
 	}
-	c.now, c.expectedWakeAt = max(c.now, now), 0 // The server has already left out any pause.
+	c.now, c.expectedWakeAt = max(c.now, now), 0 // Skip the detection of pauses: the server has already left them out.
 	c.observeClusterTime(clusterTime)
 	if n.role == RoleLeader {
 		c.startClusterTime(c.now)
@@ -303,7 +305,7 @@ func (n *Node) quietDeadline() time.Duration {
 	consider(n.leadership.idle.learnerAt)
 	consider(n.priorityTransferAt())
 	for _, p := range n.leadership.progress {
-		if !p.asleep && p.responded { // The status changes when the member becomes unreachable.
+		if !p.asleep && p.responded { // Wake up when the member becomes unreachable, to update the status.
 			consider(p.respondedAt + n.config.ElectionTimeoutMax + 1)
 		}
 	}

@@ -99,7 +99,8 @@ func (n *Node) startRound() {
 	}
 	l.heartbeatDue, l.roundAt = false, now
 	l.nextHeartbeatAt = now + n.config.HeartbeatInterval
-	if n.busy && l.confirmedRound+1 < l.round { // The responses wait for a turn, and more heartbeats would delay them.
+	// Send the next heartbeats later: responses are waiting for a turn, and more heartbeats would delay them.
+	if n.busy && l.confirmedRound+1 < l.round {
 		l.nextHeartbeatAt = now + min(2*n.config.HeartbeatInterval, n.HeartbeatGapMax())
 	}
 	for _, p := range l.progress {

@@ -141,7 +141,8 @@ func (n *Node) transferIfApplyLags() {
 	switch {
 	case now < l.nextApplyLagTransferAt || !n.ownTermCommitted():
 		return
-	case n.election.quarantined: // Another quarantined server reports entry 1 as executed.
+	case n.election.quarantined:
+		// Require a successor past entry 1, which is what another quarantined server reports as executed.
 		past, reason = max(l.noopIndex, min(n.commit, 2)), "it is quarantined"
 	case n.isStateless():
 		past, reason = l.noopIndex, "its state machine has no state"

@@ -7,8 +7,8 @@ import "time"
 // can detect the loss, and later leaders cannot. So this server saves the fact, and never counts toward a quorum again.
 func (n *Node) handleRefusal(now time.Duration, m *Message) {
 	if m.Refusal == RefusalLostBootstrap && !n.bootstrap.record.IsZero() {
-		// This server has the bootstrap record, complete or not: the peer answered a request from before it was saved.
-		// The status would otherwise report lost data until that peer talks to this server again.
+		// Ignore the refusal: it answers a request from before this server saved its bootstrap record, complete or not.
+		// The status would otherwise report lost data until that peer's next message.
 		return
 	}
 	if m.Refusal == RefusalRemoved {
@@ -19,11 +19,11 @@ func (n *Node) handleRefusal(now time.Duration, m *Message) {
 	n.trace(Trace{Kind: TraceRefusedByPeer, Server: m.From, Refusal: m.Refusal})
 	_, ok := n.membership().Find(m.From, m.FromStore)
 	if m.Refusal == RefusalNotBootstrapped && ok && n.role == RoleLeader {
-		// The peer is joining and knows no initial members. It accepts the bootstrap record from any server of its
-		// cluster.
+		// Send the bootstrap record. The peer is joining and knows no initial members, so it accepts the record from
+		// any server of its cluster.
 		n.queueMessage(Message{Type: MessageBootstrapResponse, To: m.From, ToStore: m.FromStore, Birth: n.bootstrap.record}, n.saves.pendingSeq(n.saves.bootstrapSeq))
 	}
-	ok = ok || n.leader == m.sender() // The lost entries may include the one that added the current leader.
+	ok = ok || n.leader == m.sender() // Also accept the current leader, because the entry that added it may be lost.
 	if m.Refusal != RefusalLostLog || !ok || n.hardState.Lost {
 		return
 	}

@@ -56,7 +56,9 @@ func (n *Node) Step(now time.Duration, m *Message) {
 		n.refusal = Refused{} // The peer accepts this server's messages again. Only a lost log is permanent.
 	}
 	if n.refusal.Reason == RefusalUnrecognizedStore && m.Type == MessageHeartbeatRequest && m.Term >= n.hardState.Term {
-		n.refusal = Refused{} // A leader knows this store. The one that refused it may be a follower now, and send nothing.
+		// Clear the refusal, because a leader knows this store. The server that refused it may be a follower now, and
+		// send nothing.
+		n.refusal = Refused{}
 	}
 	n.dispatch(now, m)
 }

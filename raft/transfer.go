@@ -62,8 +62,8 @@ func (n *Node) TransferLeadership(now time.Duration, to ServerID) error {
 		return ErrNotLeader
 	case n.leadership.transfer != nil && n.leadership.transfer.requested:
 		return ErrTransferOpen
-	// The leader must step down because of its disk. Repeated requests for a transfer that fails would otherwise keep
-	// it from stepping down.
+	// Refuse if the leader must step down because of its disk. Repeated requests for a transfer that fails would
+	// otherwise keep it from stepping down.
 	case n.isStorageHung() && n.bestSuccessor(nil) != nil:
 		return withReason(ErrTransferOpen, "the leader's disk does not respond, so another server takes over")
 	}

@@ -66,7 +66,7 @@ func (v *machineStore) commit(t transaction) {
 	}
 	t.machine = t.machine.clone()
 	v.pending = append(v.pending, t)
-	// The state of a trial stays the durable one for longer, so that a start finds it more often.
+	// Sync a trial's state at once, and the states after it rarely, so that a start finds a trial more often.
 	if t.machine.onTrial || chance(v.rand, 0.2) && (!v.durable.machine.onTrial && !v.lazy || chance(v.rand, 0.05)) {
 		v.sync(len(v.pending))
 	}

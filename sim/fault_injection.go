@@ -159,8 +159,8 @@ func (h *host) pause(d time.Duration) {
 func (h *host) injectDiskFault(f *Fault) bool {
 	w := h.world
 	if h.store.memoryLog != nil && h.logsBeforeFault != nil {
-		// An in-memory log that has failed could not sync its writes later, which a disk with faked syncs may have to
-		// do.
+		// Skip the fault: an in-memory log that has failed could not sync its writes later, which a disk with faked
+		// syncs may have to do.
 		return false
 	}
 	switch f.Kind {

@@ -33,7 +33,7 @@ func (r *replica) startFetch(j *replicacore.FetchJob) {
 	if r.host.world.faultsEnded {
 		r.fetches++
 	}
-	// A failed sync forces the transfer to be resumed.
+	// Sometimes fail a sync, so that the transfer must be resumed.
 	if w, h := r.host.world, r.host; !w.faultsEnded && h.logsBeforeFault == nil && chance(w.diskRand, 0.08) {
 		h.expectedDiskError, h.store.disk.rand = errDisk, w.diskRand
 		h.store.disk.syncFailCountdown, h.store.disk.syncFailSuffix = 1, ".partial"

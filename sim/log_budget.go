@@ -13,7 +13,8 @@ const logSlackBytes = 1024
 // checkCompaction runs when a replica has compacted its log through an index.
 func (o *groupOracle) checkCompaction(r *replica, through raft.Index) {
 	w, h := o.world, r.host
-	// Only the budget of several groups lets a replica pass its older snapshot, and only if other servers have the state.
+	// A replica may compact up to its newest snapshot only for the budget of several groups, and only if other servers
+	// have the state.
 	needsTwo := !r.syncs && (w.plan.Groups == 1 || len(w.hosts) == 1)
 	if newest := r.log.durable.snapshot.Index; through > newest || through == newest && needsTwo {
 		w.fail(checkCompact, "server %v group %d compacts its log through %d, but its newest snapshot is at %d", h, o.group, through, newest)

@@ -171,7 +171,8 @@ func (n *network) misroute(m raft.Message, meant *host) {
 	if to.id == m.To && group == m.Group {
 		group = raft.GroupID(1 + int(m.Group)%w.plan.Groups)
 	}
-	// A valid notice seldom does visible harm. A replica that reads this one reports that it cannot decode it.
+	// Corrupt a misdelivered notice, so that a replica that reads it reports an error. A valid one seldom does visible
+	// harm.
 	if m.Type == raft.MessageNotice && len(m.Notice) > 0 && (to.id != m.To || group != m.Group) && w.plan.Seed%2 == 0 {
 		m.Notice = []byte{m.Notice[0], invalidMessagePack}
 	}
@@ -198,7 +199,8 @@ func (n *network) malform(m raft.Message) raft.Message {
 	case 3:
 		m.From = m.To
 	case 4:
-		// Before the bootstrap, any store is valid: such a message would make a store that does not exist a voter.
+		// Do not forge the store in a bootstrap message. Any store is valid there, so the forged one would become a
+		// voter.
 		if m.Type != raft.MessageBootstrapRequest && m.Type != raft.MessageBootstrapResponse {
 			m.FromStore = raft.StoreID{0xee}
 		}

@@ -91,7 +91,7 @@ func (h *host) loseState(f *Fault) bool {
 	if w.plan.syncs == syncNever || !h.up || h.restartPending || !w.hasSettledMemberships() {
 		return false
 	}
-	h.snapshotCorrupted = true // like such a server, it may need the leader's snapshot
+	h.snapshotCorrupted = true // Treat it like a server with a corrupt snapshot: it may need the leader's.
 	if f.N%2 == 0 {
 		h.replaceMachineStores(nil, f.For)
 		return true

@@ -107,7 +107,7 @@ func (o *groupOracle) checkOtherLeases(elected *replica, term raft.Term) {
 			continue
 		}
 		switch s := &h.replicas[o.group-1].seen; {
-		// A paused candidate may be elected late, in a term that is already over.
+		// Allow a lease of a later term, because a paused candidate may be elected in a term that is already over.
 		case !s.lease || s.stopped || s.term > term || h.localTime() >= s.leaseEnd:
 		case w.plan.Drifts:
 			w.countSituation(sawLeaseOvertaken)
@@ -216,8 +216,8 @@ func (w *world) wrongRemovalStatus() string {
 			asks := slices.Concat(st.Status.Membership.Voters, st.Status.Membership.Outgoing)
 			canTell := func(v raft.Member) bool { return w.isMember(g, w.hostOf(v)) && w.hostOf(v).formatCount == 1 }
 			if !slices.ContainsFunc(asks, canTell) {
-				// All voters known to this server were removed too, and may know only about their own removal, or they
-				// were wiped, and know no membership.
+				// Exempt this server, because nobody may be able to notify it. The voters that it knows were removed
+				// too and may know only of their own removal, or were wiped and know no membership.
 				continue
 			}
 			switch st.Refused.Reason {

@@ -128,7 +128,7 @@ func (h *host) checkWakeUps() {
 			continue
 		}
 		r.quiet.orphanedBeats++
-		// A leader must also wait for a slot, and the followers' servers for their own links to fail.
+		// Allow a leader more beats: it must also wait for a slot, and for the links of the followers' servers to fail.
 		leaderLimit := 2*limit + p.Groups*int(p.ElectionTimeoutMax/p.HeartbeatInterval)
 		switch beats := r.quiet.orphanedBeats; {
 		case r.seen.role != raft.RoleLeader && beats > limit:
@@ -232,7 +232,8 @@ func (w *world) checkQuietGroups() {
 		w.checkQuietLeaderStops, w.checkQuietLeaderDiskHangs, w.checkQuietLeaderCrashes, w.checkQuietFollowerRestarts,
 		w.checkQuietFollowerIsCutOff,
 	} {
-		if k >= 2 && uint64(k-2) != w.plan.Seed/2%3 { // Other faults cause similar situations, so one of these is enough.
+		// Run only one of the last three, because other faults cause similar situations.
+		if k >= 2 && uint64(k-2) != w.plan.Seed/2%3 {
 			continue
 		}
 		w.waitForPreferredLeaders()
@@ -258,7 +259,7 @@ func (w *world) checkQuietLeaderCrashes(leader *replica, _ *host) {
 // checkQuietLeaderStops stops only the leader's replica, and loses the first beat that reports it.
 func (w *world) checkQuietLeaderStops(leader *replica, _ *host) {
 	w.checkQuietLeaderFails(leader, func() {
-		leader.host.restartPending = true // The process keeps running, and so do its beats.
+		leader.host.restartPending = true // Do not restart the process yet, so that its beats continue.
 		w.after(w.plan.HeartbeatInterval, w.net.addCut(func(from, _ int) bool { return from == leader.host.number }))
 		leader.inputs.Stop(errStopped)
 		leader.scheduleTurn()
@@ -332,7 +333,7 @@ type planResult struct{ unsafe string }
 // Complete implements server.Completion.
 func (p *planResult) Complete(result []byte, err error) {
 	if err != nil {
-		return // The rules about leaders and answers cover that.
+		return // Ignore the error: the rules about leaders and answers cover it.
 	}
 	if plan, err := server.ParsePlan(result); err != nil {
 		p.unsafe = err.Error()

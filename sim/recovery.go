@@ -82,7 +82,7 @@ func (w *world) runRecoveryPhase() {
 	// The final states can be compared only if no write is under way. The last raced command must reach the log first.
 	w.racesEnded = true
 	w.runUntil(w.now + timeout)
-	// Messages that arrived out of order are resent only after a few heartbeats.
+	// Wait again, because messages that arrived out of order are resent only after a few heartbeats.
 	w.waitFor(within, checkConverges, w.convergenceCondition())
 	w.checkFinalState()
 }
@@ -94,7 +94,7 @@ func (h *host) endFaults() {
 	h.setClockRate(1)
 	h.store.clearFaults()
 	if h.logCorrupted && h.damage == nil {
-		h.damage = errBitRot // The server would detect the corruption sooner or later.
+		h.damage = errBitRot // Report the corruption now, because the server would detect it sooner or later.
 	}
 	if h.up && (h.restartPending || h.damage != nil || h.store.disk.strayWrites > 0 || h.store.hasFailedWrite()) {
 		h.crash(time.Hour)
@@ -424,7 +424,7 @@ func (w *world) laggingMember(g int, leader *replica, want *replicaState, target
 		switch {
 		case !got.membership.Equal(want.membership):
 			return sprintf("server %v uses the membership %s, but the leader uses %s", h, describeMembership(got.membership), describeMembership(want.membership))
-		// The second index lags behind the first while a snapshot is waiting to be restored.
+		// Check the status too, whose index lags while a snapshot is waiting to be restored.
 		case got.applied < target, r.core.Status().Applied < target:
 			return sprintf("server %v has log entries up to %d, committed %d, applied %d, but the leader has entries up to %d, committed %d",
 				h, got.next-1, got.commit, got.applied, want.next-1, want.commit)

@@ -30,7 +30,7 @@ func (w *world) checkHungMachines() {
 	for _, v := range w.oracle.groups[0].committedMembership().Membership.Voters {
 		h := w.hostOf(v)
 		if !h.hasIntactStore() || !h.up {
-			return // The checks may need every voter.
+			return // Skip this scenario unless every voter is up and intact, because its checks may need them all.
 		}
 		if leader != nil && h != leader.host {
 			others = append(others, h)

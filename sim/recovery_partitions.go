@@ -19,7 +19,7 @@ func (w *world) checkSingleFault() {
 		}
 	}
 	if intact <= len(voters)/2+1 {
-		return // The group would lose its majority if one more voter failed.
+		return // Skip this scenario, because one more failed voter would cost the group its majority.
 	}
 	switch w.plan.Seed % 3 {
 	case 0:

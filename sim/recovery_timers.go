@@ -27,7 +27,7 @@ func (w *world) checkTimerAcrossRestarts() {
 	}
 	for _, h := range w.hosts {
 		if !h.up || !h.hasIntactStore() || h.snapshotCorrupted {
-			return // The group may need every server that is left.
+			return // Skip this scenario, because the group may need every server that is left.
 		}
 	}
 	w.traceBoth("a timer is set, and all servers restart before it is due")

@@ -48,7 +48,7 @@ func (h *host) startRepair() {
 	p.Server, p.Address, p.Old = h.id, address(h.number), h.identity.Store
 	w.repairs = append(w.repairs, p)
 	if w.plan.Seed%3 == 0 && !w.faultsEnded && len(w.hosts) < hostsMax && w.isMember(0, h) {
-		// The operator is faster, so the repair must leave the operator's store alone.
+		// Let the operator replace the store first. The repair must then leave the new store alone.
 		w.orderReplacement(h, &AdminRequest{At: w.now}, false)
 		w.after(5*w.plan.ElectionTimeoutMax, func() { p.requestMembers(0) })
 		return
@@ -129,7 +129,7 @@ func (p *repair) switchToNewStore() {
 	p.New = p.replacement.identity.Store
 	p.Address = address(p.replacement.number)
 	p.replacement.joinsLater, p.replacement.startScheduled = true, true
-	if p.old.replacement == nil { // The operator may already be replacing this server.
+	if p.old.replacement == nil { // Keep a replacement that the operator has already begun.
 		p.old.replacement = p.replacement
 	}
 	w.traceBoth("server %v moves its damaged store away, and continues as server %v", p.old, p.replacement)
@@ -145,7 +145,8 @@ func (p *repair) requestReplacement(g int, r *replica, at raft.MembershipAt) {
 	case raft.RepairDone:
 		p.done[g] = true
 		p.world.countSituation(sawRepaired)
-		if !p.hasJoined(g) { // A change in progress can still be abandoned, and a finished repair would not retry it.
+		// Require a completed change: one in progress can still be abandoned, and a finished repair would not retry it.
+		if !p.hasJoined(g) {
 			p.world.fail(checkRepaired, "group %d: server %v has ended its repair before it was a member", p.world.oracle.groups[g].group, p.replacement)
 		}
 	case raft.RepairStop:

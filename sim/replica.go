@@ -70,7 +70,8 @@ func (r *replica) runTurn() {
 	r.turnScheduled = false
 	h, w := r.host, r.host.world
 	r.oracle.recordIncomingMessages(r)
-	if h.localTime()/time.Second%2 == 0 { // This has an effect only on a server with several groups.
+	// Report a busy server half of the time. That has an effect only with several groups.
+	if h.localTime()/time.Second%2 == 0 {
 		r.inputs.Busy()
 	}
 	work := r.core.Turn(h.localTime(), &r.inputs)
@@ -220,7 +221,9 @@ func (r *replica) runJobStep(j replicacore.Job, next func()) {
 		_, r.machine.executing = j.(*replicacore.ApplyJob)
 		done := j.Step()
 		if h.store.lostPower() { // The power failed during the step.
-			if j.Lane() == replicacore.LaneApply { // Unlike a real machine, the simulator's has committed after that.
+			// Allow incomplete feed records: unlike a real machine, the simulated one has committed after the power
+			// failed.
+			if j.Lane() == replicacore.LaneApply {
 				h.feedRecords().incomplete = true
 			}
 			h.crash(h.downtime)

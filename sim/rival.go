@@ -27,7 +27,8 @@ func (p *Plan) addRival(r *rand.Rand) {
 	if r.IntN(10) == 0 {
 		p.rival = pick(r, rivalHistory, rivalApplication)
 	}
-	if r.IntN(2) == 0 || p.rival == rivalApplication { // An application without a name accepts one with a name.
+	// Against a rival application, always set a name, because an unnamed application would accept the rival.
+	if r.IntN(2) == 0 || p.rival == rivalApplication {
 		p.application = "simulated"
 	}
 }
@@ -51,7 +52,8 @@ func (w *world) startRival() {
 		if rival.runUntil(w.now); rival.failure != nil && w.failure == nil {
 			w.failure = rival.failure
 		}
-		if r := rival.claimedLeader(0); r != nil && chance(rival.jobRand, 0.03) { // Elections add other kinds of messages.
+		// Sometimes force an election, so that the rival sends other kinds of messages.
+		if r := rival.claimedLeader(0); r != nil && chance(rival.jobRand, 0.03) {
 			r.inputs.StepDown(ignoredResult{})
 			r.scheduleTurn()
 		}

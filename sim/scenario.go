@@ -173,7 +173,7 @@ func (w *world) startSlowFollowersScenario(f *Fault) bool {
 		return false
 	}
 	p := w.plan
-	// The backlog must outlast an election.
+	// Slow the followers so much that their backlog outlasts an election.
 	slow := float64(p.ElectionTimeoutMax) / float64(p.StepMax) * (1 + 4*f.X/slowApplyMax)
 	for _, h := range w.hosts {
 		if h != leader {

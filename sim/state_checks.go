@@ -155,12 +155,12 @@ func (w *world) triggerDefect(d *defect) {
 	// Results are compared only between two checks in which the same processes took part.
 	w.probeGroup(0, CallAppend)
 	w.runUntil(w.now + w.plan.checkInterval() + 3*w.plan.ElectionTimeoutMax)
-	// The servers that were stopped for this check may be the majority of another group.
+	// Wait only for this group's leader: the servers that were stopped for this check may be the majority of another.
 	w.waitFor(convergenceTimeout, checkLeaderElected, func() string { return w.missingWorkingLeader() })
 	if w.failure != nil {
 		return
 	}
-	// Leadership may have moved to the chosen server, and the caller must get the right result.
+	// Choose another server if this one has become leader, because the caller must get the right result.
 	if leader := w.leaderOf(0); d.kind == server.DifferenceResults && leader.host == d.host {
 		voters := leader.seen.membership.Voters
 		d.host = w.hostOf(voters[slices.IndexFunc(voters, func(v raft.Member) bool { return w.hostOf(v) != d.host })])
@@ -186,7 +186,7 @@ func (h *host) reports(d *defect) bool {
 
 // checkLossyRestore restarts a server from a snapshot, from which it restores another state than it has captured.
 func (w *world) checkLossyRestore(d *defect) {
-	if w.plan.Durable { // Such a machine starts from its own storage.
+	if w.plan.Durable { // Skip a durable machine, which starts from its own storage instead of a snapshot.
 		w.oracle.groups[0].defect = nil
 		return
 	}
@@ -333,7 +333,8 @@ func (w *world) checkCure(d *defect) {
 		}
 		w.runUntil(w.now + w.plan.ElectionTimeoutMax)
 		w.waitFor(convergenceTimeout, checkConverges, w.convergenceCondition())
-		if leader := w.leaderOf(0); leader != nil && try > 0 { // A restarted server must first take part in a check.
+		// Run a check before each retry, because a restarted server must first take part in one.
+		if leader := w.leaderOf(0); leader != nil && try > 0 {
 			_ = w.awaitRequest(leader, checkQuarantined, func(done server.Completion) { leader.inputs.Check(server.CheckNow, done) }) // The next try repeats it.
 		}
 		r := d.host.replicas[0]

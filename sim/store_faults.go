@@ -173,7 +173,7 @@ func (h *host) canLoseWritesSafely(since []logImage) bool {
 func (o *groupOracle) canLoseWritesSafely(h *host, since *logImage) bool {
 	live := o.liveMemberships()
 	if len(live) > 1 || len(o.requestedMemberships()) > 0 || live[0].Changing() || !h.isAmong(live[0].Voters) {
-		return false // A future voter may be counted on the basis of its earlier acknowledgements.
+		return false // That is unsafe, because a future voter may be counted for its earlier acknowledgements.
 	}
 	list := append(live, since.latestMembership().Membership)
 	for _, m := range o.logs {

@@ -316,7 +316,8 @@ func (g *userMachine) restore(r io.Reader) error {
 		g.oracle.fail(checkUserSnapshot, g, 0, nil, nil, "server %d cannot restore a snapshot: %v", g.server, err)
 		return errUserMachine
 	}
-	if err := g.tell(g.rules); err != nil { // The server does that only after checkState has looked at the state.
+	// Announce the rules now, because the server does so only after checkState has read the state.
+	if err := g.tell(g.rules); err != nil {
 		return err
 	}
 	g.oracle.restores++

@@ -77,7 +77,7 @@ func (a *Applier) Admit(commands []wire.Command, refusals []error) (err error) {
 		switch {
 		case why == nil:
 		case a.hasResult(commands[i]):
-			refusals[i] = nil // the retry of an executed command must get the cached result
+			refusals[i] = nil // Admit the retry of an executed command, so that it gets the cached result.
 		default:
 			// The reason is not wrapped: an error that matched ErrUnknown or ErrBusy would change the outcome.
 			refusals[i] = fmt.Errorf("%w: %s", wire.ErrRejected, why.Error())

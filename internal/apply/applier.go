@@ -268,7 +268,7 @@ func (a *Applier) applyCommand(b raft.Block, i raft.Index, body []byte, done *Wa
 		result := a.machine.Apply(e)
 		a.pending = a.pending[:0]
 		a.finishCommand(command, result)
-		a.publishedIndex.Store(uint64(i)) // a hang report must name the entry whose Apply is blocked
+		a.publishedIndex.Store(uint64(i)) // Publish the progress, so that a hang report names the blocked entry.
 		return nil
 	}
 	a.entries = append(a.entries, e)

@@ -33,7 +33,8 @@ func (a *Applier) commitDurable() error {
 		return nil
 	}
 	if a.awaitsFirstVersion() {
-		a.publishApplied() // no command has run, and the changed records stay pending until the first transaction
+		// Skip the transaction: no command has run, and the changed records can wait for the first one.
+		a.publishApplied()
 		return nil
 	}
 	return a.runTransaction()

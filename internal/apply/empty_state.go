@@ -44,7 +44,7 @@ func RecordedEmptyStatePanic(snapshots persistentlog.Snapshots, group raft.Group
 		return nil
 	}
 	text, err := records.ReadRecord(group, emptyStatePanicRecord)
-	if err != nil { // After an unreadable record, the snapshot is repeated, and a panic writes the record again.
+	if err != nil { // Treat an unreadable record as absent. If the snapshot panics again, the record is written again.
 		return nil //nolint:nilerr // See above.
 	}
 	return fmt.Errorf("a snapshot of the empty state has panicked (%s); after fixing Snapshot, delete snapshots/%016x/%s-* "+
@@ -70,7 +70,8 @@ func (a *Applier) readEmptyState() ([]byte, error) {
 	}
 	value, err := records.ReadRecord(a.group, emptyStateRecord)
 	if err != nil && !errors.Is(err, persistentlog.ErrNoRecord) {
-		return nil, fmt.Errorf("its record cannot be read: %s", err.Error()) // the store as a whole is not damaged
+		// Do not wrap err, because the store as a whole is not damaged.
+		return nil, fmt.Errorf("its record cannot be read: %s", err.Error())
 	}
 	switch rest, found := bytes.CutPrefix(value, a.emptyStateKey()); {
 	case !found || len(rest) == 0:

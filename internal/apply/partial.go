@@ -54,7 +54,8 @@ func (a *Applier) flushPartial() error {
 			a.pending = calls[from+1:] // if a Completion panics, failPending must not complete it a second time
 			a.finishCommand(calls[from], a.results[from])
 		}
-		a.publishedIndex.Store(uint64(calls[to-1].index)) // a slow machine that makes progress must not count as hung
+		// Publish the progress, so that a slow machine does not count as hung.
+		a.publishedIndex.Store(uint64(calls[to-1].index))
 	}
 	a.clearBatch(calls)
 	return nil

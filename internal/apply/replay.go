@@ -119,7 +119,7 @@ func (a *Applier) executeBackupUntil(r *backup.Reader, until raft.Index) error {
 		if err := a.applyBlock(b, b.ChainAfter(), until+1, new(Batch)); err != nil {
 			return err
 		}
-		// A durable machine would otherwise need a transaction for each block.
+		// Execute several blocks together, so that a durable machine does not need a transaction for each.
 		if pending += b.Size(); pending >= LogReadBytes {
 			if err := a.flushBatch(); err != nil {
 				return err

@@ -131,7 +131,7 @@ func (a *Applier) createReplayFile(index raft.Index) (persistentlog.SnapshotWrit
 // storeReplayPart appends a part to the stored backup, and returns the size so far. A part at offset 0 begins anew.
 func (a *Applier) storeReplayPart(r RollbackRequest) (_ uint64, err error) {
 	if r.Step.Offset == 0 {
-		a.replay.used = true // a crash may have left files
+		a.replay.used = true // Make DiscardReplay remove any files that a crash has left.
 		a.DiscardReplay()
 		if a.replay.input, err = a.createReplayFile(replayInputIndex); err != nil {
 			a.replay.input = nil
@@ -194,7 +194,8 @@ func (a *Applier) replayStoredBackup(r RollbackRequest, failure *error) (refused
 	err = a.replaceState("execute a backup's entries", func() error {
 		replayer, err := a.executeBackup(source, empty)
 		switch {
-		case errors.Is(err, errVersionRetired): // the entry has not reached the machine
+		case errors.Is(err, errVersionRetired):
+			// Refuse instead of failing, because the entry has not reached the machine.
 			refused = err
 		case err != nil:
 			return err

@@ -87,7 +87,7 @@ func (s *startup) recoverState() error {
 	}
 	if s.PrepareReplay && stored == nil && !s.hasTrialState {
 		if s.Empty = s.captureEmptyState(); !s.Snapshot.IsZero() {
-			s.Empty.Store() // the machine may be unable to restore while a snapshot is open
+			s.Empty.Store() // Store it now, because the machine may be unable to restore while a snapshot is open.
 			s.Empty = nil
 		}
 	}
@@ -101,7 +101,7 @@ func (s *startup) recoverState() error {
 		}
 		return nil
 	}
-	if s.Snapshot.IsErased() { // What an interrupted erasure has left may be incomplete.
+	if s.Snapshot.IsErased() { // Restore nothing, because an interrupted erasure may have left incomplete data.
 		s.Lost = ErrErased
 		return nil
 	}
@@ -184,7 +184,8 @@ func (a *Applier) restoreStream(file io.Reader, meta raft.SnapshotMeta) error {
 	if err := a.restoreMachine(r, at.ActiveRules(), meta.Index, a.durableRecords(at, images)); err != nil {
 		return fmt.Errorf("cannot restore at %d: %w", meta.Index, err)
 	}
-	a.recordChanges.records = nil // changes that waited for the first version refer to records that the restore has replaced
+	// Drop the changes that waited for the first version: the restore has replaced their records.
+	a.recordChanges.records = nil
 	a.setRules(at.ActiveRules())
 	a.setUpload(wire.Upload{})
 	a.awaitsRestore = false
@@ -336,7 +337,8 @@ func (a *Applier) restoreMachine(state io.Reader, rules wire.Rules, index raft.I
 	if err != nil {
 		return err
 	}
-	return a.program.announce(rules) // a restore may have replaced the field in which the machine keeps its version
+	// Announce the rules again, because a restore may overwrite the machine's copy of its version.
+	return a.program.announce(rules)
 }
 
 // durableRecords returns the records that a durable machine must store with a restored state, or nil for other machines.

@@ -112,13 +112,15 @@ func (a *Applier) decodeAndFinishUpload(b raft.Block, i raft.Index, body []byte)
 		at := a.stampedRecord()
 		at.Rules = from
 		records := encodeRecords(at, receipt)
-		if !from.Equal(to) { // a durable machine needs a second transaction, which a crash must not skip
+		// Record that a migration is due. A durable machine runs it in a second transaction, which a crash must not
+		// skip.
+		if !from.Equal(to) {
 			records = append(records, statemachine.Record{Key: []byte{keyMigration}, Value: wire.AppendRules(nil, to)})
 		}
 		if err := a.restoreMachine(state, from, i, records); err != nil {
 			return err
 		}
-		a.recordChanges.records = nil // these changes refer to records that the restore has replaced
+		a.recordChanges.records = nil // Drop the pending changes: the restore has replaced their records.
 		a.sessions.restore(receipt)
 		a.setUpload(wire.Upload{})
 		a.upload.lastRollback.Store(uint64(i))

@@ -182,7 +182,7 @@ func (t *sessionTable) open(drawn uint64, index raft.Index, time int64) uint64 {
 		t.remove(t.oldest)
 	}
 	id := cmp.Or(drawn, uint64(index))
-	for t.byID[id] != nil { // two draws were equal
+	for t.byID[id] != nil { // Take the next free id if the random one is in use.
 		id++
 	}
 	if drawn == 0 {

@@ -114,7 +114,7 @@ func (l *WaitList) endLocked(w *WaitingQuery) bool {
 	if w.weight > 0 {
 		l.limit.used.Add(-w.weight)
 		if l.count.Add(-1) == 0 {
-			l.byTopic = nil // a map never shrinks
+			l.byTopic = nil // Release the map, because its memory never shrinks.
 		}
 	}
 	return true

@@ -40,7 +40,7 @@ func Of(m statemachine.StateMachine) (p Program) {
 func (p Program) Names() []string {
 	names := append([]string{p.Name}, p.Former...)
 	if p.Name != KeyValue && !slices.Contains(names, "") {
-		names = append(names, "") // An application without a name may take one.
+		names = append(names, "") // Also admit the empty name, so that an unnamed application can take a name.
 	}
 	return names
 }

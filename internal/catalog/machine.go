@@ -109,7 +109,7 @@ func Encode[T Command | Result | Request | Answer | *State](v T) []byte {
 // that later servers can add fields to their answers.
 func decode(b []byte, into any, strict bool) error {
 	d := msgpack.NewDecoder(bytes.NewReader(b))
-	if err := d.Skip(); err != nil { // This proves the lengths before the decoder allocates memory for them.
+	if err := d.Skip(); err != nil { // Check the lengths before the decoder allocates memory for them.
 		return fmt.Errorf("%w: catalog: %w", wire.ErrMalformed, err)
 	}
 	d.Reset(bytes.NewReader(b))

@@ -83,7 +83,8 @@ func (s *State) Map(name string) *Map {
 	m := &Map{ID: set.ID, Kind: set.Kind, Count: len(set.Groups), Replicas: set.Replicas}
 	for _, id := range set.Groups {
 		r, route := s.Record(id), Route{Group: id}
-		if r.Phase == Recovering { // The other shards stay usable. No server runs the old group.
+		// List the old group without servers, so that the map still works for the other shards.
+		if r.Phase == Recovering {
 			m.Shards = append(m.Shards, Route{Group: r.Seed.From})
 			continue
 		}

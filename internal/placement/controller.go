@@ -35,14 +35,17 @@ func (r *Reconciler) control(state *catalog.State) {
 	if !isLeader(&own) {
 		return
 	}
-	r.checkAt = min(r.checkAt, r.now+r.config.Timeout) // No event reports that a server has fallen silent.
+	// Check again after a timeout, because no event reports that a server has stopped responding.
+	r.checkAt = min(r.checkAt, r.now+r.config.Timeout)
 	if c.term != own.Status.Term {
 		c.term, c.leadingSince = own.Status.Term, r.now
 	}
 	if c.serversIndex != state.ServersIndex || c.serversSince == 0 {
 		c.serversIndex, c.serversSince = state.ServersIndex, r.now
 	}
-	if !state.Knows(r.config.Self) { // This server was removed, or the list is still that of a backup.
+	// Transfer leadership if the catalog does not list this server: it was removed, or the list is still that of a
+	// backup.
+	if !state.Knows(r.config.Self) {
 		r.startIn(&c.mirror, Step{Action: Transfer, Group: catalog.Group, To: r.remainingVoter(state, &own.Status)})
 		return
 	}
@@ -118,7 +121,7 @@ func (r *Reconciler) downServers(state *catalog.State, status *raft.Status) (dow
 			return p.ID == s.Store.Server && p.Store == s.Store.ID && p.Silent < limit
 		})
 		if isDown && r.now < max(r.controller.leadingSince, r.controller.serversSince)+limit {
-			isDown = s.Down // The server has not had the time to answer this leader.
+			isDown = s.Down // Keep the recorded state until the server has had time to answer this leader.
 		}
 		if changed = changed || isDown != s.Down; isDown {
 			down = append(down, s.Store.Server)

@@ -40,7 +40,8 @@ func afterMoves(state *catalog.State) *catalog.State {
 			erased.Releases = append(erased.Releases, catalog.Release{Group: r.ID, Revision: r.Revision, Store: store})
 		}
 	}
-	for len(erased.Releases) > 0 { // A release changes the revision, so one command takes only one for each group.
+	// Repeat until all are done. A command accepts only one release for each group, because it changes the revision.
+	for len(erased.Releases) > 0 {
 		state, _ = state.After(erased)
 		erased.Releases = slices.DeleteFunc(erased.Releases, func(release catalog.Release) bool {
 			r := state.Record(release.Group)

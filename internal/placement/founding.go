@@ -19,7 +19,7 @@ func (l *lane) end(now, timeout time.Duration, err error) {
 	if l.busy = false; err == nil {
 		l.retry.attempts = 0
 	}
-	l.retry.postpone(now, timeout) // Even after a success, the server needs a moment to see the outcome.
+	l.retry.postpone(now, timeout) // Wait even after a success, because the server needs a moment to see the outcome.
 }
 
 // startIn starts a step if its lane is free.
@@ -63,7 +63,7 @@ func (r *Reconciler) endFoundingStep(step Step, err error) {
 
 // reconcileCatalog brings this server into the catalog. It returns the catalog once the server may act on it.
 func (r *Reconciler) reconcileCatalog() *catalog.State {
-	// The order matters: the mark is then at least as new as the one under which this server got its catalog.
+	// Read group 1 last, so that its mark is at least as new as the one under which this server got its catalog.
 	own, first := r.server.Replica(catalog.Group), r.server.Replica(raft.DefaultGroup)
 	mark, f := first.Mark, &r.founding
 	if removed := first.Status.Refused.Reason == raft.RefusalRemoved; removed != r.removed {
@@ -82,7 +82,7 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 	case !own.Open:
 		r.openCatalog(&own, &first)
 		return nil
-	case !mark.Active && r.removed: // Another catalog may have replaced this one, and needs the same servers.
+	case !mark.Active && r.removed: // Do not lead this catalog: another may have replaced it, and needs the same servers.
 		if isLeader(&own) {
 			r.startIn(&r.controller.mirror, Step{Action: Transfer, Group: catalog.Group})
 		}
@@ -95,7 +95,8 @@ func (r *Reconciler) reconcileCatalog() *catalog.State {
 		return nil
 	}
 	state := r.server.Catalog()
-	if !r.removed || isLeader(&own) { // Otherwise the copy never shows the outcome.
+	// A removed server registers only while it leads, because its catalog would otherwise never show the outcome.
+	if !r.removed || isLeader(&own) {
 		r.register(state, &first)
 	}
 	return state

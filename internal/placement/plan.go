@@ -214,8 +214,8 @@ func (p *planner) complete(w *wish) {
 		}
 		wanted = append(wanted, s.Store.Server)
 	}
-	// A draining server keeps its replica until another can take it. But the wish never grows by it: its removal may be
-	// under way, and the wish and the members would then follow each other for ever.
+	// Keep a draining server in the wish until another can take its replica, but never enlarge the wish for it. Its
+	// removal may be under way, and the wish and the members would then follow each other for ever.
 	for _, m := range w.record.Members {
 		if len(wanted) < min(w.set.Replicas, len(w.wanted)) && p.state.Knows(m) && !slices.Contains(wanted, m.Server) {
 			wanted = append(wanted, m.Server)

@@ -190,7 +190,8 @@ func (r *Reconciler) enqueueDue() {
 		seen[t], r.wakeAt = true, min(r.wakeAt, t.retry.at)
 		return false
 	})
-	r.wakeAt = max(r.wakeAt, r.now+r.config.Timeout/32) // Thousands of delayed tasks must not cause a scan each.
+	// Wait a minimum time, so that thousands of delayed tasks do not cause a scan each.
+	r.wakeAt = max(r.wakeAt, r.now+r.config.Timeout/32)
 }
 
 // unblock queues one blocked task if another membership change may begin.

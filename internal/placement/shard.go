@@ -21,23 +21,27 @@ func (r *Reconciler) reconcileShard(state *catalog.State, t *task) {
 		}
 	case record != nil && record.Phase == catalog.Deleted && record.IsLeaver(self):
 		r.start(t, Step{Action: Destroy, Info: record.Info()})
-	case replica.Open && state.HasEnded(t.id): // A store that was removed from the cluster and added back is not a holder.
+	case replica.Open && state.HasEnded(t.id):
+		// Stop the replica of an ended group even if the store is not its holder, as after it left the cluster and was
+		// added back.
 		r.start(t, Step{Action: Retire})
 	case record == nil, record.Phase == catalog.Deleted: // Data that the catalog does not list for this store is kept.
 	case record.Phase == catalog.Retired:
 		if replica.Stored {
 			r.start(t, Step{Action: Retire})
 		}
-	case record.Phase == catalog.Recovering: // Its members do not change until it has its data.
+	case record.Phase == catalog.Recovering: // Only open the replica: its members must not change until it has its data.
 		if !replica.Open && record.Needs(self) {
 			r.seed(state, record, t)
 		}
-	case isLeader(&replica): // This may be a leaver that an old wish has made a voter. Nobody else can report that.
+	case isLeader(&replica):
+		// Lead even as a leaver. An old wish may have made this store a voter, and only the leader can report that.
 		r.lead(state, record, &replica, t)
 	case record.IsLeaver(self) && !(t.eraseRefused && replica.Stored):
 		r.start(t, Step{Action: Erase, Info: record.Info(), At: record.At, revision: record.Revision})
 	case !replica.Open:
-		// A store that has refused an erasure may be a voter. A restored store has groups that the catalog has yet to learn.
+		// Also open a stored replica that has refused an erasure, because it may be a voter, and a restored one that
+		// the catalog does not list yet.
 		if record.Needs(self) || replica.Stored && (t.eraseRefused || state.IsLost(record)) {
 			r.start(t, Step{Action: Open, Info: record.Info(), Founders: foundersOf(state, record, self)})
 		}
@@ -70,7 +74,7 @@ func foundersOf(state *catalog.State, record *catalog.Record, self catalog.Store
 	}
 	for _, m := range record.Members {
 		if !state.Knows(m) {
-			return nil // The controller gives the shard a new group.
+			return nil // Do not bootstrap: an initial member has left, so the controller gives the shard a new group.
 		}
 		founders = append(founders, state.Server(m.Server).Member())
 	}
@@ -91,7 +95,7 @@ func (r *Reconciler) lead(state *catalog.State, record *catalog.Record, replica 
 		r.delay(t)
 	case needsReport(state, record, replica):
 		r.outbox.Reports, t.state = append(r.outbox.Reports, reportOf(replica)), taskBusy
-	case !complete: // The controller replaces the server that has left.
+	case !complete: // Wait until the controller has replaced the wanted server that has left.
 	default:
 		// The change names the membership that the record has. So a wish from an old record cannot undo a later move.
 		switch change := changeTowards(status, wanted); {

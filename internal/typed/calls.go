@@ -202,7 +202,7 @@ func (c *Codec) DecodeAnswer(call Call, answer []byte, result any) (refusal Refu
 	}
 	for more := d.skipNil(); more && d.remaining() > 0; {
 		text, err := d.bytes()
-		if more = err == nil; more { // Other values are the rest of a result that encodes itself.
+		if more = err == nil; more { // Stop at any other value: it is the rest of a result that encodes itself.
 			refusal.Matches = append(refusal.Matches, string(text))
 		}
 	}

@@ -82,7 +82,8 @@ func (c *Codec) treesUnder(items []string) (*trees, error) {
 	if t.items == nil {
 		return nil, errTooManyPaths
 	}
-	// Members that add a command with different types may agree on only one of its two roots.
+	// Count a command only if both its argument and its result are active. Members that add it with different types may
+	// agree on just one of them.
 	t.foreign = map[string]bool{}
 	for root := range active[""] {
 		if name, ok := strings.CutPrefix(root, commandRoot+rootSeparator); ok && active[""][resultRoot+rootSeparator+name] != "" {

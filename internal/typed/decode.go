@@ -138,7 +138,7 @@ func (d *decoder) descend() error {
 		return errTooDeep
 	}
 	if d.depth > commandDepthMax && !d.scanned && !d.snapshot {
-		// Do not grow the stack any further for an input that is cut off.
+		// Check once that the input is complete, so that a truncated one does not grow the stack any further.
 		d.scanned = true
 		return (&reader{data: d.data}).skip(anyDepth)
 	}
@@ -150,7 +150,7 @@ func (d *decoder) skipValue() error {
 	if d.depthMax == stackDepthMax {
 		return d.skip(anyDepth)
 	}
-	return d.skip(d.depthMax - d.depth) // A server of 0.2.0 would skip it recursively.
+	return d.skip(d.depthMax - d.depth) // Limit the depth, because a server of 0.2.0 would skip the value recursively.
 }
 
 func (d *decoder) scalar(n *node, v reflect.Value) error {
@@ -200,7 +200,7 @@ func (d *decoder) float(n *node, v reflect.Value, code byte) error {
 	}
 	switch bits, negative, err := d.integer(code, ""); {
 	case err != nil:
-		return invalidCodeError(code, "float32") // The library says so for float64 too.
+		return invalidCodeError(code, "float32") // The library's error names float32 even for a float64.
 	case d.checked && negative != (int64(bits) < 0):
 		return d.rangeError(n, bits, negative)
 	case n.kind == reflect.Float32:
@@ -273,7 +273,7 @@ func (d *decoder) sequence(n *node, v reflect.Value) error {
 			return tooLongError(n, length)
 		}
 	case length == nilLength:
-		if n.elem.typ != stringType { // The library keeps the earlier value of a repeated []string.
+		if n.elem.typ != stringType { // Keep the earlier value of a repeated []string, as the library does.
 			v.SetZero()
 		}
 	case v.IsNil():
@@ -378,7 +378,8 @@ func (d *decoder) positional(n *node, v reflect.Value, code byte, notMap error) 
 	case length == 0:
 		v.SetZero()
 		return nil
-	case d.closed && n.path != "": // Programs with the same schema may have different fields, in a different order.
+	case d.closed && n.path != "":
+		// Use the schema's order, because programs with the same schema may have other fields, in another order.
 		return d.inActiveOrder(n, v, length)
 	case length != int64(len(n.flat)):
 		return errors.New("msgpack: number of fields in array-encoded struct has changed")
@@ -455,7 +456,8 @@ func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 			return err
 		}
 	}
-	// Position 0 means that 0.2.0 has written a struct with a shadowed field, whose names do not match the stored ones.
+	// Initialize the missing fields, unless position 0 was seen. Then 0.2.0 has written a struct with a shadowed field,
+	// whose names do not match the stored ones.
 	if !d.seen[base] {
 		for _, f := range n.listed {
 			if !d.seen[base+f.position] {
@@ -471,7 +473,7 @@ func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 func (d *decoder) callLibrary(n *node, v reflect.Value) (err error) {
 	end := len(d.data)
 	if ahead := d.reader; !d.snapshot {
-		// The library allocates what a header announces before it finds that the input is shorter.
+		// Check the lengths first, because the library allocates what a header announces even if the input is shorter.
 		switch n.decoder {
 		case streamMethod:
 			end = d.safeEnd()
@@ -495,7 +497,7 @@ func (d *decoder) callLibrary(n *node, v reflect.Value) (err error) {
 	d.library.Reset(d.safe)
 	defer func() {
 		d.at += len(input) - d.safe.Len()
-		if p := recover(); p != nil { // Every replica would stop at this command, at every start.
+		if p := recover(); p != nil { // Return an error, or every replica would stop at this command at every start.
 			err = fmt.Errorf("the decoding method of %s panicked: %v", n.typ, p)
 		}
 	}()

@@ -48,7 +48,7 @@ func (e *encoder) callLibrary(v reflect.Value) (err error) {
 	if e.library == nil {
 		e.library = msgpack.NewEncoder(nil)
 	}
-	out := bytes.NewBuffer(e.out) // If the library wrote to e, every encoder would move to the heap.
+	out := bytes.NewBuffer(e.out) // Use a separate buffer: passing e to the library would move every encoder to the heap.
 	defer func() { e.out = out.Bytes() }()
 	e.library.Reset(out)
 	e.library.SetSortMapKeys(true) // This affects only Go maps that a method passes to the library.
@@ -157,7 +157,7 @@ func (e *encoder) mapping(n *node, v reflect.Value) error {
 	if v.Len() == 0 {
 		return nil
 	}
-	// Snapshots are never compared, and sorting would block commands for longer.
+	// Do not sort the keys in a snapshot: snapshots are never compared, and sorting would block commands for longer.
 	sorted := e.format != typedState && e.format != untypedState && v.Len() > 1
 	var starts []int
 	key, value := reflect.New(n.key.typ).Elem(), reflect.New(n.elem.typ).Elem()

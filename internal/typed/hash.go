@@ -92,7 +92,9 @@ func (h *hasher) mapping(n *node, v reflect.Value) (sum uint64) {
 // example by a cache. The encoded bytes may differ between equal values, for example by the order of a map.
 func (h *hasher) normalForm(n *node, v reflect.Value) uint64 {
 	h.encoder.out = h.encoder.out[:0]
-	if h.encoder.callLibrary(v) == nil { // Otherwise no replica has restored the value, and Snapshot reports the error.
+	// If the value cannot be encoded, hash it as it is. No replica has restored it then, and Snapshot reports the
+	// error.
+	if h.encoder.callLibrary(v) == nil {
 		restored := reflect.New(n.typ).Elem()
 		if h.decoder.reader = (reader{data: h.encoder.out}); h.decoder.callLibrary(n, restored) == nil {
 			v = restored

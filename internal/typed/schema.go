@@ -182,7 +182,8 @@ func (r *tree) build(t reflect.Type, path string, initial reflect.Value) (n *nod
 	if ancestor := r.ancestor(t); ancestor != nil {
 		return ancestor, "^" + ancestor.path
 	}
-	if !initial.IsValid() { // Values further down must not get the initial values of this node.
+	// Let a recursive type reuse this node only if it has no initial values, which nested values must not get.
+	if !initial.IsValid() {
 		r.ancestors = append(r.ancestors, n)
 		defer func() { r.ancestors = r.ancestors[:len(r.ancestors)-1] }()
 	}
@@ -239,7 +240,8 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 	n.selectStored()
 	switch {
 	case n.path == "":
-	case r.role == commandRoot: // Callers in other languages may use every name that the library accepted.
+	case r.role == commandRoot:
+		// List every name that the library accepts, because callers in other languages may use any.
 		for _, name := range slices.Sorted(maps.Keys(n.byName)) {
 			n.listed = append(n.listed, n.byName[name])
 		}
@@ -253,7 +255,7 @@ func (r *tree) buildFields(n *node, initial reflect.Value) {
 		}
 		path := n.path + "." + f.name
 		f.node, f.description = r.build(f.typ, path, f.initial)
-		if f.timers { // A program must not take them for an ordinary map.
+		if f.timers { // Give timers their own type, so that no program takes them for an ordinary map.
 			f.description = "timers"
 		}
 		r.items = append(r.items, path+" "+f.description)
@@ -329,7 +331,8 @@ func (r *tree) describeKey(n *node, outer []*node) string {
 	for _, f := range n.stored {
 		fields = append(fields, f.name+":"+r.describeKey(f.node, outer))
 	}
-	if r.role != commandRoot { // A caller may send a key as an array, so there the order is part of the type.
+	// Sort the fields, except in a command: its caller may send a key as an array, so their order is part of the type.
+	if r.role != commandRoot {
 		slices.Sort(fields)
 	}
 	return "{" + strings.Join(fields, ",") + "}"
@@ -399,7 +402,7 @@ func (r *tree) activateNode(n *node, active activeItems, seen map[*node]bool) er
 			return fmt.Errorf("field %s.%s has type %s in the group, but %s in this program; restore the type, add a field with the new type, "+
 				"and fill it in a migration", n.path, name, theirs[name], f.description)
 		case r.role == stateRoot:
-			// Waiting for a snapshot with the field would be too late: a replay of the log loses the field without one.
+			// Fail now, and not at the first snapshot with the field, because a replay of the log would lose it too.
 			return n.missingFieldError("the group's state has", name)
 		default:
 			n.foreign[name] = false

@@ -23,7 +23,7 @@ type State struct {
 	value any           // root as the application's type
 	used  bool          // root may differ from the empty state
 
-	timers []*Timers            // in root, by their position in Codec.timers
+	timers []*Timers            // the Timers fields of root, in the order of Codec.timers
 	topics *statemachine.Topics // in root, or nil
 }
 
@@ -46,7 +46,7 @@ func (s *State) makeEmpty() error {
 		if data, err := encode(releaseFormat, whole.trees.state.root, empty); err == nil && old.Restore(data) == nil {
 			s.setRoot(old.root)
 			return nil
-		} // Otherwise 0.2.0 could not start.
+		} // After a failure, use the current format: 0.2.0 could not start with this state.
 	}
 	whole.root = empty
 	if err := whole.reload(); err != nil {
@@ -129,8 +129,8 @@ func (s *State) ChangeSchema(next []string) error {
 		return err
 	}
 	if s.items != nil && slices.ContainsFunc(t.state.items, func(item string) bool { return has(next, item) && !has(s.items, item) }) {
-		// Some replicas have restored a snapshot without the new fields, and others have written to them. A reload
-		// makes the second kind equal to the first.
+		// Reload the state to reset the new fields. Some replicas have written to them, while others have restored a
+		// snapshot without them.
 		if err := s.reload(); err != nil {
 			return fmt.Errorf("cannot give the new fields their initial values: %w", err)
 		}
@@ -159,7 +159,7 @@ func (s *State) Snapshot() ([]byte, error) {
 		return encode(typedState, n, s.root)
 	}
 	root := s.root
-	switch { // 0.2.0 does not restore nil.
+	switch { // Write nil as an empty value, because 0.2.0 does not restore nil.
 	case n.kind == reflect.Slice && root.IsNil():
 		root = clone(reflect.MakeSlice(n.typ, 0, 0))
 	case n.kind == reflect.Map && root.IsNil():

@@ -73,7 +73,8 @@ func (t *Timers) Set(key string, due int64) {
 		q.due = map[string]int64{}
 	}
 	q.due[key] = due
-	if len(q.order) > 2*len(q.due)+16 { // Otherwise the index would grow with every renewal of a long lease.
+	// Drop a mostly obsolete index, or it would grow with every renewal of a long lease.
+	if len(q.order) > 2*len(q.due)+16 {
 		q.order = nil
 	} else if q.order != nil {
 		heap.Push(&q.order, timer{due: due, key: key})
@@ -170,7 +171,7 @@ func (s *State) Expire(now int64, fire func(field int, key string)) {
 			t.Stop(first.key)
 		}
 	}
-	for _, x := range due { // Until a timer fires, the functions of earlier ones can see, move or stop it.
+	for _, x := range due { // Put the timers back, so that the functions of earlier ones can see, move or stop them.
 		s.timers[x.set].Set(x.key, x.due)
 	}
 	slices.SortFunc(due, compareTimers)

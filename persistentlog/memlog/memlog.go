@@ -108,7 +108,7 @@ func (l *Log) Save(updates []persistentlog.Update) error {
 		return fmt.Errorf("memlog: save: %w", err)
 	}
 	if err := l.takeFault(CallSave); err != nil {
-		// Part of a failed write may still reach the disk.
+		// Keep the updates as unsynced, because part of a failed write may still reach the disk.
 		l.startHoldingSyncs()
 		l.failure = err
 		for _, u := range updates {

@@ -83,7 +83,7 @@ func (l *Log) finishBatch(number uint64, buildErr error) error {
 	} else if err := commitBatch(l.batch); err != nil {
 		l.fence.Fail("commit to", l.dir, err)
 	}
-	// Pebble reports success even after a failed sync. Only the fence has recorded the failure.
+	// Check the fence, because Pebble reports success even after a failed sync.
 	if err := l.fence.Check(); err != nil {
 		return err
 	}

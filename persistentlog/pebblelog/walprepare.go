@@ -152,7 +152,7 @@ func (s *walPreparer) growNextSize(written int64) {
 	defer s.mu.Unlock()
 	s.nextSize = min(s.bytesMax, 2*max(s.nextSize, written))
 	if s.readySize == 0 {
-		s.requestFile() // The last attempt to prepare a file may have failed.
+		s.requestFile() // Ask again, because the last attempt to prepare a file may have failed.
 	}
 }
 

@@ -66,7 +66,7 @@ func (l *Log) appendDirect(head *segment, b []byte) (written bool, err error) {
 	copy(whole, d.partial[:begin])
 	clear(whole[begin+len(b):])
 	if _, err := d.file.WriteAt(whole, at-int64(begin)); storedir.MayRepeatBuffered(err) {
-		copy(b, whole[begin:]) // b may be a part of memory that the first copy has changed
+		copy(b, whole[begin:]) // Restore b, which may overlap the memory that was changed above.
 		if !storedir.IsDiskFull(err) {
 			l.reportDirect(false)
 		}

@@ -202,7 +202,7 @@ func (s *sparePool) recycle(seg *segment) error {
 	useless := len(s.files) >= max(sparesMax, s.wantedCount) || s.wantedCount > 0 && size <= s.nextCapacity/2
 	s.mu.Unlock()
 	path := s.newSparePath()
-	// A spare does not count as free space, so it could keep the server refusing commands.
+	// Keep no spare while space is low. It does not count as free space, so it could keep the server refusing commands.
 	if useless = useless || seg.usedBytes > 2*int64(l.options.SegmentBytes) || l.reserve.IsLow(); useless {
 		if s.wantedCount == 0 {
 			return l.fence.Do("remove", seg.path, func() error { return l.fs.Remove(seg.path) })

@@ -100,7 +100,7 @@ func (m *Machine) Query(encoded []byte) ([]byte, error) {
 }
 
 func (m *Machine) cloneItems() *btree.BTreeG[item] {
-	m.mu.Lock() // Copy modifies the original tree, which queries may be reading.
+	m.mu.Lock() // Take the write lock, because Copy modifies the tree that queries may be reading.
 	defer m.mu.Unlock()
 	return m.state.items.Copy()
 }

@@ -81,7 +81,7 @@ func openDatabase(dir string, o Options) (*database, error) {
 	if d.DB, err = pebblefence.Open(disk.PathJoin(dir, databaseName), options); err != nil {
 		return nil, errors.Join(d.fail(err), d.lock.Close())
 	}
-	// Pebble does not make the name of its own directory durable on every path.
+	// Sync the parent, because Pebble does not always make the name of its own directory durable.
 	if err := storedir.SyncDir(disk, dir); err != nil {
 		return nil, errors.Join(d.fail(err), d.close())
 	}
@@ -151,7 +151,8 @@ func (d *database) pebbleOptions(disk vfs.FS, cacheBytes, tableBytes int) *pebbl
 		FlushDelayDeleteRange:      time.Second, // frees the space of a replaced state, even if no command follows
 	}
 	d.fence.Attach(p)
-	// Every transaction changes the meta and some records. Tables that ended there would overlap all items.
+	// Split tables where the items and the meta begin. Every transaction changes the meta and some records, so tables
+	// that reached them would overlap all items.
 	p.Experimental.SpanPolicyFunc = func(start []byte) (pebble.SpanPolicy, []byte, error) {
 		for _, space := range []byte{spaceItems, spaceMeta} {
 			if len(start) == 0 || start[0] < space {

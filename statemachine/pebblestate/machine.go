@@ -226,7 +226,8 @@ func (m *Machine) Load() (index uint64, records []statemachine.Record, err error
 	m.loading.Lock()
 	defer m.loading.Unlock()
 	err = m.use(func() error {
-		// An earlier node may have stopped in the middle of a transaction, which the next one executes again.
+		// Read the meta again: an earlier node may have stopped within a transaction, which the next one executes
+		// again.
 		stored, err := m.db.readMeta(m.db)
 		if err != nil {
 			return err

@@ -98,7 +98,8 @@ func (v *View) scanStored(lower, upper []byte, each func(key, value []byte) bool
 		value, err := cursor.ValueAndErr()
 		v.check(err)
 		key := cursor.Key()
-		if !each(key[:len(key):len(key)], value[:len(value):len(value)]) { // An append must not write into Pebble's cache.
+		// Clip the slices, so that an append cannot write into Pebble's cache.
+		if !each(key[:len(key):len(key)], value[:len(value):len(value)]) {
 			return
 		}
 	}

@@ -132,7 +132,7 @@ func (s *suite) restoreDamaged() error {
 	}
 	defer m.close()
 	if m.durable != nil {
-		return nil // Creating a new storage for each command would be too slow.
+		return nil // Skip this check, because a new storage for each command would be too slow.
 	}
 	all, until := slices.Concat(s.script, s.damagedSteps), time.Now().Add(s.options.Timeout/4)
 	for i := range all {

@@ -90,7 +90,7 @@ func (s *suite) restoreOver(at int, over ...int) error {
 	}
 	for _, used := range over {
 		if from.durable != nil && (at == 0 || used > at) {
-			continue // The index of a Durable state machine's storage never decreases.
+			continue // Skip this case, because the index of a Durable machine's storage never decreases.
 		}
 		if err := s.recordFailurePoint("restore", at, used, s.restoreAndContinue(stream, at, used)); err != nil {
 			return fmt.Errorf("a snapshot taken after %d commands was restored into a machine that had executed %d commands: %w", at, used, err)

@@ -41,7 +41,7 @@ func (s *suite) checkTopics() error {
 	defer m.close()
 	c := &topicCheck{m: m}
 	if marks, err := c.marks(); marks == nil {
-		return err // every waiting query runs after every batch
+		return err // Without marks there is nothing to check: every waiting query runs after every batch.
 	}
 	if err := c.addWaiters(len(s.queries)); err != nil {
 		return err

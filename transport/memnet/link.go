@@ -185,7 +185,7 @@ func (l *link) takeArrived() (messages []raft.Message) {
 func (l *link) deliver(messages []raft.Message) {
 	defer l.to.endHandlerCall()
 	if err := l.to.receive(messages); err != nil {
-		// A real transport would close the connection, and the sender would notice.
+		// Report the peer as unreachable, as a real transport would after closing the connection.
 		n := l.from.network
 		n.mu.Lock()
 		defer n.mu.Unlock()

@@ -69,7 +69,7 @@ func (l *stream) enqueue(m *raft.Message) bool {
 	l.mu.Lock()
 	if !wire.CanSend(m, l.version) {
 		l.mu.Unlock()
-		return true // Notices may be lost, and this loss does not mean that the peer is unreachable.
+		return true // Report success: notices may be lost, and this loss does not make the peer unreachable.
 	}
 	// A message that is larger than the whole limit is accepted if the queue is empty. Otherwise it could never be
 	// sent.

@@ -11,7 +11,7 @@ from typing import NoReturn
 def main() -> NoReturn:
     """Replaces this process with the command, so that signals and the exit status need no forwarding."""
     command = os.path.join(os.path.dirname(os.path.abspath(__file__)), "bin", "oarlock")
-    # Python ignores these signals at startup, and an ignored signal stays ignored after exec.
+    # Reset the signals that Python ignores at startup, because they would stay ignored after exec.
     for number in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(number, signal.SIG_DFL)
     try:

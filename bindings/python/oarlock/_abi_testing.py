@@ -75,7 +75,8 @@ def run_check(
     the dictionaries are fields of oar_check_options."""
     kinds = {"new": FACTORY, "reopen": REOPENER, "command": GENERATOR, "query": GENERATOR}
     functions = {name: kinds[name.rpartition("_")[2]](call) for name, call in factories.items()}
-    # A traceback can keep this frame alive, and the garbage collector cannot free a cycle through a byref object.
+    # Pass addresses instead of byref objects. A traceback can keep this frame alive, and the garbage collector cannot
+    # free a cycle through a byref object.
     addresses = {name: addressof(vtable) for name, vtable in vtables.items()}
     options = CheckOptions(**addresses, **{name: cast(pointer, c_void_p) for name, pointer in functions.items()}, **settings)
     report = c_void_p()

@@ -159,7 +159,8 @@ class _Batch:
         except Error as error:
             self._queue.fail(first, len(futures), self._handle.translate_error(error))
         except BaseException as error:
-            # A KeyboardInterrupt can arrive before or after the library has accepted the batch.
+            # Report an unknown outcome, because a KeyboardInterrupt can arrive after the library has accepted the
+            # batch.
             self._queue.fail(first, len(futures), UnknownOutcome(f"{error!r} interrupted the submission of this call"))
             raise
 

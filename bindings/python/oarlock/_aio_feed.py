@@ -55,7 +55,7 @@ class Feed(BaseFeed):
         deadline = None if timeout is None else now() + timeout
         self._waiting = True
         try:
-            await asyncio.sleep(0)  # A reader that is far behind never waits, and would starve the other tasks.
+            await asyncio.sleep(0)  # Let other tasks run, because a reader that is far behind never waits.
             while not self._reader.fill(0):
                 if deadline is not None and now() >= deadline:
                     raise self._timeout_error(timeout)

@@ -80,7 +80,7 @@ def start_thread(function: Callable[[], T]) -> Future[T]:
             outcome.set_result(function())
         except BaseException as error:
             outcome.set_exception(error)
-            del outcome  # The stored exception refers to this frame, which would form a reference cycle.
+            del outcome  # Avoid a reference cycle: the stored exception refers to this frame.
 
     threading.Thread(target=run, args=(future,), name="oarlock wait", daemon=True).start()
     return future
@@ -99,4 +99,4 @@ def run_interruptibly(function: Callable[[], T]) -> T:
     try:
         return future.result()
     finally:
-        del future  # A stored exception refers to this frame, which would form a reference cycle.
+        del future  # Avoid a reference cycle: a stored exception refers to this frame.

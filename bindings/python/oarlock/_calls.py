@@ -140,7 +140,8 @@ class Completer:
             if status := function(caller._handle.number, *arguments, self._queue, tag):
                 _abi.check(status)
         except BaseException:
-            # A KeyboardInterrupt can arrive after the library has accepted the call, and even after it has completed.
+            # Forget and cancel the call. A KeyboardInterrupt can arrive after the library has accepted it, or even
+            # completed it.
             self._futures.pop(tag, None)
             self.cancel(tag)
             raise
@@ -267,7 +268,7 @@ class Caller:
         data = as_bytes(command, "a command")
         if session:
             options = _abi.ProposeOptions(timeout=max(0, to_nanoseconds(timeout)), **session)
-        else:  # The threads that are about to wake up will probably propose too.
+        else:  # Announce more commands if other threads are about to wake up, because they will probably propose too.
             options = _propose_options(timeout, bool(_crowd.ready) and _crowd.this_thread.may_join)
         f = self._functions
         return self._call(f.propose, f.propose_start, f.propose_queued, options, data, timeout, index)

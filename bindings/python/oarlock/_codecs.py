@@ -112,7 +112,7 @@ def form_decoder(name: str, form: Form) -> Convert:
             if type(value) is form.plain:
                 return form.read(value)
         except ValueError:
-            pass  # Its text depends on the version of Python.
+            pass  # Raise the error below instead, whose text does not depend on the version of Python.
         raise type_mismatch(value, name)
 
     return decode

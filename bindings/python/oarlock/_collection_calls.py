@@ -32,7 +32,7 @@ def _on_copy(convert: Callable[[Any], Any], names: str) -> Procedures:
 
     def procedure(name: str) -> Callable[..., Any]:
         async def call(target: Target, *arguments: Any) -> Any:
-            # The methods of the built-in types do not accept another proxy as an operand.
+            # Convert an operand that is a proxy too, because the methods of the built-in types do not accept one.
             operands = [convert(other) if _is_like(other, target) else other for other in arguments]
             if name == "__eq__" and convert(()).__eq__(*operands) is NotImplemented:
                 return NotImplemented  # A comparison with None, for example, needs no copy.
@@ -63,7 +63,7 @@ def _in_place(procedure: Callable[..., Any]) -> Callable[..., Any]:
 async def _keys(target: Target) -> Any:
     try:
         return dict.fromkeys(await target.call("_list_keys")).keys()
-    except AttributeError:  # The group has a member with an older version of this package.
+    except AttributeError:  # Fetch the whole dict instead: a member has an older version of this package.
         return (await target.call("copy")).keys()
 
 
@@ -189,7 +189,7 @@ async def _wait_for_item(target: Target, deadline: Deadline) -> bool:
         try:
             try:
                 return bool(await target.call_within(deadline.left(), "_wait_for_item"))
-            except AttributeError:  # The group has a member with an older version of this package.
+            except AttributeError:  # Poll instead: a member has an older version of this package.
                 if await target.call_within(deadline.left(), "__len__") > 0:
                     return True
                 await target.link.sleep(deadline.left(RETRY_SECONDS))
@@ -200,8 +200,9 @@ async def _wait_for_item(target: Target, deadline: Deadline) -> bool:
 
 async def _take(target: Target) -> Optional[tuple[Any, ...]]:
     """Removes the first item. Returns it after its position, or alone if the group cannot tell the position."""
-    if target.connection.model.newest_commands[target.part.prefix + "get"].version == 1:  # A subclass may replace get.
-        with contextlib.suppress(AttributeError):  # The group is not finalized.
+    # Use _take_entry only if no subclass has replaced get.
+    if target.connection.model.newest_commands[target.part.prefix + "get"].version == 1:
+        with contextlib.suppress(AttributeError):  # Fall back to get if the group is not finalized.
             entry: Optional[tuple[Any, ...]] = await target.call_within(None, "_take_entry")
             return entry
     try:

@@ -197,7 +197,8 @@ def open_server(config: Union[Config, NodeOptions, Path], server_id: int, option
         node.name = _abi.checked_text(config.name, "name")
     if config.tags is not None:
         tags = [_tag_text(key, value) for key, value in config.tags.items()]
-        node.tags, node.tag_count = _abi_node.string_array([*tags, b""]), len(tags)  # Only NULL keeps the stored tags.
+        # Pass an array even if there are no tags, because NULL would keep the stored ones.
+        node.tags, node.tag_count = _abi_node.string_array([*tags, b""]), len(tags)
     return _abi.call_for_handle(_abi.library().server_open_node, _abi.byref(node), _abi.byref(options))
 
 

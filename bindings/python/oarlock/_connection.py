@@ -139,7 +139,7 @@ class Connection:
             except AnswerTooLarge:
                 if size == PAGE_BYTES_MIN:
                     raise
-                size = max(PAGE_BYTES_MIN, size // 8)  # The limit may be below its default.
+                size = max(PAGE_BYTES_MIN, size // 8)  # Try smaller pages: the limit on results may be below its default.
                 continue
             if answer is not None:
                 self._page_bytes = size
@@ -169,7 +169,7 @@ class Connection:
         consistency = options.consistency
         if not options.local or not isinstance(self.client, Node):
             return await self.requests.query(None, request, options.timeout, consistency)
-        if consistency.level == Level.BOUNDED:  # As through a client, the caller sees its own writes.
+        if consistency.level == Level.BOUNDED:  # Include the caller's own writes, as a query through a client does.
             consistency = dataclasses.replace(consistency, min_index=max(consistency.min_index, self.client.seen))
         deadline = Deadline(options.timeout)
         while True:

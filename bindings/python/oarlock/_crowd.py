@@ -61,7 +61,7 @@ class Crowd:
             try:
                 raise result
             finally:
-                del result  # The exception refers to this frame, which would form a reference cycle.
+                del result  # Avoid a reference cycle: the exception refers to this frame.
         if index is not None:
             index.value = log_index
         return bytes(result)
@@ -84,7 +84,8 @@ class Crowd:
             locks = [self._locks.pop(tag) for tag, _, _ in batch]
             del batch
             ready.extend(locks)
-            if len(ready) <= len(locks):  # Otherwise an earlier thread has yet to wake up, and will wake the next.
+            # Wake threads only if no earlier one is waiting to wake up. That one would wake the next.
+            if len(ready) <= len(locks):
                 for _ in range(min(AWAKE_MAX, len(locks))):
                     self._wake_one()
 

@@ -19,7 +19,7 @@ def is_local_failure(error: BaseException, packages: frozenset[str]) -> bool:
     the replicated class; they count as the application even if they are installed among the libraries."""
     if not isinstance(error, OSError):
         return isinstance(error, LOCAL_FAILURES)
-    # The application may have raised its own error while it handled one of the operating system.
+    # Search the chained exceptions too: the application may have raised its own error while it handled a system error.
     pending: list[Optional[BaseException]] = [error]
     seen = set()
     while pending:

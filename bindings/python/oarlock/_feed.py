@@ -71,7 +71,7 @@ class FeedReader:
             self._number = _abi.call_for_handle(function, owner._handle.number, _abi.byref(options))
         except Error as error:
             raise owner._handle.translate_error(error)
-        self._owner = owner  # Garbage collection would close the server or client.
+        self._owner = owner  # Keep the server or client alive, because garbage collection would close it.
         self._batch = _abi_feed.BatchStruct()
         self._lock = threading.Lock()  # A second reader must not free the batch while the first one copies it.
         self._snapshot: Optional[tuple[_StateFile, int]] = None  # The snapshot that is arriving, and its size so far.
@@ -104,7 +104,7 @@ class FeedReader:
             data = read(length)
             if kind in (_abi_feed.ITEM_COMMAND, _abi_feed.ITEM_ROLLBACK):
                 items.append(FeedItem(index, term, time, data, _KINDS[kind], chain))
-                snapshot = None  # Its transfer has failed.
+                snapshot = None  # Drop any unfinished snapshot: its transfer has failed.
                 continue
             if kind == _abi_feed.ITEM_SNAPSHOT_BEGIN or snapshot is None:
                 snapshot = _new_state_file(), 0

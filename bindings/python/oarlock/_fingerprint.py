@@ -47,7 +47,7 @@ def build_hash() -> int:
 def _module_files() -> set[str]:
     files = set()
     for module in list(sys.modules.values()):
-        # Reading the attribute directly would make a lazy module load itself.
+        # Look in __dict__, because reading the attribute would make a lazy module load itself.
         file = getattr(module, "__dict__", {}).get("__file__")
         if isinstance(file, str):
             files.add(file)

@@ -72,7 +72,7 @@ def _read_timedelta(nanoseconds: int) -> datetime.timedelta:
 
 
 def _write_decimal(value: decimal.Decimal) -> str:
-    text = str(value).replace("e", "E")  # The case of the letter depends on the context of the thread.
+    text = str(value).replace("e", "E")  # Always write "E": the thread's decimal context may choose either case.
     _groups(_DECIMAL, text)
     return text
 

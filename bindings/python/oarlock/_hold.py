@@ -198,7 +198,7 @@ class Hold:
         while deadline.left() != 0:
             try:
                 lease = await self._calls.call_within(deadline.left(remaining), "_watch_lease", self._name, expiry)
-            except AttributeError:  # The group has a member with an older version of this package.
+            except AttributeError:  # Poll instead: a member has an older version of this package.
                 await self._link.sleep(deadline.left(RETRY_SECONDS))
                 lease = None
             except TimeoutError:
@@ -243,7 +243,8 @@ class Hold:
     async def _release(self, after: Optional[Job[None]] = None) -> Optional[bool]:
         """Returns whether the lock was still held, or None if that is unknown."""
         if after is not None:
-            await self._link.wait(after, None)  # A renewal after the release would acquire the lock again.
+            # Let a renewal finish first. After the release, it would acquire the lock again.
+            await self._link.wait(after, None)
         try:
             timeout = Deadline(self._calls.timeout).left(self._seconds)
             return bool(await self._calls.call_within(timeout, "release", self._name, self._owner))

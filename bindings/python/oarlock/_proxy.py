@@ -147,7 +147,7 @@ def _part_property(name: str, inner: Part) -> property:
         return new_proxy(self.__oarlock__._replace(part=inner))
 
     def assign(self: Any, value: Any) -> None:
-        # After `shop.tags |= ...`, Python assigns the part to itself.
+        # Allow only the assignment of the part to itself, which Python makes after `shop.tags |= ...`.
         if getattr(value, "__oarlock__", None) != get(self).__oarlock__:
             raise AttributeError(f"the part {name} cannot be replaced: call its methods")
 

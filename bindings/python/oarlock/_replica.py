@@ -47,7 +47,7 @@ def parse_call(command: bytes) -> Optional[tuple[str, dict[str, Any]]]:
 def _refusal_text(error: Exception) -> str:
     if isinstance(error, CommandError):
         return error.payload.decode(errors="replace") or "refused"
-    # An argument in JSON can contain a lone surrogate, which UTF-8 cannot encode.
+    # Replace lone surrogates: an argument in JSON can contain one, and UTF-8 cannot encode it.
     return f"{type(error).__name__}: {error}".encode(errors="replace").decode()
 
 
@@ -63,7 +63,8 @@ class _ActiveMethod:
         if self._method is not None:
             self._decoders = {field.key: (field.name, decoder(field.type, Rules.CALL)) for field in self._method.call.fields}
             result = self._method.result
-            # Replicas must return the same bytes. If the type has changed in another way than by additions, they cannot.
+            # Encode only the active fields of the result, so that all replicas return the same bytes. That is possible
+            # only if this program has all of those fields.
             self._encode_result = encoder(schema.restrict(result) if schema.below(result.path) <= own else result)
 
     def require(self, checked: dict[str, Any]) -> Method:
@@ -172,7 +173,7 @@ class Replica(Versioned, Typed, Admitter):
         self.active: dict[str, int] = {}  # The version of each command that the group executes.
         self.has: dict[int, dict[str, int]] = {}  # The newest versions that each server supports.
         self._warned: set[str] = set()
-        self._probe_at = 0.0  # When a command is next followed by a test whether a snapshot would work.
+        self._probe_at = 0.0  # The first command after this time also tests whether a snapshot would work.
         self._awaits_first_schema = False
         self._answers = HeldAnswers()
         self._use_schema(_schema_of(tuple(self.model.items)))
@@ -407,7 +408,8 @@ class Replica(Versioned, Typed, Admitter):
         except _state.Unstorable as error:
             if self._schema is not None:
                 raise
-            # Earlier releases may take this snapshot and lose the value. A program that works with them must still work.
+            # Only warn. Earlier releases may take this snapshot and lose the value, and their programs must keep
+            # working.
             self._warn_once(f"a restart from a snapshot cannot bring back the exact state: {error}")
             return None, True
 

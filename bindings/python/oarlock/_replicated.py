@@ -96,7 +96,8 @@ def sent_as(plain: Any) -> Callable[[F], F]:
     servers execute ``plain``. The class's table ``__oarlock_remote__`` must have a function that makes such a call."""
 
     def mark(method: F) -> F:
-        # The error for a missing argument contains one of these names, and can be a replicated result.
+        # Copy the method's names, because the error for a missing argument contains one, and can be a replicated
+        # result.
         plain.__qualname__, plain.__code__ = method.__qualname__, plain.__code__.replace(co_name=method.__name__)
         method.__dict__["__oarlock_sent_as__"] = plain
         return method
@@ -311,7 +312,7 @@ class Model:
         plain = self.encode_state(self.kind())
         try:
             return decoder(self.state, Rules.LEGACY)(plain)
-        except TypeError:  # A field has init=False, so no old log can exist.
+        except TypeError:  # Use the current rules: a field has init=False, so no old log can exist.
             return decoder(self.state, Rules.CALL)(plain)
 
     def changed_class_attribute(self) -> Optional[str]:
@@ -431,7 +432,7 @@ class _Running(threading.local):
     """``now`` holds the cluster time, the log index and the active version while this thread executes a method."""
 
     now: Optional[tuple[int, int, int]] = None
-    root: Optional[tuple[Model, Any]] = None  # The model and the state, during the same time.
+    root: Optional[tuple[Model, Any]] = None  # The model and the state, while this thread executes a method.
 
 
 running = _Running()

@@ -107,7 +107,8 @@ class Schema:
         if self._kind(t.path) != t.kind:
             return t
         keys, attributes = self._values(t.path, "field"), self._values(t.path, "attribute")
-        # A field that was an attribute without an annotation already holds data.
+        # A field is also active if the schema has it as an attribute without an annotation, because it already holds
+        # data.
         active = [field for field in t.fields if field.stored in keys or field.name in attributes]
         names = {*attributes, *(field.name for field in active)}
         return dataclasses.replace(

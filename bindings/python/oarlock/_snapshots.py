@@ -47,7 +47,8 @@ def encode_legacy_snapshot(
     except _ENCODING_ERRORS as error:
         raise _unstorable(model, state, written, error) from None
     entries = list(active.items())
-    if written is not None and tagged and entries:  # Without an active command, the state is still the initial one.
+    # Add the exact state, unless no command is active: the state is then still the initial one.
+    if written is not None and tagged and entries:
         exact: Any = pack(tuple(written), PACK_DEPTH, extended=True)
         entries.insert(0, (entries[0][0], exact))
     table = b"".join(pack(part) for entry in entries for part in entry)

@@ -135,7 +135,7 @@ class Writer:
             known = len(self._numbers)
             self._seen, self._shared = {}, {}
             plain = self._value(t, state, t.where, 0)
-            if len(self._numbers) == known:  # Otherwise a value turned out to be shared after it had been written.
+            if len(self._numbers) == known:  # Write again if a value has turned out to be shared after it was written.
                 return Written(plain, self._shared)
 
     def _tag(self, *items: Any) -> Tagged:
@@ -150,7 +150,7 @@ class Writer:
             return value if cls is t.cls or t.kind == "any" or (value is None and t.optional) else self._tag("is", value)
         if cls is t.cls and t.form is not None and (plain := write_exactly(t.form, value)) is not None:
             return plain
-        if cls is tuple:  # It cannot change, so a copy is as good.
+        if cls is tuple:  # Write a shared tuple as a copy, because it cannot change.
             return self._contents(t, value, cls, where, depth)
         identity = id(value)
         if identity in self._seen:
@@ -249,7 +249,8 @@ class Writer:
     def _attribute(self, t: Type, top: bool, name: str, value: Any, where: str, depth: int) -> dict[str, Any]:
         """Returns an attribute that is not a field, or nothing if the constructor has to create it again."""
         if top and self._initial.get(name):
-            # An attribute that no command has changed may be local to this server, such as a setting or a path.
+            # Leave out the value if no command has changed it. It may be local to this server, such as a setting or a
+            # path.
             probe = Writer(self._root, {})
             if probe.fingerprint(value) == self._initial[name] and probe._seen.keys().isdisjoint(self._seen):
                 return {name: self._tag("initial")}
@@ -440,7 +441,8 @@ class Reader:
             elif type(item) is not Tagged or item != ["unset"]:
                 values[field.name] = self._value(field.type, item, getattr(initial, field.name, None))
         for key in sorted(unknown, key=str):
-            # A newer program may have turned one of this program's attributes into a field.
+            # Restore an unknown field into the attribute of that name, which a newer program may have turned into a
+            # field.
             name = next((name for name in sorted(t.attributes) if go_name(name) == key), None)
             if name is None:
                 raise TypeError(lacks_field("the snapshot", t, str(key)))

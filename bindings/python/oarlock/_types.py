@@ -217,6 +217,6 @@ def _set_by_post_init(cls: type) -> set[str]:
 
 
 def _runs_own_code(cls: Any) -> bool:
-    # The module dataclasses compiles the __init__ that it generates from a string.
+    # Recognize a generated __init__ by its file name: the module dataclasses compiles it from a string.
     generated = getattr(getattr(cls.__init__, "__code__", None), "co_filename", "") == "<string>"
     return hasattr(cls, "__post_init__") or not generated

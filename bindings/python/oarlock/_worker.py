@@ -302,7 +302,7 @@ class Worker(threading.Thread):
             return Status.ERR_STATE_MACHINE, text.encode(errors="replace")
         except BaseException as error:
             text = format_error_line(error) if work.kind & ONE_LINE_WORK else format_traceback(error)
-            if work.kind == _abi.WORK_DESTROY:  # A server that is closing does not wait for this item.
+            if work.kind == _abi.WORK_DESTROY:  # Log the error, because a closing server does not wait for this item.
                 log.error("cannot close the state machine of group %d: %s", work.group, format_traceback(error))
             status = error.code if isinstance(error, Error) and work.kind == _abi.WORK_SNAPSHOT_WRITE else Status.ERR_STATE_MACHINE
             return status, text.encode(errors="replace")
@@ -313,7 +313,9 @@ class Worker(threading.Thread):
             if applies_singly(machine):
                 executed = apply_partially(machine, entries)
                 return encode_results(executed, len(entries) - len(executed))
-            del entries[1:]  # The flags of a test cluster are those of its first state machine.
+            # Execute only one entry. This machine cannot stop within a batch, but a test cluster uses the flags of its
+            # first machine for all.
+            del entries[1:]
         count = len(entries)
         results = machine.apply_batch(entries)
         if len(results) != count:

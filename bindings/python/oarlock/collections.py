@@ -332,7 +332,8 @@ class List(MutableSequence[Any]):
     @command
     def sort(self, *, reverse: bool = False) -> None:
         """Sorts the items. If they cannot be compared, the list stays as it is."""
-        # Both the place of a NaN and what a failed sort leaves behind depend on the version of Python.
+        # Refuse NaN, and sort a copy. The place of a NaN and the order after a failed sort depend on the version of
+        # Python.
         if _contains_nan(self.items):
             raise ValueError("a list that contains NaN has no order")
         self.items[:] = sorted(self.items, reverse=reverse)
@@ -475,7 +476,8 @@ class Queue(_QueueMethods):
     @after_finalizing
     @command
     def _put_back(self, entry: tuple[int, Any]) -> None:
-        if entry[0] in self.items or entry[0] > self.last:  # The group was rolled back.
+        # Add the item as a new one if a rollback has made its number invalid.
+        if entry[0] in self.items or entry[0] > self.last:
             self.put(entry[1])
         else:
             self.items = dict(sorted([entry, *self.items.items()], key=operator.itemgetter(0)))
@@ -529,7 +531,8 @@ class PriorityQueue(_QueueMethods):
 
     @command
     def _put_back(self, entry: tuple[float, int, Any]) -> None:
-        if entry[1] > self.last or any(other[1] == entry[1] for other in self.heap):  # The group was rolled back.
+        # Add the item as a new one if a rollback has made its number invalid.
+        if entry[1] > self.last or any(other[1] == entry[1] for other in self.heap):
             self.put(entry[2], entry[0])
         else:
             self._push(entry)
@@ -619,7 +622,7 @@ class Lock:
     @after_finalizing
     @command(replaces="acquire", version=2)
     def _acquire_with_index(self, name: str, owner: str, seconds: float) -> int:
-        # A rollback takes ``last`` back to its value in the backup, but the log index keeps increasing.
+        # Make the token at least the log index, which keeps increasing when a rollback lowers ``last``.
         return self._acquire(name, owner, seconds, max(self.last + 1, log_index()))
 
     def _acquire(self, name: str, owner: str, seconds: float, token: int) -> int:

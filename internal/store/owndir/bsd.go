@@ -19,7 +19,7 @@ func lockOpenFile(file *os.File) (unlock func() error, err error) {
 	if err := flock(unix.LOCK_EX | unix.LOCK_NB); err != nil {
 		return nil, err
 	}
-	// Closing file would not release the lock while a forked child still has a copy of the descriptor.
+	// Unlock explicitly: closing file does not release the lock while a forked child has a copy of the descriptor.
 	return func() error { return errors.Join(flock(unix.LOCK_UN), file.Close()) }, nil
 }
 

@@ -56,7 +56,7 @@ func takeOFDLock(file *os.File) (unlock func() error, err error) {
 	if err := setLock(file, unix.F_OFD_SETLK, unix.F_WRLCK, ofdLockOffset, toEndOfFile); err != nil {
 		return nil, err
 	}
-	// Closing file would not release the lock while a forked child still has a copy of the descriptor.
+	// Unlock explicitly: closing file does not release the lock while a forked child has a copy of the descriptor.
 	return func() error { return setLock(file, unix.F_OFD_SETLK, unix.F_UNLCK, ofdLockOffset, toEndOfFile) }, nil
 }
 
@@ -82,7 +82,7 @@ func lockThroughMapping(file *os.File) (unlock func() error, err error) {
 	if err = errors.Join(err, mapped.Close()); err != nil {
 		return nil, errors.Join(err, unlock())
 	}
-	// A sandbox that emulates Linux may have released the lock together with the descriptor.
+	// Check that the lock is still held. A sandbox that emulates Linux may release it together with the descriptor.
 	if _, locked := findLock(file, ofdLockOffset); !locked {
 		return nil, errors.Join(errors.ErrUnsupported, unlock())
 	}

@@ -32,7 +32,7 @@ func WriteFile(f vfs.FS, dir, name string, b []byte) error {
 	if err != nil {
 		return err
 	}
-	_, err = file.Write(bytes.Clone(b)) // vfs.File allows Write to modify its argument.
+	_, err = file.Write(bytes.Clone(b)) // Write a copy, because a vfs.File may modify its argument.
 	if err == nil {
 		err = file.Sync()
 	}
@@ -107,7 +107,7 @@ func WriteZeros(f vfs.FS, path string, size int64, direct bool, next func(done i
 		if _, err = file.WriteAt(piece, done); err == nil {
 			err = file.SyncData()
 		}
-		clear(piece) // vfs.File allows a write to modify its argument.
+		clear(piece) // Clear it each time, because a vfs.File may modify what it writes.
 	}
 	if err == nil {
 		err = file.Sync()

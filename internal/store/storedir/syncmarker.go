@@ -55,7 +55,7 @@ func CreateSyncMarker(f vfs.FS, dir string, store raft.StoreID, number uint64, s
 // error matches ErrDamaged.
 func (k Kind) OpenSyncMarker(f vfs.FS, dir string, store raft.StoreID, now func() time.Time) (_ *SyncMarker, err error) {
 	w := &SyncMarker{path: f.PathJoin(dir, SyncMarkerName), store: store, now: now}
-	switch there, err := Exists(f, w.path); { // OpenReadWrite would create a missing file.
+	switch there, err := Exists(f, w.path); { // Check first, because OpenReadWrite would create a missing file.
 	case err != nil:
 		return nil, fmt.Errorf("%s: cannot open %s: %w", k.Name, dir, err)
 	case !there:

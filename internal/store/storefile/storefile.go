@@ -1,5 +1,6 @@
-// Package storefile defines the names and encodings of the files that every log directory contains (docs/format.md).
-// The logs write these files with it, and code that inspects a directory without opening the log reads them with it.
+// Package storefile defines the names and encodings of the files that every log directory contains
+// (docs/dev/internal-formats.md). The logs write these files with it, and code that inspects a directory without
+// opening the log reads them with it.
 package storefile
 
 import (

@@ -40,7 +40,7 @@ func (o *operator) begin(w *world) {
 	}
 	w.repeat(pick(w, 300*time.Millisecond, time.Second), o.request)
 	w.repeat(pick(w, 2*time.Second, 8*time.Second), o.changeCluster)
-	if w.chance(0.3) { // The catalog then lists this server as down when the faults end.
+	if w.chance(0.3) { // Crash a server late, so that the catalog lists it as down when the faults end.
 		w.after(w.trouble-7*timeout, func() { pick(w, w.hosts...).crash(time.Hour) })
 	}
 	w.repeat(pick(w, 100*time.Millisecond, time.Second), func() { w.write(pick(w, w.hosts...)) })
@@ -123,7 +123,7 @@ func (o *operator) changeMind(leader *process, step placement.Step) time.Duratio
 		drain(c.Member.ID, c.Member != added)
 	}
 	o.after(o.upTo(2*time.Second), func() { drain(added.ID, true) })
-	if o.chance(0.4) { // Only the added server gets the entry.
+	if o.chance(0.4) { // Cut the leader's other links, so that only the added server gets the entry.
 		o.cutFor(4*timeout, func(from, to *host, id raft.GroupID) bool {
 			return id == step.Group && from == leader.host && to.self.Server != added.ID
 		})

@@ -183,7 +183,8 @@ func (o *oracle) bootstrapping(r *replica, birth *raft.Birth) {
 }
 
 func (o *oracle) observeMembers(r *replica, h *history, newest raft.MembershipAt) {
-	// An erasure leaves no mark if nothing was committed. The next start then opens the replica without a step.
+	// Forget the erasure here too. It leaves no mark if nothing was committed, and the next start then opens the
+	// replica without a step.
 	delete(o.erasedOn, placed{r.process.host, r.id})
 	if newest.Index > h.committed.Index && !slices.ContainsFunc(h.proposed, func(at raft.MembershipAt) bool {
 		return at.Membership.Equal(newest.Membership) && at.Index == newest.Index
@@ -290,7 +291,7 @@ func (o *oracle) opened(p *process, id raft.GroupID) {
 		o.world.saw(sawAddedBack)
 	}
 	delete(o.erasedOn, placed{p.host, id})
-	// A store that has just left the cluster does not know that yet.
+	// Exempt a store that has left the cluster, because it may not know that yet.
 	if r := o.state.Record(id); o.state.Knows(p.self) && (r == nil || !slices.Contains(r.Holders, p.self)) {
 		o.world.fail(checkHolders, "server %v opens %s", p.host, groupName(id))
 	}

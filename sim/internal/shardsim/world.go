@@ -171,7 +171,7 @@ func (w *world) fail(c check, format string, args ...any) {
 	}
 }
 
-// must fails the run if an operation has failed that no fault concerns.
+// must fails the run if err is not nil. Use it for operations that no injected fault can affect.
 func (w *world) must(err error) {
 	if err != nil {
 		w.fail(checkNoError, "%v", err)
