@@ -20,6 +20,7 @@ var expectedFailures = []expectedFailure{
 	{"archiver-loses-cluster", `[a-z-]+: progress: the archiver has lost the cluster`, ""},
 	{"archiver-stuck-on-old-object", `destination: progress: an unreadable old object`, ""},
 	{"client-of-shards-loses-cluster", `relocate: progress: a client of one group has lost the others: group 1`, ""},
+	{"clock-ahead-leaves-gap", `[a-z-]+: ledger: a time within the retention is refused: .*(it has a gap there|the latest time)`, "clock ahead"},
 	{"clock-ahead-restores-old-state", `archive-end: ledger: the state after the archive's end: .*it lacks`, "clock ahead"},
 	{"clock-behind-voids-archive", `.*archive\d+ (\(group \d+\) )?cannot restore 20\d\d-`, "clock behind"},
 	{"cluster-time-jumps-ahead", `[a-z-]+: ledger: a timer fires early: case [12] of the run, by [01]\.`, ""},
