@@ -168,29 +168,24 @@ func section(document, heading string) string {
 	return rest
 }
 
-func TestArchitectureListsExactlyTheExistingPackages(t *testing.T) {
-	listed := make(map[string]bool)
-	for _, m := range tableRow.FindAllStringSubmatch(section(documents(t)["ARCHITECTURE.md"], "## Packages"), -1) {
-		listed[m[1]] = true
-	}
-	there := make(map[string]bool)
-	for _, s := range sources(t) {
-		if !s.test && !fits("examples/...", s.pkg) {
-			there[s.pkg] = true
-		}
-	}
+var quotedPath = regexp.MustCompile("`([a-z]+/[a-z_/.]+)`")
+
+func TestArchitectureNamesEveryTopFolderAndOnlyPathsThatExist(t *testing.T) {
+	page, exists := documents(t)["ARCHITECTURE.md"], existsInModule(t)
+	rooms := section(page, "## The rooms")
 	var wrong []string
-	for _, pkg := range slices.Sorted(maps.Keys(there)) {
-		if !listed[pkg] {
-			wrong = append(wrong, pkg+" has no row")
+	for _, s := range sources(t) {
+		top, _, _ := strings.Cut(s.pkg, "/")
+		if top != "." && !strings.Contains(rooms, "`"+top+"`") && !strings.Contains(rooms, "`"+top+"/") {
+			wrong = append(wrong, top+" is in no room")
 		}
 	}
-	for _, pkg := range slices.Sorted(maps.Keys(listed)) {
-		if !there[pkg] {
-			wrong = append(wrong, pkg+" has a row and no code")
+	for _, m := range quotedPath.FindAllStringSubmatch(page, -1) {
+		if !exists(m[1]) {
+			wrong = append(wrong, m[1]+" does not exist")
 		}
 	}
-	report(t, "the table under \"Packages\" in ARCHITECTURE.md", wrong)
+	report(t, "ARCHITECTURE.md", slices.Compact(wrong))
 }
 
 var requirement = regexp.MustCompile(`(?m)^(?:require )?\s*([a-z0-9.-]+\.[a-z]+/[^\s]+|pgregory\.net/rapid|go\.uber\.org/[^\s]+) v`)
