@@ -48,6 +48,7 @@ type Download struct {
 	partBytes int    // the length of the latest part
 	offset    int64  // the position of the latest part
 	ended     bool
+	closed    bool
 	fullyRead atomic.Bool // the download stays open, because the last response may have been lost
 	idleTimer *time.Timer
 }
@@ -202,6 +203,9 @@ func (d *Download) read(offset int64) (part []byte, err error) {
 		return nil, fmt.Errorf("%w: a backup must be read in order: expected offset %d, got %d",
 			wire.ErrMalformed, d.offset+int64(d.partBytes), offset)
 	}
+	if d.closed && !d.ended { // Refuse the request, because a closed source might report an early end.
+		return nil, fmt.Errorf("%w: the backup was closed while this request waited; begin a new backup", wire.ErrBackup)
+	}
 	d.buffer, d.offset, d.partBytes = append(d.buffer[:0], d.buffer[d.partBytes:]...), offset, 0
 	for len(d.buffer) < PartBytes && !d.ended {
 		if d.buffer, d.ended, err = d.Source.Next(d.buffer); err != nil {
@@ -224,5 +228,6 @@ func (d *Download) close() {
 	}
 	d.busy <- struct{}{}
 	defer func() { <-d.busy }()
+	d.closed = true
 	d.Source.Close()
 }
