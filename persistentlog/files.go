@@ -29,7 +29,7 @@ type Files struct {
 	openReaders    map[string]int       // the number of open readers, by file name
 	pendingRemoval map[string]bool      // the files to remove when their last reader closes
 
-	recordLocks [16]sync.Mutex // see lockRecords
+	recordLocks [16]sync.Mutex // serialize access to record files; the group id selects the lock
 	packs       sync.Map       // from raft.GroupID to *pack
 }
 

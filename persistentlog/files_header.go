@@ -49,8 +49,8 @@ func pieceChecksum(piece int64, b []byte) uint32 {
 	return crc32.Update(crc32.Checksum(number[:], castagnoli), castagnoli, b)
 }
 
-// newFileLayout returns the layout for a new file. The header has space for the longest possible size and checksum,
-// because a snapshot that is being taken learns these values only at the end.
+// newFileLayout returns the layout for a new file. The header has space for the longest encoding of the snapshot's size
+// and checksum, because a local snapshot's size and checksum are known only after it has been written.
 func newFileLayout(meta raft.SnapshotMeta, piece int64) fileLayout {
 	meta.Size, meta.Checksum = math.MaxInt64, math.MaxUint32
 	return fileLayout{headerBytes: headerPrefixBytes + int64(len(wire.AppendSnapshotMeta(nil, meta))) + checksumBytes, pieceBytes: piece}

@@ -11,9 +11,10 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// Every group writes two records at its first start. A directory, two files and six syncs for each would make opening
-// thousands of groups take minutes. So 256 groups with consecutive ids share one record, their *pack*, and concurrent
-// writes share its syncs. An entry in a pack takes precedence over a file of the same record.
+// A pack is one record that holds the small records of 256 groups with consecutive ids. Concurrent writes to a pack
+// share their syncs. Without packs, opening thousands of new groups would take minutes: each group writes two records
+// at its first start, which would cost a directory, two files and six syncs. If a record is both in a pack and in a
+// file of its own, the value in the pack is used.
 const (
 	packRecord   = "pack"
 	packIDBits   = 8
@@ -40,7 +41,7 @@ type pack struct {
 
 	mu      sync.Mutex
 	values  map[string][]byte // the durable entries, or nil if they must be read again
-	damage  error             // why the stored entries are lost, or nil
+	damage  error             // the error that showed the stored pack to be damaged, or nil
 	pending *packWrite        // the changes for the next write, or nil
 }
 
@@ -87,7 +88,8 @@ func (p *pack) read(key string) ([]byte, error) {
 	return slices.Clone(p.values[key]), p.damage
 }
 
-// write sets an entry durably, or deletes it if value is nil. Writing a damaged pack starts an empty one.
+// write sets an entry durably, or deletes it if value is nil. If the stored pack is damaged, write replaces it with a
+// pack that holds only the new changes.
 func (p *pack) write(key string, value []byte) error {
 	p.mu.Lock()
 	if p.pending == nil {
@@ -122,7 +124,8 @@ func (p *pack) commit(w *packWrite) error {
 	return err
 }
 
-// takePending makes later changes wait for the next write, and returns a copy of the entries.
+// takePending clears p.pending, so that later changes go into the next write. It returns a copy of the pack's durable
+// entries.
 func (p *pack) takePending() (map[string][]byte, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -131,7 +134,7 @@ func (p *pack) takePending() (map[string][]byte, error) {
 	return maps.Clone(p.values), err
 }
 
-// encodePack returns the keys and the values in turn, each after its length as a varint.
+// encodePack encodes each key followed by its value, in key order. Both are prefixed with their length as a varint.
 func encodePack(values map[string][]byte) (b []byte) {
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		b = append(binary.AppendUvarint(b, uint64(len(key))), key...)

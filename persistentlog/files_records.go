@@ -51,7 +51,8 @@ func recordFile(group raft.GroupID, name string, generation uint64) string {
 	return fmt.Sprintf("%s/%s-%016x%s", groupDir(group), name, generation, suffixRecord)
 }
 
-// recordChecksum includes the group and the name, so a file that was copied to another place is detected.
+// recordChecksum returns the checksum of b. It also covers the group and the record's name, so that a file copied from
+// another group or record is detected.
 func recordChecksum(group raft.GroupID, name string, b []byte) uint32 {
 	return crc32.Update(crc32.Checksum([]byte(groupDir(group)+"/"+name), castagnoli), castagnoli, b)
 }

@@ -298,7 +298,7 @@ func (w *fileWriter) finishFile(meta raft.SnapshotMeta) error {
 	return nil
 }
 
-// publish gives the file its name, durably, and removes older files of the same snapshot.
+// publish durably renames the file to its final name, and removes older files of the same snapshot.
 func (w *fileWriter) publish(meta raft.SnapshotMeta) error {
 	f := w.files
 	f.mu.Lock()

@@ -80,7 +80,8 @@ func Recognize(head []byte) Owner {
 
 var errHelloRead = errors.New("the ClientHello was read")
 
-// offersALPN lets package tls parse a record, and ends the handshake before it needs a certificate.
+// offersALPN reports whether a TLS record is a ClientHello that offers oarlock's protocol, ALPN. To parse the record,
+// it starts a handshake with package tls, and aborts it before a certificate is needed.
 func offersALPN(record []byte) (offered bool) {
 	settings := &tls.Config{MinVersion: tls.VersionTLS13, GetConfigForClient: func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 		offered = slices.Contains(hello.SupportedProtos, ALPN)

@@ -11,7 +11,8 @@ import (
 	"github.com/oarlock/oarlock/internal/system/descriptors"
 )
 
-// headTimeout is how long a connection may take to send the bytes that decide its owner.
+// headTimeout is how long a new connection may take to send the bytes that show whether it is for oarlock or for the
+// application.
 const headTimeout = 2 * time.Second
 
 // Split accepts the connections of port, and passes each to one of two listeners. Use the first as
@@ -34,7 +35,7 @@ type splitter struct {
 	node, application *Inbox
 
 	mu   sync.Mutex
-	open int // the sides that were not closed yet
+	open int // how many of the two listeners are still open
 }
 
 func (s *splitter) acceptAll() {
@@ -43,7 +44,8 @@ func (s *splitter) acceptAll() {
 	s.application.end(err)
 }
 
-// route hands a connection to its owner. If nobody can take it, the connection is closed, which its sender notices.
+// route reads the first bytes of a connection, and passes it to the node's or the application's listener. If that
+// fails, the connection is closed, so the remote side notices the failure.
 func (s *splitter) route(conn net.Conn) {
 	head, owner, err := readHead(conn)
 	switch {

@@ -95,8 +95,8 @@ func decodePrefixed[T any](f *decoder, decode func([]byte) (T, error)) (value T)
 	return value
 }
 
-// headRecord is rewritten in every transaction. Its checksum total reveals a group record that is missing or left over
-// from another transaction.
+// headRecord describes the whole store, and is rewritten in every transaction. checksumTotal reveals whether a group's
+// record is missing or left over from another transaction.
 type headRecord struct {
 	store         raft.StoreID
 	number        uint64 // the number of the transaction

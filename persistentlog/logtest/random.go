@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// randomStep is one call in a random sequence. Its numbers are valid in any state of the log, so a failing sequence can
-// be shortened by removing steps.
+// randomStep is one call in a random sequence: choice selects the call, and seed generates its arguments. A step is
+// valid in any state of the log, so a failing sequence can be shortened by removing steps.
 type randomStep struct {
 	choice uint8
 	seed   uint64

@@ -414,7 +414,7 @@ func (t *tortureRun) possibleStates() map[raft.GroupID][]*groupModel {
 	return all
 }
 
-// exactlyStates returns possible states that allow only the given model for each group.
+// exactlyStates returns the argument for matchStates that allows each group only one state: its model in groups.
 func exactlyStates(groups map[raft.GroupID]*groupModel) map[raft.GroupID][]*groupModel {
 	all := make(map[raft.GroupID][]*groupModel)
 	for id := raft.GroupID(1); id <= 3; id++ {

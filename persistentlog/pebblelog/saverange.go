@@ -110,8 +110,8 @@ func (m *saveRangeMerge) Finish(bool) ([]byte, io.Closer, error) {
 	return appendChecksum(m.key, m.merged.appendTo(make([]byte, 0, saveRangeSize+checksumSize))), nil, nil
 }
 
-// appendSaveRange records in the batch that it is the save with the given number, and that it directly follows save
-// before.
+// appendSaveRange adds the range of saves (before, number] to the batch. number is the batch's own save number, and
+// before is that of the previous save.
 func appendSaveRange(batch *pebble.Batch, before, number uint64) error {
 	var buf [saveRangeSize + checksumSize]byte
 	k := makeKey(0, kindSaveRange, 0)

@@ -14,8 +14,8 @@ import (
 // walCategory is the category that Pebble passes when it creates a write-ahead log file.
 const walCategory vfs.DiskWriteCategory = "pebble-wal"
 
-// walFS prepares, keeps and counts Pebble's write-ahead log files. It lies below the fence's file system, which turns
-// its errors into a stop of the store.
+// walFS is the file system layer that gives Pebble prepared write-ahead log files, delays the removal of old ones, and
+// counts writes and syncs. The fence's file system wraps walFS, and stops the store if a modification fails.
 type walFS struct {
 	vfs.FS
 	fence           *pebblefence.Fence

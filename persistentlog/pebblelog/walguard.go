@@ -50,8 +50,8 @@ func (u *walGuard) mustKeep(path string, fence *pebblefence.Fence) (bool, error)
 	return err != nil || fence.Failed(), err
 }
 
-// beforeNewFile is called before a WAL file is started. During Open no sync is needed, because the older files have
-// been flushed to tables and are also kept.
+// beforeNewFile syncs the sync marker before a WAL file is started. It does nothing during Open, because the older
+// files have then been flushed to tables and are also kept.
 func (u *walGuard) beforeNewFile() error {
 	if u == nil {
 		return nil

@@ -142,8 +142,9 @@ func (s *walPreparer) requestFile() {
 	}
 }
 
-// growNextSize is called before a new write-ahead log file is started. written is the number of bytes in the previous
-// file. Memtables double in size from file to file, and grow faster if a batch is large.
+// growNextSize doubles the size of the next prepared file, up to bytesMax, because Pebble doubles its memtable with
+// each write-ahead log file. It is called before a new file is started. written is the number of bytes in the previous
+// file. If a large batch made that exceed nextSize, written is doubled instead.
 func (s *walPreparer) growNextSize(written int64) {
 	if s == nil {
 		return

@@ -64,9 +64,10 @@ func (l *Log) addCompactions() {
 	l.pendingCompactions = l.pendingCompactions[:0]
 }
 
-// recycleSegments recycles the oldest segments while they contain no live blocks, and then updates the cleaner's
-// victim. Segments must be recycled oldest first: a later segment may record that a block in an earlier one was
-// replaced, and without that record the old block would reappear. The caller must hold writeMu.
+// recycleSegments recycles the oldest segments while they contain no live blocks, and then decides whether the cleaner
+// should empty the oldest remaining one. Segments must be recycled oldest first: a later segment may record that a
+// block in an earlier one was replaced, and without that record the old block would reappear. The caller must hold
+// writeMu.
 func (l *Log) recycleSegments() error {
 	for {
 		l.mu.Lock()
@@ -99,7 +100,8 @@ type cleaner struct {
 }
 
 const (
-	// Each save copies about twice its own size, within these bounds, so that cleaning keeps up with new writes.
+	// With each save, the cleaner copies live blocks of about twice the save's size, so that it keeps up with new
+	// writes. These constants bound that amount.
 	movedBytesMin = 64 << 10
 	movedBytesMax = 1 << 20
 )

@@ -7,24 +7,25 @@ import (
 	"github.com/oarlock/oarlock/internal/store/storedir"
 )
 
-// directAppender writes batches past the page cache, as long as they fit into the file of the newest segment. A direct
-// write covers whole blocks. It repeats the durable bytes in front of the batch, as the kernel does when it writes a page,
-// and puts zeros after the batch. The format is therefore the same for both ways of writing (decision 95).
+// directAppender writes batches with direct I/O, bypassing the page cache, as long as they fit into the newest
+// segment's file. A direct write must cover whole disk blocks. The appender therefore rewrites the durable bytes that
+// precede the batch in its first disk block, as the kernel does for a page, and pads the last one with zeros. Direct
+// and buffered writes thus produce the same format (decision 95).
 //
 // Log.writeMu guards the appender.
 type directAppender struct {
 	seg      *segment            // the segment that the other fields describe
 	file     storedir.DirectFile // nil if that segment is written through the page cache
 	fileSize int64
-	end      int64                      // where the last direct write's batch ended
-	partial  [storedir.DirectBlock]byte // the block that contains end, up to there
-	memory   []byte                     // aligned; it holds the batch that is being built, if that fits
+	end      int64                      // the file offset at which the next batch must begin
+	partial  [storedir.DirectBlock]byte // the bytes from the last disk block boundary up to end
+	memory   []byte                     // an aligned buffer, in which a batch is built if it fits
 
-	reported, reportedDirect bool // the last line of reportDirect; they outlast the segment
+	reported, reportedDirect bool // whether reportDirect has logged a mode, and which; kept across segments
 }
 
-// reportDirect logs whether the disk accepts direct writes, at first and whenever that changes. A growing file or a full
-// disk is not such a change.
+// reportDirect logs whether the disk accepts direct writes, on the first call and whenever that changes. It is not
+// called if the log falls back to buffered writes only because the file must grow or the disk is full.
 func (l *Log) reportDirect(direct bool) {
 	if d := &l.direct; !d.reported || d.reportedDirect != direct {
 		d.reported, d.reportedDirect = true, direct
@@ -80,7 +81,8 @@ func (l *Log) appendDirect(head *segment, b []byte) (written bool, err error) {
 	return true, nil
 }
 
-// openDirect points the appender at a new segment.
+// openDirect closes the appender's file and opens segment head for direct writes. If those are not available, the
+// appender's file stays nil.
 func (l *Log) openDirect(head *segment) error {
 	d := &l.direct
 	if err := d.close(); err != nil {

@@ -46,7 +46,7 @@ type blockIndex struct {
 type blockRef struct {
 	seg         *segment
 	first, next raft.Index // The stored block contains the entries [first, next).
-	validEnd    raft.Index // Only the entries before end are still part of the log.
+	validEnd    raft.Index // Only the entries before validEnd are still part of the log.
 	offset      int64
 	size        int
 }

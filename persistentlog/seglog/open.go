@@ -39,7 +39,7 @@ type Log struct {
 	savedBytes     atomic.Uint64
 	movedBytes     atomic.Uint64
 	readBytes      atomic.Uint64
-	unreadable     atomic.Pointer[[]persistentlog.Unreadable] // what the cleaner has published
+	unreadable     atomic.Pointer[[]persistentlog.Unreadable] // the blocks that the cleaner could not read; one per group
 	closed         atomic.Bool
 	opened         bool // true once Open has succeeded
 

@@ -36,14 +36,15 @@ type segment struct {
 	file   vfs.File // nil until the file is opened
 }
 
-// savesPerCheckpoint is how many times the size of its checkpoint a segment takes in saves before it ends. Otherwise the
-// metadata of many groups could fill a segment, and every save would write all of it again.
+// savesPerCheckpoint is a ratio of sizes: a segment has space for at least this many bytes of saves per byte of its
+// checkpoint. Otherwise the checkpoint of many groups could fill a segment, and every save would start a new segment
+// and write the checkpoint again.
 const savesPerCheckpoint = 4
 
-// bytesMin returns the size below which the newest segment does not end, whatever its capacity.
+// bytesMin returns the size to which the newest segment may grow even if its capacity is smaller.
 func (s *segment) bytesMin() int64 { return (1 + savesPerCheckpoint) * s.firstSaveOffset }
 
-// limit returns the size at which the newest segment ends.
+// limit returns the size of the newest segment at which the log starts a new segment.
 func (s *segment) limit() int64 { return max(s.capacity, s.bytesMin()) }
 
 func segmentName(number uint64) string { return fmt.Sprintf("%016x%s", number, segmentSuffix) }

@@ -145,8 +145,9 @@ func (s *sparePool) recordWrite(bytes int64) {
 	s.pace.RecordWrite(bytes)
 }
 
-// zeroFillSaveBytesMax is the average size of a save up to which spare files are zero-filled. The first write to a block
-// costs each save a fixed time. For larger saves, that is less than writing every byte twice (decision 95).
+// zeroFillSaveBytesMax is the average size of a save up to which spare files are zero-filled. Zero-filling avoids the
+// fixed delay that a save pays for the first write to a disk block, but it writes every byte twice. For larger saves,
+// writing twice costs more than the delay (decision 95).
 const zeroFillSaveBytesMax = 32 << 10
 
 func (s *sparePool) needsSpare() bool {

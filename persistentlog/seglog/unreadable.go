@@ -24,7 +24,8 @@ func (l *Log) UnreadableEntries() []persistentlog.Unreadable {
 	return nil
 }
 
-// noteUnreadable records a block of the oldest segment. The caller must hold writeMu.
+// noteUnreadable records that the cleaner could not read block w of the oldest segment. It logs only the first such
+// block of each group. The caller must hold writeMu.
 func (c *cleaner) noteUnreadable(l *Log, w blockToMove, err error) {
 	if _, known := c.unreadable[w.id]; !known {
 		l.options.Logger.Error("seglog: cannot read a block, so its segment is kept", "path", w.seg.path, "offset", w.offset,
@@ -37,8 +38,8 @@ func (c *cleaner) noteUnreadable(l *Log, w blockToMove, err error) {
 	c.unreadableChanged = true
 }
 
-// publishUnreadable forgets the groups that have no block left in the oldest segment, and publishes the others. The
-// caller must hold writeMu and mu.
+// publishUnreadable copies the cleaner's list of unreadable blocks to l.unreadable. It first removes the groups that
+// have no block left in the oldest segment. The caller must hold writeMu and mu.
 func (c *cleaner) publishUnreadable(l *Log) {
 	for id := range c.unreadable {
 		if g := l.groups[id]; g == nil || !g.index.usesSegment(l.segments[0]) {

@@ -49,7 +49,8 @@ func parseQuery(encoded []byte) (q query, err error) {
 	return q, nil
 }
 
-// visitsRange reports whether the query counts keys one by one, which has no limit.
+// visitsRange reports whether the query counts the keys of a range. Such a query visits each of them, however many
+// there are.
 func (q query) visitsRange() bool { return q.kind == queryCount && (len(q.from) > 0 || q.to != nil) }
 
 func (q query) answer(view View) ([]byte, error) {

@@ -20,7 +20,7 @@ func GetMissing(key []byte) []byte {
 // MarkedTopics implements statemachine.TopicMarker. Each key is a topic.
 func (m *Machine) MarkedTopics() *statemachine.Topics { return &m.state.topics }
 
-// mustWait reports whether the query has no answer while its key has this value.
+// mustWait reports whether the query must wait for its key to change. value and exists are the key's current state.
 func (q query) mustWait(value []byte, exists bool) bool {
 	if q.kind == queryGetChanged {
 		return exists == (q.known != nil) && bytes.Equal(value, q.known)

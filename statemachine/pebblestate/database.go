@@ -43,7 +43,7 @@ const (
 	memtableBytesDefault = 32 << 20
 	openFilesMax         = 256
 
-	// The least that a machine gets, however large Options.Share is.
+	// The minimum sizes of a machine's cache and memtable, however large Options.Share is.
 	cacheShareMin    = 256 << 10
 	memtableShareMin = 1 << 20
 
@@ -53,17 +53,17 @@ const (
 	backlogInterval = 10 * time.Millisecond
 )
 
-// database is an open Pebble database whose first failure is final.
+// database is an open Pebble database that accepts no more writes after its first failure.
 type database struct {
 	*pebble.DB
 	dir     string
-	disk    vfs.FS // not guarded by the fence
+	disk    vfs.FS // the underlying file system, which can still be written after a failure
 	fence   *pebblefence.Fence
 	lock    io.Closer
 	closing atomic.Bool
 
 	memtableBytes  int
-	uncheckedBytes int // committed since the last look at level 0
+	uncheckedBytes int // the bytes committed since the last check for too many tables in level 0
 }
 
 func openDatabase(dir string, o Options) (*database, error) {
@@ -133,7 +133,8 @@ func createDir(disk vfs.FS, dir string) error {
 	return storedir.SyncDir(disk, parent)
 }
 
-// pebbleOptions takes a size of tables that does not shrink with the memory, because each table needs a descriptor.
+// pebbleOptions returns the options for opening the database. The table size is a separate argument so that it does not
+// shrink with the memtable: smaller tables would need more file descriptors.
 func (d *database) pebbleOptions(disk vfs.FS, cacheBytes, tableBytes int) *pebble.Options {
 	p := &pebble.Options{
 		FS:                          disk,
@@ -175,8 +176,8 @@ func (d *database) fail(err error) error {
 	return d.err()
 }
 
-// err returns nil unless the database has failed. The error does not match the errors of package persistentlog, because
-// a node would then repair its log.
+// err returns nil unless the database has failed. It reports damage with this package's ErrDamaged rather than
+// persistentlog's, which would make a node repair its log.
 func (d *database) err() error {
 	cause := d.fence.Cause()
 	switch {
@@ -193,7 +194,7 @@ func damageAdvice(dir string) string {
 		"another member (a server without one needs a backup)"
 }
 
-// recordDamage makes the next Open fail if damage was found.
+// recordDamage writes the file damageName if the database has failed because of damage. The next Open then fails.
 func (d *database) recordDamage() error {
 	if cause := d.fence.Cause(); errors.Is(cause, persistentlog.ErrDamaged) {
 		return storedir.WriteFile(d.disk, d.dir, damageName, []byte(cause.Error()+"\n"))
@@ -235,7 +236,7 @@ func (d *database) awaitCompactions() {
 	}
 }
 
-// readMeta returns the zero meta for a new database.
+// readMeta reads the record that describes the current state. For a new database, it returns the zero value.
 func (d *database) readMeta(from pebble.Reader) (m meta, err error) {
 	encoded, closer, err := from.Get(metaKey)
 	if errors.Is(err, pebble.ErrNotFound) {

@@ -6,11 +6,12 @@ import (
 	"github.com/oarlock/oarlock/statemachine/internal/items"
 )
 
-// The first byte of a database key selects its space (docs/dev/internal-formats.md).
+// The first byte of a database key selects a key space. The comments list the remaining parts of the key
+// (docs/dev/internal-formats.md).
 const (
 	spaceDeadlines = 'd' // generation, expiry time, key; the value is empty
 	spaceItems     = 'i' // generation, key; the value is the expiry time as a varint, and the application's value
-	spaceMeta      = 'm' // the only key of this space holds a meta
+	spaceMeta      = 'm' // no further parts; the value is the encoded meta struct
 	spaceRecords   = 'r' // generation, key of one of the server's records
 )
 
@@ -18,7 +19,7 @@ const (
 // in one transaction.
 type generation uint32
 
-// prefixBytes is the length of a space and a generation.
+// prefixBytes is the length of a database key's prefix: one byte for the key space and four for the generation.
 const prefixBytes = 1 + 4
 
 // key appends the database key for a key in the given space.

@@ -53,12 +53,13 @@ type Machine struct {
 	inUse  sync.RWMutex
 	closed bool
 
-	// loading excludes Fill from Load. After a successful Load, a node may use tx at any time.
+	// loading keeps Fill and Load from running concurrently, and guards loaded. Fill is refused after a successful
+	// Load, because a node may then use tx at any time.
 	loading sync.Mutex
 	loaded  bool
 
 	mu        sync.Mutex
-	snapshots map[*pebble.Snapshot]struct{} // those that Snapshot has returned, and that are still open
+	snapshots map[*pebble.Snapshot]struct{} // the open Pebble snapshots that the method Snapshot has taken
 }
 
 // Machine implements these interfaces.
@@ -127,7 +128,8 @@ func (m *Machine) Close() error {
 	return errors.Join(append(errs, m.db.close())...)
 }
 
-// use runs work while the database is open and has not failed. It returns the failure that work has caused or met.
+// use runs work and returns its error, unless the database is closed or has failed. If the database fails while work
+// runs, use returns that failure instead, even if work panics.
 func (m *Machine) use(work func() error) (err error) {
 	m.inUse.RLock()
 	defer m.inUse.RUnlock()
@@ -146,7 +148,7 @@ func (m *Machine) use(work func() error) (err error) {
 	return work()
 }
 
-// mustUse is like use, for the methods that cannot return an error.
+// mustUse is like use, but panics with a *statemachine.Broken instead of returning an error.
 func (m *Machine) mustUse(work func()) {
 	if err := m.use(func() error { work(); return nil }); err != nil {
 		panic(&statemachine.Broken{Err: err})
@@ -187,7 +189,8 @@ func (m *Machine) Fill(fill func(tx *Tx) error) error {
 	})
 }
 
-// migrateWithoutServer brings a database whose version nobody has set to the highest one, which a backup then records.
+// migrateWithoutServer runs all migrations on a new database, so that a backup of it records the highest version. It
+// does nothing if the database already has a version or has applied a log entry.
 func (m *Machine) migrateWithoutServer() error {
 	before := m.tx.meta
 	if before.Version != 0 || before.Index != 0 {

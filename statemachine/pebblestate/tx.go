@@ -76,7 +76,7 @@ func (tx *Tx) remember(key []byte, old items.Item, existed bool) {
 	tx.undo = append(tx.undo, replaced{items.Item{Key: copied[:len(key)], Value: copied[len(key):], Due: old.Due}, existed})
 }
 
-// undoBytesKept limits the memory that one large command leaves behind.
+// undoBytesKept is the largest undo buffer that is kept for the next command.
 const undoBytesKept = 4 << 20
 
 func (tx *Tx) forgetUndo() {
@@ -86,7 +86,8 @@ func (tx *Tx) forgetUndo() {
 	}
 }
 
-// replace changes the key that was looked up last from old to next, and keeps count, hash and deadlines in step.
+// replace changes the item of the most recently looked-up key from old to next, or deletes it if exists is false. It
+// also updates the key count, the hash and the deadlines.
 func (tx *Tx) replace(old items.Item, existed bool, next items.Item, exists bool) {
 	g := tx.meta.Generation
 	if existed {

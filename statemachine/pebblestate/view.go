@@ -17,7 +17,8 @@ type View struct {
 	reader pebble.Reader
 	meta   meta
 
-	// The last key that was looked up. A command usually reads a key and then writes it, which needs the old item again.
+	// These fields cache the latest lookup. A command usually reads a key and then writes it, and the write needs the
+	// old item again.
 	lastKey, lastStored []byte
 	lastFound           bool
 }
@@ -105,8 +106,8 @@ func (v *View) scanStored(lower, upper []byte, each func(key, value []byte) bool
 	}
 }
 
-// check stops the replica after an error of the database. The failure is recorded first, so it has its effect even if
-// the application recovers from the panic.
+// check panics if err is not nil, which stops the replica. It first marks the database as failed, so that the replica
+// stops even if the application recovers from the panic.
 func (v *View) check(err error) {
 	if err != nil {
 		panic(&statemachine.Broken{Err: v.db.fail(err)})

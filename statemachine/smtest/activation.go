@@ -17,7 +17,8 @@ type groupRules struct {
 // firstActivation is the entry with which a new group activates its first version and schema. Scripts start after it.
 var firstActivation = statemachine.Entry{Index: 2, Term: 1}
 
-// declaredRules returns the rules of an empty state machine, and those of a group in which all members run its program.
+// declaredRules asks the state machine for its versions and schema. It returns the rules that apply to an empty state
+// (empty), and the rules that a group activates if all members run this program (own).
 func (m *subject) declaredRules() (empty, own groupRules, err error) {
 	m.suite.recordCall("Versions or Schema")
 	err = catchPanic("Versions or Schema", func() {
@@ -34,8 +35,8 @@ func (m *subject) declaredRules() (empty, own groupRules, err error) {
 // followsRules reports whether the state machine has declared versions or a schema.
 func (m *subject) followsRules() bool { return m.versioned || m.typed }
 
-// joinGroup executes the first entry of a new group on an empty state machine. If first is nil, all members of the
-// group run the machine's own program.
+// joinGroup executes the first entry of a new group on an empty state machine. That entry activates the rules in first
+// or, if first is nil, the machine's own highest version and schema.
 func (m *subject) joinGroup(first *groupRules) error {
 	empty, own, err := m.declaredRules()
 	if first != nil {
@@ -92,7 +93,8 @@ func (m *subject) activate(next groupRules, e statemachine.Entry) error {
 	return m.callUnderRules("ApplyDurable after an activation", func() error { return m.applyDurable(nil, nil, e.Index, nil) })
 }
 
-// callUnderRules makes a call whose error would stop a replica.
+// callUnderRules runs call and converts a panic into an error. It reports an error from call as a violation of
+// ruleActivation, because that error would stop a real replica.
 func (m *subject) callUnderRules(what string, call func() error) error {
 	m.suite.recordCall(what)
 	var failed error
@@ -102,8 +104,8 @@ func (m *subject) callUnderRules(what string, call func() error) error {
 	return withRule(ruleActivation, fmt.Errorf("%s returned an error, which would stop the replica: %w", what, failed))
 }
 
-// resume continues after Load has returned index. It returns the index of the last entry of the script that the
-// storage holds, which is 0 if there is none.
+// resume gives a reopened state machine its active rules again. index is the result of Load. resume returns the index
+// of the last script entry that the storage holds, or 0 if the storage holds no such entry.
 func (m *subject) resume(index uint64) (uint64, error) {
 	if _, _, err := m.declaredRules(); err != nil {
 		return 0, err

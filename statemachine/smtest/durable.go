@@ -240,8 +240,8 @@ func changeRecords(r *rand.Rand, model map[string]string) []statemachine.Record 
 	return changes
 }
 
-// crash reopens the state machine, and checks that it is at one of the boundaries in line. It returns the boundaries up
-// to that one.
+// crash reopens the state machine, and checks that it has recovered to one of the given boundaries, at index floor or
+// later. It returns the boundaries up to and including the recovered one.
 func (m *subject) crash(line []transactionBoundary, floor uint64) ([]transactionBoundary, error) {
 	if err := m.reopen(); err != nil {
 		return nil, err

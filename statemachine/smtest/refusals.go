@@ -38,8 +38,8 @@ func (s *suite) checkRefusals() error {
 	return nil
 }
 
-// executeRefused executes a command that must not change the state. A model fires its due timers before a command, so
-// they are fired here first.
+// executeRefused executes a command that must not change the state. It fires the due timers first: an oarlock.Model
+// would otherwise fire them with the command, and their changes would count as the command's.
 func (m *subject) executeRefused(st step, reason string) error {
 	if scheduled, ok := m.machine.(statemachine.Scheduled); ok {
 		if err := m.expire(scheduled, st.entry.Index, st.entry.Time); err != nil {

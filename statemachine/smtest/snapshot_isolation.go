@@ -35,8 +35,8 @@ func (s *suite) checkSnapshotIsolation() error {
 // errOnlyConcurrent marks a failure that needs two goroutines. Such a failure is not shrunk.
 var errOnlyConcurrent = errors.New("the following failure occurs only if Snapshot.WriteTo and Apply run on different goroutines")
 
-// writeSnapshotLater captures a snapshot after at commands, and writes it after ahead commands. start runs the write,
-// either synchronously or concurrently with the remaining commands.
+// writeSnapshotLater executes script[:at], captures a snapshot, executes script[at:ahead], and only then writes the
+// snapshot. start runs the write, either synchronously or concurrently with the remaining commands.
 func (s *suite) writeSnapshotLater(at, ahead int, start func(write func())) error {
 	m, err := s.newSubjectAfter(at)
 	if err != nil {

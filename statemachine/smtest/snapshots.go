@@ -51,7 +51,8 @@ func (s *suite) checkRestore() error {
 	return s.restoreDamaged()
 }
 
-// checkStorable asks a model after each command whether a snapshot would change its state in a way that its hash hides.
+// checkStorable checks after each command that a snapshot would preserve the state of an oarlock.Model, including the
+// details that its hash does not cover. It skips other state machines.
 func (s *suite) checkStorable() error {
 	m, err := s.newSubject()
 	if err != nil {

@@ -18,7 +18,7 @@ const (
 	queriesPerEntry = 4
 )
 
-// waiter is a query that has answered NotYet, with the topics that a server would hold it under.
+// waiter is a query for which Query returned NotYet, together with the topics that it waits for.
 type waiter struct {
 	query  []byte
 	topics []string
@@ -112,8 +112,8 @@ func (c *topicCheck) execute(what string, entry func() error) error {
 	return c.addWaiters(queriesPerEntry)
 }
 
-// addWaiters tries the next n queries, and keeps those that wait for topics. They replace the oldest waiters, which
-// may wait for something that no command does.
+// addWaiters runs the next n queries, and adds those that wait for topics to the waiters. Beyond waitersMax it drops
+// the oldest waiters, because they may be waiting for a change that no command makes.
 func (c *topicCheck) addWaiters(n int) error {
 	queries := c.m.suite.queries
 	for range n {
@@ -134,7 +134,8 @@ func (c *topicCheck) addWaiters(n int) error {
 	return nil
 }
 
-// ask runs a query. The result is nil if the query has an answer, which may be an error.
+// ask runs a query, and returns its NotYetError if the query must wait. notYet is nil if Query returns an answer or any
+// other error.
 func (c *topicCheck) ask(q []byte) (notYet *statemachine.NotYetError, err error) {
 	what := "Query of " + parts.Shown(q)
 	c.m.suite.recordCall(what)

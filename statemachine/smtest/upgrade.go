@@ -197,8 +197,9 @@ func (u *upgrade) activate() error {
 	return nil
 }
 
-// restoreAfterActivation adds followers that get the migrated state from a snapshot or from their storage, and one that
-// is set back to the snapshot before, which precedes the log entry at position activation.
+// restoreAfterActivation adds followers that get the migrated state from a snapshot or from their storage. If the
+// machine is not Durable, it also rolls one follower back and replays u.log[activation:] on it. The argument before is
+// the snapshot for that rollback.
 func (u *upgrade) restoreAfterActivation(before []byte, activation int) error {
 	if err := u.addRestored(u.newer, "was restored from a snapshot taken after the activation"); err != nil {
 		return err

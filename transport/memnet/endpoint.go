@@ -97,7 +97,8 @@ func (e *Endpoint) Send(messages []raft.Message) {
 	}
 }
 
-// sendOne queues the decoded message got, and returns false if it must be dropped. The caller holds network.mu.
+// sendOne queues message m, and returns false if it must be dropped. got is the copy of m that the receiver will see.
+// The caller holds network.mu.
 func (e *Endpoint) sendOne(m *raft.Message, got raft.Message, size int) bool {
 	to, err := e.network.resolve(e, peerKey{m.To, m.ToStore})
 	if err != nil || size > to.local.FrameBytesMax {

@@ -62,8 +62,9 @@ func (t *Transport) advertisedAddress(w peerKey) (address string) {
 	return address
 }
 
-// updateAdvertised passes the address that w advertises to the matching peers. A server that has moved and was then
-// removed appears only in the configuration file, which may still have its old address. The caller holds mu.
+// updateAdvertised passes the address from server w's handshake to the matching peers, because their configured address
+// may be out of date: a server that has moved and was then removed is listed only in the configuration file. The caller
+// holds mu.
 func (t *Transport) updateAdvertised(w peerKey) {
 	for _, e := range (*t.peers.Load())[w.id] {
 		if e.store.IsZero() || e.store == w.store {
@@ -110,9 +111,9 @@ func (v *inboundPeer) addConn(lane wire.Lane) {
 	}
 }
 
-// removeConn records the end of a connection that started at began. The dialling side sends keepalives on every
-// connection. So if the entries connection times out while the control connection keeps working, the network has lost
-// its data.
+// removeConn records the end of a connection; began is its start time. It counts a timeout of an entries connection if
+// the control connection stayed up meanwhile. Such a timeout means that the network has lost data, because the dialling
+// side sends keepalives on every connection.
 func (v *inboundPeer) removeConn(lane wire.Lane, began time.Time, why error) {
 	switch lane {
 	case wire.LaneControl:

@@ -223,9 +223,9 @@ func (t *Transport) reportProblem(p *peer, v *peerObservation, kind problemKind)
 	}
 }
 
-// recordFailure records the end of a connection or dial attempt that started at began and was usable for lasted. An
-// early failure means nothing if the whole peer is down. If the control stream stayed up throughout, the failure points
-// to the kind of traffic that this stream carries.
+// recordFailure updates earlyFailures after a connection or dial attempt has ended. began is its start time, and lasted
+// is how long it was usable. A failure counts only if it came early and the control stream stayed up throughout: the
+// peer was then running, so the likely cause is this stream's kind of traffic. Any other failure resets the count.
 func (l *stream) recordFailure(began time.Time, lasted time.Duration, why error) {
 	c := l.peer.control
 	c.mu.Lock()

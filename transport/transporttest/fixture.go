@@ -99,7 +99,7 @@ func (c *fixture) close() (err error) {
 
 func storeOf(id raft.ServerID) raft.StoreID { return raft.StoreID{0: 0x50, 15: byte(id)} }
 
-// retryUntil calls again repeatedly, with pauses, until done reports true. It returns an error after waitTimeout.
+// retryUntil repeats again(), with pauses, until done() is true. It returns an error after waitTimeout.
 func retryUntil(what string, again func(), done func() bool) error {
 	deadline := time.NewTimer(waitTimeout)
 	defer deadline.Stop()

@@ -37,8 +37,8 @@ func (f *fenceFS) Lock(name string) (io.Closer, error) {
 	return storedir.LockDir(f.FS, f.PathDir(name))
 }
 
-// modify runs one modification of a directory, unless the store has failed. It returns an error only if a file that
-// should be removed does not exist.
+// modify runs one modification of a directory, unless the store has failed. If a file to be removed does not exist,
+// modify returns that error. Any other error stops the store, and modify returns nil.
 func (f *fenceFS) modify(op, path string, do func() error) error {
 	if f.fence.Failed() {
 		return nil

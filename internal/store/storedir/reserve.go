@@ -54,12 +54,12 @@ type Reserve struct {
 	checkAfterBytes atomic.Int64 // the value of spentBytes that forces the next check
 	nextCheckNanos  atomic.Int64 // the time after which the next write triggers a check, in Unix nanoseconds
 	exhausted       atomic.Bool  // true if the reserve is used up and the disk has almost no free space
-	low             atomic.Bool  // the Low of the last free space check
+	low             atomic.Bool  // true if the last free space check found the disk full or nearly full
 	fullWrites      atomic.Uint64
 	alarm           chan struct{} // receives a value when a log write hits a full disk
 
 	mu             sync.Mutex
-	extraBytes     int64 // the argument of the most recent call to Look
+	extraBytes     int64 // the additional space that the latest call to Look asked to reserve
 	loaded         bool
 	targetBytes    int64                // the size that the reserve should have
 	recordedTarget int64                // the target size that is recorded in the reserve's file

@@ -126,7 +126,7 @@ func (s *store) Crash() error {
 	return s.log.Close()
 }
 
-// failingStore also implements logtest.Failer and logtest.SaveCrasher.
+// failingStore is a store whose writes can be made to fail. It implements logtest.Failer and logtest.SaveCrasher.
 type failingStore struct{ *store }
 
 func (s failingStore) FailNextSave() error {

@@ -14,7 +14,8 @@ type Machine struct {
 	*pebblestate.Machine
 }
 
-// inMemory supplies the constants that both stores must agree on.
+// inMemory is an empty kv.Machine. Machine takes its constants from there, so that both state machines report the same
+// values.
 var inMemory = kv.New()
 
 // Open opens the store in dir, or creates an empty one. It uses only the options that concern the database: CacheBytes,
