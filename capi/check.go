@@ -165,7 +165,7 @@ func (r *checkRun) reopen(machine statemachine.StateMachine) (statemachine.State
 	return r.adopt(r.c, m), nil
 }
 
-// adopt makes the run responsible for a new state machine.
+// adopt wraps a new state machine of the host for the checks, and adds it to the run's open state machines.
 func (r *checkRun) adopt(program *C.struct_oar_check, m *C.struct_oar_machine) statemachine.StateMachine {
 	h := &checkHost{run: r, program: program, m: m, push: &pushHost{m: m}, openSnapshots: make(map[*checkSnapshot]struct{})}
 	r.openMachines[h] = struct{}{}

@@ -113,7 +113,8 @@ func (f *feedBinding) deliver(ctx context.Context) error {
 	}
 }
 
-// deliverSnapshot passes a snapshot to C in pieces. Until its end, the feed's position stays at from and chain.
+// deliverSnapshot passes a snapshot to C in pieces. Each piece carries the feed's old position (from, chain). Only the
+// item that ends the snapshot carries the new position.
 func (f *feedBinding) deliverSnapshot(ctx context.Context, snapshot feed.Item, from, chain uint64) error {
 	part := func(kind feed.Kind, data []byte) []feed.Item {
 		item := snapshot

@@ -11,7 +11,7 @@ import (
 	"unsafe"
 )
 
-// holdMax is how long a proposal with OAR_PROPOSE_MORE stays in the inbox if no other call takes it along.
+// holdMax is how long a proposal with OAR_PROPOSE_MORE stays in the inbox if no other call drains the inbox.
 const holdMax = 4 * time.Millisecond
 
 // inboxHold is the part of a deliverer that submits held proposals.
@@ -46,8 +46,8 @@ func (d *deliverer) beginHold() {
 	}
 }
 
-// submitHeld drains the inbox if it is held. That counts as a delivery, so stop waits for it. With closing, it also
-// prevents further holds.
+// submitHeld drains the inbox if proposals are held in it. Draining counts as a delivery, so stop waits for it. If
+// closing is true, submitHeld also prevents further holds.
 func (d *deliverer) submitHeld(closing bool) {
 	d.mu.Lock()
 	// Read the flag only until holding has ended, because the C object may be freed after that.

@@ -69,7 +69,8 @@ func (r *machineReset) apply(entries []statemachine.Entry, results [][]byte) (in
 	return r.host.apply(entries, results)
 }
 
-// prepare captures the empty state first, because a command may follow while the caller's snapshot is still open.
+// prepare takes a snapshot for the caller. It captures the empty state first, because a command may be applied while the
+// caller's snapshot is still open.
 func (r *machineReset) prepare() (statemachine.Snapshot, error) {
 	r.captureEmptyState()
 	return r.host.prepare()

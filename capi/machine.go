@@ -29,7 +29,7 @@ type host interface {
 	load() (index uint64, records []statemachine.Record, err error)
 	commit(index uint64, records []statemachine.Record, all bool) error
 	sync(index uint64) error
-	// markedTopics returns the topics to which the methods that change the state add the host's marks.
+	// markedTopics returns the set that collects the topics that the host marks as changed.
 	markedTopics() *statemachine.Topics
 	setVersion(active uint64) error
 	migrate(to uint64, entry statemachine.Entry) error

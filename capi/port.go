@@ -111,7 +111,7 @@ func oargo_server_accept(h C.uintptr_t, fd C.int, head unsafe.Pointer, n C.size_
 	return fail(port.accept(int(fd), unsafe.Slice((*byte)(head), int(n))), C.OAR_ERR_IO)
 }
 
-// oargo_recognize relies on the owners having the same numbers in C and Go.
+// oargo_recognize finds the owner of a connection from its first bytes. The owners have the same numbers in C and Go.
 //
 //export oargo_recognize
 func oargo_recognize(head unsafe.Pointer, n C.size_t, owner *C.uint32_t) (status C.oar_status) {

@@ -27,7 +27,7 @@ type pullHost struct {
 	topics      statemachine.Topics
 
 	firstItem  sync.Once
-	awaitFirst func() error // waits for the first item, if that is a capture for which prepare has not waited
+	awaitFirst func() error // waits for the capture that prepareWithoutWaiting has queued; nil if there was no such call
 }
 
 func newPullHost(q *C.struct_oar_work_queue, group C.uint64_t, entries *entryBuffer, flags C.uint32_t) (host, machineFeatures) {

@@ -24,7 +24,8 @@ type setBinding struct {
 	shards *client.Shards
 }
 
-// setKey tells a set from an earlier one with the same name, because group ids are never used again.
+// setKey identifies a shard set. Group ids are never reused, so firstGroup distinguishes the set from an earlier set
+// with the same name.
 type setKey struct {
 	name       string
 	firstGroup raft.GroupID

@@ -232,9 +232,9 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 	submitOther(n.Server(), r, body, done)
 }
 
-// changeEveryGroup makes a membership change that names no group in all groups that it concerns. Finding
-// the groups takes a request to each server, so it must not block the inbox. The request is passed by value, because a
-// timeout frees the call's C memory.
+// changeEveryGroup handles a membership change that names no group: it changes all groups concerned. Finding them takes
+// a request to each server, so a background task does the work and the inbox is not blocked. r is passed by value,
+// because a timeout frees the call's C memory.
 func (s *serverBinding) changeEveryGroup(n *node.Node, r C.struct_oar_request, body []byte, done server.Completion) {
 	r.body = nil
 	started := s.tasks.start(func(ctx context.Context) {

@@ -229,7 +229,7 @@ func (c *Config) inherit(saved *Config) {
 }
 
 // savePodFile writes the volume's cluster file: an ordinary configuration that commands and released images can use. It
-// keeps the settings in the file, and adds only those without which the file would be of no use.
+// keeps the file's existing settings, and updates only the essential ones, such as the members and the TLS files.
 func (c *Config) savePodFile(cluster raft.ClusterID, members []raft.Member, founder bool) error {
 	saved, unreadable, err := c.readSavedFile()
 	if err != nil {

@@ -21,7 +21,7 @@ type Rights struct {
 	Feed []string
 }
 
-// feedList is the type of the setting rights.feed, for which an empty list differs from none.
+// feedList is the type of the setting rights.feed, for which an empty list differs from an absent setting.
 type feedList []string
 
 // Limited reports whether access is restricted, that is, whether any client is listed.
@@ -36,7 +36,7 @@ func (r Rights) clone() Rights {
 	return Rights{Read: slices.Clone(r.Read), Write: slices.Clone(r.Write), Admin: slices.Clone(r.Admin), Feed: slices.Clone(r.Feed)}
 }
 
-// authorizer returns nil if every client has full access.
+// authorizer returns the Authorizer that enforces the [rights] table, or nil if every client has full access.
 func (c *Config) authorizer() server.Authorizer {
 	if !c.Rights.Limited() {
 		return nil

@@ -100,7 +100,7 @@ func (c *Config) ClientDial(t TLS) (func(ctx context.Context, address string) (n
 	return nil, nil
 }
 
-// openClientTLS returns nil if t is empty.
+// openClientTLS loads a client's TLS files. It returns nil if t is empty.
 func openClientTLS(t TLS) (*certs.Files, error) {
 	if t == (TLS{}) {
 		return nil, nil

@@ -130,8 +130,8 @@ type importer struct {
 	report  Imported
 }
 
-// checkSources returns an error unless the chosen log is sure to have all committed entries: it is at least as up to
-// date as those of a majority of its own configuration, so it could be a leader's.
+// checkSources returns an error unless the chosen log is sure to have all committed entries. Like a leader's log, it
+// must be at least as up to date as the logs of a majority of the voters in its own configuration.
 func (im *importer) checkSources(allowMinority bool) error {
 	c := im.chosen
 	im.report = Imported{Server: c.id, Index: c.lastIndex, Term: c.lastTerm, SnapshotIndex: c.snapshot.Index, Configuration: c.configuration}

@@ -216,7 +216,8 @@ func (a adapter) Query(query []byte) ([]byte, error) {
 	return nil, nil
 }
 
-// takeRead is like take, but leaves a call of Apply alone, whose id others can read in the log.
+// takeRead removes and returns a pending call of Read, or returns nil. It never removes a call of Apply, because the id
+// of such a call is in the log, where others can read it.
 func (m *Machine) takeRead(id callID) *call {
 	m.mu.Lock()
 	defer m.mu.Unlock()

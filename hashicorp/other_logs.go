@@ -19,8 +19,9 @@ import (
 type logSearch struct {
 	path string // of the log that the import reads
 	last uint64 // the highest index in that log and in the snapshot
-	// doubtful is set if nothing shows that this is the server's log: the caller has not named it, and it is empty or ends
-	// before the snapshot. Otherwise only raft-wal counts, to which applications move, and what cannot be read is skipped.
+	// doubtful is set if the log at path may not be the server's log: the caller has not named it, and it is empty or ends
+	// before the snapshot. If doubtful is false, the search skips unreadable files and looks only for raft-wal, the format
+	// to which applications migrate.
 	doubtful bool
 	seen     map[string]bool // directories, without symbolic links
 }

@@ -7,8 +7,9 @@ import (
 	"time"
 )
 
-// evictAfter is how long a connection may stay in a state before it must give up its place. A client opens a new
-// connection if an idle one is gone. A new connection needs time to send its request, and /readyz to answer it.
+// evictAfter is how long a connection may stay in each state before a full port may close it. An idle connection can be
+// closed at once, because its client reconnects. A new connection needs time to send its request, and an active one
+// needs time for /readyz to answer.
 var evictAfter = map[http.ConnState]time.Duration{
 	http.StateIdle: 0, http.StateNew: 250 * time.Millisecond, http.StateActive: time.Second,
 }
@@ -26,7 +27,7 @@ type connectionState struct {
 	active  bool
 }
 
-// precedes reports whether c must be closed before o. A running request, such as a profile, is the last resort.
+// precedes reports whether c must be closed before o. Connections with a running request, such as a profile, come last.
 func (c connectionState) precedes(o connectionState) bool {
 	if c.active != o.active {
 		return o.active

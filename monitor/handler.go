@@ -99,10 +99,12 @@ type handler struct {
 	samples   sampleHistory
 }
 
-// surveysPerSample makes the handler notice a server that is silent for less than a sampleInterval.
+// surveysPerSample is how often the handler surveys the cluster in each sampleInterval. More than one survey lets it
+// notice an outage that is shorter than the interval.
 const surveysPerSample = 2
 
-// observe judges the cluster and takes samples until the server stops, so that a page has a past when it is opened.
+// observe judges the cluster and takes samples until the server stops, so that a newly opened page can show recent
+// history.
 func (h *handler) observe() {
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
@@ -143,7 +145,7 @@ func (h *handler) serveVerdict(w http.ResponseWriter, r *http.Request) {
 	writeJSON(w, view)
 }
 
-// chosenGroup returns the group that a brief answer must contain, or 0.
+// chosenGroup returns the group that the parameter "brief" names, or 0. A shortened response must include that group.
 func chosenGroup(r *http.Request) raft.GroupID {
 	id, _ := strconv.ParseUint(r.FormValue("brief"), 10, 64) // Any other text chooses no group.
 	return raft.GroupID(id)

@@ -30,14 +30,14 @@ type sampleHistory struct {
 type sample struct {
 	at          time.Time
 	median, p99 map[string]float64 // seconds by stage; a stage without measurements is missing
-	syncs       float64            // a second
+	syncs       float64            // per second
 	groups      []groupSample      // sorted by id
 }
 
-// groupSample is small, because a server can have thousands of groups.
+// groupSample is one group's part of a sample. It is kept small, because a server can have thousands of groups.
 type groupSample struct {
 	group             raft.GroupID
-	commands, queries float32 // a second
+	commands, queries float32 // per second
 	unexecuted        float32
 	followers         []followerSample
 }
@@ -97,8 +97,8 @@ func newGroupSample(g, old *server.GroupStatus, members []health.Member, seconds
 	return s
 }
 
-// quantile estimates a quantile of a histogram that is not empty, in seconds. Like Prometheus, it interpolates within
-// a bucket, and returns the highest limit for the bucket that has none.
+// quantile estimates a quantile of a histogram that is not empty, in seconds. Like Prometheus, it interpolates within a
+// bucket. If the quantile is in the last, unbounded bucket, it returns the highest finite limit.
 func quantile(q float64, buckets []uint64, limit func(bucket int) (time.Duration, bool)) float64 {
 	rank := 0.0
 	for _, n := range buckets {

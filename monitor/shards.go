@@ -78,7 +78,8 @@ func (w *shardWork) add(state *catalog.State, shards []server.GroupStatus) {
 	}
 }
 
-// collectShards sends totals by kind. Sets are no label, because an application may have thousands.
+// collectShards sends the totals for each kind of shard. There is no label for the set, because there may be thousands
+// of sets.
 func (s metricSink) collectShards(state *catalog.State, self catalog.Store, shards []server.GroupStatus, done map[string]work) {
 	stages, states := make(map[string]map[health.Stage]int), make(map[string]map[health.State]int)
 	for _, r := range state.Groups {
@@ -118,7 +119,7 @@ func (s metricSink) collectShards(state *catalog.State, self catalog.Store, shar
 	}
 }
 
-// The bounds of the map.
+// These limit the shards and the problems that one response of /shards lists.
 const (
 	mapShardsMax   = 256
 	mapProblemsMax = 20
@@ -247,7 +248,8 @@ func (m mapper) localProblem(r *catalog.Record) string {
 	}[health.ShardState(g, m.self, r)]
 }
 
-// leader returns the leader that this server's replica knows. For other shards it is the preferred leader, if that is up.
+// leader returns a shard's leader, as this server's replica knows it. Without a working local replica, it returns the
+// preferred leader if that server is a member and is up, and otherwise 0.
 func (m mapper) leader(r *catalog.Record) raft.ServerID {
 	if g := m.local[r.ID]; g != nil && g.Fenced == nil && slices.Contains(r.Members, m.self) {
 		return g.Leader

@@ -30,7 +30,7 @@ type clusterView struct {
 	Servers []serverView
 }
 
-// serverView describes a server that has reported since this one started.
+// serverView describes a server that has sent a report since the local server started.
 type serverView struct {
 	ID       raft.ServerID
 	Version  string // as last reported

@@ -10,7 +10,7 @@ import (
 // logSlackBytes is how much each log may hold beyond the budget. Small logs are never compacted for it.
 const logSlackBytes = 1024
 
-// checkCompaction runs when a replica has compacted its log through an index.
+// checkCompaction checks that a replica has not compacted its log further than its newest snapshot allows.
 func (o *groupOracle) checkCompaction(r *replica, through raft.Index) {
 	w, h := o.world, r.host
 	// A replica may compact up to its newest snapshot only for the budget of several groups, and only if other servers

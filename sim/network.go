@@ -146,8 +146,8 @@ func (r *replica) enqueue(m raft.Message) {
 	}
 }
 
-// encodes reports whether the protocol of the server's current process has a message. For an old server, it also
-// removes the fields that its protocol lacks.
+// encodes reports whether the server's current process can encode m in its protocol. For an old server, it also removes
+// the fields of m that the old protocol lacks.
 func (h *host) encodes(m *raft.Message) bool {
 	if !h.programByRun[h.run].oldServer {
 		return true

@@ -143,7 +143,8 @@ func (o *groupOracle) checkSyncPoint(r *replica, point *raft.SnapshotMeta) {
 	}
 }
 
-// checkRecoverable runs after a compaction. A power cut at this moment must leave a state from which the log continues.
+// checkRecoverable checks that a compaction has kept the snapshot to which the log points. The replica would need that
+// snapshot after a power cut.
 func (o *groupOracle) checkRecoverable(r *replica, j replicacore.Job) {
 	h := r.host
 	if _, compacts := j.(*replicacore.CompactJob); !compacts || !r.syncs || h.snapshotCorrupted || h.mayLackState() || h.expectedDiskError != nil {

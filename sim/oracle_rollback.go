@@ -45,8 +45,8 @@ func (o *groupOracle) modelUpload(i raft.Index, e *entryInfo) {
 	}
 }
 
-// restoreBackup is called when the machine has read a backup over the state before. In a trial the machine keeps the
-// backup's state, and must not be used. Otherwise the rollback is the next change after before.
+// restoreBackup is called after the machine has read a backup; before is its previous state. In a trial, the machine
+// keeps the backup's state, and must not be used. Otherwise restoreBackup records the rollback as the next change.
 func (m *machine) restoreBackup(b *rollback, before *machineState) error {
 	o, w := m.oracle, m.oracle.world
 	if !m.executing {

@@ -40,7 +40,8 @@ func hashSchema(items []string) (h uint64) {
 	return h
 }
 
-// view returns the part of a group's rules that the program is told.
+// view returns a group's rules as the program receives them: the version and the schema, each only if the program
+// declares one.
 func (p *program) view(r wire.Rules) (v machineRules) {
 	if p.highest > 0 {
 		v.version = r.Version
@@ -51,8 +52,8 @@ func (p *program) view(r wire.Rules) (v machineRules) {
 	return v
 }
 
-// viewVersion returns the version of a state that another program may have written. A program that declares no
-// versions calls version 1 zero.
+// viewVersion returns a state's version as this program sees it; another program may have written the state. A program
+// that declares no versions sees version 1 as 0.
 func (p *program) viewVersion(version uint64) uint64 {
 	if version > 1 {
 		return version

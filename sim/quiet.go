@@ -45,7 +45,7 @@ type quietWatch struct {
 	oldAnswerAt   time.Duration // the local time at which a member without beats last answered its heartbeat
 }
 
-// useLinks runs before the first turn of a process.
+// useLinks enables links and beats, unless the process is an old server. It runs before the first turn of a process.
 func (h *host) useLinks() {
 	if h.beats = (beatLoop{enabled: !h.program.oldServer}); h.beats.enabled {
 		h.shared.UseLinks(h.world.plan.slots())
@@ -54,7 +54,8 @@ func (h *host) useLinks() {
 
 func (h *host) linksActive() bool { return h.beats.enabled && h.shared.LinksActive() }
 
-// serveLinks does what the links ask for after a turn or a beat.
+// serveLinks starts the beats once the links are active, and schedules a turn for each group that is due. It runs after
+// a turn or a beat.
 func (h *host) serveLinks() {
 	if !h.beats.enabled {
 		return
@@ -106,7 +107,7 @@ func (h *host) receiveBeat(m *raft.Message) bool {
 	return beat
 }
 
-// recordBeat lets a beat extend the contact that an earlier message of the same process has made.
+// recordBeat updates the time of a quiet replica's last contact with the sender of a beat. It adds no new contact.
 func (r *replica) recordBeat(m *raft.Message) {
 	from := r.host.world.hostOf(senderOf(m))
 	for k := range r.contacts {
@@ -180,7 +181,8 @@ func (r *replica) recordOldAnswer(m *raft.Message) {
 
 func senderOf(m *raft.Message) raft.Member { return raft.Member{ID: m.From, Store: m.FromStore} }
 
-// observeQuiet runs after each turn.
+// observeQuiet records, after each turn, whether the replica has gone quiet or woken up. It fails the run if a leader
+// goes quiet although a member without beats has just answered.
 func (r *replica) observeQuiet(st *replicaState) {
 	w := r.host.world
 	if st.term != r.seen.term || st.membershipIndex != r.seen.membershipIndex {

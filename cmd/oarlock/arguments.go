@@ -112,14 +112,14 @@ func isFile(path string) bool {
 	return err == nil && !info.IsDir()
 }
 
-// emptyFlags lists the flags that make a command work on something else if they are empty, as they are when a script
-// passes an unset variable. For other flags, an empty value is invalid or a harmless default.
-// An entry without a command applies to all.
+// emptyFlags lists the flags whose empty value changes what a command works on. A script passes such a value if a
+// variable is unset. For other flags, an empty value is invalid or a harmless default. An entry without a command
+// applies to all commands.
 var emptyFlags = []struct{ command, name, refusal, warning string }{
-	// The command would replace data that the script has not named.
+	// These are refused, because the command would replace data that the script has not named.
 	{name: "shards", refusal: "name a set"},
 	{command: "recover", name: "from-backup", refusal: "name a backup"},
-	// Scripts may pass these on purpose, and the empty value destroys nothing that another one would keep.
+	// These only cause a warning: scripts may leave them empty on purpose, and that destroys no additional data.
 	{command: "init", name: "from-backup", warning: "nothing is restored, and the new cluster has no data"},
 	{name: "from-archive", warning: "no archive is read"},
 	{name: "to", warning: "no backup is written"},
@@ -127,7 +127,7 @@ var emptyFlags = []struct{ command, name, refusal, warning string }{
 	{name: "set", warning: "all sets are listed"},
 }
 
-// checkEmptyFlags runs before every command.
+// checkEmptyFlags refuses or warns about an empty value of a flag in emptyFlags. It runs before every command.
 func checkEmptyFlags(c *cobra.Command, _ []string) error {
 	for _, e := range emptyFlags {
 		switch flag := c.Flags().Lookup(e.name); {

@@ -97,7 +97,7 @@ func printBackupShards(w io.Writer, info backup.Info) {
 	}
 }
 
-// partsOf returns the parts that a backup has of a shard set.
+// partsOf returns the parts of a backup that belong to the groups of a shard set.
 func partsOf(info backup.Info, set backup.ShardSet) (parts []backup.Info) {
 	for _, group := range set.Groups {
 		byGroup := func(part backup.Info, id raft.GroupID) int { return cmp.Compare(part.Snapshot.Group, id) }

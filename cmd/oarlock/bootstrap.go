@@ -48,8 +48,8 @@ func notFormattedError(conf *config.Config, m config.Member) error {
 		err, join, replace, conf.Path(), m.ID)
 }
 
-// learnClusterID sets the cluster id of a pod that has it neither in its configuration nor on a volume. A command needs
-// the id before it asks the user to confirm it.
+// learnClusterID asks a server for the cluster id if conf lacks it, as in a pod whose configuration and volume name no
+// cluster. A command needs the id before it asks the user to confirm it.
 func learnClusterID(ctx context.Context, conf *config.Config, c *client.Client) (err error) {
 	if conf.Cluster.IsZero() {
 		conf.Cluster, _, err = c.Identity(ctx)
@@ -57,7 +57,8 @@ func learnClusterID(ctx context.Context, conf *config.Config, c *client.Client) 
 	return err
 }
 
-// checkPodFormat lets only a restore format a pod's store, and only under a cluster id that the other pods know.
+// checkPodFormat refuses to format a pod's store, except to restore a backup for the pod's own server. The configuration
+// must then name the cluster id, so that the other pods know it too.
 func checkPodFormat(conf *config.Config, m config.Member, restores bool) error {
 	switch {
 	case !restores:

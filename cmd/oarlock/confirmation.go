@@ -13,7 +13,8 @@ func confirmWithClusterID(action string, cluster raft.ClusterID, given string) e
 	return confirmID(action, "the cluster", "nothing was changed", cluster, given)
 }
 
-// confirmID is confirmWithClusterID with other words. name describes the cluster, and outcome the result of a refusal.
+// confirmID fails unless the user confirms an action with the cluster's id. It prompts for the id if given is empty. In
+// the messages, name describes the cluster, and outcome describes the result of not confirming.
 func confirmID(action, name, outcome string, cluster raft.ClusterID, given string) error {
 	if given == "" {
 		fmt.Fprintf(stdout, "%s, type the id of %s, %s: ", action, name, cluster)

@@ -21,7 +21,8 @@ import (
 // refuse to run if there are several.
 type groupFlag struct {
 	id raft.GroupID
-	// shard is SET/NUMBER. It is accepted only if the command has set resolves, and then fills in id.
+	// shard holds a value of the form SET/NUMBER, which is accepted only if resolves is true. The command must then look up
+	// the shard's group itself.
 	shard    string
 	resolves bool
 }

@@ -159,8 +159,8 @@ func (l *lock) acquire(ctx context.Context) (token uint64, err error) {
 	}
 }
 
-// try takes the lock if it is free. The token is the index of a state in which this process holds the lock, so it lies
-// between the tokens of earlier and later holders. It is 0 if the lock is taken.
+// try takes the lock if it is free, and returns the fencing token, or 0 if it did not get the lock. The token is a log
+// index at which this process holds the lock, so it lies between the tokens of earlier and later holders.
 func (l *lock) try(ctx context.Context) (token uint64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, l.timeout)
 	defer cancel()
@@ -185,7 +185,8 @@ func (l *lock) try(ctx context.Context) (token uint64, err error) {
 
 var errLockTaken = errors.New("its key was deleted, has expired or has another holder")
 
-// set writes the holder with a new lifetime if the key has the expected value. It returns when the request was sent.
+// set writes the holder with a new lifetime if the key has the expected value. It returns the time at which it sent the
+// request.
 func (l *lock) set(ctx context.Context, expected []byte) (sent time.Time, err error) {
 	sent = time.Now()
 	result, err := l.client.Propose(ctx, kv.CompareAndSetExpiring(l.key, expected, l.holder, int64(l.ttl)))
@@ -223,8 +224,8 @@ func (l *lock) keepRenewing(ctx context.Context, next time.Time, report func(ren
 	}
 }
 
-// watchKey reports at once if an operator or a rollback takes the key away. If the servers cannot wait, the next
-// renewal finds that out.
+// watchKey reports the loss of the lock as soon as an operator or a rollback changes the key. If the servers do not
+// support waiting queries, the next renewal detects the loss instead.
 func (l *lock) watchKey(ctx context.Context, report func(renewal)) {
 	if _, err := queryValue(ctx, l.client, kv.GetChanged(l.key, l.holder)); err == nil {
 		report(renewal{err: errLockTaken})

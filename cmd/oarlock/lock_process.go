@@ -109,7 +109,8 @@ func (g *guard) postpone(deadline time.Time) error {
 	return bytecodec.Write(g.deadlines, bytecodec.BigEndian, now+time.Until(deadline))
 }
 
-// signal sends a signal to the group. Its id cannot be reused before close, so an error only means that it is empty.
+// signal sends a signal to the process group, and ignores errors. The group's id cannot be reused before close, so an
+// error only means that no process is left.
 func (g *guard) signal(s syscall.Signal) { _ = syscall.Kill(-g.process.Process.Pid, s) }
 
 // close kills the group.

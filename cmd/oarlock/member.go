@@ -231,7 +231,8 @@ func (g *adminCall) changeMembership(c raft.MembershipChange) error {
 	return g.changeAllGroups(c, several)
 }
 
-// mentionUnknownServer warns of an id that is probably mistyped. Its removal succeeds, because commands can be repeated.
+// mentionUnknownServer warns if an id is neither in the configuration file nor a member, and so is probably mistyped.
+// Removing such a server is not an error, so that the command can be repeated.
 func (g *adminCall) mentionUnknownServer(id raft.ServerID) {
 	if _, err := g.conf.Member(id); err == nil {
 		return

@@ -40,7 +40,8 @@ type groupsView struct {
 // groupsPrintedMax is the largest number of groups that a line lists.
 const groupsPrintedMax = 20
 
-// describeGroups lists a few groups, and counts many. It always counts shards. The groups are in ascending order.
+// describeGroups returns the ids of the groups as text, or only their number if there are many. Shards are always given
+// as a number. groups must be in ascending order.
 func describeGroups(groups []raft.GroupID) string {
 	if at := slices.Index(groups, catalog.Group); at >= 0 {
 		text := fmt.Sprintf("the catalog and %d shards", len(groups)-at-1)
@@ -90,8 +91,8 @@ func (g *adminCall) changeAllGroups(c raft.MembershipChange, several bool) error
 	return g.printGroups("the change is complete in", groups)
 }
 
-// printsOneGroup reports whether a change has the output of one group. That includes a change of group 1 that only the
-// catalog and the shards follow.
+// printsOneGroup reports whether a change is printed in the format for a single group. That format is also used if the
+// change concerns only group 1, apart from the catalog and the shards.
 func (g *adminCall) printsOneGroup(parts []client.GroupChange, several bool) bool {
 	return len(parts) == 1 && (!several || g.sharded && parts[0].Group == raft.DefaultGroup)
 }

@@ -53,7 +53,8 @@ func openShard(settings config.KV, info statemachine.GroupInfo, logger *slog.Log
 	return kv.New(), nil
 }
 
-// filesPerShard allows for the 11 descriptors of a database, for its tables, and for the rest of the server.
+// filesPerShard is the number of file descriptors budgeted for each shard on disk: 11 for its database, and the others
+// for the database's tables and the rest of the server.
 const filesPerShard = 32
 
 // checkFileLimit refuses a new shard on disk if it could take the descriptors that the log needs. A limit of 0 means none.

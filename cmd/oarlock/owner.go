@@ -36,8 +36,8 @@ func asService(conf *config.Config, m config.Member, write func() error, inputs 
 	return serviceUser(conf, m).Run(write, inputs...)
 }
 
-// asServiceWithArchive is like asService for a function that also uses an archive. Root stays root for an archive that is
-// not the service's, and for S3, whose credentials are root's.
+// asServiceWithArchive is like asService for a function that also uses an archive. A command run by root keeps root's
+// privileges if the service's user does not own the archive, or if the archive is in S3, whose credentials are root's.
 func asServiceWithArchive(conf *config.Config, m config.Member, location string, write func() error) error {
 	if service := serviceUser(conf, m); strings.Contains(location, "://") || !datadir.OwnerOf(location).Is(service) {
 		return service.RunAsRoot(write)
@@ -88,7 +88,8 @@ func createAsService(conf *config.Config, path string, create func() error) erro
 	return createAs(outputOwner(conf, filepath.Dir(path)), path, create)
 }
 
-// exportOwner returns the owner for a backup from an archive: the user of its directory, if the archive is that user's too.
+// exportOwner returns the owner for a backup that is exported to path. That is the owner of path's directory if the same
+// user owns the archive, and otherwise the zero Owner.
 func exportOwner(location, path string) datadir.Owner {
 	owner := datadir.OwnerOf(filepath.Dir(path))
 	if !archive.IsDirectory(location) || !datadir.OwnerOf(location).Is(owner) {

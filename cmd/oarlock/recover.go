@@ -166,7 +166,8 @@ func (f recoverFlags) approve(ctx context.Context, r *offline.Recovery) error {
 	return confirmID("To confirm", "the old cluster", "nothing was written", r.Cluster, f.confirm)
 }
 
-// refuseStoreAsScratch catches `--scratch $UNSET DATA_DIR...`, which would leave the writes of the first directory out.
+// refuseStoreAsScratch fails if scratch is a data directory that is not among dirs. That happens with `--scratch $UNSET
+// DATA_DIR...`, and the recovery would then miss the writes in the first directory.
 func refuseStoreAsScratch(scratch string, dirs []string) error {
 	hasStore, _ := datadir.Dir(scratch).HasStore() // Ignore the error: copying a log reports it.
 	if scratch == "" || !hasStore || refuseRepeatedDirs(append([]string{scratch}, dirs...)) != nil {

@@ -122,7 +122,8 @@ func printSnapshots(id raft.ServerID, taken []takenSnapshot) {
 	}
 }
 
-// checkShardServersListed fails if the file lacks a server, because shards may be on no other.
+// checkShardServersListed fails if the configuration file omits a server of the cluster. Shards that run only on omitted
+// servers get no snapshot.
 func checkShardServersListed(conf *config.Config, taken []takenSnapshot) error {
 	var missed []raft.ServerID
 	for _, s := range taken {

@@ -78,8 +78,8 @@ func noAnswerError(conf *config.Config, answers []inspect.Answer) error {
 		conf.Path(), startAdvice("them", conf.Path(), "ID"))
 }
 
-// printStatusTables prints the table of all servers, and the notes and elections of those in the configuration file.
-// Unless complete is set, totals stand for most groups of a cluster that has many.
+// printStatusTables prints the table of all servers, and the notes and elections of those in the configuration file. If
+// there are many groups and complete is false, it prints only a few groups, followed by totals.
 func printStatusTables(all, listed statusView, answers []inspect.Answer, complete bool) (err error) {
 	groups, leaderless := inspect.LeaderlessGroups(answers)
 	if complete || len(groups) <= health.GroupsListedMax {

@@ -10,12 +10,12 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// state returns the state of a replica in the totals.
+// state returns the state under which printTotals counts a replica.
 func (g groupView) state(self raft.ServerID) health.State {
 	return health.Replica{Leader: g.Leader, Removed: g.Removed, Failure: g.Stopped}.State(self, g.troubled)
 }
 
-// shortened keeps, for each server, the first group and some that need attention.
+// shortened returns a copy of v with only each server's first group and a limited number of groups that need attention.
 func (v statusView) shortened() statusView {
 	v.Servers = slices.Clone(v.Servers)
 	for i := range v.Servers {

@@ -52,7 +52,8 @@ func printLastBackups(to io.Writer, answers []inspect.Answer, now time.Time) {
 	}
 }
 
-// printSettingNotes prints each note once. The NOTE column is not the place, because scripts take its texts for problems.
+// printSettingNotes prints each note about settings once, with the servers that report it. These notes stay out of the
+// NOTE column, because scripts treat any text there as a problem.
 func printSettingNotes(to io.Writer, answers []inspect.Answer) {
 	servers := make(map[string][]raft.ServerID)
 	for _, a := range answers {

@@ -38,7 +38,7 @@ func (dataWriter) Write(p []byte) (int, error) {
 	return os.Stdout.Write(p)
 }
 
-// isTerminal is false for other devices, such as a tape that receives a backup.
+// isTerminal reports whether f is a terminal. Other devices, such as a tape that receives a backup, do not count.
 func isTerminal(f *os.File) bool { return term.IsTerminal(int(f.Fd())) }
 
 // shareStreams gives a child process the standard streams. Its output is its own, so nothing is escaped.

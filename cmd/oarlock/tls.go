@@ -60,7 +60,7 @@ func exitCodeForOpen(err error) int {
 	return exitFailed
 }
 
-// loadServerConfig is loadConfig for commands that run servers.
+// loadServerConfig reads the configuration file of a command that runs servers. With TLS, it requires a client address.
 func loadServerConfig(path string) (*config.Config, error) {
 	conf, err := loadConfig(path)
 	if err == nil {

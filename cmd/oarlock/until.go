@@ -64,7 +64,8 @@ func parseTime(text string, in *time.Location) (t time.Time, local bool, err err
 	return t, true, err
 }
 
-// inZone returns the one instant at which the clocks of a zone showed what wall shows in UTC.
+// inZone interprets the date and time of day of wall, which is given in UTC, as a local time in a zone. It fails if the
+// zone's clocks skipped or repeated that time.
 func inZone(wall time.Time, in *time.Location) (time.Time, error) {
 	var found []time.Time
 	for _, near := range []time.Duration{-24 * time.Hour, 24 * time.Hour} {

@@ -57,7 +57,7 @@ func newFinalize() *cobra.Command {
 
 const confirmHelp = "the cluster's id (cluster.id in CONFIG); skips the confirmation prompt"
 
-// confirmCluster requires the cluster's id, and asks for it unless it is given.
+// confirmCluster fails unless the user confirms with the cluster's id. It prompts for the id if given is empty.
 func (g *adminCall) confirmCluster(given string) error {
 	if err := learnClusterID(g.ctx, g.conf, g.client); err != nil {
 		return err
@@ -65,7 +65,7 @@ func (g *adminCall) confirmCluster(given string) error {
 	return g.confirmWord("the id of the cluster", g.conf.Cluster.String(), given)
 }
 
-// confirmWord requires a word, and asks for it unless it is given.
+// confirmWord fails unless the user confirms with word. If given is empty, it prompts for the word, described as what.
 func (g *adminCall) confirmWord(what, word, given string) error {
 	if given == "" {
 		fmt.Fprintf(stderr, "To confirm, type %s, %s: ", what, word)
@@ -106,7 +106,7 @@ type blockerView struct {
 	Reason string        `json:"reason"`
 }
 
-// newUpgradeView returns nil for the status of a server that is too old to report one.
+// newUpgradeView converts an upgrade status for output. It returns nil if the server is too old to report the status.
 func newUpgradeView(group raft.GroupID, s client.UpgradeStatus) *upgradeView {
 	if s.Version == 0 {
 		return nil
@@ -118,8 +118,8 @@ func newUpgradeView(group raft.GroupID, s client.UpgradeStatus) *upgradeView {
 	return v
 }
 
-// knownUpgrade returns nil for a replica that waits for its state, because only the state tells whether the group is
-// finalized.
+// knownUpgrade returns a replica's upgrade status. It returns nil while the replica waits for its state, because only
+// the state records whether the group is finalized.
 func knownUpgrade(g client.GroupStatus) *upgradeView {
 	if g.NoSnapshot != "" {
 		return nil

@@ -165,7 +165,8 @@ func (p *process) riskCrash() {
 	}
 }
 
-// effect precedes everything that others can see, or that a disk keeps.
+// effect counts down to a scheduled power cut. Call it before each action that other servers can see or that changes the
+// disk.
 func (p *process) effect() {
 	if p.countdown == 0 || !p.alive || p.world.calm {
 		return
@@ -220,7 +221,8 @@ func (p *process) scheduleTurnOf(id raft.GroupID) {
 	}
 }
 
-// serveLinks does what the links ask for after a turn or a beat.
+// serveLinks starts the beats once the links are active, and schedules a turn for each group that is due. It runs after
+// a turn or a beat.
 func (p *process) serveLinks() {
 	if !p.beating && p.shared.LinksActive() {
 		p.beating = true

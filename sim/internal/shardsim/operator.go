@@ -62,7 +62,7 @@ func (o *operator) startCatalog() {
 	}
 }
 
-// loseFounder takes the disk of the store that has just begun to found the catalog.
+// loseFounder waits until a store begins to bootstrap the catalog, and then tries to destroy that store.
 func (o *operator) loseFounder() {
 	for _, h := range o.hosts {
 		if h.replica(catalog.Group) != nil && o.oracle.catalogs[h.self.ID] != nil {
@@ -107,8 +107,8 @@ func (o *operator) request() {
 	w.command(nil, c, ignore)
 }
 
-// changeMind may take back the wish for which a leader is about to add a server. It returns the delay of the leader's
-// step.
+// changeMind sometimes drains the server that a leader is about to add, which withdraws the wish for that server. It
+// returns the delay of the leader's step.
 func (o *operator) changeMind(leader *process, step placement.Step) time.Duration {
 	at := slices.IndexFunc(step.Change.Changes, func(c raft.Change) bool { return c.Kind == raft.ChangeAddVoter })
 	if at < 0 || step.Group <= catalog.Group || !o.restless || !o.misfortune(0.4) {
@@ -132,7 +132,8 @@ func (o *operator) changeMind(leader *process, step placement.Step) time.Duratio
 	return delay
 }
 
-// repeatReleases may send a leaver's confirmation of an earlier erasure again, before it sees that it is a leaver.
+// repeatReleases sometimes resends a store's confirmation of an earlier erasure, before the store learns that it is a
+// leaver again.
 func (w *world) repeatReleases(r *catalog.Record) {
 	for _, s := range r.Holders {
 		h := w.findHost(s.Server, s.ID)
@@ -202,7 +203,8 @@ func (o *operator) drainAndRemove(h *host, giveUpAt time.Duration) {
 	o.after(timeout, func() { o.drainAndRemove(h, giveUpAt) })
 }
 
-// lose ends a store for ever, if no group needs it. The operator then replaces the disk, or removes the server.
+// lose destroys a store, unless a group needs it for a majority. The operator then replaces the disk or removes the
+// server.
 func (o *operator) lose(h *host) {
 	if o.busy || o.calm || h.removed || h.lost || !o.oracle.survivesLoss(h) {
 		return

@@ -126,7 +126,7 @@ func (h *host) openGroups() []raft.GroupID {
 	return slices.Sorted(maps.Keys(h.process.replicas))
 }
 
-// unsettled returns something that has yet to happen, or "".
+// unsettled describes why the cluster has not reached its final state, or returns "".
 func (w *world) unsettled() string {
 	o, state, members := &w.oracle, w.oracle.state, w.operator.members()
 	switch {
@@ -171,7 +171,8 @@ func (w *world) accepting(kind string) (servers int) {
 	return servers
 }
 
-// unrested returns something that still works, or "". A server that has left the cluster may do what it likes.
+// unrested describes why the cluster is not idle yet, or returns "". It ignores replicas on servers that have left the
+// cluster.
 func (w *world) unrested() string {
 	if w.now < w.oracle.lastStepAt+restTime {
 		return "a server still takes steps"

@@ -188,7 +188,7 @@ func (w *world) saw(situation string) { w.result.Seen[situation]++ }
 
 func (w *world) chance(p float64) bool { return w.random.Float64() < p }
 
-// misfortune is like chance, but false once the faults have ended.
+// misfortune returns true with probability p. Once the faults have ended, it always returns false.
 func (w *world) misfortune(p float64) bool { return !w.calm && p > 0 && w.chance(p) }
 
 func (w *world) upTo(d time.Duration) time.Duration { return time.Duration(w.random.Int64N(int64(d))) }

@@ -182,7 +182,7 @@ type leadership struct {
 	term   raft.Term
 }
 
-// awaitLeader waits until a server other than not reports itself as leader in a term of at least termMin.
+// awaitLeader waits until a server reports itself as leader in a term of at least termMin. It ignores the process `not`.
 func (c *cluster) awaitLeader(ctx context.Context, termMin raft.Term, not *process) (leadership, error) {
 	var found leadership
 	err := poll(ctx, func() bool {

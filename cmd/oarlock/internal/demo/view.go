@@ -79,7 +79,7 @@ func (v *view) showPanel(lines []string) {
 	fmt.Fprint(v.w, "\x1b[?7l"+strings.Join(lines, "\n")+"\x1b[?7h")
 }
 
-// eraseProgress needs the caller to hold mu.
+// eraseProgress erases the progress lines from the terminal. The caller holds mu.
 func (v *view) eraseProgress() {
 	if v.progressLines > 0 {
 		fmt.Fprint(v.w, "\r"+strings.Repeat("\x1b[A", v.progressLines-1)+"\x1b[J")

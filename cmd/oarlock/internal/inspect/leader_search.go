@@ -57,7 +57,8 @@ func (o *LeaderSearch) collectAnswers(c Cluster, addresses map[raft.ServerID]str
 	}
 }
 
-// dropStrays compares the histories in the answers, and the given ones of servers that have not answered.
+// dropStrays chooses one history for the group. It adds the servers with a different history to o.Strays, and removes
+// their answers. The argument supplies the histories of servers that have not answered.
 func (o *LeaderSearch) dropStrays(histories map[raft.ServerID]string) {
 	for _, a := range o.Answers {
 		if g, ok := a.Group(o.Group); ok && !g.Removed {

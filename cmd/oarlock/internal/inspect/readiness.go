@@ -185,7 +185,8 @@ func (r Readiness) groupsToCheck(ctx context.Context) ([]raft.GroupID, *notReady
 	return nil, &notReadyError{reason: cmp.Or(err, errors.New("no server has opened a group")).Error()}
 }
 
-// shardsToCheck is Admin.WithShards, unless the user has chosen a group.
+// shardsToCheck corrects the reported groups with the catalog: it adds missing shards and drops deleted ones. If the
+// user has chosen a group, it returns the groups unchanged.
 func (r Readiness) shardsToCheck(ctx context.Context, reported []raft.GroupID) ([]raft.GroupID, admin.ShardsByGroup, *notReadyError) {
 	if r.Client.ChosenGroup() != 0 {
 		return reported, nil, nil
@@ -277,8 +278,8 @@ func (r Readiness) checkMember(ctx context.Context, at *LeaderReport, m raft.Mem
 	}
 }
 
-// obstacle returns why a replica is not ready, however much of its log it has executed. reason is empty if there is none.
-// targetArgs completes the commands that detail suggests.
+// obstacle returns a reason, other than lag, why a replica is not ready, or "". If detail suggests a command, targetArgs
+// are that command's arguments.
 func obstacle(g client.GroupStatus, targetArgs string) (reason, detail string) {
 	switch problem := ReplicaHealth(g).NotReady(0); {
 	case g.Checks.Quarantined:

@@ -43,8 +43,9 @@ func (r Readiness) readyByStatus(ctx context.Context, required requiredServers) 
 	return judgeReady(earlier, later, required, r.Config.Timing.ElectionTimeoutMax)
 }
 
-// judgeReady returns the groups whose leader has stayed in its term and has a majority, and in which the required
-// servers follow it and have executed its earlier log.
+// judgeReady compares two rounds of statuses, and returns the groups that are ready. The leader must have stayed in its
+// term and have a majority. The required servers must follow it, and must have executed all entries that it had in the
+// earlier round.
 func judgeReady(earlier, later replicaStates, required requiredServers, silenceMax time.Duration) map[raft.GroupID][]ReadyMember {
 	ready := make(map[raft.GroupID][]ReadyMember)
 	for store, groups := range earlier {

@@ -267,8 +267,8 @@ func (j *shardJudge) judge(key ShardKey, staying []catalog.Store) (leader raft.S
 	return found.leader, found.degraded
 }
 
-// describeReplica returns what is wrong with the replica of a server that has answered, or "". defect is the judgement
-// of the group.
+// describeReplica returns what is wrong with the replica of a server that has answered, or "". If it finds no problem
+// itself, it returns defect, which comes from the judgement of the whole group.
 func (j *shardJudge) describeReplica(group raft.GroupID, server raft.ServerID, defect string) string {
 	at := slices.IndexFunc(j.replicas[group], func(g shardReplica) bool { return g.answer.ID == server })
 	if at < 0 {

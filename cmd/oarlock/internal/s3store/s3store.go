@@ -84,7 +84,8 @@ func Open(location string, getenv func(string) string) (archive.Store, error) {
 	return &store{client: *client, bucket: bucket, prefix: prefix}, nil
 }
 
-// findEndpoint has no default. A forgotten variable must not send the keys of one provider's account to another.
+// findEndpoint returns the S3 server's URL from the environment, or else Amazon's URL for the region. It fails if
+// neither is set, because a default could send the keys of one provider's account to another provider.
 func findEndpoint(getenv func(string) string, region string) (*url.URL, error) {
 	text := cmp.Or(getenv("AWS_ENDPOINT_URL_S3"), getenv("AWS_ENDPOINT_URL"))
 	if text == "" && region == "" {
