@@ -185,6 +185,7 @@ func (w *world) createCluster() {
 	if hasShards(w.shape) {
 		w.must(w.createSet(setName, w.shards)...)
 		w.mark("shards")
+		w.dubious = append(w.dubious, period{0, w.Elapsed() + accuracy}) // Restore no time whose state may lack the set.
 	}
 	w.takeOver(make(state, len(w.ledgers)))
 }

@@ -86,6 +86,9 @@ func (w *world) relocate() {
 	if forced && w.removeByForce(old) {
 		w.retire(old...)
 		old = nil
+		for _, s := range w.cluster.servers { // Promote them: servers after the fifth are learners, and no drain has done it.
+			w.must(w.member("promote", s)...)
+		}
 	}
 	for _, s := range old {
 		_ = partial.writeOnce(len(w.ledgers)-1, callMax) // It calls only one group, and may fail meanwhile.
