@@ -70,6 +70,12 @@ func SummarizeChecks(results []Result[wire.CheckResult]) (sum wire.CheckResult, 
 			sum.Differences = append(sum.Differences, d)
 		}
 	}
+	for id, replica := range worst {
+		if err != nil && severity(replica) == 0 { // Report no agreement, because the server may differ in a group that has failed.
+			replica.Outcome, replica.Reason = wire.OutcomeNotCompared, "some groups could not be checked"
+			worst[id] = replica
+		}
+	}
 	sum.Index = results[0].Value.Index
 	sum.Replicas = slices.SortedFunc(maps.Values(worst), func(a, b wire.ReplicaCheck) int { return cmp.Compare(a.Server, b.Server) })
 	return sum, err

@@ -61,3 +61,14 @@ func TestCheckSummaryKeepsTheWorstOutcomeAndEveryFailure(t *testing.T) {
 		{Server: 2, Outcome: wire.OutcomeDiffers, Reason: "group 1: differs"},
 	}, sum.Replicas)
 }
+
+func TestCheckOfOnlySomeGroupsDoesNotAgree(t *testing.T) {
+	equal := wire.CheckResult{Replicas: []wire.ReplicaCheck{{Server: 1, Outcome: wire.OutcomeAgrees}}}
+	for _, failure := range []error{nil, wire.ErrNoLeader} {
+		results := resultsOf(equal, equal)
+		results[1].Err = failure
+		sum, err := SummarizeChecks(results)
+		require.ErrorIs(t, err, failure)
+		require.Equal(t, failure == nil, sum.Agrees())
+	}
+}
