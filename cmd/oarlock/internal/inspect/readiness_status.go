@@ -51,20 +51,14 @@ func judgeReady(earlier, later replicaStates, required requiredServers, silenceM
 	for store, groups := range earlier {
 		for group, then := range groups {
 			now := later[store][group]
-			if then.Role != raft.RoleLeader.String() || now == nil || now.Role != then.Role || now.Term != then.Term ||
-				now.Membership.Membership.Changing() || now.Membership.Index > now.Commit {
+			if !isSteadyLeader(then, now) {
 				continue
 			}
 			follows := func(m raft.Member) bool {
-				r := later[m.Store][group]
 				heard := m.Store == store || slices.ContainsFunc(now.Progress, func(p client.Progress) bool {
 					return p.Store == m.Store && p.Silent < silenceMax
 				})
-				if !heard || r == nil || r.Term != now.Term || r.Leader != now.Leader {
-					return false
-				}
-				reason, _ := obstacle(*r, "")
-				return reason == "" && !r.LostData && ReplicaHealth(*r).NotReady(then.Next-1) == ""
+				return heard && hasCaughtUp(later[m.Store][group], now, then.Next-1)
 			}
 			voters := now.Membership.Membership.Voters
 			all := len(slices.DeleteFunc(slices.Clone(voters), follows)) < (len(voters)+1)/2
@@ -83,4 +77,19 @@ func judgeReady(earlier, later replicaStates, required requiredServers, silenceM
 		}
 	}
 	return ready
+}
+
+// isSteadyLeader reports whether a replica was the leader of the same term at both times, and is changing no members now.
+func isSteadyLeader(then, now *client.GroupStatus) bool {
+	return then.Role == raft.RoleLeader.String() && now != nil && now.Role == then.Role && now.Term == then.Term &&
+		!now.Membership.Membership.Changing() && now.Membership.Index <= now.Commit
+}
+
+// hasCaughtUp reports whether a replica is healthy, follows the leader, and has executed the log up to index.
+func hasCaughtUp(r, leader *client.GroupStatus, index raft.Index) bool {
+	if r == nil || r.Term != leader.Term || r.Leader != leader.Leader {
+		return false
+	}
+	reason, _ := obstacle(*r, "")
+	return reason == "" && !r.LostData && ReplicaHealth(*r).NotReady(index) == ""
 }
