@@ -31,7 +31,7 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 		r.answer(o.done, nil, r.statelessLeaderError())
 		return
 	}
-	if err := r.checkChangeAddresses(o.change); err != nil {
+	if err := c.refusal(o.change); err != nil {
 		r.answer(o.done, nil, err)
 		return
 	}
@@ -42,11 +42,17 @@ func (c *membershipChanges) start(now time.Duration, o adminRequest) {
 	c.requests = append(c.requests, o)
 }
 
+// refusal applies the server's own rules to a change or its dry run, and returns the first that forbids it. Every change
+// passes here, including the automatic moves of shards.
+func (c *membershipChanges) refusal(change raft.MembershipChange) error {
+	return c.r.checkChangeAddresses(change)
+}
+
 // plan answers a dry run of a change.
 func (c *membershipChanges) plan(now time.Duration, o adminRequest) {
 	plan, err := c.r.node.PlanMembership(now, o.change)
 	c.markConnectedServers(&plan)
-	refused := c.r.checkChangeAddresses(o.change)
+	refused := c.refusal(o.change)
 	if refused == nil {
 		refused = c.translateError(plan.Refused)
 	}

@@ -10,10 +10,11 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// checkChange has the checks that precede every plan and change of members, with one group, several groups or shards.
+// checkChange has the checks that precede PlanAllGroups and ChangeAllGroups, with one group, several groups or shards.
 // It runs once for the whole request. A refusal stops a change, and a plan shows it; err stops both.
 //
-// Client.ChangeMembership and older clients do not come here. A rule that must hold for them too belongs to the leader.
+// Client.ChangeMembership, older clients, and in C and Python the dry runs and the changes of one group go directly to the
+// leader. A rule that must hold for them too belongs in server/membership.go.
 func (a *Admin) checkChange(ctx context.Context, census groupCensus, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
 	switch {
 	case census.catalog && a.ChosenGroup() >= catalog.Group:

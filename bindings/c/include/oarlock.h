@@ -1334,8 +1334,8 @@ typedef struct oar_client_options {
     uint32_t struct_size;
     uint32_t flags;                  /* OAR_CLIENT_ bits */
     const char *servers;             /* comma-separated server addresses, or NULL to use the configured ones */
-    uint64_t group;                  /* if the cluster has several groups, backups and membership changes cover
-                                      * all groups, unless this field is set */
+    uint64_t group;                  /* if the cluster has several groups, backups, membership changes, upgrades
+                                      * and state checks cover all groups, unless this field is set */
     uint32_t outstanding_max;        /* maximum number of queries in flight, and of proposals; further calls wait.
                                       * Default: 4096. Unless OAR_CLIENT_SESSIONLESS is set, the limit for proposals is
                                       * rounded up to a multiple of 256, is at most 4096, and is 256 until the group is

@@ -34,7 +34,7 @@ class UpgradeBlocker(NamedTuple):
 
 
 class UpgradeStatus(NamedTuple):
-    """The state of a group's upgrade, as the leader sees it."""
+    """The state of a group's upgrade, as the leader sees it. docs/shards.md says how several groups are combined."""
 
     finalized: bool
     held: bool
@@ -56,7 +56,7 @@ class ReplicaCheck(NamedTuple):
     outcome: str
     """One of "agrees", "differs", "not_compared" and "no_answer"."""
     reason: str
-    """Why the replica was not compared or did not answer."""
+    """Why the replica was not compared or did not answer. With several groups, it names the group of the outcome."""
     quarantined: bool
 
 
