@@ -108,7 +108,8 @@ func (c *catalog) end() (end raft.Index) {
 	return end
 }
 
-// reach returns the last entry to which the log continues from the given one.
+// reach returns the last entry up to which the archived log has no gap after index. If no entry follows, it returns
+// index.
 func (c *catalog) reach(index raft.Index) raft.Index {
 	for _, run := range c.runs {
 		if run.contains(index) {
@@ -151,7 +152,7 @@ func (c *catalog) segmentAfter(index raft.Index) (best object, ok bool) {
 	return best, ok
 }
 
-// segmentsOf returns the segments that can have the times of some states.
+// segmentsOf returns the segments that overlap the given ranges, and may therefore record the times of their states.
 func (c *catalog) segmentsOf(states ...span) (found []object) {
 	for _, o := range c.segments {
 		if slices.ContainsFunc(states, func(s span) bool { return o.last >= s.first && o.after <= s.last }) {

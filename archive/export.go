@@ -140,8 +140,8 @@ func openReader(ctx context.Context, from Store) (r *reader, err error) {
 	return r, nil
 }
 
-// skip stops the use of the object that err is about, and lists the archive again, because another object may have
-// replaced it. It returns any other error.
+// skip marks the object that err names as unusable, and lists the archive again to find a replacement. It returns err
+// itself if err names no object or reports a newer format.
 func (r *reader) skip(ctx context.Context, err error) error {
 	var failure *objectError
 	if ctx.Err() != nil {
@@ -285,7 +285,7 @@ func (r *reader) write(ctx context.Context, base object, info backup.Info, to io
 	return info, true, err
 }
 
-// passingWriter marks the errors of a destination.
+// passingWriter wraps write errors in passedError, so that they are not blamed on the object that is being read.
 type passingWriter struct{ to io.Writer }
 
 func (w passingWriter) Write(p []byte) (int, error) {
@@ -333,7 +333,8 @@ func (r *reader) unreachableIndex(index raft.Index) error {
 	return &unreachableError{text: text, failures: r.failures}
 }
 
-// describeNearest names the states before and after a requested one. Each is empty if there is none.
+// describeNearest names the nearest restorable states for an error message. before or after is empty if there is no
+// such state. one and many are the singular and plural of the noun to use.
 func describeNearest(one, many, before, after string) string {
 	switch {
 	case before == "" && after == "":

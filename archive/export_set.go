@@ -18,7 +18,7 @@ import (
 // lacksState reports whether an error says that the archive of a group does not have the requested state.
 func lacksState(err error) bool { return errors.Is(err, ErrUnreachable) || errors.Is(err, ErrEmpty) }
 
-// selection is the additional groups that the state of a cluster consists of.
+// selection lists the groups that an export of a cluster needs besides the default group.
 type selection struct {
 	groups  []raft.GroupID   // the groups to export, without the catalog of shards
 	missing []backup.Missing // the groups that are known to lack the state
@@ -28,8 +28,8 @@ type selection struct {
 	file  bytes.Buffer  // the catalog's backup
 }
 
-// selectGroups selects among the stored groups. With a catalog, its state at the point says which shards are needed,
-// whether they have objects or not.
+// selectGroups chooses the additional groups to export. If the archive has a catalog of shards, the catalog's state at
+// the given point determines the shards, including those without stored objects.
 func selectGroups(ctx context.Context, from Store, stored []raft.GroupID, at Point) (*selection, error) {
 	s := &selection{groups: stored}
 	first, _ := slices.BinarySearch(stored, shards.Group)
@@ -61,8 +61,8 @@ func selectGroups(ctx context.Context, from Store, stored []raft.GroupID, at Poi
 	return s, s.selectShards(stored[first:], at)
 }
 
-// selectShards adds the shards. The newest state of the catalog may be older than that of a shard. Only active shards are
-// archived, so one that has objects has been active.
+// selectShards adds the catalog's active shards to the selection. An export of the newest state also adds shards that
+// are listed as being created but have objects: only active shards are archived, so the archived catalog is behind.
 func (s *selection) selectShards(stored []raft.GroupID, at Point) error {
 	if !at.Time.IsZero() {
 		stored = nil
@@ -89,7 +89,7 @@ func (s *selection) selectShards(stored []raft.GroupID, at Point) error {
 	return nil
 }
 
-// omit leaves out a group that lacks the state, if the point allows that.
+// omit records that a group lacks the requested state. It returns an error instead unless at.Partial is set.
 func (s *selection) omit(at Point, group raft.GroupID, why error) error {
 	if s.state != nil && s.state.Record(group) != nil {
 		why = fmt.Errorf("%s: %w", s.state.Record(group).Name(), why)

@@ -89,8 +89,8 @@ func (w *logWriter) reportGap() {
 		"archived yet; the archive continues at the next full backup; if this happens again, raise snapshots.keep_bytes", w.store, after))
 }
 
-// awaitFullAfter returns the position of a full backup that has a higher index. The backup need not be complete: the
-// entries after it could be gone by then.
+// awaitFullAfter requests a full backup above index, and returns its position as soon as the backup has begun. By the
+// time the backup is complete, the cluster may have deleted the entries that follow it.
 func (s *shift) awaitFullAfter(ctx context.Context, index raft.Index) (client.LogPosition, error) {
 	for s.requireFull(index + 1); ; {
 		if start := s.load().newestStart; start.Index > index {
@@ -106,7 +106,7 @@ func (s *shift) awaitFullAfter(ctx context.Context, index raft.Index) (client.Lo
 	}
 }
 
-// follow reads and stores entries until it is stopped, an error is final, or the log no longer reaches back.
+// follow reads and stores entries until ctx is done, an error is final, or the cluster has deleted the next entry.
 func (w *logWriter) follow(ctx context.Context) error {
 	const task = "read the cluster's log"
 	f := w.source.follow(w.pending.end)

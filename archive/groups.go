@@ -126,7 +126,7 @@ func runCluster(ctx context.Context, c *client.Client, to Store, o Options) erro
 	return a.failure
 }
 
-// start runs one archiver. It ends only when all must end.
+// start runs one archiver in a goroutine. When that archiver returns, all others are cancelled.
 func (a *clusterArchiver) start(archive func() error) {
 	a.running.Go(func() {
 		defer a.cancel()
@@ -198,7 +198,8 @@ func (a *clusterArchiver) optionsOf(group raft.GroupID) Options {
 	return o
 }
 
-// describeProblems shows the first few groups, because an unreachable store is a problem of each.
+// describeProblems joins the problems of the first few groups and counts the rest, because an unreachable store causes
+// the same problem in every group.
 func (a *clusterArchiver) describeProblems() error {
 	const shown = 3
 	groups := slices.Sorted(maps.Keys(a.problems))

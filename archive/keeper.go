@@ -99,7 +99,7 @@ func (k *keeper) round(ctx context.Context) (again bool, err error) {
 	return again || len(k.damaged) > known, errors.Join(verifyErr, fullErr)
 }
 
-// forgetDeleted keeps the set of damaged objects from growing for ever.
+// forgetDeleted removes the objects that no longer exist from k.damaged, which would otherwise grow for ever.
 func (k *keeper) forgetDeleted(c *catalog) {
 	maps.DeleteFunc(k.damaged, func(name string, _ error) bool {
 		return !slices.ContainsFunc(c.all, func(o object) bool { return o.name() == name })
@@ -136,7 +136,7 @@ func (k *keeper) verifyNewest(ctx context.Context, c *catalog) error {
 	return nil
 }
 
-// isFullDue reports whether the archive needs a new full backup. It also reports or ends a gap.
+// isFullDue reports whether the archive needs a new full backup. It also sets or clears gapProblem.
 func (k *keeper) isFullDue(c *catalog) bool {
 	state := k.load()
 	if len(c.fulls) == 0 {

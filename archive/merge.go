@@ -36,8 +36,8 @@ func (k *keeper) merge(ctx context.Context, c *catalog) error {
 	return nil
 }
 
-// extend adds a tail to the name of a log, if it is the next one of the same writer and it fits. A name therefore
-// determines the contents, whichever archiver merges them.
+// extend adds a tail to the log that o describes, and reports whether it did. The tail must be the same writer's next
+// one, and fit within logBytesMax. Logs with equal names thus have equal contents, whichever archiver merged them.
 func (o *object) extend(tail object) bool {
 	if tail.writer != o.writer || tail.number != o.number+o.count || tail.after != o.last || o.bytes+tail.bytes > logBytesMax {
 		return false
@@ -52,7 +52,7 @@ func (o *object) extend(tail object) bool {
 	return true
 }
 
-// mergeInto deletes the tails only after their log has been read back.
+// mergeInto stores the tails as one log, reads that log back, and only then deletes the tails.
 func (k *keeper) mergeInto(ctx context.Context, merged object, tails []object) error {
 	contents := bytes.NewBuffer(make([]byte, 0, merged.bytes))
 	k.objects.copyTo = contents

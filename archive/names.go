@@ -24,7 +24,7 @@ type owner struct {
 
 func (o owner) String() string { return fmt.Sprintf("group %d of cluster %s", o.group, o.cluster) }
 
-// object is all that the name of an object says. Tails and logs are both called *segments*.
+// object describes a stored object by the fields of its name. Tails and logs are both called *segments*.
 type object struct {
 	kind string
 	// A segment holds the entries after `after`, up to and including last. A full backup has after == last.

@@ -76,8 +76,8 @@ func (p *problems) set(name string, err error) (changed bool) {
 	return true
 }
 
-// confirm is called after entries were stored. The first call ends a problem that an earlier Run has left with the
-// caller.
+// confirm is called after entries were stored. Its first call reports the current problems, even if there are none, so
+// that the caller of Run clears any problem from an earlier Run.
 func (p *problems) confirm() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -8,9 +8,10 @@ import (
 )
 
 const (
-	// rereadBytes is how much is read again for each Interval: about 10 GiB a day with the default. Buckets charge for it.
+	// rereadBytes is how much keeper.reread reads per Interval: about 10 GiB a day by default. Cloud stores charge for
+	// reads.
 	rereadBytes = 128 << 10
-	// requestBytes is what opening an object counts for, so that small objects do not cause many requests.
+	// requestBytes is added to each object's size for that limit, so that small objects do not cause many requests.
 	requestBytes = 1 << 20
 )
 
@@ -69,8 +70,8 @@ func (k *keeper) reread(ctx context.Context, c *catalog) error {
 // lossProblem is the name of the problem that the destination has lost its contents.
 const lossProblem = "loss"
 
-// checkLoss reports that the newest full backup has vanished. The archiver then begins again, which would hide that a
-// disk was unmounted. The problem ends when that backup is back, or after a FullInterval.
+// checkLoss reports a problem if the newest full backup has vanished. Otherwise the archiver would silently take a new
+// one, and hide that a disk was unmounted. The problem ends when the backup is back, or after a FullInterval.
 func (k *keeper) checkLoss(c *catalog) {
 	base := k.load().base
 	switch {

@@ -9,15 +9,15 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// cut says which part of an archive the retention needs.
+// cut is the point from which the archive must stay restorable to satisfy the retention.
 type cut struct {
 	time  time.Time  // every state from this time on
 	index raft.Index // the earliest of those states is at or after this entry
 }
 
-// findCut applies a retention to the usable objects. No single wrong clock can move the cut forwards: the present is
-// the earlier of this machine's time and the time at which the archive ends. An archive that has stopped growing
-// therefore stops losing objects.
+// findCut returns the point at which the retention period begins. It counts back from the earlier of now and the
+// archive's end, so a single clock that is ahead causes no early deletion. If the archive stops growing, the cut stops
+// moving.
 func (c *catalog) findCut(now time.Time, retention time.Duration) (cut, bool) {
 	newest, ok := c.newestSegment()
 	if !ok {
@@ -35,8 +35,8 @@ func (c *catalog) findCut(now time.Time, retention time.Duration) (cut, bool) {
 	return found, true
 }
 
-// obsolete returns the objects that are not needed if base is good, in the order in which they can be deleted. The
-// full backups come first, so that a crash in between leaves none that has lost its log.
+// obsolete returns the objects that are not needed if base is intact, in the order for deletion. Full backups come
+// first, so that a crash during the deletion leaves no full backup without its log.
 func (c *catalog) obsolete(base object, at cut) []object {
 	var fulls, segments []object
 	for _, o := range c.all {

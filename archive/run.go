@@ -141,7 +141,7 @@ func run(ctx context.Context, from source, to Store, o Options) error {
 	return newArchiver(from, to, o).run(ctx)
 }
 
-// newArchiver needs complete options.
+// newArchiver returns an archiver with a new writer id. Options.complete must have filled in the defaults of o.
 func newArchiver(from source, to Store, o Options) *archiver {
 	var random [4]byte
 	_, _ = rand.Read(random[:]) // rand.Read never returns an error.

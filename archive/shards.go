@@ -23,7 +23,7 @@ const (
 	shardUpkeepIntervals = 4 * upkeepIntervals // replaces upkeepIntervals
 )
 
-// period returns one of the archiver's periods, given its Intervals for a shard and for any other group.
+// period returns shard times Interval if this archiver works on a shard, and otherwise other times Interval.
 func (a *archiver) period(shard, other time.Duration) time.Duration {
 	if a.isShard {
 		return shard * a.Interval
@@ -78,7 +78,7 @@ func (a *clusterArchiver) followShards(ctx context.Context, s *shift, c *client.
 	return nil
 }
 
-// startShard starts the archiver of a shard. That calls fail if only an operator can help.
+// startShard starts the archiver of a shard. It calls fail if the archiver ends with an error that needs an operator.
 func (a *clusterArchiver) startShard(ctx context.Context, c *client.Client, fail func()) *shardArchiver {
 	ctx, stop := context.WithCancel(ctx)
 	shard, group := &shardArchiver{stop: stop, done: make(chan struct{})}, c.ChosenGroup()

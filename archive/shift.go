@@ -14,9 +14,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// shift is a period in which an archiver does not stand by. Three tasks run in it: followLog stores the log, keep
-// takes full backups and deletes objects, and watch talks to the outside. None of them waits for a full backup to end,
-// because the cluster does not hold its log meanwhile.
+// shift is one period in which an archiver is active rather than on standby. It runs three tasks: followLog stores the
+// log, keep takes full backups and deletes objects, and watch looks for an older archiver and reports progress. They
+// run concurrently, because the cluster may delete log entries during a full backup.
 type shift struct {
 	*archiver
 	wakeKeeper chan struct{} // signalled when a full backup may be due
@@ -28,7 +28,8 @@ type shift struct {
 
 // shiftState is what the tasks of a shift share.
 type shiftState struct {
-	// fullDue is the lowest index that the newest full backup should have: after a gap or a change of the program.
+	// fullDue is the lowest acceptable index of the newest full backup. A gap or a change of the servers' program
+	// raises it.
 	fullDue raft.Index
 	// runStart is an entry from which the archived log has no gap.
 	runStart raft.Index
@@ -68,7 +69,7 @@ func (s *shift) requireFull(index raft.Index) {
 	signal(s.wakeKeeper)
 }
 
-// noteFull tells followLog where it can continue after a gap.
+// noteFull records a full backup's position and history, and wakes followLog, which continues there after a gap.
 func (s *shift) noteFull(full backup.Info) {
 	s.change(func(state *shiftState) {
 		if full.Snapshot.Index > state.newestStart.Index {
@@ -83,7 +84,7 @@ func positionOf(snapshot raft.SnapshotMeta) client.LogPosition {
 	return client.LogPosition{Index: snapshot.Index, Term: snapshot.Term, Chain: snapshot.Chain}
 }
 
-// resumption is what a shift finds in the archive.
+// resumption describes the archive at the start of a shift, so that the shift can continue where the archive ends.
 type resumption struct {
 	position             client.LogPosition // where the log ends; zero if the archive is empty
 	reach                time.Time
@@ -172,7 +173,8 @@ func (s *shift) watch(ctx context.Context, seen tailSet) error {
 	return errStopped
 }
 
-// reportProgress tells the cluster about the latest tail, if that can be read back and a full backup leads to it.
+// reportProgress reports the latest tail to the cluster, if the tail is readable and the log has no gap between the
+// verified full backup and the tail.
 func (s *shift) reportProgress(ctx context.Context, objects *objectReader, state shiftState) (done bool, err error) {
 	if state.base.last == 0 || state.base.last < state.runStart || state.base.last > state.stored.last {
 		return false, nil

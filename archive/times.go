@@ -34,8 +34,8 @@ func (t *timeTable) add(p *piece) {
 	}
 }
 
-// within returns the Moments of some states, in log order. Several pieces can describe one state; all of them are
-// right, so the longest period counts.
+// within returns one Moment for each recorded state in the given ranges, in log order. If several pieces describe a
+// state, all are valid, so it gets the earliest Time and the latest Until.
 func (t *timeTable) within(states ...span) (all []backup.Moment) {
 	slices.SortStableFunc(t.moments, func(a, b backup.Moment) int { return cmp.Compare(a.Index, b.Index) })
 	for _, m := range t.moments {
@@ -52,7 +52,7 @@ func (t *timeTable) within(states ...span) (all []backup.Moment) {
 	return all
 }
 
-// info returns a description that resolves times to some states.
+// info returns a backup.Info that maps times to the states in the given ranges.
 func (t *timeTable) info(group raft.GroupID, states ...span) backup.Info {
 	return backup.Info{Snapshot: raft.SnapshotMeta{Group: group}, Last: math.MaxUint64, Taken: t.reach, Moments: t.within(states...)}
 }

@@ -13,7 +13,7 @@ import (
 // lock was left by a process that was killed.
 var partialName = regexp.MustCompile(`^\.(.+)\.[0-9]+\.partial$`)
 
-// partialIdleMin is how long a partial file must have been unchanged, if its lock does not show that it is abandoned.
+// partialIdleMin is how long a partial file must be unchanged to count as abandoned, if its lock cannot decide that.
 const partialIdleMin = time.Hour
 
 // errLocked means that another writer holds the lock of a partial file.

@@ -48,7 +48,8 @@ func checkOlder(path string, old, info Info) error {
 	return nil
 }
 
-// checkOlderGroup compares the indexes and not the times: `oarlock recover` writes old data with a new time.
+// checkOlderGroup fails unless both backups are of the same cluster, group and history, and old ends no later than
+// info. It compares indexes rather than times, because `oarlock recover` writes old data with a new time.
 func checkOlderGroup(path string, old, info Info) error {
 	switch {
 	case old.Cluster != info.Cluster:
@@ -98,8 +99,9 @@ func checkReplaceWithFile(path, written string) error {
 	})
 }
 
-// checkLastTerm handles the backup of a stopped server, which ends with entries that may have been discarded. As in an
-// election, the longer log is the older one if its last term is lower.
+// checkLastTerm fails if the old backup ends in a later term than the new one. A stopped server's backup may end with
+// entries that the group has discarded. As in an election, the log with the lower last term is then older, even if it
+// is longer.
 func checkLastTerm(path string, oldParts, parts *Parts, group raft.GroupID) error {
 	oldFile, old := oldParts.Open(group)
 	file, info := parts.Open(group)

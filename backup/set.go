@@ -125,7 +125,7 @@ func (l *setLedger) settle(group raft.GroupID) error {
 	return nil
 }
 
-// admit accounts for the part that begins with the given description.
+// admit checks that a part belongs in the set, and marks its group as done.
 func (l *setLedger) admit(part Info) error {
 	if part.Cluster != l.cluster {
 		return fmt.Errorf("group %d belongs to cluster %s, but the set to cluster %s", part.Snapshot.Group, part.Cluster, l.cluster)

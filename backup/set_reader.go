@@ -56,7 +56,8 @@ func NewSetReader(from io.Reader) (*SetReader, error) {
 	return s, nil
 }
 
-// damaged does not wrap its argument, which may match io.EOF. Callers would take that for the regular end.
+// damaged turns err into an ErrDamaged, keeping only its text. err may match io.EOF, which callers would take for the
+// regular end.
 func damaged(err error) error {
 	if err == nil {
 		return nil

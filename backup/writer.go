@@ -115,7 +115,7 @@ func (w *Writer) write(b []byte) error {
 	return err
 }
 
-// frameChecksum includes the frame's number, so that a frame in the wrong position is detected.
+// frameChecksum returns the checksum of a frame's number and bytes. The number reveals a frame in the wrong position.
 func frameChecksum(number uint64, rest []byte) uint32 {
 	var at [8]byte
 	binary.BigEndian.PutUint64(at[:], number)

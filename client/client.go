@@ -280,7 +280,7 @@ func (c *Client) startCall(op Op, body []byte, tag any, consistency []Consistenc
 	return h, err
 }
 
-// cancel accepts the Handles of all clients that share a hub, and of their parent.
+// cancel cancels the call of h. The call may belong to any client that shares c's hub, or to their parent.
 func (c *Client) cancel(h Handle, cause error) error {
 	if h.call == nil {
 		return nil

@@ -160,9 +160,9 @@ func (c *core) assignReadyLink(l *link) {
 	}
 }
 
-// replaceActiveLink makes l the route's active link. If the previous server is silent, its link is closed, and the
-// calls are retried where that is safe. A server that is only busy will still refuse the calls in flight, so its link
-// drains. Closing it would leave the outcome of commands without a session unknown.
+// replaceActiveLink makes l the route's active link. It closes the old link if that server is silent or this is the
+// read route; the calls are then retried where that is safe. Otherwise the server is only busy, and the old link stays
+// open for its responses. Without them, commands that have no session would end with an unknown outcome.
 func (c *core) replaceActiveLink(l *link) {
 	previous := l.route.active
 	c.startDraining(previous)

@@ -16,7 +16,8 @@ type historyState struct {
 	unreported error  // a loss that was found while no call was pending
 }
 
-// seen returns what the leader must confirm.
+// seen returns the highest index that this client has seen, and its oldest session if that has a token. The leader
+// checks them against its history.
 func (c *core) seen() wire.Seen {
 	if len(c.sessions) == 0 || c.sessions[0].token == 0 { // later sessions have random ids, and need no token
 		return wire.Seen{Index: c.seenIndex}
@@ -53,15 +54,16 @@ func (c *core) handleHistoryCheck(l *link, err error, losses uint32) {
 	}
 }
 
-// doubtHistory makes the client ask the leader, if a server has refused a query for lack of an entry that this client has
-// seen. Usually that server only lags.
+// doubtHistory schedules a history check with the leader, if a server has refused a query because it lacks an entry
+// that this client has seen. Usually that server only lags.
 func (c *core) doubtHistory(l *link, k *call) {
 	if l.checksHistory && k.consistency.Level == Bounded && k.seenIndex > k.consistency.MinIndex && k.losses == c.history.losses {
 		c.history.doubted = true
 	}
 }
 
-// acceptQueryIndex checks the index of a query's response. If it returns false, it has disposed of the call.
+// acceptQueryIndex reports whether a query may use a response from the state at index. If not, it has already failed or
+// requeued the call.
 func (c *core) acceptQueryIndex(k *call, index raft.Index) bool {
 	if index >= c.seenIndex {
 		c.history.doubted = false

@@ -17,7 +17,7 @@ import (
 // Anything else makes the core recall the loan. The pending proposals then become ordinary calls in flight, as if the core
 // had sent them. A loan therefore needs no rules for errors, retries or cancellation.
 
-// loanPause is how long the core lends no session after it has needed one itself.
+// loanPause is how long the core stops lending after it had to recall its sessions for queued proposals.
 const loanPause = time.Second
 
 // loans holds the sessions that the core has lent. Its methods are safe for concurrent use, unlike those of the core.
@@ -104,12 +104,13 @@ func (s *loans) remove(o *loan) {
 	s.exist.Store(len(s.all) > 0)
 }
 
-// fitsLoan reports whether a command is small enough for a loan, which does not count bytes.
+// fitsLoan reports whether a command is small enough for a loan. Loans do not count bytes, so each command may use only
+// an equal share of OutstandingBytesMax.
 func (o *coreOptions) fitsLoan(command []byte) bool {
 	return len(command) <= o.OutstandingBytesMax/(sessionsMax*wire.SequenceWindow)
 }
 
-// takeOverSeen adds the successes under loans to seenIndex.
+// takeOverSeen raises seenIndex to the highest index at which a proposal in a lent session has succeeded.
 func (c *core) takeOverSeen() {
 	if c.loans.seen.Load() != 0 {
 		c.seenIndex = max(c.seenIndex, raft.Index(c.loans.seen.Swap(0)))

@@ -32,7 +32,8 @@ func (c *core) refuseLink(now time.Duration, conn connID, why error) {
 	c.sendPending()
 }
 
-// pingLinks reports that a socket is silent. The pings start the search for another server.
+// pingLinks is called when a socket is silent. It pings this core's links on that socket that have parked or blocked
+// calls, so that an overdue ping starts the search for another server.
 func (c *core) pingLinks(now time.Duration, on *share) {
 	c.beginEvent(now)
 	for _, l := range c.links {
@@ -43,7 +44,7 @@ func (c *core) pingLinks(now time.Duration, on *share) {
 	}
 }
 
-// maySend reports whether the link's socket has capacity for a request. If not, the core gets a tick when it has.
+// maySend reports whether the link's socket has capacity for a request. If not, Tick is called once capacity is free.
 func (c *core) maySend(l *link, bytes int) bool { return l.channel == nil || c.admit(l, bytes) }
 
 func (c *core) admit(l *link, bytes int) bool {
@@ -67,7 +68,7 @@ func (c *core) dropAgedSessions(now time.Duration) {
 	}
 }
 
-// restIfIdle ends the work that only calls need, and frees their memory.
+// restIfIdle cancels a scheduled history check and frees a large pool of unused calls, if no call is pending.
 func (c *core) restIfIdle() {
 	if c.freeCalls.length <= freeCallsMax && !c.history.doubted {
 		return
@@ -99,7 +100,8 @@ func (c *core) setAddresses(addresses []string) {
 // followsShard reports whether an operation is meant for the data of a shard, whichever group has it.
 func (o Op) followsShard() bool { return o == OpPropose || o == OpBarrier || o.isQuery() }
 
-// moveCallsTo queues the calls that cannot have had an effect in another group's core. Their Handles stay valid.
+// moveCallsTo moves to other the proposals, barriers and queries that cannot have had an effect. Their Handles stay
+// valid.
 func (c *core) moveCallsTo(other *core) {
 	c.forEachCall(func(k *call) {
 		if !k.op.followsShard() || k.mayHaveHadEffect() {

@@ -94,7 +94,7 @@ func (f *remoteFeed) Snapshot(ctx context.Context, indexMin uint64) (feed.Item, 
 	return item, err
 }
 
-// feedDownload is the state of a snapshot. After a failure, another server gets the first request for the next one.
+// feedDownload reads a feed's snapshot. If the download fails, the feed moves on to the next server.
 type feedDownload struct {
 	remote.Download
 	source *remoteFeed
@@ -182,8 +182,8 @@ func (f *feedFailures) add(address string, err error) (final error) {
 	return nil
 }
 
-// verdict returns the error of the round. A server that has failed may reach back farther than the others, but it may
-// also be down for ever, so it delays feed.ErrGone only until the caller has waited.
+// verdict returns the error for a round in which no server succeeded. A server with a temporary error may still have
+// the entries, so feed.ErrGone is held back. That server may also stay down, so the delay ends once waited is true.
 func (f *feedFailures) verdict(waited bool) error {
 	switch {
 	case f.gone != nil && (waited || len(f.temporary) == 0):

@@ -130,8 +130,8 @@ func (c *Client) firstAddresses() []string {
 	return appendNew(h.mux.directory.candidates(c.shared.servers), h.mux.directory.all()...)
 }
 
-// doubtShard is for a call with a connection of its own that no server has served. If the group is a shard, it has the map
-// reloaded, and reports whether the group may merely have moved. ended is set if the catalog no longer has the group.
+// doubtShard is called when no server has served a call that uses its own connection. If the group is a shard, it
+// starts a reload of the shard map and sets mayHaveMoved. ended is set if the catalog no longer has the group.
 func (c *Client) doubtShard() (mayHaveMoved bool, ended error) {
 	if g := c.shared; g != nil {
 		h := c.hub.Load()

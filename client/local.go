@@ -147,7 +147,7 @@ func (a *attempt) deliver(now time.Duration) {
 	a.recycle(k.client)
 }
 
-// reportLoop passes the other responses to the core until the connection ends.
+// reportLoop passes to the core the responses that no blocked caller reports. It runs until the connection ends.
 func (p *localPath) reportLoop() {
 	var batch []*attempt
 	for c := p.conn.client; ; {

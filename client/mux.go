@@ -96,7 +96,7 @@ func (m *multiplexer) beginEvent(now time.Duration) {
 	}
 }
 
-// touch returns the group's core for an event, and notes that Actions must look at it.
+// touch returns the group's core, which it creates if necessary, and marks the group so that its actions are collected.
 func (g *groupCore) touch() *core {
 	m := g.mux
 	if g.core == nil {
@@ -271,7 +271,8 @@ func (m *multiplexer) collect(g *groupCore) {
 	}
 }
 
-// followRoutes keeps the core's addresses in line with its successes and failures, and with the directory.
+// followRoutes updates the core's addresses after a success, a failed round or a change of the directory. If the
+// servers have not served the group, it also requests a new member list and, if needed, a lookup in the catalog.
 func (g *groupCore) followRoutes() {
 	m, c := g.mux, g.core
 	if (g.failedRounds > 0 || g.searchesAll) && c.leaderRoute.failures+c.readRoute.failures == 0 {
@@ -289,7 +290,8 @@ func (g *groupCore) followRoutes() {
 	}
 }
 
-// noteFailure is called by the core when a route has counted a failure.
+// noteFailure is called for each failure on a route. After a full round of failures, it makes followRoutes look for
+// other servers.
 func (g *groupCore) noteFailure(r *route) {
 	if r.failures%len(g.core.addresses) == 0 {
 		g.failedRounds++
@@ -297,9 +299,9 @@ func (g *groupCore) noteFailure(r *route) {
 	}
 }
 
-// noteRefusal is called by the core when a server can never serve it. all is set if every address has refused since the
-// call with the arrival number calls. The result is true if the calls must continue nevertheless, because only the catalog
-// knows whether the group exists.
+// noteRefusal records a server's permanent refusal. It returns true if the calls must continue anyway, because only the
+// catalog knows whether the group exists. all means that every address has refused, and calls is the arrival number of
+// the last call before those refusals.
 func (g *groupCore) noteRefusal(why error, all bool, calls uint64) bool {
 	if g.id < catalog.Group || wire.CodeOf(why) != wire.CodeNoGroup {
 		return false

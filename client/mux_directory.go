@@ -49,7 +49,8 @@ func appendNew(list []string, addresses ...string) []string {
 
 func (d *directory) noteChange() { d.version, d.cached = d.version+1, nil }
 
-// noteHello records a server's answer. A server that is missing from its members is kept, because the answer may be old.
+// noteHello records the addresses in a response to hello. It keeps servers that the response omits, because it may be
+// out of date.
 func (d *directory) noteHello(address string, hello *wire.ClientHello) {
 	if len(d.identified) > directoryMax+len(hello.Members) {
 		clear(d.reached)
@@ -124,13 +125,13 @@ func (d *directory) all() []string {
 	return d.cached
 }
 
-// nextUntried returns all addresses in turn.
+// nextUntried returns the next address, cycling through all of them.
 func (d *directory) nextUntried() string {
 	d.tried++
 	return d.all()[d.tried%len(d.all())]
 }
 
-// learn adds what a plain core has found out, because the configured servers may be gone by now.
+// learn copies the addresses that the parent client's core knows, because the configured servers may be gone by now.
 func (d *directory) learn(c *core) {
 	maps.Copy(d.reached, c.addressByID)
 	for _, address := range c.addressByID {

@@ -120,7 +120,7 @@ func (m *multiplexer) openChannel(g *groupCore, d dial) {
 	g.touch().attach(m.now, ch)
 }
 
-// close ends a channel. The server ends wait requests only with the connection, so they are cancelled.
+// close ends a channel and cancels its wait requests, which the server would otherwise keep until the socket closes.
 func (ch *channel) close() {
 	for _, id := range ch.waits {
 		ch.socket.write(&wire.ClientRequest{Notification: true, Method: wire.MethodWaitCancel, WaitID: id})
@@ -393,8 +393,8 @@ func (m *multiplexer) scheduleCheck() {
 	m.checkAt = min(m.checkAt, m.now+max(time.Millisecond, min(pingIntervalMin/2, m.options.SilenceMax/6)))
 }
 
-// checkSockets runs periodically while a socket waits for its server. A core pings only for its calls in flight, so this
-// covers waiting queries and the requests of cancelled calls.
+// checkSockets pings silent servers and closes sockets that have timed out. It runs periodically while a socket waits
+// for its server. The cores' own pings cover only calls in flight, not waiting queries or cancelled calls.
 func (m *multiplexer) checkSockets() {
 	m.checkAt = never
 	for address, s := range m.sockets {
@@ -422,7 +422,8 @@ func (m *multiplexer) checkSockets() {
 	}
 }
 
-// refreshSoon is called when a group may need a server whose address the client lacks.
+// refreshSoon brings the next request for the member list forward, because a group may need an address that the client
+// lacks.
 func (m *multiplexer) refreshSoon() {
 	m.refreshAt = min(m.refreshAt, max(m.now, m.refreshedAt+dialStagger))
 }

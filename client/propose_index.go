@@ -31,8 +31,8 @@ func completeIndexed(done Completion, index uint64, result []byte, err error) {
 	done.Complete(result, err)
 }
 
-// exactIndex returns the index of a successful response, or 0 if it may be that of a retry. A server of a release answers
-// a retry with the retry's own index, and does not say so.
+// exactIndex returns the index of a successful response, or 0 if the command may have been executed at an earlier
+// index. An older server answers a retry with the retry's own index, without marking it as inexact.
 func (k *call) exactIndex(index raft.Index, inexact bool) uint64 {
 	if inexact || k.op == OpPropose && k.maybeExecuted && !k.link.exactIndexes {
 		return 0

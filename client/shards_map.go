@@ -138,8 +138,9 @@ func (s *Shards) reload(level raft.Level) (changed bool) {
 	return changed
 }
 
-// verify judges the ErrNoGroup that all servers have returned for a group that is in no map. The calls fail only if the
-// group does not exist. Otherwise it is on servers that are down or unknown.
+// verify asks the catalog whether a group exists, after all servers have returned ErrNoGroup and no shard map lists it.
+// If the group does not exist, or access is denied, the unsent calls fail. Otherwise they continue, because the group's
+// servers may be down or unknown.
 func (h *hub) verify(g *groupCore) {
 	ctx, cancel := context.WithTimeout(h.open, 2*h.dialer().Timeout())
 	defer cancel()

@@ -141,7 +141,7 @@ type enum interface {
 	String() string
 }
 
-// enumFromText also accepts a number, because version 0.1.0 wrote the keys of JSON maps as quoted numbers.
+// enumFromText parses a value's name or number. Version 0.1.0 wrote the keys of JSON maps as quoted numbers.
 func enumFromText[T enum](text []byte, to *T) error {
 	if number, err := strconv.ParseUint(string(text), 10, 8); err == nil {
 		*to = T(number)

@@ -31,8 +31,8 @@ func (n *Node) currentLease() (Index, bool) {
 	return n.commit, n.clock.now < n.leadership.leaseEnd && n.leadership.confirmedRound >= n.leadership.firstRoundAfterPause
 }
 
-// extendLease extends the lease after a quorum has confirmed round. basis is the time at which the leader confirmed the
-// earlier round that round's heartbeats reported. No voter's promise can have started before basis.
+// extendLease extends the lease after a quorum has confirmed round. The heartbeats of round reported an earlier round
+// as confirmed, and basis is the time of that earlier confirmation. No voter's promise can have started before basis.
 func (n *Node) extendLease(round Round, basis time.Duration) {
 	if n.config.ClockDriftPPM == 0 || basis == 0 {
 		return

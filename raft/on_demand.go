@@ -27,7 +27,8 @@ func (m SnapshotMeta) IsSyncPoint() bool { return m.Size == 0 && m.Checksum == s
 type snapshotNeed struct {
 	// index is zero unless the member has asked for a snapshot. It can use every snapshot from that index on.
 	index Index
-	// snapshot is the one that the member has last read from, and offset is how far it has ever come.
+	// snapshot is the snapshot that the member last read from, and offset is the highest offset that it has reached
+	// there.
 	snapshot   SnapshotMeta
 	offset     int64
 	advancedAt time.Duration
@@ -102,8 +103,8 @@ func (n *Node) recordDownload(p *progress, meta SnapshotMeta, offset int64) {
 	}
 }
 
-// requestedSnapshot returns the snapshot for a member that has lost its state. A newer one, perhaps taken for a backup,
-// must not restart the member's download.
+// requestedSnapshot returns the snapshot to offer to a member that has lost its state: the one that it is downloading,
+// or else the latest. A newer snapshot, perhaps taken for a backup, thus does not restart a download.
 func (n *Node) requestedSnapshot(p *progress) SnapshotMeta {
 	if n.isDownloading(p) && p.need.offset < p.need.snapshot.Size {
 		return p.need.snapshot
@@ -132,8 +133,8 @@ func (n *Node) updateOffers() {
 	}
 }
 
-// asksForSnapshot reports whether heartbeat responses must ask for a snapshot. A large state takes long to restore, and a
-// leader would keep or even take a snapshot for all that time.
+// asksForSnapshot reports whether heartbeat responses must ask for a snapshot. With SnapshotsOnDemand, they stop asking
+// once one is installed. Otherwise the leader would keep or even take a snapshot throughout a long restore.
 func (n *Node) asksForSnapshot() bool {
 	return n.election.needSnapshot && (!n.config.SnapshotsOnDemand || n.election.installedIndex == 0)
 }

@@ -82,8 +82,9 @@ func (n *Node) HeartbeatGapMax() time.Duration {
 	return min(3*n.config.HeartbeatInterval, n.config.ElectionTimeoutMin/2)
 }
 
-// startPacedRound is startRound for a turn in which a busy leader has appended entries. Those restart the timers of the
-// followers. Rounds must go on all the same, because only they show that the leader has a quorum.
+// startPacedRound is like startRound, but sends heartbeats less often. A busy leader uses it after appending entries,
+// which restart the followers' timers anyway. Some heartbeats remain, because only they prove that the leader has a
+// quorum.
 func (n *Node) startPacedRound() {
 	l, now, interval := &n.leadership, n.clock.now, n.config.HeartbeatInterval
 	l.heartbeatDue = now+interval >= l.roundAt+n.HeartbeatGapMax()

@@ -51,7 +51,8 @@ type idleState struct {
 	learnerAt time.Duration
 }
 
-// learnerRetryTimeouts is the number of election timeouts between two such attempts.
+// learnerRetryTimeouts is the number of election timeouts after which a quiet leader contacts an absent new learner
+// again.
 const learnerRetryTimeouts = 10
 
 // Quiet reports whether the Node is quiet.

@@ -204,7 +204,8 @@ func (n *Node) confirmRounds() {
 	n.answerConfirmedReads()
 }
 
-// recordRoundTrip follows shorter times at once and longer ones slowly, so that a busy moment is not taken for distance.
+// recordRoundTrip updates the estimated round-trip time. The estimate falls at once but rises slowly, so that a brief
+// overload is not mistaken for a distant server.
 func (l *leaderState) recordRoundTrip(took time.Duration) {
 	if l.roundTrip == 0 || took < l.roundTrip {
 		l.roundTrip = max(took, 1)

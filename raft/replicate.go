@@ -29,8 +29,9 @@ type leaderState struct {
 	nextDiskFullTransferAt time.Duration
 	nextApplyLagTransferAt time.Duration
 	commitSamples          commitSamples
-	// caughtUpAt is when all new voters had caught up, so that the change only waits for a reachable majority. It is
-	// zero before that.
+	// caughtUpAt is when all new voters of a membership change had caught up, or zero while one is behind or
+	// unreachable. From then on, the change waits at most JoinTimeout for a majority of the future voters to be
+	// reachable.
 	caughtUpAt   time.Duration
 	changeForced bool // changeForced is true if the current change was requested with Forced.
 	// reportedChangeIndex is the last membership for which ChangeEnded was reported.

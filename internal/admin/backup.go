@@ -70,7 +70,8 @@ func (a *Admin) BackupFile(ctx context.Context, path string, o BackupOptions) (i
 	return info, nil
 }
 
-// errHasShards ends a backup of the default group that nobody has asked for by name, before it has written anything.
+// errHasShards stops a backup of only the default group if the caller has chosen no group and the cluster has shards.
+// Nothing has been written at that point.
 var errHasShards = errors.New("client: the cluster has shards")
 
 // groupBackup is the backup of one group, which may be a part of a set.
@@ -174,8 +175,8 @@ func (b groupBackup) openWith(d *remote.Download, method wire.Method, server raf
 	}
 }
 
-// refuseShards returns errHasShards if the cluster has a catalog. Until it has opened the backup, a server may not have
-// executed the entry that says so, for example after a restart.
+// refuseShards returns errHasShards if the cluster has a catalog. Call it after the server has opened the backup.
+// Before that, for example after a restart, the server may not have executed the entry that activates the catalog.
 func refuseShards(ctx context.Context, server *remote.Stream) error {
 	var status wire.ClientStatus
 	err := server.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodStatus, Group: raft.DefaultGroup}, &status)

@@ -50,8 +50,9 @@ type recorder struct {
 	parts []backup.Info
 }
 
-// planRecords returns one part for each group of a backup, and the servers that are to record them. A set names each
-// group's history. The caller's description of a single backup need not, so the history of most servers counts.
+// planRecords returns one part for each group of a backup, and the servers that should record them. A part of a set
+// goes to the servers with the same history. A single backup may name no history, so it goes to the servers that have
+// the majority's history.
 func (a *Admin) planRecords(ctx context.Context, info backup.Info) (parts []backup.Info, servers []recorder, err error) {
 	if len(info.Parts) > 0 {
 		for _, s := range a.askReachable(ctx, remote.Question{Dialer: a.Servers().Dialer}) {

@@ -166,8 +166,8 @@ func (d *setDownload) withOutput(ctx context.Context, use func() error) error {
 	return use()
 }
 
-// addGroup writes one group to the set. If it fails with written set, the set is unusable. It then keeps the output, so
-// that nothing follows the incomplete group.
+// addGroup writes one group to the set. If it returns an error and written is true, the set is unusable. It then does
+// not release d.output, so that no other group is written after the incomplete one.
 func (d *setDownload) addGroup(ctx context.Context, group raft.GroupID) (written bool, err error) {
 	part := &setPart{ctx: ctx, download: d}
 	began := time.Now()
@@ -219,11 +219,12 @@ func (d *setDownload) report(call func()) {
 	call()
 }
 
-// errOutputBusy ends a download that would expire on its server. It starts again when it has the output.
+// errOutputBusy aborts a download that has waited so long for the set's output that its backup would expire on the
+// server. addGroup then acquires the output and repeats the download.
 var errOutputBusy = errors.New("another group is being written")
 
-// setPart receives the backup of one group. It collects a small one in memory, so that groups overlap, and takes the
-// output for a large one.
+// setPart receives the backup of one group. It buffers a small backup, so that several groups can download at once. For
+// a large backup, it acquires the set's output and writes directly.
 type setPart struct {
 	ctx       context.Context
 	download  *setDownload

@@ -20,7 +20,8 @@ type catalogBackup struct {
 	file  bytes.Buffer
 }
 
-// downloadCatalog backs up the catalog between two reads. Ids are never used again, so equal sets have not changed.
+// downloadCatalog backs up the catalog, and repeats that until the shard sets are equal before and after the backup.
+// Group ids are never reused, so equal sets cannot have changed in between.
 func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, err error) {
 	b = new(catalogBackup)
 	if b.state, err = catalog.Load(ctx, d.admin.limitedCatalog()); err != nil {
@@ -43,7 +44,8 @@ func (d *setDownload) downloadCatalog(ctx context.Context) (b *catalogBackup, er
 	}
 }
 
-// beginShardedSet writes the head and the catalog. It returns the groups that remain, which begin with the given ones.
+// beginShardedSet writes the set's head and the catalog. It returns the groups left to write: the given ones, then the
+// shards.
 func (d *setDownload) beginShardedSet(
 	ctx context.Context, to io.Writer, cluster raft.ClusterID, groups []raft.GroupID, accept func(backup.Info) error,
 ) (_ []raft.GroupID, err error) {

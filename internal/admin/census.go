@@ -61,7 +61,7 @@ func (a *Admin) takeCensus(ctx context.Context) (groupCensus, error) {
 	}
 }
 
-// tryCensus asks each server once. mayPass is set with an error that another attempt may not have.
+// tryCensus asks each server once for its groups. mayPass is true if the error may be temporary.
 func (a *Admin) tryCensus(ctx context.Context) (none groupCensus, mayPass bool, err error) {
 	survey := remote.Survey{Question: remote.Question{Dialer: a.Servers().Dialer, Timeout: a.Servers().Timeout()}}
 	var configured map[raft.ServerID]string

@@ -69,7 +69,8 @@ func usesServer(r *catalog.Record, id raft.ServerID) bool {
 	return r.IsCurrent() && (slices.Contains(r.Wanted, id) || slices.Contains(serversOf(r.Members), id))
 }
 
-// retireVoter takes the next step that frees a drained server of its part in the default group and the catalog.
+// retireVoter takes the next step to demote a drained server in the default group and the catalog. If too few voters
+// would remain, it only moves leadership away from the server.
 func (a *Admin) retireVoter(ctx context.Context, state *catalog.State, id raft.ServerID) (pending string, err error) {
 	first := a.group(raft.DefaultGroup)
 	at, err := first.Members(ctx)
@@ -92,7 +93,8 @@ func (a *Admin) retireVoter(ctx context.Context, state *catalog.State, id raft.S
 	return pendingAfter("the server is still a voter", err)
 }
 
-// pendingAfter returns the results of a step after which the caller must look again.
+// pendingAfter turns a temporary error into part of the pending text, so that the caller tries again. It returns any
+// other error unchanged.
 func pendingAfter(pending string, err error) (string, error) {
 	passing := []error{wire.ErrUnknown, wire.ErrBusy, wire.ErrChangeUnsafe, wire.ErrChangeOpen, wire.ErrChangeMoved, wire.ErrChangeAborted, wire.ErrTransferOpen, wire.ErrTransferFailed}
 	if slices.ContainsFunc(passing, func(e error) bool { return errors.Is(err, e) }) {
@@ -117,7 +119,7 @@ func successorOf(state *catalog.State, id raft.ServerID) (best raft.ServerID) {
 	return best
 }
 
-// moveLeadersFrom makes a server that must stay a voter give up the default group and the catalog.
+// moveLeadersFrom transfers leadership of the default group or the catalog away from a server, one group per call.
 func (a *Admin) moveLeadersFrom(ctx context.Context, id raft.ServerID) (pending string, err error) {
 	for _, group := range []raft.GroupID{raft.DefaultGroup, catalog.Group} {
 		at, leader, err := a.group(group).membersAndLeader(ctx)

@@ -70,8 +70,8 @@ func (a *Admin) groupsToCover(ctx context.Context) (census groupCensus, err erro
 	return census, err
 }
 
-// leaveToCatalog takes the catalog and its shards out of a census, because they follow the default group by themselves.
-// The one group that the caller has chosen stays.
+// leaveToCatalog removes the catalog and its shards from a census, because they follow changes of the default group
+// automatically. It removes nothing if the caller has chosen a group.
 func (a *Admin) leaveToCatalog(ctx context.Context, census *groupCensus) error {
 	reserved, chosen := func(id raft.GroupID) bool { return id >= catalog.Group }, a.ChosenGroup()
 	if chosen != raft.DefaultGroup && !slices.ContainsFunc(census.groups, reserved) {

@@ -117,7 +117,8 @@ func (a *Admin) planParts(
 	return parts, checkNothingLeftOut(change, parts)
 }
 
-// planPart asks the group's leader for a plan. If mustPass is set, a refusal that does not pass is an error.
+// planPart asks the group's leader for a plan. If mustPass is set, it retries temporary refusals, and returns a
+// remaining refusal as an error.
 func (a *Admin) planPart(ctx context.Context, part raft.MembershipChange, o AllGroupsOptions, mustPass bool) (plan raft.MembershipPlan, err error) {
 	refused := o.repeat(ctx, func() error {
 		if plan, err = a.PlanMembership(ctx, part); mustPass || errors.Is(plan.Refused, wire.ErrBusy) {
@@ -131,7 +132,8 @@ func (a *Admin) planPart(ctx context.Context, part raft.MembershipChange, o AllG
 	return plan, err
 }
 
-// checkNothingLeftOut fails if a change concerns no group, unless it is a removal, which is then done.
+// checkNothingLeftOut fails if one of the changes applies to no group. Such a removal is allowed: the server is already
+// gone.
 func checkNothingLeftOut(whole raft.MembershipChange, parts []GroupChange) error {
 	for _, c := range whole.Changes {
 		if c.Kind != raft.ChangeRemove && !slices.ContainsFunc(parts, func(p GroupChange) bool {

@@ -10,8 +10,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// votersMax is how many voters the default group of a cluster with a catalog gets by additions. Further servers hold
-// shards like all others, but would only slow down the default group and the catalog.
+// votersMax is the number of voters in the default group beyond which a cluster with a catalog adds servers as
+// learners. Learners hold shards too, and more voters would only slow down the default group and the catalog.
 const votersMax = 5
 
 // guardOf returns the value of MembershipChange.From that names a membership.
@@ -78,7 +78,8 @@ func (a *Admin) awaitCatalog(ctx context.Context, changes []raft.Change, index r
 	return nil
 }
 
-// pendingMirror says what the catalog lacks of a server's place in the default group's membership at index.
+// pendingMirror returns "" once the catalog gives server id the same role as the default group's membership at index,
+// or a later one. Until then, it returns a text that describes the wait.
 func (a *Admin) pendingMirror(ctx context.Context, state *catalog.State, index raft.Index, id raft.ServerID) (pending string, err error) {
 	pending = fmt.Sprintf("the catalog has yet to follow the change of server %d", id)
 	if state.ServersIndex < index {

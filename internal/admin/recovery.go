@@ -135,7 +135,8 @@ func (r *recovery) plan(ctx context.Context, group raft.GroupID) (*catalog.State
 	return state, err
 }
 
-// checkUnchanged plans again. A backup or a person may have taken minutes, in which the shard may have accepted writes.
+// checkUnchanged plans the recovery again, and fails if the shard or the copy to recover from has changed. The shard
+// may have accepted writes while the recovery waited for a backup or a confirmation.
 func (r *recovery) checkUnchanged(ctx context.Context, group raft.GroupID) error {
 	now := &recovery{admin: r.admin, options: r.options, catalog: r.catalog}
 	if _, err := now.plan(ctx, group); err != nil {
@@ -182,7 +183,8 @@ func (r *recovery) survey(ctx context.Context) (copies []shardCopy) {
 	return copies
 }
 
-// requireLostMajority refuses a group that may elect a leader. A member counts unless it is known to be gone.
+// requireLostMajority fails if the group may still elect a leader. A voter counts as working unless it is known to be
+// lost.
 func (r *recovery) requireLostMajority(state *catalog.State, record *catalog.Record, copies []shardCopy) error {
 	quorums := [][]catalog.Store{record.Members}
 	if len(copies) > 0 && copies[0].Membership.Index > record.MembersIndex {
@@ -273,7 +275,8 @@ func (r *recovery) chooseHost(state *catalog.State, record *catalog.Record) erro
 	return nil
 }
 
-// readBackup verifies the shard's part. The new group must begin at its cluster time, or it would refuse the part.
+// readBackup verifies the shard's part of the backup, and records the part's last index and cluster time. The new group
+// must begin at that time, or it would refuse the part.
 func (r *recovery) readBackup(state *catalog.State, record *catalog.Record) error {
 	parts := r.options.Backup
 	if parts.Info.Cluster != state.Cluster && !r.options.OtherCluster {

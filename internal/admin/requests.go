@@ -44,7 +44,7 @@ func (a *Admin) callRepeatedly(ctx context.Context, s *remote.Stream, request wi
 	}
 }
 
-// explainOldServer adds the way out to the error of a server that lacks a method.
+// explainOldServer adds the advice to upgrade the server if err reports an unknown method.
 func explainOldServer(s *remote.Stream, err error) error {
 	if remote.IsUnknownMethod(err) {
 		return fmt.Errorf("server %d runs oarlock 0.2.0 or older, which has no upgrade commands and no state checks; "+
@@ -53,8 +53,8 @@ func explainOldServer(s *remote.Stream, err error) error {
 	return err
 }
 
-// withOutcome makes the error of a request with an effect match ErrUnknown if any attempt may have been executed.
-// Otherwise, wire.ClassOf reports the error as a refusal.
+// withOutcome wraps err to show whether the request may have changed anything. If any attempt may have been executed,
+// the result matches ErrUnknown. Otherwise, wire.ClassOf reports it as a refusal.
 func withOutcome(s *remote.Stream, err error) error {
 	switch {
 	case err == nil, errors.Is(err, wire.ErrUnknown):
@@ -67,8 +67,8 @@ func withOutcome(s *remote.Stream, err error) error {
 	return err
 }
 
-// callServer sends an admin request to one server. It repeats only a request that was refused: a second replacement
-// would keep the new state in place of the old one.
+// callServer sends an admin request to one server, and never repeats a request that may have been executed. A second
+// ReplaceState would overwrite the saved copy of the old state with the new state.
 func (a *Admin) callServer(ctx context.Context, id raft.ServerID, request wire.ClientRequest, result any) error {
 	server := &remote.Stream{Dialer: a.Servers().Dialer}
 	defer server.Close()

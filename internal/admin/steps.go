@@ -102,7 +102,8 @@ func (a *Admin) stepGroups(ctx context.Context, groups []raft.GroupID, progress 
 	return done, err
 }
 
-// prepareGroups runs a step that changes nothing. A group that has no leader fails it within groupsWaitMax.
+// prepareGroups runs a read-only check on each group. Each check times out after groupsWaitMax plus o.RetryTime, for
+// example if the group has no leader.
 func (a *Admin) prepareGroups(ctx context.Context, groups []raft.GroupID, o AllGroupsOptions, check groupStep) error {
 	_, err := a.stepGroups(ctx, groups, nil, func(ctx context.Context, one *Admin, i int) error {
 		ctx, cancel := context.WithTimeout(ctx, groupsWaitMax+o.RetryTime)

@@ -11,8 +11,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// slowServerWait is how long a caller that could do without a server's answer still waits for it. The replacement of a
-// server that hangs must not be delayed for long by that same server.
+// slowServerWait limits the wait for a server whose answer is optional, so that a hung server cannot delay its own
+// replacement for long.
 const slowServerWait = time.Second
 
 // SlowServerWait returns slowServerWait, but at most half of the time that ctx has left.
