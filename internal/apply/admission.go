@@ -43,7 +43,8 @@ func (s singleAdmitter) AdmitBatch(commands [][]byte, refusals []error) {
 	}
 }
 
-// admit turns a panic into a refusal. Admit changes no state, and a retry of the command would stop the next leader too.
+// admit calls Admit, and turns any panic but a *statemachine.Broken into a refusal. That is safe because Admit changes
+// no state. If the panic stopped this replica, a retry of the command would stop the next leader too.
 func (s singleAdmitter) admit(command []byte) (refusal error) {
 	defer func() {
 		switch value := recover().(type) {

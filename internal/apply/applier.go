@@ -30,7 +30,7 @@ type Applier struct {
 	admitter   BatchAdmitter // nil if the machine admits every command
 	admitted   [][]byte      // the argument of AdmitBatch, kept for reuse
 
-	partial      PartialApplier // nil unless it replaces batcher
+	partial      PartialApplier // if not nil, it executes batches instead of batcher
 	partialBytes int
 
 	rules         atomic.Pointer[wire.Rules] // never nil
@@ -49,7 +49,7 @@ type Applier struct {
 	upload            uploadState
 	replay            replayFiles
 	emptyStateErr     atomic.Pointer[error] // why this process run could not save the empty state
-	emptyStateWarning atomic.Pointer[error] // the state machine's part in that, until it has been logged
+	emptyStateWarning atomic.Pointer[error] // the machine's failure to snapshot its empty state, until it is logged
 	survived          atomic.Pointer[survivedPanic]
 	checks            checkState
 	termStart         termStart
@@ -72,7 +72,7 @@ type Applier struct {
 	publishedIndex atomic.Uint64  // a copy of executed for other goroutines
 	sessionCount   atomic.Int64   // the number of open sessions
 	commandCount   atomic.Uint64  // the number of executed commands
-	allCommands    *atomic.Uint64 // Config.Commands
+	allCommands    *atomic.Uint64 // an additional counter of executed commands; may be nil
 	queryPanics    atomic.Uint64
 }
 

@@ -11,7 +11,7 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// checkState is the Applier's part in the state checks (decision 58).
+// checkState holds what the Applier needs for the checks that compare replicas (decision 58).
 type checkState struct {
 	sumsResults bool
 	resultSum   uint64

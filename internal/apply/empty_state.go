@@ -17,15 +17,16 @@ import (
 // The entries of a backup may begin at the empty state. A running server cannot create an empty state machine, so it
 // keeps a snapshot of the one with which it has started (decision 68).
 
-// emptyStateRecord names the record with that snapshot. Its value is a key, a byte that is 1 if the state fits into a
-// record, and the state machine's bytes.
+// emptyStateRecord names the record that holds the snapshot of the empty state. Its value is the emptyStateKey, a byte
+// that is 1 if the state fits into a record, and the state machine's bytes.
 const emptyStateRecord = "empty_state"
 
-// emptyStatePanicRecord names the record with the text of a panic in such a snapshot. The panic may have left a lock
-// locked, which only a new process cures, so a store with this record takes the snapshot no more (decision 101).
+// emptyStatePanicRecord names the record that holds the text of a panic during a snapshot of the empty state. If it
+// exists, later starts skip that snapshot, because the panic may leave a lock held until the process ends (decision
+// 101).
 const emptyStatePanicRecord = "empty_state_panic"
 
-// RecordEmptyStatePanic writes that record, if the snapshot store can keep records.
+// RecordEmptyStatePanic records that the snapshot of the empty state has panicked, if the store can keep records.
 func RecordEmptyStatePanic(snapshots persistentlog.Snapshots, group raft.GroupID, cause error) error {
 	records, ok := snapshots.(persistentlog.Records)
 	if !ok {
@@ -37,7 +38,7 @@ func RecordEmptyStatePanic(snapshots persistentlog.Snapshots, group raft.GroupID
 	return nil
 }
 
-// RecordedEmptyStatePanic returns an error if the store has that record.
+// RecordedEmptyStatePanic returns an error that describes the panic saved by RecordEmptyStatePanic, or nil.
 func RecordedEmptyStatePanic(snapshots persistentlog.Snapshots, group raft.GroupID) error {
 	records, ok := snapshots.(persistentlog.Records)
 	if !ok {
@@ -51,7 +52,8 @@ func RecordedEmptyStatePanic(snapshots persistentlog.Snapshots, group raft.Group
 		"in the data directory, and restart the server", text, uint64(group), emptyStatePanicRecord)
 }
 
-// emptyStateKey identifies the programs whose empty states are the same.
+// emptyStateKey returns a hash of the program's lowest version and its schema. Programs with the same key are assumed
+// to have the same empty state.
 func (a *Applier) emptyStateKey() []byte {
 	sum := sha256.Sum256(wire.AppendRules(nil, wire.Rules{Version: a.program.VersionMin, Schema: a.program.Schema}))
 	return sum[:8:8]
@@ -59,7 +61,7 @@ func (a *Applier) emptyStateKey() []byte {
 
 var errEmptyStateTooLarge = fmt.Errorf("the snapshot of its empty state machine exceeds %d bytes", persistentlog.RecordBytesMax)
 
-// readEmptyState returns the state machine's bytes from the record.
+// readEmptyState returns the saved snapshot of the empty state, or an error that explains why it is unavailable.
 func (a *Applier) readEmptyState() ([]byte, error) {
 	records, ok := a.snapshots.(persistentlog.Records)
 	if !ok {
@@ -92,8 +94,9 @@ type EmptyState struct {
 	state statemachine.Snapshot
 }
 
-// captureEmptyState must be called while the machine is empty. It returns nil if the record is up to date. A store
-// without entries is not tied to a program yet, so its record does not count.
+// captureEmptyState takes a snapshot of the machine, which must be empty. It returns nil if that is impossible, or if
+// the saved snapshot is up to date. While the log has had no entries, the saved snapshot is ignored, because it may
+// come from a different program.
 func (s *startup) captureEmptyState() *EmptyState {
 	a := s.a
 	if _, ok := a.snapshots.(persistentlog.Records); !ok {
@@ -161,7 +164,8 @@ func (e *EmptyState) run(step func() error) error {
 	return err
 }
 
-// runMachine runs a step of the state machine, and keeps a failure for the log. It reports whether the step has succeeded.
+// runMachine is like run, for a step that calls the state machine. It also records a panic in the store, and keeps a
+// failure for TakeEmptyStateFailure. It reports whether the step has succeeded.
 func (e *EmptyState) runMachine(step func() error) bool {
 	a, err := e.a, e.run(step)
 	if panics.Happened(err) {

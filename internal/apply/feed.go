@@ -23,7 +23,8 @@ const (
 	// feedRecordName is the name of the local record.
 	feedRecordName    = "feed"
 	feedRecordVersion = 1
-	// feedMarksMax limits the marks of a replica to 800 KB of memory. Beyond it, the feed begins later.
+	// feedMarksMax limits the marks of a replica to 800 KB of memory. At the limit, the oldest mark is dropped, and the
+	// feed then begins after that entry.
 	feedMarksMax = 100_000
 )
 
@@ -36,9 +37,9 @@ type feedCoverage struct {
 	marks  []raft.Index // ascending; elements never change, so readers share them
 }
 
-// stamp identifies the origin and the marks. A durable machine stores it in each transaction, in a field that releases
-// ignore and overwrite with a number of sessions. If the record has the same stamp, it lacks no mark up to that
-// transaction, however long ago it was written.
+// stamp returns a checksum of the store, the origin and the latest mark. A durable machine saves it with each
+// transaction. If the feed's record has the same stamp, the record has every mark up to that transaction, however old
+// the record is. The stamp is kept in wire.Applied.Sessions, which earlier releases ignore and overwrite.
 func (c *feedCoverage) stamp() uint32 {
 	b := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(c.store[:], uint64(c.origin)), uint64(c.latest))
 	return crc32.Checksum(b, castagnoli) | 1<<31
@@ -95,7 +96,7 @@ func decodeFeedRecord(b []byte) (c feedCoverage, through raft.Index, err error) 
 	return c, through, nil
 }
 
-// feedState is the Applier's part in the feed.
+// feedState holds the Applier's marks for the feed, and what is needed to store them.
 type feedState struct {
 	records persistentlog.Records // nil if the marks are not stored
 	saveMu  sync.Mutex            // held while the record is written
@@ -133,8 +134,8 @@ func (a *Applier) markEntry(i raft.Index) {
 	})
 }
 
-// startFeed takes over what the record knows about the entries up to the state from which the replica starts. stamp is
-// that of a durable machine's stored state, or 0.
+// startFeed loads the stored marks up to index, the entry at which the replica starts. If they may be incomplete, the
+// feed begins after index. stamp is the stamp that a durable machine has saved with its state, or 0.
 func (a *Applier) startFeed(index, logFirst raft.Index, stamp uint32) {
 	c, through := a.readFeedRecord()
 	a.feed.marking, a.feed.offered = true, c.stamp()
@@ -151,7 +152,8 @@ func (a *Applier) startFeed(index, logFirst raft.Index, stamp uint32) {
 	a.feed.change(func(to *feedCoverage) { *to = c })
 }
 
-// readFeedRecord returns the stored coverage and its last entry. Without a record, that is the one of a new group.
+// readFeedRecord returns the stored coverage and the last entry that it covers. Without a usable record, it returns the
+// empty coverage of a new group, and 0.
 func (a *Applier) readFeedRecord() (feedCoverage, raft.Index) {
 	none := feedCoverage{store: a.feed.coverage.store, origin: 1, first: 1}
 	if a.feed.records == nil {
@@ -171,13 +173,13 @@ func (a *Applier) readFeedRecord() (feedCoverage, raft.Index) {
 	return none, 0
 }
 
-// restartFeed runs when a snapshot at index has replaced the log.
+// restartFeed drops all marks and makes the feed begin after index. Call it when a snapshot has replaced the log.
 func (a *Applier) restartFeed(index raft.Index) {
 	a.feed.change(func(c *feedCoverage) { c.restart(index) })
 }
 
-// secureFeedMarks makes new marks durable before a durable machine passes their entries. After a failure the stamps of
-// the machine and the record differ, so the next start knows that the record is incomplete.
+// secureFeedMarks saves new marks before a durable machine commits the marked entries. If saving fails, the stamps of
+// the machine and the record differ, so the next start detects that the record is incomplete.
 func (a *Applier) secureFeedMarks() {
 	if f := &a.feed; a.durable != nil && f.offered != f.stamp {
 		f.offered = f.stamp
@@ -185,7 +187,7 @@ func (a *Applier) secureFeedMarks() {
 	}
 }
 
-// stampedRecord is appliedRecord for a durable machine's own storage.
+// stampedRecord describes the last accepted entry for a durable machine to store, with the feed's stamp in Sessions.
 func (a *Applier) stampedRecord() wire.Applied {
 	at := a.appliedRecord()
 	at.Sessions = a.feed.stamp

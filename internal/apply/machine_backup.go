@@ -75,8 +75,8 @@ func describeMachine(machine statemachine.StateMachine, index, version uint64) (
 	return at, program.announce(at.Rules)
 }
 
-// adoptStoredPosition loads a durable machine. If a server has used its storage, the stored records say which version,
-// index and cluster time the state has.
+// adoptStoredPosition loads a durable machine, and raises at.Index to the machine's index. If a server has used the
+// storage, it also copies the stored term, cluster time and rules into at.
 func adoptStoredPosition(durable statemachine.Durable, at *wire.Applied) error {
 	index, records, err := durable.Load()
 	if errors.Is(err, statemachine.ErrFilled) {

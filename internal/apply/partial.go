@@ -19,8 +19,8 @@ type PartialApplier interface {
 	ApplyPartial(entries []statemachine.Entry, results [][]byte) (n int)
 }
 
-// usePartialBatches makes the session table admit commands as if the pending results were empty. flushPartial then
-// refuses those for which that was wrong.
+// usePartialBatches enables ApplyPartial if m supports it. The session table then admits commands as if the pending
+// results were empty, and flushPartial refuses a command if the actual results have filled its session's cache.
 func (a *Applier) usePartialBatches(m PartialApplier) {
 	if a.partialBytes = m.PartialResultBytes(); a.partialBytes > 0 {
 		a.partial, a.sessions.declaredResultBytesMax = m, 0

@@ -2,10 +2,11 @@ package apply
 
 import "slices"
 
-// queue is a slice for elements that mostly arrive at the end and leave at the front. Neither moves the other elements.
+// queue is a slice for elements that are mostly added at the end and removed from the front. Both operations take
+// amortized constant time.
 type queue[T any] struct {
 	all     []T
-	storage []T // the array that all is a part of, from its start; nil until the first insert
+	storage []T // the whole backing array of q.all; nil until the first insert
 }
 
 func (q *queue[T]) insert(at int, element T) {

@@ -13,7 +13,7 @@ import (
 // majority was lost during the upload of a rollback, that upload never ends, and no regular snapshot is possible. The
 // server then saves its state without the upload. Only an offline backup reads such a file.
 
-// RecoveryGroup returns the id under which the snapshot store keeps that file.
+// RecoveryGroup returns the id under which the snapshot store keeps a state that was saved without its open upload.
 func RecoveryGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<60 }
 
 // CaptureWithoutUpload is like Capture, but ignores an open upload. A replica that restored the image would refuse the

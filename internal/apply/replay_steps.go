@@ -17,8 +17,8 @@ import (
 // state (decision 68). Nothing here is replicated. The backup and the resulting state are temporary files, which belong
 // to the open upload.
 
-// replayGroup returns the id under which the snapshot store keeps these files. No restore, transfer or compaction sees
-// them there.
+// replayGroup returns the group id under which the snapshot store keeps the temporary files of a replay. The separate
+// id hides them from restores, transfers and compactions.
 func replayGroup(group raft.GroupID) raft.GroupID { return ^group ^ 1<<61 }
 
 // The indexes under which the two files are stored.
@@ -92,8 +92,8 @@ func (a *Applier) runUploadReplayStep(r RollbackRequest, failure *error) ([]byte
 	return a.replay.description, err
 }
 
-// checkReplay returns why this server cannot execute a backup's entries. It also returns the empty state, if they begin
-// there.
+// checkReplay returns an error if this server cannot execute a backup's entries. If the backup begins at the empty
+// state, checkReplay also returns the saved snapshot of that state.
 func (a *Applier) checkReplay(needs *wire.ReplayNeeds) (empty []byte, err error) {
 	if err := a.Refusal(); err != nil {
 		return nil, err

@@ -162,8 +162,8 @@ func (a *Applier) restoreFile(meta raft.SnapshotMeta) error {
 	return a.restoreStream(file, meta)
 }
 
-// unusableSnapshotError describes a failure to read a snapshot. A lack of descriptors says nothing about the file, so it
-// must not make the server give up its state.
+// unusableSnapshotError wraps a failure to read a snapshot in ErrSnapshotUnusable, unless the process has run out of
+// file descriptors. In that case the file may be intact, so the server must not give up its state.
 func unusableSnapshotError(meta raft.SnapshotMeta, err error) error {
 	if descriptors.Exhausted(err) {
 		return fmt.Errorf("cannot open the snapshot at %d: %w; raise the limit on open files, and start the server again", meta.Index, err)

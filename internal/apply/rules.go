@@ -162,7 +162,8 @@ func (a *Applier) retiredError(i raft.Index, version uint64) error {
 	return fmt.Errorf("entry %d: %w: %w", i, errVersionRetired, a.program.checkVersion(version))
 }
 
-// touch must be called before the entry i reaches the state machine.
+// touch records that the state machine is in use. Call it before the machine executes entry i. It returns an error if
+// the program no longer implements the version of that entry.
 func (a *Applier) touch(i raft.Index) error {
 	if a.touched.Load() {
 		return nil
@@ -255,9 +256,8 @@ func CheckBackupRules(backup, group wire.Rules) error {
 	return nil
 }
 
-// restoreRules returns the rules under which a rollback restores a backup's state. The version and the schema are the
-// backup's. A rollback never makes a finalized group behave as a release did, and changes neither a hold nor
-// the catalog.
+// restoreRules returns the rules under which a rollback restores a backup's state. The version and the schema come from
+// the backup. Finalized, Held and Catalog come from the group, because a rollback must not change them.
 func restoreRules(backup, group wire.Rules) (wire.Rules, error) {
 	err := CheckBackupRules(backup, group)
 	backup.Finalized, backup.Held, backup.Catalog = group.Finalized, group.Held, group.Catalog

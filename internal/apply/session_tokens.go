@@ -6,9 +6,9 @@ import (
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
-// sessionTokens tells apart two sessions that have the same index as their id, in two histories of a group that is not
-// finalized. Such a group cannot store anything new, so only a server that has executed a session's first entry knows
-// its token. No result of an entry depends on a token.
+// sessionTokens holds a token for each session whose id is a log index, as in a group that is not finalized. The token
+// distinguishes sessions that got the same id in different histories of the group. Such a group cannot store tokens, so
+// only a server that has executed a session's first entry knows its token. No result of an entry depends on a token.
 type sessionTokens struct {
 	mu   sync.Mutex
 	byID map[uint64]uint64

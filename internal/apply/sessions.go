@@ -45,7 +45,8 @@ func newSessionTable(limits raft.GroupLimits) *sessionTable {
 	return &sessionTable{limits: limits, byID: make(map[uint64]*session), declaredResultBytesMax: math.MaxUint32}
 }
 
-// find returns an open session, or nil. Consecutive commands mostly belong to the same one.
+// find returns an open session, or nil. It tries the most recently used session first, because consecutive commands
+// mostly share a session.
 func (t *sessionTable) find(id uint64) *session {
 	if t.newest != nil && t.newest.ID == id {
 		return t.newest
@@ -115,7 +116,7 @@ func (s *session) findResult(sequence uint64) (int, bool) {
 	return k, all[k].Sequence == sequence
 }
 
-// findPending is like findResult for pendingSequences.
+// findPending returns the position of sequence in pendingSequences, or the position at which to insert it.
 func (s *session) findPending(sequence uint64) (int, bool) {
 	switch all := s.pendingSequences.all; {
 	case len(all) == 0 || all[len(all)-1] < sequence:

@@ -44,8 +44,9 @@ var ErrStateMissing = errors.New("the state machine's storage is missing or too 
 // ErrRebuildingState refuses the reads of a machine that has lost its storage and has not reached the sync point again.
 var ErrRebuildingState = fmt.Errorf("%w: it rebuilds the storage of its state machine from the log", wire.ErrBehind)
 
-// recoverBehindSyncPoint runs if the machine lacks the state that it once reported as durable. Its storage was deleted,
-// or replaced with an old copy.
+// recoverBehindSyncPoint looks for an older state from which the log continues, and refuses queries until the machine
+// reaches the sync point again. It runs if the machine lacks the state that it once reported as durable, because its
+// storage was deleted or replaced with an old copy.
 func (s *startup) recoverBehindSyncPoint(stored *storedState) error {
 	found := "is empty"
 	switch {

@@ -82,11 +82,12 @@ func (w *Waiter) completeAt(index raft.Index, result []byte, err error) {
 	}
 }
 
-// inexactIndexMarker is an optional method of a Completion that must know whether an index is that of the execution.
+// inexactIndexMarker is an optional interface of a Completion. MarkIndexInexact reports that the index passed next
+// belongs to a retry, and not to the entry that executed the command.
 type inexactIndexMarker interface{ MarkIndexInexact() }
 
-// completeRetry passes a cached outcome with the index of its execution. If the session does not have that index, the
-// retry's own takes its place, because a read at that index also sees the command.
+// completeRetry completes a retried command with its cached outcome and the index at which it was executed. If that
+// index is unknown, it passes the index of the retry, because a read at that index also sees the command.
 func (w *Waiter) completeRetry(retry raft.Index, kept *wire.Result) {
 	if !w.claim() {
 		return

@@ -22,7 +22,7 @@ type WaiterLimit struct {
 	used atomic.Int64
 }
 
-// take changes the use by weight, which may be negative. It fails if that would exceed the limit.
+// take adds weight, which may be negative, to l.used. It refuses an increase that would exceed l.Max.
 func (l *WaiterLimit) take(weight int64) error {
 	if l.used.Add(weight) <= l.Max || weight <= 0 {
 		return nil
@@ -52,7 +52,7 @@ type topicLink struct {
 	place *list.Element
 }
 
-// everyBatch is the topic of the queries that name none.
+// everyBatch is the key for queries that name no topic. Every executed batch wakes them.
 const everyBatch topics.Key = 0
 
 // WaitList holds the waiting queries of one Applier. Its methods are safe for concurrent use.
@@ -178,7 +178,7 @@ func (l *WaitList) link(w *WaitingQuery, key topics.Key) {
 	w.links = append(w.links, topicLink{key, others.PushBack(w)})
 }
 
-// wakeTopics makes the queries due that wait for one of the topics or for every batch.
+// wakeTopics moves a query to l.due if it waits for one of the given topics, or has named no topic.
 func (l *WaitList) wakeTopics(keys []topics.Key) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -287,10 +287,11 @@ func (a *Applier) RunWaiting(w *WaitingQuery) error {
 	return err
 }
 
-// errStateOlder is possible after `oarlock state replace`, whose snapshot may be older than the state that it replaces.
+// errStateOlder ends a waiting query that has already read a newer state than the current one. That can happen after
+// `oarlock state replace`, which may install an older snapshot.
 var errStateOlder = fmt.Errorf("%w: its state was replaced with an older one", wire.ErrBehind)
 
-// markedTopics returns the machine's marks, or nil if it makes none.
+// markedTopics returns the set in which the machine marks changed topics, or nil if it does not mark topics.
 func (a *Applier) markedTopics() *topics.Set {
 	if marker, ok := a.machine.(statemachine.TopicMarker); ok {
 		return (*topics.Set)(marker.MarkedTopics())
@@ -298,7 +299,7 @@ func (a *Applier) markedTopics() *topics.Set {
 	return nil
 }
 
-// beginMarks makes the machine record its marks if any query waits, and reports whether one does.
+// beginMarks reports whether any query is waiting. If so, it starts to record the topics that the machine marks.
 func (a *Applier) beginMarks() bool {
 	if !a.waiting.Any() {
 		return false

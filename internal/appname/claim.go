@@ -51,7 +51,8 @@ func Match(a, b []string) bool {
 // nameBytesMax is the longest name in a Claim.
 const nameBytesMax = 128
 
-// shorten replaces the end of a longer name by its hash. Names have no limit, because they had none in backups.
+// shorten makes a name fit into nameBytesMax bytes: if the name is longer, a hash replaces its end. Long names cannot
+// be refused, because backups have always allowed them.
 func shorten(name string) string {
 	if len(name) <= nameBytesMax {
 		return name

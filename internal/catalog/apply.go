@@ -87,7 +87,8 @@ func (e *edit) editServer(id raft.ServerID) *Server {
 	return e.Server(id)
 }
 
-// editRecord returns a copy of a record that replaces it. The caller must replace its lists instead of modifying them.
+// editRecord replaces a record with a shallow copy, and returns the copy for editing. Its slices are shared with the
+// old state, so the caller must replace them instead of modifying them.
 func (e *edit) editRecord(id raft.GroupID) *Record {
 	at, _ := e.findRecord(id)
 	r := *e.Groups[at]
@@ -126,7 +127,8 @@ func (e *edit) create(c Create) error {
 	return nil
 }
 
-// checkKind refuses a set that would have fewer replicas than the size of the cluster allows.
+// checkKind returns an error if too few servers have registered a new set's kind. The set needs c.Replicas such servers
+// or, in a smaller cluster, all servers that are not draining.
 func (e *edit) checkKind(c Create) error {
 	var lacking, silent []raft.ServerID
 	accepting := 0
@@ -231,7 +233,8 @@ func (e *edit) move(m Move) error {
 	return nil
 }
 
-// setServers keeps what is known of each store that remains. A new store of a server takes over that server's replicas.
+// setServers replaces the list of servers, unless c is empty or out of date. A server with an unchanged store keeps its
+// zone, kinds and status. A server's new store becomes a holder of the active shards that want that server.
 func (e *edit) setServers(c Servers) {
 	if c.Cluster == e.Cluster && c.Index <= e.ServersIndex && len(e.Servers) > 0 || len(c.Members) == 0 {
 		return

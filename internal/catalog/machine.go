@@ -15,7 +15,7 @@ import (
 // Application is the name under which the catalog's group runs.
 const Application = "oarlock.catalog"
 
-// requestBytesMax limits the depth to which any reader can make the decoder recurse.
+// requestBytesMax limits the size of a query, and thus how deeply a client can make the decoder recurse.
 const requestBytesMax = 1 << 10
 
 // Machine is the catalog's state machine.
@@ -105,8 +105,8 @@ func Encode[T Command | Result | Request | Answer | *State](v T) []byte {
 	return b.Bytes()
 }
 
-// decode reads what Encode wrote. A server is strict, because it must not skip a part of a command. A client is not, so
-// that later servers can add fields to their answers.
+// decode reads what Encode wrote. With strict, an unknown field is an error. Servers set it, because they must not skip
+// a part of a command. Clients do not, so that newer servers can add fields to their answers.
 func decode(b []byte, into any, strict bool) error {
 	d := msgpack.NewDecoder(bytes.NewReader(b))
 	if err := d.Skip(); err != nil { // Check the lengths before the decoder allocates memory for them.

@@ -45,7 +45,8 @@ type Route struct {
 	Servers []raft.ServerID // the members, with the preferred leader first
 }
 
-// pageGroups keeps a page below the limit for results, although each set comes whole with the record of its first shard.
+// pageGroups is the maximum number of records in a page. It keeps a page below the size limit for results, even though
+// the page with a set's first shard also lists all group ids of that set.
 const pageGroups = 1024
 
 func (s *State) answer(r Request) Answer {

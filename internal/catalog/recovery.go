@@ -77,7 +77,7 @@ func (e *edit) recover(c Recover) error {
 	return nil
 }
 
-// placeOn makes a store the only member and holder of a group whose positions begin anew.
+// placeOn makes s the group's only member and holder, and its preferred leader. It resets the recorded log position.
 func (r *Record) placeOn(s Store) {
 	r.Wanted, r.Leader, r.Members, r.Holders = []raft.ServerID{s.Server}, s.Server, []Store{s}, []Store{s}
 	r.MembersIndex, r.At.Term, r.At.Index = 0, 0, 0

@@ -179,7 +179,8 @@ func (r *Reader) fetch(p position) outcome {
 	return outcome{items: []feed.Item{item}, next: position{from: item.Index + 1, chain: item.Chain}, err: err}
 }
 
-// batchOutcome ends a batch at its first rollback if a snapshot must follow.
+// batchOutcome returns a batch's items and the next position. If the reader delivers snapshots, it cuts the batch off
+// after the first rollback, so that a snapshot comes next.
 func (r *Reader) batchOutcome(batch wire.FeedBatch, err error) outcome {
 	for k := 0; r.snapshots && k < len(batch.Items); k++ {
 		if item := &batch.Items[k]; item.Kind == feed.KindRollback {

@@ -22,7 +22,7 @@ func (o Options) spec(c *config.Config) (*node.Spec, error) {
 	return spec, spec.UsePort(o.Listener, o.Dial)
 }
 
-// checkListener applies the configuration's rule for listeners without TLS to the program's listener.
+// checkListener refuses a TCP listener that other machines can reach, unless TLS is configured or Insecure is set.
 func (o Options) checkListener(c *config.Config) error {
 	if o.Listener == nil || c.TLS.Enabled() || c.Insecure {
 		return nil

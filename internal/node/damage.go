@@ -159,7 +159,8 @@ func (s *Server) watchDamage(ctx context.Context) {
 	}
 }
 
-// needsRepair reports whether any group has found damage. A replica that has stopped for it does not stop the others.
+// needsRepair reports whether the store is damaged or any group has lost data. With several groups, it also records the
+// damage that has stopped a replica, because the server itself keeps running in that case.
 func (s *Server) needsRepair(groups []server.GroupStatus) bool {
 	for _, g := range groups {
 		if len(groups) > 1 && errors.Is(g.Fenced, persistentlog.ErrDamaged) && !s.scrubFoundDamage.Load() {

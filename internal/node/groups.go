@@ -45,9 +45,9 @@ func GroupOptions(s *Spec, g Group) (server.GroupOptions, error) {
 	return o, AdmitGroup(s, g.ID)
 }
 
-// initialMembers looks up the addresses of a group's initial members. A program names the same ones at every start, also
-// after one has left the cluster and its configuration. So an unknown id is a mistake only while the store could
-// bootstrap the group for the first time. Later, the result is nil.
+// initialMembers returns a group's initial members with their configured addresses. An id that the configuration lacks
+// is an error only if the store may bootstrap the group and has never opened it. Otherwise such an id makes the result
+// nil: a program passes the same ids at every start, even after one of those servers has left the cluster.
 func initialMembers(s *Spec, g Group, mayBootstrap bool) (initial []raft.Member, err error) {
 	for _, id := range g.Founders {
 		if containsServer(initial, id) {
@@ -73,7 +73,8 @@ func AdmitGroup(s *Spec, id raft.GroupID) error {
 	return s.Self.Dir.RecordGroups(id)
 }
 
-// hasAdditionalGroups reports whether the program has opened groups itself. A server opens its shards without help.
+// hasAdditionalGroups reports whether the program has opened a group besides the default group. The catalog and the
+// shards do not count, because the server opens those itself.
 func hasAdditionalGroups(s *Server) bool {
 	hasCatalog := s.shards.Catalog() != nil
 	return slices.ContainsFunc(s.Status().Groups, func(g server.GroupStatus) bool {

@@ -17,7 +17,8 @@ import (
 // voter before that could cost them their majority, so Join leaves them alone. The server reports them as a problem until
 // it is their member (decision 101).
 
-// joinGroups makes the change that adds this server, in the groups that are ready for it.
+// joinGroups applies c, the change that adds this server, to the cluster's groups. Without Options.OpenGroups it
+// changes only the default group, and records the application's other groups as missed unless DefaultGroupOnly is set.
 func (n *Node) joinGroups(ctx context.Context, c raft.Change) error {
 	var missed []raft.GroupID
 	if n.options.OpenGroups == nil && !n.options.DefaultGroupOnly {
@@ -45,14 +46,14 @@ func (n *Node) joinGroups(ctx context.Context, c raft.Change) error {
 type missedGroups struct {
 	mu      sync.Mutex
 	ids     []raft.GroupID
-	store   raft.StoreID  // the server's own
-	changed chan struct{} // has room for one signal
+	store   raft.StoreID  // the id of this server's store
+	changed chan struct{} // wakes the task that checks ids; has capacity 1
 }
 
-// missedGroupsProblem is the name under which the server's status lists them.
+// missedGroupsProblem is the name of the problem that lists the missed groups in the server's status.
 const missedGroupsProblem = "missed groups"
 
-// setMissedGroups replaces the list.
+// setMissedGroups replaces the list of missed groups, and wakes the task that checks them.
 func (s *Server) setMissedGroups(ids []raft.GroupID) error {
 	s.missed.mu.Lock()
 	defer s.missed.mu.Unlock()
@@ -63,7 +64,7 @@ func (s *Server) setMissedGroups(ids []raft.GroupID) error {
 	return s.saveMissedGroups(ids)
 }
 
-// saveMissedGroups stores and reports the list. The caller holds its mutex.
+// saveMissedGroups stores the list of missed groups, and reports it as a problem. The caller holds s.missed.mu.
 func (s *Server) saveMissedGroups(ids []raft.GroupID) error {
 	if s.spec.Log.Kind != LogMemory {
 		if err := s.spec.Self.Dir.SetMissedGroups(ids); err != nil {
@@ -84,7 +85,8 @@ func (s *Server) reportMissedGroups(ids []raft.GroupID) {
 	s.SetProblem(missedGroupsProblem, problem)
 }
 
-// startMissedGroupsWatch reports the list of an earlier process run, and removes each group once it has the server.
+// startMissedGroupsWatch loads and reports the saved list of missed groups. It then starts a task that removes each
+// group from the list once this server is its member.
 func (s *Server) startMissedGroupsWatch(ctx context.Context) {
 	s.missed.store, s.missed.changed = s.Status().Identity.Store, make(chan struct{}, 1)
 	if s.spec.Log.Kind != LogMemory {

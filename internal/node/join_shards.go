@@ -9,7 +9,8 @@ import (
 	"github.com/oarlock/oarlock/server"
 )
 
-// knowsCatalog reports whether a server has learned of a catalog. After a start, first may not show that yet.
+// knowsCatalog reports whether the server knows that its cluster has a catalog. It also looks for the catalog's label
+// in the store, because first, the status of the default group, may not show the catalog just after a start.
 func knowsCatalog(s *server.Server, first server.GroupStatus) bool {
 	if first.Upgrade.Catalog {
 		return true
@@ -18,13 +19,15 @@ func knowsCatalog(s *server.Server, first server.GroupStatus) bool {
 	return label != nil
 }
 
-// hasJoined reports whether a server has its place in the default group, according to its own log.
+// hasJoined reports whether first, the local status of the default group, lists self as a voter. In a cluster with
+// shards, being a learner is enough, unless a membership change is in progress.
 func hasJoined(first server.GroupStatus, self raft.Member, sharded bool) bool {
 	_, member := first.Membership.Find(self.ID, self.Store)
 	return !first.Removed && (first.Membership.IsVoter(self.ID, self.Store) || member && sharded && !first.Membership.Changing())
 }
 
-// finishJoin waits for the catalog and the shards, if the join of a member was interrupted before they had followed.
+// finishJoin completes a join that was interrupted after the default group had added this server. It waits until the
+// catalog and the shards reflect that change too. It does nothing if no join is pending.
 func (n *Node) finishJoin(ctx context.Context, self raft.Member) error {
 	dir := n.spec.Self.Dir
 	if joining, err := dir.Joining(); err != nil || !joining {

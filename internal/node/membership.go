@@ -80,8 +80,9 @@ func (n *Node) refuseOtherHistory(ctx context.Context, self raft.Member, local s
 	return err
 }
 
-// sharesNoMember recognizes a separate cluster of releases 0.1.0 and 0.2.0, which report no history. A new server that is
-// still catching up reports an old membership, which does not list it and proves nothing about the cluster.
+// sharesNoMember reports whether g, a group with a leader on another server, has no member in common with local. This
+// detects a separate cluster of release 0.1.0 or 0.2.0, which report no history. The result is false if g does not list
+// the other server itself: that server may be new, and still report an old membership.
 func sharesNoMember(local raft.Membership, other client.Status, g client.GroupStatus) bool {
 	_, current := g.Membership.Membership.Find(other.Server, other.Store)
 	return g.Born && g.Leader != 0 && current && !slices.ContainsFunc(g.Membership.Membership.Members(), func(m raft.Member) bool {

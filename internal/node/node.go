@@ -47,7 +47,7 @@ type Node struct {
 
 	closing    context.Context // cancelled when Close begins
 	beginClose context.CancelFunc
-	// switching has room for one token, which is held while a server is replaced or closed.
+	// switching is a lock in the form of a channel with capacity 1. It is held while a server is replaced or closed.
 	switching chan struct{}
 	done      chan struct{}
 	stopErr   error // set before done is closed

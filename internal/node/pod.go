@@ -21,7 +21,7 @@ const joinAttemptTimeout = time.Minute
 type podTasks struct {
 	running sync.WaitGroup
 	joined  chan struct{}         // closed when the server is a member; nil if it had no join to finish
-	joinErr atomic.Pointer[error] // of the last attempt to join
+	joinErr atomic.Pointer[error] // the error of the last failed attempt to join
 }
 
 // startPodTasks starts the tasks, which end when the node closes or stops.

@@ -41,7 +41,7 @@ func renewUnlessItPanics(machine statemachine.StateMachine, snapshots persistent
 	return renew, errors.Join(panicked, apply.RecordEmptyStatePanic(snapshots, raft.DefaultGroup, err))
 }
 
-// renewFromSnapshot also returns the error of the snapshot.
+// renewFromSnapshot is like RenewFromSnapshot, but also returns the error if taking the snapshot fails.
 func renewFromSnapshot(machine statemachine.StateMachine) (Renew, error) {
 	if machine == nil || hasOwnStorage(machine) {
 		return nil, nil

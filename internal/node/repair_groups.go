@@ -17,7 +17,8 @@ import (
 
 // All groups of a server share its store, so a repair needs the permission of each, and replaces the store in each.
 
-// recordStoredGroups lists the log's groups outside the log, including those that the program does not open.
+// recordStoredGroups returns all groups in the log, including those that the program does not open. It also records
+// them in the data directory, so that a repair finds them even if the log is unreadable.
 func (s *Spec) recordStoredGroups(log persistentlog.PersistentLog) ([]raft.GroupID, error) {
 	groups, err := log.Groups()
 	if err != nil {
@@ -26,8 +27,9 @@ func (s *Spec) recordStoredGroups(log persistentlog.PersistentLog) ([]raft.Group
 	return groups, s.Self.Dir.RecordGroups(groups...)
 }
 
-// groupsToRepair returns the additional groups that may need the damaged store. The other servers alone cannot tell:
-// they do not know a group that only this server hosts, or whose other servers are down.
+// groupsToRepair returns the additional groups that may need the damaged store: those recorded in the data directory,
+// and those in which other servers list the store. Asking the servers is not enough, because it misses a group that
+// only this server hosts, or whose other servers are down.
 func (s *Spec) groupsToRepair(ctx context.Context, stores []raft.StoreID) ([]raft.GroupID, error) {
 	dir := s.Self.Dir
 	groups, err := dir.RecordedGroups()

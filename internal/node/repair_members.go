@@ -32,7 +32,8 @@ func (s *Server) finishRepair(ctx context.Context, r raft.Repair) {
 	s.logger.Info("repaired: the new store is a member", "store", r.New)
 }
 
-// replaceInAdditionalGroups returns when none of those groups lists the old store. ok is false if ctx ends first.
+// replaceInAdditionalGroups replaces the store in the groups that the application has added, and retries until none
+// lists the old store. ok is false if ctx ends first.
 func (s *Server) replaceInAdditionalGroups(ctx context.Context, c *client.Client, r raft.Repair) (hasCatalog, ok bool) {
 	var pending []raft.GroupID
 	ok = s.repeatRepairStep(ctx, func() (err error) {
@@ -51,7 +52,8 @@ func (s *Server) replaceInAdditionalGroups(ctx context.Context, c *client.Client
 	return hasCatalog, ok
 }
 
-// replaceInDefaultGroup reports whether the new store has become a member of the cluster.
+// replaceInDefaultGroup replaces the old store in the default group, and retries after errors until ctx ends. It
+// reports whether the new store has become a member.
 func (s *Server) replaceInDefaultGroup(ctx context.Context, c *client.Client, r raft.Repair) bool {
 	for {
 		switch member, err := s.replaceInGroup(ctx, c, raft.DefaultGroup, r); {
@@ -70,8 +72,8 @@ func (s *Server) replaceInDefaultGroup(ctx context.Context, c *client.Client, r 
 	}
 }
 
-// replaceInGroup makes one attempt. It succeeds when the group no longer lists the old store, and then reports whether
-// the new store is a member.
+// replaceInGroup makes one attempt to replace the old store in a group. If err is nil, the group no longer lists the
+// old store, and member reports whether it lists the new store.
 func (s *Server) replaceInGroup(ctx context.Context, c *client.Client, group raft.GroupID, r raft.Repair) (member bool, err error) {
 	at, err := c.Members(ctx)
 	if err != nil {

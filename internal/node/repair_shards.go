@@ -14,8 +14,8 @@ import (
 // A repair asks the shards for their permission like any other group. But it replaces the store only in the default
 // group, and the catalog then does that in its own group and in the shards.
 
-// loadCatalog returns the cluster's catalog, or nil if it has none. It asks nobody unless one of the store's groups may
-// belong to a catalog.
+// loadCatalog returns the cluster's catalog, or nil if there is none. It also returns nil, without sending a request,
+// if all ids in groups are below catalog.Group.
 func loadCatalog(ctx context.Context, c *client.Client, groups []raft.GroupID) (*catalog.State, error) {
 	if !slices.ContainsFunc(groups, func(id raft.GroupID) bool { return id >= catalog.Group }) {
 		return nil, nil
@@ -32,7 +32,8 @@ func loadCatalog(ctx context.Context, c *client.Client, groups []raft.GroupID) (
 	return state, nil
 }
 
-// groupsThatNeed corrects a store's own list of groups by the catalog, which knows the shards that have left or arrived.
+// groupsThatNeed returns groups, with its shards replaced by the active shards that the catalog lists for the store.
+// The store's own list may be out of date, because shards move. Without a catalog, groups is returned unchanged.
 func groupsThatNeed(ctx context.Context, c *client.Client, groups []raft.GroupID, store catalog.Store) ([]raft.GroupID, error) {
 	state, err := loadCatalog(ctx, c, groups)
 	if state == nil {

@@ -157,7 +157,7 @@ func (s *Spec) checkRestoreTarget(cluster raft.ClusterID, firstGroup raft.GroupI
 	return dir.RequireNoStoreFiles()
 }
 
-// writeStore returns the description of what it has restored.
+// writeStore formats a store, restores the backup into it, and returns a description of what was restored.
 func (r *restoration) writeStore(from *backup.SetReader) (info backup.Info, err error) {
 	s := r.spec
 	if err := FormatStore(s, raft.StoreID{}); err != nil {

@@ -14,15 +14,16 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// ReadCatalog returns the catalog after the entry until of its backup.
+// ReadCatalog replays a backup of the catalog up to and including the entry until, and returns the resulting state.
 func ReadCatalog(file []byte, until raft.Index) (*catalog.State, error) {
 	machine := catalog.NewMachine(func() {})
 	_, err := server.Replay(bytes.NewReader(file), until, machine, io.Discard)
 	return machine.State(), err
 }
 
-// shardedParts passes on the parts of a backup with a catalog. The restored catalog must name exactly the shards that the
-// store has, or it would give out their ids again. So it selects the shards, and is itself written last (decision 89).
+// shardedParts supplies the parts to restore from a backup that has a catalog. It uses that catalog to select the
+// shards, and supplies an updated catalog as the last part. The restored catalog must match the shards in the store, or
+// it would assign their ids again (decision 89).
 type shardedParts struct {
 	*backup.SetReader
 	restoration *restoration
@@ -34,7 +35,7 @@ type shardedParts struct {
 	restored *catalog.State // nil until the set has ended
 }
 
-// readCatalog reads the first part.
+// readCatalog reads the backup's first part, which is the catalog, and sets p.state to its state at the chosen time.
 func (p *shardedParts) readCatalog() error {
 	part, err := p.SetReader.Next()
 	if err != nil {
@@ -86,8 +87,8 @@ func (p *shardedParts) Next() (*backup.Reader, error) {
 	}
 }
 
-// isServing reports whether a group that the backup lists may have served a shard at the chosen time. The list is a
-// little newer than the catalog's part.
+// isServing reports whether a group in the backup may have served a shard at the chosen time. If no time was chosen,
+// Creating and Recovering groups count too, because the backup's list of groups is a little newer than its catalog.
 func (p *shardedParts) isServing(id raft.GroupID) bool {
 	if p.state == nil || p.state.Record(id) == nil {
 		return false
@@ -126,7 +127,7 @@ func (p *shardedParts) newCatalog() (*backup.Reader, error) {
 	return backup.NewReader(&file)
 }
 
-// replacedCatalog is a catalog whose snapshot has another state.
+// replacedCatalog is a catalog machine whose Snapshot returns the field state, whatever the machine has executed.
 type replacedCatalog struct {
 	*catalog.Machine
 	state *catalog.State

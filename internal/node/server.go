@@ -227,7 +227,8 @@ func (s *Server) openMemoryStore() (persistentlog.PersistentLog, persistentlog.S
 	return s.openSnapshots(memlog.New(identity), dir)
 }
 
-// openSnapshots completes a store. It closes log if it fails.
+// openSnapshots opens the snapshot directory, and registers it and log to be closed with the server. If it fails, it
+// closes log at once.
 func (s *Server) openSnapshots(log persistentlog.PersistentLog, dir string) (persistentlog.PersistentLog, persistentlog.Snapshots, error) {
 	files, err := persistentlog.OpenFiles(dir, persistentlog.FilesOptions{Logger: s.logger})
 	if err != nil {

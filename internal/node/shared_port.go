@@ -27,7 +27,7 @@ type lentListener struct {
 	mu      sync.Mutex
 	inbox   *sharedport.Inbox // nil while no server uses the listener
 	failed  error             // why the listener accepts nothing any more
-	onError func(error)       // reports failed to the current server
+	onError func(error)       // notifies the current server when failed is set
 }
 
 // UsePort makes the member accept on a listener of the program, and connect with its dial function. Either may be nil.
@@ -94,7 +94,8 @@ func (l *lentListener) borrow() (net.Listener, error) {
 	return borrowedListener{l.inbox, l}, nil
 }
 
-// reportFailure has report called if the program's listener ends before the current server returns it.
+// reportFailure registers report, which is called if the program's listener fails while the current server uses it. If
+// the listener has failed already, report is called at once.
 func (l *lentListener) reportFailure(report func(error)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -55,7 +55,8 @@ type standIn struct {
 }
 
 // findStandIns returns, for each group, the replicas that would help to commit entries while the server self is closed.
-// A connection does not show that. Of two damaged servers, the one with the lower id is repaired first.
+// It uses their status, because a connected server may be unhealthy. It leaves out damaged servers with a lower id than
+// self, so that those are repaired first.
 func findStandIns(others []client.Status, self raft.ServerID) map[raft.GroupID][]standIn {
 	found := make(map[raft.GroupID][]standIn)
 	for _, other := range others {
@@ -72,7 +73,8 @@ func findStandIns(others []client.Status, self raft.ServerID) map[raft.GroupID][
 	return found
 }
 
-// probeOthers asks the other members for the status of all their groups. That of a server that does not answer is zero.
+// probeOthers asks the other members for the status of all their groups. If a server does not answer, its status is the
+// zero value.
 func (s *Spec) probeOthers(ctx context.Context) (statuses []client.Status) {
 	dial, err := s.clientDial()
 	if err != nil {
@@ -89,7 +91,8 @@ func (s *Spec) probeOthers(ctx context.Context) (statuses []client.Status) {
 }
 
 // refuseHopelessRepair returns an error if so many voters have lost data that the rest cannot elect a leader without
-// this server. A server that can still run must then not wait for one. Servers that do not answer may still come.
+// this server. If this server can still run, it must then start instead of waiting for a leader. Servers that do not
+// answer count as intact, because they may start later.
 func (s *Spec) refuseHopelessRepair(ctx context.Context) error {
 	newest := make(map[raft.GroupID]raft.MembershipAt)
 	lostIn := make(map[raft.GroupID][]raft.ServerID)

@@ -112,7 +112,8 @@ func (r *Reconciler) mirrorServers(state *catalog.State, status *raft.Status) {
 	r.startIn(l, Step{Action: Change, Group: catalog.Group, Change: change})
 }
 
-// downServers returns the servers that have been silent for long, and whether the catalog lists others.
+// downServers returns the servers that have been unreachable for downAfter election timeouts. changed reports whether
+// that list differs from the catalog's.
 func (r *Reconciler) downServers(state *catalog.State, status *raft.Status) (down []raft.ServerID, changed bool) {
 	limit := downAfter * r.config.Timeout
 	for i := range state.Servers {

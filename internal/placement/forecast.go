@@ -19,7 +19,8 @@ func Forecast(state *catalog.State) *catalog.State {
 	}
 }
 
-// afterMoves returns the state after every group has reached its wish, and every reachable leaver has confirmed.
+// afterMoves returns the state after every group that can move has its wanted members, and every reachable leaver has
+// erased its replica.
 func afterMoves(state *catalog.State) *catalog.State {
 	var moved, erased catalog.Command
 	for _, r := range state.Groups {

@@ -33,16 +33,16 @@ func (r *Reconciler) startIn(l *lane, step Step) {
 	}
 }
 
-// checkSoon asks for another look, for a change that causes no event.
+// checkSoon schedules another call to Steps shortly. Use it to wait for a change that causes no event.
 func (r *Reconciler) checkSoon() { r.checkAt = min(r.checkAt, r.now+r.config.Timeout/16) }
 
-// founding is the state of this server's way into the catalog.
+// founding tracks this server's progress in bootstrapping or joining the catalog's group.
 type founding struct {
 	lane
-	markCurrent bool         // this process run has seen a mark that is not from a replay
+	markCurrent bool         // a Confirm of group 1 has succeeded, so its catalog mark is not from a replay
 	isFounder   bool         // this process run has opened the catalog as its initial member
-	doubted     raft.StoreID // the founder of the open replica, if the mark named another one when the last Confirm began
-	disproved   raft.StoreID // the same, after that Confirm has succeeded
+	doubted     raft.StoreID // the local catalog's initial member, if the mark named another before a Confirm
+	disproved   raft.StoreID // a copy of doubted, made when that Confirm has succeeded
 }
 
 func (r *Reconciler) endFoundingStep(step Step, err error) {
@@ -61,7 +61,8 @@ func (r *Reconciler) endFoundingStep(step Step, err error) {
 	}
 }
 
-// reconcileCatalog brings this server into the catalog. It returns the catalog once the server may act on it.
+// reconcileCatalog starts the next step that opens this server's replica of the catalog, or registers the server in it.
+// It returns the catalog's state, or nil until the replica has caught up once.
 func (r *Reconciler) reconcileCatalog() *catalog.State {
 	// Read group 1 last, so that its mark is at least as new as the one under which this server got its catalog.
 	own, first := r.server.Replica(catalog.Group), r.server.Replica(raft.DefaultGroup)
@@ -123,8 +124,8 @@ func (r *Reconciler) openCatalog(own, first *wire.PlacedReplica) {
 	r.startIn(&r.founding.lane, step)
 }
 
-// found grows a new catalog to the voters of the default group, and then has it marked as active. Until then the catalog
-// is empty, so a replica of an abandoned attempt can be destroyed.
+// found continues the bootstrap of a catalog: it adds the voters of the default group, and then marks the catalog as
+// active. It destroys a replica from an abandoned bootstrap, which is safe because an inactive catalog is empty.
 func (r *Reconciler) found(own, first *wire.PlacedReplica) {
 	mark, f := first.Mark, &r.founding
 	r.checkSoon()
@@ -146,8 +147,8 @@ func (r *Reconciler) found(own, first *wire.PlacedReplica) {
 	}
 }
 
-// register writes the members of the default group, and this server's zone and kinds. Every server writes the members,
-// because the default group's leader may be a new server that the catalog has yet to learn of.
+// register proposes the default group's members, and this server's zone and kinds, if the catalog's copy is out of
+// date. Every server proposes the members, because the default group's leader may be too new to be in the catalog.
 func (r *Reconciler) register(state *catalog.State, first *wire.PlacedReplica) {
 	var c catalog.Command
 	status := &first.Status

@@ -16,7 +16,7 @@ import (
 // MovesMax is how many moves a server takes part in at a time. It has as many slots for snapshot downloads.
 const MovesMax = 4
 
-// batchMax limits the parts of one command.
+// batchMax limits the number of placements, or of reports and releases, in one command to the catalog.
 const batchMax = 2048
 
 // Plan returns the next changes of the wishes, with at most movesMax moves for each server.
@@ -69,7 +69,8 @@ func (s share) of(set *catalog.Set, server raft.ServerID) int {
 	return s.bySet[setOnServer{set, server}]
 }
 
-// gain says how much more even a move makes the set's counts and the totals. Zero means no change.
+// gain rates moving one replica or leader between two servers, for the given set and for all sets together. A positive
+// value means that the servers' counts become more even, and a negative value that they become less even.
 func (s share) gain(set *catalog.Set, from, to raft.ServerID) (inSet, total int) {
 	return s.of(set, from) - s.of(set, to) - 1, s.total[from] - s.total[to] - 1
 }
@@ -125,7 +126,8 @@ func (p *planner) hasQuorum(w *wish) bool {
 	return 2*up > len(w.record.Members)
 }
 
-// countMoves counts a move for the servers that it adds or removes. A group that cannot move must not block the others.
+// countMoves adds n to p.moves for each server that the group's move adds or removes. It skips a group without a
+// reachable majority, which cannot move and must not block other moves.
 func (p *planner) countMoves(w *wish, n int) {
 	if !w.moving || !p.hasQuorum(w) {
 		return
@@ -170,7 +172,8 @@ func (p *planner) inZone(servers []raft.ServerID, s *catalog.Server, except raft
 	return n
 }
 
-// bestAddition returns the server that a group should gain, or nil. A server that is a member already needs no copy.
+// bestAddition returns the best server to add to wanted, or nil. It prefers a current member, which needs no copy of
+// the data, then the zone with the fewest of the group's replicas, and then the server with the fewest replicas.
 func (p *planner) bestAddition(w *wish, wanted []raft.ServerID) (best *catalog.Server) {
 	var bestCost [4]int
 	for i := range p.state.Servers {
@@ -227,7 +230,8 @@ func (p *planner) complete(w *wish) {
 	p.setWanted(w, wanted)
 }
 
-// chooseInitialMembers places a new group on reachable servers. They must be a majority of the servers that it can have.
+// chooseInitialMembers places a new group on reachable servers, unless its chosen members are all still usable. It
+// changes nothing until it finds servers for a majority of the replicas that the group can have in this cluster.
 func (p *planner) chooseInitialMembers(w *wish) {
 	unusable := func(m catalog.Store) bool { return !p.state.Knows(m) || !p.canTake(w, p.state.Server(m.Server)) }
 	if len(w.record.Members) > 0 && !slices.ContainsFunc(w.record.Members, unusable) {
@@ -255,7 +259,7 @@ func (p *planner) isSettled(w *wish) bool {
 		!slices.ContainsFunc(w.wanted, func(id raft.ServerID) bool { return !p.isUp(id) })
 }
 
-// emptiestFirst returns the servers in the order of their replicas of a set, and then of all their replicas.
+// emptiestFirst returns the servers, sorted by how many replicas of the set they have, and then by their total.
 func (p *planner) emptiestFirst(set *catalog.Set) []*catalog.Server {
 	if p.sorted[set] == nil {
 		for i := range p.state.Servers {
@@ -269,8 +273,8 @@ func (p *planner) emptiestFirst(set *catalog.Set) []*catalog.Server {
 	return p.sorted[set]
 }
 
-// balanceReplicas makes the group's best move. If the servers of that move are busy, a worse one would only have to be
-// corrected later.
+// balanceReplicas plans the move of one replica that improves the balance most. If a server of that move is busy, it
+// plans nothing, because a worse move would have to be corrected later.
 func (p *planner) balanceReplicas(w *wish) {
 	if !p.isSettled(w) {
 		return

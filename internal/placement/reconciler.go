@@ -31,7 +31,8 @@ const (
 	changesMax = 8  // the groups that this server leads through a membership change at a time
 )
 
-// Reconciler holds nothing that a new process run would miss. It is not safe for concurrent use.
+// Reconciler decides the steps that make one server's replicas match the catalog. None of its state needs to survive a
+// restart. It is not safe for concurrent use.
 //
 // The caller reports events with Touch and Done. After those, after a change of the catalog, and at the Deadline, it
 // calls Steps and starts what that returns.
@@ -41,7 +42,7 @@ type Reconciler struct {
 	now    time.Duration
 	steps  []Step
 
-	checkAt    time.Duration // when the catalog's own group needs another look
+	checkAt    time.Duration // when Steps must check the catalog's own group again
 	founding   founding
 	controller controller
 	// current is true once this process run has seen everything that the catalog had committed at some moment. Before
@@ -52,7 +53,7 @@ type Reconciler struct {
 	// wishes, so it must not lead a shard.
 	removed bool
 
-	tasks    map[raft.GroupID]*task // the shards that are not known to be in order
+	tasks    map[raft.GroupID]*task // the shards whose replicas may not match the catalog
 	queue    []*task
 	delayed  []*task
 	wakeAt   time.Duration // when the first delayed task is due
@@ -84,7 +85,7 @@ const (
 	taskBusy
 )
 
-// retry spaces out the attempts at one thing.
+// retry holds the exponential backoff of one task or lane.
 type retry struct {
 	at       time.Duration
 	attempts int
@@ -120,7 +121,8 @@ func (r *Reconciler) Touch(id raft.GroupID) {
 	}
 }
 
-// enqueue may leave the task in the lists delayed and blocked, whose readers check its state.
+// enqueue appends a task to r.queue. The task may remain in r.delayed or r.blocked, so code that reads those lists must
+// check the task's state.
 func (r *Reconciler) enqueue(t *task) { t.state, r.queue = taskQueued, append(r.queue, t) }
 
 func (r *Reconciler) delay(t *task) {
@@ -160,7 +162,8 @@ func (r *Reconciler) Steps(now time.Duration) []Step {
 	return r.steps
 }
 
-// touchChanged queues the shards of this server whose records have changed. A change of the servers concerns them all.
+// touchChanged queues this server's shards whose records have changed. If state.Servers has changed, it queues all of
+// this server's shards.
 func (r *Reconciler) touchChanged(state *catalog.State) {
 	if state.Revision == r.seenRevision {
 		return
@@ -249,7 +252,8 @@ func (r *Reconciler) Done(now time.Duration, step Step, err error) {
 	}
 }
 
-// resume ends the busy state of a task.
+// resume queues a task again after its step has ended. The task is delayed, unless atOnce is set or Touch was called
+// for it during the step.
 func (r *Reconciler) resume(t *task, atOnce bool) {
 	if atOnce || t.touched {
 		r.enqueue(t)

@@ -122,8 +122,9 @@ func wantedMembers(state *catalog.State, record *catalog.Record) (wanted raft.Me
 	return wanted, len(wanted.Voters) > 0
 }
 
-// needsReport reports whether the record lacks something that the leader knows. A leaver whose log ends with an entry that
-// was never committed needs a position in a later term to rule that entry out.
+// needsReport reports whether the leader must send its membership and position to the catalog. While the group has
+// leavers, a new term also needs a report: a leaver whose log ends with an uncommitted entry needs a position from a
+// later term to prove that the entry is obsolete.
 func needsReport(state *catalog.State, record *catalog.Record, replica *wire.PlacedReplica) bool {
 	return record.Phase == catalog.Creating || record.MembersIndex != replica.Status.MembershipIndex || state.IsLost(record) ||
 		record.At.Term < replica.CommitTerm && record.HasLeavers()
@@ -151,8 +152,8 @@ func (r *Reconciler) yield(state *catalog.State, record *catalog.Record, status 
 	r.transferAfterPause(t, record.Leader, ready)
 }
 
-// transferAfterPause transfers leadership once the target is ready and a pause has passed. The target may have just given
-// the group up, because it is shutting down or was removed too. Without the pause, the group would do nothing but elect.
+// transferAfterPause transfers leadership once the target is ready and two election timeouts have passed. The pause
+// prevents constant elections if the target has just stepped down, because it is shutting down or was removed too.
 func (r *Reconciler) transferAfterPause(t *task, to raft.ServerID, ready bool) {
 	if t.transferAt == 0 {
 		t.transferAt = r.now + 2*r.config.Timeout

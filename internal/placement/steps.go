@@ -44,7 +44,7 @@ type Step struct {
 	Seed     *catalog.Seed // if not nil, the replica is first written as it says, with this server at Address as its member
 	Address  string
 
-	revision uint64         // of the record that an erasure is based on
+	revision uint64         // the revision of the catalog's record that an Erase is based on
 	batch    []raft.GroupID // the groups that wait for the Command
 }
 

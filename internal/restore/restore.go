@@ -166,7 +166,7 @@ func (w *Writer) restore(from *backup.Reader) error {
 	return w.writeLog(from)
 }
 
-// writeRecords writes the records of a store that is being restored from a backup.
+// writeRecords records in the store which application the backup belongs to, and that the group was restored.
 func writeRecords(store persistentlog.Snapshots, from backup.Info) error {
 	group := from.Snapshot.Group
 	if from.Application != "" || from.Unnamed {

@@ -16,8 +16,8 @@ type Codec struct {
 	empty  reflect.Value // a copy of the empty state, without the pointer to it
 	calls  []signature   // by Call
 	timers []timersField
-	// whole has every field active. It is built at its first use, because a model in a package variable is created
-	// before the program can register encoders with the library.
+	// whole returns the trees in which every field is active. They are built at the first call, because a model in a
+	// package variable is created before the program can register encoders with the library.
 	whole func() *trees
 	inUse atomic.Bool // whole has been called
 }
@@ -115,7 +115,7 @@ func (c *Codec) Schema() []string {
 	return []string{noSchemaItem}
 }
 
-// activeSchema returns the items of a group's schema, or nil if they stand for none.
+// activeSchema returns items, or nil if they consist only of noSchemaItem, which means that the group has no schema.
 func activeSchema(items []string) []string {
 	if slices.Equal(items, []string{noSchemaItem}) {
 		return nil

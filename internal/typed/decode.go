@@ -44,7 +44,7 @@ type decoder struct {
 	seen      []bool // for each open struct of a snapshot, which of its stored fields have been read
 	failedAt  string // the path of the innermost value that has failed, unless the error names it
 	library   *msgpack.Decoder
-	safe      *bytes.Reader // the input of library; a field would move every decoder to the heap
+	safe      *bytes.Reader // the input of d.library; a pointer, so that the decoder does not escape to the heap
 	safeBytes int           // the result of safeLength, once it is needed
 	scanned   bool          // whether the rest of the input is known to be complete
 }
@@ -69,13 +69,14 @@ func (d *decoder) explain(err error) error {
 
 const namedInError = "-"
 
-// named returns an error that already contains its path.
+// named returns err, and records that its text already contains the path, so that explain does not add one.
 func (d *decoder) named(err error) error {
 	d.failedAt = namedInError
 	return err
 }
 
-// spend accounts for one new value. A byte of input can stand for a large struct.
+// spend subtracts the size of one new value from d.budget, and returns errTooLarge if that uses the budget up. Limiting
+// the input is not enough, because one byte of input can decode to a large struct.
 func (d *decoder) spend(t reflect.Type) error {
 	if d.budget == 0 {
 		return nil
@@ -249,7 +250,7 @@ func (d *decoder) byteSequence(n *node, v reflect.Value) error {
 	return err
 }
 
-// room returns for how many of the announced elements memory is allocated at once.
+// room returns how many elements to allocate in advance for a container whose header announces length elements.
 func (d *decoder) room(n *node, length int64) int {
 	if d.snapshot {
 		return int(min(length, d.remaining()))
@@ -410,7 +411,8 @@ func (d *decoder) inActiveOrder(n *node, v reflect.Value, length int64) error {
 	return nil
 }
 
-// nextField reads the name of a field, and calls fieldNamed.
+// nextField reads a field's name and returns that field. If there is no field to decode into, it skips the value and
+// returns nil.
 func (d *decoder) nextField(n *node) (*field, error) {
 	name, err := d.bytes()
 	if err != nil {
@@ -469,7 +471,7 @@ func (d *decoder) storedFields(n *node, v reflect.Value, length int64) error {
 	return nil
 }
 
-// callLibrary decodes a value whose type has a method for that.
+// callLibrary uses the library to decode a value whose type has its own decoding method.
 func (d *decoder) callLibrary(n *node, v reflect.Value) (err error) {
 	end := len(d.data)
 	if ahead := d.reader; !d.snapshot {

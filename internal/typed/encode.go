@@ -17,7 +17,7 @@ import (
 type format int
 
 const (
-	// releaseFormat is what 0.2.0 wrote, with one of the orders that it could give to a map.
+	// releaseFormat is the format that 0.2.0 wrote. That release wrote the entries of a map in any order.
 	releaseFormat format = iota
 	// commandFormat omits zero fields, so that a command names only the fields that it uses.
 	commandFormat
@@ -180,8 +180,8 @@ func (e *encoder) mapping(n *node, v reflect.Value) error {
 	return nil
 }
 
-// key appends a key of the map n. A time in another zone is another key, so a snapshot must not change it: lookups
-// would fail after a restore, or two entries would merge.
+// key appends a key of the map n. In a snapshot, it refuses a time that decoding would change, such as one that is not
+// in UTC. The decoded time would be a different key, so lookups would fail after a restore, or two entries would merge.
 func (e *encoder) key(n *node, key reflect.Value) error {
 	before := e.requiresUTC
 	e.requiresUTC = before || e.format == typedState || e.format == untypedState

@@ -88,8 +88,9 @@ func (h *hasher) mapping(n *node, v reflect.Value) (sum uint64) {
 	return sum
 }
 
-// normalForm hashes what a restore makes of a value with its own encoding. The value itself may differ from that, for
-// example by a cache. The encoded bytes may differ between equal values, for example by the order of a map.
+// normalForm hashes a value that has its own encoding methods: it encodes and decodes the value, and hashes the result.
+// Hashing the value itself would include data that a restore loses, such as a cache. Hashing the encoded bytes would
+// let equal values differ, for example by the order of a map.
 func (h *hasher) normalForm(n *node, v reflect.Value) uint64 {
 	h.encoder.out = h.encoder.out[:0]
 	// If the value cannot be encoded, hash it as it is. No replica has restored it then, and Snapshot reports the

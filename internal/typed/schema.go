@@ -90,7 +90,7 @@ func (f *field) storedPart(v reflect.Value) reflect.Value {
 	return v
 }
 
-// allocateIn is like of, but allocates embedded pointers.
+// allocateIn returns the field in the struct v. It allocates any nil embedded pointer on the way to the field.
 func (f *field) allocateIn(v reflect.Value) reflect.Value {
 	for _, i := range f.index {
 		if v.Kind() == reflect.Pointer && v.IsNil() {
@@ -138,7 +138,7 @@ type tree struct {
 	description string
 	items       []string
 
-	ancestors []*node // of the node that is being built
+	ancestors []*node // the nodes that enclose the node being built, outermost first
 	pathless  map[reflect.Type]*node
 }
 
@@ -204,7 +204,8 @@ func (r *tree) build(t reflect.Type, path string, initial reflect.Value) (n *nod
 	return n, r.describe(n, nil) + description
 }
 
-// ancestor finds the start of a recursion. It prefers structs, so that giving a slice type a name moves no path.
+// ancestor returns the enclosing node of type t, at which a recursive type begins, or nil. If t is not a struct, the
+// search ends at the nearest struct, so that giving a slice type a name changes no path in the schema.
 func (r *tree) ancestor(t reflect.Type) *node {
 	for _, n := range slices.Backward(r.ancestors) {
 		if n.typ == t {

@@ -36,8 +36,8 @@ func (c *Codec) NewState() (*State, error) {
 	return s, s.makeEmpty()
 }
 
-// makeEmpty sets the state to what a restore makes of the empty state. A group without a schema starts as it did in
-// 0.2.0, even if that loses a part of the empty state, because its entries may depend on the loss.
+// makeEmpty sets the state to the result of encoding and restoring the empty state. A group without a schema uses the
+// encoding of 0.2.0, even if that loses a part of the empty state, because the group's entries may depend on the loss.
 func (s *State) makeEmpty() error {
 	whole := &State{codec: s.codec, trees: s.codec.whole(), items: []string{}}
 	empty := clone(s.codec.empty)
@@ -70,7 +70,7 @@ func (s *State) setRoot(root reflect.Value) {
 	s.value = root.Interface()
 }
 
-// reload replaces the state with what a replica gets that restores its snapshot.
+// reload takes a snapshot and restores it, so that the state equals that of a replica which starts from the snapshot.
 func (s *State) reload() error {
 	data, err := s.Snapshot()
 	if err != nil {

@@ -24,7 +24,8 @@ func timersIn(v reflect.Value) *Timers {
 
 type timerQueue struct {
 	due map[string]int64
-	// order is an index that is built at its first use. It has every timer of due, and some that were stopped or moved.
+	// order is a heap of the timers, built at its first use. It contains every timer in the map due, and may contain
+	// stale entries for timers that were stopped or rescheduled.
 	order timerHeap
 }
 
@@ -95,7 +96,7 @@ func (t *Timers) has(x timer) bool {
 	return ok && due == x.due
 }
 
-// earliest returns a timer with the lowest time. It is then the top of the index.
+// earliest returns the timer that is due first, and leaves it at the top of the heap.
 func (t *Timers) earliest() (_ timer, ok bool) {
 	q := t.content()
 	if len(q.due) == 0 {
@@ -142,7 +143,8 @@ func (c *Codec) TimersFields() (names []string) {
 	return names
 }
 
-// activeTimers yields the timers that every replica has. A field outside the schema is missing in snapshots.
+// activeTimers yields the Timers fields that are in the active schema. It skips the other fields, because snapshots
+// omit them, so not every replica has their timers.
 func (s *State) activeTimers(yield func(int, *Timers) bool) {
 	for i, f := range s.codec.timers {
 		if s.trees.state.root.byName[f.stored].active && !yield(i, s.timers[i]) {

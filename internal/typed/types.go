@@ -123,7 +123,7 @@ func droppedNames(f reflect.StructField) []string {
 	return nil
 }
 
-// droppedField returns the declaration that droppedNames reads.
+// droppedField returns the Go source of a blank field that declares the given names as dropped.
 func droppedField(names string) string {
 	return "_ struct{} `oarlock:\"dropped=" + names + "\"`"
 }

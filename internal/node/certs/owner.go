@@ -29,7 +29,7 @@ type Host struct {
 
 func (o Owner) isServer() bool { return !o.Cluster.IsZero() }
 
-// ServerURI returns the URI that marks a certificate as belonging to cert of the cluster's servers.
+// ServerURI returns the URI that marks a certificate as belonging to one of the cluster's servers.
 func ServerURI(cluster raft.ClusterID) string { return "oarlock://" + cluster.String() + "/server" }
 
 func verifyServerURI(certificate *x509.Certificate, cluster raft.ClusterID) error {

@@ -21,8 +21,8 @@ import (
 )
 
 const (
-	// RevokedSuffix turns the path of the authorities into that of the revoked names. The file needs no setting, because
-	// a setting would need a restart, and nobody prepares for a leak (decision 69).
+	// RevokedSuffix is appended to the path of the authorities file to name the file of revoked names. That path is not
+	// a setting, so that an operator can revoke a leaked certificate without preparation or a restart (decision 69).
 	RevokedSuffix = ".revoked"
 	// revokedInterval is how often the file is read while there are open connections.
 	revokedInterval = time.Second
@@ -38,11 +38,11 @@ type revocations struct {
 
 	mu         sync.Mutex
 	names      map[string]bool // in the form of canonicalName
-	unreadable error           // the names are those of an earlier read
-	badLine    error           // the names are those of the other lines
+	unreadable error           // why the last read failed; the earlier names stay in force
+	badLine    error           // describes the first invalid line; the valid lines still apply
 	conns      map[*revocableConn][]*x509.Certificate
 	timer      *time.Timer  // runs while conns is not empty
-	logger     *slog.Logger // nil until a server reports
+	logger     *slog.Logger // nil until report is called
 }
 
 func newRevocations(path string) *revocations {
@@ -120,7 +120,8 @@ func (r *revocations) checkLocked(chain []*x509.Certificate) error {
 	return nil
 }
 
-// report reads the file, and returns its problems for the server that presents own. Later changes are logged.
+// report reloads the file. It returns an error if the file is unreadable, has an invalid line, or revokes own, which is
+// this server's certificate chain. Later changes of the file are written to logger.
 func (r *revocations) report(logger *slog.Logger, own []*x509.Certificate) error {
 	r.mu.Lock()
 	if r.logger == nil && len(r.names) > 0 {

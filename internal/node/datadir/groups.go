@@ -90,7 +90,7 @@ func (d Dir) SetMissedGroups(groups []raft.GroupID) error {
 	return d.writeJSON(MissedName, groups)
 }
 
-// MissedGroups returns that list.
+// MissedGroups returns the list that SetMissedGroups has saved.
 func (d Dir) MissedGroups() (groups []raft.GroupID, err error) {
 	_, err = d.readJSON(MissedName, &groups)
 	return groups, err

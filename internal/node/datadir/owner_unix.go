@@ -15,7 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// linksMax ends the search for an owner in a loop of links.
+// linksMax limits how many symbolic links OwnerOf follows, because links may form a loop.
 const linksMax = 40
 
 // OwnerOf returns the owner of a directory, or of its nearest existing parent. If the path leads through a link that

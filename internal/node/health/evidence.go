@@ -17,7 +17,8 @@ type evidence struct {
 	view       *wire.ReplicaReport // the leader's own report; nil if only its followers have reported
 }
 
-// gatherEvidence finds the leader of the highest term, and the membership that decides.
+// gatherEvidence finds the working leader with the highest term. It takes the membership from that leader's report, or
+// else uses the newest membership in any report.
 func gatherEvidence(reports []wire.ReplicaReport) evidence {
 	e := evidence{reports: reports}
 	e.membership = slices.MaxFunc(reports, func(a, b wire.ReplicaReport) int {

@@ -132,7 +132,8 @@ func (p *Probe) checkMany(ctx context.Context, s *server.Server) error {
 	return nil
 }
 
-// checkStart returns why a replica has not caught up yet. One that has stopped or was removed never will, and is skipped.
+// checkStart returns an error for the first replica that has not caught up since the server started. It skips stopped
+// and removed replicas, because they will never catch up.
 func (p *Probe) checkStart(st server.Status) (first error) {
 	if p.waits == nil {
 		p.waits, p.caughtUp = make(groupWaits), make(map[raft.GroupID]bool)

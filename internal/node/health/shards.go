@@ -53,7 +53,7 @@ func splitShards(groups []server.GroupStatus) (own, shards []server.GroupStatus)
 	return groups[:at], groups[at:]
 }
 
-// shardProblemsMax keeps the list of problems short if one of them hits thousands of shards.
+// shardProblemsMax limits the listed problems of shards, because one fault may affect thousands of shards.
 const shardProblemsMax = 10
 
 // shardProblems returns the problems of the running replicas. The server itself reports those that have stopped.
@@ -187,7 +187,7 @@ type ShardCounts struct {
 	Active   int
 	Stopped  int // they accept no writes
 	Degraded int // they accept writes, but a member is down or has a defect
-	members  int // of the shard that has the fewest
+	members  int // the lowest number of members of any counted shard
 }
 
 // Add counts a shard in Active.

@@ -183,15 +183,15 @@ func tolerance(membership raft.Membership, members []Member) int {
 	return max(-1, min(len(serving)-1, spareVoters(membership, having(members, func(m Member) bool { return m.stores }))))
 }
 
-// having turns a property of judged members into one of the members of a membership.
+// having returns a predicate that looks up a raft.Member in members, and reports whether it has the property.
 func having(members []Member, property func(Member) bool) func(raft.Member) bool {
 	return func(v raft.Member) bool {
 		return slices.ContainsFunc(members, func(m Member) bool { return m.ID == v.ID && m.store == v.Store && property(m) })
 	}
 }
 
-// spareVoters returns by how many the voters that count exceed a majority; in a joint membership, for the set of voters
-// with the smaller excess. It is negative if they are not a majority.
+// spareVoters returns the number of voters for which counts is true, minus the size of a majority. A negative result
+// means that they are not a majority. For a joint membership, it returns the lower result of the two sets of voters.
 func spareVoters(m raft.Membership, counts func(raft.Member) bool) int {
 	excess := func(voters []raft.Member) int {
 		n := 0

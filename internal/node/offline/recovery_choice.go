@@ -156,8 +156,8 @@ func (r *Recovery) loadCopies(group raft.GroupID) (copies []*Stopped, problems [
 	return copies, problems
 }
 
-// takeNewest makes one of the newest copies that have not lost data the source, or returns why none of them can be used.
-// Such a copy has every acknowledged write that any of the intact copies has.
+// takeNewest sets c.Source to a copy with the newest log, ignoring copies that have lost data. That log has every
+// acknowledged write of the other intact copies. If no such copy is usable, takeNewest returns the reasons.
 func (c *Choice) takeNewest() (problems []string) {
 	for _, s := range c.Copies {
 		if !s.Lost && (c.Best == nil || isBetter(s, c.Best)) {
@@ -208,7 +208,8 @@ func ofServer(copies []*Stopped, id raft.ServerID) *Stopped {
 
 func joinNotes(first, second string) string { return strings.TrimSuffix(first+": "+second, ": ") }
 
-// hasMovedAway reports whether a copy is what a server has kept of a shard that has since had other members.
+// hasMovedAway reports whether s is an outdated copy of a shard: its store is not a member according to the record r,
+// and its log ends before the position at which those members were recorded. r may be nil.
 func hasMovedAway(s *Stopped, r *catalog.Record) bool {
 	return r != nil && s.Last < r.At.Index && !slices.Contains(r.Members, catalog.Store{Server: s.Server, ID: s.Store})
 }

@@ -55,7 +55,7 @@ type Stopped struct {
 	log       persistentlog.PersistentLog
 	snapshots *persistentlog.Files
 	locks     []io.Closer
-	shared    bool // the fields above belong to the Stopped from which OfGroup made this one
+	shared    bool // set by OfGroup: another Stopped owns the resources above, and closes them
 }
 
 // Open opens one group of a data directory, and copies the log into a new subdirectory of scratch. Opening a log may

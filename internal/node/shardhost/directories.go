@@ -33,7 +33,8 @@ func (h *Host) createDir() error {
 	return err
 }
 
-// removeDir durably deletes a shard's directory. Otherwise a part of it could return after the catalog has forgotten it.
+// removeDir deletes a shard's directory and syncs its parent. Without the sync, a power failure could bring back files
+// that the catalog no longer lists.
 func (h *Host) removeDir(info statemachine.GroupInfo) error {
 	if h.options.Dir == "" {
 		return nil

@@ -69,11 +69,11 @@ type Host struct {
 	touched  map[raft.GroupID]bool
 	finished []outcome
 	catalog  *catalog.Machine                           // nil unless the catalog is open
-	machines map[raft.GroupID]statemachine.StateMachine // of the open shards
-	inUse    map[uintptr]bool                           // their addresses
+	machines map[raft.GroupID]statemachine.StateMachine // the state machines of the open shards
+	inUse    map[uintptr]bool                           // the memory addresses of those machines
 	failures map[raft.GroupID]error
 	client   *client.Client // nil until it is needed
-	starting string         // see Starting
+	starting string         // what the start still waits for, or ""
 }
 
 type outcome struct {

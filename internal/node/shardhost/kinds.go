@@ -11,7 +11,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// addressOf identifies the memory of a state machine. It is 0 for one that has none of its own, which groups may share.
+// addressOf returns the address of a state machine's data, to detect a machine that two groups use. It returns 0 unless
+// the machine is, or only wraps, a map or a pointer to a value of non-zero size.
 func addressOf(m statemachine.StateMachine) uintptr {
 	v := reflect.ValueOf(m)
 	for v.Kind() == reflect.Struct && v.NumField() == 1 { // a wrapper that adds methods, as for a model with timers
@@ -37,8 +38,8 @@ func (h *Host) adopt(id raft.GroupID, m statemachine.StateMachine) error {
 	return nil
 }
 
-// missingKind returns a problem if a set has too few replicas because this server lacks its kind. A server may lack a kind
-// that enough others have.
+// missingKind returns an error if a set has too few replicas because this server has not registered the set's kind. A
+// missing kind is not an error if enough other servers have it.
 func (h *Host) missingKind(state *catalog.State, self raft.ServerID) error {
 	if state == nil || state.Server(self) == nil || state.Server(self).Draining {
 		return nil

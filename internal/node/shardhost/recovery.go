@@ -12,7 +12,8 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// catchUpSteps limits, in the time of a step, how long a starting server waits for a catalog that has a leader.
+// catchUpSteps limits how long a starting server waits for its copy of the catalog to catch up with a leader. The unit
+// is the timeout of one step.
 const catchUpSteps = 20
 
 // awaitCatalog waits until this server's copy of the catalog is current, so that it does not start a group that a recovery

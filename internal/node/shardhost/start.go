@@ -12,8 +12,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// leaderlessTimeouts is how long, in election timeouts, a start waits for replicas that know no leader, after the last one
-// that caught up. A shard that has lost its majority must not keep its remaining servers out of service.
+// leaderlessTimeouts is how many election timeouts a start waits for replicas that know no leader. The wait begins
+// again whenever a replica catches up. It is limited so that a shard without a majority does not keep its remaining
+// servers out of service.
 const leaderlessTimeouts = 10
 
 // Starting returns why the stored shards have not caught up since the start. Once it is "", it stays so.
@@ -55,7 +56,7 @@ func (h *Host) watchStart(ctx context.Context, stored []raft.GroupID) {
 	}
 }
 
-// pause reports whether the Host still runs after d.
+// pause waits for d. It returns false if ctx ends or the server stops first.
 func (h *Host) pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -120,8 +121,8 @@ func (s *start) checkReplica(id raft.GroupID, patient bool) (why string, caughtU
 	return "", true
 }
 
-// reportUnknown lists the stored groups that the catalog has no record of. A record is dropped only after its holders have
-// destroyed their replicas, so the catalog is read first.
+// reportUnknown sets a problem if the store has groups that the catalog has no record of. It reads the catalog before
+// the replicas, to avoid reporting a shard that is just being deleted: the record outlives the replicas.
 func (h *Host) reportUnknown(ctx context.Context, stored []raft.GroupID) {
 	unknown := func() []raft.GroupID {
 		state := h.Catalog()

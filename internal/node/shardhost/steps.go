@@ -62,7 +62,8 @@ func (h *Host) perform(ctx context.Context, step placement.Step) (err error) {
 	return err
 }
 
-// noteFailure keeps the server's problem with its shards up to date. A nil error ends that of the group.
+// noteFailure records that an action on a group has failed, or clears the group's failure if err is nil. The server
+// reports the problem "shards" while any failure is recorded.
 func (h *Host) noteFailure(id raft.GroupID, action placement.Action, err error) {
 	h.mu.Lock()
 	_, known := h.failures[id]
@@ -189,7 +190,7 @@ func (h *Host) newMachine(id raft.GroupID, info statemachine.GroupInfo) (m state
 	return m, nil
 }
 
-// closeMachine closes the state machine of a replica that has stopped, if it needs that.
+// closeMachine forgets the state machine of a stopped replica, and closes it if it is an io.Closer.
 func (h *Host) closeMachine(id raft.GroupID) (err error) {
 	defer panics.Recover(func() string { return "Close" }, &err)
 	h.mu.Lock()
@@ -206,7 +207,8 @@ func (h *Host) closeMachine(id raft.GroupID) (err error) {
 	return nil
 }
 
-// erase removes the server's own data first. From then on no replica uses the application's storage, so it can go too.
+// erase performs an Erase or Destroy step. It deletes the server's data of the replica first, so that the application's
+// storage is no longer in use, and then deletes that storage.
 func (h *Host) erase(ctx context.Context, step placement.Step) (err error) {
 	if p := h.options.Server.InternalPlacement(); step.Action == placement.Destroy {
 		err = p.Destroy(ctx, step.Group)
