@@ -17,7 +17,7 @@ import (
 type admission struct {
 	basePart
 	waiting    []proposal
-	checking   []proposal // the proposals of job
+	checking   []proposal // the proposals that the current admitJob checks
 	ready      inputs     // admitted proposals; only the proposal fields are used
 	readyBytes int64
 
@@ -95,8 +95,9 @@ func (a *admission) takeProposals(now time.Duration, in *inputs) {
 	}
 }
 
-// waitsForJob reports whether the admitted proposals wait for those of the running job. A small batch that has
-// waited for the previous one's callers (decision 49) would otherwise leave without them. It waits for one job only.
+// waitsForJob reports whether to delay the admitted proposals until the running admitJob ends, so that its proposals
+// join the same batch. A small batch waits for new commands from the previous batch's callers (decision 49), and the
+// job may be checking just those commands. A batch waits for at most one job.
 func (a *admission) waitsForJob(now time.Duration) bool {
 	if a.job == nil || len(a.ready.proposals) == 0 || !a.ready.mayHold || a.r.proposals.resumeParked || now >= a.r.batching.holdUntil || a.r.Holds() {
 		a.waits, a.hasWaited = false, false
@@ -154,8 +155,8 @@ func (a *admission) finishJob(j *admitJob) {
 	}
 }
 
-// sortChecked fails the checked proposals that have a refusal, and admits the others. The argument has one element for
-// each command, or is nil.
+// sortChecked empties a.checking: it fails the commands that the state machine has refused, and moves all other
+// proposals to a.ready. refusals has one result for each command, in order. A nil slice admits everything.
 func (a *admission) sortChecked(refusals []error) {
 	for _, p := range a.checking {
 		var refusal error

@@ -18,7 +18,8 @@ type awaitedGroups struct {
 	until atomic.Int64 // on the server's clock, in nanoseconds
 }
 
-// set adds or removes a group. Each step of the start extends the grace, because thousands of groups take long to open.
+// set adds or removes an awaited group. Either change restarts the openGrace period, because opening thousands of
+// groups takes a long time.
 func (a *awaitedGroups) set(id raft.GroupID, awaited bool, now time.Duration) {
 	if awaited || a.ids.has(id) {
 		a.until.Store(int64(now + openGrace))

@@ -27,8 +27,9 @@ const (
 	// paceBlockedMax is the number of consecutive pauses that may block Apply. The state machine then evidently holds a
 	// lock while it writes its snapshot, and more pauses would only make the commands wait longer.
 	paceBlockedMax = 3
-	// A client's time counts as work up to clientWorkPerPart for each part, of which it can save up clientWorkMax for a
-	// sync of its file. A client that takes longer is waiting for its network, its pipe or its rate limit.
+	// The time that a client takes between two parts counts as backup work, up to clientWorkPerPart for each part.
+	// Unused allowance accumulates up to clientWorkMax, to cover a sync of the client's file. Any further time is
+	// assumed to be a wait for the network, a pipe or a rate limit.
 	clientWorkPerPart = 20 * time.Millisecond
 	clientWorkMax     = 16 * clientWorkPerPart
 )
@@ -57,8 +58,8 @@ func (s *Server) isBusy() bool {
 	return now < p.busyUntil
 }
 
-// pause makes up for work that began at the given time. It returns early if the server becomes idle, if the replica
-// stops, or if urgent returns true.
+// pause sleeps after a piece of backup work, so that such work takes at most 1/paceShare of the time. It returns early
+// if the server becomes idle, if the replica stops, or if urgent returns true.
 func (g *group) pause(began, worked time.Duration, urgent func() bool) {
 	s, p := g.s, &g.s.backupPacer
 	if !g.needsPause(urgent) {
@@ -121,7 +122,8 @@ type jobPace struct {
 
 func (p *jobPace) pace() *jobPace { return p }
 
-// prepareSnapshotJob is called for each job that enters the snapshot queue.
+// prepareSnapshotJob sets up pacing for a job that enters the snapshot queue. It also counts unpaced jobs, so that the
+// jobs ahead of them stop pausing.
 func (g *group) prepareSnapshotJob(j job) {
 	long, ok := j.(interface{ pace() *jobPace })
 	if !ok || !long.pace().paced {
@@ -132,7 +134,8 @@ func (g *group) prepareSnapshotJob(j job) {
 	}
 }
 
-// step is called before each read or write of the job.
+// step records progress, and pauses a paced or routine job that has used up its time slice. The job calls it before
+// each read or write.
 func (p *jobPace) step() {
 	g := p.g
 	if g == nil {
@@ -224,7 +227,8 @@ func (g *group) newReadPace(b *openBackup) *readPace {
 	return p
 }
 
-// produce pauses for the previous part and for the client's handling of it, and then calls next.
+// produce pauses in proportion to the time that the server and the client spent on the previous part. It then calls
+// next to produce the next part.
 func (p *readPace) produce(next func()) {
 	clock := p.g.s.clock
 	if p.began != 0 {

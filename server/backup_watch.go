@@ -33,12 +33,12 @@ var backupStageTexts = [...]string{
 type backupWatch struct {
 	group    *group
 	stage    atomic.Int32
-	answered atomic.Bool // the caller has been claimed for a response
+	answered atomic.Bool // claim was called, so the request has been or is being answered
 }
 
 func (w *backupWatch) enter(stage backupStage) { w.stage.Store(int32(stage)) }
 
-// claim reports whether the caller of claim is the first, and must complete the request.
+// claim returns true only for its first caller, which must then complete the request.
 func (w *backupWatch) claim() bool { return !w.answered.Swap(true) }
 
 // run watches the backup until finished is closed.
@@ -74,8 +74,9 @@ func (w *backupWatch) run(g *group, finished <-chan struct{}, done Completion) {
 	}
 }
 
-// backupStallLimit allows for a state machine that encodes its whole state before it writes the first byte. After a
-// restart, only the size of the last snapshot is known.
+// backupStallLimit returns how long a starting backup may make no progress. A state machine may encode its whole state
+// before it writes the first byte, so the limit grows with the duration and the size of the last snapshot. After a
+// restart, only the size is known.
 func backupStallLimit(st GroupStatus) time.Duration {
 	const slowBytesPerSecond = 8 << 20
 	return backupStallMin + max(4*st.SnapshotTook, time.Duration(st.SnapshotBytes/slowBytesPerSecond)*time.Second)

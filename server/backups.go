@@ -231,7 +231,7 @@ func (s *Server) writeBackupHeader(b *openBackup, meta raft.SnapshotMeta, moment
 	return err
 }
 
-// openBackupSnapshot opens the newest snapshot, which must include the entry applied.
+// openBackupSnapshot opens the newest snapshot. It fails if that snapshot's index is below applied.
 func (s *Server) openBackupSnapshot(group raft.GroupID, applied raft.Index) (meta raft.SnapshotMeta, file io.ReadCloser, err error) {
 	g, err := s.findGroup(group)
 	if err != nil {

@@ -76,8 +76,9 @@ const (
 	idleYieldsMax = 32
 )
 
-// yieldToCallers lets the callers that a job has answered add their next commands to the next batch. One yield is enough for
-// a few callers. Many are worth the time only if the next batch waits for them.
+// yieldToCallers yields the processor, so that the callers that a job has answered can add commands to the next batch.
+// For a few callers it yields once. Many callers need repeated yields, which it makes only if the next batch waits for
+// those callers.
 func (g *group) yieldToCallers(j *applyJob) {
 	callers := len(j.batch.Waiters)
 	if callers > 1 && callers <= callersPerYield {

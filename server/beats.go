@@ -18,13 +18,14 @@ type beatLoop struct {
 	watched map[*group]watchedTurn // the quiet groups that have been scheduled
 }
 
-// watchedTurn records when the loop first saw that a group had finished this many turns.
+// watchedTurn holds a group's count of finished turns, and the time at which the beat loop first saw that count.
 type watchedTurn struct {
 	turns uint64
-	since time.Duration // zero until then
+	since time.Duration // zero until the beat loop has checked the group
 }
 
-// afterTurn starts the loop once the server has several groups, and schedules the turns that the links ask for.
+// afterTurn records a finished turn, starts the beat loop once the server has several groups, and wakes the groups that
+// the link table reports as due.
 func (s *Server) afterTurn(g *group, quiet bool) {
 	g.quiet.Store(quiet)
 	g.turns.Add(1)
@@ -42,7 +43,7 @@ func (s *Server) wakeDueGroups() {
 	}
 }
 
-// runBeats runs until the log writer has stopped.
+// runBeats sends the server's beats until the log writer has stopped.
 func (s *Server) runBeats() {
 	for {
 		now := s.clock.Now()
@@ -66,8 +67,8 @@ func (s *Server) runBeats() {
 	}
 }
 
-// watchIfQuiet runs whenever a group is scheduled. No peer notices if the turn of a quiet group never ends, for example
-// because a Completion blocks.
+// watchIfQuiet makes the beat loop check that the scheduled turn of a quiet group ends. Such a group sends no
+// heartbeats, so no peer would notice a turn that hangs, for example in a Completion.
 func (g *group) watchIfQuiet() {
 	if !g.quiet.Load() {
 		return
@@ -114,7 +115,7 @@ func (s *Server) receiveBeat(m *raft.Message) error {
 const (
 	// slotsMax is the number of groups that may campaign, bootstrap or wake without a caller at a time.
 	slotsMax = 256
-	// beatItemsMax keeps a beat small beside the limit of the transport's queue.
+	// beatItemsMax limits the items in one beat, so that a beat takes only a small part of the transport's queue.
 	beatItemsMax = 4096
 )
 

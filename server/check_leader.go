@@ -27,8 +27,8 @@ type checkLeader struct {
 	checkedIndex raft.Index    // the index of the latest check
 	hashedIndex  raft.Index    // the index of the latest check with state hashes
 	wanted       bool          // a member has asked for a check
-	hashWanted   bool          // a member has asked for a check, or could not afford the latest hash
-	hashAt       time.Duration // when every member can afford to hash its state again
+	hashWanted   bool          // a member has asked for a check, or has skipped the latest hash to save time
+	hashAt       time.Duration // the earliest time at which every member may hash its state again
 }
 
 // checkCall is a call of Server.Check.
@@ -248,9 +248,9 @@ func (l *checkLeader) advanceRound(now time.Duration, round *checkRound) {
 	}
 }
 
-// sendRound sends the request to the members that lack it or its reports. An automatic check soon gives up on a member
-// that has not reported, because that member asks for a new check by itself. Only the latest one keeps repeating its
-// reports, so that no replica of an idle group misses its quarantine.
+// sendRound sends a check's request and reports to the members that lack them. An automatic check soon stops resending
+// to a member that has not reported, because that member will ask for a new check. Only the latest check keeps
+// resending its reports, so that a diverged replica is quarantined even if the group is idle.
 func (l *checkLeader) sendRound(now time.Duration, round *checkRound, fresh bool) {
 	r := l.r
 	age := now - round.startedAt

@@ -5,11 +5,11 @@ import (
 	"time"
 )
 
-// A check costs about as much as ten commands. If thousands of groups each checked their state a few seconds after every
-// command, the checks would leave no time for commands. So the groups of such a server take turns.
+// A check costs about as much as ten commands. If thousands of groups each checked their state a few seconds after
+// every command, the checks would leave no time for commands. So such a server staggers the checks of its groups.
 
 const (
-	// checkGap is the mean time between two automatic checks on a server whose groups take turns.
+	// checkGap is the mean time between two automatic checks on a server that staggers them.
 	checkGap = 10 * time.Millisecond
 	// checkDelayPerGroup is about the time that a group needs to serve again after a restart.
 	checkDelayPerGroup = time.Millisecond
@@ -19,7 +19,8 @@ func (c *stateChecks) otherGroups() time.Duration {
 	return time.Duration(c.r.shared.tailBudget.Replicas.Load() - 1)
 }
 
-// cycle returns the time in which each group of this server has one turn, or zero if they need not take turns.
+// cycle returns the period in which each group of this server may start one automatic check. It returns zero if there
+// are too few groups to stagger the checks.
 func (c *stateChecks) cycle() time.Duration {
 	if cycle := c.otherGroups() * checkGap; cycle > max(c.r.group.CheckInterval, time.Second) {
 		return cycle
@@ -27,7 +28,7 @@ func (c *stateChecks) cycle() time.Duration {
 	return 0
 }
 
-// nextTime returns the group's first turn at or after a time.
+// nextTime returns the first time, at or after earliest, at which this group may start an automatic check.
 func (c *stateChecks) nextTime(earliest time.Duration) time.Duration {
 	cycle := c.cycle()
 	if cycle == 0 {

@@ -23,14 +23,14 @@ type stateChecks struct {
 	hasHasher   bool
 	sumsResults bool
 
-	term     raft.Term // the term and the leader that the field own belongs to
+	term     raft.Term // the term and the leader of the checks listed in own
 	leaderID raft.ServerID
 	own      []*ownCheck      // this replica's part in the latest checks, oldest first
 	marks    []wire.CheckMark // the restored state, followed by the latest checks
 
 	count      uint64       // the number of checks in which this replica has taken part
-	concluded  wire.CheckID // the latest of them
-	index      raft.Index   // its index
+	concluded  wire.CheckID // the latest check in which this replica has taken part
+	index      raft.Index   // the log index of that check
 	decided    wire.CheckID // the latest check that has decided on the quarantine
 	lastHashed hashedCheck
 	stateIndex raft.Index // the latest index at which the state was compared with another
@@ -198,8 +198,8 @@ func (c *stateChecks) applyLimit(limit raft.Index) raft.Index {
 	return limit
 }
 
-// dispatch queues the jobs of the checks whose index was the last entry to be dispatched. It reports the checks
-// that the replica cannot make.
+// dispatch queues the jobs of each check whose index is the last entry passed to the apply queue. If the replica cannot
+// take part in a check, dispatch reports the reason to the leader.
 func (c *stateChecks) dispatch(now time.Duration) {
 	r := c.r
 	for _, own := range c.own {
@@ -375,8 +375,8 @@ func (c *stateChecks) askForCheck(now time.Duration) {
 	}
 }
 
-// restart runs after the state was restored. The replica has not executed the entries before that state, so its
-// earlier marks and reports no longer describe it. No apply job is queued, so the sum of results does not change.
+// restart discards the replica's marks and finished reports after a restore, because they describe the previous state.
+// It can safely read the sum of results, because no apply job is queued.
 func (c *stateChecks) restart(now time.Duration, j *restoreJob) {
 	c.marks = []wire.CheckMark{{Index: j.restoredIndex, Sum: c.r.applier.ResultSum()}}
 	c.own = slices.DeleteFunc(c.own, func(own *ownCheck) bool { return own.dispatched && own.jobs == 0 })

@@ -31,7 +31,7 @@ type commitNotices struct {
 	listeners []commitListener // the followers that have asked this leader
 
 	askedTerm raft.Term     // the term of this follower's latest request
-	askedAt   time.Duration // and its time
+	askedAt   time.Duration // when that request was sent
 	latest    commitNotice  // the newest notice, which may have overtaken its entry
 }
 

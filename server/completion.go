@@ -94,7 +94,7 @@ func (w *blockingCall) copyIfCancellable(ctx context.Context, command []byte) []
 	return w.buf
 }
 
-// wait returns the outcome of the call. If ctx is done first, the error matches the argument lost.
+// wait returns the outcome of the call. If ctx is done first, it returns an error that wraps both lost and ctx's cause.
 func (w *blockingCall) wait(ctx context.Context, lost error) ([]byte, error) {
 	var a callResult
 	if done := ctx.Done(); done == nil {

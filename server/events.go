@@ -307,7 +307,7 @@ func (s *Server) startLogger() {
 	}()
 }
 
-// logsDebug reports whether a logger takes debug lines. One that panics does not.
+// logsDebug reports whether a logger has the debug level enabled. It returns false if the logger panics.
 func logsDebug(log *slog.Logger) bool {
 	defer func() { _ = recover() }()
 	return log.Enabled(context.Background(), slog.LevelDebug)

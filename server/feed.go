@@ -111,8 +111,9 @@ func (s *Server) submitFeedRead(group raft.GroupID, request wire.FeedRequest, c 
 	})
 }
 
-// readFeed passes the next batch to use. Executed entries need no leader. Every statement about other entries passes a
-// barrier first, so that a server that lags or is cut off does not end a feed that another server could continue.
+// readFeed reads the next batch and calls use with it. Reading executed entries needs no leader. Before it reports that
+// an index is outside the feed, readFeed waits for a barrier. Otherwise a lagging or disconnected server could end a
+// feed that another server can continue.
 func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.FeedRequest, use func(*wire.FeedBatch)) (err error) {
 	defer panics.Recover(func() string { return "read the feed" }, &err)
 	g, err := s.findGroup(id)
@@ -150,8 +151,8 @@ func (s *Server) readFeed(ctx context.Context, id raft.GroupID, request wire.Fee
 	}
 }
 
-// viewFeed returns the range of the feed. If the caller is to wait for the entry from, it also returns a channel that is
-// closed when the caller should look again. No turn can fall between the two.
+// viewFeed returns the feed's range of indexes. If the caller must wait for the entry at index from, it also returns a
+// channel that is closed when the caller should check again. Both are read atomically, so no change is missed.
 func (g *group) viewFeed(from raft.Index, wait bool) (view apply.FeedView, changed <-chan struct{}, err error) {
 	view, changed, needsTurn, err := g.replica.watchFeed(from, wait)
 	if needsTurn {

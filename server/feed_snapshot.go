@@ -15,8 +15,8 @@ import (
 	"github.com/oarlock/oarlock/server/internal/downloads"
 )
 
-// The snapshot of a feed is sent like a backup, but has only the state machine's own bytes. It does not need the right
-// to administer, so it omits the sessions, and has a limit of its own: readers must not keep a backup from starting.
+// A feed's snapshot is sent like a backup, but has only the state machine's own bytes. It omits the sessions, because
+// clients without admin rights may read it. These downloads have their own limit, so that they cannot block a backup.
 
 // submitFeedSnapshot serves a client's feed_snapshot.
 func (s *Server) submitFeedSnapshot(group raft.GroupID, indexMin uint64, done Completion) {

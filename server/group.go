@@ -40,7 +40,7 @@ type group struct {
 	inHeap       bool
 	heapIndex    int
 
-	// These fields serve CloseGroup. The group's reservation guards the last two.
+	// CloseGroup uses these fields. Access closedCommit and released only within Server.withGroupReserved.
 	savesPending atomic.Int32 // the saves that the log writer has not finished
 	leaving      atomic.Bool  // the replica was told to stop, and the server keeps running
 	closedCommit raft.Index

@@ -92,7 +92,7 @@ func (s *shared) provesRemoval(stored persistentlog.State) bool {
 	return stored.Snapshot.IsErased() || !member && at.Index > 0 && at.Index <= max(state.Commit, state.Snapshot.Index)
 }
 
-// membershipAt returns the membership that is in force at an index, which the snapshot must not exceed.
+// membershipAt returns the membership that is in force at index. The index must not be below that of state's snapshot.
 func membershipAt(state raft.State, index raft.Index) raft.MembershipAt {
 	at := raft.MembershipAt{Membership: state.Birth.Membership}
 	if !state.Snapshot.IsZero() {
@@ -163,7 +163,7 @@ func (s *shared) removeGroupFiles(id raft.GroupID, names ...string) error {
 	return nil
 }
 
-// erasedPointer returns the pointer that replaces all committed entries, or zero if there are none.
+// erasedPointer returns a snapshot pointer that marks all committed entries as erased, or zero if nothing is committed.
 func erasedPointer(log persistentlog.PersistentLog, id raft.GroupID, stored persistentlog.State) (meta raft.SnapshotMeta, err error) {
 	if stored.Commit <= stored.Snapshot.Index {
 		if stored.Snapshot.IsZero() {

@@ -21,7 +21,7 @@ type groupTable struct {
 	leaving atomic.Int64 // the open groups that CloseGroup is closing
 
 	mu    sync.Mutex
-	order []*group // nil after a change
+	order []*group // the groups sorted by id; nil if it must be rebuilt
 }
 
 // get returns an open group, or nil.
@@ -180,7 +180,7 @@ type largeTails struct {
 	groups []*group
 }
 
-// noteTail lists the group if its tail exceeds its share. It is safe for concurrent use.
+// noteTail adds g to s.largeTails if its tail exceeds its share of the cache. It is safe for concurrent use.
 func (s *Server) noteTail(g *group) {
 	if g.replica.tailBytes() > s.shared.tailBudget.BytesPerReplica() && !g.tailListed.Load() && !g.tailListed.Swap(true) {
 		s.largeTails.mu.Lock()
@@ -189,8 +189,8 @@ func (s *Server) noteTail(g *group) {
 	}
 }
 
-// noteSmallerShares runs after a group was opened. The tail of an idle group may now exceed its share. Looking only when
-// the number of groups has doubled keeps the cost for each group constant.
+// noteSmallerShares looks for tails that have become too large because a newly opened group has reduced each group's
+// share of the cache. It scans only when the number of groups is a power of two, to keep the cost per group constant.
 func (s *Server) noteSmallerShares() {
 	if n := s.groups.open.Load(); n&(n-1) == 0 {
 		for _, g := range s.sortedGroups() {
@@ -199,7 +199,8 @@ func (s *Server) noteSmallerShares() {
 	}
 }
 
-// trimTails wakes as many groups with large tails as must evict blocks for the cache to fit its limit.
+// trimTails asks groups with large tails to evict blocks. It wakes just enough groups to bring the cache within its
+// limit.
 func (s *Server) trimTails(except *group) {
 	budget, l := &s.shared.tailBudget, &s.largeTails
 	excess, share := budget.Bytes.Load()-budget.Max, budget.BytesPerReplica()

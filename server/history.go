@@ -9,8 +9,8 @@ import (
 	"github.com/oarlock/oarlock/server/internal/clients"
 )
 
-// submitClientBarrier submits a client's barrier. If the client says what it has seen, the barrier also checks that the
-// group still has it.
+// submitClientBarrier submits a client's barrier. If the client reports an index or a session that it has seen, the
+// barrier also checks that the group has not lost that part of its history.
 func (b clientBackend) submitClientBarrier(group raft.GroupID, seen wire.Seen, c *clients.Call) {
 	var done Completion = c
 	if g := b.group(group); g != nil && seen != (wire.Seen{}) {
@@ -19,8 +19,9 @@ func (b clientBackend) submitClientBarrier(group raft.GroupID, seen wire.Seen, c
 	b.submitQuery(group, query{leaderOnly: true, barrierOnly: true, done: done})
 }
 
-// historyCheck is the Completion of such a barrier. After the barrier, a quorum has confirmed this leader, and its state
-// machine has executed every entry that any client can have seen. Without that, a deposed leader would report a loss.
+// historyCheck is a barrier's Completion that checks that the group still has the entries that a client has seen. After
+// the barrier, a quorum has confirmed this leader, and it has executed every entry that any client can have seen.
+// Without the barrier, a deposed leader would wrongly report lost entries.
 type historyCheck struct {
 	applier *apply.Applier
 	seen    wire.Seen

@@ -12,8 +12,8 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A backup with history begins at a snapshot, its *base*. The retained log is useless for it before the oldest base, so
-// compaction keeps a few older snapshots, spread over that log.
+// A backup with history begins at a snapshot, its *base*, and can include only the entries after that base. Compaction
+// therefore keeps a few older snapshots, spread over the retained log.
 
 // basesPerLog is the number of bases for SnapshotKeepBytes of log. When compaction passes the oldest one, the history
 // loses at most this fraction of the log.
@@ -26,7 +26,7 @@ type basePolicy struct {
 	sizes     logSizeIndex
 }
 
-// basePolicy returns the policy for the next compaction. Bases are the first thing to go if disk space is low.
+// basePolicy returns the policy for the next compaction. If disk space is low, the policy keeps no bases.
 func (l *logRetention) basePolicy() basePolicy {
 	r := l.r
 	if r.space.Low || r.space.Full {

@@ -88,8 +88,8 @@ func (c *identityCheck) startRecordUpdate(record *appname.Record) {
 	})
 }
 
-// nameToRecord returns the name that the store should have. Only a leader receives messages from all members and is sure
-// to know who they are, so it records a name first, and the others follow it.
+// nameToRecord returns the application name to store, if any. The leader records a new name first, because only it
+// knows all members and receives messages from them. Followers copy the name from the leader.
 func (c *identityCheck) nameToRecord(now time.Duration) (name string, ok bool) {
 	switch {
 	case c.record != nil && c.record.Name == c.program.Name:
@@ -107,8 +107,8 @@ func (c *identityCheck) nameToRecord(now time.Duration) (name string, ok bool) {
 	return "", false
 }
 
-// allMembersReportOwnName counts only recent reports. An older one may come from an earlier election, and its sender may
-// have gone back to a former name since.
+// allMembersReportOwnName reports whether all other members have recently reported the same application name as this
+// server. Old reports do not count, because their senders may have returned to a former name since.
 func (c *identityCheck) allMembersReportOwnName(now time.Duration) bool {
 	m, self := &c.r.membership, c.r.shared.identity
 	for _, list := range [...][]raft.Member{m.Voters, m.Outgoing, m.Learners, m.WantedVoters, m.WantedLearners} {
@@ -144,7 +144,8 @@ func (c *identityCheck) hasSecondMember() bool {
 	return false
 }
 
-// finishRecordUpdate only reports a failure and retries later, because the previous record remains valid.
+// finishRecordUpdate handles the result of writing or deleting a record. A failure is reported and retried later. It
+// does not stop the replica, because the previous record remains valid.
 func (c *identityCheck) finishRecordUpdate(now time.Duration, record *appname.Record, err error) {
 	r := c.r
 	c.writing = false

@@ -14,7 +14,7 @@ func releaseBuffer[T any](s *[]T) {
 	}
 }
 
-// releaseIdleMemory runs at the end of each turn of a quiet replica.
+// releaseIdleMemory frees the unused buffers of a quiet replica at the end of each turn.
 func (r *replica) releaseIdleMemory() {
 	r.node.ReleaseMemory()
 	r.tail.ReleaseMemory(r.nextToApply, idleBufferBytesMax)
@@ -34,7 +34,8 @@ func (in *inputs) releaseBuffers() {
 	releaseBuffer(&in.adminRequests)
 }
 
-// releaseIdleMemory runs after each turn of a quiet replica, once its work has been started.
+// releaseIdleMemory frees the unused buffers of w, the inbox and the apply queue. It runs after each turn of a quiet
+// replica, once the work in w has been started.
 func (g *group) releaseIdleMemory(w *work) {
 	w.reset()
 	releaseBuffer(&w.Sends)

@@ -59,7 +59,7 @@ type inbox struct {
 	// replica.Holds).
 	holdsProposals bool
 	proposalBytes  int64 // the size of the proposals in pending
-	// holdsReads means the same for linearizable reads (see pendingReads.awaitsQuorum).
+	// holdsReads means that a new linearizable read does not wake the group (see pendingReads.awaitsQuorum).
 	holdsReads bool
 
 	follower   bool         // the replica was not the leader after its last turn

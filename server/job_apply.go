@@ -19,8 +19,9 @@ type applyJob struct {
 	batch     apply.Batch
 	bytes     int64         // the bytes that the job counts towards the unapplied limit
 	queuedAt  time.Duration // when the job was queued
-	// sharedTime is the part of the elapsed time that counts for other groups, which executed entries at the same time.
-	// Otherwise, groups that wait for one lock or processor would all take their snapshots too often.
+	// sharedTime is the part of the elapsed time that is attributed to other groups executing entries concurrently. It
+	// does not count towards the next snapshot. Otherwise, groups that wait for the same lock or processor would all
+	// take snapshots too often.
 	sharedTime time.Duration
 
 	awaited bool // the leader's next batch waits for this job's results

@@ -297,7 +297,7 @@ func (f *snapshotFetcher) finishJob(now time.Duration, j *fetchJob) {
 	}
 }
 
-// postpone makes retryPostponed handle a finished job again.
+// postpone keeps a finished download whose snapshot cannot be installed yet, so that a later turn can try again.
 func (f *snapshotFetcher) postpone(j *fetchJob) { f.job, f.postponed = j, j }
 
 func (f *snapshotFetcher) retryPostponed(now time.Duration) {

@@ -24,7 +24,7 @@ type queryJob struct {
 	queries    []query
 	allQueries []query   // all queries, including completed ones; nil for a stale read
 	bytes      int64     // the size of the queries
-	limits     [2]*bound // the job releases bytes here itself, because no turn may follow
+	limits     [2]*bound // the limits that count bytes; the job releases them, because no turn may follow
 
 	wakes  int  // how many waiting queries the job may run again
 	parked bool // one of the queries may have begun to wait

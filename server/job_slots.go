@@ -17,7 +17,8 @@ const (
 // jobSlots holds the slots for each kind of job.
 type jobSlots struct{ restores, snapshots, downloads, records slots }
 
-// forJob returns the slots of which a job in a jobQueue needs one, and their number. The result is nil if it needs none.
+// forJob returns the semaphore from which a job must take a slot, and its limit. It returns nil if the job needs no
+// slot.
 func (s *jobSlots) forJob(j job) (*slots, int) {
 	switch j := j.(type) {
 	case *restoreJob:
@@ -40,7 +41,7 @@ type slots struct {
 	waiting list.List // of *slotWait
 }
 
-// slotWait is a place in the line for a slot.
+// slotWait is a queued request for a slot.
 type slotWait struct {
 	slots   *slots
 	granted func()
@@ -81,7 +82,7 @@ func (s *slots) hasWaiters() bool {
 	return s.waiting.Len() > 0
 }
 
-// cancel leaves the line. It returns false if the slot was already granted.
+// cancel withdraws the request for a slot. It returns false if the slot was already granted.
 func (w *slotWait) cancel() bool {
 	w.slots.mu.Lock()
 	defer w.slots.mu.Unlock()

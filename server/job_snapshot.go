@@ -18,7 +18,7 @@ type captureJob struct {
 	jobResult
 	stepTimer
 	applier      *apply.Applier
-	syncFirst    bool // the log is compacted up to the snapshot, and a restart must not need its file
+	syncFirst    bool // sync the state machine first, so that a restart after compaction needs no snapshot file
 	image        *apply.Image
 	retryableErr error // why no image was captured; the replica keeps running
 }
@@ -130,8 +130,8 @@ type compactJob struct {
 	compactedThrough raft.Index   // the last entry that the job deleted
 	offered          []raft.Index // snapshots that reachable followers are fetching or were offered
 	bases            basePolicy
-	synced           raft.SnapshotMeta // the pointer, if the state machine has made its index durable
-	only             raft.SnapshotMeta // the pointer, if the job keeps no older snapshot
+	synced           raft.SnapshotMeta // the log's snapshot pointer, if the state machine is durable up to its index
+	only             raft.SnapshotMeta // the log's snapshot pointer, if the job keeps no older snapshot
 	retryableErr     error
 }
 

@@ -15,7 +15,7 @@ import (
 type syncJob struct {
 	jobResult
 	applier *apply.Applier
-	point   raft.SnapshotMeta // zero if an upload is open
+	point   raft.SnapshotMeta // the position up to which the state is durable; zero during a rollback's upload
 }
 
 // Lane implements job.
@@ -49,8 +49,8 @@ func (s *snapshotter) finishSync(now time.Duration, j *syncJob) {
 	}
 }
 
-// compactSynced is the step of a compactJob after the state machine has made j.synced durable. It removes the files
-// first, so that every snapshot that can be listed is followed by the log.
+// compactSynced removes old snapshots and compacts the log after the state machine has made j.synced durable. It
+// removes the snapshots first, so that the log still has the entries after every snapshot that can be listed.
 func (j *compactJob) compactSynced() {
 	j.retryableErr = j.snapshots.Remove(j.synced.AsSyncPoint()) // abandoned transfers and unreadable files
 	j.retryableErr = errors.Join(j.retryableErr, removeSnapshots(j.snapshots, j.group, func(meta raft.SnapshotMeta) bool {

@@ -63,7 +63,8 @@ func (w *jumpWork) run(a *apply.Applier, stored apply.Stored) (err error) {
 	return nil
 }
 
-// reuseSnapshot looks for the file of an earlier start that ended before the log pointed to it.
+// reuseSnapshot sets w.snapshot if an earlier, interrupted start has already written the snapshot at the new index. It
+// removes that file if it is damaged.
 func (w *jumpWork) reuseSnapshot() error {
 	list, _ := w.snapshots.List(w.group) // the error concerns files that List has left out, and that nobody can use
 	for _, meta := range list {
@@ -85,7 +86,8 @@ func (w *jumpWork) reuseSnapshot() error {
 	return nil
 }
 
-// write sets either snapshot or machineErr, unless it returns a failure of the disk.
+// write stores image as a snapshot file, and sets w.snapshot. It records a failure of the state machine in
+// w.machineErr, and returns an error only if the disk fails or the job is cancelled.
 func (w *jumpWork) write(image *apply.Image) (err error) {
 	file, err := w.snapshots.Create(image.Meta)
 	if err != nil {
@@ -106,7 +108,7 @@ func (w *jumpWork) write(image *apply.Image) (err error) {
 	return err
 }
 
-// errorKeepingWriter tells a failure of the disk from one of the state machine that writes to it.
+// errorKeepingWriter records write errors, so that a disk failure can be distinguished from a state machine failure.
 type errorKeepingWriter struct {
 	to  io.Writer
 	err error

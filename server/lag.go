@@ -33,9 +33,9 @@ type lagWatch struct {
 	restoring      bool          // a snapshot restore was pending in the last turn
 	restoringSince time.Duration // when a turn first saw that restore
 
-	leaderExecuted raft.Index    // from the latest heartbeat; zero if the leader's version does not report it
-	catchUpTo      raft.Index    // the first such index since the start
-	leaderBusyAt   time.Duration // the latest heartbeat from a leader that had not finished this machine's batch either
+	leaderExecuted raft.Index    // the leader's last executed entry; zero if its heartbeats do not report it
+	catchUpTo      raft.Index    // the first leaderExecuted since the start; 1 once this server has led
+	leaderBusyAt   time.Duration // when the leader last reported that it had not finished this replica's batch
 	ledAt          time.Duration // the latest turn in which this server was the leader
 }
 
@@ -52,7 +52,7 @@ func (f readRefusals) of(q *query) error {
 	return f.err
 }
 
-// noteLeaderProgress records how far the state machine of the sender of a heartbeat is.
+// noteLeaderProgress records the leader's last executed entry, as reported in a heartbeat.
 func (l *lagWatch) noteLeaderProgress(now time.Duration, executed raft.Index) {
 	l.leaderExecuted, l.catchUpTo = executed, cmp.Or(l.catchUpTo, executed)
 	if executed != 0 && len(l.r.execution.jobs) > 0 && executed < l.r.execution.jobs[0].batch.To-1 {
@@ -68,9 +68,9 @@ const (
 	stuckTimeoutsLong = 100
 )
 
-// stuckAt returns when the state machine counts as stuck, or raft.Never. The time runs from when the leader was last
-// known to be busy with the same entries, and is at least as long as the leader has spent on them. That leader
-// may have been this server.
+// stuckAt returns when the state machine counts as stuck, or raft.Never. The timeout starts when the leader was last
+// known to be executing the same entries, and is at least as long as the leader spent on them. This also applies if
+// this server was the leader at that time.
 func (l *lagWatch) stuckAt() time.Duration {
 	r := l.r
 	h, hangs := r.node.Hung()
@@ -114,8 +114,8 @@ func (l *lagWatch) behindAt() time.Duration {
 	return at
 }
 
-// turn decides whether the replica refuses reads. If it does, turn also refuses the reads that are in the
-// apply queue. A query that the state machine has begun may then: it can be the reason why entries wait.
+// turn decides whether the replica refuses reads. If it does, turn also refuses the reads that wait in the apply queue.
+// A running query is allowed to finish, because that query may itself be the cause of the lag.
 func (l *lagWatch) turn(now time.Duration) {
 	r := l.r
 	if restoring := !r.restoring.IsZero(); restoring != l.restoring {

@@ -27,10 +27,11 @@ const (
 // backupMark describes a stored backup.
 type backupMark struct {
 	Index raft.Index `msgpack:"index"` // the backup's last entry
-	Time  int64      `msgpack:"time"`  // it has all writes acknowledged before this time, in nanoseconds since 1970
+	Time  int64      `msgpack:"time"`  // the backup has all writes acknowledged before this Unix time, in nanoseconds
 }
 
-// follows compares the index first, so that a time from a wrong clock lasts only until the next backup of a later entry.
+// follows reports whether m is newer than other, by index and then by time. A backup of a later entry thus replaces a
+// mark whose time came from a wrong clock.
 func (m backupMark) follows(other backupMark) bool {
 	return cmp.Or(cmp.Compare(m.Index, other.Index), cmp.Compare(m.Time, other.Time)) > 0
 }
@@ -43,7 +44,7 @@ type lastBackup struct {
 
 	// Only turns use these fields.
 	sendAt  time.Duration
-	sent    *backupMark // nil if a member may lack the mark that was sent last
+	sent    *backupMark // the mark that was sent last; nil if it must be sent again
 	storing bool
 }
 
@@ -84,9 +85,9 @@ func (l *lastBackup) load(*raft.State) error {
 	return nil
 }
 
-// turn sends the mark from a leader to all members, and from a follower to the leader. It needs no timer,
-// because both have a turn at every heartbeat. A group that can go quiet does not wait with a new mark or for a member
-// that has returned, because it may have no later turn.
+// turn sends the mark from a leader to all members, and from a follower to the leader, every lastBackupInterval. It
+// needs no timer, because both have a turn at every heartbeat. A group that can go quiet may have no later turn, so it
+// sends at once if the mark is new or a member has become reachable again.
 func (l *lastBackup) turn(now time.Duration) {
 	r := l.r
 	m := l.stored.Load()

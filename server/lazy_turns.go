@@ -11,8 +11,9 @@ import (
 // time. Some inputs change nothing that a caller waits for. While other groups are queued, they wait for a turn that is
 // certain to come.
 
-// lazyInputs says which inputs of a group may wait. A turn clears it before it drains the inbox, and sets it at its end.
-// So whoever adds an input and then finds it set knows that another turn will drain the inbox.
+// lazyInputs records which inputs of a group may wait for a later turn. Each turn clears the fields before it drains
+// the inbox, and sets them at its end. A goroutine that adds an input and then finds a field set can therefore rely on
+// a later turn to handle that input.
 type lazyInputs struct {
 	kinds   atomic.Uint32
 	settled atomic.Uint64 // the leader's last entry, if it is committed and a heartbeat is due soon; otherwise 0
@@ -20,8 +21,8 @@ type lazyInputs struct {
 
 // The bits of lazyInputs.kinds.
 const (
-	lazyApplies  = 1 << iota // a save is running, and its end causes a turn
-	lazyAnswered             // a leader has nothing left to do for the batches that have answered their callers
+	lazyApplies  = 1 << iota // finished apply jobs may wait: the end of a running save will cause a turn
+	lazyAnswered             // a leader's apply jobs may wait if they have answered all their callers
 	lazyUntilAck             // a leader's saves and heartbeat responses matter only once a follower has acknowledged
 )
 
@@ -44,7 +45,7 @@ func (l *lazyInputs) allow(kinds uint32, settled raft.Index) {
 	}
 }
 
-// inputsThatMayWait returns the fields of lazyInputs after a turn whose next deadline is at.
+// inputsThatMayWait computes the values for lazyInputs at the end of a turn. at is the replica's next deadline.
 func (r *replica) inputsThatMayWait(at time.Duration) (kinds uint32, settled raft.Index) {
 	if r.stopErr != nil || !r.shared.logBudget.several.Load() {
 		return 0, 0
@@ -73,8 +74,8 @@ func (r *replica) isOnlyExecuting() bool {
 		len(r.reads.confirmed)+len(r.admission.waiting)+len(r.admission.checking)+len(r.upgrades.leader.requests) == 0
 }
 
-// lazyKinds returns the bits under which a finished job may wait. Call it before the job is in the inbox, where a turn
-// may reuse it.
+// lazyKinds returns the bits of lazyInputs.kinds that allow a finished job to wait for a later turn. Call it before
+// adding the job to the inbox, because a turn may then reuse the job.
 func lazyKinds(j job) uint32 {
 	switch j := j.(type) {
 	case *applyJob:
@@ -101,7 +102,7 @@ func isAcknowledgement(m *raft.Message) bool {
 	return m.Type == raft.MessageAppendResponse && !m.Reject && !m.WantSnapshot && m.Match != 0
 }
 
-// messageCanWait is like canWait for a message.
+// messageCanWait reports whether a message that is already in the inbox needs no turn of its own.
 func (g *group) messageCanWait(m *raft.Message) bool {
 	if m.Type == raft.MessageHeartbeatResponse {
 		return g.canWait(lazyUntilAck)

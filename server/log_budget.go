@@ -9,9 +9,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// logBudget limits the total size of the logs of a server with several groups (decision 83). It only chooses the groups
-// that must shrink, and reclaim.go shrinks them. Entries that a group was asked to give up no longer count. A group that
-// cannot compact, for example in a quarantine, therefore takes nothing from the others.
+// logBudget limits the total size of the logs of a server with several groups (decision 83). It only chooses the logs
+// that must shrink, and reclaim.go compacts them. Entries stop counting once their group is asked to delete them. A
+// group that cannot compact, for example in quarantine, therefore does not force the others to shrink further.
 type logBudget struct {
 	several atomic.Bool  // more than one replica is running
 	limit   atomic.Int64 // the largest SnapshotLogBytes plus the largest SnapshotKeepBytes
@@ -33,8 +33,8 @@ type logShare struct {
 	heapIndex int
 }
 
-// shareBytesMin is the size below which a log is never asked to shrink. The entry that a single voter appends for its
-// second snapshot then cannot cause the next snapshot.
+// shareBytesMin is the size below which a log is never asked to shrink. A sole voter appends a no-op entry in order to
+// take a second snapshot. Without this minimum, that entry could trigger yet another snapshot.
 const shareBytesMin = 512
 
 // OnWake sets the function that schedules a turn for a replica because of something that another replica has done. It
@@ -97,7 +97,7 @@ func (b *logBudget) takeRequest(share *logShare) int64 {
 	return share.counted
 }
 
-// overdrawn reports whether the logs are so large that they no longer wait for lagging members.
+// overdrawn reports whether the logs exceed twice their limit. Compaction then stops waiting for lagging members.
 func (b *logBudget) overdrawn() bool { return b.stored.Load() > 2*b.limit.Load() }
 
 // shareHeap has the largest share first.

@@ -25,7 +25,7 @@ const (
 type timeline struct {
 	anchor  anchor
 	index   raft.Index // the latest entry
-	at      time.Time  // it was appended no later than this; zero if unknown
+	at      time.Time  // the latest time at which that entry can have been appended; zero if unknown
 	moments []backup.Moment
 }
 
@@ -55,7 +55,7 @@ func (a anchor) after(b raft.Block) anchor {
 	return a
 }
 
-// add appends the next block. The state before the block lasted until the block was appended.
+// add advances the timeline by one block. If the times are known, it records a Moment for the state before that block.
 func (t *timeline) add(b raft.Block) {
 	t.anchor = t.anchor.after(b)
 	at := t.anchor.wallTime(b.Term(), b.Time())
@@ -68,8 +68,8 @@ func (t *timeline) add(b raft.Block) {
 	}
 }
 
-// finish records that no later entry was acknowledged before the time through. The latest entry existed at the time
-// seen, which is all that is known about an entry of a leader that writes no anchors.
+// finish adds the Moment for the latest entry. through is a time before which no later entry was acknowledged. seen is
+// a time at which the entry existed; it is used if no anchor gives the time of the append.
 func (t *timeline) finish(through, seen time.Time) {
 	if !t.at.IsZero() {
 		seen = t.at

@@ -16,19 +16,19 @@ import (
 // A snapshot replaces the sync point for as long as it is needed. Only the next sync point removes the last file, so
 // after a crash at any step, the machine's storage or a file has the state at the pointer.
 
-// onDemandState is the part of snapshotter for such a machine.
+// onDemandState holds the snapshotter's fields for a state machine that is a statemachine.DurableSyncer.
 type onDemandState struct {
-	syncs   bool // the machine has opted in
+	syncs   bool // the state machine has opted in to snapshots on demand
 	running bool // the running sync or snapshot was started by startOnDemand
 	syncDue bool // files may be waiting for their removal
 	stale   bool // a member needs another file than the newest one
 
 	writtenAt time.Duration // when the pointer to the newest file became durable
-	keepUntil time.Duration // the file of an operator or a rollback stays until then
+	keepUntil time.Duration // a snapshot requested by an operator or for a rollback is kept until then
 	retryAt   time.Duration // the earliest time for a snapshot that no caller has requested
 	pins      atomic.Int32  // the number of backups that have not opened their file yet
-	// catchUpBytes is how much the log has grown while a snapshot was written and fetched. A member may lag by so
-	// much more.
+	// catchUpBytes is how much the log has grown while a snapshot was written and fetched. Compaction keeps up to this
+	// many additional bytes for a lagging member.
 	catchUpBytes int64
 }
 
@@ -40,8 +40,8 @@ const (
 	requestedSnapshotLifetime = 10 * time.Minute
 )
 
-// onDemand reports whether the replica makes sync points. The releases do not know them, so the group must be
-// finalized.
+// onDemand reports whether the replica makes sync points instead of regular snapshots. The group must be finalized,
+// because releases 0.1.0 and 0.2.0 cannot read sync points.
 func (s *snapshotter) onDemand() bool {
 	return s.demand.syncs && s.r.applier.Rules().Finalized
 }
@@ -55,7 +55,7 @@ func (s *snapshotter) schedulesOnDemand() bool {
 // hasFile reports whether the log points to a snapshot file, and not to a sync point.
 func (s *snapshotter) hasFile() bool { return !s.pointer.IsZero() && !s.pointer.IsSyncPoint() }
 
-// startOnDemand starts a snapshot or a sync if one is due. No other is running.
+// startOnDemand starts a snapshot or a sync if one is due. Call it only while neither is running.
 func (s *snapshotter) startOnDemand(now time.Duration) {
 	r, d := s.r, &s.demand
 	if r.applied < s.newestIndex { // the machine has lost its latest state, and executes the log again
@@ -134,8 +134,8 @@ func (s *snapshotter) nextSyncTime(now time.Duration) time.Duration {
 	return d.keepUntil
 }
 
-// requestNewer serves a member that cannot use the state at the pointer. If that is a sync point, a newer one is
-// enough: the member's demand then causes the snapshot.
+// requestNewer requests a newer snapshot for a member that cannot use the state that the log points to. If the log
+// points to a sync point, it requests only a newer sync point. The member's request then triggers the snapshot.
 func (s *snapshotter) requestNewer() {
 	if s.onDemand() && s.hasFile() {
 		s.demand.stale = s.demand.stale || !s.running
@@ -144,7 +144,8 @@ func (s *snapshotter) requestNewer() {
 	}
 }
 
-// trackDemand runs in every turn of a replica whose machine has opted in.
+// trackDemand notifies the Node of a running snapshot, keeps the log for members that are downloading one, and resets
+// the retry delay once no member needs one. It runs in every turn if the state machine has opted in to sync points.
 func (s *snapshotter) trackDemand(now time.Duration) {
 	d := &s.demand
 	if s.running {
@@ -164,7 +165,8 @@ func (s *snapshotter) allowCatchUpFrom(index raft.Index) {
 	s.demand.catchUpBytes = max(s.demand.catchUpBytes, s.r.retention.sizes.totalBytes-s.r.retention.sizes.bytesBefore(index+1))
 }
 
-// finishOnDemand runs when a pointer is durable, and reports whether it has replaced finishSnapshot.
+// finishOnDemand records a snapshot pointer that has become durable, and completes an on-demand snapshot or sync. It
+// returns false for a regular snapshot, for which the caller must call finishSnapshot.
 func (s *snapshotter) finishOnDemand(now time.Duration, meta raft.SnapshotMeta, fetched bool) bool {
 	d := &s.demand
 	s.pointer, d.syncDue = meta, d.syncs && !meta.IsSyncPoint()

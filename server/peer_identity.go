@@ -32,10 +32,10 @@ type identityCheck struct {
 	hadLeader   bool          // a leader has admitted this replica since it started
 
 	configured []raft.ServerID // the other servers in Options.Addresses, in ascending order
-	probeAt    time.Duration   // when to probe those that are not members
+	probeAt    time.Duration   // when to probe the configured servers that are not members
 	// restoredAlone is true if the store was restored from a backup and has never had a second member.
 	restoredAlone bool
-	// holdUntil is when such a replica has waited long enough for responses to its first probes; 0 afterwards.
+	// holdUntil is when a restoredAlone replica stops delaying proposals for responses to its probes; 0 afterwards.
 	holdUntil time.Duration
 
 	writing bool          // an update of a record is running
@@ -164,8 +164,8 @@ func (c *identityCheck) setConflict(p *peerIdentity, conflict error) {
 	}
 }
 
-// withConflicts adds the conflicts with members to the refusal of an unsafe change. The Node takes such members for
-// unreachable.
+// withConflicts adds this replica's conflicts with members to an ErrChangeUnsafe. They explain the refusal, because the
+// Node treats such members as unreachable.
 func (c *identityCheck) withConflicts(err error) error {
 	for _, p := range c.peers {
 		if _, member := c.r.membership.Find(p.id, p.store); member && p.conflict != nil && errors.Is(err, ErrChangeUnsafe) {
@@ -175,7 +175,7 @@ func (c *identityCheck) withConflicts(err error) error {
 	return err
 }
 
-// stop ends the reports of a replica that has stopped.
+// stop removes the stopped replica's conflicts from the server's status.
 func (c *identityCheck) stop(error) {
 	for i := range c.peers {
 		c.setConflict(&c.peers[i], nil)
@@ -251,8 +251,9 @@ func (c *identityCheck) holdsForProbes() bool {
 	return c.holdUntil != 0 && c.r.role == raft.RoleLeader
 }
 
-// rivalError returns why this leader refuses commands, or nil. Only a restored server that never had a second member
-// does so. If every group did, one stray server could stop a healthy cluster.
+// rivalError returns the error with which this leader refuses commands while a configured server has a different
+// history, or nil. It applies only to a restored server that has never had a second member. Otherwise one stray server
+// could stop a healthy cluster.
 func (c *identityCheck) rivalError() error {
 	if c.conflicts == 0 || !c.restoredAlone || c.r.role != raft.RoleLeader {
 		return nil
@@ -304,8 +305,8 @@ func (c *identityCheck) wrongProgramError() error {
 	return nil
 }
 
-// mayBeWrongProgram reports whether neither the store nor a leader has confirmed the program yet. Its snapshot could then
-// replace the right application's data.
+// mayBeWrongProgram reports whether neither a stored record nor a leader has confirmed that this server runs the
+// group's application. A snapshot taken by the wrong application could replace the group's data.
 func (c *identityCheck) mayBeWrongProgram() bool { return c.record == nil && !c.hadLeader }
 
 // addStatus adds the history, the application, and a conflict that excludes this replica.

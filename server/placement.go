@@ -106,8 +106,8 @@ func (s *Server) checkOwnID(id raft.GroupID) error {
 	return nil
 }
 
-// checkCatalogActive keeps commands and queries away from a catalog that another may replace. Its founder can be removed
-// and keep running, and would then answer for a catalog that the cluster has given up.
+// checkCatalogActive refuses commands and queries for a catalog that is not active yet, and so can still be replaced.
+// Otherwise the server that created it could be removed, keep running, and serve a catalog that is no longer in use.
 func (s *Server) checkCatalogActive(group raft.GroupID, usesState bool) error {
 	if group != wire.CatalogGroup || !s.shared.hasCatalog.Load() {
 		return nil
@@ -227,8 +227,9 @@ func (in *inputs) ActivateCatalog(mark wire.CatalogMark, done Completion) {
 	in.adminRequests = append(in.adminRequests, adminRequest{kind: adminUpgrade, action: wire.UpgradeStartCatalog, mark: &mark, done: done})
 }
 
-// planMark makes the entry for a request about the catalog due, or answers the request. A deposed leader may answer with
-// an old mark, which only makes the caller ask again.
+// planMark handles the oldest request to start or activate the catalog. It schedules an entry with the new mark, or
+// answers at once if the request is refused or changes nothing. A deposed leader may answer with an old mark, which
+// only makes the caller ask again.
 func (u *upgrades) planMark(rules wire.Rules) {
 	l := &u.leader
 	mark, err := u.nextMark(rules, l.requests[0].mark)

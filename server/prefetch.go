@@ -9,7 +9,7 @@ import (
 // since the previous turn, and waiting for one after another takes several times as long as the work itself. So a server
 // with several groups asks for them together (decision 83). Nothing in this file has any other effect.
 
-// prefetchInboxes runs before a batch of messages is delivered.
+// prefetchInboxes prefetches the groups and inboxes to which a batch of messages is about to be delivered.
 func (s *Server) prefetchInboxes(messages []raft.Message) {
 	if len(messages) == 1 || !s.hasSeveralGroups() {
 		return
@@ -28,8 +28,8 @@ func (s *Server) prefetchInboxes(messages []raft.Message) {
 
 func (s *Server) hasSeveralGroups() bool { return s.shared.logBudget.several.Load() }
 
-// prefetchTurn loads what the replica and its inputs refer to. Each step follows pointers that the step before has
-// asked for.
+// prefetchTurn prefetches the memory that the replica and its inputs point to. Each step follows pointers in the memory
+// that the previous step has prefetched.
 func (r *replica) prefetchTurn(in *inputs) {
 	prefetch.Start(in.Finished)
 	r.prefetchForJobs()
@@ -94,7 +94,7 @@ func (r *replica) prefetchBuffers() {
 	prefetch.Start(r.proposals.builtBlocks)
 }
 
-// prefetchSaved runs before the finished saves are returned to their groups.
+// prefetchSaved prefetches the finished saves, and the groups and inboxes to which they are about to be returned.
 func (w *logWriter) prefetchSaved() {
 	if len(w.jobs) == 1 {
 		return

@@ -227,7 +227,7 @@ func (q *quarantine) distrustSnapshotsBefore(index raft.Index) {
 	}
 }
 
-// purgeSnapshots removes those snapshots, once the log points to a good one.
+// purgeSnapshots removes the snapshots from before trustedFrom, once the log points to a trusted one.
 func (q *quarantine) purgeSnapshots() {
 	r := q.r
 	from := raft.Index(q.trustedFrom.Load())
@@ -261,7 +261,8 @@ func removeSnapshots(store persistentlog.Snapshots, group raft.GroupID, obsolete
 	return err
 }
 
-// turn does the work of a turn that follows from the findings.
+// turn updates the reported problems, refuses snapshot requests during a quarantine, stores changed findings, and
+// removes untrusted snapshots.
 func (q *quarantine) turn(now time.Duration) {
 	if (q.refusal != nil || len(q.differences) > 0) && now >= q.nextProblemsAt {
 		q.nextProblemsAt = now + q.r.group.ElectionTimeoutMin

@@ -22,7 +22,7 @@ type quietMode struct {
 
 	slot      slotUse
 	slotUntil time.Duration // when a slot that is in use must be released
-	retrying  bool          // a campaign has had a slot, and no leader was known since
+	retrying  bool          // an earlier campaign got a slot, but no leader has been known since
 	// askedWithRecord is true if the latest bootstrap requests contained the record.
 	askedWithRecord bool
 }
@@ -73,7 +73,7 @@ func (q *quietMode) beginTurn(now time.Duration, in *inputs) {
 	}
 }
 
-// noteContact lets a beat stand in for a heartbeat or its response.
+// noteContact treats a beat as a heartbeat on a follower, and as a heartbeat response on a leader.
 func (q *quietMode) noteContact(c raft.Contact) {
 	if q.r.role == raft.RoleLeader {
 		q.r.upgrades.noteBeat(c)
@@ -184,12 +184,12 @@ func (q *quietMode) endTurn(now time.Duration, in *inputs) {
 	}
 }
 
-// isAbsent reports whether this leader has gone quiet without a member.
+// isAbsent reports whether this leader is quiet and its link to the member m is down.
 func (q *quietMode) isAbsent(m raft.Member) bool {
 	return q.r.node.Quiet() && q.seat.Link(m) == raft.LinkDown
 }
 
-// deadline returns when the replica needs a turn that no heartbeat may cause.
+// deadline returns when the replica needs a turn to release its slot, go quiet or wake, or raft.Never.
 func (q *quietMode) deadline() time.Duration {
 	r, at := q.r, raft.Never
 	if !q.hasLinks() {
@@ -213,8 +213,8 @@ func (q *quietMode) deadline() time.Duration {
 	return at
 }
 
-// whileQuiet turns a time into a deadline for work that the turns of heartbeats otherwise cover. It returns raft.Never if
-// the replica is awake, or if the time has passed.
+// whileQuiet returns due if the replica is quiet and due is in the future, and raft.Never otherwise. Use it for work
+// that needs no timer while the replica is awake, because heartbeats then cause regular turns.
 func (q *quietMode) whileQuiet(due time.Duration) time.Duration {
 	if due > q.r.now && q.r.node.Quiet() && q.hasLinks() {
 		return due
@@ -238,7 +238,7 @@ func (q *quietMode) addStatus(st *GroupStatus) {
 	}
 }
 
-// stop makes the other members of a stopped replica run their timers.
+// stop removes the replica from the link table, so that the other members stop relying on beats and run their timers.
 func (q *quietMode) stop(error) {
 	if seat := q.seat; seat != nil {
 		*q = quietMode{basePart: q.basePart}

@@ -51,7 +51,7 @@ type readBatch struct {
 	resolved    bool  // the Node has answered the read index request
 }
 
-// confirmedIndex is a confirmed read index: every write that was acknowledged before the time at is at or below index.
+// confirmedIndex is a read index with its time. The index covers every write that was acknowledged before that time.
 type confirmedIndex struct {
 	known bool
 	at    time.Duration
@@ -432,7 +432,7 @@ func (q *query) readsState() bool {
 	return !members
 }
 
-// refuseBehind applies the refusals to the reads in the apply queue.
+// refuseBehind fails the reads that wait in the apply queue and that the replica is too far behind to serve.
 func (p *pendingReads) refuseBehind() {
 	for _, j := range p.jobs {
 		if j.started.Load() {

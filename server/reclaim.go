@@ -13,9 +13,9 @@ import (
 )
 
 // A replica compacts ahead of its own schedule if the server's logBudget asks for that, or if old entries are
-// unreadable. Both only name entries that are unwanted. The usual snapshots and compactions then remove them.
+// unreadable. In both cases the entries are only marked as unwanted. The usual snapshots and compactions remove them.
 
-// joinBudgets makes a new replica share the cache of entries and the log with the others.
+// joinBudgets adds a new replica to the server's budgets for cached entries and for the size of the logs.
 func (l *logRetention) joinBudgets() {
 	l.r.shared.tailBudget.Replicas.Add(1)
 	l.r.shared.logBudget.join(&l.share, &l.r.group)
@@ -28,7 +28,8 @@ func (l *logRetention) leaveBudgets() {
 
 func (l *logRetention) stop(error) { l.leaveBudgets() }
 
-// A replica reports its size when it has grown by one part in sizeResolution, and its marks are no further apart.
+// A replica reports its log's size whenever that has grown by 1/sizeResolution. The same fraction limits the distance
+// between the marks of its logSizeIndex.
 const sizeResolution = 16
 
 // markDistance returns the distance between two marks of the replica's logSizeIndex.
@@ -64,7 +65,7 @@ func (l *logRetention) turn(time.Duration) {
 	}
 }
 
-// takeBudgetRequest turns the size that the budget allows into an index.
+// takeBudgetRequest sets l.due to the last entry that must be deleted for the log to fit its share of the budget.
 func (l *logRetention) takeBudgetRequest() {
 	sizes := &l.sizes
 	keep := l.r.shared.logBudget.takeRequest(&l.share)
@@ -94,7 +95,8 @@ func (l *logRetention) reclaimLimit(now time.Duration) raft.Index {
 	return max(through, l.lastUnreadable())
 }
 
-// mustFreeLog reports whether unwanted entries follow the pointer, and can no longer wait for the users of its file.
+// mustFreeLog reports whether entries after the newest snapshot must be deleted even if that snapshot is still wanted.
+// That is the case if they are unreadable, or if they exceed the budget while the logs are over twice their limit.
 func (l *logRetention) mustFreeLog() bool {
 	newest := l.r.snapshots.newestIndex
 	return l.lastUnreadable() > newest || l.due > newest && l.r.shared.logBudget.overdrawn()
@@ -159,7 +161,7 @@ func (l *logRetention) compactToNewest(now time.Duration, through raft.Index) {
 	})
 }
 
-// compactBehindOnly is the step of a compactJob that keeps only the snapshot j.only.
+// compactBehindOnly verifies the snapshot j.only, compacts the log, and removes the snapshots that are then obsolete.
 func (j *compactJob) compactBehindOnly() {
 	if err := apply.VerifySnapshot(j.ctx, pacedSnapshots{j.snapshots, &j.jobPace}, j.only); err != nil {
 		j.retryableErr = verificationError(j.only, err)
@@ -198,8 +200,8 @@ func (l *logRetention) noteCompaction(now time.Duration, j *compactJob) {
 	}
 }
 
-// noteShorterLog runs when the entries up to through have left the log. The rest counts towards the budget again, even
-// if it was unwanted: a second snapshot for a few entries would double the cost.
+// noteShorterLog records that the log was compacted through the given index. The remaining entries count towards the
+// budget again, even unwanted ones, because a second snapshot to delete a few entries would double the cost.
 func (l *logRetention) noteShorterLog(through raft.Index) {
 	l.compacted, l.due = max(l.compacted, through), 0
 	if l.r.shared.logBudget.several.Load() {

@@ -52,7 +52,8 @@ func (p placement) Seed(ctx context.Context, g GroupOptions, address string, fro
 	})
 }
 
-// checkNoBackup returns an error while a client reads a backup of the group. A backup set cannot start a part again.
+// checkNoBackup returns an error while a client reads a backup of the group. Deleting the group then would fail a whole
+// backup set, because a set cannot restart the backup of one group.
 func (s *Server) checkNoBackup(id raft.GroupID) error {
 	if s.backups.IsReading(id) {
 		return wire.Reword(ErrChangeUnsafe, "a backup of group %d is being read", id)

@@ -17,8 +17,8 @@ import (
 type feedReaders struct {
 	basePart
 	changed chan struct{} // nil while no reader waits
-	next    raft.Index    // the entry that the first of them waits for
-	// expectedUntil is the time until which the readers that were woken count as waiting, because they come back.
+	next    raft.Index    // the entry that the first reader waits for
+	// Woken readers count as waiting until expectedUntil, because they usually ask for the next entry at once.
 	expectedUntil time.Duration
 }
 
@@ -31,7 +31,8 @@ func (f *feedReaders) wake() {
 	}
 }
 
-// hasReaders reports whether the replica must learn of commits at once, and must notice a silent leader.
+// hasReaders reports whether a reader is waiting or was woken recently. The replica must then learn of commits at once,
+// and must notice a silent leader.
 func (f *feedReaders) hasReaders() bool {
 	return f.changed != nil || f.r.now < f.expectedUntil
 }
@@ -61,8 +62,8 @@ func (f *feedReaders) view(from raft.Index) (apply.FeedView, error) {
 	return view, nil
 }
 
-// watch is like viewFeed. If wait is true and from is the next entry, it also returns a channel that is closed when the
-// reader should look again. needsTurn is true if the latest turn did not expect a reader.
+// watch returns the range of entries that the replica can serve. If wait is true and from is the next entry, it also
+// returns a channel that is closed when the reader should check again. needsTurn is true if the replica had no readers.
 func (f *feedReaders) watch(from raft.Index, wait bool) (view apply.FeedView, changed <-chan struct{}, needsTurn bool, err error) {
 	if view, err = f.view(from); err != nil || from != view.Next || !wait {
 		return view, nil, false, err

@@ -37,7 +37,7 @@ func (v *replicaView) load(s *shared, g GroupOptions, now time.Duration) error {
 	return err
 }
 
-// discard gives up a replica that has had no turn.
+// discard removes a replica that has had no turn from the server's budgets.
 func (v *replicaView) discard() { v.core.retention.leaveBudgets() }
 
 // turnSummary tells a group how to treat the inputs that arrive before the next turn.
@@ -48,7 +48,7 @@ type turnSummary struct {
 	holdsReads     bool // see pendingReads.awaitsQuorum
 	refusals       readRefusals
 	lazyKinds      uint32     // see lazyInputs
-	settled        raft.Index // likewise
+	settled        raft.Index // see lazyInputs
 }
 
 // turn runs one turn. The caller holds turnMu.

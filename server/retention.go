@@ -98,14 +98,14 @@ type logRetention struct {
 	holds             []*logHold
 	compactingThrough raft.Index // no running compaction deletes later entries
 	compactions       int        // the number of running compactions
-	passesFallback    bool       // one of them keeps only the newest snapshot
+	passesFallback    bool       // a running compaction keeps only the newest snapshot
 
 	// The remaining fields track the unwanted entries (see reclaim).
 	share                           logShare
 	reportedStored, reportedCounted int64
 
 	due        raft.Index    // the entries up to this one exceed the budget; 0 if none do
-	dueBytes   int64         // where they end, on the scale of logSizeIndex
+	dueBytes   int64         // the size of the log through due, on the scale of logSizeIndex
 	unreadable atomic.Uint64 // the last unreadable entry, or 0
 	compacted  raft.Index    // the log no longer has the entries up to this one
 
@@ -138,7 +138,7 @@ func (l *logRetention) load(stored *raft.State) error {
 // noteBlock adds an appended block to the size of the log.
 func (l *logRetention) noteBlock(b raft.Block) { l.sizes.recordBlock(b, l.markDistance()) }
 
-// noteFallback records the snapshot that a newer one has just followed, and lets reclaim continue at once.
+// noteFallback records the index of the second-newest snapshot, and lets reclaim continue at once.
 func (l *logRetention) noteFallback(index raft.Index) { l.fallback, l.retryAt = index, 0 }
 
 // addCompactJob gives a job the group's storage, and starts it.

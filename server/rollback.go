@@ -58,7 +58,7 @@ func (b *rollbacks) admitStep(in *inputs) bool {
 	return false
 }
 
-// borrowsMachine reports whether the state machine holds a backup's state during a step.
+// borrowsMachine reports whether a rollback step temporarily loads the backup's state into the state machine.
 func borrowsMachine(op wire.RollbackOp) bool {
 	return op == wire.RollbackTry || op == wire.RollbackReplay
 }
@@ -130,8 +130,9 @@ func (b *rollbacks) checkStep(s wire.Rollback, state wire.RollbackState) error {
 	return nil
 }
 
-// checkNoMemberNeedsSnapshot refuses to begin a rollback while a member is about to need a snapshot. None can be taken
-// during the upload, and without that member the group might be unable to end the upload.
+// checkNoMemberNeedsSnapshot returns ErrBusy if snapshots are taken on demand and a reachable member needs one, or soon
+// will. No snapshot can be taken during a rollback's upload, so that member could not catch up, and the group might
+// lack the majority to finish the upload.
 func (b *rollbacks) checkNoMemberNeedsSnapshot() error {
 	r := b.r
 	if !r.snapshots.onDemand() || r.isUploading() {

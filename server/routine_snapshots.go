@@ -12,15 +12,16 @@ import (
 const (
 	// routineSlice is how long a job works between two pauses.
 	routineSlice = time.Millisecond
-	// routineShare is the inverse of the share of the time that the job takes while the server executes commands.
+	// While the server executes commands, a routine job works for 1/routineShare of the time.
 	routineShare = 4
-	// staggeredTimeMin is the time to write a snapshot below which the members need not avoid each other.
+	// Members stagger their snapshots only if writing one takes at least staggeredTimeMin.
 	staggeredTimeMin = 20 * time.Millisecond
 	// staggerPlaces is the number of different times at which the voters take their snapshots.
 	staggerPlaces = 3
 )
 
-// yieldToCommands is like pause, for a routine snapshot.
+// yieldToCommands pauses a routine snapshot in proportion to the time worked, unless the server is idle or urgent
+// returns true.
 func (g *group) yieldToCommands(_, worked time.Duration, urgent func() bool) {
 	if g.needsPause(urgent) {
 		g.sleep(min((routineShare-1)*worked, pacePollInterval))

@@ -97,15 +97,15 @@ func (s *scheduler) close() {
 // workerPool runs functions that may block. It has no limit of its own, because its callers limit their work: one job
 // per queue, and a few fills.
 //
-// While functions are queued, one more goroutine is always on its way, so no function waits for another to return. In a
-// burst of short functions, a goroutine that already runs takes most of them, which saves a switch for each.
+// While functions are queued, the pool always wakes or starts one more goroutine, so no function waits for another to
+// return. In a burst of short functions, a running goroutine takes most of them, which saves goroutine switches.
 type workerPool struct {
 	mu        sync.Mutex
 	queue     []func() // the waiting functions start at head
 	head      int
 	coming    bool // a goroutine was woken or started, and has not looked at the queue yet
 	idle      []chan struct{}
-	extraIdle int // see setGroups
+	extraIdle int // how many idle goroutines are kept in addition to idleWorkersMin
 	closed    bool
 	done      sync.WaitGroup
 }

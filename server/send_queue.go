@@ -38,8 +38,8 @@ func (s *Server) send(messages []raft.Message) {
 	}
 }
 
-// flushSends runs after every scheduled run of a group. The last group in the scheduler's queue therefore leaves nothing
-// behind. If all workers are blocked, the beat loop flushes.
+// flushSends sends the queued messages if no group waits for a turn, or if a limit is reached. It is called after every
+// run of a group, so the last group's run empties the queue. If all workers are blocked, the beat loop flushes it.
 func (s *Server) flushSends() {
 	if s.beats.started.Load() {
 		s.sends.flush(s.options.Transport, !s.scheduler.hasBacklog.Load())

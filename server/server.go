@@ -31,7 +31,7 @@ type Server struct {
 
 	groups          groupTable
 	unopened        groupSet // the groups that are in the log and have this server as a member, but are not open
-	unborn          groupSet // those of them whose bootstrap is not complete
+	unborn          groupSet // the unopened groups whose bootstrap is not complete
 	awaited         awaitedGroups
 	reserved        map[raft.GroupID]bool // the groups that are being closed or erased; guarded by mu
 	reservations    sync.WaitGroup

@@ -104,8 +104,8 @@ func (s *Server) stoppedShardsProblem() string {
 		"restart this server, or move them to another server with `oarlock group move`; group %d: %v", wire.NameGroups(ids), ids[0], first)
 }
 
-// wasErasedEarly reports whether a stored group without a commit is what an erasure has left of a shard. Such a log gets
-// no mark, but the label is gone.
+// wasErasedEarly reports whether a stored group without committed entries is an erased shard. The log of such a shard
+// is not marked as erased, so the shard is recognized by its missing label.
 func (s *shared) wasErasedEarly(id raft.GroupID) bool {
 	if id <= wire.CatalogGroup {
 		return false

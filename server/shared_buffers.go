@@ -6,9 +6,9 @@ import (
 	"github.com/oarlock/oarlock/raft"
 )
 
-// A message takes eight cache lines, and passes through three buffers on its way from one replica to another. With
-// thousands of groups, buffers of their own would never be in the processor's cache, and each group that wakes would
-// allocate them again. So the groups of a server that has several borrow them.
+// On a server with several groups, the groups borrow their message buffers from shared pools. A message takes eight
+// cache lines, and passes through three buffers between two replicas. With thousands of groups, per-group buffers would
+// never be in the processor's cache, and each group that wakes would allocate them again.
 
 // turnBuffers hold the messages that one turn sends.
 type turnBuffers struct {
@@ -21,7 +21,8 @@ var (
 	inboxBufferPool = sync.Pool{New: func() any { return new([]raft.Message) }}
 )
 
-// borrowBuffers runs before a turn. The first turn keeps the work that the replica was created with.
+// borrowBuffers takes the buffers for a turn's messages from the pool. It skips the first turn, which must keep the
+// work that the replica was created with.
 func (r *replica) borrowBuffers() {
 	if r.started && r.shared.LinksActive() {
 		b := turnBufferPool.Get().(*turnBuffers)
@@ -30,14 +31,14 @@ func (r *replica) borrowBuffers() {
 	}
 }
 
-// takeActionBuffer runs once the Node's actions have been performed.
+// takeActionBuffer takes the borrowed buffer back from the Node, once the Node's actions have been performed.
 func (r *replica) takeActionBuffer() {
 	if r.borrowed != nil {
 		r.borrowed.actions = r.node.TakeSends()
 	}
 }
 
-// returnBuffers runs once the turn's messages have been sent.
+// returnBuffers puts the borrowed buffers back into the pool, once the turn's messages have been sent.
 func (r *replica) returnBuffers() {
 	if b := r.borrowed; b != nil {
 		clear(r.work.Sends)

@@ -33,7 +33,7 @@ func (s *Server) startFetch(g *group, j *fetchJob) {
 	})
 }
 
-// queueFetch runs a fetchJob as soon as fewer than downloadsMax are running. A job that is cancelled leaves the line.
+// queueFetch runs a fetchJob as soon as fewer than downloadsMax are running. It drops a job that is cancelled earlier.
 func (s *Server) queueFetch(g *group, j *fetchJob, ended chan<- struct{}) {
 	start := func() { s.startFetchWorkers(g, j, ended) }
 	wait := s.jobSlots.downloads.acquire(downloadsMax, start)

@@ -80,7 +80,8 @@ func (s *snapshotter) noteExecuted(bytes int64, took time.Duration) {
 	s.replayTime += took
 }
 
-// noteRollback requests a snapshot, so that a restart need not repeat the rollback, and stops keeping that of the trial.
+// noteRollback requests a snapshot, so that a restart need not repeat the rollback. It also allows the removal of the
+// snapshot that was kept for the trial restore.
 func (s *snapshotter) noteRollback() { s.wanted, s.demand.keepUntil = true, 0 }
 
 // followerSnapshotInterval is the shortest interval between two snapshots that a leader takes for followers.
@@ -143,7 +144,7 @@ func (s *snapshotter) canStart() bool { return !s.running && s.r.hasState() && !
 func (s *snapshotter) isHeld() bool { return s.r.quarantine.refusal != nil || s.savingState }
 
 // needsQueue reports whether a paced snapshot job must finish at full speed, because something other than a paced
-// backup depends on it. By the time that the log is the reason, the job has replaced two regular snapshots.
+// backup depends on it. The log's growth counts as such a reason once it would have forced two regular snapshots.
 func (s *snapshotter) needsQueue() bool {
 	r := s.r
 	return s.wanted || !allPaced(s.nextCalls) || s.logBytes/2 >= r.group.logBytesPerSnapshot() || r.space.Low || r.space.Full ||

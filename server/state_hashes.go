@@ -96,8 +96,8 @@ func (h *stateHashes) addObserveJob(hash bool, purpose hashPurpose, finish func(
 	})
 }
 
-// snapshotHashesRecord is the name of the local record with the state hashes of the latest snapshots. A snapshot file
-// has no place for them that the releases would accept.
+// snapshotHashesRecord is the name of the local record with the state hashes of the latest snapshots. The hashes are
+// not in the snapshot files, because earlier releases could not read such files.
 const snapshotHashesRecord = "snapshot_hashes"
 
 func (h *stateHashes) load(*raft.State) error {

@@ -167,7 +167,8 @@ func (s *stateReplacement) end(now time.Duration) Completion {
 	return done
 }
 
-// finishInstall runs after the state was restored from another server's snapshot.
+// finishInstall runs after the state was restored from another server's snapshot. If the replica is quarantined or its
+// state is being replaced, it records the replacement, distrusts older snapshots, and answers any ReplaceState call.
 func (s *stateReplacement) finishInstall(now time.Duration, index raft.Index) {
 	r := s.r
 	kept := s.keeping

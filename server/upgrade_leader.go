@@ -83,7 +83,7 @@ func (u *upgrades) isNewGroup() bool {
 	return !u.r.applier.Rules().Finalized && (u.own.Initial || u.own.VersionMin > 1 && u.r.applier.Untouched())
 }
 
-// updateRole starts and ends the leader's part. It runs after every change of the role or the term.
+// updateRole fails the pending upgrade requests and resets the leader's state, after every change of the role or term.
 func (u *upgrades) updateRole() {
 	r, l := u.r, &u.leader
 	for i, o := range l.requests {
@@ -174,8 +174,8 @@ func (u *upgrades) planFirstRules(now time.Duration, programs []memberProgram, c
 	}
 }
 
-// planAction makes the entry for the first request due, lets the request wait for reports, or answers it. Even an action
-// that changes nothing gets an entry, because this server may have been deposed and not know the current rules.
+// planAction handles the oldest upgrade request: it schedules an entry for it, lets it wait for reports, or answers it.
+// Even an action that changes nothing gets an entry, because this server may have been deposed and have outdated rules.
 func (u *upgrades) planAction(now time.Duration, active wire.Rules, programs []memberProgram, complete bool) {
 	l := &u.leader
 	action, deadline, next := l.requests[0].action, l.requests[0].deadline, active

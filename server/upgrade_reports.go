@@ -35,8 +35,8 @@ type peerProgram struct {
 	store  raft.StoreID
 	run    raft.RunID     // the run that sent the latest response or report
 	report *programReport // the report of that run, or nil
-	// initial is the report from the bootstrap, or nil. It outlives its run, so that a new group is finalized even if a
-	// member restarts at once.
+	// initial is the report sent during the bootstrap, or nil. It is kept when the member restarts, so that an early
+	// restart does not keep a new group from being finalized.
 	initial  *programReport
 	old      bool          // the run does not know upgrade entries
 	answered bool          // the run has responded to a heartbeat, so old is known

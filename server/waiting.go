@@ -14,8 +14,8 @@ import (
 	"github.com/oarlock/oarlock/server/internal/clients"
 )
 
-// A query first runs as any other, so that waiting costs the other queries nothing. If the answer is "not yet", it is
-// submitted again as a waiting query, which needs only the state that the first run has read (decision 72).
+// Every query first runs as an ordinary read, so that queries that never wait have no extra cost. If the answer is "not
+// yet", it is resubmitted as a waiting query, which needs a state no older than the one it first read (decision 72).
 
 // WaiterCounts describes the queries that wait on a replica (see statemachine.NotYet).
 type WaiterCounts struct {
@@ -132,7 +132,7 @@ func (s *Server) newWaitingQuery(group raft.GroupID, q []byte, done Completion) 
 	return g.replica.applier.Waiting().NewQuery(bytes.Clone(q), done)
 }
 
-// waitingRead returns the read that takes a waiting query to its first run.
+// waitingRead wraps a waiting query in a read request, so that it first runs with the given consistency.
 func waitingRead(w *apply.WaitingQuery, c Consistency, leaderOnly bool) query {
 	if c.Level == Stale { // a server that has executed nothing serves no stale read
 		c, leaderOnly = Consistency{Level: Bounded, MinIndex: 1}, false
@@ -156,7 +156,8 @@ func (r *replica) Wait(in *inputs, q []byte, c Consistency, leader bool, done Co
 	return func(why error) { w.Complete(nil, why) }
 }
 
-// waitingQueries is the replica's part in waiting queries.
+// waitingQueries reruns waiting queries after a change. If the replica can no longer serve them, it gives them back: it
+// fails them with an error that lets their callers continue on another server.
 type waitingQueries struct {
 	basePart
 	jobQueued bool // a job that runs due queries is in the apply queue
@@ -192,7 +193,7 @@ func (w *waitingQueries) noteHeartbeat(now time.Duration, m *raft.Message) {
 	w.heardAt, w.confirmed, w.commit = now, m.Commit, r.commit
 }
 
-// noteBeat counts a beat of the leader as a heartbeat that shows nothing to do.
+// noteBeat treats a beat from the leader as a heartbeat that shows this replica to be up to date.
 func (w *waitingQueries) noteBeat(at time.Duration) {
 	w.heardAt = max(w.heardAt, at)
 	w.soundAt = w.heardAt
@@ -277,7 +278,7 @@ func (w *waitingQueries) stop(why error) {
 	}
 }
 
-// finishWakes adapts the size of the next slice to the time that this one took.
+// finishWakes sets how many due queries the next job may run, based on how long the finished job took.
 func (w *waitingQueries) finishWakes(j *queryJob) {
 	w.jobQueued = false
 	fits := int(time.Duration(j.wakes) * wakeSliceTime / max(j.elapsed, 1))

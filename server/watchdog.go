@@ -89,7 +89,8 @@ func (l *jobQueue) checkProgress() {
 	l.armWatchdog()
 }
 
-// lockedAfterPanicError describes a suspicion, which must not stop the replica: a slow command can have the same stack.
+// lockedAfterPanicError returns the warning that a panic may have left a lock held. It must not stop the replica,
+// because a slow command can have the same stack trace.
 func lockedAfterPanicError(group raft.GroupID, panicked error) error {
 	cause, _, _ := strings.Cut(panicked.Error(), "\n")
 	return fmt.Errorf("the state machine of group %d waits for a lock that a panic may have left locked (%s); "+

@@ -32,7 +32,7 @@ const (
 type connection struct {
 	service *Service
 	conn    net.Conn
-	isLocal bool            // the client may have pending proposals that the connection does not know
+	isLocal bool            // the client is in this process, so its proposals may bypass the connection
 	wake    chan struct{}   // signals the writer; has capacity 1
 	ctx     context.Context // see Call.Context
 	endCtx  context.CancelFunc

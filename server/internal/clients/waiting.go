@@ -103,5 +103,6 @@ func (k *connection) idleTimeout() time.Duration {
 	return k.service.options.IdleTimeout
 }
 
-// waitsHaveEnded reports whether a timeout that has expired was shortened for waits that have been answered since.
+// waitsHaveEnded reports whether an expired idle timeout no longer applies. Waiting queries shorten the timeout, and
+// they may all have been answered since it was set.
 func (k *connection) waitsHaveEnded(expired time.Duration) bool { return k.idleTimeout() > expired }

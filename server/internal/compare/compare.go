@@ -18,7 +18,7 @@ import (
 // Findings is what a replica knows from the checks. It survives restarts.
 type Findings struct{ wire.CheckRecord }
 
-// pair returns the element for two different replicas, and creates it if necessary.
+// pair returns the element of f.Pairs for two different replicas, and creates it if necessary.
 func (f *Findings) pair(a, b wire.CheckReplica) *wire.CheckPair {
 	if a.Compare(b) > 0 {
 		a, b = b, a
@@ -78,7 +78,8 @@ func SameState(a, b *wire.CheckReport) bool {
 	return a.Hashed && b.Hashed && a.StateHash == b.StateHash
 }
 
-// differentState reports whether two state hashes prove a difference. Another build may have another hash function.
+// differentState reports whether two state hashes prove a difference. Different builds may hash differently, so their
+// hashes count only if both reports have Declared set.
 func differentState(a, b *wire.CheckReport) bool {
 	return a.Hashed && b.Hashed && a.StateHash != b.StateHash && (a.Build == b.Build || a.Declared && b.Declared)
 }
@@ -213,8 +214,8 @@ func (f *Findings) Differences(self raft.ServerID) (all []wire.Difference) {
 	return all
 }
 
-// difference combines the pairs that differ in one respect. The servers that stand out are those that differ from more
-// replicas than others do.
+// difference merges the differences of one kind between all pairs of replicas. The servers with the fewest
+// disagreements go into d.Others, and the rest into d.Servers. If all have equally many, all go into d.Servers.
 func (f *Findings) difference(kind wire.DifferenceKind) (d wire.Difference, ok bool) {
 	counts := make(map[raft.ServerID]int)
 	var first wire.CheckRange

@@ -41,15 +41,15 @@ type Download struct {
 	// Pace may pause, and must then call produce. It is nil at full speed.
 	Pace func(produce func())
 
-	// busy is held while a part is produced. A request pauses with it held, and waiters get it in order. A request from a
-	// lost connection therefore cannot fall behind those of the next connection.
+	// busy is a lock that is held while a part is produced, including any pause. Requests acquire it in order, so a
+	// request from a lost connection cannot run after those from the client's next connection.
 	busy      chan struct{}
 	buffer    []byte // the latest part, followed by the beginning of the next one
 	partBytes int    // the length of the latest part
 	offset    int64  // the position of the latest part
 	ended     bool
 	closed    bool
-	fullyRead atomic.Bool // the download stays open, because the last response may have been lost
+	fullyRead atomic.Bool // all parts were read; the download stays open in case the last response was lost
 	idleTimer *time.Timer
 }
 

@@ -12,8 +12,8 @@ import (
 // link is the exchange of beats with one peer. It exists while a group has that peer as a member.
 type link struct {
 	peer     Peer
-	users    int    // the number of such groups
-	lastLoss uint64 // the latest call of Table.Lost for this peer
+	users    int    // the number of groups that have the peer as a member
+	lastLoss uint64 // the value of Table.losses when messages to this peer were last lost
 
 	epoch     uint64
 	newest    wire.Beat // the newest beat of the peer, without its items; zero if there is none
@@ -24,7 +24,7 @@ type link struct {
 
 	// A reset clears these fields.
 	items    []wire.BeatItem // the items that the peer has not acknowledged
-	acked    uint64          // the number of items before them
+	acked    uint64          // the number of items that the peer has acknowledged
 	received uint64          // the number of items from the peer
 	bonds    map[raft.GroupID]*bond
 }
@@ -65,8 +65,9 @@ func (t *Table) newEpoch() uint64 {
 	return t.config.Run + t.serial
 }
 
-// A link that goes down wakes all its groups. With thousands of them, the work that follows delays the next beats, and
-// lasts longer than the stall that began it. So a server waits longer for each groupsPerPatience of its groups.
+// A link's timeout grows by patienceStep for every groupsPerPatience groups on the server, by at most patienceMax. A
+// link that goes down wakes all its groups. With thousands of groups, that work delays the next beats, and lasts longer
+// than the stall that took the link down.
 const (
 	groupsPerPatience = 256
 	patienceStep      = 50 * time.Millisecond
@@ -78,7 +79,7 @@ func (t *Table) ownTimeout() time.Duration {
 	return t.timing.Timeout + min(patienceMax, time.Duration(len(t.seats)/groupsPerPatience)*patienceStep)
 }
 
-// timeout is the longer of both servers' timeouts, because a peer whose groups are all slow beats slowly.
+// timeout returns the longer of both servers' timeouts, because a peer with longer timeouts sends beats less often.
 func (t *Table) timeout(l *link) time.Duration { return max(t.ownTimeout(), l.newest.Timeout) }
 
 func (t *Table) expiry(l *link) time.Duration { return l.goodAt + t.timeout(l) }
@@ -89,11 +90,11 @@ func (t *Table) takeDown(l *link) {
 	t.reset(l)
 }
 
-// returnTimeouts is the number of election timeouts that a server has to call its leaders when it returns.
+// returnTimeouts is how many election timeouts a reconnected peer gets to wake its leaders, before callLeaders does.
 const returnTimeouts = 10
 
-// callLeaders wakes the leaders that are still quiet without a peer that has returned. Its replica can call only the
-// members that its own log names, and they may all have left the group.
+// callLeaders wakes this server's quiet leaders that still have no bond with a reconnected peer. The peer may be unable
+// to wake them: it contacts only the members listed in its own log, and those may all have left the group.
 func (t *Table) callLeaders(l *link) {
 	l.callAt = 0
 	for _, s := range t.seats {
@@ -104,7 +105,7 @@ func (t *Table) callLeaders(l *link) {
 	}
 }
 
-// reset ends all bonds of a link. It needs no wake items, because both servers do it.
+// reset ends all bonds of a link. It sends no wake items, because the peer resets its side of the link too.
 func (t *Table) reset(l *link) {
 	for _, b := range l.bonds {
 		b.end()

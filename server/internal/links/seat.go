@@ -19,7 +19,7 @@ type Seat struct {
 
 	// Table.mu guards the other fields.
 	links    []*link // to the group's other members
-	bonds    []*bond // those of the replica's current quiet period
+	bonds    []*bond // the bonds of the replica's current quiet period
 	offer    *bond   // from a sleep item that the replica has not seen yet
 	leads    bool    // the replica is a quiet leader
 	called   bool    // one of its followers has woken or returned

@@ -26,13 +26,13 @@ type slots struct {
 	tickets uint64
 }
 
-// ticket is a place in a queue. It is void if the seat no longer has its number.
+// ticket is a queued request for a slot. It is obsolete if number differs from the seat's slotRequest.ticket.
 type ticket struct {
 	seat   *Seat
 	number uint64
 }
 
-// slotRequest is a seat's request. The zero value is none.
+// slotRequest is a seat's request for a slot. The zero value means that there is no request.
 type slotRequest struct {
 	ticket  uint64 // zero unless the seat waits
 	class   Class
@@ -101,7 +101,8 @@ func (t *Table) grantSlots() {
 	}
 }
 
-// reconsiderHopeless runs when a link comes up, which may give the waiting groups a quorum.
+// reconsiderHopeless moves the groups waiting in ClassHopeless to ClassNormal. It runs when a link comes up, because
+// those groups may now reach a quorum.
 func (t *Table) reconsiderHopeless() {
 	waiting := t.slots.queues[ClassHopeless]
 	t.slots.queues[ClassHopeless] = nil

@@ -78,8 +78,9 @@ func New(c Config) *Table {
 // Active reports whether the server has several groups. Otherwise it sends no beats, and nothing goes quiet.
 func (t *Table) Active() bool { return t.active.Load() }
 
-// advance updates the running time. A gap that ticks should have filled is a pause, and counts as one interval. So a
-// pause does not end the links, but a server that is always late still notices a dead peer.
+// advance adds the elapsed time to t.running. A gap much longer than the beat interval means that the process was
+// paused, and counts as one interval. So a pause does not take links down, but a server that is always late still
+// notices a dead peer.
 func (t *Table) advance(now time.Duration) {
 	gap := now - t.now
 	if gap <= 0 {
@@ -194,7 +195,8 @@ func (t *Table) Abandon(group raft.GroupID) {
 	}
 }
 
-// updateActive runs after a seat was added or removed.
+// updateActive makes the table active if it has several seats, and inactive otherwise. A change resets all links, and
+// schedules a turn for every group.
 func (t *Table) updateActive() {
 	active := len(t.seats) > 1
 	if t.active.Swap(active) == active {

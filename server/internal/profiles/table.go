@@ -35,7 +35,8 @@ type entry struct {
 
 func (e entry) key() storeKey { return storeKey{e.Server, e.Store} }
 
-// compare also orders different profiles with one revision, which exist if a server has lost its record.
+// compare orders entries by revision, and then by profile. Two profiles can have the same revision if a server has lost
+// its record.
 func (e entry) compare(other entry) int {
 	return cmp.Or(cmp.Compare(e.Revision, other.Revision), wire.CompareProfiles(e.Profile, other.Profile))
 }
@@ -46,7 +47,7 @@ type Notice struct {
 	Reply bool  `msgpack:"reply,omitempty"`
 }
 
-// peer is what one process run of another server is known to have.
+// peer records which profiles another server is known to have in its current process run, and when to offer the rest.
 type peer struct {
 	run        raft.RunID
 	has        map[storeKey]entry
@@ -58,7 +59,7 @@ type peer struct {
 
 // table holds the profiles that a server knows. It does no I/O, and is safe for concurrent use.
 type table struct {
-	used atomic.Bool // there is an entry
+	used atomic.Bool // the table has at least one entry
 
 	mu         sync.Mutex
 	self       storeKey
@@ -103,7 +104,8 @@ func (t *table) isMember(key storeKey) bool {
 	})
 }
 
-// peer returns the record of a process run. A new run may have lost entries, so it starts with none.
+// peer returns the record for another server, and creates an empty one if the server is new or has restarted. A
+// restarted server may have lost profiles, so they must be offered again.
 func (t *table) peer(key storeKey, run raft.RunID) *peer {
 	p := t.peers[key]
 	if p == nil && len(t.peers) >= entriesMax {
@@ -160,8 +162,8 @@ func (t *table) receive(from storeKey, run raft.RunID, n Notice) (replies []Noti
 	return replies, changed
 }
 
-// makeSpace reports whether another entry fits. Former members are forgotten only now, because a new server cannot tell
-// them from members that it has yet to learn of.
+// makeSpace drops the profiles of non-members if the table is full, and reports whether another profile fits. They are
+// not dropped earlier, because a new server cannot distinguish former members from members that it does not know yet.
 func (t *table) makeSpace() bool {
 	if len(t.entries) >= entriesMax {
 		former := func(key storeKey, _ entry) bool { return !t.isMember(key) }
