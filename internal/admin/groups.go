@@ -128,13 +128,17 @@ func (a *Admin) ListGroups(ctx context.Context) (list GroupList, err error) {
 type ShardsByGroup map[raft.GroupID]ShardInfo
 
 // WithShards corrects the groups that the servers have reported with the catalog's. The servers miss a shard whose
-// replicas are all down, and may still have one that was deleted. It waits up to stepRetryMax for the catalog.
+// replicas are all down, and may still have one that was deleted. It waits for the catalog until the deadline of ctx, or
+// for stepRetryMax if there is none.
 func (a *Admin) WithShards(ctx context.Context, reported []raft.GroupID) (groups []raft.GroupID, shards ShardsByGroup, err error) {
 	if !slices.Contains(reported, catalog.Group) {
 		return reported, nil, nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, stepRetryMax)
-	defer cancel()
+	if _, limited := ctx.Deadline(); !limited {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, stepRetryMax)
+		defer cancel()
+	}
 	state, err := a.currentCatalog(ctx)
 	if errors.Is(err, errNeverSharded) {
 		return reported, nil, nil

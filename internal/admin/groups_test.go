@@ -21,13 +21,17 @@ func (leaderlessCatalog) CatalogStage(ctx context.Context) (wire.UpgradeStatus, 
 	return wire.UpgradeStatus{}, ctx.Err()
 }
 
-func TestListOfShardsWaitsNoLongerForALeaderThanAnUpgrade(t *testing.T) {
+func TestListOfShardsWaitsUntilTheCallersDeadlineButNotForEver(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Hour)
 		defer cancel()
-		a, began := admin.Admin{Cluster: leaderlessCatalog{}}, time.Now()
-		_, _, err := a.WithShards(ctx, []raft.GroupID{raft.DefaultGroup, wire.CatalogGroup})
-		require.ErrorContains(t, err, "cannot list the shards")
-		require.Equal(t, 15*time.Second, time.Since(began))
+		waitOf := func(ctx context.Context) time.Duration {
+			a, began := admin.Admin{Cluster: leaderlessCatalog{}}, time.Now()
+			_, _, err := a.WithShards(ctx, []raft.GroupID{raft.DefaultGroup, wire.CatalogGroup})
+			require.ErrorContains(t, err, "cannot list the shards")
+			return time.Since(began)
+		}
+		require.Equal(t, time.Hour, waitOf(ctx))
+		require.Equal(t, 15*time.Second, waitOf(t.Context()))
 	})
 }

@@ -1482,7 +1482,8 @@ typedef struct oar_upgrade_info {
 
 /* Since ABI 1.4, like the next three functions. They wait up to 15 s for a group's leader, even if the timeout is longer.
  * Without oar_client_options.group, this function and oar_client_verify cover all groups and shards, and combine the
- * results as docs/shards.md describes. The other two require that option in a cluster with several groups.
+ * results as docs/shards.md describes. Listing the shards may take the whole timeout.
+ * The other two require that option in a cluster with several groups.
  *
  * Has the leader perform an OAR_UPGRADE_ action (see docs/upgrades.md), and describes the group afterwards. Every
  * action is safe to repeat. *report is a JSON object that names the members that prevent the next step, as
