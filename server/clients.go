@@ -247,7 +247,7 @@ func (b clientBackend) clientGroup(of *group, connected map[raft.ServerID]string
 		Group: uint64(id), Role: st.Role.String(), Term: uint64(st.Term), Leader: uint64(st.Leader),
 		LeaderAddress: cmp.Or(b.clientAddress(st.Leader), connected[st.Leader], leader.Address),
 		First:         uint64(st.First), Next: uint64(st.Next), Commit: uint64(st.Commit), Applied: uint64(st.Applied), Born: st.Born,
-		Missing: []uint64{}, Progress: []wire.ClientProgress{}, Upgrade: &st.Upgrade, Checks: &st.Checks,
+		Missing: []uint64{}, Progress: []wire.ClientProgress{}, Upgrade: &st.Upgrade, Checks: &st.Checks, GroupDetails: st.GroupDetails,
 	}
 	for _, m := range st.BirthMissing {
 		g.Missing = append(g.Missing, uint64(m))

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/oarlock/oarlock/internal/text/logqueue"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/transport"
@@ -94,6 +95,9 @@ type GroupStatus struct {
 	Applications []string
 	// ApplicationRecorded is true once the store has recorded the first of these names.
 	ApplicationRecorded bool
+
+	// GroupDetails has further fields, which clients receive unchanged.
+	wire.GroupDetails
 }
 
 // Status returns the state of the server, without waiting for disk or network.

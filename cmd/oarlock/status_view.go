@@ -9,6 +9,7 @@ import (
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
+	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -82,6 +83,7 @@ type groupView struct {
 	Upgrade     *upgradeView `json:"upgrade,omitempty"`
 	Quarantined bool         `json:"quarantined,omitempty"`
 	LastBackup  time.Time    `json:"last_backup,omitzero"`
+	wire.GroupDetails
 
 	troubled bool
 }
@@ -116,7 +118,7 @@ func newStatusView(answers []inspect.Answer, conflicts map[inspect.ReplicaKey][]
 				Group: g.Group, Role: g.Role, Term: g.Term, Leader: g.Leader, First: g.First, Next: g.Next, Commit: g.Commit, Applied: g.Applied,
 				Born: g.Born, Removed: g.Removed, Stopped: g.Fenced, Notes: notes,
 				LastTerm: g.LastTerm, Election: g.Election, Upgrade: knownUpgrade(g), Quarantined: g.Checks.Quarantined,
-				LastBackup: g.LastBackup,
+				LastBackup: g.LastBackup, GroupDetails: g.GroupDetails,
 				troubled: len(inspect.ReplicaHealth(g).Problems())+len(conflicts[inspect.ReplicaKey{Server: a.ID, Group: g.Group}])+len(g.Checks.Differences) > 0 ||
 					g.Checks.Quarantined || g.ApplyHung,
 			})

@@ -110,6 +110,8 @@ type GroupStatus struct {
 	// LastBackup is the time of the last good backup (see Client.RecordBackup). It is zero if none was reported, and if
 	// the server's version is too old to report it.
 	LastBackup time.Time
+	// GroupDetails has further fields. Each is zero if the server's version is too old to report it.
+	wire.GroupDetails
 }
 
 // Progress is the leader's view of a member's replication progress.
@@ -174,7 +176,7 @@ func groupStatus(g wire.ClientGroup) (s GroupStatus, err error) {
 		NoSnapshot: g.NoSnapshot, Removed: g.Removed, LostData: g.LostData, StorageHung: g.StorageHung, Transferring: g.Transferring,
 		Successor: raft.ServerID(g.Successor), Priority: uint8(min(g.Priority, math.MaxUint8)),
 		LastTerm: raft.Term(g.LastTerm), Election: g.Election, DiskFull: g.DiskFull, ApplyHung: g.ApplyHung,
-		History: g.History, Applications: g.Applications, ApplicationRecorded: g.ApplicationRecorded,
+		History: g.History, Applications: g.Applications, ApplicationRecorded: g.ApplicationRecorded, GroupDetails: g.GroupDetails,
 	}
 	if g.Upgrade != nil {
 		s.Upgrade = *g.Upgrade

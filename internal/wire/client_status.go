@@ -99,7 +99,18 @@ type ClientGroup struct {
 	Applications        []string `msgpack:"applications,omitempty"`
 	ApplicationRecorded bool     `msgpack:"application_recorded,omitempty"`
 	LastBackup          int64    `msgpack:"last_backup,omitempty"` // nanoseconds since 1970
+
+	GroupDetails
 }
+
+// GroupDetails is the place for new fields of a group's status. ClientGroup, server.GroupStatus, client.GroupStatus and
+// the JSON of `oarlock status` embed it, so a field reaches all of them without further code. Declare one like this:
+//
+//	LastScrub raft.Index `json:"last_scrub,omitempty" msgpack:"last_scrub,omitempty"`
+//
+// Its zero value must mean "not reported", because older servers omit it. Do not move a released field here: a composite
+// literal that names it would no longer compile.
+type GroupDetails struct{}
 
 // ClientProgress is a leader's view of one other server.
 type ClientProgress struct {

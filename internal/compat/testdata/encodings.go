@@ -55,7 +55,7 @@ var otherForm = map[string]string{"json": "0.1.0.golden", "msgpack": "0.2.0.gold
 // the field, so all versions choose the same value for the fields that they share.
 type sample struct {
 	pointer reflect.Value
-	// opaque is true if the type contains a function, a channel, an interface or a struct without exported fields.
+	// opaque is true if the type contains a function, a channel, an interface or a struct with only hidden fields.
 	// These parts stay zero, and a codec may refuse the type, unless the newest release could encode it.
 	opaque bool
 }
@@ -107,7 +107,7 @@ func (s *sample) fill(v reflect.Value, path string, parents []reflect.Type) {
 		}
 	case kind == reflect.Struct && (t.PkgPath() == "" || strings.Contains(t.PkgPath(), "oarlock")):
 		fields := exportedFields(t)
-		s.opaque = s.opaque || len(fields) == 0
+		s.opaque = s.opaque || len(fields) == 0 && t.NumField() > 0
 		for _, field := range fields {
 			s.fill(v.FieldByIndex(field.Index), path+"/"+field.Name, parents)
 		}
