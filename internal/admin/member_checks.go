@@ -13,8 +13,9 @@ import (
 // checkChange has the checks that precede PlanAllGroups and ChangeAllGroups, with one group, several groups or shards.
 // It runs once for the whole request. A refusal stops a change, and a plan shows it; err stops both.
 //
-// Client.ChangeMembership, older clients, and in C and Python the dry runs and the changes of one group go directly to the
-// leader. A rule that must hold for them too belongs in server/membership.go.
+// Add a new rule to membershipChanges.refusal in package server, because only the leader sees every request. Calls for
+// one group skip this function: ChangeMembership and PlanMembership in Go, and their counterparts in C and Python. Do not
+// route them through it: in a cluster with shards, it would refuse requests that the releases accept.
 func (a *Admin) checkChange(ctx context.Context, census groupCensus, change raft.MembershipChange, o AllGroupsOptions) (refusal, err error) {
 	switch {
 	case census.catalog && a.ChosenGroup() >= catalog.Group:
