@@ -12,6 +12,7 @@ import (
 
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/text/units"
@@ -121,7 +122,7 @@ func runArchive(ctx context.Context, conf *config.Config, destination string, gr
 	}
 	var owner datadir.Owner
 	if !strings.Contains(destination, "://") {
-		owner = outputOwner(conf, destination)
+		owner = service.OutputOwner(conf, destination)
 	}
 	return owner.Run(func() error { return archive.Run(ctx, c, store, o) })
 }

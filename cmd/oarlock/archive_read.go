@@ -15,6 +15,7 @@ import (
 	"github.com/oarlock/oarlock/archive"
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/s3store"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/offline"
 	"github.com/oarlock/oarlock/internal/text/units"
@@ -124,7 +125,7 @@ func exportArchive(ctx context.Context, path string, f backupFlags) error {
 		err = write(out)
 		err = errors.Join(err, out.Flush())
 	} else {
-		err = createAs(exportOwner(f.archive, path), path, func() error { return createBackupFile(path, f.force, write) }, f.archive)
+		err = service.CreateAs(service.ExportOwner(f.archive, path), path, func() error { return createBackupFile(path, f.force, write) }, f.archive)
 	}
 	if err != nil {
 		return withPartialAdvice(err)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/internal/text/units"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -128,7 +129,7 @@ func takeBackup(ctx context.Context, configPath, path string, f backupFlags) (er
 	if path == stdioName {
 		info, err = backupToOutput(ctx, c, o, f.record)
 	} else {
-		err = createAsService(conf, path, func() (err error) {
+		err = service.Create(conf, path, func() (err error) {
 			info, err = c.BackupFile(ctx, path, o)
 			return err
 		})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -101,7 +102,7 @@ func loadOrGenerate(c *cobra.Command, path string, members int, data string, por
 	if conf, err = config.Generate(members, data, port); err != nil {
 		return nil, false, withCode(exitUsage, err)
 	}
-	if err := writeConfig(conf, conf.Members[0], path); err != nil {
+	if err := service.WriteConfig(conf, conf.Members[0], path); err != nil {
 		return nil, false, err
 	}
 	fmt.Fprintf(stdout, "wrote %s: cluster %s, %d members on 127.0.0.1 from port %d\n", path, conf.Cluster, members, port)
@@ -114,7 +115,7 @@ func formatMembers(c *config.Config, members []config.Member, advice string) err
 	order := slices.Clone(members)
 	slices.SortStableFunc(order, func(a, b config.Member) int { return cmp.Compare(emptyDirRank(c, a), emptyDirRank(c, b)) })
 	for _, m := range order {
-		err := asService(c, m, func() error {
+		err := service.Run(c, m, func() error {
 			if err := os.MkdirAll(filepath.Dir(c.DataDir(m)), 0o700); err != nil {
 				return err
 			}

@@ -9,6 +9,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/backup"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -48,7 +49,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	o.Partial = f.partial
 	var info backup.Info
 	restoreFrom := func(from io.Reader) error {
-		return asService(conf, m, func() (err error) {
+		return service.Run(conf, m, func() (err error) {
 			info, err = conf.Restore(m.ID, from, o)
 			return err
 		})
@@ -58,7 +59,7 @@ func (f *restoreFlags) restore(path string, conf *config.Config, fresh bool, onl
 	case f.from == stdioName:
 		err = restoreFrom(bufio.NewReader(os.Stdin))
 	case isArchive(f.from):
-		err = asServiceWithArchive(conf, m, f.from, func() (err error) {
+		err = service.RunWithArchive(conf, m, f.from, func() (err error) {
 			info, err = restoreFromArchive(conf, m.ID, f.from, o)
 			return err
 		})

@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/persistentlog"
 	"github.com/oarlock/oarlock/raft"
@@ -90,7 +91,7 @@ func runJoin(path, word string, f joinFlags) error {
 func formatJoining(conf *config.Config, m config.Member) error {
 	err := refuseLeftoverKeys(conf, m)
 	if err == nil {
-		err = asService(conf, m, func() error { return conf.FormatJoining(m.ID) })
+		err = service.Run(conf, m, func() error { return conf.FormatJoining(m.ID) })
 	}
 	if errors.Is(err, persistentlog.ErrFormatted) {
 		err = fmt.Errorf("%w; nothing was changed. If the directory contains the store that you are replacing, move "+
@@ -252,7 +253,7 @@ func createJoinConfig(path string, id raft.ServerID, f joinFlags) (*config.Confi
 	if err := conf.Validate(); err != nil {
 		return nil, file, withCode(exitUsage, err)
 	}
-	if err := writeConfig(conf, m, path); err != nil {
+	if err := service.WriteConfig(conf, m, path); err != nil {
 		return nil, file, err
 	}
 	file.description = fmt.Sprintf("wrote %s: cluster %s, %d members", path, conf.Cluster, len(conf.Members))

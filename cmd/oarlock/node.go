@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/launch"
 	"github.com/oarlock/oarlock/internal/node"
@@ -54,7 +55,7 @@ func newNode() *cobra.Command {
 		ctx, stop := signalContext(c.Context())
 		defer stop()
 		members := []config.Member{m}
-		return serveAsService(conf, members, func() error { return runMembers(ctx, conf, members) })
+		return service.Serve(conf, members, func() error { return runMembers(ctx, conf, members) })
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directory first; fails if it already contains a store")
 	return c
@@ -85,7 +86,7 @@ func newCluster() *cobra.Command {
 		}
 		ctx, stop := signalContext(c.Context())
 		defer stop()
-		return serveAsService(conf, conf.Members[:n], func() error { return runMembers(ctx, conf, conf.Members[:n]) })
+		return service.Serve(conf, conf.Members[:n], func() error { return runMembers(ctx, conf, conf.Members[:n]) })
 	})
 	c.Flags().BoolVar(&format, "init", false, "format the data directories first; fails if any already contains a store")
 	return c

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
 )
@@ -42,7 +43,7 @@ func newRepair() *cobra.Command {
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		if err := asService(conf, m, func() error { return conf.Repair(ctx, m.ID) }); err != nil {
+		if err := service.Run(conf, m, func() error { return conf.Repair(ctx, m.ID) }); err != nil {
 			if state, onDisk := diskStore(conf, m); onDisk && errors.Is(err, node.ErrNotDamaged) {
 				err = fmt.Errorf("%w; the keys in %s were not checked: if the server has reported damage there, move that "+
 					"directory away and start the server", err, state)

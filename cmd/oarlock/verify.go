@@ -13,6 +13,7 @@ import (
 	"github.com/oarlock/oarlock/backup"
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/service"
 	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
@@ -143,7 +144,7 @@ func newState() *cobra.Command {
 	var force bool
 	save := newStateCommand("save [CONFIG]", "Write every replica's state at one entry to files", groupFilterHelp,
 		func(g *adminCall, _ []string) error {
-			return outputOwner(g.conf, dir).Run(func() error { return g.saveStates(dir, raft.ServerID(replaced)) },
+			return service.OutputOwner(g.conf, dir).Run(func() error { return g.saveStates(dir, raft.ServerID(replaced)) },
 				clientTLS.Certificate, clientTLS.Key, clientTLS.Authorities)
 		})
 	save.Long = "Writes every replica's state at one entry. NAME.backup is a backup, and NAME.state has only the bytes of the\n" +
