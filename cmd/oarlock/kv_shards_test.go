@@ -16,6 +16,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/keyspace"
+	"github.com/oarlock/oarlock/cmd/oarlock/internal/lock"
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node/datadir"
 	"github.com/oarlock/oarlock/internal/testcluster"
@@ -73,7 +75,7 @@ func TestKeysMoveFromGroupOneIntoSetsAndScanLikeASortedList(t *testing.T) {
 		require.Equal(t, fmt.Sprintf("set %d keys\n", len(keys)), c.importInto(name, c.kvIn(from, "export").succeeds(t)))
 		require.True(t, whole == c.kvIn(name, "export").succeeds(t), "the export of %s differs", name)
 		for _, key := range keys {
-			value, err := queryValue(t.Context(), set.For(key), kv.Get([]byte(key)))
+			value, err := keyspace.QueryValue(t.Context(), set.For(key), kv.Get([]byte(key)))
 			require.NoError(t, err)
 			require.True(t, model[key] == string(value), "a program does not find %q where the command has put it", key)
 		}
@@ -110,9 +112,9 @@ func TestCommandsOnOneKeyUseItsShard(t *testing.T) {
 	require.Equal(t, "three\n", c.kvIn("users", "get", "k").succeeds(t))
 	c.kvIn("users", "delete", "k").succeeds(t)
 	c.kvIn("users", "get", "k").fails(t, exitFailed, `oarlock: there is no key "k"`)
-	if canGuard {
+	if lock.Supported {
 		holder := oarlock(t, "lock", "-c", c.path, "--shards", "users", "--ttl", "1h", "--timeout", testTimeout.String(), "job", "--",
-			binary, "kv", "-c", c.path, "--timeout", testTimeout.String(), "--shards", "users", "get", lockPrefix+"job")
+			binary, "kv", "-c", c.path, "--timeout", testTimeout.String(), "--shards", "users", "get", lock.Prefix+"job")
 		require.Contains(t, holder.succeeds(t), " pid ")
 	}
 }

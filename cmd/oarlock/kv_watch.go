@@ -3,9 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -58,12 +56,12 @@ func (w *watchFlags) watch(ctx context.Context, c *client.Client, a []string) er
 	key := []byte(a[0])
 	first, cancel := context.WithTimeout(ctx, w.timeout)
 	defer cancel()
-	value, err := queryValue(first, c, kv.Get(key))
+	value, err := keyspace.QueryValue(first, c, kv.Get(key))
 	for changes := uint(0); err == nil; changes++ {
 		if err = w.print(key, value, uint64(c.Seen())); err != nil || w.count > 0 && changes == w.count {
 			return withCode(exitFailed, err)
 		}
-		if value, err = queryValue(ctx, c, kv.GetChanged(key, value)); err != nil && ctx.Err() != nil {
+		if value, err = keyspace.QueryValue(ctx, c, kv.GetChanged(key, value)); err != nil && ctx.Err() != nil {
 			if w.count > 0 {
 				return fmt.Errorf("stopped after %d of %d changes: %w", changes, w.count, context.Cause(ctx))
 			}
@@ -89,17 +87,4 @@ func (w *watchFlags) print(key, value []byte, index uint64) (err error) {
 		_, err = fmt.Fprintf(dataOut, "%s\n", value)
 	}
 	return err
-}
-
-// queryValue runs a query whose result is that of kv.Get. The value is nil if the key does not exist.
-func queryValue(ctx context.Context, c *client.Client, query []byte) ([]byte, error) {
-	result, err := c.Query(ctx, query)
-	if errors.Is(err, client.ErrQuery) && strings.Contains(err.Error(), kv.ErrBadQuery.Error()) {
-		return nil, fmt.Errorf("a server is too old to wait for the change of a key; upgrade all servers: %w", err)
-	}
-	if err != nil {
-		return nil, err
-	}
-	value, _, err := kv.DecodeGet(result)
-	return value, err
 }

@@ -3,10 +3,14 @@
 package keyspace
 
 import (
+	"context"
+	"errors"
 	"fmt"
+	"strings"
 	"time"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/statemachine/kv"
 )
 
 // Space is where the keys are: in a shard set, or in group 1, which then counts as the only shard.
@@ -44,4 +48,17 @@ func (s Space) WithShard(shard int, err error) error {
 
 func (s Space) use(shard int, call func(*client.Client) error) error {
 	return s.WithShard(shard, call(s.Client(shard)))
+}
+
+// QueryValue runs a query whose result is that of kv.Get. The value is nil if the key does not exist.
+func QueryValue(ctx context.Context, c *client.Client, query []byte) ([]byte, error) {
+	result, err := c.Query(ctx, query)
+	if errors.Is(err, client.ErrQuery) && strings.Contains(err.Error(), kv.ErrBadQuery.Error()) {
+		return nil, fmt.Errorf("a server is too old to wait for the change of a key; upgrade all servers: %w", err)
+	}
+	if err != nil {
+		return nil, err
+	}
+	value, _, err := kv.DecodeGet(result)
+	return value, err
 }

@@ -1,6 +1,6 @@
 //go:build unix
 
-package main
+package lock
 
 import (
 	"context"
@@ -17,13 +17,15 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/oarlock/oarlock/internal/wire"
 )
 
 // The command of `oarlock lock` runs in the process group of a guard: a second oarlock process that kills the group at
 // a deadline, which each renewal postpones. So the command stops in time even if the first process is paused or killed.
 
-// canGuard reports whether this system has process groups.
-const canGuard = true
+// Supported reports whether this system has process groups.
+const Supported = true
 
 // forwardedSignals are passed on to the command. The guard receives them too, and ignores them.
 var forwardedSignals = []os.Signal{syscall.SIGHUP, syscall.SIGINT, syscall.SIGQUIT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2}
@@ -35,10 +37,11 @@ func sharedClock() (time.Duration, error) {
 	return time.Duration(now.Nano()), err
 }
 
-// runGuard reads deadlines from standard input. It kills its process group when one passes, or when the input ends.
-func runGuard() error {
+// RunGuard reads deadlines from standard input. It kills its process group when one passes, or when the input ends.
+// It writes a line to output once the first deadline is set.
+func RunGuard(output io.Writer) error {
 	if os.Getenv("OARLOCK_GUARD") != strconv.Itoa(os.Getppid()) || unix.Getpgrp() != os.Getpid() {
-		return withCode(exitUsage, errors.New("only `oarlock lock` itself may use --"+guardFlag))
+		return ErrNotGuard
 	}
 	signal.Ignore(append(forwardedSignals, syscall.SIGTTIN, syscall.SIGTTOU)...)
 	suspended := make(chan os.Signal, 1)
@@ -58,7 +61,7 @@ func runGuard() error {
 		}
 		now, err := sharedClock()
 		if timer.Reset(deadline - now); err == nil && !ready {
-			_, err = fmt.Fprintln(dataOut)
+			_, err = fmt.Fprintln(output)
 		}
 		if err != nil {
 			return err
@@ -78,7 +81,7 @@ func startGuard(deadline time.Time) (*guard, error) {
 	if err != nil {
 		return nil, err
 	}
-	g := &guard{process: exec.Command(self, "lock", "--"+guardFlag)}
+	g := &guard{process: exec.Command(self, "lock", "--"+GuardFlag)}
 	g.process.Env = append(os.Environ(), "OARLOCK_GUARD="+strconv.Itoa(os.Getpid()))
 	g.process.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if g.deadlines, err = g.process.StdinPipe(); err != nil {
@@ -120,9 +123,9 @@ func (g *guard) close() {
 }
 
 // start starts the command in the guard's group. An interactive command gets the terminal until restore is called.
-func (g *guard) start(argv []string, token uint64) (_ *exec.Cmd, restore func(), _ error) {
-	command := exec.Command(argv[0], argv[1:]...)
-	outputIsTerminal := shareStreams(command)
+func (g *guard) start(r Request, token uint64) (_ *exec.Cmd, restore func(), _ error) {
+	command := exec.Command(r.Command[0], r.Command[1:]...)
+	outputIsTerminal := r.ShareStreams(command)
 	command.Env = append(os.Environ(), "OARLOCK_TOKEN="+strconv.FormatUint(token, 10))
 	foreground, err := unix.IoctlGetInt(unix.Stdin, unix.TIOCGPGRP)
 	interactive := err == nil && foreground == unix.Getpgrp() && outputIsTerminal
@@ -136,37 +139,34 @@ func (g *guard) start(argv []string, token uint64) (_ *exec.Cmd, restore func(),
 }
 
 // run runs the command while the lock is held. When it returns, the whole process group has been killed.
-func (l *lock) run(interrupt context.Context, argv []string, token uint64) error {
+func (l *lock) run(interrupt context.Context, token uint64) (int, error) {
 	signals := make(chan os.Signal, len(forwardedSignals))
 	signal.Notify(signals, forwardedSignals...)
 	defer signal.Stop(signals)
-	g, err := startGuard(l.at(lockKillAt))
+	g, err := startGuard(l.at(killAt))
 	if err != nil {
-		return withCode(exitCannotRun, fmt.Errorf("cannot start the process that guards the command: %w", err))
+		return 0, wire.Reword(ErrCannotRun, "cannot start the process that guards the command: %v", err)
 	}
 	defer g.close()
 	if interrupt.Err() != nil {
-		return fmt.Errorf("the command was not started: %w", context.Cause(interrupt))
+		return 0, fmt.Errorf("the command was not started: %w", context.Cause(interrupt))
 	}
-	if !time.Now().Before(l.at(lockTerminateAt)) {
-		return withCode(exitLockLost, fmt.Errorf("the lock %q was about to expire, so the command was not started; raise --ttl", l.name))
+	if !time.Now().Before(l.at(terminateAt)) {
+		return 0, wire.Reword(ErrLost, "the lock %q was about to expire, so the command was not started; raise --ttl", l.Name)
 	}
-	command, restoreTerminal, err := g.start(argv, token)
+	command, restoreTerminal, err := g.start(l.Request, token)
 	defer restoreTerminal()
 	if err != nil {
-		return withCode(exitCannotRun, err)
+		return 0, wire.Reword(ErrCannotRun, "%v", err)
 	}
 	if lost := l.supervise(g, command, signals); lost != nil {
-		return withCode(exitLockLost, fmt.Errorf("the lock %q was lost, so the command was stopped: %w", l.name, lost))
+		return 0, wire.Reword(ErrLost, "the lock %q was lost, so the command was stopped: %v", l.Name, lost)
 	}
 	status, _ := command.ProcessState.Sys().(syscall.WaitStatus)
-	switch {
-	case status.Signaled():
-		return withCode(128+int(status.Signal()), errReported)
-	case status.ExitStatus() != 0:
-		return withCode(status.ExitStatus(), errReported)
+	if status.Signaled() {
+		return 128 + int(status.Signal()), nil
 	}
-	return nil
+	return status.ExitStatus(), nil
 }
 
 // supervise renews the lock until the command has exited. It returns why the command had to be stopped, or nil.
@@ -175,7 +175,7 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 	var tasks sync.WaitGroup
 	defer tasks.Wait()
 	defer cancel()
-	renewals, first := make(chan renewal), l.at(lockRenewAt)
+	renewals, first := make(chan renewal), l.at(renewAt)
 	report := func(r renewal) {
 		select {
 		case renewals <- r:
@@ -189,13 +189,13 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 		g.signal(syscall.SIGKILL)
 		_ = command.Process.Kill() // it may have left the group; an error means that it has exited
 	}
-	overdue := time.NewTimer(time.Until(l.at(lockTerminateAt)))
+	overdue := time.NewTimer(time.Until(l.at(terminateAt)))
 	defer overdue.Stop()
 	failure := errors.New("it could not be renewed in time")
 	for cause := failure; ; {
 		select {
 		case <-ctx.Done():
-			if time.Now().Before(l.at(lockKillAt)) {
+			if time.Now().Before(l.at(killAt)) {
 				return nil
 			}
 			return cause // this process was paused, and the guard has acted
@@ -203,19 +203,19 @@ func (l *lock) supervise(g *guard, command *exec.Cmd, signals <-chan os.Signal) 
 			g.signal(s.(syscall.Signal))
 		case <-overdue.C:
 			g.signal(syscall.SIGTERM)
-			stop := time.AfterFunc(time.Until(l.at(lockKillAt)), kill)
+			stop := time.AfterFunc(time.Until(l.at(killAt)), kill)
 			<-ctx.Done()
 			stop.Stop()
 			return cause
 		case r := <-renewals:
 			if r.err == nil {
-				if r.err = g.postpone(r.sent.Add(l.ttl / 100 * lockKillAt)); r.err == nil {
+				if r.err = g.postpone(r.sent.Add(l.TTL / 100 * killAt)); r.err == nil {
 					l.renewedAt, cause = r.sent, failure
-					overdue.Reset(time.Until(l.at(lockTerminateAt)))
+					overdue.Reset(time.Until(l.at(terminateAt)))
 					continue
 				}
 			}
-			if cause = fmt.Errorf("%w: %w", failure, r.err); errors.Is(r.err, errLockTaken) {
+			if cause = fmt.Errorf("%w: %w", failure, r.err); errors.Is(r.err, errTaken) {
 				kill()
 				<-ctx.Done()
 				return r.err

@@ -1,0 +1,17 @@
+//go:build !unix
+
+package lock
+
+import (
+	"context"
+	"errors"
+	"io"
+)
+
+// Supported reports whether this system has process groups.
+const Supported = false
+
+// RunGuard needs process groups.
+func RunGuard(io.Writer) error { return errors.ErrUnsupported }
+
+func (*lock) run(context.Context, uint64) (int, error) { return 0, errors.ErrUnsupported }
