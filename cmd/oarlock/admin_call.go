@@ -32,17 +32,22 @@ func (g *adminCall) targetArgs() string {
 	return g.cluster.TargetArgs(g.group, g.flags.group.id != 0)
 }
 
-// inspectCluster prepares to ask the servers of a configuration. If the TLS files are unusable, that error is every
-// server's answer.
+// inspectCluster prepares to ask the servers of a configuration.
 func inspectCluster(conf *config.Config) inspect.Cluster {
-	dial, err := newDialer(conf)
+	return inspect.Cluster{
+		Config: conf, Dialer: adminDialer(conf, clientTLS),
+		StartAdvice: func() string { return startAdvice("them", conf.Path(), "ID") },
+	}
+}
+
+// adminDialer returns the way to the servers of a configuration. If the TLS files are unusable, every connection fails
+// with that error.
+func adminDialer(conf *config.Config, files config.TLS) remote.Dialer {
+	dial, err := newDialerWith(conf, files)
 	if err != nil {
 		dial = func(context.Context, string) (net.Conn, error) { return nil, err }
 	}
-	return inspect.Cluster{
-		Config: conf, Dialer: remote.Dialer{Dial: dial, Cluster: conf.Cluster, ResponseBytesMax: statusBytesMax},
-		StartAdvice: func() string { return startAdvice("them", conf.Path(), "ID") },
-	}
+	return remote.Dialer{Dial: dial, Cluster: conf.Cluster, ResponseBytesMax: statusBytesMax}
 }
 
 // electionTime returns how long an ordinary election may take. A shorter time without a leader is not reported.

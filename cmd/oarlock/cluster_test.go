@@ -204,7 +204,7 @@ func (c *testCluster) dataDir(id raft.ServerID) string { return c.conf.DataDir(c
 
 // status returns the status of one server.
 func (c *testCluster) status(id raft.ServerID) (client.Status, error) {
-	return askAddress(c.conf, c.conf.ClientAddresses()[id], testTimeout/4)
+	return inspectCluster(c.conf).Ask(c.conf.ClientAddresses()[id], raft.DefaultGroup, testTimeout/4)
 }
 
 // group returns one server's status of the default group.

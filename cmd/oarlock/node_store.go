@@ -6,7 +6,6 @@ import (
 	"math"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/oarlock/oarlock/config"
 	"github.com/oarlock/oarlock/internal/node"
@@ -76,15 +75,4 @@ func diskStore(conf *config.Config, m config.Member) (path string, exists bool) 
 	dir := datadir.Dir(conf.DataDir(m))
 	exists, _ = dir.HasState()
 	return dir.State(), exists
-}
-
-// refuseLeftoverKeys fails if the keys of a former store are still in a data directory that is about to be formatted.
-// The server could not start with them. An empty directory may be a mount point.
-func refuseLeftoverKeys(conf *config.Config, m config.Member) error {
-	dir := datadir.Dir(conf.DataDir(m))
-	names, _ := os.ReadDir(dir.State()) // The server reports a directory that cannot be read.
-	if formatted, _ := dir.HasStore(); formatted || !slices.ContainsFunc(names, func(e os.DirEntry) bool { return e.Name() != "lost+found" }) {
-		return nil
-	}
-	return fmt.Errorf("%s holds the keys of a former store; nothing was changed. Move that directory away", dir.State())
 }

@@ -142,11 +142,6 @@ func printStatus(conf *config.Config, group raft.GroupID, timeout time.Duration,
 // probeTimeout is how long a command waits for a server that may not be running.
 const probeTimeout = 2 * time.Second
 
-// askAddress asks the server at an address for the status of its default group.
-func askAddress(conf *config.Config, address string, timeout time.Duration) (client.Status, error) {
-	return inspectCluster(conf).Ask(address, raft.DefaultGroup, timeout)
-}
-
 // replicaNotes returns the NOTE column of a replica: its problems, then the states that it is passing through.
 func replicaNotes(g client.GroupStatus) []string {
 	replica := inspect.ReplicaHealth(g)

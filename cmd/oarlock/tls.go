@@ -25,7 +25,10 @@ func addTLSFlags(c *cobra.Command) {
 
 // newDialer returns the function with which clients connect to the servers of conf: plain TCP, or TLS with clientTLS.
 func newDialer(conf *config.Config) (func(context.Context, string) (net.Conn, error), error) {
-	files := clientTLS
+	return newDialerWith(conf, clientTLS)
+}
+
+func newDialerWith(conf *config.Config, files config.TLS) (func(context.Context, string) (net.Conn, error), error) {
 	if files == (config.TLS{}) && conf.Pod != (config.Pod{}) {
 		files = conf.TLSFor(conf.Members[0]) // A command in a pod uses the files that are mounted there.
 	}

@@ -9,7 +9,7 @@ import (
 
 // frontEnds are the packages through which users start servers. They must leave the assembly to internal/node, or a
 // feature would again exist in one language only.
-var frontEnds = []string{".", "slim", "config", "capi", "cmd/oarlock", "internal/launch"}
+var frontEnds = []string{".", "slim", "config", "capi", "cmd/oarlock", "cmd/oarlock/internal/join", "internal/launch"}
 
 // assemblyFunctions create or open a server, or one of its components.
 var assemblyFunctions = []string{
