@@ -4,16 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strconv"
-	"sync"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/oarlock/oarlock/cmd/oarlock/internal/inspect"
 	"github.com/oarlock/oarlock/config"
-	"github.com/oarlock/oarlock/internal/wire"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -34,7 +31,7 @@ func newSnapshot() *cobra.Command {
 		if err != nil {
 			return err
 		}
-		ids, err := chosenServers(conf, rest)
+		servers, err := chosenServers(conf, rest)
 		if err != nil {
 			return withCode(exitUsage, err)
 		}
@@ -42,145 +39,63 @@ func newSnapshot() *cobra.Command {
 		defer stop()
 		ctx, cancel := context.WithTimeout(ctx, timeout)
 		defer cancel()
-		return takeSnapshots(ctx, conf, ids, group.id, len(rest) > 0)
+		return takeSnapshots(ctx, conf, servers, group.id, len(rest) > 0)
 	})
 	c.Flags().DurationVar(&timeout, "timeout", 10*time.Minute, "how long to wait until the snapshots are complete")
 	group.addTo(c, groupFilterHelp)
 	return c
 }
 
-func chosenServers(conf *config.Config, words []string) (ids []raft.ServerID, err error) {
+// chosenServers returns the client addresses of the servers that the arguments name, or of all servers if there are none.
+func chosenServers(conf *config.Config, words []string) (map[raft.ServerID]string, error) {
+	addresses, chosen := conf.ClientAddresses(), make(map[raft.ServerID]string)
 	for _, word := range words {
 		id, err := strconv.ParseUint(word, 10, 64)
 		if err != nil {
 			return nil, fmt.Errorf("%q is not the id of a server", word)
 		}
-		if _, err := conf.Member(raft.ServerID(id)); err != nil {
+		m, err := conf.Member(raft.ServerID(id))
+		if err != nil {
 			return nil, err
 		}
-		ids = append(ids, raft.ServerID(id))
+		chosen[m.ID] = addresses[m.ID]
 	}
-	if len(ids) == 0 {
+	if len(words) == 0 {
 		for _, m := range conf.Members {
-			ids = append(ids, m.ID)
+			chosen[m.ID] = addresses[m.ID]
 		}
 	}
-	slices.Sort(ids)
-	return slices.Compact(ids), nil
+	return chosen, nil
 }
 
-// takeSnapshots makes the servers take a snapshot of one group, or of all their groups if group is 0. A server that
-// does not host the chosen group is skipped, unless the user has named that server.
-func takeSnapshots(ctx context.Context, conf *config.Config, ids []raft.ServerID, group raft.GroupID, named bool) error {
-	if _, err := newDialer(conf); err != nil { // Report missing TLS files once, and not for each server.
+func takeSnapshots(ctx context.Context, conf *config.Config, servers map[raft.ServerID]string, group raft.GroupID, named bool) error {
+	c, err := newAdminClient(conf, group)
+	if err != nil {
 		return err
 	}
-	taken, failed := make([][]takenSnapshot, len(ids)), make([]error, len(ids))
-	var running sync.WaitGroup
-	for i, id := range ids {
-		running.Go(func() { taken[i], failed[i] = snapshotServer(ctx, conf, conf.ClientAddresses()[id], group) })
+	results, missed, err := admin.Of(c).SnapshotServers(ctx, servers, named)
+	for _, r := range results {
+		printSnapshots(r.Server, r.Taken)
 	}
-	running.Wait()
-	hosted := slices.ContainsFunc(failed, func(err error) bool { return !errors.Is(err, errNotHosted) })
-	for i, id := range ids {
-		printSnapshots(id, taken[i])
-		if errors.Is(failed[i], errNotHosted) && group != 0 && hosted && !named {
-			failed[i] = nil
-		}
-		if failed[i] != nil {
-			failed[i] = fmt.Errorf("server %d: %w", id, failed[i])
-		}
+	if len(missed) > 0 {
+		err = errors.Join(err, fmt.Errorf("the shards on servers %v were missed, because %s does not list those servers; add them", missed, conf.Path()))
 	}
-	if !named && group == 0 {
-		failed = append(failed, checkShardServersListed(conf, slices.Concat(taken...)))
-	}
-	return errors.Join(failed...)
+	return errors.Join(err, c.Close())
 }
 
-type takenSnapshot struct {
-	group   raft.GroupID
-	index   raft.Index
-	isShard bool
-	// clusterServers has the members of the catalog, and is nil for other groups.
-	clusterServers []raft.Member
-}
-
-func printSnapshots(id raft.ServerID, taken []takenSnapshot) {
+func printSnapshots(id raft.ServerID, taken []admin.TakenSnapshot) {
 	shards := 0
 	for _, s := range taken {
 		switch {
-		case s.isShard:
+		case s.IsShard:
 			shards++
-		case len(taken) == 1 && s.group == raft.DefaultGroup:
-			fmt.Fprintf(stdout, "server %d: the newest snapshot includes entry %d\n", id, s.index)
+		case len(taken) == 1 && s.Group == raft.DefaultGroup:
+			fmt.Fprintf(stdout, "server %d: the newest snapshot includes entry %d\n", id, s.Index)
 		default:
-			fmt.Fprintf(stdout, "server %d, group %d: the newest snapshot includes entry %d\n", id, s.group, s.index)
+			fmt.Fprintf(stdout, "server %d, group %d: the newest snapshot includes entry %d\n", id, s.Group, s.Index)
 		}
 	}
 	if shards > 0 {
 		fmt.Fprintf(stdout, "server %d: the snapshots of %d shards are up to date\n", id, shards)
 	}
-}
-
-// checkShardServersListed fails if the configuration file omits a server of the cluster. Shards that run only on omitted
-// servers get no snapshot.
-func checkShardServersListed(conf *config.Config, taken []takenSnapshot) error {
-	var missed []raft.ServerID
-	for _, s := range taken {
-		for _, m := range s.clusterServers {
-			if _, err := conf.Member(m.ID); err != nil && !slices.Contains(missed, m.ID) {
-				missed = append(missed, m.ID)
-			}
-		}
-	}
-	if len(missed) == 0 {
-		return nil
-	}
-	return fmt.Errorf("the shards on servers %v were missed, because %s does not list those servers; add them", missed, conf.Path())
-}
-
-var errNotHosted = errors.New("no snapshot was taken, because the server does not host the group")
-
-// snapshotServer makes one server take its snapshots. It takes them one at a time, so that they do not compete for the
-// disk, and continues after a failure.
-func snapshotServer(ctx context.Context, conf *config.Config, address string, group raft.GroupID) (taken []takenSnapshot, err error) {
-	c, err := newAdminClient(conf, group)
-	if err != nil {
-		return nil, err
-	}
-	status, err := c.ServerStatus(ctx, address)
-	if err = errors.Join(err, c.Close()); err != nil {
-		return nil, fmt.Errorf("%s: %w", address, err)
-	}
-	switch {
-	case len(status.UnopenedGroups) > 0:
-		err = fmt.Errorf("no snapshot was taken of groups %v, because the application has not opened them", status.UnopenedGroups)
-	case len(status.Groups) == 0:
-		return nil, errNotHosted
-	}
-	first, _ := inspect.FindGroup(status, raft.DefaultGroup)
-	for _, g := range status.Groups {
-		one := takenSnapshot{group: g.Group, isShard: first.Upgrade.Catalog && g.Group > wire.CatalogGroup}
-		if first.Upgrade.Catalog && g.Group == wire.CatalogGroup {
-			one.clusterServers = g.Membership.Membership.Members()
-		}
-		index, failure := snapshotGroup(ctx, conf, address, g.Group)
-		switch one.index = index; {
-		case failure == nil:
-			taken = append(taken, one)
-		case len(status.Groups) > 1:
-			failure = fmt.Errorf("group %d: %w", g.Group, failure)
-		}
-		err = errors.Join(err, failure)
-	}
-	return taken, err
-}
-
-func snapshotGroup(ctx context.Context, conf *config.Config, address string, group raft.GroupID) (raft.Index, error) {
-	c, err := newAdminClient(conf, group)
-	if err != nil {
-		return 0, err
-	}
-	index, err := c.TakeSnapshot(ctx, address)
-	return index, errors.Join(err, c.Close())
 }

@@ -2,7 +2,11 @@ package admin
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
+	"slices"
+	"sync"
 
 	"github.com/oarlock/oarlock/internal/remote"
 	"github.com/oarlock/oarlock/internal/wire"
@@ -11,10 +15,14 @@ import (
 
 // TakeSnapshot implements client.Client.TakeSnapshot.
 func (a *Admin) TakeSnapshot(ctx context.Context, address string) (raft.Index, error) {
+	return a.snapshotGroup(ctx, address, a.Servers().ID)
+}
+
+func (a *Admin) snapshotGroup(ctx context.Context, address string, group raft.GroupID) (raft.Index, error) {
 	server := remote.Stream{Dialer: a.Servers().Dialer, Address: address}
 	defer server.Close()
 	var taken wire.ClientSnapshot
-	err := server.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodSnapshot, Group: a.Servers().ID}, &taken)
+	err := server.CallAndDecode(ctx, wire.ClientRequest{Method: wire.MethodSnapshot, Group: group}, &taken)
 	if err == nil {
 		return raft.Index(taken.Index), nil
 	}
@@ -25,4 +33,81 @@ func (a *Admin) TakeSnapshot(ctx context.Context, address string) (raft.Index, e
 		err = fmt.Errorf("the server's version does not support on-demand snapshots; upgrade the server: %w", err)
 	}
 	return 0, fmt.Errorf("client: taking a snapshot on %s: %w", address, err)
+}
+
+// TakenSnapshot is a server's newest snapshot of one group.
+type TakenSnapshot struct {
+	Group   raft.GroupID
+	Index   raft.Index
+	IsShard bool
+}
+
+// ServerSnapshots has the snapshots that one server has taken.
+type ServerSnapshots struct {
+	Server raft.ServerID
+	Taken  []TakenSnapshot
+
+	catalogMembers []raft.Member // nil unless Taken includes the catalog
+	err            error
+}
+
+var errNotHosted = errors.New("no snapshot was taken, because the server does not host the group")
+
+// SnapshotServers makes the servers at the given addresses take a snapshot of the chosen group, or else of all their
+// groups. The results are sorted by server, and are valid even after an error.
+//
+// Unless the user has named the servers, they stand for the whole cluster. Those that do not host the chosen group are
+// then skipped, and missed lists the other servers of a cluster with shards.
+func (a *Admin) SnapshotServers(ctx context.Context, servers map[raft.ServerID]string, named bool) (results []ServerSnapshots, missed []raft.ServerID, err error) {
+	results = make([]ServerSnapshots, len(servers))
+	var running sync.WaitGroup
+	for i, id := range slices.Sorted(maps.Keys(servers)) {
+		running.Go(func() { results[i] = a.snapshotServer(ctx, id, servers[id]) })
+	}
+	running.Wait()
+	hosted := slices.ContainsFunc(results, func(r ServerSnapshots) bool { return !errors.Is(r.err, errNotHosted) })
+	for _, r := range results {
+		skipped := errors.Is(r.err, errNotHosted) && a.ChosenGroup() != 0 && hosted && !named
+		if r.err != nil && !skipped {
+			err = errors.Join(err, fmt.Errorf("server %d: %w", r.Server, r.err))
+		}
+		for _, m := range r.catalogMembers {
+			if _, asked := servers[m.ID]; !asked && !named && a.ChosenGroup() == 0 && !slices.Contains(missed, m.ID) {
+				missed = append(missed, m.ID)
+			}
+		}
+	}
+	return results, missed, err
+}
+
+// snapshotServer makes one server take its snapshots. It takes them one at a time, so that they do not compete for the
+// disk, and continues after a failure.
+func (a *Admin) snapshotServer(ctx context.Context, id raft.ServerID, address string) ServerSnapshots {
+	answer := remote.Question{Dialer: a.Servers().Dialer, Group: a.ChosenGroup()}.Ask(ctx, address)
+	r, status := ServerSnapshots{Server: id}, answer.Status
+	switch {
+	case answer.Err != nil:
+		r.err = fmt.Errorf("%s: %w", address, answer.Err)
+		return r
+	case len(status.UnopenedGroups) > 0:
+		r.err = fmt.Errorf("no snapshot was taken of groups %v, because the application has not opened them", status.UnopenedGroups)
+	case len(status.Groups) == 0:
+		r.err = errNotHosted
+	}
+	sharded := slices.ContainsFunc(status.Groups, func(g remote.GroupStatus) bool { return g.Group == raft.DefaultGroup && g.Upgrade.Catalog })
+	for _, g := range status.Groups {
+		index, err := a.snapshotGroup(ctx, address, g.Group)
+		if err != nil {
+			if len(status.Groups) > 1 {
+				err = fmt.Errorf("group %d: %w", g.Group, err)
+			}
+			r.err = errors.Join(r.err, err)
+			continue
+		}
+		r.Taken = append(r.Taken, TakenSnapshot{Group: g.Group, Index: index, IsShard: sharded && g.Group > wire.CatalogGroup})
+		if sharded && g.Group == wire.CatalogGroup {
+			r.catalogMembers = g.Membership.Membership.Members()
+		}
+	}
+	return r
 }
