@@ -57,7 +57,7 @@ type AllGroupsOptions struct {
 //
 // All groups are checked first. If the error matches ErrUnknown, some leaders may have changed. Repeat the call then.
 func (c *Client) TransferAllGroups(ctx context.Context, from, to raft.ServerID, stepDown bool, o AllGroupsOptions) ([]raft.GroupID, error) {
-	return admin.Of(c).TransferAllGroups(ctx, from, to, stepDown, admin.AllGroupsOptions(o))
+	return admin.Of(c).MoveLeaders(ctx, admin.Transfer{From: from, To: to, StepDown: stepDown}, admin.AllGroupsOptions(o))
 }
 
 // GroupChange is one group's part of a membership change that covers all groups.

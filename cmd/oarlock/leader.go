@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/admin"
 	"github.com/oarlock/oarlock/raft"
 )
 
@@ -63,26 +65,42 @@ func newLeader() *cobra.Command {
 	return c
 }
 
-// changeLeader sends a request that moves leadership, and then prints the new leader.
+// changeLeader moves leadership in every group that the request concerns, and prints the result.
 func (g *adminCall) changeLeader(to raft.ServerID, stepDown bool) error {
 	several, err := g.prepareChange()
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case several || g.flags.leader != 0:
-		return g.transferAllGroups(to, stepDown)
-	case stepDown:
-		err = g.client.StepDown(g.ctx)
-	default:
-		err = g.client.TransferLeadership(g.ctx, to)
 	}
-	if errors.Is(err, client.ErrUnknown) {
+	t := admin.Transfer{From: raft.ServerID(g.flags.leader), To: to, StepDown: stepDown}
+	o, own := admin.AllGroupsOptions(g.allGroupsOptions()), []raft.GroupID{g.group}
+	switch {
+	case t.From != 0:
+	case !several:
+		t.Groups, o.RetryTime = own, -1 // Report a refusal at once, because it leaves nothing half done.
+	case to == 0:
+		at, _, err := g.cluster.AskLeader(g.ctx, g.group, g.flags.timeout, time.Time{})
+		if err != nil {
+			return err
+		}
+		t.From = at.Status.Server
+	}
+	groups, err := admin.Of(g.client).MoveLeaders(g.ctx, t, o)
+	if errors.Is(err, client.ErrUnknown) && t.Groups != nil {
 		return fmt.Errorf("%w; leadership may have been transferred: see `oarlock leader show %s`", err, g.targetArgs())
 	}
 	if err != nil {
 		return err
 	}
-	return g.printLeader("now ", g.flags.timeout)
+	if g.sharded && g.flags.group.id == 0 {
+		fmt.Fprintln(stderr, "the leaders of shards were not moved: a server gives them up when it stops or is drained")
+	}
+	switch {
+	case (!several || g.sharded) && g.flags.leader == 0 && slices.Equal(groups, own):
+		return g.printLeader("now ", g.flags.timeout)
+	case to != 0:
+		return g.printGroups(fmt.Sprintf("transferred leadership to server %d in", to), groups)
+	}
+	return g.printGroups(fmt.Sprintf("server %d gave up leadership in", t.From), groups)
 }
 
 func (g *adminCall) printLeader(prefix string, waitMax time.Duration) error {

@@ -142,29 +142,3 @@ func (g *adminCall) planChange(c raft.MembershipChange) error {
 	}
 	return nil
 }
-
-// transferAllGroups moves leadership in every group that the request concerns.
-func (g *adminCall) transferAllGroups(to raft.ServerID, stepDown bool) error {
-	from := raft.ServerID(g.flags.leader)
-	if from == 0 && to == 0 {
-		at, _, err := g.cluster.AskLeader(g.ctx, g.group, g.flags.timeout, time.Time{})
-		if err != nil {
-			return err
-		}
-		from = at.Status.Server
-	}
-	groups, err := g.client.TransferAllGroups(g.ctx, from, to, stepDown, g.allGroupsOptions())
-	if err != nil {
-		return err
-	}
-	if g.sharded && g.flags.group.id == 0 {
-		fmt.Fprintln(stderr, "the leaders of shards were not moved: a server gives them up when it stops or is drained")
-	}
-	switch {
-	case g.sharded && g.flags.leader == 0 && slices.Equal(groups, []raft.GroupID{g.group}):
-		return g.printLeader("now ", g.flags.timeout)
-	case to != 0:
-		return g.printGroups(fmt.Sprintf("transferred leadership to server %d in", to), groups)
-	}
-	return g.printGroups(fmt.Sprintf("server %d gave up leadership in", from), groups)
-}
