@@ -2,10 +2,14 @@
 # Runs the static checks, and changes no files. With warm caches, it takes less than a minute.
 . scripts/phases.sh
 
-tidy() { "$GO" mod tidy -diff && (cd bench && "$GO" mod tidy -diff) && (cd hashicorp && "$GO" mod tidy -diff); }
+tidy() {
+	for module in . bench hashicorp internal/compat/aliasdiff; do
+		"$GO" -C "$module" mod tidy -diff || return
+	done
+}
 
 # shellcheck disable=SC2086
-lint_hashicorp() { (cd hashicorp && $LINT run ./...); }
+lint_module() { (cd "$1" && $LINT run ./...); }
 
 echo "oarlock: make check"
 echo
@@ -18,5 +22,6 @@ phase "rules: imports, sizes, documents, other platforms" "$GO" test ./test/rule
 # shellcheck disable=SC2086
 phase "programs: the Go API of each release is still there" env GO="$GO" sh scripts/compatible.sh
 phase "linters: .golangci.yml" $LINT run ./...
-phase "linters: the module for hashicorp/raft" lint_hashicorp
+phase "linters: the module for hashicorp/raft" lint_module hashicorp
+phase "linters: the module that compares aliases" lint_module internal/compat/aliasdiff
 finish
