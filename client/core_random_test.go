@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/internal/wire"
 )
 
@@ -179,7 +180,8 @@ func TestClientOpensFurtherSessionsOnlyInAFinalizedGroup(t *testing.T) {
 
 func TestLoansKeepEveryOutcomeUnderRareFaults(t *testing.T) {
 	successes, recalls := 0, 0
-	for seed := range uint64(60) {
+	first := testcluster.Seed(t)
+	for seed := first; seed < first+60; seed++ {
 		m := runWithFaults(seed, modelFaults{
 			connectionLoss: 0.002, leaderChange: 0.004, busy: 0.004, sessionExpiry: 0.002, responseLoss: 0.002, lateExecution: 0.01, cancel: 0.05,
 			window: 8 * (seed % 2), finalized: seed%3 > 0, resultBytesMax: 2000 * int(seed%5/4), localServer: 1, blocking: 1 - 0.02*float64(seed%4/3),

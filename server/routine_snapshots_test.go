@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/statemachine"
@@ -55,7 +56,8 @@ func startTimedCluster(t *testing.T, w *workMeter) (*cluster, *snapshotTimes) {
 }
 
 func TestRoutineSnapshotsYieldToCommandsAndDoNotOverlap(t *testing.T) {
-	for seed := range uint64(3) {
+	first := testcluster.Seed(t)
+	for seed := first; seed < first+3; seed++ {
 		inBubble(t, func(t *testing.T) {
 			random := rand.New(rand.NewPCG(seed, 96))
 			w := &workMeter{encode: time.Duration(10+random.IntN(60)) * time.Millisecond}

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/oarlock/oarlock/client"
+	"github.com/oarlock/oarlock/internal/testcluster"
 	"github.com/oarlock/oarlock/raft"
 	"github.com/oarlock/oarlock/server"
 	"github.com/oarlock/oarlock/server/servertest"
@@ -110,7 +111,9 @@ func proposeInSomeWay(t *testing.T, c *client.Client, way int, command []byte) (
 
 func TestLocalProposalsAreExecutedAtMostOnceUnderRandomFaults(t *testing.T) {
 	var unknown, sessions atomic.Int64
-	for seed := range uint64(6) {
+	fresh := testcluster.Seed(t)
+	// Run fixed seeds too, because the last two checks need faults that a new seed may lack.
+	for _, seed := range []uint64{0, 1, 2, 3, 4, 5, fresh, fresh + 1, fresh + 2} {
 		synctest.Test(t, func(t *testing.T) {
 			c, random := startLocalCluster(t, seed+1, nil), rand.New(rand.NewPCG(seed, 0))
 			require.NoError(t, c.Settle(t.Context()))
