@@ -32,6 +32,8 @@ func (s *Server) hasSeveralGroups() bool { return s.shared.logBudget.several.Loa
 // that the previous step has prefetched.
 func (r *replica) prefetchTurn(in *inputs) {
 	prefetch.Start(in.Finished)
+	prefetch.Start(r.membership.Voters)
+	r.applier.PrefetchRules()
 	r.prefetchForJobs()
 	r.prefetchForRequests(in)
 	for _, j := range in.Finished[:min(len(in.Finished), prefetchedInputsMax)] {
@@ -45,7 +47,6 @@ func (r *replica) prefetchTurn(in *inputs) {
 }
 
 func (r *replica) prefetchForJobs() {
-	r.applier.PrefetchStatus()
 	prefetch.Value(r.quiet.seat)
 	prefetch.Start(r.saves.pending)
 	prefetch.Start(r.saves.heldSends)
@@ -61,7 +62,6 @@ func (r *replica) prefetchForRequests(in *inputs) {
 	}
 	r.node.Warm()
 
-	r.applier.PrefetchRules()
 	for _, own := range r.checks.own {
 		prefetch.Value(&own.dispatched)
 	}

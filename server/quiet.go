@@ -158,7 +158,9 @@ func (q *quietMode) endTurn(now time.Duration, in *inputs) {
 	if r.work.Members != nil {
 		q.seat.SetMembers(r.membership.Members())
 	}
-	if q.hasLinks() && (r.role == raft.RoleLeader && len(in.proposals) > 0 || r.hasOpenWork()) {
+	// A follower that is awake does not ask its parts, because Wake would change nothing.
+	leads := r.role == raft.RoleLeader
+	if q.hasLinks() && (leads || r.node.Quiet()) && (leads && len(in.proposals) > 0 || r.hasOpenWork()) {
 		r.node.Wake(now)
 	}
 	q.claim = r.identity.encoded

@@ -200,8 +200,9 @@ func (v *replicaView) markUnreadable(last raft.Index) bool {
 	return v.core.retention.unreadable.Swap(uint64(last)) != uint64(last)
 }
 
-// prefetch asks the processor to load the replica and its Node.
+// prefetch asks the processor to load the replica, its Node and its Applier.
 func (v *replicaView) prefetch() {
 	prefetch.Value(v.core)
 	prefetch.Value(v.coreNode)
+	v.applier.PrefetchStatus()
 }

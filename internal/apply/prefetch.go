@@ -21,6 +21,10 @@ func (a *Applier) PrefetchRules() { prefetch.Value(a.rules.Load()) }
 
 // PrefetchStatus asks the processor to load the fields that a replica reads in every turn. It is safe for concurrent use.
 func (a *Applier) PrefetchStatus() {
+	if a == nil {
+		return // Without this comparison, the compiler checks for nil with a read, which waits for the memory.
+	}
+	prefetch.Value(&a.admitter)
 	prefetch.Value(&a.durable)
 	prefetch.Value(&a.rules)
 	prefetch.Value(&a.lastMigration)
