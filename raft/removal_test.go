@@ -291,4 +291,7 @@ func TestTwoStoresWithTheSameIDCanExchangeMessages(t *testing.T) {
 	m.Type, m.Term = MessageBootstrapRequest, 0
 	m.Birth = p.h.disk.bootstrap
 	require.Error(t, p.h.node.validateMessage(&m))
+	m.Type = MessageBootstrapResponse
+	p.h.node.config.Founders = old.Voters
+	require.NoError(t, p.h.node.validateMessage(&m), "the new store confirms the record to an initial member")
 }

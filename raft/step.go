@@ -150,7 +150,7 @@ func (n *Node) isFromOtherStore(m *Message) bool {
 	case m.Type == MessageBootstrapRequest:
 		return false
 	case m.Type == MessageBootstrapResponse:
-		return len(n.config.Founders) == 0
+		return len(n.config.Founders) == 0 || n.bootstrapped
 	}
 	return true
 }
