@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"strings"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -195,20 +194,5 @@ func TestStatusCountsLostLogLines(t *testing.T) {
 		c.leader()
 		synctest.Wait() // The logger has its own goroutine.
 		require.Positive(t, c.members[0].server.Status().LogLinesLost)
-	})
-}
-
-func TestNewPartLogsWithoutAnEventKind(t *testing.T) {
-	inBubble(t, func(t *testing.T) {
-		var output strings.Builder
-		c := newCluster(t, 1, func(c *cluster) {
-			c.options = func(o *server.Options) { o.Logger = slog.New(slog.NewTextHandler(&output, nil)) }
-		}).start()
-		server.AddPeriodicPart(c.leader().server)
-		c.propose("a")
-		time.Sleep(10 * time.Millisecond)
-		synctest.Wait()
-		require.Contains(t, output.String(), `level=INFO msg="did nothing" server=1 group=1 term=1 times=2`)
-		require.Equal(t, 1, strings.Count(output.String(), "times=1\n"))
 	})
 }

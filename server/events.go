@@ -116,28 +116,6 @@ func (r *replica) emitEvent(e Event) {
 	r.work.Events = append(r.work.Events, e)
 }
 
-// log writes a line to the server's log after this turn. It takes the arguments of slog.Logger.Log, and adds the group
-// and the term. Use the debug level for routine work, because a server can have thousands of groups.
-func (r *replica) log(level slog.Level, message string, args ...any) {
-	args = append([]any{"group", uint64(r.group.ID), "term", uint64(r.term)}, args...)
-	r.work.logLines = append(r.work.logLines, logLine{level, message, args})
-}
-
-// logLine is a line that a turn has logged. Unlike an Event, it is not part of the API.
-type logLine struct {
-	level   slog.Level
-	message string
-	args    []any
-}
-
-// write passes the line to a logger, which may be nil. If the logger panics, only that line is lost.
-func (l logLine) write(to *slog.Logger) {
-	defer func() { _ = recover() }()
-	if to != nil {
-		to.Log(context.Background(), l.level, l.message, l.args...)
-	}
-}
-
 // Subscription is a bounded queue of events. A slow subscriber never delays the server: while the queue is full, new
 // events are dropped, and a later EventDroppedEvents reports how many.
 type Subscription struct {
@@ -292,7 +270,6 @@ func (s *Server) wrapLoggers() {
 	o := &s.options
 	o.Logger, s.logQueue = logqueue.Wrap(o.Logger)
 	o.TraceLogger = logqueue.Of(o.Logger).Wrap(o.TraceLogger)
-	s.log = s.withServerID(o.Logger)
 }
 
 // withServerID returns a logger that adds the server's id to each line. It returns nil if log is nil.
@@ -308,7 +285,8 @@ func (s *Server) startLogger() {
 		close(s.loggerDone)
 		return
 	}
-	log, traces := s.log, s.log
+	log := s.withServerID(s.options.Logger)
+	traces := log
 	if s.options.TraceLogger != nil {
 		traces = s.withServerID(s.options.TraceLogger)
 	}

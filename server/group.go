@@ -166,9 +166,6 @@ func (g *group) runTurn() {
 		g.s.setPeers(g, work.Members)
 	}
 	g.s.hub.publish(work.Events)
-	for _, line := range work.logLines {
-		line.write(g.s.log)
-	}
 	if work.Fenced != nil {
 		g.handleStop(work)
 	}

@@ -8,7 +8,7 @@ import (
 
 // A part is one topic of a replica, with its own state (decision 105). It may read the fields of other parts, but changes
 // them only through their methods. Like the replica, it starts no goroutine and reads no clock, and after load it leaves
-// all I/O to jobs, usually to a funcJob. It logs through replica.log, and reports a problem by emitting EventProblem.
+// all I/O to jobs, usually to a funcJob. It logs through replica.emitEvent.
 //
 // To add a part, embed basePart in a new type, write the methods that it needs, and add new(yourType) to listParts.
 // Periodic work needs turn and deadline. The methods are never called concurrently.

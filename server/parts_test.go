@@ -1,17 +1,14 @@
 package server
 
 import (
-	"log/slog"
 	"reflect"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-
-	"github.com/oarlock/oarlock/raft"
 )
 
-// periodicPart is an example of a part that runs a job every millisecond, and logs it.
+// periodicPart is an example of a part that runs a job every millisecond.
 type periodicPart struct {
 	basePart
 	dueAt    time.Duration
@@ -24,11 +21,8 @@ func (p *periodicPart) turn(now time.Duration) {
 		p.dueAt = now + time.Millisecond
 		p.r.addJob(&funcJob{
 			what: "do nothing", lane: queueFill,
-			run: func() error { return nil },
-			then: func(time.Duration, *funcJob) {
-				p.finished++
-				p.r.log(slog.LevelInfo, "did nothing", "times", p.finished)
-			},
+			run:  func() error { return nil },
+			then: func(time.Duration, *funcJob) { p.finished++ },
 		})
 	}
 }
@@ -52,15 +46,6 @@ func TestNewPartNeedsOnlyItsPlaceInTheList(t *testing.T) {
 		r.Turn(time.Hour, &inputs{stopErr: ErrClosed})
 	}
 	require.Equal(t, 1, p.stops)
-}
-
-// AddPeriodicPart adds a periodicPart to the running replica of the default group.
-func AddPeriodicPart(s *Server) {
-	view, p := &s.group(raft.DefaultGroup).replica, new(periodicPart)
-	view.turnMu.Lock()
-	defer view.turnMu.Unlock()
-	p.attach(view.core)
-	view.core.parts = append(view.core.parts, p)
 }
 
 func TestEveryNamedPartIsListedOnce(t *testing.T) {

@@ -127,8 +127,6 @@ type work struct {
 	// server's storage has failed, and the caller must stop all other replicas that use it.
 	Fenced      error
 	StoreFailed bool
-
-	logLines []logLine // see replica.log
 }
 
 func (w *work) reset() {

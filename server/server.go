@@ -3,7 +3,6 @@ package server
 import (
 	"errors"
 	"fmt"
-	"log/slog"
 	"math/rand/v2"
 	"runtime"
 	"sync"
@@ -71,7 +70,6 @@ type Server struct {
 	profiles      profiles.Exchange
 	stacks        stackSampler
 	callPool      sync.Pool
-	log           *slog.Logger // Options.Logger with the server's id, or nil
 	loggerDone    chan struct{}
 	logQueue      *logqueue.Queue // the queue in front of Options.Logger; nil if the caller owns it or there is no logger
 	clients       *clients.Service
@@ -119,7 +117,7 @@ func Open(o Options) (*Server, error) {
 	s.reserved = make(map[raft.GroupID]bool)
 	s.listStoredGroups()
 	s.shared.problems.detect = s.detectProblems
-	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.log)
+	s.clients = clients.New(clientBackend{s}, clients.Options(s.options.Clients), s.withServerID(s.options.Logger))
 	if o.Subscription != nil {
 		s.hub.add(o.Subscription)
 	}
