@@ -73,7 +73,7 @@ func (n *Node) successorWithFreeSpace() *progress {
 	var best *progress
 	for _, p := range n.leadership.progress {
 		says := p.applied > 0
-		if says && !p.diskFull && n.isReadyToLead(p) && n.isEligibleSuccessor(p) && n.isConnected(p) && p.state == ProgressStream && p.match >= n.commit && n.isReadyToLead(p) &&
+		if says && !p.diskFull && n.isReadyToLead(p) && n.isEligibleSuccessor(p) && n.isConnected(p) && p.state == ProgressStream && p.match >= n.commit &&
 			(best == nil || p.priority > best.priority) {
 			best = p
 		}

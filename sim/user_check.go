@@ -437,7 +437,9 @@ func (w *callWatchdog) lastCall() (what string, since time.Duration) {
 // of the timeout.
 func (w *callWatchdog) timeoutFinding(timeout time.Duration) *smtest.Finding {
 	what, since := w.lastCall()
+	w.mu.Lock()
 	calls := w.calls
+	w.mu.Unlock()
 	if since > timeout/2 {
 		return &smtest.Finding{Check: checkUserReturns.name, Text: fmt.Sprintf("a cluster did not finish within %s; the last call was %s, which has not returned for %s",
 			timeout, what, since.Round(time.Millisecond))}
