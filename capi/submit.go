@@ -191,7 +191,8 @@ func (s *serverBinding) acceptCall(call *C.struct_oar_call_object) {
 			s.results.add(callResult{call: call, failure: &f})
 		}
 	}()
-	r := &call.request
+	request := call.request // Copy the request, because a timeout can free the call while this function runs.
+	r := &request
 	query := isReadOnly(r.op)
 	var done server.IndexCompletion = &proposalCompletion{s, call}
 	if query {
