@@ -19,7 +19,8 @@ type format int
 const (
 	// releaseFormat is the format that 0.2.0 wrote. That release wrote the entries of a map in any order.
 	releaseFormat format = iota
-	// commandFormat omits zero fields, so that a command names only the fields that it uses.
+	// commandFormat omits zero fields, so that a command names only the fields that it uses. It avoids an encoding
+	// method that has no decoding method.
 	commandFormat
 	// resultFormat has the active fields.
 	resultFormat
@@ -64,7 +65,7 @@ func (e *encoder) usesMethod(n *node) bool {
 	switch e.format {
 	case typedState:
 		return n.paired
-	case untypedState:
+	case untypedState, commandFormat:
 		return n.encoder != noMethod && n.decoder != noMethod
 	}
 	return n.encoder != noMethod
@@ -74,6 +75,11 @@ func (e *encoder) usesMethod(n *node) bool {
 func (e *encoder) value(n *node, v reflect.Value) (err error) {
 	switch {
 	case e.usesMethod(n):
+		if e.format == commandFormat && !n.paired {
+			if err := checkPromoted(n, v); err != nil {
+				return err
+			}
+		}
 		return e.callLibrary(v)
 	case (n.kind == reflect.Pointer || n.kind == reflect.Map || n.kind == reflect.Slice) && v.IsNil():
 		e.out = append(e.out, msgpcode.Nil)
