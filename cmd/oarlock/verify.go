@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -43,7 +44,8 @@ func newVerify() *cobra.Command {
 		return g.reportChecks(a.CheckGroups(g.ctx, groups, action))
 	})
 	c.Long = "Compares the replicas of every group at one log entry. The exit status is 0 if every member was compared\n" +
-		"and nothing differs, 1 if replicas differ, and 5 if none differ but some member was not compared."
+		"and nothing differs, 1 if replicas differ, and 5 if none differ but some member was not compared.\n" +
+		"If the state machine has no state hash, only the results of commands are compared."
 	c.Flags().BoolVar(&dismiss, "dismiss", false, "first end the reports of past differences, which no later check can end")
 	return c
 }
@@ -53,6 +55,7 @@ type checkView struct {
 	Group       raft.GroupID       `json:"group"`
 	Index       raft.Index         `json:"index"`
 	Agrees      bool               `json:"agrees"`
+	Compared    comparison         `json:"compared,omitempty"`
 	Replicas    []replicaCheckView `json:"replicas"`
 	Differences []differenceView   `json:"differences"`
 }
@@ -73,8 +76,35 @@ type differenceView struct {
 	Text    string                `json:"text"`
 }
 
+// A comparison says what was compared between the replicas that agree. It is empty if none agrees.
+type comparison string
+
+const (
+	comparedStates  comparison = "states"
+	comparedResults comparison = "results"
+	comparedNothing comparison = "nothing"
+)
+
+var comparisonTexts = map[comparison]string{
+	comparedStates:  "compared the state hashes",
+	comparedResults: "compared only the results of commands; the states may differ, because the state machine has no state hash",
+	comparedNothing: "compared nothing, because there is only one replica",
+}
+
+func comparisonOf(r client.CheckResult) comparison {
+	switch i := slices.IndexFunc(r.Replicas, func(one client.ReplicaCheck) bool { return one.Outcome == client.OutcomeAgrees }); {
+	case i < 0:
+		return ""
+	case len(r.Replicas) == 1:
+		return comparedNothing
+	case r.Replicas[i].Hashed:
+		return comparedStates
+	}
+	return comparedResults
+}
+
 func newCheckView(group raft.GroupID, r client.CheckResult) checkView {
-	v := checkView{Group: group, Index: r.Index, Agrees: r.Agrees(), Differences: []differenceView{}}
+	v := checkView{Group: group, Index: r.Index, Agrees: r.Agrees(), Compared: comparisonOf(r), Differences: []differenceView{}}
 	for _, one := range r.Replicas {
 		v.Replicas = append(v.Replicas, replicaCheckView{one.Server, one.Outcome, one.Reason, one.Quarantined})
 	}
@@ -96,6 +126,9 @@ func (v checkView) print() {
 		}
 		fmt.Fprintln(stdout, line)
 	}
+	if v.Compared != "" {
+		fmt.Fprintln(stdout, "  "+comparisonTexts[v.Compared])
+	}
 	for _, d := range v.Differences {
 		fmt.Fprintln(stdout, "  "+tableCell(d.Text))
 	}
@@ -115,7 +148,7 @@ func (g *adminCall) reportChecks(results []admin.Result[client.CheckResult]) (er
 		case !r.Value.Agrees():
 			err = errors.Join(err, fmt.Errorf("%s: not every member was compared", r.Name))
 		case r.Set != "" && !g.flags.json:
-			shards.add(r.Set + ": all replicas agree")
+			shards.add(r.Set + ": all replicas agree (" + comparisonTexts[comparisonOf(r.Value)] + ")")
 			continue
 		}
 		views = append(views, newCheckView(r.Group, r.Value))

@@ -49,6 +49,32 @@ func (m *clockCounter) Snapshot() (statemachine.Snapshot, error) {
 	return statemachine.Encoded(state), err
 }
 
+func TestVerifySaysWhatItHasCompared(t *testing.T) {
+	t.Parallel()
+	type unhashed struct{ statemachine.StateMachine }
+	for compared, machines := range map[comparison][]statemachine.StateMachine{
+		"states":  {&clockCounter{}, &clockCounter{}},
+		"results": {unhashed{&clockCounter{}}, unhashed{&clockCounter{state: [2]uint64{7}}}},
+		"nothing": {&clockCounter{}},
+	} {
+		t.Run(string(compared), func(t *testing.T) {
+			t.Parallel()
+			c := newTestCluster(t, len(machines))
+			oarlock(t, "init", c.path).succeeds(t)
+			for i, machine := range machines {
+				s, err := c.conf.OpenServer(raft.ServerID(i+1), machine, nil)
+				require.NoError(t, err)
+				defer func() { require.NoError(t, s.Close()) }()
+			}
+			oarlock(t, "member", "wait", c.path).succeeds(t)
+			_, err := c.connect().Propose(t.Context(), []byte("count"))
+			require.NoError(t, err)
+			require.Contains(t, oarlock(t, "verify", c.path).succeeds(t), ": agrees\n  "+comparisonTexts[compared]+"\n")
+			require.Regexp(t, `"agrees": ?true,\s*"compared": ?"`+string(compared), oarlock(t, "verify", c.path, "--json").succeeds(t))
+		})
+	}
+}
+
 func TestReplicaThatReadsTheClockIsReportedSavedAndReplaced(t *testing.T) {
 	t.Parallel()
 	c := newTestCluster(t, 3)

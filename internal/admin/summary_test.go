@@ -72,3 +72,12 @@ func TestCheckOfOnlySomeGroupsDoesNotAgree(t *testing.T) {
 		require.Equal(t, failure == nil, sum.Agrees())
 	}
 }
+
+func TestCheckThatFailsInEveryGroupDoesNotAgree(t *testing.T) {
+	failed := Result[wire.CheckResult]{Err: wire.ErrNoLeader}
+	for _, results := range [][]Result[wire.CheckResult]{{failed}, {failed, failed}} {
+		sum, err := SummarizeChecks(results)
+		require.ErrorIs(t, err, wire.ErrNoLeader)
+		require.False(t, sum.Agrees())
+	}
+}

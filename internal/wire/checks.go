@@ -117,14 +117,15 @@ type CheckResult struct {
 	Differences []Difference   `msgpack:"differences"` // all current differences, including those found earlier
 }
 
-// Agrees reports whether every member was compared and there is no difference.
+// Agrees reports whether every member was compared and there is no difference. It is false for the zero value,
+// which comes with an error. If ReplicaCheck.Hashed is false, only results were compared, and the states may differ.
 func (r CheckResult) Agrees() bool {
 	for _, one := range r.Replicas {
 		if one.Outcome != OutcomeAgrees || one.Quarantined {
 			return false
 		}
 	}
-	return len(r.Differences) == 0
+	return len(r.Replicas) > 0 && len(r.Differences) == 0
 }
 
 // Replacement is the result of replacing a replica's state.
