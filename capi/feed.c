@@ -13,6 +13,7 @@ struct oar_feed_object {
     oar_feed_batch ready; /* the next batch, if has_ready is set */
     bool has_ready;
     void *lent;           /* the items of the batch that the application has */
+    uint64_t from, chain; /* the position after the last batch that the application has taken */
     oar_status ended;     /* the error that follows the last batch, or OAR_OK */
     char *ended_text;
     uint64_t first;       /* for OAR_ERR_FEED_GONE */
@@ -84,6 +85,7 @@ static oar_status open_feed(const void *owner, enum oar_type type, const oar_fee
     oar_status status = OAR_ERR_NO_MEMORY;
     if (f != NULL) {
         f->fd = -1;
+        f->from = o.from, f->chain = o.chain;
         (void)pthread_mutex_init(&f->mutex, NULL);
         oar_cond_init(&f->changed);
         status = type == OAR_CLIENT ? OAR_GO(oargo_client_feed(((struct oar_client_object *)object)->go, &o, f, &f->go))
@@ -112,10 +114,12 @@ static oar_status take_batch(struct oar_feed_object *f, int64_t timeout, oar_fee
     free(f->lent);
     f->lent = NULL;
     while (!is_readable(f) && pthread_cond_timedwait(&f->changed, &f->mutex, &deadline) == 0) {}
+    batch->from = f->from, batch->chain = f->chain;
     if (f->closed) {
         status = oar_failed(OAR_ERR_CLOSED, "the feed is closed");
     } else if (f->has_ready) {
         *batch = f->ready;
+        f->from = batch->from, f->chain = batch->chain;
         f->lent = (void *)(uintptr_t)f->ready.items;
         f->has_ready = false;
         oar_eventfd_set(f->fd, &f->fd_readable, is_readable(f));
@@ -133,6 +137,8 @@ static oar_status take_batch(struct oar_feed_object *f, int64_t timeout, oar_fee
 oar_status oar_feed_next(oar_feed *feed, int64_t timeout, oar_feed_batch *out) {
     OAR_ENTER();
     oar_feed_batch batch = {0};
+    /* Keep the caller's position, in case the call fails before it reaches the feed. */
+    if (out != NULL && out->struct_size >= sizeof batch) batch.from = out->from, batch.chain = out->chain;
     OAR_TRY(oar_struct_copy_out(out, &batch, sizeof batch, "oar_feed_batch", sizeof batch));
     OAR_TRY(oar_check_timeout(timeout));
     OAR_TRY(oar_check_may_wait());

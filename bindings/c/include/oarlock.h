@@ -1585,8 +1585,9 @@ OAR_API oar_status oar_server_feed(oar_server *server, const oar_feed_options *o
 OAR_API oar_status oar_client_feed(oar_client *client, const oar_feed_options *options, oar_feed **feed);
 
 /* Waits for the next batch, which is valid until the next oar_feed_next or oar_feed_free call on this feed. Only one
- * thread at a time may read a feed. After OAR_ERR_TIMEOUT, nothing is lost: call it again. These errors end the feed,
- * and every later call repeats them:
+ * thread at a time may read a feed. After an error, the batch has no items, and its `from` and `chain` still resume the
+ * feed; a misused call leaves those two as they were. After OAR_ERR_TIMEOUT, nothing is lost: call it again. These
+ * errors end the feed, and every later call repeats them:
  *   - OAR_ERR_FEED_GONE: the reader is too late. Open a feed at batch->first, or with OAR_FEED_WITH_SNAPSHOTS.
  *   - OAR_ERR_FEED_AHEAD, OAR_ERR_FEED_HISTORY: the position does not come from this group's history.
  *   - OAR_ERR_CLOSED: the feed, or its server or client, was closed.

@@ -74,6 +74,7 @@ static void feed_delivers_each_executed_command_once(void) {
 
         feed = open_feed(item.index + 1, item.chain ^ 1, 0, remote);
         IS(end_of(feed), OAR_ERR_FEED_HISTORY);
+        CHECK(batch.from == item.index + 1 && batch.chain == (item.chain ^ 1));
         OK(oar_feed_free(feed));
         feed = open_feed(third + 1000, 0, 0, remote);
         IS(end_of(feed), OAR_ERR_FEED_AHEAD);
@@ -98,6 +99,16 @@ static void event_loop_reads_a_feed_from_now(void) {
             OK(oar_feed_next(feed, 0, &batch));
         } while (batch.count == 0);
         CHECK(batch.count == 1 && batch.items[0].index == index);
+        oar_feed_batch last;
+        oar_status status;
+        do { /* a timeout reports the position, even into a new struct */
+            last = batch;
+            OAR_INIT(&batch);
+        } while ((status = oar_feed_next(feed, 0, &batch)) == OAR_OK);
+        IS(status, OAR_ERR_TIMEOUT);
+        CHECK(batch.count == 0 && batch.from > index && batch.from == last.from && batch.chain == last.chain);
+        IS(oar_feed_next(feed, -2, &batch), OAR_ERR_ARGUMENT);
+        CHECK(batch.from == last.from && batch.chain == last.chain);
     }
     EVENTUALLY(oar_feed_next(feed, 0, &batch) == OAR_ERR_TIMEOUT && poll(&watched, 1, 0) == 0);
     OK(oar_feed_close(feed));
