@@ -19,6 +19,8 @@ type modelMachine[S, C, R any] struct {
 
 func (m *modelMachine[S, C, R]) wasFilled() bool { return m.filled }
 
+func (m *modelMachine[S, C, R]) markSharded() { m.model.reads.sharded.Store(true) }
+
 // ready returns the state. A machine without a server first migrates to the highest version.
 func (m *modelMachine[S, C, R]) ready() *typed.State {
 	if lowest, highest := m.Versions(); m.active == 0 {

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"fmt"
 	"sync"
+	"sync/atomic"
 
 	"github.com/oarlock/oarlock/internal/wire"
 	"github.com/oarlock/oarlock/statemachine"
@@ -25,6 +26,9 @@ func NotYet(topics ...string) error { return statemachine.NotYet(topics...) }
 //
 // The function never runs after Read has returned. If ctx is done while the function is running, Read waits for it.
 // The error matches ErrBehind if this node's state machine is stuck or quarantined, or if its disk is full.
+//
+// Read sees only Options.Machine, never a shard, and logs one warning if the model also runs as a shard. To read a
+// shard, use NewQuery.
 func (m *Model[S, C, R]) Read(ctx context.Context, node *Node, read func(state S), consistency ...Consistency) error {
 	return m.reads.run(ctx, node, consistency, func(state S) error {
 		read(state)
@@ -48,7 +52,9 @@ func (m *Model[S, C, R]) Wait(ctx context.Context, node *Node, ready func(state 
 // localReads holds the functions of pending calls of Read and Wait. Each call sends a random key as its query, so it
 // also reaches a machine that another one wraps, and a remote client cannot guess it.
 type localReads[S any] struct {
-	pending sync.Map // from readKey to *localRead[S]
+	pending sync.Map    // from readKey to *localRead[S]
+	sharded atomic.Bool // the model also runs as a shard, which these calls do not reach
+	warning sync.Once
 }
 
 // A readKey is localReadMark, followed by random bytes.
@@ -63,6 +69,11 @@ type localRead[S any] struct {
 }
 
 func (l *localReads[S]) run(ctx context.Context, node *Node, consistency []Consistency, read func(S) error) error {
+	if l.sharded.Load() {
+		l.warning.Do(func() {
+			node.logger.Warn("Model.Read and Model.Wait see only group 1, not this model's shards: to read a shard, use NewQuery")
+		})
+	}
 	var key readKey
 	_, _ = rand.Read(key[copy(key[:], localReadMark):]) // It never fails.
 	r := &localRead[S]{read: read}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"log/slog"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/feed"
@@ -20,7 +21,10 @@ import (
 // With the setting log.repair, a node replaces a damaged store while it runs. It then empties the state machine by
 // passing a snapshot to Restore that it took before the first command. If that is not possible, the node stops, and
 // replaces the store at its next start.
-type Node struct{ node *node.Node }
+type Node struct {
+	node   *node.Node
+	logger *slog.Logger
+}
 
 // newNode checks the options that only this package understands, and then calls start.
 func newNode(o Options, start func(launch.Options) (*node.Node, error)) (*Node, error) {
@@ -28,11 +32,12 @@ func newNode(o Options, start func(launch.Options) (*node.Node, error)) (*Node, 
 		return nil, fmt.Errorf("oarlock: Options.Machine is from Model.NewWith: %w, so other servers would not get its data: "+
 			"pass it to BackupMachine, and call Restore with that file and a machine from Model.New", statemachine.ErrFilled)
 	}
-	started, err := start(o.forLaunch())
+	l := o.forLaunch()
+	started, err := start(l)
 	if err != nil {
 		return nil, withGroupAdvice(err)
 	}
-	return &Node{node: started}, nil
+	return &Node{node: started, logger: l.Node.Logger}, nil
 }
 
 // withGroupAdvice adds the way out to an error that matches ErrSeveralGroups.

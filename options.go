@@ -88,7 +88,7 @@ func (o Options) forLaunch() launch.Options {
 		Name: o.Name, Tags: o.Tags, Listener: o.Listener, Dial: o.Dial,
 		Node: node.Options{
 			Machine: o.Machine, Logger: cmp.Or(o.Logger, slog.Default()), DefaultGroupOnly: o.DefaultGroupOnly, OpenGroups: o.groupOpener(),
-			Kinds: o.Kinds,
+			Kinds: markingModels(o.Kinds),
 		},
 	}
 }

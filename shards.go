@@ -2,6 +2,7 @@ package oarlock
 
 import (
 	"context"
+	"maps"
 
 	"github.com/oarlock/oarlock/client"
 	"github.com/oarlock/oarlock/statemachine"
@@ -39,4 +40,22 @@ func (n *Node) DeleteShards(ctx context.Context, name string) error {
 // the shards keep moving, and the error names those that are stuck. Client has the calls for progress and cancelling.
 func (n *Node) Drain(ctx context.Context, id ServerID) error {
 	return n.node.Client().Drain(ctx, id, client.DrainOptions{})
+}
+
+// markingModels returns kinds that also mark a Model when it first runs as a shard, so that Model.Read can warn.
+func markingModels(kinds map[string]Kind) map[string]Kind {
+	marking := maps.Clone(kinds)
+	for name, kind := range kinds {
+		if create := kind.New; create != nil {
+			kind.New = func(info GroupInfo) (StateMachine, error) {
+				machine, err := create(info)
+				if model, ok := machine.(interface{ markSharded() }); ok {
+					model.markSharded()
+				}
+				return machine, err
+			}
+			marking[name] = kind
+		}
+	}
+	return marking
 }
