@@ -240,3 +240,10 @@ func TestDatabaseHasFormat1(t *testing.T) {
 	require.Equal(t, pebble.FormatMajorVersion(24), m.db.FormatMajorVersion())
 	require.NoError(t, m.Close())
 }
+
+func TestSnapshotOfAModelIsRefusedWithItsCause(t *testing.T) {
+	m := mustOpen(t, testOptions(vfs.NewCrashableMem()))
+	err := m.RestoreDurable(bytes.NewBufferString("\x81\xa6Counts\x81\xa5hello\x01"), 1, nil)
+	require.ErrorContains(t, err, "such as a Model with the same name")
+	require.NoError(t, m.Close())
+}

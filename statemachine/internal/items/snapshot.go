@@ -27,6 +27,9 @@ const (
 // ErrBadSnapshot means that the stream is not a complete, undamaged snapshot.
 var ErrBadSnapshot = errors.New("kv: damaged snapshot")
 
+// ErrOtherHeader accompanies ErrBadSnapshot if the stream may be the snapshot of another state machine.
+var ErrOtherHeader = errors.New("not the header of a kv snapshot")
+
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // bufferBytes is the size of the buffers around a snapshot's stream.
@@ -91,7 +94,7 @@ func ReadSnapshot(stream io.Reader, limits Limits, add func(Item) error) error {
 		if head[0] != snapshotVersion && string(head[2:]) == snapshotName {
 			return fmt.Errorf("%w: version %d, but this program reads version %d; use a newer program", ErrBadSnapshot, head[0], snapshotVersion)
 		}
-		return fmt.Errorf("%w: it begins with % x, which is not the header of a kv snapshot", ErrBadSnapshot, head)
+		return fmt.Errorf("%w: it begins with % x, which is %w", ErrBadSnapshot, head, ErrOtherHeader)
 	}
 	count := s.readNumber(0xcf, 8)
 	var it Item
