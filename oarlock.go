@@ -2,12 +2,16 @@
 // Acknowledged writes survive as long as a majority of the disks does. Calls work on every node, whichever node is
 // leader.
 //
-//	words := oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
-//		counts[word]++
-//		return counts[word], nil
+//	type state struct{ Counts map[string]int }
+//	type add struct{ Word string }
+//	type total struct{ Count int }
+//
+//	words := oarlock.NewModel(&state{map[string]int{}}, func(s *state, _ oarlock.Entry, a add) (total, error) {
+//		s.Counts[a.Word]++
+//		return total{s.Counts[a.Word]}, nil
 //	}).Named("words")
 //	node, err := oarlock.Open("cluster.toml", 1, words.New())
-//	count, err := words.Propose(ctx, node, "hello")
+//	result, err := words.Propose(ctx, node, add{"hello"})
 //
 // Start a node with [Open] from the file that `oarlock init` writes, or without a file with [Create], [Join] and [Start].
 //

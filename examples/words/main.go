@@ -10,9 +10,15 @@ import (
 	"github.com/oarlock/oarlock"
 )
 
-var words = oarlock.NewModel(map[string]int{}, func(counts map[string]int, _ oarlock.Entry, word string) (int, error) {
-	counts[word]++
-	return counts[word], nil
+type (
+	state   struct{ Counts map[string]int }
+	command struct{ Word string }
+	result  struct{ Count int }
+)
+
+var words = oarlock.NewModel(&state{Counts: map[string]int{}}, func(s *state, _ oarlock.Entry, c command) (result, error) {
+	s.Counts[c.Word]++
+	return result{Count: s.Counts[c.Word]}, nil
 }).Named("words")
 
 func main() {
@@ -24,7 +30,8 @@ func main() {
 	}
 	word := ""
 	for n, _ := fmt.Scan(&word); n == 1; n, _ = fmt.Scan(&word) {
-		fmt.Println(words.Propose(context.Background(), node, word)) // the word's count, and an error or <nil>
+		r, err := words.Propose(context.Background(), node, command{Word: word})
+		fmt.Println(r.Count, err)
 	}
 	fmt.Println(node.Close())
 }
