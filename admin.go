@@ -11,12 +11,14 @@ import (
 type (
 	// UpgradeAction is what Node.Upgrade does.
 	UpgradeAction = client.UpgradeAction
-	// UpgradeStatus describes the active version, and what prevents the next step of an upgrade.
+	// UpgradeStatus describes the active version, and what prevents the next step of an upgrade. Its main fields are
+	// Finalized, Held, Version, CanFinalize and Blockers.
 	UpgradeStatus = client.UpgradeStatus
-	// CheckResult is the result of Node.Verify. Its method Agrees reports whether every member was compared and nothing
-	// differs.
+	// CheckResult is the result of Node.Verify. Its fields are Index, Replicas and Differences. Its method Agrees reports
+	// whether every member was compared and nothing differs.
 	CheckResult = client.CheckResult
-	// Replacement is the result of Node.ReplaceState.
+	// Replacement is the result of Node.ReplaceState: the state of the server From at Index has replaced the one at
+	// KeptIndex.
 	Replacement = client.Replacement
 )
 

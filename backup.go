@@ -23,7 +23,8 @@ func (n *Node) Backup(ctx context.Context, to io.Writer) (backup.Info, error) {
 	return n.Client().Backup(ctx, to, client.BackupOptions{AllGroups: true})
 }
 
-// BackupOptions configures Node.BackupFile. The zero value suits most callers.
+// BackupOptions configures Node.BackupFile. The zero value suits most callers. [client.BackupOptions] documents the
+// fields Server, History, BytesPerSecondMax, FullSpeed, Force, Partial, Progress and Notice.
 type BackupOptions = client.BackupOptions
 
 // BackupFile writes a backup of the cluster to a file, and records it as the cluster's last good backup. The file
@@ -34,7 +35,8 @@ func (n *Node) BackupFile(ctx context.Context, path string, o BackupOptions) (ba
 	return n.Client().BackupFile(ctx, path, o)
 }
 
-// MachineBackupOptions configures BackupMachine. The zero value suits most callers.
+// MachineBackupOptions configures BackupMachine. The zero value suits most callers. [server.MachineBackupOptions]
+// documents the fields Index and Version.
 type MachineBackupOptions = server.MachineBackupOptions
 
 // BackupMachine writes the state of a state machine to a new backup file. This is how existing data enters a cluster:
@@ -59,6 +61,8 @@ func Restore(o Options, file string) (*Node, error) {
 }
 
 // RollbackOptions configures Node.Rollback. The zero value restores the newest state in the backup.
+// [config.RollbackOptions] documents the fields Until, UntilTime, DryRun, OtherCluster, Partial, Shards, Machine,
+// Scratch, Confirm and Progress.
 type RollbackOptions = config.RollbackOptions
 
 // Rollback replaces the state of the running cluster with the state in a backup file. All writes that are not in the

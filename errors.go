@@ -52,7 +52,7 @@ var (
 var errNotProposed = errors.New("oarlock: nothing was proposed")
 
 // NotApplied reports whether err proves that the command was not executed and never will be. It is false for nil, for
-// unknown outcomes, and for errors that did not come from this module.
+// a *Refused, for unknown outcomes, and for errors that did not come from this module.
 func NotApplied(err error) bool {
 	if err == nil || errors.Is(err, wire.ErrUnknown) || errors.As(err, new(*Refused)) {
 		return false

@@ -30,11 +30,13 @@
 //
 // # Outcomes
 //
-//	result, err := node.Propose(ctx, command)
+//	result, err := words.Propose(ctx, node, command)
+//	var refused *oarlock.Refused
 //	switch {
-//	case err == nil:              // executed, once
-//	case oarlock.NotApplied(err): // not executed, and never will be: proposing it again is safe
-//	default:                      // unknown: it may have been executed, or may be later
+//	case err == nil:               // executed, once
+//	case errors.As(err, &refused): // executed, once, and the model's function returned an error
+//	case oarlock.NotApplied(err):  // not executed, and never will be: proposing it again is safe
+//	default:                       // unknown: it may have been executed, or may be later
 //	}
 //
 // Propose retries until ctx is done and executes the command at most once. Calling it again proposes a new command.
@@ -54,13 +56,19 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A StateMachine is the replicated application. Its methods are Apply, Query, Snapshot and Restore. Package
-// statemachine documents them. It also documents optional methods for batches, timers and state machines that have
+// A StateMachine is the replicated application. Its methods are Apply, Query, Snapshot and Restore; see
+// [statemachine.StateMachine]. That package also has optional methods for batches, timers and state machines that have
 // their own storage.
 type StateMachine = statemachine.StateMachine
 
-// An Entry is a committed command with its Index, Term and Time. Time is cluster time: the total time, in nanoseconds,
-// for which the cluster has had a leader. It is the only clock that a state machine may use.
+// An Entry is a committed command:
+//
+//	Index   uint64 // position in the log; indexes increase, with gaps
+//	Term    uint64 // term of the leader that received the command
+//	Time    int64  // cluster time, the only clock that a state machine may use
+//	Command []byte // read-only, and valid until Apply returns
+//
+// Cluster time is the total time, in nanoseconds, for which the cluster has had a leader.
 type Entry = statemachine.Entry
 
 // A Snapshot is a point-in-time view of the state, with the methods WriteTo and Close. Use Encoded to create one.
@@ -75,8 +83,11 @@ type ServerID = raft.ServerID
 // A Member describes a server of the cluster. Set ID and Address; the cluster fills in Store.
 type Member = raft.Member
 
-// Consistency specifies how recent a query's answer must be. Set Level. If Level is Bounded, also set MaxAge or
-// MinIndex.
+// Consistency specifies how recent a query's answer must be:
+//
+//	Level    raft.Level    // Linearizable, Lease, Bounded or Stale
+//	MaxAge   time.Duration // with Bounded: the maximum staleness, or 0
+//	MinIndex raft.Index    // with Bounded: an entry that the answer must include, or 0
 type Consistency = raft.Consistency
 
 // The levels of Consistency.

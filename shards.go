@@ -8,16 +8,21 @@ import (
 	"github.com/oarlock/oarlock/statemachine"
 )
 
-// A Kind creates the state machines of shards, with the functions New and Drop. See Options.Kinds.
+// A Kind creates the state machines of shards. See Options.Kinds and [statemachine.Kind].
+//
+//	New  func(GroupInfo) (StateMachine, error) // returns a new machine for this server's replica
+//	Drop func(GroupInfo) error                 // optional: deletes storage outside GroupInfo.Dir
 type Kind = statemachine.Kind
 
-// GroupInfo tells a Kind which shard a state machine is for: Set, Shard and Count. Dir is a place for its own storage.
+// GroupInfo tells a Kind which shard a state machine is for: ID, Set, Kind, Shard and Count. Dir is a place for its
+// own storage. See [statemachine.GroupInfo].
 type GroupInfo = statemachine.GroupInfo
 
 // ShardOptions describe a new shard set: Kind, Count (default 256) and Replicas (3 or 5, default 3).
 type ShardOptions = client.ShardOptions
 
-// Shards routes keys to the shards of one set: users.For(key).Propose(ctx, command). See docs/shards.md.
+// Shards routes keys to the shards of one set: users.For(key).Propose(ctx, command). See [client.Shards] and
+// docs/shards.md.
 type Shards = client.Shards
 
 // CreateShards creates a shard set, and returns when all its shards work. It is safe to call at every start, on every

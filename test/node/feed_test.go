@@ -58,7 +58,7 @@ func (s *failingSink) Commit(effect []byte, from, next, chain uint64) error {
 	return nil
 }
 
-func TestOutboxOfTheFeedPageRelaysEachCommandOnce(t *testing.T) {
+func TestRelayOfTheFeedPagePassesEachCommandOnce(t *testing.T) {
 	t.Parallel()
 	page, err := os.ReadFile("../../docs/feed.md")
 	require.NoError(t, err)
